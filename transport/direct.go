@@ -45,7 +45,7 @@ type Direct interface {
 	// are. It returns false and nil after Wake, when only some have arrived, and
 	// possibly for no reason: the caller looks around and waits again. Its error is
 	// ctx's; ErrPeerLost when a member has died, ErrPeerClosed when one of ranks has
-	// left, named in an *OpError; or ErrClosed.
+	// closed without storing the word, named in an *OpError; or ErrClosed.
 	Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error)
 	// Wake is the Transport's: it makes the current or the next Await return, too.
 	Wake()

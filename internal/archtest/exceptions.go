@@ -19,6 +19,7 @@ var exceptions = map[string]map[string]string{
 		"cmd/arbench/options.go": "the command line's flags",
 	},
 	"sleeps": {
+		"allreduce/close_test.go:TestCloseAfterCollective":             "the delay creates the straggler under test",
 		"allreduce/prepare_test.go:TestPlacesOfCalls":                  "a rank that is late is the thing tested",
 		"internal/leak/leak_test.go:TestGoroutineThatEnds":             "a goroutine that ends by itself, a little late, is the thing tested",
 		"cmd/arbench/death_linux_test.go:noRankLeft":                   "nothing tells a process that another's orphan is gone: it looks until a deadline",

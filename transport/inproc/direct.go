@@ -119,8 +119,11 @@ func (s *seat) rouse() {
 
 // Await looks, then sleeps until somebody notifies.
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
+	arrived := func(rank int) bool {
+		return atomic.LoadUint64(&mem.SliceOf[uint64](t.seat.boards[rank][off:])[0]) >= value
+	}
 	there := func() bool {
-		for len(ranks) > 0 && atomic.LoadUint64(&mem.SliceOf[uint64](t.seat.boards[ranks[0]][off:])[0]) >= value {
+		for len(ranks) > 0 && arrived(ranks[0]) {
 			ranks = ranks[1:]
 		}
 		return len(ranks) == 0
@@ -148,7 +151,7 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 		case t.isClosed():
 			return false, opError("await", ranks[0], transport.ErrClosed)
 		}
-		if err := t.gone(ranks); err != nil && !there() {
+		if err := t.gone(ranks, arrived); err != nil && !there() {
 			return false, err
 		}
 		select {
@@ -158,11 +161,11 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 	}
 }
 
-// gone is why waiting for ranks is in vain: a member died, or one of them has left.
-func (t *Transport) gone(ranks []int) error {
+// gone is why waiting for ranks is in vain: a member died, or one of them closed before it arrived.
+func (t *Transport) gone(ranks []int, arrived func(rank int) bool) error {
 	for _, o := range t.seat.team {
 		why := o.seat.ended.Load()
-		if why != nil && (*why == transport.ErrPeerLost || slices.Contains(ranks, o.id.Rank)) {
+		if why != nil && (*why == transport.ErrPeerLost || slices.Contains(ranks, o.id.Rank) && !arrived(o.id.Rank)) {
 			return opError("await", o.id.Rank, *why)
 		}
 	}

@@ -114,6 +114,12 @@ func (w *words) there() bool {
 	}
 }
 
+// missing reports whether the waiter still needs the word of rank. A rank that stored its word and
+// then closed the transport has done its part.
+func (w *words) missing(rank int) bool {
+	return slices.Contains(w.ranks, rank) && atomic.LoadUint64(wordOf(w.m.boards[rank][w.off:])) < w.value
+}
+
 // bed says for whom the rank sleeps.
 func (w *words) bed() uint64 {
 	others := len(w.of)
@@ -165,7 +171,7 @@ func (m *team) sleep(ctx context.Context, w *words, missing int) (bool, error) {
 		case m.woken.Swap(false) || len(w.ranks) < missing:
 			return false, nil
 		}
-		if p, err := m.gone(w.ranks); err != nil && !w.there() {
+		if p, err := m.gone(w); err != nil && !w.there() {
 			return false, m.t.OpError("await", p, fmt.Errorf("%w (while waiting for rank %d)", err, w.ranks[0]))
 		}
 		m.t.Spread()
@@ -215,14 +221,14 @@ func (m *team) nap(w *words, long time.Duration) (there bool) {
 // gone finds a member whose end makes waiting for ranks vain, and how it ended: any that died, or one of
 // them that has left. To ask the system about all would cost each rank a call for each other, so a rank asks
 // about the first that it waits for and about its neighbour, and tells the others who is dead.
-func (m *team) gone(ranks []int) (rank int, how error) {
+func (m *team) gone(w *words) (rank int, how error) {
 	for i, p := range m.others {
 		dead := atomic.LoadUint64(&p.header.dead) != 0
-		if !dead && (p.rank == ranks[0] || i == m.neighbour) {
+		if !dead && (p.rank == w.ranks[0] || i == m.neighbour) {
 			dead = !m.memory.lives(p.number)
 		}
 		switch left := atomic.LoadUint64(&p.header.left) != 0; { // set before the lock ends
-		case left && slices.Contains(ranks, p.rank):
+		case left && w.missing(p.rank):
 			return p.rank, transport.ErrPeerClosed
 		case !left && dead:
 			atomic.StoreUint64(&p.header.dead, 1)
