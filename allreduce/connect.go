@@ -126,9 +126,6 @@ func (g *Group) open(ctx context.Context, peers []int) (map[int][]transport.Conn
 func (g *Group) join(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if seq := g.progress.running(); seq != 0 {
-		g.watchers.Go(func() { g.checkCalls(opening, seq) })
-	}
 	o := &opens{g: g, conns: map[int][]transport.Conn{}, left: slices.Clone(peers)}
 	for _, peer := range peers {
 		o.conns[peer] = make([]transport.Conn, g.c.Conns)

@@ -34,7 +34,7 @@ func describe(f wire.Fingerprint) string {
 		return s
 	}
 	s += fmt.Sprintf(" of %d %v", f.Count, reduce.Type(f.Type))
-	if f.Collective == transferCollective {
+	if f.Collective == transferCollective || f.Collective == uint8(schedule.AllToAll) && f.Blocks != 0 {
 		return s + fmt.Sprintf(" from rank %d", f.Root)
 	}
 	if op := f.OpString(); op != "" {

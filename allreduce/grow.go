@@ -181,7 +181,8 @@ func (g *Group) agreeOnNewcomers(ctx context.Context) (in []newcomer, err error)
 		}
 	}
 	length := []int32{int32(len(list))}
-	if err := Broadcast(ctx, g, length, 0); err != nil || length[0] == 0 {
+	r := Request{Collective: schedule.Broadcast, Type: reduce.Int32, Dst: mem.Of(length), Src: mem.Of(length), caller: "Grow"}
+	if err := g.Do(ctx, r); err != nil || length[0] == 0 {
 		return nil, err
 	}
 	b := make([]byte, length[0])

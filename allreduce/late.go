@@ -79,22 +79,6 @@ func (g *Group) compareCalls(seq uint64, answers map[int]status) {
 	}
 }
 
-// checkCalls compares, again and again until ctx ends, what ranks call in collective seq while this one waits for
-// connections. Another plan needs others, so that ranks may wait for each other before they have met.
-func (g *Group) checkCalls(ctx context.Context, seq uint64) {
-	for pause := time.Second + time.Duration(g.c.Ranks)*20*time.Millisecond; ; pause *= 2 { // hundreds at once are slow to connect
-		before := g.questions.count()
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return
-		}
-		if g.questions.count() == before { // else another rank has compared them
-			g.compareCalls(seq, g.census(calls, seq))
-		}
-	}
-}
-
 // expired ends the group when a collective takes longer than Config.OpTimeout.
 func (g *Group) expired(seq uint64) {
 	if rank, why := g.findLate(seq); g.progress.running() == seq { // else it ended meanwhile

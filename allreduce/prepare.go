@@ -22,15 +22,16 @@ type likeness struct {
 	root            int
 	dst, src        int // bytes
 	blocks, inbound []int
+	caller          string
 }
 
 func likenessOf(r *Request) likeness {
-	return likeness{r.Collective, r.Type, r.Op, r.Root, r.Dst.Len(), r.Src.Len(), slices.Clone(r.Blocks), slices.Clone(r.Inbound)}
+	return likeness{r.Collective, r.Type, r.Op, r.Root, r.Dst.Len(), r.Src.Len(), slices.Clone(r.Blocks), slices.Clone(r.Inbound), r.caller}
 }
 
 // is says that r has this likeness. It copies nothing: the processor waits for what was just written in smaller parts.
 func (l *likeness) is(r *Request) bool {
-	return l.dst == r.Dst.Len() && l.src == r.Src.Len() && l.collective == r.Collective && l.typ == r.Type && l.op == r.Op && l.root == r.Root &&
+	return l.dst == r.Dst.Len() && l.src == r.Src.Len() && l.collective == r.Collective && l.typ == r.Type && l.op == r.Op && l.root == r.Root && l.caller == r.caller &&
 		(l.blocks == nil) == (r.Blocks == nil) && slices.Equal(l.blocks, r.Blocks) && slices.Equal(l.inbound, r.Inbound)
 }
 
@@ -157,9 +158,14 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 	l.Chunks = k.programs.push.Rule.Chunks
 	p.job = pipeline.Job{Program: k.programs.push, Pull: k.programs.pull, Layout: l, Check: g.checkStamp}
 	f := &wire.Fingerprint{Count: uint64(l.Count), Plan: p.job.Program.Hash, Root: uint32(l.Root), Collective: uint8(r.Collective), Type: uint8(r.Type)}
-	if r.Blocks != nil && !r.Collective.Pairs() { // whose ranks differ
+	switch {
+	case r.Blocks == nil:
+	case r.Collective.Pairs(): // the counts are compared pair by pair
+		f.Blocks = 1
+	default:
 		f.Blocks = uint32(digestOf(r.Blocks))
 	}
+	f.Op = wire.OpName(r.caller)
 	if r.Collective.Reduces() {
 		f.Op, f.Ordered = wire.OpName(r.Op.String()), !r.Op.Commutative()
 		p.calls = !slices.Contains(reduce.Ops(), r.Op.Plain())

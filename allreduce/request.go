@@ -47,6 +47,7 @@ type Request struct {
 	// complete at the return. For empty buffers nothing is recorded.
 	Then reduce.Event
 
+	caller    string     // the call that this collective implements, such as "Split"; part of the fingerprint
 	transfers []Transfer // in place of all else
 	repeated  *Repeated  // the same, prepared
 }

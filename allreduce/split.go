@@ -27,7 +27,7 @@ func (g *Group) Split(ctx context.Context, colour, key int) (*Group, error) {
 	if colour < NoColour {
 		return nil, fmt.Errorf("%w: colour %d; want one from 0, or NoColour", ErrInvalid, colour)
 	}
-	child, err := g.split(ctx, colour, key)
+	child, err := g.split(ctx, "Split", colour, key)
 	if err != nil {
 		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.c.Rank, g.c.Ranks, colour, err)
 	}
@@ -44,20 +44,21 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 		}
 		seen[rank] = true
 	}
+	caller := fmt.Sprint("Sub", ranks)
 	if at := slices.Index(ranks, g.c.Rank); at >= 0 {
-		return g.Split(ctx, 0, at)
+		return g.split(ctx, caller, 0, at)
 	}
-	return g.Split(ctx, NoColour, 0)
+	return g.split(ctx, caller, NoColour, 0)
 }
 
 // choice is what a rank passes to Split.
 type choice struct{ rank, colour, key int }
 
-func (g *Group) split(ctx context.Context, colour, key int) (*Group, error) {
+func (g *Group) split(ctx context.Context, caller string, colour, key int) (*Group, error) {
 	ctx, cancel := g.c.joinContext(ctx)
 	defer cancel()
 	mine := binary.AppendVarint(binary.AppendVarint(nil, int64(colour)), int64(key))
-	all, err := g.tellAll(ctx, mine)
+	all, err := g.tellAll(ctx, caller, mine)
 	if err != nil {
 		return nil, err
 	}
@@ -123,7 +124,7 @@ type conference struct {
 
 // consult is a round for the ranks that have something to say.
 func (t *conference) consult(ctx context.Context, _ string, mine []byte) ([][]byte, error) {
-	all, err := t.g.tellAll(ctx, append([]byte{1}, mine...))
+	all, err := t.g.tellAll(ctx, "Split", append([]byte{1}, mine...))
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +141,7 @@ func (t *conference) consult(ctx context.Context, _ string, mine []byte) ([][]by
 // end listens until nobody has anything to say.
 func (t *conference) end(ctx context.Context) error {
 	for {
-		all, err := t.g.tellAll(ctx, nil)
+		all, err := t.g.tellAll(ctx, "Split", nil)
 		if err != nil || !slices.ContainsFunc(all, func(b []byte) bool { return len(b) > 0 }) {
 			return err
 		}
@@ -148,9 +149,10 @@ func (t *conference) end(ctx context.Context) error {
 }
 
 // tellAll is an AllGather of values that differ in length.
-func (g *Group) tellAll(ctx context.Context, mine []byte) ([][]byte, error) {
+func (g *Group) tellAll(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
 	lengths := make([]int32, g.c.Ranks)
-	if err := AllGather(ctx, g, lengths, []int32{int32(len(mine))}); err != nil {
+	r := Request{Collective: schedule.AllGather, Type: reduce.Int32, Dst: mem.Of(lengths), Src: mem.Of([]int32{int32(len(mine))}), caller: caller}
+	if err := g.Do(ctx, r); err != nil {
 		return nil, err
 	}
 	longest := int(slices.Max(lengths))

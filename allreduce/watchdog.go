@@ -16,6 +16,9 @@ type watchdog struct {
 	seq     uint64        // what was seen last, 0 for nothing
 	since   time.Time     // when it was seen first
 	warn    time.Duration // how long it may take until people are told, again
+
+	compareAfter time.Duration // how long a collective runs before the ranks compare their calls
+	queries      int           // status queries seen at the last comparison
 }
 
 // watchdogLooks is how often it looks within the shorter of its times.
@@ -24,14 +27,14 @@ const watchdogLooks = 16
 // start begins to watch g.
 func (w *watchdog) start(g *Group) {
 	w.warnAfter, w.timeout = max(0, g.c.WarnAfter), max(0, g.c.OpTimeout)
-	shorter := min(w.warnAfter, w.timeout)
-	if shorter == 0 {
-		shorter = max(w.warnAfter, w.timeout)
+	// Stagger the ranks so that one status query usually serves all of them.
+	w.compareAfter = time.Second + time.Duration(g.c.Ranks+g.c.Rank)*20*time.Millisecond
+	every := 250 * time.Millisecond
+	for _, limit := range []time.Duration{w.warnAfter, w.timeout} {
+		if limit > 0 {
+			every = min(every, max(limit/watchdogLooks, time.Millisecond))
+		}
 	}
-	if shorter == 0 {
-		return
-	}
-	every := max(shorter/watchdogLooks, time.Millisecond)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(every, func() {
@@ -43,6 +46,8 @@ func (w *watchdog) start(g *Group) {
 			g.expired(seq)
 		case warn:
 			g.complain(seq, waited)
+		case seq != 0 && g.c.Ranks > 1:
+			w.compareIfStalled(g, seq, waited)
 		}
 		w.again(every)
 	})
@@ -65,6 +70,24 @@ func (w *watchdog) look(seq uint64) (waited time.Duration, warn, expired bool) {
 		w.warn = 2 * waited
 	}
 	return waited, warn, w.timeout > 0 && waited >= w.timeout
+}
+
+// compareIfStalled compares the ranks' calls through the store once collective seq has run for
+// longer than usual. Ranks with different arguments can run plans in which no fingerprint is ever
+// sent, for example when each waits for the other as the root. The threshold doubles every time, so
+// a job whose collectives are merely slow sends few queries.
+func (w *watchdog) compareIfStalled(g *Group, seq uint64, waited time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.stopped || waited < w.compareAfter {
+		return
+	}
+	w.compareAfter *= 2
+	seen := w.queries
+	if w.queries = g.questions.count(); w.queries <= seen { // no other rank has asked since
+		w.queries++
+		g.watchers.Go(func() { g.compareCalls(seq, g.census(calls, seq)) })
+	}
 }
 
 // asked says that another rank is finding out who is late: one complaint is enough for all.

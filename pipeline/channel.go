@@ -10,7 +10,7 @@ import (
 type channel struct {
 	peer  int
 	conns []transport.Conn // those of the other direction, too
-	stamp int              // of what comes in: the number of lane 0's stamp
+	stamp int              // index of the channel's first fingerprint buffer
 	route []int32
 
 	window int // cursor

@@ -67,8 +67,8 @@ func (k *links) open(ctx context.Context, stop *job.Stop, peers []int, connect C
 		if err != nil {
 			return nil, err
 		}
-		k.out[peer] = &channel{peer: peer, conns: lanes}
-		k.in[peer] = &channel{peer: peer, conns: lanes, stamp: stamp}
+		k.out[peer] = &channel{peer: peer, conns: lanes, stamp: stamp}
+		k.in[peer] = &channel{peer: peer, conns: lanes, stamp: stamp + 1}
 	}
 	return missing, nil
 }

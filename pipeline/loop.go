@@ -153,7 +153,7 @@ func (l *loop) turn() (n int, err error) {
 		n += l.postSends(c)
 	}
 	if l.failure != nil {
-		return 0, l.failure
+		return 0, l.rootCause(l.failure)
 	}
 	came, err := l.tr.Poll(l.comps[:])
 	if err != nil {

@@ -1,6 +1,8 @@
 package pipeline
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/pipeline/job"
@@ -8,13 +10,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stamps are the places of the messages that open a run: number 0 goes out on every connection, and each connection has one for what
-// comes in.
+// stamps are the places of the messages that open a run: each peer has one for the outgoing fingerprint, followed by one for each
+// lane's incoming fingerprint.
 type stamps struct {
 	from  staging.Source
 	pages []staging.Block
-	peers []int // by number: the source
-	left  int   // stamps of this run not completed
+	peers []int               // by number: the source
+	left  int                 // stamps of this run not completed
+	want  [job.StampSize]byte // scratch space for the expected fingerprint
 }
 
 const (
@@ -24,11 +27,8 @@ const (
 
 // add makes places for the lanes of a peer, and returns the first one's number.
 func (s *stamps) add(peer, lanes int) (first int, err error) {
-	if len(s.peers) == 0 {
-		s.peers = append(s.peers, -1)
-	}
 	first = len(s.peers)
-	for range lanes {
+	for range 1 + lanes {
 		s.peers = append(s.peers, peer)
 	}
 	for len(s.pages)*stampsPerPage < len(s.peers) {
@@ -55,10 +55,6 @@ func (s *stamps) bytes(number int) []byte {
 func (l *loop) postStamps() error {
 	s := &l.links.stamps
 	s.left = 0
-	if len(l.recvs)+len(l.sends) == 0 {
-		return nil
-	}
-	copy(s.bytes(0), l.job.Stamp[:])
 	for _, c := range l.recvs {
 		for lane, conn := range c.conns {
 			region, off := s.at(c.stamp + lane)
@@ -69,10 +65,11 @@ func (l *loop) postStamps() error {
 			s.left++
 		}
 	}
-	own, _ := s.at(0)
 	for _, c := range l.sends {
+		l.job.PutStamp(s.bytes(c.stamp), l.job.Rank(), c.peer)
+		own, off := s.at(c.stamp)
 		for _, conn := range c.conns {
-			err := conn.PostSend(transport.Request{Region: own, Len: job.StampSize, Seq: l.job.Seq, Tag: stampTag, ID: stampTicket(sentStamp, 0)})
+			err := conn.PostSend(transport.Request{Region: own, Off: off, Len: job.StampSize, Seq: l.job.Seq, Tag: stampTag, ID: stampTicket(sentStamp, 0)})
 			if err != nil {
 				return err
 			}
@@ -99,5 +96,24 @@ func (l *loop) reapStamp(t ticket, c *transport.Completion) error {
 	if l.job.Check == nil {
 		return nil
 	}
-	return l.job.Check(s.peers[i], l.job.Stamp[:], s.bytes(i))
+	l.job.PutStamp(s.want[:], s.peers[i], l.job.Rank())
+	return l.job.Check(s.peers[i], s.want[:], s.bytes(i))
+}
+
+// rootCause returns the mismatch in a fingerprint that has already arrived, or else err. A message
+// that is too long breaks the connection, and the next post can fail before the fingerprint that
+// explains it has been read.
+func (l *loop) rootCause(err error) error {
+	for errors.Is(err, transport.ErrTruncated) {
+		n, _ := l.tr.Poll(l.comps[:])
+		if n == 0 {
+			break
+		}
+		for i := range l.comps[:n] {
+			if c := &l.comps[i]; c.Err == nil && ticket(c.ID).kind() == gotStamp {
+				err = cmp.Or(l.reapStamp(ticket(c.ID), c), err)
+			}
+		}
+	}
+	return err
 }

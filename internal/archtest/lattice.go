@@ -47,7 +47,7 @@ var lattice = map[string][]string{
 	// What puts them together.
 	"world":            {"rendezvous"},
 	"pipeline/meter":   {},
-	"pipeline/job":     {"mem", "schedule", "program", "reduce", "transport"},
+	"pipeline/job":     {"internal/wire", "mem", "schedule", "program", "reduce", "transport"},
 	"pipeline/staging": {"mem", "reduce", "transport", "pipeline/job", "pipeline/meter"},
 	"pipeline/node":    {"mem", "program", "reduce", "transport", "pipeline/job", "pipeline/staging"},
 	"pipeline": {"mem", "schedule", "program", "reduce", "transport", "pipeline/job", "pipeline/meter", "pipeline/staging",

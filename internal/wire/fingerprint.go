@@ -70,6 +70,13 @@ func (f Fingerprint) Put(b []byte) {
 // SetSeq changes the operation number of an encoded fingerprint.
 func SetSeq(b []byte, seq uint64) { binary.LittleEndian.PutUint64(b[8:], seq) }
 
+// SetBlock makes an encoded fingerprint describe one block of an AllToAllV: count elements sent by
+// rank from.
+func SetBlock(b []byte, from, count int) {
+	binary.LittleEndian.PutUint64(b[16:], uint64(count))
+	binary.LittleEndian.PutUint32(b[56:], uint32(from))
+}
+
 // ParseFingerprint decodes b[:FingerprintSize].
 func ParseFingerprint(b []byte) (Fingerprint, error) {
 	_ = b[FingerprintSize-1]

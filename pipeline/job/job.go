@@ -5,6 +5,7 @@ package job
 import (
 	"math/bits"
 
+	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -39,6 +40,15 @@ type Job struct {
 	// Stamp opens the run on every connection. Check judges what peer sent beside what this rank did.
 	Stamp [StampSize]byte
 	Check func(peer int, own, stamp []byte) error
+}
+
+// PutStamp writes to b the fingerprint that rank from sends to rank to, one of which is this rank.
+// In an AllToAllV only these two know the length of their block, so it is checked pair by pair.
+func (j *Job) PutStamp(b []byte, from, to int) {
+	copy(b, j.Stamp[:])
+	if l := &j.Layout; l.Inbound != nil {
+		wire.SetBlock(b, from, l.Len(from*l.Ranks+to)/l.Elem)
+	}
 }
 
 // Wire says in which type elements travel and are added. Contributions are converted to it, and results from it.

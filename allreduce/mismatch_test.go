@@ -1,0 +1,129 @@
+package allreduce_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// wantMismatch checks that all of 3 ranks get ErrMismatch from f or, if a rank needs nothing from
+// the peer that disagrees, from a later collective.
+func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
+	t.Helper()
+	errs := launch(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if err := f(ctx, g); err != nil {
+			return err
+		}
+		return cmp.Or(g.Barrier(ctx), g.Barrier(ctx))
+	})
+	for rank, err := range errs {
+		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
+	}
+}
+
+// TestArgumentMismatch changes each argument of each collective on one rank.
+func TestArgumentMismatch(t *testing.T) {
+	for transportName, launch := range launchers() {
+		for _, name := range collectiveNames {
+			arguments := []string{"collective"}
+			if name != "Barrier" {
+				arguments = append(arguments, "count", "zero count", "type")
+			}
+			if strings.Contains(name, "Reduce") || name == "Scan" {
+				arguments = append(arguments, "operator")
+			}
+			switch strings.TrimSuffix(name, "V") {
+			case "Reduce", "Gather", "Scatter", "Broadcast":
+				arguments = append(arguments, "root")
+			}
+			for _, argument := range arguments {
+				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
+					t.Parallel()
+					for odd := range 2 { // the root, and another rank
+						wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
+							a := callArgs{count: 4, op: reduce.Sum}
+							if g.Rank() == odd {
+								switch argument {
+								case "collective":
+									return allreduce.AllGather(ctx, g, make([]byte, 3), []byte{0})
+								case "type":
+									return callCollective[float32](ctx, g, name, a)
+								case "count":
+									a.count++
+								case "zero count":
+									a.count = 0
+								case "operator":
+									a.op = reduce.Max
+								case "root":
+									a.root = 1
+								}
+							}
+							return callCollective[int32](ctx, g, name, a)
+						})
+					}
+				})
+			}
+		}
+	}
+}
+
+func TestAllToAllVCountMismatch(t *testing.T) {
+	cases := [][2]int{{10, 0}, {0, 10}, {10, 12}, {12, 10}, {1 << 17, 1 << 16}, {1 << 16, 1 << 17}, {1 << 16, 0}}
+	for name, launch := range launchers() {
+		for _, c := range cases {
+			t.Run(fmt.Sprintf("%s/send %d receive %d", name, c[0], c[1]), func(t *testing.T) {
+				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
+					send, recv := []int{4, 4, 4}, []int{4, 4, 4}
+					switch g.Rank() {
+					case 0:
+						send[1] = c[0]
+					case 1:
+						recv[0] = c[1]
+					}
+					dst, src := make([]int32, 8+recv[0]), make([]int32, 8+send[1])
+					err := allreduce.AllToAllV(ctx, g, dst, src, send, recv)
+					if g.Rank() == 1 {
+						assert.ErrorContains(t, err, fmt.Sprintf("of %d int32 from rank 0", c[0]))
+					}
+					return err
+				})
+			})
+		}
+	}
+}
+
+// TestGroupCreationMismatch checks the calls that are built from other collectives.
+func TestGroupCreationMismatch(t *testing.T) {
+	sub := func(ranks ...int) rankFunc {
+		return func(ctx context.Context, g *allreduce.Group) error { _, err := g.Sub(ctx, ranks); return err }
+	}
+	split := func(ctx context.Context, g *allreduce.Group) error { _, err := g.Split(ctx, 0, 0); return err }
+	grow := func(ctx context.Context, g *allreduce.Group) error { _, err := g.Grow(ctx); return err }
+	collective := func(name string) rankFunc {
+		return func(ctx context.Context, g *allreduce.Group) error {
+			return callCollective[int32](ctx, g, name, callArgs{count: 1})
+		}
+	}
+	for name, calls := range map[string][2]rankFunc{
+		"Sub members":         {sub(0, 1), sub(1, 2)},
+		"Sub order":           {sub(0, 1), sub(1, 0)},
+		"Sub and Split":       {sub(0, 1, 2), split},
+		"Split and AllGather": {split, collective("AllGather")},
+		"Grow and Broadcast":  {grow, collective("Broadcast")},
+	} {
+		for transportName, launch := range launchers() {
+			t.Run(transportName+"/"+name, func(t *testing.T) {
+				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
+					return calls[g.Rank()%2](ctx, g)
+				})
+			})
+		}
+	}
+}
