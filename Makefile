@@ -10,20 +10,20 @@ STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
 
 # The modules of this repository. The root comes last, so that its tests end the
 # output. The generator of the kernels, reduce/_asm, only runs in generate.
-MODULES   := cmd bench cluster cuda .
+MODULES   := cmd bench sim cuda .
 PLATFORMS := linux/arm64 darwin/arm64
 TESTFLAGS := -timeout $(TIMEOUT)
 
 # What changes a go.mod does not read go.work, and has to be told where the other modules are.
 ROOT     := github.com/ringo-ccl/ringo
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench cluster cuda deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
 
 # All packages; those that make test runs under the race detector; of these, the ones whose tests prove the same without it; and those in which it has
 # nothing to see: they start no goroutine, or the ranks of their jobs are processes.
 ALL    := $(MODULES:%=./%/...)
 RACING := ./allreduce ./mem ./pipeline ./rendezvous/... ./transport/... ./verbs
 SAME   := ^$(ROOT)/(rendezvous|transport|verbs)(/|$$)
-STILL  := ^$(ROOT)/(choose|schedule|program|internal/archtest|internal/wire|test/.*)$$
+STILL  := ^$(ROOT)/internal/(tuner|schedule|program|archtest|wire|e2e/.*)$$
 
 # A checkout that git does not trust, as in a container, still builds.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
@@ -65,24 +65,24 @@ test-race: ## all tests, with the race detector (needs gcc)
 .PHONY: test-field
 test-field: ## jobs on hosts made of namespaces: dead networks, frozen ranks, other jobs, racks, Slurm (root; 4 minutes; Debian, Ubuntu: installs what it needs)
 	@internal/testhosts/tools.sh
-	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./test/field ./test/slurm ./test/racks
+	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./internal/e2e/field ./internal/e2e/slurm ./internal/e2e/racks
 
 .PHONY: placement
 placement: ## measure what placement hints are worth, for docs/PLACEMENT.md (as test-field; 12 minutes)
 	@internal/testhosts/tools.sh
 	@mkdir -p out
-	$(GO) test $(TESTFLAGS) -count 1 -v ./test/racks -report $(CURDIR)/out/placement.csv -healthy 20 -slowed 8
+	$(GO) test $(TESTFLAGS) -count 1 -v ./internal/e2e/racks -report $(CURDIR)/out/placement.csv -healthy 20 -slowed 8
 	cd bench && $(GO) run ./scale -plot $(CURDIR)/docs/img/placement.svg -x bytes -y seconds <$(CURDIR)/out/placement.csv
 
 .PHONY: worth
 worth: build ringsim-kube ## simulate what placement hints are worth under every policy, for docs/SIMULATOR.md (half an hour; goes on where it stopped)
-	RINGSIM=bin/ringsim cluster/worth/simulate.sh out/worth
-	$(GO) run ./cluster/worth out/worth docs/SIMULATOR.md
+	RINGSIM=bin/ringsim sim/internal/hintstudy/simulate.sh out/worth
+	$(GO) run ./sim/internal/hintstudy out/worth docs/SIMULATOR.md
 
 .PHONY: test-faults
 test-faults: ## inject 300 faults into running jobs: FAULTS=, SEED= (as test-field; 20 minutes)
 	@internal/testhosts/tools.sh
-	$(GO) run ./test/faults -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
+	$(GO) run ./internal/e2e/faults -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 
 .PHONY: test-rdma
 test-rdma: ## the RDMA transport, on real queue pairs in a small virtual machine (Debian, Ubuntu; a few minutes)
@@ -103,12 +103,12 @@ build-kube: # all at once, on all processors; the tests link them
 .PHONY: ringsim-kube
 ringsim-kube: ## build bin/ringsim-kube: the real kube-scheduler for ringsim --policy kube (the first time in 10 minutes)
 	@mkdir -p bin
-	cd cluster/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
+	cd sim/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
 
 .PHONY: test-kube
 test-kube: build-kube ## placement hints on a real control plane of Kubernetes, and its scheduler in simulated time (the first time builds it, in 10 minutes); KUBEFLAGS=-short
 	cd deploy/ringsched && $(KUBE_ENV) $(GO) test $(TESTFLAGS) -count 1 $(KUBEFLAGS) ./...
-	cd cluster/kube && $(KUBE_ENV) $(GO) test $(TESTFLAGS) -count 1 $(KUBEFLAGS) ./...
+	cd sim/kube && $(KUBE_ENV) $(GO) test $(TESTFLAGS) -count 1 $(KUBEFLAGS) ./...
 
 .PHONY: test-install
 test-install: ## release the checkout in a repository of its own, and install it from there
@@ -116,7 +116,7 @@ test-install: ## release the checkout in a repository of its own, and install it
 
 .PHONY: test-nocgo
 test-nocgo: ## the library's tests as a build without C sees them
-	$(call in-modules,.,CGO_ENABLED=0 $(GO) test $(TESTFLAGS) $$($(GO) list ./... | grep -v /test/))
+	$(call in-modules,.,CGO_ENABLED=0 $(GO) test $(TESTFLAGS) $$($(GO) list ./... | grep -v /e2e/))
 
 .PHONY: test-purego
 test-purego: ## the kernels' tests without assembly
@@ -174,7 +174,7 @@ bench-vs: build peers ## measure beside the peers, in one run: VSFLAGS=, about a
 
 .PHONY: tidy
 tidy: ## write go.mod and go.sum of each module, after a change of what it imports
-	@for m in $(MODULES) reduce/_asm deploy/ringsched cluster/kube; do echo "== $$m: go mod tidy"; (cd $$m && export GOWORK=off && \
+	@for m in $(MODULES) reduce/_asm deploy/ringsched sim/kube; do echo "== $$m: go mod tidy"; (cd $$m && export GOWORK=off && \
 	  $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
 	  $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; done
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -43,13 +43,13 @@ func world(t testing.TB, ranks int, base allreduce.Config, f func(ctx context.Co
 	if base.Drivers == nil {
 		base.Drivers = []transport.Driver{drivers()["tcp"]()}
 	}
-	base.Log = slog.New(slog.DiscardHandler)
+	base.Logger = slog.New(slog.DiscardHandler)
 	errs := make([]error, ranks)
 	var wg sync.WaitGroup
 	for rank := range ranks {
 		wg.Go(func() {
 			c := base
-			c.Rank, c.Ranks, c.Store = rank, ranks, meet.Client()
+			c.Rank, c.WorldSize, c.Store = rank, ranks, meet.Client()
 			defer c.Store.Close()
 			g, err := allreduce.Join(ctx, c)
 			if err != nil {
@@ -200,7 +200,7 @@ func TestBarrierWaits(t *testing.T) {
 func TestStart(t *testing.T) {
 	leak.Check(t)
 	noErrors(t, world(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		var started []*allreduce.Pending
+		var started []*allreduce.Work
 		var xs [][]float64
 		for i := range 5 {
 			x := []float64{float64(i), 1}

@@ -56,7 +56,7 @@ func told(place string) (n int) {
 func (g *Group) arrange() {
 	g.places = g.findPlaces()
 	g.nodes = measuredNodes(g.profile.Topology, g.members, g.places)
-	if g.c.Order != nil {
+	if g.c.RingOrder != nil {
 		return
 	}
 	places := slices.Clone(g.places)
@@ -64,7 +64,7 @@ func (g *Group) arrange() {
 		places[rank] += "/" + g.members[rank].machine()
 	}
 	if order := placement.OrderPlaces(places); !slices.IsSorted(order) {
-		g.c.Order = order
+		g.c.RingOrder = order
 	}
 }
 
@@ -111,10 +111,10 @@ func (g *Group) compareHint() {
 	o, err := g.c.Hint.Outcome(g.places)
 	switch {
 	case err != nil:
-		g.c.Log.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
+		g.c.Logger.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
 	case o.Reached == o.Wanted && o.Violated == "":
-		g.c.Log.Info("placement: " + o.String())
+		g.c.Logger.Info("placement: " + o.String())
 	default:
-		g.c.Log.Warn("placement: " + o.String())
+		g.c.Logger.Warn("placement: " + o.String())
 	}
 }

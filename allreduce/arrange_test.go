@@ -6,12 +6,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
 // arranged is a group of ranks on these hosts, in these places.
-func arranged(hosts, places []string, p *choose.Profile) *Group {
+func arranged(hosts, places []string, p *tuner.Profile) *Group {
 	g := &Group{charter: charter{profile: p}}
 	for rank, host := range hosts {
 		g.members = append(g.members, member{Host: host, Place: places[rank]})
@@ -24,27 +24,27 @@ func arranged(hosts, places []string, p *choose.Profile) *Group {
 func TestRingFollowsPlaces(t *testing.T) {
 	hosts := []string{"a", "b", "c", "d", "a", "b", "c", "d"}
 	none := make([]string, len(hosts))
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, arranged(hosts, none, choose.Default()).c.Order, "hosts are always known")
+	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, arranged(hosts, none, tuner.Default()).c.RingOrder, "hosts are always known")
 	places := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a", "rack=r2/node=b", "", "node=d"}
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, arranged(hosts, places, choose.Default()).c.Order)
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, arranged(hosts, places, tuner.Default()).c.RingOrder)
 
-	measured := choose.Default()
+	measured := tuner.Default()
 	var err error
 	measured.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", GBPerS: 1}, {Name: "cluster", GBPerS: 0.1}},
 		[]placement.Node{{Name: "a", Place: "r1"}, {Name: "b", Place: "r2"}, {Name: "c", Place: "r1"}, {Name: "d", Place: "r2"}})
 	require.NoError(t, err)
 	g := arranged(hosts, none, measured)
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.c.Order, "the profile knows the hosts")
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.c.RingOrder, "the profile knows the hosts")
 	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, g.nodes)
 	assert.Equal(t, placement.Placement{0, 2}, arranged([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"}, measured).nodes, "pods have names of their own")
 	assert.Nil(t, arranged([]string{"a", "z"}, none[:2], measured).nodes)
 	pods := []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}
-	assert.Equal(t, []int{0, 2, 1, 3}, arranged([]string{"p0", "p1", "p2", "p3"}, pods, measured).c.Order, "the profile knows more than the pods")
-	assert.Nil(t, arranged([]string{"a", "a", "b"}, none[:3], measured).c.Order, "by rank is good enough")
+	assert.Equal(t, []int{0, 2, 1, 3}, arranged([]string{"p0", "p1", "p2", "p3"}, pods, measured).c.RingOrder, "the profile knows more than the pods")
+	assert.Nil(t, arranged([]string{"a", "a", "b"}, none[:3], measured).c.RingOrder, "by rank is good enough")
 
-	given := &Group{charter: charter{profile: choose.Default(), c: Config{Order: []int{1, 0}}}}
+	given := &Group{charter: charter{profile: tuner.Default(), c: Config{RingOrder: []int{1, 0}}}}
 	given.arrange()
-	assert.Equal(t, []int{1, 0}, given.c.Order)
+	assert.Equal(t, []int{1, 0}, given.c.RingOrder)
 }
 
 // TestHostsAlongRing: rings between hosts follow the same order.

@@ -52,7 +52,7 @@ func BenchmarkAllReduce(b *testing.B) {
 
 // BenchmarkAlloc makes a small buffer, beside up to 400 others.
 func BenchmarkAlloc(b *testing.B) {
-	g, err := allreduce.Join(b.Context(), allreduce.Config{Ranks: 1, Log: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(b.Context(), allreduce.Config{WorldSize: 1, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		b.Fatal(err)
 	}

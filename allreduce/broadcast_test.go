@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -53,7 +53,7 @@ func TestExplain(t *testing.T) {
 		noErrors(t, world(t, len(picked), base, func(ctx context.Context, g *allreduce.Group) error {
 			m := mem.Of(make([]float32, 1<<16))
 			c, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: m, Src: m})
-			if c.Why == "" || c.CostNS <= 0 {
+			if c.Reason == "" || c.CostNS <= 0 {
 				return fmt.Errorf("%+v says nothing", c)
 			}
 			picked[g.Rank()] = c.Algorithm

@@ -3,9 +3,9 @@ package allreduce
 import (
 	"context"
 
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // AllReduce replaces x on every rank by the element-wise combination of all
@@ -113,6 +113,6 @@ func RequestOf[T reduce.Number](dst, src []T, op reduce.Op) Request {
 
 // run runs a collective on slices.
 func run[T reduce.Number](ctx context.Context, g *Group, c schedule.Collective, dst, src []T, op reduce.Op, root int, blocks, inbound []int) error {
-	r := Request{Collective: c, Type: reduce.TypeOf[T](), Op: op, Dst: mem.Of(dst), Src: mem.Of(src), Root: root, Blocks: blocks, Inbound: inbound}
+	r := Request{Collective: c, Type: reduce.TypeOf[T](), Op: op, Dst: mem.Of(dst), Src: mem.Of(src), Root: root, Counts: blocks, RecvCounts: inbound}
 	return g.do(ctx, &r, false)
 }

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/defaults"
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -35,7 +35,7 @@ type Config struct {
 	Name string
 	// Rank and Ranks are this rank, from 0, and the world size. Both 0: the
 	// environment says them (see rendezvous.FromEnv).
-	Rank, Ranks int
+	Rank, WorldSize int
 	// Store is where the ranks meet: a client of this process's own, for all its groups. The caller closes it after
 	// the last of them. Nil opens the one that the environment names, which is closed with the last Group.
 	Store rendezvous.Store
@@ -56,30 +56,30 @@ type Config struct {
 	// the package comment. Default: on. An Algorithm that adds in another order needs Off.
 	Reproducible Switch
 	// Profile is the cost model by which algorithms are chosen; rank 0's counts
-	// for all. Nil: the one in the file RINGO_PROFILE, or choose.Default.
-	Profile *choose.Profile
-	// Order is the order of the ranks around a ring; a permutation of 0 … Ranks-1, same on all ranks. It changes the
+	// for all. Nil: the one in the file RINGO_PROFILE, or tuner.Default.
+	Profile *tuner.Profile
+	// RingOrder is the order of the ranks around a ring; a permutation of 0 … Ranks-1, same on all ranks. It changes the
 	// order of additions in the algorithms "ring", "halving" and "hierarchical", and nothing else. Nil: by where the ranks run, so
 	// that the ring leaves each host, rack and so on once (see docs/PLACEMENT.md), or by rank if nothing says it.
-	Order []int
+	RingOrder []int
 	// Hint is what the scheduler was told about this job. Join logs whether it has followed that, on rank 0. Nil:
 	// RINGO_HINT says it, if there was any.
 	Hint *placement.Hint
 	// SubChunk is the longest piece in bytes that the pipeline moves at a time,
 	// Depth how many are in flight per neighbour, Conns the connections per
 	// neighbour; same on all ranks. 0: 256 KiB, what the Profile says (see
-	// choose.Profile.Depth), and 1. They change no result.
+	// tuner.Profile.Depth), and 1. They change no result.
 	SubChunk, Depth, Conns int
-	// RegisterFrom is the length in bytes from which a piece of memory that is not
+	// RegisterThreshold is the length in bytes from which a piece of memory that is not
 	// registered, of up to four sub-chunks, is registered for its transfer, where the
 	// transport needs that; what is shorter is copied. 0: 512 KiB; -1: all is copied. It
 	// changes no result.
-	RegisterFrom int
-	// Route is the way that messages take from and to buffers on devices: Direct (the
+	RegisterThreshold int
+	// GPUPath is the way that messages take from and to buffers on devices: Direct (the
 	// default), Staged or Hosted. It changes no result.
-	Route Route
-	// Stages has the Group measure what Stages returns.
-	Stages bool
+	GPUPath GPUPath
+	// CollectStats has the Group measure what Stages returns.
+	CollectStats bool
 	// What is 0 of the following is taken from RINGO_JOIN_TIMEOUT, RINGO_OP_TIMEOUT and RINGO_PEER_TIMEOUT first.
 	//
 	// JoinTimeout bounds Join, Split, Shrink and Grow (default 2 minutes; negative: no limit).
@@ -93,9 +93,9 @@ type Config struct {
 	WarnAfter time.Duration
 	// PeerTimeout is how long an unreachable host goes unnoticed (default 10 s).
 	PeerTimeout time.Duration
-	// Log takes progress while joining and refused strangers. Nil: slog.Default, with
+	// Logger takes progress while joining and refused strangers. Nil: slog.Default, with
 	// the level that RINGO_LOG names.
-	Log *slog.Logger
+	Logger *slog.Logger
 
 	launch rendezvous.Launch // what the environment says
 	place  string            // where this process runs in the cluster, or ""
@@ -113,24 +113,24 @@ const (
 
 func (s Switch) String() string { return [...]string{"default", "on", "off"}[min(s, Off)] }
 
-// Route is a way of messages from and to the memory of devices.
-type Route = pipeline.Route
+// GPUPath is a way of messages from and to the memory of devices.
+type GPUPath = pipeline.Route
 
 // The routes.
 const (
-	// Direct: network cards read and write the devices' memory, by RDMA, and the devices
+	// GPUDirectRDMA: network cards read and write the devices' memory, by RDMA, and the devices
 	// add. Where that cannot be, the way is Hosted.
-	Direct = pipeline.Direct
-	// Staged: messages are copied through the host, and the devices add.
-	Staged = pipeline.Staged
-	// Hosted: each part of a buffer is copied to the host once, added there, and copied back.
-	Hosted = pipeline.Hosted
+	GPUDirectRDMA = pipeline.Direct
+	// HostStaging: messages are copied through the host, and the devices add.
+	HostStaging = pipeline.Staged
+	// HostReduction: each part of a buffer is copied to the host once, added there, and copied back.
+	HostReduction = pipeline.Hosted
 )
 
 // pipeline is the configuration of the loop in a team of that many ranks.
 func (c *Config) pipeline(team int) pipeline.Config {
-	return pipeline.Config{SubChunk: c.SubChunk, Depth: c.Depth, Rank: c.Rank, Ranks: c.Ranks, StageBlock: pipeline.StageBlockFor(team),
-		RegisterFrom: c.RegisterFrom, Route: c.Route, Stages: c.Stages, Log: c.Log}
+	return pipeline.Config{SubChunk: c.SubChunk, Depth: c.Depth, Rank: c.Rank, Ranks: c.WorldSize, StageBlock: pipeline.StageBlockFor(team),
+		RegisterFrom: c.RegisterThreshold, Route: c.GPUPath, Stages: c.CollectStats, Log: c.Logger}
 }
 
 // maxConns bounds the connections per neighbour.
@@ -154,7 +154,7 @@ func (c Config) complete() (Config, error) {
 		c.Drivers = defaults.Drivers()
 	}
 	if c.Profile == nil {
-		c.Profile = choose.Default()
+		c.Profile = tuner.Default()
 	}
 	pc, err := c.pipeline(0).Validate(PoolLimit)
 	if err != nil {
@@ -167,9 +167,9 @@ func (c Config) complete() (Config, error) {
 // fromEnvironment takes what the Config leaves open from the launcher.
 func (c *Config) fromEnvironment() error {
 	switch {
-	case c.Ranks == 0 && c.Rank != 0:
+	case c.WorldSize == 0 && c.Rank != 0:
 		return fmt.Errorf("%w: Config.Rank is %d, but Config.Ranks is missing; set it to the number of ranks, or set neither, and the launcher's environment says both", ErrInvalid, c.Rank)
-	case c.Ranks != 0 && (c.Rank < 0 || c.Rank >= c.Ranks):
+	case c.WorldSize != 0 && (c.Rank < 0 || c.Rank >= c.WorldSize):
 		return nil // validate says so
 	}
 	l, err := c.readEnvironment()
@@ -179,13 +179,13 @@ func (c *Config) fromEnvironment() error {
 	if c.Token != nil {
 		l.Token = c.Token
 	}
-	c.Rank, c.Ranks, c.Token, c.launch = l.Rank, l.Ranks, l.Token, l
+	c.Rank, c.WorldSize, c.Token, c.launch = l.Rank, l.Ranks, l.Token, l
 	return nil
 }
 
 func (c *Config) readEnvironment() (rendezvous.Launch, error) {
-	if c.Ranks != 0 {
-		return rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.Ranks)
+	if c.WorldSize != 0 {
+		return rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
 	}
 	l, found, err := rendezvous.FromEnv(os.Getenv)
 	if err != nil || found {
@@ -211,28 +211,28 @@ func or[T comparable](v, otherwise T) T {
 
 func (c *Config) validate() error {
 	switch {
-	case c.Ranks < 1:
-		return fmt.Errorf("%w: %d ranks; a group has at least 1", ErrInvalid, c.Ranks)
-	case c.Rank < 0 || c.Rank >= c.Ranks:
-		return fmt.Errorf("%w: rank %d of %d; ranks go from 0 to %d", ErrInvalid, c.Rank, c.Ranks, c.Ranks-1)
+	case c.WorldSize < 1:
+		return fmt.Errorf("%w: %d ranks; a group has at least 1", ErrInvalid, c.WorldSize)
+	case c.Rank < 0 || c.Rank >= c.WorldSize:
+		return fmt.Errorf("%w: rank %d of %d; ranks go from 0 to %d", ErrInvalid, c.Rank, c.WorldSize, c.WorldSize-1)
 	case c.Conns < 1 || c.Conns > maxConns:
 		return fmt.Errorf("%w: %d connections per neighbour, want 1 to %d", ErrInvalid, c.Conns, maxConns)
-	case c.Algorithm != "auto" && !slices.Contains(choose.Algorithms(), c.Algorithm):
-		return fmt.Errorf("%w: algorithm %q; there are auto, %s", ErrInvalid, c.Algorithm, strings.Join(choose.Algorithms(), ", "))
-	case c.Reproducible == On && c.Ranks > 2 && choose.Reorders(c.Algorithm):
+	case c.Algorithm != "auto" && !slices.Contains(tuner.Algorithms(), c.Algorithm):
+		return fmt.Errorf("%w: algorithm %q; there are auto, %s", ErrInvalid, c.Algorithm, strings.Join(tuner.Algorithms(), ", "))
+	case c.Reproducible == On && c.WorldSize > 2 && tuner.Reorders(c.Algorithm):
 		return fmt.Errorf("%w: algorithm %s does not add in rank order, as Reproducible asks for; leave one of them out", ErrInvalid, c.Algorithm)
 	case c.Reproducible > Off:
 		return fmt.Errorf("%w: Reproducible is %d; want Default, On or Off", ErrInvalid, c.Reproducible)
-	case c.Store == nil && c.Ranks > 1 && c.launch.Store == "":
-		return fmt.Errorf("%w: %d ranks but no Store to meet in; set Config.Store, or RINGO_STORE in the environment", ErrInvalid, c.Ranks)
+	case c.Store == nil && c.WorldSize > 1 && c.launch.Store == "":
+		return fmt.Errorf("%w: %d ranks but no Store to meet in; set Config.Store, or RINGO_STORE in the environment", ErrInvalid, c.WorldSize)
 	case c.PeerTimeout < 0:
 		return fmt.Errorf("%w: PeerTimeout, or RINGO_PEER_TIMEOUT, is none: give a limit, such as 10s", ErrInvalid)
 	}
 	if err := c.checkDrivers(); err != nil {
 		return err
 	}
-	if c.Order != nil {
-		if err := schedule.CheckOrder(c.Order, c.Ranks); err != nil {
+	if c.RingOrder != nil {
+		if err := schedule.CheckOrder(c.RingOrder, c.WorldSize); err != nil {
 			return fmt.Errorf("%w: ring order: %w", ErrInvalid, err)
 		}
 	}
@@ -259,7 +259,7 @@ func (c *Config) checkDrivers() error {
 // settings lists what must be the same on all ranks: lines of "name=value".
 func (c *Config) settings() string {
 	return fmt.Sprintf("library version=%s\nworld size=%d\nalgorithm=%s\nReproducible=%v\nring order=%v\nsub-chunk in bytes=%d\ndepth=%d\nconnections per neighbour=%d",
-		Version, c.Ranks, c.Algorithm, c.Reproducible, c.Order, c.SubChunk, c.Depth, c.Conns)
+		Version, c.WorldSize, c.Algorithm, c.Reproducible, c.RingOrder, c.SubChunk, c.Depth, c.Conns)
 }
 
 func hostName() string {

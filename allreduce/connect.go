@@ -33,7 +33,7 @@ func (g *Group) connect(ctx context.Context, f *founding) error {
 			return err
 		}
 		if g.c.Rank == 0 {
-			g.c.Log.Warn("a transport does not carry messages between all ranks; another takes its place", "transport", g.layout.messages, "instead", next.messages, "cause", down)
+			g.c.Logger.Warn("a transport does not carry messages between all ranks; another takes its place", "transport", g.layout.messages, "instead", next.messages, "cause", down)
 		}
 		if err := g.use(f, next); err != nil {
 			return err

@@ -16,9 +16,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -132,12 +132,12 @@ func TestAnotherTransport(t *testing.T) {
 			noErrors(t, world(t, 4, allreduce.Config{Drivers: c.drivers, PeerTimeout: c.silence}, func(ctx context.Context, g *allreduce.Group) error {
 				i := g.Info()
 				for _, why := range c.why {
-					if !strings.Contains(i.Why, why) {
-						return fmt.Errorf("%q does not say %q", i.Why, why)
+					if !strings.Contains(i.Reason, why) {
+						return fmt.Errorf("%q does not say %q", i.Reason, why)
 					}
 				}
 				if i.Transport != c.want {
-					return fmt.Errorf("%s, because %s", i.Transport, i.Why)
+					return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
 				}
 				return allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), 100_000), reduce.Sum)
 			}))
@@ -204,7 +204,7 @@ func TestJoinFailures(t *testing.T) {
 						defer others.Done()
 					}
 					defer own.Close()
-					g, err := allreduce.Join(until, allreduce.Config{Rank: rank, Ranks: 3, Store: own, Log: slog.New(slog.DiscardHandler), Drivers: ds, JoinTimeout: c.within})
+					g, err := allreduce.Join(until, allreduce.Config{Rank: rank, WorldSize: 3, Store: own, Logger: slog.New(slog.DiscardHandler), Drivers: ds, JoinTimeout: c.within})
 					if err == nil { // as if the rank had died later
 						err = g.Barrier(until)
 						g.Close()
@@ -237,9 +237,9 @@ func TestStoreEndsLast(t *testing.T) {
 			if round == 0 {
 				c, want = walls, "no route through the wall"
 			}
-			c.Ranks, c.Name, c.Log = 4, fmt.Sprint("round", round), slog.New(slog.DiscardHandler)
+			c.WorldSize, c.Name, c.Logger = 4, fmt.Sprint("round", round), slog.New(slog.DiscardHandler)
 			var all sync.WaitGroup
-			for rank := range c.Ranks {
+			for rank := range c.WorldSize {
 				c := c
 				c.Rank = rank
 				all.Go(func() {

@@ -60,7 +60,7 @@ func namesTheLate(t *testing.T, ranks, late int, within time.Duration, drivers f
 			if rank != late {
 				defer others.Done()
 			}
-			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, Ranks: ranks, Store: own, Log: slog.New(slog.DiscardHandler),
+			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: own, Logger: slog.New(slog.DiscardHandler),
 				Drivers: drivers(rank), JoinTimeout: within})
 			var e *allreduce.RankError
 			if rank != late && (!errors.As(err, &e) || e.Rank != late || !strings.Contains(err.Error(), "timed out after "+within.String())) {

@@ -14,11 +14,11 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -72,7 +72,7 @@ func TestDeviceLostLate(t *testing.T) {
 			}
 			r := sumOn(x)
 			complete := make(chan struct{})
-			r.Then = complete
+			r.DoneEvent = complete
 			err = g.Do(ctx, r)
 			returned.Done()
 			if err != nil {
@@ -220,7 +220,7 @@ func TestDeviceArguments(t *testing.T) {
 		for _, m := range []mem.Memory{x, mem.Of(make([]float32, 1000))} {
 			for _, events := range [][2]reduce.Event{{5, nil}, {nil, 5}} {
 				r := sumOn(m)
-				r.After, r.Then = events[0], events[1]
+				r.WaitEvent, r.DoneEvent = events[0], events[1]
 				if err := g.Do(ctx, r); !errors.Is(err, allreduce.ErrInvalid) {
 					return fmt.Errorf("events %v: %w", events, err)
 				}
@@ -338,7 +338,7 @@ func TestDeviceLateEvent(t *testing.T) {
 			}
 			r := sumOn(x)
 			if g.Rank() == 1 {
-				r.After = make(chan struct{})
+				r.WaitEvent = make(chan struct{})
 			}
 			return g.Do(ctx, r)
 		}) {

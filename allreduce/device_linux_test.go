@@ -15,11 +15,11 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -71,9 +71,9 @@ func by(name string) allreduce.Config {
 	case "direct":
 		return allreduce.Config{Drivers: []transport.Driver{reaching{drivers()["tcp"]()}}}
 	case "hosted":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Route: allreduce.Hosted}
+		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, GPUPath: allreduce.HostReduction}
 	case "staged":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Route: allreduce.Staged}
+		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, GPUPath: allreduce.HostStaging}
 	}
 	return allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}
 }
@@ -159,7 +159,7 @@ func (x exchange) compare(ctx context.Context, g *allreduce.Group, d *reducetest
 	request.Src, request.Dst = src.Slice(srcAt, source), dst.Slice(dstAt, result)
 	complete := make(chan struct{})
 	if x.event && result > 0 && dst.Kind() == mem.OnDevice {
-		request.Then = complete
+		request.DoneEvent = complete
 	} else {
 		close(complete)
 	}
@@ -189,7 +189,7 @@ func TestDeviceRandom(t *testing.T) {
 		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
 		way := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
 		c := by(way)
-		c.SubChunk, c.Depth, c.Conns, c.RegisterFrom, c.Stages = one(1000, 4<<10, 64<<10, 0), rnd.IntN(4), one(1, 2, 3), one(0, 1, -1), rnd.IntN(4) == 0
+		c.SubChunk, c.Depth, c.Conns, c.RegisterThreshold, c.CollectStats = one(1000, 4<<10, 64<<10, 0), rnd.IntN(4), one(1, 2, 3), one(0, 1, -1), rnd.IntN(4) == 0
 		c.Algorithm = []string{"auto", "chain", "ring"}[rnd.IntN(3)]
 		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, way, c.Algorithm, c.SubChunk, c.Depth, c.Conns)
 		var plan []exchange
@@ -227,7 +227,7 @@ func TestDeviceEvents(t *testing.T) {
 					return err
 				}
 				written, complete := make(chan struct{}), make(chan struct{})
-				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, After: written, Then: complete})
+				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, WaitEvent: written, DoneEvent: complete})
 				if err != nil {
 					return err
 				}
@@ -267,7 +267,7 @@ func TestDeviceLeavesEarly(t *testing.T) {
 				}
 				copy(d.Host(x), mem.Of(reducetest.Noise(g.Rank()+2*round, n)).Bytes())
 				results, complete = append(results, x), append(complete, make(chan struct{}))
-				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, Then: complete[round]})
+				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, DoneEvent: complete[round]})
 				if err != nil {
 					return err
 				}
@@ -355,7 +355,7 @@ func TestDeviceTransfers(t *testing.T) {
 func TestDeviceCopiesNothing(t *testing.T) {
 	leak.Check(t)
 	c := by("direct")
-	c.Stages = true
+	c.CollectStats = true
 	devices := newDevices(t, 4)
 	noErrors(t, onHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
@@ -372,7 +372,7 @@ func TestDeviceCopiesNothing(t *testing.T) {
 		if err := g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}); err != nil {
 			return err
 		}
-		for i, n := range g.Stages().Bytes {
+		for i, n := range g.Stats().Bytes {
 			if stage := allreduce.Stage(i); stage.String() == "copy" {
 				assert.Zero(t, n, "rank %d: bytes copied", g.Rank())
 			}

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/internal/env"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -17,8 +17,8 @@ var warnOfUnknown sync.Once
 
 // fromVariables fills in what the program leaves to the user of a launcher.
 func (c *Config) fromVariables() (err error) {
-	if c.Log == nil {
-		if c.Log, err = env.Logger(slog.Default()); err != nil {
+	if c.Logger == nil {
+		if c.Logger, err = env.Logger(slog.Default()); err != nil {
 			return fmt.Errorf("%w: environment: %w", ErrInvalid, err)
 		}
 	}
@@ -35,13 +35,13 @@ func (c *Config) fromVariables() (err error) {
 	}
 	if text := os.Getenv("RINGO_HINT"); text != "" && c.Hint == nil { // all ranks look for the labels that it names
 		if c.Hint, err = placement.ParseHint([]byte(text)); err != nil && c.Rank == 0 { // it is advice: the job can do without
-			c.Log.Warn("environment: RINGO_HINT is no hint", "cause", err)
+			c.Logger.Warn("environment: RINGO_HINT is no hint", "cause", err)
 		}
 	}
 	if file := os.Getenv("RINGO_PROFILE"); file != "" && c.Profile == nil && c.Rank == 0 {
 		text, err := os.ReadFile(file)
 		if err == nil {
-			c.Profile, err = choose.Parse(text)
+			c.Profile, err = tuner.Parse(text)
 		}
 		if err != nil {
 			return fmt.Errorf("%w: environment: RINGO_PROFILE=%s: %w", ErrInvalid, file, err)
@@ -50,7 +50,7 @@ func (c *Config) fromVariables() (err error) {
 	if c.Rank == 0 {
 		warnOfUnknown.Do(func() {
 			for _, complaint := range env.Unknown(os.Environ()) {
-				c.Log.Warn("environment: " + complaint)
+				c.Logger.Warn("environment: " + complaint)
 			}
 		})
 	}

@@ -21,12 +21,12 @@ func TestVariables(t *testing.T) {
 	assert.Equal(t, 7*time.Second, c.JoinTimeout)
 	assert.Negative(t, c.OpTimeout)
 	assert.Equal(t, time.Second, c.PeerTimeout)
-	assert.False(t, c.Log.Enabled(t.Context(), slog.LevelWarn))
+	assert.False(t, c.Logger.Enabled(t.Context(), slog.LevelWarn))
 
 	own := slog.New(slog.DiscardHandler)
-	c, err = Config{Log: own}.complete()
+	c, err = Config{Logger: own}.complete()
 	require.NoError(t, err)
-	assert.Same(t, own, c.Log)
+	assert.Same(t, own, c.Logger)
 
 	for name, value := range map[string]string{"RINGO_PEER_TIMEOUT": "none", "RINGO_JOIN_TIMEOUT": "30", "RINGO_LOG": "x"} {
 		t.Run(name, func(t *testing.T) {

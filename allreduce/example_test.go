@@ -37,7 +37,7 @@ func Example_twoRanks() {
 	var ranks sync.WaitGroup
 	for rank := range sums {
 		ranks.Go(func() {
-			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, Ranks: 2, Store: meet.Client()})
+			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client()})
 			if err != nil {
 				log.Fatal(err)
 			}

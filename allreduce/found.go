@@ -7,24 +7,24 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // founding is a Group under construction: what its ranks bring, and what must be undone if it fails.
 type founding struct {
 	c       Config
-	world   *world.World
+	world   *membership.World
 	id      uint64
 	consult consult
 	seat    int               // see member
 	refused []refusal         // transports that do not join these ranks, as is known already
 	tried   bool              // the ranks have tried their connections, in another group
-	profile *choose.Profile   // which all ranks have already; nil: rank 0 tells its own
+	profile *tuner.Profile    // which all ranks have already; nil: rank 0 tells its own
 	open    map[string]opened // by transport name
 	me      member
 }
@@ -87,7 +87,7 @@ func (f *founding) openTransports(ctx context.Context) error {
 	if f.profile != nil {
 		f.me.Profile = nil
 	}
-	id := transport.Identity{Job: f.id, Token: f.world.Token(f.c.Token), Rank: f.c.Rank, Ranks: f.c.Ranks, Log: f.c.Log, PeerTimeout: f.c.PeerTimeout,
+	id := transport.Identity{Job: f.id, Token: f.world.Token(f.c.Token), Rank: f.c.Rank, Ranks: f.c.WorldSize, Log: f.c.Logger, PeerTimeout: f.c.PeerTimeout,
 		Via: rendezvous.Reached(f.world.Store())}
 	var failures []error
 	for _, d := range f.c.Drivers {
@@ -98,7 +98,7 @@ func (f *founding) openTransports(ctx context.Context) error {
 			return err
 		default: // whatever it is, the next may work
 			if !errors.Is(err, transport.ErrNotSupported) { // which is no surprise
-				f.c.Log.Warn("a transport does not open here; another takes its place", "transport", d.Name(), "rank", f.c.Rank, "cause", err)
+				f.c.Logger.Warn("a transport does not open here; another takes its place", "transport", d.Name(), "rank", f.c.Rank, "cause", err)
 			}
 			f.me.Gone = append(f.me.Gone, fmt.Sprintf("%s: %v", d.Name(), err))
 			failures = append(failures, err)
@@ -182,7 +182,7 @@ func (g *Group) establish(ctx context.Context, f *founding, l layout) error {
 		return err
 	}
 	if why != "" {
-		g.c.Log.Warn("ranks cannot share memory; messages take its place", "transport", l.memory, "cause", why)
+		g.c.Logger.Warn("ranks cannot share memory; messages take its place", "transport", l.memory, "cause", why)
 		if l, err = l.without(g.members, l.memory, why); err != nil {
 			return err
 		}

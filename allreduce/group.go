@@ -9,16 +9,16 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/node"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // Group is this rank's membership in a group of ranks. Its methods may be called
@@ -50,10 +50,10 @@ type charter struct {
 	c       Config
 	asked   Config // c, before the library chose what was left to it
 	id      uint64 // the same on all ranks, and on no other group
-	world   *world.World
+	world   *membership.World
 	members []member
 	layout  layout
-	profile *choose.Profile
+	profile *tuner.Profile
 	places  []string            // where each rank runs, as in Info
 	nodes   placement.Placement // the same in the profile's topology, or nil
 	born    time.Time
@@ -81,7 +81,7 @@ type life struct {
 type lines struct {
 	tr        transport.Transport               // of messages
 	direct    transport.Transport               // on which ranks share memory, when that is another
-	share     *node.Share                       // with whom this rank shares memory, or nil
+	share     *intranode.Share                  // with whom this rank shares memory, or nil
 	listener  transport.Listener                // of tr
 	early     map[transport.Peer]transport.Conn // from ranks that are ahead
 	greetings transport.MemoryRegion            // the first messages on connections that are being opened
@@ -99,86 +99,86 @@ type planner struct {
 // holdings is the memory that the group has or knows.
 type holdings struct {
 	pool       *mem.Pool
-	word       *mem.Slot // one byte, of barriers
-	barrier    *Repeated // nil: there was none yet
+	word       *mem.Slot   // one byte, of barriers
+	barrier    *Persistent // nil: there was none yet
 	registered []*known
 	slabs      []*slab
 	buffers    map[uintptr]*Buffer     // by address
 	loose      [2]staging.Unregistered // the running collective's source and result, if they are not registered
 	regulars   regulars
-	repeated   []*Repeated // that are open
-	sharesAll  bool        // registered memory is memory that others can address
-	pins       bool        // registering memory takes time, and there may be too much of it
+	repeated   []*Persistent // that are open
+	sharesAll  bool          // registered memory is memory that others can address
+	pins       bool          // registering memory takes time, and there may be too much of it
 }
 
 // Rank is this rank, from 0 to Size-1.
 func (g *Group) Rank() int { return g.c.Rank }
 
 // Size is the world size.
-func (g *Group) Size() int { return g.c.Ranks }
+func (g *Group) Size() int { return g.c.WorldSize }
 
 // Info describes a group, for logs and reports.
 type Info struct {
 	Version   string
 	Transport string // in use: "tcp", or "shm+tcp" for within and between hosts
-	Why       string // why it was picked
+	Reason    string // why it was picked
 	// Network is what messages take between hosts, and how fast that claims to be, as in "eth0 10.0.0.5/24,
 	// 100 Gbit/s". Empty where the transport does not say.
 	Network   string
 	Algorithm string // as configured: "auto" or a name
 	// Reproducible says whether every element is summed in rank order.
 	Reproducible bool
-	// Team is the ranks that share memory with this one, itself included.
-	Team     []int
-	Profile  string // the cost model's name
-	SubChunk int    // bytes
-	Depth    int
-	Conns    int
-	Hosts    []string // by rank
-	// Places is where each rank runs in the cluster, as in "block=b1/rack=r7/node=n3", or "" if nothing says it; see
+	// LocalRanks is the ranks that share memory with this one, itself included.
+	LocalRanks []int
+	Profile    string // the cost model's name
+	SubChunk   int    // bytes
+	Depth      int
+	Conns      int
+	Hosts      []string // by rank
+	// Locations is where each rank runs in the cluster, as in "block=b1/rack=r7/node=n3", or "" if nothing says it; see
 	// docs/PLACEMENT.md. Order is the order of the ranks around a ring that follows from it.
-	Places    []string
-	Order     []int
+	Locations []string
+	RingOrder []int
 	PoolLimit int // most bytes beyond the caller's buffers
 }
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	i := Info{Version: Version, Transport: g.layout.name(), Why: g.layout.why, Algorithm: g.c.Algorithm, Reproducible: g.c.Reproducible != Off,
+	i := Info{Version: Version, Transport: g.layout.name(), Reason: g.layout.why, Algorithm: g.c.Algorithm, Reproducible: g.c.Reproducible != Off,
 		Profile: g.profile.Name, SubChunk: g.c.SubChunk, Depth: g.c.Depth, Conns: g.c.Conns, PoolLimit: PoolLimit}
 	if n, ok := g.tr.(interface{ Network() string }); ok {
 		i.Network = n.Network()
 	}
 	if g.share != nil {
-		i.Team = slices.Clone(g.share.Ranks)
+		i.LocalRanks = slices.Clone(g.share.Ranks)
 	}
 	for _, m := range g.members {
 		i.Hosts = append(i.Hosts, m.Host)
 	}
-	i.Places, i.Order = slices.Clone(g.places), slices.Clone(g.c.Order)
+	i.Locations, i.RingOrder = slices.Clone(g.places), slices.Clone(g.c.RingOrder)
 	return i
 }
 
-// Stages says how the messages of a rank spent their time.
-type Stages = meter.Stages
+// Stats says how the messages of a rank spent their time.
+type Stats = trace.Stages
 
 // Span is a sub-chunk in a Stage.
-type Span = meter.Span
+type Span = trace.Span
 
 // Stage is something that happens to a sub-chunk, such as being registered or sent.
-type Stage = meter.Stage
+type Stage = trace.Stage
 
-// Stages returns what was measured since the last call, if Config.Stages is set. It waits
+// Stats returns what was measured since the last call, if Config.Stages is set. It waits
 // for a running collective.
-func (g *Group) Stages() Stages {
+func (g *Group) Stats() Stats {
 	if g.take() != nil { // an operator asks
-		return Stages{}
+		return Stats{}
 	}
 	defer g.turn.Unlock()
 	if r := g.runner.Load(); r != nil {
 		return r.TakeStages()
 	}
-	return Stages{}
+	return Stats{}
 }
 
 // dead is the error of a group that ended, or nil.

@@ -10,10 +10,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // newcomer is a process that came when the group was there already, to take the place of one that died.
@@ -37,7 +37,7 @@ const lateTime = 300 * time.Millisecond
 
 // meetLate waits for the next meeting, as after the others have closed a group, or until they let this process into
 // the one that they have, whichever comes first.
-func meetLate(ctx context.Context, w *world.World, c Config, turn int) (*Group, error) {
+func meetLate(ctx context.Context, w *membership.World, c Config, turn int) (*Group, error) {
 	waiting, stop := context.WithCancelCause(ctx)
 	admitted := make(chan []byte, 1)
 	var asking sync.WaitGroup
@@ -59,22 +59,22 @@ func meetLate(ctx context.Context, w *world.World, c Config, turn int) (*Group, 
 		return nil, fmt.Errorf("what lets this process in: %w", err)
 	}
 	seat := c.Rank
-	c.Rank, c.Ranks, c.Order = a.Rank, a.Ranks, nil
+	c.Rank, c.WorldSize, c.RingOrder = a.Rank, a.Ranks, nil
 	w.Stay()
 	f := &founding{c: c, world: w, id: a.Group, consult: storeConsult(w, &c, fmt.Sprintf("%x", a.Group)), seat: seat}
 	return f.found(ctx)
 }
 
 // askToBeLetIn returns the admission, or nil when ctx ends before.
-func askToBeLetIn(ctx context.Context, w *world.World, c *Config) []byte {
+func askToBeLetIn(ctx context.Context, w *membership.World, c *Config) []byte {
 	select {
 	case <-time.After(lateTime):
 	case <-ctx.Done():
 		return nil
 	}
-	c.Log.Info("a group has formed before this process came; it waits for the next one, or for Group.Grow on the ranks of the first", "rank", c.Rank, "name", c.Name)
+	c.Logger.Info("a group has formed before this process came; it waits for the next one, or for Group.Grow on the ranks of the first", "rank", c.Rank, "name", c.Name)
 	arrival, _ := json.Marshal(newcomer{Process: w.ID(), Who: w.Who(), Name: c.Name, Seat: c.Rank}) // cannot fail: strings and numbers only
-	if w.Tell(ctx, world.News{Kind: world.Arrival, Process: w.ID(), Text: string(arrival)}) != nil {
+	if w.Tell(ctx, membership.News{Kind: membership.Arrival, Process: w.ID(), Text: string(arrival)}) != nil {
 		return nil // who meets the others finds out
 	}
 	b, err := w.Store().Get(ctx, admissionKey(w.ID()))
@@ -87,7 +87,7 @@ func askToBeLetIn(ctx context.Context, w *world.World, c *Config) []byte {
 var errAdmitted = errors.New("let into a running group")
 
 // arrived remembers a newcomer. The group's World calls it.
-func (g *Group) arrived(n world.News) {
+func (g *Group) arrived(n membership.News) {
 	var c newcomer
 	if json.Unmarshal([]byte(n.Text), &c) != nil || c.Name != g.c.Name {
 		return
@@ -160,14 +160,14 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 		g.gone(c.Process)
 	}
 	f := g.offspring([]int{g.c.Rank}, id)
-	f.c.Rank, f.c.Ranks, f.c.Order = slices.Index(all, place{g.members[g.c.Rank].Seat, g.c.Rank}), len(all), nil
+	f.c.Rank, f.c.WorldSize, f.c.RingOrder = slices.Index(all, place{g.members[g.c.Rank].Seat, g.c.Rank}), len(all), nil
 	f.consult = storeConsult(g.world, &f.c, fmt.Sprintf("%x", id))
 	_, era := g.world.Now()
 	ctx, stop := g.mourn(ctx, ms, era)
 	defer stop()
 	child, err := f.found(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("grow the group of %d ranks by %d: %w", g.c.Ranks, len(in), err)
+		return nil, fmt.Errorf("grow the group of %d ranks by %d: %w", g.c.WorldSize, len(in), err)
 	}
 	return child, nil
 }

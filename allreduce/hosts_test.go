@@ -13,9 +13,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/allreduce/defaults"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -42,7 +42,7 @@ func onHosts(t *testing.T, sizes []int, base allreduce.Config, f func(ctx contex
 			me := rank
 			wg.Go(func() {
 				c := base
-				c.Rank, c.Ranks, c.Store, c.Log = me, ranks, meet.Client(), slog.New(slog.DiscardHandler)
+				c.Rank, c.WorldSize, c.Store, c.Logger = me, ranks, meet.Client(), slog.New(slog.DiscardHandler)
 				if c.Drivers == nil {
 					c.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 				}
@@ -76,7 +76,7 @@ func TestHosts(t *testing.T) {
 					c.Reproducible = allreduce.Off
 				}
 				noErrors(t, onHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
-					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Why, "hosts") {
+					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
 						return fmt.Errorf("%+v", info)
 					}
 					if err := everyCollective(ctx, g); err != nil {
@@ -140,8 +140,8 @@ func TestTimeoutOnHosts(t *testing.T) {
 func TestGoroutines(t *testing.T) {
 	leak.Check(t)
 	noErrors(t, world(t, 3, allreduce.Config{Drivers: defaults.Drivers()}, func(ctx context.Context, g *allreduce.Group) error {
-		if i := g.Info(); i.Transport != "inproc" || i.Why != "all 3 ranks are in one process" {
-			return fmt.Errorf("%s, because %s", i.Transport, i.Why)
+		if i := g.Info(); i.Transport != "inproc" || i.Reason != "all 3 ranks are in one process" {
+			return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))

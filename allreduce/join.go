@@ -9,10 +9,10 @@ import (
 	"os"
 	"time"
 
-	"github.com/ringo-ccl/ringo/choose"
-	"github.com/ringo-ccl/ringo/internal/place"
+	"github.com/ringo-ccl/ringo/internal/locality"
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // Join meets the other ranks and returns the group of all. All ranks must call it. It ends when all have
@@ -30,27 +30,27 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Reproducible == Default && c.Ranks > 2 && c.Rank == 0 && choose.Reorders(c.Algorithm) {
-		c.Log.Warn("the algorithm does not add in rank order, so others do what adds; set Config.Reproducible to Off to have it", "algorithm", c.Algorithm)
+	if c.Reproducible == Default && c.WorldSize > 2 && c.Rank == 0 && tuner.Reorders(c.Algorithm) {
+		c.Logger.Warn("the algorithm does not add in rank order, so others do what adds; set Config.Reproducible to Off to have it", "algorithm", c.Algorithm)
 	}
 	ctx, cancel := c.joinContext(ctx)
 	defer cancel()
-	if c.place, err = place.Of(ctx, os.Getenv, c.Hint); err != nil {
-		c.Log.Warn("this rank does not know its place in the cluster, or less of it than it could", "rank", c.Rank, "cause", err)
+	if c.place, err = locality.Of(ctx, os.Getenv, c.Hint); err != nil {
+		c.Logger.Warn("this rank does not know its place in the cluster, or less of it than it could", "rank", c.Rank, "cause", err)
 	}
 	g, err := join(ctx, c)
 	if err != nil {
-		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.Ranks, err)
+		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, err)
 	}
 	hosts := len(grouped(g.members, (*member).machine))
 	if i := g.Info(); hosts > 1 && c.Rank == 0 {
-		c.Log.Info("joined", "ranks", c.Ranks, "hosts", hosts, "transport", i.Transport, "network", i.Network, "why", i.Why)
+		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "why", i.Reason)
 	}
 	if c.Rank == 0 && c.Hint != nil {
 		g.compareHint()
 	}
 	if hosts > 1 && len(g.world.Token(c.Token)) == 0 {
-		c.Log.Warn("the job has no token: whoever reaches one of its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
+		c.Logger.Warn("the job has no token: whoever reaches one of its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
 	}
 	return g, nil
 }
@@ -78,7 +78,7 @@ func join(ctx context.Context, c Config) (*Group, error) {
 		}
 		if first == nil {
 			first = err
-			c.Log.Info("the store ended while ranks were meeting; this rank waits for the next", "rank", c.Rank, "cause", err)
+			c.Logger.Info("the store ended while ranks were meeting; this rank waits for the next", "rank", c.Rank, "cause", err)
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
@@ -89,7 +89,7 @@ func join(ctx context.Context, c Config) (*Group, error) {
 
 // enter enters the world that there is now, and meets the others there.
 func enter(ctx context.Context, c Config) (*Group, error) {
-	w, err := world.Enter(ctx, world.Config{Store: c.Store, Launch: c.launch, Log: c.Log})
+	w, err := membership.Enter(ctx, membership.Config{Store: c.Store, Launch: c.launch, Log: c.Logger})
 	if err != nil {
 		return nil, err
 	}
@@ -102,19 +102,19 @@ func enter(ctx context.Context, c Config) (*Group, error) {
 
 // meet makes the group with the ranks that come to the same meeting. Meetings of one name are
 // numbered: the first that has not been held yet is this one.
-func meet(ctx context.Context, w *world.World, c Config) (*Group, error) {
-	held, err := w.Store().List(ctx, world.Held("members/"+c.Name+"/"))
+func meet(ctx context.Context, w *membership.World, c Config) (*Group, error) {
+	held, err := w.Store().List(ctx, membership.Held("members/"+c.Name+"/"))
 	if err != nil {
 		return nil, err
 	}
-	if len(held) > 0 && c.Ranks > 1 {
+	if len(held) > 0 && c.WorldSize > 1 {
 		return meetLate(ctx, w, c, len(held)+1)
 	}
 	return meetAt(ctx, w, c, len(held)+1)
 }
 
 // meetAt makes the group of the first meeting from turn on in which this process does not take part yet.
-func meetAt(ctx context.Context, w *world.World, c Config, turn int) (*Group, error) {
+func meetAt(ctx context.Context, w *membership.World, c Config, turn int) (*Group, error) {
 	for ; ; turn++ {
 		name := fmt.Sprintf("%s/%d", c.Name, turn)
 		id, err := identify(ctx, w, name)
@@ -123,14 +123,14 @@ func meetAt(ctx context.Context, w *world.World, c Config, turn int) (*Group, er
 		}
 		w.Stay()
 		f := &founding{c: c, world: w, id: id, consult: storeConsult(w, &c, name), seat: c.Rank}
-		if g, err := f.found(ctx); !errors.Is(err, world.ErrSeated) { // as when this process joins twice at once
+		if g, err := f.found(ctx); !errors.Is(err, membership.ErrSeated) { // as when this process joins twice at once
 			return g, err
 		}
 	}
 }
 
 // identify agrees on a group's number: the first rank to come chooses it.
-func identify(ctx context.Context, w *world.World, name string) (uint64, error) {
+func identify(ctx context.Context, w *membership.World, name string) (uint64, error) {
 	var mine [8]byte
 	rand.Read(mine[:])
 	id, err := w.Store().Put(ctx, "group/"+name, mine[:])
@@ -148,14 +148,14 @@ func identify(ctx context.Context, w *world.World, name string) (uint64, error) 
 type consult func(ctx context.Context, about string, mine []byte) ([][]byte, error)
 
 // storeConsult is the consult of ranks that have only the store in common.
-func storeConsult(w *world.World, c *Config, name string) consult {
-	rank, ranks := c.Rank, c.Ranks
+func storeConsult(w *membership.World, c *Config, name string) consult {
+	rank, ranks := c.Rank, c.WorldSize
 	return func(ctx context.Context, about string, mine []byte) ([][]byte, error) {
 		start := time.Now()
-		return w.Exchange(ctx, world.Exchange{Name: about + "/" + name, Rank: rank, Ranks: ranks, Value: mine,
+		return w.Exchange(ctx, membership.Exchange{Name: about + "/" + name, Rank: rank, Ranks: ranks, Value: mine,
 			Waiting: func(missing []int) {
 				if rank == 0 || missing[0] == 0 && rank == 1 {
-					c.Log.Info(about+": "+rendezvous.MissingSentence(ranks, missing), "for", time.Since(start).Round(time.Second))
+					c.Logger.Info(about+": "+rendezvous.MissingSentence(ranks, missing), "for", time.Since(start).Round(time.Second))
 				}
 			}})
 	}

@@ -35,9 +35,9 @@ func joinAll(t *testing.T, configs ...allreduce.Config) []error {
 	var wg sync.WaitGroup
 	for rank, c := range configs {
 		wg.Go(func() {
-			c.Rank, c.Ranks, c.Store = rank, len(configs), meet.Client()
-			if c.Log == nil {
-				c.Log = slog.New(slog.DiscardHandler)
+			c.Rank, c.WorldSize, c.Store = rank, len(configs), meet.Client()
+			if c.Logger == nil {
+				c.Logger = slog.New(slog.DiscardHandler)
 			}
 			defer c.Store.Close()
 			g, err := allreduce.Join(t.Context(), c)
@@ -102,7 +102,7 @@ func TestRefusedTransport(t *testing.T) {
 	leak.Check(t)
 	var log bytes.Buffer
 	over := drivers()["tcp"]()
-	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{over}, over}, Log: slog.New(slog.NewTextHandler(&log, nil))}
+	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{over}, over}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	noErrors(t, joinAll(t, c, c))
 	assert.Contains(t, log.String(), "the sandbox has no shared memory")
 }
@@ -127,7 +127,7 @@ func TestOrder(t *testing.T) {
 			inout[i] += 10 * in[i]
 		}
 	})
-	noErrors(t, world(t, 4, allreduce.Config{Order: []int{2, 0, 3, 1}}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 4, allreduce.Config{RingOrder: []int{2, 0, 3, 1}}, func(ctx context.Context, g *allreduce.Group) error {
 		x := []int64{int64(g.Rank()), 1, 1, 1, 1}
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err
@@ -177,7 +177,7 @@ func TestCloseLeavesNoWill(t *testing.T) {
 	for rank := range errs {
 		wg.Go(func() {
 			client := meet.Client()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, Ranks: 2, Store: client, Log: slog.New(slog.DiscardHandler)})
+			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 2, Store: client, Logger: slog.New(slog.DiscardHandler)})
 			if err != nil {
 				errs[rank] = err
 				return
@@ -253,22 +253,22 @@ func TestStoreAloneIsNoGroup(t *testing.T) {
 
 func TestConfigSaysWhatIsWrong(t *testing.T) {
 	for want, c := range map[string]allreduce.Config{
-		"rank 3 of 3":                {Rank: 3, Ranks: 3},
-		"rank -1 of 3":               {Rank: -1, Ranks: 3},
-		"-2 ranks":                   {Ranks: -2},
-		"no Store to meet in":        {Ranks: 2},
-		"100 connections":            {Ranks: 1, Conns: 100},
-		"depth 33":                   {Ranks: 1, Depth: 33},
-		"sub-chunk of 1 bytes":       {Ranks: 1, SubChunk: 1},
-		"of scratch memory":          {Ranks: 1, SubChunk: 1 << 30},
-		`algorithm "tree"`:           {Ranks: 1, Algorithm: "tree"},
-		"the order lists 2 ranks":    {Ranks: 1, Order: []int{0, 1}},
+		"rank 3 of 3":                {Rank: 3, WorldSize: 3},
+		"rank -1 of 3":               {Rank: -1, WorldSize: 3},
+		"-2 ranks":                   {WorldSize: -2},
+		"no Store to meet in":        {WorldSize: 2},
+		"100 connections":            {WorldSize: 1, Conns: 100},
+		"depth 33":                   {WorldSize: 1, Depth: 33},
+		"sub-chunk of 1 bytes":       {WorldSize: 1, SubChunk: 1},
+		"of scratch memory":          {WorldSize: 1, SubChunk: 1 << 30},
+		`algorithm "tree"`:           {WorldSize: 1, Algorithm: "tree"},
+		"the order lists 2 ranks":    {WorldSize: 1, RingOrder: []int{0, 1}},
 		"Config.Ranks is missing":    {Rank: 1},
 		"Config.Store is set, but":   {Store: rendezvous.NewMemory().Client()},
-		"Config.Drivers is empty":    {Ranks: 1, Drivers: []transport.Driver{}},
-		"Config.Drivers[0] is nil":   {Ranks: 1, Drivers: []transport.Driver{nil}},
-		"two that are called tcp":    {Ranks: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
-		"does not add in rank order": {Ranks: 3, Store: rendezvous.NewMemory().Client(), Algorithm: "ring", Reproducible: allreduce.On},
+		"Config.Drivers is empty":    {WorldSize: 1, Drivers: []transport.Driver{}},
+		"Config.Drivers[0] is nil":   {WorldSize: 1, Drivers: []transport.Driver{nil}},
+		"two that are called tcp":    {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
+		"does not add in rank order": {WorldSize: 3, Store: rendezvous.NewMemory().Client(), Algorithm: "ring", Reproducible: allreduce.On},
 	} {
 		g, err := allreduce.Join(t.Context(), c)
 		if err == nil {
@@ -283,7 +283,7 @@ func TestConfigSaysWhatIsWrong(t *testing.T) {
 func TestJoinNamesTheMissing(t *testing.T) {
 	leak.Check(t)
 	meet := rendezvous.NewMemory()
-	_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: 1, Ranks: 4, Store: meet.Client(), JoinTimeout: 50 * time.Millisecond, Log: slog.New(slog.DiscardHandler)})
+	_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: 1, WorldSize: 4, Store: meet.Client(), JoinTimeout: 50 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)})
 	require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
 }
 
@@ -294,7 +294,7 @@ func TestJoinComparesSettings(t *testing.T) {
 	var wg sync.WaitGroup
 	for rank := range errs {
 		wg.Go(func() {
-			c := allreduce.Config{Rank: rank, Ranks: 2, Store: meet.Client(), Depth: 2 + rank, Log: slog.New(slog.DiscardHandler)}
+			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client(), Depth: 2 + rank, Logger: slog.New(slog.DiscardHandler)}
 			g, err := allreduce.Join(t.Context(), c)
 			if err == nil {
 				g.Close()

@@ -9,14 +9,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/internal/wire"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // findLate asks every rank what it is doing. It returns who holds up the others in collective seq, or -1
 // if no single rank does, and why, in a clause. If ranks call different things there, it ends the group.
 func (g *Group) findLate(seq uint64) (rank int, why string) {
-	if g.c.Ranks == 1 {
+	if g.c.WorldSize == 1 {
 		return -1, "it waits for nobody"
 	}
 	answers := g.census(lateness, seq)
@@ -104,8 +104,8 @@ func (g *Group) complain(seq uint64, waited time.Duration) {
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, whom, waited.Round(time.Second), why)
 	ctx, cancel := context.WithTimeout(g.quit, settleTime)
 	defer cancel()
-	if g.c.Ranks == 1 || g.world.Tell(ctx, world.News{Kind: world.Notice, Group: g.id, Text: text}) != nil {
-		g.c.Log.Warn(text, "rank", g.c.Rank) // nobody else will
+	if g.c.WorldSize == 1 || g.world.Tell(ctx, membership.News{Kind: membership.Notice, Group: g.id, Text: text}) != nil {
+		g.c.Logger.Warn(text, "rank", g.c.Rank) // nobody else will
 	}
 }
 
@@ -165,11 +165,11 @@ func (g *Group) census(about string, seq uint64) map[int]status {
 	defer cancel()
 	where := g.questions.next(about, g.id, seq)
 	answers := map[int]status{}
-	if g.world.Tell(ctx, world.News{Kind: world.Question, Group: g.id, Text: where}) != nil {
+	if g.world.Tell(ctx, membership.News{Kind: membership.Question, Group: g.id, Text: where}) != nil {
 		return answers
 	}
 	store := g.world.Store()
-	all, err := store.Collect(ctx, where+"/", g.c.Ranks)
+	all, err := store.Collect(ctx, where+"/", g.c.WorldSize)
 	if err == nil {
 		for rank, b := range all {
 			answers[rank] = decodeStatus(b)

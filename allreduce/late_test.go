@@ -47,7 +47,7 @@ func TestLateTwice(t *testing.T) {
 		ranks.Go(func() {
 			client := meet.Client()
 			defer client.Close()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, Ranks: 3, OpTimeout: 200 * time.Millisecond, Log: slog.New(slog.DiscardHandler),
+			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 3, OpTimeout: 200 * time.Millisecond, Logger: slog.New(slog.DiscardHandler),
 				Store: hesitant{client, func() { asked.Do(func() { close(enter) }) }, ended}})
 			if err != nil {
 				t.Error(err)

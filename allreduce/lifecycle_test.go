@@ -56,7 +56,7 @@ func calls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allr
 		"Registration.Close": r.Close,
 		"descriptions": func() error {
 			_, _, _, _ = g.Rank(), g.Size(), g.Info(), b.Memory()
-			g.Stages()
+			g.Stats()
 			return nil
 		},
 	}
@@ -65,7 +65,7 @@ func calls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allr
 // alone is a group of one rank.
 func alone(t *testing.T, d transport.Driver) *allreduce.Group {
 	t.Helper()
-	g, err := allreduce.Join(t.Context(), allreduce.Config{Ranks: 1, Drivers: []transport.Driver{d}, Log: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1, Drivers: []transport.Driver{d}, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	return g
 }

@@ -10,10 +10,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -199,7 +199,7 @@ func (w *row) run(ctx context.Context, g *allreduce.Group, own *rand.Rand) error
 	}
 	copy(src, input)
 	r := allreduce.Request{Collective: w.collective, Type: w.typ, Op: w.op, Root: w.root, Src: mem.Bytes(src), Dst: mem.Bytes(dst)}
-	r.Blocks, r.Inbound = w.lengths(rank)
+	r.Counts, r.RecvCounts = w.lengths(rank)
 	if w.scaled {
 		r.Op = w.op.Times(1 / float64(rank+1))
 	}

@@ -6,24 +6,24 @@ import (
 	"os"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/internal/wire"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // member is what a rank tells all others when it joins.
 type member struct {
-	Process    string          // its World's ID
-	Seat       int             // the rank as which it was started
-	Wire       int             // protocol version
-	Settings   string          // what must be the same: lines of "name=value"
-	Host       string          // its name
-	Machine    string          // the same for ranks that could share memory, if a transport knows
-	PID        int             //
-	Place      string          // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
-	Transports []offer         // that work here, best first
-	Profile    *choose.Profile // rank 0's cost model
-	Gone       []string        // transports that did not open, and why
+	Process    string         // its World's ID
+	Seat       int            // the rank as which it was started
+	Wire       int            // protocol version
+	Settings   string         // what must be the same: lines of "name=value"
+	Host       string         // its name
+	Machine    string         // the same for ranks that could share memory, if a transport knows
+	PID        int            //
+	Place      string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
+	Transports []offer        // that work here, best first
+	Profile    *tuner.Profile // rank 0's cost model
+	Gone       []string       // transports that did not open, and why
 }
 
 // offer is a transport that works for a rank.
@@ -52,7 +52,7 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-func thisMember(c *Config, w *world.World, seat int) member {
+func thisMember(c *Config, w *membership.World, seat int) member {
 	m := member{Process: w.ID(), Seat: seat, Wire: wire.Version, Settings: c.settings(), Host: hostName(), PID: os.Getpid(), Place: c.place}
 	if c.Rank == 0 {
 		m.Profile = c.Profile
@@ -61,7 +61,7 @@ func thisMember(c *Config, w *world.World, seat int) member {
 }
 
 // decodeMembers reads what all ranks say. profile is the one that they have in common already, or nil.
-func decodeMembers(raw [][]byte, profile *choose.Profile) ([]member, error) {
+func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
 	ms := make([]member, len(raw))
 	for rank, b := range raw {
 		if err := ms[rank].decode(b); err != nil {

@@ -19,12 +19,12 @@ func BenchmarkOverhead(b *testing.B) {
 	type group = allreduce.Group
 	for _, c := range []struct {
 		name string
-		run  func(ctx context.Context, g *group, x []float32, o *allreduce.Repeated) error
+		run  func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error
 	}{
-		{"anew", func(ctx context.Context, g *group, x []float32, o *allreduce.Repeated) error {
+		{"anew", func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error {
 			return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 		}},
-		{"prepared", func(ctx context.Context, g *group, x []float32, o *allreduce.Repeated) error { return o.Run(ctx) }},
+		{"prepared", func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error { return o.Run(ctx) }},
 	} {
 		for ranks := 1; ranks <= 2; ranks++ {
 			b.Run(fmt.Sprintf("%s/P=%d", c.name, ranks), func(b *testing.B) {
@@ -33,8 +33,8 @@ func BenchmarkOverhead(b *testing.B) {
 				meet, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
 				for rank := range ranks {
 					wg.Go(func() {
-						g, err := allreduce.Join(b.Context(), allreduce.Config{Rank: rank, Ranks: ranks, Store: meet.Client(),
-							Drivers: []transport.Driver{network}, Log: slog.New(slog.DiscardHandler)})
+						g, err := allreduce.Join(b.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: meet.Client(),
+							Drivers: []transport.Driver{network}, Logger: slog.New(slog.DiscardHandler)})
 						if err != nil {
 							b.Error(err)
 							return

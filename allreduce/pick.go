@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/choose"
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
 // question is what a choice of an algorithm depends on within a group. It is the
@@ -21,7 +21,7 @@ type question struct {
 
 // pick is an answered question.
 type pick struct {
-	choice   choose.Choice
+	choice   tuner.Choice
 	programs *programs
 }
 
@@ -49,15 +49,15 @@ func (g *Group) pick(q question) (*pick, error) {
 	return p, nil
 }
 
-func (g *Group) choose(q question) (choose.Choice, error) {
-	ask := choose.Question{
-		Collective: q.collective, Bytes: q.bytes, SumBytes: q.sums, Ranks: g.c.Ranks,
+func (g *Group) choose(q question) (tuner.Choice, error) {
+	ask := tuner.Query{
+		Collective: q.collective, Bytes: q.bytes, SumBytes: q.sums, Ranks: g.c.WorldSize,
 		Hosts: g.layout.perHost(), HostsConsecutive: consecutive(g.layout.hosts), Nodes: g.nodes, Shared: g.share != nil || g.layout.memory != "",
-		Commutes: q.commutes, Uneven: q.uneven, Reproducible: g.c.Reproducible != Off, Wanted: g.c.Algorithm,
+		Commutative: q.commutes, Uneven: q.uneven, RankOrder: g.c.Reproducible != Off, Algorithm: g.c.Algorithm,
 	}
 	c, err := g.profile.Choose(ask)
-	if err != nil && ask.Wanted != "auto" { // the named one is not for this collective or operator
-		ask.Wanted = "auto"
+	if err != nil && ask.Algorithm != "auto" { // the named one is not for this collective or operator
+		ask.Algorithm = "auto"
 		c, err = g.profile.Choose(ask)
 	}
 	if err != nil {
@@ -73,18 +73,18 @@ func consecutive(hosts [][]int) bool {
 
 // Explain says which algorithm the group runs r with, what it is expected to
 // take, and why. It is the same on all ranks.
-func (g *Group) Explain(r Request) (choose.Choice, error) {
+func (g *Group) Explain(r Request) (tuner.Choice, error) {
 	if err := g.take(); err != nil {
-		return choose.Choice{}, err
+		return tuner.Choice{}, err
 	}
 	defer g.turn.Unlock()
 	l, err := g.layoutOf(&r)
 	if err != nil {
-		return choose.Choice{}, err
+		return tuner.Choice{}, err
 	}
 	p, err := g.pick(g.questionOf(&r, &l))
 	if err != nil {
-		return choose.Choice{}, err
+		return tuner.Choice{}, err
 	}
 	return p.choice, nil
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -96,7 +96,7 @@ func TestUnregisteredBuffer(t *testing.T) {
 				want[i] += v
 			}
 		}
-		noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, RegisterFrom: from}, func(ctx context.Context, g *allreduce.Group) error {
+		noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, RegisterThreshold: from}, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 2*n)
 			if err != nil {
 				return err
@@ -132,13 +132,13 @@ func TestUnregisteredOnHosts(t *testing.T) {
 // two ranks.
 func TestStages(t *testing.T) {
 	const n = 1 << 18
-	noErrors(t, world(t, 2, allreduce.Config{Stages: true}, func(ctx context.Context, g *allreduce.Group) error {
-		g.Stages()
+	noErrors(t, world(t, 2, allreduce.Config{CollectStats: true}, func(ctx context.Context, g *allreduce.Group) error {
+		g.Stats()
 		x := reducetest.Noise(g.Rank(), n)
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err
 		}
-		s := g.Stages()
+		s := g.Stats()
 		for stage, want := range map[string]int64{"register": 0, "copy": 0, "send": 4 * n, "receive": 4 * n, "reduce": 2 * n, "deregister": 0} {
 			for i, bytes := range s.Bytes {
 				if allreduce.Stage(i).String() == stage && (bytes != want || (s.Time[i] > 0) != (want > 0) || s.Time[i] > s.Busy) {
@@ -157,7 +157,7 @@ func TestStages(t *testing.T) {
 		if o := s.Overlap(); o <= 0 || o > 1 {
 			t.Errorf("overlap %v", o)
 		}
-		if again := g.Stages(); again.Busy != 0 || again.Timeline != nil {
+		if again := g.Stats(); again.Busy != 0 || again.Timeline != nil {
 			t.Errorf("%+v after a second call", again)
 		}
 		return nil
@@ -168,7 +168,7 @@ func TestStages(t *testing.T) {
 func TestHalfSumsUnregistered(t *testing.T) {
 	leak.Check(t)
 	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Algorithm: choose.Chain}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Algorithm: tuner.Chain}, func(ctx context.Context, g *allreduce.Group) error {
 		if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum), g.Barrier(ctx)); err != nil {
 			return err
 		}

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/job"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // likeness is what a collective's preparation depends on: not where its buffers
@@ -26,13 +26,13 @@ type likeness struct {
 }
 
 func likenessOf(r *Request) likeness {
-	return likeness{r.Collective, r.Type, r.Op, r.Root, r.Dst.Len(), r.Src.Len(), slices.Clone(r.Blocks), slices.Clone(r.Inbound), r.caller}
+	return likeness{r.Collective, r.Type, r.Op, r.Root, r.Dst.Len(), r.Src.Len(), slices.Clone(r.Counts), slices.Clone(r.RecvCounts), r.caller}
 }
 
 // is says that r has this likeness. It copies nothing: the processor waits for what was just written in smaller parts.
 func (l *likeness) is(r *Request) bool {
 	return l.dst == r.Dst.Len() && l.src == r.Src.Len() && l.collective == r.Collective && l.typ == r.Type && l.op == r.Op && l.root == r.Root && l.caller == r.caller &&
-		(l.blocks == nil) == (r.Blocks == nil) && slices.Equal(l.blocks, r.Blocks) && slices.Equal(l.inbound, r.Inbound)
+		(l.blocks == nil) == (r.Counts == nil) && slices.Equal(l.blocks, r.Counts) && slices.Equal(l.inbound, r.RecvCounts)
 }
 
 // prepared is all about a collective that others like it have in common.
@@ -74,13 +74,13 @@ type recent struct {
 // same says that r is that call.
 func (last *recent) same(r *Request) bool {
 	p := last.prepared
-	return p != nil && r.Dst.Device() == nil && r.Src.Device() == nil && last.dst == r.Dst.Address() && last.src == r.Src.Address() && p.like.is(r) && r.After == nil && r.Then == nil
+	return p != nil && r.Dst.Device() == nil && r.Src.Device() == nil && last.dst == r.Dst.Address() && last.src == r.Src.Address() && p.like.is(r) && r.WaitEvent == nil && r.DoneEvent == nil
 }
 
 // prepare checks r and makes the job for it, without buffers. The result is valid
 // until the next collective.
 func (g *Group) prepare(r *Request) (*prepared, error) {
-	if on := r.Dst.Device(); on != r.Src.Device() || r.After != nil || r.Then != nil {
+	if on := r.Dst.Device(); on != r.Src.Device() || r.WaitEvent != nil || r.DoneEvent != nil {
 		g.dropIgnored(r)
 		if err := checkDevice(r, r.Dst.Device(), r.Src.Device()); err != nil {
 			return nil, err
@@ -127,14 +127,14 @@ func checkDevice(r *Request, on, other mem.Device) error {
 	case other != nil && other != on:
 		return fmt.Errorf("%w: one buffer is on %v and the other on %v; use buffers of one device", ErrInvalid, on, other)
 	}
-	if r.After == nil && r.Then == nil {
+	if r.WaitEvent == nil && r.DoneEvent == nil {
 		return nil
 	}
 	d, ok := on.(reduce.Device)
 	if !ok {
 		return fmt.Errorf("%w: Request.After and Then are for memory of a device", ErrInvalid)
 	}
-	for _, e := range []reduce.Event{r.After, r.Then} {
+	for _, e := range []reduce.Event{r.WaitEvent, r.DoneEvent} {
 		if e == nil {
 			continue
 		}
@@ -159,11 +159,11 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 	p.job = pipeline.Job{Program: k.programs.push, Pull: k.programs.pull, Layout: l, Check: g.checkStamp}
 	f := &wire.Fingerprint{Count: uint64(l.Count), Plan: p.job.Program.Hash, Root: uint32(l.Root), Collective: uint8(r.Collective), Type: uint8(r.Type)}
 	switch {
-	case r.Blocks == nil:
+	case r.Counts == nil:
 	case r.Collective.Pairs(): // the counts are compared pair by pair
 		f.Blocks = 1
 	default:
-		f.Blocks = uint32(digestOf(r.Blocks))
+		f.Blocks = uint32(digestOf(r.Counts))
 	}
 	f.Op = wire.OpName(r.caller)
 	if r.Collective.Reduces() {

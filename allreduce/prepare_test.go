@@ -12,10 +12,10 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -28,7 +28,7 @@ func together(t *testing.T, ranks int, f func(ctx context.Context, g *Group)) {
 		wg.Go(func() {
 			own := meet.Client()
 			defer own.Close()
-			g, err := Join(t.Context(), Config{Rank: rank, Ranks: ranks, Store: own, Drivers: []transport.Driver{driver}, Log: slog.New(slog.DiscardHandler), WarnAfter: 100 * time.Millisecond})
+			g, err := Join(t.Context(), Config{Rank: rank, WorldSize: ranks, Store: own, Drivers: []transport.Driver{driver}, Logger: slog.New(slog.DiscardHandler), WarnAfter: 100 * time.Millisecond})
 			if assert.NoError(t, err) {
 				defer g.Close()
 				f(t.Context(), g)

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/choose"
-	"github.com/ringo-ccl/ringo/program"
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
 // programKey names a compiled plan of the group.
@@ -42,9 +42,9 @@ func (g *Group) compiled(key programKey) (*programs, error) {
 }
 
 func (g *Group) compile(key programKey) (*program.Program, error) {
-	s := schedule.Shape{Ranks: g.c.Ranks, Root: key.root, Hosts: alongRing(g.layout.hosts, g.c.Order)}
-	if key.algorithm == choose.Ring || key.algorithm == choose.Halving { // whose long messages go to neighbours
-		s.Order = g.c.Order
+	s := schedule.Shape{Ranks: g.c.WorldSize, Root: key.root, Hosts: alongRing(g.layout.hosts, g.c.RingOrder)}
+	if key.algorithm == tuner.Ring || key.algorithm == tuner.Halving { // whose long messages go to neighbours
+		s.Order = g.c.RingOrder
 	}
 	rule, err := schedule.Named(key.collective, key.algorithm, s)
 	if err != nil {
@@ -59,8 +59,8 @@ func (g *Group) compile(key programKey) (*program.Program, error) {
 // messages' one, for all or none, Join tries all connections, or those at distances that
 // are powers of two where there are too many.
 func (g *Group) earlyPeers(spare bool) (peers []int) {
-	n, me := g.c.Ranks, g.c.Rank
-	if g.share != nil && len(g.share.Ranks) == n && (g.c.Algorithm == "auto" || g.c.Algorithm == choose.Direct) {
+	n, me := g.c.WorldSize, g.c.Rank
+	if g.share != nil && len(g.share.Ranks) == n && (g.c.Algorithm == "auto" || g.c.Algorithm == tuner.Direct) {
 		return nil
 	}
 	for d := 1; d < n && (d == 1 || spare); {

@@ -16,13 +16,13 @@ import (
 type queue struct {
 	busy    atomic.Bool // something is queued, or runs that was
 	mu      sync.Mutex  // guards what follows, and changes of busy
-	started []*Pending  // those that have not ended, in order
+	started []*Work     // those that have not ended, in order
 	closed  bool
 	driver  sync.WaitGroup
 }
 
-// Pending is a collective that was started.
-type Pending struct {
+// Work is a collective that was started.
+type Work struct {
 	g       *Group
 	ctx     context.Context
 	request Request
@@ -35,20 +35,20 @@ type Pending struct {
 // Start queues a collective and returns at once. It runs in the order of the
 // calls, bounded by ctx. The request's memory must stay untouched until Wait
 // returned the collective's result.
-func (g *Group) Start(ctx context.Context, r Request) (*Pending, error) {
+func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 	if err := g.dead(); err != nil {
 		return nil, err
 	}
 	if _, err := g.layoutOf(&r); err != nil {
 		return nil, err
 	}
-	r.Blocks, r.Inbound = slices.Clone(r.Blocks), slices.Clone(r.Inbound)
+	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
 	return g.enqueue(ctx, r, false), nil
 }
 
 // Wait returns the collective's error when it has ended. If ctx ends before, Wait
 // returns ctx's error and the collective goes on; its own context is Start's.
-func (p *Pending) Wait(ctx context.Context) error {
+func (p *Work) Wait(ctx context.Context) error {
 	select {
 	case <-p.done:
 		return p.err
@@ -66,10 +66,10 @@ func (p *Pending) Wait(ctx context.Context) error {
 }
 
 // Done is closed when the collective has ended.
-func (p *Pending) Done() <-chan struct{} { return p.done }
+func (p *Work) Done() <-chan struct{} { return p.done }
 
-func (g *Group) enqueue(ctx context.Context, r Request, barrier bool) *Pending {
-	p := &Pending{g: g, ctx: ctx, request: r, barrier: barrier, done: make(chan struct{})}
+func (g *Group) enqueue(ctx context.Context, r Request, barrier bool) *Work {
+	p := &Work{g: g, ctx: ctx, request: r, barrier: barrier, done: make(chan struct{})}
 	q := &g.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -101,7 +101,7 @@ func (g *Group) drive() {
 }
 
 // oldest is the next to run. An empty queue becomes idle.
-func (q *queue) oldest() *Pending {
+func (q *queue) oldest() *Work {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.started) == 0 {
@@ -112,25 +112,25 @@ func (q *queue) oldest() *Pending {
 }
 
 // begin says that p may run: it was not withdrawn.
-func (q *queue) begin(p *Pending) bool {
+func (q *queue) begin(p *Work) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p.begun = len(q.started) > 0 && q.started[0] == p
 	return p.begun
 }
 
-func (q *queue) remove(p *Pending) {
+func (q *queue) remove(p *Work) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.started = slices.DeleteFunc(q.started, func(have *Pending) bool { return have == p })
+	q.started = slices.DeleteFunc(q.started, func(have *Work) bool { return have == p })
 }
 
 // withdraw takes p out of the queue, unless it has begun.
-func (q *queue) withdraw(p *Pending) bool {
+func (q *queue) withdraw(p *Work) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !p.begun {
-		q.started = slices.DeleteFunc(q.started, func(have *Pending) bool { return have == p })
+		q.started = slices.DeleteFunc(q.started, func(have *Work) bool { return have == p })
 	}
 	return !p.begun
 }

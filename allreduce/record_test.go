@@ -7,12 +7,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
 func someMember() member {
 	return member{Process: "p", Seat: 3, Wire: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Place: "r/n",
-		Transports: []offer{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: choose.Default(), Gone: []string{"verbs: none", ""}}
+		Transports: []offer{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Gone: []string{"verbs: none", ""}}
 }
 
 // TestMemberRecord: all that a member says arrives.

@@ -5,16 +5,16 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Repeated is a collective that runs again and again on the same buffers, see [Group.Prepare].
-type Repeated struct {
+// Persistent is a collective that runs again and again on the same buffers, see [Group.Prepare].
+type Persistent struct {
 	g         *Group
 	request   Request // which names this in repeated
 	prepared  prepared
@@ -25,7 +25,7 @@ type Repeated struct {
 
 // Prepare checks r once and registers its buffers, for a collective that runs many times: of a few bytes it then takes about a quarter
 // less time. It tells other ranks nothing, and they need not prepare theirs. Until Close the buffers must not be given back.
-func (g *Group) Prepare(r Request) (*Repeated, error) {
+func (g *Group) Prepare(r Request) (*Persistent, error) {
 	if err := g.take(); err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func (g *Group) Prepare(r Request) (*Repeated, error) {
 	if err := g.dead(); err != nil {
 		return nil, err
 	}
-	r.Blocks, r.Inbound = slices.Clone(r.Blocks), slices.Clone(r.Inbound)
+	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
 	p, err := g.prepare(&r)
 	if err != nil {
 		return nil, err
@@ -42,8 +42,8 @@ func (g *Group) Prepare(r Request) (*Repeated, error) {
 }
 
 // repeat gives what was prepared for r buffers that it keeps. The caller has the turn.
-func (g *Group) repeat(r Request, p *prepared) (o *Repeated, err error) {
-	o = &Repeated{g: g, request: r, prepared: *p}
+func (g *Group) repeat(r Request, p *prepared) (o *Persistent, err error) {
+	o = &Persistent{g: g, request: r, prepared: *p}
 	o.request.repeated = o
 	j := &o.prepared.job
 	if o.temporary, err = g.attach(&o.request, j, &o.loose); err != nil {
@@ -95,10 +95,10 @@ func (g *Group) meet(ctx context.Context) error {
 }
 
 // Run is [Group.Do] with the request that was prepared.
-func (o *Repeated) Run(ctx context.Context) error { return o.g.do(ctx, &o.request, false) }
+func (o *Persistent) Run(ctx context.Context) error { return o.g.do(ctx, &o.request, false) }
 
 // again runs o. The caller has the turn.
-func (g *Group) again(ctx context.Context, o *Repeated) error {
+func (g *Group) again(ctx context.Context, o *Persistent) error {
 	if o.closed {
 		return fmt.Errorf("%w: the prepared %v was closed", ErrInvalid, o.request.Collective)
 	}
@@ -107,7 +107,7 @@ func (g *Group) again(ctx context.Context, o *Repeated) error {
 }
 
 // Close ends the use of the buffers, which stay the caller's. It waits for a running collective.
-func (o *Repeated) Close() error {
+func (o *Persistent) Close() error {
 	g := o.g
 	if err := g.take(); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (o *Repeated) Close() error {
 		return nil
 	}
 	o.closed = true
-	g.repeated = slices.DeleteFunc(g.repeated, func(other *Repeated) bool { return other == o })
+	g.repeated = slices.DeleteFunc(g.repeated, func(other *Persistent) bool { return other == o })
 	if g.closed { // with the group
 		return nil
 	}

@@ -5,11 +5,11 @@ import (
 	"math"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -33,23 +33,23 @@ type Request struct {
 	Op         reduce.Op // ignored by collectives that add nothing
 	Dst, Src   mem.Memory
 	Root       int // ignored where all ranks are alike
-	// Blocks are the lengths in elements of all ranks' blocks, where these differ; the same on all ranks. Of an AllToAll, they are those
+	// Counts are the lengths in elements of all ranks' blocks, where these differ; the same on all ranks. Of an AllToAll, they are those
 	// of Src, by destination, and Inbound those of Dst, by source: what rank i sends to rank j is as long as j has it in its Inbound.
 	// Nil: all blocks are as long.
-	Blocks, Inbound []int
-	// After is an event behind the work that writes Src and Dst, where they are on a device: a
+	Counts, RecvCounts []int
+	// WaitEvent is an event behind the work that writes Src and Dst, where they are on a device: a
 	// cuda.Event, for one. The collective begins when it has come to pass. Nil: at once.
-	After reduce.Event
-	// Then is an event that the collective records: it comes to pass when Dst is complete, where
+	WaitEvent reduce.Event
+	// DoneEvent is an event that the collective records: it comes to pass when Dst is complete, where
 	// that is on a device. The collective may return before, when only the device has something
 	// left to do; until the event has come to pass, use neither Src nor Dst. If the device fails
 	// meanwhile, the next collective on its memory returns the error. Nil: none; Dst is
 	// complete at the return. For empty buffers nothing is recorded.
-	Then reduce.Event
+	DoneEvent reduce.Event
 
-	caller    string     // the call that this collective implements, such as "Split"; part of the fingerprint
-	transfers []Transfer // in place of all else
-	repeated  *Repeated  // the same, prepared
+	caller    string      // the call that this collective implements, such as "Split"; part of the fingerprint
+	transfers []Transfer  // in place of all else
+	repeated  *Persistent // the same, prepared
 }
 
 // isOneBuffer says that r's source and result are the same memory.
@@ -76,7 +76,7 @@ const barrierCollective = 255
 
 // layoutOf checks r and says where its chunks lie; how many there are is the plan's.
 func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
-	l = schedule.Layout{Collective: r.Collective, Ranks: g.c.Ranks, Rank: g.c.Rank, Root: r.Root, Chunks: 1, Elem: r.Type.Size()}
+	l = schedule.Layout{Collective: r.Collective, Ranks: g.c.WorldSize, Rank: g.c.Rank, Root: r.Root, Chunks: 1, Elem: r.Type.Size()}
 	switch {
 	case l.Elem == 0:
 		return l, fmt.Errorf("%w: element type %v", ErrInvalid, r.Type)
@@ -84,8 +84,8 @@ func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
 		return l, fmt.Errorf("%w: collective %v", ErrInvalid, r.Collective)
 	case !r.Collective.Rooted():
 		l.Root = 0
-	case r.Root < 0 || r.Root >= g.c.Ranks:
-		return l, fmt.Errorf("%w: %v with rank %d of %d as its root", ErrInvalid, r.Collective, r.Root, g.c.Ranks)
+	case r.Root < 0 || r.Root >= g.c.WorldSize:
+		return l, fmt.Errorf("%w: %v with rank %d of %d as its root", ErrInvalid, r.Collective, r.Root, g.c.WorldSize)
 	}
 	if err := g.setLengths(&l, r); err != nil {
 		return l, err
@@ -96,7 +96,7 @@ func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
 		have, want int
 	}{{"source", l.HasSource(g.c.Rank), r.Src.Len(), l.SourceLen(g.c.Rank)}, {"result", l.HasResult(g.c.Rank), r.Dst.Len(), l.ResultLen(g.c.Rank)}} {
 		if b.takes && b.have != b.want {
-			return l, fmt.Errorf("%w: %v from %d bytes to %d: with %d ranks the %s must have %d", ErrInvalid, r.Collective, r.Src.Len(), r.Dst.Len(), g.c.Ranks, b.name, b.want)
+			return l, fmt.Errorf("%w: %v from %d bytes to %d: with %d ranks the %s must have %d", ErrInvalid, r.Collective, r.Src.Len(), r.Dst.Len(), g.c.WorldSize, b.name, b.want)
 		}
 	}
 	return l, g.checkOverlap(&l, r)
@@ -104,7 +104,7 @@ func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
 
 // setLengths finds the length of a block, or of the array, by the shorter of the buffers that the rank has, unless r says it.
 func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
-	if r.Blocks != nil {
+	if r.Counts != nil {
 		return g.setBlocks(l, r)
 	}
 	bytes := r.Src.Len()
@@ -112,10 +112,10 @@ func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
 		bytes = r.Dst.Len()
 	}
 	if l.Collective.Pairs() {
-		if bytes = r.Src.Len(); bytes%g.c.Ranks != 0 {
-			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.c.Ranks)
+		if bytes = r.Src.Len(); bytes%g.c.WorldSize != 0 {
+			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.c.WorldSize)
 		}
-		bytes /= g.c.Ranks
+		bytes /= g.c.WorldSize
 	}
 	if bytes%l.Elem != 0 {
 		return fmt.Errorf("%w: %d bytes are no whole number of %v elements", ErrInvalid, bytes, r.Type)
@@ -125,13 +125,13 @@ func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
 }
 
 func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
-	lists := [][]int{r.Blocks}
+	lists := [][]int{r.Counts}
 	if l.Collective.Pairs() {
-		lists = append(lists, r.Inbound)
+		lists = append(lists, r.RecvCounts)
 	}
 	for _, counts := range lists {
-		if !l.Collective.Blocks() || len(counts) != g.c.Ranks || slices.Min(counts) < 0 {
-			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.c.Ranks)
+		if !l.Collective.Blocks() || len(counts) != g.c.WorldSize || slices.Min(counts) < 0 {
+			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.c.WorldSize)
 		}
 		room := math.MaxInt / l.Elem
 		for _, n := range counts {
@@ -140,10 +140,10 @@ func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 			}
 		}
 	}
-	l.Blocks = schedule.EndsOf(r.Blocks, l.Elem)
+	l.Blocks = schedule.EndsOf(r.Counts, l.Elem)
 	if l.Collective.Pairs() {
-		if l.Inbound = schedule.EndsOf(r.Inbound, l.Elem); r.Blocks[g.c.Rank] != r.Inbound[g.c.Rank] {
-			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.c.Rank, r.Blocks[g.c.Rank], r.Inbound[g.c.Rank])
+		if l.Inbound = schedule.EndsOf(r.RecvCounts, l.Elem); r.Counts[g.c.Rank] != r.RecvCounts[g.c.Rank] {
+			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.c.Rank, r.Counts[g.c.Rank], r.RecvCounts[g.c.Rank])
 		}
 	}
 	return nil
@@ -217,11 +217,11 @@ func (g *Group) register(m mem.Memory) (region transport.MemoryRegion, err error
 	switch {
 	case m.Kind() != mem.OnDevice:
 		return g.tr.Register(m)
-	case g.c.Route == Direct && g.tr.Caps().Takes(mem.OnDevice):
+	case g.c.GPUPath == GPUDirectRDMA && g.tr.Caps().Takes(mem.OnDevice):
 		if region, err = g.tr.Register(m); err == nil {
 			return region, nil
 		}
-		g.c.Log.Info("a device's buffer cannot be registered; collectives take longer on it", "because", err)
+		g.c.Logger.Info("a device's buffer cannot be registered; collectives take longer on it", "because", err)
 	}
 	return &staging.Unregistered{M: m}, nil
 }

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"runtime/debug"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -169,7 +169,7 @@ func (g *Group) attach(r *Request, j *pipeline.Job, loose *[2]staging.Unregister
 	if !j.Alike {
 		g.dropIgnored(r)
 	}
-	j.OnDevice, j.After, j.Then = onDevice(r.Src) || onDevice(r.Dst), r.After, r.Then
+	j.OnDevice, j.After, j.Then = onDevice(r.Src) || onDevice(r.Dst), r.WaitEvent, r.DoneEvent
 	private := g.keepsPrivate(j) || j.OnDevice
 	g.meetRegulars(r)
 	a[0], err = g.attachTo(&j.Source, r.Src, &loose[0], private)

@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/world"
 )
 
 // Shrink makes a group of the ranks that are left when others have died: they keep their order, and are
@@ -42,7 +42,7 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 		case errors.Is(err, ErrPeerLost): // another died
 			continue
 		}
-		return nil, fmt.Errorf("shrink the group of %d ranks: %w", g.c.Ranks, err)
+		return nil, fmt.Errorf("shrink the group of %d ranks: %w", g.c.WorldSize, err)
 	}
 }
 
@@ -107,7 +107,7 @@ func (g *Group) agreeOnLeft(ctx context.Context, store rendezvous.Store, era int
 		}
 		if waited := time.Since(begun); waited > told {
 			told *= 2
-			g.c.Log.Warn("ranks that live have not called Shrink", "waiting for", rankList(awaited), "for", waited.Round(time.Second), "here", rankList(here))
+			g.c.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(awaited), "for", waited.Round(time.Second), "here", rankList(here))
 		}
 		select {
 		case <-time.After(pause):
@@ -136,7 +136,7 @@ func (g *Group) enough(ctx context.Context, here []int, first bool) error {
 	if !g.world.Heirs() {
 		return nil // the store decides who goes on: there is one only
 	}
-	if err := g.world.Tell(ctx, world.News{}); err != nil { // all deaths so far are known then
+	if err := g.world.Tell(ctx, membership.News{}); err != nil { // all deaths so far are known then
 		return err
 	}
 	deaths := g.world.Deaths()
@@ -160,8 +160,8 @@ type mourner struct {
 }
 
 // Hear is what the mourner does about news.
-func (m *mourner) Hear(n world.News) {
-	if who, ok := m.processes[n.Process]; ok && n.Kind == world.Death {
+func (m *mourner) Hear(n membership.News) {
+	if who, ok := m.processes[n.Process]; ok && n.Kind == membership.Death {
 		m.end(fmt.Errorf("%w: %s: %s", ErrPeerLost, who, n.Text))
 	}
 }

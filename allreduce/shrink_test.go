@@ -30,7 +30,7 @@ const trainingSteps = 30
 func (m mortal) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
 	store := m.meet.Client()
 	defer store.Close()
-	g, err := allreduce.Join(ctx, allreduce.Config{Rank: m.seat, Ranks: ranks, Store: store, Log: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(ctx, allreduce.Config{Rank: m.seat, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return 0, err
 	}

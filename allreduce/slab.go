@@ -4,8 +4,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -82,7 +82,7 @@ func (s *slab) open(g *Group, n int) (err error) {
 	}
 	var refused error
 	if s.region, refused, err = staging.RegisterIfAllowed(g.tr, s.memory); refused != nil {
-		g.c.Log.Warn("a buffer cannot be registered; collectives take longer on it", "err", refused)
+		g.c.Logger.Warn("a buffer cannot be registered; collectives take longer on it", "err", refused)
 	}
 	return err
 }

@@ -8,13 +8,13 @@ import (
 	"hash/fnv"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
-// NoColour is the colour of ranks that Split puts into no group.
-const NoColour = -1
+// NoColor is the colour of ranks that Split puts into no group.
+const NoColor = -1
 
 // Split makes a group of each set of ranks that pass the same colour, from 0, and returns this rank's:
 // nil for those that pass NoColour. Within a group ranks follow their keys; equal keys keep their order.
@@ -23,13 +23,13 @@ const NoColour = -1
 // The groups live on when g is closed. Each has connections of its own, opened when they are first needed, so
 // collectives of different groups never wait for each other, whatever their order on different
 // ranks. When a rank dies, the groups end that it is in, and no others.
-func (g *Group) Split(ctx context.Context, colour, key int) (*Group, error) {
-	if colour < NoColour {
-		return nil, fmt.Errorf("%w: colour %d; want one from 0, or NoColour", ErrInvalid, colour)
+func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
+	if color < NoColor {
+		return nil, fmt.Errorf("%w: colour %d; want one from 0, or NoColour", ErrInvalid, color)
 	}
-	child, err := g.split(ctx, "Split", colour, key)
+	child, err := g.split(ctx, "Split", color, key)
 	if err != nil {
-		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.c.Rank, g.c.Ranks, colour, err)
+		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.c.Rank, g.c.WorldSize, color, err)
 	}
 	return child, nil
 }
@@ -39,8 +39,8 @@ func (g *Group) Split(ctx context.Context, colour, key int) (*Group, error) {
 func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
-		if rank < 0 || rank >= g.c.Ranks || seen[rank] {
-			return nil, fmt.Errorf("%w: ranks %v of a group of %d; want each once, from 0 to %d", ErrInvalid, ranks, g.c.Ranks, g.c.Ranks-1)
+		if rank < 0 || rank >= g.c.WorldSize || seen[rank] {
+			return nil, fmt.Errorf("%w: ranks %v of a group of %d; want each once, from 0 to %d", ErrInvalid, ranks, g.c.WorldSize, g.c.WorldSize-1)
 		}
 		seen[rank] = true
 	}
@@ -48,16 +48,16 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	if at := slices.Index(ranks, g.c.Rank); at >= 0 {
 		return g.split(ctx, caller, 0, at)
 	}
-	return g.split(ctx, caller, NoColour, 0)
+	return g.split(ctx, caller, NoColor, 0)
 }
 
 // choice is what a rank passes to Split.
-type choice struct{ rank, colour, key int }
+type choice struct{ rank, color, key int }
 
-func (g *Group) split(ctx context.Context, caller string, colour, key int) (*Group, error) {
+func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
 	ctx, cancel := g.c.joinContext(ctx)
 	defer cancel()
-	mine := binary.AppendVarint(binary.AppendVarint(nil, int64(colour)), int64(key))
+	mine := binary.AppendVarint(binary.AppendVarint(nil, int64(color)), int64(key))
 	all, err := g.tellAll(ctx, caller, mine)
 	if err != nil {
 		return nil, err
@@ -69,19 +69,19 @@ func (g *Group) split(ctx context.Context, caller string, colour, key int) (*Gro
 		if n <= 0 || m <= 0 {
 			return nil, fmt.Errorf("rank %d passed %x, which is no colour and key", rank, b)
 		}
-		if int(c) == colour {
+		if int(c) == color {
 			chosen = append(chosen, choice{rank, int(c), int(k)})
 		}
 	}
 	slices.SortStableFunc(chosen, func(a, b choice) int { return cmp.Compare(a.key, b.key) })
 	talk := &conference{g: g}
 	var child *Group
-	if g.splits++; colour != NoColour {
+	if g.splits++; color != NoColor {
 		for _, c := range chosen {
 			talk.ranks = append(talk.ranks, c.rank)
 		}
-		f := g.offspring(talk.ranks, g.derive("split", g.splits, uint64(colour)))
-		f.tried, f.profile, f.c.Name, f.consult = true, g.profile, fmt.Sprintf("%s/%d.%d", g.c.Name, g.splits, colour), talk.consult
+		f := g.offspring(talk.ranks, g.derive("split", g.splits, uint64(color)))
+		f.tried, f.profile, f.c.Name, f.consult = true, g.profile, fmt.Sprintf("%s/%d.%d", g.c.Name, g.splits, color), talk.consult
 		child, err = f.found(ctx)
 	}
 	if failed := talk.end(ctx); err == nil && failed != nil {
@@ -105,11 +105,11 @@ func (g *Group) derive(how string, numbers ...uint64) uint64 {
 func (g *Group) offspring(ranks []int, id uint64) *founding {
 	g.world.Stay()
 	c := g.asked
-	c.Rank, c.Ranks, c.Profile = slices.Index(ranks, g.c.Rank), len(ranks), g.profile
-	c.Order = nil
-	for _, rank := range g.asked.Order {
+	c.Rank, c.WorldSize, c.Profile = slices.Index(ranks, g.c.Rank), len(ranks), g.profile
+	c.RingOrder = nil
+	for _, rank := range g.asked.RingOrder {
 		if at := slices.Index(ranks, rank); at >= 0 {
-			c.Order = append(c.Order, at)
+			c.RingOrder = append(c.RingOrder, at)
 		}
 	}
 	return &founding{c: c, world: g.world, id: id, refused: g.layout.refused, seat: g.members[g.c.Rank].Seat}
@@ -150,17 +150,17 @@ func (t *conference) end(ctx context.Context) error {
 
 // tellAll is an AllGather of values that differ in length.
 func (g *Group) tellAll(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
-	lengths := make([]int32, g.c.Ranks)
+	lengths := make([]int32, g.c.WorldSize)
 	r := Request{Collective: schedule.AllGather, Type: reduce.Int32, Dst: mem.Of(lengths), Src: mem.Of([]int32{int32(len(mine))}), caller: caller}
 	if err := g.Do(ctx, r); err != nil {
 		return nil, err
 	}
 	longest := int(slices.Max(lengths))
-	all := make([][]byte, g.c.Ranks)
+	all := make([][]byte, g.c.WorldSize)
 	if longest == 0 {
 		return all, nil
 	}
-	room := make([]byte, longest*g.c.Ranks)
+	room := make([]byte, longest*g.c.WorldSize)
 	own := room[longest*g.c.Rank:][:longest]
 	copy(own, mine)
 	err := g.Do(ctx, Request{Collective: schedule.AllGather, Type: reduce.Uint8, Dst: mem.Bytes(room), Src: mem.Bytes(own)})

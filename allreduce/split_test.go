@@ -29,11 +29,11 @@ func TestSplit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			noErrors(t, world(t, 5, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-				colour := g.Rank() % 2
+				color := g.Rank() % 2
 				if g.Rank() == 4 {
-					colour = allreduce.NoColour
+					color = allreduce.NoColor
 				}
-				half, err := g.Split(ctx, colour, -g.Rank())
+				half, err := g.Split(ctx, color, -g.Rank())
 				if err != nil || half == nil {
 					if g.Rank() != 4 || half != nil {
 						err = fmt.Errorf("group %v: %w", half, err)
@@ -41,9 +41,9 @@ func TestSplit(t *testing.T) {
 					return err
 				}
 				defer half.Close()
-				want := [][]int64{{2, 0}, {3, 1}}[colour]
+				want := [][]int64{{2, 0}, {3, 1}}[color]
 				if got, err := members(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
-					return fmt.Errorf("the group of colour %d is %v, want %v: %w", colour, got, want, err)
+					return fmt.Errorf("the group of colour %d is %v, want %v: %w", color, got, want, err)
 				}
 				return everyCollective(ctx, half)
 			}))
@@ -106,7 +106,7 @@ func TestGroupsDoNotWait(t *testing.T) {
 					}
 					defer gs[i].Close()
 				}
-				var running [3]*allreduce.Pending
+				var running [3]*allreduce.Work
 				x := make([][]float32, 3)
 				for k := range gs { // started in another order on each rank
 					i := (k + g.Rank()) % 3

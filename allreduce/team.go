@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/pipeline/node"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -188,21 +188,21 @@ func (l *layout) without(ms []member, transport, why string) (layout, error) {
 // assembly is what a rank says about its part in a team.
 type assembly struct {
 	Failed string // why it has none
-	Fetch  bool   // see node.Share
+	Fetch  bool   // see intranode.Share
 }
 
 // assemble makes the teams of all hosts. When any of them fails, for lack of
 // memory or of permission, none is used: every rank learns of it and why.
-func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *node.Share, why string, err error) {
+func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *intranode.Share, why string, err error) {
 	if l.memory == "" {
 		return nil, "", nil
 	}
-	var probe node.Probe
+	var probe intranode.Probe
 	var mine assembly
 	ranks := l.host(f.c.Rank)
 	if len(ranks) > 1 || len(l.hosts) == 1 {
 		direct := f.open[l.memory].tr.(transport.Direct)
-		share = &node.Share{Direct: direct, Ranks: ranks, Rank: f.c.Rank}
+		share = &intranode.Share{Direct: direct, Ranks: ranks, Rank: f.c.Rank}
 		team := map[int]string{}
 		for _, rank := range ranks {
 			team[rank] = ms[rank].over(l.memory).Addr
@@ -244,7 +244,7 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 // probeTime bounds how long a rank tries to read the others' memory.
 const probeTime = 5 * time.Second
 
-func canFetch(ctx context.Context, s *node.Share, p *node.Probe) bool {
+func canFetch(ctx context.Context, s *intranode.Share, p *intranode.Probe) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
 	defer cancel()
 	return p.ProbeFetch(ctx, s) == nil

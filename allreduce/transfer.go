@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -55,7 +55,7 @@ func (g *Group) Exchange(ctx context.Context, ts ...Transfer) error {
 }
 
 // StartExchange is Exchange that returns at once. The transfers' memory must stay untouched until Wait has returned.
-func (g *Group) StartExchange(ctx context.Context, ts ...Transfer) (*Pending, error) {
+func (g *Group) StartExchange(ctx context.Context, ts ...Transfer) (*Work, error) {
 	if err := g.checkTransfers(ts); err != nil {
 		return nil, err
 	}
@@ -68,8 +68,8 @@ func (g *Group) StartExchange(ctx context.Context, ts ...Transfer) (*Pending, er
 func (g *Group) checkTransfers(ts []Transfer) error {
 	for i, t := range ts {
 		switch {
-		case t.Peer < 0 || t.Peer >= g.c.Ranks || t.Peer == g.c.Rank:
-			return fmt.Errorf("%w: transfer with rank %d, on rank %d of %d", ErrInvalid, t.Peer, g.c.Rank, g.c.Ranks)
+		case t.Peer < 0 || t.Peer >= g.c.WorldSize || t.Peer == g.c.Rank:
+			return fmt.Errorf("%w: transfer with rank %d, on rank %d of %d", ErrInvalid, t.Peer, g.c.Rank, g.c.WorldSize)
 		case t.Type.Size() == 0 || t.Data.Len()%t.Type.Size() != 0:
 			return fmt.Errorf("%w: transfer of %d bytes of type %v", ErrInvalid, t.Data.Len(), t.Type)
 		}
@@ -195,5 +195,5 @@ func (g *Group) transferIsLate(number uint64, waited time.Duration, expired bool
 		g.settle(g.blame(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.c.OpTimeout, why)))
 		return
 	}
-	g.c.Log.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].who(), waited.Round(time.Second), why), "rank", g.c.Rank)
+	g.c.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].who(), waited.Round(time.Second), why), "rank", g.c.Rank)
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ringo-ccl/ringo/world"
+	"github.com/ringo-ccl/ringo/internal/membership"
 )
 
 // The control plane is the World's news, which all processes hear in the same order. Whoever fails
@@ -23,35 +23,35 @@ const silence = 12 * time.Second
 // watch begins to hear the news, and to look for late ranks.
 func (g *Group) watch() {
 	g.watchdog.start(g)
-	if g.c.Ranks > 1 {
+	if g.c.WorldSize > 1 {
 		g.world.Listen(g)
 	}
 }
 
 // Hear is what the group does about news of its World.
-func (g *Group) Hear(n world.News) {
+func (g *Group) Hear(n membership.News) {
 	switch {
-	case n.Kind == world.StoreLost:
+	case n.Kind == membership.StoreLost:
 		g.storeLost(n)
-	case n.Kind == world.Arrival:
+	case n.Kind == membership.Arrival:
 		g.arrived(n)
-	case n.Kind == world.Death:
+	case n.Kind == membership.Death:
 		g.gone(n.Process)
 		if rank := g.rankOf(n.Process); rank >= 0 {
 			g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
 		}
 	case n.Group != g.id:
-	case n.Kind == world.Abort:
+	case n.Kind == membership.Abort:
 		g.adopt(decodeCause([]byte(n.Text)))
-	case n.Kind == world.Question:
+	case n.Kind == membership.Question:
 		if strings.HasPrefix(n.Text, lateness) {
 			g.watchdog.asked()
 		}
 		if g.questions.hear(n.Text) {
 			g.watchers.Go(func() { g.answer(n.Text) })
 		}
-	case n.Kind == world.Notice:
-		g.c.Log.Warn(n.Text, "rank", g.c.Rank)
+	case n.Kind == membership.Notice:
+		g.c.Logger.Warn(n.Text, "rank", g.c.Rank)
 	}
 }
 
@@ -67,12 +67,12 @@ func (g *Group) rankOf(process string) int {
 
 // storeLost ends the group if one of its ranks served the store, or if that goes on without this rank.
 // Others go on without news: their neighbours notice the death of a rank, too.
-func (g *Group) storeLost(n world.News) {
+func (g *Group) storeLost(n membership.News) {
 	if rank := g.rankOf(n.Process); rank >= 0 {
 		g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
 		return
 	}
-	g.c.Log.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.c.Rank, "cause", n.Text)
+	g.c.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.c.Rank, "cause", n.Text)
 }
 
 // adopt makes e the group's cause of death, unless it has one, and ends the
@@ -97,7 +97,7 @@ func (g *Group) adopt(e *RankError) error {
 // settle reports e to all ranks. The first report of any rank wins; settle
 // returns it.
 func (g *Group) settle(e *RankError) error {
-	if g.cause.Load() != nil || g.c.Ranks == 1 || g.quit.Err() != nil {
+	if g.cause.Load() != nil || g.c.WorldSize == 1 || g.quit.Err() != nil {
 		return g.adopt(e)
 	}
 	patience := settleTime
@@ -113,7 +113,7 @@ func (g *Group) settle(e *RankError) error {
 		case <-ctx.Done():
 		}
 	}()
-	err := g.world.Tell(ctx, world.News{Kind: world.Abort, Group: g.id, Text: string(encodeCause(e))})
+	err := g.world.Tell(ctx, membership.News{Kind: membership.Abort, Group: g.id, Text: string(encodeCause(e))})
 	if errors.Is(err, context.DeadlineExceeded) {
 		e = g.deaf(e)
 	}

@@ -28,7 +28,7 @@ const watchdogLooks = 16
 func (w *watchdog) start(g *Group) {
 	w.warnAfter, w.timeout = max(0, g.c.WarnAfter), max(0, g.c.OpTimeout)
 	// Stagger the ranks so that one status query usually serves all of them.
-	w.compareAfter = time.Second + time.Duration(g.c.Ranks+g.c.Rank)*20*time.Millisecond
+	w.compareAfter = time.Second + time.Duration(g.c.WorldSize+g.c.Rank)*20*time.Millisecond
 	every := 250 * time.Millisecond
 	for _, limit := range []time.Duration{w.warnAfter, w.timeout} {
 		if limit > 0 {
@@ -46,7 +46,7 @@ func (w *watchdog) start(g *Group) {
 			g.expired(seq)
 		case warn:
 			g.complain(seq, waited)
-		case seq != 0 && g.c.Ranks > 1:
+		case seq != 0 && g.c.WorldSize > 1:
 			w.compareIfStalled(g, seq, waited)
 		}
 		w.again(every)

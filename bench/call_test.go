@@ -3,9 +3,9 @@ package bench
 import (
 	"testing"
 
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // TestCallLayout: in place, the chunk that a rank has in both buffers is in one place, as the

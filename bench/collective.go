@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // Collective is what is measured: one of package schedule's, or Barrier.

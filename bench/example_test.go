@@ -9,9 +9,9 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -42,7 +42,7 @@ func Example() {
 	for rank, watcher := range []bench.Watcher{printer{}, quiet{}} {
 		ranks.Go(func() {
 			ctx := context.Background()
-			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, Ranks: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
+			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
 			if err == nil {
 				defer g.Close()
 				_, err = bench.Run(ctx, bench.Over(g), config, watcher, slog.Default())

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // fakeWorld is a group in memory: the last rank to arrive does everybody's work.
@@ -55,7 +55,7 @@ type fakeGroup struct {
 func (g fakeGroup) Algorithm(allreduce.Request) string     { return "fake" }
 func (g fakeGroup) Rank() int                              { return g.rank }
 func (g fakeGroup) Size() int                              { return g.ranks }
-func (g fakeGroup) Stages() (s allreduce.Stages)           { return fakeStages }
+func (g fakeGroup) Stats() (s allreduce.Stats)             { return fakeStages }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
 func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
@@ -149,4 +149,4 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 }
 
 // fakeStages is what every rank says between two calls.
-var fakeStages = allreduce.Stages{Busy: 40e3, Overlapped: 10e3}
+var fakeStages = allreduce.Stats{Busy: 40e3, Overlapped: 10e3}

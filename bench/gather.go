@@ -6,9 +6,9 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // gather tells rank 0 of g what each rank has to say, by rank, as JSON; every rank calls it with its own.

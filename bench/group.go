@@ -19,8 +19,8 @@ type Group interface {
 	Barrier(ctx context.Context) error
 	// Algorithm names what the group runs r with.
 	Algorithm(r allreduce.Request) string
-	// Stages says how messages spent their time since the last call.
-	Stages() allreduce.Stages
+	// Stats says how messages spent their time since the last call.
+	Stats() allreduce.Stats
 	// Alloc returns n bytes of the memory that is best for collectives.
 	Alloc(n int) (Buffer, error)
 	// Register prepares other memory for collectives, until the Closer is closed.

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // loop times one collective, again and again.
@@ -66,16 +66,16 @@ func (l *loop) measured(ctx context.Context, n int) (timing, error) {
 	times := make([]float64, n)
 	before := processorTime()
 	if l.stages {
-		l.group.Stages()
+		l.group.Stats()
 	}
 	total, err := l.timed(ctx, times)
 	if err != nil {
 		return timing{}, err
 	}
 	sums := []float64{processorTime() - before}
-	var stages allreduce.Stages
+	var stages allreduce.Stats
 	if l.stages {
-		stages = l.group.Stages()
+		stages = l.group.Stats()
 		sums = append(sums, stageValues(stages)...)
 	}
 	t, err := l.slowest(ctx, times, total)

@@ -1,8 +1,8 @@
 package bench
 
 import (
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // point is one row to measure. Its Layout says what there is to know about the collective:

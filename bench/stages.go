@@ -28,7 +28,7 @@ type StageUse struct {
 }
 
 // stageValues are the numbers of s that are summed over the ranks.
-func stageValues(s allreduce.Stages) []float64 {
+func stageValues(s allreduce.Stats) []float64 {
 	values := []float64{microseconds(s.Busy), microseconds(s.Overlapped)}
 	for i := range s.Time {
 		values = append(values, microseconds(s.Time[i]), float64(s.Bytes[i]))

@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // Table prints results as they come, in nccl-tests' columns.

@@ -8,7 +8,7 @@ require (
 	github.com/google/renameio/v2 v2.0.2
 	github.com/ringo-ccl/ringo v0.1.0
 	github.com/ringo-ccl/ringo/bench v0.1.0
-	github.com/ringo-ccl/ringo/cluster v0.1.0
+	github.com/ringo-ccl/ringo/sim v0.1.0
 	github.com/ringo-ccl/ringo/cuda v0.1.0
 	github.com/schollz/progressbar/v3 v3.19.1
 	github.com/spf13/cobra v1.10.2

@@ -12,11 +12,11 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
 	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -34,7 +34,7 @@ func TestSameBits(t *testing.T) {
 		for rank := range ranks {
 			d := openOne(t)
 			all.Go(func() {
-				assert.NoError(t, compareBits(t.Context(), d, allreduce.Config{Rank: rank, Ranks: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}), "%s, rank %d", name, rank)
+				assert.NoError(t, compareBits(t.Context(), d, allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}), "%s, rank %d", name, rank)
 			})
 		}
 		all.Wait()

@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"github.com/ringo-ccl/ringo/pipeline/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

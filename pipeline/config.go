@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"math"
 
-	"github.com/ringo-ccl/ringo/pipeline/node"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 )
 
 const (
@@ -30,7 +30,7 @@ type Config struct {
 	// buffers pass between ranks that share memory; 0: StageBlockFor(2).
 	StageBlock int
 	// Way is how private buffers pass between ranks that share memory; 0: by the fastest, which the ranks find out.
-	Way node.Way
+	Way intranode.Way
 	// RegisterFrom is the length in bytes from which unregistered memory is registered,
 	// not copied, where the transport needs one or the other; see Unregistered. 0:
 	// DefaultRegisterFrom, -1: never.
@@ -50,8 +50,8 @@ func (c Config) SegmentSize() int {
 }
 
 // node is the configuration of the ranks that share memory.
-func (c *Config) node() node.Config {
-	n := node.Config{Block: c.StageBlock, Way: c.Way, Log: c.Log}
+func (c *Config) node() intranode.Config {
+	n := intranode.Config{Block: c.StageBlock, Way: c.Way, Log: c.Log}
 	if n.Block == 0 {
 		n.Block = StageBlockFor(2)
 	}

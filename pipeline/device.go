@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/node"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -73,13 +73,13 @@ func (d *devices) copiesOf(dev reduce.Device) (c *copies, err error) {
 		return c, nil
 	}
 	c = &copies{}
-	if c.out, err = staging.NewQueue(dev, d.r.meter, meter.Copying, false); err != nil {
+	if c.out, err = staging.NewQueue(dev, d.r.meter, trace.Copying, false); err != nil {
 		return nil, err
 	}
-	if c.in, err = staging.NewQueue(dev, d.r.meter, meter.Copying, true); err != nil {
+	if c.in, err = staging.NewQueue(dev, d.r.meter, trace.Copying, true); err != nil {
 		return nil, errors.Join(err, c.stop())
 	}
-	if c.stay, err = staging.NewQueue(dev, nil, meter.Copying, false); err != nil {
+	if c.stay, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
 		return nil, errors.Join(err, c.stop())
 	}
 	d.copies[dev] = c
@@ -91,7 +91,7 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 	if err := d.awaitEvent(ctx, j); err != nil {
 		return err
 	}
-	if s := j.Short; s != nil && (d.r.eager != nil && d.r.eager.takes(j) || j.Program.Direct() && !j.Program.Mixed() && j.Published <= node.BesideRoom) {
+	if s := j.Short; s != nil && (d.r.eager != nil && d.r.eager.takes(j) || j.Program.Direct() && !j.Program.Mixed() && j.Published <= intranode.BesideRoom) {
 		return d.runOnHost(ctx, j)
 	}
 	return d.r.run(ctx, j)

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -23,7 +23,7 @@ type eager struct {
 	tr    transport.Transport
 	links *links
 	stop  *job.Stop
-	meter *meter.Meter
+	meter *trace.Meter
 	from  staging.Source
 	job   *job.Job
 	out   staging.Block
@@ -103,9 +103,9 @@ func (e *eager) run(ctx context.Context, j *job.Job) error {
 	}
 	message := e.out.Bytes()
 	copy(message, j.Stamp[:])
-	e.meter.Begin(meter.Copying, 0, len(own))
+	e.meter.Begin(trace.Copying, 0, len(own))
 	copy(message[job.StampSize:], own)
-	e.meter.End(meter.Copying, 0)
+	e.meter.End(trace.Copying, 0)
 	for _, rank := range j.Short.From {
 		if err := e.receive(e.in[rank], j.Layout.SourceLen(rank)); err != nil {
 			return err

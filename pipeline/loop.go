@@ -4,11 +4,11 @@ import (
 	"context"
 	"runtime"
 
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/node"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -23,9 +23,9 @@ type loop struct {
 	cfg      *Config
 	tr       transport.Transport
 	stop     *job.Stop
-	meter    *meter.Meter
+	meter    *trace.Meter
 	links    *links
-	node     *node.Node // nil: no rank shares memory with this one
+	node     *intranode.Node // nil: no rank shares memory with this one
 	memory   map[*program.Flow]*windows
 	stagedOf map[*program.Program]*program.Program // which do the same, but copy from and to buffers
 	tickets  []uint64                              // scratch

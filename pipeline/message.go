@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -15,14 +15,14 @@ func (e *eager) receive(in *incoming, n int) error {
 	in.came, in.want = false, job.StampSize+n
 	e.due = append(e.due, in)
 	e.left++
-	e.meter.Begin(meter.Receiving, uint64(in.rank), n)
+	e.meter.Begin(trace.Receiving, uint64(in.rank), n)
 	return e.links.in[in.rank].conns[0].PostRecv(transport.Request{Region: in.block.Region, Len: in.want, ID: uint64(len(e.due)-1)<<1 | 1})
 }
 
 // send posts a message with n bytes of payload to a rank, on the same connection: what one way carries acknowledges what came the other.
 func (e *eager) send(rank int, message *staging.Block, n int) error {
 	e.left++
-	e.meter.Begin(meter.Sending, uint64(rank), n)
+	e.meter.Begin(trace.Sending, uint64(rank), n)
 	return e.links.in[rank].conns[0].PostSend(transport.Request{Region: message.Region, Len: job.StampSize + n, Seq: e.job.Seq, Tag: eagerTag, ID: uint64(rank) << 1})
 }
 
@@ -66,11 +66,11 @@ func (e *eager) reap(c *transport.Completion) error {
 	}
 	e.left--
 	if c.ID&1 == 0 {
-		e.meter.End(meter.Sending, c.ID>>1)
+		e.meter.End(trace.Sending, c.ID>>1)
 		return nil
 	}
 	in := e.due[c.ID>>1]
-	e.meter.End(meter.Receiving, uint64(in.rank))
+	e.meter.End(trace.Receiving, uint64(in.rank))
 	in.came = true
 	if c.Tag != eagerTag && c.Tag != stampTag || c.N < job.StampSize {
 		return unexpected(e.tr, c, fmt.Sprintf("the one message of operation %d", e.job.Seq))

@@ -3,9 +3,9 @@ package pipeline
 import (
 	"errors"
 
-	"github.com/ringo-ccl/ringo/pipeline/meter"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
 
-	"github.com/ringo-ccl/ringo/program"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -49,7 +49,7 @@ func (l *loop) postReceives(c *channel) (posted int) {
 			}
 			return posted
 		}
-		l.meter.Begin(meter.Receiving, req.ID, n)
+		l.meter.Begin(trace.Receiving, req.ID, n)
 		c.posted()
 		c.advance()
 		posted++
@@ -88,7 +88,7 @@ func (l *loop) postSends(c *channel) (posted int) {
 		case !l.accepted(c, -1, c.conn().PostSend(req)):
 			return posted
 		default:
-			l.meter.Begin(meter.Sending, req.ID, n)
+			l.meter.Begin(trace.Sending, req.ID, n)
 		}
 		c.posted()
 		c.advance()
@@ -104,7 +104,7 @@ func (l *loop) postWaiting(c *channel) (posted int) {
 			l.unlessFull(err)
 			break
 		}
-		l.meter.Begin(meter.Sending, m.ID, m.Len)
+		l.meter.Begin(trace.Sending, m.ID, m.Len)
 		c.waiting = append(c.waiting[:0], c.waiting[1:]...)
 		posted++
 	}

@@ -3,10 +3,10 @@ package pipeline
 import (
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/pipeline/meter"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
 
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -22,7 +22,7 @@ func (l *loop) reap(c *transport.Completion) error {
 	w, i, u := l.windows[t.window()], t.index(), t.unit()
 	o, bounce := &l.flow.Ops[i], w.bounceOf(i, u)
 	if o.Kind == program.Send {
-		l.meter.End(meter.Sending, c.ID)
+		l.meter.End(trace.Sending, c.ID)
 		to := l.links.out[c.Peer.Rank]
 		to.flying--
 		if *bounce >= 0 {
@@ -31,7 +31,7 @@ func (l *loop) reap(c *transport.Completion) error {
 		l.done(w, i, u)
 		return nil
 	}
-	l.meter.End(meter.Receiving, c.ID)
+	l.meter.End(trace.Receiving, c.ID)
 	if err := l.expected(c, o, w.number, u); err != nil {
 		return err
 	}

@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/pipeline/meter"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -66,9 +66,9 @@ func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32,
 	if !must && (n < l.cfg.RegisterFrom || n > l.loose.left) {
 		return nil, 0
 	}
-	l.meter.Begin(meter.Registering, 0, n)
+	l.meter.Begin(trace.Registering, 0, n)
 	region, err := l.tr.Register(part)
-	l.meter.End(meter.Registering, 0)
+	l.meter.End(trace.Registering, 0)
 	switch {
 	case err == nil:
 		*held = region
@@ -105,9 +105,9 @@ func (l *loop) deregister(w *window) error {
 			continue
 		}
 		n := region.Memory().Len()
-		l.meter.Begin(meter.Deregistering, 0, n)
+		l.meter.Begin(trace.Deregistering, 0, n)
 		errs = append(errs, region.Close())
-		l.meter.End(meter.Deregistering, 0)
+		l.meter.End(trace.Deregistering, 0)
 		l.loose.bytes -= n
 		l.loose.left += n
 		w.held[i] = nil

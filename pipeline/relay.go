@@ -6,11 +6,11 @@ import (
 	"math/bits"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // relay passes on all contributions to short messages, in the rounds of schedule.BruckAllGather: log2 of the ranks' number of messages
@@ -106,9 +106,9 @@ func (y *relay) run(ctx context.Context, e *eager, own []byte) error {
 func (y *relay) pass(ctx context.Context, e *eager, d *round, all []byte, n int) error {
 	size, message := 0, y.out.Bytes()[job.StampSize:]
 	for _, s := range d.out {
-		e.meter.Begin(meter.Copying, 0, (s.Hi-s.Lo)*n)
+		e.meter.Begin(trace.Copying, 0, (s.Hi-s.Lo)*n)
 		size += copy(message[size:], all[s.Lo*n:s.Hi*n])
-		e.meter.End(meter.Copying, 0)
+		e.meter.End(trace.Copying, 0)
 	}
 	y.in.rank = d.from
 	if err := e.receive(&y.in, size); err != nil {

@@ -6,12 +6,12 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/node"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -28,11 +28,11 @@ type Runner struct {
 	tr        transport.Transport
 	pool      *mem.Pool
 	stop      job.Stop
-	meter     *meter.Meter // nil: nobody wants to know
+	meter     *trace.Meter // nil: nobody wants to know
 	links     links
 	loop      loop
-	eager     *eager     // nil: no program is for short messages
-	node      *node.Node // nil: no rank shares memory with this one
+	eager     *eager          // nil: no program is for short messages
+	node      *intranode.Node // nil: no rank shares memory with this one
 	host      *site
 	devices   devices
 	standIn   *staging.StandIn // of buffers that something does not reach
@@ -46,7 +46,7 @@ type Runner struct {
 // Scratch memory comes from pool.
 //
 // With share, which may be nil, it also runs programs on the memory of share's ranks.
-func New(tr transport.Transport, connect Connector, share *node.Share, pool *mem.Pool, cfg Config) (*Runner, error) {
+func New(tr transport.Transport, connect Connector, share *intranode.Share, pool *mem.Pool, cfg Config) (*Runner, error) {
 	cfg, err := cfg.Validate(pool.Stats().Limit)
 	if err != nil {
 		return nil, err
@@ -54,7 +54,7 @@ func New(tr transport.Transport, connect Connector, share *node.Share, pool *mem
 	cfg.Depth = min(cfg.Depth, tr.Caps().QueueDepth-1)
 	r := &Runner{cfg: cfg, tr: tr, pool: pool}
 	if cfg.Stages {
-		r.meter = &meter.Meter{}
+		r.meter = &trace.Meter{}
 	}
 	r.host = newSite(tr, pool, r.meter)
 	r.links = links{connect: connect, out: map[int]*channel{}, in: map[int]*channel{}, stamps: stamps{from: r.host.newBounce}}
@@ -62,7 +62,7 @@ func New(tr transport.Transport, connect Connector, share *node.Share, pool *mem
 	var direct transport.Direct
 	if share != nil {
 		direct = share.Direct
-		if r.node, err = node.New(*share, cfg.node(), &r.stop, pool, staging.ProcessorQueue(nil, meter.Reducing), &r.devices); err != nil {
+		if r.node, err = intranode.New(*share, cfg.node(), &r.stop, pool, staging.ProcessorQueue(nil, trace.Reducing), &r.devices); err != nil {
 			return nil, err
 		}
 	}
@@ -108,7 +108,7 @@ func (r *Runner) Await(rank int) { r.stop.Await(rank) }
 
 // TakeStages returns what was measured since the last call, and starts again. Nothing is measured without Config.Stages. The Runner must
 // not be running.
-func (r *Runner) TakeStages() meter.Stages { return r.meter.Take() }
+func (r *Runner) TakeStages() trace.Stages { return r.meter.Take() }
 
 // OwnerOf is the rank that shared the memory at an address with this one, for the job that ran last; -1 if none did.
 func (r *Runner) OwnerOf(address uintptr) int {

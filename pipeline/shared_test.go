@@ -11,14 +11,14 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/node"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/reduce/reducetest"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -89,7 +89,7 @@ func newTeamRig(t *testing.T, ranks int, hide func(rank int) bool, fetch bool, c
 				t.Error(err)
 				return
 			}
-			share := &node.Share{Direct: secretive{d, hide(rank), r.k}, Ranks: all, Rank: rank, Fetch: fetch}
+			share := &intranode.Share{Direct: secretive{d, hide(rank), r.k}, Ranks: all, Rank: rank, Fetch: fetch}
 			r.runners[rank], err = pipeline.New(tr, nil, share, pools[rank], cfg)
 			assert.NoError(t, err)
 		})
@@ -252,20 +252,20 @@ func TestShared(t *testing.T) {
 	leak.Check(t)
 	mixes := map[string]struct {
 		hide func(rank int) bool
-		way  node.Way
+		way  intranode.Way
 	}{
-		"shared":   {func(int) bool { return false }, node.LongBlocks},
-		"private":  {func(int) bool { return true }, node.LongBlocks},
-		"mixed":    {func(rank int) bool { return rank%2 == 0 }, node.ShortBlocks},
-		"fetched":  {func(int) bool { return true }, node.Fetched},
-		"some":     {func(rank int) bool { return rank == 1 }, node.Fetched},
-		"measured": {func(int) bool { return true }, node.Measured},
+		"shared":   {func(int) bool { return false }, intranode.LongBlocks},
+		"private":  {func(int) bool { return true }, intranode.LongBlocks},
+		"mixed":    {func(rank int) bool { return rank%2 == 0 }, intranode.ShortBlocks},
+		"fetched":  {func(int) bool { return true }, intranode.Fetched},
+		"some":     {func(rank int) bool { return rank == 1 }, intranode.Fetched},
+		"measured": {func(int) bool { return true }, intranode.Measured},
 	}
 	for name, mix := range mixes {
 		for _, ranks := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				cfg := pipeline.Config{StageBlock: 4096, Way: mix.way}
-				r := newTeamRig(t, ranks, mix.hide, mix.way == node.Fetched || mix.way == node.Measured, cfg)
+				r := newTeamRig(t, ranks, mix.hide, mix.way == intranode.Fetched || mix.way == intranode.Measured, cfg)
 				for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 					for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
 						if testing.Short() && count > 5000 && ranks != 2 {
@@ -275,7 +275,7 @@ func TestShared(t *testing.T) {
 						r.run(c, 0, count, 3, false)
 					}
 				}
-				if mix.way == node.Fetched && ranks > 2 && r.k.copied == 0 {
+				if mix.way == intranode.Fetched && ranks > 2 && r.k.copied == 0 {
 					t.Error("nothing was fetched")
 				}
 			})

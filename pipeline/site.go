@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/meter"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -36,22 +36,22 @@ const maxStaged = 32 << 20
 var errNoRoom = errors.New("no memory for slots")
 
 // openQueues opens those of a device that adds.
-func (s *site) openQueues(d reduce.Device, m *meter.Meter) (err error) {
-	if s.work, err = staging.NewQueue(d, m, meter.Reducing, false); err != nil {
+func (s *site) openQueues(d reduce.Device, m *trace.Meter) (err error) {
+	if s.work, err = staging.NewQueue(d, m, trace.Reducing, false); err != nil {
 		return err
 	}
-	if s.out, err = staging.NewQueue(d, m, meter.Copying, false); err != nil {
+	if s.out, err = staging.NewQueue(d, m, trace.Copying, false); err != nil {
 		return err
 	}
-	s.in, err = staging.NewQueue(d, m, meter.Copying, true)
+	s.in, err = staging.NewQueue(d, m, trace.Copying, true)
 	s.queues = []*staging.Queue{s.work, s.in, s.out}
 	return err
 }
 
 // newSite makes the site of the processor. Each channel has slots of its own to pass through, so that none waits for another's peer.
-func newSite(tr transport.Transport, pool *mem.Pool, m *meter.Meter) *site {
+func newSite(tr transport.Transport, pool *mem.Pool, m *trace.Meter) *site {
 	s := &site{newBounce: staging.FromPool(tr, pool), bounces: map[*channel]*staging.Slots{}, room: pool.Stats().Limit / 4 * 3,
-		work: staging.ProcessorQueue(m, meter.Reducing), out: staging.ProcessorQueue(m, meter.Copying), in: staging.ProcessorQueue(m, meter.Copying)}
+		work: staging.ProcessorQueue(m, trace.Reducing), out: staging.ProcessorQueue(m, trace.Copying), in: staging.ProcessorQueue(m, trace.Copying)}
 	s.slots.From = s.newBounce
 	s.queues = []*staging.Queue{s.work, s.in, s.out}
 	return s

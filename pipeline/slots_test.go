@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // TestSlotsForTheLate: sources that are early leave slots for one that is late.

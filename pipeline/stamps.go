@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

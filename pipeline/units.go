@@ -3,7 +3,7 @@ package pipeline
 import (
 	"math/bits"
 
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // windowUnits is how many sub-chunks of each chunk form a window: enough that a rank sends one while it waits for the next, few enough

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // TestUnitsCoverEverything: the sub-chunks of all windows are each chunk, without gaps.

@@ -1,9 +1,9 @@
 package pipeline
 
 import (
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline/staging"
-	"github.com/ringo-ccl/ringo/program"
 )
 
 // follow starts work on one unit if everything it needs is there. Whoever is the last of those to be done finds that, so it starts once.

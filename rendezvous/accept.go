@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/door"
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
 // accept takes connections until Close or Retire.
@@ -58,7 +58,7 @@ func (s *Server) take(conn net.Conn) {
 }
 
 // serve leads one connection through the handshake and its session.
-func (s *Server) serve(v *door.Visitor) {
+func (s *Server) serve(v *connlimit.Visitor) {
 	conn := v.Conn
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(s.config.HandshakeTimeout))

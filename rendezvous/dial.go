@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/door"
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
 // Dial connects to the Server at addr ("host:port", a name or an address of IPv4
@@ -108,7 +108,7 @@ func Reached(s Store) netip.Addr {
 		}
 		return Reached(s.Store)
 	case *client:
-		if a := door.AddrOf(s.conn.LocalAddr()); !a.IsLoopback() {
+		if a := connlimit.AddrOf(s.conn.LocalAddr()); !a.IsLoopback() {
 			return a
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/ringo-ccl/ringo/internal/door"
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 	"github.com/ringo-ccl/ringo/internal/env"
 )
 
@@ -14,7 +14,7 @@ import (
 // host needs in all.
 func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
 	if l.OneHost() {
-		return door.Listen(ctx, "127.0.0.1", 0, 0)
+		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
 	}
 	first, last, err := env.Ports()
 	if err != nil {
@@ -23,5 +23,5 @@ func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
 	if have := last - first + 1; last != 0 && have < needed {
 		return nil, fmt.Errorf("RINGO_PORTS has %d ports, and this host may need %d: give more, or say how many ranks a host has (RINGO_LOCAL_WORLD_SIZE)", have, needed)
 	}
-	return door.Listen(ctx, "", last, first)
+	return connlimit.Listen(ctx, "", last, first)
 }

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/door"
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
 // ServerConfig says how a Server treats its clients. The zero value works.
@@ -70,8 +70,8 @@ type Server struct {
 	greeting greeting
 	listener net.Listener
 	table    *table
-	door     *door.Door
-	refusals door.Refusals
+	door     *connlimit.Door
+	refusals connlimit.Refusals
 	late     *lateness             // of beat
 	trouble  atomic.Pointer[error] // of the last try to accept
 	closing  chan struct{}         // closed by Close
@@ -109,8 +109,8 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	}
 	s.greeting = greet(config.Job, config.Name)
 	s.greeting.Server, s.greeting.Since = nonce(), time.Now().Unix()
-	s.door = door.New(s.config.Handshakes)
-	s.refusals = door.Refusals{Every: s.config.lines}
+	s.door = connlimit.New(s.config.Handshakes)
+	s.refusals = connlimit.Refusals{Every: s.config.lines}
 	s.late = newLateness(s.config.silence / ticksInLimit)
 	s.all.Go(s.accept)
 	s.all.Go(s.beat)

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/ringo-ccl/ringo/internal/door"
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
 // numbering tells the processes among which this one's number is valid: of one start of one machine, and of one
@@ -24,7 +24,7 @@ var numbering = sync.OnceValue(func() string {
 // starved says that the other end of conn, which has greeted with g, is a process of this machine that waits
 // for a processor. It is late and not frozen, whatever it fails to answer.
 func starved(conn net.Conn, g greeting) bool {
-	here, there := door.AddrOf(conn.LocalAddr()), door.AddrOf(conn.RemoteAddr())
+	here, there := connlimit.AddrOf(conn.LocalAddr()), connlimit.AddrOf(conn.RemoteAddr())
 	if !here.IsValid() || here != there || g.Numbering == "" || g.Numbering != numbering() {
 		return false
 	}

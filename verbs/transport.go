@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/turns"
+	"github.com/ringo-ccl/ringo/internal/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
@@ -29,7 +29,7 @@ type Transport struct {
 	control transport.Transport
 	rails   []*rail
 	longest int // message in bytes
-	turns   turns.Turns
+	turns   spinwait.Turns
 
 	mu       sync.Mutex
 	conns    []*conn // by number; one that has ended stays, and ignores what still comes
@@ -63,7 +63,7 @@ func (t *Transport) Network() string {
 }
 
 func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.Transport, err error) {
-	t := &Transport{id: id, cfg: cfg, longest: 1 << 30, turns: turns.Turns{Crowded: id.Ranks > runtime.NumCPU(), Vain: 8}}
+	t := &Transport{id: id, cfg: cfg, longest: 1 << 30, turns: spinwait.Turns{Crowded: id.Ranks > runtime.NumCPU(), Vain: 8}}
 	unsupported := func(err error) error {
 		return t.opError("open", -1, fmt.Errorf("%w: %w", transport.ErrNotSupported, err))
 	}

@@ -15,13 +15,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/pipeline/job"
-	"github.com/ringo-ccl/ringo/program"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
@@ -52,7 +52,7 @@ func TestLaw(t *testing.T) {
 		ranks     int // the most
 		within    float64
 	}{
-		{choose.Flat, 4, *most / 16, 0.1}, {choose.Doubling, 4 << 10, *most, 0.1}, {choose.Halving, 1 << 20, min(*most, 1024), 0.25}, {choose.Ring, 1 << 20, *most / 16, 0.2},
+		{tuner.Flat, 4, *most / 16, 0.1}, {tuner.Doubling, 4 << 10, *most, 0.1}, {tuner.Halving, 1 << 20, min(*most, 1024), 0.25}, {tuner.Ring, 1 << 20, *most / 16, 0.2},
 	} {
 		for ranks := 4; ranks <= c.ranks; ranks *= 4 {
 			took := allReduce(t, c.algorithm, ranks, c.bytes)
@@ -73,16 +73,16 @@ func size(bytes int) string {
 
 // assumed is the time by the tuner's law.
 func assumed(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
-	p := choose.Default()
+	p := tuner.Default()
 	p.Cores = 1
-	p.Loopback = choose.Link{}
-	p.Network = choose.Link{LatencyNS: latency.Nanoseconds(), PSPerByte: 1e12 / bandwidth}
+	p.Loopback = tuner.Link{}
+	p.Network = tuner.Link{LatencyNS: latency.Nanoseconds(), PSPerByte: 1e12 / bandwidth}
 	p.ReducePSPerByte = 0
 	hosts := make([]int, ranks)
 	for i := range hosts {
 		hosts[i] = 1
 	}
-	c, err := p.Choose(choose.Question{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks, Hosts: hosts, HostsConsecutive: true, Commutes: true, Wanted: algorithm})
+	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks, Hosts: hosts, HostsConsecutive: true, Commutative: true, Algorithm: algorithm})
 	require.NoError(t, err)
 	return time.Duration(c.CostNS)
 }

@@ -200,7 +200,7 @@ func measure(ctx context.Context) error {
 			return err
 		}
 	}
-	c := allreduce.Config{Log: slog.New(slog.DiscardHandler)}
+	c := allreduce.Config{Logger: slog.New(slog.DiscardHandler)}
 	if os.Getenv("WAITING_TCP") != "" {
 		c.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 	}
@@ -220,14 +220,14 @@ func measure(ctx context.Context) error {
 				errs[i] = err
 				return
 			}
-			store, err := rendezvous.Open(ctx, launch, c.Log)
+			store, err := rendezvous.Open(ctx, launch, c.Logger)
 			if err != nil {
 				errs[i] = err
 				return
 			}
 			defer store.Close()
 			c := c
-			c.Rank, c.Ranks, c.Store = first+i, ranks, store
+			c.Rank, c.WorldSize, c.Store = first+i, ranks, store
 			errs[i] = rank(ctx, c)
 		})
 	}

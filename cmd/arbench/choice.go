@@ -4,15 +4,15 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // What flags take whose values are names.
 var (
-	algorithms  = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, choose.Algorithms()...)}
+	algorithms  = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
 	transports  = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
 	collectives = cli.Choice{Noun: "collective", Available: namesOf(bench.Collectives())}
 	planned     = cli.Choice{Noun: "plan for the collective", Available: namesOf(schedule.Collectives())}

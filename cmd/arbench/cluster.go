@@ -10,15 +10,15 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/bench/links"
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/links"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // tuneCluster measures the links between the hosts of all ranks that a launcher started. Rank 0 has a profile, to which it adds
 // them, and says what it finds.
-func tuneCluster(ctx context.Context, p *choose.Profile, log io.Writer) (err error) {
+func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err error) {
 	o := defaults()
 	join := func(name, algorithm string) *allreduce.Group {
 		if err != nil {
@@ -29,7 +29,7 @@ func tuneCluster(ctx context.Context, p *choose.Profile, log io.Writer) (err err
 			Drivers: []transport.Driver{o.verbs(tcp.Config{}), tcp.New(tcp.Config{})}})
 		return g
 	}
-	pairs, ring := join("pairs", choose.Flat), join("ring", choose.Ring)
+	pairs, ring := join("pairs", tuner.Flat), join("ring", tuner.Ring)
 	defer func() {
 		for _, g := range []*allreduce.Group{pairs, ring} {
 			if g != nil {

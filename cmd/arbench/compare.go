@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/bench/compare"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/compare"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 

@@ -33,8 +33,8 @@ func deviceInto(gpu *bool, number *int) func(string) error {
 }
 
 // route reads the way of a device's messages.
-func route(name string) (allreduce.Route, error) {
-	all := []allreduce.Route{allreduce.Direct, allreduce.Staged, allreduce.Hosted}
+func route(name string) (allreduce.GPUPath, error) {
+	all := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
 	name, err := routes.Find(name)
 	if err != nil {
 		return 0, err

@@ -14,26 +14,26 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/schedule"
 )
 
 // explanation is the command line of explain-choice.
 type explanation struct {
 	sizes        bench.Sizes
-	question     choose.Question
+	question     tuner.Query
 	transport    string
 	reproducible allreduce.Switch
-	profile      *choose.Profile
+	profile      *tuner.Profile
 }
 
 // explainCommand is "arbench explain-choice".
 func explainCommand() *cobra.Command {
-	e := &explanation{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: choose.Default(), transport: "auto"}
+	e := &explanation{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: tuner.Default(), transport: "auto"}
 	q := &e.question
-	q.Collective, q.Ranks, q.Commutes, q.Wanted, q.HostsConsecutive = schedule.AllReduce, 4, true, "auto", true
+	q.Collective, q.Ranks, q.Commutative, q.Algorithm, q.HostsConsecutive = schedule.AllReduce, 4, true, "auto", true
 	c, f := cli.Subcommand("explain-choice", "tell which algorithm is picked for which size, and why",
 		"Prints, for each size, which algorithm is picked and why. It starts no\nranks; a job asks the same question of the same profile.",
 		func(c *cobra.Command) error {
@@ -50,7 +50,7 @@ func explainCommand() *cobra.Command {
 	near := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
 	f.Add("t", "transport", "NAME", "auto", "auto: ranks of a host share memory; tcp: they do not", cli.Into(&e.transport, near.Find), near.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", planned.Help(), cli.Into(&q.Collective, plannedCollective), planned.Complete)
-	f.Add("a", "algorithm", "NAME", "auto", "algorithm that is asked for", cli.Into(&q.Wanted, algorithms.Find), algorithms.Complete)
+	f.Add("a", "algorithm", "NAME", "auto", "algorithm that is asked for", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
 	f.Add("", "reproducible", "on|off", "on", "sum in rank order", cli.Into(&e.reproducible, onOff), switches.Complete)
 	f.Add("", "profile", "FILE", "", "cost model, as arbench tune writes it (the built-in one)", cli.Into(&e.profile, profile), cli.Files)
 	return c
@@ -75,7 +75,7 @@ func (e *explanation) complete(given func(name string) bool) error {
 		return cli.Misused("-np %d: give 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
 	q.Shared = e.transport != "tcp"
-	q.Reproducible = e.reproducible != allreduce.Off
+	q.RankOrder = e.reproducible != allreduce.Off
 	return nil
 }
 
@@ -94,7 +94,7 @@ func hostList(text string) (hosts []int, err error) {
 func (e *explanation) print(out io.Writer) error {
 	q := &e.question
 	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; reproducible %t; depth %d, 1 connection per neighbour",
-		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.Reproducible, e.profile.Depth(q.Hosts))
+		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
 	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.Fold(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "best of the others")
 	for _, size := range e.sizes.List() {
 		e.question.Bytes = size
@@ -110,12 +110,12 @@ func (e *explanation) print(out io.Writer) error {
 }
 
 // runnerUp is the cheapest of those that could be used too.
-func runnerUp(others []choose.Candidate) string {
-	others = slices.DeleteFunc(slices.Clone(others), func(c choose.Candidate) bool { return c.Excluded != "" })
+func runnerUp(others []tuner.Candidate) string {
+	others = slices.DeleteFunc(slices.Clone(others), func(c tuner.Candidate) bool { return c.Excluded != "" })
 	if len(others) == 0 {
 		return "none can do it"
 	}
-	next := slices.MinFunc(others, func(a, b choose.Candidate) int { return cmp.Compare(a.CostNS, b.CostNS) })
+	next := slices.MinFunc(others, func(a, b tuner.Candidate) int { return cmp.Compare(a.CostNS, b.CostNS) })
 	return fmt.Sprintf("%s, %v", next.Algorithm, threeDigits(next.CostNS))
 }
 
@@ -142,7 +142,7 @@ func (e *explanation) subChunk(algorithm string) string {
 		hosts = append(hosts, ranks)
 	}
 	rule, err := schedule.Named(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
-	if err != nil || algorithm == choose.Direct {
+	if err != nil || algorithm == tuner.Direct {
 		return "-" // nothing is sent
 	}
 	return bench.FormatSize(pipeline.LongestMessage(rule, q.Bytes, 4, pipeline.DefaultSubChunk))

@@ -26,7 +26,7 @@ func runGoroutines(ctx context.Context, o *options) int {
 			c := o.config()
 			client := store.Client()
 			defer client.Close()
-			c.Rank, c.Ranks, c.Store = rank, o.ranks, client
+			c.Rank, c.WorldSize, c.Store = rank, o.ranks, client
 			c.Drivers = []transport.Driver{network}
 			err := runRank(running, o, rank, c)
 			if err != nil {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/kubectl"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/placement/render"
 )
@@ -22,7 +22,7 @@ import (
 // advice is the command line of hint.
 type advice struct {
 	target, job, topology string
-	profile               *choose.Profile
+	profile               *tuner.Profile
 	reading               placement.Reading
 	attempt               int
 	nodes, score          []seats

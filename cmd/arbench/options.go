@@ -6,10 +6,10 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
@@ -24,8 +24,8 @@ type options struct {
 	algorithm, transport   string
 	subChunk, depth, conns int
 	reproducible           allreduce.Switch
-	route                  allreduce.Route
-	profile                *choose.Profile
+	route                  allreduce.GPUPath
+	profile                *tuner.Profile
 	tcp                    tcp.Config
 	rdma                   []string
 	registerFrom           int

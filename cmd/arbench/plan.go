@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/schedule"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
 // pairs puts n ranks on hosts of two, the last of one if they are odd.
@@ -67,9 +67,9 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	}
 	algorithms := cli.Choice{Noun: c.String() + " algorithm", Available: schedule.Names(c)}
 	if algorithm == "" {
-		algorithm = choose.Ring
+		algorithm = tuner.Ring
 		if !slices.Contains(algorithms.Available, algorithm) {
-			algorithm = choose.Flat
+			algorithm = tuner.Flat
 		}
 	}
 	if _, err := algorithms.Find(algorithm); err != nil {

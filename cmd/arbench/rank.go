@@ -10,8 +10,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -28,7 +28,7 @@ func (o *options) config() allreduce.Config {
 	return allreduce.Config{
 		Drivers:   o.drivers(place),
 		Algorithm: o.algorithm, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
-		Reproducible: o.reproducible, Profile: o.profile, RegisterFrom: o.registerFrom, Route: o.route, Stages: o.bench.Stages,
+		Reproducible: o.reproducible, Profile: o.profile, RegisterThreshold: o.registerFrom, GPUPath: o.route, CollectStats: o.bench.Stages,
 		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
 	}
 }
@@ -80,7 +80,7 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 		}
 		defer out.close()
 	}
-	if i := g.Info(); o.timeline != "" && len(i.Team) == g.Size() && (o.algorithm == "auto" || o.algorithm == choose.Direct) {
+	if i := g.Info(); o.timeline != "" && len(i.LocalRanks) == g.Size() && (o.algorithm == "auto" || o.algorithm == tuner.Direct) {
 		err = cli.Misused("--timeline shows messages, and these ranks share memory; add -t tcp")
 	} else {
 		err = measure(ctx, o, g, out, watchNetwork(g, c.Drivers))

@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -41,7 +41,7 @@ func tuneCommand() *cobra.Command {
 				}
 				path = filepath.Join(dir, "ringo", "profile.json")
 			}
-			var p *choose.Profile
+			var p *tuner.Profile
 			if l.rank == 0 {
 				if p, err = tune(network, os.Stderr); err != nil {
 					return err
@@ -59,7 +59,7 @@ func tuneCommand() *cobra.Command {
 	return c
 }
 
-func saveProfile(p *choose.Profile, path string, out io.Writer) error {
+func saveProfile(p *tuner.Profile, path string, out io.Writer) error {
 	text, err := json.MarshalIndent(p, "", "  ")
 	if err != nil {
 		return err
@@ -78,13 +78,13 @@ func saveProfile(p *choose.Profile, path string, out io.Writer) error {
 }
 
 // tune measures every link that this machine has by itself.
-func tune(network string, log io.Writer) (*choose.Profile, error) {
-	p := choose.Default()
+func tune(network string, log io.Writer) (*tuner.Profile, error) {
+	p := tuner.Default()
 	p.Name, p.Cores = hostName(), runtime.NumCPU()
 	for _, l := range []struct {
 		name string
 		args []string
-		to   *choose.Link
+		to   *tuner.Link
 	}{
 		{"shared memory", []string{"-t", "shm"}, &p.Shared},
 		{"loopback", []string{"-t", "tcp", "-a", "flat"}, &p.Loopback},
@@ -147,10 +147,10 @@ func lastLine(text []byte) []byte {
 
 // fit takes latency and time per byte from a small and a large size: of an
 // exchange between two ranks, in which each sends all it has to the other.
-func fit(r bench.Report, message int64, log io.Writer, name string) choose.Link {
+func fit(r bench.Report, message int64, log io.Writer, name string) tuner.Link {
 	small, large := r.Results[0], r.Results[len(r.Results)-1]
 	total := int64(small.Quantiles.P50 * 1e3)
-	l := choose.Link{MessageNS: min(message, total/4)}
+	l := tuner.Link{MessageNS: min(message, total/4)}
 	l.LatencyNS = max(total-2*l.MessageNS, 1)
 	l.PSPerByte = max(int64((large.Quantiles.P50-small.Quantiles.P50)*1e6/float64(max(large.Size-small.Size, 1))), 1)
 	fmt.Fprintf(log, "%-14s %v for a few bytes, %d ps per byte\n", name, time.Duration(total), l.PSPerByte)

@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/schedule"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
@@ -51,7 +51,7 @@ func (o *options) validate() error {
 		return fmt.Errorf("--join-timeout %v: give a positive duration, such as 30s", o.joinTimeout)
 	case o.gpu && (b.Rewrite || b.Memory == bench.Huge):
 		return fmt.Errorf("--device cuda excludes --rewrite and --memory huge, which are about the host's memory")
-	case !o.gpu && o.route != allreduce.Direct:
+	case !o.gpu && o.route != allreduce.GPUDirectRDMA:
 		return fmt.Errorf("--route %v is about a GPU's memory; add --device cuda", o.route)
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: give a rank from 0 on; each root needs a run of its own", b.Root)

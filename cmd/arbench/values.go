@@ -6,7 +6,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/choose"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
 // registerFrom reads a size, or never.
@@ -45,10 +45,10 @@ func onOff(text string) (allreduce.Switch, error) {
 }
 
 // profile reads the file that arbench tune writes.
-func profile(file string) (*choose.Profile, error) {
+func profile(file string) (*tuner.Profile, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	return choose.Parse(text)
+	return tuner.Parse(text)
 }

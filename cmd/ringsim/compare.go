@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/cluster/report"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/sim/report"
 )
 
 // compared is what "ringsim compare" takes.

@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/cluster"
-	"github.com/ringo-ccl/ringo/cluster/policy"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
 // policies are the schedulers' names.
@@ -22,14 +22,14 @@ func policiesCommand() *cobra.Command {
 }
 
 func list(w io.Writer) error {
-	machines, err := cluster.Uniform(1, 1, cluster.Links(10))
+	machines, err := sim.Uniform(1, 1, sim.Links(10))
 	if err != nil {
 		return err
 	}
 	for _, r := range policy.Table() {
 		fmt.Fprintf(w, "%s: %s\n", r.Name, r.About)
 		if r.Make != nil {
-			s, err := policy.New(r.Name, &policy.Setup{Cluster: machines, Costs: &cluster.Constant{Cluster: machines}})
+			s, err := policy.New(r.Name, &policy.Setup{Cluster: machines, Costs: &sim.Constant{Cluster: machines}})
 			if err != nil {
 				return err
 			}

@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/cluster"
-	"github.com/ringo-ccl/ringo/cluster/report"
-	"github.com/ringo-ccl/ringo/cluster/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/report"
+	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
 // simulated is what "ringsim run" takes.
@@ -47,25 +47,25 @@ name: --policy tiresias,limits=325/720.`, func(c *cobra.Command) error { return 
 func (s *simulated) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	sim, err := s.prepare(s.policy)
+	prepared, err := s.prepare(s.policy)
 	if err != nil {
 		return cli.Misused("%w", err)
 	}
-	if s.why >= 0 && !slices.ContainsFunc(sim.jobs, func(a workload.Arrival) bool { return a.ID == s.why }) {
+	if s.why >= 0 && !slices.ContainsFunc(prepared.jobs, func(a workload.Arrival) bool { return a.ID == s.why }) {
 		return cli.Misused("--why %d: no job has that number", s.why)
 	}
-	var result *cluster.Result
+	var result *sim.Result
 	var files cli.Results
 	defer files.Close()
 	files.Add(s.jobs, func(w io.Writer) error { return report.Jobs(w, result) })
-	files.Add(s.summary, func(w io.Writer) error { return report.Summary(w, sim.about) })
+	files.Add(s.summary, func(w io.Writer) error { return report.Summary(w, prepared.about) })
 	if s.plot != "" {
 		format, err := bench.PlotFormat(s.plot)
 		if err != nil {
 			return cli.Misused("--plot: %w", err)
 		}
 		var usage report.Usage
-		sim.observe(usage.Observe)
+		prepared.observe(usage.Observe)
 		files.Add(s.plot, func(w io.Writer) error { return usage.Plot(w, format) })
 	}
 	if err := files.Ready(); err != nil {
@@ -78,28 +78,28 @@ func (s *simulated) run(out io.Writer) error {
 			return cli.Misused("%w", err)
 		}
 		defer f.Close()
-		var observe func(cluster.Event)
+		var observe func(sim.Event)
 		observe, wrote = report.Events(f)
-		sim.observe(observe)
+		prepared.observe(observe)
 	}
-	s.explain(out, sim)
-	progress := cli.StartProgress(os.Stderr, "simulating", len(sim.jobs))
-	sim.observe(func(e cluster.Event) {
+	s.explain(out, prepared)
+	progress := cli.StartProgress(os.Stderr, "simulating", len(prepared.jobs))
+	prepared.observe(func(e sim.Event) {
 		if e.What == "end" {
 			progress.Add(1)
 		}
 	})
-	result, err = sim.run(ctx)
+	result, err = prepared.run(ctx)
 	progress.Stop()
 	if result == nil {
 		return err
 	}
-	sim.about.Summary = result.Summary()
-	return errors.Join(err, wrote(), summarize(out, &sim.about, len(sim.jobs)), files.Finish())
+	prepared.about.Summary = result.Summary()
+	return errors.Join(err, wrote(), summarize(out, &prepared.about, len(prepared.jobs)), files.Finish())
 }
 
 // explain prints why a job waits.
-func (s *simulated) explain(out io.Writer, sim *simulation) {
+func (s *simulated) explain(out io.Writer, prepared *simulation) {
 	if s.why < 0 {
 		return
 	}
@@ -110,21 +110,21 @@ func (s *simulated) explain(out io.Writer, sim *simulation) {
 			fmt.Fprintf(out, "%v: job %d: %s\n", at.Round(time.Second), s.why, what)
 		}
 	}
-	sim.ExplainID, sim.Explain = s.why, say
-	sim.observe(func(e cluster.Event) {
+	prepared.ExplainID, prepared.Explain = s.why, say
+	prepared.observe(func(e sim.Event) {
 		if e.Job == nil || e.Job.ID != s.why {
 			return
 		}
 		what := map[string]string{"submit": "is submitted", "stop": "loses its GPUs to others", "end": "ends", "fail": "loses a rank"}[e.What]
 		if e.What == "start" {
-			what = fmt.Sprintf("gets %d GPUs on %s", len(e.On), nodes(sim.Cluster, e.On))
+			what = fmt.Sprintf("gets %d GPUs on %s", len(e.On), nodes(prepared.Cluster, e.On))
 		}
 		say(e.At, what)
 	})
 }
 
 // nodes names the nodes of GPUs.
-func nodes(c *cluster.Cluster, on []cluster.GPU) string {
+func nodes(c *sim.Cluster, on []sim.GPU) string {
 	var names []string
 	for _, g := range on {
 		if name := c.Nodes[c.NodeOf(g)].Name; !slices.Contains(names, name) {

@@ -13,13 +13,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/cluster"
-	"github.com/ringo-ccl/ringo/cluster/describe"
-	"github.com/ringo-ccl/ringo/cluster/policy"
-	"github.com/ringo-ccl/ringo/cluster/remote"
-	"github.com/ringo-ccl/ringo/cluster/report"
-	"github.com/ringo-ccl/ringo/cluster/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/describe"
+	"github.com/ringo-ccl/ringo/sim/policy"
+	"github.com/ringo-ccl/ringo/sim/remote"
+	"github.com/ringo-ccl/ringo/sim/report"
+	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
 // world is what is simulated, as the flags say it.
@@ -93,9 +93,9 @@ func positive(text string) (float64, error) {
 }
 
 // machines makes the cluster.
-func (w *world) machines() (*cluster.Cluster, []cluster.Change, error) {
+func (w *world) machines() (*sim.Cluster, []sim.Change, error) {
 	if nodes, gpus, ok := describe.Size(w.cluster); ok {
-		c, err := cluster.Uniform(nodes, gpus, cluster.Links(cmp.Or(w.gbits, describe.Gbits)))
+		c, err := sim.Uniform(nodes, gpus, sim.Links(cmp.Or(w.gbits, describe.Gbits)))
 		return c, nil, err
 	}
 	text, err := os.ReadFile(w.cluster)
@@ -135,7 +135,7 @@ func orElse(text, other string) string {
 
 // simulation is one that can begin.
 type simulation struct {
-	cluster.Config
+	sim.Config
 	about   report.Run // but for what comes out
 	jobs    []workload.Arrival
 	program string          // that simulates it; "": ringsim itself
@@ -143,9 +143,9 @@ type simulation struct {
 }
 
 // observe has f hear of all events, too.
-func (s *simulation) observe(f func(cluster.Event)) {
+func (s *simulation) observe(f func(sim.Event)) {
 	before := s.Observe
-	s.Observe = func(e cluster.Event) {
+	s.Observe = func(e sim.Event) {
 		if before != nil {
 			before(e)
 		}
@@ -154,9 +154,9 @@ func (s *simulation) observe(f func(cluster.Event)) {
 }
 
 // run simulates.
-func (s *simulation) run(ctx context.Context) (*cluster.Result, error) {
+func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 	if s.program == "" {
-		return cluster.Run(ctx, s.Config)
+		return sim.Run(ctx, s.Config)
 	}
 	if s.Explain != nil {
 		s.request.Why = &s.ExplainID
@@ -196,7 +196,7 @@ func (w *world) prepare(spec string) (*simulation, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--cost: %w", err)
 	}
-	s := &simulation{jobs: trace.Jobs, Config: cluster.Config{Cluster: c, Changes: changes, Costs: costs, Submitters: []cluster.Submitter{trace.Submitter()}, Seed: w.seed, Until: w.until},
+	s := &simulation{jobs: trace.Jobs, Config: sim.Config{Cluster: c, Changes: changes, Costs: costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: w.seed, Until: w.until},
 		about: report.Run{Policy: spec, Hints: orElse(w.choices.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.Gbits), Workload: orElse(w.trace, orElse(w.generate, "philly")), Cost: w.cost, Seed: w.seed}}
 	if w.as == "blox" || w.as == "synergy" {
 		s.Quantum = 300 * time.Second

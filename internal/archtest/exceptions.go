@@ -5,13 +5,13 @@ package archtest
 // any more is itself an offence.
 var exceptions = map[string]map[string]string{
 	"panics": {
-		"mem/slot.go:mustBeOut":                  "a slot used after its release would end in a wrong sum",
-		"reduce/reducetest/device_linux.go:Host": "ends a test whose streams use memory that was freed",
-		"reduce/convert.go:Convert":              "types that do not go together, or unequal lengths, are a caller's bug, as in a kernel",
-		"reduce/func.go:explain":                 "passes on a user function's panic, with the operation's name",
-		"reduce/kernel.go:checkLengths":          "operands of unequal length are a caller's bug, as in copying beyond a slice",
-		"schedule/named.go:planOf":               "a plan for no ranks is a caller's bug",
-		"transport/transporttest/rig.go:newRig":  "ends a test whose transport hangs, with all goroutines' stacks",
+		"mem/slot.go:mustBeOut":                    "a slot used after its release would end in a wrong sum",
+		"internal/reducetest/device_linux.go:Host": "ends a test whose streams use memory that was freed",
+		"reduce/convert.go:Convert":                "types that do not go together, or unequal lengths, are a caller's bug, as in a kernel",
+		"reduce/func.go:explain":                   "passes on a user function's panic, with the operation's name",
+		"reduce/kernel.go:checkLengths":            "operands of unequal length are a caller's bug, as in copying beyond a slice",
+		"internal/schedule/named.go:planOf":        "a plan for no ranks is a caller's bug",
+		"transport/transporttest/rig.go:newRig":    "ends a test whose transport hangs, with all goroutines' stacks",
 	},
 	"fields": {
 		"allreduce/config.go":    "a user's settings, each of which stands for itself",

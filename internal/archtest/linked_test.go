@@ -25,7 +25,7 @@ func TestProgramsLinkLittle(t *testing.T) {
 			return strings.Fields(string(out))
 		}
 		public := slices.DeleteFunc(list("./..."), func(pkg string) bool {
-			return strings.Contains(pkg, "/internal/") || strings.HasSuffix(pkg, "test")
+			return strings.Contains(pkg, "/internal/") || strings.HasSuffix(pkg, "internal/e2e")
 		})
 		if !slices.Contains(public, root+"/allreduce") {
 			t.Fatalf("%s: the library is not among %q", platform, public)

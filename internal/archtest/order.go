@@ -11,9 +11,9 @@ import (
 // fileOrder lists the files of packages in the order in which one reads them: a function calls functions of its own file and of those
 // below it. So whoever begins at the top meets nothing that has to be looked up above. Packages that are not listed have no order.
 var fileOrder = map[string][]string{
-	"program":       {"program", "short", "compile", "direct", "flow", "value"},
-	"pipeline":      {"runner", "transfer", "device", "eager", "relay", "message", "loop", "post", "register", "reap", "stamps", "work", "place", "links", "site", "channel", "window", "units", "config"},
-	"pipeline/node": {"run", "retrieve", "windows", "work", "devices", "short", "handles", "lines", "operation", "node", "ways", "probe", "segment", "segment_unsafe", "claim_amd64", "claim_other"},
+	"internal/program":          {"internal/program", "short", "compile", "direct", "flow", "value"},
+	"pipeline":                  {"runner", "transfer", "device", "eager", "relay", "message", "loop", "post", "register", "reap", "stamps", "work", "place", "links", "site", "channel", "window", "units", "config"},
+	"internal/engine/intranode": {"run", "retrieve", "windows", "work", "devices", "short", "handles", "lines", "operation", "node", "ways", "probe", "segment", "segment_unsafe", "claim_amd64", "claim_other"},
 }
 
 // findUpwardCalls finds functions that call one of a file further up. It goes by names, and so leaves out those that are exported or that
@@ -115,7 +115,7 @@ func findNameQuestions(t *Tree) (bad []Offence) {
 		}
 		asks := func(x ast.Expr) {
 			if s, ok := x.(*ast.SelectorExpr); ok && slices.Contains(collectiveNames, s.Sel.Name) {
-				if p, ok := s.X.(*ast.Ident); ok && p.Name == "schedule" {
+				if p, ok := s.X.(*ast.Ident); ok && p.Name == "internal/schedule" {
 					bad = append(bad, Offence{File: f.Path, Line: t.line(x), What: "asks whether a collective is " + s.Sel.Name})
 				}
 			}

@@ -9,7 +9,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 version=${1-} dry=${2-}
 module=github.com/ringo-ccl/ringo
-nested=(bench cluster cuda cmd) # a module comes after those that it requires
+nested=(bench sim cuda cmd) # a module comes after those that it requires
 
 fail() { echo "release: $*" >&2; exit 2; }
 

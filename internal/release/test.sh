@@ -32,7 +32,7 @@ try make release VERSION=$version DRYRUN=1
 grep -q "^+## \[0.999.0\]" "$work/said" || fail "the dry run does not show the changelog: $(cat "$work/said")"
 unchanged
 try make release VERSION=$version
-[ "$(git tag --points-at HEAD | xargs)" = "bench/$version cluster/$version cmd/$version cuda/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
+[ "$(git tag --points-at HEAD | xargs)" = "bench/$version cmd/$version cuda/$version sim/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
 [ -z "$(git status --porcelain)" ] || fail "left behind: $(git status --porcelain)"
 refuses $version-rc.1 "not newer"
 refuses v0.1000.0 "no entry"
@@ -43,7 +43,7 @@ export GOWORK=off GOFLAGS="-modcacherw -trimpath" GONOSUMDB=$module GOPRIVATE=
 (
   cd "$work"
   export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
-  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/bench,/cluster,/cuda,/cmd}@$version
+  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/bench,/sim,/cuda,/cmd}@$version
 )
 GOPROXY=file://$work/published/cache/download,file://$cache,$(go env GOPROXY)
 export GOPROXY GOMODCACHE=$work/mod GOBIN=$work/bin
@@ -90,5 +90,5 @@ go run . | tee "$work/said"
 grep -q "42 from ringo ${version#v}" "$work/said" || fail "the program said something else"
 
 echo "== the released commit builds without go.work"
-for m in bench cluster cuda cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
+for m in bench sim cuda cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
 echo PASS

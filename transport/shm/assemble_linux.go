@@ -15,9 +15,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/turns"
+	"github.com/ringo-ccl/ringo/internal/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/stream"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // The connections over which a team is made. They end when it is.
@@ -47,7 +47,7 @@ func (t *Transport) Assemble(ctx context.Context, members map[int]string, boardS
 		return t.OpError("assemble", -1, fmt.Errorf("%w: the team is assembled already", transport.ErrInvalid))
 	}
 	m.boards = make([][]byte, t.Identity().Ranks)
-	m.turns = turns.Turns{For: transport.LookFor, Crowded: len(members) > runtime.NumCPU(), Vain: 4, Shared: t.Spread}
+	m.turns = spinwait.Turns{For: transport.LookFor, Crowded: len(members) > runtime.NumCPU(), Vain: 4, Shared: t.Spread}
 	m.napFor = napFor * time.Duration(max(1, t.Identity().Ranks/(napRanks*runtime.NumCPU())))
 	ctx, quit := context.WithCancelCause(ctx)
 	defer quit(nil)

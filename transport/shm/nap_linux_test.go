@@ -11,13 +11,13 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/internal/leak"
-	"github.com/ringo-ccl/ringo/internal/turns"
+	"github.com/ringo-ccl/ringo/internal/spinwait"
 )
 
 // sleepy has ranks sleep as soon as they wait, until somebody wakes them.
 func sleepy(trs []*Transport) {
 	for _, tr := range trs {
-		tr.team.turns, tr.team.napFor = turns.Turns{Crowded: true}, time.Hour
+		tr.team.turns, tr.team.napFor = spinwait.Turns{Crowded: true}, time.Hour
 	}
 }
 

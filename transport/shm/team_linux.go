@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/turns"
+	"github.com/ringo-ccl/ringo/internal/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/stream"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // team is the ranks of the host with which this one shares memory. The
@@ -23,7 +23,7 @@ type team struct {
 	others    []*member // by rank
 	neighbour int       // whose life this rank watches, among others
 	boards    [][]byte  // by rank; nil before Assemble
-	turns     turns.Turns
+	turns     spinwait.Turns
 	napFor    time.Duration // the first of a sleep's naps
 
 	regions map[uint64]*region // this rank's, by segment

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/stream"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // authPurpose keeps a proof for this protocol from being one for another.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/transport/stream"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // An endpoint is what one rank tells the others about its listening port:

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/stream"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // Dial tries the addresses that addr lists, best first, until one answers.

@@ -1,0 +1,223 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/testhosts"
+)
+
+// trial is a job to which something happens.
+type trial struct {
+	*job.Job
+	ctx    context.Context
+	random *rand.Rand
+	net    *testhosts.Network
+	fault  fault
+	result *result
+
+	began time.Time // when the fault began, or, if the job is to go on, when it was over
+	// sick are the ranks whose own errors count for nothing; all the same they must not hang.
+	sick []int
+	// may returns whom a healthy rank may name.
+	may func(rank int) []int
+	// says returns what a rank's error has to contain.
+	says func(*job.Rank) string
+	// thaw is called when the healthy ranks have ended.
+	thaw func()
+}
+
+// patience is how long after a bound a rank may still end. Later ones hang.
+const patience = 15 * time.Second
+
+// try injects the fault that seed stands for.
+func try(ctx context.Context, seed uint64) (r result) {
+	t := &trial{ctx: ctx, random: rand.New(rand.NewPCG(seed, 0)), fault: faults[seed%uint64(len(faults))], result: &r, thaw: func() {},
+		says: func(*job.Rank) string { return "" }}
+	r.Seed, r.Fault = seed, t.fault.name
+	if err := t.run(); err != nil {
+		r.Trouble = err.Error()
+	}
+	if !r.ok() {
+		r.Logs = t.keep()
+	}
+	return r
+}
+
+func (t *trial) run() (err error) {
+	t.result.Hosts = t.fault.hosts + t.random.IntN(5-t.fault.hosts)
+	if t.net, err = testhosts.Open(t.result.Hosts); err != nil {
+		return err
+	}
+	defer t.net.Close()
+	t.place()
+	if err := t.inject(); err != nil {
+		return err
+	}
+	if t.fault.bound == 0 {
+		t.goesOn()
+	} else {
+		t.ends()
+	}
+	for _, r := range t.Ranks {
+		r.Signal(syscall.SIGKILL) // the sick and the hanging ones
+		if _, err := r.End(t.ctx); err != nil {
+			return err
+		}
+	}
+	for _, h := range t.net.Hosts {
+		left, err := h.Left()
+		t.result.Leftovers = append(t.result.Leftovers, left...)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// place chooses a job: one or two ranks a host, side by side or in turn, and messages of any size.
+func (t *trial) place() {
+	hosts := t.net.Hosts
+	if t.random.IntN(3) == 0 {
+		hosts = append(slices.Clone(hosts), hosts...)
+		if t.random.IntN(2) == 0 {
+			slices.SortFunc(hosts, func(a, b *testhosts.Host) int { return strings.Compare(a.Name, b.Name) })
+		}
+	}
+	t.result.Ranks = len(hosts)
+	t.Job = job.New(t.fault.name, job.Plan{Steps: job.Endless, Pause: 20 * time.Millisecond, JoinTimeout: 30 * time.Second,
+		Elements: []int{10, 5000, 100_000}[t.random.IntN(3)]}, hosts...)
+}
+
+func (t *trial) inject() error {
+	if t.fault.joining {
+		return t.fault.inject(t)
+	}
+	if err := t.Start(); err != nil {
+		return err
+	}
+	if err := t.running(time.Time{}); err != nil {
+		return fmt.Errorf("the job does not start: %w", err)
+	}
+	t.pause(0, 200*time.Millisecond)
+	t.began = time.Now()
+	return t.fault.inject(t)
+}
+
+// pause waits for any time between two.
+func (t *trial) pause(least, most time.Duration) {
+	select {
+	case <-time.After(least + time.Duration(t.random.Int64N(int64(most-least)))):
+	case <-t.ctx.Done():
+	}
+}
+
+// running waits until each rank has done a step after since.
+func (t *trial) running(since time.Time) error {
+	ctx, cancel := context.WithTimeout(t.ctx, 2*patience)
+	defer cancel()
+	for _, r := range t.Ranks {
+		e, err := r.UntilEvent(ctx, func(e job.Event) bool {
+			return e.Kind == job.Running && e.Time.After(since) || e.Kind == job.Failed || e.Kind == job.Wrong
+		})
+		if err == nil && e.Kind != job.Running {
+			err = fmt.Errorf("%s: %s", r.Name, e.Text)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// goesOn checks that the job does as if nothing had happened.
+func (t *trial) goesOn() {
+	err := t.running(t.began)
+	if err == nil {
+		t.Stop()
+		ctx, cancel := context.WithTimeout(t.ctx, patience)
+		defer cancel()
+		for _, r := range t.Ranks {
+			_, e := r.Until(ctx, job.Done)
+			err = errors.Join(err, e)
+		}
+	}
+	for _, r := range t.Ranks {
+		t.sums(r)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		t.result.Hangs++
+	}
+	if err != nil {
+		t.result.Trouble = "the job does not go on: " + err.Error()
+	}
+}
+
+// ends checks that each healthy rank gets an error in time that names a culprit.
+func (t *trial) ends() {
+	if t.fault.spares && t.running(t.began.Add(t.fault.bound)) == nil {
+		t.goesOn()
+		return
+	}
+	ctx, cancel := context.WithDeadline(t.ctx, t.began.Add(t.fault.bound+patience))
+	defer cancel()
+	for _, r := range t.Except(t.sick...) {
+		e, err := r.Until(ctx, job.Failed)
+		t.sums(r)
+		if err != nil {
+			t.result.Hangs++
+			continue
+		}
+		t.result.judge(r, e, max(0, e.Time.Sub(t.began)), t.fault.bound, t.may(r.Number))
+		if says := t.says(r); !strings.Contains(e.Text, says) {
+			t.result.Texts = append(t.result.Texts, fmt.Sprintf("%s does not say %q: %s", r.Name, says, e.Text))
+		}
+	}
+	t.thaw()
+	ctx, cancel = context.WithTimeout(t.ctx, t.fault.bound+patience)
+	defer cancel()
+	for _, v := range t.sick {
+		if _, err := t.Ranks[v].End(ctx); err != nil {
+			t.result.Hangs++
+		}
+	}
+}
+
+// sums looks for wrong ones.
+func (t *trial) sums(r *job.Rank) {
+	for _, e := range r.Events() {
+		if e.Kind == job.Wrong {
+			t.result.WrongSums++
+		}
+	}
+}
+
+// keep writes what the ranks printed, and returns where.
+func (t *trial) keep() string {
+	dir := filepath.Join(*folder, fmt.Sprint(t.result.Seed))
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err.Error()
+	}
+	if t.Job == nil {
+		return ""
+	}
+	for _, r := range t.Ranks {
+		if r == nil {
+			continue
+		}
+		lines, _ := r.Lines()
+		if err := os.WriteFile(filepath.Join(dir, fmt.Sprint("rank", r.Number)), []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+			return err.Error()
+		}
+	}
+	return dir
+}

@@ -1,0 +1,95 @@
+package field
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/testhosts"
+)
+
+func TestMain(m *testing.M) {
+	if job.Called() {
+		os.Exit(job.Main())
+	}
+	os.Exit(m.Run())
+}
+
+// hosts makes hosts for a test that runs beside others.
+func hosts(t *testing.T, n int, wires ...testhosts.Wire) []*testhosts.Host {
+	return network(t, n, wires...).Hosts
+}
+
+func network(t *testing.T, n int, wires ...testhosts.Wire) *testhosts.Network {
+	testenv.Long(t)
+	t.Parallel()
+	return testhosts.New(t, n, wires...)
+}
+
+// start starts all ranks of jobs. What they print is logged if t fails.
+func start(t *testing.T, jobs ...*job.Job) {
+	t.Helper()
+	for _, j := range jobs {
+		t.Cleanup(func() { report(t, j) })
+		require.NoError(t, j.Start())
+	}
+}
+
+func report(t *testing.T, j *job.Job) {
+	if !t.Failed() {
+		return
+	}
+	for _, r := range j.Ranks {
+		if r != nil {
+			lines, _ := r.Lines()
+			t.Logf("%s:\n%s", r.Name, strings.Join(lines[max(0, len(lines)-8):], "\n"))
+		}
+	}
+}
+
+// expect waits until each of ranks has said kind, and returns the events.
+func expect(t *testing.T, within time.Duration, kind job.Kind, ranks ...*job.Rank) (events []job.Event) {
+	t.Helper()
+	ctx := deadline(t, within)
+	for _, r := range ranks {
+		e, err := r.Until(ctx, kind)
+		require.NoError(t, err, "%s, %s in %v", r.Name, kind, within)
+		events = append(events, e)
+	}
+	return events
+}
+
+// deadline is a context that ends with t, or sooner.
+func deadline(t *testing.T, within time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), within)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// done waits until the jobs have ended well.
+func done(t *testing.T, within time.Duration, jobs ...*job.Job) {
+	t.Helper()
+	for _, j := range jobs {
+		expect(t, within, job.Done, j.Ranks...)
+	}
+}
+
+// blamed waits until each of ranks has failed, and checks that it names one of the culprits, in words for people.
+func blamed(t *testing.T, within time.Duration, culprits []int, ranks ...*job.Rank) {
+	t.Helper()
+	for i, e := range expect(t, within, job.Failed, ranks...) {
+		assert.True(t, slices.Contains(culprits, e.Culprit), "%s names %d instead of %v: %s", ranks[i].Name, e.Culprit, culprits, e.Text)
+		assert.NotRegexp(t, "context (deadline exceeded|canceled|ended)", e.Text)
+	}
+}
+
+// endless is a plan for jobs to which something happens.
+var endless = job.Plan{Steps: job.Endless, Pause: 20 * time.Millisecond}

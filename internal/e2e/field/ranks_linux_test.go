@@ -1,0 +1,170 @@
+package field
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/testhosts"
+)
+
+// TestFrozen: a debugger, a paused machine or a host that swaps stops a rank: the one that serves the store, another,
+// or two at once, on one host or apart. All others name it.
+func TestFrozen(t *testing.T) {
+	h := hosts(t, 4)
+	type freeze struct {
+		*job.Job
+		victims []int
+	}
+	var all []freeze
+	for place, where := range map[string][]*testhosts.Host{"apart": h, "on one host": {h[0], h[0], h[0], h[0]}} {
+		for _, victims := range [][]int{{0}, {1}, {0, 2}, {2, 3}} {
+			j := job.New(fmt.Sprintf("%s, %v frozen:", place, victims), endless, where...)
+			j.Port = job.Port + len(all)
+			start(t, j)
+			all = append(all, freeze{j, victims})
+		}
+	}
+	for _, f := range all {
+		expect(t, 30*time.Second, job.Running, f.Ranks...)
+	}
+	for _, f := range all {
+		for _, v := range f.victims {
+			f.Ranks[v].Signal(syscall.SIGSTOP)
+		}
+	}
+	frozen := time.Now()
+	for _, f := range all {
+		blamed(t, time.Until(frozen.Add(15*time.Second)), f.victims, f.Except(f.victims...)...)
+	}
+}
+
+// TestThawed: a rank freezes in a collective. The others get their error and use their buffers for something else, and
+// it thaws. It does not write to them any more.
+func TestThawed(t *testing.T) {
+	h := hosts(t, 1)[0]
+	var jobs []*job.Job
+	for i := range 3 {
+		j := job.New(fmt.Sprint("job", i), job.Plan{Steps: job.Endless, Elements: 8_000_000, Shared: true, OpTimeout: 2 * time.Second, Watch: 3 * time.Second}, h, h)
+		j.Port = job.Port + i
+		jobs = append(jobs, j)
+	}
+	start(t, jobs...)
+	for _, j := range jobs {
+		expect(t, 30*time.Second, job.Running, j.Ranks...)
+		j.Ranks[1].Signal(syscall.SIGSTOP)
+	}
+	for _, j := range jobs {
+		expect(t, 20*time.Second, job.Watching, j.Ranks[0])
+		j.Ranks[1].Signal(syscall.SIGCONT)
+	}
+	for _, j := range jobs {
+		_, err := j.Ranks[0].End(t.Context())
+		require.NoError(t, err)
+		for _, e := range j.Ranks[0].Events() {
+			assert.NotEqual(t, job.Overwritten, e.Kind, e.Text)
+		}
+	}
+}
+
+// TestLateRank: a rank is long in coming to a collective. The others log who it is, long before the deadline.
+func TestLateRank(t *testing.T) {
+	h := hosts(t, 1)[0]
+	j := job.New("job", job.Plan{}, h, h, h)
+	t.Cleanup(func() { report(t, j) })
+	require.NoError(t, j.Start(0, 2))
+	require.NoError(t, j.StartAs(1, job.Plan{Late: time.Hour}))
+	expect(t, 20*time.Second, job.Running, j.Ranks...)
+	late, ctx := regexp.MustCompile(`(rank|late|missing|wait)[^0-9]*\b1\b`), deadline(t, 35*time.Second)
+	for _, r := range j.Except(1) {
+		running := false
+		_, err := r.Process.Until(ctx, func(line string) bool {
+			running = running || strings.Contains(line, `"event":"running"`)
+			return running && late.MatchString(line)
+		})
+		assert.NoError(t, err, "nothing about rank 1")
+	}
+}
+
+// TestOneRankFewer: a rank dies; the others close their group and form one without it.
+func TestOneRankFewer(t *testing.T) {
+	h := hosts(t, 1)[0]
+	var jobs []*job.Job
+	for i := range 5 {
+		for _, store := range []string{fmt.Sprint("tcp://127.0.0.1:", job.Port+i), "file://" + filepath.Join(t.TempDir(), "store")} {
+			j := job.New(store, job.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}, h, h, h)
+			j.Env = []string{"RINGO_STORE=" + store}
+			t.Cleanup(func() { report(t, j) })
+			dying := j.Plan
+			dying.Dies = true
+			require.NoError(t, j.Start(0, 2))
+			require.NoError(t, j.StartAs(1, dying))
+			jobs = append(jobs, j)
+		}
+	}
+	for _, j := range jobs {
+		expect(t, 30*time.Second, job.Done, j.Except(1)...)
+	}
+}
+
+// TestRestartedWhileOthersWait: a rank dies while it waits for the last one, and is started again. It takes its place.
+func TestRestartedWhileOthersWait(t *testing.T) {
+	h := hosts(t, 3)
+	for i, after := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
+		for victim := range 3 {
+			j := job.New(fmt.Sprintf("rank %d, killed after %v:", victim, after), job.Plan{JoinTimeout: 20 * time.Second}, h...)
+			j.Port = job.Port + 3*i + victim
+			t.Cleanup(func() { report(t, j) })
+			other, last := (victim+1)%3, (victim+2)%3
+			require.NoError(t, j.Start(victim, other))
+			expect(t, 20*time.Second, job.Joining, j.Ranks[victim], j.Ranks[other])
+			<-time.After(after) // at any moment of joining
+			j.Ranks[victim].Signal(syscall.SIGKILL)
+			_, err := j.Ranks[victim].End(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, j.Start(victim, last))
+			done(t, 20*time.Second, j)
+		}
+	}
+}
+
+// TestDiedWhileOthersWait: a rank dies before all are there, and nobody starts it again. The others say which.
+func TestDiedWhileOthersWait(t *testing.T) {
+	h := hosts(t, 2)
+	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second}, h[0], h[1], h[0])
+	t.Cleanup(func() { report(t, j) })
+	require.NoError(t, j.Start(0, 1))
+	expect(t, 20*time.Second, job.Joining, j.Ranks[:2]...)
+	<-time.After(time.Second) // so that it has met the other
+	j.Ranks[1].Signal(syscall.SIGKILL)
+	e := expect(t, 10*time.Second, job.Failed, j.Ranks[0])[0]
+	assert.Regexp(t, `\b1\b.*(died|ended)`, e.Text)
+}
+
+// TestSurvivors: any rank is killed at any time, also the one that serves the store. The others go on.
+func TestSurvivors(t *testing.T) {
+	h, rnd := hosts(t, 2), testenv.Rand(t)
+	for i := range 25 {
+		victim := rnd.IntN(4)
+		j := job.New(fmt.Sprintf("%d, rank %d killed:", i, victim), endless, h[0], h[i%2], h[0], h[i%2])
+		j.Port, j.Shrink = job.Port+i, true
+		start(t, j)
+		expect(t, 20*time.Second, job.Running, j.Ranks...)
+		<-time.After(time.Duration(rnd.IntN(int(100 * time.Millisecond)))) // at any moment of a step
+		j.Ranks[victim].Signal(syscall.SIGKILL)
+		for _, e := range expect(t, 10*time.Second, job.Shrunk, j.Except(victim)...) {
+			assert.Equal(t, 3, e.Ranks, j.Name)
+		}
+		j.Stop()
+		expect(t, 10*time.Second, job.Done, j.Except(victim)...)
+	}
+}

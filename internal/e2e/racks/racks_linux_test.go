@@ -1,0 +1,252 @@
+package racks
+
+import (
+	"cmp"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/testhosts"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+var (
+	report  = flag.String("report", "", "measure more sizes, and write them to this file as CSV: WHAT,BYTES,SECONDS")
+	healthy = flag.Int("healthy", 1, "runs on healthy links, in none of which a host may be named")
+	slowed  = flag.Int("slowed", 1, "hosts whose link is slowed, one after the other")
+)
+
+// arbench is the program that TestMain built.
+var arbench string
+
+func TestMain(m *testing.M) { os.Exit(testMain(m)) }
+
+func testMain(m *testing.M) int {
+	flag.Parse()
+	dir, err := os.MkdirTemp("", "racks")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(dir)
+	if arbench, err = testenv.Build(dir, "../../../cmd/arbench"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return m.Run()
+}
+
+// hosts are 8 in that many racks: 50 MB/s for each card, and 25 MB/s for each rack.
+func hosts(t *testing.T, racks int) *testhosts.Network {
+	testenv.Long(t)
+	n := testhosts.New(t, 8)
+	require.NoError(t, n.Racks(racks, "400mbit", "200mbit"))
+	return n
+}
+
+// run runs arbench on the hosts with these numbers, one rank on each, and returns what rank 0 printed.
+func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) string {
+	t.Helper()
+	text := ""
+	for rank, p := range launch(t, n, on, env, args...) {
+		status, err := p.End(t.Context())
+		require.NoError(t, err)
+		lines, _ := p.Lines()
+		require.Zero(t, status, "rank %d: %s", rank, strings.Join(lines, "\n"))
+		if rank == 0 {
+			text = strings.Join(lines, "\n")
+		}
+	}
+	return text
+}
+
+// launch starts arbench as run does.
+func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) (ranks []*testhosts.Process) {
+	t.Helper()
+	for rank, host := range on {
+		cmd := exec.Command(arbench, args...)
+		cmd.Env = append(cmd.Environ(), fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
+			"RINGO_STORE=tcp://"+n.Hosts[on[0]].Addresses[0]+":7000", "RINGO_JOB=racks", "RINGO_TOKEN=racks", "RINGO_LOG=error")
+		if env != nil {
+			cmd.Env = append(cmd.Env, env(host))
+		}
+		p, err := n.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
+		require.NoError(t, err)
+		ranks = append(ranks, p)
+	}
+	return ranks
+}
+
+// everywhere are the numbers of all hosts.
+var everywhere = []int{0, 1, 2, 3, 4, 5, 6, 7}
+
+// place is what a scheduler would tell a rank.
+func place(host int) string {
+	return fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=host%d", host/4+1, host+1)
+}
+
+// TestWorthOfHints measures AllReduce for good and bad places and orders, beside what the cost model says after arbench tune.
+func TestWorthOfHints(t *testing.T) {
+	n := hosts(t, 2)
+	file := filepath.Join(t.TempDir(), "profile.json")
+	said := run(t, n, everywhere, nil, "tune", "-o", file)
+	t.Log(said)
+	assert.Contains(t, said, "No host or link is slower than the others.")
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	profile, err := tuner.Parse(text)
+	require.NoError(t, err)
+	for host, node := range profile.Topology.Nodes() {
+		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Place, "%s: the racks follow from what was measured", node.Name)
+	}
+
+	r, draws := testenv.Rand(t), 1
+	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "1M", "-e", "4M", "-f", "4", "-n", "3", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	if *report != "" {
+		draws, args[9] = 5, "16M"
+	}
+	csv := ""
+	free := slices.Clone(args) // as a program that has the profile and leaves the rest to ringo
+	free[3] = "auto"
+	auto := allReduces(t, run(t, n, []int{0, 4, 1, 5, 2, 6, 3, 7}, place, append(free, "--profile", file)...))
+	for _, ranks := range []int{8, 4} {
+		alternating := []int{0, 4, 1, 5, 2, 6, 3, 7}[:ranks]
+		good := alternating // whatever the numbers of the ranks, the ring finds the racks
+		if ranks == 4 {
+			good = []int{4, 5, 6, 7}
+		}
+		worst := measure(t, n, profile.Topology, alternating, nil, args)
+		hinted := measure(t, n, profile.Topology, good, place, args)
+		if ranks == 8 {
+			for i, a := range auto {
+				t.Logf("8 ranks, the algorithm left open, %.0f bytes: %.4f s; ring %.4f s", a.bytes, a.seconds, hinted[i].seconds)
+				assert.Less(t, a.seconds, 1.1*hinted[i].seconds, "what is chosen keeps to the racks too")
+			}
+		}
+		random := map[float64][]allReduce{}
+		for range draws {
+			for _, a := range measure(t, n, profile.Topology, r.Perm(8)[:ranks], nil, args) {
+				random[a.bytes] = append(random[a.bytes], a)
+			}
+		}
+		for i, h := range hinted {
+			drawn := random[h.bytes]
+			slices.SortFunc(drawn, func(a, b allReduce) int { return cmp.Compare(a.seconds, b.seconds) })
+			middle := drawn[len(drawn)/2]
+			assert.LessOrEqual(t, h.seconds, 1.1*drawn[0].seconds, "the hint is worth following")
+			assert.Greater(t, worst[i].seconds, 2.5*h.seconds)
+			for _, c := range []struct {
+				name string
+				allReduce
+			}{{"hinted", h}, {"random", middle}, {"worst", worst[i]}} {
+				csv += fmt.Sprintf("\"%[1]d ranks, %[2]s\",%.0[3]f,%[4]g\n\"%[1]d ranks, %[2]s, predicted\",%.0[3]f,%[5]g\n", ranks, c.name, c.bytes, c.seconds, c.predicted)
+			}
+		}
+	}
+	if *report != "" {
+		require.NoError(t, os.WriteFile(*report, []byte(csv), 0o644))
+	}
+}
+
+// TestNeighbours measures a job beside another that uses the network all the time, and holds to it what the cluster simulator goes by: rings that
+// leave a rack by the same uplink share it, and others do not disturb.
+func TestNeighbours(t *testing.T) {
+	n := hosts(t, 2)
+	var nodes []placement.Node
+	for host := range n.Hosts {
+		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Place: fmt.Sprint("rack", host/4+1), Slots: 1})
+	}
+	topology, err := placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 1}, {Name: "rack", GBPerS: 0.05}, {Name: "cluster", GBPerS: 0.025}}, nodes)
+	require.NoError(t, err)
+	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "4M", "-e", "4M", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	on := placement.Placement{0, 4}
+	for _, other := range []placement.Placement{{1, 5}, {1, 2}} {
+		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
+		traffic := topology.NewTraffic()
+		traffic.Add(on, nil, 1)
+		traffic.Add(other, nil, 1)
+		for _, a := range allReduces(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
+			predicted := traffic.AllReduce(on, nil, a.bytes, 1)
+			t.Logf("ring over hosts %v beside one over hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, other, a.bytes, predicted, a.seconds)
+			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the two share fairly, if not exactly")
+		}
+		for _, p := range busy {
+			_, ended := p.Lines()
+			assert.False(t, ended, "the other job ran all the time")
+			p.Signal(syscall.SIGKILL)
+			_, err := p.End(t.Context())
+			require.NoError(t, err)
+		}
+	}
+}
+
+// measure measures AllReduce on these hosts, and holds the cost model to it.
+func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string) []allReduce {
+	var order []int
+	if env != nil {
+		order = placement.Order(topology, on)
+	}
+	all := allReduces(t, run(t, n, on, env, args...))
+	for i, a := range all {
+		all[i].predicted = topology.AllReduce(on, order, a.bytes)
+		t.Logf("ring over hosts %v, in order: %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, env != nil, a.bytes, all[i].predicted, a.seconds)
+		assert.InEpsilon(t, a.seconds, all[i].predicted, 0.15)
+	}
+	return all
+}
+
+type allReduce struct{ bytes, seconds, predicted float64 }
+
+// allReduces reads arbench's JSON.
+func allReduces(t *testing.T, text string) (all []allReduce) {
+	var r struct {
+		Results []struct {
+			Size float64 `json:"size"`
+			P50  float64 `json:"p50_us"`
+		} `json:"results"`
+	}
+	start, end := strings.Index(text, "{\n"), strings.LastIndex(text, "}")
+	require.True(t, start >= 0 && end > start, "no results: %s", text)
+	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
+	for _, result := range r.Results {
+		all = append(all, allReduce{bytes: result.Size, seconds: result.P50 / 1e6})
+	}
+	require.NotEmpty(t, all)
+	return all
+}
+
+// TestSlowLinkIsNamed: a host whose link has a third of its rate is named, and no other, wherever it is. Healthy ones are not.
+func TestSlowLinkIsNamed(t *testing.T) {
+	n := hosts(t, 1)
+	tune := func() (slow []string) {
+		for line := range strings.Lines(run(t, n, everywhere, nil, "tune", "-o", "-")) {
+			if strings.HasPrefix(line, "SLOW: ") {
+				slow = append(slow, strings.TrimSpace(line))
+			}
+		}
+		return slow
+	}
+	for range *healthy {
+		assert.Empty(t, tune())
+	}
+	for _, host := range testenv.Rand(t).Perm(8)[:*slowed] {
+		require.NoError(t, n.Limit(n.Hosts[host], "133mbit"))
+		slow := tune()
+		if assert.Len(t, slow, 1, "%s is slow", n.Hosts[host].Name) {
+			assert.Contains(t, slow[0], "SLOW: "+n.Hosts[host].Name+" has ")
+		}
+		require.NoError(t, n.Limit(n.Hosts[host], "400mbit"))
+	}
+}

@@ -1,0 +1,242 @@
+package slurm
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/testhosts"
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/placement/render"
+)
+
+// rankVariable makes the test binary a rank.
+const rankVariable = "RINGO_TEST_SLURM_RANK"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(rankVariable) != "" {
+		os.Exit(beRank())
+	}
+	os.Exit(m.Run())
+}
+
+// joined is what rank 0 says about the group.
+type joined struct {
+	Places []string
+	Order  []int
+}
+
+// beRank joins the others. All that a user's program does for its place is to join.
+func beRank() int {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{})
+	if err == nil {
+		if i := g.Info(); g.Rank() == 0 {
+			err = json.NewEncoder(os.Stdout).Encode(joined{i.Locations, i.RingOrder})
+		}
+	}
+	if err == nil {
+		err = g.Barrier(ctx)
+	}
+	if err == nil {
+		err = g.Close()
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+// The switches hold nodes whose names alternate, as it happens where machines are numbered by their racks' rows.
+const topology = `SwitchName=leafA Nodes=n[1,3,5,7]
+SwitchName=leafB Nodes=n[2,4,6,8]
+SwitchName=spine Switches=leafA,leafB
+`
+
+const configuration = `ClusterName=test
+SlurmctldHost=host1(127.0.0.1)
+SlurmUser=root
+SlurmdUser=root
+AuthInfo=socket=%[1]s/munge.sock
+MpiDefault=none
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core
+SchedulerParameters=bf_interval=1,sched_interval=1,max_switch_wait=3600
+TopologyPlugin=topology/tree
+StateSaveLocation=%[1]s/state
+SlurmdSpoolDir=%[1]s/%%n
+SlurmctldPidFile=%[1]s/slurmctld.pid
+SlurmdPidFile=%[1]s/%%n.pid
+SlurmdParameters=config_overrides
+ReturnToService=2
+PartitionName=all Nodes=n[1-8] Default=YES MaxTime=INFINITE State=UP
+`
+
+// cluster is Slurm on one host.
+type cluster struct {
+	t       *testing.T
+	host    *testhosts.Host
+	dir     string
+	arbench string
+}
+
+func start(t *testing.T) *cluster {
+	testenv.Long(t)
+	for _, tool := range []string{"slurmctld", "slurmd", "munged", "sbatch"} {
+		testenv.Need(t, "slurm", func() error { _, err := exec.LookPath(tool); return err })
+	}
+	c := &cluster{t: t, host: testhosts.New(t, 1).Hosts[0], dir: t.TempDir()}
+	var err error
+	c.arbench, err = testenv.Build(c.dir, "../../../cmd/arbench")
+	require.NoError(t, err)
+
+	config := fmt.Sprintf(configuration, c.dir)
+	for i := range 8 {
+		config += fmt.Sprintf("NodeName=n%d NodeHostname=host1 NodeAddr=127.0.0.1 Port=%d CPUs=1 RealMemory=64 State=UNKNOWN\n", i+1, 17001+i)
+		require.NoError(t, os.Mkdir(filepath.Join(c.dir, fmt.Sprint("n", i+1)), 0o755))
+	}
+	for name, text := range map[string]string{"slurm.conf": config, "topology.conf": topology, "munge.key": strings.Repeat("not a secret ", 100)} {
+		require.NoError(t, os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o400))
+	}
+	munge := func(name string) string { return filepath.Join(c.dir, "munge."+name) }
+	c.daemon("munged", "--foreground", "--force", "--key-file="+munge("key"), "--socket="+munge("sock"), "--pid-file="+munge("pid"), "--log-file="+munge("log"), "--seed-file="+munge("seed"))
+	c.daemon("slurmctld", "-D", "-c")
+	for i := range 8 {
+		c.daemon("slurmd", "-D", "-N", fmt.Sprint("n", i+1))
+	}
+	return c
+}
+
+func (c *cluster) command(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(name, args...)
+	cmd.Env = append(cmd.Environ(), "SLURM_CONF="+filepath.Join(c.dir, "slurm.conf"))
+	return cmd
+}
+
+// daemon starts a program that runs until the host ends.
+func (c *cluster) daemon(name string, args ...string) {
+	p, err := c.host.Launch(name, c.command(name, args...))
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() {
+		if lines, _ := p.Lines(); c.t.Failed() {
+			c.t.Logf("%s: %s", name, strings.Join(lines[max(0, len(lines)-15):], "\n"))
+		}
+	})
+}
+
+// submit has Slurm run a job of this binary as arbench hint says, and returns what it printed.
+func (c *cluster) submit(job placement.Job) string {
+	job.Version = placement.Version
+	described, err := json.Marshal(struct {
+		placement.Job
+		Run map[string]any `json:"run"`
+	}{job, map[string]any{"command": []string{os.Args[0]}}})
+	require.NoError(c.t, err)
+	file, script, printed := filepath.Join(c.dir, job.Name+".json"), filepath.Join(c.dir, job.Name+".sh"), filepath.Join(c.dir, job.Name+".out")
+	require.NoError(c.t, os.WriteFile(file, described, 0o600))
+	text, err := exec.Command(c.arbench, "hint", "--for", "slurm", "--job", file, "--topology", filepath.Join(c.dir, "topology.conf")).Output()
+	require.NoError(c.t, err)
+	require.NoError(c.t, os.WriteFile(script, text, 0o700))
+
+	batch := c.command("sbatch", "--wait", "--output="+printed, script)
+	batch.Env = append(batch.Env, rankVariable+"=1", "RINGO_STORE=tcp://127.0.0.1:29000") // the nodes' names lead nowhere
+	p, err := c.host.Launch("sbatch", batch)
+	require.NoError(c.t, err)
+	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
+	defer cancel()
+	status, err := p.End(ctx)
+	lines, _ := p.Lines()
+	out, _ := os.ReadFile(printed) // there is none if sbatch has failed
+	require.NoError(c.t, err, "%v\n%s", lines, out)
+	require.Zero(c.t, status, "%v\n%s", lines, out)
+	return string(out)
+}
+
+// groupIn is what rank 0 said.
+func groupIn(t *testing.T, printed string) (g joined) {
+	for line := range strings.Lines(printed) {
+		if strings.HasPrefix(line, "{") {
+			require.NoError(t, json.Unmarshal([]byte(line), &g))
+			return g
+		}
+	}
+	require.Fail(t, "rank 0 has said nothing", printed)
+	return g
+}
+
+// crossings counts how often a ring leaves a leaf switch.
+func crossings(places []string, order []int) (n int) {
+	for i := range places {
+		a, b := places[order[i]], places[order[(i+1)%len(order)]]
+		if placement.Domain(a, "rack") != placement.Domain(b, "rack") {
+			n++
+		}
+	}
+	return n
+}
+
+// TestHintsOnSlurm: a job that fits below one switch runs there, and one that needs both has a ring that crosses the border twice.
+func TestHintsOnSlurm(t *testing.T) {
+	c := start(t)
+	printed := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
+	small := groupIn(t, printed)
+	assert.Len(t, small.Places, 4)
+	for _, p := range small.Places {
+		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "all below one switch: %v", small.Places)
+	}
+	assert.Contains(t, printed, "placement: all ranks are in one rack, as the hint wants")
+
+	all := groupIn(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
+	require.Len(t, all.Order, 8, "%+v", all)
+	before, after := crossings(all.Places, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Places, all.Order)
+	t.Logf("the ring of 8 ranks leaves a switch %d times by rank, and %d times in the order that follows from the places", before, after)
+	assert.Equal(t, 8, before)
+	assert.Equal(t, 2, after)
+}
+
+// TestNoRoomBelowOneSwitch: a job waits for one switch only as long as that pays, and is told what it has got instead.
+func TestNoRoomBelowOneSwitch(t *testing.T) {
+	c := start(t)
+	for _, node := range []string{"n1", "n2"} {
+		p, err := c.host.Launch("other", c.command("sbatch", "--nodelist="+node, "--output=/dev/null", "--wrap=sleep 600"))
+		require.NoError(t, err)
+		status, err := p.End(t.Context())
+		require.NoError(t, err)
+		require.Zero(t, status)
+	}
+	printed := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 30})
+	assert.Positive(t, crossings(groupIn(t, printed).Places, []int{0, 1, 2, 3}), "below both switches: %s", printed)
+	assert.Contains(t, printed, "placement: the hint prefers one rack, and the ranks have the cluster in common")
+}
+
+// TestHostsForOpenMPI: mpirun starts the ranks on the hosts in the order of the list.
+func TestHostsForOpenMPI(t *testing.T) {
+	testenv.Long(t)
+	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
+	host := testhosts.New(t, 1).Hosts[0]
+	r, err := render.Render("openmpi", &placement.Hint{Ranks: 3, Nodes: []string{host.Name, host.Name, host.Name}, Levels: make([]placement.Wish, 2)}, &render.Program{})
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "hosts")
+	require.NoError(t, os.WriteFile(file, []byte(r.Submissions[0].Text), 0o600))
+	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq", "sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
+	require.NoError(t, err)
+	status, err := p.End(t.Context())
+	require.NoError(t, err)
+	lines, _ := p.Lines()
+	assert.Zero(t, status, lines)
+	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
+}

@@ -1,0 +1,9 @@
+//go:build !purego
+
+package intranode
+
+// claim asks for the cache lines of b, which others have read, so that writing them
+// soon does not have to wait.
+//
+//go:noescape
+func claim(b []byte)

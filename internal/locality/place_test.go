@@ -1,0 +1,67 @@
+package locality
+
+import (
+	"encoding/pem"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// variables is an environment.
+type variables map[string]string
+
+func (v variables) get(name string) string { return v[name] }
+
+func TestOf(t *testing.T) {
+	for _, c := range []struct {
+		name, want string
+		env        variables
+	}{
+		{"nothing", "", nil},
+		{"ringsched", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
+		{"by hand", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
+		{"slurm", "block=spine/rack=leafA/node=n1", variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
+		{"slurm, names with dots", "rack=leaf/node=n1.example.com", variables{"SLURM_TOPOLOGY_ADDR": "leaf.n1.example.com", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.node"}},
+	} {
+		got, err := Of(t.Context(), c.env.get, nil)
+		assert.NoError(t, err)
+		assert.Equal(t, c.want, got, c.name)
+	}
+	got, err := Of(t.Context(), variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}.get, nil)
+	assert.Equal(t, "zone=z/node=n3", got, "what else there is")
+	assert.ErrorContains(t, err, "KUBERNETES_SERVICE_HOST")
+}
+
+// TestNodeLabels asks a server that answers as Kubernetes does.
+func TestNodeLabels(t *testing.T) {
+	status := http.StatusOK
+	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		assert.Equal(t, "/api/v1/nodes/n3", r.URL.Path)
+		assert.Equal(t, "Bearer secret", r.Header.Get("Authorization"))
+		w.WriteHeader(status)
+		_, _ = w.Write([]byte(`{"kind":"PartialObjectMetadata","metadata":{"name":"n3","labels":{"topology.kubernetes.io/zone":"z1"}}}`))
+	}))
+	defer server.Close()
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte("secret\n"), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	host, port, err := net.SplitHostPort(server.Listener.Addr().String())
+	require.NoError(t, err)
+	env := variables{"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}
+
+	labels, err := nodeLabels(t.Context(), env.get, dir, "n3")
+	require.NoError(t, err)
+	assert.Equal(t, map[string]string{"topology.kubernetes.io/zone": "z1"}, labels)
+
+	status = http.StatusForbidden
+	_, err = nodeLabels(t.Context(), env.get, dir, "n3")
+	assert.ErrorContains(t, err, "deploy/kubernetes/nodes.yaml")
+	_, err = nodeLabels(t.Context(), env.get, t.TempDir(), "n3")
+	assert.ErrorIs(t, err, os.ErrNotExist)
+}

@@ -1,0 +1,29 @@
+package membership
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func FuzzRecord(f *testing.F) {
+	f.Add(record{id: "A", who: "host, pid 1", ranks: 3, value: []byte("v")}.encode())
+	f.Add([]byte{3, 'a'})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if r, err := decodeRecord(b); err == nil {
+			assert.Equal(t, b, r.encode())
+		}
+	})
+}
+
+func FuzzUnpack(f *testing.F) {
+	f.Add(pack([][]byte{nil, []byte("one"), []byte("another")}))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if values, err := unpack(b); err == nil {
+			again, err := unpack(pack(values))
+			assert.NoError(t, err)
+			assert.True(t, slices.EqualFunc(values, again, slices.Equal[[]byte]))
+		}
+	})
+}

@@ -1,0 +1,92 @@
+package program
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+)
+
+// direct compiles steps on memory that ranks share. Operations that belong together become one: what has just been added goes to
+// the peers while it is in the cache, and a rank waits for all others at once.
+func (c *compiler) direct(steps []schedule.Step) ([]Op, error) {
+	c.ops, c.uses = nil, nil
+	for _, s := range steps {
+		switch s.Op {
+		case schedule.Signal:
+			c.push(Op{Kind: Signal, Chunk: int32(s.Lo)})
+			c.p.Signals++
+		case schedule.Await:
+			c.await(s)
+		default:
+			for chunk := s.Lo; chunk < s.Hi; chunk++ {
+				if err := c.act(s, c.index[chunk]); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
+	return c.ops, nil
+}
+
+func (c *compiler) await(s schedule.Step) {
+	who := Place{N: int32(s.Peer)}
+	if n := len(c.ops); n > 0 && c.ops[n-1].Kind == Await && c.ops[n-1].Chunk == int32(s.Lo) {
+		c.ops[n-1].From = append(c.ops[n-1].From, who)
+		return
+	}
+	c.push(Op{Kind: Await, Chunk: int32(s.Lo), From: []Place{who}})
+}
+
+// act compiles a step on one chunk.
+func (c *compiler) act(s schedule.Step, chunk int32) error {
+	switch s.Op {
+	case schedule.Load, schedule.Fold:
+		c.operand(chunk, s.Peer)
+	case schedule.Store:
+		c.fold(chunk, c.sum[chunk])
+		c.sum[chunk], c.wrote[chunk] = nil, true
+	case schedule.Finish:
+		c.finish(chunk)
+	case schedule.Put:
+		c.put(chunk, s.Peer)
+	case schedule.Copy:
+		from := Place{Results, int32(s.Peer)}
+		if _, ok := c.layout.Source(s.Peer, c.p.Chunks[chunk]); ok && !c.p.Rule.Collective.Reduces() {
+			from.In = Sources
+		}
+		c.value[chunk], c.wrote[chunk] = c.target(chunk, int32(len(c.ops))), true
+		c.push(Op{Kind: Copy, Chunk: chunk, From: []Place{from}, To: c.value[chunk]})
+	default:
+		return errStep(s, "is not one on shared memory")
+	}
+	return nil
+}
+
+// keepRest adds the copies of chunks that the rank ends with as it began, to a program that works on shared memory: behind the first
+// signal, so that nobody waits for them.
+func (c *compiler) keepRest() {
+	part := &c.p.Parts[0]
+	if part.Flow != nil {
+		return // which has them
+	}
+	var rest []Op
+	for _, chunk := range c.kept() {
+		if i := c.index[chunk]; !c.wrote[i] {
+			rest = append(rest, Op{Kind: Copy, Chunk: i, From: []Place{{In: Source}}, To: Place{In: Result}})
+		}
+	}
+	at := 1 + slices.IndexFunc(part.Direct, func(o Op) bool { return o.Kind == Signal })
+	part.Direct = slices.Insert(part.Direct, at, rest...)
+}
+
+// bySignal cuts operations behind each signal.
+func bySignal(ops []Op) (spans [][]Op) {
+	start := 0
+	for i := range ops {
+		if ops[i].Kind == Signal {
+			spans = append(spans, ops[start:i+1])
+			start = i + 1
+		}
+	}
+	return append(spans, ops[start:])
+}

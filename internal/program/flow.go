@@ -1,0 +1,189 @@
+package program
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+)
+
+// uses is the history of a chunk in a flow.
+type uses struct {
+	writer  int32   // the latest operation that wrote it, or -1
+	readers []int32 // those that have read it since
+}
+
+// flow compiles steps that are messages, and what is added and copied between them.
+func (c *compiler) flow(steps []schedule.Step) (*Flow, error) {
+	c.ops, c.uses = nil, make([]uses, len(c.p.Chunks))
+	for i := range c.uses {
+		c.uses[i].writer = -1
+	}
+	for _, s := range steps {
+		for chunk := s.Lo; chunk < s.Hi; chunk++ {
+			if err := c.step(s, c.index[chunk]); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if len(c.steps) == len(steps) {
+		c.settle()
+	}
+	f := &Flow{Ops: c.ops}
+	f.wire()
+	for _, rt := range slices.Concat(f.Out, f.In) {
+		if i, found := slices.BinarySearch(c.p.Peers, rt.Peer); !found {
+			c.p.Peers = slices.Insert(c.p.Peers, i, rt.Peer)
+		}
+	}
+	return f, nil
+}
+
+// step compiles one step on one chunk.
+func (c *compiler) step(s schedule.Step, chunk int32) error {
+	next := int32(len(c.ops))
+	switch s.Op {
+	case schedule.Send:
+		from := c.own(chunk)
+		if from.In == Nowhere {
+			return errStep(s, "sends what the rank does not have")
+		}
+		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Place{from}})
+	case schedule.Recv:
+		c.value[chunk] = c.target(chunk, next)
+		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: c.value[chunk]})
+	case schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
+		own := Place{}
+		if s.Op == schedule.RecvReduce {
+			own = c.own(chunk)
+			next = int32(len(c.ops))
+		}
+		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: Place{Slot, next}})
+		if s.Op == schedule.RecvReduce {
+			c.fold(chunk, []Place{{Slot, next}, own})
+		} else {
+			c.sum[chunk] = append(c.sum[chunk], Place{Slot, next})
+		}
+	case schedule.Load, schedule.Fold:
+		c.operand(chunk, s.Peer)
+	case schedule.Store:
+		c.fold(chunk, c.sum[chunk])
+		c.sum[chunk] = nil
+	case schedule.Finish:
+		c.finish(chunk)
+	case schedule.Put:
+		c.put(chunk, s.Peer)
+	default:
+		return errStep(s, "is not one of a flow")
+	}
+	return nil
+}
+
+// settle adds what no plan says: a chunk that belongs to the result and is not there is copied.
+func (c *compiler) settle() {
+	for i, chunk := range c.p.Chunks {
+		i, from := int32(i), c.value[i]
+		if !c.ends(chunk) || from.In == Result || from.In == Nowhere {
+			continue
+		}
+		if !c.wrote[i] {
+			from = Place{In: Source}
+		}
+		c.push(Op{Kind: Copy, Chunk: i, From: []Place{from}, To: Place{In: Result}})
+	}
+}
+
+// wire finds out who follows whom, which way messages take, and when slots are free.
+func (f *Flow) wire() {
+	f.freeSlots()
+	for i := range f.Ops {
+		o := &f.Ops[i]
+		slices.Sort(o.Deps)
+		o.Deps = slices.Compact(o.Deps) // who follows an operation does so once
+		switch o.Kind {
+		case Send:
+			f.Out = routed(f.Out, o.Peer, int32(i))
+		case Receive:
+			f.In = routed(f.In, o.Peer, int32(i))
+		default:
+			if len(o.Deps) == 0 {
+				f.Free = append(f.Free, int32(i))
+			}
+			for _, d := range o.Deps {
+				f.Ops[d].Next = append(f.Ops[d].Next, int32(i))
+			}
+		}
+	}
+	for i := range f.Ops {
+		if f.Added(int32(i)) {
+			by := &f.Ops[f.Ops[i].Next[0]]
+			by.Takes = append(by.Takes, int32(i))
+		}
+	}
+	f.count()
+}
+
+func routed(routes []Route, peer, op int32) []Route {
+	at := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
+	if at < 0 {
+		at = len(routes)
+		routes = append(routes, Route{Peer: int(peer)})
+	}
+	routes[at].Ops = append(routes[at].Ops, op)
+	return routes
+}
+
+// freeSlots has the last user of each slot wait for the others, and free it.
+func (f *Flow) freeSlots() {
+	users := make([][]int32, len(f.Ops))
+	for i, o := range f.Ops {
+		for _, p := range append(slices.Clone(o.From), o.To) {
+			if p.In == Slot {
+				users[p.N] = append(users[p.N], int32(i))
+			}
+		}
+	}
+	for slot, by := range users {
+		if len(by) == 0 {
+			continue
+		}
+		last := by[len(by)-1]
+		for _, i := range by {
+			if i != last {
+				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
+			}
+		}
+		f.Ops[last].Frees = append(f.Ops[last].Frees, int32(slot))
+	}
+}
+
+// count finds out how many slots there are, and how many a sub-chunk of every chunk holds at most, if its operations run in order.
+// A message that waits to be added does not count: it is one of those on their way.
+func (f *Flow) count() {
+	held, n := map[int32]bool{}, 0
+	for _, i := range f.Free { // which all run at the beginning
+		if f.Ops[i].To == (Place{Slot, i}) {
+			held[i] = true
+			n++
+		}
+	}
+	for i, o := range f.Ops {
+		if o.To == (Place{Slot, int32(i)}) {
+			f.Slots++
+		}
+		if o.To.In == Slot && !f.Added(int32(i)) && !held[o.To.N] {
+			held[o.To.N] = true
+			n++
+		}
+		f.Held = max(f.Held, n)
+		for _, slot := range o.Frees {
+			if held[slot] {
+				n--
+			}
+		}
+	}
+}
+
+// Added reports whether what operation i receives is added to something: it is then still on its way until that is done.
+func (f *Flow) Added(i int32) bool {
+	return f.Ops[i].Kind == Receive && f.Ops[i].To.In == Slot && len(f.Ops[i].Next) > 0 && f.Ops[f.Ops[i].Next[0]].Kind == Fold
+}

@@ -1,0 +1,261 @@
+package program
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+)
+
+// job runs the programs of all ranks on texts: the contribution of rank r to a chunk is a letter, a fold puts brackets around its
+// operands, and one that finishes a chunk "=" before them. It takes any operation that may run, in random order.
+type job struct {
+	programs []*Program
+	inPlace  bool
+	ranks    []*state
+	wires    map[[2]int][]string
+	signals  []int
+}
+
+// state is one rank's memory, and how far it is.
+type state struct {
+	source, result map[int]string // by chunk of the plan
+	slots          map[int32]string
+	part, at       int // in the program, and in a part on shared memory
+	done           []bool
+}
+
+func newJob(t *testing.T, rule *schedule.Rule, inPlace, staged bool) *job {
+	j := &job{inPlace: inPlace, wires: map[[2]int][]string{}, signals: make([]int, rule.Ranks)}
+	l := rule.Layout(1, 1)
+	for r := range rule.Ranks {
+		p, err := compile(rule, r, staged)
+		require.NoError(t, err)
+		s := &state{source: map[int]string{}, result: map[int]string{}}
+		if inPlace {
+			s.result = s.source
+		}
+		for c := range rule.Chunks {
+			if _, ok := l.Source(r, c); ok {
+				s.source[c] = string(rune('A' + r))
+			}
+		}
+		j.programs, j.ranks = append(j.programs, p), append(j.ranks, s)
+	}
+	return j
+}
+
+// run ends when nothing is left to do, or nothing can be done.
+func (j *job) run(rng *rand.Rand) error {
+	for {
+		var able []func() error
+		ended := true
+		for r := range j.ranks {
+			more, left := j.able(r)
+			able, ended = append(able, more...), ended && !left
+		}
+		switch {
+		case ended:
+			return nil
+		case len(able) == 0:
+			return fmt.Errorf("stuck")
+		}
+		if err := able[rng.IntN(len(able))](); err != nil {
+			return err
+		}
+	}
+}
+
+// able lists what rank r can do now, and says whether anything is left.
+func (j *job) able(r int) (able []func() error, left bool) {
+	p, s := j.programs[r], j.ranks[r]
+	if s.part == len(p.Parts) {
+		return nil, false
+	}
+	part := &p.Parts[s.part]
+	if part.Flow == nil {
+		if s.at == len(part.Direct) {
+			s.part, s.at = s.part+1, 0
+			return j.able(r)
+		}
+		o := &part.Direct[s.at]
+		if o.Kind == Await && slices.ContainsFunc(o.From, func(p Place) bool { return j.signals[p.N] <= int(o.Chunk) }) {
+			return nil, true
+		}
+		return []func() error{func() error { s.at++; return j.do(r, int32(s.at-1), o) }}, true
+	}
+	if s.done == nil {
+		s.done, s.slots = make([]bool, len(part.Flow.Ops)), map[int32]string{}
+	}
+	if !slices.Contains(s.done, false) {
+		s.part, s.done = s.part+1, nil
+		return j.able(r)
+	}
+	for i := range part.Flow.Ops {
+		if j.ready(r, part.Flow, int32(i)) {
+			able = append(able, func() error { s.done[i] = true; return j.do(r, int32(i), &part.Flow.Ops[i]) })
+		}
+	}
+	return able, true
+}
+
+// ready says that operation i can run: all before it on its route are done, too.
+func (j *job) ready(r int, f *Flow, i int32) bool {
+	s, o := j.ranks[r], &f.Ops[i]
+	if s.done[i] || slices.ContainsFunc(o.Deps, func(d int32) bool { return !s.done[d] }) {
+		return false
+	}
+	for _, rt := range append(slices.Clone(f.Out), f.In...) {
+		if at := slices.Index(rt.Ops, i); at > 0 && !s.done[rt.Ops[at-1]] {
+			return false
+		}
+	}
+	return o.Kind != Receive || len(j.wires[[2]int{int(o.Peer), r}]) > 0
+}
+
+func (j *job) do(r int, i int32, o *Op) error {
+	s := j.ranks[r]
+	if o.Kind == Signal {
+		if j.signals[r]++; j.signals[r] != int(o.Chunk)+1 {
+			return fmt.Errorf("rank %d gives signal %d as number %d", r, o.Chunk, j.signals[r]-1)
+		}
+	}
+	if o.Kind == Signal || o.Kind == Await {
+		return nil
+	}
+	chunk := j.programs[r].Chunks[o.Chunk]
+	var operands []string
+	for _, p := range o.From {
+		v := *j.at(r, chunk, p)
+		if v == "" {
+			return fmt.Errorf("rank %d operation %d (%+v) reads nothing at %+v", r, i, *o, p)
+		}
+		operands = append(operands, v)
+	}
+	v := strings.Join(operands, "")
+	switch o.Kind {
+	case Send:
+		link := [2]int{r, int(o.Peer)}
+		j.wires[link] = append(j.wires[link], v)
+	case Receive:
+		link := [2]int{int(o.Peer), r}
+		v, j.wires[link] = j.wires[link][0], j.wires[link][1:]
+	case Fold:
+		if len(operands) > 1 {
+			v = "(" + v + ")"
+		}
+		if o.Finish {
+			v = "=" + v
+		}
+	}
+	for _, p := range append([]Place{o.To}, o.Also...) {
+		if p.In != Nowhere {
+			j.put(r, chunk, p, v)
+		}
+	}
+	for _, slot := range o.Frees {
+		delete(s.slots, slot)
+	}
+	return nil
+}
+
+func (j *job) at(r, chunk int, p Place) *string {
+	var v string
+	switch s := j.ranks[r]; p.In {
+	case Source:
+		v = s.source[chunk]
+	case Result:
+		v = s.result[chunk]
+	case Slot:
+		v = s.slots[p.N]
+	case Sources:
+		v = j.ranks[p.N].source[chunk]
+	case Results:
+		if v = j.ranks[p.N].result[-1-chunk]; v == "" {
+			v = j.ranks[p.N].result[chunk]
+		}
+	}
+	return &v
+}
+
+func (j *job) put(r, chunk int, p Place, v string) {
+	s := j.ranks[r]
+	switch {
+	case p.In == Results:
+		j.ranks[p.N].result[chunk] = v
+	case p.In == Result:
+		s.result[chunk] = v
+	case s.done == nil: // a result on its way to the root: others read it
+		s.result[-1-chunk] = v
+	default:
+		s.slots[p.N] = v
+	}
+}
+
+// want is what a rank ends with in a chunk, without brackets.
+func want(rule *schedule.Rule, r, chunk int) string {
+	l, all := rule.Layout(1, 1), ""
+	for q := range rule.Ranks {
+		if _, ok := l.Source(q, chunk); ok && (!rule.Collective.Reduces() || q < rule.Collective.Contributions(r, rule.Ranks)) {
+			all += string(rune('A' + q))
+		}
+	}
+	return all
+}
+
+// TestPrograms: in whatever order operations run, every rank of every plan ends with what the collective promises, in place and
+// not; a staged program does the same, and touches buffers in copies only.
+func TestPrograms(t *testing.T) {
+	rng := testenv.Rand(t)
+	for _, c := range schedule.Collectives() {
+		for _, name := range schedule.Names(c) {
+			for n := 1; n <= 7; n++ {
+				hosts := [][]int{{0}, {0, 1}, {0, 1, 2}, {0, 1}, {0, 1, 2}, {0, 1}, {0, 1, 2}}[n-1 : n]
+				for r := len(hosts[0]); r < n; r += 2 {
+					hosts = append(hosts, []int{r, r + 1}[:min(2, n-r)])
+				}
+				rule, err := schedule.Named(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hosts})
+				require.NoError(t, err)
+				for mode := range 3 {
+					p, err := Compile(rule, 0)
+					require.NoError(t, err)
+					if mode == 1 && c.Pairs() || mode == 2 && (p.Direct() || rule.Mixed()) {
+						continue
+					}
+					for range 5 {
+						j := newJob(t, rule, mode == 1, mode == 2)
+						require.NoError(t, j.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
+						j.judge(t, rule, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
+					}
+				}
+			}
+		}
+	}
+}
+
+func (j *job) judge(t *testing.T, rule *schedule.Rule, what string) {
+	l := rule.Layout(1, 1)
+	for r, s := range j.ranks {
+		for chunk := range rule.Chunks {
+			if _, ok := l.Result(r, chunk); !ok {
+				continue
+			}
+			got := s.result[chunk]
+			letters := strings.Split(strings.NewReplacer("(", "", ")", "", "=", "").Replace(got), "")
+			slices.Sort(letters)
+			finished := strings.HasPrefix(got, "=")
+			if strings.Join(letters, "") != want(rule, r, chunk) || finished != rule.Collective.Reduces() || strings.Count(got, "=") > 1 {
+				t.Fatalf("%s: rank %d ends with %q in chunk %d, want %q", what, r, got, chunk, want(rule, r, chunk))
+			}
+		}
+		if len(s.slots) > 0 {
+			t.Fatalf("%s: rank %d has left slots %v", what, r, s.slots)
+		}
+	}
+}

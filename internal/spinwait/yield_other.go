@@ -1,0 +1,13 @@
+//go:build !linux
+
+package spinwait
+
+import (
+	"os"
+	"runtime"
+)
+
+// yield lets another goroutine run.
+func yield() { runtime.Gosched() }
+
+func anyCall() { os.Getppid() }

@@ -1,0 +1,106 @@
+package tuner
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+)
+
+// The algorithms, by the names of their plans in package schedule.
+const (
+	Ring                = "ring"
+	Chain               = "chain"
+	Flat                = "flat"
+	Pairwise            = "exchange"
+	Doubling            = "doubling"
+	Halving             = "halving"
+	Direct              = "direct"
+	Hierarchical        = "hierarchical"
+	HierarchicalOrdered = "hierarchical-ordered"
+	Binomial            = "binomial"
+	Scatter             = "scatter"
+	Trees               = "trees"
+)
+
+// algorithm is what there is to know about one besides its cost.
+type algorithm struct {
+	name string
+	// for these collectives
+	collectives []schedule.Collective
+	// canonical: adds strictly in rank order, whatever the number of ranks;
+	// ordered: in rank order with any brackets
+	canonical, ordered bool
+	memory             bool // needs ranks of one host to share memory
+	hosts              bool // is for several hosts
+	mesh               bool // needs every rank connected with every other
+	cost               func(e *estimate) int64
+}
+
+var (
+	addAll = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce}
+	only   = []schedule.Collective{schedule.AllReduce}
+	spread = []schedule.Collective{schedule.Broadcast}
+	pairs  = []schedule.Collective{schedule.AllToAll}
+	scan   = []schedule.Collective{schedule.Scan}
+	gather = []schedule.Collective{schedule.AllGather}
+	rooted = []schedule.Collective{schedule.Gather, schedule.Scatter}
+)
+
+// algorithms is ordered by preference where estimates are equal.
+var algorithms = []algorithm{
+	{name: Direct, collectives: slices.Concat(addAll, gather, spread, rooted, pairs), canonical: true, ordered: true, memory: true, cost: (*estimate).direct},
+	{name: Flat, collectives: schedule.Collectives(), canonical: true, ordered: true, mesh: true, cost: (*estimate).flat},
+	{name: Pairwise, collectives: slices.Concat(addAll, gather, pairs), canonical: true, ordered: true, mesh: true, cost: (*estimate).exchange},
+	{name: HierarchicalOrdered, collectives: only, canonical: true, ordered: true, memory: true, hosts: true, cost: (*estimate).hierarchicalOrdered},
+	{name: Doubling, collectives: only, ordered: true, cost: (*estimate).doubling},
+	{name: Halving, collectives: only, cost: (*estimate).halving},
+	{name: Hierarchical, collectives: only, memory: true, hosts: true, cost: (*estimate).hierarchical},
+	{name: Ring, collectives: slices.Concat(addAll, gather), cost: (*estimate).ring},
+	{name: Trees, collectives: slices.Concat(only, spread), cost: (*estimate).trees},
+	{name: Binomial, collectives: slices.Concat(spread, rooted, []schedule.Collective{schedule.Reduce}), cost: (*estimate).binomial},
+	{name: Scatter, collectives: spread, mesh: true, cost: (*estimate).scatter},
+	{name: Chain, collectives: slices.Concat(addAll, scan), canonical: true, ordered: true, cost: (*estimate).chain},
+}
+
+// Algorithms lists the names of all algorithms.
+func Algorithms() []string {
+	var names []string
+	for _, a := range algorithms {
+		names = append(names, a.name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+// Reorders says that the algorithm with that name adds, but not in rank order from left to right.
+func Reorders(name string) bool {
+	return slices.ContainsFunc(algorithms, func(a algorithm) bool { return a.name == name && !a.canonical })
+}
+
+// excluded says in a clause why a cannot be used for q, or "".
+func (a *algorithm) excluded(q *Query) string {
+	several := len(q.Hosts) > 1
+	switch {
+	case !slices.Contains(a.collectives, q.Collective):
+		return "does not exist for " + q.Collective.String()
+	case a.memory && !q.Shared:
+		return "needs ranks that share memory"
+	case a.memory && a.hosts != several:
+		if several {
+			return "is for ranks of one host"
+		}
+		return "is for several hosts"
+	case q.Uneven && q.Collective.Pairs() && a.name != Pairwise:
+		return "needs all ranks to know how long all blocks are"
+	case a.mesh && !q.Collective.Pairs() && q.Ranks > program.MeshLimit && !(a.name == Flat && q.passesOn()):
+		return "connects every rank with every other, which is done up to 32 ranks"
+	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
+		return "needs the ranks of each host to follow one another"
+	case q.RankOrder && q.Collective.Reduces() && !a.canonical && q.Ranks > 2:
+		return "does not add in rank order, left to right"
+	case !q.Commutative && q.Collective.Reduces() && !a.ordered:
+		return "does not add in rank order"
+	}
+	return ""
+}

@@ -1,0 +1,122 @@
+package tuner
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// Query says what is to be done and by whom: all that a choice depends on.
+type Query struct {
+	Collective schedule.Collective
+	// Bytes is the size of the whole array: of ReduceScatter and AllGather, of all
+	// ranks' blocks.
+	Bytes int
+	// SumBytes is the size where sums of some contributions travel, if these are of a wider type than the elements; 0 if not.
+	SumBytes int
+	Ranks    int
+	// Hosts is how many ranks each host has; one entry for a single host.
+	Hosts []int
+	// HostsConsecutive says that every host's ranks follow one another.
+	HostsConsecutive bool
+	// Nodes is where the ranks are in the Profile's topology; nil if that is not known.
+	Nodes placement.Placement
+	// Shared says that the ranks of a host share memory.
+	Shared bool
+	// Uneven says that blocks have different lengths. Where there is one for each pair, no rank knows all of them.
+	Uneven bool
+	// Commutative is false for an operator whose operands must stay in rank order.
+	Commutative bool
+	// RankOrder asks for sums in rank order, from left to right.
+	RankOrder bool
+	// Algorithm is "auto", or the name of the algorithm to take if it can be used.
+	Algorithm string
+}
+
+// Candidate is an algorithm and what it is estimated to take, or why it cannot be
+// used.
+type Candidate struct {
+	Algorithm string
+	CostNS    int64
+	Excluded  string
+}
+
+// Choice is the answer to a Question.
+type Choice struct {
+	Algorithm string
+	CostNS    int64
+	// Reason is one sentence for people.
+	Reason string
+	// Others are all algorithms but the one chosen, in a fixed order.
+	Others []Candidate
+}
+
+// Choose answers q. It fails when the wanted algorithm cannot be used, with the
+// reason, or when none can.
+func (p *Profile) Choose(q Query) (Choice, error) {
+	e := newEstimate(p, &q)
+	wide := *e
+	wide.n = int64(q.SumBytes)
+	best := -1
+	candidates := make([]Candidate, len(algorithms))
+	for i := range algorithms {
+		a, c := &algorithms[i], &candidates[i]
+		*c = Candidate{Algorithm: a.name, Excluded: a.excluded(&q)}
+		if c.Excluded == "" {
+			c.CostNS = a.cost(e)
+			if q.SumBytes > 0 && schedule.SumsTravel(q.Collective, a.name, q.Ranks) {
+				c.CostNS = a.cost(&wide) + e.add(e.n) + e.add(wide.n) // elements are converted, and back
+			}
+		}
+		switch {
+		case q.wants(a.name):
+			if c.Excluded != "" {
+				return Choice{}, fmt.Errorf("choose: algorithm %s %s", a.name, c.Excluded)
+			}
+			best = i
+		case q.wantsOther() || c.Excluded != "":
+		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct: // nothing beats memory
+			best = i
+		}
+	}
+	if best < 0 {
+		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, reasons(candidates))
+	}
+	c := Choice{Algorithm: candidates[best].Algorithm, CostNS: candidates[best].CostNS}
+	c.Others = append(candidates[:best:best], candidates[best+1:]...)
+	c.Reason = c.why(&q)
+	return c, nil
+}
+
+// wants says that q names this algorithm, and wantsOther that it names any.
+func (q *Query) wants(name string) bool { return q.Algorithm == name }
+
+func (q *Query) wantsOther() bool { return q.Algorithm != "" && q.Algorithm != "auto" }
+
+func reasons(cs []Candidate) string {
+	var all []string
+	for _, c := range cs {
+		all = append(all, c.Algorithm+" "+c.Excluded)
+	}
+	return strings.Join(all, "; ")
+}
+
+func (c *Choice) why(q *Query) string {
+	cost := func(ns int64) string { return time.Duration(ns).Round(100 * time.Nanosecond).String() }
+	if q.wantsOther() {
+		return fmt.Sprintf("%s was asked for; about %s", c.Algorithm, cost(c.CostNS))
+	}
+	next := Candidate{}
+	for _, o := range c.Others {
+		if o.Excluded == "" && (next.Algorithm == "" || o.CostNS < next.CostNS) {
+			next = o
+		}
+	}
+	if next.Algorithm == "" {
+		return fmt.Sprintf("%s is all there is; about %s", c.Algorithm, cost(c.CostNS))
+	}
+	return fmt.Sprintf("%s: about %s; next best %s, %s", c.Algorithm, cost(c.CostNS), next.Algorithm, cost(next.CostNS))
+}

@@ -1,0 +1,174 @@
+package tuner_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+func profile() *tuner.Profile {
+	p := tuner.Default()
+	p.Cores = 2
+	return p
+}
+
+func ask(bytes, ranks int) tuner.Query {
+	return tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks, Hosts: []int{ranks}, HostsConsecutive: true,
+		Commutative: true, RankOrder: true, Algorithm: "auto"}
+}
+
+func Example() {
+	p := tuner.Default()
+	p.Cores = 4
+	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: 1 << 20, Ranks: 4, Hosts: []int{4},
+		Commutative: true, RankOrder: true, Algorithm: "auto"})
+	fmt.Println(c.Algorithm, err)
+	// Output: exchange <nil>
+}
+
+func TestDecisions(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		edit func(q *tuner.Query)
+		want string
+	}{
+		{"one host, memory", func(q *tuner.Query) { q.Shared = true }, tuner.Direct},
+		{"one host, memory, large", func(q *tuner.Query) { q.Shared, q.Bytes = true, 1<<30 }, tuner.Direct},
+		{"messages, small", func(q *tuner.Query) {}, tuner.Flat},
+		{"messages, large, ranks share cores", func(q *tuner.Query) { q.Bytes = 64 << 20 }, tuner.Chain},
+		{"messages, large", func(q *tuner.Query) { q.Bytes, q.Ranks, q.Hosts = 64<<20, 2, []int{2} }, tuner.Pairwise},
+		{"too many for a mesh, small", func(q *tuner.Query) { q.Ranks, q.Hosts = 100, []int{100} }, tuner.Flat},
+		{"too many for a mesh", func(q *tuner.Query) { q.Ranks, q.Hosts, q.Bytes = 100, []int{100}, 1<<20 }, tuner.Chain},
+		{"too many to scatter over a mesh", func(q *tuner.Query) {
+			q.Collective, q.Ranks, q.Hosts, q.Bytes = schedule.ReduceScatter, 100, []int{100}, 1<<20
+		}, tuner.Chain},
+		{"too many, any order", func(q *tuner.Query) {
+			q.Ranks, q.Hosts, q.RankOrder, q.Bytes = 100, slices.Repeat([]int{1}, 100), false, 256<<20
+		}, tuner.Ring},
+		{"two hosts, large", func(q *tuner.Query) { q.Shared, q.Hosts, q.Bytes = true, []int{2, 2}, 64<<20 }, tuner.HierarchicalOrdered},
+		{"uneven hosts", func(q *tuner.Query) { q.Shared, q.Hosts, q.Bytes = true, []int{1, 3}, 64<<20 }, tuner.HierarchicalOrdered},
+		{"four hosts, any order", func(q *tuner.Query) {
+			q.Shared, q.Ranks, q.Hosts, q.Bytes, q.RankOrder = true, 16, []int{4, 4, 4, 4}, 64<<20, false
+		}, tuner.Hierarchical},
+		{"ranks scattered over hosts", func(q *tuner.Query) {
+			q.Shared, q.Hosts, q.HostsConsecutive, q.Bytes = true, []int{2, 2}, false, 64<<20
+		}, tuner.Pairwise},
+		{"two hosts, large, sums of half types", func(q *tuner.Query) {
+			q.Shared, q.Hosts, q.Bytes, q.SumBytes = true, []int{2, 2}, 64<<20, 128<<20
+		}, tuner.Pairwise},
+		{"broadcast, small", func(q *tuner.Query) { q.Collective = schedule.Broadcast }, tuner.Binomial},
+		{"gather", func(q *tuner.Query) { q.Collective = schedule.AllGather }, tuner.Flat},
+	} {
+		q := ask(64, 4)
+		c.edit(&q)
+		got, err := profile().Choose(q)
+		if err != nil || got.Algorithm != c.want {
+			t.Errorf("%s: %s, %v; want %s", c.name, got.Algorithm, err, c.want)
+		}
+		if !strings.Contains(got.Reason, c.want) || len(got.Others) != len(tuner.Algorithms())-1 {
+			t.Errorf("%s: %q, and %d others", c.name, got.Reason, len(got.Others))
+		}
+	}
+}
+
+// TestNeverOutOfOrder: what must be in rank order is.
+func TestNeverOutOfOrder(t *testing.T) {
+	canonical := map[string]bool{tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true}
+	for ranks := 3; ranks <= 64; ranks++ {
+		for bytes := 1; bytes <= 1<<30; bytes *= 8 {
+			for _, hosts := range [][]int{{ranks}, {1, ranks - 1}} {
+				q := ask(bytes, ranks)
+				q.Hosts, q.Shared = hosts, len(hosts) > 1
+				c, err := profile().Choose(q)
+				if err != nil || !canonical[c.Algorithm] {
+					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
+				}
+				q.RankOrder, q.Commutative = false, false
+				if c, err = profile().Choose(q); err != nil || !canonical[c.Algorithm] && c.Algorithm != tuner.Doubling {
+					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
+				}
+			}
+		}
+	}
+}
+
+// TestWishes: a named algorithm is taken if it can be, and else the error says why
+// not.
+func TestWishes(t *testing.T) {
+	q := ask(64, 4)
+	q.Algorithm = tuner.Pairwise
+	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "asked for") {
+		t.Errorf("%+v, %v", c, err)
+	}
+	for wish, reason := range map[string]string{tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory"} {
+		q.Algorithm = wish
+		_, err := profile().Choose(q)
+		assert.ErrorContains(t, err, reason, wish)
+	}
+}
+
+// TestSameAfterJSON: a rank that got the profile as JSON decides as the one that
+// sent it.
+func TestSameAfterJSON(t *testing.T) {
+	p := profile()
+	b, err := json.Marshal(p)
+	require.NoError(t, err)
+	r, err := tuner.Parse(b)
+	require.NoError(t, err)
+	for ranks := 1; ranks <= 40; ranks++ {
+		for bytes := 0; bytes <= 1<<30; bytes = bytes*3 + 1 {
+			a, _ := p.Choose(ask(bytes, ranks))
+			b, _ := r.Choose(ask(bytes, ranks))
+			require.Equal(t, b, a, "%d bytes, %d ranks", bytes, ranks)
+		}
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	b, _ := json.Marshal(tuner.Default())
+	f.Add(b, 1<<20, 4)
+	f.Fuzz(func(t *testing.T, b []byte, bytes, ranks int) {
+		p, err := tuner.Parse(b)
+		if err != nil || bytes < 0 || bytes > 1<<46 || ranks < 1 || ranks > 1024 {
+			return
+		}
+		c, err := p.Choose(ask(bytes, ranks))
+		if err != nil || c.CostNS < 0 {
+			t.Fatalf("%+v, %v", c, err)
+		}
+	})
+}
+
+// TestUplinks: in racks whose uplinks are narrow, what sends little over them is chosen.
+func TestUplinks(t *testing.T) {
+	p := profile()
+	var nodes []placement.Node
+	for i := range 8 {
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint(i), Place: fmt.Sprint("r", i/4), Slots: 1})
+	}
+	var err error
+	p.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", LatencyUS: 50, GBPerS: 1.25}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.6}}, nodes)
+	require.NoError(t, err)
+	q := ask(64<<20, 8)
+	q.Hosts, q.RankOrder = slices.Repeat([]int{1}, 8), false
+	cost := func(algorithm string, nodes placement.Placement) float64 {
+		q.Algorithm, q.Nodes = algorithm, nodes
+		c, err := p.Choose(q)
+		require.NoError(t, err)
+		return float64(c.CostNS)
+	}
+	inOrder, alternating := placement.Placement{0, 1, 2, 3, 4, 5, 6, 7}, placement.Placement{0, 4, 1, 5, 2, 6, 3, 7}
+	assert.Greater(t, cost(tuner.Pairwise, inOrder), 3*cost(tuner.Halving, inOrder), "all send to all")
+	assert.InEpsilon(t, cost(tuner.Ring, inOrder), cost(tuner.Ring, alternating), 0.01, "a ring finds its way")
+	assert.Greater(t, cost(tuner.Chain, alternating), 3*cost(tuner.Chain, inOrder), "a chain goes by rank")
+	assert.InEpsilon(t, p.Topology.AllReduce(inOrder, nil, 64<<20)*1e9, cost(tuner.Ring, inOrder), 0.15, "hints have the same cost model")
+}

@@ -1,9 +1,0 @@
-//go:build !purego
-
-package node
-
-// claim asks for the cache lines of b, which others have read, so that writing them
-// soon does not have to wait.
-//
-//go:noescape
-func claim(b []byte)

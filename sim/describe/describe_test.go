@@ -1,0 +1,76 @@
+package describe_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/describe"
+)
+
+const racks = `
+levels:
+  - {name: node, latency_us: 5, gb_per_s: 50}
+  - {name: rack, latency_us: 30, gb_per_s: 1.25}
+  - {name: cluster, latency_us: 40, gb_per_s: 2.5}
+nodes:
+  - {name: a, count: 2, gpus: 4, place: rack0, type: h200, cpus: 64, memory_gb: 512}
+  - {name: b, gpus: 2, place: rack1, links: [[0, 300], [300, 0]]}
+changes:
+  - {at: 1h, node: b}
+  - {at: 2h, node: a1, gpu: 3}
+  - {at: 150m, node: b, up: true}
+  - {at: 3h, job: 7}
+`
+
+func TestFile(t *testing.T) {
+	c, changes, err := describe.File([]byte(racks), 0)
+	require.NoError(t, err)
+	assert.Equal(t, []sim.Node{
+		{Name: "a0", Place: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
+		{Name: "a1", Place: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
+		{Name: "b", Place: "rack1", GPUs: 2, Links: [][]float64{{0, 300}, {300, 0}}},
+	}, c.Nodes)
+	assert.Equal(t, 2.5, c.Topology.Levels()[2].GBPerS)
+	assert.Equal(t, []sim.Change{{At: time.Hour, Node: "b", GPU: -1}, {At: 2 * time.Hour, Node: "a1", GPU: 3},
+		{At: 150 * time.Minute, Node: "b", GPU: -1, Up: true}, {At: 3 * time.Hour, GPU: -1, Job: 7}}, changes)
+}
+
+// TestWrong: what cannot be is named.
+func TestWrong(t *testing.T) {
+	for text, want := range map[string]string{
+		"nodes: [{name: a, gpu: 2}]":                                        "field gpu is unknown",
+		"nodes: [{name: a, gpus: 65}]":                                      "node a has 65 GPUs; want 0 to 64",
+		"nodes: [{name: a, count: 2000000, gpus: 1}]":                       "more than 100000 nodes",
+		"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]": "give a node or a job",
+		"nodes: [{name: a, gpus: 2, links: [[1]]}]":                         "links that are not 2 lists of 2 numbers",
+		"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]":                    "links that are not",
+		"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]":                   "node a is there twice",
+		"nodes: []": "no nodes",
+		"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]": "level",
+	} {
+		_, _, err := describe.File([]byte(text), 0)
+		assert.ErrorContains(t, err, want, text)
+	}
+}
+
+// FuzzFile: whatever a file says, there is an error or a cluster on which jobs can be simulated.
+func FuzzFile(f *testing.F) {
+	f.Add([]byte(racks))
+	f.Add([]byte("gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		c, changes, err := describe.File(text, 0)
+		if err != nil {
+			return
+		}
+		_, _ = sim.Run(t.Context(), sim.Config{Cluster: c, Changes: changes, Scheduler: idle{}, Costs: sim.NewRing(c)})
+	})
+}
+
+// idle starts nothing.
+type idle struct{}
+
+func (idle) Schedule(*sim.View) ([]sim.Decision, sim.Time) { return nil, sim.Never }

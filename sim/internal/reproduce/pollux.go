@@ -1,0 +1,56 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"github.com/ringo-ccl/ringo/sim/policy"
+)
+
+// pollux runs what Pollux' authors ran in their simulator. With Tiresias and Optimus each job is to end at the same second. With Pollux itself, which
+// searches in another way here, the average is to be within 15 %.
+func (d data) pollux() error {
+	var errs []error
+	for _, scheduler := range []string{"tiresias", "optimus", "pollux"} {
+		for _, load := range []string{"0.5", "1.0", "1.5", "2.0"} {
+			text, err := os.ReadFile(filepath.Join(string(d), "traces/pollux/results/results-jobload_"+scheduler+"-"+load+".json"))
+			if err != nil {
+				return err
+			}
+			var published struct {
+				Times map[string]map[string]float64 `json:"jcts"` // from submission to end, by workload and job
+			}
+			if err := json.Unmarshal(text, &published); err != nil {
+				return err
+			}
+			folder := "traces/pollux/workloads-" + load + "/"
+			if load == "1.0" {
+				folder = "traces/pollux/workloads/"
+			}
+			for i := range len(published.Times) {
+				workload := "workload-" + strconv.Itoa(i+1)
+				s := simulation{name: "pollux " + scheduler + " " + load + " " + workload, policy: scheduler, setup: policy.Setup{As: "pollux"},
+					trace: folder + workload + ".csv", steps: "traces/pollux/traces", nodes: 16, gpus: 4, ends: map[int]float64{}}
+				if scheduler == "pollux" {
+					s.tolerance = 0.15
+				}
+				jobs, err := d.rows(s.trace)
+				if err != nil {
+					return err
+				}
+				for id, job := range jobs {
+					submitted, err := strconv.ParseFloat(job["time"], 64)
+					if err != nil {
+						return err
+					}
+					s.ends[id] = submitted + published.Times[workload][job["name"]]
+				}
+				errs = append(errs, d.run(&s))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}

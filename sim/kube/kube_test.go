@@ -1,0 +1,252 @@
+package kube_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/kube"
+	"github.com/ringo-ccl/ringo/sim/remote"
+	"github.com/ringo-ccl/ringo/sim/workload"
+)
+
+// TestMain makes the test's own program do ringsim-kube's work when TestAnotherProgram starts it.
+func TestMain(m *testing.M) {
+	if os.Getenv("RINGSIM_KUBE") == "" {
+		os.Exit(m.Run())
+	}
+	if remote.Serve(os.Stdin, os.Stdout, kube.Run) != nil {
+		os.Exit(1)
+	}
+}
+
+const second = time.Second
+
+// levels are those of racks.
+var levels = []placement.Level{
+	{Name: "node", LatencyUS: 5, GBPerS: 10}, {Name: "rack", LatencyUS: 20, GBPerS: 5}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.5},
+}
+
+// racks is so many racks with two nodes of four GPUs each: rack r has the GPUs from 8r.
+func racks(t testing.TB, n int) *sim.Cluster {
+	nodes := make([]sim.Node, 2*n)
+	for i := range nodes {
+		nodes[i] = sim.Node{Name: fmt.Sprint("n", i), Place: fmt.Sprint("r", i/2), GPUs: 4}
+	}
+	c, err := sim.New(levels, nodes)
+	require.NoError(t, err)
+	return c
+}
+
+// job computes for 100 ms and all-reduces 100 MB in each step.
+func job(id, gpus int, submit, work time.Duration) *sim.Job {
+	return &sim.Job{ID: id, GPUs: gpus, Submit: submit, Work: work, Bytes: 100e6, Step: 100 * time.Millisecond}
+}
+
+// run simulates jobs. Without costs, the network takes no time.
+func run(t testing.TB, c sim.Config, o remote.Options, observe func(sim.Event), jobs ...*sim.Job) {
+	c.Submitters, c.Observe = []sim.Submitter{workload.Of(jobs...).Submitter()}, observe
+	_, err := kube.Run(context.Background(), c, o)
+	require.NoError(t, err)
+}
+
+// lines writes down what happens to jobs after their submission.
+func lines(to *[]string) func(sim.Event) {
+	return func(e sim.Event) {
+		if e.Job != nil && e.What != "submit" {
+			*to = append(*to, fmt.Sprintf("%v %s %d on %d", e.At, e.What, e.Job.ID, len(e.On)))
+		}
+	}
+}
+
+func simulate(t testing.TB, c sim.Config, o remote.Options, jobs ...*sim.Job) (events []string) {
+	run(t, c, o, lines(&events), jobs...)
+	return events
+}
+
+// domains is in how many domains of that many GPUs a job is.
+func domains(on []sim.GPU, size int) int {
+	in := map[int]bool{}
+	for _, g := range on {
+		in[int(g)/size] = true
+	}
+	return len(in)
+}
+
+// TestGangsStartAsAWhole: a gang that does not fit holds no GPU, and smaller ones pass it.
+func TestGangsStartAsAWhole(t *testing.T) {
+	why := ""
+	c := sim.Config{Cluster: racks(t, 1), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = text }}
+	assert.Equal(t, []string{"0s start 1 on 5", "20s start 3 on 3", "30s end 3 on 3", "1m40s end 1 on 5", "1m40s start 2 on 4", "2m30s end 2 on 4"},
+		simulate(t, c, remote.Options{}, job(1, 5, 0, 100*second), job(2, 4, 10*second, 50*second), job(3, 3, 20*second, 10*second)))
+	assert.Contains(t, why, "minCount (4) cannot be satisfied")
+}
+
+// TestOrder: gangs that come at the same time, and those that wait, are placed by priority and in the order of submission.
+func TestOrder(t *testing.T) {
+	var jobs []*sim.Job
+	for i := range 20 {
+		jobs = append(jobs, job(i, 4, 0, second))
+	}
+	jobs[7].Priority = 1
+	var order []int
+	run(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, func(e sim.Event) {
+		if e.What == "start" {
+			assert.Equal(t, time.Duration(len(order)/2)*second, e.At)
+			order = append(order, e.Job.ID)
+		}
+	}, jobs...)
+	assert.Equal(t, []int{0, 7, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19}, order)
+}
+
+// TestPriority: a job is stopped for one of higher priority as a whole, and goes on where it was.
+func TestPriority(t *testing.T) {
+	urgent := job(3, 4, 20*second, 50*second)
+	urgent.Priority = 5
+	assert.Equal(t, []string{"0s start 1 on 3", "10s start 2 on 3", "20s stop 1 on 3", "20s start 3 on 4", "1m10s end 3 on 4", "1m10s start 1 on 3",
+		"1m50s end 2 on 3", "2m30s end 1 on 3"},
+		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second), job(2, 3, 10*second, 100*second), urgent))
+}
+
+// TestRoomBesideUrgentJobs: what a stopped job leaves over goes to who has waited longest.
+func TestRoomBesideUrgentJobs(t *testing.T) {
+	jobs := []*sim.Job{job(0, 8, 0, 100*second)}
+	for i := range 9 {
+		jobs = append(jobs, job(i+1, 4, 10*second, 100*second))
+	}
+	jobs = append(jobs, job(10, 4, 20*second, 100*second))
+	jobs[10].Priority = 5
+	assert.Equal(t, []string{"0s start 0 on 8", "20s stop 0 on 8", "20s start 1 on 4", "20s start 10 on 4"},
+		simulate(t, sim.Config{Cluster: racks(t, 1), Until: 60 * second}, remote.Options{}, jobs...))
+}
+
+// TestMachines: nothing runs on nodes that are away, and their jobs start again elsewhere.
+func TestMachines(t *testing.T) {
+	away, back := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
+	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{away, back}}
+	assert.Equal(t, []string{"0s start 1 on 8", "50s fail 1 on 8", "1m0s start 2 on 4", "2m40s end 2 on 4", "5m0s start 1 on 8", "5m50s end 1 on 8"},
+		simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second)))
+}
+
+// TestSameSeed: the same seed gives the same events, and another one other placements.
+func TestSameSeed(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 1))
+	var jobs []*sim.Job
+	for i := range 20 {
+		j := job(i, 1+r.IntN(8), time.Duration(i)*20*second, time.Duration(1+r.IntN(100))*second)
+		j.Priority = float64(r.IntN(3))
+		jobs = append(jobs, j)
+	}
+	for _, o := range []remote.Options{{}, {Ringsched: true, Hints: "order"}} {
+		events := func(seed uint64) (all []string) {
+			c := racks(t, 2)
+			run(t, sim.Config{Cluster: c, Costs: sim.NewRing(c), Seed: seed}, o, func(e sim.Event) {
+				all = append(all, fmt.Sprint(e.At, e.What, e.Job.ID, e.On))
+			}, jobs...)
+			return all
+		}
+		first := events(1)
+		assert.Equal(t, first, events(1))
+		assert.NotEqual(t, first, events(2))
+	}
+}
+
+// TestHints: a job wants the 8 GPUs of a rack. Of three racks two have lost 3 GPUs each, and the third one has all, or lacks one for 100 s.
+func TestHints(t *testing.T) {
+	for _, x := range []struct {
+		remote.Options
+		room  bool // from the beginning
+		work  time.Duration
+		start time.Duration // until then at least
+		one   bool          // rack
+	}{
+		{remote.Options{}, true, 1000 * second, 0, false},
+		{remote.Options{Hints: "place"}, true, 1000 * second, 0, true},
+		{remote.Options{Hints: "place", Ringsched: true}, true, 1000 * second, 0, true},
+		{remote.Options{Hints: "place"}, false, 1000 * second, 0, false},
+		{remote.Options{Hints: "place", Ringsched: true}, false, 1000 * second, 0, false},
+		{remote.Options{Hints: "wait"}, false, 1000 * second, 100 * second, true},
+		{remote.Options{Hints: "wait", Ringsched: true}, false, 1000 * second, 100 * second, true},
+		{remote.Options{Hints: "wait"}, false, 10 * second, 20 * second, false}, // the better rack would save less than 100 s
+		{remote.Options{Hints: "require"}, false, 10 * second, 100 * second, true},
+		{remote.Options{Hints: "require", Ringsched: true}, false, 10 * second, 100 * second, true},
+	} {
+		t.Run(fmt.Sprintf("%+v", x), func(t *testing.T) {
+			c := sim.Config{Cluster: racks(t, 3)}
+			for gpu := range 3 {
+				c.Changes = append(c.Changes, sim.Change{Node: "n0", GPU: gpu}, sim.Change{Node: "n2", GPU: gpu})
+			}
+			if !x.room {
+				c.Changes = append(c.Changes, sim.Change{Node: "n5"}, sim.Change{Node: "n5", At: 100 * second, Up: true})
+			}
+			run(t, c, x.Options, func(e sim.Event) {
+				if e.What == "start" {
+					assert.Equal(t, x.start, e.At.Truncate(10*second))
+					assert.Equal(t, x.one, domains(e.On, 8) == 1, "%v", e.On)
+				}
+			}, job(1, 8, 0, x.work))
+		})
+	}
+}
+
+// TestNodesWithoutRacks: hints need no label but that of the node, and no links between.
+func TestNodesWithoutRacks(t *testing.T) {
+	for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Ringsched: true}} {
+		c, err := sim.Uniform(4, 4, sim.Links(10))
+		require.NoError(t, err)
+		run(t, sim.Config{Cluster: c}, o, func(e sim.Event) {
+			if e.What == "start" && e.Job.GPUs == 4 {
+				assert.Equal(t, 1, domains(e.On, 4), "%v", e.On)
+			}
+		}, job(1, 3, 0, second), job(2, 4, 0, second), job(3, 4, 0, second), job(4, 4, 0, second))
+	}
+}
+
+// TestRingOrder: kube-scheduler knows nothing of ranks. The hint's order has their ring leave each node once.
+func TestRingOrder(t *testing.T) {
+	leaves := map[string]int{}
+	for _, hints := range []string{"place", "order"} {
+		for seed := range uint64(5) {
+			c := racks(t, 2)
+			run(t, sim.Config{Cluster: c, Seed: seed}, remote.Options{Hints: hints}, func(e sim.Event) {
+				for i, g := range e.On {
+					if e.What == "start" && c.NodeOf(g) != c.NodeOf(e.On[(i+1)%len(e.On)]) {
+						leaves[hints]++
+					}
+				}
+			}, job(1, 16, 0, second))
+		}
+	}
+	assert.Equal(t, 5*4, leaves["order"])
+	assert.Greater(t, leaves["place"], 5*4)
+}
+
+// TestAnotherProgram: what ringsim hears of ringsim-kube is what happens here.
+func TestAnotherProgram(t *testing.T) {
+	jobs := []*sim.Job{job(1, 6, 0, 100*second), job(2, 5, 10*second, 50*second), job(3, 2, 20*second, 10*second)}
+	c := racks(t, 1)
+	o := remote.Options{Ringsched: true, Hints: "order"}
+	want := simulate(t, sim.Config{Cluster: c, Costs: sim.NewRing(c), Seed: 7}, o, jobs...)
+
+	t.Setenv("RINGSIM_KUBE", "1")
+	program, err := os.Executable()
+	require.NoError(t, err)
+	r := &remote.Request{Levels: levels, Nodes: c.Nodes, Jobs: workload.Of(jobs...).Jobs, Seed: 7, Why: &jobs[1].ID, Options: o}
+	var events, why []string
+	_, err = remote.Run(context.Background(), program, r, lines(&events), func(_ sim.Time, text string) { why = append(why, text) })
+	require.NoError(t, err)
+	assert.Equal(t, want, events)
+	assert.Contains(t, strings.Join(why, " "), "cannot be satisfied")
+	r.Options.Hints = "magic"
+	_, err = remote.Run(context.Background(), program, r, nil, nil)
+	assert.ErrorContains(t, err, `no hints are called "magic"; there are none, place, order, wait, require`)
+}

@@ -1,0 +1,101 @@
+package kube
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	v1 "k8s.io/api/core/v1"
+	schedulingv1beta1 "k8s.io/api/scheduling/v1beta1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/sim"
+)
+
+const (
+	namespace = "default"
+	gpus      = v1.ResourceName("nvidia.com/gpu")
+	// uncounted is how many CPUs and GB a node has of which the cluster does not say it: more than anybody asks for.
+	uncounted = 1 << 20
+)
+
+// label is a topology whose levels all have the label that tells them, but for the whole cluster.
+func label(t *placement.Topology) (*placement.Topology, error) {
+	levels := slices.Clone(t.Levels())
+	levels[0].Label = v1.LabelHostname
+	for i := range levels[1:] {
+		levels[i+1].Label = cmp.Or(levels[i+1].Label, "ringo-ccl.github.io/"+levels[i+1].Name)
+	}
+	levels[len(levels)-1].Label = ""
+	return placement.NewTopology(levels, t.Nodes())
+}
+
+// nodeObject is a node with so many GPUs.
+func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
+	o := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: map[string]string{v1.LabelHostname: n.Name}}}
+	place := strings.Split(n.Place, "/")
+	for i := 1; i < len(levels)-1; i++ { // racks that are called 1 in two rooms are two
+		o.Labels[levels[i].Label] = strings.Join(place[:len(levels)-1-i], ".")
+	}
+	o.Status.Allocatable = resources(count, cmp.Or(n.CPUs, uncounted), cmp.Or(n.MemoryGB, uncounted))
+	o.Status.Allocatable[v1.ResourcePods] = *resource.NewQuantity(110, resource.DecimalSI)
+	o.Status.Capacity = o.Status.Allocatable
+	return o
+}
+
+// resources leaves out CPUs and memory of which there are none.
+func resources(count int, cpus, memoryGB float64) v1.ResourceList {
+	l := v1.ResourceList{gpus: *resource.NewQuantity(int64(count), resource.DecimalSI)}
+	if cpus > 0 {
+		l[v1.ResourceCPU] = *resource.NewMilliQuantity(int64(math.Ceil(cpus*1000)), resource.DecimalSI)
+	}
+	if memoryGB > 0 {
+		l[v1.ResourceMemory] = *resource.NewQuantity(int64(math.Ceil(memoryGB*1e9)), resource.DecimalSI)
+	}
+	return l
+}
+
+// gang is a job in Kubernetes.
+type gang struct {
+	*sim.Active
+	priority    int32
+	submissions int // each has objects of its own
+	group       *schedulingv1beta1.PodGroup
+	pods        []*v1.Pod // by rank
+	bound       int       // of these
+	runs        bool      // the simulation knows where
+
+	hint  *placement.Hint  // nil: it has none
+	tries []placement.Wish // levels in one domain of which the job should be, from the present one on
+	until sim.Time         // when the next one takes its place
+}
+
+func newGang(a *sim.Active) *gang {
+	return &gang{Active: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))} // 1e9 is the most that users can have
+}
+
+// objects makes the next submission.
+func (g *gang) objects() {
+	g.submissions++
+	name := fmt.Sprintf("job%d.%d", g.ID, g.submissions)
+	meta := func(name string) metav1.ObjectMeta {
+		return metav1.ObjectMeta{Namespace: namespace, Name: name, UID: types.UID(name), CreationTimestamp: metav1.Now()}
+	}
+	g.group = &schedulingv1beta1.PodGroup{ObjectMeta: meta(name)}
+	g.group.Spec.SchedulingPolicy.Gang = &schedulingv1beta1.GangSchedulingPolicy{MinCount: int32(g.GPUs)}
+	g.group.Spec.DisruptionMode = &schedulingv1beta1.DisruptionMode{All: &schedulingv1beta1.AllDisruptionMode{}}
+	g.group.Spec.Priority = &g.priority
+	g.pods = make([]*v1.Pod, g.GPUs)
+	each := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
+	for i := range g.pods {
+		p := &v1.Pod{ObjectMeta: meta(fmt.Sprintf("%s-%d", name, i))}
+		p.Spec = v1.PodSpec{SchedulerName: v1.DefaultSchedulerName, Priority: &g.priority,
+			SchedulingGroup: &v1.PodSchedulingGroup{PodGroupName: &name}, Containers: []v1.Container{{Name: "rank", Resources: each}}}
+		g.pods[i] = p
+	}
+}

@@ -1,0 +1,278 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"testing/synctest"
+	"time"
+
+	v1 "k8s.io/api/core/v1"
+	schedulingv1beta1 "k8s.io/api/scheduling/v1beta1"
+	"k8s.io/client-go/tools/events"
+	"k8s.io/klog/v2"
+	kubescheduler "k8s.io/kubernetes/pkg/scheduler"
+
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/remote"
+)
+
+// tick passes between submissions, and between attempts to place gangs: kube-scheduler's queue orders gangs of one priority by time.
+const tick = time.Microsecond
+
+// scheduler is a [sim.Scheduler] that plays the API server, the nodes and the jobs' controller for kube-scheduler.
+type scheduler struct {
+	*api
+	pods, nodes, groups *informer
+	kube                *kubescheduler.Scheduler
+	ctx                 context.Context // of kube-scheduler
+	stop                context.CancelFunc
+	begin               time.Time // when the simulation's time is 0
+
+	cluster *sim.Cluster
+	hints   *hints
+	node    map[string]int // by name: its index
+	gpus    []int          // that nodes have now
+	total   int            // of these
+	taken   map[int32]int  // of these, by the priority of their pods
+	gangs   []*gang        // that have not ended, in the order of submission
+	member  map[string]rank
+}
+
+// rank is whose pod a pod is, and which.
+type rank struct {
+	*gang
+	number int
+}
+
+func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, error) {
+	s := &scheduler{api: &api{why: map[string]string{}}, begin: time.Now(), cluster: c,
+		pods: newInformer(&v1.Pod{}), nodes: newInformer(&v1.Node{}), groups: newInformer(&schedulingv1beta1.PodGroup{}),
+		node: map[string]int{}, gpus: make([]int, len(c.Nodes)), taken: map[int32]int{}, member: map[string]rank{}}
+	var err error
+	if s.hints, err = newHints(c, o); err != nil {
+		return nil, err
+	}
+	profile, registry, err := configure(o.Ringsched, seed)
+	if err != nil {
+		return nil, err
+	}
+	all := int32(100)
+	making, made := context.WithCancel(context.Background())
+	defer made() // ends recorders of metrics, which would wake up every simulated second
+	s.kube, err = kubescheduler.New(making, s.api, factoryOf(s.api, s.pods, s.nodes, s.groups), nil,
+		func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }, // the conditions of pod groups say more
+		kubescheduler.WithProfiles(*profile), kubescheduler.WithFrameworkOutOfTreeRegistry(registry),
+		kubescheduler.WithParallelism(1), kubescheduler.WithPercentageOfNodesToScore(&all))
+	if err != nil {
+		return nil, err
+	}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	for n := range c.Nodes {
+		s.node[c.Nodes[n].Name] = n
+		s.resize(n, c.Nodes[n].GPUs)
+	}
+	return s, nil
+}
+
+// close ends kube-scheduler's goroutines.
+func (s *scheduler) close() {
+	s.stop()
+	s.kube.SchedulingQueue.Close()
+	_ = s.kube.Profiles.Close()
+}
+
+// Schedule implements [sim.Scheduler].
+func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
+	time.Sleep(time.Until(s.begin.Add(v.Now())))
+	if s.look(v) {
+		s.retry(v.Now())
+	}
+	for _, a := range v.Arrived() {
+		g := newGang(a)
+		s.gangs = append(s.gangs, g)
+		s.submit(g, v.Now())
+	}
+	for again := true; again; again = s.relax(v.Now()) {
+		s.settle(v.Now())
+	}
+	wake := sim.Never
+	for _, g := range s.gangs {
+		if g.bound < g.GPUs {
+			wake = min(wake, g.until)
+			if v.Explains(g.Active) {
+				v.Explain(g.Active, s.why[g.group.Name])
+			}
+		}
+	}
+	return s.decisions(v), wake
+}
+
+// look tells kube-scheduler what has happened since the last turn. It says whether GPUs may have become free.
+func (s *scheduler) look(v *sim.View) (freed bool) {
+	var failed []*gang
+	s.gangs = slices.DeleteFunc(s.gangs, func(g *gang) bool {
+		if g.Ended || g.runs && g.Waits() {
+			freed = true
+			s.withdraw(g)
+			if !g.Ended {
+				failed = append(failed, g)
+			}
+		}
+		return g.Ended
+	})
+	for n := range s.gpus {
+		if count := v.Has(n); count != s.gpus[n] {
+			freed = freed || count > s.gpus[n]
+			s.resize(n, count)
+		}
+	}
+	for _, g := range failed {
+		s.submit(g, v.Now())
+	}
+	return freed
+}
+
+// resize tells how many GPUs a node has.
+func (s *scheduler) resize(n, count int) {
+	s.total += count - s.gpus[n]
+	s.gpus[n] = count
+	s.nodes.set(nodeObject(&s.cluster.Nodes[n], s.hints.topology.Levels(), count))
+}
+
+// submit hands in a gang that is new, or has lost its nodes.
+func (s *scheduler) submit(g *gang, now sim.Time) {
+	s.hints.begin(g)
+	s.create(g, now)
+}
+
+// create makes a gang's objects for the level that it tries now.
+func (s *scheduler) create(g *gang, now sim.Time) {
+	time.Sleep(tick)
+	g.objects()
+	s.hints.write(g, now)
+	s.groups.set(g.group)
+	for i, p := range g.pods {
+		s.member[p.Name] = rank{g, i}
+		s.pods.set(p)
+	}
+}
+
+// withdraw deletes a gang's objects.
+func (s *scheduler) withdraw(g *gang) {
+	for _, p := range g.pods {
+		delete(s.member, p.Name)
+		s.pods.remove(p)
+	}
+	s.groups.remove(g.group)
+	delete(s.why, g.group.Name)
+	s.taken[g.priority] -= g.bound
+	g.bound, g.runs = 0, false
+}
+
+// retry has gangs tried again after GPUs have become free, by priority and in the order of submission. One waits for the other: most would be
+// tried in vain.
+func (s *scheduler) retry(now sim.Time) {
+	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int { return cmp.Compare(b.priority, a.priority) }) {
+		if s.activate(g) {
+			s.settle(now)
+		}
+	}
+}
+
+// activate has a gang tried again that waits, unless it wants more GPUs than are free or have jobs of lower priority. kube-scheduler would
+// try it within ten seconds, and every ten seconds until then.
+func (s *scheduler) activate(g *gang) bool {
+	room := s.total
+	for priority, taken := range s.taken {
+		if priority >= g.priority {
+			room -= taken
+		}
+	}
+	if g.bound > 0 || g.GPUs > room {
+		return false
+	}
+	s.kube.SchedulingQueue.Activate(klog.Background(), map[string]*v1.Pod{"": g.pods[0]}) // the first one stands for the gang
+	return true
+}
+
+// settle lets kube-scheduler work until it has nothing to do.
+func (s *scheduler) settle(now sim.Time) {
+	for {
+		synctest.Wait()
+		s.deliver(now)
+		if len(s.kube.SchedulingQueue.PodsInActiveQ()) == 0 {
+			return
+		}
+		time.Sleep(tick)
+		s.kube.ScheduleOne(s.ctx)
+	}
+}
+
+// deliver carries out what kube-scheduler has told the API server. Gangs that lose pods are submitted again, as a whole.
+func (s *scheduler) deliver(now sim.Time) {
+	bound, evicted := s.told()
+	for _, b := range bound {
+		m := s.member[b.Name]
+		p := m.pods[m.number].DeepCopy()
+		p.Spec.NodeName, p.Status.Phase = b.Target.Name, v1.PodRunning
+		m.pods[m.number] = p
+		m.bound++
+		s.taken[m.priority]++
+		s.pods.set(p)
+	}
+	for _, name := range evicted {
+		if m, ok := s.member[name]; ok { // else the first one of its gang took it along
+			s.withdraw(m.gang)
+			s.submit(m.gang, now)
+		}
+	}
+	if len(evicted) > 0 {
+		for _, g := range s.gangs {
+			s.activate(g)
+		}
+	}
+}
+
+// relax submits gangs for the next level that have tried one for long enough. It says whether there were any.
+func (s *scheduler) relax(now sim.Time) (changed bool) {
+	for _, g := range s.gangs {
+		if g.bound < g.GPUs && g.until <= now {
+			s.withdraw(g)
+			g.tries = g.tries[1:]
+			s.create(g, now)
+			changed = true
+		}
+	}
+	return changed
+}
+
+// decisions are what is to change for the simulation: gangs that are bound as a whole run, and evicted ones do not.
+func (s *scheduler) decisions(v *sim.View) (decisions []sim.Decision) {
+	room := v.Room()
+	for _, g := range s.gangs {
+		if !g.runs {
+			room.Give(g.On)
+		}
+	}
+	for _, g := range s.gangs {
+		switch {
+		case g.runs:
+		case g.bound == g.GPUs:
+			g.runs = true
+			nodes := make(placement.Placement, g.GPUs)
+			for i, p := range g.pods {
+				nodes[i] = s.node[p.Spec.NodeName]
+			}
+			on := make([]sim.GPU, 0, g.GPUs)
+			for _, n := range s.hints.order(g, nodes) {
+				on = room.Pick(on, n, 1)
+			}
+			decisions = append(decisions, sim.Decision{Job: g.Active, On: on})
+		case !g.Waits():
+			decisions = append(decisions, sim.Decision{Job: g.Active})
+		}
+	}
+	return decisions
+}

@@ -1,0 +1,92 @@
+package policy
+
+import (
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/sim"
+)
+
+var gittins = Row{Name: "gittins", About: "queues as tiresias, and in each who is likeliest to end soon for the GPU time that it will take", Source: guPaper,
+	Options: append([]Option{{"history", "", "a file with the GPU seconds of earlier jobs, one a line; without it, a thousand jobs from 2 minutes to 2 weeks"}}, tiresiasOptions...),
+	Make: func(s *Setup) sim.Scheduler {
+		q := s.queues()
+		earlier, err := history(s.Text("history"))
+		if err != nil {
+			s.wrong("history", "a file of numbers: "+err.Error())
+		}
+		q.rank = indexOf(earlier, s.As == "tiresias")
+		return s.tiresias(q)
+	}}
+
+// history reads how long jobs were, or makes it up: as many in each part of a logarithmic scale.
+func history(file string) (seconds []float64, err error) {
+	if file == "" {
+		for i := range 1000 {
+			seconds = append(seconds, math.Round(120*math.Pow(14*24*3600/120, float64(i)/999)))
+		}
+		return seconds, nil
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	for i, line := range strings.Fields(string(text)) {
+		x, err := strconv.ParseFloat(line, 64)
+		if err != nil {
+			if i == 0 {
+				continue // a header
+			}
+			return nil, err
+		}
+		seconds = append(seconds, x)
+	}
+	slices.Sort(seconds)
+	return seconds, nil
+}
+
+// indexOf is the Gittins index of a job that has had some service: how likely it is to end within another 3250 GPU seconds, by how much of
+// these it will use. It is known at the lengths of earlier jobs, rounded as Tiresias' authors do; their program also rounds down what a job uses.
+func indexOf(earlier []float64, down bool) func(service time.Duration) float64 {
+	const ahead = 3250
+	round := func(x float64, digits int) float64 {
+		x, _ = strconv.ParseFloat(strconv.FormatFloat(x, 'f', digits, 64), 64)
+		return x
+	}
+	longer := func(x float64) int { // the first earlier job that was
+		i, _ := slices.BinarySearchFunc(earlier, x, func(e, x float64) int {
+			if e > x {
+				return 1
+			}
+			return -1
+		})
+		return i
+	}
+	index := make([]float64, len(earlier))
+	for i, e := range earlier {
+		from, to, sum := longer(e-1), longer(e-1+ahead), 0.0
+		if e-1+ahead > earlier[len(earlier)-1]-1 {
+			to = len(earlier) - 1
+		}
+		for _, x := range earlier[from:max(from, to)] {
+			sum += x
+		}
+		left := float64(len(earlier) - from)
+		ends, uses := round(float64(to-from)/left, 5), round((sum+ahead*float64(len(earlier)-to))/left, 5)
+		if down {
+			uses = math.Floor(uses)
+		}
+		index[i] = round(ends*1e6/uses, 4)
+	}
+	return func(service time.Duration) float64 {
+		i := longer(service.Truncate(time.Second).Seconds())
+		if i == len(earlier) {
+			return 0
+		}
+		return index[i]
+	}
+}

@@ -1,0 +1,113 @@
+package remote_test
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/sim"
+	"github.com/ringo-ccl/ringo/sim/policy"
+	"github.com/ringo-ccl/ringo/sim/remote"
+	"github.com/ringo-ccl/ringo/sim/workload"
+)
+
+// fifo is a simulation whose scheduler is the simulator's own.
+func fifo(ctx context.Context, c sim.Config, _ remote.Options) (*sim.Result, error) {
+	s, err := policy.New("fifo", &policy.Setup{Cluster: c.Cluster, Costs: c.Costs, Seed: c.Seed})
+	if err != nil {
+		return nil, err
+	}
+	c.Scheduler = s
+	return sim.Run(ctx, c)
+}
+
+// TestMain makes the test's own program the other one when a test starts it.
+func TestMain(m *testing.M) {
+	if os.Getenv("RINGO_REMOTE") == "" {
+		os.Exit(m.Run())
+	}
+	if remote.Serve(os.Stdin, os.Stdout, fifo) != nil {
+		os.Exit(1)
+	}
+}
+
+// request is three jobs on two nodes of four GPUs. The second one waits for the first.
+func request() *remote.Request {
+	second := 2
+	r := &remote.Request{Levels: sim.Links(10), Nodes: []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}}, Why: &second,
+		Changes: []sim.Change{{At: 30 * time.Second, Node: "b", GPU: 3}}}
+	for i, gpus := range []int{5, 6, 2} {
+		at := time.Duration(i) * time.Second
+		j := &sim.Job{ID: i + 1, User: "u", GPUs: gpus, Submit: at, Work: 10 * time.Second, Bytes: 1e9, Step: time.Second}
+		r.Jobs = append(r.Jobs, workload.Arrival{At: at, Job: j})
+	}
+	return r
+}
+
+// happened is an event as far as both sides know it.
+type happened struct {
+	sim.Event
+	job *sim.Job
+}
+
+// TestRun: a simulation in another program is as one here, event by event.
+func TestRun(t *testing.T) {
+	t.Setenv("RINGO_REMOTE", "1")
+	program, err := os.Executable()
+	require.NoError(t, err)
+	for _, costs := range []string{"ring", "none", "constant=2"} {
+		r := request()
+		r.Cost = costs
+		var here, there []happened
+		var why, whyThere []string
+		into := func(to *[]happened) func(sim.Event) {
+			return func(e sim.Event) {
+				h := happened{Event: e}
+				if e.Job != nil {
+					h.job, h.Job = e.Job.Job, nil
+				}
+				*to = append(*to, h)
+			}
+		}
+		machines, err := sim.New(r.Levels, r.Nodes)
+		require.NoError(t, err)
+		c := sim.Config{Cluster: machines, Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()}, Changes: r.Changes,
+			Observe: into(&here), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = append(why, text) }}
+		c.Costs, err = remote.Costs(costs, machines)
+		require.NoError(t, err)
+		want, err := fifo(t.Context(), c, remote.Options{})
+		require.NoError(t, err)
+		got, err := remote.Run(t.Context(), program, r, into(&there), func(_ sim.Time, text string) { whyThere = append(whyThere, text) })
+		require.NoError(t, err)
+		assert.Equal(t, want, got)
+		assert.Equal(t, here, there)
+		assert.NotEmpty(t, why)
+		assert.Equal(t, why, whyThere)
+	}
+}
+
+// TestFailures: the other program's errors arrive, with what was known until then.
+func TestFailures(t *testing.T) {
+	t.Setenv("RINGO_REMOTE", "1")
+	program, err := os.Executable()
+	require.NoError(t, err)
+	r := request()
+	r.Jobs[1].GPUs = 9
+	result, err := remote.Run(t.Context(), program, r, nil, nil)
+	assert.ErrorContains(t, err, "nothing will happen any more")
+	require.NotNil(t, result)
+	assert.Len(t, result.Jobs, 1)
+
+	r = request()
+	r.Cost = "free"
+	_, err = remote.Run(t.Context(), program, r, nil, nil)
+	assert.ErrorContains(t, err, `no costs are called "free"; there are ring, none`)
+	_, err = remote.Run(t.Context(), "/bin/false", r, nil, nil)
+	assert.ErrorContains(t, err, "/bin/false: exit status 1")
+	_, err = remote.Run(t.Context(), "/no/such/program", r, nil, nil)
+	assert.ErrorContains(t, err, "no such file")
+}

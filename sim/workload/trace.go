@@ -1,0 +1,278 @@
+// Package workload makes the jobs of a simulation: traces in the formats of published simulators, and made-up ones.
+package workload
+
+import (
+	"bufio"
+	"cmp"
+	"compress/gzip"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/ringo-ccl/ringo/sim"
+)
+
+// Trace is jobs, in the order in which schedulers hear of them.
+type Trace struct {
+	Format string
+	Jobs   []Arrival
+}
+
+// Arrival is a job, and when schedulers hear of it: mostly when it is submitted.
+type Arrival struct {
+	At sim.Time
+	*sim.Job
+}
+
+// Of is a trace of jobs that schedulers hear of when they are submitted, in that order.
+func Of(jobs ...*sim.Job) *Trace {
+	t := &Trace{}
+	for _, j := range jobs {
+		t.Jobs = append(t.Jobs, Arrival{At: j.Submit, Job: j})
+	}
+	return t
+}
+
+// format is a kind of trace file.
+type format struct {
+	name string
+	// header are column names that tell the format; nil: files have no header, and fields columns.
+	header []string
+	fields int
+	tabs   bool
+	job    func(r *record) sim.Job
+}
+
+// formats are those of published simulators. Where a header could be of several, the first is meant.
+var formats = []format{
+	{name: "tiresias", header: []string{"num_gpu", "submit_time", "duration"}, job: func(r *record) sim.Job {
+		return sim.Job{ID: r.whole("job_id", r.line), GPUs: r.whole("num_gpu", 0), Submit: r.seconds("submit_time", 0), Work: r.seconds("duration", 0).Truncate(time.Second),
+			Model: r.text("model_name"), User: r.text("vc")}
+	}},
+	{name: "pollux", header: []string{"time", "application", "num_replicas"}, job: func(r *record) sim.Job {
+		return sim.Job{ID: r.line, GPUs: r.whole("num_replicas", 0), Submit: r.seconds("time", 0), Model: r.text("application"), Batch: r.whole("batch_size", 0)}
+	}},
+	{name: "philly", header: []string{"timestamp", "duration", "num_gpus"}, job: func(r *record) sim.Job {
+		return sim.Job{ID: r.line, GPUs: r.whole("num_gpus", 0), Submit: r.date("timestamp"), Work: r.seconds("duration", 0), User: r.text("cluster")}
+	}},
+	{name: "ringo", header: []string{"submit_s", "duration_s", "gpus"}, job: func(r *record) sim.Job {
+		return sim.Job{ID: r.whole("job_id", r.line), GPUs: r.whole("gpus", 0), Submit: r.seconds("submit_s", 0), Work: r.seconds("duration_s", 0),
+			User: r.text("user"), Model: r.text("model"), Min: r.whole("min_gpus", 0), Max: r.whole("max_gpus", 0), Priority: r.number("priority", 0),
+			Bytes: r.number("bytes", 0), Step: r.seconds("step_s", 0), Overlap: r.number("overlap", 0), CPUs: r.number("cpus", 0), MemoryGB: r.number("memory_gb", 0)}
+	}},
+	{name: "gavel", fields: 10, tabs: true, job: func(r *record) sim.Job {
+		return sim.Job{ID: r.line, Model: r.at(0), Steps: r.wholeAt(5), GPUs: r.wholeAt(6), Priority: r.numberAt(7), Submit: r.secondsAt(9)}
+	}},
+	{name: "synergy", fields: 5, job: synergy},
+}
+
+// Formats are the names of the formats that Read knows.
+func Formats() (names []string) {
+	for _, f := range formats {
+		names = append(names, f.name)
+	}
+	return names
+}
+
+// Read reads a trace, gzipped or not. An empty format is found by the header. Lines that make no sense are errors that name them.
+func Read(r io.Reader, name string) (*Trace, error) {
+	b := bufio.NewReader(r)
+	if magic, err := b.Peek(2); err == nil && magic[0] == 0x1f && magic[1] == 0x8b {
+		z, err := gzip.NewReader(b)
+		if err != nil {
+			return nil, fmt.Errorf("trace: %w", err)
+		}
+		b = bufio.NewReader(z)
+	}
+	first, err := b.Peek(min(b.Size(), 4096))
+	if len(first) == 0 {
+		return nil, fmt.Errorf("trace: the file is empty (%w)", err)
+	}
+	line, _, _ := strings.Cut(string(first), "\n")
+	f, err := find(strings.TrimSuffix(line, "\r"), name)
+	if err != nil {
+		return nil, err
+	}
+	c := csv.NewReader(b)
+	c.ReuseRecord = true
+	if f.tabs {
+		c.Comma, c.LazyQuotes = '\t', true
+	}
+	rows := record{columns: map[string]int{}}
+	if f.header != nil {
+		names, err := c.Read()
+		if err != nil {
+			return nil, fmt.Errorf("trace: %w", err)
+		}
+		for i, n := range names {
+			rows.columns[n] = i
+		}
+	}
+	t := &Trace{Format: f.name}
+	for rows.line = 0; ; rows.line++ {
+		if rows.values, err = c.Read(); errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return nil, fmt.Errorf("trace: %w", err)
+		}
+		j := f.job(&rows)
+		a := Arrival{At: rows.seconds("visible_round_s", j.Submit), Job: &j}
+		switch {
+		case rows.err != nil:
+		case j.GPUs < 1:
+			rows.err = fmt.Errorf("a job with %d GPUs", j.GPUs)
+		case j.Submit < 0 && f.name != "philly" || j.Work < 0 || a.At < 0:
+			rows.err = errors.New("a negative time")
+		case j.Min < 0 || j.Min > j.GPUs || j.Max != 0 && j.Max < j.GPUs:
+			rows.err = fmt.Errorf("a job with %d GPUs that can do with %d to %d", j.GPUs, j.Min, j.Max)
+		case min(j.Bytes, j.Step.Seconds(), j.CPUs, j.MemoryGB, j.Overlap) < 0 || j.Overlap > 1:
+			rows.err = errors.New("bytes, step_s, cpus or memory_gb below 0, or an overlap that is not from 0 to 1")
+		}
+		if rows.err != nil {
+			return nil, fmt.Errorf("trace: job %d of the file: %w", rows.line+1, rows.err)
+		}
+		t.Jobs = append(t.Jobs, a)
+	}
+	if len(t.Jobs) == 0 {
+		return nil, errors.New("trace: no job in it")
+	}
+	return t, t.order()
+}
+
+// order sorts jobs by when they are heard of. Dates become times since the first job.
+func (t *Trace) order() error {
+	slices.SortStableFunc(t.Jobs, func(a, b Arrival) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID)) })
+	known := map[int]bool{}
+	first := t.Jobs[0].At
+	for i := range t.Jobs {
+		a := &t.Jobs[i]
+		if t.Format == "philly" {
+			a.At -= first
+			a.Submit -= first
+		}
+		if known[a.ID] {
+			return fmt.Errorf("trace: two jobs have the number %d", a.ID)
+		}
+		known[a.ID] = true
+	}
+	return nil
+}
+
+// find is the format of that name, or that with the columns of a header.
+func find(header, name string) (*format, error) {
+	columns := strings.Split(header, ",")
+	for i := range formats {
+		f := &formats[i]
+		switch {
+		case name != "" && name != f.name:
+		case name != "":
+			return f, nil
+		case f.tabs && strings.Count(header, "\t") == f.fields-1, f.header == nil && !f.tabs && len(columns) == f.fields && !strings.ContainsAny(columns[0], "_abcdefgh"):
+			return f, nil
+		case f.header != nil && !slices.ContainsFunc(f.header, func(c string) bool { return !slices.Contains(columns, c) }):
+			return f, nil
+		}
+	}
+	if name != "" {
+		return nil, fmt.Errorf("trace: no format is called %q; there are %s", name, strings.Join(Formats(), ", "))
+	}
+	return nil, fmt.Errorf("trace: the first line is %.60q, which is the beginning of no format (%s); a trace of your own begins with job_id,submit_s,duration_s,gpus",
+		header, strings.Join(Formats(), ", "))
+}
+
+// record is a line, and the first thing that is wrong with it.
+type record struct {
+	columns map[string]int
+	values  []string
+	line    int
+	err     error
+}
+
+func (r *record) text(column string) string {
+	i, ok := r.columns[column]
+	if !ok || i >= len(r.values) {
+		return ""
+	}
+	return strings.Clone(r.values[i])
+}
+
+func (r *record) at(i int) string {
+	if i >= len(r.values) {
+		r.err = cmp.Or(r.err, fmt.Errorf("column %d is missing", i+1))
+		return ""
+	}
+	return strings.Clone(r.values[i])
+}
+
+func (r *record) number(column string, missing float64) float64 {
+	text := r.text(column)
+	if text == "" {
+		return missing
+	}
+	return r.parse(text, column)
+}
+
+func (r *record) parse(text, column string) float64 {
+	x, err := strconv.ParseFloat(text, 64)
+	if (err != nil || math.IsNaN(x) || math.Abs(x) > 1e15) && r.err == nil {
+		r.err = fmt.Errorf("%s is %q, and no number that can be", column, text)
+	}
+	return x
+}
+
+func (r *record) whole(column string, missing int) int {
+	x := r.number(column, float64(missing))
+	if x != math.Trunc(x) && r.err == nil {
+		r.err = fmt.Errorf("%s is %g, and no whole number", column, x)
+	}
+	return int(x)
+}
+
+func (r *record) seconds(column string, missing sim.Time) sim.Time {
+	if r.text(column) == "" {
+		return missing
+	}
+	return r.span(r.number(column, 0))
+}
+
+func (r *record) span(seconds float64) sim.Time {
+	if math.Abs(seconds) > 1e9 && r.err == nil {
+		r.err = fmt.Errorf("a time of %g seconds is more than there can be", seconds)
+	}
+	return sim.Time(math.Round(seconds * 1e9))
+}
+
+func (r *record) numberAt(i int) float64   { return r.parse(r.at(i), fmt.Sprintf("column %d", i+1)) }
+func (r *record) wholeAt(i int) int        { return int(r.numberAt(i)) }
+func (r *record) secondsAt(i int) sim.Time { return r.span(r.numberAt(i)) }
+
+// epoch is what dates count from.
+var epoch = time.Date(2017, 1, 1, 0, 0, 0, 0, time.UTC)
+
+func (r *record) date(column string) sim.Time {
+	t, err := time.Parse(time.DateTime, r.text(column))
+	if err != nil && r.err == nil {
+		r.err = fmt.Errorf("%s is %q, and no date like %s", column, r.text(column), time.DateTime)
+	}
+	return t.Sub(epoch)
+}
+
+// Submitter hands in the trace's jobs.
+func (t *Trace) Submitter() sim.Submitter {
+	jobs := t.Jobs
+	return func(v *sim.View) (now []*sim.Job, again sim.Time) {
+		for len(jobs) > 0 && jobs[0].At <= v.Now() {
+			now, jobs = append(now, jobs[0].Job), jobs[1:]
+		}
+		if len(jobs) == 0 {
+			return now, sim.Never
+		}
+		return now, jobs[0].At
+	}
+}
