@@ -34,7 +34,7 @@ func describe(f wire.Fingerprint) string {
 		return s
 	}
 	s += fmt.Sprintf(" of %d %v", f.Count, reduce.Type(f.Type))
-	if f.Collective == transferCollective || f.Collective == uint8(schedule.AllToAll) && f.Blocks != 0 {
+	if f.Collective == transferCollective || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
 		return s + fmt.Sprintf(" from rank %d", f.Root)
 	}
 	if op := f.OpString(); op != "" {
@@ -74,7 +74,7 @@ func difference(a, b wire.Fingerprint) string {
 		return "the root"
 	case a.Count != b.Count:
 		return "the count"
-	case a.Blocks != b.Blocks:
+	case a.CountsHash != b.CountsHash:
 		return "the lengths of the blocks"
 	case a.Seq != b.Seq:
 		return "the number of calls before"

@@ -161,9 +161,9 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 	switch {
 	case r.Counts == nil:
 	case r.Collective.Pairs(): // the counts are compared pair by pair
-		f.Blocks = 1
+		f.CountsHash = 1
 	default:
-		f.Blocks = uint32(digestOf(r.Counts))
+		f.CountsHash = uint32(digestOf(r.Counts))
 	}
 	f.Op = wire.OpName(r.caller)
 	if r.Collective.Reduces() {

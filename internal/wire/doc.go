@@ -1,15 +1,13 @@
-// Package wire is the byte layout of what ranks send each other: the frame
-// header of the TCP transport, the hello that opens each of its connections,
-// and the fingerprint that opens every collective. It does no I/O. Everything
-// is little-endian, of fixed size, and checked before it is believed; docs/WIRE.md
-// draws it.
+// Package wire encodes and decodes the messages that ranks exchange: the frame header of the stream
+// transports, the hello that opens a connection, and the fingerprint that starts a collective. All
+// have a fixed size, are little-endian and are validated when parsed. The package does no I/O. See
+// docs/WIRE.md for the layouts.
 package wire
 
 import "errors"
 
-// Version is the protocol version. Ranks of different versions refuse each
-// other: there is no negotiation.
+// Version is the protocol version. It is not negotiated: peers with another version are rejected.
 const Version = 1
 
-// ErrMalformed is wrapped by every error about bytes that break the format.
+// ErrMalformed is wrapped by all parse errors.
 var ErrMalformed = errors.New("malformed message")

@@ -11,29 +11,29 @@ import (
 const (
 	// FingerprintSize is the length of an encoded Fingerprint in bytes.
 	FingerprintSize = 64
-	// MaxOpName is the longest operator name in bytes; of longer ones a digest takes the place of the
-	// end.
+	// MaxOpName is the size of the operator name field in bytes. See OpName.
 	MaxOpName = 24
 
 	fingerprintMagic = 0x70466e52 // "RnFp"
 )
 
-// Fingerprint says what a rank believes it is doing. It is the first message of
-// every collective on every connection, also when there are no elements, so
-// that ranks which call different things find out before a byte is reduced.
+// Fingerprint describes the arguments of a collective call. It is the first message of every
+// collective on every connection, even if the count is zero, so that mismatched calls are detected
+// before any data is reduced.
 type Fingerprint struct {
-	Seq        uint64 // operation number within the group, from 1
-	Count      uint64 // elements, as the collective counts them
+	Seq        uint64 // operation number within the group, starting at 1
+	Count      uint64 // element count, as defined by the collective
 	Plan       uint64 // hash of the plan's text form
-	Root       uint32 // where one rank is
-	Blocks     uint32 // a digest of the blocks' lengths, where they differ
+	Root       uint32 // root rank, for rooted collectives
+	CountsHash uint32 // hash of the per-rank counts, for variable-count collectives
 	Collective uint8
 	Type       uint8
 	Ordered    bool            // the operator does not commute
 	Op         [MaxOpName]byte // operator name, zero padded
 }
 
-// OpName puts a name into the fixed field.
+// OpName encodes s for Fingerprint.Op. A name longer than MaxOpName is truncated and ends in a hash
+// of the full name.
 func OpName(s string) (b [MaxOpName]byte) {
 	if len(s) > MaxOpName {
 		h := fnv.New32a()
@@ -44,7 +44,7 @@ func OpName(s string) (b [MaxOpName]byte) {
 	return b
 }
 
-// OpString is the operator's name.
+// OpString returns the operator name.
 func (f Fingerprint) OpString() string {
 	name, _, _ := bytes.Cut(f.Op[:], []byte{0})
 	return strings.ToValidUTF8(string(name), "?")
@@ -64,7 +64,7 @@ func (f Fingerprint) Put(b []byte) {
 	le.PutUint64(b[24:], f.Plan)
 	copy(b[32:], f.Op[:])
 	le.PutUint32(b[56:], f.Root)
-	le.PutUint32(b[60:], f.Blocks)
+	le.PutUint32(b[60:], f.CountsHash)
 }
 
 // SetSeq changes the operation number of an encoded fingerprint.
@@ -82,12 +82,21 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 	_ = b[FingerprintSize-1]
 	le := binary.LittleEndian
 	if m := le.Uint32(b); m != fingerprintMagic {
-		return Fingerprint{}, fmt.Errorf("%w: fingerprint magic %#x", ErrMalformed, m)
+		return Fingerprint{}, fmt.Errorf("%w: bad fingerprint magic %#x", ErrMalformed, m)
 	}
 	if b[4] != Version {
-		return Fingerprint{}, fmt.Errorf("%w: fingerprint of protocol version %d, this is version %d", ErrMalformed, b[4], Version)
+		return Fingerprint{}, fmt.Errorf("%w: fingerprint has protocol version %d, want %d", ErrMalformed, b[4], Version)
 	}
-	f := Fingerprint{Collective: b[5], Type: b[6], Ordered: b[7]&1 != 0, Root: le.Uint32(b[56:]), Blocks: le.Uint32(b[60:]), Seq: le.Uint64(b[8:]), Count: le.Uint64(b[16:]), Plan: le.Uint64(b[24:])}
+	f := Fingerprint{
+		Seq:        le.Uint64(b[8:]),
+		Count:      le.Uint64(b[16:]),
+		Plan:       le.Uint64(b[24:]),
+		Root:       le.Uint32(b[56:]),
+		CountsHash: le.Uint32(b[60:]),
+		Collective: b[5],
+		Type:       b[6],
+		Ordered:    b[7]&1 != 0,
+	}
 	copy(f.Op[:], b[32:])
 	return f, nil
 }

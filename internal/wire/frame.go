@@ -5,15 +5,15 @@ import (
 	"fmt"
 )
 
-// FrameKind says what a frame is for.
+// FrameKind is the type of a frame.
 type FrameKind uint8
 
 const (
 	// Data carries a message's payload.
 	Data FrameKind = 1
-	// Bye announces that the sender closes the connection on purpose.
+	// Bye announces a graceful close.
 	Bye FrameKind = 2
-	// Truncated tells a sender that its message was longer than the receive.
+	// Truncated notifies the sender that its message exceeded the receive buffer.
 	Truncated FrameKind = 3
 )
 
@@ -29,9 +29,9 @@ const (
 // Frame is the header before each payload.
 type Frame struct {
 	Kind FrameKind
-	Job  uint64 // names the job; a frame of another job is refused
-	Seq  uint32 // operation sequence, as the sender gave it
-	Tag  uint32 // place in the operation, as the sender gave it
+	Job  uint64 // job ID; frames of other jobs are rejected
+	Seq  uint32 // sequence number of the send request
+	Tag  uint32 // tag of the send request
 	Len  int    // payload bytes that follow, at most MaxPayload
 }
 
@@ -48,7 +48,7 @@ func (f Frame) Put(b []byte) {
 	le.PutUint32(b[28:], 0)
 }
 
-// ParseFrame decodes b[:FrameSize] and refuses what does not belong to job.
+// ParseFrame decodes b[:FrameSize]. It rejects frames whose job ID is not job.
 func ParseFrame(b []byte, job uint64) (Frame, error) {
 	_ = b[FrameSize-1]
 	le := binary.LittleEndian
@@ -56,7 +56,7 @@ func ParseFrame(b []byte, job uint64) (Frame, error) {
 		return Frame{}, fmt.Errorf("%w: frame magic %#x, want %#x", ErrMalformed, m, uint32(frameMagic))
 	}
 	if b[4] != Version {
-		return Frame{}, fmt.Errorf("%w: frame of protocol version %d, this is version %d", ErrMalformed, b[4], Version)
+		return Frame{}, fmt.Errorf("%w: frame has protocol version %d, want %d", ErrMalformed, b[4], Version)
 	}
 	f := Frame{Kind: FrameKind(b[5]), Job: le.Uint64(b[8:]), Seq: le.Uint32(b[16:]), Tag: le.Uint32(b[20:])}
 	n := le.Uint32(b[24:])
@@ -66,11 +66,11 @@ func ParseFrame(b []byte, job uint64) (Frame, error) {
 	case b[6] != 0 || b[7] != 0 || le.Uint32(b[28:]) != 0:
 		return Frame{}, fmt.Errorf("%w: reserved bytes of a frame are not zero", ErrMalformed)
 	case f.Job != job:
-		return Frame{}, fmt.Errorf("%w: frame of job %#x, this is job %#x", ErrMalformed, f.Job, job)
+		return Frame{}, fmt.Errorf("%w: frame has job ID %#x, want %#x", ErrMalformed, f.Job, job)
 	case n > MaxPayload:
-		return Frame{}, fmt.Errorf("%w: frame of %d bytes, the most is %d", ErrMalformed, n, MaxPayload)
+		return Frame{}, fmt.Errorf("%w: frame payload of %d bytes exceeds the limit of %d", ErrMalformed, n, MaxPayload)
 	case f.Kind != Data && n != 0:
-		return Frame{}, fmt.Errorf("%w: frame kind %d with a payload", ErrMalformed, f.Kind)
+		return Frame{}, fmt.Errorf("%w: frame kind %d must not have a payload", ErrMalformed, f.Kind)
 	}
 	f.Len = int(n)
 	return f, nil

@@ -10,42 +10,42 @@ const HelloSize = 32
 
 const helloMagic = 0x6c486e52 // "RnHl"
 
-// Hello opens a data connection, after both ends proved that they hold the
-// job's token. The dialer sends it and the acceptor answers with one byte.
+// Hello opens a data connection. The dialer sends it after mutual authentication, and the listener
+// replies with a HelloStatus.
 type Hello struct {
-	Job   uint64
-	Ranks uint32 // world size
-	From  uint32 // dialing rank
-	To    uint32 // rank that is meant to accept
-	Lane  uint32 // which of the connections from From to To
+	Job       uint64
+	WorldSize uint32
+	From      uint32 // dialing rank
+	To        uint32 // accepting rank
+	Lane      uint32 // distinguishes connections between the same two ranks
 }
 
-// Verdict is the acceptor's one-byte answer to a Hello.
-type Verdict uint8
+// HelloStatus is the listener's one-byte reply to a Hello.
+type HelloStatus uint8
 
 const (
-	// Accepted: the connection is open.
-	Accepted Verdict = iota + 1
-	// WrongSize: the dialer counts another number of ranks in the job.
-	WrongSize
-	// Taken: a connection from this rank on this lane exists already.
-	Taken
-	// Left: the rank was there, and accepts no more connections.
-	Left
+	// Accepted means that the connection is established.
+	Accepted HelloStatus = iota + 1
+	// WrongWorldSize means that the two ranks disagree on the world size.
+	WrongWorldSize
+	// Duplicate means that the dialing rank is already connected on this lane.
+	Duplicate
+	// ListenerClosed means that the target rank has stopped accepting connections.
+	ListenerClosed
 )
 
-func (v Verdict) String() string {
+func (v HelloStatus) String() string {
 	switch v {
 	case Accepted:
 		return "accepted"
-	case WrongSize:
-		return "its job has another number of ranks"
-	case Taken:
-		return "it already has this connection"
-	case Left:
-		return "it accepts no more connections"
+	case WrongWorldSize:
+		return "world size mismatch"
+	case Duplicate:
+		return "duplicate connection"
+	case ListenerClosed:
+		return "listener is closed"
 	}
-	return fmt.Sprintf("unknown answer %d", uint8(v))
+	return fmt.Sprintf("unknown status %d", uint8(v))
 }
 
 // Put encodes h into b[:HelloSize].
@@ -55,7 +55,7 @@ func (h Hello) Put(b []byte) {
 	le.PutUint32(b[0:], helloMagic)
 	le.PutUint32(b[4:], Version)
 	le.PutUint64(b[8:], h.Job)
-	le.PutUint32(b[16:], h.Ranks)
+	le.PutUint32(b[16:], h.WorldSize)
 	le.PutUint32(b[20:], h.From)
 	le.PutUint32(b[24:], h.To)
 	le.PutUint32(b[28:], h.Lane)
@@ -66,14 +66,20 @@ func ParseHello(b []byte) (Hello, error) {
 	_ = b[HelloSize-1]
 	le := binary.LittleEndian
 	if m := le.Uint32(b); m != helloMagic {
-		return Hello{}, fmt.Errorf("%w: hello magic %#x", ErrMalformed, m)
+		return Hello{}, fmt.Errorf("%w: bad hello magic %#x", ErrMalformed, m)
 	}
 	if v := le.Uint32(b[4:]); v != Version {
-		return Hello{}, fmt.Errorf("%w: hello of protocol version %d, this is version %d", ErrMalformed, v, Version)
+		return Hello{}, fmt.Errorf("%w: hello has protocol version %d, want %d", ErrMalformed, v, Version)
 	}
-	h := Hello{Job: le.Uint64(b[8:]), Ranks: le.Uint32(b[16:]), From: le.Uint32(b[20:]), To: le.Uint32(b[24:]), Lane: le.Uint32(b[28:])}
-	if h.From >= h.Ranks || h.To >= h.Ranks || h.From == h.To {
-		return Hello{}, fmt.Errorf("%w: hello from rank %d to rank %d of %d", ErrMalformed, h.From, h.To, h.Ranks)
+	h := Hello{
+		Job:       le.Uint64(b[8:]),
+		WorldSize: le.Uint32(b[16:]),
+		From:      le.Uint32(b[20:]),
+		To:        le.Uint32(b[24:]),
+		Lane:      le.Uint32(b[28:]),
+	}
+	if h.From >= h.WorldSize || h.To >= h.WorldSize || h.From == h.To {
+		return Hello{}, fmt.Errorf("%w: hello from rank %d to rank %d is invalid for world size %d", ErrMalformed, h.From, h.To, h.WorldSize)
 	}
 	return h, nil
 }

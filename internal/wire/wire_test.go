@@ -24,7 +24,7 @@ func TestFrameRoundTrip(t *testing.T) {
 	}
 }
 
-func TestFrameRefuses(t *testing.T) {
+func TestParseFrameRejectsMalformed(t *testing.T) {
 	var good [FrameSize]byte
 	Frame{Kind: Data, Job: 7, Len: 5}.Put(good[:])
 	_, err := ParseFrame(good[:], 8)
@@ -43,14 +43,14 @@ func TestFrameRefuses(t *testing.T) {
 }
 
 func TestHello(t *testing.T) {
-	h := Hello{Job: 3, Ranks: 4, From: 1, To: 2, Lane: 5}
+	h := Hello{Job: 3, WorldSize: 4, From: 1, To: 2, Lane: 5}
 	var b [HelloSize]byte
 	h.Put(b[:])
 	got, err := ParseHello(b[:])
 	if err != nil || got != h {
 		t.Fatalf("round trip gave %+v, %v", got, err)
 	}
-	for _, bad := range []Hello{{Ranks: 4, From: 4, To: 1}, {Ranks: 4, From: 1, To: 4}, {Ranks: 4, From: 1, To: 1}} {
+	for _, bad := range []Hello{{WorldSize: 4, From: 4, To: 1}, {WorldSize: 4, From: 1, To: 4}, {WorldSize: 4, From: 1, To: 1}} {
 		bad.Put(b[:])
 		_, err := ParseHello(b[:])
 		assert.ErrorIs(t, err, ErrMalformed, bad)
@@ -70,7 +70,7 @@ func TestFingerprint(t *testing.T) {
 	assert.ErrorIs(t, err, ErrMalformed, "other version")
 }
 
-// TestOpName: operators with long names differ when the names do, in any script.
+// TestOpName checks that long names, including non-ASCII ones, stay distinct after truncation.
 func TestOpName(t *testing.T) {
 	for _, long := range []string{strings.Repeat("a", MaxOpName), strings.Repeat("和", MaxOpName)} {
 		assert.NotEqual(t, OpName(long+"1"), OpName(long+"2"))
@@ -99,7 +99,7 @@ func FuzzParseFrame(f *testing.F) {
 
 func FuzzParseHello(f *testing.F) {
 	var b [HelloSize]byte
-	Hello{Job: 7, Ranks: 2, From: 1}.Put(b[:])
+	Hello{Job: 7, WorldSize: 2, From: 1}.Put(b[:])
 	f.Add(b[:])
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if len(in) < HelloSize {

@@ -76,12 +76,12 @@ func TestStrangersAreRefused(t *testing.T) {
 		h.Put(b[:])
 		return b[:]
 	}
-	right := wire.Hello{Job: 7, Ranks: 2, From: 0, To: 1}
+	right := wire.Hello{Job: 7, WorldSize: 2, From: 0, To: 1}
 	for _, c := range []struct {
 		name, token, log string
 		say              []byte
 	}{
-		{"another world size", "token", "another number", hello(wire.Hello{Job: 7, Ranks: 3, From: 0, To: 1})},
+		{"another world size", "token", "another number", hello(wire.Hello{Job: 7, WorldSize: 3, From: 0, To: 1})},
 		{"older version", "token", "protocol version", append(hello(right)[:4:4], append([]byte{0, 0, 0, 0}, hello(right)[8:]...)...)},
 		{"junk after the token", "token", "magic", bytes.Repeat([]byte("x"), wire.HelloSize)},
 		{"wrong token", "other", "token", nil},

@@ -230,4 +230,4 @@ func (c *conn) notify(kind wire.FrameKind) {
 
 // notifyVerdict answers the dialer's hello. Should the dialer be gone, the first
 // request on the connection says so.
-func (c *conn) notifyVerdict(v wire.Verdict) { unix.Write(c.fd, []byte{byte(v)}) }
+func (c *conn) notifyVerdict(v wire.HelloStatus) { unix.Write(c.fd, []byte{byte(v)}) }

@@ -50,17 +50,17 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 func (t *Transport) Introduce(ctx context.Context, nc net.Conn, peer transport.Peer) error {
 	return whileIn(ctx, nc, func() error {
 		var b [wire.HelloSize]byte
-		wire.Hello{Job: t.id.Job, Ranks: uint32(t.id.Ranks), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
+		wire.Hello{Job: t.id.Job, WorldSize: uint32(t.id.Ranks), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
 		if _, err := nc.Write(b[:]); err != nil {
 			return err
 		}
 		if err := readFull(nc, b[:1]); err != nil {
 			return err
 		}
-		switch v := wire.Verdict(b[0]); v {
+		switch v := wire.HelloStatus(b[0]); v {
 		case wire.Accepted:
 			return nil
-		case wire.Left:
+		case wire.ListenerClosed:
 			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, v)
 		default:
 			return fmt.Errorf("refused: %v", v)

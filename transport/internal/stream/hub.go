@@ -259,7 +259,7 @@ func (h *hub) pass(nc net.Conn, hello wire.Hello) error {
 	if err != nil {
 		return err
 	}
-	v := wire.Left
+	v := wire.ListenerClosed
 	if l != nil {
 		v, err = l.take(nc, hello)
 	}

@@ -33,7 +33,7 @@ type arrival struct {
 }
 
 // end tells the dialer why it is not accepted.
-func (a arrival) end(v wire.Verdict) {
+func (a arrival) end(v wire.HelloStatus) {
 	a.Write([]byte{byte(v)})
 	a.Close()
 }
@@ -110,7 +110,7 @@ func (l *listener) tell() {
 }
 
 // Close takes no more connections. Those that nobody has accepted are told so.
-func (l *listener) Close() error { return l.end(func(a arrival) { a.end(wire.Left) }) }
+func (l *listener) Close() error { return l.end(func(a arrival) { a.end(wire.ListenerClosed) }) }
 
 // end closes the listener, and with drop the connections that nobody has accepted.
 func (l *listener) end(drop func(arrival)) error {
@@ -133,10 +133,10 @@ func (l *listener) end(drop func(arrival)) error {
 }
 
 // take judges a connection that has proved itself, and keeps it for Accept.
-func (l *listener) take(nc net.Conn, h wire.Hello) (wire.Verdict, error) {
+func (l *listener) take(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
 	a := arrival{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
-	if int(h.Ranks) != l.t.id.Ranks {
-		return wire.WrongSize, nil
+	if int(h.WorldSize) != l.t.id.Ranks {
+		return wire.WrongWorldSize, nil
 	}
 	if l.t.cfg.Vet != nil {
 		if err := l.t.cfg.Vet(nc, a.peer); err != nil {
@@ -145,7 +145,7 @@ func (l *listener) take(nc net.Conn, h wire.Hello) (wire.Verdict, error) {
 	}
 	if a.peer.Lane >= DivertFrom {
 		if !l.claim(a.peer) {
-			return wire.Taken, nil
+			return wire.Duplicate, nil
 		}
 		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, a.peer) {
 			l.forget(a.peer)
@@ -160,11 +160,11 @@ func (l *listener) take(nc net.Conn, h wire.Hello) (wire.Verdict, error) {
 func Accept(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
 
 // keep has a wait for Accept.
-func (l *listener) keep(a arrival) wire.Verdict {
+func (l *listener) keep(a arrival) wire.HelloStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
-		return wire.Left
+		return wire.ListenerClosed
 	}
 	for i, have := range l.ready {
 		if have.peer == a.peer { // its dialer has given it up, for it dials again
@@ -174,7 +174,7 @@ func (l *listener) keep(a arrival) wire.Verdict {
 		}
 	}
 	if l.seen[a.peer] {
-		return wire.Taken
+		return wire.Duplicate
 	}
 	l.seen[a.peer] = true
 	l.ready = append(l.ready, a)
@@ -199,7 +199,7 @@ func (l *listener) forget(p transport.Peer) {
 }
 
 // answer tells the dialer that it is accepted, unless it has given up.
-func (c *conn) answer(v wire.Verdict) bool {
+func (c *conn) answer(v wire.HelloStatus) bool {
 	var b [1]byte
 	if _, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT); err != unix.EAGAIN {
 		return false
