@@ -22,7 +22,7 @@ func (g *Group) findPlaces() []string {
 	}
 	if t := g.profile.Topology; t != nil {
 		for _, n := range t.Nodes() {
-			learn("node="+n.Name, t.Place(n))
+			learn("node="+n.Name, t.Location(n))
 		}
 	}
 	places := make([]string, len(g.members))
@@ -63,7 +63,7 @@ func (g *Group) arrange() {
 	for rank := range places { // ranks of one machine follow one another, whatever else is known
 		places[rank] += "/" + g.members[rank].machine()
 	}
-	if order := placement.OrderPlaces(places); !slices.IsSorted(order) {
+	if order := placement.OrderLocations(places); !slices.IsSorted(order) {
 		g.c.RingOrder = order
 	}
 }
@@ -112,7 +112,7 @@ func (g *Group) compareHint() {
 	switch {
 	case err != nil:
 		g.c.Logger.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
-	case o.Reached == o.Wanted && o.Violated == "":
+	case o.Actual == o.Preferred && o.Violated == "":
 		g.c.Logger.Info("placement: " + o.String())
 	default:
 		g.c.Logger.Warn("placement: " + o.String())

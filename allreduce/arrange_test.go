@@ -31,7 +31,7 @@ func TestRingFollowsPlaces(t *testing.T) {
 	measured := tuner.Default()
 	var err error
 	measured.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", GBPerS: 1}, {Name: "cluster", GBPerS: 0.1}},
-		[]placement.Node{{Name: "a", Place: "r1"}, {Name: "b", Place: "r2"}, {Name: "c", Place: "r1"}, {Name: "d", Place: "r2"}})
+		[]placement.Node{{Name: "a", Location: "r1"}, {Name: "b", Location: "r2"}, {Name: "c", Location: "r1"}, {Name: "d", Location: "r2"}})
 	require.NoError(t, err)
 	g := arranged(hosts, none, measured)
 	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.c.RingOrder, "the profile knows the hosts")

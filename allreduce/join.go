@@ -35,7 +35,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	ctx, cancel := c.joinContext(ctx)
 	defer cancel()
-	if c.place, err = locality.Of(ctx, os.Getenv, c.Hint); err != nil {
+	if c.place, err = locality.Detect(ctx, os.Getenv, c.Hint); err != nil {
 		c.Logger.Warn("this rank does not know its place in the cluster, or less of it than it could", "rank", c.Rank, "cause", err)
 	}
 	g, err := join(ctx, c)

@@ -21,50 +21,50 @@ func Best(t *Topology, free []int, j *Job) (Placement, error) {
 		level, ranks int
 	}{}
 	for level := range s.outermost + 1 {
-		for ranks := min(j.Ranks, slices.Max(s.room[level])) / s.unit * s.unit; ranks >= j.fewest() && ranks > 0; ranks -= s.unit {
-			rate := float64(ranks) / max(j.StepWith(t.within(level, ranks, j.Bytes)), 1e-12)
+		for ranks := min(j.Ranks, slices.Max(s.capacity[level])) / s.segment * s.segment; ranks >= j.minRanks() && ranks > 0; ranks -= s.segment {
+			rate := float64(ranks) / max(j.StepTime(t.idealAllReduce(level, ranks, j.Bytes)), 1e-12)
 			if best.ranks == 0 || rate > best.rate*(1+1e-9) {
 				best.rate, best.level, best.ranks = rate, level, ranks
 			}
 		}
 	}
 	if best.ranks == 0 {
-		return nil, &NoRoomError{Ranks: j.fewest(), Room: slices.Max(s.room[s.outermost]), Level: t.levels[s.outermost].Name}
+		return nil, &CapacityError{Ranks: j.minRanks(), Capacity: slices.Max(s.capacity[s.outermost]), Level: t.levels[s.outermost].Name}
 	}
 	p := make(Placement, 0, best.ranks)
 	all := make([]int, len(t.nodes))
 	for n := range all {
 		all[n] = n
 	}
-	domain := s.tightest(best.level, best.ranks)
+	domain := s.bestFit(best.level, best.ranks)
 	return s.fill(p, slices.DeleteFunc(all, func(n int) bool { return int(t.domains[best.level][n]) != domain }), best.level, best.ranks), nil
 }
 
-// NoRoomError says that a job fits nowhere now.
-type NoRoomError struct {
-	Ranks int    // that are needed at least
-	Room  int    // for how many there is room in one domain
-	Level string // of that level
+// CapacityError says that a job fits nowhere now.
+type CapacityError struct {
+	Ranks    int    // that are needed at least
+	Capacity int    // for how many there is room in one domain
+	Level    string // of that level
 }
 
-func (e *NoRoomError) Error() string {
-	return fmt.Sprintf("placement: %d ranks need room in one %s, and the most that one has is for %d", e.Ranks, e.Level, e.Room)
+func (e *CapacityError) Error() string {
+	return fmt.Sprintf("placement: %d ranks need room in one %s, and the most that one has is for %d", e.Ranks, e.Level, e.Capacity)
 }
 
 // search is what Best knows.
 type search struct {
 	t         *Topology
-	unit      int     // ranks that must stay together
+	segment   int     // ranks that must stay together
 	outermost int     // level that all ranks must share
-	room      [][]int // by level and domain: how many ranks fit, in whole units
+	capacity  [][]int // by level and domain: how many ranks fit, in whole units
 }
 
 func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 	if err := j.Validate(); err != nil {
 		return nil, err
 	}
-	s := &search{t: t, unit: max(j.Segment, 1), outermost: len(t.levels) - 1}
-	together := 0
+	s := &search{t: t, segment: max(j.Segment, 1), outermost: len(t.levels) - 1}
+	segmentLevel := 0
 	var err error
 	if j.Require != "" {
 		if s.outermost, err = t.Level(j.Require); err != nil {
@@ -72,45 +72,45 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 		}
 	}
 	if j.SegmentIn != "" {
-		if together, err = t.Level(j.SegmentIn); err != nil {
+		if segmentLevel, err = t.Level(j.SegmentIn); err != nil {
 			return nil, err
 		}
 	}
 	if free != nil && len(free) != len(t.nodes) {
 		return nil, fmt.Errorf("placement: free slots of %d nodes for a topology of %d", len(free), len(t.nodes))
 	}
-	s.room = make([][]int, len(t.levels))
-	for level := range s.room {
-		s.room[level] = make([]int, t.counts[level])
+	s.capacity = make([][]int, len(t.levels))
+	for level := range s.capacity {
+		s.capacity[level] = make([]int, t.counts[level])
 	}
 	for n, node := range t.nodes {
 		slots := node.Slots
 		if free != nil {
 			slots = max(free[n], 0)
 		}
-		for level := range together + 1 {
-			s.room[level][t.domains[level][n]] += slots
+		for level := range segmentLevel + 1 {
+			s.capacity[level][t.domains[level][n]] += slots
 		}
 	}
-	for d, slots := range s.room[together] {
-		s.room[together][d] = slots / s.unit * s.unit
+	for d, slots := range s.capacity[segmentLevel] {
+		s.capacity[segmentLevel][d] = slots / s.segment * s.segment
 	}
-	counted := make([]bool, t.counts[together])
+	counted := make([]bool, t.counts[segmentLevel])
 	for n := range t.nodes {
-		d := t.domains[together][n]
-		for level := together + 1; level < len(t.levels) && !counted[d]; level++ {
-			s.room[level][t.domains[level][n]] += s.room[together][d]
+		d := t.domains[segmentLevel][n]
+		for level := segmentLevel + 1; level < len(t.levels) && !counted[d]; level++ {
+			s.capacity[level][t.domains[level][n]] += s.capacity[segmentLevel][d]
 		}
 		counted[d] = true
 	}
 	return s, nil
 }
 
-// tightest is the domain of that level that has room for so many ranks, and least beside them.
-func (s *search) tightest(level, ranks int) int {
+// bestFit is the domain of that level that has room for so many ranks, and least beside them.
+func (s *search) bestFit(level, ranks int) int {
 	best := -1
-	for d, room := range s.room[level] {
-		if room >= ranks && (best < 0 || room < s.room[level][best]) {
+	for d, capacity := range s.capacity[level] {
+		if capacity >= ranks && (best < 0 || capacity < s.capacity[level][best]) {
 			best = d
 		}
 	}
@@ -133,15 +133,15 @@ func (s *search) fill(p Placement, nodes []int, level, ranks int) Placement {
 		}
 		within[d] = append(within[d], n)
 	}
-	slices.SortStableFunc(domains, func(a, b int32) int { return cmp.Compare(s.room[level][b], s.room[level][a]) })
+	slices.SortStableFunc(domains, func(a, b int32) int { return cmp.Compare(s.capacity[level][b], s.capacity[level][a]) })
 	for len(domains) > 0 && ranks > 0 {
 		next := 0 // the largest, or the tightest of those that are large enough; the first of equals
 		for i, d := range domains {
-			if room := s.room[level][d]; room >= ranks && room < s.room[level][domains[next]] {
+			if capacity := s.capacity[level][d]; capacity >= ranks && capacity < s.capacity[level][domains[next]] {
 				next = i
 			}
 		}
-		here := min(s.room[level][domains[next]], ranks)
+		here := min(s.capacity[level][domains[next]], ranks)
 		p = s.fill(p, within[domains[next]], level, here)
 		ranks -= here
 		domains = slices.Delete(domains, next, next+1)

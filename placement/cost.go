@@ -18,16 +18,16 @@ func (t *Topology) AllReduce(p Placement, order []int, bytes float64) float64 {
 // at a time uses it.
 type Traffic struct {
 	t        *Topology
-	all, own edges // of all rings in millionths, and of the one at hand
+	all, own edgeCounts // of all rings in millionths, and of the one at hand
 }
 
-// edges are numbers by direction, level and domain: what leaves the domains within a level, and what enters them.
-type edges [2][][]int64
+// edgeCounts are numbers by direction, level and domain: what leaves the domains within a level, and what enters them.
+type edgeCounts [2][][]int64
 
 // NewTraffic is a cluster without jobs.
 func (t *Topology) NewTraffic() *Traffic {
 	x := &Traffic{t: t}
-	for _, e := range []*edges{&x.all, &x.own} {
+	for _, e := range []*edgeCounts{&x.all, &x.own} {
 		for direction := range e {
 			e[direction] = make([][]int64, len(t.levels))
 			for level := 1; level < len(t.levels); level++ {
@@ -43,15 +43,15 @@ func (x *Traffic) Add(p Placement, order []int, share float64) {
 	x.count(&x.all, p, order, int64(math.Round(share*1e6)))
 }
 
-func (x *Traffic) count(e *edges, p Placement, order []int, by int64) {
+func (x *Traffic) count(e *edgeCounts, p Placement, order []int, weight int64) {
 	if len(p) < 2 {
 		return
 	}
 	for i := range p {
 		u, v := p.at(order, i), p.at(order, i+1)
-		for level := x.t.together(u, v); level > 0; level-- {
-			e[0][level][x.t.domains[level-1][u]] += by
-			e[1][level][x.t.domains[level-1][v]] += by
+		for level := x.t.sharedLevel(u, v); level > 0; level-- {
+			e[0][level][x.t.domains[level-1][u]] += weight
+			e[1][level][x.t.domains[level-1][v]] += weight
 		}
 	}
 }
@@ -71,38 +71,38 @@ func (x *Traffic) AllReduce(p Placement, order []int, bytes, share float64) floa
 		return 0
 	}
 	x.count(&x.own, p, order, 1)
-	mine := int64(math.Round(share * 1e6))
-	piece, slowest := bytes/float64(ranks), 0.0
+	ownWeight := int64(math.Round(share * 1e6))
+	chunk, slowest := bytes/float64(ranks), 0.0
 	for i := range ranks {
 		u, v := p.at(order, i), p.at(order, i+1)
-		level := x.t.together(u, v)
+		level := x.t.sharedLevel(u, v)
 		if level == 0 {
-			slowest = max(slowest, x.t.levels[0].seconds(piece))
+			slowest = max(slowest, x.t.levels[0].seconds(chunk))
 		}
 		for ; level > 0; level-- {
 			sharing := 0.0
 			for direction, node := range [2]int{u, v} {
 				domain := x.t.domains[level-1][node]
 				own := x.own[direction][level][domain]
-				others := float64(x.all[direction][level][domain]-own*mine) / 1e6
+				others := float64(x.all[direction][level][domain]-own*ownWeight) / 1e6
 				if level == 1 {
-					cards := x.t.cards(node)
-					sharing = max(sharing, math.Ceil(float64(own)/cards)+others/cards)
+					nics := x.t.nics(node)
+					sharing = max(sharing, math.Ceil(float64(own)/nics)+others/nics)
 				} else {
 					sharing = max(sharing, float64(own)+others)
 				}
 			}
-			slowest = max(slowest, x.t.levels[level].seconds(sharing*piece))
+			slowest = max(slowest, x.t.levels[level].seconds(sharing*chunk))
 		}
 	}
 	x.count(&x.own, p, order, -1)
 	return float64(2*(ranks-1)) * slowest
 }
 
-func (t *Topology) cards(node int) float64 { return float64(max(t.nodes[node].Cards, 1)) }
+func (t *Topology) nics(node int) float64 { return float64(max(t.nodes[node].NICs, 1)) }
 
-// together is the innermost level at which two nodes share a domain.
-func (t *Topology) together(u, v int) int {
+// sharedLevel is the innermost level at which two nodes share a domain.
+func (t *Topology) sharedLevel(u, v int) int {
 	level := 0
 	for t.domains[level][u] != t.domains[level][v] {
 		level++
@@ -110,9 +110,9 @@ func (t *Topology) together(u, v int) int {
 	return level
 }
 
-// Sharing is how many ranks the domain with most has at that level, and the most that come before a rank of another domain, in rank
+// DomainLoad is how many ranks the domain with most has at that level, and the most that come before a rank of another domain, in rank
 // order: they share its way out.
-func (t *Topology) Sharing(p Placement, level int) (ranks, leaving int) {
+func (t *Topology) DomainLoad(p Placement, level int) (ranks, leaving int) {
 	in, out := map[int32]int{}, map[int32]int{}
 	for i, n := range p {
 		d := t.domains[level][n]
@@ -126,42 +126,42 @@ func (t *Topology) Sharing(p Placement, level int) (ranks, leaving int) {
 	return ranks, leaving
 }
 
-// Common is the innermost level at which all ranks share a domain, as an index of Levels.
-func (t *Topology) Common(p Placement) int {
+// CommonLevel is the innermost level at which all ranks share a domain, as an index of Levels.
+func (t *Topology) CommonLevel(p Placement) int {
 	level := 0
 	for _, n := range p {
-		level = max(level, t.together(p[0], n))
+		level = max(level, t.sharedLevel(p[0], n))
 	}
 	return level
 }
 
-// Ways numbers the ways out of domains, and into them, that the ring passes: rings with a way in common share it. Ascending, and below
+// Uplinks numbers the ways out of domains, and into them, that the ring passes: rings with a way in common share it. Ascending, and below
 // the number of domains of all levels.
-func (t *Topology) Ways(p Placement, order []int) (ways []int) {
+func (t *Topology) Uplinks(p Placement, order []int) (uplinks []int) {
 	for i := range p {
 		u, v := p.at(order, i), p.at(order, i+1)
 		first := 0
-		for level := range t.together(u, v) {
-			ways = append(ways, first+int(t.domains[level][u]), first+int(t.domains[level][v]))
+		for level := range t.sharedLevel(u, v) {
+			uplinks = append(uplinks, first+int(t.domains[level][u]), first+int(t.domains[level][v]))
 			first += t.counts[level]
 		}
 	}
-	slices.Sort(ways)
-	return slices.Compact(ways)
+	slices.Sort(uplinks)
+	return slices.Compact(uplinks)
 }
 
-// Least is how many seconds an AllReduce takes in the smallest domain that could hold so many ranks if the cluster were empty.
-func (t *Topology) Least(ranks int, bytes float64) float64 {
-	for level, most := range t.most {
-		if most >= ranks {
-			return t.within(level, ranks, bytes)
+// MinAllReduce is how many seconds an AllReduce takes in the smallest domain that could hold so many ranks if the cluster were empty.
+func (t *Topology) MinAllReduce(ranks int, bytes float64) float64 {
+	for level, slots := range t.maxSlots {
+		if slots >= ranks {
+			return t.idealAllReduce(level, ranks, bytes)
 		}
 	}
-	return t.within(len(t.levels)-1, ranks, bytes)
+	return t.idealAllReduce(len(t.levels)-1, ranks, bytes)
 }
 
-// within is what AllReduce takes among ranks that fill domains of one level, on the best ring.
-func (t *Topology) within(level, ranks int, bytes float64) float64 {
+// idealAllReduce is what AllReduce takes among ranks that fill domains of one level, on the best ring.
+func (t *Topology) idealAllReduce(level, ranks int, bytes float64) float64 {
 	if ranks < 2 {
 		return 0
 	}

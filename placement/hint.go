@@ -19,7 +19,7 @@ type Hint struct {
 	// Bytes is what each step all-reduces.
 	Bytes float64 `json:"bytes"`
 	// Levels are all levels of the topology, from the node outwards: the first that fits is the best.
-	Levels []Wish `json:"levels"`
+	Levels []Preference `json:"levels"`
 	// Segment is how many ranks that follow one another must share a domain of the level SegmentIn; 0: none.
 	Segment   int    `json:"segment,omitempty"`
 	SegmentIn string `json:"segment_in,omitempty"`
@@ -29,11 +29,11 @@ type Hint struct {
 	Reasons []string `json:"reasons,omitempty"`
 }
 
-// Wish is what it means to have all ranks in one domain of a level.
-type Wish struct {
+// Preference is what it means to have all ranks in one domain of a level.
+type Preference struct {
 	Level
-	// Room is how many ranks the largest domain holds when it is empty. The job fits if that is enough.
-	Room int `json:"room"`
+	// Capacity is how many ranks the largest domain holds when it is empty. The job fits if that is enough.
+	Capacity int `json:"room"`
 	// Required says that the ranks must not leave a domain of this level. Inner levels are preferred; outer ones are not
 	// allowed.
 	Required bool `json:"required,omitempty"`
@@ -52,15 +52,15 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Hint{Version: Version, Name: j.Name, Ranks: j.Ranks, Min: j.fewest(), Bytes: j.Bytes, Segment: j.Segment, SegmentIn: j.SegmentIn}
+	h := &Hint{Version: Version, Name: j.Name, Ranks: j.Ranks, Min: j.minRanks(), Bytes: j.Bytes, Segment: j.Segment, SegmentIn: j.SegmentIn}
 	fastest := 0.0 // step at the best level that fits
 	for i, l := range t.levels {
-		w := Wish{Level: l, Required: l.Name == j.Require, AllReduceS: t.within(i, j.Ranks, j.Bytes)}
-		for _, room := range empty.room[i] {
-			w.Room = max(w.Room, room)
+		w := Preference{Level: l, Required: l.Name == j.Require, AllReduceS: t.idealAllReduce(i, j.Ranks, j.Bytes)}
+		for _, capacity := range empty.capacity[i] {
+			w.Capacity = max(w.Capacity, capacity)
 		}
-		step := j.StepWith(w.AllReduceS)
-		if fastest == 0 && w.Room >= j.Ranks {
+		step := j.StepTime(w.AllReduceS)
+		if fastest == 0 && w.Capacity >= j.Ranks {
 			fastest = step
 		}
 		w.Slowdown = 1
@@ -69,16 +69,16 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		}
 		h.Levels = append(h.Levels, w)
 	}
-	if last := h.Levels[empty.outermost]; last.Room < h.Min {
-		return nil, fmt.Errorf("%w, even when the cluster is empty", &NoRoomError{Ranks: h.Min, Room: last.Room, Level: last.Name})
+	if last := h.Levels[empty.outermost]; last.Capacity < h.Min {
+		return nil, fmt.Errorf("%w, even when the cluster is empty", &CapacityError{Ranks: h.Min, Capacity: last.Capacity, Level: last.Name})
 	}
 	for i := range empty.outermost {
 		h.Levels[i].WaitS = j.RemainingS * (h.Levels[i+1].Slowdown - h.Levels[i].Slowdown)
 	}
 	p, err := Best(t, free, j)
-	switch full := (*NoRoomError)(nil); {
+	switch full := (*CapacityError)(nil); {
 	case errors.As(err, &full):
-		h.Reasons = append(h.Reasons, fmt.Sprintf("There is no room now: one %s has %d free slots at most, and %d ranks need them.", full.Level, full.Room, full.Ranks))
+		h.Reasons = append(h.Reasons, fmt.Sprintf("There is no room now: one %s has %d free slots at most, and %d ranks need them.", full.Level, full.Capacity, full.Ranks))
 	case err != nil:
 		return nil, err
 	}
@@ -88,46 +88,46 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	h.Reasons = append(h.Reasons, h.explain(j)...)
 	for i := range h.Levels { // more digits than the model is worth make annotations long
 		w := &h.Levels[i]
-		w.AllReduceS, w.Slowdown, w.WaitS = digits(w.AllReduceS), digits(w.Slowdown), digits(w.WaitS)
+		w.AllReduceS, w.Slowdown, w.WaitS = round4(w.AllReduceS), round4(w.Slowdown), round4(w.WaitS)
 	}
 	return h, nil
 }
 
-// digits rounds to four of them.
-func digits(x float64) float64 {
+// round4 rounds to four of them.
+func round4(x float64) float64 {
 	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(x, 'g', 4, 64), 64) // reads what it has written
 	return rounded
 }
 
-// Fitting are the levels at which all ranks may share a domain and one is large enough, from the best. If only a part of an
+// FeasibleLevels are the levels at which all ranks may share a domain and one is large enough, from the best. If only a part of an
 // elastic job fits anywhere, it is the outermost level that is allowed.
-func (h *Hint) Fitting() (fitting []Wish) {
+func (h *Hint) FeasibleLevels() (feasible []Preference) {
 	last := h.Levels[0]
 	for _, last = range h.Levels {
-		if last.Room >= h.Ranks {
-			fitting = append(fitting, last)
+		if last.Capacity >= h.Ranks {
+			feasible = append(feasible, last)
 		}
 		if last.Required {
 			break
 		}
 	}
-	if fitting == nil {
-		fitting = []Wish{last}
+	if feasible == nil {
+		feasible = []Preference{last}
 	}
-	return fitting
+	return feasible
 }
 
 // explain says what each level that fits is worth.
 func (h *Hint) explain(j *Job) (reasons []string) {
 	assumed := false
-	levels := h.Fitting()
+	levels := h.FeasibleLevels()
 	for i, w := range levels {
-		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s", w.Name, size(h.Bytes), h.Ranks, span(w.AllReduceS))
+		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s", w.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(w.AllReduceS))
 		if i > 0 {
 			text += fmt.Sprintf(", and a step %.2f times as long as in one %s", w.Slowdown, levels[0].Name)
 		}
 		if w.WaitS >= 1 && i < len(levels)-1 {
-			text += fmt.Sprintf("; waiting for that pays for up to %s", span(w.WaitS))
+			text += fmt.Sprintf("; waiting for that pays for up to %s", formatSeconds(w.WaitS))
 		}
 		reasons = append(reasons, text+".")
 		assumed = assumed || w.Assumed
@@ -180,8 +180,8 @@ func (h *Hint) Compact() string {
 	return string(b)
 }
 
-// span writes seconds for people: to three digits, and not below seconds from a minute on.
-func span(seconds float64) string {
+// formatSeconds writes seconds for people: to three digits, and not below seconds from a minute on.
+func formatSeconds(seconds float64) string {
 	d, unit := time.Duration(seconds*1e9), time.Duration(1)
 	for d/unit >= 1000 {
 		unit *= 10
@@ -192,8 +192,8 @@ func span(seconds float64) string {
 	return d.Round(unit).String()
 }
 
-// size writes bytes for people.
-func size(bytes float64) string {
+// formatBytes writes bytes for people.
+func formatBytes(bytes float64) string {
 	for _, u := range []struct {
 		name string
 		size float64

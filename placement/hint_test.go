@@ -16,7 +16,7 @@ import (
 func racks(t testing.TB) *placement.Topology {
 	var nodes []placement.Node
 	for i := range 8 {
-		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Place: fmt.Sprintf("b%d/r%d", i/4, i/2), Slots: 8})
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i/4, i/2), Slots: 8})
 	}
 	topology, err := placement.NewTopology([]placement.Level{{Name: "node", LatencyUS: 5, GBPerS: 300}, {Name: "rack", Label: "example.com/rack", LatencyUS: 5, GBPerS: 300},
 		{Name: "block", Label: "example.com/block", LatencyUS: 10, GBPerS: 40}, {Name: "cluster", LatencyUS: 20, GBPerS: 20}}, nodes)
@@ -29,12 +29,12 @@ func TestAdvise(t *testing.T) {
 	j := &placement.Job{Version: 1, Name: "train", Ranks: 16, Bytes: 256e6, StepS: 0.3, RemainingS: 4 * 3600}
 	h, err := placement.Advise(racks(t), nil, j)
 	require.NoError(t, err)
-	fitting := h.Fitting()
-	require.Equal(t, []string{"rack", "block", "cluster"}, []string{fitting[0].Name, fitting[1].Name, fitting[2].Name})
-	assert.InDelta(t, 0.00175, fitting[0].AllReduceS, 0.00001)
-	assert.InDelta(t, 0.0123, fitting[1].AllReduceS, 0.00001)
-	assert.InDelta(t, 1.035, fitting[1].Slowdown, 0.001)
-	assert.InDelta(t, 503, fitting[0].WaitS, 5)
+	feasible := h.FeasibleLevels()
+	require.Equal(t, []string{"rack", "block", "cluster"}, []string{feasible[0].Name, feasible[1].Name, feasible[2].Name})
+	assert.InDelta(t, 0.00175, feasible[0].AllReduceS, 0.00001)
+	assert.InDelta(t, 0.0123, feasible[1].AllReduceS, 0.00001)
+	assert.InDelta(t, 1.035, feasible[1].Slowdown, 0.001)
+	assert.InDelta(t, 503, feasible[0].WaitS, 5)
 	assert.Equal(t, strings.Split(strings.Repeat("n0 ", 8)+strings.Repeat("n1 ", 7)+"n1", " "), h.Nodes)
 	assert.Contains(t, strings.Join(h.Reasons, " "), "In one rack, an AllReduce of 256 MB among 16 ranks takes 1.75ms; waiting for that pays for up to 8m")
 
@@ -46,7 +46,7 @@ func TestAdvise(t *testing.T) {
 	h, err = placement.Advise(racks(t), []int{8, 7, 8, 7, 8, 7, 8, 7}, j)
 	require.NoError(t, err)
 	assert.Empty(t, h.Nodes)
-	assert.Len(t, h.Fitting(), 1)
+	assert.Len(t, h.FeasibleLevels(), 1)
 	assert.Equal(t, "There is no room now: one rack has 15 free slots at most, and 16 ranks need them.", h.Reasons[0])
 	j.Ranks = 17
 	_, err = placement.Advise(racks(t), nil, j)
@@ -65,7 +65,7 @@ func TestExplain(t *testing.T) {
 		"A step takes 1.08 times as long as in the smallest domain that could hold the job.", text)
 }
 
-func TestJobsThatMakeNoSense(t *testing.T) {
+func TestInvalidJobs(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"version":1,"ranks":0}`:                                            "has 0 ranks",
 		`{"ranks":4}`:                                                        `write "version": 1`,
@@ -88,10 +88,10 @@ func TestJobsThatMakeNoSense(t *testing.T) {
 	}
 }
 
-func TestTopologiesThatMakeNoSense(t *testing.T) {
+func TestInvalidTopologies(t *testing.T) {
 	good, err := json.Marshal(racks(t))
 	require.NoError(t, err)
-	_, err = placement.Parse(good, placement.Reading{})
+	_, err = placement.Parse(good, placement.ParseOptions{})
 	require.NoError(t, err)
 	for _, c := range [][3]string{
 		{`"version":1`, `"version":7`, "this program reads version 1"},
@@ -103,7 +103,7 @@ func TestTopologiesThatMakeNoSense(t *testing.T) {
 		{`"slots":8`, `"slots":-8`, "-8 slots"},
 		{`"name":"n1"`, `"name":"n1\\nrm -rf"`, "names have letters"},
 	} {
-		_, err := placement.Parse([]byte(strings.Replace(string(good), c[0], c[1], 1)), placement.Reading{})
+		_, err := placement.Parse([]byte(strings.Replace(string(good), c[0], c[1], 1)), placement.ParseOptions{})
 		assert.ErrorContains(t, err, c[2])
 	}
 }
@@ -112,14 +112,14 @@ func TestTopologiesThatMakeNoSense(t *testing.T) {
 func TestOutcome(t *testing.T) {
 	h, err := placement.Advise(racks(t), nil, &placement.Job{Ranks: 16, Bytes: 256e6, Require: "block"})
 	require.NoError(t, err)
-	for places, want := range map[string]string{
+	for locations, want := range map[string]string{
 		"b0/r0/n0 b0/r0/n1":     "all ranks are in one rack, as the hint wants",
 		"x/b0/r0/n0 x/b0/r0/n1": "all ranks are in one rack, as the hint wants", // outer domains that the hint does not know
 		"b0/r0/n0 b0/r1/n2":     "the hint prefers one rack, and the ranks have the block in common; AllReduce takes 7.0 times as long as there",
 		"b0/r0/n0 b1/r0/n4":     "the scheduler has dropped the hint: it requires one block, and the ranks have only the cluster in common; AllReduce takes 14.1 times as long as in one rack",
 	} {
 		var ranks []string
-		for _, p := range strings.Fields(places) {
+		for _, p := range strings.Fields(locations) {
 			parts := strings.Split(p, "/")
 			for i, level := range []string{"node", "rack", "block", "zone"}[:len(parts)] {
 				parts[len(parts)-1-i] = level + "=" + parts[len(parts)-1-i]
@@ -138,10 +138,10 @@ func TestOutcome(t *testing.T) {
 	assert.ErrorContains(t, err, "does not tell its rack", "an empty label is none")
 }
 
-// TestWith: costs that were measured elsewhere go to the levels that they belong to.
-func TestWith(t *testing.T) {
+// TestWithCosts: costs that were measured elsewhere go to the levels that they belong to.
+func TestWithCosts(t *testing.T) {
 	costs := func(measured ...placement.Level) (text string) {
-		with, err := racks(t).With(measured)
+		with, err := racks(t).WithCosts(measured)
 		require.NoError(t, err)
 		for _, l := range with.Levels() {
 			text += fmt.Sprint(l.Name, " ", l.GBPerS, " ", l.Assumed, "; ")
@@ -154,13 +154,13 @@ func TestWith(t *testing.T) {
 	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 40 false; ",
 		costs(node, placement.Level{Name: "accelerator", GBPerS: 1}, placement.Level{Name: "cluster", GBPerS: 40}))
 	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 1 true; ", costs(node, placement.Level{Name: "cluster", GBPerS: 1}))
-	_, err := racks(t).With(nil)
+	_, err := racks(t).WithCosts(nil)
 	assert.Error(t, err)
 }
 
 // TestMeasuredTimes: a table of times takes the place of latency and bandwidth.
 func TestMeasuredTimes(t *testing.T) {
-	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "cluster", GBPerS: 1, Times: []placement.Time{{Bytes: 0, US: 10}, {Bytes: 1000, US: 20}, {Bytes: 2000, US: 60}}}}
+	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "cluster", GBPerS: 1, Times: []placement.Sample{{Bytes: 0, US: 10}, {Bytes: 1000, US: 20}, {Bytes: 2000, US: 60}}}}
 	topology, err := placement.NewTopology(levels, []placement.Node{{Name: "a", Slots: 1}, {Name: "b", Slots: 1}})
 	require.NoError(t, err)
 	for bytes, us := range map[float64]float64{1000: 30, 2000: 40, 3000: 80, 6000: 200} { // 2 steps of half the bytes each

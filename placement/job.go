@@ -33,16 +33,16 @@ type Job struct {
 
 // ParseJob reads a Job's JSON form and validates it.
 func ParseJob(b []byte) (*Job, error) {
-	var described struct {
+	var doc struct {
 		Job
 		Run json.RawMessage `json:"run"` // for package render
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields() // "requires" would be ignored
-	if err := d.Decode(&described); err != nil {
+	if err := d.Decode(&doc); err != nil {
 		return nil, fmt.Errorf("placement: no job: %w", err)
 	}
-	j := &described.Job
+	j := &doc.Job
 	if j.Version != Version {
 		return nil, fmt.Errorf(`placement: the job has version %d; this program reads version %d: write "version": %[2]d`, j.Version, Version)
 	}
@@ -56,7 +56,7 @@ const maxRanks = 1 << 20
 func (j *Job) Validate() error {
 	finite := func(x float64) bool { return x >= 0 && !math.IsInf(x, 0) }
 	switch {
-	case j.Name != "" && !names.MatchString(j.Name):
+	case j.Name != "" && !validName.MatchString(j.Name):
 		return fmt.Errorf("placement: the job is called %q; names have letters, digits, dots, dashes and underscores", j.Name)
 	case j.Ranks < 1 || j.Ranks > maxRanks:
 		return fmt.Errorf("placement: the job has %d ranks; want 1 to %d", j.Ranks, maxRanks)
@@ -74,14 +74,14 @@ func (j *Job) Validate() error {
 	return nil
 }
 
-// StepWith is how long a step takes with an AllReduce that takes that long, in seconds: what runs beside computing is at most
+// StepTime is how long a step takes with an AllReduce that takes that long, in seconds: what runs beside computing is at most
 // as long as that.
-func (j *Job) StepWith(allReduce float64) float64 {
+func (j *Job) StepTime(allReduce float64) float64 {
 	return j.StepS + max(allReduce*(1-j.Overlap), allReduce-j.StepS)
 }
 
-// fewest is with how many ranks the job can do.
-func (j *Job) fewest() int {
+// minRanks is with how many ranks the job can do.
+func (j *Job) minRanks() int {
 	if j.Min == 0 {
 		return j.Ranks
 	}

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// labels are the keys of node labels that are known to hold places in a network, with the names of their levels, from the
+// wellKnownLabels are the keys of node labels that are known to hold places in a network, with the names of their levels, from the
 // inside out. Clouds and tools have keys of their own, and rename them.
-var labels = []struct{ key, level string }{
+var wellKnownLabels = []struct{ key, level string }{
 	// NVIDIA's topograph: version 1 and on, and before.
 	{"accelerator.topograph.run/sub-domain", "accelerator"},
 	{"accelerator.topograph.run/domain", "accelerator-domain"},
@@ -48,7 +48,7 @@ func knownLevels(nodes []map[string]string) (levels []Level) {
 		}
 		return n
 	}
-	for _, l := range labels {
+	for _, l := range wellKnownLabels {
 		if 2*has(l.key) <= len(nodes) {
 			continue
 		}
@@ -63,32 +63,32 @@ func knownLevels(nodes []map[string]string) (levels []Level) {
 	return levels
 }
 
-// PlaceOf is the place of a Kubernetes node with these labels, as ranks tell it each other: "block=b1/rack=r7/node=n3". It has the
+// LocationFromLabels is the place of a Kubernetes node with these labels, as ranks tell it each other: "block=b1/rack=r7/node=n3". It has the
 // domains at the levels of h or, without a hint, those that well-known labels tell. A domain that no label tells is left out.
-func PlaceOf(node string, labels map[string]string, h *Hint) string {
+func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	var levels []Level
-	if h != nil && slices.ContainsFunc(h.Levels[1:], func(w Wish) bool { return w.Label != "" }) {
+	if h != nil && slices.ContainsFunc(h.Levels[1:], func(w Preference) bool { return w.Label != "" }) {
 		levels = h.levels()[1 : len(h.Levels)-1]
 	} else {
 		levels = knownLevels([]map[string]string{labels})
 	}
-	var place []string
+	var location []string
 	for _, l := range slices.Backward(levels) {
 		if domain := labels[l.Label]; domain != "" {
-			place = append(place, l.Name+"="+domain)
+			location = append(location, l.Name+"="+domain)
 		}
 	}
-	return strings.Join(append(place, "node="+node), "/")
+	return strings.Join(append(location, "node="+node), "/")
 }
 
 // Domain is the part of a place that all have in common who are in the same domain of that level, as in "block=b1/rack=r7". It
 // is "" if the place does not tell that domain.
-func Domain(place, level string) string {
+func Domain(location, level string) string {
 	end := 0
-	for part := range strings.SplitSeq(place, "/") {
+	for part := range strings.SplitSeq(location, "/") {
 		end += len(part)
 		if name, domain, _ := strings.Cut(part, "="); name == level && domain != "" {
-			return place[:end]
+			return location[:end]
 		}
 		end++
 	}

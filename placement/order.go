@@ -14,18 +14,18 @@ func Order(t *Topology, p Placement) []int {
 	})
 }
 
-// OrderPlaces is like Order for ranks of which only the places are known: domains from the outermost to the node, separated by
+// OrderLocations is like Order for ranks of which only the places are known: domains from the outermost to the node, separated by
 // slashes.
-func OrderPlaces(places []string) []int {
+func OrderLocations(locations []string) []int {
 	depth, numbers := 0, map[string]int{}
-	for _, p := range places {
+	for _, p := range locations {
 		depth = max(depth, strings.Count(p, "/")+1)
 	}
-	domains := make([][]int, len(places)) // by rank and depth
-	for rank, place := range places {
+	domains := make([][]int, len(locations)) // by rank and depth
+	for rank, location := range locations {
 		domains[rank] = make([]int, depth)
 		for d := range depth {
-			domain := beginning(place, d+1)
+			domain := locationPrefix(location, d+1)
 			n, ok := numbers[domain]
 			if !ok {
 				n = len(numbers)
@@ -34,7 +34,7 @@ func OrderPlaces(places []string) []int {
 			domains[rank][d] = n
 		}
 	}
-	return depthFirst(len(places), depth, func(d, rank int) int { return domains[rank][d] })
+	return depthFirst(len(locations), depth, func(d, rank int) int { return domains[rank][d] })
 }
 
 // depthFirst orders ranks so that those of each domain follow one another. domain is a rank's domain at a depth, from
@@ -82,7 +82,7 @@ func (t *Topology) Crossings(p Placement, order []int) []int {
 		if order != nil {
 			u, v = p[order[i]], p[order[(i+1)%len(p)]]
 		}
-		for level := range t.together(u, v) {
+		for level := range t.sharedLevel(u, v) {
 			crossed[level]++
 		}
 	}

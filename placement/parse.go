@@ -12,8 +12,8 @@ import (
 	"strings"
 )
 
-// Reading is how Parse reads a cluster.
-type Reading struct {
+// ParseOptions is how Parse reads a cluster.
+type ParseOptions struct {
 	// Slots is how many ranks a node takes. 0: as many as it has GPUs for or, where no node has any, processors; below Slurm's
 	// switches, one.
 	Slots int
@@ -26,9 +26,9 @@ type Reading struct {
 
 // Parse reads a cluster's topology: this package's JSON, the output of "kubectl get nodes -o json", or Slurm's
 // topology.conf.
-func Parse(text []byte, how Reading) (*Topology, error) {
+func Parse(text []byte, opts ParseOptions) (*Topology, error) {
 	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
-		return parseSlurm(string(text), how.Slots)
+		return parseSlurm(string(text), opts.Slots)
 	}
 	var kind struct {
 		Kind  string            `json:"kind"`
@@ -38,15 +38,15 @@ func Parse(text []byte, how Reading) (*Topology, error) {
 		return nil, fmt.Errorf("placement: the topology is no JSON: %w", err)
 	}
 	if kind.Kind != "" {
-		return parseNodes(kind.Items, how)
+		return parseNodes(kind.Items, opts)
 	}
 	t := &Topology{}
 	return t, json.Unmarshal(text, t)
 }
 
-// assumeLinks are the costs of levels of which nobody has measured any: a node has 10 GB/s inside and a card of 10 Gbit/s,
+// setDefaultCosts are the costs of levels of which nobody has measured any: a node has 10 GB/s inside and a card of 10 Gbit/s,
 // and each level further out adds 10 µs and halves the bandwidth.
-func assumeLinks(levels []Level) {
+func setDefaultCosts(levels []Level) {
 	for i := range levels {
 		l := &levels[i]
 		l.Assumed, l.LatencyUS, l.GBPerS = true, 5, 10
@@ -56,22 +56,22 @@ func assumeLinks(levels []Level) {
 	}
 }
 
-// newAssumed makes a Topology with levels between the node and the whole, whose costs are assumed. Beyond the first so many,
+// newWithDefaultCosts makes a Topology with levels between the node and the whole, whose costs are assumed. Beyond the first so many,
 // outer levels of which there is one domain are left out: they are the whole.
-func newAssumed(between []Level, nodes []Node, keep int) (*Topology, error) {
+func newWithDefaultCosts(between []Level, nodes []Node, keep int) (*Topology, error) {
 	for len(between) > keep {
-		outermost, _, _ := strings.Cut(nodes[0].Place, "/")
-		if slices.ContainsFunc(nodes, func(n Node) bool { first, _, _ := strings.Cut(n.Place, "/"); return first != outermost }) {
+		outermost, _, _ := strings.Cut(nodes[0].Location, "/")
+		if slices.ContainsFunc(nodes, func(n Node) bool { first, _, _ := strings.Cut(n.Location, "/"); return first != outermost }) {
 			break
 		}
 		between = between[:len(between)-1]
 		for i := range nodes {
-			_, nodes[i].Place, _ = strings.Cut(nodes[i].Place, "/")
+			_, nodes[i].Location, _ = strings.Cut(nodes[i].Location, "/")
 		}
 	}
 	levels := append([]Level{{Name: "node", Label: "kubernetes.io/hostname"}}, between...)
 	levels = append(levels, Level{Name: "cluster"})
-	assumeLinks(levels)
+	setDefaultCosts(levels)
 	return NewTopology(levels, nodes)
 }
 
@@ -93,8 +93,8 @@ type kubeNode struct {
 	} `json:"status"`
 }
 
-// closed says that the node takes no pods: it is drained, or belongs to the control plane.
-func (n *kubeNode) closed() bool {
+// unschedulable says that the node takes no pods: it is drained, or belongs to the control plane.
+func (n *kubeNode) unschedulable() bool {
 	for _, t := range n.Spec.Taints {
 		if t.Effect == "NoExecute" || strings.HasPrefix(t.Key, "node-role.kubernetes.io/control-plane") {
 			return true
@@ -105,7 +105,7 @@ func (n *kubeNode) closed() bool {
 
 // parseNodes reads a list of Kubernetes nodes. Those that take no pods are left out, and if some have GPUs, those that have
 // none.
-func parseNodes(items []json.RawMessage, how Reading) (*Topology, error) {
+func parseNodes(items []json.RawMessage, opts ParseOptions) (*Topology, error) {
 	var found []kubeNode
 	gpus := false
 	for _, raw := range items {
@@ -113,7 +113,7 @@ func parseNodes(items []json.RawMessage, how Reading) (*Topology, error) {
 		if err := json.Unmarshal(raw, &n); err != nil {
 			return nil, fmt.Errorf("placement: a node of the list: %w", err)
 		}
-		if !n.closed() {
+		if !n.unschedulable() {
 			found = append(found, n)
 			gpus = gpus || n.gpus() > 0
 		}
@@ -121,12 +121,12 @@ func parseNodes(items []json.RawMessage, how Reading) (*Topology, error) {
 	var nodes []Node
 	var labels []map[string]string
 	for _, n := range found {
-		slots := n.processors()
+		slots := n.cpus()
 		if gpus {
-			slots = n.gpus() / max(how.GPUs, 1)
+			slots = n.gpus() / max(opts.GPUs, 1)
 		}
-		if slots > 0 && how.Slots > 0 {
-			slots = how.Slots
+		if slots > 0 && opts.Slots > 0 {
+			slots = opts.Slots
 		}
 		if slots > 0 {
 			nodes, labels = append(nodes, Node{Name: n.Metadata.Name, Slots: slots}), append(labels, n.Metadata.Labels)
@@ -135,26 +135,26 @@ func parseNodes(items []json.RawMessage, how Reading) (*Topology, error) {
 	if len(nodes) == 0 {
 		return nil, errors.New("placement: the list has no node that takes a rank; make it by: kubectl get nodes -o json")
 	}
-	between := how.Levels
+	between := opts.Levels
 	if between == nil {
 		between = knownLevels(labels)
 	}
 	for i := range nodes {
-		var place []string
+		var location []string
 		for _, l := range slices.Backward(between) {
 			domain := labels[i][l.Label]
 			if domain == "" { // for schedulers, the node is in none
 				domain = "none-" + nodes[i].Name
 			}
-			place = append(place, domain)
+			location = append(location, domain)
 		}
-		nodes[i].Place = strings.Join(place, "/")
+		nodes[i].Location = strings.Join(location, "/")
 	}
-	keep := slices.IndexFunc(between, func(l Level) bool { return how.Levels == nil && (l.Name == "zone" || l.Name == "region") })
+	keep := slices.IndexFunc(between, func(l Level) bool { return opts.Levels == nil && (l.Name == "zone" || l.Name == "region") })
 	if keep < 0 {
 		keep = len(between)
 	}
-	return newAssumed(between, nodes, keep)
+	return newWithDefaultCosts(between, nodes, keep)
 }
 
 // gpus counts the node's devices of every vendor, as in "nvidia.com/gpu".
@@ -168,8 +168,8 @@ func (n *kubeNode) gpus() (count int) {
 	return count
 }
 
-// processors counts the node's, given as "8" or "7910m".
-func (n *kubeNode) processors() int {
+// cpus counts the node's, given as "8" or "7910m".
+func (n *kubeNode) cpus() int {
 	cpu := n.Status.Allocatable["cpu"]
 	if milli, ok := strings.CutSuffix(cpu, "m"); ok {
 		c, _ := strconv.Atoi(milli)
@@ -190,7 +190,7 @@ var slurmField = regexp.MustCompile(`(?i)(SwitchName|Nodes|Switches)=(\S+)`)
 // parseSlurm reads the lines of switches in topology.conf: https://slurm.schedmd.com/topology.conf.html. The
 // domains of leaf switches are called racks, those above them blocks and so on, as elsewhere. Where leaves lie at different depths, missing switches are called as the one below.
 func parseSlurm(text string, slots int) (*Topology, error) {
-	switches, above := map[string]*slurmSwitch{}, map[string]string{}
+	switches, parent := map[string]*slurmSwitch{}, map[string]string{}
 	var leaves []*slurmSwitch
 	for line := range strings.Lines(text) {
 		line, _, _ = strings.Cut(line, "#")
@@ -216,29 +216,29 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 		}
 		switches[s.name] = s
 		for _, inner := range s.switches {
-			above[inner] = s.name
+			parent[inner] = s.name
 		}
 		if len(s.nodes) > 0 {
 			leaves = append(leaves, s)
 		}
 	}
-	places, depth := make([][]string, len(leaves)), 0
+	locations, depth := make([][]string, len(leaves)), 0
 	for i, leaf := range leaves {
-		for name := leaf.name; name != ""; name = above[name] { // outwards
-			if places[i] = append(places[i], name); len(places[i]) > 16 {
+		for name := leaf.name; name != ""; name = parent[name] { // outwards
+			if locations[i] = append(locations[i], name); len(locations[i]) > 16 {
 				return nil, fmt.Errorf("placement: topology.conf: switch %s is above itself", name)
 			}
 		}
-		depth = max(depth, len(places[i]))
+		depth = max(depth, len(locations[i]))
 	}
 	var nodes []Node
 	for i, leaf := range leaves {
-		place := ""
+		location := ""
 		for level := range depth {
-			place = places[i][min(level, len(places[i])-1)] + "/" + place
+			location = locations[i][min(level, len(locations[i])-1)] + "/" + location
 		}
 		for _, n := range leaf.nodes {
-			nodes = append(nodes, Node{Name: n, Place: strings.TrimSuffix(place, "/"), Slots: max(slots, 1)})
+			nodes = append(nodes, Node{Name: n, Location: strings.TrimSuffix(location, "/"), Slots: max(slots, 1)})
 		}
 	}
 	if len(nodes) == 0 {
@@ -248,7 +248,7 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 	for level := range depth {
 		between = append(between, Level{Name: switchLevel(level)})
 	}
-	t, err := newAssumed(between, nodes, 1)
+	t, err := newWithDefaultCosts(between, nodes, 1)
 	if err == nil {
 		t.levels[0].Label = ""
 	}
@@ -256,25 +256,25 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 }
 
 // switchLevel is the name of the domains of switches that are so many above the leaves.
-func switchLevel(above int) string {
-	if above > 2 {
-		return fmt.Sprintf("core%d", above-1)
+func switchLevel(height int) string {
+	if height > 2 {
+		return fmt.Sprintf("core%d", height-1)
 	}
-	return [...]string{"rack", "block", "core"}[above]
+	return [...]string{"rack", "block", "core"}[height]
 }
 
-// SwitchPlace is the place of a node below switches, from the outermost to the node's own: "block=spine/rack=leaf2/node=n7" of "spine",
+// LocationFromSwitches is the place of a node below switches, from the outermost to the node's own: "block=spine/rack=leaf2/node=n7" of "spine",
 // "leaf2", "n7".
-func SwitchPlace(switches ...string) string {
-	place := make([]string, len(switches))
+func LocationFromSwitches(switches ...string) string {
+	location := make([]string, len(switches))
 	for i, name := range switches {
-		if above := len(switches) - 2 - i; above >= 0 {
-			place[i] = switchLevel(above) + "=" + name
+		if height := len(switches) - 2 - i; height >= 0 {
+			location[i] = switchLevel(height) + "=" + name
 		} else {
-			place[i] = "node=" + name
+			location[i] = "node=" + name
 		}
 	}
-	return strings.Join(place, "/")
+	return strings.Join(location, "/")
 }
 
 // maxHosts bounds how many hosts a list may name.

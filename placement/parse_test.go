@@ -22,7 +22,7 @@ func nodeList(labels ...string) []byte {
 
 func TestParseNodes(t *testing.T) {
 	const zone, spine, leaf = `"topology.kubernetes.io/zone":"z1","topology.kubernetes.io/region":"r"`, `,"network.topology.nvidia.com/spine":"s%d"`, `,"network.topology.nvidia.com/leaf":"l%d"`
-	topology, err := placement.Parse(nodeList(zone+fmt.Sprintf(spine+leaf, 1, 1), zone+fmt.Sprintf(spine+leaf, 1, 2), zone+fmt.Sprintf(spine+leaf, 2, 3)), placement.Reading{})
+	topology, err := placement.Parse(nodeList(zone+fmt.Sprintf(spine+leaf, 1, 1), zone+fmt.Sprintf(spine+leaf, 1, 2), zone+fmt.Sprintf(spine+leaf, 2, 3)), placement.ParseOptions{})
 	require.NoError(t, err)
 	var levels []string
 	for _, l := range topology.Levels() {
@@ -30,9 +30,9 @@ func TestParseNodes(t *testing.T) {
 		assert.True(t, l.Assumed)
 	}
 	assert.Equal(t, []string{"node kubernetes.io/hostname", "rack network.topology.nvidia.com/leaf", "block network.topology.nvidia.com/spine", "cluster "}, levels)
-	assert.Equal(t, placement.Node{Name: "n1", Place: "s1/l2", Slots: 4}, topology.Nodes()[1])
+	assert.Equal(t, placement.Node{Name: "n1", Location: "s1/l2", Slots: 4}, topology.Nodes()[1])
 
-	_, err = placement.Parse([]byte(`{"kind":"List","items":[]}`), placement.Reading{})
+	_, err = placement.Parse([]byte(`{"kind":"List","items":[]}`), placement.ParseOptions{})
 	assert.ErrorContains(t, err, "kubectl get nodes -o json")
 }
 
@@ -42,7 +42,7 @@ SwitchName=leafA Nodes=n[1,3]
 SwitchName=leafB Nodes=n2,n04
 SwitchName=leafC Nodes=g[08-10]
 switchname=spine1 switches=leaf[A-B] # no: letters are no range
-`), placement.Reading{Slots: 2})
+`), placement.ParseOptions{Slots: 2})
 	assert.ErrorContains(t, err, `"leaf[A-B]" is no host`)
 	assert.Nil(t, topology)
 	topology, err = placement.Parse([]byte(`
@@ -51,37 +51,37 @@ SwitchName=leafB Nodes=n2,n04
 SwitchName=leafC Nodes=g[08-10]
 switchname=spine1 switches=leafA,leafB
 SwitchName=spine2 Switches=leafC LinkSpeed=100
-`), placement.Reading{Slots: 2})
+`), placement.ParseOptions{Slots: 2})
 	require.NoError(t, err)
 	var nodes []string
 	for _, n := range topology.Nodes() {
-		nodes = append(nodes, n.Place+"/"+n.Name)
+		nodes = append(nodes, n.Location+"/"+n.Name)
 	}
 	assert.Equal(t, "spine1/leafA/n1 spine1/leafA/n3 spine1/leafB/n2 spine1/leafB/n04 spine2/leafC/g08 spine2/leafC/g09 spine2/leafC/g10", strings.Join(nodes, " "))
 	for _, text := range []string{"", "SwitchName=a Switches=a\nSwitchName=b Nodes=n[1-9999999999]", "SwitchName=a Nodes=n Switches=b\nSwitchName=b Switches=a", "Nodes=n1", "SwitchName=a Nodes=n[1"} {
-		_, err := placement.Parse([]byte(text), placement.Reading{Slots: 1})
+		_, err := placement.Parse([]byte(text), placement.ParseOptions{Slots: 1})
 		assert.Error(t, err, text)
 	}
 }
 
-func TestPlaceOf(t *testing.T) {
+func TestLocationFromLabels(t *testing.T) {
 	labels := map[string]string{"topology.kubernetes.io/zone": "z1", "fabric.topograph.run/tier-0": "l1", "example.com/row": "7"}
-	assert.Equal(t, "zone=z1/rack=l1/node=n3", placement.PlaceOf("n3", labels, nil))
-	h := &placement.Hint{Levels: []placement.Wish{{Level: placement.Level{Name: "node"}}, {Level: placement.Level{Name: "row", Label: "example.com/row"}}, {Level: placement.Level{Name: "hall", Label: "example.com/hall"}}, {}}}
-	assert.Equal(t, "row=7/node=n3", placement.PlaceOf("n3", labels, h), "no label tells the hall")
+	assert.Equal(t, "zone=z1/rack=l1/node=n3", placement.LocationFromLabels("n3", labels, nil))
+	h := &placement.Hint{Levels: []placement.Preference{{Level: placement.Level{Name: "node"}}, {Level: placement.Level{Name: "row", Label: "example.com/row"}}, {Level: placement.Level{Name: "hall", Label: "example.com/hall"}}, {}}}
+	assert.Equal(t, "row=7/node=n3", placement.LocationFromLabels("n3", labels, h), "no label tells the hall")
 }
 
-// TestReading: what a rank needs, and own labels.
-func TestReading(t *testing.T) {
+// TestParseOptions: what a rank needs, and own labels.
+func TestParseOptions(t *testing.T) {
 	list := nodeList(`"row":"1"`, `"row":"1"`, `"row":"2"`, `"x":"y"`)
-	topology, err := placement.Parse(list, placement.Reading{GPUs: 2, Levels: []placement.Level{{Name: "row", Label: "row"}}})
+	topology, err := placement.Parse(list, placement.ParseOptions{GPUs: 2, Levels: []placement.Level{{Name: "row", Label: "row"}}})
 	require.NoError(t, err)
-	assert.Equal(t, placement.Node{Name: "n2", Place: "2", Slots: 2}, topology.Nodes()[2])
-	assert.Equal(t, "none-n3", topology.Nodes()[3].Place, "in no row")
-	_, err = placement.Parse(list, placement.Reading{GPUs: 5})
+	assert.Equal(t, placement.Node{Name: "n2", Location: "2", Slots: 2}, topology.Nodes()[2])
+	assert.Equal(t, "none-n3", topology.Nodes()[3].Location, "in no row")
+	_, err = placement.Parse(list, placement.ParseOptions{GPUs: 5})
 	assert.ErrorContains(t, err, "no node that takes a rank")
-	closed := strings.Replace(string(list), `"spec":{}`, `"spec":{"taints":[{"key":"node-role.kubernetes.io/control-plane","effect":"NoSchedule"}]}`, 1)
-	topology, err = placement.Parse([]byte(closed), placement.Reading{})
+	unschedulable := strings.Replace(string(list), `"spec":{}`, `"spec":{"taints":[{"key":"node-role.kubernetes.io/control-plane","effect":"NoSchedule"}]}`, 1)
+	topology, err = placement.Parse([]byte(unschedulable), placement.ParseOptions{})
 	require.NoError(t, err)
 	assert.Len(t, topology.Nodes(), 3)
 }
@@ -92,7 +92,7 @@ func FuzzParse(f *testing.F) {
 	f.Add(nodeList(`"topology.kubernetes.io/zone":"a"`, `"topology.kubernetes.io/zone":"b"`))
 	f.Add([]byte(`{"version":1,"levels":[{"name":"a","gb_per_s":1},{"name":"b","gb_per_s":1}],"nodes":[{"name":"n","slots":1}]}`))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		topology, err := placement.Parse(text, placement.Reading{Slots: 1})
+		topology, err := placement.Parse(text, placement.ParseOptions{Slots: 1})
 		if err == nil {
 			_, err = placement.Best(topology, nil, &placement.Job{Ranks: 1})
 			assert.Equal(t, err == nil, len(topology.Nodes()) > 0 && anySlots(topology))

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// plain is nodes called A, B and so on, without racks.
-func plain(t testing.TB, nodes, slots int) *placement.Topology {
+// flatTopology is nodes called A, B and so on, without racks.
+func flatTopology(t testing.TB, nodes, slots int) *placement.Topology {
 	var list []placement.Node
 	for i := range nodes {
 		list = append(list, placement.Node{Name: string(rune('A' + i)), Slots: slots})
@@ -28,12 +28,12 @@ func plain(t testing.TB, nodes, slots int) *placement.Topology {
 
 // TestPredictions: known values of the cost model, for 100 MB. The letters are the nodes of the ranks.
 func TestPredictions(t *testing.T) {
-	topology := plain(t, 8, 8)
+	topology := flatTopology(t, 8, 8)
 	for ranks, want := range map[string]float64{
 		"A": 0, "AAAA": 0.015030, "AABB": 0.120300, "AAAB": 0.120300, "ABCD": 0.120300, "ABAB": 0.240300, "AAAABBBB": 0.140700,
 		"ABABABAB": 0.560700, "ABCDEFGH": 0.140700, "ABCDABCD": 0.280700, "AAAABBBBCCCCDDDD": 0.151500, "ABCDABCDABCDABCD": 0.601500,
 	} {
-		p := placed(ranks)
+		p := parsePlacement(ranks)
 		assert.InDelta(t, want, topology.AllReduce(p, nil, 1e8), 1e-6, ranks)
 		if best := topology.AllReduce(p, placement.Order(topology, p), 1e8); len(ranks) > 4 {
 			assert.InDelta(t, map[int]float64{8: 0.140700, 16: 0.151500}[len(ranks)], best, 1e-6, "%s in the best order", ranks)
@@ -41,15 +41,15 @@ func TestPredictions(t *testing.T) {
 	}
 }
 
-func placed(letters string) (p placement.Placement) {
+func parsePlacement(letters string) (p placement.Placement) {
 	for _, c := range letters {
 		p = append(p, int(c-'A'))
 	}
 	return p
 }
 
-// random is a small cluster with costs that nobody would guess.
-func random(t testing.TB, nodes, slots int) *placement.Topology {
+// randomTopology is a small cluster with costs that nobody would guess.
+func randomTopology(t testing.TB, nodes, slots int) *placement.Topology {
 	r := testenv.Rand(t)
 	levels := []placement.Level{{Name: "node", LatencyUS: r.Float64() * 10, GBPerS: 1 + 10*r.Float64()}}
 	for i := range 2 + r.IntN(3) {
@@ -58,26 +58,26 @@ func random(t testing.TB, nodes, slots int) *placement.Topology {
 	}
 	var list []placement.Node
 	for i := range nodes {
-		var place []string
+		var location []string
 		for range len(levels) - 2 {
-			place = append(place, fmt.Sprint(r.IntN(2)))
+			location = append(location, fmt.Sprint(r.IntN(2)))
 		}
-		list = append(list, placement.Node{Name: fmt.Sprint(i), Place: strings.Join(place, "/"), Slots: r.IntN(slots + 1), Cards: r.IntN(3)})
+		list = append(list, placement.Node{Name: fmt.Sprint(i), Location: strings.Join(location, "/"), Slots: r.IntN(slots + 1), NICs: r.IntN(3)})
 	}
 	topology, err := placement.NewTopology(levels, list)
 	require.NoError(t, err)
 	return topology
 }
 
-// TestOrderIsBest: no ring costs less, and the order never costs more than the given one.
-func TestOrderIsBest(t *testing.T) {
+// TestOrderIsOptimal: no ring costs less, and the order never costs more than the given one.
+func TestOrderIsOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	for round := range 60 {
 		ranks := 2 + round%6
 		if round%20 == 0 {
 			ranks = 8 + round/20%2
 		}
-		topology := random(t, 5, 9)
+		topology := randomTopology(t, 5, 9)
 		p := make(placement.Placement, ranks)
 		for rank := range p {
 			p[rank] = r.IntN(5)
@@ -116,13 +116,13 @@ func permutations(n int, f func([]int)) {
 	from(1)
 }
 
-// TestBestIsBest: no other way to place a gang makes its steps shorter.
-func TestBestIsBest(t *testing.T) {
+// TestBestIsOptimal: no other way to place a gang makes its steps shorter.
+func TestBestIsOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	placedGangs := 0
 	for range 500 {
 		nodes := 1 + r.IntN(4)
-		topology := random(t, nodes, 4)
+		topology := randomTopology(t, nodes, 4)
 		levels := topology.Levels()
 		j := &placement.Job{Ranks: 1 + r.IntN(5), Bytes: r.Float64() * 1e8, StepS: r.Float64() / 10, Overlap: r.Float64()}
 		j.Min = r.IntN(j.Ranks + 1)
@@ -136,10 +136,10 @@ func TestBestIsBest(t *testing.T) {
 		for i := range free {
 			free[i] = r.IntN(topology.Nodes()[i].Slots + 1)
 		}
-		want := tryAll(t, topology, free, j)
+		want := bruteForce(t, topology, free, j)
 		p, err := placement.Best(topology, free, j)
 		if want == 0 {
-			require.ErrorAs(t, err, new(*placement.NoRoomError), "%+v with %v free", j, free)
+			require.ErrorAs(t, err, new(*placement.CapacityError), "%+v with %v free", j, free)
 			continue
 		}
 		require.NoError(t, err)
@@ -158,20 +158,20 @@ func rate(t testing.TB, topology *placement.Topology, j *placement.Job, p placem
 	return float64(len(p)) / max(s.StepS, 1e-12)
 }
 
-// tryAll is the best rate of all placements, or 0.
-func tryAll(t testing.TB, topology *placement.Topology, free []int, j *placement.Job) (best float64) {
-	var place func(p placement.Placement)
-	place = func(p placement.Placement) {
+// bruteForce is the best rate of all placements, or 0.
+func bruteForce(t testing.TB, topology *placement.Topology, free []int, j *placement.Job) (best float64) {
+	var location func(p placement.Placement)
+	location = func(p placement.Placement) {
 		if len(p) >= max(j.Min, 1) && (j.Min > 0 || len(p) == j.Ranks) && allowed(topology, free, j, p) {
 			best = max(best, rate(t, topology, j, p))
 		}
 		if len(p) < j.Ranks {
 			for n := range free {
-				place(append(p, n))
+				location(append(p, n))
 			}
 		}
 	}
-	place(nil)
+	location(nil)
 	return best
 }
 
@@ -204,10 +204,10 @@ func allowed(topology *placement.Topology, free []int, j *placement.Job, p place
 	return j.Require == "" || together(p, j.Require)
 }
 
-func TestOrderPlaces(t *testing.T) {
+func TestOrderLocations(t *testing.T) {
 	for _, c := range []struct {
-		places string
-		want   []int
+		locations string
+		want      []int
 	}{
 		{"r1/a r1/a r1/b r2/c", []int{0, 1, 2, 3}},
 		{"r1/a r2/b r1/a r2/b", []int{0, 2, 1, 3}},
@@ -217,14 +217,14 @@ func TestOrderPlaces(t *testing.T) {
 		{"a b a b", []int{0, 2, 1, 3}},
 		{"a", []int{0}},
 	} {
-		assert.Equal(t, c.want, placement.OrderPlaces(strings.Fields(c.places)), c.places)
+		assert.Equal(t, c.want, placement.OrderLocations(strings.Fields(c.locations)), c.locations)
 	}
-	assert.Equal(t, []int{0, 1, 2}, placement.OrderPlaces([]string{"", "", ""}))
+	assert.Equal(t, []int{0, 1, 2}, placement.OrderLocations([]string{"", "", ""}))
 }
 
 // BenchmarkBest places 1,024 ranks on 10,000 nodes of 8.
 func BenchmarkBest(b *testing.B) {
-	topology := large(b)
+	topology := largeTopology(b)
 	j := &placement.Job{Ranks: 1024, Bytes: 1e9, StepS: 0.3}
 	for b.Loop() {
 		p, err := placement.Best(topology, nil, j)
@@ -234,10 +234,10 @@ func BenchmarkBest(b *testing.B) {
 	}
 }
 
-func large(t testing.TB) *placement.Topology {
+func largeTopology(t testing.TB) *placement.Topology {
 	var nodes []placement.Node
 	for i := range 10000 {
-		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Place: fmt.Sprintf("s%d/r%d", i/640, i/32), Slots: 8})
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("s%d/r%d", i/640, i/32), Slots: 8})
 	}
 	topology, err := placement.NewTopology([]placement.Level{{Name: "node", LatencyUS: 1, GBPerS: 300},
 		{Name: "rack", LatencyUS: 10, GBPerS: 40}, {Name: "block", LatencyUS: 20, GBPerS: 20}, {Name: "cluster", LatencyUS: 30, GBPerS: 10}}, nodes)
@@ -248,7 +248,7 @@ func large(t testing.TB) *placement.Topology {
 // TestTraffic: a job is slower beside another whose ring leaves the same nodes, as much as that communicates, and as fast as alone
 // beside one that stays within its node.
 func TestTraffic(t *testing.T) {
-	c := plain(t, 4, 4)
+	c := flatTopology(t, 4, 4)
 	alone := placement.Placement{0, 0, 1, 1}
 	x := c.NewTraffic()
 	x.Add(alone, nil, 0.5)

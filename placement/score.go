@@ -35,12 +35,12 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 		}
 	}
 	order := Order(t, p)
-	s := Prediction{Level: t.levels[t.Common(p)].Name, AllReduceS: t.AllReduce(p, order, j.Bytes), ByRankS: t.AllReduce(p, nil, j.Bytes), Order: order}
-	s.StepS, s.Slowdown = j.StepWith(s.AllReduceS), 1
-	for level, room := range empty.room {
-		for _, r := range room {
+	s := Prediction{Level: t.levels[t.CommonLevel(p)].Name, AllReduceS: t.AllReduce(p, order, j.Bytes), ByRankS: t.AllReduce(p, nil, j.Bytes), Order: order}
+	s.StepS, s.Slowdown = j.StepTime(s.AllReduceS), 1
+	for level, capacity := range empty.capacity {
+		for _, r := range capacity {
 			if r >= len(p) {
-				if best := j.StepWith(t.within(level, len(p), j.Bytes)); best > 0 {
+				if best := j.StepTime(t.idealAllReduce(level, len(p), j.Bytes)); best > 0 {
 					s.Slowdown = max(1, s.StepS/best)
 				}
 				return s, nil
@@ -61,9 +61,9 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 		nodes[n] = true
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.", len(p), len(nodes), s.Level, size(j.Bytes), span(s.AllReduceS))
+	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.", len(p), len(nodes), s.Level, formatBytes(j.Bytes), formatSeconds(s.AllReduceS))
 	if s.ByRankS > 1.001*s.AllReduceS {
-		fmt.Fprintf(&b, " On a ring by rank it would take %s: that crosses more borders.", span(s.ByRankS))
+		fmt.Fprintf(&b, " On a ring by rank it would take %s: that crosses more borders.", formatSeconds(s.ByRankS))
 	}
 	if s.Slowdown > 1.001 {
 		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", s.Slowdown)

@@ -24,13 +24,13 @@ type Level struct {
 	// of each network card, and from there on of the uplink that the nodes of a domain share.
 	GBPerS float64 `json:"gb_per_s"`
 	// Times are measured times, which take the place of latency and bandwidth. They are ordered by their bytes.
-	Times []Time `json:"times,omitempty"`
+	Times []Sample `json:"times,omitempty"`
 	// Assumed says that nobody has measured the costs.
 	Assumed bool `json:"assumed,omitempty"`
 }
 
-// Time is how long a message took.
-type Time struct {
+// Sample is how long a message took.
+type Sample struct {
 	Bytes float64 `json:"bytes"`
 	US    float64 `json:"us"` // microseconds
 }
@@ -41,7 +41,7 @@ func (l *Level) seconds(bytes float64) float64 {
 	if n < 2 {
 		return l.LatencyUS/1e6 + bytes/(l.GBPerS*1e9)
 	}
-	above, _ := slices.BinarySearchFunc(l.Times, bytes, func(t Time, b float64) int {
+	above, _ := slices.BinarySearchFunc(l.Times, bytes, func(t Sample, b float64) int {
 		if t.Bytes < b {
 			return -1
 		}
@@ -55,27 +55,27 @@ func (l *Level) seconds(bytes float64) float64 {
 // Node is a machine.
 type Node struct {
 	Name string `json:"name"`
-	// Place is the domains that the node is in, from the outermost to the innermost, separated by slashes, as in
+	// Location is the domains that the node is in, from the outermost to the innermost, separated by slashes, as in
 	// "spine0/rack7". The node itself and the whole cluster are not in it.
-	Place string `json:"place,omitempty"`
+	Location string `json:"place,omitempty"`
 	// Slots is how many ranks the node takes.
 	Slots int `json:"slots"`
-	// Cards is how many network cards share the node's messages. 0 is 1.
-	Cards int `json:"cards,omitempty"`
+	// NICs is how many network cards share the node's messages. 0 is 1.
+	NICs int `json:"cards,omitempty"`
 }
 
 // Topology is a cluster: nodes in domains that lie within each other, and what messages between them cost. It does
 // not change. Make one with [NewTopology] or [Parse].
 type Topology struct {
-	levels  []Level
-	nodes   []Node
-	domains [][]int32 // by level and node: the number of the domain. Nodes are their own, and all are in the last
-	counts  []int     // of the domains of each level
-	most    []int     // slots that a domain of each level has
+	levels   []Level
+	nodes    []Node
+	domains  [][]int32 // by level and node: the number of the domain. Nodes are their own, and all are in the last
+	counts   []int     // of the domains of each level
+	maxSlots []int     // slots that a domain of each level has
 }
 
-// names are what nodes, levels and domains may be called: as labels and host names are, so that they fit into any text.
-var names = regexp.MustCompile(`^[\w.-]{1,253}$`)
+// validName are what nodes, levels and domains may be called: as labels and host names are, so that they fit into any text.
+var validName = regexp.MustCompile(`^[\w.-]{1,253}$`)
 
 // NewTopology makes a Topology. levels go from the node outwards; the last one is the whole cluster. Each node's
 // Place names a domain of each level between these two. Messages within a node must not be slower than others.
@@ -89,19 +89,19 @@ func NewTopology(levels []Level, nodes []Node) (*Topology, error) {
 	}
 	known := map[string]bool{}
 	for _, n := range nodes {
-		switch place := splitPlace(n.Place); {
-		case !names.MatchString(n.Name) || slices.ContainsFunc(place, func(d string) bool { return !names.MatchString(d) }):
-			return nil, fmt.Errorf("placement: node %q in %q: names have letters, digits, dots, dashes and underscores", n.Name, n.Place)
+		switch location := splitLocation(n.Location); {
+		case !validName.MatchString(n.Name) || slices.ContainsFunc(location, func(d string) bool { return !validName.MatchString(d) }):
+			return nil, fmt.Errorf("placement: node %q in %q: names have letters, digits, dots, dashes and underscores", n.Name, n.Location)
 		case known[n.Name]:
 			return nil, fmt.Errorf("placement: node %s is there twice", n.Name)
-		case n.Slots < 0 || n.Cards < 0:
-			return nil, fmt.Errorf("placement: node %s has %d slots and %d cards", n.Name, n.Slots, n.Cards)
-		case len(place) != len(levels)-2:
-			return nil, fmt.Errorf("placement: node %s is in %q; name a domain for each level between the node and the whole: %s", n.Name, n.Place, strings.Join(t.between(), "/"))
+		case n.Slots < 0 || n.NICs < 0:
+			return nil, fmt.Errorf("placement: node %s has %d slots and %d cards", n.Name, n.Slots, n.NICs)
+		case len(location) != len(levels)-2:
+			return nil, fmt.Errorf("placement: node %s is in %q; name a domain for each level between the node and the whole: %s", n.Name, n.Location, strings.Join(t.intermediateLevels(), "/"))
 		}
 		known[n.Name] = true
 	}
-	t.number()
+	t.indexDomains()
 	return t, nil
 }
 
@@ -113,7 +113,7 @@ func (t *Topology) checkLevels() error {
 		return fmt.Errorf("placement: the first level is called %q; it is the node", t.levels[0].Name)
 	}
 	for i, l := range t.levels {
-		if !names.MatchString(l.Name) || slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name }) {
+		if !validName.MatchString(l.Name) || slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name }) {
 			return fmt.Errorf("placement: level %d is called %q; each needs a name of its own, of letters, digits, dots, dashes and underscores", i, l.Name)
 		}
 		if !(l.LatencyUS >= 0 && l.LatencyUS < 1e12 && l.GBPerS > 0 && l.GBPerS < 1e9) { // also if one is no number
@@ -131,38 +131,38 @@ func (t *Topology) checkLevels() error {
 	return nil
 }
 
-// between names the levels of a node's Place.
-func (t *Topology) between() (names []string) {
+// intermediateLevels names the levels of a node's Place.
+func (t *Topology) intermediateLevels() (names []string) {
 	for _, l := range slices.Backward(t.levels[1 : len(t.levels)-1]) {
 		names = append(names, l.Name)
 	}
 	return names
 }
 
-// splitPlace lists the domains of a place.
-func splitPlace(place string) []string {
-	if place == "" {
+// splitLocation lists the domains of a place.
+func splitLocation(location string) []string {
+	if location == "" {
 		return nil
 	}
-	return strings.Split(place, "/")
+	return strings.Split(location, "/")
 }
 
-// beginning is the first so many domains of a place, or all of it.
-func beginning(place string, domains int) string {
+// locationPrefix is the first so many domains of a place, or all of it.
+func locationPrefix(location string, domains int) string {
 	end := -1
 	for range domains {
-		next := strings.IndexByte(place[end+1:], '/')
+		next := strings.IndexByte(location[end+1:], '/')
 		if next < 0 {
-			return place
+			return location
 		}
 		end += 1 + next
 	}
-	return place[:end]
+	return location[:end]
 }
 
-// number gives each domain a number within its level. A domain is its whole place: racks that are called 1 in two
+// indexDomains gives each domain a number within its level. A domain is its whole place: racks that are called 1 in two
 // rooms are two.
-func (t *Topology) number() {
+func (t *Topology) indexDomains() {
 	outer := len(t.levels) - 1
 	t.domains = make([][]int32, len(t.levels))
 	for i := range t.levels {
@@ -177,7 +177,7 @@ func (t *Topology) number() {
 	for n, node := range t.nodes {
 		t.domains[0][n] = int32(n)
 		for level := 1; level < outer; level++ {
-			domain := beginning(node.Place, outer-level)
+			domain := locationPrefix(node.Location, outer-level)
 			id, ok := known[level][domain]
 			if !ok {
 				id = int32(len(known[level]))
@@ -194,7 +194,7 @@ func (t *Topology) number() {
 		for n, node := range t.nodes {
 			slots[t.domains[level][n]] += node.Slots
 		}
-		t.most = append(t.most, slices.Max(slots))
+		t.maxSlots = append(t.maxSlots, slices.Max(slots))
 	}
 }
 
@@ -204,13 +204,13 @@ func (t *Topology) Levels() []Level { return t.levels }
 // Nodes are the nodes. The caller must not change them.
 func (t *Topology) Nodes() []Node { return t.nodes }
 
-// Place is where a node is, as ranks tell it each other: "block=b1/rack=r7/node=n3".
-func (t *Topology) Place(n Node) string {
-	place := splitPlace(n.Place)
-	for i, domain := range place {
-		place[i] = t.levels[len(place)-i].Name + "=" + domain
+// Location is where a node is, as ranks tell it each other: "block=b1/rack=r7/node=n3".
+func (t *Topology) Location(n Node) string {
+	location := splitLocation(n.Location)
+	for i, domain := range location {
+		location[i] = t.levels[len(location)-i].Name + "=" + domain
 	}
-	return strings.Join(append(place, "node="+n.Name), "/")
+	return strings.Join(append(location, "node="+n.Name), "/")
 }
 
 // Level is the index of the level of that name.
@@ -226,10 +226,10 @@ func (t *Topology) Level(name string) (int, error) {
 	return at, nil
 }
 
-// With is t with the costs of links that were measured elsewhere, from the node outwards: nodes and their cards have those of the
+// WithCosts is t with the costs of links that were measured elsewhere, from the node outwards: nodes and their cards have those of the
 // first two levels, and further levels those of the level of their name. Where there is none they cost what leaving the next inner
 // one does, which is then Assumed.
-func (t *Topology) With(links []Level) (*Topology, error) {
+func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 	if len(links) < 2 {
 		return nil, errors.New("placement: costs of a node and of what leaves it are needed")
 	}
@@ -249,8 +249,8 @@ func (t *Topology) With(links []Level) (*Topology, error) {
 	return NewTopology(levels, t.nodes)
 }
 
-// document is a Topology's JSON form.
-type document struct {
+// topologyJSON is a Topology's JSON form.
+type topologyJSON struct {
 	Version int     `json:"version"`
 	Levels  []Level `json:"levels"`
 	Nodes   []Node  `json:"nodes"`
@@ -258,22 +258,22 @@ type document struct {
 
 // MarshalJSON implements json.Marshaler.
 func (t *Topology) MarshalJSON() ([]byte, error) {
-	return json.Marshal(document{Version, t.levels, t.nodes})
+	return json.Marshal(topologyJSON{Version, t.levels, t.nodes})
 }
 
 // UnmarshalJSON implements json.Unmarshaler. It refuses what NewTopology refuses.
 func (t *Topology) UnmarshalJSON(b []byte) error {
-	var d document
+	var d topologyJSON
 	if err := json.Unmarshal(b, &d); err != nil {
 		return err
 	}
 	if d.Version != Version {
 		return fmt.Errorf("placement: the topology has version %d; this program reads version %d", d.Version, Version)
 	}
-	made, err := NewTopology(d.Levels, d.Nodes)
+	parsed, err := NewTopology(d.Levels, d.Nodes)
 	if err != nil {
 		return err
 	}
-	*t = *made
+	*t = *parsed
 	return nil
 }

@@ -44,7 +44,7 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 		if n.Links != nil && (len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
 			return nil, fmt.Errorf("cluster: node %s has %d GPUs, and links that are not %[2]d lists of %[2]d numbers", n.Name, n.GPUs)
 		}
-		places[i] = placement.Node{Name: n.Name, Place: n.Place, Slots: n.GPUs, Cards: n.Cards}
+		places[i] = placement.Node{Name: n.Name, Location: n.Place, Slots: n.GPUs, NICs: n.Cards}
 		c.first = append(c.first, GPU(len(c.node)))
 		for range n.GPUs {
 			c.node = append(c.node, int32(i))

@@ -39,7 +39,7 @@ func (r *Ring) Rate(j *Job, gpus int) float64 {
 	if j.Bytes == 0 {
 		return rate
 	}
-	return rate * stepWith(j, r.c.Topology.Least(j.GPUs, j.Bytes)) / stepWith(j, r.c.Topology.Least(gpus, j.Bytes))
+	return rate * stepWith(j, r.c.Topology.MinAllReduce(j.GPUs, j.Bytes)) / stepWith(j, r.c.Topology.MinAllReduce(gpus, j.Bytes))
 }
 
 // Moved implements [Costs].
@@ -59,9 +59,9 @@ func (r *Ring) Moved(jobs []*Active) []*Active {
 		}
 		now := &ring{nodes: r.c.placementOf(nil, a.On)}
 		alone := r.c.Topology.AllReduce(now.nodes, nil, a.Bytes)
-		now.best = stepWith(a.Job, r.c.Topology.Least(a.GPUs, a.Bytes))
+		now.best = stepWith(a.Job, r.c.Topology.MinAllReduce(a.GPUs, a.Bytes))
 		now.share = min(1, alone/stepWith(a.Job, alone))
-		now.ways = r.c.Topology.Ways(now.nodes, nil)
+		now.ways = r.c.Topology.Uplinks(now.nodes, nil)
 		r.rings[a] = now
 		r.traffic.Add(now.nodes, nil, now.share)
 		for _, way := range now.ways {
@@ -77,7 +77,7 @@ func (r *Ring) Moved(jobs []*Active) []*Active {
 // stepWith is how many seconds a step of j's takes with an AllReduce that takes that long.
 func stepWith(j *Job, allReduce float64) float64 {
 	p := placement.Job{StepS: j.Step.Seconds(), Overlap: j.Overlap}
-	return p.StepWith(allReduce)
+	return p.StepTime(allReduce)
 }
 
 // Pace implements [Costs].

@@ -76,7 +76,7 @@ func printCluster(r *links.Report, log io.Writer) error {
 	if r.Guessed {
 		fmt.Fprintln(w, "\nNothing says in which racks the hosts are; by their bandwidth:")
 		for _, n := range r.Topology.Nodes() {
-			fmt.Fprintf(w, "%s\t%s\t\t\n", n.Place, n.Name)
+			fmt.Fprintf(w, "%s\t%s\t\t\n", n.Location, n.Name)
 		}
 	}
 	fmt.Fprintln(w, "\nAllReduce\tpredicted\tmeasured\tdifference")

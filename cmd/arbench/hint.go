@@ -23,7 +23,7 @@ import (
 type advice struct {
 	target, job, topology string
 	profile               *tuner.Profile
-	reading               placement.Reading
+	reading               placement.ParseOptions
 	attempt               int
 	nodes, score          []seats
 	kubectl               []string
@@ -43,7 +43,7 @@ func hintCommand() *cobra.Command {
 	about := ""
 	for _, t := range render.Targets() {
 		names = append(names, t.Name)
-		about += fmt.Sprintf("\n  %-12s %s", t.Name, t.Does)
+		about += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
 	}
 	c, f := cli.Subcommand("hint", "tell a scheduler where a job should run",
 		"Says where the ranks of a job should run, and what leaving that place costs,\nin the words of a scheduler. Without --for it prints the hint itself, as JSON.\nWhat a scheduler cannot be told stands in a comment.\n\nTargets:"+about,
@@ -190,7 +190,7 @@ func (a *advice) cluster(stdin io.Reader) (*placement.Topology, error) {
 	if a.profile.Topology == nil {
 		return nil, fmt.Errorf("the profile %s was measured on one machine; run arbench tune under a launcher, on several hosts", a.profile.Name)
 	}
-	return t.With(a.profile.Topology.Levels())
+	return t.WithCosts(a.profile.Topology.Levels())
 }
 
 // freeSlots is how many ranks each of t's nodes takes if only these count; nil: all.

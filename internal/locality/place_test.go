@@ -18,7 +18,7 @@ type variables map[string]string
 
 func (v variables) get(name string) string { return v[name] }
 
-func TestOf(t *testing.T) {
+func TestDetect(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
 		env        variables
@@ -29,11 +29,11 @@ func TestOf(t *testing.T) {
 		{"slurm", "block=spine/rack=leafA/node=n1", variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
 		{"slurm, names with dots", "rack=leaf/node=n1.example.com", variables{"SLURM_TOPOLOGY_ADDR": "leaf.n1.example.com", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.node"}},
 	} {
-		got, err := Of(t.Context(), c.env.get, nil)
+		got, err := Detect(t.Context(), c.env.get, nil)
 		assert.NoError(t, err)
 		assert.Equal(t, c.want, got, c.name)
 	}
-	got, err := Of(t.Context(), variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}.get, nil)
+	got, err := Detect(t.Context(), variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}.get, nil)
 	assert.Equal(t, "zone=z/node=n3", got, "what else there is")
 	assert.ErrorContains(t, err, "KUBERNETES_SERVICE_HOST")
 }

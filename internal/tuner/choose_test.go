@@ -153,7 +153,7 @@ func TestUplinks(t *testing.T) {
 	p := profile()
 	var nodes []placement.Node
 	for i := range 8 {
-		nodes = append(nodes, placement.Node{Name: fmt.Sprint(i), Place: fmt.Sprint("r", i/4), Slots: 1})
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint(i), Location: fmt.Sprint("r", i/4), Slots: 1})
 	}
 	var err error
 	p.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", LatencyUS: 50, GBPerS: 1.25}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.6}}, nodes)

@@ -62,10 +62,10 @@ func (p *Profile) network(nodes placement.Placement, hosts, local int64) (Link, 
 	}
 	var ways []way
 	link.LatencyNS = 1
-	for level := range p.Topology.Common(nodes) {
+	for level := range p.Topology.CommonLevel(nodes) {
 		l := p.Topology.Levels()[level+1]
 		w := way{psPerByte: max(int64(1000/l.GBPerS), 1), card: level == 0}
-		ranks, leaving := p.Topology.Sharing(nodes, level)
+		ranks, leaving := p.Topology.DomainLoad(nodes, level)
 		w.ranks, w.leaving, w.rounds = int64(ranks), int64(leaving), rounds(int64((len(nodes)+ranks-1)/ranks))
 		ways = append(ways, w)
 		link.LatencyNS = max(link.LatencyNS, int64(l.LatencyUS*1000)-2*link.MessageNS)

@@ -15,52 +15,52 @@ import (
 var jobText string
 
 // jobTemplate writes a Service and a Job. All that it inserts is a number, a string as text writes it, or JSON, which YAML contains.
-var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"text": text, "json": func(v any) (string, error) {
+var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"text": yamlQuote, "json": func(v any) (string, error) {
 	b, err := json.Marshal(v)
 	return string(b), err
 }}).Parse(jobText))
 
-// text is a string in YAML, as it stands.
-func text(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+// yamlQuote is a string in YAML, as it stands.
+func yamlQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
 
 // manifest is what differs between the schedulers of Kubernetes.
 type manifest struct {
 	*request
-	Comments    string
-	In          string       // the namespace, within braces
-	Gang        string       // the objects that describe the gang
-	Annotations []annotation // of the pods
-	Scheduler   string       // its name, if it is not the cluster's own
-	Queued      bool         // by Kueue
-	Grouped     bool         // by a PodGroup of Kubernetes itself
-	Told        bool         // an annotation tells the pods their places
+	Comments          string
+	NamespaceField    string       // the namespace, within braces
+	Gang              string       // the objects that describe the gang
+	Annotations       []annotation // of the pods
+	Scheduler         string       // its name, if it is not the cluster's own
+	Queued            bool         // by Kueue
+	Grouped           bool         // by a PodGroup of Kubernetes itself
+	LocationAnnotated bool         // an annotation tells the pods their places
 }
 
 type annotation struct{ Key, Value string }
 
 func (m *manifest) String() (string, error) {
 	if m.Namespace != "" {
-		m.In = ", namespace: " + text(m.Namespace)
+		m.NamespaceField = ", namespace: " + yamlQuote(m.Namespace)
 	}
 	var b strings.Builder
 	err := jobTemplate.Execute(&b, m)
 	return b.String(), err
 }
 
-// group begins a PodGroup of that API.
-func (r *request) group(version string) *strings.Builder {
+// podGroupHeader begins a PodGroup of that API.
+func (r *request) podGroupHeader(version string) *strings.Builder {
 	b := &strings.Builder{}
-	fmt.Fprintf(b, "apiVersion: %s\nkind: PodGroup\nmetadata:\n  name: %s\n", version, text(r.Name))
+	fmt.Fprintf(b, "apiVersion: %s\nkind: PodGroup\nmetadata:\n  name: %s\n", version, yamlQuote(r.Name))
 	if r.Namespace != "" {
-		fmt.Fprintf(b, "  namespace: %s\n", text(r.Namespace))
+		fmt.Fprintf(b, "  namespace: %s\n", yamlQuote(r.Namespace))
 	}
 	return b
 }
 
 // podGroup is the gang for kube-scheduler: all ranks in one domain of the nodes' label, or anywhere if that is "".
 func (r *request) podGroup(label string) string {
-	b := r.group("scheduling.k8s.io/v1beta1")
-	fmt.Fprintf(b, "  annotations:\n    %s: %s\nspec:\n  schedulingPolicy: {gang: {minCount: %d}}\n", HintAnnotation, text(r.Compact()), r.Ranks)
+	b := r.podGroupHeader("scheduling.k8s.io/v1beta1")
+	fmt.Fprintf(b, "  annotations:\n    %s: %s\nspec:\n  schedulingPolicy: {gang: {minCount: %d}}\n", HintAnnotation, yamlQuote(r.Compact()), r.Ranks)
 	if label != "" {
 		fmt.Fprintf(b, "  schedulingConstraints: {topology: [{key: %s}]}\n", label)
 	}
@@ -68,26 +68,26 @@ func (r *request) podGroup(label string) string {
 	return b.String()
 }
 
-// native writes a submission for each level that fits: kube-scheduler knows one level, which must be.
-func native(r *request) error {
-	levels := r.Fitting()
-	r.loseParts()
-	r.loseOrder()
-	var labelled []placement.Wish
+// kubeScheduler writes a submission for each level that fits: kube-scheduler knows one level, which must be.
+func kubeScheduler(r *request) error {
+	levels := r.FeasibleLevels()
+	r.unsupportedMinAndSegments()
+	r.unsupportedOrder()
+	var labeled []placement.Preference
 	for i, w := range levels {
 		if w.Label == "" && i < len(levels)-1 {
-			r.lose("One %s: the topology does not say which label of the nodes tells it.", w.Name)
+			r.unsupported("One %s: the topology does not say which label of the nodes tells it.", w.Name)
 			continue
 		}
-		labelled = append(labelled, w)
+		labeled = append(labeled, w)
 	}
-	if last := levels[len(levels)-1]; last.Required && last.Label == "" && !r.everywhere(last) {
+	if last := levels[len(levels)-1]; last.Required && last.Label == "" && !r.isCluster(last) {
 		return fmt.Errorf("render: the job requires one %s, and the topology does not say which label of the nodes tells it", last.Name)
 	}
-	for i, w := range labelled {
-		attempt := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(labelled), w.Name)
+	for i, w := range labeled {
+		attempt := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(labeled), w.Name)
 		s := Submission{Level: w.Name}
-		if i < len(labelled)-1 {
+		if i < len(labeled)-1 {
 			s.Wait = time.Duration(w.WaitS * float64(time.Second)).Round(time.Second)
 			attempt += " If it is not placed"
 			if s.Wait > 0 {
@@ -108,14 +108,14 @@ func native(r *request) error {
 // ringsched leaves all levels to the plug-in, which reads the hint.
 func ringsched(r *request) error {
 	for _, w := range r.Levels[1:] {
-		if w.Label == "" && !r.everywhere(w) {
+		if w.Label == "" && !r.isCluster(w) {
 			return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; ringsched needs it", w.Name)
 		}
 	}
-	r.loseParts()
-	r.loseOrder()
-	r.loseWait()
-	return r.single(&manifest{Gang: r.podGroup(""), Grouped: true, Told: true, Scheduler: "ringsched"})
+	r.unsupportedMinAndSegments()
+	r.unsupportedOrder()
+	r.unsupportedWait()
+	return r.single(&manifest{Gang: r.podGroup(""), Grouped: true, LocationAnnotated: true, Scheduler: "ringsched"})
 }
 
 // kueue writes annotations: https://kueue.sigs.k8s.io/docs/concepts/topology_aware_scheduling/.
@@ -127,16 +127,16 @@ func kueue(r *request) error {
 	annotate := func(key, value string) {
 		m.Annotations = append(m.Annotations, annotation{"kueue.x-k8s.io/" + key, value})
 	}
-	levels := r.Fitting()
+	levels := r.FeasibleLevels()
 	switch best, last := levels[0], levels[len(levels)-1]; {
-	case last.Required && last.Label == "" && !r.everywhere(last):
+	case last.Required && last.Label == "" && !r.isCluster(last):
 		return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; Kueue needs it", last.Name)
 	case best.Label == "" && len(levels) > 1:
 		return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; Kueue needs it", best.Name)
 	case last.Required && last.Label != "":
 		annotate("podset-required-topology", last.Label)
 		if len(levels) > 1 {
-			r.lose("The wish for one %s within one %s: Kueue takes a level that must be or one that should be, and not both.", best.Name, last.Name)
+			r.unsupported("The wish for one %s within one %s: Kueue takes a level that must be or one that should be, and not both.", best.Name, last.Name)
 		}
 	case best.Label != "":
 		annotate("podset-preferred-topology", best.Label)
@@ -152,20 +152,20 @@ func kueue(r *request) error {
 			annotate("podset-slice-size", fmt.Sprint(r.Segment))
 		}
 	}
-	r.loseFewer()
-	r.loseWait()
+	r.unsupportedMin()
+	r.unsupportedWait()
 	return r.single(m)
 }
 
 // volcano writes a PodGroup: https://volcano.sh/en/docs/network_topology_aware_scheduling/. Its tiers are numbers, from the
 // domains just above the nodes.
 func volcano(r *request) error {
-	b := r.group("scheduling.volcano.sh/v1beta1")
+	b := r.podGroupHeader("scheduling.volcano.sh/v1beta1")
 	queue := r.Queue
 	if queue == "" {
 		queue = "default"
 	}
-	fmt.Fprintf(b, "spec:\n  minMember: %d\n  queue: %s\n  networkTopology:", r.Ranks, text(queue))
+	fmt.Fprintf(b, "spec:\n  minMember: %d\n  queue: %s\n  networkTopology:", r.Ranks, yamlQuote(queue))
 	tier := 0
 	for i, w := range r.Levels {
 		if w.Required {
@@ -173,27 +173,29 @@ func volcano(r *request) error {
 		}
 	}
 	if tier == 1 && r.Levels[0].Required {
-		r.lose("That all ranks must be on one node: for Volcano, a node is no tier.")
+		r.unsupported("That all ranks must be on one node: for Volcano, a node is no tier.")
 	}
 	if tier > 0 {
 		fmt.Fprintf(b, " {mode: hard, highestTierAllowed: %d}\n---\n", tier)
-		r.lose("The names of levels: Volcano counts tiers. Tier %d should be the %s; kubectl get hypernodes shows whether it is.", tier, r.Levels[tier].Name)
+		r.unsupported("The names of levels: Volcano counts tiers. Tier %d should be the %s; kubectl get hypernodes shows whether it is.", tier, r.Levels[tier].Name)
 	} else {
 		b.WriteString(" {mode: soft}\n---\n")
 	}
-	r.loseParts()
-	r.loseOrder()
-	r.loseWait()
+	r.unsupportedMinAndSegments()
+	r.unsupportedOrder()
+	r.unsupportedWait()
 	return r.single(&manifest{Gang: b.String(), Scheduler: "volcano", Annotations: []annotation{{"scheduling.k8s.io/group-name", r.Name}}})
 }
 
-// everywhere says that the level is the whole cluster.
-func (r *request) everywhere(w placement.Wish) bool { return w.Name == r.Levels[len(r.Levels)-1].Name }
+// isCluster says that the level is the whole cluster.
+func (r *request) isCluster(w placement.Preference) bool {
+	return w.Name == r.Levels[len(r.Levels)-1].Name
+}
 
 // single is a scheduler that takes a hint in one go.
 func (r *request) single(m *manifest) error {
 	m.request, m.Comments = r, r.comments("# ")
 	text, err := m.String()
-	r.Submissions = []Submission{{Level: r.Fitting()[0].Name, Text: text}}
+	r.Submissions = []Submission{{Level: r.FeasibleLevels()[0].Name, Text: text}}
 	return err
 }

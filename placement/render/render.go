@@ -15,8 +15,8 @@ import (
 
 // The annotations by which pod groups, pods and the scheduler plug-in ringsched tell each other about placement.
 const (
-	HintAnnotation  = "ringo-ccl.github.io/hint"  // on a PodGroup: the placement.Hint, as JSON
-	PlaceAnnotation = "ringo-ccl.github.io/place" // on a pod: where it runs, as in "block=b1/rack=r7/node=n3"
+	HintAnnotation     = "ringo-ccl.github.io/hint"  // on a PodGroup: the placement.Hint, as JSON
+	LocationAnnotation = "ringo-ccl.github.io/place" // on a pod: where it runs, as in "block=b1/rack=r7/node=n3"
 )
 
 // Program is what each rank runs, and under which circumstances.
@@ -68,20 +68,20 @@ type Submission struct {
 type Result struct {
 	// Submissions are tried in their order.
 	Submissions []Submission
-	// Lost is what the scheduler cannot carry, in sentences.
-	Lost []string
+	// Unsupported is what the scheduler cannot carry, in sentences.
+	Unsupported []string
 }
 
 // Target is a scheduler or launcher.
 type Target struct {
-	Name string
-	Does string // what its text is
+	Name        string
+	Description string // what its text is
 
 	// Kubernetes says that the text is objects of Kubernetes: it needs an image, and names that Kubernetes takes.
 	Kubernetes bool
 
-	placed bool // needs to know where the ranks will run
-	write  func(*request) error
+	needsNodes bool // needs to know where the ranks will run
+	write      func(*request) error
 }
 
 // request is a hint that is being written for a target.
@@ -91,47 +91,47 @@ type request struct {
 	Result
 }
 
-func (r *request) lose(format string, args ...any) {
-	r.Lost = append(r.Lost, fmt.Sprintf(format, args...))
+func (r *request) unsupported(format string, args ...any) {
+	r.Unsupported = append(r.Unsupported, fmt.Sprintf(format, args...))
 }
 
 // What several schedulers cannot carry.
 
-func (r *request) loseOrder() {
-	r.lose("The order of the ranks. Ringo's rings follow the topology all the same.")
+func (r *request) unsupportedOrder() {
+	r.unsupported("The order of the ranks. Ringo's rings follow the topology all the same.")
 }
 
-func (r *request) loseFewer() {
+func (r *request) unsupportedMin() {
 	if r.Min < r.Ranks { // a job with fewer processes would have ranks that wait for the others
-		r.lose("The job could do with %d ranks.", r.Min)
+		r.unsupported("The job could do with %d ranks.", r.Min)
 	}
 }
 
-func (r *request) loseParts() {
-	r.loseFewer()
+func (r *request) unsupportedMinAndSegments() {
+	r.unsupportedMin()
 	if r.Segment > 1 {
-		r.lose("Segments of %d ranks in one %s.", r.Segment, r.SegmentIn)
+		r.unsupported("Segments of %d ranks in one %s.", r.Segment, r.SegmentIn)
 	}
 }
 
-func (r *request) loseWait() {
-	if best := r.Fitting()[0]; best.WaitS >= 1 {
-		r.lose("How long waiting for one %s pays.", best.Name)
+func (r *request) unsupportedWait() {
+	if best := r.FeasibleLevels()[0]; best.WaitS >= 1 {
+		r.unsupported("How long waiting for one %s pays.", best.Name)
 	}
 }
 
 // Targets are all that there are.
 func Targets() []Target {
 	return []Target{
-		{Name: "kubernetes", Does: "a Job with its PodGroup, for kube-scheduler from 1.37", Kubernetes: true, write: native},
-		{Name: "ringsched", Does: "the same for kube-scheduler with the plug-in of deploy/ringsched", Kubernetes: true, write: ringsched},
-		{Name: "kueue", Does: "a Job for Kueue with topology-aware scheduling", Kubernetes: true, write: kueue},
-		{Name: "volcano", Does: "a Job with a PodGroup of Volcano", Kubernetes: true, write: volcano},
-		{Name: "slurm", Does: "a script for sbatch", write: slurm},
-		{Name: "slurm-hosts", Does: "the host of each rank, for SLURM_HOSTFILE and --distribution=arbitrary", placed: true, write: hosts},
-		{Name: "openmpi", Does: "the host of each rank, for mpirun --hostfile FILE --map-by seq", placed: true, write: openMPI},
-		{Name: "mpich", Does: "hosts in the order of the ranks, for mpiexec -f FILE", placed: true, write: mpich},
-		{Name: "torchrun", Does: "a command for each node", placed: true, write: torchrun},
+		{Name: "kubernetes", Description: "a Job with its PodGroup, for kube-scheduler from 1.37", Kubernetes: true, write: kubeScheduler},
+		{Name: "ringsched", Description: "the same for kube-scheduler with the plug-in of deploy/ringsched", Kubernetes: true, write: ringsched},
+		{Name: "kueue", Description: "a Job for Kueue with topology-aware scheduling", Kubernetes: true, write: kueue},
+		{Name: "volcano", Description: "a Job with a PodGroup of Volcano", Kubernetes: true, write: volcano},
+		{Name: "slurm", Description: "a script for sbatch", write: slurm},
+		{Name: "slurm-hosts", Description: "the host of each rank, for SLURM_HOSTFILE and --distribution=arbitrary", needsNodes: true, write: hosts},
+		{Name: "openmpi", Description: "the host of each rank, for mpirun --hostfile FILE --map-by seq", needsNodes: true, write: openMPI},
+		{Name: "mpich", Description: "hosts in the order of the ranks, for mpiexec -f FILE", needsNodes: true, write: mpich},
+		{Name: "torchrun", Description: "a command for each node", needsNodes: true, write: torchrun},
 	}
 }
 
@@ -148,11 +148,11 @@ func Render(target string, h *placement.Hint, p *Program) (*Result, error) {
 	}
 	t := targets[at]
 	if t.Kubernetes {
-		if err := checkObjects(h, p); err != nil {
+		if err := validateKubernetes(h, p); err != nil {
 			return nil, err
 		}
 	}
-	if t.placed && len(h.Nodes) == 0 {
+	if t.needsNodes && len(h.Nodes) == 0 {
 		return nil, errors.New("render: there is no room for the ranks now, so nobody knows their hosts")
 	}
 	r := &request{Hint: h, Program: p}
@@ -170,8 +170,8 @@ var (
 	labelKey  = regexp.MustCompile(`^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([-\w.]{0,61}[A-Za-z0-9])?$`)
 )
 
-// checkObjects says what Kubernetes would refuse, or misunderstand.
-func checkObjects(h *placement.Hint, p *Program) error {
+// validateKubernetes says what Kubernetes would refuse, or misunderstand.
+func validateKubernetes(h *placement.Hint, p *Program) error {
 	host := fmt.Sprintf("%s-%d", h.Name, h.Ranks-1)
 	switch {
 	case !dnsLabel.MatchString(h.Name) || !dnsLabel.MatchString(host):
@@ -197,13 +197,13 @@ func checkObjects(h *placement.Hint, p *Program) error {
 }
 
 // comments are the reasons and what is lost, as lines that begin with a mark.
-func (r *request) comments(mark string) string {
+func (r *request) comments(prefix string) string {
 	var b strings.Builder
 	for _, reason := range r.Reasons {
-		b.WriteString(mark + reason + "\n")
+		b.WriteString(prefix + reason + "\n")
 	}
-	for _, lost := range r.Lost {
-		b.WriteString(mark + "Not carried: " + lost + "\n")
+	for _, feature := range r.Unsupported {
+		b.WriteString(prefix + "Not carried: " + feature + "\n")
 	}
 	return b.String()
 }

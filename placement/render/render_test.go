@@ -27,7 +27,7 @@ func cluster(t testing.TB, labels bool) *placement.Topology {
 	}
 	var nodes []placement.Node
 	for i := range 8 {
-		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Place: fmt.Sprintf("b%d/r%d", i%4/2, i%4), Slots: 8})
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i%4/2, i%4), Slots: 8})
 	}
 	topology, err := placement.NewTopology(levels, nodes)
 	require.NoError(t, err)
@@ -49,15 +49,15 @@ func program() *render.Program {
 		Resources: map[string]string{"nvidia.com/gpu": "1"}, Queue: "team-a"}
 }
 
-// TestTexts compares what each target gets with a text that people have read.
-func TestTexts(t *testing.T) {
+// TestGolden compares what each target gets with a text that people have read.
+func TestGolden(t *testing.T) {
 	h := hint(t, cluster(t, true), nil)
 	for _, target := range render.Targets() {
 		r, err := render.Render(target.Name, h, program())
 		require.NoError(t, err, target.Name)
 		for i, s := range r.Submissions {
-			for _, lost := range r.Lost {
-				assert.Contains(t, s.Text, lost, "what is lost stands in the text")
+			for _, feature := range r.Unsupported {
+				assert.Contains(t, s.Text, feature, "what is lost stands in the text")
 			}
 			file := filepath.Join("testdata", fmt.Sprintf("%s-%d.txt", target.Name, i+1))
 			if *update {
@@ -70,8 +70,8 @@ func TestTexts(t *testing.T) {
 	}
 }
 
-// TestLadder: where a scheduler knows only "must", a preference becomes attempts, down to the level that is required.
-func TestLadder(t *testing.T) {
+// TestFallbackAttempts: where a scheduler knows only "must", a preference becomes attempts, down to the level that is required.
+func TestFallbackAttempts(t *testing.T) {
 	levels := func(edit func(*placement.Job)) (names []string) {
 		r, err := render.Render("kubernetes", hint(t, cluster(t, true), edit), program())
 		require.NoError(t, err)
@@ -86,7 +86,7 @@ func TestLadder(t *testing.T) {
 	assert.Equal(t, []string{"node", "rack"}, levels(func(j *placement.Job) { j.Require, j.Ranks = "rack", 8 }))
 }
 
-func TestRefusals(t *testing.T) {
+func TestErrors(t *testing.T) {
 	for want, c := range map[string]struct {
 		target string
 		edit   func(*placement.Job)
@@ -117,8 +117,8 @@ func TestRefusals(t *testing.T) {
 	assert.ErrorContains(t, err, "no room")
 }
 
-// TestShellReadsCommands: arguments reach the program as they are.
-func TestShellReadsCommands(t *testing.T) {
+// TestShellQuoting: arguments reach the program as they are.
+func TestShellQuoting(t *testing.T) {
 	sh, err := exec.LookPath("sh")
 	if err != nil {
 		t.Skip("no shell")
@@ -130,9 +130,9 @@ func TestShellReadsCommands(t *testing.T) {
 	text := strings.Replace(r.Submissions[0].Text, "exec srun ", `echo "$RINGO_HINT"; exec `, 1)
 	out, err := exec.Command(sh, "-c", text).Output()
 	require.NoError(t, err)
-	told, printed, _ := strings.Cut(string(out), "\n")
+	hintJSON, printed, _ := strings.Cut(string(out), "\n")
 	assert.Equal(t, "a b|it's|$HOME||-x=1|", printed)
-	_, err = placement.ParseHint([]byte(told))
+	_, err = placement.ParseHint([]byte(hintJSON))
 	assert.NoError(t, err)
 }
 

@@ -42,7 +42,7 @@ func (h *hints) begin(g *gang) {
 	if err != nil {
 		return
 	}
-	g.hint, g.tries = hint, hint.Fitting()
+	g.hint, g.tries = hint, hint.FeasibleLevels()
 	if h.ringsched && h.level < waiting {
 		g.tries = g.tries[len(g.tries)-1:]
 	}

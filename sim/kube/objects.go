@@ -70,9 +70,9 @@ type gang struct {
 	bound       int       // of these
 	runs        bool      // the simulation knows where
 
-	hint  *placement.Hint  // nil: it has none
-	tries []placement.Wish // levels in one domain of which the job should be, from the present one on
-	until sim.Time         // when the next one takes its place
+	hint  *placement.Hint        // nil: it has none
+	tries []placement.Preference // levels in one domain of which the job should be, from the present one on
+	until sim.Time               // when the next one takes its place
 }
 
 func newGang(a *sim.Active) *gang {

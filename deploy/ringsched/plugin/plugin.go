@@ -106,7 +106,7 @@ func offers(h *placement.Hint, within *fwk.Placement, running map[string]bool, p
 	places, free := make([]string, len(within.Nodes)), map[fwk.NodeInfo]int{}
 	requests := resource.PodRequests(pod, resource.PodResourcesOptions{})
 	for i, n := range within.Nodes {
-		places[i], free[n] = placement.PlaceOf(n.Node().Name, n.Node().Labels, h), room(n, requests)
+		places[i], free[n] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h), room(n, requests)
 	}
 	var outermost []*fwk.Placement
 	for level, w := range h.Levels {
@@ -227,14 +227,14 @@ func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topolog
 			if err != nil {
 				return nil, nil, err
 			}
-			place := placement.PlaceOf(name, info.Node().Labels, h)
+			place := placement.LocationFromLabels(name, info.Node().Labels, h)
 			var domains []string
 			for _, w := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
 				_, domain, _ := strings.Cut(path.Base(placement.Domain(place, w.Name)), "=")
 				domains = append(domains, cmp.Or(domain, "none-"+name)) // what no label tells is shared with nobody
 			}
 			at[name] = len(nodes)
-			nodes = append(nodes, placement.Node{Name: name, Place: strings.Join(domains, "/")})
+			nodes = append(nodes, placement.Node{Name: name, Location: strings.Join(domains, "/")})
 		}
 		ranks = append(ranks, at[name])
 	}
@@ -280,7 +280,7 @@ func (p *Plugin) Bind(ctx context.Context, _ fwk.CycleState, pod *v1.Pod, node s
 	}
 	err = util.BindPod(ctx, p.handle.ClientSet(), &v1.Binding{
 		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID,
-			Annotations: map[string]string{render.PlaceAnnotation: placement.PlaceOf(node, n.Labels, h)}},
+			Annotations: map[string]string{render.LocationAnnotation: placement.LocationFromLabels(node, n.Labels, h)}},
 		Target: v1.ObjectReference{Kind: "Node", Name: node},
 	})
 	if err != nil {

@@ -50,7 +50,7 @@ func TestRingCrossings(t *testing.T) {
 func placesByRank(t *testing.T, pods []v1.Pod) (*placement.Topology, placement.Placement) {
 	var list []placement.Node
 	for i := range nodes {
-		list = append(list, placement.Node{Name: fmt.Sprintf("n%02d", i), Place: fmt.Sprintf("s%d/l%d/a%d", i/8, i/4, i/2), Slots: gpusOfNode})
+		list = append(list, placement.Node{Name: fmt.Sprintf("n%02d", i), Location: fmt.Sprintf("s%d/l%d/a%d", i/8, i/4, i/2), Slots: gpusOfNode})
 	}
 	var levels []placement.Level
 	for _, name := range []string{"node", "accelerator", "rack", "block", "cluster"} {

@@ -33,7 +33,7 @@ func TestRingschedFindsTheTightest(t *testing.T) {
 			pods := c.placed("ring", 16)
 			assert.Len(t, domains(pods, 2), 1)
 			for _, p := range pods {
-				place := strings.Split(p.Annotations[render.PlaceAnnotation], "/")
+				place := strings.Split(p.Annotations[render.LocationAnnotation], "/")
 				assert.Len(t, place, 4, "the pod knows its place")
 				assert.Equal(t, "node="+p.Spec.NodeName, place[len(place)-1])
 			}

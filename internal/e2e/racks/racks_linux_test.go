@@ -109,7 +109,7 @@ func TestWorthOfHints(t *testing.T) {
 	profile, err := tuner.Parse(text)
 	require.NoError(t, err)
 	for host, node := range profile.Topology.Nodes() {
-		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Place, "%s: the racks follow from what was measured", node.Name)
+		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "%s: the racks follow from what was measured", node.Name)
 	}
 
 	r, draws := testenv.Rand(t), 1
@@ -166,7 +166,7 @@ func TestNeighbours(t *testing.T) {
 	n := hosts(t, 2)
 	var nodes []placement.Node
 	for host := range n.Hosts {
-		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Place: fmt.Sprint("rack", host/4+1), Slots: 1})
+		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: fmt.Sprint("rack", host/4+1), Slots: 1})
 	}
 	topology, err := placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 1}, {Name: "rack", GBPerS: 0.05}, {Name: "cluster", GBPerS: 0.025}}, nodes)
 	require.NoError(t, err)

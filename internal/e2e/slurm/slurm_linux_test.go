@@ -228,7 +228,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 	testenv.Long(t)
 	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
 	host := testhosts.New(t, 1).Hosts[0]
-	r, err := render.Render("openmpi", &placement.Hint{Ranks: 3, Nodes: []string{host.Name, host.Name, host.Name}, Levels: make([]placement.Wish, 2)}, &render.Program{})
+	r, err := render.Render("openmpi", &placement.Hint{Ranks: 3, Nodes: []string{host.Name, host.Name, host.Name}, Levels: make([]placement.Preference, 2)}, &render.Program{})
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "hosts")
 	require.NoError(t, os.WriteFile(file, []byte(r.Submissions[0].Text), 0o600))

@@ -135,7 +135,7 @@ func (c *Client) compare(ctx context.Context, h *placement.Hint, of []string) er
 	places := map[string]string{}
 	for _, n := range nodes {
 		name := text(n, "metadata", "name")
-		places[name] = placement.PlaceOf(name, labelsOf(n), h)
+		places[name] = placement.LocationFromLabels(name, labelsOf(n), h)
 	}
 	var ranks []string
 	for _, n := range of {

@@ -86,7 +86,7 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 				slots++
 			}
 		}
-		nodes = append(nodes, placement.Node{Name: name, Place: s.places[host], Slots: slots})
+		nodes = append(nodes, placement.Node{Name: name, Location: s.places[host], Slots: slots})
 	}
 	if r.Topology, err = placement.NewTopology(levels, nodes); err != nil {
 		return nil, err
