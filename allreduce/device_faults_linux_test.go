@@ -35,7 +35,7 @@ func TestDeviceLost(t *testing.T) {
 			c := by(name)
 			c.SubChunk = 8 << 10
 			devices := newDevices(t, 2)
-			devices[1].Tasks = tasks
+			devices[1].FailAfter = tasks
 			for rank, err := range world(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
 				d := devices[g.Rank()]
 				x, err := d.Alloc(1 << 20)
@@ -65,7 +65,7 @@ func TestDeviceLostLate(t *testing.T) {
 		returned.Add(2)
 		for rank, err := range world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
-			d.Hold = make(chan struct{})
+			d.BlockUploads = make(chan struct{})
 			x, err := d.Alloc(4 * 300_000)
 			if err != nil {
 				return err
@@ -79,8 +79,8 @@ func TestDeviceLostLate(t *testing.T) {
 				return fmt.Errorf("too early: %w", err)
 			}
 			returned.Wait()
-			d.Lose()
-			close(d.Hold)
+			d.Fail()
+			close(d.BlockUploads)
 			switch next {
 			case "host":
 				err = g.Do(ctx, sumOn(mem.Of(make([]float32, 1000))))
@@ -124,16 +124,16 @@ func TestDeviceFull(t *testing.T) {
 				full    bool
 				crosses bool
 			}{{known, false, false}, {other, true, true}, {known, true, false}, {other, false, false}} {
-				d.Full = step.full
+				d.OutOfMemory = step.full
 				copy(d.Host(step.x), mem.Of(reducetest.Noise(g.Rank(), 1<<18)).Bytes())
-				before := d.Crossed.Load()
+				before := d.HostTransferBytes.Load()
 				if err := g.Do(ctx, sumOn(step.x)); err != nil {
 					return err
 				}
 				if string(d.Host(step.x)) != string(mem.Of(reducetest.SumOfNoise(g.Size(), 1<<18)).Bytes()) {
 					return fmt.Errorf("%v, %+v: another sum", hosts, step)
 				}
-				if crossed := d.Crossed.Load() > before; crossed != step.crosses {
+				if crossed := d.HostTransferBytes.Load() > before; crossed != step.crosses {
 					return fmt.Errorf("%v, full %v: bytes passed through the host: %v", hosts, step.full, crossed)
 				}
 			}
@@ -199,7 +199,7 @@ func TestDevicesOfARank(t *testing.T) {
 						return fmt.Errorf("%s, %v: %w", route, hosts, err)
 					}
 				}
-				if n := b[g.Rank()].Combined.Load(); n == 0 && (route != "tcp" || len(hosts) < g.Size()) {
+				if n := b[g.Rank()].Reductions.Load(); n == 0 && (route != "tcp" || len(hosts) < g.Size()) {
 					return fmt.Errorf("%s, %v: the second device added nothing", route, hosts)
 				}
 				return nil
@@ -260,7 +260,7 @@ func TestDeviceAbort(t *testing.T) {
 		}
 		devices, victim, how := newDevices(t, ranks), rnd.IntN(ranks), rnd.IntN(4)
 		if how == 1 {
-			devices[victim].Tasks = 1 + rnd.Int64N(300)
+			devices[victim].FailAfter = 1 + rnd.Int64N(300)
 		}
 		delay := time.Duration(rnd.IntN(20_000)) * time.Microsecond
 		size := []int{1 << 20, 2 << 20, 40 << 20}[rnd.IntN(3)]

@@ -40,7 +40,7 @@ func TestDeviceBuffers(t *testing.T) {
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
 					c := allreduce.Config{Drivers: []transport.Driver{driver()}, SubChunk: 8 << 10}
 					devices := newDevices(t, ranks)
-					devices[0].Private = odd == "private"
+					devices[0].NoExport = odd == "private"
 					noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 						d := devices[g.Rank()]
 						for _, n := range sizes {
@@ -56,7 +56,7 @@ func TestDeviceBuffers(t *testing.T) {
 						return nil
 					}))
 					stays := ranks > 1 && odd == "none" && name != "tcp"
-					if n := devices[ranks-1].Combined.Load(); (n > 0) != stays && odd != "split" {
+					if n := devices[ranks-1].Reductions.Load(); (n > 0) != stays && odd != "split" {
 						t.Errorf("%d sums were made on the device; the buffers stay there: %v", n, stays)
 					}
 				})
@@ -257,7 +257,7 @@ func TestDeviceLeavesEarly(t *testing.T) {
 		devices := newDevices(t, 2)
 		noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
-			d.Hold = make(chan struct{})
+			d.BlockUploads = make(chan struct{})
 			var results []mem.Memory
 			var complete []chan struct{}
 			for round := range 2 {
@@ -272,7 +272,7 @@ func TestDeviceLeavesEarly(t *testing.T) {
 					return err
 				}
 				if round == 1 { // it waits for what the first has left to the device
-					close(d.Hold)
+					close(d.BlockUploads)
 				}
 				if err := p.Wait(ctx); err != nil {
 					return err
@@ -301,7 +301,7 @@ func TestDeviceLate(t *testing.T) {
 	leak.Check(t)
 	const ranks, n = 20, 20 * 4 << 10 // a window in which 76 sub-chunks come from the neighbour
 	d := newDevices(t, 1)[0]
-	d.Slow = 200_000 // turns of the loop: enough for all to arrive
+	d.DelayPolls = 200_000 // turns of the loop: enough for all to arrive
 	for _, name := range []string{"tcp", "direct", "staged"} {
 		c := by(name)
 		c.Algorithm, c.Reproducible, c.SubChunk, c.Depth = "ring", allreduce.Off, 4<<10, 4

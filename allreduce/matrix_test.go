@@ -39,9 +39,9 @@ func drawRow(rnd *rand.Rand, ranks int, all []schedule.Collective) row {
 	for ok := false; !ok; {
 		w.typ, w.op = reduce.Types()[rnd.IntN(len(reduce.Types()))], reduce.Ops()[rnd.IntN(len(reduce.Ops()))]
 		w.op = []reduce.Op{w.op, w.op, w.op.Narrow(), w.op.Wide()}[rnd.IntN(4)]
-		ok = w.op.On(w.typ)
+		ok = w.op.Supports(w.typ)
 	}
-	w.scaled = w.op.Times(1).On(w.typ) && rnd.IntN(4) == 0
+	w.scaled = w.op.Prescale(1).Supports(w.typ) && rnd.IntN(4) == 0
 	w.count = []int{0, 1, ranks - 1, 7, 100, 1000, 5000, 40_001}[rnd.IntN(8)]
 	if w.collective.Blocks() && rnd.IntN(2) == 0 {
 		for range ranks {
@@ -150,14 +150,14 @@ func (w *row) want(rank, ranks int) ([]byte, error) {
 // add is the sum in rank order, rounded once.
 func (w *row) add(dst []byte, parts [][]byte) error {
 	if !w.scaled {
-		fold, err := reduce.ReferenceFold(w.op, w.typ)
+		fold, err := reduce.ReferenceReducer(w.op, w.typ)
 		if err == nil {
 			fold(dst, len(parts), parts...)
 		}
 		return err
 	}
 	wide := w.op.Accumulator(w.typ)
-	fold, err := reduce.ReferenceFold(w.op.Narrow(), wide)
+	fold, err := reduce.ReferenceReducer(w.op.Narrow(), wide)
 	if err != nil {
 		return err
 	}
@@ -201,7 +201,7 @@ func (w *row) run(ctx context.Context, g *allreduce.Group, own *rand.Rand) error
 	r := allreduce.Request{Collective: w.collective, Type: w.typ, Op: w.op, Root: w.root, Src: mem.Bytes(src), Dst: mem.Bytes(dst)}
 	r.Counts, r.RecvCounts = w.lengths(rank)
 	if w.scaled {
-		r.Op = w.op.Times(1 / float64(rank+1))
+		r.Op = w.op.Prescale(1 / float64(rank+1))
 	}
 	if err := g.Do(ctx, r); err != nil {
 		return fmt.Errorf("%v, in place %v: %w", w, inPlace, err)

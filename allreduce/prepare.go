@@ -138,7 +138,7 @@ func checkDevice(r *Request, on, other mem.Device) error {
 		if e == nil {
 			continue
 		}
-		if _, err := d.Passed(e); errors.Is(err, errors.ErrUnsupported) {
+		if _, err := d.QueryEvent(e); errors.Is(err, errors.ErrUnsupported) {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 	}
@@ -168,8 +168,8 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 	f.Op = wire.OpName(r.caller)
 	if r.Collective.Reduces() {
 		f.Op, f.Ordered = wire.OpName(r.Op.String()), !r.Op.Commutative()
-		p.calls = !slices.Contains(reduce.Ops(), r.Op.Plain())
-		if p.job.Fold, err = r.Op.Fold(r.Type); err != nil {
+		p.calls = !slices.Contains(reduce.Ops(), r.Op.Base())
+		if p.job.Fold, err = r.Op.Reducer(r.Type); err != nil {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 		if p.job.Wire, err = wireOf(r, &p.job); err != nil {
@@ -193,7 +193,7 @@ func wireOf(r *Request, j *pipeline.Job) (*job.Wire, error) {
 			return nil, nil
 		}
 	}
-	fold, err := r.Op.Unscaled().Narrow().Fold(to)
+	fold, err := r.Op.Unscaled().Narrow().Reducer(to)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}

@@ -37,7 +37,7 @@ func (t *reach) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if !ok {
 		return t.Transport.Register(m)
 	}
-	if d.Private {
+	if d.NoExport {
 		return nil, fmt.Errorf("%w: %v keeps its memory to itself", transport.ErrNotSupported, d)
 	}
 	below, err := t.Transport.Register(mem.Bytes(d.Host(m)))
@@ -102,7 +102,7 @@ func TestDeviceRoutes(t *testing.T) {
 							c.Reproducible = allreduce.Off
 						}
 						devices := newDevices(t, ranks)
-						devices[0].Private = odd == "private"
+						devices[0].NoExport = odd == "private"
 						noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 							return compareAll(ctx, g, devices[g.Rank()], [2]bool{odd == "host" && g.Rank() == 0, odd == "split" || odd == "host" && g.Rank() == 0})
 						}))
@@ -111,10 +111,10 @@ func TestDeviceRoutes(t *testing.T) {
 								continue
 							}
 							adds := route == "staged" || route == "direct" && (odd != "private" || rank > 0)
-							if n := d.Combined.Load(); (n > 0) != adds {
+							if n := d.Reductions.Load(); (n > 0) != adds {
 								t.Errorf("rank %d: %d sums on the device, which is to add: %v", rank, n, adds)
 							}
-							if n := d.Crossed.Load(); (n == 0) != (route == "direct" && adds) {
+							if n := d.HostTransferBytes.Load(); (n == 0) != (route == "direct" && adds) {
 								t.Errorf("rank %d: %d bytes went from or to the host", rank, n)
 							}
 						}
@@ -172,7 +172,7 @@ func TestDeviceHosts(t *testing.T) {
 				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, route, odd), func(t *testing.T) {
 					c := by(route)
 					devices := newDevices(t, 4)
-					devices[0].Private = odd == "private"
+					devices[0].NoExport = odd == "private"
 					noErrors(t, onHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
 						if a, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: mem.Of(make([]float32, 1<<20)), Dst: mem.Of(make([]float32, 1<<20))}); err != nil || a.Algorithm != "hierarchical-ordered" {
 							return fmt.Errorf("algorithm %q: %w", a.Algorithm, err)
@@ -195,7 +195,7 @@ func TestDeviceHosts(t *testing.T) {
 					}))
 					for rank, d := range devices {
 						stays := route != "hosted" && (odd == "none" || rank >= hosts[0]) && (hosts[1] > 1 || rank < hosts[0] || route == "direct")
-						if n := d.Combined.Load(); (n > 0) != stays {
+						if n := d.Reductions.Load(); (n > 0) != stays {
 							t.Errorf("rank %d: %d sums on the device; the buffers stay there: %v", rank, n, stays)
 						}
 					}

@@ -75,7 +75,7 @@ func (v view) move(dst, src mem.Memory) error {
 	if err := v.s.Copy(dst, src); err != nil {
 		return err
 	}
-	if err := reduce.Await(v.s); err != nil {
+	if err := reduce.Synchronize(v.s); err != nil {
 		return fmt.Errorf("copy a buffer to check it: %w", err)
 	}
 	return nil

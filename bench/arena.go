@@ -35,7 +35,7 @@ type arena struct {
 func newArena(g Group, c *Config, n int) (a *arena, err error) {
 	a = &arena{}
 	if c.Device != nil {
-		if a.stream, err = c.Device.Stream(); err != nil {
+		if a.stream, err = c.Device.NewStream(); err != nil {
 			return nil, err
 		}
 	}

@@ -44,7 +44,7 @@ const patch = 4 << 10
 // reduced compares got with the reduction of the first n ranks' elements from index first on:
 // with that of all in one go, whatever way they have taken.
 func (c *checker) reduced(got []byte, first, n int) finding {
-	fold, err := c.op.Fold(c.typ)
+	fold, err := c.op.Reducer(c.typ)
 	if err != nil {
 		return finding{wrong: int64(len(got)), first: err.Error()}
 	}
@@ -58,7 +58,7 @@ func (c *checker) reduced(got []byte, first, n int) finding {
 			contributions[rank] = contributions[rank][:len(want)]
 			c.fill(contributions[rank], rank, at/c.typ.Size())
 		}
-		fold.Into(want, n, contributions...)
+		fold.Reduce(want, n, contributions...)
 	}
 	return c.differ(got, first)
 }

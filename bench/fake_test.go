@@ -139,11 +139,11 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 			copy(result[at:], parts[0])
 			continue
 		}
-		fold, err := r.Op.Fold(r.Type)
+		fold, err := r.Op.Reducer(r.Type)
 		if err != nil {
 			return nil, err
 		}
-		fold.Into(result[at:][:l.Len(c)], len(parts), parts...)
+		fold.Reduce(result[at:][:l.Len(c)], len(parts), parts...)
 	}
 	return result, nil
 }

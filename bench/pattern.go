@@ -62,7 +62,7 @@ func fillWords[T uint8 | uint16 | uint32 | uint64](p pattern, dst []T, rank, fir
 	if p.typ == reduce.Bool {
 		mask = 1
 	}
-	if p.op.Plain() == reduce.Prod { // which would soon be 0
+	if p.op.Base() == reduce.Prod { // which would soon be 0
 		odd = 1
 	}
 	for i := range dst {
@@ -105,7 +105,7 @@ func (b bias) of(word uint64) uint64 {
 
 func fillFloats[T any](p pattern, dst []T, rank, first int, from func(float64) T) {
 	value := p.integer
-	if p.op.Plain() == reduce.Prod {
+	if p.op.Base() == reduce.Prod {
 		value = p.power
 	}
 	for i := range dst {

@@ -24,7 +24,7 @@ func floating(t reduce.Type) bool {
 func pairs(do func(typ reduce.Type, op reduce.Op)) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reduce.Ops() {
-			if op.On(typ) {
+			if op.Supports(typ) {
 				do(typ, op)
 			}
 		}
@@ -151,7 +151,7 @@ func TestExpected(t *testing.T) {
 func TestExactInAnyOrder(t *testing.T) {
 	const n, ranks = 500, 64
 	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Fold(typ)
+		fold, err := op.Reducer(typ)
 		require.NoError(t, err)
 		p := pattern{typ: typ, op: op, ranks: ranks, seed: 5}
 		var in [][]byte
@@ -160,12 +160,12 @@ func TestExactInAnyOrder(t *testing.T) {
 			p.fill(in[rank], rank, 0)
 		}
 		forwards, backwards := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Into(forwards, 0, in...)
+		fold.Reduce(forwards, 0, in...)
 		slices.Reverse(in)
-		fold.Into(backwards, 0, in...)
+		fold.Reduce(backwards, 0, in...)
 		for step := 1; step < ranks; step *= 2 {
 			for i := 0; i < ranks; i += 2 * step {
-				fold.Into(in[i], 0, in[i], in[i+step])
+				fold.Reduce(in[i], 0, in[i], in[i+step])
 			}
 		}
 		if string(forwards) != string(backwards) || string(forwards) != string(in[0]) {
@@ -178,7 +178,7 @@ func TestExactInAnyOrder(t *testing.T) {
 func TestEveryContributionCounts(t *testing.T) {
 	const n, ranks = 1000, 16
 	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Fold(typ)
+		fold, err := op.Reducer(typ)
 		require.NoError(t, err)
 		var in [][]byte
 		for rank := range ranks {
@@ -186,8 +186,8 @@ func TestEveryContributionCounts(t *testing.T) {
 			pattern{typ: typ, op: op, ranks: ranks, seed: 3}.fill(in[rank], rank, 0)
 		}
 		all, most := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Into(all, ranks, in...)
-		fold.Into(most, ranks, in[1:]...)
+		fold.Reduce(all, ranks, in...)
+		fold.Reduce(most, ranks, in[1:]...)
 		assert.NotEqual(t, all, most, "%v %v", typ, op)
 	})
 }

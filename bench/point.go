@@ -40,7 +40,7 @@ func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.
 		return []reduce.Op{{}}
 	}
 	for _, op := range c.Ops {
-		if op.On(t) {
+		if op.Supports(t) {
 			ops = append(ops, op)
 		}
 	}

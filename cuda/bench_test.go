@@ -18,7 +18,7 @@ const (
 func onStreams(b *testing.B, d Device, bytes int, posts ...func(reduce.Stream) error) {
 	var streams []reduce.Stream
 	for range posts {
-		s, err := d.Stream()
+		s, err := d.NewStream()
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -33,7 +33,7 @@ func onStreams(b *testing.B, d Device, bytes int, posts ...func(reduce.Stream) e
 			}
 		}
 		for _, s := range streams {
-			if err := reduce.Await(s); err != nil {
+			if err := reduce.Synchronize(s); err != nil {
 				b.Fatal(err)
 			}
 		}
@@ -53,14 +53,14 @@ func allocate(b *testing.B, d Device) mem.Memory {
 // count once when they are read and once when they are written; and of its bus, with locked
 // memory, in one direction, in both at once, and in pieces like the pipeline's.
 func BenchmarkMemory(b *testing.B) {
-	d := openOne(b)
+	d := openDevice(b)
 	x, y := allocate(b, d), allocate(b, d)
 	block, err := mem.AllocWith(2*benchSize, mem.AllocOptions{HugePages: true})
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer block.Close()
-	unlock, err := d.Lock(block.Memory())
+	unlock, err := d.RegisterHost(block.Memory())
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func BenchmarkMemory(b *testing.B) {
 	in, out := block.Memory().Slice(0, benchSize), block.Memory().Slice(benchSize, benchSize)
 	to := func(s reduce.Stream) error { return s.Copy(x, in) }
 	from := func(s reduce.Stream) error { return s.Copy(out, y) }
-	pieces := func(s reduce.Stream) error {
+	chunked := func(s reduce.Stream) error {
 		for at := 0; at < benchSize; at += benchStep {
 			if err := s.Copy(out.Slice(at, benchStep), y.Slice(at, benchStep)); err != nil {
 				return err
@@ -85,22 +85,22 @@ func BenchmarkMemory(b *testing.B) {
 	b.Run("to-the-device", func(b *testing.B) { onStreams(b, d, benchSize, to) })
 	b.Run("from-the-device", func(b *testing.B) { onStreams(b, d, benchSize, from) })
 	b.Run("both-ways", func(b *testing.B) { onStreams(b, d, 2*benchSize, to, from) })
-	b.Run("from-the-device-in-256K", func(b *testing.B) { onStreams(b, d, benchSize, pieces) })
+	b.Run("from-the-device-in-256K", func(b *testing.B) { onStreams(b, d, benchSize, chunked) })
 }
 
 // BenchmarkKernels moves three bytes for each of the result. BenchmarkMemory says how fast the
 // memory is.
 func BenchmarkKernels(b *testing.B) {
-	d := openOne(b)
+	d := openDevice(b)
 	x, y, z := allocate(b, d), allocate(b, d), allocate(b, d)
 	for _, typ := range reduce.Types() {
 		for _, op := range []reduce.Op{reduce.Sum, reduce.Max} {
-			f, err := op.Fold(typ)
+			f, err := op.Reducer(typ)
 			if err != nil {
 				continue // it is not defined
 			}
 			b.Run(typ.String()+"/"+op.String(), func(b *testing.B) {
-				onStreams(b, d, 3*benchSize, func(s reduce.Stream) error { return s.Fold(f, z, 0, x, y) })
+				onStreams(b, d, 3*benchSize, func(s reduce.Stream) error { return s.Reduce(f, z, 0, x, y) })
 			})
 		}
 	}

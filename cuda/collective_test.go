@@ -22,7 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-var errOther = errors.New("other bits than on the host")
+var errBitsDiffer = errors.New("other bits than on the host")
 
 // TestSameBits: data of which every order of additions has another sum gives the same bits
 // on a GPU and on the host, whether the message passes through the host or not.
@@ -32,7 +32,7 @@ func TestSameBits(t *testing.T) {
 		store := rendezvous.NewMemory()
 		var all sync.WaitGroup
 		for rank := range ranks {
-			d := openOne(t)
+			d := openDevice(t)
 			all.Go(func() {
 				assert.NoError(t, compareBits(t.Context(), d, allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}), "%s, rank %d", name, rank)
 			})
@@ -47,7 +47,7 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 		return err
 	}
 	defer g.Close()
-	s, err := d.Stream()
+	s, err := d.NewStream()
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 			return err
 		}
 		defer d.Free(m)
-		if err := move(s, m, host); err != nil {
+		if err := copySync(s, m, host); err != nil {
 			return err
 		}
 		for _, buffer := range []mem.Memory{host, m} {
@@ -68,17 +68,17 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 				return err
 			}
 		}
-		if err := move(s, back, m); err != nil {
+		if err := copySync(s, back, m); err != nil {
 			return err
 		}
 		if !bytes.Equal(back.Bytes(), host.Bytes()) {
-			return errOther
+			return errBitsDiffer
 		}
 	}
 	return nil
 }
 
-// move copies and waits.
-func move(s reduce.Stream, dst, src mem.Memory) error {
-	return errors.Join(s.Copy(dst, src), reduce.Await(s))
+// copySync copies and waits.
+func copySync(s reduce.Stream, dst, src mem.Memory) error {
+	return errors.Join(s.Copy(dst, src), reduce.Synchronize(s))
 }

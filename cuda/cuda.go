@@ -40,9 +40,9 @@ func Count() (int, error) { return count() }
 // GPU describes a device, for people and for those who place ranks. The build tag is not
 // needed for that.
 type GPU struct {
-	// Number counts as nvidia-smi does. CUDA, and so Open, may count otherwise, unless
+	// Index counts as nvidia-smi does. CUDA, and so Open, may count otherwise, unless
 	// CUDA_DEVICE_ORDER=PCI_BUS_ID is in the environment.
-	Number  int
+	Index   int
 	Name    string
 	Memory  int64  // bytes
 	PCI     string // its address, as in "0000:07:00.0"

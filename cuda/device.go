@@ -21,12 +21,12 @@ import (
 // device is a GPU. One goroutine, locked to its thread, makes all calls to the driver:
 // others hand it tasks. While something is under way it looks after the events behind it.
 type device struct {
-	name   string
-	number int
-	gpu    cu.Device
-	tasks  chan func()
-	ended  chan struct{}
-	locks  atomic.Int64 // held on host memory
+	name          string
+	ordinal       int
+	gpu           cu.Device
+	tasks         chan func()
+	done          chan struct{}
+	registrations atomic.Int64 // held on host memory
 
 	mu     sync.RWMutex // held to read while something is sent to tasks
 	closed bool
@@ -36,7 +36,7 @@ type device struct {
 	module  cu.Module
 	kernels map[string]cu.Function
 	streams []*stream
-	seen    scope // of what network cards write, without a flush; see Expose
+	visible scope // of what network cards write, without a flush; see Expose
 }
 
 // opened are the devices in use, by number: one that is opened again is the same.
@@ -65,10 +65,10 @@ func open(ordinal int) (Device, error) {
 
 // start begins the thread of a device.
 func start(ordinal int) (*device, error) {
-	d := &device{number: ordinal, name: fmt.Sprintf("cuda:%d", ordinal), tasks: make(chan func(), 1024), ended: make(chan struct{}), kernels: map[string]cu.Function{}, seen: byAll}
+	d := &device{ordinal: ordinal, name: fmt.Sprintf("cuda:%d", ordinal), tasks: make(chan func(), 1024), done: make(chan struct{}), kernels: map[string]cu.Function{}, visible: scopeAllDevices}
 	var err error
 	if d.gpu, err = cu.GetDevice(ordinal); err != nil {
-		return nil, d.explain("cuDeviceGet", err)
+		return nil, d.wrapError("cuDeviceGet", err)
 	}
 	started := make(chan error)
 	go d.run(started)
@@ -90,8 +90,8 @@ func (d *device) PCI() string {
 	return fmt.Sprintf("%04x:%02x:%02x.0", n[0], n[1], n[2])
 }
 
-// explain names the device and the call in the driver's error.
-func (d *device) explain(call string, err error) error {
+// wrapError names the device and the call in the driver's error.
+func (d *device) wrapError(call string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -101,19 +101,19 @@ func (d *device) explain(call string, err error) error {
 // run is the device's thread, from beginning to end.
 func (d *device) run(started chan<- error) {
 	runtime.LockOSThread() // for good: the thread ends with the goroutine
-	defer close(d.ended)
+	defer close(d.done)
 	context, err := d.gpu.RetainPrimaryCtx()
 	if err != nil {
-		started <- d.explain("cuDevicePrimaryCtxRetain", err)
+		started <- d.wrapError("cuDevicePrimaryCtxRetain", err)
 		return
 	}
 	defer d.gpu.ReleasePrimaryCtx()
 	if err := cu.SetCurrentContext(context); err != nil {
-		started <- d.explain("cuCtxSetCurrent", err)
+		started <- d.wrapError("cuCtxSetCurrent", err)
 		return
 	}
 	if d.module, err = cu.LoadData(kernels); err != nil {
-		started <- d.explain("cuModuleLoadData", err)
+		started <- d.wrapError("cuModuleLoadData", err)
 		return
 	}
 	defer d.module.Unload()
@@ -131,11 +131,11 @@ func (d *device) run(started chan<- error) {
 // any are awaited.
 func (d *device) next() func() {
 	for {
-		awaited := false
+		pending := false
 		for _, s := range d.streams {
-			awaited = s.look() || awaited
+			pending = s.poll() || pending
 		}
-		if !awaited {
+		if !pending {
 			return <-d.tasks
 		}
 		select {
@@ -164,9 +164,9 @@ var errClosed = errors.New("the device was closed")
 func (d *device) do(call string, f func() error) error {
 	done := make(chan error, 1)
 	if err := d.send(func() { done <- f() }); err != nil {
-		return d.explain(call, err)
+		return d.wrapError(call, err)
 	}
-	return d.explain(call, <-done)
+	return d.wrapError(call, <-done)
 }
 
 // event is e, which has to be an Event.
@@ -178,14 +178,14 @@ func (d *device) event(e reduce.Event) (Event, error) {
 	return event, nil
 }
 
-// Passed takes an Event.
-func (d *device) Passed(e reduce.Event) (there bool, err error) {
+// QueryEvent takes an Event.
+func (d *device) QueryEvent(e reduce.Event) (done bool, err error) {
 	event, err := d.event(e)
 	if err != nil {
 		return false, err
 	}
-	err = d.do("cuEventQuery", func() (err error) { there, err = passed(event); return err })
-	return there, err
+	err = d.do("cuEventQuery", func() (err error) { done, err = queryEvent(event); return err })
+	return done, err
 }
 
 func (d *device) Alloc(n int) (m mem.Memory, err error) {
@@ -212,19 +212,19 @@ func (d *device) Free(m mem.Memory) error {
 
 func (d *device) At(address uintptr, n int) mem.Memory { return mem.At(d, address, n) }
 
-// Lock page-locks host memory: only then are copies asynchronous, and at full speed.
-func (d *device) Lock(m mem.Memory) (func() error, error) {
+// RegisterHost page-locks host memory: only then are copies asynchronous, and at full speed.
+func (d *device) RegisterHost(m mem.Memory) (func() error, error) {
 	if m.Len() == 0 {
 		return func() error { return nil }, nil
 	}
 	b := m.Bytes()
-	if err := d.do(fmt.Sprintf("cuMemHostRegister of %d bytes", len(b)), func() error { return lock(b) }); err != nil {
+	if err := d.do(fmt.Sprintf("cuMemHostRegister of %d bytes", len(b)), func() error { return hostRegister(b) }); err != nil {
 		return nil, err
 	}
-	d.locks.Add(1)
+	d.registrations.Add(1)
 	return func() error {
-		d.locks.Add(-1)
-		return d.do("cuMemHostUnregister", func() error { return unlock(b) })
+		d.registrations.Add(-1)
+		return d.do("cuMemHostUnregister", func() error { return hostUnregister(b) })
 	}, nil
 }
 
@@ -236,7 +236,7 @@ func (d *device) Close() error {
 		d.users--
 		return nil
 	}
-	left := int(d.locks.Load())
+	left := int(d.registrations.Load())
 	if err := d.do("close", func() error { left += len(d.streams); return nil }); err != nil {
 		return err
 	}
@@ -247,20 +247,20 @@ func (d *device) Close() error {
 	d.closed = true
 	close(d.tasks)
 	d.mu.Unlock()
-	<-d.ended
-	delete(opened.list, d.number)
+	<-d.done
+	delete(opened.list, d.ordinal)
 	return nil
 }
 
-// forget takes a closed stream off the list.
-func (d *device) forget(s *stream) {
+// removeStream takes a closed stream off the list.
+func (d *device) removeStream(s *stream) {
 	d.streams = slices.DeleteFunc(d.streams, func(have *stream) bool { return have == s })
 }
 
 func count() (int, error) { return cu.NumDevices() }
 
-// process tells this one from others, also from those of other containers.
-var process = rand.Uint64()
+// processID tells this one from others, also from those of other containers.
+var processID = rand.Uint64()
 
 // Export names the process, the device, the place there and within the allocation, and the
 // allocation's handle.
@@ -270,12 +270,12 @@ func (d *device) Export(m mem.Memory) ([]byte, error) {
 	var base cu.DevicePtr
 	err := d.do("cuIpcGetMemHandle", func() (err error) {
 		if _, base, err = p.AddressRange(); err == nil {
-			handle, err = exported(base)
+			handle, err = ipcGetHandle(base)
 		}
 		return err
 	})
 	var name []byte
-	for _, v := range []uint64{process, uint64(d.number), uint64(p), uint64(p - base), uint64(m.Len())} {
+	for _, v := range []uint64{processID, uint64(d.ordinal), uint64(p), uint64(p - base), uint64(m.Len())} {
 		name = binary.LittleEndian.AppendUint64(name, v)
 	}
 	return append(name, handle...), err
@@ -287,17 +287,17 @@ func (d *device) Import(name []byte) (m mem.Memory, done func() error, err error
 	}
 	at := func(i int) uint64 { return binary.LittleEndian.Uint64(name[8*i:]) }
 	switch {
-	case at(0) != process:
-	case at(1) == uint64(d.number):
+	case at(0) != processID:
+	case at(1) == uint64(d.ordinal):
 		return d.At(uintptr(at(2)), int(at(4))), func() error { return nil }, nil
 	default: // that would take peer access between the contexts of one process
 		return m, nil, fmt.Errorf("%s: %w: memory of another device of this process", d.name, errors.ErrUnsupported)
 	}
 	var base uintptr
-	if err := d.do("cuIpcOpenMemHandle", func() (err error) { base, err = imported(name[5*8:]); return err }); err != nil {
+	if err := d.do("cuIpcOpenMemHandle", func() (err error) { base, err = ipcOpenHandle(name[5*8:]); return err }); err != nil {
 		return m, nil, err
 	}
 	return d.At(base+uintptr(at(3)), int(at(4))), func() error {
-		return d.do("cuIpcCloseMemHandle", func() error { return dismissed(base) })
+		return d.do("cuIpcCloseMemHandle", func() error { return ipcCloseHandle(base) })
 	}, nil
 }

@@ -22,34 +22,34 @@ import (
 // onGPU does on the device what Fold.Into does: operands go there, at the same distance from a piece's beginning, and the
 // result comes back.
 func onGPU(t *testing.T, d Device, op reduce.Op, typ reduce.Type) func(dst []byte, ranks int, xs ...[]byte) {
-	s, err := d.Stream()
+	s, err := d.NewStream()
 	require.NoError(t, err)
 	t.Cleanup(func() { s.Close() })
-	f, err := op.Fold(typ)
+	f, err := op.Reducer(typ)
 	require.NoError(t, err)
 	all, err := d.Alloc((reduce.MaxOperands + 1) << 16)
 	require.NoError(t, err)
 	t.Cleanup(func() { d.Free(all) })
 	return func(dst []byte, ranks int, xs ...[]byte) {
 		at := func(i int, like []byte) mem.Memory {
-			return all.Slice(i<<16+int(mem.Bytes(like).Address()%pieceSize), len(like))
+			return all.Slice(i<<16+int(mem.Bytes(like).Address()%vectorSize), len(like))
 		}
 		result, operands := at(0, dst), []mem.Memory{}
 		for i, x := range xs {
-			there := at(i+1, x)
+			onDevice := at(i+1, x)
 			if len(x) > 0 && &x[0] == &dst[0] {
-				result = there
+				result = onDevice
 			}
-			require.NoError(t, s.Copy(there, mem.Bytes(x)))
-			operands = append(operands, there)
+			require.NoError(t, s.Copy(onDevice, mem.Bytes(x)))
+			operands = append(operands, onDevice)
 		}
-		require.NoError(t, s.Fold(f, result, ranks, operands...))
+		require.NoError(t, s.Reduce(f, result, ranks, operands...))
 		require.NoError(t, s.Copy(mem.Bytes(dst), result))
-		require.NoError(t, reduce.Await(s))
+		require.NoError(t, reduce.Synchronize(s))
 	}
 }
 
-func openOne(t testing.TB) Device {
+func openDevice(t testing.TB) Device {
 	d, err := Open(0)
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -62,19 +62,19 @@ func openOne(t testing.TB) Device {
 
 // TestKernels compares every kernel with the processor's reference, bit for bit.
 func TestKernels(t *testing.T) {
-	d := openOne(t)
+	d := openDevice(t)
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			reducetest.RunFold(t, fmt.Sprintf("%v/%v", typ, op), op, typ, onGPU(t, d, op, typ), 3)
+			reducetest.RunReducer(t, fmt.Sprintf("%v/%v", typ, op), op, typ, onGPU(t, d, op, typ), 3)
 		}
 	}
-	reducetest.RunFold(t, "counts", reduce.Avg, reduce.F16, onGPU(t, d, reduce.Avg, reduce.F16), 1, 2, reduce.MaxOperands)
+	reducetest.RunReducer(t, "counts", reduce.Avg, reduce.F16, onGPU(t, d, reduce.Avg, reduce.F16), 1, 2, reduce.MaxOperands)
 }
 
 // TestConvert compares with the processor: what goes into accumulators, and what comes back.
 func TestConvert(t *testing.T) {
-	d := openOne(t)
-	s, err := d.Stream()
+	d := openDevice(t)
+	s, err := d.NewStream()
 	require.NoError(t, err)
 	defer s.Close()
 	const n = 1000
@@ -83,48 +83,48 @@ func TestConvert(t *testing.T) {
 	defer d.Free(all)
 	for _, typ := range reduce.Types() {
 		for _, op := range []reduce.Op{reduce.Avg, reduce.Avg.Wide(), reduce.Avg.Narrow()} {
-			total, factor := op.Accumulator(typ), 1.
-			if op.Times(0.3).On(typ) {
+			acc, factor := op.Accumulator(typ), 1.
+			if op.Prescale(0.3).Supports(typ) {
 				factor = 0.3
 			}
 			x := mem.Of(reducetest.Noise(1, n*4)).Bytes()[:n*typ.Size()]
 			if factor != 1 { // any bits are integers, but not numbers
 				reduce.Convert(x, typ, mem.Of(reducetest.Noise(1, n)).Bytes(), reduce.Float32, 1)
 			}
-			sums, back, want := make([]byte, n*total.Size()), make([]byte, len(x)), make([]byte, n*total.Size())
-			at, there := all.Slice(0, len(x)), all.Slice(16*n, len(sums))
-			require.NoError(t, errors.Join(s.Copy(at, mem.Bytes(x)), s.Convert(there, total, at, typ, factor), s.Copy(mem.Bytes(sums), there),
-				s.Convert(at, typ, there, total, 1), s.Copy(mem.Bytes(back), at), reduce.Await(s)))
-			reduce.Convert(want, total, x, typ, factor)
-			assert.True(t, bytes.Equal(want, sums), "%v to %v", typ, total)
-			reduce.Convert(want[:len(x)], typ, want, total, 1)
-			assert.True(t, bytes.Equal(want[:len(x)], back), "%v to %v", total, typ)
+			sums, back, want := make([]byte, n*acc.Size()), make([]byte, len(x)), make([]byte, n*acc.Size())
+			buf, accBuf := all.Slice(0, len(x)), all.Slice(16*n, len(sums))
+			require.NoError(t, errors.Join(s.Copy(buf, mem.Bytes(x)), s.Convert(accBuf, acc, buf, typ, factor), s.Copy(mem.Bytes(sums), accBuf),
+				s.Convert(buf, typ, accBuf, acc, 1), s.Copy(mem.Bytes(back), buf), reduce.Synchronize(s)))
+			reduce.Convert(want, acc, x, typ, factor)
+			assert.True(t, bytes.Equal(want, sums), "%v to %v", typ, acc)
+			reduce.Convert(want[:len(x)], typ, want, acc, 1)
+			assert.True(t, bytes.Equal(want[:len(x)], back), "%v to %v", acc, typ)
 		}
 	}
 	assert.ErrorIs(t, s.Convert(all, reduce.Bool, all, reduce.Int8, 1), errors.ErrUnsupported)
 }
 
-// TestFoldErrors: what the device does not do is an error, and nothing is posted.
-func TestFoldErrors(t *testing.T) {
-	d := openOne(t)
-	s, err := d.Stream()
+// TestReduceErrors: what the device does not do is an error, and nothing is posted.
+func TestReduceErrors(t *testing.T) {
+	d := openDevice(t)
+	s, err := d.NewStream()
 	require.NoError(t, err)
 	defer s.Close()
 	x := d.At(1<<20, 64)
-	own, err := reduce.Func("own", true, func(in, inout []float32) {}).Fold(reduce.Float32)
+	own, err := reduce.Func("own", true, func(in, inout []float32) {}).Reducer(reduce.Float32)
 	require.NoError(t, err)
-	assert.ErrorIs(t, s.Fold(own, x, 0, x, x), errors.ErrUnsupported, "a Go function")
-	sum, err := reduce.Sum.Fold(reduce.Float32)
+	assert.ErrorIs(t, s.Reduce(own, x, 0, x, x), errors.ErrUnsupported, "a Go function")
+	sum, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
-	assert.ErrorIs(t, s.Fold(sum, x, 0, slices.Repeat([]mem.Memory{x}, reduce.MaxOperands+1)...), errors.ErrUnsupported, "too many")
-	assert.ErrorContains(t, s.Fold(sum, x, 0, x, x.Slice(0, 60)), "64 and 60 bytes")
-	assert.NoError(t, reduce.Await(s))
+	assert.ErrorIs(t, s.Reduce(sum, x, 0, slices.Repeat([]mem.Memory{x}, reduce.MaxOperands+1)...), errors.ErrUnsupported, "too many")
+	assert.ErrorContains(t, s.Reduce(sum, x, 0, x, x.Slice(0, 60)), "64 and 60 bytes")
+	assert.NoError(t, reduce.Synchronize(s))
 }
 
 // TestEvent: an event has passed when the work before it is done.
 func TestEvent(t *testing.T) {
-	d := openOne(t)
-	s, err := d.Stream()
+	d := openDevice(t)
+	s, err := d.NewStream()
 	require.NoError(t, err)
 	defer s.Close()
 	x, err := d.Alloc(1 << 20)
@@ -143,28 +143,28 @@ func TestEvent(t *testing.T) {
 		require.NoError(t, errors.Join(s.Copy(x, mem.Bytes(in)), s.Copy(mem.Bytes(out), x)))
 		require.NoError(t, s.Record(number))
 		for passed := false; !passed; {
-			passed, err = d.Passed(number)
+			passed, err = d.QueryEvent(number)
 			require.NoError(t, err)
 		}
 		if !bytes.Equal(in, out) {
 			t.Fatalf("round %d: the event came before the copies", round)
 		}
 	}
-	_, err = d.Passed(1)
+	_, err = d.QueryEvent(1)
 	assert.ErrorIs(t, err, errors.ErrUnsupported, "asked about a number")
 	assert.ErrorIs(t, s.Record(1), errors.ErrUnsupported, "recorded a number")
 }
 
 // TestClose: a device is one, however often it is opened, and stays while it is in use.
 func TestClose(t *testing.T) {
-	a, b := openOne(t), openOne(t)
+	a, b := openDevice(t), openDevice(t)
 	if a != b {
 		t.Error("two devices of one number")
 	}
 	block, err := mem.Alloc(1 << 16)
 	require.NoError(t, err)
 	defer block.Close()
-	unlock, err := a.Lock(block.Memory())
+	unlock, err := a.RegisterHost(block.Memory())
 	require.NoError(t, err)
 	assert.NoError(t, b.Close(), "one of two users cannot leave")
 	assert.Error(t, a.Close(), "closed while memory is locked")

@@ -42,8 +42,8 @@ import (
 	"gorgonia.org/cu"
 )
 
-// result is the error of a call that returned e.
-func result(e C.CUresult) error {
+// driverError is the error of a call that returned e.
+func driverError(e C.CUresult) error {
 	if e == C.CUDA_SUCCESS {
 		return nil
 	}
@@ -52,64 +52,66 @@ func result(e C.CUresult) error {
 	return fmt.Errorf("%s (%d)", C.GoString(name), int(e))
 }
 
-func lock(b []byte) error {
-	return result(C.cuMemHostRegister(unsafe.Pointer(unsafe.SliceData(b)), C.size_t(len(b)), C.CU_MEMHOSTREGISTER_PORTABLE)) // for all devices
+func hostRegister(b []byte) error {
+	return driverError(C.cuMemHostRegister(unsafe.Pointer(unsafe.SliceData(b)), C.size_t(len(b)), C.CU_MEMHOSTREGISTER_PORTABLE)) // for all devices
 }
 
-func unlock(b []byte) error {
-	return result(C.cuMemHostUnregister(unsafe.Pointer(unsafe.SliceData(b))))
+func hostUnregister(b []byte) error {
+	return driverError(C.cuMemHostUnregister(unsafe.Pointer(unsafe.SliceData(b))))
 }
 
-// passed asks about an event that may be another program part's.
-func passed(e Event) (bool, error) {
+// queryEvent asks about an event that may be another program part's.
+func queryEvent(e Event) (bool, error) {
 	r := C.cuEventQuery(*(*C.CUevent)(unsafe.Pointer(&e)))
 	if r == C.CUDA_ERROR_NOT_READY {
 		return false, nil
 	}
-	return r == C.CUDA_SUCCESS, result(r)
+	return r == C.CUDA_SUCCESS, driverError(r)
 }
 
-// record puts an event behind what was posted to a stream.
-func record(e Event, s cu.Stream) error {
-	return result(C.cuEventRecord(*(*C.CUevent)(unsafe.Pointer(&e)), *(*C.CUstream)(unsafe.Pointer(&s))))
+// recordEvent puts an event behind what was posted to a stream.
+func recordEvent(e Event, s cu.Stream) error {
+	return driverError(C.cuEventRecord(*(*C.CUevent)(unsafe.Pointer(&e)), *(*C.CUstream)(unsafe.Pointer(&s))))
 }
 
 func launch(f cu.Function, blocks int, s cu.Stream, parameters unsafe.Pointer) error {
-	return result(C.launch(*(*C.CUfunction)(unsafe.Pointer(&f)), C.uint(blocks), threads, *(*C.CUstream)(unsafe.Pointer(&s)), parameters))
+	return driverError(C.launch(*(*C.CUfunction)(unsafe.Pointer(&f)), C.uint(blocks), threads, *(*C.CUstream)(unsafe.Pointer(&s)), parameters))
 }
 
 const handleSize = C.CU_IPC_HANDLE_SIZE
 
-// exported is the handle by which other processes open an allocation.
-func exported(base cu.DevicePtr) ([]byte, error) {
+// ipcGetHandle is the handle by which other processes open an allocation.
+func ipcGetHandle(base cu.DevicePtr) ([]byte, error) {
 	var h C.CUipcMemHandle
-	err := result(C.cuIpcGetMemHandle(&h, C.CUdeviceptr(base)))
+	err := driverError(C.cuIpcGetMemHandle(&h, C.CUdeviceptr(base)))
 	return C.GoBytes(unsafe.Pointer(&h), handleSize), err
 }
 
-func imported(handle []byte) (uintptr, error) {
+func ipcOpenHandle(handle []byte) (uintptr, error) {
 	var p C.CUdeviceptr
 	h := *(*C.CUipcMemHandle)(unsafe.Pointer(&handle[0]))
-	err := result(C.cuIpcOpenMemHandle(&p, h, C.CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS))
+	err := driverError(C.cuIpcOpenMemHandle(&p, h, C.CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS))
 	return uintptr(p), err
 }
 
-func dismissed(base uintptr) error { return result(C.cuIpcCloseMemHandle(C.CUdeviceptr(base))) }
+func ipcCloseHandle(base uintptr) error {
+	return driverError(C.cuIpcCloseMemHandle(C.CUdeviceptr(base)))
+}
 
-// shared is the descriptor of a DMA-BUF of whole pages.
-func shared(p uintptr, n int) (int, error) {
+// dmaBufFD is the descriptor of a DMA-BUF of whole pages.
+func dmaBufFD(p uintptr, n int) (int, error) {
 	var fd C.int
-	err := result(C.share(&fd, C.CUdeviceptr(p), C.size_t(n)))
+	err := driverError(C.share(&fd, C.CUdeviceptr(p), C.size_t(n)))
 	return int(fd), err
 }
 
-func flush(s scope) error { return result(C.flush(C.int(s))) }
+func flush(s scope) error { return driverError(C.flush(C.int(s))) }
 
-// settleSynchronous makes calls that copy to or from p's allocation return when they are
+// setSyncMemops makes calls that copy to or from p's allocation return when they are
 // done, as they seem to, also where only other devices could tell.
-func settleSynchronous(p uintptr) error {
+func setSyncMemops(p uintptr) error {
 	on := C.uint(1)
-	return result(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.CUdeviceptr(p)))
+	return driverError(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.CUdeviceptr(p)))
 }
 
 // yield gives way to others.

@@ -19,25 +19,25 @@ func gpus() ([]GPU, error) { return describeAll(nvml.New(), "/sys") }
 // describeAll asks the driver's management library, and the system's files below root.
 func describeAll(lib nvml.Interface, root string) (list []GPU, err error) {
 	if r := lib.Init(); r != nvml.SUCCESS {
-		return nil, fmt.Errorf("%w: NVIDIA's driver does not answer: %s", transport.ErrNotSupported, reason(lib, r))
+		return nil, fmt.Errorf("%w: NVIDIA's driver does not answer: %s", transport.ErrNotSupported, errorString(lib, r))
 	}
 	defer lib.Shutdown()
 	n, r := lib.DeviceGetCount()
 	if r != nvml.SUCCESS {
-		return nil, fmt.Errorf("count GPUs: %s", reason(lib, r))
+		return nil, fmt.Errorf("count GPUs: %s", errorString(lib, r))
 	}
 	for i := range n {
 		d, r := lib.DeviceGetHandleByIndex(i)
 		if r != nvml.SUCCESS {
-			return nil, fmt.Errorf("GPU %d: %s", i, reason(lib, r))
+			return nil, fmt.Errorf("GPU %d: %s", i, errorString(lib, r))
 		}
 		list = append(list, describe(d, i, root))
 	}
 	return list, nil
 }
 
-// reason is the library's word for r; it has none while it is not loaded.
-func reason(lib nvml.Interface, r nvml.Return) string {
+// errorString is the library's word for r; it has none while it is not loaded.
+func errorString(lib nvml.Interface, r nvml.Return) string {
 	if r == nvml.ERROR_LIBRARY_NOT_FOUND {
 		return "libnvidia-ml.so.1 was not found"
 	}
@@ -45,8 +45,8 @@ func reason(lib nvml.Interface, r nvml.Return) string {
 }
 
 // describe leaves out what the device does not tell.
-func describe(d nvml.Device, number int, root string) GPU {
-	g := GPU{Number: number, NUMA: -1}
+func describe(d nvml.Device, index int, root string) GPU {
+	g := GPU{Index: index, NUMA: -1}
 	g.Name, _ = d.GetName()
 	if m, r := d.GetMemoryInfo(); r == nvml.SUCCESS {
 		g.Memory = int64(m.Total)

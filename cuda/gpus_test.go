@@ -35,7 +35,7 @@ func TestGPUs(t *testing.T) {
 	if err != nil || len(list) != 8 {
 		t.Fatalf("%d GPUs, %v", len(list), err)
 	}
-	want := GPU{Number: 1, Name: "Mock NVIDIA A100-SXM4-40GB", Memory: list[1].Memory, PCI: "0000:08:00.0", NUMA: 3, NVLinks: 12}
+	want := GPU{Index: 1, Name: "Mock NVIDIA A100-SXM4-40GB", Memory: list[1].Memory, PCI: "0000:08:00.0", NUMA: 3, NVLinks: 12}
 	if list[1] != want || want.Memory < 39<<30 || list[0].NUMA != -1 {
 		t.Errorf("%+v, want %+v", list[:2], want)
 	}

@@ -22,9 +22,9 @@ type stream struct {
 	failed  atomic.Pointer[error]
 
 	// The thread's.
-	s       cu.Stream
-	awaited []mark
-	spare   []cu.Event
+	s          cu.Stream
+	pending    []mark
+	freeEvents []cu.Event
 }
 
 // mark is an event behind what was posted before it.
@@ -33,7 +33,7 @@ type mark struct {
 	number uint64
 }
 
-func (d *device) Stream() (reduce.Stream, error) {
+func (d *device) NewStream() (reduce.Stream, error) {
 	s := &stream{d: d}
 	err := d.do("cuStreamCreate", func() (err error) {
 		if s.s, err = cu.MakeStream(cu.NonBlocking); err == nil {
@@ -53,7 +53,7 @@ func (s *stream) post(call string, f func() error) {
 		if s.failed.Load() != nil {
 			return
 		}
-		if s.flush(bySelf) {
+		if s.flush(scopeOwner) {
 			if err := f(); err != nil {
 				s.fail(call, err)
 			}
@@ -67,7 +67,7 @@ func (s *stream) post(call string, f func() error) {
 // flush makes what network cards have written visible, if it is not, and says whether that has
 // not failed.
 func (s *stream) flush(to scope) bool {
-	if s.d.seen >= to {
+	if s.d.visible >= to {
 		return true
 	}
 	err := flush(to)
@@ -78,7 +78,7 @@ func (s *stream) flush(to scope) bool {
 }
 
 func (s *stream) fail(call string, err error) {
-	err = s.d.explain(call, err)
+	err = s.d.wrapError(call, err)
 	s.failed.CompareAndSwap(nil, &err)
 }
 
@@ -111,16 +111,16 @@ func (s *stream) Mark() (uint64, error) {
 	s.marks++
 	n := s.marks
 	s.post("cuEventRecord", func() (err error) {
-		if !s.flush(byAll) {
+		if !s.flush(scopeAllDevices) {
 			return nil // it was reported
 		}
 		var e cu.Event
-		if k := len(s.spare); k > 0 {
-			e, s.spare = s.spare[k-1], s.spare[:k-1]
+		if k := len(s.freeEvents); k > 0 {
+			e, s.freeEvents = s.freeEvents[k-1], s.freeEvents[:k-1]
 		} else if e, err = cu.MakeEvent(cu.DisableTiming); err != nil {
 			return err
 		}
-		s.awaited = append(s.awaited, mark{e, n})
+		s.pending = append(s.pending, mark{e, n})
 		return e.Record(s.s)
 	})
 	return n, nil
@@ -132,18 +132,18 @@ func (s *stream) Record(e reduce.Event) error {
 	if err != nil {
 		return err
 	}
-	err = s.d.do("cuEventRecord", func() error { return record(event, s.s) })
-	if _, failed := s.Reached(); failed != nil { // the event would say that all was well
+	err = s.d.do("cuEventRecord", func() error { return recordEvent(event, s.s) })
+	if _, failed := s.Completed(); failed != nil { // the event would say that all was well
 		return failed
 	}
 	return err
 }
 
-// look takes account of the events that have come to pass, on the device's thread, and
+// poll takes account of the events that have come to pass, on the device's thread, and
 // says whether others are awaited.
-func (s *stream) look() bool {
-	for len(s.awaited) > 0 && s.failed.Load() == nil {
-		m := s.awaited[0]
+func (s *stream) poll() bool {
+	for len(s.pending) > 0 && s.failed.Load() == nil {
+		m := s.pending[0]
 		err := m.event.Query()
 		if err == cu.NotReady {
 			return true
@@ -152,14 +152,14 @@ func (s *stream) look() bool {
 			s.fail("cuEventQuery", err)
 			return false
 		}
-		s.awaited = append(s.awaited[:0], s.awaited[1:]...)
-		s.spare = append(s.spare, m.event)
+		s.pending = append(s.pending[:0], s.pending[1:]...)
+		s.freeEvents = append(s.freeEvents, m.event)
 		s.reached.Store(m.number)
 	}
 	return false
 }
 
-func (s *stream) Reached() (uint64, error) {
+func (s *stream) Completed() (uint64, error) {
 	if err := s.failed.Load(); err != nil {
 		return s.reached.Load(), *err
 	}
@@ -168,13 +168,13 @@ func (s *stream) Reached() (uint64, error) {
 
 func (s *stream) Close() error {
 	return s.d.do("cuStreamDestroy", func() error {
-		s.d.forget(s)
+		s.d.removeStream(s)
 		_ = s.s.Synchronize() // its error has been reported
-		for _, m := range s.awaited {
-			s.spare = append(s.spare, m.event)
+		for _, m := range s.pending {
+			s.freeEvents = append(s.freeEvents, m.event)
 		}
-		for i := range s.spare {
-			_ = cu.DestroyEvent(&s.spare[i])
+		for i := range s.freeEvents {
+			_ = cu.DestroyEvent(&s.freeEvents[i])
 		}
 		err := s.s.Destroy()
 		if s.failed.Load() != nil {

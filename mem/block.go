@@ -35,16 +35,16 @@ func AllocWith(n int, o AllocOptions) (*Block, error) {
 	if n < 0 || n > math.MaxInt-page {
 		return nil, fmt.Errorf("mem: block of %d bytes: size out of range", n)
 	}
-	whole := max(page, (n+page-1)/page*page)
-	if err := CheckRoom(whole); err != nil {
-		return nil, fmt.Errorf("mem: block of %v: %w", size(n), err)
+	mapped := max(page, (n+page-1)/page*page)
+	if err := CheckAvailable(mapped); err != nil {
+		return nil, fmt.Errorf("mem: block of %v: %w", byteSize(n), err)
 	}
-	pages, err := mapPages(whole)
+	pages, err := mapPages(mapped)
 	if err != nil {
 		return nil, fmt.Errorf("mem: map block of %v: %w; ask for less, or raise the limits on "+
-			"address space (ulimit -v, vm.overcommit_memory)", size(n), err)
+			"address space (ulimit -v, vm.overcommit_memory)", byteSize(n), err)
 	}
-	if o.HugePages && whole >= hugePage {
+	if o.HugePages && mapped >= hugePage {
 		adviseHuge(pages)
 	}
 	return &Block{pages: pages, n: n}, nil
@@ -57,7 +57,7 @@ func (b *Block) Memory() Memory {
 	}
 	m := Memory{b: b.pages[:b.n:b.n]}
 	if b.pinned {
-		m.home = pinned
+		m.loc = pinned
 	}
 	return m
 }
@@ -84,7 +84,7 @@ func (b *Block) Close() error {
 		return errors.New("mem: close block: already closed")
 	}
 	if err := unmapPages(b.pages); err != nil {
-		return fmt.Errorf("mem: unmap block of %v: %w", size(b.n), err)
+		return fmt.Errorf("mem: unmap block of %v: %w", byteSize(b.n), err)
 	}
 	b.pages = nil
 	return nil

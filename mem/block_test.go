@@ -45,7 +45,7 @@ func TestBlockCloseTwice(t *testing.T) {
 	assert.Zero(t, b.Memory().Len(), "a closed block still has bytes")
 }
 
-func TestAllocRefusesWithSizeAndRemedy(t *testing.T) {
+func TestAllocErrors(t *testing.T) {
 	for _, n := range []int{-1, math.MaxInt} {
 		_, err := mem.Alloc(n)
 		assert.ErrorContains(t, err, "out of range", "Alloc(%d)", n)

@@ -2,7 +2,7 @@ package mem
 
 import "math/bits"
 
-// buddies divides a power of two of units into runs of a power of two by the
+// buddyAllocator divides a power of two of units into runs of a power of two by the
 // buddy system (Knowlton 1965): a free run is halved until it fits, and two
 // free halves of one run become that run again.
 //
@@ -11,22 +11,22 @@ import "math/bits"
 // than the order (the log2 of the units) of the largest free run within it, and
 // 0 when nothing within it is free. What lies below a run that is handed out is
 // not looked at and so stays as it was: free.
-type buddies struct {
+type buddyAllocator struct {
 	largest []uint8
 	order   int // of the whole
 }
 
-// newBuddies returns 1<<order free units.
-func newBuddies(order int) buddies {
-	b := buddies{largest: make([]uint8, 2<<order), order: order}
+// newBuddyAllocator returns 1<<order free units.
+func newBuddyAllocator(order int) buddyAllocator {
+	b := buddyAllocator{largest: make([]uint8, 2<<order), order: order}
 	for i := 1; i < len(b.largest); i++ {
 		b.largest[i] = uint8(order + 2 - bits.Len(uint(i)))
 	}
 	return b
 }
 
-// take hands out 1<<order units and returns the first.
-func (b *buddies) take(order int) (unit int, ok bool) {
+// alloc hands out 1<<order units and returns the first.
+func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	need := uint8(order + 1)
 	if order > b.order || b.largest[1] < need {
 		return 0, false
@@ -44,18 +44,18 @@ func (b *buddies) take(order int) (unit int, ok bool) {
 	return i<<order - 1<<b.order, true
 }
 
-// whole says that all units are free.
-func (b *buddies) whole() bool { return int(b.largest[1]) == b.order+1 }
+// allFree says that all units are free.
+func (b *buddyAllocator) allFree() bool { return int(b.largest[1]) == b.order+1 }
 
-// put takes back the run of 1<<order units that begins at unit.
-func (b *buddies) put(unit, order int) {
+// release takes back the run of 1<<order units that begins at unit.
+func (b *buddyAllocator) release(unit, order int) {
 	i := (1<<b.order + unit) >> order
 	b.largest[i] = uint8(order + 1)
 	b.update(i)
 }
 
 // update makes the nodes above i right after i has changed.
-func (b *buddies) update(i int) {
+func (b *buddyAllocator) update(i int) {
 	for i > 1 {
 		i /= 2
 		left, right := b.largest[2*i], b.largest[2*i+1]

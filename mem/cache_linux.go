@@ -5,8 +5,8 @@ import (
 	"os"
 )
 
-// lastCache asks the kernel; 0 if it does not say.
-func lastCache() (size int) {
+// lastLevelCacheSize asks the kernel; 0 if it does not say.
+func lastLevelCacheSize() (size int) {
 	for level := 0; ; level++ {
 		text, err := os.ReadFile(fmt.Sprintf("/sys/devices/system/cpu/cpu0/cache/index%d/size", level))
 		if err != nil {

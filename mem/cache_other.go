@@ -2,4 +2,4 @@
 
 package mem
 
-func lastCache() int { return 0 }
+func lastLevelCacheSize() int { return 0 }

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestLastCache(t *testing.T) {
-	n := LastCache()
+func TestLastLevelCacheSize(t *testing.T) {
+	n := LastLevelCacheSize()
 	assert.True(t, n >= 64<<10 && n < 1<<36, "a last-level cache of %d bytes", n)
 }

@@ -32,7 +32,7 @@ func lowerMemlock(t *testing.T, n uint64) {
 	}
 }
 
-func TestPoolCarriesOnUnpinned(t *testing.T) {
+func TestPoolFallsBackToUnpinned(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{})
 	s, err := p.Get(100)
@@ -49,7 +49,7 @@ func TestPoolCarriesOnUnpinned(t *testing.T) {
 	assert.NoError(t, p.Close())
 }
 
-func TestPinAlwaysRefuses(t *testing.T) {
+func TestPinAlwaysFails(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinAlways})
 	if _, err := p.Get(100); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {

@@ -33,18 +33,18 @@ func (k Kind) String() string {
 // a value: copying it copies the description, never the bytes. The zero Memory
 // is empty host memory. Memory does not own what it describes.
 type Memory struct {
-	b    []byte // of a device: its addresses, which nobody here may touch
-	home *home  // nil: ordinary host memory
+	b   []byte    // of a device: its addresses, which nobody here may touch
+	loc *location // nil: ordinary host memory
 }
 
-// home is where a Memory lies. A pointer to it keeps Memory small: collectives of a few
+// location is where a Memory lies. A pointer to it keeps Memory small: collectives of a few
 // bytes copy several.
-type home struct {
+type location struct {
 	kind   Kind
 	device Device
 }
 
-var pinned = &home{kind: Pinned}
+var pinned = &location{kind: Pinned}
 
 // Device is a processor with memory of its own, such as a GPU. What it can do is said
 // elsewhere; here it only says whose memory something is. It is comparable.
@@ -53,14 +53,14 @@ type Device interface {
 	String() string
 }
 
-// Exposer is a Device whose memory others of the machine can be given, such as network cards.
-type Exposer interface {
+// DMABufExporter is a Device whose memory others of the machine can be given, such as network cards.
+type DMABufExporter interface {
 	Device
-	// Expose returns the descriptor of a DMA-BUF (Linux's name for memory that devices share)
+	// ExportDMABuf returns the descriptor of a DMA-BUF (Linux's name for memory that devices share)
 	// that holds m, and the byte at which m begins there. The caller closes it. Without one, -1,
 	// m's addresses may still be registered like the host's, if a module of the kernel
 	// translates them. The error says why there is no way.
-	Expose(m Memory) (fd, off int, err error)
+	ExportDMABuf(m Memory) (fd, off int, err error)
 }
 
 // Bytes describes b as host memory. The bytes stay the caller's.
@@ -68,7 +68,7 @@ func Bytes(b []byte) Memory { return Memory{b: b} }
 
 // Bytes returns the range as a slice without copying; nil for memory of a Device.
 func (m Memory) Bytes() []byte {
-	if m.home != nil && m.home.kind == OnDevice {
+	if m.loc != nil && m.loc.kind == OnDevice {
 		return nil
 	}
 	return m.b
@@ -76,10 +76,10 @@ func (m Memory) Bytes() []byte {
 
 // Device is whose memory m is; nil for the host's.
 func (m Memory) Device() Device {
-	if m.home == nil {
+	if m.loc == nil {
 		return nil
 	}
-	return m.home.device
+	return m.loc.device
 }
 
 // Len is the length of the range in bytes.
@@ -87,14 +87,14 @@ func (m Memory) Len() int { return len(m.b) }
 
 // Kind says where the range lies.
 func (m Memory) Kind() Kind {
-	if m.home == nil {
+	if m.loc == nil {
 		return Host
 	}
-	return m.home.kind
+	return m.loc.kind
 }
 
 // Slice returns the n bytes of m that start at off. Like slicing a Go slice it
 // panics when the range does not lie within m.
 func (m Memory) Slice(off, n int) Memory {
-	return Memory{b: m.b[off : off+n : off+n], home: m.home}
+	return Memory{b: m.b[off : off+n : off+n], loc: m.loc}
 }

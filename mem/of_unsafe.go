@@ -14,7 +14,7 @@ func Of[T any](s []T) Memory {
 
 // At describes n bytes of d's memory, from address on. They stay the caller's.
 func At(d Device, address uintptr, n int) Memory {
-	m := Memory{home: &home{OnDevice, d}}
+	m := Memory{loc: &location{OnDevice, d}}
 	if n > 0 {
 		m.b = unsafe.Slice((*byte)(*(*unsafe.Pointer)(unsafe.Pointer(&address))), n)
 	}

@@ -24,7 +24,7 @@ func pinPages(pages []byte) error {
 	}
 	return fmt.Errorf("mem: mlock of %v: %w; RLIMIT_MEMLOCK allows this process %s; raise it with memlock in "+
 		"/etc/security/limits.conf, LimitMEMLOCK= in the systemd unit, or --ulimit memlock=-1 for a container",
-		size(len(pages)), err, memlockLimit())
+		byteSize(len(pages)), err, memlockLimit())
 }
 
 // memlockLimit is the soft limit on locked memory, in words.
@@ -36,5 +36,5 @@ func memlockLimit() string {
 	if r.Cur > 1<<62 {
 		return "any size"
 	}
-	return size(r.Cur).String()
+	return byteSize(r.Cur).String()
 }

@@ -13,9 +13,9 @@ const (
 	// MaxSlot is the largest slot that a Pool hands out, in bytes. It is also
 	// the size of the largest slabs.
 	MaxSlot = 4 << 20
-	// perSlab is how many slots fit into a slab that is mapped for one, if that is not too large:
+	// slotsPerSlab is how many slots fit into a slab that is mapped for one, if that is not too large:
 	// who needs a byte does not wait for 4 MiB to be pinned.
-	perSlab = 16
+	slotsPerSlab = 16
 	// DefaultPoolLimit is the limit of a Pool that was given none, in bytes.
 	DefaultPoolLimit = 64 << 20
 )
@@ -82,8 +82,8 @@ func (p *Pool) Get(n int) (*Slot, error) {
 		return nil, errors.New("mem: get slot: the pool is closed")
 	}
 	for _, s := range p.slabs {
-		if slot := s.take(n, order); slot != nil {
-			p.stats.took(p.unit << order)
+		if slot := s.alloc(n, order); slot != nil {
+			p.stats.recordGet(p.unit << order)
 			return slot, nil
 		}
 	}
@@ -91,8 +91,8 @@ func (p *Pool) Get(n int) (*Slot, error) {
 	if err != nil {
 		return nil, err
 	}
-	slot := s.take(n, order)
-	p.stats.took(p.unit << order)
+	slot := s.alloc(n, order)
+	p.stats.recordGet(p.unit << order)
 	return slot, nil
 }
 
@@ -111,9 +111,9 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	if left < slot {
 		return nil, fmt.Errorf("mem: no free slot of %v: %w: %v of %v are in use by %d slots; "+
 			"release slots sooner or raise PoolConfig.Limit",
-			size(n), ErrPoolExhausted, size(p.stats.InUse), size(p.config.Limit), p.stats.Slots)
+			byteSize(n), ErrPoolExhausted, byteSize(p.stats.InUse), byteSize(p.config.Limit), p.stats.Slots)
 	}
-	bytes := min(MaxSlot, slot*perSlab, 1<<(bits.Len(uint(left))-1))
+	bytes := min(MaxSlot, slot*slotsPerSlab, 1<<(bits.Len(uint(left))-1))
 	s, err := newSlab(p, bytes, p.unit)
 	if err != nil {
 		return nil, err
@@ -131,7 +131,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 func (p *Pool) trim() {
 	p.slabs = slices.DeleteFunc(p.slabs, func(s *slab) bool {
 		n, pinned := s.memory.Len(), s.memory.Kind() == Pinned
-		if !s.free.whole() || s.block.Close() != nil {
+		if !s.free.allFree() || s.block.Close() != nil {
 			return false
 		}
 		p.stats.Mapped -= n
@@ -158,13 +158,13 @@ func (p *Pool) pin(b *Block) error {
 	return nil
 }
 
-// put takes slot back.
-func (p *Pool) put(slot *Slot) {
+// release takes slot back.
+func (p *Pool) release(slot *Slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	slot.mustBeOut("released twice")
-	slot.slab.put(slot)
-	p.stats.gave(p.unit << slot.order)
+	slot.checkInUse("released twice")
+	slot.slab.release(slot)
+	p.stats.recordRelease(p.unit << slot.order)
 }
 
 // Stats says how the pool stands.
@@ -184,7 +184,7 @@ func (p *Pool) Close() error {
 	}
 	if p.stats.Slots > 0 {
 		return fmt.Errorf("mem: close pool: %d slots of together %v are still out; release them first",
-			p.stats.Slots, size(p.stats.InUse))
+			p.stats.Slots, byteSize(p.stats.InUse))
 	}
 	var err error
 	for _, s := range p.slabs {

@@ -38,7 +38,7 @@ func playScript(t *testing.T, script []byte) {
 	for i, b := range script {
 		if b%2 == 1 && len(live) > 0 {
 			k := int(b/2) % len(live)
-			live[k].giveBack(t)
+			live[k].release(t)
 			live[k] = live[len(live)-1]
 			live = live[:len(live)-1]
 		} else if s, err := p.Get(scriptSize(b, i)); err == nil {
@@ -52,7 +52,7 @@ func playScript(t *testing.T, script []byte) {
 		}
 	}
 	for _, h := range live {
-		h.giveBack(t)
+		h.release(t)
 	}
 	get(t, p, mem.MaxSlot).Release() // all halves are whole again
 	assert.NoError(t, p.Close())
@@ -76,8 +76,8 @@ func hold(t *testing.T, live []held, s *mem.Slot, mark byte) held {
 	return held{s, mark}
 }
 
-// giveBack releases the slot after a look at its marks.
-func (h held) giveBack(t *testing.T) {
+// release releases the slot after a look at its marks.
+func (h held) release(t *testing.T) {
 	b := h.slot.Bytes()
 	if b[0] != h.mark || b[len(b)-1] != h.mark {
 		t.Fatalf("slot [%d,+%d) lost what was written to it", h.slot.Offset(), len(b))

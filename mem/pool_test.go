@@ -21,16 +21,16 @@ func get(t testing.TB, p *mem.Pool, n int) *mem.Slot {
 	return s
 }
 
-func TestSlotHasExactlyWhatWasAskedFor(t *testing.T) {
+func TestSlotSize(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	page := os.Getpagesize()
-	for n, takes := range map[int]int{0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot} {
+	for n, rounded := range map[int]int{0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot} {
 		s := get(t, p, n)
 		if s.Memory().Len() != n || cap(s.Bytes()) != n {
 			t.Errorf("slot of %d: %d bytes, capacity %d", n, s.Memory().Len(), cap(s.Bytes()))
 		}
-		if st := p.Stats(); st.InUse != takes || st.Slots != 1 {
-			t.Errorf("slot of %d takes %d bytes, want %d", n, st.InUse, takes)
+		if st := p.Stats(); st.InUse != rounded || st.Slots != 1 {
+			t.Errorf("slot of %d takes %d bytes, want %d", n, st.InUse, rounded)
 		}
 		if n > 0 {
 			if off, ok := mem.Contains(s.Slab(), s.Memory()); !ok || off != s.Offset() || !aligned(s.Memory()) {
@@ -44,7 +44,7 @@ func TestSlotHasExactlyWhatWasAskedFor(t *testing.T) {
 	}
 }
 
-func TestGetRefusesSizes(t *testing.T) {
+func TestGetRejectsInvalidSizes(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{})
 	for _, n := range []int{-1, mem.MaxSlot + 1} {
 		if _, err := p.Get(n); err == nil || errors.Is(err, mem.ErrPoolExhausted) {
@@ -75,7 +75,7 @@ func TestLimit(t *testing.T) {
 	assert.NoError(t, p.Close())
 }
 
-func TestGetSparesWholeRuns(t *testing.T) {
+func TestGetAvoidsFragmentation(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Limit: mem.MaxSlot, Pin: mem.PinNever})
 	var quarters [4]*mem.Slot
 	for i := range quarters {
@@ -116,7 +116,7 @@ func TestMisusePanics(t *testing.T) {
 	}
 }
 
-func TestPoolCloseNamesLeaks(t *testing.T) {
+func TestPoolCloseReportsLeaks(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	a, b := get(t, p, 1), get(t, p, 1<<20)
 	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots out")
@@ -142,7 +142,7 @@ func TestGetAndReleaseDoNotAllocate(t *testing.T) {
 	assert.Zero(t, n)
 }
 
-func TestManyGoroutinesShareAPool(t *testing.T) {
+func TestPoolConcurrentUse(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Limit: mem.MaxSlot, Pin: mem.PinNever})
 	var wg sync.WaitGroup
 	for id := range 8 {

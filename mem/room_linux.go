@@ -9,19 +9,19 @@ import (
 	"strings"
 )
 
-// roomHere is the least that the machine and the process's cgroups have left.
-func roomHere() (r room, known bool) { return roomBelow("/") }
+// available is the least that the machine and the process's cgroups have left.
+func available() (r availability, known bool) { return availableUnder("/") }
 
-// roomBelow is roomHere, with the system's files below root.
-func roomBelow(root string) (r room, known bool) {
+// availableUnder is roomHere, with the system's files below root.
+func availableUnder(root string) (r availability, known bool) {
 	r.left = math.MaxInt
-	if kib, ok := numberOf(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
-		r = room{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "end other programs"}
+	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
+		r = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "end other programs"}
 	}
 	for _, h := range hierarchies(root) {
 		for dir := h.dir; len(dir) >= len(h.top); dir = filepath.Dir(dir) {
-			if of, ok := h.room(dir); ok && of.left < r.left {
-				r = of
+			if level, ok := h.available(dir); ok && level.left < r.left {
+				r = level
 			}
 		}
 	}
@@ -55,12 +55,12 @@ func hierarchies(root string) (hs []hierarchy) {
 	mounts, _ := os.ReadFile(filepath.Join(root, "proc/self/mountinfo"))
 	for line := range strings.Lines(string(mounts)) {
 		// 35 31 0:32 /what/of/it /where rw,relatime - cgroup cgroup rw,memory
-		where, what, _ := strings.Cut(line, " - ")
-		at, kind := strings.Fields(where), strings.Fields(what)
-		if len(at) < 5 || len(kind) < 3 {
+		before, after, _ := strings.Cut(line, " - ")
+		mount, kind := strings.Fields(before), strings.Fields(after)
+		if len(mount) < 5 || len(kind) < 3 {
 			continue
 		}
-		h := hierarchy{root: root, top: filepath.Join(root, at[4])}
+		h := hierarchy{root: root, top: filepath.Join(root, mount[4])}
 		switch {
 		case kind[0] == "cgroup2":
 			h.layout = &cgroup2
@@ -70,7 +70,7 @@ func hierarchies(root string) (hs []hierarchy) {
 			continue
 		}
 		h.dir = h.top
-		if inside, err := filepath.Rel(at[3], h.groupIn(string(groups))); err == nil && filepath.IsLocal(inside) {
+		if inside, err := filepath.Rel(mount[3], h.cgroupPath(string(groups))); err == nil && filepath.IsLocal(inside) {
 			h.dir = filepath.Join(h.top, inside)
 		}
 		hs = append(hs, h)
@@ -78,8 +78,8 @@ func hierarchies(root string) (hs []hierarchy) {
 	return hs
 }
 
-// groupIn finds this process's group in /proc/self/cgroup.
-func (l *layout) groupIn(groups string) string {
+// cgroupPath finds this process's group in /proc/self/cgroup.
+func (l *layout) cgroupPath(groups string) string {
 	for line := range strings.Lines(groups) { // 4:memory:/group, or 0::/group
 		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
 		if len(f) == 3 && (l == &cgroup2 && f[0] == "0" || l == &cgroup1 && strings.Contains(","+f[1]+",", ",memory,")) {
@@ -89,25 +89,25 @@ func (l *layout) groupIn(groups string) string {
 	return "/"
 }
 
-// room is what a level has left; ok is false where it has no limit.
-func (h *hierarchy) room(dir string) (r room, ok bool) {
+// available is what a level has left; ok is false where it has no limit.
+func (h *hierarchy) available(dir string) (r availability, ok bool) {
 	file := filepath.Join(dir, h.limit)
-	limit, limited := numberOf(file, "")
-	used, known := numberOf(filepath.Join(dir, h.used), "")
+	limit, limited := readNumber(file, "")
+	used, known := readNumber(filepath.Join(dir, h.used), "")
 	if !limited || !known || uint64(limit) > 1<<60 { // version 1 writes a large number for none
 		return r, false
 	}
 	for _, name := range h.cached {
-		n, _ := numberOf(filepath.Join(dir, "memory.stat"), name+" ")
+		n, _ := readNumber(filepath.Join(dir, "memory.stat"), name+" ")
 		used -= n
 	}
 	file = "/" + strings.TrimPrefix(strings.TrimPrefix(file, h.root), "/")
-	return room{max(0, limit-used), fmt.Sprintf("the %v that %s allows", size(limit), file),
+	return availability{max(0, limit-used), fmt.Sprintf("the %v that %s allows", byteSize(limit), file),
 		"raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)"}, true
 }
 
-// numberOf reads the number that follows label at the beginning of a line of a file.
-func numberOf(file, label string) (n int, ok bool) {
+// readNumber reads the number that follows label at the beginning of a line of a file.
+func readNumber(file, label string) (n int, ok bool) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return 0, false

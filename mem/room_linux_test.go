@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRoom: the tightest limit counts, on whatever level it is, without what only caches files.
-func TestRoom(t *testing.T) {
+// TestAvailable: the tightest limit counts, on whatever level it is, without what only caches files.
+func TestAvailable(t *testing.T) {
 	const meminfo, gib = "MemTotal: 9000000 kB\nMemAvailable: 8388608 kB\n", 1 << 30
 	const v1 = "31 22 0:28 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n35 31 0:32 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n"
 	const v2 = "31 22 0:28 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n"
@@ -45,7 +45,7 @@ func TestRoom(t *testing.T) {
 			for name, text := range c.files {
 				require.NoError(t, errors.Join(os.MkdirAll(filepath.Dir(filepath.Join(root, name)), 0o755), os.WriteFile(filepath.Join(root, name), []byte(text), 0o644)))
 			}
-			r, known := roomBelow(root)
+			r, known := availableUnder(root)
 			if known != (c.limit != "") || known && r.left != c.left || !strings.Contains(r.limit, c.limit) || strings.Contains(r.limit, root) {
 				t.Errorf("%d bytes left of %q (known: %t), want %d of %q", r.left, r.limit, known, c.left, c.limit)
 			}
@@ -53,10 +53,10 @@ func TestRoom(t *testing.T) {
 	}
 }
 
-// TestAllocBeyondRoom: more than there is gets an error that names the limit, and not a process
+// TestAllocExceedsAvailable: more than there is gets an error that names the limit, and not a process
 // that is killed when it touches the memory.
-func TestAllocBeyondRoom(t *testing.T) {
-	r, known := roomHere()
+func TestAllocExceedsAvailable(t *testing.T) {
+	r, known := available()
 	if !known {
 		t.Skip("this machine does not say how much memory it has")
 	}

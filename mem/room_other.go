@@ -2,5 +2,5 @@
 
 package mem
 
-// roomHere does not know.
-func roomHere() (r room, known bool) { return room{}, false }
+// available does not know.
+func available() (r availability, known bool) { return availability{}, false }

@@ -2,11 +2,11 @@ package mem
 
 import "fmt"
 
-// size is a number of bytes that prints in the largest unit that divides it.
-type size int
+// byteSize is a number of bytes that prints in the largest unit that divides it.
+type byteSize int
 
 // String returns s as in "64 MiB" or "1000 bytes".
-func (s size) String() string {
+func (s byteSize) String() string {
 	switch {
 	case s != 0 && s%(1<<30) == 0:
 		return fmt.Sprintf("%d GiB", int(s>>30))

@@ -8,7 +8,7 @@ type slab struct {
 	block  *Block
 	memory Memory
 	unit   int // bytes
-	free   buddies
+	free   buddyAllocator
 	slots  []Slot // slots[i] is the slot that begins at unit i
 }
 
@@ -19,7 +19,7 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 		return nil, err
 	}
 	s := &slab{pool: p, block: block, unit: unit}
-	s.free = newBuddies(bits.Len(uint(n/unit)) - 1)
+	s.free = newBuddyAllocator(bits.Len(uint(n/unit)) - 1)
 	s.slots = make([]Slot, n/unit)
 	for i := range s.slots {
 		s.slots[i].slab, s.slots[i].off = s, i*unit
@@ -27,19 +27,19 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 	return s, nil
 }
 
-// take returns a slot of unit<<order bytes of which the holder sees n, or nil.
-func (s *slab) take(n, order int) *Slot {
-	i, ok := s.free.take(order)
+// alloc returns a slot of unit<<order bytes of which the holder sees n, or nil.
+func (s *slab) alloc(n, order int) *Slot {
+	i, ok := s.free.alloc(order)
 	if !ok {
 		return nil
 	}
 	slot := &s.slots[i]
-	slot.n, slot.order, slot.out = n, order, true
+	slot.n, slot.order, slot.inUse = n, order, true
 	return slot
 }
 
-// put takes slot back.
-func (s *slab) put(slot *Slot) {
-	slot.out = false
-	s.free.put(slot.off/s.unit, slot.order)
+// release takes slot back.
+func (s *slab) release(slot *Slot) {
+	slot.inUse = false
+	s.free.release(slot.off/s.unit, slot.order)
 }

@@ -12,12 +12,12 @@ type Slot struct {
 	off   int // within the slab
 	n     int // as asked for; at most unit<<order
 	order int
-	out   bool
+	inUse bool
 }
 
 // Memory describes the slot's bytes, as many as Get was asked for.
 func (s *Slot) Memory() Memory {
-	s.mustBeOut("used after its release")
+	s.checkInUse("used after its release")
 	return s.slab.memory.Slice(s.off, s.n)
 }
 
@@ -27,22 +27,22 @@ func (s *Slot) Bytes() []byte { return s.Memory().Bytes() }
 // Slab describes the memory of which the slot is a part. A slab stays where it
 // is until the pool is closed, so it needs to be registered only once.
 func (s *Slot) Slab() Memory {
-	s.mustBeOut("used after its release")
+	s.checkInUse("used after its release")
 	return s.slab.memory
 }
 
 // Offset is where in its slab the slot begins, in bytes.
 func (s *Slot) Offset() int {
-	s.mustBeOut("used after its release")
+	s.checkInUse("used after its release")
 	return s.off
 }
 
 // Release gives the slot back to its pool. Any goroutine may call it, once.
-func (s *Slot) Release() { s.slab.pool.put(s) }
+func (s *Slot) Release() { s.slab.pool.release(s) }
 
-// mustBeOut panics, with what the holder did wrong, when nobody holds s.
-func (s *Slot) mustBeOut(wrong string) {
-	if !s.out {
-		panic("mem: slot " + wrong)
+// checkInUse panics, with what the holder did wrong, when nobody holds s.
+func (s *Slot) checkInUse(misuse string) {
+	if !s.inUse {
+		panic("mem: slot " + misuse)
 	}
 }

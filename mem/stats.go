@@ -15,15 +15,15 @@ type Stats struct {
 	PinError error
 }
 
-// took counts a slot of n bytes that went out.
-func (s *Stats) took(n int) {
+// recordGet counts a slot of n bytes that went out.
+func (s *Stats) recordGet(n int) {
 	s.Slots++
 	s.InUse += n
 	s.Peak = max(s.Peak, s.InUse)
 }
 
-// gave counts a slot of n bytes that came back.
-func (s *Stats) gave(n int) {
+// recordRelease counts a slot of n bytes that came back.
+func (s *Stats) recordRelease(n int) {
 	s.Slots--
 	s.InUse -= n
 }

@@ -106,7 +106,7 @@ func (d *devices) awaitEvent(ctx context.Context, j *Job) error {
 	defer d.r.stop.Await(-1)
 	dev, _, err := d.DeviceOf(j)
 	for start, passed := time.Now(), false; err == nil && !passed; {
-		if passed, err = dev.Passed(j.After); err == nil && !passed {
+		if passed, err = dev.QueryEvent(j.After); err == nil && !passed {
 			err = d.r.stop.Err(ctx)
 		}
 		if time.Since(start) > transport.LookFor {
@@ -221,7 +221,7 @@ func adds(j *Job) bool {
 	if j.Wire != nil && j.Wire.To == reduce.Int128 {
 		return false
 	}
-	return j.Fold == nil || slices.Contains(reduce.Ops(), j.Fold.Op().Plain())
+	return j.Fold == nil || slices.Contains(reduce.Ops(), j.Fold.Op().Base())
 }
 
 // passesHost says once that messages do, because of err.

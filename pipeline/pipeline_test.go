@@ -98,7 +98,7 @@ func (r *rig) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]floa
 	for rank := range plan.Ranks {
 		wg.Go(func() {
 			p, err1 := program.Compile(plan.Rule(), rank)
-			fold, err2 := op.Fold(reduce.Float32)
+			fold, err2 := op.Reducer(reduce.Float32)
 			if err := errors.Join(err1, err2); err != nil {
 				errs[rank] = err
 				return
@@ -120,7 +120,7 @@ func (r *rig) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]floa
 }
 
 // newJob is a collective on float32 numbers.
-func newJob(p *program.Program, fold *reduce.Fold, count int, src, dst transport.MemoryRegion) *pipeline.Job {
+func newJob(p *program.Program, fold *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
 	j := &pipeline.Job{Program: p, Layout: p.Rule.Layout(4, count), Seq: 1, Fold: fold, Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst}}
 	if !p.Rule.Collective.Reduces() {
 		j.Fold = nil
@@ -382,7 +382,7 @@ func TestAbortEndsRun(t *testing.T) {
 	require.NoError(t, err)
 	x, err := r.trs[0].Register(mem.Of(make([]float32, 10)))
 	require.NoError(t, err)
-	fold, _ := reduce.Sum.Fold(reduce.Float32)
+	fold, _ := reduce.Sum.Reducer(reduce.Float32)
 	failed := make(chan error, 1)
 	go func() { // rank 1 never comes
 		failed <- r.runners[0].Run(t.Context(), newJob(p, fold, 10, x, x))

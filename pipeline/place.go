@@ -56,7 +56,7 @@ func unitTag(chunk, window, u int) uint32 {
 }
 
 // fold is what adds elements of the type in which they travel.
-func (l *loop) fold() *reduce.Fold {
+func (l *loop) fold() *reduce.Reducer {
 	if l.job.Wire != nil {
 		return l.job.Wire.Job.Fold
 	}

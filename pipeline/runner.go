@@ -124,7 +124,7 @@ func (r *Runner) OwnerOf(address uintptr) int {
 func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			err = reduce.Panicked(v)
+			err = reduce.RecoveredError(v)
 		}
 	}()
 	if err := r.stop.Raised(); err != nil {

@@ -120,7 +120,7 @@ func (s *stage) turn(rank int) string {
 // actor is one rank: its loop, and the transport and stream that this uses.
 type actor struct {
 	transport.Transport
-	reduce.Processor
+	reduce.HostStream
 	stage *stage
 	rank  int
 	loop  *loop
@@ -137,7 +137,7 @@ func newActor(t *testing.T, s *stage, rule *schedule.Rule, rank, numbers int, c 
 	}
 	p, err := program.Compile(rule, rank)
 	require.NoError(t, err)
-	fold, err := reduce.Sum.Fold(reduce.Float32)
+	fold, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
 	buffer := job.Buffer{Region: &region{"result", mem.Of(a.data)}}
 	a.job = &Job{Program: p, Layout: rule.Layout(4, numbers), Fold: fold, Seq: 1, Source: buffer, Result: buffer}
@@ -205,8 +205,8 @@ func (a *actor) place(m mem.Memory) string {
 	return "other memory"
 }
 
-// Fold is what the processor does.
-func (a *actor) Fold(f *reduce.Fold, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+// Reduce is what the processor does.
+func (a *actor) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	var names []string
 	for _, x := range xs {
 		names = append(names, a.place(x))
@@ -216,7 +216,7 @@ func (a *actor) Fold(f *reduce.Fold, dst mem.Memory, ranks int, xs ...mem.Memory
 		end = fmt.Sprintf(", which has the contributions of all %d ranks", ranks)
 	}
 	fmt.Fprintf(&a.log, "  adds %s into %s%s\n", strings.Join(names, " and "), a.place(dst), end)
-	return a.Processor.Fold(f, dst, ranks, xs...)
+	return a.HostStream.Reduce(f, dst, ranks, xs...)
 }
 
 // end is one rank's end of a connection.

@@ -183,7 +183,7 @@ func (r *teamRig) member(ctx context.Context, rank int, push, pull schedule.Plan
 	}
 	defer d.Close()
 	defer s.Close()
-	fold, _ := reduce.Sum.Fold(reduce.Float32)
+	fold, _ := reduce.Sum.Reducer(reduce.Float32)
 	for i := range times {
 		copy(src, reducetest.Noise(rank*1000+i, nsrc))
 		j := newJob(p1, fold, count, s, d)

@@ -1,48 +1,48 @@
 package reduce
 
 const (
-	// block is what assembly counts in, in bytes.
-	block = 64
-	// shortEnd is how many bytes behind the last block plain Go adds faster than an assembler copies them.
-	shortEnd = 8
+	// blockSize is what assembly counts in, in bytes.
+	blockSize = 64
+	// maxScalarTail is how many bytes behind the last block plain Go adds faster than an assembler copies them.
+	maxScalarTail = 8
 )
 
-// assembler sums contributions in assembly, with accumulators that are registers.
-type assembler struct {
-	fold     folding
+// simdSum sums contributions in assembly, with accumulators that are registers.
+type simdSum struct {
+	sum      sumFunc
 	operands []*byte
-	ends     [][block]byte // of the operands, where they are no whole block
+	tails    [][blockSize]byte // of the operands, where they are no whole block
 }
 
-// folding adds count operands of n bytes, a multiple of block, and divides by ranks if that is not 0. dst may be an operand.
-type folding func(dst *byte, operands **byte, count, n, ranks int)
+// sumFunc adds count operands of n bytes, a multiple of block, and divides by ranks if that is not 0. dst may be an operand.
+type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 
 // run is Fold.Into.
-func (a *assembler) run(dst []byte, ranks int, xs [][]byte) {
-	n := len(dst) &^ (block - 1)
+func (a *simdSum) run(dst []byte, ranks int, xs [][]byte) {
+	n := len(dst) &^ (blockSize - 1)
 	if n > 0 {
 		a.operands = a.operands[:0]
 		for _, x := range xs {
 			a.operands = append(a.operands, &x[0])
 		}
-		a.fold(&dst[0], &a.operands[0], len(xs), n, ranks)
+		a.sum(&dst[0], &a.operands[0], len(xs), n, ranks)
 	}
 	if n < len(dst) {
-		a.end(dst[n:], n, ranks, xs)
+		a.tail(dst[n:], n, ranks, xs)
 	}
 	clear(a.operands) // they are the caller's
 }
 
-// end does what is shorter than a block, from byte at on. It copies the operands to where a block can be read and written.
-func (a *assembler) end(dst []byte, at, ranks int, xs [][]byte) {
-	for len(a.ends) < len(xs) {
-		a.ends = append(a.ends, [block]byte{})
+// tail does what is shorter than a block, from byte at on. It copies the operands to where a block can be read and written.
+func (a *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
+	for len(a.tails) < len(xs) {
+		a.tails = append(a.tails, [blockSize]byte{})
 	}
 	a.operands = a.operands[:0]
 	for i, x := range xs {
-		copy(a.ends[i][:], x[at:])
-		a.operands = append(a.operands, &a.ends[i][0])
+		copy(a.tails[i][:], x[off:])
+		a.operands = append(a.operands, &a.tails[i][0])
 	}
-	a.fold(&a.ends[0][0], &a.operands[0], len(xs), block, ranks)
-	copy(dst, a.ends[0][:])
+	a.sum(&a.tails[0][0], &a.operands[0], len(xs), blockSize, ranks)
+	copy(dst, a.tails[0][:])
 }

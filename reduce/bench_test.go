@@ -45,10 +45,10 @@ func BenchmarkSumFloat32(b *testing.B) {
 	}
 }
 
-// BenchmarkFold combines 2 and 4 operands of 16 KiB and 1 MiB beside what kernels of two do. Its MB/s count the bytes of the result.
-func BenchmarkFold(b *testing.B) {
+// BenchmarkReducer combines 2 and 4 operands of 16 KiB and 1 MiB beside what kernels of two do. Its MB/s count the bytes of the result.
+func BenchmarkReducer(b *testing.B) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Float32} {
-		f, _ := reduce.Sum.Fold(typ)
+		f, _ := reduce.Sum.Reducer(typ)
 		k, _ := reduce.Sum.Kernel(typ)
 		for _, size := range []int{16 << 10, 1 << 20} {
 			for _, count := range []int{2, 4} {
@@ -65,7 +65,7 @@ func BenchmarkFold(b *testing.B) {
 						}
 					})
 				}
-				run("fold", func() { f.Into(dst, 0, xs...) })
+				run("fold", func() { f.Reduce(dst, 0, xs...) })
 				run("pairs", func() {
 					k(dst, xs[0], xs[1])
 					for _, x := range xs[2:] {

@@ -3,7 +3,7 @@ package reduce
 import "github.com/ringo-ccl/ringo/mem"
 
 // bitwise returns and, or or xor on elements of any type, eight bytes at a time.
-func bitwise(o operation) Kernel {
+func bitwise(o opcode) Kernel {
 	words, bytes := logic[uint64](o), logic[uint8](o)
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
@@ -13,16 +13,16 @@ func bitwise(o operation) Kernel {
 	}
 }
 
-func logic[T uint8 | uint64](o operation) func(dst, a, b []T) {
+func logic[T uint8 | uint64](o opcode) func(dst, a, b []T) {
 	switch o {
-	case and:
+	case opAnd:
 		return func(dst, a, b []T) {
 			a, b = a[:len(dst)], b[:len(dst)]
 			for i := range dst {
 				dst[i] = a[i] & b[i]
 			}
 		}
-	case or:
+	case opOr:
 		return func(dst, a, b []T) {
 			a, b = a[:len(dst)], b[:len(dst)]
 			for i := range dst {

@@ -12,22 +12,22 @@ import (
 // wide one the lower bits remain. dst and src have the same number of elements, at any alignment. dst may be src if the types are
 // the same; else they do not overlap.
 func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
-	if to == from && (factor == 1 || !to.floating()) {
+	if to == from && (factor == 1 || !to.isFloat()) {
 		checkLengths(dst, src, src)
 		copy(dst, src)
 		return
 	}
-	if !to.valid() || !from.valid() || fastest[from][to] == nil || len(dst)/to.Size() != len(src)/from.Size() {
+	if !to.valid() || !from.valid() || converters[from][to] == nil || len(dst)/to.Size() != len(src)/from.Size() {
 		panic(fmt.Sprintf("reduce: conversion of %d bytes of %v to %d of %v", len(src), from, len(dst), to))
 	}
-	fastest[from][to](dst, src, factor)
+	converters[from][to](dst, src, factor)
 }
 
 // converter is Convert for two types.
 type converter func(dst, src []byte, factor float64)
 
-// fastest has what conversions returns last.
-var fastest = func() (all [numTypes][numTypes]converter) {
+// converters has what conversions returns last.
+var converters = func() (all [numTypes][numTypes]converter) {
 	for from := range all {
 		for to := range all[from] {
 			if c := conversions(Type(to), Type(from)); len(c) > 0 {
@@ -49,45 +49,45 @@ func conversions(to, from Type) []converter {
 
 // genericConversions are in plain Go, by the type that they take and the one that they make.
 var genericConversions = [numTypes][numTypes]converter{
-	Int8:   {Int64: resized[int64, int8]},
-	Uint8:  {Int64: resized[int64, uint8]},
-	Int16:  {Int64: resized[int64, int16]},
-	Uint16: {Int64: resized[int64, uint16]},
-	Int32:  {Int64: resized[int64, int32]},
-	Uint32: {Int64: resized[int64, uint32]},
-	Uint64: {Int128: extended[uint64]},
+	Int8:   {Int64: convertInt[int64, int8]},
+	Uint8:  {Int64: convertInt[int64, uint8]},
+	Int16:  {Int64: convertInt[int64, int16]},
+	Uint16: {Int64: convertInt[int64, uint16]},
+	Int32:  {Int64: convertInt[int64, int32]},
+	Uint32: {Int64: convertInt[int64, uint32]},
+	Uint64: {Int128: toInt128[uint64]},
 	Int64: {
-		Int8: resized[int8, int64], Uint8: resized[uint8, int64], Int16: resized[int16, int64], Uint16: resized[uint16, int64],
-		Int32: resized[int32, int64], Uint32: resized[uint32, int64],
-		Int128: extended[int64],
+		Int8: convertInt[int8, int64], Uint8: convertInt[uint8, int64], Int16: convertInt[int16, int64], Uint16: convertInt[uint16, int64],
+		Int32: convertInt[int32, int64], Uint32: convertInt[uint32, int64],
+		Int128: toInt128[int64],
 	},
-	Int128: {Int64: lower[int64], Uint64: lower[uint64]},
+	Int128: {Int64: fromInt128[int64], Uint64: fromInt128[uint64]},
 	F16: {
-		F16:     each(func(x Float16, factor float64) Float16 { return NewFloat16(x.Float32() * float32(factor)) }),
-		Float32: each(func(x Float16, factor float64) float32 { return x.Float32() * float32(factor) }),
-		Float64: each(func(x Float16, factor float64) float64 { return float64(x.Float32()) * factor }),
+		F16:     elementwise(func(x Float16, factor float64) Float16 { return NewFloat16(x.Float32() * float32(factor)) }),
+		Float32: elementwise(func(x Float16, factor float64) float32 { return x.Float32() * float32(factor) }),
+		Float64: elementwise(func(x Float16, factor float64) float64 { return float64(x.Float32()) * factor }),
 	},
 	BF16: {
-		BF16:    each(func(x BFloat16, factor float64) BFloat16 { return NewBFloat16(x.Float32() * float32(factor)) }),
-		Float32: each(func(x BFloat16, factor float64) float32 { return x.Float32() * float32(factor) }),
-		Float64: each(func(x BFloat16, factor float64) float64 { return float64(x.Float32()) * factor }),
+		BF16:    elementwise(func(x BFloat16, factor float64) BFloat16 { return NewBFloat16(x.Float32() * float32(factor)) }),
+		Float32: elementwise(func(x BFloat16, factor float64) float32 { return x.Float32() * float32(factor) }),
+		Float64: elementwise(func(x BFloat16, factor float64) float64 { return float64(x.Float32()) * factor }),
 	},
 	Float32: {
-		F16:     each(func(x float32, factor float64) Float16 { return NewFloat16(x * float32(factor)) }),
-		BF16:    each(func(x float32, factor float64) BFloat16 { return NewBFloat16(x * float32(factor)) }),
-		Float32: scaled[float32, float32, float32],
-		Float64: scaled[float64, float32, float64],
+		F16:     elementwise(func(x float32, factor float64) Float16 { return NewFloat16(x * float32(factor)) }),
+		BF16:    elementwise(func(x float32, factor float64) BFloat16 { return NewBFloat16(x * float32(factor)) }),
+		Float32: convertFloat[float32, float32, float32],
+		Float64: convertFloat[float64, float32, float64],
 	},
 	Float64: {
-		F16:     each(func(x, factor float64) Float16 { return NewFloat16(odd(x * factor)) }),
-		BF16:    each(func(x, factor float64) BFloat16 { return NewBFloat16(odd(x * factor)) }),
-		Float32: scaled[float32, float64, float64],
-		Float64: scaled[float64, float64, float64],
+		F16:     elementwise(func(x, factor float64) Float16 { return NewFloat16(roundToOdd(x * factor)) }),
+		BF16:    elementwise(func(x, factor float64) BFloat16 { return NewBFloat16(roundToOdd(x * factor)) }),
+		Float32: convertFloat[float32, float64, float64],
+		Float64: convertFloat[float64, float64, float64],
 	},
 }
 
-// each makes a converter of a function for one element.
-func each[To, From Number](f func(x From, factor float64) To) converter {
+// elementwise makes a converter of a function for one element.
+func elementwise[To, From Number](f func(x From, factor float64) To) converter {
 	return func(dst, src []byte, factor float64) {
 		d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
 		for i := range d {
@@ -96,7 +96,7 @@ func each[To, From Number](f func(x From, factor float64) To) converter {
 	}
 }
 
-func resized[To, From integer](dst, src []byte, _ float64) {
+func convertInt[To, From integer](dst, src []byte, _ float64) {
 	d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
 	s = s[:len(d)]
 	for i := range d {
@@ -104,8 +104,8 @@ func resized[To, From integer](dst, src []byte, _ float64) {
 	}
 }
 
-// scaled multiplies in the type Wider.
-func scaled[To, From, Wider float](dst, src []byte, factor float64) {
+// convertFloat multiplies in the type Wider.
+func convertFloat[To, From, Wider float](dst, src []byte, factor float64) {
 	d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
 	s = s[:len(d)]
 	for i := range d {
@@ -113,9 +113,9 @@ func scaled[To, From, Wider float](dst, src []byte, factor float64) {
 	}
 }
 
-// odd rounds to float32 such that a half type gets what one rounding alone would give it: a value that float32 does not have
+// roundToOdd rounds to float32 such that a half type gets what one rounding alone would give it: a value that float32 does not have
 // becomes the neighbour whose last bit is 1, which lies on the same side of all values and midpoints of the half type.
-func odd(f float64) float32 {
+func roundToOdd(f float64) float32 {
 	r := float32(f)
 	if float64(r) == f || f != f {
 		return r

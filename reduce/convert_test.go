@@ -69,7 +69,7 @@ func converted[To, From reduce.Number](factor float64, xs ...From) []To {
 // TestRoundsFloat64Once has numbers beside the middle of two halves, which float32 cannot tell from it.
 func TestRoundsFloat64Once(t *testing.T) {
 	for i, typ := range []reduce.Type{reduce.F16, reduce.BF16} {
-		h := halves[i]
+		h := halfFormats[i]
 		var xs []float64
 		for bits := range h.infinity {
 			middle := (h.decode(bits) + h.decode(bits+1)) / 2
@@ -86,10 +86,10 @@ func TestRoundsFloat64Once(t *testing.T) {
 }
 
 func TestConvert(t *testing.T) {
-	half, brain := reduce.NewFloat16, reduce.NewBFloat16
+	half, bf16 := reduce.NewFloat16, reduce.NewBFloat16
 	assert.Equal(t, []float32{1.5, -0x1p-24}, converted[float32](1, half(1.5), half(-0x1p-24)))
 	assert.Equal(t, []reduce.Float16{half(3), half(2048)}, converted[reduce.Float16](2, float32(1.5), 1024.5), "a tie goes to the even one")
-	assert.Equal(t, []reduce.BFloat16{brain(-0.5)}, converted[reduce.BFloat16](0.5, brain(-1)))
+	assert.Equal(t, []reduce.BFloat16{bf16(-0.5)}, converted[reduce.BFloat16](0.5, bf16(-1)))
 	tenth := 0.1
 	assert.Equal(t, []float32{float32(tenth) * 3}, converted[float32](tenth, float32(3)))
 	assert.Equal(t, []float64{tenth * 3}, converted[float64](tenth, float32(3)), "the factor has all its bits")

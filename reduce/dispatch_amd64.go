@@ -4,28 +4,28 @@ package reduce
 
 import "golang.org/x/sys/cpu"
 
-// assembly computes dst = a ∘ b over n bytes, a multiple of block.
-type assembly func(dst, a, b *byte, n int)
+// asmKernel computes dst = a ∘ b over n bytes, a multiple of block.
+type asmKernel func(dst, a, b *byte, n int)
 
-// instructions is one instruction set and what is written for it.
-type instructions struct {
+// instructionSet is one instruction set and what is written for it.
+type instructionSet struct {
 	name       string
-	usable     bool
-	kernels    [numOperations][numTypes]assembly
-	bitwise    [numOperations]assembly // on any type
+	supported  bool
+	kernels    [numOpcodes][numTypes]asmKernel
+	bitwise    [numOpcodes]asmKernel // on any type
 	quotient32 [numTypes]func(x *byte, n int, by float32)
 	quotient64 [numTypes]func(x *byte, n int, by float64)
-	folds      map[[2]Type]folding                                     // sums by the elements' type and the one in which they grow
+	sums       map[[2]Type]sumFunc                                     // sums by the elements' type and the one in which they grow
 	converts   map[[2]Type]func(dst, src *byte, n int, factor float32) // by the type that is taken and the one that is made
 }
 
 // instructionSets is ordered slowest first.
-var instructionSets = []*instructions{
+var instructionSets = []*instructionSet{
 	{
-		name:   "avx2",
-		usable: cpu.X86.HasAVX2 && cpu.X86.HasF16C,
-		kernels: [numOperations][numTypes]assembly{
-			sum: {
+		name:      "avx2",
+		supported: cpu.X86.HasAVX2 && cpu.X86.HasF16C,
+		kernels: [numOpcodes][numTypes]asmKernel{
+			opSum: {
 				Int8: sumInt8AVX2, Uint8: sumInt8AVX2,
 				Int16: sumInt16AVX2, Uint16: sumInt16AVX2,
 				Int32: sumInt32AVX2, Uint32: sumInt32AVX2,
@@ -33,20 +33,20 @@ var instructionSets = []*instructions{
 				F16: sumF16AVX2, BF16: sumBF16AVX2,
 				Float32: sumFloat32AVX2, Float64: sumFloat64AVX2,
 			},
-			prod: {
+			opProd: {
 				Int16: prodInt16AVX2, Uint16: prodInt16AVX2,
 				Int32: prodInt32AVX2, Uint32: prodInt32AVX2,
 				F16: prodF16AVX2, BF16: prodBF16AVX2,
 				Float32: prodFloat32AVX2, Float64: prodFloat64AVX2,
 			},
-			least: {
+			opMin: {
 				Int8: minInt8AVX2, Uint8: minUint8AVX2,
 				Int16: minInt16AVX2, Uint16: minUint16AVX2,
 				Int32: minInt32AVX2, Uint32: minUint32AVX2,
 				F16: minF16AVX2, BF16: minBF16AVX2,
 				Float32: minFloat32AVX2, Float64: minFloat64AVX2,
 			},
-			greatest: {
+			opMax: {
 				Int8: maxInt8AVX2, Uint8: maxUint8AVX2,
 				Int16: maxInt16AVX2, Uint16: maxUint16AVX2,
 				Int32: maxInt32AVX2, Uint32: maxUint32AVX2,
@@ -54,12 +54,12 @@ var instructionSets = []*instructions{
 				Float32: maxFloat32AVX2, Float64: maxFloat64AVX2,
 			},
 		},
-		bitwise: [numOperations]assembly{and: andBitsAVX2, or: orBitsAVX2, xor: xorBitsAVX2},
+		bitwise: [numOpcodes]asmKernel{opAnd: andBitsAVX2, opOr: orBitsAVX2, opXor: xorBitsAVX2},
 		quotient32: [numTypes]func(*byte, int, float32){
 			F16: quotientF16AVX2, BF16: quotientBF16AVX2, Float32: quotientFloat32AVX2,
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX2},
-		folds: map[[2]Type]folding{
+		sums: map[[2]Type]sumFunc{
 			{F16, Float32}: foldF16AVX2, {BF16, Float32}: foldBF16AVX2,
 			{Float32, Float32}: foldFloat32AVX2, {Float32, Float64}: foldWideAVX2, {Float64, Float64}: foldFloat64AVX2,
 		},
@@ -70,10 +70,10 @@ var instructionSets = []*instructions{
 		},
 	},
 	{
-		name:   "avx512",
-		usable: cpu.X86.HasAVX512F && cpu.X86.HasAVX512BW && cpu.X86.HasAVX512VL && cpu.X86.HasAVX512DQ,
-		kernels: [numOperations][numTypes]assembly{
-			sum: {
+		name:      "avx512",
+		supported: cpu.X86.HasAVX512F && cpu.X86.HasAVX512BW && cpu.X86.HasAVX512VL && cpu.X86.HasAVX512DQ,
+		kernels: [numOpcodes][numTypes]asmKernel{
+			opSum: {
 				Int8: sumInt8AVX512, Uint8: sumInt8AVX512,
 				Int16: sumInt16AVX512, Uint16: sumInt16AVX512,
 				Int32: sumInt32AVX512, Uint32: sumInt32AVX512,
@@ -81,14 +81,14 @@ var instructionSets = []*instructions{
 				F16: sumF16AVX512, BF16: sumBF16AVX512,
 				Float32: sumFloat32AVX512, Float64: sumFloat64AVX512,
 			},
-			prod: {
+			opProd: {
 				Int16: prodInt16AVX512, Uint16: prodInt16AVX512,
 				Int32: prodInt32AVX512, Uint32: prodInt32AVX512,
 				Int64: prodInt64AVX512, Uint64: prodInt64AVX512,
 				F16: prodF16AVX512, BF16: prodBF16AVX512,
 				Float32: prodFloat32AVX512, Float64: prodFloat64AVX512,
 			},
-			least: {
+			opMin: {
 				Int8: minInt8AVX512, Uint8: minUint8AVX512,
 				Int16: minInt16AVX512, Uint16: minUint16AVX512,
 				Int32: minInt32AVX512, Uint32: minUint32AVX512,
@@ -96,7 +96,7 @@ var instructionSets = []*instructions{
 				F16: minF16AVX512, BF16: minBF16AVX512,
 				Float32: minFloat32AVX512, Float64: minFloat64AVX512,
 			},
-			greatest: {
+			opMax: {
 				Int8: maxInt8AVX512, Uint8: maxUint8AVX512,
 				Int16: maxInt16AVX512, Uint16: maxUint16AVX512,
 				Int32: maxInt32AVX512, Uint32: maxUint32AVX512,
@@ -105,12 +105,12 @@ var instructionSets = []*instructions{
 				Float32: maxFloat32AVX512, Float64: maxFloat64AVX512,
 			},
 		},
-		bitwise: [numOperations]assembly{and: andBitsAVX512, or: orBitsAVX512, xor: xorBitsAVX512},
+		bitwise: [numOpcodes]asmKernel{opAnd: andBitsAVX512, opOr: orBitsAVX512, opXor: xorBitsAVX512},
 		quotient32: [numTypes]func(*byte, int, float32){
 			F16: quotientF16AVX512, BF16: quotientBF16AVX512, Float32: quotientFloat32AVX512,
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX512},
-		folds: map[[2]Type]folding{
+		sums: map[[2]Type]sumFunc{
 			{F16, Float32}: foldF16AVX512, {BF16, Float32}: foldBF16AVX512,
 			{Float32, Float32}: foldFloat32AVX512, {Float32, Float64}: foldWideAVX512, {Float64, Float64}: foldFloat64AVX512,
 		},
@@ -122,62 +122,62 @@ var instructionSets = []*instructions{
 	},
 }
 
-// vector returns the assembly variants of o on t that this processor can run.
-func vector(o operation, t Type) (found []Variant) {
+// vectorKernels returns the assembly variants of o on t that this processor can run.
+func vectorKernels(o opcode, t Type) (found []Variant) {
 	for _, set := range instructionSets {
 		f := set.kernels[o][t]
-		if o >= and {
+		if o >= opAnd {
 			f = set.bitwise[o]
 		}
-		if f != nil && set.usable {
-			found = append(found, Variant{set.name, f.kernel(generic(o, t))})
+		if f != nil && set.supported {
+			found = append(found, Variant{set.name, f.kernel(genericKernel(o, t))})
 		}
 	}
 	return found
 }
 
 // kernel runs f over whole blocks and rest over the end.
-func (f assembly) kernel(rest Kernel) Kernel {
+func (f asmKernel) kernel(tail Kernel) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
-		n := len(dst) &^ (block - 1)
+		n := len(dst) &^ (blockSize - 1)
 		if n > 0 {
 			f(&dst[0], &a[0], &b[0], n)
 		}
 		if n < len(dst) {
-			rest(dst[n:], a[n:], b[n:])
+			tail(dst[n:], a[n:], b[n:])
 		}
 	}
 }
 
 // vectorQuotients returns the assembly of the closing division on t; rest
 // divides the end.
-func vectorQuotients(t Type, rest finisher) (found []finisher) {
+func vectorQuotients(t Type, tail finisher) (found []finisher) {
 	for _, set := range instructionSets {
-		if set.usable && set.quotient32[t] != nil {
-			found = append(found, blockwise(set.quotient32[t], rest))
+		if set.supported && set.quotient32[t] != nil {
+			found = append(found, blockwise(set.quotient32[t], tail))
 		}
-		if set.usable && set.quotient64[t] != nil {
-			found = append(found, blockwise(set.quotient64[t], rest))
+		if set.supported && set.quotient64[t] != nil {
+			found = append(found, blockwise(set.quotient64[t], tail))
 		}
 	}
 	return found
 }
 
-func blockwise[T float](f func(x *byte, n int, by T), rest finisher) finisher {
+func blockwise[T float](f func(x *byte, n int, by T), tail finisher) finisher {
 	return func(x []byte, ranks int) {
-		n := len(x) &^ (block - 1)
+		n := len(x) &^ (blockSize - 1)
 		if n > 0 {
 			f(&x[0], n, T(ranks))
 		}
-		rest(x[n:], ranks)
+		tail(x[n:], ranks)
 	}
 }
 
-// vectorFolds returns the assembly that adds contributions of type t in the type total.
-func vectorFolds(t, total Type) (found []folding) {
+// vectorSums returns the assembly that adds contributions of type t in the type total.
+func vectorSums(t, acc Type) (found []sumFunc) {
 	for _, set := range instructionSets {
-		if f := set.folds[[2]Type{t, total}]; f != nil && set.usable {
+		if f := set.sums[[2]Type{t, acc}]; f != nil && set.supported {
 			found = append(found, f)
 		}
 	}
@@ -188,10 +188,10 @@ func vectorFolds(t, total Type) (found []folding) {
 const stride = 32
 
 // vectorConversions returns the assembly of Convert; rest converts the end.
-func vectorConversions(to, from Type, rest converter) (found []converter) {
+func vectorConversions(to, from Type, tail converter) (found []converter) {
 	for _, set := range instructionSets {
 		f := set.converts[[2]Type{from, to}]
-		if f == nil || !set.usable {
+		if f == nil || !set.supported {
 			continue
 		}
 		found = append(found, func(dst, src []byte, factor float64) {
@@ -199,7 +199,7 @@ func vectorConversions(to, from Type, rest converter) (found []converter) {
 			if n > 0 {
 				f(&dst[0], &src[0], n, float32(factor))
 			}
-			rest(dst[n*to.Size():], src[n*from.Size():], factor)
+			tail(dst[n*to.Size():], src[n*from.Size():], factor)
 		})
 	}
 	return found

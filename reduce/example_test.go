@@ -21,14 +21,14 @@ func Example() {
 
 func ExampleFunc() {
 	// The argument of the largest magnitude; equal ones go to the earlier rank.
-	loudest := reduce.Func("loudest", false, func(in, inout []int32) {
+	absMax := reduce.Func("loudest", false, func(in, inout []int32) {
 		for i := range inout {
 			if in[i]*in[i] >= inout[i]*inout[i] {
 				inout[i] = in[i]
 			}
 		}
 	})
-	k, err := loudest.Kernel(reduce.Int32)
+	k, err := absMax.Kernel(reduce.Int32)
 	if err != nil {
 		panic(err)
 	}

@@ -2,18 +2,18 @@ package reduce
 
 import "fmt"
 
-// Folds returns the Folds for all that this processor can run, by the instructions' place among those that it has.
-func Folds(op Op, t Type) map[string]*Fold {
-	all := map[string]*Fold{}
-	for i := range 1 + len(vectorFolds(t, op.Accumulator(t))) {
-		f, err := op.Fold(t)
+// Reducers returns the Folds for all that this processor can run, by the instructions' place among those that it has.
+func Reducers(op Op, t Type) map[string]*Reducer {
+	all := map[string]*Reducer{}
+	for i := range 1 + len(vectorSums(t, op.Accumulator(t))) {
+		f, err := op.Reducer(t)
 		if err != nil {
 			return nil
 		}
-		if f.assembly != nil && i > 0 {
-			f.assembly.fold = vectorFolds(t, f.total)[i-1]
+		if f.simd != nil && i > 0 {
+			f.simd.sum = vectorSums(t, f.acc)[i-1]
 		} else {
-			f.assembly = nil
+			f.simd = nil
 		}
 		all[fmt.Sprint(i)] = f
 	}

@@ -1,9 +1,9 @@
 package reduce
 
-// Times returns op on contributions that are multiplied first: this rank's is factor·x, computed in op's Accumulator. Ranks may
+// Prescale returns op on contributions that are multiplied first: this rank's is factor·x, computed in op's Accumulator. Ranks may
 // have different factors. A second factor multiplies the first. It is for Sum and Avg on floating-point numbers; Fold answers an
 // error for others.
-func (op Op) Times(factor float64) Op {
+func (op Op) Prescale(factor float64) Op {
 	if op.scaled {
 		factor *= op.factor
 	}
@@ -25,5 +25,5 @@ func (op Op) Unscaled() Op {
 	return op
 }
 
-// takesFactor reports whether t's elements may have the factor that op has, if any.
-func (op Op) takesFactor(t Type) bool { return !op.scaled || op.does == sum && t.floating() }
+// validPrescale reports whether t's elements may have the factor that op has, if any.
+func (op Op) validPrescale(t Type) bool { return !op.scaled || op.code == opSum && t.isFloat() }

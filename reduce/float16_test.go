@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// half is what is independent of the code under test: the layout of a type.
-type half struct {
+// halfFormat is what is independent of the code under test: the layout of a type.
+type halfFormat struct {
 	name     string
 	fraction int
 	bias     int
@@ -19,7 +19,7 @@ type half struct {
 	widen    func(uint16) float32
 }
 
-var halves = []half{
+var halfFormats = []halfFormat{
 	{"float16", 10, 15, 0x7c00, 0x0200,
 		func(f float32) uint16 { return uint16(reduce.NewFloat16(f)) },
 		func(b uint16) float32 { return reduce.Float16(b).Float32() }},
@@ -30,7 +30,7 @@ var halves = []half{
 
 // decode is the value of finite bits by the definition of the format. Infinity's
 // bits give the power of two that rounding takes for it.
-func (h half) decode(bits uint16) float64 {
+func (h halfFormat) decode(bits uint16) float64 {
 	exponent, fraction := int(bits&0x7fff)>>h.fraction, int(bits)&(1<<h.fraction-1)
 	value := math.Ldexp(float64(fraction), 1-h.bias-h.fraction)
 	if exponent > 0 {
@@ -43,7 +43,7 @@ func (h half) decode(bits uint16) float64 {
 }
 
 // round finds the half nearest to x, the even one of two, by bisection.
-func (h half) round(x float64) uint16 {
+func (h halfFormat) round(x float64) uint16 {
 	sign := uint16(0)
 	if math.Signbit(x) {
 		x, sign = -x, 0x8000
@@ -67,7 +67,7 @@ func (h half) round(x float64) uint16 {
 }
 
 func TestHalfWidensEveryValue(t *testing.T) {
-	for _, h := range halves {
+	for _, h := range halfFormats {
 		for i := range 1 << 16 {
 			bits := uint16(i)
 			got := float64(h.widen(bits))
@@ -96,7 +96,7 @@ func TestHalfWidensEveryValue(t *testing.T) {
 
 func TestHalfRounding(t *testing.T) {
 	random := testenv.Rand(t)
-	for _, h := range halves {
+	for _, h := range halfFormats {
 		check := func(f float32) {
 			if got, want := h.convert(f), h.round(float64(f)); got != want {
 				t.Errorf("%s of %v (%#x) is %#x, want %#x", h.name, f, math.Float32bits(f), got, want)

@@ -15,55 +15,55 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-func TestFolds(t *testing.T) {
+func TestReducers(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			for name, f := range reduce.Folds(op, typ) {
-				reducetest.RunFold(t, op.String()+"/"+typ.String()+"/"+name, op, typ, f.Into, 1, 2, 3, 4, 5, 6, 7, 8, 9)
+			for name, f := range reduce.Reducers(op, typ) {
+				reducetest.RunReducer(t, op.String()+"/"+typ.String()+"/"+name, op, typ, f.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
 			}
 		}
 	}
 }
 
-// folded combines xs, each of which is a rank's contribution of one element.
-func folded[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
+// reduceValues combines xs, each of which is a rank's contribution of one element.
+func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 	t.Helper()
-	f, err := op.Fold(reduce.TypeOf[T]())
+	f, err := op.Reducer(reduce.TypeOf[T]())
 	require.NoError(t, err)
 	var operands [][]byte
 	for i := range xs {
 		operands = append(operands, mem.Of(xs[i:i+1]).Bytes())
 	}
 	var result [1]T
-	f.Into(mem.Of(result[:]).Bytes(), len(xs), operands...)
+	f.Reduce(mem.Of(result[:]).Bytes(), len(xs), operands...)
 	return result[0]
 }
 
 // TestRoundsOnce has sums that do not survive a rounding after each step.
 func TestRoundsOnce(t *testing.T) {
-	half, brain := reduce.NewFloat16, reduce.NewBFloat16
-	assert.Equal(t, half(40000), folded(t, reduce.Avg, half(40000), half(40000)))
-	assert.Equal(t, reduce.Float16(0x7c00), folded(t, reduce.Avg.Narrow(), half(40000), half(40000)), "the sum is infinite")
-	assert.Equal(t, half(60000), folded(t, reduce.Sum, half(60000), half(60000), half(-60000)))
-	assert.Equal(t, half(60000), folded(t, reduce.Prod, half(60000), half(2), half(0.5)))
-	sixteen := append(slices.Repeat([]reduce.BFloat16{brain(1. / 256)}, 15), brain(1))
+	half, bf16 := reduce.NewFloat16, reduce.NewBFloat16
+	assert.Equal(t, half(40000), reduceValues(t, reduce.Avg, half(40000), half(40000)))
+	assert.Equal(t, reduce.Float16(0x7c00), reduceValues(t, reduce.Avg.Narrow(), half(40000), half(40000)), "the sum is infinite")
+	assert.Equal(t, half(60000), reduceValues(t, reduce.Sum, half(60000), half(60000), half(-60000)))
+	assert.Equal(t, half(60000), reduceValues(t, reduce.Prod, half(60000), half(2), half(0.5)))
+	sixteen := append(slices.Repeat([]reduce.BFloat16{bf16(1. / 256)}, 15), bf16(1))
 	slices.Reverse(sixteen)
-	assert.Equal(t, brain(1+15./256), folded(t, reduce.Sum, sixteen...))
-	assert.Equal(t, brain(1), folded(t, reduce.Sum.Narrow(), sixteen...), "each of the small ones is lost")
-	assert.Equal(t, float32(1), folded(t, reduce.Sum.Wide(), float32(1e8), 1, -1e8))
-	assert.Equal(t, float32(0), folded(t, reduce.Sum, float32(1e8), 1, -1e8))
-	assert.Equal(t, int8(100), folded(t, reduce.Avg, int8(100), 100))
-	assert.Equal(t, int8(-28), folded(t, reduce.Avg.Narrow(), int8(100), 100))
-	assert.Equal(t, uint16(65535), folded(t, reduce.Avg, uint16(65535), 65535, 65535))
-	assert.Equal(t, int64(math.MaxInt64), folded(t, reduce.Avg, int64(math.MaxInt64), math.MaxInt64))
-	assert.Equal(t, int64(math.MinInt64), folded(t, reduce.Avg, int64(math.MinInt64), math.MinInt64, math.MinInt64))
-	assert.Equal(t, uint64(math.MaxUint64-1), folded(t, reduce.Avg, uint64(math.MaxUint64), math.MaxUint64-2))
-	assert.Equal(t, int32(-1), folded(t, reduce.Avg, int32(-1), -2), "truncated toward zero")
-	assert.True(t, folded(t, reduce.Or, false, true, false) && !folded(t, reduce.Min, true, false) && folded(t, reduce.Xor, true, true, true))
+	assert.Equal(t, bf16(1+15./256), reduceValues(t, reduce.Sum, sixteen...))
+	assert.Equal(t, bf16(1), reduceValues(t, reduce.Sum.Narrow(), sixteen...), "each of the small ones is lost")
+	assert.Equal(t, float32(1), reduceValues(t, reduce.Sum.Wide(), float32(1e8), 1, -1e8))
+	assert.Equal(t, float32(0), reduceValues(t, reduce.Sum, float32(1e8), 1, -1e8))
+	assert.Equal(t, int8(100), reduceValues(t, reduce.Avg, int8(100), 100))
+	assert.Equal(t, int8(-28), reduceValues(t, reduce.Avg.Narrow(), int8(100), 100))
+	assert.Equal(t, uint16(65535), reduceValues(t, reduce.Avg, uint16(65535), 65535, 65535))
+	assert.Equal(t, int64(math.MaxInt64), reduceValues(t, reduce.Avg, int64(math.MaxInt64), math.MaxInt64))
+	assert.Equal(t, int64(math.MinInt64), reduceValues(t, reduce.Avg, int64(math.MinInt64), math.MinInt64, math.MinInt64))
+	assert.Equal(t, uint64(math.MaxUint64-1), reduceValues(t, reduce.Avg, uint64(math.MaxUint64), math.MaxUint64-2))
+	assert.Equal(t, int32(-1), reduceValues(t, reduce.Avg, int32(-1), -2), "truncated toward zero")
+	assert.True(t, reduceValues(t, reduce.Or, false, true, false) && !reduceValues(t, reduce.Min, true, false) && reduceValues(t, reduce.Xor, true, true, true))
 }
 
-// averages compares averages of random integers with exact arithmetic.
-func averages[T int8 | uint8 | int32 | uint32 | int64 | uint64](t *testing.T, exact func(T) *big.Int) {
+// checkAverages compares averages of random integers with exact arithmetic.
+func checkAverages[T int8 | uint8 | int32 | uint32 | int64 | uint64](t *testing.T, exact func(T) *big.Int) {
 	random := testenv.Rand(t)
 	for range 2000 {
 		xs, sum := make([]T, 1+random.IntN(20)), new(big.Int)
@@ -72,23 +72,23 @@ func averages[T int8 | uint8 | int32 | uint32 | int64 | uint64](t *testing.T, ex
 			sum.Add(sum, exact(xs[i]))
 		}
 		want := new(big.Int).Quo(sum, big.NewInt(int64(len(xs))))
-		if got := folded(t, reduce.Avg, xs...); exact(got).Cmp(want) != 0 {
+		if got := reduceValues(t, reduce.Avg, xs...); exact(got).Cmp(want) != 0 {
 			t.Fatalf("the average of %v is %v, want %v", xs, got, want)
 		}
 	}
 }
 
-func TestAveragesOfIntegers(t *testing.T) {
-	averages(t, func(x int8) *big.Int { return big.NewInt(int64(x)) })
-	averages(t, func(x uint8) *big.Int { return big.NewInt(int64(x)) })
-	averages(t, func(x int32) *big.Int { return big.NewInt(int64(x)) })
-	averages(t, func(x uint32) *big.Int { return big.NewInt(int64(x)) })
-	averages(t, big.NewInt)
-	averages(t, func(x uint64) *big.Int { return new(big.Int).SetUint64(x) })
+func TestIntegerAverages(t *testing.T) {
+	checkAverages(t, func(x int8) *big.Int { return big.NewInt(int64(x)) })
+	checkAverages(t, func(x uint8) *big.Int { return big.NewInt(int64(x)) })
+	checkAverages(t, func(x int32) *big.Int { return big.NewInt(int64(x)) })
+	checkAverages(t, func(x uint32) *big.Int { return big.NewInt(int64(x)) })
+	checkAverages(t, big.NewInt)
+	checkAverages(t, func(x uint64) *big.Int { return new(big.Int).SetUint64(x) })
 }
 
-// TestHalvesAddInFloat32 compares with the loop that a user would write.
-func TestHalvesAddInFloat32(t *testing.T) {
+// TestHalfTypesAccumulateInFloat32 compares with the loop that a user would write.
+func TestHalfTypesAccumulateInFloat32(t *testing.T) {
 	random := testenv.Rand(t)
 	for range 2000 {
 		var sum float32
@@ -97,60 +97,60 @@ func TestHalvesAddInFloat32(t *testing.T) {
 			xs[i] = reduce.NewBFloat16(float32(random.NormFloat64()))
 			sum += xs[i].Float32()
 		}
-		assert.Equal(t, reduce.NewBFloat16(sum), folded(t, reduce.Sum, xs...), "sum of %v", xs)
-		assert.Equal(t, reduce.NewBFloat16(sum/float32(len(xs))), folded(t, reduce.Avg, xs...), "average of %v", xs)
+		assert.Equal(t, reduce.NewBFloat16(sum), reduceValues(t, reduce.Sum, xs...), "sum of %v", xs)
+		assert.Equal(t, reduce.NewBFloat16(sum/float32(len(xs))), reduceValues(t, reduce.Avg, xs...), "average of %v", xs)
 	}
 }
 
-// TestTravellingSums: ranks that pass on what they have so far, in accumulators, come to the bits of a Fold of all contributions.
-func TestTravellingSums(t *testing.T) {
+// TestForwardedPartialResults: ranks that pass on what they have so far, in accumulators, come to the bits of a Fold of all contributions.
+func TestForwardedPartialResults(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			total := op.Accumulator(typ)
-			f, err := op.Narrow().Fold(total)
+			acc := op.Accumulator(typ)
+			f, err := op.Narrow().Reducer(acc)
 			require.NoError(t, err)
-			reducetest.RunFold(t, op.String()+"/"+typ.String(), op, typ, func(dst []byte, ranks int, xs ...[]byte) {
-				size := len(dst) / typ.Size() * total.Size()
+			reducetest.RunReducer(t, op.String()+"/"+typ.String(), op, typ, func(dst []byte, ranks int, xs ...[]byte) {
+				size := len(dst) / typ.Size() * acc.Size()
 				sum, own := make([]byte, size), make([]byte, size)
-				reduce.Convert(sum, total, xs[0], typ, 1)
+				reduce.Convert(sum, acc, xs[0], typ, 1)
 				for _, x := range xs[1:] {
-					reduce.Convert(own, total, x, typ, 1)
-					f.Into(sum, 0, sum, own)
+					reduce.Convert(own, acc, x, typ, 1)
+					f.Reduce(sum, 0, sum, own)
 				}
-				f.Into(sum, ranks, sum)
-				reduce.Convert(dst, typ, sum, total, 1)
+				f.Reduce(sum, ranks, sum)
+				reduce.Convert(dst, typ, sum, acc, 1)
 			}, 1, 2, 3)
 		}
 	}
 }
 
-func TestFoldOfAFunction(t *testing.T) {
-	f, err := latest.Fold(reduce.Int64)
+func TestReducerWithFunc(t *testing.T) {
+	f, err := appendDigit.Reducer(reduce.Int64)
 	require.NoError(t, err)
-	reducetest.RunFold(t, "aliases", latest, reduce.Int64, f.Into, 1, 2, 3)
-	assert.Equal(t, int64(1234), folded(t, latest, int64(1), 2, 3, 4))
-	assert.True(t, f.Op() == latest && f.Type() == reduce.Int64 && f.String() == "latest of int64", "%v", f)
+	reducetest.RunReducer(t, "aliases", appendDigit, reduce.Int64, f.Reduce, 1, 2, 3)
+	assert.Equal(t, int64(1234), reduceValues(t, appendDigit, int64(1), 2, 3, 4))
+	assert.True(t, f.Op() == appendDigit && f.Type() == reduce.Int64 && f.String() == "latest of int64", "%v", f)
 }
 
-func TestFoldDoesNotAllocate(t *testing.T) {
+func TestReducerDoesNotAllocate(t *testing.T) {
 	a, b, c := make([]byte, 1000), make([]byte, 1000), make([]byte, 1000)
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			f, err := op.Fold(typ)
+			f, err := op.Reducer(typ)
 			require.NoError(t, err)
-			assert.Zero(t, testing.AllocsPerRun(10, func() { f.Into(b, 0, a, b); f.Into(b, 3, a, b, c); f.Into(b[:8], 3, a[:8]) }), f)
+			assert.Zero(t, testing.AllocsPerRun(10, func() { f.Reduce(b, 0, a, b); f.Reduce(b, 3, a, b, c); f.Reduce(b[:8], 3, a[:8]) }), f)
 		}
 	}
 }
 
-func TestFoldRefusesDifferentLengths(t *testing.T) {
+func TestReducerRejectsLengthMismatch(t *testing.T) {
 	for _, typ := range []reduce.Type{reduce.Int32, reduce.F16, reduce.Float32} {
-		f, err := reduce.Sum.Fold(typ)
+		f, err := reduce.Sum.Reducer(typ)
 		require.NoError(t, err)
 		for short := range 4 {
 			x := [4][]byte{make([]byte, 64), make([]byte, 64), make([]byte, 64), make([]byte, 64)}
 			x[short] = x[short][:60]
-			assert.Panics(t, func() { f.Into(x[0], 0, x[1], x[2], x[3]) }, "%v, operand %d", f, short)
+			assert.Panics(t, func() { f.Reduce(x[0], 0, x[1], x[2], x[3]) }, "%v, operand %d", f, short)
 		}
 	}
 }

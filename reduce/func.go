@@ -21,7 +21,7 @@ import (
 // different Op.
 func Func[T Number](name string, commutative bool, f func(in, inout []T)) Op {
 	d := &definition{name: name, commutative: commutative}
-	u := &user[T]{name: name, f: f}
+	u := &userOp[T]{name: name, f: f}
 	d.variants[TypeOf[T]()] = []Variant{{"generic", u.kernel}}
 	return Op{definition: d}
 }
@@ -44,8 +44,8 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
-// user runs a user's function as a Kernel.
-type user[T Number] struct {
+// userOp runs a user's function as a Kernel.
+type userOp[T Number] struct {
 	name    string
 	f       func(in, inout []T)
 	scratch sync.Pool // of *[piece]T
@@ -54,12 +54,12 @@ type user[T Number] struct {
 // piece is how many elements are combined at a time when dst is a.
 const piece = 1024
 
-func (u *user[T]) kernel(dst, a, b []byte) {
+func (u *userOp[T]) kernel(dst, a, b []byte) {
 	checkLengths(dst, a, b)
 	if len(dst) == 0 {
 		return
 	}
-	defer u.explain()
+	defer u.wrapPanic()
 	if &dst[0] == &a[0] {
 		u.intoA(mem.SliceOf[T](a), mem.SliceOf[T](b))
 		return
@@ -71,7 +71,7 @@ func (u *user[T]) kernel(dst, a, b []byte) {
 }
 
 // intoA computes a = a ∘ b. f writes where b was, so b goes through scratch.
-func (u *user[T]) intoA(a, b []T) {
+func (u *userOp[T]) intoA(a, b []T) {
 	s, _ := u.scratch.Get().(*[piece]T)
 	if s == nil {
 		s = new([piece]T)
@@ -85,16 +85,16 @@ func (u *user[T]) intoA(a, b []T) {
 	u.scratch.Put(s)
 }
 
-// explain adds the operation's name to a panic.
-func (u *user[T]) explain() {
+// wrapPanic adds the operation's name to a panic.
+func (u *userOp[T]) wrapPanic() {
 	if r := recover(); r != nil {
 		panic(&PanicError{Op: u.name, Value: r, Stack: debug.Stack()})
 	}
 }
 
-// Panicked is the error for what a kernel panicked with, as recover returns it:
+// RecoveredError is the error for what a kernel panicked with, as recover returns it:
 // *PanicError, which names the operation, when a user's operation panicked.
-func Panicked(v any) error {
+func RecoveredError(v any) error {
 	switch v := v.(type) {
 	case *PanicError:
 		return v

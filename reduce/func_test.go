@@ -15,16 +15,16 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// latest keeps the contribution of later ranks in the low digit: 10a + b. It
+// appendDigit keeps the contribution of later ranks in the low digit: 10a + b. It
 // neither commutes nor forgives a second application.
-var latest = reduce.Func("latest", false, func(in, inout []int64) {
+var appendDigit = reduce.Func("latest", false, func(in, inout []int64) {
 	for i := range inout {
 		inout[i] += 10 * in[i]
 	}
 })
 
-func TestFuncKeepsTheOrderOfRanks(t *testing.T) {
-	k, err := latest.Kernel(reduce.Int64)
+func TestFuncPreservesRankOrder(t *testing.T) {
+	k, err := appendDigit.Kernel(reduce.Int64)
 	require.NoError(t, err)
 	const n = 5000 // several pieces
 	fill := func(x int64) []int64 { return slices.Repeat([]int64{x}, n) }
@@ -41,23 +41,23 @@ func TestFuncKeepsTheOrderOfRanks(t *testing.T) {
 			t.Errorf("dst is %s: %v..., want 12", alias, dst[:4])
 		}
 	}
-	if latest.Commutative() {
+	if appendDigit.Commutative() {
 		t.Error("latest claims to commute")
 	}
-	reducetest.Run(t, "aliases", latest, reduce.Int64, k)
+	reducetest.RunKernel(t, "aliases", appendDigit, reduce.Int64, k)
 }
 
-func TestFuncIsForOneType(t *testing.T) {
+func TestFuncRejectsOtherTypes(t *testing.T) {
 	for _, lookup := range []func() error{
-		func() error { _, err := latest.Kernel(reduce.Float32); return err },
-		func() error { _, err := reduce.Reference(latest, reduce.Float32); return err },
+		func() error { _, err := appendDigit.Kernel(reduce.Float32); return err },
+		func() error { _, err := reduce.ReferenceKernel(appendDigit, reduce.Float32); return err },
 	} {
 		assert.ErrorContains(t, lookup(), `"latest" was made for int64, not for float32`)
 	}
-	if v := reduce.Variants(latest, reduce.Float32); len(v) != 0 {
+	if v := reduce.Variants(appendDigit, reduce.Float32); len(v) != 0 {
 		t.Errorf("variants for another type: %v", v)
 	}
-	if latest.Finish(reduce.Int64) != nil {
+	if appendDigit.Finish(reduce.Int64) != nil {
 		t.Error("a user's operation has a finish")
 	}
 }
@@ -66,14 +66,14 @@ func TestFuncDoesNotAllocate(t *testing.T) {
 	if testenv.Race {
 		t.Skip("sync.Pool drops at random under the race detector")
 	}
-	k, _ := latest.Kernel(reduce.Int64)
+	k, _ := appendDigit.Kernel(reduce.Int64)
 	a, b, dst := make([]byte, 1<<16), make([]byte, 1<<16), make([]byte, 1<<16)
 	for _, to := range [][]byte{dst, a, b} {
 		assert.Zero(t, testing.AllocsPerRun(100, func() { k(to, a, b) }))
 	}
 }
 
-func TestFuncPanicNamesTheOperation(t *testing.T) {
+func TestFuncPanicNamesOperator(t *testing.T) {
 	cause := errors.New("bad day")
 	op := reduce.Func("angry", true, func(in, inout []uint8) { panic(cause) })
 	k, err := op.Kernel(reduce.Uint8)

@@ -15,22 +15,22 @@ import (
 
 // A model guesses the next letter from those before it: their embeddings, a layer with tanh, and one with softmax.
 const (
-	context = 4
-	letters = 128
-	width   = 16
-	hidden  = 96
-	weights = letters*width + context*width*hidden + hidden*letters
+	context    = 4
+	vocabulary = 128
+	width      = 16
+	hidden     = 96
+	weights    = vocabulary*width + context*width*hidden + hidden*vocabulary
 )
 
 // gradient is that of a batch, by backpropagation.
 func gradient(w []float32, text []byte, at []int) []float32 {
 	g := make([]float32, weights)
 	split := func(w []float32) (embed, first, second []float32) {
-		return w[:letters*width], w[letters*width:][:context*width*hidden], w[letters*width+context*width*hidden:]
+		return w[:vocabulary*width], w[vocabulary*width:][:context*width*hidden], w[vocabulary*width+context*width*hidden:]
 	}
 	e, a, b := split(w)
 	ge, ga, gb := split(g)
-	x, h, p, dh := make([]float32, context*width), make([]float32, hidden), make([]float64, letters), make([]float32, hidden)
+	x, h, p, dh := make([]float32, context*width), make([]float32, hidden), make([]float64, vocabulary), make([]float32, hidden)
 	for _, i := range at {
 		for c := range context {
 			copy(x[c*width:], e[int(text[i+c])*width:][:width])
@@ -46,7 +46,7 @@ func gradient(w []float32, text []byte, at []int) []float32 {
 		for o := range p {
 			sum := float32(0)
 			for k, v := range h {
-				sum += v * b[k*letters+o]
+				sum += v * b[k*vocabulary+o]
 			}
 			p[o] = math.Exp(float64(sum))
 			total += p[o]
@@ -58,8 +58,8 @@ func gradient(w []float32, text []byte, at []int) []float32 {
 			}
 			d /= float32(len(at))
 			for k, v := range h {
-				gb[k*letters+o] += d * v
-				dh[k] += d * b[k*letters+o]
+				gb[k*vocabulary+o] += d * v
+				dh[k] += d * b[k*vocabulary+o]
 			}
 		}
 		for k, v := range h {
@@ -79,7 +79,7 @@ func BenchmarkGradients(b *testing.B) {
 	text, err := os.ReadFile("../docs/ARCHITECTURE.md")
 	require.NoError(b, err)
 	for i := range text {
-		text[i] &= letters - 1
+		text[i] &= vocabulary - 1
 	}
 	rnd := rand.New(rand.NewPCG(1, 2))
 	batch := func() (at []int) {
@@ -116,19 +116,19 @@ func BenchmarkGradients(b *testing.B) {
 			}
 			for name, op := range map[string]reduce.Op{"once": reduce.Avg, "each-time": reduce.Avg.Narrow()} {
 				b.Run(fmt.Sprintf("%v/%d/%s", typ, ranks, name), func(b *testing.B) {
-					fold, err := op.Fold(typ)
+					fold, err := op.Reducer(typ)
 					require.NoError(b, err)
 					sum, got := make([]byte, weights*typ.Size()), make([]float32, weights)
 					for b.Loop() {
-						fold.Into(sum, ranks, parts...)
+						fold.Reduce(sum, ranks, parts...)
 					}
 					reduce.Convert(mem.Of(got).Bytes(), reduce.Float32, sum, typ, 1)
-					wrong, length := 0.0, 0.0
+					squaredError, squaredNorm := 0.0, 0.0
 					for i, v := range exact {
-						wrong += (float64(got[i]) - v) * (float64(got[i]) - v)
-						length += v * v
+						squaredError += (float64(got[i]) - v) * (float64(got[i]) - v)
+						squaredNorm += v * v
 					}
-					b.ReportMetric(1e6*math.Sqrt(wrong/length), "error-ppm")
+					b.ReportMetric(1e6*math.Sqrt(squaredError/squaredNorm), "error-ppm")
 					b.SetBytes(int64(ranks * weights * typ.Size()))
 				})
 			}

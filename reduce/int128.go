@@ -12,16 +12,16 @@ type int128 struct {
 	high int64
 }
 
-func (x int128) plus(y int128) int128 {
+func (x int128) add(y int128) int128 {
 	low, carry := bits.Add64(x.low, y.low, 0)
 	return int128{low, x.high + y.high + int64(carry)}
 }
 
-// over is x/n truncated toward zero; n is at least 1.
-func (x int128) over(n uint64) int128 {
+// div is x/n truncated toward zero; n is at least 1.
+func (x int128) div(n uint64) int128 {
 	high, low := uint64(x.high), x.low
 	if x.high < 0 {
-		high, low = negated(high, low)
+		high, low = negate128(high, low)
 	}
 	q := uint64(0)
 	if high == 0 {
@@ -31,33 +31,33 @@ func (x int128) over(n uint64) int128 {
 		low, _ = bits.Div64(high%n, low, n)
 	}
 	if x.high < 0 {
-		q, low = negated(q, low)
+		q, low = negate128(q, low)
 	}
 	return int128{low, int64(q)}
 }
 
-func negated(high, low uint64) (uint64, uint64) {
+func negate128(high, low uint64) (uint64, uint64) {
 	low, borrow := bits.Sub64(0, low, 0)
 	high, _ = bits.Sub64(0, high, borrow)
 	return high, low
 }
 
-var sum128 = elements(func(dst, a, b []int128) {
+var sum128 = typedKernel(func(dst, a, b []int128) {
 	a, b = a[:len(dst)], b[:len(dst)]
 	for i := range dst {
-		dst[i] = a[i].plus(b[i])
+		dst[i] = a[i].add(b[i])
 	}
 })
 
 func quotient128(x []byte, ranks int) {
 	s := mem.SliceOf[int128](x)
 	for i := range s {
-		s[i] = s[i].over(uint64(ranks))
+		s[i] = s[i].div(uint64(ranks))
 	}
 }
 
-// extended is the converter to Int128, and lower the one back.
-func extended[T int64 | uint64](dst, src []byte, _ float64) {
+// toInt128 is the converter to Int128, and lower the one back.
+func toInt128[T int64 | uint64](dst, src []byte, _ float64) {
 	d, s := mem.SliceOf[int128](dst), mem.SliceOf[T](src)
 	for i, x := range s[:len(d)] {
 		d[i] = int128{low: uint64(x)}
@@ -67,7 +67,7 @@ func extended[T int64 | uint64](dst, src []byte, _ float64) {
 	}
 }
 
-func lower[T int64 | uint64](dst, src []byte, _ float64) {
+func fromInt128[T int64 | uint64](dst, src []byte, _ float64) {
 	d, s := mem.SliceOf[T](dst), mem.SliceOf[int128](src)
 	for i, x := range s[:len(d)] {
 		d[i] = T(x.low)

@@ -20,17 +20,17 @@ type Variant struct {
 // when op or t is invalid or op was made for another type. It does not allocate
 // unless it fails.
 func (op Op) Kernel(t Type) (Kernel, error) {
-	v, err := op.on(t)
+	v, err := op.lookup(t)
 	if err != nil {
 		return nil, err
 	}
 	return v[len(v)-1].Kernel, nil
 }
 
-// Reference returns the generic kernel of op on t, which is the specification
+// ReferenceKernel returns the generic kernel of op on t, which is the specification
 // that all variants are tested against. Errors as Op.Kernel.
-func Reference(op Op, t Type) (Kernel, error) {
-	v, err := op.on(t)
+func ReferenceKernel(op Op, t Type) (Kernel, error) {
+	v, err := op.lookup(t)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func Reference(op Op, t Type) (Kernel, error) {
 // Variants lists every implementation of op on t that this processor can run,
 // slowest first, for tests and benchmarks. It is empty when there is none.
 func Variants(op Op, t Type) []Variant {
-	v, err := op.on(t)
+	v, err := op.lookup(t)
 	if err != nil {
 		return nil
 	}

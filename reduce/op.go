@@ -18,7 +18,7 @@ type Op struct {
 // definition is what an operation is, for each type for which it is defined.
 type definition struct {
 	name        string
-	does        operation
+	code        opcode
 	commutative bool
 	variants    [numTypes][]Variant // slowest first
 	finish      [numTypes]finisher
@@ -28,54 +28,54 @@ type definition struct {
 // all types, of which Bool has false < true, and And, Or and Xor for integers, bit by bit, and Bool.
 // The package documentation says what they answer for overflow, NaN and signed zeros.
 var (
-	Sum  = builtin("sum", sum, false)
-	Prod = builtin("prod", prod, false)
-	Min  = builtin("min", least, false)
-	Max  = builtin("max", greatest, false)
+	Sum  = builtin("sum", opSum, false)
+	Prod = builtin("prod", opProd, false)
+	Min  = builtin("min", opMin, false)
+	Max  = builtin("max", opMax, false)
 	// Avg is Sum followed by one division by the number of ranks.
-	Avg = builtin("avg", sum, true)
-	And = builtin("and", and, false)
-	Or  = builtin("or", or, false)
-	Xor = builtin("xor", xor, false)
+	Avg = builtin("avg", opSum, true)
+	And = builtin("and", opAnd, false)
+	Or  = builtin("or", opOr, false)
+	Xor = builtin("xor", opXor, false)
 )
 
-// operation is what a built in kernel does to two elements.
-type operation uint8
+// opcode is what a built in kernel does to two elements.
+type opcode uint8
 
 const (
-	none operation = iota // of a Go function, and where nothing is defined
-	sum
-	prod
-	least
-	greatest
-	and
-	or
-	xor
+	opNone opcode = iota // of a Go function, and where nothing is defined
+	opSum
+	opProd
+	opMin
+	opMax
+	opAnd
+	opOr
+	opXor
 
-	numOperations = iota
+	numOpcodes = iota
 )
 
-// on is the operation that does o to elements of type t; none if there is no o for them.
-func (o operation) on(t Type) operation {
+// forType is the operation that does o to elements of type t; none if there is no o for them.
+func (o opcode) forType(t Type) opcode {
 	switch {
-	case t == Bool && o == least:
-		return and
-	case t == Bool && o == greatest:
-		return or
-	case t == Bool && (o == sum || o == prod), t == Int128 && o != sum, t.floating() && o >= and:
-		return none
+	case t == Bool && o == opMin:
+		return opAnd
+	case t == Bool && o == opMax:
+		return opOr
+	case t == Bool && (o == opSum || o == opProd), t == Int128 && o != opSum, t.isFloat() && o >= opAnd:
+		return opNone
 	}
 	return o
 }
 
-func builtin(name string, o operation, average bool) Op {
-	d := &definition{name: name, does: o, commutative: true}
+func builtin(name string, o opcode, average bool) Op {
+	d := &definition{name: name, code: o, commutative: true}
 	for t := Type(1); t < numTypes; t++ {
-		here := o.on(t)
-		if here == none {
+		code := o.forType(t)
+		if code == opNone {
 			continue
 		}
-		d.variants[t] = append([]Variant{{"generic", generic(here, t)}}, vector(here, t)...)
+		d.variants[t] = append([]Variant{{"generic", genericKernel(code, t)}}, vectorKernels(code, t)...)
 		if average {
 			q := quotients(t)
 			d.finish[t] = q[len(q)-1]
@@ -119,16 +119,16 @@ func (op Op) String() string {
 	return name
 }
 
-// Plain returns op without what Narrow, Wide and Times have added: one of Ops, or else a Go function's.
-func (op Op) Plain() Op { return Op{definition: op.definition} }
+// Base returns op without what Narrow, Wide and Times have added: one of Ops, or else a Go function's.
+func (op Op) Base() Op { return Op{definition: op.definition} }
 
 // Commutative reports whether a ∘ b = b ∘ a, so that contributions may be
 // combined in any order of ranks. It is false for the zero Op.
 func (op Op) Commutative() bool { return op.Valid() && op.commutative }
 
-// On reports whether op is defined for elements of type t.
-func (op Op) On(t Type) bool {
-	return op.Valid() && t.valid() && op.variants[t] != nil && op.takesFactor(t)
+// Supports reports whether op is defined for elements of type t.
+func (op Op) Supports(t Type) bool {
+	return op.Valid() && t.valid() && op.variants[t] != nil && op.validPrescale(t)
 }
 
 // Finish returns what turns a complete reduction of t over ranks contributions
@@ -142,18 +142,18 @@ func (op Op) Finish(t Type) func(x []byte, ranks int) {
 	return op.finish[t]
 }
 
-// on returns op's variants for t; they are at least one when err is nil.
-func (op Op) on(t Type) (variants []Variant, err error) {
+// lookup returns op's variants for t; they are at least one when err is nil.
+func (op Op) lookup(t Type) (variants []Variant, err error) {
 	switch {
-	case op.On(t):
+	case op.Supports(t):
 		return op.variants[t], nil
 	case !op.Valid():
 		return nil, errors.New("reduce: the zero Op is no operation")
 	case !t.valid():
 		return nil, fmt.Errorf("reduce: %v is no element type", t)
-	case !op.takesFactor(t):
+	case !op.validPrescale(t):
 		return nil, fmt.Errorf("reduce: operation %q on %v: only sum and avg of floating-point numbers take a factor", op, t)
-	case op.does != none:
+	case op.code != opNone:
 		return nil, fmt.Errorf("reduce: operation %q is not defined for %v", op, t)
 	}
 	for made := range op.variants {

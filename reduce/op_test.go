@@ -57,7 +57,7 @@ func TestZeroValuesAreInvalid(t *testing.T) {
 	for _, c := range []struct {
 		op  reduce.Op
 		typ reduce.Type
-	}{{op, reduce.Int8}, {reduce.Sum, 0}, {reduce.Sum, 200}, {op.Wide().Times(2), reduce.Int8}} {
+	}{{op, reduce.Int8}, {reduce.Sum, 0}, {reduce.Sum, 200}, {op.Wide().Prescale(2), reduce.Int8}} {
 		_, err := c.op.Kernel(c.typ)
 		assert.Error(t, err, "Kernel of %v on %v", c.op, c.typ)
 		if reduce.Variants(c.op, c.typ) != nil {
@@ -69,49 +69,49 @@ func TestZeroValuesAreInvalid(t *testing.T) {
 	}
 }
 
-// TestDefined: what is not defined is an error that says so, and no kernel.
-func TestDefined(t *testing.T) {
-	latest := reduce.Func("latest", false, func(in, inout []bool) {})
+// TestSupports: what is not defined is an error that says so, and no kernel.
+func TestSupports(t *testing.T) {
+	appendDigit := reduce.Func("latest", false, func(in, inout []bool) {})
 	for _, c := range []struct {
-		op   reduce.Op
-		typ  reduce.Type
-		says string // "": it is defined
+		op      reduce.Op
+		typ     reduce.Type
+		wantErr string // "": it is defined
 	}{
 		{reduce.And, reduce.Int16, ""},
 		{reduce.Xor, reduce.Bool, ""},
 		{reduce.Max, reduce.Bool, ""},
-		{reduce.Sum.Times(2), reduce.BF16, ""},
-		{reduce.Avg.Wide().Times(0), reduce.Float64, ""},
-		{latest, reduce.Bool, ""},
+		{reduce.Sum.Prescale(2), reduce.BF16, ""},
+		{reduce.Avg.Wide().Prescale(0), reduce.Float64, ""},
+		{appendDigit, reduce.Bool, ""},
 		{reduce.Avg, reduce.Int128, ""},
 		{reduce.Or, reduce.Float32, `"or" is not defined for float32`},
 		{reduce.Sum, reduce.Bool, `"sum" is not defined for bool`},
 		{reduce.Avg.Narrow(), reduce.Bool, `"avg-narrow" is not defined for bool`},
 		{reduce.Min, reduce.Int128, `"min" is not defined for int128`},
-		{reduce.Sum.Times(2), reduce.Int8, `"sum-scaled" on int8: only sum and avg of floating-point numbers`},
-		{reduce.Prod.Times(1), reduce.Float32, `"prod-scaled" on float32: only sum and avg of floating-point numbers`},
-		{latest.Times(2), reduce.Bool, "only sum and avg"},
+		{reduce.Sum.Prescale(2), reduce.Int8, `"sum-scaled" on int8: only sum and avg of floating-point numbers`},
+		{reduce.Prod.Prescale(1), reduce.Float32, `"prod-scaled" on float32: only sum and avg of floating-point numbers`},
+		{appendDigit.Prescale(2), reduce.Bool, "only sum and avg"},
 	} {
 		_, kernel := c.op.Kernel(c.typ)
-		_, fold := c.op.Fold(c.typ)
-		assert.Equal(t, c.says == "", c.op.On(c.typ), "%v on %v", c.op, c.typ)
+		_, fold := c.op.Reducer(c.typ)
+		assert.Equal(t, c.wantErr == "", c.op.Supports(c.typ), "%v on %v", c.op, c.typ)
 		for _, err := range []error{kernel, fold} {
-			if c.says == "" {
+			if c.wantErr == "" {
 				assert.NoError(t, err)
 			} else {
-				assert.ErrorContains(t, err, c.says)
+				assert.ErrorContains(t, err, c.wantErr)
 			}
 		}
 	}
 }
 
-func TestFactor(t *testing.T) {
-	op := reduce.Sum.Wide().Times(3).Times(0.5)
+func TestPrescale(t *testing.T) {
+	op := reduce.Sum.Wide().Prescale(3).Prescale(0.5)
 	factor, scaled := op.Factor()
 	assert.True(t, scaled && factor == 1.5, "factor %v", factor)
 	assert.Equal(t, "sum-wide-scaled", op.String())
-	assert.Equal(t, reduce.Sum.Times(2).String(), reduce.Sum.Times(1).String(), "ranks with other factors")
-	assert.True(t, op.Unscaled() == reduce.Sum.Wide() && op.Plain() == reduce.Sum, "%v and %v", op.Unscaled(), op.Plain())
+	assert.Equal(t, reduce.Sum.Prescale(2).String(), reduce.Sum.Prescale(1).String(), "ranks with other factors")
+	assert.True(t, op.Unscaled() == reduce.Sum.Wide() && op.Base() == reduce.Sum, "%v and %v", op.Unscaled(), op.Base())
 	factor, scaled = op.Unscaled().Factor()
 	assert.True(t, !scaled && factor == 1, "without a factor: %v", factor)
 }
@@ -123,7 +123,7 @@ func TestAccumulators(t *testing.T) {
 		want reduce.Type
 	}{
 		{reduce.Sum, reduce.F16, reduce.Float32},
-		{reduce.Avg.Times(2), reduce.BF16, reduce.Float32},
+		{reduce.Avg.Prescale(2), reduce.BF16, reduce.Float32},
 		{reduce.Prod.Wide(), reduce.BF16, reduce.Float64},
 		{reduce.Sum.Narrow(), reduce.F16, reduce.F16},
 		{reduce.Max, reduce.F16, reduce.F16},

@@ -5,7 +5,7 @@ type precision int8
 
 const (
 	narrow precision = iota - 1
-	usual
+	defaultPrecision
 	wide
 )
 
@@ -14,27 +14,27 @@ func (p precision) String() string { return [...]string{"-narrow", "", "-wide"}[
 
 // Narrow returns op with each step rounded to the elements' own type. That is less exact, and faster where sums travel between
 // ranks: they are shorter. Integers' averages wrap. It changes Sum, Prod and Avg only.
-func (op Op) Narrow() Op { return op.in(narrow) }
+func (op Op) Narrow() Op { return op.withPrecision(narrow) }
 
 // Wide returns op with sums that grow in a type one size wider than they do without it: float64 for float32 and for the half
 // types. It changes Sum, Prod and Avg only, and nothing for other elements.
-func (op Op) Wide() Op { return op.in(wide) }
+func (op Op) Wide() Op { return op.withPrecision(wide) }
 
-func (op Op) in(p precision) Op {
-	if op.grows() {
+func (op Op) withPrecision(p precision) Op {
+	if op.accumulates() {
 		op.precision = p
 	}
 	return op
 }
 
-// grows reports whether results of op need more room than its operands.
-func (op Op) grows() bool { return op.Valid() && (op.does == sum || op.does == prod) }
+// accumulates reports whether results of op need more room than its operands.
+func (op Op) accumulates() bool { return op.Valid() && (op.code == opSum || op.code == opProd) }
 
 // Accumulator returns the type in which contributions of type t are combined before the result is rounded to t, once: t itself
 // if nothing would be lost in it, and where op is not defined. Sums that travel between ranks travel in it. They are combined by
 // the Fold of op.Narrow() for that type, and Convert takes contributions to it and results back.
 func (op Op) Accumulator(t Type) Type {
-	if !op.On(t) || !op.grows() || op.precision == narrow {
+	if !op.Supports(t) || !op.accumulates() || op.precision == narrow {
 		return t
 	}
 	average := op.finish[t] != nil

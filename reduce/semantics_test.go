@@ -29,7 +29,7 @@ func apply[T reduce.Number](t *testing.T, op reduce.Op, a, b T) T {
 	return dst[0]
 }
 
-func same[T reduce.Number](t *testing.T, op reduce.Op, a, b, want T) {
+func checkOp[T reduce.Number](t *testing.T, op reduce.Op, a, b, want T) {
 	t.Helper()
 	if got := apply(t, op, a, b); got != want {
 		t.Errorf("%v of %v and %v is %v, want %v", op, a, b, got, want)
@@ -37,35 +37,35 @@ func same[T reduce.Number](t *testing.T, op reduce.Op, a, b, want T) {
 }
 
 func TestIntegersWrap(t *testing.T) {
-	same[int8](t, reduce.Sum, 127, 1, -128)
-	same[uint8](t, reduce.Sum, 255, 2, 1)
-	same[int32](t, reduce.Sum, math.MaxInt32, 1, math.MinInt32)
-	same[uint32](t, reduce.Prod, 1<<31+1, 2, 2)
-	same[int64](t, reduce.Sum, math.MinInt64, -1, math.MaxInt64)
-	same[uint64](t, reduce.Prod, 1<<63+3, 2, 6)
-	same[int8](t, reduce.Prod, -128, -1, -128)
+	checkOp[int8](t, reduce.Sum, 127, 1, -128)
+	checkOp[uint8](t, reduce.Sum, 255, 2, 1)
+	checkOp[int32](t, reduce.Sum, math.MaxInt32, 1, math.MinInt32)
+	checkOp[uint32](t, reduce.Prod, 1<<31+1, 2, 2)
+	checkOp[int64](t, reduce.Sum, math.MinInt64, -1, math.MaxInt64)
+	checkOp[uint64](t, reduce.Prod, 1<<63+3, 2, 6)
+	checkOp[int8](t, reduce.Prod, -128, -1, -128)
 }
 
 func TestIntegerOrder(t *testing.T) {
-	same[int8](t, reduce.Min, -1, 1, -1)
-	same[uint8](t, reduce.Min, 255, 1, 1)
-	same[int32](t, reduce.Max, -1, 1, 1)
-	same[uint32](t, reduce.Max, math.MaxUint32, 1, math.MaxUint32)
-	same[int64](t, reduce.Max, -1, 1, 1)
-	same[uint64](t, reduce.Min, math.MaxUint64, 1, 1)
+	checkOp[int8](t, reduce.Min, -1, 1, -1)
+	checkOp[uint8](t, reduce.Min, 255, 1, 1)
+	checkOp[int32](t, reduce.Max, -1, 1, 1)
+	checkOp[uint32](t, reduce.Max, math.MaxUint32, 1, math.MaxUint32)
+	checkOp[int64](t, reduce.Max, -1, 1, 1)
+	checkOp[uint64](t, reduce.Min, math.MaxUint64, 1, 1)
 }
 
 func TestHalfSteps(t *testing.T) {
 	one := reduce.NewFloat16(1)
-	same(t, reduce.Sum, reduce.NewFloat16(2048), one, reduce.NewFloat16(2048)) // tie to even
-	same(t, reduce.Sum, reduce.NewFloat16(2050), one, reduce.NewFloat16(2052)) // tie to even
-	same(t, reduce.Sum, reduce.NewFloat16(65504), reduce.NewFloat16(16), reduce.Float16(0x7c00))
-	same[reduce.Float16](t, reduce.Sum, 1, 1, 2) // subnormals
-	same(t, reduce.Sum, reduce.NewBFloat16(256), reduce.NewBFloat16(1), reduce.NewBFloat16(256))
-	same(t, reduce.Sum, reduce.NewBFloat16(258), reduce.NewBFloat16(1), reduce.NewBFloat16(260))
-	same[reduce.BFloat16](t, reduce.Sum, 1, 1, 2)
-	same(t, reduce.Prod, reduce.NewBFloat16(3), reduce.NewBFloat16(5), reduce.NewBFloat16(15))
-	same(t, reduce.Prod, reduce.NewFloat16(-3), reduce.NewFloat16(5), reduce.NewFloat16(-15))
+	checkOp(t, reduce.Sum, reduce.NewFloat16(2048), one, reduce.NewFloat16(2048)) // tie to even
+	checkOp(t, reduce.Sum, reduce.NewFloat16(2050), one, reduce.NewFloat16(2052)) // tie to even
+	checkOp(t, reduce.Sum, reduce.NewFloat16(65504), reduce.NewFloat16(16), reduce.Float16(0x7c00))
+	checkOp[reduce.Float16](t, reduce.Sum, 1, 1, 2) // subnormals
+	checkOp(t, reduce.Sum, reduce.NewBFloat16(256), reduce.NewBFloat16(1), reduce.NewBFloat16(256))
+	checkOp(t, reduce.Sum, reduce.NewBFloat16(258), reduce.NewBFloat16(1), reduce.NewBFloat16(260))
+	checkOp[reduce.BFloat16](t, reduce.Sum, 1, 1, 2)
+	checkOp(t, reduce.Prod, reduce.NewBFloat16(3), reduce.NewBFloat16(5), reduce.NewBFloat16(15))
+	checkOp(t, reduce.Prod, reduce.NewFloat16(-3), reduce.NewFloat16(5), reduce.NewFloat16(-15))
 }
 
 func TestFloatOrder(t *testing.T) {
@@ -112,7 +112,7 @@ func TestFloatOrder(t *testing.T) {
 	}
 }
 
-func TestNaNSpreads(t *testing.T) {
+func TestNaNPropagates(t *testing.T) {
 	for _, op := range []reduce.Op{reduce.Sum, reduce.Prod, reduce.Avg} {
 		if got := apply(t, op, math.NaN(), 1); got == got {
 			t.Errorf("%v of NaN and 1 is %v", op, got)

@@ -117,5 +117,5 @@ func (t Type) String() string {
 
 func (t Type) valid() bool { return t > 0 && t < numTypes }
 
-// floating reports whether t's elements are floating-point numbers.
-func (t Type) floating() bool { return t >= F16 && t <= Float64 }
+// isFloat reports whether t's elements are floating-point numbers.
+func (t Type) isFloat() bool { return t >= F16 && t <= Float64 }

@@ -13,13 +13,13 @@ func TestVariants(t *testing.T) {
 	for _, op := range reduce.Ops() {
 		for _, typ := range reduce.Types() {
 			for _, v := range reduce.Variants(op, typ) {
-				reducetest.Run(t, op.String()+"/"+typ.String()+"/"+v.Name, op, typ, v.Kernel)
+				reducetest.RunKernel(t, op.String()+"/"+typ.String()+"/"+v.Name, op, typ, v.Kernel)
 			}
 		}
 	}
 }
 
-func TestKernelRefusesDifferentLengths(t *testing.T) {
+func TestKernelRejectsLengthMismatch(t *testing.T) {
 	for _, v := range reduce.Variants(reduce.Sum, reduce.Float32) {
 		for short := range 3 {
 			operands := [3][]byte{make([]byte, 64), make([]byte, 64), make([]byte, 64)}
@@ -43,7 +43,7 @@ func TestKernelDoesNotAllocate(t *testing.T) {
 			for _, v := range reduce.Variants(op, typ) {
 				assert.Zero(t, testing.AllocsPerRun(10, func() { v.Kernel(b, a, b) }), "%v %v %s", op, typ, v.Name)
 			}
-			if op.On(typ) {
+			if op.Supports(typ) {
 				assert.Zero(t, testing.AllocsPerRun(10, func() { op.Kernel(typ) }), "Kernel of %v %v", op, typ)
 			}
 			if finish := op.Finish(typ); finish != nil {

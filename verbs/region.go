@@ -59,11 +59,11 @@ func (r *rail) register(m mem.Memory) (*ibv.Region, error) {
 	if m.Kind() != mem.OnDevice {
 		return r.domain.Register(m.Address(), m.Len())
 	}
-	e, ok := m.Device().(mem.Exposer)
+	e, ok := m.Device().(mem.DMABufExporter)
 	if !ok {
 		return nil, fmt.Errorf("%w: memory of %v", transport.ErrNotSupported, m.Device())
 	}
-	fd, off, err := e.Expose(m)
+	fd, off, err := e.ExportDMABuf(m)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}

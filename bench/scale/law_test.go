@@ -178,7 +178,7 @@ func (r *rank) prepare(t *testing.T, rule *schedule.Rule, count int) {
 	if !assert.NoError(t, err) {
 		return
 	}
-	fold, err := reduce.Sum.Fold(reduce.Float32)
+	fold, err := reduce.Sum.Reducer(reduce.Float32)
 	if !assert.NoError(t, err) {
 		return
 	}

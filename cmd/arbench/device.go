@@ -87,7 +87,7 @@ func (o *options) describe(g *allreduce.Group) bench.Device {
 	gpus, _ := cuda.GPUs() // without names it is still known where the GPU is
 	for _, x := range gpus {
 		if x.PCI == o.near {
-			d.Number, d.Info = x.Number, x.Name
+			d.Number, d.Info = x.Index, x.Name
 		}
 	}
 	return d

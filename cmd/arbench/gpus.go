@@ -30,7 +30,7 @@ func printGPUs(out io.Writer, ports []verbs.Port) error {
 		if near := verbs.Near(ports, g.PCI); len(near) > 0 && near[0].Unusable == "" {
 			nearest = near[0].String()
 		}
-		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%s\t\n", g.Number, g.Name, g.Memory>>30, g.PCI, g.NUMA, g.NVLinks, nearest)
+		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%s\t\n", g.Index, g.Name, g.Memory>>30, g.PCI, g.NUMA, g.NVLinks, nearest)
 	}
 	return w.Flush()
 }

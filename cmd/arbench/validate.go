@@ -78,11 +78,11 @@ func (o *options) validateOperators() error {
 	}
 	for _, t := range b.Types {
 		for _, op := range b.Ops {
-			if op.On(t) {
+			if op.Supports(t) {
 				continue
 			}
-			ops := slices.DeleteFunc(reduce.Ops(), func(op reduce.Op) bool { return !op.On(t) })
-			of := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.On(t) })
+			ops := slices.DeleteFunc(reduce.Ops(), func(op reduce.Op) bool { return !op.Supports(t) })
+			of := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.Supports(t) })
 			return fmt.Errorf("-o %v is not defined for -d %v; for %v there are: %s; %v is for: %s", op, t,
 				t, strings.Join(namesOf(ops), ", "), op, strings.Join(namesOf(of), ", "))
 		}

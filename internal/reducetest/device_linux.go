@@ -20,52 +20,52 @@ import (
 // Device stands in for a GPU in tests. The host faults when it touches its memory; what
 // is posted runs later, on a goroutine of each Stream; and fresh memory holds rubbish.
 type Device struct {
-	// Tasks is how many are carried out until all others fail; 0: all.
-	Tasks int64
-	// Private keeps the memory from other ranks.
-	Private bool
-	// Full makes Alloc fail.
-	Full bool
-	// Slow is how often each Stream is asked how far it is until it says so.
-	Slow int
+	// FailAfter is how many are carried out until all others fail; 0: all.
+	FailAfter int64
+	// NoExport keeps the memory from other ranks.
+	NoExport bool
+	// OutOfMemory makes Alloc fail.
+	OutOfMemory bool
+	// DelayPolls is how often each Stream is asked how far it is until it says so.
+	DelayPolls int
 	// Hold, if it is not nil, keeps copies from the host waiting until it is closed.
-	Hold chan struct{}
-	// Combined counts the calls of Stream.Fold, and Crossed the bytes that Stream.Copy has
+	BlockUploads chan struct{}
+	// Reductions counts the calls of Stream.Fold, and Crossed the bytes that Stream.Copy has
 	// moved between the host and the device.
-	Combined, Crossed atomic.Int64
+	Reductions, HostTransferBytes atomic.Int64
 
-	name   string
-	areas  []*area      // its own
-	open   atomic.Int64 // streams and locks
-	posted atomic.Int64
-	lost   atomic.Bool
+	name        string
+	allocations []*allocation // its own
+	open        atomic.Int64  // streams and locks
+	posted      atomic.Int64
+	lost        atomic.Bool
 }
 
 var (
-	_ reduce.Device = (*Device)(nil)
-	_ mem.Exposer   = (*Device)(nil)
+	_ reduce.Device      = (*Device)(nil)
+	_ mem.DMABufExporter = (*Device)(nil)
 )
 
-// Lose makes all that is still to be carried out fail.
-func (d *Device) Lose() { d.lost.Store(true) }
+// Fail makes all that is still to be carried out fail.
+func (d *Device) Fail() { d.lost.Store(true) }
 
 // ErrLost is the failure of a Device after Device.Tasks, or Lose.
 var ErrLost = errors.New("the device is lost")
 
-// area is mapped twice: where the host must not touch it, and for the device.
-type area struct {
-	seen, own []byte
-	fd        int
-	imports   int // by others; areasMu guards it
+// allocation is mapped twice: where the host must not touch it, and for the device.
+type allocation struct {
+	protected, data []byte
+	fd              int
+	imports         int // by others; areasMu guards it
 }
 
-// rubbish is what fresh memory holds.
-var rubbish = bytes.Repeat([]byte{0xa5}, 1<<16)
+// poison is what fresh memory holds.
+var poison = bytes.Repeat([]byte{0xa5}, 1<<16)
 
 // All devices address each other's areas.
 var (
-	areas   []*area
-	areasMu sync.Mutex
+	allocations   []*allocation
+	allocationsMu sync.Mutex
 )
 
 // NewDevice makes a device with that name.
@@ -76,7 +76,7 @@ func (d *Device) String() string { return d.name }
 
 // Alloc returns n bytes of the device's memory, which stay until Free or Close.
 func (d *Device) Alloc(n int) (mem.Memory, error) {
-	if d.Full {
+	if d.OutOfMemory {
 		return mem.Memory{}, fmt.Errorf("%v: out of memory", d)
 	}
 	fd, err := unix.MemfdCreate("device", unix.MFD_CLOEXEC)
@@ -87,19 +87,19 @@ func (d *Device) Alloc(n int) (mem.Memory, error) {
 	if err := unix.Ftruncate(fd, int64(size)); err != nil {
 		return mem.Memory{}, errors.Join(err, unix.Close(fd))
 	}
-	a := &area{fd: fd}
-	if a.seen, err = unix.Mmap(fd, 0, size, unix.PROT_NONE, unix.MAP_SHARED); err != nil {
+	a := &allocation{fd: fd}
+	if a.protected, err = unix.Mmap(fd, 0, size, unix.PROT_NONE, unix.MAP_SHARED); err != nil {
 		return mem.Memory{}, err
 	}
-	if a.own, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err != nil {
+	if a.data, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err != nil {
 		return mem.Memory{}, err
 	}
-	for at := 0; at < size; at += copy(a.own[at:], rubbish[:]) {
+	for at := 0; at < size; at += copy(a.data[at:], poison[:]) {
 	}
-	areasMu.Lock()
-	defer areasMu.Unlock()
-	areas, d.areas = append(areas, a), append(d.areas, a)
-	return mem.At(d, mem.Bytes(a.seen).Address(), n), nil
+	allocationsMu.Lock()
+	defer allocationsMu.Unlock()
+	allocations, d.allocations = append(allocations, a), append(d.allocations, a)
+	return mem.At(d, mem.Bytes(a.protected).Address(), n), nil
 }
 
 // Free unmaps what Alloc returned. It fails while others use it.
@@ -107,27 +107,27 @@ func (d *Device) Free(m mem.Memory) error {
 	if m.Len() == 0 {
 		return nil // Close does
 	}
-	areasMu.Lock()
-	defer areasMu.Unlock()
-	for _, a := range d.areas {
-		if mem.Bytes(a.seen).Address() == m.Address() {
+	allocationsMu.Lock()
+	defer allocationsMu.Unlock()
+	for _, a := range d.allocations {
+		if mem.Bytes(a.protected).Address() == m.Address() {
 			if a.imports > 0 {
 				return fmt.Errorf("%v: free of memory that others have imported", d)
 			}
-			same := func(have *area) bool { return have == a }
-			areas, d.areas = slices.DeleteFunc(areas, same), slices.DeleteFunc(d.areas, same)
+			same := func(have *allocation) bool { return have == a }
+			allocations, d.allocations = slices.DeleteFunc(allocations, same), slices.DeleteFunc(d.allocations, same)
 			return a.unmap()
 		}
 	}
 	return fmt.Errorf("%v: free of what it did not allocate", d)
 }
 
-func (a *area) unmap() error {
-	return errors.Join(unix.Munmap(a.seen), unix.Munmap(a.own), unix.Close(a.fd))
+func (a *allocation) unmap() error {
+	return errors.Join(unix.Munmap(a.protected), unix.Munmap(a.data), unix.Close(a.fd))
 }
 
-// Passed takes a channel that will be closed.
-func (d *Device) Passed(e reduce.Event) (bool, error) {
+// QueryEvent takes a channel that will be closed.
+func (d *Device) QueryEvent(e reduce.Event) (bool, error) {
 	c, ok := e.(chan struct{})
 	if !ok {
 		return false, fmt.Errorf("%v: event of type %T: %w", d, e, errors.ErrUnsupported)
@@ -142,25 +142,25 @@ func (d *Device) Passed(e reduce.Event) (bool, error) {
 
 // Export names memory by its address. Device.Private makes it fail.
 func (d *Device) Export(m mem.Memory) ([]byte, error) {
-	if d.Private {
+	if d.NoExport {
 		return nil, errors.ErrUnsupported
 	}
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(m.Address())), uint64(m.Len())), nil
 }
 
 // Import returns that memory.
-func (d *Device) Import(name []byte) (mem.Memory, func() error, error) {
-	if len(name) != 16 {
+func (d *Device) Import(handle []byte) (mem.Memory, func() error, error) {
+	if len(handle) != 16 {
 		return mem.Memory{}, nil, errors.ErrUnsupported
 	}
-	m := mem.At(d, uintptr(binary.LittleEndian.Uint64(name)), int(binary.LittleEndian.Uint64(name[8:])))
+	m := mem.At(d, uintptr(binary.LittleEndian.Uint64(handle)), int(binary.LittleEndian.Uint64(handle[8:])))
 	a, _ := find(m)
 	if a == nil {
 		return mem.Memory{}, nil, errors.ErrUnsupported
 	}
 	count := func(n int) {
-		areasMu.Lock()
-		defer areasMu.Unlock()
+		allocationsMu.Lock()
+		defer allocationsMu.Unlock()
 		a.imports += n
 		d.open.Add(int64(n))
 	}
@@ -175,7 +175,7 @@ func (d *Device) Host(m mem.Memory) []byte {
 		return m.Bytes()
 	}
 	if a, at := find(m); a != nil {
-		return a.own[at:][:m.Len():m.Len()]
+		return a.data[at:][:m.Len():m.Len()]
 	}
 	if m.Len() > 0 {
 		panic(fmt.Sprintf("%v: use of %d bytes that are not allocated", d, m.Len()))
@@ -184,22 +184,22 @@ func (d *Device) Host(m mem.Memory) []byte {
 }
 
 // find is the area in which m begins, and where.
-func find(m mem.Memory) (a *area, at int) {
-	areasMu.Lock()
-	defer areasMu.Unlock()
-	for _, a := range areas {
-		first := mem.Bytes(a.seen).Address()
-		if at := m.Address() - first; m.Address() >= first && at < uintptr(len(a.seen)) {
+func find(m mem.Memory) (a *allocation, at int) {
+	allocationsMu.Lock()
+	defer allocationsMu.Unlock()
+	for _, a := range allocations {
+		first := mem.Bytes(a.protected).Address()
+		if at := m.Address() - first; m.Address() >= first && at < uintptr(len(a.protected)) {
 			return a, int(at)
 		}
 	}
 	return nil, 0
 }
 
-// Expose returns the file that holds m, which nothing but tests will take for a DMA-BUF.
-func (d *Device) Expose(m mem.Memory) (fd, off int, err error) {
+// ExportDMABuf returns the file that holds m, which nothing but tests will take for a DMA-BUF.
+func (d *Device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	a, off := find(m)
-	if a == nil || d.Private {
+	if a == nil || d.NoExport {
 		return 0, 0, errors.ErrUnsupported
 	}
 	fd, err = unix.FcntlInt(uintptr(a.fd), unix.F_DUPFD_CLOEXEC, 0)
@@ -209,8 +209,8 @@ func (d *Device) Expose(m mem.Memory) (fd, off int, err error) {
 // Close unmaps all memory, and fails if a Stream or a lock is left.
 func (d *Device) Close() error {
 	var errs []error
-	for len(d.areas) > 0 {
-		errs = append(errs, d.Free(mem.Bytes(d.areas[0].seen)))
+	for len(d.allocations) > 0 {
+		errs = append(errs, d.Free(mem.Bytes(d.allocations[0].protected)))
 	}
 	if n := d.open.Load(); n != 0 {
 		errs = append(errs, fmt.Errorf("%d streams and locks of %s are left", n, d.name))
@@ -218,22 +218,22 @@ func (d *Device) Close() error {
 	return errors.Join(errs...)
 }
 
-// locked is the host memory that devices hold, by its address.
-var locked sync.Map
+// registered is the host memory that devices hold, by its address.
+var registered sync.Map
 
-// Lock notes that there is one more. Like CUDA's driver it refuses what is locked already.
-func (d *Device) Lock(m mem.Memory) (func() error, error) {
-	if _, held := locked.LoadOrStore(m.Address(), d); held {
+// RegisterHost notes that there is one more. Like CUDA's driver it refuses what is locked already.
+func (d *Device) RegisterHost(m mem.Memory) (func() error, error) {
+	if _, held := registered.LoadOrStore(m.Address(), d); held {
 		return nil, fmt.Errorf("%v: the memory is locked already", d)
 	}
 	d.open.Add(1)
-	return func() error { d.open.Add(-1); locked.Delete(m.Address()); return nil }, nil
+	return func() error { d.open.Add(-1); registered.Delete(m.Address()); return nil }, nil
 }
 
-// Stream starts a goroutine that carries out what is posted.
-func (d *Device) Stream() (reduce.Stream, error) {
+// NewStream starts a goroutine that carries out what is posted.
+func (d *Device) NewStream() (reduce.Stream, error) {
 	d.open.Add(1)
-	s := &stream{d: d, tasks: make(chan func() error, 1<<16), ended: make(chan struct{})}
+	s := &stream{d: d, tasks: make(chan func() error, 1<<16), done: make(chan struct{})}
 	go s.run()
 	return s, nil
 }
@@ -241,15 +241,15 @@ func (d *Device) Stream() (reduce.Stream, error) {
 type stream struct {
 	d       *Device
 	tasks   chan func() error
-	ended   chan struct{}
+	done    chan struct{}
 	marks   uint64
-	asked   int
+	polls   int
 	reached atomic.Uint64
 	failed  atomic.Pointer[error]
 }
 
 func (s *stream) run() {
-	defer close(s.ended)
+	defer close(s.done)
 	for task := range s.tasks {
 		for range rand.IntN(20) {
 			runtime.Gosched()
@@ -263,10 +263,10 @@ func (s *stream) run() {
 	}
 }
 
-func (s *stream) post(what string, task func()) error {
+func (s *stream) post(name string, task func()) error {
 	s.tasks <- func() error {
-		if n := s.d.posted.Add(1); s.d.Tasks > 0 && n > s.d.Tasks || s.d.lost.Load() {
-			return fmt.Errorf("%v: %s: %w", s.d, what, ErrLost)
+		if n := s.d.posted.Add(1); s.d.FailAfter > 0 && n > s.d.FailAfter || s.d.lost.Load() {
+			return fmt.Errorf("%v: %s: %w", s.d, name, ErrLost)
 		}
 		task()
 		return nil
@@ -279,33 +279,33 @@ func (s *stream) Copy(dst, src mem.Memory) error {
 		return fmt.Errorf("%v: copy of %d bytes to %d", s.d, src.Len(), dst.Len())
 	}
 	if dst.Kind() != src.Kind() {
-		s.d.Crossed.Add(int64(dst.Len()))
+		s.d.HostTransferBytes.Add(int64(dst.Len()))
 	}
 	return s.post("copy", func() {
-		if s.d.Hold != nil && src.Kind() != mem.OnDevice {
-			<-s.d.Hold
+		if s.d.BlockUploads != nil && src.Kind() != mem.OnDevice {
+			<-s.d.BlockUploads
 		}
 		copy(s.d.Host(dst), s.d.Host(src))
 	})
 }
 
-// Fold has a Fold of its own: f is in use elsewhere while this one waits.
-func (s *stream) Fold(f *reduce.Fold, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	if !slices.Contains(reduce.Ops(), f.Op().Plain()) || len(xs) > reduce.MaxOperands {
+// Reduce has a Fold of its own: f is in use elsewhere while this one waits.
+func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	if !slices.Contains(reduce.Ops(), f.Op().Base()) || len(xs) > reduce.MaxOperands {
 		return fmt.Errorf("%v: %v of %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
 	}
-	own, err := f.Op().Fold(f.Type())
+	own, err := f.Op().Reducer(f.Type())
 	if err != nil {
 		return err
 	}
-	s.d.Combined.Add(1)
+	s.d.Reductions.Add(1)
 	xs = slices.Clone(xs)
 	return s.post("fold", func() {
 		var operands [][]byte
 		for _, x := range xs {
 			operands = append(operands, s.d.Host(x))
 		}
-		own.Into(s.d.Host(dst), ranks, operands...)
+		own.Reduce(s.d.Host(dst), ranks, operands...)
 	})
 }
 
@@ -329,12 +329,12 @@ func (s *stream) Record(e reduce.Event) error {
 	return s.post("record", func() { close(c) })
 }
 
-func (s *stream) Reached() (uint64, error) {
+func (s *stream) Completed() (uint64, error) {
 	if err := s.failed.Load(); err != nil {
 		return s.reached.Load(), *err
 	}
 	reached := s.reached.Load()
-	if s.asked++; s.asked <= s.d.Slow {
+	if s.polls++; s.polls <= s.d.DelayPolls {
 		return 0, nil
 	}
 	return reached, nil
@@ -342,7 +342,7 @@ func (s *stream) Reached() (uint64, error) {
 
 func (s *stream) Close() error {
 	close(s.tasks)
-	<-s.ended
+	<-s.done
 	s.d.open.Add(-1)
 	return nil
 }

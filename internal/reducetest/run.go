@@ -15,16 +15,16 @@ import (
 // tried.
 const maxLength = 257
 
-// Run fails t wherever k, a kernel of op on typ, differs from reduce.Reference.
+// RunKernel fails t wherever k, a kernel of op on typ, differs from reduce.Reference.
 // It tries every length from 0 to 257 elements, starts that are aligned, off by
 // one element and off by one byte, a dst of its own, dst == a and dst == b, all
 // pairs of special values and random bits, and looks for bytes written outside
 // dst. NaN must equal the reference's bit for bit for reduce.Min and reduce.Max;
 // for other operations any NaN equals any other. name titles the subtest.
-func Run(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduce.Kernel) {
+func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduce.Kernel) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		want, err := reduce.Reference(op, typ)
+		want, err := reduce.ReferenceKernel(op, typ)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,27 +45,27 @@ type comparison struct {
 func (c comparison) run(v *values) error {
 	for _, start := range []int{0, c.typ.Size(), 1} {
 		for n := range maxLength + 1 {
-			if err := c.all(v.mixed(n), v.mixed(n), start); err != nil {
+			if err := c.checkAliasing(v.mixed(n), v.mixed(n), start); err != nil {
 				return err
 			}
 		}
 		a, b := v.pairs()
-		if err := c.all(a, b, start); err != nil {
+		if err := c.checkAliasing(a, b, start); err != nil {
 			return fmt.Errorf("special values: %w", err)
 		}
-		if err := c.all(v.random(1<<12), v.random(1<<12), start); err != nil {
+		if err := c.checkAliasing(v.random(1<<12), v.random(1<<12), start); err != nil {
 			return fmt.Errorf("random bits: %w", err)
 		}
 	}
 	return nil
 }
 
-// all tries every aliasing of a ∘ b.
-func (c comparison) all(a, b []byte, start int) error {
+// checkAliasing tries every aliasing of a ∘ b.
+func (c comparison) checkAliasing(a, b []byte, start int) error {
 	want := make([]byte, len(a))
 	c.want(want, a, b)
 	for _, alias := range []string{"neither", "a", "b"} {
-		pa, pb, dst := newPlaced(a, start), newPlaced(b, start), newPlaced(make([]byte, len(a)), start)
+		pa, pb, dst := newGuardedBuffer(a, start), newGuardedBuffer(b, start), newGuardedBuffer(make([]byte, len(a)), start)
 		switch alias {
 		case "a":
 			dst = pa
@@ -73,10 +73,10 @@ func (c comparison) all(a, b []byte, start int) error {
 			dst = pb
 		}
 		c.got(dst.bytes(), pa.bytes(), pb.bytes())
-		err := c.differ(dst.bytes(), want, a, b)
+		err := c.diff(dst.bytes(), want, a, b)
 		switch {
 		case err != nil:
-		case !dst.guarded() || !pa.guarded() || !pb.guarded():
+		case !dst.intact() || !pa.intact() || !pb.intact():
 			err = fmt.Errorf("wrote outside dst")
 		case alias != "a" && !bytes.Equal(pa.bytes(), a):
 			err = fmt.Errorf("wrote to a")
@@ -90,8 +90,8 @@ func (c comparison) all(a, b []byte, start int) error {
 	return nil
 }
 
-// differ names the first element of got that is not want's, and what it was made of.
-func (c comparison) differ(got, want []byte, operands ...[]byte) error {
+// diff names the first element of got that is not want's, and what it was made of.
+func (c comparison) diff(got, want []byte, operands ...[]byte) error {
 	if bytes.Equal(got, want) {
 		return nil
 	}

@@ -10,14 +10,14 @@ import (
 
 // conversions are those between types whose lanes in registers are float32.
 var conversions = []struct{ from, to format }{
-	{half, float}, {brain, float}, {float, half}, {float, brain}, {float, float},
+	{half, float}, {bfloat, float}, {float, half}, {float, bfloat}, {float, float},
 }
 
 // stride is the granularity of conversions, in elements.
 const stride = 32
 
-// converts emits func(dst, src *byte, n int, factor float32): dst = factor·src over n elements, a multiple of stride.
-func (s isa) converts(from, to format) {
+// emitConvert emits func(dst, src *byte, n int, factor float32): dst = factor·src over n elements, a multiple of stride.
+func (s isa) emitConvert(from, to format) {
 	name := "convert" + from.name + "To" + to.name + s.name
 	TEXT(name, NOSPLIT, "func(dst, src *byte, n int, factor float32)")
 	Doc(fmt.Sprintf("%s multiplies n elements, a multiple of %d.", name, stride))
@@ -33,7 +33,7 @@ func (s isa) converts(from, to format) {
 	factor, scalar, first := s.vector(), Load(Param("factor"), XMM()), GP64()
 	VBROADCASTSS(scalar, factor)
 	XORQ(first, first)
-	place := func(f format, base reg.Register, i int) Mem {
+	address := func(f format, base reg.Register, i int) Mem {
 		size := 4
 		if f.narrow {
 			size = 2
@@ -42,20 +42,20 @@ func (s isa) converts(from, to format) {
 	}
 	loop("main", stride, n, func(registers int) {
 		for i := range registers {
-			v := from.load(s, place(from, src, i))
+			v := from.load(s, address(from, src, i))
 			VMULPS(factor, v, v)
 			if to.name == "BF16" {
-				s.settle(k, v)
+				s.canonicalizeNaN(k, v)
 			}
-			to.store(s, k, v, place(to, dst, i), false)
+			to.store(s, k, v, address(to, dst, i), false)
 		}
 	}, stride*4/s.width, first)
 	VZEROUPPER()
 	RET()
 }
 
-// settle replaces any NaN by the canonical one, whose low half is zero: the rounding to bfloat16 would make a number of others.
-func (s isa) settle(k constants, v reg.VecVirtual) {
+// canonicalizeNaN replaces any NaN by the canonical one, whose low half is zero: the rounding to bfloat16 would make a number of others.
+func (s isa) canonicalizeNaN(k constants, v reg.VecVirtual) {
 	if s == avx512 {
 		nan := K()
 		VCMPPS(unordered, v, v, nan)

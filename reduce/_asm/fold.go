@@ -8,10 +8,10 @@ import (
 	"github.com/mmcloughlin/avo/reg"
 )
 
-// folds emits func(dst *byte, xs **byte, count, n, ranks int): dst = x0 + x1 + … over n bytes, a multiple of block, divided by
+// emitSum emits func(dst *byte, xs **byte, count, n, ranks int): dst = x0 + x1 + … over n bytes, a multiple of block, divided by
 // ranks unless that is 0. The sum grows in registers, in the type of their lanes, and is rounded when it is stored. All of a
 // piece is read before it is written, so that dst may be any operand.
-func (s isa) folds(f format) {
+func (s isa) emitSum(f format) {
 	name := "fold" + f.name + s.name
 	TEXT(name, NOSPLIT, "func(dst *byte, xs **byte, count, n, ranks int)")
 	Doc(fmt.Sprintf("%s adds count operands of n bytes, a multiple of %d, and divides by ranks if that is not 0.", name, block))
@@ -24,9 +24,9 @@ func (s isa) folds(f format) {
 	n, ranks, offset := Load(Param("n"), GP64()), Load(Param("ranks"), GP64()), GP64()
 	by := s.divisor(f, ranks)
 	XORQ(offset, offset)
-	round := func(label string) func(int) {
+	body := func(label string) func(int) {
 		return func(registers int) {
-			sums := s.gathered(f, label, xs, count, offset, registers)
+			sums := s.sumOperands(f, label, xs, count, offset, registers)
 			TESTQ(ranks, ranks)
 			JZ(LabelRef(label + "Store"))
 			for _, v := range sums {
@@ -38,22 +38,22 @@ func (s isa) folds(f format) {
 			}
 		}
 	}
-	loop("main", 2*unroll*f.bytes(s), n, round("main"), 2*unroll, offset)
-	loop("rest", block, n, round("rest"), block/f.bytes(s), offset)
+	loop("main", 2*unroll*f.bytes(s), n, body("main"), 2*unroll, offset)
+	loop("rest", block, n, body("rest"), block/f.bytes(s), offset)
 	VZEROUPPER()
 	RET()
 }
 
-// gathered emits the additions of what all operands hold at offset.
-func (s isa) gathered(f format, label string, xs, count, offset reg.Register, registers int) []reg.VecVirtual {
+// sumOperands emits the additions of what all operands hold at offset.
+func (s isa) sumOperands(f format, label string, xs, count, offset reg.Register, registers int) []reg.VecVirtual {
 	x, next, left := GP64(), GP64(), GP64()
-	piece := func(i int) Mem { return Mem{Base: x, Index: offset, Scale: 1, Disp: i * f.bytes(s)} }
+	address := func(i int) Mem { return Mem{Base: x, Index: offset, Scale: 1, Disp: i * f.bytes(s)} }
 	MOVQ(xs, next)
 	MOVQ(count, left)
 	MOVQ(at(next, 0), x)
 	sums := make([]reg.VecVirtual, registers)
 	for i := range sums {
-		sums[i] = f.load(s, piece(i))
+		sums[i] = f.load(s, address(i))
 	}
 	Label(label + "Operand")
 	ADDQ(U8(8), next)
@@ -61,7 +61,7 @@ func (s isa) gathered(f format, label string, xs, count, offset reg.Register, re
 	JZ(LabelRef(label + "Summed"))
 	MOVQ(at(next, 0), x)
 	for i, v := range sums {
-		f.sum(f.operand(s, piece(i)), v, v)
+		f.sum(f.operand(s, address(i)), v, v)
 	}
 	JMP(LabelRef(label + "Operand"))
 	Label(label + "Summed")

@@ -30,15 +30,15 @@ var formats = []format{
 	float,
 	{name: "Float64", load: loadFull, store: storeFull, sum: VADDPD, quotient: VDIVPD, divisor: "float64"},
 	half,
-	brain,
+	bfloat,
 	{name: "Bits", load: loadFull, store: storeFull},
 }
 
 // Formats that conversions name, and one more.
 var (
-	float = format{name: "Float32", load: loadFull, store: storeFull, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
-	half  = format{name: "F16", narrow: true, load: loadF16, store: storeF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
-	brain = format{name: "BF16", narrow: true, constants: []Constant{lowBit, halfway},
+	float  = format{name: "Float32", load: loadFull, store: storeFull, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
+	half   = format{name: "F16", narrow: true, load: loadF16, store: storeF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
+	bfloat = format{name: "BF16", narrow: true, constants: []Constant{lowBit, halfway},
 		load: loadBF16, store: storeBF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
 	// wide is float32 in memory and float64 in registers.
 	wide = format{name: "Wide", narrow: true, load: loadWide, store: storeWide, sum: VADDPD, quotient: VDIVPD, divisor: "float64"}

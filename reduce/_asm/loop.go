@@ -17,9 +17,9 @@ const (
 	unroll = 4
 )
 
-// pairwise emits func(dst, a, b *byte, n int): dst = a ∘ b over n bytes, n a
+// emitPairwise emits func(dst, a, b *byte, n int): dst = a ∘ b over n bytes, n a
 // multiple of block.
-func (s isa) pairwise(p step, f format) {
+func (s isa) emitPairwise(p step, f format) {
 	name := p.name + f.name + s.name
 	TEXT(name, NOSPLIT, "func(dst, a, b *byte, n int)")
 	Doc(fmt.Sprintf("%s combines n bytes, a multiple of %d.", name, block))
@@ -35,7 +35,7 @@ func (s isa) pairwise(p step, f format) {
 	}
 	dst, a, b := Load(Param("dst"), GP64()), Load(Param("a"), GP64()), Load(Param("b"), GP64())
 	n := Load(Param("n"), GP64())
-	round := func(registers int) {
+	body := func(registers int) {
 		results := make([]reg.VecVirtual, registers)
 		for i := range results {
 			results[i] = f.load(s, at(a, i*f.bytes(s)))
@@ -47,17 +47,17 @@ func (s isa) pairwise(p step, f format) {
 			f.store(s, k, v, at(dst, i*f.bytes(s)), p.exact)
 		}
 	}
-	loop("main", unroll*f.bytes(s), n, round, unroll, a, b, dst)
+	loop("main", unroll*f.bytes(s), n, body, unroll, a, b, dst)
 	if unroll*f.bytes(s) > block {
-		loop("rest", block, n, round, block/f.bytes(s), a, b, dst)
+		loop("rest", block, n, body, block/f.bytes(s), a, b, dst)
 	}
 	VZEROUPPER()
 	RET()
 }
 
-// quotients emits func(x *byte, n int, by float): x /= by over n bytes, n a
+// emitQuotient emits func(x *byte, n int, by float): x /= by over n bytes, n a
 // multiple of block.
-func (s isa) quotients(f format) {
+func (s isa) emitQuotient(f format) {
 	name := "quotient" + f.name + s.name
 	TEXT(name, NOSPLIT, "func(x *byte, n int, by "+f.divisor+")")
 	Doc(fmt.Sprintf("%s divides n bytes, a multiple of %d.", name, block))
@@ -73,7 +73,7 @@ func (s isa) quotients(f format) {
 	} else {
 		VBROADCASTSS(scalar, by)
 	}
-	round := func(registers int) {
+	body := func(registers int) {
 		for i := range registers {
 			m := at(x, i*f.bytes(s))
 			v := f.load(s, m)
@@ -81,18 +81,18 @@ func (s isa) quotients(f format) {
 			f.store(s, k, v, m, false)
 		}
 	}
-	loop("main", block, n, round, block/f.bytes(s), x)
+	loop("main", block, n, body, block/f.bytes(s), x)
 	VZEROUPPER()
 	RET()
 }
 
 // loop emits rounds while chunk bytes are left of n, moving the pointers along.
-func loop(name string, chunk int, n Op, round func(registers int), registers int, pointers ...reg.Register) {
+func loop(name string, chunk int, n Op, body func(registers int), registers int, pointers ...reg.Register) {
 	SUBQ(U32(chunk), n)
 	JL(LabelRef(name + "Done"))
 	align()
 	Label(name)
-	round(registers)
+	body(registers)
 	for _, p := range pointers {
 		ADDQ(U32(chunk), p)
 	}

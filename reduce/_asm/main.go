@@ -15,20 +15,20 @@ func main() {
 	for _, set := range []isa{avx2, avx512} {
 		for _, f := range formats {
 			for _, s := range steps {
-				if slices.Contains(s.formats, f.name) && (!s.wideOnly || set == avx512) {
-					set.pairwise(s, f)
+				if slices.Contains(s.formats, f.name) && (!s.avx512Only || set == avx512) {
+					set.emitPairwise(s, f)
 				}
 			}
 			if f.quotient != nil {
-				set.quotients(f)
+				set.emitQuotient(f)
 			}
 			if f.sum != nil {
-				set.folds(f)
+				set.emitSum(f)
 			}
 		}
-		set.folds(wide)
+		set.emitSum(wide)
 		for _, c := range conversions {
-			set.converts(c.from, c.to)
+			set.emitConvert(c.from, c.to)
 		}
 	}
 	build.Generate()

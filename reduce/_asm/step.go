@@ -8,11 +8,11 @@ import (
 
 // step is one pairwise operation on registers.
 type step struct {
-	name      string
-	formats   []string
-	wideOnly  bool       // exists in AVX-512 alone
-	exact     bool       // the result is one of the operands: no rounding
-	constants []Constant // broadcast ahead of the loop
+	name       string
+	formats    []string
+	avx512Only bool       // exists in AVX-512 alone
+	exact      bool       // the result is one of the operands: no rounding
+	constants  []Constant // broadcast ahead of the loop
 	// emit combines x with y, a register or the memory that fills one.
 	emit func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual
 }
@@ -45,7 +45,7 @@ var steps = []step{
 	{name: "sum", formats: []string{"Int64"}, emit: plain(VPADDQ)},
 	{name: "prod", formats: []string{"Int16"}, emit: plain(VPMULLW)},
 	{name: "prod", formats: []string{"Int32"}, emit: plain(VPMULLD)},
-	{name: "prod", formats: []string{"Int64"}, wideOnly: true, emit: plain(VPMULLQ)},
+	{name: "prod", formats: []string{"Int64"}, avx512Only: true, emit: plain(VPMULLQ)},
 	{name: "min", formats: []string{"Int8"}, emit: plain(VPMINSB)},
 	{name: "max", formats: []string{"Int8"}, emit: plain(VPMAXSB)},
 	{name: "min", formats: []string{"Uint8"}, emit: plain(VPMINUB)},
@@ -58,10 +58,10 @@ var steps = []step{
 	{name: "max", formats: []string{"Int32"}, emit: plain(VPMAXSD)},
 	{name: "min", formats: []string{"Uint32"}, emit: plain(VPMINUD)},
 	{name: "max", formats: []string{"Uint32"}, emit: plain(VPMAXUD)},
-	{name: "min", formats: []string{"Int64"}, wideOnly: true, emit: plain(VPMINSQ)},
-	{name: "max", formats: []string{"Int64"}, wideOnly: true, emit: plain(VPMAXSQ)},
-	{name: "min", formats: []string{"Uint64"}, wideOnly: true, emit: plain(VPMINUQ)},
-	{name: "max", formats: []string{"Uint64"}, wideOnly: true, emit: plain(VPMAXUQ)},
+	{name: "min", formats: []string{"Int64"}, avx512Only: true, emit: plain(VPMINSQ)},
+	{name: "max", formats: []string{"Int64"}, avx512Only: true, emit: plain(VPMAXSQ)},
+	{name: "min", formats: []string{"Uint64"}, avx512Only: true, emit: plain(VPMINUQ)},
+	{name: "max", formats: []string{"Uint64"}, avx512Only: true, emit: plain(VPMAXUQ)},
 
 	// Bit by bit, whatever the type.
 	{name: "and", formats: []string{"Bits"}, emit: plain(VANDPS)},

@@ -55,7 +55,7 @@ func wholePages(n int) int { return max(1, (n+pageSize-1)/pageSize) * pageSize }
 
 // newFile makes a file for a team.
 func newFile(cfg Config, members, board int) (int, error) {
-	if err := mem.CheckRoom(members * board); err != nil {
+	if err := mem.CheckAvailable(members * board); err != nil {
 		return -1, fmt.Errorf("%w: boards of %d ranks: %w", transport.ErrNotSupported, members, err)
 	}
 	fd, err := -1, error(nil)
@@ -190,7 +190,7 @@ func (m *memory) reserve(off int64, n int) error {
 		left := int(end - off)
 		var err error
 		if n > soon {
-			err = mem.CheckRoom(left)
+			err = mem.CheckAvailable(left)
 		}
 		step := min(left, reserveStep)
 		if err == nil {

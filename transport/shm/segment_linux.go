@@ -109,7 +109,7 @@ func (s *segment) detach(off, n int) error {
 	end := min((off+n+pageSize-1)/pageSize*pageSize, len(s.bytes))
 	for from := off / pageSize * pageSize; n > 0 && from < end; from += detachStep {
 		part := s.bytes[from:min(from+detachStep, end)]
-		if err := mem.CheckRoom(len(part)); err != nil {
+		if err := mem.CheckAvailable(len(part)); err != nil {
 			return fmt.Errorf("copy shared memory: %w", err)
 		}
 		if err := mapPrivate(part, s.of.fd, s.off+int64(from)); err != nil {

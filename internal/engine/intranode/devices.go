@@ -66,7 +66,7 @@ func (n *Node) deviceHandles() (handles, error) {
 		if b.Region != nil && b.IsOn() && j.Published >= onDeviceMin {
 			name, err = d.Export(b.Region.Memory()) // all of it, for when the job has more runs
 		}
-		if err != nil || len(name) > reduce.MaxExport {
+		if err != nil || len(name) > reduce.MaxHandleSize {
 			n.apart(err)
 			name = nil
 		}

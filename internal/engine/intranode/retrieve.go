@@ -37,7 +37,7 @@ type extent struct {
 // result, where that is memory that they address.
 func (n *Node) Ended(err *error) {
 	if v := recover(); v != nil {
-		*err = reduce.Panicked(v)
+		*err = reduce.RecoveredError(v)
 	}
 	if *err == nil {
 		return

@@ -48,7 +48,7 @@ func (n *Node) do(ctx context.Context, o *program.Op, w, signal int) error {
 		tile = fetchTile
 	case o.Kind == program.Fold:
 		tile = workTile
-	case n.run.mode != fetching && 2*len(n.Ranks)*n.run.Layout.Whole() <= mem.LastCache():
+	case n.run.mode != fetching && 2*len(n.Ranks)*n.run.Layout.Whole() <= mem.LastLevelCacheSize():
 		tile = copyTile
 	}
 	for end := off + bytes; off < end; off += tile {
@@ -115,7 +115,7 @@ func (n *Node) work(o *program.Op, p place) (err error) {
 		if o.Finish {
 			ranks = r.Contributions()
 		}
-		err = r.queue.Stream.Fold(r.Job.Fold, dst, ranks, r.operands...)
+		err = r.queue.Stream.Reduce(r.Job.Fold, dst, ranks, r.operands...)
 	case dst.Address() != r.operands[0].Address():
 		err = r.queue.Stream.Copy(dst, r.operands[0])
 	}

@@ -24,7 +24,7 @@ type Job struct {
 	Layout schedule.Layout
 	Prepared
 	// Fold combines contributions; nil: nothing is added.
-	Fold *reduce.Fold
+	Fold *reduce.Reducer
 	// Wire is set where elements travel in another type than that of the buffers; nil: they do not.
 	Wire *Wire
 	Seq  uint32

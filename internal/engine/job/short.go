@@ -64,7 +64,7 @@ func (j *Job) Compute() {
 		for _, x := range s.Published[:j.Contributions()] {
 			s.operands = append(s.operands, x[p.off:][:p.n:p.n])
 		}
-		j.Fold.Into(dst, len(s.operands), s.operands...)
+		j.Fold.Reduce(dst, len(s.operands), s.operands...)
 	}
 }
 

@@ -24,7 +24,7 @@ type Queue struct {
 
 // NewQueue opens a queue whose steps count as stage. second tells apart two of the same stage.
 func NewQueue(d reduce.Device, m *trace.Meter, s trace.Stage, second bool) (*Queue, error) {
-	stream, err := d.Stream()
+	stream, err := d.NewStream()
 	if err != nil {
 		return nil, err
 	}
@@ -33,7 +33,7 @@ func NewQueue(d reduce.Device, m *trace.Meter, s trace.Stage, second bool) (*Que
 
 // ProcessorQueue is a queue of the calling goroutine, whose steps count as stage.
 func ProcessorQueue(m *trace.Meter, s trace.Stage) *Queue {
-	return &Queue{Stream: new(reduce.Processor), meter: m, stage: s}
+	return &Queue{Stream: new(reduce.HostStream), meter: m, stage: s}
 }
 
 // id tells a step from others of its stage.
@@ -60,9 +60,9 @@ func (q *Queue) Convert(ticket uint64, dst mem.Memory, to reduce.Type, src mem.M
 }
 
 // Fold posts f, see reduce.Fold. Look tells of its end by the ticket.
-func (q *Queue) Fold(ticket uint64, f *reduce.Fold, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+func (q *Queue) Fold(ticket uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	q.begin(ticket, dst.Len())
-	return q.end(q.Stream.Fold(f, dst, ranks, xs...))
+	return q.end(q.Stream.Reduce(f, dst, ranks, xs...))
 }
 
 // Flush posts a step without work, behind all others.
@@ -94,7 +94,7 @@ func (q *Queue) Look(list []uint64) ([]uint64, error) {
 	if !q.Busy() {
 		return list, nil
 	}
-	done, err := q.Reached()
+	done, err := q.Completed()
 	n := int(done - q.done)
 	for q.done < done {
 		q.done++

@@ -93,7 +93,7 @@ func Locked(from Source, d reduce.Device) Source {
 		if err != nil {
 			return b, err
 		}
-		unlock, err := d.Lock(b.Region.Memory())
+		unlock, err := d.RegisterHost(b.Region.Memory())
 		if err != nil {
 			return Block{}, errors.Join(err, b.Close())
 		}

@@ -104,7 +104,7 @@ func (s *StandIn) lock(d reduce.Device) error {
 	if d == nil || s.locked {
 		return nil
 	}
-	unlock, err := d.Lock(s.memory)
+	unlock, err := d.RegisterHost(s.memory)
 	if err != nil {
 		return err
 	}
