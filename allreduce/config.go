@@ -179,7 +179,7 @@ func (c *Config) fromEnvironment() error {
 	if c.Token != nil {
 		l.Token = c.Token
 	}
-	c.Rank, c.WorldSize, c.Token, c.launch = l.Rank, l.Ranks, l.Token, l
+	c.Rank, c.WorldSize, c.Token, c.launch = l.Rank, l.WorldSize, l.Token, l
 	return nil
 }
 
@@ -198,7 +198,7 @@ func (c *Config) readEnvironment() (rendezvous.Launch, error) {
 	case os.Getenv("RINGO_STORE") != "":
 		return l, errors.New("RINGO_STORE is set, but " + alone)
 	}
-	return rendezvous.Launch{Ranks: 1}, nil
+	return rendezvous.Launch{WorldSize: 1}, nil
 }
 
 func or[T comparable](v, otherwise T) T {

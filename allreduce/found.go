@@ -40,7 +40,7 @@ func (f *founding) found(ctx context.Context) (*Group, error) {
 	members, l, err := f.meet(ctx)
 	if err != nil { // the others find it out for themselves, or wait until this rank is started again
 		f.keepOnly()
-		return nil, errors.Join(err, f.world.Leave())
+		return nil, errors.Join(err, f.world.Release())
 	}
 	g := newGroup(f, members, l)
 	g.watch()
@@ -88,7 +88,7 @@ func (f *founding) openTransports(ctx context.Context) error {
 		f.me.Profile = nil
 	}
 	id := transport.Identity{Job: f.id, Token: f.world.Token(f.c.Token), Rank: f.c.Rank, Ranks: f.c.WorldSize, Log: f.c.Logger, PeerTimeout: f.c.PeerTimeout,
-		Via: rendezvous.Reached(f.world.Store())}
+		Via: rendezvous.LocalAddr(f.world.Store())}
 	var failures []error
 	for _, d := range f.c.Drivers {
 		o, err := openDriver(ctx, d, id)

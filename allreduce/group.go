@@ -236,7 +236,7 @@ func (g *Group) closeTransports() {
 
 // release gives back everything that the group holds.
 func (g *Group) release() error {
-	g.world.Ignore(g)
+	g.world.Unsubscribe(g)
 	g.stop()
 	g.watchdog.stop()
 	g.closeTransports() // once more, if an abort has closed them
@@ -265,6 +265,6 @@ func (g *Group) release() error {
 	if g.word != nil {
 		g.word.Release()
 	}
-	errs = append(errs, g.pool.Close(), g.world.Leave())
+	errs = append(errs, g.pool.Close(), g.world.Release())
 	return errors.Join(errs...)
 }

@@ -60,7 +60,7 @@ func meetLate(ctx context.Context, w *membership.World, c Config, turn int) (*Gr
 	}
 	seat := c.Rank
 	c.Rank, c.WorldSize, c.RingOrder = a.Rank, a.Ranks, nil
-	w.Stay()
+	w.Retain()
 	f := &founding{c: c, world: w, id: a.Group, consult: storeConsult(w, &c, fmt.Sprintf("%x", a.Group)), seat: seat}
 	return f.found(ctx)
 }
@@ -73,8 +73,8 @@ func askToBeLetIn(ctx context.Context, w *membership.World, c *Config) []byte {
 		return nil
 	}
 	c.Logger.Info("a group has formed before this process came; it waits for the next one, or for Group.Grow on the ranks of the first", "rank", c.Rank, "name", c.Name)
-	arrival, _ := json.Marshal(newcomer{Process: w.ID(), Who: w.Who(), Name: c.Name, Seat: c.Rank}) // cannot fail: strings and numbers only
-	if w.Tell(ctx, membership.News{Kind: membership.Arrival, Process: w.ID(), Text: string(arrival)}) != nil {
+	arrival, _ := json.Marshal(newcomer{Process: w.ID(), Who: w.Label(), Name: c.Name, Seat: c.Rank}) // cannot fail: strings and numbers only
+	if w.Publish(ctx, membership.Event{Kind: membership.JoinRequest, Process: w.ID(), Text: string(arrival)}) != nil {
 		return nil // who meets the others finds out
 	}
 	b, err := w.Store().Get(ctx, admissionKey(w.ID()))
@@ -87,7 +87,7 @@ func askToBeLetIn(ctx context.Context, w *membership.World, c *Config) []byte {
 var errAdmitted = errors.New("let into a running group")
 
 // arrived remembers a newcomer. The group's World calls it.
-func (g *Group) arrived(n membership.News) {
+func (g *Group) arrived(n membership.Event) {
 	var c newcomer
 	if json.Unmarshal([]byte(n.Text), &c) != nil || c.Name != g.c.Name {
 		return
@@ -162,7 +162,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	f := g.offspring([]int{g.c.Rank}, id)
 	f.c.Rank, f.c.WorldSize, f.c.RingOrder = slices.Index(all, place{g.members[g.c.Rank].Seat, g.c.Rank}), len(all), nil
 	f.consult = storeConsult(g.world, &f.c, fmt.Sprintf("%x", id))
-	_, era := g.world.Now()
+	_, era := g.world.Epoch()
 	ctx, stop := g.mourn(ctx, ms, era)
 	defer stop()
 	child, err := f.found(ctx)

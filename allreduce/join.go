@@ -89,12 +89,12 @@ func join(ctx context.Context, c Config) (*Group, error) {
 
 // enter enters the world that there is now, and meets the others there.
 func enter(ctx context.Context, c Config) (*Group, error) {
-	w, err := membership.Enter(ctx, membership.Config{Store: c.Store, Launch: c.launch, Log: c.Logger})
+	w, err := membership.Acquire(ctx, membership.Config{Store: c.Store, Launch: c.launch, Log: c.Logger})
 	if err != nil {
 		return nil, err
 	}
 	g, err := meet(ctx, w, c)
-	if left := w.Leave(); err != nil { // else the group stays
+	if left := w.Release(); err != nil { // else the group stays
 		return nil, errors.Join(err, left)
 	}
 	return g, nil
@@ -103,7 +103,7 @@ func enter(ctx context.Context, c Config) (*Group, error) {
 // meet makes the group with the ranks that come to the same meeting. Meetings of one name are
 // numbered: the first that has not been held yet is this one.
 func meet(ctx context.Context, w *membership.World, c Config) (*Group, error) {
-	held, err := w.Store().List(ctx, membership.Held("members/"+c.Name+"/"))
+	held, err := w.Store().List(ctx, membership.ResultKey("members/"+c.Name+"/"))
 	if err != nil {
 		return nil, err
 	}
@@ -121,9 +121,9 @@ func meetAt(ctx context.Context, w *membership.World, c Config, turn int) (*Grou
 		if err != nil {
 			return nil, err
 		}
-		w.Stay()
+		w.Retain()
 		f := &founding{c: c, world: w, id: id, consult: storeConsult(w, &c, name), seat: c.Rank}
-		if g, err := f.found(ctx); !errors.Is(err, membership.ErrSeated) { // as when this process joins twice at once
+		if g, err := f.found(ctx); !errors.Is(err, membership.ErrAlreadyJoined) { // as when this process joins twice at once
 			return g, err
 		}
 	}
@@ -152,10 +152,10 @@ func storeConsult(w *membership.World, c *Config, name string) consult {
 	rank, ranks := c.Rank, c.WorldSize
 	return func(ctx context.Context, about string, mine []byte) ([][]byte, error) {
 		start := time.Now()
-		return w.Exchange(ctx, membership.Exchange{Name: about + "/" + name, Rank: rank, Ranks: ranks, Value: mine,
-			Waiting: func(missing []int) {
+		return w.Exchange(ctx, membership.Exchange{Name: about + "/" + name, Rank: rank, WorldSize: ranks, Value: mine,
+			OnWait: func(missing []int) {
 				if rank == 0 || missing[0] == 0 && rank == 1 {
-					c.Logger.Info(about+": "+rendezvous.MissingSentence(ranks, missing), "for", time.Since(start).Round(time.Second))
+					c.Logger.Info(about+": "+rendezvous.FormatMissing(ranks, missing), "for", time.Since(start).Round(time.Second))
 				}
 			}})
 	}

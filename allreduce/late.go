@@ -104,7 +104,7 @@ func (g *Group) complain(seq uint64, waited time.Duration) {
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, whom, waited.Round(time.Second), why)
 	ctx, cancel := context.WithTimeout(g.quit, settleTime)
 	defer cancel()
-	if g.c.WorldSize == 1 || g.world.Tell(ctx, membership.News{Kind: membership.Notice, Group: g.id, Text: text}) != nil {
+	if g.c.WorldSize == 1 || g.world.Publish(ctx, membership.Event{Kind: membership.Warning, Group: g.id, Text: text}) != nil {
 		g.c.Logger.Warn(text, "rank", g.c.Rank) // nobody else will
 	}
 }
@@ -165,7 +165,7 @@ func (g *Group) census(about string, seq uint64) map[int]status {
 	defer cancel()
 	where := g.questions.next(about, g.id, seq)
 	answers := map[int]status{}
-	if g.world.Tell(ctx, membership.News{Kind: membership.Question, Group: g.id, Text: where}) != nil {
+	if g.world.Publish(ctx, membership.Event{Kind: membership.StatusQuery, Group: g.id, Text: where}) != nil {
 		return answers
 	}
 	store := g.world.Store()
@@ -207,7 +207,7 @@ func (g *Group) answer(where string) {
 	}
 	b, _ := json.Marshal(s) // cannot fail: strings and numbers only
 	key := fmt.Sprintf("%s/%d", where, g.c.Rank)
-	if _, err := g.world.Store().Hold(ctx, key, b); err != nil {
+	if _, err := g.world.Store().PutEphemeral(ctx, key, b); err != nil {
 		return // who asks finds out that there is no answer
 	}
 	<-ctx.Done()

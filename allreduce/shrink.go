@@ -26,7 +26,7 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 	defer cancel()
 	era := -1
 	for attempt := 1; ; attempt++ {
-		store, now := g.world.Now()
+		store, now := g.world.Epoch()
 		if now != era { // all ranks begin to count anew
 			era, attempt = now, 1
 		}
@@ -36,7 +36,7 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 			return child, nil
 		case ctx.Err() != nil:
 		case errors.Is(err, rendezvous.ErrLost):
-			if g.world.Next(ctx, era) == nil {
+			if g.world.WaitFailover(ctx, era) == nil {
 				continue
 			}
 		case errors.Is(err, ErrPeerLost): // another died
@@ -75,7 +75,7 @@ func (g *Group) agreeOnLeft(ctx context.Context, store rendezvous.Store, era int
 	for _, m := range g.members {
 		processes = append(processes, m.Process)
 	}
-	if _, err := store.Hold(ctx, fmt.Sprintf("%s/%d", where, g.c.Rank), nil); err != nil {
+	if _, err := store.PutEphemeral(ctx, fmt.Sprintf("%s/%d", where, g.c.Rank), nil); err != nil {
 		return nil, err
 	}
 	begun, told := time.Now(), 2*time.Second
@@ -133,17 +133,17 @@ func (g *Group) whoIsLeft(there map[string]bool, keys []string, where string) (h
 // enough returns an error if those that are here may be cut off from others that go on as well. Who fell silent
 // may live; whose process ended does not, and who left goes on alone.
 func (g *Group) enough(ctx context.Context, here []int, first bool) error {
-	if !g.world.Heirs() {
+	if !g.world.HasStandbys() {
 		return nil // the store decides who goes on: there is one only
 	}
-	if err := g.world.Tell(ctx, membership.News{}); err != nil { // all deaths so far are known then
+	if err := g.world.Publish(ctx, membership.Event{}); err != nil { // all deaths so far are known then
 		return err
 	}
-	deaths := g.world.Deaths()
+	deaths := g.world.LostProcesses()
 	var silent []int
 	for rank, m := range g.members {
 		death, died := deaths[m.Process]
-		if !slices.Contains(here, rank) && !death.Ended && (died || !first) { // a new store does not know who left
+		if !slices.Contains(here, rank) && !death.Exited && (died || !first) { // a new store does not know who left
 			silent = append(silent, rank)
 		}
 	}
@@ -159,9 +159,9 @@ type mourner struct {
 	end       context.CancelCauseFunc
 }
 
-// Hear is what the mourner does about news.
-func (m *mourner) Hear(n membership.News) {
-	if who, ok := m.processes[n.Process]; ok && n.Kind == membership.Death {
+// HandleEvent is what the mourner does about news.
+func (m *mourner) HandleEvent(n membership.Event) {
+	if who, ok := m.processes[n.Process]; ok && n.Kind == membership.ProcessLost {
 		m.end(fmt.Errorf("%w: %s: %s", ErrPeerLost, who, n.Text))
 	}
 }
@@ -174,14 +174,14 @@ func (g *Group) mourn(ctx context.Context, ms []member, era int) (context.Contex
 	for i := range ms {
 		m.processes[ms[i].Process] = ms[i].who()
 	}
-	g.world.Listen(m)
+	g.world.Subscribe(m)
 	go func() {
-		if _ = g.world.Next(ctx, era); ctx.Err() == nil {
+		if _ = g.world.WaitFailover(ctx, era); ctx.Err() == nil {
 			cancel(rendezvous.ErrLost)
 		}
 	}()
 	return ctx, func() {
-		g.world.Ignore(m)
+		g.world.Unsubscribe(m)
 		cancel(nil)
 	}
 }

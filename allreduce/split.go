@@ -103,7 +103,7 @@ func (g *Group) derive(how string, numbers ...uint64) uint64 {
 
 // offspring begins a group of some of g's ranks, in their order, this one among them.
 func (g *Group) offspring(ranks []int, id uint64) *founding {
-	g.world.Stay()
+	g.world.Retain()
 	c := g.asked
 	c.Rank, c.WorldSize, c.Profile = slices.Index(ranks, g.c.Rank), len(ranks), g.profile
 	c.RingOrder = nil

@@ -136,7 +136,7 @@ func (g *Group) stamp(own *pipeline.Transfer, t Transfer) {
 func (g *Group) awaitPeer(ctx context.Context, peer int) error {
 	awaited, coming := g.invitation(peer)
 	if peer > g.c.Rank {
-		if _, err := g.world.Store().Hold(ctx, awaited, nil); err != nil {
+		if _, err := g.world.Store().PutEphemeral(ctx, awaited, nil); err != nil {
 			return unlessLost(err)
 		}
 		awaited = coming
@@ -152,7 +152,7 @@ func (g *Group) meetPeers(ctx context.Context, peers []int) (map[int][]transport
 		invitation, coming := g.invitation(peer)
 		if own[i] = invitation; peer < g.c.Rank {
 			own[i] = coming
-			if _, err := g.world.Store().Hold(ctx, coming, nil); unlessLost(err) != nil {
+			if _, err := g.world.Store().PutEphemeral(ctx, coming, nil); unlessLost(err) != nil {
 				return nil, err
 			}
 		}

@@ -24,18 +24,18 @@ const silence = 12 * time.Second
 func (g *Group) watch() {
 	g.watchdog.start(g)
 	if g.c.WorldSize > 1 {
-		g.world.Listen(g)
+		g.world.Subscribe(g)
 	}
 }
 
-// Hear is what the group does about news of its World.
-func (g *Group) Hear(n membership.News) {
+// HandleEvent is what the group does about news of its World.
+func (g *Group) HandleEvent(n membership.Event) {
 	switch {
 	case n.Kind == membership.StoreLost:
 		g.storeLost(n)
-	case n.Kind == membership.Arrival:
+	case n.Kind == membership.JoinRequest:
 		g.arrived(n)
-	case n.Kind == membership.Death:
+	case n.Kind == membership.ProcessLost:
 		g.gone(n.Process)
 		if rank := g.rankOf(n.Process); rank >= 0 {
 			g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
@@ -43,14 +43,14 @@ func (g *Group) Hear(n membership.News) {
 	case n.Group != g.id:
 	case n.Kind == membership.Abort:
 		g.adopt(decodeCause([]byte(n.Text)))
-	case n.Kind == membership.Question:
+	case n.Kind == membership.StatusQuery:
 		if strings.HasPrefix(n.Text, lateness) {
 			g.watchdog.asked()
 		}
 		if g.questions.hear(n.Text) {
 			g.watchers.Go(func() { g.answer(n.Text) })
 		}
-	case n.Kind == membership.Notice:
+	case n.Kind == membership.Warning:
 		g.c.Logger.Warn(n.Text, "rank", g.c.Rank)
 	}
 }
@@ -67,7 +67,7 @@ func (g *Group) rankOf(process string) int {
 
 // storeLost ends the group if one of its ranks served the store, or if that goes on without this rank.
 // Others go on without news: their neighbours notice the death of a rank, too.
-func (g *Group) storeLost(n membership.News) {
+func (g *Group) storeLost(n membership.Event) {
 	if rank := g.rankOf(n.Process); rank >= 0 {
 		g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
 		return
@@ -113,7 +113,7 @@ func (g *Group) settle(e *RankError) error {
 		case <-ctx.Done():
 		}
 	}()
-	err := g.world.Tell(ctx, membership.News{Kind: membership.Abort, Group: g.id, Text: string(encodeCause(e))})
+	err := g.world.Publish(ctx, membership.Event{Kind: membership.Abort, Group: g.id, Text: string(encodeCause(e))})
 	if errors.Is(err, context.DeadlineExceeded) {
 		e = g.deaf(e)
 	}

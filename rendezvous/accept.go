@@ -10,34 +10,34 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// accept takes connections until Close or Retire.
-func (s *Server) accept() {
-	for pause := time.Millisecond; ; {
+// acceptLoop takes connections until Close or Retire.
+func (s *Server) acceptLoop() {
+	for backoff := time.Millisecond; ; {
 		conn, err := s.listener.Accept()
-		s.trouble.Store(&err)
+		s.acceptErr.Store(&err)
 		if err == nil {
-			pause = time.Millisecond
-			s.take(conn)
+			backoff = time.Millisecond
+			s.startConn(conn)
 			continue
 		}
 		if errors.Is(err, net.ErrClosed) || s.isClosing() {
 			return
 		}
-		s.config.Log.Warn("rendezvous store cannot accept; it tries again", "addr", s.Addr(), "reason", err, "pause", pause)
+		s.config.Log.Warn("rendezvous store cannot accept; it tries again", "addr", s.Addr(), "reason", err, "pause", backoff)
 		select {
-		case <-time.After(pause): // out of descriptors, mostly
+		case <-time.After(backoff): // out of descriptors, mostly
 		case <-s.closing:
 			return
 		}
-		pause = min(2*pause, time.Second)
+		backoff = min(2*backoff, time.Second)
 	}
 }
 
-// take gives conn a place at the door and lets it prove itself there.
-func (s *Server) take(conn net.Conn) {
-	v, gone := s.door.Enter(conn)
-	if gone != nil {
-		s.refuse(gone, errors.New("it was silent, and others needed its place in the handshake"))
+// startConn gives conn a place at the door and lets it prove itself there.
+func (s *Server) startConn(conn net.Conn) {
+	v, evicted := s.limiter.Add(conn)
+	if evicted != nil {
+		s.reject(evicted, errors.New("it was silent, and others needed its place in the handshake"))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,7 +46,7 @@ func (s *Server) take(conn net.Conn) {
 		return
 	}
 	s.sessions[conn] = nil
-	s.all.Go(func() {
+	s.wg.Go(func() {
 		s.serve(v)
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -58,37 +58,37 @@ func (s *Server) take(conn net.Conn) {
 }
 
 // serve leads one connection through the handshake and its session.
-func (s *Server) serve(v *connlimit.Visitor) {
+func (s *Server) serve(v *connlimit.PendingConn) {
 	conn := v.Conn
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(s.config.HandshakeTimeout))
-	err := auth.Server(v, purpose, s.config.Token)
-	var g greeting
+	err := auth.Server(v, protocol, s.config.Token)
+	var g hello
 	if err == nil {
-		g, err = s.meet(conn)
+		g, err = s.readClientHello(conn)
 	}
-	if stayed := s.door.Leave(v, err == nil); err != nil {
-		if stayed && !s.isClosing() {
-			s.refuse(conn, err)
+	if pending := s.limiter.Done(v, err == nil); err != nil {
+		if pending && !s.isClosing() {
+			s.reject(conn, err)
 		}
 		return
 	}
 	conn.SetDeadline(time.Time{})
 	session := newSession(s, conn, g)
 	if last, err := s.admit(session); err != nil {
-		session.part(last)
+		session.closeAndDrain(last)
 		if !errors.Is(err, ErrClosed) {
-			s.refuse(conn, err)
+			s.reject(conn, err)
 		}
 		return
 	}
 	session.run()
 }
 
-// meet reads who the client is.
-func (s *Server) meet(conn net.Conn) (greeting, error) {
-	g, f, err := readGreeting(conn)
-	if err == nil && f.op != opGreet {
+// readClientHello reads who the client is.
+func (s *Server) readClientHello(conn net.Conn) (hello, error) {
+	g, f, err := readHello(conn)
+	if err == nil && f.op != opHello {
 		err = fmt.Errorf("%w: op %d in place of a greeting", errFrame, f.op)
 	}
 	return g, err
@@ -96,28 +96,28 @@ func (s *Server) meet(conn net.Conn) (greeting, error) {
 
 // admit greets a new client, if it belongs here. Otherwise, last is what to tell
 // it.
-func (s *Server) admit(one *session) (last frame, err error) {
+func (s *Server) admit(sess *session) (last frame, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch g := one.client; {
-	case s.isClosing() || s.retired:
+	switch g := sess.client; {
+	case s.isClosing() || s.draining:
 		return frame{op: opClosed}, ErrClosed
-	case g.Asks:
-		return frame{op: opOther, value: s.greeting.encode()}, fmt.Errorf("%s asked who serves here", g.who())
+	case g.Probe:
+		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("%s asked who serves here", g.label())
 	case g.Job != s.config.Job:
-		return frame{op: opOther, value: s.greeting.encode()}, fmt.Errorf("%s is of %s, not of %s", g.who(), called(g.Job), called(s.config.Job))
-	case s.clients >= s.config.Clients:
+		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("%s is of %s, not of %s", g.label(), describeJob(g.Job), describeJob(s.config.Job))
+	case s.clients >= s.config.MaxClients:
 		err := fmt.Errorf("%d clients are connected already", s.clients)
 		return frame{op: opDrop, value: []byte(err.Error())}, err
 	}
-	s.sessions[one.conn] = one
+	s.sessions[sess.conn] = sess
 	s.clients++
-	one.out.post(frame{op: opGreet, value: s.greeting.encode()})
+	sess.out.send(frame{op: opHello, value: s.hello.encode()})
 	return frame{}, nil
 }
 
-// refuse hangs up on a connection that does not become a client.
-func (s *Server) refuse(conn net.Conn, reason error) {
-	s.refusals.Note(s.config.Log, "rendezvous store refused a connection", conn.RemoteAddr(), reason)
+// reject hangs up on a connection that does not become a client.
+func (s *Server) reject(conn net.Conn, reason error) {
+	s.rejections.Record(s.config.Log, "rendezvous store refused a connection", conn.RemoteAddr(), reason)
 	conn.Close()
 }

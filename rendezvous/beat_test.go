@@ -15,16 +15,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// pipes is a network within a test, so that it can run in virtual time.
-type pipes struct {
+// pipeListener is a network within a test, so that it can run in virtual time.
+type pipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
 	once   sync.Once
 }
 
-func newPipes() *pipes { return &pipes{conns: make(chan net.Conn), closed: make(chan struct{})} }
+func newPipeListener() *pipeListener {
+	return &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+}
 
-func (p *pipes) Accept() (net.Conn, error) {
+func (p *pipeListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-p.conns:
 		return c, nil
@@ -33,32 +35,32 @@ func (p *pipes) Accept() (net.Conn, error) {
 	}
 }
 
-func (p *pipes) Close() error {
+func (p *pipeListener) Close() error {
 	p.once.Do(func() { close(p.closed) })
 	return nil
 }
 
-func (p *pipes) Addr() net.Addr { return &net.TCPAddr{} }
+func (p *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // dial connects a client that can freeze.
-func (p *pipes) dial(t *testing.T) (*client, *icy) {
+func (p *pipeListener) dial(t *testing.T) (*client, *freezableConn) {
 	t.Helper()
-	here, there := net.Pipe()
-	conn := &icy{Conn: here}
-	p.conns <- there
-	_, err := new(search).greet(conn, place{})
+	local, remote := net.Pipe()
+	conn := &freezableConn{Conn: local}
+	p.conns <- remote
+	_, err := new(storeDialer).handshake(conn, endpoint{})
 	require.NoError(t, err)
-	return newClient(conn, "pipe", greeting{}, silenceLimit), conn
+	return newClient(conn, "pipe", hello{}, defaultHeartbeatTimeout), conn
 }
 
-// icy is the connection of a process that can freeze.
-type icy struct {
+// freezableConn is the connection of a process that can freeze.
+type freezableConn struct {
 	net.Conn
 	mu     sync.Mutex
 	frozen chan struct{} // nil while the process runs
 }
 
-func (c *icy) freeze() (thaw func()) {
+func (c *freezableConn) freeze() (thaw func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	frozen := make(chan struct{})
@@ -66,7 +68,7 @@ func (c *icy) freeze() (thaw func()) {
 	return func() { close(frozen) }
 }
 
-func (c *icy) wait() {
+func (c *freezableConn) wait() {
 	c.mu.Lock()
 	frozen := c.frozen
 	c.mu.Unlock()
@@ -75,41 +77,41 @@ func (c *icy) wait() {
 	}
 }
 
-func (c *icy) Read(p []byte) (int, error) {
+func (c *freezableConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	c.wait()
 	return n, err
 }
 
-func (c *icy) Write(p []byte) (int, error) {
+func (c *freezableConn) Write(p []byte) (int, error) {
 	c.wait()
 	return c.Conn.Write(p)
 }
 
-func TestFrozenClientIsGivenUp(t *testing.T) {
+func TestFrozenClientTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
+		network := newPipeListener()
 		s := ServeListener(network, ServerConfig{})
 		defer s.Close()
 		victim, conn := network.dial(t)
-		heir, _ := network.dial(t)
-		defer heir.Close()
-		require.NoError(t, victim.Will(t.Context(), "will", []byte("victim")))
-		_, err := victim.Hold(t.Context(), "held", nil)
+		observer, _ := network.dial(t)
+		defer observer.Close()
+		require.NoError(t, victim.OnDisconnect(t.Context(), "will", []byte("victim")))
+		_, err := victim.PutEphemeral(t.Context(), "held", nil)
 		require.NoError(t, err)
 		time.Sleep(time.Hour) // silence alone is no death
 
 		start := time.Now()
 		thaw := conn.freeze()
-		entry, err := heir.Get(t.Context(), "will/0")
+		entry, err := observer.Get(t.Context(), "will/0")
 		require.NoError(t, err)
-		if took := time.Since(start); took < silenceLimit/2 || took > silenceLimit+time.Second {
+		if took := time.Since(start); took < defaultHeartbeatTimeout/2 || took > defaultHeartbeatTimeout+time.Second {
 			t.Errorf("given up after %v", took)
 		}
-		if value, ended, how := SplitWill(entry); string(value) != "victim" || ended || how != string(silentClient) {
+		if value, exited, reason := ParseDisconnect(entry); string(value) != "victim" || exited || reason != string(reasonTimeout) {
 			t.Errorf("got %q", entry)
 		}
-		stored, err := heir.Hold(t.Context(), "held", []byte("heir"))
+		stored, err := observer.PutEphemeral(t.Context(), "held", []byte("heir"))
 		if string(stored) != "heir" || err != nil {
 			t.Errorf("its key is still there: %q, %v", stored, err)
 		}
@@ -117,7 +119,7 @@ func TestFrozenClientIsGivenUp(t *testing.T) {
 		thaw()
 		_, err = victim.Get(t.Context(), "never")
 		var lost *LostError
-		if !errors.As(err, &lost) || lost.Ended || !errors.Is(err, ErrLost) {
+		if !errors.As(err, &lost) || lost.Exited || !errors.Is(err, ErrLost) {
 			t.Errorf("the victim hears %v", err)
 		}
 		assert.ErrorContains(t, err, "have given it up")
@@ -126,20 +128,20 @@ func TestFrozenClientIsGivenUp(t *testing.T) {
 }
 
 // Who has no processor time is late, and so is the server beside it.
-func TestLateServerIsPatient(t *testing.T) {
+func TestServerLagExtendsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
+		network := newPipeListener()
 		s := ServeListener(network, ServerConfig{})
 		defer s.Close()
 		slow, conn := network.dial(t)
 		defer slow.Close()
 		for range 20 {
-			s.late.worst.Store(int64(5 * time.Second))
-			time.Sleep(s.late.every)
+			s.lag.worst.Store(int64(5 * time.Second))
+			time.Sleep(s.lag.interval)
 		}
 		thaw := conn.freeze()
-		for start := time.Now(); time.Since(start) < 2*silenceLimit; time.Sleep(s.late.every) {
-			s.late.worst.Store(int64(5 * time.Second))
+		for start := time.Now(); time.Since(start) < 2*defaultHeartbeatTimeout; time.Sleep(s.lag.interval) {
+			s.lag.worst.Store(int64(5 * time.Second))
 		}
 		thaw()
 		_, err := slow.Put(t.Context(), "key", nil)
@@ -148,13 +150,13 @@ func TestLateServerIsPatient(t *testing.T) {
 }
 
 // Clients that take their time are all short of processor time: none of them is dead.
-func TestSlowClientsArePatientlyWaitedFor(t *testing.T) {
+func TestClientLagExtendsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
+		network := newPipeListener()
 		s := ServeListener(network, ServerConfig{})
 		defer s.Close()
 		var slow [8]*client
-		var conns [8]*icy
+		var conns [8]*freezableConn
 		for i := range slow {
 			slow[i], conns[i] = network.dial(t)
 			defer slow[i].Close()
@@ -170,7 +172,7 @@ func TestSlowClientsArePatientlyWaitedFor(t *testing.T) {
 			if round >= 10 && first == nil {
 				first, thaws = thaws[0], thaws[1:]
 			}
-			time.Sleep(silenceLimit * 3 / 8)
+			time.Sleep(defaultHeartbeatTimeout * 3 / 8)
 			for _, thaw := range thaws {
 				thaw()
 			}
@@ -183,26 +185,26 @@ func TestSlowClientsArePatientlyWaitedFor(t *testing.T) {
 }
 
 // A server that receives, and whose answers are lost, hears no accusation.
-func TestDeafClientCannotAppend(t *testing.T) {
+func TestAppendRequiresRoundTrip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
-		defer there.Close()
-		heard := make(chan op, 100)
+		local, remote := net.Pipe()
+		defer remote.Close()
+		received := make(chan op, 100)
 		go func() {
 			for {
-				f, err := readFrame(there)
+				f, err := readFrame(remote)
 				if err != nil {
-					close(heard)
+					close(received)
 					return
 				}
-				heard <- f.op
+				received <- f.op
 			}
 		}()
-		c := newClient(here, "pipe", greeting{}, silenceLimit)
+		c := newClient(local, "pipe", hello{}, defaultHeartbeatTimeout)
 		_, err := c.Append(t.Context(), "log", nil)
 		assert.ErrorIs(t, err, ErrLost)
 		c.Close()
-		for op := range heard {
+		for op := range received {
 			if op == opAppend {
 				t.Error("it accused somebody")
 			}
@@ -212,8 +214,8 @@ func TestDeafClientCannotAppend(t *testing.T) {
 
 func TestFrozenServer(t *testing.T) {
 	const limit = 2 * time.Second
-	addr, _, process := play(t, "frozen server", "")
-	config := ClientConfig{silence: limit}
+	addr, _, process := startChild(t, "frozen server", "")
+	config := ClientConfig{heartbeatTimeout: limit}
 	dial := func() *client {
 		s, err := Dial(t.Context(), addr, config)
 		require.NoError(t, err)
@@ -223,22 +225,22 @@ func TestFrozenServer(t *testing.T) {
 	c := dial()
 	_, err := c.Put(t.Context(), "key", nil)
 	require.NoError(t, err)
-	config.silence = time.Minute // what the server's own client has
-	own := dial()
-	require.NoError(t, own.Will(t.Context(), "will", nil))
+	config.heartbeatTimeout = time.Minute // what the server's own client has
+	local := dial()
+	require.NoError(t, local.OnDisconnect(t.Context(), "will", nil))
 	start := time.Now()
 	require.NoError(t, process.Signal(syscall.SIGSTOP))
 	_, err = c.Get(context.Background(), "never")
 	var lost *LostError
-	if !errors.As(err, &lost) || lost.Ended {
+	if !errors.As(err, &lost) || lost.Exited {
 		t.Errorf("got %v", err)
 	}
 	if took := time.Since(start); took < limit/4 {
 		t.Errorf("given up after %v", took)
 	}
 	require.NoError(t, process.Signal(syscall.SIGCONT))
-	_, err = own.Get(context.Background(), "never")
-	if !errors.As(err, &lost) || lost.Ended {
+	_, err = local.Get(context.Background(), "never")
+	if !errors.As(err, &lost) || lost.Exited {
 		t.Errorf("after the thaw: %v", err)
 	}
 	assert.ErrorContains(t, err, "which serves the store, did not run")
@@ -247,14 +249,14 @@ func TestFrozenServer(t *testing.T) {
 // A client may take longer than any limit over an answer, as long as it reads.
 func TestSlowReaderIsAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network := newPipes()
+		network := newPipeListener()
 		s := ServeListener(network, ServerConfig{})
 		defer s.Close()
-		here, there := net.Pipe()
-		network.conns <- there
-		_, err := new(search).greet(here, place{})
+		local, remote := net.Pipe()
+		network.conns <- remote
+		_, err := new(storeDialer).handshake(local, endpoint{})
 		require.NoError(t, err)
-		c := newClient(&slow{here}, "pipe", greeting{}, silenceLimit)
+		c := newClient(&slowConn{local}, "pipe", hello{}, defaultHeartbeatTimeout)
 		defer c.Close()
 		value := make([]byte, MaxValue)
 		_, err = s.table.put("large", value, nil)
@@ -265,10 +267,10 @@ func TestSlowReaderIsAlive(t *testing.T) {
 	})
 }
 
-// slow reads 64 KiB a second.
-type slow struct{ net.Conn }
+// slowConn reads 64 KiB a second.
+type slowConn struct{ net.Conn }
 
-func (s *slow) Read(p []byte) (int, error) {
+func (s *slowConn) Read(p []byte) (int, error) {
 	n, err := io.ReadAtLeast(s.Conn, p[:min(len(p), 64<<10)], 1)
 	time.Sleep(time.Duration(n) * time.Second / (64 << 10))
 	return n, err

@@ -12,18 +12,18 @@ func (c *client) Put(ctx context.Context, key string, value []byte) ([]byte, err
 	return c.write(ctx, opPut, "put", key, value, checkPut)
 }
 
-// Hold is Store.Hold.
-func (c *client) Hold(ctx context.Context, key string, value []byte) ([]byte, error) {
-	return c.write(ctx, opHold, "hold", key, value, checkPut)
+// PutEphemeral is Store.Hold.
+func (c *client) PutEphemeral(ctx context.Context, key string, value []byte) ([]byte, error) {
+	return c.write(ctx, opPutEphemeral, "hold", key, value, checkPut)
 }
 
 // write asks the server to keep value, once check has found nothing.
-func (c *client) write(ctx context.Context, op op, doing, key string, value []byte, check func(string, []byte) error) ([]byte, error) {
+func (c *client) write(ctx context.Context, op op, action, key string, value []byte, check func(string, []byte) error) ([]byte, error) {
 	if err := check(key, value); err != nil {
 		return nil, err
 	}
-	answer, _, err := c.ask(ctx, frame{op: op, key: key, value: clone(value)}) // which may be sent after the call has ended
-	return answer, c.explain(doing, key, err)
+	answer, _, err := c.roundTrip(ctx, frame{op: op, key: key, value: clone(value)}) // which may be sent after the call has ended
+	return answer, c.wrapError(action, key, err)
 }
 
 // Release is Store.Release.
@@ -31,8 +31,8 @@ func (c *client) Release(ctx context.Context, key string) error {
 	if checkKey(key) != nil {
 		return nil // nobody holds it
 	}
-	_, _, err := c.ask(ctx, frame{op: opRelease, key: key})
-	return c.explain("release", key, err)
+	_, _, err := c.roundTrip(ctx, frame{op: opRelease, key: key})
+	return c.wrapError("release", key, err)
 }
 
 // Get is Store.Get.
@@ -61,16 +61,16 @@ func (c *client) await(ctx context.Context, f frame) ([]byte, error) {
 	select {
 	case c.waits <- struct{}{}:
 	case <-ctx.Done():
-		return nil, c.explain("waiting for", f.key, ctx.Err())
+		return nil, c.wrapError("waiting for", f.key, ctx.Err())
 	case <-c.done:
-		return nil, c.explain("waiting for", f.key, c.err)
+		return nil, c.wrapError("waiting for", f.key, c.err)
 	}
 	defer func() { <-c.waits }()
-	answer, id, err := c.ask(ctx, f)
+	answer, id, err := c.roundTrip(ctx, f)
 	if err != nil && id != 0 && ctx.Err() != nil {
-		c.out.post(frame{id: id, op: opCancel}) // before the place is free
+		c.out.send(frame{id: id, op: opCancel}) // before the place is free
 	}
-	return answer, c.explain("waiting for", f.key, err)
+	return answer, c.wrapError("waiting for", f.key, err)
 }
 
 // Append is Store.Append.
@@ -78,22 +78,22 @@ func (c *client) Append(ctx context.Context, log string, value []byte) (int, err
 	if err := checkAppend(log, value); err != nil {
 		return 0, err
 	}
-	if _, _, err := c.ask(ctx, frame{op: opHear}); err != nil { // who hears nothing shall not speak
-		return 0, c.explain("append to", log, err)
+	if _, _, err := c.roundTrip(ctx, frame{op: opPing}); err != nil { // who hears nothing shall not speak
+		return 0, c.wrapError("append to", log, err)
 	}
 	answer, err := c.write(ctx, opAppend, "append to", log, value, checkAppend)
 	switch {
 	case err != nil:
 		return 0, err
 	case len(answer) != 4:
-		return 0, c.explain("append to", log, fmt.Errorf("%w: %d bytes for a number", errFrame, len(answer)))
+		return 0, c.wrapError("append to", log, fmt.Errorf("%w: %d bytes for a number", errFrame, len(answer)))
 	}
 	return int(binary.BigEndian.Uint32(answer)), nil
 }
 
-// Will is Store.Will.
-func (c *client) Will(ctx context.Context, log string, value []byte) error {
-	_, err := c.write(ctx, opWill, "leave a will in", log, value, checkWill)
+// OnDisconnect is Store.Will.
+func (c *client) OnDisconnect(ctx context.Context, log string, value []byte) error {
+	_, err := c.write(ctx, opOnDisconnect, "leave a will in", log, value, checkDisconnect)
 	return err
 }
 
@@ -102,17 +102,17 @@ func (c *client) List(ctx context.Context, prefix string) ([]string, error) {
 	if err := checkPrefix(prefix); err != nil {
 		return nil, err
 	}
-	packed, _, err := c.ask(ctx, frame{op: opList, key: prefix})
+	packed, _, err := c.roundTrip(ctx, frame{op: opList, key: prefix})
 	if err != nil {
-		return nil, c.explain("list", prefix, err)
+		return nil, c.wrapError("list", prefix, err)
 	}
 	return unpackKeys(packed)
 }
 
-// explain says what the client was doing when err happened, and with whom.
-func (c *client) explain(doing, key string, err error) error {
+// wrapError says what the client was doing when err happened, and with whom.
+func (c *client) wrapError(action, key string, err error) error {
 	if err == nil || errors.Is(err, ErrTooLarge) {
 		return err
 	}
-	return fmt.Errorf("rendezvous store at %s: %s %q: %w", c.addr, doing, key, err)
+	return fmt.Errorf("rendezvous store at %s: %s %q: %w", c.addr, action, key, err)
 }

@@ -31,14 +31,14 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w", addr, err)
 	}
-	names := lookup{host: host}
-	s := search{ClientConfig: config, name: addr, places: func(ctx context.Context) ([]place, error) {
+	names := resolver{host: host}
+	s := storeDialer{ClientConfig: config, name: addr, endpoints: func(ctx context.Context) ([]endpoint, error) {
 		all, err := names.addresses(ctx)
-		places := make([]place, len(all))
+		endpoints := make([]endpoint, len(all))
 		for i, a := range all {
-			places[i] = place{addr: net.JoinHostPort(a, port), token: config.Token}
+			endpoints[i] = endpoint{addr: net.JoinHostPort(a, port), token: config.Token}
 		}
-		return places, err
+		return endpoints, err
 	}}
 	c, err := s.run(ctx)
 	if err != nil {
@@ -47,37 +47,37 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	return c, nil
 }
 
-// lookup finds the addresses of a host, again and again: a container that was
+// resolver finds the addresses of a host, again and again: a container that was
 // started again has another.
-type lookup struct {
+type resolver struct {
 	host string
 
-	mu    sync.Mutex
-	found []string
-	err   error         // of the last time
-	again time.Time     // when to ask the resolver next
-	asked chan struct{} // closed when it has answered
+	mu         sync.Mutex
+	found      []string
+	err        error         // of the last time
+	nextLookup time.Time     // when to ask the resolver next
+	done       chan struct{} // closed when it has answered
 }
 
 // addresses are the last that were found. Only the first time it waits for the
 // resolver.
-func (l *lookup) addresses(ctx context.Context) ([]string, error) {
+func (l *resolver) addresses(ctx context.Context) ([]string, error) {
 	if _, err := netip.ParseAddr(l.host); err == nil || l.host == "" {
 		return []string{l.host}, nil
 	}
 	l.mu.Lock()
-	if time.Now().After(l.again) {
-		l.again = time.Now().Add(2 * time.Second)
-		l.asked = make(chan struct{})
-		go l.ask(ctx, l.asked)
+	if time.Now().After(l.nextLookup) {
+		l.nextLookup = time.Now().Add(2 * time.Second)
+		l.done = make(chan struct{})
+		go l.resolve(ctx, l.done)
 	}
-	found, err, asked := l.found, l.err, l.asked
+	found, err, done := l.found, l.err, l.done
 	l.mu.Unlock()
 	if found != nil {
 		return found, nil
 	}
 	select {
-	case <-asked:
+	case <-done:
 	case <-ctx.Done():
 		return nil, err
 	}
@@ -86,8 +86,8 @@ func (l *lookup) addresses(ctx context.Context) ([]string, error) {
 	return l.found, l.err
 }
 
-func (l *lookup) ask(ctx context.Context, asked chan struct{}) {
-	defer close(asked)
+func (l *resolver) resolve(ctx context.Context, done chan struct{}) {
+	defer close(done)
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	found, err := net.DefaultResolver.LookupHost(ctx, l.host)
@@ -98,15 +98,15 @@ func (l *lookup) ask(ctx context.Context, asked chan struct{}) {
 	}
 }
 
-// Reached is this machine's address on the network over which it reached s. It is
+// LocalAddr is this machine's address on the network over which it reached s. It is
 // the zero Addr where s is in this process, or was reached within this machine.
-func Reached(s Store) netip.Addr {
+func LocalAddr(s Store) netip.Addr {
 	switch s := s.(type) {
-	case *Meeting:
-		if s.reached.IsValid() {
-			return s.reached
+	case *Handle:
+		if s.localAddr.IsValid() {
+			return s.localAddr
 		}
-		return Reached(s.Store)
+		return LocalAddr(s.Store)
 	case *client:
 		if a := connlimit.AddrOf(s.conn.LocalAddr()); !a.IsLoopback() {
 			return a

@@ -15,8 +15,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// hasty is a client that gives up at once where somebody else is.
-var hasty = ClientConfig{patience: time.Nanosecond}
+// failFast is a client that gives up at once where somebody else is.
+var failFast = ClientConfig{conflictTimeout: time.Nanosecond}
 
 // freeAddr is an address where nobody listens.
 func freeAddr(t *testing.T) string {
@@ -27,11 +27,11 @@ func freeAddr(t *testing.T) string {
 	return l.Addr().String()
 }
 
-func TestDialGivesUpWithContext(t *testing.T) {
+func TestDialDeadline(t *testing.T) {
 	addr := freeAddr(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	_, err := Dial(ctx, addr, hasty)
+	_, err := Dial(ctx, addr, failFast)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	for _, word := range []string{addr, "connection refused", "tried", "ms"} {
 		assert.ErrorContains(t, err, word)
@@ -40,23 +40,23 @@ func TestDialGivesUpWithContext(t *testing.T) {
 
 func TestDialBeforeServe(t *testing.T) {
 	addr := freeAddr(t)
-	dialled := make(chan error, 1)
+	dialed := make(chan error, 1)
 	go func() {
-		s, err := Dial(t.Context(), addr, hasty)
+		s, err := Dial(t.Context(), addr, failFast)
 		if err == nil {
 			err = s.Close()
 		}
-		dialled <- err
+		dialed <- err
 	}()
 	s, err := Serve(t.Context(), addr, ServerConfig{})
 	if err != nil {
 		t.Skipf("somebody took %s meanwhile: %v", addr, err)
 	}
 	defer s.Close()
-	assert.NoError(t, <-dialled)
+	assert.NoError(t, <-dialed)
 }
 
-func TestDialNoStore(t *testing.T) {
+func TestDialForeignProtocol(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
@@ -71,12 +71,12 @@ func TestDialNoStore(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	_, err = Dial(t.Context(), l.Addr().String(), hasty)
-	assert.ErrorIs(t, err, auth.ErrStranger)
+	_, err = Dial(t.Context(), l.Addr().String(), failFast)
+	assert.ErrorIs(t, err, auth.ErrProtocol)
 }
 
 // What a server of another handshake answers is final: Dial does not try again.
-func TestDialOtherHandshake(t *testing.T) {
+func TestDialVersionMismatch(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
@@ -88,34 +88,34 @@ func TestDialOtherHandshake(t *testing.T) {
 		}
 	}()
 	var version *auth.VersionError
-	if _, err := Dial(t.Context(), l.Addr().String(), hasty); !errors.As(err, &version) {
+	if _, err := Dial(t.Context(), l.Addr().String(), failFast); !errors.As(err, &version) {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestDialNoAddress(t *testing.T) {
+func TestDialInvalidAddress(t *testing.T) {
 	for _, addr := range []string{"", "host", "host:port:port", "host:no-such-port"} {
-		_, err := Dial(t.Context(), addr, hasty)
+		_, err := Dial(t.Context(), addr, failFast)
 		assert.ErrorContains(t, err, addr)
 	}
 }
 
 // A server that takes connections and says nothing must not hold Dial.
-func TestDialHonoursContextInHandshake(t *testing.T) {
+func TestDialCanceledDuringHandshake(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	ctx, cancel := context.WithCancel(t.Context())
-	over := make(chan struct{})
-	defer close(over)
+	done := make(chan struct{})
+	defer close(done)
 	go func() {
 		if conn, err := l.Accept(); err == nil {
 			defer conn.Close()
 			conn.Read(make([]byte, 1)) // the handshake has begun
 			cancel()
-			<-over
+			<-done
 		}
 	}()
-	_, err = Dial(ctx, l.Addr().String(), hasty)
+	_, err = Dial(ctx, l.Addr().String(), failFast)
 	assert.ErrorIs(t, err, context.Canceled)
 }

@@ -16,7 +16,7 @@ func ExampleFromEnv() {
 	}
 	launch, found, err := rendezvous.FromEnv(func(name string) string { return environment[name] })
 	fmt.Println(found, err)
-	fmt.Println(launch.Launcher, launch.Rank, "of", launch.Ranks, "meet at", launch.Store)
+	fmt.Println(launch.Launcher, launch.Rank, "of", launch.WorldSize, "meet at", launch.Store)
 	// Output:
 	// true <nil>
 	// torchrun 3 of 8 meet at tcp://node-0:29500

@@ -13,7 +13,7 @@ func frameBytes(f frame) []byte { return f.bytes() }
 func (t *table) waits(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, w := range t.wishes[name] {
+	for _, w := range t.watches[name] {
 		n += len(w.waiters)
 	}
 	return n

@@ -18,117 +18,117 @@ import (
 //
 // Two runs may come to one directory. The notice is made by whoever is first; one
 // whose server is gone makes room for the next.
-type folder struct{ dir string }
+type directory struct{ dir string }
 
 const (
-	noticeName = "ringo-store"
-	maxNotice  = 64 << 10
-	// lockTime is how long a notice may be locked, and how long one may be there
+	addressFileName = "ringo-store"
+	maxAddressFile  = 64 << 10
+	// lockTimeout is how long a notice may be locked, and how long one may be there
 	// that cannot be read: somebody is writing it.
-	lockTime = time.Second
+	lockTimeout = time.Second
 )
 
-// notice says where a store is, and who serves it. It is written as JSON.
-type notice struct {
-	greeting
-	Addrs  []string `json:"addrs"`            // all at which the server listens
-	Secret string   `json:"secret,omitempty"` // the token, where none is configured
-	Made   bool     `json:"made"`             // the server has made the directory
+// addressFile says where a store is, and who serves it. It is written as JSON.
+type addressFile struct {
+	hello
+	Addrs      []string `json:"addrs"`            // all at which the server listens
+	Secret     string   `json:"secret,omitempty"` // the token, where none is configured
+	CreatedDir bool     `json:"made"`             // the server has made the directory
 }
 
-// places are those at which n's server may be reached.
-func (n notice) places(token []byte) []place {
+// endpoints are those at which n's server may be reached.
+func (af addressFile) endpoints(token []byte) []endpoint {
 	if len(token) == 0 {
-		token = []byte(n.Secret)
+		token = []byte(af.Secret)
 	}
-	all := make([]place, len(n.Addrs))
-	for i, addr := range n.Addrs {
-		all[i] = place{addr: addr, token: token, server: n.Server}
+	all := make([]endpoint, len(af.Addrs))
+	for i, addr := range af.Addrs {
+		all[i] = endpoint{addr: addr, token: token, server: af.Server}
 	}
 	return all
 }
 
-// errUnreadable says that a notice is not finished, or never will be.
-var errUnreadable = errors.New("it is unfinished")
+// errIncomplete says that a notice is not finished, or never will be.
+var errIncomplete = errors.New("it is unfinished")
 
 // read reads the notice. It answers fs.ErrNotExist where there is none.
-func (f folder) read() (notice, error) {
+func (f directory) read() (addressFile, error) {
 	root, err := os.OpenRoot(f.dir) // each time: network file systems then look whether the directory has changed
 	if err != nil {
-		return notice{}, err
+		return addressFile{}, err
 	}
 	defer root.Close()
-	return readNotice(root)
+	return readAddressFile(root)
 }
 
-func readNotice(root *os.Root) (n notice, err error) {
-	there, err := root.Lstat(noticeName)
+func readAddressFile(root *os.Root) (af addressFile, err error) {
+	existing, err := root.Lstat(addressFileName)
 	if err != nil {
-		return n, err
+		return af, err
 	}
-	path := filepath.Join(root.Name(), noticeName)
-	if !there.Mode().IsRegular() {
-		return n, fmt.Errorf("%s is no regular file: somebody else made it; choose another directory", path)
+	path := filepath.Join(root.Name(), addressFileName)
+	if !existing.Mode().IsRegular() {
+		return af, fmt.Errorf("%s is no regular file: somebody else made it; choose another directory", path)
 	}
-	file, err := root.OpenFile(noticeName, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	file, err := root.OpenFile(addressFileName, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
-		return n, err
+		return af, err
 	}
 	defer file.Close()
 	info, err := file.Stat()
 	if err != nil {
-		return n, err
+		return af, err
 	}
 	if err := checkOwner(root, path, info); err != nil {
-		return n, err
+		return af, err
 	}
-	text, err := io.ReadAll(io.LimitReader(file, maxNotice))
+	text, err := io.ReadAll(io.LimitReader(file, maxAddressFile))
 	if err != nil {
-		return n, err
+		return af, err
 	}
-	if json.Unmarshal(text, &n) != nil || n.Server == "" {
-		return notice{}, fmt.Errorf("%s: %w", path, errUnreadable)
+	if json.Unmarshal(text, &af) != nil || af.Server == "" {
+		return addressFile{}, fmt.Errorf("%s: %w", path, errIncomplete)
 	}
-	return n, nil
+	return af, nil
 }
 
 // checkOwner refuses a file of another user, who could lead the ranks to a store of
 // his own. Who this user is, a network file system may see in its own way.
 func checkOwner(root *os.Root, path string, info fs.FileInfo) error {
-	owner, me := ownerOf(info), os.Geteuid()
-	if owner == me || owner < 0 {
+	owner, uid := ownerOf(info), os.Geteuid()
+	if owner == uid || owner < 0 {
 		return nil
 	}
-	probe := "." + noticeName + "-" + nonce()
+	probe := "." + addressFileName + "-" + nonce()
 	if file, err := root.OpenFile(probe, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600); err == nil {
-		mine, err := file.Stat()
+		probeInfo, err := file.Stat()
 		file.Close()
 		root.Remove(probe)
-		if err == nil && ownerOf(mine) == owner {
+		if err == nil && ownerOf(probeInfo) == owner {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s belongs to user %d, not to this user (%d): choose another directory", path, owner, me)
+	return fmt.Errorf("%s belongs to user %d, not to this user (%d): choose another directory", path, owner, uid)
 }
 
-// post makes n the notice, in place of the one of the server old, which is gone; ""
+// publish makes n the notice, in place of the one of the server old, which is gone; ""
 // for none or one that cannot be read. It answers fs.ErrExist when somebody else
 // was faster.
-func (f folder) post(n notice, old string) error {
+func (f directory) publish(af addressFile, old string) error {
 	err := os.MkdirAll(filepath.Dir(f.dir), 0o700)
 	if err == nil {
 		err = os.Mkdir(f.dir, 0o700)
-		n.Made = err == nil
+		af.CreatedDir = err == nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return f.locked(func(root *os.Root) error {
-		there, err := readNotice(root)
+	return f.withLock(func(root *os.Root) error {
+		existing, err := readAddressFile(root)
 		switch {
-		case err == nil && there.Server == old, errors.Is(err, errUnreadable):
-			n.Made = n.Made || there.Made
-			err = root.Remove(noticeName)
+		case err == nil && existing.Server == old, errors.Is(err, errIncomplete):
+			af.CreatedDir = af.CreatedDir || existing.CreatedDir
+			err = root.Remove(addressFileName)
 		case errors.Is(err, fs.ErrNotExist):
 			err = nil
 		case err == nil:
@@ -137,40 +137,40 @@ func (f folder) post(n notice, old string) error {
 		if err != nil {
 			return err
 		}
-		return write(root, n)
+		return writeAddressFile(root, af)
 	})
 }
 
-// write writes a new notice. Its last byte makes it readable.
-func write(root *os.Root, n notice) error {
-	text, err := json.Marshal(n)
+// writeAddressFile writes a new notice. Its last byte makes it readable.
+func writeAddressFile(root *os.Root, af addressFile) error {
+	text, err := json.Marshal(af)
 	if err != nil {
 		return err
 	}
-	file, err := root.OpenFile(noticeName, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	file, err := root.OpenFile(addressFileName, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = file.Write(text)
 	if err = errors.Join(err, file.Close()); err != nil { // a network file system may say at close that the disk is full
-		root.Remove(noticeName)
+		root.Remove(addressFileName)
 	}
 	return err
 }
 
 // remove takes away the notice of server, if it is still there, and the directory
 // if that server made it and nothing else is in it.
-func (f folder) remove(server string) error {
-	made := false
-	err := f.locked(func(root *os.Root) error {
-		n, err := readNotice(root)
-		if err != nil || n.Server != server {
+func (f directory) remove(server string) error {
+	created := false
+	err := f.withLock(func(root *os.Root) error {
+		af, err := readAddressFile(root)
+		if err != nil || af.Server != server {
 			return nil // gone, or somebody else's
 		}
-		made = n.Made
-		return root.Remove(noticeName)
+		created = af.CreatedDir
+		return root.Remove(addressFileName)
 	})
-	if made && err == nil {
+	if created && err == nil {
 		os.Remove(f.dir) // refuses, as it should, while there is anything else
 	}
 	if errors.Is(err, fs.ErrNotExist) {
@@ -179,9 +179,9 @@ func (f folder) remove(server string) error {
 	return err
 }
 
-// locked calls do while no other server changes the notice. On a file system
+// withLock calls do while no other server changes the notice. On a file system
 // without locks, and where somebody holds one for too long, it goes on without.
-func (f folder) locked(do func(*os.Root) error) error {
+func (f directory) withLock(do func(*os.Root) error) error {
 	root, err := os.OpenRoot(f.dir)
 	if err != nil {
 		return err
@@ -192,8 +192,8 @@ func (f folder) locked(do func(*os.Root) error) error {
 		return err
 	}
 	defer self.Close() // unlocks
-	for end := time.Now().Add(lockTime); errors.Is(tryLock(self), syscall.EWOULDBLOCK) && time.Now().Before(end); {
-		time.Sleep(firstRetry)
+	for end := time.Now().Add(lockTimeout); errors.Is(tryLock(self), syscall.EWOULDBLOCK) && time.Now().Before(end); {
+		time.Sleep(minBackoff)
 	}
 	return do(root)
 }

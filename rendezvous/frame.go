@@ -8,35 +8,35 @@ import (
 	"io"
 )
 
-// purpose names the protocol of the TCP store and its version in the handshake.
+// protocol names the protocol of the TCP store and its version in the handshake.
 // It changes with every change to the frames.
-const purpose = "ringo store v2"
+const protocol = "ringo store v2"
 
 // op says what a frame asks or answers.
 type op byte
 
 const (
-	opGreet   op = 1 + iota // the first frame in each direction; value is a greeting
-	opPut                   // ask: key, value; answer opOK with what is stored
-	opHold                  // the same for a key that goes with the client
-	opRelease               // ask: key; answer opOK
-	opGet                   // ask: key; answer opOK with the value once it is there
-	opCollect               // ask: key is the prefix, value the number(4); answer opMore and opOK with packed values
-	opCancel                // the opGet or opCollect of this id needs no answer any more
-	opHear                  // ask: nothing; answer opOK
-	opAppend                // ask: key is the log, value; answer opOK with the entry's number(4)
-	opWill                  // ask: key is the log, value; answer opOK
-	opList                  // ask: key is the prefix; answer opOK with packed keys
-	opBeat                  // the server asks whether the client runs, and how many ms late(4) it is itself; the client sends it back
-	opBye                   // the client closes on purpose
-	opDeaf                  // the client gives up, because it hears nothing from the server
-	opOK                    // answer to the ask of this id
-	opMore                  // a part of the answer to the ask of this id
-	opFail                  // the ask of this id was too large; value says why
-	opOther                 // in place of opGreet: the server is another job's; value is its greeting
-	opClosed                // the server closes on purpose
-	opDrop                  // the server drops this client; value says why
-	opQuit                  // the server gives itself up; value says why
+	opHello        op = 1 + iota // the first frame in each direction; value is a greeting
+	opPut                        // ask: key, value; answer opOK with what is stored
+	opPutEphemeral               // the same for a key that goes with the client
+	opRelease                    // ask: key; answer opOK
+	opGet                        // ask: key; answer opOK with the value once it is there
+	opCollect                    // ask: key is the prefix, value the number(4); answer opMore and opOK with packed values
+	opCancel                     // the opGet or opCollect of this id needs no answer any more
+	opPing                       // ask: nothing; answer opOK
+	opAppend                     // ask: key is the log, value; answer opOK with the entry's number(4)
+	opOnDisconnect               // ask: key is the log, value; answer opOK
+	opList                       // ask: key is the prefix; answer opOK with packed keys
+	opHeartbeat                  // the server asks whether the client runs, and how many ms late(4) it is itself; the client sends it back
+	opClose                      // the client closes on purpose
+	opTimeout                    // the client gives up, because it hears nothing from the server
+	opOK                         // answer to the ask of this id
+	opMore                       // a part of the answer to the ask of this id
+	opFail                       // the ask of this id was too large; value says why
+	opInUse                      // in place of opGreet: the server is another job's; value is its greeting
+	opClosed                     // the server closes on purpose
+	opDrop                       // the server drops this client; value says why
+	opAbort                      // the server gives itself up; value says why
 	opEnd
 )
 

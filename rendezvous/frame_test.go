@@ -17,7 +17,7 @@ func TestFrameRoundTrip(t *testing.T) {
 	for _, f := range []frame{
 		{id: 1, op: opPut, key: "k", value: []byte("v")},
 		{id: 1<<32 - 1, op: opClosed, value: []byte{}},
-		{op: opWill, key: strings.Repeat("k", MaxKey), value: make([]byte, MaxValue)},
+		{op: opOnDisconnect, key: strings.Repeat("k", MaxKey), value: make([]byte, MaxValue)},
 	} {
 		got, err := readFrame(bytes.NewReader(frameBytes(f)))
 		if err != nil || !reflect.DeepEqual(got, f) {
@@ -42,7 +42,7 @@ func TestFrameLimits(t *testing.T) {
 	}
 }
 
-func TestFrameCutShort(t *testing.T) {
+func TestTruncatedFrame(t *testing.T) {
 	whole := frameBytes(frame{op: opPut, key: "key", value: []byte("value")})
 	for n := range whole {
 		_, err := readFrame(bytes.NewReader(whole[:n]))
@@ -85,22 +85,22 @@ func FuzzKeys(f *testing.F) {
 	})
 }
 
-func FuzzGreeting(f *testing.F) {
-	f.Add(frame{op: opGreet, value: greet("job", "rank 3").encode()}.bytes())
-	f.Add(frame{op: opOther, value: []byte(`{"job":"\n","since":1e99}`)}.bytes())
+func FuzzHello(f *testing.F) {
+	f.Add(frame{op: opHello, value: newHello("job", "rank 3").encode()}.bytes())
+	f.Add(frame{op: opInUse, value: []byte(`{"job":"\n","since":1e99}`)}.bytes())
 	f.Add(frame{op: opDrop, value: []byte("\x1b[31m")}.bytes())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		here, there := net.Pipe()
-		defer here.Close()
+		local, remote := net.Pipe()
+		defer local.Close()
 		go func() {
-			there.Write(b)
-			there.Close()
+			remote.Write(b)
+			remote.Close()
 		}()
-		g, _, err := readGreeting(here)
+		g, _, err := readHello(local)
 		if err != nil {
 			return
 		}
-		text := g.other("port 1", "mine").Error()
+		text := g.inUseError("port 1", "mine").Error()
 		if i := strings.IndexFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }); i >= 0 || len(text) > 6000 {
 			t.Fatalf("%q at %d", text, i)
 		}
@@ -114,22 +114,22 @@ func FuzzUnpack(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again := (&found{values: values}).pack(); !bytes.Equal(again, b) || len(values) != n {
+		if again := (&watchResult{values: values}).pack(); !bytes.Equal(again, b) || len(values) != n {
 			t.Fatalf("%x reads as %x", b, values)
 		}
 	})
 }
 
-func TestSplitWill(t *testing.T) {
-	for _, how := range []ending{endedClient, silentClient, badClient} {
-		value, ended, words := SplitWill(bequeath([]byte("a\nb"), how))
-		if string(value) != "a\nb" || ended != (how == endedClient) || words != string(how) || len(how) >= maxEnding {
-			t.Errorf("%s: got %q, %v, %q", how, value, ended, words)
+func TestParseDisconnect(t *testing.T) {
+	for _, reason := range []disconnectReason{reasonExited, reasonTimeout, reasonProtocol} {
+		value, exited, text := ParseDisconnect(disconnectEntry([]byte("a\nb"), reason))
+		if string(value) != "a\nb" || exited != (reason == reasonExited) || text != string(reason) || len(reason) >= maxReason {
+			t.Errorf("%s: got %q, %v, %q", reason, value, exited, text)
 		}
 	}
-	for _, entry := range []string{"", "a", "a\nits process ended.", string(endedClient)} {
-		if value, ended, how := SplitWill([]byte(entry)); string(value) != entry || ended || how != "" {
-			t.Errorf("%q: got %q, %v, %q", entry, value, ended, how)
+	for _, entry := range []string{"", "a", "a\nits process ended.", string(reasonExited)} {
+		if value, exited, reason := ParseDisconnect([]byte(entry)); string(value) != entry || exited || reason != "" {
+			t.Errorf("%q: got %q, %v, %q", entry, value, exited, reason)
 		}
 	}
 }

@@ -14,37 +14,37 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// TestRankSpeaks is a rank that others of these tests start: it says who it is.
-func TestRankSpeaks(t *testing.T) {
+// TestHelperRank is a rank that others of these tests start: it says who it is.
+func TestHelperRank(t *testing.T) {
 	if os.Getenv("RENDEZVOUS_TEST_RANK") == "" {
 		t.Skip("a part of other tests")
 	}
 	l, found, err := FromEnv(os.Getenv)
-	fmt.Printf("rank %d of %d, found %v, error %v, store %s, job %s\n", l.Rank, l.Ranks, found, err, l.Store, l.Job)
+	fmt.Printf("rank %d of %d, found %v, error %v, store %s, job %s\n", l.Rank, l.WorldSize, found, err, l.Store, l.Job)
 }
 
-// ranksBehind runs two ranks by launcher, and returns where they meet and what they take
+// launchRanks runs two ranks by launcher, and returns where they meet and what they take
 // for the job's identity. Each stands behind a shell script and a timeout.
-func ranksBehind(t *testing.T, launcher ...string) string {
+func launchRanks(t *testing.T, launcher ...string) string {
 	t.Helper()
-	cmd := exec.Command(launcher[0], append(launcher[1:], "timeout", "60", "sh", "-c", `"$0" -test.run '^TestRankSpeaks$'; exit $?`, os.Args[0])...)
+	cmd := exec.Command(launcher[0], append(launcher[1:], "timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])...)
 	for _, name := range []string{"PATH", "HOME"} { // no launcher's
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 	cmd.Env = append(cmd.Env, "RENDEZVOUS_TEST_RANK=1")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	said := map[string]string{}
+	output := map[string]string{}
 	for line := range strings.Lines(string(out)) {
 		if who, rest, ok := strings.Cut(line, ", "); ok {
-			said[who] = strings.TrimSpace(rest)
+			output[who] = strings.TrimSpace(rest)
 		}
 	}
-	require.Contains(t, said, "rank 0 of 2", "%s", out)
-	assert.Equal(t, said["rank 0 of 2"], said["rank 1 of 2"])
-	assert.Contains(t, said["rank 0 of 2"], "found true, error <nil>, store file:///")
-	assert.NotRegexp(t, "job $", said["rank 0 of 2"])
-	return said["rank 0 of 2"]
+	require.Contains(t, output, "rank 0 of 2", "%s", out)
+	assert.Equal(t, output["rank 0 of 2"], output["rank 1 of 2"])
+	assert.Contains(t, output["rank 0 of 2"], "found true, error <nil>, store file:///")
+	assert.NotRegexp(t, "job $", output["rank 0 of 2"])
+	return output["rank 0 of 2"]
 }
 
 // TestJobOfRealLaunchers holds that all ranks of a run have one identity and one place
@@ -59,7 +59,7 @@ func TestJobOfRealLaunchers(t *testing.T) {
 				_, err := exec.LookPath(launcher[0])
 				return err
 			})
-			assert.NotEqual(t, ranksBehind(t, launcher...), ranksBehind(t, launcher...), "two runs look the same")
+			assert.NotEqual(t, launchRanks(t, launcher...), launchRanks(t, launcher...), "two runs look the same")
 		})
 	}
 }
@@ -69,7 +69,7 @@ func TestDaemonOf(t *testing.T) {
 	here, err := readProcess("self")
 	require.NoError(t, err)
 	want := fmt.Sprintf("%s %d started at %s", here.name, os.Getpid(), here.start)
-	cmd := exec.Command("timeout", "60", "sh", "-c", `"$0" -test.run '^TestRankSpeaks$'; exit $?`, os.Args[0])
+	cmd := exec.Command("timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])
 	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_RANK=1", "PMI_RANK=0", "PMI_SIZE=2", "MPI_LOCALRANKID=0", "MPI_LOCALNRANKS=2")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err)

@@ -23,20 +23,20 @@ func TestMain(m *testing.M) {
 		fmt.Println(s.Addr(), err)
 		select {}
 	case "frozen server":
-		s, err := Serve(context.Background(), "127.0.0.1:0", ServerConfig{silence: 2 * time.Second})
+		s, err := Serve(context.Background(), "127.0.0.1:0", ServerConfig{heartbeatTimeout: 2 * time.Second})
 		fmt.Println(s.Addr(), err)
 		select {}
 	case "client":
 		s, err := Dial(context.Background(), os.Getenv("RENDEZVOUS_TEST_ADDR"), ClientConfig{})
 		if err == nil {
-			err = s.Will(context.Background(), "will", []byte("final"))
+			err = s.OnDisconnect(context.Background(), "will", []byte("final"))
 		}
 		fmt.Println("ready", err)
 		select {}
 	case "busy client":
 		conn, err := net.Dial("tcp", os.Getenv("RENDEZVOUS_TEST_ADDR"))
 		if err == nil {
-			_, err = new(search).greet(conn, place{})
+			_, err = new(storeDialer).handshake(conn, endpoint{})
 		}
 		fmt.Println("ready", err)
 		for { // and answers nothing
@@ -45,12 +45,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// play starts a part in a child and returns the first word it says, and what
+// startChild starts a part in a child and returns the first word it says, and what
 // kills it.
-func play(t *testing.T, part, addr string) (word string, kill func(), process *os.Process) {
+func startChild(t *testing.T, role, addr string) (word string, kill func(), process *os.Process) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_PART="+part, "RENDEZVOUS_TEST_ADDR="+addr)
+	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_PART="+role, "RENDEZVOUS_TEST_ADDR="+addr)
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -63,13 +63,13 @@ func play(t *testing.T, part, addr string) (word string, kill func(), process *o
 	t.Cleanup(kill)
 	var failed string
 	if _, err := fmt.Fscanln(out, &word, &failed); err != nil || failed != "<nil>" {
-		t.Fatalf("the %s said %q %q, %v", part, word, failed, err)
+		t.Fatalf("the %s said %q %q, %v", role, word, failed, err)
 	}
 	return word, kill, cmd.Process
 }
 
 func TestServerKilled(t *testing.T) {
-	addr, kill, _ := play(t, "server", "")
+	addr, kill, _ := startChild(t, "server", "")
 	c := dialTest(t, addr, "")
 	got := make(chan error, 1)
 	go func() {
@@ -81,15 +81,15 @@ func TestServerKilled(t *testing.T) {
 	if err := <-got; !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), addr) {
 		t.Errorf("Get says %v", err)
 	}
-	assert.ErrorIs(t, c.Will(t.Context(), "key", nil), ErrLost, "Will")
+	assert.ErrorIs(t, c.OnDisconnect(t.Context(), "key", nil), ErrLost, "Will")
 }
 
 func TestClientKilled(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{})
-	_, kill, _ := play(t, "client", s.Addr())
-	heir := dialTest(t, s.Addr(), "")
+	_, kill, _ := startChild(t, "client", s.Addr())
+	observer := dialTest(t, s.Addr(), "")
 	kill()
-	if will, err := heir.Get(t.Context(), "will/0"); string(will) != "final\nits process ended" {
+	if will, err := observer.Get(t.Context(), "will/0"); string(will) != "final\nits process ended" {
 		t.Errorf("got %q, %v", will, err)
 	}
 	lines.next(t, "lost a client", "will=true")

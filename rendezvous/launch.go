@@ -16,10 +16,10 @@ type Launch struct {
 	// "ringo" when RINGO_RANK and RINGO_WORLD_SIZE say it all.
 	Launcher string
 	// Rank is this process, of Ranks.
-	Rank, Ranks int
+	Rank, WorldSize int
 	// LocalRank is this process among the LocalRanks on its host. LocalRanks is
 	// 0, and LocalRank means nothing, where the launcher does not say.
-	LocalRank, LocalRanks int
+	LocalRank, LocalSize int
 	// Job is the job's identity: the same on all its ranks, and another for each
 	// run. It is "" where nothing says one.
 	Job string
@@ -35,8 +35,10 @@ type Launch struct {
 	Token []byte
 }
 
-// OneHost reports whether the launcher says that all ranks are on this host.
-func (l Launch) OneHost() bool { return l.Ranks == 1 || l.Ranks > 0 && l.LocalRanks == l.Ranks }
+// SingleHost reports whether the launcher says that all ranks are on this host.
+func (l Launch) SingleHost() bool {
+	return l.WorldSize == 1 || l.WorldSize > 0 && l.LocalSize == l.WorldSize
+}
 
 // FromEnv reads what the launcher that started this process left in its
 // environment, through getenv (os.Getenv, mostly). It returns false, and no
@@ -98,25 +100,25 @@ func (l Launch) OneHost() bool { return l.Ranks == 1 || l.Ranks > 0 && l.LocalRa
 //
 // Errors name the variable and its value, and say what to set.
 func FromEnv(getenv func(string) string) (Launch, bool, error) {
-	return fromEnv(environment{get: getenv, machine: thisMachine()})
+	return fromEnv(environment{get: getenv, machine: localMachine()})
 }
 
 func fromEnv(e environment) (l Launch, found bool, err error) {
-	c, others, err := e.decide()
+	c, others, err := e.detect()
 	if err != nil || c == nil {
 		return Launch{}, false, err
 	}
-	l = Launch{Launcher: c.launcher, Rank: c.rank.value, Ranks: c.ranks.value}
-	for _, o := range append([]claim{*c}, others...) {
-		if l.LocalRanks == 0 && o.locals.name != "" {
-			l.LocalRank, l.LocalRanks = o.local.value, o.locals.value
+	l = Launch{Launcher: c.launcher, Rank: c.rank.value, WorldSize: c.worldSize.value}
+	for _, o := range append([]detection{*c}, others...) {
+		if l.LocalSize == 0 && o.localSize.name != "" {
+			l.LocalRank, l.LocalSize = o.localRank.value, o.localSize.value
 		}
 	}
 	l.Job = e.job(others)
 	if l.Store, err = e.store(c, others); err != nil {
 		return Launch{}, false, err
 	}
-	if err := e.complete(&l); err != nil {
+	if err := e.readStoreOptions(&l); err != nil {
 		return Launch{}, false, err
 	}
 	return l, true, nil
@@ -125,24 +127,24 @@ func fromEnv(e environment) (l Launch, found bool, err error) {
 // StoreFromEnv reads RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_TOKEN and RINGO_TOKEN_FILE
 // alone, as FromEnv does, for a program that knows itself that this process is
 // rank of ranks. Store is "" where RINGO_STORE is not set.
-func StoreFromEnv(getenv func(string) string, rank, ranks int) (Launch, error) {
-	if rank < 0 || rank >= ranks {
-		return Launch{}, fmt.Errorf("rendezvous: rank %d of %d makes no sense", rank, ranks)
+func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
+	if rank < 0 || rank >= worldSize {
+		return Launch{}, fmt.Errorf("rendezvous: rank %d of %d makes no sense", rank, worldSize)
 	}
 	e := environment{get: getenv}
-	l := Launch{Rank: rank, Ranks: ranks, Job: e.get("RINGO_JOB")}
+	l := Launch{Rank: rank, WorldSize: worldSize, Job: e.get("RINGO_JOB")}
 	var err error
-	if l.Store, err = e.ownStore(); err != nil {
+	if l.Store, err = e.explicitStore(); err != nil {
 		return Launch{}, err
 	}
-	if err := e.complete(&l); err != nil {
+	if err := e.readStoreOptions(&l); err != nil {
 		return Launch{}, err
 	}
 	return l, nil
 }
 
-// complete reads what follows from the store.
-func (e environment) complete(l *Launch) (err error) {
+// readStoreOptions reads what follows from the store.
+func (e environment) readStoreOptions(l *Launch) (err error) {
 	if l.Serve, err = e.serve(*l); err == nil {
 		l.Token, err = e.token()
 	}
@@ -152,16 +154,16 @@ func (e environment) complete(l *Launch) (err error) {
 
 // store finds where the ranks meet: what the user says, else what the first of
 // the launchers knows that knows.
-func (e environment) store(c *claim, launchers []claim) (string, error) {
-	if address, err := e.ownStore(); address != "" || err != nil {
+func (e environment) store(c *detection, launchers []detection) (string, error) {
+	if address, err := e.explicitStore(); address != "" || err != nil {
 		return address, err
 	}
-	if c.ranks.value == 1 {
+	if c.worldSize.value == 1 {
 		return "", nil
 	}
 	var first error
 	for _, l := range launchers {
-		address, err := l.meet(e, l)
+		address, err := l.store(e, l)
 		if err == nil {
 			_, err = parseAddress(address)
 		}
@@ -173,26 +175,26 @@ func (e environment) store(c *claim, launchers []claim) (string, error) {
 		}
 	}
 	if first == nil {
-		first = fmt.Errorf("%v and %v are set, but not where the ranks meet", c.rank, c.ranks)
+		first = fmt.Errorf("%v and %v are set, but not where the ranks meet", c.rank, c.worldSize)
 	}
-	return "", fmt.Errorf("%w; %s", first, e.typeThis(c))
+	return "", fmt.Errorf("%w; %s", first, e.storeAdvice(c))
 }
 
-// typeThis says how the user tells c and the other ranks where to meet.
-func (e environment) typeThis(c *claim) string {
+// storeAdvice says how the user tells c and the other ranks where to meet.
+func (e environment) storeAdvice(c *detection) string {
 	host := "HOST"
 	if c.rank.value == 0 && e.machine.hostname != "" {
 		host = e.machine.hostname
 	}
-	how := map[string]string{"openmpi": "mpirun -x RINGO_STORE=%s …", "mpich": "mpiexec -genv RINGO_STORE %s …"}[c.launcher]
-	if how == "" {
-		how = "RINGO_STORE=%s"
+	format := map[string]string{"openmpi": "mpirun -x RINGO_STORE=%s …", "mpich": "mpiexec -genv RINGO_STORE %s …"}[c.launcher]
+	if format == "" {
+		format = "RINGO_STORE=%s"
 	}
-	return fmt.Sprintf("set, on all ranks, "+how+" (the host of rank 0), or a new directory that all share, file:///DIR", tcpAddress(host, DefaultPort))
+	return fmt.Sprintf("set, on all ranks, "+format+" (the host of rank 0), or a new directory that all share, file:///DIR", tcpAddress(host, DefaultPort))
 }
 
-// ownStore is RINGO_STORE, or "" where it is not set.
-func (e environment) ownStore() (string, error) {
+// explicitStore is RINGO_STORE, or "" where it is not set.
+func (e environment) explicitStore() (string, error) {
 	address := e.get("RINGO_STORE")
 	if address == "" {
 		return "", nil

@@ -54,33 +54,33 @@ func TestFromEnv(t *testing.T) {
 		name, env string
 		want      Launch
 	}{
-		{"torchrun", torchrun, Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
-		{"torchrun rank 0", torchrun + "RANK=0", Launch{Launcher: "torchrun", Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500", Serve: true}},
-		{"torchrun agent store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=True", Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29501"}},
-		{"torchrun worker store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=False", Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
-		{"torchrun IPv6", torchrun + "MASTER_ADDR=fd00::1", Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://[fd00::1]:29500"}},
-		{"torchrun of one", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", Ranks: 1}},
-		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x", Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun", torchrun, Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun rank 0", torchrun + "RANK=0", Launch{Launcher: "torchrun", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500", Serve: true}},
+		{"torchrun agent store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=True", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29501"}},
+		{"torchrun worker store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=False", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun IPv6", torchrun + "MASTER_ADDR=fd00::1", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://[fd00::1]:29500"}},
+		{"torchrun of one", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", WorldSize: 1}},
+		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 		{"torchrun under srun, one per node", torchrun + agents + "WORLD_SIZE=2 RANK=0 LOCAL_RANK=0 LOCAL_WORLD_SIZE=1 TORCHELASTIC_RUN_ID=x",
-			Launch{Launcher: "torchrun", Rank: 0, Ranks: 2, LocalRanks: 1, Store: "tcp://node-0:29500", Serve: true}},
-		{"torchrun in a pod", torchrun + "JOB_COMPLETION_INDEX=1", Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
-		{"openmpi", openmpi, Launch{Launcher: "openmpi", Rank: 2, Ranks: 4, LocalRank: 2, LocalRanks: 4, Store: openmpiDir}},
-		{"openmpi on two hosts", openmpi + "OMPI_COMM_WORLD_SIZE=8 RINGO_STORE=tcp://h:1", Launch{Launcher: "openmpi", Rank: 2, Ranks: 8, LocalRank: 2, LocalRanks: 4, Store: "tcp://h:1"}},
-		{"openmpi in a batch script", openmpi + batch, Launch{Launcher: "openmpi", Rank: 2, Ranks: 4, LocalRank: 2, LocalRanks: 4, Store: openmpiDir}},
-		{"openmpi by daemons of a step", openmpi + agents, Launch{Launcher: "openmpi", Rank: 2, Ranks: 4, LocalRank: 2, LocalRanks: 4, Store: openmpiDir}},
-		{"mpich", mpich, Launch{Launcher: "mpich", Rank: 1, Ranks: 2, LocalRank: 1, LocalRanks: 2, Store: mpichDir}},
-		{"mpich by srun", step + "PMI_RANK=5 PMI_SIZE=8", Launch{Launcher: "mpich", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://n09:28043"}},
-		{"slurm", step, Launch{Launcher: "slurm", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://n09:28043"}},
-		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0", Launch{Launcher: "slurm", Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://n09:28043", Serve: true}},
-		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=", Launch{Launcher: "slurm", Rank: 5, Ranks: 8, Store: "tcp://n09:28043"}},
-		{"kubernetes", pod, Launch{Launcher: "kubernetes", Rank: 2, Ranks: 3, Store: "tcp://train-0.ring.jobs.svc:29000"}},
-		{"kubernetes with port and job", pod + "RINGO_SERVICE=ring:99 JOB_NAME=j", Launch{Launcher: "kubernetes", Rank: 2, Ranks: 3, Store: "tcp://j-0.ring:99"}},
-		{"own", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc", Launch{Launcher: "ringo", Ranks: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
-		{"own, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false", Launch{Launcher: "ringo", Ranks: 2, Store: "tcp://h:77"}},
-		{"own directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b", Launch{Launcher: "ringo", Ranks: 2, Store: "file:///a/b"}},
-		{"own wins", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8", Launch{Launcher: "ringo", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
-		{"own wins over nonsense", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1", Launch{Launcher: "ringo", Ranks: 1}},
-		{"agreeing launchers", step + torchrun, Launch{Launcher: "torchrun", Rank: 5, Ranks: 8, LocalRank: 1, LocalRanks: 4, Store: "tcp://node-0:29500"}},
+			Launch{Launcher: "torchrun", Rank: 0, WorldSize: 2, LocalSize: 1, Store: "tcp://node-0:29500", Serve: true}},
+		{"torchrun in a pod", torchrun + "JOB_COMPLETION_INDEX=1", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"openmpi", openmpi, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"openmpi on two hosts", openmpi + "OMPI_COMM_WORLD_SIZE=8 RINGO_STORE=tcp://h:1", Launch{Launcher: "openmpi", Rank: 2, WorldSize: 8, LocalRank: 2, LocalSize: 4, Store: "tcp://h:1"}},
+		{"openmpi in a batch script", openmpi + batch, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"openmpi by daemons of a step", openmpi + agents, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"mpich", mpich, Launch{Launcher: "mpich", Rank: 1, WorldSize: 2, LocalRank: 1, LocalSize: 2, Store: mpichDir}},
+		{"mpich by srun", step + "PMI_RANK=5 PMI_SIZE=8", Launch{Launcher: "mpich", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
+		{"slurm", step, Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
+		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0", Launch{Launcher: "slurm", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043", Serve: true}},
+		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=", Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, Store: "tcp://n09:28043"}},
+		{"kubernetes", pod, Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://train-0.ring.jobs.svc:29000"}},
+		{"kubernetes with port and job", pod + "RINGO_SERVICE=ring:99 JOB_NAME=j", Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://j-0.ring:99"}},
+		{"own", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
+		{"own, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://h:77"}},
+		{"own directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b", Launch{Launcher: "ringo", WorldSize: 2, Store: "file:///a/b"}},
+		{"own wins", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8", Launch{Launcher: "ringo", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"own wins over nonsense", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1", Launch{Launcher: "ringo", WorldSize: 1}},
+		{"agreeing launchers", step + torchrun, Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			got, found, err := fromEnv(environ(test.env))
@@ -160,14 +160,14 @@ func TestFromEnvErrors(t *testing.T) {
 func TestTokenFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	os.WriteFile(file, []byte("secret\n"), 0o600)
-	own := "RINGO_RANK=0 RINGO_WORLD_SIZE=1 RINGO_TOKEN_FILE=" + file
-	if l, _, err := fromEnv(environ(own)); err != nil || string(l.Token) != "secret" {
+	vars := "RINGO_RANK=0 RINGO_WORLD_SIZE=1 RINGO_TOKEN_FILE=" + file
+	if l, _, err := fromEnv(environ(vars)); err != nil || string(l.Token) != "secret" {
 		t.Errorf("got %q, %v", l.Token, err)
 	}
-	_, _, err := fromEnv(environ(own + "x"))
+	_, _, err := fromEnv(environ(vars + "x"))
 	assert.ErrorIs(t, err, os.ErrNotExist)
 	os.WriteFile(file, []byte("\n"), 0o600)
-	_, _, err = fromEnv(environ(own))
+	_, _, err = fromEnv(environ(vars))
 	assert.ErrorContains(t, err, file)
 }
 
@@ -213,12 +213,12 @@ func TestJobDir(t *testing.T) {
 	assert.NotEqual(t, m.jobDir("a"), machine{tempDir: "/tmp", uid: 2}.jobDir("a"), "two users have one directory")
 }
 
-func TestOneHost(t *testing.T) {
+func TestSingleHost(t *testing.T) {
 	for text, want := range map[string]bool{torchrun: false, openmpi: true, pod: false, "RINGO_RANK=0 RINGO_WORLD_SIZE=1": true,
 		"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_LOCAL_RANK=0 RINGO_LOCAL_WORLD_SIZE=2 RINGO_STORE=tcp://h:1": true} {
 		l, _, err := fromEnv(environ(text))
 		require.NoError(t, err, text)
-		assert.Equal(t, want, l.OneHost(), text)
+		assert.Equal(t, want, l.SingleHost(), text)
 	}
 }
 

@@ -11,50 +11,50 @@ import (
 // launcher says by which variables a launcher tells its ranks who they are. Of
 // several names the first that is set counts.
 type launcher struct {
-	name                       string
-	rank, ranks, local, locals []string
-	count                      func(environment) number        // stands in for locals
-	absent                     func(environment) bool          // nil: its rank variable tells
-	job                        func(environment, claim) string // nil: it says no identity
-	meet                       func(environment, claim) (store string, err error)
+	name                                  string
+	rank, worldSize, localRank, localSize []string
+	countLocal                            func(environment) intVar            // stands in for locals
+	absent                                func(environment) bool              // nil: its rank variable tells
+	job                                   func(environment, detection) string // nil: it says no identity
+	store                                 func(environment, detection) (store string, err error)
 }
 
 // launchers are all we know, the innermost first: each may have been started by
 // one that follows.
 var launchers = []launcher{
-	{name: "torchrun", rank: []string{"RANK"}, ranks: []string{"WORLD_SIZE"},
-		local: []string{"LOCAL_RANK"}, locals: []string{"LOCAL_WORLD_SIZE"}, job: torchrunJob, meet: meetAtMaster},
-	{name: "openmpi", rank: []string{"OMPI_COMM_WORLD_RANK"}, ranks: []string{"OMPI_COMM_WORLD_SIZE"},
-		local: []string{"OMPI_COMM_WORLD_LOCAL_RANK"}, locals: []string{"OMPI_COMM_WORLD_LOCAL_SIZE"}, job: pmixJob, meet: meetNearMPI(ompiHost)},
-	{name: "mpich", rank: []string{"PMI_RANK"}, ranks: []string{"PMI_SIZE"},
-		local: []string{"MPI_LOCALRANKID"}, locals: []string{"MPI_LOCALNRANKS"}, job: hydraJob, meet: meetNearMPI(hydraHost)},
-	{name: "slurm", rank: []string{"SLURM_PROCID"}, ranks: []string{"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"},
-		local: []string{"SLURM_LOCALID"}, count: slurmTasksHere, absent: noSlurmStep, job: slurmStep, meet: meetOnFirstNode},
-	{name: "kubernetes", rank: []string{"JOB_COMPLETION_INDEX"}, ranks: []string{"RINGO_WORLD_SIZE"}, meet: meetInService},
+	{name: "torchrun", rank: []string{"RANK"}, worldSize: []string{"WORLD_SIZE"},
+		localRank: []string{"LOCAL_RANK"}, localSize: []string{"LOCAL_WORLD_SIZE"}, job: torchrunJob, store: torchrunStore},
+	{name: "openmpi", rank: []string{"OMPI_COMM_WORLD_RANK"}, worldSize: []string{"OMPI_COMM_WORLD_SIZE"},
+		localRank: []string{"OMPI_COMM_WORLD_LOCAL_RANK"}, localSize: []string{"OMPI_COMM_WORLD_LOCAL_SIZE"}, job: pmixJob, store: mpiStore(ompiHost)},
+	{name: "mpich", rank: []string{"PMI_RANK"}, worldSize: []string{"PMI_SIZE"},
+		localRank: []string{"MPI_LOCALRANKID"}, localSize: []string{"MPI_LOCALNRANKS"}, job: hydraJob, store: mpiStore(hydraHost)},
+	{name: "slurm", rank: []string{"SLURM_PROCID"}, worldSize: []string{"SLURM_STEP_NUM_TASKS", "SLURM_NTASKS"},
+		localRank: []string{"SLURM_LOCALID"}, countLocal: slurmLocalSize, absent: noSlurmStep, job: slurmStep, store: slurmStore},
+	{name: "kubernetes", rank: []string{"JOB_COMPLETION_INDEX"}, worldSize: []string{"RINGO_WORLD_SIZE"}, store: kubernetesStore},
 }
 
-// claims collects what the launchers say. It leaves out those that only started
+// detections collects what the launchers say. It leaves out those that only started
 // another one's agents.
-func (e environment) claims() ([]claim, error) {
-	var claims []claim
+func (e environment) detections() ([]detection, error) {
+	var detections []detection
 	for _, l := range launchers {
-		if l.name == "kubernetes" && len(claims) > 0 {
+		if l.name == "kubernetes" && len(detections) > 0 {
 			continue // its index numbers pods, in which another launcher started the ranks
 		}
 		c, err := l.read(e)
 		if err != nil {
 			return nil, err
 		}
-		if c == nil || c.launcher == "slurm" && e.startedAgents(*c, claims) {
+		if c == nil || c.launcher == "slurm" && e.startedAgents(*c, detections) {
 			continue
 		}
-		claims = append(claims, *c)
+		detections = append(detections, *c)
 	}
-	return claims, nil
+	return detections, nil
 }
 
-// meetAtMaster is where torchrun sends its ranks, which is on rank 0's host.
-func meetAtMaster(e environment, _ claim) (string, error) {
+// torchrunStore is where torchrun sends its ranks, which is on rank 0's host.
+func torchrunStore(e environment, _ detection) (string, error) {
 	host, text := e.get("MASTER_ADDR"), e.get("MASTER_PORT")
 	if host == "" || text == "" {
 		return "", fmt.Errorf("MASTER_ADDR=%s and MASTER_PORT=%s: both must be set", host, text)
@@ -69,8 +69,8 @@ func meetAtMaster(e environment, _ claim) (string, error) {
 	return tcpAddress(host, int(port)), nil
 }
 
-// meetInService is the pod with index 0 of a Kubernetes Job.
-func meetInService(e environment, c claim) (string, error) {
+// kubernetesStore is the pod with index 0 of a Kubernetes Job.
+func kubernetesStore(e environment, c detection) (string, error) {
 	service := e.get("RINGO_SERVICE")
 	if service == "" {
 		return "", errors.New("RINGO_SERVICE, the Job's headless service, is not set")

@@ -17,7 +17,7 @@ import (
 )
 
 // A server that closes owes every Get that waits the key that is there.
-func TestCloseAnswersGetsWhoseKeyIsThere(t *testing.T) {
+func TestCloseFlushesCompletedGets(t *testing.T) {
 	const clients, gets = 4, 4
 	for range 50 {
 		s, _ := serveTest(t, ServerConfig{})
@@ -46,15 +46,15 @@ func TestCloseAnswersGetsWhoseKeyIsThere(t *testing.T) {
 }
 
 // An answer that came before the goodbye counts, whichever a call sees first.
-func TestAnswerBeforeGoodbyeCounts(t *testing.T) {
+func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	for range 100 {
-		here, there := net.Pipe()
-		c := newClient(here, "pipe", greeting{}, silenceLimit)
+		local, remote := net.Pipe()
+		c := newClient(local, "pipe", hello{}, defaultHeartbeatTimeout)
 		go func() {
-			f, _ := readFrame(there)
-			there.Write(frameBytes(frame{id: f.id, op: opOK, value: []byte("value")}))
-			there.Write(frameBytes(frame{op: opClosed}))
-			there.Close()
+			f, _ := readFrame(remote)
+			remote.Write(frameBytes(frame{id: f.id, op: opOK, value: []byte("value")}))
+			remote.Write(frameBytes(frame{op: opClosed}))
+			remote.Close()
 		}()
 		if value, err := c.Get(t.Context(), "key"); err != nil || string(value) != "value" {
 			t.Fatalf("got %q, %v", value, err)
@@ -68,12 +68,12 @@ type halfPipe struct{ net.Conn }
 
 func (halfPipe) CloseWrite() error { return nil }
 
-func TestClientCloseTakesASecondAtMost(t *testing.T) {
+func TestClientCloseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe() // to a server that reads late and never hangs up
-		defer there.Close()
-		time.AfterFunc(goodbyeTime*9/10, func() { io.Copy(io.Discard, there) })
-		c := newClient(halfPipe{here}, "pipe", greeting{}, silenceLimit)
+		local, remote := net.Pipe() // to a server that reads late and never hangs up
+		defer remote.Close()
+		time.AfterFunc(closeTimeout*9/10, func() { io.Copy(io.Discard, remote) })
+		c := newClient(halfPipe{local}, "pipe", hello{}, defaultHeartbeatTimeout)
 		put := make(chan error, 1)
 		go func() {
 			_, err := c.Put(context.Background(), "key", nil)
@@ -82,7 +82,7 @@ func TestClientCloseTakesASecondAtMost(t *testing.T) {
 		synctest.Wait()
 		start := time.Now()
 		c.Close()
-		if took := time.Since(start); took > goodbyeTime {
+		if took := time.Since(start); took > closeTimeout {
 			t.Errorf("Close took %v", took)
 		}
 		assert.ErrorIs(t, <-put, ErrClosed, "Put")
@@ -90,7 +90,7 @@ func TestClientCloseTakesASecondAtMost(t *testing.T) {
 }
 
 func TestTooManyClientsAreRefused(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{Clients: 1})
+	s, lines := serveTest(t, ServerConfig{MaxClients: 1})
 	first := dialTest(t, s.Addr(), "")
 	_, err := first.Put(t.Context(), "key", nil)
 	require.NoError(t, err)
@@ -114,14 +114,14 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 	assert.NoError(t, err, "the next client")
 }
 
-// asked reads text and remembers how much it was asked for at most.
-type asked struct {
-	text []byte
-	most int
+// recordingReader reads text and remembers how much it was asked for at most.
+type recordingReader struct {
+	text    []byte
+	largest int
 }
 
-func (a *asked) Read(p []byte) (int, error) {
-	a.most = max(a.most, len(p))
+func (a *recordingReader) Read(p []byte) (int, error) {
+	a.largest = max(a.largest, len(p))
 	n := copy(p, a.text)
 	a.text = a.text[n:]
 	if n == 0 {
@@ -130,14 +130,14 @@ func (a *asked) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func TestFrameTakesMemoryAsItComes(t *testing.T) {
+func TestFrameAllocatesIncrementally(t *testing.T) {
 	whole := frameBytes(frame{op: opPut, key: "key", value: make([]byte, MaxValue)})
-	for _, come := range []int{headerSize, headerSize + 5000, headerSize + 100000} {
-		r := &asked{text: slices.Clone(whole[:come])}
+	for _, received := range []int{headerSize, headerSize + 5000, headerSize + 100000} {
+		r := &recordingReader{text: slices.Clone(whole[:received])}
 		_, err := readFrame(r)
-		assert.Error(t, err, "%d bytes are a frame", come)
-		if limit := max(firstRead, 2*come); r.most > limit {
-			t.Errorf("after %d bytes it took room for %d, want at most %d", come, r.most, limit)
+		assert.Error(t, err, "%d bytes are a frame", received)
+		if limit := max(firstRead, 2*received); r.largest > limit {
+			t.Errorf("after %d bytes it took room for %d, want at most %d", received, r.largest, limit)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 // RINGO_PORTS it takes the last free one: the ranks begin with the first. needed is how many ports this
 // host needs in all.
 func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
-	if l.OneHost() {
+	if l.SingleHost() {
 		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
 	}
 	first, last, err := env.Ports()

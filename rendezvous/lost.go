@@ -8,9 +8,9 @@ import (
 
 // LostError says how a store was lost. It is ErrLost.
 type LostError struct {
-	// Ended says that the server's process has ended, because its kernel says so.
+	// Exited says that the server's process has ended, because its kernel says so.
 	// Otherwise the server has fallen silent, or has given this client up.
-	Ended bool
+	Exited bool
 	// Dropped says that the server goes on without this client, which did not run or
 	// did not hear it.
 	Dropped bool
@@ -23,8 +23,8 @@ func (e *LostError) Error() string { return ErrLost.Error() + ": " + e.Reason }
 // Is says that e is ErrLost.
 func (e *LostError) Is(target error) bool { return target == ErrLost }
 
-// isEnded says that a connection's error is how a peer's kernel tells that the
+// isPeerClosed says that a connection's error is how a peer's kernel tells that the
 // process ended.
-func isEnded(err error) bool {
+func isPeerClosed(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

@@ -19,14 +19,14 @@ type machine struct {
 	daemon   func(variable string) daemon // see daemonOf
 }
 
-func thisMachine() machine {
+func localMachine() machine {
 	hostname, _ := os.Hostname() // its user complains about an empty one
-	return machine{tempDir: os.TempDir(), hostname: hostname, uid: os.Getuid(), networks: networksHere, daemon: daemonOf}
+	return machine{tempDir: os.TempDir(), hostname: hostname, uid: os.Getuid(), networks: localNetworks, daemon: daemonOf}
 }
 
-// networksHere are the addresses of this machine's interfaces; none where the
+// localNetworks are the addresses of this machine's interfaces; none where the
 // system does not tell.
-func networksHere() (all []netip.Prefix) {
+func localNetworks() (all []netip.Prefix) {
 	addresses, _ := net.InterfaceAddrs()
 	for _, a := range addresses {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {

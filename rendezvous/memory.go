@@ -31,7 +31,7 @@ func (m *Memory) Client() *MemoryClient {
 // MemoryClient is one rank's end of a Memory.
 type MemoryClient struct {
 	table  *table
-	holder holder
+	owner  owner
 	once   sync.Once
 	closed chan struct{}
 }
@@ -41,14 +41,14 @@ func newMemoryClient(t *table) *MemoryClient {
 }
 
 // check answers what keeps a call from starting.
-func (c *MemoryClient) check(ctx context.Context, doing, key string) error {
+func (c *MemoryClient) check(ctx context.Context, action, key string) error {
 	select {
 	case <-c.closed:
 		return ErrClosed
 	default:
 	}
 	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("rendezvous: %s %q: %w", doing, key, err)
+		return fmt.Errorf("rendezvous: %s %q: %w", action, key, err)
 	}
 	return nil
 }
@@ -58,12 +58,12 @@ func (c *MemoryClient) Put(ctx context.Context, key string, value []byte) ([]byt
 	return c.put(ctx, key, value, nil)
 }
 
-// Hold is Store.Hold.
-func (c *MemoryClient) Hold(ctx context.Context, key string, value []byte) ([]byte, error) {
-	return c.put(ctx, key, value, &c.holder)
+// PutEphemeral is Store.Hold.
+func (c *MemoryClient) PutEphemeral(ctx context.Context, key string, value []byte) ([]byte, error) {
+	return c.put(ctx, key, value, &c.owner)
 }
 
-func (c *MemoryClient) put(ctx context.Context, key string, value []byte, h *holder) ([]byte, error) {
+func (c *MemoryClient) put(ctx context.Context, key string, value []byte, h *owner) ([]byte, error) {
 	if err := c.check(ctx, "put", key); err != nil {
 		return nil, err
 	}
@@ -79,7 +79,7 @@ func (c *MemoryClient) Release(ctx context.Context, key string) error {
 	if err := c.check(ctx, "release", key); err != nil {
 		return err
 	}
-	c.table.release(key, &c.holder)
+	c.table.release(key, &c.owner)
 	return nil
 }
 
@@ -117,13 +117,13 @@ func (c *MemoryClient) Append(ctx context.Context, log string, value []byte) (in
 	return c.table.append(log, clone(value))
 }
 
-// Will is Store.Will. Drop executes it; a Memory that all ranks share never ends
+// OnDisconnect is Store.Will. Drop executes it; a Memory that all ranks share never ends
 // without Close, so nothing does there.
-func (c *MemoryClient) Will(ctx context.Context, log string, value []byte) error {
+func (c *MemoryClient) OnDisconnect(ctx context.Context, log string, value []byte) error {
 	if err := c.check(ctx, "leave a will in", log); err != nil {
 		return err
 	}
-	return c.table.will(&c.holder, log, clone(value))
+	return c.table.onDisconnect(&c.owner, log, clone(value))
 }
 
 // List is Store.List.
@@ -136,15 +136,15 @@ func (c *MemoryClient) List(ctx context.Context, prefix string) ([]string, error
 
 // Close is Store.Close.
 func (c *MemoryClient) Close() error {
-	c.end("")
+	c.disconnect("")
 	return nil
 }
 
 // Drop ends the client as a process that is killed would: what it held goes, and
 // its will is executed.
-func (c *MemoryClient) Drop() { c.end(endedClient) }
+func (c *MemoryClient) Drop() { c.disconnect(reasonExited) }
 
-func (c *MemoryClient) end(how ending) {
+func (c *MemoryClient) disconnect(reason disconnectReason) {
 	c.once.Do(func() { close(c.closed) })
-	c.table.end(&c.holder, how)
+	c.table.disconnect(&c.owner, reason)
 }

@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestMissingErrorSaysWhy(t *testing.T) {
-	why := errors.New("the program was told to stop")
+func TestMissingErrorIncludesCause(t *testing.T) {
+	cause := errors.New("the program was told to stop")
 	ctx, cancel := context.WithCancelCause(t.Context())
-	cancel(why)
+	cancel(cause)
 	for _, test := range []struct {
 		missing []int
 		want    string
@@ -19,8 +19,8 @@ func TestMissingErrorSaysWhy(t *testing.T) {
 		{[]int{1}, "2 of 3 joined; missing 1: the program was told to stop"},
 		{nil, "all 3 joined, but the program was told to stop"},
 	} {
-		err := &MissingError{Ranks: 3, Missing: test.missing, Err: because(ctx)}
-		if err.Error() != test.want || !errors.Is(err, context.Canceled) || !errors.Is(err, why) {
+		err := &MissingError{WorldSize: 3, Missing: test.missing, Err: contextError(ctx)}
+		if err.Error() != test.want || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) {
 			t.Errorf("got %q, want %q", err, test.want)
 		}
 	}
@@ -40,9 +40,9 @@ func TestStoreFromEnv(t *testing.T) {
 		{"RINGO_STORE=file:///d RINGO_SERVE=1", 1, Launch{Store: "file:///d"}},
 	} {
 		got, err := StoreFromEnv(environ(test.env).get, test.rank, 2)
-		test.want.Rank, test.want.Ranks = test.rank, 2
+		test.want.Rank, test.want.WorldSize = test.rank, 2
 		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve || string(got.Token) != string(test.want.Token) ||
-			got.Rank != test.rank || got.Ranks != 2 {
+			got.Rank != test.rank || got.WorldSize != 2 {
 			t.Errorf("%q: got %+v, %v", test.env, got, err)
 		}
 	}
@@ -56,7 +56,7 @@ func TestStoreFromEnv(t *testing.T) {
 	}
 }
 
-func TestMissingSentence(t *testing.T) {
+func TestFormatMissing(t *testing.T) {
 	odd := make([]int, 100)
 	for i := range odd {
 		odd[i] = 2*i + 1
@@ -73,7 +73,7 @@ func TestMissingSentence(t *testing.T) {
 		{1000, rangeOf(1, 1000), "1 of 1000 joined; missing 1-999"},
 		{200, odd, "100 of 200 joined; missing 1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 23, 25, 27, 29, 31 and 84 more"},
 	} {
-		assert.Equal(t, test.want, MissingSentence(test.ranks, test.missing))
+		assert.Equal(t, test.want, FormatMissing(test.ranks, test.missing))
 	}
 }
 

@@ -9,25 +9,25 @@ import (
 	"net/netip"
 )
 
-// Meeting is a store that Open opened, with what belongs to it.
-type Meeting struct {
+// Handle is a store that Open opened, with what belongs to it.
+type Handle struct {
 	Store
 	// Token is the job's secret: Launch.Token or, where the ranks meet in a
 	// directory and have none, one that they found there. It is nil where there is
 	// none.
 	Token []byte
-	// Serves says that the store ends when this rank closes the Meeting.
-	Serves bool
+	// IsServer says that the store ends when this rank closes the Meeting.
+	IsServer bool
 
-	reached netip.Addr // see Reached
-	server  *Server    // nil where another process serves
-	place   *posted    // nil where the ranks do not meet in a directory
+	localAddr netip.Addr     // see Reached
+	server    *Server        // nil where another process serves
+	file      *publishedFile // nil where the ranks do not meet in a directory
 }
 
-// posted is the notice that led to a store.
-type posted struct {
-	folder folder
-	server string
+// publishedFile is the notice that led to a store.
+type publishedFile struct {
+	directory directory
+	server    string
 }
 
 // Open opens the store that l names, and serves it first where l says that this
@@ -41,28 +41,28 @@ type posted struct {
 //
 // log gets a warning where others could join, because the job has several hosts and
 // no token; see also ServerConfig.Log. It may be nil.
-func Open(ctx context.Context, l Launch, log *slog.Logger) (*Meeting, error) {
-	return newOpening(l, log).open(ctx)
+func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
+	return newOpener(l, log).open(ctx)
 }
 
-// EndsStore says that the store ends when this rank closes its Meeting.
-func (l Launch) EndsStore() bool {
+// OwnsStore says that the store ends when this rank closes its Meeting.
+func (l Launch) OwnsStore() bool {
 	a, err := parseAddress(l.Store)
 	return err == nil && (a.dir != "" && l.Rank == 0 || a.dir == "" && l.Serve)
 }
 
 // Close ends this rank's client and, where this rank serves it, the store: once no
 // rank needs it any more.
-func (m *Meeting) Close() error {
+func (m *Handle) Close() error {
 	c, remote := m.Store.(*client)
 	if !remote {
 		return m.Store.Close()
 	}
 	var lost *LostError
-	orphaned := m.place != nil && errors.As(c.over(), &lost) && lost.Ended
+	orphaned := m.file != nil && errors.As(c.closeError(), &lost) && lost.Exited
 	errs := []error{c.Close()}
-	if m.place != nil && (m.server != nil || orphaned) {
-		errs = append(errs, m.place.folder.remove(m.place.server)) // a dead server cannot
+	if m.file != nil && (m.server != nil || orphaned) {
+		errs = append(errs, m.file.directory.remove(m.file.server)) // a dead server cannot
 	}
 	if m.server != nil {
 		errs = append(errs, m.server.Close())
@@ -70,29 +70,29 @@ func (m *Meeting) Close() error {
 	return errors.Join(errs...)
 }
 
-// Trouble is why nobody can join the store at present, where this rank serves it; nil if there is no reason.
-func (m *Meeting) Trouble() error {
-	if m.server == nil || m.server.trouble.Load() == nil {
+// AcceptError is why nobody can join the store at present, where this rank serves it; nil if there is no reason.
+func (m *Handle) AcceptError() error {
+	if m.server == nil || m.server.acceptErr.Load() == nil {
 		return nil
 	}
-	return *m.server.trouble.Load()
+	return *m.server.acceptErr.Load()
 }
 
-// Retire lets nobody join the store any more, where this rank serves it: who opens
+// StopAccepting lets nobody join the store any more, where this rank serves it: who opens
 // it from now on waits for the next server, which may begin at once. The clients that
 // there are stay.
-func (m *Meeting) Retire() {
+func (m *Handle) StopAccepting() {
 	if m.server != nil {
-		m.server.Retire()
+		m.server.StopAccepting()
 	}
-	if m.server != nil && m.place != nil {
-		_ = m.place.folder.remove(m.place.server) // Close tries again, and says what is wrong
+	if m.server != nil && m.file != nil {
+		_ = m.file.directory.remove(m.file.server) // Close tries again, and says what is wrong
 	}
 }
 
-// explain says which directory err is about.
-func (f folder) explain(err error) error {
-	var other *OtherJobError
+// wrapError says which directory err is about.
+func (f directory) wrapError(err error) error {
+	var other *InUseError
 	if errors.As(err, &other) {
 		return fmt.Errorf("rendezvous: %w", err)
 	}

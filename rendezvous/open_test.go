@@ -17,10 +17,10 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// openHasty is Open without patience for others.
-func openHasty(ctx context.Context, l Launch) (*Meeting, error) {
-	o := newOpening(l, nil)
-	o.client.patience = time.Nanosecond
+// openFailFast is Open without patience for others.
+func openFailFast(ctx context.Context, l Launch) (*Handle, error) {
+	o := newOpener(l, nil)
+	o.client.conflictTimeout = time.Nanosecond
 	return o.open(ctx)
 }
 
@@ -31,7 +31,7 @@ func stores(t *testing.T) map[string]string {
 
 // launch is rank of a job of 3.
 func launch(store string, rank int) Launch {
-	l := Launch{Rank: rank, Ranks: 3, Store: store, Job: "a"}
+	l := Launch{Rank: rank, WorldSize: 3, Store: store, Job: "a"}
 	l.Serve = rank == 0 && store[0] == 't'
 	return l
 }
@@ -48,9 +48,9 @@ func TestOpen(t *testing.T) {
 							t.Error(err)
 							return
 						}
-						assert.Equal(t, rank == 0, m.Serves, "rank %d", rank)
+						assert.Equal(t, rank == 0, m.IsServer, "rank %d", rank)
 						assert.Equal(t, kind == "file", len(m.Token) > 0, "a token")
-						_, err = m.Hold(t.Context(), fmt.Sprint("rank/", rank), m.Token)
+						_, err = m.PutEphemeral(t.Context(), fmt.Sprint("rank/", rank), m.Token)
 						assert.NoError(t, err)
 						tokens, err := m.Collect(t.Context(), "rank/", 3)
 						if assert.NoError(t, err) {
@@ -74,14 +74,14 @@ func TestOpen(t *testing.T) {
 }
 
 // A server that retires keeps its clients. Who comes belongs to the next, which may begin at once.
-func TestRetire(t *testing.T) {
+func TestStopAccepting(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
 			first, err := Open(t.Context(), launch(store, 0), nil)
 			require.NoError(t, err)
 			_, err = first.Put(t.Context(), "job", []byte("first"))
 			require.NoError(t, err)
-			first.Retire()
+			first.StopAccepting()
 			second, err := Open(t.Context(), launch(store, 0), nil)
 			require.NoError(t, err)
 			defer second.Close()
@@ -90,7 +90,7 @@ func TestRetire(t *testing.T) {
 			late, err := Open(t.Context(), launch(store, 1), nil)
 			require.NoError(t, err)
 			defer late.Close()
-			for want, m := range map[string]*Meeting{"first": first, "second": late} {
+			for want, m := range map[string]*Handle{"first": first, "second": late} {
 				stored, err := m.Get(t.Context(), "job")
 				assert.NoError(t, err)
 				assert.Equal(t, want, string(stored))
@@ -101,7 +101,7 @@ func TestRetire(t *testing.T) {
 }
 
 // Two jobs at one place: the first goes on, and the second is told who is there.
-func TestOtherJob(t *testing.T) {
+func TestStoreInUse(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
 			m, err := Open(t.Context(), launch(store, 0), nil)
@@ -114,9 +114,9 @@ func TestOtherJob(t *testing.T) {
 					}
 					l := launch(store, rank)
 					l.Job = job
-					_, err := openHasty(t.Context(), l)
-					var other *OtherJobError
-					if !errors.As(err, &other) || other.Job != "a" || other.Mine != job || time.Since(other.Since) > time.Hour {
+					_, err := openFailFast(t.Context(), l)
+					var other *InUseError
+					if !errors.As(err, &other) || other.Job != "a" || other.LocalJob != job || time.Since(other.Since) > time.Hour {
 						t.Errorf("job %q, rank %d: %v", job, rank, err)
 					}
 					assert.ErrorContains(t, err, `rank 0 (host `)
@@ -163,8 +163,8 @@ func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 	}
 }
 
-func TestOpenAlone(t *testing.T) {
-	s, err := Open(t.Context(), Launch{Ranks: 1}, nil)
+func TestOpenSingleRank(t *testing.T) {
+	s, err := Open(t.Context(), Launch{WorldSize: 1}, nil)
 	require.NoError(t, err)
 	_, err = s.Put(t.Context(), "key", nil)
 	assert.NoError(t, err)
@@ -179,31 +179,31 @@ func TestOpenErrors(t *testing.T) {
 		launch Launch
 		word   string
 	}{
-		"no store":     {Launch{Ranks: 2}, "2 ranks"},
-		"bad store":    {Launch{Ranks: 2, Store: "x"}, "tcp://HOST:PORT"},
-		"port taken":   {Launch{Ranks: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is taken"},
-		"wrong token":  {Launch{Rank: 1, Ranks: 2, Store: "tcp://" + taken.Addr()}, auth.ErrToken.Error()},
-		"no directory": {Launch{Ranks: 2, Store: "file:///dev/null/x"}, "/dev/null"},
-		"another host": {Launch{Ranks: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("x")}, "taken"},
+		"no store":     {Launch{WorldSize: 2}, "2 ranks"},
+		"bad store":    {Launch{WorldSize: 2, Store: "x"}, "tcp://HOST:PORT"},
+		"port taken":   {Launch{WorldSize: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is taken"},
+		"wrong token":  {Launch{Rank: 1, WorldSize: 2, Store: "tcp://" + taken.Addr()}, auth.ErrToken.Error()},
+		"no directory": {Launch{WorldSize: 2, Store: "file:///dev/null/x"}, "/dev/null"},
+		"another host": {Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("x")}, "taken"},
 	} {
-		_, err := openHasty(t.Context(), test.launch)
+		_, err := openFailFast(t.Context(), test.launch)
 		assert.ErrorContains(t, err, test.word, name)
 	}
 }
 
-// TestTraps: in a directory where others write, nobody can lead the ranks to another file or store.
-func TestTraps(t *testing.T) {
+// TestForgedAddressFile: in a directory where others write, nobody can lead the ranks to another file or store.
+func TestForgedAddressFile(t *testing.T) {
 	link, foreign := t.TempDir(), t.TempDir()
-	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(link, noticeName)))
-	traps := map[string]string{link: "is no regular file"}
+	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(link, addressFileName)))
+	dirs := map[string]string{link: "is no regular file"}
 	if os.Geteuid() == 0 { // who may give files away
-		path := filepath.Join(foreign, noticeName)
+		path := filepath.Join(foreign, addressFileName)
 		require.NoError(t, os.WriteFile(path, []byte(`{"server":"x"}`), 0o644))
 		require.NoError(t, os.Chown(path, 12345, 12345))
-		traps[foreign] = "belongs to user 12345"
+		dirs[foreign] = "belongs to user 12345"
 	}
-	for dir, word := range traps {
-		_, err := openHasty(t.Context(), Launch{Ranks: 2, LocalRanks: 2, Store: "file://" + dir})
+	for dir, word := range dirs {
+		_, err := openFailFast(t.Context(), Launch{WorldSize: 2, LocalSize: 2, Store: "file://" + dir})
 		assert.ErrorContains(t, err, word)
 	}
 }
@@ -212,12 +212,12 @@ func TestTraps(t *testing.T) {
 func TestServeOnTheWrongHost(t *testing.T) {
 	_, port, err := net.SplitHostPort(freeAddr(t))
 	require.NoError(t, err)
-	l := Launch{Ranks: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // an address that nobody has
+	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // an address that nobody has
 	start := time.Now()
 	_, err = Open(t.Context(), l, nil)
 	assert.ErrorContains(t, err, "that is not this host")
 	assert.ErrorContains(t, err, "nobody answers there")
-	assert.Less(t, time.Since(start), 2*askTime)
+	assert.Less(t, time.Since(start), 2*probeTimeout)
 	l.Forwarded = true
 	m, err := Open(t.Context(), l, nil)
 	require.NoError(t, err)

@@ -6,39 +6,39 @@ import (
 	"log/slog"
 )
 
-// opening is one call of Open.
-type opening struct {
+// opener is one call of Open.
+type opener struct {
 	Launch
 	log    *slog.Logger
 	client ClientConfig // of this rank
 }
 
-func newOpening(l Launch, log *slog.Logger) *opening {
+func newOpener(l Launch, log *slog.Logger) *opener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &opening{Launch: l, log: log, client: ClientConfig{Token: l.Token, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}}
+	return &opener{Launch: l, log: log, client: ClientConfig{Token: l.Token, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}}
 }
 
-func (o *opening) open(ctx context.Context) (*Meeting, error) {
+func (o *opener) open(ctx context.Context) (*Handle, error) {
 	if o.Store == "" {
-		if o.Ranks > 1 {
-			return nil, fmt.Errorf("rendezvous: %d ranks and no store where they could meet", o.Ranks)
+		if o.WorldSize > 1 {
+			return nil, fmt.Errorf("rendezvous: %d ranks and no store where they could meet", o.WorldSize)
 		}
-		return &Meeting{Store: NewMemory(), Token: o.Token, Serves: true}, nil
+		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true}, nil
 	}
 	a, err := parseAddress(o.Store)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: store %q: %w", o.Store, err)
 	}
-	if a.dir == "" && len(o.Token) == 0 && !o.OneHost() {
+	if a.dir == "" && len(o.Token) == 0 && !o.SingleHost() {
 		o.log.Warn("rendezvous store without a token: whoever reaches it may join the job; set RINGO_TOKEN", "store", o.Store)
 	}
 	switch {
-	case a.dir != "" && o.EndsStore():
-		return o.serveIn(ctx, folder{a.dir})
+	case a.dir != "" && o.OwnsStore():
+		return o.serveInDirectory(ctx, directory{a.dir})
 	case a.dir != "":
-		return o.findIn(ctx, folder{a.dir})
+		return o.dialDirectory(ctx, directory{a.dir})
 	case o.Serve:
 		return o.serveAt(ctx, a.hostPort)
 	}
@@ -46,5 +46,5 @@ func (o *opening) open(ctx context.Context) (*Meeting, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Meeting{Store: s, Token: o.Token}, nil
+	return &Handle{Store: s, Token: o.Token}, nil
 }

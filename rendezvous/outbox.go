@@ -10,15 +10,15 @@ import (
 // own asks wait too.
 const maxUnsent = 256
 
-// outbox is what one end of a connection still has to send. Anybody may post; a
+// sendQueue is what one end of a connection still has to send. Anybody may post; a
 // goroutine writes while there is something to write. How long a peer may take
 // nothing is the business of beats: they close the connection.
-type outbox struct {
+type sendQueue struct {
 	conn     net.Conn
 	progress func() // the peer takes a long frame
 
 	mu      sync.Mutex
-	room    *sync.Cond // the queue has become shorter
+	drained *sync.Cond // the queue has become shorter
 	queue   []frame
 	writing bool
 	last    bool // nothing may follow the queue
@@ -26,19 +26,19 @@ type outbox struct {
 	writers sync.WaitGroup
 }
 
-func newOutbox(conn net.Conn, progress func()) *outbox {
-	o := &outbox{conn: conn, progress: progress}
-	o.room = sync.NewCond(&o.mu)
+func newSendQueue(conn net.Conn, progress func()) *sendQueue {
+	o := &sendQueue{conn: conn, progress: progress}
+	o.drained = sync.NewCond(&o.mu)
 	return o
 }
 
-// post sends frames, in this order and soon. It does not block.
-func (o *outbox) post(frames ...frame) { o.add(false, frames) }
+// send sends frames, in this order and soon. It does not block.
+func (o *sendQueue) send(frames ...frame) { o.add(false, frames) }
 
-// finish sends f as the last frame, and ends this direction of the connection.
-func (o *outbox) finish(f frame) { o.add(true, []frame{f}) }
+// sendLast sends f as the last frame, and ends this direction of the connection.
+func (o *sendQueue) sendLast(f frame) { o.add(true, []frame{f}) }
 
-func (o *outbox) add(last bool, frames []frame) {
+func (o *sendQueue) add(last bool, frames []frame) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.last || o.failed {
@@ -52,24 +52,24 @@ func (o *outbox) add(last bool, frames []frame) {
 	}
 }
 
-// waitForRoom waits while the peer is far behind.
-func (o *outbox) waitForRoom() {
+// waitForCapacity waits while the peer is far behind.
+func (o *sendQueue) waitForCapacity() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for len(o.queue) > maxUnsent && !o.failed {
-		o.room.Wait()
+		o.drained.Wait()
 	}
 }
 
 // write writes until nothing is left. Why a connection fails, its reader knows.
-func (o *outbox) write() {
+func (o *sendQueue) write() {
 	w := bufio.NewWriter(o.conn)
 	for {
 		o.mu.Lock()
 		queue, last := o.queue, o.last
 		o.queue = nil
 		o.writing = len(queue) > 0
-		o.room.Broadcast()
+		o.drained.Broadcast()
 		o.mu.Unlock()
 		if len(queue) == 0 {
 			return
@@ -93,16 +93,16 @@ func (o *outbox) write() {
 }
 
 // fail drops what is queued and all that follows.
-func (o *outbox) fail() {
+func (o *sendQueue) fail() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.failed, o.queue = true, nil
-	o.room.Broadcast()
+	o.drained.Broadcast()
 }
 
 // wait waits until nobody writes any more. finish must have been called, or the
 // connection closed.
-func (o *outbox) wait() {
+func (o *sendQueue) wait() {
 	o.mu.Lock()
 	o.last = true // no writer starts beside Wait
 	o.mu.Unlock()
@@ -112,8 +112,8 @@ func (o *outbox) wait() {
 // closeWrite ends this direction of conn, so that the other end can read to the
 // last byte; conn as a whole where one direction cannot end alone.
 func closeWrite(conn net.Conn) {
-	if half, ok := conn.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite()
+	if checkIncomplete, ok := conn.(interface{ CloseWrite() error }); ok {
+		checkIncomplete.CloseWrite()
 		return
 	}
 	conn.Close()

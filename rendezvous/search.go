@@ -18,13 +18,13 @@ import (
 // A search tries again after 10 ms, then less and less often. A connection must be
 // there within connectTimeout, and the handshake over within greetTimeout.
 const (
-	firstRetry     = 10 * time.Millisecond
-	lastRetry      = 250 * time.Millisecond
-	connectTimeout = 5 * time.Second
-	greetTimeout   = 15 * time.Second
-	// otherPatience is how long somebody else may be where the store should be: an
+	minBackoff       = 10 * time.Millisecond
+	maxBackoff       = 250 * time.Millisecond
+	connectTimeout   = 5 * time.Second
+	handshakeTimeout = 15 * time.Second
+	// defaultConflictTimeout is how long somebody else may be where the store should be: an
 	// earlier run that is ending, mostly.
-	otherPatience = 5 * time.Second
+	defaultConflictTimeout = 5 * time.Second
 )
 
 // ClientConfig says who dials a store. The zero value is a process of a job
@@ -37,47 +37,47 @@ type ClientConfig struct {
 	// Name is what people call this process in its job, as in "rank 3".
 	Name string
 
-	patience time.Duration // with others; 0 means otherPatience
-	silence  time.Duration // of the server; 0 means silenceLimit
+	conflictTimeout  time.Duration // with others; 0 means otherPatience
+	heartbeatTimeout time.Duration // of the server; 0 means silenceLimit
 }
 
-// place is where a store may be.
-type place struct {
+// endpoint is where a store may be.
+type endpoint struct {
 	addr   string // host and port, both numeric
 	token  []byte
 	server string // the one that must answer; "" for any
 }
 
-// search looks for a store at several places at the same time. What does not
+// storeDialer looks for a store at several places at the same time. What does not
 // answer at one keeps it from no other.
-type search struct {
+type storeDialer struct {
 	ClientConfig
-	name   string                                 // of the store, for people
-	places func(context.Context) ([]place, error) // now; they may change
-	asks   bool                                   // only who serves
+	name      string                                    // of the store, for people
+	endpoints func(context.Context) ([]endpoint, error) // now; they may change
+	probe     bool                                      // only who serves
 }
 
 // attempt is how one try at a place ended.
 type attempt struct {
-	place place
-	conn  net.Conn
-	met   greeting // of the server that answered; zero if none did
-	err   error
+	endpoint endpoint
+	conn     net.Conn
+	server   hello // of the server that answered; zero if none did
+	err      error
 }
 
 // run returns the client that was there first.
-func (s *search) run(ctx context.Context) (*client, error) {
+func (s *storeDialer) run(ctx context.Context) (*client, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var tries sync.WaitGroup
 	defer tries.Wait()
 	defer cancel()
-	h := history{start: time.Now(), met: make(map[string]error)}
-	ended := make(chan attempt)
+	h := dialHistory{start: time.Now(), lastErr: make(map[string]error)}
+	results := make(chan attempt)
 	busy := make(map[string]bool)
-	for pause := firstRetry; ; pause = min(2*pause, lastRetry) {
-		places, err := s.places(ctx)
-		h.here(places, err)
-		for _, p := range places {
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		endpoints, err := s.endpoints(ctx)
+		h.setEndpoints(endpoints, err)
+		for _, p := range endpoints {
 			if busy[p.addr] {
 				continue
 			}
@@ -86,7 +86,7 @@ func (s *search) run(ctx context.Context) (*client, error) {
 			tries.Go(func() {
 				a := s.try(ctx, p)
 				select {
-				case ended <- a:
+				case results <- a:
 				case <-ctx.Done():
 					if a.conn != nil {
 						a.conn.Close()
@@ -94,53 +94,53 @@ func (s *search) run(ctx context.Context) (*client, error) {
 				}
 			})
 		}
-		for next := time.After(pause); next != nil; {
+		for next := time.After(backoff); next != nil; {
 			select {
-			case a := <-ended:
-				delete(busy, a.place.addr)
+			case a := <-results:
+				delete(busy, a.endpoint.addr)
 				if a.err == nil {
-					return newClient(a.conn, a.place.addr, a.met, cmp.Or(s.silence, silenceLimit)), nil
+					return newClient(a.conn, a.endpoint.addr, a.server, cmp.Or(s.heartbeatTimeout, defaultHeartbeatTimeout)), nil
 				}
 				if errors.Is(a.err, ErrClosed) {
-					pause = firstRetry // the next server may be there at once
+					backoff = minBackoff // the next server may be there at once
 				}
-				if end, bound := ctx.Deadline(); bound && !time.Now().Before(end) && h.met[a.place.addr] != nil {
+				if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && h.lastErr[a.endpoint.addr] != nil {
 					continue // it was cut short, which says less than what was met before
 				}
-				if err := h.add(a, cmp.Or(s.patience, otherPatience)); err != nil {
+				if err := h.add(a, cmp.Or(s.conflictTimeout, defaultConflictTimeout)); err != nil {
 					return nil, fmt.Errorf("rendezvous: dial the store at %s: %w", s.name, err)
 				}
 			case <-next:
 				next = nil
 			case <-ctx.Done():
 				return nil, fmt.Errorf("rendezvous: no store at %s for %v (tried %d times; the last met: %s): %w",
-					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.last(), because(ctx))
+					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), contextError(ctx))
 			}
 		}
 	}
 }
 
-// history is what a search has met.
-type history struct {
-	start  time.Time
-	tries  int
-	met    map[string]error // last, at each place that there is now
-	none   error            // why there is no place
-	others time.Time        // since when somebody else is at all places; zero if that is not so
+// dialHistory is what a search has met.
+type dialHistory struct {
+	start         time.Time
+	tries         int
+	lastErr       map[string]error // last, at each place that there is now
+	lookupErr     error            // why there is no place
+	conflictSince time.Time        // since when somebody else is at all places; zero if that is not so
 }
 
-// here says which places there are now.
-func (h *history) here(places []place, err error) {
-	h.none = err
-	for addr := range h.met {
-		if !containsPlace(places, addr) {
-			delete(h.met, addr)
+// setEndpoints says which places there are now.
+func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
+	h.lookupErr = err
+	for addr := range h.lastErr {
+		if !containsEndpoint(endpoints, addr) {
+			delete(h.lastErr, addr)
 		}
 	}
 }
 
-func containsPlace(places []place, addr string) bool {
-	for _, p := range places {
+func containsEndpoint(endpoints []endpoint, addr string) bool {
+	for _, p := range endpoints {
 		if p.addr == addr {
 			return true
 		}
@@ -150,35 +150,35 @@ func containsPlace(places []place, addr string) bool {
 
 // add notes how a failed, and returns an error when the search makes no sense any
 // more.
-func (h *history) add(a attempt, patience time.Duration) error {
-	h.met[a.place.addr] = a.err
-	for addr, err := range h.met {
-		if !isOther(err) && !isUnused(addr, err) {
-			h.others = time.Time{}
+func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
+	h.lastErr[a.endpoint.addr] = a.err
+	for addr, err := range h.lastErr {
+		if !isConflict(err) && !isUnusedLoopback(addr, err) {
+			h.conflictSince = time.Time{}
 			return nil
 		}
 	}
-	if !isOther(a.err) {
+	if !isConflict(a.err) {
 		return nil
 	}
-	if h.others.IsZero() {
-		h.others = time.Now()
+	if h.conflictSince.IsZero() {
+		h.conflictSince = time.Now()
 	}
-	if time.Since(h.others) < patience {
+	if time.Since(h.conflictSince) < conflictTimeout {
 		return nil
 	}
 	return a.err
 }
 
-// last is what the last tries met, for people.
-func (h *history) last() string {
-	if h.none != nil {
-		return h.none.Error()
+// summary is what the last tries met, for people.
+func (h *dialHistory) summary() string {
+	if h.lookupErr != nil {
+		return h.lookupErr.Error()
 	}
 	var all []string
-	for _, err := range h.met {
+	for _, err := range h.lastErr {
 		if len(all) == 4 {
-			all = append(all, fmt.Sprintf("and the same or similar at %d more addresses", len(h.met)-4))
+			all = append(all, fmt.Sprintf("and the same or similar at %d more addresses", len(h.lastErr)-4))
 			break
 		}
 		all = append(all, err.Error())
@@ -189,65 +189,65 @@ func (h *history) last() string {
 	return strings.Join(all, "; ")
 }
 
-// isOther says that somebody else is there. Trying again helps only if it leaves.
-func isOther(err error) bool {
+// isConflict says that somebody else is there. Trying again helps only if it leaves.
+func isConflict(err error) bool {
 	var version *auth.VersionError
-	var job *OtherJobError
-	return errors.Is(err, auth.ErrToken) || errors.Is(err, auth.ErrStranger) || errors.As(err, &version) || errors.As(err, &job)
+	var job *InUseError
+	return errors.Is(err, auth.ErrToken) || errors.Is(err, auth.ErrProtocol) || errors.As(err, &version) || errors.As(err, &job)
 }
 
-// isUnused says that nobody listens at an address of loopback. A name such as
+// isUnusedLoopback says that nobody listens at an address of loopback. A name such as
 // localhost has several, and no store uses only some.
-func isUnused(addr string, err error) bool {
-	p, bad := netip.ParseAddrPort(addr)
-	return bad == nil && p.Addr().IsLoopback() && errors.Is(err, syscall.ECONNREFUSED)
+func isUnusedLoopback(addr string, err error) bool {
+	p, parseErr := netip.ParseAddrPort(addr)
+	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // try makes one connection to p and leads it through the handshake.
-func (s *search) try(ctx context.Context, p place) attempt {
+func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
 	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
 	conn, err := dialer.DialContext(ctx, "tcp", p.addr)
 	if err != nil {
-		return attempt{place: p, err: err}
+		return attempt{endpoint: p, err: err}
 	}
-	conn.SetDeadline(time.Now().Add(greetTimeout))
+	conn.SetDeadline(time.Now().Add(handshakeTimeout))
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	met, err := s.greet(conn, p)
+	server, err := s.handshake(conn, p)
 	if !stop() && err == nil {
 		err = ctx.Err()
 	}
 	if err != nil {
 		conn.Close()
-		return attempt{place: p, met: met, err: fmt.Errorf("%s: %w", p.addr, err)}
+		return attempt{endpoint: p, server: server, err: fmt.Errorf("%s: %w", p.addr, err)}
 	}
 	conn.SetDeadline(time.Time{})
-	return attempt{place: p, conn: conn, met: met}
+	return attempt{endpoint: p, conn: conn, server: server}
 }
 
-// greet proves the token and says who this is. It returns who serves there, and no
+// handshake proves the token and says who this is. It returns who serves there, and no
 // error once that server has taken this client.
-func (s *search) greet(conn net.Conn, p place) (greeting, error) {
-	if err := auth.Client(conn, purpose, p.token); err != nil {
-		return greeting{}, err
+func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
+	if err := auth.Client(conn, protocol, p.token); err != nil {
+		return hello{}, err
 	}
-	mine := greet(s.Job, s.Name)
-	mine.Asks = s.asks
-	if _, err := conn.Write(frame{op: opGreet, value: mine.encode()}.bytes()); err != nil {
-		return greeting{}, err
+	local := newHello(s.Job, s.Name)
+	local.Probe = s.probe
+	if _, err := conn.Write(frame{op: opHello, value: local.encode()}.bytes()); err != nil {
+		return hello{}, err
 	}
-	g, f, err := readGreeting(conn)
+	g, f, err := readHello(conn)
 	switch {
 	case err != nil:
 		return g, fmt.Errorf("waiting for the store's greeting: %w", err)
-	case f.op == opGreet && (p.server == "" || p.server == g.Server):
+	case f.op == opHello && (p.server == "" || p.server == g.Server):
 		return g, nil
-	case f.op == opGreet:
-		conn.Write(frame{op: opBye}.bytes())
-		return g, g.other(s.name, s.Job)
-	case f.op == opOther:
-		return g, g.other(s.name, s.Job)
+	case f.op == opHello:
+		conn.Write(frame{op: opClose}.bytes())
+		return g, g.inUseError(s.name, s.Job)
+	case f.op == opInUse:
+		return g, g.inUseError(s.name, s.Job)
 	case f.op == opClosed:
 		return g, fmt.Errorf("%w by its server", ErrClosed)
 	}
-	return g, fmt.Errorf("the server refuses this client: %s", plain(string(f.value)))
+	return g, fmt.Errorf("the server refuses this client: %s", sanitize(string(f.value)))
 }

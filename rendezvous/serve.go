@@ -13,31 +13,31 @@ import (
 	"time"
 )
 
-// askTime is how long somebody has to say who serves at a place.
-const askTime = 2 * time.Second
+// probeTimeout is how long somebody has to say who serves at a place.
+const probeTimeout = 2 * time.Second
 
-func (o *opening) config(token []byte) ServerConfig {
+func (o *opener) config(token []byte) ServerConfig {
 	return ServerConfig{Token: token, Job: o.Job, Name: o.client.Name, Log: o.log}
 }
 
 // serveAt serves a store at the port of hostPort. It listens on all interfaces,
 // since the name by which others reach this host need not be one that this host
 // has, or that this rank was told.
-func (o *opening) serveAt(ctx context.Context, hostPort string) (*Meeting, error) {
+func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) {
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: %w", err)
 	}
 	listen := net.JoinHostPort("", port)
-	if ip := net.ParseIP(host); o.OneHost() && (ip.IsLoopback() || host == "localhost") {
+	if ip := net.ParseIP(host); o.SingleHost() && (ip.IsLoopback() || host == "localhost") {
 		listen = hostPort
 	}
-	server, err := o.takePort(ctx, listen)
+	server, err := o.claimPort(ctx, listen)
 	if err != nil {
 		return nil, err
 	}
-	m := &Meeting{Token: o.Token, Serves: true, server: server}
-	if m.reached, err = o.checkPlace(ctx, host, port, server); err == nil {
+	m := &Handle{Token: o.Token, IsServer: true, server: server}
+	if m.localAddr, err = o.checkAddress(ctx, host, port, server); err == nil {
 		m.Store, err = Dial(ctx, server.Addr(), o.client) // an unspecified host is this one
 	}
 	if err != nil {
@@ -46,70 +46,70 @@ func (o *opening) serveAt(ctx context.Context, hostPort string) (*Meeting, error
 	return m, nil
 }
 
-// takePort serves at listen, once whoever is there has left.
-func (o *opening) takePort(ctx context.Context, listen string) (*Server, error) {
-	var there error
-	end := time.Now().Add(cmp.Or(o.client.patience, otherPatience))
-	for pause := firstRetry; ; pause = min(2*pause, lastRetry) {
+// claimPort serves at listen, once whoever is there has left.
+func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) {
+	var conflict error
+	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		server, err := Serve(ctx, listen, o.config(o.Token))
 		if !errors.Is(err, syscall.EADDRINUSE) {
 			return server, err
 		}
-		if there == nil || pause == lastRetry {
-			there = o.whoHas(ctx, listen, err)
+		if conflict == nil || backoff == maxBackoff {
+			conflict = o.portConflict(ctx, listen, err)
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w (%w)", there, because(ctx))
+			return nil, fmt.Errorf("%w (%w)", conflict, contextError(ctx))
 		}
-		if time.Now().After(end) {
-			return nil, there
+		if time.Now().After(deadline) {
+			return nil, conflict
 		}
 	}
 }
 
-// whoHas asks who has the port of listen, which err says is taken.
-func (o *opening) whoHas(ctx context.Context, listen string, err error) error {
+// portConflict asks who has the port of listen, which err says is taken.
+func (o *opener) portConflict(ctx context.Context, listen string, err error) error {
 	_, port, _ := net.SplitHostPort(listen)
-	var places []place
-	for _, a := range addressesHere(port) {
-		places = append(places, place{addr: a, token: o.Token})
+	var endpoints []endpoint
+	for _, a := range localAddrs(port) {
+		endpoints = append(endpoints, endpoint{addr: a, token: o.Token})
 	}
-	if g, err := whoServes(ctx, o.client, places); err == nil {
+	if g, err := probeServer(ctx, o.client, endpoints); err == nil {
 		_, host := thisProcess()
-		return fmt.Errorf("rendezvous: %w", g.other(fmt.Sprintf("port %s of host %s", port, host), o.Job))
+		return fmt.Errorf("rendezvous: %w", g.inUseError(fmt.Sprintf("port %s of host %s", port, host), o.Job))
 	}
 	return err
 }
 
-// whoServes asks at all places at the same time who serves there, and returns the
+// probeServer asks at all places at the same time who serves there, and returns the
 // first answer, or why there is none: of several reasons, that somebody else is there.
-func whoServes(ctx context.Context, c ClientConfig, places []place) (greeting, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hello, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	answers := make(chan attempt, len(places))
-	s := search{ClientConfig: c, asks: true}
-	for _, p := range places {
+	answers := make(chan attempt, len(endpoints))
+	s := storeDialer{ClientConfig: c, probe: true}
+	for _, p := range endpoints {
 		go func() { answers <- s.try(ctx, p) }()
 	}
-	why := errors.New("there is no place")
-	for i := range places {
+	cause := errors.New("there is no place")
+	for i := range endpoints {
 		a := <-answers
-		if a.met.Server != "" {
-			return a.met, nil
+		if a.server.Server != "" {
+			return a.server, nil
 		}
-		if i == 0 || isOther(a.err) {
-			why = a.err
+		if i == 0 || isConflict(a.err) {
+			cause = a.err
 		}
 	}
-	return greeting{}, why
+	return hello{}, cause
 }
 
-// addressesHere are this machine's, each with port: loopback last.
-func addressesHere(port string) (all []string) {
+// localAddrs are this machine's, each with port: loopback last.
+func localAddrs(port string) (all []string) {
 	ips := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
-	for _, p := range networksHere() {
+	for _, p := range localNetworks() {
 		if a := p.Addr(); !a.IsLoopback() && !a.IsLinkLocalUnicast() {
 			ips = slices.Insert(ips, len(ips)-1, a)
 		}
@@ -120,18 +120,18 @@ func addressesHere(port string) (all []string) {
 	return all
 }
 
-// checkPlace says whether the others, who were told host and port, will find server
+// checkAddress says whether the others, who were told host and port, will find server
 // there, as far as this host can know. It returns which address of this machine that
 // is, unless that is one that all machines have.
-func (o *opening) checkPlace(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+func (o *opener) checkAddress(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	found, err := (&lookup{host: host}).addresses(ctx)
-	networks := networksHere()
+	found, err := (&resolver{host: host}).addresses(ctx)
+	networks := localNetworks()
 	if err != nil || len(found) == 0 || len(networks) == 0 {
 		return netip.Addr{}, nil // a name that only others know, or that is not yet in the books
 	}
-	var places []place
+	var endpoints []endpoint
 	loopback := false
 	for _, text := range found {
 		a, err := netip.ParseAddr(text)
@@ -139,21 +139,21 @@ func (o *opening) checkPlace(ctx context.Context, host, port string, server *Ser
 			return a, nil
 		}
 		loopback = loopback || err == nil && (a.IsLoopback() || a.IsUnspecified())
-		places = append(places, place{addr: net.JoinHostPort(text, port), token: o.Token})
+		endpoints = append(endpoints, endpoint{addr: net.JoinHostPort(text, port), token: o.Token})
 	}
 	if loopback || o.Forwarded {
 		return netip.Addr{}, nil
 	}
-	there := "nobody answers there"
-	if g, err := whoServes(ctx, o.client, places); err == nil {
-		if g.Server == server.greeting.Server {
+	status := "nobody answers there"
+	if g, err := probeServer(ctx, o.client, endpoints); err == nil {
+		if g.Server == server.hello.Server {
 			return netip.Addr{}, nil // a forwarded port
 		}
-		there = g.who() + " serves there"
+		status = g.label() + " serves there"
 	}
 	_, name := thisProcess()
-	mine := addressesHere(port)
+	addrs := localAddrs(port)
 	return netip.Addr{}, fmt.Errorf("rendezvous: %s is to serve the store at %s, but that is not this host, %s (%s), and %s: "+
 		"start this rank there, or set RINGO_STORE=tcp://%s on all ranks; if the port is forwarded to this host, set RINGO_SERVE=true here",
-		o.client.Name, net.JoinHostPort(host, port), name, strings.Join(mine[:len(mine)-1], ", "), there, mine[0])
+		o.client.Name, net.JoinHostPort(host, port), name, strings.Join(addrs[:len(addrs)-1], ", "), status, addrs[0])
 }

@@ -30,16 +30,16 @@ type ServerConfig struct {
 	// HandshakeTimeout is how long a new connection has to prove that it knows
 	// the token. Zero means 15 s.
 	HandshakeTimeout time.Duration
-	// Handshakes is how many connections may be in the handshake at once. For
+	// MaxHandshakes is how many connections may be in the handshake at once. For
 	// more, the oldest silent one of the address that has the most goes. Zero
 	// means 1024.
-	Handshakes int
-	// Clients is how many clients may be connected at once; more are refused.
+	MaxHandshakes int
+	// MaxClients is how many clients may be connected at once; more are refused.
 	// Zero means 16384.
-	Clients int
+	MaxClients int
 
-	silence time.Duration // how long a client may say nothing
-	lines   time.Duration // between lines about refused connections
+	heartbeatTimeout time.Duration // how long a client may say nothing
+	logInterval      time.Duration // between lines about refused connections
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
@@ -49,38 +49,38 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	if c.HandshakeTimeout == 0 {
 		c.HandshakeTimeout = 15 * time.Second
 	}
-	if c.Handshakes == 0 {
-		c.Handshakes = 1024
+	if c.MaxHandshakes == 0 {
+		c.MaxHandshakes = 1024
 	}
-	if c.Clients == 0 {
-		c.Clients = 16384
+	if c.MaxClients == 0 {
+		c.MaxClients = 16384
 	}
-	if c.lines == 0 {
-		c.lines = 10 * time.Second
+	if c.logInterval == 0 {
+		c.logInterval = 10 * time.Second
 	}
-	if c.silence == 0 {
-		c.silence = silenceLimit
+	if c.heartbeatTimeout == 0 {
+		c.heartbeatTimeout = defaultHeartbeatTimeout
 	}
 	return c
 }
 
 // Server is a store that ranks reach by TCP, with Dial.
 type Server struct {
-	config   ServerConfig
-	greeting greeting
-	listener net.Listener
-	table    *table
-	door     *connlimit.Door
-	refusals connlimit.Refusals
-	late     *lateness             // of beat
-	trouble  atomic.Pointer[error] // of the last try to accept
-	closing  chan struct{}         // closed by Close
-	all      sync.WaitGroup
+	config     ServerConfig
+	hello      hello
+	listener   net.Listener
+	table      *table
+	limiter    *connlimit.Limiter
+	rejections connlimit.RejectionLog
+	lag        *lagMeter             // of beat
+	acceptErr  atomic.Pointer[error] // of the last try to accept
+	closing    chan struct{}         // closed by Close
+	wg         sync.WaitGroup
 
 	mu       sync.Mutex
 	sessions map[net.Conn]*session // nil for those at the door
 	clients  int                   // sessions that are not nil
-	retired  bool
+	draining bool
 }
 
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port
@@ -107,13 +107,13 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 		closing:  make(chan struct{}),
 		sessions: make(map[net.Conn]*session),
 	}
-	s.greeting = greet(config.Job, config.Name)
-	s.greeting.Server, s.greeting.Since = nonce(), time.Now().Unix()
-	s.door = connlimit.New(s.config.Handshakes)
-	s.refusals = connlimit.Refusals{Every: s.config.lines}
-	s.late = newLateness(s.config.silence / ticksInLimit)
-	s.all.Go(s.accept)
-	s.all.Go(s.beat)
+	s.hello = newHello(config.Job, config.Name)
+	s.hello.Server, s.hello.Since = nonce(), time.Now().Unix()
+	s.limiter = connlimit.New(s.config.MaxHandshakes)
+	s.rejections = connlimit.RejectionLog{Interval: s.config.logInterval}
+	s.lag = newLagMeter(s.config.heartbeatTimeout / ticksPerTimeout)
+	s.wg.Go(s.acceptLoop)
+	s.wg.Go(s.heartbeatLoop)
 	return s
 }
 
@@ -123,21 +123,21 @@ func (s *Server) Addr() string { return s.listener.Addr().String() }
 // Close ends the store: calls that wait get ErrClosed, and wills are not executed.
 // It returns when all connections are gone, at the latest after about a second.
 func (s *Server) Close() error {
-	err := s.leave(frame{op: opClosed})
-	s.all.Wait()
+	err := s.shutdown(frame{op: opClosed})
+	s.wg.Wait()
 	return err
 }
 
 // fail closes a server whose own process cannot join it, and returns err with what keeps everybody out.
 func (s *Server) fail(err error) error {
-	if trouble := s.trouble.Load(); trouble != nil && *trouble != nil {
-		err = fmt.Errorf("%w: the store, which this process serves, can let nobody in: %w", err, *trouble)
+	if acceptErr := s.acceptErr.Load(); acceptErr != nil && *acceptErr != nil {
+		err = fmt.Errorf("%w: the store, which this process serves, can let nobody in: %w", err, *acceptErr)
 	}
 	return errors.Join(err, s.Close())
 }
 
-// leave closes the server with f as its last word to the clients.
-func (s *Server) leave(f frame) error {
+// shutdown closes the server with f as its last word to the clients.
+func (s *Server) shutdown(f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isClosing() {
@@ -149,7 +149,7 @@ func (s *Server) leave(f frame) error {
 		if session == nil {
 			conn.Close()
 		} else {
-			session.goodbye(f)
+			session.beginClose(f)
 		}
 	}
 	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) { // by Retire
@@ -158,11 +158,11 @@ func (s *Server) leave(f frame) error {
 	return nil
 }
 
-// Retire lets nobody in any more: who dials looks for the next server, which may
+// StopAccepting lets nobody in any more: who dials looks for the next server, which may
 // listen at the same port. The clients that there are stay.
-func (s *Server) Retire() {
+func (s *Server) StopAccepting() {
 	s.mu.Lock()
-	s.retired = true
+	s.draining = true
 	s.mu.Unlock()
 	s.listener.Close()
 }

@@ -45,7 +45,7 @@ func serveTest(t *testing.T, config ServerConfig) (*Server, logLines) {
 	t.Helper()
 	lines := make(logLines, 1000)
 	config.Log = lines.logger()
-	config.lines = time.Nanosecond
+	config.logInterval = time.Nanosecond
 	s, err := Serve(t.Context(), "127.0.0.1:0", config)
 	require.NoError(t, err)
 	t.Cleanup(func() { s.Close() })
@@ -54,14 +54,14 @@ func serveTest(t *testing.T, config ServerConfig) (*Server, logLines) {
 
 func dialTest(t *testing.T, addr, token string) *client {
 	t.Helper()
-	s, err := Dial(t.Context(), addr, ClientConfig{Token: []byte(token), patience: time.Nanosecond})
+	s, err := Dial(t.Context(), addr, ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond})
 	require.NoError(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s.(*client)
 }
 
-// raw connects to s without any protocol.
-func raw(t *testing.T, s *Server) net.Conn {
+// dialRaw connects to s without any protocol.
+func dialRaw(t *testing.T, s *Server) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", s.Addr())
 	require.NoError(t, err)
@@ -69,14 +69,14 @@ func raw(t *testing.T, s *Server) net.Conn {
 	return conn
 }
 
-func TestStrangersAreRefused(t *testing.T) {
+func TestForeignProtocolsAreRejected(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{Token: []byte("t")})
 	for name, text := range map[string]string{
 		"http":   "GET / HTTP/1.1\r\nHost: x\r\n\r\n",
 		"tls":    "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
 		"random": "\x8f\x1e\xd0\x42\x99\x00\x17",
 	} {
-		conn := raw(t, s)
+		conn := dialRaw(t, s)
 		conn.Write([]byte(text))
 		if answer, _ := io.ReadAll(conn); len(answer) > 0 {
 			t.Errorf("%s: the server answered %q", name, answer)
@@ -86,9 +86,9 @@ func TestStrangersAreRefused(t *testing.T) {
 	dialTest(t, s.Addr(), "t")
 }
 
-func TestSilenceIsRefused(t *testing.T) {
+func TestHandshakeTimeout(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{HandshakeTimeout: 10 * time.Millisecond})
-	conn := raw(t, s)
+	conn := dialRaw(t, s)
 	if answer, _ := io.ReadAll(conn); len(answer) > 0 {
 		t.Errorf("the server answered %q", answer)
 	}
@@ -98,31 +98,31 @@ func TestSilenceIsRefused(t *testing.T) {
 func TestWrongToken(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{Token: []byte("right")})
 	for _, token := range []string{"wrong", ""} {
-		if _, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), patience: time.Nanosecond}); !errors.Is(err, auth.ErrToken) || !strings.Contains(err.Error(), s.Addr()) {
+		if _, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond}); !errors.Is(err, auth.ErrToken) || !strings.Contains(err.Error(), s.Addr()) {
 			t.Errorf("token %q: %v", token, err)
 		}
 		lines.next(t, "refused", "different job token")
 	}
 }
 
-func TestOtherVersion(t *testing.T) {
+func TestVersionMismatch(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{})
-	err := auth.Client(raw(t, s), "ringo store v0", nil)
-	if err == nil || !strings.Contains(err.Error(), "v0") || !strings.Contains(err.Error(), purpose) {
+	err := auth.Client(dialRaw(t, s), "ringo store v0", nil)
+	if err == nil || !strings.Contains(err.Error(), "v0") || !strings.Contains(err.Error(), protocol) {
 		t.Errorf("the client says %v", err)
 	}
-	lines.next(t, "refused", "v0", purpose)
+	lines.next(t, "refused", "v0", protocol)
 }
 
 // Silent connections take all places again and again. A member has one all the same.
-func TestStrangersMakeRoom(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{Handshakes: 4, HandshakeTimeout: time.Minute})
+func TestIdleHandshakesAreEvicted(t *testing.T) {
+	s, lines := serveTest(t, ServerConfig{MaxHandshakes: 4, HandshakeTimeout: time.Minute})
 	var held []net.Conn
 	for range 4 {
-		held = append(held, raw(t, s))
+		held = append(held, dialRaw(t, s))
 	}
 	for i := range 20 {
-		held = append(held, raw(t, s))
+		held = append(held, dialRaw(t, s))
 		if answer, _ := io.ReadAll(held[i]); len(answer) > 0 { // the oldest is hung up on
 			t.Errorf("the server answered %q", answer)
 		}
@@ -133,7 +133,7 @@ func TestStrangersMakeRoom(t *testing.T) {
 			require.NoError(t, err)
 			lines.next(t, "refused", "needed its place") // for the member
 			held = slices.Delete(held, i+1, i+2)
-			held = append(held, raw(t, s))
+			held = append(held, dialRaw(t, s))
 		}
 	}
 }
@@ -167,7 +167,7 @@ func TestTooManyGetsDropTheClient(t *testing.T) {
 	lines.next(t, "lost a client", "at most 1024")
 }
 
-func TestEndedGetsLeaveNothing(t *testing.T) {
+func TestCanceledGetsLeaveNoWatch(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	c := dialTest(t, s.Addr(), "")
 	for range 10 {
@@ -206,14 +206,14 @@ func TestPortTaken(t *testing.T) {
 func TestServerClosesGracefully(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	waits, idle := dialTest(t, s.Addr(), ""), dialTest(t, s.Addr(), "")
-	require.NoError(t, idle.Will(t.Context(), "will", nil))
+	require.NoError(t, idle.OnDisconnect(t.Context(), "will", nil))
 	got := make(chan error, 1)
 	go func() {
 		_, err := waits.Get(context.Background(), "never")
 		got <- err
 	}()
 	waits.List(t.Context(), "")
-	raw(t, s) // one in the handshake must not keep the server
+	dialRaw(t, s) // one in the handshake must not keep the server
 	start := time.Now()
 	s.Close()
 	s.Close()

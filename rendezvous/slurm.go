@@ -16,8 +16,8 @@ func noSlurmStep(e environment) bool {
 
 // startedAgents says that the Slurm step runs one torchrun or one daemon of
 // mpirun on each node, and not the ranks, which inherited its variables.
-func (e environment) startedAgents(step claim, inner []claim) bool {
-	if step.ranks.value == 1 {
+func (e environment) startedAgents(step detection, inner []detection) bool {
+	if step.worldSize.value == 1 {
 		return true // or a lonely shell
 	}
 	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)": one on each of four
@@ -26,17 +26,17 @@ func (e environment) startedAgents(step claim, inner []claim) bool {
 		return false
 	}
 	agent := inner[0].launcher == "torchrun" && e.get("TORCHELASTIC_RUN_ID") != ""
-	return agent || inner[0].ranks.value > step.ranks.value
+	return agent || inner[0].worldSize.value > step.worldSize.value
 }
 
-// slurmTasksHere is how many tasks of the step run on this node, from
+// slurmLocalSize is how many tasks of the step run on this node, from
 // SLURM_STEP_TASKS_PER_NODE ("4(x2),1": four on each of two nodes, one on the
 // third) and SLURM_NODEID. It is the zero number where they do not tell.
-func slurmTasksHere(e environment) number {
+func slurmLocalSize(e environment) intVar {
 	const name = "SLURM_STEP_TASKS_PER_NODE"
 	node, err := strconv.ParseUint(e.get("SLURM_NODEID"), 10, 32)
 	if err != nil {
-		return number{}
+		return intVar{}
 	}
 	for item := range strings.SplitSeq(e.get(name), ",") {
 		text, times, repeated := strings.Cut(strings.TrimSuffix(item, ")"), "(x")
@@ -46,19 +46,19 @@ func slurmTasksHere(e environment) number {
 			nodes, err = strconv.ParseUint(times, 10, 32)
 		}
 		if err != nil || tasks == 0 {
-			return number{}
+			return intVar{}
 		}
 		if node < nodes {
-			return number{name: name, value: int(tasks)}
+			return intVar{name: name, value: int(tasks)}
 		}
 		node -= nodes
 	}
-	return number{}
+	return intVar{}
 }
 
-// meetOnFirstNode is the host of a Slurm step's rank 0, with a port that other
+// slurmStore is the host of a Slurm step's rank 0, with a port that other
 // steps are unlikely to have.
-func meetOnFirstNode(e environment, _ claim) (string, error) {
+func slurmStore(e environment, _ detection) (string, error) {
 	list := e.get("SLURM_STEP_NODELIST")
 	host, err := firstHost(list)
 	if err != nil {

@@ -47,7 +47,7 @@ func FuzzFirstHost(f *testing.F) {
 	})
 }
 
-func TestSlurmTasksHere(t *testing.T) {
+func TestSlurmLocalSize(t *testing.T) {
 	for _, test := range []struct {
 		tasks, node string
 		want        int
@@ -64,7 +64,7 @@ func TestSlurmTasksHere(t *testing.T) {
 		{"4(x", "0", 0},
 		{"0(x2)", "0", 0},
 	} {
-		got := slurmTasksHere(environ("SLURM_STEP_TASKS_PER_NODE=" + test.tasks + " SLURM_NODEID=" + test.node))
+		got := slurmLocalSize(environ("SLURM_STEP_TASKS_PER_NODE=" + test.tasks + " SLURM_NODEID=" + test.node))
 		assert.Equal(t, test.want, got.value, "%q on node %q", test.tasks, test.node)
 	}
 }

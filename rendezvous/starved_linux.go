@@ -10,9 +10,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// numbering tells the processes among which this one's number is valid: of one start of one machine, and of one
+// pidNamespace tells the processes among which this one's number is valid: of one start of one machine, and of one
 // namespace. It is empty if the system does not say.
-var numbering = sync.OnceValue(func() string {
+var pidNamespace = sync.OnceValue(func() string {
 	boot, err1 := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	name, err2 := os.Readlink("/proc/self/ns/pid")
 	if err1 != nil || err2 != nil {
@@ -21,11 +21,11 @@ var numbering = sync.OnceValue(func() string {
 	return strings.TrimSpace(string(boot)) + " " + name
 })
 
-// starved says that the other end of conn, which has greeted with g, is a process of this machine that waits
+// isCPUStarved says that the other end of conn, which has greeted with g, is a process of this machine that waits
 // for a processor. It is late and not frozen, whatever it fails to answer.
-func starved(conn net.Conn, g greeting) bool {
-	here, there := connlimit.AddrOf(conn.LocalAddr()), connlimit.AddrOf(conn.RemoteAddr())
-	if !here.IsValid() || here != there || g.Numbering == "" || g.Numbering != numbering() {
+func isCPUStarved(conn net.Conn, g hello) bool {
+	local, remote := connlimit.AddrOf(conn.LocalAddr()), connlimit.AddrOf(conn.RemoteAddr())
+	if !local.IsValid() || local != remote || g.PIDNamespace == "" || g.PIDNamespace != pidNamespace() {
 		return false
 	}
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", g.PID))

@@ -10,14 +10,14 @@ import (
 
 // TestStarvedClientIsNotDead: a client of this machine that answers nothing, but runs, only lacks processor time.
 func TestStarvedClientIsNotDead(t *testing.T) {
-	const silence = 500 * time.Millisecond
-	s, lines := serveTest(t, ServerConfig{silence: silence})
-	_, _, process := play(t, "busy client", s.Addr())
+	const heartbeatTimeout = 500 * time.Millisecond
+	s, lines := serveTest(t, ServerConfig{heartbeatTimeout: heartbeatTimeout})
+	_, _, process := startChild(t, "busy client", s.Addr())
 	select {
 	case line := <-lines:
 		t.Fatal(line)
-	case <-time.After(5 * silence):
+	case <-time.After(5 * heartbeatTimeout):
 	}
 	require.NoError(t, process.Signal(syscall.SIGSTOP))
-	lines.next(t, "lost a client", string(silentClient))
+	lines.next(t, "lost a client", string(reasonTimeout))
 }

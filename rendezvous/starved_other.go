@@ -4,7 +4,7 @@ package rendezvous
 
 import "net"
 
-// numbering is not known here, and who lacks a processor neither.
-func numbering() string { return "" }
+// pidNamespace is not known here, and who lacks a processor neither.
+func pidNamespace() string { return "" }
 
-func starved(net.Conn, greeting) bool { return false }
+func isCPUStarved(net.Conn, hello) bool { return false }

@@ -16,9 +16,9 @@ type Store interface {
 	// Put stores value under key for good unless the key exists, and returns
 	// what the key holds now.
 	Put(ctx context.Context, key string, value []byte) (stored []byte, err error)
-	// Hold is Put for as long as this client lives: the key goes when the client
+	// PutEphemeral is Put for as long as this client lives: the key goes when the client
 	// ends, in whatever way, or at Release.
-	Hold(ctx context.Context, key string, value []byte) (stored []byte, err error)
+	PutEphemeral(ctx context.Context, key string, value []byte) (stored []byte, err error)
 	// Release removes a key that this client holds. With any other key it does
 	// nothing.
 	Release(ctx context.Context, key string) error
@@ -32,11 +32,11 @@ type Store interface {
 	// key log + "/" + i, for good. A client that does not hear the store cannot
 	// append.
 	Append(ctx context.Context, log string, value []byte) (int, error)
-	// Will leaves a last will: if this client ends without Close, the store
+	// OnDisconnect leaves a last will: if this client ends without Close, the store
 	// appends value to log, with a sentence that says how the client ended; see
 	// SplitWill. A later Will replaces an earlier one, and one for the log ""
 	// leaves none.
-	Will(ctx context.Context, log string, value []byte) error
+	OnDisconnect(ctx context.Context, log string, value []byte) error
 	// List returns the keys that begin with prefix, sorted. It does not wait.
 	List(ctx context.Context, prefix string) ([]string, error)
 	// Close ends this client and discards its will. Calls that wait, and calls
@@ -104,14 +104,14 @@ func checkAppend(log string, value []byte) error {
 		return errors.New("rendezvous: the empty name is no log")
 	case len(log) > MaxKey-numberSize:
 		return fmt.Errorf("%w: name of a log of %d bytes, at most %d", ErrTooLarge, len(log), MaxKey-numberSize)
-	case len(value) > MaxValue-maxEnding:
-		return fmt.Errorf("%w: entry of %d bytes for %q, at most %d", ErrTooLarge, len(value), log, MaxValue-maxEnding)
+	case len(value) > MaxValue-maxReason:
+		return fmt.Errorf("%w: entry of %d bytes for %q, at most %d", ErrTooLarge, len(value), log, MaxValue-maxReason)
 	}
 	return nil
 }
 
-// checkWill says whether value can be the will for log.
-func checkWill(log string, value []byte) error {
+// checkDisconnect says whether value can be the will for log.
+func checkDisconnect(log string, value []byte) error {
 	if log == "" {
 		return nil
 	}

@@ -15,49 +15,49 @@ type table struct {
 	mu      sync.Mutex
 	closed  bool
 	entries map[string]entry
-	size    int                // bytes of all keys and values
-	logs    map[string]int     // by name: the number that the next entry tries first
-	wishes  map[string][]*wish // by name; see wish
-	latest  *wish              // the last Collect that was fulfilled, for those who come late
+	size    int                 // bytes of all keys and values
+	logs    map[string]int      // by name: the number that the next entry tries first
+	watches map[string][]*watch // by name; see wish
+	latest  *watch              // the last Collect that was fulfilled, for those who come late
 }
 
 // entry is the value of a key.
 type entry struct {
-	value  []byte
-	holder *holder // nil: for good
+	value []byte
+	owner *owner // nil: for good
 }
 
-// holder is one client, as far as the table has to know it. The table's lock
+// owner is one client, as far as the table has to know it. The table's lock
 // protects it.
-type holder struct {
-	ended bool
-	keys  map[string]bool // that go with the client
-	log   string          // of its will; "" without one
-	value []byte
+type owner struct {
+	closed bool
+	keys   map[string]bool // that go with the client
+	log    string          // of its will; "" without one
+	value  []byte
 }
 
 func newTable() *table {
-	return &table{entries: make(map[string]entry), logs: make(map[string]int), wishes: make(map[string][]*wish)}
+	return &table{entries: make(map[string]entry), logs: make(map[string]int), watches: make(map[string][]*watch)}
 }
 
 // put is Store.Put, or Store.Hold where h is not nil. The table keeps value.
-func (t *table) put(key string, value []byte, h *holder) ([]byte, error) {
+func (t *table) put(key string, value []byte, h *owner) ([]byte, error) {
 	if err := checkPut(key, value); err != nil {
 		return nil, err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h != nil && h.ended {
+	if t.closed || h != nil && h.closed {
 		return nil, ErrClosed
 	}
-	if e, there := t.entries[key]; there {
+	if e, exists := t.entries[key]; exists {
 		return e.value, nil
 	}
 	return value, t.set(key, value, h)
 }
 
 // set stores a new key and tells those who wait for it. The caller holds mu.
-func (t *table) set(key string, value []byte, h *holder) error {
+func (t *table) set(key string, value []byte, h *owner) error {
 	if t.size+len(key)+len(value) > MaxStored {
 		return fmt.Errorf("%w: it holds %d of at most %d bytes", ErrTooLarge, t.size, MaxStored)
 	}
@@ -69,12 +69,12 @@ func (t *table) set(key string, value []byte, h *holder) error {
 		}
 		h.keys[key] = true
 	}
-	t.came(key)
+	t.keyAdded(key)
 	return nil
 }
 
 // release is Store.Release.
-func (t *table) release(key string, h *holder) {
+func (t *table) release(key string, h *owner) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if h.keys[key] && !t.closed {
@@ -83,11 +83,11 @@ func (t *table) release(key string, h *holder) {
 }
 
 // remove takes away a key that h holds. The caller holds mu.
-func (t *table) remove(key string, h *holder) {
+func (t *table) remove(key string, h *owner) {
 	t.size -= len(key) + len(t.entries[key].value)
 	delete(t.entries, key)
 	delete(h.keys, key)
-	t.went(key)
+	t.keyRemoved(key)
 }
 
 // append is Store.Append.
@@ -107,38 +107,38 @@ func (t *table) append(log string, value []byte) (int, error) {
 func (t *table) add(log string, value []byte) (int, error) {
 	for i := t.logs[log]; ; i++ {
 		key := log + "/" + strconv.Itoa(i)
-		if _, there := t.entries[key]; !there { // somebody may have put it
+		if _, exists := t.entries[key]; !exists { // somebody may have put it
 			t.logs[log] = i + 1
 			return i, t.set(key, value, nil)
 		}
 	}
 }
 
-// will is Store.Will.
-func (t *table) will(h *holder, log string, value []byte) error {
-	if err := checkWill(log, value); err != nil {
+// onDisconnect is Store.Will.
+func (t *table) onDisconnect(h *owner, log string, value []byte) error {
+	if err := checkDisconnect(log, value); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h.ended {
+	if t.closed || h.closed {
 		return ErrClosed
 	}
 	h.log, h.value = log, value
 	return nil
 }
 
-// end ends h: how it ended is "" when it closed on purpose. Whoever misses one
+// disconnect ends h: how it ended is "" when it closed on purpose. Whoever misses one
 // of its keys finds its will already there.
-func (t *table) end(h *holder, how ending) {
+func (t *table) disconnect(h *owner, reason disconnectReason) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h.ended {
+	if t.closed || h.closed {
 		return
 	}
-	h.ended = true
-	if how != "" && h.log != "" {
-		_, _ = t.add(h.log, bequeath(h.value, how)) // a full store has no heirs
+	h.closed = true
+	if reason != "" && h.log != "" {
+		_, _ = t.add(h.log, disconnectEntry(h.value, reason)) // a full store has no heirs
 	}
 	for key := range h.keys {
 		t.remove(key, h)
@@ -170,12 +170,12 @@ func (t *table) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
-	for _, wishes := range t.wishes {
-		for _, w := range wishes {
-			w.tell(ErrClosed)
+	for _, watches := range t.watches {
+		for _, w := range watches {
+			w.notify(ErrClosed)
 		}
 	}
-	clear(t.wishes)
+	clear(t.watches)
 }
 
 // clone copies b and never returns nil, so that an empty value is a value.

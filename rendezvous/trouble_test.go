@@ -9,17 +9,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// full is a listener of a process that has no descriptors left.
-type full struct{ net.Listener }
+// exhaustedListener is a listener of a process that has no descriptors left.
+type exhaustedListener struct{ net.Listener }
 
-func (full) Accept() (net.Conn, error) { return nil, syscall.EMFILE }
+func (exhaustedListener) Accept() (net.Conn, error) { return nil, syscall.EMFILE }
 
-// TestNobodyGetsIn: a process that cannot join its own store says what keeps it out.
-func TestNobodyGetsIn(t *testing.T) {
+// TestAcceptErrorIsReported: a process that cannot join its own store says what keeps it out.
+func TestAcceptErrorIsReported(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	lines := make(logLines, 1000)
-	s := ServeListener(full{l}, ServerConfig{Log: lines.logger()})
+	s := ServeListener(exhaustedListener{l}, ServerConfig{Log: lines.logger()})
 	lines.next(t, "cannot accept")
 	err = s.fail(errors.New("no store here"))
 	require.ErrorIs(t, err, syscall.EMFILE)

@@ -9,18 +9,18 @@ import (
 	"strings"
 )
 
-// wish is what some clients wait for: a key, or n keys that begin alike. All who
+// watch is what some clients wait for: a key, or n keys that begin alike. All who
 // want the same share one, and its answer.
-type wish struct {
+type watch struct {
 	name    string // the key, or what the keys begin with
 	n       int    // 0 for a key
 	missing int    // keys
 	waiters map[*waiter]bool
-	found   *found // once nothing was missing
+	result  *watchResult // once nothing was missing
 }
 
-// found is what a wish was for. Nobody changes it but pack.
-type found struct {
+// watchResult is what a wish was for. Nobody changes it but pack.
+type watchResult struct {
 	values [][]byte
 	packed []byte
 }
@@ -29,53 +29,53 @@ type found struct {
 // held, unless the call is cancelled before: answer must neither block nor call
 // the table.
 type waiter struct {
-	wish   *wish
-	answer func(*found, error)
+	watch    *watch
+	callback func(*watchResult, error)
 }
 
 // wait asks for the key name, or for n keys that begin with it, and answers at
 // once what is there.
-func (t *table) wait(name string, n int, answer func(*found, error)) *waiter {
+func (t *table) wait(name string, n int, callback func(*watchResult, error)) *waiter {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
-		answer(nil, ErrClosed)
+		callback(nil, ErrClosed)
 		return nil
 	}
-	w := t.wish(name, n)
+	w := t.watch(name, n)
 	if w.missing == 0 {
-		answer(t.fulfil(w), nil)
+		callback(t.resolve(w), nil)
 		return nil
 	}
-	one := &waiter{w, answer}
-	w.waiters[one] = true
-	return one
+	wt := &waiter{w, callback}
+	w.waiters[wt] = true
+	return wt
 }
 
-// wish finds or makes a wish. The caller holds mu.
-func (t *table) wish(name string, n int) *wish {
+// watch finds or makes a wish. The caller holds mu.
+func (t *table) watch(name string, n int) *watch {
 	if w := t.latest; w != nil && w.name == name && w.n == n {
 		return w
 	}
-	for _, w := range t.wishes[name] {
+	for _, w := range t.watches[name] {
 		if w.n == n {
 			return w
 		}
 	}
-	w := &wish{name: name, n: n, waiters: make(map[*waiter]bool)}
+	w := &watch{name: name, n: n, waiters: make(map[*waiter]bool)}
 	for _, key := range w.keys() {
-		if _, there := t.entries[key]; !there {
+		if _, exists := t.entries[key]; !exists {
 			w.missing++
 		}
 	}
 	if w.missing > 0 {
-		t.wishes[name] = append(t.wishes[name], w)
+		t.watches[name] = append(t.watches[name], w)
 	}
 	return w
 }
 
 // keys are what w is for.
-func (w *wish) keys() []string {
+func (w *watch) keys() []string {
 	if w.n == 0 {
 		return []string{w.name}
 	}
@@ -86,67 +86,67 @@ func (w *wish) keys() []string {
 	return keys
 }
 
-// fulfil finds the values of a wish of which nothing is missing. The caller
+// resolve finds the values of a wish of which nothing is missing. The caller
 // holds mu.
-func (t *table) fulfil(w *wish) *found {
-	if w.found != nil {
-		return w.found
+func (t *table) resolve(w *watch) *watchResult {
+	if w.result != nil {
+		return w.result
 	}
-	w.found = new(found)
+	w.result = new(watchResult)
 	for _, key := range w.keys() {
-		w.found.values = append(w.found.values, t.entries[key].value)
+		w.result.values = append(w.result.values, t.entries[key].value)
 	}
 	if w.n > 0 {
 		t.latest = w
 	}
-	return w.found
+	return w.result
 }
 
 // cancel ends the waiting of one, which may be over.
-func (t *table) cancel(one *waiter) {
-	if one == nil {
+func (t *table) cancel(wt *waiter) {
+	if wt == nil {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(one.wish.waiters, one)
-	if len(one.wish.waiters) == 0 {
-		t.forget(one.wish)
+	delete(wt.watch.waiters, wt)
+	if len(wt.watch.waiters) == 0 {
+		t.removeWatch(wt.watch)
 	}
 }
 
-// forget drops a wish that nobody has any more. The caller holds mu.
-func (t *table) forget(w *wish) {
-	rest := slices.DeleteFunc(t.wishes[w.name], func(o *wish) bool { return o == w })
+// removeWatch drops a wish that nobody has any more. The caller holds mu.
+func (t *table) removeWatch(w *watch) {
+	rest := slices.DeleteFunc(t.watches[w.name], func(o *watch) bool { return o == w })
 	if len(rest) == 0 {
-		delete(t.wishes, w.name)
+		delete(t.watches, w.name)
 	} else {
-		t.wishes[w.name] = rest
+		t.watches[w.name] = rest
 	}
 }
 
-// tell answers all who have the wish.
-func (w *wish) tell(err error) {
-	for one := range w.waiters {
-		one.answer(w.found, err)
+// notify answers all who have the wish.
+func (w *watch) notify(err error) {
+	for wt := range w.waiters {
+		wt.callback(w.result, err)
 	}
 	clear(w.waiters)
 }
 
-// came and went say that key is there now, and that it is not any more. The
+// keyAdded and went say that key is there now, and that it is not any more. The
 // caller holds mu.
-func (t *table) came(key string) {
-	for _, w := range t.concerned(key) {
+func (t *table) keyAdded(key string) {
+	for _, w := range t.watchesFor(key) {
 		if w.missing--; w.missing == 0 {
-			t.fulfil(w)
-			w.tell(nil)
-			t.forget(w)
+			t.resolve(w)
+			w.notify(nil)
+			t.removeWatch(w)
 		}
 	}
 }
 
-func (t *table) went(key string) {
-	for _, w := range t.concerned(key) {
+func (t *table) keyRemoved(key string) {
+	for _, w := range t.watchesFor(key) {
 		w.missing++
 	}
 	if t.latest != nil && t.latest.has(key) {
@@ -154,11 +154,11 @@ func (t *table) went(key string) {
 	}
 }
 
-// concerned are the open wishes that key belongs to.
-func (t *table) concerned(key string) []*wish {
-	var found []*wish
+// watchesFor are the open wishes that key belongs to.
+func (t *table) watchesFor(key string) []*watch {
+	var found []*watch
 	for i := len(key); i >= 0 && len(key)-i <= numberSize; i-- {
-		for _, w := range t.wishes[key[:i]] {
+		for _, w := range t.watches[key[:i]] {
 			if w.has(key) {
 				found = append(found, w)
 			}
@@ -171,7 +171,7 @@ func (t *table) concerned(key string) []*wish {
 }
 
 // has says that key is one of those that w is for.
-func (w *wish) has(key string) bool {
+func (w *watch) has(key string) bool {
 	if w.n == 0 {
 		return key == w.name
 	}
@@ -183,11 +183,11 @@ func (w *wish) has(key string) bool {
 // await waits for a wish until ctx or the caller's own end.
 func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n int) ([][]byte, error) {
 	type answer struct {
-		found *found
+		found *watchResult
 		err   error
 	}
 	answered := make(chan answer, 1)
-	one := t.wait(name, n, func(f *found, err error) { answered <- answer{f, err} })
+	wt := t.wait(name, n, func(f *watchResult, err error) { answered <- answer{f, err} })
 	var err error
 	select {
 	case a := <-answered:
@@ -197,7 +197,7 @@ func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n i
 	case <-ctx.Done():
 		err = fmt.Errorf("rendezvous: waiting for %q: %w", name, ctx.Err())
 	}
-	t.cancel(one)
+	t.cancel(wt)
 	select { // what came before the end is there
 	case a := <-answered:
 		return a.found.copies(), a.err
@@ -207,7 +207,7 @@ func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n i
 }
 
 // copies are f's values for somebody who may change them.
-func (f *found) copies() [][]byte {
+func (f *watchResult) copies() [][]byte {
 	if f == nil {
 		return nil
 	}
@@ -220,7 +220,7 @@ func (f *found) copies() [][]byte {
 
 // pack lays out f's values one after the other, each behind its length(4). It
 // does so once, whoever asks; the caller holds the table's lock.
-func (f *found) pack() []byte {
+func (f *watchResult) pack() []byte {
 	if f.packed == nil {
 		size := 0
 		for _, value := range f.values {

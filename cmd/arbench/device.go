@@ -68,7 +68,7 @@ func (o *options) openDevice(rank int) (cuda.Device, error) {
 		if err != nil {
 			return nil, err
 		}
-		if l, _, err := rendezvous.FromEnv(os.Getenv); err == nil && l.LocalRanks > 0 {
+		if l, _, err := rendezvous.FromEnv(os.Getenv); err == nil && l.LocalSize > 0 {
 			rank = l.LocalRank
 		}
 		n = rank % count

@@ -21,7 +21,7 @@ func findLauncher() (launcher, error) {
 	if err != nil {
 		return launcher{}, cli.Misused("%w", err)
 	}
-	return launcher{found: found, own: os.Getenv(reportVariable) != "", rank: l.Rank, ranks: l.Ranks}, nil
+	return launcher{found: found, own: os.Getenv(reportVariable) != "", rank: l.Rank, ranks: l.WorldSize}, nil
 }
 
 // warn tells a user who gave -np under a launcher that it has no effect.

@@ -12,40 +12,40 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const purpose = "ringo test v1"
+const protocol = "ringo test v1"
 
-// exchange runs both ends over a pipe and returns what each answered.
-func exchange(clientPurpose, serverPurpose, clientToken, serverToken string) (client, server error) {
+// handshake runs both ends over a pipe and returns what each answered.
+func handshake(clientProtocol, serverProtocol, clientToken, serverToken string) (client, server error) {
 	c, s := net.Pipe()
 	done := make(chan error, 1)
 	go func() {
 		defer s.Close()
-		done <- Server(s, serverPurpose, []byte(serverToken))
+		done <- Server(s, serverProtocol, []byte(serverToken))
 	}()
-	client = Client(c, clientPurpose, []byte(clientToken))
+	client = Client(c, clientProtocol, []byte(clientToken))
 	c.Close()
 	return client, <-done
 }
 
 func TestSameToken(t *testing.T) {
 	for _, token := range []string{"", "x", NewToken()} {
-		if client, server := exchange(purpose, purpose, token, token); client != nil || server != nil {
+		if client, server := handshake(protocol, protocol, token, token); client != nil || server != nil {
 			t.Errorf("token %q: client %v, server %v", token, client, server)
 		}
 	}
 }
 
-func TestWrongTokenIsSaidToBothEnds(t *testing.T) {
+func TestWrongTokenFailsBothSides(t *testing.T) {
 	for _, pair := range [][2]string{{"a", "b"}, {"", "b"}, {"a", ""}} {
-		client, server := exchange(purpose, purpose, pair[0], pair[1])
+		client, server := handshake(protocol, protocol, pair[0], pair[1])
 		if !errors.Is(client, ErrToken) || !errors.Is(server, ErrToken) {
 			t.Errorf("%q: client %v, server %v", pair, client, server)
 		}
 	}
 }
 
-func TestOtherPurposeNamesBoth(t *testing.T) {
-	client, server := exchange("ringo test v2", purpose, "t", "t")
+func TestProtocolMismatch(t *testing.T) {
+	client, server := handshake("ringo test v2", protocol, "t", "t")
 	for _, err := range []error{client, server} {
 		var v *VersionError
 		if !errors.As(err, &v) {
@@ -57,62 +57,62 @@ func TestOtherPurposeNamesBoth(t *testing.T) {
 	}
 }
 
-func TestPurposeIsChecked(t *testing.T) {
-	for _, p := range []string{"", strings.Repeat("p", purposeSize+1)} {
+func TestInvalidProtocolName(t *testing.T) {
+	for _, p := range []string{"", strings.Repeat("p", protocolSize+1)} {
 		assert.Error(t, Client(nil, p, nil), "Client took purpose %q", p)
 		assert.Error(t, Server(nil, p, nil), "Server took purpose %q", p)
 	}
 }
 
-// said is a peer that says fixed bytes and remembers what it was told.
-type said struct {
+// scriptedPeer is a peer that says fixed bytes and remembers what it was told.
+type scriptedPeer struct {
 	io.Reader
-	told bytes.Buffer
+	received bytes.Buffer
 }
 
-func (s *said) Write(p []byte) (int, error) { return s.told.Write(p) }
+func (s *scriptedPeer) Write(p []byte) (int, error) { return s.received.Write(p) }
 
-func TestStrangers(t *testing.T) {
+func TestForeignProtocols(t *testing.T) {
 	for name, text := range map[string]string{
 		"http":  "GET / HTTP/1.1\r\n\r\n",
 		"tls":   "\x16\x03\x01\x02\x00\x01\x00",
 		"short": "X",
 		"ssh":   "SSH-2.0-OpenSSH_9.6\r\n",
 	} {
-		peer := &said{Reader: strings.NewReader(text)}
-		assert.ErrorIs(t, Server(peer, purpose, nil), ErrStranger, "%s: server", name)
-		assert.Zero(t, peer.told.Len(), "%s: server answered a stranger with %q", name, peer.told.Bytes())
-		assert.ErrorIs(t, Client(&said{Reader: strings.NewReader(text)}, purpose, nil), ErrStranger, "%s: client", name)
+		peer := &scriptedPeer{Reader: strings.NewReader(text)}
+		assert.ErrorIs(t, Server(peer, protocol, nil), ErrProtocol, "%s: server", name)
+		assert.Zero(t, peer.received.Len(), "%s: server answered a stranger with %q", name, peer.received.Bytes())
+		assert.ErrorIs(t, Client(&scriptedPeer{Reader: strings.NewReader(text)}, protocol, nil), ErrProtocol, "%s: client", name)
 	}
 }
 
-func TestStrangerIsRefusedAfterFiveBytes(t *testing.T) {
+func TestForeignProtocolRejectedAfterPreamble(t *testing.T) {
 	r := strings.NewReader("GET / HTTP/1.1\r\n\r\n")
 	before := r.Len()
-	Server(&said{Reader: r}, purpose, nil)
+	Server(&scriptedPeer{Reader: r}, protocol, nil)
 	if read := before - r.Len(); read > preambleSize {
 		t.Errorf("server read %d bytes of a stranger", read)
 	}
 }
 
-func TestOtherHandshakeVersion(t *testing.T) {
+func TestHandshakeVersionMismatch(t *testing.T) {
 	rest := strings.NewReader(magic + "\x09" + strings.Repeat("x", helloSize-preambleSize))
-	peer := &said{Reader: rest}
-	err := Server(peer, purpose, nil)
-	if rest.Len() > 0 || peer.told.Len() != helloSize || !strings.HasPrefix(peer.told.String(), magic) {
-		t.Errorf("the server left %d bytes and told the client %q", rest.Len(), peer.told.Bytes())
+	peer := &scriptedPeer{Reader: rest}
+	err := Server(peer, protocol, nil)
+	if rest.Len() > 0 || peer.received.Len() != helloSize || !strings.HasPrefix(peer.received.String(), magic) {
+		t.Errorf("the server left %d bytes and told the client %q", rest.Len(), peer.received.Bytes())
 	}
 	if err == nil || !strings.Contains(err.Error(), "v1") || !strings.Contains(err.Error(), "v9") {
 		t.Errorf("%v does not name both versions", err)
 	}
 }
 
-func TestHangUpIsNoStranger(t *testing.T) {
-	assert.ErrorIs(t, Server(&said{Reader: strings.NewReader("")}, purpose, nil), io.EOF)
-	assert.ErrorIs(t, Client(&said{Reader: strings.NewReader(magic)}, purpose, nil), io.ErrUnexpectedEOF)
+func TestEarlyCloseReturnsEOF(t *testing.T) {
+	assert.ErrorIs(t, Server(&scriptedPeer{Reader: strings.NewReader("")}, protocol, nil), io.EOF)
+	assert.ErrorIs(t, Client(&scriptedPeer{Reader: strings.NewReader(magic)}, protocol, nil), io.ErrUnexpectedEOF)
 }
 
-func TestReflectedProofIsRefused(t *testing.T) {
+func TestReflectedMACIsRejected(t *testing.T) {
 	// A server that knows no token and sends the client's own bytes back.
 	c, s := net.Pipe()
 	go func() {
@@ -122,9 +122,9 @@ func TestReflectedProofIsRefused(t *testing.T) {
 		s.Write(hello[:])
 		var mac [macSize]byte
 		io.ReadFull(s, mac[:])
-		s.Write(verdict(statusWelcome, mac))
+		s.Write(encodeResult(statusAccepted, mac))
 	}()
-	assert.ErrorIs(t, Client(c, purpose, []byte("secret")), ErrToken)
+	assert.ErrorIs(t, Client(c, protocol, []byte("secret")), ErrToken)
 }
 
 func TestNewToken(t *testing.T) {
@@ -135,18 +135,18 @@ func TestNewToken(t *testing.T) {
 
 func FuzzServer(f *testing.F) {
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
-	h, _ := newHello(purpose)
+	h, _ := newHello(protocol)
 	var good bytes.Buffer
 	h.write(&good)
 	f.Add(append(good.Bytes(), make([]byte, macSize)...))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Server(&said{Reader: bytes.NewReader(text)}, purpose, []byte("secret")), "fixed bytes passed a fresh challenge")
+		require.Error(t, Server(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "fixed bytes passed a fresh challenge")
 	})
 }
 
 func FuzzClient(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Client(&said{Reader: bytes.NewReader(text)}, purpose, []byte("secret")), "fixed bytes passed a fresh challenge")
+		require.Error(t, Client(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "fixed bytes passed a fresh challenge")
 	})
 }

@@ -9,8 +9,8 @@ import (
 
 // The server's verdict on the client's proof.
 const (
-	statusWelcome byte = 1
-	statusRefused byte = 2
+	statusAccepted byte = 1
+	statusRejected byte = 2
 )
 
 // Client runs the dialling end of the exchange on rw. Nothing may have been
@@ -20,35 +20,35 @@ const (
 //
 // It answers ErrToken, ErrStranger, *VersionError, or what rw answered. It sets
 // no deadline: the caller does, on the connection.
-func Client(rw io.ReadWriter, purpose string, token []byte) error {
-	mine, err := newHello(purpose)
+func Client(rw io.ReadWriter, protocol string, token []byte) error {
+	local, err := newHello(protocol)
 	if err != nil {
 		return err
 	}
-	if err := mine.write(rw); err != nil {
+	if err := local.write(rw); err != nil {
 		return fmt.Errorf("auth: sending hello: %w", err)
 	}
-	theirs, err := readHello(rw)
+	remote, err := readHello(rw)
 	if err != nil {
 		return err
 	}
-	if theirs.purpose != mine.purpose {
-		return &VersionError{Mine: mine.name(), Theirs: theirs.name()}
+	if remote.protocol != local.protocol {
+		return &VersionError{Local: local.name(), Remote: remote.name()}
 	}
-	mac := proof(token, clientRole, mine, theirs)
+	mac := computeMAC(token, clientRole, local, remote)
 	if _, err := rw.Write(mac[:]); err != nil {
 		return fmt.Errorf("auth: sending proof: %w", err)
 	}
-	return readVerdict(rw, proof(token, serverRole, mine, theirs))
+	return readResult(rw, computeMAC(token, serverRole, local, remote))
 }
 
-// readVerdict reads the server's status and proof, and compares it with want.
-func readVerdict(r io.Reader, want [macSize]byte) error {
+// readResult reads the server's status and proof, and compares it with want.
+func readResult(r io.Reader, want [macSize]byte) error {
 	var b [1 + macSize]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
 		return fmt.Errorf("auth: waiting for the verdict: %w", err)
 	}
-	if b[0] != statusWelcome || !hmac.Equal(b[1:], want[:]) {
+	if b[0] != statusAccepted || !hmac.Equal(b[1:], want[:]) {
 		return ErrToken
 	}
 	return nil
@@ -57,41 +57,41 @@ func readVerdict(r io.Reader, want [macSize]byte) error {
 // Server runs the accepting end of the exchange on rw; see Client. It answers
 // ErrStranger after at most five bytes that do not belong here. To a client of
 // another version and to one with another token it says so before it returns.
-func Server(rw io.ReadWriter, purpose string, token []byte) error {
-	mine, err := newHello(purpose)
+func Server(rw io.ReadWriter, protocol string, token []byte) error {
+	local, err := newHello(protocol)
 	if err != nil {
 		return err
 	}
-	theirs, err := readHello(rw)
+	remote, err := readHello(rw)
 	if other := new(VersionError); errors.As(err, &other) {
 		io.CopyN(io.Discard, rw, int64(helloSize-preambleSize)) // what is left unread would cost the client our answer
-		mine.write(rw)                                          // best effort, like any refusal
+		local.write(rw)                                         // best effort, like any refusal
 	}
 	if err != nil {
 		return err
 	}
-	if err := mine.write(rw); err != nil {
+	if err := local.write(rw); err != nil {
 		return fmt.Errorf("auth: sending hello: %w", err)
 	}
-	if theirs.purpose != mine.purpose {
-		return &VersionError{Mine: mine.name(), Theirs: theirs.name()}
+	if remote.protocol != local.protocol {
+		return &VersionError{Local: local.name(), Remote: remote.name()}
 	}
 	var mac [macSize]byte
 	if _, err := io.ReadFull(rw, mac[:]); err != nil {
 		return fmt.Errorf("auth: waiting for the proof: %w", err)
 	}
-	want := proof(token, clientRole, theirs, mine)
+	want := computeMAC(token, clientRole, remote, local)
 	if !hmac.Equal(mac[:], want[:]) {
-		rw.Write(verdict(statusRefused, [macSize]byte{})) // best effort: the refusal stands either way
+		rw.Write(encodeResult(statusRejected, [macSize]byte{})) // best effort: the refusal stands either way
 		return ErrToken
 	}
-	if _, err := rw.Write(verdict(statusWelcome, proof(token, serverRole, theirs, mine))); err != nil {
+	if _, err := rw.Write(encodeResult(statusAccepted, computeMAC(token, serverRole, remote, local))); err != nil {
 		return fmt.Errorf("auth: sending the verdict: %w", err)
 	}
 	return nil
 }
 
-// verdict lays out the server's last message.
-func verdict(status byte, mac [macSize]byte) []byte {
+// encodeResult lays out the server's last message.
+func encodeResult(status byte, mac [macSize]byte) []byte {
 	return append([]byte{status}, mac[:]...)
 }

@@ -27,12 +27,12 @@ const (
 	serverRole role = 'S'
 )
 
-// proof is the MAC by which one end of an exchange shows that it holds token.
+// computeMAC is the MAC by which one end of an exchange shows that it holds token.
 // All parts have fixed sizes, so no two exchanges hash the same bytes.
-func proof(token []byte, who role, client, server *hello) [macSize]byte {
+func computeMAC(token []byte, sender role, client, server *hello) [macSize]byte {
 	mac := hmac.New(sha256.New, token)
-	mac.Write([]byte{byte(who), version})
-	mac.Write(client.purpose[:])
+	mac.Write([]byte{byte(sender), version})
+	mac.Write(client.protocol[:])
 	mac.Write(client.nonce[:])
 	mac.Write(server.nonce[:])
 	return [macSize]byte(mac.Sum(nil))

@@ -11,92 +11,92 @@ import (
 	"sync/atomic"
 )
 
-// Door is where connections wait that have not proved yet that they belong here.
+// Limiter is where connections wait that have not proved yet that they belong here.
 // There is always a place for the next: when all are taken, the address that has
 // the most gives one up, and addresses of members do so last.
-type Door struct {
-	places int
+type Limiter struct {
+	capacity int
 
-	mu       sync.Mutex
-	visitors []*Visitor // in the order in which they came
-	from     map[netip.Addr]int
-	members  map[netip.Addr]bool
+	mu      sync.Mutex
+	pending []*PendingConn // in the order in which they came
+	perAddr map[netip.Addr]int
+	trusted map[netip.Addr]bool
 }
 
-// Visitor is a connection at the door. Whoever proves it reads from the Visitor.
-type Visitor struct {
+// PendingConn is a connection at the door. Whoever proves it reads from the Visitor.
+type PendingConn struct {
 	net.Conn
-	from  netip.Addr
-	spoke atomic.Bool
+	addr    netip.Addr
+	hasRead atomic.Bool
 }
 
 // Read notes that the visitor speaks.
-func (v *Visitor) Read(p []byte) (int, error) {
+func (v *PendingConn) Read(p []byte) (int, error) {
 	n, err := v.Conn.Read(p)
 	if n > 0 {
-		v.spoke.Store(true)
+		v.hasRead.Store(true)
 	}
 	return n, err
 }
 
 // New makes a Door for so many connections.
-func New(places int) *Door {
-	return &Door{places: places, from: make(map[netip.Addr]int), members: make(map[netip.Addr]bool)}
+func New(capacity int) *Limiter {
+	return &Limiter{capacity: capacity, perAddr: make(map[netip.Addr]int), trusted: make(map[netip.Addr]bool)}
 }
 
-// Enter gives conn a place. gone is who had to go for it, if somebody had: the
+// Add gives conn a place. gone is who had to go for it, if somebody had: the
 // caller closes it.
-func (d *Door) Enter(conn net.Conn) (v, gone *Visitor) {
-	v = &Visitor{Conn: conn, from: AddrOf(conn.RemoteAddr())}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.from[v.from]++
-	if len(d.visitors) >= d.places {
-		gone = slices.MaxFunc(d.visitors, d.lessWelcome)
-		d.remove(gone)
+func (l *Limiter) Add(conn net.Conn) (v, evicted *PendingConn) {
+	v = &PendingConn{Conn: conn, addr: AddrOf(conn.RemoteAddr())}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.perAddr[v.addr]++
+	if len(l.pending) >= l.capacity {
+		evicted = slices.MaxFunc(l.pending, l.compareForEviction)
+		l.remove(evicted)
 	}
-	d.visitors = append(d.visitors, v)
-	return v, gone
+	l.pending = append(l.pending, v)
+	return v, evicted
 }
 
-// lessWelcome is positive if a has to go before b: it is from a more crowded address, or
+// compareForEviction is positive if a has to go before b: it is from a more crowded address, or
 // has said nothing. The caller holds mu.
-func (d *Door) lessWelcome(a, b *Visitor) int {
-	crowd := func(v *Visitor) int {
-		if d.members[v.from] {
-			return d.from[v.from] - d.places - 1 // after all others
+func (l *Limiter) compareForEviction(a, b *PendingConn) int {
+	load := func(v *PendingConn) int {
+		if l.trusted[v.addr] {
+			return l.perAddr[v.addr] - l.capacity - 1 // after all others
 		}
-		return d.from[v.from]
+		return l.perAddr[v.addr]
 	}
-	silence := func(v *Visitor) int {
-		if v.spoke.Load() {
+	idle := func(v *PendingConn) int {
+		if v.hasRead.Load() {
 			return 0
 		}
 		return 1
 	}
-	return cmp.Or(crowd(a)-crowd(b), silence(a)-silence(b))
+	return cmp.Or(load(a)-load(b), idle(a)-idle(b))
 }
 
-// Leave frees v's place, and says whether v still had it. member says that v belongs
+// Done frees v's place, and says whether v still had it. member says that v belongs
 // here.
-func (d *Door) Leave(v *Visitor, member bool) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if member {
-		d.members[v.from] = true
+func (l *Limiter) Done(v *PendingConn, authenticated bool) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if authenticated {
+		l.trusted[v.addr] = true
 	}
-	return d.remove(v)
+	return l.remove(v)
 }
 
 // remove forgets v, and says whether it was still there. The caller holds mu.
-func (d *Door) remove(v *Visitor) bool {
-	i := slices.Index(d.visitors, v)
+func (l *Limiter) remove(v *PendingConn) bool {
+	i := slices.Index(l.pending, v)
 	if i < 0 {
 		return false
 	}
-	d.visitors = slices.Delete(d.visitors, i, i+1)
-	if d.from[v.from]--; d.from[v.from] == 0 {
-		delete(d.from, v.from)
+	l.pending = slices.Delete(l.pending, i, i+1)
+	if l.perAddr[v.addr]--; l.perAddr[v.addr] == 0 {
+		delete(l.perAddr, v.addr)
 	}
 	return true
 }

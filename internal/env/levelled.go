@@ -5,18 +5,18 @@ import (
 	"log/slog"
 )
 
-// levelled is a handler that takes records from its own level on.
-type levelled struct {
+// levelHandler is a handler that takes records from its own level on.
+type levelHandler struct {
 	slog.Handler
 	level slog.Level
 }
 
-func (h levelled) Enabled(_ context.Context, l slog.Level) bool { return l >= h.level }
+func (h levelHandler) Enabled(_ context.Context, l slog.Level) bool { return l >= h.level }
 
-func (h levelled) WithAttrs(a []slog.Attr) slog.Handler {
-	return levelled{h.Handler.WithAttrs(a), h.level}
+func (h levelHandler) WithAttrs(a []slog.Attr) slog.Handler {
+	return levelHandler{h.Handler.WithAttrs(a), h.level}
 }
 
-func (h levelled) WithGroup(name string) slog.Handler {
-	return levelled{h.Handler.WithGroup(name), h.level}
+func (h levelHandler) WithGroup(name string) slog.Handler {
+	return levelHandler{h.Handler.WithGroup(name), h.level}
 }

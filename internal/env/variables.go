@@ -13,9 +13,9 @@ import (
 
 // Variable is one of them.
 type Variable struct {
-	Name  string
-	Value string // as in "DURATION", or an example
-	Does  string // a sentence without its full stop
+	Name        string
+	Example     string // as in "DURATION", or an example
+	Description string // a sentence without its full stop
 }
 
 // Variables are all, in the order in which users need them. docs/DEPLOY.md has the
@@ -66,7 +66,7 @@ func Logger(log *slog.Logger) (*slog.Logger, error) {
 	if text == "" {
 		return log, nil
 	}
-	h := levelled{Handler: log.Handler()}
+	h := levelHandler{Handler: log.Handler()}
 	if err := h.level.UnmarshalText([]byte(text)); err != nil {
 		return log, fmt.Errorf("RINGO_LOG=%s: want debug, info, warn or error", text)
 	}
@@ -75,7 +75,7 @@ func Logger(log *slog.Logger) (*slog.Logger, error) {
 
 // Unknown says which of variables, each NAME=VALUE, begin like those of this
 // package but are none, and which may have been meant.
-func Unknown(variables []string) (complaints []string) {
+func Unknown(variables []string) (warnings []string) {
 	for _, v := range variables {
 		name, _, _ := strings.Cut(v, "=")
 		switch {
@@ -83,34 +83,34 @@ func Unknown(variables []string) (complaints []string) {
 			return nil
 		case !strings.HasPrefix(name, "RINGO_") || strings.HasPrefix(name, "RINGO_TEST_"):
 		case !slices.ContainsFunc(Variables, func(known Variable) bool { return known.Name == name }):
-			complaints = append(complaints, fmt.Sprintf("%s has no meaning; the nearest that has one is %s", name, nearest(name)))
+			warnings = append(warnings, fmt.Sprintf("%s has no meaning; the nearest that has one is %s", name, nearest(name)))
 		}
 	}
-	return complaints
+	return warnings
 }
 
 // nearest is the variable whose name takes the fewest changes of a letter to
 // become name, in any case.
 func nearest(name string) string {
 	name = strings.ToUpper(name)
-	return slices.MinFunc(Variables, func(a, b Variable) int { return changes(a.Name, name) - changes(b.Name, name) }).Name
+	return slices.MinFunc(Variables, func(a, b Variable) int { return editDistance(a.Name, name) - editDistance(b.Name, name) }).Name
 }
 
-// changes counts the letters to insert, delete or replace that make b of a.
-func changes(a, b string) int {
+// editDistance counts the letters to insert, delete or replace that make b of a.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1) // from what there is of a to each beginning of b
 	for i := range row {
 		row[i] = i
 	}
 	for i := range len(a) {
-		before := row[0]
+		diagonal := row[0]
 		row[0] = i + 1
 		for j := range len(b) {
-			replaced := before
+			replaced := diagonal
 			if a[i] != b[j] {
 				replaced++
 			}
-			before = row[j+1]
+			diagonal = row[j+1]
 			row[j+1] = min(replaced, row[j]+1, row[j+1]+1)
 		}
 	}

@@ -12,12 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestVariablesAreInTheManual: docs/DEPLOY.md lists them all, in the same words.
-func TestVariablesAreInTheManual(t *testing.T) {
+// TestVariablesAreDocumented: docs/DEPLOY.md lists them all, in the same words.
+func TestVariablesAreDocumented(t *testing.T) {
 	text, err := os.ReadFile("../../docs/DEPLOY.md")
 	require.NoError(t, err)
 	for _, v := range Variables {
-		assert.Contains(t, string(text), fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Value, v.Does))
+		assert.Contains(t, string(text), fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description))
 	}
 }
 
@@ -36,7 +36,7 @@ func TestDuration(t *testing.T) {
 }
 
 func TestLogger(t *testing.T) {
-	said := func(level string) string {
+	logged := func(level string) string {
 		t.Setenv("RINGO_LOG", level)
 		var out strings.Builder
 		log, err := Logger(slog.New(slog.NewTextHandler(&out, nil)))
@@ -53,9 +53,9 @@ func TestLogger(t *testing.T) {
 		}
 		return strings.Join(words, " ")
 	}
-	assert.Equal(t, "well bad", said(""))
-	assert.Equal(t, "fine well bad", said("debug"))
-	assert.Equal(t, "bad", said("WARN"))
+	assert.Equal(t, "well bad", logged(""))
+	assert.Equal(t, "fine well bad", logged("debug"))
+	assert.Equal(t, "bad", logged("WARN"))
 	t.Setenv("RINGO_LOG", "loud")
 	_, err := Logger(slog.Default())
 	assert.ErrorContains(t, err, "RINGO_LOG=loud")
@@ -70,11 +70,11 @@ func TestUnknown(t *testing.T) {
 		"RINGO_JOINTIMEOUT=9s": "RINGO_JOIN_TIMEOUT",
 		"RINGO_store=x":        "RINGO_STORE",
 	} {
-		complaints := Unknown([]string{"HOME=/", "RINGO_RANK=1", variable, "RINGO_TEST_SEED=3", "RINGO=1"})
-		if assert.Len(t, complaints, 1, variable) {
+		warnings := Unknown([]string{"HOME=/", "RINGO_RANK=1", variable, "RINGO_TEST_SEED=3", "RINGO=1"})
+		if assert.Len(t, warnings, 1, variable) {
 			name, _, _ := strings.Cut(variable, "=")
-			assert.Contains(t, complaints[0], name+" has")
-			assert.Contains(t, complaints[0], "is "+want)
+			assert.Contains(t, warnings[0], name+" has")
+			assert.Contains(t, warnings[0], "is "+want)
 		}
 	}
 	assert.Empty(t, Unknown([]string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}))

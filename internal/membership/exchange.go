@@ -19,16 +19,16 @@ type Exchange struct {
 	// Name is the meeting's in the store. Each has its own.
 	Name string
 	// Rank is this process's, of Ranks.
-	Rank, Ranks int
+	Rank, WorldSize int
 	// Value is what this rank brings.
 	Value []byte
 	// Waiting, if not nil, is told now and then who has not come yet.
-	Waiting func(missing []int)
+	OnWait func(missing []int)
 }
 
-// Held is the key under which the store has what came of the exchange of that name, once all have come.
+// ResultKey is the key under which the store has what came of the exchange of that name, once all have come.
 // Each rank's record is under the name, "/" and its number.
-func Held(name string) string { return "held/" + name }
+func ResultKey(name string) string { return "held/" + name }
 
 // Exchange brings e.Ranks ranks together and returns what they brought, by rank. Rank 0 collects it for
 // all, so that the store has little to do for each.
@@ -38,67 +38,67 @@ func Held(name string) string { return "held/" + name }
 // death; then it returns a *rendezvous.DuplicateRankError. When ctx ends, the error says who has not
 // come, and is a *rendezvous.MissingError. ErrFormed says that the ranks have met already without this process.
 func (w *World) Exchange(ctx context.Context, e Exchange) ([][]byte, error) {
-	m := &meeting{Exchange: e, w: w, born: time.Now()}
-	mine := record{id: w.id, who: w.who, ranks: e.Ranks, value: e.Value}.encode()
-	if err := m.sit(ctx, mine); err != nil {
+	m := &exchangeCall{Exchange: e, w: w, start: time.Now()}
+	local := record{id: w.id, label: w.label, worldSize: e.WorldSize, value: e.Value}.encode()
+	if err := m.register(ctx, local); err != nil {
 		return nil, err
 	}
 	all, err := m.await(ctx)
 	if err != nil {
-		last, cancel := context.WithTimeout(context.Background(), time.Second)
+		cleanupCtx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		_ = w.Store().Release(last, m.key(e.Rank)) // nobody is to count on this rank
+		_ = w.Store().Release(cleanupCtx, m.key(e.Rank)) // nobody is to count on this rank
 		return nil, err
 	}
 	return all, nil
 }
 
-// ErrFormed says that the ranks of an exchange have met without this process: it was started later than
+// ErrAlreadyFormed says that the ranks of an exchange have met without this process: it was started later than
 // they, in the place of one that died.
-var ErrFormed = errors.New("the ranks have met already")
+var ErrAlreadyFormed = errors.New("the ranks have met already")
 
-// ErrSeated says that this process takes part in the exchange already, as the same rank.
-var ErrSeated = errors.New("this process has that rank already")
+// ErrAlreadyJoined says that this process takes part in the exchange already, as the same rank.
+var ErrAlreadyJoined = errors.New("this process has that rank already")
 
-// meeting is one call of Exchange.
-type meeting struct {
+// exchangeCall is one call of Exchange.
+type exchangeCall struct {
 	Exchange
-	w    *World
-	born time.Time
+	w     *World
+	start time.Time
 }
 
-func (m *meeting) key(rank int) string { return m.Name + "/" + strconv.Itoa(rank) }
+func (m *exchangeCall) key(rank int) string { return m.Name + "/" + strconv.Itoa(rank) }
 
-// heirTime is how long a process waits for a rank that another has: the store notices the death of a
+// duplicateRankTimeout is how long a process waits for a rank that another has: the store notices the death of a
 // host within about 10 s.
-const heirTime = 12 * time.Second
+const duplicateRankTimeout = 12 * time.Second
 
-// sit takes this process's place.
-func (m *meeting) sit(ctx context.Context, mine []byte) error {
-	for pause := 5 * time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
-		stored, err := m.w.Store().Hold(ctx, m.key(m.Rank), mine)
+// register takes this process's place.
+func (m *exchangeCall) register(ctx context.Context, local []byte) error {
+	for backoff := 5 * time.Millisecond; ; backoff = min(2*backoff, 200*time.Millisecond) {
+		stored, err := m.w.Store().PutEphemeral(ctx, m.key(m.Rank), local)
 		if err != nil && ctx.Err() != nil {
-			return m.missing(ctx)
+			return m.timeoutError(ctx)
 		}
 		if err != nil {
 			return fmt.Errorf("rank %d cannot say that it is there: %w", m.Rank, err)
 		}
-		if bytes.Equal(stored, mine) {
+		if bytes.Equal(stored, local) {
 			return nil
 		}
 		first, err := decodeRecord(stored)
 		if err != nil {
 			return fmt.Errorf("what the store has of rank %d: %w", m.Rank, err)
 		}
-		taken := &rendezvous.DuplicateRankError{Rank: m.Rank, First: first.who, Second: m.w.who}
+		taken := &rendezvous.DuplicateRankError{Rank: m.Rank, First: first.label, Second: m.w.label}
 		switch {
 		case first.id == m.w.id:
-			return ErrSeated
-		case time.Since(m.born) > heirTime:
+			return ErrAlreadyJoined
+		case time.Since(m.start) > duplicateRankTimeout:
 			return taken
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-ctx.Done():
 			return fmt.Errorf("%w: %w", context.Cause(ctx), taken)
 		}
@@ -106,7 +106,7 @@ func (m *meeting) sit(ctx context.Context, mine []byte) error {
 }
 
 // await returns what came of the meeting. Rank 0 sees to it that something does.
-func (m *meeting) await(ctx context.Context) ([][]byte, error) {
+func (m *exchangeCall) await(ctx context.Context) ([][]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var collecting sync.WaitGroup
 	defer collecting.Wait()
@@ -114,81 +114,81 @@ func (m *meeting) await(ctx context.Context) ([][]byte, error) {
 	if m.Rank == 0 {
 		collecting.Go(func() { m.collect(ctx) })
 	}
-	for look := m.every() / 8; ; look = m.every() {
-		tick, cancel := context.WithTimeout(ctx, look)
-		packed, err := m.w.Store().Get(tick, Held(m.Name))
+	for interval := m.pollInterval() / 8; ; interval = m.pollInterval() {
+		pollCtx, cancel := context.WithTimeout(ctx, interval)
+		packed, err := m.w.Store().Get(pollCtx, ResultKey(m.Name))
 		cancel()
 		switch {
 		case err == nil:
 			return m.unpack(packed)
 		case ctx.Err() != nil:
-			return nil, m.missing(ctx)
+			return nil, m.timeoutError(ctx)
 		case !errors.Is(err, context.DeadlineExceeded):
 			return nil, err
 		}
-		if err := m.look(ctx); err != nil {
+		if err := m.checkProgress(ctx); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// every is the time between two looks at who is missing. Many ranks look less often.
-func (m *meeting) every() time.Duration {
-	return 2*time.Second + time.Duration(m.Ranks)*10*time.Millisecond
+// pollInterval is the time between two looks at who is missing. Many ranks look less often.
+func (m *exchangeCall) pollInterval() time.Duration {
+	return 2*time.Second + time.Duration(m.WorldSize)*10*time.Millisecond
 }
 
 // collect publishes what all have brought, if they come before ctx ends.
-func (m *meeting) collect(ctx context.Context) {
-	records, err := m.w.Store().Collect(ctx, m.Name+"/", m.Ranks)
+func (m *exchangeCall) collect(ctx context.Context) {
+	records, err := m.w.Store().Collect(ctx, m.Name+"/", m.WorldSize)
 	if err != nil {
 		return // await finds out
 	}
-	_, _ = m.w.Store().Put(ctx, Held(m.Name), pack(records)) // as above
+	_, _ = m.w.Store().Put(ctx, ResultKey(m.Name), pack(records)) // as above
 }
 
-// look tells who is missing, and finds out whether the ranks count alike: if not, some wait for ranks
+// checkProgress tells who is missing, and finds out whether the ranks count alike: if not, some wait for ranks
 // that never come.
-func (m *meeting) look(ctx context.Context) error {
+func (m *exchangeCall) checkProgress(ctx context.Context) error {
 	keys, err := m.w.Store().List(ctx, m.Name+"/")
 	if err != nil {
 		return nil // await finds out
 	}
-	missing := m.absent(keys)
-	if m.Waiting != nil && len(missing) > 0 {
-		m.Waiting(missing)
+	missing := m.missingRanks(keys)
+	if m.OnWait != nil && len(missing) > 0 {
+		m.OnWait(missing)
 	}
 	if m.Rank == 0 || slices.Contains(missing, 0) {
 		return nil
 	}
-	tick, cancel := context.WithTimeout(ctx, time.Second) // it may go at this moment
+	pollCtx, cancel := context.WithTimeout(ctx, time.Second) // it may go at this moment
 	defer cancel()
-	first, err := m.w.Store().Get(tick, m.key(0))
+	first, err := m.w.Store().Get(pollCtx, m.key(0))
 	if err != nil {
 		return nil
 	}
-	if r, err := decodeRecord(first); err == nil && r.ranks != m.Ranks {
-		_, _ = m.w.Store().Put(ctx, Held(m.Name), pack([][]byte{first})) // which rank 0 finds strange, too
-		return m.miscount(0, r)
+	if r, err := decodeRecord(first); err == nil && r.worldSize != m.WorldSize {
+		_, _ = m.w.Store().Put(ctx, ResultKey(m.Name), pack([][]byte{first})) // which rank 0 finds strange, too
+		return m.worldSizeError(0, r)
 	}
 	return nil
 }
 
-// miscount says that a rank, whose record is r, counts other ranks than this one.
-func (m *meeting) miscount(rank int, r record) error {
-	return fmt.Errorf("%w: rank %d (%s) has %d, rank %d (%s) has %d", ErrMiscount, rank, r.who, r.ranks, m.Rank, m.w.who, m.Ranks)
+// worldSizeError says that a rank, whose record is r, counts other ranks than this one.
+func (m *exchangeCall) worldSizeError(rank int, r record) error {
+	return fmt.Errorf("%w: rank %d (%s) has %d, rank %d (%s) has %d", ErrWorldSize, rank, r.label, r.worldSize, m.Rank, m.w.label, m.WorldSize)
 }
 
-// ErrMiscount says that ranks were started with different world sizes.
-var ErrMiscount = errors.New("ranks have different settings: world size")
+// ErrWorldSize says that ranks were started with different world sizes.
+var ErrWorldSize = errors.New("ranks have different settings: world size")
 
-// absent reads from the store's keys who is missing.
-func (m *meeting) absent(keys []string) (missing []int) {
-	here := make(map[string]bool, len(keys))
+// missingRanks reads from the store's keys who is missing.
+func (m *exchangeCall) missingRanks(keys []string) (missing []int) {
+	present := make(map[string]bool, len(keys))
 	for _, key := range keys {
-		here[strings.TrimPrefix(key, m.Name+"/")] = true
+		present[strings.TrimPrefix(key, m.Name+"/")] = true
 	}
-	for rank := range m.Ranks {
-		if !here[strconv.Itoa(rank)] {
+	for rank := range m.WorldSize {
+		if !present[strconv.Itoa(rank)] {
 			missing = append(missing, rank)
 		}
 	}
@@ -196,54 +196,54 @@ func (m *meeting) absent(keys []string) (missing []int) {
 }
 
 // unpack reads what came of the meeting.
-func (m *meeting) unpack(packed []byte) ([][]byte, error) {
+func (m *exchangeCall) unpack(packed []byte) ([][]byte, error) {
 	records, err := unpack(packed)
 	if err != nil {
 		return nil, fmt.Errorf("what came of the meeting %s: %w", m.Name, err)
 	}
 	values := make([][]byte, len(records))
-	var party []string
-	defer func() { m.w.meets(party) }()
+	var peers []string
+	defer func() { m.w.addPeers(peers) }()
 	for rank, b := range records {
 		r, err := decodeRecord(b)
-		party = append(party, r.id)
+		peers = append(peers, r.id)
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("what rank %d brought to %s: %w", rank, m.Name, err)
-		case r.ranks != m.Ranks || len(records) != m.Ranks && rank == 0:
-			return nil, m.miscount(rank, r)
+		case r.worldSize != m.WorldSize || len(records) != m.WorldSize && rank == 0:
+			return nil, m.worldSizeError(rank, r)
 		case rank == m.Rank && r.id != m.w.id:
-			return nil, fmt.Errorf("%w: rank %d was %s", ErrFormed, rank, r.who)
+			return nil, fmt.Errorf("%w: rank %d was %s", ErrAlreadyFormed, rank, r.label)
 		}
 		values[rank] = r.value
 	}
 	return values, nil
 }
 
-// missing is the error of a meeting whose time is up.
-func (m *meeting) missing(ctx context.Context) error {
-	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+// timeoutError is the error of a meeting whose time is up.
+func (m *exchangeCall) timeoutError(ctx context.Context) error {
+	listCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	keys, err := m.w.Store().List(last, m.Name+"/")
+	keys, err := m.w.Store().List(listCtx, m.Name+"/")
 	if err != nil {
 		return fmt.Errorf("%w, and no word from the store on who is missing: %w", context.Cause(ctx), err)
 	}
-	absent := m.absent(keys)
-	return &rendezvous.MissingError{Ranks: m.Ranks, Missing: absent, Err: m.because(ctx)}
+	absent := m.missingRanks(keys)
+	return &rendezvous.MissingError{WorldSize: m.WorldSize, Missing: absent, Err: m.timeoutCause(ctx)}
 }
 
-// because is why ctx ended, and who died meanwhile.
-func (m *meeting) because(ctx context.Context) error {
+// timeoutCause is why ctx ended, and who died meanwhile.
+func (m *exchangeCall) timeoutCause(ctx context.Context) error {
 	err := ctx.Err()
 	if cause := context.Cause(ctx); !errors.Is(cause, err) {
-		err = &ended{cause, err}
+		err = &causeError{cause, err}
 	}
-	if e := m.w.now(); e.meeting != nil && e.meeting.Trouble() != nil {
-		err = fmt.Errorf("%w: this process, which serves the store, can let nobody in: %w", err, e.meeting.Trouble())
+	if e := m.w.currentEpoch(); e.handle != nil && e.handle.AcceptError() != nil {
+		err = fmt.Errorf("%w: this process, which serves the store, can let nobody in: %w", err, e.handle.AcceptError())
 	}
 	var dead []string
-	for _, n := range m.w.Deaths() {
-		dead = append(dead, n.Who+": "+n.Text)
+	for _, n := range m.w.LostProcesses() {
+		dead = append(dead, n.Label+": "+n.Text)
 	}
 	if len(dead) == 0 {
 		return err
@@ -252,8 +252,8 @@ func (m *meeting) because(ctx context.Context) error {
 	return fmt.Errorf("%w (died meanwhile: %s)", err, strings.Join(dead[:min(len(dead), 4)], "; "))
 }
 
-// ended is the error of a context that was given a cause. It reads as the cause and is both.
-type ended struct{ cause, err error }
+// causeError is the error of a context that was given a cause. It reads as the cause and is both.
+type causeError struct{ cause, err error }
 
-func (e *ended) Error() string   { return e.cause.Error() }
-func (e *ended) Unwrap() []error { return []error{e.cause, e.err} }
+func (e *causeError) Error() string   { return e.cause.Error() }
+func (e *causeError) Unwrap() []error { return []error{e.cause, e.err} }

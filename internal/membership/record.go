@@ -15,24 +15,24 @@ import (
 //
 // in big-endian byte order.
 type record struct {
-	id, who string // of the process: for machines, and for people
-	ranks   int    // as this rank counts them
-	value   []byte
+	id, label string // of the process: for machines, and for people
+	worldSize int    // as this rank counts them
+	value     []byte
 }
 
 func (r record) encode() []byte {
 	b := []byte{byte(len(r.id))}
 	b = append(b, r.id...)
-	who := r.who[:min(len(r.who), 255)]
-	b = append(append(b, byte(len(who))), who...)
-	b = binary.BigEndian.AppendUint32(b, uint32(r.ranks))
+	label := r.label[:min(len(r.label), 255)]
+	b = append(append(b, byte(len(label))), label...)
+	b = binary.BigEndian.AppendUint32(b, uint32(r.worldSize))
 	return append(b, r.value...)
 }
 
 var errRecord = errors.New("not what a rank brings")
 
 func decodeRecord(b []byte) (r record, err error) {
-	for _, text := range []*string{&r.id, &r.who} {
+	for _, text := range []*string{&r.id, &r.label} {
 		if len(b) == 0 || len(b) <= int(b[0]) {
 			return r, errRecord
 		}
@@ -41,7 +41,7 @@ func decodeRecord(b []byte) (r record, err error) {
 	if len(b) < 4 {
 		return r, errRecord
 	}
-	r.ranks, r.value = int(binary.BigEndian.Uint32(b)), b[4:]
+	r.worldSize, r.value = int(binary.BigEndian.Uint32(b)), b[4:]
 	return r, nil
 }
 

@@ -8,7 +8,7 @@ import (
 )
 
 func FuzzRecord(f *testing.F) {
-	f.Add(record{id: "A", who: "host, pid 1", ranks: 3, value: []byte("v")}.encode())
+	f.Add(record{id: "A", label: "host, pid 1", worldSize: 3, value: []byte("v")}.encode())
 	f.Add([]byte{3, 'a'})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := decodeRecord(b); err == nil {

@@ -27,28 +27,28 @@ type Config struct {
 
 // World is this process's part in a job. Its methods may be called from any goroutine.
 type World struct {
-	id, who string
-	key     key
-	launch  rendezvous.Launch
-	log     *slog.Logger
-	heir    *rendezvous.Heir // of the store; nil if this process is none
+	id, label string
+	key       key
+	launch    rendezvous.Launch
+	log       *slog.Logger
+	standby   *rendezvous.Standby // of the store; nil if this process is none
 
 	stop   context.CancelFunc
 	reader sync.WaitGroup
 
-	opened chan struct{} // closed when the store is open, or failed is set
-	failed error
-	users  int // guarded by worlds
+	opened  chan struct{} // closed when the store is open, or failed is set
+	openErr error
+	refs    int // guarded by worlds
 
-	mu     sync.Mutex
-	era    *era
-	server News            // of the store
-	heirs  []News          // in order
-	party  map[string]bool // by their keys in the store: processes that this one has met, who may still need the store when it does not
-	news   []News
-	ends   error         // why there are no more news
-	heard  chan struct{} // closed, and replaced, with each piece of news and each era
-	ears   map[Hearer]bool
+	mu        sync.Mutex
+	epoch     *epoch
+	server    Event           // of the store
+	standbys  []Event         // in order
+	peers     map[string]bool // by their keys in the store: processes that this one has met, who may still need the store when it does not
+	events    []Event
+	storeErr  error         // why there are no more news
+	changed   chan struct{} // closed, and replaced, with each piece of news and each era
+	listeners map[Listener]bool
 }
 
 // key tells Worlds apart.
@@ -64,31 +64,31 @@ var worlds = struct {
 	open map[key]*World
 }{open: map[key]*World{}}
 
-// Enter returns the World that c names, which this process may be in already. It waits for the store
+// Acquire returns the World that c names, which this process may be in already. It waits for the store
 // until ctx ends. Each Enter needs a Leave.
-func Enter(ctx context.Context, c Config) (*World, error) {
+func Acquire(ctx context.Context, c Config) (*World, error) {
 	k := keyOf(c)
 	for {
-		w, first := find(k, c)
+		w, first := ref(k, c)
 		if first {
-			if w.failed = w.open(ctx, c); w.failed != nil {
-				w.abandon()
+			if w.openErr = w.open(ctx, c); w.openErr != nil {
+				w.unregister()
 			}
 			close(w.opened)
-			if w.failed != nil {
-				w.forget()
-				return nil, w.failed
+			if w.openErr != nil {
+				w.unref()
+				return nil, w.openErr
 			}
 			return w, nil
 		}
 		select {
 		case <-w.opened:
-			if w.failed == nil {
+			if w.openErr == nil {
 				return w, nil
 			}
-			w.forget() // another's attempt ended, perhaps with another's context
+			w.unref() // another's attempt ended, perhaps with another's context
 		case <-ctx.Done():
-			w.forget()
+			w.unref()
 			return nil, context.Cause(ctx)
 		}
 	}
@@ -98,41 +98,41 @@ func Enter(ctx context.Context, c Config) (*World, error) {
 func keyOf(c Config) key {
 	switch {
 	case c.Store == nil:
-		return key{address: c.Launch.Store, job: c.Launch.Job, token: string(c.Launch.Token), serve: c.Launch.EndsStore()}
+		return key{address: c.Launch.Store, job: c.Launch.Job, token: string(c.Launch.Token), serve: c.Launch.OwnsStore()}
 	case reflect.ValueOf(c.Store).Comparable():
 		return key{store: c.Store}
 	}
 	return key{}
 }
 
-// find counts one more user of the World of k. The first has to open it.
-func find(k key, c Config) (w *World, first bool) {
+// ref counts one more user of the World of k. The first has to open it.
+func ref(k key, c Config) (w *World, first bool) {
 	worlds.Lock()
 	defer worlds.Unlock()
 	if w = worlds.open[k]; w == nil {
 		first = true
-		w = &World{id: rand.Text(), who: whoThisIs(), key: k, launch: c.Launch, log: c.Log, opened: make(chan struct{}), heard: make(chan struct{}), ears: map[Hearer]bool{}, party: map[string]bool{}}
+		w = &World{id: rand.Text(), label: processLabel(), key: k, launch: c.Launch, log: c.Log, opened: make(chan struct{}), changed: make(chan struct{}), listeners: map[Listener]bool{}, peers: map[string]bool{}}
 		if k != (key{}) {
 			worlds.open[k] = w
 		}
 	}
-	w.users++
+	w.refs++
 	return w, first
 }
 
-// forget counts one user less, and says whether it was the last.
-func (w *World) forget() (last bool) {
+// unref counts one user less, and says whether it was the last.
+func (w *World) unref() (last bool) {
 	worlds.Lock()
 	defer worlds.Unlock()
-	w.users--
-	if last = w.users == 0; last && worlds.open[w.key] == w {
+	w.refs--
+	if last = w.refs == 0; last && worlds.open[w.key] == w {
 		delete(worlds.open, w.key)
 	}
 	return last
 }
 
-// abandon has later calls of Enter open a new World: this one's store did not open, or has ended.
-func (w *World) abandon() {
+// unregister has later calls of Enter open a new World: this one's store did not open, or has ended.
+func (w *World) unregister() {
 	worlds.Lock()
 	defer worlds.Unlock()
 	if worlds.open[w.key] == w {
@@ -140,7 +140,7 @@ func (w *World) abandon() {
 	}
 }
 
-func whoThisIs() string {
+func processLabel() string {
 	host, err := os.Hostname()
 	if err != nil || host == "" {
 		host = "unknown host"
@@ -151,85 +151,85 @@ func whoThisIs() string {
 // ID is this process's name in the news: no other process has it, nor an earlier one in its place.
 func (w *World) ID() string { return w.id }
 
-// Who is this process for people: its host and number.
-func (w *World) Who() string { return w.who }
+// Label is this process for people: its host and number.
+func (w *World) Label() string { return w.label }
 
-// Stay counts one more user of the World, for whom there will be a Leave.
-func (w *World) Stay() {
+// Retain counts one more user of the World, for whom there will be a Leave.
+func (w *World) Retain() {
 	worlds.Lock()
 	defer worlds.Unlock()
-	w.users++
+	w.refs++
 }
 
 // open opens the store and begins to read the news.
 func (w *World) open(ctx context.Context, c Config) (err error) {
-	w.era = &era{store: c.Store}
+	w.epoch = &epoch{store: c.Store}
 	if c.Store == nil {
-		if w.era.meeting, err = rendezvous.Open(ctx, c.Launch, c.Log); err != nil {
+		if w.epoch.handle, err = rendezvous.Open(ctx, c.Launch, c.Log); err != nil {
 			return err
 		}
-		w.era.store = w.era.meeting
+		w.epoch.store = w.epoch.handle
 	}
-	if err = w.offer(ctx); err == nil {
-		err = w.present(ctx, w.era.store)
+	if err = w.announceRole(ctx); err == nil {
+		err = w.registerPresence(ctx, w.epoch.store)
 	}
 	if err != nil {
 		return errors.Join(err, w.close())
 	}
 	quit, stop := context.WithCancel(context.Background())
 	w.stop = stop
-	w.reader.Go(func() { w.read(quit) })
+	w.reader.Go(func() { w.eventLoop(quit) })
 	return nil
 }
 
-// presence begins the keys of the processes that are there.
-const presence = "there/"
+// presencePrefix begins the keys of the processes that are there.
+const presencePrefix = "there/"
 
-// present says that this process is there, and leaves word for the case that it dies.
-func (w *World) present(ctx context.Context, store rendezvous.Store) error {
-	if _, err := store.Hold(ctx, presence+w.id, []byte(w.who)); err != nil {
+// registerPresence says that this process is there, and leaves word for the case that it dies.
+func (w *World) registerPresence(ctx context.Context, store rendezvous.Store) error {
+	if _, err := store.PutEphemeral(ctx, presencePrefix+w.id, []byte(w.label)); err != nil {
 		return err
 	}
-	return store.Will(ctx, newsLog, News{Kind: Death, Process: w.id, Who: w.who}.encode())
+	return store.OnDisconnect(ctx, eventLog, Event{Kind: ProcessLost, Process: w.id, Label: w.label}.encode())
 }
 
 // Present says which of some processes are there, by ID: they have neither left nor died. Those that may
 // not have noticed yet that there is a new store count as there.
-func (w *World) Present(ctx context.Context, of []string) (map[string]bool, error) {
-	e := w.now()
-	keys, err := e.store.List(ctx, presence)
-	there := make(map[string]bool, len(of))
-	dead := w.Deaths()
-	for _, process := range of {
+func (w *World) Present(ctx context.Context, ids []string) (map[string]bool, error) {
+	e := w.currentEpoch()
+	keys, err := e.store.List(ctx, presencePrefix)
+	present := make(map[string]bool, len(ids))
+	dead := w.LostProcesses()
+	for _, process := range ids {
 		_, died := dead[process]
-		there[process] = slices.Contains(keys, presence+process) || e.number > 0 && !died && time.Since(e.begun) < lateTime
+		present[process] = slices.Contains(keys, presencePrefix+process) || e.number > 0 && !died && time.Since(e.start) < failoverGrace
 	}
-	return there, err
+	return present, err
 }
 
-// leaveTime is how long the process that serves the store waits for the others.
-const leaveTime = 2 * time.Second
+// releaseTimeout is how long the process that serves the store waits for the others.
+const releaseTimeout = 2 * time.Second
 
-// Leave ends the use of the World; with the last the process is gone from it. If this process serves
+// Release ends the use of the World; with the last the process is gone from it. If this process serves
 // the store, it then lets the others leave before it, for up to 2 s.
-func (w *World) Leave() error {
-	if !w.forget() {
+func (w *World) Release() error {
+	if !w.unref() {
 		return nil
 	}
 	w.stop()
 	w.reader.Wait()
-	e := w.now() // nothing changes any more
-	if len(w.party) > 0 && e.meeting != nil {
-		e.meeting.Retire() // who comes from now on belongs to the next job here
+	e := w.currentEpoch() // nothing changes any more
+	if len(w.peers) > 0 && e.handle != nil {
+		e.handle.StopAccepting() // who comes from now on belongs to the next job here
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
-	err := e.store.Will(ctx, "", nil)
+	err := e.store.OnDisconnect(ctx, "", nil)
 	if err == nil {
-		err = e.store.Release(ctx, presence+w.id)
+		err = e.store.Release(ctx, presencePrefix+w.id)
 	}
-	if err == nil && e.meeting != nil && e.meeting.Serves {
-		awaitOthers(ctx, e.store, w.party)
+	if err == nil && e.handle != nil && e.handle.IsServer {
+		waitForPeers(ctx, e.store, w.peers)
 	}
 	if errors.Is(err, rendezvous.ErrClosed) || errors.Is(err, rendezvous.ErrLost) || errors.Is(err, context.DeadlineExceeded) {
 		err = nil // the others know, or learn it from a store that is slow when its client closes
@@ -238,31 +238,31 @@ func (w *World) Leave() error {
 }
 
 // Token is the job's secret, or nil: otherwise's, or one that the processes found where they met.
-func (w *World) Token(otherwise []byte) []byte {
-	if e := w.now(); e.meeting != nil && len(otherwise) == 0 {
-		return e.meeting.Token
+func (w *World) Token(configured []byte) []byte {
+	if e := w.currentEpoch(); e.handle != nil && len(configured) == 0 {
+		return e.handle.Token
 	}
-	return otherwise
+	return configured
 }
 
-// meets remembers the processes of an exchange that has come about.
-func (w *World) meets(party []string) {
+// addPeers remembers the processes of an exchange that has come about.
+func (w *World) addPeers(peers []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, id := range party {
-		w.party[presence+id] = true
+	for _, id := range peers {
+		w.peers[presencePrefix+id] = true
 	}
 }
 
-// awaitOthers returns when none of party is there, or when ctx ends.
-func awaitOthers(ctx context.Context, store rendezvous.Store, party map[string]bool) {
-	for pause := time.Millisecond; ctx.Err() == nil; pause = min(2*pause, 20*time.Millisecond) {
-		there, err := store.List(ctx, presence)
-		if err != nil || !slices.ContainsFunc(there, func(key string) bool { return party[key] }) {
+// waitForPeers returns when none of party is there, or when ctx ends.
+func waitForPeers(ctx context.Context, store rendezvous.Store, peers map[string]bool) {
+	for backoff := time.Millisecond; ctx.Err() == nil; backoff = min(2*backoff, 20*time.Millisecond) {
+		present, err := store.List(ctx, presencePrefix)
+		if err != nil || !slices.ContainsFunc(present, func(key string) bool { return peers[key] }) {
 			return
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-ctx.Done():
 		}
 	}
@@ -271,11 +271,11 @@ func awaitOthers(ctx context.Context, store rendezvous.Store, party map[string]b
 // close closes what open opened.
 func (w *World) close() error {
 	var errs []error
-	if w.heir != nil {
-		errs = append(errs, w.heir.Close())
+	if w.standby != nil {
+		errs = append(errs, w.standby.Close())
 	}
-	if e := w.now(); e.meeting != nil {
-		errs = append(errs, e.meeting.Close())
+	if e := w.currentEpoch(); e.handle != nil {
+		errs = append(errs, e.handle.Close())
 	}
 	return errors.Join(errs...)
 }

@@ -23,7 +23,7 @@ func getWaits(s *suite) {
 	}
 }
 
-func getHonoursContext(s *suite) {
+func getHonorsContext(s *suite) {
 	c := s.client()
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	got := make(chan error, 1)
@@ -33,7 +33,7 @@ func getHonoursContext(s *suite) {
 	}()
 	s.put(c, "early", "1", "1")
 	cancel(errors.New("enough"))
-	s.fails("Get", <-got, context.Canceled)
+	s.wantError("Get", <-got, context.Canceled)
 	s.put(c, "never", "after all", "after all")
 	s.get(c, "never", "after all")
 }
@@ -48,9 +48,9 @@ func manyGetsWait(s *suite) {
 			s.Fatalf("Get %d: %v", i, err)
 		}
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 100 {
-		all.Go(func() {
+		wg.Go(func() {
 			if value, err := c.Get(s.ctx, fmt.Sprint("key", i)); err != nil || string(value) != fmt.Sprint(i) {
 				s.Errorf("Get %d = %q, %v", i, value, err)
 			}
@@ -59,20 +59,20 @@ func manyGetsWait(s *suite) {
 	for i := range 100 {
 		s.put(c, fmt.Sprint("key", i), fmt.Sprint(i), fmt.Sprint(i))
 	}
-	all.Wait()
+	wg.Wait()
 }
 
-func callsHonourContext(s *suite) {
+func callsHonorContext(s *suite) {
 	c := s.client()
 	ctx, cancel := context.WithCancel(s.ctx)
 	cancel()
 	_, err := c.Put(ctx, "key", nil)
-	s.fails("Put", err, context.Canceled)
+	s.wantError("Put", err, context.Canceled)
 	_, err = c.List(ctx, "")
-	s.fails("List", err, context.Canceled)
+	s.wantError("List", err, context.Canceled)
 }
 
-func closeEndsCalls(s *suite) {
+func closeFailsCalls(s *suite) {
 	c, other := s.client(), s.client()
 	got := make(chan error, 1)
 	go func() {
@@ -83,74 +83,74 @@ func closeEndsCalls(s *suite) {
 	if err := c.Close(); err != nil {
 		s.Errorf("Close: %v", err)
 	}
-	s.fails("a Get that waited", <-got, rendezvous.ErrClosed)
+	s.wantError("a Get that waited", <-got, rendezvous.ErrClosed)
 	_, err := c.Get(s.ctx, "early")
-	s.fails("Get", err, rendezvous.ErrClosed)
+	s.wantError("Get", err, rendezvous.ErrClosed)
 	_, err = c.Put(s.ctx, "key", nil)
-	s.fails("Put", err, rendezvous.ErrClosed)
+	s.wantError("Put", err, rendezvous.ErrClosed)
 	_, err = c.List(s.ctx, "")
-	s.fails("List", err, rendezvous.ErrClosed)
+	s.wantError("List", err, rendezvous.ErrClosed)
 	s.get(other, "early", "1") // one client's end is no other's
 }
 
-// mortal clients can end without Close.
-type mortal interface {
+// droppable clients can end without Close.
+type droppable interface {
 	rendezvous.Store
 	Drop()
 }
 
-// mortal opens a client that the test can kill, or skips the test.
-func (s *suite) mortal() mortal {
+// droppable opens a client that the test can kill, or skips the test.
+func (s *suite) droppable() droppable {
 	s.Helper()
 	c := s.client()
-	m, ok := c.(mortal)
+	m, ok := c.(droppable)
 	if !ok {
 		s.Skipf("%T has no Drop by which the test could kill it", c)
 	}
 	return m
 }
 
-func (s *suite) will(c rendezvous.Store, log, value string) {
+func (s *suite) onDisconnect(c rendezvous.Store, log, value string) {
 	s.Helper()
-	if err := c.Will(s.ctx, log, []byte(value)); err != nil {
+	if err := c.OnDisconnect(s.ctx, log, []byte(value)); err != nil {
 		s.Fatal(err)
 	}
 }
 
-func willOfTheDead(s *suite) {
-	c, heir := s.mortal(), s.client()
-	s.will(c, "will", "draft")
-	s.will(c, "will", "final\nword")
-	if _, err := c.Hold(s.ctx, "held", nil); err != nil {
+func disconnectEventAfterDrop(s *suite) {
+	c, observer := s.droppable(), s.client()
+	s.onDisconnect(c, "will", "draft")
+	s.onDisconnect(c, "will", "final\nword")
+	if _, err := c.PutEphemeral(s.ctx, "held", nil); err != nil {
 		s.Fatal(err)
 	}
 	c.Drop()
-	entry, err := heir.Get(s.ctx, "will/0")
-	value, ended, how := rendezvous.SplitWill(entry)
-	if err != nil || string(value) != "final\nword" || !ended || how == "" {
+	entry, err := observer.Get(s.ctx, "will/0")
+	value, exited, reason := rendezvous.ParseDisconnect(entry)
+	if err != nil || string(value) != "final\nword" || !exited || reason == "" {
 		s.Errorf("got %q, %v", entry, err)
 	}
-	s.hold(heir, "held", "free", "free") // it went with the client, at the same moment
+	s.putEphemeral(observer, "held", "free", "free") // it went with the client, at the same moment
 }
 
-func noWillOfTheClosed(s *suite) {
-	c, undone, heir := s.mortal(), s.mortal(), s.client()
-	s.will(c, "will", "closed")
-	s.will(undone, "will", "undone")
-	s.will(undone, "", "")
-	s.hold(undone, "held", "1", "1")
+func noDisconnectEventAfterClose(s *suite) {
+	c, cleared, observer := s.droppable(), s.droppable(), s.client()
+	s.onDisconnect(c, "will", "closed")
+	s.onDisconnect(cleared, "will", "undone")
+	s.onDisconnect(cleared, "", "")
+	s.putEphemeral(cleared, "held", "1", "1")
 	if err := c.Close(); err != nil {
 		s.Fatal(err)
 	}
-	undone.Drop()
+	cleared.Drop()
 	// The store learns of ends in any order, but Close has said goodbye when it
 	// returns, and what the other held goes with its end.
 	for stored := "1"; stored == "1"; {
-		b, err := heir.Hold(s.ctx, "held", []byte("2"))
+		b, err := observer.PutEphemeral(s.ctx, "held", []byte("2"))
 		if err != nil {
 			s.Fatal(err)
 		}
 		stored = string(b)
 	}
-	s.append(heir, "will", "first", 0)
+	s.append(observer, "will", "first", 0)
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// hold holds and expects want to be stored.
-func (s *suite) hold(c rendezvous.Store, key, value, want string) {
+// putEphemeral holds and expects want to be stored.
+func (s *suite) putEphemeral(c rendezvous.Store, key, value, want string) {
 	s.Helper()
-	stored, err := c.Hold(s.ctx, key, []byte(value))
+	stored, err := c.PutEphemeral(s.ctx, key, []byte(value))
 	if err != nil || string(stored) != want {
 		s.Fatalf("Hold(%q, %.20q) = %.20q, %v; want %.20q", key, value, stored, err, want)
 	}
@@ -28,18 +28,18 @@ func (s *suite) append(c rendezvous.Store, log, value string, want int) {
 	}
 }
 
-func heldKeysGo(s *suite) {
+func ephemeralKeysExpire(s *suite) {
 	a, b := s.client(), s.client()
-	s.hold(a, "key", "a", "a")
-	s.hold(b, "key", "b", "a")
+	s.putEphemeral(a, "key", "a", "a")
+	s.putEphemeral(b, "key", "b", "a")
 	s.put(b, "key", "b", "a")
 	s.put(a, "kept", "a", "a")
-	s.hold(a, "kept", "a", "a") // somebody put it: it stays
+	s.putEphemeral(a, "kept", "a", "a") // somebody put it: it stays
 	if err := a.Close(); err != nil {
 		s.Fatal(err)
 	}
 	for stored := "a"; stored == "a"; { // the store may hear of the end later
-		value, err := b.Hold(s.ctx, "key", []byte("b"))
+		value, err := b.PutEphemeral(s.ctx, "key", []byte("b"))
 		if err != nil {
 			s.Fatal(err)
 		}
@@ -51,7 +51,7 @@ func heldKeysGo(s *suite) {
 
 func release(s *suite) {
 	a, b := s.client(), s.client()
-	s.hold(a, "key", "a", "a")
+	s.putEphemeral(a, "key", "a", "a")
 	s.put(a, "put", "a", "a")
 	for _, key := range []string{"key", "unknown", ""} {
 		if err := b.Release(s.ctx, key); err != nil {
@@ -64,7 +64,7 @@ func release(s *suite) {
 			s.Errorf("Release(%q): %v", key, err)
 		}
 	}
-	s.hold(b, "key", "b", "b")
+	s.putEphemeral(b, "key", "b", "b")
 	s.get(b, "put", "a")
 }
 
@@ -89,16 +89,16 @@ func collectWaits(s *suite) {
 	for rank := range ranks {
 		want = append(want, fmt.Sprint("value ", rank))
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for rank := range ranks {
 		c := s.client()
-		all.Go(func() {
-			s.hold(c, fmt.Sprint("rank/", rank), want[rank], want[rank])
+		wg.Go(func() {
+			s.putEphemeral(c, fmt.Sprint("rank/", rank), want[rank], want[rank])
 			s.collect(c, "rank/", want...)
 			s.collect(c, "rank/", want[:3]...) // some of them
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	s.collect(s.client(), "rank/", want...)
 	s.put(s.clients[0], "7", "seven", "seven")
 	s.put(s.clients[0], "70", "seventy", "seventy")
@@ -106,7 +106,7 @@ func collectWaits(s *suite) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	cancel()
 	_, err := s.clients[0].Collect(ctx, "never", 2)
-	s.fails("Collect", err, context.Canceled)
+	s.wantError("Collect", err, context.Canceled)
 	for _, n := range []int{0, -1, rendezvous.MaxCollect + 1} {
 		if _, err := s.clients[0].Collect(s.ctx, "rank/", n); err == nil || errors.Is(err, rendezvous.ErrClosed) {
 			s.Errorf("Collect of %d: %v", n, err)
@@ -114,9 +114,9 @@ func collectWaits(s *suite) {
 	}
 }
 
-func collectAtOnce(s *suite) {
+func collectIsAtomic(s *suite) {
 	a, b, c := s.client(), s.client(), s.client()
-	s.hold(a, "rank/0", "early", "early")
+	s.putEphemeral(a, "rank/0", "early", "early")
 	got := make(chan error, 1)
 	go func() {
 		values, err := c.Collect(s.ctx, "rank/", 2)
@@ -129,8 +129,8 @@ func collectAtOnce(s *suite) {
 	if err := a.Release(s.ctx, "rank/0"); err != nil {
 		s.Fatal(err)
 	}
-	s.hold(b, "rank/1", "1", "1")
-	s.hold(a, "rank/0", "late", "late")
+	s.putEphemeral(b, "rank/1", "1", "1")
+	s.putEphemeral(a, "rank/0", "late", "late")
 	if err := <-got; err != nil {
 		s.Error(err)
 	}
@@ -138,11 +138,11 @@ func collectAtOnce(s *suite) {
 	if err := a.Release(s.ctx, "rank/0"); err != nil {
 		s.Fatal(err)
 	}
-	s.hold(b, "rank/0", "latest", "latest")
+	s.putEphemeral(b, "rank/0", "latest", "latest")
 	s.collect(c, "rank/", "latest", "1") // not what was right before
 }
 
-func collectIsLarge(s *suite) {
+func collectLargeValues(s *suite) {
 	c := s.client()
 	var want []string
 	for i := range 3 {
@@ -163,17 +163,17 @@ func logsAreNumbered(s *suite) {
 	for i, want := range []string{"first", "second", "first", "taken", ""} {
 		s.get(b, fmt.Sprint("log/", i), want)
 	}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	numbers := make([]int, 8)
 	for i := range numbers {
-		all.Go(func() {
+		wg.Go(func() {
 			var err error
 			if numbers[i], err = b.Append(s.ctx, "race", nil); err != nil {
 				s.Error(err)
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	sum := 0
 	for _, number := range numbers {
 		sum += 1 << number

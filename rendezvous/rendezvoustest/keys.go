@@ -25,10 +25,10 @@ func firstPutWins(s *suite) {
 func concurrentPuts(s *suite) {
 	const ranks = 8
 	stored := make([]string, ranks)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for rank := range ranks {
 		c := s.client()
-		all.Go(func() {
+		wg.Go(func() {
 			value, err := c.Put(s.ctx, "leader", fmt.Append(nil, rank))
 			if err != nil {
 				s.Errorf("Put of %d: %v", rank, err)
@@ -36,7 +36,7 @@ func concurrentPuts(s *suite) {
 			stored[rank] = string(value)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	for rank, value := range stored {
 		if value == "" || value != stored[0] {
 			s.Errorf("rank %d saw the winner %q, rank 0 saw %q", rank, value, stored[0])
@@ -85,7 +85,7 @@ func list(s *suite) {
 	get.Wait()
 }
 
-func anyBytes(s *suite) {
+func binaryKeys(s *suite) {
 	c := s.client()
 	keys := []string{".", "..", "../up", "/root", "a/b", "a//b", "a/b/", "\x00", "\xff\xfe", "%2F", "%", "+/", "grün", "A", "a",
 		".put-1", strings.Repeat("/", rendezvous.MaxKey), strings.Repeat("x", rendezvous.MaxKey), strings.Repeat("x", 200) + ".."}
@@ -111,13 +111,13 @@ func tooLarge(s *suite) {
 	c := s.client()
 	long := strings.Repeat("k", rendezvous.MaxKey+1)
 	_, err := c.Put(s.ctx, long, nil)
-	s.fails("Put with a long key", err, rendezvous.ErrTooLarge)
+	s.wantError("Put with a long key", err, rendezvous.ErrTooLarge)
 	_, err = c.Put(s.ctx, "key", bytes.Repeat([]byte{1}, rendezvous.MaxValue+1))
-	s.fails("Put of a large value", err, rendezvous.ErrTooLarge)
+	s.wantError("Put of a large value", err, rendezvous.ErrTooLarge)
 	_, err = c.Get(s.ctx, long)
-	s.fails("Get with a long key", err, rendezvous.ErrTooLarge)
+	s.wantError("Get with a long key", err, rendezvous.ErrTooLarge)
 	_, err = c.List(s.ctx, long)
-	s.fails("List with a long prefix", err, rendezvous.ErrTooLarge)
+	s.wantError("List with a long prefix", err, rendezvous.ErrTooLarge)
 	if _, err := c.Put(s.ctx, "", nil); err == nil {
 		s.Error("Put took the empty key")
 	}

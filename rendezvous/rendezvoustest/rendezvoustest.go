@@ -19,8 +19,8 @@ import (
 // end, are tested for their wills too.
 type Open func(t *testing.T) (newClient func() rendezvous.Store)
 
-// patience is what no test needs unless it fails.
-const patience = 10 * time.Second
+// testTimeout is what no test needs unless it fails.
+const testTimeout = 10 * time.Second
 
 // tests are the sentences of the contract.
 var tests = []struct {
@@ -31,22 +31,22 @@ var tests = []struct {
 	{"ConcurrentPutsHaveOneWinner", concurrentPuts},
 	{"ValuesAreCopies", valuesAreCopies},
 	{"GetWaits", getWaits},
-	{"GetHonoursContext", getHonoursContext},
+	{"GetHonoursContext", getHonorsContext},
 	{"ManyGetsWait", manyGetsWait},
-	{"CallsHonourContext", callsHonourContext},
+	{"CallsHonourContext", callsHonorContext},
 	{"List", list},
-	{"AnyBytesAreAKey", anyBytes},
+	{"AnyBytesAreAKey", binaryKeys},
 	{"LargestValue", largestValue},
 	{"TooLargeIsRefused", tooLarge},
-	{"CloseEndsCalls", closeEndsCalls},
-	{"HeldKeysGoWithTheirClient", heldKeysGo},
+	{"CloseEndsCalls", closeFailsCalls},
+	{"HeldKeysGoWithTheirClient", ephemeralKeysExpire},
 	{"ReleaseIsForTheHolder", release},
 	{"CollectWaitsForAll", collectWaits},
-	{"CollectWantsAllAtOnce", collectAtOnce},
-	{"CollectIsLarge", collectIsLarge},
+	{"CollectWantsAllAtOnce", collectIsAtomic},
+	{"CollectIsLarge", collectLargeValues},
 	{"LogsAreNumbered", logsAreNumbered},
-	{"WillOfTheDead", willOfTheDead},
-	{"NoWillOfTheClosed", noWillOfTheClosed},
+	{"WillOfTheDead", disconnectEventAfterDrop},
+	{"NoWillOfTheClosed", noDisconnectEventAfterClose},
 }
 
 // Run runs the conformance tests, each with a store of its own from open, and
@@ -54,8 +54,8 @@ var tests = []struct {
 func Run(t *testing.T, open Open) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			t.Cleanup(func() { noGoroutineLeft(t) }) // after open's own cleanup
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			t.Cleanup(func() { checkGoroutineLeaks(t) }) // after open's own cleanup
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			s := &suite{T: t, ctx: ctx, open: open(t)}
 			defer s.closeAll()
@@ -111,19 +111,19 @@ func (s *suite) get(c rendezvous.Store, key, want string) {
 	}
 }
 
-// fails expects err to be want.
-func (s *suite) fails(what string, err, want error) {
+// wantError expects err to be want.
+func (s *suite) wantError(what string, err, want error) {
 	s.Helper()
 	if !errors.Is(err, want) {
 		s.Errorf("%s: got %v, want %v", what, err, want)
 	}
 }
 
-// noGoroutineLeft waits for goroutines that are ending, and fails for those
+// checkGoroutineLeaks waits for goroutines that are ending, and fails for those
 // that stay.
-func noGoroutineLeft(t *testing.T) {
+func checkGoroutineLeaks(t *testing.T) {
 	stacks := make([]byte, 1<<20)
-	for deadline := time.Now().Add(patience); ; runtime.Gosched() {
+	for deadline := time.Now().Add(testTimeout); ; runtime.Gosched() {
 		var left []string
 		all := string(stacks[:runtime.Stack(stacks, true)])
 		for _, stack := range strings.Split(all, "\n\n")[1:] { // the first is this one

@@ -55,8 +55,8 @@ type hub struct {
 	users  int // guarded by hubs
 	quit   chan struct{}
 	all    sync.WaitGroup
-	door   *connlimit.Door
-	turned connlimit.Refusals
+	door   *connlimit.Limiter
+	turned connlimit.RejectionLog
 
 	mu      sync.Mutex
 	held    map[net.Conn]bool // by greet: closed with the hub
@@ -100,7 +100,7 @@ func newHub(key hubKey, cfg Config, l net.Listener) *hub {
 	var number [8]byte
 	rand.Read(number[:])
 	h := &hub{key: key, cfg: cfg, number: binary.LittleEndian.Uint64(number[:]), l: l, quit: make(chan struct{}),
-		door: connlimit.New(maxVisitors), turned: connlimit.Refusals{Every: 10 * time.Second},
+		door: connlimit.New(maxVisitors), turned: connlimit.RejectionLog{Interval: 10 * time.Second},
 		held: map[net.Conn]bool{}, open: map[place]*listener{}, early: map[net.Conn]place{}, left: map[place]bool{}}
 	h.all.Go(h.accept)
 	return h
@@ -178,7 +178,7 @@ func (h *hub) accept() {
 				return
 			}
 		}
-		v, gone := h.door.Enter(nc)
+		v, gone := h.door.Add(nc)
 		if gone != nil {
 			gone.Close()
 			h.turn(gone.RemoteAddr(), errors.New("others needed its place in the handshake"))
@@ -188,14 +188,14 @@ func (h *hub) accept() {
 }
 
 // greet lets one connection prove itself, and hands it to the rank that it is for or closes it.
-func (h *hub) greet(v *connlimit.Visitor) {
+func (h *hub) greet(v *connlimit.PendingConn) {
 	nc := v.Conn
 	if !h.hold(nc) {
 		nc.Close()
 		return
 	}
 	hello, err := h.handshake(v)
-	stayed := h.door.Leave(v, err == nil)
+	stayed := h.door.Done(v, err == nil)
 	if err == nil {
 		err = h.pass(nc, hello)
 	}
@@ -235,7 +235,7 @@ func hungUp(err error) bool {
 }
 
 // handshake reads nothing but fixed-size messages.
-func (h *hub) handshake(v *connlimit.Visitor) (hello wire.Hello, err error) {
+func (h *hub) handshake(v *connlimit.PendingConn) (hello wire.Hello, err error) {
 	v.SetDeadline(time.Now().Add(handshakeTimeout))
 	if err := auth.Server(v, h.cfg.Purpose, []byte(h.key.token)); err != nil {
 		return hello, err
@@ -316,7 +316,7 @@ func (h *hub) turn(from net.Addr, reason error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, l := range h.open { // any will do
-		h.turned.Note(l.t.log, h.cfg.Name+": connection refused", from, reason)
+		h.turned.Record(l.t.log, h.cfg.Name+": connection refused", from, reason)
 		return
 	}
 }
