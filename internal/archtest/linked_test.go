@@ -8,11 +8,11 @@ import (
 	"testing"
 )
 
-// linked are the modules that a program may get with the library.
+// linked lists the only modules that importing the library may add to a program.
 var linked = []string{root, "golang.org/x/sys"}
 
-// TestProgramsLinkLittle asks the go command what comes with each package that others can import. What tests import does not.
-func TestProgramsLinkLittle(t *testing.T) {
+// TestRuntimeDependencies checks the transitive dependencies of all public packages.
+func TestRuntimeDependencies(t *testing.T) {
 	for _, platform := range []string{"linux", "darwin"} {
 		list := func(args ...string) []string {
 			cmd := exec.Command("go", append([]string{"list"}, args...)...)
@@ -28,7 +28,7 @@ func TestProgramsLinkLittle(t *testing.T) {
 			return strings.Contains(pkg, "/internal/") || strings.HasSuffix(pkg, "internal/e2e")
 		})
 		if !slices.Contains(public, root+"/allreduce") {
-			t.Fatalf("%s: the library is not among %q", platform, public)
+			t.Fatalf("%s: allreduce is missing from the public packages %q", platform, public)
 		}
 		modules := list(append([]string{"-deps", "-f", "{{with .Module}}{{.Path}}{{end}}"}, public...)...)
 		for _, m := range slices.Compact(slices.Sorted(slices.Values(modules))) {

@@ -14,7 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// TestRecipe follows CONTRIBUTING.md's recipe for a collective in a copy of the library: what it says to write is enough.
+// TestRecipe applies the "Add a collective" recipe from CONTRIBUTING.md to a copy of the root
+// module and runs the tests that the recipe names.
 func TestRecipe(t *testing.T) {
 	testenv.Long(t)
 	text, err := os.ReadFile("../../CONTRIBUTING.md")
@@ -24,7 +25,7 @@ func TestRecipe(t *testing.T) {
 	dir := t.TempDir()
 	copyModule(t, dir, "../..")
 	blocks := regexp.MustCompile("(?s)   ```diff\n(.*?)   ```").FindAllStringSubmatch(recipe, -1)
-	require.NotEmpty(t, blocks, "what the recipe writes")
+	require.NotEmpty(t, blocks, "the recipe has no diffs")
 	for _, b := range blocks {
 		apply := exec.Command("git", "apply", "-")
 		apply.Dir, apply.Stdin = dir, strings.NewReader(regexp.MustCompile("(?m)^   ").ReplaceAllString(b[1], ""))
@@ -32,7 +33,7 @@ func TestRecipe(t *testing.T) {
 		require.NoError(t, err, "%s", out)
 	}
 	commands := regexp.MustCompile("`(go test .*?)`").FindAllStringSubmatch(recipe, -1)
-	require.NotEmpty(t, commands, "what the recipe runs")
+	require.NotEmpty(t, commands, "the recipe has no test commands")
 	for _, c := range commands {
 		test := exec.Command("go", append([]string{"test", "-short", "-timeout=5m"}, strings.Fields(c[1])[2:]...)...)
 		test.Dir, test.Env = dir, append(os.Environ(), "GOWORK=off")
@@ -41,7 +42,7 @@ func TestRecipe(t *testing.T) {
 	}
 }
 
-// copyModule copies the Go files of a module, and what their tests read.
+// copyModule copies a module's sources and test data.
 func copyModule(t *testing.T, to, from string) {
 	t.Helper()
 	require.NoError(t, filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {

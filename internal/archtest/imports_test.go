@@ -1,14 +1,12 @@
 package archtest
 
-// root is the path of the repository's root module; a package's place in the
-// lattice is its directory.
+// root is the import path of the root module. The tables below name packages relative to it.
 const root = "github.com/ringo-ccl/ringo"
 
-// lattice lists, for each package of the repository, the packages of the
-// repository that it may import. Arrows are not transitive, what is not listed
-// is denied, and a package that is not listed at all is an offence.
-var lattice = map[string][]string{
-	// Leaves.
+// allowedImports lists the repository packages that each package may import directly. Every
+// package needs an entry.
+var allowedImports = map[string][]string{
+	// Foundations.
 	"mem":                {},
 	"placement":          {},
 	"placement/render":   {"placement"},
@@ -23,12 +21,12 @@ var lattice = map[string][]string{
 	"internal/spinwait":  {},
 	"internal/wire":      {},
 
-	// What decides.
+	// Planning.
 	"internal/program":  {"internal/schedule"},
 	"internal/tuner":    {"internal/schedule", "internal/program", "placement"},
 	"internal/locality": {"placement"},
 
-	// What moves, computes and finds each other.
+	// Reduction, rendezvous and transports.
 	"reduce":                    {"mem"},
 	"reduce/_asm":               {},
 	"internal/reducetest":       {"mem", "reduce", "internal/testenv"},
@@ -44,7 +42,7 @@ var lattice = map[string][]string{
 	"verbs/internal/ibv":        {},
 	"cuda":                      {"mem", "reduce", "transport"},
 
-	// What puts them together.
+	// Execution engine and main API.
 	"internal/membership":       {"rendezvous"},
 	"internal/engine/trace":     {},
 	"internal/engine/job":       {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
@@ -57,7 +55,7 @@ var lattice = map[string][]string{
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",
 		"allreduce/defaults", "internal/env", "internal/locality", "internal/wire"},
 
-	// What measures them.
+	// Benchmarks and commands.
 	"bench":                        {"internal/schedule", "rendezvous", "reduce", "mem", "allreduce"},
 	"cmd/arbench/internal/compare": {"bench"},
 	"cmd/arbench/internal/versus":  {"bench"},
@@ -72,7 +70,7 @@ var lattice = map[string][]string{
 	"cmd/arbench/internal/ranks":    {},
 	"cmd/arbench/internal/kubectl":  {"placement", "placement/render"},
 
-	// What simulates clusters.
+	// Cluster simulator.
 	"sim":                    {"placement"},
 	"sim/internal/allocate":  {},
 	"sim/internal/goodput":   {"sim"},
@@ -87,13 +85,13 @@ var lattice = map[string][]string{
 	"sim/internal/reproduce": {"sim", "sim/internal/allocate", "sim/internal/goodput", "sim/policy", "sim/workload"},
 	"cmd/ringsim":            {anything},
 
-	// What schedulers take.
+	// Kubernetes scheduler plugin.
 	"deploy/ringsched":              {"deploy/ringsched/plugin"},
 	"deploy/ringsched/plugin":       {"placement", "placement/render"},
 	"deploy/ringsched/controlplane": {},
 	"deploy/ringsched/test":         {"deploy/ringsched/controlplane", "placement", "placement/render"},
 
-	// What tries them out.
+	// End-to-end tests.
 	"internal/e2e/job":    {"allreduce", "reduce", "internal/testhosts"},
 	"internal/e2e/field":  {},
 	"internal/e2e/racks":  {},
@@ -101,12 +99,11 @@ var lattice = map[string][]string{
 	"internal/e2e/faults": {"internal/testhosts", "internal/e2e/job"},
 }
 
-// anything, in place of a package, permits every import.
+// anything is a wildcard that allows every import.
 const anything = "*"
 
-// testLattice lists what the test files of a package may import beyond its
-// entry in lattice, itself and testSuites.
-var testLattice = map[string][]string{
+// allowedTestImports lists the additional packages that a package's tests may import.
+var allowedTestImports = map[string][]string{
 	"allreduce":               {"transport/inproc", "transport/shm", "transport/tcp"},
 	"cuda":                    {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
 	"bench":                   {"transport", "transport/inproc"},
@@ -123,8 +120,8 @@ var testLattice = map[string][]string{
 	"verbs":                   {"transport/tcp"},
 }
 
-// testSuites are what every test file may import.
-var testSuites = []string{
+// testSupport lists the packages that any test may import.
+var testSupport = []string{
 	"internal/leak",
 	"internal/testenv",
 	"internal/testhosts",
@@ -133,5 +130,5 @@ var testSuites = []string{
 	"transport/transporttest",
 }
 
-// mayUseC lists the packages that may import "C".
-var mayUseC = []string{"cuda", "verbs/internal/ibv"}
+// cgoPackages lists the packages that may import "C".
+var cgoPackages = []string{"cuda", "verbs/internal/ibv"}
