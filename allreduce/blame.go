@@ -42,7 +42,7 @@ func (g *Group) explain(err error) *RankError {
 		return g.blame(absent.Missing[0], g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 	case isExhausted(err):
 		return g.blame(g.c.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
-	case errors.Is(err, intranode.ErrRoots), errors.Is(err, transport.ErrTruncated):
+	case errors.Is(err, intranode.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
 		return g.blame(-1, "", fmt.Errorf("%w: %w", ErrMismatch, err))
 	case errors.Is(err, ErrMismatch):
 		return g.blame(-1, "", err)

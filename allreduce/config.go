@@ -114,23 +114,23 @@ const (
 func (s Switch) String() string { return [...]string{"default", "on", "off"}[min(s, Off)] }
 
 // GPUPath is a way of messages from and to the memory of devices.
-type GPUPath = pipeline.Route
+type GPUPath = pipeline.GPUPath
 
 // The routes.
 const (
 	// GPUDirectRDMA: network cards read and write the devices' memory, by RDMA, and the devices
 	// add. Where that cannot be, the way is Hosted.
-	GPUDirectRDMA = pipeline.Direct
+	GPUDirectRDMA = pipeline.GPUDirectRDMA
 	// HostStaging: messages are copied through the host, and the devices add.
-	HostStaging = pipeline.Staged
+	HostStaging = pipeline.HostStaging
 	// HostReduction: each part of a buffer is copied to the host once, added there, and copied back.
-	HostReduction = pipeline.Hosted
+	HostReduction = pipeline.HostReduction
 )
 
 // pipeline is the configuration of the loop in a team of that many ranks.
 func (c *Config) pipeline(team int) pipeline.Config {
-	return pipeline.Config{SubChunk: c.SubChunk, Depth: c.Depth, Rank: c.Rank, Ranks: c.WorldSize, StageBlock: pipeline.StageBlockFor(team),
-		RegisterFrom: c.RegisterThreshold, Route: c.GPUPath, Stages: c.CollectStats, Log: c.Logger}
+	return pipeline.Config{SubChunk: c.SubChunk, Depth: c.Depth, Rank: c.Rank, WorldSize: c.WorldSize, StagingBlock: pipeline.DefaultStagingBlock(team),
+		RegisterThreshold: c.RegisterThreshold, GPUPath: c.GPUPath, CollectStats: c.CollectStats, Logger: c.Logger}
 }
 
 // maxConns bounds the connections per neighbour.

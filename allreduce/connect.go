@@ -173,7 +173,7 @@ func (o *opens) add(peer, lane int, c transport.Conn) {
 		o.left = slices.DeleteFunc(o.left, func(p int) bool { return p == peer })
 	}
 	if r := o.g.runner.Load(); r != nil && len(o.left) > 0 {
-		r.Await(o.left[0])
+		r.SetWaitingFor(o.left[0])
 	}
 }
 

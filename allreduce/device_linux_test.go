@@ -109,9 +109,9 @@ func (x exchange) compare(ctx context.Context, g *allreduce.Group, d *reducetest
 	source, result := l.SourceLen(g.Rank()), l.ResultLen(g.Rank())
 	srcAt, dstAt := 0, 0
 	switch {
-	case x.collective.Pairs():
+	case x.collective.HasPairBlocks():
 		dstAt = source
-	case x.collective.Blocks():
+	case x.collective.HasBlocks():
 		from, _ := l.Source(g.Rank(), g.Rank())
 		to, _ := l.Result(g.Rank(), g.Rank())
 		srcAt, dstAt = max(0, to-from), max(0, from-to)
@@ -202,7 +202,7 @@ func TestDeviceRandom(t *testing.T) {
 			rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank()))) // the rest is every rank's own business
 			for _, x := range plan {
 				in := func(n int) bool { return rnd.IntN(n) == 0 }
-				x.inPlace, x.registered, x.event, x.host = in(2) && !x.collective.Pairs(), in(2), in(2), [2]bool{in(4), in(4)}
+				x.inPlace, x.registered, x.event, x.host = in(2) && !x.collective.HasPairBlocks(), in(2), in(2), [2]bool{in(4), in(4)}
 				if err := x.compare(ctx, g, [2]*reducetest.Device{a[g.Rank()], b[g.Rank()]}[rnd.IntN(2)]); err != nil {
 					return fmt.Errorf("%s: %+v: %w", label, x, err)
 				}

@@ -221,6 +221,6 @@ func (g *Group) use(f *founding, l layout) error {
 	if err != nil {
 		return err
 	}
-	_, g.sharesAll = g.share.Direct.Address(r, 0)
+	_, g.sharesAll = g.share.SharedMemory.Address(r, 0)
 	return r.Close()
 }

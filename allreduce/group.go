@@ -81,7 +81,7 @@ type life struct {
 type lines struct {
 	tr        transport.Transport               // of messages
 	direct    transport.Transport               // on which ranks share memory, when that is another
-	share     *intranode.Share                  // with whom this rank shares memory, or nil
+	share     *intranode.LocalGroup             // with whom this rank shares memory, or nil
 	listener  transport.Listener                // of tr
 	early     map[transport.Peer]transport.Conn // from ranks that are ahead
 	greetings transport.MemoryRegion            // the first messages on connections that are being opened
@@ -160,7 +160,7 @@ func (g *Group) Info() Info {
 }
 
 // Stats says how the messages of a rank spent their time.
-type Stats = trace.Stages
+type Stats = trace.Stats
 
 // Span is a sub-chunk in a Stage.
 type Span = trace.Span
@@ -176,7 +176,7 @@ func (g *Group) Stats() Stats {
 	}
 	defer g.turn.Unlock()
 	if r := g.runner.Load(); r != nil {
-		return r.TakeStages()
+		return r.TakeStats()
 	}
 	return Stats{}
 }
@@ -259,7 +259,7 @@ func (g *Group) release() error {
 	}
 	g.registered, g.buffers, g.slabs = nil, nil, nil
 	if g.share != nil {
-		errs = append(errs, g.share.Direct.Disband())
+		errs = append(errs, g.share.SharedMemory.Disband())
 	}
 	g.watchers.Wait()
 	if g.word != nil {

@@ -43,7 +43,7 @@ func drawRow(rnd *rand.Rand, ranks int, all []schedule.Collective) row {
 	}
 	w.scaled = w.op.Prescale(1).Supports(w.typ) && rnd.IntN(4) == 0
 	w.count = []int{0, 1, ranks - 1, 7, 100, 1000, 5000, 40_001}[rnd.IntN(8)]
-	if w.collective.Blocks() && rnd.IntN(2) == 0 {
+	if w.collective.HasBlocks() && rnd.IntN(2) == 0 {
 		for range ranks {
 			var counts []int
 			for range ranks {
@@ -60,7 +60,7 @@ func (w *row) lengths(rank int) (blocks, inbound []int) {
 	if w.blocks == nil {
 		return nil, nil
 	}
-	if !w.collective.Pairs() {
+	if !w.collective.HasPairBlocks() {
 		return w.blocks[0], nil
 	}
 	for _, counts := range w.blocks {
@@ -72,16 +72,16 @@ func (w *row) lengths(rank int) (blocks, inbound []int) {
 // layout is where a rank's elements are, one chunk for each block.
 func (w *row) layout(rank, ranks int) schedule.Layout {
 	l := schedule.Layout{Collective: w.collective, Ranks: ranks, Rank: rank, Root: w.root, Chunks: 1, Elem: w.typ.Size(), Count: w.count}
-	if w.collective.Blocks() {
+	if w.collective.HasBlocks() {
 		l.Chunks = ranks
 	}
-	if w.collective.Pairs() {
+	if w.collective.HasPairBlocks() {
 		l.Chunks = ranks * ranks
 	}
 	if blocks, inbound := w.lengths(rank); blocks != nil {
-		l.Blocks = schedule.EndsOf(blocks, l.Elem)
+		l.BlockEnds = schedule.BlockEnds(blocks, l.Elem)
 		if inbound != nil {
-			l.Inbound = schedule.EndsOf(inbound, l.Elem)
+			l.RecvBlockEnds = schedule.BlockEnds(inbound, l.Elem)
 		}
 	}
 	return l
@@ -124,7 +124,7 @@ func (w *row) want(rank, ranks int) ([]byte, error) {
 	if len(dst) == 0 {
 		return dst, nil
 	}
-	for _, c := range l.Ends(rank) {
+	for _, c := range l.ResultChunks(rank) {
 		at, _ := l.Result(rank, c)
 		n := l.Len(c)
 		part := func(from int) []byte {
@@ -137,7 +137,7 @@ func (w *row) want(rank, ranks int) ([]byte, error) {
 			continue
 		}
 		var parts [][]byte
-		for from := range w.collective.Contributions(rank, ranks) {
+		for from := range w.collective.NumInputs(rank, ranks) {
 			parts = append(parts, part(from))
 		}
 		if err := w.add(dst[at:][:n], parts); err != nil {
@@ -188,10 +188,10 @@ func (w *row) run(ctx context.Context, g *allreduce.Group, own *rand.Rand) error
 		defer allreduce.Free(g, whole)
 	}
 	src, dst := whole[:len(input):len(input)], whole[len(input):]
-	inPlace := own.IntN(2) == 0 && !w.collective.Pairs() && l.HasSource(rank) && l.HasResult(rank)
+	inPlace := own.IntN(2) == 0 && !w.collective.HasPairBlocks() && l.HasSource(rank) && l.HasResult(rank)
 	if inPlace {
 		from, to := 0, 0
-		if w.collective.Blocks() {
+		if w.collective.HasBlocks() {
 			from, _ = l.Source(rank, rank)
 			to, _ = l.Result(rank, rank)
 		}

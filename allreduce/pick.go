@@ -91,7 +91,7 @@ func (g *Group) Explain(r Request) (tuner.Choice, error) {
 
 // questionOf is the question that r poses, whose layout is l.
 func (g *Group) questionOf(r *Request, l *schedule.Layout) question {
-	q := question{collective: r.Collective, root: l.Root, bytes: l.Whole(), commutes: true}
+	q := question{collective: r.Collective, root: l.Root, bytes: l.TotalLen(), commutes: true}
 	if r.Collective.Reduces() {
 		q.commutes = r.Op.Commutative()
 		if wide := r.Op.Accumulator(r.Type).Size(); wide != r.Type.Size() {
@@ -101,7 +101,7 @@ func (g *Group) questionOf(r *Request, l *schedule.Layout) question {
 			}
 		}
 	}
-	if q.uneven = l.Blocks != nil; q.uneven && r.Collective.Pairs() { // which no two ranks need know alike
+	if q.uneven = l.BlockEnds != nil; q.uneven && r.Collective.HasPairBlocks() { // which no two ranks need know alike
 		q.bytes = 0
 	}
 	return q

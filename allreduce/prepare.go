@@ -155,12 +155,12 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 		return err
 	}
 	*p = prepared{like: likenessOf(r)}
-	l.Chunks = k.programs.push.Rule.Chunks
+	l.Chunks = k.programs.push.Schedule.Chunks
 	p.job = pipeline.Job{Program: k.programs.push, Pull: k.programs.pull, Layout: l, Check: g.checkStamp}
 	f := &wire.Fingerprint{Count: uint64(l.Count), Plan: p.job.Program.Hash, Root: uint32(l.Root), Collective: uint8(r.Collective), Type: uint8(r.Type)}
 	switch {
 	case r.Counts == nil:
-	case r.Collective.Pairs(): // the counts are compared pair by pair
+	case r.Collective.HasPairBlocks(): // the counts are compared pair by pair
 		f.CountsHash = 1
 	default:
 		f.CountsHash = uint32(digestOf(r.Counts))
@@ -169,15 +169,15 @@ func (g *Group) prepareAnew(p *prepared, r *Request) error {
 	if r.Collective.Reduces() {
 		f.Op, f.Ordered = wire.OpName(r.Op.String()), !r.Op.Commutative()
 		p.calls = !slices.Contains(reduce.Ops(), r.Op.Base())
-		if p.job.Fold, err = r.Op.Reducer(r.Type); err != nil {
+		if p.job.Reducer, err = r.Op.Reducer(r.Type); err != nil {
 			return fmt.Errorf("%w: %w", ErrInvalid, err)
 		}
 		if p.job.Wire, err = wireOf(r, &p.job); err != nil {
 			return err
 		}
 	}
-	p.job.Prepare(pipeline.ShortLimit)
-	f.Put(p.job.Stamp[:])
+	p.job.Prepare(pipeline.MaxEagerSize)
+	f.Put(p.job.Fingerprint[:])
 	p.fingerprint, p.valid = f, true
 	return nil
 }
@@ -189,7 +189,7 @@ func wireOf(r *Request, j *pipeline.Job) (*job.Wire, error) {
 	factor, scaled := r.Op.Factor()
 	if !scaled {
 		factor = 1
-		if to == r.Type || !j.Program.Rule.SumsTravel() {
+		if to == r.Type || !j.Program.Schedule.SendsPartialResults() {
 			return nil, nil
 		}
 	}
@@ -197,5 +197,5 @@ func wireOf(r *Request, j *pipeline.Job) (*job.Wire, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return &job.Wire{From: r.Type, To: to, Factor: factor, Job: &pipeline.Job{Program: j.Program, Pull: j.Pull, Fold: fold}}, nil
+	return &job.Wire{From: r.Type, To: to, Prescale: factor, Job: &pipeline.Job{Program: j.Program, Pull: j.Pull, Reducer: fold}}, nil
 }

@@ -46,7 +46,7 @@ func (g *Group) compile(key programKey) (*program.Program, error) {
 	if key.algorithm == tuner.Ring || key.algorithm == tuner.Halving { // whose long messages go to neighbours
 		s.Order = g.c.RingOrder
 	}
-	rule, err := schedule.Named(key.collective, key.algorithm, s)
+	rule, err := schedule.Lookup(key.collective, key.algorithm, s)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSupported, err)
 	}
@@ -65,7 +65,7 @@ func (g *Group) earlyPeers(spare bool) (peers []int) {
 	}
 	for d := 1; d < n && (d == 1 || spare); {
 		peers = append(peers, (me+d)%n, (me+n-d)%n)
-		if n <= program.MeshLimit {
+		if n <= program.MaxMeshRanks {
 			d++
 		} else {
 			d *= 2

@@ -63,11 +63,11 @@ func (g *Group) repeat(r Request, p *prepared) (o *Persistent, err error) {
 
 // pin registers b, which is m, if that is allowed and nobody has done it.
 func (g *Group) pin(b *job.Buffer, m mem.Memory) transport.MemoryRegion {
-	if !staging.IsLoose(b.Region) {
+	if !staging.IsUnregistered(b.Region) {
 		return nil
 	}
 	region, err := g.register(m)
-	if err != nil || staging.IsLoose(region) {
+	if err != nil || staging.IsUnregistered(region) {
 		return nil // its bytes pass through slots
 	}
 	b.Region, b.Off = region, 0
@@ -84,7 +84,7 @@ func (g *Group) meet(ctx context.Context) error {
 			return err
 		}
 		p.fingerprint.Collective = barrierCollective
-		p.fingerprint.Put(p.job.Stamp[:])
+		p.fingerprint.Put(p.job.Fingerprint[:])
 		o, err := g.repeat(r, &p)
 		if err != nil {
 			return err

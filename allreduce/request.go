@@ -111,7 +111,7 @@ func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
 	if !l.HasSource(g.c.Rank) || l.HasResult(g.c.Rank) && r.Dst.Len() < bytes {
 		bytes = r.Dst.Len()
 	}
-	if l.Collective.Pairs() {
+	if l.Collective.HasPairBlocks() {
 		if bytes = r.Src.Len(); bytes%g.c.WorldSize != 0 {
 			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.c.WorldSize)
 		}
@@ -126,11 +126,11 @@ func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
 
 func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 	lists := [][]int{r.Counts}
-	if l.Collective.Pairs() {
+	if l.Collective.HasPairBlocks() {
 		lists = append(lists, r.RecvCounts)
 	}
 	for _, counts := range lists {
-		if !l.Collective.Blocks() || len(counts) != g.c.WorldSize || slices.Min(counts) < 0 {
+		if !l.Collective.HasBlocks() || len(counts) != g.c.WorldSize || slices.Min(counts) < 0 {
 			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.c.WorldSize)
 		}
 		room := math.MaxInt / l.Elem
@@ -140,9 +140,9 @@ func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 			}
 		}
 	}
-	l.Blocks = schedule.EndsOf(r.Counts, l.Elem)
-	if l.Collective.Pairs() {
-		if l.Inbound = schedule.EndsOf(r.RecvCounts, l.Elem); r.Counts[g.c.Rank] != r.RecvCounts[g.c.Rank] {
+	l.BlockEnds = schedule.BlockEnds(r.Counts, l.Elem)
+	if l.Collective.HasPairBlocks() {
+		if l.RecvBlockEnds = schedule.BlockEnds(r.RecvCounts, l.Elem); r.Counts[g.c.Rank] != r.RecvCounts[g.c.Rank] {
 			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.c.Rank, r.Counts[g.c.Rank], r.RecvCounts[g.c.Rank])
 		}
 	}
@@ -156,11 +156,11 @@ func (g *Group) checkOverlap(l *schedule.Layout, r *Request) error {
 		return nil
 	}
 	from, to := 0, 0
-	if l.Collective.Blocks() && !l.Collective.Pairs() {
+	if l.Collective.HasBlocks() && !l.Collective.HasPairBlocks() {
 		from, _ = l.Source(me, me)
 		to, _ = l.Result(me, me)
 	}
-	if !l.Collective.Pairs() && r.Src.Address()+uintptr(from) == r.Dst.Address()+uintptr(to) {
+	if !l.Collective.HasPairBlocks() && r.Src.Address()+uintptr(from) == r.Dst.Address()+uintptr(to) {
 		return nil
 	}
 	return fmt.Errorf("%w: source and result of %v overlap, but not in the one way that is in place", ErrInvalid, l.Collective)
@@ -287,5 +287,5 @@ func (g *Group) regionOf(m mem.Memory, spare *staging.Unregistered, private bool
 // keepsPrivate says that r's plan sends no messages and that registering memory
 // would not make it one that others can address.
 func (g *Group) keepsPrivate(j *pipeline.Job) bool {
-	return g.share != nil && g.direct == nil && !g.sharesAll && j.Program.Direct()
+	return g.share != nil && g.direct == nil && !g.sharesAll && j.Program.UsesSharedMemory()
 }

@@ -42,7 +42,7 @@ func (g *Group) run(ctx context.Context, r *Request, barrier bool) error {
 		return err
 	}
 	defer g.detach(p, temporary)
-	if temporary == (attached{}) && p.job.Short != nil && !p.job.OnDevice {
+	if temporary == (attached{}) && p.job.Eager != nil && !p.job.OnDevice {
 		g.recent = last
 	}
 	return g.launch(ctx, r, p)
@@ -58,7 +58,7 @@ func (g *Group) launch(ctx context.Context, r *Request, p *prepared) (err error)
 	}
 	j := &p.job
 	seq := g.progress.begin(p.fingerprint.Collective)
-	wire.SetSeq(j.Stamp[:], seq)
+	wire.SetSeq(j.Fingerprint[:], seq)
 	j.Seq = uint32(seq)
 	if p.calls {
 		err = g.operate(ctx, r, j)
@@ -85,7 +85,7 @@ func (g *Group) execute(ctx context.Context, r *Request, j *pipeline.Job) (err e
 	before := debug.SetPanicOnFault(true)
 	if bytes := j.Layout.Count * j.Layout.Elem; j.Program.Mixed() {
 		err = g.runInSegments(ctx, j, segment)
-	} else if bytes > longSegment && (j.Program.Direct() || j.Wire != nil) && !r.Collective.Blocks() {
+	} else if bytes > longSegment && (j.Program.UsesSharedMemory() || j.Wire != nil) && !r.Collective.HasBlocks() {
 		err = g.runInSegments(ctx, j, longSegment)
 	} else {
 		err = g.runner.Load().Run(ctx, j)
@@ -116,10 +116,10 @@ func (g *Group) runInSegments(ctx context.Context, j *pipeline.Job, segment int)
 	for first := 0; first == 0 || first < total; first += each {
 		if count := min(each, total-first); count != j.Layout.Count {
 			j.Layout.Count = count
-			j.Prepare(pipeline.ShortLimit)
+			j.Prepare(pipeline.MaxEagerSize)
 		}
-		if j.Then, j.More = nil, first+each < total; !j.More {
-			j.Then = whole.Then
+		if j.DoneEvent, j.Continues = nil, first+each < total; !j.Continues {
+			j.DoneEvent = whole.DoneEvent
 		}
 		j.Source.Off, j.Result.Off = whole.Source.Off+first*elem, whole.Result.Off+first*elem
 		if err := g.runner.Load().Run(ctx, j); err != nil {
@@ -132,7 +132,7 @@ func (g *Group) runInSegments(ctx context.Context, j *pipeline.Job, segment int)
 // forget ends what is remembered of the last call.
 func (g *Group) forget() {
 	if p := g.recent.prepared; p != nil {
-		p.job.Forget()
+		p.job.ClearBuffers()
 		g.recent.prepared = nil
 	}
 }
@@ -160,16 +160,16 @@ func (g *Group) detach(p *prepared, temporary attached) {
 	g.loose = [2]staging.Unregistered{}
 	if p != g.recent.prepared {
 		temporary.close()
-		p.job.Forget()
+		p.job.ClearBuffers()
 	}
 }
 
 // attach gives the job its buffers, registering what the caller did not. loose is for what stays unregistered.
 func (g *Group) attach(r *Request, j *pipeline.Job, loose *[2]staging.Unregistered) (a attached, err error) {
-	if !j.Alike {
+	if !j.Uniform {
 		g.dropIgnored(r)
 	}
-	j.OnDevice, j.After, j.Then = onDevice(r.Src) || onDevice(r.Dst), r.WaitEvent, r.DoneEvent
+	j.OnDevice, j.WaitEvent, j.DoneEvent = onDevice(r.Src) || onDevice(r.Dst), r.WaitEvent, r.DoneEvent
 	private := g.keepsPrivate(j) || j.OnDevice
 	g.meetRegulars(r)
 	a[0], err = g.attachTo(&j.Source, r.Src, &loose[0], private)
@@ -189,7 +189,7 @@ func (g *Group) attach(r *Request, j *pipeline.Job, loose *[2]staging.Unregister
 
 // meetRegulars counts r's buffers, if they are such as ranks copy from each other.
 func (g *Group) meetRegulars(r *Request) {
-	if g.share == nil || !g.share.Copies(r.Collective.Reduces()) {
+	if g.share == nil || !g.share.MayUseCMA(r.Collective.Reduces()) {
 		return
 	}
 	g.regulars.meet(r.Dst)

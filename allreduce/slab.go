@@ -66,7 +66,7 @@ func (g *Group) newSlab(n int) (*slab, error) {
 
 func (s *slab) open(g *Group, n int) (err error) {
 	if g.share != nil {
-		if s.shared, err = g.share.Direct.Alloc(n); err != nil {
+		if s.shared, err = g.share.SharedMemory.Alloc(n); err != nil {
 			return err
 		}
 		s.memory = s.shared.Memory()
@@ -81,7 +81,7 @@ func (s *slab) open(g *Group, n int) (err error) {
 		s.memory = s.block.Memory()
 	}
 	var refused error
-	if s.region, refused, err = staging.RegisterIfAllowed(g.tr, s.memory); refused != nil {
+	if s.region, refused, err = staging.TryRegister(g.tr, s.memory); refused != nil {
 		g.c.Logger.Warn("a buffer cannot be registered; collectives take longer on it", "err", refused)
 	}
 	return err

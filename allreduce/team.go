@@ -193,7 +193,7 @@ type assembly struct {
 
 // assemble makes the teams of all hosts. When any of them fails, for lack of
 // memory or of permission, none is used: every rank learns of it and why.
-func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *intranode.Share, why string, err error) {
+func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *intranode.LocalGroup, why string, err error) {
 	if l.memory == "" {
 		return nil, "", nil
 	}
@@ -202,7 +202,7 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 	ranks := l.host(f.c.Rank)
 	if len(ranks) > 1 || len(l.hosts) == 1 {
 		direct := f.open[l.memory].tr.(transport.Direct)
-		share = &intranode.Share{Direct: direct, Ranks: ranks, Rank: f.c.Rank}
+		share = &intranode.LocalGroup{SharedMemory: direct, Ranks: ranks, Rank: f.c.Rank}
 		team := map[int]string{}
 		for _, rank := range ranks {
 			team[rank] = ms[rank].over(l.memory).Addr
@@ -236,7 +236,7 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 		fetch = fetch && a.Fetch
 	}
 	if share != nil {
-		share.Fetch = fetch
+		share.CMA = fetch
 	}
 	return share, "", nil
 }
@@ -244,8 +244,8 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 // probeTime bounds how long a rank tries to read the others' memory.
 const probeTime = 5 * time.Second
 
-func canFetch(ctx context.Context, s *intranode.Share, p *intranode.Probe) bool {
+func canFetch(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTime)
 	defer cancel()
-	return p.ProbeFetch(ctx, s) == nil
+	return p.CheckCMA(ctx, s) == nil
 }

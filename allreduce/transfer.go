@@ -90,11 +90,11 @@ func (g *Group) transfer(ctx context.Context, ts []Transfer) error {
 	if err := ctx.Err(); err != nil {
 		return g.fail(err)
 	}
-	own, loose := make([]pipeline.Transfer, len(ts)), make([]staging.Unregistered, len(ts))
+	own, loose := make([]pipeline.P2POp, len(ts)), make([]staging.Unregistered, len(ts))
 	var temporary []transport.MemoryRegion
 	defer func() { _ = closeAll(temporary) }()
 	for i, t := range ts {
-		own[i] = pipeline.Transfer{Peer: t.Peer, Out: t.Out, Len: t.Data.Len()}
+		own[i] = pipeline.P2POp{Peer: t.Peer, Send: t.Out, Len: t.Data.Len()}
 		region, err := g.attachTo(&own[i].Buffer, t.Data, &loose[i], onDevice(t.Data))
 		if err != nil {
 			return err
@@ -105,8 +105,8 @@ func (g *Group) transfer(ctx context.Context, ts []Transfer) error {
 		g.stamp(&own[i], t)
 	}
 	g.progress.transfers.Add(1)
-	err := g.runner.Load().Exchange(ctx, own, pipeline.Meeting{Await: g.awaitPeer, Connect: g.meetPeers,
-		Check: func(t *pipeline.Transfer, stamp []byte) error { return g.checkStamp(t.Peer, t.Stamp[:], stamp) }})
+	err := g.runner.Load().RunBatch(ctx, own, pipeline.BatchHooks{WaitForPeer: g.awaitPeer, Connect: g.meetPeers,
+		Check: func(t *pipeline.P2POp, stamp []byte) error { return g.checkStamp(t.Peer, t.Fingerprint[:], stamp) }})
 	if err != nil {
 		err = g.fail(err)
 	}
@@ -115,7 +115,7 @@ func (g *Group) transfer(ctx context.Context, ts []Transfer) error {
 }
 
 // stamp numbers a transfer among those between its ranks.
-func (g *Group) stamp(own *pipeline.Transfer, t Transfer) {
+func (g *Group) stamp(own *pipeline.P2POp, t Transfer) {
 	from, to := t.Peer, g.c.Rank
 	if t.Out {
 		from, to = to, from
@@ -125,7 +125,7 @@ func (g *Group) stamp(own *pipeline.Transfer, t Transfer) {
 	}
 	g.sent[[2]int{from, to}]++
 	f := wire.Fingerprint{Collective: transferCollective, Type: uint8(t.Type), Count: uint64(t.Data.Len() / t.Type.Size()), Root: uint32(from), Seq: g.sent[[2]int{from, to}]}
-	f.Put(own.Stamp[:])
+	f.Put(own.Fingerprint[:])
 }
 
 // Two ranks that a transfer is to connect agree over the store when they do. The lower one invites the other and goes on. When the other has

@@ -17,7 +17,7 @@ type call struct {
 // chunk is, if the rank has both.
 func (a *arena) call(p *point, rank int, inPlace bool) *call {
 	c := &call{input: a.views[0].Slice(0, p.SourceLen(rank)), output: a.views[1].Slice(0, p.ResultLen(rank))}
-	c.separate = inPlace && p.Collective.Pairs()
+	c.separate = inPlace && p.Collective.HasPairBlocks()
 	if inPlace && !c.separate && p.HasSource(rank) && p.HasResult(rank) {
 		c.inPlace = true
 		own := rank % p.Chunks // both buffers have it

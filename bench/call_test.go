@@ -25,8 +25,8 @@ func TestCallLayout(t *testing.T) {
 			if mem.Overlap(apart.Src, apart.Dst) || r.Src.Len() != apart.Src.Len() || r.Dst.Len() != apart.Dst.Len() {
 				t.Errorf("%v out of place: %d bytes to %d, in place %d to %d", c, apart.Src.Len(), apart.Dst.Len(), r.Src.Len(), r.Dst.Len())
 			}
-			alone := r.Src.Len() == 0 || r.Dst.Len() == 0 || c.Pairs()
-			if both.inPlace == alone || mem.Overlap(r.Src, r.Dst) == alone || both.separate != c.Pairs() {
+			alone := r.Src.Len() == 0 || r.Dst.Len() == 0 || c.HasPairBlocks()
+			if both.inPlace == alone || mem.Overlap(r.Src, r.Dst) == alone || both.separate != c.HasPairBlocks() {
 				t.Errorf("%v in place on rank %d: %+v", c, g.Rank(), both)
 			}
 			if alone {

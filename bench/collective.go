@@ -46,10 +46,10 @@ func (c Collective) layout(ranks, root int) schedule.Layout {
 	if l.Collective.Rooted() {
 		l.Root = root
 	}
-	if l.Collective.Blocks() {
+	if l.Collective.HasBlocks() {
 		l.Chunks = ranks
 	}
-	if l.Collective.Pairs() {
+	if l.Collective.HasPairBlocks() {
 		l.Chunks = ranks * ranks
 	}
 	return l
@@ -67,9 +67,9 @@ func (c Collective) BusFactor(ranks int) float64 {
 	switch {
 	case ranks < 2 || c == Barrier:
 		return math.NaN()
-	case of.Blocks():
+	case of.HasBlocks():
 		return others
-	case of.Rooted() || of.Contributions(0, ranks) < ranks:
+	case of.Rooted() || of.NumInputs(0, ranks) < ranks:
 		return 1
 	}
 	return 2 * others

@@ -54,7 +54,7 @@ func (c *Config) iterations(p *point) (timed, warmUp int) {
 	if c.Exact {
 		return c.Iterations, c.WarmUp
 	}
-	return scaled(c.Iterations, p.Whole(), 2), scaled(c.WarmUp, p.Whole(), 1)
+	return scaled(c.Iterations, p.TotalLen(), 2), scaled(c.WarmUp, p.TotalLen(), 1)
 }
 
 // scaled reduces n for sizes above fullIterationsUpTo, but not below least.
@@ -80,7 +80,7 @@ func (c *Config) Work(ranks int) int {
 func (c *Config) largest(ranks int) int {
 	n := 0
 	for _, p := range c.points(ranks) {
-		n = max(n, p.Whole())
+		n = max(n, p.TotalLen())
 	}
 	return n
 }

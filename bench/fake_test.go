@@ -116,7 +116,7 @@ func (w *fakeWorld) layout() schedule.Layout {
 	l := Collective(r.Collective).layout(w.ranks, r.Root)
 	l.Elem = r.Type.Size()
 	l.Count = min(r.Src.Len(), r.Dst.Len()) / l.Elem
-	if r.Collective.Pairs() {
+	if r.Collective.HasPairBlocks() {
 		l.Count /= w.ranks
 	}
 	return l
@@ -126,10 +126,10 @@ func (w *fakeWorld) layout() schedule.Layout {
 func (w *fakeWorld) result(rank int) ([]byte, error) {
 	l, r := w.layout(), w.waiting[rank]
 	result := make([]byte, l.ResultLen(rank))
-	for _, c := range l.Ends(rank) {
+	for _, c := range l.ResultChunks(rank) {
 		var parts [][]byte
 		for from, theirs := range w.waiting {
-			if r.Collective.Reduces() && from < r.Collective.Contributions(rank, w.ranks) || !r.Collective.Reduces() && from == l.Origin(c) {
+			if r.Collective.Reduces() && from < r.Collective.NumInputs(rank, w.ranks) || !r.Collective.Reduces() && from == l.Origin(c) {
 				off, _ := l.Source(from, c)
 				parts = append(parts, theirs.Src.Bytes()[off:][:l.Len(c)])
 			}

@@ -50,7 +50,7 @@ func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.
 // series lists p at every size.
 func (c *Config) series(p point) (list []*point) {
 	p.Elem, p.Count = p.typ.Size(), 1
-	least := p.Whole()
+	least := p.TotalLen()
 	for _, size := range c.Sizes.List() {
 		next := p
 		next.Count = size / least
@@ -85,4 +85,4 @@ func (p *point) opName() string {
 
 // work is about how long an iteration takes, in the time that a byte of a long message
 // takes: the shortest message takes as long as 64 KiB.
-func (p *point) work() int { return 64<<10 + p.Whole() }
+func (p *point) work() int { return 64<<10 + p.TotalLen() }

@@ -29,7 +29,7 @@ func (r *Repeats) add(inPlace bool, t timing) {
 // up to 1 MiB, and one from 16 MiB on.
 func (c *Config) repeated(p *point) int {
 	timed, _ := c.iterations(p)
-	return scaled(min(timed, 20), 64*p.Whole(), 1)
+	return scaled(min(timed, 20), 64*p.TotalLen(), 1)
 }
 
 // again measures all points at further moments, and adds the times to rows.

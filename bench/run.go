@@ -63,7 +63,7 @@ type run struct {
 // row measures p out of place, then in place.
 func (r *run) row(ctx context.Context, p *point) (Result, error) {
 	row := Result{
-		Size: p.Whole(), Count: p.Count, Type: p.typeName(), Op: p.opName(), Root: p.root(),
+		Size: p.TotalLen(), Count: p.Count, Type: p.typeName(), Op: p.opName(), Root: p.root(),
 		Collective: Collective(p.Collective).String(), Ranks: p.Ranks, Mode: r.config.Mode,
 	}
 	if r.config.Repeats > 0 {
@@ -94,7 +94,7 @@ func (r *run) placement(ctx context.Context, p *point, row *Result, inPlace bool
 	if row.Repeats != nil {
 		row.Repeats.add(inPlace, t)
 	}
-	out := Placement{Time: t.mean, AlgBW: algorithmBandwidth(p.Whole(), t.mean)}
+	out := Placement{Time: t.mean, AlgBW: algorithmBandwidth(p.TotalLen(), t.mean)}
 	out.BusBW = out.AlgBW * Bandwidth(Collective(p.Collective).BusFactor(p.Ranks))
 	if c == nil { // there is no data
 		return out, t, nil

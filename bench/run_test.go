@@ -128,7 +128,7 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 		}
 		seen, wrong := measure(t, w, c)
 		row, want := seen.rows[0], int64(2)
-		if collective.Pairs() {
+		if collective.HasPairBlocks() {
 			want = 1
 		}
 		if row.OutOfPlace.Wrong() != 1 || row.InPlace.Wrong() != want-1 {
@@ -207,7 +207,7 @@ func TestPointsRoundDown(t *testing.T) {
 	}
 	var got []string
 	for _, p := range c.points(3) {
-		got = append(got, strings.Join([]string{Collective(p.Collective).String(), p.opName(), FormatSize(p.Whole()), FormatSize(p.Count)}, " "))
+		got = append(got, strings.Join([]string{Collective(p.Collective).String(), p.opName(), FormatSize(p.TotalLen()), FormatSize(p.Count)}, " "))
 	}
 	var want []string
 	for _, c := range Collectives() {
@@ -215,7 +215,7 @@ func TestPointsRoundDown(t *testing.T) {
 		if schedule.Collective(c).Reduces() {
 			ops = []string{"sum", "max"}
 		}
-		if schedule.Collective(c).Blocks() {
+		if schedule.Collective(c).HasBlocks() {
 			sizes = []string{"0 0", "96 4"}
 		}
 		if c == Barrier {

@@ -66,7 +66,7 @@ func fewerNote(s Setup) string {
 func (t *Table) Title(c Collective) {
 	t.series = ""
 	t.printf("#\n# Collective test starting: %s\n", c)
-	if schedule.Collective(c).Pairs() {
+	if schedule.Collective(c).HasPairBlocks() {
 		t.note("It has no in-place form: it is measured again with separate buffers instead.")
 	}
 	t.printf("#\n")

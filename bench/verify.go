@@ -13,7 +13,7 @@ import (
 
 // checker makes the data of the next call on p.
 func (r *run) checker(p *point) *checker {
-	return newChecker(pattern{typ: p.typ, op: p.op, ranks: p.Ranks, seed: mix(r.config.Seed) + r.checks}, p.Whole()/p.Elem)
+	return newChecker(pattern{typ: p.typ, op: p.op, ranks: p.Ranks, seed: mix(r.config.Seed) + r.checks}, p.TotalLen()/p.Elem)
 }
 
 // check makes one call on fresh data, compares every element of the result and,
@@ -39,7 +39,7 @@ func (r *run) check(ctx context.Context, p *point, c *call) (finding, error) {
 	r.wrong += f.wrong
 	if f.wrong > 0 {
 		r.log.Error("wrong result", "rank", r.group.Rank(), "collective", p.Collective, "type", p.typeName(), "redop", p.opName(),
-			"size", p.Whole(), "in_place", c.inPlace, "wrong", f.wrong, "first", f.first)
+			"size", p.TotalLen(), "in_place", c.inPlace, "wrong", f.wrong, "first", f.first)
 	}
 	return r.addUp(ctx, f)
 }
@@ -47,13 +47,13 @@ func (r *run) check(ctx context.Context, p *point, c *call) (finding, error) {
 // compare looks at each chunk of rank's output and, unless it lies there, at its input,
 // which must not have changed.
 func (k *checker) compare(p *point, rank int, c *call) (f finding) {
-	for _, chunk := range p.Ends(rank) {
+	for _, chunk := range p.ResultChunks(rank) {
 		at, _ := p.Result(rank, chunk)
 		from := p.Origin(chunk)
 		off, _ := p.Source(from, chunk) // on all ranks, where contributions are added
 		got, first := c.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
 		if p.Collective.Reduces() {
-			f.add(k.reduced(got, first, p.Collective.Contributions(rank, p.Ranks)), "")
+			f.add(k.reduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
 		} else {
 			f.add(k.moved(got, from, first), fmt.Sprintf("of rank %d's input, ", from))
 		}

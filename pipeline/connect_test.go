@@ -23,57 +23,57 @@ type connector struct {
 	l           transport.Listener
 	rank, lanes int
 	addrs       *[]string                         // by rank
-	came        map[transport.Peer]transport.Conn // that are not needed yet
+	accepted    map[transport.Peer]transport.Conn // that are not needed yet
 	peers       []int                             // with whom it was asked to connect
 }
 
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	c.peers = append(c.peers, peers...)
 	all := map[int][]transport.Conn{}
-	var accepted error
+	var acceptErr error
 	var accepting sync.WaitGroup
 	accepting.Go(func() {
 		for _, peer := range peers {
-			for lane := 0; lane < c.lanes && peer < c.rank && accepted == nil; lane++ {
-				for p := (transport.Peer{Rank: peer, Lane: lane}); c.came[p] == nil && accepted == nil; {
+			for lane := 0; lane < c.lanes && peer < c.rank && acceptErr == nil; lane++ {
+				for p := (transport.Peer{Rank: peer, Lane: lane}); c.accepted[p] == nil && acceptErr == nil; {
 					var conn transport.Conn
-					if conn, accepted = c.l.Accept(ctx); accepted == nil {
-						c.came[conn.Peer()] = conn
+					if conn, acceptErr = c.l.Accept(ctx); acceptErr == nil {
+						c.accepted[conn.Peer()] = conn
 					}
 				}
 			}
 		}
 	})
-	var dialed error
+	var dialErr error
 	for _, peer := range peers {
-		for lane := 0; lane < c.lanes && peer > c.rank && dialed == nil; lane++ {
+		for lane := 0; lane < c.lanes && peer > c.rank && dialErr == nil; lane++ {
 			var conn transport.Conn
-			conn, dialed = c.tr.Dial(ctx, (*c.addrs)[peer], transport.Peer{Rank: peer, Lane: lane})
+			conn, dialErr = c.tr.Dial(ctx, (*c.addrs)[peer], transport.Peer{Rank: peer, Lane: lane})
 			all[peer] = append(all[peer], conn)
 		}
 	}
 	accepting.Wait()
 	for _, peer := range peers {
 		for lane := 0; lane < c.lanes && peer < c.rank; lane++ {
-			all[peer] = append(all[peer], c.came[transport.Peer{Rank: peer, Lane: lane}])
+			all[peer] = append(all[peer], c.accepted[transport.Peer{Rank: peer, Lane: lane}])
 		}
 	}
-	return all, errors.Join(accepted, dialed)
+	return all, errors.Join(acceptErr, dialErr)
 }
 
-// TestConnectsWhenNeeded: programs find their connections, whatever ran before, and each pair of
+// TestConnectsOnDemand: programs find their connections, whatever ran before, and each pair of
 // ranks has those that it needs and no others.
-func TestConnectsWhenNeeded(t *testing.T) {
+func TestConnectsOnDemand(t *testing.T) {
 	leak.Check(t)
 	const ranks, lanes = 8, 2
-	for _, short := range []int{0, ranks} { // without and with the way of short messages
-		r := newLooseRig(t, ranks, pipeline.Config{Ranks: short}, lanes, nil)
+	for _, worldSize := range []int{0, ranks} { // without and with the way of short messages
+		r := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: worldSize}, lanes, nil)
 		for _, step := range []struct {
 			plan  schedule.Plan
 			count int
 			want  int // peers of rank 0 by then
 		}{
-			{schedule.Ring(ranks), 1000, 2}, {schedule.Flat(ranks), 1, map[int]int{0: 7, ranks: 4}[short]}, {schedule.Chain(ranks), 50_000, map[int]int{0: 7, ranks: 4}[short]},
+			{schedule.Ring(ranks), 1000, 2}, {schedule.Flat(ranks), 1, map[int]int{0: 7, ranks: 4}[worldSize]}, {schedule.Chain(ranks), 50_000, map[int]int{0: 7, ranks: 4}[worldSize]},
 			{schedule.Exchange(ranks), 100_000, 7}, {schedule.Flat(ranks), 5000, 7}, {schedule.Ring(ranks), 100_000, 7},
 		} {
 			src := sources(ranks, step.count)
@@ -94,23 +94,23 @@ func TestConnectsWhenNeeded(t *testing.T) {
 // when it is told to.
 func TestConnectIsAborted(t *testing.T) {
 	leak.Check(t)
-	over := errors.New("on purpose")
+	cause := errors.New("on purpose")
 	for _, abort := range []bool{true, false} {
-		r := newLooseRig(t, 3, pipeline.Config{}, 1, nil)
+		r := newUnconnectedGroup(t, 3, pipeline.Config{}, 1, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
 			for r.runners[1].WaitingFor() != 2 {
 				runtime.Gosched()
 			}
 			if abort {
-				r.runners[1].Abort(over)
+				r.runners[1].Abort(cause)
 			} else {
 				cancel()
 			}
 		}()
 		err := r.runners[1].Connect(ctx, []int{2})
 		cancel()
-		assert.ErrorIs(t, err, map[bool]error{true: over, false: context.Canceled}[abort])
+		assert.ErrorIs(t, err, map[bool]error{true: cause, false: context.Canceled}[abort])
 		assert.Equal(t, -1, r.runners[1].WaitingFor())
 	}
 }

@@ -21,24 +21,26 @@ import (
 // reaches them and else pass through the host; or it runs on the host, where each part of a buffer is copied once. All give the same result,
 // and peers cannot tell.
 type devices struct {
-	r      *Runner
-	sites  map[siteKey]*site // nil where there cannot be one
-	copies map[reduce.Device]*copies
-	last   *staging.Queue // which has the last steps of a job
-	told   bool           // a job has returned an error
-	unseen error          // of the last steps, when there was no job left to report it
+	r         *Runner
+	executors map[executorKey]*executor // nil where there cannot be one
+	queues    map[reduce.Device]*deviceQueues
+	pending   *staging.Queue // which has the last steps of a job
+	reported  bool           // a job has returned an error
+	asyncErr  error          // of the last steps, when there was no job left to report it
 }
 
-// siteKey names the site of a device.
-type siteKey struct {
+// executorKey names the site of a device.
+type executorKey struct {
 	device reduce.Device
-	route  Route
+	path   GPUPath
 }
 
-// copies are a device's queues: of copies from and to its buffers, and of work that stays on devices, which no stage counts.
-type copies struct{ out, in, stay *staging.Queue }
+// deviceQueues are a device's queues: of copies from and to its buffers, and of work that stays on devices, which no stage counts.
+type deviceQueues struct{ out, in, intranode *staging.Queue }
 
-func (c *copies) stop() error { return errors.Join(c.out.Stop(), c.in.Stop(), c.stay.Stop()) }
+func (c *deviceQueues) stop() error {
+	return errors.Join(c.out.Stop(), c.in.Stop(), c.intranode.Stop())
+}
 
 // DeviceOf is the device on which j's buffers are, which are on no other, and what is added there goes to.
 func (d *devices) DeviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
@@ -48,19 +50,19 @@ func (d *devices) DeviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
 			on = b.Memory().Device()
 		}
 	}
-	dev, err := deviceOf(on)
+	dev, err := asReduceDevice(on)
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := d.copiesOf(dev)
+	c, err := d.queuesFor(dev)
 	if err != nil {
 		return nil, nil, err
 	}
-	return dev, c.stay, nil
+	return dev, c.intranode, nil
 }
 
-// deviceOf is what a device of memory can do.
-func deviceOf(on mem.Device) (reduce.Device, error) {
+// asReduceDevice is what a device of memory can do.
+func asReduceDevice(on mem.Device) (reduce.Device, error) {
 	dev, ok := on.(reduce.Device)
 	if !ok {
 		return nil, fmt.Errorf("%w: %v cannot copy its memory", transport.ErrNotSupported, on)
@@ -68,46 +70,46 @@ func deviceOf(on mem.Device) (reduce.Device, error) {
 	return dev, nil
 }
 
-func (d *devices) copiesOf(dev reduce.Device) (c *copies, err error) {
-	if c = d.copies[dev]; c != nil {
+func (d *devices) queuesFor(dev reduce.Device) (c *deviceQueues, err error) {
+	if c = d.queues[dev]; c != nil {
 		return c, nil
 	}
-	c = &copies{}
-	if c.out, err = staging.NewQueue(dev, d.r.meter, trace.Copying, false); err != nil {
+	c = &deviceQueues{}
+	if c.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
 		return nil, err
 	}
-	if c.in, err = staging.NewQueue(dev, d.r.meter, trace.Copying, true); err != nil {
+	if c.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
 		return nil, errors.Join(err, c.stop())
 	}
-	if c.stay, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
+	if c.intranode, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
 		return nil, errors.Join(err, c.stop())
 	}
-	d.copies[dev] = c
+	d.queues[dev] = c
 	return c, nil
 }
 
 // run runs a job whose buffers are on a device when they may be used.
 func (d *devices) run(ctx context.Context, j *Job) error {
-	if err := d.awaitEvent(ctx, j); err != nil {
+	if err := d.waitEvent(ctx, j); err != nil {
 		return err
 	}
-	if s := j.Short; s != nil && (d.r.eager != nil && d.r.eager.takes(j) || j.Program.Direct() && !j.Program.Mixed() && j.Published <= intranode.BesideRoom) {
+	if s := j.Eager; s != nil && (d.r.eager != nil && d.r.eager.accepts(j) || j.Program.UsesSharedMemory() && !j.Program.Mixed() && j.MaxSourceLen <= intranode.EagerBufferSize) {
 		return d.runOnHost(ctx, j)
 	}
 	return d.r.run(ctx, j)
 }
 
-// awaitEvent waits until j's buffers may be used.
-func (d *devices) awaitEvent(ctx context.Context, j *Job) error {
-	if j.After == nil {
+// waitEvent waits until j's buffers may be used.
+func (d *devices) waitEvent(ctx context.Context, j *Job) error {
+	if j.WaitEvent == nil {
 		return nil
 	}
-	d.r.stop.Await(j.Rank()) // for work of its program's
-	defer d.r.stop.Await(-1)
+	d.r.control.SetWaitingFor(j.Rank()) // for work of its program's
+	defer d.r.control.SetWaitingFor(-1)
 	dev, _, err := d.DeviceOf(j)
-	for start, passed := time.Now(), false; err == nil && !passed; {
-		if passed, err = dev.QueryEvent(j.After); err == nil && !passed {
-			err = d.r.stop.Err(ctx)
+	for start, done := time.Now(), false; err == nil && !done; {
+		if done, err = dev.QueryEvent(j.WaitEvent); err == nil && !done {
+			err = d.r.control.Err(ctx)
 		}
 		if time.Since(start) > transport.LookFor {
 			time.Sleep(transport.LookFor / 10)
@@ -127,59 +129,59 @@ func (d *devices) runOnHost(ctx context.Context, j *Job) error {
 	if err != nil {
 		return err
 	}
-	c, err := d.copiesOf(dev)
+	c, err := d.queuesFor(dev)
 	if err != nil {
 		return err
 	}
-	k, err := d.r.standIn.For(j, dev)
+	k, err := d.r.staging.Stage(j, dev)
 	if err == nil {
 		err = staging.CopyIn(c.out, j, k)
 	}
 	if err == nil {
-		err = c.out.Settle(ctx, &d.r.stop)
+		err = c.out.Sync(ctx, &d.r.control)
 	}
 	if err == nil {
 		err = d.r.run(ctx, k)
 	}
 	if err == nil {
-		d.last = c.in
+		d.pending = c.in
 		err = staging.CopyOut(c.in, j, k)
 	}
-	return d.end(ctx, j, err)
+	return d.finish(ctx, j, err)
 }
 
-// end waits for the last steps of a job, if somebody has to. A meter waits, to see their end.
-func (d *devices) end(ctx context.Context, j *Job, err error) error {
-	if err != nil || j.Then != nil && d.r.meter == nil && !d.r.node.OnDevices() { // else others read the result next
-		d.told = err != nil
+// finish waits for the last steps of a job, if somebody has to. A meter waits, to see their end.
+func (d *devices) finish(ctx context.Context, j *Job, err error) error {
+	if err != nil || j.DoneEvent != nil && d.r.tracer == nil && !d.r.node.OnDevices() { // else others read the result next
+		d.reported = err != nil
 		return err
 	}
-	return d.settle(ctx)
+	return d.sync(ctx)
 }
 
-// settle waits for what the last job has left to a device.
-func (d *devices) settle(ctx context.Context) error {
-	if d.last == nil {
+// sync waits for what the last job has left to a device.
+func (d *devices) sync(ctx context.Context) error {
+	if d.pending == nil {
 		return nil
 	}
-	err := d.last.Settle(ctx, &d.r.stop)
+	err := d.pending.Sync(ctx, &d.r.control)
 	if err == nil {
-		d.last = nil
+		d.pending = nil
 	}
-	d.told = err != nil
+	d.reported = err != nil
 	return err
 }
 
-// record has the event come to pass that j's caller waits for.
-func (d *devices) record(j *Job) error {
+// recordDone has the event come to pass that j's caller waits for.
+func (d *devices) recordDone(j *Job) error {
 	_, q, err := d.DeviceOf(j)
-	if d.last != nil {
-		q = d.last
+	if d.pending != nil {
+		q = d.pending
 	}
 	if err != nil {
 		return err
 	}
-	return q.Record(j.Then)
+	return q.Record(j.DoneEvent)
 }
 
 // runFlowAtSite runs a flow near its job's device or, where that cannot be, on the host.
@@ -188,17 +190,17 @@ func (d *devices) runFlowAtSite(ctx context.Context, j *Job, p *program.Program,
 	if err != nil {
 		return err
 	}
-	if j.Source.IsOn() && j.Result.IsOn() && adds(j) {
-		if s := d.near(dev); s != nil {
+	if j.Source.OnDeviceOrNil() && j.Result.OnDeviceOrNil() && deviceCanReduce(j) {
+		if s := d.deviceExecutor(dev); s != nil {
 			err := d.r.loop.runAt(ctx, j, p, f, s)
-			if errors.Is(err, errNoRoom) {
-				d.passesHost(s, err)
+			if errors.Is(err, errNoDeviceMemory) {
+				d.logFallback(s, err)
 			} else {
 				if err == nil { // others are to see what the network has written to the caller's buffers
-					d.last = s.work
-					err = s.work.Flush(staging.None)
+					d.pending = s.work
+					err = s.work.Flush(staging.NoID)
 				}
-				return d.end(ctx, j, err)
+				return d.finish(ctx, j, err)
 			}
 		}
 	}
@@ -208,86 +210,86 @@ func (d *devices) runFlowAtSite(ctx context.Context, j *Job, p *program.Program,
 	case j.Wire != nil: // which the host's processor converts
 		return d.runOnHost(ctx, j)
 	}
-	s, err := d.hosted(dev)
+	s, err := d.hostExecutor(dev)
 	if err != nil {
 		return err
 	}
-	d.last = s.in
-	return d.end(ctx, j, d.r.loop.runAt(ctx, j, p, f, s))
+	d.pending = s.in
+	return d.finish(ctx, j, d.r.loop.runAt(ctx, j, p, f, s))
 }
 
-// adds says that devices can do what j does to elements.
-func adds(j *Job) bool {
+// deviceCanReduce says that devices can do what j does to elements.
+func deviceCanReduce(j *Job) bool {
 	if j.Wire != nil && j.Wire.To == reduce.Int128 {
 		return false
 	}
-	return j.Fold == nil || slices.Contains(reduce.Ops(), j.Fold.Op().Base())
+	return j.Reducer == nil || slices.Contains(reduce.Ops(), j.Reducer.Op().Base())
 }
 
-// passesHost says once that messages do, because of err.
-func (d *devices) passesHost(s *site, err error) {
-	if !s.told {
-		s.told = true
-		d.r.cfg.Log.Info("messages from and to a device pass through the host", "device", s.near, "because", err)
+// logFallback says once that messages do, because of err.
+func (d *devices) logFallback(s *executor, err error) {
+	if !s.loggedFallback {
+		s.loggedFallback = true
+		d.r.cfg.Logger.Info("messages from and to a device pass through the host", "device", s.device, "because", err)
 	}
 }
 
-// near is the site of flows on a device, made at first; nil where they run on the host.
-func (d *devices) near(dev reduce.Device) (s *site) {
-	if d.r.cfg.Route == Direct && d.r.tr.Caps().Takes(mem.OnDevice) {
-		s = d.nearBy(siteKey{dev, Direct})
+// deviceExecutor is the site of flows on a device, made at first; nil where they run on the host.
+func (d *devices) deviceExecutor(dev reduce.Device) (s *executor) {
+	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Takes(mem.OnDevice) {
+		s = d.executorFor(executorKey{dev, GPUDirectRDMA})
 	}
-	if s == nil && (d.r.cfg.Route == Staged || d.r.cfg.Route == Direct && d.r.node.OnDevices()) {
-		s = d.nearBy(siteKey{dev, Staged})
+	if s == nil && (d.r.cfg.GPUPath == HostStaging || d.r.cfg.GPUPath == GPUDirectRDMA && d.r.node.OnDevices()) {
+		s = d.executorFor(executorKey{dev, HostStaging})
 	}
 	return s
 }
 
-func (d *devices) nearBy(k siteKey) *site {
-	s, tried := d.sites[k]
+func (d *devices) executorFor(k executorKey) *executor {
+	s, tried := d.executors[k]
 	if tried {
 		return s
 	}
-	reached := k.route == Direct
-	s = &site{near: k.device, bounces: map[*channel]*staging.Slots{}, room: d.r.host.room}
-	s.slots.From = staging.FromDevice(d.r.tr, k.device, reached)
-	if s.newBounce = s.slots.From; !reached {
-		s.newBounce = staging.Locked(staging.FromPool(d.r.tr, d.r.pool), k.device)
+	gpuDirect := k.path == GPUDirectRDMA
+	s = &executor{device: k.device, bounces: map[*channel]*staging.Slots{}, capacity: d.r.host.capacity}
+	s.slots.Alloc = staging.DeviceAllocator(d.r.tr, k.device, gpuDirect)
+	if s.allocBounce = s.slots.Alloc; !gpuDirect {
+		s.allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), k.device)
 	}
-	err := s.openQueues(k.device, d.r.meter)
-	if err == nil && reached { // which the transport may still refuse
-		err = s.slots.Cut(d.r.cfg.SubChunk, 1)
+	err := s.openQueues(k.device, d.r.tracer)
+	if err == nil && gpuDirect { // which the transport may still refuse
+		err = s.slots.Reset(d.r.cfg.SubChunk, 1)
 	}
 	if err != nil {
-		d.passesHost(s, err)
+		d.logFallback(s, err)
 		_ = s.close() // it is of no more use
 		s = nil
 	}
-	d.sites[k] = s
+	d.executors[k] = s
 	return s
 }
 
-// hosted is the site of flows on the host whose buffers are on a device.
-func (d *devices) hosted(dev reduce.Device) (*site, error) {
-	k := siteKey{dev, Hosted}
-	if s := d.sites[k]; s != nil {
+// hostExecutor is the site of flows on the host whose buffers are on a device.
+func (d *devices) hostExecutor(dev reduce.Device) (*executor, error) {
+	k := executorKey{dev, HostReduction}
+	if s := d.executors[k]; s != nil {
 		return s, nil
 	}
-	c, err := d.copiesOf(dev)
+	c, err := d.queuesFor(dev)
 	if err != nil {
 		return nil, err
 	}
-	s := newSite(d.r.tr, d.r.pool, d.r.meter)
-	s.hosted, s.room, s.out, s.in, s.bounces = true, maxStaged, c.out, c.in, d.r.host.bounces
-	s.slots.From = staging.Locked(staging.FromHeap(d.r.tr), dev)
+	s := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
+	s.hostReduction, s.capacity, s.out, s.in, s.bounces = true, maxStagingBytes, c.out, c.in, d.r.host.bounces
+	s.slots.Alloc = staging.PinnedAllocator(staging.HeapAllocator(d.r.tr), dev)
 	s.queues = []*staging.Queue{s.work, s.in, s.out}
-	d.sites[k] = s
+	d.executors[k] = s
 	return s, nil
 }
 
 // Prepare makes all that j's messages need to run on the device's memory.
 func (d *devices) Prepare(j *Job, dev reduce.Device) error {
-	if !adds(j) {
+	if !deviceCanReduce(j) {
 		return errors.ErrUnsupported
 	}
 	p := j.Program
@@ -299,9 +301,9 @@ func (d *devices) Prepare(j *Job, dev reduce.Device) error {
 		if f == nil {
 			continue
 		}
-		s := d.near(dev)
-		if s == nil && d.r.cfg.Route == Direct {
-			s = d.nearBy(siteKey{dev, Staged})
+		s := d.deviceExecutor(dev)
+		if s == nil && d.r.cfg.GPUPath == GPUDirectRDMA {
+			s = d.executorFor(executorKey{dev, HostStaging})
 		}
 		if s == nil {
 			return errors.ErrUnsupported
@@ -315,28 +317,28 @@ func (d *devices) Prepare(j *Job, dev reduce.Device) error {
 
 // drain ends what is posted, and keeps an error that nobody has seen.
 func (d *devices) drain() {
-	for d.last != nil && d.last.Busy() && d.unseen == nil && !d.told {
-		_, d.unseen = d.last.Look(nil)
+	for d.pending != nil && d.pending.Busy() && d.asyncErr == nil && !d.reported {
+		_, d.asyncErr = d.pending.Poll(nil)
 		runtime.Gosched()
 	}
-	for _, s := range d.sites {
+	for _, s := range d.executors {
 		if s != nil {
 			_ = s.stop() // the transport has closed, and reported why
 		}
 	}
-	for _, c := range d.copies {
+	for _, c := range d.queues {
 		_ = c.stop()
 	}
 }
 
 func (d *devices) close() error {
-	errs := []error{d.unseen}
-	for _, s := range d.sites {
+	errs := []error{d.asyncErr}
+	for _, s := range d.executors {
 		if s != nil {
 			errs = append(errs, s.close())
 		}
 	}
-	for _, c := range d.copies {
+	for _, c := range d.queues {
 		errs = append(errs, c.stop())
 	}
 	return errors.Join(errs...)

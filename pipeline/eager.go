@@ -12,53 +12,53 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// eagerFlat is the longest contribution in bytes that ranks send straight to all who want it when that takes more messages than passing
+// maxFlatEager is the longest contribution in bytes that ranks send straight to all who want it when that takes more messages than passing
 // contributions on.
-const eagerFlat = 16 << 10
+const maxFlatEager = 16 << 10
 
 // eager runs flat programs of short messages: contributions travel with fingerprints in the same messages, and every rank computes its
 // result from them. It does what the loop does with the same program, in half the messages and without windows; docs/adr says what that
 // saves. Where ranks are many, relay passes the contributions on.
 type eager struct {
-	tr    transport.Transport
-	links *links
-	stop  *job.Stop
-	meter *trace.Meter
-	from  staging.Source
-	job   *job.Job
-	out   staging.Block
-	in    map[int]*incoming // by rank
-	relay relay
-	due   []*incoming // messages that this run waits for, by ticket
-	left  int         // requests that have not completed
-	comps [maxReaped]transport.Completion
+	tr          transport.Transport
+	connections *connections
+	control     *job.Control
+	tracer      *trace.Tracer
+	alloc       staging.Allocator
+	job         *job.Job
+	out         staging.Block
+	in          map[int]*eagerRecv // by rank
+	bruck       bruck
+	recvs       []*eagerRecv // messages that this run waits for, by ticket
+	pending     int          // requests that have not completed
+	completions [pollBatch]transport.Completion
 }
 
-// incoming is the message of one rank.
-type incoming struct {
+// eagerRecv is the message of one rank.
+type eagerRecv struct {
 	rank  int
 	block staging.Block
-	came  bool
+	done  bool
 	want  int // bytes
 }
 
-// takes says that e runs j. Where ranks disagree about the root they would not hear of it, since the next message would be shorter than
+// accepts says that e runs j. Where ranks disagree about the root they would not hear of it, since the next message would be shorter than
 // what is due: there fingerprints travel alone.
-func (e *eager) takes(j *job.Job) bool {
-	return j.Program.Flat && !j.Layout.Collective.Rooted() && j.Layout.Ranks > 1 && j.Short != nil && (j.Published <= eagerFlat && j.Layout.Ranks <= program.MeshLimit || passesOn(j))
+func (e *eager) accepts(j *job.Job) bool {
+	return j.Program.Flat && !j.Layout.Collective.Rooted() && j.Layout.Ranks > 1 && j.Eager != nil && (j.MaxSourceLen <= maxFlatEager && j.Layout.Ranks <= program.MaxMeshRanks || usesBruck(j))
 }
 
-// passesOn says that contributions are passed on rather than sent to all who want them.
-func passesOn(j *job.Job) bool {
-	return program.PassesOn(j.Layout.Collective, j.Layout.Ranks, j.Published, j.Layout.Blocks != nil)
+// usesBruck says that contributions are passed on rather than sent to all who want them.
+func usesBruck(j *job.Job) bool {
+	return program.UsesBruck(j.Layout.Collective, j.Layout.Ranks, j.MaxSourceLen, j.Layout.BlockEnds != nil)
 }
 
 // peers are the ranks with whom j's messages are exchanged.
 func (e *eager) peers(j *job.Job) ([]int, error) {
-	if passesOn(j) {
-		return e.relay.plan(j)
+	if usesBruck(j) {
+		return e.bruck.plan(j)
 	}
-	peers := slices.Concat(j.Short.From, j.Short.To)
+	peers := slices.Concat(j.Eager.From, j.Eager.To)
 	slices.Sort(peers)
 	return slices.Compact(peers), nil
 }
@@ -66,7 +66,7 @@ func (e *eager) peers(j *job.Job) ([]int, error) {
 // reserve makes the buffers for messages of peers.
 func (e *eager) reserve(peers []int) (err error) {
 	if e.out.Region == nil {
-		if e.out, err = e.from(job.StampSize + program.EagerRoom); err != nil {
+		if e.out, err = e.alloc(job.FingerprintSize + program.MaxEagerPayload); err != nil {
 			return err
 		}
 	}
@@ -74,8 +74,8 @@ func (e *eager) reserve(peers []int) (err error) {
 		if e.in[rank] != nil {
 			continue
 		}
-		in := &incoming{rank: rank}
-		if in.block, err = e.from(job.StampSize + program.EagerRoom); err != nil {
+		in := &eagerRecv{rank: rank}
+		if in.block, err = e.alloc(job.FingerprintSize + program.MaxEagerPayload); err != nil {
 			return err
 		}
 		e.in[rank] = in
@@ -84,7 +84,7 @@ func (e *eager) reserve(peers []int) (err error) {
 }
 
 func (e *eager) close() error {
-	errs := []error{e.out.Close(), e.relay.close()}
+	errs := []error{e.out.Close(), e.bruck.close()}
 	for _, in := range e.in {
 		errs = append(errs, in.block.Close())
 	}
@@ -94,35 +94,35 @@ func (e *eager) close() error {
 // run executes j. The peers are connected.
 func (e *eager) run(ctx context.Context, j *job.Job) error {
 	e.job = j
-	own := j.Own()
-	if passesOn(j) {
-		return e.relay.run(ctx, e, own)
+	own := j.SourceBytes()
+	if usesBruck(j) {
+		return e.bruck.run(ctx, e, own)
 	}
-	if err := e.reserve(j.Short.From); err != nil {
+	if err := e.reserve(j.Eager.From); err != nil {
 		return err
 	}
 	message := e.out.Bytes()
-	copy(message, j.Stamp[:])
-	e.meter.Begin(trace.Copying, 0, len(own))
-	copy(message[job.StampSize:], own)
-	e.meter.End(trace.Copying, 0)
-	for _, rank := range j.Short.From {
-		if err := e.receive(e.in[rank], j.Layout.SourceLen(rank)); err != nil {
+	copy(message, j.Fingerprint[:])
+	e.tracer.Begin(trace.Copying, 0, len(own))
+	copy(message[job.FingerprintSize:], own)
+	e.tracer.End(trace.Copying, 0)
+	for _, rank := range j.Eager.From {
+		if err := e.postRecv(e.in[rank], j.Layout.SourceLen(rank)); err != nil {
 			return err
 		}
 	}
-	for _, rank := range j.Short.To {
-		if err := e.send(rank, &e.out, len(own)); err != nil {
+	for _, rank := range j.Eager.To {
+		if err := e.postSend(rank, &e.out, len(own)); err != nil {
 			return err
 		}
 	}
 	if err := e.wait(ctx); err != nil {
 		return err
 	}
-	for _, rank := range j.Short.From {
-		j.Short.Published[rank] = e.in[rank].block.Bytes()[job.StampSize:]
+	for _, rank := range j.Eager.From {
+		j.Eager.Inputs[rank] = e.in[rank].block.Bytes()[job.FingerprintSize:]
 	}
-	j.Short.Published[j.Rank()] = own
-	j.Compute()
+	j.Eager.Inputs[j.Rank()] = own
+	j.ComputeEager()
 	return nil
 }

@@ -16,12 +16,12 @@ import (
 // one, it may tell Runner.Await so.
 type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
-// links are the connections to the peers of all programs that have run.
-type links struct {
-	connect Connector
-	opening atomic.Pointer[context.CancelCauseFunc] // ends the Connector's work; nil when it has none
-	out, in map[int]*channel                        // by peer
-	stamps  stamps
+// connections are the connections to the peers of all programs that have run.
+type connections struct {
+	connect       Connector
+	cancelConnect atomic.Pointer[context.CancelCauseFunc] // ends the Connector's work; nil when it has none
+	out, in       map[int]*channel                        // by peer
+	fingerprints  fingerprints
 }
 
 // channelsOf appends the channels of routes to list.
@@ -33,7 +33,7 @@ func channelsOf(list []*channel, all map[int]*channel, routes []program.Route) [
 }
 
 // open has connect connect with those of peers that are not connected yet, until stop is raised, and returns them.
-func (k *links) open(ctx context.Context, stop *job.Stop, peers []int, connect Connector) (missing []int, err error) {
+func (k *connections) open(ctx context.Context, control *job.Control, peers []int, connect Connector) (missing []int, err error) {
 	for _, peer := range peers {
 		if k.in[peer] == nil {
 			missing = append(missing, peer)
@@ -44,16 +44,16 @@ func (k *links) open(ctx context.Context, stop *job.Stop, peers []int, connect C
 	}
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	k.opening.Store(&cancel)
-	defer k.opening.Store(nil)
-	if err := stop.Raised(); err != nil { // which has not seen cancel
+	k.cancelConnect.Store(&cancel)
+	defer k.cancelConnect.Store(nil)
+	if err := control.Aborted(); err != nil { // which has not seen cancel
 		return nil, err
 	}
-	stop.Await(missing[0])
-	defer stop.Await(-1)
+	control.SetWaitingFor(missing[0])
+	defer control.SetWaitingFor(-1)
 	conns, err := connect(opening, missing)
 	if err != nil {
-		if cause := stop.Raised(); cause != nil {
+		if cause := control.Aborted(); cause != nil {
 			return nil, cause
 		}
 		return nil, err
@@ -63,28 +63,28 @@ func (k *links) open(ctx context.Context, stop *job.Stop, peers []int, connect C
 		if len(lanes) == 0 {
 			return nil, fmt.Errorf("pipeline: the program needs rank %d, which is not connected", peer)
 		}
-		stamp, err := k.stamps.add(peer, len(lanes))
+		first, err := k.fingerprints.add(peer, len(lanes))
 		if err != nil {
 			return nil, err
 		}
-		k.out[peer] = &channel{peer: peer, conns: lanes, stamp: stamp}
-		k.in[peer] = &channel{peer: peer, conns: lanes, stamp: stamp + 1}
+		k.out[peer] = &channel{peer: peer, conns: lanes, fingerprint: first}
+		k.in[peer] = &channel{peer: peer, conns: lanes, fingerprint: first + 1}
 	}
 	return missing, nil
 }
 
 // cancel ends the Connector's work because of err.
-func (k *links) cancel(err error) {
-	if cancel := k.opening.Load(); cancel != nil {
+func (k *connections) cancel(err error) {
+	if cancel := k.cancelConnect.Load(); cancel != nil {
 		(*cancel)(err)
 	}
 }
 
-func (k *links) close() error {
+func (k *connections) close() error {
 	var errs []error
-	for i := range k.stamps.pages {
-		errs = append(errs, k.stamps.pages[i].Close())
+	for i := range k.fingerprints.pages {
+		errs = append(errs, k.fingerprints.pages[i].Close())
 	}
-	k.stamps.pages = nil
+	k.fingerprints.pages = nil
 	return errors.Join(errs...)
 }

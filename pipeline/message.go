@@ -10,31 +10,31 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// receive posts a message with n bytes of payload.
-func (e *eager) receive(in *incoming, n int) error {
-	in.came, in.want = false, job.StampSize+n
-	e.due = append(e.due, in)
-	e.left++
-	e.meter.Begin(trace.Receiving, uint64(in.rank), n)
-	return e.links.in[in.rank].conns[0].PostRecv(transport.Request{Region: in.block.Region, Len: in.want, ID: uint64(len(e.due)-1)<<1 | 1})
+// postRecv posts a message with n bytes of payload.
+func (e *eager) postRecv(in *eagerRecv, n int) error {
+	in.done, in.want = false, job.FingerprintSize+n
+	e.recvs = append(e.recvs, in)
+	e.pending++
+	e.tracer.Begin(trace.Receiving, uint64(in.rank), n)
+	return e.connections.in[in.rank].conns[0].PostRecv(transport.Request{Region: in.block.Region, Len: in.want, ID: uint64(len(e.recvs)-1)<<1 | 1})
 }
 
-// send posts a message with n bytes of payload to a rank, on the same connection: what one way carries acknowledges what came the other.
-func (e *eager) send(rank int, message *staging.Block, n int) error {
-	e.left++
-	e.meter.Begin(trace.Sending, uint64(rank), n)
-	return e.links.in[rank].conns[0].PostSend(transport.Request{Region: message.Region, Len: job.StampSize + n, Seq: e.job.Seq, Tag: eagerTag, ID: uint64(rank) << 1})
+// postSend posts a message with n bytes of payload to a rank, on the same connection: what one way carries acknowledges what came the other.
+func (e *eager) postSend(rank int, message *staging.Block, n int) error {
+	e.pending++
+	e.tracer.Begin(trace.Sending, uint64(rank), n)
+	return e.connections.in[rank].conns[0].PostSend(transport.Request{Region: message.Region, Len: job.FingerprintSize + n, Seq: e.job.Seq, Tag: eagerTag, ID: uint64(rank) << 1})
 }
 
 // wait polls until every message has come and gone.
 func (e *eager) wait(ctx context.Context) error {
-	for idle := 0; e.left > 0; {
-		n, err := e.tr.Poll(e.comps[:])
+	for idle := 0; e.pending > 0; {
+		n, err := e.tr.Poll(e.completions[:])
 		if err != nil {
 			return err
 		}
-		for i := range e.comps[:n] {
-			if err := e.reap(&e.comps[i]); err != nil {
+		for i := range e.completions[:n] {
+			if err := e.complete(&e.completions[i]); err != nil {
 				return err
 			}
 		}
@@ -45,51 +45,51 @@ func (e *eager) wait(ctx context.Context) error {
 		if idle++; idle < 2 {
 			continue
 		}
-		if err := e.stop.Err(ctx); err != nil {
+		if err := e.control.Err(ctx); err != nil {
 			return err
 		}
-		e.stop.Await(e.missing())
+		e.control.SetWaitingFor(e.blockedOn())
 		if err := e.tr.Wait(ctx); err != nil {
-			return e.stop.Because(ctx, err)
+			return e.control.CauseOr(ctx, err)
 		}
 		idle = 0
 	}
-	e.due = e.due[:0]
-	e.stop.Await(-1)
+	e.recvs = e.recvs[:0]
+	e.control.SetWaitingFor(-1)
 	return nil
 }
 
-// reap takes account of a completion.
-func (e *eager) reap(c *transport.Completion) error {
+// complete takes account of a completion.
+func (e *eager) complete(c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
 	}
-	e.left--
+	e.pending--
 	if c.ID&1 == 0 {
-		e.meter.End(trace.Sending, c.ID>>1)
+		e.tracer.End(trace.Sending, c.ID>>1)
 		return nil
 	}
-	in := e.due[c.ID>>1]
-	e.meter.End(trace.Receiving, uint64(in.rank))
-	in.came = true
-	if c.Tag != eagerTag && c.Tag != stampTag || c.N < job.StampSize {
-		return unexpected(e.tr, c, fmt.Sprintf("the one message of operation %d", e.job.Seq))
+	in := e.recvs[c.ID>>1]
+	e.tracer.End(trace.Receiving, uint64(in.rank))
+	in.done = true
+	if c.Tag != eagerTag && c.Tag != fingerprintTag || c.N < job.FingerprintSize {
+		return unexpectedMessage(e.tr, c, fmt.Sprintf("the one message of operation %d", e.job.Seq))
 	}
 	if e.job.Check != nil {
-		if err := e.job.Check(in.rank, e.job.Stamp[:], in.block.Bytes()[:job.StampSize]); err != nil {
+		if err := e.job.Check(in.rank, e.job.Fingerprint[:], in.block.Bytes()[:job.FingerprintSize]); err != nil {
 			return err
 		}
 	}
 	if c.Seq != e.job.Seq || c.N != in.want || c.Tag != eagerTag {
-		return unexpected(e.tr, c, fmt.Sprintf("%d bytes of operation %d", in.want, e.job.Seq))
+		return unexpectedMessage(e.tr, c, fmt.Sprintf("%d bytes of operation %d", in.want, e.job.Seq))
 	}
 	return nil
 }
 
-// missing is a rank whose message has not come, or -1.
-func (e *eager) missing() int {
-	for _, in := range e.due {
-		if !in.came {
+// blockedOn is a rank whose message has not come, or -1.
+func (e *eager) blockedOn() int {
+	for _, in := range e.recvs {
+		if !in.done {
 			return in.rank
 		}
 	}

@@ -26,24 +26,24 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// rig is a group of ranks in this process, without the public face.
-type rig struct {
-	t          *testing.T
-	trs        []transport.Transport
-	runners    []*pipeline.Runner
-	pools      []*mem.Pool
-	connectors []*connector
-	loose      bool // buffers are not registered
+// testGroup is a group of ranks in this process, without the public face.
+type testGroup struct {
+	t            *testing.T
+	trs          []transport.Transport
+	runners      []*pipeline.Runner
+	pools        []*mem.Pool
+	connectors   []*connector
+	unregistered bool // buffers are not registered
 }
 
-// newRig connects the ranks of the plan with lanes connections each.
-func newRig(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *rig {
+// newTestGroup connects the ranks of the plan with lanes connections each.
+func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
 	t.Helper()
-	r := newLooseRig(t, plan.Ranks, cfg, lanes, wrap)
+	r := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
 	var all sync.WaitGroup
 	for rank := range plan.Ranks {
 		all.Go(func() {
-			p, err := program.Compile(plan.Rule(), rank)
+			p, err := program.Compile(plan.Schedule(), rank)
 			if assert.NoError(t, err) {
 				assert.NoError(t, r.runners[rank].Connect(t.Context(), p.Peers))
 			}
@@ -53,11 +53,11 @@ func newRig(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wr
 	return r
 }
 
-// newLooseRig makes ranks that are not connected yet.
-func newLooseRig(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *rig {
+// newUnconnectedGroup makes ranks that are not connected yet.
+func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
 	t.Helper()
 	n := inproc.NewNetwork(inproc.Config{})
-	r := &rig{t: t}
+	r := &testGroup{t: t}
 	var addrs []string
 	for rank := range ranks {
 		tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, Ranks: ranks})
@@ -69,7 +69,7 @@ func newLooseRig(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap f
 		require.NoError(t, err)
 		addrs = append(addrs, l.Addr())
 		r.trs, r.pools = append(r.trs, tr), append(r.pools, mem.NewPool(mem.PoolConfig{}))
-		c := &connector{tr: tr, l: l, rank: rank, lanes: lanes, addrs: &addrs, came: map[transport.Peer]transport.Conn{}}
+		c := &connector{tr: tr, l: l, rank: rank, lanes: lanes, addrs: &addrs, accepted: map[transport.Peer]transport.Conn{}}
 		r.connectors = append(r.connectors, c)
 		cfg.Rank = rank
 		run, err := pipeline.New(tr, c.connect, nil, r.pools[rank], cfg)
@@ -89,7 +89,7 @@ func newLooseRig(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap f
 
 // run executes one float32 collective on all ranks; src[r] and dst[r] are rank
 // r's buffers.
-func (r *rig) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32, inPlace bool) []error {
+func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32, inPlace bool) []error {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), 20*time.Second)
 	defer cancel()
@@ -97,7 +97,7 @@ func (r *rig) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]floa
 	var wg sync.WaitGroup
 	for rank := range plan.Ranks {
 		wg.Go(func() {
-			p, err1 := program.Compile(plan.Rule(), rank)
+			p, err1 := program.Compile(plan.Schedule(), rank)
 			fold, err2 := op.Reducer(reduce.Float32)
 			if err := errors.Join(err1, err2); err != nil {
 				errs[rank] = err
@@ -121,16 +121,16 @@ func (r *rig) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]floa
 
 // newJob is a collective on float32 numbers.
 func newJob(p *program.Program, fold *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
-	j := &pipeline.Job{Program: p, Layout: p.Rule.Layout(4, count), Seq: 1, Fold: fold, Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst}}
-	if !p.Rule.Collective.Reduces() {
-		j.Fold = nil
+	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(4, count), Seq: 1, Reducer: fold, Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst}}
+	if !p.Schedule.Collective.Reduces() {
+		j.Reducer = nil
 	}
-	j.Prepare(pipeline.ShortLimit)
+	j.Prepare(pipeline.MaxEagerSize)
 	return j
 }
 
-func (r *rig) region(rank int, x []float32) (transport.MemoryRegion, error) {
-	if r.loose {
+func (r *testGroup) region(rank int, x []float32) (transport.MemoryRegion, error) {
+	if r.unregistered {
 		return &staging.Unregistered{M: mem.Of(x)}, nil
 	}
 	return r.trs[rank].Register(mem.Of(x))
@@ -221,7 +221,7 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 	for _, cfg := range []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}} {
 		for lanes := 1; lanes <= 3; lanes += 2 {
 			t.Run(fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes), func(t *testing.T) {
-				r := newRig(t, plan, cfg, lanes, nil)
+				r := newTestGroup(t, plan, cfg, lanes, nil)
 				for count, want := range wants {
 					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
 						continue // two ranks show what goes wrong behind a thousand sub-chunks
@@ -260,7 +260,7 @@ func TestReduceScatter(t *testing.T) {
 func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count int) []float32) {
 	t.Helper()
 	p := plan.Ranks
-	r := newRig(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
+	r := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 	for _, count := range []int{0, 1, 33, 5000} {
 		src, dst := sources(p, p*count), buffers(p, count)
 		want := sum(src, p*count)
@@ -280,7 +280,7 @@ func TestAllGather(t *testing.T) {
 	leak.Check(t)
 	for _, p := range []int{1, 2, 3, 4, 7} {
 		plan := schedule.RingAllGather(p)
-		r := newRig(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
+		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 		for _, count := range []int{0, 1, 33, 5000} {
 			src, dst := sources(p, count), buffers(p, p*count)
 			noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
@@ -304,7 +304,7 @@ func TestChain(t *testing.T) {
 	})
 	for _, p := range []int{1, 2, 3, 5} {
 		plan := schedule.Chain(p)
-		r := newRig(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
+		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
 		for _, count := range []int{1, 7, 3000} {
 			src, dst := sources(p, count), buffers(p, count)
 			want := slices.Clone(src[0])
@@ -323,9 +323,9 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// TestDisturbed: a transport that is slow, full and wakes for nothing changes no
+// TestFaultyTransport: a transport that is slow, full and wakes for nothing changes no
 // bit, for any plan.
-func TestDisturbed(t *testing.T) {
+func TestFaultyTransport(t *testing.T) {
 	leak.Check(t)
 	faulty := func(tr transport.Transport) transport.Transport {
 		return transporttest.Faulty(tr, transporttest.Faults{HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2, QueueFullEvery: 5})
@@ -334,8 +334,8 @@ func TestDisturbed(t *testing.T) {
 		for _, depth := range []int{1, 4} {
 			const count = 3000
 			for _, plan := range []schedule.Plan{schedule.Ring(p), schedule.RingReduceScatter(p)} {
-				r := newRig(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterFrom: 64}, 2, faulty)
-				r.loose = depth > 1 // of which the last piece is shorter, and is copied
+				r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
+				r.unregistered = depth > 1 // of which the last piece is shorter, and is copied
 				n, out := count, count
 				if plan.Collective == schedule.ReduceScatter {
 					n = p * count
@@ -359,7 +359,7 @@ func TestDisturbed(t *testing.T) {
 
 func TestAvgDividesOnce(t *testing.T) {
 	plan := schedule.Ring(3)
-	r := newRig(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
+	r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
 	src := sources(3, 1000)
 	want := ringSum(src, 1000)
 	for i := range want {
@@ -376,9 +376,9 @@ func TestAvgDividesOnce(t *testing.T) {
 func TestAbortEndsRun(t *testing.T) {
 	leak.Check(t)
 	plan := schedule.Ring(2)
-	r := newRig(t, plan, pipeline.Config{}, 1, nil)
+	r := newTestGroup(t, plan, pipeline.Config{}, 1, nil)
 	cause := errors.New("the cause")
-	p, err := program.Compile(plan.Rule(), 0)
+	p, err := program.Compile(plan.Schedule(), 0)
 	require.NoError(t, err)
 	x, err := r.trs[0].Register(mem.Of(make([]float32, 10)))
 	require.NoError(t, err)

@@ -11,74 +11,74 @@ import (
 )
 
 // locate is where unit u of o's chunk is at a place of this rank; off is in the chunk.
-func (l *loop) locate(w *window, o *program.Op, p program.Place, off, u int) (transport.MemoryRegion, int) {
+func (l *loop) locate(w *window, o *program.Op, p program.Location, off, u int) (transport.MemoryRegion, int) {
 	chunk := l.program.Chunks[o.Chunk]
 	switch p.In {
 	case program.Slot:
-		return l.site.slots.At(*w.slotOf(p.N, u))
+		return l.executor.slots.At(*w.slotOf(p.N, u))
 	case program.Source:
 		at, _ := l.job.Layout.Source(l.program.Rank, chunk)
-		return l.job.Source.Region, l.job.Source.Off + at + l.inBuffer(off)
+		return l.job.Source.Region, l.job.Source.Off + at + l.bufferBytes(off)
 	}
 	at, _ := l.job.Layout.Result(l.program.Rank, chunk)
-	return l.job.Result.Region, l.job.Result.Off + at + l.inBuffer(off)
+	return l.job.Result.Region, l.job.Result.Off + at + l.bufferBytes(off)
 }
 
-// inBuffer is how long bytes on the way are in the job's buffers, where elements may have another type.
-func (l *loop) inBuffer(bytes int) int {
+// bufferBytes is how long bytes on the way are in the job's buffers, where elements may have another type.
+func (l *loop) bufferBytes(bytes int) int {
 	if l.job.Wire == nil {
 		return bytes
 	}
-	return bytes / l.units.Elem * l.job.Layout.Elem
+	return bytes / l.partition.Elem * l.job.Layout.Elem
 }
 
 // memoryAt is n bytes of o's chunk from off on, at a place of any rank.
-func (l *loop) memoryAt(w *window, o *program.Op, p program.Place, off, n, u int) mem.Memory {
+func (l *loop) memoryAt(w *window, o *program.Op, p program.Location, off, n, u int) mem.Memory {
 	chunk := l.program.Chunks[o.Chunk]
 	switch p.In {
-	case program.Sources:
-		at, _ := l.units.Source(int(p.N), chunk)
+	case program.PeerSource:
+		at, _ := l.partition.Source(int(p.N), chunk)
 		return l.node.Source(int(p.N), at+off, n)
-	case program.Results:
-		at, _ := l.units.Result(int(p.N), chunk)
+	case program.PeerResult:
+		at, _ := l.partition.Result(int(p.N), chunk)
 		return l.node.Result(int(p.N), at+off, n)
 	}
 	region, at := l.locate(w, o, p, off, u)
 	if p.In != program.Slot {
-		n = l.inBuffer(n)
+		n = l.bufferBytes(n)
 	}
 	return region.Memory().Slice(at, n)
 }
 
-// unitTag is what sender and receiver must agree on for a unit: chunk and place, spread over 32 bits.
-func unitTag(chunk, window, u int) uint32 {
-	return uint32(chunk)*0x9e3779b1 ^ uint32(window*windowUnits+u+1)*0x85ebca6b
+// subChunkTag is what sender and receiver must agree on for a unit: chunk and place, spread over 32 bits.
+func subChunkTag(chunk, window, u int) uint32 {
+	return uint32(chunk)*0x9e3779b1 ^ uint32(window*subChunksPerWindow+u+1)*0x85ebca6b
 }
 
-// fold is what adds elements of the type in which they travel.
-func (l *loop) fold() *reduce.Reducer {
+// reducer is what adds elements of the type in which they travel.
+func (l *loop) reducer() *reduce.Reducer {
 	if l.job.Wire != nil {
-		return l.job.Wire.Job.Fold
+		return l.job.Wire.Job.Reducer
 	}
-	return l.job.Fold
+	return l.job.Reducer
 }
 
 // fail ends the run with err, unless that is nil or something else was first.
 func (l *loop) fail(err error) {
-	if l.failure == nil {
-		l.failure = err
+	if l.err == nil {
+		l.err = err
 	}
 }
 
-// look finds out what a queue has done. Its error ends the run.
-func (l *loop) look(q *staging.Queue, tickets []uint64) []uint64 {
-	tickets, err := q.Look(tickets)
+// pollQueue finds out what a queue has done. Its error ends the run.
+func (l *loop) pollQueue(q *staging.Queue, ids []uint64) []uint64 {
+	ids, err := q.Poll(ids)
 	l.fail(err)
-	return tickets
+	return ids
 }
 
-// unexpected says that a peer sent something else than what was due: a message was lost, repeated or mixed up.
-func unexpected(tr transport.Transport, c *transport.Completion, due string) error {
+// unexpectedMessage says that a peer sent something else than what was due: a message was lost, repeated or mixed up.
+func unexpectedMessage(tr transport.Transport, c *transport.Completion, want string) error {
 	return &transport.OpError{Transport: tr.Caps().Name, Op: "recv", Peer: c.Peer.Rank,
-		Err: fmt.Errorf("%w: operation %d, tag %#x, %d bytes came where %s was due", transport.ErrProtocol, c.Seq, c.Tag, c.N, due)}
+		Err: fmt.Errorf("%w: operation %d, tag %#x, %d bytes came where %s was due", transport.ErrProtocol, c.Seq, c.Tag, c.N, want)}
 }

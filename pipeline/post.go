@@ -9,12 +9,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// upcoming is the unit at c's cursor: its window, operation and place in the chunk. It passes over units that the chunk is too short for.
+// nextSubChunk is the unit at c's cursor: its window, operation and place in the chunk. It passes over units that the chunk is too short for.
 // The window is nil when depth units are in flight or the cursor's window has not begun.
-func (l *loop) upcoming(c *channel) (w *window, i int32, off, n int) {
-	for c.flying < l.depth*len(c.conns) && c.window < l.begun {
-		i = c.route[c.at]
-		if off, n = l.units.unit(l.program.Chunks[l.flow.Ops[i].Chunk], c.window, c.unit); n > 0 {
+func (l *loop) nextSubChunk(c *channel) (w *window, i int32, off, n int) {
+	for c.inFlight < l.depth*len(c.conns) && c.window < l.started {
+		i = c.route[c.routeIndex]
+		if off, n = l.partition.subChunk(l.program.Chunks[l.flow.Ops[i].Chunk], c.window, c.subChunk); n > 0 {
 			return l.windows[c.window%windowsInFlight], i, off, n
 		}
 		c.advance()
@@ -25,11 +25,11 @@ func (l *loop) upcoming(c *channel) (w *window, i int32, off, n int) {
 // postReceives posts what may be received from c's peer, into a slot or in place.
 func (l *loop) postReceives(c *channel) (posted int) {
 	for {
-		w, i, off, n := l.upcoming(c)
+		w, i, off, n := l.nextSubChunk(c)
 		if w == nil {
 			return posted
 		}
-		o, u := &l.flow.Ops[i], c.unit
+		o, u := &l.flow.Ops[i], c.subChunk
 		slot := w.slotOf(i, u)
 		if o.To.In != program.Slot {
 			if !w.ready(o, u) {
@@ -40,17 +40,17 @@ func (l *loop) postReceives(c *channel) (posted int) {
 		} else {
 			return posted
 		}
-		req := transport.Request{Len: n, ID: unitTicket(unitDone, c.window, i, u)}
+		req := transport.Request{Len: n, ID: subChunkID(subChunkDone, c.window, i, u)}
 		req.Region, req.Off = l.locate(w, o, o.To, off, u)
-		if !l.makeReachable(c, w, i, &req, false) || !l.accepted(c, *w.bounceOf(i, u), c.conn().PostRecv(req)) {
+		if !l.ensureRegistered(c, w, i, &req, false) || !l.checkPost(c, *w.bounceOf(i, u), c.conn().PostRecv(req)) {
 			if *slot >= 0 {
-				l.site.slots.Put(*slot)
+				l.executor.slots.Put(*slot)
 				*slot = -1
 			}
 			return posted
 		}
-		l.meter.Begin(trace.Receiving, req.ID, n)
-		c.posted()
+		l.tracer.Begin(trace.Receiving, req.ID, n)
+		c.markPosted()
 		c.advance()
 		posted++
 	}
@@ -59,8 +59,8 @@ func (l *loop) postReceives(c *channel) (posted int) {
 // takeSlot takes one for what comes from c's peer. A source may not hold more than its share with what has not been added: those that are
 // early would leave none for one that is late, and that all wait for.
 func (l *loop) takeSlot(c *channel) (int16, bool) {
-	s := &l.site.slots
-	if n := len(l.recvs); n > 1 && c.flying >= max(l.depth, (s.Count()-l.inFlight*l.units.each*l.flow.Held-1)/n) {
+	s := &l.executor.slots
+	if n := len(l.recvs); n > 1 && c.inFlight >= max(l.depth, (s.Count()-l.maxWindows*l.partition.perWindow*l.flow.PeakSlots-1)/n) {
 		return 0, false
 	}
 	return s.Take()
@@ -69,63 +69,63 @@ func (l *loop) takeSlot(c *channel) (int16, bool) {
 // postSends posts what may be sent to c's peer: sub-chunks whose value is final at this step of the plan, from wherever it lies.
 func (l *loop) postSends(c *channel) (posted int) {
 	for {
-		posted += l.postWaiting(c)
-		w, i, off, n := l.upcoming(c)
+		posted += l.postDeferred(c)
+		w, i, off, n := l.nextSubChunk(c)
 		if w == nil {
 			return posted
 		}
-		o, u := &l.flow.Ops[i], c.unit
+		o, u := &l.flow.Ops[i], c.subChunk
 		if !w.ready(o, u) {
 			return posted
 		}
-		req := transport.Request{Len: n, Seq: l.job.Seq, Tag: unitTag(l.program.Chunks[o.Chunk], c.window, u), ID: unitTicket(unitDone, c.window, i, u)}
+		req := transport.Request{Len: n, Seq: l.job.Seq, Tag: subChunkTag(l.program.Chunks[o.Chunk], c.window, u), ID: subChunkID(subChunkDone, c.window, i, u)}
 		req.Region, req.Off = l.locate(w, o, o.From[0], off, u)
 		switch {
-		case !l.makeReachable(c, w, i, &req, true):
+		case !l.ensureRegistered(c, w, i, &req, true):
 			return posted
-		case *w.bounceOf(i, u) >= 0 || len(c.waiting) > 0:
-			c.waiting = append(c.waiting, outgoing{req, c.conn(), l.site.out.Last()})
-		case !l.accepted(c, -1, c.conn().PostSend(req)):
+		case *w.bounceOf(i, u) >= 0 || len(c.deferred) > 0:
+			c.deferred = append(c.deferred, deferredSend{req, c.conn(), l.executor.out.PostedSeq()})
+		case !l.checkPost(c, -1, c.conn().PostSend(req)):
 			return posted
 		default:
-			l.meter.Begin(trace.Sending, req.ID, n)
+			l.tracer.Begin(trace.Sending, req.ID, n)
 		}
-		c.posted()
+		c.markPosted()
 		c.advance()
 		posted++
 	}
 }
 
-// postWaiting posts the sends to c's peer that have waited for their bytes, in order.
-func (l *loop) postWaiting(c *channel) (posted int) {
-	for len(c.waiting) > 0 && l.site.out.Done() >= c.waiting[0].mark {
-		m := &c.waiting[0]
+// postDeferred posts the sends to c's peer that have waited for their bytes, in order.
+func (l *loop) postDeferred(c *channel) (posted int) {
+	for len(c.deferred) > 0 && l.executor.out.DoneSeq() >= c.deferred[0].copySeq {
+		m := &c.deferred[0]
 		if err := m.conn.PostSend(m.Request); err != nil {
-			l.unlessFull(err)
+			l.failUnlessQueueFull(err)
 			break
 		}
-		l.meter.Begin(trace.Sending, m.ID, m.Len)
-		c.waiting = append(c.waiting[:0], c.waiting[1:]...)
+		l.tracer.Begin(trace.Sending, m.ID, m.Len)
+		c.deferred = append(c.deferred[:0], c.deferred[1:]...)
 		posted++
 	}
 	return posted
 }
 
-// accepted says that a post has not failed, with err. If it has, the slot is free again that the unit was to pass through, or -1, and the
+// checkPost says that a post has not failed, with err. If it has, the slot is free again that the unit was to pass through, or -1, and the
 // next turn tries again if the queue was full.
-func (l *loop) accepted(c *channel, bounce int16, err error) bool {
+func (l *loop) checkPost(c *channel, bounceSlot int16, err error) bool {
 	if err == nil {
 		return true
 	}
-	if bounce >= 0 {
-		c.bounces.Put(bounce)
+	if bounceSlot >= 0 {
+		c.bounces.Put(bounceSlot)
 	}
-	l.unlessFull(err)
+	l.failUnlessQueueFull(err)
 	return false
 }
 
-// unlessFull ends the run with the error of a post, unless the queue was full.
-func (l *loop) unlessFull(err error) {
+// failUnlessQueueFull ends the run with the error of a post, unless the queue was full.
+func (l *loop) failUnlessQueueFull(err error) {
 	if !errors.Is(err, transport.ErrQueueFull) {
 		l.fail(err)
 	}

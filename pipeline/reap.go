@@ -10,93 +10,93 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// reap takes one completion to its next stage.
-func (l *loop) reap(c *transport.Completion) error {
+// complete takes one completion to its next stage.
+func (l *loop) complete(c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
 	}
-	t := ticket(c.ID)
-	if t.kind() != unitDone {
-		return l.reapStamp(t, c)
+	t := requestID(c.ID)
+	if t.kind() != subChunkDone {
+		return l.completeFingerprint(t, c)
 	}
-	w, i, u := l.windows[t.window()], t.index(), t.unit()
+	w, i, u := l.windows[t.window()], t.index(), t.subChunk()
 	o, bounce := &l.flow.Ops[i], w.bounceOf(i, u)
 	if o.Kind == program.Send {
-		l.meter.End(trace.Sending, c.ID)
-		to := l.links.out[c.Peer.Rank]
-		to.flying--
+		l.tracer.End(trace.Sending, c.ID)
+		to := l.connections.out[c.Peer.Rank]
+		to.inFlight--
 		if *bounce >= 0 {
 			to.bounces.Put(*bounce)
 		}
-		l.done(w, i, u)
+		l.markDone(w, i, u)
 		return nil
 	}
-	l.meter.End(trace.Receiving, c.ID)
-	if err := l.expected(c, o, w.number, u); err != nil {
+	l.tracer.End(trace.Receiving, c.ID)
+	if err := l.checkMessage(c, o, w.number, u); err != nil {
 		return err
 	}
 	switch {
 	case *bounce >= 0:
-		l.takeIn(w, i, u)
-	case l.site.near != nil && !l.flow.Added(i) && len(l.links.in[c.Peer.Rank].conns) > 1:
+		l.copyFromBounce(w, i, u)
+	case l.executor.device != nil && !l.flow.FeedsReduce(i) && len(l.connections.in[c.Peer.Rank].conns) > 1:
 		// Another card may send this on, which sees it behind a mark.
-		l.fail(l.site.in.Flush(unitTicket(unitMoved, w.number, i, u)))
+		l.fail(l.executor.in.Flush(subChunkID(subChunkCopied, w.number, i, u)))
 	default:
-		l.arrived(w, i, u)
+		l.received(w, i, u)
 	}
 	return nil
 }
 
-// arrived goes on with a unit that is where it belongs. One that is to be added keeps its place in flight until it is.
-func (l *loop) arrived(w *window, i int32, u int) {
-	if !l.flow.Added(i) {
-		l.links.in[int(l.flow.Ops[i].Peer)].flying--
+// received goes on with a unit that is where it belongs. One that is to be added keeps its place in flight until it is.
+func (l *loop) received(w *window, i int32, u int) {
+	if !l.flow.FeedsReduce(i) {
+		l.connections.in[int(l.flow.Ops[i].Peer)].inFlight--
 	}
-	l.done(w, i, u)
+	l.markDone(w, i, u)
 }
 
-// takeIn copies what arrived in a slot of its channel to where it belongs.
-func (l *loop) takeIn(w *window, i int32, u int) {
+// copyFromBounce copies what arrived in a slot of its channel to where it belongs.
+func (l *loop) copyFromBounce(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
-	off, n := l.units.unit(l.program.Chunks[o.Chunk], w.number, u)
-	from := l.links.in[int(o.Peer)].bounces.Memory(*w.bounceOf(i, u), n)
-	l.fail(l.site.in.Copy(unitTicket(unitMoved, w.number, i, u), l.memoryAt(w, o, o.To, off, n, u), from))
+	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
+	from := l.connections.in[int(o.Peer)].bounces.Memory(*w.bounceOf(i, u), n)
+	l.fail(l.executor.in.Copy(subChunkID(subChunkCopied, w.number, i, u), l.memoryAt(w, o, o.To, off, n, u), from))
 }
 
-// reapWork takes all work that is done to its next stage, also what that leads to, and returns how much it was.
-func (l *loop) reapWork() (n int) {
-	for again := true; again && l.failure == nil; {
+// pollQueues takes all work that is done to its next stage, also what that leads to, and returns how much it was.
+func (l *loop) pollQueues() (n int) {
+	for again := true; again && l.err == nil; {
 		again = false
-		for _, q := range l.site.queues {
-			l.tickets = l.look(q, l.tickets[:0])
-			n += len(l.tickets) // also of copies for which messages wait
-			for _, id := range l.tickets {
-				if id == staging.None {
+		for _, q := range l.executor.queues {
+			l.ids = l.pollQueue(q, l.ids[:0])
+			n += len(l.ids) // also of copies for which messages wait
+			for _, id := range l.ids {
+				if id == staging.NoID {
 					continue
 				}
 				again = true
-				t := ticket(id)
-				w, i, u := l.windows[t.window()], t.index(), t.unit()
-				if t.kind() == unitDone {
-					l.done(w, i, u)
+				t := requestID(id)
+				w, i, u := l.windows[t.window()], t.index(), t.subChunk()
+				if t.kind() == subChunkDone {
+					l.markDone(w, i, u)
 					continue
 				}
 				if bounce := *w.bounceOf(i, u); bounce >= 0 {
-					l.links.in[int(l.flow.Ops[i].Peer)].bounces.Put(bounce)
+					l.connections.in[int(l.flow.Ops[i].Peer)].bounces.Put(bounce)
 				}
-				l.arrived(w, i, u)
+				l.received(w, i, u)
 			}
 		}
 	}
 	return n
 }
 
-// expected verifies that a message is the one this receive stands for.
-func (l *loop) expected(c *transport.Completion, o *program.Op, window, u int) error {
+// checkMessage verifies that a message is the one this receive stands for.
+func (l *loop) checkMessage(c *transport.Completion, o *program.Op, window, u int) error {
 	chunk := l.program.Chunks[o.Chunk]
-	_, n := l.units.unit(chunk, window, u)
-	if tag := unitTag(chunk, window, u); c.Seq != l.job.Seq || c.Tag != tag || c.N != n {
-		return unexpected(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)", l.job.Seq, tag, n, chunk, window, u))
+	_, n := l.partition.subChunk(chunk, window, u)
+	if tag := subChunkTag(chunk, window, u); c.Seq != l.job.Seq || c.Tag != tag || c.N != n {
+		return unexpectedMessage(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)", l.job.Seq, tag, n, chunk, window, u))
 	}
 	return nil
 }

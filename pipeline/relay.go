@@ -13,14 +13,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// relay passes on all contributions to short messages, in the rounds of schedule.BruckAllGather: log2 of the ranks' number of messages
+// bruck passes on all contributions to short messages, in the rounds of schedule.BruckAllGather: log2 of the ranks' number of messages
 // do, and as many connections.
-type relay struct {
+type bruck struct {
 	rounds []round
 	peers  []int
-	all    staging.Block // the contributions, by rank
+	inputs staging.Block // the contributions, by rank
 	out    staging.Block // a message
-	in     incoming      // one message at a time
+	in     eagerRecv     // one message at a time
 }
 
 // round is one message to a rank and one from another.
@@ -30,11 +30,11 @@ type round struct {
 }
 
 // plan finds this rank's rounds, and the ranks in them.
-func (y *relay) plan(j *job.Job) ([]int, error) {
+func (y *bruck) plan(j *job.Job) ([]int, error) {
 	if y.rounds != nil {
 		return y.peers, nil
 	}
-	rule, err := schedule.Named(schedule.AllGather, "bruck", schedule.Shape{Ranks: j.Layout.Ranks})
+	rule, err := schedule.Lookup(schedule.AllGather, "bruck", schedule.Shape{Ranks: j.Layout.Ranks})
 	if err != nil {
 		return nil, err
 	}
@@ -60,69 +60,69 @@ func (y *relay) plan(j *job.Job) ([]int, error) {
 }
 
 // grow makes buffers for contributions of that many bytes together.
-func (y *relay) grow(from staging.Source, bytes int) (err error) {
-	if y.all.Region != nil && len(y.all.Bytes()) >= bytes {
+func (y *bruck) grow(alloc staging.Allocator, bytes int) (err error) {
+	if y.inputs.Region != nil && len(y.inputs.Bytes()) >= bytes {
 		return nil
 	}
 	if err := y.close(); err != nil {
 		return err
 	}
-	room := max(job.StampSize+program.EagerRoom, 1<<bits.Len(uint(bytes/2+job.StampSize-1))) // no message has more than half of them
+	capacity := max(job.FingerprintSize+program.MaxEagerPayload, 1<<bits.Len(uint(bytes/2+job.FingerprintSize-1))) // no message has more than half of them
 	for _, b := range []*staging.Block{&y.out, &y.in.block} {
-		if *b, err = from(room); err != nil {
+		if *b, err = alloc(capacity); err != nil {
 			return err
 		}
 	}
-	y.all, err = from(2 * room)
+	y.inputs, err = alloc(2 * capacity)
 	return err
 }
 
-func (y *relay) close() error {
-	return errors.Join(y.all.Close(), y.out.Close(), y.in.block.Close())
+func (y *bruck) close() error {
+	return errors.Join(y.inputs.Close(), y.out.Close(), y.in.block.Close())
 }
 
 // run executes e's job, to which this rank contributes own.
-func (y *relay) run(ctx context.Context, e *eager, own []byte) error {
-	n := e.job.Published
-	if err := y.grow(e.from, n*e.job.Layout.Ranks); err != nil {
+func (y *bruck) run(ctx context.Context, e *eager, own []byte) error {
+	n := e.job.MaxSourceLen
+	if err := y.grow(e.alloc, n*e.job.Layout.Ranks); err != nil {
 		return err
 	}
-	all := y.all.Bytes()
+	all := y.inputs.Bytes()
 	copy(all[e.job.Rank()*n:], own)
-	copy(y.out.Bytes(), e.job.Stamp[:])
+	copy(y.out.Bytes(), e.job.Fingerprint[:])
 	for i := range y.rounds {
-		if err := y.pass(ctx, e, &y.rounds[i], all, n); err != nil {
+		if err := y.runRound(ctx, e, &y.rounds[i], all, n); err != nil {
 			return err
 		}
 	}
-	for rank := range e.job.Short.Published {
-		e.job.Short.Published[rank] = all[rank*n:][:n]
+	for rank := range e.job.Eager.Inputs {
+		e.job.Eager.Inputs[rank] = all[rank*n:][:n]
 	}
-	e.job.Compute()
+	e.job.ComputeEager()
 	return nil
 }
 
-// pass runs a round with blocks of n bytes.
-func (y *relay) pass(ctx context.Context, e *eager, d *round, all []byte, n int) error {
-	size, message := 0, y.out.Bytes()[job.StampSize:]
+// runRound runs a round with blocks of n bytes.
+func (y *bruck) runRound(ctx context.Context, e *eager, d *round, all []byte, n int) error {
+	size, message := 0, y.out.Bytes()[job.FingerprintSize:]
 	for _, s := range d.out {
-		e.meter.Begin(trace.Copying, 0, (s.Hi-s.Lo)*n)
+		e.tracer.Begin(trace.Copying, 0, (s.Hi-s.Lo)*n)
 		size += copy(message[size:], all[s.Lo*n:s.Hi*n])
-		e.meter.End(trace.Copying, 0)
+		e.tracer.End(trace.Copying, 0)
 	}
 	y.in.rank = d.from
-	if err := e.receive(&y.in, size); err != nil {
+	if err := e.postRecv(&y.in, size); err != nil {
 		return err
 	}
-	if err := e.send(d.to, &y.out, size); err != nil {
+	if err := e.postSend(d.to, &y.out, size); err != nil {
 		return err
 	}
 	if err := e.wait(ctx); err != nil {
 		return err
 	}
-	came := y.in.block.Bytes()[job.StampSize:]
+	received := y.in.block.Bytes()[job.FingerprintSize:]
 	for _, s := range d.in {
-		came = came[copy(all[s.Lo*n:s.Hi*n], came):]
+		received = received[copy(all[s.Lo*n:s.Hi*n], received):]
 	}
 	return nil
 }

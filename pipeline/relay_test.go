@@ -14,12 +14,12 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestRelay: many ranks add short messages in rank order over few connections each, whatever their
+// TestEagerBruck: many ranks add short messages in rank order over few connections each, whatever their
 // number and whatever length came before.
-func TestRelay(t *testing.T) {
+func TestEagerBruck(t *testing.T) {
 	leak.Check(t)
 	for _, ranks := range []int{33, 50, 64} {
-		r := newLooseRig(t, ranks, pipeline.Config{Ranks: ranks}, 1, nil)
+		r := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: ranks}, 1, nil)
 		for _, count := range []int{1, 0, 1000, 4000, 3} {
 			src := sources(ranks, count)
 			sum := rankSum(src, count)

@@ -45,7 +45,7 @@ func TestScenarios(t *testing.T) {
 // play repeats the comments and commands of a scenario, with what happens now.
 func play(t *testing.T, text string) string {
 	var out strings.Builder
-	var s *stage
+	var s *scenario
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, "  ") {
 			continue // what happened before
@@ -55,83 +55,83 @@ func play(t *testing.T, text string) string {
 		switch {
 		case len(command) == 0 || command[0] == "#":
 		case command[0] == "run":
-			s = newStage(t, strings.TrimSpace(strings.TrimPrefix(line, "run")))
+			s = newScenario(t, strings.TrimSpace(strings.TrimPrefix(line, "run")))
 		default:
 			var rank int
 			_, err := fmt.Sscanf(line, "turn %d", &rank)
 			require.NoError(t, err, "%q", line)
-			out.WriteString(s.turn(rank))
+			out.WriteString(s.progress(rank))
 		}
 	}
 	return out.String()
 }
 
-// stage has the loops of all ranks of a job, with a network and processors that tell what they are asked to do.
-type stage struct {
+// scenario has the loops of all ranks of a job, with a network and processors that tell what they are asked to do.
+type scenario struct {
 	t     *testing.T
-	ranks []*actor
+	ranks []*fakeRank
 	wires map[[2]int]*wire
 }
 
 // wire is the messages from one rank to another: posted sends and receives, and completions that were not polled.
 type wire struct{ sends, recvs []transport.Request }
 
-// newStage reads "allreduce ring ranks 3 numbers 48 subchunk 64 depth 2".
-func newStage(t *testing.T, what string) *stage {
+// newScenario reads "allreduce ring ranks 3 numbers 48 subchunk 64 depth 2".
+func newScenario(t *testing.T, what string) *scenario {
 	var collective, algorithm string
-	var ranks, numbers int
+	var ranks, count int
 	var c Config
-	_, err := fmt.Sscanf(what, "%s %s ranks %d numbers %d subchunk %d depth %d", &collective, &algorithm, &ranks, &numbers, &c.SubChunk, &c.Depth)
+	_, err := fmt.Sscanf(what, "%s %s ranks %d numbers %d subchunk %d depth %d", &collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
 	require.NoError(t, err, "%q", what)
 	kind, err := schedule.ParseCollective(collective)
 	require.NoError(t, err)
-	rule, err := schedule.Named(kind, algorithm, schedule.Shape{Ranks: ranks})
+	rule, err := schedule.Lookup(kind, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
-	s := &stage{t: t, wires: map[[2]int]*wire{}}
+	s := &scenario{t: t, wires: map[[2]int]*wire{}}
 	for rank := range ranks {
-		s.ranks = append(s.ranks, newActor(t, s, rule, rank, numbers, c))
+		s.ranks = append(s.ranks, newFakeRank(t, s, rule, rank, count, c))
 	}
 	for _, a := range s.ranks {
-		require.NoError(t, a.loop.start(a.job, a.job.Program, a.job.Program.Parts[0].Flow, a.loop.site))
+		require.NoError(t, a.loop.start(a.job, a.job.Program, a.job.Program.Parts[0].Flow, a.loop.executor))
 		a.log.Reset()
 	}
 	return s
 }
 
-// turn lets a rank's loop turn once.
-func (s *stage) turn(rank int) string {
+// progress lets a rank's loop turn once.
+func (s *scenario) progress(rank int) string {
 	a := s.ranks[rank]
 	a.log.Reset()
 	if a.loop.finished() {
 		return "  has finished\n"
 	}
-	_, err := a.loop.turn()
+	_, err := a.loop.progress()
 	require.NoError(s.t, err)
-	a.loop.beginWindows() // which retires what is done
+	a.loop.advanceWindows() // which retires what is done
 	if a.loop.finished() {
 		fmt.Fprintf(&a.log, "  is done, with %v\n", a.result())
 	}
 	if a.log.Len() == 0 {
-		return "  waits for rank " + fmt.Sprint(a.loop.missing()) + "\n"
+		return "  waits for rank " + fmt.Sprint(a.loop.blockedOn()) + "\n"
 	}
 	return a.log.String()
 }
 
-// actor is one rank: its loop, and the transport and stream that this uses.
-type actor struct {
+// fakeRank is one rank: its loop, and the transport and stream that this uses.
+type fakeRank struct {
 	transport.Transport
 	reduce.HostStream
-	stage *stage
-	rank  int
-	loop  *loop
-	job   *Job
-	data  []float32
-	log   strings.Builder
-	comps []transport.Completion
+	scenario    *scenario
+	rank        int
+	loop        *loop
+	job         *Job
+	data        []float32
+	log         strings.Builder
+	completions []transport.Completion
 }
 
-func newActor(t *testing.T, s *stage, rule *schedule.Rule, rank, numbers int, c Config) *actor {
-	a := &actor{stage: s, rank: rank, data: make([]float32, numbers)}
+func newFakeRank(t *testing.T, s *scenario, rule *schedule.Schedule, rank, count int, c Config) *fakeRank {
+	a := &fakeRank{scenario: s, rank: rank, data: make([]float32, count)}
 	for i := range a.data {
 		a.data[i] = float32(int(1) << rank)
 	}
@@ -140,12 +140,12 @@ func newActor(t *testing.T, s *stage, rule *schedule.Rule, rank, numbers int, c 
 	fold, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
 	buffer := job.Buffer{Region: &region{"result", mem.Of(a.data)}}
-	a.job = &Job{Program: p, Layout: rule.Layout(4, numbers), Fold: fold, Seq: 1, Source: buffer, Result: buffer}
+	a.job = &Job{Program: p, Layout: rule.Layout(4, count), Reducer: fold, Seq: 1, Source: buffer, Result: buffer}
 	a.job.Prepare(0)
 	r, err := New(a, func(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
 		conns := map[int][]transport.Conn{}
 		for _, peer := range peers {
-			conns[peer] = []transport.Conn{&end{a: a, peer: peer}}
+			conns[peer] = []transport.Conn{&fakeConn{a: a, peer: peer}}
 		}
 		return conns, nil
 	}, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), c)
@@ -154,12 +154,12 @@ func newActor(t *testing.T, s *stage, rule *schedule.Rule, rank, numbers int, c 
 	require.NoError(t, r.Connect(t.Context(), p.Peers))
 	a.loop = &r.loop
 	r.host.work.Stream = a
-	a.loop.site = r.host
+	a.loop.executor = r.host
 	return a
 }
 
 // result is what the buffer holds, each run of equal numbers once.
-func (a *actor) result() (parts []float32) {
+func (a *fakeRank) result() (parts []float32) {
 	for i, v := range a.data {
 		if i == 0 || v != a.data[i-1] {
 			parts = append(parts, v)
@@ -177,28 +177,28 @@ type region struct {
 func (r *region) Memory() mem.Memory { return r.m }
 func (r *region) Close() error       { return nil }
 
-func (a *actor) Caps() transport.Caps {
+func (a *fakeRank) Caps() transport.Caps {
 	return transport.Caps{Name: "stage", MaxMessage: 1 << 20, QueueDepth: 64}
 }
-func (a *actor) Register(m mem.Memory) (transport.MemoryRegion, error) {
+func (a *fakeRank) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return &region{"slot", m}, nil
 }
-func (a *actor) Wake()        {}
-func (a *actor) Close() error { return nil }
+func (a *fakeRank) Wake()        {}
+func (a *fakeRank) Close() error { return nil }
 
-func (a *actor) Poll(done []transport.Completion) (int, error) {
-	n := copy(done, a.comps)
-	a.comps = a.comps[n:]
+func (a *fakeRank) Poll(done []transport.Completion) (int, error) {
+	n := copy(done, a.completions)
+	a.completions = a.completions[n:]
 	return n, nil
 }
 
-// place names a part of memory: its number where it lies in the buffer, or the slot.
-func (a *actor) place(m mem.Memory) string {
+// describe names a part of memory: its number where it lies in the buffer, or the slot.
+func (a *fakeRank) describe(m mem.Memory) string {
 	if at := m.Address() - mem.Of(a.data).Address(); at < uintptr(4*len(a.data)) {
 		return fmt.Sprintf("numbers %d to %d", at/4, int(at)/4+m.Len()/4-1)
 	}
-	for i := range a.loop.site.slots.Count() {
-		if a.loop.site.slots.Memory(int16(i), 1).Address() == m.Address() {
+	for i := range a.loop.executor.slots.Count() {
+		if a.loop.executor.slots.Memory(int16(i), 1).Address() == m.Address() {
 			return fmt.Sprintf("slot %d", i)
 		}
 	}
@@ -206,49 +206,49 @@ func (a *actor) place(m mem.Memory) string {
 }
 
 // Reduce is what the processor does.
-func (a *actor) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+func (a *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	var names []string
 	for _, x := range xs {
-		names = append(names, a.place(x))
+		names = append(names, a.describe(x))
 	}
 	end := ""
 	if ranks > 0 {
 		end = fmt.Sprintf(", which has the contributions of all %d ranks", ranks)
 	}
-	fmt.Fprintf(&a.log, "  adds %s into %s%s\n", strings.Join(names, " and "), a.place(dst), end)
+	fmt.Fprintf(&a.log, "  adds %s into %s%s\n", strings.Join(names, " and "), a.describe(dst), end)
 	return a.HostStream.Reduce(f, dst, ranks, xs...)
 }
 
-// end is one rank's end of a connection.
-type end struct {
-	a    *actor
+// fakeConn is one rank's end of a connection.
+type fakeConn struct {
+	a    *fakeRank
 	peer int
 }
 
-func (e *end) Peer() transport.Peer { return transport.Peer{Rank: e.peer} }
-func (e *end) Close() error         { return nil }
+func (e *fakeConn) Peer() transport.Peer { return transport.Peer{Rank: e.peer} }
+func (e *fakeConn) Close() error         { return nil }
 
-func (e *end) PostSend(r transport.Request) error {
-	if r.Tag != stampTag {
-		fmt.Fprintf(&e.a.log, "  sends %s to rank %d\n", e.a.place(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+func (e *fakeConn) PostSend(r transport.Request) error {
+	if r.Tag != fingerprintTag {
+		fmt.Fprintf(&e.a.log, "  sends %s to rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
 	}
-	w := e.a.stage.wire(e.a.rank, e.peer)
+	w := e.a.scenario.wire(e.a.rank, e.peer)
 	w.sends = append(w.sends, r)
-	e.a.stage.deliver(e.a.rank, e.peer)
+	e.a.scenario.deliver(e.a.rank, e.peer)
 	return nil
 }
 
-func (e *end) PostRecv(r transport.Request) error {
-	if ticket(r.ID).kind() == unitDone {
-		fmt.Fprintf(&e.a.log, "  has %s ready for rank %d\n", e.a.place(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+func (e *fakeConn) PostRecv(r transport.Request) error {
+	if requestID(r.ID).kind() == subChunkDone {
+		fmt.Fprintf(&e.a.log, "  has %s ready for rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
 	}
-	w := e.a.stage.wire(e.peer, e.a.rank)
+	w := e.a.scenario.wire(e.peer, e.a.rank)
 	w.recvs = append(w.recvs, r)
-	e.a.stage.deliver(e.peer, e.a.rank)
+	e.a.scenario.deliver(e.peer, e.a.rank)
 	return nil
 }
 
-func (s *stage) wire(from, to int) *wire {
+func (s *scenario) wire(from, to int) *wire {
 	w := s.wires[[2]int{from, to}]
 	if w == nil {
 		w = &wire{}
@@ -258,13 +258,13 @@ func (s *stage) wire(from, to int) *wire {
 }
 
 // deliver moves messages whose both ends are posted.
-func (s *stage) deliver(from, to int) {
+func (s *scenario) deliver(from, to int) {
 	w := s.wire(from, to)
 	for len(w.sends) > 0 && len(w.recvs) > 0 {
 		out, in := w.sends[0], w.recvs[0]
 		w.sends, w.recvs = w.sends[1:], w.recvs[1:]
 		copy(in.Region.Memory().Bytes()[in.Off:][:in.Len], out.Region.Memory().Bytes()[out.Off:][:out.Len])
-		s.ranks[from].comps = append(s.ranks[from].comps, transport.Completion{ID: out.ID, Peer: transport.Peer{Rank: to}, N: out.Len})
-		s.ranks[to].comps = append(s.ranks[to].comps, transport.Completion{ID: in.ID, Peer: transport.Peer{Rank: from}, Seq: out.Seq, Tag: out.Tag, N: out.Len})
+		s.ranks[from].completions = append(s.ranks[from].completions, transport.Completion{ID: out.ID, Peer: transport.Peer{Rank: to}, N: out.Len})
+		s.ranks[to].completions = append(s.ranks[to].completions, transport.Completion{ID: in.ID, Peer: transport.Peer{Rank: from}, Seq: out.Seq, Tag: out.Tag, N: out.Len})
 	}
 }

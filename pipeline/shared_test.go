@@ -23,28 +23,28 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// kernelCopies stands in for the kernel's copies out of private memory.
-type kernelCopies struct {
+// fakeCMA stands in for the kernel's copies out of private memory.
+type fakeCMA struct {
 	mu      sync.Mutex
 	private map[uintptr][]byte // by address of the first byte
 	copied  int
 }
 
-// secretive is a Direct that hides its rank's buffers.
-type secretive struct {
+// hidingSharedMemory is a Direct that hides its rank's buffers.
+type hidingSharedMemory struct {
 	transport.Direct
 	hide bool
-	k    *kernelCopies
+	k    *fakeCMA
 }
 
-func (s secretive) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
+func (s hidingSharedMemory) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
 	if s.hide {
 		return transport.Address{}, false
 	}
 	return s.Direct.Address(r, off)
 }
 
-func (s secretive) Fetch(dst []byte, peer int, from uintptr) error {
+func (s hidingSharedMemory) Fetch(dst []byte, peer int, from uintptr) error {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	for at, b := range s.k.private {
@@ -56,26 +56,26 @@ func (s secretive) Fetch(dst []byte, peer int, from uintptr) error {
 	return errors.New("nobody's memory")
 }
 
-// teamRig is ranks of one process that share memory, all or some of it.
-type teamRig struct {
+// localGroup is ranks of one process that share memory, all or some of it.
+type localGroup struct {
 	t       *testing.T
 	ranks   int
 	trs     []transport.Transport
 	runners []*pipeline.Runner
-	k       *kernelCopies
-	fetch   bool
+	k       *fakeCMA
+	cma     bool
 }
 
-func newTeamRig(t *testing.T, ranks int, hide func(rank int) bool, fetch bool, cfg pipeline.Config) *teamRig {
+func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, cfg pipeline.Config) *localGroup {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	n := inproc.NewNetwork(inproc.Config{})
-	r := &teamRig{t: t, ranks: ranks, trs: make([]transport.Transport, ranks), runners: make([]*pipeline.Runner, ranks),
-		k: &kernelCopies{private: map[uintptr][]byte{}}, fetch: fetch}
-	team, all := map[int]string{}, []int{}
+	r := &localGroup{t: t, ranks: ranks, trs: make([]transport.Transport, ranks), runners: make([]*pipeline.Runner, ranks),
+		k: &fakeCMA{private: map[uintptr][]byte{}}, cma: cma}
+	local, all := map[int]string{}, []int{}
 	for rank := range ranks {
-		team[rank], all = "", append(all, rank)
+		local[rank], all = "", append(all, rank)
 	}
 	var wg sync.WaitGroup
 	pools := make([]*mem.Pool, ranks)
@@ -85,11 +85,11 @@ func newTeamRig(t *testing.T, ranks int, hide func(rank int) bool, fetch bool, c
 		r.trs[rank], pools[rank] = tr, mem.NewPool(mem.PoolConfig{})
 		wg.Go(func() {
 			d := tr.(transport.Direct)
-			if err := d.Assemble(ctx, team, cfg.SegmentSize()); err != nil {
+			if err := d.Assemble(ctx, local, cfg.SegmentSize()); err != nil {
 				t.Error(err)
 				return
 			}
-			share := &intranode.Share{Direct: secretive{d, hide(rank), r.k}, Ranks: all, Rank: rank, Fetch: fetch}
+			share := &intranode.LocalGroup{SharedMemory: hidingSharedMemory{d, hide(rank), r.k}, Ranks: all, Rank: rank, CMA: cma}
 			r.runners[rank], err = pipeline.New(tr, nil, share, pools[rank], cfg)
 			assert.NoError(t, err)
 		})
@@ -123,8 +123,8 @@ func directPlans(c schedule.Collective, n, root int) (push, pull schedule.Plan) 
 	return push, push
 }
 
-// buffersOf are the lengths of source and result in elements.
-func buffersOf(c schedule.Collective, ranks, count int) (src, dst int) {
+// bufferLengths are the lengths of source and result in elements.
+func bufferLengths(c schedule.Collective, ranks, count int) (src, dst int) {
 	switch c {
 	case schedule.ReduceScatter:
 		return count * ranks, count
@@ -136,16 +136,16 @@ func buffersOf(c schedule.Collective, ranks, count int) (src, dst int) {
 
 // run executes a collective `times` times on every rank, each time on new data,
 // and compares every element with a loop in rank order.
-func (r *teamRig) run(c schedule.Collective, root, count, times int, inPlace bool) {
+func (r *localGroup) run(c schedule.Collective, root, count, times int, inPlace bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), 30*time.Second)
 	defer cancel()
 	push, pull := directPlans(c, r.ranks, root)
-	nsrc, ndst := buffersOf(c, r.ranks, count)
+	nsrc, ndst := bufferLengths(c, r.ranks, count)
 	var wg sync.WaitGroup
 	for rank := range r.ranks {
 		wg.Go(func() {
-			if err := r.member(ctx, rank, push, pull, nsrc, ndst, count, times, inPlace); err != nil {
+			if err := r.runRank(ctx, rank, push, pull, nsrc, ndst, count, times, inPlace); err != nil {
 				r.t.Errorf("P=%d %v count %d in place %t rank %d: %v", r.ranks, c, count, inPlace, rank, err)
 				cancel()
 			}
@@ -157,10 +157,10 @@ func (r *teamRig) run(c schedule.Collective, root, count, times int, inPlace boo
 	}
 }
 
-func (r *teamRig) member(ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int, inPlace bool) error {
+func (r *localGroup) runRank(ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int, inPlace bool) error {
 	c := push.Collective
-	p1, err1 := program.Compile(push.Rule(), rank)
-	p2, err2 := program.Compile(pull.Rule(), rank)
+	p1, err1 := program.Compile(push.Schedule(), rank)
+	p2, err2 := program.Compile(pull.Schedule(), rank)
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
@@ -188,8 +188,8 @@ func (r *teamRig) member(ctx context.Context, rank int, push, pull schedule.Plan
 		copy(src, reducetest.Noise(rank*1000+i, nsrc))
 		j := newJob(p1, fold, count, s, d)
 		j.Pull, j.Seq, j.Source.Shared, j.Result.Shared = p2, uint32(i), s, d
-		j.Prepare(pipeline.ShortLimit)
-		j.Stamp[0] = byte(i)
+		j.Prepare(pipeline.MaxEagerSize)
+		j.Fingerprint[0] = byte(i)
 		if err := r.runners[rank].Run(ctx, j); err != nil {
 			return fmt.Errorf("run %d: %w", i, err)
 		}
@@ -205,7 +205,7 @@ func (r *teamRig) member(ctx context.Context, rank int, push, pull schedule.Plan
 }
 
 // expose lets the stand-in for the kernel copy from these buffers.
-func (r *teamRig) expose(buffers ...[]float32) {
+func (r *localGroup) expose(buffers ...[]float32) {
 	r.k.mu.Lock()
 	defer r.k.mu.Unlock()
 	for _, b := range buffers {
@@ -218,7 +218,7 @@ func (r *teamRig) expose(buffers ...[]float32) {
 // expected is the result on rank, by the definition of the collective and of the
 // order of additions.
 func expected(c schedule.Collective, ranks, rank, root, count, i int) []float32 {
-	nsrc, ndst := buffersOf(c, ranks, count)
+	nsrc, ndst := bufferLengths(c, ranks, count)
 	data := make([][]float32, ranks)
 	for r := range data {
 		data[r] = reducetest.Noise(r*1000+i, nsrc)
@@ -251,21 +251,21 @@ func expected(c schedule.Collective, ranks, rank, root, count, i int) []float32 
 func TestShared(t *testing.T) {
 	leak.Check(t)
 	mixes := map[string]struct {
-		hide func(rank int) bool
-		way  intranode.Way
+		hide     func(rank int) bool
+		strategy intranode.CopyStrategy
 	}{
-		"shared":   {func(int) bool { return false }, intranode.LongBlocks},
-		"private":  {func(int) bool { return true }, intranode.LongBlocks},
-		"mixed":    {func(rank int) bool { return rank%2 == 0 }, intranode.ShortBlocks},
-		"fetched":  {func(int) bool { return true }, intranode.Fetched},
-		"some":     {func(rank int) bool { return rank == 1 }, intranode.Fetched},
-		"measured": {func(int) bool { return true }, intranode.Measured},
+		"shared":   {func(int) bool { return false }, intranode.LargeBlocks},
+		"private":  {func(int) bool { return true }, intranode.LargeBlocks},
+		"mixed":    {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
+		"fetched":  {func(int) bool { return true }, intranode.CMA},
+		"some":     {func(rank int) bool { return rank == 1 }, intranode.CMA},
+		"measured": {func(int) bool { return true }, intranode.Auto},
 	}
 	for name, mix := range mixes {
 		for _, ranks := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
-				cfg := pipeline.Config{StageBlock: 4096, Way: mix.way}
-				r := newTeamRig(t, ranks, mix.hide, mix.way == intranode.Fetched || mix.way == intranode.Measured, cfg)
+				cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: mix.strategy}
+				r := newLocalGroup(t, ranks, mix.hide, mix.strategy == intranode.CMA || mix.strategy == intranode.Auto, cfg)
 				for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 					for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
 						if testing.Short() && count > 5000 && ranks != 2 {
@@ -275,7 +275,7 @@ func TestShared(t *testing.T) {
 						r.run(c, 0, count, 3, false)
 					}
 				}
-				if mix.way == intranode.Fetched && ranks > 2 && r.k.copied == 0 {
+				if mix.strategy == intranode.CMA && ranks > 2 && r.k.copied == 0 {
 					t.Error("nothing was fetched")
 				}
 			})

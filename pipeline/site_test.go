@@ -18,10 +18,10 @@ import (
 // most of it stays free where these are short.
 func TestScratchSuffices(t *testing.T) {
 	for _, c := range []struct {
-		collective             schedule.Collective
-		name                   string
-		ranks, rank, bytes     int
-		subChunk, atMostMapped int
+		collective          schedule.Collective
+		name                string
+		ranks, rank, bytes  int
+		subChunk, maxMapped int
 	}{
 		{schedule.Gather, "binomial", 64, 32, 2 << 20, 256 << 10, 64 << 20},
 		{schedule.Gather, "binomial", 128, 64, 2 << 20, 256 << 10, 64 << 20},
@@ -29,7 +29,7 @@ func TestScratchSuffices(t *testing.T) {
 		{schedule.Scatter, "binomial", 512, 256, 4, 256 << 10, 4 << 20},
 		{schedule.AllReduce, "exchange", 10, 1, 400 << 20, 2200 << 10, 64 << 20},
 	} {
-		rule, err := schedule.Named(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
+		rule, err := schedule.Lookup(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
 		require.NoError(t, err)
 		p, err := program.Compile(rule, c.rank)
 		require.NoError(t, err)
@@ -39,10 +39,10 @@ func TestScratchSuffices(t *testing.T) {
 		cfg, err := Config{SubChunk: c.subChunk}.Validate(pool.Stats().Limit)
 		require.NoError(t, err)
 		f, layout := p.Parts[0].Flow, rule.Layout(4, c.bytes/4)
-		l := &loop{cfg: &cfg, run: run{job: &job.Job{}, program: p, flow: f, units: newUnits(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In))}}
-		s := newSite(tr, pool, nil)
-		assert.NoError(t, s.open(l), "%v %s of %d ranks", c.collective, c.name, c.ranks)
-		assert.LessOrEqual(t, pool.Stats().Mapped, c.atMostMapped, "%v %s of %d ranks", c.collective, c.name, c.ranks)
+		l := &loop{cfg: &cfg, flowState: flowState{job: &job.Job{}, program: p, flow: f, partition: newPartition(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In))}}
+		s := newHostExecutor(tr, pool, nil)
+		assert.NoError(t, s.allocSlots(l), "%v %s of %d ranks", c.collective, c.name, c.ranks)
+		assert.LessOrEqual(t, pool.Stats().Mapped, c.maxMapped, "%v %s of %d ranks", c.collective, c.name, c.ranks)
 		require.NoError(t, s.close())
 		require.NoError(t, pool.Close())
 		require.NoError(t, tr.Close())

@@ -11,14 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestSlotsForTheLate: sources that are early leave slots for one that is late.
-func TestSlotsForTheLate(t *testing.T) {
+// TestSlotsReservedForStraggler: sources that are early leave slots for one that is late.
+func TestSlotsReservedForStraggler(t *testing.T) {
 	for _, c := range []struct {
 		plan         schedule.Plan
 		depth, lanes int
 	}{{schedule.Exchange(7), 2, 7}, {schedule.Halving(16), 1, 1}} {
 		t.Run(fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", c.plan.Name, c.plan.Ranks, c.depth, c.lanes), func(t *testing.T) {
-			r := newRig(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
+			r := newTestGroup(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
 			count := c.plan.Chunks * 16 * 40
 			uneven := reduce.Func("sum", true, func(in, inout []float32) {
 				if rand.IntN(500) == 0 {

@@ -10,29 +10,29 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stamps are the places of the messages that open a run: each peer has one for the outgoing fingerprint, followed by one for each
+// fingerprints are the places of the messages that open a run: each peer has one for the outgoing fingerprint, followed by one for each
 // lane's incoming fingerprint.
-type stamps struct {
-	from  staging.Source
-	pages []staging.Block
-	peers []int               // by number: the source
-	left  int                 // stamps of this run not completed
-	want  [job.StampSize]byte // scratch space for the expected fingerprint
+type fingerprints struct {
+	alloc   staging.Allocator
+	pages   []staging.Block
+	peers   []int                     // by number: the source
+	pending int                       // stamps of this run not completed
+	want    [job.FingerprintSize]byte // scratch space for the expected fingerprint
 }
 
 const (
-	stampPage     = 4096
-	stampsPerPage = stampPage / job.StampSize
+	fingerprintPageSize = 4096
+	fingerprintsPerPage = fingerprintPageSize / job.FingerprintSize
 )
 
 // add makes places for the lanes of a peer, and returns the first one's number.
-func (s *stamps) add(peer, lanes int) (first int, err error) {
+func (s *fingerprints) add(peer, lanes int) (first int, err error) {
 	first = len(s.peers)
 	for range 1 + lanes {
 		s.peers = append(s.peers, peer)
 	}
-	for len(s.pages)*stampsPerPage < len(s.peers) {
-		page, err := s.from(stampPage)
+	for len(s.pages)*fingerprintsPerPage < len(s.peers) {
+		page, err := s.alloc(fingerprintPageSize)
 		if err != nil {
 			return 0, err
 		}
@@ -42,61 +42,61 @@ func (s *stamps) add(peer, lanes int) (first int, err error) {
 }
 
 // at is where a stamp is.
-func (s *stamps) at(number int) (region transport.MemoryRegion, off int) {
-	return s.pages[number/stampsPerPage].Region, number % stampsPerPage * job.StampSize
+func (s *fingerprints) at(number int) (region transport.MemoryRegion, off int) {
+	return s.pages[number/fingerprintsPerPage].Region, number % fingerprintsPerPage * job.FingerprintSize
 }
 
-func (s *stamps) bytes(number int) []byte {
+func (s *fingerprints) bytes(number int) []byte {
 	region, off := s.at(number)
-	return region.Memory().Bytes()[off:][:job.StampSize]
+	return region.Memory().Bytes()[off:][:job.FingerprintSize]
 }
 
-// postStamps opens the run on every connection of the program.
-func (l *loop) postStamps() error {
-	s := &l.links.stamps
-	s.left = 0
+// postFingerprints opens the run on every connection of the program.
+func (l *loop) postFingerprints() error {
+	s := &l.connections.fingerprints
+	s.pending = 0
 	for _, c := range l.recvs {
 		for lane, conn := range c.conns {
-			region, off := s.at(c.stamp + lane)
-			err := conn.PostRecv(transport.Request{Region: region, Off: off, Len: job.StampSize, ID: stampTicket(gotStamp, c.stamp+lane)})
+			region, off := s.at(c.fingerprint + lane)
+			err := conn.PostRecv(transport.Request{Region: region, Off: off, Len: job.FingerprintSize, ID: fingerprintID(fingerprintReceived, c.fingerprint+lane)})
 			if err != nil {
 				return err
 			}
-			s.left++
+			s.pending++
 		}
 	}
 	for _, c := range l.sends {
-		l.job.PutStamp(s.bytes(c.stamp), l.job.Rank(), c.peer)
-		own, off := s.at(c.stamp)
+		l.job.PutFingerprint(s.bytes(c.fingerprint), l.job.Rank(), c.peer)
+		own, off := s.at(c.fingerprint)
 		for _, conn := range c.conns {
-			err := conn.PostSend(transport.Request{Region: own, Off: off, Len: job.StampSize, Seq: l.job.Seq, Tag: stampTag, ID: stampTicket(sentStamp, 0)})
+			err := conn.PostSend(transport.Request{Region: own, Off: off, Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag, ID: fingerprintID(fingerprintSent, 0)})
 			if err != nil {
 				return err
 			}
-			s.left++
+			s.pending++
 		}
 	}
 	return nil
 }
 
-// stampTag marks a stamp.
-const stampTag = 1
+// fingerprintTag marks a stamp.
+const fingerprintTag = 1
 
-// reapStamp judges a stamp that came in.
-func (l *loop) reapStamp(t ticket, c *transport.Completion) error {
-	s := &l.links.stamps
-	s.left--
-	if t.kind() == sentStamp {
+// completeFingerprint judges a stamp that came in.
+func (l *loop) completeFingerprint(t requestID, c *transport.Completion) error {
+	s := &l.connections.fingerprints
+	s.pending--
+	if t.kind() == fingerprintSent {
 		return nil
 	}
 	i := int(t.index())
-	if c.N != job.StampSize || c.Tag != stampTag {
-		return unexpected(l.tr, c, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
+	if c.N != job.FingerprintSize || c.Tag != fingerprintTag {
+		return unexpectedMessage(l.tr, c, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
 	if l.job.Check == nil {
 		return nil
 	}
-	l.job.PutStamp(s.want[:], s.peers[i], l.job.Rank())
+	l.job.PutFingerprint(s.want[:], s.peers[i], l.job.Rank())
 	return l.job.Check(s.peers[i], s.want[:], s.bytes(i))
 }
 
@@ -105,13 +105,13 @@ func (l *loop) reapStamp(t ticket, c *transport.Completion) error {
 // explains it has been read.
 func (l *loop) rootCause(err error) error {
 	for errors.Is(err, transport.ErrTruncated) {
-		n, _ := l.tr.Poll(l.comps[:])
+		n, _ := l.tr.Poll(l.completions[:])
 		if n == 0 {
 			break
 		}
-		for i := range l.comps[:n] {
-			if c := &l.comps[i]; c.Err == nil && ticket(c.ID).kind() == gotStamp {
-				err = cmp.Or(l.reapStamp(ticket(c.ID), c), err)
+		for i := range l.completions[:n] {
+			if c := &l.completions[i]; c.Err == nil && requestID(c.ID).kind() == fingerprintReceived {
+				err = cmp.Or(l.completeFingerprint(requestID(c.ID), c), err)
 			}
 		}
 	}

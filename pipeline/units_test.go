@@ -8,18 +8,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// TestUnitsCoverEverything: the sub-chunks of all windows are each chunk, without gaps.
-func TestUnitsCoverEverything(t *testing.T) {
+// TestPartitionCoversChunks: the sub-chunks of all windows are each chunk, without gaps.
+func TestPartitionCoversChunks(t *testing.T) {
 	for _, c := range []struct{ chunks, elem, count, sub int }{
 		{1, 4, 0, 64}, {3, 4, 1, 64}, {4, 8, 1000, 100}, {7, 2, 99999, 4096}, {2, 1, 1<<20 + 1, 256 << 10}, {64, 8, 63, 64},
 	} {
 		l := schedule.Layout{Collective: schedule.AllReduce, Ranks: 2, Chunks: c.chunks, Elem: c.elem, Count: c.count}
-		p := newUnits(&l, c.sub)
+		p := newPartition(&l, c.sub)
 		for chunk := range c.chunks {
 			at := 0
 			for w := range p.windows {
-				for u := range windowUnits {
-					off, n := p.unit(chunk, w, u)
+				for u := range subChunksPerWindow {
+					off, n := p.subChunk(chunk, w, u)
 					if n == 0 {
 						continue
 					}

@@ -18,23 +18,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// pinning watches what is registered with a rank's transport, and refuses what goes
+// pinningTransport watches what is registered with a rank's transport, and refuses what goes
 // beyond the limit.
-type pinning struct {
+type pinningTransport struct {
 	transport.Transport
 	rank    int
 	limit   int                      // bytes
 	regions []transport.MemoryRegion // all there ever were
 }
 
-func (p *pinning) Caps() transport.Caps {
+func (p *pinningTransport) Caps() transport.Caps {
 	c := p.Transport.Caps()
 	c.Pins = true
 	return c
 }
 
-func (p *pinning) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if p.open()+m.Len() > p.limit {
+func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
+	if p.registered()+m.Len() > p.limit {
 		return nil, errors.New("too much memory is registered")
 	}
 	r, err := p.Transport.Register(m)
@@ -42,8 +42,8 @@ func (p *pinning) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return r, err
 }
 
-// open is how many bytes are registered: those that others can address.
-func (p *pinning) open() (n int) {
+// registered is how many bytes are registered: those that others can address.
+func (p *pinningTransport) registered() (n int) {
 	direct := p.Transport.(transport.Direct)
 	for _, r := range p.regions {
 		a, _ := direct.Address(r, 0)
@@ -62,8 +62,8 @@ func TestUnregistered(t *testing.T) {
 	const ranks, count, sub = 3, 100_000, 4 << 10
 	for _, c := range []struct {
 		name          string
-		from          int // Config.RegisterFrom
-		room          int // bytes that may be registered beyond what the Runner has at first
+		threshold     int // Config.RegisterFrom
+		capacity      int // bytes that may be registered beyond what the Runner has at first
 		pieces, warns bool
 	}{
 		{"registered", 1, 1 << 30, true, false},
@@ -73,17 +73,17 @@ func TestUnregistered(t *testing.T) {
 	} {
 		for _, plan := range []schedule.Plan{schedule.Ring(ranks), schedule.Chain(ranks), schedule.Exchange(ranks)} {
 			t.Run(c.name+"/"+plan.Name, func(t *testing.T) {
-				var trs []*pinning
+				var trs []*pinningTransport
 				var log bytes.Buffer
-				r := newRig(t, plan, pipeline.Config{SubChunk: sub, RegisterFrom: c.from, Log: slog.New(slog.NewTextHandler(&log, nil))}, 2,
+				r := newTestGroup(t, plan, pipeline.Config{SubChunk: sub, RegisterThreshold: c.threshold, Logger: slog.New(slog.NewTextHandler(&log, nil))}, 2,
 					func(tr transport.Transport) transport.Transport {
-						trs = append(trs, &pinning{Transport: tr, rank: len(trs), limit: 1 << 30})
+						trs = append(trs, &pinningTransport{Transport: tr, rank: len(trs), limit: 1 << 30})
 						return trs[len(trs)-1]
 					})
-				r.loose = true
+				r.unregistered = true
 				own := len(trs[0].regions)
 				for _, tr := range trs {
-					tr.limit = tr.open() + c.room
+					tr.limit = tr.registered() + c.capacity
 				}
 				src, dst := sources(ranks, count), buffers(ranks, count)
 				noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
@@ -91,7 +91,7 @@ func TestUnregistered(t *testing.T) {
 				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) || plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
 					t.Error("another sum")
 				}
-				idle := trs[0].open() // with the slots for copies, of which there are at most as many as in flight
+				idle := trs[0].registered() // with the slots for copies, of which there are at most as many as in flight
 				pieces := len(trs[0].regions) - own - 2*len(plan.Steps)*pipeline.DefaultDepth*2
 				noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
 				for rank := range ranks {
@@ -99,7 +99,7 @@ func TestUnregistered(t *testing.T) {
 						t.Errorf("rank %d has another sum", rank)
 					}
 				}
-				if open := trs[0].open(); open != idle || pieces > 0 != c.pieces {
+				if open := trs[0].registered(); open != idle || pieces > 0 != c.pieces {
 					t.Errorf("%d bytes are registered, %d were before; at least %d pieces were", open, idle, pieces)
 				}
 				if warned := bytes.Contains(log.Bytes(), []byte("too much memory")); warned != c.warns {
@@ -115,13 +115,13 @@ func TestUnregistered(t *testing.T) {
 func TestUnregisteredWithoutSlots(t *testing.T) {
 	leak.Check(t)
 	plan := schedule.Exchange(5)
-	r := newRig(t, plan, pipeline.Config{RegisterFrom: -1, SubChunk: 2 << 20}, 1, func(tr transport.Transport) transport.Transport {
-		return &pinning{Transport: tr, limit: 1 << 30}
+	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20}, 1, func(tr transport.Transport) transport.Transport {
+		return &pinningTransport{Transport: tr, limit: 1 << 30}
 	})
 	if s := r.pools[0].Stats(); s.Slots > 25+8 {
 		t.Fatalf("there is a slot for each of 8 channels: %+v", s)
 	}
-	r.loose = true
+	r.unregistered = true
 	src := sources(5, 100_000)
 	want := rankSum(src, 100_000)
 	noErrors(t, r.run(plan, reduce.Sum, 100_000, src, src, true))
@@ -136,10 +136,10 @@ func TestUnregisteredWithoutSlots(t *testing.T) {
 func TestUnregisteredAfterFailure(t *testing.T) {
 	leak.Check(t)
 	plan := schedule.Ring(2)
-	r := newRig(t, plan, pipeline.Config{RegisterFrom: 1, SubChunk: 4 << 10}, 1, func(tr transport.Transport) transport.Transport {
-		return &pinning{Transport: tr, limit: 1 << 30}
+	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10}, 1, func(tr transport.Transport) transport.Transport {
+		return &pinningTransport{Transport: tr, limit: 1 << 30}
 	})
-	r.loose = true
+	r.unregistered = true
 	x := buffers(2, 100_000)
 	go func() {
 		for r.runners[0].WaitingFor() != 1 {
@@ -150,11 +150,11 @@ func TestUnregisteredAfterFailure(t *testing.T) {
 	for rank, err := range r.run(plan, reduce.Sum, len(x[0]), x, x, true) {
 		assert.Error(t, err, "rank %d has not failed", rank)
 	}
-	tr := r.trs[0].(*pinning)
-	during := tr.open()
+	tr := r.trs[0].(*pinningTransport)
+	during := tr.registered()
 	tr.Close()
 	r.runners[0].Drain()
-	if after := tr.open(); after >= during || during-after > 16*4<<10*2 {
+	if after := tr.registered(); after >= during || during-after > 16*4<<10*2 {
 		t.Errorf("%d bytes are registered, %d were during the run", after, during)
 	}
 }

@@ -10,36 +10,36 @@ const windowsInFlight = 4
 
 // window is the state of one window in flight: for every operation a bit for each of its units, and the slots that they have.
 type window struct {
-	number     int
-	left       int                      // units of operations not done yet
-	lateCopies int                      // of these, copies to the caller's result that a device makes
-	done       []uint8                  // by operation: bit u is unit u
-	slot       []int16                  // by operation*windowUnits+u: its slot, or -1
-	bounce     []int16                  // the same: the slot of its channel that it passes through, or -1
-	held       []transport.MemoryRegion // by 2*chunk, and 1 more for the result's: see loop.register
+	number      int
+	pending     int                      // units of operations not done yet
+	asyncCopies int                      // of these, copies to the caller's result that a device makes
+	done        []uint8                  // by operation: bit u is unit u
+	slot        []int16                  // by operation*windowUnits+u: its slot, or -1
+	bounce      []int16                  // the same: the slot of its channel that it passes through, or -1
+	regions     []transport.MemoryRegion // by 2*chunk, and 1 more for the result's: see loop.register
 }
 
-const allUnits = 1<<windowUnits - 1
+const allSubChunks = 1<<subChunksPerWindow - 1
 
 func newWindow(f *program.Flow, chunks int) *window {
 	return &window{
-		done:   make([]uint8, len(f.Ops)),
-		slot:   make([]int16, len(f.Ops)*windowUnits),
-		bounce: make([]int16, len(f.Ops)*windowUnits),
-		held:   make([]transport.MemoryRegion, 2*chunks),
+		done:    make([]uint8, len(f.Ops)),
+		slot:    make([]int16, len(f.Ops)*subChunksPerWindow),
+		bounce:  make([]int16, len(f.Ops)*subChunksPerWindow),
+		regions: make([]transport.MemoryRegion, 2*chunks),
 	}
 }
 
-// begin readies w for window number of a message: units that the chunk is too short for count as done.
-func (w *window) begin(p *program.Program, f *program.Flow, units *units, number int) {
-	w.number, w.left, w.lateCopies = number, 0, 0
+// reset readies w for window number of a message: units that the chunk is too short for count as done.
+func (w *window) reset(p *program.Program, f *program.Flow, part *partition, number int) {
+	w.number, w.pending, w.asyncCopies = number, 0, 0
 	for i := range f.Ops {
-		w.done[i] = allUnits
-		for u := range windowUnits {
+		w.done[i] = allSubChunks
+		for u := range subChunksPerWindow {
 			*w.slotOf(int32(i), u), *w.bounceOf(int32(i), u) = -1, -1
-			if _, n := units.unit(p.Chunks[f.Ops[i].Chunk], number, u); n > 0 {
+			if _, n := part.subChunk(p.Chunks[f.Ops[i].Chunk], number, u); n > 0 {
 				w.done[i] &^= 1 << u
-				w.left++
+				w.pending++
 			}
 		}
 	}
@@ -57,30 +57,30 @@ func (w *window) ready(o *program.Op, u int) bool {
 	return true
 }
 
-func (w *window) slotOf(i int32, u int) *int16 { return &w.slot[int(i)*windowUnits+u] }
+func (w *window) slotOf(i int32, u int) *int16 { return &w.slot[int(i)*subChunksPerWindow+u] }
 
-func (w *window) bounceOf(i int32, u int) *int16 { return &w.bounce[int(i)*windowUnits+u] }
+func (w *window) bounceOf(i int32, u int) *int16 { return &w.bounce[int(i)*subChunksPerWindow+u] }
 
-// ticket packs what the end of a step must say into a request's ID, or a queue's ticket.
-type ticket uint64
+// requestID packs what the end of a step must say into a request's ID, or a queue's ticket.
+type requestID uint64
 
-type ticketKind uint8
+type requestKind uint8
 
 const (
-	unitDone  ticketKind = iota // a message, or work on a unit
-	unitMoved                   // what came through a channel's slot is where it belongs
-	sentStamp
-	gotStamp
+	subChunkDone   requestKind = iota // a message, or work on a unit
+	subChunkCopied                    // what came through a channel's slot is where it belongs
+	fingerprintSent
+	fingerprintReceived
 )
 
-// unitTicket names unit u of operation i in window w. Windows in flight are few, so their number modulo windowsInFlight tells them apart.
-func unitTicket(kind ticketKind, w int, i int32, u int) uint64 {
+// subChunkID names unit u of operation i in window w. Windows in flight are few, so their number modulo windowsInFlight tells them apart.
+func subChunkID(kind requestKind, w int, i int32, u int) uint64 {
 	return uint64(kind) | uint64(u)<<8 | uint64(w%windowsInFlight)<<16 | uint64(i)<<32
 }
 
-func stampTicket(kind ticketKind, channel int) uint64 { return uint64(kind) | uint64(channel)<<32 }
+func fingerprintID(kind requestKind, channel int) uint64 { return uint64(kind) | uint64(channel)<<32 }
 
-func (t ticket) kind() ticketKind { return ticketKind(t) }
-func (t ticket) unit() int        { return int(t >> 8 & 0xff) }
-func (t ticket) window() int      { return int(t >> 16 & 0xff) }
-func (t ticket) index() int32     { return int32(t >> 32) }
+func (t requestID) kind() requestKind { return requestKind(t) }
+func (t requestID) subChunk() int     { return int(t >> 8 & 0xff) }
+func (t requestID) window() int       { return int(t >> 16 & 0xff) }
+func (t requestID) index() int32      { return int32(t >> 32) }

@@ -6,66 +6,66 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// follow starts work on one unit if everything it needs is there. Whoever is the last of those to be done finds that, so it starts once.
-func (l *loop) follow(w *window, i int32, u int) {
+// startIfReady starts work on one unit if everything it needs is there. Whoever is the last of those to be done finds that, so it starts once.
+func (l *loop) startIfReady(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
-	if w.isDone(i, u) || !w.ready(o, u) || l.failure != nil {
+	if w.isDone(i, u) || !w.ready(o, u) || l.err != nil {
 		return
 	}
-	if o.To == (program.Place{In: program.Slot, N: i}) {
-		slot, ok := l.site.slots.Take()
+	if o.To == (program.Location{In: program.Slot, N: i}) {
+		slot, ok := l.executor.slots.Take()
 		if !ok {
-			l.starved = append(l.starved, unitTicket(unitDone, w.number, i, u))
+			l.starved = append(l.starved, subChunkID(subChunkDone, w.number, i, u))
 			return
 		}
 		*w.slotOf(i, u) = slot
 	}
-	l.fail(l.work(w, i, u))
+	l.fail(l.submit(w, i, u))
 }
 
-// feed tries again what found no free slot.
-func (l *loop) feed() (fed int) {
-	for n := len(l.starved); n > 0 && l.site.slots.Left() > 0; n-- {
-		t := ticket(l.starved[0])
+// retryStarved tries again what found no free slot.
+func (l *loop) retryStarved() (retried int) {
+	for n := len(l.starved); n > 0 && l.executor.slots.Available() > 0; n-- {
+		t := requestID(l.starved[0])
 		l.starved = append(l.starved[:0], l.starved[1:]...)
-		l.follow(l.windows[t.window()], t.index(), t.unit())
-		fed++
+		l.startIfReady(l.windows[t.window()], t.index(), t.subChunk())
+		retried++
 	}
-	return fed
+	return retried
 }
 
-// work has the site fold or copy a unit, and tell of its end.
-func (l *loop) work(w *window, i int32, u int) (err error) {
-	o, id := &l.flow.Ops[i], unitTicket(unitDone, w.number, i, u)
-	off, n := l.units.unit(l.program.Chunks[o.Chunk], w.number, u)
-	dst, q := l.memoryAt(w, o, o.To, off, n, u), l.site.queueOf(o)
-	if l.isLateCopy(o) {
-		w.lateCopies++
+// submit has the site fold or copy a unit, and tell of its end.
+func (l *loop) submit(w *window, i int32, u int) (err error) {
+	o, id := &l.flow.Ops[i], subChunkID(subChunkDone, w.number, i, u)
+	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
+	dst, q := l.memoryAt(w, o, o.To, off, n, u), l.executor.queueFor(o)
+	if l.isAsyncCopy(o) {
+		w.asyncCopies++
 	}
 	last := id // is told when the last copy is done
-	if len(o.Also) > 0 {
-		last = staging.None
+	if len(o.CopyTo) > 0 {
+		last = staging.NoID
 	}
-	if o.Kind == program.Fold {
+	if o.Kind == program.Reduce {
 		l.operands = l.operands[:0]
 		for _, p := range o.From {
 			l.operands = append(l.operands, l.memoryAt(w, o, p, off, n, u))
 		}
 		ranks := 0
 		if o.Finish {
-			ranks = l.job.Contributions()
+			ranks = l.job.NumInputs()
 		}
-		err = q.Fold(last, l.fold(), dst, ranks, l.operands...)
+		err = q.Fold(last, l.reducer(), dst, ranks, l.operands...)
 	} else if src := l.memoryAt(w, o, o.From[0], off, n, u); l.job.Wire != nil {
 		err = l.convert(q, last, o, dst, src)
 	} else if src.Address() != dst.Address() {
 		err = q.Copy(last, dst, src)
-	} else if len(o.Also) == 0 {
-		l.done(w, i, u)
+	} else if len(o.CopyTo) == 0 {
+		l.markDone(w, i, u)
 		return nil
 	}
-	for k, also := range o.Also {
-		if k == len(o.Also)-1 {
+	for k, also := range o.CopyTo {
+		if k == len(o.CopyTo)-1 {
 			last = id
 		}
 		if err == nil {
@@ -78,32 +78,32 @@ func (l *loop) work(w *window, i int32, u int) (err error) {
 // convert copies a contribution to a slot, or a result from one, in another type.
 func (l *loop) convert(q *staging.Queue, id uint64, o *program.Op, dst, src mem.Memory) error {
 	if wire := l.job.Wire; o.To.In == program.Slot {
-		return q.Convert(id, dst, wire.To, src, wire.From, wire.Factor)
+		return q.Convert(id, dst, wire.To, src, wire.From, wire.Prescale)
 	} else {
 		return q.Convert(id, dst, wire.From, src, wire.To, 1)
 	}
 }
 
-// isLateCopy says that o copies a device's result, for which the run does not wait.
-func (l *loop) isLateCopy(o *program.Op) bool {
-	return l.early && o.Kind == program.Copy && o.To.In == program.Result
+// isAsyncCopy says that o copies a device's result, for which the run does not wait.
+func (l *loop) isAsyncCopy(o *program.Op) bool {
+	return l.asyncResult && o.Kind == program.Copy && o.To.In == program.Result
 }
 
-// done marks a unit of operation i, frees slots and places in flight, and starts what waited for it.
-func (l *loop) done(w *window, i int32, u int) {
+// markDone marks a unit of operation i, frees slots and places in flight, and starts what waited for it.
+func (l *loop) markDone(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
 	w.done[i] |= 1 << u
-	w.left--
-	if l.isLateCopy(o) {
-		w.lateCopies--
+	w.pending--
+	if l.isAsyncCopy(o) {
+		w.asyncCopies--
 	}
-	for _, from := range o.Takes {
-		l.links.in[int(l.flow.Ops[from].Peer)].flying--
+	for _, from := range o.Consumes {
+		l.connections.in[int(l.flow.Ops[from].Peer)].inFlight--
 	}
 	for _, slot := range o.Frees {
-		l.site.slots.Put(*w.slotOf(slot, u))
+		l.executor.slots.Put(*w.slotOf(slot, u))
 	}
 	for _, next := range o.Next {
-		l.follow(w, next, u)
+		l.startIfReady(w, next, u)
 	}
 }

@@ -89,13 +89,13 @@ func assumed(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 
 // allReduce runs a plan on so many ranks, in virtual time, and returns how long it took.
 func allReduce(t *testing.T, algorithm string, ranks, bytes int) (took time.Duration) {
-	rule, err := schedule.Named(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
+	rule, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
 		n := inproc.NewNetwork(inproc.Config{Latency: latency, Bandwidth: bandwidth})
 		job := make([]*rank, ranks)
 		for i := range job {
-			job[i] = newRank(t, n, pipeline.Config{Rank: i, Ranks: ranks, Depth: 4, SubChunk: max(64, bytes/rule.Chunks)})
+			job[i] = newRank(t, n, pipeline.Config{Rank: i, WorldSize: ranks, Depth: 4, SubChunk: max(64, bytes/rule.Chunks)})
 		}
 		defer func() {
 			for _, r := range job {
@@ -134,7 +134,7 @@ type rank struct {
 }
 
 func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
-	tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, Ranks: c.Ranks})
+	tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, Ranks: c.WorldSize})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
@@ -173,7 +173,7 @@ func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Co
 }
 
 // prepare connects the rank and runs the plan once, so that what comes is like most runs.
-func (r *rank) prepare(t *testing.T, rule *schedule.Rule, count int) {
+func (r *rank) prepare(t *testing.T, rule *schedule.Schedule, count int) {
 	p, err := program.Compile(rule, r.number)
 	if !assert.NoError(t, err) {
 		return
@@ -191,8 +191,8 @@ func (r *rank) prepare(t *testing.T, rule *schedule.Rule, count int) {
 		return
 	}
 	buffer := job.Buffer{Region: region}
-	r.work = &pipeline.Job{Program: p, Layout: rule.Layout(4, count), Seq: 1, Fold: fold, Source: buffer, Result: buffer}
-	r.work.Prepare(pipeline.ShortLimit)
+	r.work = &pipeline.Job{Program: p, Layout: rule.Layout(4, count), Seq: 1, Reducer: fold, Source: buffer, Result: buffer}
+	r.work.Prepare(pipeline.MaxEagerSize)
 	assert.NoError(t, r.runner.Run(t.Context(), r.work))
 	r.work.Seq++
 }

@@ -141,9 +141,9 @@ func (e *explanation) subChunk(algorithm string) string {
 		}
 		hosts = append(hosts, ranks)
 	}
-	rule, err := schedule.Named(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
+	rule, err := schedule.Lookup(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
 	if err != nil || algorithm == tuner.Direct {
 		return "-" // nothing is sent
 	}
-	return bench.FormatSize(pipeline.LongestMessage(rule, q.Bytes, 4, pipeline.DefaultSubChunk))
+	return bench.FormatSize(pipeline.MaxMessageSize(rule, q.Bytes, 4, pipeline.DefaultSubChunk))
 }

@@ -84,7 +84,7 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 		}
 	}
 	s.Hosts = pairs(s.Ranks)
-	r, err := schedule.Named(c, algorithm, s)
+	r, err := schedule.Lookup(c, algorithm, s)
 	if err != nil {
 		return schedule.Plan{}, err
 	}

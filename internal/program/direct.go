@@ -6,9 +6,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// direct compiles steps on memory that ranks share. Operations that belong together become one: what has just been added goes to
+// compileShared compiles steps on memory that ranks share. Operations that belong together become one: what has just been added goes to
 // the peers while it is in the cache, and a rank waits for all others at once.
-func (c *compiler) direct(steps []schedule.Step) ([]Op, error) {
+func (c *compiler) compileShared(steps []schedule.Step) ([]Op, error) {
 	c.ops, c.uses = nil, nil
 	for _, s := range steps {
 		switch s.Op {
@@ -19,7 +19,7 @@ func (c *compiler) direct(steps []schedule.Step) ([]Op, error) {
 			c.await(s)
 		default:
 			for chunk := s.Lo; chunk < s.Hi; chunk++ {
-				if err := c.act(s, c.index[chunk]); err != nil {
+				if err := c.sharedStep(s, c.index[chunk]); err != nil {
 					return nil, err
 				}
 			}
@@ -29,58 +29,58 @@ func (c *compiler) direct(steps []schedule.Step) ([]Op, error) {
 }
 
 func (c *compiler) await(s schedule.Step) {
-	who := Place{N: int32(s.Peer)}
+	peer := Location{N: int32(s.Peer)}
 	if n := len(c.ops); n > 0 && c.ops[n-1].Kind == Await && c.ops[n-1].Chunk == int32(s.Lo) {
-		c.ops[n-1].From = append(c.ops[n-1].From, who)
+		c.ops[n-1].From = append(c.ops[n-1].From, peer)
 		return
 	}
-	c.push(Op{Kind: Await, Chunk: int32(s.Lo), From: []Place{who}})
+	c.push(Op{Kind: Await, Chunk: int32(s.Lo), From: []Location{peer}})
 }
 
-// act compiles a step on one chunk.
-func (c *compiler) act(s schedule.Step, chunk int32) error {
+// sharedStep compiles a step on one chunk.
+func (c *compiler) sharedStep(s schedule.Step, chunk int32) error {
 	switch s.Op {
 	case schedule.Load, schedule.Fold:
-		c.operand(chunk, s.Peer)
+		c.addOperand(chunk, s.Peer)
 	case schedule.Store:
-		c.fold(chunk, c.sum[chunk])
-		c.sum[chunk], c.wrote[chunk] = nil, true
+		c.reduce(chunk, c.operands[chunk])
+		c.operands[chunk], c.wrote[chunk] = nil, true
 	case schedule.Finish:
 		c.finish(chunk)
 	case schedule.Put:
 		c.put(chunk, s.Peer)
 	case schedule.Copy:
-		from := Place{Results, int32(s.Peer)}
-		if _, ok := c.layout.Source(s.Peer, c.p.Chunks[chunk]); ok && !c.p.Rule.Collective.Reduces() {
-			from.In = Sources
+		from := Location{PeerResult, int32(s.Peer)}
+		if _, ok := c.layout.Source(s.Peer, c.p.Chunks[chunk]); ok && !c.p.Schedule.Collective.Reduces() {
+			from.In = PeerSource
 		}
 		c.value[chunk], c.wrote[chunk] = c.target(chunk, int32(len(c.ops))), true
-		c.push(Op{Kind: Copy, Chunk: chunk, From: []Place{from}, To: c.value[chunk]})
+		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{from}, To: c.value[chunk]})
 	default:
 		return errStep(s, "is not one on shared memory")
 	}
 	return nil
 }
 
-// keepRest adds the copies of chunks that the rank ends with as it began, to a program that works on shared memory: behind the first
+// copyLocalChunks adds the copies of chunks that the rank ends with as it began, to a program that works on shared memory: behind the first
 // signal, so that nobody waits for them.
-func (c *compiler) keepRest() {
+func (c *compiler) copyLocalChunks() {
 	part := &c.p.Parts[0]
 	if part.Flow != nil {
 		return // which has them
 	}
 	var rest []Op
-	for _, chunk := range c.kept() {
+	for _, chunk := range c.localChunks() {
 		if i := c.index[chunk]; !c.wrote[i] {
-			rest = append(rest, Op{Kind: Copy, Chunk: i, From: []Place{{In: Source}}, To: Place{In: Result}})
+			rest = append(rest, Op{Kind: Copy, Chunk: i, From: []Location{{In: Source}}, To: Location{In: Result}})
 		}
 	}
-	at := 1 + slices.IndexFunc(part.Direct, func(o Op) bool { return o.Kind == Signal })
-	part.Direct = slices.Insert(part.Direct, at, rest...)
+	at := 1 + slices.IndexFunc(part.SharedOps, func(o Op) bool { return o.Kind == Signal })
+	part.SharedOps = slices.Insert(part.SharedOps, at, rest...)
 }
 
-// bySignal cuts operations behind each signal.
-func bySignal(ops []Op) (spans [][]Op) {
+// splitAtSignals cuts operations behind each signal.
+func splitAtSignals(ops []Op) (spans [][]Op) {
 	start := 0
 	for i := range ops {
 		if ops[i].Kind == Signal {

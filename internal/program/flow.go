@@ -12,24 +12,24 @@ type uses struct {
 	readers []int32 // those that have read it since
 }
 
-// flow compiles steps that are messages, and what is added and copied between them.
-func (c *compiler) flow(steps []schedule.Step) (*Flow, error) {
+// compileFlow compiles steps that are messages, and what is added and copied between them.
+func (c *compiler) compileFlow(steps []schedule.Step) (*Flow, error) {
 	c.ops, c.uses = nil, make([]uses, len(c.p.Chunks))
 	for i := range c.uses {
 		c.uses[i].writer = -1
 	}
 	for _, s := range steps {
 		for chunk := s.Lo; chunk < s.Hi; chunk++ {
-			if err := c.step(s, c.index[chunk]); err != nil {
+			if err := c.flowStep(s, c.index[chunk]); err != nil {
 				return nil, err
 			}
 		}
 	}
 	if len(c.steps) == len(steps) {
-		c.settle()
+		c.copyToResult()
 	}
 	f := &Flow{Ops: c.ops}
-	f.wire()
+	f.link()
 	for _, rt := range slices.Concat(f.Out, f.In) {
 		if i, found := slices.BinarySearch(c.p.Peers, rt.Peer); !found {
 			c.p.Peers = slices.Insert(c.p.Peers, i, rt.Peer)
@@ -38,36 +38,36 @@ func (c *compiler) flow(steps []schedule.Step) (*Flow, error) {
 	return f, nil
 }
 
-// step compiles one step on one chunk.
-func (c *compiler) step(s schedule.Step, chunk int32) error {
+// flowStep compiles one step on one chunk.
+func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 	next := int32(len(c.ops))
 	switch s.Op {
 	case schedule.Send:
-		from := c.own(chunk)
+		from := c.local(chunk)
 		if from.In == Nowhere {
 			return errStep(s, "sends what the rank does not have")
 		}
-		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Place{from}})
+		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Location{from}})
 	case schedule.Recv:
 		c.value[chunk] = c.target(chunk, next)
 		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: c.value[chunk]})
 	case schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
-		own := Place{}
+		local := Location{}
 		if s.Op == schedule.RecvReduce {
-			own = c.own(chunk)
+			local = c.local(chunk)
 			next = int32(len(c.ops))
 		}
-		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: Place{Slot, next}})
+		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: Location{Slot, next}})
 		if s.Op == schedule.RecvReduce {
-			c.fold(chunk, []Place{{Slot, next}, own})
+			c.reduce(chunk, []Location{{Slot, next}, local})
 		} else {
-			c.sum[chunk] = append(c.sum[chunk], Place{Slot, next})
+			c.operands[chunk] = append(c.operands[chunk], Location{Slot, next})
 		}
 	case schedule.Load, schedule.Fold:
-		c.operand(chunk, s.Peer)
+		c.addOperand(chunk, s.Peer)
 	case schedule.Store:
-		c.fold(chunk, c.sum[chunk])
-		c.sum[chunk] = nil
+		c.reduce(chunk, c.operands[chunk])
+		c.operands[chunk] = nil
 	case schedule.Finish:
 		c.finish(chunk)
 	case schedule.Put:
@@ -78,22 +78,22 @@ func (c *compiler) step(s schedule.Step, chunk int32) error {
 	return nil
 }
 
-// settle adds what no plan says: a chunk that belongs to the result and is not there is copied.
-func (c *compiler) settle() {
+// copyToResult adds what no plan says: a chunk that belongs to the result and is not there is copied.
+func (c *compiler) copyToResult() {
 	for i, chunk := range c.p.Chunks {
 		i, from := int32(i), c.value[i]
-		if !c.ends(chunk) || from.In == Result || from.In == Nowhere {
+		if !c.inResult(chunk) || from.In == Result || from.In == Nowhere {
 			continue
 		}
 		if !c.wrote[i] {
-			from = Place{In: Source}
+			from = Location{In: Source}
 		}
-		c.push(Op{Kind: Copy, Chunk: i, From: []Place{from}, To: Place{In: Result}})
+		c.push(Op{Kind: Copy, Chunk: i, From: []Location{from}, To: Location{In: Result}})
 	}
 }
 
-// wire finds out who follows whom, which way messages take, and when slots are free.
-func (f *Flow) wire() {
+// link finds out who follows whom, which way messages take, and when slots are free.
+func (f *Flow) link() {
 	f.freeSlots()
 	for i := range f.Ops {
 		o := &f.Ops[i]
@@ -101,12 +101,12 @@ func (f *Flow) wire() {
 		o.Deps = slices.Compact(o.Deps) // who follows an operation does so once
 		switch o.Kind {
 		case Send:
-			f.Out = routed(f.Out, o.Peer, int32(i))
+			f.Out = addToRoute(f.Out, o.Peer, int32(i))
 		case Receive:
-			f.In = routed(f.In, o.Peer, int32(i))
+			f.In = addToRoute(f.In, o.Peer, int32(i))
 		default:
 			if len(o.Deps) == 0 {
-				f.Free = append(f.Free, int32(i))
+				f.Roots = append(f.Roots, int32(i))
 			}
 			for _, d := range o.Deps {
 				f.Ops[d].Next = append(f.Ops[d].Next, int32(i))
@@ -114,15 +114,15 @@ func (f *Flow) wire() {
 		}
 	}
 	for i := range f.Ops {
-		if f.Added(int32(i)) {
+		if f.FeedsReduce(int32(i)) {
 			by := &f.Ops[f.Ops[i].Next[0]]
-			by.Takes = append(by.Takes, int32(i))
+			by.Consumes = append(by.Consumes, int32(i))
 		}
 	}
-	f.count()
+	f.countSlots()
 }
 
-func routed(routes []Route, peer, op int32) []Route {
+func addToRoute(routes []Route, peer, op int32) []Route {
 	at := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
 	if at < 0 {
 		at = len(routes)
@@ -156,25 +156,25 @@ func (f *Flow) freeSlots() {
 	}
 }
 
-// count finds out how many slots there are, and how many a sub-chunk of every chunk holds at most, if its operations run in order.
+// countSlots finds out how many slots there are, and how many a sub-chunk of every chunk holds at most, if its operations run in order.
 // A message that waits to be added does not count: it is one of those on their way.
-func (f *Flow) count() {
+func (f *Flow) countSlots() {
 	held, n := map[int32]bool{}, 0
-	for _, i := range f.Free { // which all run at the beginning
-		if f.Ops[i].To == (Place{Slot, i}) {
+	for _, i := range f.Roots { // which all run at the beginning
+		if f.Ops[i].To == (Location{Slot, i}) {
 			held[i] = true
 			n++
 		}
 	}
 	for i, o := range f.Ops {
-		if o.To == (Place{Slot, int32(i)}) {
+		if o.To == (Location{Slot, int32(i)}) {
 			f.Slots++
 		}
-		if o.To.In == Slot && !f.Added(int32(i)) && !held[o.To.N] {
+		if o.To.In == Slot && !f.FeedsReduce(int32(i)) && !held[o.To.N] {
 			held[o.To.N] = true
 			n++
 		}
-		f.Held = max(f.Held, n)
+		f.PeakSlots = max(f.PeakSlots, n)
 		for _, slot := range o.Frees {
 			if held[slot] {
 				n--
@@ -183,7 +183,7 @@ func (f *Flow) count() {
 	}
 }
 
-// Added reports whether what operation i receives is added to something: it is then still on its way until that is done.
-func (f *Flow) Added(i int32) bool {
-	return f.Ops[i].Kind == Receive && f.Ops[i].To.In == Slot && len(f.Ops[i].Next) > 0 && f.Ops[f.Ops[i].Next[0]].Kind == Fold
+// FeedsReduce reports whether what operation i receives is added to something: it is then still on its way until that is done.
+func (f *Flow) FeedsReduce(i int32) bool {
+	return f.Ops[i].Kind == Receive && f.Ops[i].To.In == Slot && len(f.Ops[i].Next) > 0 && f.Ops[f.Ops[i].Next[0]].Kind == Reduce
 }

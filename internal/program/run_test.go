@@ -13,9 +13,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// job runs the programs of all ranks on texts: the contribution of rank r to a chunk is a letter, a fold puts brackets around its
+// interpreter runs the programs of all ranks on texts: the contribution of rank r to a chunk is a letter, a fold puts brackets around its
 // operands, and one that finishes a chunk "=" before them. It takes any operation that may run, in random order.
-type job struct {
+type interpreter struct {
 	programs []*Program
 	inPlace  bool
 	ranks    []*state
@@ -31,17 +31,17 @@ type state struct {
 	done           []bool
 }
 
-func newJob(t *testing.T, rule *schedule.Rule, inPlace, staged bool) *job {
-	j := &job{inPlace: inPlace, wires: map[[2]int][]string{}, signals: make([]int, rule.Ranks)}
-	l := rule.Layout(1, 1)
-	for r := range rule.Ranks {
-		p, err := compile(rule, r, staged)
+func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace, staged bool) *interpreter {
+	j := &interpreter{inPlace: inPlace, wires: map[[2]int][]string{}, signals: make([]int, sched.Ranks)}
+	l := sched.Layout(1, 1)
+	for r := range sched.Ranks {
+		p, err := compile(sched, r, staged)
 		require.NoError(t, err)
 		s := &state{source: map[int]string{}, result: map[int]string{}}
 		if inPlace {
 			s.result = s.source
 		}
-		for c := range rule.Chunks {
+		for c := range sched.Chunks {
 			if _, ok := l.Source(r, c); ok {
 				s.source[c] = string(rune('A' + r))
 			}
@@ -52,40 +52,40 @@ func newJob(t *testing.T, rule *schedule.Rule, inPlace, staged bool) *job {
 }
 
 // run ends when nothing is left to do, or nothing can be done.
-func (j *job) run(rng *rand.Rand) error {
+func (j *interpreter) run(rng *rand.Rand) error {
 	for {
-		var able []func() error
+		var runnable []func() error
 		ended := true
 		for r := range j.ranks {
-			more, left := j.able(r)
-			able, ended = append(able, more...), ended && !left
+			more, left := j.runnable(r)
+			runnable, ended = append(runnable, more...), ended && !left
 		}
 		switch {
 		case ended:
 			return nil
-		case len(able) == 0:
+		case len(runnable) == 0:
 			return fmt.Errorf("stuck")
 		}
-		if err := able[rng.IntN(len(able))](); err != nil {
+		if err := runnable[rng.IntN(len(runnable))](); err != nil {
 			return err
 		}
 	}
 }
 
-// able lists what rank r can do now, and says whether anything is left.
-func (j *job) able(r int) (able []func() error, left bool) {
+// runnable lists what rank r can do now, and says whether anything is left.
+func (j *interpreter) runnable(r int) (runnable []func() error, left bool) {
 	p, s := j.programs[r], j.ranks[r]
 	if s.part == len(p.Parts) {
 		return nil, false
 	}
 	part := &p.Parts[s.part]
 	if part.Flow == nil {
-		if s.at == len(part.Direct) {
+		if s.at == len(part.SharedOps) {
 			s.part, s.at = s.part+1, 0
-			return j.able(r)
+			return j.runnable(r)
 		}
-		o := &part.Direct[s.at]
-		if o.Kind == Await && slices.ContainsFunc(o.From, func(p Place) bool { return j.signals[p.N] <= int(o.Chunk) }) {
+		o := &part.SharedOps[s.at]
+		if o.Kind == Await && slices.ContainsFunc(o.From, func(p Location) bool { return j.signals[p.N] <= int(o.Chunk) }) {
 			return nil, true
 		}
 		return []func() error{func() error { s.at++; return j.do(r, int32(s.at-1), o) }}, true
@@ -95,18 +95,18 @@ func (j *job) able(r int) (able []func() error, left bool) {
 	}
 	if !slices.Contains(s.done, false) {
 		s.part, s.done = s.part+1, nil
-		return j.able(r)
+		return j.runnable(r)
 	}
 	for i := range part.Flow.Ops {
 		if j.ready(r, part.Flow, int32(i)) {
-			able = append(able, func() error { s.done[i] = true; return j.do(r, int32(i), &part.Flow.Ops[i]) })
+			runnable = append(runnable, func() error { s.done[i] = true; return j.do(r, int32(i), &part.Flow.Ops[i]) })
 		}
 	}
-	return able, true
+	return runnable, true
 }
 
 // ready says that operation i can run: all before it on its route are done, too.
-func (j *job) ready(r int, f *Flow, i int32) bool {
+func (j *interpreter) ready(r int, f *Flow, i int32) bool {
 	s, o := j.ranks[r], &f.Ops[i]
 	if s.done[i] || slices.ContainsFunc(o.Deps, func(d int32) bool { return !s.done[d] }) {
 		return false
@@ -119,7 +119,7 @@ func (j *job) ready(r int, f *Flow, i int32) bool {
 	return o.Kind != Receive || len(j.wires[[2]int{int(o.Peer), r}]) > 0
 }
 
-func (j *job) do(r int, i int32, o *Op) error {
+func (j *interpreter) do(r int, i int32, o *Op) error {
 	s := j.ranks[r]
 	if o.Kind == Signal {
 		if j.signals[r]++; j.signals[r] != int(o.Chunk)+1 {
@@ -146,7 +146,7 @@ func (j *job) do(r int, i int32, o *Op) error {
 	case Receive:
 		link := [2]int{int(o.Peer), r}
 		v, j.wires[link] = j.wires[link][0], j.wires[link][1:]
-	case Fold:
+	case Reduce:
 		if len(operands) > 1 {
 			v = "(" + v + ")"
 		}
@@ -154,7 +154,7 @@ func (j *job) do(r int, i int32, o *Op) error {
 			v = "=" + v
 		}
 	}
-	for _, p := range append([]Place{o.To}, o.Also...) {
+	for _, p := range append([]Location{o.To}, o.CopyTo...) {
 		if p.In != Nowhere {
 			j.put(r, chunk, p, v)
 		}
@@ -165,7 +165,7 @@ func (j *job) do(r int, i int32, o *Op) error {
 	return nil
 }
 
-func (j *job) at(r, chunk int, p Place) *string {
+func (j *interpreter) at(r, chunk int, p Location) *string {
 	var v string
 	switch s := j.ranks[r]; p.In {
 	case Source:
@@ -174,9 +174,9 @@ func (j *job) at(r, chunk int, p Place) *string {
 		v = s.result[chunk]
 	case Slot:
 		v = s.slots[p.N]
-	case Sources:
+	case PeerSource:
 		v = j.ranks[p.N].source[chunk]
-	case Results:
+	case PeerResult:
 		if v = j.ranks[p.N].result[-1-chunk]; v == "" {
 			v = j.ranks[p.N].result[chunk]
 		}
@@ -184,10 +184,10 @@ func (j *job) at(r, chunk int, p Place) *string {
 	return &v
 }
 
-func (j *job) put(r, chunk int, p Place, v string) {
+func (j *interpreter) put(r, chunk int, p Location, v string) {
 	s := j.ranks[r]
 	switch {
-	case p.In == Results:
+	case p.In == PeerResult:
 		j.ranks[p.N].result[chunk] = v
 	case p.In == Result:
 		s.result[chunk] = v
@@ -199,10 +199,10 @@ func (j *job) put(r, chunk int, p Place, v string) {
 }
 
 // want is what a rank ends with in a chunk, without brackets.
-func want(rule *schedule.Rule, r, chunk int) string {
-	l, all := rule.Layout(1, 1), ""
-	for q := range rule.Ranks {
-		if _, ok := l.Source(q, chunk); ok && (!rule.Collective.Reduces() || q < rule.Collective.Contributions(r, rule.Ranks)) {
+func want(sched *schedule.Schedule, r, chunk int) string {
+	l, all := sched.Layout(1, 1), ""
+	for q := range sched.Ranks {
+		if _, ok := l.Source(q, chunk); ok && (!sched.Collective.Reduces() || q < sched.Collective.NumInputs(r, sched.Ranks)) {
 			all += string(rune('A' + q))
 		}
 	}
@@ -220,18 +220,18 @@ func TestPrograms(t *testing.T) {
 				for r := len(hosts[0]); r < n; r += 2 {
 					hosts = append(hosts, []int{r, r + 1}[:min(2, n-r)])
 				}
-				rule, err := schedule.Named(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hosts})
+				sched, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hosts})
 				require.NoError(t, err)
 				for mode := range 3 {
-					p, err := Compile(rule, 0)
+					p, err := Compile(sched, 0)
 					require.NoError(t, err)
-					if mode == 1 && c.Pairs() || mode == 2 && (p.Direct() || rule.Mixed()) {
+					if mode == 1 && c.HasPairBlocks() || mode == 2 && (p.UsesSharedMemory() || sched.Mixed()) {
 						continue
 					}
 					for range 5 {
-						j := newJob(t, rule, mode == 1, mode == 2)
+						j := newInterpreter(t, sched, mode == 1, mode == 2)
 						require.NoError(t, j.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
-						j.judge(t, rule, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
+						j.verify(t, sched, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
 					}
 				}
 			}
@@ -239,10 +239,10 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
-func (j *job) judge(t *testing.T, rule *schedule.Rule, what string) {
-	l := rule.Layout(1, 1)
+func (j *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string) {
+	l := sched.Layout(1, 1)
 	for r, s := range j.ranks {
-		for chunk := range rule.Chunks {
+		for chunk := range sched.Chunks {
 			if _, ok := l.Result(r, chunk); !ok {
 				continue
 			}
@@ -250,8 +250,8 @@ func (j *job) judge(t *testing.T, rule *schedule.Rule, what string) {
 			letters := strings.Split(strings.NewReplacer("(", "", ")", "", "=", "").Replace(got), "")
 			slices.Sort(letters)
 			finished := strings.HasPrefix(got, "=")
-			if strings.Join(letters, "") != want(rule, r, chunk) || finished != rule.Collective.Reduces() || strings.Count(got, "=") > 1 {
-				t.Fatalf("%s: rank %d ends with %q in chunk %d, want %q", what, r, got, chunk, want(rule, r, chunk))
+			if strings.Join(letters, "") != want(sched, r, chunk) || finished != sched.Collective.Reduces() || strings.Count(got, "=") > 1 {
+				t.Fatalf("%s: rank %d ends with %q in chunk %d, want %q", what, r, got, chunk, want(sched, r, chunk))
 			}
 		}
 		if len(s.slots) > 0 {

@@ -2,25 +2,25 @@ package program
 
 import "github.com/ringo-ccl/ringo/internal/schedule"
 
-// MeshLimit is the most ranks that are all connected with each other. Algorithms in which every rank sends to every other exist up to here.
-const MeshLimit = 32
+// MaxMeshRanks is the most ranks that are all connected with each other. Algorithms in which every rank sends to every other exist up to here.
+const MaxMeshRanks = 32
 
 const (
-	// EagerRoom is the longest payload in bytes that travels in one message with its fingerprint. Up to here the copy into that message
+	// MaxEagerPayload is the longest payload in bytes that travels in one message with its fingerprint. Up to here the copy into that message
 	// costs less than a message of its own does.
-	EagerRoom = 64<<10 - 64
-	// RelayRoom is how many bytes the contributions of many ranks may have together, to be passed on.
-	RelayRoom = 1<<20 - 128
+	MaxEagerPayload = 64<<10 - 64
+	// MaxBruckBytes is how many bytes the contributions of many ranks may have together, to be passed on.
+	MaxBruckBytes = 1<<20 - 128
 )
 
-// PassesOn reports whether short contributions, of published bytes each, are passed on from rank to rank, in place of flat programs that
+// UsesBruck reports whether short contributions, of published bytes each, are passed on from rank to rank, in place of flat programs that
 // send each to all who want it. It needs contributions that are equally long.
-func PassesOn(c schedule.Collective, ranks, published int, uneven bool) bool {
+func UsesBruck(c schedule.Collective, ranks, inputSize int, uneven bool) bool {
 	switch {
 	case c.Rooted() || uneven:
 		return false
-	case ranks > MeshLimit:
-		return published*ranks <= RelayRoom
+	case ranks > MaxMeshRanks:
+		return inputSize*ranks <= MaxBruckBytes
 	}
-	return ranks > 2 && ranks&(ranks-1) == 0 && published*ranks/2 <= EagerRoom
+	return ranks > 2 && ranks&(ranks-1) == 0 && inputSize*ranks/2 <= MaxEagerPayload
 }

@@ -8,26 +8,26 @@ import (
 )
 
 // target is where the chunk's next value belongs: into the result, if that has it and the processor reaches it, else into a slot.
-func (c *compiler) target(chunk int32, slot int32) Place {
-	if c.ends(c.p.Chunks[chunk]) && !c.staged {
-		return Place{In: Result}
+func (c *compiler) target(chunk int32, slot int32) Location {
+	if c.inResult(c.p.Chunks[chunk]) && !c.staged {
+		return Location{In: Result}
 	}
-	return Place{Slot, slot}
+	return Location{Slot, slot}
 }
 
-// operand takes what a Load or Fold adds: this rank's value, or the chunk in the memory of another.
-func (c *compiler) operand(chunk int32, peer int) {
-	from := Place{Sources, int32(peer)}
+// addOperand takes what a Load or Fold adds: this rank's value, or the chunk in the memory of another.
+func (c *compiler) addOperand(chunk int32, peer int) {
+	from := Location{PeerSource, int32(peer)}
 	if peer == c.p.Rank {
-		from = c.own(chunk)
+		from = c.local(chunk)
 	}
-	c.sum[chunk] = append(c.sum[chunk], from)
+	c.operands[chunk] = append(c.operands[chunk], from)
 }
 
-// own is where the rank's value of a chunk is. A staged program copies it from the source first.
-func (c *compiler) own(chunk int32) Place {
+// local is where the rank's value of a chunk is. A staged program copies it from the source first.
+func (c *compiler) local(chunk int32) Location {
 	if c.staged && c.value[chunk].In == Source {
-		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Place{c.value[chunk]}, To: Place{Slot, int32(len(c.ops))}})
+		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: Location{Slot, int32(len(c.ops))}})
 		c.value[chunk] = c.ops[i].To
 	}
 	return c.value[chunk]
@@ -35,16 +35,16 @@ func (c *compiler) own(chunk int32) Place {
 
 // finish applies the closing step to the chunk's value: within the fold that made it, if nobody has read it.
 func (c *compiler) finish(chunk int32) {
-	if maker := c.unread(chunk); maker != nil && maker.Kind == Fold {
-		maker.Finish = true
+	if producer := c.unreadProducer(chunk); producer != nil && producer.Kind == Reduce {
+		producer.Finish = true
 		return
 	}
-	c.fold(chunk, []Place{c.own(chunk)})
+	c.reduce(chunk, []Location{c.local(chunk)})
 	c.ops[len(c.ops)-1].Finish = true
 }
 
-// unread is the operation that made the chunk's value, if nothing has used that since.
-func (c *compiler) unread(chunk int32) *Op {
+// unreadProducer is the operation that made the chunk's value, if nothing has used that since.
+func (c *compiler) unreadProducer(chunk int32) *Op {
 	if c.uses == nil { // on shared memory
 		return c.lastOn(chunk)
 	}
@@ -56,14 +56,14 @@ func (c *compiler) unread(chunk int32) *Op {
 
 // put copies the chunk's value to a peer's result, together with others if it can.
 func (c *compiler) put(chunk int32, peer int) {
-	to := Place{Results, int32(peer)}
+	to := Location{PeerResult, int32(peer)}
 	switch last := c.lastOn(chunk); {
-	case last == nil || last.Kind != Fold && last.Kind != Copy:
-		c.push(Op{Kind: Copy, Chunk: chunk, From: []Place{c.value[chunk]}, To: to})
+	case last == nil || last.Kind != Reduce && last.Kind != Copy:
+		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: to})
 	case last.To.In == Slot: // of no other use
 		last.To = to
 	default:
-		last.Also = append(last.Also, to)
+		last.CopyTo = append(last.CopyTo, to)
 	}
 }
 
@@ -76,18 +76,18 @@ func (c *compiler) lastOn(chunk int32) *Op {
 }
 
 // errStep refuses a step where it stands.
-func errStep(s schedule.Step, why string) error { return fmt.Errorf("step %v %s", s, why) }
+func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v %s", s, reason) }
 
-// fold adds what is at these places, and has the chunk's value where the sum is.
-func (c *compiler) fold(chunk int32, from []Place) {
+// reduce adds what is at these places, and has the chunk's value where the sum is.
+func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk, int32(len(c.ops)))
 	if to.In == Slot {
-		if i := slices.IndexFunc(from, func(p Place) bool { return p.In == Slot }); i >= 0 {
+		if i := slices.IndexFunc(from, func(p Location) bool { return p.In == Slot }); i >= 0 {
 			to = from[i] // which nobody else needs any more
 		}
 	}
 	c.value[chunk] = to
-	c.push(Op{Kind: Fold, Chunk: chunk, From: from, To: to})
+	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
 }
 
 // push appends an operation and derives what it waits for: who writes a chunk waits for all that have used it, who reads it for the
@@ -105,7 +105,7 @@ func (c *compiler) push(o Op) int32 {
 			o.Deps = append(o.Deps, from.N)
 		}
 	}
-	writes := o.Kind == Receive && o.To.In != Slot || o.Kind == Fold
+	writes := o.Kind == Receive && o.To.In != Slot || o.Kind == Reduce
 	if u.writer >= 0 && o.Kind != Receive || u.writer >= 0 && writes {
 		o.Deps = append(o.Deps, u.writer)
 	}
@@ -124,25 +124,25 @@ func (c *compiler) push(o Op) int32 {
 	return i
 }
 
-// kept are the chunks that the rank has from the beginning and ends with, if nothing is added to them.
-func (c *compiler) kept() (chunks []int) {
-	r := c.p.Rule
+// localChunks are the chunks that the rank has from the beginning and ends with, if nothing is added to them.
+func (c *compiler) localChunks() (chunks []int) {
+	r := c.p.Schedule
 	if r.Collective.Reduces() {
 		return nil
 	}
-	if r.Collective.Pairs() { // and no other of the many
+	if r.Collective.HasPairBlocks() { // and no other of the many
 		return []int{c.p.Rank*r.Ranks + c.p.Rank}
 	}
 	for chunk := range r.Chunks {
-		if _, ok := c.layout.Source(c.p.Rank, chunk); ok && c.ends(chunk) {
+		if _, ok := c.layout.Source(c.p.Rank, chunk); ok && c.inResult(chunk) {
 			chunks = append(chunks, chunk)
 		}
 	}
 	return chunks
 }
 
-// ends says that the rank's result has the chunk.
-func (c *compiler) ends(chunk int) bool {
+// inResult says that the rank's result has the chunk.
+func (c *compiler) inResult(chunk int) bool {
 	_, ok := c.layout.Result(c.p.Rank, chunk)
 	return ok
 }

@@ -4,7 +4,7 @@ package schedule
 // exchange of Thakur, Rabenseifner and Gropp 2005). It panics when n < 1.
 func ExchangeAllToAll(n int) Plan { return planOf(AllToAll, "exchange", n, 0) }
 
-func exchangeAllToAllSteps(r int, s *Shape) (steps []Step) {
+func pairwiseAllToAllSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	for d := 1; d < n; d++ {
 		to, from := (r+d)%n, (r+n-d)%n
@@ -13,7 +13,7 @@ func exchangeAllToAllSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-func squared(s *Shape) int { return s.Ranks * s.Ranks }
+func chunkPerPair(s *Shape) int { return s.Ranks * s.Ranks }
 
 // directAllToAllSteps is for ranks that share memory: each copies the blocks that are for it.
 func directAllToAllSteps(r int, s *Shape) []Step {
@@ -23,5 +23,5 @@ func directAllToAllSteps(r int, s *Shape) []Step {
 		q := (r + d) % n
 		steps = append(steps, Step{Await, q, 0, 1}, Step{Copy, q, q*n + r, q*n + r + 1})
 	}
-	return appendMeet(steps, upTo(n), r, 1)
+	return appendBarrier(steps, allRanks(n), r, 1)
 }

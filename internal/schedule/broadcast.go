@@ -5,11 +5,11 @@ package schedule
 // Rabenseifner and Gropp 2005). It panics when n < 1.
 func BinomialBroadcast(n, root int) Plan { return planOf(Broadcast, "binomial", n, root) }
 
-func binomialSteps(r int, s *Shape) (steps []Step) {
+func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	rank := func(v int) int { return (v + s.Root) % n } // of the v-th place, the root's being 0
 	v := (r - s.Root + n) % n
-	for d := largestPower(max(n-1, 1)); d >= 1; d /= 2 {
+	for d := floorPowerOfTwo(max(n-1, 1)); d >= 1; d /= 2 {
 		switch {
 		case v%(2*d) == 0 && v+d < n:
 			steps = append(steps, Step{Send, rank(v + d), 0, 1})
@@ -26,7 +26,7 @@ func binomialSteps(r int, s *Shape) (steps []Step) {
 // message once. It panics when n < 1.
 func ScatterBroadcast(n, root int) Plan { return planOf(Broadcast, "scatter", n, root) }
 
-func scatterSteps(r int, s *Shape) (steps []Step) {
+func scatterAllGatherSteps(r int, s *Shape) (steps []Step) {
 	for q := range s.Ranks {
 		switch {
 		case q == s.Root:

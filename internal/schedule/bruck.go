@@ -13,18 +13,18 @@ func bruckSteps(r int, s *Shape) (steps []Step) {
 	for d := 1; d < n; d *= 2 {
 		blocks, to, from := min(d, n-d), (r+n-d)%n, (r+d)%n
 		mine, theirs := r, from
-		if largestPower(n) == n {
+		if floorPowerOfTwo(n) == n {
 			to, from = r^d, r^d
 			mine, theirs = r&^(d-1), from&^(d-1)
 		}
-		steps = appendAround(steps, Step{Send, to, mine, mine + blocks}, n)
-		steps = appendAround(steps, Step{Recv, from, theirs, theirs + blocks}, n)
+		steps = appendWrapped(steps, Step{Send, to, mine, mine + blocks}, n)
+		steps = appendWrapped(steps, Step{Recv, from, theirs, theirs + blocks}, n)
 	}
 	return steps
 }
 
-// appendAround appends a step on chunks that may go on at 0 behind the last of n.
-func appendAround(steps []Step, s Step, n int) []Step {
+// appendWrapped appends a step on chunks that may go on at 0 behind the last of n.
+func appendWrapped(steps []Step, s Step, n int) []Step {
 	if s.Hi <= n {
 		return append(steps, s)
 	}

@@ -9,19 +9,19 @@ package schedule
 func Chain(n int) Plan { return planOf(AllReduce, "chain", n, 0) }
 
 func chainSteps(r int, s *Shape) []Step {
-	n, chunks := s.Ranks, fewChunks(s)
+	n, chunks := s.Ranks, chainChunkCount(s)
 	if r == n-1 {
 		return chainEnd(n, chunks, func(int) int { return 0 })
 	}
 	return appendChainReturn(appendChainReduce(nil, r, n, chunks), r, n, chunks)
 }
 
-func fewChunks(s *Shape) int { return min(s.Ranks, chainChunks) }
+func chainChunkCount(s *Shape) int { return min(s.Ranks, maxChainChunks) }
 
-// chainChunks is how many chunks of a chain are worth their messages: with more
+// maxChainChunks is how many chunks of a chain are worth their messages: with more
 // than that on their way, ranks that share processors take turns more often than
 // they get on.
-const chainChunks = 4
+const maxChainChunks = 4
 
 // ChainReduceScatter returns the ReduceScatter of n ranks for operators that do
 // not commute. Each chunk is reduced in rank order along 0→1→…→n-1 and finished

@@ -3,8 +3,8 @@ package schedule
 import "fmt"
 
 const (
-	maxPlaces  = 1 << 28 // ranks times chunks that Check takes
-	maxTouches = 1 << 28 // chunks in all ranges together that Check takes
+	maxCells    = 1 << 28 // ranks times chunks that Check takes
+	maxAccesses = 1 << 28 // chunks in all ranges together that Check takes
 )
 
 // Check proves p right, or says in a sentence what is wrong. It returns nil only
@@ -28,7 +28,7 @@ const (
 // memory in proportion to the ranges of the steps and to ranks times chunks, and
 // refuses plans where either exceeds 2^28.
 func Check(p Plan) error {
-	_, err := perform(&p)
+	_, err := simulate(&p)
 	return err
 }
 
@@ -37,39 +37,39 @@ func Check(p Plan) error {
 // for operators that associate but do not commute. A collective that sums nothing is always
 // in order.
 func RankOrdered(p Plan) bool {
-	m, err := perform(&p)
+	m, err := simulate(&p)
 	if err != nil {
 		return false
 	}
-	return m.sums(m.forest.ranked)
+	return m.allResults(m.forest.ranked)
 }
 
-// InRankOrder reports whether p is right ([Check]) and sums every chunk's
+// LeftToRight reports whether p is right ([Check]) and sums every chunk's
 // contributions one after the other in rank order, ((0 ∘ 1) ∘ 2) ∘ …, where the
 // two operands of an ∘ may have changed places. All such plans give the same bits
 // for an operator that commutes: it is the order that a loop over the ranks has.
 // Collectives that sum nothing always are in order.
-func InRankOrder(p Plan) bool {
-	m, err := perform(&p)
+func LeftToRight(p Plan) bool {
+	m, err := simulate(&p)
 	if err != nil {
 		return false
 	}
-	return m.sums(m.forest.leftToRight)
+	return m.allResults(m.forest.leftToRight)
 }
 
-// sums reports whether the sums that the plan ends with all are as wanted.
-func (m *machine) sums(wanted func(t tree, ranks int) bool) bool {
+// allResults reports whether the sums that the plan ends with all are as wanted.
+func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 	p := m.plan
 	if !p.Collective.Reduces() {
 		return true
 	}
-	row := p.Collective.row()
+	traits := p.Collective.traits()
 	for r := range p.Ranks {
-		if r > 0 && row.result == every && !row.prefix {
+		if r > 0 && traits.result == allChunks && !traits.prefix {
 			break // all have the same
 		}
 		for c := range p.Chunks {
-			if row.result.holds(c, r, p.Root, p.Ranks) && !wanted(*m.at(r, c), p.Collective.Contributions(r, p.Ranks)) {
+			if traits.result.holds(c, r, p.Root, p.Ranks) && !wanted(*m.at(r, c), p.Collective.NumInputs(r, p.Ranks)) {
 				return false
 			}
 		}
@@ -77,23 +77,23 @@ func (m *machine) sums(wanted func(t tree, ranks int) bool) bool {
 	return true
 }
 
-// perform checks p and returns the machine after its last step.
-func perform(p *Plan) (*machine, error) {
-	if err := p.shape(); err != nil {
+// simulate checks p and returns the machine after its last step.
+func simulate(p *Plan) (*simulator, error) {
+	if err := p.validate(); err != nil {
 		return nil, err
 	}
 	if err := p.checkSize(); err != nil {
 		return nil, err
 	}
-	w, err := newWiring(p)
+	w, err := newMessageGraph(p)
 	if err != nil {
 		return nil, err
 	}
-	order, err := newWaits(w).order()
+	order, err := newWaitGraph(w).order()
 	if err != nil {
 		return nil, err
 	}
-	m := newMachine(w)
+	m := newSimulator(w)
 	if err := m.run(order); err != nil {
 		return nil, err
 	}
@@ -110,7 +110,7 @@ func (p *Plan) checkSize() error {
 			}
 		}
 	}
-	if places := p.Ranks * p.Chunks; places > maxPlaces || touches > maxTouches {
+	if cells := p.Ranks * p.Chunks; cells > maxCells || touches > maxAccesses {
 		return fmt.Errorf("schedule: %d ranks with %d chunks and %d chunks in all ranges are too much to check",
 			p.Ranks, p.Chunks, touches)
 	}

@@ -10,18 +10,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// constructors are all of them.
-var constructors = []func(int) Plan{Ring, RingReduceScatter, RingAllGather, Chain, ChainReduceScatter}
+// basicPlans are all of them.
+var basicPlans = []func(int) Plan{Ring, RingReduceScatter, RingAllGather, Chain, ChainReduceScatter}
 
-func TestConstructorsAreRight(t *testing.T) {
+func TestBasicPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
 	for n := 1; n <= 64; n++ {
 		backwards := make([]int, n)
 		for i := range backwards {
 			backwards[i] = n - 1 - i
 		}
-		for _, make := range constructors {
-			p := make(n)
+		for _, build := range basicPlans {
+			p := build(n)
 			require.NoError(t, Check(p), "%v %s of %d", p.Collective, p.Name, n)
 			for _, order := range [][]int{backwards, rng.Perm(n)} {
 				q, err := Permute(p, order)
@@ -37,8 +37,8 @@ func TestConstructorsAreRight(t *testing.T) {
 // TestAnyOrder runs plans in many orders; the results must be the same text.
 func TestAnyOrder(t *testing.T) {
 	rng := testenv.Rand(t)
-	for _, make := range constructors {
-		p := make(5)
+	for _, build := range basicPlans {
+		p := build(5)
 		want := ""
 		for range 20 {
 			held, err := interpret(p, rng)
@@ -98,9 +98,9 @@ func TestRingFollowsThePaper(t *testing.T) {
 	}
 }
 
-func TestAlone(t *testing.T) {
-	for _, make := range constructors {
-		p := make(1)
+func TestSingleRank(t *testing.T) {
+	for _, build := range basicPlans {
+		p := build(1)
 		want := []Step{{Finish, -1, 0, 1}}
 		if p.Collective == AllGather {
 			want = nil
@@ -111,22 +111,22 @@ func TestAlone(t *testing.T) {
 	}
 }
 
-func TestConstructorsRefuseNoRanks(t *testing.T) {
-	for _, make := range constructors {
+func TestZeroRanksRejected(t *testing.T) {
+	for _, build := range basicPlans {
 		func() {
 			defer func() {
 				if recover() == nil {
 					t.Error("a plan for 0 ranks was made")
 				}
 			}()
-			make(0)
+			build(0)
 		}()
 	}
 }
 
-// TestFaults holds what Check says of wrong plans.
-func TestFaults(t *testing.T) {
-	const head = "ringo schedule 1\n"
+// TestCheckErrors holds what Check says of wrong plans.
+func TestCheckErrors(t *testing.T) {
+	const header = "ringo schedule 1\n"
 	for _, tt := range []struct{ text, want string }{
 		{"allreduce x ranks 1 chunks 1\nrank 0\n",
 			"rank 0 ends with chunk 0 complete but not finished"},
@@ -168,7 +168,7 @@ func TestFaults(t *testing.T) {
 			"rank 3\n  recvreduce 0:1 from 2\n  send 0:1 to 2\n  recvreduce 0:1 from 1\n  finish 0:1\n  send 0:1 to 2\n",
 			"rank 2 ends with chunk 0 summed in another order than on rank 0"},
 	} {
-		p, err := Parse([]byte(head + tt.text))
+		p, err := Parse([]byte(header + tt.text))
 		if err != nil {
 			t.Errorf("%q: %v", tt.text, err)
 			continue
@@ -188,7 +188,7 @@ func TestLongDeadlock(t *testing.T) {
 	assert.ErrorContains(t, Check(p), "12 more, the last of which waits for the first")
 }
 
-func TestShape(t *testing.T) {
+func TestMalformedPlans(t *testing.T) {
 	for want, change := range map[string]func(p *Plan){
 		"collective 0 is unknown":                   func(p *Plan) { p.Collective = 0 },
 		`name "a b" is not one word`:                func(p *Plan) { p.Name = "a b" },

@@ -30,40 +30,40 @@ const (
 )
 
 // A row is all that tells a collective from others. Whoever needs to know more asks Layout.
-type row struct {
+type traits struct {
 	name           string
-	source, result part
-	adds           bool // contributions are combined by an operator
+	source, result chunkSet
+	reduces        bool // contributions are combined by an operator
 	prefix         bool // of the ranks up to each, not of all
 }
 
-var collectives = [endOfCollectives]row{
-	AllReduce:     {name: "allreduce", source: every, result: every, adds: true},
-	ReduceScatter: {name: "reducescatter", source: every, result: own, adds: true},
-	AllGather:     {name: "allgather", source: own, result: every},
-	Broadcast:     {name: "broadcast", source: atRoot, result: every},
-	Reduce:        {name: "reduce", source: every, result: atRoot, adds: true},
-	Gather:        {name: "gather", source: own, result: atRoot},
-	Scatter:       {name: "scatter", source: atRoot, result: own},
+var collectives = [endOfCollectives]traits{
+	AllReduce:     {name: "allreduce", source: allChunks, result: allChunks, reduces: true},
+	ReduceScatter: {name: "reducescatter", source: allChunks, result: ownChunk, reduces: true},
+	AllGather:     {name: "allgather", source: ownChunk, result: allChunks},
+	Broadcast:     {name: "broadcast", source: atRoot, result: allChunks},
+	Reduce:        {name: "reduce", source: allChunks, result: atRoot, reduces: true},
+	Gather:        {name: "gather", source: ownChunk, result: atRoot},
+	Scatter:       {name: "scatter", source: atRoot, result: ownChunk},
 	AllToAll:      {name: "alltoall", source: outbound, result: inbound},
-	Scan:          {name: "scan", source: every, result: every, adds: true, prefix: true},
+	Scan:          {name: "scan", source: allChunks, result: allChunks, reduces: true, prefix: true},
 }
 
-// part says which chunks of the whole array a buffer holds.
-type part uint8
+// chunkSet says which chunks of the whole array a buffer holds.
+type chunkSet uint8
 
 const (
-	every    part = iota + 1 // all
-	own                      // of rank r, chunk r
-	atRoot                   // all on the root, none elsewhere
-	outbound                 // of an AllToAll: those from the rank
-	inbound                  // and those to it
+	allChunks chunkSet = iota + 1 // all
+	ownChunk                      // of rank r, chunk r
+	atRoot                        // all on the root, none elsewhere
+	outbound                      // of an AllToAll: those from the rank
+	inbound                       // and those to it
 )
 
 // holds reports whether this part of the array, on rank, has the chunk.
-func (p part) holds(chunk, rank, root, ranks int) bool {
+func (p chunkSet) holds(chunk, rank, root, ranks int) bool {
 	switch p {
-	case own:
+	case ownChunk:
 		return chunk == rank
 	case atRoot:
 		return rank == root
@@ -86,9 +86,9 @@ func Collectives() (all []Collective) {
 // Valid reports whether c is one of the constants.
 func (c Collective) Valid() bool { return c > 0 && c < endOfCollectives }
 
-func (c Collective) row() *row {
+func (c Collective) traits() *traits {
 	if !c.Valid() {
-		return &row{}
+		return &traits{}
 	}
 	return &collectives[c]
 }
@@ -102,27 +102,27 @@ func (c Collective) String() string {
 }
 
 // Reduces reports whether c applies an operator.
-func (c Collective) Reduces() bool { return c.row().adds }
+func (c Collective) Reduces() bool { return c.traits().reduces }
 
-// Contributions is how many ranks' contributions the result on rank has, of a collective that reduces.
-func (c Collective) Contributions(rank, ranks int) int {
-	if c.row().prefix {
+// NumInputs is how many ranks' contributions the result on rank has, of a collective that reduces.
+func (c Collective) NumInputs(rank, ranks int) int {
+	if c.traits().prefix {
 		return rank + 1
 	}
 	return ranks
 }
 
 // Rooted reports whether one rank, the Root, has another part in c than the others.
-func (c Collective) Rooted() bool { return c.row().source == atRoot || c.row().result == atRoot }
+func (c Collective) Rooted() bool { return c.traits().source == atRoot || c.traits().result == atRoot }
 
-// Blocks reports whether the array consists of a block for each rank: the plan's chunks are these blocks.
-func (c Collective) Blocks() bool {
-	r := c.row()
-	return r.source == own || r.result == own || c.Pairs()
+// HasBlocks reports whether the array consists of a block for each rank: the plan's chunks are these blocks.
+func (c Collective) HasBlocks() bool {
+	r := c.traits()
+	return r.source == ownChunk || r.result == ownChunk || c.HasPairBlocks()
 }
 
-// Pairs reports whether there is a block for each pair of ranks.
-func (c Collective) Pairs() bool { return c.row().source == outbound }
+// HasPairBlocks reports whether there is a block for each pair of ranks.
+func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound }
 
 // ParseCollective returns the collective of that name.
 func ParseCollective(name string) (Collective, error) {

@@ -13,8 +13,8 @@ import (
 // on random steps with wide ranges.
 func TestDeps(t *testing.T) {
 	plans := []Plan{{Chunks: 8, Steps: randomSteps(testenv.Rand(t), 50, 40, 8)}}
-	for _, make := range constructors {
-		plans = append(plans, make(1), make(2), make(7))
+	for _, build := range basicPlans {
+		plans = append(plans, build(1), build(2), build(7))
 	}
 	for _, p := range plans {
 		for r, steps := range p.Steps {
@@ -58,8 +58,8 @@ func naiveDeps(steps []Step, i int) (deps []int32) {
 	return deps
 }
 
-// TestDepsAreApart appends to one list and looks at its neighbour.
-func TestDepsAreApart(t *testing.T) {
+// TestDepsDoNotAlias appends to one list and looks at its neighbour.
+func TestDepsDoNotAlias(t *testing.T) {
 	p := Ring(4)
 	deps, want := p.Deps(0), p.Deps(0)
 	for i := range deps {

@@ -6,12 +6,12 @@ package schedule
 func Direct(n int) Plan { return planOf(AllReduce, "direct", n, 0) }
 
 func directSteps(r int, s *Shape) []Step {
-	n, all := s.Ranks, upTo(s.Ranks)
-	steps := appendWhole(appendMeet(nil, all, r, 0), all, r)
+	n, all := s.Ranks, allRanks(s.Ranks)
+	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
 	for d := 1; d < n; d++ {
 		steps = append(steps, Step{Put, (r + d) % n, r, r + 1})
 	}
-	return appendMeet(steps, all, r, 1)
+	return appendBarrier(steps, all, r, 1)
 }
 
 // DirectPull is Direct, but ranks read each other's results instead of writing
@@ -19,14 +19,14 @@ func directSteps(r int, s *Shape) []Step {
 func DirectPull(n int) Plan { return planOf(AllReduce, "direct-pull", n, 0) }
 
 func directPullSteps(r int, s *Shape) []Step {
-	all := upTo(s.Ranks)
-	steps := appendWhole(appendMeet(nil, all, r, 0), all, r)
-	return appendMeet(appendFetch(steps, r, s.Ranks, 1), all, r, 2)
+	all := allRanks(s.Ranks)
+	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
+	return appendBarrier(appendPull(steps, r, s.Ranks, 1), all, r, 2)
 }
 
-// appendFetch appends rank r's signal k and its copies of the chunks of all others, each when that
+// appendPull appends rank r's signal k and its copies of the chunks of all others, each when that
 // has given the same signal.
-func appendFetch(steps []Step, r, n, k int) []Step {
+func appendPull(steps []Step, r, n, k int) []Step {
 	steps = append(steps, Step{Signal, -1, k, k + 1})
 	for d := 1; d < n; d++ {
 		q := (r + d) % n
@@ -40,8 +40,8 @@ func appendFetch(steps []Step, r, n, k int) []Step {
 func DirectReduceScatter(n int) Plan { return planOf(ReduceScatter, "direct", n, 0) }
 
 func directReduceScatterSteps(r int, s *Shape) []Step {
-	all := upTo(s.Ranks)
-	return appendMeet(appendWhole(appendMeet(nil, all, r, 0), all, r), all, r, 1)
+	all := allRanks(s.Ranks)
+	return appendBarrier(appendFullReduce(appendBarrier(nil, all, r, 0), all, r), all, r, 1)
 }
 
 // DirectAllGather returns the AllGather of n ranks that share memory. It panics
@@ -49,7 +49,7 @@ func directReduceScatterSteps(r int, s *Shape) []Step {
 func DirectAllGather(n int) Plan { return planOf(AllGather, "direct", n, 0) }
 
 func directAllGatherSteps(r int, s *Shape) []Step {
-	return appendMeet(appendFetch(nil, r, s.Ranks, 0), upTo(s.Ranks), r, 1)
+	return appendBarrier(appendPull(nil, r, s.Ranks, 0), allRanks(s.Ranks), r, 1)
 }
 
 // DirectBroadcast returns the Broadcast from root of n ranks that share memory.
@@ -61,11 +61,11 @@ func directBroadcastSteps(r int, s *Shape) []Step {
 	if r != s.Root {
 		steps = append(steps, Step{Await, s.Root, 0, 1}, Step{Copy, s.Root, 0, 1})
 	}
-	return appendMeet(steps, upTo(s.Ranks), r, 1)
+	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
 }
 
-// upTo lists the ranks 0 to n-1.
-func upTo(n int) []int {
+// allRanks lists the ranks 0 to n-1.
+func allRanks(n int) []int {
 	ranks := make([]int, n)
 	for r := range ranks {
 		ranks[r] = r
@@ -73,9 +73,9 @@ func upTo(n int) []int {
 	return ranks
 }
 
-// appendMeet appends rank ranks[i]'s signal k and its waits for that of all others
+// appendBarrier appends rank ranks[i]'s signal k and its waits for that of all others
 // of ranks, nearest first.
-func appendMeet(steps []Step, ranks []int, i, k int) []Step {
+func appendBarrier(steps []Step, ranks []int, i, k int) []Step {
 	steps = append(steps, Step{Signal, -1, k, k + 1})
 	for d := 1; d < len(ranks); d++ {
 		steps = append(steps, Step{Await, ranks[(i+d)%len(ranks)], k, k + 1})
@@ -83,9 +83,9 @@ func appendMeet(steps []Step, ranks []int, i, k int) []Step {
 	return steps
 }
 
-// appendSum appends the sum of chunks over the memory of ranks, in order. first is
+// appendReduce appends the sum of chunks over the memory of ranks, in order. first is
 // Load, or Fold to go on from what the accumulators hold.
-func appendSum(steps []Step, first Op, ranks []int, lo, hi int) []Step {
+func appendReduce(steps []Step, first Op, ranks []int, lo, hi int) []Step {
 	for _, r := range ranks {
 		steps = append(steps, Step{first, r, lo, hi})
 		first = Fold
@@ -93,7 +93,7 @@ func appendSum(steps []Step, first Op, ranks []int, lo, hi int) []Step {
 	return append(steps, Step{Store, -1, lo, hi})
 }
 
-// appendWhole appends the sum of a chunk over the memory of all ranks, finished.
-func appendWhole(steps []Step, ranks []int, chunk int) []Step {
-	return append(appendSum(steps, Load, ranks, chunk, chunk+1), Step{Finish, -1, chunk, chunk + 1})
+// appendFullReduce appends the sum of a chunk over the memory of all ranks, finished.
+func appendFullReduce(steps []Step, ranks []int, chunk int) []Step {
+	return append(appendReduce(steps, Load, ranks, chunk, chunk+1), Step{Finish, -1, chunk, chunk + 1})
 }

@@ -8,8 +8,8 @@ package schedule
 // the ranks beyond one take part through a neighbour. It panics when n < 1.
 func Doubling(n int) Plan { return planOf(AllReduce, "doubling", n, 0) }
 
-func doublingSteps(r int, s *Shape) []Step {
-	return throughCore(r, s.Ranks, 1, func(steps []Step, c core, i int) []Step {
+func recursiveDoublingSteps(r int, s *Shape) []Step {
+	return withPowerOfTwo(r, s.Ranks, 1, func(steps []Step, c core, i int) []Step {
 		for d := 1; d < c.size; d *= 2 {
 			steps = appendExchange(steps, r, c.rank(i^d), Step{Lo: 0, Hi: 1}, Step{Lo: 0, Hi: 1})
 		}
@@ -29,10 +29,10 @@ func (c core) rank(i int) int {
 	return i + c.extra
 }
 
-// throughCore returns the steps of rank r of n: an extra one hands over its contribution to all
+// withPowerOfTwo returns the steps of rank r of n: an extra one hands over its contribution to all
 // chunks and gets the result; the others do what inner appends for the i-th of the core.
-func throughCore(r, n, chunks int, inner func(steps []Step, c core, i int) []Step) []Step {
-	c := core{size: largestPower(n)}
+func withPowerOfTwo(r, n, chunks int, inner func(steps []Step, c core, i int) []Step) []Step {
+	c := core{size: floorPowerOfTwo(n)}
 	c.extra = n - c.size
 	switch {
 	case r >= 2*c.extra:
@@ -44,8 +44,8 @@ func throughCore(r, n, chunks int, inner func(steps []Step, c core, i int) []Ste
 	return append(steps, Step{Send, r - 1, 0, chunks})
 }
 
-// largestPower is the largest power of two that is not above n.
-func largestPower(n int) int {
+// floorPowerOfTwo is the largest power of two that is not above n.
+func floorPowerOfTwo(n int) int {
 	p := 1
 	for p*2 <= n {
 		p *= 2

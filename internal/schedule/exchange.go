@@ -7,8 +7,8 @@ package schedule
 // Thakur, Rabenseifner and Gropp, 2005, for both halves.) It panics when n < 1.
 func Exchange(n int) Plan { return planOf(AllReduce, "exchange", n, 0) }
 
-func exchangeSteps(r int, s *Shape) []Step {
-	return appendCollect(flatReduceScatterSteps(r, s), r, s.Ranks)
+func pairwiseSteps(r int, s *Shape) []Step {
+	return appendAllGather(flatReduceScatterSteps(r, s), r, s.Ranks)
 }
 
 // ExchangeReduceScatter is the first half of [Exchange]. It panics when n < 1.

@@ -17,12 +17,12 @@ func (f *fields) word(w string) {
 
 // upTo returns what stands before the next sep, at most most bytes, and skips
 // both. The end of the line is matched by an empty sep.
-func (f *fields) upTo(sep string, most int) string {
+func (f *fields) upTo(sep string, limit int) string {
 	end := len(f.line)
 	if sep != "" {
-		end = bytes.Index(f.line[:min(len(f.line), most+len(sep))], []byte(sep))
+		end = bytes.Index(f.line[:min(len(f.line), limit+len(sep))], []byte(sep))
 	}
-	if f.bad || end < 0 || end > most {
+	if f.bad || end < 0 || end > limit {
 		f.bad = true
 		return ""
 	}

@@ -11,7 +11,7 @@ func flatSteps(r int, s *Shape) (steps []Step) {
 	for d := 1; d < n; d++ {
 		steps = append(steps, Step{Send, (r + d) % n, 0, 1})
 	}
-	return appendRankSum(steps, r, n, 0)
+	return appendRankOrderReduce(steps, r, n, 0)
 }
 
 // FlatReduceScatter returns the ReduceScatter of n ranks in which every rank sends
@@ -20,14 +20,14 @@ func flatSteps(r int, s *Shape) (steps []Step) {
 func FlatReduceScatter(n int) Plan { return planOf(ReduceScatter, "flat", n, 0) }
 
 func flatReduceScatterSteps(r int, s *Shape) []Step {
-	return appendRankSum(appendSpread(nil, r, s.Ranks), r, s.Ranks, r)
+	return appendRankOrderReduce(appendScatter(nil, r, s.Ranks), r, s.Ranks, r)
 }
 
 // FlatAllGather returns the AllGather of n ranks in which every rank sends its
 // block to every other. It panics when n < 1.
 func FlatAllGather(n int) Plan { return planOf(AllGather, "flat", n, 0) }
 
-func flatAllGatherSteps(r int, s *Shape) []Step { return appendCollect(nil, r, s.Ranks) }
+func flatAllGatherSteps(r int, s *Shape) []Step { return appendAllGather(nil, r, s.Ranks) }
 
 // FlatBroadcast returns the Broadcast of n ranks in which root sends to every
 // other. It panics when n < 1.
@@ -45,9 +45,9 @@ func flatBroadcastSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// appendSpread appends the steps with which rank r sends every other rank its
+// appendScatter appends the steps with which rank r sends every other rank its
 // chunk, nearest first, so that not all ranks send to one.
-func appendSpread(steps []Step, r, n int) []Step {
+func appendScatter(steps []Step, r, n int) []Step {
 	for d := 1; d < n; d++ {
 		q := (r + d) % n
 		steps = append(steps, Step{Send, q, q, q + 1})
@@ -55,9 +55,9 @@ func appendSpread(steps []Step, r, n int) []Step {
 	return steps
 }
 
-// appendCollect appends the steps with which rank r sends its chunk to every
+// appendAllGather appends the steps with which rank r sends its chunk to every
 // other rank and receives theirs.
-func appendCollect(steps []Step, r, n int) []Step {
+func appendAllGather(steps []Step, r, n int) []Step {
 	for d := 1; d < n; d++ {
 		steps = append(steps, Step{Send, (r + d) % n, r, r + 1})
 	}
@@ -68,9 +68,9 @@ func appendCollect(steps []Step, r, n int) []Step {
 	return steps
 }
 
-// appendRankSum appends the sum of a chunk, in rank order, of what the other
+// appendRankOrderReduce appends the sum of a chunk, in rank order, of what the other
 // ranks send to rank r and of its own contribution.
-func appendRankSum(steps []Step, r, n, chunk int) []Step {
+func appendRankOrderReduce(steps []Step, r, n, chunk int) []Step {
 	for q := range n {
 		op := RecvFold
 		switch {

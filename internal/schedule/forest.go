@@ -24,22 +24,22 @@ type sum struct{ in, local tree }
 type forest struct {
 	ranks int
 	sums  []sum // tree ranks+i is sums[i]
-	names map[sum]tree
+	ids   map[sum]tree
 	seen  []bool // by rank, scratch of fault
 }
 
 func newForest(ranks int) *forest {
-	return &forest{ranks: ranks, names: make(map[sum]tree), seen: make([]bool, ranks)}
+	return &forest{ranks: ranks, ids: make(map[sum]tree), seen: make([]bool, ranks)}
 }
 
 // join returns the tree of in ∘ local.
 func (f *forest) join(in, local tree) tree {
 	s := sum{in, local}
-	t, ok := f.names[s]
+	t, ok := f.ids[s]
 	if !ok {
 		t = tree(f.ranks + len(f.sums))
 		f.sums = append(f.sums, s)
-		f.names[s] = t
+		f.ids[s] = t
 	}
 	return t
 }
@@ -63,9 +63,9 @@ func (f *forest) leaves(t tree) iter.Seq[int] {
 	}
 }
 
-// fault says in a clause why t does not hold the contributions of the first so many
+// problem says in a clause why t does not hold the contributions of the first so many
 // ranks exactly once, and no others, or returns "".
-func (f *forest) fault(t tree, ranks int) string {
+func (f *forest) problem(t tree, ranks int) string {
 	clear(f.seen)
 	for rank := range f.leaves(t) {
 		if f.seen[rank] {

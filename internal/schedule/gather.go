@@ -14,20 +14,20 @@ func binomialGatherSteps(r int, s *Shape) (steps []Step) {
 	v := (r - s.Root + n) % n
 	for d := 1; d < n; d *= 2 {
 		if v%(2*d) == d {
-			return appendBranch(steps, Send, v-d, v, min(v+d, n), s)
+			return appendSubtree(steps, Send, v-d, v, min(v+d, n), s)
 		}
 		if v+d < n {
-			steps = appendBranch(steps, Recv, v+d, v+d, min(v+2*d, n), s)
+			steps = appendSubtree(steps, Recv, v+d, v+d, min(v+2*d, n), s)
 		}
 	}
 	return steps
 }
 
-// appendBranch appends a step on the blocks of the places from lo to hi in a binomial tree, with the rank at place peer.
-func appendBranch(steps []Step, op Op, peer, lo, hi int, s *Shape) []Step {
+// appendSubtree appends a step on the blocks of the places from lo to hi in a binomial tree, with the rank at place peer.
+func appendSubtree(steps []Step, op Op, peer, lo, hi int, s *Shape) []Step {
 	n := s.Ranks
 	first := (lo + s.Root) % n
-	return appendAround(steps, Step{op, (peer + s.Root) % n, first, first + hi - lo}, n)
+	return appendWrapped(steps, Step{op, (peer + s.Root) % n, first, first + hi - lo}, n)
 }
 
 // FlatScatter returns the Scatter of n ranks in which root sends each its block. It panics when n < 1.
@@ -35,7 +35,7 @@ func FlatScatter(n, root int) Plan { return planOf(Scatter, "flat", n, root) }
 
 func flatScatterSteps(r int, s *Shape) []Step {
 	if r == s.Root {
-		return appendSpread(nil, r, s.Ranks)
+		return appendScatter(nil, r, s.Ranks)
 	}
 	return []Step{{Recv, s.Root, r, r + 1}}
 }
@@ -46,12 +46,12 @@ func BinomialScatter(n, root int) Plan { return planOf(Scatter, "binomial", n, r
 func binomialScatterSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	v := (r - s.Root + n) % n
-	for d := largestPower(max(n-1, 1)); d >= 1; d /= 2 {
+	for d := floorPowerOfTwo(max(n-1, 1)); d >= 1; d /= 2 {
 		switch {
 		case v%(2*d) == d:
-			steps = appendBranch(steps, Recv, v-d, v, min(v+d, n), s)
+			steps = appendSubtree(steps, Recv, v-d, v, min(v+d, n), s)
 		case v%(2*d) == 0 && v+d < n:
-			steps = appendBranch(steps, Send, v+d, v+d, min(v+2*d, n), s)
+			steps = appendSubtree(steps, Send, v+d, v+d, min(v+2*d, n), s)
 		}
 	}
 	return steps
@@ -61,9 +61,9 @@ func binomialScatterSteps(r int, s *Shape) (steps []Step) {
 func directGatherSteps(r int, s *Shape) []Step {
 	steps := []Step{{Signal, -1, 0, 1}}
 	if r == s.Root {
-		steps = appendFetch(nil, r, s.Ranks, 0)
+		steps = appendPull(nil, r, s.Ranks, 0)
 	}
-	return appendMeet(steps, upTo(s.Ranks), r, 1)
+	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
 }
 
 // directScatterSteps is for ranks that share memory: each copies its block from root.
@@ -72,5 +72,5 @@ func directScatterSteps(r int, s *Shape) []Step {
 	if r != s.Root {
 		steps = append(steps, Step{Await, s.Root, 0, 1}, Step{Copy, s.Root, r, r + 1})
 	}
-	return appendMeet(steps, upTo(s.Ranks), r, 1)
+	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
 }

@@ -11,12 +11,12 @@ import "slices"
 // beyond one take part through a neighbour. It panics when n < 1.
 func Halving(n int) Plan { return planOf(AllReduce, "halving", n, 0) }
 
-func halvingChunks(s *Shape) int { return largestPower(s.Ranks) }
+func halvingChunks(s *Shape) int { return floorPowerOfTwo(s.Ranks) }
 
-func halvingSteps(r int, s *Shape) []Step {
-	return throughCore(r, s.Ranks, halvingChunks(s), func(steps []Step, c core, i int) []Step {
+func halvingDoublingSteps(r int, s *Shape) []Step {
+	return withPowerOfTwo(r, s.Ranks, halvingChunks(s), func(steps []Step, c core, i int) []Step {
 		lo, hi := 0, c.size
-		var given []Step // what went to the peer in each round, to come back finished
+		var sent []Step // what went to the peer in each round, to come back finished
 		for d := 1; d < c.size; d *= 2 {
 			mid := (lo + hi) / 2
 			mine, theirs := Step{Lo: lo, Hi: mid}, Step{Lo: mid, Hi: hi}
@@ -24,11 +24,11 @@ func halvingSteps(r int, s *Shape) []Step {
 				mine, theirs = theirs, mine
 			}
 			steps = appendExchange(steps, r, c.rank(i^d), theirs, mine)
-			given = append(given, theirs)
+			sent = append(sent, theirs)
 			lo, hi = mine.Lo, mine.Hi
 		}
 		steps = append(steps, Step{Finish, -1, lo, hi})
-		for k, back := range slices.Backward(given) {
+		for k, back := range slices.Backward(sent) {
 			peer := c.rank(i ^ 1<<k)
 			steps = append(steps, Step{Send, peer, lo, hi}, Step{Recv, peer, back.Lo, back.Hi})
 			lo, hi = min(lo, back.Lo), max(hi, back.Hi)

@@ -26,17 +26,17 @@ func hierarchicalSteps(r int, s *Shape) []Step { return ringsOfHosts(r, s, false
 func hierarchicalPullSteps(r int, s *Shape) []Step { return ringsOfHosts(r, s, true) }
 
 func ringsOfHosts(r int, s *Shape, pull bool) []Step {
-	p, n := placeOf(r, s), len(s.Hosts)
-	steps := p.appendMeet(nil, 0)
+	p, n := positionOf(r, s), len(s.Hosts)
+	steps := p.appendBarrier(nil, 0)
 	if len(p.local) > 1 {
-		for share := range p.owned() {
-			steps = appendSum(steps, Load, p.local, share*n, share*n+n)
+		for shard := range p.owned() {
+			steps = appendReduce(steps, Load, p.local, shard*n, shard*n+n)
 		}
 	}
-	for share := range p.owned() {
+	for shard := range p.owned() {
 		for _, step := range ringSteps(p.host, &Shape{Ranks: n}) {
-			if step.Lo, step.Hi = step.Lo+share*n, step.Hi+share*n; step.Op != Finish {
-				step.Peer = p.owner(step.Peer, share)
+			if step.Lo, step.Hi = step.Lo+shard*n, step.Hi+shard*n; step.Op != Finish {
+				step.Peer = p.owner(step.Peer, shard)
 			}
 			steps = append(steps, step)
 		}
@@ -44,7 +44,7 @@ func ringsOfHosts(r int, s *Shape, pull bool) []Step {
 	return p.appendResults(steps, n, pull)
 }
 
-func hostRings(s *Shape) int { return hostShares(s) * len(s.Hosts) }
+func hostRingChunks(s *Shape) int { return shardCount(s) * len(s.Hosts) }
 
 // HierarchicalOrdered is Hierarchical with contributions added in rank order, from
 // left to right: each share goes from host to host as in a chain, and every host's
@@ -64,28 +64,28 @@ func hierarchicalOrderedSteps(r int, s *Shape) []Step { return chainsOfHosts(r, 
 func hierarchicalOrderedPullSteps(r int, s *Shape) []Step { return chainsOfHosts(r, s, true) }
 
 func chainsOfHosts(r int, s *Shape, pull bool) []Step {
-	p := placeOf(r, s)
-	steps := p.appendMeet(nil, 0)
-	for share := range p.owned() {
-		steps = p.appendLink(steps, share)
+	p := positionOf(r, s)
+	steps := p.appendBarrier(nil, 0)
+	for shard := range p.owned() {
+		steps = p.appendLink(steps, shard)
 	}
 	return p.appendResults(steps, 1, pull)
 }
 
-// place is a rank's among the hosts.
-type place struct {
+// hostPosition is a rank's among the hosts.
+type hostPosition struct {
 	*Shape
 	rank, host, index int
 	local             []int // the ranks of its host
-	shares            int   // of the message: as many as the largest host has ranks
+	shards            int   // of the message: as many as the largest host has ranks
 }
 
-func placeOf(r int, s *Shape) place {
+func positionOf(r int, s *Shape) hostPosition {
 	i := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) }) // there is one: the hosts were checked
-	return place{s, r, i, slices.Index(s.Hosts[i], r), s.Hosts[i], hostShares(s)}
+	return hostPosition{s, r, i, slices.Index(s.Hosts[i], r), s.Hosts[i], shardCount(s)}
 }
 
-func hostShares(s *Shape) (n int) {
+func shardCount(s *Shape) (n int) {
 	for _, ranks := range s.Hosts {
 		n = max(n, len(ranks))
 	}
@@ -93,36 +93,36 @@ func hostShares(s *Shape) (n int) {
 }
 
 // owner is the rank that has a share on host i.
-func (p *place) owner(i, share int) int { return p.Hosts[i][share%len(p.Hosts[i])] }
+func (p *hostPosition) owner(i, shard int) int { return p.Hosts[i][shard%len(p.Hosts[i])] }
 
 // owned yields the shares that the rank has on its host.
-func (p *place) owned() iter.Seq[int] {
+func (p *hostPosition) owned() iter.Seq[int] {
 	return func(yield func(int) bool) {
-		for share := p.index; share < p.shares && yield(share); share += len(p.local) {
+		for shard := p.index; shard < p.shards && yield(shard); shard += len(p.local) {
 		}
 	}
 }
 
-// appendMeet appends the steps by which the ranks of the host meet with signal k.
-func (p *place) appendMeet(steps []Step, k int) []Step {
+// appendBarrier appends the steps by which the ranks of the host meet with signal k.
+func (p *hostPosition) appendBarrier(steps []Step, k int) []Step {
 	if len(p.local) == 1 {
 		return steps
 	}
-	return appendMeet(steps, p.local, p.index, k)
+	return appendBarrier(steps, p.local, p.index, k)
 }
 
 // appendLink appends what the rank does for its share in the chain of hosts.
-func (p *place) appendLink(steps []Step, share int) []Step {
+func (p *hostPosition) appendLink(steps []Step, shard int) []Step {
 	i, last := p.host, len(p.Hosts)-1
-	one := func(op Op, host int) Step { return Step{op, p.owner(host, share), share, share + 1} }
+	one := func(op Op, host int) Step { return Step{op, p.owner(host, shard), shard, shard + 1} }
 	first := Load
 	if i > 0 {
 		steps = append(steps, one(RecvLoad, i-1))
 		first = Fold
 	}
-	steps = appendSum(steps, first, p.local, share, share+1)
+	steps = appendReduce(steps, first, p.local, shard, shard+1)
 	if i == last {
-		if steps = append(steps, Step{Finish, -1, share, share + 1}); i > 0 {
+		if steps = append(steps, Step{Finish, -1, shard, shard + 1}); i > 0 {
 			steps = append(steps, one(Send, 0))
 		}
 		return steps
@@ -136,28 +136,28 @@ func (p *place) appendLink(steps []Step, share int) []Step {
 
 // appendResults appends the way of each share, of that many chunks, from its owner into the
 // memory of the host's other ranks, who fetch it if pull is set.
-func (p *place) appendResults(steps []Step, chunks int, pull bool) []Step {
+func (p *hostPosition) appendResults(steps []Step, chunks int, pull bool) []Step {
 	if !pull {
-		for share := range p.owned() {
+		for shard := range p.owned() {
 			for _, r := range p.local {
 				if r != p.rank {
-					steps = append(steps, Step{Put, r, share * chunks, (share + 1) * chunks})
+					steps = append(steps, Step{Put, r, shard * chunks, (shard + 1) * chunks})
 				}
 			}
 		}
-		return p.appendMeet(steps, 1)
+		return p.appendBarrier(steps, 1)
 	}
-	steps = p.appendMeet(steps, 1) // when all shares are complete
-	for share := range p.shares {
-		if owner := p.owner(p.host, share); owner != p.rank {
-			steps = append(steps, Step{Copy, owner, share * chunks, (share + 1) * chunks})
+	steps = p.appendBarrier(steps, 1) // when all shares are complete
+	for shard := range p.shards {
+		if owner := p.owner(p.host, shard); owner != p.rank {
+			steps = append(steps, Step{Copy, owner, shard * chunks, (shard + 1) * chunks})
 		}
 	}
-	return p.appendMeet(steps, 2)
+	return p.appendBarrier(steps, 2)
 }
 
-// anyHosts fails unless the hosts have each rank once, in ascending order.
-func anyHosts(s *Shape) error {
+// checkHosts fails unless the hosts have each rank once, in ascending order.
+func checkHosts(s *Shape) error {
 	ranks := 0
 	for _, host := range s.Hosts {
 		if len(host) == 0 || !slices.IsSorted(host) {
@@ -181,9 +181,9 @@ func anyHosts(s *Shape) error {
 	return nil
 }
 
-// orderedHosts puts the hosts into the order of their ranks, which must follow one another.
-func orderedHosts(s *Shape) error {
-	if err := anyHosts(s); err != nil {
+// checkConsecutiveHosts puts the hosts into the order of their ranks, which must follow one another.
+func checkConsecutiveHosts(s *Shape) error {
+	if err := checkHosts(s); err != nil {
 		return err
 	}
 	s.Hosts = slices.Clone(s.Hosts)

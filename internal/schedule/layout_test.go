@@ -22,21 +22,21 @@ func TestLayout(t *testing.T) {
 				counts[i] = rng.IntN(5)
 			}
 			chunks := blocks(c, n)
-			if !c.Blocks() {
+			if !c.HasBlocks() {
 				chunks = 1 + rng.IntN(2*n)
 			}
 			equal := Layout{Collective: c, Ranks: n, Root: n / 2, Chunks: chunks, Elem: 4, Count: count}
-			fills(t, &equal)
-			if c.Blocks() && !c.Pairs() {
+			checkContiguous(t, &equal)
+			if c.HasBlocks() && !c.HasPairBlocks() {
 				uneven := equal
-				uneven.Blocks = EndsOf(counts, 4)
-				fills(t, &uneven)
-				assert.Equal(t, 4*slices.Max(counts), uneven.Longest())
+				uneven.BlockEnds = BlockEnds(counts, 4)
+				checkContiguous(t, &uneven)
+				assert.Equal(t, 4*slices.Max(counts), uneven.MaxChunkLen())
 			}
 		}
 	}
 	// Of three ranks, rank 1 sends 1, 2 and 3 elements to them, and gets 4, 2 and 5.
-	l := Layout{Collective: AllToAll, Ranks: 3, Chunks: 9, Elem: 2, Rank: 1, Blocks: EndsOf([]int{1, 2, 3}, 2), Inbound: EndsOf([]int{4, 2, 5}, 2)}
+	l := Layout{Collective: AllToAll, Ranks: 3, Chunks: 9, Elem: 2, Rank: 1, BlockEnds: BlockEnds([]int{1, 2, 3}, 2), RecvBlockEnds: BlockEnds([]int{4, 2, 5}, 2)}
 	for _, want := range []struct{ chunk, n, source, result int }{{3, 2, 0, -1}, {4, 4, 2, 8}, {5, 6, 6, -1}, {1, 8, -1, 0}, {7, 10, -1, 12}} {
 		place := func(off int, ok bool) int {
 			if !ok {
@@ -46,11 +46,11 @@ func TestLayout(t *testing.T) {
 		}
 		assert.Equal(t, []int{want.n, want.source, want.result}, []int{l.Len(want.chunk), place(l.Source(1, want.chunk)), place(l.Result(1, want.chunk))}, "chunk %d", want.chunk)
 	}
-	assert.Equal(t, []int{12, 22, 10}, []int{l.SourceLen(1), l.ResultLen(1), l.Longest()})
+	assert.Equal(t, []int{12, 22, 10}, []int{l.SourceLen(1), l.ResultLen(1), l.MaxChunkLen()})
 }
 
-// TestTable spells out for three ranks, of which 1 is the root, which chunks the source and the result of each have.
-func TestTable(t *testing.T) {
+// TestChunkOwnership spells out for three ranks, of which 1 is the root, which chunks the source and the result of each have.
+func TestChunkOwnership(t *testing.T) {
 	for c, want := range map[Collective]string{
 		AllReduce:     "012 012 012 > 012 012 012",
 		ReduceScatter: "012 012 012 > 0 1 2",
@@ -79,8 +79,8 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// fills checks both buffers of all ranks.
-func fills(t *testing.T, l *Layout) {
+// checkContiguous checks both buffers of all ranks.
+func checkContiguous(t *testing.T, l *Layout) {
 	t.Helper()
 	for rank := range l.Ranks {
 		for _, b := range []struct {
@@ -96,6 +96,6 @@ func fills(t *testing.T, l *Layout) {
 			}
 			assert.Equal(t, b.bytes, end, "%+v: the buffer of rank %d", *l, rank)
 		}
-		assert.LessOrEqual(t, l.SourceLen(rank), l.Published())
+		assert.LessOrEqual(t, l.SourceLen(rank), l.MaxSourceLen())
 	}
 }

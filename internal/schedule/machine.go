@@ -2,24 +2,24 @@ package schedule
 
 import "fmt"
 
-// machine runs a plan on summation trees in place of numbers.
-type machine struct {
-	*wiring
-	forest *forest
-	held   []tree // by rank and chunk: what the rank's buffer holds
-	acc    []tree // by rank and chunk: what the accumulator holds; nil in plans without
-	races  *races // nil in plans without shared memory
+// simulator runs a plan on summation trees in place of numbers.
+type simulator struct {
+	*messageGraph
+	forest       *forest
+	held         []tree        // by rank and chunk: what the rank's buffer holds
+	acc          []tree        // by rank and chunk: what the accumulator holds; nil in plans without
+	raceDetector *raceDetector // nil in plans without shared memory
 }
 
-// newMachine returns a machine before the first step: every rank holds its own
+// newSimulator returns a machine before the first step: every rank holds its own
 // contribution to each chunk of its source.
-func newMachine(w *wiring) *machine {
+func newSimulator(w *messageGraph) *simulator {
 	p := w.plan
-	m := &machine{wiring: w, forest: newForest(p.Ranks), held: make([]tree, p.Ranks*p.Chunks)}
+	m := &simulator{messageGraph: w, forest: newForest(p.Ranks), held: make([]tree, p.Ranks*p.Chunks)}
 	for r := range p.Ranks {
 		for c := range p.Chunks {
 			*m.at(r, c) = tree(r)
-			if !p.Collective.row().source.holds(c, r, p.Root, p.Ranks) {
+			if !p.Collective.traits().source.holds(c, r, p.Root, p.Ranks) {
 				*m.at(r, c) = nothing
 			}
 		}
@@ -30,28 +30,28 @@ func newMachine(w *wiring) *machine {
 			m.acc[i] = nothing
 		}
 	}
-	if p.isDirect() {
-		m.races = newRaces(w)
+	if p.usesSharedMemory() {
+		m.raceDetector = newRaceDetector(w)
 	}
 	return m
 }
 
 // at returns the place of a rank's chunk, and accAt that of its accumulator.
-func (m *machine) at(rank, chunk int) *tree { return &m.held[rank*m.plan.Chunks+chunk] }
+func (m *simulator) at(rank, chunk int) *tree { return &m.held[rank*m.plan.Chunks+chunk] }
 
-func (m *machine) accAt(rank, chunk int) *tree { return &m.acc[rank*m.plan.Chunks+chunk] }
+func (m *simulator) accAt(rank, chunk int) *tree { return &m.acc[rank*m.plan.Chunks+chunk] }
 
 // run performs the events in this order.
-func (m *machine) run(order []int32) error {
+func (m *simulator) run(order []int32) error {
 	for _, e := range order {
 		var err error
 		switch {
-		case m.mate[e] < 0:
-			err = m.alone(e)
+		case m.match[e] < 0:
+			err = m.runLocal(e)
 		case m.step(e).Op == Send:
-			err = m.deliver(e, m.mate[e])
+			err = m.deliver(e, m.match[e])
 		default:
-			err = m.deliver(m.mate[e], e)
+			err = m.deliver(m.match[e], e)
 		}
 		if err != nil {
 			return err
@@ -60,10 +60,10 @@ func (m *machine) run(order []int32) error {
 	return nil
 }
 
-// alone performs step g, which is no message.
-func (m *machine) alone(g int32) error {
-	if m.races != nil {
-		if err := m.races.step(g); err != nil {
+// runLocal performs step g, which is no message.
+func (m *simulator) runLocal(g int32) error {
+	if m.raceDetector != nil {
+		if err := m.raceDetector.step(g); err != nil {
 			return err
 		}
 	}
@@ -97,7 +97,7 @@ func (m *machine) alone(g int32) error {
 }
 
 // move copies a chunk from one rank's memory to another's.
-func (m *machine) move(g int32, from, to, c int) error {
+func (m *simulator) move(g int32, from, to, c int) error {
 	t := *m.at(from, c)
 	if t == nothing {
 		return m.errorf(g, "rank %d does not hold chunk %d yet", from, c)
@@ -107,21 +107,21 @@ func (m *machine) move(g int32, from, to, c int) error {
 }
 
 // finish performs the Finish g on a chunk.
-func (m *machine) finish(g int32, c int) error {
-	place := m.at(int(m.rank[g]), c)
-	if *place&finished != 0 {
+func (m *simulator) finish(g int32, c int) error {
+	cell := m.at(int(m.rank[g]), c)
+	if *cell&finished != 0 {
 		return m.errorf(g, "chunk %d was finished before", c)
 	}
-	if fault := m.fault(int(m.rank[g]), *place); fault != "" {
-		return m.errorf(g, "chunk %d holds %s", c, fault)
+	if problem := m.problem(int(m.rank[g]), *cell); problem != "" {
+		return m.errorf(g, "chunk %d holds %s", c, problem)
 	}
-	*place |= finished
+	*cell |= finished
 	return nil
 }
 
 // accumulate performs step g on the accumulator of a chunk; what comes is in, from
 // the step by.
-func (m *machine) accumulate(g, by int32, c int, in tree) error {
+func (m *simulator) accumulate(g, by int32, c int, in tree) error {
 	acc := m.accAt(int(m.rank[g]), c)
 	op := m.step(g).Op
 	first := op == Load || op == RecvLoad
@@ -143,17 +143,17 @@ func (m *machine) accumulate(g, by int32, c int, in tree) error {
 }
 
 // deliver performs a send and its receive.
-func (m *machine) deliver(send, recv int32) error {
-	if m.races != nil {
+func (m *simulator) deliver(send, recv int32) error {
+	if m.raceDetector != nil {
 		for _, g := range []int32{send, recv} {
-			if err := m.races.step(g); err != nil {
+			if err := m.raceDetector.step(g); err != nil {
 				return err
 			}
 		}
 	}
 	s := m.step(recv)
 	for c := s.Lo; c < s.Hi; c++ {
-		in, place := *m.at(int(m.rank[send]), c), m.at(int(m.rank[recv]), c)
+		in, cell := *m.at(int(m.rank[send]), c), m.at(int(m.rank[recv]), c)
 		switch {
 		case s.Op.accumulates():
 			if err := m.accumulate(recv, send, c, in); err != nil {
@@ -162,64 +162,64 @@ func (m *machine) deliver(send, recv int32) error {
 		case in == nothing:
 			return m.errorf(send, "the rank does not hold chunk %d yet", c)
 		case s.Op == Recv:
-			*place = in
+			*cell = in
 		case in&finished != 0:
 			return m.errorf(recv, "chunk %d comes finished, so it cannot be reduced", c)
-		case *place&finished != 0:
+		case *cell&finished != 0:
 			return m.errorf(recv, "chunk %d was finished before, so nothing can be reduced into it", c)
 		default:
-			*place = m.forest.join(in, *place)
+			*cell = m.forest.join(in, *cell)
 		}
 	}
 	return nil
 }
 
 // errorf is the error that step g has this fault.
-func (m *machine) errorf(g int32, format string, args ...any) error {
+func (m *simulator) errorf(g int32, format string, args ...any) error {
 	r := m.rank[g]
 	return m.plan.errorAt(int(r), int(g-m.first[r]), fmt.Sprintf(format, args...))
 }
 
 // result checks what the ranks hold in the end.
-func (m *machine) result() error {
-	if m.races != nil {
-		if err := m.races.end(); err != nil {
+func (m *simulator) result() error {
+	if m.raceDetector != nil {
+		if err := m.raceDetector.end(); err != nil {
 			return err
 		}
 	}
 	for r := range m.plan.Ranks {
 		for c := range m.plan.Chunks {
-			if !m.plan.Collective.row().result.holds(c, r, m.plan.Root, m.plan.Ranks) {
+			if !m.plan.Collective.traits().result.holds(c, r, m.plan.Root, m.plan.Ranks) {
 				continue
 			}
-			if fault := m.resultFault(r, c); fault != "" {
-				return fmt.Errorf("schedule: rank %d ends with %s", r, fault)
+			if problem := m.resultProblem(r, c); problem != "" {
+				return fmt.Errorf("schedule: rank %d ends with %s", r, problem)
 			}
 		}
 	}
 	return nil
 }
 
-// fault says in a clause why t is not the reduction that rank ends with, or returns "".
-func (m *machine) fault(rank int, t tree) string {
-	return m.forest.fault(t, m.plan.Collective.Contributions(rank, m.plan.Ranks))
+// problem says in a clause why t is not the reduction that rank ends with, or returns "".
+func (m *simulator) problem(rank int, t tree) string {
+	return m.forest.problem(t, m.plan.Collective.NumInputs(rank, m.plan.Ranks))
 }
 
-// resultFault says what is wrong with the chunk that rank must end with, or
+// resultProblem says what is wrong with the chunk that rank must end with, or
 // returns "". A finished tree is known to be complete.
-func (m *machine) resultFault(rank, chunk int) string {
-	t, row := *m.at(rank, chunk), m.plan.Collective.row()
+func (m *simulator) resultProblem(rank, chunk int) string {
+	t, traits := *m.at(rank, chunk), m.plan.Collective.traits()
 	switch {
-	case !row.adds:
+	case !traits.reduces:
 		if t == nothing {
 			return fmt.Sprintf("nothing in chunk %d", chunk)
 		}
 	case t&finished == 0:
-		if fault := m.fault(rank, t); fault != "" {
-			return fmt.Sprintf("%s in chunk %d", fault, chunk)
+		if problem := m.problem(rank, t); problem != "" {
+			return fmt.Sprintf("%s in chunk %d", problem, chunk)
 		}
 		return fmt.Sprintf("chunk %d complete but not finished", chunk)
-	case row.result == every && !row.prefix && t != *m.at(0, chunk):
+	case traits.result == allChunks && !traits.prefix && t != *m.at(0, chunk):
 		return fmt.Sprintf("chunk %d summed in another order than on rank 0", chunk)
 	}
 	return ""

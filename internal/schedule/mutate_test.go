@@ -19,8 +19,8 @@ func TestMutants(t *testing.T) {
 		pairs = 50
 	}
 	for _, n := range []int{1, 2, 3, 4} {
-		for _, make := range constructors {
-			p := make(n)
+		for _, build := range basicPlans {
+			p := build(n)
 			t.Run(p.Collective.String()+"/"+p.Name+"/"+string(rune('0'+n)), func(t *testing.T) {
 				var tally tally
 				rng := testenv.Rand(t)
@@ -51,9 +51,9 @@ type tally struct{ right, wrong int }
 // compare holds Check and RankOrdered against the toy interpreter.
 func (ty *tally) compare(t *testing.T, p Plan, rng *rand.Rand) {
 	t.Helper()
-	held, toyErr := interpret(p, rng)
+	held, refErr := interpret(p, rng)
 	err := Check(p)
-	assert.Equal(t, toyErr == nil, err == nil, "Check says %v, the toy %v, of\n%v", err, toyErr, p)
+	assert.Equal(t, refErr == nil, err == nil, "Check says %v, the toy %v, of\n%v", err, refErr, p)
 	if err != nil {
 		ty.wrong++
 		return

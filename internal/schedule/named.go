@@ -23,30 +23,30 @@ type algorithm struct {
 	steps   func(rank int, s *Shape) []Step
 	chunks  func(s *Shape) int   // nil: as many as there are ranks
 	prepare func(s *Shape) error // says what is wrong with the hosts; nil: the algorithm needs none
-	// sums says that sums of some contributions travel, and are added to elsewhere; else only contributions and results do.
-	sums bool
+	// partial says that sums of some contributions travel, and are added to elsewhere; else only contributions and results do.
+	partial bool
 }
 
-// named are all algorithms, by collective and name.
-var named = map[Collective]map[string]algorithm{
+// algorithms are all algorithms, by collective and name.
+var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
-		"ring":                      {version: 1, steps: ringSteps, sums: true},
-		"chain":                     {version: 1, steps: chainSteps, chunks: fewChunks, sums: true},
+		"ring":                      {version: 1, steps: ringSteps, partial: true},
+		"chain":                     {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
 		"flat":                      {version: 1, steps: flatSteps, chunks: oneChunk},
-		"exchange":                  {version: 1, steps: exchangeSteps},
-		"doubling":                  {version: 1, steps: doublingSteps, chunks: oneChunk, sums: true},
-		"trees":                     {version: 1, steps: treesSteps, chunks: twoChunks, sums: true},
-		"halving":                   {version: 1, steps: halvingSteps, chunks: halvingChunks, sums: true},
+		"exchange":                  {version: 1, steps: pairwiseSteps},
+		"doubling":                  {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true},
+		"trees":                     {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
+		"halving":                   {version: 1, steps: halvingDoublingSteps, chunks: halvingChunks, partial: true},
 		"direct":                    {version: 1, steps: directSteps},
 		"direct-pull":               {version: 1, steps: directPullSteps},
-		"hierarchical":              {version: 1, steps: hierarchicalSteps, chunks: hostRings, prepare: anyHosts, sums: true},
-		"hierarchical-pull":         {version: 1, steps: hierarchicalPullSteps, chunks: hostRings, prepare: anyHosts, sums: true},
-		"hierarchical-ordered":      {version: 1, steps: hierarchicalOrderedSteps, chunks: hostShares, prepare: orderedHosts, sums: true},
-		"hierarchical-ordered-pull": {version: 1, steps: hierarchicalOrderedPullSteps, chunks: hostShares, prepare: orderedHosts, sums: true},
+		"hierarchical":              {version: 1, steps: hierarchicalSteps, chunks: hostRingChunks, prepare: checkHosts, partial: true},
+		"hierarchical-pull":         {version: 1, steps: hierarchicalPullSteps, chunks: hostRingChunks, prepare: checkHosts, partial: true},
+		"hierarchical-ordered":      {version: 1, steps: hierarchicalOrderedSteps, chunks: shardCount, prepare: checkConsecutiveHosts, partial: true},
+		"hierarchical-ordered-pull": {version: 1, steps: hierarchicalOrderedPullSteps, chunks: shardCount, prepare: checkConsecutiveHosts, partial: true},
 	},
 	ReduceScatter: {
-		"ring":     {version: 1, steps: ringReduceScatterSteps, sums: true},
-		"chain":    {version: 1, steps: chainReduceScatterSteps, sums: true},
+		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true},
+		"chain":    {version: 1, steps: chainReduceScatterSteps, partial: true},
 		"flat":     {version: 1, steps: flatReduceScatterSteps},
 		"exchange": {version: 1, steps: flatReduceScatterSteps},
 		"direct":   {version: 1, steps: directReduceScatterSteps},
@@ -60,17 +60,17 @@ var named = map[Collective]map[string]algorithm{
 	},
 	Broadcast: {
 		"flat":     {version: 1, steps: flatBroadcastSteps, chunks: oneChunk},
-		"binomial": {version: 1, steps: binomialSteps, chunks: oneChunk},
-		"scatter":  {version: 1, steps: scatterSteps},
-		"trees":    {version: 1, steps: treesBroadcastSteps, chunks: twoChunks},
+		"binomial": {version: 1, steps: binomialBroadcastSteps, chunks: oneChunk},
+		"scatter":  {version: 1, steps: scatterAllGatherSteps},
+		"trees":    {version: 1, steps: doubleTreeBroadcastSteps, chunks: twoChunks},
 		"direct":   {version: 1, steps: directBroadcastSteps, chunks: oneChunk},
 	},
 	Reduce: {
-		"ring":        {version: 1, steps: ringToRootSteps, sums: true},
-		"chain":       {version: 1, steps: chainToRootSteps, chunks: fewChunks, sums: true},
+		"ring":        {version: 1, steps: ringReduceSteps, partial: true},
+		"chain":       {version: 1, steps: chainReduceSteps, chunks: chainChunkCount, partial: true},
 		"flat":        {version: 1, steps: flatReduceSteps, chunks: oneChunk},
-		"exchange":    {version: 1, steps: exchangeToRootSteps},
-		"binomial":    {version: 1, steps: binomialReduceSteps, chunks: oneChunk, sums: true},
+		"exchange":    {version: 1, steps: pairwiseReduceSteps},
+		"binomial":    {version: 1, steps: binomialReduceSteps, chunks: oneChunk, partial: true},
 		"direct":      {version: 1, steps: directReduceSteps},
 		"direct-pull": {version: 1, steps: directReducePullSteps},
 	},
@@ -85,29 +85,31 @@ var named = map[Collective]map[string]algorithm{
 		"direct":   {version: 1, steps: directScatterSteps},
 	},
 	AllToAll: {
-		"flat":     {version: 1, steps: exchangeAllToAllSteps, chunks: squared},
-		"exchange": {version: 1, steps: exchangeAllToAllSteps, chunks: squared},
-		"direct":   {version: 1, steps: directAllToAllSteps, chunks: squared},
+		"flat":     {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
+		"exchange": {version: 1, steps: pairwiseAllToAllSteps, chunks: chunkPerPair},
+		"direct":   {version: 1, steps: directAllToAllSteps, chunks: chunkPerPair},
 	},
 	Scan: {
 		"flat":  {version: 1, steps: flatScanSteps, chunks: oneChunk},
-		"chain": {version: 1, steps: chainScanSteps, chunks: fewChunks, sums: true},
+		"chain": {version: 1, steps: chainScanSteps, chunks: chainChunkCount, partial: true},
 	},
 }
 
-// SumsTravel is [Rule.SumsTravel] for plans of that many ranks by the name of their algorithm.
-func SumsTravel(c Collective, name string, ranks int) bool { return named[c][name].sums && ranks > 2 }
+// SendsPartialResults is [Rule.SumsTravel] for plans of that many ranks by the name of their algorithm.
+func SendsPartialResults(c Collective, name string, ranks int) bool {
+	return algorithms[c][name].partial && ranks > 2
+}
 
 func oneChunk(*Shape) int { return 1 }
 
-// Named returns the rule of a collective by the name of its algorithm, one of [Names]. It fails
+// Lookup returns the rule of a collective by the name of its algorithm, one of [Names]. It fails
 // when there is none of that name, or none for s.
-func Named(c Collective, name string, s Shape) (*Rule, error) {
-	a, ok := named[c][name]
+func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
+	a, ok := algorithms[c][name]
 	if !ok {
 		return nil, fmt.Errorf("schedule: there is no %v algorithm %q", c, name)
 	}
-	r := &Rule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
+	r := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
 	if a.prepare == nil {
 		r.Hosts = nil
 	} else if err := a.prepare(&r.Shape); err != nil {
@@ -119,7 +121,7 @@ func Named(c Collective, name string, s Shape) (*Rule, error) {
 	if !c.Rooted() {
 		r.Root = 0
 	}
-	if c.row().prefix {
+	if c.traits().prefix {
 		r.Order = nil // each rank has a place of its own
 	}
 	if r.Order != nil {
@@ -135,11 +137,11 @@ func Named(c Collective, name string, s Shape) (*Rule, error) {
 }
 
 // Names lists the algorithms of a collective, sorted.
-func Names(c Collective) []string { return slices.Sorted(maps.Keys(named[c])) }
+func Names(c Collective) []string { return slices.Sorted(maps.Keys(algorithms[c])) }
 
 // planOf writes out the plan of n ranks by that name. It panics when there is none.
 func planOf(c Collective, name string, n, root int) Plan {
-	r, err := Named(c, name, Shape{Ranks: n, Root: root})
+	r, err := Lookup(c, name, Shape{Ranks: n, Root: root})
 	if err != nil {
 		panic(err.Error())
 	}
@@ -148,7 +150,7 @@ func planOf(c Collective, name string, n, root int) Plan {
 
 // planFor writes out the plan for hosts by that name.
 func planFor(name string, hosts [][]int) (Plan, error) {
-	r, err := Named(AllReduce, name, Shape{Hosts: hosts})
+	r, err := Lookup(AllReduce, name, Shape{Hosts: hosts})
 	if err != nil {
 		return Plan{}, err
 	}

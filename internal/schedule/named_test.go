@@ -13,31 +13,31 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestNamed: every plan that has a name is right, and for the collective it was
+// TestLookup: every plan that has a name is right, and for the collective it was
 // asked for.
-func TestNamed(t *testing.T) {
+func TestLookup(t *testing.T) {
 	s := Shape{Ranks: 5, Hosts: [][]int{{0, 1}, {2, 3, 4}}}
 	for _, c := range Collectives() {
 		assert.NotEmpty(t, Names(c), "the algorithms of %v", c)
 		for _, name := range Names(c) {
-			r, err := Named(c, name, s)
+			r, err := Lookup(c, name, s)
 			require.NoError(t, err, "%v %s", c, name)
 			p := r.Plan()
 			if err := Check(p); err != nil || p.Collective != c || p.Name != name {
 				t.Errorf("%v %s: is %v %s, %v", c, name, p.Collective, p.Name, err)
 			}
-			assert.Equal(t, p.Rule().Mixed(), r.Mixed(), "%v %s", c, name)
+			assert.Equal(t, p.Schedule().Mixed(), r.Mixed(), "%v %s", c, name)
 		}
 	}
-	if r, err := Named(Broadcast, "scatter", Shape{Ranks: 4, Root: 3}); err != nil || r.Plan().Root != 3 {
+	if r, err := Lookup(Broadcast, "scatter", Shape{Ranks: 4, Root: 3}); err != nil || r.Plan().Root != 3 {
 		t.Errorf("%v, %v", r, err)
 	}
 	for _, c := range []Collective{0, AllGather} {
-		_, err := Named(c, "halving", s)
+		_, err := Lookup(c, "halving", s)
 		assert.Error(t, err, "%v by halving exists", c)
 	}
 	for _, bad := range []Shape{{}, {Ranks: 4, Root: 4}, {Ranks: 4, Root: -1}, {Ranks: 4, Order: []int{0, 1, 2}}} {
-		_, err := Named(Broadcast, "binomial", bad)
+		_, err := Lookup(Broadcast, "binomial", bad)
 		assert.Error(t, err, "%+v", bad)
 	}
 }
@@ -48,10 +48,10 @@ func TestOrder(t *testing.T) {
 	for _, c := range Collectives() {
 		for _, name := range Names(c) {
 			s := Shape{Ranks: 6, Hosts: hostsOf(6, 2, 3, 1)}
-			r, err := Named(c, name, s)
+			r, err := Lookup(c, name, s)
 			require.NoError(t, err)
 			s.Order = rng.Perm(s.Ranks)
-			if c.row().prefix {
+			if c.traits().prefix {
 				_, err := Permute(r.Plan(), s.Order)
 				assert.Error(t, err, "the ranks of a %v change places", c)
 				continue
@@ -59,7 +59,7 @@ func TestOrder(t *testing.T) {
 			want, err := Permute(r.Plan(), s.Order)
 			require.NoError(t, err)
 			s.Root = want.Root
-			r, err = Named(c, name, s)
+			r, err = Lookup(c, name, s)
 			require.NoError(t, err)
 			assert.Equal(t, want, r.Plan(), "%v %s in the order %v", c, name, s.Order)
 		}
@@ -77,15 +77,15 @@ func TestVersions(t *testing.T) {
 		for _, name := range Names(c) {
 			steps := fnv.New64a()
 			for n := 1; n <= 33; n++ {
-				r, err := Named(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				r, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
 				steps.Write([]byte(r.Plan().String()))
 			}
-			version := fmt.Sprintf("%v %s %d ", c, name, named[c][name].version)
+			version := fmt.Sprintf("%v %s %d ", c, name, algorithms[c][name].version)
 			line := fmt.Sprintf("%s%016x\n", version, steps.Sum64())
 			now.WriteString(line)
 			if before := "\n" + string(old); strings.Contains(before, "\n"+version) && !strings.Contains(before, "\n"+line) {
-				t.Errorf("%v %s has other steps, but is version %d still: raise it in named.go", c, name, named[c][name].version)
+				t.Errorf("%v %s has other steps, but is version %d still: raise it in named.go", c, name, algorithms[c][name].version)
 			}
 		}
 	}
@@ -96,18 +96,18 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// TestSumsTravel: no plan sends a sum of some contributions whose algorithm denies it.
-func TestSumsTravel(t *testing.T) {
+// TestSendsPartialResults: no plan sends a sum of some contributions whose algorithm denies it.
+func TestSendsPartialResults(t *testing.T) {
 	for _, c := range Collectives() {
 		for _, name := range Names(c) {
 			for n := 1; n <= 9; n++ {
-				r, err := Named(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				r, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
-				w, travels := newWalk(r.Plan()), false
-				w.sent = func(v string) { travels = travels || v[0] == '(' }
+				w, partial := newInterleaver(r.Plan()), false
+				w.sent = func(v string) { partial = partial || v[0] == '(' }
 				_, err = w.run(testenv.Rand(t))
 				require.NoError(t, err)
-				assert.False(t, travels && !r.SumsTravel(), "%v %s of %d ranks sends sums", c, name, n)
+				assert.False(t, partial && !r.SendsPartialResults(), "%v %s of %d ranks sends sums", c, name, n)
 			}
 		}
 	}
@@ -118,31 +118,31 @@ func TestHash(t *testing.T) {
 	seen := map[uint64]string{}
 	for _, s := range []Shape{{Ranks: 4}, {Ranks: 5}, {Ranks: 4, Root: 1}, {Ranks: 4, Order: []int{0, 2, 1, 3}}, {Ranks: 4, Order: []int{0, 1, 3, 2}}} {
 		for _, name := range []string{"binomial", "scatter"} {
-			r, err := Named(Broadcast, name, s)
+			r, err := Lookup(Broadcast, name, s)
 			require.NoError(t, err)
 			what := fmt.Sprintf("%s %+v", name, s)
 			assert.Empty(t, seen[r.Hash()], "%s has the hash of another", what)
 			seen[r.Hash()] = what
-			assert.Equal(t, r.Plan().Rule().Hash(), r.Plan().Rule().Hash())
+			assert.Equal(t, r.Plan().Schedule().Hash(), r.Plan().Schedule().Hash())
 		}
 	}
 	for _, hosts := range [][][]int{{{0, 1}, {2, 3}}, {{0}, {1, 2, 3}}, {{0, 2}, {1, 3}}, {{0, 1, 2}, {3}}} {
-		r, err := Named(AllReduce, "hierarchical", Shape{Hosts: hosts})
+		r, err := Lookup(AllReduce, "hierarchical", Shape{Hosts: hosts})
 		require.NoError(t, err)
 		assert.Empty(t, seen[r.Hash()], "%v has the hash of another", hosts)
 		seen[r.Hash()] = fmt.Sprint(hosts)
 	}
 	broken := Ring(4)
 	broken.Steps[3] = broken.Steps[3][1:]
-	assert.NotEqual(t, Ring(4).Rule().Hash(), broken.Rule().Hash())
+	assert.NotEqual(t, Ring(4).Schedule().Hash(), broken.Schedule().Hash())
 }
 
-// TestOneOfMany: what one rank of very many does takes no longer to make than it is long.
-func TestOneOfMany(t *testing.T) {
+// TestStepsScaleToManyRanks: what one rank of very many does takes no longer to make than it is long.
+func TestStepsScaleToManyRanks(t *testing.T) {
 	const ranks = 1 << 14
 	for c, names := range map[Collective][]string{AllReduce: {"doubling", "chain"}, Broadcast: {"binomial"}} {
 		for _, name := range names {
-			r, err := Named(c, name, Shape{Ranks: ranks})
+			r, err := Lookup(c, name, Shape{Ranks: ranks})
 			require.NoError(t, err)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)

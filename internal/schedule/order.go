@@ -5,29 +5,29 @@ import (
 	"strings"
 )
 
-// waits lists for every step of a wiring the steps it waits for: its
+// waitGraph lists for every step of a wiring the steps it waits for: its
 // dependencies, for a send its predecessor on the link, and for an Await the
 // signal. A receive has the same predecessor through its send.
-type waits struct {
-	*wiring
+type waitGraph struct {
+	*messageGraph
 	ends []int   // by step: the end of its list in flat
 	flat []int32 // the lists, one after another
 }
 
-// newWaits derives the waits of every step of w.
-func newWaits(w *wiring) *waits {
-	ws := &waits{wiring: w, ends: make([]int, 0, len(w.rank)), flat: make([]int32, 0, 2*len(w.rank))}
+// newWaitGraph derives the waits of every step of w.
+func newWaitGraph(w *messageGraph) *waitGraph {
+	ws := &waitGraph{messageGraph: w, ends: make([]int, 0, len(w.rank)), flat: make([]int32, 0, 2*len(w.rank))}
 	h := newHistory(w.plan.Chunks)
-	direct := w.plan.isDirect()
+	direct := w.plan.usesSharedMemory()
 	for r, steps := range w.plan.Steps {
 		h.reset()
 		first := w.first[r]
-		turn := turns{last: -1}
+		phase := phases{last: -1}
 		for i, s := range steps {
 			start := len(ws.flat)
 			ws.flat = h.appendDeps(ws.flat, int32(i), s, r)
 			if direct {
-				ws.flat = turn.appendDeps(ws.flat, int32(i), s)
+				ws.flat = phase.appendDeps(ws.flat, int32(i), s)
 			}
 			for k := range ws.flat[start:] {
 				ws.flat[start+k] += first
@@ -44,19 +44,19 @@ func newWaits(w *wiring) *waits {
 	return ws
 }
 
-// turns follows a rank through a plan with steps on shared memory. Those run in
+// phases follows a rank through a plan with steps on shared memory. Those run in
 // program order; runs of messages lie between them, each begun when the direct
 // step before it is done and ended before the one after it begins.
-type turns struct {
+type phases struct {
 	last     int32   // the latest direct step, or -1
 	messages []int32 // steps since then
 	flow     bool    // the latest step that is at home in one kind only was a message
 }
 
 // appendDeps appends what step i must wait for because of whose turn it is.
-func (t *turns) appendDeps(deps []int32, i int32, s Step) []int32 {
-	if !s.Op.home() {
-		t.flow = !s.Op.Direct()
+func (t *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
+	if !s.Op.isCompute() {
+		t.flow = !s.Op.IsSharedMemory()
 	}
 	if t.last >= 0 {
 		deps = append(deps, t.last)
@@ -71,7 +71,7 @@ func (t *turns) appendDeps(deps []int32, i int32, s Step) []int32 {
 }
 
 // of returns what step g waits for.
-func (ws *waits) of(g int32) []int32 {
+func (ws *waitGraph) of(g int32) []int32 {
 	if g == 0 {
 		return ws.flat[:ws.ends[0]]
 	}
@@ -80,13 +80,13 @@ func (ws *waits) of(g int32) []int32 {
 
 // at returns the k-th step that event e waits for at either end, or -1 past the
 // last.
-func (ws *waits) at(e int32, k int) int32 {
+func (ws *waitGraph) at(e int32, k int) int32 {
 	list := ws.of(e)
 	if k < len(list) {
 		return list[k]
 	}
 	k -= len(list)
-	if m := ws.mate[e]; m >= 0 {
+	if m := ws.match[e]; m >= 0 {
 		if list = ws.of(m); k < len(list) {
 			return list[k]
 		}
@@ -104,7 +104,7 @@ type frame struct {
 // order returns all events, each after everything it waits for: an order in
 // which the plan can run even when a send completes only with its receive. It
 // fails when there is none, that is when events wait for one another in a cycle.
-func (ws *waits) order() ([]int32, error) {
+func (ws *waitGraph) order() ([]int32, error) {
 	const (
 		unseen = iota
 		onPath
@@ -141,20 +141,20 @@ func (ws *waits) order() ([]int32, error) {
 }
 
 // deadlock is the error that the last event of path waits for event e further up.
-func (ws *waits) deadlock(path []frame, e int32) error {
+func (ws *waitGraph) deadlock(path []frame, e int32) error {
 	for path[0].event != e {
 		path = path[1:]
 	}
-	const most = 8 // events spelled out
+	const limit = 8 // events spelled out
 	more := ""
-	if len(path) > most {
-		more = fmt.Sprintf("%d more, the last of which waits for ", len(path)-most)
-		path = path[:most]
+	if len(path) > limit {
+		more = fmt.Sprintf("%d more, the last of which waits for ", len(path)-limit)
+		path = path[:limit]
 	}
 	var b strings.Builder
 	for _, f := range path {
 		b.WriteString(ws.describe(f.event))
-		if m := ws.mate[f.event]; m >= 0 {
+		if m := ws.match[f.event]; m >= 0 {
 			b.WriteString(" with " + ws.describe(m))
 		}
 		b.WriteString(", which waits for ")

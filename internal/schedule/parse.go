@@ -47,7 +47,7 @@ func (ps *parser) parse() error {
 	} else if string(line) != version {
 		return fmt.Errorf("%.40q is not %q", line, version)
 	}
-	if err := ps.head(); err != nil {
+	if err := ps.header(); err != nil {
 		return err
 	}
 	for len(ps.rest) > 0 {
@@ -70,8 +70,8 @@ func (ps *parser) parse() error {
 	return nil
 }
 
-// head reads the second line.
-func (ps *parser) head() error {
+// header reads the second line.
+func (ps *parser) header() error {
 	line, err := ps.next()
 	if err != nil {
 		return err
@@ -90,8 +90,8 @@ func (ps *parser) head() error {
 	if f.bad || err != nil {
 		return fmt.Errorf(`%.80q is not "COLLECTIVE NAME ranks N chunks N", with "root N" where there is one`, line)
 	}
-	if fault := p.headFault(); fault != "" {
-		return errors.New(fault)
+	if problem := p.headerProblem(); problem != "" {
+		return errors.New(problem)
 	}
 	return nil
 }
@@ -128,8 +128,8 @@ func (ps *parser) step(line []byte) error {
 	if err != nil {
 		return err
 	}
-	if fault := s.fault(p, rank); fault != "" {
-		return fmt.Errorf("%v: %s", s, fault)
+	if problem := s.problem(p, rank); problem != "" {
+		return fmt.Errorf("%v: %s", s, problem)
 	}
 	p.Steps[rank] = append(p.Steps[rank], s)
 	return nil
@@ -145,7 +145,7 @@ func parseStep(line []byte) (Step, error) {
 		f.bad = true
 	case s.Op == Send || s.Op == Put:
 		end = " to "
-	case s.Op.alone():
+	case s.Op.peerless():
 		end = ""
 	}
 	if s.Op == Signal || s.Op == Await {
@@ -154,7 +154,7 @@ func parseStep(line []byte) (Step, error) {
 	} else {
 		s.Lo, s.Hi = f.number(":"), f.number(end)
 	}
-	if !s.Op.alone() {
+	if !s.Op.peerless() {
 		s.Peer = f.number("")
 	}
 	if f.bad {

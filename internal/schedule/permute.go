@@ -14,13 +14,13 @@ import (
 // identity. Permute fails when p is ill-formed, when order is not a permutation of
 // p's ranks, and for a Scan, in which each rank has a place of its own.
 func Permute(p Plan, order []int) (Plan, error) {
-	if err := p.shape(); err != nil {
+	if err := p.validate(); err != nil {
 		return Plan{}, err
 	}
 	if err := CheckOrder(order, p.Ranks); err != nil {
 		return Plan{}, err
 	}
-	if p.Collective.row().prefix {
+	if p.Collective.traits().prefix {
 		return Plan{}, fmt.Errorf("schedule: the ranks of a %v cannot change places", p.Collective)
 	}
 	q := p
@@ -37,10 +37,10 @@ func Permute(p Plan, order []int) (Plan, error) {
 func reordered(c Collective, steps []Step, order []int) []Step {
 	out := make([]Step, 0, len(steps))
 	for _, s := range steps {
-		if !s.Op.alone() {
+		if !s.Op.peerless() {
 			s.Peer = order[s.Peer]
 		}
-		if !c.Blocks() || s.Op == Signal || s.Op == Await {
+		if !c.HasBlocks() || s.Op == Signal || s.Op == Await {
 			out = append(out, s)
 		} else {
 			out = appendRenumbered(out, s, c, order)
@@ -55,7 +55,7 @@ func reordered(c Collective, steps []Step, order []int) []Step {
 func appendRenumbered(steps []Step, s Step, c Collective, order []int) []Step {
 	chunks := make([]int, 0, s.Hi-s.Lo)
 	for b := s.Lo; b < s.Hi; b++ {
-		if n := len(order); c.Pairs() {
+		if n := len(order); c.HasPairBlocks() {
 			chunks = append(chunks, order[b/n]*n+order[b%n])
 		} else {
 			chunks = append(chunks, order[b])

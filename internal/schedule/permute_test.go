@@ -11,23 +11,23 @@ import (
 )
 
 func TestPermuteByIdentity(t *testing.T) {
-	for _, make := range constructors {
-		p := make(6)
+	for _, build := range basicPlans {
+		p := build(6)
 		if q, err := Permute(p, []int{0, 1, 2, 3, 4, 5}); err != nil || !reflect.DeepEqual(p, q) {
 			t.Errorf("%v %s: %v\n%v", p.Collective, p.Name, err, q)
 		}
 	}
 }
 
-// TestPermuteThereAndBack returns to where it came from.
-func TestPermuteThereAndBack(t *testing.T) {
+// TestPermuteRoundTrip returns to where it came from.
+func TestPermuteRoundTrip(t *testing.T) {
 	order := testenv.Rand(t).Perm(9)
 	back := make([]int, 9)
 	for i, r := range order {
 		back[r] = i
 	}
-	for _, make := range constructors {
-		p := make(9)
+	for _, build := range basicPlans {
+		p := build(9)
 		before := p.String()
 		q, err := Permute(p, order)
 		require.NoError(t, err)
@@ -63,7 +63,7 @@ func TestPermuteSplits(t *testing.T) {
 	}
 }
 
-func TestPermuteRefuses(t *testing.T) {
+func TestPermuteErrors(t *testing.T) {
 	for _, tt := range []struct {
 		order []int
 		want  string

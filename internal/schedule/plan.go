@@ -24,11 +24,11 @@ type Plan struct {
 	Steps      [][]Step
 }
 
-// shape checks everything about p that can be seen without following data: its
+// validate checks everything about p that can be seen without following data: its
 // head, its size and each step by itself.
-func (p *Plan) shape() error {
-	if fault := p.headFault(); fault != "" {
-		return fmt.Errorf("schedule: %s", fault)
+func (p *Plan) validate() error {
+	if problem := p.headerProblem(); problem != "" {
+		return fmt.Errorf("schedule: %s", problem)
 	}
 	if len(p.Steps) != p.Ranks {
 		return fmt.Errorf("schedule: the plan has %d ranks but lists the steps of %d", p.Ranks, len(p.Steps))
@@ -39,17 +39,17 @@ func (p *Plan) shape() error {
 			return fmt.Errorf("schedule: the plan has more than %d steps", MaxSteps)
 		}
 		for i, s := range steps {
-			if fault := s.fault(p, rank); fault != "" {
-				return p.errorAt(rank, i, fault)
+			if problem := s.problem(p, rank); problem != "" {
+				return p.errorAt(rank, i, problem)
 			}
 		}
 	}
 	return nil
 }
 
-// headFault says in a clause what is wrong with p's fields other than Steps, or
+// headerProblem says in a clause what is wrong with p's fields other than Steps, or
 // "" when nothing is.
-func (p *Plan) headFault() string {
+func (p *Plan) headerProblem() string {
 	switch {
 	case !p.Collective.Valid():
 		return fmt.Sprintf("collective %d is unknown", uint8(p.Collective))
@@ -61,7 +61,7 @@ func (p *Plan) headFault() string {
 		return fmt.Sprintf("%d chunks are not in 1..%d", p.Chunks, MaxChunks)
 	case p.Root < 0 || p.Root >= p.Ranks || p.Root != 0 && !p.Collective.Rooted():
 		return fmt.Sprintf("%v of %d ranks has no root %d", p.Collective, p.Ranks, p.Root)
-	case p.Collective.Blocks() && p.Chunks != blocks(p.Collective, p.Ranks):
+	case p.Collective.HasBlocks() && p.Chunks != blocks(p.Collective, p.Ranks):
 		return fmt.Sprintf("%v of %d ranks has %d chunks, not %d", p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
 	}
 	return ""
@@ -69,7 +69,7 @@ func (p *Plan) headFault() string {
 
 // blocks is how many blocks a collective with such has.
 func blocks(c Collective, ranks int) int {
-	if c.Pairs() {
+	if c.HasPairBlocks() {
 		return ranks * ranks
 	}
 	return ranks
@@ -84,15 +84,15 @@ func isWord(s string) bool {
 }
 
 // errorAt is the error that step i of rank has this fault.
-func (p *Plan) errorAt(rank, i int, fault string) error {
-	return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, p.Steps[rank][i], fault)
+func (p *Plan) errorAt(rank, i int, problem string) error {
+	return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, p.Steps[rank][i], problem)
 }
 
-// isDirect reports whether some rank works on shared memory.
-func (p *Plan) isDirect() bool {
+// usesSharedMemory reports whether some rank works on shared memory.
+func (p *Plan) usesSharedMemory() bool {
 	for r, steps := range p.Steps {
 		for _, s := range steps {
-			if s.Op.Direct() || (s.Op == Load || s.Op == Fold) && s.Peer != r {
+			if s.Op.IsSharedMemory() || (s.Op == Load || s.Op == Fold) && s.Peer != r {
 				return true
 			}
 		}

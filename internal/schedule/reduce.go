@@ -8,16 +8,16 @@ func flatReduceSteps(r int, s *Shape) []Step {
 	if r != s.Root {
 		return []Step{{Send, s.Root, 0, 1}}
 	}
-	return appendRankSum(nil, r, s.Ranks, 0)
+	return appendRankOrderReduce(nil, r, s.Ranks, 0)
 }
 
-// exchangeToRootSteps is an exchange whose second half brings every chunk to root alone: each rank adds one, in rank order.
-func exchangeToRootSteps(r int, s *Shape) []Step {
+// pairwiseReduceSteps is an exchange whose second half brings every chunk to root alone: each rank adds one, in rank order.
+func pairwiseReduceSteps(r int, s *Shape) []Step {
 	return appendToRoot(flatReduceScatterSteps(r, s), r, s)
 }
 
-// ringToRootSteps is the same for a ring.
-func ringToRootSteps(r int, s *Shape) []Step { return appendToRoot(ringReduceScatterSteps(r, s), r, s) }
+// ringReduceSteps is the same for a ring.
+func ringReduceSteps(r int, s *Shape) []Step { return appendToRoot(ringReduceScatterSteps(r, s), r, s) }
 
 // appendToRoot appends the way of each rank's chunk to root.
 func appendToRoot(steps []Step, r int, s *Shape) []Step {
@@ -31,9 +31,9 @@ func appendToRoot(steps []Step, r int, s *Shape) []Step {
 	return steps
 }
 
-// chainToRootSteps adds in rank order along 0→1→…→n-1, whose last rank sends the result to root.
-func chainToRootSteps(r int, s *Shape) []Step {
-	n, chunks := s.Ranks, fewChunks(s)
+// chainReduceSteps adds in rank order along 0→1→…→n-1, whose last rank sends the result to root.
+func chainReduceSteps(r int, s *Shape) []Step {
+	n, chunks := s.Ranks, chainChunkCount(s)
 	if r == n-1 {
 		return chainEnd(n, chunks, func(int) int { return s.Root })
 	}
@@ -65,22 +65,22 @@ func binomialReduceSteps(r int, s *Shape) (steps []Step) {
 
 // directReduceSteps is for ranks that share memory: each adds one chunk straight out of all buffers and puts it into root's.
 func directReduceSteps(r int, s *Shape) []Step {
-	all := upTo(s.Ranks)
-	steps := appendWhole(appendMeet(nil, all, r, 0), all, r)
+	all := allRanks(s.Ranks)
+	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
 	if r != s.Root {
 		steps = append(steps, Step{Put, s.Root, r, r + 1})
 	}
-	return appendMeet(steps, all, r, 1)
+	return appendBarrier(steps, all, r, 1)
 }
 
 // directReducePullSteps is the same, but root reads the others' results.
 func directReducePullSteps(r int, s *Shape) []Step {
-	all := upTo(s.Ranks)
-	steps := appendWhole(appendMeet(nil, all, r, 0), all, r)
+	all := allRanks(s.Ranks)
+	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
 	if r == s.Root {
-		steps = appendFetch(steps, r, s.Ranks, 1)
+		steps = appendPull(steps, r, s.Ranks, 1)
 	} else {
 		steps = append(steps, Step{Signal, -1, 1, 2})
 	}
-	return appendMeet(steps, all, r, 2)
+	return appendBarrier(steps, all, r, 2)
 }

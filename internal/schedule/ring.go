@@ -35,12 +35,12 @@ func ringAllGatherSteps(r int, s *Shape) []Step {
 // appendRingReduce appends the steps after which rank r of n holds the finished
 // chunk r.
 func appendRingReduce(steps []Step, r, n int) []Step {
-	next, last := (r+1)%n, (r+n-1)%n
+	next, prev := (r+1)%n, (r+n-1)%n
 	for s := range n - 1 {
 		out, in := (r-s-1+n)%n, (r-s-2+2*n)%n
 		steps = append(steps,
 			Step{Send, next, out, out + 1},
-			Step{RecvReduce, last, in, in + 1})
+			Step{RecvReduce, prev, in, in + 1})
 	}
 	return append(steps, Step{Finish, -1, r, r + 1})
 }
@@ -48,12 +48,12 @@ func appendRingReduce(steps []Step, r, n int) []Step {
 // appendRingGather appends the steps that take rank r of n from holding chunk r
 // to holding all.
 func appendRingGather(steps []Step, r, n int) []Step {
-	next, last := (r+1)%n, (r+n-1)%n
+	next, prev := (r+1)%n, (r+n-1)%n
 	for s := range n - 1 {
 		out, in := (r-s+n)%n, (r-s-1+n)%n
 		steps = append(steps,
 			Step{Send, next, out, out + 1},
-			Step{Recv, last, in, in + 1})
+			Step{Recv, prev, in, in + 1})
 	}
 	return steps
 }

@@ -8,9 +8,9 @@ import (
 	"slices"
 )
 
-// Rule is an algorithm for the ranks of a [Shape]: it says what each of them does, rank by rank. A
+// Schedule is an algorithm for the ranks of a [Shape]: it says what each of them does, rank by rank. A
 // rank that takes part needs no other's steps; a [Plan] has those of all.
-type Rule struct {
+type Schedule struct {
 	Collective Collective
 	Name       string // the algorithm
 	Shape
@@ -20,7 +20,7 @@ type Rule struct {
 }
 
 // Steps returns what rank does. Its cost does not depend on how much others do.
-func (r *Rule) Steps(rank int) []Step {
+func (r *Schedule) Steps(rank int) []Step {
 	if r.Order == nil {
 		return r.steps(rank, &r.Shape)
 	}
@@ -30,7 +30,7 @@ func (r *Rule) Steps(rank int) []Step {
 }
 
 // Plan writes out what all ranks do.
-func (r *Rule) Plan() Plan {
+func (r *Schedule) Plan() Plan {
 	p := Plan{Collective: r.Collective, Name: r.Name, Ranks: r.Ranks, Chunks: r.Chunks, Root: r.Root, Steps: make([][]Step, r.Ranks)}
 	for rank := range p.Steps {
 		p.Steps[rank] = r.Steps(rank)
@@ -39,13 +39,15 @@ func (r *Rule) Plan() Plan {
 }
 
 // Mixed reports whether some rank sends messages and some rank works on shared memory.
-func (r *Rule) Mixed() bool { return r.mixed }
+func (r *Schedule) Mixed() bool { return r.mixed }
 
-// SumsTravel reports whether ranks send sums of some contributions, to which others add: not only contributions, and what is complete.
-func (r *Rule) SumsTravel() bool { return SumsTravel(r.Collective, r.Name, r.Ranks) }
+// SendsPartialResults reports whether ranks send sums of some contributions, to which others add: not only contributions, and what is complete.
+func (r *Schedule) SendsPartialResults() bool {
+	return SendsPartialResults(r.Collective, r.Name, r.Ranks)
+}
 
 // Hash identifies the plan: it is equal where all that determines the plan is.
-func (r *Rule) Hash() uint64 {
+func (r *Schedule) Hash() uint64 {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%v %s %d %d %d %d\n", r.Collective, r.Name, r.version, r.Ranks, r.Chunks, r.Root)
 	hashRanks(h, r.Order)
@@ -63,16 +65,16 @@ func hashRanks(w io.Writer, ranks []int) {
 	w.Write(b)
 }
 
-// Rule returns the rule of which p is the plan.
-func (p Plan) Rule() *Rule {
+// Schedule returns the rule of which p is the plan.
+func (p Plan) Schedule() *Schedule {
 	text := fnv.New32a()
 	text.Write(p.appendTo(nil))
 	direct, messages := false, false
 	for _, steps := range p.Steps {
 		for _, s := range steps {
-			direct, messages = direct || s.Op.Direct(), messages || s.Op.Message()
+			direct, messages = direct || s.Op.IsSharedMemory(), messages || s.Op.IsMessage()
 		}
 	}
-	return &Rule{Collective: p.Collective, Name: p.Name, Shape: Shape{Ranks: p.Ranks, Root: p.Root}, Chunks: p.Chunks, mixed: direct && messages,
+	return &Schedule{Collective: p.Collective, Name: p.Name, Shape: Shape{Ranks: p.Ranks, Root: p.Root}, Chunks: p.Chunks, mixed: direct && messages,
 		algorithm: algorithm{version: int(text.Sum32()), steps: func(rank int, _ *Shape) []Step { return p.Steps[rank] }}}
 }

@@ -8,7 +8,7 @@ func flatScanSteps(r int, s *Shape) (steps []Step) {
 	for q := r + 1; q < s.Ranks; q++ {
 		steps = append(steps, Step{Send, q, 0, 1})
 	}
-	return appendRankSum(steps, r, r+1, 0)
+	return appendRankOrderReduce(steps, r, r+1, 0)
 }
 
 // ChainScan returns the Scan of n ranks in a chain: each adds its contribution to what the one before it has sent, and passes the
@@ -16,7 +16,7 @@ func flatScanSteps(r int, s *Shape) (steps []Step) {
 func ChainScan(n int) Plan { return planOf(Scan, "chain", n, 0) }
 
 func chainScanSteps(r int, s *Shape) []Step {
-	n, chunks := s.Ranks, fewChunks(s)
+	n, chunks := s.Ranks, chainChunkCount(s)
 	steps := appendChainReduce(nil, r, n, chunks)
 	return append(steps, Step{Finish, -1, 0, chunks})
 }

@@ -30,8 +30,8 @@ func hostsOf(n int, sizes ...int) (hosts [][]int) {
 	return hosts
 }
 
-// newer are the constructors that use accumulators, shared memory or a root, and all plans of the collectives beside the first four.
-var newer = withNamed(map[string]func(n int) Plan{
+// otherPlans are the constructors that use accumulators, shared memory or a root, and all plans of the collectives beside the first four.
+var otherPlans = withNamed(map[string]func(n int) Plan{
 	"flat": Flat, "flat-reducescatter": FlatReduceScatter, "flat-allgather": FlatAllGather,
 	"flat-broadcast": func(n int) Plan { return FlatBroadcast(n, n-1) },
 	"exchange":       Exchange, "exchange-reducescatter": ExchangeReduceScatter, "exchange-allgather": ExchangeAllGather,
@@ -67,20 +67,20 @@ func withNamed(all map[string]func(n int) Plan) map[string]func(n int) Plan {
 	return all
 }
 
-// TestNewerAreRight: every plan is proved, and walks to the same result in any
+// TestOtherPlansAreCorrect: every plan is proved, and walks to the same result in any
 // interleaving.
-func TestNewerAreRight(t *testing.T) {
+func TestOtherPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
-	for name, make := range newer {
+	for name, build := range otherPlans {
 		for n := 1; n <= 20; n++ {
-			p := make(n)
+			p := build(n)
 			require.NoError(t, Check(p), "%s of %d", name, n)
 			if n > 7 {
 				continue
 			}
 			want := ""
 			for range 10 {
-				got, err := newWalk(p).run(rng)
+				got, err := newInterleaver(p).run(rng)
 				if err != nil || want != "" && got != want {
 					t.Fatalf("%s of %d walks to %s, %v; before to %s", name, n, got, err, want)
 				}
@@ -88,20 +88,20 @@ func TestNewerAreRight(t *testing.T) {
 			}
 		}
 	}
-	for _, make := range []func(int) Plan{Direct, DirectPull, Exchange, Halving} {
-		assert.NoError(t, Check(make(64)))
+	for _, build := range []func(int) Plan{Direct, DirectPull, Exchange, Halving} {
+		assert.NoError(t, Check(build(64)))
 	}
 }
 
-// TestInRankOrder is the canonical order: which plans keep it, and that swapping
+// TestLeftToRight is the canonical order: which plans keep it, and that swapping
 // the operands of one addition does not break it.
-func TestInRankOrder(t *testing.T) {
+func TestLeftToRight(t *testing.T) {
 	always := "reduce flat,reduce exchange,reduce chain,reduce direct,reduce direct-pull,scan flat,scan chain,flat,flat-reducescatter,exchange,exchange-reducescatter,direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
 	never := "doubling halving" // from 4 ranks on
-	for name, make := range newer {
+	for name, build := range otherPlans {
 		for n := 1; n <= 9; n++ {
-			p := make(n)
-			got := InRankOrder(p)
+			p := build(n)
+			got := LeftToRight(p)
 			switch {
 			case strings.Contains(","+always+",", ","+name+","):
 				if !got || p.Collective != AllReduce && !RankOrdered(p) {
@@ -115,7 +115,7 @@ func TestInRankOrder(t *testing.T) {
 		}
 	}
 	for n := 1; n <= 9; n++ {
-		if !InRankOrder(Chain(n)) || InRankOrder(Ring(n)) != (n <= 2) {
+		if !LeftToRight(Chain(n)) || LeftToRight(Ring(n)) != (n <= 2) {
 			t.Errorf("the chain or ring of %d", n)
 		}
 		if !RankOrdered(Doubling(n)) || !RankOrdered(Flat(n)) || !RankOrdered(Direct(n)) || !RankOrdered(Exchange(n)) {
@@ -127,20 +127,20 @@ func TestInRankOrder(t *testing.T) {
 // TestBadInterleavingsAreRaces breaks plans in all small ways. Where a walk goes
 // wrong, gets stuck or differs from another walk, Check must have said so.
 func TestBadInterleavingsAreRaces(t *testing.T) {
-	for name, make := range newer {
+	for name, build := range otherPlans {
 		for _, n := range []int{2, 3} {
 			t.Run(fmt.Sprintf("%s/%d", name, n), func(t *testing.T) {
 				rng := testenv.Rand(t)
-				caught, p := 0, make(n)
-				for _, m := range breakages(p) {
-					proved := Check(m)
-					if proved != nil {
+				caught, p := 0, build(n)
+				for _, m := range stepMutants(p) {
+					checkErr := Check(m)
+					if checkErr != nil {
 						caught++
 						continue
 					}
 					want := ""
 					for range 30 {
-						got, err := newWalk(m).run(rng)
+						got, err := newInterleaver(m).run(rng)
 						if err == errStuck && strings.Contains(m.String(), "send") {
 							continue // a walk's messages keep program order, a plan's need not
 						}
@@ -158,8 +158,8 @@ func TestBadInterleavingsAreRaces(t *testing.T) {
 	}
 }
 
-// breakages are p with a step left out, repeated, moved one place, or changed.
-func breakages(p Plan) (all []Plan) {
+// stepMutants are p with a step left out, repeated, moved one place, or changed.
+func stepMutants(p Plan) (all []Plan) {
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			without := clone(p)
@@ -193,8 +193,8 @@ func breakages(p Plan) (all []Plan) {
 	return all
 }
 
-// TestRaceIsNamed: the error says who races with whom for what.
-func TestRaceIsNamed(t *testing.T) {
+// TestRaceErrors: the error says who races with whom for what.
+func TestRaceErrors(t *testing.T) {
 	for want, edit := range map[string]func(p *Plan){
 		"has begun": func(p *Plan) { p.Steps[0] = append(p.Steps[0][:1], p.Steps[0][2:]...) }, // rank 0 does not wait for rank 1
 		"rank 1 ends without a signal": func(p *Plan) {

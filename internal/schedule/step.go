@@ -56,23 +56,23 @@ func (o Op) String() string {
 	return fmt.Sprintf("schedule.Op(%d)", uint8(o))
 }
 
-// Direct reports whether o works on shared memory and nothing else.
-func (o Op) Direct() bool { return o == Copy || o == Put || o == Signal || o == Await }
+// IsSharedMemory reports whether o works on shared memory and nothing else.
+func (o Op) IsSharedMemory() bool { return o == Copy || o == Put || o == Signal || o == Await }
 
-// Message reports whether o is one end of a message. What is neither that nor
+// IsMessage reports whether o is one end of a message. What is neither that nor
 // Direct is at home among both.
-func (o Op) Message() bool { return o == Send || o.receives() }
+func (o Op) IsMessage() bool { return o == Send || o.receives() }
 
-// home reports whether o is at home among direct steps and among messages.
-func (o Op) home() bool { return o == Finish || o == Load || o == Fold || o == Store }
+// isCompute reports whether o is at home among direct steps and among messages.
+func (o Op) isCompute() bool { return o == Finish || o == Load || o == Fold || o == Store }
 
 // accumulates reports whether o changes accumulators.
 func (o Op) accumulates() bool {
 	return o == Load || o == Fold || o == RecvLoad || o == RecvFold || o == Store
 }
 
-// alone reports whether o's Peer is -1.
-func (o Op) alone() bool { return o == Finish || o == Store || o == Signal }
+// peerless reports whether o's Peer is -1.
+func (o Op) peerless() bool { return o == Finish || o == Store || o == Signal }
 
 // receives reports whether o takes a message from its peer.
 func (o Op) receives() bool {
@@ -103,7 +103,7 @@ func (s Step) append(b []byte) []byte {
 	switch {
 	case s.Op == Send || s.Op == Put:
 		b = append(b, " to "...)
-	case s.Op.alone() && s.Peer == -1:
+	case s.Op.peerless() && s.Peer == -1:
 		return b
 	default:
 		b = append(b, " from "...)
@@ -111,9 +111,9 @@ func (s Step) append(b []byte) []byte {
 	return strconv.AppendInt(b, int64(s.Peer), 10)
 }
 
-// fault says in a clause what is wrong with s as a step of rank in a plan with
+// problem says in a clause what is wrong with s as a step of rank in a plan with
 // the head of p, or "" when nothing is.
-func (s Step) fault(p *Plan, rank int) string {
+func (s Step) problem(p *Plan, rank int) string {
 	switch s.Op {
 	case Send, Recv, Copy, Put:
 	case RecvReduce, Finish, Load, Fold, RecvLoad, RecvFold, Store:
@@ -121,14 +121,14 @@ func (s Step) fault(p *Plan, rank int) string {
 			return fmt.Sprintf("%v has no operator to reduce or finish with", p.Collective)
 		}
 	case Signal, Await:
-		return s.signalFault(p, rank)
+		return s.signalProblem(p, rank)
 	default:
 		return fmt.Sprintf("operation %d is unknown", uint8(s.Op))
 	}
 	switch {
-	case s.Op.alone() && s.Peer != -1:
+	case s.Op.peerless() && s.Peer != -1:
 		return fmt.Sprintf("%v takes no peer but -1, not %d", s.Op, s.Peer)
-	case !s.Op.alone() && (s.Peer < 0 || s.Peer >= p.Ranks):
+	case !s.Op.peerless() && (s.Peer < 0 || s.Peer >= p.Ranks):
 		return fmt.Sprintf("peer %d is not one of the %d ranks", s.Peer, p.Ranks)
 	case s.Peer == rank && s.Op != Load && s.Op != Fold:
 		return "the peer is the rank itself"
@@ -140,8 +140,8 @@ func (s Step) fault(p *Plan, rank int) string {
 	return ""
 }
 
-// signalFault is fault for a Signal or Await.
-func (s Step) signalFault(p *Plan, rank int) string {
+// signalProblem is fault for a Signal or Await.
+func (s Step) signalProblem(p *Plan, rank int) string {
 	switch {
 	case s.Op == Signal && s.Peer != -1:
 		return fmt.Sprintf("signal takes no peer but -1, not %d", s.Peer)

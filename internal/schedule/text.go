@@ -25,7 +25,7 @@ func (p Plan) String() string { return string(p.appendTo(nil)) }
 // AppendText implements [encoding.TextAppender]: it appends what [Plan.String]
 // returns. It fails when p is ill-formed, so what it appends can be parsed.
 func (p Plan) AppendText(b []byte) ([]byte, error) {
-	if err := p.shape(); err != nil {
+	if err := p.validate(); err != nil {
 		return b, err
 	}
 	return p.appendTo(b), nil

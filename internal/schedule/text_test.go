@@ -70,8 +70,8 @@ func TestGolden(t *testing.T) {
 func TestTextRoundTrip(t *testing.T) {
 	rng := testenv.Rand(t)
 	for n := 1; n <= 20; n++ {
-		for _, make := range constructors {
-			p, err := Permute(make(n), rng.Perm(n))
+		for _, build := range basicPlans {
+			p, err := Permute(build(n), rng.Perm(n))
 			require.NoError(t, err)
 			text, err := p.MarshalText()
 			if err != nil || string(text) != p.String() {
@@ -84,7 +84,7 @@ func TestTextRoundTrip(t *testing.T) {
 	}
 }
 
-func TestMarshalRefuses(t *testing.T) {
+func TestMarshalRejectsMalformedPlan(t *testing.T) {
 	p := Ring(2)
 	p.Name = "x\nrank 0"
 	if text, err := p.MarshalText(); err == nil {
@@ -114,8 +114,8 @@ func TestNames(t *testing.T) {
 	assert.Error(t, err, "alltosome is no collective")
 }
 
-func TestParseRefuses(t *testing.T) {
-	const v, head = "ringo schedule 1\n", "ringo schedule 1\nallreduce x ranks 2 chunks 2\n"
+func TestParseErrors(t *testing.T) {
+	const v, header = "ringo schedule 1\n", "ringo schedule 1\nallreduce x ranks 2 chunks 2\n"
 	for _, tt := range []struct{ text, want string }{
 		{"", "line 1: the text ends early"},
 		{"ringo schedule 1", `line 1: the line "ringo schedule 1" has no end`},
@@ -130,23 +130,23 @@ func TestParseRefuses(t *testing.T) {
 		{v + "allreduce x ranks 2 chunks 1048577\n", "line 2: 1048577 chunks are not in 1..1048576"},
 		{v + "allreduce x y ranks 2 chunks 2\n", `line 2: name "x y" is not one word`},
 		{v + "allreduce " + strings.Repeat("x", 65) + " ranks 2 chunks 2\n", "line 2: name "},
-		{head, "line 2: the text ends after 0 of 2 ranks"},
-		{head + "rank 0\n", "line 3: the text ends after 1 of 2 ranks"},
-		{head + "rank 1\n", "line 3: rank 1 stands where rank 0 should"},
-		{head + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is not one of the 2 ranks"},
-		{head + "rank x\n", `line 3: "rank x" is neither "rank N" nor an indented step`},
-		{head + "\n", `line 3: "" is neither`},
-		{head + "  finish 0:1\n", "line 3: a step stands before the first rank"},
-		{head + "rank 0\n  finish 0:1", `line 4: the line "  finish 0:1" has no end`},
-		{head + "rank 0\n  finish 0:1 \n", `line 4: "finish 0:1 " is not a step`},
-		{head + "rank 0\n  finish 0:1\r\n", `line 4: "finish 0:1\r" is not a step`},
-		{head + "rank 0\n  send 0:1\n", `line 4: "send 0:1" is not a step`},
-		{head + "rank 0\n  send 0:1 from 1\n", `line 4: "send 0:1 from 1" is not a step`},
-		{head + "rank 0\n  recv 0:1 to 1\n", `line 4: "recv 0:1 to 1" is not a step`},
-		{head + "rank 0\n  recv :1 from 1\n", `line 4: "recv :1 from 1" is not a step`},
-		{head + "rank 0\n  shout 0:1 to 1\n", `line 4: "shout 0:1 to 1" is not a step`},
-		{head + "rank 0\n  send 0:1 to 0\n", "line 4: send 0:1 to 0: the peer is the rank itself"},
-		{head + "rank 0\n  send 1:3 to 1\n", "line 4: send 1:3 to 1: chunks 1:3 leave the plan's 2 chunks"},
+		{header, "line 2: the text ends after 0 of 2 ranks"},
+		{header + "rank 0\n", "line 3: the text ends after 1 of 2 ranks"},
+		{header + "rank 1\n", "line 3: rank 1 stands where rank 0 should"},
+		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is not one of the 2 ranks"},
+		{header + "rank x\n", `line 3: "rank x" is neither "rank N" nor an indented step`},
+		{header + "\n", `line 3: "" is neither`},
+		{header + "  finish 0:1\n", "line 3: a step stands before the first rank"},
+		{header + "rank 0\n  finish 0:1", `line 4: the line "  finish 0:1" has no end`},
+		{header + "rank 0\n  finish 0:1 \n", `line 4: "finish 0:1 " is not a step`},
+		{header + "rank 0\n  finish 0:1\r\n", `line 4: "finish 0:1\r" is not a step`},
+		{header + "rank 0\n  send 0:1\n", `line 4: "send 0:1" is not a step`},
+		{header + "rank 0\n  send 0:1 from 1\n", `line 4: "send 0:1 from 1" is not a step`},
+		{header + "rank 0\n  recv 0:1 to 1\n", `line 4: "recv 0:1 to 1" is not a step`},
+		{header + "rank 0\n  recv :1 from 1\n", `line 4: "recv :1 from 1" is not a step`},
+		{header + "rank 0\n  shout 0:1 to 1\n", `line 4: "shout 0:1 to 1" is not a step`},
+		{header + "rank 0\n  send 0:1 to 0\n", "line 4: send 0:1 to 0: the peer is the rank itself"},
+		{header + "rank 0\n  send 1:3 to 1\n", "line 4: send 1:3 to 1: chunks 1:3 leave the plan's 2 chunks"},
 	} {
 		if _, err := Parse([]byte(tt.text)); err == nil || !strings.HasPrefix(err.Error(), "schedule: "+tt.want) {
 			t.Errorf("%q: %v, not %s", tt.text, err, tt.want)
@@ -154,8 +154,8 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-// TestParseIsFrugal parses a short text that announces a large plan.
-func TestParseIsFrugal(t *testing.T) {
+// TestParseBoundsMemory parses a short text that announces a large plan.
+func TestParseBoundsMemory(t *testing.T) {
 	text := []byte("ringo schedule 1\nallreduce x ranks 65536 chunks 1048576\nrank 0\n")
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -186,11 +186,11 @@ func FuzzParse(f *testing.F) {
 		if p.Ranks > 64 || p.Chunks > 64 || steps > 1000 {
 			return
 		}
-		_, _, _ = Check(p), RankOrdered(p), InRankOrder(p)
+		_, _, _ = Check(p), RankOrdered(p), LeftToRight(p)
 		if p.Ranks > 8 || steps > 40 { // the toy's texts can double with every step
 			return
 		}
-		if p.accumulates() || p.isDirect() || p.Collective == Broadcast { // the toy knows none of these
+		if p.accumulates() || p.usesSharedMemory() || p.Collective == Broadcast { // the toy knows none of these
 			return
 		}
 		new(tally).compare(t, p, rand.New(rand.NewPCG(10, 11)))

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// toy is a second, slow interpreter of plans that shares no code with Check. Its
+// reference is a second, slow interpreter of plans that shares no code with Check. Its
 // values are texts: rank r's contribution is the r-th letter, a reduction is
 // "(incoming local)" without the blank, a finished value stands in "[]".
-type toy struct {
+type reference struct {
 	Plan
 	done [][]bool
 	held [][]string
@@ -19,7 +19,7 @@ type toy struct {
 // interpret runs p in a random one of its orders. It returns what the ranks hold
 // in the end, or an error when p is wrong.
 func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
-	t := toy{Plan: p}
+	t := reference{Plan: p}
 	if err := t.start(); err != nil {
 		return nil, err
 	}
@@ -34,11 +34,11 @@ func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
 		}
 		left = t.count()
 	}
-	return t.held, t.judge()
+	return t.held, t.verify()
 }
 
 // start fills the buffers and rejects steps that mean nothing.
-func (t *toy) start() error {
+func (t *reference) start() error {
 	if len(t.Steps) != t.Ranks || t.Ranks < 1 || t.Chunks < 1 {
 		return errors.New("size")
 	}
@@ -68,7 +68,7 @@ func (t *toy) start() error {
 func letter(rank int) string { return string(rune('A' + rank)) }
 
 // count returns the number of steps to do.
-func (t *toy) count() (left int) {
+func (t *reference) count() (left int) {
 	for _, done := range t.done {
 		for _, d := range done {
 			if !d {
@@ -80,7 +80,7 @@ func (t *toy) count() (left int) {
 }
 
 // ready lists the sends and finishes that can be performed, as rank and index.
-func (t *toy) ready() (list [][2]int) {
+func (t *reference) ready() (list [][2]int) {
 	for r, steps := range t.Steps {
 		for i, s := range steps {
 			if t.done[r][i] || t.blocked(r, i) {
@@ -99,12 +99,12 @@ func (t *toy) ready() (list [][2]int) {
 }
 
 // blocked reports whether an earlier step of r must go before its step i.
-func (t *toy) blocked(r, i int) bool {
+func (t *reference) blocked(r, i int) bool {
 	s := t.Steps[r][i]
 	for j, e := range t.Steps[r][:i] {
 		overlap := e.Lo < s.Hi && s.Lo < e.Hi && (e.Op != Send || s.Op != Send)
-		sameWay := s.Op != Finish && e.Peer == s.Peer && (e.Op == Send) == (s.Op == Send)
-		if !t.done[r][j] && (overlap || sameWay) {
+		sameRoute := s.Op != Finish && e.Peer == s.Peer && (e.Op == Send) == (s.Op == Send)
+		if !t.done[r][j] && (overlap || sameRoute) {
 			return true
 		}
 	}
@@ -112,7 +112,7 @@ func (t *toy) blocked(r, i int) bool {
 }
 
 // receive returns rank's first receive from peer that is to be done, or -1.
-func (t *toy) receive(rank, peer int) int {
+func (t *reference) receive(rank, peer int) int {
 	for j, s := range t.Steps[rank] {
 		if !t.done[rank][j] && (s.Op == Recv || s.Op == RecvReduce) && s.Peer == peer {
 			return j
@@ -122,7 +122,7 @@ func (t *toy) receive(rank, peer int) int {
 }
 
 // perform does a finish, or a send together with its receive.
-func (t *toy) perform(r, i int) error {
+func (t *reference) perform(r, i int) error {
 	s := t.Steps[r][i]
 	if s.Op == Finish {
 		t.done[r][i] = true
@@ -166,8 +166,8 @@ func complete(v string, ranks int) bool {
 	return !strings.Contains(v, "[")
 }
 
-// judge looks at what the ranks hold in the end.
-func (t *toy) judge() error {
+// verify looks at what the ranks hold in the end.
+func (t *reference) verify() error {
 	for r := range t.Ranks {
 		for c, v := range t.held[r] {
 			inner, ended := strings.CutSuffix(strings.TrimPrefix(v, "["), "]")

@@ -8,11 +8,11 @@ import "math/bits"
 // trees. It panics when n < 1.
 func Trees(n int) Plan { return planOf(AllReduce, "trees", n, 0) }
 
-func treesSteps(r int, s *Shape) (steps []Step) {
+func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
-	var places [2]node
-	for t := range places { // the second tree is the first, moved on by one rank
-		p := &places[t]
+	var nodes [2]node
+	for t := range nodes { // the second tree is the first, moved on by one rank
+		p := &nodes[t]
 		*p = nodeOf((r+t)%n+1, n)
 		rank := func(v int) int { return (v - 1 - t + n) % n }
 		for i := range p.children {
@@ -27,7 +27,7 @@ func treesSteps(r int, s *Shape) (steps []Step) {
 			steps = append(steps, Step{Send, p.parent, t, t + 1})
 		}
 	}
-	for t, p := range places {
+	for t, p := range nodes {
 		steps = p.appendDown(steps, t)
 	}
 	return steps
@@ -37,16 +37,16 @@ func treesSteps(r int, s *Shape) (steps []Step) {
 // It panics when n < 1.
 func TreesBroadcast(n, root int) Plan { return planOf(Broadcast, "trees", n, root) }
 
-func treesBroadcastSteps(r int, s *Shape) (steps []Step) {
+func doubleTreeBroadcastSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks - 1 // in the trees
 	for t := 0; t < 2 && n > 0; t++ {
 		rank := func(v int) int { return ((v-1-t+n)%n + 1 + s.Root) % s.Ranks }
 		if r == s.Root {
-			steps = append(steps, Step{Send, rank(top(1, n)), t, t + 1})
+			steps = append(steps, Step{Send, rank(subtreeRoot(1, n)), t, t + 1})
 			continue
 		}
 		p := nodeOf(((r-s.Root+s.Ranks)%s.Ranks-1+t)%n+1, n)
-		if p.parent = rank(p.parent); p.top {
+		if p.parent = rank(p.parent); p.isRoot {
 			p.parent = s.Root
 		}
 		for i := range p.children {
@@ -62,7 +62,7 @@ func twoChunks(*Shape) int { return 2 }
 // node is a place from 1 to n in a binary tree whose places are numbered from left to right: odd ones are leaves.
 type node struct {
 	parent   int // 0 or -1: none
-	top      bool
+	isRoot   bool
 	children []int
 }
 
@@ -80,25 +80,25 @@ func (p *node) appendDown(steps []Step, chunk int) []Step {
 // nodeOf finds place v of n, from the top down.
 func nodeOf(v, n int) (p node) {
 	lo, hi := 1, n
-	for at := top(lo, hi); at != v; at = top(lo, hi) {
+	for at := subtreeRoot(lo, hi); at != v; at = subtreeRoot(lo, hi) {
 		if p.parent = at; v < at {
 			hi = at - 1
 		} else {
 			lo = at + 1
 		}
 	}
-	p.top = p.parent == 0
+	p.isRoot = p.parent == 0
 	if lo < v {
-		p.children = append(p.children, top(lo, v-1))
+		p.children = append(p.children, subtreeRoot(lo, v-1))
 	}
 	if v < hi {
-		p.children = append(p.children, top(v+1, hi))
+		p.children = append(p.children, subtreeRoot(v+1, hi))
 	}
 	return p
 }
 
-// top is the top of the subtree of the places lo to hi: the one that most powers of two divide.
-func top(lo, hi int) int {
+// subtreeRoot is the top of the subtree of the places lo to hi: the one that most powers of two divide.
+func subtreeRoot(lo, hi int) int {
 	if lo == hi {
 		return lo
 	}

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// walk is a third interpreter, for all operations: every rank goes through its
+// interleaver is a third interpreter, for all operations: every rank goes through its
 // steps in program order, in a random one of all interleavings with the others,
 // and sends never wait. It shares no code with Check. Its values are those of toy.
-type walk struct {
+type interleaver struct {
 	Plan
 	next    []int                 // by rank: the step that comes next
 	held    [][]string            // by rank and chunk
@@ -22,8 +22,8 @@ type walk struct {
 
 var errStuck = errors.New("stuck")
 
-func newWalk(p Plan) *walk {
-	w := &walk{Plan: p, next: make([]int, p.Ranks), wires: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
+func newInterleaver(p Plan) *interleaver {
+	w := &interleaver{Plan: p, next: make([]int, p.Ranks), wires: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
 	l := p.layout()
 	for r := range p.Ranks {
 		w.held = append(w.held, make([]string, p.Chunks))
@@ -39,25 +39,25 @@ func newWalk(p Plan) *walk {
 }
 
 // run walks to the end and returns what each rank must end with.
-func (w *walk) run(rng *rand.Rand) (string, error) {
+func (w *interleaver) run(rng *rand.Rand) (string, error) {
 	for {
-		var able []int
+		var runnable []int
 		ended := true
 		for r := range w.Ranks {
 			if w.next[r] < len(w.Steps[r]) {
 				ended = false
-				if w.able(r) {
-					able = append(able, r)
+				if w.runnable(r) {
+					runnable = append(runnable, r)
 				}
 			}
 		}
 		switch {
 		case ended:
 			return w.result()
-		case len(able) == 0:
+		case len(runnable) == 0:
 			return "", errStuck
 		}
-		r := able[rng.IntN(len(able))]
+		r := runnable[rng.IntN(len(runnable))]
 		if err := w.step(r, w.Steps[r][w.next[r]]); err != nil {
 			return "", fmt.Errorf("rank %d %v: %w", r, w.Steps[r][w.next[r]], err)
 		}
@@ -65,7 +65,7 @@ func (w *walk) run(rng *rand.Rand) (string, error) {
 	}
 }
 
-func (w *walk) able(r int) bool {
+func (w *interleaver) runnable(r int) bool {
 	s := w.Steps[r][w.next[r]]
 	switch s.Op {
 	case Recv, RecvReduce, RecvLoad, RecvFold:
@@ -76,7 +76,7 @@ func (w *walk) able(r int) bool {
 	return true
 }
 
-func (w *walk) step(r int, s Step) error {
+func (w *interleaver) step(r int, s Step) error {
 	switch s.Op {
 	case Signal:
 		w.signals[r]++
@@ -93,19 +93,19 @@ func (w *walk) step(r int, s Step) error {
 		w.wires[link] = append(w.wires[link], append([]string(nil), w.held[r][s.Lo:s.Hi]...))
 		return nil
 	}
-	var came []string
+	var received []string
 	if s.Op == Recv || s.Op == RecvReduce || s.Op == RecvLoad || s.Op == RecvFold {
 		link := [2]int{s.Peer, r}
-		came, w.wires[link] = w.wires[link][0], w.wires[link][1:]
-		if len(came) != s.Hi-s.Lo {
+		received, w.wires[link] = w.wires[link][0], w.wires[link][1:]
+		if len(received) != s.Hi-s.Lo {
 			return errors.New("another length")
 		}
 	}
 	for c := s.Lo; c < s.Hi; c++ {
 		own, acc := &w.held[r][c], &w.acc[r][c]
 		in := ""
-		if came != nil {
-			in = came[c-s.Lo]
+		if received != nil {
+			in = received[c-s.Lo]
 		} else if s.Op == Load || s.Op == Fold || s.Op == Copy {
 			in = w.held[s.Peer][c]
 		}
@@ -130,7 +130,7 @@ func (w *walk) step(r int, s Step) error {
 }
 
 // result is what the ranks must agree on, as a text.
-func (w *walk) result() (string, error) {
+func (w *interleaver) result() (string, error) {
 	l := w.layout()
 	for r := range w.Ranks {
 		for c, v := range w.held[r] {
@@ -139,7 +139,7 @@ func (w *walk) result() (string, error) {
 			case !ends:
 				w.held[r][c] = "" // scratch space
 				continue
-			case w.Collective.Reduces() && reduced(v, w.Collective.Contributions(r, w.Ranks)) && (w.Collective != AllReduce || v == w.held[0][c]):
+			case w.Collective.Reduces() && reduced(v, w.Collective.NumInputs(r, w.Ranks)) && (w.Collective != AllReduce || v == w.held[0][c]):
 			case !w.Collective.Reduces() && v == letter(l.Origin(c)):
 			default:
 				return "", fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)

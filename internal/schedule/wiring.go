@@ -5,23 +5,23 @@ import (
 	"slices"
 )
 
-// wiring is the communication graph of a plan. The steps of all ranks are
+// messageGraph is the communication graph of a plan. The steps of all ranks are
 // numbered through, rank by rank; a number is called g here.
-type wiring struct {
+type messageGraph struct {
 	plan  *Plan
 	first []int32 // by rank: the number of its step 0
 	rank  []int32 // by step: its rank
-	mate  []int32 // by step: the other end of its message, or -1
+	match []int32 // by step: the other end of its message, or -1
 	prev  []int32 // by step: for a send, the one before it to the same peer; or -1
 	// signals lists each rank's signals, by their numbers.
 	signals [][]int32
 }
 
-// newWiring pairs the k-th send from one rank to another with the k-th receive
+// newMessageGraph pairs the k-th send from one rank to another with the k-th receive
 // there, and fails where their chunks differ or one is without the other. The
 // plan's shape must be right.
-func newWiring(p *Plan) (*wiring, error) {
-	w := numbered(p)
+func newMessageGraph(p *Plan) (*messageGraph, error) {
+	w := numberSteps(p)
 	if err := w.findSignals(); err != nil {
 		return nil, err
 	}
@@ -31,24 +31,24 @@ func newWiring(p *Plan) (*wiring, error) {
 			if !s.Op.receives() {
 				continue
 			}
-			if fault := w.pair(w.first[r]+int32(i), links[route{s.Peer, r}]); fault != "" {
-				return nil, p.errorAt(r, i, fault)
+			if problem := w.pair(w.first[r]+int32(i), links[route{s.Peer, r}]); problem != "" {
+				return nil, p.errorAt(r, i, problem)
 			}
 		}
 	}
 	return w, w.unreceived()
 }
 
-// numbered returns the wiring of p without its messages.
-func numbered(p *Plan) *wiring {
-	w := &wiring{plan: p, first: make([]int32, p.Ranks)}
+// numberSteps returns the wiring of p without its messages.
+func numberSteps(p *Plan) *messageGraph {
+	w := &messageGraph{plan: p, first: make([]int32, p.Ranks)}
 	total := int32(0)
 	for r, steps := range p.Steps {
 		w.first[r] = total
 		total += int32(len(steps))
 	}
 	w.rank = make([]int32, total)
-	w.mate = slices.Repeat([]int32{-1}, int(total))
+	w.match = slices.Repeat([]int32{-1}, int(total))
 	w.prev = slices.Repeat([]int32{-1}, int(total))
 	for r, steps := range p.Steps {
 		for i := range steps {
@@ -60,7 +60,7 @@ func numbered(p *Plan) *wiring {
 
 // findSignals lists the signals, and fails where their numbers do not count up
 // from 0 or one is awaited that is never given.
-func (w *wiring) findSignals() error {
+func (w *messageGraph) findSignals() error {
 	p := w.plan
 	w.signals = make([][]int32, p.Ranks)
 	for r, steps := range p.Steps {
@@ -95,7 +95,7 @@ type link struct {
 }
 
 // links collects the sends of every route.
-func (w *wiring) links() map[route]*link {
+func (w *messageGraph) links() map[route]*link {
 	links := make(map[route]*link)
 	for r, steps := range w.plan.Steps {
 		for i, s := range steps {
@@ -115,7 +115,7 @@ func (w *wiring) links() map[route]*link {
 
 // pair pairs the receive g with the next send of its link, nil for a link
 // without sends, and returns what is wrong with that, or "".
-func (w *wiring) pair(g int32, l *link) (fault string) {
+func (w *messageGraph) pair(g int32, l *link) (problem string) {
 	if l == nil || l.paired == len(l.sends) {
 		return fmt.Sprintf("rank %d has no send left for it", w.step(g).Peer)
 	}
@@ -123,7 +123,7 @@ func (w *wiring) pair(g int32, l *link) (fault string) {
 	if in, out := w.step(g), w.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
 		return "it meets a send of other chunks, " + w.describe(send)
 	}
-	w.mate[g], w.mate[send] = send, g
+	w.match[g], w.match[send] = send, g
 	if l.paired > 0 {
 		w.prev[send] = l.sends[l.paired-1]
 	}
@@ -132,10 +132,10 @@ func (w *wiring) pair(g int32, l *link) (fault string) {
 }
 
 // unreceived fails when a send has no receive.
-func (w *wiring) unreceived() error {
+func (w *messageGraph) unreceived() error {
 	for r, steps := range w.plan.Steps {
 		for i, s := range steps {
-			if s.Op == Send && w.mate[w.first[r]+int32(i)] < 0 {
+			if s.Op == Send && w.match[w.first[r]+int32(i)] < 0 {
 				return w.plan.errorAt(r, i, fmt.Sprintf("rank %d has no receive left for it", s.Peer))
 			}
 		}
@@ -144,21 +144,21 @@ func (w *wiring) unreceived() error {
 }
 
 // step returns step number g.
-func (w *wiring) step(g int32) Step {
+func (w *messageGraph) step(g int32) Step {
 	r := w.rank[g]
 	return w.plan.Steps[r][g-w.first[r]]
 }
 
 // describe names step g in an error.
-func (w *wiring) describe(g int32) string {
+func (w *messageGraph) describe(g int32) string {
 	r := w.rank[g]
 	return fmt.Sprintf("rank %d step %d (%v)", r, g-w.first[r], w.step(g))
 }
 
 // event returns the number under which step g completes: a message is one event
 // at both its ends, named by the smaller number.
-func (w *wiring) event(g int32) int32 {
-	if m := w.mate[g]; m >= 0 && m < g {
+func (w *messageGraph) event(g int32) int32 {
+	if m := w.match[g]; m >= 0 && m < g {
 		return m
 	}
 	return g

@@ -91,9 +91,9 @@ func (a *algorithm) excluded(q *Query) string {
 			return "is for ranks of one host"
 		}
 		return "is for several hosts"
-	case q.Uneven && q.Collective.Pairs() && a.name != Pairwise:
+	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
 		return "needs all ranks to know how long all blocks are"
-	case a.mesh && !q.Collective.Pairs() && q.Ranks > program.MeshLimit && !(a.name == Flat && q.passesOn()):
+	case a.mesh && !q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks && !(a.name == Flat && q.passesOn()):
 		return "connects every rank with every other, which is done up to 32 ranks"
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "needs the ranks of each host to follow one another"

@@ -67,7 +67,7 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 		*c = Candidate{Algorithm: a.name, Excluded: a.excluded(&q)}
 		if c.Excluded == "" {
 			c.CostNS = a.cost(e)
-			if q.SumBytes > 0 && schedule.SumsTravel(q.Collective, a.name, q.Ranks) {
+			if q.SumBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
 				c.CostNS = a.cost(&wide) + e.add(e.n) + e.add(wide.n) // elements are converted, and back
 			}
 		}

@@ -117,7 +117,7 @@ func (e *estimate) direct() int64 {
 func (e *estimate) flat() int64 {
 	others := e.ranks - 1
 	each := e.n // what a rank sends each other
-	if e.q.Collective.Blocks() {
+	if e.q.Collective.HasBlocks() {
 		each = e.n / e.ranks
 	}
 	if e.q.passesOn() {
@@ -156,14 +156,14 @@ const passingCopies = 3
 // passesOn says that flat plans for q pass contributions on.
 func (q *Query) passesOn() bool {
 	each := q.Bytes
-	if q.Collective.Blocks() && !q.Collective.Reduces() {
+	if q.Collective.HasBlocks() && !q.Collective.Reduces() {
 		each /= q.Ranks
 	}
-	return program.PassesOn(q.Collective, q.Ranks, each, q.Uneven)
+	return program.UsesBruck(q.Collective, q.Ranks, each, q.Uneven)
 }
 
 // twice says that the ranks' parts are added first and then brought to where the whole result is.
-func (e *estimate) twice() bool { return e.q.Collective.Reduces() && !e.q.Collective.Blocks() }
+func (e *estimate) twice() bool { return e.q.Collective.Reduces() && !e.q.Collective.HasBlocks() }
 
 func (e *estimate) exchange() int64 {
 	if !e.twice() {
@@ -231,10 +231,10 @@ func (e *estimate) ring() int64 {
 
 func (e *estimate) chain() int64 {
 	c := e.q.Collective
-	if c.Reduces() && c.Blocks() { // the last rank sends every other its block
+	if c.Reduces() && c.HasBlocks() { // the last rank sends every other its block
 		return e.ranks*e.hop(1) + e.move(e.n+e.part(), inTurn(e.n+e.part())) + e.add(e.part())
 	}
-	if c.Rooted() || c.Contributions(0, e.q.Ranks) < e.q.Ranks { // the result does not go round
+	if c.Rooted() || c.NumInputs(0, e.q.Ranks) < e.q.Ranks { // the result does not go round
 		return e.ranks*e.pass() + e.move(e.n, inTurn(e.n)) + e.add(e.part())
 	}
 	moved := 2 * e.n // over the busiest links
@@ -262,7 +262,7 @@ func (e *estimate) hierarchicalOrdered() int64 {
 
 func (e *estimate) binomial() int64 {
 	k := rounds(e.ranks)
-	if e.q.Collective.Blocks() { // each round has half as much as the one before
+	if e.q.Collective.HasBlocks() { // each round has half as much as the one before
 		return k*e.hop(1) + e.move(e.part()*passingCopies, once(e.part()))
 	}
 	return k*e.hop(1) + e.move(k*e.n, outermost(e.n)) + e.addIf(k*e.n)

@@ -2,8 +2,8 @@
 
 package intranode
 
-// claim asks for the cache lines of b, which others have read, so that writing them
+// prefetchWrite asks for the cache lines of b, which others have read, so that writing them
 // soon does not have to wait.
 //
 //go:noescape
-func claim(b []byte)
+func prefetchWrite(b []byte)

@@ -2,9 +2,9 @@
 
 #include "textflag.h"
 
-// func claim(b []byte)
+// func prefetchWrite(b []byte)
 // PREFETCHW, which the assembler does not know, for each line of b.
-TEXT ·claim(SB), NOSPLIT, $0-24
+TEXT ·prefetchWrite(SB), NOSPLIT, $0-24
 	MOVQ b_base+0(FP), AX
 	MOVQ b_len+8(FP), CX
 

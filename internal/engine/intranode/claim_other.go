@@ -2,5 +2,5 @@
 
 package intranode
 
-// claim has no instruction here.
-func claim([]byte) {}
+// prefetchWrite has no instruction here.
+func prefetchWrite([]byte) {}

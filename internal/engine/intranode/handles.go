@@ -13,7 +13,7 @@ import (
 // kernel finds them.
 func (n *Node) handlesOf(j *job.Job) handles {
 	h := handles{n.handleOf(&j.Source), n.handleOf(&j.Result)}
-	if n.covers(n.Rank, h) {
+	if n.isShared(n.Rank, h) {
 		return h
 	}
 	address := func(b *job.Buffer) handle {
@@ -29,54 +29,54 @@ func (n *Node) handleOf(b *job.Buffer) handle {
 	if b.Shared == nil {
 		return handle{}
 	}
-	a, ok := n.Direct.Address(b.Shared, b.Off)
+	a, ok := n.SharedMemory.Address(b.Shared, b.Off)
 	if !ok {
 		return handle{}
 	}
 	return handle{a.Segment, a.Offset}
 }
 
-// Covers reports whether others can address all that they need of j's buffers.
-func (n *Node) Covers(j *job.Job) bool {
-	n.take(j)
-	return n.covers(n.Rank, n.handlesOf(j))
+// IsShared reports whether others can address all that they need of j's buffers.
+func (n *Node) IsShared(j *job.Job) bool {
+	n.setJob(j)
+	return n.isShared(n.Rank, n.handlesOf(j))
 }
 
-// covers says that others can address all that they need of a rank with these handles. Empty buffers need no address.
-func (n *Node) covers(rank int, h handles) bool {
+// isShared says that others can address all that they need of a rank with these handles. Empty buffers need no address.
+func (n *Node) isShared(rank int, h handles) bool {
 	if h.source.segment == deviceSegment {
 		return false
 	}
 	if h.source.segment != 0 && (h.result.segment != 0 || !n.needsResult(rank)) {
 		return true
 	}
-	source, result := n.run.Lengths(rank)
+	source, result := n.op.Lengths(rank)
 	return (h.source.segment != 0 || source == 0) && (h.result.segment != 0 || result == 0 || !n.needsResult(rank))
 }
 
 // needsResult says that others write to a rank's result, or read it: where it consists of what several ranks have added.
 func (n *Node) needsResult(rank int) bool {
-	return n.run.adds && n.run.Layout.HasResult(rank)
+	return n.op.reduces && n.op.Layout.HasResult(rank)
 }
 
 // readHandles reads all lines, views what can be addressed, and counts the ranks that are covered.
-func (n *Node) readHandles(ctx context.Context) (covered int, err error) {
-	judge := n.judge()
+func (n *Node) readHandles(ctx context.Context) (numShared int, err error) {
+	tuningRank := n.tuningRank()
 	for i, rank := range n.Ranks {
-		line, err := n.lineOf(ctx, i, n.Ranks)
+		header, err := n.waitHeader(ctx, i, n.Ranks)
 		if err != nil {
 			return 0, err
 		}
-		if i == judge {
-			n.run.choice.agreed = Way(line.room[4])
+		if i == tuningRank {
+			n.op.selector.current = CopyStrategy(header.data[4])
 		}
 		m := &n.members[i]
-		*m = member{handles: line.handles()}
-		if !n.covers(rank, m.handles) {
+		*m = member{handles: header.handles()}
+		if !n.isShared(rank, m.handles) {
 			continue
 		}
-		covered++
-		source, result := n.run.Lengths(rank)
+		numShared++
+		source, result := n.op.Lengths(rank)
 		if m.src, err = n.view(rank, m.source, source); err == nil && n.needsResult(rank) {
 			m.dst, err = n.view(rank, m.result, result)
 		}
@@ -84,15 +84,15 @@ func (n *Node) readHandles(ctx context.Context) (covered int, err error) {
 			return 0, err
 		}
 	}
-	n.count.read = n.count.lines
-	return covered, nil
+	n.counters.read = n.counters.headers
+	return numShared, nil
 }
 
 func (n *Node) view(rank int, h handle, bytes int) (mem.Memory, error) {
 	if bytes == 0 {
 		return mem.Memory{}, nil
 	}
-	m, err := n.Direct.View(rank, transport.Address{Segment: h.segment, Offset: h.offset}, bytes)
+	m, err := n.SharedMemory.View(rank, transport.Address{Segment: h.segment, Offset: h.offset}, bytes)
 	if err != nil {
 		return m, fmt.Errorf("pipeline: the buffer of rank %d: %w", rank, err)
 	}

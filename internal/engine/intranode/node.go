@@ -11,62 +11,62 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Share says with whom a rank shares memory.
-type Share struct {
-	// Direct has assembled the ranks, with control segments of Config.SegmentSize.
-	Direct transport.Direct
+// LocalGroup says with whom a rank shares memory.
+type LocalGroup struct {
+	// SharedMemory has assembled the ranks, with control segments of Config.SegmentSize.
+	SharedMemory transport.Direct
 	// Ranks lists them, ascending, this rank among them.
 	Ranks []int
 	// Rank is this rank.
 	Rank int
-	// Fetch says that every rank can have the kernel copy from every other's private memory. It must be the same on all of them.
-	Fetch bool
+	// CMA says that every rank can have the kernel copy from every other's private memory. It must be the same on all of them.
+	CMA bool
 }
 
-// Copies says that the kernel may copy between the ranks' private buffers in a collective that adds, or in another. Where each rank
+// MayUseCMA says that the kernel may copy between the ranks' private buffers in a collective that adds, or in another. Where each rank
 // adds what it copies from all others, that pays between two only.
-func (s *Share) Copies(adds bool) bool { return s.Fetch && (len(s.Ranks) == 2 || !adds) }
+func (s *LocalGroup) MayUseCMA(reduces bool) bool { return s.CMA && (len(s.Ranks) == 2 || !reduces) }
 
 // Config sizes a Node. It is the same on all its ranks.
 type Config struct {
-	// Block is the length in bytes of the blocks through which private buffers pass.
-	Block int
-	// Way is how private buffers reach other ranks; Measured: by the fastest.
-	Way Way
-	// Log takes warnings.
-	Log *slog.Logger
+	// BlockSize is the length in bytes of the blocks through which private buffers pass.
+	BlockSize int
+	// CopyStrategy is how private buffers reach other ranks; Measured: by the fastest.
+	CopyStrategy CopyStrategy
+	// Logger takes warnings.
+	Logger *slog.Logger
 }
 
 // SegmentSize is the length in bytes of control segments, for Direct.Assemble.
-func (c *Config) SegmentSize() int { return blocksAt + blockCount*c.Block }
+func (c *Config) SegmentSize() int { return blocksOffset + blockCount*c.BlockSize }
 
 // Node is the ranks that share memory with this one, and what this rank knows of them. One goroutine at a time uses it.
 type Node struct {
-	Share
+	LocalGroup
 	Config
-	stop     *job.Stop
-	pool     *mem.Pool
-	me       int     // index of this rank
-	index    []int16 // by rank: its index, or -1
-	looks    int     // at a word, before asking the transport to wait
-	segments []segment
-	count    count
-	members  []member // by index
-	ways     ways
-	run      operation
-	lending  lending
-	devices  devices
-	fetched  []*mem.Slot // tiles of what the kernel copies, one for each operand
+	control    *job.Control
+	pool       *mem.Pool
+	localRank  int     // index of this rank
+	index      []int16 // by rank: its index, or -1
+	spins      int     // at a word, before asking the transport to wait
+	segments   []segment
+	counters   counters
+	members    []member // by index
+	selectors  selectors
+	op         operation
+	peerAccess peerAccess
+	devices    devices
+	cmaScratch []*mem.Slot // tiles of what the kernel copies, one for each operand
 }
 
-// count is how much this rank has published. All ranks of a node count alike.
-type count struct {
-	lines   uint64 // operations begun
-	besides uint64 // operations begun whose payload may be beside the line
-	signals uint64 // signals given before this operation
-	windows int    // that have passed through blocks before this operation
-	read    uint64 // the last operation of which every rank's line was read
-	digest  uint64 // of the fingerprints of all operations begun
+// counters is how much this rank has published. All ranks of a node count alike.
+type counters struct {
+	headers      uint64 // operations begun
+	eagerBuffers uint64 // operations begun whose payload may be beside the line
+	signals      uint64 // signals given before this operation
+	windows      int    // that have passed through blocks before this operation
+	read         uint64 // the last operation of which every rank's line was read
+	digest       uint64 // of the fingerprints of all operations begun
 }
 
 // member is what the running operation knows of a rank's buffers.
@@ -76,29 +76,29 @@ type member struct {
 }
 
 // New makes a Node of ranks that have assembled. Work on the processor goes to queue.
-func New(s Share, c Config, stop *job.Stop, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
+func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
 	ranks := len(s.Ranks)
-	n := &Node{Share: s, Config: c, stop: stop, pool: pool, me: -1, looks: looksCrowded, segments: make([]segment, ranks), members: make([]member, ranks), ways: ways{},
+	n := &Node{LocalGroup: s, Config: c, control: control, pool: pool, localRank: -1, spins: spinsOversubscribed, segments: make([]segment, ranks), members: make([]member, ranks), selectors: selectors{},
 		devices: devices{Devices: d, host: queue, imports: map[string]imported{}}}
-	n.run.queue = queue
+	n.op.queue = queue
 	for i, rank := range s.Ranks {
 		for len(n.index) <= rank {
 			n.index = append(n.index, -1)
 		}
 		n.index[rank] = int16(i)
-		b := s.Direct.Board(rank)
-		if len(b) < blocksAt {
+		b := s.SharedMemory.Board(rank)
+		if len(b) < blocksOffset {
 			return nil, fmt.Errorf("pipeline: the control segment of rank %d has %d bytes", rank, len(b))
 		}
 		n.segments[i] = newSegment(b)
 		if rank == s.Rank {
-			n.me = i
+			n.localRank = i
 		}
 	}
 	if ranks <= runtime.NumCPU() {
-		n.looks = looks
+		n.spins = spins
 	}
-	if n.me < 0 {
+	if n.localRank < 0 {
 		return nil, fmt.Errorf("pipeline: rank %d is not on its own node %v", s.Rank, s.Ranks)
 	}
 	return n, nil
@@ -106,10 +106,10 @@ func New(s Share, c Config, stop *job.Stop, pool *mem.Pool, queue *staging.Queue
 
 // Close gives scratch memory back.
 func (n *Node) Close() {
-	for _, s := range n.fetched {
+	for _, s := range n.cmaScratch {
 		s.Release()
 	}
-	n.fetched = nil
+	n.cmaScratch = nil
 }
 
 // OwnerOf is the rank that shared the memory at an address with this one, for the job that ran last; -1 if none did.

@@ -16,18 +16,18 @@ const probeValue = 0x52696e676f204343
 // Probe is a word of private memory that other ranks try to read.
 type Probe struct{ word [8]byte }
 
-// ProbeFetch tries whether the kernel copies from the private memory of every
+// CheckCMA tries whether the kernel copies from the private memory of every
 // other member of s, and is nil if so. All members call it, after Assemble. They
 // keep their Probe until all others' calls have returned.
-func (p *Probe) ProbeFetch(ctx context.Context, s *Share) error {
+func (p *Probe) CheckCMA(ctx context.Context, s *LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
-	own := newSegment(s.Direct.Board(s.Rank))
+	own := newSegment(s.SharedMemory.Board(s.Rank))
 	*own.probe = uint64(mem.Bytes(p.word[:]).Address())
 	atomic.StoreUint64(own.probed, 1)
-	s.Direct.Notify()
-	for there := false; !there; {
+	s.SharedMemory.Notify()
+	for reached := false; !reached; {
 		var err error
-		if there, err = s.Direct.Await(ctx, s.Ranks, probedAt, 1); err != nil {
+		if reached, err = s.SharedMemory.Await(ctx, s.Ranks, probedOffset, 1); err != nil {
 			return err
 		}
 	}
@@ -35,9 +35,9 @@ func (p *Probe) ProbeFetch(ctx context.Context, s *Share) error {
 		if rank == s.Rank {
 			continue
 		}
-		b := newSegment(s.Direct.Board(rank))
+		b := newSegment(s.SharedMemory.Board(rank))
 		var got [8]byte
-		if err := s.Direct.Fetch(got[:], rank, uintptr(*b.probe)); err != nil {
+		if err := s.SharedMemory.Fetch(got[:], rank, uintptr(*b.probe)); err != nil {
 			return err
 		}
 		if got != p.word {

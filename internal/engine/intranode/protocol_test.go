@@ -79,10 +79,10 @@ func bytesOf(s []int8) []byte {
 	return b
 }
 
-// lines is the protocol of small payloads: operation after operation, each rank
+// headers is the protocol of small payloads: operation after operation, each rank
 // fills in its payload and its line, by parities of the number, and reads all
 // others'.
-func lines(ranks, operations, parities int) *explorer {
+func headers(ranks, operations, parities int) *explorer {
 	e := &explorer{words: 2 * ranks * parities}
 	payload := func(r, op int) int { return 2 * (r*parities + op%parities) }
 	for r := range ranks {
@@ -103,14 +103,14 @@ func lines(ranks, operations, parities int) *explorer {
 // broadcasts is the protocol of small Broadcasts, from a root for each operation, or
 // of an operation that reads all lines where there is none (-1). Before its next
 // line a rank awaits what it has not read of the last operation, if it is careful.
-func broadcasts(ranks int, roots []int, careful bool) *explorer {
+func broadcasts(ranks int, roots []int, waitForReaders bool) *explorer {
 	e := &explorer{words: 4 * ranks}
 	payload := func(r, op int) int { return 2 * (2*r + op%2) }
 	for r := range ranks {
 		var p []instruction
 		for i, root := range roots {
 			op := i + 1
-			if careful && i > 0 && roots[i-1] >= 0 {
+			if waitForReaders && i > 0 && roots[i-1] >= 0 {
 				for q := range ranks {
 					p = append(p, instruction{'a', payload(q, i) + 1, int8(i)})
 				}
@@ -169,11 +169,11 @@ func blocks(ranks, windows, per, count int) *explorer {
 func TestProtocol(t *testing.T) {
 	for name, c := range map[string]struct {
 		e     *explorer
-		right bool
+		valid bool
 	}{
-		"lines, 2 ranks":                {lines(2, 6, 2), true},
-		"lines, 3 ranks":                {lines(3, 4, 2), true},
-		"lines, one parity":             {lines(2, 3, 1), false},
+		"lines, 2 ranks":                {headers(2, 6, 2), true},
+		"lines, 3 ranks":                {headers(3, 4, 2), true},
+		"lines, one parity":             {headers(2, 3, 1), false},
 		"broadcasts from one rank":      {broadcasts(3, []int{0, 0, 0, 0, 0}, true), true},
 		"broadcasts from all":           {broadcasts(3, []int{0, 1, 2, -1, 1, -1}, true), true},
 		"broadcasts, careless":          {broadcasts(2, []int{0, 0, 0}, false), false},
@@ -184,7 +184,7 @@ func TestProtocol(t *testing.T) {
 		"blocks, two where four belong": {blocks(2, 6, 1, 2), false},
 	} {
 		fault := c.e.run()
-		assert.Equal(t, c.right, fault == "", "%s: %q after %d states", name, fault, len(c.e.seen))
+		assert.Equal(t, c.valid, fault == "", "%s: %q after %d states", name, fault, len(c.e.seen))
 		t.Logf("%s: %d states", name, len(c.e.seen))
 	}
 }

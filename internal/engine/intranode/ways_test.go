@@ -9,24 +9,24 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// TestWays: the fastest way becomes the usual one, also when it is another than before, and others are tried ever more rarely.
-func TestWays(t *testing.T) {
-	took := [wayCount]time.Duration{LongBlocks: 30, ShortBlocks: 20, Fetched: 40}
-	c := ways{}.of(job.Kind{Size: 20})
-	calls := func(n int) (taken [wayCount]int) {
+// TestStrategySelection: the fastest way becomes the usual one, also when it is another than before, and others are tried ever more rarely.
+func TestStrategySelection(t *testing.T) {
+	took := [numStrategies]time.Duration{LargeBlocks: 30, SmallBlocks: 20, CMA: 40}
+	c := selectors{}.get(job.SizeClass{Log2Size: 20})
+	calls := func(n int) (taken [numStrategies]int) {
 		for range n {
-			c.agreed = c.planned
-			taken[c.agreed]++
-			c.took(c.agreed, Fetched, took[c.agreed]*time.Duration(10000-c.calls)) // faster by and by
+			c.current = c.next
+			taken[c.current]++
+			c.record(c.current, CMA, took[c.current]*time.Duration(10000-c.calls)) // faster by and by
 		}
 		return taken
 	}
-	assert.GreaterOrEqual(t, calls(8)[LongBlocks], 4, "half of the first calls")
+	assert.GreaterOrEqual(t, calls(8)[LargeBlocks], 4, "half of the first calls")
 	calls(100)
-	assert.Equal(t, ShortBlocks, c.usual)
-	took[Fetched] = 5 // pages have become long
+	assert.Equal(t, SmallBlocks, c.best)
+	took[CMA] = 5 // pages have become long
 	calls(300)
-	assert.Equal(t, Fetched, c.usual)
+	assert.Equal(t, CMA, c.best)
 	calls(700)
-	assert.GreaterOrEqual(t, calls(1000)[Fetched], 995)
+	assert.GreaterOrEqual(t, calls(1000)[CMA], 995)
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// StampSize is the length in bytes of the fingerprint that opens every run.
-const StampSize = 64
+// FingerprintSize is the length in bytes of the fingerprint that opens every run.
+const FingerprintSize = 64
 
 // Job is one collective to run.
 type Job struct {
@@ -23,30 +23,30 @@ type Job struct {
 	Pull   *program.Program
 	Layout schedule.Layout
 	Prepared
-	// Fold combines contributions; nil: nothing is added.
-	Fold *reduce.Reducer
+	// Reducer combines contributions; nil: nothing is added.
+	Reducer *reduce.Reducer
 	// Wire is set where elements travel in another type than that of the buffers; nil: they do not.
 	Wire *Wire
 	Seq  uint32
 	// Source and Result overlap either exactly, chunk by chunk, or not at all.
 	Source, Result Buffer
 	OnDevice       bool // one of them is memory of a device
-	// After is when a device's buffers may be used.
-	After reduce.Event
-	// Then comes to pass when a device's result is complete. With it, a run returns as soon as only the device has something left to do.
-	Then reduce.Event
-	// More says that the next job has the same buffers, and works on another part of them.
-	More bool
-	// Stamp opens the run on every connection. Check judges what peer sent beside what this rank did.
-	Stamp [StampSize]byte
-	Check func(peer int, own, stamp []byte) error
+	// WaitEvent is when a device's buffers may be used.
+	WaitEvent reduce.Event
+	// DoneEvent comes to pass when a device's result is complete. With it, a run returns as soon as only the device has something left to do.
+	DoneEvent reduce.Event
+	// Continues says that the next job has the same buffers, and works on another part of them.
+	Continues bool
+	// Fingerprint opens the run on every connection. Check judges what peer sent beside what this rank did.
+	Fingerprint [FingerprintSize]byte
+	Check       func(peer int, want, got []byte) error
 }
 
-// PutStamp writes to b the fingerprint that rank from sends to rank to, one of which is this rank.
+// PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this rank.
 // In an AllToAllV only these two know the length of their block, so it is checked pair by pair.
-func (j *Job) PutStamp(b []byte, from, to int) {
-	copy(b, j.Stamp[:])
-	if l := &j.Layout; l.Inbound != nil {
+func (j *Job) PutFingerprint(b []byte, from, to int) {
+	copy(b, j.Fingerprint[:])
+	if l := &j.Layout; l.RecvBlockEnds != nil {
 		wire.SetBlock(b, from, l.Len(from*l.Ranks+to)/l.Elem)
 	}
 }
@@ -54,19 +54,19 @@ func (j *Job) PutStamp(b []byte, from, to int) {
 // Wire says in which type elements travel and are added. Contributions are converted to it, and results from it.
 type Wire struct {
 	From, To reduce.Type // of the buffers, and on the way
-	Factor   float64     // of this rank's contribution
+	Prescale float64     // of this rank's contribution
 	Job      *Job        // the same collective on elements of type To, without buffers
 }
 
 // Prepared is what follows from a Job's programs and layout, and is the same for all collectives like it. Job.Prepare makes it.
 type Prepared struct {
-	// Short is set where the collective is short enough to be computed from what every rank has published.
-	Short *Short
-	// Published is the length in bytes of what a rank publishes at most; SourceLen and ResultLen are those of this rank's buffers.
-	Published, SourceLen, ResultLen int
-	// Alike says that these are the lengths of all ranks' buffers. Longest is the longest chunk, and Rows is how many a source has.
-	Alike         bool
-	Longest, Rows int
+	// Eager is set where the collective is short enough to be computed from what every rank has published.
+	Eager *Eager
+	// MaxSourceLen is the length in bytes of what a rank publishes at most; SourceLen and ResultLen are those of this rank's buffers.
+	MaxSourceLen, SourceLen, ResultLen int
+	// Uniform says that these are the lengths of all ranks' buffers. Longest is the longest chunk, and Rows is how many a source has.
+	Uniform                   bool
+	MaxChunkLen, SourceChunks int
 	// Chunks are those of Program, and PullChunks those of Pull.
 	Chunks, PullChunks []Chunk
 }
@@ -75,8 +75,8 @@ type Prepared struct {
 type Chunk struct {
 	Number int // in the plan
 	Len    int // bytes
-	// At is where it begins in every rank's source and result, if the array is cut into chunks. Where ranks have blocks, Layout says it.
-	At int
+	// Offset is where it begins in every rank's source and result, if the array is cut into chunks. Where ranks have blocks, Layout says it.
+	Offset int
 }
 
 func chunksOf(p *program.Program, l *schedule.Layout) []Chunk {
@@ -86,8 +86,8 @@ func chunksOf(p *program.Program, l *schedule.Layout) []Chunk {
 	chunks := make([]Chunk, len(p.Chunks))
 	for i, c := range p.Chunks {
 		chunks[i] = Chunk{Number: c, Len: l.Len(c)}
-		if !l.Collective.Blocks() {
-			chunks[i].At = l.Begin(c)
+		if !l.Collective.HasBlocks() {
+			chunks[i].Offset = l.Offset(c)
 		}
 	}
 	return chunks
@@ -96,26 +96,28 @@ func chunksOf(p *program.Program, l *schedule.Layout) []Chunk {
 // Prepare sets Prepared. Whoever publishes at most limit bytes may have a Short. Programs and Layout are set.
 func (j *Job) Prepare(limit int) {
 	if w := j.Wire; w != nil {
-		w.Job.Layout = j.Layout.In(w.To.Size())
+		w.Job.Layout = j.Layout.WithElem(w.To.Size())
 		w.Job.Prepare(limit)
 	}
 	l, me := &j.Layout, j.Program.Rank
-	j.Prepared = Prepared{Published: l.Published(), SourceLen: l.SourceLen(me), ResultLen: l.ResultLen(me),
-		Alike: !l.Collective.Rooted() && l.Blocks == nil, Longest: l.Longest(), Rows: l.Rows(),
+	j.Prepared = Prepared{MaxSourceLen: l.MaxSourceLen(), SourceLen: l.SourceLen(me), ResultLen: l.ResultLen(me),
+		Uniform: !l.Collective.Rooted() && l.BlockEnds == nil, MaxChunkLen: l.MaxChunkLen(), SourceChunks: l.SourceChunks(),
 		Chunks: chunksOf(j.Program, l), PullChunks: chunksOf(j.Pull, l)}
-	if j.Published <= limit {
-		j.Short = newShort(l, me)
+	if j.MaxSourceLen <= limit {
+		j.Eager = newEager(l, me)
 	}
 }
 
-// Kind is collectives that take about as long.
-type Kind struct {
+// SizeClass is collectives that take about as long.
+type SizeClass struct {
 	Collective schedule.Collective
-	Size       int // bits of the length in bytes of what a rank publishes
+	Log2Size   int // bits of the length in bytes of what a rank publishes
 }
 
-// Kind is j's.
-func (j *Job) Kind() Kind { return Kind{j.Layout.Collective, bits.Len(uint(j.Published))} }
+// SizeClass is j's.
+func (j *Job) SizeClass() SizeClass {
+	return SizeClass{j.Layout.Collective, bits.Len(uint(j.MaxSourceLen))}
+}
 
 // Buffer is where a rank's source or result is.
 type Buffer struct {
@@ -137,24 +139,26 @@ func (b *Buffer) Memory(off, n int) mem.Memory {
 // Bytes is the same as a slice, of memory that the processor reaches.
 func (b *Buffer) Bytes(off, n int) []byte { return b.Memory(off, n).Bytes() }
 
-// IsOn reports whether the buffer is on a device, or there is none.
-func (b *Buffer) IsOn() bool { return b.Region == nil || b.Region.Memory().Kind() == mem.OnDevice }
+// OnDeviceOrNil reports whether the buffer is on a device, or there is none.
+func (b *Buffer) OnDeviceOrNil() bool {
+	return b.Region == nil || b.Region.Memory().Kind() == mem.OnDevice
+}
 
 // Rank is the rank that runs the job.
 func (j *Job) Rank() int { return j.Program.Rank }
 
-// Contributions is what a Fold that completes a chunk has to know: how many ranks' contributions are in it.
-func (j *Job) Contributions() int {
-	return j.Layout.Collective.Contributions(j.Program.Rank, j.Layout.Ranks)
+// NumInputs is what a Fold that completes a chunk has to know: how many ranks' contributions are in it.
+func (j *Job) NumInputs() int {
+	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
 }
 
 // Lengths are those of a rank's source and result in bytes.
 func (j *Job) Lengths(rank int) (source, result int) {
-	if j.Alike {
+	if j.Uniform {
 		return j.SourceLen, j.ResultLen
 	}
 	return j.Layout.SourceLen(rank), j.Layout.ResultLen(rank)
 }
 
-// Own is what others may want of this rank's source.
-func (j *Job) Own() []byte { return j.Source.Bytes(0, j.SourceLen) }
+// SourceBytes is what others may want of this rank's source.
+func (j *Job) SourceBytes() []byte { return j.Source.Bytes(0, j.SourceLen) }

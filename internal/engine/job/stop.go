@@ -5,17 +5,17 @@ import (
 	"sync/atomic"
 )
 
-// Stop ends runs from outside, and says for whom they wait. Any goroutine may use it.
-type Stop struct {
-	cause atomic.Pointer[error]
-	waits atomic.Int64 // 1 + the rank whose data is missing, 0: none
+// Control ends runs from outside, and says for whom they wait. Any goroutine may use it.
+type Control struct {
+	cause      atomic.Pointer[error]
+	waitingFor atomic.Int64 // 1 + the rank whose data is missing, 0: none
 }
 
-// Raise makes the current run, and every later one, return err. It is false if there was an error before, which stays.
-func (s *Stop) Raise(err error) bool { return s.cause.CompareAndSwap(nil, &err) }
+// Abort makes the current run, and every later one, return err. It is false if there was an error before, which stays.
+func (s *Control) Abort(err error) bool { return s.cause.CompareAndSwap(nil, &err) }
 
-// Raised is what Raise was called with, or nil.
-func (s *Stop) Raised() error {
+// Aborted is what Raise was called with, or nil.
+func (s *Control) Aborted() error {
 	if p := s.cause.Load(); p != nil {
 		return *p
 	}
@@ -23,23 +23,23 @@ func (s *Stop) Raised() error {
 }
 
 // Err is why a run has to end, or nil.
-func (s *Stop) Err(ctx context.Context) error {
-	if err := s.Raised(); err != nil {
+func (s *Control) Err(ctx context.Context) error {
+	if err := s.Aborted(); err != nil {
 		return err
 	}
 	return ctx.Err()
 }
 
-// Because is why a wait ended with err: the run has to end, or err itself.
-func (s *Stop) Because(ctx context.Context, err error) error {
+// CauseOr is why a wait ended with err: the run has to end, or err itself.
+func (s *Control) CauseOr(ctx context.Context, err error) error {
 	if cause := s.Err(ctx); cause != nil {
 		return cause
 	}
 	return err
 }
 
-// Await notes that the run waits for rank, or for nobody (-1).
-func (s *Stop) Await(rank int) { s.waits.Store(int64(rank) + 1) }
+// SetWaitingFor notes that the run waits for rank, or for nobody (-1).
+func (s *Control) SetWaitingFor(rank int) { s.waitingFor.Store(int64(rank) + 1) }
 
 // WaitingFor is the rank whose data the current run is waiting for, or -1.
-func (s *Stop) WaitingFor() int { return int(s.waits.Load()) - 1 }
+func (s *Control) WaitingFor() int { return int(s.waitingFor.Load()) - 1 }

@@ -15,65 +15,65 @@ import (
 // Queue is a Stream, and how far it is. The processor's is always done.
 type Queue struct {
 	reduce.Stream
-	meter        *trace.Meter
+	tracer       *trace.Tracer
 	stage        trace.Stage
 	second       bool // the other queue of its stage
 	posted, done uint64
-	due          []uint64 // tickets of what is not done, oldest first
+	pending      []uint64 // tickets of what is not done, oldest first
 }
 
 // NewQueue opens a queue whose steps count as stage. second tells apart two of the same stage.
-func NewQueue(d reduce.Device, m *trace.Meter, s trace.Stage, second bool) (*Queue, error) {
+func NewQueue(d reduce.Device, m *trace.Tracer, s trace.Stage, second bool) (*Queue, error) {
 	stream, err := d.NewStream()
 	if err != nil {
 		return nil, err
 	}
-	return &Queue{Stream: stream, meter: m, stage: s, second: second}, nil
+	return &Queue{Stream: stream, tracer: m, stage: s, second: second}, nil
 }
 
-// ProcessorQueue is a queue of the calling goroutine, whose steps count as stage.
-func ProcessorQueue(m *trace.Meter, s trace.Stage) *Queue {
-	return &Queue{Stream: new(reduce.HostStream), meter: m, stage: s}
+// NewCPUQueue is a queue of the calling goroutine, whose steps count as stage.
+func NewCPUQueue(m *trace.Tracer, s trace.Stage) *Queue {
+	return &Queue{Stream: new(reduce.HostStream), tracer: m, stage: s}
 }
 
-// id tells a step from others of its stage.
-func (q *Queue) id(mark uint64) uint64 {
+// spanID tells a step from others of its stage.
+func (q *Queue) spanID(mark uint64) uint64 {
 	if q.second {
 		return mark<<1 | 1
 	}
 	return mark << 1
 }
 
-// None is the ticket of a step of whose end nobody needs to hear.
-const None = ^uint64(0)
+// NoID is the ticket of a step of whose end nobody needs to hear.
+const NoID = ^uint64(0)
 
 // Copy posts the copy of src to dst. Look tells of its end by the ticket.
-func (q *Queue) Copy(ticket uint64, dst, src mem.Memory) error {
-	q.begin(ticket, dst.Len())
+func (q *Queue) Copy(id uint64, dst, src mem.Memory) error {
+	q.begin(id, dst.Len())
 	return q.end(q.Stream.Copy(dst, src))
 }
 
 // Convert posts the conversion of src to dst, see reduce.Convert. Look tells of its end by the ticket.
-func (q *Queue) Convert(ticket uint64, dst mem.Memory, to reduce.Type, src mem.Memory, from reduce.Type, factor float64) error {
-	q.begin(ticket, dst.Len())
+func (q *Queue) Convert(id uint64, dst mem.Memory, to reduce.Type, src mem.Memory, from reduce.Type, factor float64) error {
+	q.begin(id, dst.Len())
 	return q.end(q.Stream.Convert(dst, to, src, from, factor))
 }
 
 // Fold posts f, see reduce.Fold. Look tells of its end by the ticket.
-func (q *Queue) Fold(ticket uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	q.begin(ticket, dst.Len())
+func (q *Queue) Fold(id uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	q.begin(id, dst.Len())
 	return q.end(q.Stream.Reduce(f, dst, ranks, xs...))
 }
 
 // Flush posts a step without work, behind all others.
-func (q *Queue) Flush(ticket uint64) error {
-	q.begin(ticket, 0)
+func (q *Queue) Flush(id uint64) error {
+	q.begin(id, 0)
 	return q.end(nil)
 }
 
-func (q *Queue) begin(ticket uint64, n int) {
-	q.meter.Begin(q.stage, q.id(q.posted+1), n)
-	q.due = append(q.due, ticket)
+func (q *Queue) begin(id uint64, n int) {
+	q.tracer.Begin(q.stage, q.spanID(q.posted+1), n)
+	q.pending = append(q.pending, id)
 }
 
 func (q *Queue) end(err error) error {
@@ -83,14 +83,14 @@ func (q *Queue) end(err error) error {
 	return err
 }
 
-// Last is the number of the latest step, and Done that of the latest one that has ended, as far as Look knows.
-func (q *Queue) Last() uint64 { return q.posted }
+// PostedSeq is the number of the latest step, and Done that of the latest one that has ended, as far as Look knows.
+func (q *Queue) PostedSeq() uint64 { return q.posted }
 
-// Done is the number of the latest step that has ended.
-func (q *Queue) Done() uint64 { return q.done }
+// DoneSeq is the number of the latest step that has ended.
+func (q *Queue) DoneSeq() uint64 { return q.done }
 
-// Look finds out what is done, and appends the tickets of these steps to list.
-func (q *Queue) Look(list []uint64) ([]uint64, error) {
+// Poll finds out what is done, and appends the tickets of these steps to list.
+func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 	if !q.Busy() {
 		return list, nil
 	}
@@ -98,11 +98,11 @@ func (q *Queue) Look(list []uint64) ([]uint64, error) {
 	n := int(done - q.done)
 	for q.done < done {
 		q.done++
-		q.meter.End(q.stage, q.id(q.done))
+		q.tracer.End(q.stage, q.spanID(q.done))
 	}
 	if n > 0 {
-		list = append(list, q.due[:n]...)
-		q.due = append(q.due[:0], q.due[n:]...)
+		list = append(list, q.pending[:n]...)
+		q.pending = append(q.pending[:0], q.pending[n:]...)
 	}
 	return list, err
 }
@@ -110,14 +110,14 @@ func (q *Queue) Look(list []uint64) ([]uint64, error) {
 // Busy reports whether something that was posted is not done, as far as Look knows.
 func (q *Queue) Busy() bool { return q != nil && q.done < q.posted }
 
-// Settle waits until all is done that was posted.
-func (q *Queue) Settle(ctx context.Context, stop *job.Stop) error {
+// Sync waits until all is done that was posted.
+func (q *Queue) Sync(ctx context.Context, control *job.Control) error {
 	for q.Busy() {
-		if err := stop.Err(ctx); err != nil {
+		if err := control.Err(ctx); err != nil {
 			return err
 		}
 		before := q.done
-		if _, err := q.Look(nil); err != nil {
+		if _, err := q.Poll(nil); err != nil {
 			return err
 		}
 		if q.done == before {
@@ -133,6 +133,6 @@ func (q *Queue) Stop() error {
 		return nil
 	}
 	err := q.Close()
-	q.Stream, q.posted, q.done, q.due = nil, 0, 0, nil
+	q.Stream, q.posted, q.done, q.pending = nil, 0, 0, nil
 	return err
 }

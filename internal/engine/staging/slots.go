@@ -13,10 +13,10 @@ import (
 
 // Slots is scratch memory, cut into equal pieces that hold a sub-chunk each. How long they are may change from run to run.
 type Slots struct {
-	From   Source
+	Alloc  Allocator
 	blocks []Block
 	size   int
-	all    []place
+	all    []location
 	free   []int16
 }
 
@@ -26,20 +26,20 @@ type Block struct {
 	Free   func() error // after the region was closed; nil: there is nothing to do
 }
 
-// Source makes at least that many bytes of memory, which a transport knows if it can, at most MaxBlock.
-type Source func(bytes int) (Block, error)
+// Allocator makes at least that many bytes of memory, which a transport knows if it can, at most MaxBlock.
+type Allocator func(bytes int) (Block, error)
 
-// MaxBlock is how long a Block is at most, in bytes.
-const MaxBlock = mem.MaxSlot
+// maxBlock is how long a Block is at most, in bytes.
+const maxBlock = mem.MaxSlot
 
-// place is where a slot is.
-type place struct {
+// location is where a slot is.
+type location struct {
 	region transport.MemoryRegion
 	off    int
 }
 
-// FromPool makes memory of the pool, and registers it.
-func FromPool(tr transport.Transport, pool *mem.Pool) Source {
+// PoolAllocator makes memory of the pool, and registers it.
+func PoolAllocator(tr transport.Transport, pool *mem.Pool) Allocator {
 	return func(bytes int) (Block, error) {
 		s, err := pool.Get(bytes)
 		if err != nil {
@@ -54,15 +54,15 @@ func FromPool(tr transport.Transport, pool *mem.Pool) Source {
 	}
 }
 
-// FromDevice makes memory on a device, which the transport knows if it reaches it.
-func FromDevice(tr transport.Transport, d reduce.Device, reached bool) Source {
+// DeviceAllocator makes memory on a device, which the transport knows if it reaches it.
+func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) Allocator {
 	return func(bytes int) (Block, error) {
 		m, err := d.Alloc((bytes + 4095) &^ 4095) // whole pages can be registered
 		if err != nil {
 			return Block{}, err
 		}
 		b := Block{&Unregistered{m}, func() error { return d.Free(m) }}
-		if reached {
+		if register {
 			if b.Region, err = tr.Register(m); err != nil {
 				return Block{}, errors.Join(err, d.Free(m))
 			}
@@ -71,14 +71,14 @@ func FromDevice(tr transport.Transport, d reduce.Device, reached bool) Source {
 	}
 }
 
-// FromHeap makes memory of no pool, and registers it if that is allowed.
-func FromHeap(tr transport.Transport) Source {
+// HeapAllocator makes memory of no pool, and registers it if that is allowed.
+func HeapAllocator(tr transport.Transport) Allocator {
 	return func(bytes int) (Block, error) {
 		b, err := mem.AllocWith(bytes, mem.AllocOptions{HugePages: true})
 		if err != nil {
 			return Block{}, err
 		}
-		region, _, err := RegisterIfAllowed(tr, b.Memory())
+		region, _, err := TryRegister(tr, b.Memory())
 		if err != nil {
 			return Block{}, errors.Join(fmt.Errorf("pipeline: register scratch memory: %w", err), b.Close())
 		}
@@ -86,32 +86,32 @@ func FromHeap(tr transport.Transport) Source {
 	}
 }
 
-// Locked prepares what from makes for the copies of a device.
-func Locked(from Source, d reduce.Device) Source {
+// PinnedAllocator prepares what from makes for the copies of a device.
+func PinnedAllocator(alloc Allocator, d reduce.Device) Allocator {
 	return func(bytes int) (Block, error) {
-		b, err := from(bytes)
+		b, err := alloc(bytes)
 		if err != nil {
 			return b, err
 		}
-		unlock, err := d.RegisterHost(b.Region.Memory())
+		unpin, err := d.RegisterHost(b.Region.Memory())
 		if err != nil {
 			return Block{}, errors.Join(err, b.Close())
 		}
 		free := b.Free
-		b.Free = func() error { return errors.Join(unlock(), free()) }
+		b.Free = func() error { return errors.Join(unpin(), free()) }
 		return b, nil
 	}
 }
 
-// Cut makes want slots of size bytes, all free, or as many as there is memory for. The error says why there are not all.
-func (s *Slots) Cut(size, want int) error {
+// Reset makes want slots of size bytes, all free, or as many as there is memory for. The error says why there are not all.
+func (s *Slots) Reset(size, want int) error {
 	size, want = max(size+63, 64)&^63, min(want, math.MaxInt16)
 	err := s.grow(size, want)
 	if size != s.size || len(s.all) < want {
 		s.size, s.all = size, s.all[:0]
 		for _, b := range s.blocks {
 			for off := 0; off+size <= b.Region.Memory().Len() && len(s.all) < want; off += size {
-				s.all = append(s.all, place{b.Region, off})
+				s.all = append(s.all, location{b.Region, off})
 			}
 		}
 	}
@@ -122,14 +122,14 @@ func (s *Slots) Cut(size, want int) error {
 	return err
 }
 
-// Fitting is how many slots of size bytes can be cut from blocks that have room bytes together.
-func Fitting(room, size int) int {
+// MaxSlots is how many slots of size bytes can be cut from blocks that have room bytes together.
+func MaxSlots(capacity, size int) int {
 	size = max(size+63, 64) &^ 63
-	block := MaxBlock
-	for block > room {
+	block := maxBlock
+	for block > capacity {
 		block /= 2
 	}
-	return room / max(block, 1) * (block / size)
+	return capacity / max(block, 1) * (block / size)
 }
 
 // grow makes blocks until there is room.
@@ -139,12 +139,12 @@ func (s *Slots) grow(size, want int) error {
 		have += b.Region.Memory().Len() / size
 	}
 	for have < want {
-		bytes := min(1<<(bits.Len(uint((want-have)*size))-1), MaxBlock)
+		bytes := min(1<<(bits.Len(uint((want-have)*size))-1), maxBlock)
 		if bytes < size {
 			bytes = 1 << bits.Len(uint(size-1))
 		}
-		b, err := s.From(bytes)
-		for ; err != nil && bytes/2 >= size; b, err = s.From(bytes) { // a shorter piece may still be had
+		b, err := s.Alloc(bytes)
+		for ; err != nil && bytes/2 >= size; b, err = s.Alloc(bytes) { // a shorter piece may still be had
 			bytes /= 2
 		}
 		if err != nil {
@@ -159,8 +159,8 @@ func (s *Slots) grow(size, want int) error {
 // Count is how many slots there are, and Left how many are free.
 func (s *Slots) Count() int { return len(s.all) }
 
-// Left is how many slots are free.
-func (s *Slots) Left() int { return len(s.free) }
+// Available is how many slots are free.
+func (s *Slots) Available() int { return len(s.free) }
 
 // Take returns a free slot, the most recently used first: it is still in the cache.
 func (s *Slots) Take() (int16, bool) {

@@ -16,9 +16,9 @@ func (u *Unregistered) Memory() mem.Memory { return u.M }
 // Close does nothing.
 func (u *Unregistered) Close() error { return nil }
 
-// RegisterIfAllowed registers m with tr. Where that pins memory, of which there may be too much, m stays Unregistered instead, and
+// TryRegister registers m with tr. Where that pins memory, of which there may be too much, m stays Unregistered instead, and
 // refused says why.
-func RegisterIfAllowed(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, refused, err error) {
+func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, pinErr, err error) {
 	region, err = tr.Register(m)
 	if err != nil && tr.Caps().Pins {
 		return &Unregistered{m}, err, nil
@@ -26,8 +26,8 @@ func RegisterIfAllowed(tr transport.Transport, m mem.Memory) (region transport.M
 	return region, nil, err
 }
 
-// IsLoose reports whether region is memory that the transport does not know.
-func IsLoose(region transport.MemoryRegion) bool {
-	_, loose := region.(*Unregistered)
-	return loose
+// IsUnregistered reports whether region is memory that the transport does not know.
+func IsUnregistered(region transport.MemoryRegion) bool {
+	_, ok := region.(*Unregistered)
+	return ok
 }

@@ -26,9 +26,9 @@ func (s Stage) String() string {
 	return [StageCount]string{"register", "copy", "send", "receive", "reduce", "deregister"}[s]
 }
 
-// Stages says how a rank's messages spent their time. Stages on memory that ranks share
+// Stats says how a rank's messages spent their time. Stages on memory that ranks share
 // are not part of it.
-type Stages struct {
+type Stats struct {
 	// Time is how long at least one sub-chunk was in a stage, and Bytes how much went
 	// through it.
 	Time  [StageCount]time.Duration
@@ -54,72 +54,72 @@ const maxSpans = 1 << 14
 
 // Overlap is the share of the time, from 0 to 1, in which at least two stages were at
 // work.
-func (s *Stages) Overlap() float64 {
+func (s *Stats) Overlap() float64 {
 	if s.Busy == 0 {
 		return 0
 	}
 	return float64(s.Overlapped) / float64(s.Busy)
 }
 
-// Meter keeps Stages. A nil one measures nothing. One goroutine at a time uses it.
-type Meter struct {
-	Stages
-	began  time.Time            // the run
-	inside [StageCount][]inside // sub-chunks, by their beginnings
-	active uint                 // bit s: some are in stage s
-	since  time.Time            // the last change
+// Tracer keeps Stages. A nil one measures nothing. One goroutine at a time uses it.
+type Tracer struct {
+	Stats
+	runStart  time.Time              // the run
+	open      [StageCount][]openSpan // sub-chunks, by their beginnings
+	active    uint                   // bit s: some are in stage s
+	lastEvent time.Time              // the last change
 }
 
-// inside is a sub-chunk that has not left its stage. Its id tells it from others there.
-type inside struct {
+// openSpan is a sub-chunk that has not left its stage. Its id tells it from others there.
+type openSpan struct {
 	id    uint64
 	bytes int
-	since time.Time
+	start time.Time
 }
 
-// Run begins another timeline.
-func (m *Meter) Run() {
+// StartRun begins another timeline.
+func (m *Tracer) StartRun() {
 	if m != nil {
-		m.began, m.Timeline = time.Now(), m.Timeline[:0]
+		m.runStart, m.Timeline = time.Now(), m.Timeline[:0]
 	}
 }
 
 // Begin counts a sub-chunk of n bytes into a stage.
-func (m *Meter) Begin(s Stage, id uint64, n int) {
+func (m *Tracer) Begin(s Stage, id uint64, n int) {
 	if m == nil {
 		return
 	}
-	m.turn()
+	m.advance()
 	m.Bytes[s] += int64(n)
-	m.inside[s] = append(m.inside[s], inside{id, n, m.since})
+	m.open[s] = append(m.open[s], openSpan{id, n, m.lastEvent})
 	m.active |= 1 << s
 }
 
 // End counts it out, if it was counted in.
-func (m *Meter) End(s Stage, id uint64) {
+func (m *Tracer) End(s Stage, id uint64) {
 	if m == nil {
 		return
 	}
-	i := slices.IndexFunc(m.inside[s], func(c inside) bool { return c.id == id })
+	i := slices.IndexFunc(m.open[s], func(c openSpan) bool { return c.id == id })
 	if i < 0 {
 		return
 	}
-	m.turn()
-	c := m.inside[s][i]
-	if m.inside[s] = slices.Delete(m.inside[s], i, i+1); len(m.inside[s]) == 0 {
+	m.advance()
+	c := m.open[s][i]
+	if m.open[s] = slices.Delete(m.open[s], i, i+1); len(m.open[s]) == 0 {
 		m.active &^= 1 << s
 	}
 	if len(m.Timeline) == maxSpans {
 		m.Timeline = slices.Delete(m.Timeline, 0, maxSpans/2)
 	}
-	m.Timeline = append(m.Timeline, Span{s, c.bytes, c.since.Sub(m.began), m.since.Sub(m.began)})
+	m.Timeline = append(m.Timeline, Span{s, c.bytes, c.start.Sub(m.runStart), m.lastEvent.Sub(m.runStart)})
 }
 
-// turn adds the time since the last change to what was going on.
-func (m *Meter) turn() {
+// advance adds the time since the last change to what was going on.
+func (m *Tracer) advance() {
 	now := time.Now()
-	d := now.Sub(m.since)
-	m.since = now
+	d := now.Sub(m.lastEvent)
+	m.lastEvent = now
 	if m.active == 0 {
 		return
 	}
@@ -135,11 +135,11 @@ func (m *Meter) turn() {
 }
 
 // Take returns what was measured since the last call, and starts again.
-func (m *Meter) Take() Stages {
+func (m *Tracer) Take() Stats {
 	if m == nil {
-		return Stages{}
+		return Stats{}
 	}
-	s := m.Stages
-	*m = Meter{}
+	s := m.Stats
+	*m = Tracer{}
 	return s
 }
