@@ -162,8 +162,8 @@ func (g *Group) spread() {
 	for _, ranks := range g.layout.machines {
 		if i := slices.Index(ranks, g.c.Rank); i >= 0 {
 			for _, tr := range []transport.Transport{g.tr, g.direct} {
-				if s, ok := tr.(interface{ Among(i, n int) }); ok {
-					s.Among(i, len(ranks))
+				if s, ok := tr.(interface{ SetLocalRank(i, n int) }); ok {
+					s.SetLocalRank(i, len(ranks))
 				}
 			}
 		}

@@ -2,8 +2,8 @@ package verbs
 
 import "golang.org/x/sys/unix"
 
-// allowed says which processors this process may use.
-func allowed() func(processor int) bool {
+// allowedCPUs says which processors this process may use.
+func allowedCPUs() func(cpu int) bool {
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &set); err != nil {
 		return func(int) bool { return true }

@@ -2,5 +2,5 @@
 
 package verbs
 
-// allowed says which processors this process may use: any.
-func allowed() func(processor int) bool { return func(int) bool { return true } }
+// allowedCPUs says which processors this process may use: any.
+func allowedCPUs() func(cpu int) bool { return func(int) bool { return true } }

@@ -14,44 +14,44 @@ import (
 // conn is a queue pair and the control connection that it was made over. The
 // Transport's owner owns it.
 type conn struct {
-	t       *Transport
-	number  int // in t.conns
-	peer    transport.Peer
-	rail    int
-	control transport.Conn
-	pair    *ibv.Pair
-	places  places
-	greet   greetings
-	up      bool  // both pairs are connected
-	gone    error // what the control connection ended with; counts when the device has no more to say
-	err     error // why the connection is dead, for every later request
-	full    error // what a post to a full queue answers
+	t            *Transport
+	index        int // in t.conns
+	peer         transport.Peer
+	rail         int
+	control      transport.Conn
+	qp           *ibv.QP
+	recvBufs     recvBuffers
+	handshake    handshakeState
+	established  bool  // both pairs are connected
+	controlErr   error // what the control connection ended with; counts when the device has no more to say
+	err          error // why the connection is dead, for every later request
+	errQueueFull error // what a post to a full queue answers
 
-	sends   queue
-	posted  int // of them, from the oldest on: the device has them
-	recvs   queue
-	offered int // of them: the peer has a credit for them
+	sends      queue
+	posted     int // of them, from the oldest on: the device has them
+	recvs      queue
+	advertised int // of them: the peer has a credit for them
 	granted
-	silent int // requests since the last whose end is reported
-	work   [batch]ibv.Work
-	text   [batch][messageSize]byte // the messages in work
+	unsignaled int // requests since the last whose end is reported
+	wrs        [maxBatch]ibv.WR
+	inlineData [maxBatch][messageSize]byte // the messages in work
 }
 
 // granted are the places that the peer has for messages.
 type granted struct {
-	credits [queueDepth]message
-	first   int // of those that are not used
-	have    int // how many there are
+	credits    [queueDepth]message
+	creditHead int // of those that are not used
+	numCredits int // how many there are
 }
 
-// batch is how many requests one call hands to the device.
-const batch = 32
+// maxBatch is how many requests one call hands to the device.
+const maxBatch = 32
 
 // pending is a queued request.
 type pending struct {
 	transport.Request
-	region *region
-	cut    bool // a send that was longer than its receive
+	region    *region
+	truncated bool // a send that was longer than its receive
 }
 
 // queue is a fixed ring of requests, oldest first.
@@ -63,19 +63,19 @@ type queue struct {
 func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 
 // A request's id says whose it is and what it was.
-type purpose uint64
+type requestKind uint64
 
 const (
-	sent purpose = iota // a payload, or the news that there is none
-	told                // credits
-	came                // a message; the place follows
+	wrPayload requestKind = iota // a payload, or the news that there is none
+	wrCredit                     // credits
+	wrRecv                       // a message; the place follows
 )
 
-func (c *conn) idOf(p purpose, place int) uint64 {
-	return uint64(c.number)<<32 | uint64(p)<<16 | uint64(place)
+func (c *conn) requestID(p requestKind, slot int) uint64 {
+	return uint64(c.index)<<32 | uint64(p)<<16 | uint64(slot)
 }
 
-func numberOf(id uint64) int { return int(id >> 32) }
+func connIndex(id uint64) int { return int(id >> 32) }
 
 func (c *conn) Peer() transport.Peer { return c.peer }
 
@@ -90,10 +90,10 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 		return c.err
 	}
 	if q.n == queueDepth {
-		return c.full
+		return c.errQueueFull
 	}
 	reg, _ := r.Region.(*region)
-	if err := r.Check(c.t.longest, reg != nil && reg.t == c.t && !reg.closed); err != nil {
+	if err := r.Check(c.t.maxMessage, reg != nil && reg.t == c.t && !reg.closed); err != nil {
 		return c.t.opError(op, c.peer.Rank, err)
 	}
 	if reg != nil {
@@ -107,117 +107,117 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 
 // advance hands the device what it can do now.
 func (c *conn) advance() {
-	for c.up && c.err == nil {
-		n := c.offer(0)
-		n = c.deliver(n)
+	for c.established && c.err == nil {
+		n := c.appendCredits(0)
+		n = c.appendSends(n)
 		if n == 0 {
 			return
 		}
-		if err := c.pair.Post(c.work[:n]); err != nil {
+		if err := c.qp.PostSend(c.wrs[:n]); err != nil {
 			c.fail("post", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 		}
 	}
 }
 
-// offer adds credits for receives that the peer does not know of to the n requests in
+// appendCredits adds credits for receives that the peer does not know of to the n requests in
 // work.
-func (c *conn) offer(n int) int {
-	for ; c.offered < c.recvs.n && n < batch; n++ {
-		p := c.recvs.at(c.offered)
-		m := message{kind: credit, n: uint32(p.Len)}
+func (c *conn) appendCredits(n int) int {
+	for ; c.advertised < c.recvs.n && n < maxBatch; n++ {
+		p := c.recvs.at(c.advertised)
+		m := message{kind: msgCredit, n: uint32(p.Len)}
 		if p.Len > 0 {
-			m.at, m.key = uint64(p.region.m.Address())+uint64(p.Off), p.region.rails[c.rail].RKey
+			m.addr, m.rkey = uint64(p.region.m.Address())+uint64(p.Off), p.region.mrs[c.rail].RKey
 		}
-		c.say(n, m, told)
-		c.offered++
+		c.setMessageWR(n, m, wrCredit)
+		c.advertised++
 	}
 	return n
 }
 
-// deliver adds sends for which there are credits.
-func (c *conn) deliver(n int) int {
-	for c.posted < c.sends.n && c.have > 0 && n+2 <= batch {
-		p, to := c.sends.at(c.posted), c.credits[c.first]
-		c.first, c.have = (c.first+1)%queueDepth, c.have-1
-		m := message{kind: payload, seq: p.Seq, tag: p.Tag, n: uint32(p.Len)}
+// appendSends adds sends for which there are credits.
+func (c *conn) appendSends(n int) int {
+	for c.posted < c.sends.n && c.numCredits > 0 && n+2 <= maxBatch {
+		p, to := c.sends.at(c.posted), c.credits[c.creditHead]
+		c.creditHead, c.numCredits = (c.creditHead+1)%queueDepth, c.numCredits-1
+		m := message{kind: msgPayload, seq: p.Seq, tag: p.Tag, n: uint32(p.Len)}
 		switch {
 		case p.Len > int(to.n):
-			m.kind, p.cut = tooLong, true
+			m.kind, p.truncated = msgTruncated, true
 		case p.Len > 0:
-			c.work[n] = ibv.Work{Local: uint64(p.region.m.Address()) + uint64(p.Off), Remote: to.at, Length: uint32(p.Len),
-				ID:   c.idOf(sent, 0), // told only if it fails
-				LKey: p.region.rails[c.rail].LKey, RKey: to.key}
+			c.wrs[n] = ibv.WR{Local: uint64(p.region.m.Address()) + uint64(p.Off), Remote: to.addr, Length: uint32(p.Len),
+				ID:   c.requestID(wrPayload, 0), // told only if it fails
+				LKey: p.region.mrs[c.rail].LKey, RKey: to.rkey}
 			n++
 		}
-		c.say(n, m, sent)
+		c.setMessageWR(n, m, wrPayload)
 		n++
 		c.posted++
 	}
 	return n
 }
 
-// say makes work[n] a message. The ends of payloads are reported, and those of every
+// setMessageWR makes work[n] a message. The ends of payloads are reported, and those of every
 // few others: the device's queue is emptied by reports only.
-func (c *conn) say(n int, m message, p purpose) {
-	m.put(&c.text[n])
-	c.silent++
-	w := &c.work[n]
-	*w = ibv.Work{ID: c.idOf(p, 0), Local: uint64(mem.Bytes(c.text[n][:]).Address()), Length: messageSize, Send: true, Inlined: true, Signaled: p == sent || c.silent >= batch/2}
+func (c *conn) setMessageWR(n int, m message, p requestKind) {
+	m.put(&c.inlineData[n])
+	c.unsignaled++
+	w := &c.wrs[n]
+	*w = ibv.WR{ID: c.requestID(p, 0), Local: uint64(mem.Bytes(c.inlineData[n][:]).Address()), Length: messageSize, Send: true, Inline: true, Signaled: p == wrPayload || c.unsignaled >= maxBatch/2}
 	if w.Signaled {
-		c.silent = 0
+		c.unsignaled = 0
 	}
 }
 
-// reap takes the end of one of the pair's requests.
-func (c *conn) reap(d *ibv.Done) {
+// handleWC takes the end of one of the pair's requests.
+func (c *conn) handleWC(d *ibv.WC) {
 	if c.err != nil {
 		return // what was on its way when the connection ended
 	}
 	if d.Status != 0 {
-		c.failed(d)
+		c.handleErrorWC(d)
 		return
 	}
-	switch purpose(d.ID >> 16 & 0xffff) {
-	case sent:
+	switch requestKind(d.ID >> 16 & 0xffff) {
+	case wrPayload:
 		p := c.sends.at(0)
-		if p.cut {
+		if p.truncated {
 			c.fail("send", fmt.Errorf("%w: %d bytes", transport.ErrTruncated, p.Len))
 			return
 		}
 		c.posted--
-		c.finish(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
-	case came:
-		m, err := parseMessage(c.places.take(int(d.ID&0xffff), int(d.Bytes)))
+		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+	case wrRecv:
+		m, err := parseMessage(c.recvBufs.take(int(d.ID&0xffff), int(d.Bytes)))
 		if err == nil {
-			err = c.places.renew(c)
+			err = c.recvBufs.repost(c)
 		}
 		if err != nil {
 			c.fail("recv", err)
 			return
 		}
-		c.receive(m)
+		c.handleMessage(m)
 	}
 	c.advance()
 }
 
-// receive acts on a message.
-func (c *conn) receive(m message) {
+// handleMessage acts on a message.
+func (c *conn) handleMessage(m message) {
 	switch {
-	case m.kind == credit && c.have < queueDepth:
-		c.credits[(c.first+c.have)%queueDepth] = m
-		c.have++
-	case m.kind == payload && c.offered > 0 && int(m.n) <= c.recvs.at(0).Len:
-		c.offered--
-		c.finish(&c.recvs, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
-	case m.kind == tooLong && c.offered > 0:
+	case m.kind == msgCredit && c.numCredits < queueDepth:
+		c.credits[(c.creditHead+c.numCredits)%queueDepth] = m
+		c.numCredits++
+	case m.kind == msgPayload && c.advertised > 0 && int(m.n) <= c.recvs.at(0).Len:
+		c.advertised--
+		c.complete(&c.recvs, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
+	case m.kind == msgTruncated && c.advertised > 0:
 		c.fail("recv", fmt.Errorf("%w: %d bytes (operation %d, tag %#x) for a receive of %d", transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.at(0).Len))
 	default:
-		c.fail("recv", fmt.Errorf("%w: %+v with %d receives offered", transport.ErrProtocol, m, c.offered))
+		c.fail("recv", fmt.Errorf("%w: %+v with %d receives offered", transport.ErrProtocol, m, c.advertised))
 	}
 }
 
-// finish removes the oldest request of q and reports it.
-func (c *conn) finish(q *queue, done transport.Completion) {
+// complete removes the oldest request of q and reports it.
+func (c *conn) complete(q *queue, done transport.Completion) {
 	p := q.at(0)
 	if p.region != nil {
 		p.region.inUse--
@@ -235,41 +235,41 @@ func (c *conn) fail(op string, err error) {
 		return
 	}
 	c.err = c.t.opError(op, c.peer.Rank, err)
-	c.drop() // first: afterwards nobody reads or writes the requests' memory
+	c.destroyQP() // first: afterwards nobody reads or writes the requests' memory
 	if errors.Is(err, transport.ErrPeerClosed) {
-		c.conclude()
+		c.completePostedSends()
 	}
 	for c.sends.n > 0 {
-		c.finish(&c.sends, transport.Completion{Err: c.err})
+		c.complete(&c.sends, transport.Completion{Err: c.err})
 	}
 	for c.recvs.n > 0 {
-		c.finish(&c.recvs, transport.Completion{Err: c.err})
+		c.complete(&c.recvs, transport.Completion{Err: c.err})
 	}
-	c.farewell(err)
+	c.sendCloseReason(err)
 	c.control.Close()
-	c.greet.close()
+	c.handshake.close()
 }
 
-// conclude ends the sends that the device has. A peer that has closed on purpose will acknowledge them no more, though it may have them:
+// completePostedSends ends the sends that the device has. A peer that has closed on purpose will acknowledge them no more, though it may have them:
 // acknowledgements can be lost. As with a socket, a send that has ended says only that its memory is free.
-func (c *conn) conclude() {
-	for ; c.posted > 0 && !c.sends.at(0).cut; c.posted-- {
+func (c *conn) completePostedSends() {
+	for ; c.posted > 0 && !c.sends.at(0).truncated; c.posted-- {
 		p := c.sends.at(0)
-		c.finish(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 	}
 }
 
-// drop gives back the pair and its memory.
-func (c *conn) drop() {
-	if !c.up && c.pair != nil {
-		c.t.greeting--
+// destroyQP gives back the pair and its memory.
+func (c *conn) destroyQP() {
+	if !c.established && c.qp != nil {
+		c.t.connecting--
 	}
-	c.up = false
-	if c.pair != nil {
-		c.pair.Close()
-		c.pair = nil
+	c.established = false
+	if c.qp != nil {
+		c.qp.Close()
+		c.qp = nil
 	}
-	c.places.close()
+	c.recvBufs.close()
 }
 
 // Close ends the connection and tells the peer.

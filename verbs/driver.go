@@ -17,9 +17,9 @@ type Config struct {
 	// Devices names the devices to use, as in "mlx5_0", or "mlx5_0:2" for its second
 	// port. Nil: the first that Find picks or, with Near, Near.
 	Devices []string
-	// Near is the PCI address of a device whose memory will be sent, as in "0000:07:00.0".
+	// NearPCIDevice is the PCI address of a device whose memory will be sent, as in "0000:07:00.0".
 	// Empty: none; the port is near the processors.
-	Near string
+	NearPCIDevice string
 	// TrafficClass is that of RoCE packets, by which switches tell lossless traffic.
 	// Default: 0.
 	TrafficClass uint8

@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestFarewellArrives: an end that fails says why. It takes no device.
-func TestFarewellArrives(t *testing.T) {
+// TestCloseReasonReachesPeer: an end that fails says why. It takes no device.
+func TestCloseReasonReachesPeer(t *testing.T) {
 	var trs [2]transport.Transport
 	for rank := range trs {
 		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 1, Rank: rank, Ranks: 2})
@@ -25,8 +25,8 @@ func TestFarewellArrives(t *testing.T) {
 	l, err := trs[1].Listen(t.Context())
 	require.NoError(t, err)
 	const lanes = 3
-	text := make([]byte, lanes*farewellSize)
-	there, _ := trs[1].Register(mem.Bytes(text))
+	text := make([]byte, lanes*maxCloseReason)
+	recvRegion, _ := trs[1].Register(mem.Bytes(text))
 	var ends [lanes]*conn
 	for lane := range ends {
 		accepted := make(chan transport.Conn, 1)
@@ -37,9 +37,9 @@ func TestFarewellArrives(t *testing.T) {
 		near, err := trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, err)
 		far := <-accepted
-		here, _ := trs[0].Register(mem.Bytes(make([]byte, 4*greetingSize+2*farewellSize)))
-		require.NoError(t, far.PostRecv(transport.Request{Region: there, Off: lane * farewellSize, Len: farewellSize}))
-		ends[lane] = &conn{t: &Transport{control: trs[0]}, control: near, greet: greetings{region: here}}
+		sendRegion, _ := trs[0].Register(mem.Bytes(make([]byte, 4*qpInfoSize+2*maxCloseReason)))
+		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * maxCloseReason, Len: maxCloseReason}))
+		ends[lane] = &conn{t: &Transport{control: trs[0]}, control: near, handshake: handshakeState{region: sendRegion}}
 	}
 	for _, c := range ends { // as for a port that is down
 		c.fail("use", errors.New("the port is down"))
@@ -49,7 +49,7 @@ func TestFarewellArrives(t *testing.T) {
 		if n, err := trs[1].Poll(done[:]); err != nil {
 			t.Fatal(err)
 		} else if n == 1 {
-			if got := text[done[0].Peer.Lane*farewellSize:][:done[0].N]; done[0].Err != nil || string(got) != "the port is down" {
+			if got := text[done[0].Peer.Lane*maxCloseReason:][:done[0].N]; done[0].Err != nil || string(got) != "the port is down" {
 				t.Fatalf("the peer hears %q on lane %d, %v", got, done[0].Peer.Lane, done[0].Err)
 			}
 			left--

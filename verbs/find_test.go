@@ -45,11 +45,11 @@ func TestFind(t *testing.T) {
 	roce(files, "mlx5_0/ports/1", "1: DOWN", [2]string{v4, "RoCE v2"})
 	roce(files, "mlx5_1/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"}, [2]string{v4, "IB/RoCE v1"}, [2]string{v6, "RoCE v2"}, [2]string{v4, "RoCE v2"})
 	roce(files, "mlx5_10/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"})
-	ports, err := find(sysfs(t, files), all)
+	ports, err := find(sysfs(t, files), allCPUs)
 	if err != nil || len(ports) != 4 {
 		t.Fatalf("%+v, %v", ports, err)
 	}
-	if p := ports[0]; p.String() != "mlx5_1:1" || p.GIDIndex != 3 || p.GID.String() != "10.9.0.1" || p.Net != "eth0" || p.NUMA != -1 {
+	if p := ports[0]; p.String() != "mlx5_1:1" || p.GIDIndex != 3 || p.GID.String() != "10.9.0.1" || p.NetDevice != "eth0" || p.NUMA != -1 {
 		t.Errorf("first %+v", p)
 	}
 	if p := ports[1]; p.String() != "mlx5_2:1" || p.Ethernet || p.NUMA != 1 || p.Unusable != "" {
@@ -65,7 +65,7 @@ func TestFind(t *testing.T) {
 		{[]string{"mlx5_10"}, "IP address"},
 		{[]string{"mlx5"}, "there is no RDMA device mlx5; there are mlx5_1:1, mlx5_2:1, "},
 	} {
-		picked, err := pick(ports, c.wanted)
+		picked, err := selectPorts(ports, c.wanted)
 		var names []string
 		for _, p := range picked {
 			names = append(names, p.String())
@@ -76,11 +76,11 @@ func TestFind(t *testing.T) {
 	}
 }
 
-func all(int) bool { return true }
+func allCPUs(int) bool { return true }
 
-// TestNearest: of ports that can be used, the one comes first that is near the
+// TestFindPrefersLocalNUMANode: of ports that can be used, the one comes first that is near the
 // processors which the process may use.
-func TestNearest(t *testing.T) {
+func TestFindPrefersLocalNUMANode(t *testing.T) {
 	files := map[string]string{
 		"mlx5_0/device/numa_node": "0", "mlx5_0/ports/1/link_layer": "InfiniBand", "mlx5_0/ports/1/state": "4: ACTIVE",
 		"mlx5_1/device/numa_node": "1", "mlx5_1/ports/1/link_layer": "InfiniBand", "mlx5_1/ports/1/state": "4: ACTIVE",
@@ -94,9 +94,9 @@ func TestNearest(t *testing.T) {
 		want    string
 		farther int
 	}{
-		{all, "mlx5_0", 10},
-		{func(processor int) bool { return processor < 2 }, "mlx5_0", 21},
-		{func(processor int) bool { return processor == 3 }, "mlx5_1", 21},
+		{allCPUs, "mlx5_0", 10},
+		{func(cpu int) bool { return cpu < 2 }, "mlx5_0", 21},
+		{func(cpu int) bool { return cpu == 3 }, "mlx5_1", 21},
 	} {
 		ports, err := find(root, c.allowed)
 		if err != nil || len(ports) != 2 || ports[0].Device != c.want || ports[0].Distance != 10 || ports[1].Distance != c.farther {
@@ -105,21 +105,21 @@ func TestNearest(t *testing.T) {
 	}
 	// Ports of different subnets may not reach each other: all ranks take the first one's.
 	files["mlx5_0/ports/1/gids/0"], files["mlx5_1/ports/1/gids/0"] = local, v6
-	ports, err := find(sysfs(t, files), func(processor int) bool { return processor == 3 })
+	ports, err := find(sysfs(t, files), func(cpu int) bool { return cpu == 3 })
 	if err != nil || ports[0].Device != "mlx5_0" || ports[0].Network != "fe80:0000:0000:0000" {
 		t.Errorf("%+v, %v; want the first port's network first", ports, err)
 	}
-	ports, _ = find(root, all)
+	ports, _ = find(root, allCPUs)
 	if ports[1].Rate != 100 || ports[0].Rate != 0 {
 		t.Errorf("rates %v and %v, want none and 100", ports[0].Rate, ports[1].Rate)
 	}
 }
 
 func TestNoDevices(t *testing.T) {
-	ports, err := find(t.TempDir(), all)
+	ports, err := find(t.TempDir(), allCPUs)
 	if err != nil || len(ports) != 0 {
 		t.Fatalf("%v, %v", ports, err)
 	}
-	_, err = pick(ports, nil)
+	_, err = selectPorts(ports, nil)
 	assert.Error(t, err, "picked a port of none")
 }

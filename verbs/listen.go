@@ -28,7 +28,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l.t.join(c)
+	return l.t.newConn(c)
 }
 
 // Dial connects to the rank that listens at addr.
@@ -37,5 +37,5 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	if err != nil {
 		return nil, err
 	}
-	return t.join(c)
+	return t.newConn(c)
 }

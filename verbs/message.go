@@ -9,20 +9,20 @@ import (
 
 // message is what ranks tell each other beside payloads.
 type message struct {
-	kind kind
+	kind messageKind
 	seq  uint32
 	tag  uint32
 	n    uint32 // bytes: of the payload, or that there is room for
-	key  uint32 // to the memory that a credit is about
-	at   uint64 // where that is
+	rkey uint32 // to the memory that a credit is about
+	addr uint64 // where that is
 }
 
-type kind uint8
+type messageKind uint8
 
 const (
-	credit  kind = iota + 1 // the next payload may be written there
-	payload                 // the payload has been written, or was empty
-	tooLong                 // it was longer than the credit, and was not written
+	msgCredit    messageKind = iota + 1 // the next payload may be written there
+	msgPayload                          // the payload has been written, or was empty
+	msgTruncated                        // it was longer than the credit, and was not written
 )
 
 // messageSize is the length of an encoded message in bytes.
@@ -36,8 +36,8 @@ func (m message) put(b *[messageSize]byte) {
 	le.PutUint32(b[4:], m.seq)
 	le.PutUint32(b[8:], m.tag)
 	le.PutUint32(b[12:], m.n)
-	le.PutUint64(b[16:], m.at)
-	le.PutUint32(b[24:], m.key)
+	le.PutUint64(b[16:], m.addr)
+	le.PutUint32(b[24:], m.rkey)
 	le.PutUint32(b[28:], 0)
 }
 
@@ -47,33 +47,33 @@ func parseMessage(b []byte) (message, error) {
 	}
 	le := binary.LittleEndian
 	head := le.Uint32(b)
-	m := message{kind: kind(head), seq: le.Uint32(b[4:]), tag: le.Uint32(b[8:]), n: le.Uint32(b[12:]), at: le.Uint64(b[16:]), key: le.Uint32(b[24:])}
-	if head>>8 != messageMagic || m.kind < credit || m.kind > tooLong || le.Uint32(b[28:]) != 0 {
+	m := message{kind: messageKind(head), seq: le.Uint32(b[4:]), tag: le.Uint32(b[8:]), n: le.Uint32(b[12:]), addr: le.Uint64(b[16:]), rkey: le.Uint32(b[24:])}
+	if head>>8 != messageMagic || m.kind < msgCredit || m.kind > msgTruncated || le.Uint32(b[28:]) != 0 {
 		return message{}, fmt.Errorf("%w: %x is no message", transport.ErrProtocol, b)
 	}
 	return m, nil
 }
 
-// greeting is what the ends of a connection tell each other over the control
+// qpInfo is what the ends of a connection tell each other over the control
 // transport: how to reach the pair.
-type greeting struct {
-	number, psn uint32
-	gid         [16]byte
-	lid         uint16
-	mtu         uint8
-	ready       bool // the sender's pair is connected: it may be written to
+type qpInfo struct {
+	qpn, psn uint32
+	gid      [16]byte
+	lid      uint16
+	mtu      uint8
+	ready    bool // the sender's pair is connected: it may be written to
 }
 
-// greetingSize is the length of an encoded greeting in bytes.
-const greetingSize = 40
+// qpInfoSize is the length of an encoded greeting in bytes.
+const qpInfoSize = 40
 
-const greetingMagic = 0x476e5201 // version 1, "RnG"
+const qpInfoMagic = 0x476e5201 // version 1, "RnG"
 
-func (g *greeting) put(b []byte) {
+func (g *qpInfo) put(b []byte) {
 	le := binary.LittleEndian
-	clear(b[:greetingSize])
-	le.PutUint32(b[0:], greetingMagic)
-	le.PutUint32(b[4:], g.number)
+	clear(b[:qpInfoSize])
+	le.PutUint32(b[0:], qpInfoMagic)
+	le.PutUint32(b[4:], g.qpn)
 	le.PutUint32(b[8:], g.psn)
 	copy(b[12:28], g.gid[:])
 	le.PutUint16(b[28:], g.lid)
@@ -83,14 +83,14 @@ func (g *greeting) put(b []byte) {
 	}
 }
 
-func parseGreeting(b []byte) (greeting, error) {
-	if len(b) != greetingSize {
-		return greeting{}, fmt.Errorf("%w: a greeting of %d bytes", transport.ErrProtocol, len(b))
+func parseQPInfo(b []byte) (qpInfo, error) {
+	if len(b) != qpInfoSize {
+		return qpInfo{}, fmt.Errorf("%w: a greeting of %d bytes", transport.ErrProtocol, len(b))
 	}
 	le := binary.LittleEndian
-	g := greeting{number: le.Uint32(b[4:]), psn: le.Uint32(b[8:]), gid: [16]byte(b[12:28]), lid: le.Uint16(b[28:]), mtu: b[30], ready: b[31] == 1}
-	if le.Uint32(b) != greetingMagic || b[31] > 1 || g.mtu < 1 || g.mtu > 5 || g.psn >= 1<<24 || g.number >= 1<<24 {
-		return greeting{}, fmt.Errorf("%w: %x is no greeting of this version", transport.ErrProtocol, b)
+	g := qpInfo{qpn: le.Uint32(b[4:]), psn: le.Uint32(b[8:]), gid: [16]byte(b[12:28]), lid: le.Uint16(b[28:]), mtu: b[30], ready: b[31] == 1}
+	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || g.mtu < 1 || g.mtu > 5 || g.psn >= 1<<24 || g.qpn >= 1<<24 {
+		return qpInfo{}, fmt.Errorf("%w: %x is no greeting of this version", transport.ErrProtocol, b)
 	}
 	return g, nil
 }

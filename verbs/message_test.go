@@ -7,7 +7,7 @@ import (
 
 func FuzzMessage(f *testing.F) {
 	var b [messageSize]byte
-	message{credit, 1, 2, 3, 4, 5}.put(&b)
+	message{msgCredit, 1, 2, 3, 4, 5}.put(&b)
 	f.Add(b[:])
 	f.Fuzz(func(t *testing.T, in []byte) {
 		m, err := parseMessage(in)
@@ -21,19 +21,19 @@ func FuzzMessage(f *testing.F) {
 	})
 }
 
-func FuzzGreeting(f *testing.F) {
-	b := make([]byte, greetingSize)
-	g := greeting{number: 17, psn: 99, gid: [16]byte{1, 2}, lid: 3, mtu: 3, ready: true}
+func FuzzQPInfo(f *testing.F) {
+	b := make([]byte, qpInfoSize)
+	g := qpInfo{qpn: 17, psn: 99, gid: [16]byte{1, 2}, lid: 3, mtu: 3, ready: true}
 	g.put(b)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, in []byte) {
-		g, err := parseGreeting(in)
+		g, err := parseQPInfo(in)
 		if err != nil {
 			return
 		}
-		out := make([]byte, greetingSize)
+		out := make([]byte, qpInfoSize)
 		g.put(out)
-		if again, err := parseGreeting(out); err != nil || again != g {
+		if again, err := parseQPInfo(out); err != nil || again != g {
 			t.Errorf("%+v became %+v, %v", g, again, err)
 		}
 	})

@@ -8,34 +8,34 @@ import (
 	"strings"
 )
 
-// Near sorts ports as Find returns them: first those that have the fewest bridges between
+// SortByPCIDistance sorts ports as Find returns them: first those that have the fewest bridges between
 // them and the device with a PCI address, as in "0000:07:00.0": a GPU, for one. Ports stay
 // behind that cannot be used, or are on another network than the first.
-func Near(ports []Port, pci string) []Port { return near("/sys", ports, pci) }
+func SortByPCIDistance(ports []Port, pci string) []Port { return sortByPCIDistance("/sys", ports, pci) }
 
-func near(root string, ports []Port, pci string) []Port {
-	device := place(filepath.Join(root, "bus/pci/devices", pci))
+func sortByPCIDistance(root string, ports []Port, pci string) []Port {
+	device := pciPath(filepath.Join(root, "bus/pci/devices", pci))
 	if device == nil || len(ports) == 0 {
 		return ports
 	}
-	away := func(p Port) int {
-		card := place(filepath.Join(root, "class/infiniband", p.Device, "device"))
-		if card == nil || p.Unusable != "" || apart(p, ports[0]) > 0 {
+	hops := func(p Port) int {
+		nic := pciPath(filepath.Join(root, "class/infiniband", p.Device, "device"))
+		if nic == nil || p.Unusable != "" || networkDistance(p, ports[0]) > 0 {
 			return math.MaxInt
 		}
 		shared := 0
-		for shared < min(len(device), len(card)) && device[shared] == card[shared] {
+		for shared < min(len(device), len(nic)) && device[shared] == nic[shared] {
 			shared++
 		}
-		return len(device) + len(card) - 2*shared
+		return len(device) + len(nic) - 2*shared
 	}
 	sorted := slices.Clone(ports)
-	slices.SortStableFunc(sorted, func(a, b Port) int { return cmp.Compare(away(a), away(b)) })
+	slices.SortStableFunc(sorted, func(a, b Port) int { return cmp.Compare(hops(a), hops(b)) })
 	return sorted
 }
 
-// place is the way to a device through the tree of buses, or nil.
-func place(link string) []string {
+// pciPath is the way to a device through the tree of buses, or nil.
+func pciPath(link string) []string {
 	path, err := filepath.EvalSymlinks(link)
 	if err != nil {
 		return nil

@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestNear: a GPU's port is the one behind the same switch, if it can be used and is on the same
+// TestSortByPCIDistance: a GPU's port is the one behind the same switch, if it can be used and is on the same
 // network as the others.
-func TestNear(t *testing.T) {
+func TestSortByPCIDistance(t *testing.T) {
 	root := t.TempDir()
 	link := func(name, to string) {
 		to = filepath.Join(root, "devices", to)
@@ -35,11 +35,11 @@ func TestNear(t *testing.T) {
 		{Port{Device: "mlx5_1", Number: 1}, "", "mlx5_0:1"},
 	} {
 		ports := []Port{{Device: "mlx5_0", Number: 1}, c.second, {Device: "rxe0", Number: 1}}
-		if got := near(root, ports, c.pci); got[0].String() != c.want || len(got) != 3 {
+		if got := sortByPCIDistance(root, ports, c.pci); got[0].String() != c.want || len(got) != 3 {
 			t.Errorf("%+v near %q: %v, want %s first", c.second, c.pci, got, c.want)
 		}
 	}
-	if got := near(root, nil, "0000:03:00.0"); len(got) != 0 {
+	if got := sortByPCIDistance(root, nil, "0000:03:00.0"); len(got) != 0 {
 		t.Errorf("%v of no ports", got)
 	}
 }

@@ -9,60 +9,60 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// places is memory for the messages that come on a connection. The device fills one
+// recvBuffers is memory for the messages that come on a connection. The device fills one
 // place after the other, around and around.
-type places struct {
-	block  *mem.Block
-	region *ibv.Region
-	first  int // place that was read and is to be filled again next
-	read   int // how many there are
+type recvBuffers struct {
+	block    *mem.Block
+	mr       *ibv.MR
+	first    int // place that was read and is to be filled again next
+	consumed int // how many there are
 }
 
 const (
-	// placeCount covers all that can be on its way, credits and payloads, and those
+	// numRecvBuffers covers all that can be on its way, credits and payloads, and those
 	// that were read and are not renewed yet.
-	placeCount = 2*queueDepth + renewAfter
-	// renewAfter is how many places are renewed in one call.
-	renewAfter = 16
+	numRecvBuffers = 2*queueDepth + repostBatch
+	// repostBatch is how many places are renewed in one call.
+	repostBatch = 16
 )
 
-func (p *places) open(c *conn, domain *ibv.Domain) (err error) {
-	if p.block, err = mem.Alloc(placeCount * messageSize); err != nil {
+func (p *recvBuffers) open(c *conn, pd *ibv.PD) (err error) {
+	if p.block, err = mem.Alloc(numRecvBuffers * messageSize); err != nil {
 		return err
 	}
-	if p.region, err = domain.Register(p.block.Memory().Address(), placeCount*messageSize); err != nil {
-		return fmt.Errorf("memory for messages: %w", c.t.explainLimit(err, placeCount*messageSize))
+	if p.mr, err = pd.Register(p.block.Memory().Address(), numRecvBuffers*messageSize); err != nil {
+		return fmt.Errorf("memory for messages: %w", c.t.addMemlockHint(err, numRecvBuffers*messageSize))
 	}
-	return p.expect(c, 0, placeCount)
+	return p.post(c, 0, numRecvBuffers)
 }
 
-// expect makes n places ready, from the i-th on.
-func (p *places) expect(c *conn, i, n int) error {
-	return c.pair.Expect(c.idOf(came, i), p.block.Memory().Address()+uintptr(i*messageSize), messageSize, p.region.LKey, n)
+// post makes n places ready, from the i-th on.
+func (p *recvBuffers) post(c *conn, i, n int) error {
+	return c.qp.PostRecv(c.requestID(wrRecv, i), p.block.Memory().Address()+uintptr(i*messageSize), messageSize, p.mr.LKey, n)
 }
 
 // take returns the message in place i, valid until the place is renewed.
-func (p *places) take(i, n int) []byte {
-	p.read++
+func (p *recvBuffers) take(i, n int) []byte {
+	p.consumed++
 	return p.block.Bytes()[i*messageSize:][:min(n, messageSize)]
 }
 
-// renew readies places that were read, several at a time.
-func (p *places) renew(c *conn) error {
-	if p.read < renewAfter {
+// repost readies places that were read, several at a time.
+func (p *recvBuffers) repost(c *conn) error {
+	if p.consumed < repostBatch {
 		return nil
 	}
 	at := p.first
-	p.first, p.read = (p.first+renewAfter)%placeCount, p.read-renewAfter
-	return p.expect(c, at, renewAfter) // placeCount is a multiple: they do not wrap
+	p.first, p.consumed = (p.first+repostBatch)%numRecvBuffers, p.consumed-repostBatch
+	return p.post(c, at, repostBatch) // placeCount is a multiple: they do not wrap
 }
 
-func (p *places) close() {
-	if p.region != nil {
-		p.region.Close()
+func (p *recvBuffers) close() {
+	if p.mr != nil {
+		p.mr.Close()
 	}
 	if p.block != nil {
 		p.block.Close()
 	}
-	p.region, p.block = nil, nil
+	p.mr, p.block = nil, nil
 }

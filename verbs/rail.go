@@ -16,23 +16,23 @@ import (
 // rail is one port in use: the device, what belongs to it, and two goroutines that
 // sleep in Go's network poller until the device has something to say.
 type rail struct {
-	port    Port
-	state   ibv.Port
-	room    int // completions that queue holds
-	device  *ibv.Device
-	domain  *ibv.Domain
-	channel *ibv.Channel
-	queue   *ibv.Queue
-	heard   *watch // completions, after the queue was armed
-	events  *watch // the device's own
+	port         Port
+	state        ibv.PortAttr
+	cqSize       int // completions that queue holds
+	device       *ibv.Device
+	pd           *ibv.PD
+	channel      *ibv.CompChannel
+	cq           *ibv.CQ
+	cqWatcher    *fdWatcher // completions, after the queue was armed
+	eventWatcher *fdWatcher // the device's own
 }
 
-// queueRoom is how many completions a rail holds, if the device can: those of 81
+// maxCQSize is how many completions a rail holds, if the device can: those of 81
 // connections whose queues are full. Cards take one more, round it up to a power of two, and
 // lock 64 bytes for each.
-const queueRoom = 1<<15 - 1
+const maxCQSize = 1<<15 - 1
 
-func openRail(p Port, woken func(), lost func(error)) (r *rail, err error) {
+func openRail(p Port, wake func(), onFatal func(error)) (r *rail, err error) {
 	r = &rail{port: p}
 	defer func() {
 		if err != nil {
@@ -42,33 +42,33 @@ func openRail(p Port, woken func(), lost func(error)) (r *rail, err error) {
 	if r.device, err = ibv.Open(p.Device); err != nil {
 		return r, err
 	}
-	if r.state, err = r.device.Port(p.Number); err != nil {
+	if r.state, err = r.device.QueryPort(p.Number); err != nil {
 		return r, err
 	}
-	if r.room, err = r.device.QueueRoom(); err != nil {
+	if r.cqSize, err = r.device.MaxCQE(); err != nil {
 		return r, err
 	}
-	r.room = min(r.room, queueRoom)
-	if r.domain, err = r.device.Domain(); err != nil {
+	r.cqSize = min(r.cqSize, maxCQSize)
+	if r.pd, err = r.device.AllocPD(); err != nil {
 		return r, err
 	}
-	if r.channel, err = r.device.Channel(); err != nil {
+	if r.channel, err = r.device.CreateCompChannel(); err != nil {
 		return r, err
 	}
-	if r.queue, err = r.device.Queue(r.room, r.channel); err != nil {
+	if r.cq, err = r.device.CreateCQ(r.cqSize, r.channel); err != nil {
 		return r, err
 	}
-	if r.heard, err = follow(r.channel.FD, func() error {
-		err := r.channel.Heard()
-		woken()
+	if r.cqWatcher, err = watchFD(r.channel.FD, func() error {
+		err := r.channel.ConsumeEvent()
+		wake()
 		return err
 	}); err != nil {
 		return r, err
 	}
-	r.events, err = follow(r.device.Events(), func() error {
-		name, kind, port, err := r.device.NextEvent()
-		if err == nil && fatal(kind) && (kind != portDown || port == p.Number) {
-			lost(fmt.Errorf("RDMA device %v reports: %s", p, name))
+	r.eventWatcher, err = watchFD(r.device.AsyncFD(), func() error {
+		name, kind, port, err := r.device.GetAsyncEvent()
+		if err == nil && isFatalEvent(kind) && (kind != eventPortError || port == p.Number) {
+			onFatal(fmt.Errorf("RDMA device %v reports: %s", p, name))
 		}
 		return err
 	})
@@ -77,32 +77,34 @@ func openRail(p Port, woken func(), lost func(error)) (r *rail, err error) {
 
 // The device's events that end connections, by the library's numbers.
 const (
-	queueError  = 0
-	deviceError = 8
-	portDown    = 10
+	eventCQError     = 0
+	eventDeviceFatal = 8
+	eventPortError   = 10
 )
 
-func fatal(kind uint32) bool { return kind == queueError || kind == deviceError || kind == portDown }
+func isFatalEvent(kind uint32) bool {
+	return kind == eventCQError || kind == eventDeviceFatal || kind == eventPortError
+}
 
-// deafen ends the rail's goroutines.
-func (r *rail) deafen() {
-	r.heard.stop()
-	r.events.stop()
-	r.heard, r.events = nil, nil
+// stopWatchers ends the rail's goroutines.
+func (r *rail) stopWatchers() {
+	r.cqWatcher.stop()
+	r.eventWatcher.stop()
+	r.cqWatcher, r.eventWatcher = nil, nil
 }
 
 // close gives everything back, after the rail's pairs and regions.
 func (r *rail) close() error {
 	var errs []error
-	r.deafen()
-	if r.queue != nil {
-		errs = append(errs, r.queue.Close())
+	r.stopWatchers()
+	if r.cq != nil {
+		errs = append(errs, r.cq.Close())
 	}
 	if r.channel != nil {
 		errs = append(errs, r.channel.Close())
 	}
-	if r.domain != nil {
-		errs = append(errs, r.domain.Close())
+	if r.pd != nil {
+		errs = append(errs, r.pd.Close())
 	}
 	if r.device != nil {
 		errs = append(errs, r.device.Close())
@@ -111,22 +113,22 @@ func (r *rail) close() error {
 	return errors.Join(errs...)
 }
 
-// watch is a goroutine that waits for a descriptor without a thread of its own.
-type watch struct {
+// fdWatcher is a goroutine that waits for a descriptor without a thread of its own.
+type fdWatcher struct {
 	file *os.File
 	done chan struct{}
 }
 
-// follow calls take whenever fd is readable, until it fails with anything but EAGAIN.
-func follow(fd int, take func() error) (*watch, error) {
+// watchFD calls take whenever fd is readable, until it fails with anything but EAGAIN.
+func watchFD(fd int, handle func() error) (*fdWatcher, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, err
 	}
-	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+	dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("duplicate descriptor (ulimit -n?): %w", err)
 	}
-	w := &watch{os.NewFile(uintptr(own), "rdma events"), make(chan struct{})}
+	w := &fdWatcher{os.NewFile(uintptr(dup), "rdma events"), make(chan struct{})}
 	raw, err := w.file.SyscallConn()
 	if err != nil {
 		w.file.Close()
@@ -136,7 +138,7 @@ func follow(fd int, take func() error) (*watch, error) {
 		defer close(w.done)
 		raw.Read(func(uintptr) bool { // false waits until there is more
 			for {
-				if err := take(); err != nil {
+				if err := handle(); err != nil {
 					return !errors.Is(err, syscall.EAGAIN)
 				}
 			}
@@ -145,7 +147,7 @@ func follow(fd int, take func() error) (*watch, error) {
 	return w, nil
 }
 
-func (w *watch) stop() {
+func (w *fdWatcher) stop() {
 	if w != nil {
 		w.file.Close()
 		<-w.done

@@ -18,7 +18,7 @@ import (
 type region struct {
 	t      *Transport
 	m      mem.Memory
-	rails  []*ibv.Region
+	mrs    []*ibv.MR
 	inUse  int
 	closed bool
 }
@@ -39,25 +39,25 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 		return r, nil
 	}
 	for _, rail := range t.rails {
-		g, err := rail.register(m)
+		mr, err := rail.register(m)
 		if err != nil {
 			r.deregister()
 			t.regions--
 			if m.Kind() != mem.OnDevice {
-				err = t.explainLimit(err, m.Len())
+				err = t.addMemlockHint(err, m.Len())
 			}
 			return nil, t.opError("register", -1, err)
 		}
-		r.rails = append(r.rails, g)
-		t.pinned += r.locked()
+		r.mrs = append(r.mrs, mr)
+		t.pinned += r.lockedBytes()
 	}
 	return r, nil
 }
 
 // register makes m known to the rail's device.
-func (r *rail) register(m mem.Memory) (*ibv.Region, error) {
+func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	if m.Kind() != mem.OnDevice {
-		return r.domain.Register(m.Address(), m.Len())
+		return r.pd.Register(m.Address(), m.Len())
 	}
 	e, ok := m.Device().(mem.DMABufExporter)
 	if !ok {
@@ -67,25 +67,25 @@ func (r *rail) register(m mem.Memory) (*ibv.Region, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	why := errors.New("there is no DMA-BUF of it")
+	cause := errors.New("there is no DMA-BUF of it")
 	if fd >= 0 {
 		defer unix.Close(fd)
-		g, err := r.domain.RegisterDMABUF(fd, off, m.Len(), m.Address())
+		mr, err := r.pd.RegisterDMABUF(fd, off, m.Len(), m.Address())
 		if err == nil {
-			return g, nil
+			return mr, nil
 		}
-		why = err
+		cause = err
 	}
-	g, err := r.domain.Register(m.Address(), m.Len())
+	mr, err := r.pd.Register(m.Address(), m.Len())
 	if err != nil {
-		err = fmt.Errorf("%w: %s cannot reach the memory of %v: %w; by its address: %w", transport.ErrNotSupported, r.port.Device, m.Device(), why, err)
+		err = fmt.Errorf("%w: %s cannot reach the memory of %v: %w; by its address: %w", transport.ErrNotSupported, r.port.Device, m.Device(), cause, err)
 	}
-	return g, err
+	return mr, err
 }
 
-// explainLimit says what to do where no more memory may be pinned: n bytes, or 0 for queues, of
+// addMemlockHint says what to do where no more memory may be pinned: n bytes, or 0 for queues, of
 // which only the card's library knows how long they are.
-func (t *Transport) explainLimit(err error, n int) error {
+func (t *Transport) addMemlockHint(err error, n int) error {
 	var limit unix.Rlimit
 	if !errors.Is(err, syscall.ENOMEM) || unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit) != nil || limit.Cur > 1<<62 {
 		return err
@@ -98,8 +98,8 @@ func (t *Transport) explainLimit(err error, n int) error {
 		"LimitMEMLOCK= in the systemd unit, or --ulimit memlock=-1 for a container", err, limit.Cur, t.pinned, more)
 }
 
-// locked is how much of the host's memory each rail keeps where it is.
-func (r *region) locked() int {
+// lockedBytes is how much of the host's memory each rail keeps where it is.
+func (r *region) lockedBytes() int {
 	if r.m.Kind() == mem.OnDevice {
 		return 0
 	}
@@ -120,15 +120,15 @@ func (r *region) Close() error {
 	}
 	r.closed = true
 	r.t.regions--
-	return errors.Join(r.deregister(), r.t.finish())
+	return errors.Join(r.deregister(), r.t.releaseDevices())
 }
 
 func (r *region) deregister() error {
 	var errs []error
-	for _, g := range r.rails {
-		errs = append(errs, g.Close())
-		r.t.pinned -= r.locked()
+	for _, mr := range r.mrs {
+		errs = append(errs, mr.Close())
+		r.t.pinned -= r.lockedBytes()
 	}
-	r.rails = nil
+	r.mrs = nil
 	return errors.Join(errs...)
 }

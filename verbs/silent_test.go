@@ -15,9 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestSilentPeer: a device that no longer answers costs the connection to it and no
+// TestUnresponsivePeer: a device that no longer answers costs the connection to it and no
 // other, also while the peer's process is well.
-func TestSilentPeer(t *testing.T) {
+func TestUnresponsivePeer(t *testing.T) {
 	driver := New(Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 	testenv.Need(t, "rdma", driver.Check)
 	var trs [3]*Transport
@@ -69,11 +69,11 @@ func TestSilentPeer(t *testing.T) {
 
 	for rank := 1; rank < 3; rank++ {
 		post(rank, far[rank].PostRecv)
-		until(func() bool { return near[rank].(*conn).have > 0 })
+		until(func() bool { return near[rank].(*conn).numCredits > 0 })
 	}
 	silent := far[2].(*conn)
-	silent.pair.Close()
-	silent.pair, silent.up = nil, false
+	silent.qp.Close()
+	silent.qp, silent.established = nil, false
 
 	post(0, near[2].PostSend)
 	if c := until(nil); c.Peer.Rank != 2 || !errors.Is(c.Err, transport.ErrPeerLost) {

@@ -12,7 +12,7 @@ import (
 
 // The statuses of a completion for which there is more to say than their name, by the
 // library's numbers.
-var causes = map[uint32]string{
+var statusHints = map[uint32]string{
 	1:  "a message was longer than its place; the ranks may run different versions",
 	4:  "the device was not allowed to use the memory of a request",
 	5:  "the connection had ended",
@@ -23,19 +23,19 @@ var causes = map[uint32]string{
 	13: "the peer had no place for a message for too long",
 }
 
-// failed ends the connection because a request of it ended badly.
-func (c *conn) failed(d *ibv.Done) {
+// handleErrorWC ends the connection because a request of it ended badly.
+func (c *conn) handleErrorWC(d *ibv.WC) {
 	r := c.t.rails[c.rail]
-	text := fmt.Sprintf("%s (status %d, vendor %#x) on pair %d of %v", ibv.StatusText(d.Status), d.Status, d.Vendor, d.Pair, r.port)
-	if cause := causes[d.Status]; cause != "" {
+	text := fmt.Sprintf("%s (status %d, vendor %#x) on pair %d of %v", ibv.StatusText(d.Status), d.Status, d.VendorErr, d.QPNum, r.port)
+	if cause := statusHints[d.Status]; cause != "" {
 		text += ": " + cause
 	}
-	if state, err := r.device.Port(r.port.Number); err == nil && !state.Active {
+	if state, err := r.device.QueryPort(r.port.Number); err == nil && !state.Active {
 		text += "; the port is down: see its cable and switch"
 	}
 	err := fmt.Errorf("%w: %s", transport.ErrPeerLost, text)
-	if errors.Is(c.gone, transport.ErrPeerClosed) {
-		err = c.gone // who has closed on purpose does not answer
+	if errors.Is(c.controlErr, transport.ErrPeerClosed) {
+		err = c.controlErr // who has closed on purpose does not answer
 	}
 	c.fail("use", err)
 }

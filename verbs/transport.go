@@ -24,34 +24,34 @@ const queueDepth = 64
 // Transport is one rank's RDMA devices. mu serialises its owner with Close and with
 // what the devices report.
 type Transport struct {
-	id      transport.Identity
-	cfg     Config
-	control transport.Transport
-	rails   []*rail
-	longest int // message in bytes
-	turns   spinwait.Turns
+	id         transport.Identity
+	cfg        Config
+	control    transport.Transport
+	rails      []*rail
+	maxMessage int // message in bytes
+	spinner    spinwait.Turns
 
-	mu       sync.Mutex
-	conns    []*conn // by number; one that has ended stays, and ignores what still comes
-	done     transport.Finished
-	closed   bool
-	regions  int // open
-	pinned   int // bytes, over all devices
-	quiet    int // polls since the control transport was polled
-	greeting int // connections that are being set up
-	ending   int // connections whose control connection has ended
-	results  [32]ibv.Done
-	news     [16]transport.Completion // of the control transport
+	mu                sync.Mutex
+	conns             []*conn // by number; one that has ended stays, and ignores what still comes
+	done              transport.Finished
+	closed            bool
+	regions           int // open
+	pinned            int // bytes, over all devices
+	pollsSinceControl int // polls since the control transport was polled
+	connecting        int // connections that are being set up
+	closing           int // connections whose control connection has ended
+	wcs               [32]ibv.WC
+	controlDone       [16]transport.Completion // of the control transport
 
-	woken atomic.Bool
-	lost  atomic.Pointer[error] // what a device has reported
+	woken    atomic.Bool
+	fatalErr atomic.Pointer[error] // what a device has reported
 }
 
 var _ transport.Transport = (*Transport)(nil)
 
-// controlJob makes another job of the control connections: the same rank may use their driver besides,
+// controlJobMask makes another job of the control connections: the same rank may use their driver besides,
 // and both listen on one port.
-const controlJob = 0x5645524253 // "VERBS"
+const controlJobMask = 0x5645524253 // "VERBS"
 
 // Network is the ports in use, and how fast they claim to be, as in "mlx5_0:1 10.9.0.0/24, 100 Gbit/s".
 func (t *Transport) Network() string {
@@ -63,7 +63,7 @@ func (t *Transport) Network() string {
 }
 
 func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.Transport, err error) {
-	t := &Transport{id: id, cfg: cfg, longest: 1 << 30, turns: spinwait.Turns{Crowded: id.Ranks > runtime.NumCPU(), Vain: 8}}
+	t := &Transport{id: id, cfg: cfg, maxMessage: 1 << 30, spinner: spinwait.Turns{Crowded: id.Ranks > runtime.NumCPU(), Vain: 8}}
 	unsupported := func(err error) error {
 		return t.opError("open", -1, fmt.Errorf("%w: %w", transport.ErrNotSupported, err))
 	}
@@ -75,37 +75,37 @@ func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.T
 	}
 	ports, err := Find()
 	if err == nil {
-		ports, err = pick(Near(ports, cfg.Near), cfg.Devices)
+		ports, err = selectPorts(SortByPCIDistance(ports, cfg.NearPCIDevice), cfg.Devices)
 	}
 	if err != nil {
 		return nil, unsupported(err)
 	}
-	id.Job ^= controlJob
+	id.Job ^= controlJobMask
 	if t.control, err = cfg.Control.Open(ctx, id); err != nil {
 		return nil, err
 	}
 	for _, p := range ports {
-		r, err := openRail(p, t.control.Wake, t.lose)
+		r, err := openRail(p, t.control.Wake, t.setFatalErr)
 		if err != nil {
 			t.Close()
-			return nil, unsupported(t.explainLimit(err, 0))
+			return nil, unsupported(t.addMemlockHint(err, 0))
 		}
 		t.rails = append(t.rails, r)
-		t.longest = min(t.longest, r.state.MaxMessage)
-		t.turns.For = max(t.turns.For, timeToLook(p.Rate))
+		t.maxMessage = min(t.maxMessage, r.state.MaxMessage)
+		t.spinner.For = max(t.spinner.For, spinDuration(p.Rate))
 	}
 	return t, nil
 }
 
-// lose ends all connections because of what a device has reported.
-func (t *Transport) lose(err error) {
-	t.lost.CompareAndSwap(nil, &err)
+// setFatalErr ends all connections because of what a device has reported.
+func (t *Transport) setFatalErr(err error) {
+	t.fatalErr.CompareAndSwap(nil, &err)
 	t.Wake()
 }
 
 // Caps says what can be sent.
 func (t *Transport) Caps() transport.Caps {
-	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, Pins: true, MaxMessage: t.longest, QueueDepth: queueDepth}
+	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, Pins: true, MaxMessage: t.maxMessage, QueueDepth: queueDepth}
 }
 
 func (t *Transport) opError(op string, peer int, err error) error {
@@ -130,63 +130,63 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// lookAside is how many polls pass between two at the control transport, which costs
+// controlPollInterval is how many polls pass between two at the control transport, which costs
 // system calls.
-const lookAside = 64
+const controlPollInterval = 64
 
 // progress says whether it found anything; then there may be more.
 func (t *Transport) progress() (busy bool) {
-	if err := t.lost.Load(); err != nil {
+	if err := t.fatalErr.Load(); err != nil {
 		for _, c := range t.conns {
 			c.fail("use", fmt.Errorf("%w: %w", transport.ErrPeerLost, *err))
 		}
 		return false
 	}
 	for _, r := range t.rails {
-		n, err := r.queue.Poll(t.results[:])
+		n, err := r.cq.Poll(t.wcs[:])
 		if err != nil {
-			t.lose(err)
+			t.setFatalErr(err)
 			return true
 		}
-		for i := range t.results[:n] {
-			t.conns[numberOf(t.results[i].ID)].reap(&t.results[i])
+		for i := range t.wcs[:n] {
+			t.conns[connIndex(t.wcs[i].ID)].handleWC(&t.wcs[i])
 		}
 		busy = busy || n > 0
 	}
-	if !busy && t.ending > 0 { // the devices have had their last word
-		t.ending = 0
+	if !busy && t.closing > 0 { // the devices have had their last word
+		t.closing = 0
 		for _, c := range t.conns {
-			if c.gone != nil {
-				c.fail("use", c.gone)
+			if c.controlErr != nil {
+				c.fail("use", c.controlErr)
 			}
 		}
 	}
-	if t.quiet++; t.greeting > 0 || t.quiet >= lookAside {
-		t.quiet = 0
-		busy = t.listen() || busy
+	if t.pollsSinceControl++; t.connecting > 0 || t.pollsSinceControl >= controlPollInterval {
+		t.pollsSinceControl = 0
+		busy = t.pollControl() || busy
 	}
 	return busy
 }
 
-// listen takes what the control transport has: greetings, and the ends of
+// pollControl takes what the control transport has: greetings, and the ends of
 // connections, which count when the devices have nothing more to say.
-func (t *Transport) listen() (busy bool) {
-	n, err := t.control.Poll(t.news[:])
+func (t *Transport) pollControl() (busy bool) {
+	n, err := t.control.Poll(t.controlDone[:])
 	if err != nil {
-		t.lose(err)
+		t.setFatalErr(err)
 		return true
 	}
-	for i := range t.news[:n] {
-		t.conns[numberOf(t.news[i].ID)].hear(&t.news[i])
+	for i := range t.controlDone[:n] {
+		t.conns[connIndex(t.controlDone[i].ID)].handleControl(&t.controlDone[i])
 	}
 	if n > 0 { // what was heard may have led to more
-		t.quiet = lookAside
+		t.pollsSinceControl = controlPollInterval
 	}
 	return n > 0
 }
 
-// living is how many connections use a rail.
-func (t *Transport) living(rail int) (n int) {
+// liveConns is how many connections use a rail.
+func (t *Transport) liveConns(rail int) (n int) {
 	for _, c := range t.conns {
 		if c.rail == rail && c.err == nil {
 			n++
@@ -195,10 +195,10 @@ func (t *Transport) living(rail int) (n int) {
 	return n
 }
 
-// timeToLook is how long a Wait looks before it sleeps, on a port that moves rate Gbit/s:
+// spinDuration is how long a Wait looks before it sleeps, on a port that moves rate Gbit/s:
 // what others wait as well, but on slow ports as long as 4 MiB take, a few sub-chunks each
 // way.
-func timeToLook(rate float64) time.Duration {
+func spinDuration(rate float64) time.Duration {
 	if rate <= 0 {
 		return transport.LookFor
 	}
@@ -211,7 +211,7 @@ type sleeper interface{ Sleep(context.Context) error }
 // Wait looks, and then sleeps on the control transport, which the devices' watchers
 // wake.
 func (t *Transport) Wait(ctx context.Context) error {
-	if done, err := t.lookFor(ctx); done {
+	if done, err := t.spin(ctx); done {
 		return err
 	}
 	if err := t.arm(); err != nil {
@@ -220,7 +220,7 @@ func (t *Transport) Wait(ctx context.Context) error {
 	for busy := true; busy; { // until there is nothing left that came before the queues were armed
 		var ready bool
 		var err error
-		if ready, busy, err = t.look(); ready || err != nil {
+		if ready, busy, err = t.pollOnce(); ready || err != nil {
 			return err
 		}
 	}
@@ -233,37 +233,37 @@ func (t *Transport) Wait(ctx context.Context) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.quiet = lookAside // what woke it may be there
+	t.pollsSinceControl = controlPollInterval // what woke it may be there
 	t.woken.Store(false)
 	return ctx.Err()
 }
 
-// patient is how often Wait looks before it gives way for the first time, where
+// pollsBeforeYield is how often Wait looks before it gives way for the first time, where
 // every rank may have a processor of its own.
-const patient = 8
+const pollsBeforeYield = 8
 
-// lookFor looks for as long as that pays, or until Wait should return. It gives way to other ranks, or to a
+// spin looks for as long as that pays, or until Wait should return. It gives way to other ranks, or to a
 // device that is software.
-func (t *Transport) lookFor(ctx context.Context) (done bool, err error) {
-	defer t.turns.End()
-	again := t.turns.Begin()
+func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+	defer t.spinner.End()
+	again := t.spinner.Begin()
 	for n := 1; ; n++ {
 		if t.woken.Load() && t.woken.Swap(false) {
 			return true, ctx.Err()
 		}
-		if ready, _, err := t.look(); ready || err != nil || !again {
+		if ready, _, err := t.pollOnce(); ready || err != nil || !again {
 			return ready || err != nil, err
 		}
-		if t.turns.Crowded || n > patient {
-			t.turns.Worked()
-			again = t.turns.GiveWay()
+		if t.spinner.Crowded || n > pollsBeforeYield {
+			t.spinner.Worked()
+			again = t.spinner.GiveWay()
 		}
 	}
 }
 
-// look makes progress and says whether there is something to poll, and whether there
+// pollOnce makes progress and says whether there is something to poll, and whether there
 // may be more to do.
-func (t *Transport) look() (ready, busy bool, err error) {
+func (t *Transport) pollOnce() (ready, busy bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.done.Any() {
@@ -279,9 +279,9 @@ func (t *Transport) look() (ready, busy bool, err error) {
 func (t *Transport) arm() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.quiet = lookAside // the control transport is looked at before the sleep, too
+	t.pollsSinceControl = controlPollInterval // the control transport is looked at before the sleep, too
 	for _, r := range t.rails {
-		if err := r.queue.Arm(); err != nil {
+		if err := r.cq.Arm(); err != nil {
 			return err
 		}
 	}
@@ -310,17 +310,17 @@ func (t *Transport) Close() error {
 	t.woken.Store(true)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return errors.Join(err, t.finish())
+	return errors.Join(err, t.releaseDevices())
 }
 
-// finish closes the devices of a closed transport when no memory is registered.
-func (t *Transport) finish() error {
+// releaseDevices closes the devices of a closed transport when no memory is registered.
+func (t *Transport) releaseDevices() error {
 	if !t.closed {
 		return nil
 	}
 	var errs []error
 	for _, r := range t.rails {
-		r.deafen()
+		r.stopWatchers()
 		if t.regions > 0 {
 			continue
 		}
@@ -340,7 +340,7 @@ func (t *Transport) Kill() {
 	t.control.(interface{ Kill() }).Kill()
 	for _, c := range t.conns {
 		if c.err == nil {
-			c.drop()
+			c.destroyQP()
 		}
 	}
 }

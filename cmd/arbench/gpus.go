@@ -27,7 +27,7 @@ func printGPUs(out io.Writer, ports []verbs.Port) error {
 	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")
 	for _, g := range gpus {
 		nearest := ""
-		if near := verbs.Near(ports, g.PCI); len(near) > 0 && near[0].Unusable == "" {
+		if near := verbs.SortByPCIDistance(ports, g.PCI); len(near) > 0 && near[0].Unusable == "" {
 			nearest = near[0].String()
 		}
 		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%s\t\n", g.Index, g.Name, g.Memory>>30, g.PCI, g.NUMA, g.NVLinks, nearest)

@@ -48,7 +48,7 @@ func (o *options) drivers(place tcp.Config) []transport.Driver {
 
 // verbs is the driver of RDMA devices, which meet over TCP.
 func (o *options) verbs(place tcp.Config) *verbs.Driver {
-	return verbs.New(verbs.Config{Control: tcp.New(place), Devices: o.rdma, Near: o.near})
+	return verbs.New(verbs.Config{Control: tcp.New(place), Devices: o.rdma, NearPCIDevice: o.near})
 }
 
 // runRank is one rank from beginning to end. Rank 0 prints and writes files.

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// forever lists functions whose goroutines the runtime and the standard library
+// permanentFuncs lists functions whose goroutines the runtime and the standard library
 // start once, on demand, and never end.
-var forever = []string{
+var permanentFuncs = []string{
 	"os/signal.loop(",
 	"os/signal.signal_recv(",
 	"runtime.ensureSigM(",
@@ -15,8 +15,8 @@ var forever = []string{
 	"runtime.ReadTrace(",
 }
 
-// goroutines adds all goroutines to s but those that are there for good.
-func goroutines(s scene) {
+// addGoroutines adds all goroutines to s but those that are there for good.
+func addGoroutines(s snapshot) {
 	for _, stack := range strings.Split(stacks(), "\n\n") {
 		// The first line is like "goroutine 18 [chan receive, 2 minutes]:".
 		id, frames, ok := strings.Cut(stack, " [")
@@ -27,7 +27,7 @@ func goroutines(s scene) {
 }
 
 func permanent(frames string) bool {
-	for _, f := range forever {
+	for _, f := range permanentFuncs {
 		if strings.Contains(frames, f) {
 			return true
 		}

@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// patience is how long what a test started may take to end. Goroutines and
+// gracePeriod is how long what a test started may take to end. Goroutines and
 // processes end asynchronously after they were told to.
-const patience = 5 * time.Second
+const gracePeriod = 5 * time.Second
 
 // Check notes what exists now and, when the test and the cleanups it registers
 // later are over, fails it if there is more. It looks at the whole process, so
@@ -22,21 +22,21 @@ const patience = 5 * time.Second
 // Descriptors and child processes are seen on Linux only.
 func Check(t testing.TB) {
 	t.Helper()
-	check(t, patience)
+	check(t, gracePeriod)
 }
 
-func check(t testing.TB, patience time.Duration) {
+func check(t testing.TB, grace time.Duration) {
 	t.Helper()
-	warm()
-	before := look()
+	initPoller()
+	before := takeSnapshot()
 	t.Cleanup(func() {
 		t.Helper()
 		if t.Failed() {
 			return
 		}
-		var left []string
-		for pause, end := time.Millisecond, time.Now().Add(patience); ; pause *= 2 {
-			if left = look().without(before); len(left) == 0 {
+		var leaked []string
+		for pause, end := time.Millisecond, time.Now().Add(grace); ; pause *= 2 {
+			if leaked = takeSnapshot().addedSince(before); len(leaked) == 0 {
 				return
 			}
 			if time.Now().After(end) {
@@ -44,30 +44,30 @@ func check(t testing.TB, patience time.Duration) {
 			}
 			time.Sleep(min(pause, time.Until(end)+time.Millisecond))
 		}
-		t.Errorf("the test left behind:\n%s", strings.Join(left, "\n"))
+		t.Errorf("the test left behind:\n%s", strings.Join(leaked, "\n"))
 	})
 }
 
-// scene is what exists at a time: a description of each thing, by its identity.
-type scene map[string]string
+// snapshot is what exists at a time: a description of each thing, by its identity.
+type snapshot map[string]string
 
-// look takes in the whole process.
-func look() scene {
-	s := scene{}
-	goroutines(s)
-	descriptors(s)
-	children(s)
+// takeSnapshot takes in the whole process.
+func takeSnapshot() snapshot {
+	s := snapshot{}
+	addGoroutines(s)
+	addDescriptors(s)
+	addChildren(s)
 	return s
 }
 
-// without describes what is in s and not in before.
-func (s scene) without(before scene) []string {
-	var left []string
-	for id, what := range s {
+// addedSince describes what is in s and not in before.
+func (s snapshot) addedSince(before snapshot) []string {
+	var leaked []string
+	for id, desc := range s {
 		if _, ok := before[id]; !ok {
-			left = append(left, fmt.Sprintf("%s: %s", id, what))
+			leaked = append(leaked, fmt.Sprintf("%s: %s", id, desc))
 		}
 	}
-	slices.Sort(left)
-	return left
+	slices.Sort(leaked)
+	return leaked
 }

@@ -27,9 +27,9 @@ func (r *recorder) Errorf(format string, args ...any) {
 }
 
 // observe runs body as a checked test and returns what the check says.
-func observe(t *testing.T, patience time.Duration, body func()) string {
+func observe(t *testing.T, grace time.Duration, body func()) string {
 	r := &recorder{TB: t}
-	check(r, patience)
+	check(r, grace)
 	body()
 	for i := len(r.cleanups) - 1; i >= 0; i-- {
 		r.cleanups[i]()
@@ -37,8 +37,8 @@ func observe(t *testing.T, patience time.Duration, body func()) string {
 	return strings.Join(r.errors, "\n")
 }
 
-func TestNothingLeft(t *testing.T) {
-	assert.Empty(t, observe(t, patience, func() {}))
+func TestNoLeaks(t *testing.T) {
+	assert.Empty(t, observe(t, gracePeriod, func() {}))
 }
 
 func leakyLoop(stop chan struct{}) { <-stop }
@@ -50,8 +50,8 @@ func TestGoroutine(t *testing.T) {
 	assert.Contains(t, got, "leakyLoop", "a leaked goroutine was not reported")
 }
 
-func TestGoroutineThatEnds(t *testing.T) {
-	got := observe(t, patience, func() { go time.Sleep(30 * time.Millisecond) })
+func TestExitingGoroutine(t *testing.T) {
+	got := observe(t, gracePeriod, func() { go time.Sleep(30 * time.Millisecond) })
 	assert.Empty(t, got, "a goroutine on its way out was reported")
 }
 
@@ -64,7 +64,7 @@ func TestDescriptor(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(got, "pipe:"), "two leaked descriptors were not reported, but: %q", got)
 	r.Close()
 	w.Close()
-	again := observe(t, patience, func() {
+	again := observe(t, gracePeriod, func() {
 		r, w, _ := os.Pipe()
 		r.Close()
 		w.Close()

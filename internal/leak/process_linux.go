@@ -7,18 +7,18 @@ import (
 	"sync"
 )
 
-// warm makes the runtime open the descriptors that it keeps for good (its poller's),
+// initPoller makes the runtime open the descriptors that it keeps for good (its poller's),
 // so that they are not mistaken for the first test's.
-var warm = sync.OnceFunc(func() {
+var initPoller = sync.OnceFunc(func() {
 	if r, w, err := os.Pipe(); err == nil {
 		r.Close()
 		w.Close()
 	}
 })
 
-// descriptors adds what this process has open. A descriptor is the same only if
+// addDescriptors adds what this process has open. A descriptor is the same only if
 // it still refers to the same file.
-func descriptors(s scene) {
+func addDescriptors(s snapshot) {
 	dir, err := os.Open("/proc/self/fd")
 	if err != nil {
 		return
@@ -34,8 +34,8 @@ func descriptors(s scene) {
 	}
 }
 
-// children adds this process's children, the dead that nobody waited for too.
-func children(s scene) {
+// addChildren adds this process's children, the dead that nobody waited for too.
+func addChildren(s snapshot) {
 	files, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, file := range files {
 		pids, _ := os.ReadFile(file)

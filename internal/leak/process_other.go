@@ -2,8 +2,8 @@
 
 package leak
 
-func warm() {}
+func initPoller() {}
 
-func descriptors(scene) {}
+func addDescriptors(snapshot) {}
 
-func children(scene) {}
+func addChildren(snapshot) {}

@@ -10,15 +10,15 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// verdict is a testing.TB that remembers how a test was ended.
-type verdict struct {
+// fakeTB is a testing.TB that remembers how a test was ended.
+type fakeTB struct {
 	testing.TB
-	said string
+	outcome string
 }
 
-func (v *verdict) Helper()                   {}
-func (v *verdict) Fatalf(f string, a ...any) { v.said = "fail: " + fmt.Sprintf(f, a...) }
-func (v *verdict) Skipf(f string, a ...any)  { v.said = "skip: " + fmt.Sprintf(f, a...) }
+func (v *fakeTB) Helper()                   {}
+func (v *fakeTB) Fatalf(f string, a ...any) { v.outcome = "fail: " + fmt.Sprintf(f, a...) }
+func (v *fakeTB) Skipf(f string, a ...any)  { v.outcome = "skip: " + fmt.Sprintf(f, a...) }
 
 func TestNeed(t *testing.T) {
 	missing := errors.New("no such device")
@@ -34,8 +34,8 @@ func TestNeed(t *testing.T) {
 		{"cuda, rdma", missing, "fail: AR_REQUIRE lists rdma, but: no such device"},
 	} {
 		t.Setenv("AR_REQUIRE", c.require)
-		v := &verdict{TB: t}
+		v := &fakeTB{TB: t}
 		testenv.Need(v, "rdma", func() error { return c.probe })
-		assert.Equal(t, c.want, v.said, "AR_REQUIRE=%q, probe %v", c.require, c.probe)
+		assert.Equal(t, c.want, v.outcome, "AR_REQUIRE=%q, probe %v", c.require, c.probe)
 	}
 }

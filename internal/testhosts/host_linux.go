@@ -21,68 +21,68 @@ type Host struct {
 	// Addresses are the host's own, one for each Wire.
 	Addresses []string
 
-	own   uintptr   // its namespaces
-	init  *exec.Cmd // process 1 of the host: when it ends, the kernel kills all others
-	alive io.Closer // what init reads; it ends when this closes, also because this process was killed
-	ns    int       // descriptor of init, by which others enter
+	cloneFlags uintptr   // its namespaces
+	init       *exec.Cmd // process 1 of the host: when it ends, the kernel kills all others
+	initStdin  io.Closer // what init reads; it ends when this closes, also because this process was killed
+	pidfd      int       // descriptor of init, by which others enter
 }
 
 // What hosts have of their own. The switch tells processes of all hosts apart.
 const (
-	ofSwitch = unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
-	ofHost   = ofSwitch | unix.CLONE_NEWIPC | unix.CLONE_NEWPID
+	switchNamespaces = unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
+	hostNamespaces   = switchNamespaces | unix.CLONE_NEWIPC | unix.CLONE_NEWPID
 )
 
-// temporary is where a host's processes have their temporary files.
-const temporary = "/mnt"
+// tmpDir is where a host's processes have their temporary files.
+const tmpDir = "/mnt"
 
 // boot makes a host without cables, with namespaces of its own.
-func boot(name string, own uintptr) (*Host, error) {
-	h := &Host{Name: name, own: own, ns: -1, init: exec.Command("cat")}
-	h.init.SysProcAttr = &syscall.SysProcAttr{Cloneflags: own, Setpgid: true, PidFD: &h.ns}
+func boot(name string, cloneFlags uintptr) (*Host, error) {
+	h := &Host{Name: name, cloneFlags: cloneFlags, pidfd: -1, init: exec.Command("cat")}
+	h.init.SysProcAttr = &syscall.SysProcAttr{Cloneflags: cloneFlags, Setpgid: true, PidFD: &h.pidfd}
 	in, err := h.init.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	h.alive = in
+	h.initStdin = in
 	if err := h.init.Start(); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	if err := h.Do(h.furnish); err != nil {
+	if err := h.Do(h.setUp); err != nil {
 		h.halt()
 		return nil, err
 	}
 	return h, nil
 }
 
-// furnish gives the host its name and its own files.
-func (h *Host) furnish() error {
+// setUp gives the host its name and its own files.
+func (h *Host) setUp() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
-	groups, err := unix.Open(groupTree, unix.O_PATH, 0) // stays the machine's; the new /sys has none
+	cgroupFD, err := unix.Open(cgroupRoot, unix.O_PATH, 0) // stays the machine's; the new /sys has none
 	if err != nil {
-		return fmt.Errorf("open %s: %w", groupTree, err)
+		return fmt.Errorf("open %s: %w", cgroupRoot, err)
 	}
-	defer unix.Close(groups)
-	for _, m := range [][2]string{{"sysfs", "/sys"}, {"tmpfs", "/dev/shm"}, {"tmpfs", temporary}} {
+	defer unix.Close(cgroupFD)
+	for _, m := range [][2]string{{"sysfs", "/sys"}, {"tmpfs", "/dev/shm"}, {"tmpfs", tmpDir}} {
 		if err := unix.Mount(m[0], m[1], m[0], 0, ""); err != nil {
 			return fmt.Errorf("mount %s: %w", m[1], err)
 		}
 	}
-	if err := unix.Mount(fmt.Sprintf("/proc/self/fd/%d", groups), groupTree, "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
-		return fmt.Errorf("mount %s: %w", groupTree, err)
+	if err := unix.Mount(fmt.Sprintf("/proc/self/fd/%d", cgroupFD), cgroupRoot, "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
+		return fmt.Errorf("mount %s: %w", cgroupRoot, err)
 	}
 	return unix.Sethostname([]byte(h.Name))
 }
 
-// groupTree is where the kernel shows the groups of processes, and the limits on them.
-const groupTree = "/sys/fs/cgroup"
+// cgroupRoot is where the kernel shows the groups of processes, and the limits on them.
+const cgroupRoot = "/sys/fs/cgroup"
 
 func (h *Host) halt() {
-	h.alive.Close()
+	h.initStdin.Close()
 	_ = h.init.Wait() // whatever its exit status, the host is gone
-	unix.Close(h.ns)
+	unix.Close(h.pidfd)
 }
 
 // Start starts cmd on the host, like cmd.Start. Its temporary files are the host's own.
@@ -94,7 +94,7 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 		}
 		cmd.Dir = dir
 	}
-	cmd.Env = append(cmd.Environ(), "TMPDIR="+temporary)
+	cmd.Env = append(cmd.Environ(), "TMPDIR="+tmpDir)
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
@@ -109,7 +109,7 @@ func (h *Host) Do(f func() error) error {
 		runtime.LockOSThread() // for ever: the thread ends with the goroutine
 		err := unix.Unshare(unix.CLONE_FS)
 		if err == nil {
-			err = unix.Setns(h.ns, int(h.own))
+			err = unix.Setns(h.pidfd, int(h.cloneFlags))
 		}
 		if err == nil {
 			err = f()
@@ -126,21 +126,21 @@ func (h *Host) Do(f func() error) error {
 func (h *Host) Run(input, name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Stdin = strings.NewReader(input)
-	var printed strings.Builder
-	cmd.Stdout, cmd.Stderr = &printed, &printed
+	var output strings.Builder
+	cmd.Stdout, cmd.Stderr = &output, &output
 	err := h.Start(cmd)
 	if err == nil {
 		err = cmd.Wait()
 	}
 	if err != nil {
-		return fmt.Errorf("%s: %s %s: %w: %s", h.Name, name, strings.Join(args, " "), err, strings.TrimSpace(printed.String()))
+		return fmt.Errorf("%s: %s %s: %w: %s", h.Name, name, strings.Join(args, " "), err, strings.TrimSpace(output.String()))
 	}
 	return nil
 }
 
-// Left lists what processes have left on the host: those that still run, shared memory, temporary files, and
+// Leftovers lists what processes have left on the host: those that still run, shared memory, temporary files, and
 // unix sockets.
-func (h *Host) Left() (left []string, err error) {
+func (h *Host) Leftovers() (left []string, err error) {
 	root := fmt.Sprintf("/proc/%d/root", h.init.Process.Pid)
 	names, err := filepath.Glob(root + "/proc/[0-9]*/cmdline")
 	for _, name := range names {
@@ -149,7 +149,7 @@ func (h *Host) Left() (left []string, err error) {
 			left = append(left, fmt.Sprintf("process %s: %s", pid, strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")))
 		}
 	}
-	for _, dir := range []string{"/dev/shm", temporary} {
+	for _, dir := range []string{"/dev/shm", tmpDir} {
 		files, e := os.ReadDir(root + dir)
 		for _, f := range files {
 			left = append(left, "file "+filepath.Join(dir, f.Name()))

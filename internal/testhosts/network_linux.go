@@ -11,33 +11,33 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// Wire is a network that all hosts are on.
-type Wire struct {
+// LAN is a network that all hosts are on.
+type LAN struct {
 	// Name is the hosts' interface, as in "eth0".
 	Name string
 	// Subnet is how the hosts' addresses begin, as in "10.99.0"; the host's number follows, from 1.
 	Subnet string
-	// Dead says that the hosts do not reach each other on it: the cables end in different networks.
-	Dead bool
+	// Disconnected says that the hosts do not reach each other on it: the cables end in different networks.
+	Disconnected bool
 }
 
 // Ethernet is the network of hosts for which nothing else is said.
-var Ethernet = Wire{Name: "eth0", Subnet: "10.99.0"}
+var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
 
 // Network is some hosts on one switch.
 type Network struct {
 	// Hosts are called host1, host2, and so on.
 	Hosts []*Host
 
-	hub   *Host // the switch: a host that no process of the test runs on
-	rules []string
+	bridge *Host // the switch: a host that no process of the test runs on
+	rules  []string
 }
 
 // New makes hosts for t, which end with it. It skips t where the machine cannot have any.
-func New(t testing.TB, hosts int, wires ...Wire) *Network {
+func New(t testing.TB, hosts int, lans ...LAN) *Network {
 	t.Helper()
-	testenv.Need(t, "hosts", Possible)
-	n, err := Open(hosts, wires...)
+	testenv.Need(t, "hosts", CheckSupport)
+	n, err := Open(hosts, lans...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,10 +45,10 @@ func New(t testing.TB, hosts int, wires ...Wire) *Network {
 	return n
 }
 
-// Possible returns why this machine cannot have hosts for tests, or nil.
-func Possible() error { return possible() }
+// CheckSupport returns why this machine cannot have hosts for tests, or nil.
+func CheckSupport() error { return checkSupport() }
 
-var possible = sync.OnceValue(func() error {
+var checkSupport = sync.OnceValue(func() error {
 	if os.Getuid() != 0 {
 		return errors.New("only root may make network namespaces")
 	}
@@ -57,57 +57,57 @@ var possible = sync.OnceValue(func() error {
 		return err
 	}
 	defer n.Close()
-	return n.Drop(nil, nil, LongFrames)
+	return n.Drop(nil, nil, LargePackets)
 })
 
 // Open makes hosts. Their interfaces are listed in the order of wires; without any there is Ethernet. The
 // caller closes the Network.
-func Open(hosts int, wires ...Wire) (*Network, error) {
-	if len(wires) == 0 {
-		wires = []Wire{Ethernet}
+func Open(hosts int, lans ...LAN) (*Network, error) {
+	if len(lans) == 0 {
+		lans = []LAN{Ethernet}
 	}
 	n := &Network{}
-	if err := n.open(hosts, wires); err != nil {
+	if err := n.open(hosts, lans); err != nil {
 		n.Close()
 		return nil, fmt.Errorf("hosts for tests: %w", err)
 	}
 	return n, nil
 }
 
-func (n *Network) open(hosts int, wires []Wire) (err error) {
-	if n.hub, err = boot("switch", ofSwitch); err != nil {
+func (n *Network) open(hosts int, lans []LAN) (err error) {
+	if n.bridge, err = boot("switch", switchNamespaces); err != nil {
 		return err
 	}
-	var plan strings.Builder
-	for _, w := range wires {
-		fmt.Fprintf(&plan, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", w.Name)
+	var commands strings.Builder
+	for _, w := range lans {
+		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", w.Name)
 	}
 	for i := range hosts {
-		h, err := boot(fmt.Sprint("host", i+1), ofHost)
+		h, err := boot(fmt.Sprint("host", i+1), hostNamespaces)
 		if err != nil {
 			return err
 		}
 		n.Hosts = append(n.Hosts, h)
-		for _, w := range wires {
+		for _, w := range lans {
 			port := h.Name + "-" + w.Name
-			fmt.Fprintf(&plan, "link add %s type veth peer name %s netns %d\n", port, w.Name, h.init.Process.Pid)
-			if !w.Dead {
-				fmt.Fprintf(&plan, "link set %s master %s\n", port, w.Name)
+			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, w.Name, h.init.Process.Pid)
+			if !w.Disconnected {
+				fmt.Fprintf(&commands, "link set %s master %s\n", port, w.Name)
 			}
-			fmt.Fprintf(&plan, "link set %s up\n", port)
+			fmt.Fprintf(&commands, "link set %s up\n", port)
 		}
 	}
-	if err := n.hub.Run(plan.String(), "ip", "-batch", "-"); err != nil {
+	if err := n.bridge.Run(commands.String(), "ip", "-batch", "-"); err != nil {
 		return err
 	}
 	for i, h := range n.Hosts {
-		own := "link set lo up\n"
-		for _, w := range wires {
+		script := "link set lo up\n"
+		for _, w := range lans {
 			addr := fmt.Sprintf("%s.%d", w.Subnet, i+1)
 			h.Addresses = append(h.Addresses, addr)
-			own += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, w.Name)
+			script += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, w.Name)
 		}
-		if err := h.Run(own, "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
+		if err := h.Run(script, "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
 			return err
 		}
 	}
@@ -116,7 +116,7 @@ func (n *Network) open(hosts int, wires []Wire) (err error) {
 
 // Close ends the hosts and all that runs on them.
 func (n *Network) Close() {
-	for _, h := range append(n.Hosts, n.hub) {
+	for _, h := range append(n.Hosts, n.bridge) {
 		if h != nil {
 			h.halt()
 		}

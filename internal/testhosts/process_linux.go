@@ -23,7 +23,7 @@ type Process struct {
 	mu      sync.Mutex
 	lines   []string
 	changed chan struct{} // closed and replaced after each line, and closed for good at the end
-	ended   bool
+	exited  bool
 }
 
 // Launch starts cmd on the host and collects what it prints.
@@ -49,20 +49,20 @@ func (p *Process) collect(out io.ReadCloser) {
 	for r := bufio.NewReader(out); ; {
 		line, err := r.ReadString('\n')
 		if line != "" {
-			p.change(func() { p.lines = append(p.lines, strings.TrimSuffix(line, "\n")) })
+			p.update(func() { p.lines = append(p.lines, strings.TrimSuffix(line, "\n")) })
 		}
 		if err != nil {
 			break
 		}
 	}
 	_ = p.cmd.Wait() // State has it
-	p.change(func() { p.ended = true })
+	p.update(func() { p.exited = true })
 }
 
-func (p *Process) change(how func()) {
+func (p *Process) update(f func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	how()
+	f()
 	close(p.changed)
 	p.changed = make(chan struct{})
 }
@@ -74,24 +74,24 @@ func (p *Process) Signal(s syscall.Signal) { _ = p.cmd.Process.Signal(s) }
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
 // Lines returns what the process has printed so far, and whether it has ended.
-func (p *Process) Lines() (lines []string, ended bool) {
+func (p *Process) Lines() (lines []string, exited bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Clone(p.lines), p.ended
+	return slices.Clone(p.lines), p.exited
 }
 
-// Until waits for the first line that is wanted, and returns it. It fails when the process ends without one, or
+// WaitForLine waits for the first line that is wanted, and returns it. It fails when the process ends without one, or
 // ctx does.
-func (p *Process) Until(ctx context.Context, wanted func(line string) bool) (string, error) {
+func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool) (string, error) {
 	for seen := 0; ; {
 		p.mu.Lock()
-		lines, ended, changed := p.lines[seen:], p.ended, p.changed
+		lines, exited, changed := p.lines[seen:], p.exited, p.changed
 		p.mu.Unlock()
-		if i := slices.IndexFunc(lines, wanted); i >= 0 {
+		if i := slices.IndexFunc(lines, match); i >= 0 {
 			return lines[i], nil
 		}
 		seen += len(lines)
-		if ended {
+		if exited {
 			return "", fmt.Errorf("%s ended (%v) without the line that was waited for", p.Name, p.cmd.ProcessState)
 		}
 		select {
@@ -102,13 +102,13 @@ func (p *Process) Until(ctx context.Context, wanted func(line string) bool) (str
 	}
 }
 
-// End waits until the process has ended, and returns its exit status; -1 after a signal.
-func (p *Process) End(ctx context.Context) (int, error) {
+// Wait waits until the process has ended, and returns its exit status; -1 after a signal.
+func (p *Process) Wait(ctx context.Context) (int, error) {
 	for {
 		p.mu.Lock()
-		ended, changed := p.ended, p.changed
+		exited, changed := p.exited, p.changed
 		p.mu.Unlock()
-		if ended {
+		if exited {
 			return p.cmd.ProcessState.ExitCode(), nil
 		}
 		select {

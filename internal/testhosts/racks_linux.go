@@ -5,21 +5,21 @@ import "fmt"
 // Racks puts the hosts into racks of equal size, in their order, each with a switch of its own. Each host's card has the rate
 // card in each direction, and each rack's way to the others the rate uplink, as in "400mbit". Frames wait their turn; few are
 // lost.
-func (n *Network) Racks(racks int, card, uplink string) error {
-	plan := ""
+func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
+	commands := ""
 	for r := range racks {
-		plan += fmt.Sprintf("link add rack%d type bridge mcast_snooping 0\nlink set rack%[1]d up\n"+
+		commands += fmt.Sprintf("link add rack%d type bridge mcast_snooping 0\nlink set rack%[1]d up\n"+
 			"link add up%[1]d mtu 9000 type veth peer name down%[1]d mtu 9000\nlink set up%[1]d master rack%[1]d up\nlink set down%[1]d master %s up\n", r, Ethernet.Name)
 	}
 	for i, h := range n.Hosts {
-		plan += fmt.Sprintf("link set %s-%s mtu 9000 master rack%d\n", h.Name, Ethernet.Name, i*racks/len(n.Hosts))
+		commands += fmt.Sprintf("link set %s-%s mtu 9000 master rack%d\n", h.Name, Ethernet.Name, i*racks/len(n.Hosts))
 	}
-	if err := n.hub.Run(plan, "ip", "-batch", "-"); err != nil {
+	if err := n.bridge.Run(commands, "ip", "-batch", "-"); err != nil {
 		return err
 	}
 	for r := range racks {
 		for _, side := range []string{"up", "down"} {
-			if err := n.hub.limit(fmt.Sprint(side, r), uplink); err != nil {
+			if err := n.bridge.limit(fmt.Sprint(side, r), uplinkRate); err != nil {
 				return err
 			}
 		}
@@ -28,7 +28,7 @@ func (n *Network) Racks(racks int, card, uplink string) error {
 		if err := h.Run("", "ip", "link", "set", Ethernet.Name, "mtu", "9000"); err != nil { // with less, this machine has too much to do
 			return err
 		}
-		if err := n.Limit(h, card); err != nil {
+		if err := n.Limit(h, nicRate); err != nil {
 			return err
 		}
 	}
@@ -37,7 +37,7 @@ func (n *Network) Racks(racks int, card, uplink string) error {
 
 // Limit gives the host's card that rate in each direction.
 func (n *Network) Limit(h *Host, rate string) error {
-	if err := n.hub.limit(h.Name+"-"+Ethernet.Name, rate); err != nil {
+	if err := n.bridge.limit(h.Name+"-"+Ethernet.Name, rate); err != nil {
 		return err
 	}
 	return h.limit(Ethernet.Name, rate)

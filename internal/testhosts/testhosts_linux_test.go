@@ -24,10 +24,10 @@ func launch(t *testing.T, h *testhosts.Host, script string) *testhosts.Process {
 	return p
 }
 
-func says(what string) func(string) bool { return func(line string) bool { return line == what } }
+func equals(what string) func(string) bool { return func(line string) bool { return line == what } }
 
-// expect checks whether packets with size bytes go from one host to another, and back.
-func expect(t *testing.T, answer bool, from, to *testhosts.Host, network, size int) {
+// checkReachable checks whether packets with size bytes go from one host to another, and back.
+func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, network, size int) {
 	t.Helper()
 	var server, client net.Conn
 	require.NoError(t, to.Do(func() (err error) {
@@ -51,7 +51,7 @@ func expect(t *testing.T, answer bool, from, to *testhosts.Host, network, size i
 		}
 	}()
 	tries := 2
-	if answer {
+	if want {
 		tries = 300
 	}
 	err := errors.New("not sent")
@@ -61,21 +61,21 @@ func expect(t *testing.T, answer bool, from, to *testhosts.Host, network, size i
 			_, err = client.Read(make([]byte, 2000))
 		}
 	}
-	assert.Equal(t, answer, err == nil, "%d bytes from %s to %s: %v", size, from.Name, to.Name, err)
+	assert.Equal(t, want, err == nil, "%d bytes from %s to %s: %v", size, from.Name, to.Name, err)
 }
 
-func TestHostsAreApart(t *testing.T) {
+func TestHostsAreIsolated(t *testing.T) {
 	n := testhosts.New(t, 2)
 	for _, h := range n.Hosts {
 		p := launch(t, h, `hostname; touch /dev/shm/mine $TMPDIR/mine; ls /dev/shm | wc -l; ps -e | wc -l`)
-		_, err := p.Until(t.Context(), says(h.Name))
+		_, err := p.WaitForLine(t.Context(), equals(h.Name))
 		require.NoError(t, err)
-		status, err := p.End(t.Context())
+		status, err := p.Wait(t.Context())
 		require.NoError(t, err)
 		assert.Zero(t, status)
 		lines, _ := p.Lines()
 		assert.Equal(t, "1", strings.TrimSpace(lines[1]), "files in shared memory")
-		left, err := h.Left()
+		left, err := h.Leftovers()
 		require.NoError(t, err)
 		assert.Equal(t, []string{"file /dev/shm/mine", "file /mnt/mine"}, left)
 	}
@@ -84,43 +84,43 @@ func TestHostsAreApart(t *testing.T) {
 func TestSwitch(t *testing.T) {
 	n := testhosts.New(t, 3)
 	a, b, c := n.Hosts[0], n.Hosts[1], n.Hosts[2]
-	expect(t, true, a, b, 0, 10)
+	checkReachable(t, true, a, b, 0, 10)
 	require.NoError(t, n.Drop([]*testhosts.Host{b}, []*testhosts.Host{a}, ""))
-	expect(t, false, a, b, 0, 10)
-	expect(t, true, a, c, 0, 10)
-	require.NoError(t, n.Drop(nil, []*testhosts.Host{c}, testhosts.LongFrames))
-	expect(t, true, a, c, 0, 10)
-	expect(t, false, a, c, 0, 1450)
+	checkReachable(t, false, a, b, 0, 10)
+	checkReachable(t, true, a, c, 0, 10)
+	require.NoError(t, n.Drop(nil, []*testhosts.Host{c}, testhosts.LargePackets))
+	checkReachable(t, true, a, c, 0, 10)
+	checkReachable(t, false, a, c, 0, 1450)
 	require.NoError(t, n.Heal())
-	expect(t, true, a, b, 0, 1450)
+	checkReachable(t, true, a, b, 0, 1450)
 	require.NoError(t, n.Unplug(c))
-	expect(t, false, a, c, 0, 10)
+	checkReachable(t, false, a, c, 0, 10)
 	require.NoError(t, n.Plug(c))
-	expect(t, true, a, c, 0, 10)
+	checkReachable(t, true, a, c, 0, 10)
 }
 
 func TestDeadNetwork(t *testing.T) {
-	n := testhosts.New(t, 2, testhosts.Wire{Name: "dead0", Subnet: "10.98.0", Dead: true}, testhosts.Ethernet)
-	expect(t, false, n.Hosts[0], n.Hosts[1], 0, 10)
-	expect(t, true, n.Hosts[0], n.Hosts[1], 1, 10)
+	n := testhosts.New(t, 2, testhosts.LAN{Name: "dead0", Subnet: "10.98.0", Disconnected: true}, testhosts.Ethernet)
+	checkReachable(t, false, n.Hosts[0], n.Hosts[1], 0, 10)
+	checkReachable(t, true, n.Hosts[0], n.Hosts[1], 1, 10)
 }
 
 func TestSignals(t *testing.T) {
 	n := testhosts.New(t, 1)
 	p := launch(t, n.Hosts[0], `trap 'echo more; exit 3' TERM; echo ready; while :; do sleep 0.01; done`)
-	_, err := p.Until(t.Context(), says("ready"))
+	_, err := p.WaitForLine(t.Context(), equals("ready"))
 	require.NoError(t, err)
 	p.Signal(syscall.SIGSTOP)
 	p.Signal(syscall.SIGTERM)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	_, err = p.End(ctx)
+	_, err = p.Wait(ctx)
 	assert.ErrorIs(t, err, context.DeadlineExceeded, "a stopped process does not end")
 	p.Signal(syscall.SIGCONT)
-	status, err := p.End(t.Context())
+	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, 3, status)
-	_, err = p.Until(t.Context(), says("never"))
+	_, err = p.WaitForLine(t.Context(), equals("never"))
 	assert.ErrorContains(t, err, "exit status 3")
 }
 

@@ -22,8 +22,8 @@ import (
 
 // The connections over which a team is made. They end when it is.
 const (
-	joinLane = stream.DivertFrom + iota // from a member to the first: it wants to be in the team
-	askLane                             // from the first to a member: why does it not come?
+	joinLane = stream.FirstDivertedLane + iota // from a member to the first: it wants to be in the team
+	askLane                                    // from the first to a member: why does it not come?
 )
 
 // quiet is how long the first member waits for the others before it asks those that are missing.
@@ -47,7 +47,7 @@ func (t *Transport) Assemble(ctx context.Context, members map[int]string, boardS
 		return t.OpError("assemble", -1, fmt.Errorf("%w: the team is assembled already", transport.ErrInvalid))
 	}
 	m.boards = make([][]byte, t.Identity().Ranks)
-	m.turns = spinwait.Turns{For: transport.LookFor, Crowded: len(members) > runtime.NumCPU(), Vain: 4, Shared: t.Spread}
+	m.turns = spinwait.Turns{For: transport.LookFor, Crowded: len(members) > runtime.NumCPU(), Vain: 4, Shared: t.MoveToHomeCPU}
 	m.napFor = napFor * time.Duration(max(1, t.Identity().Ranks/(napRanks*runtime.NumCPU())))
 	ctx, quit := context.WithCancelCause(ctx)
 	defer quit(nil)
@@ -266,7 +266,7 @@ func (a *assembly) ask(ctx context.Context, rank int) error {
 func (t *Transport) reach(ctx context.Context, rank int, addr string, lane int) (*net.UnixConn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err == nil {
-		err = t.Introduce(ctx, nc, transport.Peer{Rank: rank, Lane: lane})
+		err = t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: lane})
 	}
 	switch {
 	case err == nil:

@@ -161,7 +161,7 @@ func (m *team) sleep(ctx context.Context, w *words, missing int) (bool, error) {
 		if m.nap(w, long) {
 			return true, nil
 		}
-		m.follow.Follow(ctx)
+		m.follow.Watch(ctx)
 		peer := w.ranks[0]
 		switch {
 		case ctx.Err() != nil:
@@ -174,7 +174,7 @@ func (m *team) sleep(ctx context.Context, w *words, missing int) (bool, error) {
 		if p, err := m.gone(w); err != nil && !w.there() {
 			return false, m.t.OpError("await", p, fmt.Errorf("%w (while waiting for rank %d)", err, w.ranks[0]))
 		}
-		m.t.Spread()
+		m.t.MoveToHomeCPU()
 	}
 }
 

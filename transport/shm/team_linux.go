@@ -26,9 +26,9 @@ type team struct {
 	turns     spinwait.Turns
 	napFor    time.Duration // the first of a sleep's naps
 
-	regions map[uint64]*region // this rank's, by segment
-	follow  stream.Follower    // wakes the owner
-	stale   []*segment         // views whose owner has closed them
+	regions map[uint64]*region    // this rank's, by segment
+	follow  stream.ContextWatcher // wakes the owner
+	stale   []*segment            // views whose owner has closed them
 
 	mu     sync.Mutex
 	memory *memory // nil before Assemble and after Disband
@@ -105,7 +105,7 @@ func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
 	if !ok || peer.Lane != joinLane && peer.Lane != askLane {
 		return false
 	}
-	stream.Accept(nc)
+	stream.AcceptDiverted(nc)
 	m := &t.team
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -252,7 +252,7 @@ func (m *team) leave(goodbye bool) {
 // Disband unmaps the boards and views.
 func (t *Transport) Disband() error {
 	m := &t.team
-	m.follow.Forget()
+	m.follow.Stop()
 	errs := []error{m.sweep()}
 	for _, p := range m.others {
 		for _, v := range p.views {

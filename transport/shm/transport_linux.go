@@ -34,7 +34,7 @@ var (
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	t := &Transport{cfg: cfg.place()}
-	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, Vet: t.vet, Divert: t.divert}, id)
+	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, CheckPeer: t.vet, Divert: t.divert}, id)
 	err := t.cfg.try()
 	if err == nil {
 		err = t.team.open(t)
@@ -99,13 +99,13 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	if err != nil {
 		return nil, err
 	}
-	return nc.(*net.UnixConn), t.Prove(ctx, nc, 0) // as "unix" sockets are
+	return nc.(*net.UnixConn), t.Authenticate(ctx, nc, 0) // as "unix" sockets are
 }
 
 // vet refuses processes of other users, unless the job's token tells strangers from members. Those who make a
 // team do so when they can tell each other.
 func (t *Transport) vet(nc net.Conn, peer transport.Peer) error {
-	if peer.Lane >= stream.DivertFrom {
+	if peer.Lane >= stream.FirstDivertedLane {
 		return nil
 	}
 	err := t.sameUser(nc)

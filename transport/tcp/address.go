@@ -15,23 +15,23 @@ import (
 // "hostid|number|addr:port,addr:port". Addresses of the loopback interface are of use
 // to ranks with the same host id only, and are given to no other.
 type endpoint struct {
-	host   string   // identity of the machine and network namespace
-	number uint64   // of the process's socket: others may have the same address, later or elsewhere
-	addrs  []string // "ip:port" or "name:port", best first
+	host     string   // identity of the machine and network namespace
+	socketID uint64   // of the process's socket: others may have the same address, later or elsewhere
+	addrs    []string // "ip:port" or "name:port", best first
 }
 
 func (e endpoint) String() string {
-	return fmt.Sprintf("%s|%x|%s", e.host, e.number, strings.Join(e.addrs, ","))
+	return fmt.Sprintf("%s|%x|%s", e.host, e.socketID, strings.Join(e.addrs, ","))
 }
 
 func parseEndpoint(s string) (endpoint, error) {
 	host, rest, _ := strings.Cut(s, "|")
 	hex, list, ok := strings.Cut(rest, "|")
-	number, _ := strconv.ParseUint(hex, 16, 64)
-	if !ok || len(s) > 4096 || strconv.FormatUint(number, 16) != hex {
+	socketID, _ := strconv.ParseUint(hex, 16, 64)
+	if !ok || len(s) > 4096 || strconv.FormatUint(socketID, 16) != hex {
 		return endpoint{}, fmt.Errorf("address %.64q is not of the form host|number|addr:port,…", s)
 	}
-	e := endpoint{host: host, number: number, addrs: strings.Split(list, ",")}
+	e := endpoint{host: host, socketID: socketID, addrs: strings.Split(list, ",")}
 	for _, a := range e.addrs {
 		h, port, err := net.SplitHostPort(a)
 		if err != nil {
@@ -73,9 +73,9 @@ func isLoopback(hostport string) bool {
 	return err == nil && ip.IsLoopback()
 }
 
-// advertised derives the endpoint from what was configured, the address over which this machine has
+// advertisedEndpoint derives the endpoint from what was configured, the address over which this machine has
 // reached others, if any, and the port that is listened on.
-func advertised(cfg Config, via netip.Addr, port int) (endpoint, error) {
+func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) {
 	e := endpoint{host: stream.HostID()}
 	p := strconv.Itoa(port)
 	switch {
@@ -88,21 +88,21 @@ func advertised(cfg Config, via netip.Addr, port int) (endpoint, error) {
 	case cfg.Listen != "" && !net.ParseIP(cfg.Listen).IsUnspecified():
 		e.addrs = []string{net.JoinHostPort(cfg.Listen, p)}
 	case cfg.Network != "":
-		addrs, err := on(cfg.Network)
+		addrs, err := localAddrsOn(cfg.Network)
 		if err != nil {
 			return e, err
 		}
-		e.addrs = listed(addrs, via, p)
+		e.addrs = orderAddrs(addrs, via, p)
 	default:
 		var addrs []netip.Addr
 		own, err := net.InterfaceAddrs()
 		if err != nil {
 			return e, fmt.Errorf("this host's addresses: %w", err)
 		}
-		for _, p := range usable(own) {
+		for _, p := range usablePrefixes(own) {
 			addrs = append(addrs, p.Addr())
 		}
-		e.addrs = listed(addrs, via, p)
+		e.addrs = orderAddrs(addrs, via, p)
 	}
 	_, err := parseEndpoint(e.String())
 	return e, err
@@ -112,9 +112,9 @@ func advertised(cfg Config, via netip.Addr, port int) (endpoint, error) {
 // thousands, one for each service, behind its own.
 const maxAddrs = 16
 
-// listed sorts this machine's addresses for others: loopback, the one over which it has reached others
+// orderAddrs sorts this machine's addresses for others: loopback, the one over which it has reached others
 // already, IPv4, IPv6.
-func listed(addrs []netip.Addr, via netip.Addr, port string) []string {
+func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
 	list := []string{net.JoinHostPort("127.0.0.1", port)}
 	if slices.Contains(addrs, via) {
 		list = append(list, net.JoinHostPort(via.String(), port))

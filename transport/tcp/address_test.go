@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestEndpointKeepsLoopbackAtHome(t *testing.T) {
+func TestLoopbackIsDialableOnlyOnSameHost(t *testing.T) {
 	e := endpoint{host: "a", addrs: []string{"127.0.0.1:1", "10.0.0.5:1", "[::1]:1", "localhost:1", "[fd00::5]:1"}}
 	assert.Equal(t, []string{"127.0.0.1:1", "[::1]:1", "localhost:1", "10.0.0.5:1", "[fd00::5]:1"}, e.dialable("a"), "same host")
 	assert.Equal(t, []string{"10.0.0.5:1", "[fd00::5]:1"}, e.dialable("b"), "other host")
@@ -26,19 +26,19 @@ func TestAdvertised(t *testing.T) {
 		{"advertise with a port", Config{Advertise: "gate.example:9000"}, "gate.example:9000"},
 		{"advertise IPv6", Config{Advertise: "fd00::9"}, "[fd00::9]:4711"},
 	} {
-		e, err := advertised(c.cfg, netip.Addr{}, 4711)
+		e, err := advertisedEndpoint(c.cfg, netip.Addr{}, 4711)
 		if got := strings.Join(e.addrs, ","); err != nil || got != c.want {
 			t.Errorf("%s: %q, %v; want %q", c.name, got, err, c.want)
 		}
 	}
-	e, err := advertised(Config{}, netip.Addr{}, 4711)
+	e, err := advertisedEndpoint(Config{}, netip.Addr{}, 4711)
 	if err != nil || e.addrs[0] != "127.0.0.1:4711" {
 		t.Errorf("all interfaces: %v, %v; loopback comes first", e, err)
 	}
 }
 
-// TestOrderOfNetworks: others try the network first on which the ranks have met.
-func TestOrderOfNetworks(t *testing.T) {
+// TestAddressOrder: others try the network first on which the ranks have met.
+func TestAddressOrder(t *testing.T) {
 	var own []netip.Addr
 	for _, a := range []string{"127.0.0.1", "10.1.0.1", "fd00::1", "10.2.0.1", "::1"} {
 		own = append(own, netip.MustParseAddr(a))
@@ -48,7 +48,7 @@ func TestOrderOfNetworks(t *testing.T) {
 		own[3]: "127.0.0.1:9 10.2.0.1:9 10.1.0.1:9 [fd00::1]:9",
 		own[2]: "127.0.0.1:9 [fd00::1]:9 10.1.0.1:9 10.2.0.1:9",
 	} {
-		assert.Equal(t, want, strings.Join(listed(own, via, "9"), " "), via)
+		assert.Equal(t, want, strings.Join(orderAddrs(own, via, "9"), " "), via)
 	}
 }
 

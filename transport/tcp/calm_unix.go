@@ -2,5 +2,5 @@
 
 package tcp
 
-// calm has nothing to do where congestion control cannot be chosen by socket.
-func calm(fd int) {}
+// useReno has nothing to do where congestion control cannot be chosen by socket.
+func useReno(fd int) {}

@@ -22,7 +22,7 @@ func TestCloseWithUnreadInput(t *testing.T) {
 		r, err := tr.Register(mem.Bytes(make([]byte, n)))
 		require.NoError(t, err)
 		require.NoError(t, c.PostSend(transport.Request{Region: r, Len: n}))
-		if c := next(t, tr); c.Err != nil {
+		if c := nextCompletion(t, tr); c.Err != nil {
 			t.Fatal(c.Err)
 		}
 	}
@@ -33,13 +33,13 @@ func TestCloseWithUnreadInput(t *testing.T) {
 	r, err := trs[1].Register(mem.Bytes(make([]byte, n)))
 	require.NoError(t, err)
 	require.NoError(t, b.PostRecv(transport.Request{Region: r, Len: n}))
-	if c := next(t, trs[1]); c.Err != nil || c.N != n {
+	if c := nextCompletion(t, trs[1]); c.Err != nil || c.N != n {
 		t.Fatalf("got %d bytes, %v", c.N, c.Err)
 	}
 	trs[1].Close()
 }
 
-func TestClosedTransportTakesNothing(t *testing.T) {
+func TestListenAfterClose(t *testing.T) {
 	leak.Check(t)
 	tr := config(Config{Listen: "127.0.0.1"}).Open(t, 1)[0]
 	tr.Close()
@@ -48,7 +48,7 @@ func TestClosedTransportTakesNothing(t *testing.T) {
 }
 
 // connect opens one connection from a to b and returns both ends.
-func connect(t *testing.T, a, b transport.Transport) (near, far transport.Conn) {
+func connect(t *testing.T, a, b transport.Transport) (client, server transport.Conn) {
 	t.Helper()
 	l, err := b.Listen(t.Context())
 	require.NoError(t, err)
@@ -57,13 +57,13 @@ func connect(t *testing.T, a, b transport.Transport) (near, far transport.Conn) 
 		c, _ := l.Accept(t.Context())
 		accepted <- c
 	}()
-	near, err = a.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
+	client, err = a.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
 	require.NoError(t, err)
-	return near, <-accepted
+	return client, <-accepted
 }
 
-// next waits for one completion.
-func next(t *testing.T, tr transport.Transport) transport.Completion {
+// nextCompletion waits for one completion.
+func nextCompletion(t *testing.T, tr transport.Transport) transport.Completion {
 	t.Helper()
 	var done [1]transport.Completion
 	for {

@@ -61,14 +61,14 @@ func TestDeliveredBeforeFailedSend(t *testing.T) {
 	defer trs[1].Close()
 	a, b := connect(t, trs[0], trs[1])
 	require.NoError(t, a.PostSend(transport.Request{Seq: 5}))
-	if c := next(t, trs[0]); c.Err != nil {
+	if c := nextCompletion(t, trs[0]); c.Err != nil {
 		t.Fatal(c.Err)
 	}
 	a.Close()
 	require.NoError(t, b.PostRecv(transport.Request{ID: 1}))
 	require.NoError(t, b.PostSend(transport.Request{ID: 2}))
 	for range 2 {
-		if c := next(t, trs[1]); c.ID == 1 && (c.Err != nil || c.Seq != 5) {
+		if c := nextCompletion(t, trs[1]); c.ID == 1 && (c.Err != nil || c.Seq != 5) {
 			t.Errorf("%+v", c)
 		}
 	}

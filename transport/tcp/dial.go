@@ -19,7 +19,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
 			"%w: it listens on loopback only (%s) and is another host than this; give it a listen or advertise address that this host can reach", transport.ErrPeerLost, addr))
 	}
-	nc, err := t.reach(ctx, audible(candidates), ep.number)
+	nc, err := t.dialParallel(ctx, preferResponsive(candidates), ep.socketID)
 	if err == nil {
 		var c transport.Conn
 		if c, err = t.Connect(ctx, nc, peer); err == nil {

@@ -13,9 +13,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestDialAfterItsTime: when Dial says that time was up, its context says so, too. Callers
+// TestDialDeadline: when Dial says that time was up, its context says so, too. Callers
 // tell by that whether a peer was late.
-func TestDialAfterItsTime(t *testing.T) {
+func TestDialDeadline(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
 	l, err := trs[0].Listen(t.Context())

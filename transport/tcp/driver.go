@@ -30,8 +30,8 @@ type Config struct {
 	Network string
 }
 
-// complete takes what the program leaves open from RINGO_NETWORK, RINGO_ADVERTISE and RINGO_PORTS.
-func (c Config) complete() (Config, error) {
+// withEnvDefaults takes what the program leaves open from RINGO_NETWORK, RINGO_ADVERTISE and RINGO_PORTS.
+func (c Config) withEnvDefaults() (Config, error) {
 	if c.Listen == "" && c.Network == "" {
 		c.Network = os.Getenv("RINGO_NETWORK")
 	}
@@ -51,7 +51,7 @@ func (c Config) complete() (Config, error) {
 		return c, fmt.Errorf("%w: listen address %q is no IP address of this machine; give one without a port", transport.ErrInvalid, c.Listen)
 	}
 	if c.Network != "" {
-		_, err = on(c.Network)
+		_, err = localAddrsOn(c.Network)
 	}
 	return c, err
 }
@@ -86,7 +86,7 @@ func (d *Driver) Name() string { return Name }
 
 // Open makes a transport without connections; it opens no socket yet.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	cfg, err := d.cfg.complete()
+	cfg, err := d.cfg.withEnvDefaults()
 	if err != nil {
 		return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
 	}

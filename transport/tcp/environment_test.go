@@ -9,16 +9,16 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestVariables: the environment says what the program leaves open.
-func TestVariables(t *testing.T) {
+// TestEnvDefaults: the environment says what the program leaves open.
+func TestEnvDefaults(t *testing.T) {
 	t.Setenv("RINGO_NETWORK", "127.0.0.0/8")
 	t.Setenv("RINGO_PORTS", "7-9")
 	t.Setenv("RINGO_ADVERTISE", "gate.example")
-	c, err := Config{}.complete()
+	c, err := Config{}.withEnvDefaults()
 	require.NoError(t, err)
 	assert.Equal(t, Config{Network: "127.0.0.0/8", Ports: PortRange{7, 9}, Advertise: "gate.example"}, c)
 	own := Config{Listen: "127.0.0.1", Ports: PortRange{1, 1}, Advertise: "x"}
-	c, err = own.complete()
+	c, err = own.withEnvDefaults()
 	require.NoError(t, err)
 	assert.Equal(t, own, c)
 	for name, value := range map[string]string{"RINGO_NETWORK": "nonesuch0", "RINGO_PORTS": "9-7"} {
@@ -34,11 +34,11 @@ func TestVariables(t *testing.T) {
 
 // TestNetworkByName: an interface, a subnet and an address in it all name the same network.
 func TestNetworkByName(t *testing.T) {
-	all, err := attachments()
+	all, err := interfaceAddrs()
 	require.NoError(t, err)
 	for _, a := range all {
 		for _, name := range []string{a.device, a.Masked().String(), a.Masked().Addr().String()} {
-			addrs, err := on(name)
+			addrs, err := localAddrsOn(name)
 			require.NoError(t, err, name)
 			assert.Contains(t, addrs, a.Addr(), name)
 		}

@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// socket tells the listening ports of this process apart: Transports that agree in it share one.
-type socket struct {
+// socketKey tells the listening ports of this process apart: Transports that agree in it share one.
+type socketKey struct {
 	cfg  Config
 	host string
 }
@@ -20,9 +20,9 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	open := func(ctx context.Context) (net.Listener, error) {
 		return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
 	}
-	return t.Serve(ctx, socket{t.cfg, stream.HostID()}, open, func(a net.Addr, number uint64) (string, error) {
-		ep, err := advertised(t.cfg, t.Identity().Via, a.(*net.TCPAddr).Port)
-		ep.number = number
+	return t.Serve(ctx, socketKey{t.cfg, stream.HostID()}, open, func(a net.Addr, socketID uint64) (string, error) {
+		ep, err := advertisedEndpoint(t.cfg, t.Identity().Via, a.(*net.TCPAddr).Port)
+		ep.socketID = socketID
 		return ep.String(), err
 	})
 }

@@ -26,13 +26,13 @@ func shell(script string) error {
 
 // The ends of the cable that another lays. Other processes may run these tests at the same time.
 var (
-	subnet = fmt.Sprintf("10.%d.%d", 128+unix.Getpid()>>8%127, unix.Getpid()%256)
-	here   = subnet + ".1"
-	there  = subnet + ".2"
+	subnet   = fmt.Sprintf("10.%d.%d", 128+unix.Getpid()>>8%127, unix.Getpid()%256)
+	localIP  = subnet + ".1"
+	remoteIP = subnet + ".2"
 )
 
-// another makes a network of its own, joined to this one by a cable.
-func another(t *testing.T) (name string) {
+// newNetns makes a network of its own, joined to this one by a cable.
+func newNetns(t *testing.T) (name string) {
 	name = fmt.Sprintf("ringo%d", unix.Getpid())
 	t.Cleanup(func() { _ = shell("ip link del " + name + "a; ip netns del " + name) }) // if they were made
 	testenv.Need(t, "netns", func() error {
@@ -40,7 +40,7 @@ func another(t *testing.T) (name string) {
 			ip addr add %[2]s/24 dev %[1]sa; ip link set %[1]sa up
 			ip -n %[1]s addr add %[3]s/24 dev %[1]sb; ip -n %[1]s link set %[1]sb up; ip -n %[1]s link set lo up
 			until ip link show %[1]sa | grep -q "state UP" && ip -n %[1]s link show %[1]sb | grep -q "state UP"; do sleep 0.01; done # else it drops frames`,
-			name, here, there))
+			name, localIP, remoteIP))
 	})
 	return name
 }
@@ -70,12 +70,12 @@ func listenIn(t *testing.T, name string, tr transport.Transport) transport.Liste
 	return r.l
 }
 
-// abroad connects a rank here with one there. cut keeps all that comes from there.
-func abroad(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, cut func()) {
-	name := another(t)
+// connectAcrossNetns connects a rank here with one there. cut keeps all that comes from there.
+func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, partition func()) {
+	name := newNetns(t)
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := New(Config{Listen: []string{"", there}[rank]}).Open(t.Context(), transport.Identity{Rank: rank, Ranks: 2, PeerTimeout: time.Second})
+		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(), transport.Identity{Rank: rank, Ranks: 2, PeerTimeout: time.Second})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
 		trs[rank] = tr
@@ -95,7 +95,7 @@ func abroad(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, cut 
 	}
 	<-accepted
 	return trs[0], conns, func() {
-		require.NoError(t, shell("ip -n "+name+" route add blackhole "+here+"/32"))
+		require.NoError(t, shell("ip -n "+name+" route add blackhole "+localIP+"/32"))
 	}
 }
 
@@ -103,7 +103,7 @@ func abroad(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, cut 
 // one for each service, is reached all the same.
 func TestManyAddresses(t *testing.T) {
 	leak.Check(t)
-	name := another(t)
+	name := newNetns(t)
 	require.NoError(t, shell(`for i in $(seq 250); do ip -n `+name+` addr add 10.96.77.$i/32 dev lo; done`))
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 1})
 	require.NoError(t, err)

@@ -12,28 +12,28 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// attachment is an address of this machine on a network.
-type attachment struct {
+// interfaceAddr is an address of this machine on a network.
+type interfaceAddr struct {
 	netip.Prefix        // the address, and how long its network's part is
 	device       string // the interface
 }
 
-func (a attachment) String() string { return a.device + " " + a.Prefix.String() }
+func (a interfaceAddr) String() string { return a.device + " " + a.Prefix.String() }
 
-// attachments lists this machine's addresses, in the order of its interfaces.
-func attachments() (all []attachment, err error) {
+// interfaceAddrs lists this machine's addresses, in the order of its interfaces.
+func interfaceAddrs() (all []interfaceAddr, err error) {
 	devices, err := net.Interfaces()
 	for _, d := range devices {
 		addrs, _ := d.Addrs()
-		for _, p := range usable(addrs) {
-			all = append(all, attachment{p, d.Name})
+		for _, p := range usablePrefixes(addrs) {
+			all = append(all, interfaceAddr{p, d.Name})
 		}
 	}
 	return all, err
 }
 
-// usable leaves out link-local addresses: they need a zone that means nothing elsewhere.
-func usable(addrs []net.Addr) (all []netip.Prefix) {
+// usablePrefixes leaves out link-local addresses: they need a zone that means nothing elsewhere.
+func usablePrefixes(addrs []net.Addr) (all []netip.Prefix) {
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
 		if err == nil && (p.Addr().IsGlobalUnicast() || p.Addr().IsLoopback()) {
@@ -43,16 +43,16 @@ func usable(addrs []net.Addr) (all []netip.Prefix) {
 	return all
 }
 
-// on lists this machine's addresses on a network, which is named as in Config.Network.
-func on(network string) (addrs []netip.Addr, err error) {
-	subnet, notSubnet := netip.ParsePrefix(network)
-	member, notAddr := netip.ParseAddr(network)
-	all, err := attachments()
+// localAddrsOn lists this machine's addresses on a network, which is named as in Config.Network.
+func localAddrsOn(network string) (addrs []netip.Addr, err error) {
+	subnet, subnetErr := netip.ParsePrefix(network)
+	member, addrErr := netip.ParseAddr(network)
+	all, err := interfaceAddrs()
 	if err != nil {
 		return nil, fmt.Errorf("this host's networks: %w", err)
 	}
 	for _, a := range all {
-		if a.device == network || notSubnet == nil && subnet.Contains(a.Addr()) || notAddr == nil && a.Contains(member) {
+		if a.device == network || subnetErr == nil && subnet.Contains(a.Addr()) || addrErr == nil && a.Contains(member) {
 			addrs = append(addrs, a.Addr())
 		}
 	}
@@ -66,25 +66,25 @@ func on(network string) (addrs []netip.Addr, err error) {
 // in "eth0 10.0.0.5/24, 100 Gbit/s". It is empty before the first connection.
 func (t *Transport) Network() string {
 	addr := *t.local.Load()
-	all, _ := attachments() // it is for people
+	all, _ := interfaceAddrs() // it is for people
 	for _, a := range all {
 		if a.Addr() == addr {
-			return a.String() + speed(a.device)
+			return a.String() + linkSpeed(a.device)
 		}
 	}
 	return ""
 }
 
-// uses notes the network of a connection. One that leaves the machine says more than others.
-func (t *Transport) uses(nc *net.TCPConn) {
-	here, _ := netip.ParseAddrPort(nc.LocalAddr().String())
-	if addr := here.Addr().Unmap(); !withinHost(nc) || !t.local.Load().IsValid() {
+// recordLocalAddr notes the network of a connection. One that leaves the machine says more than others.
+func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
+	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
+	if addr := local.Addr().Unmap(); !isSameHost(nc) || !t.local.Load().IsValid() {
 		t.local.Store(&addr)
 	}
 }
 
-// speed is what the system says of an interface, if it knows.
-func speed(device string) string {
+// linkSpeed is what the system says of an interface, if it knows.
+func linkSpeed(device string) string {
 	b, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
 	mbits, err := strconv.Atoi(strings.TrimSpace(string(b)))
 	switch {

@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probe opens a connection to the address of fd's peer, because that takes short frames only. An
+// probeHost opens a connection to the address of fd's peer, because that takes short frames only. An
 // answer may well be no.
-func probe(fd int, within time.Duration) *atomic.Bool {
-	answers := new(atomic.Bool)
+func probeHost(fd int, timeout time.Duration) *atomic.Bool {
+	reachable := new(atomic.Bool)
 	peer, err := unix.Getpeername(fd)
 	if err != nil {
-		return answers
+		return reachable
 	}
 	var addr netip.AddrPort
 	switch a := peer.(type) {
@@ -27,11 +27,11 @@ func probe(fd int, within time.Duration) *atomic.Bool {
 		addr = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
 	}
 	go func() {
-		nc, err := net.DialTimeout("tcp", addr.String(), within)
+		nc, err := net.DialTimeout("tcp", addr.String(), timeout)
 		if err == nil {
 			nc.Close()
 		}
-		answers.Store(err == nil || errors.Is(err, syscall.ECONNREFUSED))
+		reachable.Store(err == nil || errors.Is(err, syscall.ECONNREFUSED))
 	}()
-	return answers
+	return reachable
 }

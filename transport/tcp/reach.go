@@ -12,111 +12,111 @@ import (
 )
 
 const (
-	// headStart is how long an address has to answer before the next is dialed as well.
-	headStart = 50 * time.Millisecond
-	// proofTime is how long a process that answers has to prove who it is until then. It may wait for a
+	// fallbackDelay is how long an address has to answer before the next is dialed as well.
+	fallbackDelay = 50 * time.Millisecond
+	// authFallbackDelay is how long a process that answers has to prove who it is until then. It may wait for a
 	// processor.
-	proofTime = 3 * time.Second
+	authFallbackDelay = 3 * time.Second
 )
 
-// attempt is an address that is dialed.
-type attempt struct {
+// dialResult is an address that is dialed.
+type dialResult struct {
 	addr string
 	nc   net.Conn
 	err  error
 }
 
 var (
-	// errSilence is the end of an attempt to which nobody said anything, not even no.
-	errSilence = errors.New("no answer")
-	errSlow    = errors.New("something answers, but has not proved yet that it belongs to the job")
+	// errNoResponse is the end of an attempt to which nobody said anything, not even no.
+	errNoResponse     = errors.New("no answer")
+	errAuthIncomplete = errors.New("something answers, but has not proved yet that it belongs to the job")
 )
 
-// reach connects to the first of addrs at which the process with that number proves itself. They are
+// dialParallel connects to the first of addrs at which the process with that number proves itself. They are
 // dialed in their order, the next when those before it have failed or are slow.
-func (t *Transport) reach(ctx context.Context, addrs []string, number uint64) (net.Conn, error) {
-	trying, cancel := context.WithCancel(ctx)
+func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
+	dialCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	answers, ends := make(chan struct{}, len(addrs)), make(chan attempt, len(addrs))
+	connected, results := make(chan struct{}, len(addrs)), make(chan dialResult, len(addrs))
 	next := time.NewTimer(0)
 	defer next.Stop()
-	var won attempt
-	var failed failures
+	var result dialResult
+	var failed dialErrors
 	dialed, running := 0, 0
-	for won.nc == nil && len(failed) < len(addrs) && trying.Err() == nil {
+	for result.nc == nil && len(failed) < len(addrs) && dialCtx.Err() == nil {
 		select {
 		case <-next.C:
 			if dialed < len(addrs) {
 				addr := addrs[dialed]
-				go func() { ends <- t.try(trying, addr, number, answers) }()
+				go func() { results <- t.dialOne(dialCtx, addr, socketID, connected) }()
 				dialed++
 				running++
-				next.Reset(headStart)
+				next.Reset(fallbackDelay)
 			}
-		case <-answers:
-			next.Reset(proofTime)
-		case won = <-ends:
-			if running--; won.err != nil {
-				failed = append(failed, won)
+		case <-connected:
+			next.Reset(authFallbackDelay)
+		case result = <-results:
+			if running--; result.err != nil {
+				failed = append(failed, result)
 				next.Reset(0)
 			}
-		case <-trying.Done():
+		case <-dialCtx.Done():
 		}
 	}
 	cancel()
 	for ; running > 0; running-- {
-		if a := <-ends; a.err == nil {
+		if a := <-results; a.err == nil {
 			a.nc.Close()
 		} else {
 			failed = append(failed, a)
 		}
 	}
-	if won.nc == nil {
-		return nil, failed.in(ctx)
+	if result.nc == nil {
+		return nil, failed.withContextErr(ctx)
 	}
-	hearFrom(won.addr, failed.silent())
-	return won.nc, nil
+	recordDialOutcome(result.addr, failed.unresponsive())
+	return result.nc, nil
 }
 
-// try connects to one address. It tells answers when something listens there.
-func (t *Transport) try(ctx context.Context, addr string, number uint64, answers chan<- struct{}) attempt {
+// dialOne connects to one address. It tells answers when something listens there.
+func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
 	d := net.Dialer{Timeout: t.Identity().PeerTimeout}
 	nc, err := d.DialContext(ctx, "tcp", addr)
 	var op *net.OpError
 	if err != nil {
 		switch {
 		case ctx.Err() != nil || errors.As(err, &op) && op.Timeout():
-			err = errSilence
+			err = errNoResponse
 		case op != nil:
 			err = op.Err // the rest is said already
 		}
-		return attempt{addr: addr, err: err}
+		return dialResult{addr: addr, err: err}
 	}
-	answers <- struct{}{}
-	if err = t.Prove(ctx, nc, number); err != nil {
+	connected <- struct{}{}
+	if err = t.Authenticate(ctx, nc, socketID); err != nil {
 		if ctx.Err() != nil {
-			err = errSlow
+			err = errAuthIncomplete
 		}
-		return attempt{addr: addr, err: err}
+		return dialResult{addr: addr, err: err}
 	}
-	return attempt{addr: addr, nc: nc}
+	return dialResult{addr: addr, nc: nc}
 }
 
-// failures are attempts that failed.
-type failures []attempt
+// dialErrors are attempts that failed.
+type dialErrors []dialResult
 
-// silent lists the addresses that did not answer.
-func (fs failures) silent() (addrs []string) {
+// unresponsive lists the addresses that did not answer.
+func (fs dialErrors) unresponsive() (addrs []string) {
 	for _, f := range fs {
-		if f.err == errSilence {
+		if f.err == errNoResponse {
 			addrs = append(addrs, f.addr)
 		}
 	}
 	return addrs
 }
 
-// in is the error of a Dial of which nothing came before the end of ctx.
-func (fs failures) in(ctx context.Context) error {
+// withContextErr is the error of a Dial of which nothing came before the end of ctx.
+func (fs dialErrors) withContextErr(ctx context.Context) error {
 	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 		<-ctx.Done() // the dialer has a timer of its own, which may be the first to ring
 	}
@@ -126,7 +126,7 @@ func (fs failures) in(ctx context.Context) error {
 	return fs
 }
 
-func (fs failures) Error() string {
+func (fs dialErrors) Error() string {
 	var b strings.Builder
 	for i, f := range fs {
 		if i > 0 {
@@ -134,48 +134,48 @@ func (fs failures) Error() string {
 		}
 		fmt.Fprintf(&b, "%s: %v", f.addr, f.err)
 	}
-	if len(fs.silent()) > 0 {
+	if len(fs.unresponsive()) > 0 {
 		b.WriteString(" (a firewall that drops connections to this port? RINGO_PORTS has others taken; or a network that does not join the hosts? RINGO_NETWORK names the right one)")
 	}
 	return b.String()
 }
 
 // Unwrap returns the attempts' errors.
-func (fs failures) Unwrap() (errs []error) {
+func (fs dialErrors) Unwrap() (errs []error) {
 	for _, f := range fs {
 		errs = append(errs, f.err)
 	}
 	return errs
 }
 
-// silentNetworks are those on which others did not answer this process while they did on another, and how
+// unresponsiveNetworks are those on which others did not answer this process while they did on another, and how
 // often. Their addresses are dialed last from the second time on, since one answer may have been lost: so a dead network
 // costs time twice.
-var silentNetworks = struct {
+var unresponsiveNetworks = struct {
 	sync.Mutex
-	times map[netip.Prefix]int
-}{times: map[netip.Prefix]int{}}
+	counts map[netip.Prefix]int
+}{counts: map[netip.Prefix]int{}}
 
-// hearFrom remembers that an address has answered, and that others have not.
-func hearFrom(answered string, silent []string) {
-	silentNetworks.Lock()
-	defer silentNetworks.Unlock()
-	for _, addr := range silent {
-		silentNetworks.times[networkOf(addr)]++
+// recordDialOutcome remembers that an address has answered, and that others have not.
+func recordDialOutcome(answered string, unresponsive []string) {
+	unresponsiveNetworks.Lock()
+	defer unresponsiveNetworks.Unlock()
+	for _, addr := range unresponsive {
+		unresponsiveNetworks.counts[networkOf(addr)]++
 	}
-	delete(silentNetworks.times, networkOf(answered))
+	delete(unresponsiveNetworks.counts, networkOf(answered))
 }
 
-// audible puts addresses on silent networks last.
-func audible(addrs []string) []string {
-	silentNetworks.Lock()
-	defer silentNetworks.Unlock()
-	if len(silentNetworks.times) == 0 {
+// preferResponsive puts addresses on silent networks last.
+func preferResponsive(addrs []string) []string {
+	unresponsiveNetworks.Lock()
+	defer unresponsiveNetworks.Unlock()
+	if len(unresponsiveNetworks.counts) == 0 {
 		return addrs
 	}
 	var first, last []string
 	for _, addr := range addrs {
-		if silentNetworks.times[networkOf(addr)] > 1 {
+		if unresponsiveNetworks.counts[networkOf(addr)] > 1 {
 			last = append(last, addr)
 		} else {
 			first = append(first, addr)

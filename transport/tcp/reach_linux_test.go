@@ -16,9 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// deaf returns an address in this machine that does not answer, like one behind a firewall: connections
+// blackholeAddr returns an address in this machine that does not answer, like one behind a firewall: connections
 // that nobody accepts fill its queue.
-func deaf(t *testing.T, ip string) string {
+func blackholeAddr(t *testing.T, ip string) string {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
 	t.Cleanup(func() { unix.Close(fd) })
@@ -36,9 +36,9 @@ func deaf(t *testing.T, ip string) string {
 	}
 }
 
-// TestDeadNetworkCostsTwice: an address that does not answer keeps a rank from no other, and its network is
+// TestUnresponsiveNetworkIsDemoted: an address that does not answer keeps a rank from no other, and its network is
 // tried last from the second time on.
-func TestDeadNetworkCostsTwice(t *testing.T) {
+func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
 	defer trs[0].Close()
@@ -47,28 +47,28 @@ func TestDeadNetworkCostsTwice(t *testing.T) {
 	require.NoError(t, err)
 	ep, err := parseEndpoint(l.Addr())
 	require.NoError(t, err)
-	dead, good := deaf(t, "127.7.7.7"), ep.addrs[0]
+	dead, good := blackholeAddr(t, "127.7.7.7"), ep.addrs[0]
 	ep.addrs = []string{dead, good}
 	for lane := range 2 {
-		assert.Equal(t, ep.addrs, audible(ep.addrs))
+		assert.Equal(t, ep.addrs, preferResponsive(ep.addrs))
 		go func() { _, _ = l.Accept(t.Context()) }()
 		_, err = trs[0].Dial(t.Context(), ep.String(), transport.Peer{Rank: 1, Lane: lane})
 		require.NoError(t, err)
 	}
-	assert.Equal(t, []string{good, dead}, audible(ep.addrs))
+	assert.Equal(t, []string{good, dead}, preferResponsive(ep.addrs))
 	assert.Contains(t, trs[0].(*Transport).Network(), "127.0.0.1")
 }
 
-// TestNoAnswer: the error names the address that does not answer, and calls it no end of the caller's
+// TestDialNoResponse: the error names the address that does not answer, and calls it no end of the caller's
 // context unless it is.
-func TestNoAnswer(t *testing.T) {
+func TestDialNoResponse(t *testing.T) {
 	leak.Check(t)
-	dead := deaf(t, "127.7.7.8")
+	dead := blackholeAddr(t, "127.7.7.8")
 	for _, c := range []struct{ peer, caller time.Duration }{{100 * time.Millisecond, time.Hour}, {time.Hour, 100 * time.Millisecond}} {
 		tr, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 2, PeerTimeout: c.peer})
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), c.caller)
-		_, err = tr.(*Transport).reach(ctx, []string{dead}, 0)
+		_, err = tr.(*Transport).dialParallel(ctx, []string{dead}, 0)
 		cancel()
 		assert.ErrorContains(t, err, dead+": no answer")
 		assert.ErrorContains(t, err, "firewall")

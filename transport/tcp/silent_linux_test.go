@@ -13,45 +13,45 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestSilentHost: a peer whose host has gone silent is lost within PeerTimeout, or little more: while
+// TestUnreachableHost: a peer whose host has gone silent is lost within PeerTimeout, or little more: while
 // this rank sends, when its last send has completed and the answer is awaited, and when the peer had
 // no room for more.
-func TestSilentHost(t *testing.T) {
+func TestUnreachableHost(t *testing.T) {
 	const long = 64 << 20
-	awaiting := func(on int) func(t *testing.T, tr transport.Transport, c [2]transport.Conn, cut func()) {
-		return func(t *testing.T, tr transport.Transport, c [2]transport.Conn, cut func()) {
-			cut()
+	awaiting := func(on int) func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
+		return func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
+			partition()
 			send(t, tr, c[0], 0)
-			if done := next(t, tr); done.Err != nil {
+			if done := nextCompletion(t, tr); done.Err != nil {
 				t.Fatal(done.Err)
 			}
 			require.NoError(t, c[on].PostRecv(transport.Request{}))
 		}
 	}
-	for name, silence := range map[string]func(t *testing.T, tr transport.Transport, c [2]transport.Conn, cut func()){
-		"sending": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, cut func()) {
-			cut()
+	for name, setup := range map[string]func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()){
+		"sending": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
+			partition()
 			send(t, tr, c[0], long)
 		},
 		"awaiting an answer":                       awaiting(0),
 		"awaiting an answer on another connection": awaiting(1),
-		"awaiting room": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, cut func()) {
+		"awaiting room": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
 			send(t, tr, c[0], long)
 			full, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			for full.Err() == nil {
 				tr.Wait(full)
 			}
-			cut()
+			partition()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			tr, c, cut := abroad(t)
-			silence(t, tr, c, cut)
-			over := time.AfterFunc(30*time.Second, func() { tr.Close() })
-			defer over.Stop()
-			if done := next(t, tr); !errors.Is(done.Err, transport.ErrPeerLost) {
+			tr, c, partition := connectAcrossNetns(t)
+			setup(t, tr, c, partition)
+			watchdog := time.AfterFunc(30*time.Second, func() { tr.Close() })
+			defer watchdog.Stop()
+			if done := nextCompletion(t, tr); !errors.Is(done.Err, transport.ErrPeerLost) {
 				t.Errorf("%+v", done)
 			}
 		})

@@ -2,5 +2,5 @@
 
 package tcp
 
-// owes cannot tell here.
-func owes(fd int) (acknowledged uint64, owes bool) { return 0, false }
+// ackState cannot tell here.
+func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }

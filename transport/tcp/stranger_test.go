@@ -19,25 +19,25 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// lines collects log lines and lets a test wait for one.
-type lines struct {
-	mu   sync.Mutex
-	text bytes.Buffer
-	news chan struct{}
+// logBuffer collects log lines and lets a test wait for one.
+type logBuffer struct {
+	mu      sync.Mutex
+	text    bytes.Buffer
+	written chan struct{}
 }
 
-func (l *lines) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.text.Write(b)
 	select {
-	case l.news <- struct{}{}:
+	case l.written <- struct{}{}:
 	default:
 	}
 	return len(b), nil
 }
 
-func (l *lines) waitFor(t *testing.T, word string) {
+func (l *logBuffer) waitFor(t *testing.T, word string) {
 	t.Helper()
 	for {
 		l.mu.Lock()
@@ -47,17 +47,17 @@ func (l *lines) waitFor(t *testing.T, word string) {
 			return
 		}
 		select {
-		case <-l.news:
+		case <-l.written:
 		case <-t.Context().Done():
 			t.Fatalf("no log line with %q in %q", word, have)
 		}
 	}
 }
 
-// listening opens rank 1 of 2 in job 7 and returns where it listens.
-func listening(t *testing.T) (transport.Listener, string, *lines) {
+// startListener opens rank 1 of 2 in job 7 and returns where it listens.
+func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 	t.Helper()
-	log := &lines{news: make(chan struct{}, 1)}
+	log := &logBuffer{written: make(chan struct{}, 1)}
 	tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 1, Ranks: 2, Log: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
@@ -68,28 +68,28 @@ func listening(t *testing.T) (transport.Listener, string, *lines) {
 	return l, e.addrs[0], log
 }
 
-// TestStrangersAreRefused: whatever comes, one log line says why it was refused,
+// TestBadHandshakesAreRejected: whatever comes, one log line says why it was refused,
 // and a rank of the job still gets in afterwards.
-func TestStrangersAreRefused(t *testing.T) {
+func TestBadHandshakesAreRejected(t *testing.T) {
 	hello := func(h wire.Hello) []byte {
 		var b [wire.HelloSize]byte
 		h.Put(b[:])
 		return b[:]
 	}
-	right := wire.Hello{Job: 7, WorldSize: 2, From: 0, To: 1}
+	valid := wire.Hello{Job: 7, WorldSize: 2, From: 0, To: 1}
 	for _, c := range []struct {
 		name, token, log string
-		say              []byte
+		input            []byte
 	}{
 		{"another world size", "token", "another number", hello(wire.Hello{Job: 7, WorldSize: 3, From: 0, To: 1})},
-		{"older version", "token", "protocol version", append(hello(right)[:4:4], append([]byte{0, 0, 0, 0}, hello(right)[8:]...)...)},
+		{"older version", "token", "protocol version", append(hello(valid)[:4:4], append([]byte{0, 0, 0, 0}, hello(valid)[8:]...)...)},
 		{"junk after the token", "token", "magic", bytes.Repeat([]byte("x"), wire.HelloSize)},
 		{"wrong token", "other", "token", nil},
 		{"port scanner", "", "reason", []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			leak.Check(t)
-			l, addr, log := listening(t)
+			l, addr, log := startListener(t)
 			nc, err := net.Dial("tcp", addr)
 			require.NoError(t, err)
 			defer nc.Close()
@@ -98,17 +98,17 @@ func TestStrangersAreRefused(t *testing.T) {
 					t.Fatalf("proof of the token: %v", err)
 				}
 			}
-			nc.Write(c.say)
+			nc.Write(c.input)
 			io.Copy(io.Discard, nc) // until it hangs up
 			log.waitFor(t, "connection refused")
 			log.waitFor(t, c.log)
-			joins(t, l)
+			requireRankConnects(t, l)
 		})
 	}
 }
 
-// joins connects rank 0 of the job to l.
-func joins(t *testing.T, l transport.Listener) {
+// requireRankConnects connects rank 0 of the job to l.
+func requireRankConnects(t *testing.T, l transport.Listener) {
 	t.Helper()
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 0, Ranks: 2})
 	require.NoError(t, err)
@@ -123,9 +123,9 @@ func joins(t *testing.T, l transport.Listener) {
 	require.NoError(t, <-dialed)
 }
 
-func TestWrongTokenIsNamedToTheDialer(t *testing.T) {
+func TestDialWithWrongToken(t *testing.T) {
 	leak.Check(t)
-	l, _, _ := listening(t)
+	l, _, _ := startListener(t)
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("other"), Rank: 0, Ranks: 2})
 	require.NoError(t, err)
 	defer tr.Close()
@@ -133,7 +133,7 @@ func TestWrongTokenIsNamedToTheDialer(t *testing.T) {
 	require.ErrorIs(t, err, auth.ErrToken)
 }
 
-func TestPortRangeTaken(t *testing.T) {
+func TestPortRangeExhausted(t *testing.T) {
 	leak.Check(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

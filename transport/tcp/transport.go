@@ -27,25 +27,25 @@ var _ transport.Transport = (*Transport)(nil)
 func open(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
-	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, Tune: t.tune, Owes: owes, Probe: probe}, id)
+	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, SetOptions: t.setOptions, AckState: ackState, Probe: probeHost}, id)
 	return t
 }
 
-// tune makes a connection notice a dead peer and send at once.
-func (t *Transport) tune(fd int, nc net.Conn, peerTimeout time.Duration) {
+// setOptions makes a connection notice a dead peer and send at once.
+func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc := nc.(*net.TCPConn)
-	probe := max(time.Second, (peerTimeout / 4).Truncate(time.Second)) // the kernel counts seconds
-	tc.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: probe, Interval: probe, Count: 3})
+	interval := max(time.Second, (peerTimeout / 4).Truncate(time.Second)) // the kernel counts seconds
+	tc.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: interval, Interval: interval, Count: 3})
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
-	if withinHost(tc) {
-		calm(fd)
+	if isSameHost(tc) {
+		useReno(fd)
 	}
-	t.uses(tc)
+	t.recordLocalAddr(tc)
 }
 
-// withinHost says that the connection never leaves this machine.
-func withinHost(tc *net.TCPConn) bool {
-	here, ok1 := tc.LocalAddr().(*net.TCPAddr)
-	there, ok2 := tc.RemoteAddr().(*net.TCPAddr)
-	return ok1 && ok2 && here.IP.Equal(there.IP)
+// isSameHost says that the connection never leaves this machine.
+func isSameHost(tc *net.TCPConn) bool {
+	local, ok1 := tc.LocalAddr().(*net.TCPAddr)
+	remote, ok2 := tc.RemoteAddr().(*net.TCPAddr)
+	return ok1 && ok2 && local.IP.Equal(remote.IP)
 }

@@ -18,14 +18,14 @@ import (
 )
 
 var (
-	number = flag.Int("n", 300, "faults to inject")
-	seed   = flag.Uint64("seed", 0, "the first fault's seed, which says all about it; 0: any. The others have the next ones")
-	atOnce = flag.Int("j", 6, "jobs at a time")
-	folder = flag.String("o", "out/faults", "folder for faults.jsonl, a line for each, and for what the ranks of failed ones printed")
+	numFaults   = flag.Int("n", 300, "faults to inject")
+	seed        = flag.Uint64("seed", 0, "the first fault's seed, which says all about it; 0: any. The others have the next ones")
+	parallelism = flag.Int("j", 6, "jobs at a time")
+	outDir      = flag.String("o", "out/faults", "folder for faults.jsonl, a line for each, and for what the ranks of failed ones printed")
 )
 
 func main() {
-	if job.Called() {
+	if job.IsRank() {
 		os.Exit(job.Main())
 	}
 	flag.Parse()
@@ -43,23 +43,23 @@ func main() {
 
 // run injects the faults, and reports whether all bounds held.
 func run(ctx context.Context) (ok bool, err error) {
-	if err := testhosts.Possible(); err != nil {
+	if err := testhosts.CheckSupport(); err != nil {
 		return false, err
 	}
 	if *seed == 0 {
 		*seed = rand.Uint64N(1e9)
 	}
-	if err := os.MkdirAll(*folder, 0o755); err != nil {
+	if err := os.MkdirAll(*outDir, 0o755); err != nil {
 		return false, err
 	}
-	lines, err := os.Create(filepath.Join(*folder, "faults.jsonl"))
+	lines, err := os.Create(filepath.Join(*outDir, "faults.jsonl"))
 	if err != nil {
 		return false, err
 	}
 	defer lines.Close()
-	fmt.Printf("%d faults from seed %d, %d jobs at a time\n", *number, *seed, *atOnce)
+	fmt.Printf("%d faults from seed %d, %d jobs at a time\n", *numFaults, *seed, *parallelism)
 	var all []result
-	for r := range trials(ctx) {
+	for r := range runTrials(ctx) {
 		all = append(all, r)
 		if err := json.NewEncoder(lines).Encode(r); err != nil {
 			return false, err
@@ -71,15 +71,15 @@ func run(ctx context.Context) (ok bool, err error) {
 	if ctx.Err() != nil {
 		return false, context.Cause(ctx)
 	}
-	return table(os.Stdout, all), nil
+	return printSummary(os.Stdout, all), nil
 }
 
-// trials runs all trials, several at a time.
-func trials(ctx context.Context) <-chan result {
+// runTrials runs all trials, several at a time.
+func runTrials(ctx context.Context) <-chan result {
 	seeds, results := make(chan uint64), make(chan result)
 	go func() {
 		defer close(seeds)
-		for i := range *number {
+		for i := range *numFaults {
 			select {
 			case seeds <- *seed + uint64(i):
 			case <-ctx.Done():
@@ -88,10 +88,10 @@ func trials(ctx context.Context) <-chan result {
 		}
 	}()
 	var workers sync.WaitGroup
-	for range *atOnce {
+	for range *parallelism {
 		workers.Go(func() {
 			for s := range seeds {
-				results <- try(ctx, s)
+				results <- runTrial(ctx, s)
 			}
 		})
 	}

@@ -14,57 +14,57 @@ import (
 
 // result is what came of a fault.
 type result struct {
-	Seed  uint64 `json:"seed"`
-	Fault string `json:"fault"`
-	Hosts int    `json:"hosts"`
-	Ranks int    `json:"ranks"`
-	What  string `json:"what,omitempty"` // to whom it happened
+	Seed   uint64 `json:"seed"`
+	Fault  string `json:"fault"`
+	Hosts  int    `json:"hosts"`
+	Ranks  int    `json:"ranks"`
+	Target string `json:"what,omitempty"` // to whom it happened
 
-	Detected  []float64 `json:"detected,omitempty"` // seconds until each healthy rank had its error
-	Late      int       `json:"late"`               // of them, later than the bound
-	Culprits  []string  `json:"culprits,omitempty"` // errors that name the wrong one
-	Texts     []string  `json:"texts,omitempty"`    // errors that do not say what a user has to know
-	Hangs     int       `json:"hangs"`
-	WrongSums int       `json:"wrong_sums"`
-	Leftovers []string  `json:"leftovers,omitempty"`
-	Trouble   string    `json:"trouble,omitempty"` // anything else
-	Logs      string    `json:"logs,omitempty"`
+	Detected      []float64 `json:"detected,omitempty"` // seconds until each healthy rank had its error
+	Late          int       `json:"late"`               // of them, later than the bound
+	Misattributed []string  `json:"culprits,omitempty"` // errors that name the wrong one
+	Unclear       []string  `json:"texts,omitempty"`    // errors that do not say what a user has to know
+	Hangs         int       `json:"hangs"`
+	WrongSums     int       `json:"wrong_sums"`
+	Leftovers     []string  `json:"leftovers,omitempty"`
+	OtherError    string    `json:"trouble,omitempty"` // anything else
+	Logs          string    `json:"logs,omitempty"`
 }
 
 func (r *result) ok() bool {
-	return r.Late+len(r.Culprits)+len(r.Texts)+r.Hangs+r.WrongSums+len(r.Leftovers) == 0 && r.Trouble == ""
+	return r.Late+len(r.Misattributed)+len(r.Unclear)+r.Hangs+r.WrongSums+len(r.Leftovers) == 0 && r.OtherError == ""
 }
 
 var (
-	unclear = regexp.MustCompile(`context (deadline exceeded|canceled|ended)|%!|\\x`)
-	named   = regexp.MustCompile(`rank \d+ \(host\d+`)
+	unclearText = regexp.MustCompile(`context (deadline exceeded|canceled|ended)|%!|\\x`)
+	rankAndHost = regexp.MustCompile(`rank \d+ \(host\d+`)
 )
 
-// judge takes in the error of a healthy rank.
-func (r *result) judge(rank *job.Rank, e job.Event, after, bound time.Duration, may []int) {
+// recordError takes in the error of a healthy rank.
+func (r *result) recordError(rank *job.Rank, e job.Event, after, bound time.Duration, validSuspects []int) {
 	r.Detected = append(r.Detected, math.Round(after.Seconds()*1000)/1000)
 	if after > bound {
 		r.Late++
 	}
-	said := fmt.Sprintf("%s: %s", rank.Name, e.Text)
-	if !slices.Contains(may, e.Culprit) {
-		r.Culprits = append(r.Culprits, fmt.Sprintf("%d instead of %v: %s", e.Culprit, may, said))
+	msg := fmt.Sprintf("%s: %s", rank.Name, e.Text)
+	if !slices.Contains(validSuspects, e.FailedRank) {
+		r.Misattributed = append(r.Misattributed, fmt.Sprintf("%d instead of %v: %s", e.FailedRank, validSuspects, msg))
 	}
-	if unclear.MatchString(e.Text) || e.Culprit >= 0 && !named.MatchString(e.Text) || len(e.Text) > 1000 {
-		r.Texts = append(r.Texts, said)
+	if unclearText.MatchString(e.Text) || e.FailedRank >= 0 && !rankAndHost.MatchString(e.Text) || len(e.Text) > 1000 {
+		r.Unclear = append(r.Unclear, msg)
 	}
 }
 
 func (r result) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s; %d ranks on %d hosts:", r.Fault, r.What, r.Ranks, r.Hosts)
+	fmt.Fprintf(&b, "%s: %s; %d ranks on %d hosts:", r.Fault, r.Target, r.Ranks, r.Hosts)
 	for what, n := range map[string]int{"late": r.Late, "hang": r.Hangs, "wrong sums": r.WrongSums} {
 		if n > 0 {
 			fmt.Fprintf(&b, " %d %s,", n, what)
 		}
 	}
 	fmt.Fprintf(&b, " detected after %v s\n", r.Detected)
-	for what, list := range map[string][]string{"wrong culprit": r.Culprits, "unclear": r.Texts, "left": r.Leftovers, "trouble": {r.Trouble}} {
+	for what, list := range map[string][]string{"wrong culprit": r.Misattributed, "unclear": r.Unclear, "left": r.Leftovers, "trouble": {r.OtherError}} {
 		for _, s := range list {
 			if s != "" {
 				fmt.Fprintf(&b, "  %s: %s\n", what, s)
@@ -75,30 +75,30 @@ func (r result) String() string {
 	return b.String()
 }
 
-// table prints a line for each fault and one for all, and reports whether all bounds held.
-func table(w io.Writer, results []result) (ok bool) {
+// printSummary prints a line for each fault and one for all, and reports whether all bounds held.
+func printSummary(w io.Writer, results []result) (ok bool) {
 	ok = true
 	fmt.Fprintln(w, "\n| fault | number | median s | p99 s | max s | late | wrong culprits | hangs | wrong sums | leftovers | other |")
 	fmt.Fprintln(w, "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
 	for _, f := range append(slices.Clone(faults), fault{name: "all"}) {
 		var times []float64
-		var n, late, culprits, hangs, sums, left, other int
+		var n, late, misattributed, hangs, sums, left, other int
 		for _, r := range results {
 			if r.Fault != f.name && f.name != "all" {
 				continue
 			}
 			n++
 			times = append(times, r.Detected...)
-			late, culprits, hangs, sums, left = late+r.Late, culprits+len(r.Culprits), hangs+r.Hangs, sums+r.WrongSums, left+len(r.Leftovers)
-			other += len(r.Texts)
-			if r.Trouble != "" {
+			late, misattributed, hangs, sums, left = late+r.Late, misattributed+len(r.Misattributed), hangs+r.Hangs, sums+r.WrongSums, left+len(r.Leftovers)
+			other += len(r.Unclear)
+			if r.OtherError != "" {
 				other++
 			}
 			ok = ok && r.ok()
 		}
 		if n > 0 {
 			fmt.Fprintf(w, "| %s | %d | %s | %s | %s | %d | %d | %d | %d | %d | %d |\n", f.name, n,
-				quantile(times, 0.5), quantile(times, 0.99), quantile(times, 1), late, culprits, hangs, sums, left, other)
+				quantile(times, 0.5), quantile(times, 0.99), quantile(times, 1), late, misattributed, hangs, sums, left, other)
 		}
 	}
 	return ok

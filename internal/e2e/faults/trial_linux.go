@@ -26,29 +26,29 @@ type trial struct {
 	result *result
 
 	began time.Time // when the fault began, or, if the job is to go on, when it was over
-	// sick are the ranks whose own errors count for nothing; all the same they must not hang.
-	sick []int
-	// may returns whom a healthy rank may name.
-	may func(rank int) []int
-	// says returns what a rank's error has to contain.
-	says func(*job.Rank) string
-	// thaw is called when the healthy ranks have ended.
-	thaw func()
+	// faulty are the ranks whose own errors count for nothing; all the same they must not hang.
+	faulty []int
+	// validSuspects returns whom a healthy rank may name.
+	validSuspects func(rank int) []int
+	// wantText returns what a rank's error has to contain.
+	wantText func(*job.Rank) string
+	// resume is called when the healthy ranks have ended.
+	resume func()
 }
 
-// patience is how long after a bound a rank may still end. Later ones hang.
-const patience = 15 * time.Second
+// hangTimeout is how long after a bound a rank may still end. Later ones hang.
+const hangTimeout = 15 * time.Second
 
-// try injects the fault that seed stands for.
-func try(ctx context.Context, seed uint64) (r result) {
-	t := &trial{ctx: ctx, random: rand.New(rand.NewPCG(seed, 0)), fault: faults[seed%uint64(len(faults))], result: &r, thaw: func() {},
-		says: func(*job.Rank) string { return "" }}
+// runTrial injects the fault that seed stands for.
+func runTrial(ctx context.Context, seed uint64) (r result) {
+	t := &trial{ctx: ctx, random: rand.New(rand.NewPCG(seed, 0)), fault: faults[seed%uint64(len(faults))], result: &r, resume: func() {},
+		wantText: func(*job.Rank) string { return "" }}
 	r.Seed, r.Fault = seed, t.fault.name
 	if err := t.run(); err != nil {
-		r.Trouble = err.Error()
+		r.OtherError = err.Error()
 	}
 	if !r.ok() {
-		r.Logs = t.keep()
+		r.Logs = t.saveLogs()
 	}
 	return r
 }
@@ -59,23 +59,23 @@ func (t *trial) run() (err error) {
 		return err
 	}
 	defer t.net.Close()
-	t.place()
+	t.chooseJob()
 	if err := t.inject(); err != nil {
 		return err
 	}
 	if t.fault.bound == 0 {
-		t.goesOn()
+		t.checkSurvives()
 	} else {
-		t.ends()
+		t.checkAborts()
 	}
 	for _, r := range t.Ranks {
 		r.Signal(syscall.SIGKILL) // the sick and the hanging ones
-		if _, err := r.End(t.ctx); err != nil {
+		if _, err := r.Wait(t.ctx); err != nil {
 			return err
 		}
 	}
 	for _, h := range t.net.Hosts {
-		left, err := h.Left()
+		left, err := h.Leftovers()
 		t.result.Leftovers = append(t.result.Leftovers, left...)
 		if err != nil {
 			return err
@@ -84,8 +84,8 @@ func (t *trial) run() (err error) {
 	return nil
 }
 
-// place chooses a job: one or two ranks a host, side by side or in turn, and messages of any size.
-func (t *trial) place() {
+// chooseJob chooses a job: one or two ranks a host, side by side or in turn, and messages of any size.
+func (t *trial) chooseJob() {
 	hosts := t.net.Hosts
 	if t.random.IntN(3) == 0 {
 		hosts = append(slices.Clone(hosts), hosts...)
@@ -99,35 +99,35 @@ func (t *trial) place() {
 }
 
 func (t *trial) inject() error {
-	if t.fault.joining {
+	if t.fault.duringJoin {
 		return t.fault.inject(t)
 	}
 	if err := t.Start(); err != nil {
 		return err
 	}
-	if err := t.running(time.Time{}); err != nil {
+	if err := t.waitRunning(time.Time{}); err != nil {
 		return fmt.Errorf("the job does not start: %w", err)
 	}
-	t.pause(0, 200*time.Millisecond)
+	t.sleepBetween(0, 200*time.Millisecond)
 	t.began = time.Now()
 	return t.fault.inject(t)
 }
 
-// pause waits for any time between two.
-func (t *trial) pause(least, most time.Duration) {
+// sleepBetween waits for any time between two.
+func (t *trial) sleepBetween(lo, hi time.Duration) {
 	select {
-	case <-time.After(least + time.Duration(t.random.Int64N(int64(most-least)))):
+	case <-time.After(lo + time.Duration(t.random.Int64N(int64(hi-lo)))):
 	case <-t.ctx.Done():
 	}
 }
 
-// running waits until each rank has done a step after since.
-func (t *trial) running(since time.Time) error {
-	ctx, cancel := context.WithTimeout(t.ctx, 2*patience)
+// waitRunning waits until each rank has done a step after since.
+func (t *trial) waitRunning(since time.Time) error {
+	ctx, cancel := context.WithTimeout(t.ctx, 2*hangTimeout)
 	defer cancel()
 	for _, r := range t.Ranks {
-		e, err := r.UntilEvent(ctx, func(e job.Event) bool {
-			return e.Kind == job.Running && e.Time.After(since) || e.Kind == job.Failed || e.Kind == job.Wrong
+		e, err := r.WaitForFunc(ctx, func(e job.Event) bool {
+			return e.Kind == job.Running && e.Time.After(since) || e.Kind == job.Failed || e.Kind == job.WrongResult
 		})
 		if err == nil && e.Kind != job.Running {
 			err = fmt.Errorf("%s: %s", r.Name, e.Text)
@@ -139,71 +139,71 @@ func (t *trial) running(since time.Time) error {
 	return nil
 }
 
-// goesOn checks that the job does as if nothing had happened.
-func (t *trial) goesOn() {
-	err := t.running(t.began)
+// checkSurvives checks that the job does as if nothing had happened.
+func (t *trial) checkSurvives() {
+	err := t.waitRunning(t.began)
 	if err == nil {
 		t.Stop()
-		ctx, cancel := context.WithTimeout(t.ctx, patience)
+		ctx, cancel := context.WithTimeout(t.ctx, hangTimeout)
 		defer cancel()
 		for _, r := range t.Ranks {
-			_, e := r.Until(ctx, job.Done)
+			_, e := r.WaitFor(ctx, job.Done)
 			err = errors.Join(err, e)
 		}
 	}
 	for _, r := range t.Ranks {
-		t.sums(r)
+		t.countWrongSums(r)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		t.result.Hangs++
 	}
 	if err != nil {
-		t.result.Trouble = "the job does not go on: " + err.Error()
+		t.result.OtherError = "the job does not go on: " + err.Error()
 	}
 }
 
-// ends checks that each healthy rank gets an error in time that names a culprit.
-func (t *trial) ends() {
-	if t.fault.spares && t.running(t.began.Add(t.fault.bound)) == nil {
-		t.goesOn()
+// checkAborts checks that each healthy rank gets an error in time that names a culprit.
+func (t *trial) checkAborts() {
+	if t.fault.maySurvive && t.waitRunning(t.began.Add(t.fault.bound)) == nil {
+		t.checkSurvives()
 		return
 	}
-	ctx, cancel := context.WithDeadline(t.ctx, t.began.Add(t.fault.bound+patience))
+	ctx, cancel := context.WithDeadline(t.ctx, t.began.Add(t.fault.bound+hangTimeout))
 	defer cancel()
-	for _, r := range t.Except(t.sick...) {
-		e, err := r.Until(ctx, job.Failed)
-		t.sums(r)
+	for _, r := range t.Except(t.faulty...) {
+		e, err := r.WaitFor(ctx, job.Failed)
+		t.countWrongSums(r)
 		if err != nil {
 			t.result.Hangs++
 			continue
 		}
-		t.result.judge(r, e, max(0, e.Time.Sub(t.began)), t.fault.bound, t.may(r.Number))
-		if says := t.says(r); !strings.Contains(e.Text, says) {
-			t.result.Texts = append(t.result.Texts, fmt.Sprintf("%s does not say %q: %s", r.Name, says, e.Text))
+		t.result.recordError(r, e, max(0, e.Time.Sub(t.began)), t.fault.bound, t.validSuspects(r.Number))
+		if wantText := t.wantText(r); !strings.Contains(e.Text, wantText) {
+			t.result.Unclear = append(t.result.Unclear, fmt.Sprintf("%s does not say %q: %s", r.Name, wantText, e.Text))
 		}
 	}
-	t.thaw()
-	ctx, cancel = context.WithTimeout(t.ctx, t.fault.bound+patience)
+	t.resume()
+	ctx, cancel = context.WithTimeout(t.ctx, t.fault.bound+hangTimeout)
 	defer cancel()
-	for _, v := range t.sick {
-		if _, err := t.Ranks[v].End(ctx); err != nil {
+	for _, v := range t.faulty {
+		if _, err := t.Ranks[v].Wait(ctx); err != nil {
 			t.result.Hangs++
 		}
 	}
 }
 
-// sums looks for wrong ones.
-func (t *trial) sums(r *job.Rank) {
+// countWrongSums looks for wrong ones.
+func (t *trial) countWrongSums(r *job.Rank) {
 	for _, e := range r.Events() {
-		if e.Kind == job.Wrong {
+		if e.Kind == job.WrongResult {
 			t.result.WrongSums++
 		}
 	}
 }
 
-// keep writes what the ranks printed, and returns where.
-func (t *trial) keep() string {
-	dir := filepath.Join(*folder, fmt.Sprint(t.result.Seed))
+// saveLogs writes what the ranks printed, and returns where.
+func (t *trial) saveLogs() string {
+	dir := filepath.Join(*outDir, fmt.Sprint(t.result.Seed))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err.Error()
 	}

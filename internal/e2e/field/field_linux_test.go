@@ -17,18 +17,18 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if job.Called() {
+	if job.IsRank() {
 		os.Exit(job.Main())
 	}
 	os.Exit(m.Run())
 }
 
 // hosts makes hosts for a test that runs beside others.
-func hosts(t *testing.T, n int, wires ...testhosts.Wire) []*testhosts.Host {
+func hosts(t *testing.T, n int, wires ...testhosts.LAN) []*testhosts.Host {
 	return network(t, n, wires...).Hosts
 }
 
-func network(t *testing.T, n int, wires ...testhosts.Wire) *testhosts.Network {
+func network(t *testing.T, n int, wires ...testhosts.LAN) *testhosts.Network {
 	testenv.Long(t)
 	t.Parallel()
 	return testhosts.New(t, n, wires...)
@@ -38,12 +38,12 @@ func network(t *testing.T, n int, wires ...testhosts.Wire) *testhosts.Network {
 func start(t *testing.T, jobs ...*job.Job) {
 	t.Helper()
 	for _, j := range jobs {
-		t.Cleanup(func() { report(t, j) })
+		t.Cleanup(func() { logOnFailure(t, j) })
 		require.NoError(t, j.Start())
 	}
 }
 
-func report(t *testing.T, j *job.Job) {
+func logOnFailure(t *testing.T, j *job.Job) {
 	if !t.Failed() {
 		return
 	}
@@ -56,37 +56,37 @@ func report(t *testing.T, j *job.Job) {
 }
 
 // expect waits until each of ranks has said kind, and returns the events.
-func expect(t *testing.T, within time.Duration, kind job.Kind, ranks ...*job.Rank) (events []job.Event) {
+func expect(t *testing.T, timeout time.Duration, kind job.Kind, ranks ...*job.Rank) (events []job.Event) {
 	t.Helper()
-	ctx := deadline(t, within)
+	ctx := deadline(t, timeout)
 	for _, r := range ranks {
-		e, err := r.Until(ctx, kind)
-		require.NoError(t, err, "%s, %s in %v", r.Name, kind, within)
+		e, err := r.WaitFor(ctx, kind)
+		require.NoError(t, err, "%s, %s in %v", r.Name, kind, timeout)
 		events = append(events, e)
 	}
 	return events
 }
 
 // deadline is a context that ends with t, or sooner.
-func deadline(t *testing.T, within time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), within)
+func deadline(t *testing.T, timeout time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// done waits until the jobs have ended well.
-func done(t *testing.T, within time.Duration, jobs ...*job.Job) {
+// expectDone waits until the jobs have ended well.
+func expectDone(t *testing.T, timeout time.Duration, jobs ...*job.Job) {
 	t.Helper()
 	for _, j := range jobs {
-		expect(t, within, job.Done, j.Ranks...)
+		expect(t, timeout, job.Done, j.Ranks...)
 	}
 }
 
-// blamed waits until each of ranks has failed, and checks that it names one of the culprits, in words for people.
-func blamed(t *testing.T, within time.Duration, culprits []int, ranks ...*job.Rank) {
+// expectFailure waits until each of ranks has failed, and checks that it names one of the culprits, in words for people.
+func expectFailure(t *testing.T, timeout time.Duration, faulty []int, ranks ...*job.Rank) {
 	t.Helper()
-	for i, e := range expect(t, within, job.Failed, ranks...) {
-		assert.True(t, slices.Contains(culprits, e.Culprit), "%s names %d instead of %v: %s", ranks[i].Name, e.Culprit, culprits, e.Text)
+	for i, e := range expect(t, timeout, job.Failed, ranks...) {
+		assert.True(t, slices.Contains(faulty, e.FailedRank), "%s names %d instead of %v: %s", ranks[i].Name, e.FailedRank, faulty, e.Text)
 		assert.NotRegexp(t, "context (deadline exceeded|canceled|ended)", e.Text)
 	}
 }

@@ -30,11 +30,11 @@ func TestStartedTwice(t *testing.T) {
 		start(t, second)
 		require.NoError(t, stray.Start(1))
 		for _, r := range append(second.Ranks, stray.Ranks[1]) {
-			_, err := r.End(t.Context())
+			_, err := r.Wait(t.Context())
 			require.NoError(t, err)
 		}
 		first.Stop()
-		done(t, 10*time.Second, first)
+		expectDone(t, 10*time.Second, first)
 	}
 }
 
@@ -44,20 +44,20 @@ func TestOnePortTwoJobs(t *testing.T) {
 	h := hosts(t, 1)[0]
 	a := job.New("first job", job.Plan{JoinTimeout: 12 * time.Second}, h, h, h)
 	a.ID = "a"
-	t.Cleanup(func() { report(t, a) })
+	t.Cleanup(func() { logOnFailure(t, a) })
 	require.NoError(t, a.Start(0, 1))
 	b := job.New("second job", job.Plan{JoinTimeout: 3 * time.Second, Factor: 100}, h, h, h)
 	b.ID = "b"
 	start(t, b)
 	for _, r := range b.Ranks {
-		_, err := r.End(t.Context())
+		_, err := r.Wait(t.Context())
 		require.NoError(t, err)
 		for _, e := range r.Events() {
-			assert.NotEqual(t, job.Wrong, e.Kind, "%s: %s", r.Name, e.Text)
+			assert.NotEqual(t, job.WrongResult, e.Kind, "%s: %s", r.Name, e.Text)
 		}
 	}
 	require.NoError(t, a.Start(2))
-	done(t, 15*time.Second, a)
+	expectDone(t, 15*time.Second, a)
 }
 
 // TestManyGroups: a program has groups one after the other, at the same time, and both, with nothing but the
@@ -65,18 +65,18 @@ func TestOnePortTwoJobs(t *testing.T) {
 func TestManyGroups(t *testing.T) {
 	h := hosts(t, 2)
 	var jobs []*job.Job
-	for i, p := range []job.Plan{{Groups: 5}, {Together: 2}, {Groups: 3, Together: 3}} {
+	for i, p := range []job.Plan{{Groups: 5}, {Concurrent: 2}, {Groups: 3, Concurrent: 3}} {
 		p.JoinTimeout = 10 * time.Second
-		for k, place := range [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}} {
-			met := job.New("over a port", p, place...)
-			met.Port = job.Port + 10*i + k
-			files := job.New("over a directory", p, place...)
-			files.Env = []string{"RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store")}
-			jobs = append(jobs, met, files)
+		for k, layout := range [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}} {
+			tcpJob := job.New("over a port", p, layout...)
+			tcpJob.Port = job.Port + 10*i + k
+			fileJob := job.New("over a directory", p, layout...)
+			fileJob.Env = []string{"RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store")}
+			jobs = append(jobs, tcpJob, fileJob)
 		}
 	}
 	start(t, jobs...)
-	done(t, 40*time.Second, jobs...)
+	expectDone(t, 40*time.Second, jobs...)
 }
 
 // TestWrapper: between mpirun and the program stands a script, or a program that starts it and waits.
@@ -90,10 +90,10 @@ func TestWrapper(t *testing.T) {
 		"timeout": {"timeout", "30"},
 	} {
 		j := job.New(name, job.Plan{JoinTimeout: 8 * time.Second}, h)
-		j.Bare = true
+		j.NoLauncherEnv = true
 		j.Wrapper = append([]string{"mpirun", "--allow-run-as-root", "--oversubscribe", "-np", "2"}, wrapper...)
 		start(t, j)
-		status, err := j.Ranks[0].End(t.Context())
+		status, err := j.Ranks[0].Wait(t.Context())
 		require.NoError(t, err)
 		assert.Zero(t, status, name)
 		ended := 0
@@ -117,28 +117,28 @@ func TestSeparateUsers(t *testing.T) {
 		j := job.New(name, job.Plan{JoinTimeout: 10 * time.Second}, h, h)
 		j.Wrapper = wrapper
 		start(t, j)
-		done(t, 15*time.Second, j)
+		expectDone(t, 15*time.Second, j)
 		if name == "users" {
-			said, _ := j.Ranks[0].Lines()
-			assert.Contains(t, strings.Join(said, "\n"), "run all ranks as one user")
+			output, _ := j.Ranks[0].Lines()
+			assert.Contains(t, strings.Join(output, "\n"), "run all ranks as one user")
 		}
 	}
 }
 
-// TestAddressOfMaster: rank 0 calls its own host localhost, and the others by its address.
-func TestAddressOfMaster(t *testing.T) {
+// TestMasterAddrAliases: rank 0 calls its own host localhost, and the others by its address.
+func TestMasterAddrAliases(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{JoinTimeout: 10 * time.Second}, h...)
-	t.Cleanup(func() { report(t, j) })
+	t.Cleanup(func() { logOnFailure(t, j) })
 	j.Master = "localhost"
 	require.NoError(t, j.Start(0))
 	j.Master = h[0].Addresses[0]
 	require.NoError(t, j.Start(1))
-	done(t, 20*time.Second, j)
+	expectDone(t, 20*time.Second, j)
 }
 
-// TestMasterElsewhere: rank 0 runs on another host than the address says. It says so at once.
-func TestMasterElsewhere(t *testing.T) {
+// TestWrongMasterAddr: rank 0 runs on another host than the address says. It says so at once.
+func TestWrongMasterAddr(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{}, h...)
 	j.Master = h[1].Addresses[0]

@@ -19,40 +19,40 @@ import (
 
 // TestDeadNetworks: the first interfaces of each host are in networks that join nobody.
 func TestDeadNetworks(t *testing.T) {
-	dead := func(name, subnet string) testhosts.Wire {
-		return testhosts.Wire{Name: name, Subnet: subnet, Dead: true}
+	dead := func(name, subnet string) testhosts.LAN {
+		return testhosts.LAN{Name: name, Subnet: subnet, Disconnected: true}
 	}
 	j := job.New("job", job.Plan{}, hosts(t, 8, dead("dead1", "10.101.0"), dead("dead2", "10.102.0"), testhosts.Ethernet)...)
 	start(t, j)
 	for i, e := range expect(t, 20*time.Second, job.Joined, j.Ranks...) {
-		t.Logf("%s joined after %v", j.Ranks[i].Name, e.Took)
-		assert.Less(t, e.Took, 3*time.Second, j.Ranks[i].Name)
+		t.Logf("%s joined after %v", j.Ranks[i].Name, e.Elapsed)
+		assert.Less(t, e.Elapsed, 3*time.Second, j.Ranks[i].Name)
 	}
-	done(t, 10*time.Second, j)
+	expectDone(t, 10*time.Second, j)
 }
 
-// TestChoiceOfNetwork: data goes over the network on which the ranks met, or over the one that the user names.
-func TestChoiceOfNetwork(t *testing.T) {
-	h := hosts(t, 2, testhosts.Wire{Name: "slow0", Subnet: "10.98.0"}, testhosts.Ethernet)
+// TestNetworkSelection: data goes over the network on which the ranks met, or over the one that the user names.
+func TestNetworkSelection(t *testing.T) {
+	h := hosts(t, 2, testhosts.LAN{Name: "slow0", Subnet: "10.98.0"}, testhosts.Ethernet)
 	for name, c := range map[string]struct{ master, network string }{
 		"where they met": {master: "10.99.0.1"},
 		"interface":      {"10.98.0.1", "eth0"},
 		"subnet":         {"10.98.0.1", "10.99.0.0/24"},
 	} {
-		before := sent(t, h[0], "eth0")
+		before := txBytes(t, h[0], "eth0")
 		j := job.New(name, job.Plan{Elements: 1_000_000}, h...)
 		j.Master = c.master
 		if c.network != "" {
 			j.Env = []string{"RINGO_NETWORK=" + c.network}
 		}
 		start(t, j)
-		done(t, 20*time.Second, j)
-		assert.Greater(t, sent(t, h[0], "eth0")-before, 8_000_000, "%s: bytes over eth0", name)
+		expectDone(t, 20*time.Second, j)
+		assert.Greater(t, txBytes(t, h[0], "eth0")-before, 8_000_000, "%s: bytes over eth0", name)
 	}
 }
 
-// sent returns how many bytes have left through an interface.
-func sent(t *testing.T, h *testhosts.Host, name string) (bytes int) {
+// txBytes returns how many bytes have left through an interface.
+func txBytes(t *testing.T, h *testhosts.Host, name string) (bytes int) {
 	require.NoError(t, h.Do(func() error {
 		text, err := os.ReadFile(filepath.Join("/sys/class/net", name, "statistics/tx_bytes"))
 		if err == nil {
@@ -63,17 +63,17 @@ func sent(t *testing.T, h *testhosts.Host, name string) (bytes int) {
 	return bytes
 }
 
-// TestLongFramesVanish: a tunnel on the way lets through only short frames, towards one host or between all.
-func TestLongFramesVanish(t *testing.T) {
+// TestMTUBlackHole: a tunnel on the way lets through only short frames, towards one host or between all.
+func TestMTUBlackHole(t *testing.T) {
 	n := network(t, 2)
 	p := endless
 	p.Elements, p.PeerTimeout = 300_000, 6*time.Second
 	j := job.New("job", p, n.Hosts...)
 	start(t, j)
 	expect(t, 20*time.Second, job.Running, j.Ranks...)
-	require.NoError(t, n.Drop(nil, n.Hosts[1:], testhosts.LongFrames))
+	require.NoError(t, n.Drop(nil, n.Hosts[1:], testhosts.LargePackets))
 	for i, e := range expect(t, 9*time.Second, job.Failed, j.Ranks...) {
-		assert.GreaterOrEqual(t, e.Culprit, 0, "%s names nobody: %s", j.Ranks[i].Name, e.Text)
+		assert.GreaterOrEqual(t, e.FailedRank, 0, "%s names nobody: %s", j.Ranks[i].Name, e.Text)
 		assert.Contains(t, e.Text, "MTU")
 	}
 }
@@ -82,7 +82,7 @@ func TestLongFramesVanish(t *testing.T) {
 // and names no healthy rank.
 func TestFirewall(t *testing.T) {
 	n := network(t, 3)
-	require.NoError(t, n.Drop(nil, n.Hosts[2:], testhosts.Openings))
+	require.NoError(t, n.Drop(nil, n.Hosts[2:], testhosts.SYNPackets))
 	var jobs []*job.Job
 	for i := range 4 {
 		j := job.New("job"+strconv.Itoa(i), job.Plan{JoinTimeout: 15 * time.Second}, n.Hosts...)
@@ -91,15 +91,15 @@ func TestFirewall(t *testing.T) {
 	}
 	start(t, jobs...)
 	for _, j := range jobs {
-		blamed(t, 25*time.Second, []int{2, -1}, j.Ranks...)
+		expectFailure(t, 25*time.Second, []int{2, -1}, j.Ranks...)
 		for i, e := range expect(t, 0, job.Failed, j.Ranks...) {
 			assert.Contains(t, e.Text, "10.99.0.3", j.Ranks[i].Name)
 		}
 	}
 }
 
-// TestDeafHost: a host still sends but receives nothing. What it says about healthy ranks is not believed.
-func TestDeafHost(t *testing.T) {
+// TestInboundTrafficDropped: a host still sends but receives nothing. What it says about healthy ranks is not believed.
+func TestInboundTrafficDropped(t *testing.T) {
 	n := network(t, 4)
 	p := endless
 	p.Elements = 5000
@@ -115,39 +115,39 @@ func TestDeafHost(t *testing.T) {
 	}
 	require.NoError(t, n.Drop(nil, n.Hosts[3:], ""))
 	for _, j := range jobs {
-		blamed(t, 15*time.Second, []int{3}, j.Except(3)...)
+		expectFailure(t, 15*time.Second, []int{3}, j.Except(3)...)
 	}
 }
 
-// TestSilentStrangers: somebody keeps many connections to the port where a job with a token meets, and says nothing.
-func TestSilentStrangers(t *testing.T) {
+// TestIdleUnauthenticatedConns: somebody keeps many connections to the port where a job with a token meets, and says nothing.
+func TestIdleUnauthenticatedConns(t *testing.T) {
 	h := hosts(t, 4)
 	j := job.New("job", job.Plan{JoinTimeout: 20 * time.Second}, h[:3]...)
 	j.Env = []string{"RINGO_TOKEN=6f1d0c2b9a8e4f7380b5d4c3e2f1a09b"}
-	t.Cleanup(func() { report(t, j) })
+	t.Cleanup(func() { logOnFailure(t, j) })
 	require.NoError(t, j.Start(0))
-	crowd(t, h[3], "10.99.0.1:"+strconv.Itoa(job.Port), 200)
+	holdIdleConns(t, h[3], "10.99.0.1:"+strconv.Itoa(job.Port), 200)
 	require.NoError(t, j.Start(1, 2))
-	done(t, 25*time.Second, j)
+	expectDone(t, 25*time.Second, j)
 }
 
-// crowd keeps n connections from h to addr until t ends; those that are closed are opened again.
-func crowd(t *testing.T, h *testhosts.Host, addr string, n int) {
+// holdIdleConns keeps n connections from h to addr until t ends; those that are closed are opened again.
+func holdIdleConns(t *testing.T, h *testhosts.Host, addr string, n int) {
 	wanted, first := make(chan struct{}, n), make(chan struct{}, n)
 	for range n {
 		wanted <- struct{}{}
 	}
 	go func() {
 		_ = h.Do(func() error {
-			pace := time.NewTicker(time.Millisecond)
-			defer pace.Stop()
+			ticker := time.NewTicker(time.Millisecond)
+			defer ticker.Stop()
 			for {
 				select {
 				case <-wanted:
 				case <-t.Context().Done():
 					return nil
 				}
-				<-pace.C
+				<-ticker.C
 				c, err := net.DialTimeout("tcp", addr, time.Second)
 				if err != nil {
 					wanted <- struct{}{}
@@ -176,5 +176,5 @@ func crowd(t *testing.T, h *testhosts.Host, addr string, n int) {
 func TestManyHosts(t *testing.T) {
 	j := job.New("job", job.Plan{Elements: 10}, hosts(t, 128)...)
 	start(t, j)
-	done(t, 60*time.Second, j)
+	expectDone(t, 60*time.Second, j)
 }

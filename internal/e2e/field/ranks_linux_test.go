@@ -26,9 +26,9 @@ func TestFrozen(t *testing.T) {
 		victims []int
 	}
 	var all []freeze
-	for place, where := range map[string][]*testhosts.Host{"apart": h, "on one host": {h[0], h[0], h[0], h[0]}} {
+	for layout, where := range map[string][]*testhosts.Host{"apart": h, "on one host": {h[0], h[0], h[0], h[0]}} {
 		for _, victims := range [][]int{{0}, {1}, {0, 2}, {2, 3}} {
-			j := job.New(fmt.Sprintf("%s, %v frozen:", place, victims), endless, where...)
+			j := job.New(fmt.Sprintf("%s, %v frozen:", layout, victims), endless, where...)
 			j.Port = job.Port + len(all)
 			start(t, j)
 			all = append(all, freeze{j, victims})
@@ -44,13 +44,13 @@ func TestFrozen(t *testing.T) {
 	}
 	frozen := time.Now()
 	for _, f := range all {
-		blamed(t, time.Until(frozen.Add(15*time.Second)), f.victims, f.Except(f.victims...)...)
+		expectFailure(t, time.Until(frozen.Add(15*time.Second)), f.victims, f.Except(f.victims...)...)
 	}
 }
 
-// TestThawed: a rank freezes in a collective. The others get their error and use their buffers for something else, and
+// TestResumedRankDoesNotWrite: a rank freezes in a collective. The others get their error and use their buffers for something else, and
 // it thaws. It does not write to them any more.
-func TestThawed(t *testing.T) {
+func TestResumedRankDoesNotWrite(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
 	for i := range 3 {
@@ -68,7 +68,7 @@ func TestThawed(t *testing.T) {
 		j.Ranks[1].Signal(syscall.SIGCONT)
 	}
 	for _, j := range jobs {
-		_, err := j.Ranks[0].End(t.Context())
+		_, err := j.Ranks[0].Wait(t.Context())
 		require.NoError(t, err)
 		for _, e := range j.Ranks[0].Events() {
 			assert.NotEqual(t, job.Overwritten, e.Kind, e.Text)
@@ -76,18 +76,18 @@ func TestThawed(t *testing.T) {
 	}
 }
 
-// TestLateRank: a rank is long in coming to a collective. The others log who it is, long before the deadline.
-func TestLateRank(t *testing.T) {
+// TestStraggler: a rank is long in coming to a collective. The others log who it is, long before the deadline.
+func TestStraggler(t *testing.T) {
 	h := hosts(t, 1)[0]
 	j := job.New("job", job.Plan{}, h, h, h)
-	t.Cleanup(func() { report(t, j) })
+	t.Cleanup(func() { logOnFailure(t, j) })
 	require.NoError(t, j.Start(0, 2))
-	require.NoError(t, j.StartAs(1, job.Plan{Late: time.Hour}))
+	require.NoError(t, j.StartWithPlan(1, job.Plan{Delay: time.Hour}))
 	expect(t, 20*time.Second, job.Running, j.Ranks...)
 	late, ctx := regexp.MustCompile(`(rank|late|missing|wait)[^0-9]*\b1\b`), deadline(t, 35*time.Second)
 	for _, r := range j.Except(1) {
 		running := false
-		_, err := r.Process.Until(ctx, func(line string) bool {
+		_, err := r.Process.WaitForLine(ctx, func(line string) bool {
 			running = running || strings.Contains(line, `"event":"running"`)
 			return running && late.MatchString(line)
 		})
@@ -95,19 +95,19 @@ func TestLateRank(t *testing.T) {
 	}
 }
 
-// TestOneRankFewer: a rank dies; the others close their group and form one without it.
-func TestOneRankFewer(t *testing.T) {
+// TestRejoinWithoutFailedRank: a rank dies; the others close their group and form one without it.
+func TestRejoinWithoutFailedRank(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
 	for i := range 5 {
 		for _, store := range []string{fmt.Sprint("tcp://127.0.0.1:", job.Port+i), "file://" + filepath.Join(t.TempDir(), "store")} {
 			j := job.New(store, job.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}, h, h, h)
 			j.Env = []string{"RINGO_STORE=" + store}
-			t.Cleanup(func() { report(t, j) })
+			t.Cleanup(func() { logOnFailure(t, j) })
 			dying := j.Plan
-			dying.Dies = true
+			dying.Crash = true
 			require.NoError(t, j.Start(0, 2))
-			require.NoError(t, j.StartAs(1, dying))
+			require.NoError(t, j.StartWithPlan(1, dying))
 			jobs = append(jobs, j)
 		}
 	}
@@ -116,32 +116,32 @@ func TestOneRankFewer(t *testing.T) {
 	}
 }
 
-// TestRestartedWhileOthersWait: a rank dies while it waits for the last one, and is started again. It takes its place.
-func TestRestartedWhileOthersWait(t *testing.T) {
+// TestRestartDuringJoin: a rank dies while it waits for the last one, and is started again. It takes its place.
+func TestRestartDuringJoin(t *testing.T) {
 	h := hosts(t, 3)
 	for i, after := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
 		for victim := range 3 {
 			j := job.New(fmt.Sprintf("rank %d, killed after %v:", victim, after), job.Plan{JoinTimeout: 20 * time.Second}, h...)
 			j.Port = job.Port + 3*i + victim
-			t.Cleanup(func() { report(t, j) })
+			t.Cleanup(func() { logOnFailure(t, j) })
 			other, last := (victim+1)%3, (victim+2)%3
 			require.NoError(t, j.Start(victim, other))
 			expect(t, 20*time.Second, job.Joining, j.Ranks[victim], j.Ranks[other])
 			<-time.After(after) // at any moment of joining
 			j.Ranks[victim].Signal(syscall.SIGKILL)
-			_, err := j.Ranks[victim].End(t.Context())
+			_, err := j.Ranks[victim].Wait(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, j.Start(victim, last))
-			done(t, 20*time.Second, j)
+			expectDone(t, 20*time.Second, j)
 		}
 	}
 }
 
-// TestDiedWhileOthersWait: a rank dies before all are there, and nobody starts it again. The others say which.
-func TestDiedWhileOthersWait(t *testing.T) {
+// TestCrashDuringJoin: a rank dies before all are there, and nobody starts it again. The others say which.
+func TestCrashDuringJoin(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second}, h[0], h[1], h[0])
-	t.Cleanup(func() { report(t, j) })
+	t.Cleanup(func() { logOnFailure(t, j) })
 	require.NoError(t, j.Start(0, 1))
 	expect(t, 20*time.Second, job.Joining, j.Ranks[:2]...)
 	<-time.After(time.Second) // so that it has met the other
@@ -150,8 +150,8 @@ func TestDiedWhileOthersWait(t *testing.T) {
 	assert.Regexp(t, `\b1\b.*(died|ended)`, e.Text)
 }
 
-// TestSurvivors: any rank is killed at any time, also the one that serves the store. The others go on.
-func TestSurvivors(t *testing.T) {
+// TestShrinkAfterCrash: any rank is killed at any time, also the one that serves the store. The others go on.
+func TestShrinkAfterCrash(t *testing.T) {
 	h, rnd := hosts(t, 2), testenv.Rand(t)
 	for i := range 25 {
 		victim := rnd.IntN(4)

@@ -31,8 +31,8 @@ type Job struct {
 	Port   int
 	// Env is added to the ranks' environment, and wins.
 	Env []string
-	// Bare leaves out what torchrun says: the Wrapper is a launcher.
-	Bare bool
+	// NoLauncherEnv leaves out what torchrun says: the Wrapper is a launcher.
+	NoLauncherEnv bool
 	// Wrapper is the command that starts a rank's program, as in ["timeout", "30"].
 	Wrapper []string
 	// Ranks are the processes that were started last.
@@ -60,15 +60,15 @@ func (j *Job) Start(ranks ...int) error {
 		}
 	}
 	for _, r := range ranks {
-		if err := j.StartAs(r, j.Plan); err != nil {
+		if err := j.StartWithPlan(r, j.Plan); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// StartAs starts a rank that does what p says.
-func (j *Job) StartAs(r int, p Plan) error {
+// StartWithPlan starts a rank that does what p says.
+func (j *Job) StartWithPlan(r int, p Plan) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -79,7 +79,7 @@ func (j *Job) StartAs(r int, p Plan) error {
 	}
 	command := append(slices.Clone(j.Wrapper), self)
 	cmd := exec.Command(command[0], command[1:]...)
-	cmd.Env = append(j.environment(r), variable+"="+string(plan))
+	cmd.Env = append(j.environment(r), planEnv+"="+string(plan))
 	process, err := j.Hosts[r].Launch(fmt.Sprintf("%s rank %d on %s", j.Name, r, j.Hosts[r].Name), cmd)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func (j *Job) StartAs(r int, p Plan) error {
 // environment is what a rank knows. What this process's own launcher said is not for it.
 func (j *Job) environment(r int) []string {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
-	if !j.Bare {
+	if !j.NoLauncherEnv {
 		env = append(env, fmt.Sprint("RANK=", r), fmt.Sprint("WORLD_SIZE=", len(j.Hosts)),
 			"MASTER_ADDR="+j.master(), fmt.Sprint("MASTER_PORT=", j.port()))
 	}
@@ -133,16 +133,16 @@ func (j *Job) Stop() {
 	}
 }
 
-// Until waits until the rank has said one of kinds, and returns the event. It fails when the rank ends without.
-func (r *Rank) Until(ctx context.Context, kinds ...Kind) (Event, error) {
-	return r.UntilEvent(ctx, func(e Event) bool { return slices.Contains(kinds, e.Kind) })
+// WaitFor waits until the rank has said one of kinds, and returns the event. It fails when the rank ends without.
+func (r *Rank) WaitFor(ctx context.Context, kinds ...Kind) (Event, error) {
+	return r.WaitForFunc(ctx, func(e Event) bool { return slices.Contains(kinds, e.Kind) })
 }
 
-// UntilEvent is Until for any condition.
-func (r *Rank) UntilEvent(ctx context.Context, wanted func(Event) bool) (found Event, err error) {
-	_, err = r.Process.Until(ctx, func(line string) bool {
+// WaitForFunc is Until for any condition.
+func (r *Rank) WaitForFunc(ctx context.Context, match func(Event) bool) (found Event, err error) {
+	_, err = r.Process.WaitForLine(ctx, func(line string) bool {
 		e, ok := parse(line)
-		if ok && wanted(e) {
+		if ok && match(e) {
 			found = e
 			return true
 		}

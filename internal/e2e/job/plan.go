@@ -15,13 +15,13 @@ type Plan struct {
 	// Shared takes the buffer from the group, and never fills it again: each step leaves it as it is.
 	Shared bool
 	// Groups are formed one after the other (default 1), each of Together at the same time (default 1).
-	Groups, Together int
+	Groups, Concurrent int
 	// JoinTimeout, OpTimeout and PeerTimeout are those of the group.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
-	// Late is a pause of this rank before its third step.
-	Late time.Duration
-	// Dies says that this rank ends before its third step, without a word.
-	Dies bool
+	// Delay is a pause of this rank before its third step.
+	Delay time.Duration
+	// Crash says that this rank ends before its third step, without a word.
+	Crash bool
 	// Watch is how long the rank uses its buffer after an error, to see whether others still write there.
 	Watch time.Duration
 	// Rejoin says that after an error the ranks join another group without the one that it names.
@@ -34,10 +34,10 @@ type Plan struct {
 // Endless is a number of steps that no job reaches.
 const Endless = 1 << 40
 
-func (p Plan) complete() Plan {
-	for v, otherwise := range map[*int]int{&p.Elements: 1000, &p.Steps: 5, &p.Factor: 1, &p.Groups: 1, &p.Together: 1} {
+func (p Plan) withDefaults() Plan {
+	for v, def := range map[*int]int{&p.Elements: 1000, &p.Steps: 5, &p.Factor: 1, &p.Groups: 1, &p.Concurrent: 1} {
 		if *v == 0 {
-			*v = otherwise
+			*v = def
 		}
 	}
 	return p
@@ -52,7 +52,7 @@ const (
 	Joined      Kind = "joined"      // it is in a group
 	Running     Kind = "running"     // a step ended well; said a few times a second
 	Failed      Kind = "failed"      // Join, a collective or Close returned an error
-	Wrong       Kind = "wrong"       // a sum is wrong
+	WrongResult Kind = "wrong"       // a sum is wrong
 	Watching    Kind = "watching"    // it uses its buffer after an error
 	Overwritten Kind = "overwritten" // somebody else has written there
 	Shrunk      Kind = "shrunk"      // it goes on without ranks that died
@@ -66,14 +66,14 @@ type Event struct {
 	Time time.Time `json:"time"`
 	// Text is the error, or what else there is to say.
 	Text string `json:"text,omitempty"`
-	// Culprit is the rank that an error names; -1 when it names none.
-	Culprit int `json:"culprit,omitempty"`
+	// FailedRank is the rank that an error names; -1 when it names none.
+	FailedRank int `json:"culprit,omitempty"`
 	// Step is how many collectives of the group the rank had done.
 	Step int `json:"step,omitempty"`
 	// Ranks is how many there are in the group.
 	Ranks int `json:"ranks,omitempty"`
-	// Process is the rank's own, as its host numbers it.
-	Process int `json:"process"`
-	// Took is what the call took that the event is about.
-	Took time.Duration `json:"took,omitempty"`
+	// PID is the rank's own, as its host numbers it.
+	PID int `json:"process"`
+	// Elapsed is what the call took that the event is about.
+	Elapsed time.Duration `json:"took,omitempty"`
 }

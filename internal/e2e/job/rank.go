@@ -15,47 +15,47 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// variable has the Plan in a rank's environment.
-const variable = "RINGO_TEST_JOB"
+// planEnv has the Plan in a rank's environment.
+const planEnv = "RINGO_TEST_JOB"
 
-// Called reports whether this process is a rank of a test's job.
-func Called() bool { return os.Getenv(variable) != "" }
+// IsRank reports whether this process is a rank of a test's job.
+func IsRank() bool { return os.Getenv(planEnv) != "" }
 
 // rank is a process of the job.
 type rank struct {
 	Plan
-	out   *json.Encoder
-	stop  atomic.Bool // it has been told to stop, and votes for it in the next step
-	spoke time.Time   // when it last said that it runs
+	out        *json.Encoder
+	stop       atomic.Bool // it has been told to stop, and votes for it in the next step
+	lastReport time.Time   // when it last said that it runs
 }
 
-// errGone ends a rank that has said why.
-var errGone = errors.New("the rank has said why it ends")
+// errReported ends a rank that has said why.
+var errReported = errors.New("the rank has said why it ends")
 
 // Main does what the environment's Plan says, and returns the exit status.
 func Main() int {
 	r := &rank{out: json.NewEncoder(os.Stdout)}
-	if err := json.Unmarshal([]byte(os.Getenv(variable)), &r.Plan); err != nil {
-		fmt.Fprintf(os.Stderr, "%s: %v\n", variable, err)
+	if err := json.Unmarshal([]byte(os.Getenv(planEnv)), &r.Plan); err != nil {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", planEnv, err)
 		return 2
 	}
-	r.Plan = r.complete()
-	r.listen()
+	r.Plan = r.withDefaults()
+	r.handleSignals()
 	for range r.Groups {
-		if err := r.together(); err != nil {
+		if err := r.runGroups(); err != nil {
 			return 1
 		}
 	}
-	r.say(Event{Kind: Done})
+	r.emit(Event{Kind: Done})
 	return 0
 }
 
-// listen does what signals say: to stop with the others after a step, or to use up memory.
-func (r *rank) listen() {
+// handleSignals does what signals say: to stop with the others after a step, or to use up memory.
+func (r *rank) handleSignals() {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGUSR1)
 	go func() {
-		var taken [][]byte
+		var ballast [][]byte
 		for s := range signals {
 			if s == syscall.SIGTERM {
 				r.stop.Store(true)
@@ -66,33 +66,33 @@ func (r *rank) listen() {
 				for i := 0; i < len(b); i += 4096 {
 					b[i] = 1
 				}
-				taken = append(taken, b)
+				ballast = append(ballast, b)
 			}
 		}
 	}()
 }
 
-func (r *rank) say(e Event) {
-	e.Time, e.Process = time.Now(), os.Getpid()
+func (r *rank) emit(e Event) {
+	e.Time, e.PID = time.Now(), os.Getpid()
 	_ = r.out.Encode(e) // nobody hears a rank whose test has ended
 }
 
-// fail says that err ended something, and returns the rank that it names, or -1.
-func (r *rank) fail(err error, step int, since time.Time) int {
-	culprit := -1
+// reportError says that err ended something, and returns the rank that it names, or -1.
+func (r *rank) reportError(err error, step int, since time.Time) int {
+	failedRank := -1
 	if e := (*allreduce.RankError)(nil); errors.As(err, &e) {
-		culprit = e.Rank
+		failedRank = e.Rank
 	}
-	r.say(Event{Kind: Failed, Text: err.Error(), Culprit: culprit, Step: step, Took: time.Since(since)})
-	return culprit
+	r.emit(Event{Kind: Failed, Text: err.Error(), FailedRank: failedRank, Step: step, Elapsed: time.Since(since)})
+	return failedRank
 }
 
-// together forms the groups that live at the same time, and works in one after the other.
-func (r *rank) together() error {
+// runGroups forms the groups that live at the same time, and works in one after the other.
+func (r *rank) runGroups() error {
 	var groups []*allreduce.Group
-	for i := range r.Together {
+	for i := range r.Concurrent {
 		var c allreduce.Config
-		if r.Together > 1 {
+		if r.Concurrent > 1 {
 			c.Name = fmt.Sprint("group", i)
 		}
 		g, err := r.join(c)
@@ -111,25 +111,25 @@ func (r *rank) together() error {
 
 func (r *rank) join(c allreduce.Config) (*allreduce.Group, error) {
 	c.JoinTimeout, c.OpTimeout, c.PeerTimeout = r.JoinTimeout, r.OpTimeout, r.PeerTimeout
-	r.say(Event{Kind: Joining})
+	r.emit(Event{Kind: Joining})
 	start := time.Now()
 	g, err := allreduce.Join(context.Background(), c)
 	if err != nil {
-		r.fail(err, 0, start)
-		return nil, errGone
+		r.reportError(err, 0, start)
+		return nil, errReported
 	}
-	r.say(Event{Kind: Joined, Text: g.Info().Transport, Ranks: g.Size(), Took: time.Since(start)})
+	r.emit(Event{Kind: Joined, Text: g.Info().Transport, Ranks: g.Size(), Elapsed: time.Since(start)})
 	return g, nil
 }
 
 // train works in g, and in what becomes of it when ranks die and others come in their place.
 func (r *rank) train(g *allreduce.Group) error {
 	for step := 0; ; {
-		next, err := r.work(g, &step)
+		next, err := r.runSteps(g, &step)
 		start := time.Now()
 		if e := g.Close(); e != nil && err == nil && next == nil {
-			r.fail(e, step, start)
-			return errGone
+			r.reportError(e, step, start)
+			return errReported
 		}
 		if err != nil || next == nil {
 			return err
@@ -138,44 +138,44 @@ func (r *rank) train(g *allreduce.Group) error {
 	}
 }
 
-// work does steps in g. It returns the group in which to go on, or nil after the last step.
-func (r *rank) work(g *allreduce.Group, step *int) (next *allreduce.Group, err error) {
+// runSteps does steps in g. It returns the group in which to go on, or nil after the last step.
+func (r *rank) runSteps(g *allreduce.Group, step *int) (next *allreduce.Group, err error) {
 	x, err := r.buffer(g)
 	if err != nil {
-		r.fail(err, *step, time.Now())
-		return nil, errGone
+		r.reportError(err, *step, time.Now())
+		return nil, errReported
 	}
 	start := time.Now()
-	if err := r.catchUp(g, step); err != nil {
-		return r.survive(g, x, *step, start, err)
+	if err := r.syncStep(g, step); err != nil {
+		return r.recoverFrom(g, x, *step, start, err)
 	}
 	for *step < r.Steps {
 		time.Sleep(r.Pause)
 		if *step == 2 {
-			time.Sleep(r.Late)
-			if r.Dies {
+			time.Sleep(r.Delay)
+			if r.Crash {
 				_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 			}
 		}
 		r.fill(x, g.Rank(), *step)
 		start := time.Now()
 		if err := allreduce.AllReduce(context.Background(), g, x, r.operator()); err != nil {
-			return r.survive(g, x, *step, start, err)
+			return r.recoverFrom(g, x, *step, start, err)
 		}
 		if err := r.check(x, g.Size(), *step); err != nil {
-			r.say(Event{Kind: Wrong, Text: err.Error(), Step: *step})
-			return nil, errGone
+			r.emit(Event{Kind: WrongResult, Text: err.Error(), Step: *step})
+			return nil, errReported
 		}
 		*step++
-		if time.Since(r.spoke) > 200*time.Millisecond {
-			r.spoke = time.Now()
-			r.say(Event{Kind: Running, Step: *step, Ranks: g.Size(), Took: time.Since(start)})
+		if time.Since(r.lastReport) > 200*time.Millisecond {
+			r.lastReport = time.Now()
+			r.emit(Event{Kind: Running, Step: *step, Ranks: g.Size(), Elapsed: time.Since(start)})
 		}
 		if !r.Shared && x[len(x)-1] > 0 {
 			break
 		}
 		if next, err := r.grow(g); err != nil {
-			return r.survive(g, x, *step, start, err)
+			return r.recoverFrom(g, x, *step, start, err)
 		} else if next != g {
 			return next, nil
 		}
@@ -183,8 +183,8 @@ func (r *rank) work(g *allreduce.Group, step *int) (next *allreduce.Group, err e
 	return nil, nil
 }
 
-// catchUp agrees on the step where a group goes on that has lost ranks or has new ones.
-func (r *rank) catchUp(g *allreduce.Group, step *int) error {
+// syncStep agrees on the step where a group goes on that has lost ranks or has new ones.
+func (r *rank) syncStep(g *allreduce.Group, step *int) error {
 	if !r.Shrink && !r.Grow {
 		return nil
 	}
@@ -201,32 +201,32 @@ func (r *rank) grow(g *allreduce.Group) (*allreduce.Group, error) {
 	}
 	next, err := g.Grow(context.Background())
 	if err == nil && next != g {
-		r.say(Event{Kind: Grown, Ranks: next.Size()})
+		r.emit(Event{Kind: Grown, Ranks: next.Size()})
 	}
 	return next, err
 }
 
-// survive says what ended g, and returns the group of those that are left, if the Plan is to go on.
-func (r *rank) survive(g *allreduce.Group, x []float32, step int, start time.Time, err error) (*allreduce.Group, error) {
-	culprit := r.fail(err, step, start)
+// recoverFrom says what ended g, and returns the group of those that are left, if the Plan is to go on.
+func (r *rank) recoverFrom(g *allreduce.Group, x []float32, step int, start time.Time, err error) (*allreduce.Group, error) {
+	failedRank := r.reportError(err, step, start)
 	r.watch(x)
 	switch {
 	case r.Shrink:
 		start = time.Now()
 		next, err := g.Shrink(context.Background())
 		if err != nil {
-			r.fail(err, step, start)
-			return nil, errGone
+			r.reportError(err, step, start)
+			return nil, errReported
 		}
-		r.say(Event{Kind: Shrunk, Ranks: next.Size(), Took: time.Since(start)})
+		r.emit(Event{Kind: Shrunk, Ranks: next.Size(), Elapsed: time.Since(start)})
 		return next, nil
-	case r.Rejoin && culprit >= 0:
+	case r.Rejoin && failedRank >= 0:
 		_ = g.Close() // it is dead already
 		c := allreduce.Config{Name: "smaller", Rank: g.Rank(), WorldSize: g.Size() - 1}
-		if c.Rank > culprit {
+		if c.Rank > failedRank {
 			c.Rank--
 		}
 		return r.join(c)
 	}
-	return nil, errGone
+	return nil, errReported
 }

@@ -28,8 +28,8 @@ func (r *rank) operator() reduce.Op {
 	return reduce.Sum
 }
 
-// share is what a rank contributes to element i; all differ between steps and neighbours.
-func (r *rank) share(rank, step, i int) float32 { return float32(r.Factor * (rank + 1 + (step+i)%11)) }
+// input is what a rank contributes to element i; all differ between steps and neighbours.
+func (r *rank) input(rank, step, i int) float32 { return float32(r.Factor * (rank + 1 + (step+i)%11)) }
 
 func (r *rank) fill(x []float32, rank, step int) {
 	if r.Shared {
@@ -37,7 +37,7 @@ func (r *rank) fill(x []float32, rank, step int) {
 	}
 	last := len(x) - 1
 	for i := range last {
-		x[i] = r.share(rank, step, i)
+		x[i] = r.input(rank, step, i)
 	}
 	x[last] = 0
 	if r.stop.Load() {
@@ -64,15 +64,15 @@ func (r *rank) watch(x []float32) {
 	if r.Watch == 0 {
 		return
 	}
-	const own = -5
+	const sentinel = -5
 	for i := range x {
-		x[i] = own
+		x[i] = sentinel
 	}
-	r.say(Event{Kind: Watching})
+	r.emit(Event{Kind: Watching})
 	for end := time.Now().Add(r.Watch); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		for i := range x {
-			if x[i] != own {
-				r.say(Event{Kind: Overwritten, Text: fmt.Sprintf("element %d became %v", i, x[i])})
+			if x[i] != sentinel {
+				r.emit(Event{Kind: Overwritten, Text: fmt.Sprintf("element %d became %v", i, x[i])})
 				return
 			}
 		}

@@ -61,7 +61,7 @@ func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string
 	t.Helper()
 	text := ""
 	for rank, p := range launch(t, n, on, env, args...) {
-		status, err := p.End(t.Context())
+		status, err := p.Wait(t.Context())
 		require.NoError(t, err)
 		lines, _ := p.Lines()
 		require.Zero(t, status, "rank %d: %s", rank, strings.Join(lines, "\n"))
@@ -89,21 +89,21 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 	return ranks
 }
 
-// everywhere are the numbers of all hosts.
-var everywhere = []int{0, 1, 2, 3, 4, 5, 6, 7}
+// allHosts are the numbers of all hosts.
+var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
 
-// place is what a scheduler would tell a rank.
-func place(host int) string {
+// locationEnv is what a scheduler would tell a rank.
+func locationEnv(host int) string {
 	return fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=host%d", host/4+1, host+1)
 }
 
-// TestWorthOfHints measures AllReduce for good and bad places and orders, beside what the cost model says after arbench tune.
-func TestWorthOfHints(t *testing.T) {
+// TestHintBenefit measures AllReduce for good and bad places and orders, beside what the cost model says after arbench tune.
+func TestHintBenefit(t *testing.T) {
 	n := hosts(t, 2)
 	file := filepath.Join(t.TempDir(), "profile.json")
-	said := run(t, n, everywhere, nil, "tune", "-o", file)
-	t.Log(said)
-	assert.Contains(t, said, "No host or link is slower than the others.")
+	output := run(t, n, allHosts, nil, "tune", "-o", file)
+	t.Log(output)
+	assert.Contains(t, output, "No host or link is slower than the others.")
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	profile, err := tuner.Parse(text)
@@ -118,9 +118,9 @@ func TestWorthOfHints(t *testing.T) {
 		draws, args[9] = 5, "16M"
 	}
 	csv := ""
-	free := slices.Clone(args) // as a program that has the profile and leaves the rest to ringo
-	free[3] = "auto"
-	auto := allReduces(t, run(t, n, []int{0, 4, 1, 5, 2, 6, 3, 7}, place, append(free, "--profile", file)...))
+	autoArgs := slices.Clone(args) // as a program that has the profile and leaves the rest to ringo
+	autoArgs[3] = "auto"
+	auto := parseResults(t, run(t, n, []int{0, 4, 1, 5, 2, 6, 3, 7}, locationEnv, append(autoArgs, "--profile", file)...))
 	for _, ranks := range []int{8, 4} {
 		alternating := []int{0, 4, 1, 5, 2, 6, 3, 7}[:ranks]
 		good := alternating // whatever the numbers of the ranks, the ring finds the racks
@@ -128,14 +128,14 @@ func TestWorthOfHints(t *testing.T) {
 			good = []int{4, 5, 6, 7}
 		}
 		worst := measure(t, n, profile.Topology, alternating, nil, args)
-		hinted := measure(t, n, profile.Topology, good, place, args)
+		hinted := measure(t, n, profile.Topology, good, locationEnv, args)
 		if ranks == 8 {
 			for i, a := range auto {
 				t.Logf("8 ranks, the algorithm left open, %.0f bytes: %.4f s; ring %.4f s", a.bytes, a.seconds, hinted[i].seconds)
 				assert.Less(t, a.seconds, 1.1*hinted[i].seconds, "what is chosen keeps to the racks too")
 			}
 		}
-		random := map[float64][]allReduce{}
+		random := map[float64][]measurement{}
 		for range draws {
 			for _, a := range measure(t, n, profile.Topology, r.Perm(8)[:ranks], nil, args) {
 				random[a.bytes] = append(random[a.bytes], a)
@@ -143,14 +143,14 @@ func TestWorthOfHints(t *testing.T) {
 		}
 		for i, h := range hinted {
 			drawn := random[h.bytes]
-			slices.SortFunc(drawn, func(a, b allReduce) int { return cmp.Compare(a.seconds, b.seconds) })
-			middle := drawn[len(drawn)/2]
+			slices.SortFunc(drawn, func(a, b measurement) int { return cmp.Compare(a.seconds, b.seconds) })
+			median := drawn[len(drawn)/2]
 			assert.LessOrEqual(t, h.seconds, 1.1*drawn[0].seconds, "the hint is worth following")
 			assert.Greater(t, worst[i].seconds, 2.5*h.seconds)
 			for _, c := range []struct {
 				name string
-				allReduce
-			}{{"hinted", h}, {"random", middle}, {"worst", worst[i]}} {
+				measurement
+			}{{"hinted", h}, {"random", median}, {"worst", worst[i]}} {
 				csv += fmt.Sprintf("\"%[1]d ranks, %[2]s\",%.0[3]f,%[4]g\n\"%[1]d ranks, %[2]s, predicted\",%.0[3]f,%[5]g\n", ranks, c.name, c.bytes, c.seconds, c.predicted)
 			}
 		}
@@ -160,9 +160,9 @@ func TestWorthOfHints(t *testing.T) {
 	}
 }
 
-// TestNeighbours measures a job beside another that uses the network all the time, and holds to it what the cluster simulator goes by: rings that
+// TestUplinkContention measures a job beside another that uses the network all the time, and holds to it what the cluster simulator goes by: rings that
 // leave a rack by the same uplink share it, and others do not disturb.
-func TestNeighbours(t *testing.T) {
+func TestUplinkContention(t *testing.T) {
 	n := hosts(t, 2)
 	var nodes []placement.Node
 	for host := range n.Hosts {
@@ -177,7 +177,7 @@ func TestNeighbours(t *testing.T) {
 		traffic := topology.NewTraffic()
 		traffic.Add(on, nil, 1)
 		traffic.Add(other, nil, 1)
-		for _, a := range allReduces(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
+		for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
 			predicted := traffic.AllReduce(on, nil, a.bytes, 1)
 			t.Logf("ring over hosts %v beside one over hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, other, a.bytes, predicted, a.seconds)
 			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the two share fairly, if not exactly")
@@ -186,19 +186,19 @@ func TestNeighbours(t *testing.T) {
 			_, ended := p.Lines()
 			assert.False(t, ended, "the other job ran all the time")
 			p.Signal(syscall.SIGKILL)
-			_, err := p.End(t.Context())
+			_, err := p.Wait(t.Context())
 			require.NoError(t, err)
 		}
 	}
 }
 
 // measure measures AllReduce on these hosts, and holds the cost model to it.
-func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string) []allReduce {
+func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string) []measurement {
 	var order []int
 	if env != nil {
 		order = placement.Order(topology, on)
 	}
-	all := allReduces(t, run(t, n, on, env, args...))
+	all := parseResults(t, run(t, n, on, env, args...))
 	for i, a := range all {
 		all[i].predicted = topology.AllReduce(on, order, a.bytes)
 		t.Logf("ring over hosts %v, in order: %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, env != nil, a.bytes, all[i].predicted, a.seconds)
@@ -207,10 +207,10 @@ func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, o
 	return all
 }
 
-type allReduce struct{ bytes, seconds, predicted float64 }
+type measurement struct{ bytes, seconds, predicted float64 }
 
-// allReduces reads arbench's JSON.
-func allReduces(t *testing.T, text string) (all []allReduce) {
+// parseResults reads arbench's JSON.
+func parseResults(t *testing.T, text string) (all []measurement) {
 	var r struct {
 		Results []struct {
 			Size float64 `json:"size"`
@@ -221,17 +221,17 @@ func allReduces(t *testing.T, text string) (all []allReduce) {
 	require.True(t, start >= 0 && end > start, "no results: %s", text)
 	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
 	for _, result := range r.Results {
-		all = append(all, allReduce{bytes: result.Size, seconds: result.P50 / 1e6})
+		all = append(all, measurement{bytes: result.Size, seconds: result.P50 / 1e6})
 	}
 	require.NotEmpty(t, all)
 	return all
 }
 
-// TestSlowLinkIsNamed: a host whose link has a third of its rate is named, and no other, wherever it is. Healthy ones are not.
-func TestSlowLinkIsNamed(t *testing.T) {
+// TestSlowLinkIsReported: a host whose link has a third of its rate is named, and no other, wherever it is. Healthy ones are not.
+func TestSlowLinkIsReported(t *testing.T) {
 	n := hosts(t, 1)
 	tune := func() (slow []string) {
-		for line := range strings.Lines(run(t, n, everywhere, nil, "tune", "-o", "-")) {
+		for line := range strings.Lines(run(t, n, allHosts, nil, "tune", "-o", "-")) {
 			if strings.HasPrefix(line, "SLOW: ") {
 				slow = append(slow, strings.TrimSpace(line))
 			}

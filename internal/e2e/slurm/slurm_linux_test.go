@@ -21,29 +21,29 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// rankVariable makes the test binary a rank.
-const rankVariable = "RINGO_TEST_SLURM_RANK"
+// rankEnv makes the test binary a rank.
+const rankEnv = "RINGO_TEST_SLURM_RANK"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(rankVariable) != "" {
-		os.Exit(beRank())
+	if os.Getenv(rankEnv) != "" {
+		os.Exit(rankMain())
 	}
 	os.Exit(m.Run())
 }
 
-// joined is what rank 0 says about the group.
-type joined struct {
-	Places []string
-	Order  []int
+// groupInfo is what rank 0 says about the group.
+type groupInfo struct {
+	Locations []string
+	Order     []int
 }
 
-// beRank joins the others. All that a user's program does for its place is to join.
-func beRank() int {
+// rankMain joins the others. All that a user's program does for its place is to join.
+func rankMain() int {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err == nil {
 		if i := g.Info(); g.Rank() == 0 {
-			err = json.NewEncoder(os.Stdout).Encode(joined{i.Locations, i.RingOrder})
+			err = json.NewEncoder(os.Stdout).Encode(groupInfo{i.Locations, i.RingOrder})
 		}
 	}
 	if err == nil {
@@ -141,47 +141,47 @@ func (c *cluster) daemon(name string, args ...string) {
 // submit has Slurm run a job of this binary as arbench hint says, and returns what it printed.
 func (c *cluster) submit(job placement.Job) string {
 	job.Version = placement.Version
-	described, err := json.Marshal(struct {
+	spec, err := json.Marshal(struct {
 		placement.Job
 		Run map[string]any `json:"run"`
 	}{job, map[string]any{"command": []string{os.Args[0]}}})
 	require.NoError(c.t, err)
-	file, script, printed := filepath.Join(c.dir, job.Name+".json"), filepath.Join(c.dir, job.Name+".sh"), filepath.Join(c.dir, job.Name+".out")
-	require.NoError(c.t, os.WriteFile(file, described, 0o600))
+	file, script, output := filepath.Join(c.dir, job.Name+".json"), filepath.Join(c.dir, job.Name+".sh"), filepath.Join(c.dir, job.Name+".out")
+	require.NoError(c.t, os.WriteFile(file, spec, 0o600))
 	text, err := exec.Command(c.arbench, "hint", "--for", "slurm", "--job", file, "--topology", filepath.Join(c.dir, "topology.conf")).Output()
 	require.NoError(c.t, err)
 	require.NoError(c.t, os.WriteFile(script, text, 0o700))
 
-	batch := c.command("sbatch", "--wait", "--output="+printed, script)
-	batch.Env = append(batch.Env, rankVariable+"=1", "RINGO_STORE=tcp://127.0.0.1:29000") // the nodes' names lead nowhere
+	batch := c.command("sbatch", "--wait", "--output="+output, script)
+	batch.Env = append(batch.Env, rankEnv+"=1", "RINGO_STORE=tcp://127.0.0.1:29000") // the nodes' names lead nowhere
 	p, err := c.host.Launch("sbatch", batch)
 	require.NoError(c.t, err)
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
 	defer cancel()
-	status, err := p.End(ctx)
+	status, err := p.Wait(ctx)
 	lines, _ := p.Lines()
-	out, _ := os.ReadFile(printed) // there is none if sbatch has failed
+	out, _ := os.ReadFile(output) // there is none if sbatch has failed
 	require.NoError(c.t, err, "%v\n%s", lines, out)
 	require.Zero(c.t, status, "%v\n%s", lines, out)
 	return string(out)
 }
 
-// groupIn is what rank 0 said.
-func groupIn(t *testing.T, printed string) (g joined) {
-	for line := range strings.Lines(printed) {
+// parseGroupInfo is what rank 0 said.
+func parseGroupInfo(t *testing.T, output string) (g groupInfo) {
+	for line := range strings.Lines(output) {
 		if strings.HasPrefix(line, "{") {
 			require.NoError(t, json.Unmarshal([]byte(line), &g))
 			return g
 		}
 	}
-	require.Fail(t, "rank 0 has said nothing", printed)
+	require.Fail(t, "rank 0 has said nothing", output)
 	return g
 }
 
 // crossings counts how often a ring leaves a leaf switch.
-func crossings(places []string, order []int) (n int) {
-	for i := range places {
-		a, b := places[order[i]], places[order[(i+1)%len(order)]]
+func crossings(locations []string, order []int) (n int) {
+	for i := range locations {
+		a, b := locations[order[i]], locations[order[(i+1)%len(order)]]
 		if placement.Domain(a, "rack") != placement.Domain(b, "rack") {
 			n++
 		}
@@ -192,35 +192,35 @@ func crossings(places []string, order []int) (n int) {
 // TestHintsOnSlurm: a job that fits below one switch runs there, and one that needs both has a ring that crosses the border twice.
 func TestHintsOnSlurm(t *testing.T) {
 	c := start(t)
-	printed := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
-	small := groupIn(t, printed)
-	assert.Len(t, small.Places, 4)
-	for _, p := range small.Places {
-		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "all below one switch: %v", small.Places)
+	output := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
+	small := parseGroupInfo(t, output)
+	assert.Len(t, small.Locations, 4)
+	for _, p := range small.Locations {
+		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "all below one switch: %v", small.Locations)
 	}
-	assert.Contains(t, printed, "placement: all ranks are in one rack, as the hint wants")
+	assert.Contains(t, output, "placement: all ranks are in one rack, as the hint wants")
 
-	all := groupIn(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
+	all := parseGroupInfo(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
 	require.Len(t, all.Order, 8, "%+v", all)
-	before, after := crossings(all.Places, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Places, all.Order)
+	before, after := crossings(all.Locations, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Locations, all.Order)
 	t.Logf("the ring of 8 ranks leaves a switch %d times by rank, and %d times in the order that follows from the places", before, after)
 	assert.Equal(t, 8, before)
 	assert.Equal(t, 2, after)
 }
 
-// TestNoRoomBelowOneSwitch: a job waits for one switch only as long as that pays, and is told what it has got instead.
-func TestNoRoomBelowOneSwitch(t *testing.T) {
+// TestNoCapacityUnderOneSwitch: a job waits for one switch only as long as that pays, and is told what it has got instead.
+func TestNoCapacityUnderOneSwitch(t *testing.T) {
 	c := start(t)
 	for _, node := range []string{"n1", "n2"} {
 		p, err := c.host.Launch("other", c.command("sbatch", "--nodelist="+node, "--output=/dev/null", "--wrap=sleep 600"))
 		require.NoError(t, err)
-		status, err := p.End(t.Context())
+		status, err := p.Wait(t.Context())
 		require.NoError(t, err)
 		require.Zero(t, status)
 	}
-	printed := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 30})
-	assert.Positive(t, crossings(groupIn(t, printed).Places, []int{0, 1, 2, 3}), "below both switches: %s", printed)
-	assert.Contains(t, printed, "placement: the hint prefers one rack, and the ranks have the cluster in common")
+	output := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 30})
+	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "below both switches: %s", output)
+	assert.Contains(t, output, "placement: the hint prefers one rack, and the ranks have the cluster in common")
 }
 
 // TestHostsForOpenMPI: mpirun starts the ranks on the hosts in the order of the list.
@@ -234,7 +234,7 @@ func TestHostsForOpenMPI(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte(r.Submissions[0].Text), 0o600))
 	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq", "sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
 	require.NoError(t, err)
-	status, err := p.End(t.Context())
+	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
 	lines, _ := p.Lines()
 	assert.Zero(t, status, lines)

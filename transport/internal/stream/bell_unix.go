@@ -4,8 +4,8 @@ package stream
 
 import "golang.org/x/sys/unix"
 
-// newBell opens a pipe.
-func newBell() (read, write int, err error) {
+// openWakeupFD opens a pipe.
+func openWakeupFD() (read, write int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe(pipe[:]); err != nil {
 		return -1, -1, err

@@ -16,19 +16,19 @@ import (
 
 // conn is one socket. Its Transport's owner owns it.
 type conn struct {
-	t     *Transport
-	fd    int
-	peer  transport.Peer
-	err   error // why the connection is dead, for every later request
-	full  error // what a post to a full queue answers
-	sends queue
-	recvs queue
-	sent  int // bytes of the first send, header included, that the kernel took
-	rx    receiver
+	t            *Transport
+	fd           int
+	peer         transport.Peer
+	err          error // why the connection is dead, for every later request
+	errQueueFull error // what a post to a full queue answers
+	sends        queue
+	recvs        queue
+	sent         int // bytes of the first send, header included, that the kernel took
+	rx           receiver
 
-	acked   uint64       // see Config.Owes
-	silent  time.Time    // since when the peer is known to acknowledge nothing
-	answers *atomic.Bool // see Config.Probe
+	acked        uint64       // see Config.Owes
+	stalledSince time.Time    // since when the peer is known to acknowledge nothing
+	reachable    *atomic.Bool // see Config.Probe
 }
 
 // pending is a queued request. hdr is a send's encoded frame header.
@@ -57,19 +57,19 @@ func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 // because the net package costs ten times as much at small sizes.
 func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 	defer nc.Close()
-	fd, err := Descriptor(nc)
+	fd, err := DupFD(nc)
 	if err != nil {
 		return nil, err
 	}
-	if t.cfg.Tune != nil {
-		t.cfg.Tune(fd, nc, t.id.PeerTimeout)
+	if t.cfg.SetOptions != nil {
+		t.cfg.SetOptions(fd, nc, t.id.PeerTimeout)
 	}
-	return &conn{t: t, fd: fd, peer: peer, full: t.OpError("post", peer.Rank, transport.ErrQueueFull)}, nil
+	return &conn{t: t, fd: fd, peer: peer, errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull)}, nil
 }
 
-// Descriptor duplicates nc's descriptor, which must be a socket's. The caller
+// DupFD duplicates nc's descriptor, which must be a socket's. The caller
 // closes it.
-func Descriptor(nc net.Conn) (int, error) {
+func DupFD(nc net.Conn) (int, error) {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
 		return -1, fmt.Errorf("%w: %T is no socket", transport.ErrInvalid, nc)
@@ -106,7 +106,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 		return c.err
 	}
 	if q.n == queueDepth {
-		return c.full
+		return c.errQueueFull
 	}
 	reg := regionOf(r.Region)
 	if err := r.Check(wire.MaxPayload, reg != nil && reg.t == c.t && !reg.closed); err != nil {
@@ -124,24 +124,24 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	return nil
 }
 
-// Wrapper is a region of a transport built on this one that adds to a region of
+// RegionWrapper is a region of a transport built on this one that adds to a region of
 // its.
-type Wrapper interface{ Unwrap() transport.MemoryRegion }
+type RegionWrapper interface{ Unwrap() transport.MemoryRegion }
 
 // regionOf is the Transport's own region behind r, or nil.
 func regionOf(r transport.MemoryRegion) *region {
 	if own, ok := r.(*region); ok {
 		return own
 	}
-	if w, ok := r.(Wrapper); ok {
+	if w, ok := r.(RegionWrapper); ok {
 		own, _ := w.Unwrap().(*region)
 		return own
 	}
 	return nil
 }
 
-// finish removes the oldest request of q and reports it.
-func (c *conn) finish(q *queue, done transport.Completion) {
+// complete removes the oldest request of q and reports it.
+func (c *conn) complete(q *queue, done transport.Completion) {
 	p := q.at(0)
 	if p.region != nil {
 		p.region.inUse--
@@ -159,10 +159,10 @@ func (c *conn) fail(op string, err error) {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
 	}
 	for c.sends.n > 0 {
-		c.finish(&c.sends, transport.Completion{Err: c.err})
+		c.complete(&c.sends, transport.Completion{Err: c.err})
 	}
 	for c.recvs.n > 0 {
-		c.finish(&c.recvs, transport.Completion{Err: c.err})
+		c.complete(&c.recvs, transport.Completion{Err: c.err})
 	}
 	if c.fd >= 0 {
 		unix.Close(c.fd)
@@ -170,9 +170,9 @@ func (c *conn) fail(op string, err error) {
 	}
 }
 
-// fault ends the connection for memory of this rank's that cannot be used. The socket stays open
+// failMemoryFault ends the connection for memory of this rank's that cannot be used. The socket stays open
 // until Close, so that the peer, who would take this rank for lost, can hear the reason before.
-func (c *conn) fault(op string) {
+func (c *conn) failMemoryFault(op string) {
 	fd := c.fd
 	c.fd = -1
 	c.fail(op, transport.ErrFault)
@@ -183,31 +183,31 @@ func (c *conn) Close() error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()
 	if !errors.Is(c.err, transport.ErrClosed) {
-		c.shut()
+		c.closeLocked()
 	}
 	return nil
 }
 
-// shut says goodbye, if the stream stands at a frame boundary and the socket
+// closeLocked says goodbye, if the stream stands at a frame boundary and the socket
 // has room, and closes. A peer that gets no goodbye sees a lost connection.
-func (c *conn) shut() {
+func (c *conn) closeLocked() {
 	if c.fd >= 0 && c.err == nil {
-		c.notify(wire.Bye)
-		c.discard()
+		c.sendControlFrame(wire.Bye)
+		c.drainInput()
 	}
 	c.err = nil
 	c.fail("close", transport.ErrClosed)
-	for i, have := range c.t.conns {
-		if have == c {
+	for i, other := range c.t.conns {
+		if other == c {
 			c.t.conns = append(c.t.conns[:i], c.t.conns[i+1:]...)
 			break
 		}
 	}
 }
 
-// discard reads what nobody will receive: a socket that is closed with unread
+// drainInput reads what nobody will receive: a socket that is closed with unread
 // bytes takes back what it still had to deliver.
-func (c *conn) discard() {
+func (c *conn) drainInput() {
 	unix.Shutdown(c.fd, unix.SHUT_WR)
 	var b [4096]byte
 	for range 1 << 12 { // a peer that sends faster than this must not hold up Close
@@ -217,9 +217,9 @@ func (c *conn) discard() {
 	}
 }
 
-// notify sends a frame without payload, best effort, unless the stream stands
+// sendControlFrame sends a frame without payload, best effort, unless the stream stands
 // within a frame.
-func (c *conn) notify(kind wire.FrameKind) {
+func (c *conn) sendControlFrame(kind wire.FrameKind) {
 	if c.sent > 0 {
 		return
 	}

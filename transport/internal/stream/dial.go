@@ -13,12 +13,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Prove shows the process at the other end of nc that this one holds the job's token, and the reverse.
+// Authenticate shows the process at the other end of nc that this one holds the job's token, and the reverse.
 // number is the one that Serve gave to addr there, or 0 for any: another process may have got the
 // address since, or on this network. It takes until ctx ends, if that process has no processor, and closes
 // nc when it fails.
-func (t *Transport) Prove(ctx context.Context, nc net.Conn, number uint64) error {
-	return whileIn(ctx, nc, func() error {
+func (t *Transport) Authenticate(ctx context.Context, nc net.Conn, socketID uint64) error {
+	return withContext(ctx, nc, func() error {
 		if err := auth.Client(nc, t.cfg.Purpose, t.id.Token); err != nil {
 			return err
 		}
@@ -26,7 +26,7 @@ func (t *Transport) Prove(ctx context.Context, nc net.Conn, number uint64) error
 		if err := readFull(nc, b[:]); err != nil {
 			return err
 		}
-		if number != 0 && number != binary.LittleEndian.Uint64(b[:]) {
+		if socketID != 0 && socketID != binary.LittleEndian.Uint64(b[:]) {
 			return fmt.Errorf("%w: another process listens there", transport.ErrPeerLost)
 		}
 		return nil
@@ -35,20 +35,20 @@ func (t *Transport) Prove(ctx context.Context, nc net.Conn, number uint64) error
 
 // Connect makes nc, on which Prove has succeeded, one of the Transport's connections.
 func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Peer) (transport.Conn, error) {
-	if err := t.Introduce(ctx, nc, peer); err != nil {
+	if err := t.SendHello(ctx, nc, peer); err != nil {
 		return nil, err
 	}
 	c, err := newConn(t, nc, peer)
 	if err != nil {
 		return nil, err
 	}
-	return c, t.add(c)
+	return c, t.addConn(c)
 }
 
-// Introduce says who this is and waits for the verdict, which comes when the other rank calls Accept
+// SendHello says who this is and waits for the verdict, which comes when the other rank calls Accept
 // and is bounded by ctx. It closes nc when it fails.
-func (t *Transport) Introduce(ctx context.Context, nc net.Conn, peer transport.Peer) error {
-	return whileIn(ctx, nc, func() error {
+func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
+	return withContext(ctx, nc, func() error {
 		var b [wire.HelloSize]byte
 		wire.Hello{Job: t.id.Job, WorldSize: uint32(t.id.Ranks), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
 		if _, err := nc.Write(b[:]); err != nil {
@@ -68,11 +68,11 @@ func (t *Transport) Introduce(ctx context.Context, nc net.Conn, peer transport.P
 	})
 }
 
-// whileIn lets do use nc until ctx ends. It closes nc when do fails.
-func whileIn(ctx context.Context, nc net.Conn, do func() error) error {
-	interrupt := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
+// withContext lets do use nc until ctx ends. It closes nc when do fails.
+func withContext(ctx context.Context, nc net.Conn, do func() error) error {
+	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	err := do()
-	if !interrupt() {
+	if !stop() {
 		err = context.Cause(ctx)
 	}
 	if err != nil {

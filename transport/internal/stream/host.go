@@ -15,7 +15,7 @@ func HostID() string {
 	name, _ := os.Hostname()
 	boot := bootID()
 	if boot == "" {
-		return clean(name)
+		return replaceSeparators(name)
 	}
 	ns, err := os.Readlink("/proc/thread-self/ns/net")
 	if err != nil { // an old kernel, or another that poses as Linux
@@ -23,7 +23,7 @@ func HostID() string {
 	}
 	h := fnv.New64a()
 	fmt.Fprint(h, boot, ns)
-	return clean(fmt.Sprintf("%s-%x", name, h.Sum64()))
+	return replaceSeparators(fmt.Sprintf("%s-%x", name, h.Sum64()))
 }
 
 // bootID is read once: later there may be no descriptor for it, and the host would have another name.
@@ -32,8 +32,8 @@ var bootID = sync.OnceValue(func() string {
 	return string(b)
 })
 
-// clean keeps the separators of an endpoint out of a host name.
-func clean(s string) string {
+// replaceSeparators keeps the separators of an endpoint out of a host name.
+func replaceSeparators(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r == '|' || r == ',' {
 			return '_'

@@ -14,26 +14,26 @@ import (
 
 // listener is one Transport's part of a hub: the connections that are for its rank and wait for Accept.
 type listener struct {
-	t    *Transport
-	h    *hub
-	addr string
-	quit chan struct{} // closed with the listener
-	news chan struct{} // has room for one: ready may not be empty
+	t       *Transport
+	mux     *mux
+	addr    string
+	quit    chan struct{} // closed with the listener
+	readyCh chan struct{} // has room for one: ready may not be empty
 
-	mu     sync.Mutex
-	closed bool
-	seen   map[transport.Peer]bool
-	ready  []arrival
+	mu      sync.Mutex
+	closed  bool
+	claimed map[transport.Peer]bool
+	ready   []incomingConn
 }
 
-// arrival is a connection whose dialer waits for the verdict.
-type arrival struct {
+// incomingConn is a connection whose dialer waits for the verdict.
+type incomingConn struct {
 	net.Conn
 	peer transport.Peer
 }
 
-// end tells the dialer why it is not accepted.
-func (a arrival) end(v wire.HelloStatus) {
+// reject tells the dialer why it is not accepted.
+func (a incomingConn) reject(v wire.HelloStatus) {
 	a.Write([]byte{byte(v)})
 	a.Close()
 }
@@ -43,11 +43,11 @@ func (a arrival) end(v wire.HelloStatus) {
 // listener closes it. addr makes of the socket's address, and of the number that Prove compares, what
 // other ranks dial.
 func (t *Transport) Serve(ctx context.Context, socket any, open func(context.Context) (net.Listener, error), addr func(net.Addr, uint64) (string, error)) (transport.Listener, error) {
-	l := &listener{t: t, quit: make(chan struct{}), news: make(chan struct{}, 1), seen: map[transport.Peer]bool{}}
-	err := share(ctx, l, socket, open)
+	l := &listener{t: t, quit: make(chan struct{}), readyCh: make(chan struct{}, 1), claimed: map[transport.Peer]bool{}}
+	err := attachToMux(ctx, l, socket, open)
 	if err == nil {
-		if l.addr, err = addr(l.h.l.Addr(), l.h.number); err == nil {
-			err = t.track(l)
+		if l.addr, err = addr(l.mux.l.Addr(), l.mux.socketID); err == nil {
+			err = t.setListener(l)
 		}
 		if err != nil {
 			l.Close()
@@ -59,7 +59,7 @@ func (t *Transport) Serve(ctx context.Context, socket any, open func(context.Con
 	return l, nil
 }
 
-func (l *listener) place() place { return place{l.t.id.Job, l.t.id.Rank} }
+func (l *listener) route() route { return route{l.t.id.Job, l.t.id.Rank} }
 
 func (l *listener) Addr() string { return l.addr }
 
@@ -68,18 +68,18 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 		if a, ok := l.next(); ok {
 			c, err := newConn(l.t, a.Conn, a.peer)
 			if err != nil {
-				l.forget(a.peer)
+				l.unclaim(a.peer)
 				return nil, l.t.OpError("accept", a.peer.Rank, err)
 			}
-			if c.answer(wire.Accepted) {
-				return c, l.t.add(c)
+			if c.sendHelloStatus(wire.Accepted) {
+				return c, l.t.addConn(c)
 			}
 			c.abandon()
-			l.forget(a.peer)
+			l.unclaim(a.peer)
 			continue
 		}
 		select {
-		case <-l.news:
+		case <-l.readyCh:
 		case <-ctx.Done():
 			return nil, l.t.OpError("accept", -1, context.Cause(ctx))
 		case <-l.quit:
@@ -89,7 +89,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // next takes the connection that came first.
-func (l *listener) next() (a arrival, ok bool) {
+func (l *listener) next() (a incomingConn, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.ready) == 0 {
@@ -97,23 +97,25 @@ func (l *listener) next() (a arrival, ok bool) {
 	}
 	a = l.ready[0]
 	if l.ready = l.ready[1:]; len(l.ready) > 0 {
-		l.tell() // another Accept may wait
+		l.signalReady() // another Accept may wait
 	}
 	return a, true
 }
 
-func (l *listener) tell() {
+func (l *listener) signalReady() {
 	select {
-	case l.news <- struct{}{}:
+	case l.readyCh <- struct{}{}:
 	default:
 	}
 }
 
 // Close takes no more connections. Those that nobody has accepted are told so.
-func (l *listener) Close() error { return l.end(func(a arrival) { a.end(wire.ListenerClosed) }) }
+func (l *listener) Close() error {
+	return l.shutdown(func(a incomingConn) { a.reject(wire.ListenerClosed) })
+}
 
-// end closes the listener, and with drop the connections that nobody has accepted.
-func (l *listener) end(drop func(arrival)) error {
+// shutdown closes the listener, and with drop the connections that nobody has accepted.
+func (l *listener) shutdown(drop func(incomingConn)) error {
 	l.mu.Lock()
 	if l.closed {
 		l.mu.Unlock()
@@ -124,82 +126,82 @@ func (l *listener) end(drop func(arrival)) error {
 	l.ready = nil
 	l.mu.Unlock()
 	close(l.quit)
-	l.h.leave(l)
+	l.mux.unregister(l)
 	for _, a := range ready {
 		drop(a)
 	}
-	l.t.untrack(l)
-	return l.h.release()
+	l.t.clearListener(l)
+	return l.mux.release()
 }
 
-// take judges a connection that has proved itself, and keeps it for Accept.
-func (l *listener) take(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
-	a := arrival{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
+// admit judges a connection that has proved itself, and keeps it for Accept.
+func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
+	a := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
 	if int(h.WorldSize) != l.t.id.Ranks {
 		return wire.WrongWorldSize, nil
 	}
-	if l.t.cfg.Vet != nil {
-		if err := l.t.cfg.Vet(nc, a.peer); err != nil {
+	if l.t.cfg.CheckPeer != nil {
+		if err := l.t.cfg.CheckPeer(nc, a.peer); err != nil {
 			return 0, err
 		}
 	}
-	if a.peer.Lane >= DivertFrom {
+	if a.peer.Lane >= FirstDivertedLane {
 		if !l.claim(a.peer) {
 			return wire.Duplicate, nil
 		}
 		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, a.peer) {
-			l.forget(a.peer)
+			l.unclaim(a.peer)
 			return 0, fmt.Errorf("%w: nobody wants lane %d", transport.ErrInvalid, a.peer.Lane)
 		}
 		return wire.Accepted, nil
 	}
-	return l.keep(a), nil
+	return l.enqueue(a), nil
 }
 
-// Accept tells the dialer of a diverted connection that it is wanted.
-func Accept(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
+// AcceptDiverted tells the dialer of a diverted connection that it is wanted.
+func AcceptDiverted(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
 
-// keep has a wait for Accept.
-func (l *listener) keep(a arrival) wire.HelloStatus {
+// enqueue has a wait for Accept.
+func (l *listener) enqueue(a incomingConn) wire.HelloStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return wire.ListenerClosed
 	}
-	for i, have := range l.ready {
-		if have.peer == a.peer { // its dialer has given it up, for it dials again
-			have.Close()
+	for i, other := range l.ready {
+		if other.peer == a.peer { // its dialer has given it up, for it dials again
+			other.Close()
 			l.ready[i] = a
 			return wire.Accepted
 		}
 	}
-	if l.seen[a.peer] {
+	if l.claimed[a.peer] {
 		return wire.Duplicate
 	}
-	l.seen[a.peer] = true
+	l.claimed[a.peer] = true
 	l.ready = append(l.ready, a)
-	l.tell()
+	l.signalReady()
 	return wire.Accepted
 }
 
 func (l *listener) claim(p transport.Peer) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.seen[p] {
+	if l.claimed[p] {
 		return false
 	}
-	l.seen[p] = true
+	l.claimed[p] = true
 	return true
 }
 
-func (l *listener) forget(p transport.Peer) {
+func (l *listener) unclaim(p transport.Peer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.seen, p)
+	delete(l.claimed, p)
 }
 
-// answer tells the dialer that it is accepted, unless it has given up.
-func (c *conn) answer(v wire.HelloStatus) bool {
+// sendHelloStatus tells the dialer that it is accepted, unless it has given up.
+func (c *conn) sendHelloStatus(v wire.HelloStatus) bool {
 	var b [1]byte
 	if _, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT); err != unix.EAGAIN {
 		return false

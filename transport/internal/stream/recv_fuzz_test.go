@@ -33,8 +33,8 @@ func FuzzReceiver(f *testing.F) {
 		if len(stream) > 60000 {
 			return
 		}
-		tr, c, far := socketPair(t)
-		defer unix.Close(far)
+		tr, c, peerFD := socketPair(t)
+		defer unix.Close(peerFD)
 		defer tr.Close()
 		const slots = 4
 		n := int(length)
@@ -53,7 +53,7 @@ func FuzzReceiver(f *testing.F) {
 			if len(rest) == 0 {
 				break
 			}
-			k, err = unix.Write(far, rest[:min(len(rest), int(piece)+1)])
+			k, err = unix.Write(peerFD, rest[:min(len(rest), int(piece)+1)])
 			if err != nil {
 				break // the connection refused the rest
 			}
@@ -89,6 +89,6 @@ func socketPair(t *testing.T) (*Transport, *conn, int) {
 	require.NoError(t, err)
 	tr := Open(Config{Name: "test"}, transport.Identity{Job: 7, Ranks: 2})
 	c := &conn{t: tr, fd: fds[0], peer: transport.Peer{Rank: 1}}
-	tr.add(c)
+	tr.addConn(c)
 	return tr, c, fds[1]
 }

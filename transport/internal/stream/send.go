@@ -12,27 +12,27 @@ import (
 const (
 	// gatherFrames is how many queued frames one system call takes.
 	gatherFrames = 8
-	// burst bounds what one Poll writes to one connection, so that receives get
+	// maxBurst bounds what one Poll writes to one connection, so that receives get
 	// their turn.
-	burst = 1 << 20
+	maxBurst = 1 << 20
 )
 
-// flush writes queued frames until the socket is full or the burst is spent.
-func (c *conn) flush() {
-	for left := burst; c.sends.n > 0 && left > 0; {
+// progressSends writes queued frames until the socket is full or the burst is spent.
+func (c *conn) progressSends() {
+	for left := maxBurst; c.sends.n > 0 && left > 0; {
 		want, n, err := c.write()
 		if err == unix.EAGAIN {
 			return
 		}
 		if err == unix.EFAULT {
-			c.fault("send")
+			c.failMemoryFault("send")
 			return
 		}
 		if err != nil {
 			c.sendFailed(err)
 			return
 		}
-		c.took(n)
+		c.advanceSends(n)
 		if n < want {
 			return
 		}
@@ -40,14 +40,14 @@ func (c *conn) flush() {
 	}
 }
 
-// shortMax is up to which length header and payload of a message are put side by
+// maxCoalescedSend is up to which length header and payload of a message are put side by
 // side to be written in one plain call.
-const shortMax = 4 << 10
+const maxCoalescedSend = 4 << 10
 
 // write writes some of what is queued: n of want bytes.
 func (c *conn) write() (want, n int, err error) {
-	if p := c.sends.at(0); c.sends.n == 1 && c.sent == 0 && p.Len <= shortMax {
-		b := c.t.short[:wire.FrameSize+p.Len]
+	if p := c.sends.at(0); c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend {
+		b := c.t.sendBuf[:wire.FrameSize+p.Len]
 		copy(b, p.hdr[:])
 		copy(b[wire.FrameSize:], p.bytes())
 		n, err = WritePlain(c.fd, b)
@@ -64,7 +64,7 @@ func (c *conn) gather() int {
 	v := &c.t.vec
 	v.reset()
 	skip := c.sent
-	for i := 0; i < min(c.sends.n, gatherFrames) && v.bytes < burst; i++ {
+	for i := 0; i < min(c.sends.n, gatherFrames) && v.bytes < maxBurst; i++ {
 		p := c.sends.at(i)
 		if skip < wire.FrameSize {
 			v.add(p.hdr[skip:])
@@ -77,8 +77,8 @@ func (c *conn) gather() int {
 	return v.bytes
 }
 
-// took accounts n bytes to the oldest frames and completes those that are gone.
-func (c *conn) took(n int) {
+// advanceSends accounts n bytes to the oldest frames and completes those that are gone.
+func (c *conn) advanceSends(n int) {
 	c.sent += n
 	for c.sends.n > 0 {
 		p := c.sends.at(0)
@@ -87,35 +87,35 @@ func (c *conn) took(n int) {
 			return
 		}
 		c.sent -= size
-		c.finish(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 	}
 }
 
 // sendFailed takes what the peer has sent and looks for its last word before it calls the peer lost.
 func (c *conn) sendFailed(err error) {
-	for n, got := 0, 0; c.recvs.n > 0 && (c.recvs.n != n || c.rx.got != got); {
-		n, got = c.recvs.n, c.rx.got
-		c.fill()
+	for n, got := 0, 0; c.recvs.n > 0 && (c.recvs.n != n || c.rx.payloadRead != got); {
+		n, got = c.recvs.n, c.rx.payloadRead
+		c.progressRecvs()
 	}
 	if c.fd < 0 { // the last word was among it
 		return
 	}
-	c.fail("send", c.lastWord(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
+	c.fail("send", c.closeReason(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
 }
 
-// lastWord reads what the peer said before the connection ended: a goodbye or a
+// closeReason reads what the peer said before the connection ended: a goodbye or a
 // refusal explain the end, anything else leaves it as err.
-func (c *conn) lastWord(err error) error {
-	if c.rx.hdrGot > 0 || len(c.rx.stash) > 0 {
+func (c *conn) closeReason(err error) error {
+	if c.rx.hdrRead > 0 || len(c.rx.buffered) > 0 {
 		return err // mid-message: what follows is no header
 	}
 	var b [wire.FrameSize]byte
 	if n, _ := unix.Read(c.fd, b[:]); n != wire.FrameSize {
 		return err
 	}
-	f, bad := wire.ParseFrame(b[:], c.t.id.Job)
+	f, parseErr := wire.ParseFrame(b[:], c.t.id.Job)
 	switch {
-	case bad != nil:
+	case parseErr != nil:
 		return err
 	case f.Kind == wire.Bye:
 		return transport.ErrPeerClosed

@@ -6,14 +6,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Among tells the transport that this rank is the i-th of n on its machine. Where that
+// SetLocalRank tells the transport that this rank is the i-th of n on its machine. Where that
 // is one for each processor, each gets its own: see Spread.
-func (t *Transport) Among(i, n int) {
-	t.seat, t.seats = i, n
-	t.Spread()
+func (t *Transport) SetLocalRank(i, n int) {
+	t.localRank, t.localSize = i, n
+	t.MoveToHomeCPU()
 }
 
-// Spread moves the calling thread to the processor that is this rank's share, and
+// MoveToHomeCPU moves the calling thread to the processor that is this rank's share, and
 // leaves it free to go elsewhere.
 //
 // Ranks are woken together, by each other, and the system may put whoever is woken
@@ -22,28 +22,28 @@ func (t *Transport) Among(i, n int) {
 // collectives. This costs a few microseconds, after a sleep that was longer. With more
 // ranks than processors the system does better: moving only those that slept upsets
 // what it has balanced.
-func (t *Transport) Spread() {
-	if t.seats < 2 {
+func (t *Transport) MoveToHomeCPU() {
+	if t.localSize < 2 {
 		return
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	var allowed, share unix.CPUSet
-	if unix.SchedGetaffinity(0, &allowed) != nil || t.seats != allowed.Count() {
+	var allowed, home unix.CPUSet
+	if unix.SchedGetaffinity(0, &allowed) != nil || t.localSize != allowed.Count() {
 		return
 	}
-	k := t.seat
+	k := t.localRank
 	for cpu := 0; ; cpu++ {
 		if !allowed.IsSet(cpu) {
 			continue
 		}
 		if k == 0 {
-			share.Set(cpu)
+			home.Set(cpu)
 			break
 		}
 		k--
 	}
-	if unix.SchedSetaffinity(0, &share) == nil {
+	if unix.SchedSetaffinity(0, &home) == nil {
 		_ = unix.SchedSetaffinity(0, &allowed) // what was allowed a moment ago
 	}
 }

@@ -2,8 +2,8 @@
 
 package stream
 
-// Among is for systems that let threads choose a processor.
-func (t *Transport) Among(i, n int) {}
+// SetLocalRank is for systems that let threads choose a processor.
+func (t *Transport) SetLocalRank(i, n int) {}
 
-// Spread does nothing: see Among.
-func (t *Transport) Spread() {}
+// MoveToHomeCPU does nothing: see Among.
+func (t *Transport) MoveToHomeCPU() {}

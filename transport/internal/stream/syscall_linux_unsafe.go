@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// message is the kernel's description of a vector.
-type message struct{ hdr unix.Msghdr }
+// msghdr is the kernel's description of a vector.
+type msghdr struct{ hdr unix.Msghdr }
 
 // write sends the vector without blocking. Raw system calls skip the scheduler's
 // book-keeping, which costs more than the call at small sizes; they never block.

@@ -4,7 +4,7 @@ package stream
 
 import "golang.org/x/sys/unix"
 
-type message struct{}
+type msghdr struct{}
 
 // write and read move the vector's first range only; the callers take partial
 // results anyway.

@@ -28,22 +28,22 @@ type Config struct {
 	// Purpose keeps a proof of the job's token for this protocol from being one
 	// for another.
 	Purpose string
-	// Tune sets options on the descriptor of a new connection, which nc still
+	// SetOptions sets options on the descriptor of a new connection, which nc still
 	// shares.
-	Tune func(fd int, nc net.Conn, peerTimeout time.Duration)
-	// Owes says how many bytes the peer has acknowledged so far, and whether it should acknowledge more.
-	Owes func(fd int) (acknowledged uint64, owes bool)
+	SetOptions func(fd int, nc net.Conn, peerTimeout time.Duration)
+	// AckState says how many bytes the peer has acknowledged so far, and whether it should acknowledge more.
+	AckState func(fd int) (acknowledged uint64, owes bool)
 	// Probe finds out, while the caller goes on, whether the host of a silent peer answers short frames.
 	Probe func(fd int, within time.Duration) (answers *atomic.Bool)
-	// Vet refuses a rank that has proved itself.
-	Vet func(nc net.Conn, peer transport.Peer) error
+	// CheckPeer refuses a rank that has proved itself.
+	CheckPeer func(nc net.Conn, peer transport.Peer) error
 	// Divert takes a connection whose peer has proved itself, instead of Accept,
 	// if its lane is at least DivertFrom; ok is false when it does not want it.
 	Divert func(nc net.Conn, peer transport.Peer) (ok bool)
 }
 
-// DivertFrom is the first lane that is not an ordinary connection's.
-const DivertFrom = 1 << 30
+// FirstDivertedLane is the first lane that is not an ordinary connection's.
+const FirstDivertedLane = 1 << 30
 
 // Transport is one rank's sockets: all of a transport.Transport but how to listen
 // and to dial. mu serialises its owner with Close, the only method besides Wake
@@ -59,27 +59,27 @@ type Transport struct {
 	closed   bool
 	listener *listener // to close with the transport
 	vec      vector    // the one system call in flight
-	short    [wire.FrameSize + shortMax]byte
+	sendBuf  [wire.FrameSize + maxCoalescedSend]byte
 
-	turns  spinwait.Turns
-	seat   int // of this rank among those of the machine, see Among
-	seats  int
-	waiter waiter
-	asked  time.Time // when it last looked for silent peers
-	woken  atomic.Bool
+	spinner        spinwait.Turns
+	localRank      int // of this rank among those of the machine, see Among
+	localSize      int
+	waiter         waiter
+	lastStallCheck time.Time // when it last looked for silent peers
+	woken          atomic.Bool
 }
 
 // Open makes a Transport without connections. It takes no descriptor before it is needed.
 func Open(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg, id: id, log: id.Log}
-	t.turns = spinwait.Turns{For: transport.LookFor, Crowded: id.Ranks > runtime.NumCPU(), Vain: 8, Shared: t.Spread}
+	t.spinner = spinwait.Turns{For: transport.LookFor, Crowded: id.Ranks > runtime.NumCPU(), Vain: 8, Shared: t.MoveToHomeCPU}
 	if t.log == nil {
 		t.log = slog.New(slog.DiscardHandler)
 	}
 	if t.id.PeerTimeout == 0 {
 		t.id.PeerTimeout = transport.DefaultPeerTimeout
 	}
-	t.waiter.follow.Wake = t.Wake
+	t.waiter.ctxWatcher.Wake = t.Wake
 	return t
 }
 
@@ -103,10 +103,10 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 func (t *Transport) progress() {
 	for _, c := range t.conns {
 		if c.sends.n > 0 {
-			c.flush()
+			c.progressSends()
 		}
 		if c.recvs.n > 0 {
-			c.fill()
+			c.progressRecvs()
 		}
 	}
 }
@@ -135,7 +135,7 @@ func (t *Transport) Close() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for len(t.conns) > 0 {
-		t.conns[0].shut()
+		t.conns[0].closeLocked()
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (t *Transport) Kill() {
 	l := t.listener
 	t.mu.Unlock()
 	if l != nil {
-		l.end(func(a arrival) { a.Close() })
+		l.shutdown(func(a incomingConn) { a.Close() })
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -159,12 +159,12 @@ func (t *Transport) Kill() {
 	}
 }
 
-// add makes c part of the transport, or closes it with a closed one.
-func (t *Transport) add(c *conn) error {
+// addConn makes c part of the transport, or closes it with a closed one.
+func (t *Transport) addConn(c *conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
-		c.shut()
+		c.closeLocked()
 		return t.OpError("connect", c.peer.Rank, transport.ErrClosed)
 	}
 	t.conns = append(t.conns, c)
@@ -173,8 +173,8 @@ func (t *Transport) add(c *conn) error {
 	return nil
 }
 
-// track makes l the one listener of the transport, which Close closes too.
-func (t *Transport) track(l *listener) error {
+// setListener makes l the one listener of the transport, which Close closes too.
+func (t *Transport) setListener(l *listener) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -187,7 +187,7 @@ func (t *Transport) track(l *listener) error {
 	return nil
 }
 
-func (t *Transport) untrack(l *listener) {
+func (t *Transport) clearListener(l *listener) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.listener == l {

@@ -11,7 +11,7 @@ type vector struct {
 	iov   [2 * gatherFrames]unix.Iovec
 	n     int // ranges
 	bytes int // their sum
-	msg   message
+	msg   msghdr
 }
 
 func (v *vector) reset() {

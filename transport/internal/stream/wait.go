@@ -14,31 +14,31 @@ import (
 // waiter puts the owner to sleep in poll(2). A bell wakes it: it is opened for the first sleep, so
 // that a Transport that never sleeps has no descriptor of its own.
 type waiter struct {
-	mu      sync.Mutex // guards the bell against close
-	closed  bool
-	bell    *bell // nil before the first sleep
-	asleep  atomic.Bool
-	sleep   sync.Mutex // held during poll(2): close waits for it
-	fds     []unix.PollFd
-	follow  Follower // wakes the waiter
-	drained [16]byte
+	mu         sync.Mutex // guards the bell against close
+	closed     bool
+	wakeup     *wakeupFD // nil before the first sleep
+	asleep     atomic.Bool
+	sleep      sync.Mutex // held during poll(2): close waits for it
+	fds        []unix.PollFd
+	ctxWatcher ContextWatcher // wakes the waiter
+	drainBuf   [16]byte
 }
 
-// bell is one descriptor, or the two of a pipe.
-type bell struct{ read, write int }
+// wakeupFD is one descriptor, or the two of a pipe.
+type wakeupFD struct{ read, write int }
 
 // open makes the bell if there is none.
 func (w *waiter) open() error {
-	if w.bell != nil {
+	if w.wakeup != nil {
 		return nil
 	}
-	read, write, err := newBell()
+	read, write, err := openWakeupFD()
 	if err != nil {
 		return fmt.Errorf("descriptor to be woken by (ulimit -n?): %w", err)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.bell = &bell{read, write}
+	w.wakeup = &wakeupFD{read, write}
 	return nil
 }
 
@@ -49,7 +49,7 @@ func (w *waiter) wake() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.closed {
-		unix.Write(w.bell.write, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // one that is full wakes as well
+		unix.Write(w.wakeup.write, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // one that is full wakes as well
 	}
 }
 
@@ -59,40 +59,40 @@ func (w *waiter) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.closed = true
-	w.follow.Forget()
-	if w.bell == nil {
+	w.ctxWatcher.Stop()
+	if w.wakeup == nil {
 		return
 	}
-	unix.Close(w.bell.read)
-	if w.bell.write != w.bell.read {
-		unix.Close(w.bell.write)
+	unix.Close(w.wakeup.read)
+	if w.wakeup.write != w.wakeup.read {
+		unix.Close(w.wakeup.write)
 	}
 }
 
-// patient is how often Wait looks before it gives way for the first time, where
+// pollsBeforeYield is how often Wait looks before it gives way for the first time, where
 // every rank may have a processor of its own.
-const patient = 4
+const pollsBeforeYield = 4
 
 // Wait looks for transport.LookFor, as far as that pays, and then sleeps.
 func (t *Transport) Wait(ctx context.Context) error {
-	if done, err := t.lookFor(ctx); done {
+	if done, err := t.spin(ctx); done {
 		return err
 	}
 	return t.Sleep(ctx)
 }
 
-// lookFor looks for as long as that pays, or until Wait should return.
-func (t *Transport) lookFor(ctx context.Context) (done bool, err error) {
-	defer t.turns.End()
-	again := t.turns.Begin()
-	if again && t.turns.Crowded { // the caller has just looked
-		again = t.turns.GiveWay()
+// spin looks for as long as that pays, or until Wait should return.
+func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+	defer t.spinner.End()
+	again := t.spinner.Begin()
+	if again && t.spinner.Crowded { // the caller has just looked
+		again = t.spinner.GiveWay()
 	}
 	for n := 1; ; n++ {
 		if t.woken.Load() && t.woken.Swap(false) {
 			return true, ctx.Err()
 		}
-		ready, closed := t.look()
+		ready, closed := t.pollOnce()
 		if ready {
 			return true, nil
 		}
@@ -102,15 +102,15 @@ func (t *Transport) lookFor(ctx context.Context) (done bool, err error) {
 		if !again {
 			return false, nil
 		}
-		if t.turns.Crowded || n > patient {
-			t.turns.Worked()
-			again = t.turns.GiveWay()
+		if t.spinner.Crowded || n > pollsBeforeYield {
+			t.spinner.Worked()
+			again = t.spinner.GiveWay()
 		}
 	}
 }
 
-// look makes progress and says whether there is something to poll.
-func (t *Transport) look() (ready, closed bool) {
+// pollOnce makes progress and says whether there is something to poll.
+func (t *Transport) pollOnce() (ready, closed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.closed {
@@ -131,60 +131,60 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	if err := w.open(); err != nil {
 		return t.OpError("wait", -1, err)
 	}
-	w.follow.Follow(ctx)
-	t.listDescriptors()
+	w.ctxWatcher.Watch(ctx)
+	t.buildPollSet()
 	w.asleep.Store(true)
 	defer w.asleep.Store(false)
 	if ctx.Err() != nil || t.woken.Load() {
 		t.woken.Store(false)
 		return ctx.Err()
 	}
-	if _, err := unix.Poll(w.fds, t.patience()); err != nil && err != unix.EINTR {
+	if _, err := unix.Poll(w.fds, t.pollTimeout()); err != nil && err != unix.EINTR {
 		return t.OpError("wait", -1, err)
 	}
-	t.Spread()
-	t.endSilent()
+	t.MoveToHomeCPU()
+	t.failStalledPeers()
 	if w.fds[0].Revents != 0 {
-		for n := len(w.drained); n == len(w.drained); {
-			n, _ = unix.Read(w.bell.read, w.drained[:])
+		for n := len(w.drainBuf); n == len(w.drainBuf); {
+			n, _ = unix.Read(w.wakeup.read, w.drainBuf[:])
 		}
 		t.woken.Store(false)
 	}
 	return ctx.Err()
 }
 
-// Follower calls Wake at the end of a context. It keeps the last registration: a
+// ContextWatcher calls Wake at the end of a context. It keeps the last registration: a
 // caller that passes the same context again pays nothing. One goroutine uses it at a
 // time.
-type Follower struct {
-	Wake   func()
-	ends   <-chan struct{} // the Done of the context that is followed
-	forget func() bool
+type ContextWatcher struct {
+	Wake func()
+	done <-chan struct{} // the Done of the context that is followed
+	stop func() bool
 }
 
-// Follow follows ctx, and no other from now on.
-func (f *Follower) Follow(ctx context.Context) {
-	if ctx.Done() == f.ends || ctx.Done() == nil {
+// Watch follows ctx, and no other from now on.
+func (f *ContextWatcher) Watch(ctx context.Context) {
+	if ctx.Done() == f.done || ctx.Done() == nil {
 		return
 	}
-	f.Forget()
-	f.ends, f.forget = ctx.Done(), context.AfterFunc(ctx, f.Wake)
+	f.Stop()
+	f.done, f.stop = ctx.Done(), context.AfterFunc(ctx, f.Wake)
 }
 
-// Forget follows nothing any more.
-func (f *Follower) Forget() {
-	if f.forget != nil {
-		f.forget()
+// Stop follows nothing any more.
+func (f *ContextWatcher) Stop() {
+	if f.stop != nil {
+		f.stop()
 	}
-	f.ends, f.forget = nil, nil
+	f.done, f.stop = nil, nil
 }
 
-// listDescriptors names the sockets and what is wanted of each.
-func (t *Transport) listDescriptors() {
+// buildPollSet names the sockets and what is wanted of each.
+func (t *Transport) buildPollSet() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	w := &t.waiter
-	w.fds = append(w.fds[:0], unix.PollFd{Fd: int32(w.bell.read), Events: unix.POLLIN})
+	w.fds = append(w.fds[:0], unix.PollFd{Fd: int32(w.wakeup.read), Events: unix.POLLIN})
 	for _, c := range t.conns {
 		var events int16
 		if c.recvs.n > 0 {

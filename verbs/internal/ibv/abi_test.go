@@ -25,7 +25,7 @@ func TestABI(t *testing.T) {
 // TestLayout: what Go and C pass each other has the same size on both sides; table.h
 // has no padding to differ in.
 func TestLayout(t *testing.T) {
-	if w, d := unsafe.Sizeof(Work{}), unsafe.Sizeof(Done{}); w != 40 || d != 24 {
+	if w, d := unsafe.Sizeof(WR{}), unsafe.Sizeof(WC{}); w != 40 || d != 24 {
 		t.Errorf("Work has %d bytes and Done %d, want 40 and 24", w, d)
 	}
 }

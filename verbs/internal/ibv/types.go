@@ -5,42 +5,42 @@ import "errors"
 // ErrNoLibrary means that libibverbs cannot be used by this program.
 var ErrNoLibrary = errors.New("libibverbs cannot be used")
 
-// Work is one request: a write of [Local, Local+Length) to the peer's memory at Remote
+// WR is one request: a write of [Local, Local+Length) to the peer's memory at Remote
 // or, with Send, a short message to the next place that the peer has for one. It is
 // laid out like struct work in table.h.
-type Work struct {
+type WR struct {
 	ID, Local, Remote uint64
 	Length            uint32
 	LKey, RKey        uint32
 	Send              bool
 	Signaled          bool // its end is reported, and that of all before it
-	Inlined           bool // the bytes are free when Post returns
+	Inline            bool // the bytes are free when Post returns
 }
 
-// Done is the end of a request. Status 0 is success. It is laid out like struct done.
-type Done struct {
-	ID     uint64
-	Status uint32
-	Bytes  uint32 // of a message that came
-	Pair   uint32 // number of the Pair
-	Vendor uint32
+// WC is the end of a request. Status 0 is success. It is laid out like struct done.
+type WC struct {
+	ID        uint64
+	Status    uint32
+	Bytes     uint32 // of a message that came
+	QPNum     uint32 // number of the Pair
+	VendorErr uint32
 }
 
-// Link connects a Pair with its peer. Numbers are as the other end's Pair and Port say.
-type Link struct {
-	GID                       [16]byte
-	Peer, SendPSN, ReceivePSN uint32
-	MTU                       uint32 // as Port.MTU
-	LID                       uint16
-	Port, GIDIndex            uint8
-	Global                    bool // by GID, as RoCE needs it
-	TrafficClass              uint8
-	Timeout                   uint8 // 4.096 µs · 2^Timeout until something is sent again
-	Retries                   uint8
+// ConnectParams connects a Pair with its peer. Numbers are as the other end's Pair and Port say.
+type ConnectParams struct {
+	GID                            [16]byte
+	DestQPNum, SendPSN, ReceivePSN uint32
+	MTU                            uint32 // as Port.MTU
+	LID                            uint16
+	Port, GIDIndex                 uint8
+	Global                         bool // by GID, as RoCE needs it
+	TrafficClass                   uint8
+	Timeout                        uint8 // 4.096 µs · 2^Timeout until something is sent again
+	Retries                        uint8
 }
 
-// Port is the state of a device's port.
-type Port struct {
+// PortAttr is the state of a device's port.
+type PortAttr struct {
 	Active bool
 	Global bool   // packets carry GIDs: on Ethernet, and where the port demands it
 	MTU    uint32 // 1: 256 bytes, each step doubles
@@ -49,5 +49,5 @@ type Port struct {
 	MaxMessage int
 }
 
-// batch is how many requests or completions one call takes.
-const batch = 32
+// maxBatch is how many requests or completions one call takes.
+const maxBatch = 32

@@ -61,6 +61,6 @@ func TestTCP(t *testing.T) {
 
 // TestInterface asks for devices that no interface of this machine belongs to.
 func TestInterface(t *testing.T) {
-	assert.Equal(t, "eth7", Interface(verbs.Port{Device: "mlx5_0", Number: 1, Net: "eth7", Ethernet: true}))
+	assert.Equal(t, "eth7", Interface(verbs.Port{Device: "mlx5_0", Number: 1, NetDevice: "eth7", Ethernet: true}))
 	assert.Empty(t, Interface(verbs.Port{Device: "none", Number: 1, Ethernet: true}))
 }

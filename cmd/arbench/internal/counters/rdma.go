@@ -28,8 +28,8 @@ func RDMA(ports []verbs.Port) Reading {
 // Interface names the network device that belongs to p, as in "ens1f0" or "ib0"; it is empty if
 // none does, or none that this process sees.
 func Interface(p verbs.Port) string {
-	if p.Net != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // the map knows devices, not their ports
-		return p.Net
+	if p.NetDevice != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // the map knows devices, not their ports
+		return p.NetDevice
 	}
 	interfaces, _ := net.Interfaces()
 	for _, i := range interfaces {
