@@ -47,7 +47,7 @@ func TestBroadcast(t *testing.T) {
 
 // TestExplain: all ranks are told the same, and what Config names is what is run.
 func TestExplain(t *testing.T) {
-	for _, wanted := range []string{"auto", "doubling"} {
+	for _, wanted := range []string{"auto", "recursive-doubling"} {
 		var picked [2]string
 		base := allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Algorithm: wanted, Reproducible: allreduce.Off}
 		noErrors(t, world(t, len(picked), base, func(ctx context.Context, g *allreduce.Group) error {

@@ -59,7 +59,7 @@ type Config struct {
 	// for all. Nil: the one in the file RINGO_PROFILE, or tuner.Default.
 	Profile *tuner.Profile
 	// RingOrder is the order of the ranks around a ring; a permutation of 0 … Ranks-1, same on all ranks. It changes the
-	// order of additions in the algorithms "ring", "halving" and "hierarchical", and nothing else. Nil: by where the ranks run, so
+	// order of additions in the algorithms "ring", "halving-doubling" and "hierarchical", and nothing else. Nil: by where the ranks run, so
 	// that the ring leaves each host, rack and so on once (see docs/PLACEMENT.md), or by rank if nothing says it.
 	RingOrder []int
 	// Hint is what the scheduler was told about this job. Join logs whether it has followed that, on rank 0. Nil:

@@ -88,11 +88,11 @@ func TestDeviceRoutes(t *testing.T) {
 	for _, ranks := range []int{2, 3} {
 		for _, route := range []string{"direct", "staged", "tcp"} {
 			for _, odd := range []string{"none", "private", "host", "split"} {
-				for _, algorithm := range []string{"auto", "ring", "halving"} {
+				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
 					if (ranks == 2) != (algorithm == "auto") || route == "tcp" && odd != "none" {
 						continue // the others take long, and add little
 					}
-					if testing.Short() && odd != "none" && algorithm == "halving" {
+					if testing.Short() && odd != "none" && algorithm == "halving-doubling" {
 						continue
 					}
 					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, route, odd, algorithm), func(t *testing.T) {

@@ -27,7 +27,7 @@ func TestScratchSuffices(t *testing.T) {
 		{schedule.Gather, "binomial", 128, 64, 2 << 20, 256 << 10, 64 << 20},
 		{schedule.Gather, "binomial", 256, 128, 4, 256 << 10, 4 << 20},
 		{schedule.Scatter, "binomial", 512, 256, 4, 256 << 10, 4 << 20},
-		{schedule.AllReduce, "exchange", 10, 1, 400 << 20, 2200 << 10, 64 << 20},
+		{schedule.AllReduce, "pairwise", 10, 1, 400 << 20, 2200 << 10, 64 << 20},
 	} {
 		rule, err := schedule.Lookup(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
 		require.NoError(t, err)

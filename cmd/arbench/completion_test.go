@@ -53,7 +53,7 @@ func TestCompletion(t *testing.T) {
 				"arbench --plot pic":   "picture.svg",
 				"arbench -np 2 -a ri":  "ring",
 				"arbench -d half,bf":   "half,bfloat16",
-				"arbench plan -a doub": "doubling",
+				"arbench plan -a recu": "recursive-doubling",
 				"arbench -C scan,allt": "scan,alltoall",
 				"arbench plan -C gat":  "gather",
 				"arbench vs mpich,gl":  "mpich,gloo",

@@ -43,7 +43,7 @@ func TestNonsense(t *testing.T) {
 		"-C frob":                   "there is no collective",
 		"-C allreduce,alreduce":     "did you mean allreduce?",
 		"-a tree":                   "available: auto, binomial",
-		"-a doublin":                "did you mean doubling?",
+		"-a recursive-doublin":      "did you mean recursive-doubling?",
 		"-o frob":                   "available: sum",
 		"-d complex":                "available: int8",
 		"--frob":                    "there is no flag --frob; arbench -h lists the flags",

@@ -2,7 +2,7 @@ package schedule
 
 // ExchangeAllToAll returns the AllToAll of n ranks in which each sends every other its block, the nearest first (the pairwise
 // exchange of Thakur, Rabenseifner and Gropp 2005). It panics when n < 1.
-func ExchangeAllToAll(n int) Plan { return planOf(AllToAll, "exchange", n, 0) }
+func ExchangeAllToAll(n int) Plan { return planOf(AllToAll, "pairwise", n, 0) }
 
 func pairwiseAllToAllSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks

@@ -24,7 +24,7 @@ func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
 // each rank one chunk, and then all ranks pass chunks around a ring (van de Geijn;
 // in Thakur, Rabenseifner and Gropp 2005). Every link carries little more than the
 // message once. It panics when n < 1.
-func ScatterBroadcast(n, root int) Plan { return planOf(Broadcast, "scatter", n, root) }
+func ScatterBroadcast(n, root int) Plan { return planOf(Broadcast, "scatter-allgather", n, root) }
 
 func scatterAllGatherSteps(r int, s *Shape) (steps []Step) {
 	for q := range s.Ranks {

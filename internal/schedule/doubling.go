@@ -6,7 +6,7 @@ package schedule
 // The lower rank's partial sum is always the left operand, so contributions are
 // added in rank order, though not from left to right. When n is no power of two,
 // the ranks beyond one take part through a neighbour. It panics when n < 1.
-func Doubling(n int) Plan { return planOf(AllReduce, "doubling", n, 0) }
+func Doubling(n int) Plan { return planOf(AllReduce, "recursive-doubling", n, 0) }
 
 func recursiveDoublingSteps(r int, s *Shape) []Step {
 	return withPowerOfTwo(r, s.Ranks, 1, func(steps []Step, c core, i int) []Step {

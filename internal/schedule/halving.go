@@ -9,7 +9,7 @@ import "slices"
 // sends as little as a ring in 2·log2(n) rounds. Contributions are added in rank
 // order, though not from left to right. When n is no power of two, the ranks
 // beyond one take part through a neighbour. It panics when n < 1.
-func Halving(n int) Plan { return planOf(AllReduce, "halving", n, 0) }
+func Halving(n int) Plan { return planOf(AllReduce, "halving-doubling", n, 0) }
 
 func halvingChunks(s *Shape) int { return floorPowerOfTwo(s.Ranks) }
 

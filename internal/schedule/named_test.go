@@ -29,11 +29,11 @@ func TestLookup(t *testing.T) {
 			assert.Equal(t, p.Schedule().Mixed(), r.Mixed(), "%v %s", c, name)
 		}
 	}
-	if r, err := Lookup(Broadcast, "scatter", Shape{Ranks: 4, Root: 3}); err != nil || r.Plan().Root != 3 {
+	if r, err := Lookup(Broadcast, "scatter-allgather", Shape{Ranks: 4, Root: 3}); err != nil || r.Plan().Root != 3 {
 		t.Errorf("%v, %v", r, err)
 	}
 	for _, c := range []Collective{0, AllGather} {
-		_, err := Lookup(c, "halving", s)
+		_, err := Lookup(c, "halving-doubling", s)
 		assert.Error(t, err, "%v by halving exists", c)
 	}
 	for _, bad := range []Shape{{}, {Ranks: 4, Root: 4}, {Ranks: 4, Root: -1}, {Ranks: 4, Order: []int{0, 1, 2}}} {
@@ -117,7 +117,7 @@ func TestSendsPartialResults(t *testing.T) {
 func TestHash(t *testing.T) {
 	seen := map[uint64]string{}
 	for _, s := range []Shape{{Ranks: 4}, {Ranks: 5}, {Ranks: 4, Root: 1}, {Ranks: 4, Order: []int{0, 2, 1, 3}}, {Ranks: 4, Order: []int{0, 1, 3, 2}}} {
-		for _, name := range []string{"binomial", "scatter"} {
+		for _, name := range []string{"binomial", "scatter-allgather"} {
 			r, err := Lookup(Broadcast, name, s)
 			require.NoError(t, err)
 			what := fmt.Sprintf("%s %+v", name, s)
@@ -140,7 +140,7 @@ func TestHash(t *testing.T) {
 // TestStepsScaleToManyRanks: what one rank of very many does takes no longer to make than it is long.
 func TestStepsScaleToManyRanks(t *testing.T) {
 	const ranks = 1 << 14
-	for c, names := range map[Collective][]string{AllReduce: {"doubling", "chain"}, Broadcast: {"binomial"}} {
+	for c, names := range map[Collective][]string{AllReduce: {"recursive-doubling", "chain"}, Broadcast: {"binomial"}} {
 		for _, name := range names {
 			r, err := Lookup(c, name, Shape{Ranks: ranks})
 			require.NoError(t, err)

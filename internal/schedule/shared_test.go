@@ -34,14 +34,14 @@ func hostsOf(n int, sizes ...int) (hosts [][]int) {
 var otherPlans = withNamed(map[string]func(n int) Plan{
 	"flat": Flat, "flat-reducescatter": FlatReduceScatter, "flat-allgather": FlatAllGather,
 	"flat-broadcast": func(n int) Plan { return FlatBroadcast(n, n-1) },
-	"exchange":       Exchange, "exchange-reducescatter": ExchangeReduceScatter, "exchange-allgather": ExchangeAllGather,
-	"bruck-allgather": BruckAllGather,
-	"doubling":        Doubling, "halving": Halving, "direct": Direct, "direct-pull": DirectPull,
+	"pairwise":       Exchange, "pairwise-reducescatter": ExchangeReduceScatter, "pairwise-allgather": ExchangeAllGather,
+	"bruck-allgather":    BruckAllGather,
+	"recursive-doubling": Doubling, "halving-doubling": Halving, "direct": Direct, "direct-pull": DirectPull,
 	"direct-reducescatter": DirectReduceScatter, "direct-allgather": DirectAllGather,
-	"direct-broadcast": func(n int) Plan { return DirectBroadcast(n, n/2) },
-	"binomial":         func(n int) Plan { return BinomialBroadcast(n, n/3) },
-	"scatter":          func(n int) Plan { return ScatterBroadcast(n, n/2) },
-	"hierarchical":     func(n int) Plan { return must(Hierarchical(hostsOf(n, 2, 3, 1))) },
+	"direct-broadcast":  func(n int) Plan { return DirectBroadcast(n, n/2) },
+	"binomial":          func(n int) Plan { return BinomialBroadcast(n, n/3) },
+	"scatter-allgather": func(n int) Plan { return ScatterBroadcast(n, n/2) },
+	"hierarchical":      func(n int) Plan { return must(Hierarchical(hostsOf(n, 2, 3, 1))) },
 	"hierarchical-interleaved": func(n int) Plan {
 		hosts := make([][]int, min(n, 3))
 		for r := range n {
@@ -54,8 +54,8 @@ var otherPlans = withNamed(map[string]func(n int) Plan{
 	"hierarchical-one":          func(n int) Plan { return must(Hierarchical(hostsOf(n, n))) },
 	"hierarchical-ordered":      func(n int) Plan { return must(HierarchicalOrdered(hostsOf(n, 1, 3, 2))) },
 	"hierarchical-two":          func(n int) Plan { return must(HierarchicalOrdered(hostsOf(n, (n+1)/2))) },
-	"trees":                     Trees,
-	"trees-broadcast":           func(n int) Plan { return TreesBroadcast(n, n/2) },
+	"double-tree":               Trees,
+	"double-tree-broadcast":     func(n int) Plan { return TreesBroadcast(n, n/2) },
 })
 
 func withNamed(all map[string]func(n int) Plan) map[string]func(n int) Plan {
@@ -96,8 +96,8 @@ func TestOtherPlansAreCorrect(t *testing.T) {
 // TestLeftToRight is the canonical order: which plans keep it, and that swapping
 // the operands of one addition does not break it.
 func TestLeftToRight(t *testing.T) {
-	always := "reduce flat,reduce exchange,reduce chain,reduce direct,reduce direct-pull,scan flat,scan chain,flat,flat-reducescatter,exchange,exchange-reducescatter,direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
-	never := "doubling halving" // from 4 ranks on
+	always := "reduce flat,reduce pairwise,reduce chain,reduce direct,reduce direct-pull,scan flat,scan chain,flat,flat-reducescatter,pairwise,pairwise-reducescatter,direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
+	never := "recursive-doubling halving-doubling" // from 4 ranks on
 	for name, build := range otherPlans {
 		for n := 1; n <= 9; n++ {
 			p := build(n)

@@ -6,7 +6,7 @@ import "math/bits"
 // that pass on much in one are leaves of the other, so that all links work (Sanders, Speck and Träff, "Two-tree algorithms for full
 // bandwidth broadcast, reduction and scan", 2009). It takes log2(n) hops up and as many down. The order of additions follows the
 // trees. It panics when n < 1.
-func Trees(n int) Plan { return planOf(AllReduce, "trees", n, 0) }
+func Trees(n int) Plan { return planOf(AllReduce, "double-tree", n, 0) }
 
 func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
@@ -35,7 +35,7 @@ func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 
 // TreesBroadcast returns the Broadcast of n ranks over two binary trees at once, see [Trees]: root sends a half to the top of each.
 // It panics when n < 1.
-func TreesBroadcast(n, root int) Plan { return planOf(Broadcast, "trees", n, root) }
+func TreesBroadcast(n, root int) Plan { return planOf(Broadcast, "double-tree", n, root) }
 
 func doubleTreeBroadcastSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks - 1 // in the trees

@@ -12,15 +12,15 @@ const (
 	Ring                = "ring"
 	Chain               = "chain"
 	Flat                = "flat"
-	Pairwise            = "exchange"
-	Doubling            = "doubling"
-	Halving             = "halving"
+	Pairwise            = "pairwise"
+	Doubling            = "recursive-doubling"
+	Halving             = "halving-doubling"
 	Direct              = "direct"
 	Hierarchical        = "hierarchical"
 	HierarchicalOrdered = "hierarchical-ordered"
 	Binomial            = "binomial"
-	Scatter             = "scatter"
-	Trees               = "trees"
+	Scatter             = "scatter-allgather"
+	Trees               = "double-tree"
 )
 
 // algorithm is what there is to know about one besides its cost.

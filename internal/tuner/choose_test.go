@@ -32,7 +32,7 @@ func Example() {
 	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: 1 << 20, Ranks: 4, Hosts: []int{4},
 		Commutative: true, RankOrder: true, Algorithm: "auto"})
 	fmt.Println(c.Algorithm, err)
-	// Output: exchange <nil>
+	// Output: pairwise <nil>
 }
 
 func TestDecisions(t *testing.T) {
