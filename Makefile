@@ -74,10 +74,10 @@ placement: ## measure what placement hints are worth, for docs/PLACEMENT.md (as 
 	$(GO) test $(TESTFLAGS) -count 1 -v ./internal/e2e/racks -report $(CURDIR)/out/placement.csv -healthy 20 -slowed 8
 	cd bench && $(GO) run ./scale -plot $(CURDIR)/docs/img/placement.svg -x bytes -y seconds <$(CURDIR)/out/placement.csv
 
-.PHONY: worth
-worth: build ringsim-kube ## simulate what placement hints are worth under every policy, for docs/SIMULATOR.md (half an hour; goes on where it stopped)
-	RINGSIM=bin/ringsim sim/internal/hintstudy/simulate.sh out/worth
-	$(GO) run ./sim/internal/hintstudy out/worth docs/SIMULATOR.md
+.PHONY: hint-study
+hint-study: build ## simulate each policy with and without hints; writes out/hint-study (about 30 minutes, resumable)
+	RINGSIM=bin/ringsim sim/internal/hintstudy/simulate.sh out/hint-study
+	$(GO) run ./sim/internal/hintstudy out/hint-study
 
 .PHONY: test-faults
 test-faults: ## inject 300 faults into running jobs: FAULTS=, SEED= (as test-field; 20 minutes)

@@ -16,9 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/sim/report"
 )
 
-var colors = report.Colors[1:] // those of hints
+var colors = report.Colors[1:] // skip the color of hint level "none"
 
-// points are differences in per cent, with their intervals, at their places on the x axis.
+// points plots JCT reductions and their confidence intervals in percent.
 type points struct {
 	at     []float64
 	values []report.Difference
@@ -30,7 +30,7 @@ func (p points) YError(i int) (low, up float64) {
 	return 100 * (p.values[i].Mean - p.values[i].Low), 100 * (p.values[i].High - p.values[i].Mean)
 }
 
-// intervals draws them as upright lines.
+// intervals returns the error bars for p.
 func (p points) intervals() (*plotter.YErrorBars, error) {
 	bars, err := plotter.NewYErrorBars(p)
 	if err == nil {
@@ -39,14 +39,14 @@ func (p points) intervals() (*plotter.YErrorBars, error) {
 	return bars, err
 }
 
-// pitch is from the bars of one policy to those of the next.
+// pitch is the distance between adjacent groups of bars.
 const pitch = 54 * vg.Inch / 72
 
-// drawPolicies draws a group of bars for each policy, one for each kind of hints.
+// drawPolicies draws a bar chart with a group per policy and a bar per hint level.
 func drawPolicies(s *series, name string) error {
 	p := plot.New()
-	p.Title.Text = "What hints save of the mean time from a job's submission to its end"
-	p.Y.Label.Text = "per cent, and 95 % intervals"
+	p.Title.Text = "Mean JCT reduction relative to a non-consolidating baseline (includes overloaded runs)"
+	p.Y.Label.Text = "JCT reduction (%), 95% CI"
 	p.Legend.Top = true
 	width := pitch * 2 / 3 / vg.Length(len(s.levels()))
 	for i, level := range s.levels() {
@@ -78,7 +78,8 @@ func drawPolicies(s *series, name string) error {
 	return save(name, vg.Length(len(names))*pitch+vg.Inch, 4*vg.Inch, []*plot.Plot{p})
 }
 
-// drawLinks draws a field for each policy and mix of jobs, with a line for each load over the speed of the links.
+// drawLinks plots JCT reduction against link speed, with a panel per policy and job mix and a line
+// per load.
 func drawLinks(s *series, name string) error {
 	var policies, mixes, loads []string
 	fields := map[string]*plot.Plot{}
@@ -112,8 +113,8 @@ func drawLinks(s *series, name string) error {
 		p := fields[field]
 		if p == nil {
 			p = plot.New()
-			p.Title.Text = strings.Replace(field, "/", ", jobs: ", 1)
-			p.X.Label.Text, p.Y.Label.Text = "Gbit/s of a node", "per cent saved"
+			p.Title.Text = strings.Replace(field, "/", ", workload: ", 1)
+			p.X.Label.Text, p.Y.Label.Text = "NIC bandwidth (Gbit/s)", "JCT reduction (%)"
 			p.X.Scale, p.X.Tick.Marker = plot.LogScale{}, plot.ConstantTicks(ticks)
 			p.Y.Min, p.Y.Max = -50, 100
 			p.Legend.Top = true
@@ -140,7 +141,7 @@ func drawLinks(s *series, name string) error {
 	return save(name, vg.Length(len(policies))*3.2*vg.Inch, vg.Length(len(mixes))*2.6*vg.Inch, tiles...)
 }
 
-// save draws plots in rows into a file, whose name ends in its format.
+// save writes a grid of plots to a file. The file extension selects the format.
 func save(name string, width, height vg.Length, rows ...[]*plot.Plot) error {
 	f, err := os.Create(name)
 	if err != nil {

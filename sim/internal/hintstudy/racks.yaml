@@ -1,4 +1,4 @@
-# 32 nodes of 4 GPUs in 4 racks. Each node has a card of 10 Gbit/s, and each rack, whose 8 nodes share it, an uplink of 20.
+# 4 racks of 8 nodes with 4 GPUs each. Node NICs run at 10 Gbit/s and rack uplinks at 20 Gbit/s.
 levels:
   - {name: node, latency_us: 5, gb_per_s: 50}
   - {name: rack, latency_us: 30, gb_per_s: 1.25}

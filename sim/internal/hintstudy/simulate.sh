@@ -1,42 +1,47 @@
 #!/bin/bash
-# Simulates what worth needs, into a folder: simulate.sh FOLDER. RINGSIM is the program. What the folder has already is not simulated again.
+# Usage: RINGSIM=path/to/ringsim simulate.sh DIR
+#
+# Runs the simulations for hintstudy and writes their summaries to DIR. Existing summaries are kept,
+# so an interrupted study can be resumed.
 set -euo pipefail
 out=$1
 mkdir -p "$out"
 racks=$(dirname "$0")/racks.yaml
 
-# compare NAME JOBS FLAG…: one comparison, with a line that says how long it took.
+# compare NAME WORKLOAD FLAG... runs one comparison and prints the elapsed time.
 compare() {
 	[ ! -e "$out/$1.json" ] || return 0
 	local began=$SECONDS
-	"$RINGSIM" compare --cluster 32x4 --summary "$out/$1.json" --generate "$2" "${@:3}" >/dev/null 2>"$out/errors" || { cat "$out/errors"; exit 1; }
+	"$RINGSIM" compare --cluster 32x4 --summary "$out/$1.json" --generate "$2" "${@:3}" \
+		>/dev/null 2>"$out/errors" || { cat "$out/errors"; exit 1; }
 	echo "$1: $((SECONDS - began)) s"
 }
 
 n=10
 for policy in fifo fifo-backfill smallest srtf srsf las tiresias tiresias-time gittins optimus themis gavel pollux synergy drs runai specon auto; do
 	seeds=20
-	case $policy in optimus | pollux | drs) seeds=10 ;; auto | specon) seeds=5 ;; esac # they take as long as the others together
-	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s --hints none,place,order,wait,defragment --seeds $seeds
+	# These policies are slow to simulate.
+	case $policy in optimus | pollux | drs) seeds=10 ;; auto | specon) seeds=5 ;; esac
+	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s \
+		--hints none,place,order,wait,defragment --seeds $seeds
 	n=$((n + 1))
 done
-for policy in fifo las tiresias; do # as schedulers that know nothing of gangs place them
-	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s --placement spread --hints none,place,order,wait,defragment --seeds 20
+for policy in fifo las tiresias; do # rank-by-rank placement
+	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s \
+		--placement spread --hints none,place,order,wait,defragment --seeds 20
 	n=$((n + 1))
 done
 for policy in fifo las tiresias; do
-	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s --cluster "$racks" --hints none,place,order,wait,defragment --seeds 20
+	compare "policies-$n-$policy" philly,load=0.8,jobs=5000,elastic=0.5 --policy "$policy" --restart 30s \
+		--cluster "$racks" --hints none,place,order,wait,defragment --seeds 20
 	n=$((n + 1))
 done
-
-compare kube-1 multi,load=0.8,jobs=200 --policy kube --cluster "$racks" --hints none,order,wait --seeds 10
-compare kube-2 multi,load=0.8,jobs=200 --policy kube,ringsched=yes --cluster "$racks" --hints none,order,wait --seeds 10
 
 n=10
 for policy in fifo tiresias pollux; do
 	seeds=10
 	[ "$policy" != pollux ] || seeds=5
-	for jobs in philly,load=0.5,jobs=5000 philly,load=0.8,jobs=5000 philly,load=1,jobs=5000 multi,load=0.5,jobs=1000 multi,load=0.8,jobs=1000 multi,load=1,jobs=1000; do
+	for jobs in philly,load={0.5,0.8,1},jobs=5000 multi,load={0.5,0.8,1},jobs=1000; do
 		for gbits in 1 10 25 100; do
 			compare "links-$n" "$jobs,elastic=0.5" --policy "$policy" --gbit $gbits --restart 30s --hints none,wait --seeds $seeds
 			n=$((n + 1))
