@@ -33,7 +33,7 @@ func (s still) Open(ctx context.Context, id transport.Identity) (transport.Trans
 
 type direct interface {
 	transport.Transport
-	transport.Direct
+	transport.SharedMemory
 }
 
 type stillTransport struct {
@@ -41,9 +41,9 @@ type stillTransport struct {
 	over <-chan struct{}
 }
 
-func (s stillTransport) Assemble(ctx context.Context, members map[int]string, n int) error {
+func (s stillTransport) Map(ctx context.Context, members map[int]string, n int) error {
 	<-s.over
-	return s.direct.Assemble(ctx, members, n)
+	return s.direct.Map(ctx, members, n)
 }
 
 // namesTheLate has ranks join, of which late stands still until over, when the others have given up,

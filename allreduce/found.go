@@ -87,8 +87,8 @@ func (f *founding) openTransports(ctx context.Context) error {
 	if f.profile != nil {
 		f.me.Profile = nil
 	}
-	id := transport.Identity{Job: f.id, Token: f.world.Token(f.c.Token), Rank: f.c.Rank, Ranks: f.c.WorldSize, Log: f.c.Logger, PeerTimeout: f.c.PeerTimeout,
-		Via: rendezvous.LocalAddr(f.world.Store())}
+	id := transport.Identity{Job: f.id, Token: f.world.Token(f.c.Token), Rank: f.c.Rank, WorldSize: f.c.WorldSize, Logger: f.c.Logger, PeerTimeout: f.c.PeerTimeout,
+		RendezvousIP: rendezvous.LocalAddr(f.world.Store())}
 	var failures []error
 	for _, d := range f.c.Drivers {
 		o, err := openDriver(ctx, d, id)
@@ -106,9 +106,9 @@ func (f *founding) openTransports(ctx context.Context) error {
 		}
 		f.open[d.Name()] = o
 		mine := offer{Name: d.Name(), Addr: o.listener.Addr()}
-		if direct, ok := o.tr.(transport.Direct); ok {
-			mine.Place = direct.Place(mine.Addr)
-			if f.me.Machine == "" && !o.tr.Caps().Local {
+		if direct, ok := o.tr.(transport.SharedMemory); ok {
+			mine.Place = direct.Locality(mine.Addr)
+			if f.me.Machine == "" && !o.tr.Caps().InProcess {
 				f.me.Machine = mine.Place
 			}
 		}
@@ -141,8 +141,8 @@ func (f *founding) keepOnly(names ...string) {
 		}
 		if !slices.Contains(names, n) {
 			o.tr.Close()
-			if direct, ok := o.tr.(transport.Direct); ok {
-				_ = direct.Disband() // of a team that is not used
+			if direct, ok := o.tr.(transport.SharedMemory); ok {
+				_ = direct.Unmap() // of a team that is not used
 			}
 		}
 	}
@@ -210,7 +210,7 @@ func (g *Group) establish(ctx context.Context, f *founding, l layout) error {
 func (g *Group) use(f *founding, l layout) error {
 	g.layout, g.tr, g.direct = l, f.open[l.messages].tr, nil
 	g.listener, g.early = f.open[l.messages].listener, map[transport.Peer]transport.Conn{}
-	g.pins = g.tr.Caps().Pins
+	g.pins = g.tr.Caps().PinsMemory
 	if l.memory != "" && l.memory != l.messages {
 		g.direct = f.open[l.memory].tr
 	}

@@ -259,7 +259,7 @@ func (g *Group) release() error {
 	}
 	g.registered, g.buffers, g.slabs = nil, nil, nil
 	if g.share != nil {
-		errs = append(errs, g.share.SharedMemory.Disband())
+		errs = append(errs, g.share.SharedMemory.Unmap())
 	}
 	g.watchers.Wait()
 	if g.word != nil {

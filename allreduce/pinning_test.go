@@ -42,7 +42,7 @@ func (d *pinning) Open(ctx context.Context, id transport.Identity) (transport.Tr
 
 func (t *pinningTransport) Caps() transport.Caps {
 	c := t.Transport.Caps()
-	c.Pins = true
+	c.PinsMemory = true
 	return c
 }
 

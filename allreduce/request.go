@@ -217,7 +217,7 @@ func (g *Group) register(m mem.Memory) (region transport.MemoryRegion, err error
 	switch {
 	case m.Kind() != mem.OnDevice:
 		return g.tr.Register(m)
-	case g.c.GPUPath == GPUDirectRDMA && g.tr.Caps().Takes(mem.OnDevice):
+	case g.c.GPUPath == GPUDirectRDMA && g.tr.Caps().Supports(mem.OnDevice):
 		if region, err = g.tr.Register(m); err == nil {
 			return region, nil
 		}

@@ -201,13 +201,13 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 	var mine assembly
 	ranks := l.host(f.c.Rank)
 	if len(ranks) > 1 || len(l.hosts) == 1 {
-		direct := f.open[l.memory].tr.(transport.Direct)
+		direct := f.open[l.memory].tr.(transport.SharedMemory)
 		share = &intranode.LocalGroup{SharedMemory: direct, Ranks: ranks, Rank: f.c.Rank}
 		team := map[int]string{}
 		for _, rank := range ranks {
 			team[rank] = ms[rank].over(l.memory).Addr
 		}
-		err := direct.Assemble(ctx, team, f.c.pipeline(len(ranks)).SegmentSize())
+		err := direct.Map(ctx, team, f.c.pipeline(len(ranks)).SegmentSize())
 		if errors.Is(err, transport.ErrNotSupported) {
 			mine.Failed = err.Error()
 		} else if err != nil {

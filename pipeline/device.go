@@ -111,8 +111,8 @@ func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 		if done, err = dev.QueryEvent(j.WaitEvent); err == nil && !done {
 			err = d.r.control.Err(ctx)
 		}
-		if time.Since(start) > transport.LookFor {
-			time.Sleep(transport.LookFor / 10)
+		if time.Since(start) > transport.SpinDuration {
+			time.Sleep(transport.SpinDuration / 10)
 		} else {
 			runtime.Gosched()
 		}
@@ -236,7 +236,7 @@ func (d *devices) logFallback(s *executor, err error) {
 
 // deviceExecutor is the site of flows on a device, made at first; nil where they run on the host.
 func (d *devices) deviceExecutor(dev reduce.Device) (s *executor) {
-	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Takes(mem.OnDevice) {
+	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Supports(mem.OnDevice) {
 		s = d.executorFor(executorKey{dev, GPUDirectRDMA})
 	}
 	if s == nil && (d.r.cfg.GPUPath == HostStaging || d.r.cfg.GPUPath == GPUDirectRDMA && d.r.node.OnDevices()) {

@@ -60,7 +60,7 @@ func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int
 	r := &testGroup{t: t}
 	var addrs []string
 	for rank := range ranks {
-		tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, Ranks: ranks})
+		tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
 		if wrap != nil {
 			tr = wrap(tr)

@@ -59,7 +59,7 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 	r.host = newHostExecutor(tr, pool, r.tracer)
 	r.connections = connections{connect: connect, out: map[int]*channel{}, in: map[int]*channel{}, fingerprints: fingerprints{alloc: r.host.allocBounce}}
 	r.devices = devices{r: r, executors: map[executorKey]*executor{}, queues: map[reduce.Device]*deviceQueues{}}
-	var shared transport.Direct
+	var shared transport.SharedMemory
 	if local != nil {
 		shared = local.SharedMemory
 		if r.node, err = intranode.New(*local, cfg.intranode(), &r.control, pool, staging.NewCPUQueue(nil, trace.Reducing), &r.devices); err != nil {
@@ -271,7 +271,7 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 // reserve takes the memory now that short messages and flows with all sources at once may need, and gives the channels of new peers a slot
 // for copies, as long as there is some. Later a program may have registered all that may be.
 func (r *Runner) reserve(peers []int) error {
-	if len(peers) == 0 || !r.tr.Caps().Pins {
+	if len(peers) == 0 || !r.tr.Caps().PinsMemory {
 		return nil
 	}
 	if r.eager != nil && r.cfg.WorldSize <= program.MaxMeshRanks && len(r.connections.in) == r.cfg.WorldSize-1 {

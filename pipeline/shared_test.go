@@ -32,7 +32,7 @@ type fakeCMA struct {
 
 // hidingSharedMemory is a Direct that hides its rank's buffers.
 type hidingSharedMemory struct {
-	transport.Direct
+	transport.SharedMemory
 	hide bool
 	k    *fakeCMA
 }
@@ -41,10 +41,10 @@ func (s hidingSharedMemory) Address(r transport.MemoryRegion, off int) (transpor
 	if s.hide {
 		return transport.Address{}, false
 	}
-	return s.Direct.Address(r, off)
+	return s.SharedMemory.Address(r, off)
 }
 
-func (s hidingSharedMemory) Fetch(dst []byte, peer int, from uintptr) error {
+func (s hidingSharedMemory) ReadCMA(dst []byte, peer int, from uintptr) error {
 	s.k.mu.Lock()
 	defer s.k.mu.Unlock()
 	for at, b := range s.k.private {
@@ -80,12 +80,12 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, 
 	var wg sync.WaitGroup
 	pools := make([]*mem.Pool, ranks)
 	for rank := range ranks {
-		tr, err := n.Open(ctx, transport.Identity{Job: 1, Rank: rank, Ranks: ranks})
+		tr, err := n.Open(ctx, transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
 		r.trs[rank], pools[rank] = tr, mem.NewPool(mem.PoolConfig{})
 		wg.Go(func() {
-			d := tr.(transport.Direct)
-			if err := d.Assemble(ctx, local, cfg.SegmentSize()); err != nil {
+			d := tr.(transport.SharedMemory)
+			if err := d.Map(ctx, local, cfg.SegmentSize()); err != nil {
 				t.Error(err)
 				return
 			}

@@ -33,7 +33,7 @@ func TestScratchSuffices(t *testing.T) {
 		require.NoError(t, err)
 		p, err := program.Compile(rule, c.rank)
 		require.NoError(t, err)
-		tr, err := inproc.NewNetwork(inproc.Config{}).Open(t.Context(), transport.Identity{Job: 1, Rank: 0, Ranks: 1})
+		tr, err := inproc.NewNetwork(inproc.Config{}).Open(t.Context(), transport.Identity{Job: 1, Rank: 0, WorldSize: 1})
 		require.NoError(t, err)
 		pool := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 		cfg, err := Config{SubChunk: c.subChunk}.Validate(pool.Stats().Limit)

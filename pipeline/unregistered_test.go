@@ -29,7 +29,7 @@ type pinningTransport struct {
 
 func (p *pinningTransport) Caps() transport.Caps {
 	c := p.Transport.Caps()
-	c.Pins = true
+	c.PinsMemory = true
 	return c
 }
 
@@ -44,7 +44,7 @@ func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 
 // registered is how many bytes are registered: those that others can address.
 func (p *pinningTransport) registered() (n int) {
-	direct := p.Transport.(transport.Direct)
+	direct := p.Transport.(transport.SharedMemory)
 	for _, r := range p.regions {
 		a, _ := direct.Address(r, 0)
 		if _, err := direct.View(p.rank, a, 0); err == nil {

@@ -29,12 +29,12 @@ type Identity struct {
 	// connection prove by HMAC challenge and response that they know it.
 	Token []byte
 	// Rank is this rank, and Ranks the world size.
-	Rank, Ranks int
-	// Via is this machine's address on the network over which the ranks have met, if they did so over
+	Rank, WorldSize int
+	// RendezvousIP is this machine's address on the network over which the ranks have met, if they did so over
 	// one. Transports between hosts try that network first.
-	Via netip.Addr
-	// Log takes lines about refused strangers. Nil discards them.
-	Log *slog.Logger
+	RendezvousIP netip.Addr
+	// Logger takes lines about refused strangers. Nil discards them.
+	Logger *slog.Logger
 	// PeerTimeout is how long a peer may be unreachable before its outstanding
 	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout.
 	PeerTimeout time.Duration
@@ -43,10 +43,10 @@ type Identity struct {
 // DefaultPeerTimeout is how long a peer may be unreachable if nobody says otherwise.
 const DefaultPeerTimeout = 10 * time.Second
 
-// LookFor is how long a Wait between processes looks at most, giving way to others in between,
+// SpinDuration is how long a Wait between processes looks at most, giving way to others in between,
 // before it sleeps. Being woken costs microseconds, and may put a rank on another
 // processor, beside others.
-const LookFor = time.Millisecond
+const SpinDuration = time.Millisecond
 
 // Transport is one rank's end of one device: its connections, its registered
 // memory and its queue of completions.
@@ -167,20 +167,20 @@ type Caps struct {
 	// Kinds lists the memory that Register takes. A transport with mem.OnDevice may still
 	// refuse a Device whose memory it cannot reach, with ErrNotSupported.
 	Kinds []mem.Kind
-	// Local says that a rank reaches only those of its process: ranks that it does not reach may
+	// InProcess says that a rank reaches only those of its process: ranks that it does not reach may
 	// be on the same machine.
-	Local bool
-	// Pins says that Register pins pages: it takes time for each, and the system limits
+	InProcess bool
+	// PinsMemory says that Register pins pages: it takes time for each, and the system limits
 	// how many there may be. Otherwise it costs next to nothing.
-	Pins bool
+	PinsMemory bool
 	// MaxMessage is the largest Len in bytes.
 	MaxMessage int
 	// QueueDepth is how many sends, and how many receives, one Conn holds.
 	QueueDepth int
 }
 
-// Takes reports whether Register takes memory of kind k.
-func (c Caps) Takes(k mem.Kind) bool {
+// Supports reports whether Register takes memory of kind k.
+func (c Caps) Supports(k mem.Kind) bool {
 	for _, have := range c.Kinds {
 		if have == k {
 			return true

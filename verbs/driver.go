@@ -49,7 +49,7 @@ func (d *Driver) Name() string { return Name }
 
 // Check says whether Open would find devices here. It connects nothing.
 func (d *Driver) Check() error {
-	t, err := d.Open(context.Background(), transport.Identity{Ranks: 1})
+	t, err := d.Open(context.Background(), transport.Identity{WorldSize: 1})
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 func TestCloseReasonReachesPeer(t *testing.T) {
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 1, Rank: rank, Ranks: 2})
+		tr, err := tcp.New(tcp.Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: 2})
 		require.NoError(t, err)
 		defer tr.Close()
 		trs[rank] = tr

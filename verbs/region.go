@@ -28,7 +28,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
-	case !t.Caps().Takes(m.Kind()):
+	case !t.Caps().Supports(m.Kind()):
 		return nil, t.opError("register", -1, fmt.Errorf("%w: %v memory", transport.ErrNotSupported, m.Kind()))
 	case t.closed:
 		return nil, t.opError("register", -1, transport.ErrClosed)

@@ -22,7 +22,7 @@ func TestUnresponsivePeer(t *testing.T) {
 	testenv.Need(t, "rdma", driver.Check)
 	var trs [3]*Transport
 	for rank := range trs {
-		tr, err := driver.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, Ranks: 3, PeerTimeout: time.Second})
+		tr, err := driver.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: 3, PeerTimeout: time.Second})
 		require.NoError(t, err)
 		defer tr.Close()
 		trs[rank] = tr.(*Transport)

@@ -29,11 +29,11 @@ type Transport struct {
 	control    transport.Transport
 	rails      []*rail
 	maxMessage int // message in bytes
-	spinner    spinwait.Turns
+	spinner    spinwait.Spinner
 
 	mu                sync.Mutex
 	conns             []*conn // by number; one that has ended stays, and ignores what still comes
-	done              transport.Finished
+	done              transport.CompletionQueue
 	closed            bool
 	regions           int // open
 	pinned            int // bytes, over all devices
@@ -63,7 +63,7 @@ func (t *Transport) Network() string {
 }
 
 func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.Transport, err error) {
-	t := &Transport{id: id, cfg: cfg, maxMessage: 1 << 30, spinner: spinwait.Turns{Crowded: id.Ranks > runtime.NumCPU(), Vain: 8}}
+	t := &Transport{id: id, cfg: cfg, maxMessage: 1 << 30, spinner: spinwait.Spinner{Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8}}
 	unsupported := func(err error) error {
 		return t.opError("open", -1, fmt.Errorf("%w: %w", transport.ErrNotSupported, err))
 	}
@@ -92,7 +92,7 @@ func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.T
 		}
 		t.rails = append(t.rails, r)
 		t.maxMessage = min(t.maxMessage, r.state.MaxMessage)
-		t.spinner.For = max(t.spinner.For, spinDuration(p.Rate))
+		t.spinner.MaxSpin = max(t.spinner.MaxSpin, spinDuration(p.Rate))
 	}
 	return t, nil
 }
@@ -105,7 +105,7 @@ func (t *Transport) setFatalErr(err error) {
 
 // Caps says what can be sent.
 func (t *Transport) Caps() transport.Caps {
-	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, Pins: true, MaxMessage: t.maxMessage, QueueDepth: queueDepth}
+	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, PinsMemory: true, MaxMessage: t.maxMessage, QueueDepth: queueDepth}
 }
 
 func (t *Transport) opError(op string, peer int, err error) error {
@@ -124,7 +124,7 @@ func (t *Transport) Ports() (ports []Port) {
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.closed && !t.done.Any() {
+	if !t.closed && !t.done.Ready() {
 		t.progress()
 	}
 	return t.done.Take(done), nil
@@ -200,9 +200,9 @@ func (t *Transport) liveConns(rail int) (n int) {
 // way.
 func spinDuration(rate float64) time.Duration {
 	if rate <= 0 {
-		return transport.LookFor
+		return transport.SpinDuration
 	}
-	return max(transport.LookFor, time.Duration(8*4<<20/rate)) // bits by Gbit/s are nanoseconds
+	return max(transport.SpinDuration, time.Duration(8*4<<20/rate)) // bits by Gbit/s are nanoseconds
 }
 
 // sleeper is a control transport that can sleep without looking for a while first.
@@ -254,9 +254,9 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 		if ready, _, err := t.pollOnce(); ready || err != nil || !again {
 			return ready || err != nil, err
 		}
-		if t.spinner.Crowded || n > pollsBeforeYield {
-			t.spinner.Worked()
-			again = t.spinner.GiveWay()
+		if t.spinner.Oversubscribed || n > pollsBeforeYield {
+			t.spinner.ExcludeWork()
+			again = t.spinner.Yield()
 		}
 	}
 }
@@ -266,13 +266,13 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 func (t *Transport) pollOnce() (ready, busy bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.done.Any() {
+	if !t.done.Ready() {
 		if t.closed {
 			return false, false, t.opError("wait", -1, transport.ErrClosed)
 		}
 		busy = t.progress()
 	}
-	return t.done.Any(), busy, nil
+	return t.done.Ready(), busy, nil
 }
 
 // arm makes the devices wake this rank for the next completion.

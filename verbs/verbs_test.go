@@ -22,13 +22,13 @@ import (
 func TestConformance(t *testing.T) {
 	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 	testenv.Need(t, "rdma", func() error {
-		tr, err := d.Open(t.Context(), transport.Identity{Ranks: 1})
+		tr, err := d.Open(t.Context(), transport.Identity{WorldSize: 1})
 		if err != nil {
 			return err
 		}
 		return tr.Close()
 	})
-	c := transporttest.OfDriver(d)
+	c := transporttest.ForDriver(d)
 	gpu := reducetest.NewDevice("test:0")
 	c.Alloc = func(kind mem.Kind, n int) (mem.Memory, func() error, error) {
 		if kind != mem.OnDevice {
@@ -49,7 +49,7 @@ func TestConformance(t *testing.T) {
 // to memory that is registered: where the first is cheaper is the place for
 // allreduce.Config.RegisterFrom.
 func BenchmarkRegister(b *testing.B) {
-	tr, err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})}).Open(b.Context(), transport.Identity{Ranks: 1})
+	tr, err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})}).Open(b.Context(), transport.Identity{WorldSize: 1})
 	if err != nil {
 		b.Skip(err)
 	}

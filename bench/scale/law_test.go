@@ -134,7 +134,7 @@ type rank struct {
 }
 
 func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
-	tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, Ranks: c.WorldSize})
+	tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: c.Rank, WorldSize: c.WorldSize})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)

@@ -10,4 +10,4 @@ import (
 // yield lets another goroutine run.
 func yield() { runtime.Gosched() }
 
-func anyCall() { os.Getppid() }
+func noopSyscall() { os.Getppid() }

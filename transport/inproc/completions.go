@@ -7,23 +7,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// finished is a request on its way to Poll.
-type finished struct {
+// completion is a request on its way to Poll.
+type completion struct {
 	transport.Completion
-	conn *Conn
-	half half
+	conn   *Conn
+	opKind opKind
 }
 
 // completions is a Transport's queue of finished requests. Any rank pushes; the
 // owner takes.
 type completions struct {
 	mu    sync.Mutex
-	queue ring[finished]
+	queue ring[completion]
 	ready atomic.Int64  // the queue's length, to be read without the lock
 	wake  chan struct{} // holds a token when a sleeper should look again
 }
 
-func (c *completions) push(f finished) {
+func (c *completions) push(f completion) {
 	c.mu.Lock()
 	c.queue.push(f)
 	c.ready.Store(int64(c.queue.len()))
@@ -50,7 +50,7 @@ func (c *completions) take(done []transport.Completion) int {
 	n := min(len(done), c.queue.len())
 	for i := range n {
 		f := c.queue.pop()
-		f.conn.held[f.half]--
+		f.conn.outstanding[f.opKind]--
 		done[i] = f.Completion
 	}
 	c.ready.Store(int64(c.queue.len()))

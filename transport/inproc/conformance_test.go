@@ -15,7 +15,7 @@ import (
 
 // suite joins a Network to the conformance suite.
 func suite(cfg inproc.Config) transporttest.Config {
-	return transporttest.OfDriver(inproc.NewNetwork(cfg))
+	return transporttest.ForDriver(inproc.NewNetwork(cfg))
 }
 
 // open makes a job of so many ranks on a Network of its own.
@@ -25,7 +25,7 @@ func open(t testing.TB, cfg inproc.Config, ranks int) []transport.Transport {
 	trs := make([]transport.Transport, ranks)
 	for i := range trs {
 		var err error
-		trs[i], err = n.Open(context.Background(), transport.Identity{Rank: i, Ranks: ranks})
+		trs[i], err = n.Open(context.Background(), transport.Identity{Rank: i, WorldSize: ranks})
 		require.NoError(t, err)
 	}
 	return trs

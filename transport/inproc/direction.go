@@ -15,7 +15,7 @@ type request struct {
 	region   *region // nil when the request has none
 	id       uint64
 	seq, tag uint32
-	arrives  time.Time // of a send, where the network is modeled
+	arrival  time.Time // of a send, where the network is modeled
 }
 
 // direction is one way of a link: the sends of one end, the receives of the
@@ -24,22 +24,22 @@ type direction struct {
 	cfg  *Config
 	ends [2]*Conn // by half
 
-	mu     sync.Mutex
-	queues [2]ring[request] // by half
-	free   time.Time        // when the wire has taken all that was posted
-	down   [2]error         // by half: why the direction is dead, or nil
+	mu        sync.Mutex
+	queues    [2]ring[request] // by half
+	busyUntil time.Time        // when the wire has taken all that was posted
+	errs      [2]error         // by half: why the direction is dead, or nil
 }
 
 // post queues q and reports whether a match must wait for the wire; ok is false
 // after a truncation, which ends the link.
-func (d *direction) post(h half, q request, now time.Time) (later, ok bool, err error) {
+func (d *direction) post(h opKind, q request, now time.Time) (delayed, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.down[h] != nil {
-		return false, true, d.down[h]
+	if d.errs[h] != nil {
+		return false, true, d.errs[h]
 	}
-	if h == sending && !now.IsZero() {
-		q.arrives = d.carry(len(q.buf), now)
+	if h == opSend && !now.IsZero() {
+		q.arrival = d.transmit(len(q.buf), now)
 	}
 	if q.region != nil {
 		q.region.users.Add(1)
@@ -49,15 +49,15 @@ func (d *direction) post(h half, q request, now time.Time) (later, ok bool, err 
 	return d.paired(), ok, nil
 }
 
-// carry puts n bytes on the wire and returns when they arrive.
-func (d *direction) carry(n int, now time.Time) time.Time {
-	if d.free.Before(now) {
-		d.free = now
+// transmit puts n bytes on the wire and returns when they arrive.
+func (d *direction) transmit(n int, now time.Time) time.Time {
+	if d.busyUntil.Before(now) {
+		d.busyUntil = now
 	}
 	if d.cfg.Bandwidth > 0 {
-		d.free = d.free.Add(time.Duration(float64(n) / d.cfg.Bandwidth * float64(time.Second)))
+		d.busyUntil = d.busyUntil.Add(time.Duration(float64(n) / d.cfg.Bandwidth * float64(time.Second)))
 	}
-	return d.free.Add(d.cfg.Latency)
+	return d.busyUntil.Add(d.cfg.Latency)
 }
 
 // advance is match under the lock.
@@ -70,39 +70,39 @@ func (d *direction) advance(now time.Time) (ok bool) {
 // match moves the bytes of each send that has arrived to its receive. It stops
 // and returns false at a send that does not fit.
 func (d *direction) match(now time.Time) (ok bool) {
-	for d.paired() && !d.queues[sending].front().arrives.After(now) {
-		s, r := d.queues[sending].pop(), d.queues[receiving].pop()
+	for d.paired() && !d.queues[opSend].front().arrival.After(now) {
+		s, r := d.queues[opSend].pop(), d.queues[opRecv].pop()
 		if len(s.buf) > len(r.buf) {
 			err := fmt.Errorf("%w: %d bytes for %d", transport.ErrTruncated, len(s.buf), len(r.buf))
-			d.down = [2]error{err, err}
-			d.finish(sending, s, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
-			d.finish(receiving, r, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
+			d.errs = [2]error{err, err}
+			d.finish(opSend, s, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
+			d.finish(opRecv, r, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
 			d.drain()
 			return false
 		}
-		if whose := move(r.buf, s.buf); whose != nil {
-			d.down = *whose
-			d.finish(sending, s, transport.Completion{Seq: s.seq, Tag: s.tag}, d.down[sending])
-			d.finish(receiving, r, transport.Completion{Seq: s.seq, Tag: s.tag}, d.down[receiving])
+		if faults := safeCopy(r.buf, s.buf); faults != nil {
+			d.errs = *faults
+			d.finish(opSend, s, transport.Completion{Seq: s.seq, Tag: s.tag}, d.errs[opSend])
+			d.finish(opRecv, r, transport.Completion{Seq: s.seq, Tag: s.tag}, d.errs[opRecv])
 			d.drain()
 			return false
 		}
 		c := transport.Completion{Seq: s.seq, Tag: s.tag, N: len(s.buf)}
-		d.finish(sending, s, c, nil)
-		d.finish(receiving, r, c, nil)
+		d.finish(opSend, s, c, nil)
+		d.finish(opRecv, r, c, nil)
 	}
 	return true
 }
 
-// move copies a message. Where the owner of the goroutine has faults panic (runtime/debug), it
+// safeCopy copies a message. Where the owner of the goroutine has faults panic (runtime/debug), it
 // returns an error for either half when memory cannot be used.
-func move(dst, src []byte) (whose *[2]error) {
+func safeCopy(dst, src []byte) (faults *[2]error) {
 	defer func() {
 		if v := recover(); v != nil {
-			whose = &[2]error{sending: transport.ErrPeerFault, receiving: transport.ErrFault}
+			faults = &[2]error{opSend: transport.ErrPeerFault, opRecv: transport.ErrFault}
 			at, ok := v.(interface{ Addr() uintptr })
 			if ok && at.Addr()-mem.Bytes(src).Address() < uintptr(len(src)) {
-				whose = &[2]error{sending: transport.ErrFault, receiving: transport.ErrPeerFault}
+				faults = &[2]error{opSend: transport.ErrFault, opRecv: transport.ErrPeerFault}
 			}
 		}
 	}()
@@ -112,20 +112,20 @@ func move(dst, src []byte) (whose *[2]error) {
 
 // paired reports whether a send and a receive stand opposite each other.
 func (d *direction) paired() bool {
-	return d.queues[sending].len() > 0 && d.queues[receiving].len() > 0
+	return d.queues[opSend].len() > 0 && d.queues[opRecv].len() > 0
 }
 
 // finish hands a request back to the end that posted it.
-func (d *direction) finish(h half, q request, c transport.Completion, err error) {
+func (d *direction) finish(h opKind, q request, c transport.Completion, err error) {
 	if q.region != nil {
 		q.region.users.Add(-1)
 	}
 	conn := d.ends[h]
 	c.ID, c.Peer = q.id, conn.peer
 	if err != nil {
-		c.Err = opError(halfNames[h], conn.peer.Rank, err)
+		c.Err = opError(opNames[h], conn.peer.Rank, err)
 	}
-	conn.t.completions.push(finished{Completion: c, conn: conn, half: h})
+	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: h})
 }
 
 // fail ends the direction, with an error for its sender and one for its
@@ -133,34 +133,34 @@ func (d *direction) finish(h half, q request, c transport.Completion, err error)
 func (d *direction) fail(sender, receiver error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.down[sending] == nil {
-		d.down = [2]error{sending: sender, receiving: receiver}
+	if d.errs[opSend] == nil {
+		d.errs = [2]error{opSend: sender, opRecv: receiver}
 		d.drain()
 	}
 }
 
 // drain completes all that is queued with the direction's error.
 func (d *direction) drain() {
-	for _, h := range []half{sending, receiving} {
+	for _, h := range []opKind{opSend, opRecv} {
 		for d.queues[h].len() > 0 {
 			q := d.queues[h].pop()
-			d.finish(h, q, transport.Completion{Seq: q.seq, Tag: q.tag}, d.down[h])
+			d.finish(h, q, transport.Completion{Seq: q.seq, Tag: q.tag}, d.errs[h])
 		}
 	}
 }
 
-// due is when the next pair can meet.
-func (d *direction) due() (at time.Time, ok bool) {
+// nextArrival is when the next pair can meet.
+func (d *direction) nextArrival() (at time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.paired() {
 		return time.Time{}, false
 	}
-	return d.queues[sending].front().arrives, true
+	return d.queues[opSend].front().arrival, true
 }
 
-func (d *direction) err(h half) error {
+func (d *direction) err(h opKind) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.down[h]
+	return d.errs[h]
 }

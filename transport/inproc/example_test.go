@@ -15,7 +15,7 @@ func Example() {
 	ctx := context.Background()
 	network := inproc.NewNetwork(inproc.Config{})
 	join := func(rank int) transport.Transport {
-		tr, err := network.Open(ctx, transport.Identity{Rank: rank, Ranks: 2})
+		tr, err := network.Open(ctx, transport.Identity{Rank: rank, WorldSize: 2})
 		if err != nil {
 			log.Fatal(err)
 		}

@@ -6,15 +6,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// half tells the two queues of a direction apart.
-type half int
+// opKind tells the two queues of a direction apart.
+type opKind int
 
 const (
-	sending half = iota
-	receiving
+	opSend opKind = iota
+	opRecv
 )
 
-var halfNames = [2]string{sending: "send", receiving: "recv"}
+var opNames = [2]string{opSend: "send", opRecv: "recv"}
 
 // link joins two Conns. Its directions share nothing, so the ranks can copy in
 // both at once.
@@ -28,14 +28,14 @@ func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 	for side, c := range l.ends {
 		c.link, c.side = l, side
 		l.dirs[side].cfg = cfg
-		l.dirs[side].ends = [2]*Conn{sending: c, receiving: l.ends[1-side]}
+		l.dirs[side].ends = [2]*Conn{opSend: c, opRecv: l.ends[1-side]}
 	}
 	return l
 }
 
 // direction returns the one in which the end at side does h.
-func (l *link) direction(side int, h half) *direction {
-	if h == receiving {
+func (l *link) direction(side int, h opKind) *direction {
+	if h == opRecv {
 		side = 1 - side
 	}
 	return &l.dirs[side]
@@ -43,11 +43,11 @@ func (l *link) direction(side int, h half) *direction {
 
 // fail ends the link with one error for the end at side and one for its peer.
 // An error that is there already stays.
-func (l *link) fail(side int, here, there error) {
-	var why [2]error
-	why[side], why[1-side] = here, there
+func (l *link) fail(side int, local, remote error) {
+	var cause [2]error
+	cause[side], cause[1-side] = local, remote
 	for i := range l.dirs {
-		l.dirs[i].fail(why[i], why[1-i])
+		l.dirs[i].fail(cause[i], cause[1-i])
 	}
 }
 
@@ -63,10 +63,10 @@ func (l *link) progress(now time.Time) {
 // truncated ends the link after a send that was longer than its receive.
 func (l *link) truncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
 
-// due is the earliest time at which progress would match something.
-func (l *link) due() (at time.Time, ok bool) {
+// nextArrival is the earliest time at which progress would match something.
+func (l *link) nextArrival() (at time.Time, ok bool) {
 	for i := range l.dirs {
-		if d, some := l.dirs[i].due(); some && (!ok || d.Before(at)) {
+		if d, some := l.dirs[i].nextArrival(); some && (!ok || d.Before(at)) {
 			at, ok = d, true
 		}
 	}
@@ -75,5 +75,5 @@ func (l *link) due() (at time.Time, ok bool) {
 
 // alive reports whether both directions still work.
 func (l *link) alive() bool {
-	return l.dirs[0].err(sending) == nil && l.dirs[1].err(sending) == nil
+	return l.dirs[0].err(opSend) == nil && l.dirs[1].err(opSend) == nil
 }

@@ -11,25 +11,25 @@ import (
 // Listener accepts connections from the other ranks of its Network.
 type Listener struct {
 	t      *Transport
-	offers chan offer // unbuffered: an offer that was taken will be answered
+	dials  chan dialRequest // unbuffered: an offer that was taken will be answered
 	once   sync.Once
 	closed chan struct{}
 }
 
-// offer is a Dial that waits for an Accept.
-type offer struct {
+// dialRequest is a Dial that waits for an Accept.
+type dialRequest struct {
 	from   *Transport
 	lane   int
-	answer chan answer // has room for one
+	result chan dialResult // has room for one
 }
 
-type answer struct {
+type dialResult struct {
 	conn *Conn
 	err  error
 }
 
 func newListener(t *Transport) *Listener {
-	return &Listener{t: t, offers: make(chan offer), closed: make(chan struct{})}
+	return &Listener{t: t, dials: make(chan dialRequest), closed: make(chan struct{})}
 }
 
 // Addr is "inproc:", the Network's number, "/" and the rank.
@@ -42,13 +42,13 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 			return nil, opError("accept", -1, err)
 		}
 		select {
-		case o := <-l.offers:
-			here, there, err := l.admit(o)
-			o.answer <- answer{there, err}
+		case o := <-l.dials:
+			local, remote, err := l.admit(o)
+			o.result <- dialResult{remote, err}
 			if err == nil {
-				return here, nil
+				return local, nil
 			}
-			l.t.id.Log.Warn("refused a connection", "transport", driverName, "from", o.from.id.Rank, "cause", err)
+			l.t.id.Logger.Warn("refused a connection", "transport", driverName, "from", o.from.id.Rank, "cause", err)
 		case <-ctx.Done():
 		case <-l.closed:
 			return nil, opError("accept", -1, transport.ErrClosed)
@@ -57,29 +57,29 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // admit makes both ends of the offered connection, or says why not.
-func (l *Listener) admit(o offer) (here, there *Conn, err error) {
+func (l *Listener) admit(o dialRequest) (local, remote *Conn, err error) {
 	if !sameJob(l.t.id, o.from.id) {
 		return nil, nil, fmt.Errorf("%w: the ranks are of different jobs", transport.ErrProtocol)
 	}
-	here = newConn(l.t, transport.Peer{Rank: o.from.id.Rank, Lane: o.lane}, true)
-	there = newConn(o.from, transport.Peer{Rank: l.t.id.Rank, Lane: o.lane}, false)
-	link := newLink(&l.t.job.net.cfg, there, here)
-	if err := l.t.remember(here); err != nil {
+	local = newConn(l.t, transport.Peer{Rank: o.from.id.Rank, Lane: o.lane}, true)
+	remote = newConn(o.from, transport.Peer{Rank: l.t.id.Rank, Lane: o.lane}, false)
+	link := newLink(&l.t.job.net.cfg, remote, local)
+	if err := l.t.addConn(local); err != nil {
 		return nil, nil, err
 	}
-	if err := o.from.remember(there); err != nil {
-		l.t.forget(here)
-		link.fail(there.side, transport.ErrClosed, transport.ErrPeerClosed)
+	if err := o.from.addConn(remote); err != nil {
+		l.t.removeConn(local)
+		link.fail(remote.side, transport.ErrClosed, transport.ErrPeerClosed)
 		return nil, nil, err
 	}
-	return here, there, nil
+	return local, remote, nil
 }
 
 // Close stops accepting; connections stay.
 func (l *Listener) Close() error {
 	l.once.Do(func() {
 		close(l.closed)
-		l.t.deafen(l)
+		l.t.removeListener(l)
 	})
 	return nil
 }

@@ -19,8 +19,8 @@ import (
 // The wire of the tests below: 1 ms and 1 byte per ns.
 var wire = inproc.Config{Latency: time.Millisecond, Bandwidth: 1e9}
 
-// end is one end of a connection with memory of its own.
-type end struct {
+// endpoint is one end of a connection with memory of its own.
+type endpoint struct {
 	t      *testing.T
 	tr     transport.Transport
 	conn   transport.Conn
@@ -29,11 +29,11 @@ type end struct {
 }
 
 // connect joins two ranks of a Network.
-func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *end) {
+func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *endpoint) {
 	trs := open(t, cfg, 2)
-	ends := [2]*end{}
+	ends := [2]*endpoint{}
 	for i, tr := range trs {
-		ends[i] = &end{t: t, tr: tr, b: make([]byte, bytes)}
+		ends[i] = &endpoint{t: t, tr: tr, b: make([]byte, bytes)}
 		var err error
 		ends[i].region, err = tr.Register(mem.Bytes(ends[i].b))
 		require.NoError(t, err)
@@ -55,18 +55,18 @@ func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *end) {
 }
 
 // request is n bytes at off.
-func (e *end) request(off, n int) transport.Request {
+func (e *endpoint) request(off, n int) transport.Request {
 	return transport.Request{Region: e.region, Off: off, Len: n, ID: uint64(off)}
 }
 
 // post fails the test if an operation's post did.
-func (e *end) post(err error) {
+func (e *endpoint) post(err error) {
 	e.t.Helper()
 	require.NoError(e.t, err)
 }
 
 // finish waits for n completions and returns when each was there.
-func (e *end) finish(n int) (at []time.Time) {
+func (e *endpoint) finish(n int) (at []time.Time) {
 	var done [8]transport.Completion
 	for len(at) < n {
 		k, err := e.tr.Poll(done[:])
@@ -85,11 +85,11 @@ func (e *end) finish(n int) (at []time.Time) {
 	return at
 }
 
-// together runs both ends until each has n completions, and returns when they
+// runBoth runs both ends until each has n completions, and returns when they
 // came, relative to start.
-func together(a, b *end, n int, start time.Time) (atA, atB []time.Duration) {
+func runBoth(a, b *endpoint, n int, start time.Time) (atA, atB []time.Duration) {
 	var wg sync.WaitGroup
-	since := func(e *end, out *[]time.Duration) {
+	since := func(e *endpoint, out *[]time.Duration) {
 		for _, at := range e.finish(n) {
 			*out = append(*out, at.Sub(start))
 		}
@@ -100,10 +100,10 @@ func together(a, b *end, n int, start time.Time) (atA, atB []time.Duration) {
 	return atA, atB
 }
 
-// pass lets virtual time pass.
-func pass(d time.Duration) { time.Sleep(d) }
+// advanceClock lets virtual time pass.
+func advanceClock(d time.Duration) { time.Sleep(d) }
 
-func same(t *testing.T, what string, got []time.Duration, want ...time.Duration) {
+func wantTimes(t *testing.T, what string, got []time.Duration, want ...time.Duration) {
 	t.Helper()
 	for i := range want {
 		if len(got) != len(want) || got[i] != want[i] {
@@ -123,10 +123,10 @@ func TestModelOneWay(t *testing.T) {
 		a.post(a.conn.PostSend(a.request(n, n)))
 		b.post(b.conn.PostRecv(b.request(0, n)))
 		b.post(b.conn.PostRecv(b.request(n, n)))
-		atA, atB := together(a, b, 2, start)
+		atA, atB := runBoth(a, b, 2, start)
 		// The second message leaves when the first has; latencies overlap.
-		same(t, "sender", atA, n+time.Millisecond, 2*n+time.Millisecond)
-		same(t, "receiver", atB, n+time.Millisecond, 2*n+time.Millisecond)
+		wantTimes(t, "sender", atA, n+time.Millisecond, 2*n+time.Millisecond)
+		wantTimes(t, "receiver", atB, n+time.Millisecond, 2*n+time.Millisecond)
 		if !bytes.Equal(a.b, b.b) {
 			t.Error("the bytes differ")
 		}
@@ -138,13 +138,13 @@ func TestModelFullDuplex(t *testing.T) {
 		const n = 1 << 20
 		a, b := connect(t, wire, 2*n)
 		start := time.Now()
-		for _, e := range []*end{a, b} {
+		for _, e := range []*endpoint{a, b} {
 			e.post(e.conn.PostRecv(e.request(n, n)))
 			e.post(e.conn.PostSend(e.request(0, n)))
 		}
-		atA, atB := together(a, b, 2, start)
-		same(t, "rank 0", atA, n+time.Millisecond, n+time.Millisecond)
-		same(t, "rank 1", atB, n+time.Millisecond, n+time.Millisecond)
+		atA, atB := runBoth(a, b, 2, start)
+		wantTimes(t, "rank 0", atA, n+time.Millisecond, n+time.Millisecond)
+		wantTimes(t, "rank 1", atB, n+time.Millisecond, n+time.Millisecond)
 	})
 }
 
@@ -153,11 +153,11 @@ func TestModelLateReceive(t *testing.T) {
 		a, b := connect(t, wire, 1000)
 		start := time.Now()
 		a.post(a.conn.PostSend(a.request(0, 1000)))
-		pass(time.Second)
+		advanceClock(time.Second)
 		b.post(b.conn.PostRecv(b.request(0, 1000)))
-		atA, atB := together(a, b, 1, start)
-		same(t, "sender", atA, time.Second)
-		same(t, "receiver", atB, time.Second)
+		atA, atB := runBoth(a, b, 1, start)
+		wantTimes(t, "sender", atA, time.Second)
+		wantTimes(t, "receiver", atB, time.Second)
 	})
 }
 
@@ -170,9 +170,9 @@ func TestModelIdleWire(t *testing.T) {
 			start := time.Now()
 			b.post(b.conn.PostRecv(b.request(0, 1000)))
 			a.post(a.conn.PostSend(a.request(0, 1000)))
-			_, atB := together(a, b, 1, start)
-			same(t, "receiver", atB, time.Microsecond+time.Millisecond)
-			pass(time.Hour)
+			_, atB := runBoth(a, b, 1, start)
+			wantTimes(t, "receiver", atB, time.Microsecond+time.Millisecond)
+			advanceClock(time.Hour)
 		}
 	})
 }
@@ -183,25 +183,25 @@ func TestModelSleeper(t *testing.T) {
 		const n = 1000
 		a, b := connect(t, wire, n)
 		for i, v := range []struct {
-			asleep, gone   *end
-			sleeps, leaves func(transport.Request) error
+			asleep, idle          *endpoint
+			postFirst, postSecond func(transport.Request) error
 		}{
 			{b, a, b.conn.PostRecv, a.conn.PostSend},
 			{a, b, a.conn.PostSend, b.conn.PostRecv},
 		} {
-			v.asleep.post(v.sleeps(v.asleep.request(0, n)))
+			v.asleep.post(v.postFirst(v.asleep.request(0, n)))
 			woke := make(chan time.Time, 1)
 			go func() { woke <- v.asleep.finish(1)[0] }()
-			pass(time.Millisecond / 2)
+			advanceClock(time.Millisecond / 2)
 			start := time.Now()
-			v.gone.post(v.leaves(v.gone.request(0, n)))
-			pass(time.Hour)
+			v.idle.post(v.postSecond(v.idle.request(0, n)))
+			advanceClock(time.Hour)
 			want := time.Microsecond + time.Millisecond
 			if i == 1 { // the message left before the sleep
 				want -= time.Millisecond / 2
 			}
-			same(t, "sleeper", []time.Duration{(<-woke).Sub(start)}, want)
-			v.gone.finish(1)
+			wantTimes(t, "sleeper", []time.Duration{(<-woke).Sub(start)}, want)
+			v.idle.finish(1)
 		}
 	})
 }

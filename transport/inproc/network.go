@@ -44,12 +44,12 @@ type Network struct {
 
 // job is the ranks of a Network that are in the same job. The Network's mu guards what is by rank.
 type job struct {
-	net       *Network
-	number    uint64
-	ranks     map[int]*Transport
-	listeners map[int]*Listener // the last of each rank, also if it is closed
-	listens   chan struct{}     // closed when another rank does
-	commons   commons
+	net           *Network
+	number        uint64
+	ranks         map[int]*Transport
+	listeners     map[int]*Listener // the last of each rank, also if it is closed
+	listenerAdded chan struct{}     // closed when another rank does
+	sharedState   sharedState
 }
 
 // NewNetwork makes a Network without ranks.
@@ -70,18 +70,18 @@ func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Tr
 	if err := ctx.Err(); err != nil {
 		return nil, &transport.OpError{Transport: driverName, Op: "open", Peer: -1, Err: err}
 	}
-	if id.Rank < 0 || id.Rank >= id.Ranks {
-		return nil, invalid("open", -1, "rank %d of %d", id.Rank, id.Ranks)
+	if id.Rank < 0 || id.Rank >= id.WorldSize {
+		return nil, invalid("open", -1, "rank %d of %d", id.Rank, id.WorldSize)
 	}
-	if id.Log == nil {
-		id.Log = slog.New(slog.DiscardHandler)
+	if id.Logger == nil {
+		id.Logger = slog.New(slog.DiscardHandler)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	j := n.jobs[id.Job]
 	if j == nil {
-		j = &job{net: n, number: id.Job, ranks: map[int]*Transport{}, commons: newCommons(),
-			listeners: map[int]*Listener{}, listens: make(chan struct{})}
+		j = &job{net: n, number: id.Job, ranks: map[int]*Transport{}, sharedState: newSharedState(),
+			listeners: map[int]*Listener{}, listenerAdded: make(chan struct{})}
 		n.jobs[id.Job] = j
 	}
 	if j.ranks[id.Rank] != nil {
@@ -98,8 +98,8 @@ func (n *Network) modeled() bool { return n.cfg.Latency > 0 || n.cfg.Bandwidth >
 // addr is where rank listens.
 func (n *Network) addr(rank int) string { return fmt.Sprintf("inproc:%x/%d", n.id, rank) }
 
-// leave forgets t, so that its rank may open again.
-func (j *job) leave(t *Transport) {
+// remove forgets t, so that its rank may open again.
+func (j *job) remove(t *Transport) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 	if j.ranks[t.id.Rank] == t {
@@ -110,25 +110,25 @@ func (j *job) leave(t *Transport) {
 	}
 }
 
-// listen has l found by those who dial its rank, or wait for it.
-func (j *job) listen(l *Listener) {
+// addListener has l found by those who dial its rank, or wait for it.
+func (j *job) addListener(l *Listener) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 	j.listeners[l.t.id.Rank] = l
-	close(j.listens)
-	j.listens = make(chan struct{})
+	close(j.listenerAdded)
+	j.listenerAdded = make(chan struct{})
 }
 
 // listener is rank's last, or nil with what to wait for.
-func (j *job) listener(rank int) (l *Listener, listens <-chan struct{}) {
+func (j *job) listener(rank int) (l *Listener, listenerAdded <-chan struct{}) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
-	return j.listeners[rank], j.listens
+	return j.listeners[rank], j.listenerAdded
 }
 
 // sameJob reports whether two ranks would accept each other.
 func sameJob(a, b transport.Identity) bool {
-	return a.Job == b.Job && a.Ranks == b.Ranks && subtle.ConstantTimeCompare(a.Token, b.Token) == 1
+	return a.Job == b.Job && a.WorldSize == b.WorldSize && subtle.ConstantTimeCompare(a.Token, b.Token) == 1
 }
 
 func invalid(op string, peer int, format string, args ...any) error {

@@ -19,7 +19,7 @@ import (
 func TestOpenTwice(t *testing.T) {
 	ctx := context.Background()
 	n := inproc.NewNetwork(inproc.Config{})
-	id := transport.Identity{Rank: 1, Ranks: 2}
+	id := transport.Identity{Rank: 1, WorldSize: 2}
 	tr, err := n.Open(ctx, id)
 	require.NoError(t, err)
 	if _, err := n.Open(ctx, id); !errors.Is(err, transport.ErrInvalid) {
@@ -30,7 +30,7 @@ func TestOpenTwice(t *testing.T) {
 		t.Fatalf("open after close: %v", err)
 	}
 	tr.Close()
-	_, err = n.Open(ctx, transport.Identity{Rank: 2, Ranks: 2})
+	_, err = n.Open(ctx, transport.Identity{Rank: 2, WorldSize: 2})
 	assert.ErrorIs(t, err, transport.ErrInvalid, "rank 2 of 2")
 }
 
@@ -40,7 +40,7 @@ func TestOtherJob(t *testing.T) {
 	defer cancel()
 	n := inproc.NewNetwork(inproc.Config{})
 	var log bytes.Buffer
-	id := transport.Identity{Job: 7, Token: []byte("secret"), Rank: 0, Ranks: 4, Log: slog.New(slog.NewTextHandler(&log, nil))}
+	id := transport.Identity{Job: 7, Token: []byte("secret"), Rank: 0, WorldSize: 4, Logger: slog.New(slog.NewTextHandler(&log, nil))}
 	listening, err := n.Open(ctx, id)
 	require.NoError(t, err)
 	defer listening.Close()
@@ -51,15 +51,15 @@ func TestOtherJob(t *testing.T) {
 		_, err := l.Accept(ctx)
 		accepted <- err
 	}()
-	for rank, stranger := range []transport.Identity{
-		1: {Job: 7, Token: []byte("guess!"), Ranks: 4},
-		2: {Job: 7, Token: id.Token, Ranks: 5},
+	for rank, intruder := range []transport.Identity{
+		1: {Job: 7, Token: []byte("guess!"), WorldSize: 4},
+		2: {Job: 7, Token: id.Token, WorldSize: 5},
 	} {
 		if rank == 0 {
 			continue
 		}
-		stranger.Rank = rank
-		tr, err := n.Open(ctx, stranger)
+		intruder.Rank = rank
+		tr, err := n.Open(ctx, intruder)
 		require.NoError(t, err)
 		defer tr.Close()
 		dialing, stop := context.WithTimeout(ctx, 5*time.Second)

@@ -26,14 +26,14 @@ func (r *region) Close() error {
 		return opError("close region", -1, transport.ErrRegionInUse)
 	}
 	if !r.closed {
-		r.t.job.commons.withdraw(r)
+		r.t.job.sharedState.remove(r)
 	}
 	r.closed = true
 	return nil
 }
 
-// slice checks a request on a connection of t to peer and returns its bytes.
-func slice(t *Transport, op string, peer int, q transport.Request) ([]byte, *region, error) {
+// requestBytes checks a request on a connection of t to peer and returns its bytes.
+func requestBytes(t *Transport, op string, peer int, q transport.Request) ([]byte, *region, error) {
 	if q.Off < 0 || q.Len < 0 || q.Len > maxMessage {
 		return nil, nil, invalid(op, peer, "range of %d bytes at %d", q.Len, q.Off)
 	}

@@ -21,7 +21,7 @@ type Transport struct {
 	completions completions
 	woken       atomic.Bool // Wake was called and no Wait has returned for it
 	timer       *time.Timer // the owner's; sleeps until a modeled arrival
-	seat        seat
+	localGroup  localGroup
 	segments    atomic.Uint64 // regions registered so far
 
 	// mu guards what follows. It is taken before the locks of a link and of
@@ -34,14 +34,14 @@ type Transport struct {
 
 func newTransport(j *job, id transport.Identity) *Transport {
 	return &Transport{job: j, id: id, completions: completions{wake: make(chan struct{}, 1)},
-		seat: seat{wake: make(chan struct{}, 1)}}
+		localGroup: localGroup{wake: make(chan struct{}, 1)}}
 }
 
 // Caps says that any host memory will do.
 func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       driverName,
-		Local:      t.job.net == local, // any other Network may stand for a host
+		InProcess:  t.job.net == local, // any other Network may stand for a host
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
 		MaxMessage: maxMessage,
 		QueueDepth: t.job.net.cfg.QueueDepth,
@@ -54,7 +54,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 		return nil, opError("register", -1, fmt.Errorf("%w: %v memory", transport.ErrNotSupported, k))
 	}
 	r := &region{t: t, m: m, segment: t.segments.Add(1)}
-	t.job.commons.publish(r)
+	t.job.sharedState.add(r)
 	return r, nil
 }
 
@@ -71,7 +71,7 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 		return nil, invalid("listen", -1, "listening already")
 	}
 	t.listener = newListener(t)
-	t.job.listen(t.listener)
+	t.job.addListener(t.listener)
 	return t.listener, nil
 }
 
@@ -83,24 +83,24 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	if addr != t.job.net.addr(peer.Rank) {
 		return nil, fail(fmt.Errorf("%w: nobody listens", transport.ErrPeerLost))
 	}
-	l, listens := t.job.listener(peer.Rank)
+	l, listenerAdded := t.job.listener(peer.Rank)
 	for l == nil {
 		select {
-		case <-listens:
-			l, listens = t.job.listener(peer.Rank)
+		case <-listenerAdded:
+			l, listenerAdded = t.job.listener(peer.Rank)
 		case <-ctx.Done():
 			return nil, fail(ctx.Err())
 		}
 	}
-	o := offer{from: t, lane: peer.Lane, answer: make(chan answer, 1)}
+	o := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
 	select {
-	case l.offers <- o:
+	case l.dials <- o:
 	case <-l.closed:
 		return nil, fail(fmt.Errorf("%w: nobody listens any more", transport.ErrPeerLost))
 	case <-ctx.Done():
 		return nil, fail(ctx.Err())
 	}
-	a := <-o.answer
+	a := <-o.result
 	if a.err != nil {
 		return nil, fail(a.err)
 	}
@@ -111,21 +111,21 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 func (t *Transport) Wake() {
 	t.woken.Store(true)
 	t.completions.signal()
-	t.seat.rouse()
+	t.localGroup.signal()
 }
 
 // Close ends every connection and tells the peers that this was on purpose.
 func (t *Transport) Close() error {
-	t.end(transport.ErrPeerClosed)
+	t.shutdown(transport.ErrPeerClosed)
 	return nil
 }
 
 // Kill ends the transport as a crash of its rank would: the peers are not told
 // and find it lost.
-func (t *Transport) Kill() { t.end(transport.ErrPeerLost) }
+func (t *Transport) Kill() { t.shutdown(transport.ErrPeerLost) }
 
-// end closes the transport; the peers' requests fail with there.
-func (t *Transport) end(there error) {
+// shutdown closes the transport; the peers' requests fail with there.
+func (t *Transport) shutdown(remote error) {
 	t.mu.Lock()
 	conns, l := t.conns, t.listener
 	t.conns, t.closed = nil, true
@@ -134,16 +134,16 @@ func (t *Transport) end(there error) {
 		l.Close()
 	}
 	for _, c := range conns {
-		c.link.fail(c.side, transport.ErrClosed, there)
+		c.link.fail(c.side, transport.ErrClosed, remote)
 	}
-	t.job.leave(t)
-	t.leaveTeam(there)
+	t.job.remove(t)
+	t.notifyClosed(remote)
 	t.completions.signal()
 }
 
-// remember adds c, of which there must be only one with its peer, lane and
+// addConn adds c, of which there must be only one with its peer, lane and
 // dialer.
-func (t *Transport) remember(c *Conn) error {
+func (t *Transport) addConn(c *Conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -158,8 +158,8 @@ func (t *Transport) remember(c *Conn) error {
 	return nil
 }
 
-// forget removes c.
-func (t *Transport) forget(c *Conn) {
+// removeConn removes c.
+func (t *Transport) removeConn(c *Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if i := slices.Index(t.conns, c); i >= 0 {
@@ -167,8 +167,8 @@ func (t *Transport) forget(c *Conn) {
 	}
 }
 
-// deafen forgets the listener, so that another may be made.
-func (t *Transport) deafen(l *Listener) {
+// removeListener forgets the listener, so that another may be made.
+func (t *Transport) removeListener(l *Listener) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.listener == l {

@@ -8,9 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// looks is how often Wait looks for a completion before it sleeps. A look and
+// spinPolls is how often Wait looks for a completion before it sleeps. A look and
 // the yield after it take some 100 ns when the processor is otherwise idle.
-const looks = 200
+const spinPolls = 200
 
 // Poll moves finished requests into done. Matching happens as requests are
 // posted, so only a modeled network leaves Poll anything else to do.
@@ -28,12 +28,12 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 // Wait returns when Poll has something to return, after Wake, and when ctx or
 // the transport ends.
 func (t *Transport) Wait(ctx context.Context) error {
-	spin := looks
+	spin := spinPolls
 	if t.job.net.modeled() {
 		spin = 0 // a model's clock stands still while anybody runs
 	}
 	for {
-		if done, err := t.waited(ctx); done {
+		if done, err := t.waitDone(ctx); done {
 			return err
 		}
 		if spin > 0 {
@@ -45,8 +45,8 @@ func (t *Transport) Wait(ctx context.Context) error {
 	}
 }
 
-// waited reports whether Wait should return, and with what.
-func (t *Transport) waited(ctx context.Context) (bool, error) {
+// waitDone reports whether Wait should return, and with what.
+func (t *Transport) waitDone(ctx context.Context) (bool, error) {
 	if t.woken.Swap(false) || t.completions.ready.Load() > 0 {
 		return true, nil
 	}
@@ -62,13 +62,13 @@ func (t *Transport) waited(ctx context.Context) (bool, error) {
 // sleep returns when something may have changed.
 func (t *Transport) sleep(ctx context.Context) {
 	var arrival <-chan time.Time
-	if at, ok := t.due(); ok {
+	if at, ok := t.nextArrival(); ok {
 		now := time.Now()
 		if !at.After(now) {
 			t.progress(now)
 			return
 		}
-		arrival = t.alarm(at.Sub(now))
+		arrival = t.startTimer(at.Sub(now))
 		defer t.timer.Stop()
 	}
 	select {
@@ -78,8 +78,8 @@ func (t *Transport) sleep(ctx context.Context) {
 	}
 }
 
-// alarm sets the timer and returns its channel.
-func (t *Transport) alarm(d time.Duration) <-chan time.Time {
+// startTimer sets the timer and returns its channel.
+func (t *Transport) startTimer(d time.Duration) <-chan time.Time {
 	if t.timer == nil {
 		t.timer = time.NewTimer(d)
 	} else {
@@ -97,15 +97,15 @@ func (t *Transport) progress(now time.Time) {
 	}
 }
 
-// due is the earliest arrival that somebody waits for on any connection.
-func (t *Transport) due() (at time.Time, ok bool) {
+// nextArrival is the earliest arrival that somebody waits for on any connection.
+func (t *Transport) nextArrival() (at time.Time, ok bool) {
 	if !t.job.net.modeled() {
 		return time.Time{}, false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		if d, some := c.link.due(); some && (!ok || d.Before(at)) {
+		if d, some := c.link.nextArrival(); some && (!ok || d.Before(at)) {
 			at, ok = d, true
 		}
 	}

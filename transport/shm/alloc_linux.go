@@ -19,14 +19,14 @@ type region struct {
 
 // Alloc makes a segment.
 func (t *Transport) Alloc(n int) (transport.MemoryRegion, error) {
-	m := &t.team
-	if n < 0 || n > math.MaxInt/2 || m.memory == nil {
-		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: %d bytes (before Assemble: %t)", transport.ErrInvalid, n, m.memory == nil))
+	m := &t.local
+	if n < 0 || n > math.MaxInt/2 || m.file == nil {
+		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: %d bytes (before Assemble: %t)", transport.ErrInvalid, n, m.file == nil))
 	}
-	if err := m.sweep(); err != nil {
+	if err := m.unmapStale(); err != nil {
 		return nil, err
 	}
-	s, err := m.memory.newSegment(n)
+	s, err := m.file.newSegment(n)
 	if err != nil {
 		return nil, t.OpError("alloc", -1, err)
 	}
@@ -47,12 +47,12 @@ func (r *region) Close() error {
 	if err := r.MemoryRegion.Close(); err != nil {
 		return err
 	}
-	m, s := &r.t.team, r.segment
+	m, s := &r.t.local, r.segment
 	delete(m.regions, uint64(s.off))
 	r.segment = nil
 	err := s.withdraw()
 	if m.header != nil {
-		atomic.AddUint64(&m.header.closed, 1)
+		atomic.AddUint64(&m.header.unshared, 1)
 	}
 	return err
 }
@@ -69,8 +69,8 @@ func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Addres
 	return transport.Address{Segment: uint64(own.segment.off), Offset: uint64(off)}, true
 }
 
-// Detach maps a copy of the bytes in their place.
-func (t *Transport) Detach(r transport.MemoryRegion, off, n int) error {
+// Revoke maps a copy of the bytes in their place.
+func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 	if r == nil {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (t *Transport) Detach(r transport.MemoryRegion, off, n int) error {
 	if !ok || own.t != t || own.segment == nil || off < 0 || n < 0 || n > len(own.segment.bytes)-off {
 		return t.OpError("detach", -1, fmt.Errorf("%w: %d bytes at %d", transport.ErrInvalid, n, off))
 	}
-	if err := own.segment.detach(off, n); err != nil {
+	if err := own.segment.revoke(off, n); err != nil {
 		return t.OpError("detach", -1, err)
 	}
 	return nil
@@ -86,22 +86,22 @@ func (t *Transport) Detach(r transport.MemoryRegion, off, n int) error {
 
 // View finds the mapping of peer's segment, or makes it.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
-	m := &t.team
+	m := &t.local
 	if peer == t.Identity().Rank {
 		if r := m.regions[a.Segment]; r != nil {
-			return within(t, peer, r.segment.bytes, a, n)
+			return subrange(t, peer, r.segment.bytes, a, n)
 		}
 	}
-	p := m.member(peer)
+	p := m.peer(peer)
 	if p == nil {
 		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: the rank is not of this team", transport.ErrInvalid))
 	}
-	m.compare(p)
+	m.dropStaleViews(p)
 	s := p.views[a.Segment]
 	if s == nil {
 		var err error
-		if err = m.sweep(); err == nil && a.Segment <= maxFile {
-			s, err = m.memory.segmentAt(p.number, int64(a.Segment))
+		if err = m.unmapStale(); err == nil && a.Segment <= maxFileSize {
+			s, err = m.file.segmentAt(p.index, int64(a.Segment))
 		}
 		if err != nil {
 			return mem.Memory{}, t.OpError("view", peer, err)
@@ -111,34 +111,34 @@ func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, erro
 		}
 		p.views[a.Segment] = s
 	}
-	return within(t, peer, s.bytes, a, n)
+	return subrange(t, peer, s.bytes, a, n)
 }
 
-func within(t *Transport, peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
+func subrange(t *Transport, peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
 	if n < 0 || a.Offset > uint64(len(b)) || n > len(b)-int(a.Offset) {
 		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: %d bytes at %d of a segment of %d", transport.ErrInvalid, n, a.Offset, len(b)))
 	}
 	return mem.Bytes(b[a.Offset:][:n:n]), nil
 }
 
-// compare sorts out the views of p's segments that are closed. They stay mapped: some may be in use.
-func (m *team) compare(p *member) {
-	closed := atomic.LoadUint64(&p.header.closed)
-	if closed == p.closed {
+// dropStaleViews sorts out the views of p's segments that are closed. They stay mapped: some may be in use.
+func (m *localGroup) dropStaleViews(p *localPeer) {
+	closed := atomic.LoadUint64(&p.header.unshared)
+	if closed == p.unshared {
 		return
 	}
-	p.closed = closed
+	p.unshared = closed
 	for name, v := range p.views {
-		if m.memory.labelled(v.off) == 0 {
+		if m.file.labelled(v.off) == 0 {
 			delete(p.views, name)
 			m.stale = append(m.stale, v)
 		}
 	}
 }
 
-// sweep unmaps views whose owners have closed them. The owner calls it where none
+// unmapStale unmaps views whose owners have closed them. The owner calls it where none
 // of its views is in use.
-func (m *team) sweep() error {
+func (m *localGroup) unmapStale() error {
 	var errs []error
 	for _, s := range m.stale {
 		errs = append(errs, s.close())

@@ -19,23 +19,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// gathering is ranks of this process that are about to make a team.
-type gathering struct {
+// setupTest is ranks of this process that are about to make a team.
+type setupTest struct {
 	cfg    Config
 	ranks  int
 	before func(rank int, tr *Transport) // runs last before Assemble, when all listen
 }
 
-// assemble returns what Assemble does on each rank.
-func (g gathering) assemble(t *testing.T, ctx context.Context) []error {
+// run returns what Assemble does on each rank.
+func (g setupTest) run(t *testing.T, ctx context.Context) []error {
 	t.Helper()
-	errs, trs, team := make([]error, g.ranks), make([]*Transport, g.ranks), map[int]string{}
+	errs, trs, addrs := make([]error, g.ranks), make([]*Transport, g.ranks), map[int]string{}
 	var mu sync.Mutex
 	var listening, all sync.WaitGroup
 	listening.Add(g.ranks)
 	for rank := range g.ranks {
 		all.Go(func() {
-			tr, err := New(g.cfg).Open(ctx, transport.Identity{Job: 7, Rank: rank, Ranks: g.ranks})
+			tr, err := New(g.cfg).Open(ctx, transport.Identity{Job: 7, Rank: rank, WorldSize: g.ranks})
 			if !assert.NoError(t, err) {
 				listening.Done()
 				return
@@ -44,34 +44,34 @@ func (g gathering) assemble(t *testing.T, ctx context.Context) []error {
 			l, err := tr.Listen(ctx)
 			assert.NoError(t, err)
 			mu.Lock()
-			team[rank] = l.Addr()
+			addrs[rank] = l.Addr()
 			mu.Unlock()
 			listening.Done()
 			listening.Wait()
 			if g.before != nil {
 				g.before(rank, trs[rank])
 			}
-			errs[rank] = trs[rank].Assemble(ctx, team, 400_000)
+			errs[rank] = trs[rank].Map(ctx, addrs, 400_000)
 		})
 	}
 	all.Wait()
 	for _, tr := range trs {
 		if tr != nil {
-			assert.NoError(t, errors.Join(tr.Close(), tr.Disband()))
+			assert.NoError(t, errors.Join(tr.Close(), tr.Unmap()))
 		}
 	}
 	return errs
 }
 
-// allRefused fails the test unless all ranks were told at once that they cannot share memory, and why.
-func allRefused(t *testing.T, g gathering, why string) {
+// requireUnsupported fails the test unless all ranks were told at once that they cannot share memory, and why.
+func requireUnsupported(t *testing.T, g setupTest, reason string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	start := time.Now()
-	for rank, err := range g.assemble(t, ctx) {
-		if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), why) {
-			t.Errorf("rank %d: %v; it should say %q", rank, err, why)
+	for rank, err := range g.run(t, ctx) {
+		if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), reason) {
+			t.Errorf("rank %d: %v; it should say %q", rank, err, reason)
 		}
 	}
 	assert.Less(t, time.Since(start), 5*time.Second)
@@ -84,28 +84,28 @@ func TestOtherUsers(t *testing.T) {
 	}
 	leak.Check(t)
 	for rank := range 3 {
-		for _, err := range besideProcess(t, process{Rank: rank, User: 2000}) {
+		for _, err := range mapWithChild(t, childConfig{Rank: rank, User: 2000}) {
 			if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "2000") {
 				t.Errorf("rank %d is another user's: %v", rank, err)
 			}
 		}
-		for _, err := range besideProcess(t, process{Rank: rank, User: 2000, Token: "secret"}) {
+		for _, err := range mapWithChild(t, childConfig{Rank: rank, User: 2000, Token: "secret"}) {
 			assert.NoError(t, err, "rank %d is another user's", rank)
 		}
 	}
 }
 
-// TestNoRoomForBoards: all ranks hear that there is none, where, and what to do.
-func TestNoRoomForBoards(t *testing.T) {
+// TestNoSpaceForControlSegments: all ranks hear that there is none, where, and what to do.
+func TestNoSpaceForControlSegments(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
-	allRefused(t, gathering{cfg: Config{Dir: dir}, ranks: 3}, "bytes in "+dir)
+	requireUnsupported(t, setupTest{cfg: Config{Dir: dir}, ranks: 3}, "bytes in "+dir)
 }
 
 // TestCannotConnect: a member that cannot reach the first says so when it is asked.
 func TestCannotConnect(t *testing.T) {
 	leak.Check(t)
-	allRefused(t, gathering{ranks: 3, before: func(rank int, tr *Transport) {
+	requireUnsupported(t, setupTest{ranks: 3, before: func(rank int, tr *Transport) {
 		if rank == 1 {
 			tr.dialer.Control = func(string, string, syscall.RawConn) error { return unix.EACCES }
 		}
@@ -115,37 +115,37 @@ func TestCannotConnect(t *testing.T) {
 // TestFewDescriptors: however many a process has left, the ranks make a team or all hear at once why not.
 func TestFewDescriptors(t *testing.T) {
 	leak.Check(t)
-	for poor := range 2 {
-		teams := 0
+	for limited := range 2 {
+		succeeded := 0
 		for free := 1; free <= 15; free++ {
-			errs := besideProcess(t, process{Rank: poor, Free: free})
+			errs := mapWithChild(t, childConfig{Rank: limited, FreeFDs: free})
 			if errs[0] == nil && errs[1] == nil {
-				teams++
+				succeeded++
 				continue
 			}
 			for _, err := range errs {
 				if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "ulimit -n") {
-					t.Errorf("rank %d has %d descriptors: %v", poor, free, err)
+					t.Errorf("rank %d has %d descriptors: %v", limited, free, err)
 				}
 			}
 		}
-		assert.True(t, teams > 0 && teams < 15, "%d of 15 numbers of descriptors are enough for rank %d", teams, poor)
+		assert.True(t, succeeded > 0 && succeeded < 15, "%d of 15 numbers of descriptors are enough for rank %d", succeeded, limited)
 	}
 }
 
-// TestLateMember: when the time is up, all name the rank that has not come, not the one that they were waiting for on
+// TestStraggler: when the time is up, all name the rank that has not come, not the one that they were waiting for on
 // its behalf.
-func TestLateMember(t *testing.T) {
+func TestStraggler(t *testing.T) {
 	leak.Check(t)
 	wrong := []string{""}
-	for patience := 2 * quiet; len(wrong) > 0 && patience < 20*time.Second; patience *= 3 { // on a loaded machine others are late, too
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+	for timeout := 2 * statusDelay; len(wrong) > 0 && timeout < 20*time.Second; timeout *= 3 { // on a loaded machine others are late, too
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
-		errs := gathering{ranks: 4, before: func(rank int, _ *Transport) {
+		errs := setupTest{ranks: 4, before: func(rank int, _ *Transport) {
 			if rank == 2 {
 				<-ctx.Done()
 			}
-		}}.assemble(t, ctx)
+		}}.run(t, ctx)
 		wrong = nil
 		for rank, err := range errs {
 			var op *transport.OpError
@@ -157,13 +157,13 @@ func TestLateMember(t *testing.T) {
 	assert.Empty(t, wrong)
 }
 
-// TestMemberDies: one that dies before it comes, or while the team is made, is named on all others.
-func TestMemberDies(t *testing.T) {
+// TestPeerDiesDuringMap: one that dies before it comes, or while the team is made, is named on all others.
+func TestPeerDiesDuringMap(t *testing.T) {
 	leak.Check(t)
 	for name, die := range map[string]func(*Transport, string){
 		"before": func(tr *Transport, _ string) { tr.Kill() },
-		"meanwhile": func(tr *Transport, first string) {
-			nc, err := tr.reach(t.Context(), 0, first, joinLane)
+		"meanwhile": func(tr *Transport, leader string) {
+			nc, err := tr.dialSetup(t.Context(), 0, leader, joinLane)
 			require.NoError(t, err)
 			nc.Close()
 		},
@@ -182,7 +182,7 @@ func TestMemberDies(t *testing.T) {
 			for _, rank := range []int{0, 1, 3} {
 				all.Go(func() {
 					var op *transport.OpError
-					if err := trs[rank].(*Transport).Assemble(ctx, members, 4096); !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
+					if err := trs[rank].(*Transport).Map(ctx, members, 4096); !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
 						t.Errorf("rank %d: %v", rank, err)
 					}
 				})
@@ -190,49 +190,49 @@ func TestMemberDies(t *testing.T) {
 			die(trs[2].(*Transport), members[0])
 			all.Wait()
 			for _, tr := range trs {
-				assert.NoError(t, errors.Join(tr.Close(), tr.(*Transport).Disband()))
+				assert.NoError(t, errors.Join(tr.Close(), tr.(*Transport).Unmap()))
 			}
 		})
 	}
 }
 
-// FuzzNote: whatever a process sends is a note that means the same when it is written again, or an error.
-func FuzzNote(f *testing.F) {
-	f.Add(note{kind: offer, board: 4096}.encode())
-	f.Add(note{kind: refused, rank: 1, text: "no room"}.encode())
+// FuzzSetupMsg: whatever a process sends is a note that means the same when it is written again, or an error.
+func FuzzSetupMsg(f *testing.F) {
+	f.Add(setupMsg{kind: msgOffer, controlSize: 4096}.encode())
+	f.Add(setupMsg{kind: msgUnsupported, rank: 1, text: "no room"}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if len(b) < noteSize {
+		if len(b) < msgHeaderSize {
 			return
 		}
-		n, text, err := parseNote((*[noteSize]byte)(b))
-		if err == nil && len(b) >= noteSize+text {
-			n.text = string(b[noteSize:][:text])
-			assert.Equal(t, b[:noteSize+text], n.encode())
+		n, text, err := parseSetupMsg((*[msgHeaderSize]byte)(b))
+		if err == nil && len(b) >= msgHeaderSize+text {
+			n.text = string(b[msgHeaderSize:][:text])
+			assert.Equal(t, b[:msgHeaderSize+text], n.encode())
 		}
 	})
 }
 
-// BenchmarkAssemble makes teams of ranks that all are in this process.
-func BenchmarkAssemble(b *testing.B) {
+// BenchmarkMap makes teams of ranks that all are in this process.
+func BenchmarkMap(b *testing.B) {
 	for _, ranks := range []int{2, 4, 16, 64} {
 		b.Run(fmt.Sprintf("P=%d", ranks), func(b *testing.B) {
 			var took time.Duration
 			for range b.N {
-				trs, team := config(Config{}).Open(b, ranks), map[int]string{}
+				trs, addrs := config(Config{}).Open(b, ranks), map[int]string{}
 				for rank, tr := range trs {
 					l, err := tr.Listen(b.Context())
 					require.NoError(b, err)
-					team[rank] = l.Addr()
+					addrs[rank] = l.Addr()
 				}
 				start := time.Now()
 				var all sync.WaitGroup
 				for _, tr := range trs {
-					all.Go(func() { assert.NoError(b, tr.(*Transport).Assemble(b.Context(), team, 4<<20)) })
+					all.Go(func() { assert.NoError(b, tr.(*Transport).Map(b.Context(), addrs, 4<<20)) })
 				}
 				all.Wait()
 				took += time.Since(start)
 				for _, tr := range trs {
-					require.NoError(b, errors.Join(tr.Close(), tr.(*Transport).Disband()))
+					require.NoError(b, errors.Join(tr.Close(), tr.(*Transport).Unmap()))
 				}
 			}
 			b.ReportMetric(float64(took.Microseconds())/float64(b.N), "µs/team")

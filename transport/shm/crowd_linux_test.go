@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// ends fails the test if f takes longer than any machine needs.
-func ends(t *testing.T, what string, f func()) {
+// mustFinish fails the test if f takes longer than any machine needs.
+func mustFinish(t *testing.T, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})
 	go func() { f(); close(done) }()
@@ -30,8 +30,8 @@ func ends(t *testing.T, what string, f func()) {
 // read what they are told, do the same or have something else to do.
 func TestManyBuffers(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 3, 4096)
-	ends(t, "making buffers", func() {
+	trs := mapRanks(t, Config{}, 3, 4096)
+	mustFinish(t, "making buffers", func() {
 		var both sync.WaitGroup
 		for _, tr := range trs[:2] {
 			both.Go(func() {
@@ -62,20 +62,20 @@ func TestManyBuffers(t *testing.T) {
 	})
 }
 
-// TestAwaitOfOneWhoLeft: a rank whose goodbye was read earlier, as while this one waited for
+// TestAwaitClosedPeer: a rank whose goodbye was read earlier, as while this one waited for
 // another, is not waited for.
-func TestAwaitOfOneWhoLeft(t *testing.T) {
+func TestAwaitClosedPeer(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 3, 4096)
+	trs := mapRanks(t, Config{}, 3, 4096)
 	trs[1].Close()
-	ends(t, "waiting for a rank that has left", func() {
+	mustFinish(t, "waiting for a rank that has left", func() {
 		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
 		assert.ErrorIs(t, err, transport.ErrPeerClosed)
 	})
 }
 
-// TestWakeBeforeAssemble: a Wake that nobody was there to hear does not keep a rank from reading.
-func TestWakeBeforeAssemble(t *testing.T) {
+// TestWakeBeforeMap: a Wake that nobody was there to hear does not keep a rank from reading.
+func TestWakeBeforeMap(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -91,20 +91,20 @@ func TestWakeBeforeAssemble(t *testing.T) {
 	var all sync.WaitGroup
 	for rank, tr := range trs {
 		all.Go(func() {
-			assert.NoError(t, tr.(*Transport).Assemble(ctx, members, 4096), "rank %d", rank)
+			assert.NoError(t, tr.(*Transport).Map(ctx, members, 4096), "rank %d", rank)
 		})
 	}
 	all.Wait()
 	for _, tr := range trs {
-		assert.NoError(t, tr.(*Transport).Disband())
+		assert.NoError(t, tr.(*Transport).Unmap())
 	}
 }
 
 // TestNotifyWhileClosing: Close may come from elsewhere while the owner wakes others.
 func TestNotifyWhileClosing(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 2, 4096)
-	atomic.StoreUint64(&trs[1].team.header.bed, 2) // rank 1 says that it sleeps
+	trs := mapRanks(t, Config{}, 2, 4096)
+	atomic.StoreUint64(&trs[1].local.header.waitingFor, 2) // rank 1 says that it sleeps
 	began := make(chan struct{})
 	var owner sync.WaitGroup
 	owner.Go(func() {

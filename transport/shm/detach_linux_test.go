@@ -14,13 +14,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestDetach: what a member writes to memory that its owner has detached does not arrive, while the owner
+// TestRevoke: what a member writes to memory that its owner has detached does not arrive, while the owner
 // loses nothing of what it writes at the same time; memory beside it stays shared.
-func TestDetach(t *testing.T) {
+func TestRevoke(t *testing.T) {
 	leak.Check(t)
 	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
-		trs := assembled(t, cfg, 2, 4096)
-		const n = detachStep + 10*4096
+		trs := mapRanks(t, cfg, 2, 4096)
+		const n = revokeStep + 10*4096
 		r, err := trs[0].Alloc(n)
 		require.NoError(t, err)
 		a, _ := trs[0].Address(r, 0)
@@ -48,7 +48,7 @@ func TestDetach(t *testing.T) {
 				}
 			}
 		})
-		require.NoError(t, trs[0].Detach(r, 2*pageSize+5, n-4*pageSize))
+		require.NoError(t, trs[0].Revoke(r, 2*pageSize+5, n-4*pageSize))
 		close(stop)
 		wg.Wait()
 		assert.False(t, lost, "the owner lost what it wrote meanwhile")
@@ -66,10 +66,10 @@ func TestDetach(t *testing.T) {
 				t.Fatalf("byte %d is no more shared", i)
 			}
 		}
-		assert.ErrorIs(t, trs[0].Detach(r, 1, n), transport.ErrInvalid, "beyond the end")
+		assert.ErrorIs(t, trs[0].Revoke(r, 1, n), transport.ErrInvalid, "beyond the end")
 		private, err := trs[0].Register(mem.Bytes(make([]byte, 10)))
 		require.NoError(t, err)
-		assert.ErrorIs(t, trs[0].Detach(private, 0, 1), transport.ErrInvalid, "memory that is not Alloc's")
+		assert.ErrorIs(t, trs[0].Revoke(private, 0, 1), transport.ErrInvalid, "memory that is not Alloc's")
 		require.NoError(t, r.Close())
 	}
 }

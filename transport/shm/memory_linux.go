@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// memory is what a team shares, as one member has it: one file, without a name, that holds everything.
+// controlFile is what a team shares, as one member has it: one file, without a name, that holds everything.
 // Most of the file is holes.
 //
 //	headers  of all members, in order
@@ -23,39 +23,39 @@ import (
 // No place of a range is used twice, so whoever still writes to a segment that its owner has closed
 // changes no other. Each member has opened the file for itself, and locks the byte of its number: the
 // system ends the lock with the process.
-type memory struct {
-	cfg    Config
-	fd     int
-	me     int    // this member's number
-	board  int    // the length of each, in bytes: whole pages
-	common []byte // headers and boards
-	boards int    // where the first is
-	ranges int64  // where the first is
-	size   int64  // of a range
-	taken  int64  // this member's range is used up to here
+type controlFile struct {
+	cfg         Config
+	fd          int
+	me          int    // this member's number
+	controlSize int    // the length of each, in bytes: whole pages
+	mapping     []byte // headers and boards
+	controlOff  int    // where the first is
+	ranges      int64  // where the first is
+	size        int64  // of a range
+	taken       int64  // this member's range is used up to here
 }
 
 const (
-	// sealed is what the file's size is protected by: without it a peer that
+	// sizeSeals is what the file's size is protected by: without it a peer that
 	// shrinks the file would make others fault.
-	sealed = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_SEAL
-	// maxFile is the size of the file in bytes, where the system has files so long.
-	maxFile = 1 << 60
+	sizeSeals = unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_SEAL
+	// maxFileSize is the size of the file in bytes, where the system has files so long.
+	maxFileSize = 1 << 60
 	// hugePage is the size of large pages, which need the same place in the file and in memory.
 	hugePage = 2 << 20
-	// soon is how much of a board exists from the beginning, in bytes: what short messages need. To
+	// eagerReserve is how much of a board exists from the beginning, in bytes: what short messages need. To
 	// make all of it would take longer than all else that makes a team.
-	soon = 64 << 10
+	eagerReserve = 64 << 10
 )
 
 var pageSize = os.Getpagesize()
 
-// wholePages is the length in bytes of the pages for n bytes, at least one.
-func wholePages(n int) int { return max(1, (n+pageSize-1)/pageSize) * pageSize }
+// roundToPages is the length in bytes of the pages for n bytes, at least one.
+func roundToPages(n int) int { return max(1, (n+pageSize-1)/pageSize) * pageSize }
 
 // newFile makes a file for a team.
-func newFile(cfg Config, members, board int) (int, error) {
-	if err := mem.CheckAvailable(members * board); err != nil {
+func newFile(cfg Config, members, controlSize int) (int, error) {
+	if err := mem.CheckAvailable(members * controlSize); err != nil {
 		return -1, fmt.Errorf("%w: boards of %d ranks: %w", transport.ErrNotSupported, members, err)
 	}
 	fd, err := -1, error(nil)
@@ -68,14 +68,14 @@ func newFile(cfg Config, members, board int) (int, error) {
 		err = grow(fd)
 	}
 	if err == nil && cfg.Dir == "" {
-		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, sealed)
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, sizeSeals)
 	}
 	if err == nil {
-		err = unix.Fallocate(fd, 0, 0, int64(wholePages(members*headerSize)))
+		err = unix.Fallocate(fd, 0, 0, int64(roundToPages(members*headerSize)))
 	}
 	if err != nil {
 		closeFD(fd)
-		return -1, fmt.Errorf("%w: a file in %s for shared memory: %w", transport.ErrNotSupported, cfg.where(), err)
+		return -1, fmt.Errorf("%w: a file in %s for shared memory: %w", transport.ErrNotSupported, cfg.describe(), err)
 	}
 	return fd, nil
 }
@@ -86,10 +86,10 @@ func grow(fd int) error {
 	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
 		return err
 	}
-	if limit.Cur < maxFile { // the system would end the process
+	if limit.Cur < maxFileSize { // the system would end the process
 		return fmt.Errorf("files may have %d bytes only; raise ulimit -f", limit.Cur)
 	}
-	size := int64(maxFile)
+	size := int64(maxFileSize)
 	err := unix.Ftruncate(fd, size)
 	for ; err == unix.EFBIG && size > 1<<30; err = unix.Ftruncate(fd, size) {
 		size /= 2
@@ -97,20 +97,20 @@ func grow(fd int) error {
 	return err
 }
 
-// openMemory takes a team's file as the member with the given number, and closes fd. It refuses a file
+// openControlFile takes a team's file as the member with the given number, and closes fd. It refuses a file
 // that somebody could still shrink.
-func openMemory(cfg Config, fd, me, members, board int) (*memory, error) {
+func openControlFile(cfg Config, fd, me, members, controlSize int) (*controlFile, error) {
 	defer closeFD(fd)
-	m := &memory{cfg: cfg, fd: -1, me: me, board: board, boards: wholePages(members * headerSize)}
+	m := &controlFile{cfg: cfg, fd: -1, me: me, controlSize: controlSize, controlOff: roundToPages(members * headerSize)}
 	if err := m.open(fd, members); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", transport.ErrNotSupported, err), m.close())
 	}
 	return m, nil
 }
 
-func (m *memory) open(fd, members int) (err error) {
+func (m *controlFile) open(fd, members int) (err error) {
 	seals, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0)
-	if m.cfg.Dir == "" && (err != nil || seals&sealed != sealed) { // other files cannot be sealed
+	if m.cfg.Dir == "" && (err != nil || seals&sizeSeals != sizeSeals) { // other files cannot be sealed
 		return fmt.Errorf("%w: shared memory that can still be shrunk", transport.ErrProtocol)
 	}
 	if m.fd, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
@@ -120,56 +120,58 @@ func (m *memory) open(fd, members int) (err error) {
 	if err := unix.Fstat(m.fd, &st); err != nil {
 		return err
 	}
-	common := m.boards + members*m.board
-	m.ranges = int64(common+2*hugePage-1) / hugePage * hugePage
+	mapping := m.controlOff + members*m.controlSize
+	m.ranges = int64(mapping+2*hugePage-1) / hugePage * hugePage
 	if m.size = (st.Size - m.ranges) / int64(members) / hugePage * hugePage; m.size <= 0 {
-		return fmt.Errorf("%w: shared memory of %d bytes for %d boards of %d", transport.ErrProtocol, st.Size, members, m.board)
+		return fmt.Errorf("%w: shared memory of %d bytes for %d boards of %d", transport.ErrProtocol, st.Size, members, m.controlSize)
 	}
 	m.taken = m.rangeOf(m.me)
-	if m.common, err = m.mapped(0, common); err != nil {
+	if m.mapping, err = m.mapped(0, mapping); err != nil {
 		return err
 	}
-	if err := m.reserve(int64(m.boards+m.me*m.board), min(m.atOnce(), m.board)); err != nil {
+	if err := m.reserve(int64(m.controlOff+m.me*m.controlSize), min(m.initialReserve(), m.controlSize)); err != nil {
 		return err
 	}
-	_ = unix.Madvise(m.boardOf(m.me)[:min(soon, m.board)], unix.MADV_POPULATE_WRITE)
+	_ = unix.Madvise(m.control(m.me)[:min(eagerReserve, m.controlSize)], unix.MADV_POPULATE_WRITE)
 	if err := m.lock(unix.F_WRLCK); err != nil {
 		return fmt.Errorf("lock shared memory: %w", err)
 	}
 	return nil
 }
 
-// atOnce is how much of a board has to exist from the beginning: all of it where a page that is missing
+// initialReserve is how much of a board has to exist from the beginning: all of it where a page that is missing
 // later would end the process. Elsewhere the rest comes when it is used.
-func (m *memory) atOnce() int {
+func (m *controlFile) initialReserve() int {
 	strict, _ := os.ReadFile("/proc/sys/vm/overcommit_memory")
 	if m.cfg.Dir != "" || string(strict) == "2\n" { // a place that may be full, or a system that promises no more than it has
-		return m.board
+		return m.controlSize
 	}
-	return soon
+	return eagerReserve
 }
 
-func (m *memory) header(i int) *header { return headerOf(m.common[i*headerSize:]) }
+func (m *controlFile) header(i int) *header { return headerOf(m.mapping[i*headerSize:]) }
 
-// boardOf is member i's board.
-func (m *memory) boardOf(i int) []byte { return m.common[m.boards+i*m.board:][:m.board:m.board] }
+// control is member i's board.
+func (m *controlFile) control(i int) []byte {
+	return m.mapping[m.controlOff+i*m.controlSize:][:m.controlSize:m.controlSize]
+}
 
 // rangeOf is where member i's range begins.
-func (m *memory) rangeOf(i int) int64 { return m.ranges + int64(i)*m.size }
+func (m *controlFile) rangeOf(i int) int64 { return m.ranges + int64(i)*m.size }
 
 // lock sets this member's lock, or ends it.
-func (m *memory) lock(kind int16) error {
+func (m *controlFile) lock(kind int16) error {
 	return unix.FcntlFlock(uintptr(m.fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(m.me), Len: 1})
 }
 
-// lives says that the process of another member still holds its lock.
-func (m *memory) lives(i int) bool {
+// alive says that the process of another member still holds its lock.
+func (m *controlFile) alive(i int) bool {
 	l := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(i), Len: 1}
 	return unix.FcntlFlock(uintptr(m.fd), unix.F_OFD_GETLK, &l) != nil || l.Type != unix.F_UNLCK
 }
 
 // mapped maps n bytes of the file. Huge pages are a wish.
-func (m *memory) mapped(off int64, n int) ([]byte, error) {
+func (m *controlFile) mapped(off int64, n int) ([]byte, error) {
 	b, err := unix.Mmap(m.fd, off, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("map %d bytes of shared memory: %w; raise the limit on address space (ulimit -v)", n, err)
@@ -185,11 +187,11 @@ const reserveStep = 64 << 20
 // reserve makes n bytes of the file exist. More than there is
 // is refused here: the kernel would first take all memory from everybody else, and
 // then end a process.
-func (m *memory) reserve(off int64, n int) error {
+func (m *controlFile) reserve(off int64, n int) error {
 	for end := off + int64(n); off < end; {
 		left := int(end - off)
 		var err error
-		if n > soon {
+		if n > eagerReserve {
 			err = mem.CheckAvailable(left)
 		}
 		step := min(left, reserveStep)
@@ -200,26 +202,26 @@ func (m *memory) reserve(off int64, n int) error {
 		case err == nil:
 			off += int64(step)
 		case err != unix.EINTR:
-			return fmt.Errorf("%w: reserve %d bytes in %s: %w", transport.ErrNotSupported, n, m.cfg.where(), err)
+			return fmt.Errorf("%w: reserve %d bytes in %s: %w", transport.ErrNotSupported, n, m.cfg.describe(), err)
 		}
 	}
 	return nil
 }
 
 // close gives back all but the segments.
-func (m *memory) close() error {
+func (m *controlFile) close() error {
 	closeFD(m.fd)
 	m.fd = -1
-	if m.common == nil {
+	if m.mapping == nil {
 		return nil
 	}
-	err := unix.Munmap(m.common)
-	m.common = nil
+	err := unix.Munmap(m.mapping)
+	m.mapping = nil
 	return err
 }
 
-// where is the place of the memory, for people.
-func (cfg Config) where() string {
+// describe is the place of the memory, for people.
+func (cfg Config) describe() string {
 	if cfg.Dir == "" {
 		return "memory"
 	}
@@ -230,8 +232,8 @@ func (cfg Config) where() string {
 	return fmt.Sprintf("%s, which has %d bytes free (make it larger: docker run --shm-size, a Kubernetes emptyDir of medium Memory)", cfg.Dir, s.Bavail*uint64(s.Bsize))
 }
 
-// place is cfg with Dir filled in where the kernel has no anonymous memory.
-func (cfg Config) place() Config {
+// withFallbackDir is cfg with Dir filled in where the kernel has no anonymous memory.
+func (cfg Config) withFallbackDir() Config {
 	if cfg.Dir != "" {
 		return cfg
 	}
@@ -244,29 +246,29 @@ func (cfg Config) place() Config {
 	return cfg
 }
 
-// works holds the configurations with which this process has shared memory.
-var works atomic.Value
+// probed holds the configurations with which this process has shared memory.
+var probed atomic.Value
 
-// try makes a team of one, to find out early that none can be made.
-func (cfg Config) try() error {
-	if works.Load() == cfg {
+// probe makes a team of one, to find out early that none can be made.
+func (cfg Config) probe() error {
+	if probed.Load() == cfg {
 		return nil
 	}
 	fd, err := newFile(cfg, 1, pageSize)
 	if err != nil {
 		return err
 	}
-	m, err := openMemory(cfg, fd, 0, 1, pageSize)
+	m, err := openControlFile(cfg, fd, 0, 1, pageSize)
 	if err != nil {
 		return err
 	}
-	works.Store(cfg)
+	probed.Store(cfg)
 	return m.close()
 }
 
-// haveDescriptors says whether this process may have n more descriptors. Whoever finds out while a team is made has
+// checkDescriptors says whether this process may have n more descriptors. Whoever finds out while a team is made has
 // others wait for it.
-func haveDescriptors(n int) (err error) {
+func checkDescriptors(n int) (err error) {
 	fds := make([]int, 0, n)
 	for range n {
 		fd, failed := unix.Eventfd(0, unix.EFD_CLOEXEC)

@@ -21,16 +21,16 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// process is a rank of three that lives in a process of its own.
-type process struct {
-	Rank  int
-	User  uint32
-	Free  int // how many more descriptors it can have when the team is made, unless 0
-	Token string
+// childConfig is a rank of three that lives in a process of its own.
+type childConfig struct {
+	Rank    int
+	User    uint32
+	FreeFDs int // how many more descriptors it can have when the team is made, unless 0
+	Token   string
 }
 
-// besideProcess makes a team of p and two ranks of this process, and returns what Assemble does on these.
-func besideProcess(t *testing.T, p process) (errs [2]error) {
+// mapWithChild makes a team of p and two ranks of this process, and returns what Assemble does on these.
+func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -50,55 +50,55 @@ func besideProcess(t *testing.T, p process) (errs [2]error) {
 	defer in.Close()
 	address, err := bufio.NewReader(out).ReadString('\n')
 	require.NoError(t, err)
-	team := map[int]string{p.Rank: strings.TrimSpace(address)}
+	addrs := map[int]string{p.Rank: strings.TrimSpace(address)}
 	var trs []*Transport
 	for rank := range 3 {
 		if rank != p.Rank {
 			tr, addr := p.listen(t, rank)
-			trs, team[rank] = append(trs, tr), addr
+			trs, addrs[rank] = append(trs, tr), addr
 		}
 	}
-	require.NoError(t, json.NewEncoder(in).Encode(team))
+	require.NoError(t, json.NewEncoder(in).Encode(addrs))
 	var both sync.WaitGroup
 	for i, tr := range trs {
-		both.Go(func() { errs[i] = tr.Assemble(ctx, team, 4096) })
+		both.Go(func() { errs[i] = tr.Map(ctx, addrs, 4096) })
 	}
 	both.Wait()
 	for _, tr := range trs {
-		assert.NoError(t, errors.Join(tr.Close(), tr.Disband()))
+		assert.NoError(t, errors.Join(tr.Close(), tr.Unmap()))
 	}
 	return errs
 }
 
 // listen opens a rank of p's job.
-func (p process) listen(t *testing.T, rank int) (*Transport, string) {
+func (p childConfig) listen(t *testing.T, rank int) (*Transport, string) {
 	t.Helper()
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Rank: rank, Ranks: 3, Token: []byte(p.Token)})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Rank: rank, WorldSize: 3, Token: []byte(p.Token)})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
 	return tr.(*Transport), l.Addr()
 }
 
-// TestProcess is what besideProcess starts.
-func TestProcess(t *testing.T) {
+// TestChildProcess is what besideProcess starts.
+func TestChildProcess(t *testing.T) {
 	what := os.Getenv("RINGO_TEST_PROCESS")
 	if what == "" {
 		t.Skip("for other tests")
 	}
-	var p process
+	var p childConfig
 	require.NoError(t, json.Unmarshal([]byte(what), &p))
 	tr, addr := p.listen(t, p.Rank)
 	os.Stdout.WriteString(addr + "\n")
-	team := map[int]string{}
-	require.NoError(t, json.NewDecoder(os.Stdin).Decode(&team))
-	if p.Free > 0 {
+	addrs := map[int]string{}
+	require.NoError(t, json.NewDecoder(os.Stdin).Decode(&addrs))
+	if p.FreeFDs > 0 {
 		next, err := unix.Dup(0)
 		require.NoError(t, err)
 		unix.Close(next)
-		limit := uint64(next + p.Free)
+		limit := uint64(next + p.FreeFDs)
 		require.NoError(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}))
 	}
-	_ = tr.Assemble(t.Context(), team, 4096) // the others hear how it went
+	_ = tr.Map(t.Context(), addrs, 4096) // the others hear how it went
 	io.Copy(io.Discard, os.Stdin)
 }

@@ -12,7 +12,7 @@ import (
 
 // segment is a mapped part of a team's memory, with a label in the page before it.
 type segment struct {
-	of    *memory
+	of    *controlFile
 	off   int64 // in the file: its name
 	bytes []byte
 }
@@ -29,8 +29,8 @@ func label(off int64, n int) []byte {
 }
 
 // newSegment makes n zero bytes of memory, reserved and mapped.
-func (m *memory) newSegment(n int) (*segment, error) {
-	n = wholePages(n)
+func (m *controlFile) newSegment(n int) (*segment, error) {
+	n = roundToPages(n)
 	page, align := int64(pageSize), int64(pageSize)
 	if n >= hugePage {
 		align = hugePage
@@ -57,7 +57,7 @@ func (m *memory) newSegment(n int) (*segment, error) {
 }
 
 // segmentAt maps member i's segment at off. It is nil where there is none.
-func (m *memory) segmentAt(i int, off int64) (*segment, error) {
+func (m *controlFile) segmentAt(i int, off int64) (*segment, error) {
 	if off < m.rangeOf(i)+int64(pageSize) || off >= m.rangeOf(i+1) || off%int64(pageSize) != 0 {
 		return nil, nil
 	}
@@ -74,7 +74,7 @@ func (m *memory) segmentAt(i int, off int64) (*segment, error) {
 }
 
 // labelled is the length of the segment at off, 0 where there is none.
-func (m *memory) labelled(off int64) int {
+func (m *controlFile) labelled(off int64) int {
 	var b [labelSize]byte
 	if n, err := unix.Pread(m.fd, b[:], off-int64(pageSize)); n != labelSize || err != nil || binary.LittleEndian.Uint64(b[0:]) != uint64(off) {
 		return 0
@@ -83,7 +83,7 @@ func (m *memory) labelled(off int64) int {
 }
 
 // punch gives memory back. Who has it mapped finds zeros.
-func (m *memory) punch(off int64, n int) {
+func (m *controlFile) punch(off int64, n int) {
 	if m.fd >= 0 { // else it goes with the last member
 		_ = unix.Fallocate(m.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, int64(n))
 	}
@@ -100,15 +100,15 @@ func (s *segment) withdraw() error {
 	return err
 }
 
-// detachStep is how many bytes are detached at a time: as much memory is needed besides.
-const detachStep = 16 << 20
+// revokeStep is how many bytes are detached at a time: as much memory is needed besides.
+const revokeStep = 16 << 20
 
-// detach makes n bytes from off on private to this process, and whole pages around them. What
+// revoke makes n bytes from off on private to this process, and whole pages around them. What
 // others have of them from then on is empty: the memory is not taken twice.
-func (s *segment) detach(off, n int) error {
+func (s *segment) revoke(off, n int) error {
 	end := min((off+n+pageSize-1)/pageSize*pageSize, len(s.bytes))
-	for from := off / pageSize * pageSize; n > 0 && from < end; from += detachStep {
-		part := s.bytes[from:min(from+detachStep, end)]
+	for from := off / pageSize * pageSize; n > 0 && from < end; from += revokeStep {
+		part := s.bytes[from:min(from+revokeStep, end)]
 		if err := mem.CheckAvailable(len(part)); err != nil {
 			return fmt.Errorf("copy shared memory: %w", err)
 		}

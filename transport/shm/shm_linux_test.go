@@ -20,35 +20,35 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-func config(cfg Config) transporttest.Config { return transporttest.OfDriver(New(cfg)) }
+func config(cfg Config) transporttest.Config { return transporttest.ForDriver(New(cfg)) }
 
 func TestConformance(t *testing.T) { transporttest.Run(t, config(Config{})) }
 
 func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, config(Config{})) }
 
-// assembled makes a team of ranks in this process.
-func assembled(t testing.TB, cfg Config, ranks, boardSize int) []*Transport {
+// mapRanks makes a team of ranks in this process.
+func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	trs := make([]*Transport, ranks)
-	team := map[int]string{}
+	addrs := map[int]string{}
 	for rank, tr := range config(cfg).Open(t, ranks) {
 		trs[rank] = tr.(*Transport)
 		l, err := tr.Listen(ctx)
 		require.NoError(t, err)
-		team[rank] = l.Addr()
+		addrs[rank] = l.Addr()
 	}
 	t.Cleanup(func() {
 		for _, tr := range trs {
 			tr.Close()
-			assert.NoError(t, tr.Disband())
+			assert.NoError(t, tr.Unmap())
 		}
 	})
 	var wg sync.WaitGroup
 	for _, tr := range trs {
 		wg.Go(func() {
-			assert.NoError(t, tr.Assemble(ctx, team, boardSize))
+			assert.NoError(t, tr.Map(ctx, addrs, controlSize))
 		})
 	}
 	wg.Wait()
@@ -58,35 +58,35 @@ func assembled(t testing.TB, cfg Config, ranks, boardSize int) []*Transport {
 	return trs
 }
 
-func word(tr *Transport, rank, i int) *uint64 { return wordOf(tr.Board(rank)[8*i:]) }
+func word(tr *Transport, rank, i int) *uint64 { return wordOf(tr.ControlSegment(rank)[8*i:]) }
 
-// TestBoards: what a rank writes on its board before it stores a word, others
+// TestControlSegments: what a rank writes on its board before it stores a word, others
 // read when they have awaited the word, whether they looked or slept.
-func TestBoards(t *testing.T) {
+func TestControlSegments(t *testing.T) {
 	leak.Check(t)
 	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
-		trs := assembled(t, cfg, 3, 10000)
+		trs := mapRanks(t, cfg, 3, 10000)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 		var wg sync.WaitGroup
 		for rank, tr := range trs {
 			wg.Go(func() {
 				for round := uint64(1); round <= 300; round++ {
-					tr.Board(rank)[9000+rank] = byte(round)
+					tr.ControlSegment(rank)[9000+rank] = byte(round)
 					if round%100 == 0 && rank == 1 { // the others have time to fall asleep
 						<-asleep(t, trs[0], trs[2])
 					}
 					atomic.StoreUint64(word(tr, rank, 0), round)
 					tr.Notify()
 					for peer := range trs {
-						there, err := tr.Await(ctx, []int{peer}, 0, round)
-						if err != nil || !there {
-							t.Errorf("rank %d awaits %d: %t, %v", rank, peer, there, err)
+						ok, err := tr.Await(ctx, []int{peer}, 0, round)
+						if err != nil || !ok {
+							t.Errorf("rank %d awaits %d: %t, %v", rank, peer, ok, err)
 							cancel()
 							return
 						}
-						if peer != rank && tr.Board(peer)[9000+peer] < byte(round) && byte(round) != 0 && tr.Board(peer)[9000+peer] != byte(round)+1 {
-							t.Errorf("rank %d sees %d of %d on the board of %d", rank, tr.Board(peer)[9000+peer], byte(round), peer)
+						if peer != rank && tr.ControlSegment(peer)[9000+peer] < byte(round) && byte(round) != 0 && tr.ControlSegment(peer)[9000+peer] != byte(round)+1 {
+							t.Errorf("rank %d sees %d of %d on the board of %d", rank, tr.ControlSegment(peer)[9000+peer], byte(round), peer)
 						}
 					}
 				}
@@ -103,7 +103,7 @@ func asleep(t *testing.T, trs ...*Transport) <-chan struct{} {
 	go func() {
 		defer close(done)
 		for _, tr := range trs {
-			for !tr.team.asleep.Load() {
+			for !tr.local.asleep.Load() {
 				if time.Now().After(deadline) {
 					t.Error("a rank that waits in vain does not sleep")
 					return
@@ -115,19 +115,19 @@ func asleep(t *testing.T, trs ...*Transport) <-chan struct{} {
 	return done
 }
 
-func TestAwaitEnds(t *testing.T) {
+func TestAwaitInterrupted(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 3, 4096)
+	trs := mapRanks(t, Config{}, 3, 4096)
 	var woken atomic.Bool
 	await := func(ctx context.Context, peer int) <-chan error {
 		errs := make(chan error, 1)
 		go func() {
-			var there bool
+			var ok bool
 			var err error
-			for again := true; again; again = !there && err == nil && !woken.Swap(false) { // it may return for no reason
-				there, err = trs[0].Await(ctx, []int{peer}, 0, 1)
+			for again := true; again; again = !ok && err == nil && !woken.Swap(false) { // it may return for no reason
+				ok, err = trs[0].Await(ctx, []int{peer}, 0, 1)
 			}
-			if there {
+			if ok {
 				err = errors.New("the word is there")
 			}
 			errs <- err
@@ -159,10 +159,10 @@ func TestAwaitEnds(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrClosed, "closed")
 }
 
-// TestCloseEndsAwait: Close from elsewhere, while the owner sleeps.
-func TestCloseEndsAwait(t *testing.T) {
+// TestCloseInterruptsAwait: Close from elsewhere, while the owner sleeps.
+func TestCloseInterruptsAwait(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 2, 4096)
+	trs := mapRanks(t, Config{}, 2, 4096)
 	errs := make(chan error, 1)
 	go func() {
 		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
@@ -175,7 +175,7 @@ func TestCloseEndsAwait(t *testing.T) {
 
 func TestAllocAndView(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 2, 4096)
+	trs := mapRanks(t, Config{}, 2, 4096)
 	r, err := trs[0].Alloc(10000)
 	require.NoError(t, err)
 	copy(r.Memory().Bytes()[5000:], "seen by both")
@@ -207,12 +207,12 @@ func TestAllocAndView(t *testing.T) {
 	assert.ErrorIs(t, err, transport.ErrInvalid, "a closed segment")
 }
 
-func TestFetch(t *testing.T) {
+func TestReadCMA(t *testing.T) {
 	leak.Check(t)
-	trs := assembled(t, Config{}, 2, 4096)
+	trs := mapRanks(t, Config{}, 2, 4096)
 	secret := []byte("private memory of this process")
 	got := make([]byte, len(secret))
-	err := trs[1].Fetch(got, 0, addressOf(secret))
+	err := trs[1].ReadCMA(got, 0, addressOf(secret))
 	if errors.Is(err, transport.ErrNotSupported) {
 		t.Skip(err)
 	}
@@ -221,12 +221,12 @@ func TestFetch(t *testing.T) {
 	}
 }
 
-// TestTooLittleMemory: a place without space is an error that says so, and not a
+// TestAllocNoSpace: a place without space is an error that says so, and not a
 // fault later.
-func TestTooLittleMemory(t *testing.T) {
+func TestAllocNoSpace(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
-	tr := assembled(t, Config{Dir: dir}, 1, 4096)[0]
+	tr := mapRanks(t, Config{Dir: dir}, 1, 4096)[0]
 	_, err := tr.Alloc(8 << 20)
 	if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "free") {
 		t.Fatal(err)
@@ -239,13 +239,13 @@ func TestTooLittleMemory(t *testing.T) {
 	}
 }
 
-// TestRefusesMoreThanThereIs: without filling the machine's memory first.
-func TestRefusesMoreThanThereIs(t *testing.T) {
+// TestAllocExceedsMemory: without filling the machine's memory first.
+func TestAllocExceedsMemory(t *testing.T) {
 	leak.Check(t)
-	tr := assembled(t, Config{}, 1, 4096)[0]
+	tr := mapRanks(t, Config{}, 1, 4096)[0]
 	blocks := func() int64 {
 		var st unix.Stat_t
-		require.NoError(t, unix.Fstat(tr.team.memory.fd, &st))
+		require.NoError(t, unix.Fstat(tr.local.file.fd, &st))
 		return st.Blocks
 	}
 	before := blocks()
@@ -259,14 +259,14 @@ func TestRefusesMoreThanThereIs(t *testing.T) {
 func TestShrinkableMemoryIsRefused(t *testing.T) {
 	leak.Check(t)
 	const size = 1 << 40
-	for name, seals := range map[string]int{"not sealed": 0, "sealed": sealed} {
-		m, err := openMemory(Config{}, memoryFile(t, size, seals), 1, 2, 8192)
+	for name, seals := range map[string]int{"not sealed": 0, "sealed": sizeSeals} {
+		m, err := openControlFile(Config{}, memoryFile(t, size, seals), 1, 2, 8192)
 		assert.Equal(t, seals != 0, err == nil, "%s: %v", name, err)
 		if err == nil {
 			assert.NoError(t, m.close())
 		}
 	}
-	_, err := openMemory(Config{}, memoryFile(t, 4096, sealed), 1, 2, 8192)
+	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), 1, 2, 8192)
 	assert.ErrorIs(t, err, transport.ErrProtocol, "shorter than the boards")
 }
 

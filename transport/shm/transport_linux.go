@@ -24,20 +24,20 @@ type Transport struct {
 	*stream.Transport
 	cfg    Config
 	dialer net.Dialer
-	team   team
+	local  localGroup
 }
 
 var (
-	_ transport.Transport = (*Transport)(nil)
-	_ transport.Direct    = (*Transport)(nil)
+	_ transport.Transport    = (*Transport)(nil)
+	_ transport.SharedMemory = (*Transport)(nil)
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
-	t := &Transport{cfg: cfg.place()}
-	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, CheckPeer: t.vet, Divert: t.divert}, id)
-	err := t.cfg.try()
+	t := &Transport{cfg: cfg.withFallbackDir()}
+	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, CheckPeer: t.authorize, Divert: t.divert}, id)
+	err := t.cfg.probe()
 	if err == nil {
-		err = t.team.open(t)
+		err = t.local.open(t)
 	}
 	if err != nil {
 		t.Transport.Close()
@@ -46,14 +46,14 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return t, nil
 }
 
-// Place is the host part of an address.
-func (t *Transport) Place(addr string) string {
+// Locality is the host part of an address.
+func (t *Transport) Locality(addr string) string {
 	host, _, _ := strings.Cut(addr, "|")
 	return host
 }
 
-// socket tells the listening sockets of this process apart: Transports that agree in it share one.
-type socket struct {
+// listenerKey tells the listening sockets of this process apart: Transports that agree in it share one.
+type listenerKey struct {
 	cfg  Config
 	host string
 }
@@ -68,14 +68,14 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 		return lc.Listen(ctx, "unix", "@ringo-"+hex.EncodeToString(name[:]))
 	}
 	host := stream.HostID()
-	return t.Serve(ctx, socket{t.cfg, host}, open, func(a net.Addr, _ uint64) (string, error) { return host + "|" + a.String(), nil })
+	return t.Serve(ctx, listenerKey{t.cfg, host}, open, func(a net.Addr, _ uint64) (string, error) { return host + "|" + a.String(), nil })
 }
 
 // Dial connects to a rank of the same host.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err == nil {
-		err = t.vet(nc, peer)
+		err = t.authorize(nc, peer)
 	}
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
@@ -102,21 +102,21 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	return nc.(*net.UnixConn), t.Authenticate(ctx, nc, 0) // as "unix" sockets are
 }
 
-// vet refuses processes of other users, unless the job's token tells strangers from members. Those who make a
+// authorize refuses processes of other users, unless the job's token tells strangers from members. Those who make a
 // team do so when they can tell each other.
-func (t *Transport) vet(nc net.Conn, peer transport.Peer) error {
+func (t *Transport) authorize(nc net.Conn, peer transport.Peer) error {
 	if peer.Lane >= stream.FirstDivertedLane {
 		return nil
 	}
-	err := t.sameUser(nc)
+	err := t.checkUser(nc)
 	if err != nil {
 		nc.Close()
 	}
 	return err
 }
 
-// sameUser says why a process of another user may not share memory with this one.
-func (t *Transport) sameUser(nc net.Conn) error {
+// checkUser says why a process of another user may not share memory with this one.
+func (t *Transport) checkUser(nc net.Conn) error {
 	if len(t.Identity().Token) > 0 {
 		return nil
 	}
@@ -137,19 +137,19 @@ func (t *Transport) sameUser(nc net.Conn) error {
 // Wake makes the current or next Wait or Await return.
 func (t *Transport) Wake() {
 	t.Transport.Wake()
-	t.team.wake()
+	t.local.wake()
 }
 
 // Close ends every connection with a goodbye, also those of the team. The memory
 // stays mapped until Disband.
 func (t *Transport) Close() error {
 	err := t.Transport.Close()
-	t.team.leave(true)
+	t.local.close(true)
 	return err
 }
 
 // Kill ends the transport as the death of its process would; see stream's.
 func (t *Transport) Kill() {
 	t.Transport.Kill()
-	t.team.leave(false)
+	t.local.close(false)
 }

@@ -46,9 +46,9 @@ func touch(b []byte) {
 }
 
 // futexWait sleeps until futexWake, for at most d, if *w is still was.
-func futexWait(w *uint32, was uint32, d time.Duration) {
+func futexWait(w *uint32, expected uint32, d time.Duration) {
 	limit := unix.NsecToTimespec(int64(d))
-	syscall.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(was), uintptr(unsafe.Pointer(&limit)), 0, 0)
+	syscall.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(&limit)), 0, 0)
 }
 
 // futexWake wakes who sleeps on w.
@@ -62,9 +62,9 @@ const (
 	futexWakeOp = 1
 )
 
-// Fetch has the kernel copy from peer's private memory.
-func (t *Transport) Fetch(dst []byte, peer int, from uintptr) error {
-	p := t.team.member(peer)
+// ReadCMA has the kernel copy from peer's private memory.
+func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
+	p := t.local.peer(peer)
 	switch {
 	case p == nil:
 		return t.OpError("fetch", peer, fmt.Errorf("%w: the rank is not of this team", transport.ErrInvalid))
@@ -84,7 +84,7 @@ func (t *Transport) Fetch(dst []byte, peer int, from uintptr) error {
 		case errno == unix.ESRCH:
 			return t.OpError("fetch", peer, fmt.Errorf("%w: process %d has ended", transport.ErrPeerLost, p.pid))
 		case errno == unix.EFAULT:
-			return t.OpError("fetch", peer, t.whoseFault(p, from))
+			return t.OpError("fetch", peer, t.classifyFault(p, from))
 		case errno != 0:
 			return t.OpError("fetch", peer, fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno))
 		case n == 0:
@@ -96,9 +96,9 @@ func (t *Transport) Fetch(dst []byte, peer int, from uintptr) error {
 	return nil
 }
 
-// whoseFault finds out which end of a copy cannot be used: p's memory, at the address from, or this
+// classifyFault finds out which end of a copy cannot be used: p's memory, at the address from, or this
 // rank's.
-func (t *Transport) whoseFault(p *member, from uintptr) error {
+func (t *Transport) classifyFault(p *localPeer, from uintptr) error {
 	var b byte
 	local, remote := unix.Iovec{Base: &b, Len: 1}, unix.RemoteIovec{Base: from, Len: 1}
 	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid), uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)

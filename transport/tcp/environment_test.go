@@ -24,7 +24,7 @@ func TestEnvDefaults(t *testing.T) {
 	for name, value := range map[string]string{"RINGO_NETWORK": "nonesuch0", "RINGO_PORTS": "9-7"} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv(name, value)
-			_, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 1})
+			_, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
 			assert.ErrorIs(t, err, transport.ErrInvalid)
 			assert.ErrorContains(t, err, name)
 			assert.ErrorContains(t, err, value)

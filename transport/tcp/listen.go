@@ -21,7 +21,7 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 		return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
 	}
 	return t.Serve(ctx, socketKey{t.cfg, stream.HostID()}, open, func(a net.Addr, socketID uint64) (string, error) {
-		ep, err := advertisedEndpoint(t.cfg, t.Identity().Via, a.(*net.TCPAddr).Port)
+		ep, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, a.(*net.TCPAddr).Port)
 		ep.socketID = socketID
 		return ep.String(), err
 	})

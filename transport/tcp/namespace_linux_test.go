@@ -75,7 +75,7 @@ func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transpor
 	name := newNetns(t)
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(), transport.Identity{Rank: rank, Ranks: 2, PeerTimeout: time.Second})
+		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(), transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
 		trs[rank] = tr
@@ -105,7 +105,7 @@ func TestManyAddresses(t *testing.T) {
 	leak.Check(t)
 	name := newNetns(t)
 	require.NoError(t, shell(`for i in $(seq 250); do ip -n `+name+` addr add 10.96.77.$i/32 dev lo; done`))
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 1})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 1})
 	require.NoError(t, err)
 	defer tr.Close()
 	_, err = parseEndpoint(listenIn(t, name, tr).Addr())

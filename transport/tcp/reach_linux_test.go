@@ -65,7 +65,7 @@ func TestDialNoResponse(t *testing.T) {
 	leak.Check(t)
 	dead := blackholeAddr(t, "127.7.7.8")
 	for _, c := range []struct{ peer, caller time.Duration }{{100 * time.Millisecond, time.Hour}, {time.Hour, 100 * time.Millisecond}} {
-		tr, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 2, PeerTimeout: c.peer})
+		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peer})
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), c.caller)
 		_, err = tr.(*Transport).dialParallel(ctx, []string{dead}, 0)

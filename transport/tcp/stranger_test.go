@@ -58,7 +58,7 @@ func (l *logBuffer) waitFor(t *testing.T, word string) {
 func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 	t.Helper()
 	log := &logBuffer{written: make(chan struct{}, 1)}
-	tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 1, Ranks: 2, Log: slog.New(slog.NewTextHandler(log, nil))})
+	tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 1, WorldSize: 2, Logger: slog.New(slog.NewTextHandler(log, nil))})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
@@ -110,7 +110,7 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 // requireRankConnects connects rank 0 of the job to l.
 func requireRankConnects(t *testing.T, l transport.Listener) {
 	t.Helper()
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 0, Ranks: 2})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 0, WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
 	dialed := make(chan error, 1)
@@ -126,7 +126,7 @@ func requireRankConnects(t *testing.T, l transport.Listener) {
 func TestDialWithWrongToken(t *testing.T) {
 	leak.Check(t)
 	l, _, _ := startListener(t)
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("other"), Rank: 0, Ranks: 2})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("other"), Rank: 0, WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
 	_, err = tr.Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
@@ -139,7 +139,7 @@ func TestPortRangeExhausted(t *testing.T) {
 	require.NoError(t, err)
 	defer taken.Close()
 	port := taken.Addr().(*net.TCPAddr).Port
-	tr, err := New(Config{Listen: "127.0.0.1", Ports: PortRange{port, port}}).Open(t.Context(), transport.Identity{Ranks: 1})
+	tr, err := New(Config{Listen: "127.0.0.1", Ports: PortRange{port, port}}).Open(t.Context(), transport.Identity{WorldSize: 1})
 	require.NoError(t, err)
 	defer tr.Close()
 	_, err = tr.Listen(t.Context())
@@ -150,7 +150,7 @@ func TestPortRangeExhausted(t *testing.T) {
 
 func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
 	leak.Check(t)
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Ranks: 2})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
 	_, err = tr.Dial(context.Background(), endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}.String(), transport.Peer{Rank: 1})

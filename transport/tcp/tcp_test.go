@@ -6,7 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-func config(cfg Config) transporttest.Config { return transporttest.OfDriver(New(cfg)) }
+func config(cfg Config) transporttest.Config { return transporttest.ForDriver(New(cfg)) }
 
 func TestConformance(t *testing.T)     { transporttest.Run(t, config(Config{Listen: "127.0.0.1"})) }
 func TestConformanceIPv6(t *testing.T) { transporttest.Run(t, config(Config{Listen: "::1"})) }

@@ -34,9 +34,9 @@ func bytesName(n int) string {
 	return fmt.Sprintf("%dB", n)
 }
 
-// racer is one end of a benchmark and how many of its requests have completed.
-type racer struct {
-	*line
+// benchEndpoint is one end of a benchmark and how many of its requests have completed.
+type benchEndpoint struct {
+	*endpoint
 	ctx        context.Context
 	m          *region
 	sent, rcvd int
@@ -50,7 +50,7 @@ const (
 )
 
 // until returns when count, which is sent or rcvd, has reached n.
-func (x *racer) until(count *int, n int) error {
+func (x *benchEndpoint) until(count *int, n int) error {
 	for *count < n {
 		k, err := x.tr.Poll(x.batch[:])
 		if err != nil {
@@ -76,7 +76,7 @@ func (x *racer) until(count *int, n int) error {
 }
 
 // post posts a send or a receive of n bytes.
-func (x *racer) post(id uint64, off, n int) error {
+func (x *benchEndpoint) post(id uint64, off, n int) error {
 	q := transport.Request{Region: x.m.MemoryRegion, Off: off, Len: n, ID: id}
 	if id == idSend {
 		return x.conn.PostSend(q)
@@ -84,25 +84,25 @@ func (x *racer) post(id uint64, off, n int) error {
 	return x.conn.PostRecv(q)
 }
 
-// race runs both ends at once and times them.
-func race(b *testing.B, cfg Config, bytes int, near, far func(*racer) error) {
+// runBench runs both ends at once and times them.
+func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEndpoint) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	r := &rig{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
+	r := &fixture{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
 	out, in := r.pair()
-	x := &racer{line: out, ctx: ctx, m: out.filled(bytes, 1)}
-	y := &racer{line: in, ctx: ctx, m: in.region(bytes)}
+	x := &benchEndpoint{endpoint: out, ctx: ctx, m: out.filled(bytes, 1)}
+	y := &benchEndpoint{endpoint: in, ctx: ctx, m: in.region(bytes)}
 	ended := make(chan error, 1)
 	b.ReportAllocs()
 	b.ResetTimer()
 	go func() {
-		err := far(y)
+		err := server(y)
 		if err != nil {
 			cancel()
 		}
 		ended <- err
 	}()
-	err := near(x)
+	err := client(x)
 	if err != nil {
 		cancel()
 	}
@@ -114,14 +114,14 @@ func race(b *testing.B, cfg Config, bytes int, near, far func(*racer) error) {
 
 func benchPingPong(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
-	race(b, cfg, 2*n,
-		func(x *racer) error { return x.pingPong(b.N, n, true) },
-		func(x *racer) error { return x.pingPong(b.N, n, false) })
+	runBench(b, cfg, 2*n,
+		func(x *benchEndpoint) error { return x.pingPong(b.N, n, true) },
+		func(x *benchEndpoint) error { return x.pingPong(b.N, n, false) })
 }
 
 // pingPong takes turns with the other end. The receive of the next turn is
 // posted before the message that provokes it is sent.
-func (x *racer) pingPong(turns, n int, first bool) error {
+func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
 	sends := 0
 	send := func() error {
 		if err := x.until(&x.sent, sends); err != nil {
@@ -130,7 +130,7 @@ func (x *racer) pingPong(turns, n int, first bool) error {
 		sends++
 		return x.post(idSend, 0, n)
 	}
-	for i := range turns {
+	for i := range rounds {
 		if err := x.post(idRecv, n, n); err != nil {
 			return err
 		}
@@ -148,18 +148,18 @@ func (x *racer) pingPong(turns, n int, first bool) error {
 			return err
 		}
 	}
-	return x.until(&x.sent, turns)
+	return x.until(&x.sent, rounds)
 }
 
 func benchStream(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
-	race(b, cfg, window*n,
-		func(x *racer) error { return x.stream(idSend, &x.sent, b.N, n) },
-		func(x *racer) error { return x.stream(idRecv, &x.rcvd, b.N, n) })
+	runBench(b, cfg, window*n,
+		func(x *benchEndpoint) error { return x.stream(idSend, &x.sent, b.N, n) },
+		func(x *benchEndpoint) error { return x.stream(idRecv, &x.rcvd, b.N, n) })
 }
 
 // stream keeps a window of sends or receives in flight.
-func (x *racer) stream(id uint64, done *int, messages, n int) error {
+func (x *benchEndpoint) stream(id uint64, done *int, messages, n int) error {
 	slots := min(window, x.tr.Caps().QueueDepth)
 	for i := range messages {
 		if err := x.until(done, i-slots+1); err != nil {

@@ -44,12 +44,12 @@ func (b *broken) Poll(done []transport.Completion) (int, error) {
 	}
 	n, err := b.Transport.Poll(done)
 	for i := range done[:n] {
-		b.spoil(&done[i])
+		b.corrupt(&done[i])
 	}
 	return n, err
 }
 
-func (b *broken) spoil(c *transport.Completion) {
+func (b *broken) corrupt(c *transport.Completion) {
 	switch {
 	case b.how == "TagEcho":
 		c.Tag &= 1<<31 - 1
@@ -134,14 +134,14 @@ func TestBrokenTransport(t *testing.T) {
 	if how == "" {
 		t.Skip(breakEnv + " is not set")
 	}
-	transporttest.Run(t, over(func(tr transport.Transport) transport.Transport {
+	transporttest.Run(t, wrappedConfig(func(tr transport.Transport) transport.Transport {
 		return &broken{Transport: tr, how: how}
 	}))
 }
 
-// TestSuiteNotices breaks a transport in each of several ways, in a process of
+// TestSuiteDetectsViolations breaks a transport in each of several ways, in a process of
 // its own, and sees the subtest for it fail.
-func TestSuiteNotices(t *testing.T) {
+func TestSuiteDetectsViolations(t *testing.T) {
 	for _, how := range []string{
 		"Order", "TagEcho", "ZeroLength", "MaxMessage", "SubRange", "ShorterSend", "Truncated",
 		"QueueFull", "InvalidRange", "PollNeverBlocks", "WaitSleeps", "WaitCancel",

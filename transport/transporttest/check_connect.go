@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-func checkLanes(r *rig) {
+func checkLanes(r *fixture) {
 	ranks := r.open(2)
-	var out, in []*line
+	var out, in []*endpoint
 	add := func(from, to *rank, lane int) {
 		d, a := r.connect(from, to, lane)
 		equal(r, "the dialer's Peer", d.conn.Peer(), transport.Peer{Rank: to.n, Lane: lane})
@@ -25,7 +25,7 @@ func checkLanes(r *rig) {
 
 	// Each lane's receives are posted before any sends, which come in another
 	// order and on the last lane not at all.
-	var recvs, sends []*ticket
+	var recvs, sends []*operation
 	var got []*region
 	for _, l := range in {
 		got = append(got, l.region(4))
@@ -37,24 +37,24 @@ func checkLanes(r *rig) {
 	last := len(in) - 1
 	r.await(append(sends, recvs[:last]...)...)
 	for i := range last {
-		in[i].wants(recvs[i], 4)
+		in[i].wantSuccess(recvs[i], 4)
 		equal(r, "Seq", recvs[i].got.Seq, uint32(i))
-		got[i].wants("a lane's message", 0, pattern(4, uint64(i)))
+		got[i].wantBytes("a lane's message", 0, pattern(4, uint64(i)))
 	}
 	if err := out[1].conn.Close(); err != nil {
 		r.Errorf("close lane: %v", err)
 	}
-	if r.settled(); recvs[last].done {
+	if r.pollBriefly(); recvs[last].done {
 		r.Errorf("a message nobody sent: %+v", recvs[last].got)
 	}
 	s := out[last].send(nil, 0, 0, 9, 0)
 	r.await(s, recvs[last])
-	in[last].wants(recvs[last], 0)
+	in[last].wantSuccess(recvs[last], 0)
 	out[0].exchange(in[0])
 	in[2].exchange(out[2])
 }
 
-func checkAcceptCancel(r *rig) {
+func checkAcceptCancel(r *fixture) {
 	ranks := r.open(2)
 	l := ranks[1].listen()
 	accept := func(ctx context.Context) <-chan error {
@@ -72,8 +72,8 @@ func checkAcceptCancel(r *rig) {
 	waiting := accept(ctx)
 	time.Sleep(pause)
 	cancel()
-	r.returns(waiting, "Accept after its context was cancelled", context.Canceled)
-	r.returns(accept(ctx), "Accept on a cancelled context", context.Canceled)
+	r.wantReturn(waiting, "Accept after its context was cancelled", context.Canceled)
+	r.wantReturn(accept(ctx), "Accept on a cancelled context", context.Canceled)
 
 	a, b := r.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
@@ -83,20 +83,20 @@ func checkAcceptCancel(r *rig) {
 	if err := l.Close(); err != nil {
 		r.Errorf("close listener: %v", err)
 	}
-	r.returns(waiting, "Accept of a closed listener", transport.ErrClosed)
+	r.wantReturn(waiting, "Accept of a closed listener", transport.ErrClosed)
 	ranks[1].listener = nil // closed already
 	b.exchange(a)
 }
 
-// refused fails the test unless k cannot dial addr.
-func (k *rank) refused(what, addr string, peer transport.Peer) error {
+// wantDialError fails the test unless k cannot dial addr.
+func (k *rank) wantDialError(what, addr string, peer transport.Peer) error {
 	k.Helper()
 	const limit = 150 * time.Millisecond
 	ctx, cancel := context.WithTimeout(k.ctx, limit)
 	defer cancel()
 	start := time.Now()
 	c, err := k.tr.Dial(ctx, addr, peer)
-	if took := time.Since(start); took > limit+patience/4 {
+	if took := time.Since(start); took > limit+testTimeout/4 {
 		k.Errorf("%s: Dial took %v of %v", what, took, limit)
 	}
 	if err == nil {
@@ -111,10 +111,10 @@ func (k *rank) refused(what, addr string, peer transport.Peer) error {
 	return err
 }
 
-func checkGroups(r *rig) {
+func checkGroups(r *fixture) {
 	first, second := r.open(2), r.open(3)
 	addr := first[1].listen().Addr()
-	second[0].refused("its job is not open there", addr, transport.Peer{Rank: 1})
+	second[0].wantDialError("its job is not open there", addr, transport.Peer{Rank: 1})
 	dialed := make(chan transport.Conn, 1)
 	go func() {
 		c, err := second[0].tr.Dial(r.ctx, addr, transport.Peer{Rank: 1})
@@ -125,11 +125,11 @@ func checkGroups(r *rig) {
 	}()
 	time.Sleep(pause)
 	equal(r, "the address for another job", second[1].listen().Addr(), addr)
-	ctx, cancel := context.WithTimeout(r.ctx, patience)
+	ctx, cancel := context.WithTimeout(r.ctx, testTimeout)
 	defer cancel()
 	in, err := second[1].listen().Accept(ctx)
 	if out := <-dialed; err == nil && out != nil {
-		(&line{second[0], out}).exchange(&line{second[1], in})
+		(&endpoint{second[0], out}).exchange(&endpoint{second[1], in})
 	} else {
 		r.Errorf("Accept: %v", err)
 	}
@@ -137,27 +137,27 @@ func checkGroups(r *rig) {
 	a.exchange(b)
 }
 
-func checkDialRefused(r *rig) {
+func checkDialRefused(r *fixture) {
 	ranks := r.open(2)
 	l := ranks[1].listen()
 	addr := l.Addr()
-	silent := ranks[0].refused("nobody accepts", addr, transport.Peer{Rank: 1})
+	notAccepted := ranks[0].wantDialError("nobody accepts", addr, transport.Peer{Rank: 1})
 	if err := l.Close(); err != nil {
 		r.Fatal(err)
 	}
 	ranks[1].listener = nil // closed already
-	deaf := ranks[0].refused("nobody listens any more", addr, transport.Peer{Rank: 1})
-	if errors.Is(deaf, context.DeadlineExceeded) {
-		r.Errorf("waited for a rank that listens no more: %v", deaf)
+	closed := ranks[0].wantDialError("nobody listens any more", addr, transport.Peer{Rank: 1})
+	if errors.Is(closed, context.DeadlineExceeded) {
+		r.Errorf("waited for a rank that listens no more: %v", closed)
 	}
-	for _, err := range []error{silent, deaf} {
+	for _, err := range []error{notAccepted, closed} {
 		if err != nil && !strings.Contains(err.Error(), addr) {
 			r.Errorf("error %q does not name %s", err, addr)
 		}
 	}
 }
 
-func checkStrangers(r *rig) {
+func checkUnauthorized(r *fixture) {
 	ranks, others := r.open(3), r.open(3)
 	l := ranks[1].listen()
 	ctx, cancel := context.WithCancel(r.ctx)
@@ -171,18 +171,18 @@ func checkStrangers(r *rig) {
 		}
 		accepted <- err
 	}()
-	others[0].refused("a rank of another job", l.Addr(), transport.Peer{Rank: 1})
-	others[1].refused("the same rank of another job", l.Addr(), transport.Peer{Rank: 1})
-	ranks[0].refused("the wrong rank", l.Addr(), transport.Peer{Rank: 2})
+	others[0].wantDialError("a rank of another job", l.Addr(), transport.Peer{Rank: 1})
+	others[1].wantDialError("the same rank of another job", l.Addr(), transport.Peer{Rank: 1})
+	ranks[0].wantDialError("the wrong rank", l.Addr(), transport.Peer{Rank: 2})
 	cancel()
-	r.returns(accepted, "Accept, with only strangers", context.Canceled)
+	r.wantReturn(accepted, "Accept, with only strangers", context.Canceled)
 	a, b := r.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
 }
 
 // checkNoLeak leaves all kinds of things unfinished; the rig looks for leaks
 // after each subtest.
-func checkNoLeak(r *rig) {
+func checkNoLeak(r *fixture) {
 	for i := range 3 {
 		ranks := r.open(3)
 		a, b := r.connect(ranks[0], ranks[1], 0)
@@ -190,7 +190,7 @@ func checkNoLeak(r *rig) {
 		a.exchange(b)
 		b.recv(b.region(10), 0, 10)
 		c.send(c.filled(1<<20, 1), 0, 1<<20, 0, 0)
-		ranks[2].refused("nobody accepts", ranks[0].listen().Addr(), transport.Peer{Rank: 0})
+		ranks[2].wantDialError("nobody accepts", ranks[0].listen().Addr(), transport.Peer{Rank: 0})
 		if i == 1 {
 			ranks[1].close()
 		}

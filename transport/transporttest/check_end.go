@@ -8,15 +8,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// burden is what an end of a connection has outstanding when it ends: receives
+// backlog is what an end of a connection has outstanding when it ends: receives
 // that nobody sends to, and large sends that nobody receives.
-type burden struct {
-	recvs, sends []*ticket
+type backlog struct {
+	recvs, sends []*operation
 }
 
-func load(l *line) burden {
+func postBacklog(l *endpoint) backlog {
 	const size = 128 << 10
-	var w burden
+	var w backlog
 	m := l.filled(size, 1)
 	for range 3 {
 		w.recvs = append(w.recvs, l.recv(nil, 0, 0))
@@ -26,7 +26,7 @@ func load(l *line) burden {
 }
 
 // done reports whether everything has completed.
-func (w burden) done() bool {
+func (w backlog) done() bool {
 	for _, t := range slices.Concat(w.recvs, w.sends) {
 		if !t.done {
 			return false
@@ -35,21 +35,21 @@ func (w burden) done() bool {
 	return true
 }
 
-// wants checks that the receives failed with cause, and the sends too unless
+// wantError checks that the receives failed with cause, and the sends too unless
 // they had left.
-func (w burden) wants(r *rig, cause error) {
+func (w backlog) wantError(r *fixture, cause error) {
 	r.Helper()
 	for _, t := range w.recvs {
-		r.wants(t.got.Err, cause)
+		r.wantError(t.got.Err, cause)
 	}
 	for _, t := range w.sends {
 		if t.got.Err != nil {
-			r.wants(t.got.Err, cause)
+			r.wantError(t.got.Err, cause)
 		}
 	}
 }
 
-func checkCloseUnblocks(r *rig) {
+func checkCloseUnblocks(r *fixture) {
 	for _, wholeTransport := range []bool{false, true} {
 		for _, peerLoaded := range []bool{false, true} {
 			checkClose(r, wholeTransport, peerLoaded)
@@ -59,13 +59,13 @@ func checkCloseUnblocks(r *rig) {
 }
 
 // checkClose closes a connection or its transport while one end has much to do.
-func checkClose(r *rig, wholeTransport, peerLoaded bool) {
+func checkClose(r *fixture, wholeTransport, peerLoaded bool) {
 	a, b := r.pair()
 	loaded, cause := a, transport.ErrClosed
 	if peerLoaded {
 		loaded, cause = b, transport.ErrPeerClosed
 	}
-	w := load(loaded)
+	w := postBacklog(loaded)
 	end := a.conn.Close
 	if wholeTransport {
 		a.closed, end = true, a.tr.Close
@@ -73,13 +73,13 @@ func checkClose(r *rig, wholeTransport, peerLoaded bool) {
 	if err := end(); err != nil {
 		r.Errorf("close: %v", err)
 	}
-	r.drive(patience, w.done)
-	w.wants(r, cause)
-	r.settled()
-	a.dead(a.trySend, transport.ErrClosed)
-	a.dead(a.tryRecv, transport.ErrClosed)
-	b.dead(b.tryRecv, transport.ErrPeerClosed)
-	b.dead(b.trySend, transport.ErrPeerClosed)
+	r.mustPollUntil(testTimeout, w.done)
+	w.wantError(r, cause)
+	r.pollBriefly()
+	a.wantPostError(a.trySend, transport.ErrClosed)
+	a.wantPostError(a.tryRecv, transport.ErrClosed)
+	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
+	b.wantPostError(b.trySend, transport.ErrPeerClosed)
 	if err := b.conn.Close(); err != nil {
 		r.Errorf("close a connection that the peer has closed: %v", err)
 	}
@@ -87,38 +87,38 @@ func checkClose(r *rig, wholeTransport, peerLoaded bool) {
 
 // checkCloseBothReceive closes a connection while both ends wait to receive, one
 // of them asleep.
-func checkCloseBothReceive(r *rig) {
+func checkCloseBothReceive(r *fixture) {
 	a, b := r.pair()
-	here := []*ticket{a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9)}
-	there := []*ticket{b.recv(nil, 0, 0), b.recv(b.region(9), 0, 9)}
-	asleep := b.sleep(patience, func() bool { return there[0].done && there[1].done })
+	local := []*operation{a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9)}
+	remote := []*operation{b.recv(nil, 0, 0), b.recv(b.region(9), 0, 9)}
+	asleep := b.waitAsync(testTimeout, func() bool { return remote[0].done && remote[1].done })
 	time.Sleep(pause)
 	if err := a.conn.Close(); err != nil {
 		r.Errorf("close: %v", err)
 	}
-	if err := a.waitFor(r.ctx, func() bool { return here[0].done && here[1].done }); err != nil {
+	if err := a.waitFor(r.ctx, func() bool { return local[0].done && local[1].done }); err != nil {
 		r.Errorf("wait for the requests of a closed connection: %v", err)
 	}
 	if err := <-asleep; err != nil {
 		r.Fatalf("the peer of a closed connection slept on: %v%s", err, r.outstanding())
 	}
-	for i := range here {
-		r.wants(here[i].got.Err, transport.ErrClosed)
-		r.wants(there[i].got.Err, transport.ErrPeerClosed)
+	for i := range local {
+		r.wantError(local[i].got.Err, transport.ErrClosed)
+		r.wantError(remote[i].got.Err, transport.ErrPeerClosed)
 	}
 	if err := a.conn.Close(); err != nil {
 		r.Errorf("close again: %v", err)
 	}
 }
 
-// settled gives requests that completed a chance to complete again, which poll
+// pollBriefly gives requests that completed a chance to complete again, which poll
 // would notice.
-func (r *rig) settled() {
+func (r *fixture) pollBriefly() {
 	r.Helper()
-	r.driven(2*time.Millisecond, func() bool { return false })
+	r.pollUntil(2*time.Millisecond, func() bool { return false })
 }
 
-func checkCloseDelivers(r *rig) {
+func checkCloseDelivers(r *fixture) {
 	const size = 10000
 	a, b := r.pair()
 	src, dst := a.filled(size, 1), b.region(2*size)
@@ -127,46 +127,46 @@ func checkCloseDelivers(r *rig) {
 	for i := 0; i < 1000 && !late.done; i++ {
 		a.poll()
 	}
-	r.drive(patience, func() bool { return s.done })
+	r.mustPollUntil(testTimeout, func() bool { return s.done })
 	if err := a.conn.Close(); err != nil {
 		r.Errorf("close: %v", err)
 	}
 	r.await(late, t)
-	b.wants(t, size)
-	dst.wants("a message whose sender closed", 0, src.b)
+	b.wantSuccess(t, size)
+	dst.wantBytes("a message whose sender closed", 0, src.b)
 	if late.got.Err == nil { // it left before its receive was posted
 		t = b.recv(dst, size, size)
 		r.await(t)
-		b.wants(t, size)
-		dst.wants("a message that waited when its sender closed", size, src.b)
+		b.wantSuccess(t, size)
+		dst.wantBytes("a message that waited when its sender closed", size, src.b)
 	}
-	b.dead(b.tryRecv, transport.ErrPeerClosed)
+	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
 }
 
-func checkPeerDeath(r *rig) {
+func checkPeerDeath(r *fixture) {
 	if r.cfg.Kill == nil {
 		r.Skip("Config.Kill is nil: the transport cannot be killed without a goodbye")
 	}
 	for _, sending := range []bool{false, true} {
 		a, b := r.pair()
 		a.exchange(b)
-		var w burden
+		var w backlog
 		if sending {
-			w = load(a)
+			w = postBacklog(a)
 		} else {
 			w.recvs = append(w.recvs, a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9))
 		}
-		asleep := a.sleep(r.cfg.PeerTimeout+patience/2, w.done)
+		asleep := a.waitAsync(r.cfg.PeerTimeout+testTimeout/2, w.done)
 		time.Sleep(pause)
 		died := time.Now()
 		b.kill()
 		if err := <-asleep; err != nil && !errors.Is(err, transport.ErrPeerLost) {
 			r.Fatalf("the peer of the dead slept on for %v: %v%s", time.Since(died), err, r.outstanding())
 		}
-		r.drive(patience, w.done)
-		w.wants(r, transport.ErrPeerLost)
-		a.dead(a.tryRecv, transport.ErrPeerLost)
-		a.dead(a.trySend, transport.ErrPeerLost)
-		r.settled()
+		r.mustPollUntil(testTimeout, w.done)
+		w.wantError(r, transport.ErrPeerLost)
+		a.wantPostError(a.tryRecv, transport.ErrPeerLost)
+		a.wantPostError(a.trySend, transport.ErrPeerLost)
+		r.pollBriefly()
 	}
 }

@@ -11,20 +11,20 @@ import (
 
 // stream is one direction of ManyInFlight.
 type stream struct {
-	from, to   *line
+	from, to   *endpoint
 	sizes      []int
 	src, dst   *region
-	sent, rcvd []*ticket
+	sent, rcvd []*operation
 	offs       []int
 }
 
-const biggest = 300 << 10
+const maxStreamMessage = 300 << 10
 
-func newStream(from, to *line, n int, rnd *rand.Rand, seed uint64) *stream {
+func newStream(from, to *endpoint, n int, rnd *rand.Rand, seed uint64) *stream {
 	s := &stream{from: from, to: to}
 	total := 0
 	for range n {
-		size := rnd.IntN(biggest)
+		size := rnd.IntN(maxStreamMessage)
 		if rnd.IntN(2) == 0 {
 			size = rnd.IntN(300) // small ones are where the order goes wrong
 		}
@@ -36,7 +36,7 @@ func newStream(from, to *line, n int, rnd *rand.Rand, seed uint64) *stream {
 }
 
 // post posts the next send or receive, if there is one and the queue has room.
-func (s *stream) post(r *rig, send bool) {
+func (s *stream) post(r *fixture, send bool) {
 	l, posted, m := s.to, &s.rcvd, s.dst
 	try := l.tryRecv
 	if send {
@@ -49,7 +49,7 @@ func (s *stream) post(r *rig, send bool) {
 	}
 	t, err := try(request(m, s.offs[i], s.sizes[i], uint32(i), ^uint32(i)))
 	if err != nil {
-		r.wants(err, transport.ErrQueueFull)
+		r.wantError(err, transport.ErrQueueFull)
 		return
 	}
 	*posted = append(*posted, t)
@@ -59,22 +59,22 @@ func (s *stream) done() bool {
 	return s.from.idle() && s.to.idle() && len(s.sent) == len(s.sizes) && len(s.rcvd) == len(s.sizes)
 }
 
-func (s *stream) check(r *rig) {
+func (s *stream) check(r *fixture) {
 	for i, n := range s.sizes {
-		s.from.wants(s.sent[i], n)
-		s.to.wants(s.rcvd[i], n)
+		s.from.wantSuccess(s.sent[i], n)
+		s.to.wantSuccess(s.rcvd[i], n)
 		equal(r, "Seq", s.rcvd[i].got.Seq, uint32(i))
 		equal(r, "Tag", s.rcvd[i].got.Tag, ^uint32(i))
 	}
-	s.dst.wants("a stream", 0, s.src.b)
+	s.dst.wantBytes("a stream", 0, s.src.b)
 }
 
-func checkManyInFlight(r *rig) {
+func checkManyInFlight(r *fixture) {
 	const n = 150
 	rnd := testenv.Rand(r)
 	a, b := r.pair()
 	both := []*stream{newStream(a, b, n, rnd, 1), newStream(b, a, n, rnd, 2)}
-	r.drive(patience, func() bool {
+	r.mustPollUntil(testTimeout, func() bool {
 		for range rnd.IntN(40) {
 			both[rnd.IntN(2)].post(r, rnd.IntN(2) == 0)
 		}
@@ -86,7 +86,7 @@ func checkManyInFlight(r *rig) {
 	}
 }
 
-func checkBufferOwnership(r *rig) {
+func checkBufferOwnership(r *fixture) {
 	a, b := r.pair()
 	for _, n := range []int{1, 4096, 256 << 10} {
 		src, dst := a.filled(n, 1), b.filled(2*n, 2)
@@ -94,21 +94,21 @@ func checkBufferOwnership(r *rig) {
 		for i := 0; i < 1000 && !s.done; i++ {
 			a.poll() // a transport may need the peer's poll, or not
 		}
-		r.drive(patience, func() bool { return s.done })
+		r.mustPollUntil(testTimeout, func() bool { return s.done })
 		fill(src.b, 3)
 		r.await(t)
-		dst.wants("a message whose source was overwritten after its send", 0, pattern(n, 1))
+		dst.wantBytes("a message whose source was overwritten after its send", 0, pattern(n, 1))
 
 		fill(dst.b[:n], 4)
 		t, s = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
 		r.await(t, s)
-		dst.wants("a later message", n, pattern(n, 3))
-		dst.wants("memory of a completed receive", 0, pattern(n, 4))
-		src.wants("memory of a completed send", 0, pattern(n, 3))
+		dst.wantBytes("a later message", n, pattern(n, 3))
+		dst.wantBytes("memory of a completed receive", 0, pattern(n, 4))
+		src.wantBytes("memory of a completed send", 0, pattern(n, 3))
 	}
 }
 
-func checkSteadyStateAllocs(r *rig) {
+func checkSteadyStateAllocs(r *fixture) {
 	if testenv.Race {
 		r.Skip("the race detector allocates")
 	}

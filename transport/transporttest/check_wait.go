@@ -23,8 +23,8 @@ func (k *rank) waitFor(ctx context.Context, done func() bool) error {
 	}
 }
 
-// sleep starts a goroutine that owns k until done or limit.
-func (k *rank) sleep(limit time.Duration, done func() bool) <-chan error {
+// waitAsync starts a goroutine that owns k until done or limit.
+func (k *rank) waitAsync(limit time.Duration, done func() bool) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
 		defer close(ended) // poll may fail the test and end the goroutine
@@ -35,12 +35,12 @@ func (k *rank) sleep(limit time.Duration, done func() bool) <-chan error {
 	return ended
 }
 
-func checkWaitWakes(r *rig) {
+func checkWaitWakes(r *fixture) {
 	a, b := r.pair()
 	src, dst := a.filled(100, 1), b.region(100)
 
 	t := b.recv(dst, 0, 100)
-	asleep := b.sleep(patience, func() bool { return t.done })
+	asleep := b.waitAsync(testTimeout, func() bool { return t.done })
 	time.Sleep(pause)
 	s := a.send(src, 0, 100, 0, 0)
 	if err := a.waitFor(r.ctx, func() bool { return s.done }); err != nil {
@@ -49,7 +49,7 @@ func checkWaitWakes(r *rig) {
 	if err := <-asleep; err != nil {
 		r.Fatalf("the receiver slept through a message: %v", err)
 	}
-	b.wants(t, 100)
+	b.wantSuccess(t, 100)
 
 	// A message that arrives while nobody waits.
 	t = b.recv(dst, 0, 100)
@@ -58,7 +58,7 @@ func checkWaitWakes(r *rig) {
 		a.poll()
 	}
 	time.Sleep(pause)
-	sender := a.sleep(patience, func() bool { return s.done })
+	sender := a.waitAsync(testTimeout, func() bool { return s.done })
 	if err := b.waitFor(r.ctx, func() bool { return t.done }); err != nil {
 		r.Fatalf("a Wait after the message arrived: %v", err)
 	}
@@ -67,43 +67,43 @@ func checkWaitWakes(r *rig) {
 	}
 }
 
-func checkWaitSleeps(r *rig) {
+func checkWaitSleeps(r *fixture) {
 	a, b := r.pair()
 	a.recv(a.region(1), 0, 1)
 	b.poll()
 	const idle = 300 * time.Millisecond
 	ctx, cancel := context.WithTimeout(r.ctx, idle)
 	defer cancel()
-	before, ok := processorTime()
-	returns := 0
-	for ; a.tr.Wait(ctx) == nil; returns++ { // it may return early
+	before, ok := cpuTime()
+	wakeups := 0
+	for ; a.tr.Wait(ctx) == nil; wakeups++ { // it may return early
 	}
-	after, _ := processorTime()
-	if returns > 1000 {
-		r.Errorf("a Wait for nothing returned %d times in %v", returns, idle)
+	after, _ := cpuTime()
+	if wakeups > 1000 {
+		r.Errorf("a Wait for nothing returned %d times in %v", wakeups, idle)
 	}
 	if used := after - before; ok && used > idle/4 {
 		r.Errorf("a Wait for nothing of %v used %v of the processor", idle, used)
 	}
 }
 
-func checkWaitCancel(r *rig) {
+func checkWaitCancel(r *fixture) {
 	a, _ := r.pair()
 	a.recv(a.region(1), 0, 1)
 	ctx, cancel := context.WithCancel(r.ctx)
-	asleep := a.sleepOn(ctx)
+	asleep := a.waitUntilError(ctx)
 	time.Sleep(pause)
 	cancel()
-	r.returns(asleep, "Wait after its context was cancelled", context.Canceled)
-	r.returns(a.sleepOn(ctx), "Wait on a cancelled context", context.Canceled)
+	r.wantReturn(asleep, "Wait after its context was cancelled", context.Canceled)
+	r.wantReturn(a.waitUntilError(ctx), "Wait on a cancelled context", context.Canceled)
 
 	ctx, cancel = context.WithTimeout(r.ctx, pause)
 	defer cancel()
-	r.returns(a.sleepOn(ctx), "Wait with a deadline", context.DeadlineExceeded)
+	r.wantReturn(a.waitUntilError(ctx), "Wait with a deadline", context.DeadlineExceeded)
 }
 
-// sleepOn waits, early returns aside, until Wait fails.
-func (k *rank) sleepOn(ctx context.Context) <-chan error {
+// waitUntilError waits, early returns aside, until Wait fails.
+func (k *rank) waitUntilError(ctx context.Context) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
 		for {
@@ -116,20 +116,20 @@ func (k *rank) sleepOn(ctx context.Context) <-chan error {
 	return ended
 }
 
-// returns fails the test unless err arrives and is want.
-func (r *rig) returns(err <-chan error, what string, want error) {
+// wantReturn fails the test unless err arrives and is want.
+func (r *fixture) wantReturn(err <-chan error, what string, want error) {
 	r.Helper()
 	select {
 	case got := <-err:
 		if !errors.Is(got, want) {
 			r.Errorf("%s: got %v, want %v", what, got, want)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		r.Fatalf("%s: did not return", what)
 	}
 }
 
-func checkWake(r *rig) {
+func checkWake(r *fixture) {
 	a, _ := r.pair()
 	a.recv(a.region(1), 0, 1)
 	wait := func() <-chan error {
@@ -141,15 +141,15 @@ func checkWake(r *rig) {
 		asleep := wait()
 		time.Sleep(pause)
 		go a.tr.Wake()
-		r.returns(asleep, "Wait that was woken", nil)
+		r.wantReturn(asleep, "Wait that was woken", nil)
 
 		a.tr.Wake()
 		a.tr.Wake() // no more than one
-		r.returns(wait(), "Wait after Wake", nil)
+		r.wantReturn(wait(), "Wait after Wake", nil)
 	}
 }
 
-func checkOneOwner(r *rig) {
+func checkOneOwner(r *fixture) {
 	a, b := r.pair()
 	stop := make(chan struct{})
 	noise := make(chan struct{})
@@ -171,7 +171,7 @@ func checkOneOwner(r *rig) {
 			defer close(done)
 			src, dst := a.filled(1000, 1), b.region(1000)
 			s, t := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
-			if !r.driven(patience, func() bool { return s.done && t.done }) {
+			if !r.pollUntil(testTimeout, func() bool { return s.done && t.done }) {
 				r.Errorf("a new owner's message did not arrive")
 			}
 		}()
@@ -182,7 +182,7 @@ func checkOneOwner(r *rig) {
 
 	// Close, while the owner waits.
 	t := a.recv(a.region(1), 0, 1)
-	asleep := a.sleep(patience, func() bool { return t.done })
+	asleep := a.waitAsync(testTimeout, func() bool { return t.done })
 	time.Sleep(pause)
 	a.closed = true
 	if err := a.tr.Close(); err != nil {

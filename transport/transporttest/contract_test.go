@@ -15,15 +15,15 @@ func TestContract(t *testing.T) {
 	text, err := os.ReadFile("../doc.go")
 	require.NoError(t, err)
 	var names []string
-	for _, s := range append(append([]subtest{}, firstFive...), others...) {
+	for _, s := range append(append([]subtest{}, memoryTests...), hostTests...) {
 		names = append(names, s.name)
 	}
 	names = append(names, "Memory")
-	said := regexp.MustCompile(`(?m)^//\s+(\d+)\. (\w+): `).FindAllStringSubmatch(string(text), -1)
-	assert.Len(t, said, len(names), "sentences of the contract, and subtests of the suite")
-	for i := range min(len(said), len(names)) {
-		if said[i][2] != names[i] {
-			t.Errorf("sentence %s is about %s and subtest %d is %s", said[i][1], said[i][2], i+1, names[i])
+	rules := regexp.MustCompile(`(?m)^//\s+(\d+)\. (\w+): `).FindAllStringSubmatch(string(text), -1)
+	assert.Len(t, rules, len(names), "sentences of the contract, and subtests of the suite")
+	for i := range min(len(rules), len(names)) {
+		if rules[i][2] != names[i] {
+			t.Errorf("sentence %s is about %s and subtest %d is %s", rules[i][1], rules[i][2], i+1, names[i])
 		}
 	}
 }

@@ -15,18 +15,18 @@ type faulty struct {
 
 	posts, polls, waits, completed int
 
-	slots []slot   // outstanding requests, by the ID below
-	free  []uint64 // unused slots
-	held  []held   // oldest first
-	kick  bool     // the next Wait returns at once
-	batch [16]transport.Completion
+	slots    []slot   // outstanding requests, by the ID below
+	free     []uint64 // unused slots
+	held     []held   // oldest first
+	skipWait bool     // the next Wait returns at once
+	batch    [16]transport.Completion
 }
 
 // slot is an outstanding request.
 type slot struct {
-	conn *faultyConn
-	half int
-	id   uint64 // the caller's
+	conn  *faultyConn
+	queue int
+	id    uint64 // the caller's
 }
 
 // held is a completion that waits for its Poll.
@@ -59,16 +59,16 @@ func (f *faulty) Poll(done []transport.Completion) (int, error) {
 	f.polls++
 	n, err := f.Transport.Poll(f.batch[:])
 	for _, c := range f.batch[:n] {
-		f.take(c)
+		f.hold(c)
 	}
 	if len(f.held) == 0 {
 		return 0, err
 	}
-	return f.hand(done), nil
+	return f.deliver(done), nil
 }
 
-// take queues a completion from below.
-func (f *faulty) take(c transport.Completion) {
+// hold queues a completion from below.
+func (f *faulty) hold(c transport.Completion) {
 	s := f.slots[c.ID]
 	f.slots[c.ID] = slot{}
 	f.free = append(f.free, c.ID)
@@ -79,20 +79,20 @@ func (f *faulty) take(c transport.Completion) {
 		s.conn.Conn.Close() // what is outstanding comes back, and fails below
 	}
 	if s.conn.lost {
-		c.N, c.Err = 0, s.conn.error(s.half, transport.ErrPeerLost)
+		c.N, c.Err = 0, s.conn.error(s.queue, transport.ErrPeerLost)
 	}
 	f.held = append(f.held, held{c, s, f.polls + f.faults.HoldPolls})
 }
 
-// hand moves what is due into done.
-func (f *faulty) hand(done []transport.Completion) int {
+// deliver moves what is due into done.
+func (f *faulty) deliver(done []transport.Completion) int {
 	if f.faults.OneAtATime && len(done) > 1 {
 		done = done[:1]
 	}
 	n := 0
 	for n < len(done) && n < len(f.held) && f.held[n].due <= f.polls {
 		h := f.held[n]
-		h.conn.outstanding[h.half]--
+		h.conn.outstanding[h.queue]--
 		done[n] = h.Completion
 		n++
 	}
@@ -104,15 +104,15 @@ func (f *faulty) Wait(ctx context.Context) error {
 	f.waits++
 	every := f.faults.SpuriousWaitEvery
 	spurious := every > 0 && f.waits%every == 0
-	if kick := f.kick; kick || spurious || len(f.held) > 0 {
-		f.kick = false
+	if skipWait := f.skipWait; skipWait || spurious || len(f.held) > 0 {
+		f.skipWait = false
 		return ctx.Err()
 	}
 	return f.Transport.Wait(ctx)
 }
 
-// keep finds a slot for a request and returns the ID that stands for it below.
-func (f *faulty) keep(s slot) uint64 {
+// allocSlot finds a slot for a request and returns the ID that stands for it below.
+func (f *faulty) allocSlot(s slot) uint64 {
 	if len(f.free) == 0 {
 		f.slots = append(f.slots, s)
 		return uint64(len(f.slots) - 1)

@@ -28,32 +28,32 @@ func (c *faultyConn) PostRecv(q transport.Request) error {
 	return c.post(recvs, c.Conn.PostRecv, q)
 }
 
-func (c *faultyConn) post(half int, below func(transport.Request) error, q transport.Request) error {
+func (c *faultyConn) post(queue int, post func(transport.Request) error, q transport.Request) error {
 	f := c.f
 	f.posts++
 	if every := f.faults.QueueFullEvery; every > 0 && f.posts%every == 0 {
-		f.kick = true
-		return c.error(half, transport.ErrQueueFull)
+		f.skipWait = true
+		return c.error(queue, transport.ErrQueueFull)
 	}
 	if c.lost {
-		return c.error(half, transport.ErrPeerLost)
+		return c.error(queue, transport.ErrPeerLost)
 	}
 	// Below, a request that is held here is over.
-	if c.outstanding[half] == f.depth {
-		return c.error(half, transport.ErrQueueFull)
+	if c.outstanding[queue] == f.depth {
+		return c.error(queue, transport.ErrQueueFull)
 	}
-	id := f.keep(slot{c, half, q.ID})
+	id := f.allocSlot(slot{c, queue, q.ID})
 	q.ID = id
-	if err := below(q); err != nil {
+	if err := post(q); err != nil {
 		f.free = append(f.free, id)
 		return err
 	}
-	c.outstanding[half]++
+	c.outstanding[queue]++
 	return nil
 }
 
-func (c *faultyConn) error(half int, cause error) error {
-	op := [2]string{sends: "send", recvs: "recv"}[half]
+func (c *faultyConn) error(queue int, cause error) error {
+	op := [2]string{sends: "send", recvs: "recv"}[queue]
 	return &transport.OpError{Transport: c.f.Caps().Name, Op: op, Peer: c.Peer().Rank, Err: cause}
 }
 

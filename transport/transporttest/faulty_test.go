@@ -14,9 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// over joins wrapped inproc transports to the suite.
-func over(wrap func(transport.Transport) transport.Transport) transporttest.Config {
-	bare := transporttest.OfDriver(inproc.NewNetwork(inproc.Config{}))
+// wrappedConfig joins wrapped inproc transports to the suite.
+func wrappedConfig(wrap func(transport.Transport) transport.Transport) transporttest.Config {
+	bare := transporttest.ForDriver(inproc.NewNetwork(inproc.Config{}))
 	return transporttest.Config{
 		Open: func(t testing.TB, ranks int) []transport.Transport {
 			trs := bare.Open(t, ranks)
@@ -31,15 +31,15 @@ func over(wrap func(transport.Transport) transport.Transport) transporttest.Conf
 	}
 }
 
-// TestFaultyKeepsContract runs the suite over the faults that are allowed to a
+// TestFaultyConformance runs the suite over the faults that are allowed to a
 // transport, and over none.
-func TestFaultyKeepsContract(t *testing.T) {
+func TestFaultyConformance(t *testing.T) {
 	for name, faults := range map[string]transporttest.Faults{
 		"None":   {},
 		"Unkind": {HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			transporttest.Run(t, over(func(tr transport.Transport) transport.Transport {
+			transporttest.Run(t, wrappedConfig(func(tr transport.Transport) transport.Transport {
 				return transporttest.Faulty(tr, faults)
 			}))
 		})
@@ -49,7 +49,7 @@ func TestFaultyKeepsContract(t *testing.T) {
 // faultyPair connects a faulty rank 0 to a sound rank 1.
 func faultyPair(t *testing.T, faults transporttest.Faults) (a, b transport.Transport, ac, bc transport.Conn) {
 	ctx := context.Background()
-	trs := over(func(tr transport.Transport) transport.Transport { return tr }).Open(t, 2)
+	trs := wrappedConfig(func(tr transport.Transport) transport.Transport { return tr }).Open(t, 2)
 	a, b = transporttest.Faulty(trs[0], faults), trs[1]
 	t.Cleanup(func() { a.Close(); b.Close() })
 	l, err := b.Listen(ctx)

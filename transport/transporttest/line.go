@@ -6,14 +6,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// line is one end of a connection.
-type line struct {
+// endpoint is one end of a connection.
+type endpoint struct {
 	*rank
 	conn transport.Conn
 }
 
-// ticket is a request that was posted.
-type ticket struct {
+// operation is a request that was posted.
+type operation struct {
 	conn transport.Conn
 	rank *rank
 	op   string
@@ -22,24 +22,24 @@ type ticket struct {
 	got  transport.Completion
 }
 
-func (t *ticket) String() string {
+func (t *operation) String() string {
 	p := t.conn.Peer()
 	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d lane %d", t.rank.n, t.op, t.q.Len, t.q.ID, p.Rank, p.Lane)
 }
 
 // send posts the send of n bytes at off and must succeed.
-func (l *line) send(m *region, off, n int, seq, tag uint32) *ticket {
+func (l *endpoint) send(m *region, off, n int, seq, tag uint32) *operation {
 	l.Helper()
 	return l.must(l.trySend(request(m, off, n, seq, tag)))
 }
 
 // recv posts the receive of n bytes at off and must succeed.
-func (l *line) recv(m *region, off, n int) *ticket {
+func (l *endpoint) recv(m *region, off, n int) *operation {
 	l.Helper()
 	return l.must(l.tryRecv(request(m, off, n, 0, 0)))
 }
 
-func (l *line) must(t *ticket, err error) *ticket {
+func (l *endpoint) must(t *operation, err error) *operation {
 	l.Helper()
 	if err != nil {
 		l.Fatalf("post %v: %v", t, err)
@@ -47,21 +47,21 @@ func (l *line) must(t *ticket, err error) *ticket {
 	return t
 }
 
-func (l *line) trySend(q transport.Request) (*ticket, error) {
+func (l *endpoint) trySend(q transport.Request) (*operation, error) {
 	return l.try("send", l.conn.PostSend, q)
 }
 
-func (l *line) tryRecv(q transport.Request) (*ticket, error) {
+func (l *endpoint) tryRecv(q transport.Request) (*operation, error) {
 	return l.try("recv", l.conn.PostRecv, q)
 }
 
-func (l *line) try(op string, post func(transport.Request) error, q transport.Request) (*ticket, error) {
+func (l *endpoint) try(op string, post func(transport.Request) error, q transport.Request) (*operation, error) {
 	l.lastID++
 	q.ID = l.lastID<<16 | 0xabcd // not a small number
-	t := &ticket{conn: l.conn, rank: l.rank, op: op, q: q}
+	t := &operation{conn: l.conn, rank: l.rank, op: op, q: q}
 	err := post(q)
 	if err == nil {
-		l.tickets[q.ID] = t
+		l.pending[q.ID] = t
 	}
 	return t, err
 }
@@ -75,8 +75,8 @@ func request(m *region, off, n int, seq, tag uint32) transport.Request {
 	return q
 }
 
-// wants fails the test unless the request succeeded and moved n bytes.
-func (l *line) wants(t *ticket, n int) {
+// wantSuccess fails the test unless the request succeeded and moved n bytes.
+func (l *endpoint) wantSuccess(t *operation, n int) {
 	l.Helper()
 	if !t.done {
 		l.Errorf("%v is not done", t)
@@ -88,19 +88,19 @@ func (l *line) wants(t *ticket, n int) {
 }
 
 // exchange sends one byte to peer and awaits it: a sign of life.
-func (l *line) exchange(peer *line) {
+func (l *endpoint) exchange(peer *endpoint) {
 	l.Helper()
 	from, to := l.filled(1, 77), peer.region(1)
 	s, r := l.send(from, 0, 1, 0, 0), peer.recv(to, 0, 1)
 	l.await(s, r)
-	l.wants(s, 1)
-	peer.wants(r, 1)
-	to.wants("a sign of life", 0, from.b)
+	l.wantSuccess(s, 1)
+	peer.wantSuccess(r, 1)
+	to.wantBytes("a sign of life", 0, from.b)
 }
 
-// dead fails the test unless a new request fails with one of the causes, at once
+// wantPostError fails the test unless a new request fails with one of the causes, at once
 // or in its completion.
-func (l *line) dead(post func(transport.Request) (*ticket, error), causes ...error) {
+func (l *endpoint) wantPostError(post func(transport.Request) (*operation, error), causes ...error) {
 	l.Helper()
 	t, err := post(transport.Request{})
 	if err == nil {
@@ -111,5 +111,5 @@ func (l *line) dead(post func(transport.Request) (*ticket, error), causes ...err
 		l.Errorf("%v on a dead connection succeeded", t)
 		return
 	}
-	l.rig.wants(err, causes...)
+	l.fixture.wantError(err, causes...)
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// processorTime is how much of the processors this process has used.
-func processorTime() (time.Duration, bool) {
+// cpuTime is how much of the processors this process has used.
+func cpuTime() (time.Duration, bool) {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
 		return 0, false

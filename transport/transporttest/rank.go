@@ -9,11 +9,11 @@ import (
 
 // rank is one transport of a subtest and what was posted on it.
 type rank struct {
-	*rig
+	*fixture
 	n        int
 	tr       transport.Transport
 	listener transport.Listener
-	tickets  map[uint64]*ticket // outstanding, by ID
+	pending  map[uint64]*operation // outstanding, by ID
 	regions  []*region
 	lastID   uint64
 	closed   bool // Close or Kill was called
@@ -35,7 +35,7 @@ func (k *rank) listen() transport.Listener {
 }
 
 // idle reports whether nothing is outstanding.
-func (k *rank) idle() bool { return len(k.tickets) == 0 }
+func (k *rank) idle() bool { return len(k.pending) == 0 }
 
 // poll takes what has finished and returns how much that was.
 func (k *rank) poll() int {
@@ -48,20 +48,20 @@ func (k *rank) poll() int {
 		k.Fatalf("rank %d: Poll: %v%s", k.n, err, k.outstanding())
 	}
 	for _, c := range k.scratch[:n] {
-		k.settle(c)
+		k.complete(c)
 	}
 	return n
 }
 
-// settle checks a completion against its ticket.
-func (k *rank) settle(c transport.Completion) {
+// complete checks a completion against its ticket.
+func (k *rank) complete(c transport.Completion) {
 	k.Helper()
-	t := k.tickets[c.ID]
+	t := k.pending[c.ID]
 	if t == nil {
 		k.Errorf("rank %d: a completion of a request that is not outstanding: %+v", k.n, c)
 		return
 	}
-	delete(k.tickets, c.ID)
+	delete(k.pending, c.ID)
 	t.done, t.got = true, c
 	if c.Peer != t.conn.Peer() {
 		k.Errorf("%v: completed with peer %+v", t, c.Peer)
@@ -87,7 +87,7 @@ func (k *rank) close() {
 func (k *rank) finish() {
 	k.Helper()
 	k.close()
-	end := time.Now().Add(patience)
+	end := time.Now().Add(testTimeout)
 	for k.poll() > 0 || !k.idle() && !k.killed {
 		if time.Now().After(end) {
 			k.Errorf("rank %d: requests that did not complete after Close%s", k.n, k.outstanding())

@@ -54,8 +54,8 @@ func (k *rank) filled(n int, seed uint64) *region {
 	return reg
 }
 
-// wants fails the test unless the bytes at off are want.
-func (m *region) wants(what string, off int, want []byte) {
+// wantBytes fails the test unless the bytes at off are want.
+func (m *region) wantBytes(what string, off int, want []byte) {
 	m.rank.Helper()
 	got := m.b[off : off+len(want)]
 	if bytes.Equal(got, want) {

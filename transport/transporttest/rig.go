@@ -12,8 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// rig is what one subtest stands on: its ranks, and the clock.
-type rig struct {
+// fixture is what one subtest stands on: its ranks, and the clock.
+type fixture struct {
 	testing.TB
 	cfg   Config
 	kind  mem.Kind
@@ -21,19 +21,19 @@ type rig struct {
 	ranks []*rank
 }
 
-func newRig(t testing.TB, cfg Config, kind mem.Kind) *rig {
+func newFixture(t testing.TB, cfg Config, kind mem.Kind) *fixture {
 	leak.Check(t)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience+cfg.PeerTimeout)
-	watchdog := time.AfterFunc(4*patience+2*cfg.PeerTimeout, func() {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout+cfg.PeerTimeout)
+	watchdog := time.AfterFunc(4*testTimeout+2*cfg.PeerTimeout, func() {
 		panic(t.Name() + ": a call that should have returned long ago has not")
 	})
 	t.Cleanup(func() { watchdog.Stop(); cancel() })
-	return &rig{TB: t, cfg: cfg, kind: kind, ctx: ctx}
+	return &fixture{TB: t, cfg: cfg, kind: kind, ctx: ctx}
 }
 
 // open makes a new job of n ranks. They are closed, and everything outstanding
 // on them is polled, when the subtest is over.
-func (r *rig) open(n int) []*rank {
+func (r *fixture) open(n int) []*rank {
 	r.Helper()
 	trs := r.cfg.Open(r, n)
 	if len(trs) != n {
@@ -41,7 +41,7 @@ func (r *rig) open(n int) []*rank {
 	}
 	var opened []*rank
 	for i, tr := range trs {
-		k := &rank{rig: r, n: i, tr: tr, tickets: map[uint64]*ticket{}}
+		k := &rank{fixture: r, n: i, tr: tr, pending: map[uint64]*operation{}}
 		opened = append(opened, k)
 		r.Cleanup(k.finish)
 	}
@@ -50,17 +50,17 @@ func (r *rig) open(n int) []*rank {
 }
 
 // pair makes a job of two ranks and a connection between them.
-func (r *rig) pair() (a, b *line) {
+func (r *fixture) pair() (a, b *endpoint) {
 	r.Helper()
 	ranks := r.open(2)
 	return r.connect(ranks[0], ranks[1], 0)
 }
 
 // connect makes rank from dial rank to.
-func (r *rig) connect(from, to *rank, lane int) (dialed, accepted *line) {
+func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
 	r.Helper()
 	l := to.listen()
-	ctx, cancel := context.WithTimeout(r.ctx, patience)
+	ctx, cancel := context.WithTimeout(r.ctx, testTimeout)
 	defer cancel()
 	type result struct {
 		conn transport.Conn
@@ -82,15 +82,15 @@ func (r *rig) connect(from, to *rank, lane int) (dialed, accepted *line) {
 	if err != nil || out.err != nil {
 		r.Fatalf("connect: dial: %v; accept: %v", out.err, err)
 	}
-	return &line{from, out.conn}, &line{to, in}
+	return &endpoint{from, out.conn}, &endpoint{to, in}
 }
 
 // await drives all ranks until the tickets are done, and fails the test if that
 // takes too long.
-func (r *rig) await(tickets ...*ticket) {
+func (r *fixture) await(pending ...*operation) {
 	r.Helper()
-	r.drive(patience, func() bool {
-		for _, t := range tickets {
+	r.mustPollUntil(testTimeout, func() bool {
+		for _, t := range pending {
 			if !t.done {
 				return false
 			}
@@ -99,16 +99,16 @@ func (r *rig) await(tickets ...*ticket) {
 	})
 }
 
-// drive polls all ranks until done.
-func (r *rig) drive(limit time.Duration, done func() bool) {
+// mustPollUntil polls all ranks until done.
+func (r *fixture) mustPollUntil(limit time.Duration, done func() bool) {
 	r.Helper()
-	if !r.driven(limit, done) {
+	if !r.pollUntil(limit, done) {
 		r.Fatalf("nothing happened for too long%s", r.outstanding())
 	}
 }
 
-// driven polls all ranks until done or for limit, and reports which.
-func (r *rig) driven(limit time.Duration, done func() bool) bool {
+// pollUntil polls all ranks until done or for limit, and reports which.
+func (r *fixture) pollUntil(limit time.Duration, done func() bool) bool {
 	r.Helper()
 	end := time.Now().Add(limit)
 	for idle := 0; !done(); idle++ {
@@ -128,18 +128,18 @@ func (r *rig) driven(limit time.Duration, done func() bool) bool {
 }
 
 // outstanding describes what all ranks still wait for.
-func (r *rig) outstanding() string {
+func (r *fixture) outstanding() string {
 	s := "; outstanding:"
 	for _, k := range r.ranks {
-		for _, t := range k.tickets {
+		for _, t := range k.pending {
 			s += "\n\t" + t.String()
 		}
 	}
 	return s
 }
 
-// wants fails the test unless err is an OpError that wraps one of the causes.
-func (r *rig) wants(err error, causes ...error) {
+// wantError fails the test unless err is an OpError that wraps one of the causes.
+func (r *fixture) wantError(err error, causes ...error) {
 	r.Helper()
 	var op *transport.OpError
 	if !errors.As(err, &op) {
@@ -155,14 +155,14 @@ func (r *rig) wants(err error, causes ...error) {
 }
 
 // equal fails the test unless got is what's wanted.
-func equal[T comparable](r *rig, what string, got, want T) {
+func equal[T comparable](r *fixture, what string, got, want T) {
 	r.Helper()
 	if got != want {
-		r.Errorf("%s is %v, want %v", what, short(got), short(want))
+		r.Errorf("%s is %v, want %v", what, truncate(got), truncate(want))
 	}
 }
 
-func short(v any) string {
+func truncate(v any) string {
 	if s := fmt.Sprint(v); len(s) <= 200 {
 		return s
 	}

@@ -29,14 +29,14 @@ type Config struct {
 	Bytes func(m mem.Memory) []byte
 }
 
-// OfDriver tests what d opens, which has a method Kill besides.
-func OfDriver(d transport.Driver) Config {
+// ForDriver tests what d opens, which has a method Kill besides.
+func ForDriver(d transport.Driver) Config {
 	job := rand.Uint64() // others may test the same driver in this process
 	open := func(t testing.TB, ranks int) []transport.Transport {
 		job++
 		var trs []transport.Transport
 		for rank := range ranks {
-			tr, err := d.Open(t.Context(), transport.Identity{Job: job, Token: []byte("token"), Rank: rank, Ranks: ranks})
+			tr, err := d.Open(t.Context(), transport.Identity{Job: job, Token: []byte("token"), Rank: rank, WorldSize: ranks})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -51,17 +51,17 @@ func OfDriver(d transport.Driver) Config {
 	return Config{Open: open, Kill: kill}
 }
 
-// patience is how long the suite waits for what should happen at once.
-const patience = 10 * time.Second
+// testTimeout is how long the suite waits for what should happen at once.
+const testTimeout = 10 * time.Second
 
 // subtest is one sentence of the contract.
 type subtest struct {
 	name  string
-	check func(*rig)
+	check func(*fixture)
 }
 
-// firstFive hold for every kind of memory.
-var firstFive = []subtest{
+// memoryTests hold for every kind of memory.
+var memoryTests = []subtest{
 	{"Order", checkOrder},
 	{"TagEcho", checkTagEcho},
 	{"ZeroLength", checkZeroLength},
@@ -69,7 +69,7 @@ var firstFive = []subtest{
 	{"SubRange", checkSubRange},
 }
 
-var others = []subtest{
+var hostTests = []subtest{
 	{"ShorterSend", checkShorterSend},
 	{"Truncated", checkTruncated},
 	{"SendFirst", checkSendFirst},
@@ -92,7 +92,7 @@ var others = []subtest{
 	{"AcceptCancel", checkAcceptCancel},
 	{"Groups", checkGroups},
 	{"DialRefused", checkDialRefused},
-	{"Strangers", checkStrangers},
+	{"Strangers", checkUnauthorized},
 	{"OneOwner", checkOneOwner},
 	{"NoLeak", checkNoLeak},
 	{"SteadyStateAllocs", checkSteadyStateAllocs},
@@ -117,8 +117,8 @@ func (c Config) withDefaults() Config {
 // Run checks each sentence of the contract in a subtest of its own.
 func Run(t *testing.T, cfg Config) {
 	cfg = cfg.withDefaults()
-	runAll(t, cfg, mem.Host, firstFive)
-	runAll(t, cfg, mem.Host, others)
+	runAll(t, cfg, mem.Host, memoryTests)
+	runAll(t, cfg, mem.Host, hostTests)
 	t.Run("Memory", func(t *testing.T) {
 		for _, kind := range kinds {
 			t.Run(kind.String(), func(t *testing.T) { runMemory(t, cfg, kind) })
@@ -128,7 +128,7 @@ func Run(t *testing.T, cfg Config) {
 
 func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 	for _, s := range tests {
-		t.Run(s.name, func(t *testing.T) { s.check(newRig(t, cfg, kind)) })
+		t.Run(s.name, func(t *testing.T) { s.check(newFixture(t, cfg, kind)) })
 	}
 }
 
@@ -140,11 +140,11 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		t.Skipf("there is no %v memory: %v", kind, err)
 	}
 	defer free()
-	r := newRig(t, cfg, kind)
+	r := newFixture(t, cfg, kind)
 	tr := r.open(1)[0].tr
-	if tr.Caps().Takes(kind) {
+	if tr.Caps().Supports(kind) {
 		if kind != mem.Host { // the subtests above were on host memory
-			runAll(t, cfg, kind, firstFive)
+			runAll(t, cfg, kind, memoryTests)
 		}
 		return
 	}
@@ -153,5 +153,5 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		reg.Close()
 		t.Fatalf("Register took %v memory, which Caps lacks", kind)
 	}
-	r.wants(err, transport.ErrNotSupported)
+	r.wantError(err, transport.ErrNotSupported)
 }

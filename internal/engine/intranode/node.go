@@ -14,7 +14,7 @@ import (
 // LocalGroup says with whom a rank shares memory.
 type LocalGroup struct {
 	// SharedMemory has assembled the ranks, with control segments of Config.SegmentSize.
-	SharedMemory transport.Direct
+	SharedMemory transport.SharedMemory
 	// Ranks lists them, ascending, this rank among them.
 	Ranks []int
 	// Rank is this rank.
@@ -86,7 +86,7 @@ func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 			n.index = append(n.index, -1)
 		}
 		n.index[rank] = int16(i)
-		b := s.SharedMemory.Board(rank)
+		b := s.SharedMemory.ControlSegment(rank)
 		if len(b) < blocksOffset {
 			return nil, fmt.Errorf("pipeline: the control segment of rank %d has %d bytes", rank, len(b))
 		}

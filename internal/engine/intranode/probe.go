@@ -21,7 +21,7 @@ type Probe struct{ word [8]byte }
 // keep their Probe until all others' calls have returned.
 func (p *Probe) CheckCMA(ctx context.Context, s *LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
-	own := newSegment(s.SharedMemory.Board(s.Rank))
+	own := newSegment(s.SharedMemory.ControlSegment(s.Rank))
 	*own.probe = uint64(mem.Bytes(p.word[:]).Address())
 	atomic.StoreUint64(own.probed, 1)
 	s.SharedMemory.Notify()
@@ -35,9 +35,9 @@ func (p *Probe) CheckCMA(ctx context.Context, s *LocalGroup) error {
 		if rank == s.Rank {
 			continue
 		}
-		b := newSegment(s.SharedMemory.Board(rank))
+		b := newSegment(s.SharedMemory.ControlSegment(rank))
 		var got [8]byte
-		if err := s.SharedMemory.Fetch(got[:], rank, uintptr(*b.probe)); err != nil {
+		if err := s.SharedMemory.ReadCMA(got[:], rank, uintptr(*b.probe)); err != nil {
 			return err
 		}
 		if got != p.word {

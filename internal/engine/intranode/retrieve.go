@@ -69,7 +69,7 @@ func (n *Node) Revoke() {
 
 // detach takes away the buffers that members still use, of whom late is one.
 func (n *Node) detach(straggler int) {
-	err := n.SharedMemory.Detach(n.peerAccess.writable.region, n.peerAccess.writable.off, n.peerAccess.writable.n)
+	err := n.SharedMemory.Revoke(n.peerAccess.writable.region, n.peerAccess.writable.off, n.peerAccess.writable.n)
 	switch {
 	case errors.Is(err, transport.ErrNotSupported): // it cannot be frozen, only slow
 		straggler = n.waitRelease(transport.DefaultPeerTimeout)
@@ -92,7 +92,7 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 			if time.Now().After(end) {
 				return i
 			}
-			time.Sleep(transport.LookFor / 10)
+			time.Sleep(transport.SpinDuration / 10)
 		}
 	}
 	return -1
@@ -112,5 +112,5 @@ func (n *Node) mayAccess(i int) bool {
 // even look where it is to read. Connections cannot tell; they are closed by now.
 func (n *Node) exited(i int) bool {
 	var b [1]byte
-	return errors.Is(n.SharedMemory.Fetch(b[:], n.Ranks[i], 0), transport.ErrPeerLost)
+	return errors.Is(n.SharedMemory.ReadCMA(b[:], n.Ranks[i], 0), transport.ErrPeerLost)
 }

@@ -194,7 +194,7 @@ func (n *Node) readPeer(dst []byte, from program.Location, p chunkRange) error {
 	if from.In == program.PeerResult {
 		h = m.result
 	}
-	return n.SharedMemory.Fetch(dst, int(from.N), uintptr(h.offset)+uintptr(at))
+	return n.SharedMemory.ReadCMA(dst, int(from.N), uintptr(h.offset)+uintptr(at))
 }
 
 // scratch is memory for operand k, of up to fetchTile bytes.

@@ -15,7 +15,7 @@ import (
 // others of the machine. It grows to the longest job.
 type Buffer struct {
 	tr      transport.Transport
-	shm     transport.Direct // nil: the memory is this rank's alone
+	shm     transport.SharedMemory // nil: the memory is this rank's alone
 	memory  mem.Memory
 	region  transport.MemoryRegion // of messages
 	shared  transport.MemoryRegion // of share
@@ -25,7 +25,7 @@ type Buffer struct {
 }
 
 // NewBuffer makes one without memory.
-func NewBuffer(tr transport.Transport, shm transport.Direct) *Buffer {
+func NewBuffer(tr transport.Transport, shm transport.SharedMemory) *Buffer {
 	return &Buffer{tr: tr, shm: shm}
 }
 

@@ -20,7 +20,7 @@ func (u *Unregistered) Close() error { return nil }
 // refused says why.
 func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, pinErr, err error) {
 	region, err = tr.Register(m)
-	if err != nil && tr.Caps().Pins {
+	if err != nil && tr.Caps().PinsMemory {
 		return &Unregistered{m}, err, nil
 	}
 	return region, nil, err

@@ -50,7 +50,7 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
 	return withContext(ctx, nc, func() error {
 		var b [wire.HelloSize]byte
-		wire.Hello{Job: t.id.Job, WorldSize: uint32(t.id.Ranks), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
+		wire.Hello{Job: t.id.Job, WorldSize: uint32(t.id.WorldSize), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
 		if _, err := nc.Write(b[:]); err != nil {
 			return err
 		}

@@ -137,7 +137,7 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 // admit judges a connection that has proved itself, and keeps it for Accept.
 func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
 	a := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
-	if int(h.WorldSize) != l.t.id.Ranks {
+	if int(h.WorldSize) != l.t.id.WorldSize {
 		return wire.WrongWorldSize, nil
 	}
 	if l.t.cfg.CheckPeer != nil {

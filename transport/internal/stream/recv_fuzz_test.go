@@ -87,7 +87,7 @@ func socketPair(t *testing.T) (*Transport, *conn, int) {
 	t.Helper()
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
 	require.NoError(t, err)
-	tr := Open(Config{Name: "test"}, transport.Identity{Job: 7, Ranks: 2})
+	tr := Open(Config{Name: "test"}, transport.Identity{Job: 7, WorldSize: 2})
 	c := &conn{t: tr, fd: fds[0], peer: transport.Peer{Rank: 1}}
 	tr.addConn(c)
 	return tr, c, fds[1]

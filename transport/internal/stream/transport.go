@@ -55,13 +55,13 @@ type Transport struct {
 
 	mu       sync.Mutex
 	conns    []*conn
-	done     transport.Finished
+	done     transport.CompletionQueue
 	closed   bool
 	listener *listener // to close with the transport
 	vec      vector    // the one system call in flight
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte
 
-	spinner        spinwait.Turns
+	spinner        spinwait.Spinner
 	localRank      int // of this rank among those of the machine, see Among
 	localSize      int
 	waiter         waiter
@@ -71,8 +71,8 @@ type Transport struct {
 
 // Open makes a Transport without connections. It takes no descriptor before it is needed.
 func Open(cfg Config, id transport.Identity) *Transport {
-	t := &Transport{cfg: cfg, id: id, log: id.Log}
-	t.spinner = spinwait.Turns{For: transport.LookFor, Crowded: id.Ranks > runtime.NumCPU(), Vain: 8, Shared: t.MoveToHomeCPU}
+	t := &Transport{cfg: cfg, id: id, log: id.Logger}
+	t.spinner = spinwait.Spinner{MaxSpin: transport.SpinDuration, Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8, OnContention: t.MoveToHomeCPU}
 	if t.log == nil {
 		t.log = slog.New(slog.DiscardHandler)
 	}
@@ -93,7 +93,7 @@ func (t *Transport) Caps() transport.Caps {
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.closed && (len(done) == 0 || !t.done.Any()) {
+	if !t.closed && (len(done) == 0 || !t.done.Ready()) {
 		t.progress()
 	}
 	return t.done.Take(done), nil
@@ -206,7 +206,7 @@ type region struct {
 
 // Register makes host memory usable in requests.
 func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if !t.Caps().Takes(m.Kind()) {
+	if !t.Caps().Supports(m.Kind()) {
 		return nil, t.OpError("register", -1, fmt.Errorf("%w: %v memory; %s sends from host memory only", transport.ErrNotSupported, m.Kind(), t.cfg.Name))
 	}
 	return &region{t: t, m: m}, nil

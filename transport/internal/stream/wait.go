@@ -85,8 +85,8 @@ func (t *Transport) Wait(ctx context.Context) error {
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	defer t.spinner.End()
 	again := t.spinner.Begin()
-	if again && t.spinner.Crowded { // the caller has just looked
-		again = t.spinner.GiveWay()
+	if again && t.spinner.Oversubscribed { // the caller has just looked
+		again = t.spinner.Yield()
 	}
 	for n := 1; ; n++ {
 		if t.woken.Load() && t.woken.Swap(false) {
@@ -102,9 +102,9 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 		if !again {
 			return false, nil
 		}
-		if t.spinner.Crowded || n > pollsBeforeYield {
-			t.spinner.Worked()
-			again = t.spinner.GiveWay()
+		if t.spinner.Oversubscribed || n > pollsBeforeYield {
+			t.spinner.ExcludeWork()
+			again = t.spinner.Yield()
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (t *Transport) pollOnce() (ready, closed bool) {
 	if !t.closed {
 		t.progress()
 	}
-	return t.done.Any(), t.closed
+	return t.done.Ready(), t.closed
 }
 
 // Sleep sleeps until a connection can make progress, Wake, or the end of ctx. It is

@@ -6,7 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Direct is the ability of a Transport to let ranks address each other's memory:
+// SharedMemory is the ability of a Transport to let ranks address each other's memory:
 // shared memory within a host, the ranks of one process, later the devices of
 // one machine. A Transport that has it implements Direct besides; what it adds
 // are boards to signal on, and views of peers' buffers to read and write.
@@ -19,21 +19,21 @@ import (
 //
 // Like the rest of a Transport, a Direct has one owner at a time; only Wake and
 // Close, which end an Await too, may come from elsewhere.
-type Direct interface {
-	// Place is the part of a Listener's address that ranks which can form a team
+type SharedMemory interface {
+	// Locality is the part of a Listener's address that ranks which can form a team
 	// have in common, and no others.
-	Place(addr string) string
-	// Assemble connects this rank with the other members of its team: team holds
+	Locality(addr string) string
+	// Map connects this rank with the other members of its team: team holds
 	// the Listener.Addr of every member by rank, this rank's included, and is the
 	// same on all of them, as is boardSize (bytes). It returns when every member
 	// is there and all boards are mapped and zeroed. What keeps any member from sharing
 	// memory, such as too little of it or another user, is ErrNotSupported on all of them, with
 	// the reason. Teams are for up to 64 ranks, since each looks at all others; larger hosts have
 	// several. A Transport assembles at most once, after Listen and before its listener is closed.
-	Assemble(ctx context.Context, team map[int]string, boardSize int) error
-	// Board is the board of a member, boardSize bytes at a page boundary; nil for
+	Map(ctx context.Context, localRanks map[int]string, controlSize int) error
+	// ControlSegment is the board of a member, boardSize bytes at a page boundary; nil for
 	// any other rank. It stays mapped until Disband, also when its rank dies.
-	Board(rank int) []byte
+	ControlSegment(rank int) []byte
 	// Notify makes members that sleep in Await look again, if they wait for this
 	// rank. Call it after a store that others wait for; when nobody sleeps it costs
 	// a few loads.
@@ -57,7 +57,7 @@ type Direct interface {
 	// Address is the name under which members can View the bytes of r from off
 	// on; ok is false when r is not memory of Alloc.
 	Address(r MemoryRegion, off int) (a Address, ok bool)
-	// Detach takes n bytes of r, which is of Alloc, away from the other members. They stay
+	// Revoke takes n bytes of r, which is of Alloc, away from the other members. They stay
 	// where they are, with what they hold, also while this process uses them; whatever a
 	// member writes there from now on, this process never sees, and what it reads means
 	// nothing. It is for members that may be frozen and go on later, after Close. The pages
@@ -65,18 +65,18 @@ type Direct interface {
 	// they are registered with, keeps the old ones. An error says that there is too little
 	// memory, and members can still write; or ErrNotSupported, always, where members are of
 	// one process, which is frozen as a whole. A nil r only asks for that.
-	Detach(r MemoryRegion, off, n int) error
+	Revoke(r MemoryRegion, off, n int) error
 	// View returns n bytes of peer's memory at a, mapping them on first use. The
 	// view is valid while peer keeps the region open. A name that peer never gave
 	// out, or a range outside its region, is ErrInvalid.
 	View(peer int, a Address, n int) (mem.Memory, error)
-	// Fetch copies len(dst) bytes from the private memory of peer, at the virtual
+	// ReadCMA copies len(dst) bytes from the private memory of peer, at the virtual
 	// address from, with one copy by the kernel. Where that is not possible or
 	// not allowed it answers ErrNotSupported with the reason.
-	Fetch(dst []byte, peer int, from uintptr) error
-	// Disband unmaps the boards and all views. Unlike Close it is the owner's to
+	ReadCMA(dst []byte, peer int, from uintptr) error
+	// Unmap unmaps the boards and all views. Unlike Close it is the owner's to
 	// call, when it touches none of them any more, and after Close.
-	Disband() error
+	Unmap() error
 }
 
 // Address names bytes that a rank shares with its team. The zero Address names
