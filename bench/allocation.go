@@ -9,29 +9,29 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// allocation is a Buffer on a Device.
-type allocation struct {
-	d     reduce.Device
-	m     mem.Memory
-	known io.Closer // its registration, if it has one
+// deviceBuffer is a Buffer on a Device.
+type deviceBuffer struct {
+	d            reduce.Device
+	m            mem.Memory
+	registration io.Closer // its registration, if it has one
 }
 
-func newAllocation(g Group, d reduce.Device, n int, register bool) (a *allocation, err error) {
-	a = &allocation{d: d}
+func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (a *deviceBuffer, err error) {
+	a = &deviceBuffer{d: d}
 	if a.m, err = d.Alloc(n); err != nil || !register {
 		return a, err
 	}
-	if a.known, err = g.Register(a.m); err != nil {
+	if a.registration, err = g.Register(a.m); err != nil {
 		return nil, errors.Join(err, d.Free(a.m))
 	}
 	return a, nil
 }
 
-func (a *allocation) Memory() mem.Memory { return a.m }
+func (a *deviceBuffer) Memory() mem.Memory { return a.m }
 
-func (a *allocation) Close() error {
-	if a.known != nil {
-		if err := a.known.Close(); err != nil {
+func (a *deviceBuffer) Close() error {
+	if a.registration != nil {
+		if err := a.registration.Close(); err != nil {
 			return err
 		}
 	}
@@ -42,14 +42,14 @@ func (a *allocation) Close() error {
 // inputs are written and results read; push and pull keep the two alike.
 type view struct {
 	mem.Memory
-	copy []byte // nil: the memory is the host's
+	host []byte // nil: the memory is the host's
 	s    reduce.Stream
 }
 
 // Bytes is what the host can read and write.
 func (v view) Bytes() []byte {
 	if v.s != nil {
-		return v.copy
+		return v.host
 	}
 	return v.Memory.Bytes()
 }
@@ -58,17 +58,17 @@ func (v view) Bytes() []byte {
 func (v view) Slice(off, n int) view {
 	part := view{Memory: v.Memory.Slice(off, n), s: v.s}
 	if v.s != nil {
-		part.copy = v.copy[off:][:n:n]
+		part.host = v.host[off:][:n:n]
 	}
 	return part
 }
 
-// push brings what the host wrote to the device, and pull what the device holds to the
+// upload brings what the host wrote to the device, and pull what the device holds to the
 // host.
-func (v view) push() error { return v.move(v.Memory, mem.Bytes(v.copy)) }
-func (v view) pull() error { return v.move(mem.Bytes(v.copy), v.Memory) }
+func (v view) upload() error   { return v.copy(v.Memory, mem.Bytes(v.host)) }
+func (v view) download() error { return v.copy(mem.Bytes(v.host), v.Memory) }
 
-func (v view) move(dst, src mem.Memory) error {
+func (v view) copy(dst, src mem.Memory) error {
 	if v.s == nil || dst.Len() == 0 {
 		return nil
 	}

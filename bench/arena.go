@@ -8,20 +8,20 @@ import (
 )
 
 // Placement of user memory: where a run's buffers lie.
-type Kind string
+type MemoryKind string
 
 // The kinds of buffers that can be measured.
 const (
 	// Registered buffers come from the group, which knows what is best. What runs on them is prepared.
-	Registered Kind = "registered"
-	// Ordinary buffers are private memory that the group has not seen before.
-	Ordinary Kind = "ordinary"
-	// Huge buffers are ordinary ones in huge pages.
-	Huge Kind = "huge"
+	Registered MemoryKind = "registered"
+	// Unregistered buffers are private memory that the group has not seen before.
+	Unregistered MemoryKind = "ordinary"
+	// HugePages buffers are ordinary ones in huge pages.
+	HugePages MemoryKind = "huge"
 )
 
-// fromGroup says that the buffers are Registered, as they are by default.
-func (k Kind) fromGroup() bool { return k == Registered || k == "" }
+// registered says that the buffers are Registered, as they are by default.
+func (k MemoryKind) registered() bool { return k == Registered || k == "" }
 
 // arena is a rank's two buffers, each large enough for the largest array of the
 // run.
@@ -47,7 +47,7 @@ func newArena(g Group, c *Config, n int) (a *arena, err error) {
 		a.buffers = append(a.buffers, b)
 		a.views[i] = view{Memory: b.Memory(), s: a.stream}
 		if a.stream != nil {
-			a.views[i].copy = make([]byte, n)
+			a.views[i].host = make([]byte, n)
 		}
 	}
 	return a, nil
@@ -56,12 +56,12 @@ func newArena(g Group, c *Config, n int) (a *arena, err error) {
 func allocate(g Group, c *Config, n int) (Buffer, error) {
 	kind := c.Memory
 	if c.Device != nil {
-		return newAllocation(g, c.Device, n, kind != Ordinary)
+		return newDeviceBuffer(g, c.Device, n, kind != Unregistered)
 	}
-	if kind.fromGroup() {
+	if kind.registered() {
 		return g.Alloc(n)
 	}
-	return mem.AllocWith(n, mem.AllocOptions{HugePages: kind == Huge})
+	return mem.AllocWith(n, mem.AllocOptions{HugePages: kind == HugePages})
 }
 
 // Close gives the memory back.

@@ -13,7 +13,7 @@ import (
 func TestBudget(t *testing.T) {
 	for budget, want := range map[time.Duration]int{1: 3, time.Hour: 40} {
 		for _, mode := range []Mode{Throughput, Latency} {
-			c := everything()
+			c := fullConfig()
 			c.Budget, c.Mode, c.Iterations, c.WarmUp = budget, mode, 40, 7
 			c.Types, c.Ops = []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Sum}
 			seen, wrong := measure(t, newFakeWorld(3), c)
@@ -34,11 +34,11 @@ func TestBudget(t *testing.T) {
 	}
 }
 
-func TestFit(t *testing.T) {
+func TestIterationsWithin(t *testing.T) {
 	for _, c := range []struct {
-		micros     float64
-		most, want int
+		micros      float64
+		limit, want int
 	}{{1000, 100, 10}, {1, 100, 100}, {0, 100, 100}, {1e9, 100, 3}, {1e9, 2, 2}} {
-		assert.Equal(t, c.want, fit(10*time.Millisecond, c.micros, c.most), "%v us", c.micros)
+		assert.Equal(t, c.want, iterationsWithin(10*time.Millisecond, c.micros, c.limit), "%v us", c.micros)
 	}
 }

@@ -20,16 +20,16 @@ func TestCallLayout(t *testing.T) {
 		for _, c := range schedule.Collectives() {
 			p := &point{Layout: Collective(c).layout(ranks, root), typ: reduce.Int32, op: reduce.Sum}
 			p.Elem, p.Count = 4, 20
-			apart, both := a.call(p, g.Rank(), false).request, a.call(p, g.Rank(), true)
-			r := both.request
-			if mem.Overlap(apart.Src, apart.Dst) || r.Src.Len() != apart.Src.Len() || r.Dst.Len() != apart.Dst.Len() {
-				t.Errorf("%v out of place: %d bytes to %d, in place %d to %d", c, apart.Src.Len(), apart.Dst.Len(), r.Src.Len(), r.Dst.Len())
+			separate, shared := a.call(p, g.Rank(), false).request, a.call(p, g.Rank(), true)
+			r := shared.request
+			if mem.Overlap(separate.Src, separate.Dst) || r.Src.Len() != separate.Src.Len() || r.Dst.Len() != separate.Dst.Len() {
+				t.Errorf("%v out of place: %d bytes to %d, in place %d to %d", c, separate.Src.Len(), separate.Dst.Len(), r.Src.Len(), r.Dst.Len())
 			}
-			alone := r.Src.Len() == 0 || r.Dst.Len() == 0 || c.HasPairBlocks()
-			if both.inPlace == alone || mem.Overlap(r.Src, r.Dst) == alone || both.separate != c.HasPairBlocks() {
-				t.Errorf("%v in place on rank %d: %+v", c, g.Rank(), both)
+			noAlias := r.Src.Len() == 0 || r.Dst.Len() == 0 || c.HasPairBlocks()
+			if shared.inPlace == noAlias || mem.Overlap(r.Src, r.Dst) == noAlias || shared.separate != c.HasPairBlocks() {
+				t.Errorf("%v in place on rank %d: %+v", c, g.Rank(), shared)
 			}
-			if alone {
+			if noAlias {
 				continue
 			}
 			want := 0

@@ -12,18 +12,18 @@ type checker struct {
 	want []byte // scratch: a period of elements
 }
 
-// finding is the outcome of comparing elements.
-type finding struct {
+// checkResult is the outcome of comparing elements.
+type checkResult struct {
 	checked, wrong int64
 	first          string // describes the first wrong element
 }
 
 // add counts what g found, too. about says where that was.
-func (f *finding) add(g finding, about string) {
+func (f *checkResult) add(g checkResult, prefix string) {
 	f.checked += g.checked
 	f.wrong += g.wrong
 	if f.first == "" && g.first != "" {
-		f.first = about + g.first
+		f.first = prefix + g.first
 	}
 }
 
@@ -32,47 +32,47 @@ func newChecker(p pattern, total int) *checker {
 	return &checker{pattern: p, want: make([]byte, min(total, period)*p.typ.Size())}
 }
 
-// input fills dst with rank's elements.
-func (c *checker) input(dst []byte, rank int) {
+// fillInput fills dst with rank's elements.
+func (c *checker) fillInput(dst []byte, rank int) {
 	c.fill(c.want, rank, 0)
 	c.tile(dst, 0, func(part, from []byte, _ int) { copy(part, from) })
 }
 
-// patch is how many bytes of all contributions there are at a time.
-const patch = 4 << 10
+// referenceBlock is how many bytes of all contributions there are at a time.
+const referenceBlock = 4 << 10
 
-// reduced compares got with the reduction of the first n ranks' elements from index first on:
+// checkReduced compares got with the reduction of the first n ranks' elements from index first on:
 // with that of all in one go, whatever way they have taken.
-func (c *checker) reduced(got []byte, first, n int) finding {
+func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 	fold, err := c.op.Reducer(c.typ)
 	if err != nil {
-		return finding{wrong: int64(len(got)), first: err.Error()}
+		return checkResult{wrong: int64(len(got)), first: err.Error()}
 	}
-	contributions := make([][]byte, n)
-	for rank := range contributions {
-		contributions[rank] = make([]byte, min(patch, len(c.want)))
+	inputs := make([][]byte, n)
+	for rank := range inputs {
+		inputs[rank] = make([]byte, min(referenceBlock, len(c.want)))
 	}
-	for at := 0; at < len(c.want); at += patch {
-		want := c.want[at:min(at+patch, len(c.want))]
-		for rank := range contributions {
-			contributions[rank] = contributions[rank][:len(want)]
-			c.fill(contributions[rank], rank, at/c.typ.Size())
+	for at := 0; at < len(c.want); at += referenceBlock {
+		want := c.want[at:min(at+referenceBlock, len(c.want))]
+		for rank := range inputs {
+			inputs[rank] = inputs[rank][:len(want)]
+			c.fill(inputs[rank], rank, at/c.typ.Size())
 		}
-		fold.Reduce(want, n, contributions...)
+		fold.Reduce(want, n, inputs...)
 	}
-	return c.differ(got, first)
+	return c.diff(got, first)
 }
 
-// moved compares got with rank's own elements from index first on.
-func (c *checker) moved(got []byte, rank, first int) finding {
+// checkCopied compares got with rank's own elements from index first on.
+func (c *checker) checkCopied(got []byte, rank, first int) checkResult {
 	c.fill(c.want, rank, 0)
-	return c.differ(got, first)
+	return c.diff(got, first)
 }
 
-// differ holds got against the period in c.want.
-func (c *checker) differ(got []byte, first int) finding {
+// diff holds got against the period in c.want.
+func (c *checker) diff(got []byte, first int) checkResult {
 	size := c.typ.Size()
-	f := finding{checked: int64(len(got) / size)}
+	f := checkResult{checked: int64(len(got) / size)}
 	c.tile(got, first, func(part, want []byte, index int) {
 		if bytes.Equal(part, want) {
 			return

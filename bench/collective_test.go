@@ -37,16 +37,16 @@ func TestBusFactors(t *testing.T) {
 	assert.True(t, math.IsNaN(Barrier.BusFactor(4)))
 }
 
-// TestNoFormInPlace: an AllToAll looks as in nccl-tests, and says in JSON why it is not checked in place.
-func TestNoFormInPlace(t *testing.T) {
-	c := everything()
+// TestNoInPlaceVariant: an AllToAll looks as in nccl-tests, and says in JSON why it is not checked in place.
+func TestNoInPlaceVariant(t *testing.T) {
+	c := fullConfig()
 	c.Collectives = []Collective{Collective(schedule.AllToAll), Collective(schedule.Gather)}
 	c.Types, c.Sizes = []reduce.Type{reduce.Int32}, ListSizes([]int{96})
 	seen, _ := measure(t, newFakeWorld(3), c)
 	r := sampleReport(4)
 	r.Results = seen.rows
 	var rows [][]string
-	for line := range strings.Lines(string(printed(r, 0))) {
+	for line := range strings.Lines(string(formatTable(r, 0))) {
 		if !strings.HasPrefix(line, "#") {
 			rows = append(rows, strings.Fields(line))
 		}
@@ -57,7 +57,7 @@ func TestNoFormInPlace(t *testing.T) {
 		require.Len(t, row, 13)
 		assert.Equal(t, want, strings.Join(append(row[:5:5], row[8], row[12]), " "))
 	}
-	assert.Equal(t, 1, strings.Count(string(printed(r, 0)), "no in-place form"))
+	assert.Equal(t, 1, strings.Count(string(formatTable(r, 0)), "no in-place form"))
 
 	var text bytes.Buffer
 	require.NoError(t, WriteJSON(&text, r))

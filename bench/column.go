@@ -31,10 +31,10 @@ func columnsFor(s Setup) []column {
 	}
 	for _, half := range []struct {
 		group string
-		of    func(r *Result) Placement
+		of    func(r *Result) Measurement
 	}{
-		{outOfPlace, func(r *Result) Placement { return r.OutOfPlace }},
-		{inPlace, func(r *Result) Placement { return r.InPlace }},
+		{outOfPlace, func(r *Result) Measurement { return r.OutOfPlace }},
+		{inPlace, func(r *Result) Measurement { return r.InPlace }},
 	} {
 		list = append(list,
 			column{name: "time", unit: "(us)", group: half.group, width: 9, cell: func(r *Result) string { return formatNumber(half.of(r).Time, 7) }},
@@ -48,29 +48,29 @@ func columnsFor(s Setup) []column {
 	return list
 }
 
-func (p Placement) wrongText() string {
+func (p Measurement) wrongText() string {
 	if p.NWrong == nil {
 		return "N/A"
 	}
 	return fmt.Sprint(*p.NWrong)
 }
 
-// expendable are the columns that a narrow terminal can do without, the first to go first.
+// optionalColumns are the columns that a narrow terminal can do without, the first to go first.
 // What is the same in all rows of a series is said above them instead.
-var expendable = []column{
+var optionalColumns = []column{
 	{name: "root"}, {name: "count"}, {name: "algbw", group: outOfPlace}, {name: "algbw", group: inPlace},
 	{name: "redop"}, {name: "type"}, {name: "busbw", group: outOfPlace}, {name: "time", group: outOfPlace},
 }
 
-// narrow leaves out columns until the rest fits into width, if it can, and makes the first
+// fitColumns leaves out columns until the rest fits into width, if it can, and makes the first
 // as narrow as the largest size allows.
-func narrow(list []column, width, largest int) []column {
-	if width == 0 || total(list) <= width {
+func fitColumns(list []column, width, largest int) []column {
+	if width == 0 || totalWidth(list) <= width {
 		return list
 	}
 	list[0].width = max(len("# size"), len(strconv.Itoa(largest)))
-	for _, x := range expendable {
-		if total(list) <= width {
+	for _, x := range optionalColumns {
+		if totalWidth(list) <= width {
 			break
 		}
 		list = without(list, x)
@@ -78,7 +78,7 @@ func narrow(list []column, width, largest int) []column {
 	return list
 }
 
-func total(list []column) (n int) {
+func totalWidth(list []column) (n int) {
 	for _, c := range list {
 		n += c.width
 	}
@@ -94,7 +94,7 @@ func without(list []column, x column) (rest []column) {
 	return rest
 }
 
-// shows reports whether a column of that name is left.
-func (t *Table) shows(name string) bool {
+// hasColumn reports whether a column of that name is left.
+func (t *Table) hasColumn(name string) bool {
 	return slices.ContainsFunc(t.columns, func(c column) bool { return c.name == name })
 }

@@ -31,7 +31,7 @@ type Config struct {
 	Check bool
 	Mode  Mode
 	// Memory is the kind of the buffers. Default: Registered.
-	Memory Kind
+	Memory MemoryKind
 	// Device is where the buffers lie instead, if it is not nil.
 	Device reduce.Device
 	// Rewrite has owners write their input before each timed iteration, which a barrier
@@ -54,15 +54,15 @@ func (c *Config) iterations(p *point) (timed, warmUp int) {
 	if c.Exact {
 		return c.Iterations, c.WarmUp
 	}
-	return scaled(c.Iterations, p.TotalLen(), 2), scaled(c.WarmUp, p.TotalLen(), 1)
+	return scaleIterations(c.Iterations, p.TotalLen(), 2), scaleIterations(c.WarmUp, p.TotalLen(), 1)
 }
 
-// scaled reduces n for sizes above fullIterationsUpTo, but not below least.
-func scaled(n, size, least int) int {
+// scaleIterations reduces n for sizes above fullIterationsUpTo, but not below least.
+func scaleIterations(n, size, floor int) int {
 	if size <= fullIterationsUpTo {
 		return n
 	}
-	return max(min(n, least), int(float64(n)*fullIterationsUpTo/float64(size)))
+	return max(min(n, floor), int(float64(n)*fullIterationsUpTo/float64(size)))
 }
 
 // Work is the work of the whole run on ranks ranks, timed or not: what a progress bar
@@ -71,7 +71,7 @@ func (c *Config) Work(ranks int) int {
 	n := 0
 	for _, p := range c.points(ranks) {
 		timed, warmUp := c.iterations(p)
-		n += 2 * (timed + warmUp + c.Repeats*c.repeated(p)) * p.work()
+		n += 2 * (timed + warmUp + c.Repeats*c.repeatIterations(p)) * p.work()
 	}
 	return n
 }

@@ -20,9 +20,9 @@ type Device struct {
 	Info   string `json:"device_info"` // the processor's name and how many there are, or the GPU's name
 }
 
-// Processor is the Device of a rank whose buffers are in the host's memory. Rank and Host
+// HostDevice is the Device of a rank whose buffers are in the host's memory. Rank and Host
 // are left to the caller.
-func Processor() Device {
+func HostDevice() Device {
 	name := cpuid.CPU.BrandName
 	if name == "" {
 		name = runtime.GOARCH
@@ -32,6 +32,6 @@ func Processor() Device {
 
 // Devices tells rank 0 of g what each rank runs on, by rank; every rank calls it with its own. The
 // others get nil.
-func Devices(ctx context.Context, g Group, mine Device) ([]Device, error) {
-	return gather(ctx, g, mine)
+func Devices(ctx context.Context, g Group, local Device) ([]Device, error) {
+	return gather(ctx, g, local)
 }

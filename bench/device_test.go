@@ -11,9 +11,9 @@ import (
 func TestDevices(t *testing.T) {
 	host := func(rank int) string { return strings.Repeat("x", 1000*rank) }
 	newFakeWorld(3).run(t, func(g Group) error {
-		mine := Processor()
-		mine.Rank, mine.Host = g.Rank(), host(g.Rank())
-		all, err := Devices(context.Background(), g, mine)
+		local := HostDevice()
+		local.Rank, local.Host = g.Rank(), host(g.Rank())
+		all, err := Devices(context.Background(), g, local)
 		for rank, d := range all {
 			if d.Rank != rank || d.Host != host(rank) || d.PID == 0 || d.Info == "" || d.Number != -1 {
 				t.Errorf("rank %d sees %+v at %d", g.Rank(), d, rank)

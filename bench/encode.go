@@ -56,7 +56,7 @@ func csvRow(r Result) []string {
 		r.Collective, strconv.Itoa(r.Ranks), r.Transport, r.Algorithm, string(r.Mode),
 		strconv.Itoa(r.Size), strconv.Itoa(r.Count), r.Type, r.Op, strconv.Itoa(r.Root), strconv.Itoa(r.Iterations),
 	}
-	for _, p := range []Placement{r.OutOfPlace, r.InPlace} {
+	for _, p := range []Measurement{r.OutOfPlace, r.InPlace} {
 		cells = append(cells, csvNumber(p.Time), csvNumber(float64(p.AlgBW)), csvNumber(float64(p.BusBW)))
 		if p.NWrong == nil {
 			cells = append(cells, "")

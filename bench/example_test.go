@@ -39,13 +39,13 @@ func Example() {
 	}
 	store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
 	var ranks sync.WaitGroup
-	for rank, watcher := range []bench.Watcher{printer{}, quiet{}} {
+	for rank, reporter := range []bench.Reporter{printer{}, quiet{}} {
 		ranks.Go(func() {
 			ctx := context.Background()
 			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
 			if err == nil {
 				defer g.Close()
-				_, err = bench.Run(ctx, bench.Over(g), config, watcher, slog.Default())
+				_, err = bench.Run(ctx, bench.FromGroup(g), config, reporter, slog.Default())
 			}
 			if err != nil {
 				fmt.Fprintln(os.Stderr, err)

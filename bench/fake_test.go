@@ -17,16 +17,16 @@ import (
 
 // fakeWorld is a group in memory: the last rank to arrive does everybody's work.
 type fakeWorld struct {
-	mu      sync.Mutex
-	arrived *sync.Cond
-	ranks   int
-	waiting []allreduce.Request // by rank, of the running call
-	count   int
-	round   int
-	err     error
-	lazy    bool // calls leave Dst as it is
-	// spoil may change what a call left in a rank's Dst.
-	spoil func(round, rank int, r allreduce.Request)
+	mu         sync.Mutex
+	arrived    *sync.Cond
+	ranks      int
+	waiting    []allreduce.Request // by rank, of the running call
+	count      int
+	round      int
+	err        error
+	skipWrites bool // calls leave Dst as it is
+	// corrupt may change what a call left in a rank's Dst.
+	corrupt func(round, rank int, r allreduce.Request)
 }
 
 func newFakeWorld(ranks int) *fakeWorld {
@@ -59,8 +59,8 @@ func (g fakeGroup) Stats() (s allreduce.Stats)             { return fakeStages }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
 func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
-func (g fakeGroup) Prepare(r allreduce.Request) (Repeated, error) {
-	return fakeRepeated{g, r}, nil
+func (g fakeGroup) Prepare(r allreduce.Request) (Persistent, error) {
+	return fakePersistent{g, r}, nil
 }
 func (g fakeGroup) Do(_ context.Context, r allreduce.Request) error {
 	g.mu.Lock()
@@ -79,13 +79,13 @@ func (g fakeGroup) Do(_ context.Context, r allreduce.Request) error {
 	return g.err
 }
 
-type fakeRepeated struct {
+type fakePersistent struct {
 	g fakeGroup
 	r allreduce.Request
 }
 
-func (f fakeRepeated) Run(ctx context.Context) error { return f.g.Do(ctx, f.r) }
-func (f fakeRepeated) Close() error                  { return nil }
+func (f fakePersistent) Run(ctx context.Context) error { return f.g.Do(ctx, f.r) }
+func (f fakePersistent) Close() error                  { return nil }
 
 // perform carries out the call that all ranks wait in.
 func (w *fakeWorld) perform() error {
@@ -100,11 +100,11 @@ func (w *fakeWorld) perform() error {
 		}
 	}
 	for rank, r := range w.waiting {
-		if !w.lazy || r.Type == reduce.Int64 || r.Type == reduce.Float64 { // those two carry findings and times
+		if !w.skipWrites || r.Type == reduce.Int64 || r.Type == reduce.Float64 { // those two carry findings and times
 			copy(r.Dst.Bytes(), results[rank])
 		}
-		if w.spoil != nil {
-			w.spoil(w.round, rank, r)
+		if w.corrupt != nil {
+			w.corrupt(w.round, rank, r)
 		}
 	}
 	return nil
@@ -128,10 +128,10 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 	result := make([]byte, l.ResultLen(rank))
 	for _, c := range l.ResultChunks(rank) {
 		var parts [][]byte
-		for from, theirs := range w.waiting {
+		for from, request := range w.waiting {
 			if r.Collective.Reduces() && from < r.Collective.NumInputs(rank, w.ranks) || !r.Collective.Reduces() && from == l.Origin(c) {
 				off, _ := l.Source(from, c)
-				parts = append(parts, theirs.Src.Bytes()[off:][:l.Len(c)])
+				parts = append(parts, request.Src.Bytes()[off:][:l.Len(c)])
 			}
 		}
 		at, _ := l.Result(rank, c)

@@ -2,9 +2,9 @@ package bench
 
 import "strings"
 
-// Fold breaks a line between words, so that no part is longer than width columns unless a
+// WrapLine breaks a line between words, so that no part is longer than width columns unless a
 // word is; further lines begin with indent. Width 0 leaves the line as it is.
-func Fold(line, indent string, width int) string {
+func WrapLine(line, indent string, width int) string {
 	var b strings.Builder
 	at := 0
 	for i, word := range strings.Split(line, " ") {

@@ -21,13 +21,13 @@ func (p pattern) format(b []byte) string {
 	case reduce.Float64:
 		value = mem.SliceOf[float64](b)[0]
 	default:
-		value = p.integerIn(b)
+		value = p.decodeInteger(b)
 	}
 	return fmt.Sprintf("%v (bytes %x)", value, b)
 }
 
-// integerIn is the one integer in b.
-func (p pattern) integerIn(b []byte) any {
+// decodeInteger is the one integer in b.
+func (p pattern) decodeInteger(b []byte) any {
 	var value uint64
 	switch len(b) {
 	case 1:

@@ -15,7 +15,7 @@ type Group interface {
 	Size() int
 	Do(ctx context.Context, r allreduce.Request) error
 	// Prepare checks r once, for many runs.
-	Prepare(r allreduce.Request) (Repeated, error)
+	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
 	// Algorithm names what the group runs r with.
 	Algorithm(r allreduce.Request) string
@@ -33,24 +33,24 @@ type Buffer interface {
 	io.Closer
 }
 
-// Repeated is a collective that was prepared.
-type Repeated interface {
+// Persistent is a collective that was prepared.
+type Persistent interface {
 	Run(ctx context.Context) error
 	io.Closer
 }
 
-// Over lets a run measure g.
-func Over(g *allreduce.Group) Group { return member{g} }
+// FromGroup lets a run measure g.
+func FromGroup(g *allreduce.Group) Group { return groupAdapter{g} }
 
-type member struct{ *allreduce.Group }
+type groupAdapter struct{ *allreduce.Group }
 
-func (m member) Alloc(n int) (Buffer, error) { return m.Group.Alloc(n) }
+func (m groupAdapter) Alloc(n int) (Buffer, error) { return m.Group.Alloc(n) }
 
-func (m member) Register(x mem.Memory) (io.Closer, error) { return m.Group.Register(x) }
+func (m groupAdapter) Register(x mem.Memory) (io.Closer, error) { return m.Group.Register(x) }
 
-func (m member) Prepare(r allreduce.Request) (Repeated, error) { return m.Group.Prepare(r) }
+func (m groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return m.Group.Prepare(r) }
 
-func (m member) Algorithm(r allreduce.Request) string {
+func (m groupAdapter) Algorithm(r allreduce.Request) string {
 	c, err := m.Group.Explain(r)
 	if err != nil {
 		return "-" // the call itself will say why

@@ -23,7 +23,7 @@ func linesOf(results []Result) []line {
 		}
 		for _, half := range []struct {
 			name string
-			p    Placement
+			p    Measurement
 		}{{"out of place", r.OutOfPlace}, {"in place", r.InPlace}} {
 			if math.IsNaN(float64(half.p.BusBW)) || half.p.Separate {
 				continue
@@ -40,14 +40,14 @@ func linesOf(results []Result) []line {
 	return lines
 }
 
-func (l line) what() string     { return l.collective }
-func (l line) element() string  { return l.typ }
-func (l line) operator() string { return l.op }
+func (l line) collectiveName() string { return l.collective }
+func (l line) typeName() string       { return l.typ }
+func (l line) opName() string         { return l.op }
 
 // name is what tells l from the other lines.
 func (l line) name(lines []line) string {
 	var parts []string
-	for _, part := range []func(line) string{line.what, line.element, line.operator} {
+	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
 		if text := part(l); text != "none" && len(distinct(lines, part)) > 1 {
 			parts = append(parts, text)
 		}

@@ -13,10 +13,10 @@ import (
 
 // loop times one collective, again and again.
 type loop struct {
-	group Group
-	mode  Mode
-	do    func(context.Context) error
-	end   func() error // of what do needs; nil: nothing
+	group   Group
+	mode    Mode
+	do      func(context.Context) error
+	cleanup func() error // of what do needs; nil: nothing
 	// budget limits the iterations, and stages are measured; see Config.
 	budget time.Duration
 	stages bool
@@ -39,7 +39,7 @@ type timing struct {
 // room for.
 func (l *loop) run(ctx context.Context, warmUp, n int) (timing, error) {
 	if l.budget > 0 {
-		return l.limited(ctx, warmUp, n)
+		return l.runWithBudget(ctx, warmUp, n)
 	}
 	for range warmUp {
 		if err := l.do(ctx); err != nil {
@@ -47,38 +47,38 @@ func (l *loop) run(ctx context.Context, warmUp, n int) (timing, error) {
 		}
 		l.tick()
 	}
-	return l.measured(ctx, n)
+	return l.measure(ctx, n)
 }
 
 // close ends what do needs.
 func (l *loop) close() error {
-	if l.end == nil {
+	if l.cleanup == nil {
 		return nil
 	}
-	return l.end()
+	return l.cleanup()
 }
 
-// measured does n timed iterations.
-func (l *loop) measured(ctx context.Context, n int) (timing, error) {
+// measure does n timed iterations.
+func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	if err := l.group.Barrier(ctx); err != nil {
 		return timing{}, err
 	}
 	times := make([]float64, n)
-	before := processorTime()
+	before := cpuTime()
 	if l.stages {
 		l.group.Stats()
 	}
-	total, err := l.timed(ctx, times)
+	total, err := l.timeIterations(ctx, times)
 	if err != nil {
 		return timing{}, err
 	}
-	sums := []float64{processorTime() - before}
+	sums := []float64{cpuTime() - before}
 	var stages allreduce.Stats
 	if l.stages {
 		stages = l.group.Stats()
 		sums = append(sums, stageValues(stages)...)
 	}
-	t, err := l.slowest(ctx, times, total)
+	t, err := l.reduceTimes(ctx, times, total)
 	if err != nil {
 		return t, err
 	}
@@ -92,9 +92,9 @@ func (l *loop) measured(ctx context.Context, n int) (timing, error) {
 	return t, err
 }
 
-// processorTime is what this process has used so far, in microseconds. Ranks that
+// cpuTime is what this process has used so far, in microseconds. Ranks that
 // are goroutines of one process count it once each.
-func processorTime() float64 {
+func cpuTime() float64 {
 	var u syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
 		return 0
@@ -102,8 +102,8 @@ func processorTime() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e3
 }
 
-// timed fills times with this rank's iterations and returns the time of all.
-func (l *loop) timed(ctx context.Context, times []float64) (total float64, err error) {
+// timeIterations fills times with this rank's iterations and returns the time of all.
+func (l *loop) timeIterations(ctx context.Context, times []float64) (total float64, err error) {
 	clock := time.Now() // time.Since reads one clock, and time.Now two
 	begin := time.Since(clock)
 	for i := range times {
@@ -131,10 +131,10 @@ func (l *loop) timed(ctx context.Context, times []float64) (total float64, err e
 	return total, nil
 }
 
-// slowest takes the maximum over the ranks, of each iteration and of the total. Where
+// reduceTimes takes the maximum over the ranks, of each iteration and of the total. Where
 // no barrier separates the iterations, the ranks are not in the same one at a time: a
 // maximum over them would be longer than any took, so it is their mean that counts.
-func (l *loop) slowest(ctx context.Context, times []float64, total float64) (timing, error) {
+func (l *loop) reduceTimes(ctx context.Context, times []float64, total float64) (timing, error) {
 	over := func(op reduce.Op, values []float64) error {
 		m := mem.Of(values)
 		return l.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float64, Op: op, Dst: m, Src: m})

@@ -21,8 +21,8 @@ type NetworkCounter struct {
 
 // GatherNetwork returns on rank 0 the counters that all ranks of g have seen, each on its own host. All
 // ranks call it; the others get none. A counter that several ranks of a host have read is in the result once.
-func GatherNetwork(ctx context.Context, g Group, mine []NetworkCounter) ([]NetworkCounter, error) {
-	lists, err := gather(ctx, g, mine)
+func GatherNetwork(ctx context.Context, g Group, local []NetworkCounter) ([]NetworkCounter, error) {
+	lists, err := gather(ctx, g, local)
 	return merge(lists), err
 }
 
@@ -49,33 +49,33 @@ func (t *Table) Network(counters []NetworkCounter) {
 	if len(counters) == 0 {
 		return
 	}
-	t.note("Trouble on the network meanwhile, in the traffic of all programs:")
+	t.comment("Trouble on the network meanwhile, in the traffic of all programs:")
 	var names []string
-	places := map[string][]NetworkCounter{}
+	byName := map[string][]NetworkCounter{}
 	for _, c := range counters {
-		if places[c.Name] == nil {
+		if byName[c.Name] == nil {
 			names = append(names, c.Name)
 		}
-		places[c.Name] = append(places[c.Name], c)
+		byName[c.Name] = append(byName[c.Name], c)
 	}
 	for _, name := range names {
-		t.note("  %s (%s): %s", places[name][0].Meaning, name, listPlaces(places[name]))
+		t.comment("  %s (%s): %s", byName[name][0].Meaning, name, formatTopCounters(byName[name]))
 	}
 }
 
-// listPlaces names the places where a counter moved most.
-func listPlaces(counters []NetworkCounter) string {
-	const most = 3
+// formatTopCounters names the places where a counter moved most.
+func formatTopCounters(counters []NetworkCounter) string {
+	const limit = 3
 	slices.SortStableFunc(counters, func(a, b NetworkCounter) int { return cmp.Compare(b.Count, a.Count) })
 	var list []string
-	for _, c := range counters[:min(len(counters), most)] {
-		place := fmt.Sprintf("%d on %s %s", c.Count, c.Host, c.Device)
+	for _, c := range counters[:min(len(counters), limit)] {
+		entry := fmt.Sprintf("%d on %s %s", c.Count, c.Host, c.Device)
 		if c.Interface != "" {
-			place += " (" + c.Interface + ")"
+			entry += " (" + c.Interface + ")"
 		}
-		list = append(list, place)
+		list = append(list, entry)
 	}
-	if more := len(counters) - most; more > 0 {
+	if more := len(counters) - limit; more > 0 {
 		list = append(list, fmt.Sprintf("fewer on %d more", more))
 	}
 	return strings.Join(list, ", ")

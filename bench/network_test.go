@@ -14,8 +14,8 @@ func TestGatherNetwork(t *testing.T) {
 		return NetworkCounter{Host: host, Device: "rxe0:1", Name: "seq", Meaning: "packets out of sequence", Count: n}
 	}
 	newFakeWorld(4).run(t, func(g Group) error {
-		mine := [][]NetworkCounter{{counted("a", 3)}, {counted("a", 5)}, {counted("b", 1)}, nil}[g.Rank()]
-		all, err := GatherNetwork(context.Background(), g, mine)
+		local := [][]NetworkCounter{{counted("a", 3)}, {counted("a", 5)}, {counted("b", 1)}, nil}[g.Rank()]
+		all, err := GatherNetwork(context.Background(), g, local)
 		if g.Rank() == 0 {
 			assert.Equal(t, []NetworkCounter{counted("a", 5), counted("b", 1)}, all)
 		} else {
@@ -25,7 +25,7 @@ func TestGatherNetwork(t *testing.T) {
 	})
 }
 
-func TestNetworkNotes(t *testing.T) {
+func TestNetworkSummary(t *testing.T) {
 	var out strings.Builder
 	table := NewTable(&out, 0)
 	table.Network(nil)

@@ -44,7 +44,7 @@ func TestOutFileFailureLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestOutFileRefusesEarly(t *testing.T) {
+func TestOutFileFailsEarly(t *testing.T) {
 	for _, path := range []string{t.TempDir(), filepath.Join(t.TempDir(), "missing", "out.json")} {
 		_, err := CreateOutFile(path)
 		assert.ErrorContains(t, err, path)

@@ -66,33 +66,33 @@ func fillWords[T uint8 | uint16 | uint32 | uint64](p pattern, dst []T, rank, fir
 		odd = 1
 	}
 	for i := range dst {
-		dst[i] = (T(bias.of(p.bits(rank, first+i)>>8)) | odd) & mask
+		dst[i] = (T(bias.apply(p.bits(rank, first+i)>>8)) | odd) & mask
 	}
 }
 
 // bias makes most bits of random words 1, or 0.
 type bias struct {
-	more int // further words for each
-	ones bool
+	extraWords int // further words for each
+	ones       bool
 }
 
 // bias is what operators need that of many ranks' random bits would make the same result
 // whether one is missing or not.
 func (p pattern) bias() bias {
-	most := bias{more: bits.Len(uint(p.ranks)) - 1}
-	truths := p.typ == reduce.Bool
+	b := bias{extraWords: bits.Len(uint(p.ranks)) - 1}
+	isBool := p.typ == reduce.Bool
 	switch {
-	case p.op == reduce.And, p.op == reduce.Min && truths:
-		most.ones = true
-	case p.op == reduce.Or, p.op == reduce.Max && truths:
+	case p.op == reduce.And, p.op == reduce.Min && isBool:
+		b.ones = true
+	case p.op == reduce.Or, p.op == reduce.Max && isBool:
 	default:
 		return bias{}
 	}
-	return most
+	return b
 }
 
-func (b bias) of(word uint64) uint64 {
-	for next := word; b.more > 0; b.more-- {
+func (b bias) apply(word uint64) uint64 {
+	for next := word; b.extraWords > 0; b.extraWords-- {
 		next = mix(next)
 		if b.ones {
 			word |= next

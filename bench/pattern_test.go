@@ -52,7 +52,7 @@ func value(t reduce.Type, b []byte) *big.Rat {
 	case reduce.Float64:
 		return r.SetFloat64(mem.SliceOf[float64](b)[0])
 	}
-	r.SetString(fmt.Sprint(pattern{typ: t}.integerIn(b)))
+	r.SetString(fmt.Sprint(pattern{typ: t}.decodeInteger(b)))
 	return r
 }
 
@@ -132,7 +132,7 @@ func TestExpected(t *testing.T) {
 				inputs[rank] = values(typ, b)
 			}
 			k := newChecker(p, n)
-			k.reduced(nil, 0, ranks)
+			k.checkReduced(nil, 0, ranks)
 			for i, got := range values(typ, k.want) {
 				var in []*big.Rat
 				for rank := range ranks {
@@ -174,8 +174,8 @@ func TestExactInAnyOrder(t *testing.T) {
 	})
 }
 
-// TestEveryContributionCounts: a result that lacks the contribution of one of 16 ranks is another.
-func TestEveryContributionCounts(t *testing.T) {
+// TestEveryInputAffectsResult: a result that lacks the contribution of one of 16 ranks is another.
+func TestEveryInputAffectsResult(t *testing.T) {
 	const n, ranks = 1000, 16
 	pairs(func(typ reduce.Type, op reduce.Op) {
 		fold, err := op.Reducer(typ)

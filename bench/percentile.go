@@ -27,7 +27,7 @@ func ParsePercentiles(text string) (list []Percentile, err error) {
 		if _, err := strconv.ParseFloat(string(p), 64); err == nil {
 			p = "p" + p
 		}
-		if share, err := p.share(); err != nil || !(share >= 0 && share <= 1) {
+		if fraction, err := p.fraction(); err != nil || !(fraction >= 0 && fraction <= 1) {
 			return nil, fmt.Errorf("%q is no percentile; give min, max, or p and a number up to 100, as in p50,p99.9,max", word)
 		}
 		if !slices.Contains(list, p) {
@@ -37,8 +37,8 @@ func ParsePercentiles(text string) (list []Percentile, err error) {
 	return list, nil
 }
 
-// share is the part of the iterations that p covers, from 0 to 1.
-func (p Percentile) share() (float64, error) {
+// fraction is the part of the iterations that p covers, from 0 to 1.
+func (p Percentile) fraction() (float64, error) {
 	switch p {
 	case "min":
 		return 0, nil
@@ -60,8 +60,8 @@ func percentilesOf(times []float64, list []Percentile) map[Percentile]float64 {
 	found := map[Percentile]float64{}
 	sorted := slices.Sorted(slices.Values(times))
 	for _, p := range list {
-		if share, err := p.share(); err == nil && len(sorted) > 0 {
-			found[p] = stat.Quantile(share, stat.Empirical, sorted, nil)
+		if fraction, err := p.fraction(); err == nil && len(sorted) > 0 {
+			found[p] = stat.Quantile(fraction, stat.Empirical, sorted, nil)
 		}
 	}
 	return found

@@ -41,18 +41,18 @@ func Plot(w io.Writer, r *Report, format string) error {
 			return fmt.Errorf("plot: %w", err)
 		}
 	}
-	return writePicture(w, p, plotHeight, format)
+	return writeImage(w, p, plotHeight, format)
 }
 
-// writePicture writes p as "svg" or "png".
-func writePicture(w io.Writer, p *plot.Plot, height vg.Length, format string) error {
-	picture, err := draw.NewFormattedCanvas(plotWidth, height, format)
+// writeImage writes p as "svg" or "png".
+func writeImage(w io.Writer, p *plot.Plot, height vg.Length, format string) error {
+	image, err := draw.NewFormattedCanvas(plotWidth, height, format)
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
-	p.Draw(draw.Crop(draw.New(picture), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin))
+	p.Draw(draw.Crop(draw.New(image), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin))
 	var buf bytes.Buffer // the drawing libraries lose some errors of a writer
-	if _, err := picture.WriteTo(&buf); err != nil {
+	if _, err := image.WriteTo(&buf); err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
 	_, err = w.Write(buf.Bytes())
@@ -83,7 +83,7 @@ func newPlot(r *Report, lines []line) *plot.Plot {
 func titles(r *Report, lines []line) (title, subtitle string) {
 	c := r.Config
 	var shared []string
-	for _, part := range []func(line) string{line.what, line.element, line.operator} {
+	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
 		if all := distinct(lines, part); len(all) == 1 && all[0] != "none" {
 			shared = append(shared, all[0])
 		}

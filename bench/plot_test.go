@@ -18,9 +18,9 @@ func curves(ops ...string) *Report {
 	r := NewReport(sampleSetup(4))
 	for i, op := range ops {
 		for size := 1 << 10; size <= 64<<20; size *= 4 {
-			at := func(micros float64) Placement {
+			at := func(micros float64) Measurement {
 				alg := algorithmBandwidth(size, micros)
-				return Placement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
+				return Measurement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
 			}
 			micros := 40 + float64(size)/float64(2200-300*i)
 			r.Add(Result{Size: size, Type: "float32", Op: op, Collective: "allreduce", OutOfPlace: at(micros), InPlace: at(micros * 0.9)})
@@ -31,23 +31,23 @@ func curves(ops ...string) *Report {
 
 func TestPlot(t *testing.T) {
 	for name, r := range map[string]*Report{"one": curves("sum"), "three": curves("sum", "max", "avg"), "no curve": sampleReport(1), "sparse": sampleReport(4)} {
-		var svg, picture bytes.Buffer
+		var svg, image bytes.Buffer
 		require.NoError(t, Plot(&svg, r, "svg"), name)
 		for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {
 			if r.Config.Ranks == 4 && !strings.Contains(svg.String(), text) {
 				t.Errorf("%s: the picture does not say %q", name, text)
 			}
 		}
-		require.NoError(t, Plot(&picture, r, "png"), name)
+		require.NoError(t, Plot(&image, r, "png"), name)
 		if dir := os.Getenv("BENCH_PLOT_DIR"); dir != "" {
-			os.WriteFile(dir+"/"+name+".png", picture.Bytes(), 0o644)
+			os.WriteFile(dir+"/"+name+".png", image.Bytes(), 0o644)
 		}
-		_, err := png.Decode(&picture)
+		_, err := png.Decode(&image)
 		assert.NoError(t, err, name)
 	}
 }
 
-func TestPlotLegendSaysWhatDiffers(t *testing.T) {
+func TestPlotLegend(t *testing.T) {
 	lines := linesOf(curves("sum", "max").Results)
 	if len(lines) != 4 || lines[0].name(lines) != "sum out of place" || lines[3].name(lines) != "max in place" {
 		t.Errorf("%d lines, first %q", len(lines), lines[0].name(lines))

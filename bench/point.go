@@ -50,10 +50,10 @@ func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.
 // series lists p at every size.
 func (c *Config) series(p point) (list []*point) {
 	p.Elem, p.Count = p.typ.Size(), 1
-	least := p.TotalLen()
+	unit := p.TotalLen()
 	for _, size := range c.Sizes.List() {
 		next := p
-		next.Count = size / least
+		next.Count = size / unit
 		if len(list) == 0 || list[len(list)-1].Count != next.Count {
 			list = append(list, &next)
 		}

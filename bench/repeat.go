@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// apart is the pause before all rows are measured again. What disturbs a machine lasts
+// repeatInterval is the pause before all rows are measured again. What disturbs a machine lasts
 // longer than a row of short messages, so one moment does not tell how much times vary.
-const apart = 100 * time.Millisecond
+const repeatInterval = 100 * time.Millisecond
 
 // Repeats are the times of a row at different moments of a run: for each the median over
 // some iterations, in microseconds. They say how far a time can be trusted.
@@ -25,18 +25,18 @@ func (r *Repeats) add(inPlace bool, t timing) {
 	*to = append(*to, quantilesOf(t.times).P50)
 }
 
-// repeated is how many iterations p gets when it is measured again: most of what it had
+// repeatIterations is how many iterations p gets when it is measured again: most of what it had
 // up to 1 MiB, and one from 16 MiB on.
-func (c *Config) repeated(p *point) int {
+func (c *Config) repeatIterations(p *point) int {
 	timed, _ := c.iterations(p)
-	return scaled(min(timed, 20), 64*p.TotalLen(), 1)
+	return scaleIterations(min(timed, 20), 64*p.TotalLen(), 1)
 }
 
-// again measures all points at further moments, and adds the times to rows.
-func (r *run) again(ctx context.Context, points []*point, rows []*Repeats) error {
+// runRepeats measures all points at further moments, and adds the times to rows.
+func (r *run) runRepeats(ctx context.Context, points []*point, rows []*Repeats) error {
 	for range r.config.Repeats {
 		select {
-		case <-time.After(apart):
+		case <-time.After(repeatInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -46,7 +46,7 @@ func (r *run) again(ctx context.Context, points []*point, rows []*Repeats) error
 				if err != nil {
 					return err
 				}
-				t, err := l.measured(ctx, r.config.repeated(p))
+				t, err := l.measure(ctx, r.config.repeatIterations(p))
 				if err = errors.Join(err, l.close()); err != nil {
 					return err
 				}

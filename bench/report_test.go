@@ -39,7 +39,7 @@ func sampleSetup(ranks int) Setup {
 	}
 	return Setup{
 		Program: "arbench 1.2.3", Library: "0.1.0", Go: "go1.26.0 linux/amd64",
-		Ranks: ranks, Devices: devices, Transport: "tcp", Why: "best that all ranks offer", Algorithm: "ring",
+		Ranks: ranks, Devices: devices, Transport: "tcp", Reason: "best that all ranks offer", Algorithm: "ring",
 		SubChunk: 256 << 10, Depth: 4, Conns: 1, Mode: Throughput, MinBytes: 0, MaxBytes: 128 << 20, Factor: 4,
 		Iterations: 20, WarmUp: 5, Check: true, Seed: 1, Units: ReportUnits,
 	}
@@ -51,9 +51,9 @@ func sampleReport(ranks int) *Report {
 	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
 	r.Args, r.Env = []string{"arbench", "-J", "r.json"}, []string{"GOMAXPROCS=2"}
 	add := func(collective Collective, size int, typ, op string, micros float64, wrong *int64) {
-		place := func(micros float64) Placement {
+		place := func(micros float64) Measurement {
 			alg := algorithmBandwidth(size, micros)
-			return Placement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
+			return Measurement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
 		}
 		r.Add(Result{
 			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: place(micros), InPlace: place(micros / 2),
@@ -70,7 +70,7 @@ func sampleReport(ranks int) *Report {
 	return r
 }
 
-func printed(r *Report, width int) []byte {
+func formatTable(r *Report, width int) []byte {
 	var out bytes.Buffer
 	table := NewTable(&out, width)
 	table.Header(r.Config)
@@ -88,8 +88,8 @@ func printed(r *Report, width int) []byte {
 }
 
 func TestTable(t *testing.T) {
-	golden(t, "table.txt", printed(sampleReport(4), 0))
-	golden(t, "table1.txt", printed(sampleReport(1), 0))
+	golden(t, "table.txt", formatTable(sampleReport(4), 0))
+	golden(t, "table1.txt", formatTable(sampleReport(1), 0))
 }
 
 // withPercentiles asks for some in r.
@@ -103,12 +103,12 @@ func withPercentiles(r *Report, list ...Percentile) *Report {
 
 // TestNarrowTable prints for terminals: no line may wrap, and what people look for stays.
 func TestNarrowTable(t *testing.T) {
-	golden(t, "table80.txt", printed(sampleReport(4), 80))
-	golden(t, "percentiles80.txt", printed(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
-	full := printed(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
+	golden(t, "table80.txt", formatTable(sampleReport(4), 80))
+	golden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
+	full := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
 	for width := 60; width < 200; width++ {
 		for name, r := range map[string]*Report{"plain": sampleReport(4), "percentiles": withPercentiles(sampleReport(4), "p50", "max")} {
-			text := string(printed(r, width))
+			text := string(formatTable(r, width))
 			for line := range strings.Lines(text) {
 				if n := len(strings.TrimSuffix(line, "\n")); n > width {
 					t.Errorf("%s, %d columns: a line has %d:\n%s", name, width, n, line)
@@ -121,14 +121,14 @@ func TestNarrowTable(t *testing.T) {
 			}
 		}
 	}
-	if wide := printed(withPercentiles(sampleReport(4), DefaultPercentiles()...), 200); !bytes.Equal(wide, full) {
+	if wide := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 200); !bytes.Equal(wide, full) {
 		t.Errorf("a wide terminal gets another table than a file:\n%s", wide)
 	}
 }
 
 // TestTableColumns reads rows the way scripts do.
 func TestTableColumns(t *testing.T) {
-	for line := range strings.Lines(string(printed(sampleReport(4), 0))) {
+	for line := range strings.Lines(string(formatTable(sampleReport(4), 0))) {
 		if strings.HasPrefix(line, "#") {
 			continue
 		}
@@ -191,7 +191,7 @@ func TestCSV(t *testing.T) {
 	}
 }
 
-func TestReportSums(t *testing.T) {
+func TestReportTotals(t *testing.T) {
 	r := sampleReport(4)
 	if r.OutOfBounds.Count != 14 || r.OutOfBounds.Okay {
 		t.Errorf("out of bounds: %+v", r.OutOfBounds)
@@ -217,7 +217,7 @@ func TestFormatNumber(t *testing.T) {
 // their last rows counts.
 func TestLargestPerSeries(t *testing.T) {
 	row := func(collective string, size int, bw Bandwidth) Result {
-		return Result{Collective: collective, Size: size, OutOfPlace: Placement{BusBW: bw}, InPlace: Placement{BusBW: bw}}
+		return Result{Collective: collective, Size: size, OutOfPlace: Measurement{BusBW: bw}, InPlace: Measurement{BusBW: bw}}
 	}
 	r := Report{Results: []Result{row("allreduce", 10, 1), row("allreduce", 64, 9), row("reducescatter", 10, 1), row("reducescatter", 60, 2), row("barrier", 0, 0)}}
 	assert.EqualValues(t, 2, r.LargestBusBW())

@@ -39,7 +39,7 @@ type Setup struct {
 	Go          string       `json:"go"`
 	Ranks       int          `json:"ranks"`
 	Transport   string       `json:"transport"`
-	Why         string       `json:"transport_why"`
+	Reason      string       `json:"transport_why"`
 	Interface   string       `json:"network_interface,omitempty"` // rank 0's between hosts, and how fast it claims to be
 	Algorithm   string       `json:"algorithm"`
 	SubChunk    int          `json:"subchunk_bytes"`
@@ -72,20 +72,20 @@ var ReportUnits = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes 
 
 // Result is one row: one collective, type, operator and size.
 type Result struct {
-	Size       int       `json:"size"`  // bytes, of a rank's longer buffer
-	Count      int       `json:"count"` // elements, of one block where ranks have blocks
-	Type       string    `json:"type"`
-	Op         string    `json:"redop"`
-	Root       int       `json:"root"` // -1 where all ranks are alike
-	OutOfPlace Placement `json:"out_of_place"`
-	InPlace    Placement `json:"in_place"`
-	Iterations int       `json:"actual_iterations"`
-	Collective string    `json:"collective"`
-	Ranks      int       `json:"ranks"`
-	Transport  string    `json:"transport"`
-	Algorithm  string    `json:"algorithm"`
-	Mode       Mode      `json:"mode"`
-	Quantiles            // of the in-place iterations
+	Size       int         `json:"size"`  // bytes, of a rank's longer buffer
+	Count      int         `json:"count"` // elements, of one block where ranks have blocks
+	Type       string      `json:"type"`
+	Op         string      `json:"redop"`
+	Root       int         `json:"root"` // -1 where all ranks are alike
+	OutOfPlace Measurement `json:"out_of_place"`
+	InPlace    Measurement `json:"in_place"`
+	Iterations int         `json:"actual_iterations"`
+	Collective string      `json:"collective"`
+	Ranks      int         `json:"ranks"`
+	Transport  string      `json:"transport"`
+	Algorithm  string      `json:"algorithm"`
+	Mode       Mode        `json:"mode"`
+	Quantiles              // of the in-place iterations
 	// Percentiles are those that Setup.Percentiles asks for, in microseconds, of the in-place iterations.
 	Percentiles map[Percentile]float64 `json:"percentiles_us,omitempty"`
 	// CPU is the processor time in microseconds that all ranks together used per
@@ -101,8 +101,8 @@ type Result struct {
 	Checked int64 `json:"checked"`
 }
 
-// Placement is the measurement with separate buffers or with one.
-type Placement struct {
+// Measurement is the measurement with separate buffers or with one.
+type Measurement struct {
 	Time   float64   `json:"time"` // microseconds
 	AlgBW  Bandwidth `json:"alg_bw"`
 	BusBW  Bandwidth `json:"bus_bw"`
@@ -113,7 +113,7 @@ type Placement struct {
 }
 
 // Wrong is the number of wrong elements found, 0 when nothing was checked.
-func (p Placement) Wrong() int64 {
+func (p Measurement) Wrong() int64 {
 	if p.NWrong == nil {
 		return 0
 	}

@@ -11,19 +11,19 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// listener is a group that notes what it is called for.
-type listener struct {
+// recordingGroup is a group that notes what it is called for.
+type recordingGroup struct {
 	Group
-	heard []string
+	calls []string
 }
 
-func (l *listener) Barrier(context.Context) error {
-	l.heard = append(l.heard, "barrier")
+func (l *recordingGroup) Barrier(context.Context) error {
+	l.calls = append(l.calls, "barrier")
 	return nil
 }
 
-func (l *listener) Do(context.Context, allreduce.Request) error {
-	l.heard = append(l.heard, "do")
+func (l *recordingGroup) Do(context.Context, allreduce.Request) error {
+	l.calls = append(l.calls, "do")
 	return nil
 }
 
@@ -31,11 +31,11 @@ func (l *listener) Do(context.Context, allreduce.Request) error {
 // each would wait for the slowest's preparations in its own time.
 func TestPreparationIsNotTimed(t *testing.T) {
 	for _, mode := range []Mode{Throughput, Latency} {
-		g := &listener{}
-		l := &loop{group: g, mode: mode, tick: func() {}, before: func() { g.heard = append(g.heard, "before") },
+		g := &recordingGroup{}
+		l := &loop{group: g, mode: mode, tick: func() {}, before: func() { g.calls = append(g.calls, "before") },
 			do: func(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) }}
-		_, err := l.timed(t.Context(), make([]float64, 2))
+		_, err := l.timeIterations(t.Context(), make([]float64, 2))
 		require.NoError(t, err)
-		assert.Equal(t, "before barrier do before barrier do", strings.Join(g.heard, " "), mode)
+		assert.Equal(t, "before barrier do before barrier do", strings.Join(g.calls, " "), mode)
 	}
 }

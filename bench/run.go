@@ -6,8 +6,8 @@ import (
 	"log/slog"
 )
 
-// Watcher is told about a run's progress, on the goroutine that runs it.
-type Watcher interface {
+// Reporter is told about a run's progress, on the goroutine that runs it.
+type Reporter interface {
 	// Begin is called before the first row of a collective.
 	Begin(c Collective)
 	// Iteration is called after each iteration, timed or not, with its share of
@@ -22,7 +22,7 @@ type Watcher interface {
 // returns how many elements were found wrong on this rank, which counts even if
 // g adds wrongly; the rows hold the sum over all ranks. Run logs the first wrong
 // element of each call to log.
-func Run(ctx context.Context, g Group, c Config, w Watcher, log *slog.Logger) (wrong int64, err error) {
+func Run(ctx context.Context, g Group, c Config, w Reporter, log *slog.Logger) (wrong int64, err error) {
 	a, err := newArena(g, &c, c.largest(g.Size()))
 	if err != nil {
 		return 0, err
@@ -32,7 +32,7 @@ func Run(ctx context.Context, g Group, c Config, w Watcher, log *slog.Logger) (w
 			err = closeErr
 		}
 	}()
-	r := &run{config: c, group: g, arena: a, watcher: w, log: log}
+	r := &run{config: c, group: g, arena: a, reporter: w, log: log}
 	points := c.points(g.Size())
 	repeats := make([]*Repeats, len(points))
 	for i, p := range points {
@@ -46,18 +46,18 @@ func Run(ctx context.Context, g Group, c Config, w Watcher, log *slog.Logger) (w
 		repeats[i] = row.Repeats
 		w.Row(row)
 	}
-	return r.wrong, r.again(ctx, points, repeats)
+	return r.wrong, r.runRepeats(ctx, points, repeats)
 }
 
 // run is the state of a Run.
 type run struct {
-	config  Config
-	group   Group
-	arena   *arena
-	watcher Watcher
-	log     *slog.Logger
-	checks  uint64 // calls checked so far: each gets its own data
-	wrong   int64  // elements, on this rank
+	config   Config
+	group    Group
+	arena    *arena
+	reporter Reporter
+	log      *slog.Logger
+	checks   uint64 // calls checked so far: each gets its own data
+	wrong    int64  // elements, on this rank
 }
 
 // row measures p out of place, then in place.
@@ -70,31 +70,31 @@ func (r *run) row(ctx context.Context, p *point) (Result, error) {
 		row.Repeats = &Repeats{}
 	}
 	var err error
-	if row.OutOfPlace, _, err = r.placement(ctx, p, &row, false); err != nil {
+	if row.OutOfPlace, _, err = r.measure(ctx, p, &row, false); err != nil {
 		return row, err
 	}
 	var t timing
-	row.InPlace, t, err = r.placement(ctx, p, &row, true)
+	row.InPlace, t, err = r.measure(ctx, p, &row, true)
 	row.Iterations, row.Quantiles, row.CPU, row.Pipeline = len(t.times), quantilesOf(t.times), t.cpu, t.stages
 	row.Percentiles = percentilesOf(t.times, r.config.Percentiles)
 	return row, err
 }
 
-// placement times one loop and checks one further call.
-func (r *run) placement(ctx context.Context, p *point, row *Result, inPlace bool) (Placement, timing, error) {
+// measure times one loop and checks one further call.
+func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) (Measurement, timing, error) {
 	timed, warmUp := r.config.iterations(p)
 	l, c, err := r.prepare(p, inPlace)
 	if err != nil {
-		return Placement{}, timing{}, err
+		return Measurement{}, timing{}, err
 	}
 	t, err := l.run(ctx, warmUp, timed)
 	if err = errors.Join(err, l.close()); err != nil {
-		return Placement{}, t, err
+		return Measurement{}, t, err
 	}
 	if row.Repeats != nil {
 		row.Repeats.add(inPlace, t)
 	}
-	out := Placement{Time: t.mean, AlgBW: algorithmBandwidth(p.TotalLen(), t.mean)}
+	out := Measurement{Time: t.mean, AlgBW: algorithmBandwidth(p.TotalLen(), t.mean)}
 	out.BusBW = out.AlgBW * Bandwidth(Collective(p.Collective).BusFactor(p.Ranks))
 	if c == nil { // there is no data
 		return out, t, nil
@@ -116,22 +116,22 @@ func (r *run) placement(ctx context.Context, p *point, row *Result, inPlace bool
 func (r *run) prepare(p *point, inPlace bool) (*loop, *call, error) {
 	work := p.work()
 	l := &loop{group: r.group, mode: r.config.Mode, budget: r.config.Budget, stages: r.config.Stages, do: r.group.Barrier,
-		tick: func() { r.watcher.Iteration(work) }}
+		tick: func() { r.reporter.Iteration(work) }}
 	if Collective(p.Collective) == Barrier {
 		return l, nil, nil
 	}
 	c := r.arena.call(p, r.group.Rank(), inPlace)
 	c.algorithm = r.group.Algorithm(c.request)
 	l.do = func(ctx context.Context) error { return r.group.Do(ctx, c.request) }
-	if r.config.Memory.fromGroup() { // whose user prepares what can be
+	if r.config.Memory.registered() { // whose user prepares what can be
 		o, err := r.group.Prepare(c.request)
 		if err != nil {
 			return nil, c, err
 		}
-		l.do, l.end = o.Run, o.Close
+		l.do, l.cleanup = o.Run, o.Close
 	}
-	r.checker(p).input(c.input.Bytes(), r.group.Rank())
-	if err := c.input.push(); err != nil {
+	r.checker(p).fillInput(c.input.Bytes(), r.group.Rank())
+	if err := c.input.upload(); err != nil {
 		return nil, c, err
 	}
 	if r.config.Rewrite {

@@ -18,19 +18,19 @@ import (
 
 const allReduce = Collective(schedule.AllReduce)
 
-// record is a Watcher that remembers.
-type record struct {
+// recorder is a Watcher that remembers.
+type recorder struct {
 	begun []Collective
 	work  int
 	rows  []Result
 }
 
-func (r *record) Begin(c Collective) { r.begun = append(r.begun, c) }
-func (r *record) Iteration(work int) { r.work += work }
-func (r *record) Row(row Result)     { r.rows = append(r.rows, row) }
+func (r *recorder) Begin(c Collective) { r.begun = append(r.begun, c) }
+func (r *recorder) Iteration(work int) { r.work += work }
+func (r *recorder) Row(row Result)     { r.rows = append(r.rows, row) }
 
-// everything measures all that there is, quickly.
-func everything() Config {
+// fullConfig measures all that there is, quickly.
+func fullConfig() Config {
 	return Config{
 		Collectives: Collectives(), Types: reduce.Types(), Ops: reduce.Ops(),
 		Sizes: Sizes{First: 0, Last: 1 << 12, Factor: 4}, Iterations: 3, WarmUp: 1, Check: true, Mode: Throughput, Seed: 1,
@@ -38,22 +38,22 @@ func everything() Config {
 }
 
 // measure runs c on w and returns what rank 0 saw and each rank's wrong elements.
-func measure(t *testing.T, w *fakeWorld, c Config) (*record, []int64) {
+func measure(t *testing.T, w *fakeWorld, c Config) (*recorder, []int64) {
 	t.Helper()
-	seen := make([]*record, w.ranks)
+	seen := make([]*recorder, w.ranks)
 	wrong := make([]int64, w.ranks)
 	w.run(t, func(g Group) (err error) {
-		seen[g.Rank()] = &record{}
+		seen[g.Rank()] = &recorder{}
 		wrong[g.Rank()], err = Run(context.Background(), g, c, seen[g.Rank()], slog.New(slog.NewTextHandler(io.Discard, nil)))
 		return err
 	})
 	return seen[0], wrong
 }
 
-func TestRunEverything(t *testing.T) {
+func TestRunAllCollectives(t *testing.T) {
 	for mode, sizes := range map[Mode][]int{Throughput: {1, 2, 5}, Latency: {3}} {
 		for _, ranks := range sizes {
-			c := everything()
+			c := fullConfig()
 			c.Mode = mode
 			seen, wrong := measure(t, newFakeWorld(ranks), c)
 			if len(seen.begun) != len(c.Collectives) || len(seen.rows) != len(c.points(ranks)) {
@@ -72,7 +72,7 @@ func TestRunEverything(t *testing.T) {
 
 // TestRepeats measures every row again, later.
 func TestRepeats(t *testing.T) {
-	c := everything()
+	c := fullConfig()
 	c.Repeats, c.Percentiles = 2, []Percentile{"p50"}
 	seen, _ := measure(t, newFakeWorld(2), c)
 	assert.Equal(t, c.Work(2), seen.work)
@@ -116,12 +116,12 @@ func checkRow(t *testing.T, row Result, ranks int) {
 // TestRunFindsOneWrongElement spoils one bit of one rank's result in each call.
 func TestRunFindsOneWrongElement(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
-		c := everything()
+		c := fullConfig()
 		c.Collectives, c.Root = []Collective{Collective(collective)}, 1
 		c.Types, c.Ops = []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Sum}
 		c.Sizes = Sizes{First: 240, Last: 240, Factor: 2}
 		w := newFakeWorld(3)
-		w.spoil = func(_, rank int, r allreduce.Request) {
+		w.corrupt = func(_, rank int, r allreduce.Request) {
 			if rank == 1 && r.Type == reduce.Int32 {
 				r.Dst.Bytes()[r.Dst.Len()-1] ^= 0x10
 			}
@@ -140,14 +140,14 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 	}
 }
 
-// TestRunFindsChunksInWrongPlaces has each call leave two blocks of a result in each other's place.
-func TestRunFindsChunksInWrongPlaces(t *testing.T) {
+// TestRunFindsSwappedBlocks has each call leave two blocks of a result in each other's place.
+func TestRunFindsSwappedBlocks(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
-		c := everything()
+		c := fullConfig()
 		c.Collectives, c.Types, c.Ops = []Collective{Collective(collective)}, []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Max}
 		c.Sizes = Sizes{First: 2400, Last: 2400, Factor: 2}
 		w := newFakeWorld(2)
-		w.spoil = func(_, _ int, r allreduce.Request) {
+		w.corrupt = func(_, _ int, r allreduce.Request) {
 			if x := r.Dst.Bytes(); r.Type == reduce.Int32 {
 				copy(x, append(slices.Clone(x[len(x)/2:]), x[:len(x)/2]...))
 			}
@@ -159,15 +159,15 @@ func TestRunFindsChunksInWrongPlaces(t *testing.T) {
 	}
 }
 
-// TestRunFindsWhatWasNeverWritten has calls that do nothing after the first few,
+// TestRunFindsStaleResults has calls that do nothing after the first few,
 // which left right results for other data.
-func TestRunFindsWhatWasNeverWritten(t *testing.T) {
+func TestRunFindsStaleResults(t *testing.T) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Int32} {
-		c := everything()
+		c := fullConfig()
 		c.Collectives, c.Types, c.Ops = []Collective{allReduce}, []reduce.Type{typ}, []reduce.Op{reduce.Max}
 		c.Sizes = Sizes{First: 4096, Last: 4096, Factor: 2}
 		w := newFakeWorld(2)
-		w.spoil = func(round, _ int, _ allreduce.Request) { w.lazy = round >= 3 }
+		w.corrupt = func(round, _ int, _ allreduce.Request) { w.skipWrites = round >= 3 }
 		seen, _ := measure(t, w, c)
 		if row := seen.rows[0]; row.OutOfPlace.Wrong() != 2*int64(row.Count) {
 			t.Errorf("%v: %d wrong elements of %d", typ, row.OutOfPlace.Wrong(), 2*row.Count)
@@ -177,12 +177,12 @@ func TestRunFindsWhatWasNeverWritten(t *testing.T) {
 
 // TestRunFindsChangedInput scribbles on the source of out-of-place calls.
 func TestRunFindsChangedInput(t *testing.T) {
-	c := everything()
+	c := fullConfig()
 	c.Collectives, c.Types, c.Ops = []Collective{allReduce}, []reduce.Type{reduce.Float32}, []reduce.Op{reduce.Max}
 	c.Sizes = Sizes{First: 64, Last: 64, Factor: 2}
 	w := newFakeWorld(2)
 	var out strings.Builder
-	w.spoil = func(_, rank int, r allreduce.Request) {
+	w.corrupt = func(_, rank int, r allreduce.Request) {
 		if rank == 0 && r.Type == reduce.Float32 && &r.Src.Bytes()[0] != &r.Dst.Bytes()[0] {
 			r.Src.Bytes()[5] ^= 1
 		}
@@ -192,7 +192,7 @@ func TestRunFindsChangedInput(t *testing.T) {
 		if g.Rank() == 0 {
 			log = slog.New(slog.NewTextHandler(&out, nil))
 		}
-		_, err := Run(context.Background(), g, c, &record{}, log)
+		_, err := Run(context.Background(), g, c, &recorder{}, log)
 		return err
 	})
 	if !strings.Contains(out.String(), "the input was changed: element 1 ") || strings.Count(out.String(), "\n") != 1 {
@@ -244,7 +244,7 @@ func TestUndefinedOperators(t *testing.T) {
 
 // TestRoot: the table says where a collective begins or ends, and -1 where all ranks are alike.
 func TestRoot(t *testing.T) {
-	c := everything()
+	c := fullConfig()
 	c.Types, c.Ops, c.Root = []reduce.Type{reduce.Int8}, []reduce.Op{reduce.Sum}, 2
 	seen, wrong := measure(t, newFakeWorld(3), c)
 	for _, row := range seen.rows {
@@ -259,9 +259,9 @@ func TestRoot(t *testing.T) {
 
 func TestFewerIterationsAbove64M(t *testing.T) {
 	for size, want := range map[int]int{0: 20, 64 << 20: 20, 128 << 20: 10, 3 << 30: 2} {
-		assert.Equal(t, want, scaled(20, size, 2), FormatSize(size))
+		assert.Equal(t, want, scaleIterations(20, size, 2), FormatSize(size))
 	}
-	if scaled(1, 1<<40, 2) != 1 || scaled(0, 1<<40, 1) != 0 {
+	if scaleIterations(1, 1<<40, 2) != 1 || scaleIterations(0, 1<<40, 1) != 0 {
 		t.Error("more iterations than asked for")
 	}
 }

@@ -12,7 +12,7 @@ import (
 // Pipeline says what the messages of an operation did, as the mean over in-place
 // iterations and ranks.
 type Pipeline struct {
-	Stages []StageUse `json:"stages"`
+	Stages []StageStats `json:"stages"`
 	// Overlap is the share of the time, from 0 to 1, in which at least two stages were
 	// at work.
 	Overlap float64 `json:"overlap"`
@@ -20,8 +20,8 @@ type Pipeline struct {
 	Timeline []allreduce.Span `json:"-"`
 }
 
-// StageUse is one stage of the pipeline, such as "copy" or "send".
-type StageUse struct {
+// StageStats is one stage of the pipeline, such as "copy" or "send".
+type StageStats struct {
 	Stage string  `json:"stage"`
 	Time  float64 `json:"time"`  // microseconds in which it was at work
 	Bytes float64 `json:"bytes"` // that went through it
@@ -38,18 +38,18 @@ func stageValues(s allreduce.Stats) []float64 {
 
 // pipelineOf reads stageValues that were summed over n operations.
 func pipelineOf(values []float64, n float64) *Pipeline {
-	p := &Pipeline{Stages: []StageUse{}}
+	p := &Pipeline{Stages: []StageStats{}}
 	if values[0] > 0 {
 		p.Overlap = values[1] / values[0]
 	}
 	for i := 2; i < len(values); i += 2 {
-		p.Stages = append(p.Stages, StageUse{allreduce.Stage(i/2 - 1).String(), values[i] / n, values[i+1] / n})
+		p.Stages = append(p.Stages, StageStats{allreduce.Stage(i/2 - 1).String(), values[i] / n, values[i+1] / n})
 	}
 	return p
 }
 
-// idle says that no message was sent.
-func (p *Pipeline) idle() bool {
+// empty says that no message was sent.
+func (p *Pipeline) empty() bool {
 	for _, s := range p.Stages {
 		if s.Time > 0 {
 			return false
@@ -82,7 +82,7 @@ func (t *Table) stages(r *Report) {
 			}
 			fmt.Fprintln(w, "overlap\t")
 		}
-		none = none && p.idle()
+		none = none && p.empty()
 		fmt.Fprintf(w, "%d\t", row.Size)
 		for _, s := range p.Stages {
 			fmt.Fprintf(w, "%s\t", strings.TrimSpace(formatNumber(s.Time, 7)))
@@ -93,12 +93,12 @@ func (t *Table) stages(r *Report) {
 		fmt.Fprintf(w, "%.0f%%\t\n", 100*p.Overlap)
 	}
 	if none {
-		t.note("Stages               : none; these ranks share memory and send no messages")
+		t.comment("Stages               : none; these ranks share memory and send no messages")
 		return
 	}
 	_ = w.Flush() // to memory
-	t.note("Stages of an in-place operation, mean of all ranks: us in which something was there%s; waiting for the peer counts; overlap is the share of the time with at least two busy",
-		onOff(wide, ", and bytes", ""))
+	t.comment("Stages of an in-place operation, mean of all ranks: us in which something was there%s; waiting for the peer counts; overlap is the share of the time with at least two busy",
+		ifElse(wide, ", and bytes", ""))
 	for line := range strings.Lines(text.String()) {
 		t.printf("# %s", line)
 	}

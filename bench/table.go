@@ -30,32 +30,32 @@ func (t *Table) printf(format string, args ...any) {
 	}
 }
 
-// note prints a comment, in as many lines as it needs.
-func (t *Table) note(format string, args ...any) {
-	t.printf("%s\n", Fold("# "+fmt.Sprintf(format, args...), "#   ", t.width))
+// comment prints a comment, in as many lines as it needs.
+func (t *Table) comment(format string, args ...any) {
+	t.printf("%s\n", WrapLine("# "+fmt.Sprintf(format, args...), "#   ", t.width))
 }
 
 // Header prints what is measured, where and how. It comes before all rows.
 func (t *Table) Header(s Setup) {
-	t.columns = narrow(columnsFor(s), t.width, s.MaxBytes)
-	t.note("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
-	t.note("ranks: %d (%s)", s.Ranks, ranksPerHost(s.Devices))
-	t.note("transport: %s (%s)", s.Transport, s.Why)
+	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
+	t.comment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
+	t.comment("ranks: %d (%s)", s.Ranks, ranksPerHost(s.Devices))
+	t.comment("transport: %s (%s)", s.Transport, s.Reason)
 	if s.Interface != "" {
-		t.note("network: %s", s.Interface)
+		t.comment("network: %s", s.Interface)
 	}
-	t.note("algorithm: %s, sub-chunk %s, depth %d, %s per neighbour",
+	t.comment("algorithm: %s, sub-chunk %s, depth %d, %s per neighbour",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural(s.Conns, "connection"))
-	t.note("mode: %s (%s); time is the mean over iterations of the slowest rank", s.Mode, s.Mode.describe())
-	t.note("iterations: %d%s, warm-up %d; check: %s; seed %d",
-		s.Iterations, fewerNote(s), s.WarmUp, onOff(s.Check, "every element", "off"), s.Seed)
-	t.note("units: sizes in bytes (suffixes K M G are binary), time in us, GB/s is 10^9 bytes per second")
-	t.note("busbw = algbw x 2(P-1)/P for allreduce, (P-1)/P where ranks have blocks, 1 otherwise")
+	t.comment("mode: %s (%s); time is the mean over iterations of the slowest rank", s.Mode, s.Mode.describe())
+	t.comment("iterations: %d%s, warm-up %d; check: %s; seed %d",
+		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "every element", "off"), s.Seed)
+	t.comment("units: sizes in bytes (suffixes K M G are binary), time in us, GB/s is 10^9 bytes per second")
+	t.comment("busbw = algbw x 2(P-1)/P for allreduce, (P-1)/P where ranks have blocks, 1 otherwise")
 }
 
-// fewerNote tells about the iterations left out at large sizes, where there are
+// scalingNote tells about the iterations left out at large sizes, where there are
 // such sizes.
-func fewerNote(s Setup) string {
+func scalingNote(s Setup) string {
 	if s.MaxBytes <= fullIterationsUpTo || s.Exact {
 		return ""
 	}
@@ -67,7 +67,7 @@ func (t *Table) Title(c Collective) {
 	t.series = ""
 	t.printf("#\n# Collective test starting: %s\n", c)
 	if schedule.Collective(c).HasPairBlocks() {
-		t.note("It has no in-place form: it is measured again with separate buffers instead.")
+		t.comment("It has no in-place form: it is measured again with separate buffers instead.")
 	}
 	t.printf("#\n")
 	t.heading(t.groups())
@@ -104,7 +104,7 @@ func (t *Table) groups() func(column) string {
 
 // Row prints one result.
 func (t *Table) Row(r Result) {
-	if series := r.Type + " " + r.Op; series != t.series && r.Type != "none" && !t.shows("redop") {
+	if series := r.Type + " " + r.Op; series != t.series && r.Type != "none" && !t.hasColumn("redop") {
 		t.series = series
 		t.printf("# %s\n", series)
 	}
@@ -117,11 +117,11 @@ func (t *Table) Row(r Result) {
 // Footer prints the sums.
 func (t *Table) Footer(r *Report) {
 	if a := r.algorithms(); a != "" {
-		t.note("Algorithms           : %s", a)
+		t.comment("Algorithms           : %s", a)
 	}
-	t.note("Checked elements     : %d", r.Checked())
-	t.note("Out of bounds values : %d %s", r.OutOfBounds.Count, onOff(r.OutOfBounds.Okay, "OK", "FAILED"))
-	t.note("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
+	t.comment("Checked elements     : %d", r.Checked())
+	t.comment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
+	t.comment("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
 	t.stages(r)
 }
 
@@ -170,7 +170,7 @@ func plural(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-func onOff(on bool, yes, no string) string {
+func ifElse(on bool, yes, no string) string {
 	if on {
 		return yes
 	}

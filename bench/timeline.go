@@ -116,7 +116,7 @@ func drawTimeline(w io.Writer, lanes []lane, title, format string) error {
 	}
 	p.X.Min, p.Y.Tick.Marker, p.Y.Tick.Length = 0, ticks, 0
 	p.Add(bars(lanes))
-	return writePicture(w, p, 1.6*vg.Inch+laneHeight*vg.Length(len(lanes)), format)
+	return writeImage(w, p, 1.6*vg.Inch+laneHeight*vg.Length(len(lanes)), format)
 }
 
 // heightOf is the middle of a lane; the first is at the top.

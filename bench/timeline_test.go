@@ -52,14 +52,14 @@ func TestTimeline(t *testing.T) {
 }
 
 func TestTimelinePicture(t *testing.T) {
-	var svg, picture bytes.Buffer
-	for format, w := range map[string]*bytes.Buffer{"svg": &svg, "png": &picture} {
+	var svg, image bytes.Buffer
+	for format, w := range map[string]*bytes.Buffer{"svg": &svg, "png": &image} {
 		require.NoError(t, WriteTimeline(w, withTimeline(), format))
 	}
-	for _, says := range []string{"send", "receive", "reduce", "time (us)", "4 ranks over tcp"} {
-		assert.Contains(t, svg.String(), says)
+	for _, want := range []string{"send", "receive", "reduce", "time (us)", "4 ranks over tcp"} {
+		assert.Contains(t, svg.String(), want)
 	}
-	_, err := png.Decode(&picture)
+	_, err := png.Decode(&image)
 	assert.NoError(t, err)
 	assert.ErrorIs(t, WriteTimeline(&svg, curves("sum"), "svg"), ErrNoTimeline, "without messages")
 }

@@ -18,22 +18,22 @@ func (r *run) checker(p *point) *checker {
 
 // check makes one call on fresh data, compares every element of the result and,
 // where it has its own buffer, of the input, and adds up over all ranks.
-func (r *run) check(ctx context.Context, p *point, c *call) (finding, error) {
+func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error) {
 	r.checks++
 	k := r.checker(p)
 	poison(c.output.Bytes())
-	if err := c.output.push(); err != nil {
-		return finding{}, err
+	if err := c.output.upload(); err != nil {
+		return checkResult{}, err
 	}
-	k.input(c.input.Bytes(), r.group.Rank())
-	if err := c.input.push(); err != nil {
-		return finding{}, err
+	k.fillInput(c.input.Bytes(), r.group.Rank())
+	if err := c.input.upload(); err != nil {
+		return checkResult{}, err
 	}
 	if err := r.group.Do(ctx, c.request); err != nil {
-		return finding{}, err
+		return checkResult{}, err
 	}
-	if err := errors.Join(c.output.pull(), c.input.pull()); err != nil {
-		return finding{}, err
+	if err := errors.Join(c.output.download(), c.input.download()); err != nil {
+		return checkResult{}, err
 	}
 	f := k.compare(p, r.group.Rank(), c)
 	r.wrong += f.wrong
@@ -41,40 +41,40 @@ func (r *run) check(ctx context.Context, p *point, c *call) (finding, error) {
 		r.log.Error("wrong result", "rank", r.group.Rank(), "collective", p.Collective, "type", p.typeName(), "redop", p.opName(),
 			"size", p.TotalLen(), "in_place", c.inPlace, "wrong", f.wrong, "first", f.first)
 	}
-	return r.addUp(ctx, f)
+	return r.sumOverRanks(ctx, f)
 }
 
 // compare looks at each chunk of rank's output and, unless it lies there, at its input,
 // which must not have changed.
-func (k *checker) compare(p *point, rank int, c *call) (f finding) {
+func (k *checker) compare(p *point, rank int, c *call) (f checkResult) {
 	for _, chunk := range p.ResultChunks(rank) {
 		at, _ := p.Result(rank, chunk)
 		from := p.Origin(chunk)
 		off, _ := p.Source(from, chunk) // on all ranks, where contributions are added
 		got, first := c.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
 		if p.Collective.Reduces() {
-			f.add(k.reduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
+			f.add(k.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
 		} else {
-			f.add(k.moved(got, from, first), fmt.Sprintf("of rank %d's input, ", from))
+			f.add(k.checkCopied(got, from, first), fmt.Sprintf("of rank %d's input, ", from))
 		}
 	}
 	if !c.inPlace {
-		input := k.moved(c.input.Bytes(), rank, 0)
+		input := k.checkCopied(c.input.Bytes(), rank, 0)
 		input.checked = 0 // the count is of results
 		f.add(input, "the input was changed: ")
 	}
 	return f
 }
 
-// addUp sums findings over all ranks.
-func (r *run) addUp(ctx context.Context, f finding) (finding, error) {
+// sumOverRanks sums findings over all ranks.
+func (r *run) sumOverRanks(ctx context.Context, f checkResult) (checkResult, error) {
 	sums := []int64{f.checked, f.wrong}
 	m := mem.Of(sums)
 	err := r.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Sum, Dst: m, Src: m})
 	if err != nil {
 		return f, fmt.Errorf("add up the checks of all ranks: %w", err)
 	}
-	return finding{checked: sums[0], wrong: sums[1]}, nil
+	return checkResult{checked: sums[0], wrong: sums[1]}, nil
 }
 
 // poison overwrites b, so that a result that was there before is not taken for

@@ -27,8 +27,8 @@ import (
 )
 
 var (
-	most   = flag.Int("ranks", 256, "the most ranks; plans with steps for each rank have a sixteenth of them")
-	result = flag.String("csv", "", "a file for the lines that scale -plot draws")
+	maxRanks = flag.Int("ranks", 256, "the most ranks; plans with steps for each rank have a sixteenth of them")
+	csvPath  = flag.String("csv", "", "a file for the lines that scale -plot draws")
 )
 
 // The network on which the law is tried.
@@ -37,11 +37,11 @@ const (
 	bandwidth = 1e9 // bytes per second
 )
 
-// TestLaw: on a network that takes exactly as long as its model says, AllReduce takes as long as the tuner assumes.
-func TestLaw(t *testing.T) {
+// TestCostModel: on a network that takes exactly as long as its model says, AllReduce takes as long as the tuner assumes.
+func TestCostModel(t *testing.T) {
 	out := os.Stdout
-	if *result != "" {
-		f, err := os.Create(*result)
+	if *csvPath != "" {
+		f, err := os.Create(*csvPath)
 		require.NoError(t, err)
 		defer f.Close()
 		out = f
@@ -50,16 +50,16 @@ func TestLaw(t *testing.T) {
 		algorithm string
 		bytes     int
 		ranks     int // the most
-		within    float64
+		tolerance float64
 	}{
-		{tuner.Flat, 4, *most / 16, 0.1}, {tuner.Doubling, 4 << 10, *most, 0.1}, {tuner.Halving, 1 << 20, min(*most, 1024), 0.25}, {tuner.Ring, 1 << 20, *most / 16, 0.2},
+		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.Doubling, 4 << 10, *maxRanks, 0.1}, {tuner.Halving, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
 	} {
 		for ranks := 4; ranks <= c.ranks; ranks *= 4 {
-			took := allReduce(t, c.algorithm, ranks, c.bytes)
-			law := assumed(t, c.algorithm, ranks, c.bytes)
+			elapsed := allReduce(t, c.algorithm, ranks, c.bytes)
+			want := predict(t, c.algorithm, ranks, c.bytes)
 			name := fmt.Sprintf("%s, %s", c.algorithm, size(c.bytes))
-			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n", name, ranks, took.Seconds(), name, assumption, ranks, law.Seconds())
-			assert.InEpsilon(t, law, took, c.within, "%s, %d ranks: %v instead of %v", name, ranks, took, law)
+			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n", name, ranks, elapsed.Seconds(), name, predictedSuffix, ranks, want.Seconds())
+			assert.InEpsilon(t, want, elapsed, c.tolerance, "%s, %d ranks: %v instead of %v", name, ranks, elapsed, want)
 		}
 	}
 }
@@ -71,8 +71,8 @@ func size(bytes int) string {
 	return fmt.Sprint(bytes>>10, " KiB")
 }
 
-// assumed is the time by the tuner's law.
-func assumed(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
+// predict is the time by the tuner's law.
+func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 	p := tuner.Default()
 	p.Cores = 1
 	p.Loopback = tuner.Link{}
@@ -88,7 +88,7 @@ func assumed(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 }
 
 // allReduce runs a plan on so many ranks, in virtual time, and returns how long it took.
-func allReduce(t *testing.T, algorithm string, ranks, bytes int) (took time.Duration) {
+func allReduce(t *testing.T, algorithm string, ranks, bytes int) (elapsed time.Duration) {
 	rule, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
@@ -102,18 +102,18 @@ func allReduce(t *testing.T, algorithm string, ranks, bytes int) (took time.Dura
 				r.close(t)
 			}
 		}()
-		together(job, func(r *rank) { r.prepare(t, rule, bytes/4) })
+		runAll(job, func(r *rank) { r.prepare(t, rule, bytes/4) })
 		if t.Failed() {
 			return
 		}
 		start := time.Now()
-		together(job, func(r *rank) { assert.NoError(t, r.runner.Run(t.Context(), r.work)) })
-		took = time.Since(start)
+		runAll(job, func(r *rank) { assert.NoError(t, r.runner.Run(t.Context(), r.work)) })
+		elapsed = time.Since(start)
 	})
-	return took
+	return elapsed
 }
 
-func together(job []*rank, do func(*rank)) {
+func runAll(job []*rank, do func(*rank)) {
 	var all sync.WaitGroup
 	for _, r := range job {
 		all.Go(func() { do(r) })
@@ -123,14 +123,14 @@ func together(job []*rank, do func(*rank)) {
 
 // rank is one of a job without the public face.
 type rank struct {
-	number int
-	tr     transport.Transport
-	l      transport.Listener
-	pool   *mem.Pool
-	runner *pipeline.Runner
-	work   *pipeline.Job
-	came   map[int]transport.Conn
-	data   []float32
+	number   int
+	tr       transport.Transport
+	l        transport.Listener
+	pool     *mem.Pool
+	runner   *pipeline.Runner
+	work     *pipeline.Job
+	accepted map[int]transport.Conn
+	data     []float32
 }
 
 func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
@@ -138,7 +138,7 @@ func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
-	r := &rank{number: c.Rank, tr: tr, l: l, pool: mem.NewPool(mem.PoolConfig{}), came: map[int]transport.Conn{}}
+	r := &rank{number: c.Rank, tr: tr, l: l, pool: mem.NewPool(mem.PoolConfig{}), accepted: map[int]transport.Conn{}}
 	r.runner, err = pipeline.New(tr, r.connect, nil, r.pool, c)
 	require.NoError(t, err)
 	return r
@@ -158,15 +158,15 @@ func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Co
 		}
 	}
 	for _, peer := range peers {
-		for peer < r.number && r.came[peer] == nil {
+		for peer < r.number && r.accepted[peer] == nil {
 			c, err := r.l.Accept(ctx)
 			if err != nil {
 				return nil, err
 			}
-			r.came[c.Peer().Rank] = c
+			r.accepted[c.Peer().Rank] = c
 		}
 		if peer < r.number {
-			all[peer] = []transport.Conn{r.came[peer]}
+			all[peer] = []transport.Conn{r.accepted[peer]}
 		}
 	}
 	return all, nil

@@ -26,13 +26,13 @@ import (
 )
 
 func main() {
-	picture := flag.String("plot", "", "the picture to draw of the lines that come in")
-	along := flag.String("x", "ranks", "what the picture says of the numbers")
-	values := flag.String("y", "", "what the picture says of the values")
+	imagePath := flag.String("plot", "", "the picture to draw of the lines that come in")
+	xLabel := flag.String("x", "ranks", "what the picture says of the numbers")
+	yLabel := flag.String("y", "", "what the picture says of the values")
 	flag.Parse()
 	var err error
-	if *picture != "" {
-		err = draw(os.Stdin, *picture, *along, *values)
+	if *imagePath != "" {
+		err = draw(os.Stdin, *imagePath, *xLabel, *yLabel)
 	} else {
 		err = measure(context.Background())
 	}
@@ -65,18 +65,18 @@ func measure(ctx context.Context) error {
 	for i, x := range all {
 		columns[i%len(used)] = append(columns[i%len(used)], x)
 	}
-	say := func(what string, value float64) { fmt.Printf("%s,%d,%.4g\n", what, g.Size(), value) }
-	say("start of the job (s)", slices.Max(columns[1])-slices.Min(columns[0]))
-	for i, what := range []string{"processor time of a rank (s)", "memory of a rank (MiB)", "descriptors of a rank"} {
+	emit := func(metric string, value float64) { fmt.Printf("%s,%d,%.4g\n", metric, g.Size(), value) }
+	emit("start of the job (s)", slices.Max(columns[1])-slices.Min(columns[0]))
+	for i, metric := range []string{"processor time of a rank (s)", "memory of a rank (MiB)", "descriptors of a rank"} {
 		c := columns[2+i]
 		slices.Sort(c)
-		say(what, c[len(c)/2])
+		emit(metric, c[len(c)/2])
 	}
 	return nil
 }
 
-// began is when this process did.
-var began = time.Now()
+// startTime is when this process did.
+var startTime = time.Now()
 
 // usage is when this process began and what the time is, in seconds, the processor time that it has used, its memory
 // and its descriptors.
@@ -85,19 +85,19 @@ func usage() ([]float64, error) {
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {
 		return nil, err
 	}
-	memory, err := ownMemory()
+	memory, err := anonymousRSS()
 	if err != nil {
 		return nil, err
 	}
 	descriptors, err := os.ReadDir("/proc/self/fd")
-	return []float64{seconds(began.UnixNano()), seconds(time.Now().UnixNano()), seconds(used.Utime.Nano() + used.Stime.Nano()),
+	return []float64{seconds(startTime.UnixNano()), seconds(time.Now().UnixNano()), seconds(used.Utime.Nano() + used.Stime.Nano()),
 		memory, float64(len(descriptors) - 1)}, err // one of them reads the directory
 }
 
 func seconds(ns int64) float64 { return float64(ns) / 1e9 }
 
-// ownMemory is what this process shares with no file, in MiB.
-func ownMemory() (float64, error) {
+// anonymousRSS is what this process shares with no file, in MiB.
+func anonymousRSS() (float64, error) {
 	text, err := os.ReadFile("/proc/self/status")
 	if err != nil {
 		return 0, err

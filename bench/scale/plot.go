@@ -19,7 +19,7 @@ import (
 )
 
 // draw draws a curve for each WHAT. What was predicted has the colour of what was measured, and is dashed.
-func draw(from io.Reader, picture, along, values string) error {
+func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	lines, err := csv.NewReader(from).ReadAll()
 	if err != nil {
 		return err
@@ -41,29 +41,29 @@ func draw(from io.Reader, picture, along, values string) error {
 		curves[l[0]] = append(curves[l[0]], plotter.XY{X: ranks, Y: value})
 	}
 	p := plot.New()
-	p.X.Label.Text, p.Y.Label.Text = along, values
+	p.X.Label.Text, p.Y.Label.Text = xLabel, yLabel
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
 	p.X.Tick.Marker, p.Y.Tick.Marker = bench.SizeTicks{}, plot.LogTicks{Prec: -1}
 	p.Legend.Top, p.Legend.Left = true, true
-	var colours []string
+	var colors []string
 	for _, name := range names {
 		line, err := plotter.NewLine(curves[name])
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		what, assumed := strings.CutSuffix(name, assumption)
-		if !slices.Contains(colours, what) {
-			colours = append(colours, what)
+		metric, predicted := strings.CutSuffix(name, predictedSuffix)
+		if !slices.Contains(colors, metric) {
+			colors = append(colors, metric)
 		}
-		line.Color, line.Width = bench.Palette[slices.Index(colours, what)%len(bench.Palette)], vg.Points(1.8)
-		if assumed {
+		line.Color, line.Width = bench.Palette[slices.Index(colors, metric)%len(bench.Palette)], vg.Points(1.8)
+		if predicted {
 			line.Dashes = plotutil.Dashes(1)
 		}
 		p.Add(line)
 		p.Legend.Add(name, line)
 	}
-	return p.Save(9*vg.Inch, 5.5*vg.Inch, picture)
+	return p.Save(9*vg.Inch, 5.5*vg.Inch, imagePath)
 }
 
-// assumption ends the names of curves that a cost model gives.
-const assumption = ", predicted"
+// predictedSuffix ends the names of curves that a cost model gives.
+const predictedSuffix = ", predicted"

@@ -36,14 +36,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// role tells a process that this program started what it is: "rank", "goroutines" or "busy".
-const role = "WAITING_ROLE"
+// roleVar tells a process that this program started what it is: "rank", "goroutines" or "busy".
+const roleVar = "WAITING_ROLE"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	run := compare
-	switch os.Getenv(role) {
+	switch os.Getenv(roleVar) {
 	case "busy":
 		for {
 		}
@@ -56,14 +56,14 @@ func main() {
 	}
 }
 
-// group is ranks that the scheduler sees in some way, with busy processes beside them.
-type group struct {
+// scenario is ranks that the scheduler sees in some way, with busy processes beside them.
+type scenario struct {
 	ranks int
 	kind  string
 	busy  int
 }
 
-func parse(s string) (g group, err error) {
+func parse(s string) (g scenario, err error) {
 	f := strings.Split(s, ":")
 	if len(f) == 3 {
 		g.kind = f[1]
@@ -106,20 +106,20 @@ func compare(ctx context.Context) error {
 		}
 		fmt.Printf("| %s |", arg)
 		for _, t := range times {
-			fmt.Printf(" %s / %s |", middle(t[0]), middle(t[1]))
+			fmt.Printf(" %s / %s |", summarize(t[0]), summarize(t[1]))
 		}
 		fmt.Println()
 	}
 	return nil
 }
 
-func middle(x []float64) string {
+func summarize(x []float64) string {
 	slices.Sort(x)
 	return fmt.Sprintf("%.3g (%.3g–%.3g)", x[len(x)/2], x[0], x[len(x)-1])
 }
 
 // run starts the group's processes and returns what its rank 0 found.
-func (g group) run(ctx context.Context, program string) (median, mean float64, err error) {
+func (g scenario) run(ctx context.Context, program string) (median, mean float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "waiting")
@@ -127,9 +127,9 @@ func (g group) run(ctx context.Context, program string) (median, mean float64, e
 		return 0, 0, err
 	}
 	defer os.RemoveAll(dir)
-	start := func(what string, session bool, env ...string) (*exec.Cmd, error) {
+	start := func(processRole string, session bool, env ...string) (*exec.Cmd, error) {
 		c := exec.CommandContext(ctx, program)
-		c.Env = append(os.Environ(), append(env, role+"="+what, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(g.ranks))...)
+		c.Env = append(os.Environ(), append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(g.ranks))...)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: session}
 		c.Stdout, c.Stderr = &bytes.Buffer{}, os.Stderr
 		return c, c.Start()
@@ -141,25 +141,25 @@ func (g group) run(ctx context.Context, program string) (median, mean float64, e
 		}
 		defer func() { c.Process.Kill(); c.Wait() }()
 	}
-	what, step := "rank", 1 // ranks in a process
+	processRole, step := "rank", 1 // ranks in a process
 	switch g.kind {
 	case "process":
-		what, step = "goroutines", g.ranks
+		processRole, step = "goroutines", g.ranks
 	case "halves":
-		what, step = "goroutines", (g.ranks+1)/2
+		processRole, step = "goroutines", (g.ranks+1)/2
 	}
 	var ranks []*exec.Cmd
 	for r := 0; r < g.ranks; r += step {
 		env := []string{"RINGO_RANK=" + strconv.Itoa(r), "WAITING_RANKS=" + strconv.Itoa(min(step, g.ranks-r))}
 		if g.kind == "cgroup" {
-			cg, err := os.MkdirTemp(controller(), "waiting")
+			cg, err := os.MkdirTemp(cpuCgroupRoot(), "waiting")
 			if err != nil {
 				return 0, 0, err
 			}
-			defer removeGroup(cg)
+			defer removeCgroup(cg)
 			env = append(env, "WAITING_CGROUP="+cg)
 		}
-		c, err := start(what, g.kind == "session", env...)
+		c, err := start(processRole, g.kind == "session", env...)
 		if err != nil {
 			return 0, 0, err
 		}
@@ -175,16 +175,16 @@ func (g group) run(ctx context.Context, program string) (median, mean float64, e
 	return median, mean, err
 }
 
-// controller is where the system shares out processors between cgroups.
-func controller() string {
+// cpuCgroupRoot is where the system shares out processors between cgroups.
+func cpuCgroupRoot() string {
 	if _, err := os.Stat("/sys/fs/cgroup/cpu"); err == nil {
 		return "/sys/fs/cgroup/cpu"
 	}
 	return "/sys/fs/cgroup"
 }
 
-// removeGroup removes a cgroup, in which the last process may still be ending.
-func removeGroup(dir string) {
+// removeCgroup removes a cgroup, in which the last process may still be ending.
+func removeCgroup(dir string) {
 	for range 100 {
 		if os.Remove(dir) == nil {
 			return
@@ -204,16 +204,16 @@ func measure(ctx context.Context) error {
 	if os.Getenv("WAITING_TCP") != "" {
 		c.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
 	}
-	if os.Getenv(role) == "rank" {
+	if os.Getenv(roleVar) == "rank" {
 		return rank(ctx, c)
 	}
-	var first, here, ranks int
-	if _, err := fmt.Sscan(os.Getenv("RINGO_RANK")+" "+os.Getenv("WAITING_RANKS")+" "+os.Getenv("RINGO_WORLD_SIZE"), &first, &here, &ranks); err != nil {
+	var first, local, ranks int
+	if _, err := fmt.Sscan(os.Getenv("RINGO_RANK")+" "+os.Getenv("WAITING_RANKS")+" "+os.Getenv("RINGO_WORLD_SIZE"), &first, &local, &ranks); err != nil {
 		return err
 	}
-	errs := make([]error, here)
+	errs := make([]error, local)
 	var all sync.WaitGroup
-	for i := range here {
+	for i := range local {
 		all.Go(func() {
 			launch, err := rendezvous.StoreFromEnv(os.Getenv, first+i, ranks)
 			if err != nil {

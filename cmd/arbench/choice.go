@@ -12,20 +12,20 @@ import (
 
 // What flags take whose values are names.
 var (
-	algorithms  = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
-	transports  = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
-	collectives = cli.Choice{Noun: "collective", Available: namesOf(bench.Collectives())}
-	planned     = cli.Choice{Noun: "plan for the collective", Available: namesOf(schedule.Collectives())}
-	operators   = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
-	types       = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),
+	algorithms      = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
+	transports      = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
+	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Collectives())}
+	planCollectives = cli.Choice{Noun: "plan for the collective", Available: namesOf(schedule.Collectives())}
+	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
+	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),
 		Aliases: map[string]string{"half": "float16", "float": "float32", "double": "float64"}}
-	memories    = cli.Choice{Noun: "kind of memory", Available: []string{string(bench.Registered), string(bench.Ordinary), string(bench.Huge)}}
+	memoryKinds = cli.Choice{Noun: "kind of memory", Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
 	modes       = cli.Choice{Noun: "mode", Available: []string{string(bench.Throughput), string(bench.Latency)}}
 	switches    = cli.Choice{Noun: "switch", Available: []string{"on", "off"}}
 	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}
 	bits        = cli.Choice{Noun: "switch", Available: []string{"0", "1"}}
 	devices     = cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
-	routes      = cli.Choice{Noun: "route", Available: []string{"direct", "staged", "hosted"}}
+	gpuPaths    = cli.Choice{Noun: "route", Available: []string{"direct", "staged", "hosted"}}
 )
 
 // namesOf are the names of all values, in their order.

@@ -44,10 +44,10 @@ func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err erro
 	if err != nil || p == nil {
 		return err
 	}
-	card := r.Topology.Levels()[1]
-	p.Network.MessageNS = min(p.Network.MessageNS, int64(card.LatencyUS*1000)/4)
-	p.Network.LatencyNS = max(int64(card.LatencyUS*1000)-2*p.Network.MessageNS, 1)
-	p.Network.PSPerByte = min(max(int64(1000/card.GBPerS), 1), slowest)
+	nic := r.Topology.Levels()[1]
+	p.Network.MessageNS = min(p.Network.MessageNS, int64(nic.LatencyUS*1000)/4)
+	p.Network.LatencyNS = max(int64(nic.LatencyUS*1000)-2*p.Network.MessageNS, 1)
+	p.Network.PSPerByte = min(max(int64(1000/nic.GBPerS), 1), maxPSPerByte)
 	p.Topology, p.Overlap = r.Topology, r.Overlap
 	if err := p.Validate(); err != nil {
 		return err
@@ -55,25 +55,25 @@ func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err erro
 	return printCluster(r, log)
 }
 
-// slowest is the most picoseconds per byte that a profile takes: 10 MB/s.
-const slowest = 1e5
+// maxPSPerByte is the most picoseconds per byte that a profile takes: 10 MB/s.
+const maxPSPerByte = 1e5
 
 func printCluster(r *links.Report, log io.Writer) error {
 	w := tabwriter.NewWriter(log, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "\nlevel\tlatency\tbandwidth\t")
 	for i, l := range r.Topology.Levels() {
-		way := "of an uplink that the hosts below share"
+		note := "of an uplink that the hosts below share"
 		switch {
 		case l.Assumed:
-			way = "assumed: nothing here to measure"
+			note = "assumed: nothing here to measure"
 		case i == 0:
-			way = "of each connection"
+			note = "of each connection"
 		case i == 1:
-			way = "of each host's card"
+			note = "of each host's card"
 		}
-		fmt.Fprintf(w, "%s\t%.0f µs\t%.4g GB/s\t%s\n", l.Name, l.LatencyUS, l.GBPerS, way)
+		fmt.Fprintf(w, "%s\t%.0f µs\t%.4g GB/s\t%s\n", l.Name, l.LatencyUS, l.GBPerS, note)
 	}
-	if r.Guessed {
+	if r.Inferred {
 		fmt.Fprintln(w, "\nNothing says in which racks the hosts are; by their bandwidth:")
 		for _, n := range r.Topology.Nodes() {
 			fmt.Fprintf(w, "%s\t%s\t\t\n", n.Location, n.Name)

@@ -18,20 +18,20 @@ func newRoot(args []string) *cobra.Command {
 		if err := o.complete(c.Flags().Changed); err != nil {
 			return err
 		}
-		if s := measureAs(o, args); s != cli.OK {
+		if s := runBenchmark(o, args); s != cli.OK {
 			return cli.Status(s)
 		}
 		return nil
 	}
 	root.Args = func(c *cobra.Command, stray []string) error {
-		if list := asList(c, args, stray); list != "" {
-			return cli.Misused("several values are separated by commas: %s", list)
+		if list := suggestList(c, args, stray); list != "" {
+			return cli.Usagef("several values are separated by commas: %s", list)
 		}
 		return cli.NoArguments(c, stray)
 	}
 	root.AddCommand(execCommand(args), planCommand(), explainCommand(), hintCommand(), devicesCommand(), tuneCommand(), compareCommand(), versusCommand(), manCommand(),
-		&cobra.Command{Use: "nccl-tests", Short: "which of nccl-tests' command lines run, and how", Long: ncclTests, Annotations: map[string]string{cli.Shows: asOthers}})
-	cli.Adapt(root, args)
+		&cobra.Command{Use: "nccl-tests", Short: "which of nccl-tests' command lines run, and how", Long: ncclTestsHelp, Annotations: map[string]string{cli.ShowGroup: compatGroup}})
+	cli.Configure(root, args)
 	return root
 }
 
@@ -40,11 +40,11 @@ func measureCommand() (*cobra.Command, *options) {
 	c := &cobra.Command{
 		Use:         "arbench [flags]",
 		Short:       "measure collectives and check every element of their results",
-		Long:        aboutArbench,
+		Long:        arbenchHelp,
 		Example:     examples,
-		Annotations: map[string]string{cli.ExitStatus: exitStatus, cli.Elsewhere: asOthers},
+		Annotations: map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
 		Version:     cli.VersionLine("arbench"),
-		Args:        cli.NoArguments, ValidArgsFunction: cli.Nothing, SilenceErrors: true, SilenceUsage: true,
+		Args:        cli.NoArguments, ValidArgsFunction: cli.NoCompletion, SilenceErrors: true, SilenceUsage: true,
 	}
 	c.SetGlobalNormalizationFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName { // nccl-tests has --warmup_iters
 		return pflag.NormalizedName(strings.ReplaceAll(name, "_", "-"))
@@ -55,9 +55,9 @@ func measureCommand() (*cobra.Command, *options) {
 	return c, o
 }
 
-// asList writes -d half float as -d half,float, if stray arguments are among args because
+// suggestList writes -d half float as -d half,float, if stray arguments are among args because
 // somebody wrote a flag's values like that.
-func asList(c *cobra.Command, args, stray []string) string {
+func suggestList(c *cobra.Command, args, stray []string) string {
 	if len(stray) == 0 {
 		return ""
 	}

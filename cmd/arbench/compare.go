@@ -30,14 +30,14 @@ Exit status: 0 nothing is slower; 1 something is; 2 the two cannot be compared.`
 	c.ValidArgsFunction = cli.Files
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) != 2 {
-			return cli.Misused("give two results of arbench -J, the old one first; several runs of a side go into a folder")
+			return cli.Usagef("give two results of arbench -J, the old one first; several runs of a side go into a folder")
 		}
 		return nil
 	}
 	c.RunE = func(_ *cobra.Command, args []string) error {
 		result, err := compareFiles(args[0], args[1], o)
 		if err != nil {
-			return cli.Misused("%w", err)
+			return cli.Usagef("%w", err)
 		}
 		if err := writeComparison(result, json); err != nil {
 			return err
@@ -47,9 +47,9 @@ Exit status: 0 nothing is slower; 1 something is; 2 the two cannot be compared.`
 		}
 		return nil
 	}
-	f.Add("", "threshold", "PERCENT", "10", "smaller changes do not count", cli.Into(&o.Threshold, percent), cli.Nothing)
-	f.Add("", "alpha", "P", "0.001", "how likely it may be that chance alone changes any row", cli.Into(&o.Alpha, probability), cli.Nothing)
-	f.Add("J", "output-file", "FILE", "", "write JSON; - is standard output, the table then goes to standard error", cli.Into(&json, cli.Text), cli.Files)
+	f.Add("", "threshold", "PERCENT", "10", "smaller changes do not count", cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
+	f.Add("", "alpha", "P", "0.001", "how likely it may be that chance alone changes any row", cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
+	f.Add("J", "output-file", "FILE", "", "write JSON; - is standard output, the table then goes to standard error", cli.Into(&json, cli.String), cli.Files)
 	return c
 }
 
@@ -82,13 +82,13 @@ func writeComparison(c *compare.Comparison, path string) error {
 	}
 	file, err := bench.CreateOutFile(path)
 	if err != nil {
-		return cli.Misused("%w", err)
+		return cli.Usagef("%w", err)
 	}
 	return file.Finish(c.WriteJSON)
 }
 
-// percent reads a share as "10" or "10%".
-func percent(text string) (float64, error) {
+// parsePercent reads a share as "10" or "10%".
+func parsePercent(text string) (float64, error) {
 	x, err := strconv.ParseFloat(strings.TrimSuffix(text, "%"), 64)
 	if err != nil || !(x >= 0) {
 		return 0, errors.New("give a percentage from 0 on, such as 10")
@@ -96,7 +96,7 @@ func percent(text string) (float64, error) {
 	return x / 100, nil
 }
 
-func probability(text string) (float64, error) {
+func parseProbability(text string) (float64, error) {
 	x, err := strconv.ParseFloat(text, 64)
 	if err != nil || !(x > 0 && x < 1) {
 		return 0, errors.New("give a probability between 0 and 1, such as 0.001")

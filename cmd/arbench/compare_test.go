@@ -37,7 +37,7 @@ func TestCompare(t *testing.T) {
 	for _, c := range []struct {
 		old, new string
 		status   int
-		says     string
+		message  string
 	}{
 		{"old.json", "old.json", cli.OK, "# slower: 0 of 4 times; faster: 0\n"},
 		{"old.json", "slow.json", cli.Failed, "# slower: 2 of 4 times; faster: 0\n"},
@@ -46,8 +46,8 @@ func TestCompare(t *testing.T) {
 		{"old.json", "none.json", cli.Usage, "no such file"},
 	} {
 		r := arbench(t, "compare", name(c.old), name(c.new), "-J", name("c.json"))
-		if r.status != c.status || !strings.Contains(r.stdout+r.stderr, c.says) {
-			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s", c.old, c.new, r.status, c.status, c.says, r.stdout, r.stderr)
+		if r.status != c.status || !strings.Contains(r.stdout+r.stderr, c.message) {
+			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s", c.old, c.new, r.status, c.status, c.message, r.stdout, r.stderr)
 		}
 	}
 	if text, err := os.ReadFile(name("c.json")); err != nil || !strings.Contains(string(text), `"faster": 2`) {

@@ -64,8 +64,8 @@ func TestCompletion(t *testing.T) {
 				require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, "picture.svg"), nil, 0o644))
 				cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
 				r := finished(t, cmd)
-				offers := strings.FieldsFunc(strings.ReplaceAll(r.stdout, `\,`, ","), func(c rune) bool { return c == '\n' || c == '\t' || c == '=' || c == ':' || c == ' ' })
-				if !slices.Contains(offers, want) {
+				completions := strings.FieldsFunc(strings.ReplaceAll(r.stdout, `\,`, ","), func(c rune) bool { return c == '\n' || c == '\t' || c == '=' || c == ':' || c == ' ' })
+				if !slices.Contains(completions, want) {
 					t.Errorf("%q: want %s, not %q %s", line, want, r.stdout, r.stderr)
 				}
 			}

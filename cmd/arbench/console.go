@@ -16,7 +16,7 @@ type console struct {
 	table    *bench.Table
 	report   *bench.Report
 	progress *cli.Progress
-	noted    string // the collective whose algorithm is another than was asked for
+	warned   string // the collective whose algorithm is another than was asked for
 	complete int    // rows at the head of the report that are a whole cycle's
 }
 
@@ -34,8 +34,8 @@ func newConsole(o *options, g *allreduce.Group, devices []bench.Device, table *b
 func setupOf(o *options, g *allreduce.Group) bench.Setup {
 	i, b := g.Info(), &o.bench
 	return bench.Setup{
-		Program: cli.ProgramName("arbench"), Library: i.Version, Go: cli.GoName(),
-		Ranks: g.Size(), Transport: i.Transport, Why: i.Reason, Interface: i.Network, Algorithm: i.Algorithm,
+		Program: cli.ProgramName("arbench"), Library: i.Version, Go: cli.GoVersion(),
+		Ranks: g.Size(), Transport: i.Transport, Reason: i.Reason, Interface: i.Network, Algorithm: i.Algorithm,
 		SubChunk: i.SubChunk, Depth: i.Depth, Conns: i.Conns, Mode: b.Mode,
 		MinBytes: b.Sizes.First, MaxBytes: b.Sizes.Last, Factor: b.Sizes.Factor, StepBytes: b.Sizes.Step,
 		Iterations: b.Iterations, WarmUp: b.WarmUp, Exact: b.Exact, Check: b.Check, Seed: b.Seed, Percentiles: b.Percentiles, Units: bench.ReportUnits,
@@ -44,7 +44,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 
 // Begin implements bench.Watcher.
 func (c *console) Begin(name bench.Collective) {
-	c.progress.Aside(func() { c.table.Title(name) })
+	c.progress.Suspend(func() { c.table.Title(name) })
 }
 
 // Iteration implements bench.Watcher.
@@ -56,14 +56,14 @@ func (c *console) Row(r bench.Result) {
 	if c.options.transport == "inproc" {
 		r.CPU /= float64(r.Ranks) // each rank counted the whole process
 	}
-	if asked := c.options.algorithm; asked != "auto" && r.Algorithm != "" && r.Algorithm != asked && r.Collective != c.noted {
-		c.noted = r.Collective
-		c.progress.Aside(func() {
+	if asked := c.options.algorithm; asked != "auto" && r.Algorithm != "" && r.Algorithm != asked && r.Collective != c.warned {
+		c.warned = r.Collective
+		c.progress.Suspend(func() {
 			fmt.Fprintf(os.Stderr, "arbench: -a %s cannot do this %s here, so %s is measured; arbench explain-choice -a %s says why\n", asked, r.Collective, r.Algorithm, asked)
 		})
 	}
 	c.report.Add(r)
-	c.progress.Aside(func() { c.table.Row(r) })
+	c.progress.Suspend(func() { c.table.Row(r) })
 }
 
 // endCycle makes the cycle that has ended the one whose rows the files hold.

@@ -20,8 +20,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// long is a run that does not end by itself while a test looks on.
-var long = []string{"-np", "3", "-b", "1M", "-e", "1M", "-n", "1000000", "-w", "1", "-c", "0"}
+// longRun is a run that does not end by itself while a test looks on.
+var longRun = []string{"-np", "3", "-b", "1M", "-e", "1M", "-n", "1000000", "-w", "1", "-c", "0"}
 
 // running is an arbench that is measuring.
 type running struct {
@@ -100,21 +100,21 @@ func children(t *testing.T, parent int) (pids []int) {
 	return pids
 }
 
-// end waits for arbench and returns its status; it fails the test if that takes
+// wait waits for arbench and returns its status; it fails the test if that takes
 // longer than most or leaves a rank behind.
-func (r *running) end(t *testing.T, most time.Duration) int {
+func (r *running) wait(t *testing.T, limit time.Duration) int {
 	t.Helper()
 	begin := time.Now()
 	r.rest()
 	_ = r.cmd.Wait() // the state says more
-	if took := time.Since(begin); took > most {
+	if took := time.Since(begin); took > limit {
 		t.Errorf("arbench took %v to end", took)
 	}
-	r.noRankLeft(t)
+	r.checkRanksExited(t)
 	return r.cmd.ProcessState.ExitCode()
 }
 
-func (r *running) noRankLeft(t *testing.T) {
+func (r *running) checkRanksExited(t *testing.T) {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		left := slices.DeleteFunc(slices.Clone(r.ranks), func(pid int) bool { return !alive(pid) })
@@ -138,16 +138,16 @@ func alive(pid int) bool {
 func TestKilledRank(t *testing.T) {
 	for victim := range 3 {
 		report := filepath.Join(t.TempDir(), "r.json")
-		r := start(t, append(long, "-J", report)...)
+		r := start(t, append(longRun, "-J", report)...)
 		require.Len(t, r.ranks, 3)
 		require.NoError(t, syscall.Kill(r.ranks[victim], syscall.SIGKILL))
-		if status := r.end(t, 15*time.Second); status != cli.Failed {
+		if status := r.wait(t, 15*time.Second); status != cli.Failed {
 			t.Errorf("status %d", status)
 		}
-		said := r.stderr.String()
-		culprit := fmt.Sprintf("arbench: rank %d (pid %d) was killed by signal 9 (killed)", victim, r.ranks[victim])
-		if !strings.HasPrefix(said, culprit) || strings.Count(said, "\n") > 3 {
-			t.Errorf("victim %d: want %q and at most two lines more:\n%s", victim, culprit, said)
+		text := r.stderr.String()
+		want := fmt.Sprintf("arbench: rank %d (pid %d) was killed by signal 9 (killed)", victim, r.ranks[victim])
+		if !strings.HasPrefix(text, want) || strings.Count(text, "\n") > 3 {
+			t.Errorf("victim %d: want %q and at most two lines more:\n%s", victim, want, text)
 		}
 		if victim != 0 && len(readJSON(t, report).Errors) != 1 {
 			t.Errorf("victim %d: the JSON document does not tell", victim)
@@ -155,8 +155,8 @@ func TestKilledRank(t *testing.T) {
 	}
 }
 
-// TestKernelEndsRanks kills a process whose child would not notice by itself.
-func TestKernelEndsRanks(t *testing.T) {
+// TestParentDeathSignal kills a process whose child would not notice by itself.
+func TestParentDeathSignal(t *testing.T) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), sleeperVariable+"=1")
 	stdout, err := cmd.StdoutPipe()
@@ -169,13 +169,13 @@ func TestKernelEndsRanks(t *testing.T) {
 		t.Fatalf("%v, children %v", err, r.ranks)
 	}
 	_ = cmd.Wait()
-	r.noRankLeft(t)
+	r.checkRanksExited(t)
 }
 
 func TestKilledArbench(t *testing.T) {
-	r := start(t, long...)
+	r := start(t, longRun...)
 	require.NoError(t, r.cmd.Process.Kill())
-	if status := r.end(t, 5*time.Second); status != -1 {
+	if status := r.wait(t, 5*time.Second); status != -1 {
 		t.Errorf("status %d", status)
 	}
 }
@@ -183,13 +183,13 @@ func TestKilledArbench(t *testing.T) {
 func TestInterrupt(t *testing.T) {
 	for _, transport := range []string{"tcp", "inproc"} {
 		for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
-			r := start(t, append(long, "-t", transport)...)
+			r := start(t, append(longRun, "-t", transport)...)
 			require.NoError(t, r.cmd.Process.Signal(signal))
 			want := cli.Failed
 			if signal == syscall.SIGINT {
 				want = -1 // by the signal itself, so that a shell ends the loop it is in
 			}
-			if status := r.end(t, 5*time.Second); status != want || r.stderr.String() != "arbench: interrupted\n" {
+			if status := r.wait(t, 5*time.Second); status != want || r.stderr.String() != "arbench: interrupted\n" {
 				t.Errorf("%s %v: status %d, %s", transport, signal, status, r.stderr)
 			}
 		}
@@ -205,7 +205,7 @@ func TestUntilInterrupt(t *testing.T) {
 		r.heading(t) // of the second cycle
 		require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT))
 		rest := r.rest()
-		if status := r.end(t, 10*time.Second); status != cli.OK || r.stderr.String() != "" || !strings.Contains(rest, "# Avg bus bandwidth") {
+		if status := r.wait(t, 10*time.Second); status != cli.OK || r.stderr.String() != "" || !strings.Contains(rest, "# Avg bus bandwidth") {
 			t.Errorf("%s: status %d, %s\n%s", transport, status, r.stderr, rest)
 		}
 		if results := readJSON(t, report).Results; len(results) != 2 {
@@ -218,12 +218,12 @@ func TestUntilInterrupt(t *testing.T) {
 func TestStalledRank(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	r := start(t, append(long, "--timeout", "1s")...)
+	r := start(t, append(longRun, "--timeout", "1s")...)
 	require.NoError(t, syscall.Kill(r.ranks[1], syscall.SIGSTOP))
-	if status := r.end(t, 30*time.Second); status != cli.Failed {
+	if status := r.wait(t, 30*time.Second); status != cli.Failed {
 		t.Errorf("status %d", status)
 	}
-	if said := r.stderr.String(); !strings.Contains(said, "timed out") || !strings.Contains(said, "rank 1 (pid") {
-		t.Errorf("said:\n%s", said)
+	if text := r.stderr.String(); !strings.Contains(text, "timed out") || !strings.Contains(text, "rank 1 (pid") {
+		t.Errorf("said:\n%s", text)
 	}
 }

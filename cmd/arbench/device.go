@@ -32,14 +32,14 @@ func deviceInto(gpu *bool, number *int) func(string) error {
 	}
 }
 
-// route reads the way of a device's messages.
-func route(name string) (allreduce.GPUPath, error) {
+// parseGPUPath reads the way of a device's messages.
+func parseGPUPath(name string) (allreduce.GPUPath, error) {
 	all := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
-	name, err := routes.Find(name)
+	name, err := gpuPaths.Find(name)
 	if err != nil {
 		return 0, err
 	}
-	return all[slices.Index(routes.Available, name)], nil
+	return all[slices.Index(gpuPaths.Available, name)], nil
 }
 
 // checkDevice says early why there is no such GPU.
@@ -50,11 +50,11 @@ func (o *options) checkDevice() error {
 	n, err := cuda.Count()
 	switch {
 	case err != nil:
-		return cli.Misused("%w", fmt.Errorf("--device: %w", err))
+		return cli.Usagef("%w", fmt.Errorf("--device: %w", err))
 	case n == 0:
-		return cli.Misused("--device cuda: this machine has no GPU")
+		return cli.Usagef("--device cuda: this machine has no GPU")
 	case o.gpuNumber >= n:
-		return cli.Misused("--device cuda:%d: this machine has %d GPUs, which count from 0", o.gpuNumber, n)
+		return cli.Usagef("--device cuda:%d: this machine has %d GPUs, which count from 0", o.gpuNumber, n)
 	}
 	return nil
 }
@@ -78,15 +78,15 @@ func (o *options) openDevice(rank int) (cuda.Device, error) {
 
 // describe says what this rank of g runs on.
 func (o *options) describe(g *allreduce.Group) bench.Device {
-	d := bench.Processor()
+	d := bench.HostDevice()
 	d.Rank, d.Host = g.Rank(), g.Info().Hosts[g.Rank()]
-	if o.near == "" {
+	if o.gpuPCI == "" {
 		return d
 	}
-	d.PCI, d.Info = o.near, "GPU"
+	d.PCI, d.Info = o.gpuPCI, "GPU"
 	gpus, _ := cuda.GPUs() // without names it is still known where the GPU is
 	for _, x := range gpus {
-		if x.PCI == o.near {
+		if x.PCI == o.gpuPCI {
 			d.Number, d.Info = x.Index, x.Name
 		}
 	}

@@ -62,7 +62,7 @@ func printDevices(out io.Writer) error {
 	if err := printGPUs(out, ports); err != nil {
 		return err
 	}
-	return printTrouble(out, ports)
+	return printErrorCounters(out, ports)
 }
 
 // completeRDMA offers this machine's ports.

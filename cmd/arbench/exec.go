@@ -21,7 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-const aboutExec = `Starts a program's ranks on this machine, and ends them together.
+const execHelp = `Starts a program's ranks on this machine, and ends them together.
 
 Each gets RINGO_RANK, RINGO_WORLD_SIZE and what else allreduce.Join needs, and the
 variables of torchrun. Their store is here, so that it outlives each of them.
@@ -34,8 +34,8 @@ the others let it in with Group.Grow.
 Rank 0 reads standard input, unless that is a terminal. The exit status is that of
 the rank that failed first, or 128 and the number of the signal that killed it.`
 
-// execution is what "arbench exec" starts, and how.
-type execution struct {
+// execOptions is what "arbench exec" starts, and how.
+type execOptions struct {
 	ranks, restarts int
 	grace           time.Duration
 	keepGoing       bool
@@ -45,14 +45,14 @@ type execution struct {
 // execCommand is "arbench exec". args are the whole command line: flags of the program's that look
 // like ours are as they were in it.
 func execCommand(args []string) *cobra.Command {
-	e := &execution{ranks: 4, grace: 10 * time.Second, label: true}
+	e := &execOptions{ranks: 4, grace: 10 * time.Second, label: true}
 	c := &cobra.Command{
 		Use: "exec [flags] [--] PROGRAM [ARGUMENT…]", Aliases: []string{"run"}, DisableFlagsInUseLine: true,
-		Short: "start a program's ranks on this machine", Long: aboutExec,
+		Short: "start a program's ranks on this machine", Long: execHelp,
 		Example: "arbench exec -np 4 ./train -lr 0.1\narbench exec -np 4 --restarts 3 -- ./train",
 		Args: func(_ *cobra.Command, program []string) error {
 			if len(program) == 0 {
-				return cli.Misused("name the program to start, as in arbench exec -np 4 ./train")
+				return cli.Usagef("name the program to start, as in arbench exec -np 4 ./train")
 			}
 			return e.validate()
 		},
@@ -66,22 +66,22 @@ func execCommand(args []string) *cobra.Command {
 	c.Flags().SortFlags = false
 	c.Flags().SetInterspersed(false)
 	f := &cli.Flags{Command: c, Group: "Flags"}
-	f.Add("", "np", "N", "4", "ranks to start", cli.Into(&e.ranks, cli.WholeNumber), cli.Nothing)
-	f.Add("", "restarts", "N", "", "start a rank that failed again, up to N times in all, while the others go on", cli.Into(&e.restarts, cli.WholeNumber), cli.Nothing)
-	f.Add("", "keep-going", "", "", "a rank that failed does not end the others, which may go on with Group.Shrink; the exit status is 0 if one ends well", cli.Into(&e.keepGoing, cli.Yes), cli.Nothing)
-	f.Add("", "grace", "D", "10s", "how long ranks have to end after another has failed, or after a signal", cli.Into(&e.grace, cli.Duration), cli.Nothing)
-	f.Add("", "label", "", "true", "write the rank before each line; --label=false leaves lines as they are", cli.Into(&e.label, strconv.ParseBool), cli.Nothing)
+	f.Add("", "np", "N", "4", "ranks to start", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "restarts", "N", "", "start a rank that failed again, up to N times in all, while the others go on", cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
+	f.Add("", "keep-going", "", "", "a rank that failed does not end the others, which may go on with Group.Shrink; the exit status is 0 if one ends well", cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
+	f.Add("", "grace", "D", "10s", "how long ranks have to end after another has failed, or after a signal", cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
+	f.Add("", "label", "", "true", "write the rank before each line; --label=false leaves lines as they are", cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
 	return c
 }
 
-func (e *execution) validate() error {
+func (e *execOptions) validate() error {
 	switch {
 	case e.ranks < 1 || e.ranks > maxRanks:
-		return cli.Misused("-np %d: give 1 to %d ranks", e.ranks, maxRanks)
+		return cli.Usagef("-np %d: give 1 to %d ranks", e.ranks, maxRanks)
 	case e.restarts < 0:
-		return cli.Misused("--restarts %d: give how often a rank may be started again, or 0", e.restarts)
+		return cli.Usagef("--restarts %d: give how often a rank may be started again, or 0", e.restarts)
 	case e.grace < 0:
-		return cli.Misused("--grace %v: give a duration, such as 30s", e.grace)
+		return cli.Usagef("--grace %v: give a duration, such as 30s", e.grace)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ const (
 )
 
 // run returns the exit status.
-func (e *execution) run(program []string) int {
+func (e *execOptions) run(program []string) int {
 	if _, err := exec.LookPath(program[0]); err != nil {
 		fmt.Fprintf(os.Stderr, "arbench: %v\n", err)
 		if errors.Is(err, fs.ErrPermission) {
@@ -101,22 +101,22 @@ func (e *execution) run(program []string) int {
 		}
 		return exitNotFound
 	}
-	m, err := openMeeting(e.ranks)
+	m, err := startStoreServer(e.ranks)
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
 	defer m.Close()
-	guard, err := ranks.StartGuard()
+	watchdog, err := ranks.StartWatchdog()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	defer guard.Close()
+	defer watchdog.Close()
 	torch, err := torchrunVariables()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	t := teller{execution: e, printed: make([]*ranks.Lines, e.ranks)}
-	crew := ranks.Crew{Ranks: e.ranks, Restarts: e.restarts, KeepGoing: e.keepGoing, FailureGrace: e.grace, SignalGrace: e.grace, Guard: guard,
+	t := execReporter{execOptions: e, writers: make([]*ranks.LineWriter, e.ranks)}
+	supervisor := ranks.Supervisor{Ranks: e.ranks, Restarts: e.restarts, KeepGoing: e.keepGoing, FailureGrace: e.grace, SignalGrace: e.grace, Watchdog: watchdog,
 		Command: func(rank int) (*exec.Cmd, error) {
 			cmd := exec.Command(program[0], program[1:]...)
 			cmd.Env = append(append(os.Environ(), m.environment(rank)...), torch(rank, e.ranks)...)
@@ -126,21 +126,21 @@ func (e *execution) run(program []string) int {
 			cmd.Stdout, cmd.Stderr = t.output(rank)
 			return cmd, nil
 		},
-		Ended: t.ended,
+		OnExit: t.onExit,
 	}
-	outcomes, err := crew.Run(context.Background(), ranks.Catch(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2))
+	outcomes, err := supervisor.Run(context.Background(), ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2))
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	s := t.end(outcomes)
+	s := t.finish(outcomes)
 	if s == 128+int(syscall.SIGINT) && t.first == nil { // which came to us
-		dieOfInterrupt()
+		reraiseInterrupt()
 	}
 	return s
 }
 
-// dieOfInterrupt ends this process by SIGINT: a shell that runs it in a loop ends the loop only then.
-func dieOfInterrupt() {
+// reraiseInterrupt ends this process by SIGINT: a shell that runs it in a loop ends the loop only then.
+func reraiseInterrupt() {
 	signal.Reset(os.Interrupt)
 	_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
 	time.Sleep(time.Second) // until it arrives

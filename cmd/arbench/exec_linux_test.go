@@ -25,13 +25,13 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// partVariable makes the test binary a rank that arbench exec starts, and says what it does.
-const partVariable = "ARBENCH_TEST_PART"
+// scenarioVariable makes the test binary a rank that arbench exec starts, and says what it does.
+const scenarioVariable = "ARBENCH_TEST_PART"
 
-// play is what such a rank does. Its directory is that of the test.
-func play(part string) int {
+// runScenario is what such a rank does. Its directory is that of the test.
+func runScenario(scenario string) int {
 	rank := os.Getenv("RINGO_RANK")
-	switch part {
+	switch scenario {
 	case "sum": // with allreduce, which takes all from the environment
 		if err := sum(); err != nil {
 			fmt.Println(err)
@@ -44,7 +44,7 @@ func play(part string) int {
 		}
 		awaitFiles("ready-*", 2)
 		fmt.Println("something is wrong")
-		if part == "die" {
+		if scenario == "die" {
 			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		}
 		return 7
@@ -59,13 +59,13 @@ func play(part string) int {
 		fmt.Println("ready", os.Getpid(), child.Process.Pid)
 		_ = child.Wait()
 	case "train":
-		return failedTo(train())
+		return exitCode(train())
 	case "recover": // rank 1 fails once, and rank 0 waits until it is there again
 		if rank == "1" && os.Mkdir("failed", 0o755) == nil {
 			return 3
 		}
 		if rank == "1" {
-			return failedTo(os.WriteFile("again", nil, 0o644))
+			return exitCode(os.WriteFile("again", nil, 0o644))
 		}
 		awaitFiles("again", 1)
 	}
@@ -82,7 +82,7 @@ func awaitFiles(pattern string, n int) {
 	}
 }
 
-func failedTo(err error) int {
+func exitCode(err error) int {
 	if err != nil {
 		fmt.Println(err)
 		return 1
@@ -96,7 +96,7 @@ func await(signals ...os.Signal) int {
 	signal.Notify(c, signals...)
 	fmt.Println("ready", os.Getpid())
 	if err := os.WriteFile("ready-"+os.Getenv("RINGO_RANK"), nil, 0o644); err != nil {
-		return failedTo(err)
+		return exitCode(err)
 	}
 	fmt.Println("got", <-c)
 	return 0
@@ -160,12 +160,12 @@ func train() error {
 }
 
 // execute is arbench exec with ranks that play part.
-func execute(t *testing.T, part string, flags ...string) *exec.Cmd {
-	heard := make(chan os.Signal, 1) // what is ignored here, as under nohup, would be ignored there
-	signal.Notify(heard, syscall.SIGINT, syscall.SIGHUP)
-	t.Cleanup(func() { signal.Stop(heard) })
+func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
+	signals := make(chan os.Signal, 1) // what is ignored here, as under nohup, would be ignored there
+	signal.Notify(signals, syscall.SIGINT, syscall.SIGHUP)
+	t.Cleanup(func() { signal.Stop(signals) })
 	cmd := command(t, slices.Concat([]string{"exec"}, flags, []string{os.Args[0], "-np", "3"})...)
-	cmd.Env = append(cmd.Env, partVariable+"="+part)
+	cmd.Env = append(cmd.Env, scenarioVariable+"="+scenario)
 	return cmd
 }
 
@@ -183,13 +183,13 @@ func TestExec(t *testing.T) {
 
 // TestExecFailure holds that the first rank that fails ends the job with its status.
 func TestExecFailure(t *testing.T) {
-	for part, want := range map[string]struct { // each in a directory of its own
-		status int
-		says   string
+	for scenario, want := range map[string]struct { // each in a directory of its own
+		status  int
+		message string
 	}{"fail": {7, "ended with status 7"}, "die": {137, "was killed by signal 9 (killed)"}} {
-		r := finished(t, execute(t, part, "-np", "3", "--grace", "100ms"))
+		r := finished(t, execute(t, scenario, "-np", "3", "--grace", "100ms"))
 		assert.Equal(t, want.status, r.status)
-		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.says)+` after \S+; the others have 100ms to end\n`, r.stderr)
+		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.message)+` after \S+; the others have 100ms to end\n`, r.stderr)
 		assert.Contains(t, r.stderr, "; the last that it printed:\n  something is wrong\n")
 		assert.Equal(t, 2, strings.Count(r.stdout, "got terminated"), r.stdout)
 	}
@@ -197,7 +197,7 @@ func TestExecFailure(t *testing.T) {
 
 func regexpQuote(s string) string { return strings.NewReplacer("(", `\(`, ")", `\)`).Replace(s) }
 
-func TestExecNonsense(t *testing.T) {
+func TestExecUsageErrors(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "text")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
 	for line, want := range map[string]int{"": cli.Usage, "-np 0 x": cli.Usage, "--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
@@ -233,9 +233,9 @@ func TestExecTraining(t *testing.T) {
 
 // ready starts an arbench exec of two ranks and returns when both have said that they are ready, with
 // the processes that they named.
-func ready(t *testing.T, part string, flags ...string) *running {
+func ready(t *testing.T, scenario string, flags ...string) *running {
 	t.Helper()
-	r := begin(t, execute(t, part, append([]string{"-np", "2"}, flags...)...))
+	r := begin(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
 	for range 2 {
 		_, pids, _ := strings.Cut(r.line(t, "ready"), "ready ")
 		for _, text := range strings.Fields(pids) {
@@ -253,7 +253,7 @@ func TestExecSignals(t *testing.T) {
 		r := ready(t, "polite")
 		require.NoError(t, r.cmd.Process.Signal(s))
 		assert.Equal(t, 2, strings.Count(r.rest(), "got "+name))
-		assert.Zero(t, r.end(t, 5*time.Second))
+		assert.Zero(t, r.wait(t, 5*time.Second))
 		assert.Empty(t, r.stderr.String())
 	}
 }
@@ -264,21 +264,21 @@ func TestExecSecondSignal(t *testing.T) {
 	require.Len(t, r.ranks, 4)
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT)) // two alike may arrive as one
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
-	assert.Equal(t, 137, r.end(t, 5*time.Second))
+	assert.Equal(t, 137, r.wait(t, 5*time.Second))
 }
 
 // TestExecGrace holds that a signal leaves the ranks no more time than they have.
 func TestExecGrace(t *testing.T) {
 	r := ready(t, "deaf", "--grace", "200ms")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT))
-	assert.Equal(t, 137, r.end(t, 5*time.Second))
+	assert.Equal(t, 137, r.wait(t, 5*time.Second))
 }
 
 // TestExecKilled holds that nothing is left when arbench is killed, not even what the ranks have started.
 func TestExecKilled(t *testing.T) {
 	r := ready(t, "deaf")
 	require.NoError(t, r.cmd.Process.Kill())
-	r.end(t, 5*time.Second)
+	r.wait(t, 5*time.Second)
 }
 
 // TestExecStopped holds that Ctrl-Z stops the ranks too, and that they go on with arbench.
@@ -290,7 +290,7 @@ func TestExecStopped(t *testing.T) {
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGCONT))
 	awaitStates(t, all, "SR")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
-	assert.Zero(t, r.end(t, 5*time.Second))
+	assert.Zero(t, r.wait(t, 5*time.Second))
 }
 
 // awaitStates returns when each process is in one of states.

@@ -20,10 +20,10 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// explanation is the command line of explain-choice.
-type explanation struct {
+// explainOptions is the command line of explain-choice.
+type explainOptions struct {
 	sizes        bench.Sizes
-	question     tuner.Query
+	query        tuner.Query
 	transport    string
 	reproducible allreduce.Switch
 	profile      *tuner.Profile
@@ -31,8 +31,8 @@ type explanation struct {
 
 // explainCommand is "arbench explain-choice".
 func explainCommand() *cobra.Command {
-	e := &explanation{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: tuner.Default(), transport: "auto"}
-	q := &e.question
+	e := &explainOptions{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: tuner.Default(), transport: "auto"}
+	q := &e.query
 	q.Collective, q.Ranks, q.Commutative, q.Algorithm, q.HostsConsecutive = schedule.AllReduce, 4, true, "auto", true
 	c, f := cli.Subcommand("explain-choice", "tell which algorithm is picked for which size, and why",
 		"Prints, for each size, which algorithm is picked and why. It starts no\nranks; a job asks the same question of the same profile.",
@@ -42,27 +42,27 @@ func explainCommand() *cobra.Command {
 			}
 			return e.print(c.OutOrStdout())
 		})
-	f.Add("b", "minbytes", "SIZE", "4", "first size; K, M and G are binary", cli.Into(&e.sizes.First, bench.ParseSize), cli.Nothing)
-	f.Add("e", "maxbytes", "SIZE", "64M", "last size", cli.Into(&e.sizes.Last, bench.ParseSize), cli.Nothing)
-	f.Add("f", "stepfactor", "K", "8", "factor between sizes", cli.Into(&e.sizes.Factor, cli.WholeNumber), cli.Nothing)
-	f.Add("", "np", "N", "4", "ranks on one host", cli.Into(&q.Ranks, cli.WholeNumber), cli.Nothing)
-	f.Add("", "hosts", "N,N,...", "", "ranks on each host, instead of -np", cli.Into(&q.Hosts, hostList), cli.Nothing)
-	near := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
-	f.Add("t", "transport", "NAME", "auto", "auto: ranks of a host share memory; tcp: they do not", cli.Into(&e.transport, near.Find), near.Complete)
-	f.Add("C", "collective", "NAME", "allreduce", planned.Help(), cli.Into(&q.Collective, plannedCollective), planned.Complete)
+	f.Add("b", "minbytes", "SIZE", "4", "first size; K, M and G are binary", cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "64M", "last size", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "8", "factor between sizes", cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "ranks on one host", cli.Into(&q.Ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "hosts", "N,N,...", "", "ranks on each host, instead of -np", cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
+	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
+	f.Add("t", "transport", "NAME", "auto", "auto: ranks of a host share memory; tcp: they do not", cli.Into(&e.transport, transports.Find), transports.Complete)
+	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "algorithm that is asked for", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
 	f.Add("", "reproducible", "on|off", "on", "sum in rank order", cli.Into(&e.reproducible, onOff), switches.Complete)
-	f.Add("", "profile", "FILE", "", "cost model, as arbench tune writes it (the built-in one)", cli.Into(&e.profile, profile), cli.Files)
+	f.Add("", "profile", "FILE", "", "cost model, as arbench tune writes it (the built-in one)", cli.Into(&e.profile, loadProfile), cli.Files)
 	return c
 }
 
 // complete fills in what follows from the flags that were given.
-func (e *explanation) complete(given func(name string) bool) error {
-	fitSizes(&e.sizes, given)
+func (e *explainOptions) complete(isSet func(name string) bool) error {
+	fitSizes(&e.sizes, isSet)
 	if err := e.sizes.Validate(); err != nil {
-		return cli.Misused("%w; see -b, -e and -f", err)
+		return cli.Usagef("%w; see -b, -e and -f", err)
 	}
-	q := &e.question
+	q := &e.query
 	if len(q.Hosts) > 0 {
 		q.Ranks = 0
 		for _, n := range q.Hosts {
@@ -72,15 +72,15 @@ func (e *explanation) complete(given func(name string) bool) error {
 		q.Hosts = []int{q.Ranks}
 	}
 	if q.Ranks < 1 || q.Ranks > schedule.MaxRanks {
-		return cli.Misused("-np %d: give 1 to %d ranks", q.Ranks, schedule.MaxRanks)
+		return cli.Usagef("-np %d: give 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reproducible != allreduce.Off
 	return nil
 }
 
-// hostList reads "4,4,2".
-func hostList(text string) (hosts []int, err error) {
+// parseHosts reads "4,4,2".
+func parseHosts(text string) (hosts []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 1 {
@@ -91,16 +91,16 @@ func hostList(text string) (hosts []int, err error) {
 	return hosts, nil
 }
 
-func (e *explanation) print(out io.Writer) error {
-	q := &e.question
+func (e *explainOptions) print(out io.Writer) error {
+	q := &e.query
 	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; reproducible %t; depth %d, 1 connection per neighbour",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
-	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.Fold(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "best of the others")
+	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "best of the others")
 	for _, size := range e.sizes.List() {
-		e.question.Bytes = size
-		c, chooseErr := e.profile.Choose(e.question)
+		e.query.Bytes = size
+		c, chooseErr := e.profile.Choose(e.query)
 		if chooseErr != nil {
-			return cli.Misused("%w", chooseErr)
+			return cli.Usagef("%w", chooseErr)
 		}
 		if err == nil {
 			_, err = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n", bench.FormatSize(size), c.Algorithm, e.subChunk(c.Algorithm), threeDigits(c.CostNS), runnerUp(c.Others))
@@ -129,8 +129,8 @@ func threeDigits(ns int64) time.Duration {
 }
 
 // subChunk is the longest message that the algorithm sends, for the size in question.
-func (e *explanation) subChunk(algorithm string) string {
-	q := &e.question
+func (e *explainOptions) subChunk(algorithm string) string {
+	q := &e.query
 	var hosts [][]int
 	first := 0
 	for _, n := range q.Hosts {

@@ -17,11 +17,11 @@ func printGPUs(out io.Writer, ports []verbs.Port) error {
 	gpus, err := cuda.GPUs()
 	switch {
 	case errors.Is(err, transport.ErrNotSupported):
-		return cli.Printed(fmt.Fprintln(out, "GPUs:", err))
+		return cli.WriteErr(fmt.Fprintln(out, "GPUs:", err))
 	case err != nil:
 		return err
 	case len(gpus) == 0:
-		return cli.Printed(fmt.Fprintln(out, "this machine has no GPU that NVIDIA's driver knows"))
+		return cli.WriteErr(fmt.Fprintln(out, "this machine has no GPU that NVIDIA's driver knows"))
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")

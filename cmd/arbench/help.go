@@ -2,7 +2,7 @@ package main
 
 // What help and the man page say beside the flags.
 const (
-	aboutArbench = `Measures collectives and checks every element of their results.
+	arbenchHelp = `Measures collectives and checks every element of their results.
 
 It starts -np ranks on this machine. Under torchrun, mpirun, srun or a
 Kubernetes indexed Job it is one rank, and starts nothing.`

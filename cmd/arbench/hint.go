@@ -19,26 +19,26 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// advice is the command line of hint.
-type advice struct {
+// hintOptions is the command line of hint.
+type hintOptions struct {
 	target, job, topology string
 	profile               *tuner.Profile
-	reading               placement.ParseOptions
+	parseOptions          placement.ParseOptions
 	attempt               int
-	nodes, score          []seats
+	nodes, score          []nodeSlots
 	kubectl               []string
 	verify, submit        bool
 }
 
-// seats are slots of a node.
-type seats struct {
+// nodeSlots are slots of a node.
+type nodeSlots struct {
 	node  string
 	slots int // -1: all
 }
 
 // hintCommand is "arbench hint".
 func hintCommand() *cobra.Command {
-	a := &advice{attempt: 1, kubectl: []string{"kubectl"}}
+	a := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
 	var names []string
 	about := ""
 	for _, t := range render.Targets() {
@@ -52,22 +52,22 @@ func hintCommand() *cobra.Command {
 arbench hint --job job.json --topology /etc/slurm/topology.conf --for slurm | sbatch
 arbench hint --job job.json --topology nodes.json --score node1:8,node7:8`
 	f.Add("", "for", "TARGET", "", "who is told", cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
-	f.Add("", "job", "FILE", "", "the job: its ranks, bytes per step and so on, see docs/PLACEMENT.md", cli.Into(&a.job, cli.Text), cli.Files)
-	f.Add("", "topology", "FILE", "", "the cluster: what kubectl get nodes -o json prints, Slurm's topology.conf, or JSON as in docs/PLACEMENT.md; - is standard input", cli.Into(&a.topology, cli.Text), cli.Files)
-	f.Add("", "profile", "FILE", "", "what links cost, as arbench tune writes it", cli.Into(&a.profile, profile), cli.Files)
-	f.Add("", "slots", "N", "", "ranks that a node takes (as many as it has GPUs or processors for)", cli.Into(&a.reading.Slots, cli.WholeNumber), cli.Nothing)
-	f.Add("", "labels", "LIST", "", "own labels of Kubernetes nodes, from the inside out, as in rack=example.com/rack,hall=example.com/hall", cli.Into(&a.reading.Levels, labelList), cli.Nothing)
-	f.Add("", "nodes", "LIST", "", "only these nodes, each with so many free slots, as in node1:8,node2:4", cli.Into(&a.nodes, seatList), cli.Nothing)
-	f.Add("", "attempt", "N", "1", "which of several texts: the next is for when the one before is not placed in time", cli.Into(&a.attempt, cli.WholeNumber), cli.Nothing)
-	f.Add("", "score", "LIST", "", "predict what this placement is worth instead: the nodes of the ranks, in their order", cli.Into(&a.score, seatList), cli.Nothing)
-	f.Add("", "verify", "", "", "ask the cluster whether it would drop part of the hint (needs kubectl)", cli.Into(&a.verify, cli.Yes), cli.Nothing)
-	f.Add("", "submit", "", "", "submit it, and take the next attempt when waiting for a better place no longer pays", cli.Into(&a.submit, cli.Yes), cli.Nothing)
-	f.Add("", "kubectl", "COMMAND", "kubectl", "how kubectl is called, as in \"kubectl --context lab\"", cli.Into(&a.kubectl, commandLine), cli.Nothing)
+	f.Add("", "job", "FILE", "", "the job: its ranks, bytes per step and so on, see docs/PLACEMENT.md", cli.Into(&a.job, cli.String), cli.Files)
+	f.Add("", "topology", "FILE", "", "the cluster: what kubectl get nodes -o json prints, Slurm's topology.conf, or JSON as in docs/PLACEMENT.md; - is standard input", cli.Into(&a.topology, cli.String), cli.Files)
+	f.Add("", "profile", "FILE", "", "what links cost, as arbench tune writes it", cli.Into(&a.profile, loadProfile), cli.Files)
+	f.Add("", "slots", "N", "", "ranks that a node takes (as many as it has GPUs or processors for)", cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
+	f.Add("", "labels", "LIST", "", "own labels of Kubernetes nodes, from the inside out, as in rack=example.com/rack,hall=example.com/hall", cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
+	f.Add("", "nodes", "LIST", "", "only these nodes, each with so many free slots, as in node1:8,node2:4", cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "attempt", "N", "1", "which of several texts: the next is for when the one before is not placed in time", cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
+	f.Add("", "score", "LIST", "", "predict what this placement is worth instead: the nodes of the ranks, in their order", cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "verify", "", "", "ask the cluster whether it would drop part of the hint (needs kubectl)", cli.Into(&a.verify, cli.True), cli.NoCompletion)
+	f.Add("", "submit", "", "", "submit it, and take the next attempt when waiting for a better place no longer pays", cli.Into(&a.submit, cli.True), cli.NoCompletion)
+	f.Add("", "kubectl", "COMMAND", "kubectl", "how kubectl is called, as in \"kubectl --context lab\"", cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
 	return c
 }
 
-// labelList reads levels with their labels.
-func labelList(text string) (levels []placement.Level, err error) {
+// parseLabels reads levels with their labels.
+func parseLabels(text string) (levels []placement.Level, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		name, label, found := strings.Cut(word, "=")
 		if !found || name == "" || label == "" {
@@ -78,7 +78,7 @@ func labelList(text string) (levels []placement.Level, err error) {
 	return levels, nil
 }
 
-func commandLine(text string) ([]string, error) {
+func parseCommand(text string) ([]string, error) {
 	words := strings.Fields(text)
 	if len(words) == 0 {
 		return nil, errors.New("give a program")
@@ -86,10 +86,10 @@ func commandLine(text string) ([]string, error) {
 	return words, nil
 }
 
-// seatList reads nodes with their slots, separated by commas or white space.
-func seatList(text string) (list []seats, err error) {
+// parseNodeSlots reads nodes with their slots, separated by commas or white space.
+func parseNodeSlots(text string) (list []nodeSlots, err error) {
 	for _, word := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' || r == '\n' }) {
-		s := seats{node: word, slots: -1}
+		s := nodeSlots{node: word, slots: -1}
 		if name, slots, found := strings.Cut(word, ":"); found {
 			if s.node = name; name == "" {
 				return nil, fmt.Errorf("%q names no node", word)
@@ -106,26 +106,26 @@ func seatList(text string) (list []seats, err error) {
 	return list, nil
 }
 
-func (a *advice) run(c *cobra.Command) error {
+func (a *hintOptions) run(c *cobra.Command) error {
 	if a.job == "" || a.topology == "" {
-		return cli.Misused("a hint needs a job and a cluster: give --job FILE and --topology FILE; docs/PLACEMENT.md has examples")
+		return cli.Usagef("a hint needs a job and a cluster: give --job FILE and --topology FILE; docs/PLACEMENT.md has examples")
 	}
-	described, err := os.ReadFile(a.job)
+	jobJSON, err := os.ReadFile(a.job)
 	if err != nil {
-		return cli.Misused("--job: %w", err)
+		return cli.Usagef("--job: %w", err)
 	}
-	j, err := placement.ParseJob(described)
+	j, err := placement.ParseJob(jobJSON)
 	if err != nil {
-		return cli.Misused("--job %s: %w", a.job, err)
+		return cli.Usagef("--job %s: %w", a.job, err)
 	}
-	program, err := render.ParseProgram(described)
+	program, err := render.ParseProgram(jobJSON)
 	if err != nil {
-		return cli.Misused("--job %s: %w", a.job, err)
+		return cli.Usagef("--job %s: %w", a.job, err)
 	}
-	a.reading.GPUs = program.GPUs()
+	a.parseOptions.GPUs = program.GPUs()
 	t, err := a.cluster(c.InOrStdin())
 	if err != nil {
-		return cli.Misused("--topology %s: %w", a.topology, err)
+		return cli.Usagef("--topology %s: %w", a.topology, err)
 	}
 	if a.profile != nil && j.Overlap == 0 {
 		j.Overlap = a.profile.Overlap
@@ -135,7 +135,7 @@ func (a *advice) run(c *cobra.Command) error {
 	}
 	free, err := freeSlots(t, a.nodes)
 	if err != nil {
-		return cli.Misused("--nodes: %w", err)
+		return cli.Usagef("--nodes: %w", err)
 	}
 	h, err := placement.Advise(t, free, j)
 	if err != nil {
@@ -143,17 +143,17 @@ func (a *advice) run(c *cobra.Command) error {
 	}
 	forKubernetes := func(t render.Target) bool { return t.Kubernetes && t.Name == a.target }
 	if (a.submit || a.verify) && !slices.ContainsFunc(render.Targets(), forKubernetes) {
-		return cli.Misused("--submit and --verify are for Kubernetes: add --for kubernetes, ringsched, kueue or volcano")
+		return cli.Usagef("--submit and --verify are for Kubernetes: add --for kubernetes, ringsched, kueue or volcano")
 	}
 	if a.target == "" {
 		return printJSON(c.OutOrStdout(), h)
 	}
 	r, err := render.Render(a.target, h, program)
 	if err != nil {
-		return cli.Misused("%w", err)
+		return cli.Usagef("%w", err)
 	}
 	if a.attempt < 1 || a.attempt > len(r.Submissions) {
-		return cli.Misused("--attempt %d: there are %d", a.attempt, len(r.Submissions))
+		return cli.Usagef("--attempt %d: there are %d", a.attempt, len(r.Submissions))
 	}
 	r.Submissions = r.Submissions[a.attempt-1:]
 	client := &kubectl.Client{Command: a.kubectl, Namespace: program.Namespace, Log: c.ErrOrStderr()}
@@ -165,11 +165,11 @@ func (a *advice) run(c *cobra.Command) error {
 			return err
 		}
 	}
-	return cli.Printed(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
+	return cli.WriteErr(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
 }
 
 // cluster reads the topology, and what its links cost.
-func (a *advice) cluster(stdin io.Reader) (*placement.Topology, error) {
+func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 	in := stdin
 	if a.topology != "-" {
 		f, err := os.Open(a.topology)
@@ -183,7 +183,7 @@ func (a *advice) cluster(stdin io.Reader) (*placement.Topology, error) {
 	if err != nil {
 		return nil, err
 	}
-	t, err := placement.Parse(text, a.reading)
+	t, err := placement.Parse(text, a.parseOptions)
 	if err != nil || a.profile == nil {
 		return t, err
 	}
@@ -194,13 +194,13 @@ func (a *advice) cluster(stdin io.Reader) (*placement.Topology, error) {
 }
 
 // freeSlots is how many ranks each of t's nodes takes if only these count; nil: all.
-func freeSlots(t *placement.Topology, only []seats) ([]int, error) {
+func freeSlots(t *placement.Topology, only []nodeSlots) ([]int, error) {
 	if only == nil {
 		return nil, nil
 	}
 	free := make([]int, len(t.Nodes()))
 	for _, s := range only {
-		n, err := nodeCalled(t, s.node)
+		n, err := nodeIndex(t, s.node)
 		if err != nil {
 			return nil, err
 		}
@@ -211,7 +211,7 @@ func freeSlots(t *placement.Topology, only []seats) ([]int, error) {
 	return free, nil
 }
 
-func nodeCalled(t *placement.Topology, name string) (int, error) {
+func nodeIndex(t *placement.Topology, name string) (int, error) {
 	for i, n := range t.Nodes() {
 		if n.Name == name {
 			return i, nil
@@ -221,12 +221,12 @@ func nodeCalled(t *placement.Topology, name string) (int, error) {
 }
 
 // predict prints what a placement is worth.
-func (a *advice) predict(t *placement.Topology, j *placement.Job, out io.Writer) error {
+func (a *hintOptions) predict(t *placement.Topology, j *placement.Job, out io.Writer) error {
 	var p placement.Placement
 	for _, s := range a.score {
-		n, err := nodeCalled(t, s.node)
+		n, err := nodeIndex(t, s.node)
 		if err != nil {
-			return cli.Misused("--score: %w", err)
+			return cli.Usagef("--score: %w", err)
 		}
 		for range max(s.slots, 1) {
 			p = append(p, n)
@@ -236,11 +236,11 @@ func (a *advice) predict(t *placement.Topology, j *placement.Job, out io.Writer)
 	if err != nil {
 		return err
 	}
-	said, err := placement.Explain(t, p, j)
+	text, err := placement.Explain(t, p, j)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(os.Stderr, said)
+	fmt.Fprintln(os.Stderr, text)
 	return printJSON(out, prediction)
 }
 
@@ -249,5 +249,5 @@ func printJSON(out io.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	return cli.Printed(fmt.Fprintf(out, "%s\n", text))
+	return cli.WriteErr(fmt.Fprintf(out, "%s\n", text))
 }

@@ -53,10 +53,10 @@ func TestHint(t *testing.T) {
 	assert.Greater(t, s.Slowdown, 1.5)
 }
 
-// TestHintNonsense: what makes no sense ends with status 2 and says what to do.
-func TestHintNonsense(t *testing.T) {
+// TestHintUsageErrors: what makes no sense ends with status 2 and says what to do.
+func TestHintUsageErrors(t *testing.T) {
 	job, topology := hintFiles(t)
-	for args, says := range map[string]string{
+	for args, message := range map[string]string{
 		"":                               "give --job FILE and --topology FILE",
 		"--job none --topology none":     "--job: open none: no such file",
 		"--job JOB --topology none":      "--topology none: open none",
@@ -78,7 +78,7 @@ func TestHintNonsense(t *testing.T) {
 		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4", "JOB", job, "TOPOLOGY", topology).Replace(args)
 		_, err := hintOutput(strings.Fields(args)...)
 		require.Error(t, err, args)
-		assert.ErrorContains(t, err, says, args)
+		assert.ErrorContains(t, err, message, args)
 		assert.Equal(t, cli.Usage, cli.StatusOf(err), args)
 	}
 }

@@ -11,7 +11,7 @@ import (
 // launcher is what the environment says about this process.
 type launcher struct {
 	found       bool
-	own         bool // it is the arbench that started this process
+	builtin     bool // it is the arbench that started this process
 	rank, ranks int
 }
 
@@ -19,14 +19,14 @@ type launcher struct {
 func findLauncher() (launcher, error) {
 	l, found, err := rendezvous.FromEnv(os.Getenv)
 	if err != nil {
-		return launcher{}, cli.Misused("%w", err)
+		return launcher{}, cli.Usagef("%w", err)
 	}
-	return launcher{found: found, own: os.Getenv(reportVariable) != "", rank: l.Rank, ranks: l.WorldSize}, nil
+	return launcher{found: found, builtin: os.Getenv(reportVariable) != "", rank: l.Rank, ranks: l.WorldSize}, nil
 }
 
 // warn tells a user who gave -np under a launcher that it has no effect.
 func (l launcher) warn(o *options) {
-	if o.ranksSet && !l.own && l.rank == 0 {
+	if o.ranksSet && !l.builtin && l.rank == 0 {
 		fmt.Fprintf(os.Stderr, "arbench: -np %d has no effect under a launcher, which started %d\n", o.ranks, l.ranks)
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 func main() {
-	if ranks.BeGuard() {
+	if ranks.RunWatchdog() {
 		return
 	}
 	os.Exit(run(os.Args[1:]))
@@ -23,20 +23,20 @@ func main() {
 func run(args []string) int {
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	root := newRoot(args)
-	root.SetArgs(cli.TwoDashes(root, args))
+	root.SetArgs(cli.NormalizeDashes(root, args))
 	return cli.Finish("arbench", root.Execute())
 }
 
-// measureAs measures as a rank, or starts the ranks with the same args.
-func measureAs(o *options, args []string) int {
+// runBenchmark measures as a rank, or starts the ranks with the same args.
+func runBenchmark(o *options, args []string) int {
 	l, err := findLauncher()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	if err := o.suits(l); err != nil {
+	if err := o.validateEnvironment(l); err != nil {
 		return cli.Finish("arbench", err)
 	}
-	o.sayNotes(l)
+	o.printNotes(l)
 	// After the first signal, a second one ends this process at once.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -44,21 +44,21 @@ func measureAs(o *options, args []string) int {
 	var status int
 	switch {
 	case l.found:
-		status = runMember(ctx, o, l)
+		status = runLaunchedRank(ctx, o, l)
 	case o.transport == "inproc":
 		status = runGoroutines(ctx, o)
 	default:
 		status = runProcesses(ctx, o, args)
 	}
 	if status != cli.OK { // a run until Ctrl-C has ended well
-		dieOf(ctx)
+		reraiseIfInterrupted(ctx)
 	}
 	return status
 }
 
-// dieOf ends this process by the SIGINT that ended ctx, if one did.
-func dieOf(ctx context.Context) {
+// reraiseIfInterrupted ends this process by the SIGINT that ended ctx, if one did.
+func reraiseIfInterrupted(ctx context.Context) {
 	if cause := context.Cause(ctx); cause != nil && strings.HasPrefix(cause.Error(), os.Interrupt.String()) {
-		dieOfInterrupt()
+		reraiseInterrupt()
 	}
 }

@@ -24,8 +24,8 @@ func testMain(m *testing.M) int {
 	if os.Getenv(sleeperVariable) != "" {
 		return startSleeper()
 	}
-	if part := os.Getenv(partVariable); part != "" {
-		return play(part)
+	if scenario := os.Getenv(scenarioVariable); scenario != "" {
+		return runScenario(scenario)
 	}
 	dir, err := os.MkdirTemp("", "arbench")
 	if err != nil {
@@ -48,7 +48,7 @@ const sleeperVariable = "ARBENCH_TEST_SLEEPER"
 func startSleeper() int {
 	runtime.LockOSThread()
 	cmd := exec.Command("sleep", "60")
-	cmd.SysProcAttr = ranks.Attributes()
+	cmd.SysProcAttr = ranks.SysProcAttr()
 	if err := cmd.Start(); err != nil {
 		return 1
 	}

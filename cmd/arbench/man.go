@@ -16,7 +16,7 @@ import (
 func manCommand() *cobra.Command {
 	c, _ := cli.Subcommand("man", "write the man page", "Writes the man page: arbench man | man -l - shows it.",
 		func(c *cobra.Command) error {
-			return cli.Printed(c.OutOrStdout().Write(md2man.Render([]byte(manPage(c.Root())))))
+			return cli.WriteErr(c.OutOrStdout().Write(md2man.Render([]byte(manPage(c.Root())))))
 		})
 	return c
 }
@@ -27,7 +27,7 @@ func manPage(root *cobra.Command) string {
 	fmt.Fprintf(&b, "%% \"ARBENCH\" \"1\" %q %q \"User Commands\"\n", time.Now().Format(time.DateOnly), cli.ProgramName("arbench"))
 	fmt.Fprintf(&b, "# NAME\n%s - %s\n# SYNOPSIS\n**arbench** [*flags*]\n\n**arbench** *command* [*flags*]\n# DESCRIPTION\n%s\n", root.Name(), root.Short, escaped(root.Long))
 	for _, g := range cli.GroupsOf(root) {
-		if g.Title != asOthers {
+		if g.Title != compatGroup {
 			manFlags(&b, strings.ToUpper(g.Title), g)
 		}
 	}
@@ -42,7 +42,7 @@ func manPage(root *cobra.Command) string {
 		}
 	}
 	for _, g := range cli.GroupsOf(root) {
-		if g.Title == asOthers {
+		if g.Title == compatGroup {
 			manFlags(&b, strings.ToUpper(g.Title), g)
 		}
 	}

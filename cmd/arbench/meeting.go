@@ -10,19 +10,19 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// meeting is where the ranks meet that arbench starts. Its store is here, and so outlives each of them.
-type meeting struct {
+// storeServer is where the ranks meet that arbench starts. Its store is here, and so outlives each of them.
+type storeServer struct {
 	*rendezvous.Server
 	ranks      int
 	token, job string
 }
 
-func openMeeting(ranks int) (*meeting, error) {
+func startStoreServer(ranks int) (*storeServer, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("open a port for the ranks to meet at: %w", err)
 	}
-	m := &meeting{ranks: ranks, token: auth.NewToken(), job: os.Getenv("RINGO_JOB")}
+	m := &storeServer{ranks: ranks, token: auth.NewToken(), job: os.Getenv("RINGO_JOB")}
 	if m.job == "" {
 		m.job = "arbench " + rand.Text()[:8]
 	}
@@ -31,7 +31,7 @@ func openMeeting(ranks int) (*meeting, error) {
 }
 
 // environment tells rank who it is and where the others are.
-func (m *meeting) environment(rank int) []string {
+func (m *storeServer) environment(rank int) []string {
 	return []string{
 		fmt.Sprintf("RINGO_RANK=%d", rank),
 		fmt.Sprintf("RINGO_WORLD_SIZE=%d", m.ranks),

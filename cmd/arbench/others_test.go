@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestOthersCommandLines holds that command lines of nccl-tests and osu-micro-benchmarks
+// TestCompatCommandLines holds that command lines of nccl-tests and osu-micro-benchmarks
 // mean here what they mean there.
-func TestOthersCommandLines(t *testing.T) {
+func TestCompatCommandLines(t *testing.T) {
 	for line, want := range map[string]string{
 		"-b8 -e128M -f2 -g8":                           "np 8, 8 to 134217728 by 2+0, 20 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
 		"-b 8 -e 1K -f 2 -t 2 -g 2 -n 10 -w 1":         "np 4, 8 to 1024 by 2+0, 10 after 1, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
@@ -40,8 +40,8 @@ func TestOthersCommandLines(t *testing.T) {
 	}
 }
 
-// TestNotes says once for all ranks that a letter means something else here.
-func TestNotes(t *testing.T) {
+// TestCompatNotes says once for all ranks that a letter means something else here.
+func TestCompatNotes(t *testing.T) {
 	r := arbench(t, "-t", "2", "-b", "8", "-e", "8")
 	if r.status != 0 || strings.Count(r.stderr, "-t 2 is taken as in nccl-tests") != 1 || !strings.Contains(r.stdout, "# ranks: 2 ") {
 		t.Errorf("status %d\n%s%s", r.status, r.stdout, r.stderr)

@@ -20,9 +20,9 @@ type outputs struct {
 
 // output is one result file and what fills it.
 type output struct {
-	file  *bench.OutFile // nil for standard output
-	write func(io.Writer, *bench.Report) error
-	rows  bool // it says nothing of a run that failed before its first row
+	file      *bench.OutFile // nil for standard output
+	write     func(io.Writer, *bench.Report) error
+	needsRows bool // it says nothing of a run that failed before its first row
 }
 
 // openOutputs opens what o asks for.
@@ -45,20 +45,20 @@ func openOutputs(o *options) (*outputs, error) {
 		}
 		if err := out.add(f.path, f.write, f.path != o.json); err != nil {
 			out.close()
-			return nil, cli.Misused("%w", err)
+			return nil, cli.Usagef("%w", err)
 		}
 	}
 	return out, nil
 }
 
-// tryOutputs finds out whether o's files can be written, on the host that will write them. Devices and pipes are left alone.
-func (o *options) tryOutputs() error {
+// checkOutputs finds out whether o's files can be written, on the host that will write them. Devices and pipes are left alone.
+func (o *options) checkOutputs() error {
 	for _, f := range o.resultFiles() {
 		if info, err := os.Stat(f.path); f.path == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
 			continue
 		}
 		if _, err := bench.CreateOutFile(f.path); err != nil {
-			return cli.Misused("%w", err)
+			return cli.Usagef("%w", err)
 		}
 	}
 	return nil
@@ -72,7 +72,7 @@ func newTable(f *os.File) *bench.Table {
 
 func (out *outputs) add(path string, write func(io.Writer, *bench.Report) error, rows bool) error {
 	if path == "-" {
-		out.files = append(out.files, output{write: write, rows: rows})
+		out.files = append(out.files, output{write: write, needsRows: rows})
 		return nil
 	}
 	file, err := bench.CreateOutFile(path)
@@ -88,7 +88,7 @@ func (out *outputs) finish(r *bench.Report) error {
 	for _, f := range out.files {
 		if f.file == nil {
 			errs = append(errs, f.write(os.Stdout, r))
-		} else if f.rows && len(r.Results) == 0 {
+		} else if f.needsRows && len(r.Results) == 0 {
 			continue // an empty picture would only replace an earlier one
 		} else {
 			errs = append(errs, f.file.Finish(func(w io.Writer) error { return f.write(w, r) }))

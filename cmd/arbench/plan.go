@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
-// pairs puts n ranks on hosts of two, the last of one if they are odd.
-func pairs(n int) (hosts [][]int) {
+// twoRanksPerHost puts n ranks on hosts of two, the last of one if they are odd.
+func twoRanksPerHost(n int) (hosts [][]int) {
 	for r := range n {
 		if r%2 == 0 {
 			hosts = append(hosts, nil)
@@ -38,22 +38,22 @@ func planCommand() *cobra.Command {
 			if check {
 				return checkPlan(p, c.OutOrStdout())
 			}
-			return cli.Printed(io.WriteString(c.OutOrStdout(), p.String()))
+			return cli.WriteErr(io.WriteString(c.OutOrStdout(), p.String()))
 		})
-	f.Add("a", "algorithm", "NAME", "", "any that exists for the collective; hierarchical ones are shown for hosts of two ranks (ring, or flat where there is none)", cli.Into(&algorithm, cli.Text),
+	f.Add("a", "algorithm", "NAME", "", "any that exists for the collective; hierarchical ones are shown for hosts of two ranks (ring, or flat where there is none)", cli.Into(&algorithm, cli.String),
 		func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return schedule.Names(collective), cobra.ShellCompDirectiveNoFileComp
 		})
-	f.Add("", "np", "N", "4", "ranks", cli.Into(&s.Ranks, cli.WholeNumber), cli.Nothing)
-	f.Add("C", "collective", "NAME", "allreduce", planned.Help(), cli.Into(&collective, plannedCollective), planned.Complete)
-	f.Add("r", "root", "N", "", "rank at which collectives with a root begin or end (0)", cli.Into(&s.Root, cli.WholeNumber), cli.Nothing)
-	f.Add("", "order", "LIST", "", "the ranks' order around the ring, as in 3,1,0,2", cli.Into(&s.Order, rankList), cli.Nothing)
-	f.Add("", "check", "", "", "prove the plan right instead of printing it", cli.Into(&check, cli.Yes), cli.Nothing)
+	f.Add("", "np", "N", "4", "ranks", cli.Into(&s.Ranks, cli.Int), cli.NoCompletion)
+	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
+	f.Add("r", "root", "N", "", "rank at which collectives with a root begin or end (0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
+	f.Add("", "order", "LIST", "", "the ranks' order around the ring, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
+	f.Add("", "check", "", "", "prove the plan right instead of printing it", cli.Into(&check, cli.True), cli.NoCompletion)
 	return c
 }
 
-func plannedCollective(name string) (schedule.Collective, error) {
-	name, err := planned.Find(name)
+func parsePlanCollective(name string) (schedule.Collective, error) {
+	name, err := planCollectives.Find(name)
 	if err != nil {
 		return 0, err
 	}
@@ -63,7 +63,7 @@ func plannedCollective(name string) (schedule.Collective, error) {
 // makePlan builds the plan that the flags describe.
 func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedule.Plan, error) {
 	if s.Ranks < 1 || s.Ranks > maxRanks {
-		return schedule.Plan{}, cli.Misused("-np %d: give 1 to %d ranks", s.Ranks, maxRanks)
+		return schedule.Plan{}, cli.Usagef("-np %d: give 1 to %d ranks", s.Ranks, maxRanks)
 	}
 	algorithms := cli.Choice{Noun: c.String() + " algorithm", Available: schedule.Names(c)}
 	if algorithm == "" {
@@ -73,17 +73,17 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 		}
 	}
 	if _, err := algorithms.Find(algorithm); err != nil {
-		return schedule.Plan{}, cli.Misused("-a %s: %w", algorithm, err)
+		return schedule.Plan{}, cli.Usagef("-a %s: %w", algorithm, err)
 	}
 	if c.Rooted() && (s.Root < 0 || s.Root >= s.Ranks) {
-		return schedule.Plan{}, cli.Misused("-r %d: the ranks are 0 to %d", s.Root, s.Ranks-1)
+		return schedule.Plan{}, cli.Usagef("-r %d: the ranks are 0 to %d", s.Root, s.Ranks-1)
 	}
 	if s.Order != nil {
 		if err := schedule.CheckOrder(s.Order, s.Ranks); err != nil {
-			return schedule.Plan{}, cli.Misused("--order: %w", err)
+			return schedule.Plan{}, cli.Usagef("--order: %w", err)
 		}
 	}
-	s.Hosts = pairs(s.Ranks)
+	s.Hosts = twoRanksPerHost(s.Ranks)
 	r, err := schedule.Lookup(c, algorithm, s)
 	if err != nil {
 		return schedule.Plan{}, err
@@ -91,8 +91,8 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	return r.Plan(), nil
 }
 
-// rankList reads ranks separated by commas.
-func rankList(text string) (list []int, err error) {
+// parseRanks reads ranks separated by commas.
+func parseRanks(text string) (list []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		rank, err := strconv.Atoi(strings.TrimSpace(word))
 		if err != nil {
@@ -112,7 +112,7 @@ func checkPlan(p schedule.Plan, out io.Writer) error {
 	for _, s := range p.Steps {
 		steps += len(s)
 	}
-	return cli.Printed(fmt.Fprintf(out, "%v %s of %d ranks, %d chunks, %d steps: right; %s\n", p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
+	return cli.WriteErr(fmt.Fprintf(out, "%v %s of %d ranks, %d chunks, %d steps: right; %s\n", p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
 }
 
 // orderOf says in which order p reduces.

@@ -15,7 +15,7 @@ func TestPlanPrints(t *testing.T) {
 }
 
 func TestPlanChecks(t *testing.T) {
-	for args, says := range map[string]string{
+	for args, message := range map[string]string{
 		"-np 4":                              "allreduce ring of 4 ranks, 4 chunks, 52 steps: right; reduces in another order",
 		"-np 1":                              "right",
 		"-a chain -np 5":                     "reduces in rank order",
@@ -30,8 +30,8 @@ func TestPlanChecks(t *testing.T) {
 		"-C allgather -np 4 --order 2,0,1,3": "right",
 	} {
 		r := arbench(t, append([]string{"plan", "--check"}, strings.Fields(args)...)...)
-		if r.status != 0 || !strings.Contains(r.stdout, says) || r.stderr != "" {
-			t.Errorf("plan --check %s: status %d, %s%s; want %q", args, r.status, r.stdout, r.stderr, says)
+		if r.status != 0 || !strings.Contains(r.stdout, message) || r.stderr != "" {
+			t.Errorf("plan --check %s: status %d, %s%s; want %q", args, r.status, r.stdout, r.stderr, message)
 		}
 	}
 }

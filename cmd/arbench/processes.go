@@ -22,35 +22,35 @@ const (
 // runProcesses starts the ranks as processes of this machine, with the same
 // arguments, and waits for them.
 func runProcesses(ctx context.Context, o *options, args []string) int {
-	if err := o.tryOutputs(); err != nil { // before any rank starts
+	if err := o.checkOutputs(); err != nil { // before any rank starts
 		return cli.Finish("arbench", err)
 	}
-	m, err := openMeeting(o.ranks)
+	m, err := startStoreServer(o.ranks)
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
 	defer m.Close()
 	var printer ranks.Printer
-	reports, from := make([]report, o.ranks), make([]*os.File, o.ranks)
-	crew := ranks.Crew{Ranks: o.ranks, FailureGrace: reportGrace, SignalGrace: interruptGrace,
+	reports, from := make([]rankReport, o.ranks), make([]*os.File, o.ranks)
+	supervisor := ranks.Supervisor{Ranks: o.ranks, FailureGrace: reportGrace, SignalGrace: interruptGrace,
 		Command: func(rank int) (cmd *exec.Cmd, err error) {
-			cmd, from[rank], err = ownRank(args, rank, m, &printer)
+			cmd, from[rank], err = rankCommand(args, rank, m, &printer)
 			return cmd, err
 		},
-		Ended: func(o ranks.Outcome, _ bool) bool {
+		OnExit: func(o ranks.Outcome, _ bool) bool {
 			reports[o.Rank] = readReport(from[o.Rank])
 			from[o.Rank].Close()
 			return !reports[o.Rank].Usage
 		},
 	}
 	if o.cycles == 0 {
-		crew.SignalGrace = summaryGrace
+		supervisor.SignalGrace = summaryGrace
 	}
-	ended, err := crew.Run(ctx, ranks.Catch())
+	ended, err := supervisor.Run(ctx, ranks.Notify())
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	v := verdict{endless: o.cycles == 0, interrupted: func() bool { return ctx.Err() != nil }}
+	v := jobResult{endless: o.cycles == 0, interrupted: func() bool { return ctx.Err() != nil }}
 	for rank, o := range ended {
 		v.outcomes = append(v.outcomes, outcome{o, reports[rank]})
 	}
@@ -58,9 +58,9 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 	return v.status()
 }
 
-// ownRank is this program as a rank, and where its report comes from. Rank 0's
+// rankCommand is this program as a rank, and where its report comes from. Rank 0's
 // standard output is ours; the other ranks have none.
-func ownRank(args []string, rank int, m *meeting, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
+func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -75,7 +75,7 @@ func ownRank(args []string, rank int, m *meeting, printer *ranks.Printer) (*exec
 	if rank == 0 {
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	} else {
-		_, cmd.Stderr = printer.Rank(ranks.Labelled{}, ranks.Labelled{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
+		_, cmd.Stderr = printer.Rank(ranks.Destination{}, ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
 	}
 	return cmd, from, nil
 }

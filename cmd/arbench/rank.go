@@ -21,34 +21,34 @@ import (
 // config is how a rank joins; Rank, Ranks, Store and Token are the caller's to
 // set, or the environment's.
 func (o *options) config() allreduce.Config {
-	place := o.tcp
-	if os.Getenv(reportVariable) != "" && place.Listen == "" && place.Advertise == "" {
-		place.Listen = "127.0.0.1" // arbench's own ranks are all on this machine
+	tcpConfig := o.tcp
+	if os.Getenv(reportVariable) != "" && tcpConfig.Listen == "" && tcpConfig.Advertise == "" {
+		tcpConfig.Listen = "127.0.0.1" // arbench's own ranks are all on this machine
 	}
 	return allreduce.Config{
-		Drivers:   o.drivers(place),
+		Drivers:   o.drivers(tcpConfig),
 		Algorithm: o.algorithm, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
-		Reproducible: o.reproducible, Profile: o.profile, RegisterThreshold: o.registerFrom, GPUPath: o.route, CollectStats: o.bench.Stages,
+		Reproducible: o.reproducible, Profile: o.profile, RegisterThreshold: o.registerThreshold, GPUPath: o.gpuPath, CollectStats: o.bench.Stages,
 		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
 	}
 }
 
 // drivers are those that -t names, best first.
-func (o *options) drivers(place tcp.Config) []transport.Driver {
+func (o *options) drivers(tcpConfig tcp.Config) []transport.Driver {
 	switch o.transport {
 	case "shm":
 		return []transport.Driver{shm.New(shm.Config{})}
 	case "tcp":
-		return []transport.Driver{tcp.New(place)}
+		return []transport.Driver{tcp.New(tcpConfig)}
 	case "verbs":
-		return []transport.Driver{o.verbs(place)}
+		return []transport.Driver{o.verbs(tcpConfig)}
 	}
-	return []transport.Driver{shm.New(shm.Config{}), o.verbs(place), tcp.New(place)}
+	return []transport.Driver{shm.New(shm.Config{}), o.verbs(tcpConfig), tcp.New(tcpConfig)}
 }
 
 // verbs is the driver of RDMA devices, which meet over TCP.
-func (o *options) verbs(place tcp.Config) *verbs.Driver {
-	return verbs.New(verbs.Config{Control: tcp.New(place), Devices: o.rdma, NearPCIDevice: o.near})
+func (o *options) verbs(tcpConfig tcp.Config) *verbs.Driver {
+	return verbs.New(verbs.Config{Control: tcp.New(tcpConfig), Devices: o.rdma, NearPCIDevice: o.gpuPCI})
 }
 
 // runRank is one rank from beginning to end. Rank 0 prints and writes files.
@@ -59,9 +59,9 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 			return err
 		}
 		defer d.Close()
-		mine := *o
-		mine.bench.Device, mine.near = d, d.PCI()
-		o = &mine
+		local := *o
+		local.bench.Device, local.gpuPCI = d, d.PCI()
+		o = &local
 		if o.transport != "inproc" { // whose ranks share theirs
 			c.Drivers = o.config().Drivers
 		}
@@ -69,7 +69,7 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 	g, err := allreduce.Join(ctx, c)
 	if err != nil {
 		if errors.Is(err, allreduce.ErrInvalid) {
-			return cli.Misused("%w", err)
+			return cli.Usagef("%w", err)
 		}
 		return err
 	}
@@ -81,7 +81,7 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 		defer out.close()
 	}
 	if i := g.Info(); o.timeline != "" && len(i.LocalRanks) == g.Size() && (o.algorithm == "auto" || o.algorithm == tuner.Direct) {
-		err = cli.Misused("--timeline shows messages, and these ranks share memory; add -t tcp")
+		err = cli.Usagef("--timeline shows messages, and these ranks share memory; add -t tcp")
 	} else {
 		err = measure(ctx, o, g, out, watchNetwork(g, c.Drivers))
 	}
@@ -92,14 +92,14 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 }
 
 // measure runs the benchmark on g; out is nil on all ranks but 0.
-func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, n *network) error {
-	devices, err := bench.Devices(ctx, bench.Over(g), o.describe(g))
+func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, n *networkMonitor) error {
+	devices, err := bench.Devices(ctx, bench.FromGroup(g), o.describe(g))
 	if err != nil {
 		return err
 	}
 	if out == nil {
-		wrong, err := o.measureCycles(ctx, g, silent{}, func() {})
-		n.moved(ctx, err)
+		wrong, err := o.measureCycles(ctx, g, nopReporter{}, func() {})
+		n.deltas(ctx, err)
 		if err == nil && wrong > 0 {
 			err = fmt.Errorf("%d elements of this rank's results are wrong", wrong)
 		}
@@ -107,24 +107,24 @@ func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, 
 	}
 	c := newConsole(o, g, devices, out.table)
 	wrong, err := o.measureCycles(ctx, g, c, c.endCycle)
-	c.report.Network = append(c.report.Network, n.moved(ctx, err)...)
+	c.report.Network = append(c.report.Network, n.deltas(ctx, err)...)
 	c.end(err)
 	if writeErr := out.finish(c.report); err == nil {
 		err = writeErr
 	}
 	if err == nil {
-		err = errors.Join(c.table.Err(), o.judge(c.report, wrong))
+		err = errors.Join(c.table.Err(), o.checkResults(c.report, wrong))
 	}
 	return err
 }
 
 // measureCycles measures all of it as often as o says, calls ended after each time, and returns
 // how many elements were wrong. A run without an end ends well when a signal ends ctx.
-func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, w bench.Watcher, ended func()) (wrong int64, err error) {
+func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, w bench.Reporter, ended func()) (wrong int64, err error) {
 	for n := 1; ; n++ {
-		more, err := bench.Run(ctx, bench.Over(g), o.bench, w, slog.Default())
+		more, err := bench.Run(ctx, bench.FromGroup(g), o.bench, w, slog.Default())
 		wrong += more
-		if err != nil && o.cycles == 0 && signalled(ctx) {
+		if err != nil && o.cycles == 0 && signaled(ctx) {
 			return wrong, nil
 		}
 		if err != nil {
@@ -137,9 +137,9 @@ func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, w bench
 	}
 }
 
-// signalled reports whether a signal has ended ctx, or does so soon: the first rank that
+// signaled reports whether a signal has ended ctx, or does so soon: the first rank that
 // gets it ends the collective of all.
-func signalled(ctx context.Context) bool {
+func signaled(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
 		return true
@@ -148,8 +148,8 @@ func signalled(ctx context.Context) bool {
 	}
 }
 
-// judge fails a run whose results are wrong or too slow.
-func (o *options) judge(r *bench.Report, wrong int64) error {
+// checkResults fails a run whose results are wrong or too slow.
+func (o *options) checkResults(r *bench.Report, wrong int64) error {
 	if n := max(wrong, r.OutOfBounds.Count); n > 0 {
 		return fmt.Errorf("%d elements of the results are wrong", n)
 	}
@@ -159,9 +159,9 @@ func (o *options) judge(r *bench.Report, wrong int64) error {
 	return nil
 }
 
-// silent is the Watcher of the ranks that print nothing.
-type silent struct{}
+// nopReporter is the Watcher of the ranks that print nothing.
+type nopReporter struct{}
 
-func (silent) Begin(bench.Collective) {}
-func (silent) Iteration(int)          {}
-func (silent) Row(bench.Result)       {}
+func (nopReporter) Begin(bench.Collective) {}
+func (nopReporter) Iteration(int)          {}
+func (nopReporter) Row(bench.Result)       {}

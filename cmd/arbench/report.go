@@ -17,18 +17,18 @@ import (
 // is one failure does not look like many.
 const reportVariable = "ARBENCH_REPORT_FD"
 
-// report is a rank's last word.
-type report struct {
+// rankReport is a rank's last word.
+type rankReport struct {
 	Error  string `json:"error"` // empty when all went well
 	Usage  bool   `json:"usage"`
 	During string `json:"during"` // the collective that failed and what the rank did in it
 }
 
-func reportOf(err error) report {
+func newRankReport(err error) rankReport {
 	if err == nil {
-		return report{}
+		return rankReport{}
 	}
-	r := report{Error: strings.ReplaceAll(err.Error(), "\n", "; "), // several errors were joined
+	r := rankReport{Error: strings.ReplaceAll(err.Error(), "\n", "; "), // several errors were joined
 		Usage: cli.StatusOf(err) == cli.Usage}
 	var rank *allreduce.RankError
 	if errors.As(err, &rank) && rank.Op != "" {
@@ -39,7 +39,7 @@ func reportOf(err error) report {
 
 // sendReport writes r to the process that started this one. If that cannot be
 // done there is nobody left to tell.
-func sendReport(r report) {
+func sendReport(r rankReport) {
 	fd, err := strconv.Atoi(os.Getenv(reportVariable))
 	if err != nil {
 		return
@@ -50,8 +50,8 @@ func sendReport(r report) {
 }
 
 // readReport waits until the rank at the other end has reported or died.
-func readReport(from io.Reader) report {
-	var r report
+func readReport(from io.Reader) rankReport {
+	var r rankReport
 	_ = json.NewDecoder(from).Decode(&r) // a rank that died leaves nothing
 	return r
 }

@@ -51,8 +51,8 @@ func TestListedSizes(t *testing.T) {
 	}
 }
 
-// TestEverything checks each type and operator of each collective.
-func TestEverything(t *testing.T) {
+// TestAllCollectives checks each type and operator of each collective.
+func TestAllCollectives(t *testing.T) {
 	for _, transport := range []string{"tcp", "shm", "inproc"} {
 		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1", "-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
 		if r.status != 0 || !strings.Contains(r.stdout, "# Out of bounds values : 0 OK") {

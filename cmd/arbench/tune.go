@@ -37,7 +37,7 @@ func tuneCommand() *cobra.Command {
 			if path == "" {
 				dir, err := os.UserConfigDir()
 				if err != nil {
-					return cli.Misused("%w; give a file with -o", err)
+					return cli.Usagef("%w; give a file with -o", err)
 				}
 				path = filepath.Join(dir, "ringo", "profile.json")
 			}
@@ -54,8 +54,8 @@ func tuneCommand() *cobra.Command {
 			}
 			return saveProfile(p, path, c.OutOrStdout())
 		})
-	f.Add("o", "output", "FILE", "", "where to write it; - is standard output (ringo/profile.json in the user's configuration directory)", cli.Into(&path, cli.Text), cli.Files)
-	f.Add("", "network", "FILE", "", "results of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE between two hosts, to take the network's costs from", cli.Into(&network, cli.Text), cli.Files)
+	f.Add("o", "output", "FILE", "", "where to write it; - is standard output (ringo/profile.json in the user's configuration directory)", cli.Into(&path, cli.String), cli.Files)
+	f.Add("", "network", "FILE", "", "results of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE between two hosts, to take the network's costs from", cli.Into(&network, cli.String), cli.Files)
 	return c
 }
 
@@ -66,7 +66,7 @@ func saveProfile(p *tuner.Profile, path string, out io.Writer) error {
 	}
 	text = append(text, '\n')
 	if path == "-" {
-		return cli.Printed(out.Write(text))
+		return cli.WriteErr(out.Write(text))
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
@@ -74,7 +74,7 @@ func saveProfile(p *tuner.Profile, path string, out io.Writer) error {
 	if err := renameio.WriteFile(path, text, 0o644); err != nil {
 		return err
 	}
-	return cli.Printed(fmt.Fprintf(out, "wrote %s; use it with --profile\n", path))
+	return cli.WriteErr(fmt.Fprintf(out, "wrote %s; use it with --profile\n", path))
 }
 
 // tune measures every link that this machine has by itself.
@@ -89,12 +89,12 @@ func tune(network string, log io.Writer) (*tuner.Profile, error) {
 		{"shared memory", []string{"-t", "shm"}, &p.Shared},
 		{"loopback", []string{"-t", "tcp", "-a", "flat"}, &p.Loopback},
 	} {
-		report, err := measureHere(l.args)
+		report, err := measureLocal(l.args)
 		if err != nil {
 			fmt.Fprintf(log, "%s: %v; its default costs stay\n", l.name, err)
 			continue
 		}
-		*l.to = fit(report, l.to.MessageNS, log, l.name)
+		*l.to = fitLink(report, l.to.MessageNS, log, l.name)
 	}
 	p.ReducePSPerByte = reduceCost()
 	fmt.Fprintf(log, "%-14s %d ps per byte\n", "addition", p.ReducePSPerByte)
@@ -110,13 +110,13 @@ func tune(network string, log io.Writer) (*tuner.Profile, error) {
 		if n := len(report.Results); n < 2 {
 			return nil, fmt.Errorf("%s holds results of %d sizes; two are needed", network, n)
 		}
-		p.Network = fit(report, p.Network.MessageNS, log, "network")
+		p.Network = fitLink(report, p.Network.MessageNS, log, "network")
 	}
 	return p, p.Validate()
 }
 
-// measureHere runs two ranks of this program at two sizes.
-func measureHere(args []string) (report bench.Report, err error) {
+// measureLocal runs two ranks of this program at two sizes.
+func measureLocal(args []string) (report bench.Report, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return report, err
@@ -125,7 +125,7 @@ func measureHere(args []string) (report bench.Report, err error) {
 	cmd := exec.Command(self, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	cmd.SysProcAttr = ranks.Attributes()
+	cmd.SysProcAttr = ranks.SysProcAttr()
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")} // without the launcher's
 	text, err := cmd.Output()
 	if err != nil {
@@ -145,9 +145,9 @@ func lastLine(text []byte) []byte {
 	return lines[len(lines)-1]
 }
 
-// fit takes latency and time per byte from a small and a large size: of an
+// fitLink takes latency and time per byte from a small and a large size: of an
 // exchange between two ranks, in which each sends all it has to the other.
-func fit(r bench.Report, message int64, log io.Writer, name string) tuner.Link {
+func fitLink(r bench.Report, message int64, log io.Writer, name string) tuner.Link {
 	small, large := r.Results[0], r.Results[len(r.Results)-1]
 	total := int64(small.Quantiles.P50 * 1e3)
 	l := tuner.Link{MessageNS: min(message, total/4)}

@@ -14,16 +14,16 @@ import (
 // parsed reads a command line of arbench without running it.
 func parsed(line string) (*options, error) {
 	c, o := measureCommand()
-	if err := c.ParseFlags(cli.TwoDashes(c, strings.Fields(line))); err != nil {
+	if err := c.ParseFlags(cli.NormalizeDashes(c, strings.Fields(line))); err != nil {
 		return nil, err
 	}
 	return o, o.complete(c.Flags().Changed)
 }
 
-// TestNonsense holds that each senseless command line ends with status 2 and one
+// TestUsageErrors holds that each senseless command line ends with status 2 and one
 // line, which says what to do.
-func TestNonsense(t *testing.T) {
-	for args, says := range map[string]string{
+func TestUsageErrors(t *testing.T) {
+	for args, message := range map[string]string{
 		"-b 10X":                    "suffix K, M or G",
 		"-np 0":                     "give 1 to 1024",
 		"-np many":                  "-np many: give a whole number",
@@ -123,8 +123,8 @@ func TestNonsense(t *testing.T) {
 		t.Run(args, func(t *testing.T) {
 			t.Parallel()
 			r := arbench(t, strings.Fields(args)...)
-			if r.status != cli.Usage || strings.Count(r.stderr, "\n") != 1 || !strings.Contains(r.stderr, says) || r.stdout != "" {
-				t.Errorf("status %d, want 2 and one line with %q; standard error: %s standard output: %s", r.status, says, r.stderr, r.stdout)
+			if r.status != cli.Usage || strings.Count(r.stderr, "\n") != 1 || !strings.Contains(r.stderr, message) || r.stdout != "" {
+				t.Errorf("status %d, want 2 and one line with %q; standard error: %s standard output: %s", r.status, message, r.stderr, r.stdout)
 			}
 		})
 	}
@@ -133,7 +133,7 @@ func TestNonsense(t *testing.T) {
 // TestUndefinedOperators: an operator that was named for a type that lacks it is refused, with those
 // that there are. Of all operators, or for all types, it is left out.
 func TestUndefinedOperators(t *testing.T) {
-	for line, says := range map[string]string{
+	for line, message := range map[string]string{
 		"-d float32 -o and":                  "-o and is not defined for -d float32; for float32 there are: sum, prod, min, max, avg; and is for: int8, ",
 		"-o xor":                             "for -d float32",
 		"-d bool":                            "for bool there are: min, max, and, or, xor; sum is for: int8, ",
@@ -145,12 +145,12 @@ func TestUndefinedOperators(t *testing.T) {
 		"-d bool,float16 -o all":             "",
 	} {
 		_, err := parsed(line)
-		if says == "" {
+		if message == "" {
 			assert.NoError(t, err, line)
 			continue
 		}
 		assert.Equal(t, cli.Usage, cli.StatusOf(err), line)
-		assert.ErrorContains(t, err, says, line)
+		assert.ErrorContains(t, err, message, line)
 	}
 }
 
@@ -164,7 +164,7 @@ func TestEmptyArgument(t *testing.T) {
 
 // TestHelp holds that each command explains itself in 80 cli.Columns, on standard output.
 func TestHelp(t *testing.T) {
-	for args, says := range map[string]string{
+	for args, message := range map[string]string{
 		"-h":                   "-np N ",
 		"-help":                "-np N ",
 		"--help":               "Exit status",
@@ -181,8 +181,8 @@ func TestHelp(t *testing.T) {
 		"help completion bash": "source <(arbench completion bash)",
 	} {
 		r := arbench(t, strings.Fields(args)...)
-		if r.status != 0 || !strings.Contains(r.stdout, says) || r.stderr != "" {
-			t.Errorf("%s: status %d; want %q in\n%s%s", args, r.status, says, r.stdout, r.stderr)
+		if r.status != 0 || !strings.Contains(r.stdout, message) || r.stderr != "" {
+			t.Errorf("%s: status %d; want %q in\n%s%s", args, r.status, message, r.stdout, r.stderr)
 		}
 		for line := range strings.Lines(r.stdout) {
 			if len(line) > cli.Columns+1 && !strings.Contains(args, "completion") { // cobra's text
@@ -207,8 +207,8 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// TestSpellings holds that hands used to mpirun, getopt and Go all get their way.
-func TestSpellings(t *testing.T) {
+// TestFlagSyntax holds that hands used to mpirun, getopt and Go all get their way.
+func TestFlagSyntax(t *testing.T) {
 	for _, line := range []string{"-np 2 -b 8 -e 8", "--np 2 --minbytes 8 --maxbytes 8", "-np=2 -b8 -e8", "--np=2 -minbytes=8 -maxbytes 8"} {
 		o, err := parsed(line)
 		require.NoError(t, err, line)
@@ -218,8 +218,8 @@ func TestSpellings(t *testing.T) {
 	}
 }
 
-// TestOneEndOfTheSizes moves the default of the other end out of the way.
-func TestOneEndOfTheSizes(t *testing.T) {
+// TestSizeRangeDefaults moves the default of the other end out of the way.
+func TestSizeRangeDefaults(t *testing.T) {
 	for line, want := range map[string][2]int{"-e 512": {512, 512}, "-b 128M": {128 << 20, 128 << 20}, "-e 2K": {1 << 10, 2 << 10}, "-b 0": {0, 64 << 20}} {
 		o, err := parsed(line)
 		require.NoError(t, err)

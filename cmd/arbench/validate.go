@@ -49,10 +49,10 @@ func (o *options) validate() error {
 		return fmt.Errorf("--timeout %v: give a positive duration, such as 30s", o.timeout)
 	case o.joinTimeout <= 0:
 		return fmt.Errorf("--join-timeout %v: give a positive duration, such as 30s", o.joinTimeout)
-	case o.gpu && (b.Rewrite || b.Memory == bench.Huge):
+	case o.gpu && (b.Rewrite || b.Memory == bench.HugePages):
 		return fmt.Errorf("--device cuda excludes --rewrite and --memory huge, which are about the host's memory")
-	case !o.gpu && o.route != allreduce.GPUDirectRDMA:
-		return fmt.Errorf("--route %v is about a GPU's memory; add --device cuda", o.route)
+	case !o.gpu && o.gpuPath != allreduce.GPUDirectRDMA:
+		return fmt.Errorf("--route %v is about a GPU's memory; add --device cuda", o.gpuPath)
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: give a rank from 0 on; each root needs a run of its own", b.Root)
 	case o.minBusBW > 0 && !slices.ContainsFunc(b.Collectives, func(c bench.Collective) bool { return c.BusFactor(2) > 0 }):
@@ -118,35 +118,35 @@ func (o *options) validateOutputs() error {
 	return nil
 }
 
-// suits says whether the options make sense under l.
-func (o *options) suits(l launcher) error {
+// validateEnvironment says whether the options make sense under l.
+func (o *options) validateEnvironment(l launcher) error {
 	ranks := o.ranks
 	if l.found {
 		ranks = l.ranks
-		if n := o.others.gpus * o.others.threads; n > 1 && !l.own {
-			return cli.Misused("each rank is a process here, and a launcher started this one; have it start %d, and leave out -g and -t N", n*l.ranks)
+		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.builtin {
+			return cli.Usagef("each rank is a process here, and a launcher started this one; have it start %d, and leave out -g and -t N", n*l.ranks)
 		}
 		if o.transport == "inproc" {
-			return cli.Misused("%w", errors.New("-t inproc joins goroutines of one process, but a launcher started this one as a rank; use -t tcp"))
+			return cli.Usagef("%w", errors.New("-t inproc joins goroutines of one process, but a launcher started this one as a rank; use -t tcp"))
 		}
 	}
 	if o.transport == "verbs" || o.rdma != nil { // found out once, and not by each rank
 		if err := o.verbs(tcp.Config{}).Check(); err != nil {
-			return cli.Misused("%w", fmt.Errorf("%w; arbench devices lists what there is", err))
+			return cli.Usagef("%w", fmt.Errorf("%w; arbench devices lists what there is", err))
 		}
 	}
 	if err := o.checkDevice(); err != nil {
 		return err
 	}
 	if o.timeline != "" && ranks == 1 {
-		return cli.Misused("%w", errors.New("--timeline shows messages, and one rank sends none; add ranks with -np 2"))
+		return cli.Usagef("%w", errors.New("--timeline shows messages, and one rank sends none; add ranks with -np 2"))
 	}
 	rooted := func(c bench.Collective) bool { return schedule.Collective(c).Rooted() }
 	if o.bench.Root >= ranks && slices.ContainsFunc(o.bench.Collectives, rooted) {
-		return cli.Misused("-r %d: the ranks are 0 to %d", o.bench.Root, ranks-1)
+		return cli.Usagef("-r %d: the ranks are 0 to %d", o.bench.Root, ranks-1)
 	}
 	if o.minBusBW > 0 && ranks == 1 {
-		return cli.Misused("%w", errors.New("--min-busbw needs at least 2 ranks: one has no bus bandwidth"))
+		return cli.Usagef("%w", errors.New("--min-busbw needs at least 2 ranks: one has no bus bandwidth"))
 	}
 	return nil
 }

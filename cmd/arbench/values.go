@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
-// registerFrom reads a size, or never.
-func registerFrom(text string) (int, error) {
+// parseRegisterThreshold reads a size, or never.
+func parseRegisterThreshold(text string) (int, error) {
 	if text == "never" {
 		return -1, nil
 	}
@@ -18,8 +18,8 @@ func registerFrom(text string) (int, error) {
 	return max(n, 1), err // 0 is the default
 }
 
-// sizeList reads sizes separated by commas.
-func sizeList(text string) (list []int, err error) {
+// parseSizes reads sizes separated by commas.
+func parseSizes(text string) (list []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := bench.ParseSize(word)
 		if err != nil {
@@ -30,8 +30,8 @@ func sizeList(text string) (list []int, err error) {
 	return list, nil
 }
 
-// bit reads 0 or 1.
-func bit(text string) (bool, error) {
+// parseBit reads 0 or 1.
+func parseBit(text string) (bool, error) {
 	name, err := bits.Find(text)
 	return name == "1", err
 }
@@ -44,8 +44,8 @@ func onOff(text string) (allreduce.Switch, error) {
 	return allreduce.On, err
 }
 
-// profile reads the file that arbench tune writes.
-func profile(file string) (*tuner.Profile, error) {
+// loadProfile reads the file that arbench tune writes.
+func loadProfile(file string) (*tuner.Profile, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err

@@ -14,23 +14,23 @@ import (
 // outcome is how a rank ended.
 type outcome struct {
 	ranks.Outcome
-	report report
+	report rankReport
 }
 
-// verdict turns how the ranks ended into what the user reads.
-type verdict struct {
+// jobResult turns how the ranks ended into what the user reads.
+type jobResult struct {
 	outcomes    []outcome
 	interrupted func() bool // by a signal to arbench
 	endless     bool        // until such a signal
 }
 
-// asPlanned reports whether a run without an end was ended, and all ranks ended well.
-func (v *verdict) asPlanned() bool {
+// stoppedCleanly reports whether a run without an end was ended, and all ranks ended well.
+func (v *jobResult) stoppedCleanly() bool {
 	return v.endless && v.interrupted() && !slices.ContainsFunc(v.outcomes, func(o outcome) bool { return o.Status != cli.OK })
 }
 
 // status is arbench's exit status.
-func (v *verdict) status() int {
+func (v *jobResult) status() int {
 	worst := cli.OK
 	for _, o := range v.outcomes {
 		switch {
@@ -40,7 +40,7 @@ func (v *verdict) status() int {
 			worst = cli.Failed
 		}
 	}
-	if v.interrupted() && !v.asPlanned() {
+	if v.interrupted() && !v.stoppedCleanly() {
 		worst = cli.Failed
 	}
 	return worst
@@ -49,14 +49,14 @@ func (v *verdict) status() int {
 // print writes a line about each failure: what was killed from outside first,
 // since that is why the others failed, then what the ranks reported, equal
 // reports as one line, then the rest.
-func (v *verdict) print(w io.Writer) {
+func (v *jobResult) print(w io.Writer) {
 	for _, line := range v.lines() {
 		fmt.Fprintf(w, "arbench: %s\n", line)
 	}
 }
 
-func (v *verdict) lines() []string {
-	if v.asPlanned() {
+func (v *jobResult) lines() []string {
+	if v.stoppedCleanly() {
 		return nil
 	}
 	if v.interrupted() {
@@ -70,16 +70,16 @@ func (v *verdict) lines() []string {
 			return []string{"standard output was closed before all was printed"}
 		}
 	}
-	return slices.Concat(v.killed(), v.reported(), v.silent())
+	return slices.Concat(v.killed(), v.reported(), v.unexplained())
 }
 
 // killed tells about ranks that a signal from outside ended.
-func (v *verdict) killed() (lines []string) {
+func (v *jobResult) killed() (lines []string) {
 	for _, o := range v.outcomes {
 		if o.Signal == 0 || o.Stopped {
 			continue
 		}
-		line := fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.How())
+		line := fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
 		if during := v.during(); during != "" {
 			line += " during " + during
 		}
@@ -89,7 +89,7 @@ func (v *verdict) killed() (lines []string) {
 }
 
 // during is the collective that failed, as the first rank that knows it says.
-func (v *verdict) during() string {
+func (v *jobResult) during() string {
 	for _, o := range v.outcomes {
 		if o.report.During != "" {
 			return o.report.During
@@ -99,7 +99,7 @@ func (v *verdict) during() string {
 }
 
 // reported gives each distinct report one line.
-func (v *verdict) reported() (lines []string) {
+func (v *jobResult) reported() (lines []string) {
 	var texts []string
 	of := map[string][]int{}
 	for _, o := range v.outcomes {
@@ -111,13 +111,13 @@ func (v *verdict) reported() (lines []string) {
 		}
 	}
 	for _, text := range texts {
-		lines = append(lines, fmt.Sprintf("%s: %s", ranksNamed(of[text]), text))
+		lines = append(lines, fmt.Sprintf("%s: %s", formatRanks(of[text]), text))
 	}
 	return lines
 }
 
-// silent tells about ranks that failed and did not say why.
-func (v *verdict) silent() (lines []string) {
+// unexplained tells about ranks that failed and did not say why.
+func (v *jobResult) unexplained() (lines []string) {
 	for _, o := range v.outcomes {
 		switch {
 		case o.report.Error != "":
@@ -130,8 +130,8 @@ func (v *verdict) silent() (lines []string) {
 	return lines
 }
 
-// ranksNamed writes "rank 2" or "ranks 0, 1 and 3".
-func ranksNamed(ranks []int) string {
+// formatRanks writes "rank 2" or "ranks 0, 1 and 3".
+func formatRanks(ranks []int) string {
 	if len(ranks) == 1 {
 		return fmt.Sprintf("rank %d", ranks[0])
 	}

@@ -9,19 +9,19 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-func TestVerdict(t *testing.T) {
-	lost := report{Error: "rank 2 (a): peer lost", During: "allreduce #7"}
+func TestJobResult(t *testing.T) {
+	lost := rankReport{Error: "rank 2 (a): peer lost", During: "allreduce #7"}
 	survivor := func(rank int) outcome { return outcome{ranks.Outcome{Rank: rank, Status: 1}, lost} }
-	stopped := outcome{ranks.Outcome{Rank: 1, PID: 5, Status: -1, Signal: syscall.SIGKILL, Stopped: true}, report{}}
-	misuse := outcome{ranks.Outcome{Status: 2}, report{Error: "no", Usage: true}}
-	crashed := outcome{ranks.Outcome{Rank: 2, PID: 9, Status: -1, Signal: syscall.SIGSEGV}, report{}}
+	stopped := outcome{ranks.Outcome{Rank: 1, PID: 5, Status: -1, Signal: syscall.SIGKILL, Stopped: true}, rankReport{}}
+	misuse := outcome{ranks.Outcome{Status: 2}, rankReport{Error: "no", Usage: true}}
+	crashed := outcome{ranks.Outcome{Rank: 2, PID: 9, Status: -1, Signal: syscall.SIGSEGV}, rankReport{}}
 	cases := map[string]struct {
 		outcomes []outcome
 		status   int
 		lines    []string
 	}{
 		"all well": {make([]outcome, 2), 0, nil},
-		"nobody reads": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, report{}}, survivor(1)}, 1, []string{
+		"nobody reads": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, rankReport{}}, survivor(1)}, 1, []string{
 			"standard output was closed before all was printed",
 		}},
 		"killed": {[]outcome{survivor(0), survivor(1), crashed, survivor(3)}, 1, []string{
@@ -31,16 +31,16 @@ func TestVerdict(t *testing.T) {
 		"stuck": {[]outcome{survivor(0), stopped}, 1, []string{
 			"rank 0: rank 2 (a): peer lost",
 			"rank 1 (pid 5) did not end by itself and was stopped"}},
-		"panic": {[]outcome{{}, {ranks.Outcome{Rank: 1, PID: 5, Status: 2}, report{}}}, 1, []string{
+		"panic": {[]outcome{{}, {ranks.Outcome{Rank: 1, PID: 5, Status: 2}, rankReport{}}}, 1, []string{
 			"rank 1 (pid 5) ended with status 2 and did not say why"}},
 	}
 	for name, c := range cases {
-		v := verdict{outcomes: c.outcomes, interrupted: func() bool { return false }}
+		v := jobResult{outcomes: c.outcomes, interrupted: func() bool { return false }}
 		if got := v.lines(); !slices.Equal(got, c.lines) || v.status() != c.status {
 			t.Errorf("%s: status %d, %q\nwant %d, %q", name, v.status(), got, c.status, c.lines)
 		}
 	}
-	v := verdict{outcomes: []outcome{survivor(0)}, interrupted: func() bool { return true }}
+	v := jobResult{outcomes: []outcome{survivor(0)}, interrupted: func() bool { return true }}
 	if got := v.lines(); len(got) != 1 || got[0] != "interrupted" || v.status() != cli.Failed {
 		t.Errorf("interrupted: status %d, %q", v.status(), got)
 	}

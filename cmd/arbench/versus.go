@@ -21,11 +21,11 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// comparison is the command line of --vs.
-type comparison struct {
+// versusOptions is the command line of --vs.
+type versusOptions struct {
 	job             versus.Job
 	ranks           []int
-	sides           versus.Sides
+	suite           versus.Suite
 	rounds          int
 	limit           time.Duration
 	json, csv, plot string
@@ -35,12 +35,12 @@ type comparison struct {
 
 // versusCommand is "arbench vs".
 func versusCommand() *cobra.Command {
-	v := &comparison{ranks: []int{2}, rounds: 5, limit: 3 * time.Minute, mode: bench.Latency,
+	v := &versusOptions{ranks: []int{2}, rounds: 5, limit: 3 * time.Minute, mode: bench.Latency,
 		job: versus.Job{Transport: "shm", Collective: "allreduce", Type: "float32",
 			Iterations: 20000, WarmUp: 5000, Budget: 300 * time.Millisecond,
 			Sizes: []int{4, 64, 1 << 10, 8 << 10, 64 << 10, 512 << 10, 1 << 20, 4 << 20, 16 << 20, 64 << 20, 256 << 20}},
 		series: bench.Sizes{Factor: 4},
-		sides:  versus.Sides{Peers: versus.Peers(), Memory: []string{"registered", "ordinary"}}}
+		suite:  versus.Suite{Peers: versus.Peers(), Memory: []string{"registered", "ordinary"}}}
 	peers := cli.Choice{Noun: "peer", Available: versus.Peers()}
 	c, f := cli.Subcommand("vs", "measure beside other libraries", `Measures beside other libraries: each one's benchmark and ringo's in turn,
 several rounds, and ratios within a round. Times are in us.
@@ -52,8 +52,8 @@ if none is given. Those that are not installed are named, with what to do.`, nil
 		if len(args) == 0 {
 			return nil
 		}
-		if err := cli.Into(&v.sides.Peers, peers.List)(strings.Join(args, ",")); err != nil {
-			return cli.Misused("%w", err)
+		if err := cli.Into(&v.suite.Peers, peers.List)(strings.Join(args, ",")); err != nil {
+			return cli.Usagef("%w", err)
 		}
 		return nil
 	}
@@ -67,53 +67,53 @@ if none is given. Those that are not installed are named, with what to do.`, nil
 	return c
 }
 
-func (v *comparison) declare(f *cli.Flags) {
+func (v *versusOptions) declare(f *cli.Flags) {
 	j := &v.job
-	near := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp"}}
+	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp"}}
 	shared := cli.Choice{Noun: "collective of the peers' programs", Available: versus.Collectives()}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
-	f.Add("", "np", "N,N,...", "2", "numbers of ranks", cli.Into(&v.ranks, rankCounts), cli.Nothing)
-	f.Add("t", "transport", "NAME", "shm", "shm or tcp", cli.Into(&j.Transport, near.Find), near.Complete)
+	f.Add("", "np", "N,N,...", "2", "numbers of ranks", cli.Into(&v.ranks, parseRankCounts), cli.NoCompletion)
+	f.Add("t", "transport", "NAME", "shm", "shm or tcp", cli.Into(&j.Transport, transports.Find), transports.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", shared.Help(), cli.Into(&j.Collective, shared.Find), shared.Complete)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "", "(4,64,1K,8K,64K,512K,1M,4M,16M,64M,256M)", cli.Into(&j.Sizes, sizeList), cli.Nothing)
-	f.Add("b", "minbytes", "SIZE", "", "first size, in place of the list", cli.Into(&v.series.First, bench.ParseSize), cli.Nothing)
-	f.Add("e", "maxbytes", "SIZE", "", "last size, in place of the list", cli.Into(&v.series.Last, bench.ParseSize), cli.Nothing)
-	f.Add("f", "stepfactor", "K", "4", "factor between them", cli.Into(&v.series.Factor, cli.WholeNumber), cli.Nothing)
-	f.Add("n", "iters", "N", "20000", "most timed iterations of each size", cli.Into(&j.Iterations, cli.WholeNumber), cli.Nothing)
-	f.Add("w", "warmup-iters", "N", "5000", "most warm-up iterations of each size", cli.Into(&j.WarmUp, cli.WholeNumber), cli.Nothing)
-	f.Add("", "budget", "D", "300ms", "about how long the timed iterations of a size take; both sides count by the same rule", cli.Into(&j.Budget, cli.Duration), cli.Nothing)
-	f.Add("", "rounds", "N", "5", "how often each side is measured", cli.Into(&v.rounds, cli.WholeNumber), cli.Nothing)
-	f.Add("", "quick", "", "", "3 rounds, and only the peers' best settings", cli.Into(&v.sides.Quick, cli.Yes), cli.Nothing)
-	f.Add("", "mode", "MODE", "latency", "latency: a barrier before each iteration; throughput: none", cli.Into(&v.mode, cli.Named[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "LIST", "registered,ordinary", "ringo's buffers: registered, ordinary, huge", cli.Into(&v.sides.Memory, memories.List), memories.CompleteList)
-	f.Add("", "rewrite", "", "", "owners write and read their buffers in each iteration", cli.Into(&j.Rewrite, cli.Yes), cli.Nothing)
-	f.Add("", "limit", "D", "3m", "for one command", cli.Into(&v.limit, cli.Duration), cli.Nothing)
-	f.Add("", "peers", "DIR", "", "where bench/peers built its programs (peers, beside arbench)", cli.Into(&v.sides.Bin, cli.Text), cli.Folders)
-	f.Add("J", "output-file", "FILE", "", "results as JSON", cli.Into(&v.json, cli.Text), cli.Files)
-	f.Add("", "csv", "FILE", "", "raw rows as CSV", cli.Into(&v.csv, cli.Text), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&v.plot, cli.Text), cli.Pictures)
+	f.Add("", "sizes", "LIST", "", "(4,64,1K,8K,64K,512K,1M,4M,16M,64M,256M)", cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "", "first size, in place of the list", cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "", "last size, in place of the list", cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "4", "factor between them", cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
+	f.Add("n", "iters", "N", "20000", "most timed iterations of each size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("w", "warmup-iters", "N", "5000", "most warm-up iterations of each size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
+	f.Add("", "budget", "D", "300ms", "about how long the timed iterations of a size take; both sides count by the same rule", cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("", "rounds", "N", "5", "how often each side is measured", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
+	f.Add("", "quick", "", "", "3 rounds, and only the peers' best settings", cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
+	f.Add("", "mode", "MODE", "latency", "latency: a barrier before each iteration; throughput: none", cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "LIST", "registered,ordinary", "ringo's buffers: registered, ordinary, huge", cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
+	f.Add("", "rewrite", "", "", "owners write and read their buffers in each iteration", cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
+	f.Add("", "limit", "D", "3m", "for one command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
+	f.Add("", "peers", "DIR", "", "where bench/peers built its programs (peers, beside arbench)", cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
+	f.Add("J", "output-file", "FILE", "", "results as JSON", cli.Into(&v.json, cli.String), cli.Files)
+	f.Add("", "csv", "FILE", "", "raw rows as CSV", cli.Into(&v.csv, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&v.plot, cli.String), cli.Images)
 }
 
 // validate refuses what makes no sense.
-func (c *comparison) validate() error {
+func (c *versusOptions) validate() error {
 	switch {
 	case c.rounds < 1:
-		return cli.Misused("--rounds %d: give at least 1", c.rounds)
+		return cli.Usagef("--rounds %d: give at least 1", c.rounds)
 	case c.job.Iterations < 1 || c.job.WarmUp < 0 || c.job.Budget <= 0:
-		return cli.Misused("-n %d -w %d --budget %v: give at least 1 timed iteration, 0 warm-up ones, and a positive budget", c.job.Iterations, c.job.WarmUp, c.job.Budget)
+		return cli.Usagef("-n %d -w %d --budget %v: give at least 1 timed iteration, 0 warm-up ones, and a positive budget", c.job.Iterations, c.job.WarmUp, c.job.Budget)
 	case c.limit <= 0:
-		return cli.Misused("--limit %v: give a positive duration", c.limit)
+		return cli.Usagef("--limit %v: give a positive duration", c.limit)
 	case c.plot != "":
 		if _, err := bench.PlotFormat(c.plot); err != nil {
-			return cli.Misused("--plot: %w", err)
+			return cli.Usagef("--plot: %w", err)
 		}
 	}
 	return nil
 }
 
 // complete fills in what follows from the flags that were given.
-func (c *comparison) complete(given func(name string) bool) error {
+func (c *versusOptions) complete(isSet func(name string) bool) error {
 	if err := c.validate(); err != nil {
 		return err
 	}
@@ -121,37 +121,37 @@ func (c *comparison) complete(given func(name string) bool) error {
 	if err != nil {
 		return err
 	}
-	c.sides.Arbench = self
-	if c.sides.Bin == "" {
-		c.sides.Bin = filepath.Join(filepath.Dir(self), "peers")
+	c.suite.Arbench = self
+	if c.suite.Bin == "" {
+		c.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
 	}
-	if c.sides.Quick {
+	if c.suite.Quick {
 		c.rounds = min(c.rounds, 3)
 	}
 	c.job.Throughput = c.mode == bench.Throughput
-	if given("minbytes") || given("maxbytes") {
-		fitSizes(&c.series, given)
+	if isSet("minbytes") || isSet("maxbytes") {
+		fitSizes(&c.series, isSet)
 		if err := c.series.Validate(); err != nil {
-			return cli.Misused("%w; see -b, -e and -f", err)
+			return cli.Usagef("%w; see -b, -e and -f", err)
 		}
 		c.job.Sizes = c.series.List()
 	}
-	if err := wholeElements(c.job.Sizes); err != nil {
+	if err := checkElementSizes(c.job.Sizes); err != nil {
 		return err
 	}
 	return c.checkPeers()
 }
 
 // checkPeers refuses a peer that was named and would not be measured.
-func (c *comparison) checkPeers() error {
-	if len(c.sides.Peers) == len(versus.Peers()) {
+func (c *versusOptions) checkPeers() error {
+	if len(c.suite.Peers) == len(versus.Peers()) {
 		return nil // all: those that can
 	}
-	for _, peer := range c.sides.Peers {
-		alone := c.sides
+	for _, peer := range c.suite.Peers {
+		alone := c.suite
 		alone.Peers = []string{peer}
 		if !slices.ContainsFunc(alone.Commands(c.job), func(x versus.Command) bool { return x.Library == peer }) {
-			return cli.Misused("%s is not measured with -t %s -C %s -d %s at these sizes; change one of them, or leave it out", peer, c.job.Transport, c.job.Collective, c.job.Type)
+			return cli.Usagef("%s is not measured with -t %s -C %s -d %s at these sizes; change one of them, or leave it out", peer, c.job.Transport, c.job.Collective, c.job.Type)
 		}
 	}
 	return nil
@@ -159,7 +159,7 @@ func (c *comparison) checkPeers() error {
 
 // run measures beside other libraries. A path that cannot be written is found before the
 // run, not after it; what was measured before a signal is reported.
-func (c *comparison) run(out io.Writer) error {
+func (c *versusOptions) run(out io.Writer) error {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) { // as nohup has it
 		signals = append(signals, syscall.SIGHUP) // what runs is in another process group and would stay
@@ -167,18 +167,18 @@ func (c *comparison) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	defer stop()
 	var r *versus.Results
-	var files cli.Results
+	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(c.json, func(w io.Writer) error { return r.JSON(w) })
-	files.Add(c.csv, func(w io.Writer) error { return r.Raw(w) })
+	files.Add(c.json, func(w io.Writer) error { return r.WriteJSON(w) })
+	files.Add(c.csv, func(w io.Writer) error { return r.WriteCSV(w) })
 	format, _ := bench.PlotFormat(c.plot) // validate has looked at it
 	files.Add(c.plot, func(w io.Writer) error { return r.Plot(w, format) })
-	err := files.Ready()
+	err := files.Err()
 	if err != nil {
 		return err
 	}
-	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Commands: c.sides.Commands,
-		Note: func(line string) { fmt.Fprintln(os.Stderr, line) }}
+	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Commands: c.suite.Commands,
+		Log: func(line string) { fmt.Fprintln(os.Stderr, line) }}
 	for _, ranks := range c.ranks {
 		j := c.job
 		j.Ranks = ranks
@@ -191,11 +191,11 @@ func (c *comparison) run(out io.Writer) error {
 	if n := r.Failed(); n > 0 && err == nil {
 		err = fmt.Errorf("%d of ringo's own commands failed; the report says why", n)
 	}
-	return errors.Join(err, r.Report(out), files.Finish())
+	return errors.Join(err, r.WriteMarkdown(out), files.Finish())
 }
 
-// rankCounts reads numbers of ranks separated by commas.
-func rankCounts(text string) (counts []int, err error) {
+// parseRankCounts reads numbers of ranks separated by commas.
+func parseRankCounts(text string) (counts []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 2 || n > maxRanks {
@@ -206,11 +206,11 @@ func rankCounts(text string) (counts []int, err error) {
 	return counts, nil
 }
 
-// wholeElements refuses sizes that the sides would round each in its own way.
-func wholeElements(sizes []int) error {
+// checkElementSizes refuses sizes that the sides would round each in its own way.
+func checkElementSizes(sizes []int) error {
 	for _, n := range sizes {
 		if n < 4 || n%4 != 0 {
-			return cli.Misused("%d is no size of whole float32 elements; give multiples of 4", n)
+			return cli.Usagef("%d is no size of whole float32 elements; give multiples of 4", n)
 		}
 	}
 	return nil

@@ -35,9 +35,9 @@ the mean of the differences between runs with the same seed, and their 95 %
 interval.`, func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
 	f.Add("", "policy", "LIST", "fifo,las,tiresias", "schedulers, separated by commas", cli.Into(&m.policies, specs), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none,order", "what they follow of the jobs' placement hints: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
-	f.Add("", "seeds", "N", "5", "how many times, each with other jobs", cli.Into(&m.seeds, cli.WholeNumber), cli.Nothing)
-	f.Add("", "summary", "FILE", "", "every run, as JSON", cli.Into(&m.summary, cli.Text), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&m.plot, cli.Text), cli.Pictures)
+	f.Add("", "seeds", "N", "5", "how many times, each with other jobs", cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
+	f.Add("", "summary", "FILE", "", "every run, as JSON", cli.Into(&m.summary, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
 	m.declare(f)
 	return c
 }
@@ -58,13 +58,13 @@ func (m *compared) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if m.seeds < 1 || m.seeds > 1000 {
-		return cli.Misused("--seeds %d: give 1 to 1000", m.seeds)
+		return cli.Usagef("--seeds %d: give 1 to 1000", m.seeds)
 	}
 	if m.trace != "" {
 		m.seeds = 1 // they are the same jobs each time
 	}
 	var all []report.Series
-	var files cli.Results
+	var files cli.OutputFiles
 	defer files.Close()
 	files.Add(m.summary, func(w io.Writer) error {
 		var runs []report.Run
@@ -76,11 +76,11 @@ func (m *compared) run(out io.Writer) error {
 	if m.plot != "" {
 		format, err := bench.PlotFormat(m.plot)
 		if err != nil {
-			return cli.Misused("--plot: %w", err)
+			return cli.Usagef("--plot: %w", err)
 		}
 		files.Add(m.plot, func(w io.Writer) error { return report.Plot(w, all, format) })
 	}
-	err := files.Ready()
+	err := files.Err()
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (w *world) simulate(ctx context.Context, spec string) (*report.Run, error) 
 	}
 	s, err := w.prepare(spec)
 	if err != nil {
-		return nil, cli.Misused("%w", err)
+		return nil, cli.Usagef("%w", err)
 	}
 	result, err := s.run(ctx)
 	if err != nil {

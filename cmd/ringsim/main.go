@@ -33,10 +33,10 @@ func run(args []string) int {
 	root := &cobra.Command{Use: "ringsim", Short: "simulate clusters, jobs and schedulers", Long: about, Example: examples, Version: cli.VersionLine("ringsim"),
 		Annotations: map[string]string{cli.ExitStatus: exitStatus}, Args: cli.NoArguments, SilenceErrors: true, SilenceUsage: true,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return cli.Printed(io.WriteString(c.OutOrStdout(), cli.HelpOf(c)))
+			return cli.WriteErr(io.WriteString(c.OutOrStdout(), cli.HelpText(c)))
 		}}
 	root.AddCommand(runCommand(), compareCommand(), policiesCommand())
-	cli.Adapt(root, args)
-	root.SetArgs(cli.TwoDashes(root, args))
+	cli.Configure(root, args)
+	root.SetArgs(cli.NormalizeDashes(root, args))
 	return cli.Finish("ringsim", root.Execute())
 }

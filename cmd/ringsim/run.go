@@ -33,13 +33,13 @@ func runCommand() *cobra.Command {
 
 ringsim policies lists the schedulers with their options, which follow the
 name: --policy tiresias,limits=325/720.`, func(c *cobra.Command) error { return s.run(c.OutOrStdout()) })
-	f.Add("", "policy", "NAME,K=V", s.policy, "the scheduler", cli.Into(&s.policy, cli.Text), policies.Complete)
+	f.Add("", "policy", "NAME,K=V", s.policy, "the scheduler", cli.Into(&s.policy, cli.String), policies.Complete)
 	f.Add("", "hints", "NAME", "none", "what it follows of the jobs' placement hints, each with what stands before it: "+hintLevels.Help(), cli.Into(&s.choices.Hints, hintLevels.Find), hintLevels.Complete)
-	f.Add("", "why", "JOB", "", "say why that job waits, whenever the reason changes", cli.Into(&s.why, cli.WholeNumber), cli.Nothing)
-	f.Add("", "jobs", "FILE", "", "a line for each job, as CSV", cli.Into(&s.jobs, cli.Text), cli.Files)
-	f.Add("", "summary", "FILE", "", "the summary, as JSON", cli.Into(&s.summary, cli.Text), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture of the GPUs that jobs have and want (.svg or .png)", cli.Into(&s.plot, cli.Text), cli.Pictures)
-	f.Add("", "events", "FILE", "", "every event, as a line of JSON", cli.Into(&s.events, cli.Text), cli.Files)
+	f.Add("", "why", "JOB", "", "say why that job waits, whenever the reason changes", cli.Into(&s.why, cli.Int), cli.NoCompletion)
+	f.Add("", "jobs", "FILE", "", "a line for each job, as CSV", cli.Into(&s.jobs, cli.String), cli.Files)
+	f.Add("", "summary", "FILE", "", "the summary, as JSON", cli.Into(&s.summary, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "a picture of the GPUs that jobs have and want (.svg or .png)", cli.Into(&s.plot, cli.String), cli.Images)
+	f.Add("", "events", "FILE", "", "every event, as a line of JSON", cli.Into(&s.events, cli.String), cli.Files)
 	s.declare(f)
 	return c
 }
@@ -49,33 +49,33 @@ func (s *simulated) run(out io.Writer) error {
 	defer stop()
 	prepared, err := s.prepare(s.policy)
 	if err != nil {
-		return cli.Misused("%w", err)
+		return cli.Usagef("%w", err)
 	}
 	if s.why >= 0 && !slices.ContainsFunc(prepared.jobs, func(a workload.Arrival) bool { return a.ID == s.why }) {
-		return cli.Misused("--why %d: no job has that number", s.why)
+		return cli.Usagef("--why %d: no job has that number", s.why)
 	}
 	var result *sim.Result
-	var files cli.Results
+	var files cli.OutputFiles
 	defer files.Close()
 	files.Add(s.jobs, func(w io.Writer) error { return report.Jobs(w, result) })
 	files.Add(s.summary, func(w io.Writer) error { return report.Summary(w, prepared.about) })
 	if s.plot != "" {
 		format, err := bench.PlotFormat(s.plot)
 		if err != nil {
-			return cli.Misused("--plot: %w", err)
+			return cli.Usagef("--plot: %w", err)
 		}
 		var usage report.Usage
 		prepared.observe(usage.Observe)
 		files.Add(s.plot, func(w io.Writer) error { return usage.Plot(w, format) })
 	}
-	if err := files.Ready(); err != nil {
+	if err := files.Err(); err != nil {
 		return err
 	}
 	wrote := func() error { return nil }
 	if s.events != "" {
 		f, err := os.Create(s.events)
 		if err != nil {
-			return cli.Misused("%w", err)
+			return cli.Usagef("%w", err)
 		}
 		defer f.Close()
 		var observe func(sim.Event)
@@ -141,7 +141,7 @@ func summarize(w io.Writer, r *report.Run, jobs int) error {
 		ended = fmt.Sprintf("%d of %d", r.Jobs, jobs)
 	}
 	span := func(seconds float64) time.Duration { return time.Duration(seconds) * time.Second }
-	return cli.Printed(fmt.Fprintf(w, `%s jobs ended in %v, %s, placement %s
+	return cli.WriteErr(fmt.Fprintf(w, `%s jobs ended in %v, %s, placement %s
 from submission to end   %v on average, median %v, 95 %% within %v
 before the first start   %v on average
 GPUs in use              %.0f %% of the time, %.1f %% of that lost to the network

@@ -62,30 +62,30 @@ func (w *world) declare(f *cli.Flags) {
 		fmt.Fprintln(os.Stderr, "ringsim: the trace does not say what jobs send (column bytes), so that the network takes no time and hints are worth nothing; --model mixed has them train common models")
 	})
 	f.Group = "Cluster and jobs"
-	f.Add("", "cluster", "NxG|FILE", w.cluster, "N nodes of G GPUs, or a description in YAML", cli.Into(&w.cluster, cli.Text), cli.Files)
-	f.Add("", "gbit", "X", "10", "Gbit/s of each node's network card", cli.Into(&w.gbits, positive), cli.Nothing)
-	f.Add("", "trace", "FILE", "", "jobs, gzipped or not; without it they are made up", cli.Into(&w.trace, cli.Text), cli.Files)
+	f.Add("", "cluster", "NxG|FILE", w.cluster, "N nodes of G GPUs, or a description in YAML", cli.Into(&w.cluster, cli.String), cli.Files)
+	f.Add("", "gbit", "X", "10", "Gbit/s of each node's network card", cli.Into(&w.gbits, positive), cli.NoCompletion)
+	f.Add("", "trace", "FILE", "", "jobs, gzipped or not; without it they are made up", cli.Into(&w.trace, cli.String), cli.Files)
 	f.Add("", "format", "NAME", "", "the trace's, if its header does not tell: "+formats.Help(), cli.Into(&w.format, formats.Find), formats.Complete)
-	f.Add("", "model", "NAME", w.model, "what jobs train of which the trace does not say what they send: mixed, or the name of a model", cli.Into(&w.model, cli.Text), cli.Nothing)
+	f.Add("", "model", "NAME", w.model, "what jobs train of which the trace does not say what they send: mixed, or the name of a model", cli.Into(&w.model, cli.String), cli.NoCompletion)
 	f.Add("", "generate", "KIND,K=V", "", "make jobs up: sizes and lengths philly, multi or blox, or arrivals poisson, uniform, binomial, bursty or diurnal; with load, jobs, users, elastic, model, mix or arrivals (philly)",
-		cli.Into(&w.generate, cli.Text), cli.Nothing)
+		cli.Into(&w.generate, cli.String), cli.NoCompletion)
 	f.Add("", "cost", "KIND", w.cost, "what the network takes: ring, the library's model; table=FOLDER, measured steps; constant=X, X times as long on several nodes; none",
-		cli.Into(&w.cost, cli.Text), cli.Nothing)
-	f.Add("", "seed", "N", "1", "where random numbers begin", cli.Into(&w.seed, cli.Seed), cli.Nothing)
-	f.Add("", "until", "D", "", "end at that time although jobs are left", cli.Into(&w.until, cli.Duration), cli.Nothing)
+		cli.Into(&w.cost, cli.String), cli.NoCompletion)
+	f.Add("", "seed", "N", "1", "where random numbers begin", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
+	f.Add("", "until", "D", "", "end at that time although jobs are left", cli.Into(&w.until, cli.Duration), cli.NoCompletion)
 	f.Group = "In place of the policy's own pieces"
-	f.Add("", "admission", "all|load=X", "", "who comes in: all, or as long as those inside want X times the GPUs", cli.Into(&w.choices.Admission, cli.Text), cli.Nothing)
+	f.Add("", "admission", "all|load=X", "", "who comes in: all, or as long as those inside want X times the GPUs", cli.Into(&w.choices.Admission, cli.String), cli.NoCompletion)
 	f.Add("", "placement", "NAME", "", placements.Help(), cli.Into(&w.choices.Placement, placements.Find), placements.Complete)
-	f.Add("", "termination", "epochs|loss=X", "", "jobs end when their work is done, or when their loss falls no more", cli.Into(&w.choices.Termination, cli.Text), cli.Nothing)
+	f.Add("", "termination", "epochs|loss=X", "", "jobs end when their work is done, or when their loss falls no more", cli.Into(&w.choices.Termination, cli.String), cli.NoCompletion)
 	f.Add("", "lease", "NAME", "", "how GPUs are taken back: "+leases.Help(), cli.Into(&w.choices.Lease, leases.Find), leases.Complete)
-	f.Add("", "restart", "D", "", "how long a job needs that was stopped or moved", cli.Into(&w.choices.Restart, cli.Duration), cli.Nothing)
-	f.Add("", "round", "D", "", "look only every D, not when something changes", cli.Into(&w.round, cli.Duration), cli.Nothing)
+	f.Add("", "restart", "D", "", "how long a job needs that was stopped or moved", cli.Into(&w.choices.Restart, cli.Duration), cli.NoCompletion)
+	f.Add("", "round", "D", "", "look only every D, not when something changes", cli.Into(&w.round, cli.Duration), cli.NoCompletion)
 	f.Add("", "as", "NAME", "", "keep the ways of a published program, rounding and slips included: "+programs.Help(), cli.Into(&w.as, programs.Find), programs.Complete)
 }
 
 // positive reads a number above 0.
 func positive(text string) (float64, error) {
-	x, err := cli.Number(text)
+	x, err := cli.Float(text)
 	if err == nil && !(x > 0) {
 		err = errors.New("give a number above 0")
 	}

@@ -25,7 +25,7 @@ func (c Choice) Find(name string) (string, error) {
 		return name, nil
 	}
 	known := slices.Concat(c.Available, slices.Sorted(maps.Keys(c.Aliases)))
-	return "", fmt.Errorf("there is no %s %q%s; available: %s", c.Noun, name, DidYouMean(Nearest(name, known)), strings.Join(c.Available, ", "))
+	return "", fmt.Errorf("there is no %s %q%s; available: %s", c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
 }
 
 // List reads names separated by commas; all stands for every one.
@@ -52,10 +52,10 @@ func (c Choice) Complete(*cobra.Command, []string, string) ([]string, cobra.Shel
 }
 
 // CompleteList offers the names behind those that are there already.
-func (c Choice) CompleteList(_ *cobra.Command, _ []string, typed string) (offers []string, _ cobra.ShellCompDirective) {
+func (c Choice) CompleteList(_ *cobra.Command, _ []string, typed string) (completions []string, _ cobra.ShellCompDirective) {
 	before := typed[:strings.LastIndexByte(typed, ',')+1]
 	for _, name := range append(slices.Clone(c.Available), "all") {
-		offers = append(offers, before+name)
+		completions = append(completions, before+name)
 	}
-	return offers, cobra.ShellCompDirectiveNoFileComp
+	return completions, cobra.ShellCompDirectiveNoFileComp
 }

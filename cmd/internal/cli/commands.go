@@ -13,7 +13,7 @@ import (
 
 // Subcommand is a command that takes no arguments besides the flags that declare adds.
 func Subcommand(name, short, long string, run func(c *cobra.Command) error) (*cobra.Command, *Flags) {
-	c := &cobra.Command{Use: name + " [flags]", Short: short, Long: long, Args: NoArguments, ValidArgsFunction: Nothing,
+	c := &cobra.Command{Use: name + " [flags]", Short: short, Long: long, Args: NoArguments, ValidArgsFunction: NoCompletion,
 		RunE: func(c *cobra.Command, _ []string) error { return run(c) }}
 	c.Flags().SortFlags = false
 	return c, &Flags{Command: c, Group: "Flags"}
@@ -26,13 +26,13 @@ func NoArguments(c *cobra.Command, args []string) error {
 	}
 	var guess string
 	if !c.HasParent() {
-		guess = DidYouMean(Nearest(args[0], CommandNames(c)))
+		guess = DidYouMean(Suggestions(args[0], commandNames(c)))
 	}
-	return Misused("unexpected argument %q%s; flags begin with a dash, several values are separated by commas, and %s -h lists all", args[0], guess, c.CommandPath())
+	return Usagef("unexpected argument %q%s; flags begin with a dash, several values are separated by commas, and %s -h lists all", args[0], guess, c.CommandPath())
 }
 
-// CommandNames are the names of c's subcommands.
-func CommandNames(c *cobra.Command) (names []string) {
+// commandNames are the names of c's subcommands.
+func commandNames(c *cobra.Command) (names []string) {
 	for _, c := range c.Commands() {
 		if !c.Hidden {
 			names = append(names, c.Name())
@@ -41,12 +41,12 @@ func CommandNames(c *cobra.Command) (names []string) {
 	return names
 }
 
-// explainFlag says which flag or value of args is wrong, and what may have been meant.
-func explainFlag(c *cobra.Command, err error, args []string) error {
+// flagError says which flag or value of args is wrong, and what may have been meant.
+func flagError(c *cobra.Command, err error, args []string) error {
 	similar := func(word string) (flags []string) {
 		var names []string
 		c.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-		for _, name := range Nearest(word, names) {
+		for _, name := range Suggestions(word, names) {
 			flags = append(flags, LongForm(name))
 		}
 		return flags
@@ -56,7 +56,7 @@ func explainFlag(c *cobra.Command, err error, args []string) error {
 		if len(word) == 1 || slices.Contains(args, "-"+word) {
 			dashes = "-"
 		}
-		return Misused("there is no flag %s%s%s; %s -h lists the flags", dashes, word, DidYouMean(similar(word)), c.CommandPath())
+		return Usagef("there is no flag %s%s%s; %s -h lists the flags", dashes, word, DidYouMean(similar(word)), c.CommandPath())
 	}
 	var value *pflag.InvalidValueError
 	var none *pflag.ValueRequiredError
@@ -67,26 +67,26 @@ func explainFlag(c *cobra.Command, err error, args []string) error {
 		if word := f.Shorthand + value.GetValue(); slices.Contains(args, "-"+word) && similar(word) != nil {
 			return unknown(word) // -nq 4 is no -n with the value q
 		}
-		return Misused("%s %s: %w", WithDashes(f), value.GetValue(), value.Unwrap())
+		return Usagef("%s %s: %w", flagName(f), value.GetValue(), value.Unwrap())
 	case errors.As(err, &none):
-		return Misused("%s needs a value: %s", WithDashes(none.GetFlag()), none.GetFlag().Value.Type())
+		return Usagef("%s needs a value: %s", flagName(none.GetFlag()), none.GetFlag().Value.Type())
 	case errors.As(err, &other) && other.GetSpecifiedShortnames() != "":
 		return unknown(other.GetSpecifiedShortnames())
 	case errors.As(err, &other):
 		return unknown(other.GetSpecifiedName())
 	}
-	return Misused("%w; %s -h lists the flags", err, c.CommandPath())
+	return Usagef("%w; %s -h lists the flags", err, c.CommandPath())
 }
 
-// Adapt gives a program's root command the help, the completion and the errors that all have. args are its command line. Add its subcommands
+// Configure gives a program's root command the help, the completion and the errors that all have. args are its command line. Add its subcommands
 // before.
-func Adapt(root *cobra.Command, args []string) {
+func Configure(root *cobra.Command, args []string) {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetHelpCommand(helpCommand())
 	root.InitDefaultCompletionCmd()
-	adaptCompletion(root)
-	root.SetHelpFunc(func(c *cobra.Command, _ []string) { _, _ = io.WriteString(c.OutOrStdout(), HelpOf(c)) })
-	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return explainFlag(c, err, args) })
+	configureCompletion(root)
+	root.SetHelpFunc(func(c *cobra.Command, _ []string) { _, _ = io.WriteString(c.OutOrStdout(), HelpText(c)) })
+	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err, args) })
 }
 
 // helpCommand is "help".
@@ -97,14 +97,14 @@ func helpCommand() *cobra.Command {
 			if len(args) > 0 {
 				return nil, cobra.ShellCompDirectiveNoFileComp
 			}
-			return CommandNames(c.Root()), cobra.ShellCompDirectiveNoFileComp
+			return commandNames(c.Root()), cobra.ShellCompDirectiveNoFileComp
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			about, rest, err := c.Root().Find(args)
+			target, rest, err := c.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return Misused("there is no command %q%s; %s help lists them", strings.Join(args, " "), DidYouMean(Nearest(args[0], CommandNames(c.Root()))), c.Root().Name())
+				return Usagef("there is no command %q%s; %s help lists them", strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
 			}
-			return Printed(fmt.Fprint(c.OutOrStdout(), HelpOf(about)))
+			return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
 		},
 	}
 }

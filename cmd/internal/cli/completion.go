@@ -22,8 +22,8 @@ declare -F _filedir >/dev/null || _filedir() {
 }
 `
 
-// adaptCompletion makes cobra's command "completion" of root work in bash without another package.
-func adaptCompletion(root *cobra.Command) {
+// configureCompletion makes cobra's command "completion" of root work in bash without another package.
+func configureCompletion(root *cobra.Command) {
 	completion, _, err := root.Find([]string{"completion"})
 	if err != nil {
 		return
@@ -43,7 +43,7 @@ PROGRAM completion bash > /etc/bash_completion.d/PROGRAM   # in all new ones,
 			if err := write(c, args); err != nil {
 				return err
 			}
-			return Printed(io.WriteString(c.OutOrStdout(), bashFunctions))
+			return WriteErr(io.WriteString(c.OutOrStdout(), bashFunctions))
 		}
 	}
 }

@@ -15,12 +15,12 @@ const (
 
 // Finish prints err, if any, as one line and returns the exit status.
 func Finish(program string, err error) int {
-	var said Status
+	var status Status
 	switch {
 	case err == nil:
 		return OK
-	case errors.As(err, &said):
-		return int(said)
+	case errors.As(err, &status):
+		return int(status)
 	}
 	fmt.Fprintf(os.Stderr, "%s: %v\n", program, err)
 	return StatusOf(err)
@@ -43,15 +43,15 @@ func StatusOf(err error) int {
 	return Failed
 }
 
-// Printed drops the count that print functions return.
-func Printed(_ int, err error) error { return err }
+// WriteErr drops the count that print functions return.
+func WriteErr(_ int, err error) error { return err }
 
 // UsageError says what makes no sense and how to fix it.
 type UsageError struct{ error }
 
 func (e *UsageError) Unwrap() error { return e.error }
 
-// Misused makes a UsageError.
-func Misused(format string, args ...any) error {
+// Usagef makes a UsageError.
+func Usagef(format string, args ...any) error {
 	return &UsageError{fmt.Errorf(format, args...)}
 }

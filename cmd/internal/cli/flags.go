@@ -20,21 +20,21 @@ const groupKey = "group"
 // Add declares a flag. letter may be empty. value says what the flag takes, as in SIZE;
 // it is empty for a flag that takes nothing. def is the default for help to show, and
 // complete what a shell offers as values.
-func (f *Flags) Add(letter, name, value, def, usage string, set func(string) error, complete cobra.CompletionFunc) {
-	v := &flagValue{takes: value, text: def, set: set}
-	x := f.Command.Flags().VarPF(v, name, letter, usage)
+func (f *Flags) Add(shorthand, name, value, def, usage string, set func(string) error, complete cobra.CompletionFunc) {
+	v := &flagValue{placeholder: value, text: def, set: set}
+	x := f.Command.Flags().VarPF(v, name, shorthand, usage)
 	x.Annotations = map[string][]string{groupKey: {f.Group}}
 	if value == "" {
-		v.takes, x.NoOptDefVal = "boolfunc", "true" // the type of which help prints nothing
+		v.placeholder, x.NoOptDefVal = "boolfunc", "true" // the type of which help prints nothing
 	}
 	_ = f.Command.RegisterFlagCompletionFunc(name, complete) // fails only for a flag that is not there
 }
 
 // flagValue is a flag's value, which a function reads.
 type flagValue struct {
-	takes string
-	text  string // the default, or what was given
-	set   func(string) error
+	placeholder string
+	text        string // the default, or what was given
+	set         func(string) error
 }
 
 // Set implements pflag.Value.
@@ -47,14 +47,14 @@ func (v *flagValue) Set(text string) error {
 func (v *flagValue) String() string { return v.text }
 
 // Type implements pflag.Value.
-func (v *flagValue) Type() string { return v.takes }
+func (v *flagValue) Type() string { return v.placeholder }
 
 // What a shell offers as values of flags that have no list of names.
 var (
-	Nothing  = cobra.CompletionFunc(cobra.NoFileCompletions)
-	Files    = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
-	Folders  = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
-	Pictures = cobra.FixedCompletions([]string{"svg", "png"}, cobra.ShellCompDirectiveFilterFileExt)
+	NoCompletion = cobra.CompletionFunc(cobra.NoFileCompletions)
+	Files        = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
+	Dirs         = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
+	Images       = cobra.FixedCompletions([]string{"svg", "png"}, cobra.ShellCompDirectiveFilterFileExt)
 )
 
 // FlagGroup is what a group of flags looks like in help.
@@ -80,9 +80,9 @@ func GroupsOf(c *cobra.Command) (groups []FlagGroup) {
 	return groups
 }
 
-// TwoDashes gives long names behind one dash a second one, which pflag wants: mpirun's
+// NormalizeDashes gives long names behind one dash a second one, which pflag wants: mpirun's
 // users write -np 4. What pflag reads by itself stays, as -b8 and -b=8 do.
-func TwoDashes(c *cobra.Command, args []string) []string {
+func NormalizeDashes(c *cobra.Command, args []string) []string {
 	long := map[string]bool{}
 	for _, c := range append(c.Commands(), c) {
 		c.InitDefaultHelpFlag()
@@ -99,8 +99,8 @@ func TwoDashes(c *cobra.Command, args []string) []string {
 	return args
 }
 
-// WithDashes writes a flag as people type it.
-func WithDashes(f *pflag.Flag) string {
+// flagName writes a flag as people type it.
+func flagName(f *pflag.Flag) string {
 	if f.Shorthand != "" {
 		return "-" + f.Shorthand
 	}

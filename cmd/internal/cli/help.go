@@ -13,13 +13,13 @@ const Columns = 80
 
 // Annotations of commands that help reads.
 const (
-	ExitStatus = "exit status" // of the root: what the exit status means
-	Elsewhere  = "elsewhere"   // of the root: a group of flags that help shows with another command
-	Shows      = "shows"       // of that command: the group
+	ExitStatus  = "exit status" // of the root: what the exit status means
+	HiddenGroup = "elsewhere"   // of the root: a group of flags that help shows with another command
+	ShowGroup   = "shows"       // of that command: the group
 )
 
-// HelpOf is what help prints about c.
-func HelpOf(c *cobra.Command) string {
+// HelpText is what help prints about c.
+func HelpText(c *cobra.Command) string {
 	var b strings.Builder
 	section := func(title, text string) {
 		if text = strings.Trim(text, "\n"); text != "" {
@@ -41,11 +41,11 @@ func HelpOf(c *cobra.Command) string {
 	}
 	section("Commands", commands.String())
 	for _, g := range GroupsOf(c) {
-		if g.Title != c.Annotations[Elsewhere] {
+		if g.Title != c.Annotations[HiddenGroup] {
 			section(g.Title, usageOf(g))
 		}
 	}
-	if shown := c.Annotations[Shows]; shown != "" {
+	if shown := c.Annotations[ShowGroup]; shown != "" {
 		for _, g := range GroupsOf(c.Root()) {
 			if g.Title == shown {
 				section(g.Title, usageOf(g))

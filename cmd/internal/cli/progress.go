@@ -12,18 +12,18 @@ import (
 
 // A run shows its progress once it has taken longRun, every redraw.
 const (
-	longRun = 2 * time.Second
-	redraw  = 200 * time.Millisecond
+	progressDelay  = 2 * time.Second
+	redrawInterval = 200 * time.Millisecond
 )
 
 // Progress draws a bar and the time that is left on a terminal. It draws from a
 // goroutine of its own, so that Add costs next to nothing. A nil Progress draws nothing.
 type Progress struct {
-	doing string
+	label string
 	total int64
 	done  atomic.Int64
 	quit  chan struct{}
-	over  sync.WaitGroup
+	wg    sync.WaitGroup
 
 	mu  sync.Mutex // held while something is on its way to the terminal
 	bar *progressbar.ProgressBar
@@ -31,21 +31,21 @@ type Progress struct {
 
 // StartProgress counts to the work of a whole run, of which doing is the name, as in "measuring". It returns nil when to is no terminal,
 // and for a run without an end, which has no work to count to.
-func StartProgress(to *os.File, doing string, work int) *Progress {
+func StartProgress(to *os.File, label string, work int) *Progress {
 	if work == 0 || !term.IsTerminal(int(to.Fd())) {
 		return nil
 	}
-	p := &Progress{doing: doing, total: int64(work), quit: make(chan struct{})}
-	p.bar = progressbar.NewOptions64(p.total, progressbar.OptionSetWriter(to), progressbar.OptionSetDescription(doing),
+	p := &Progress{label: label, total: int64(work), quit: make(chan struct{})}
+	p.bar = progressbar.NewOptions64(p.total, progressbar.OptionSetWriter(to), progressbar.OptionSetDescription(label),
 		progressbar.OptionSetWidth(30), progressbar.OptionSetPredictTime(false), progressbar.OptionSetElapsedTime(false))
-	p.over.Go(p.run)
+	p.wg.Go(p.run)
 	return p
 }
 
 // run redraws the bar until Stop.
 func (p *Progress) run() {
 	began := time.Now()
-	for next := time.After(longRun); ; next = time.After(redraw) {
+	for next := time.After(progressDelay); ; next = time.After(redrawInterval) {
 		select {
 		case <-next:
 		case <-p.quit:
@@ -54,7 +54,7 @@ func (p *Progress) run() {
 		done := p.done.Load()
 		p.mu.Lock()
 		if done > 0 {
-			p.bar.Describe(p.doing + ", " + timeLeft(time.Since(began), done, p.total))
+			p.bar.Describe(p.label + ", " + timeLeft(time.Since(began), done, p.total))
 		}
 		_ = p.bar.Set64(done) // it is only a picture
 		p.mu.Unlock()
@@ -62,8 +62,8 @@ func (p *Progress) run() {
 }
 
 // timeLeft says how long the rest of the work takes, if it goes on as before.
-func timeLeft(passed time.Duration, done, total int64) string {
-	left := time.Duration(float64(passed) * float64(total-done) / float64(done))
+func timeLeft(elapsed time.Duration, done, total int64) string {
+	left := time.Duration(float64(elapsed) * float64(total-done) / float64(done))
 	return max(left, time.Second).Round(time.Second).String() + " left"
 }
 
@@ -74,8 +74,8 @@ func (p *Progress) Add(work int) {
 	}
 }
 
-// Aside takes the bar off the terminal while print prints.
-func (p *Progress) Aside(print func()) {
+// Suspend takes the bar off the terminal while print prints.
+func (p *Progress) Suspend(print func()) {
 	if p != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -88,7 +88,7 @@ func (p *Progress) Aside(print func()) {
 func (p *Progress) Stop() {
 	if p != nil {
 		close(p.quit)
-		p.over.Wait()
+		p.wg.Wait()
 		_ = p.bar.Clear()
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 func TestTimeLeft(t *testing.T) {
 	for _, c := range []struct {
-		passed      time.Duration
+		elapsed     time.Duration
 		done, total int64
 		want        string
 	}{
@@ -18,6 +18,6 @@ func TestTimeLeft(t *testing.T) {
 		{time.Minute, 1000, 1001, "1s left"},
 		{2100 * time.Millisecond, 1 << 50, 1 << 51, "2s left"},
 	} {
-		assert.Equal(t, c.want, timeLeft(c.passed, c.done, c.total))
+		assert.Equal(t, c.want, timeLeft(c.elapsed, c.done, c.total))
 	}
 }

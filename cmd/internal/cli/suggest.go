@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Nearest lists those of names that word is a misspelling or the beginning of.
-func Nearest(word string, names []string) []string {
+// Suggestions lists those of names that word is a misspelling or the beginning of.
+func Suggestions(word string, names []string) []string {
 	if word == "" { // the beginning of all
 		return nil
 	}
@@ -17,11 +17,11 @@ func Nearest(word string, names []string) []string {
 	for _, name := range names {
 		c.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
 	}
-	most := 2
+	maxDistance := 2
 	if len(word) < 3 {
-		most = 1
+		maxDistance = 1
 	}
-	for c.SuggestionsMinimumDistance = 1; c.SuggestionsMinimumDistance <= most; c.SuggestionsMinimumDistance++ {
+	for c.SuggestionsMinimumDistance = 1; c.SuggestionsMinimumDistance <= maxDistance; c.SuggestionsMinimumDistance++ {
 		if near := c.SuggestionsFor(word); len(near) > 0 {
 			return near
 		}

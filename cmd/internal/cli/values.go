@@ -19,14 +19,14 @@ func Into[T any](to *T, parse func(string) (T, error)) func(string) error {
 	}
 }
 
-// Text takes any value.
-func Text(s string) (string, error) { return s, nil }
+// String takes any value.
+func String(s string) (string, error) { return s, nil }
 
-// Yes is the value of a flag that takes none.
-func Yes(string) (bool, error) { return true, nil }
+// True is the value of a flag that takes none.
+func True(string) (bool, error) { return true, nil }
 
-// WholeNumber reads one.
-func WholeNumber(text string) (int, error) {
+// Int reads one.
+func Int(text string) (int, error) {
 	n, err := strconv.Atoi(text)
 	if err != nil {
 		return 0, errors.New("give a whole number")
@@ -43,8 +43,8 @@ func Seed(text string) (uint64, error) {
 	return n, nil
 }
 
-// Number reads a number.
-func Number(text string) (float64, error) {
+// Float reads a number.
+func Float(text string) (float64, error) {
 	x, err := strconv.ParseFloat(text, 64)
 	if err != nil {
 		return 0, errors.New("give a number")
@@ -64,19 +64,19 @@ func Duration(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// Words reads texts separated by commas.
-func Words(text string) ([]string, error) { return strings.Split(text, ","), nil }
+// Strings reads texts separated by commas.
+func Strings(text string) ([]string, error) { return strings.Split(text, ","), nil }
 
-// Named reads one of c's names, which are texts of type T.
-func Named[T ~string](c Choice) func(string) (T, error) {
+// OneOf reads one of c's names, which are texts of type T.
+func OneOf[T ~string](c Choice) func(string) (T, error) {
 	return func(text string) (T, error) {
 		name, err := c.Find(text)
 		return T(name), err
 	}
 }
 
-// Several reads some of c's names, and what each stands for.
-func Several[T any](c Choice, parse func(string) (T, error)) func(string) ([]T, error) {
+// ListOf reads some of c's names, and what each stands for.
+func ListOf[T any](c Choice, parse func(string) (T, error)) func(string) ([]T, error) {
 	return func(text string) (values []T, err error) {
 		names, err := c.List(text)
 		for _, name := range names {

@@ -17,12 +17,12 @@ func ProgramName(program string) string {
 	return program + " " + version
 }
 
-// GoName is the toolchain and the platform, as in "go1.26.0 linux/amd64".
-func GoName() string {
+// GoVersion is the toolchain and the platform, as in "go1.26.0 linux/amd64".
+func GoVersion() string {
 	return fmt.Sprintf("%s %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
 // VersionLine is what --version prints.
 func VersionLine(program string) string {
-	return fmt.Sprintf("%s, ringo %s, %s", ProgramName(program), allreduce.Version, GoName())
+	return fmt.Sprintf("%s, ringo %s, %s", ProgramName(program), allreduce.Version, GoVersion())
 }

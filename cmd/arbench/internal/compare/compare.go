@@ -58,8 +58,8 @@ type Row struct {
 
 // Comparison is what became of all rows.
 type Comparison struct {
-	Old         Side         `json:"old"`
-	New         Side         `json:"new"`
+	Old         ResultSet    `json:"old"`
+	New         ResultSet    `json:"new"`
 	Differences []Difference `json:"differences"`
 	Options
 	Rows []Row `json:"rows"`
@@ -70,17 +70,17 @@ type Comparison struct {
 
 // Compare compares the rows of old with those of new, which must have them all. Its error
 // says why they cannot be compared.
-func Compare(old, new Side, o Options) (*Comparison, error) {
+func Compare(old, new ResultSet, o Options) (*Comparison, error) {
 	keys, before := old.rows()
-	also, after := new.rows()
-	if err := match(old, new, keys, also); err != nil {
+	newKeys, after := new.rows()
+	if err := checkComparable(old, new, keys, newKeys); err != nil {
 		return nil, err
 	}
 	c := &Comparison{Old: old, New: new, Differences: differences(old, new), Options: o}
 	o.Alpha /= float64(2 * len(keys)) // Bonferroni: each of so many tests may be wrong
 	for _, k := range keys {
 		b, a := before[k], after[k]
-		if least := leastP(len(b.inPlace), len(a.inPlace)); least >= o.Alpha {
+		if p := minPValue(len(b.inPlace), len(a.inPlace)); p >= o.Alpha {
 			return nil, fmt.Errorf("%v was measured at %d and %d moments, too few to tell a change from chance; measure with more --repeats, or give folders with the results of several runs", k, len(b.inPlace), len(a.inPlace))
 		}
 		c.Rows = append(c.Rows, Row{k, c.count(o.change(b.outOfPlace, a.outOfPlace)), c.count(o.change(b.inPlace, a.inPlace))})
@@ -98,8 +98,8 @@ func (c *Comparison) count(x Change) Change {
 	return x
 }
 
-// leastP is the P of n and m samples that do not overlap.
-func leastP(n, m int) float64 {
+// minPValue is the P of n and m samples that do not overlap.
+func minPValue(n, m int) float64 {
 	low, high := make([]float64, n), make([]float64, m)
 	for i := range low {
 		low[i] = float64(i)

@@ -47,15 +47,15 @@ func (m machine) run(slower float64) *bench.Report {
 	return r
 }
 
-func (m machine) side(name string, runs int, slower float64) Side {
-	s := Side{Name: name}
+func (m machine) resultSet(name string, runs int, slower float64) ResultSet {
+	s := ResultSet{Name: name}
 	for range runs {
 		s.Runs = append(s.Runs, m.run(slower))
 	}
 	return s
 }
 
-func compared(t *testing.T, old, new Side, o Options) *Comparison {
+func compared(t *testing.T, old, new ResultSet, o Options) *Comparison {
 	t.Helper()
 	c, err := Compare(old, new, o)
 	require.NoError(t, err)
@@ -68,7 +68,7 @@ func TestNothingChanged(t *testing.T) {
 		m := newMachine(noise)
 		for range 100 {
 			for _, runs := range []int{1, 3} {
-				if c := compared(t, m.side("old", runs, 1), m.side("new", runs, 1), Default); c.Slower+c.Faster > 0 {
+				if c := compared(t, m.resultSet("old", runs, 1), m.resultSet("new", runs, 1), Default); c.Slower+c.Faster > 0 {
 					t.Errorf("noise %v, %d runs: %+v", noise, runs, c.Rows)
 				}
 			}
@@ -79,11 +79,11 @@ func TestNothingChanged(t *testing.T) {
 func TestSlowerAndFaster(t *testing.T) {
 	m := newMachine(0.1)
 	for _, runs := range []int{1, 2, 5, 20} {
-		slow := compared(t, m.side("old", runs, 1), m.side("new", runs, 1.5), Default)
+		slow := compared(t, m.resultSet("old", runs, 1), m.resultSet("new", runs, 1.5), Default)
 		if slow.Slower != 2 || slow.Faster != 0 || slow.Rows[2].InPlace.Verdict != Slower || slow.Rows[2].OutOfPlace.Verdict != Slower {
 			t.Errorf("%d runs, slower by half: %+v", runs, slow.Rows)
 		}
-		fast := compared(t, m.side("old", runs, 1.5), m.side("new", runs, 1), Default)
+		fast := compared(t, m.resultSet("old", runs, 1.5), m.resultSet("new", runs, 1), Default)
 		if fast.Slower != 0 || fast.Faster != 2 {
 			t.Errorf("%d runs, faster by a third: %+v", runs, fast.Rows)
 		}
@@ -92,7 +92,7 @@ func TestSlowerAndFaster(t *testing.T) {
 
 func TestThreshold(t *testing.T) {
 	m := newMachine(0.001)
-	old, new := m.side("old", 1, 1), m.side("new", 1, 1.05)
+	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1.05)
 	if c := compared(t, old, new, Default); c.Slower != 0 {
 		t.Errorf("5 %% slower counts: %+v", c.Rows[2])
 	}
@@ -103,7 +103,7 @@ func TestThreshold(t *testing.T) {
 
 // TestFewSamples: a comparison that asks for little certainty needs few samples, and can be written.
 func TestFewSamples(t *testing.T) {
-	few := newMachine(0.1).side("few", 1, 1)
+	few := newMachine(0.1).resultSet("few", 1, 1)
 	each(few.Runs[0], func(x *bench.Result) {
 		x.Repeats.OutOfPlace, x.Repeats.InPlace = x.Repeats.OutOfPlace[:4], x.Repeats.InPlace[:4]
 	})
@@ -112,8 +112,8 @@ func TestFewSamples(t *testing.T) {
 	require.LessOrEqual(t, c.Rows[0].InPlace.Old.Low, c.Rows[0].InPlace.Old.Median)
 }
 
-// TestRefused changes one thing of the new side at a time.
-func TestRefused(t *testing.T) {
+// TestIncomparable changes one thing of the new side at a time.
+func TestIncomparable(t *testing.T) {
 	for want, change := range map[string]func(r *bench.Report){
 		"collective: allreduce, and broadcast": func(r *bench.Report) { each(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
 		"number of ranks: 4, and 8":            func(r *bench.Report) { each(r, func(x *bench.Result) { x.Ranks = 8 }) },
@@ -127,7 +127,7 @@ func TestRefused(t *testing.T) {
 		},
 	} {
 		m := newMachine(0.1)
-		old, new := m.side("old", 1, 1), m.side("new", 1, 1)
+		old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
 		change(new.Runs[0])
 		if _, err := Compare(old, new, Default); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v; want %q", err, want)
@@ -144,7 +144,7 @@ func each(r *bench.Report, f func(*bench.Result)) {
 // TestMoreSizes: what only the new side has is left out.
 func TestMoreSizes(t *testing.T) {
 	m := newMachine(0.1)
-	old, new := m.side("old", 1, 1), m.side("new", 1, 1)
+	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
 	old.Runs[0].Results = old.Runs[0].Results[1:]
 	if c := compared(t, old, new, Default); len(c.Rows) != 2 {
 		t.Errorf("rows %+v", c.Rows)
@@ -180,7 +180,7 @@ func TestUnusable(t *testing.T) {
 		"schema_version is 1":     func(r *bench.Report) { r.SchemaVersion = 1 },
 		"the run failed: rank 2":  func(r *bench.Report) { r.End(os.ErrDeadlineExceeded); r.Errors[0] = "rank 2" },
 		"it has no results":       func(r *bench.Report) { r.Results = nil },
-		"3 elements":              func(r *bench.Report) { r.Add(bench.Result{InPlace: bench.Placement{NWrong: &wrong}}) },
+		"3 elements":              func(r *bench.Report) { r.Add(bench.Result{InPlace: bench.Measurement{NWrong: &wrong}}) },
 		"were measured only once": func(r *bench.Report) { r.Results[1].Repeats = nil },
 	} {
 		r := newMachine(0.1).run(1)
@@ -202,7 +202,7 @@ func TestUnusable(t *testing.T) {
 
 func TestTable(t *testing.T) {
 	m := newMachine(0.1)
-	old, new := m.side("old.json", 1, 1), m.side("new.json", 1, 1.5)
+	old, new := m.resultSet("old.json", 1, 1), m.resultSet("new.json", 1, 1.5)
 	new.Runs[0].Config.Transport = "tcp"
 	c := compared(t, old, new, Default)
 	var out strings.Builder
@@ -224,7 +224,7 @@ func TestTable(t *testing.T) {
 func TestJSON(t *testing.T) {
 	m := newMachine(0.1)
 	var out strings.Builder
-	require.NoError(t, compared(t, m.side("old", 1, 1), m.side("new", 1, 2), Default).WriteJSON(&out))
+	require.NoError(t, compared(t, m.resultSet("old", 1, 1), m.resultSet("new", 1, 2), Default).WriteJSON(&out))
 	var doc struct {
 		Old, New struct{ Name string }
 		Slower   int

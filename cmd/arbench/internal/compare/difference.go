@@ -16,8 +16,8 @@ type Difference struct {
 	New  string `json:"new"`
 }
 
-// circumstances are what Differences are looked for in.
-var circumstances = []struct {
+// setupFields are what Differences are looked for in.
+var setupFields = []struct {
 	what string
 	of   func(*bench.Report) string
 }{
@@ -40,9 +40,9 @@ var circumstances = []struct {
 	}},
 }
 
-// only lists the variables of an environment that another lacks, but for those that are
+// envDiff lists the variables of an environment that another lacks, but for those that are
 // others in each run.
-func only(env, other []string) string {
+func envDiff(env, other []string) string {
 	return listOf(env, func(variable string) string {
 		name, _, _ := strings.Cut(variable, "=")
 		if slices.Contains(other, variable) || slices.Contains([]string{"MASTER_PORT", "SLURM_JOB_ID", "SLURM_STEP_ID"}, name) {
@@ -69,16 +69,16 @@ func listOf[T any](items []T, text func(T) string) string {
 }
 
 // differences compares the first runs of both sides.
-func differences(old, new Side) []Difference {
+func differences(old, new ResultSet) []Difference {
 	list := []Difference{}
-	for _, c := range circumstances {
-		if was, is := c.of(old.Runs[0]), c.of(new.Runs[0]); was != is {
-			list = append(list, Difference{c.what, was, is})
+	for _, c := range setupFields {
+		if oldValue, newValue := c.of(old.Runs[0]), c.of(new.Runs[0]); oldValue != newValue {
+			list = append(list, Difference{c.what, oldValue, newValue})
 		}
 	}
 	before, after := old.Runs[0].Env, new.Runs[0].Env
-	if was, is := only(before, after), only(after, before); was != is {
-		list = append(list, Difference{"environment", was, is})
+	if oldValue, newValue := envDiff(before, after), envDiff(after, before); oldValue != newValue {
+		list = append(list, Difference{"environment", oldValue, newValue})
 	}
 	return list
 }

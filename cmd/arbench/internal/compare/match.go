@@ -41,7 +41,7 @@ var properties = []struct {
 type series struct{ outOfPlace, inPlace []float64 }
 
 // rows collects the samples of all runs, and their keys in the order of the first run.
-func (s Side) rows() (keys []Key, samples map[Key]series) {
+func (s ResultSet) rows() (keys []Key, samples map[Key]series) {
 	samples = map[Key]series{}
 	runs := map[Key]int{}
 	for _, run := range s.Runs {
@@ -58,22 +58,22 @@ func (s Side) rows() (keys []Key, samples map[Key]series) {
 			row := &run.Results[i]
 			k := keyOf(row)
 			x := samples[k]
-			x.outOfPlace = append(x.outOfPlace, merged(row.Repeats.OutOfPlace, runs[k])...)
-			x.inPlace = append(x.inPlace, merged(row.Repeats.InPlace, runs[k])...)
+			x.outOfPlace = append(x.outOfPlace, downsample(row.Repeats.OutOfPlace, runs[k])...)
+			x.inPlace = append(x.inPlace, downsample(row.Repeats.InPlace, runs[k])...)
 			samples[k] = x
 		}
 	}
 	return keys, samples
 }
 
-// enough is about how many samples a side has of each row, however many runs it has.
-const enough = 10
+// targetSamples is about how many samples a side has of each row, however many runs it has.
+const targetSamples = 10
 
-// merged makes fewer samples of the times of one run of several, each the median of
+// downsample makes fewer samples of the times of one run of several, each the median of
 // neighbours: times of one run are more alike than those of two, and must not count as if
 // they were as many runs.
-func merged(times []float64, runs int) (samples []float64) {
-	each := max(1, len(times)*runs/max(enough, runs))
+func downsample(times []float64, runs int) (samples []float64) {
+	each := max(1, len(times)*runs/max(targetSamples, runs))
 	for part := range slices.Chunk(times, each) {
 		if len(part) == each {
 			samples = append(samples, bench.Median(part))
@@ -82,8 +82,8 @@ func merged(times []float64, runs int) (samples []float64) {
 	return samples
 }
 
-// match refuses a new side that lacks what the old one has, and says what differs.
-func match(old, new Side, before, after []Key) error {
+// checkComparable refuses a new side that lacks what the old one has, and says what differs.
+func checkComparable(old, new ResultSet, before, after []Key) error {
 	for _, p := range properties {
 		had, has := distinct(before, p.of), distinct(after, p.of)
 		if slices.ContainsFunc(had, func(v string) bool { return !slices.Contains(has, v) }) {

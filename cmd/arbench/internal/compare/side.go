@@ -11,16 +11,16 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// Side is one side of a comparison.
-type Side struct {
+// ResultSet is one side of a comparison.
+type ResultSet struct {
 	Name string          `json:"name"` // as it was given to Read
 	Runs []*bench.Report `json:"-"`
 }
 
 // Read reads a file that arbench -J wrote, or all files of a folder whose names end in
 // .json: several runs of the same. A file may hold several results, one after the other.
-func Read(path string) (Side, error) {
-	s := Side{Name: path}
+func Read(path string) (ResultSet, error) {
+	s := ResultSet{Name: path}
 	files := []string{path}
 	if info, err := os.Stat(path); err != nil {
 		return s, err
@@ -40,7 +40,7 @@ func Read(path string) (Side, error) {
 	return s, nil
 }
 
-func (s *Side) read(file string) error {
+func (s *ResultSet) read(file string) error {
 	f, err := os.Open(file)
 	if err != nil {
 		return err
@@ -54,15 +54,15 @@ func (s *Side) read(file string) error {
 		case err != nil:
 			return fmt.Errorf("this is no result of arbench -J: %w", err)
 		}
-		if err := usable(r); err != nil {
+		if err := validate(r); err != nil {
 			return err
 		}
 		s.Runs = append(s.Runs, r)
 	}
 }
 
-// usable says why the times of r mean nothing, if so.
-func usable(r *bench.Report) error {
+// validate says why the times of r mean nothing, if so.
+func validate(r *bench.Report) error {
 	switch {
 	case r.SchemaVersion == 0: // JSON, but another program's
 		return errors.New("this is no result of arbench -J")

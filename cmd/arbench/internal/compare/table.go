@@ -26,7 +26,7 @@ func (c *Comparison) WriteTable(w io.Writer) error {
 	var b strings.Builder
 	note := func(format string, args ...any) {
 		text := strings.TrimSpace("# " + fmt.Sprintf(format, args...))
-		fmt.Fprintln(&b, bench.Fold(text, "#   ", columns))
+		fmt.Fprintln(&b, bench.WrapLine(text, "#   ", columns))
 	}
 	note("old: %v", c.Old)
 	note("new: %v", c.New)
@@ -71,7 +71,7 @@ func (t Time) String() string {
 }
 
 // String says where the results come from.
-func (s Side) String() string {
+func (s ResultSet) String() string {
 	first := s.Runs[0]
 	runs := "1 run"
 	if n := len(s.Runs); n > 1 {

@@ -50,9 +50,9 @@ func TestTCP(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir+"/snmp", "Ip: Forwarding InDiscards\nIp: 1 0\nTcp: RetransSegs InErrs\nTcp: 50 2\n")
 	write(t, dir+"/netstat", "TcpExt: TCPTimeouts TCPFastRetrans\nTcpExt: 3 4\nIpExt: InCEPkts\nIpExt: 0\n")
-	moved := tcp(dir).Since(nil)
+	changed := tcp(dir).Since(nil)
 	counts := map[string]uint64{}
-	for _, c := range moved {
+	for _, c := range changed {
 		assert.Equal(t, "TCP", c.Device)
 		counts[c.Name] = c.Count
 	}

@@ -9,13 +9,13 @@ import (
 )
 
 // RDMA reads the counters of ports.
-func RDMA(ports []verbs.Port) Reading {
-	r := Reading{}
+func RDMA(ports []verbs.Port) Snapshot {
+	r := Snapshot{}
 	for _, p := range ports {
 		values := map[string]uint64{}
 		// Either folder may be missing: Soft-RoCE has hw_counters only, old drivers have counters only.
-		for _, folder := range []func(string, int) ([]rdmamap.RdmaStatEntry, error){rdmamap.GetRdmaSysfsStats, rdmamap.GetRdmaSysfsHwStats} {
-			entries, _ := folder(p.Device, p.Number)
+		for _, read := range []func(string, int) ([]rdmamap.RdmaStatEntry, error){rdmamap.GetRdmaSysfsStats, rdmamap.GetRdmaSysfsHwStats} {
+			entries, _ := read(p.Device, p.Number)
 			for _, e := range entries {
 				values[e.Name] = e.Value
 			}

@@ -10,9 +10,9 @@ import (
 // TCP reads the counters of the kernel's TCP, which are those of all connections of this host or
 // container. Of retransmissions it has those that answered a loss: the kernel's RetransSegs also
 // counts its probes, which it sends to every receiver that is slow to answer.
-func TCP() Reading { return tcp("/proc/net") }
+func TCP() Snapshot { return tcp("/proc/net") }
 
-func tcp(dir string) Reading {
+func tcp(dir string) Snapshot {
 	values := map[string]uint64{}
 	for _, file := range []string{"snmp", "netstat"} {
 		text, _ := os.ReadFile(filepath.Join(dir, file))
@@ -32,5 +32,5 @@ func tcp(dir string) Reading {
 		}
 	}
 	delete(values, "RetransSegs")
-	return Reading{"TCP": values}
+	return Snapshot{"TCP": values}
 }

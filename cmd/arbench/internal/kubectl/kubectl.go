@@ -38,11 +38,11 @@ func (c *Client) run(ctx context.Context, input string, args ...string) (objects
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
-	switch said := strings.TrimSpace(stderr.String()); {
+	switch message := strings.TrimSpace(stderr.String()); {
 	case errors.Is(err, exec.ErrNotFound):
 		return nil, fmt.Errorf("%s is needed to talk to the cluster, and is not installed: %w", c.Command[0], err)
 	case err != nil:
-		return nil, fmt.Errorf("%s %s: %w", strings.Join(c.Command, " "), strings.Join(args, " "), explain(said, err))
+		return nil, fmt.Errorf("%s %s: %w", strings.Join(c.Command, " "), strings.Join(args, " "), explain(message, err))
 	}
 	if !bytes.HasPrefix(out, []byte("{")) {
 		return nil, nil // names of what was deleted
@@ -67,38 +67,38 @@ func (c *Client) run(ctx context.Context, input string, args ...string) (objects
 }
 
 // explain says what to do about an answer of kubectl's that does not say it.
-func explain(said string, err error) error {
-	if said == "" {
+func explain(message string, err error) error {
+	if message == "" {
 		return err
 	}
-	if strings.Contains(said, `no matches for kind "PodGroup"`) {
+	if strings.Contains(message, `no matches for kind "PodGroup"`) {
 		return fmt.Errorf("%s\nThe cluster does not know this kind of gang. For Kubernetes' own, from 1.37, start kube-apiserver with "+
-			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; or use --for kueue or volcano, if that is what the cluster has", said, gates)
+			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; or use --for kueue or volcano, if that is what the cluster has", message, featureGates)
 	}
-	return errors.New(said)
+	return errors.New(message)
 }
 
-// gates are what gangs and their topology need, on kube-apiserver and kube-scheduler.
-const gates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
+// featureGates are what gangs and their topology need, on kube-apiserver and kube-scheduler.
+const featureGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
 
-// text is the string at a path of an object, or "".
-func text(o object, path ...string) string {
-	s, _ := at(o, path...).(string)
+// stringAt is the string at a path of an object, or "".
+func stringAt(o object, path ...string) string {
+	s, _ := valueAt(o, path...).(string)
 	return s
 }
 
 // labelsOf are a node's labels.
 func labelsOf(node object) map[string]string {
 	labels := map[string]string{}
-	all, _ := at(node, "metadata", "labels").(object)
+	all, _ := valueAt(node, "metadata", "labels").(object)
 	for key, value := range all {
 		labels[key], _ = value.(string)
 	}
 	return labels
 }
 
-// at is what an object holds at a path, or nil.
-func at(o object, path ...string) any {
+// valueAt is what an object holds at a path, or nil.
+func valueAt(o object, path ...string) any {
 	var v any = o
 	for _, name := range path {
 		m, ok := v.(object)

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// pause is how long after an answer the cluster is asked again what has become of a submission.
-	pause = 500 * time.Millisecond
+	// pollInterval is how long after an answer the cluster is asked again what has become of a submission.
+	pollInterval = 500 * time.Millisecond
 	// grace is how long pods may have nodes before the scheduler says anything of their gang, and how long the cluster may not
 	// answer.
 	grace = 20 * time.Second
@@ -31,15 +31,15 @@ func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result
 			return err
 		}
 		last := i == len(r.Submissions)-1
-		c.say("%s is submitted, to run in one %s", h.Name, s.Level)
-		nodes, err := c.await(ctx, h, s, last)
+		c.logf("%s is submitted, to run in one %s", h.Name, s.Level)
+		nodes, err := c.waitScheduled(ctx, h, s, last)
 		if err != nil {
 			return err
 		}
 		if nodes != nil {
-			return c.compare(ctx, h, nodes)
+			return c.checkPlacement(ctx, h, nodes)
 		}
-		c.say("no %s had room in %v; the next level takes its place", s.Level, s.Wait)
+		c.logf("no %s had room in %v; the next level takes its place", s.Level, s.Wait)
 		if _, err := c.run(ctx, s.Text, "delete", "--cascade=foreground", "--wait", "-f", "-"); err != nil { // the PodGroup stays until its pods are gone
 			return err
 		}
@@ -47,60 +47,60 @@ func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result
 	return errors.New("there was nothing to submit")
 }
 
-func (c *Client) say(format string, args ...any) { fmt.Fprintf(c.Log, format+"\n", args...) }
+func (c *Client) logf(format string, args ...any) { fmt.Fprintf(c.Log, format+"\n", args...) }
 
-// await returns the nodes of the job's pods once the gang is placed, or nil if its time is up.
-func (c *Client) await(ctx context.Context, h *placement.Hint, s render.Submission, last bool) (nodes []string, err error) {
+// waitScheduled returns the nodes of the job's pods once the gang is placed, or nil if its time is up.
+func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.Submission, last bool) (nodes []string, err error) {
 	kind := gangKind(s.Text)
-	began, told := time.Now(), ""
-	answered, silent := began, began // when the cluster last answered, and when no pod had a node, or the gang a verdict
+	began, logged := time.Now(), ""
+	lastResponse, lastExpected := began, began // when the cluster last answered, and when no pod had a node, or the gang a verdict
 	for {
-		nodes, verdict, why, err := c.look(ctx, kind, h.Name)
+		nodes, status, reason, err := c.poll(ctx, kind, h.Name)
 		switch {
 		case err == nil:
-			answered = time.Now()
-		case time.Since(answered) > grace || ctx.Err() != nil:
+			lastResponse = time.Now()
+		case time.Since(lastResponse) > grace || ctx.Err() != nil:
 			return nil, err
 		}
-		if len(nodes) == 0 || verdict != "" {
-			silent = time.Now()
+		if len(nodes) == 0 || status != "" {
+			lastExpected = time.Now()
 		}
 		switch {
 		case err != nil: // once more
-		case len(nodes) >= h.Ranks && (kind == "" || verdict == "True"):
+		case len(nodes) >= h.Ranks && (kind == "" || status == "True"):
 			return nodes, nil
-		case kind != "" && time.Since(silent) > grace:
-			return nil, fmt.Errorf("%d of %d ranks have nodes, and nobody has looked at the gang: kube-scheduler places pod by pod. Start it with --feature-gates=%s", len(nodes), h.Ranks, gates)
-		case verdict == "False" && why != told:
-			c.say("not yet: %s", why)
-			told = why
+		case kind != "" && time.Since(lastExpected) > grace:
+			return nil, fmt.Errorf("%d of %d ranks have nodes, and nobody has looked at the gang: kube-scheduler places pod by pod. Start it with --feature-gates=%s", len(nodes), h.Ranks, featureGates)
+		case status == "False" && reason != logged:
+			c.logf("not yet: %s", reason)
+			logged = reason
 		}
-		if !last && (verdict == "False" || kind == "") && time.Since(began) >= s.Wait {
+		if !last && (status == "False" || kind == "") && time.Since(began) >= s.Wait {
 			return nil, nil
 		}
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("%s waits in the cluster for one %s: %w", h.Name, s.Level, context.Cause(ctx))
-		case <-time.After(pause):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// look is the nodes of a job's pods, and what the scheduler says of the gang.
-func (c *Client) look(ctx context.Context, kind, name string) (nodes []string, verdict, why string, err error) {
+// poll is the nodes of a job's pods, and what the scheduler says of the gang.
+func (c *Client) poll(ctx context.Context, kind, name string) (nodes []string, status, reason string, err error) {
 	pods, err := c.run(ctx, "", "get", "pods", "-l", "job-name="+name, "-o", "json")
 	if err != nil {
 		return nil, "", "", err
 	}
 	for _, p := range pods {
-		if n := text(p, "spec", "nodeName"); n != "" {
+		if n := stringAt(p, "spec", "nodeName"); n != "" {
 			nodes = append(nodes, n)
 		}
 	}
 	if kind != "" {
-		verdict, why, err = c.verdict(ctx, kind, name)
+		status, reason, err = c.gangStatus(ctx, kind, name)
 	}
-	return nodes, verdict, why, err
+	return nodes, status, reason, err
 }
 
 // gangKind is how kubectl calls the gang of a submission to kube-scheduler, or "".
@@ -111,44 +111,44 @@ func gangKind(submission string) string {
 	return ""
 }
 
-// verdict is the status of a gang's condition: "True", "False" or, while there is none, "".
-func (c *Client) verdict(ctx context.Context, kind, name string) (status, why string, err error) {
+// gangStatus is the status of a gang's condition: "True", "False" or, while there is none, "".
+func (c *Client) gangStatus(ctx context.Context, kind, name string) (status, reason string, err error) {
 	groups, err := c.run(ctx, "", "get", kind, name, "-o", "json")
 	if err != nil || len(groups) == 0 {
 		return "", "", err
 	}
-	conditions, _ := at(groups[0], "status", "conditions").([]any)
-	for _, each := range conditions {
-		if each, ok := each.(object); ok && text(each, "type") == "PodGroupInitiallyScheduled" {
-			return text(each, "status"), text(each, "message"), nil
+	conditions, _ := valueAt(groups[0], "status", "conditions").([]any)
+	for _, condition := range conditions {
+		if condition, ok := condition.(object); ok && stringAt(condition, "type") == "PodGroupInitiallyScheduled" {
+			return stringAt(condition, "status"), stringAt(condition, "message"), nil
 		}
 	}
 	return "", "", nil
 }
 
-// compare says where the ranks are, beside what the hint wants. The cluster's own word for it is not enough.
-func (c *Client) compare(ctx context.Context, h *placement.Hint, of []string) error {
+// checkPlacement says where the ranks are, beside what the hint wants. The cluster's own word for it is not enough.
+func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, rankNodes []string) error {
 	nodes, err := c.run(ctx, "", "get", "nodes", "-o", "json")
 	if err != nil {
 		return err
 	}
-	places := map[string]string{}
+	locations := map[string]string{}
 	for _, n := range nodes {
-		name := text(n, "metadata", "name")
-		places[name] = placement.LocationFromLabels(name, labelsOf(n), h)
+		name := stringAt(n, "metadata", "name")
+		locations[name] = placement.LocationFromLabels(name, labelsOf(n), h)
 	}
 	var ranks []string
-	for _, n := range of {
-		ranks = append(ranks, places[n])
+	for _, n := range rankNodes {
+		ranks = append(ranks, locations[n])
 	}
 	o, err := h.Outcome(ranks)
 	if err != nil { // the job runs all the same
-		c.say("placed, and nobody knows whether as the hint wants: %v", err)
+		c.logf("placed, and nobody knows whether as the hint wants: %v", err)
 		return nil
 	}
 	if o.Violated != "" {
 		return errors.New(o.String())
 	}
-	c.say("placed: %s", o)
+	c.logf("placed: %s", o)
 	return nil
 }

@@ -23,13 +23,13 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 	if err != nil {
 		return err
 	}
-	var faults []string
+	var problems []string
 	for i, o := range sent {
 		if i >= len(got) {
 			return fmt.Errorf("the cluster answers with %d objects to %d", len(got), len(sent))
 		}
 		for _, path := range dropped("", o, got[i]) {
-			faults = append(faults, fmt.Sprintf("the cluster drops %s%s%s", text(o, "kind"), path, remedy(path)))
+			problems = append(problems, fmt.Sprintf("the cluster drops %s%s%s", stringAt(o, "kind"), path, remedy(path)))
 		}
 	}
 	nodes, err := c.run(ctx, "", "get", "nodes", "-o", "json")
@@ -42,11 +42,11 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 	}
 	for _, key := range labelKeys(sent) {
 		if _, known := labels[key]; !known {
-			faults = append(faults, fmt.Sprintf("no node has the label %s, so the job would wait for ever; there are %s", key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
+			problems = append(problems, fmt.Sprintf("no node has the label %s, so the job would wait for ever; there are %s", key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
 		}
 	}
-	if len(faults) > 0 {
-		return fmt.Errorf("the cluster would not follow the hint:\n  %s", strings.Join(faults, "\n  "))
+	if len(problems) > 0 {
+		return fmt.Errorf("the cluster would not follow the hint:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }
@@ -82,7 +82,7 @@ func dropped(path string, sent, got any) (paths []string) {
 func remedy(path string) string {
 	switch {
 	case strings.Contains(path, "schedulingGroup"):
-		return ", and places pod by pod; start kube-apiserver and kube-scheduler with --feature-gates=" + gates
+		return ", and places pod by pod; start kube-apiserver and kube-scheduler with --feature-gates=" + featureGates
 	case strings.Contains(path, "schedulingConstraints"):
 		return ", and places the gang anywhere; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true"
 	}
@@ -92,18 +92,18 @@ func remedy(path string) string {
 // labelKeys are the labels by which a submission names domains, to the cluster or in its hint.
 func labelKeys(objects []object) (keys []string) {
 	for _, o := range objects {
-		if hint, err := placement.ParseHint([]byte(text(o, "metadata", "annotations", render.HintAnnotation))); err == nil {
+		if hint, err := placement.ParseHint([]byte(stringAt(o, "metadata", "annotations", render.HintAnnotation))); err == nil {
 			for _, w := range hint.Levels {
 				keys = append(keys, w.Label)
 			}
 		}
-		levels, _ := at(o, "spec", "schedulingConstraints", "topology").([]any)
+		levels, _ := valueAt(o, "spec", "schedulingConstraints", "topology").([]any)
 		for _, l := range levels {
 			if l, ok := l.(object); ok {
-				keys = append(keys, text(l, "key"))
+				keys = append(keys, stringAt(l, "key"))
 			}
 		}
-		annotations, _ := at(o, "spec", "template", "metadata", "annotations").(object)
+		annotations, _ := valueAt(o, "spec", "template", "metadata", "annotations").(object)
 		for name, value := range annotations {
 			if key, ok := value.(string); ok && strings.HasPrefix(name, "kueue.x-k8s.io/podset-") && strings.HasSuffix(name, "-topology") && strings.Contains(key, "/") {
 				keys = append(keys, key)

@@ -17,8 +17,8 @@ import (
 type Report struct {
 	// Topology has the hosts and their racks, and what each level costs.
 	Topology *placement.Topology
-	// Guessed says that nothing told where the hosts are: their racks follow from what was measured.
-	Guessed bool
+	// Inferred says that nothing told where the hosts are: their racks follow from what was measured.
+	Inferred bool
 	// Slow names hosts and links that are slower than the others, each in a clause, and Compared is how many hosts could be
 	// compared: those that are not alone in their racks.
 	Slow     []string
@@ -42,35 +42,35 @@ var sizes = []int{64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20}
 // ranks with the algorithm "ring". All ranks call it. It takes a few seconds for each doubling of the hosts, and more
 // where links are slow.
 func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
-	s := &survey{g: g, long: 100 * time.Millisecond}
+	s := &prober{g: g, minDuration: 100 * time.Millisecond}
 	info := g.Info()
-	alike := true // all hosts tell their domains at the same levels
+	sameLevels := true // all hosts tell their domains at the same levels
 	for rank, host := range info.Hosts {
-		names, place, node := split(info.Locations[rank])
+		names, location, node := parseLocation(info.Locations[rank])
 		if node != "" { // pods of one node have names of their own
 			host = node
 		}
 		if rank == 0 {
 			s.names = names
 		}
-		alike = alike && slices.Equal(names, s.names)
+		sameLevels = sameLevels && slices.Equal(names, s.names)
 		at := slices.Index(s.hosts, host)
 		if at < 0 {
 			at = len(s.hosts)
-			s.hosts, s.places, s.speaker = append(s.hosts, host), append(s.places, place), append(s.speaker, rank)
+			s.hosts, s.locations, s.leader = append(s.hosts, host), append(s.locations, location), append(s.leader, rank)
 		}
 		s.hostOf = append(s.hostOf, at)
 	}
-	m, err := s.all(ctx)
+	m, err := s.measureAll(ctx)
 	if err != nil {
 		return nil, err
 	}
 	r := &Report{}
-	if !alike || len(s.names) == 0 {
-		if s.places, err = s.agreeOnRacks(ctx, m); err != nil {
+	if !sameLevels || len(s.names) == 0 {
+		if s.locations, err = s.broadcastRacks(ctx, m); err != nil {
 			return nil, err
 		}
-		if s.names, r.Guessed = nil, s.places[0] != ""; r.Guessed {
+		if s.names, r.Inferred = nil, s.locations[0] != ""; r.Inferred {
 			s.names = []string{"rack"}
 		}
 	}
@@ -86,12 +86,12 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 				slots++
 			}
 		}
-		nodes = append(nodes, placement.Node{Name: name, Location: s.places[host], Slots: slots})
+		nodes = append(nodes, placement.Node{Name: name, Location: s.locations[host], Slots: slots})
 	}
 	if r.Topology, err = placement.NewTopology(levels, nodes); err != nil {
 		return nil, err
 	}
-	if r.Slow, r.Compared, err = s.slow(ctx, m); err != nil {
+	if r.Slow, r.Compared, err = s.findSlow(ctx, m); err != nil {
 		return nil, err
 	}
 	if r.Predictions, err = predictions(ctx, ring, r.Topology, s.hostOf); err != nil {
@@ -101,10 +101,10 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 	return r, err
 }
 
-// split takes a place such as "block=b1/rack=r7/node=n3" apart: into the names of its levels from the inside out, "b1/r7", and "n3".
-func split(place string) (names []string, domains, node string) {
+// parseLocation takes a place such as "block=b1/rack=r7/node=n3" apart: into the names of its levels from the inside out, "b1/r7", and "n3".
+func parseLocation(location string) (names []string, domains, node string) {
 	var all []string
-	for part := range strings.SplitSeq(place, "/") {
+	for part := range strings.SplitSeq(location, "/") {
 		level, domain, _ := strings.Cut(part, "=")
 		switch {
 		case domain == "": // nothing tells it
@@ -117,8 +117,8 @@ func split(place string) (names []string, domains, node string) {
 	return names, strings.Join(all, "/"), node
 }
 
-// agreeOnRacks is what rank 0 makes of the measurements, for all.
-func (s *survey) agreeOnRacks(ctx context.Context, m matrix) ([]string, error) {
+// broadcastRacks is what rank 0 makes of the measurements, for all.
+func (s *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error) {
 	racks := m.racks()
 	if racks == nil {
 		racks = make([]string, len(s.hosts))
@@ -143,11 +143,11 @@ func predictions(ctx context.Context, ring *allreduce.Group, t *placement.Topolo
 	}
 	for _, bytes := range sizes {
 		p := Prediction{Bytes: bytes, Predicted: t.AllReduce(hostOf, ring.Info().RingOrder, float64(bytes))}
-		once, err := repeat(ctx, ring, bytes/4, 1)
+		once, err := timeAllReduce(ctx, ring, bytes/4, 1)
 		if err != nil {
 			return nil, err
 		}
-		typical, err := repeat(ctx, ring, bytes/4, min(20, 3+int(time.Second/max(once, 1))))
+		typical, err := timeAllReduce(ctx, ring, bytes/4, min(20, 3+int(time.Second/max(once, 1))))
 		if err != nil {
 			return nil, err
 		}
@@ -157,16 +157,16 @@ func predictions(ctx context.Context, ring *allreduce.Group, t *placement.Topolo
 	return all, nil
 }
 
-// overlapped is the array in bytes during whose AllReduce the ranks compute.
-const overlapped = 4 << 20
+// overlapBytes is the array in bytes during whose AllReduce the ranks compute.
+const overlapBytes = 4 << 20
 
 // overlap is the share of an AllReduce that takes no time while the ranks compute for as long as it takes.
 func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 	if g.Size() < 2 {
 		return 0, nil
 	}
-	x := make([]float32, overlapped/4)
-	alone, err := repeat(ctx, g, len(x), 3)
+	x := make([]float32, overlapBytes/4)
+	alone, err := timeAllReduce(ctx, g, len(x), 3)
 	if err != nil {
 		return 0, err
 	}
@@ -174,7 +174,7 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 	for compute(work) < alone {
 		work *= 2
 	}
-	var shares []float64
+	var fractions []float64
 	for range 5 {
 		if err := g.Barrier(ctx); err != nil { // ranks of one host share its processors
 			return 0, err
@@ -192,11 +192,11 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 		if err := pending.Wait(ctx); err != nil {
 			return 0, fmt.Errorf("measure the overlap: %w", err)
 		}
-		shares = append(shares, float64(computing+alone-time.Since(start))/float64(alone))
+		fractions = append(fractions, float64(computing+alone-time.Since(start))/float64(alone))
 	}
-	least := []float64{min(max(bench.Median(shares), 0), 1)}
-	err = allreduce.AllReduce(ctx, g, least, reduce.Min)
-	return least[0], err
+	lowest := []float64{min(max(bench.Median(fractions), 0), 1)}
+	err = allreduce.AllReduce(ctx, g, lowest, reduce.Min)
+	return lowest[0], err
 }
 
 // compute adds numbers for a while and returns how long it took.

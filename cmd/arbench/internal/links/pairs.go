@@ -12,19 +12,19 @@ import (
 
 // sample is what the link of a pair costs. The zero sample was not measured.
 type sample struct {
-	us, gbPerS float64
-	gb, long   float64 // what passed in each direction to find that out, and how many seconds that took
+	us, gbPerS  float64
+	gb, seconds float64 // what passed in each direction to find that out, and how many seconds that took
 }
 
-// survey is a group whose hosts are measured. One rank speaks for each host.
-type survey struct {
-	g       *allreduce.Group
-	hosts   []string // by their first ranks
-	places  []string // of the hosts: their domains, from the outermost
-	names   []string // of the domains' levels, from the inside out
-	hostOf  []int    // by rank
-	speaker []int    // by host
-	long    time.Duration
+// prober is a group whose hosts are measured. One rank speaks for each host.
+type prober struct {
+	g           *allreduce.Group
+	hosts       []string // by their first ranks
+	locations   []string // of the hosts: their domains, from the outermost
+	names       []string // of the domains' levels, from the inside out
+	hostOf      []int    // by rank
+	leader      []int    // by host
+	minDuration time.Duration
 }
 
 // rounds are the partners of n hosts, round by round, so that each meets each other once and none has two partners at a
@@ -49,30 +49,30 @@ func rounds(n int) (all [][]int) {
 	return all
 }
 
-// atOnce measures pairs of hosts at the same time. partner is by host, -1 for none. All ranks of the group call it with the
+// measurePairs measures pairs of hosts at the same time. partner is by host, -1 for none. All ranks of the group call it with the
 // same partners, and get all samples, by host.
-func (s *survey) atOnce(ctx context.Context, partner []int) ([]sample, error) {
-	me, colour := s.hostOf[s.g.Rank()], allreduce.NoColor
-	if partner[me] >= 0 && s.speaker[me] == s.g.Rank() {
-		colour = min(me, partner[me])
+func (s *prober) measurePairs(ctx context.Context, partner []int) ([]sample, error) {
+	me, color := s.hostOf[s.g.Rank()], allreduce.NoColor
+	if partner[me] >= 0 && s.leader[me] == s.g.Rank() {
+		color = min(me, partner[me])
 	}
-	return s.measure(ctx, colour)
+	return s.measure(ctx, color)
 }
 
 // measure measures the pairs of ranks that have the same colour: the time of a few bytes, and the bandwidth while all pairs
 // exchange many.
-func (s *survey) measure(ctx context.Context, colour int) ([]sample, error) {
-	pair, err := s.g.Split(ctx, colour, 0)
+func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
+	pair, err := s.g.Split(ctx, color, 0)
 	if err != nil {
 		return nil, err
 	}
 	if pair != nil {
 		defer pair.Close()
 	}
-	var few, once, many time.Duration
+	var latency, once, mean time.Duration
 	size := firstSize
 	if pair != nil {
-		if few, err = repeat(ctx, pair, 1, 50); err != nil {
+		if latency, err = timeAllReduce(ctx, pair, 1, 50); err != nil {
 			return nil, err
 		}
 	}
@@ -81,10 +81,10 @@ func (s *survey) measure(ctx context.Context, colour int) ([]sample, error) {
 	}
 	if pair != nil {
 		for ; ; size *= 2 {
-			if once, err = repeat(ctx, pair, size, 2); err != nil {
+			if once, err = timeAllReduce(ctx, pair, size, 2); err != nil {
 				return nil, err
 			}
-			if once >= s.long/8 || size >= lastSize {
+			if once >= s.minDuration/8 || size >= lastSize {
 				break
 			}
 		}
@@ -93,20 +93,20 @@ func (s *survey) measure(ctx context.Context, colour int) ([]sample, error) {
 	if err := allreduce.AllReduce(ctx, s.g, slowest, reduce.Max); err != nil {
 		return nil, err
 	}
-	mine := make([]float64, 4)
+	local := make([]float64, 4)
 	if pair != nil {
-		long := max(s.long, time.Duration(4*slowest[0]*1e9))
-		times := int(long/max(once, 1)) + 1
+		duration := max(s.minDuration, time.Duration(4*slowest[0]*1e9))
+		times := int(duration/max(once, 1)) + 1
 		start := time.Now()
-		if _, err = repeat(ctx, pair, size, times); err != nil {
+		if _, err = timeAllReduce(ctx, pair, size, times); err != nil {
 			return nil, err
 		}
-		many = time.Since(start) / time.Duration(times) // the mean: pairs that share a link are fast in turns
-		mine[0], mine[1] = few.Seconds()*1e6, float64(4*size)/max(many-few, 1).Seconds()/1e9
-		mine[2], mine[3] = float64(4*size*times)/1e9, many.Seconds()*float64(times)
+		mean = time.Since(start) / time.Duration(times) // the mean: pairs that share a link are fast in turns
+		local[0], local[1] = latency.Seconds()*1e6, float64(4*size)/max(mean-latency, 1).Seconds()/1e9
+		local[2], local[3] = float64(4*size*times)/1e9, mean.Seconds()*float64(times)
 	}
 	all := make([]float64, 4*s.g.Size())
-	if err := allreduce.AllGather(ctx, s.g, all, mine); err != nil {
+	if err := allreduce.AllGather(ctx, s.g, all, local); err != nil {
 		return nil, err
 	}
 	samples := make([]sample, len(s.hosts))
@@ -124,9 +124,9 @@ const (
 	lastSize  = 4 << 20
 )
 
-// repeat runs an AllReduce of that many elements over and over and returns the median time of its slowest rank, the same on
+// timeAllReduce runs an AllReduce of that many elements over and over and returns the median time of its slowest rank, the same on
 // all.
-func repeat(ctx context.Context, g *allreduce.Group, elements, times int) (time.Duration, error) {
+func timeAllReduce(ctx context.Context, g *allreduce.Group, elements, times int) (time.Duration, error) {
 	x := make([]float32, elements)
 	took := make([]float64, times)
 	for i := range times {
@@ -144,11 +144,11 @@ func repeat(ctx context.Context, g *allreduce.Group, elements, times int) (time.
 // matrix is what each host measured with each other.
 type matrix [][]sample
 
-// mostRounds bounds how many others each host meets.
-const mostRounds = 63
+// maxRounds bounds how many others each host meets.
+const maxRounds = 63
 
-// all measures the hosts with each other, or each with some where there are many.
-func (s *survey) all(ctx context.Context) (matrix, error) {
+// measureAll measures the hosts with each other, or each with some where there are many.
+func (s *prober) measureAll(ctx context.Context) (matrix, error) {
 	n := len(s.hosts)
 	m := make(matrix, n)
 	for i := range m {
@@ -158,9 +158,9 @@ func (s *survey) all(ctx context.Context) (matrix, error) {
 		return m, nil
 	}
 	plan := rounds(n)
-	step := (len(plan) + mostRounds - 1) / mostRounds
+	step := (len(plan) + maxRounds - 1) / maxRounds
 	for r := 0; r < len(plan); r += step {
-		samples, err := s.atOnce(ctx, plan[r])
+		samples, err := s.measurePairs(ctx, plan[r])
 		if err != nil {
 			return nil, err
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// near is the share of its host's best bandwidth from which a link stays in the rack.
-const near = 0.6
+// sameRackRatio is the share of its host's best bandwidth from which a link stays in the rack.
+const sameRackRatio = 0.6
 
 // racks finds out which hosts are in one rack where nothing says it: those that reach each other faster than the others, while
 // many pairs of different racks share the uplinks. An uplink that is as wide as several cards does not show.
@@ -23,7 +23,7 @@ func (m matrix) racks() []string {
 	}
 	for a := range m {
 		for b, s := range m[a] {
-			if s.gbPerS > near*min(m.best(a), m.best(b)) && rack[a] != rack[b] {
+			if s.gbPerS > sameRackRatio*min(m.best(a), m.best(b)) && rack[a] != rack[b] {
 				from, to := max(rack[a], rack[b]), min(rack[a], rack[b])
 				for i := range rack {
 					if rack[i] == from {
@@ -45,7 +45,7 @@ func (m matrix) racks() []string {
 }
 
 // levels measures what each level costs.
-func (s *survey) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
+func (s *prober) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
 	within, err := s.withinHosts(ctx)
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func (s *survey) levels(ctx context.Context, m matrix) (levels []placement.Level
 	levels = append(levels, placement.Level{Name: "node", LatencyUS: within.us, GBPerS: within.gbPerS})
 	for i, name := range append(s.names, "cluster") {
 		level, l := i+1, placement.Level{Name: name}
-		costs := m.card(s.places)
+		costs := m.nicCost(s.locations)
 		if level > 1 {
 			if costs, err = s.uplink(ctx, level); err != nil {
 				return nil, err
@@ -80,8 +80,8 @@ func (s *survey) levels(ctx context.Context, m matrix) (levels []placement.Level
 	return levels, nil
 }
 
-// card is the cost of links between hosts of one rack, or of all if no rack has two.
-func (m matrix) card(places []string) sample {
+// nicCost is the cost of links between hosts of one rack, or of all if no rack has two.
+func (m matrix) nicCost(locations []string) sample {
 	var us, gbPerS, anyUS, anyGB []float64
 	for a := range m {
 		for b, s := range m[a] {
@@ -89,7 +89,7 @@ func (m matrix) card(places []string) sample {
 				continue
 			}
 			anyUS, anyGB = append(anyUS, s.us), append(anyGB, s.gbPerS)
-			if places[a] == places[b] {
+			if locations[a] == locations[b] {
 				us, gbPerS = append(us, s.us), append(gbPerS, s.gbPerS)
 			}
 		}
@@ -101,19 +101,19 @@ func (m matrix) card(places []string) sample {
 }
 
 // withinHosts measures the first two ranks of each host that has two.
-func (s *survey) withinHosts(ctx context.Context) (sample, error) {
-	colour := -1
-	for host, first := range s.speaker {
+func (s *prober) withinHosts(ctx context.Context) (sample, error) {
+	color := -1
+	for host, first := range s.leader {
 		for rank := first + 1; rank < len(s.hostOf); rank++ {
 			if s.hostOf[rank] == host {
 				if me := s.g.Rank(); me == first || me == rank {
-					colour = host
+					color = host
 				}
 				break
 			}
 		}
 	}
-	samples, err := s.measure(ctx, colour)
+	samples, err := s.measure(ctx, color)
 	var us, gbPerS []float64
 	for _, m := range samples {
 		if m.gbPerS > 0 {
@@ -124,10 +124,10 @@ func (s *survey) withinHosts(ctx context.Context) (sample, error) {
 }
 
 // uplink measures what leaves the domains below a level when all their hosts send at once.
-func (s *survey) uplink(ctx context.Context, level int) (sample, error) {
+func (s *prober) uplink(ctx context.Context, level int) (sample, error) {
 	// inner is the domain just below the level, and outer the one of the level.
 	domain := func(host, up int) string {
-		parts := strings.Split(s.places[host], "/")
+		parts := strings.Split(s.locations[host], "/")
 		return strings.Join(parts[:max(len(parts)-up, 0)], "/")
 	}
 	members, order := map[string][]int{}, map[string][]string{}
@@ -147,20 +147,20 @@ func (s *survey) uplink(ctx context.Context, level int) (sample, error) {
 			}
 		}
 	}
-	samples, err := s.atOnce(ctx, partner)
+	samples, err := s.measurePairs(ctx, partner)
 	if err != nil {
 		return sample{}, err
 	}
 	var us, sums []float64
 	for _, hosts := range members {
-		gb, long := 0.0, 0.0 // the last pair has the uplink to itself: it is busy until then
+		gb, seconds := 0.0, 0.0 // the last pair has the uplink to itself: it is busy until then
 		for _, host := range hosts {
 			if partner[host] >= 0 {
-				us, gb, long = append(us, samples[host].us), gb+samples[host].gb, max(long, samples[host].long)
+				us, gb, seconds = append(us, samples[host].us), gb+samples[host].gb, max(seconds, samples[host].seconds)
 			}
 		}
-		if long > 0 {
-			sums = append(sums, gb/long)
+		if seconds > 0 {
+			sums = append(sums, gb/seconds)
 		}
 	}
 	return sample{us: bench.Median(us), gbPerS: bench.Median(sums)}, nil

@@ -4,8 +4,8 @@ package ranks
 
 import "syscall"
 
-// Attributes puts a process into a group of its own, so that Ctrl-C reaches it only
+// SysProcAttr puts a process into a group of its own, so that Ctrl-C reaches it only
 // through this one. If this one is killed, a rank notices that the store is gone.
-func Attributes() *syscall.SysProcAttr {
+func SysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Crew is the processes of a job's ranks.
-type Crew struct {
+// Supervisor is the processes of a job's ranks.
+type Supervisor struct {
 	// Ranks is how many there are.
 	Ranks int
 	// Command makes the process of a rank, whenever that is started. Its Stdout and Stderr
@@ -29,21 +29,21 @@ type Crew struct {
 	FailureGrace, SignalGrace time.Duration
 	// Ended, which may be nil, hears of each process that ended, and whether it is started
 	// again. If it returns false all others are killed.
-	Ended func(o Outcome, again bool) bool
+	OnExit func(o Outcome, restarted bool) bool
 	// Guard, if not nil, ends the ranks if this process is killed.
-	Guard *Guard
+	Watchdog *Watchdog
 
-	running []*process // by rank; nil for those that have ended
-	ended   chan Outcome
-	left    int       // processes that run
-	done    bool      // a rank has ended well
-	asked   bool      // the ranks to end
-	last    time.Time // to end by themselves; the zero time: no limit
+	running   []*process // by rank; nil for those that have ended
+	exits     chan Outcome
+	alive     int       // processes that run
+	succeeded bool      // a rank has ended well
+	stopping  bool      // the ranks to end
+	deadline  time.Time // to end by themselves; the zero time: no limit
 }
 
-// Catch returns a channel of those of signals that this process does not ignore, as it does SIGHUP
+// Notify returns a channel of those of signals that this process does not ignore, as it does SIGHUP
 // under nohup, and of what stops and continues it.
-func Catch(signals ...os.Signal) <-chan os.Signal {
+func Notify(signals ...os.Signal) <-chan os.Signal {
 	caught := make(chan os.Signal, 8)
 	for _, s := range append(signals, syscall.SIGTSTP, syscall.SIGCONT) {
 		if !signal.Ignored(s) {
@@ -59,51 +59,51 @@ const killGrace = 2 * time.Second
 // Run starts the ranks and returns how the last process of each ended, by rank. The end of ctx
 // asks the ranks to end. So does the first of signals that says so, which is passed on; after the
 // second they are killed. An error means that a rank could not be started.
-func (c *Crew) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
+func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
 	// The kernel ends a rank when the thread that started it ends, so this goroutine keeps
 	// its thread.
 	runtime.LockOSThread()
-	c.running, c.ended = make([]*process, c.Ranks), make(chan Outcome, c.Ranks)
+	c.running, c.exits = make([]*process, c.Ranks), make(chan Outcome, c.Ranks)
 	outcomes := make([]Outcome, c.Ranks)
 	interrupt := ctx.Done()
 	for rank := range c.Ranks {
-		pace()
+		throttleStart()
 		select {
 		case s := <-signals:
-			c.pass(s.(syscall.Signal))
+			c.forward(s.(syscall.Signal))
 		case <-interrupt:
 			interrupt = nil
-			c.pass(syscall.SIGTERM)
+			c.forward(syscall.SIGTERM)
 		default:
 		}
-		if c.asked {
+		if c.stopping {
 			outcomes[rank] = Outcome{Rank: rank, Stopped: true}
 			continue
 		}
 		if err := c.start(rank); err != nil {
 			c.kill()
-			for ; c.left > 0; c.left-- {
-				<-c.ended
+			for ; c.alive > 0; c.alive-- {
+				<-c.exits
 			}
 			return nil, fmt.Errorf("start rank %d: %w", rank, err)
 		}
 	}
 	expired := time.NewTimer(0)
-	for c.left > 0 {
+	for c.alive > 0 {
 		expired.Stop()
-		if !c.last.IsZero() {
-			expired.Reset(time.Until(c.last))
+		if !c.deadline.IsZero() {
+			expired.Reset(time.Until(c.deadline))
 		}
 		select {
-		case o := <-c.ended:
-			c.left--
+		case o := <-c.exits:
+			c.alive--
 			c.running[o.Rank], outcomes[o.Rank] = nil, o
-			c.after(o)
+			c.handleExit(o)
 		case s := <-signals:
-			c.pass(s.(syscall.Signal))
+			c.forward(s.(syscall.Signal))
 		case <-interrupt:
 			interrupt = nil
-			c.pass(syscall.SIGTERM)
+			c.forward(syscall.SIGTERM)
 		case <-expired.C:
 			c.expire()
 		}
@@ -111,7 +111,7 @@ func (c *Crew) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, er
 	return outcomes, nil
 }
 
-func (c *Crew) start(rank int) error {
+func (c *Supervisor) start(rank int) error {
 	cmd, err := c.Command(rank)
 	if err != nil {
 		return err
@@ -121,71 +121,71 @@ func (c *Crew) start(rank int) error {
 		return err
 	}
 	c.running[rank] = p
-	c.left++
-	c.giveWay(cmd.Process.Pid)
-	c.Guard.add(cmd.Process.Pid)
+	c.alive++
+	c.lowerPriority(cmd.Process.Pid)
+	c.Watchdog.add(cmd.Process.Pid)
 	go func() {
 		o := p.wait()
-		c.Guard.remove(o.PID)
-		c.ended <- o
+		c.Watchdog.remove(o.PID)
+		c.exits <- o
 	}()
 	return nil
 }
 
-// after decides what follows from the end of a process.
-func (c *Crew) after(o Outcome) {
-	c.done = c.done || !o.Failed()
-	again := o.Failed() && !c.done && !c.asked && c.last.IsZero() && c.Restarts > 0
-	if again {
+// handleExit decides what follows from the end of a process.
+func (c *Supervisor) handleExit(o Outcome) {
+	c.succeeded = c.succeeded || !o.Failed()
+	restarted := o.Failed() && !c.succeeded && !c.stopping && c.deadline.IsZero() && c.Restarts > 0
+	if restarted {
 		c.Restarts--
-		again = c.start(o.Rank) == nil
+		restarted = c.start(o.Rank) == nil
 	}
-	if c.Ended != nil && !c.Ended(o, again) {
+	if c.OnExit != nil && !c.OnExit(o, restarted) {
 		c.kill()
 	}
-	if o.Failed() && !again && !c.KeepGoing && !c.asked && c.last.IsZero() {
-		c.last = time.Now().Add(c.FailureGrace)
+	if o.Failed() && !restarted && !c.KeepGoing && !c.stopping && c.deadline.IsZero() {
+		c.deadline = time.Now().Add(c.FailureGrace)
 	}
 }
 
-// pass gives the ranks a signal that came to us.
-func (c *Crew) pass(s syscall.Signal) {
+// forward gives the ranks a signal that came to us.
+func (c *Supervisor) forward(s syscall.Signal) {
 	switch s {
 	case syscall.SIGTSTP: // Ctrl-Z, which reaches only us. SIGCONT is passed on later
-		c.each(func(p *process) { p.pass(syscall.SIGSTOP) })
+		c.each(func(p *process) { p.forward(syscall.SIGSTOP) })
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP:
-		if c.asked {
+		if c.stopping {
 			c.kill()
 			return
 		}
-		c.ask(s, c.SignalGrace)
+		c.terminate(s, c.SignalGrace)
 	default:
-		c.each(func(p *process) { p.pass(s) })
+		c.each(func(p *process) { p.forward(s) })
 	}
 }
 
-// ask asks the ranks to end, and gives them some time for it.
-func (c *Crew) ask(s syscall.Signal, grace time.Duration) {
-	c.asked, c.last = true, time.Now().Add(grace)
+// terminate asks the ranks to end, and gives them some time for it.
+func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
+	c.stopping, c.deadline = true, time.Now().Add(grace)
 	c.each(func(p *process) { p.stop(s) })
 }
 
 // expire ends ranks that did not end by themselves.
-func (c *Crew) expire() {
-	if !c.asked {
-		c.ask(syscall.SIGTERM, killGrace)
+func (c *Supervisor) expire() {
+	if !c.stopping {
+		c.terminate(syscall.SIGTERM, killGrace)
 		return
 	}
 	c.kill()
 }
 
-func (c *Crew) kill() {
-	c.asked, c.last = true, time.Time{}
+func (c *Supervisor) kill() {
+	c.stopping, c.deadline = true, time.Time{}
 	c.each(func(p *process) { p.stop(syscall.SIGKILL) })
 }
 
-func (c *Crew) each(do func(*process)) {
+func (c *Supervisor) each(do func(*process)) {
 	for _, p := range c.running {
 		if p != nil {
 			do(p)

@@ -12,18 +12,18 @@ import (
 	"syscall"
 )
 
-// Guard is a process that ends the ranks, with all that they have started, when the process that
+// Watchdog is a process that ends the ranks, with all that they have started, when the process that
 // started it is gone, in whatever way. The kernel by itself would end only the ranks.
-type Guard struct {
+type Watchdog struct {
 	cmd *exec.Cmd
 	to  *os.File
 }
 
-// guardVariable makes a program the guard.
-const guardVariable = "ARBENCH_GUARD"
+// watchdogVariable makes a program the guard.
+const watchdogVariable = "ARBENCH_GUARD"
 
-// StartGuard runs this program again, whose main calls BeGuard.
-func StartGuard() (*Guard, error) {
+// StartWatchdog runs this program again, whose main calls BeGuard.
+func StartWatchdog() (*Watchdog, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -33,8 +33,8 @@ func StartGuard() (*Guard, error) {
 		return nil, err
 	}
 	defer from.Close()
-	g := &Guard{cmd: exec.Command(self), to: to}
-	g.cmd.Env, g.cmd.Stdin = []string{guardVariable + "=1"}, from
+	g := &Watchdog{cmd: exec.Command(self), to: to}
+	g.cmd.Env, g.cmd.Stdin = []string{watchdogVariable + "=1"}, from
 	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := g.cmd.Start(); err != nil {
 		to.Close()
@@ -44,39 +44,39 @@ func StartGuard() (*Guard, error) {
 }
 
 // Close ends the guard, and what is left of the ranks.
-func (g *Guard) Close() error {
+func (g *Watchdog) Close() error {
 	g.to.Close()
 	return g.cmd.Wait()
 }
 
 // add and remove say which process groups there are. A guard that is gone cannot be told.
-func (g *Guard) add(group int) {
+func (g *Watchdog) add(group int) {
 	if g != nil {
 		_, _ = fmt.Fprintf(g.to, "+%d\n", group)
 	}
 }
 
-func (g *Guard) remove(group int) {
+func (g *Watchdog) remove(group int) {
 	if g != nil {
 		_, _ = fmt.Fprintf(g.to, "-%d\n", group)
 	}
 }
 
-// BeGuard reports whether this process was started as the guard. If so, it has done its work.
-func BeGuard() bool {
-	if os.Getenv(guardVariable) == "" {
+// RunWatchdog reports whether this process was started as the guard. If so, it has done its work.
+func RunWatchdog() bool {
+	if os.Getenv(watchdogVariable) == "" {
 		return false
 	}
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	groups := guarded(os.Stdin)
+	groups := readGroups(os.Stdin)
 	for group := range groups {
 		_ = syscall.Kill(-group, syscall.SIGKILL) // it may have ended
 	}
 	return true
 }
 
-// guarded reads which groups there are until the other end is closed.
-func guarded(from io.Reader) map[int]bool {
+// readGroups reads which groups there are until the other end is closed.
+func readGroups(from io.Reader) map[int]bool {
 	groups := map[int]bool{}
 	for lines := bufio.NewReader(from); ; {
 		line, err := lines.ReadString('\n')

@@ -9,34 +9,34 @@ import (
 )
 
 const (
-	longestLine = 64 << 10    // more is cut into several
-	redraw      = time.Second // how often a line that is drawn over and over, such as a progress bar, is shown
+	maxLineLen     = 64 << 10    // more is cut into several
+	redrawInterval = time.Second // how often a line that is drawn over and over, such as a progress bar, is shown
 )
 
-// Lines is where one rank prints. It passes whole lines on, in one piece each, so that
+// LineWriter is where one rank prints. It passes whole lines on, in one piece each, so that
 // those of several ranks never mix. They all write through one Printer.
-type Lines struct {
+type LineWriter struct {
 	printer *Printer
-	to      Labelled
+	to      Destination
 	tail    *tail
-	rest    []byte // a line that has not ended yet
+	partial []byte // a line that has not ended yet
 	shown   time.Time
 }
 
 // Printer is where the lines of all ranks come out.
 type Printer struct{ mu sync.Mutex }
 
-// Labelled is a writer that gets lines, each behind a label. With an empty one nothing is added
+// Destination is a writer that gets lines, each behind a label. With an empty one nothing is added
 // or left out.
-type Labelled struct {
+type Destination struct {
 	To    io.Writer
 	Label string
 }
 
 // Rank returns what passes the lines of a rank's standard output and standard error on.
-func (p *Printer) Rank(out, err Labelled) (stdout, stderr *Lines) {
+func (p *Printer) Rank(out, err Destination) (stdout, stderr *LineWriter) {
 	both := &tail{}
-	return &Lines{printer: p, to: out, tail: both}, &Lines{printer: p, to: err, tail: both}
+	return &LineWriter{printer: p, to: out, tail: both}, &LineWriter{printer: p, to: err, tail: both}
 }
 
 // Print writes text to to when no rank's line is on its way. What cannot be written is lost.
@@ -47,19 +47,19 @@ func (p *Printer) Print(to io.Writer, text []byte) {
 }
 
 // Write never fails: lines that cannot be written are lost.
-func (l *Lines) Write(b []byte) (int, error) {
-	l.rest = append(l.rest, b...)
+func (l *LineWriter) Write(b []byte) (int, error) {
+	l.partial = append(l.partial, b...)
 	ends := "\n"
 	if l.to.Label == "" {
 		ends = "\r\n" // a terminal shows what is drawn over
 	}
-	end := bytes.LastIndexAny(l.rest, ends) + 1
-	if end == 0 && len(l.rest) >= longestLine {
-		end = len(l.rest)
+	end := bytes.LastIndexAny(l.partial, ends) + 1
+	if end == 0 && len(l.partial) >= maxLineLen {
+		end = len(l.partial)
 	}
 	if end > 0 {
-		l.print(l.rest[:end])
-		l.rest = append(l.rest[:0], l.rest[end:]...)
+		l.print(l.partial[:end])
+		l.partial = append(l.partial[:0], l.partial[end:]...)
 	} else if l.to.Label != "" {
 		l.redraw()
 	}
@@ -67,36 +67,36 @@ func (l *Lines) Write(b []byte) (int, error) {
 }
 
 // redraw shows, now and then, the last state of a line that a carriage return begins anew.
-func (l *Lines) redraw() {
-	end := bytes.LastIndexByte(l.rest[:max(0, len(l.rest)-1)], '\r') // behind the last one a line feed may follow
+func (l *LineWriter) redraw() {
+	end := bytes.LastIndexByte(l.partial[:max(0, len(l.partial)-1)], '\r') // behind the last one a line feed may follow
 	if end <= 0 {
 		return
 	}
-	if time.Since(l.shown) >= redraw {
+	if time.Since(l.shown) >= redrawInterval {
 		l.shown = time.Now()
-		l.print(l.rest[:end])
+		l.print(l.partial[:end])
 	}
-	l.rest = append(l.rest[:0], l.rest[bytes.LastIndexByte(l.rest[:end], '\r')+1:]...)
+	l.partial = append(l.partial[:0], l.partial[bytes.LastIndexByte(l.partial[:end], '\r')+1:]...)
 }
 
 // flush writes a last line that did not end.
-func (l *Lines) flush() {
-	if len(l.rest) > 0 {
-		l.print(l.rest)
-		l.rest = nil
+func (l *LineWriter) flush() {
+	if len(l.partial) > 0 {
+		l.print(l.partial)
+		l.partial = nil
 	}
 }
 
 // print writes text, which is one or more lines.
-func (l *Lines) print(text []byte) {
+func (l *LineWriter) print(text []byte) {
 	l.tail.add(text)
 	if l.to.Label != "" {
-		var labelled []byte
+		var labeled []byte
 		for line := range bytes.Lines(text) {
 			line = visible(line)
-			labelled = append(append(append(labelled, l.to.Label...), line...), '\n')
+			labeled = append(append(append(labeled, l.to.Label...), line...), '\n')
 		}
-		text = labelled
+		text = labeled
 	}
 	l.printer.Print(l.to.To, text)
 }
@@ -109,7 +109,7 @@ func visible(line []byte) []byte {
 }
 
 // Last returns the last lines that the rank printed, up to ten.
-func (l *Lines) Last() []string { return l.tail.last() }
+func (l *LineWriter) Last() []string { return l.tail.last() }
 
 // tail keeps the end of what a rank printed.
 type tail struct {

@@ -12,7 +12,7 @@ import (
 func printed(label string, pieces ...string) (string, []string) {
 	var p Printer
 	var out bytes.Buffer
-	l, _ := p.Rank(Labelled{&out, label}, Labelled{})
+	l, _ := p.Rank(Destination{&out, label}, Destination{})
 	for _, piece := range pieces {
 		_, _ = l.Write([]byte(piece))
 	}
@@ -44,11 +44,11 @@ func TestProgressBar(t *testing.T) {
 func TestLongLine(t *testing.T) {
 	var p Printer
 	var out bytes.Buffer
-	l, _ := p.Rank(Labelled{&out, "> "}, Labelled{})
+	l, _ := p.Rank(Destination{&out, "> "}, Destination{})
 	piece := bytes.Repeat([]byte{0xff}, 30<<10)
 	for range 100 {
 		_, _ = l.Write(piece)
-		assert.Less(t, len(l.rest), longestLine)
+		assert.Less(t, len(l.partial), maxLineLen)
 	}
 	l.flush()
 	assert.Equal(t, 100*len(piece), strings.Count(out.String(), "\xff"))
@@ -58,8 +58,8 @@ func TestLongLine(t *testing.T) {
 	}
 }
 
-// TestGuarded holds that the guard knows which groups are left, and takes no half of a number.
-func TestGuarded(t *testing.T) {
-	groups := guarded(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
+// TestReadGroups holds that the guard knows which groups are left, and takes no half of a number.
+func TestReadGroups(t *testing.T) {
+	groups := readGroups(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
 	assert.Equal(t, map[int]bool{345: true}, groups)
 }

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// pace waits until the ranks that were started before have little left to do, but no longer than 50 ms:
+// throttleStart waits until the ranks that were started before have little left to do, but no longer than 50 ms:
 // hundreds that start at once take turns so seldom that some seem dead.
-func pace() {
+func throttleStart() {
 	for range 50 {
 		if runnable() <= 2*runtime.NumCPU() {
 			return
@@ -20,13 +20,13 @@ func pace() {
 	}
 }
 
-// yielding says how many ranks to a processor leave this process too little of it: the store, which they all
+// niceRanksPerCPU says how many ranks to a processor leave this process too little of it: the store, which they all
 // need, is here.
-const yielding = 16
+const niceRanksPerCPU = 16
 
-// giveWay has a rank give way to this process, where there are hundreds.
-func (c *Crew) giveWay(pid int) {
-	if c.Ranks > yielding*runtime.NumCPU() {
+// lowerPriority has a rank give way to this process, where there are hundreds.
+func (c *Supervisor) lowerPriority(pid int) {
+	if c.Ranks > niceRanksPerCPU*runtime.NumCPU() {
 		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, 10) // it can do without
 	}
 }

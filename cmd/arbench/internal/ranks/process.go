@@ -16,22 +16,22 @@ type Outcome struct {
 	Status    int            // exit status; -1 after a signal
 	Signal    syscall.Signal // that ended it
 	Stopped   bool           // by us, after another rank had failed or a signal had come
-	After     time.Duration  // it ran for so long
+	Elapsed   time.Duration  // it ran for so long
 }
 
 // Failed reports whether the process ended otherwise than well.
 func (o *Outcome) Failed() bool { return o.Status != 0 }
 
-// How says how the process ended.
-func (o *Outcome) How() string {
+// Describe says how the process ended.
+func (o *Outcome) Describe() string {
 	if o.Signal != 0 {
 		return fmt.Sprintf("was killed by signal %d (%v)", int(o.Signal), o.Signal)
 	}
 	return fmt.Sprintf("ended with status %d", o.Status)
 }
 
-// Exit is the exit status by which a shell would tell how the process ended.
-func (o *Outcome) Exit() int {
+// ExitCode is the exit status by which a shell would tell how the process ended.
+func (o *Outcome) ExitCode() int {
 	if o.Signal != 0 {
 		return 128 + int(o.Signal)
 	}
@@ -47,7 +47,7 @@ type process struct {
 	copied sync.WaitGroup
 
 	mu      sync.Mutex
-	over    bool // it has been waited for: its number may be another's by now
+	reaped  bool // it has been waited for: its number may be another's by now
 	stopped bool
 }
 
@@ -55,29 +55,29 @@ type process struct {
 // the process may.
 func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 	p := &process{rank: rank, cmd: cmd, began: time.Now()}
-	theirs := cmd.ExtraFiles
+	childFiles := cmd.ExtraFiles
 	defer func() {
-		for _, f := range theirs {
+		for _, f := range childFiles {
 			f.Close()
 		}
 	}()
 	for _, to := range []*io.Writer{&cmd.Stdout, &cmd.Stderr} {
-		lines, ok := (*to).(*Lines)
+		lines, ok := (*to).(*LineWriter)
 		if !ok {
 			continue // a file, which it writes by itself
 		}
-		from, theirEnd, err := os.Pipe()
+		from, childEnd, err := os.Pipe()
 		if err != nil {
 			p.closeOutput()
 			return nil, err
 		}
-		*to, theirs, p.output = theirEnd, append(theirs, theirEnd), append(p.output, from)
+		*to, childFiles, p.output = childEnd, append(childFiles, childEnd), append(p.output, from)
 		p.copied.Go(func() {
 			_, _ = io.Copy(lines, from) // until all writers are gone, or we close it
 			lines.flush()
 		})
 	}
-	cmd.SysProcAttr = Attributes()
+	cmd.SysProcAttr = SysProcAttr()
 	if err := cmd.Start(); err != nil {
 		p.closeOutput()
 		return nil, err
@@ -100,22 +100,22 @@ func (p *process) wait() Outcome {
 	_ = p.cmd.Wait() // the state says more
 	p.mu.Lock()
 	p.signal(syscall.SIGKILL)
-	p.over = true
-	o := Outcome{Rank: p.rank, PID: p.cmd.Process.Pid, Status: p.cmd.ProcessState.ExitCode(), Stopped: p.stopped, After: time.Since(p.began)}
+	p.reaped = true
+	o := Outcome{Rank: p.rank, PID: p.cmd.Process.Pid, Status: p.cmd.ProcessState.ExitCode(), Stopped: p.stopped, Elapsed: time.Since(p.began)}
 	p.mu.Unlock()
 	if s, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
 		o.Signal = s.Signal()
 	}
-	late := time.AfterFunc(outputGrace, p.closeOutput)
+	timer := time.AfterFunc(outputGrace, p.closeOutput)
 	p.copied.Wait()
-	if late.Stop() {
+	if timer.Stop() {
 		p.closeOutput()
 	}
 	return o
 }
 
-// pass sends s to the process and what it has started.
-func (p *process) pass(s syscall.Signal) {
+// forward sends s to the process and what it has started.
+func (p *process) forward(s syscall.Signal) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.signal(s)
@@ -132,7 +132,7 @@ func (p *process) stop(s syscall.Signal) {
 // signal sends s to the process group; p.mu is held. An error means that the group has
 // just ended.
 func (p *process) signal(s syscall.Signal) {
-	if !p.over {
+	if !p.reaped {
 		_ = syscall.Kill(-p.cmd.Process.Pid, s)
 	}
 }

@@ -69,6 +69,6 @@ type Config struct {
 	Limit  time.Duration // for one command
 	// Commands makes the sides of a job.
 	Commands func(Job) []Command
-	// Note is told about each command that has ended.
-	Note func(line string)
+	// Log is told about each command that has ended.
+	Log func(line string)
 }

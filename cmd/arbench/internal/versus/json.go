@@ -23,8 +23,8 @@ type Cell struct {
 	Ratios []float64 `json:"ratios,omitempty"`
 }
 
-// JSON writes all cells, and what was left out.
-func (r *Results) JSON(w io.Writer) error {
+// WriteJSON writes all cells, and what was left out.
+func (r *Results) WriteJSON(w io.Writer) error {
 	s := &r.samples
 	out := struct {
 		Measured string   `json:"measured"`
@@ -32,7 +32,7 @@ func (r *Results) JSON(w io.Writer) error {
 		Cells    []Cell   `json:"cells"`
 		Missing  []string `json:"missing"`
 		Failed   []string `json:"failed"`
-	}{Measured: r.what, Units: "sizes in bytes, times in microseconds", Missing: r.missing, Failed: s.failed}
+	}{Measured: r.description, Units: "sizes in bytes, times in microseconds", Missing: r.missing, Failed: s.failed}
 	cells := slices.SortedFunc(maps.Keys(s.medians), func(a, b cell) int {
 		return cmp.Or(cmp.Compare(a.Ranks, b.Ranks), cmp.Compare(a.Bytes, b.Bytes), strings.Compare(a.name(), b.name()))
 	})
@@ -47,7 +47,7 @@ func (r *Results) JSON(w io.Writer) error {
 func (s *samples) cellOf(c cell) Cell {
 	k := Cell{Library: c.Library, Config: c.Config, Ranks: c.Ranks, Size: c.Bytes, Median: s.overall(c), Rounds: s.medians[c]}
 	if c.Library == Subject {
-		best, ratios := s.against(Subject, c)
+		best, ratios := s.bestPeer(Subject, c)
 		k.Best, k.Ratios = best.name(), ratios
 	}
 	return k

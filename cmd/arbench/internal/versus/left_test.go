@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// TestNothingIsLeft: what a command has started ends with it, when it takes too
+// TestNoLeakedProcesses: what a command has started ends with it, when it takes too
 // long and when it ends without waiting for it. A process is gone when its end of a
 // pipe is closed.
-func TestNothingIsLeft(t *testing.T) {
+func TestNoLeakedProcesses(t *testing.T) {
 	for name, script := range map[string]string{
 		"hangs":  "(sleep 600 >pipe) & sleep 600",
 		"leaves": "(sleep 600 >pipe 2>&1) >/dev/null 2>&1 & read line <ready",
@@ -43,7 +43,7 @@ func TestNothingIsLeft(t *testing.T) {
 				}
 				ended <- err
 			}()
-			_, _ = limited(context.Background(), 2*time.Second, shell("gloo", name, script))
+			_, _ = runWithTimeout(context.Background(), 2*time.Second, shell("gloo", name, script))
 			if err := <-ended; err == nil || os.IsTimeout(err) {
 				t.Errorf("a process is left: %v", err)
 			}

@@ -12,7 +12,7 @@ import (
 
 // nccl runs nccl-tests, which measures GPUs' memory and never puts a barrier
 // between iterations: a figure to know, not a comparison of like with like.
-func nccl(s *Sides, j Job, label string) Command {
+func nccl(s *Suite, j Job, label string) Command {
 	const program = "all_reduce_perf"
 	types := map[string]string{"float32": "float", "bfloat16": "bfloat16"}
 	c := Command{Format: NCCLTests, Args: []string{program, "-g", strconv.Itoa(j.Ranks), "-b", strconv.Itoa(slices.Min(j.Sizes)),
@@ -28,7 +28,7 @@ const ncclIterations = 20
 
 // convertNCCL turns the in-place half of nccl-tests' table into raw rows. The only
 // time it has is the mean; like fills the columns it does not have.
-func convertNCCL(in io.Reader, out io.Writer, like row) error {
+func convertNCCL(in io.Reader, out io.Writer, template row) error {
 	scan := bufio.NewScanner(in)
 	rows := 0
 	for scan.Scan() {
@@ -48,7 +48,7 @@ func convertNCCL(in io.Reader, out io.Writer, like row) error {
 		if err != nil {
 			return fmt.Errorf("nccl-tests: size %d: not checked (#wrong is %q)", bytes, f[12])
 		}
-		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,0\n", like.Library, like.Config, like.Ranks, bytes, ncclIterations, micros, micros, micros, wrong, micros)
+		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,0\n", template.Library, template.Config, template.Ranks, bytes, ncclIterations, micros, micros, micros, wrong, micros)
 		rows++
 	}
 	if rows == 0 {

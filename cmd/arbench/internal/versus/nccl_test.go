@@ -28,7 +28,7 @@ func TestConvertNCCL(t *testing.T) {
 	}
 }
 
-func TestConvertNCCLRefuses(t *testing.T) {
+func TestConvertNCCLErrors(t *testing.T) {
 	for name, table := range map[string]string{
 		"no rows":     "# a header\n",
 		"not checked": strings.Replace(ncclTable, "      0\n", "    N/A\n", 1),

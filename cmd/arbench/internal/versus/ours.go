@@ -25,11 +25,11 @@ type arbenchFile struct {
 	Errors []json.RawMessage `json:"errors"`
 }
 
-// convert prints one raw CSV row per result; like fills the columns that the
+// convertArbench prints one raw CSV row per result; like fills the columns that the
 // file does not have. A result that was not checked is an error (a time that
 // belongs to an unknown sum is worth nothing), and so is one of another number of
 // ranks.
-func convert(in io.Reader, out io.Writer, like row) error {
+func convertArbench(in io.Reader, out io.Writer, template row) error {
 	var file arbenchFile
 	if err := json.NewDecoder(in).Decode(&file); err != nil {
 		return fmt.Errorf("arbench JSON: %w", err)
@@ -39,10 +39,10 @@ func convert(in io.Reader, out io.Writer, like row) error {
 		if err != nil {
 			return fmt.Errorf("arbench JSON: size %d: %w", r.Size, err)
 		}
-		if r.Ranks != 0 && r.Ranks != like.Ranks {
-			return fmt.Errorf("arbench JSON: size %d: %d ranks, want %d", r.Size, r.Ranks, like.Ranks)
+		if r.Ranks != 0 && r.Ranks != template.Ranks {
+			return fmt.Errorf("arbench JSON: size %d: %d ranks, want %d", r.Size, r.Ranks, template.Ranks)
 		}
-		o := like
+		o := template
 		o.Bytes, o.Wrong = r.Size, wrong
 		o.Min, o.Median, o.P99 = r.Min, r.P50, r.P99
 		if r.Iters > 0 {

@@ -9,8 +9,8 @@ import (
 // Peers lists the names of the libraries that can be compared with.
 func Peers() []string { return []string{"openmpi", "mpich", "gloo", "baidu", "nccl"} }
 
-// Sides builds the commands of the wanted peers and of ringo.
-type Sides struct {
+// Suite builds the commands of the wanted peers and of ringo.
+type Suite struct {
 	Arbench string   // this program
 	Bin     string   // where bench/peers/Makefile puts its programs
 	Peers   []string // names of Peers
@@ -19,14 +19,14 @@ type Sides struct {
 }
 
 // Commands are the sides of j, ringo first.
-func (s *Sides) Commands(j Job) []Command {
+func (s *Suite) Commands(j Job) []Command {
 	var list []Command
 	for _, memory := range s.Memory {
-		list = append(list, s.own(j, memory))
+		list = append(list, s.ringoCommand(j, memory))
 	}
 	for _, x := range settings {
-		part := x.suits(j)
-		if !slices.Contains(s.Peers, x.library) && x.library != Machine || x.rare && s.Quick || len(part.Sizes) == 0 {
+		part := x.restrict(j)
+		if !slices.Contains(s.Peers, x.library) && x.library != Machine || x.fullOnly && s.Quick || len(part.Sizes) == 0 {
 			continue
 		}
 		c := x.command(s, part, x.name)
@@ -36,8 +36,8 @@ func (s *Sides) Commands(j Job) []Command {
 	return list
 }
 
-// own is ringo.
-func (s *Sides) own(j Job, memory string) Command {
+// ringoCommand is ringo.
+func (s *Suite) ringoCommand(j Job, memory string) Command {
 	args := []string{s.Arbench, "-np", strconv.Itoa(j.Ranks), "-t", j.Transport, "-C", j.Collective, "-d", j.Type, "--mode", j.mode(),
 		"--sizes", strings.Join(j.sizes(), ","), "-n", strconv.Itoa(j.Iterations), "-w", strconv.Itoa(j.WarmUp), "--budget", j.Budget.String(), "--repeats", "0",
 		"--memory", memory, "-J", "-"}

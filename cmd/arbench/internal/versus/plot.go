@@ -19,7 +19,7 @@ import (
 // grey for the machine's limit, and one dash pattern for each number of ranks.
 func (r *Results) Plot(w io.Writer, format string) error {
 	p := plot.New()
-	p.Title.Text = r.what
+	p.Title.Text = r.description
 	p.X.Label.Text, p.Y.Label.Text = "size of the array (bytes)", "time (µs), median of rounds"
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
 	p.X.Tick.Marker, p.Y.Tick.Marker = bench.SizeTicks{}, plot.LogTicks{Prec: -1}
@@ -27,7 +27,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	s := &r.samples
 	all := func(cell) bool { return true }
 	for dash, ranks := range keys(s, all, func(c cell) int { return c.Ranks }) {
-		for colour, lib := range keys(s, all, func(c cell) string { return c.Library }) {
+		for index, lib := range keys(s, all, func(c cell) string { return c.Library }) {
 			points := s.curve(lib, ranks)
 			if len(points) == 0 {
 				continue
@@ -36,7 +36,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			if err != nil {
 				return fmt.Errorf("plot: %w", err)
 			}
-			line.Color, line.Dashes, line.Width = bench.Palette[colour%len(bench.Palette)], plotutil.Dashes(dash), vg.Points(1.5)
+			line.Color, line.Dashes, line.Width = bench.Palette[index%len(bench.Palette)], plotutil.Dashes(dash), vg.Points(1.5)
 			if lib == Machine {
 				line.Color = color.Gray{0x80}
 			}
@@ -44,12 +44,12 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			p.Legend.Add(fmt.Sprintf("%s, P = %d", lib, ranks), line)
 		}
 	}
-	picture, err := p.WriterTo(9*vg.Inch, 6*vg.Inch, format)
+	image, err := p.WriterTo(9*vg.Inch, 6*vg.Inch, format)
 	if err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
 	var b bytes.Buffer
-	if _, err := picture.WriteTo(&b); err != nil {
+	if _, err := image.WriteTo(&b); err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
 	_, err = w.Write(b.Bytes())

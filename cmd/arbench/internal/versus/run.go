@@ -16,21 +16,21 @@ import (
 
 // Results are the raw rows of a comparison and what became of it.
 type Results struct {
-	what    string
-	raw     bytes.Buffer
-	samples samples
-	missing []string
-	own     int
+	description   string
+	raw           bytes.Buffer
+	samples       samples
+	missing       []string
+	ringoFailures int
 }
 
 // Failed is how many of ringo's own commands failed.
-func (r *Results) Failed() int { return r.own }
+func (r *Results) Failed() int { return r.ringoFailures }
 
 // Run measures all jobs in all rounds. A command that fails, hangs or finds wrong
 // elements is noted and left out; the comparison goes on. The error is ctx's, whose
 // results are those until then, or that of rows that make no sense.
 func Run(ctx context.Context, c Config) (*Results, error) {
-	r := &Results{what: c.Jobs[0].String()}
+	r := &Results{description: c.Jobs[0].String()}
 	r.samples.mean = c.Jobs[0].Throughput
 	fmt.Fprintln(&r.raw, columns)
 	err := r.rounds(ctx, c)
@@ -42,17 +42,17 @@ func (r *Results) rounds(ctx context.Context, c Config) error {
 	noted := map[string]bool{}
 	for round := range c.Rounds {
 		for _, j := range c.Jobs {
-			sides := c.Commands(j)
-			for k := range sides {
-				side := sides[position(k, round, len(sides))]
-				if side.Missing != "" {
-					if !noted[side.Library] {
-						noted[side.Library] = true
-						r.missing = append(r.missing, side.Library+": "+side.Missing)
+			cmds := c.Commands(j)
+			for k := range cmds {
+				cmd := cmds[position(k, round, len(cmds))]
+				if cmd.Missing != "" {
+					if !noted[cmd.Library] {
+						noted[cmd.Library] = true
+						r.missing = append(r.missing, cmd.Library+": "+cmd.Missing)
 					}
 					continue
 				}
-				if err := r.measure(ctx, c, j, round, k, side); err != nil {
+				if err := r.measure(ctx, c, j, round, k, cmd); err != nil {
 					return err
 				}
 			}
@@ -62,7 +62,7 @@ func (r *Results) rounds(ctx context.Context, c Config) error {
 }
 
 // converters make rows of what is none.
-var converters = map[Format]func(in io.Reader, out io.Writer, like row) error{Arbench: convert, NCCLTests: convertNCCL}
+var converters = map[Format]func(in io.Reader, out io.Writer, template row) error{Arbench: convertArbench, NCCLTests: convertNCCL}
 
 // position rotates the order from round to round, and turns it around in every
 // other one.
@@ -74,61 +74,61 @@ func position(k, round, n int) int {
 }
 
 // measure runs one command and takes its rows.
-func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, side Command) error {
+func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, cmd Command) error {
 	start := time.Now()
-	out, err := limited(ctx, c.Limit, side)
+	out, err := runWithTimeout(ctx, c.Limit, cmd)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	rows := out
-	if convert := converters[side.Format]; convert != nil {
+	if convert := converters[cmd.Format]; convert != nil {
 		var b bytes.Buffer
-		convertErr := convert(bytes.NewReader(out), &b, row{Library: side.Library, Config: side.Config, Ranks: j.Ranks})
+		convertErr := convert(bytes.NewReader(out), &b, row{Library: cmd.Library, Config: cmd.Config, Ranks: j.Ranks})
 		rows, err = b.Bytes(), errors.Join(err, convertErr)
 	}
-	taken, strange := r.take(rows, j, round, at, side)
-	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, side, time.Since(start).Seconds())
+	taken, parseErr := r.addRows(rows, j, round, at, cmd)
+	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, cmd, time.Since(start).Seconds())
 	switch {
-	case err != nil && side.Rows > 0 && taken == side.Rows:
-		note += " ended badly after its last row: " + inOneLine(err)
-	case err != nil || strange != nil:
-		why := inOneLine(errors.Join(err, strange))
-		if side.Library == Subject {
-			r.own++
+	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
+		note += " ended badly after its last row: " + oneLine(err)
+	case err != nil || parseErr != nil:
+		why := oneLine(errors.Join(err, parseErr))
+		if cmd.Library == Subject {
+			r.ringoFailures++
 		}
-		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, side, why)
+		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, why)
 		note += " FAILED: " + why
 	}
-	c.Note(note)
+	c.Log(note)
 	return nil
 }
 
-func inOneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
+func oneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
 
-// take keeps the rows that belong to j and side, and returns how many there were
+// addRows keeps the rows that belong to j and side, and returns how many there were
 // and the first line that was none.
-func (r *Results) take(rows []byte, j Job, round, at int, side Command) (taken int, strange error) {
+func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken int, parseErr error) {
 	for line := range strings.Lines(string(rows)) {
 		full := fmt.Sprintf("%d,%d,%s", round, at, strings.TrimSpace(line))
 		got, err := parse(full)
 		switch {
-		case err != nil || got.Ranks != j.Ranks || got.Library != side.Library:
-			if strange == nil {
-				strange = fmt.Errorf("printed %.60q", line)
+		case err != nil || got.Ranks != j.Ranks || got.Library != cmd.Library:
+			if parseErr == nil {
+				parseErr = fmt.Errorf("printed %.60q", line)
 			}
-		case got.Bytes == 0 || side.Format == NCCLTests && !slices.Contains(j.Sizes, int(got.Bytes)):
+		case got.Bytes == 0 || cmd.Format == NCCLTests && !slices.Contains(j.Sizes, int(got.Bytes)):
 			// Not a whole block for each rank; or a size that only nccl-tests measured.
 		default:
 			fmt.Fprintln(&r.raw, full)
 			taken++
 		}
 	}
-	return taken, strange
+	return taken, parseErr
 }
 
-// limited runs a command in a process group of its own and returns what it
+// runWithTimeout runs a command in a process group of its own and returns what it
 // printed. Nothing of it is left when it returns.
-func limited(ctx context.Context, limit time.Duration, c Command) ([]byte, error) {
+func runWithTimeout(ctx context.Context, limit time.Duration, c Command) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.Args[0], c.Args[1:]...)
@@ -151,18 +151,18 @@ func limited(ctx context.Context, limit time.Duration, c Command) ([]byte, error
 	return out.Bytes(), err
 }
 
-// Raw writes the raw rows as CSV, with comments for what was left out.
-func (r *Results) Raw(w io.Writer) error {
+// WriteCSV writes the raw rows as CSV, with comments for what was left out.
+func (r *Results) WriteCSV(w io.Writer) error {
 	_, err := w.Write(r.raw.Bytes())
 	return err
 }
 
-// Report writes the tables, in Markdown.
-func (r *Results) Report(w io.Writer) error {
+// WriteMarkdown writes the tables, in Markdown.
+func (r *Results) WriteMarkdown(w io.Writer) error {
 	for _, m := range r.missing {
 		fmt.Fprintf(w, "not installed: %s\n", m)
 	}
-	return write(w, r.samples, Subject, r.what)
+	return write(w, r.samples, Subject, r.description)
 }
 
 // Subject is the library that all others are compared with.

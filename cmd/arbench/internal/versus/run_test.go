@@ -16,12 +16,12 @@ func shell(library, config, script string) Command {
 	return Command{Library: library, Config: config, Args: []string{"sh", "-c", script}}
 }
 
-const ownJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
+const ringoJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
 
 // TestRun: peers that fail, hang, print nonsense or are missing are named, and the
 // others compared.
 func TestRun(t *testing.T) {
-	own := shell(Subject, "registered", ownJSON)
+	own := shell(Subject, "registered", ringoJSON)
 	own.Format = Arbench
 	late := shell("gloo", "late", "echo gloo,late,2,4,9,5,60,70,0,60,60; exit 1")
 	late.Rows = 1
@@ -40,11 +40,11 @@ func TestRun(t *testing.T) {
 				shell("gloo", "wrong", "echo gloo,wrong,2,4,9,1,1,1,5,1,1"),
 				missing}
 		},
-		Note: func(line string) { notes = append(notes, line) },
+		Log: func(line string) { notes = append(notes, line) },
 	})
 	require.NoError(t, err)
 	var report bytes.Buffer
-	require.NoError(t, r.Report(&report))
+	require.NoError(t, r.WriteMarkdown(&report))
 	for _, want := range []string{
 		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]", "8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
 		"openmpi crashes: exit status 3: no luck", `baidu talks: printed "hello`, `baidu others: printed "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
@@ -56,7 +56,7 @@ func TestRun(t *testing.T) {
 		t.Errorf("a peer that had printed all its rows counts as failed:\n%s", report.String())
 	}
 	for name, write := range map[string]func() error{
-		"json": func() error { return r.JSON(&report) }, "csv": func() error { return r.Raw(&report) },
+		"json": func() error { return r.WriteJSON(&report) }, "csv": func() error { return r.WriteCSV(&report) },
 		"svg": func() error { return r.Plot(&report, "svg") },
 	} {
 		assert.NoError(t, write(), name)
@@ -65,19 +65,19 @@ func TestRun(t *testing.T) {
 
 // TestHang: a peer that hangs is ended and named.
 func TestHang(t *testing.T) {
-	r, err := Run(context.Background(), Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Second, Note: func(string) {},
+	r, err := Run(context.Background(), Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Second, Log: func(string) {},
 		Commands: func(Job) []Command {
 			return []Command{shell("mpich", "hangs", "sleep 600 & sleep 600")}
 		}})
 	require.NoError(t, err)
 	var report bytes.Buffer
-	if err := r.Report(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: ended after 1s") {
+	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: ended after 1s") {
 		t.Errorf("%v\n%s", err, report.String())
 	}
 }
 
-// TestOrderTurns: every side is first, last and in between.
-func TestOrderTurns(t *testing.T) {
+// TestOrderRotates: every side is first, last and in between.
+func TestOrderRotates(t *testing.T) {
 	const n = 4
 	first := map[int]bool{}
 	for round := range 2 * n {
@@ -91,22 +91,22 @@ func TestOrderTurns(t *testing.T) {
 	assert.Len(t, first, n)
 }
 
-func TestCancelled(t *testing.T) {
+func TestCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	first := shell("gloo", "x", "echo gloo,x,2,4,9,5,6,7,0,6,6")
 	r, err := Run(ctx, Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Minute,
 		Commands: func(Job) []Command { return []Command{first, shell("gloo", "y", "sleep 600")} },
-		Note:     func(string) { cancel() }})
+		Log:      func(string) { cancel() }})
 	assert.ErrorIs(t, err, context.Canceled)
 	var report bytes.Buffer
-	if err := r.Report(&report); err != nil || !strings.Contains(report.String(), "6 x") {
+	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "6 x") {
 		t.Errorf("what was measured until then is lost: %v\n%s", err, report.String())
 	}
 }
 
 // TestSettings: every peer has a command for what it can do, and it names the job.
 func TestSettings(t *testing.T) {
-	s := Sides{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "ordinary"}}
+	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "ordinary"}}
 	for _, transport := range []string{"shm", "tcp"} {
 		for _, collective := range Collectives() {
 			j := Job{Ranks: 4, Transport: transport, Collective: collective, Type: "float32", Sizes: []int{4, 1 << 20}, Rewrite: true}

@@ -20,8 +20,8 @@ type setting struct {
 	collectives   []string // empty: any
 	types         []string // empty: any
 	from, to      int      // sizes in bytes; 0: any
-	rare          bool     // left out when quick
-	command       func(s *Sides, j Job, label string) Command
+	fullOnly      bool     // left out when quick
+	command       func(s *Suite, j Job, label string) Command
 }
 
 // The boundaries between sizes in settings.
@@ -32,49 +32,49 @@ const (
 )
 
 var (
-	reduces   = []string{"allreduce"}
-	floats    = []string{"float32"}
-	smallAlgo = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=recursive_doubling"
-	gathers   = "MPIR_CVAR_ALLREDUCE_POSIX_INTRA_ALGORITHM=release_gather"
-	seg64k    = []string{"UCX_TCP_TX_SEG_SIZE=64k", "UCX_TCP_RX_SEG_SIZE=64k"}
+	allReduceOnly      = []string{"allreduce"}
+	float32Only        = []string{"float32"}
+	mpichDoubling      = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=recursive_doubling"
+	mpichReleaseGather = "MPIR_CVAR_ALLREDUCE_POSIX_INTRA_ALGORITHM=release_gather"
+	seg64k             = []string{"UCX_TCP_TX_SEG_SIZE=64k", "UCX_TCP_RX_SEG_SIZE=64k"}
 )
 
 // settings are the best known ones of each peer: every one wins somewhere, or is
 // what the peer does by itself.
 var settings = []setting{
 	{library: "openmpi", name: "default", transport: "shm", command: openmpi(openmpiShm)},
-	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: reduces, from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
+	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: allReduceOnly, from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
 	{library: "openmpi", name: "ucx", transport: "shm", to: medium, command: openmpi(ucx("posix,cma,self"))},
-	{library: "openmpi", name: "doubling", transport: "shm", collectives: reduces, to: small, rare: true, command: openmpi(tuned(openmpiShm, 3, 0))},
-	{library: "openmpi", name: "sm", transport: "shm", to: small, rare: true, command: openmpi(append([]string{"--mca", "coll", "sm,basic,self,libnbc,inter"}, openmpiShm...))},
+	{library: "openmpi", name: "doubling", transport: "shm", collectives: allReduceOnly, to: small, fullOnly: true, command: openmpi(tuned(openmpiShm, 3, 0))},
+	{library: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true, command: openmpi(append([]string{"--mca", "coll", "sm,basic,self,libnbc,inter"}, openmpiShm...))},
 	{library: "mpich", name: "default+huge", transport: "shm", command: mpich(nil, "--huge")},
-	{library: "mpich", name: "doubling", transport: "shm", collectives: reduces, to: small, command: mpich([]string{smallAlgo})},
-	{library: "mpich", name: "release_gather", transport: "shm", collectives: reduces, to: small, rare: true, command: mpich([]string{gathers})},
+	{library: "mpich", name: "doubling", transport: "shm", collectives: allReduceOnly, to: small, command: mpich([]string{mpichDoubling})},
+	{library: "mpich", name: "release_gather", transport: "shm", collectives: allReduceOnly, to: small, fullOnly: true, command: mpich([]string{mpichReleaseGather})},
 
 	{library: "openmpi", name: "default", transport: "tcp", command: openmpi(openmpiTCP)},
-	{library: "openmpi", name: "segmented1m+huge", transport: "tcp", collectives: reduces, from: small + 1, command: openmpi(tuned(openmpiTCP, 5, 1<<20), "--huge")},
+	{library: "openmpi", name: "segmented1m+huge", transport: "tcp", collectives: allReduceOnly, from: small + 1, command: openmpi(tuned(openmpiTCP, 5, 1<<20), "--huge")},
 	{library: "openmpi", name: "ucx", transport: "tcp", to: small, command: openmpi(ucx("tcp,self"))},
-	{library: "openmpi", name: "doubling", transport: "tcp", collectives: reduces, to: small, rare: true, command: openmpi(tuned(openmpiTCP, 3, 0))},
+	{library: "openmpi", name: "doubling", transport: "tcp", collectives: allReduceOnly, to: small, fullOnly: true, command: openmpi(tuned(openmpiTCP, 3, 0))},
 	{library: "mpich", name: "default", transport: "tcp", to: large, command: mpich(mpichTCP)},
-	{library: "mpich", name: "doubling", transport: "tcp", collectives: reduces, to: small, command: mpich(append([]string{smallAlgo}, mpichTCP...))},
-	{library: "mpich", name: "segments64k", transport: "tcp", to: large, rare: true, command: mpich(append(seg64k, mpichTCP...))},
-	{library: "gloo", name: "new_ring", transport: "tcp", collectives: reduces, command: gloo("new_ring")},
-	{library: "gloo", name: "halving_doubling", transport: "tcp", collectives: reduces, types: floats, rare: true, command: gloo("halving_doubling")},
-	{library: "gloo", name: "new_bcube", transport: "tcp", collectives: reduces, from: small, to: large, rare: true, command: gloo("new_bcube")},
-	{library: "gloo", name: "ring", transport: "tcp", collectives: reduces, types: floats, to: small, rare: true, command: gloo("ring")},
+	{library: "mpich", name: "doubling", transport: "tcp", collectives: allReduceOnly, to: small, command: mpich(append([]string{mpichDoubling}, mpichTCP...))},
+	{library: "mpich", name: "segments64k", transport: "tcp", to: large, fullOnly: true, command: mpich(append(seg64k, mpichTCP...))},
+	{library: "gloo", name: "new_ring", transport: "tcp", collectives: allReduceOnly, command: gloo("new_ring")},
+	{library: "gloo", name: "halving_doubling", transport: "tcp", collectives: allReduceOnly, types: float32Only, fullOnly: true, command: gloo("halving_doubling")},
+	{library: "gloo", name: "new_bcube", transport: "tcp", collectives: allReduceOnly, from: small, to: large, fullOnly: true, command: gloo("new_bcube")},
+	{library: "gloo", name: "ring", transport: "tcp", collectives: allReduceOnly, types: float32Only, to: small, fullOnly: true, command: gloo("ring")},
 	{library: "gloo", name: "default", transport: "tcp", collectives: []string{"allgather", "broadcast"}, command: gloo("new_ring")},
 
-	{library: "baidu", name: "original", collectives: reduces, types: floats, to: large, rare: true, command: baidu()},
-	{library: "baidu", name: "in-place", collectives: reduces, types: floats, to: large, command: baidu("--in-place")},
-	{library: "nccl", name: "nccl-tests", collectives: reduces, command: nccl},
+	{library: "baidu", name: "original", collectives: allReduceOnly, types: float32Only, to: large, fullOnly: true, command: baidu()},
+	{library: "baidu", name: "in-place", collectives: allReduceOnly, types: float32Only, to: large, command: baidu("--in-place")},
+	{library: "nccl", name: "nccl-tests", collectives: allReduceOnly, command: nccl},
 
-	{library: Machine, name: "limit", collectives: reduces, types: floats, command: machine},
+	{library: Machine, name: "limit", collectives: allReduceOnly, types: float32Only, command: machine},
 }
 
 // Machine stands among the libraries for what the machine itself needs at the least.
 const Machine = "machine"
 
-func machine(s *Sides, j Job, label string) Command {
+func machine(s *Suite, j Job, label string) Command {
 	path, missing := s.program("machine", "")
 	if j.Ranks > 16 {
 		missing = "it measures up to 16 ranks"
@@ -82,12 +82,12 @@ func machine(s *Sides, j Job, label string) Command {
 	return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--transport", j.Transport}, j.arguments(label)...), Missing: missing}
 }
 
-// suits returns the part of j that x is for; none when it has no sizes.
-func (x *setting) suits(j Job) Job {
-	any := func(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
+// restrict returns the part of j that x is for; none when it has no sizes.
+func (x *setting) restrict(j Job) Job {
+	matches := func(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
 	sizes := j.Sizes
 	j.Sizes = nil
-	if x.transport != "" && x.transport != j.Transport || !any(x.collectives, j.Collective) || !any(x.types, j.Type) {
+	if x.transport != "" && x.transport != j.Transport || !matches(x.collectives, j.Collective) || !matches(x.types, j.Type) {
 		return j
 	}
 	for _, bytes := range sizes {
@@ -117,7 +117,7 @@ func ucx(tls string) []string {
 
 // program finds a program of bench/peers and the launcher it needs, or says how to
 // get them.
-func (s *Sides) program(name, launcher string) (path, missing string) {
+func (s *Suite) program(name, launcher string) (path, missing string) {
 	path = filepath.Join(s.Bin, name)
 	if _, err := os.Stat(path); err != nil {
 		return path, "make -C bench/peers installs it and builds " + path
@@ -130,11 +130,11 @@ func (s *Sides) program(name, launcher string) (path, missing string) {
 	return path, ""
 }
 
-func openmpi(mca []string, more ...string) func(*Sides, Job, string) Command {
+func openmpi(mca []string, more ...string) func(*Suite, Job, string) Command {
 	return onOpenMPI("mpi.openmpi", func(string) []string { return mca }, more)
 }
 
-func baidu(more ...string) func(*Sides, Job, string) Command {
+func baidu(more ...string) func(*Suite, Job, string) Command {
 	return onOpenMPI("baidu.openmpi", func(transport string) []string {
 		if transport == "tcp" {
 			return openmpiTCP
@@ -145,8 +145,8 @@ func baidu(more ...string) func(*Sides, Job, string) Command {
 
 // onOpenMPI starts a program with Open MPI's launcher, which refuses root and more
 // ranks than processors unless it is told otherwise.
-func onOpenMPI(program string, mca func(transport string) []string, more []string) func(*Sides, Job, string) Command {
-	return func(s *Sides, j Job, label string) Command {
+func onOpenMPI(program string, mca func(transport string) []string, more []string) func(*Suite, Job, string) Command {
+	return func(s *Suite, j Job, label string) Command {
 		path, missing := s.program(program, "mpirun.openmpi")
 		args := []string{"mpirun.openmpi", "-np", strconv.Itoa(j.Ranks)}
 		if j.Ranks > 2 {
@@ -161,8 +161,8 @@ func onOpenMPI(program string, mca func(transport string) []string, more []strin
 	}
 }
 
-func mpich(env []string, more ...string) func(*Sides, Job, string) Command {
-	return func(s *Sides, j Job, label string) Command {
+func mpich(env []string, more ...string) func(*Suite, Job, string) Command {
+	return func(s *Suite, j Job, label string) Command {
 		path, missing := s.program("mpi.mpich", "mpirun.mpich")
 		c := Command{Env: slices.Clone(env), Missing: missing,
 			Args: append([]string{"mpirun.mpich", "-np", strconv.Itoa(j.Ranks), path}, j.arguments(label, more...)...)}
@@ -173,8 +173,8 @@ func mpich(env []string, more ...string) func(*Sides, Job, string) Command {
 	}
 }
 
-func gloo(algorithm string) func(*Sides, Job, string) Command {
-	return func(s *Sides, j Job, label string) Command {
+func gloo(algorithm string) func(*Suite, Job, string) Command {
+	return func(s *Suite, j Job, label string) Command {
 		path, missing := s.program("gloo", "")
 		return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--alg", algorithm}, j.arguments(label)...), Missing: missing}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // write prints the tables, one per number of ranks and configuration of the subject.
-func write(out io.Writer, s samples, subject, what string) error {
+func write(out io.Writer, s samples, subject, description string) error {
 	if len(s.medians) == 0 && len(s.failed) == 0 && len(s.wrong) == 0 {
 		return fmt.Errorf("no rows")
 	}
@@ -17,7 +17,7 @@ func write(out io.Writer, s samples, subject, what string) error {
 	if s.mean {
 		iteration = "mean iteration (slowest rank)"
 	}
-	fmt.Fprintf(out, "%s; rounds: %d. Times are medians over rounds of the %s, in µs.\n", what, len(s.rounds), iteration)
+	fmt.Fprintf(out, "%s; rounds: %d. Times are medians over rounds of the %s, in µs.\n", description, len(s.rounds), iteration)
 	fmt.Fprintf(out, "A peer is shown with its best configuration for that size; the ratio is peer/%s, paired within a round: median [min–max], above 1 where %s is faster.\n", subject, subject)
 	all := func(cell) bool { return true }
 	var behind []string
@@ -28,8 +28,8 @@ func write(out io.Writer, s samples, subject, what string) error {
 			configs = []string{""} // peers alone
 		}
 		for _, config := range configs {
-			judged, slower := table(out, &s, subject, config, ranks)
-			cells += judged
+			compared, slower := table(out, &s, subject, config, ranks)
+			cells += compared
 			behind = append(behind, slower...)
 		}
 	}
@@ -39,7 +39,7 @@ func write(out io.Writer, s samples, subject, what string) error {
 	case cells > 0:
 		fmt.Fprintf(out, "\n%s is behind in none of %d cells.\n", subject, cells)
 	}
-	leftOut(out, &s)
+	writeExcluded(out, &s)
 	return nil
 }
 
@@ -67,8 +67,8 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 			}
 			fmt.Fprintf(out, " %s %s | %s |", timing(s, c), c.Config, spread(s.ratios(c, own), len(s.rounds)))
 		}
-		best, b := s.against(subject, own)
-		fmt.Fprintf(out, " %s | %s | %s, %s | %s |\n", spread(b, len(s.rounds)), verdict(b), s.cpuPerGB(own), s.cpuPerGB(best), s.share(own))
+		best, b := s.bestPeer(subject, own)
+		fmt.Fprintf(out, " %s | %s | %s, %s | %s |\n", spread(b, len(s.rounds)), verdict(b), s.cpuPerGB(own), s.cpuPerGB(best), s.efficiency(own))
 		if len(b) > 0 {
 			cells++
 		}
@@ -81,9 +81,9 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 
 func isPeer(library, subject string) bool { return library != subject && library != Machine }
 
-// share is what the machine needs at the least for what own does, and how much of
+// efficiency is what the machine needs at the least for what own does, and how much of
 // own's time that is.
-func (s *samples) share(own cell) string {
+func (s *samples) efficiency(own cell) string {
 	limit, ok := s.best(Machine, own.Ranks, own.Bytes)
 	shares := s.ratios(limit, own)
 	if !ok || len(shares) == 0 {
@@ -101,9 +101,9 @@ func (s *samples) cpuPerGB(c cell) string {
 	return fmt.Sprintf("%.2f", bench.Median(s.cpu[c])*1e3/float64(c.Bytes))
 }
 
-// against returns the best peer and, round by round, its time by own's. The best
+// bestPeer returns the best peer and, round by round, its time by own's. The best
 // peer is the configuration, of any library, with the lowest median over the rounds.
-func (s *samples) against(subject string, own cell) (best cell, ratios []float64) {
+func (s *samples) bestPeer(subject string, own cell) (best cell, ratios []float64) {
 	lowest := -1.0
 	for _, lib := range keys(s, func(c cell) bool { return c.Ranks == own.Ranks && c.Bytes == own.Bytes && isPeer(c.Library, subject) },
 		func(c cell) string { return c.Library }) {
@@ -151,7 +151,7 @@ func spread(r []float64, rounds int) string {
 	return text
 }
 
-func leftOut(out io.Writer, s *samples) {
+func writeExcluded(out io.Writer, s *samples) {
 	if len(s.wrong)+len(s.failed) == 0 {
 		return
 	}

@@ -58,12 +58,12 @@ func TestConvert(t *testing.T) {
 	const text = `{"results":[{"size":1048576,"actual_iterations":17,"ranks":2,"in_place":{"time":101,"nwrong":0},"min_us":90.25,"p50_us":100.5,"p99_us":130,"cpu_us":7},
 		{"size":4194304,"in_place":{"time":1,"nwrong":"3"},"min_us":900,"p50_us":950,"p99_us":1100}]}`
 	var out bytes.Buffer
-	require.NoError(t, convert(strings.NewReader(text), &out, row{Library: "ringo", Config: "x", Ranks: 2, Iters: 20}))
+	require.NoError(t, convertArbench(strings.NewReader(text), &out, row{Library: "ringo", Config: "x", Ranks: 2, Iters: 20}))
 	want := "ringo,x,2,1048576,17,90.25,100.50,130.00,0,101.00,7.00\nringo,x,2,4194304,20,900.00,950.00,1100.00,3,1.00,0.00\n"
 	assert.Equal(t, want, out.String())
 }
 
-func TestConvertRefuses(t *testing.T) {
+func TestConvertErrors(t *testing.T) {
 	for name, text := range map[string]string{
 		"not checked": `{"results":[{"size":4,"in_place":{"time":1,"nwrong":"N/A"},"p50_us":1}]}`,
 		"no check":    `{"results":[{"size":4,"in_place":{"time":1},"p50_us":1}]}`,
@@ -73,11 +73,11 @@ func TestConvertRefuses(t *testing.T) {
 		"errors":      `{"results":[],"errors":["rank 1 is gone"]}`,
 		"cut short":   `{"results":[{"size":4,`,
 	} {
-		assert.Error(t, convert(strings.NewReader(text), &bytes.Buffer{}, row{}), "%s: accepted", name)
+		assert.Error(t, convertArbench(strings.NewReader(text), &bytes.Buffer{}, row{}), "%s: accepted", name)
 	}
 }
 
-func TestReadRefuses(t *testing.T) {
+func TestReadErrors(t *testing.T) {
 	for _, line := range []string{"A.0,0,gloo,ring,2,4", "A.0,0,gloo,ring,2,4,1,1,x,1,0,1,1", "A.0,0,gloo,ring,2,4,1,1,0,1,0,1,1"} {
 		var s samples
 		assert.Error(t, s.read(strings.NewReader(line)), "accepted %q", line)
