@@ -14,58 +14,58 @@ func (s *simulation) gpusOf(ch *Change) (gpus []GPU) {
 	return gpus
 }
 
-// remove takes away GPUs that nobody uses.
-func (s *simulation) remove(gpus []GPU) {
+// takeOffline takes away GPUs that nobody uses.
+func (s *simulation) takeOffline(gpus []GPU) {
 	for _, g := range gpus {
-		if s.there.Has(g) {
-			s.there.Take([]GPU{g})
-			if s.room.Has(g) {
-				s.room.Take([]GPU{g})
+		if s.online.Contains(g) {
+			s.online.Take([]GPU{g})
+			if s.free.Contains(g) {
+				s.free.Take([]GPU{g})
 			}
 		}
 	}
 }
 
-// change makes machines fail or come, or a job's rank fail.
-func (s *simulation) change(ch *Change) {
+// applyChange makes machines fail or come, or a job's rank fail.
+func (s *simulation) applyChange(ch *Change) {
 	if ch.Node == "" {
-		if a := s.jobs[ch.Job]; a != nil && !a.Waits() {
+		if a := s.jobs[ch.Job]; a != nil && !a.Waiting() {
 			s.fail(a)
 		}
 		return
 	}
 	gpus := s.gpusOf(ch)
-	what := "down"
+	eventType := "down"
 	if ch.Up {
-		what = "up"
+		eventType = "up"
 		for _, g := range gpus {
-			if !s.there.Has(g) {
-				s.there.Give([]GPU{g})
-				s.room.Give([]GPU{g})
+			if !s.online.Contains(g) {
+				s.online.Release([]GPU{g})
+				s.free.Release([]GPU{g})
 			}
 		}
 	} else {
 		for _, a := range slices.Clone(s.running) {
-			if slices.ContainsFunc(a.On, func(g GPU) bool { return slices.Contains(gpus, g) }) {
+			if slices.ContainsFunc(a.Alloc, func(g GPU) bool { return slices.Contains(gpus, g) }) {
 				s.fail(a)
 			}
 		}
-		s.remove(gpus)
+		s.takeOffline(gpus)
 	}
 	if s.c.Observe != nil {
-		s.c.Observe(Event{At: s.now, What: what, On: gpus, Node: ch.Node})
+		s.c.Observe(Event{At: s.now, Type: eventType, GPUs: gpus, Node: ch.Node})
 	}
 }
 
 // fail makes a job wait that has lost a rank. Its progress is kept: it saves its state as often as that costs nothing.
-func (s *simulation) fail(a *Active) {
-	s.tell("fail", a, a.On)
+func (s *simulation) fail(a *JobState) {
+	s.emit("fail", a, a.Alloc)
 	s.release(a)
-	a.Stops++
+	a.Preemptions++
 	s.running = remove(s.running, a)
 	s.waiting = insert(s.waiting, a)
-	if a.course != nil {
-		a.course.Place(s.now, nil, 0)
+	if a.progress != nil {
+		a.progress.Place(s.now, nil, 0)
 	}
-	s.repace([]*Active{a})
+	s.updateRates([]*JobState{a})
 }

@@ -2,28 +2,28 @@ package sim
 
 import "container/heap"
 
-// kind orders what happens at the same time.
-type kind uint8
+// eventKind orders what happens at the same time.
+type eventKind uint8
 
 const (
-	ends    kind = iota // a job, or a part of its course
-	changes             // machines
-	comes               // a submitter's turn
+	jobEvent    eventKind = iota // a job, or a part of its course
+	changeEvent                  // machines
+	submitEvent                  // a submitter's turn
 )
 
 type event struct {
 	at      Time
-	kind    kind
-	number  int // ends: of the job; changes, comes: their index
+	kind    eventKind
+	seq     int // ends: of the job; changes, comes: their index
 	version int // ends: which of its job's events it is; others are out of date
-	job     *Active
+	job     *JobState
 }
 
-// events is a heap of them.
-type events []event
+// eventQueue is a heap of them.
+type eventQueue []event
 
-func (e events) Len() int { return len(e) }
-func (e events) Less(i, j int) bool {
+func (e eventQueue) Len() int { return len(e) }
+func (e eventQueue) Less(i, j int) bool {
 	a, b := &e[i], &e[j]
 	switch {
 	case a.at != b.at:
@@ -31,31 +31,31 @@ func (e events) Less(i, j int) bool {
 	case a.kind != b.kind:
 		return a.kind < b.kind
 	}
-	return a.number < b.number
+	return a.seq < b.seq
 }
-func (e events) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
+func (e eventQueue) Swap(i, j int) { e[i], e[j] = e[j], e[i] }
 
 // Push implements heap.Interface.
-func (e *events) Push(x any) { *e = append(*e, x.(event)) }
+func (e *eventQueue) Push(x any) { *e = append(*e, x.(event)) }
 
 // Pop implements heap.Interface.
-func (e *events) Pop() any {
+func (e *eventQueue) Pop() any {
 	last := (*e)[len(*e)-1]
 	*e = (*e)[:len(*e)-1]
 	return last
 }
 
-func (e *events) add(x event) {
+func (e *eventQueue) add(x event) {
 	if x.at < Never {
 		heap.Push(e, x)
 	}
 }
 
-func (e *events) next() event { return heap.Pop(e).(event) }
+func (e *eventQueue) next() event { return heap.Pop(e).(event) }
 
-// left is how many there are, of which the next one is not out of date.
-func (e *events) left() int {
-	for len(*e) > 0 && (*e)[0].kind == ends && (*e)[0].version != (*e)[0].job.version {
+// pending is how many there are, of which the next one is not out of date.
+func (e *eventQueue) pending() int {
+	for len(*e) > 0 && (*e)[0].kind == jobEvent && (*e)[0].version != (*e)[0].job.version {
 		heap.Pop(e)
 	}
 	return len(*e)

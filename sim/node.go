@@ -14,13 +14,13 @@ type GPU int32
 // Node is a machine.
 type Node struct {
 	Name string
-	// Place is the domains that the node is in, from the outermost, as in "spine0/rack7".
-	Place string
-	GPUs  int    // at most 64
-	Type  string // of the GPUs; "": any
+	// Location is the domains that the node is in, from the outermost, as in "spine0/rack7".
+	Location string
+	GPUs     int    // at most 64
+	Type     string // of the GPUs; "": any
 	// CPUs and MemoryGB are what jobs on the node share beside the GPUs; 0: nobody counts them.
 	CPUs, MemoryGB float64
-	Cards          int // network cards; 0 is 1
+	NICs           int // network cards; 0 is 1
 	// Links are the bandwidths in GB/s between the node's GPUs; nil: all are alike.
 	Links [][]float64
 }
@@ -36,7 +36,7 @@ type Cluster struct {
 // New makes a Cluster. levels are those of [placement.NewTopology]: the node, what there is between, and the whole cluster.
 func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 	c := &Cluster{Nodes: nodes, first: make([]GPU, 0, len(nodes)+1)}
-	places := make([]placement.Node, len(nodes))
+	topoNodes := make([]placement.Node, len(nodes))
 	for i, n := range nodes {
 		if n.GPUs < 0 || n.GPUs > 64 {
 			return nil, fmt.Errorf("cluster: node %s has %d GPUs; want 0 to 64", n.Name, n.GPUs)
@@ -44,7 +44,7 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 		if n.Links != nil && (len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
 			return nil, fmt.Errorf("cluster: node %s has %d GPUs, and links that are not %[2]d lists of %[2]d numbers", n.Name, n.GPUs)
 		}
-		places[i] = placement.Node{Name: n.Name, Location: n.Place, Slots: n.GPUs, NICs: n.Cards}
+		topoNodes[i] = placement.Node{Name: n.Name, Location: n.Location, Slots: n.GPUs, NICs: n.NICs}
 		c.first = append(c.first, GPU(len(c.node)))
 		for range n.GPUs {
 			c.node = append(c.node, int32(i))
@@ -52,23 +52,23 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 	}
 	c.first = append(c.first, GPU(len(c.node)))
 	var err error
-	c.Topology, err = placement.NewTopology(levels, places)
+	c.Topology, err = placement.NewTopology(levels, topoNodes)
 	return c, err
 }
 
-// Links are the levels of a cluster whose nodes have 10 GB/s within, and a network card of that many Gbit/s each on a switch that all
+// FlatNetwork are the levels of a cluster whose nodes have 10 GB/s within, and a network card of that many Gbit/s each on a switch that all
 // share.
-func Links(gbitPerS float64) []placement.Level {
+func FlatNetwork(gbitPerS float64) []placement.Level {
 	return []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: max(10, gbitPerS/8)}, {Name: "cluster", LatencyUS: 50, GBPerS: gbitPerS / 8}}
 }
 
-// MostNodes is how many a cluster can have that is described in a few words.
-const MostNodes = 100_000
+// MaxNodes is how many a cluster can have that is described in a few words.
+const MaxNodes = 100_000
 
 // Uniform is a cluster of nodes that are alike.
 func Uniform(nodes, gpus int, levels []placement.Level) (*Cluster, error) {
-	if nodes < 1 || nodes > MostNodes || gpus < 1 {
-		return nil, fmt.Errorf("cluster: %d nodes of %d GPUs; want 1 to %d nodes, and GPUs", nodes, gpus, MostNodes)
+	if nodes < 1 || nodes > MaxNodes || gpus < 1 {
+		return nil, fmt.Errorf("cluster: %d nodes of %d GPUs; want 1 to %d nodes, and GPUs", nodes, gpus, MaxNodes)
 	}
 	all := make([]Node, nodes)
 	for i := range all {
@@ -83,20 +83,20 @@ func (c *Cluster) GPUs() int { return len(c.node) }
 // NodeOf is the index of a GPU's node.
 func (c *Cluster) NodeOf(g GPU) int { return int(c.node[g]) }
 
-// FirstOf is the first GPU of a node.
-func (c *Cluster) FirstOf(node int) GPU { return c.first[node] }
+// FirstGPU is the first GPU of a node.
+func (c *Cluster) FirstGPU(node int) GPU { return c.first[node] }
 
-// Spot is so many GPUs of a node.
-type Spot struct{ Node, GPUs int }
+// NodeCount is so many GPUs of a node.
+type NodeCount struct{ Node, GPUs int }
 
-// Spots counts GPUs by node. Nodes are in the order in which the GPUs come to them.
-func (c *Cluster) Spots(on []GPU) (spots []Spot) {
-	for _, g := range on {
+// CountByNode counts GPUs by node. Nodes are in the order in which the GPUs come to them.
+func (c *Cluster) CountByNode(alloc []GPU) (spots []NodeCount) {
+	for _, g := range alloc {
 		n := c.NodeOf(g)
-		i := slices.IndexFunc(spots, func(s Spot) bool { return s.Node == n })
+		i := slices.IndexFunc(spots, func(s NodeCount) bool { return s.Node == n })
 		if i < 0 {
 			i = len(spots)
-			spots = append(spots, Spot{Node: n})
+			spots = append(spots, NodeCount{Node: n})
 		}
 		spots[i].GPUs++
 	}
@@ -111,15 +111,15 @@ func (c *Cluster) placementOf(p placement.Placement, gpus []GPU) placement.Place
 	return p
 }
 
-// Room is the GPUs that are free. Schedulers try placements on a copy.
-type Room struct {
+// Pool is the GPUs that are free. Schedulers try placements on a copy.
+type Pool struct {
 	c     *Cluster
 	free  []uint64 // by node: a bit for each GPU
 	total int
 }
 
-func newRoom(c *Cluster) *Room {
-	r := &Room{c: c, free: make([]uint64, len(c.Nodes))}
+func newPool(c *Cluster) *Pool {
+	r := &Pool{c: c, free: make([]uint64, len(c.Nodes))}
 	for n := range c.Nodes {
 		r.free[n] = 1<<c.Nodes[n].GPUs - 1
 		r.total += c.Nodes[n].GPUs
@@ -128,32 +128,32 @@ func newRoom(c *Cluster) *Room {
 }
 
 // set makes r a copy of from.
-func (r *Room) set(from *Room) {
+func (r *Pool) set(from *Pool) {
 	r.c, r.total = from.c, from.total
 	r.free = append(r.free[:0], from.free...)
 }
 
 // Clone is a copy.
-func (r *Room) Clone() *Room {
-	c := &Room{}
+func (r *Pool) Clone() *Pool {
+	c := &Pool{}
 	c.set(r)
 	return c
 }
 
 // Total is how many GPUs are free.
-func (r *Room) Total() int { return r.total }
+func (r *Pool) Total() int { return r.total }
 
-// On is how many are free on a node.
-func (r *Room) On(node int) int { return bits.OnesCount64(r.free[node]) }
+// OnNode is how many are free on a node.
+func (r *Pool) OnNode(node int) int { return bits.OnesCount64(r.free[node]) }
 
-// Has says that a GPU is free.
-func (r *Room) Has(g GPU) bool {
+// Contains says that a GPU is free.
+func (r *Pool) Contains(g GPU) bool {
 	n := r.c.node[g]
 	return r.free[n]>>(g-r.c.first[n])&1 == 1
 }
 
 // Pick appends n free GPUs of a node to gpus, the first ones, and takes them.
-func (r *Room) Pick(gpus []GPU, node, n int) []GPU {
+func (r *Pool) Pick(gpus []GPU, node, n int) []GPU {
 	for range n {
 		i := bits.TrailingZeros64(r.free[node])
 		r.free[node] &= r.free[node] - 1
@@ -164,7 +164,7 @@ func (r *Room) Pick(gpus []GPU, node, n int) []GPU {
 }
 
 // Take takes GPUs that are free.
-func (r *Room) Take(gpus []GPU) {
+func (r *Pool) Take(gpus []GPU) {
 	for _, g := range gpus {
 		n := r.c.node[g]
 		r.free[n] &^= 1 << (g - r.c.first[n])
@@ -172,8 +172,8 @@ func (r *Room) Take(gpus []GPU) {
 	r.total -= len(gpus)
 }
 
-// Give gives GPUs back.
-func (r *Room) Give(gpus []GPU) {
+// Release gives GPUs back.
+func (r *Pool) Release(gpus []GPU) {
 	for _, g := range gpus {
 		n := r.c.node[g]
 		r.free[n] |= 1 << (g - r.c.first[n])

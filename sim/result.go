@@ -6,54 +6,54 @@ import (
 	"gonum.org/v1/gonum/stat"
 )
 
-// Outcome is what became of a job.
-type Outcome struct {
+// JobResult is what became of a job.
+type JobResult struct {
 	*Job
-	Start, End Time // Start is the first one
-	Served     Time // of its GPUs
-	Stops      int
-	Nodes      int // that it last ran on
+	Start, End  Time // Start is the first one
+	GPUTime     Time // of its GPUs
+	Preemptions int
+	Nodes       int // that it last ran on
 	// Slowdown is how many times as long it ran as it would have in the best place.
 	Slowdown float64
 }
 
-// Turnaround is the time from submission to end, which the literature calls job completion time.
-func (o *Outcome) Turnaround() Time { return o.End - o.Submit }
+// JCT is the time from submission to end, which the literature calls job completion time.
+func (o *JobResult) JCT() Time { return o.End - o.Submit }
 
 // Result is what came out of a simulation.
 type Result struct {
 	// Jobs are those that have ended, in the order of their numbers.
-	Jobs []Outcome
+	Jobs []JobResult
 	GPUs int // of the cluster
 	End  Time
-	// Busy is for how many seconds GPUs had a job, all together, and Lost the part of it that the network took beyond what it takes in the
+	// GPUSeconds is for how many seconds GPUs had a job, all together, and Lost the part of it that the network took beyond what it takes in the
 	// best places. A large cluster has more of them in a year than a Time can hold.
-	Busy, Lost  float64
-	Preemptions int
-	Turns       int // of the scheduler
+	GPUSeconds, LostGPUSeconds float64
+	Preemptions                int
+	SchedulerCalls             int // of the scheduler
 }
 
-// pass counts the time until at.
-func (r *Result) pass(s *simulation, at Time) {
+// accumulate counts the time until at.
+func (r *Result) accumulate(s *simulation, at Time) {
 	if len(s.running) > 0 {
-		busy := s.there.total - s.room.total
-		r.Busy += (at - s.now).Seconds() * float64(busy)
+		busy := s.online.total - s.free.total
+		r.GPUSeconds += (at - s.now).Seconds() * float64(busy)
 	}
 }
 
-func (r *Result) add(s *simulation, a *Active, end Time) {
-	s.settle(a)
-	o := Outcome{Job: a.Job, Start: a.Started, End: end, Served: a.Served(), Stops: a.Stops, Nodes: len(s.c.Cluster.Spots(a.On)), Slowdown: 1}
-	if useful := o.Served - a.wasted; useful > 0 {
-		o.Slowdown = float64(o.Served) / float64(useful)
+func (r *Result) add(s *simulation, a *JobState, end Time) {
+	s.updateProgress(a)
+	o := JobResult{Job: a.Job, Start: a.Started, End: end, GPUTime: a.GPUTime(), Preemptions: a.Preemptions, Nodes: len(s.c.Cluster.CountByNode(a.Alloc)), Slowdown: 1}
+	if useful := o.GPUTime - a.networkOverhead; useful > 0 {
+		o.Slowdown = float64(o.GPUTime) / float64(useful)
 	}
-	r.Lost += a.wasted.Seconds()
+	r.LostGPUSeconds += a.networkOverhead.Seconds()
 	r.Jobs = append(r.Jobs, o)
 }
 
 func (r *Result) finish(s *simulation) {
 	r.End = s.now
-	slices.SortFunc(r.Jobs, func(a, b Outcome) int { return a.ID - b.ID })
+	slices.SortFunc(r.Jobs, func(a, b JobResult) int { return a.ID - b.ID })
 }
 
 // Summary is a Result in a few numbers. Times are in seconds.
@@ -79,7 +79,7 @@ func (r *Result) Summary() Summary {
 	times := make([]float64, len(r.Jobs))
 	for i := range r.Jobs {
 		o := &r.Jobs[i]
-		times[i] = o.Turnaround().Seconds()
+		times[i] = o.JCT().Seconds()
 		s.AvgWait += (o.Start - o.Submit).Seconds() / float64(len(r.Jobs))
 	}
 	s.AvgJCT = stat.Mean(times, nil)
@@ -87,10 +87,10 @@ func (r *Result) Summary() Summary {
 	at := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, times, nil) }
 	s.MedianJCT, s.P95JCT, s.P99JCT = at(0.5), at(0.95), at(0.99)
 	if r.End > 0 {
-		s.Utilization = r.Busy / (r.End.Seconds() * float64(r.GPUs))
+		s.Utilization = r.GPUSeconds / (r.End.Seconds() * float64(r.GPUs))
 	}
-	if r.Busy > 0 {
-		s.LostToNetwork = r.Lost / r.Busy
+	if r.GPUSeconds > 0 {
+		s.LostToNetwork = r.LostGPUSeconds / r.GPUSeconds
 	}
 	return s
 }

@@ -12,7 +12,7 @@ import (
 type Config struct {
 	Cluster    *Cluster
 	Scheduler  Scheduler
-	Costs      Costs // nil: the network takes no time
+	Costs      CostModel // nil: the network takes no time
 	Submitters []Submitter
 	Changes    []Change
 	// Quantum is the time of a round if the end of a job is noticed only when a round ends, as in simulators that look every few minutes.
@@ -23,13 +23,13 @@ type Config struct {
 	// Observe hears of every event; nil: nobody does.
 	Observe func(Event)
 	// Explain hears why the job ExplainID waits, whenever its scheduler looks at it.
-	Explain   func(at Time, why string)
+	Explain   func(at Time, reason string)
 	ExplainID int
 }
 
 // Submitter submits jobs. It is called at the beginning, and again at the time that it returned; Never: not any more. It sees how the
 // simulation goes. Jobs begin to count when they are submitted: their Submit is the time of the call, or before.
-type Submitter func(v *View) (jobs []*Job, again Time)
+type Submitter func(v *View) (jobs []*Job, next Time)
 
 // Change is something that happens to machines or jobs.
 type Change struct {
@@ -45,35 +45,35 @@ type Change struct {
 // Event is something that happened.
 type Event struct {
 	At   Time
-	What string // submit, start, stop, end, fail, up or down; start also for GPUs in place of others
-	Job  *Active
-	On   []GPU
+	Type string // submit, start, stop, end, fail, up or down; start also for GPUs in place of others
+	Job  *JobState
+	GPUs []GPU
 	Node string
 }
 
-// patience is how often a scheduler may look in vain when no other event is to come.
-const patience = 1000
+// maxIdleCalls is how often a scheduler may look in vain when no other event is to come.
+const maxIdleCalls = 1000
 
 // simulation is a run.
 type simulation struct {
-	c       *Config
-	now     Time
-	events  events
-	view    View
-	room    *Room     // that is free and there
-	there   *Room     // whose free GPUs are those that there are
-	arrived []*Active // since the scheduler asked
-	waiting []*Active
-	running []*Active
-	jobs    map[int]*Active
-	rand    *rand.Rand
-	count   int // of jobs submitted
-	coming  int // submitters that will be called again
-	wake    Time
-	moved   []*Active
+	c                *Config
+	now              Time
+	events           eventQueue
+	view             View
+	free             *Pool       // that is free and there
+	online           *Pool       // whose free GPUs are those that there are
+	arrived          []*JobState // since the scheduler asked
+	waiting          []*JobState
+	running          []*JobState
+	jobs             map[int]*JobState
+	rand             *rand.Rand
+	submitted        int // of jobs submitted
+	activeSubmitters int // submitters that will be called again
+	wake             Time
+	moved            []*JobState
 
-	turnaround Time // of those that have ended, together
-	result     *Result
+	totalJCT Time // of those that have ended, together
+	result   *Result
 }
 
 // ErrStuck means that jobs wait that nobody will ever run.
@@ -85,7 +85,7 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	if c.Costs == nil {
 		c.Costs = &Constant{Cluster: c.Cluster}
 	}
-	s := &simulation{c: &c, room: newRoom(c.Cluster), there: newRoom(c.Cluster), jobs: map[int]*Active{}, rand: rand.New(rand.NewPCG(c.Seed, 0)),
+	s := &simulation{c: &c, free: newPool(c.Cluster), online: newPool(c.Cluster), jobs: map[int]*JobState{}, rand: rand.New(rand.NewPCG(c.Seed, 0)),
 		wake: Never, result: &Result{GPUs: c.Cluster.GPUs()}}
 	s.view.s = s
 	if err := s.prepare(); err != nil {
@@ -98,9 +98,9 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 
 // prepare puts the first events on the heap, and takes away the nodes that come later.
 func (s *simulation) prepare() error {
-	s.coming = len(s.c.Submitters)
+	s.activeSubmitters = len(s.c.Submitters)
 	for i := range s.c.Submitters {
-		s.events.add(event{kind: comes, number: i})
+		s.events.add(event{kind: submitEvent, seq: i})
 	}
 	first := map[string]bool{}
 	for i, ch := range s.c.Changes {
@@ -110,19 +110,19 @@ func (s *simulation) prepare() error {
 				return fmt.Errorf("cluster: a change of node %q, GPU %d (-1: all), which there is not", ch.Node, ch.GPU)
 			}
 			if ch.Up && !first[ch.Node] {
-				s.remove(s.gpusOf(&ch))
+				s.takeOffline(s.gpusOf(&ch))
 			}
 			first[ch.Node] = true
 		}
-		s.events.add(event{at: ch.At, kind: changes, number: i})
+		s.events.add(event{at: ch.At, kind: changeEvent, seq: i})
 	}
 	return nil
 }
 
 func (s *simulation) run(ctx context.Context) error {
-	vain := 0 // calls of the scheduler that changed nothing while nothing else was to come
-	for turns := 0; s.coming+len(s.waiting)+len(s.running) > 0 && (s.events.left() > 0 || s.wake < Never); turns++ {
-		if turns%1024 == 0 && ctx.Err() != nil {
+	idleCalls := 0 // calls of the scheduler that changed nothing while nothing else was to come
+	for iter := 0; s.activeSubmitters+len(s.waiting)+len(s.running) > 0 && (s.events.pending() > 0 || s.wake < Never); iter++ {
+		if iter%1024 == 0 && ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		at := s.wake
@@ -133,7 +133,7 @@ func (s *simulation) run(ctx context.Context) error {
 			s.now = s.c.Until
 			return nil
 		}
-		s.result.pass(s, at)
+		s.result.accumulate(s, at)
 		s.now = at
 		due := at == s.wake
 		for len(s.events) > 0 && s.events[0].at == at {
@@ -147,7 +147,7 @@ func (s *simulation) run(ctx context.Context) error {
 			}
 			continue
 		}
-		s.result.Turns++
+		s.result.SchedulerCalls++
 		decisions, wake := s.c.Scheduler.Schedule(&s.view)
 		if f, ok := s.c.Scheduler.(Failer); ok && f.Err() != nil {
 			return fmt.Errorf("cluster: %w", f.Err())
@@ -159,9 +159,9 @@ func (s *simulation) run(ctx context.Context) error {
 		if err := s.apply(decisions); err != nil {
 			return err
 		}
-		if vain++; len(decisions) > 0 || s.events.left() > 0 {
-			vain = 0
-		} else if vain > patience {
+		if idleCalls++; len(decisions) > 0 || s.events.pending() > 0 {
+			idleCalls = 0
+		} else if idleCalls > maxIdleCalls {
 			break // it looks again and again, and nothing will ever be different
 		}
 	}
@@ -174,78 +174,78 @@ func (s *simulation) run(ctx context.Context) error {
 // handle handles one event. It says whether there is something to decide.
 func (s *simulation) handle(e event) bool {
 	switch e.kind {
-	case ends:
+	case jobEvent:
 		return e.version == e.job.version && s.advance(e.job)
-	case comes:
-		jobs, again := s.c.Submitters[e.number](&s.view)
+	case submitEvent:
+		jobs, next := s.c.Submitters[e.seq](&s.view)
 		for _, j := range jobs {
 			s.submit(j)
 		}
-		if again < Never {
-			s.events.add(event{at: max(again, s.now+1), kind: comes, number: e.number})
+		if next < Never {
+			s.events.add(event{at: max(next, s.now+1), kind: submitEvent, seq: e.seq})
 		} else {
-			s.coming--
+			s.activeSubmitters--
 		}
 		return len(jobs) > 0
-	case changes:
-		s.change(&s.c.Changes[e.number])
+	case changeEvent:
+		s.applyChange(&s.c.Changes[e.seq])
 	}
 	return true
 }
 
 func (s *simulation) submit(j *Job) {
-	a := &Active{Job: j, Since: s.now, Started: -1, Share: 1, now: &s.now, number: s.count, course: s.c.Costs.Course(j)}
-	s.count++
-	a.until = j.Work
+	a := &JobState{Job: j, Since: s.now, Started: -1, Speed: 1, now: &s.now, seq: s.submitted, progress: s.c.Costs.Progress(j)}
+	s.submitted++
+	a.target = j.Duration
 	if t, ok := s.c.Scheduler.(Terminator); ok {
-		if part := t.Ends(j); part < 1 {
-			a.until = Time(float64(j.Work) * part)
+		if part := t.StopFraction(j); part < 1 {
+			a.target = Time(float64(j.Duration) * part)
 		}
 	}
 	s.jobs[j.ID] = a
 	s.waiting, s.arrived = append(s.waiting, a), append(s.arrived, a)
-	s.tell("submit", a, nil)
+	s.emit("submit", a, nil)
 }
 
 // advance ends a job whose work is done, or lets it go on.
-func (s *simulation) advance(a *Active) (ended bool) {
+func (s *simulation) advance(a *JobState) (ended bool) {
 	end := s.now
-	if a.course != nil {
-		if end, ended = a.course.Advance(s.now); !ended {
-			s.plan(a)
+	if a.progress != nil {
+		if end, ended = a.progress.Advance(s.now); !ended {
+			s.scheduleEvent(a)
 			return false
 		}
 	}
-	s.tell("end", a, a.On)
+	s.emit("end", a, a.Alloc)
 	s.result.add(s, a, end)
-	s.turnaround += end - a.Submit
+	s.totalJCT += end - a.Submit
 	s.release(a)
 	a.Ended = true
 	s.running = remove(s.running, a)
 	delete(s.jobs, a.ID)
-	s.repace([]*Active{a})
+	s.updateRates([]*JobState{a})
 	return true
 }
 
 // release takes a's GPUs from it.
-func (s *simulation) release(a *Active) {
-	s.settle(a)
-	a.ran, a.served = a.Attained(), a.Served()
-	s.room.Give(a.On)
-	a.On, a.Since = nil, s.now
+func (s *simulation) release(a *JobState) {
+	s.updateProgress(a)
+	a.runTime, a.gpuTime = a.RunTime(), a.GPUTime()
+	s.free.Release(a.Alloc)
+	a.Alloc, a.Since = nil, s.now
 	a.version++
 }
 
-// settle writes down what a has done so far at its pace.
-func (s *simulation) settle(a *Active) {
-	if a.Waits() || s.now <= a.from {
+// updateProgress writes down what a has done so far at its pace.
+func (s *simulation) updateProgress(a *JobState) {
+	if a.Waiting() || s.now <= a.rateSince {
 		return
 	}
 	done := a.Done()
-	if slower := a.alone.Time*int64(len(a.On)) - a.alone.Work*int64(a.GPUs); slower > 0 {
-		a.wasted += scale(s.now-a.from, slower, a.alone.Time, false)
+	if slower := a.baseRate.Time*int64(len(a.Alloc)) - a.baseRate.Work*int64(a.GPUs); slower > 0 {
+		a.networkOverhead += scale(s.now-a.rateSince, slower, a.baseRate.Time, false)
 	}
-	a.done, a.from = done, s.now
+	a.done, a.rateSince = done, s.now
 }
 
 // apply carries out decisions: first all that free GPUs.
@@ -253,41 +253,41 @@ func (s *simulation) apply(decisions []Decision) error {
 	s.moved = s.moved[:0]
 	for _, d := range decisions {
 		a := d.Job
-		if a.Waits() || slices.Equal(a.On, d.On) {
+		if a.Waiting() || slices.Equal(a.Alloc, d.Alloc) {
 			continue
 		}
-		old := a.On
+		old := a.Alloc
 		s.release(a)
 		s.running = remove(s.running, a)
 		s.waiting = insert(s.waiting, a)
 		s.moved = append(s.moved, a)
-		if d.On == nil {
-			a.Stops++
+		if d.Alloc == nil {
+			a.Preemptions++
 			s.result.Preemptions++
-			s.tell("stop", a, old)
+			s.emit("stop", a, old)
 		} else {
-			a.Moves++
+			a.Migrations++
 		}
 	}
 	for _, d := range decisions {
 		a := d.Job
-		if d.On == nil || !a.Waits() {
-			if !a.Waits() && d.Share > 0 && d.Share != a.Share {
-				s.settle(a)
-				a.Share = d.Share
+		if d.Alloc == nil || !a.Waiting() {
+			if !a.Waiting() && d.Speed > 0 && d.Speed != a.Speed {
+				s.updateProgress(a)
+				a.Speed = d.Speed
 				s.moved = append(s.moved, a)
 			}
 			continue
 		}
-		for _, g := range d.On {
-			if !s.room.Has(g) {
+		for _, g := range d.Alloc {
+			if !s.free.Contains(g) {
 				return fmt.Errorf("cluster: the scheduler gives job %d GPU %d, which is not free", a.ID, g)
 			}
-			s.room.Take([]GPU{g})
+			s.free.Take([]GPU{g})
 		}
-		a.On, a.Since, a.from, a.Share = d.On, s.now, s.now+d.Launch, 1
-		if d.Share > 0 {
-			a.Share = d.Share
+		a.Alloc, a.Since, a.rateSince, a.Speed = d.Alloc, s.now, s.now+d.Delay, 1
+		if d.Speed > 0 {
+			a.Speed = d.Speed
 		}
 		if a.Started < 0 {
 			a.Started = s.now
@@ -295,64 +295,64 @@ func (s *simulation) apply(decisions []Decision) error {
 		s.waiting = remove(s.waiting, a)
 		s.running = insert(s.running, a)
 		s.moved = append(s.moved, a)
-		s.tell("start", a, d.On)
+		s.emit("start", a, d.Alloc)
 	}
 	for _, a := range s.moved {
-		if a.course != nil {
-			a.course.Place(s.now, a.On, max(0, a.from-s.now))
+		if a.progress != nil {
+			a.progress.Place(s.now, a.Alloc, max(0, a.rateSince-s.now))
 		}
 	}
-	s.repace(s.moved)
+	s.updateRates(s.moved)
 	return nil
 }
 
-// repace tells the costs who has moved, and plans the ends of all whom that concerns.
-func (s *simulation) repace(jobs []*Active) {
+// updateRates tells the costs who has moved, and plans the ends of all whom that concerns.
+func (s *simulation) updateRates(jobs []*JobState) {
 	if len(jobs) == 0 {
 		return
 	}
-	for _, a := range s.c.Costs.Moved(jobs) {
-		if a.Waits() {
+	for _, a := range s.c.Costs.Update(jobs) {
+		if a.Waiting() {
 			continue
 		}
-		s.settle(a)
-		if a.course == nil {
-			a.alone = s.c.Costs.Pace(a)
-			a.pace = a.alone
-			if a.Share != 1 {
-				a.pace = a.alone.part(a.Share)
+		s.updateProgress(a)
+		if a.progress == nil {
+			a.baseRate = s.c.Costs.Rate(a)
+			a.rate = a.baseRate
+			if a.Speed != 1 {
+				a.rate = a.baseRate.scaled(a.Speed)
 			}
 		}
-		s.plan(a)
+		s.scheduleEvent(a)
 	}
 }
 
-// plan puts a's next event on the heap.
-func (s *simulation) plan(a *Active) {
+// scheduleEvent puts a's next event on the heap.
+func (s *simulation) scheduleEvent(a *JobState) {
 	a.version++
 	at := Never
-	if a.course != nil {
-		at = a.course.Next(s.now)
-	} else if at = a.end(); s.c.Quantum > 0 && at < Never {
+	if a.progress != nil {
+		at = a.progress.Next(s.now)
+	} else if at = a.endTime(); s.c.Quantum > 0 && at < Never {
 		at = (at + s.c.Quantum - 1) / s.c.Quantum * s.c.Quantum
 	}
-	s.events.add(event{at: at, kind: ends, number: a.number, version: a.version, job: a})
+	s.events.add(event{at: at, kind: jobEvent, seq: a.seq, version: a.version, job: a})
 }
 
-func (s *simulation) tell(what string, a *Active, on []GPU) {
+func (s *simulation) emit(eventType string, a *JobState, alloc []GPU) {
 	if s.c.Observe != nil {
-		s.c.Observe(Event{At: s.now, What: what, Job: a, On: on})
+		s.c.Observe(Event{At: s.now, Type: eventType, Job: a, GPUs: alloc})
 	}
 }
 
 // insert puts a where it belongs among jobs by the order of submission, and remove takes it out.
-func insert(jobs []*Active, a *Active) []*Active {
-	i, _ := slices.BinarySearchFunc(jobs, a.number, func(b *Active, n int) int { return b.number - n })
+func insert(jobs []*JobState, a *JobState) []*JobState {
+	i, _ := slices.BinarySearchFunc(jobs, a.seq, func(b *JobState, n int) int { return b.seq - n })
 	return slices.Insert(jobs, i, a)
 }
 
-func remove(jobs []*Active, a *Active) []*Active {
-	i, ok := slices.BinarySearchFunc(jobs, a.number, func(b *Active, n int) int { return b.number - n })
+func remove(jobs []*JobState, a *JobState) []*JobState {
+	i, ok := slices.BinarySearchFunc(jobs, a.seq, func(b *JobState, n int) int { return b.seq - n })
 	if !ok {
 		return jobs
 	}

@@ -17,9 +17,9 @@ import (
 	"github.com/ringo-ccl/ringo/sim/report"
 )
 
-// compared is what "ringsim compare" takes.
-type compared struct {
-	world
+// compareOptions is what "ringsim compare" takes.
+type compareOptions struct {
+	scenario
 	policies []string
 	hints    []string
 	seeds    int
@@ -28,22 +28,22 @@ type compared struct {
 }
 
 func compareCommand() *cobra.Command {
-	m := &compared{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
+	m := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
 	c, f := cli.Subcommand("compare", "simulate several schedulers and hints, and say what the hints are worth", `Simulates each scheduler with each kind of hints on the same jobs, with
 several seeds, and says how much less time jobs take with hints than without:
 the mean of the differences between runs with the same seed, and their 95 %
 interval.`, func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
-	f.Add("", "policy", "LIST", "fifo,las,tiresias", "schedulers, separated by commas", cli.Into(&m.policies, specs), policies.CompleteList)
+	f.Add("", "policy", "LIST", "fifo,las,tiresias", "schedulers, separated by commas", cli.Into(&m.policies, parsePolicies), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none,order", "what they follow of the jobs' placement hints: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
 	f.Add("", "seeds", "N", "5", "how many times, each with other jobs", cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
 	f.Add("", "summary", "FILE", "", "every run, as JSON", cli.Into(&m.summary, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
-	m.declare(f)
+	m.addFlags(f)
 	return c
 }
 
-// specs reads policies, whose options have commas, too: tiresias,limits=325/720,las is two.
-func specs(text string) (list []string, err error) {
+// parsePolicies reads policies, whose options have commas, too: tiresias,limits=325/720,las is two.
+func parsePolicies(text string) (list []string, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		if strings.Contains(word, "=") && len(list) > 0 {
 			list[len(list)-1] += "," + word
@@ -54,7 +54,7 @@ func specs(text string) (list []string, err error) {
 	return list, nil
 }
 
-func (m *compared) run(out io.Writer) error {
+func (m *compareOptions) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if m.seeds < 1 || m.seeds > 1000 {
@@ -71,7 +71,7 @@ func (m *compared) run(out io.Writer) error {
 		for _, s := range all {
 			runs = append(runs, s.Runs...)
 		}
-		return report.Summary(w, runs...)
+		return report.WriteSummary(w, runs...)
 	})
 	if m.plot != "" {
 		format, err := bench.PlotFormat(m.plot)
@@ -87,11 +87,11 @@ func (m *compared) run(out io.Writer) error {
 	if all, err = m.simulate(ctx); err != nil {
 		return err
 	}
-	return errors.Join(report.Table(out, all), files.Finish())
+	return errors.Join(report.WriteTable(out, all), files.Finish())
 }
 
 // simulate runs all, as many at a time as there are processors.
-func (m *compared) simulate(ctx context.Context) ([]report.Series, error) {
+func (m *compareOptions) simulate(ctx context.Context) ([]report.Series, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	all := make([]report.Series, 0, len(m.policies)*len(m.hints))
@@ -103,14 +103,14 @@ func (m *compared) simulate(ctx context.Context) ([]report.Series, error) {
 	progress := cli.StartProgress(os.Stderr, "simulating", len(all)*m.seeds)
 	defer progress.Stop()
 	var running sync.WaitGroup
-	free := make(chan struct{}, runtime.GOMAXPROCS(0))
+	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for i := range all {
 		for seed := range m.seeds {
-			w := m.world
-			w.seed, w.choices.Hints = m.seed+uint64(seed), all[i].Hints
-			free <- struct{}{}
+			w := m.scenario
+			w.seed, w.overrides.Hints = m.seed+uint64(seed), all[i].Hints
+			slots <- struct{}{}
 			running.Go(func() {
-				defer func() { <-free }()
+				defer func() { <-slots }()
 				run, err := w.simulate(ctx, all[i].Policy)
 				if err != nil {
 					cancel(err)
@@ -126,7 +126,7 @@ func (m *compared) simulate(ctx context.Context) ([]report.Series, error) {
 }
 
 // simulate is one simulation.
-func (w *world) simulate(ctx context.Context, spec string) (*report.Run, error) {
+func (w *scenario) simulate(ctx context.Context, spec string) (*report.Run, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -138,6 +138,6 @@ func (w *world) simulate(ctx context.Context, spec string) (*report.Run, error) 
 	if err != nil {
 		return nil, err
 	}
-	s.about.Summary = result.Summary()
-	return &s.about, nil
+	s.report.Summary = result.Summary()
+	return &s.report, nil
 }

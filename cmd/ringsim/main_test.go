@@ -33,11 +33,11 @@ func ringsim(t *testing.T, args ...string) (status int, stdout, stderr, dir stri
 	for name, text := range files {
 		require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, name), []byte(text), 0o644))
 	}
-	var out, trouble bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &trouble
+	var out, errOut bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &errOut
 	_ = cmd.Run() // the status says it
 	require.NotNil(t, cmd.ProcessState)
-	return cmd.ProcessState.ExitCode(), out.String(), trouble.String(), cmd.Dir
+	return cmd.ProcessState.ExitCode(), out.String(), errOut.String(), cmd.Dir
 }
 
 // files are in each folder.
@@ -83,8 +83,8 @@ func TestJobs(t *testing.T) {
 	}
 }
 
-// TestSameBytes: the same seed gives the same events, another one others.
-func TestSameBytes(t *testing.T) {
+// TestDeterministicEvents: the same seed gives the same events, another one others.
+func TestDeterministicEvents(t *testing.T) {
 	events := func(seed int) string {
 		status, _, stderr, dir := ringsim(t, "run", "--generate", "multi,jobs=200", "--policy", "tiresias", "--hints", "wait", "--events", "log", "--seed", fmt.Sprint(seed))
 		require.Zero(t, status, stderr)
@@ -97,9 +97,9 @@ func TestSameBytes(t *testing.T) {
 	assert.NotEqual(t, events(1), events(2))
 }
 
-// TestNetworkCounts: who has a trace that says nothing of the network hears it, and can have it count.
-func TestNetworkCounts(t *testing.T) {
-	lost := func(args ...string) (part float64, stderr string) {
+// TestTraceWithoutMessageSizes: who has a trace that says nothing of the network hears it, and can have it count.
+func TestTraceWithoutMessageSizes(t *testing.T) {
+	lost := func(args ...string) (fraction float64, stderr string) {
 		status, _, stderr, dir := ringsim(t, append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, args...)...)
 		require.Zero(t, status, stderr)
 		var summary struct {
@@ -110,17 +110,17 @@ func TestNetworkCounts(t *testing.T) {
 		require.NoError(t, json.Unmarshal(text, &summary))
 		return summary.Lost, stderr
 	}
-	part, stderr := lost()
-	assert.Zero(t, part)
+	fraction, stderr := lost()
+	assert.Zero(t, fraction)
 	assert.Contains(t, stderr, "--model mixed has them train common models")
-	part, stderr = lost("--model", "vgg16", "--placement", "spread", "--gbit", "1")
-	assert.Greater(t, part, 0.1)
+	fraction, stderr = lost("--model", "vgg16", "--placement", "spread", "--gbit", "1")
+	assert.Greater(t, fraction, 0.1)
 	assert.NotContains(t, stderr, "--model")
 	_, stderr = lost("--cost", "none")
 	assert.NotContains(t, stderr, "--model")
 }
 
-func TestNodesFail(t *testing.T) {
+func TestNodeFailure(t *testing.T) {
 	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "cluster.yaml", "--trace", "jobs.csv", "--why", "7")
 	require.Zero(t, status, stderr)
 	assert.Contains(t, stdout, "30s: job 7: loses a rank")
@@ -150,8 +150,8 @@ func TestCompare(t *testing.T) {
 	assert.Contains(t, string(text), "</svg>")
 }
 
-// TestMisuse: who asks for something that there is not hears what there is.
-func TestMisuse(t *testing.T) {
+// TestUsageErrors: who asks for something that there is not hears what there is.
+func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
 		"run --policy fifi":                               `no policy is called "fifi"; there are fifo, `,
 		"run --policy tiresias,limit=3":                   `policy tiresias has no option "limit=3"; it has `,

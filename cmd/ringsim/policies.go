@@ -22,26 +22,26 @@ func policiesCommand() *cobra.Command {
 }
 
 func list(w io.Writer) error {
-	machines, err := sim.Uniform(1, 1, sim.Links(10))
+	cluster, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	if err != nil {
 		return err
 	}
-	for _, r := range policy.Table() {
-		fmt.Fprintf(w, "%s: %s\n", r.Name, r.About)
-		if r.Make != nil {
-			s, err := policy.New(r.Name, &policy.Setup{Cluster: machines, Costs: &sim.Constant{Cluster: machines}})
+	for _, r := range policy.Definitions() {
+		fmt.Fprintf(w, "%s: %s\n", r.Name, r.Description)
+		if r.New != nil {
+			s, err := policy.New(r.Name, &policy.Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}})
 			if err != nil {
 				return err
 			}
-			if pieces := policy.Pieces(s); pieces != nil {
-				fmt.Fprintf(w, "  pieces  %s\n", strings.Join(pieces, " · "))
+			if components := policy.Components(s); components != nil {
+				fmt.Fprintf(w, "  pieces  %s\n", strings.Join(components, " · "))
 			}
 		}
 		if r.Source != "" {
 			fmt.Fprintf(w, "  source  %s\n", r.Source)
 		}
 		for _, o := range r.Options {
-			fmt.Fprintf(w, "  %s=%s  %s\n", o.Name, o.Default, o.About)
+			fmt.Fprintf(w, "  %s=%s  %s\n", o.Name, o.Default, o.Description)
 		}
 		fmt.Fprintln(w)
 	}

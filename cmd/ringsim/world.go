@@ -22,27 +22,27 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// world is what is simulated, as the flags say it.
-type world struct {
-	cluster  string
-	gbits    float64
-	trace    string
-	format   string
-	generate string
-	cost     string
-	round    time.Duration
-	as       string
-	seed     uint64
-	until    time.Duration
-	choices  policy.Choices
-	model    string
-	free     func() // says, once, that the network takes no time
+// scenario is what is simulated, as the flags say it.
+type scenario struct {
+	cluster       string
+	gbits         float64
+	trace         string
+	format        string
+	generate      string
+	cost          string
+	round         time.Duration
+	emulate       string
+	seed          uint64
+	until         time.Duration
+	overrides     policy.Overrides
+	model         string
+	warnNoTraffic func() // says, once, that the network takes no time
 }
 
 // What flags take whose values are names.
 var (
 	formats    = cli.Choice{Noun: "format", Available: workload.Formats()}
-	programs   = cli.Choice{Noun: "published program", Available: []string{"blox", "pollux", "synergy", "tiresias"}}
+	emulations = cli.Choice{Noun: "published program", Available: []string{"blox", "pollux", "synergy", "tiresias"}}
 	hintLevels = cli.Choice{Noun: "hint", Available: policy.HintLevels}
 	leases     = cli.Choice{Noun: "lease", Available: policy.Leases}
 	placements = cli.Choice{Noun: "placement", Available: placementNames()}
@@ -55,10 +55,10 @@ func placementNames() (names []string) {
 	return names
 }
 
-// declare adds the flags that all simulations have.
-func (w *world) declare(f *cli.Flags) {
+// addFlags adds the flags that all simulations have.
+func (w *scenario) addFlags(f *cli.Flags) {
 	w.cluster, w.cost, w.seed, w.model = "32x4", "ring", 1, "none"
-	w.free = sync.OnceFunc(func() {
+	w.warnNoTraffic = sync.OnceFunc(func() {
 		fmt.Fprintln(os.Stderr, "ringsim: the trace does not say what jobs send (column bytes), so that the network takes no time and hints are worth nothing; --model mixed has them train common models")
 	})
 	f.Group = "Cluster and jobs"
@@ -74,13 +74,13 @@ func (w *world) declare(f *cli.Flags) {
 	f.Add("", "seed", "N", "1", "where random numbers begin", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
 	f.Add("", "until", "D", "", "end at that time although jobs are left", cli.Into(&w.until, cli.Duration), cli.NoCompletion)
 	f.Group = "In place of the policy's own pieces"
-	f.Add("", "admission", "all|load=X", "", "who comes in: all, or as long as those inside want X times the GPUs", cli.Into(&w.choices.Admission, cli.String), cli.NoCompletion)
-	f.Add("", "placement", "NAME", "", placements.Help(), cli.Into(&w.choices.Placement, placements.Find), placements.Complete)
-	f.Add("", "termination", "epochs|loss=X", "", "jobs end when their work is done, or when their loss falls no more", cli.Into(&w.choices.Termination, cli.String), cli.NoCompletion)
-	f.Add("", "lease", "NAME", "", "how GPUs are taken back: "+leases.Help(), cli.Into(&w.choices.Lease, leases.Find), leases.Complete)
-	f.Add("", "restart", "D", "", "how long a job needs that was stopped or moved", cli.Into(&w.choices.Restart, cli.Duration), cli.NoCompletion)
+	f.Add("", "admission", "all|load=X", "", "who comes in: all, or as long as those inside want X times the GPUs", cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
+	f.Add("", "placement", "NAME", "", placements.Help(), cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
+	f.Add("", "termination", "epochs|loss=X", "", "jobs end when their work is done, or when their loss falls no more", cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
+	f.Add("", "lease", "NAME", "", "how GPUs are taken back: "+leases.Help(), cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
+	f.Add("", "restart", "D", "", "how long a job needs that was stopped or moved", cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
 	f.Add("", "round", "D", "", "look only every D, not when something changes", cli.Into(&w.round, cli.Duration), cli.NoCompletion)
-	f.Add("", "as", "NAME", "", "keep the ways of a published program, rounding and slips included: "+programs.Help(), cli.Into(&w.as, programs.Find), programs.Complete)
+	f.Add("", "as", "NAME", "", "keep the ways of a published program, rounding and slips included: "+emulations.Help(), cli.Into(&w.emulate, emulations.Find), emulations.Complete)
 }
 
 // positive reads a number above 0.
@@ -92,23 +92,23 @@ func positive(text string) (float64, error) {
 	return x, err
 }
 
-// machines makes the cluster.
-func (w *world) machines() (*sim.Cluster, []sim.Change, error) {
-	if nodes, gpus, ok := describe.Size(w.cluster); ok {
-		c, err := sim.Uniform(nodes, gpus, sim.Links(cmp.Or(w.gbits, describe.Gbits)))
+// loadCluster makes the cluster.
+func (w *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
+	if nodes, gpus, ok := describe.ParseSize(w.cluster); ok {
+		c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(cmp.Or(w.gbits, describe.DefaultGbits)))
 		return c, nil, err
 	}
 	text, err := os.ReadFile(w.cluster)
 	if err != nil {
 		return nil, nil, errors.New("--cluster " + w.cluster + " is neither a size like 32x4 nor a file that can be read")
 	}
-	return describe.File(text, w.gbits)
+	return describe.Parse(text, w.gbits)
 }
 
-// jobs reads the trace, or makes one.
-func (w *world) jobs(gpus int) (*workload.Trace, error) {
+// loadJobs reads the trace, or makes one.
+func (w *scenario) loadJobs(gpus int) (*workload.Trace, error) {
 	if w.trace == "" {
-		m, err := workload.ParseMade(orElse(w.generate, "philly"))
+		m, err := workload.ParseSpec(orElse(w.generate, "philly"))
 		if err != nil {
 			return nil, err
 		}
@@ -136,7 +136,7 @@ func orElse(text, other string) string {
 // simulation is one that can begin.
 type simulation struct {
 	sim.Config
-	about   report.Run // but for what comes out
+	report  report.Run // but for what comes out
 	jobs    []workload.Arrival
 	program string          // that simulates it; "": ringsim itself
 	request *remote.Request // to the program
@@ -159,88 +159,88 @@ func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 		return sim.Run(ctx, s.Config)
 	}
 	if s.Explain != nil {
-		s.request.Why = &s.ExplainID
+		s.request.ExplainID = &s.ExplainID
 	}
 	return remote.Run(ctx, s.program, s.request, s.Observe, s.Explain)
 }
 
 // prepare makes a simulation of one policy. Errors are about what was asked for.
-func (w *world) prepare(spec string) (*simulation, error) {
-	if min(w.until, w.round, w.choices.Restart) < 0 {
+func (w *scenario) prepare(spec string) (*simulation, error) {
+	if min(w.until, w.round, w.overrides.Restart) < 0 {
 		return nil, errors.New("--until, --round and --restart take no negative times")
 	}
-	row, options, err := policy.Find(spec)
+	def, options, err := policy.Find(spec)
 	if err != nil {
 		return nil, err
 	}
-	c, changes, err := w.machines()
+	c, changes, err := w.loadCluster()
 	if err != nil {
 		return nil, err
 	}
-	trace, err := w.jobs(c.GPUs())
+	trace, err := w.loadJobs(c.GPUs())
 	if err != nil {
 		return nil, err
 	}
-	if most := slices.MaxFunc(trace.Jobs, func(a, b workload.Arrival) int { return a.Fewest() - b.Fewest() }); most.Fewest() > c.GPUs() {
-		return nil, fmt.Errorf("job %d wants %d GPUs, and the cluster has %d; give a larger --cluster", most.ID, most.Fewest(), c.GPUs())
+	if largest := slices.MaxFunc(trace.Jobs, func(a, b workload.Arrival) int { return a.MinGPUs() - b.MinGPUs() }); largest.MinGPUs() > c.GPUs() {
+		return nil, fmt.Errorf("job %d wants %d GPUs, and the cluster has %d; give a larger --cluster", largest.ID, largest.MinGPUs(), c.GPUs())
 	}
 	if w.trace != "" {
-		if err := trace.Train(w.model, w.seed); err != nil {
+		if err := trace.AssignModels(w.model, w.seed); err != nil {
 			return nil, fmt.Errorf("--model: %w", err)
 		}
-		if !trace.Communicates() && w.cost == "ring" && w.as == "" {
-			w.free()
+		if !trace.Communicates() && w.cost == "ring" && w.emulate == "" {
+			w.warnNoTraffic()
 		}
 	}
-	costs, err := remote.Costs(w.cost, c)
+	costs, err := remote.ParseCostModel(w.cost, c)
 	if err != nil {
 		return nil, fmt.Errorf("--cost: %w", err)
 	}
 	s := &simulation{jobs: trace.Jobs, Config: sim.Config{Cluster: c, Changes: changes, Costs: costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: w.seed, Until: w.until},
-		about: report.Run{Policy: spec, Hints: orElse(w.choices.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.Gbits), Workload: orElse(w.trace, orElse(w.generate, "philly")), Cost: w.cost, Seed: w.seed}}
-	if w.as == "blox" || w.as == "synergy" {
+		report: report.Run{Policy: spec, Hints: orElse(w.overrides.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.DefaultGbits), Workload: orElse(w.trace, orElse(w.generate, "philly")), Cost: w.cost, Seed: w.seed}}
+	if w.emulate == "blox" || w.emulate == "synergy" {
 		s.Quantum = 300 * time.Second
 	}
-	if row.Program != "" {
-		return s, w.elsewhere(s, row, options, trace)
+	if def.Program != "" {
+		return s, w.prepareRemote(s, def, options, trace)
 	}
-	setup := &policy.Setup{Cluster: c, Costs: costs, Seed: w.seed, As: w.as, Adapt: func(p *policy.Policy) error {
-		w.choices.Seed = w.seed
+	setup := &policy.Setup{Cluster: c, Costs: costs, Seed: w.seed, Emulate: w.emulate, Customize: func(p *policy.Policy) error {
+		w.overrides.Seed = w.seed
 		if w.round > 0 {
-			p.Wake = p.Wake.InRounds(w.round)
+			p.Trigger = p.Trigger.InRounds(w.round)
 		}
-		err := w.choices.Apply(p)
-		s.about.Placement = p.Placement.Name
+		err := w.overrides.Apply(p)
+		s.report.Placement = p.Placement.Name
 		return err
 	}}
 	s.Scheduler, err = policy.New(spec, setup)
 	return s, err
 }
 
-// elsewhere has another program simulate s: the one beside ringsim, or else that in PATH.
-func (w *world) elsewhere(s *simulation, row *policy.Row, options map[string]string, trace *workload.Trace) error {
-	if own := (policy.Choices{Hints: w.choices.Hints}); w.choices != own || w.round > 0 || w.as != "" {
-		return fmt.Errorf("policy %s has pieces of its own; leave out --admission, --placement, --termination, --lease, --restart, --round and --as", row.Name)
+// prepareRemote has another program simulate s: the one beside ringsim, or else that in PATH.
+func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options map[string]string, trace *workload.Trace) error {
+	if own := (policy.Overrides{Hints: w.overrides.Hints}); w.overrides != own || w.round > 0 || w.emulate != "" {
+		return fmt.Errorf("policy %s has pieces of its own; leave out --admission, --placement, --termination, --lease, --restart, --round and --as", def.Name)
 	}
-	if !slices.Contains(remote.Hints, s.about.Hints) {
-		return fmt.Errorf("policy %s does not %s; it has --hints %s", row.Name, s.about.Hints, strings.Join(remote.Hints, ", "))
+	if !slices.Contains(remote.HintLevels, s.report.Hints) {
+		return fmt.Errorf("policy %s does not %s; it has --hints %s", def.Name, s.report.Hints, strings.Join(remote.HintLevels, ", "))
 	}
-	with := options["ringsched"]
-	if with != "yes" && with != "no" {
-		return fmt.Errorf("ringsched=%s of policy %s: give yes or no", with, row.Name)
+	ringsched := options["ringsched"]
+	if ringsched != "yes" && ringsched != "no" {
+		return fmt.Errorf("ringsched=%s of policy %s: give yes or no", ringsched, def.Name)
 	}
-	s.about.Placement = row.Name
+	s.report.Placement = def.Name
 	s.request = &remote.Request{Levels: s.Cluster.Topology.Levels(), Nodes: s.Cluster.Nodes, Jobs: trace.Jobs, Changes: s.Changes, Cost: w.cost, Quantum: s.Quantum,
-		Until: s.Until, Seed: s.Seed, Options: remote.Options{Ringsched: with == "yes", Hints: s.about.Hints}}
+		Until: s.Until, Seed: s.Seed, Options: remote.Options{Ringsched: ringsched == "yes", Hints: s.report.Hints}}
 	if own, err := os.Executable(); err == nil {
-		s.program = filepath.Join(filepath.Dir(own), row.Program)
+		s.program = filepath.Join(filepath.Dir(own), def.Program)
 		if _, err := os.Stat(s.program); err == nil {
 			return nil
 		}
 	}
 	var err error
-	if s.program, err = exec.LookPath(row.Program); err != nil {
-		return fmt.Errorf("policy %s needs the program %s, which is neither beside ringsim nor in PATH; make %s builds it", row.Name, row.Program, row.Program)
+	if s.program, err = exec.LookPath(def.Program); err != nil {
+		return fmt.Errorf("policy %s needs the program %s, which is neither beside ringsim nor in PATH; make %s builds it", def.Name, def.Program, def.Program)
 	}
 	return nil
 }

@@ -26,21 +26,21 @@ changes:
   - {at: 3h, job: 7}
 `
 
-func TestFile(t *testing.T) {
-	c, changes, err := describe.File([]byte(racks), 0)
+func TestParse(t *testing.T) {
+	c, changes, err := describe.Parse([]byte(racks), 0)
 	require.NoError(t, err)
 	assert.Equal(t, []sim.Node{
-		{Name: "a0", Place: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
-		{Name: "a1", Place: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
-		{Name: "b", Place: "rack1", GPUs: 2, Links: [][]float64{{0, 300}, {300, 0}}},
+		{Name: "a0", Location: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
+		{Name: "a1", Location: "rack0", GPUs: 4, Type: "h200", CPUs: 64, MemoryGB: 512},
+		{Name: "b", Location: "rack1", GPUs: 2, Links: [][]float64{{0, 300}, {300, 0}}},
 	}, c.Nodes)
 	assert.Equal(t, 2.5, c.Topology.Levels()[2].GBPerS)
 	assert.Equal(t, []sim.Change{{At: time.Hour, Node: "b", GPU: -1}, {At: 2 * time.Hour, Node: "a1", GPU: 3},
 		{At: 150 * time.Minute, Node: "b", GPU: -1, Up: true}, {At: 3 * time.Hour, GPU: -1, Job: 7}}, changes)
 }
 
-// TestWrong: what cannot be is named.
-func TestWrong(t *testing.T) {
+// TestParseErrors: what cannot be is named.
+func TestParseErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"nodes: [{name: a, gpu: 2}]":                                        "field gpu is unknown",
 		"nodes: [{name: a, gpus: 65}]":                                      "node a has 65 GPUs; want 0 to 64",
@@ -52,17 +52,17 @@ func TestWrong(t *testing.T) {
 		"nodes: []": "no nodes",
 		"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]": "level",
 	} {
-		_, _, err := describe.File([]byte(text), 0)
+		_, _, err := describe.Parse([]byte(text), 0)
 		assert.ErrorContains(t, err, want, text)
 	}
 }
 
-// FuzzFile: whatever a file says, there is an error or a cluster on which jobs can be simulated.
-func FuzzFile(f *testing.F) {
+// FuzzParse: whatever a file says, there is an error or a cluster on which jobs can be simulated.
+func FuzzParse(f *testing.F) {
 	f.Add([]byte(racks))
 	f.Add([]byte("gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		c, changes, err := describe.File(text, 0)
+		c, changes, err := describe.Parse(text, 0)
 		if err != nil {
 			return
 		}

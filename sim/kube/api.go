@@ -24,36 +24,36 @@ import (
 // informer has the objects of one kind. It tells its handlers of a change at once, in the caller's goroutine.
 type informer struct {
 	cache.SharedIndexInformer // is never started: it only has the index
-	of                        runtime.Object
+	objectType                runtime.Object
 	handlers                  []cache.ResourceEventHandler
 	version                   int // of the last object
 }
 
-func newInformer(of runtime.Object) *informer {
+func newInformer(objectType runtime.Object) *informer {
 	index := cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc}
-	return &informer{SharedIndexInformer: cache.NewSharedIndexInformer(&cache.ListWatch{}, of, 0, index), of: of}
+	return &informer{SharedIndexInformer: cache.NewSharedIndexInformer(&cache.ListWatch{}, objectType, 0, index), objectType: objectType}
 }
 
-// factoryOf gives kube-scheduler its informers. It is never started, so there are no objects of other kinds.
-func factoryOf(client kubernetes.Interface, own ...*informer) informers.SharedInformerFactory {
+// newFactory gives kube-scheduler its informers. It is never started, so there are no objects of other kinds.
+func newFactory(client kubernetes.Interface, own ...*informer) informers.SharedInformerFactory {
 	f := informers.NewSharedInformerFactory(client, 0)
 	for _, i := range own {
-		f.InformerFor(i.of, func(kubernetes.Interface, time.Duration) cache.SharedIndexInformer { return i })
+		f.InformerFor(i.objectType, func(kubernetes.Interface, time.Duration) cache.SharedIndexInformer { return i })
 	}
 	return f
 }
 
-// registered says that a handler has heard of all there is.
-type registered struct {
+// syncedRegistration says that a handler has heard of all there is.
+type syncedRegistration struct {
 	cache.ResourceEventHandlerRegistration
 }
 
-func (registered) HasSynced() bool { return true }
+func (syncedRegistration) HasSynced() bool { return true }
 
 // AddEventHandler implements cache.SharedInformer.
 func (i *informer) AddEventHandler(h cache.ResourceEventHandler) (cache.ResourceEventHandlerRegistration, error) {
 	i.handlers = append(i.handlers, h)
-	return registered{}, nil
+	return syncedRegistration{}, nil
 }
 
 // AddEventHandlerWithOptions implements cache.SharedInformer.
@@ -65,10 +65,10 @@ func (i *informer) AddEventHandlerWithOptions(h cache.ResourceEventHandler, _ ca
 func (i *informer) set(o metav1.Object) {
 	i.version++
 	o.SetResourceVersion(strconv.Itoa(i.version)) // updates without a new one are ignored
-	old, had, _ := i.GetIndexer().Get(o)
+	old, exists, _ := i.GetIndexer().Get(o)
 	_ = i.GetIndexer().Update(o)
 	for _, h := range i.handlers {
-		if had {
+		if exists {
 			h.OnUpdate(old, o)
 		} else {
 			h.OnAdd(o, false)
@@ -90,7 +90,7 @@ type api struct {
 	mu      sync.Mutex // among kube-scheduler's goroutines
 	bound   []*v1.Binding
 	evicted []string          // pods
-	why     map[string]string // by pod group: the scheduler's last word
+	reasons map[string]string // by pod group: the scheduler's last word
 }
 
 type (
@@ -142,20 +142,20 @@ func (podAPI) Patch(context.Context, string, types.PatchType, []byte, metav1.Pat
 
 func (g groupAPI) Patch(_ context.Context, name string, _ types.PatchType, patch []byte, _ metav1.PatchOptions, _ ...string) (
 	*schedulingv1beta1.PodGroup, error) {
-	var with schedulingv1beta1.PodGroup
-	if err := json.Unmarshal(patch, &with); err != nil {
+	var group schedulingv1beta1.PodGroup
+	if err := json.Unmarshal(patch, &group); err != nil {
 		return nil, err
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, c := range with.Status.Conditions {
-		g.why[name] = c.Message
+	for _, c := range group.Status.Conditions {
+		g.reasons[name] = c.Message
 	}
 	return nil, nil
 }
 
-// told returns what kube-scheduler has bound and evicted since the last call, in the order of the pods' names.
-func (a *api) told() (bound []*v1.Binding, evicted []string) {
+// drain returns what kube-scheduler has bound and evicted since the last call, in the order of the pods' names.
+func (a *api) drain() (bound []*v1.Binding, evicted []string) {
 	bound, evicted = a.bound, a.evicted
 	a.bound, a.evicted = nil, nil
 	slices.SortFunc(bound, func(a, b *v1.Binding) int { return strings.Compare(a.Name, b.Name) })

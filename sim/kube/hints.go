@@ -20,20 +20,20 @@ type hints struct {
 
 // What the scheduler asks hints.level for: places in remote.Hints.
 const (
-	ordered   = 2
-	waiting   = 3
-	requiring = 4
+	levelOrder   = 2
+	levelWait    = 3
+	levelRequire = 4
 )
 
 func newHints(c *sim.Cluster, o remote.Options) (*hints, error) {
-	t, err := label(c.Topology)
-	return &hints{topology: t, ringsched: o.Ringsched, level: max(0, slices.Index(remote.Hints, o.Hints))}, err
+	t, err := withLabels(c.Topology)
+	return &hints{topology: t, ringsched: o.Ringsched, level: max(0, slices.Index(remote.HintLevels, o.Hints))}, err
 }
 
-// begin gives g its hint for a submission. Jobs on one GPU, those that do not communicate and those that are too large for the cluster
+// reset gives g its hint for a submission. Jobs on one GPU, those that do not communicate and those that are too large for the cluster
 // have none.
-func (h *hints) begin(g *gang) {
-	g.hint, g.tries, g.until = nil, nil, sim.Never
+func (h *hints) reset(g *gang) {
+	g.hint, g.levels, g.deadline = nil, nil, sim.Never
 	if h.level == 0 || g.GPUs < 2 || g.Bytes == 0 {
 		return
 	}
@@ -42,42 +42,42 @@ func (h *hints) begin(g *gang) {
 	if err != nil {
 		return
 	}
-	g.hint, g.tries = hint, hint.FeasibleLevels()
-	if h.ringsched && h.level < waiting {
-		g.tries = g.tries[len(g.tries)-1:]
+	g.hint, g.levels = hint, hint.FeasibleLevels()
+	if h.ringsched && h.level < levelWait {
+		g.levels = g.levels[len(g.levels)-1:]
 	}
 }
 
-// write puts the level that g tries now into its pod group, and says until when it does.
-func (h *hints) write(g *gang, now sim.Time) {
+// constrain puts the level that g tries now into its pod group, and says until when it does.
+func (h *hints) constrain(g *gang, now sim.Time) {
 	if g.hint == nil {
 		return
 	}
-	level := g.tries[0]
+	level := g.levels[0]
 	if h.ringsched {
-		asks := *g.hint
-		asks.Levels = slices.Clone(asks.Levels)
-		for i := range asks.Levels {
-			asks.Levels[i].Required = asks.Levels[i].Name == level.Name && level.Label != ""
+		hint := *g.hint
+		hint.Levels = slices.Clone(hint.Levels)
+		for i := range hint.Levels {
+			hint.Levels[i].Required = hint.Levels[i].Name == level.Name && level.Label != ""
 		}
-		g.group.Annotations = map[string]string{render.HintAnnotation: asks.Compact()}
+		g.group.Annotations = map[string]string{render.HintAnnotation: hint.Compact()}
 	} else if level.Label != "" {
 		g.group.Spec.SchedulingConstraints = &schedulingv1beta1.PodGroupSchedulingConstraints{
 			Topology: []schedulingv1beta1.TopologyConstraint{{Key: level.Label}}}
 	}
 	switch {
-	case len(g.tries) == 1 || h.level >= requiring:
-		g.until = sim.Never
-	case h.level == waiting:
-		g.until = now + sim.Time(min(level.WaitS, 1e9)*1e9)
+	case len(g.levels) == 1 || h.level >= levelRequire:
+		g.deadline = sim.Never
+	case h.level == levelWait:
+		g.deadline = now + sim.Time(min(level.WaitS, 1e9)*1e9)
 	default:
-		g.until = now
+		g.deadline = now
 	}
 }
 
 // order puts the nodes of g's ranks in the order of the ring, if its hint is followed so far.
 func (h *hints) order(g *gang, nodes placement.Placement) placement.Placement {
-	if g.hint == nil || h.level < ordered {
+	if g.hint == nil || h.level < levelOrder {
 		return nodes
 	}
 	ring := make(placement.Placement, len(nodes))

@@ -40,7 +40,7 @@ var levels = []placement.Level{
 func racks(t testing.TB, n int) *sim.Cluster {
 	nodes := make([]sim.Node, 2*n)
 	for i := range nodes {
-		nodes[i] = sim.Node{Name: fmt.Sprint("n", i), Place: fmt.Sprint("r", i/2), GPUs: 4}
+		nodes[i] = sim.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprint("r", i/2), GPUs: 4}
 	}
 	c, err := sim.New(levels, nodes)
 	require.NoError(t, err)
@@ -49,41 +49,41 @@ func racks(t testing.TB, n int) *sim.Cluster {
 
 // job computes for 100 ms and all-reduces 100 MB in each step.
 func job(id, gpus int, submit, work time.Duration) *sim.Job {
-	return &sim.Job{ID: id, GPUs: gpus, Submit: submit, Work: work, Bytes: 100e6, Step: 100 * time.Millisecond}
+	return &sim.Job{ID: id, GPUs: gpus, Submit: submit, Duration: work, Bytes: 100e6, Step: 100 * time.Millisecond}
 }
 
 // run simulates jobs. Without costs, the network takes no time.
 func run(t testing.TB, c sim.Config, o remote.Options, observe func(sim.Event), jobs ...*sim.Job) {
-	c.Submitters, c.Observe = []sim.Submitter{workload.Of(jobs...).Submitter()}, observe
+	c.Submitters, c.Observe = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}, observe
 	_, err := kube.Run(context.Background(), c, o)
 	require.NoError(t, err)
 }
 
-// lines writes down what happens to jobs after their submission.
-func lines(to *[]string) func(sim.Event) {
+// recordEvents writes down what happens to jobs after their submission.
+func recordEvents(to *[]string) func(sim.Event) {
 	return func(e sim.Event) {
-		if e.Job != nil && e.What != "submit" {
-			*to = append(*to, fmt.Sprintf("%v %s %d on %d", e.At, e.What, e.Job.ID, len(e.On)))
+		if e.Job != nil && e.Type != "submit" {
+			*to = append(*to, fmt.Sprintf("%v %s %d on %d", e.At, e.Type, e.Job.ID, len(e.GPUs)))
 		}
 	}
 }
 
 func simulate(t testing.TB, c sim.Config, o remote.Options, jobs ...*sim.Job) (events []string) {
-	run(t, c, o, lines(&events), jobs...)
+	run(t, c, o, recordEvents(&events), jobs...)
 	return events
 }
 
 // domains is in how many domains of that many GPUs a job is.
-func domains(on []sim.GPU, size int) int {
+func domains(alloc []sim.GPU, size int) int {
 	in := map[int]bool{}
-	for _, g := range on {
+	for _, g := range alloc {
 		in[int(g)/size] = true
 	}
 	return len(in)
 }
 
-// TestGangsStartAsAWhole: a gang that does not fit holds no GPU, and smaller ones pass it.
-func TestGangsStartAsAWhole(t *testing.T) {
+// TestGangScheduling: a gang that does not fit holds no GPU, and smaller ones pass it.
+func TestGangScheduling(t *testing.T) {
 	why := ""
 	c := sim.Config{Cluster: racks(t, 1), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = text }}
 	assert.Equal(t, []string{"0s start 1 on 5", "20s start 3 on 3", "30s end 3 on 3", "1m40s end 1 on 5", "1m40s start 2 on 4", "2m30s end 2 on 4"},
@@ -100,7 +100,7 @@ func TestOrder(t *testing.T) {
 	jobs[7].Priority = 1
 	var order []int
 	run(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, func(e sim.Event) {
-		if e.What == "start" {
+		if e.Type == "start" {
 			assert.Equal(t, time.Duration(len(order)/2)*second, e.At)
 			order = append(order, e.Job.ID)
 		}
@@ -117,8 +117,8 @@ func TestPriority(t *testing.T) {
 		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second), job(2, 3, 10*second, 100*second), urgent))
 }
 
-// TestRoomBesideUrgentJobs: what a stopped job leaves over goes to who has waited longest.
-func TestRoomBesideUrgentJobs(t *testing.T) {
+// TestBackfillAfterPreemption: what a stopped job leaves over goes to who has waited longest.
+func TestBackfillAfterPreemption(t *testing.T) {
 	jobs := []*sim.Job{job(0, 8, 0, 100*second)}
 	for i := range 9 {
 		jobs = append(jobs, job(i+1, 4, 10*second, 100*second))
@@ -129,10 +129,10 @@ func TestRoomBesideUrgentJobs(t *testing.T) {
 		simulate(t, sim.Config{Cluster: racks(t, 1), Until: 60 * second}, remote.Options{}, jobs...))
 }
 
-// TestMachines: nothing runs on nodes that are away, and their jobs start again elsewhere.
-func TestMachines(t *testing.T) {
-	away, back := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
-	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{away, back}}
+// TestNodeFailure: nothing runs on nodes that are away, and their jobs start again elsewhere.
+func TestNodeFailure(t *testing.T) {
+	down, up := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
+	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{down, up}}
 	assert.Equal(t, []string{"0s start 1 on 8", "50s fail 1 on 8", "1m0s start 2 on 4", "2m40s end 2 on 4", "5m0s start 1 on 8", "5m50s end 1 on 8"},
 		simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second)))
 }
@@ -150,7 +150,7 @@ func TestSameSeed(t *testing.T) {
 		events := func(seed uint64) (all []string) {
 			c := racks(t, 2)
 			run(t, sim.Config{Cluster: c, Costs: sim.NewRing(c), Seed: seed}, o, func(e sim.Event) {
-				all = append(all, fmt.Sprint(e.At, e.What, e.Job.ID, e.On))
+				all = append(all, fmt.Sprint(e.At, e.Type, e.Job.ID, e.GPUs))
 			}, jobs...)
 			return all
 		}
@@ -164,10 +164,10 @@ func TestSameSeed(t *testing.T) {
 func TestHints(t *testing.T) {
 	for _, x := range []struct {
 		remote.Options
-		room  bool // from the beginning
-		work  time.Duration
-		start time.Duration // until then at least
-		one   bool          // rack
+		free    bool // from the beginning
+		work    time.Duration
+		start   time.Duration // until then at least
+		oneRack bool          // rack
 	}{
 		{remote.Options{}, true, 1000 * second, 0, false},
 		{remote.Options{Hints: "place"}, true, 1000 * second, 0, true},
@@ -185,13 +185,13 @@ func TestHints(t *testing.T) {
 			for gpu := range 3 {
 				c.Changes = append(c.Changes, sim.Change{Node: "n0", GPU: gpu}, sim.Change{Node: "n2", GPU: gpu})
 			}
-			if !x.room {
+			if !x.free {
 				c.Changes = append(c.Changes, sim.Change{Node: "n5"}, sim.Change{Node: "n5", At: 100 * second, Up: true})
 			}
 			run(t, c, x.Options, func(e sim.Event) {
-				if e.What == "start" {
+				if e.Type == "start" {
 					assert.Equal(t, x.start, e.At.Truncate(10*second))
-					assert.Equal(t, x.one, domains(e.On, 8) == 1, "%v", e.On)
+					assert.Equal(t, x.oneRack, domains(e.GPUs, 8) == 1, "%v", e.GPUs)
 				}
 			}, job(1, 8, 0, x.work))
 		})
@@ -201,11 +201,11 @@ func TestHints(t *testing.T) {
 // TestNodesWithoutRacks: hints need no label but that of the node, and no links between.
 func TestNodesWithoutRacks(t *testing.T) {
 	for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Ringsched: true}} {
-		c, err := sim.Uniform(4, 4, sim.Links(10))
+		c, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
 		require.NoError(t, err)
 		run(t, sim.Config{Cluster: c}, o, func(e sim.Event) {
-			if e.What == "start" && e.Job.GPUs == 4 {
-				assert.Equal(t, 1, domains(e.On, 4), "%v", e.On)
+			if e.Type == "start" && e.Job.GPUs == 4 {
+				assert.Equal(t, 1, domains(e.GPUs, 4), "%v", e.GPUs)
 			}
 		}, job(1, 3, 0, second), job(2, 4, 0, second), job(3, 4, 0, second), job(4, 4, 0, second))
 	}
@@ -213,25 +213,25 @@ func TestNodesWithoutRacks(t *testing.T) {
 
 // TestRingOrder: kube-scheduler knows nothing of ranks. The hint's order has their ring leave each node once.
 func TestRingOrder(t *testing.T) {
-	leaves := map[string]int{}
+	crossings := map[string]int{}
 	for _, hints := range []string{"place", "order"} {
 		for seed := range uint64(5) {
 			c := racks(t, 2)
 			run(t, sim.Config{Cluster: c, Seed: seed}, remote.Options{Hints: hints}, func(e sim.Event) {
-				for i, g := range e.On {
-					if e.What == "start" && c.NodeOf(g) != c.NodeOf(e.On[(i+1)%len(e.On)]) {
-						leaves[hints]++
+				for i, g := range e.GPUs {
+					if e.Type == "start" && c.NodeOf(g) != c.NodeOf(e.GPUs[(i+1)%len(e.GPUs)]) {
+						crossings[hints]++
 					}
 				}
 			}, job(1, 16, 0, second))
 		}
 	}
-	assert.Equal(t, 5*4, leaves["order"])
-	assert.Greater(t, leaves["place"], 5*4)
+	assert.Equal(t, 5*4, crossings["order"])
+	assert.Greater(t, crossings["place"], 5*4)
 }
 
-// TestAnotherProgram: what ringsim hears of ringsim-kube is what happens here.
-func TestAnotherProgram(t *testing.T) {
+// TestSubprocess: what ringsim hears of ringsim-kube is what happens here.
+func TestSubprocess(t *testing.T) {
 	jobs := []*sim.Job{job(1, 6, 0, 100*second), job(2, 5, 10*second, 50*second), job(3, 2, 20*second, 10*second)}
 	c := racks(t, 1)
 	o := remote.Options{Ringsched: true, Hints: "order"}
@@ -240,9 +240,9 @@ func TestAnotherProgram(t *testing.T) {
 	t.Setenv("RINGSIM_KUBE", "1")
 	program, err := os.Executable()
 	require.NoError(t, err)
-	r := &remote.Request{Levels: levels, Nodes: c.Nodes, Jobs: workload.Of(jobs...).Jobs, Seed: 7, Why: &jobs[1].ID, Options: o}
+	r := &remote.Request{Levels: levels, Nodes: c.Nodes, Jobs: workload.FromJobs(jobs...).Jobs, Seed: 7, ExplainID: &jobs[1].ID, Options: o}
 	var events, why []string
-	_, err = remote.Run(context.Background(), program, r, lines(&events), func(_ sim.Time, text string) { why = append(why, text) })
+	_, err = remote.Run(context.Background(), program, r, recordEvents(&events), func(_ sim.Time, text string) { why = append(why, text) })
 	require.NoError(t, err)
 	assert.Equal(t, want, events)
 	assert.Contains(t, strings.Join(why, " "), "cannot be satisfied")

@@ -18,14 +18,14 @@ import (
 )
 
 const (
-	namespace = "default"
-	gpus      = v1.ResourceName("nvidia.com/gpu")
-	// uncounted is how many CPUs and GB a node has of which the cluster does not say it: more than anybody asks for.
-	uncounted = 1 << 20
+	namespace   = "default"
+	gpuResource = v1.ResourceName("nvidia.com/gpu")
+	// unlimited is how many CPUs and GB a node has of which the cluster does not say it: more than anybody asks for.
+	unlimited = 1 << 20
 )
 
-// label is a topology whose levels all have the label that tells them, but for the whole cluster.
-func label(t *placement.Topology) (*placement.Topology, error) {
+// withLabels is a topology whose levels all have the label that tells them, but for the whole cluster.
+func withLabels(t *placement.Topology) (*placement.Topology, error) {
 	levels := slices.Clone(t.Levels())
 	levels[0].Label = v1.LabelHostname
 	for i := range levels[1:] {
@@ -38,11 +38,11 @@ func label(t *placement.Topology) (*placement.Topology, error) {
 // nodeObject is a node with so many GPUs.
 func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
 	o := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: map[string]string{v1.LabelHostname: n.Name}}}
-	place := strings.Split(n.Place, "/")
+	location := strings.Split(n.Location, "/")
 	for i := 1; i < len(levels)-1; i++ { // racks that are called 1 in two rooms are two
-		o.Labels[levels[i].Label] = strings.Join(place[:len(levels)-1-i], ".")
+		o.Labels[levels[i].Label] = strings.Join(location[:len(levels)-1-i], ".")
 	}
-	o.Status.Allocatable = resources(count, cmp.Or(n.CPUs, uncounted), cmp.Or(n.MemoryGB, uncounted))
+	o.Status.Allocatable = resources(count, cmp.Or(n.CPUs, unlimited), cmp.Or(n.MemoryGB, unlimited))
 	o.Status.Allocatable[v1.ResourcePods] = *resource.NewQuantity(110, resource.DecimalSI)
 	o.Status.Capacity = o.Status.Allocatable
 	return o
@@ -62,25 +62,25 @@ func resources(count int, cpus, memoryGB float64) v1.ResourceList {
 
 // gang is a job in Kubernetes.
 type gang struct {
-	*sim.Active
+	*sim.JobState
 	priority    int32
 	submissions int // each has objects of its own
 	group       *schedulingv1beta1.PodGroup
 	pods        []*v1.Pod // by rank
 	bound       int       // of these
-	runs        bool      // the simulation knows where
+	running     bool      // the simulation knows where
 
-	hint  *placement.Hint        // nil: it has none
-	tries []placement.Preference // levels in one domain of which the job should be, from the present one on
-	until sim.Time               // when the next one takes its place
+	hint     *placement.Hint        // nil: it has none
+	levels   []placement.Preference // levels in one domain of which the job should be, from the present one on
+	deadline sim.Time               // when the next one takes its place
 }
 
-func newGang(a *sim.Active) *gang {
-	return &gang{Active: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))} // 1e9 is the most that users can have
+func newGang(a *sim.JobState) *gang {
+	return &gang{JobState: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))} // 1e9 is the most that users can have
 }
 
-// objects makes the next submission.
-func (g *gang) objects() {
+// buildObjects makes the next submission.
+func (g *gang) buildObjects() {
 	g.submissions++
 	name := fmt.Sprintf("job%d.%d", g.ID, g.submissions)
 	meta := func(name string) metav1.ObjectMeta {

@@ -22,8 +22,8 @@ import (
 	"github.com/ringo-ccl/ringo/deploy/ringsched/plugin"
 )
 
-// digit is how many scores a plug-in can give: 0 to 100. Two plug-ins together rank digit² nodes, below all other scores.
-const digit = 101
+// scoreBase is how many scores a plug-in can give: 0 to 100. Two plug-ins together rank digit² nodes, below all other scores.
+const scoreBase = 101
 
 // configure makes kube-scheduler's default profile, and the plug-ins that it has beside its own. With ringsched it is as in
 // deploy/ringsched/config.yaml.
@@ -38,82 +38,84 @@ func configure(ringsched bool, seed uint64) (*config.KubeSchedulerProfile, frame
 	plugins := profile.Plugins
 	for i := range plugins.MultiPoint.Enabled {
 		p := &plugins.MultiPoint.Enabled[i]
-		p.Weight = max(1, p.Weight) * digit * digit
+		p.Weight = max(1, p.Weight) * scoreBase * scoreBase
 	}
-	for _, unit := range []int{digit, 1} {
-		d := &draw{name: fmt.Sprintf("SimulatedDraw%d", unit), unit: unit, seed: seed}
+	for _, unit := range []int{scoreBase, 1} {
+		d := &tieBreaker{name: fmt.Sprintf("SimulatedDraw%d", unit), unit: unit, seed: seed}
 		registry[d.name] = func(context.Context, runtime.Object, fwk.Handle) (fwk.Plugin, error) { return d, nil }
 		plugins.MultiPoint.Enabled = append(plugins.MultiPoint.Enabled, config.Plugin{Name: d.name, Weight: int32(unit)})
 	}
 	if ringsched {
 		registry[plugin.Name] = plugin.New
-		own := []config.Plugin{{Name: plugin.Name, Weight: 10 * digit * digit}}
+		own := []config.Plugin{{Name: plugin.Name, Weight: 10 * scoreBase * scoreBase}}
 		plugins.PlacementGenerate = config.PluginSet{Enabled: own, Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}}}
 		plugins.PlacementScore = config.PluginSet{Enabled: own}
 		binder := config.Plugin{Name: names.DefaultBinder}
 		plugins.Bind = config.PluginSet{Enabled: append(own, binder), Disabled: []config.Plugin{binder}}
 		for _, p := range profile.PluginConfig {
 			if fit, ok := p.Args.(*config.NodeResourcesFitArgs); ok {
-				fit.ScoringStrategy = &config.ScoringStrategy{Type: config.MostAllocated, Resources: []config.ResourceSpec{{Name: string(gpus), Weight: 1}}}
+				fit.ScoringStrategy = &config.ScoringStrategy{Type: config.MostAllocated, Resources: []config.ResourceSpec{{Name: string(gpuResource), Weight: 1}}}
 			}
 		}
 	}
 	return profile, registry, nil
 }
 
-// draw is a plug-in that decides between nodes and placements with the same score, by lot. kube-scheduler does it, too, but not from a seed.
-type draw struct {
+// tieBreaker is a plug-in that decides between nodes and placements with the same score, by lot. kube-scheduler does it, too, but not from a seed.
+type tieBreaker struct {
 	name string
 	unit int // this plug-in is the digit with that weight
 	seed uint64
 }
 
 // Name implements fwk.Plugin.
-func (d *draw) Name() string { return d.name }
+func (d *tieBreaker) Name() string { return d.name }
 
 // Score implements fwk.ScorePlugin.
-func (*draw) Score(context.Context, fwk.CycleState, *v1.Pod, fwk.NodeInfo) (int64, *fwk.Status) {
+func (*tieBreaker) Score(context.Context, fwk.CycleState, *v1.Pod, fwk.NodeInfo) (int64, *fwk.Status) {
 	return 0, nil
 }
 
 // ScoreExtensions implements fwk.ScorePlugin.
-func (d *draw) ScoreExtensions() fwk.ScoreExtensions { return d }
+func (d *tieBreaker) ScoreExtensions() fwk.ScoreExtensions { return d }
 
 // NormalizeScore implements fwk.ScoreExtensions.
-func (d *draw) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1.Pod, nodes fwk.NodeScoreList) *fwk.Status {
+func (d *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1.Pod, nodes fwk.NodeScoreList) *fwk.Status {
 	d.rank(pod.Name, len(nodes), func(i int) string { return nodes[i].Name }, func(i int, score int64) { nodes[i].Score = score })
 	return nil
 }
 
 // ScorePlacement implements fwk.PlacementScorePlugin.
-func (*draw) ScorePlacement(context.Context, fwk.PlacementCycleState, fwk.PodGroupInfo, *fwk.PodGroupAssignments) (int64, *fwk.Status) {
+func (*tieBreaker) ScorePlacement(context.Context, fwk.PlacementCycleState, fwk.PodGroupInfo, *fwk.PodGroupAssignments) (int64, *fwk.Status) {
 	return 0, nil
 }
 
 // PlacementScoreExtensions implements fwk.PlacementScorePlugin.
-func (d *draw) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return d }
+func (d *tieBreaker) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return d }
 
 // NormalizePlacementScore implements fwk.PlacementScoreExtensions.
-func (d *draw) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCycleState, g fwk.PodGroupInfo, all []fwk.PlacementScore) *fwk.Status {
+func (d *tieBreaker) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCycleState, g fwk.PodGroupInfo, all []fwk.PlacementScore) *fwk.Status {
 	d.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name }, func(i int, score int64) { all[i].Score = score })
 	return nil
 }
 
 // SignPod implements fwk.SignPlugin: pods that are alike to others are alike to this one.
-func (*draw) SignPod(context.Context, *v1.Pod) ([]fwk.SignFragment, *fwk.Status) { return nil, nil }
+func (*tieBreaker) SignPod(context.Context, *v1.Pod) ([]fwk.SignFragment, *fwk.Status) {
+	return nil, nil
+}
 
 // rank gives n candidates different scores, by lot. The lot depends on the seed, on whom it is for and on the candidates' names, not on their
 // order.
-func (d *draw) rank(whom string, n int, name func(i int) string, set func(i int, score int64)) {
+func (d *tieBreaker) rank(subject string, n int, name func(i int) string, set func(i int, score int64)) {
 	order := make([]int, n)
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(strings.Compare(name(a), name(b)), a-b) })
 	h := fnv.New64a()
-	_, _ = io.WriteString(h, whom)
+	_, _ = io.WriteString(h, subject)
 	rand.New(rand.NewPCG(d.seed, h.Sum64())).Shuffle(n, func(a, b int) { order[a], order[b] = order[b], order[a] })
-	for place, i := range order {
-		set(i, int64(place/d.unit%digit))
+	for position, i := range order {
+		set(i, int64(position/d.unit%scoreBase))
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"k8s.io/kubernetes/pkg/scheduler/apis/config/scheme"
 )
 
-// TestDeployed: the simulated ringsched has the plug-ins and their arguments that the deployed one has.
-func TestDeployed(t *testing.T) {
+// TestProfileMatchesDeployment: the simulated ringsched has the plug-ins and their arguments that the deployed one has.
+func TestProfileMatchesDeployment(t *testing.T) {
 	text, err := os.ReadFile("../../deploy/ringsched/config.yaml")
 	require.NoError(t, err)
 	decoded, err := runtime.Decode(scheme.Codecs.UniversalDecoder(), text)
@@ -26,7 +26,7 @@ func TestDeployed(t *testing.T) {
 		for i, p := range set[0].Enabled {
 			assert.Equal(t, p.Name, set[1].Enabled[i].Name)
 			if p.Weight > 0 {
-				assert.Equal(t, p.Weight*digit*digit, set[1].Enabled[i].Weight, "the simulation puts digits below the weights")
+				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight, "the simulation puts digits below the weights")
 			}
 		}
 		assert.Equal(t, set[0].Disabled, set[1].Disabled)

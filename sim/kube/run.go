@@ -21,16 +21,16 @@ import (
 // Run simulates c, whose Scheduler it replaces, as [sim.Run] does. c's functions are called in the simulated time of the bubble. One
 // simulation runs at a time.
 func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Result, err error) {
-	if o.Hints != "" && !slices.Contains(remote.Hints, o.Hints) {
-		return nil, fmt.Errorf("no hints are called %q; there are %s", o.Hints, strings.Join(remote.Hints, ", "))
+	if o.Hints != "" && !slices.Contains(remote.HintLevels, o.Hints) {
+		return nil, fmt.Errorf("no hints are called %q; there are %s", o.Hints, strings.Join(remote.HintLevels, ", "))
 	}
-	if err := prepare(); err != nil {
+	if err := initProcess(); err != nil {
 		return nil, err
 	}
 	synctest.Test(new(testing.T), func(*testing.T) {
-		s, failed := newScheduler(c.Cluster, o, c.Seed)
-		if failed != nil {
-			err = failed
+		s, initErr := newScheduler(c.Cluster, o, c.Seed)
+		if initErr != nil {
+			err = initErr
 			return
 		}
 		defer s.close()
@@ -40,8 +40,8 @@ func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Resul
 	return result, err
 }
 
-// prepare does what must be done once in a process, and outside of bubbles.
-var prepare = sync.OnceValue(func() error {
+// initProcess does what must be done once in a process, and outside of bubbles.
+var initProcess = sync.OnceValue(func() error {
 	c := make(chan os.Signal, 1) // kube-scheduler waits for this signal; the first call starts a goroutine that never ends
 	signal.Notify(c, syscall.SIGUSR2)
 	signal.Stop(c)

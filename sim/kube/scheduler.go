@@ -28,7 +28,7 @@ type scheduler struct {
 	kube                *kubescheduler.Scheduler
 	ctx                 context.Context // of kube-scheduler
 	stop                context.CancelFunc
-	begin               time.Time // when the simulation's time is 0
+	epoch               time.Time // when the simulation's time is 0
 
 	cluster *sim.Cluster
 	hints   *hints
@@ -43,11 +43,11 @@ type scheduler struct {
 // rank is whose pod a pod is, and which.
 type rank struct {
 	*gang
-	number int
+	index int
 }
 
 func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, error) {
-	s := &scheduler{api: &api{why: map[string]string{}}, begin: time.Now(), cluster: c,
+	s := &scheduler{api: &api{reasons: map[string]string{}}, epoch: time.Now(), cluster: c,
 		pods: newInformer(&v1.Pod{}), nodes: newInformer(&v1.Node{}), groups: newInformer(&schedulingv1beta1.PodGroup{}),
 		node: map[string]int{}, gpus: make([]int, len(c.Nodes)), taken: map[int32]int{}, member: map[string]rank{}}
 	var err error
@@ -59,9 +59,9 @@ func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, er
 		return nil, err
 	}
 	all := int32(100)
-	making, made := context.WithCancel(context.Background())
-	defer made() // ends recorders of metrics, which would wake up every simulated second
-	s.kube, err = kubescheduler.New(making, s.api, factoryOf(s.api, s.pods, s.nodes, s.groups), nil,
+	initCtx, cancelInit := context.WithCancel(context.Background())
+	defer cancelInit() // ends recorders of metrics, which would wake up every simulated second
+	s.kube, err = kubescheduler.New(initCtx, s.api, newFactory(s.api, s.pods, s.nodes, s.groups), nil,
 		func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }, // the conditions of pod groups say more
 		kubescheduler.WithProfiles(*profile), kubescheduler.WithFrameworkOutOfTreeRegistry(registry),
 		kubescheduler.WithParallelism(1), kubescheduler.WithPercentageOfNodesToScore(&all))
@@ -85,8 +85,8 @@ func (s *scheduler) close() {
 
 // Schedule implements [sim.Scheduler].
 func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
-	time.Sleep(time.Until(s.begin.Add(v.Now())))
-	if s.look(v) {
+	time.Sleep(time.Until(s.epoch.Add(v.Now())))
+	if s.sync(v) {
 		s.retry(v.Now())
 	}
 	for _, a := range v.Arrived() {
@@ -95,25 +95,25 @@ func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 		s.submit(g, v.Now())
 	}
 	for again := true; again; again = s.relax(v.Now()) {
-		s.settle(v.Now())
+		s.runUntilIdle(v.Now())
 	}
 	wake := sim.Never
 	for _, g := range s.gangs {
 		if g.bound < g.GPUs {
-			wake = min(wake, g.until)
-			if v.Explains(g.Active) {
-				v.Explain(g.Active, s.why[g.group.Name])
+			wake = min(wake, g.deadline)
+			if v.Explaining(g.JobState) {
+				v.Explain(g.JobState, s.reasons[g.group.Name])
 			}
 		}
 	}
 	return s.decisions(v), wake
 }
 
-// look tells kube-scheduler what has happened since the last turn. It says whether GPUs may have become free.
-func (s *scheduler) look(v *sim.View) (freed bool) {
+// sync tells kube-scheduler what has happened since the last turn. It says whether GPUs may have become free.
+func (s *scheduler) sync(v *sim.View) (freed bool) {
 	var failed []*gang
 	s.gangs = slices.DeleteFunc(s.gangs, func(g *gang) bool {
-		if g.Ended || g.runs && g.Waits() {
+		if g.Ended || g.running && g.Waiting() {
 			freed = true
 			s.withdraw(g)
 			if !g.Ended {
@@ -123,7 +123,7 @@ func (s *scheduler) look(v *sim.View) (freed bool) {
 		return g.Ended
 	})
 	for n := range s.gpus {
-		if count := v.Has(n); count != s.gpus[n] {
+		if count := v.NodeGPUs(n); count != s.gpus[n] {
 			freed = freed || count > s.gpus[n]
 			s.resize(n, count)
 		}
@@ -143,15 +143,15 @@ func (s *scheduler) resize(n, count int) {
 
 // submit hands in a gang that is new, or has lost its nodes.
 func (s *scheduler) submit(g *gang, now sim.Time) {
-	s.hints.begin(g)
+	s.hints.reset(g)
 	s.create(g, now)
 }
 
 // create makes a gang's objects for the level that it tries now.
 func (s *scheduler) create(g *gang, now sim.Time) {
 	time.Sleep(tick)
-	g.objects()
-	s.hints.write(g, now)
+	g.buildObjects()
+	s.hints.constrain(g, now)
 	s.groups.set(g.group)
 	for i, p := range g.pods {
 		s.member[p.Name] = rank{g, i}
@@ -166,9 +166,9 @@ func (s *scheduler) withdraw(g *gang) {
 		s.pods.remove(p)
 	}
 	s.groups.remove(g.group)
-	delete(s.why, g.group.Name)
+	delete(s.reasons, g.group.Name)
 	s.taken[g.priority] -= g.bound
-	g.bound, g.runs = 0, false
+	g.bound, g.running = 0, false
 }
 
 // retry has gangs tried again after GPUs have become free, by priority and in the order of submission. One waits for the other: most would be
@@ -176,7 +176,7 @@ func (s *scheduler) withdraw(g *gang) {
 func (s *scheduler) retry(now sim.Time) {
 	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int { return cmp.Compare(b.priority, a.priority) }) {
 		if s.activate(g) {
-			s.settle(now)
+			s.runUntilIdle(now)
 		}
 	}
 }
@@ -184,21 +184,21 @@ func (s *scheduler) retry(now sim.Time) {
 // activate has a gang tried again that waits, unless it wants more GPUs than are free or have jobs of lower priority. kube-scheduler would
 // try it within ten seconds, and every ten seconds until then.
 func (s *scheduler) activate(g *gang) bool {
-	room := s.total
+	free := s.total
 	for priority, taken := range s.taken {
 		if priority >= g.priority {
-			room -= taken
+			free -= taken
 		}
 	}
-	if g.bound > 0 || g.GPUs > room {
+	if g.bound > 0 || g.GPUs > free {
 		return false
 	}
 	s.kube.SchedulingQueue.Activate(klog.Background(), map[string]*v1.Pod{"": g.pods[0]}) // the first one stands for the gang
 	return true
 }
 
-// settle lets kube-scheduler work until it has nothing to do.
-func (s *scheduler) settle(now sim.Time) {
+// runUntilIdle lets kube-scheduler work until it has nothing to do.
+func (s *scheduler) runUntilIdle(now sim.Time) {
 	for {
 		synctest.Wait()
 		s.deliver(now)
@@ -212,12 +212,12 @@ func (s *scheduler) settle(now sim.Time) {
 
 // deliver carries out what kube-scheduler has told the API server. Gangs that lose pods are submitted again, as a whole.
 func (s *scheduler) deliver(now sim.Time) {
-	bound, evicted := s.told()
+	bound, evicted := s.drain()
 	for _, b := range bound {
 		m := s.member[b.Name]
-		p := m.pods[m.number].DeepCopy()
+		p := m.pods[m.index].DeepCopy()
 		p.Spec.NodeName, p.Status.Phase = b.Target.Name, v1.PodRunning
-		m.pods[m.number] = p
+		m.pods[m.index] = p
 		m.bound++
 		s.taken[m.priority]++
 		s.pods.set(p)
@@ -238,9 +238,9 @@ func (s *scheduler) deliver(now sim.Time) {
 // relax submits gangs for the next level that have tried one for long enough. It says whether there were any.
 func (s *scheduler) relax(now sim.Time) (changed bool) {
 	for _, g := range s.gangs {
-		if g.bound < g.GPUs && g.until <= now {
+		if g.bound < g.GPUs && g.deadline <= now {
 			s.withdraw(g)
-			g.tries = g.tries[1:]
+			g.levels = g.levels[1:]
 			s.create(g, now)
 			changed = true
 		}
@@ -250,28 +250,28 @@ func (s *scheduler) relax(now sim.Time) (changed bool) {
 
 // decisions are what is to change for the simulation: gangs that are bound as a whole run, and evicted ones do not.
 func (s *scheduler) decisions(v *sim.View) (decisions []sim.Decision) {
-	room := v.Room()
+	free := v.Free()
 	for _, g := range s.gangs {
-		if !g.runs {
-			room.Give(g.On)
+		if !g.running {
+			free.Release(g.Alloc)
 		}
 	}
 	for _, g := range s.gangs {
 		switch {
-		case g.runs:
+		case g.running:
 		case g.bound == g.GPUs:
-			g.runs = true
+			g.running = true
 			nodes := make(placement.Placement, g.GPUs)
 			for i, p := range g.pods {
 				nodes[i] = s.node[p.Spec.NodeName]
 			}
-			on := make([]sim.GPU, 0, g.GPUs)
+			alloc := make([]sim.GPU, 0, g.GPUs)
 			for _, n := range s.hints.order(g, nodes) {
-				on = room.Pick(on, n, 1)
+				alloc = free.Pick(alloc, n, 1)
 			}
-			decisions = append(decisions, sim.Decision{Job: g.Active, On: on})
-		case !g.Waits():
-			decisions = append(decisions, sim.Decision{Job: g.Active})
+			decisions = append(decisions, sim.Decision{Job: g.JobState, Alloc: alloc})
+		case !g.Waiting():
+			decisions = append(decisions, sim.Decision{Job: g.JobState})
 		}
 	}
 	return decisions

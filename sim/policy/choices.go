@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Choices are pieces that a user puts in place of a policy's own. Empty ones stay.
-type Choices struct {
+// Overrides are pieces that a user puts in place of a policy's own. Empty ones stay.
+type Overrides struct {
 	Admission   string // all, or load=1.2: no more than so many times the GPUs are wanted by those inside
 	Termination string // epochs, or loss=0.002: jobs end when their loss falls no more
 	Placement   string // one of Placements
@@ -31,16 +31,16 @@ var Leases = []string{
 }
 
 // Apply changes p's pieces. Errors list what there is.
-func (c *Choices) Apply(p *Policy) error {
+func (c *Overrides) Apply(p *Policy) error {
 	if c.Admission != "" && c.Admission != "all" {
-		times, err := value(c.Admission, "load")
+		factor, err := parseValue(c.Admission, "load")
 		if err != nil {
 			return fmt.Errorf("admission %s: give all, or a load as in load=1.2", c.Admission)
 		}
-		p.Admission = ByLoad(times)
+		p.Admission = ByLoad(factor)
 	}
 	if c.Termination != "" && c.Termination != "epochs" {
-		threshold, err := value(c.Termination, "loss")
+		threshold, err := parseValue(c.Termination, "loss")
 		if err != nil {
 			return fmt.Errorf("termination %s: give epochs, or a part of the loss as in loss=0.002", c.Termination)
 		}
@@ -62,17 +62,17 @@ func (c *Choices) Apply(p *Policy) error {
 	if c.Restart > 0 {
 		p.Launch.Restart = c.Restart
 	}
-	if err := p.lease(c.Lease); err != nil {
+	if err := p.applyLease(c.Lease); err != nil {
 		return err
 	}
 	if c.Hints == "" {
 		return nil
 	}
-	return p.follow(c.Hints)
+	return p.applyHints(c.Hints)
 }
 
-// value reads the number behind a name.
-func value(text, name string) (float64, error) {
+// parseValue reads the number behind a name.
+func parseValue(text, name string) (float64, error) {
 	key, number, _ := strings.Cut(text, "=")
 	x, err := strconv.ParseFloat(number, 64)
 	if key != name || err != nil || !(x > 0) {
@@ -81,16 +81,16 @@ func value(text, name string) (float64, error) {
 	return x, nil
 }
 
-// lease has jobs pay for how GPUs are taken back.
-func (p *Policy) lease(name string) error {
+// applyLease has jobs pay for how GPUs are taken back.
+func (p *Policy) applyLease(name string) error {
 	switch name {
 	case "", "none":
 	case "central":
-		p.Launch.Share = func(v *sim.View, _ *sim.Active) float64 {
+		p.Launch.Speed = func(v *sim.View, _ *sim.JobState) float64 {
 			return 1 - (0.1+0.001*float64(v.Cluster().GPUs()))/300
 		}
 	case "optimistic":
-		p.Launch.Exit = func(a *sim.Active) time.Duration { return 2 * a.Step } // the step that runs, and one more
+		p.Launch.Exit = func(a *sim.JobState) time.Duration { return 2 * a.Step } // the step that runs, and one more
 	default:
 		return fmt.Errorf("no lease is called %q; there are %s", name, strings.Join(Leases, ", "))
 	}

@@ -15,12 +15,12 @@ import (
 func TestPoliciesDocumented(t *testing.T) {
 	var want strings.Builder
 	want.WriteString("<!-- policies -->\n| `--policy` | Description |\n| --- | --- |\n")
-	for _, d := range policy.Table() {
+	for _, d := range policy.Definitions() {
 		source := ""
 		if d.Source != "" {
 			source = ". *" + d.Source + "*"
 		}
-		fmt.Fprintf(&want, "| `%s` | %s%s |\n", d.Name, d.About, source)
+		fmt.Fprintf(&want, "| `%s` | %s%s |\n", d.Name, d.Description, source)
 	}
 	want.WriteString("<!-- end -->")
 

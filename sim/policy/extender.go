@@ -14,31 +14,31 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var extender = Row{Name: "extender", About: "a scheduler in another process places pods, over the protocol that kube-scheduler has for its extenders",
+var extender = Definition{Name: "extender", Description: "a scheduler in another process places pods, over the protocol that kube-scheduler has for its extenders",
 	Source: "Kubernetes, KubeSchedulerConfiguration.extenders",
 	Options: []Option{{"url", "http://localhost:8888", "where it answers"}, {"filter", "filter", "path that says which nodes will do; empty: none does"},
 		{"prioritize", "prioritize", "path that gives them scores; empty: none does"}, {"names", "false", "true: it knows the nodes, and wants names only"}},
-	Make: func(s *Setup) sim.Scheduler {
+	New: func(s *Setup) sim.Scheduler {
 		names, err := strconv.ParseBool(s.Text("names"))
 		if err != nil {
-			s.wrong("names", "true or false")
+			s.invalid("names", "true or false")
 		}
-		x := &foreign{url: strings.TrimRight(s.Text("url"), "/"), filter: s.Text("filter"), prioritize: s.Text("prioritize"), names: names,
+		x := &extenderClient{url: strings.TrimRight(s.Text("url"), "/"), filter: s.Text("filter"), prioritize: s.Text("prioritize"), names: names,
 			client: &http.Client{Timeout: 30 * time.Second}}
-		return &foreignPolicy{&Policy{Placement: Placement{Name: "the extender's", Find: x.find}}, x}
+		return &extenderPolicy{&Policy{Placement: Placement{Name: "the extender's", Find: x.find}}, x}
 	}}
 
-// foreignPolicy is a Policy that ends when the other process fails.
-type foreignPolicy struct {
+// extenderPolicy is a Policy that ends when the other process fails.
+type extenderPolicy struct {
 	*Policy
-	x *foreign
+	x *extenderClient
 }
 
 // Err implements [sim.Failer].
-func (p *foreignPolicy) Err() error { return p.x.err }
+func (p *extenderPolicy) Err() error { return p.x.err }
 
-// foreign is the other process.
-type foreign struct {
+// extenderClient is the other process.
+type extenderClient struct {
 	url, filter, prioritize string
 	names                   bool
 	client                  *http.Client
@@ -48,10 +48,10 @@ type foreign struct {
 // The protocol's objects, as far as schedulers look at them. Keys without tags are those of Kubernetes' own structs, which have none.
 type (
 	metadata struct {
-		Name   string            `json:"name"`
-		Space  string            `json:"namespace,omitempty"`
-		UID    string            `json:"uid,omitempty"`
-		Labels map[string]string `json:"labels,omitempty"`
+		Name      string            `json:"name"`
+		Namespace string            `json:"namespace,omitempty"`
+		UID       string            `json:"uid,omitempty"`
+		Labels    map[string]string `json:"labels,omitempty"`
 	}
 	resources map[string]string
 	container struct {
@@ -77,17 +77,17 @@ type (
 	nodeObjects struct {
 		Items []nodeObject `json:"items"`
 	}
-	question struct {
+	extenderArgs struct {
 		Pod       *podObject
 		Nodes     *nodeObjects
 		NodeNames *[]string
 	}
-	verdict struct {
+	filterResult struct {
 		Nodes     *nodeObjects
 		NodeNames *[]string
 		Error     string
 	}
-	score struct {
+	hostPriority struct {
 		Host  string
 		Score int64
 	}
@@ -97,25 +97,25 @@ type (
 const gpuResource = "nvidia.com/gpu"
 
 // find asks for each rank's node. Of equal scores the first node wins.
-func (x *foreign) find(v *sim.View, room *sim.Room, c Claim) []sim.GPU {
-	on := make([]sim.GPU, 0, c.GPUs)
+func (x *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	alloc := make([]sim.GPU, 0, c.GPUs)
 	for rank := range c.GPUs {
-		node, err := x.pick(v, room, c, rank)
+		node, err := x.pick(v, pool, c, rank)
 		if err != nil {
 			x.err = fmt.Errorf("the extender at %s: %w", x.url, err)
 		}
 		if node < 0 {
-			room.Give(on)
+			pool.Release(alloc)
 			return nil
 		}
-		on = room.Pick(on, node, 1)
+		alloc = pool.Pick(alloc, node, 1)
 	}
-	return on
+	return alloc
 }
 
 // podOf is a rank as Kubernetes would describe it.
 func podOf(c Claim, rank int) *podObject {
-	pod := &podObject{Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Space: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
+	pod := &podObject{Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Namespace: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
 		Labels: map[string]string{"job-name": fmt.Sprintf("job%d", c.ID), "ranks": strconv.Itoa(c.GPUs)}}}
 	one := container{Name: "rank"}
 	one.Resources.Requests = resources{gpuResource: "1"}
@@ -125,42 +125,42 @@ func podOf(c Claim, rank int) *podObject {
 }
 
 // nodeOf is a machine with so many free GPUs.
-func nodeOf(machine sim.Node, free int) (o nodeObject) {
-	o.Metadata = metadata{Name: machine.Name, Labels: map[string]string{"kubernetes.io/hostname": machine.Name, "place": strings.ReplaceAll(machine.Place, "/", ".")}}
-	o.Status.Capacity, o.Status.Allocatable = resources{gpuResource: strconv.Itoa(machine.GPUs)}, resources{gpuResource: strconv.Itoa(free)}
+func nodeOf(spec sim.Node, free int) (o nodeObject) {
+	o.Metadata = metadata{Name: spec.Name, Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "place": strings.ReplaceAll(spec.Location, "/", ".")}}
+	o.Status.Capacity, o.Status.Allocatable = resources{gpuResource: strconv.Itoa(spec.GPUs)}, resources{gpuResource: strconv.Itoa(free)}
 	return o
 }
 
 // pick asks for a rank's node; -1: there is none.
-func (x *foreign) pick(v *sim.View, room *sim.Room, c Claim, rank int) (node int, err error) {
+func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (node int, err error) {
 	var names []string
 	nodes := nodeObjects{}
-	for n, machine := range v.Cluster().Nodes {
-		if room.On(n) == 0 || x.err != nil {
+	for n, spec := range v.Cluster().Nodes {
+		if pool.OnNode(n) == 0 || x.err != nil {
 			continue
 		}
-		names = append(names, machine.Name)
-		nodes.Items = append(nodes.Items, nodeOf(machine, room.On(n)))
+		names = append(names, spec.Name)
+		nodes.Items = append(nodes.Items, nodeOf(spec, pool.OnNode(n)))
 	}
 	if len(names) == 0 {
 		return -1, nil
 	}
-	ask := question{Pod: podOf(c, rank), Nodes: &nodes}
+	args := extenderArgs{Pod: podOf(c, rank), Nodes: &nodes}
 	if x.names {
-		ask.Nodes, ask.NodeNames = nil, &names
+		args.Nodes, args.NodeNames = nil, &names
 	}
 	if x.filter != "" {
-		var answer verdict
-		if err := x.post(x.filter, ask, &answer); err != nil {
+		var response filterResult
+		if err := x.post(x.filter, args, &response); err != nil {
 			return -1, err
 		}
-		if answer.Error != "" {
-			return -1, errors.New(answer.Error)
+		if response.Error != "" {
+			return -1, errors.New(response.Error)
 		}
-		names = answer.names()
-		ask.Nodes.keep(names)
-		if ask.NodeNames != nil {
-			ask.NodeNames = &names
+		names = response.names()
+		args.Nodes.keep(names)
+		if args.NodeNames != nil {
+			args.NodeNames = &names
 		}
 	}
 	if len(names) == 0 {
@@ -168,8 +168,8 @@ func (x *foreign) pick(v *sim.View, room *sim.Room, c Claim, rank int) (node int
 	}
 	best := names[0]
 	if x.prioritize != "" {
-		var scores []score
-		if err := x.post(x.prioritize, ask, &scores); err != nil {
+		var scores []hostPriority
+		if err := x.post(x.prioritize, args, &scores); err != nil {
 			return -1, err
 		}
 		most := int64(-1)
@@ -180,14 +180,14 @@ func (x *foreign) pick(v *sim.View, room *sim.Room, c Claim, rank int) (node int
 		}
 	}
 	node = slices.IndexFunc(v.Cluster().Nodes, func(n sim.Node) bool { return n.Name == best })
-	if node < 0 || room.On(node) == 0 {
-		return -1, fmt.Errorf("it wants pod %s on node %q, which was not offered", ask.Pod.Metadata.Name, best)
+	if node < 0 || pool.OnNode(node) == 0 {
+		return -1, fmt.Errorf("it wants pod %s on node %q, which was not offered", args.Pod.Metadata.Name, best)
 	}
 	return node, nil
 }
 
 // names are the nodes that passed.
-func (a *verdict) names() (names []string) {
+func (a *filterResult) names() (names []string) {
 	if a.NodeNames != nil {
 		return *a.NodeNames
 	}
@@ -205,8 +205,8 @@ func (o *nodeObjects) keep(names []string) {
 	}
 }
 
-func (x *foreign) post(path string, ask, answer any) error {
-	body, err := json.Marshal(ask)
+func (x *extenderClient) post(path string, args, response any) error {
+	body, err := json.Marshal(args)
 	if err != nil {
 		return err
 	}
@@ -218,5 +218,5 @@ func (x *foreign) post(path string, ask, answer any) error {
 	if r.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s answers %s", path, r.Status)
 	}
-	return json.NewDecoder(r.Body).Decode(answer)
+	return json.NewDecoder(r.Body).Decode(response)
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// ends simulates jobs on nodes, and says when each of them ended, by number.
-func ends(t *testing.T, spec string, nodes []sim.Node, jobs ...*sim.Job) map[int]time.Duration {
+// endTimes simulates jobs on nodes, and says when each of them ended, by number.
+func endTimes(t *testing.T, spec string, nodes []sim.Node, jobs ...*sim.Job) map[int]time.Duration {
 	t.Helper()
-	c, err := sim.New(sim.Links(10), nodes)
+	c, err := sim.New(sim.FlatNetwork(10), nodes)
 	require.NoError(t, err)
 	p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
@@ -31,20 +31,20 @@ func ends(t *testing.T, spec string, nodes []sim.Node, jobs ...*sim.Job) map[int
 	return ends
 }
 
-// hours makes a job on one GPU.
-func hours(id int, work float64) *sim.Job {
-	return &sim.Job{ID: id, GPUs: 1, Work: time.Duration(work * float64(time.Hour))}
+// singleGPUJob makes a job on one GPU.
+func singleGPUJob(id int, work float64) *sim.Job {
+	return &sim.Job{ID: id, GPUs: 1, Duration: time.Duration(work * float64(time.Hour))}
 }
 
 // TestGavelShares: on one GPU, jobs take turns; one of twice the weight gets twice as many rounds.
 func TestGavelShares(t *testing.T) {
 	one := []sim.Node{{Name: "n", GPUs: 1}}
-	even := ends(t, "gavel", one, hours(0, 2), hours(1, 2))
+	even := endTimes(t, "gavel", one, singleGPUJob(0, 2), singleGPUJob(1, 2))
 	assert.InDelta(t, 4, even[0].Hours(), 0.11)
 	assert.InDelta(t, 4, even[1].Hours(), 0.11)
-	heavy := hours(0, 2)
+	heavy := singleGPUJob(0, 2)
 	heavy.Priority = 2
-	uneven := ends(t, "gavel", one, heavy, hours(1, 2))
+	uneven := endTimes(t, "gavel", one, heavy, singleGPUJob(1, 2))
 	assert.InDelta(t, 3, uneven[0].Hours(), 0.11, "two of three rounds")
 	assert.InDelta(t, 4, uneven[1].Hours(), 0.11)
 }
@@ -63,21 +63,21 @@ func twoTypes(t *testing.T) (nodes []sim.Node, table string) {
 // for the part x of the time with which both end together: 0.8 + 0.2x = 1 - 0.875x.
 func TestGavelTypes(t *testing.T) {
 	nodes, table := twoTypes(t)
-	patient, picky := hours(0, 2), hours(1, 2)
-	patient.Model, picky.Model = "patient", "picky"
-	at := ends(t, "gavel,objective=throughput,throughputs="+table, nodes, patient, picky)
+	tolerant, sensitive := singleGPUJob(0, 2), singleGPUJob(1, 2)
+	tolerant.Model, sensitive.Model = "patient", "picky"
+	at := endTimes(t, "gavel,objective=throughput,throughputs="+table, nodes, tolerant, sensitive)
 	assert.Equal(t, map[int]time.Duration{0: 144 * time.Minute, 1: 2 * time.Hour}, at, "the old one for two hours, then the new one")
-	at = ends(t, "gavel,objective=makespan,throughputs="+table, nodes, patient, picky)
+	at = endTimes(t, "gavel,objective=makespan,throughputs="+table, nodes, tolerant, sensitive)
 	assert.InDelta(t, 2/0.8372, at[0].Hours(), 0.06)
 	assert.InDelta(t, 2/0.8372, at[1].Hours(), 0.06)
-	alike := ends(t, "gavel", nodes, patient, picky)
-	assert.Equal(t, map[int]time.Duration{0: 2 * time.Hour, 1: 2 * time.Hour}, alike, "without a table, both types are as fast")
+	homogeneous := endTimes(t, "gavel", nodes, tolerant, sensitive)
+	assert.Equal(t, map[int]time.Duration{0: 2 * time.Hour, 1: 2 * time.Hour}, homogeneous, "without a table, both types are as fast")
 }
 
 func TestGavelErrors(t *testing.T) {
 	nodes, table := twoTypes(t)
 	nodes[0].Type = "ancient"
-	c, err := sim.New(sim.Links(10), nodes)
+	c, err := sim.New(sim.FlatNetwork(10), nodes)
 	require.NoError(t, err)
 	specs := map[string]string{"gavel,objective=joy": "makespan", "gavel,throughputs=" + table: "ancient", "gavel,throughputs=nowhere": "nowhere"}
 	for spec, want := range specs {

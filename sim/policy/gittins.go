@@ -11,15 +11,15 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var gittins = Row{Name: "gittins", About: "queues as tiresias, and in each who is likeliest to end soon for the GPU time that it will take", Source: guPaper,
+var gittins = Definition{Name: "gittins", Description: "queues as tiresias, and in each who is likeliest to end soon for the GPU time that it will take", Source: tiresiasPaper,
 	Options: append([]Option{{"history", "", "a file with the GPU seconds of earlier jobs, one a line; without it, a thousand jobs from 2 minutes to 2 weeks"}}, tiresiasOptions...),
-	Make: func(s *Setup) sim.Scheduler {
+	New: func(s *Setup) sim.Scheduler {
 		q := s.queues()
-		earlier, err := history(s.Text("history"))
+		samples, err := history(s.Text("history"))
 		if err != nil {
-			s.wrong("history", "a file of numbers: "+err.Error())
+			s.invalid("history", "a file of numbers: "+err.Error())
 		}
-		q.rank = indexOf(earlier, s.As == "tiresias")
+		q.rank = gittinsIndex(samples, s.Emulate == "tiresias")
 		return s.tiresias(q)
 	}}
 
@@ -49,16 +49,16 @@ func history(file string) (seconds []float64, err error) {
 	return seconds, nil
 }
 
-// indexOf is the Gittins index of a job that has had some service: how likely it is to end within another 3250 GPU seconds, by how much of
+// gittinsIndex is the Gittins index of a job that has had some service: how likely it is to end within another 3250 GPU seconds, by how much of
 // these it will use. It is known at the lengths of earlier jobs, rounded as Tiresias' authors do; their program also rounds down what a job uses.
-func indexOf(earlier []float64, down bool) func(service time.Duration) float64 {
-	const ahead = 3250
+func gittinsIndex(samples []float64, truncate bool) func(service time.Duration) float64 {
+	const quantum = 3250
 	round := func(x float64, digits int) float64 {
 		x, _ = strconv.ParseFloat(strconv.FormatFloat(x, 'f', digits, 64), 64)
 		return x
 	}
 	longer := func(x float64) int { // the first earlier job that was
-		i, _ := slices.BinarySearchFunc(earlier, x, func(e, x float64) int {
+		i, _ := slices.BinarySearchFunc(samples, x, func(e, x float64) int {
 			if e > x {
 				return 1
 			}
@@ -66,25 +66,25 @@ func indexOf(earlier []float64, down bool) func(service time.Duration) float64 {
 		})
 		return i
 	}
-	index := make([]float64, len(earlier))
-	for i, e := range earlier {
-		from, to, sum := longer(e-1), longer(e-1+ahead), 0.0
-		if e-1+ahead > earlier[len(earlier)-1]-1 {
-			to = len(earlier) - 1
+	index := make([]float64, len(samples))
+	for i, e := range samples {
+		from, to, sum := longer(e-1), longer(e-1+quantum), 0.0
+		if e-1+quantum > samples[len(samples)-1]-1 {
+			to = len(samples) - 1
 		}
-		for _, x := range earlier[from:max(from, to)] {
+		for _, x := range samples[from:max(from, to)] {
 			sum += x
 		}
-		left := float64(len(earlier) - from)
-		ends, uses := round(float64(to-from)/left, 5), round((sum+ahead*float64(len(earlier)-to))/left, 5)
-		if down {
-			uses = math.Floor(uses)
+		left := float64(len(samples) - from)
+		probability, expected := round(float64(to-from)/left, 5), round((sum+quantum*float64(len(samples)-to))/left, 5)
+		if truncate {
+			expected = math.Floor(expected)
 		}
-		index[i] = round(ends*1e6/uses, 4)
+		index[i] = round(probability*1e6/expected, 4)
 	}
 	return func(service time.Duration) float64 {
 		i := longer(service.Truncate(time.Second).Seconds())
-		if i == len(earlier) {
+		if i == len(samples) {
 			return 0
 		}
 		return index[i]

@@ -18,8 +18,8 @@ var HintLevels = []string{
 	"defragment", // and jobs on one GPU move away for it
 }
 
-// follow has p follow the hints of jobs on several GPUs, up to a level.
-func (p *Policy) follow(level string) error {
+// applyHints has p follow the hints of jobs on several GPUs, up to a level.
+func (p *Policy) applyHints(level string) error {
 	n := slices.Index(HintLevels, level)
 	if n < 0 {
 		return fmt.Errorf("no hints are called %q; there are %s", level, strings.Join(HintLevels, ", "))
@@ -27,13 +27,13 @@ func (p *Policy) follow(level string) error {
 	if n == 0 {
 		return nil
 	}
-	own := p.Placement
-	h := &hints{p: p, ordered: n >= 2 || !own.Deals, waits: n >= 3}
-	p.Placement = Placement{Name: own.Name + ", hints: " + level, Find: func(v *sim.View, room *sim.Room, c Claim) []sim.GPU {
+	base := p.Placement
+	h := &hintPlacer{p: p, ordered: n >= 2 || !base.Interleaves, waits: n >= 3}
+	p.Placement = Placement{Name: base.Name + ", hints: " + level, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 		if c.GPUs < 2 || c.Bytes == 0 || c.Type != "" {
-			return own.Find(v, room, c)
+			return base.Find(v, pool, c)
 		}
-		return h.find(v, room, c)
+		return h.find(v, pool, c)
 	}}
 	if n >= 4 {
 		run := p.Preemption.Run
@@ -47,42 +47,42 @@ func (p *Policy) follow(level string) error {
 	return nil
 }
 
-type hints struct {
+type hintPlacer struct {
 	p              *Policy
 	ordered, waits bool
 	free           []int
 }
 
-// hinted is what a job's hint says.
-func hinted(c Claim) *placement.Job {
+// hintJob is what a job's hint says.
+func hintJob(c Claim) *placement.Job {
 	return &placement.Job{Version: placement.Version, Ranks: c.GPUs, Bytes: c.Bytes, StepS: c.Step.Seconds(), Overlap: c.Overlap}
 }
 
-func (h *hints) find(v *sim.View, room *sim.Room, c Claim) []sim.GPU {
-	t, job := v.Cluster().Topology, hinted(c)
+func (h *hintPlacer) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	t, job := v.Cluster().Topology, hintJob(c)
 	h.free = h.free[:0]
 	for n := range v.Cluster().Nodes {
-		h.free = append(h.free, room.On(n))
+		h.free = append(h.free, pool.OnNode(n))
 	}
 	nodes, err := placement.Best(t, h.free, job)
 	if err != nil {
 		return nil
 	}
-	if h.waits && h.patient(v, c, nodes, job) {
+	if h.waits && h.shouldWait(v, c, nodes, job) {
 		return []sim.GPU{}
 	}
-	on := make([]sim.GPU, 0, c.GPUs)
+	alloc := make([]sim.GPU, 0, c.GPUs)
 	for _, n := range nodes {
-		on = room.Pick(on, n, 1)
+		alloc = pool.Pick(alloc, n, 1)
 	}
 	if !h.ordered {
-		on = dealt(v.Cluster(), on)
+		alloc = interleave(v.Cluster(), alloc)
 	}
-	return on
+	return alloc
 }
 
-// patient says that the job should wait for a better place than nodes: as long as it has waited less than it would lose there.
-func (h *hints) patient(v *sim.View, c Claim, nodes placement.Placement, job *placement.Job) bool {
+// shouldWait says that the job should wait for a better place than nodes: as long as it has waited less than it would lose there.
+func (h *hintPlacer) shouldWait(v *sim.View, c Claim, nodes placement.Placement, job *placement.Job) bool {
 	s, err := placement.Score(v.Cluster().Topology, nodes, job)
 	if err != nil || s.Slowdown <= 1.01 {
 		return false
@@ -91,25 +91,25 @@ func (h *hints) patient(v *sim.View, c Claim, nodes placement.Placement, job *pl
 	if until <= v.Now() {
 		return false
 	}
-	h.p.again = min(h.p.again, until)
-	if v.Explains(c.Active) {
-		v.Explain(c.Active, fmt.Sprintf("it waits for a better place until %v: in the free one its steps take %.2f times as long", until, s.Slowdown))
+	h.p.retryAt = min(h.p.retryAt, until)
+	if v.Explaining(c.JobState) {
+		v.Explain(c.JobState, fmt.Sprintf("it waits for a better place until %v: in the free one its steps take %.2f times as long", until, s.Slowdown))
 	}
 	return true
 }
 
-// dealt deals the ranks out to the nodes, one each in turn.
-func dealt(c *sim.Cluster, on []sim.GPU) (ranks []sim.GPU) {
+// interleave deals the ranks out to the nodes, one each in turn.
+func interleave(c *sim.Cluster, alloc []sim.GPU) (ranks []sim.GPU) {
 	nodes := map[int][]sim.GPU{}
 	var order []int
-	for _, g := range on {
+	for _, g := range alloc {
 		n := c.NodeOf(g)
 		if nodes[n] == nil {
 			order = append(order, n)
 		}
 		nodes[n] = append(nodes[n], g)
 	}
-	for i := 0; len(ranks) < len(on); i++ {
+	for i := 0; len(ranks) < len(alloc); i++ {
 		for _, n := range order {
 			if i < len(nodes[n]) {
 				ranks = append(ranks, nodes[n][i])
@@ -119,15 +119,15 @@ func dealt(c *sim.Cluster, on []sim.GPU) (ranks []sim.GPU) {
 	return ranks
 }
 
-// moving is how long a job is away that moves, if the launch says nothing.
-const moving = 30e9
+// minMigrationDelay is how long a job is away that moves, if the launch says nothing.
+const minMigrationDelay = 30e9
 
 // defragment moves jobs on one GPU away from a node where then a whole job fits that runs on several, if that one gains more than they
 // lose. It makes room for one job at a time.
-func (h *hints) defragment(v *sim.View, claims []Claim) (decisions []sim.Decision) {
-	cost := max(h.p.Launch.Restart, moving)
+func (h *hintPlacer) defragment(v *sim.View, claims []Claim) (decisions []sim.Decision) {
+	cost := max(h.p.Launch.Restart, minMigrationDelay)
 	for _, c := range claims {
-		if c.Waits() || c.GPUs < 2 || c.Slowdown() < 1.05 || len(c.On) != c.GPUs {
+		if c.Waiting() || c.GPUs < 2 || c.Slowdown() < 1.05 || len(c.Alloc) != c.GPUs {
 			continue
 		}
 		gain := sim.Time(float64(c.Remaining()) * (c.Slowdown() - 1))
@@ -135,7 +135,7 @@ func (h *hints) defragment(v *sim.View, claims []Claim) (decisions []sim.Decisio
 			if v.Cluster().Nodes[n].GPUs < c.GPUs {
 				continue
 			}
-			if d := h.clear(v, c, n); d != nil && cost*sim.Time(len(d)) < gain {
+			if d := h.evacuate(v, c, n); d != nil && cost*sim.Time(len(d)) < gain {
 				return d
 			}
 		}
@@ -143,32 +143,32 @@ func (h *hints) defragment(v *sim.View, claims []Claim) (decisions []sim.Decisio
 	return nil
 }
 
-// clear moves jobs off node n until c fits there, and c to it; nil if that cannot be.
-func (h *hints) clear(v *sim.View, c Claim, n int) (decisions []sim.Decision) {
-	room := v.Room()
-	room.Give(c.On)
-	var away []*sim.Active
+// evacuate moves jobs off node n until c fits there, and c to it; nil if that cannot be.
+func (h *hintPlacer) evacuate(v *sim.View, c Claim, n int) (decisions []sim.Decision) {
+	pool := v.Free()
+	pool.Release(c.Alloc)
+	var evicted []*sim.JobState
 	for _, a := range v.Running() {
-		if room.On(n) >= c.GPUs {
+		if pool.OnNode(n) >= c.GPUs {
 			break
 		}
-		if len(a.On) == 1 && v.Cluster().NodeOf(a.On[0]) == n && a.Since < v.Now() {
-			away = append(away, a)
-			room.Give(a.On)
+		if len(a.Alloc) == 1 && v.Cluster().NodeOf(a.Alloc[0]) == n && a.Since < v.Now() {
+			evicted = append(evicted, a)
+			pool.Release(a.Alloc)
 		}
 	}
-	if room.On(n) < c.GPUs {
+	if pool.OnNode(n) < c.GPUs {
 		return nil
 	}
-	launch := max(h.p.Launch.Restart, moving)
-	decisions = append(decisions, sim.Decision{Job: c.Active, On: room.Pick(nil, n, c.GPUs), Launch: launch})
-	for _, a := range away {
-		on := BestFit.Find(v, room, Claim{Active: a, GPUs: 1})
-		if on == nil {
+	launch := max(h.p.Launch.Restart, minMigrationDelay)
+	decisions = append(decisions, sim.Decision{Job: c.JobState, Alloc: pool.Pick(nil, n, c.GPUs), Delay: launch})
+	for _, a := range evicted {
+		alloc := BestFit.Find(v, pool, Claim{JobState: a, GPUs: 1})
+		if alloc == nil {
 			return nil
 		}
-		if on[0] != a.On[0] {
-			decisions = append(decisions, sim.Decision{Job: a, On: on, Launch: launch})
+		if alloc[0] != a.Alloc[0] {
+			decisions = append(decisions, sim.Decision{Job: a, Alloc: alloc, Delay: launch})
 		}
 	}
 	return decisions

@@ -21,44 +21,44 @@ import (
 
 // simulation is what the tests of all policies run.
 type simulation struct {
-	policy string
-	made   workload.Made
-	hints  string
-	costs  func(c *sim.Cluster) sim.Costs
-	watch  func(e sim.Event)
+	policy   string
+	workload workload.Spec
+	hints    string
+	costs    func(c *sim.Cluster) sim.CostModel
+	observe  func(e sim.Event)
 }
 
-func ring(c *sim.Cluster) sim.Costs { return sim.NewRing(c) }
+func ring(c *sim.Cluster) sim.CostModel { return sim.NewRing(c) }
 
 // run simulates 16 nodes of 4 GPUs, and returns the result and a digest of all events.
 func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	t.Helper()
-	c, err := sim.Uniform(16, 4, sim.Links(10))
+	c, err := sim.Uniform(16, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	trace, err := workload.Generate(s.made, c.GPUs())
+	trace, err := workload.Generate(s.workload, c.GPUs())
 	require.NoError(t, err)
-	setup := &policy.Setup{Cluster: c, Costs: s.costs(c), Seed: 5, Adapt: (&policy.Choices{Hints: s.hints}).Apply}
+	setup := &policy.Setup{Cluster: c, Costs: s.costs(c), Seed: 5, Customize: (&policy.Overrides{Hints: s.hints}).Apply}
 	p, err := policy.New(s.policy, setup)
 	require.NoError(t, err)
 	digest := sha256.New()
 	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Costs: setup.Costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: 5,
 		Observe: func(e sim.Event) {
-			fmt.Fprintln(digest, e.At, e.What, e.Job.ID, e.On)
-			if s.watch != nil {
-				s.watch(e)
+			fmt.Fprintln(digest, e.At, e.Type, e.Job.ID, e.GPUs)
+			if s.observe != nil {
+				s.observe(e)
 			}
 		}})
 	require.NoError(t, err, s.policy)
-	require.Equal(t, s.made.Jobs, len(result.Jobs))
+	require.Equal(t, s.workload.Jobs, len(result.Jobs))
 	return result, [32]byte(digest.Sum(nil))
 }
 
-// each runs a test for every policy of the table.
-func each(t *testing.T, test func(t *testing.T, spec string)) {
+// forEachPolicy runs a test for every policy of the table.
+func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
 	server := httptest.NewServer(http.HandlerFunc(firstNode))
 	defer server.Close()
-	for _, r := range policy.Table() {
-		if r.Make == nil {
+	for _, r := range policy.Definitions() {
+		if r.New == nil {
 			continue // another program
 		}
 		spec := r.Name
@@ -74,18 +74,18 @@ func each(t *testing.T, test func(t *testing.T, spec string)) {
 
 // firstNode is a scheduler behind the extender's protocol that likes earlier nodes better.
 func firstNode(w http.ResponseWriter, r *http.Request) {
-	var ask struct {
+	var args struct {
 		Nodes struct {
 			Items []struct{ Metadata struct{ Name string } }
 		}
 	}
-	_ = json.NewDecoder(r.Body).Decode(&ask)
+	_ = json.NewDecoder(r.Body).Decode(&args)
 	if r.URL.Path == "/filter" {
-		_ = json.NewEncoder(w).Encode(ask)
+		_ = json.NewEncoder(w).Encode(args)
 		return
 	}
 	var scores []map[string]any
-	for i, n := range ask.Nodes.Items {
+	for i, n := range args.Nodes.Items {
 		scores = append(scores, map[string]any{"Host": n.Metadata.Name, "Score": 100 - i})
 	}
 	_ = json.NewEncoder(w).Encode(scores)
@@ -94,53 +94,53 @@ func firstNode(w http.ResponseWriter, r *http.Request) {
 // TestInvariants holds for every scheduler: a GPU has one job, gangs start whole, no job is faster than alone in the best place, the cluster gives no
 // more time than it has, and the same seed gives the same events.
 func TestInvariants(t *testing.T) {
-	each(t, func(t *testing.T, spec string) {
-		for _, made := range []workload.Made{{Jobs: 150, Load: 1.2, Seed: 1}, {Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"}} {
-			has := map[sim.GPU]int{}
+	forEachPolicy(t, func(t *testing.T, spec string) {
+		for _, jobs := range []workload.Spec{{Jobs: 150, Load: 1.2, Seed: 1}, {Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"}} {
+			owner := map[sim.GPU]int{}
 			release := func(id int) {
-				for g, job := range has {
+				for g, job := range owner {
 					if job == id {
-						delete(has, g)
+						delete(owner, g)
 					}
 				}
 			}
-			s := simulation{policy: spec, made: made, costs: ring, watch: func(e sim.Event) {
+			s := simulation{policy: spec, workload: jobs, costs: ring, observe: func(e sim.Event) {
 				release(e.Job.ID)
-				if e.What != "start" {
+				if e.Type != "start" {
 					return
 				}
-				if n := len(e.On); n < e.Job.Fewest() || n > e.Job.Most() {
+				if n := len(e.GPUs); n < e.Job.MinGPUs() || n > e.Job.MaxGPUs() {
 					t.Errorf("job %d starts with %d GPUs", e.Job.ID, n)
 				}
-				for _, g := range e.On {
-					if job, taken := has[g]; taken {
+				for _, g := range e.GPUs {
+					if job, taken := owner[g]; taken {
 						t.Errorf("GPU %d has jobs %d and %d", g, job, e.Job.ID)
 					}
-					has[g] = e.Job.ID
+					owner[g] = e.Job.ID
 				}
 			}}
 			result, log := s.run(t)
 			served := sim.Time(0)
 			for _, o := range result.Jobs {
-				served += o.Served
-				if o.Turnaround() < o.Work && o.Most() == o.GPUs {
-					t.Errorf("job %d of %v took %v", o.ID, o.Work, o.Turnaround())
+				served += o.GPUTime
+				if o.JCT() < o.Duration && o.MaxGPUs() == o.GPUs {
+					t.Errorf("job %d of %v took %v", o.ID, o.Duration, o.JCT())
 				}
 			}
 			assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
-			s.watch = nil
+			s.observe = nil
 			_, again := s.run(t)
 			assert.Equal(t, log, again, "the same seed gives other events")
 		}
 	})
 }
 
-// TestHintsOfSingleGPUs: hints change nothing for jobs on one GPU.
-func TestHintsOfSingleGPUs(t *testing.T) {
-	single := workload.Made{Mix: "blox", Load: 8, Jobs: 200}
+// TestHintsIgnoreSingleGPUJobs: hints change nothing for jobs on one GPU.
+func TestHintsIgnoreSingleGPUJobs(t *testing.T) {
+	single := workload.Spec{Mix: "blox", Load: 8, Jobs: 200}
 	for _, spec := range []string{"fifo", "las", "tiresias"} {
-		_, without := simulation{policy: spec, made: single, hints: "none", costs: ring}.run(t)
-		_, with := simulation{policy: spec, made: single, hints: "wait", costs: ring}.run(t)
+		_, without := simulation{policy: spec, workload: single, hints: "none", costs: ring}.run(t)
+		_, with := simulation{policy: spec, workload: single, hints: "wait", costs: ring}.run(t)
 		assert.Equal(t, without, with, spec)
 	}
 }
@@ -148,8 +148,8 @@ func TestHintsOfSingleGPUs(t *testing.T) {
 // TestFIFO: jobs start in the order in which they were submitted.
 func TestFIFO(t *testing.T) {
 	last := -1
-	simulation{policy: "fifo", made: workload.Made{Mix: "multi", Jobs: 200, Load: 1.5}, costs: ring, watch: func(e sim.Event) {
-		if e.What == "start" {
+	simulation{policy: "fifo", workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 1.5}, costs: ring, observe: func(e sim.Event) {
+		if e.Type == "start" {
 			assert.Greater(t, e.Job.ID, last)
 			last = e.Job.ID
 		}
@@ -158,13 +158,13 @@ func TestFIFO(t *testing.T) {
 
 // TestTermination: jobs end as early as the user says, also where a policy chooses among others.
 func TestTermination(t *testing.T) {
-	c, err := sim.Uniform(1, 4, sim.Links(10))
+	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	ends := func(spec string) (parts []float64) {
-		p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: ring(c), Adapt: (&policy.Choices{Termination: "loss=0.002"}).Apply})
+		p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: ring(c), Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply})
 		require.NoError(t, err)
 		for id := range 20 {
-			parts = append(parts, p.(sim.Terminator).Ends(&sim.Job{ID: id}))
+			parts = append(parts, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
 		}
 		return parts
 	}
@@ -172,24 +172,24 @@ func TestTermination(t *testing.T) {
 	assert.Equal(t, ends("fifo"), ends("auto"))
 }
 
-// TestManyLinks: a placement by bandwidth takes no time that grows with all the ways to choose GPUs of a large node.
-func TestManyLinks(t *testing.T) {
+// TestBandwidthPlacementOnLargeNode: a placement by bandwidth takes no time that grows with all the ways to choose GPUs of a large node.
+func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
-	c, err := sim.New(sim.Links(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
+	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
 	require.NoError(t, err)
-	p, err := policy.New("fifo", &policy.Setup{Cluster: c, Costs: ring(c), Adapt: (&policy.Choices{Placement: "bandwidth"}).Apply})
+	p, err := policy.New("fifo", &policy.Setup{Cluster: c, Costs: ring(c), Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply})
 	require.NoError(t, err)
 	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{
-		submit(&sim.Job{GPUs: 8, Work: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Work: time.Hour})}})
+		submit(&sim.Job{GPUs: 8, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Duration: time.Hour})}})
 	require.NoError(t, err)
 	assert.Equal(t, time.Hour, result.End)
 }
 
-// TestHintsPay: where ranks are dealt out to nodes, jobs on several GPUs take less time the more of their hints is followed.
-func TestHintsPay(t *testing.T) {
+// TestHintsDoNotIncreaseJCT: where ranks are dealt out to nodes, jobs on several GPUs take less time the more of their hints is followed.
+func TestHintsDoNotIncreaseJCT(t *testing.T) {
 	before := math.Inf(1)
 	for _, level := range []string{"none", "order"} {
-		result, _ := simulation{policy: "fifo", made: workload.Made{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"}, hints: level, costs: ring}.run(t)
+		result, _ := simulation{policy: "fifo", workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"}, hints: level, costs: ring}.run(t)
 		mean := result.Summary().AvgJCT
 		assert.LessOrEqual(t, mean, before, level)
 		before = mean
@@ -202,18 +202,18 @@ func TestBlox(t *testing.T) {
 	for spec, want := range map[string]float64{"fifo": 77469.6204, "las load=1.2": 89664.4256, "srtf load=1.4": 77520.5694} {
 		var name, admission string
 		_, _ = fmt.Sscan(spec, &name, &admission)
-		c, err := sim.Uniform(32, 4, sim.Links(10))
+		c, err := sim.Uniform(32, 4, sim.FlatNetwork(10))
 		require.NoError(t, err)
-		trace, err := workload.Generate(workload.Made{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
+		trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
 		require.NoError(t, err)
-		p, err := policy.New(name, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, As: "blox", Adapt: (&policy.Choices{Admission: admission}).Apply})
+		p, err := policy.New(name, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: "blox", Customize: (&policy.Overrides{Admission: admission}).Apply})
 		require.NoError(t, err)
 		result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{trace.Submitter()}, Quantum: 300 * time.Second})
 		require.NoError(t, err)
-		tracked := slices.DeleteFunc(result.Jobs, func(o sim.Outcome) bool { return o.ID < 1000 || o.ID > 2000 })
+		tracked := slices.DeleteFunc(result.Jobs, func(o sim.JobResult) bool { return o.ID < 1000 || o.ID > 2000 })
 		sum := 0.0
 		for _, o := range tracked {
-			sum += o.Turnaround().Seconds()
+			sum += o.JCT().Seconds()
 		}
 		assert.InDelta(t, want, sum/float64(len(tracked)), 0.0001, spec)
 	}

@@ -13,41 +13,41 @@ import (
 )
 
 // submit hands in jobs at their times.
-func submit(jobs ...*sim.Job) sim.Submitter { return workload.Of(jobs...).Submitter() }
+func submit(jobs ...*sim.Job) sim.Submitter { return workload.FromJobs(jobs...).Submitter() }
 
 // simulate runs jobs on nodes of so many GPUs, and notes how many GPUs each user's, or each job's, ranks have at a time.
-func simulate(t *testing.T, spec string, nodes, gpus int, until sim.Time, jobs ...*sim.Job) (users map[string]int, of map[int]int, stops int) {
+func simulate(t *testing.T, spec string, nodes, gpus int, until sim.Time, jobs ...*sim.Job) (users map[string]int, byJob map[int]int, stops int) {
 	t.Helper()
-	c, err := sim.Uniform(nodes, gpus, sim.Links(10))
+	c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
-	users, of = map[string]int{}, map[int]int{}
+	users, byJob = map[string]int{}, map[int]int{}
 	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(jobs...)}, Until: until, Observe: func(e sim.Event) {
-		had := of[e.Job.ID]
-		switch e.What {
+		had := byJob[e.Job.ID]
+		switch e.Type {
 		case "start":
-			of[e.Job.ID] = len(e.On)
+			byJob[e.Job.ID] = len(e.GPUs)
 		case "stop", "end":
-			of[e.Job.ID] = 0
-			if e.What == "stop" {
+			byJob[e.Job.ID] = 0
+			if e.Type == "stop" {
 				stops++
 			}
 		}
-		users[e.Job.User] += of[e.Job.ID] - had
+		users[e.Job.User] += byJob[e.Job.ID] - had
 	}})
 	require.NoError(t, err)
-	return users, of, stops
+	return users, byJob, stops
 }
 
 // TestRunAI is the example of the scheduler's authors: Bob has all four GPUs, Alice wants two, and gets them at once from exactly two of Bob's jobs.
 func TestRunAI(t *testing.T) {
 	var jobs []*sim.Job
 	for i := range 4 {
-		jobs = append(jobs, &sim.Job{ID: i, User: "bob", GPUs: 1, Work: 10 * time.Hour})
+		jobs = append(jobs, &sim.Job{ID: i, User: "bob", GPUs: 1, Duration: 10 * time.Hour})
 	}
 	for i := range 3 {
-		jobs = append(jobs, &sim.Job{ID: 10 + i, User: "alice", GPUs: 1, Work: 10 * time.Hour, Submit: time.Hour})
+		jobs = append(jobs, &sim.Job{ID: 10 + i, User: "alice", GPUs: 1, Duration: 10 * time.Hour, Submit: time.Hour})
 	}
 	users, _, stops := simulate(t, "runai", 1, 4, 2*time.Hour, jobs...)
 	assert.Equal(t, map[string]int{"bob": 2, "alice": 2}, users)
@@ -58,7 +58,7 @@ func TestRunAI(t *testing.T) {
 func TestRunAIWeights(t *testing.T) {
 	var jobs []*sim.Job
 	for i := range 200 {
-		jobs = append(jobs, &sim.Job{ID: i, User: []string{"a", "b"}[i%2], GPUs: 1, Work: 10 * time.Hour})
+		jobs = append(jobs, &sim.Job{ID: i, User: []string{"a", "b"}[i%2], GPUs: 1, Duration: 10 * time.Hour})
 	}
 	users, _, _ := simulate(t, "runai,quota=10,weights=a:3/b:1", 25, 4, time.Hour, jobs...)
 	assert.Equal(t, map[string]int{"a": 70, "b": 30}, users)
@@ -66,11 +66,11 @@ func TestRunAIWeights(t *testing.T) {
 
 // TestDRS: an urgent job takes GPUs from an elastic one, but not below what that needs; when it has ended, they go back.
 func TestDRS(t *testing.T) {
-	elastic := &sim.Job{ID: 1, GPUs: 2, Min: 1, Max: 4, Work: 10 * time.Hour}
-	urgent := &sim.Job{ID: 2, GPUs: 3, Priority: 1, Work: time.Hour, Submit: time.Hour}
-	greedy := &sim.Job{ID: 3, GPUs: 4, Priority: 2, Work: time.Hour, Submit: 90 * time.Minute}
+	elastic := &sim.Job{ID: 1, GPUs: 2, Min: 1, Max: 4, Duration: 10 * time.Hour}
+	urgent := &sim.Job{ID: 2, GPUs: 3, Priority: 1, Duration: time.Hour, Submit: time.Hour}
+	greedy := &sim.Job{ID: 3, GPUs: 4, Priority: 2, Duration: time.Hour, Submit: 90 * time.Minute}
 	for until, want := range map[time.Duration]map[int]int{30 * time.Minute: {1: 4}, 80 * time.Minute: {1: 1, 2: 3}, 100 * time.Minute: {1: 1, 2: 3}, 121 * time.Minute: {1: 4, 2: 0}} {
-		_, of, _ := simulate(t, "drs", 1, 4, until, elastic, urgent, greedy)
-		assert.Equal(t, want, of, "after %v", until)
+		_, byJob, _ := simulate(t, "drs", 1, 4, until, elastic, urgent, greedy)
+		assert.Equal(t, want, byJob, "after %v", until)
 	}
 }

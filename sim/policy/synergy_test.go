@@ -14,10 +14,10 @@ import (
 func TestSynergyCPUs(t *testing.T) {
 	node := []sim.Node{{Name: "n", GPUs: 2, CPUs: 4, MemoryGB: 64}}
 	job := func(id int, cpus float64) *sim.Job {
-		return &sim.Job{ID: id, GPUs: 1, Work: time.Hour, CPUs: cpus, MemoryGB: 32, Proportional: 0.5}
+		return &sim.Job{ID: id, GPUs: 1, Duration: time.Hour, CPUs: cpus, MemoryGB: 32, ProportionalSpeed: 0.5}
 	}
 	hour := time.Hour
-	assert.Equal(t, map[int]time.Duration{0: hour, 1: hour}, ends(t, "synergy", node, job(0, 1), job(1, 3)))
-	assert.Equal(t, map[int]time.Duration{0: hour, 1: 2 * hour}, ends(t, "synergy,alloc=fair", node, job(0, 1), job(1, 3)))
-	assert.Equal(t, map[int]time.Duration{0: 2 * hour, 1: 2 * hour}, ends(t, "synergy", node, job(0, 3), job(1, 3)))
+	assert.Equal(t, map[int]time.Duration{0: hour, 1: hour}, endTimes(t, "synergy", node, job(0, 1), job(1, 3)))
+	assert.Equal(t, map[int]time.Duration{0: hour, 1: 2 * hour}, endTimes(t, "synergy,alloc=fair", node, job(0, 1), job(1, 3)))
+	assert.Equal(t, map[int]time.Duration{0: 2 * hour, 1: 2 * hour}, endTimes(t, "synergy", node, job(0, 3), job(1, 3)))
 }

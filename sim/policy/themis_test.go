@@ -12,22 +12,24 @@ import (
 // TestThemisLease: a short job waits until the lease of a long one ends, also if the scheduler looks before because another job comes. Then it is the
 // most delayed, and comes first.
 func TestThemisLease(t *testing.T) {
-	short, other := hours(1, 1.0/6), hours(2, 2)
-	short.Submit, other.Submit = time.Minute, 11*time.Minute
-	at := ends(t, "themis", []sim.Node{{Name: "n", GPUs: 1}}, hours(0, 1), short, other)
+	unusable, other := singleGPUJob(1, 1.0/6), singleGPUJob(2, 2)
+	unusable.Submit, other.Submit = time.Minute, 11*time.Minute
+	at := endTimes(t, "themis", []sim.Node{{Name: "n", GPUs: 1}}, singleGPUJob(0, 1), unusable, other)
 	assert.Equal(t, map[int]time.Duration{0: 90 * time.Minute, 1: 30 * time.Minute, 2: 190 * time.Minute}, at)
 }
 
 // TestThemisFairness: of four jobs on two GPUs, only the most delayed one is offered a GPU of others. With fairness=0 all are, and both that waited
 // get one.
 func TestThemisFairness(t *testing.T) {
-	jobs := func() []*sim.Job { return []*sim.Job{hours(0, 10), hours(1, 9), hours(2, 1), hours(3, 2)} }
+	jobs := func() []*sim.Job {
+		return []*sim.Job{singleGPUJob(0, 10), singleGPUJob(1, 9), singleGPUJob(2, 1), singleGPUJob(3, 2)}
+	}
 	nodes := []sim.Node{{Name: "n", GPUs: 2}}
-	_, of, stops := simulate(t, "themis", 1, 2, 21*time.Minute, jobs()...)
-	assert.Equal(t, map[int]int{0: 1, 1: 0, 2: 1}, of)
+	_, byJob, stops := simulate(t, "themis", 1, 2, 21*time.Minute, jobs()...)
+	assert.Equal(t, map[int]int{0: 1, 1: 0, 2: 1}, byJob)
 	assert.Equal(t, 1, stops)
-	_, of, stops = simulate(t, "themis,fairness=0", 1, 2, 21*time.Minute, jobs()...)
-	assert.Equal(t, map[int]int{0: 0, 1: 0, 2: 1, 3: 1}, of)
+	_, byJob, stops = simulate(t, "themis,fairness=0", 1, 2, 21*time.Minute, jobs()...)
+	assert.Equal(t, map[int]int{0: 0, 1: 0, 2: 1, 3: 1}, byJob)
 	assert.Equal(t, 2, stops)
-	assert.Len(t, ends(t, "themis", nodes, jobs()...), 4)
+	assert.Len(t, endTimes(t, "themis", nodes, jobs()...), 4)
 }

@@ -28,9 +28,9 @@ type Request struct {
 	Cost           string             // what the network takes, for [Costs]
 	Quantum, Until sim.Time           `json:",omitempty"`
 	Seed           uint64             `json:",omitempty"`
-	// Why is the number of a job of which every wait is explained; nil: of none.
-	Why     *int `json:",omitempty"`
-	Options Options
+	// ExplainID is the number of a job of which every wait is explained; nil: of none.
+	ExplainID *int `json:",omitempty"`
+	Options   Options
 }
 
 // Options are what kube-scheduler has beside its default plug-ins.
@@ -41,9 +41,9 @@ type Options struct {
 	Hints string `json:",omitempty"`
 }
 
-// Hints are how far jobs on several GPUs follow their placement hints, each with what stands before it. Without ringsched, a job is
+// HintLevels are how far jobs on several GPUs follow their placement hints, each with what stands before it. Without ringsched, a job is
 // submitted for one domain of the best level, then of the next, and at last for any nodes.
-var Hints = []string{
+var HintLevels = []string{
 	"none",    // the pods say nothing
 	"place",   // a job tries each level once
 	"order",   // and its ranks are in the order of the ring
@@ -51,16 +51,16 @@ var Hints = []string{
 	"require", // and never takes a worse one
 }
 
-// Line is a part of the answer.
-type Line struct {
+// Message is a part of the answer.
+type Message struct {
 	// At, What, On and Node are those of a [sim.Event], and Job is the number of its job, or nil.
 	At   sim.Time
-	What string    `json:",omitempty"`
+	Type string    `json:",omitempty"`
 	Job  *int      `json:",omitempty"`
-	On   []sim.GPU `json:",omitempty"`
+	GPUs []sim.GPU `json:",omitempty"`
 	Node string    `json:",omitempty"`
-	// Why says why the request's job Why waits. The line has no What.
-	Why string `json:",omitempty"`
+	// Reason says why the request's job Why waits. The line has no What.
+	Reason string `json:",omitempty"`
 	// Result ends the answer. If the simulation has failed, it has what was known until then, and Error says why.
 	Result *sim.Result `json:",omitempty"`
 	Error  string      `json:",omitempty"`
@@ -69,51 +69,51 @@ type Line struct {
 // Run has a program simulate r. observe and explain hear what they would as members of a [sim.Config], and may be nil; of the jobs of
 // events they hear only what was submitted. If the simulation fails, there is the result until then beside the error.
 func Run(ctx context.Context, program string, r *Request, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
-	question, err := json.Marshal(r)
+	input, err := json.Marshal(r)
 	if err != nil {
 		return nil, err
 	}
-	var trouble bytes.Buffer
+	var stderr bytes.Buffer
 	p := exec.CommandContext(ctx, program)
-	p.Stdin, p.Stderr = bytes.NewReader(question), &trouble
-	answer, err := p.StdoutPipe()
+	p.Stdin, p.Stderr = bytes.NewReader(input), &stderr
+	response, err := p.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
 	if err := p.Start(); err != nil {
 		return nil, err
 	}
-	result, err := r.follow(answer, observe, explain)
-	_, _ = io.Copy(io.Discard, answer) // so that it can end
-	if ended := p.Wait(); errors.Is(err, errCut) {
-		err = fmt.Errorf("%s: %w", program, errors.Join(context.Cause(ctx), ended, err, errors.New(strings.TrimSpace(trouble.String()))))
+	result, err := r.readResponse(response, observe, explain)
+	_, _ = io.Copy(io.Discard, response) // so that it can end
+	if exitErr := p.Wait(); errors.Is(err, errTruncated) {
+		err = fmt.Errorf("%s: %w", program, errors.Join(context.Cause(ctx), exitErr, err, errors.New(strings.TrimSpace(stderr.String()))))
 	}
 	return result, err
 }
 
-// errCut means that the program has ended before its answer.
-var errCut = errors.New("its answer has no end")
+// errTruncated means that the program has ended before its answer.
+var errTruncated = errors.New("its answer has no end")
 
-// follow reads an answer.
-func (r *Request) follow(answer io.Reader, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
-	jobs := map[int]*sim.Active{}
+// readResponse reads an answer.
+func (r *Request) readResponse(response io.Reader, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
+	jobs := map[int]*sim.JobState{}
 	for _, j := range r.Jobs {
-		jobs[j.ID] = &sim.Active{Job: j.Job}
+		jobs[j.ID] = &sim.JobState{Job: j.Job}
 	}
-	for lines := json.NewDecoder(answer); ; {
-		var l Line
+	for lines := json.NewDecoder(response); ; {
+		var l Message
 		if err := lines.Decode(&l); err != nil {
-			return nil, fmt.Errorf("%w: %w", errCut, err)
+			return nil, fmt.Errorf("%w: %w", errTruncated, err)
 		}
 		switch {
 		case l.Error != "":
 			return l.Result, errors.New(l.Error)
 		case l.Result != nil:
 			return l.Result, nil
-		case l.Why != "" && explain != nil:
-			explain(l.At, l.Why)
-		case l.What != "" && observe != nil:
-			e := sim.Event{At: l.At, What: l.What, On: l.On, Node: l.Node}
+		case l.Reason != "" && explain != nil:
+			explain(l.At, l.Reason)
+		case l.Type != "" && observe != nil:
+			e := sim.Event{At: l.At, Type: l.Type, GPUs: l.GPUs, Node: l.Node}
 			if l.Job != nil {
 				e.Job = jobs[*l.Job]
 			}

@@ -38,18 +38,18 @@ func TestMain(m *testing.M) {
 // request is three jobs on two nodes of four GPUs. The second one waits for the first.
 func request() *remote.Request {
 	second := 2
-	r := &remote.Request{Levels: sim.Links(10), Nodes: []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}}, Why: &second,
+	r := &remote.Request{Levels: sim.FlatNetwork(10), Nodes: []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}}, ExplainID: &second,
 		Changes: []sim.Change{{At: 30 * time.Second, Node: "b", GPU: 3}}}
 	for i, gpus := range []int{5, 6, 2} {
 		at := time.Duration(i) * time.Second
-		j := &sim.Job{ID: i + 1, User: "u", GPUs: gpus, Submit: at, Work: 10 * time.Second, Bytes: 1e9, Step: time.Second}
+		j := &sim.Job{ID: i + 1, User: "u", GPUs: gpus, Submit: at, Duration: 10 * time.Second, Bytes: 1e9, Step: time.Second}
 		r.Jobs = append(r.Jobs, workload.Arrival{At: at, Job: j})
 	}
 	return r
 }
 
-// happened is an event as far as both sides know it.
-type happened struct {
+// recordedEvent is an event as far as both sides know it.
+type recordedEvent struct {
 	sim.Event
 	job *sim.Job
 }
@@ -62,31 +62,31 @@ func TestRun(t *testing.T) {
 	for _, costs := range []string{"ring", "none", "constant=2"} {
 		r := request()
 		r.Cost = costs
-		var here, there []happened
-		var why, whyThere []string
-		into := func(to *[]happened) func(sim.Event) {
+		var localEvents, remoteEvents []recordedEvent
+		var localReasons, remoteReasons []string
+		record := func(to *[]recordedEvent) func(sim.Event) {
 			return func(e sim.Event) {
-				h := happened{Event: e}
+				h := recordedEvent{Event: e}
 				if e.Job != nil {
 					h.job, h.Job = e.Job.Job, nil
 				}
 				*to = append(*to, h)
 			}
 		}
-		machines, err := sim.New(r.Levels, r.Nodes)
+		cluster, err := sim.New(r.Levels, r.Nodes)
 		require.NoError(t, err)
-		c := sim.Config{Cluster: machines, Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()}, Changes: r.Changes,
-			Observe: into(&here), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = append(why, text) }}
-		c.Costs, err = remote.Costs(costs, machines)
+		c := sim.Config{Cluster: cluster, Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()}, Changes: r.Changes,
+			Observe: record(&localEvents), ExplainID: 2, Explain: func(_ sim.Time, text string) { localReasons = append(localReasons, text) }}
+		c.Costs, err = remote.ParseCostModel(costs, cluster)
 		require.NoError(t, err)
 		want, err := fifo(t.Context(), c, remote.Options{})
 		require.NoError(t, err)
-		got, err := remote.Run(t.Context(), program, r, into(&there), func(_ sim.Time, text string) { whyThere = append(whyThere, text) })
+		got, err := remote.Run(t.Context(), program, r, record(&remoteEvents), func(_ sim.Time, text string) { remoteReasons = append(remoteReasons, text) })
 		require.NoError(t, err)
 		assert.Equal(t, want, got)
-		assert.Equal(t, here, there)
-		assert.NotEmpty(t, why)
-		assert.Equal(t, why, whyThere)
+		assert.Equal(t, localEvents, remoteEvents)
+		assert.NotEmpty(t, localReasons)
+		assert.Equal(t, localReasons, remoteReasons)
 	}
 }
 

@@ -17,15 +17,15 @@ type Difference struct{ Mean, Low, High float64 }
 
 // Compare pairs runs with the same index.
 func Compare(before, after []Run) Difference {
-	parts := make([]float64, len(before))
+	reductions := make([]float64, len(before))
 	for i := range before {
-		parts[i] = 1 - after[i].AvgJCT/before[i].AvgJCT
+		reductions[i] = 1 - after[i].AvgJCT/before[i].AvgJCT
 	}
-	mean, deviation := stat.MeanStdDev(parts, nil)
-	if len(parts) < 2 {
+	mean, deviation := stat.MeanStdDev(reductions, nil)
+	if len(reductions) < 2 {
 		return Difference{mean, math.Inf(-1), math.Inf(1)}
 	}
-	n := float64(len(parts))
+	n := float64(len(reductions))
 	half := distuv.StudentsT{Mu: 0, Sigma: 1, Nu: n - 1}.Quantile(0.975) * deviation / math.Sqrt(n)
 	return Difference{mean, mean - half, mean + half}
 }
@@ -52,9 +52,9 @@ func (s *Series) Mean(value func(r *Run) float64) float64 {
 	return sum / float64(len(s.Runs))
 }
 
-// Table writes a line for each series: means over its runs, in hours, and how much less time jobs take than with the first hints of the same
+// WriteTable writes a line for each series: means over its runs, in hours, and how much less time jobs take than with the first hints of the same
 // policy.
-func Table(w io.Writer, all []Series) error {
+func WriteTable(w io.Writer, all []Series) error {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(t, "policy\thints\tavg JCT h\tmedian\tp95\twait\tpreemptions\tutilization\tlost to network\tless time than without")
 	for i := range all {

@@ -62,9 +62,9 @@ func Draw(w io.Writer, width, height vg.Length, format string, rows ...[]*plot.P
 	}
 	tiles := draw.Tiles{Rows: len(rows), Cols: len(rows[0]), PadX: vg.Points(12), PadY: vg.Points(12)}
 	for i, row := range plot.Align(rows, tiles, draw.New(c)) {
-		for j, where := range row {
+		for j, canvas := range row {
 			if rows[i][j] != nil { // there may be gaps
-				rows[i][j].Draw(where)
+				rows[i][j].Draw(canvas)
 			}
 		}
 	}

@@ -16,14 +16,14 @@ import (
 // seconds writes a time in seconds with as many decimals as it has.
 func seconds(t time.Duration) string { return strconv.FormatFloat(t.Seconds(), 'f', -1, 64) }
 
-// Jobs writes a line for each job as CSV.
-func Jobs(w io.Writer, r *sim.Result) error {
+// WriteJobs writes a line for each job as CSV.
+func WriteJobs(w io.Writer, r *sim.Result) error {
 	c := csv.NewWriter(w)
 	lines := [][]string{{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}}
 	for i := range r.Jobs {
 		o := &r.Jobs[i]
-		lines = append(lines, []string{strconv.Itoa(o.ID), o.User, strconv.Itoa(o.GPUs), seconds(o.Submit), seconds(o.Start), seconds(o.End), seconds(o.Turnaround()),
-			seconds(o.Served), strconv.Itoa(o.Stops), strconv.Itoa(o.Nodes), strconv.FormatFloat(o.Slowdown, 'f', 4, 64)})
+		lines = append(lines, []string{strconv.Itoa(o.ID), o.User, strconv.Itoa(o.GPUs), seconds(o.Submit), seconds(o.Start), seconds(o.End), seconds(o.JCT()),
+			seconds(o.GPUTime), strconv.Itoa(o.Preemptions), strconv.Itoa(o.Nodes), strconv.FormatFloat(o.Slowdown, 'f', 4, 64)})
 	}
 	return c.WriteAll(lines)
 }
@@ -41,8 +41,8 @@ type Run struct {
 	Seed      uint64  `json:"seed"`
 }
 
-// Summary writes runs as JSON: one as an object, several as a list.
-func Summary(w io.Writer, runs ...Run) error {
+// WriteSummary writes runs as JSON: one as an object, several as a list.
+func WriteSummary(w io.Writer, runs ...Run) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
 	if len(runs) == 1 {
@@ -54,15 +54,15 @@ func Summary(w io.Writer, runs ...Run) error {
 // event is a line of the log.
 type event struct {
 	At   float64   `json:"t"` // seconds
-	What string    `json:"event"`
+	Type string    `json:"event"`
 	Job  *int      `json:"job,omitempty"`
 	GPUs []sim.GPU `json:"gpus,omitempty"`
 	Node string    `json:"node,omitempty"`
 }
 
-// Events returns an observer that writes every event as a line of JSON. The same simulation gives the same bytes. finish writes the last ones,
+// EventWriter returns an observer that writes every event as a line of JSON. The same simulation gives the same bytes. finish writes the last ones,
 // and returns the first error, after which nothing was written.
-func Events(w io.Writer) (observe func(sim.Event), finish func() error) {
+func EventWriter(w io.Writer) (observe func(sim.Event), finish func() error) {
 	b := bufio.NewWriter(w)
 	e := json.NewEncoder(b)
 	var err error
@@ -70,7 +70,7 @@ func Events(w io.Writer) (observe func(sim.Event), finish func() error) {
 		if err != nil {
 			return
 		}
-		line := event{At: x.At.Seconds(), What: x.What, GPUs: x.On, Node: x.Node}
+		line := event{At: x.At.Seconds(), Type: x.Type, GPUs: x.GPUs, Node: x.Node}
 		if x.Job != nil {
 			line.Job = &x.Job.ID
 		}

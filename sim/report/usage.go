@@ -13,13 +13,13 @@ import (
 
 // Usage is how many GPUs jobs have and want over the time of a simulation, whose events it observes.
 type Usage struct {
-	on     map[int]int // GPUs that a job has
-	points []usage
+	allocated map[int]int // GPUs that a job has
+	points    []usagePoint
 }
 
-type usage struct {
-	at           sim.Time
-	used, wanted int
+type usagePoint struct {
+	at              sim.Time
+	used, requested int
 }
 
 // Observe notes an event.
@@ -27,38 +27,38 @@ func (u *Usage) Observe(e sim.Event) {
 	if e.Job == nil {
 		return
 	}
-	if u.on == nil {
-		u.on, u.points = map[int]int{}, []usage{{}}
+	if u.allocated == nil {
+		u.allocated, u.points = map[int]int{}, []usagePoint{{}}
 	}
 	now := u.points[len(u.points)-1]
 	now.at = e.At
-	had := u.on[e.Job.ID]
-	switch e.What {
+	previous := u.allocated[e.Job.ID]
+	switch e.Type {
 	case "submit":
-		now.wanted += e.Job.GPUs
+		now.requested += e.Job.GPUs
 	case "start":
-		u.on[e.Job.ID] = len(e.On)
+		u.allocated[e.Job.ID] = len(e.GPUs)
 	case "end":
-		now.wanted -= e.Job.GPUs
-		delete(u.on, e.Job.ID)
+		now.requested -= e.Job.GPUs
+		delete(u.allocated, e.Job.ID)
 	default:
-		delete(u.on, e.Job.ID)
+		delete(u.allocated, e.Job.ID)
 	}
-	now.used += u.on[e.Job.ID] - had
+	now.used += u.allocated[e.Job.ID] - previous
 	u.points = append(u.points, now)
 }
 
-// steps is how many means a plot has at most.
-const steps = 500
+// maxBuckets is how many means a plot has at most.
+const maxBuckets = 500
 
 // mean is what jobs have and want on average in each of the steps from the beginning to the last event, over hours.
-func (u *Usage) mean() (used, wanted plotter.XYs) {
+func (u *Usage) mean() (used, requested plotter.XYs) {
 	if len(u.points) == 0 {
 		return nil, nil
 	}
 	end := u.points[len(u.points)-1].at
-	length := max(1, (end+steps-1)/steps)
-	next, now := 0, usage{}
+	length := max(1, (end+maxBuckets-1)/maxBuckets)
+	next, now := 0, usagePoint{}
 	for from := sim.Time(0); from < end; from += length {
 		to := min(from+length, end)
 		sum, want := 0.0, 0.0
@@ -70,14 +70,14 @@ func (u *Usage) mean() (used, wanted plotter.XYs) {
 			if next < len(u.points) {
 				until = min(until, u.points[next].at)
 			}
-			sum, want = sum+float64(now.used)*float64(until-at), want+float64(now.wanted)*float64(until-at)
+			sum, want = sum+float64(now.used)*float64(until-at), want+float64(now.requested)*float64(until-at)
 			at = until
 		}
 		x := (from + to).Hours() / 2
 		used = append(used, plotter.XY{X: x, Y: sum / float64(to-from)})
-		wanted = append(wanted, plotter.XY{X: x, Y: want / float64(to-from)})
+		requested = append(requested, plotter.XY{X: x, Y: want / float64(to-from)})
 	}
-	return used, wanted
+	return used, requested
 }
 
 // Plot draws it as "svg" or "png".
@@ -85,11 +85,11 @@ func (u *Usage) Plot(w io.Writer, format string) error {
 	p := plot.New()
 	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = "GPUs over the time of the simulation", "hours", "GPUs"
 	p.Legend.Top, p.Y.Min = true, 0
-	used, wanted := u.mean()
+	used, requested := u.mean()
 	for i, line := range []struct {
 		name string
 		plotter.XYs
-	}{{"that jobs want", wanted}, {"that jobs have", used}} {
+	}{{"that jobs want", requested}, {"that jobs have", used}} {
 		if len(line.XYs) == 0 {
 			continue
 		}

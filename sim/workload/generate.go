@@ -16,8 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Made is how jobs are made up. The zero value of a field has the default that Generate names.
-type Made struct {
+// Spec is how jobs are made up. The zero value of a field has the default that Generate names.
+type Spec struct {
 	Arrivals string  // uniform, binomial, poisson (default), bursty or diurnal
 	Mix      string  // of sizes and lengths: philly (default), multi or blox
 	Load     float64 // GPU time that the jobs want by GPU time that there is; 0.8
@@ -28,19 +28,19 @@ type Made struct {
 	Seed     uint64
 }
 
-// size is jobs with that many GPUs: their part of all, and how many seconds the shortest, 5, 10, 25, 50, 75, 90, 95, 99 % and all of them run
+// sizeClass is jobs with that many GPUs: their part of all, and how many seconds the shortest, 5, 10, 25, 50, 75, 90, 95, 99 % and all of them run
 // at most.
-type size struct {
-	gpus    int
-	part    float64
-	seconds [10]float64
+type sizeClass struct {
+	gpus     int
+	fraction float64
+	seconds  [10]float64
 }
 
-var parts = [10]float64{0, 0.05, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1}
+var quantiles = [10]float64{0, 0.05, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1}
 
 // mixes are sizes and lengths. philly is what the 82,247 jobs of Microsoft's Philly trace have (M. Jeon and others, "Analysis of Large-Scale
 // Multi-Tenant GPU Clusters for DNN Training Workloads", 2019), cut at 12 days; multi is the virtual cluster in it with most jobs on several GPUs.
-var mixes = map[string][]size{
+var mixes = map[string][]sizeClass{
 	"philly": {
 		{1, 0.932, [10]float64{30, 52, 62, 122, 1117, 2716, 8512, 19137, 135404, 600000}},
 		{2, 0.022, [10]float64{5, 9, 11, 16, 21, 76, 73625, 197392, 526030, 1000000}},
@@ -75,7 +75,7 @@ var models = []model{
 }
 
 // Generate makes up jobs for a cluster of that many GPUs. Jobs want at most all of them.
-func Generate(m Made, gpus int) (*Trace, error) {
+func Generate(m Spec, gpus int) (*Trace, error) {
 	m.Arrivals, m.Mix, m.Models = cmp.Or(m.Arrivals, "poisson"), cmp.Or(m.Mix, "philly"), cmp.Or(m.Models, "mixed")
 	m.Load, m.Jobs, m.Users = cmp.Or(m.Load, 0.8), cmp.Or(m.Jobs, 5000), cmp.Or(m.Users, 10)
 	mix, gap := mixes[m.Mix], arrivals[m.Arrivals]
@@ -89,7 +89,7 @@ func Generate(m Made, gpus int) (*Trace, error) {
 	case m.Mix == "blox":
 		return blox(m), nil
 	}
-	of, err := trained(m.Models)
+	candidates, err := selectModels(m.Models)
 	if err != nil {
 		return nil, err
 	}
@@ -97,20 +97,20 @@ func Generate(m Made, gpus int) (*Trace, error) {
 	t := &Trace{Format: "made"}
 	work := 0.0 // GPU seconds
 	for i := range m.Jobs {
-		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(m.Users)), Work: time.Second}
+		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(m.Users)), Duration: time.Second}
 		pick := r.Float64()
 		for _, s := range mix {
 			j.GPUs = min(s.gpus, gpus)
-			if pick -= s.part; pick < 0 {
-				j.Work = s.length(r.Float64())
+			if pick -= s.fraction; pick < 0 {
+				j.Duration = s.duration(r.Float64())
 				break
 			}
 		}
-		train(j, of, r)
+		assignModel(j, candidates, r)
 		if elastic := r.Float64() < m.Elastic; elastic && j.GPUs > 1 {
 			j.Min, j.Max = max(1, j.GPUs/4), min(4*j.GPUs, gpus)
 		}
-		work += j.Work.Seconds() * float64(j.GPUs)
+		work += j.Duration.Seconds() * float64(j.GPUs)
 		t.Jobs = append(t.Jobs, Arrival{Job: j})
 	}
 	mean, at := work/float64(m.Jobs)/(m.Load*float64(gpus)), 0.0
@@ -122,30 +122,30 @@ func Generate(m Made, gpus int) (*Trace, error) {
 	return t, nil
 }
 
-// trained are the models of that name: mixed is all, and none is none.
-func trained(name string) ([]model, error) {
-	of := slices.DeleteFunc(slices.Clone(models), func(m model) bool { return name != "mixed" && m.name != name })
-	if len(of) == 0 && name != "none" {
-		return nil, fmt.Errorf("no model is called %q; there are mixed, none, %s", name, names(models))
+// selectModels are the models of that name: mixed is all, and none is none.
+func selectModels(name string) ([]model, error) {
+	candidates := slices.DeleteFunc(slices.Clone(models), func(m model) bool { return name != "mixed" && m.name != name })
+	if len(candidates) == 0 && name != "none" {
+		return nil, fmt.Errorf("no model is called %q; there are mixed, none, %s", name, modelNames(models))
 	}
-	return of, nil
+	return candidates, nil
 }
 
-// train has a job train one of those models, by lot.
-func train(j *sim.Job, of []model, r *rand.Rand) {
-	if len(of) > 0 {
-		m := of[r.IntN(len(of))]
+// assignModel has a job train one of those models, by lot.
+func assignModel(j *sim.Job, candidates []model, r *rand.Rand) {
+	if len(candidates) > 0 {
+		m := candidates[r.IntN(len(candidates))]
 		j.Model, j.Bytes, j.Step, j.Overlap = m.name, m.bytes, m.step, m.overlap
 	}
 }
 
-// Train has jobs all-reduce as a model does if the trace does not say what they send: the one of that name, or with "mixed" one by lot.
-func (t *Trace) Train(name string, seed uint64) error {
-	of, err := trained(name)
+// AssignModels has jobs all-reduce as a model does if the trace does not say what they send: the one of that name, or with "mixed" one by lot.
+func (t *Trace) AssignModels(name string, seed uint64) error {
+	candidates, err := selectModels(name)
 	r := rand.New(rand.NewPCG(seed, 2))
 	for _, a := range t.Jobs {
 		if a.Bytes == 0 {
-			train(a.Job, of, r)
+			assignModel(a.Job, candidates, r)
 		}
 	}
 	return err
@@ -156,7 +156,7 @@ func (t *Trace) Communicates() bool {
 	return slices.ContainsFunc(t.Jobs, func(a Arrival) bool { return a.GPUs > 1 && a.Bytes > 0 })
 }
 
-func names(models []model) string {
+func modelNames(models []model) string {
 	var list []string
 	for _, m := range models {
 		list = append(list, m.name)
@@ -164,11 +164,11 @@ func names(models []model) string {
 	return strings.Join(list, ", ")
 }
 
-// length is how long a job runs that is longer than that part of those of its size, in whole seconds.
-func (s *size) length(part float64) sim.Time {
-	i, _ := slices.BinarySearch(parts[:], part)
+// duration is how long a job runs that is longer than that part of those of its size, in whole seconds.
+func (s *sizeClass) duration(q float64) sim.Time {
+	i, _ := slices.BinarySearch(quantiles[:], q)
 	i = max(i, 1)
-	share := (part - parts[i-1]) / (parts[i] - parts[i-1])
+	share := (q - quantiles[i-1]) / (quantiles[i] - quantiles[i-1])
 	return sim.Time(s.seconds[i-1]*math.Pow(s.seconds[i]/s.seconds[i-1], share)) * time.Second
 }
 
@@ -188,8 +188,8 @@ var arrivals = map[string]func(r *rand.Rand, at float64) float64{
 	},
 }
 
-// ParseMade reads a description such as "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
-func ParseMade(text string) (m Made, err error) {
+// ParseSpec reads a description such as "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
+func ParseSpec(text string) (m Spec, err error) {
 	kind, rest, _ := strings.Cut(text, ",")
 	switch {
 	case kind == "blox" || mixes[kind] != nil:
@@ -204,14 +204,14 @@ func ParseMade(text string) (m Made, err error) {
 			continue
 		}
 		key, value, _ := strings.Cut(word, "=")
-		number, wrong := strconv.ParseFloat(value, 64)
+		number, parseErr := strconv.ParseFloat(value, 64)
 		switch key {
 		case "arrivals":
-			m.Arrivals, wrong = value, nil
+			m.Arrivals, parseErr = value, nil
 		case "mix":
-			m.Mix, wrong = value, nil
+			m.Mix, parseErr = value, nil
 		case "model":
-			m.Models, wrong = value, nil
+			m.Models, parseErr = value, nil
 		case "load":
 			m.Load = number
 		case "jobs":
@@ -223,7 +223,7 @@ func ParseMade(text string) (m Made, err error) {
 		default:
 			return m, fmt.Errorf("there is no %q; give load, jobs, users, elastic, model, mix or arrivals", key)
 		}
-		if wrong != nil || number == 0 && (key == "load" || key == "jobs" || key == "users") {
+		if parseErr != nil || number == 0 && (key == "load" || key == "jobs" || key == "users") {
 			return m, fmt.Errorf("%s=%s: give a number that is more than 0", key, value)
 		}
 	}
@@ -233,14 +233,14 @@ func ParseMade(text string) (m Made, err error) {
 // blox is the stream of jobs on which S. Agarwal and others show their results ("Blox: A Modular Toolkit for Deep Learning Schedulers", 2024):
 // Load jobs an hour of 10 to 24 hours on one GPU, and every four hours four times as many of up to one hour. It draws what Python's random
 // draws when its seed is 1.
-func blox(m Made) *Trace {
+func blox(m Spec) *Trace {
 	source := prng.NewMT19937()
 	source.SeedFromKeys([]uint32{1})
 	uniform := func() float64 {
 		a, b := source.Uint32()>>5, source.Uint32()>>6
 		return (float64(a)*(1<<26) + float64(b)) / (1 << 53)
 	}
-	between := func(lo, hi int) int {
+	randInt := func(lo, hi int) int {
 		n := hi - lo + 1
 		for {
 			if r := int(source.Uint32() >> bits.LeadingZeros32(uint32(n))); r < n {
@@ -251,13 +251,13 @@ func blox(m Made) *Trace {
 	t := &Trace{Format: "made"}
 	add := func(round, submit, seconds int) {
 		t.Jobs = append(t.Jobs, Arrival{At: sim.Time(round) * time.Second, Job: &sim.Job{ID: len(t.Jobs), GPUs: 1,
-			Submit: sim.Time(submit) * time.Second, Work: sim.Time(seconds) * time.Second}})
+			Submit: sim.Time(submit) * time.Second, Duration: sim.Time(seconds) * time.Second}})
 	}
 	at, seconds := 0, 0
 	next := func() {
 		at += int(math.Ceil(-math.Log(1-uniform()) / m.Load * 60 * 60))
-		between(0, 8) // a model
-		seconds = between(36000, 86400)
+		randInt(0, 8) // a model
+		seconds = randInt(36000, 86400)
 	}
 	next()
 	for round := 0; len(t.Jobs) < m.Jobs; round += 300 {
@@ -267,7 +267,7 @@ func blox(m Made) *Trace {
 		}
 		if round%14400 == 0 {
 			for range int(4 * m.Load) {
-				add(round, at, between(600, 3600))
+				add(round, at, randInt(600, 3600))
 			}
 		}
 	}

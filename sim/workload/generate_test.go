@@ -10,24 +10,24 @@ import (
 
 // TestBlox: the stream is the published one. The numbers are of its first jobs at 8 an hour, and of one in the middle.
 func TestBlox(t *testing.T) {
-	trace, err := Generate(Made{Mix: "blox", Load: 8, Jobs: 20000}, 128)
+	trace, err := Generate(Spec{Mix: "blox", Load: 8, Jobs: 20000}, 128)
 	require.NoError(t, err)
 	for _, want := range [][4]int{{0, 0, 65, 1082}, {1, 0, 65, 2629}, {2, 0, 65, 2441}, {32, 300, 65, 52716}, {33, 900, 648, 50528}, {14998, 3340800, 3340832, 2926}} {
 		j := trace.Jobs[want[0]]
 		assert.Equal(t, []time.Duration{time.Duration(want[1]), time.Duration(want[2]), time.Duration(want[3])},
-			[]time.Duration{j.At / time.Second, j.Submit / time.Second, j.Work / time.Second}, "job %d", want[0])
+			[]time.Duration{j.At / time.Second, j.Submit / time.Second, j.Duration / time.Second}, "job %d", want[0])
 	}
 }
 
 // TestLoad: jobs want as much GPU time as they should, whatever the way in which they arrive.
 func TestLoad(t *testing.T) {
 	for name := range arrivals {
-		trace, err := Generate(Made{Arrivals: name, Load: 0.7, Jobs: 20000, Seed: 3}, 100)
+		trace, err := Generate(Spec{Arrivals: name, Load: 0.7, Jobs: 20000, Seed: 3}, 100)
 		require.NoError(t, err)
-		wanted := 0.0
+		requested := 0.0
 		for _, j := range trace.Jobs {
-			wanted += j.Work.Seconds() * float64(j.GPUs)
+			requested += j.Duration.Seconds() * float64(j.GPUs)
 		}
-		assert.InEpsilon(t, 0.7, wanted/(trace.Jobs[len(trace.Jobs)-1].At.Seconds()*100), 0.05, name)
+		assert.InEpsilon(t, 0.7, requested/(trace.Jobs[len(trace.Jobs)-1].At.Seconds()*100), 0.05, name)
 	}
 }

@@ -13,10 +13,10 @@ import (
 // profile is what a model of Synergy's traces does on a GPU. J. Mohan and others measured them for "Looking Beyond GPUs for DNN Scheduling on
 // Multi-Tenant Clusters", 2022; the numbers are those of their simulator.
 type profile struct {
-	step   float64 // seconds, with 3 CPUs and 62.5 GB, which is an eighth of their nodes
-	faster float64 // times, with what follows
-	cpus   float64
-	memory float64 // GB
+	step    float64 // seconds, with 3 CPUs and 62.5 GB, which is an eighth of their nodes
+	speedup float64 // times, with what follows
+	cpus    float64
+	memory  float64 // GB
 }
 
 var profiles = map[string]profile{
@@ -34,12 +34,12 @@ var profiles = map[string]profile{
 
 // synergy reads a line of job, model, submission in seconds, steps and GPUs.
 func synergy(r *record) sim.Job {
-	j := sim.Job{ID: r.wholeAt(0), Model: r.at(1), Submit: r.secondsAt(2), Steps: r.wholeAt(3), GPUs: r.wholeAt(4)}
+	j := sim.Job{ID: r.integerAt(0), Model: r.at(1), Submit: r.secondsAt(2), Steps: r.integerAt(3), GPUs: r.integerAt(4)}
 	p, ok := profiles[j.Model]
 	if !ok && r.err == nil {
 		r.err = fmt.Errorf("no model is called %q; there are %s", j.Model, strings.Join(slices.Sorted(maps.Keys(profiles)), ", "))
 	}
-	j.CPUs, j.MemoryGB, j.Proportional = p.cpus, p.memory, 1/p.faster
-	j.Work = time.Duration(float64(j.Steps) * p.step / p.faster * float64(time.Second))
+	j.CPUs, j.MemoryGB, j.ProportionalSpeed = p.cpus, p.memory, 1/p.speedup
+	j.Duration = time.Duration(float64(j.Steps) * p.step / p.speedup * float64(time.Second))
 	return j
 }

@@ -30,8 +30,8 @@ type Arrival struct {
 	*sim.Job
 }
 
-// Of is a trace of jobs that schedulers hear of when they are submitted, in that order.
-func Of(jobs ...*sim.Job) *Trace {
+// FromJobs is a trace of jobs that schedulers hear of when they are submitted, in that order.
+func FromJobs(jobs ...*sim.Job) *Trace {
 	t := &Trace{}
 	for _, j := range jobs {
 		t.Jobs = append(t.Jobs, Arrival{At: j.Submit, Job: j})
@@ -52,22 +52,22 @@ type format struct {
 // formats are those of published simulators. Where a header could be of several, the first is meant.
 var formats = []format{
 	{name: "tiresias", header: []string{"num_gpu", "submit_time", "duration"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.whole("job_id", r.line), GPUs: r.whole("num_gpu", 0), Submit: r.seconds("submit_time", 0), Work: r.seconds("duration", 0).Truncate(time.Second),
+		return sim.Job{ID: r.integer("job_id", r.line), GPUs: r.integer("num_gpu", 0), Submit: r.seconds("submit_time", 0), Duration: r.seconds("duration", 0).Truncate(time.Second),
 			Model: r.text("model_name"), User: r.text("vc")}
 	}},
 	{name: "pollux", header: []string{"time", "application", "num_replicas"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, GPUs: r.whole("num_replicas", 0), Submit: r.seconds("time", 0), Model: r.text("application"), Batch: r.whole("batch_size", 0)}
+		return sim.Job{ID: r.line, GPUs: r.integer("num_replicas", 0), Submit: r.seconds("time", 0), Model: r.text("application"), Batch: r.integer("batch_size", 0)}
 	}},
 	{name: "philly", header: []string{"timestamp", "duration", "num_gpus"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, GPUs: r.whole("num_gpus", 0), Submit: r.date("timestamp"), Work: r.seconds("duration", 0), User: r.text("cluster")}
+		return sim.Job{ID: r.line, GPUs: r.integer("num_gpus", 0), Submit: r.date("timestamp"), Duration: r.seconds("duration", 0), User: r.text("cluster")}
 	}},
 	{name: "ringo", header: []string{"submit_s", "duration_s", "gpus"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.whole("job_id", r.line), GPUs: r.whole("gpus", 0), Submit: r.seconds("submit_s", 0), Work: r.seconds("duration_s", 0),
-			User: r.text("user"), Model: r.text("model"), Min: r.whole("min_gpus", 0), Max: r.whole("max_gpus", 0), Priority: r.number("priority", 0),
+		return sim.Job{ID: r.integer("job_id", r.line), GPUs: r.integer("gpus", 0), Submit: r.seconds("submit_s", 0), Duration: r.seconds("duration_s", 0),
+			User: r.text("user"), Model: r.text("model"), Min: r.integer("min_gpus", 0), Max: r.integer("max_gpus", 0), Priority: r.number("priority", 0),
 			Bytes: r.number("bytes", 0), Step: r.seconds("step_s", 0), Overlap: r.number("overlap", 0), CPUs: r.number("cpus", 0), MemoryGB: r.number("memory_gb", 0)}
 	}},
 	{name: "gavel", fields: 10, tabs: true, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, Model: r.at(0), Steps: r.wholeAt(5), GPUs: r.wholeAt(6), Priority: r.numberAt(7), Submit: r.secondsAt(9)}
+		return sim.Job{ID: r.line, Model: r.at(0), Steps: r.integerAt(5), GPUs: r.integerAt(6), Priority: r.numberAt(7), Submit: r.secondsAt(9)}
 	}},
 	{name: "synergy", fields: 5, job: synergy},
 }
@@ -95,7 +95,7 @@ func Read(r io.Reader, name string) (*Trace, error) {
 		return nil, fmt.Errorf("trace: the file is empty (%w)", err)
 	}
 	line, _, _ := strings.Cut(string(first), "\n")
-	f, err := find(strings.TrimSuffix(line, "\r"), name)
+	f, err := findFormat(strings.TrimSuffix(line, "\r"), name)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func Read(r io.Reader, name string) (*Trace, error) {
 		case rows.err != nil:
 		case j.GPUs < 1:
 			rows.err = fmt.Errorf("a job with %d GPUs", j.GPUs)
-		case j.Submit < 0 && f.name != "philly" || j.Work < 0 || a.At < 0:
+		case j.Submit < 0 && f.name != "philly" || j.Duration < 0 || a.At < 0:
 			rows.err = errors.New("a negative time")
 		case j.Min < 0 || j.Min > j.GPUs || j.Max != 0 && j.Max < j.GPUs:
 			rows.err = fmt.Errorf("a job with %d GPUs that can do with %d to %d", j.GPUs, j.Min, j.Max)
@@ -142,13 +142,13 @@ func Read(r io.Reader, name string) (*Trace, error) {
 	if len(t.Jobs) == 0 {
 		return nil, errors.New("trace: no job in it")
 	}
-	return t, t.order()
+	return t, t.normalize()
 }
 
-// order sorts jobs by when they are heard of. Dates become times since the first job.
-func (t *Trace) order() error {
+// normalize sorts jobs by when they are heard of. Dates become times since the first job.
+func (t *Trace) normalize() error {
 	slices.SortStableFunc(t.Jobs, func(a, b Arrival) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID)) })
-	known := map[int]bool{}
+	seen := map[int]bool{}
 	first := t.Jobs[0].At
 	for i := range t.Jobs {
 		a := &t.Jobs[i]
@@ -156,16 +156,16 @@ func (t *Trace) order() error {
 			a.At -= first
 			a.Submit -= first
 		}
-		if known[a.ID] {
+		if seen[a.ID] {
 			return fmt.Errorf("trace: two jobs have the number %d", a.ID)
 		}
-		known[a.ID] = true
+		seen[a.ID] = true
 	}
 	return nil
 }
 
-// find is the format of that name, or that with the columns of a header.
-func find(header, name string) (*format, error) {
+// findFormat is the format of that name, or that with the columns of a header.
+func findFormat(header, name string) (*format, error) {
 	columns := strings.Split(header, ",")
 	for i := range formats {
 		f := &formats[i]
@@ -210,10 +210,10 @@ func (r *record) at(i int) string {
 	return strings.Clone(r.values[i])
 }
 
-func (r *record) number(column string, missing float64) float64 {
+func (r *record) number(column string, fallback float64) float64 {
 	text := r.text(column)
 	if text == "" {
-		return missing
+		return fallback
 	}
 	return r.parse(text, column)
 }
@@ -226,22 +226,22 @@ func (r *record) parse(text, column string) float64 {
 	return x
 }
 
-func (r *record) whole(column string, missing int) int {
-	x := r.number(column, float64(missing))
+func (r *record) integer(column string, fallback int) int {
+	x := r.number(column, float64(fallback))
 	if x != math.Trunc(x) && r.err == nil {
 		r.err = fmt.Errorf("%s is %g, and no whole number", column, x)
 	}
 	return int(x)
 }
 
-func (r *record) seconds(column string, missing sim.Time) sim.Time {
+func (r *record) seconds(column string, fallback sim.Time) sim.Time {
 	if r.text(column) == "" {
-		return missing
+		return fallback
 	}
-	return r.span(r.number(column, 0))
+	return r.duration(r.number(column, 0))
 }
 
-func (r *record) span(seconds float64) sim.Time {
+func (r *record) duration(seconds float64) sim.Time {
 	if math.Abs(seconds) > 1e9 && r.err == nil {
 		r.err = fmt.Errorf("a time of %g seconds is more than there can be", seconds)
 	}
@@ -249,8 +249,8 @@ func (r *record) span(seconds float64) sim.Time {
 }
 
 func (r *record) numberAt(i int) float64   { return r.parse(r.at(i), fmt.Sprintf("column %d", i+1)) }
-func (r *record) wholeAt(i int) int        { return int(r.numberAt(i)) }
-func (r *record) secondsAt(i int) sim.Time { return r.span(r.numberAt(i)) }
+func (r *record) integerAt(i int) int      { return int(r.numberAt(i)) }
+func (r *record) secondsAt(i int) sim.Time { return r.duration(r.numberAt(i)) }
 
 // epoch is what dates count from.
 var epoch = time.Date(2017, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -266,13 +266,13 @@ func (r *record) date(column string) sim.Time {
 // Submitter hands in the trace's jobs.
 func (t *Trace) Submitter() sim.Submitter {
 	jobs := t.Jobs
-	return func(v *sim.View) (now []*sim.Job, again sim.Time) {
+	return func(v *sim.View) (due []*sim.Job, next sim.Time) {
 		for len(jobs) > 0 && jobs[0].At <= v.Now() {
-			now, jobs = append(now, jobs[0].Job), jobs[1:]
+			due, jobs = append(due, jobs[0].Job), jobs[1:]
 		}
 		if len(jobs) == 0 {
-			return now, sim.Never
+			return due, sim.Never
 		}
-		return now, jobs[0].At
+		return due, jobs[0].At
 	}
 }

@@ -22,11 +22,11 @@ func TestFormats(t *testing.T) {
 	require.Len(t, trace.Jobs, 2)
 	assert.Equal(t, 1, trace.Jobs[0].ID, "in the order of submission")
 	second := trace.Jobs[1]
-	assert.Equal(t, []any{"ann", 4, 5 * time.Second, 1500 * time.Millisecond}, []any{second.User, second.GPUs, second.Submit, second.Work})
+	assert.Equal(t, []any{"ann", 4, 5 * time.Second, 1500 * time.Millisecond}, []any{second.User, second.GPUs, second.Submit, second.Duration})
 }
 
-// TestNonsense: jobs that cannot be are errors.
-func TestNonsense(t *testing.T) {
+// TestInvalidJobs: jobs that cannot be are errors.
+func TestInvalidJobs(t *testing.T) {
 	for _, columns := range [][2]string{{"min_gpus", "9"}, {"max_gpus", "1"}, {"bytes", "-1"}, {"overlap", "7"}} {
 		_, err := Read(bytes.NewReader([]byte("submit_s,duration_s,gpus,"+columns[0]+"\n0,10,2,"+columns[1]+"\n")), "")
 		assert.ErrorContains(t, err, "job 1 of the file", columns[0])
@@ -48,7 +48,7 @@ func FuzzRead(f *testing.F) {
 		require.NotEmpty(t, trace.Jobs)
 		last := time.Duration(-1)
 		for _, a := range trace.Jobs {
-			require.True(t, a.GPUs >= 1 && a.Work >= 0 && a.At >= last && a.Submit >= 0, "%+v", a)
+			require.True(t, a.GPUs >= 1 && a.Duration >= 0 && a.At >= last && a.Submit >= 0, "%+v", a)
 			last = a.At
 		}
 	})

@@ -14,14 +14,14 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-// one makes a job on one GPU.
-func one(steps float64, rates ...float64) allocate.Job {
+// singleGPUJob makes a job on one GPU.
+func singleGPUJob(steps float64, rates ...float64) allocate.Job {
 	return allocate.Job{GPUs: 1, Rates: rates, Weight: 1, Steps: steps}
 }
 
-// TestByHand has programs that a pencil solves.
-func TestByHand(t *testing.T) {
-	p := allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{one(1, 5), one(1, 7)}}
+// TestAnalyticSolutions has programs that a pencil solves.
+func TestAnalyticSolutions(t *testing.T) {
+	p := allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{singleGPUJob(1, 5), singleGPUJob(1, 7)}}
 	p.Jobs[0].Weight = 2
 	x, least, err := p.Fairness()
 	require.NoError(t, err)
@@ -30,7 +30,7 @@ func TestByHand(t *testing.T) {
 	assert.InDelta(t, 1.0/3, x[1][0], 1e-9)
 
 	// The second job has the fast type for the part s of the time: (2-s)/2 = (1+3s)/4, s = 0.6.
-	p = allocate.Problem{GPUs: []float64{1, 1}, Jobs: []allocate.Job{one(2, 2, 1), one(4, 4, 1)}}
+	p = allocate.Problem{GPUs: []float64{1, 1}, Jobs: []allocate.Job{singleGPUJob(2, 2, 1), singleGPUJob(4, 4, 1)}}
 	x, seconds, err := p.Makespan()
 	require.NoError(t, err)
 	assert.InDelta(t, 1/0.7, seconds, 1e-9)
@@ -40,8 +40,8 @@ func TestByHand(t *testing.T) {
 	assert.InDelta(t, 5, steps, 1e-9)
 
 	// With equal parts, the jobs would take 25 and 20 seconds in all. The first one gets the part a: (10 + 10/a)/25 = 10/(1-a)/20.
-	p = allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{one(10, 1), one(10, 1)}}
-	p.Jobs[0].Passed, p.Jobs[0].Alone = 10, 5
+	p = allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{singleGPUJob(10, 1), singleGPUJob(10, 1)}}
+	p.Jobs[0].Elapsed, p.Jobs[0].Isolated = 10, 5
 	x, ratio, err := p.FinishTime()
 	require.NoError(t, err)
 	a := (math.Sqrt(1.25*1.25+4) - 1.25) / 2
@@ -54,14 +54,14 @@ func TestGavel(t *testing.T) {
 	resnet := []float64{13.180372871036058, 57.51885541851509, 94.24893164660543}
 	lm := []float64{17.142289692304086, 58.17267240669826, 64.74245099960703}
 	p := allocate.Problem{GPUs: []float64{6, 3, 9}, Jobs: []allocate.Job{
-		{GPUs: 2, Weight: 5, Steps: 125052, Passed: 29458, Alone: 25428, Rates: []float64{3.0630786746251895, 7.886748284628143, 15.876496488983058}},
-		{GPUs: 2, Weight: 1, Steps: 352472, Passed: 17656, Alone: 10015, Rates: resnet},
-		{GPUs: 1, Weight: 1, Steps: 908226, Passed: 21650, Alone: 21413, Rates: lm},
-		{GPUs: 1, Weight: 1, Steps: 407375, Passed: 2720, Alone: 1137, Rates: []float64{0.4583310125271042, 1.6776964927127545, 1.5951407072133263}},
-		{GPUs: 1, Weight: 1, Steps: 321667, Passed: 21077, Alone: 14986, Rates: lm},
-		{GPUs: 1, Weight: 1, Steps: 692939, Passed: 2203, Alone: 447, Rates: []float64{23.794428965833195, 77.0846780814848, 81.65163491883021}},
-		{GPUs: 2, Weight: 1, Steps: 374909, Passed: 43389, Alone: 28667, Rates: []float64{0.8491945073883904, 2.941399294868527, 2.8852436298687203}},
-		{GPUs: 2, Weight: 1, Steps: 778260, Passed: 26204, Alone: 25636, Rates: resnet},
+		{GPUs: 2, Weight: 5, Steps: 125052, Elapsed: 29458, Isolated: 25428, Rates: []float64{3.0630786746251895, 7.886748284628143, 15.876496488983058}},
+		{GPUs: 2, Weight: 1, Steps: 352472, Elapsed: 17656, Isolated: 10015, Rates: resnet},
+		{GPUs: 1, Weight: 1, Steps: 908226, Elapsed: 21650, Isolated: 21413, Rates: lm},
+		{GPUs: 1, Weight: 1, Steps: 407375, Elapsed: 2720, Isolated: 1137, Rates: []float64{0.4583310125271042, 1.6776964927127545, 1.5951407072133263}},
+		{GPUs: 1, Weight: 1, Steps: 321667, Elapsed: 21077, Isolated: 14986, Rates: lm},
+		{GPUs: 1, Weight: 1, Steps: 692939, Elapsed: 2203, Isolated: 447, Rates: []float64{23.794428965833195, 77.0846780814848, 81.65163491883021}},
+		{GPUs: 2, Weight: 1, Steps: 374909, Elapsed: 43389, Isolated: 28667, Rates: []float64{0.8491945073883904, 2.941399294868527, 2.8852436298687203}},
+		{GPUs: 2, Weight: 1, Steps: 778260, Elapsed: 26204, Isolated: 25636, Rates: resnet},
 	}}
 	for _, c := range []struct {
 		value float64
@@ -84,7 +84,7 @@ func TestFeasible(t *testing.T) {
 		}
 		for range 1 + r.IntN(50) {
 			j := allocate.Job{GPUs: float64(int(1) << r.IntN(4)), Weight: float64(1 + r.IntN(2)), Steps: float64(1+r.IntN(9)) * 1000,
-				Passed: float64(r.IntN(10000)), Rates: make([]float64, len(p.GPUs))}
+				Elapsed: float64(r.IntN(10000)), Rates: make([]float64, len(p.GPUs))}
 			for t := range j.Rates {
 				j.Rates[t] = float64(r.IntN(4))
 			}
@@ -107,8 +107,8 @@ func TestFeasible(t *testing.T) {
 	}
 }
 
-func TestNowhere(t *testing.T) {
-	p := allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{one(1, 0)}}
+func TestNoRate(t *testing.T) {
+	p := allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{singleGPUJob(1, 0)}}
 	_, _, err := p.Makespan()
 	require.ErrorIs(t, err, allocate.ErrNoRate)
 	_, _, err = p.Throughput()

@@ -32,7 +32,7 @@ func ReadRates(file string) (Rates, error) {
 		}
 	}
 	var table map[string]map[string]struct {
-		Alone float64 `json:"null"`
+		Isolated float64 `json:"null"`
 	}
 	if err := json.Unmarshal(text, &table); err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
@@ -41,7 +41,7 @@ func ReadRates(file string) (Rates, error) {
 	for kind, models := range table {
 		rates[kind] = map[string]float64{}
 		for key, m := range models {
-			rates[kind][key] = m.Alone
+			rates[kind][key] = m.Isolated
 		}
 	}
 	return rates, nil

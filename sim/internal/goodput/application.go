@@ -13,16 +13,16 @@ import (
 // application is a model that somebody has trained with several batch sizes and in several places. Its numbers are samples: a batch is shared by
 // the GPUs of a job, and a local batch is what each of them computes at a time.
 type application struct {
-	runs   []run // by batch size
-	steps  *steps
-	epochs int  // that a job takes, whatever its batch size
-	alone  bool // each job has one GPU
-	node   int  // GPUs of the cluster's largest node
+	runs        []run // by batch size
+	steps       *steps
+	epochs      int  // that a job takes, whatever its batch size
+	singleGPU   bool // each job has one GPU
+	gpusPerNode int  // GPUs of the cluster's largest node
 	// minLocal and maxLocal are the smallest and the largest local batch.
 	minLocal, maxLocal int
 
-	tried   map[size][]shared // what options has found
-	seconds map[int][]float64 // what packed has, by batch size and number of GPUs
+	optionCache map[size][]batchOption // what options has found
+	stepCache   map[int][]float64      // what packed has, by batch size and number of GPUs
 }
 
 // run is a training with one batch size.
@@ -40,14 +40,14 @@ type epoch struct {
 // noise is the square and the variance of gradients.
 type noise struct{ square, variance float64 }
 
-// exceptions are what the authors' program says of applications beside their files.
-var exceptions = map[string]struct {
-	maxLocal int
-	alone    bool
-}{"yolov3": {maxLocal: 8}, "ncf": {alone: true}}
+// modelOverrides are what the authors' program says of applications beside their files.
+var modelOverrides = map[string]struct {
+	maxLocal  int
+	singleGPU bool
+}{"yolov3": {maxLocal: 8}, "ncf": {singleGPU: true}}
 
-func readApplication(model string, files fs.FS, node int) (*application, error) {
-	a := &application{alone: exceptions[model].alone, node: node, tried: map[size][]shared{}, seconds: map[int][]float64{}}
+func readApplication(model string, files fs.FS, gpusPerNode int) (*application, error) {
+	a := &application{singleGPU: modelOverrides[model].singleGPU, gpusPerNode: gpusPerNode, optionCache: map[size][]batchOption{}, stepCache: map[int][]float64{}}
 	names, err := fs.Glob(files, "validation-*.csv")
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ func readApplication(model string, files fs.FS, node int) (*application, error) 
 		if _, err := fmt.Sscanf(name, "validation-%d.csv", &r.batch); err != nil || r.batch < 1 {
 			return nil, fmt.Errorf("%s: want a batch size, as in validation-128.csv", name)
 		}
-		if err := table(files, name, []string{"progress", "iteration", "grad_sqr", "grad_var"}, func(v []float64) {
+		if err := readCSV(files, name, []string{"progress", "iteration", "grad_sqr", "grad_var"}, func(v []float64) {
 			r.epochs = append(r.epochs, epoch{v[0], v[1], noise{v[2], v[3]}})
 		}); err != nil {
 			return nil, err
@@ -74,15 +74,15 @@ func readApplication(model string, files fs.FS, node int) (*application, error) 
 	if a.steps, err = readSteps(model, files); err != nil {
 		return nil, err
 	}
-	a.minLocal, a.maxLocal = a.steps.locals()
-	if most := exceptions[model].maxLocal; most > 0 {
+	a.minLocal, a.maxLocal = a.steps.localBatches()
+	if most := modelOverrides[model].maxLocal; most > 0 {
 		a.maxLocal = most
 	}
 	return a, nil
 }
 
-// table reads columns of numbers from a CSV file with a header, and hands over those of each line.
-func table(files fs.FS, name string, columns []string, line func(values []float64)) error {
+// readCSV reads columns of numbers from a CSV file with a header, and hands over those of each line.
+func readCSV(files fs.FS, name string, columns []string, line func(values []float64)) error {
 	f, err := files.Open(name)
 	if err != nil {
 		return err
@@ -111,12 +111,12 @@ func table(files fs.FS, name string, columns []string, line func(values []float6
 	return nil
 }
 
-// smallest and largest are the batch sizes of trainings.
-func (a *application) smallest() int { return a.runs[0].batch }
-func (a *application) largest() int  { return a.runs[len(a.runs)-1].batch }
+// minBatch and largest are the batch sizes of trainings.
+func (a *application) minBatch() int { return a.runs[0].batch }
+func (a *application) maxBatch() int { return a.runs[len(a.runs)-1].batch }
 
-// between is linear between the trainings with the next smaller and the next larger batch size, in an epoch.
-func (a *application) between(batch, epoch int, value func(e *epoch) float64) float64 {
+// interpolate is linear between the trainings with the next smaller and the next larger batch size, in an epoch.
+func (a *application) interpolate(batch, epoch int, value func(e *epoch) float64) float64 {
 	i, exact := slices.BinarySearchFunc(a.runs, batch, func(r run, batch int) int { return r.batch - batch })
 	if exact || i == 0 || i == len(a.runs) {
 		return value(&a.runs[min(i, len(a.runs)-1)].epochs[epoch])
@@ -126,16 +126,16 @@ func (a *application) between(batch, epoch int, value func(e *epoch) float64) fl
 }
 
 // noise is that of gradients in an epoch.
-func (a *application) noise(batch, number int) noise {
+func (a *application) noise(batch, epochIndex int) noise {
 	return noise{
-		square:   a.between(batch, number, func(e *epoch) float64 { return e.square }),
-		variance: a.between(batch, number, func(e *epoch) float64 { return e.variance }),
+		square:   a.interpolate(batch, epochIndex, func(e *epoch) float64 { return e.square }),
+		variance: a.interpolate(batch, epochIndex, func(e *epoch) float64 { return e.variance }),
 	}
 }
 
 // gain is how much progress a step makes with so many times the smallest batch size.
-func (n noise) gain(times float64) float64 {
-	return (n.variance + n.square) / (n.variance/times + n.square)
+func (n noise) gain(scale float64) float64 {
+	return (n.variance + n.square) / (n.variance/scale + n.square)
 }
 
 // progress is how much there is when so many epochs have ended.
@@ -150,12 +150,12 @@ func (a *application) progress(epochs int) float64 {
 	return least
 }
 
-// left is how many steps a job takes after an epoch; at least 1.
-func (a *application) left(batch, number int) float64 {
+// stepsLeft is how many steps a job takes after an epoch; at least 1.
+func (a *application) stepsLeft(batch, epochIndex int) float64 {
 	last := a.epochs - 1
-	if number >= last {
+	if epochIndex >= last {
 		return 1
 	}
 	steps := func(e *epoch) float64 { return e.steps }
-	return a.between(batch, last, steps) - a.between(batch, number, steps)
+	return a.interpolate(batch, last, steps) - a.interpolate(batch, epochIndex, steps)
 }

@@ -24,9 +24,9 @@ func readCorners(model string, means map[point]step) (map[point]step, error) {
 		columns = append(columns, fmt.Sprint("nodes", i), fmt.Sprint("gpus", i), fmt.Sprint("local", i))
 	}
 	times := map[point]step{}
-	err := table(cornerFiles, "corners/"+model+".csv", columns, func(v []float64) {
-		if t, ok := weigh(v[:3], v[3:], means); ok {
-			times[at(v)] = t
+	err := readCSV(cornerFiles, "corners/"+model+".csv", columns, func(v []float64) {
+		if t, ok := barycentric(v[:3], v[3:], means); ok {
+			times[pointOf(v)] = t
 		}
 	})
 	if errors.Is(err, fs.ErrNotExist) {
@@ -35,10 +35,10 @@ func readCorners(model string, means map[point]step) (map[point]step, error) {
 	return times, err
 }
 
-func at(v []float64) point { return point{size{int(v[0]), int(v[1])}, int(v[2])} }
+func pointOf(v []float64) point { return point{size{int(v[0]), int(v[1])}, int(v[2])} }
 
-// weigh gives corners the weights with which their mean is the point, and returns the time's mean.
-func weigh(p, corners []float64, means map[point]step) (sum step, ok bool) {
+// barycentric gives corners the weights with which their mean is the point, and returns the time's mean.
+func barycentric(p, corners []float64, means map[point]step) (sum step, ok bool) {
 	for len(corners) > 0 && corners[len(corners)-1] == 0 {
 		corners = corners[:len(corners)-3]
 	}
@@ -52,7 +52,7 @@ func weigh(p, corners []float64, means map[point]step) (sum step, ok bool) {
 		return sum, false
 	}
 	for i := range n {
-		t, measured := means[at(corners[3*i:])]
+		t, measured := means[pointOf(corners[3*i:])]
 		if !measured {
 			return sum, false
 		}

@@ -23,15 +23,15 @@ type Costs struct {
 //   - placements.csv: placement (how many GPUs on each node, as digits), local_bsz (samples that a GPU computes at a time), step_time and sync_time
 //     (seconds of a step, and of what the network adds to it);
 //   - scalability.csv: the same for larger jobs, with num_nodes and num_replicas in place of a placement.
-func Read(folder string, c *sim.Cluster) (*Costs, error) {
-	root := os.DirFS(folder)
+func Read(dir string, c *sim.Cluster) (*Costs, error) {
+	root := os.DirFS(dir)
 	all, err := fs.ReadDir(root, ".")
 	if err != nil {
 		return nil, err
 	}
-	costs, node := &Costs{Constant: sim.Constant{Cluster: c}, models: map[string]*application{}}, 0
+	costs, gpusPerNode := &Costs{Constant: sim.Constant{Cluster: c}, models: map[string]*application{}}, 0
 	for _, n := range c.Nodes {
-		node = max(node, n.GPUs)
+		gpusPerNode = max(gpusPerNode, n.GPUs)
 	}
 	for _, f := range all {
 		if !f.IsDir() {
@@ -41,28 +41,28 @@ func Read(folder string, c *sim.Cluster) (*Costs, error) {
 		if err != nil {
 			return nil, err
 		}
-		if costs.models[f.Name()], err = readApplication(f.Name(), files, node); err != nil {
-			return nil, fmt.Errorf("%s/%s: %w", folder, f.Name(), err)
+		if costs.models[f.Name()], err = readApplication(f.Name(), files, gpusPerNode); err != nil {
+			return nil, fmt.Errorf("%s/%s: %w", dir, f.Name(), err)
 		}
 	}
 	if len(costs.models) == 0 {
-		return nil, fmt.Errorf("%s has no folder of a model", folder)
+		return nil, fmt.Errorf("%s has no folder of a model", dir)
 	}
 	return costs, nil
 }
 
-// Course implements [sim.Costs].
-func (c *Costs) Course(j *sim.Job) sim.Course {
+// Progress implements [sim.Costs].
+func (c *Costs) Progress(j *sim.Job) sim.Progress {
 	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
-		return &course{application: a, job: j, cluster: c.Cluster, batch: j.Batch}
+		return &jobProgress{application: a, job: j, cluster: c.Cluster, batch: j.Batch}
 	}
 	return nil
 }
 
-// Rate implements [sim.Costs].
-func (c *Costs) Rate(j *sim.Job, gpus int) float64 {
+// Speedup implements [sim.Costs].
+func (c *Costs) Speedup(j *sim.Job, gpus int) float64 {
 	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
-		return a.packed(j.Batch, j.GPUs) / a.packed(j.Batch, gpus)
+		return a.packedStepTime(j.Batch, j.GPUs) / a.packedStepTime(j.Batch, gpus)
 	}
-	return c.Constant.Rate(j, gpus)
+	return c.Constant.Speedup(j, gpus)
 }

@@ -27,8 +27,8 @@ var measured = files{
 	"scalability.csv": "num_nodes,num_replicas,local_bsz,step_time,sync_time\n6,6,8,100,0\n6,6,11,4,0\n",
 }
 
-// but is f with another file.
-func (f files) but(name, text string) files {
+// with is f with another file.
+func (f files) with(name, text string) files {
 	f = maps.Clone(f)
 	f[name] = text
 	return f
@@ -37,32 +37,32 @@ func (f files) but(name, text string) files {
 // costs reads the measurements for a cluster of six nodes.
 func (f files) costs(t *testing.T, model string, gpus int) (*sim.Cluster, *goodput.Costs, error) {
 	t.Helper()
-	folder := t.TempDir()
-	require.NoError(t, os.Mkdir(filepath.Join(folder, model), 0o700))
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, model), 0o700))
 	for name, text := range f {
-		require.NoError(t, os.WriteFile(filepath.Join(folder, model, name), []byte(text), 0o600))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, model, name), []byte(text), 0o600))
 	}
-	c, err := sim.Uniform(6, gpus, sim.Links(10))
+	c, err := sim.Uniform(6, gpus, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	all, err := goodput.Read(folder, c)
+	all, err := goodput.Read(dir, c)
 	return c, all, err
 }
 
 // plan is a scheduler that gives the only job other GPUs at certain times. It notes when it has seen the job run.
 type plan struct {
-	places map[sim.Time][]sim.GPU
-	launch sim.Time
-	saw    map[sim.Time]bool
+	layouts map[sim.Time][]sim.GPU
+	launch  sim.Time
+	saw     map[sim.Time]bool
 }
 
 func (p *plan) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	p.saw[v.Now()] = len(v.Running()) > 0
 	next := (v.Now()/time.Minute + 1) * time.Minute
-	on, there := p.places[v.Now()]
-	if !there {
+	alloc, ok := p.layouts[v.Now()]
+	if !ok {
 		return nil, next
 	}
-	return []sim.Decision{{Job: append(v.Waiting(), v.Running()...)[0], On: on, Launch: p.launch}}, next
+	return []sim.Decision{{Job: append(v.Waiting(), v.Running()...)[0], Alloc: alloc, Delay: p.launch}}, next
 }
 
 // end is when the job has ended, on nodes of two GPUs.
@@ -79,48 +79,48 @@ func (p *plan) end(t *testing.T, f files, batch int) sim.Time {
 	return r.Jobs[0].End
 }
 
-// TestCourse is jobs that take as long as the measurements say.
-func TestCourse(t *testing.T) {
-	type places = map[sim.Time][]sim.GPU
+// TestProgress is jobs that take as long as the measurements say.
+func TestProgress(t *testing.T) {
+	type layouts = map[sim.Time][]sim.GPU
 	const s = time.Second
 	for _, test := range []struct {
-		what   string
-		places places
-		launch sim.Time
-		batch  int
-		end    sim.Time
+		name    string
+		layouts layouts
+		launch  sim.Time
+		batch   int
+		end     sim.Time
 	}{
-		{"one GPU", places{0: {0}}, 0, 8, 200 * s},
-		{"two of a node", places{0: {0, 1}}, 0, 8, 100 * s},
-		{"two of two nodes", places{0: {0, 2}}, 0, 8, 200 * s},
-		{"it needs 30 s to begin", places{0: {0, 1}}, 30 * s, 8, 130 * s},
-		{"and again to go on, with 170 steps left", places{0: {0}, 60 * s: {0, 1}}, 30 * s, 8, 175 * s},
-		{"it waits for a minute", places{0: {0, 1}, 60 * s: nil, 120 * s: {0, 1}}, 0, 8, 160 * s},
-		{"a step with 16 samples makes 5/3 of the progress", places{0: {0, 1}}, 0, 16, 120 * s},
+		{"one GPU", layouts{0: {0}}, 0, 8, 200 * s},
+		{"two of a node", layouts{0: {0, 1}}, 0, 8, 100 * s},
+		{"two of two nodes", layouts{0: {0, 2}}, 0, 8, 200 * s},
+		{"it needs 30 s to begin", layouts{0: {0, 1}}, 30 * s, 8, 130 * s},
+		{"and again to go on, with 170 steps left", layouts{0: {0}, 60 * s: {0, 1}}, 30 * s, 8, 175 * s},
+		{"it waits for a minute", layouts{0: {0, 1}, 60 * s: nil, 120 * s: {0, 1}}, 0, 8, 160 * s},
+		{"a step with 16 samples makes 5/3 of the progress", layouts{0: {0, 1}}, 0, 16, 120 * s},
 	} {
-		p := &plan{places: test.places, launch: test.launch}
-		assert.Equal(t, test.end, p.end(t, measured, test.batch), test.what)
+		p := &plan{layouts: test.layouts, launch: test.launch}
+		assert.Equal(t, test.end, p.end(t, measured, test.batch), test.name)
 	}
 }
 
-// TestSecondsAreWhole: a job that has 0.4 s left when its scheduler looks ends at that second, as in the authors' program, and is seen to run.
-func TestSecondsAreWhole(t *testing.T) {
-	p := &plan{places: map[sim.Time][]sim.GPU{0: {0}}}
-	short := measured.but("validation-8.csv", "progress,iteration,grad_sqr,grad_var\n60.4,60,1,4\n")
+// TestRoundsToSeconds: a job that has 0.4 s left when its scheduler looks ends at that second, as in the authors' program, and is seen to run.
+func TestRoundsToSeconds(t *testing.T) {
+	p := &plan{layouts: map[sim.Time][]sim.GPU{0: {0}}}
+	short := measured.with("validation-8.csv", "progress,iteration,grad_sqr,grad_var\n60.4,60,1,4\n")
 	assert.Equal(t, time.Minute, p.end(t, short, 8))
 	assert.True(t, p.saw[time.Minute])
 }
 
-// TestUnmeasuredPlaces is five nodes with a GPU each, where four and six were measured. For a model of the authors' workloads, a step's time is
+// TestInterpolation is five nodes with a GPU each, where four and six were measured. For a model of the authors' workloads, a step's time is
 // between those of the same three points as in their program: a third of 1 s, a sixth of 2 s and half of 4 s. For others it is the mean of both
 // sides.
-func TestUnmeasuredPlaces(t *testing.T) {
+func TestInterpolation(t *testing.T) {
 	const left = 47.5 // steps with 50 samples after the first epoch, between 100 with 8 and 30 with 64
 	for model, step := range map[string]float64{"bert": 1./3 + 2./6 + 4./2, "toy": (1 + 2./3 + 100 - 64) / 2} {
 		_, costs, err := measured.costs(t, model, 1)
 		require.NoError(t, err)
-		course := costs.Course(&sim.Job{GPUs: 5, Model: model, Batch: 50})
-		assert.InDelta(t, step*left, course.Remaining().Seconds(), 1e-6, model)
+		progress := costs.Progress(&sim.Job{GPUs: 5, Model: model, Batch: 50})
+		assert.InDelta(t, step*left, progress.Remaining().Seconds(), 1e-6, model)
 	}
 }
 
@@ -128,48 +128,48 @@ func TestUnmeasuredPlaces(t *testing.T) {
 func TestPredictions(t *testing.T) {
 	_, costs, err := measured.costs(t, "toy", 2)
 	require.NoError(t, err)
-	course := costs.Course(&sim.Job{GPUs: 1, Model: "toy", Batch: 8}).(interface {
-		Most() int
-		Takes(gpus int) float64
+	progress := costs.Progress(&sim.Job{GPUs: 1, Model: "toy", Batch: 8}).(interface {
+		MaxGPUs() int
+		RemainingSeconds(gpus int) float64
 	})
-	assert.Equal(t, 2, course.Most())
-	assert.Equal(t, []float64{100, 50}, []float64{course.Takes(1), course.Takes(2)})
+	assert.Equal(t, 2, progress.MaxGPUs())
+	assert.Equal(t, []float64{100, 50}, []float64{progress.RemainingSeconds(1), progress.RemainingSeconds(2)})
 }
 
-// TestAdapting is what the policy pollux asks for: a job that chooses its batch size takes the one with the most progress, and knows what to expect
+// TestAdaptiveBatchSize is what the policy pollux asks for: a job that chooses its batch size takes the one with the most progress, and knows what to expect
 // of twice the GPUs that it has run with.
-func TestAdapting(t *testing.T) {
+func TestAdaptiveBatchSize(t *testing.T) {
 	_, costs, err := measured.costs(t, "toy", 2)
 	require.NoError(t, err)
-	course := costs.Course(&sim.Job{GPUs: 1, Model: "toy", Batch: 8}).(interface {
-		sim.Course
+	progress := costs.Progress(&sim.Job{GPUs: 1, Model: "toy", Batch: 8}).(interface {
+		sim.Progress
 		Adapt()
-		Reach() int
+		ScaleLimit() int
 		Goodput(gpus int) float64
 	})
-	course.Adapt()
-	assert.Equal(t, 1, course.Reach())
-	course.Place(0, []sim.GPU{0, 1}, 0)
-	_, ended := course.Advance(time.Minute)
+	progress.Adapt()
+	assert.Equal(t, 1, progress.ScaleLimit())
+	progress.Place(0, []sim.GPU{0, 1}, 0)
+	_, ended := progress.Advance(time.Minute)
 	assert.False(t, ended)
-	assert.Equal(t, 4, course.Reach())
-	assert.Greater(t, course.Goodput(2), 1.1*course.Goodput(1))
-	assert.Less(t, course.Next(time.Minute), 100*time.Second, "it keeps to 8 samples")
+	assert.Equal(t, 4, progress.ScaleLimit())
+	assert.Greater(t, progress.Goodput(2), 1.1*progress.Goodput(1))
+	assert.Less(t, progress.Next(time.Minute), 100*time.Second, "it keeps to 8 samples")
 }
 
 // TestRead: errors say which file is wrong, and how.
 func TestRead(t *testing.T) {
-	for _, test := range []struct{ file, text, says string }{
+	for _, test := range []struct{ file, text, want string }{
 		{"validation-x.csv", "", "want a batch size"},
 		{"validation-8.csv", "progress\n1\n", "no column iteration"},
 		{"placements.csv", "placement,local_bsz,step_time,sync_time\n1,8,fast,0\n", "line 2"},
 		{"scalability.csv", "", "no line"},
 	} {
-		_, _, err := measured.but(test.file, test.text).costs(t, "toy", 1)
+		_, _, err := measured.with(test.file, test.text).costs(t, "toy", 1)
 		assert.ErrorContains(t, err, test.file)
-		assert.ErrorContains(t, err, test.says)
+		assert.ErrorContains(t, err, test.want)
 	}
-	c, err := sim.Uniform(1, 1, sim.Links(10))
+	c, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	_, err = goodput.Read(t.TempDir(), c)
 	assert.ErrorContains(t, err, "no folder of a model")

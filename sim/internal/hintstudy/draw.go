@@ -54,7 +54,7 @@ func drawPolicies(s *series, name string) error {
 		heights := plotter.Values{}
 		offset := float64(i) - float64(len(s.levels())-1)/2
 		for n, k := range s.order {
-			all.at, all.values = append(all.at, float64(n)+offset*float64(width/pitch)), append(all.values, s.worth(k, level))
+			all.at, all.values = append(all.at, float64(n)+offset*float64(width/pitch)), append(all.values, s.reduction(k, level))
 			heights = append(heights, 100*all.values[n].Mean)
 		}
 		bars, err := plotter.NewBarChart(heights, width)
@@ -82,7 +82,7 @@ func drawPolicies(s *series, name string) error {
 // per load.
 func drawLinks(s *series, name string) error {
 	var policies, mixes, loads []string
-	fields := map[string]*plot.Plot{}
+	panels := map[string]*plot.Plot{}
 	lines := map[string]points{}
 	var ticks []plot.Tick
 	var order []string
@@ -106,19 +106,19 @@ func drawLinks(s *series, name string) error {
 		if !known {
 			order = append(order, line)
 		}
-		lines[line] = points{append(all.at, k.gbits), append(all.values, s.worth(k, s.levels()[0]))}
+		lines[line] = points{append(all.at, k.gbits), append(all.values, s.reduction(k, s.levels()[0]))}
 	}
 	for _, line := range order {
-		field, load := line[:strings.LastIndex(line, "/")], line[strings.LastIndex(line, "/")+1:]
-		p := fields[field]
+		panel, load := line[:strings.LastIndex(line, "/")], line[strings.LastIndex(line, "/")+1:]
+		p := panels[panel]
 		if p == nil {
 			p = plot.New()
-			p.Title.Text = strings.Replace(field, "/", ", workload: ", 1)
+			p.Title.Text = strings.Replace(panel, "/", ", workload: ", 1)
 			p.X.Label.Text, p.Y.Label.Text = "NIC bandwidth (Gbit/s)", "JCT reduction (%)"
 			p.X.Scale, p.X.Tick.Marker = plot.LogScale{}, plot.ConstantTicks(ticks)
 			p.Y.Min, p.Y.Max = -50, 100
 			p.Legend.Top = true
-			fields[field] = p
+			panels[panel] = p
 		}
 		drawn, _, err := plotter.NewLinePoints(lines[line])
 		if err != nil {
@@ -135,7 +135,7 @@ func drawLinks(s *series, name string) error {
 	tiles := make([][]*plot.Plot, len(mixes))
 	for i, mix := range mixes {
 		for _, policy := range policies {
-			tiles[i] = append(tiles[i], fields[policy+"/"+mix])
+			tiles[i] = append(tiles[i], panels[policy+"/"+mix])
 		}
 	}
 	return save(name, vg.Length(len(policies))*3.2*vg.Inch, vg.Length(len(mixes))*2.6*vg.Inch, tiles...)

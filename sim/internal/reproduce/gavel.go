@@ -12,38 +12,38 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-// program is one that was solved with the program of Gavel's authors, and the values of its objectives.
-type program struct {
-	GPUs       []float64   `json:"num_workers"` // by type
-	Rates      [][]float64 `json:"throughputs"` // by job and type; the other lists are by job
-	Wants      []float64   `json:"scale_factors"`
-	Weights    []float64   `json:"priority_weights"`
-	Steps      []float64   `json:"steps_remaining"`
-	Passed     []float64   `json:"times_since_start"`
-	Alone      []float64   `json:"cumulative_isolated_time"`
-	Even       float64     `json:"max_min_fairness_objective"` // as if all rates were 1
-	Fairness   float64     `json:"max_min_fairness_perf_objective"`
-	FinishTime float64     `json:"finish_time_fairness_perf_max_rho"`
-	Makespan   float64     `json:"min_total_duration_perf_seconds"`
-	Throughput float64     `json:"max_sum_throughput"`
+// gavelFixture is one that was solved with the program of Gavel's authors, and the values of its objectives.
+type gavelFixture struct {
+	GPUs        []float64   `json:"num_workers"` // by type
+	Rates       [][]float64 `json:"throughputs"` // by job and type; the other lists are by job
+	JobGPUs     []float64   `json:"scale_factors"`
+	Weights     []float64   `json:"priority_weights"`
+	Steps       []float64   `json:"steps_remaining"`
+	Elapsed     []float64   `json:"times_since_start"`
+	Isolated    []float64   `json:"cumulative_isolated_time"`
+	Homogeneous float64     `json:"max_min_fairness_objective"` // as if all rates were 1
+	Fairness    float64     `json:"max_min_fairness_perf_objective"`
+	FinishTime  float64     `json:"finish_time_fairness_perf_max_rho"`
+	Makespan    float64     `json:"min_total_duration_perf_seconds"`
+	Throughput  float64     `json:"max_sum_throughput"`
 }
 
 // gavel solves the programs again. It prints how many of the five values of each differ by more than a millionth, and the makespans.
-func (d data) gavel() error {
+func (d dataDir) gavel() error {
 	text, err := os.ReadFile(filepath.Join(string(d), "reference/gavel/lp_fixtures.json"))
 	if err != nil {
 		return err
 	}
-	var programs []program
-	if err := json.Unmarshal(text, &programs); err != nil {
+	var fixtures []gavelFixture
+	if err := json.Unmarshal(text, &fixtures); err != nil {
 		return err
 	}
 	var errs []error
-	for i, p := range programs {
-		wrong, makespan, err := p.compare()
+	for i, p := range fixtures {
+		mismatches, makespan, err := p.compare()
 		name := fmt.Sprintf("gavel program %d, makespan", i+1)
-		fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, len(p.Rates), wrong, p.Makespan, makespan)
-		if err == nil && wrong > 0 {
+		fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, len(p.Rates), mismatches, p.Makespan, makespan)
+		if err == nil && mismatches > 0 {
 			err = errors.New("it is not as published")
 		}
 		if err != nil {
@@ -54,25 +54,25 @@ func (d data) gavel() error {
 }
 
 // compare counts the objectives whose values are not as published.
-func (p *program) compare() (wrong int, makespan float64, err error) {
-	even, uneven := allocate.Problem{GPUs: p.GPUs}, allocate.Problem{GPUs: p.GPUs}
+func (p *gavelFixture) compare() (mismatches int, makespan float64, err error) {
+	homogeneous, heterogeneous := allocate.Problem{GPUs: p.GPUs}, allocate.Problem{GPUs: p.GPUs}
 	for i, rates := range p.Rates {
-		j := allocate.Job{GPUs: p.Wants[i], Rates: rates, Weight: p.Weights[i], Steps: p.Steps[i], Passed: p.Passed[i], Alone: p.Alone[i]}
-		uneven.Jobs = append(uneven.Jobs, j)
+		j := allocate.Job{GPUs: p.JobGPUs[i], Rates: rates, Weight: p.Weights[i], Steps: p.Steps[i], Elapsed: p.Elapsed[i], Isolated: p.Isolated[i]}
+		heterogeneous.Jobs = append(heterogeneous.Jobs, j)
 		j.Rates = slices.Repeat([]float64{1}, len(rates))
-		even.Jobs = append(even.Jobs, j)
+		homogeneous.Jobs = append(homogeneous.Jobs, j)
 	}
 	check := func(want float64, solve func() (allocate.Shares, float64, error)) float64 {
 		_, got, e := solve()
 		err = errors.Join(err, e)
 		if !(math.Abs(got-want) <= 1e-6*want) {
-			wrong++
+			mismatches++
 		}
 		return got
 	}
-	check(p.Even, even.Fairness)
-	check(p.Fairness, uneven.Fairness)
-	check(p.FinishTime, uneven.FinishTime)
-	check(p.Throughput, uneven.Throughput)
-	return wrong, check(p.Makespan, uneven.Makespan), err
+	check(p.Homogeneous, homogeneous.Fairness)
+	check(p.Fairness, heterogeneous.Fairness)
+	check(p.FinishTime, heterogeneous.FinishTime)
+	check(p.Throughput, heterogeneous.Throughput)
+	return mismatches, check(p.Makespan, heterogeneous.Makespan), err
 }

@@ -12,7 +12,7 @@ import (
 
 // pollux runs what Pollux' authors ran in their simulator. With Tiresias and Optimus each job is to end at the same second. With Pollux itself, which
 // searches in another way here, the average is to be within 15 %.
-func (d data) pollux() error {
+func (d dataDir) pollux() error {
 	var errs []error
 	for _, scheduler := range []string{"tiresias", "optimus", "pollux"} {
 		for _, load := range []string{"0.5", "1.0", "1.5", "2.0"} {
@@ -21,19 +21,19 @@ func (d data) pollux() error {
 				return err
 			}
 			var published struct {
-				Times map[string]map[string]float64 `json:"jcts"` // from submission to end, by workload and job
+				JCTs map[string]map[string]float64 `json:"jcts"` // from submission to end, by workload and job
 			}
 			if err := json.Unmarshal(text, &published); err != nil {
 				return err
 			}
-			folder := "traces/pollux/workloads-" + load + "/"
+			dir := "traces/pollux/workloads-" + load + "/"
 			if load == "1.0" {
-				folder = "traces/pollux/workloads/"
+				dir = "traces/pollux/workloads/"
 			}
-			for i := range len(published.Times) {
+			for i := range len(published.JCTs) {
 				workload := "workload-" + strconv.Itoa(i+1)
-				s := simulation{name: "pollux " + scheduler + " " + load + " " + workload, policy: scheduler, setup: policy.Setup{As: "pollux"},
-					trace: folder + workload + ".csv", steps: "traces/pollux/traces", nodes: 16, gpus: 4, ends: map[int]float64{}}
+				s := simulation{name: "pollux " + scheduler + " " + load + " " + workload, policy: scheduler, setup: policy.Setup{Emulate: "pollux"},
+					trace: dir + workload + ".csv", steps: "traces/pollux/traces", nodes: 16, gpus: 4, ends: map[int]float64{}}
 				if scheduler == "pollux" {
 					s.tolerance = 0.15
 				}
@@ -46,7 +46,7 @@ func (d data) pollux() error {
 					if err != nil {
 						return err
 					}
-					s.ends[id] = submitted + published.Times[workload][job["name"]]
+					s.ends[id] = submitted + published.JCTs[workload][job["name"]]
 				}
 				errs = append(errs, d.run(&s))
 			}
