@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// findPlaces says where each rank runs: as the best informed of the ranks on its node says, or the profile's topology.
-func (g *Group) findPlaces() []string {
+// resolveLocations says where each rank runs: as the best informed of the ranks on its node says, or the profile's topology.
+func (g *Group) resolveLocations() []string {
 	known := map[string]string{} // by node, and by machine for ranks that do not know their nodes
 	learn := func(where, place string) {
 		if place != "" && (known[where] == "" || told(place) > told(known[where])) {
@@ -17,8 +17,8 @@ func (g *Group) findPlaces() []string {
 		}
 	}
 	for _, m := range g.members {
-		learn(path.Base(m.Place), m.Place)
-		learn(m.machine(), m.Place)
+		learn(path.Base(m.Location), m.Location)
+		learn(m.machine(), m.Location)
 	}
 	if t := g.profile.Topology; t != nil {
 		for _, n := range t.Nodes() {
@@ -27,8 +27,8 @@ func (g *Group) findPlaces() []string {
 	}
 	places := make([]string, len(g.members))
 	for rank, m := range g.members {
-		where := path.Base(m.Place)
-		if m.Place == "" {
+		where := path.Base(m.Location)
+		if m.Location == "" {
 			if where = m.machine(); known[where] == "" {
 				where = "node=" + m.Host
 			}
@@ -52,19 +52,19 @@ func told(place string) (n int) {
 	return n
 }
 
-// arrange orders the ring by where the ranks run, unless the program has given an order. All ranks come to the same.
-func (g *Group) arrange() {
-	g.places = g.findPlaces()
-	g.nodes = measuredNodes(g.profile.Topology, g.members, g.places)
-	if g.c.RingOrder != nil {
+// orderRing orders the ring by where the ranks run, unless the program has given an order. All ranks come to the same.
+func (g *Group) orderRing() {
+	g.locations = g.resolveLocations()
+	g.nodes = measuredNodes(g.profile.Topology, g.members, g.locations)
+	if g.cfg.RingOrder != nil {
 		return
 	}
-	places := slices.Clone(g.places)
+	places := slices.Clone(g.locations)
 	for rank := range places { // ranks of one machine follow one another, whatever else is known
 		places[rank] += "/" + g.members[rank].machine()
 	}
 	if order := placement.OrderLocations(places); !slices.IsSorted(order) {
-		g.c.RingOrder = order
+		g.cfg.RingOrder = order
 	}
 }
 
@@ -106,15 +106,15 @@ func alongRing(hosts [][]int, order []int) [][]int {
 	return hosts
 }
 
-// compareHint says in the log whether the scheduler has followed the hint. Clusters drop hints without a word.
-func (g *Group) compareHint() {
-	o, err := g.c.Hint.Outcome(g.places)
+// logHintOutcome says in the log whether the scheduler has followed the hint. Clusters drop hints without a word.
+func (g *Group) logHintOutcome() {
+	o, err := g.cfg.Hint.Outcome(g.locations)
 	switch {
 	case err != nil:
-		g.c.Logger.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
+		g.cfg.Logger.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
 	case o.Actual == o.Preferred && o.Violated == "":
-		g.c.Logger.Info("placement: " + o.String())
+		g.cfg.Logger.Info("placement: " + o.String())
 	default:
-		g.c.Logger.Warn("placement: " + o.String())
+		g.cfg.Logger.Warn("placement: " + o.String())
 	}
 }

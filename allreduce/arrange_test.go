@@ -14,9 +14,9 @@ import (
 func arranged(hosts, places []string, p *tuner.Profile) *Group {
 	g := &Group{charter: charter{profile: p}}
 	for rank, host := range hosts {
-		g.members = append(g.members, member{Host: host, Place: places[rank]})
+		g.members = append(g.members, member{Host: host, Location: places[rank]})
 	}
-	g.arrange()
+	g.orderRing()
 	return g
 }
 
@@ -24,9 +24,9 @@ func arranged(hosts, places []string, p *tuner.Profile) *Group {
 func TestRingFollowsPlaces(t *testing.T) {
 	hosts := []string{"a", "b", "c", "d", "a", "b", "c", "d"}
 	none := make([]string, len(hosts))
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, arranged(hosts, none, tuner.Default()).c.RingOrder, "hosts are always known")
+	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, arranged(hosts, none, tuner.Default()).cfg.RingOrder, "hosts are always known")
 	places := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a", "rack=r2/node=b", "", "node=d"}
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, arranged(hosts, places, tuner.Default()).c.RingOrder)
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, arranged(hosts, places, tuner.Default()).cfg.RingOrder)
 
 	measured := tuner.Default()
 	var err error
@@ -34,17 +34,17 @@ func TestRingFollowsPlaces(t *testing.T) {
 		[]placement.Node{{Name: "a", Location: "r1"}, {Name: "b", Location: "r2"}, {Name: "c", Location: "r1"}, {Name: "d", Location: "r2"}})
 	require.NoError(t, err)
 	g := arranged(hosts, none, measured)
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.c.RingOrder, "the profile knows the hosts")
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.cfg.RingOrder, "the profile knows the hosts")
 	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, g.nodes)
 	assert.Equal(t, placement.Placement{0, 2}, arranged([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"}, measured).nodes, "pods have names of their own")
 	assert.Nil(t, arranged([]string{"a", "z"}, none[:2], measured).nodes)
 	pods := []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}
-	assert.Equal(t, []int{0, 2, 1, 3}, arranged([]string{"p0", "p1", "p2", "p3"}, pods, measured).c.RingOrder, "the profile knows more than the pods")
-	assert.Nil(t, arranged([]string{"a", "a", "b"}, none[:3], measured).c.RingOrder, "by rank is good enough")
+	assert.Equal(t, []int{0, 2, 1, 3}, arranged([]string{"p0", "p1", "p2", "p3"}, pods, measured).cfg.RingOrder, "the profile knows more than the pods")
+	assert.Nil(t, arranged([]string{"a", "a", "b"}, none[:3], measured).cfg.RingOrder, "by rank is good enough")
 
-	given := &Group{charter: charter{profile: tuner.Default(), c: Config{RingOrder: []int{1, 0}}}}
-	given.arrange()
-	assert.Equal(t, []int{1, 0}, given.c.RingOrder)
+	given := &Group{charter: charter{profile: tuner.Default(), cfg: Config{RingOrder: []int{1, 0}}}}
+	given.orderRing()
+	assert.Equal(t, []int{1, 0}, given.cfg.RingOrder)
 }
 
 // TestHostsAlongRing: rings between hosts follow the same order.

@@ -19,18 +19,18 @@ func (g *Group) fail(err error) error {
 		// The peer expected something else. It has this rank's fingerprint and
 		// can say what; what this rank knows is only the consequence.
 		select {
-		case <-g.over:
-		case <-time.After(settleTime):
+		case <-g.aborted:
+		case <-time.After(publishTimeout):
 		}
 	}
-	e := g.settle(g.explain(err))
+	e := g.publishError(g.attribute(err))
 	g.closeTransports()
 	g.runner.Load().Drain()
 	return e
 }
 
-// explain turns an error of the pipeline into a RankError.
-func (g *Group) explain(err error) *RankError {
+// attribute turns an error of the pipeline into a RankError.
+func (g *Group) attribute(err error) *RankError {
 	var known *RankError
 	if errors.As(err, &known) {
 		return known
@@ -39,23 +39,23 @@ func (g *Group) explain(err error) *RankError {
 	var absent *rendezvous.MissingError
 	switch {
 	case errors.As(err, &absent) && len(absent.Missing) > 0 && !errors.Is(err, context.Canceled):
-		return g.blame(absent.Missing[0], g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
+		return g.rankError(absent.Missing[0], g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 	case isExhausted(err):
-		return g.blame(g.c.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
+		return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 	case errors.Is(err, intranode.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
-		return g.blame(-1, "", fmt.Errorf("%w: %w", ErrMismatch, err))
+		return g.rankError(-1, "", fmt.Errorf("%w: %w", ErrMismatch, err))
 	case errors.Is(err, ErrMismatch):
-		return g.blame(-1, "", err)
+		return g.rankError(-1, "", err)
 	case errors.Is(err, transport.ErrPeerClosed) && errors.As(err, &op):
-		return g.blame(op.Peer, g.stage(), fmt.Errorf("%w while others still ran a collective", ErrClosed))
+		return g.rankError(op.Peer, g.stage(), fmt.Errorf("%w while others still ran a collective", ErrClosed))
 	case errors.Is(err, transport.ErrPeerLost) && errors.As(err, &op):
-		return g.blame(op.Peer, g.stage(), err)
+		return g.rankError(op.Peer, g.stage(), err)
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return g.blame(g.c.Rank, g.stage(), fmt.Errorf("%w: the caller's context ended: %w", ErrAborted, err))
+		return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: the caller's context ended: %w", ErrAborted, err))
 	case errors.As(err, &op) && op.Peer >= 0:
-		return g.blame(op.Peer, g.stage(), err)
+		return g.rankError(op.Peer, g.stage(), err)
 	}
-	return g.blame(g.c.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
+	return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 }
 
 // isExhausted says that this process cannot have more of something: descriptors or memory. No peer can help that.
@@ -63,15 +63,15 @@ func isExhausted(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS)
 }
 
-// blame makes a RankError about rank in the current operation.
-func (g *Group) blame(rank int, stage string, err error) *RankError {
-	if rank != g.c.Rank && g.runner.Load() == nil {
-		stage = fmt.Sprintf("rank %d was connecting", g.c.Rank)
+// rankError makes a RankError about rank in the current operation.
+func (g *Group) rankError(rank int, stage string, err error) *RankError {
+	if rank != g.cfg.Rank && g.runner.Load() == nil {
+		stage = fmt.Sprintf("rank %d was connecting", g.cfg.Rank)
 	}
 	e := &RankError{Rank: rank, Stage: stage, Err: err}
 	e.Op, e.Seq = g.progress.operation()
 	if rank >= 0 && rank < len(g.members) {
-		e.Host = g.members[rank].who()
+		e.Host = g.members[rank].label()
 	}
 	return e
 }
@@ -82,12 +82,12 @@ func (g *Group) stage() string {
 		return ""
 	}
 	switch peer := g.waitingFor(); {
-	case peer == g.c.Rank:
+	case peer == g.cfg.Rank:
 		return fmt.Sprintf("rank %d was waiting for the event that Request.After names", peer)
 	case peer >= 0:
-		return fmt.Sprintf("rank %d was waiting for rank %d", g.c.Rank, peer)
+		return fmt.Sprintf("rank %d was waiting for rank %d", g.cfg.Rank, peer)
 	}
-	return fmt.Sprintf("rank %d was moving data", g.c.Rank)
+	return fmt.Sprintf("rank %d was moving data", g.cfg.Rank)
 }
 
 // waitingFor is the rank whose data the running collective waits for, or -1.

@@ -33,11 +33,11 @@ func (g *Group) Alloc(n int) (*Buffer, error) {
 	if n < 0 || n > math.MaxInt/2 {
 		return nil, fmt.Errorf("%w: a buffer of %d bytes", ErrInvalid, n)
 	}
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return nil, err
 	}
-	defer g.turn.Unlock()
-	if err := g.dead(); err != nil {
+	defer g.mu.Unlock()
+	if err := g.err(); err != nil {
 		return nil, err
 	}
 	b := &Buffer{g: g, n: (n + line - 1) / line * line}
@@ -69,10 +69,10 @@ func (b *Buffer) Close() error {
 	if err := g.queue.uses(b.memory); err != nil { // also one that runs
 		return err
 	}
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return err
 	}
-	defer g.turn.Unlock()
+	defer g.mu.Unlock()
 	if g.closed {
 		return nil
 	}
@@ -116,11 +116,11 @@ func Free[T reduce.Number](g *Group, x []T) error {
 	if err := g.queue.uses(mem.Of(x)); err != nil { // whose turn may take for ever
 		return err
 	}
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return err
 	}
 	b, closed := g.buffers[mem.Of(x[:1]).Address()], g.closed
-	g.turn.Unlock()
+	g.mu.Unlock()
 	switch {
 	case closed: // with the group
 		return nil

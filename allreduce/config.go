@@ -97,8 +97,8 @@ type Config struct {
 	// the level that RINGO_LOG names.
 	Logger *slog.Logger
 
-	launch rendezvous.Launch // what the environment says
-	place  string            // where this process runs in the cluster, or ""
+	launch   rendezvous.Launch // what the environment says
+	location string            // where this process runs in the cluster, or ""
 }
 
 // Switch is a setting that is on, off or left to the library.

@@ -18,9 +18,9 @@ import (
 // connect makes the Runner over the first transport that carries messages on each connection that
 // is opened early. One may open and then carry none: RoCE behind a switch or a firewall that drops
 // it, ports on networks that are not joined, frames too long for the path.
-func (g *Group) connect(ctx context.Context, f *founding) error {
+func (g *Group) connect(ctx context.Context, f *bootstrap) error {
 	for {
-		runner, down, err := g.link(ctx, f)
+		runner, down, err := g.tryTransport(ctx, f)
 		if err != nil {
 			return err
 		}
@@ -28,31 +28,31 @@ func (g *Group) connect(ctx context.Context, f *founding) error {
 			g.runner.Store(runner)
 			return nil
 		}
-		next, err := g.layout.without(g.members, g.layout.messages, down.Error())
+		next, err := g.links.without(g.members, g.links.messages, down.Error())
 		if err != nil {
 			return err
 		}
-		if g.c.Rank == 0 {
-			g.c.Logger.Warn("a transport does not carry messages between all ranks; another takes its place", "transport", g.layout.messages, "instead", next.messages, "cause", down)
+		if g.cfg.Rank == 0 {
+			g.cfg.Logger.Warn("a transport does not carry messages between all ranks; another takes its place", "transport", g.links.messages, "instead", next.messages, "cause", down)
 		}
-		if err := g.use(f, next); err != nil {
+		if err := g.useLayout(f, next); err != nil {
 			return err
 		}
 	}
 }
 
-// link makes a Runner over the transport of messages. If that fails on any rank, and another
+// tryTransport makes a Runner over the transport of messages. If that fails on any rank, and another
 // transport could take its place, down says why, the same on all ranks: the first to fail
 // tells the others, who stop trying.
-func (g *Group) link(ctx context.Context, f *founding) (runner *pipeline.Runner, down *RankError, err error) {
-	runner, err = pipeline.New(g.tr, g.open, g.share, g.pool, g.c.pipeline(len(g.layout.host(g.c.Rank))))
+func (g *Group) tryTransport(ctx context.Context, f *bootstrap) (runner *pipeline.Runner, down *RankError, err error) {
+	runner, err = pipeline.New(g.tr, g.connectPeers, g.local, g.pool, g.cfg.pipeline(len(g.links.host(g.cfg.Rank))))
 	if err != nil {
 		return nil, nil, err
 	}
-	name, trying := g.layout.messages, ctx
-	_, none := g.layout.without(g.members, name, "")
-	spare := none == nil && name != g.layout.memory
-	early := g.earlyPeers(spare)
+	name, trying := g.links.messages, ctx
+	_, none := g.links.without(g.members, name, "")
+	spare := none == nil && name != g.links.memory
+	early := g.initialPeers(spare)
 	if len(early) == 0 || f.tried { // ranks that share memory, or one alone, or whose connections were tried
 		return runner, nil, nil
 	}
@@ -76,17 +76,17 @@ func (g *Group) link(ctx context.Context, f *founding) (runner *pipeline.Runner,
 		return runner, nil, nil
 	}
 	if err != nil {
-		err = g.settle(g.explain(err))
+		err = g.publishError(g.attribute(err))
 	}
 	g.tr.Close() // not before all know: they would take that for the reason
 	runner.Drain()
-	return nil, down, errors.Join(err, runner.Close(), g.closeGreetings())
+	return nil, down, errors.Join(err, runner.Close(), g.closeProbeRegion())
 }
 
 // trialTime is how long a transport may take where another could take its place: longer than it
 // needs to find out why nothing comes, if there is time for that and for what follows.
 func (g *Group) trialTime(ctx context.Context) time.Duration {
-	limit := 3 * g.c.PeerTimeout / 2
+	limit := 3 * g.cfg.PeerTimeout / 2
 	if end, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(end)/2)
 	}
@@ -94,14 +94,14 @@ func (g *Group) trialTime(ctx context.Context) time.Duration {
 }
 
 // agree tells all ranks whether this one has failed, and returns the first failure of any.
-func (g *Group) agree(ctx context.Context, f *founding, key string, failed error) (first *RankError, err error) {
+func (g *Group) agree(ctx context.Context, f *bootstrap, key string, failed error) (first *RankError, err error) {
 	var verdict []byte
 	if failed != nil {
-		if verdict, err = g.world.Store().Put(ctx, key, encodeCause(g.explain(failed))); err != nil {
+		if verdict, err = g.world.Store().Put(ctx, key, encodeCause(g.attribute(failed))); err != nil {
 			return nil, err
 		}
 	}
-	all, err := f.consult(ctx, "connected/"+g.layout.messages, verdict)
+	all, err := f.allGather(ctx, "connected/"+g.links.messages, verdict)
 	if err != nil {
 		return nil, err
 	}
@@ -113,22 +113,22 @@ func (g *Group) agree(ctx context.Context, f *founding, key string, failed error
 	return nil, nil
 }
 
-// open connects this rank with peers and sees that messages pass.
-func (g *Group) open(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
-	conns, err := g.join(ctx, peers)
+// connectPeers connects this rank with peers and sees that messages pass.
+func (g *Group) connectPeers(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+	conns, err := g.openConns(ctx, peers)
 	if err != nil {
 		return nil, err
 	}
-	return conns, g.greet(ctx, conns)
+	return conns, g.probe(ctx, conns)
 }
 
-// join connects this rank with peers. Of two ranks the lower one dials.
-func (g *Group) join(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+// openConns connects this rank with peers. Of two ranks the lower one dials.
+func (g *Group) openConns(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	o := &opens{g: g, conns: map[int][]transport.Conn{}, left: slices.Clone(peers)}
 	for _, peer := range peers {
-		o.conns[peer] = make([]transport.Conn, g.c.Conns)
+		o.conns[peer] = make([]transport.Conn, g.cfg.Conns)
 	}
 	accepted := make(chan error, 1)
 	go func() {
@@ -148,7 +148,7 @@ func (g *Group) join(ctx context.Context, peers []int) (map[int][]transport.Conn
 	}
 	if err == nil {
 		err = acceptErr
-		g.giveWay(ctx, settleTime/2) // who has not dialed this rank may wait for another to accept
+		g.awaitPeerError(ctx, publishTimeout/2) // who has not dialed this rank may wait for another to accept
 	}
 	if ctx.Err() == nil { // the first to fail has ended the other
 		err = context.Cause(opening)
@@ -182,7 +182,7 @@ func (o *opens) below() (ranks []int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, p := range o.left {
-		if p < o.g.c.Rank {
+		if p < o.g.cfg.Rank {
 			ranks = append(ranks, p)
 		}
 	}
@@ -192,17 +192,17 @@ func (o *opens) below() (ranks []int) {
 func (o *opens) dialAll(ctx context.Context, peers []int) error {
 	g := o.g
 	for _, peer := range peers {
-		if peer < g.c.Rank {
+		if peer < g.cfg.Rank {
 			continue
 		}
-		addr := g.members[peer].over(g.layout.messages).Addr
-		for lane := range g.c.Conns {
+		addr := g.members[peer].endpoint(g.links.messages).Addr
+		for lane := range g.cfg.Conns {
 			conn, err := g.tr.Dial(ctx, addr, transport.Peer{Rank: peer, Lane: lane})
 			if err != nil {
 				if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-					return g.blame(peer, g.stage(), fmt.Errorf("%w: nothing comes from rank %d: %w", context.Cause(ctx), peer, err))
+					return g.rankError(peer, g.stage(), fmt.Errorf("%w: nothing comes from rank %d: %w", context.Cause(ctx), peer, err))
 				}
-				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].who(), err) // which says where that is
+				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].label(), err) // which says where that is
 			}
 			o.add(peer, lane, conn)
 		}
@@ -215,9 +215,9 @@ func (o *opens) dialAll(ctx context.Context, peers []int) error {
 func (o *opens) acceptAll(ctx context.Context) error {
 	g := o.g
 	for peer := range o.conns {
-		for lane := range g.c.Conns {
-			if c := g.early[transport.Peer{Rank: peer, Lane: lane}]; c != nil {
-				delete(g.early, c.Peer())
+		for lane := range g.cfg.Conns {
+			if c := g.accepted[transport.Peer{Rank: peer, Lane: lane}]; c != nil {
+				delete(g.accepted, c.Peer())
 				o.add(peer, lane, c)
 			}
 		}
@@ -228,32 +228,32 @@ func (o *opens) acceptAll(ctx context.Context) error {
 			return g.waitedFor(ctx, ranks, fmt.Errorf("waiting for connections from %s: %w", rankList(ranks), err))
 		}
 		switch p := conn.Peer(); {
-		case p.Lane >= g.c.Conns || p.Rank > g.c.Rank:
-			return fmt.Errorf("rank %d (%s) opened lane %d, which no plan has", p.Rank, g.members[p.Rank].who(), p.Lane)
+		case p.Lane >= g.cfg.Conns || p.Rank > g.cfg.Rank:
+			return fmt.Errorf("rank %d (%s) opened lane %d, which no plan has", p.Rank, g.members[p.Rank].label(), p.Lane)
 		case slices.Contains(ranks, p.Rank):
 			o.add(p.Rank, p.Lane, conn)
 		default:
-			g.early[p] = conn
+			g.accepted[p] = conn
 		}
 	}
 	return nil
 }
 
-// greetingSize is the length in bytes of the first message on each connection: as long as the
+// probeSize is the length in bytes of the first message on each connection: as long as the
 // longest frames of RDMA networks, which a path may drop although short ones pass.
-const greetingSize = 4096
+const probeSize = 4096
 
-// greet sends a message over every connection, and receives one.
-func (g *Group) greet(ctx context.Context, conns map[int][]transport.Conn) (err error) {
-	if g.greetings, err = g.tr.Register(mem.Bytes(make([]byte, (1+g.c.Conns*len(conns))*greetingSize))); err != nil {
+// probe sends a message over every connection, and receives one.
+func (g *Group) probe(ctx context.Context, conns map[int][]transport.Conn) (err error) {
+	if g.probeRegion, err = g.tr.Register(mem.Bytes(make([]byte, (1+g.cfg.Conns*len(conns))*probeSize))); err != nil {
 		return err
 	}
 	silent := map[int]int{} // by rank: what has not ended
-	r := transport.Request{Region: g.greetings, Len: greetingSize}
+	r := transport.Request{Region: g.probeRegion, Len: probeSize}
 	own := r
 	for peer, lanes := range conns {
 		for _, c := range lanes {
-			r.Off += greetingSize
+			r.Off += probeSize
 			silent[peer] += 2
 			err = errors.Join(err, c.PostRecv(r), c.PostSend(own))
 		}
@@ -262,7 +262,7 @@ func (g *Group) greet(ctx context.Context, conns map[int][]transport.Conn) (err 
 		n, failed := g.tr.Poll(done)
 		if err = failed; n == 0 && err == nil {
 			if err = g.tr.Wait(ctx); err != nil {
-				g.giveWay(ctx, settleTime) // they may be silent because others do not connect to them
+				g.awaitPeerError(ctx, publishTimeout) // they may be silent because others do not connect to them
 				err = g.waitedFor(ctx, slices.Sorted(maps.Keys(silent)), err)
 			}
 		}
@@ -276,24 +276,24 @@ func (g *Group) greet(ctx context.Context, conns map[int][]transport.Conn) (err 
 	if err != nil {
 		return err // the memory is in use until the transport is closed
 	}
-	return g.closeGreetings()
+	return g.closeProbeRegion()
 }
 
-func (g *Group) closeGreetings() error {
-	if g.greetings == nil {
+func (g *Group) closeProbeRegion() error {
+	if g.probeRegion == nil {
 		return nil
 	}
-	r := g.greetings
-	g.greetings = nil
+	r := g.probeRegion
+	g.probeRegion = nil
 	return r.Close()
 }
 
-// giveWay lets ranks speak first that know better who is late when ctx's time is up: this one has
+// awaitPeerError lets ranks speak first that know better who is late when ctx's time is up: this one has
 // waited for some that may themselves have waited for another.
-func (g *Group) giveWay(ctx context.Context, long time.Duration) {
+func (g *Group) awaitPeerError(ctx context.Context, long time.Duration) {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		select {
-		case <-g.over:
+		case <-g.aborted:
 		case <-time.After(long):
 		}
 	}
@@ -305,5 +305,5 @@ func (g *Group) waitedFor(ctx context.Context, ranks []int, err error) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
-	return g.blame(ranks[0], g.stage(), fmt.Errorf("%w: nothing comes from %s", context.Cause(ctx), rankList(ranks)))
+	return g.rankError(ranks[0], g.stage(), fmt.Errorf("%w: nothing comes from %s", context.Cause(ctx), rankList(ranks)))
 }

@@ -118,8 +118,8 @@ func decodeCause(b []byte) *RankError {
 	return &RankError{Rank: c.Rank, Host: c.Host, Op: c.Op, Seq: c.Seq, Stage: c.Stage, Err: &remoteError{c.Text, kind}}
 }
 
-// deadError is what a dead Group answers to new calls.
-type deadError struct{ cause error }
+// abortedError is what a dead Group answers to new calls.
+type abortedError struct{ cause error }
 
-func (e *deadError) Error() string   { return "group is dead: " + e.cause.Error() }
-func (e *deadError) Unwrap() []error { return []error{ErrAborted, e.cause} }
+func (e *abortedError) Error() string   { return "group is dead: " + e.cause.Error() }
+func (e *abortedError) Unwrap() []error { return []error{ErrAborted, e.cause} }

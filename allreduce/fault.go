@@ -8,27 +8,27 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// faultOf finds out whether err is about memory of a collective's that cannot be read or written.
+// attributeFault finds out whether err is about memory of a collective's that cannot be read or written.
 // That is the fault of the rank that passed it, whoever notices.
-func (g *Group) faultOf(r *Request, err error) error {
+func (g *Group) attributeFault(r *Request, err error) error {
 	var at interface{ Addr() uintptr } // what the runtime says about a fault
 	var op *transport.OpError
 	culprit := -1
 	switch {
 	case errors.Is(err, transport.ErrFault):
-		culprit = g.c.Rank
+		culprit = g.cfg.Rank
 	case errors.Is(err, transport.ErrPeerFault) && errors.As(err, &op):
 		culprit = op.Peer
 	case !errors.As(err, &at):
 	case holds(r.Src, at.Addr()) || holds(r.Dst, at.Addr()):
-		culprit = g.c.Rank
+		culprit = g.cfg.Rank
 	default:
 		culprit = g.runner.Load().OwnerOf(at.Addr())
 	}
 	if culprit < 0 {
 		return err
 	}
-	return g.blame(culprit, "", fmt.Errorf("%w: its source or result cannot be read or written: the memory was freed or unmapped, or is read-only", ErrAborted))
+	return g.rankError(culprit, "", fmt.Errorf("%w: its source or result cannot be read or written: the memory was freed or unmapped, or is read-only", ErrAborted))
 }
 
 func holds(m mem.Memory, address uintptr) bool { return address-m.Address() < uintptr(m.Len()) }

@@ -13,13 +13,13 @@ import (
 func (g *Group) checkStamp(peer int, own, stamp []byte) error {
 	theirs, err := wire.ParseFingerprint(stamp)
 	if err != nil {
-		return &transport.OpError{Transport: g.layout.messages, Op: "recv", Peer: peer, Err: fmt.Errorf("%w: %w", transport.ErrProtocol, err)}
+		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: fmt.Errorf("%w: %w", transport.ErrProtocol, err)}
 	}
 	mine, err := wire.ParseFingerprint(own)
 	if err != nil || mine == theirs {
 		return err
 	}
-	return mismatch(g.c.Rank, mine, peer, theirs)
+	return mismatch(g.cfg.Rank, mine, peer, theirs)
 }
 
 // mismatch is the error of ranks that call different things.
@@ -34,7 +34,7 @@ func describe(f wire.Fingerprint) string {
 		return s
 	}
 	s += fmt.Sprintf(" of %d %v", f.Count, reduce.Type(f.Type))
-	if f.Collective == transferCollective || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
+	if f.Collective == p2pCollective || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
 		return s + fmt.Sprintf(" from rank %d", f.Root)
 	}
 	if op := f.OpString(); op != "" {
@@ -53,7 +53,7 @@ func collectiveName(c uint8) string {
 	switch c {
 	case barrierCollective:
 		return "barrier"
-	case transferCollective:
+	case p2pCollective:
 		return "transfer"
 	}
 	return schedule.Collective(c).String()

@@ -31,15 +31,15 @@ import (
 type Group struct {
 	charter
 	life
-	queue     queue
-	operating atomic.Uint64 // the goroutine whose running collective calls an operator of the user's, or 0
-	progress  progress
-	doing     atomic.Pointer[wire.Fingerprint] // the collective that runs, or ran last, for ranks that ask
-	runner    atomic.Pointer[pipeline.Runner]  // nil until the group is made
+	queue             queue
+	operatorGoroutine atomic.Uint64 // the goroutine whose running collective calls an operator of the user's, or 0
+	progress          progress
+	currentCall       atomic.Pointer[wire.Fingerprint] // the collective that runs, or ran last, for ranks that ask
+	runner            atomic.Pointer[pipeline.Runner]  // nil until the group is made
 
-	// turn is held by the goroutine that runs a collective or registers memory:
+	// mu is held by the goroutine that runs a collective or registers memory:
 	// it owns what follows.
-	turn sync.Mutex
+	mu sync.Mutex
 	lines
 	planner
 	holdings
@@ -47,45 +47,45 @@ type Group struct {
 
 // charter is what the ranks have agreed on when they founded the group. It does not change, but for the layout until they are connected.
 type charter struct {
-	c       Config
-	asked   Config // c, before the library chose what was left to it
-	id      uint64 // the same on all ranks, and on no other group
-	world   *membership.World
-	members []member
-	layout  layout
-	profile *tuner.Profile
-	places  []string            // where each rank runs, as in Info
-	nodes   placement.Placement // the same in the profile's topology, or nil
-	born    time.Time
+	cfg          Config
+	requestedCfg Config // c, before the library chose what was left to it
+	id           uint64 // the same on all ranks, and on no other group
+	world        *membership.World
+	members      []member
+	links        connectivity
+	profile      *tuner.Profile
+	locations    []string            // where each rank runs, as in Info
+	nodes        placement.Placement // the same in the profile's topology, or nil
+	born         time.Time
 }
 
 // life is how a group ends, and what watches over it until then.
 type life struct {
-	quit      context.Context // ends with the group
-	stop      context.CancelFunc
-	watchers  sync.WaitGroup
-	cause     atomic.Pointer[error]
-	over      chan struct{} // closed by adopt when cause is set
-	closed    bool          // the turn's
-	questions questions
-	watchdog  watchdog
-	// newcomers are processes that wait to be let in.
-	newcomers struct {
+	ctx      context.Context // ends with the group
+	cancel   context.CancelFunc
+	watchers sync.WaitGroup
+	cause    atomic.Pointer[error]
+	aborted  chan struct{} // closed by adopt when cause is set
+	closed   bool          // the turn's
+	queries  statusQueries
+	watchdog watchdog
+	// joinRequests are processes that wait to be let in.
+	joinRequests struct {
 		sync.Mutex
-		waiting []newcomer
+		waiting []joinRequest
 	}
-	splits, grown uint64 // calls of Split and Grow
+	splits, grows uint64 // calls of Split and Grow
 }
 
 // lines are the ways to the other ranks.
 type lines struct {
-	tr        transport.Transport               // of messages
-	direct    transport.Transport               // on which ranks share memory, when that is another
-	share     *intranode.LocalGroup             // with whom this rank shares memory, or nil
-	listener  transport.Listener                // of tr
-	early     map[transport.Peer]transport.Conn // from ranks that are ahead
-	greetings transport.MemoryRegion            // the first messages on connections that are being opened
-	sent      map[[2]int]uint64                 // transfers from a rank to another, of which this is one
+	tr          transport.Transport               // of messages
+	sharedTr    transport.Transport               // on which ranks share memory, when that is another
+	local       *intranode.LocalGroup             // with whom this rank shares memory, or nil
+	listener    transport.Listener                // of tr
+	accepted    map[transport.Peer]transport.Conn // from ranks that are ahead
+	probeRegion transport.MemoryRegion            // the first messages on connections that are being opened
+	p2pSeq      map[[2]int]uint64                 // transfers from a rank to another, of which this is one
 }
 
 // planner knows what to do for a request.
@@ -112,10 +112,10 @@ type holdings struct {
 }
 
 // Rank is this rank, from 0 to Size-1.
-func (g *Group) Rank() int { return g.c.Rank }
+func (g *Group) Rank() int { return g.cfg.Rank }
 
 // Size is the world size.
-func (g *Group) Size() int { return g.c.WorldSize }
+func (g *Group) Size() int { return g.cfg.WorldSize }
 
 // Info describes a group, for logs and reports.
 type Info struct {
@@ -144,18 +144,18 @@ type Info struct {
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	i := Info{Version: Version, Transport: g.layout.name(), Reason: g.layout.why, Algorithm: g.c.Algorithm, Reproducible: g.c.Reproducible != Off,
-		Profile: g.profile.Name, SubChunk: g.c.SubChunk, Depth: g.c.Depth, Conns: g.c.Conns, PoolLimit: PoolLimit}
+	i := Info{Version: Version, Transport: g.links.name(), Reason: g.links.reason, Algorithm: g.cfg.Algorithm, Reproducible: g.cfg.Reproducible != Off,
+		Profile: g.profile.Name, SubChunk: g.cfg.SubChunk, Depth: g.cfg.Depth, Conns: g.cfg.Conns, PoolLimit: PoolLimit}
 	if n, ok := g.tr.(interface{ Network() string }); ok {
 		i.Network = n.Network()
 	}
-	if g.share != nil {
-		i.LocalRanks = slices.Clone(g.share.Ranks)
+	if g.local != nil {
+		i.LocalRanks = slices.Clone(g.local.Ranks)
 	}
 	for _, m := range g.members {
 		i.Hosts = append(i.Hosts, m.Host)
 	}
-	i.Locations, i.RingOrder = slices.Clone(g.places), slices.Clone(g.c.RingOrder)
+	i.Locations, i.RingOrder = slices.Clone(g.locations), slices.Clone(g.cfg.RingOrder)
 	return i
 }
 
@@ -171,20 +171,20 @@ type Stage = trace.Stage
 // Stats returns what was measured since the last call, if Config.Stages is set. It waits
 // for a running collective.
 func (g *Group) Stats() Stats {
-	if g.take() != nil { // an operator asks
+	if g.lock() != nil { // an operator asks
 		return Stats{}
 	}
-	defer g.turn.Unlock()
+	defer g.mu.Unlock()
 	if r := g.runner.Load(); r != nil {
 		return r.TakeStats()
 	}
 	return Stats{}
 }
 
-// dead is the error of a group that ended, or nil.
-func (g *Group) dead() error {
+// err is the error of a group that ended, or nil.
+func (g *Group) err() error {
 	if p := g.cause.Load(); p != nil {
-		return &deadError{*p}
+		return &abortedError{*p}
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func (g *Group) Abort(cause error) {
 	if cause == nil {
 		cause = errors.New("no cause given")
 	}
-	g.settle(g.blame(g.c.Rank, "", fmt.Errorf("%w: %w", ErrAborted, cause)))
+	g.publishError(g.rankError(g.cfg.Rank, "", fmt.Errorf("%w: %w", ErrAborted, cause)))
 }
 
 // Close leaves the group. A collective that is still running fails on all
@@ -207,27 +207,27 @@ func (g *Group) Close() error {
 		return errInOperator
 	}
 	if name, _ := g.progress.operation(); name != "" {
-		g.settle(g.blame(g.c.Rank, "", ErrClosed))
+		g.publishError(g.rankError(g.cfg.Rank, "", ErrClosed))
 	} else if r := g.runner.Load(); r != nil {
-		r.Abort(g.blame(g.c.Rank, "", ErrClosed)) // for one that is about to begin
+		r.Abort(g.rankError(g.cfg.Rank, "", ErrClosed)) // for one that is about to begin
 	}
-	g.turn.Lock()
+	g.mu.Lock()
 	if g.closed {
-		g.turn.Unlock()
+		g.mu.Unlock()
 		return ErrClosed
 	}
 	g.closed = true
 	closed := error(ErrClosed)
 	g.cause.CompareAndSwap(nil, &closed)
 	err := g.release()
-	g.turn.Unlock()
+	g.mu.Unlock()
 	g.queue.close()
 	return err
 }
 
 // closeTransports ends all connections, and everybody's waiting on them.
 func (g *Group) closeTransports() {
-	for _, tr := range []transport.Transport{g.direct, g.tr} {
+	for _, tr := range []transport.Transport{g.sharedTr, g.tr} {
 		if tr != nil {
 			tr.Close()
 		}
@@ -237,13 +237,13 @@ func (g *Group) closeTransports() {
 // release gives back everything that the group holds.
 func (g *Group) release() error {
 	g.world.Unsubscribe(g)
-	g.stop()
+	g.cancel()
 	g.watchdog.stop()
 	g.closeTransports() // once more, if an abort has closed them
 	var errs []error
 	if r := g.runner.Load(); r != nil {
 		r.Drain()
-		errs = append(errs, r.Close(), g.closeGreetings())
+		errs = append(errs, r.Close(), g.closeProbeRegion())
 	}
 	for _, r := range g.registered {
 		errs = append(errs, r.region.Close())
@@ -258,8 +258,8 @@ func (g *Group) release() error {
 		errs = append(errs, s.close())
 	}
 	g.registered, g.buffers, g.slabs = nil, nil, nil
-	if g.share != nil {
-		errs = append(errs, g.share.SharedMemory.Unmap())
+	if g.local != nil {
+		errs = append(errs, g.local.SharedMemory.Unmap())
 	}
 	g.watchers.Wait()
 	if g.word != nil {

@@ -16,11 +16,11 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// newcomer is a process that came when the group was there already, to take the place of one that died.
-type newcomer struct {
+// joinRequest is a process that came when the group was there already, to take the place of one that died.
+type joinRequest struct {
 	Process, Who string
 	Name         string // of the group that it asked for
-	Seat         int    // the rank that it was started as
+	LaunchRank   int    // the rank that it was started as
 }
 
 // admission lets a newcomer in.
@@ -58,11 +58,11 @@ func meetLate(ctx context.Context, w *membership.World, c Config, turn int) (*Gr
 	if err := json.Unmarshal(<-admitted, &a); err != nil {
 		return nil, fmt.Errorf("what lets this process in: %w", err)
 	}
-	seat := c.Rank
+	launchRank := c.Rank
 	c.Rank, c.WorldSize, c.RingOrder = a.Rank, a.Ranks, nil
 	w.Retain()
-	f := &founding{c: c, world: w, id: a.Group, consult: storeConsult(w, &c, fmt.Sprintf("%x", a.Group)), seat: seat}
-	return f.found(ctx)
+	f := &bootstrap{cfg: c, world: w, id: a.Group, allGather: storeAllGather(w, &c, fmt.Sprintf("%x", a.Group)), launchRank: launchRank}
+	return f.run(ctx)
 }
 
 // askToBeLetIn returns the admission, or nil when ctx ends before.
@@ -73,7 +73,7 @@ func askToBeLetIn(ctx context.Context, w *membership.World, c *Config) []byte {
 		return nil
 	}
 	c.Logger.Info("a group has formed before this process came; it waits for the next one, or for Group.Grow on the ranks of the first", "rank", c.Rank, "name", c.Name)
-	arrival, _ := json.Marshal(newcomer{Process: w.ID(), Who: w.Label(), Name: c.Name, Seat: c.Rank}) // cannot fail: strings and numbers only
+	arrival, _ := json.Marshal(joinRequest{Process: w.ID(), Who: w.Label(), Name: c.Name, LaunchRank: c.Rank}) // cannot fail: strings and numbers only
 	if w.Publish(ctx, membership.Event{Kind: membership.JoinRequest, Process: w.ID(), Text: string(arrival)}) != nil {
 		return nil // who meets the others finds out
 	}
@@ -88,33 +88,33 @@ var errAdmitted = errors.New("let into a running group")
 
 // arrived remembers a newcomer. The group's World calls it.
 func (g *Group) arrived(n membership.Event) {
-	var c newcomer
-	if json.Unmarshal([]byte(n.Text), &c) != nil || c.Name != g.c.Name {
+	var c joinRequest
+	if json.Unmarshal([]byte(n.Text), &c) != nil || c.Name != g.cfg.Name {
 		return
 	}
-	g.newcomers.Lock()
-	defer g.newcomers.Unlock()
-	g.newcomers.waiting = append(g.newcomers.waiting, c)
+	g.joinRequests.Lock()
+	defer g.joinRequests.Unlock()
+	g.joinRequests.waiting = append(g.joinRequests.waiting, c)
 }
 
 // gone forgets a newcomer that died.
 func (g *Group) gone(process string) {
-	g.newcomers.Lock()
-	defer g.newcomers.Unlock()
-	g.newcomers.waiting = slices.DeleteFunc(g.newcomers.waiting, func(c newcomer) bool { return c.Process == process })
+	g.joinRequests.Lock()
+	defer g.joinRequests.Unlock()
+	g.joinRequests.waiting = slices.DeleteFunc(g.joinRequests.waiting, func(c joinRequest) bool { return c.Process == process })
 }
 
 // admissible are the newcomers whose seats are free, one for each.
-func (g *Group) admissible() (in []newcomer) {
+func (g *Group) admissible() (in []joinRequest) {
 	taken := map[int]bool{}
 	for _, m := range g.members {
-		taken[m.Seat] = true // also by newcomers that are in already
+		taken[m.LaunchRank] = true // also by newcomers that are in already
 	}
-	g.newcomers.Lock()
-	defer g.newcomers.Unlock()
-	for _, c := range g.newcomers.waiting {
-		if !taken[c.Seat] {
-			taken[c.Seat] = true
+	g.joinRequests.Lock()
+	defer g.joinRequests.Unlock()
+	for _, c := range g.joinRequests.waiting {
+		if !taken[c.LaunchRank] {
+			taken[c.LaunchRank] = true
 			in = append(in, c)
 		}
 	}
@@ -132,24 +132,24 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	if err != nil || len(in) == 0 {
 		return g, err
 	}
-	ctx, cancel := g.c.joinContext(ctx)
+	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
-	g.grown++
-	id := g.derive("grow", g.grown)
-	type place struct{ seat, rank int } // rank: in g, or -1
+	g.grows++
+	id := g.childID("grow", g.grows)
+	type place struct{ launchRank, rank int } // rank: in g, or -1
 	var all []place
 	ms := slices.Clone(g.members)
 	for rank, m := range g.members {
-		all = append(all, place{m.Seat, rank})
+		all = append(all, place{m.LaunchRank, rank})
 	}
 	for _, c := range in {
-		all = append(all, place{c.Seat, -1})
+		all = append(all, place{c.LaunchRank, -1})
 		ms = append(ms, member{Process: c.Process, Host: c.Who})
 	}
-	slices.SortStableFunc(all, func(a, b place) int { return cmp.Compare(a.seat, b.seat) })
-	if g.c.Rank == 0 {
+	slices.SortStableFunc(all, func(a, b place) int { return cmp.Compare(a.launchRank, b.launchRank) })
+	if g.cfg.Rank == 0 {
 		for _, c := range in {
-			at := slices.Index(all, place{c.Seat, -1})
+			at := slices.Index(all, place{c.LaunchRank, -1})
 			b, _ := json.Marshal(admission{Group: id, Rank: at, Ranks: len(all)}) // cannot fail: numbers only
 			if _, err := g.world.Store().Put(ctx, admissionKey(c.Process), b); err != nil {
 				return nil, err
@@ -159,23 +159,23 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	for _, c := range in {
 		g.gone(c.Process)
 	}
-	f := g.offspring([]int{g.c.Rank}, id)
-	f.c.Rank, f.c.WorldSize, f.c.RingOrder = slices.Index(all, place{g.members[g.c.Rank].Seat, g.c.Rank}), len(all), nil
-	f.consult = storeConsult(g.world, &f.c, fmt.Sprintf("%x", id))
+	f := g.childBootstrap([]int{g.cfg.Rank}, id)
+	f.cfg.Rank, f.cfg.WorldSize, f.cfg.RingOrder = slices.Index(all, place{g.members[g.cfg.Rank].LaunchRank, g.cfg.Rank}), len(all), nil
+	f.allGather = storeAllGather(g.world, &f.cfg, fmt.Sprintf("%x", id))
 	_, era := g.world.Epoch()
-	ctx, stop := g.mourn(ctx, ms, era)
+	ctx, stop := g.cancelOnFailure(ctx, ms, era)
 	defer stop()
-	child, err := f.found(ctx)
+	child, err := f.run(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("grow the group of %d ranks by %d: %w", g.c.WorldSize, len(in), err)
+		return nil, fmt.Errorf("grow the group of %d ranks by %d: %w", g.cfg.WorldSize, len(in), err)
 	}
 	return child, nil
 }
 
 // agreeOnNewcomers returns those that rank 0 knows of.
-func (g *Group) agreeOnNewcomers(ctx context.Context) (in []newcomer, err error) {
+func (g *Group) agreeOnNewcomers(ctx context.Context) (in []joinRequest, err error) {
 	var list []byte
-	if g.c.Rank == 0 {
+	if g.cfg.Rank == 0 {
 		if in = g.admissible(); len(in) > 0 {
 			list, _ = json.Marshal(in) // cannot fail: strings and numbers only
 		}

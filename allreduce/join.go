@@ -35,19 +35,19 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	ctx, cancel := c.joinContext(ctx)
 	defer cancel()
-	if c.place, err = locality.Detect(ctx, os.Getenv, c.Hint); err != nil {
+	if c.location, err = locality.Detect(ctx, os.Getenv, c.Hint); err != nil {
 		c.Logger.Warn("this rank does not know its place in the cluster, or less of it than it could", "rank", c.Rank, "cause", err)
 	}
 	g, err := join(ctx, c)
 	if err != nil {
 		return nil, fmt.Errorf("join as rank %d of %d: %w", c.Rank, c.WorldSize, err)
 	}
-	hosts := len(grouped(g.members, (*member).machine))
+	hosts := len(groupRanks(g.members, (*member).machine))
 	if i := g.Info(); hosts > 1 && c.Rank == 0 {
 		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "why", i.Reason)
 	}
 	if c.Rank == 0 && c.Hint != nil {
-		g.compareHint()
+		g.logHintOutcome()
 	}
 	if hosts > 1 && len(g.world.Token(c.Token)) == 0 {
 		c.Logger.Warn("the job has no token: whoever reaches one of its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
@@ -122,8 +122,8 @@ func meetAt(ctx context.Context, w *membership.World, c Config, turn int) (*Grou
 			return nil, err
 		}
 		w.Retain()
-		f := &founding{c: c, world: w, id: id, consult: storeConsult(w, &c, name), seat: c.Rank}
-		if g, err := f.found(ctx); !errors.Is(err, membership.ErrAlreadyJoined) { // as when this process joins twice at once
+		f := &bootstrap{cfg: c, world: w, id: id, allGather: storeAllGather(w, &c, name), launchRank: c.Rank}
+		if g, err := f.run(ctx); !errors.Is(err, membership.ErrAlreadyJoined) { // as when this process joins twice at once
 			return g, err
 		}
 	}
@@ -143,12 +143,12 @@ func identify(ctx context.Context, w *membership.World, name string) (uint64, er
 	return binary.LittleEndian.Uint64(id), nil
 }
 
-// consult has the ranks of a group that is being founded tell each other something. It returns what
+// allGatherFunc has the ranks of a group that is being founded tell each other something. It returns what
 // each said, by rank.
-type consult func(ctx context.Context, about string, mine []byte) ([][]byte, error)
+type allGatherFunc func(ctx context.Context, about string, mine []byte) ([][]byte, error)
 
-// storeConsult is the consult of ranks that have only the store in common.
-func storeConsult(w *membership.World, c *Config, name string) consult {
+// storeAllGather is the consult of ranks that have only the store in common.
+func storeAllGather(w *membership.World, c *Config, name string) allGatherFunc {
 	rank, ranks := c.Rank, c.WorldSize
 	return func(ctx context.Context, about string, mine []byte) ([][]byte, error) {
 		start := time.Now()

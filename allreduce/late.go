@@ -13,13 +13,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/wire"
 )
 
-// findLate asks every rank what it is doing. It returns who holds up the others in collective seq, or -1
+// findStraggler asks every rank what it is doing. It returns who holds up the others in collective seq, or -1
 // if no single rank does, and why, in a clause. If ranks call different things there, it ends the group.
-func (g *Group) findLate(seq uint64) (rank int, why string) {
-	if g.c.WorldSize == 1 {
+func (g *Group) findStraggler(seq uint64) (rank int, why string) {
+	if g.cfg.WorldSize == 1 {
 		return -1, "it waits for nobody"
 	}
-	answers := g.census(lateness, seq)
+	answers := g.queryStatus(lateness, seq)
 	g.compareCalls(seq, answers)
 	if len(answers) == 0 {
 		return -1, "no rank answers over the store"
@@ -73,44 +73,44 @@ func (g *Group) compareCalls(seq uint64, answers map[int]status) {
 		case *s.Call != *answers[first].Call:
 			a, b := *answers[first].Call, *s.Call
 			a.Seq, b.Seq = seq, seq
-			g.settle(g.explain(mismatch(first, a, rank, b)))
+			g.publishError(g.attribute(mismatch(first, a, rank, b)))
 			return
 		}
 	}
 }
 
-// expired ends the group when a collective takes longer than Config.OpTimeout.
-func (g *Group) expired(seq uint64) {
-	if rank, why := g.findLate(seq); g.progress.running() == seq { // else it ended meanwhile
+// abortOnTimeout ends the group when a collective takes longer than Config.OpTimeout.
+func (g *Group) abortOnTimeout(seq uint64) {
+	if rank, why := g.findStraggler(seq); g.progress.running() == seq { // else it ended meanwhile
 		stage := ""
 		if rank < 0 {
 			stage = g.stage()
 		}
-		g.settle(g.blame(rank, stage, fmt.Errorf("%w after %v: %s", ErrTimeout, g.c.OpTimeout, why)))
+		g.publishError(g.rankError(rank, stage, fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, why)))
 	}
 }
 
-// complain has all ranks log who holds up collective seq, which has waited for so long.
-func (g *Group) complain(seq uint64, waited time.Duration) {
+// warnStraggler has all ranks log who holds up collective seq, which has waited for so long.
+func (g *Group) warnStraggler(seq uint64, waited time.Duration) {
 	op := g.progress.name()
-	rank, why := g.findLate(seq)
-	if g.progress.running() != seq || g.dead() != nil {
+	rank, why := g.findStraggler(seq)
+	if g.progress.running() != seq || g.err() != nil {
 		return
 	}
 	whom := "the other ranks"
 	if rank >= 0 {
-		whom = fmt.Sprintf("rank %d (%s)", rank, g.members[rank].who())
+		whom = fmt.Sprintf("rank %d (%s)", rank, g.members[rank].label())
 	}
 	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, whom, waited.Round(time.Second), why)
-	ctx, cancel := context.WithTimeout(g.quit, settleTime)
+	ctx, cancel := context.WithTimeout(g.ctx, publishTimeout)
 	defer cancel()
-	if g.c.WorldSize == 1 || g.world.Publish(ctx, membership.Event{Kind: membership.Warning, Group: g.id, Text: text}) != nil {
-		g.c.Logger.Warn(text, "rank", g.c.Rank) // nobody else will
+	if g.cfg.WorldSize == 1 || g.world.Publish(ctx, membership.Event{Kind: membership.Warning, Group: g.id, Text: text}) != nil {
+		g.cfg.Logger.Warn(text, "rank", g.cfg.Rank) // nobody else will
 	}
 }
 
-// censusTime is how long a rank has to say what it is doing.
-const censusTime = 2 * time.Second
+// statusTimeout is how long a rank has to say what it is doing.
+const statusTimeout = 2 * time.Second
 
 // status is what a rank says it is doing.
 type status struct {
@@ -121,8 +121,8 @@ type status struct {
 	Call    *wire.Fingerprint // of the running collective, without its number
 }
 
-// questions are those that this rank has heard, by where they are answered.
-type questions struct {
+// statusQueries are those that this rank has heard, by where they are answered.
+type statusQueries struct {
 	mu    sync.Mutex
 	heard map[string]bool
 }
@@ -134,19 +134,19 @@ const (
 )
 
 // next is where a question is to be answered. Ranks that ask at the same time share the answers.
-func (q *questions) next(about string, group, seq uint64) string {
+func (q *statusQueries) next(about string, group, seq uint64) string {
 	return fmt.Sprintf("%s/%x/%d.%d", about, group, seq, q.count())
 }
 
 // count is how many questions there were.
-func (q *questions) count() int {
+func (q *statusQueries) count() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.heard)
 }
 
 // hear says whether the question is new.
-func (q *questions) hear(where string) bool {
+func (q *statusQueries) hear(where string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.heard[where] {
@@ -159,24 +159,24 @@ func (q *questions) hear(where string) bool {
 	return true
 }
 
-// census asks all ranks what they are doing, and gives them censusTime. The answers are by rank.
-func (g *Group) census(about string, seq uint64) map[int]status {
-	ctx, cancel := context.WithTimeout(g.quit, censusTime)
+// queryStatus asks all ranks what they are doing, and gives them censusTime. The answers are by rank.
+func (g *Group) queryStatus(about string, seq uint64) map[int]status {
+	ctx, cancel := context.WithTimeout(g.ctx, statusTimeout)
 	defer cancel()
-	where := g.questions.next(about, g.id, seq)
+	where := g.queries.next(about, g.id, seq)
 	answers := map[int]status{}
 	if g.world.Publish(ctx, membership.Event{Kind: membership.StatusQuery, Group: g.id, Text: where}) != nil {
 		return answers
 	}
 	store := g.world.Store()
-	all, err := store.Collect(ctx, where+"/", g.c.WorldSize)
+	all, err := store.Collect(ctx, where+"/", g.cfg.WorldSize)
 	if err == nil {
 		for rank, b := range all {
 			answers[rank] = decodeStatus(b)
 		}
 		return answers
 	}
-	late, cancelLate := context.WithTimeout(g.quit, censusTime)
+	late, cancelLate := context.WithTimeout(g.ctx, statusTimeout)
 	defer cancelLate()
 	keys, _ := store.List(late, where+"/") // those who are silent have used up the time
 	for _, key := range keys {
@@ -198,20 +198,20 @@ func decodeStatus(b []byte) (s status) {
 
 // answer says what this rank is doing, where it is asked to, for as long as somebody may read it.
 func (g *Group) answer(where string) {
-	ctx, cancel := context.WithTimeout(g.quit, 2*censusTime)
+	ctx, cancel := context.WithTimeout(g.ctx, 2*statusTimeout)
 	defer cancel()
 	s := status{Running: g.progress.running(), Begun: g.progress.begun(), Waiting: g.waitingFor()}
 	s.Op, _ = g.progress.operation()
-	if call := g.doing.Load(); g.progress.running() == s.Running {
+	if call := g.currentCall.Load(); g.progress.running() == s.Running {
 		s.Call = call
 	}
 	b, _ := json.Marshal(s) // cannot fail: strings and numbers only
-	key := fmt.Sprintf("%s/%d", where, g.c.Rank)
+	key := fmt.Sprintf("%s/%d", where, g.cfg.Rank)
 	if _, err := g.world.Store().PutEphemeral(ctx, key, b); err != nil {
 		return // who asks finds out that there is no answer
 	}
 	<-ctx.Done()
-	last, cancelLast := context.WithTimeout(context.Background(), settleTime)
+	last, cancelLast := context.WithTimeout(context.Background(), publishTimeout)
 	defer cancelLast()
 	_ = g.world.Store().Release(last, key) // else it ends with this process
 }

@@ -13,36 +13,36 @@ import (
 
 // member is what a rank tells all others when it joins.
 type member struct {
-	Process    string         // its World's ID
-	Seat       int            // the rank as which it was started
-	Wire       int            // protocol version
-	Settings   string         // what must be the same: lines of "name=value"
-	Host       string         // its name
-	Machine    string         // the same for ranks that could share memory, if a transport knows
-	PID        int            //
-	Place      string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
-	Transports []offer        // that work here, best first
-	Profile    *tuner.Profile // rank 0's cost model
-	Gone       []string       // transports that did not open, and why
+	Process     string         // its World's ID
+	LaunchRank  int            // the rank as which it was started
+	Wire        int            // protocol version
+	Settings    string         // what must be the same: lines of "name=value"
+	Host        string         // its name
+	Machine     string         // the same for ranks that could share memory, if a transport knows
+	PID         int            //
+	Location    string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
+	Transports  []endpoint     // that work here, best first
+	Profile     *tuner.Profile // rank 0's cost model
+	Unavailable []string       // transports that did not open, and why
 }
 
-// offer is a transport that works for a rank.
-type offer struct {
+// endpoint is a transport that works for a rank.
+type endpoint struct {
 	Name, Addr string
-	Place      string // the same for ranks that can share memory over it
+	Locality   string // the same for ranks that can share memory over it
 }
 
-// over is what the rank offers of the transport of that name.
-func (m *member) over(name string) offer {
+// endpoint is what the rank offers of the transport of that name.
+func (m *member) endpoint(name string) endpoint {
 	for _, o := range m.Transports {
 		if o.Name == name {
 			return o
 		}
 	}
-	return offer{}
+	return endpoint{}
 }
 
-func (m *member) who() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
+func (m *member) label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
 // machine is what ranks of one machine have in common.
 func (m *member) machine() string {
@@ -52,8 +52,8 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-func thisMember(c *Config, w *membership.World, seat int) member {
-	m := member{Process: w.ID(), Seat: seat, Wire: wire.Version, Settings: c.settings(), Host: hostName(), PID: os.Getpid(), Place: c.place}
+func thisMember(c *Config, w *membership.World, launchRank int) member {
+	m := member{Process: w.ID(), LaunchRank: launchRank, Wire: wire.Version, Settings: c.settings(), Host: hostName(), PID: os.Getpid(), Location: c.location}
 	if c.Rank == 0 {
 		m.Profile = c.Profile
 	}
@@ -105,5 +105,5 @@ func compare(ms []member) error {
 }
 
 func differ(field string, rank int, a, b string, ms []member) error {
-	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, ms[0].who(), a, rank, ms[rank].who(), b)
+	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, ms[0].label(), a, rank, ms[rank].label(), b)
 }

@@ -51,9 +51,9 @@ func (g *Group) pick(q question) (*pick, error) {
 
 func (g *Group) choose(q question) (tuner.Choice, error) {
 	ask := tuner.Query{
-		Collective: q.collective, Bytes: q.bytes, SumBytes: q.sums, Ranks: g.c.WorldSize,
-		Hosts: g.layout.perHost(), HostsConsecutive: consecutive(g.layout.hosts), Nodes: g.nodes, Shared: g.share != nil || g.layout.memory != "",
-		Commutative: q.commutes, Uneven: q.uneven, RankOrder: g.c.Reproducible != Off, Algorithm: g.c.Algorithm,
+		Collective: q.collective, Bytes: q.bytes, SumBytes: q.sums, Ranks: g.cfg.WorldSize,
+		Hosts: g.links.perHost(), HostsConsecutive: consecutive(g.links.hosts), Nodes: g.nodes, Shared: g.local != nil || g.links.memory != "",
+		Commutative: q.commutes, Uneven: q.uneven, RankOrder: g.cfg.Reproducible != Off, Algorithm: g.cfg.Algorithm,
 	}
 	c, err := g.profile.Choose(ask)
 	if err != nil && ask.Algorithm != "auto" { // the named one is not for this collective or operator
@@ -74,10 +74,10 @@ func consecutive(hosts [][]int) bool {
 // Explain says which algorithm the group runs r with, what it is expected to
 // take, and why. It is the same on all ranks.
 func (g *Group) Explain(r Request) (tuner.Choice, error) {
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return tuner.Choice{}, err
 	}
-	defer g.turn.Unlock()
+	defer g.mu.Unlock()
 	l, err := g.layoutOf(&r)
 	if err != nil {
 		return tuner.Choice{}, err

@@ -100,10 +100,10 @@ func (g *Group) prepare(r *Request) (*prepared, error) {
 // dropIgnored forgets a buffer that takes no part on this rank.
 func (g *Group) dropIgnored(r *Request) {
 	l := schedule.Layout{Collective: r.Collective, Root: r.Root}
-	if !l.HasSource(g.c.Rank) {
+	if !l.HasSource(g.cfg.Rank) {
 		r.Src = mem.Memory{}
 	}
-	if !l.HasResult(g.c.Rank) {
+	if !l.HasResult(g.cfg.Rank) {
 		r.Dst = mem.Memory{}
 	}
 }

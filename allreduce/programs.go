@@ -42,25 +42,25 @@ func (g *Group) compiled(key programKey) (*programs, error) {
 }
 
 func (g *Group) compile(key programKey) (*program.Program, error) {
-	s := schedule.Shape{Ranks: g.c.WorldSize, Root: key.root, Hosts: alongRing(g.layout.hosts, g.c.RingOrder)}
+	s := schedule.Shape{Ranks: g.cfg.WorldSize, Root: key.root, Hosts: alongRing(g.links.hosts, g.cfg.RingOrder)}
 	if key.algorithm == tuner.Ring || key.algorithm == tuner.Halving { // whose long messages go to neighbours
-		s.Order = g.c.RingOrder
+		s.Order = g.cfg.RingOrder
 	}
 	rule, err := schedule.Lookup(key.collective, key.algorithm, s)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSupported, err)
 	}
-	return program.Compile(rule, g.c.Rank)
+	return program.Compile(rule, g.cfg.Rank)
 }
 
-// earlyPeers are those with whom this rank is connected in Join; all others are when a program
+// initialPeers are those with whom this rank is connected in Join; all others are when a program
 // first needs them. Ranks that all share memory need none unless a plan of messages is asked for.
 // The neighbours show a network that is down. Where another transport could take the place of
 // messages' one, for all or none, Join tries all connections, or those at distances that
 // are powers of two where there are too many.
-func (g *Group) earlyPeers(spare bool) (peers []int) {
-	n, me := g.c.WorldSize, g.c.Rank
-	if g.share != nil && len(g.share.Ranks) == n && (g.c.Algorithm == "auto" || g.c.Algorithm == tuner.Direct) {
+func (g *Group) initialPeers(spare bool) (peers []int) {
+	n, me := g.cfg.WorldSize, g.cfg.Rank
+	if g.local != nil && len(g.local.Ranks) == n && (g.cfg.Algorithm == "auto" || g.cfg.Algorithm == tuner.Direct) {
 		return nil
 	}
 	for d := 1; d < n && (d == 1 || spare); {

@@ -9,7 +9,7 @@ import "sync/atomic"
 //
 // Transfers between two ranks have a count of their own, since the others take no part: twice the number of calls that have ended, and 1
 // more while one runs.
-type progress struct{ word, transfers atomic.Uint64 }
+type progress struct{ word, batches atomic.Uint64 }
 
 const isRunning = 1
 
@@ -33,9 +33,9 @@ func (p *progress) running() uint64 {
 	return 0
 }
 
-// transferring is the number of the running call of Exchange, from 1; 0 if none runs.
-func (p *progress) transferring() uint64 {
-	if n := p.transfers.Load(); n&1 != 0 {
+// runningBatch is the number of the running call of Exchange, from 1; 0 if none runs.
+func (p *progress) runningBatch() uint64 {
+	if n := p.batches.Load(); n&1 != 0 {
 		return n/2 + 1
 	}
 	return 0
@@ -43,8 +43,8 @@ func (p *progress) transferring() uint64 {
 
 // operation is what runs, and its number among its like; empty if nothing does.
 func (p *progress) operation() (name string, seq uint64) {
-	if n := p.transferring(); n != 0 {
-		return collectiveName(transferCollective), n
+	if n := p.runningBatch(); n != 0 {
+		return collectiveName(p2pCollective), n
 	}
 	return p.name(), p.running()
 }

@@ -36,7 +36,7 @@ type Work struct {
 // calls, bounded by ctx. The request's memory must stay untouched until Wait
 // returned the collective's result.
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
-	if err := g.dead(); err != nil {
+	if err := g.err(); err != nil {
 		return nil, err
 	}
 	if _, err := g.layoutOf(&r); err != nil {
@@ -74,7 +74,7 @@ func (g *Group) enqueue(ctx context.Context, r Request, barrier bool) *Work {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		p.err = g.dead()
+		p.err = g.err()
 		close(p.done)
 		return p
 	}
@@ -89,14 +89,14 @@ func (g *Group) enqueue(ctx context.Context, r Request, barrier bool) *Work {
 // drive runs what is queued until nothing is.
 func (g *Group) drive() {
 	for p := g.queue.oldest(); p != nil; p = g.queue.oldest() {
-		g.turn.Lock()
+		g.mu.Lock()
 		if g.queue.begin(p) {
 			r := p.request // run changes it, while uses may look
 			p.err = g.run(p.ctx, &r, p.barrier)
 			g.queue.remove(p)
 			close(p.done)
 		}
-		g.turn.Unlock()
+		g.mu.Unlock()
 	}
 }
 
@@ -166,12 +166,12 @@ func (g *Group) Barrier(ctx context.Context) error {
 
 // do runs r now, or when all is done that was started before.
 func (g *Group) do(ctx context.Context, r *Request, barrier bool) error {
-	if g.turn.TryLock() {
+	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
-			defer g.turn.Unlock()
+			defer g.mu.Unlock()
 			return g.run(ctx, r, barrier)
 		}
-		g.turn.Unlock()
+		g.mu.Unlock()
 	}
 	if g.inOperator() {
 		return errInOperator
@@ -183,7 +183,7 @@ func (g *Group) do(ctx context.Context, r *Request, barrier bool) error {
 		select {
 		case <-p.done: // all the same
 		default: // it may not even have begun
-			err := g.settle(g.explain(ctx.Err()))
+			err := g.publishError(g.attribute(ctx.Err()))
 			if g.queue.withdraw(p) {
 				return err
 			}

@@ -10,14 +10,14 @@ import (
 // rank reads those of all, so reading one has to take little time.
 func (m *member) encode() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendTexts(nil, m.Process, m.Settings, m.Host, m.Machine, m.Place, string(profile))
-	for _, n := range []int{m.Seat, m.Wire, m.PID, len(m.Transports), len(m.Gone)} {
+	b := appendTexts(nil, m.Process, m.Settings, m.Host, m.Machine, m.Location, string(profile))
+	for _, n := range []int{m.LaunchRank, m.Wire, m.PID, len(m.Transports), len(m.Unavailable)} {
 		b = binary.AppendUvarint(b, uint64(n))
 	}
 	for _, o := range m.Transports {
-		b = appendTexts(b, o.Name, o.Addr, o.Place)
+		b = appendTexts(b, o.Name, o.Addr, o.Locality)
 	}
-	return appendTexts(b, m.Gone...)
+	return appendTexts(b, m.Unavailable...)
 }
 
 func appendTexts(b []byte, texts ...string) []byte {
@@ -30,18 +30,18 @@ func appendTexts(b []byte, texts ...string) []byte {
 // decode is the inverse of encode.
 func (m *member) decode(b []byte) error {
 	r := recordReader{rest: b, text: string(b)}
-	*m = member{Process: r.string(), Settings: r.string(), Host: r.string(), Machine: r.string(), Place: r.string()}
+	*m = member{Process: r.string(), Settings: r.string(), Host: r.string(), Machine: r.string(), Location: r.string()}
 	profile := r.string()
-	m.Seat, m.Wire, m.PID = r.number(), r.number(), r.number()
+	m.LaunchRank, m.Wire, m.PID = r.number(), r.number(), r.number()
 	transports, gone := r.number(), r.number()
 	for range transports {
-		m.Transports = append(m.Transports, offer{r.string(), r.string(), r.string()})
+		m.Transports = append(m.Transports, endpoint{r.string(), r.string(), r.string()})
 		if r.bad {
 			break
 		}
 	}
 	for range gone {
-		if m.Gone = append(m.Gone, r.string()); r.bad {
+		if m.Unavailable = append(m.Unavailable, r.string()); r.bad {
 			break
 		}
 	}

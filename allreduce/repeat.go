@@ -26,11 +26,11 @@ type Persistent struct {
 // Prepare checks r once and registers its buffers, for a collective that runs many times: of a few bytes it then takes about a quarter
 // less time. It tells other ranks nothing, and they need not prepare theirs. Until Close the buffers must not be given back.
 func (g *Group) Prepare(r Request) (*Persistent, error) {
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return nil, err
 	}
-	defer g.turn.Unlock()
-	if err := g.dead(); err != nil {
+	defer g.mu.Unlock()
+	if err := g.err(); err != nil {
 		return nil, err
 	}
 	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
@@ -109,10 +109,10 @@ func (g *Group) again(ctx context.Context, o *Persistent) error {
 // Close ends the use of the buffers, which stay the caller's. It waits for a running collective.
 func (o *Persistent) Close() error {
 	g := o.g
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return err
 	}
-	defer g.turn.Unlock()
+	defer g.mu.Unlock()
 	if o.closed {
 		return nil
 	}

@@ -76,7 +76,7 @@ const barrierCollective = 255
 
 // layoutOf checks r and says where its chunks lie; how many there are is the plan's.
 func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
-	l = schedule.Layout{Collective: r.Collective, Ranks: g.c.WorldSize, Rank: g.c.Rank, Root: r.Root, Chunks: 1, Elem: r.Type.Size()}
+	l = schedule.Layout{Collective: r.Collective, Ranks: g.cfg.WorldSize, Rank: g.cfg.Rank, Root: r.Root, Chunks: 1, Elem: r.Type.Size()}
 	switch {
 	case l.Elem == 0:
 		return l, fmt.Errorf("%w: element type %v", ErrInvalid, r.Type)
@@ -84,8 +84,8 @@ func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
 		return l, fmt.Errorf("%w: collective %v", ErrInvalid, r.Collective)
 	case !r.Collective.Rooted():
 		l.Root = 0
-	case r.Root < 0 || r.Root >= g.c.WorldSize:
-		return l, fmt.Errorf("%w: %v with rank %d of %d as its root", ErrInvalid, r.Collective, r.Root, g.c.WorldSize)
+	case r.Root < 0 || r.Root >= g.cfg.WorldSize:
+		return l, fmt.Errorf("%w: %v with rank %d of %d as its root", ErrInvalid, r.Collective, r.Root, g.cfg.WorldSize)
 	}
 	if err := g.setLengths(&l, r); err != nil {
 		return l, err
@@ -94,9 +94,9 @@ func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
 		name       string
 		takes      bool
 		have, want int
-	}{{"source", l.HasSource(g.c.Rank), r.Src.Len(), l.SourceLen(g.c.Rank)}, {"result", l.HasResult(g.c.Rank), r.Dst.Len(), l.ResultLen(g.c.Rank)}} {
+	}{{"source", l.HasSource(g.cfg.Rank), r.Src.Len(), l.SourceLen(g.cfg.Rank)}, {"result", l.HasResult(g.cfg.Rank), r.Dst.Len(), l.ResultLen(g.cfg.Rank)}} {
 		if b.takes && b.have != b.want {
-			return l, fmt.Errorf("%w: %v from %d bytes to %d: with %d ranks the %s must have %d", ErrInvalid, r.Collective, r.Src.Len(), r.Dst.Len(), g.c.WorldSize, b.name, b.want)
+			return l, fmt.Errorf("%w: %v from %d bytes to %d: with %d ranks the %s must have %d", ErrInvalid, r.Collective, r.Src.Len(), r.Dst.Len(), g.cfg.WorldSize, b.name, b.want)
 		}
 	}
 	return l, g.checkOverlap(&l, r)
@@ -108,14 +108,14 @@ func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
 		return g.setBlocks(l, r)
 	}
 	bytes := r.Src.Len()
-	if !l.HasSource(g.c.Rank) || l.HasResult(g.c.Rank) && r.Dst.Len() < bytes {
+	if !l.HasSource(g.cfg.Rank) || l.HasResult(g.cfg.Rank) && r.Dst.Len() < bytes {
 		bytes = r.Dst.Len()
 	}
 	if l.Collective.HasPairBlocks() {
-		if bytes = r.Src.Len(); bytes%g.c.WorldSize != 0 {
-			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.c.WorldSize)
+		if bytes = r.Src.Len(); bytes%g.cfg.WorldSize != 0 {
+			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.cfg.WorldSize)
 		}
-		bytes /= g.c.WorldSize
+		bytes /= g.cfg.WorldSize
 	}
 	if bytes%l.Elem != 0 {
 		return fmt.Errorf("%w: %d bytes are no whole number of %v elements", ErrInvalid, bytes, r.Type)
@@ -130,8 +130,8 @@ func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 		lists = append(lists, r.RecvCounts)
 	}
 	for _, counts := range lists {
-		if !l.Collective.HasBlocks() || len(counts) != g.c.WorldSize || slices.Min(counts) < 0 {
-			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.c.WorldSize)
+		if !l.Collective.HasBlocks() || len(counts) != g.cfg.WorldSize || slices.Min(counts) < 0 {
+			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.cfg.WorldSize)
 		}
 		room := math.MaxInt / l.Elem
 		for _, n := range counts {
@@ -142,8 +142,8 @@ func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 	}
 	l.BlockEnds = schedule.BlockEnds(r.Counts, l.Elem)
 	if l.Collective.HasPairBlocks() {
-		if l.RecvBlockEnds = schedule.BlockEnds(r.RecvCounts, l.Elem); r.Counts[g.c.Rank] != r.RecvCounts[g.c.Rank] {
-			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.c.Rank, r.Counts[g.c.Rank], r.RecvCounts[g.c.Rank])
+		if l.RecvBlockEnds = schedule.BlockEnds(r.RecvCounts, l.Elem); r.Counts[g.cfg.Rank] != r.RecvCounts[g.cfg.Rank] {
+			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.cfg.Rank, r.Counts[g.cfg.Rank], r.RecvCounts[g.cfg.Rank])
 		}
 	}
 	return nil
@@ -151,7 +151,7 @@ func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
 
 // checkOverlap refuses buffers that overlap, except in the one way that is in place: each chunk is where it was.
 func (g *Group) checkOverlap(l *schedule.Layout, r *Request) error {
-	me := g.c.Rank
+	me := g.cfg.Rank
 	if !l.HasSource(me) || !l.HasResult(me) || !mem.Overlap(r.Src, r.Dst) {
 		return nil
 	}
@@ -191,11 +191,11 @@ type known struct {
 // how much of it there may be. The error then says how much that is, and how to raise it.
 // Collectives work all the same on memory that is not registered.
 func (g *Group) Register(m mem.Memory) (*Registration, error) {
-	if err := g.take(); err != nil {
+	if err := g.lock(); err != nil {
 		return nil, err
 	}
-	defer g.turn.Unlock()
-	if err := g.dead(); err != nil {
+	defer g.mu.Unlock()
+	if err := g.err(); err != nil {
 		return nil, err
 	}
 	for _, k := range g.registered {
@@ -217,11 +217,11 @@ func (g *Group) register(m mem.Memory) (region transport.MemoryRegion, err error
 	switch {
 	case m.Kind() != mem.OnDevice:
 		return g.tr.Register(m)
-	case g.c.GPUPath == GPUDirectRDMA && g.tr.Caps().Supports(mem.OnDevice):
+	case g.cfg.GPUPath == GPUDirectRDMA && g.tr.Caps().Supports(mem.OnDevice):
 		if region, err = g.tr.Register(m); err == nil {
 			return region, nil
 		}
-		g.c.Logger.Info("a device's buffer cannot be registered; collectives take longer on it", "because", err)
+		g.cfg.Logger.Info("a device's buffer cannot be registered; collectives take longer on it", "because", err)
 	}
 	return &staging.Unregistered{M: m}, nil
 }
@@ -234,10 +234,10 @@ func RegisterSlice[T reduce.Number](g *Group, x []T) (*Registration, error) {
 // Close ends the registration. The memory stays the caller's. It waits for a
 // running collective.
 func (r *Registration) Close() error {
-	if err := r.g.take(); err != nil {
+	if err := r.g.lock(); err != nil {
 		return err
 	}
-	defer r.g.turn.Unlock()
+	defer r.g.mu.Unlock()
 	if r.g.closed { // with the group
 		return nil
 	}
@@ -287,5 +287,5 @@ func (g *Group) regionOf(m mem.Memory, spare *staging.Unregistered, private bool
 // keepsPrivate says that r's plan sends no messages and that registering memory
 // would not make it one that others can address.
 func (g *Group) keepsPrivate(j *pipeline.Job) bool {
-	return g.share != nil && g.direct == nil && !g.sharesAll && j.Program.UsesSharedMemory()
+	return g.local != nil && g.sharedTr == nil && !g.sharesAll && j.Program.UsesSharedMemory()
 }

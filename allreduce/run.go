@@ -15,7 +15,7 @@ import (
 
 // run executes one collective. The caller has the turn.
 func (g *Group) run(ctx context.Context, r *Request, barrier bool) error {
-	if err := g.dead(); err != nil {
+	if err := g.err(); err != nil {
 		return err
 	}
 	switch {
@@ -53,8 +53,8 @@ func (g *Group) launch(ctx context.Context, r *Request, p *prepared) (err error)
 	if err := ctx.Err(); err != nil {
 		return g.fail(err)
 	}
-	if g.doing.Load() != p.fingerprint {
-		g.doing.Store(p.fingerprint)
+	if g.currentCall.Load() != p.fingerprint {
+		g.currentCall.Store(p.fingerprint)
 	}
 	j := &p.job
 	seq := g.progress.begin(p.fingerprint.Collective)
@@ -66,7 +66,7 @@ func (g *Group) launch(ctx context.Context, r *Request, p *prepared) (err error)
 		err = g.execute(ctx, r, j)
 	}
 	if err != nil {
-		err = g.fail(g.faultOf(r, err))
+		err = g.fail(g.attributeFault(r, err))
 	}
 	g.progress.end()
 	return err
@@ -74,8 +74,8 @@ func (g *Group) launch(ctx context.Context, r *Request, p *prepared) (err error)
 
 // operate executes a job that calls an operator of the user's.
 func (g *Group) operate(ctx context.Context, r *Request, j *pipeline.Job) error {
-	g.operating.Store(goroutine())
-	defer g.operating.Store(0)
+	g.operatorGoroutine.Store(goroutineID())
+	defer g.operatorGoroutine.Store(0)
 	return g.execute(ctx, r, j)
 }
 
@@ -189,7 +189,7 @@ func (g *Group) attach(r *Request, j *pipeline.Job, loose *[2]staging.Unregister
 
 // meetRegulars counts r's buffers, if they are such as ranks copy from each other.
 func (g *Group) meetRegulars(r *Request) {
-	if g.share == nil || !g.share.MayUseCMA(r.Collective.Reduces()) {
+	if g.local == nil || !g.local.MayUseCMA(r.Collective.Reduces()) {
 		return
 	}
 	g.regulars.meet(r.Dst)
@@ -217,10 +217,10 @@ func onDevice(m mem.Memory) bool { return m.Kind() == mem.OnDevice && m.Len() > 
 // sharedOf is the region that other ranks of the host can address in place of
 // region, or nil.
 func (g *Group) sharedOf(region transport.MemoryRegion) transport.MemoryRegion {
-	if g.share == nil || region == nil {
+	if g.local == nil || region == nil {
 		return nil
 	}
-	if g.direct == nil { // messages go over the same transport
+	if g.sharedTr == nil { // messages go over the same transport
 		if _, loose := region.(*staging.Unregistered); loose {
 			return nil
 		}

@@ -22,7 +22,7 @@ import (
 // fails. Where a rank serves the store, these are the smaller part of those that live; of two halves the one without
 // that rank. Where the store is elsewhere, they are those that do not reach it.
 func (g *Group) Shrink(ctx context.Context) (*Group, error) {
-	ctx, cancel := g.c.joinContext(ctx)
+	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 	era := -1
 	for attempt := 1; ; attempt++ {
@@ -42,29 +42,29 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 		case errors.Is(err, ErrPeerLost): // another died
 			continue
 		}
-		return nil, fmt.Errorf("shrink the group of %d ranks: %w", g.c.WorldSize, err)
+		return nil, fmt.Errorf("shrink the group of %d ranks: %w", g.cfg.WorldSize, err)
 	}
 }
 
 // shrink is one attempt, which all ranks count alike in each era of the World.
 func (g *Group) shrink(ctx context.Context, store rendezvous.Store, era, attempt int) (*Group, error) {
-	id := g.derive("shrink", uint64(era)<<32|uint64(attempt))
+	id := g.childID("shrink", uint64(era)<<32|uint64(attempt))
 	left, err := g.agreeOnLeft(ctx, store, era, fmt.Sprintf("shrink/%x", id))
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains(left, g.c.Rank) {
+	if !slices.Contains(left, g.cfg.Rank) {
 		return nil, fmt.Errorf("%w: %s went on without this one", ErrAborted, rankList(left))
 	}
-	f := g.offspring(left, id)
-	f.consult = storeConsult(g.world, &f.c, fmt.Sprintf("%x", id))
+	f := g.childBootstrap(left, id)
+	f.allGather = storeAllGather(g.world, &f.cfg, fmt.Sprintf("%x", id))
 	var ms []member
 	for _, rank := range left {
 		ms = append(ms, g.members[rank])
 	}
-	ctx, stop := g.mourn(ctx, ms, era)
+	ctx, stop := g.cancelOnFailure(ctx, ms, era)
 	defer stop()
-	return f.found(ctx)
+	return f.run(ctx)
 }
 
 // agreeOnLeft returns the ranks that are left: those that say so here, once all others are gone. The first
@@ -75,7 +75,7 @@ func (g *Group) agreeOnLeft(ctx context.Context, store rendezvous.Store, era int
 	for _, m := range g.members {
 		processes = append(processes, m.Process)
 	}
-	if _, err := store.PutEphemeral(ctx, fmt.Sprintf("%s/%d", where, g.c.Rank), nil); err != nil {
+	if _, err := store.PutEphemeral(ctx, fmt.Sprintf("%s/%d", where, g.cfg.Rank), nil); err != nil {
 		return nil, err
 	}
 	begun, told := time.Now(), 2*time.Second
@@ -107,7 +107,7 @@ func (g *Group) agreeOnLeft(ctx context.Context, store rendezvous.Store, era int
 		}
 		if waited := time.Since(begun); waited > told {
 			told *= 2
-			g.c.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(awaited), "for", waited.Round(time.Second), "here", rankList(here))
+			g.cfg.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(awaited), "for", waited.Round(time.Second), "here", rankList(here))
 		}
 		select {
 		case <-time.After(pause):
@@ -153,26 +153,26 @@ func (g *Group) enough(ctx context.Context, here []int, first bool) error {
 	return fmt.Errorf("%w: nothing is heard from %s, who may have gone on without %s: is this host's network down?", ErrAborted, rankList(silent), rankList(here))
 }
 
-// mourner ends a context when one of some processes dies.
-type mourner struct {
+// failureWatcher ends a context when one of some processes dies.
+type failureWatcher struct {
 	processes map[string]string // who they are
 	end       context.CancelCauseFunc
 }
 
 // HandleEvent is what the mourner does about news.
-func (m *mourner) HandleEvent(n membership.Event) {
+func (m *failureWatcher) HandleEvent(n membership.Event) {
 	if who, ok := m.processes[n.Process]; ok && n.Kind == membership.ProcessLost {
 		m.end(fmt.Errorf("%w: %s: %s", ErrPeerLost, who, n.Text))
 	}
 }
 
-// mourn bounds ctx by the lives of ms: a group with them does not come about when one dies, nor when the
+// cancelOnFailure bounds ctx by the lives of ms: a group with them does not come about when one dies, nor when the
 // World's era ends.
-func (g *Group) mourn(ctx context.Context, ms []member, era int) (context.Context, func()) {
+func (g *Group) cancelOnFailure(ctx context.Context, ms []member, era int) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	m := &mourner{processes: map[string]string{}, end: cancel}
+	m := &failureWatcher{processes: map[string]string{}, end: cancel}
 	for i := range ms {
-		m.processes[ms[i].Process] = ms[i].who()
+		m.processes[ms[i].Process] = ms[i].label()
 	}
 	g.world.Subscribe(m)
 	go func() {

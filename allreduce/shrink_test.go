@@ -18,9 +18,9 @@ import (
 
 // mortal is a rank of a training that goes on when others die.
 type mortal struct {
-	meet *rendezvous.Memory
-	seat int
-	die  int // the step at which it dies; -1: never
+	meet       *rendezvous.Memory
+	launchRank int
+	die        int // the step at which it dies; -1: never
 }
 
 const trainingSteps = 30
@@ -30,7 +30,7 @@ const trainingSteps = 30
 func (m mortal) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
 	store := m.meet.Client()
 	defer store.Close()
-	g, err := allreduce.Join(ctx, allreduce.Config{Rank: m.seat, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(ctx, allreduce.Config{Rank: m.launchRank, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return 0, err
 	}
@@ -76,15 +76,15 @@ func TestShrink(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		meet, victim := rendezvous.NewMemory(), rnd.IntN(4)
 		var all sync.WaitGroup
-		for seat := range 4 {
-			m := mortal{meet, seat, -1}
-			if seat == victim {
+		for launchRank := range 4 {
+			m := mortal{meet, launchRank, -1}
+			if launchRank == victim {
 				m.die = rnd.IntN(trainingSteps)
 			}
 			all.Go(func() {
 				last, err := m.train(ctx, 4, false)
-				if want := map[bool]int{true: 0, false: 3}[seat == victim]; err != nil || last != want {
-					t.Errorf("rank %d, while %d died: %d ranks at the end, want %d; %v", seat, victim, last, want, err)
+				if want := map[bool]int{true: 0, false: 3}[launchRank == victim]; err != nil || last != want {
+					t.Errorf("rank %d, while %d died: %d ranks at the end, want %d; %v", launchRank, victim, last, want, err)
 				}
 			})
 		}
@@ -101,18 +101,18 @@ func TestGrow(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		meet, victim := rendezvous.NewMemory(), rnd.IntN(4)
 		var all sync.WaitGroup
-		for seat := range 4 {
+		for launchRank := range 4 {
 			all.Go(func() {
-				m := mortal{meet, seat, -1}
-				if seat == victim {
+				m := mortal{meet, launchRank, -1}
+				if launchRank == victim {
 					m.die = rnd.IntN(trainingSteps)
 					if _, err := m.train(ctx, 4, true); err != nil {
-						t.Errorf("rank %d, before its death: %v", seat, err)
+						t.Errorf("rank %d, before its death: %v", launchRank, err)
 					}
 					m.die = -1
 				}
 				if last, err := m.train(ctx, 4, true); err != nil || last != 4 {
-					t.Errorf("rank %d, while %d died: %d ranks at the end; %v", seat, victim, last, err)
+					t.Errorf("rank %d, while %d died: %d ranks at the end; %v", launchRank, victim, last, err)
 				}
 			})
 		}

@@ -65,12 +65,12 @@ func (g *Group) newSlab(n int) (*slab, error) {
 }
 
 func (s *slab) open(g *Group, n int) (err error) {
-	if g.share != nil {
-		if s.shared, err = g.share.SharedMemory.Alloc(n); err != nil {
+	if g.local != nil {
+		if s.shared, err = g.local.SharedMemory.Alloc(n); err != nil {
 			return err
 		}
 		s.memory = s.shared.Memory()
-		if g.direct == nil { // messages go over the same transport
+		if g.sharedTr == nil { // messages go over the same transport
 			s.region = s.shared
 			return nil
 		}
@@ -80,9 +80,9 @@ func (s *slab) open(g *Group, n int) (err error) {
 		}
 		s.memory = s.block.Memory()
 	}
-	var refused error
-	if s.region, refused, err = staging.TryRegister(g.tr, s.memory); refused != nil {
-		g.c.Logger.Warn("a buffer cannot be registered; collectives take longer on it", "err", refused)
+	var excluded error
+	if s.region, excluded, err = staging.TryRegister(g.tr, s.memory); excluded != nil {
+		g.cfg.Logger.Warn("a buffer cannot be registered; collectives take longer on it", "err", excluded)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	}
 	child, err := g.split(ctx, "Split", color, key)
 	if err != nil {
-		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.c.Rank, g.c.WorldSize, color, err)
+		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.cfg.Rank, g.cfg.WorldSize, color, err)
 	}
 	return child, nil
 }
@@ -39,13 +39,13 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
-		if rank < 0 || rank >= g.c.WorldSize || seen[rank] {
-			return nil, fmt.Errorf("%w: ranks %v of a group of %d; want each once, from 0 to %d", ErrInvalid, ranks, g.c.WorldSize, g.c.WorldSize-1)
+		if rank < 0 || rank >= g.cfg.WorldSize || seen[rank] {
+			return nil, fmt.Errorf("%w: ranks %v of a group of %d; want each once, from 0 to %d", ErrInvalid, ranks, g.cfg.WorldSize, g.cfg.WorldSize-1)
 		}
 		seen[rank] = true
 	}
 	caller := fmt.Sprint("Sub", ranks)
-	if at := slices.Index(ranks, g.c.Rank); at >= 0 {
+	if at := slices.Index(ranks, g.cfg.Rank); at >= 0 {
 		return g.split(ctx, caller, 0, at)
 	}
 	return g.split(ctx, caller, NoColor, 0)
@@ -55,10 +55,10 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 type choice struct{ rank, color, key int }
 
 func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
-	ctx, cancel := g.c.joinContext(ctx)
+	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 	mine := binary.AppendVarint(binary.AppendVarint(nil, int64(color)), int64(key))
-	all, err := g.tellAll(ctx, caller, mine)
+	all, err := g.allGatherBytes(ctx, caller, mine)
 	if err != nil {
 		return nil, err
 	}
@@ -74,15 +74,15 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 		}
 	}
 	slices.SortStableFunc(chosen, func(a, b choice) int { return cmp.Compare(a.key, b.key) })
-	talk := &conference{g: g}
+	talk := &splitExchange{g: g}
 	var child *Group
 	if g.splits++; color != NoColor {
 		for _, c := range chosen {
 			talk.ranks = append(talk.ranks, c.rank)
 		}
-		f := g.offspring(talk.ranks, g.derive("split", g.splits, uint64(color)))
-		f.tried, f.profile, f.c.Name, f.consult = true, g.profile, fmt.Sprintf("%s/%d.%d", g.c.Name, g.splits, color), talk.consult
-		child, err = f.found(ctx)
+		f := g.childBootstrap(talk.ranks, g.childID("split", g.splits, uint64(color)))
+		f.tried, f.profile, f.cfg.Name, f.allGather = true, g.profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), talk.allGather
+		child, err = f.run(ctx)
 	}
 	if failed := talk.end(ctx); err == nil && failed != nil {
 		err = failed
@@ -94,37 +94,37 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 	return child, err
 }
 
-// derive makes a number for a group that comes of g, the same on all its ranks.
-func (g *Group) derive(how string, numbers ...uint64) uint64 {
+// childID makes a number for a group that comes of g, the same on all its ranks.
+func (g *Group) childID(how string, numbers ...uint64) uint64 {
 	h := fnv.New64a()
 	fmt.Fprint(h, g.id, how, numbers)
 	return h.Sum64()
 }
 
-// offspring begins a group of some of g's ranks, in their order, this one among them.
-func (g *Group) offspring(ranks []int, id uint64) *founding {
+// childBootstrap begins a group of some of g's ranks, in their order, this one among them.
+func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
 	g.world.Retain()
-	c := g.asked
-	c.Rank, c.WorldSize, c.Profile = slices.Index(ranks, g.c.Rank), len(ranks), g.profile
+	c := g.requestedCfg
+	c.Rank, c.WorldSize, c.Profile = slices.Index(ranks, g.cfg.Rank), len(ranks), g.profile
 	c.RingOrder = nil
-	for _, rank := range g.asked.RingOrder {
+	for _, rank := range g.requestedCfg.RingOrder {
 		if at := slices.Index(ranks, rank); at >= 0 {
 			c.RingOrder = append(c.RingOrder, at)
 		}
 	}
-	return &founding{c: c, world: g.world, id: id, refused: g.layout.refused, seat: g.members[g.c.Rank].Seat}
+	return &bootstrap{cfg: c, world: g.world, id: id, excluded: g.links.excluded, launchRank: g.members[g.cfg.Rank].LaunchRank}
 }
 
-// conference is what ranks tell each other while groups are made of theirs. It is held by all of
+// splitExchange is what ranks tell each other while groups are made of theirs. It is held by all of
 // g's ranks in rounds, until the last group has been made.
-type conference struct {
+type splitExchange struct {
 	g     *Group
 	ranks []int // of g, in the order of the group to which this rank will belong
 }
 
-// consult is a round for the ranks that have something to say.
-func (t *conference) consult(ctx context.Context, _ string, mine []byte) ([][]byte, error) {
-	all, err := t.g.tellAll(ctx, "Split", append([]byte{1}, mine...))
+// allGather is a round for the ranks that have something to say.
+func (t *splitExchange) allGather(ctx context.Context, _ string, mine []byte) ([][]byte, error) {
+	all, err := t.g.allGatherBytes(ctx, "Split", append([]byte{1}, mine...))
 	if err != nil {
 		return nil, err
 	}
@@ -139,29 +139,29 @@ func (t *conference) consult(ctx context.Context, _ string, mine []byte) ([][]by
 }
 
 // end listens until nobody has anything to say.
-func (t *conference) end(ctx context.Context) error {
+func (t *splitExchange) end(ctx context.Context) error {
 	for {
-		all, err := t.g.tellAll(ctx, "Split", nil)
+		all, err := t.g.allGatherBytes(ctx, "Split", nil)
 		if err != nil || !slices.ContainsFunc(all, func(b []byte) bool { return len(b) > 0 }) {
 			return err
 		}
 	}
 }
 
-// tellAll is an AllGather of values that differ in length.
-func (g *Group) tellAll(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
-	lengths := make([]int32, g.c.WorldSize)
+// allGatherBytes is an AllGather of values that differ in length.
+func (g *Group) allGatherBytes(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
+	lengths := make([]int32, g.cfg.WorldSize)
 	r := Request{Collective: schedule.AllGather, Type: reduce.Int32, Dst: mem.Of(lengths), Src: mem.Of([]int32{int32(len(mine))}), caller: caller}
 	if err := g.Do(ctx, r); err != nil {
 		return nil, err
 	}
 	longest := int(slices.Max(lengths))
-	all := make([][]byte, g.c.WorldSize)
+	all := make([][]byte, g.cfg.WorldSize)
 	if longest == 0 {
 		return all, nil
 	}
-	room := make([]byte, longest*g.c.WorldSize)
-	own := room[longest*g.c.Rank:][:longest]
+	room := make([]byte, longest*g.cfg.WorldSize)
+	own := room[longest*g.cfg.Rank:][:longest]
 	copy(own, mine)
 	err := g.Do(ctx, Request{Collective: schedule.AllGather, Type: reduce.Uint8, Dst: mem.Bytes(room), Src: mem.Bytes(own)})
 	for rank, n := range lengths {

@@ -14,43 +14,43 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// layout is what the members' records say about who reaches whom, and how. All
+// connectivity is what the members' records say about who reaches whom, and how. All
 // ranks read the same records, so all come to the same layout.
-type layout struct {
+type connectivity struct {
 	messages string  // the transport of messages
 	memory   string  // the transport over which ranks share memory; empty: none do
 	hosts    [][]int // the ranks that share memory, or stand alone: ascending, by first rank
 	machines [][]int // the ranks of each machine, sharing memory or not
-	why      string
-	refused  []refusal
+	reason   string
+	excluded []exclusion
 }
 
-// refusal is a transport that all ranks have, and that does not join them.
-type refusal struct{ transport, why string }
+// exclusion is a transport that all ranks have, and that does not join them.
+type exclusion struct{ transport, why string }
 
 // newLayout picks transports: the one over which most ranks share memory, if there is one, and one
 // that joins all ranks.
-func newLayout(ms []member, refused ...refusal) (layout, error) {
-	l := layout{refused: refused, machines: grouped(ms, (*member).machine)}
+func newLayout(ms []member, excluded ...exclusion) (connectivity, error) {
+	l := connectivity{excluded: excluded, machines: groupRanks(ms, (*member).machine)}
 	var reasons []string
-	for _, r := range refused {
+	for _, r := range excluded {
 		reasons = append(reasons, r.transport+": "+r.why)
 	}
 	apart := "" // why the last transport that could share memory does not
 	for _, o := range ms[0].Transports {
 		name := o.Name
-		if slices.ContainsFunc(refused, func(r refusal) bool { return r.transport == name }) {
+		if slices.ContainsFunc(excluded, func(r exclusion) bool { return r.transport == name }) {
 			continue
 		}
 		hosts, missing := places(ms, name)
 		if missing >= 0 {
-			reasons = append(reasons, fmt.Sprintf("%s: not on rank %d %v", name, missing, ms[missing].Gone))
+			reasons = append(reasons, fmt.Sprintf("%s: not on rank %d %v", name, missing, ms[missing].Unavailable))
 			continue
 		}
 		if len(hosts) <= 1 && l.messages == "" {
 			l.messages = name
 		}
-		hosts = cut(hosts, maxTeam)
+		hosts = cut(hosts, maxSharedRanks)
 		switch {
 		case len(hosts) == len(ms) && len(ms) > 1:
 			apart = fmt.Sprintf("%s: every rank is on a host of its own", name)
@@ -74,23 +74,23 @@ func newLayout(ms []member, refused ...refusal) (layout, error) {
 			l.hosts = append(l.hosts, []int{rank})
 		}
 	}
-	l.why = strings.Join(append(reasons, l.reason(ms)), "; ")
+	l.reason = strings.Join(append(reasons, l.describe(ms)), "; ")
 	return l, nil
 }
 
 // name is what people call the transports in use.
-func (l *layout) name() string {
+func (l *connectivity) name() string {
 	if l.memory == "" || l.memory == l.messages {
 		return l.messages
 	}
 	return l.memory + "+" + l.messages
 }
 
-func (l *layout) reason(ms []member) string {
+func (l *connectivity) describe(ms []member) string {
 	switch {
 	case l.memory == "":
 		return "best that all ranks offer"
-	case len(l.hosts) == 1 && len(grouped(ms, (*member).who)) == 1:
+	case len(l.hosts) == 1 && len(groupRanks(ms, (*member).label)) == 1:
 		return fmt.Sprintf("all %d ranks are in one process", len(ms))
 	case len(l.hosts) == 1:
 		return fmt.Sprintf("all %d ranks are on one host", len(ms))
@@ -106,17 +106,17 @@ func (l *layout) reason(ms []member) string {
 // when it shares none. missing is a rank that does not offer it, or -1.
 func places(ms []member, name string) (hosts [][]int, missing int) {
 	for rank := range ms {
-		if ms[rank].over(name).Addr == "" {
+		if ms[rank].endpoint(name).Addr == "" {
 			return nil, rank
 		}
 	}
-	return grouped(ms, func(m *member) string { return m.over(name).Place }), -1
+	return groupRanks(ms, func(m *member) string { return m.endpoint(name).Locality }), -1
 }
 
-// maxTeam is the most ranks that share memory with each other. On machines with more there are several
+// maxSharedRanks is the most ranks that share memory with each other. On machines with more there are several
 // teams, between which messages pass as between hosts: what each member has to do with all others
 // would grow with the square.
-const maxTeam = 64
+const maxSharedRanks = 64
 
 // cut divides groups of ranks evenly into such that have no more than most.
 func cut(groups [][]int, most int) (small [][]int) {
@@ -129,8 +129,8 @@ func cut(groups [][]int, most int) (small [][]int) {
 	return small
 }
 
-// grouped puts ranks with the same place together and leaves out those without any.
-func grouped(ms []member, place func(*member) string) (groups [][]int) {
+// groupRanks puts ranks with the same place together and leaves out those without any.
+func groupRanks(ms []member, place func(*member) string) (groups [][]int) {
 	at := map[string]int{}
 	for rank := range ms {
 		p := place(&ms[rank])
@@ -149,19 +149,19 @@ func grouped(ms []member, place func(*member) string) (groups [][]int) {
 }
 
 // perHost is how many ranks each machine has.
-func (l *layout) perHost() (n []int) {
+func (l *connectivity) perHost() (n []int) {
 	for _, ranks := range l.machines {
 		n = append(n, len(ranks))
 	}
 	return n
 }
 
-// spread tells the transports which of its machine's ranks this one is. Those that
+// setLocalRank tells the transports which of its machine's ranks this one is. Those that
 // wait for the processor care.
-func (g *Group) spread() {
-	for _, ranks := range g.layout.machines {
-		if i := slices.Index(ranks, g.c.Rank); i >= 0 {
-			for _, tr := range []transport.Transport{g.tr, g.direct} {
+func (g *Group) setLocalRank() {
+	for _, ranks := range g.links.machines {
+		if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
+			for _, tr := range []transport.Transport{g.tr, g.sharedTr} {
 				if s, ok := tr.(interface{ SetLocalRank(i, n int) }); ok {
 					s.SetLocalRank(i, len(ranks))
 				}
@@ -171,7 +171,7 @@ func (g *Group) spread() {
 }
 
 // host is the ranks that share memory with rank, itself included.
-func (l *layout) host(rank int) []int {
+func (l *connectivity) host(rank int) []int {
 	for _, h := range l.hosts {
 		if slices.Contains(h, rank) {
 			return h
@@ -181,33 +181,33 @@ func (l *layout) host(rank int) []int {
 }
 
 // without is the layout that takes l's place if a transport does not join the ranks after all.
-func (l *layout) without(ms []member, transport, why string) (layout, error) {
-	return newLayout(ms, append(slices.Clone(l.refused), refusal{transport, why})...)
+func (l *connectivity) without(ms []member, transport, why string) (connectivity, error) {
+	return newLayout(ms, append(slices.Clone(l.excluded), exclusion{transport, why})...)
 }
 
-// assembly is what a rank says about its part in a team.
-type assembly struct {
+// mapResult is what a rank says about its part in a team.
+type mapResult struct {
 	Failed string // why it has none
 	Fetch  bool   // see intranode.Share
 }
 
-// assemble makes the teams of all hosts. When any of them fails, for lack of
+// mapSharedMemory makes the teams of all hosts. When any of them fails, for lack of
 // memory or of permission, none is used: every rank learns of it and why.
-func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *intranode.LocalGroup, why string, err error) {
+func (f *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, ms []member) (share *intranode.LocalGroup, why string, err error) {
 	if l.memory == "" {
 		return nil, "", nil
 	}
 	var probe intranode.Probe
-	var mine assembly
-	ranks := l.host(f.c.Rank)
+	var mine mapResult
+	ranks := l.host(f.cfg.Rank)
 	if len(ranks) > 1 || len(l.hosts) == 1 {
 		direct := f.open[l.memory].tr.(transport.SharedMemory)
-		share = &intranode.LocalGroup{SharedMemory: direct, Ranks: ranks, Rank: f.c.Rank}
+		share = &intranode.LocalGroup{SharedMemory: direct, Ranks: ranks, Rank: f.cfg.Rank}
 		team := map[int]string{}
 		for _, rank := range ranks {
-			team[rank] = ms[rank].over(l.memory).Addr
+			team[rank] = ms[rank].endpoint(l.memory).Addr
 		}
-		err := direct.Map(ctx, team, f.c.pipeline(len(ranks)).SegmentSize())
+		err := direct.Map(ctx, team, f.cfg.pipeline(len(ranks)).SegmentSize())
 		if errors.Is(err, transport.ErrNotSupported) {
 			mine.Failed = err.Error()
 		} else if err != nil {
@@ -219,14 +219,14 @@ func (f *founding) assemble(ctx context.Context, l layout, ms []member) (share *
 		mine.Fetch = true
 	}
 	record, _ := json.Marshal(mine) // cannot fail: a string and a bool
-	all, err := f.consult(ctx, "teams", record)
+	all, err := f.allGather(ctx, "teams", record)
 	runtime.KeepAlive(&probe) // others may have read it until here
 	if err != nil {
 		return nil, "", err
 	}
 	fetch := true
 	for rank, b := range all {
-		var a assembly
+		var a mapResult
 		if err := json.Unmarshal(b, &a); err != nil {
 			return nil, "", fmt.Errorf("what rank %d says about its team: %w", rank, err)
 		}

@@ -12,7 +12,7 @@ func TestLayout(t *testing.T) {
 		for i, p := range places {
 			m := member{Host: []string{"a", "a", "b", "b"}[i], Machine: p["one"]}
 			for _, n := range names {
-				m.Transports = append(m.Transports, offer{n, "somewhere", p[n]})
+				m.Transports = append(m.Transports, endpoint{n, "somewhere", p[n]})
 			}
 			ms = append(ms, m)
 		}

@@ -59,7 +59,7 @@ func (g *Group) StartExchange(ctx context.Context, ts ...Transfer) (*Work, error
 	if err := g.checkTransfers(ts); err != nil {
 		return nil, err
 	}
-	if err := g.dead(); err != nil {
+	if err := g.err(); err != nil {
 		return nil, err
 	}
 	return g.enqueue(ctx, Request{transfers: append([]Transfer{}, ts...)}, false), nil
@@ -68,8 +68,8 @@ func (g *Group) StartExchange(ctx context.Context, ts ...Transfer) (*Work, error
 func (g *Group) checkTransfers(ts []Transfer) error {
 	for i, t := range ts {
 		switch {
-		case t.Peer < 0 || t.Peer >= g.c.WorldSize || t.Peer == g.c.Rank:
-			return fmt.Errorf("%w: transfer with rank %d, on rank %d of %d", ErrInvalid, t.Peer, g.c.Rank, g.c.WorldSize)
+		case t.Peer < 0 || t.Peer >= g.cfg.WorldSize || t.Peer == g.cfg.Rank:
+			return fmt.Errorf("%w: transfer with rank %d, on rank %d of %d", ErrInvalid, t.Peer, g.cfg.Rank, g.cfg.WorldSize)
 		case t.Type.Size() == 0 || t.Data.Len()%t.Type.Size() != 0:
 			return fmt.Errorf("%w: transfer of %d bytes of type %v", ErrInvalid, t.Data.Len(), t.Type)
 		}
@@ -82,8 +82,8 @@ func (g *Group) checkTransfers(ts []Transfer) error {
 	return nil
 }
 
-// transferCollective marks, in a fingerprint, a message between two ranks.
-const transferCollective = 254
+// p2pCollective marks, in a fingerprint, a message between two ranks.
+const p2pCollective = 254
 
 // transfer runs a request's transfers. The caller has the turn.
 func (g *Group) transfer(ctx context.Context, ts []Transfer) error {
@@ -104,27 +104,27 @@ func (g *Group) transfer(ctx context.Context, ts []Transfer) error {
 	for i, t := range ts {
 		g.stamp(&own[i], t)
 	}
-	g.progress.transfers.Add(1)
-	err := g.runner.Load().RunBatch(ctx, own, pipeline.BatchHooks{WaitForPeer: g.awaitPeer, Connect: g.meetPeers,
+	g.progress.batches.Add(1)
+	err := g.runner.Load().RunBatch(ctx, own, pipeline.BatchHooks{WaitForPeer: g.awaitPeer, Connect: g.connectP2P,
 		Check: func(t *pipeline.P2POp, stamp []byte) error { return g.checkStamp(t.Peer, t.Fingerprint[:], stamp) }})
 	if err != nil {
 		err = g.fail(err)
 	}
-	g.progress.transfers.Add(1)
+	g.progress.batches.Add(1)
 	return err
 }
 
 // stamp numbers a transfer among those between its ranks.
 func (g *Group) stamp(own *pipeline.P2POp, t Transfer) {
-	from, to := t.Peer, g.c.Rank
+	from, to := t.Peer, g.cfg.Rank
 	if t.Out {
 		from, to = to, from
 	}
-	if g.sent == nil {
-		g.sent = map[[2]int]uint64{}
+	if g.p2pSeq == nil {
+		g.p2pSeq = map[[2]int]uint64{}
 	}
-	g.sent[[2]int{from, to}]++
-	f := wire.Fingerprint{Collective: transferCollective, Type: uint8(t.Type), Count: uint64(t.Data.Len() / t.Type.Size()), Root: uint32(from), Seq: g.sent[[2]int{from, to}]}
+	g.p2pSeq[[2]int{from, to}]++
+	f := wire.Fingerprint{Collective: p2pCollective, Type: uint8(t.Type), Count: uint64(t.Data.Len() / t.Type.Size()), Root: uint32(from), Seq: g.p2pSeq[[2]int{from, to}]}
 	f.Put(own.Fingerprint[:])
 }
 
@@ -135,7 +135,7 @@ func (g *Group) stamp(own *pipeline.P2POp, t Transfer) {
 // awaitPeer returns when peer is ready to connect: a lower one when it has invited this rank, and a higher one when it waits.
 func (g *Group) awaitPeer(ctx context.Context, peer int) error {
 	awaited, coming := g.invitation(peer)
-	if peer > g.c.Rank {
+	if peer > g.cfg.Rank {
 		if _, err := g.world.Store().PutEphemeral(ctx, awaited, nil); err != nil {
 			return unlessLost(err)
 		}
@@ -145,19 +145,19 @@ func (g *Group) awaitPeer(ctx context.Context, peer int) error {
 	return unlessLost(err)
 }
 
-// meetPeers connects with peers for whom awaitPeer has returned. What is in flight with others would be in the way of a greeting.
-func (g *Group) meetPeers(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+// connectP2P connects with peers for whom awaitPeer has returned. What is in flight with others would be in the way of a greeting.
+func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	own := make([]string, len(peers)) // keys, which nobody needs any more afterwards
 	for i, peer := range peers {
 		invitation, coming := g.invitation(peer)
-		if own[i] = invitation; peer < g.c.Rank {
+		if own[i] = invitation; peer < g.cfg.Rank {
 			own[i] = coming
 			if _, err := g.world.Store().PutEphemeral(ctx, coming, nil); unlessLost(err) != nil {
 				return nil, err
 			}
 		}
 	}
-	conns, err := g.join(ctx, peers)
+	conns, err := g.openConns(ctx, peers)
 	for _, key := range own {
 		if err == nil {
 			err = unlessLost(g.world.Store().Release(ctx, key))
@@ -176,24 +176,24 @@ func unlessLost(err error) error {
 
 // invitation names the keys by which two ranks agree.
 func (g *Group) invitation(peer int) (invitation, coming string) {
-	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.c.Rank), max(peer, g.c.Rank))
+	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.cfg.Rank), max(peer, g.cfg.Rank))
 	return key, key + "/coming"
 }
 
-// transferIsLate has people told for whom a transfer has waited so long, or ends the group.
-func (g *Group) transferIsLate(number uint64, waited time.Duration, expired bool) {
+// reportSlowBatch has people told for whom a transfer has waited so long, or ends the group.
+func (g *Group) reportSlowBatch(number uint64, waited time.Duration, expired bool) {
 	rank := g.waitingFor()
-	if g.progress.transferring() != number || g.dead() != nil || rank < 0 && !expired {
+	if g.progress.runningBatch() != number || g.err() != nil || rank < 0 && !expired {
 		return
 	}
 	if rank < 0 {
-		g.settle(g.blame(g.c.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.c.OpTimeout)))
+		g.publishError(g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.cfg.OpTimeout)))
 		return
 	}
 	const why = "it has not called Exchange, Send or Recv for it, or waits for another rank"
 	if expired {
-		g.settle(g.blame(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.c.OpTimeout, why)))
+		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, why)))
 		return
 	}
-	g.c.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].who(), waited.Round(time.Second), why), "rank", g.c.Rank)
+	g.cfg.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), why), "rank", g.cfg.Rank)
 }

@@ -14,16 +14,16 @@ import (
 // first tells the cause, and it is the cause everywhere, since it comes first everywhere. The store
 // tells who died.
 
-// settleTime bounds how long a failing rank takes to tell the others why.
-const settleTime = 500 * time.Millisecond
+// publishTimeout bounds how long a failing rank takes to tell the others why.
+const publishTimeout = 500 * time.Millisecond
 
-// silence is the time after which all ranks know that the process that serves the store has fallen silent.
-const silence = 12 * time.Second
+// storeFailureTimeout is the time after which all ranks know that the process that serves the store has fallen silent.
+const storeFailureTimeout = 12 * time.Second
 
 // watch begins to hear the news, and to look for late ranks.
 func (g *Group) watch() {
 	g.watchdog.start(g)
-	if g.c.WorldSize > 1 {
+	if g.cfg.WorldSize > 1 {
 		g.world.Subscribe(g)
 	}
 }
@@ -38,20 +38,20 @@ func (g *Group) HandleEvent(n membership.Event) {
 	case n.Kind == membership.ProcessLost:
 		g.gone(n.Process)
 		if rank := g.rankOf(n.Process); rank >= 0 {
-			g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
+			g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
 		}
 	case n.Group != g.id:
 	case n.Kind == membership.Abort:
-		g.adopt(decodeCause([]byte(n.Text)))
+		g.setError(decodeCause([]byte(n.Text)))
 	case n.Kind == membership.StatusQuery:
 		if strings.HasPrefix(n.Text, lateness) {
 			g.watchdog.asked()
 		}
-		if g.questions.hear(n.Text) {
+		if g.queries.hear(n.Text) {
 			g.watchers.Go(func() { g.answer(n.Text) })
 		}
 	case n.Kind == membership.Warning:
-		g.c.Logger.Warn(n.Text, "rank", g.c.Rank)
+		g.cfg.Logger.Warn(n.Text, "rank", g.cfg.Rank)
 	}
 }
 
@@ -69,15 +69,15 @@ func (g *Group) rankOf(process string) int {
 // Others go on without news: their neighbours notice the death of a rank, too.
 func (g *Group) storeLost(n membership.Event) {
 	if rank := g.rankOf(n.Process); rank >= 0 {
-		g.adopt(g.blame(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
+		g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
 		return
 	}
-	g.c.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.c.Rank, "cause", n.Text)
+	g.cfg.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.cfg.Rank, "cause", n.Text)
 }
 
-// adopt makes e the group's cause of death, unless it has one, and ends the
+// setError makes e the group's cause of death, unless it has one, and ends the
 // running collective.
-func (g *Group) adopt(e *RankError) error {
+func (g *Group) setError(e *RankError) error {
 	if name, seq := g.progress.operation(); e.Op == "" && name != "" { // who was told of a death does not know what the others were doing
 		c := *e
 		c.Op, c.Seq, c.Stage = name, seq, g.stage()
@@ -85,7 +85,7 @@ func (g *Group) adopt(e *RankError) error {
 	}
 	err := error(e)
 	if g.cause.CompareAndSwap(nil, &err) {
-		close(g.over)
+		close(g.aborted)
 	}
 	settled := *g.cause.Load()
 	if r := g.runner.Load(); r != nil {
@@ -94,37 +94,37 @@ func (g *Group) adopt(e *RankError) error {
 	return settled
 }
 
-// settle reports e to all ranks. The first report of any rank wins; settle
+// publishError reports e to all ranks. The first report of any rank wins; settle
 // returns it.
-func (g *Group) settle(e *RankError) error {
-	if g.cause.Load() != nil || g.c.WorldSize == 1 || g.quit.Err() != nil {
-		return g.adopt(e)
+func (g *Group) publishError(e *RankError) error {
+	if g.cause.Load() != nil || g.cfg.WorldSize == 1 || g.ctx.Err() != nil {
+		return g.setError(e)
 	}
-	patience := settleTime
-	if errors.Is(e, ErrClosed) && e.Rank != g.c.Rank {
-		patience = silence // who closed the group had a reason, and could not tell it if the store is silent as well
+	patience := publishTimeout
+	if errors.Is(e, ErrClosed) && e.Rank != g.cfg.Rank {
+		patience = storeFailureTimeout // who closed the group had a reason, and could not tell it if the store is silent as well
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	go func() {
 		select {
-		case <-g.over: // the cause is known
+		case <-g.aborted: // the cause is known
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
 	err := g.world.Publish(ctx, membership.Event{Kind: membership.Abort, Group: g.id, Text: string(encodeCause(e))})
 	if errors.Is(err, context.DeadlineExceeded) {
-		e = g.deaf(e)
+		e = g.noteStoreUnreachable(e)
 	}
-	return g.adopt(e)
+	return g.setError(e)
 }
 
-// deaf is e where the store does not answer either: then it may well be this host that hears nothing, and not
+// noteStoreUnreachable is e where the store does not answer either: then it may well be this host that hears nothing, and not
 // the accused that is silent.
-func (g *Group) deaf(e *RankError) *RankError {
-	if e.Rank == g.c.Rank || e.Rank < 0 || !errors.Is(e, ErrPeerLost) {
+func (g *Group) noteStoreUnreachable(e *RankError) *RankError {
+	if e.Rank == g.cfg.Rank || e.Rank < 0 || !errors.Is(e, ErrPeerLost) {
 		return e
 	}
-	return g.blame(e.Rank, e.Stage, fmt.Errorf("%w; the store does not answer either: if others name this host, its network is down", e.Err))
+	return g.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store does not answer either: if others name this host, its network is down", e.Err))
 }

@@ -26,9 +26,9 @@ const watchdogLooks = 16
 
 // start begins to watch g.
 func (w *watchdog) start(g *Group) {
-	w.warnAfter, w.timeout = max(0, g.c.WarnAfter), max(0, g.c.OpTimeout)
+	w.warnAfter, w.timeout = max(0, g.cfg.WarnAfter), max(0, g.cfg.OpTimeout)
 	// Stagger the ranks so that one status query usually serves all of them.
-	w.compareAfter = time.Second + time.Duration(g.c.WorldSize+g.c.Rank)*20*time.Millisecond
+	w.compareAfter = time.Second + time.Duration(g.cfg.WorldSize+g.cfg.Rank)*20*time.Millisecond
 	every := 250 * time.Millisecond
 	for _, limit := range []time.Duration{w.warnAfter, w.timeout} {
 		if limit > 0 {
@@ -38,15 +38,15 @@ func (w *watchdog) start(g *Group) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.timer = time.AfterFunc(every, func() {
-		seq, transfer := g.progress.running(), g.progress.transferring()
+		seq, transfer := g.progress.running(), g.progress.runningBatch()
 		switch waited, warn, expired := w.look(seq | transfer<<32); {
 		case transfer != 0 && (warn || expired):
-			g.transferIsLate(transfer, waited, expired)
+			g.reportSlowBatch(transfer, waited, expired)
 		case expired:
-			g.expired(seq)
+			g.abortOnTimeout(seq)
 		case warn:
-			g.complain(seq, waited)
-		case seq != 0 && g.c.WorldSize > 1:
+			g.warnStraggler(seq, waited)
+		case seq != 0 && g.cfg.WorldSize > 1:
 			w.compareIfStalled(g, seq, waited)
 		}
 		w.again(every)
@@ -84,9 +84,9 @@ func (w *watchdog) compareIfStalled(g *Group, seq uint64, waited time.Duration) 
 	}
 	w.compareAfter *= 2
 	seen := w.queries
-	if w.queries = g.questions.count(); w.queries <= seen { // no other rank has asked since
+	if w.queries = g.queries.count(); w.queries <= seen { // no other rank has asked since
 		w.queries++
-		g.watchers.Go(func() { g.compareCalls(seq, g.census(calls, seq)) })
+		g.watchers.Go(func() { g.compareCalls(seq, g.queryStatus(calls, seq)) })
 	}
 }
 
