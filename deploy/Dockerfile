@@ -1,9 +1,10 @@
-# An image that holds one static program and nothing else: arbench, the scheduler, or a program of yours in this checkout.
+# Builds a minimal image with one static binary from this repository.
 #
 #   docker build -f deploy/Dockerfile -t arbench .
 #   docker build -f deploy/Dockerfile -t ringsched --build-arg PROGRAM=deploy/ringsched .
 #
-# It has no RDMA: that needs libibverbs. For your own module, copy the two stages and leave PROGRAM out.
+# The image does not support RDMA, which requires cgo and libibverbs. For your own module, copy this
+# file and set PROGRAM to the directory of your main package.
 FROM golang:1.26 AS build
 WORKDIR /src
 COPY . .

@@ -6,18 +6,20 @@ import (
 	"slices"
 )
 
-// Best places a job where its steps take least: in the smallest domain that holds it, and among those in the one where
-// least room is left over. free is how many ranks each node can take now; nil: all its slots. A job that can do with fewer
-// ranks has as many as make it fastest. Ranks that follow one another are near each other, so the ring by rank is the best.
+// Best returns the placement with the highest predicted throughput. It selects the innermost level
+// that can hold the job and, at that level, the domain with the fewest slots left over (best fit).
+// An elastic job (see Job.Min) gets the rank count that maximizes ranks × steps per second. The
+// ranks of each domain are consecutive, so rank order is an optimal ring order.
 //
-// It fails if there is no room, with a *NoRoomError.
+// free[i] is the number of free slots on t.Nodes()[i]; nil means that all slots are free. If the
+// job does not fit, Best returns a [*CapacityError].
 func Best(t *Topology, free []int, j *Job) (Placement, error) {
 	s, err := newSearch(t, free, j)
 	if err != nil {
 		return nil, err
 	}
 	best := struct {
-		rate         float64 // steps per second, times ranks
+		rate         float64 // ranks × steps per second
 		level, ranks int
 	}{}
 	for level := range s.outermost + 1 {
@@ -37,26 +39,27 @@ func Best(t *Topology, free []int, j *Job) (Placement, error) {
 		all[n] = n
 	}
 	domain := s.bestFit(best.level, best.ranks)
-	return s.fill(p, slices.DeleteFunc(all, func(n int) bool { return int(t.domains[best.level][n]) != domain }), best.level, best.ranks), nil
+	nodes := slices.DeleteFunc(all, func(n int) bool { return int(t.domains[best.level][n]) != domain })
+	return s.fill(p, nodes, best.level, best.ranks), nil
 }
 
-// CapacityError says that a job fits nowhere now.
+// CapacityError reports that no allowed domain has enough free slots for a job.
 type CapacityError struct {
-	Ranks    int    // that are needed at least
-	Capacity int    // for how many there is room in one domain
-	Level    string // of that level
+	Ranks    int    // minimum number of ranks that the job needs
+	Capacity int    // most usable slots in any one domain of Level
+	Level    string // outermost level that the job may span
 }
 
 func (e *CapacityError) Error() string {
-	return fmt.Sprintf("placement: %d ranks need room in one %s, and the most that one has is for %d", e.Ranks, e.Level, e.Capacity)
+	return fmt.Sprintf("placement: job needs %d slots in one %s, but at most %d are available", e.Ranks, e.Level, e.Capacity)
 }
 
-// search is what Best knows.
+// search holds a job's constraints and the capacity available to it.
 type search struct {
 	t         *Topology
-	segment   int     // ranks that must stay together
-	outermost int     // level that all ranks must share
-	capacity  [][]int // by level and domain: how many ranks fit, in whole units
+	segment   int     // ranks per segment, at least 1
+	outermost int     // outermost level that the job may span
+	capacity  [][]int // usable slots by level and domain
 }
 
 func newSearch(t *Topology, free []int, j *Job) (*search, error) {
@@ -77,7 +80,7 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 		}
 	}
 	if free != nil && len(free) != len(t.nodes) {
-		return nil, fmt.Errorf("placement: free slots of %d nodes for a topology of %d", len(free), len(t.nodes))
+		return nil, fmt.Errorf("placement: free has %d elements, want %d (one per node)", len(free), len(t.nodes))
 	}
 	s.capacity = make([][]int, len(t.levels))
 	for level := range s.capacity {
@@ -106,7 +109,7 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 	return s, nil
 }
 
-// bestFit is the domain of that level that has room for so many ranks, and least beside them.
+// bestFit returns the domain of level with the smallest capacity that is at least ranks.
 func (s *search) bestFit(level, ranks int) int {
 	best := -1
 	for d, capacity := range s.capacity[level] {
@@ -117,8 +120,8 @@ func (s *search) bestFit(level, ranks int) int {
 	return best
 }
 
-// fill puts ranks on nodes, which are a domain of that level: into the tightest domain within it that holds them all, or
-// else into the largest, and the rest into others.
+// fill appends ranks to p, placing them on nodes, which form one domain of level. It fills the
+// largest subdomains first and uses best fit once the remaining ranks fit in a single subdomain.
 func (s *search) fill(p Placement, nodes []int, level, ranks int) Placement {
 	if level == 0 {
 		return append(p, slices.Repeat(nodes[:1], ranks)...)
@@ -135,7 +138,7 @@ func (s *search) fill(p Placement, nodes []int, level, ranks int) Placement {
 	}
 	slices.SortStableFunc(domains, func(a, b int32) int { return cmp.Compare(s.capacity[level][b], s.capacity[level][a]) })
 	for len(domains) > 0 && ranks > 0 {
-		next := 0 // the largest, or the tightest of those that are large enough; the first of equals
+		next := 0 // best fit if any domain is large enough, otherwise the largest
 		for i, d := range domains {
 			if capacity := s.capacity[level][d]; capacity >= ranks && capacity < s.capacity[level][domains[next]] {
 				next = i

@@ -5,26 +5,29 @@ import (
 	"slices"
 )
 
-// Placement is the node of each rank, as an index of [Topology.Nodes].
+// Placement maps each rank to its node, as an index into [Topology.Nodes].
 type Placement []int
 
-// AllReduce predicts how many seconds an AllReduce of that many bytes takes on a ring that visits the ranks in that
-// order; nil is by rank. See the package comment.
+// AllReduce returns the predicted time in seconds of a ring AllReduce of the given size. order
+// lists the ranks in ring order; nil means rank order. The package documentation describes the
+// model.
 func (t *Topology) AllReduce(p Placement, order []int, bytes float64) float64 {
 	return t.NewTraffic().AllReduce(p, order, bytes, 0)
 }
 
-// Traffic is the rings of jobs that run side by side: how many of their edges leave and enter the domains of each level. One goroutine
-// at a time uses it.
+// Traffic models link contention between concurrent jobs by counting the ring edges that enter and
+// leave each domain. It is not safe for concurrent use.
 type Traffic struct {
-	t        *Topology
-	all, own edgeCounts // of all rings in millionths, and of the one at hand
+	t   *Topology
+	all edgeCounts // all added rings, weighted by their share in millionths
+	own edgeCounts // scratch space for the ring being evaluated
 }
 
-// edgeCounts are numbers by direction, level and domain: what leaves the domains within a level, and what enters them.
+// edgeCounts counts ring edges by direction (0 outgoing, 1 incoming), level, and domain of the next
+// inner level.
 type edgeCounts [2][][]int64
 
-// NewTraffic is a cluster without jobs.
+// NewTraffic returns a Traffic for t with no jobs.
 func (t *Topology) NewTraffic() *Traffic {
 	x := &Traffic{t: t}
 	for _, e := range []*edgeCounts{&x.all, &x.own} {
@@ -38,7 +41,8 @@ func (t *Topology) NewTraffic() *Traffic {
 	return x
 }
 
-// Add counts the ring of a job that communicates for that share of its time, from 0 to 1. A negative share takes the ring away.
+// Add adds a job's ring. share is the fraction of time, from 0 to 1, that the job spends
+// communicating. Call Add with the negated share to remove the ring.
 func (x *Traffic) Add(p Placement, order []int, share float64) {
 	x.count(&x.all, p, order, int64(math.Round(share*1e6)))
 }
@@ -56,7 +60,7 @@ func (x *Traffic) count(e *edgeCounts, p Placement, order []int, weight int64) {
 	}
 }
 
-// at is the node of the rank at a position of the ring.
+// at returns the node at a ring position, wrapping around.
 func (p Placement) at(order []int, position int) int {
 	if position %= len(p); order != nil {
 		position = order[position]
@@ -64,7 +68,8 @@ func (p Placement) at(order []int, position int) int {
 	return p[position]
 }
 
-// AllReduce is [Topology.AllReduce] beside the other jobs' rings. share is what the ring itself was added with; 0: it was not.
+// AllReduce is like [Topology.AllReduce] but includes contention from other rings. share is the
+// value that was passed to Add for this ring, or 0 if the ring was not added.
 func (x *Traffic) AllReduce(p Placement, order []int, bytes, share float64) float64 {
 	ranks := len(p)
 	if ranks < 2 {
@@ -101,7 +106,7 @@ func (x *Traffic) AllReduce(p Placement, order []int, bytes, share float64) floa
 
 func (t *Topology) nics(node int) float64 { return float64(max(t.nodes[node].NICs, 1)) }
 
-// sharedLevel is the innermost level at which two nodes share a domain.
+// sharedLevel returns the innermost level at which nodes u and v share a domain.
 func (t *Topology) sharedLevel(u, v int) int {
 	level := 0
 	for t.domains[level][u] != t.domains[level][v] {
@@ -110,8 +115,8 @@ func (t *Topology) sharedLevel(u, v int) int {
 	return level
 }
 
-// DomainLoad is how many ranks the domain with most has at that level, and the most that come before a rank of another domain, in rank
-// order: they share its way out.
+// DomainLoad returns two maxima over the domains of level: the number of ranks in a domain, and the
+// number of edges of a rank-order ring that leave a domain and therefore share its uplink.
 func (t *Topology) DomainLoad(p Placement, level int) (ranks, leaving int) {
 	in, out := map[int32]int{}, map[int32]int{}
 	for i, n := range p {
@@ -126,7 +131,7 @@ func (t *Topology) DomainLoad(p Placement, level int) (ranks, leaving int) {
 	return ranks, leaving
 }
 
-// CommonLevel is the innermost level at which all ranks share a domain, as an index of Levels.
+// CommonLevel returns the index of the innermost level at which all ranks share a domain.
 func (t *Topology) CommonLevel(p Placement) int {
 	level := 0
 	for _, n := range p {
@@ -135,8 +140,9 @@ func (t *Topology) CommonLevel(p Placement) int {
 	return level
 }
 
-// Uplinks numbers the ways out of domains, and into them, that the ring passes: rings with a way in common share it. Ascending, and below
-// the number of domains of all levels.
+// Uplinks returns the sorted IDs of the node and domain uplinks that the ring uses. Two rings
+// contend if they have an ID in common. IDs are less than the total number of domains at all
+// levels.
 func (t *Topology) Uplinks(p Placement, order []int) (uplinks []int) {
 	for i := range p {
 		u, v := p.at(order, i), p.at(order, i+1)
@@ -150,7 +156,8 @@ func (t *Topology) Uplinks(p Placement, order []int) (uplinks []int) {
 	return slices.Compact(uplinks)
 }
 
-// MinAllReduce is how many seconds an AllReduce takes in the smallest domain that could hold so many ranks if the cluster were empty.
+// MinAllReduce returns the predicted AllReduce time in seconds in the smallest domain that can hold
+// the ranks when the cluster is empty.
 func (t *Topology) MinAllReduce(ranks int, bytes float64) float64 {
 	for level, slots := range t.maxSlots {
 		if slots >= ranks {
@@ -160,7 +167,8 @@ func (t *Topology) MinAllReduce(ranks int, bytes float64) float64 {
 	return t.idealAllReduce(len(t.levels)-1, ranks, bytes)
 }
 
-// idealAllReduce is what AllReduce takes among ranks that fill domains of one level, on the best ring.
+// idealAllReduce returns the AllReduce time in seconds of an optimally ordered ring that spans one
+// domain of level.
 func (t *Topology) idealAllReduce(level, ranks int, bytes float64) float64 {
 	if ranks < 2 {
 		return 0

@@ -9,51 +9,56 @@ import (
 	"time"
 )
 
-// Hint is what a scheduler should know about a gang. Its JSON form is also what annotations and RINGO_HINT carry.
+// Hint describes a job's gang size and topology preferences to a scheduler. Kubernetes annotations
+// and the RINGO_HINT environment variable carry its JSON encoding.
 type Hint struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`
-	// Ranks start together or not at all; the job can do with Min.
+	// Ranks is the number of ranks to start together. Min is the fewest the job can run with.
 	Ranks int `json:"ranks"`
 	Min   int `json:"min"`
-	// Bytes is what each step all-reduces.
+	// Bytes is the size of the AllReduce in each step.
 	Bytes float64 `json:"bytes"`
-	// Levels are all levels of the topology, from the node outwards: the first that fits is the best.
+	// Levels has one entry per topology level, innermost (most preferred) first.
 	Levels []Preference `json:"levels"`
-	// Segment is how many ranks that follow one another must share a domain of the level SegmentIn; 0: none.
+	// Segment and SegmentIn are copied from the [Job].
 	Segment   int    `json:"segment,omitempty"`
 	SegmentIn string `json:"segment_in,omitempty"`
-	// Nodes is where the ranks run best now: the node of each, if there is room.
+	// Nodes names the best node for each rank. It is empty if the job does not currently fit.
 	Nodes []string `json:"nodes,omitempty"`
-	// Reasons says it in sentences.
+	// Reasons explains the hint in human-readable sentences.
 	Reasons []string `json:"reasons,omitempty"`
 }
 
-// Preference is what it means to have all ranks in one domain of a level.
+// Preference describes the effect of placing all ranks in one domain of a level.
 type Preference struct {
 	Level
-	// Capacity is how many ranks the largest domain holds when it is empty. The job fits if that is enough.
+	// Capacity is the number of ranks that the largest domain holds when it is empty.
 	Capacity int `json:"room"`
-	// Required says that the ranks must not leave a domain of this level. Inner levels are preferred; outer ones are not
-	// allowed.
+	// Required marks the outermost level that the job may span.
 	Required bool `json:"required,omitempty"`
-	// AllReduceS is the predicted time of one AllReduce in seconds, and Slowdown how many times as long a step takes as at
-	// the best level that fits.
+	// AllReduceS is the predicted time of one AllReduce in seconds. Slowdown is the step time
+	// relative to the innermost level that can hold the job.
 	AllReduceS float64 `json:"allreduce_s"`
 	Slowdown   float64 `json:"slowdown"`
-	// WaitS is how many seconds waiting for a domain of this level pays, rather than starting in the next that is slower.
+	// WaitS is the break-even time in seconds between waiting for a domain of this level and
+	// starting immediately at the next outer level.
 	WaitS float64 `json:"wait_s,omitempty"`
 }
 
-// Advise makes the Hint for a job. free is as for [Best]. A job for which the cluster is too small even when it is empty is
-// an error; one for which there is no room now only lacks Hint.Nodes.
+// Advise returns the hint for a job. free has the same meaning as in [Best]. If the job would not
+// fit even in the empty cluster, the error wraps a [*CapacityError]. If it only exceeds the free
+// slots, Advise succeeds and leaves Hint.Nodes empty.
 func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	empty, err := newSearch(t, nil, j)
 	if err != nil {
 		return nil, err
 	}
-	h := &Hint{Version: Version, Name: j.Name, Ranks: j.Ranks, Min: j.minRanks(), Bytes: j.Bytes, Segment: j.Segment, SegmentIn: j.SegmentIn}
-	fastest := 0.0 // step at the best level that fits
+	h := &Hint{
+		Version: Version, Name: j.Name, Ranks: j.Ranks, Min: j.minRanks(), Bytes: j.Bytes,
+		Segment: j.Segment, SegmentIn: j.SegmentIn,
+	}
+	fastest := 0.0 // step time at the innermost level that fits
 	for i, l := range t.levels {
 		w := Preference{Level: l, Required: l.Name == j.Require, AllReduceS: t.idealAllReduce(i, j.Ranks, j.Bytes)}
 		for _, capacity := range empty.capacity[i] {
@@ -70,7 +75,8 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		h.Levels = append(h.Levels, w)
 	}
 	if last := h.Levels[empty.outermost]; last.Capacity < h.Min {
-		return nil, fmt.Errorf("%w, even when the cluster is empty", &CapacityError{Ranks: h.Min, Capacity: last.Capacity, Level: last.Name})
+		return nil, fmt.Errorf("%w, even when the cluster is empty",
+			&CapacityError{Ranks: h.Min, Capacity: last.Capacity, Level: last.Name})
 	}
 	for i := range empty.outermost {
 		h.Levels[i].WaitS = j.RemainingS * (h.Levels[i+1].Slowdown - h.Levels[i].Slowdown)
@@ -78,7 +84,8 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	p, err := Best(t, free, j)
 	switch full := (*CapacityError)(nil); {
 	case errors.As(err, &full):
-		h.Reasons = append(h.Reasons, fmt.Sprintf("There is no room now: one %s has %d free slots at most, and %d ranks need them.", full.Level, full.Capacity, full.Ranks))
+		h.Reasons = append(h.Reasons, fmt.Sprintf("The job does not fit now: it needs %d slots in one %s, but at most %d are free.",
+			full.Ranks, full.Level, full.Capacity))
 	case err != nil:
 		return nil, err
 	}
@@ -86,21 +93,22 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 		h.Nodes = append(h.Nodes, t.nodes[n].Name)
 	}
 	h.Reasons = append(h.Reasons, h.explain(j)...)
-	for i := range h.Levels { // more digits than the model is worth make annotations long
+	for i := range h.Levels { // keep annotations short
 		w := &h.Levels[i]
 		w.AllReduceS, w.Slowdown, w.WaitS = round4(w.AllReduceS), round4(w.Slowdown), round4(w.WaitS)
 	}
 	return h, nil
 }
 
-// round4 rounds to four of them.
+// round4 rounds x to four significant digits.
 func round4(x float64) float64 {
-	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(x, 'g', 4, 64), 64) // reads what it has written
+	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(x, 'g', 4, 64), 64) // cannot fail
 	return rounded
 }
 
-// FeasibleLevels are the levels at which all ranks may share a domain and one is large enough, from the best. If only a part of an
-// elastic job fits anywhere, it is the outermost level that is allowed.
+// FeasibleLevels returns the allowed levels that have a domain large enough for all ranks,
+// innermost first. If there is no such level, which can happen for an elastic job, it returns the
+// outermost allowed level.
 func (h *Hint) FeasibleLevels() (feasible []Preference) {
 	last := h.Levels[0]
 	for _, last = range h.Levels {
@@ -117,41 +125,43 @@ func (h *Hint) FeasibleLevels() (feasible []Preference) {
 	return feasible
 }
 
-// explain says what each level that fits is worth.
+// explain describes the predicted performance at each feasible level.
 func (h *Hint) explain(j *Job) (reasons []string) {
 	assumed := false
 	levels := h.FeasibleLevels()
 	for i, w := range levels {
-		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s", w.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(w.AllReduceS))
+		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s",
+			w.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(w.AllReduceS))
 		if i > 0 {
-			text += fmt.Sprintf(", and a step %.2f times as long as in one %s", w.Slowdown, levels[0].Name)
+			text += fmt.Sprintf(", and a step takes %.2f times as long as in one %s", w.Slowdown, levels[0].Name)
 		}
 		if w.WaitS >= 1 && i < len(levels)-1 {
-			text += fmt.Sprintf("; waiting for that pays for up to %s", formatSeconds(w.WaitS))
+			text += fmt.Sprintf("; this placement is worth waiting up to %s", formatSeconds(w.WaitS))
 		}
 		reasons = append(reasons, text+".")
 		assumed = assumed || w.Assumed
 	}
 	if assumed {
-		reasons = append(reasons, "Some of these costs are assumed. arbench tune measures them, and --profile takes them from there.")
+		reasons = append(reasons, "Some link costs are defaults. Measure them with arbench tune and pass the result to --profile.")
 	}
 	if j.RemainingS == 0 && len(levels) > 1 {
-		reasons = append(reasons, "The job does not say how long it runs (remaining_s), so there is no telling how long to wait for the best place.")
+		reasons = append(reasons, "Set the job's remaining_s to compute how long to wait for the best placement.")
 	}
 	return reasons
 }
 
-// ParseHint reads a Hint's JSON form.
+// ParseHint decodes and validates a JSON-encoded Hint.
 func ParseHint(b []byte) (*Hint, error) {
 	h := &Hint{}
 	if err := json.Unmarshal(b, h); err != nil {
-		return nil, fmt.Errorf("placement: no hint: %w", err)
+		return nil, fmt.Errorf("placement: parse hint: %w", err)
 	}
 	switch {
 	case h.Version != Version:
-		return nil, fmt.Errorf("placement: the hint has version %d; this program reads version %d", h.Version, Version)
+		return nil, fmt.Errorf("placement: hint has version %d, want %d", h.Version, Version)
 	case h.Ranks < 1 || h.Min < 0 || h.Min > h.Ranks || len(h.Levels) < 2 || len(h.Levels) > 16:
-		return nil, fmt.Errorf("placement: the hint has %d ranks, does with %d, and has %d levels; want at least 1 rank, and 2 to 16 levels", h.Ranks, h.Min, len(h.Levels))
+		return nil, fmt.Errorf("placement: hint has ranks %d, min %d and %d levels; "+
+			"want ranks >= 1, 0 <= min <= ranks and 2 to 16 levels", h.Ranks, h.Min, len(h.Levels))
 	}
 	if err := (&Topology{levels: h.levels()}).checkLevels(); err != nil {
 		return nil, err
@@ -166,10 +176,12 @@ func (h *Hint) levels() (levels []Level) {
 	return levels
 }
 
-// Topology is a cluster of these nodes with the hint's levels, for schedulers that score placements.
+// Topology returns a topology with the hint's levels and the given nodes. Schedulers use it to
+// score candidate placements.
 func (h *Hint) Topology(nodes []Node) (*Topology, error) { return NewTopology(h.levels(), nodes) }
 
-// Compact is the JSON form without Nodes, Reasons and measured Times, for annotations and variables.
+// Compact returns the JSON encoding of h without Nodes, Reasons and measured Times, for use in
+// annotations and environment variables.
 func (h *Hint) Compact() string {
 	short := *h
 	short.Nodes, short.Reasons, short.Levels = nil, nil, slices.Clone(h.Levels)
@@ -180,7 +192,8 @@ func (h *Hint) Compact() string {
 	return string(b)
 }
 
-// formatSeconds writes seconds for people: to three digits, and not below seconds from a minute on.
+// formatSeconds formats a duration with three significant digits, or in whole seconds if it is a
+// minute or longer.
 func formatSeconds(seconds float64) string {
 	d, unit := time.Duration(seconds*1e9), time.Duration(1)
 	for d/unit >= 1000 {
@@ -192,7 +205,7 @@ func formatSeconds(seconds float64) string {
 	return d.Round(unit).String()
 }
 
-// formatBytes writes bytes for people.
+// formatBytes formats a size in decimal units.
 func formatBytes(bytes float64) string {
 	for _, u := range []struct {
 		name string

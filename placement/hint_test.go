@@ -12,19 +12,22 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// racks is 2 blocks of 2 racks of 2 nodes with 8 slots.
+// racks returns a topology of 2 blocks × 2 racks × 2 nodes with 8 slots each.
 func racks(t testing.TB) *placement.Topology {
 	var nodes []placement.Node
 	for i := range 8 {
 		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i/4, i/2), Slots: 8})
 	}
-	topology, err := placement.NewTopology([]placement.Level{{Name: "node", LatencyUS: 5, GBPerS: 300}, {Name: "rack", Label: "example.com/rack", LatencyUS: 5, GBPerS: 300},
-		{Name: "block", Label: "example.com/block", LatencyUS: 10, GBPerS: 40}, {Name: "cluster", LatencyUS: 20, GBPerS: 20}}, nodes)
+	topology, err := placement.NewTopology([]placement.Level{
+		{Name: "node", LatencyUS: 5, GBPerS: 300},
+		{Name: "rack", Label: "example.com/rack", LatencyUS: 5, GBPerS: 300},
+		{Name: "block", Label: "example.com/block", LatencyUS: 10, GBPerS: 40},
+		{Name: "cluster", LatencyUS: 20, GBPerS: 20},
+	}, nodes)
 	require.NoError(t, err)
 	return topology
 }
 
-// TestAdvise: what each level is worth. 16 ranks reduce 256 MB every 300 ms: in a rack in 1.75 ms, in a block in 12.3 ms.
 func TestAdvise(t *testing.T) {
 	j := &placement.Job{Version: 1, Name: "train", Ranks: 16, Bytes: 256e6, StepS: 0.3, RemainingS: 4 * 3600}
 	h, err := placement.Advise(racks(t), nil, j)
@@ -36,7 +39,8 @@ func TestAdvise(t *testing.T) {
 	assert.InDelta(t, 1.035, feasible[1].Slowdown, 0.001)
 	assert.InDelta(t, 503, feasible[0].WaitS, 5)
 	assert.Equal(t, strings.Split(strings.Repeat("n0 ", 8)+strings.Repeat("n1 ", 7)+"n1", " "), h.Nodes)
-	assert.Contains(t, strings.Join(h.Reasons, " "), "In one rack, an AllReduce of 256 MB among 16 ranks takes 1.75ms; waiting for that pays for up to 8m")
+	assert.Contains(t, strings.Join(h.Reasons, " "),
+		"In one rack, an AllReduce of 256 MB among 16 ranks takes 1.75ms; this placement is worth waiting up to 8m")
 
 	again, err := placement.ParseHint([]byte(h.Compact()))
 	require.NoError(t, err)
@@ -47,35 +51,36 @@ func TestAdvise(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, h.Nodes)
 	assert.Len(t, h.FeasibleLevels(), 1)
-	assert.Equal(t, "There is no room now: one rack has 15 free slots at most, and 16 ranks need them.", h.Reasons[0])
+	assert.Equal(t, "The job does not fit now: it needs 16 slots in one rack, but at most 15 are free.", h.Reasons[0])
 	j.Ranks = 17
 	_, err = placement.Advise(racks(t), nil, j)
-	assert.ErrorContains(t, err, "17 ranks need room in one rack, and the most that one has is for 16, even when the cluster is empty")
+	assert.ErrorContains(t, err, "job needs 17 slots in one rack, but at most 16 are available, even when the cluster is empty")
 }
 
 func TestExplain(t *testing.T) {
 	topology := racks(t)
 	p := make(placement.Placement, 16)
 	for rank := range p {
-		p[rank] = rank % 2 * 4 // two blocks in turns
+		p[rank] = rank % 2 * 4 // alternate between two blocks
 	}
 	text, err := placement.Explain(topology, p, &placement.Job{Ranks: 16, Bytes: 256e6, StepS: 0.3})
 	require.NoError(t, err)
-	assert.Equal(t, "16 ranks on 2 nodes of one cluster: an AllReduce of 256 MB takes 24.6ms. On a ring by rank it would take 193ms: that crosses more borders. "+
+	assert.Equal(t, "16 ranks on 2 nodes of one cluster: an AllReduce of 256 MB takes 24.6ms. "+
+		"A ring in rank order would take 193ms because it crosses more domain boundaries. "+
 		"A step takes 1.08 times as long as in the smallest domain that could hold the job.", text)
 }
 
 func TestInvalidJobs(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"version":1,"ranks":0}`:                                            "has 0 ranks",
-		`{"ranks":4}`:                                                        `write "version": 1`,
+		`{"ranks":4}`:                                                        `set "version": 1`,
 		`{"version":1,"ranks":4,"requires":"rack"}`:                          `unknown field "requires"`,
-		`{"version":1,"ranks":4,"min":5}`:                                    "does with 5",
+		`{"version":1,"ranks":4,"min":5}`:                                    "has min 5, want 0 to 4",
 		`{"version":1,"ranks":4,"overlap":2}`:                                "want 0 to 1",
-		`{"version":1,"ranks":4,"bytes":-1}`:                                 "numbers from 0",
-		`{"version":1,"ranks":4,"segment":3,"segment_in":"node"}`:            "no whole segments",
-		`{"version":1,"ranks":4,"segment":2}`:                                "give both or none",
-		`{"version":1,"ranks":4,"require":"rack","ranks":"many"}`:            "no job",
+		`{"version":1,"ranks":4,"bytes":-1}`:                                 "finite and non-negative",
+		`{"version":1,"ranks":4,"segment":3,"segment_in":"node"}`:            "must be multiples of segment",
+		`{"version":1,"ranks":4,"segment":2}`:                                "must be set together",
+		`{"version":1,"ranks":4,"require":"rack","ranks":"many"}`:            "parse job",
 		`{"version":1,"ranks":4,"bytes":1e6,"segment":4,"segment_in":"hut"}`: "",
 	} {
 		j, err := placement.ParseJob([]byte(text))
@@ -84,7 +89,7 @@ func TestInvalidJobs(t *testing.T) {
 			continue
 		}
 		_, err = placement.Best(racks(t), nil, j)
-		assert.ErrorContains(t, err, `no level is called "hut"; there are node, rack, block, cluster`)
+		assert.ErrorContains(t, err, `unknown level "hut"; want one of node, rack, block, cluster`)
 	}
 }
 
@@ -94,29 +99,30 @@ func TestInvalidTopologies(t *testing.T) {
 	_, err = placement.Parse(good, placement.ParseOptions{})
 	require.NoError(t, err)
 	for _, c := range [][3]string{
-		{`"version":1`, `"version":7`, "this program reads version 1"},
-		{`"name":"block"`, `"name":"rack"`, "a name of its own"},
-		{`"gb_per_s":40`, `"gb_per_s":0`, "a bandwidth above it"},
-		{`"gb_per_s":300`, `"gb_per_s":200`, "messages to another rack are faster than within a node"},
-		{`"place":"b0/r0"`, `"place":"r0"`, "for each level between the node and the whole: block/rack"},
-		{`"name":"n1"`, `"name":"n0"`, "node n0 is there twice"},
+		{`"version":1`, `"version":7`, "has version 7, want 1"},
+		{`"name":"block"`, `"name":"rack"`, "invalid or duplicate name"},
+		{`"gb_per_s":40`, `"gb_per_s":0`, "gb_per_s > 0"},
+		{`"gb_per_s":300`, `"gb_per_s":200`, "level rack is faster than level node"},
+		{`"place":"b0/r0"`, `"place":"r0"`, `want the form "block/rack"`},
+		{`"name":"n1"`, `"name":"n0"`, "duplicate node n0"},
 		{`"slots":8`, `"slots":-8`, "-8 slots"},
-		{`"name":"n1"`, `"name":"n1\\nrm -rf"`, "names have letters"},
+		{`"name":"n1"`, `"name":"n1\\nrm -rf"`, "invalid node name"},
 	} {
 		_, err := placement.Parse([]byte(strings.Replace(string(good), c[0], c[1], 1)), placement.ParseOptions{})
 		assert.ErrorContains(t, err, c[2])
 	}
 }
 
-// TestOutcome: ranks find out whether a scheduler has followed the hint.
 func TestOutcome(t *testing.T) {
 	h, err := placement.Advise(racks(t), nil, &placement.Job{Ranks: 16, Bytes: 256e6, Require: "block"})
 	require.NoError(t, err)
 	for locations, want := range map[string]string{
-		"b0/r0/n0 b0/r0/n1":     "all ranks are in one rack, as the hint wants",
-		"x/b0/r0/n0 x/b0/r0/n1": "all ranks are in one rack, as the hint wants", // outer domains that the hint does not know
-		"b0/r0/n0 b0/r1/n2":     "the hint prefers one rack, and the ranks have the block in common; AllReduce takes 7.0 times as long as there",
-		"b0/r0/n0 b1/r0/n4":     "the scheduler has dropped the hint: it requires one block, and the ranks have only the cluster in common; AllReduce takes 14.1 times as long as in one rack",
+		"b0/r0/n0 b0/r0/n1": "all ranks are in one rack, as the hint prefers",
+		// The hint has no zone level, so the zone is ignored.
+		"x/b0/r0/n0 x/b0/r0/n1": "all ranks are in one rack, as the hint prefers",
+		"b0/r0/n0 b0/r1/n2":     "the hint prefers one rack, but the ranks span the block; AllReduce takes 7.0 times as long",
+		"b0/r0/n0 b1/r0/n4": "the scheduler ignored the hint: it requires one block, but the ranks span the cluster; " +
+			"AllReduce takes 14.1 times as long as in one rack",
 	} {
 		var ranks []string
 		for _, p := range strings.Fields(locations) {
@@ -133,12 +139,11 @@ func TestOutcome(t *testing.T) {
 		assert.Equal(t, want, o.String())
 	}
 	_, err = h.Outcome([]string{"zone=z/node=n0", "zone=z/node=n1"})
-	assert.ErrorContains(t, err, `rank 0 says that it is in "zone=z/node=n0", which does not tell its rack`)
+	assert.ErrorContains(t, err, `rank 0 has location "zone=z/node=n0", which does not name a rack`)
 	_, err = h.Outcome([]string{"rack=/node=n0", "rack=/node=n1"})
-	assert.ErrorContains(t, err, "does not tell its rack", "an empty label is none")
+	assert.ErrorContains(t, err, "does not name a rack", "an empty label counts as missing")
 }
 
-// TestWithCosts: costs that were measured elsewhere go to the levels that they belong to.
 func TestWithCosts(t *testing.T) {
 	costs := func(measured ...placement.Level) (text string) {
 		with, err := racks(t).WithCosts(measured)
@@ -150,17 +155,20 @@ func TestWithCosts(t *testing.T) {
 	}
 	node := placement.Level{Name: "node", GBPerS: 10}
 	assert.Equal(t, "node 10 false; rack 1 false; block 3 false; cluster 40 false; ",
-		costs(node, placement.Level{Name: "rack", GBPerS: 1}, placement.Level{Name: "block", GBPerS: 3}, placement.Level{Name: "cluster", GBPerS: 40}))
+		costs(node, placement.Level{Name: "rack", GBPerS: 1}, placement.Level{Name: "block", GBPerS: 3},
+			placement.Level{Name: "cluster", GBPerS: 40}))
 	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 40 false; ",
 		costs(node, placement.Level{Name: "accelerator", GBPerS: 1}, placement.Level{Name: "cluster", GBPerS: 40}))
-	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 1 true; ", costs(node, placement.Level{Name: "cluster", GBPerS: 1}))
+	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 1 true; ",
+		costs(node, placement.Level{Name: "cluster", GBPerS: 1}))
 	_, err := racks(t).WithCosts(nil)
 	assert.Error(t, err)
 }
 
-// TestMeasuredTimes: a table of times takes the place of latency and bandwidth.
+// TestMeasuredTimes checks that Level.Times overrides latency and bandwidth.
 func TestMeasuredTimes(t *testing.T) {
-	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "cluster", GBPerS: 1, Times: []placement.Sample{{Bytes: 0, US: 10}, {Bytes: 1000, US: 20}, {Bytes: 2000, US: 60}}}}
+	times := []placement.Sample{{Bytes: 0, US: 10}, {Bytes: 1000, US: 20}, {Bytes: 2000, US: 60}}
+	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "cluster", GBPerS: 1, Times: times}}
 	topology, err := placement.NewTopology(levels, []placement.Node{{Name: "a", Slots: 1}, {Name: "b", Slots: 1}})
 	require.NoError(t, err)
 	for bytes, us := range map[float64]float64{1000: 30, 2000: 40, 3000: 80, 6000: 200} { // 2 steps of half the bytes each

@@ -8,79 +8,81 @@ import (
 	"math"
 )
 
-// Job is what a job does, as far as placing it is concerned.
+// Job describes a job's size, communication volume and topology constraints.
 type Job struct {
 	Version int    `json:"version"`
 	Name    string `json:"name"`
-	// Ranks is how many ranks the job has, and Min with how many it can do if there is no room; 0: with all.
+	// Ranks is the number of ranks. An elastic job sets Min to the fewest ranks it can run with;
+	// zero means Ranks.
 	Ranks int `json:"ranks"`
 	Min   int `json:"min,omitempty"`
-	// Bytes is what each step all-reduces.
+	// Bytes is the size of the AllReduce in each step.
 	Bytes float64 `json:"bytes"`
-	// StepS is how many seconds a step takes without AllReduce: the inverse of the steps per second on one rank.
+	// StepS is the compute time of one step in seconds, excluding the AllReduce.
 	StepS float64 `json:"step_s,omitempty"`
-	// Overlap is the share of AllReduce, from 0 to 1, that runs while the ranks compute. arbench tune measures it.
+	// Overlap is the fraction of the AllReduce, from 0 to 1, that overlaps with computation.
+	// "arbench tune" measures it.
 	Overlap float64 `json:"overlap,omitempty"`
-	// RemainingS is how many seconds the job will run. It decides how long waiting for a better place pays.
+	// RemainingS is the expected run time in seconds. It determines Preference.WaitS.
 	RemainingS float64 `json:"remaining_s,omitempty"`
-	// Require is the name of the outermost level in one domain of which all ranks must be; "": anywhere.
+	// Require, if set, names a level at which all ranks must share a domain.
 	Require string `json:"require,omitempty"`
-	// Segment is how many ranks that follow one another must be in one domain of the level SegmentIn, as ranks do that
-	// hold the parts of one layer. 0: none.
+	// Segment, if greater than 1, divides the job into groups of that many consecutive ranks, such
+	// as tensor-parallel groups. Each group must share a domain of the level SegmentIn.
 	Segment   int    `json:"segment,omitempty"`
 	SegmentIn string `json:"segment_in,omitempty"`
 }
 
-// ParseJob reads a Job's JSON form and validates it.
+// ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields other than "run",
+// which package render reads.
 func ParseJob(b []byte) (*Job, error) {
 	var doc struct {
 		Job
 		Run json.RawMessage `json:"run"` // for package render
 	}
 	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields() // "requires" would be ignored
+	d.DisallowUnknownFields() // do not silently ignore a misspelled constraint
 	if err := d.Decode(&doc); err != nil {
-		return nil, fmt.Errorf("placement: no job: %w", err)
+		return nil, fmt.Errorf("placement: parse job: %w", err)
 	}
 	j := &doc.Job
 	if j.Version != Version {
-		return nil, fmt.Errorf(`placement: the job has version %d; this program reads version %d: write "version": %[2]d`, j.Version, Version)
+		return nil, fmt.Errorf(`placement: job has version %d, want %d; set "version": %[2]d`, j.Version, Version)
 	}
 	return j, j.Validate()
 }
 
-// maxRanks bounds what a job may ask for.
+// maxRanks is the upper limit for Job.Ranks.
 const maxRanks = 1 << 20
 
-// Validate says what makes no sense in j, if anything.
+// Validate returns an error if a field of j is out of range or inconsistent with another.
 func (j *Job) Validate() error {
 	finite := func(x float64) bool { return x >= 0 && !math.IsInf(x, 0) }
 	switch {
 	case j.Name != "" && !validName.MatchString(j.Name):
-		return fmt.Errorf("placement: the job is called %q; names have letters, digits, dots, dashes and underscores", j.Name)
+		return fmt.Errorf("placement: invalid job name %q; use only letters, digits, dots, dashes and underscores", j.Name)
 	case j.Ranks < 1 || j.Ranks > maxRanks:
-		return fmt.Errorf("placement: the job has %d ranks; want 1 to %d", j.Ranks, maxRanks)
+		return fmt.Errorf("placement: job has %d ranks, want 1 to %d", j.Ranks, maxRanks)
 	case j.Min < 0 || j.Min > j.Ranks:
-		return fmt.Errorf("placement: the job has %d ranks and does with %d", j.Ranks, j.Min)
+		return fmt.Errorf("placement: job has min %d, want 0 to %d (ranks)", j.Min, j.Ranks)
 	case !finite(j.Bytes) || !finite(j.StepS) || !finite(j.RemainingS):
-		return errors.New("placement: the job's bytes, step_s and remaining_s are numbers from 0")
+		return errors.New("placement: job's bytes, step_s and remaining_s must be finite and non-negative")
 	case !(j.Overlap >= 0 && j.Overlap <= 1):
-		return fmt.Errorf("placement: the job's overlap is %v; want 0 to 1", j.Overlap)
+		return fmt.Errorf("placement: job has overlap %v, want 0 to 1", j.Overlap)
 	case j.Segment < 0 || (j.Segment > 1) != (j.SegmentIn != ""):
-		return errors.New("placement: segment is a number of ranks, and segment_in the level that they share; give both or none")
+		return errors.New("placement: segment (at least 2 ranks) and segment_in (a level name) must be set together")
 	case j.Segment > 1 && (j.Ranks%j.Segment != 0 || j.Min%j.Segment != 0):
-		return fmt.Errorf("placement: %d ranks, or the %d that will do, are no whole segments of %d", j.Ranks, j.Min, j.Segment)
+		return fmt.Errorf("placement: ranks (%d) and min (%d) must be multiples of segment (%d)", j.Ranks, j.Min, j.Segment)
 	}
 	return nil
 }
 
-// StepTime is how long a step takes with an AllReduce that takes that long, in seconds: what runs beside computing is at most
-// as long as that.
+// StepTime returns the duration of a step, given the duration of its AllReduce, both in seconds.
+// Overlap hides at most StepS seconds of the AllReduce.
 func (j *Job) StepTime(allReduce float64) float64 {
 	return j.StepS + max(allReduce*(1-j.Overlap), allReduce-j.StepS)
 }
 
-// minRanks is with how many ranks the job can do.
 func (j *Job) minRanks() int {
 	if j.Min == 0 {
 		return j.Ranks

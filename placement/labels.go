@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// wellKnownLabels are the keys of node labels that are known to hold places in a network, with the names of their levels, from the
-// inside out. Clouds and tools have keys of their own, and rename them.
+// wellKnownLabels maps the node labels of common cloud providers and tools to level names,
+// innermost first.
 var wellKnownLabels = []struct{ key, level string }{
-	// NVIDIA's topograph: version 1 and on, and before.
+	// NVIDIA Topograph, current and pre-1.0 labels.
 	{"accelerator.topograph.run/sub-domain", "accelerator"},
 	{"accelerator.topograph.run/domain", "accelerator-domain"},
 	{"network.topology.nvidia.com/accelerator", "accelerator"},
@@ -24,21 +24,23 @@ var wellKnownLabels = []struct{ key, level string }{
 	// Google: https://cloud.google.com/ai-hypercomputer/docs/workloads/schedule-gke-workloads-tas
 	{"cloud.google.com/gce-topology-subblock", "rack"},
 	{"cloud.google.com/gce-topology-block", "block"},
-	// Amazon numbers from the outside in: https://docs.aws.amazon.com/eks/latest/userguide/node-topology-labels.html
+	// Amazon numbers layers from the outermost:
+	// https://docs.aws.amazon.com/eks/latest/userguide/node-topology-labels.html
 	{"topology.k8s.aws/network-node-layer-4", "rack"},
 	{"topology.k8s.aws/network-node-layer-3", "rack"},
 	{"topology.k8s.aws/network-node-layer-2", "block"},
 	{"topology.k8s.aws/network-node-layer-1", "core"},
-	// Alibaba: the access switch, and the point of delivery.
+	// Alibaba: access switch and point of delivery.
 	{"alibabacloud.com/asw-id", "rack"},
 	{"alibabacloud.com/point-of-delivery", "block"},
-	// Kubernetes itself.
+	// Standard Kubernetes labels.
 	{"topology.kubernetes.io/zone", "zone"},
 	{"topology.kubernetes.io/region", "region"},
 }
 
-// knownLevels are the levels that these nodes have between the node and the whole, from the inside out. A level counts if most
-// nodes have its label; of two labels for one level, the one that more have.
+// knownLevels infers the levels between node and cluster from node labels, innermost first. A label
+// must be set on a majority of nodes. If two labels map to the same level, the more common one
+// wins.
 func knownLevels(nodes []map[string]string) (levels []Level) {
 	has := func(key string) (n int) {
 		for _, l := range nodes {
@@ -63,8 +65,9 @@ func knownLevels(nodes []map[string]string) (levels []Level) {
 	return levels
 }
 
-// LocationFromLabels is the place of a Kubernetes node with these labels, as ranks tell it each other: "block=b1/rack=r7/node=n3". It has the
-// domains at the levels of h or, without a hint, those that well-known labels tell. A domain that no label tells is left out.
+// LocationFromLabels returns the location of a Kubernetes node, such as "block=b1/rack=r7/node=n3".
+// It uses the label keys in h, or well-known labels if h is nil or has none. Levels whose label is
+// missing are omitted.
 func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	var levels []Level
 	if h != nil && slices.ContainsFunc(h.Levels[1:], func(w Preference) bool { return w.Label != "" }) {
@@ -81,8 +84,8 @@ func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	return strings.Join(append(location, "node="+node), "/")
 }
 
-// Domain is the part of a place that all have in common who are in the same domain of that level, as in "block=b1/rack=r7". It
-// is "" if the place does not tell that domain.
+// Domain returns the prefix of location that identifies its domain at level, such as
+// "block=b1/rack=r7" for "rack". It returns "" if location has no domain at that level.
 func Domain(location, level string) string {
 	end := 0
 	for part := range strings.SplitSeq(location, "/") {

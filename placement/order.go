@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Order is the order of the ranks around a ring that costs least: it enters and leaves each domain once. Ranks keep their
-// numbers; only their positions on the ring move. By rank, if that costs no more.
+// Order returns the ranks in an optimal ring order, which enters and leaves each domain once. It
+// returns rank order if that already has this property.
 func Order(t *Topology, p Placement) []int {
 	return depthFirst(len(p), len(t.levels), func(depth, rank int) int {
 		return int(t.domains[len(t.levels)-1-depth][p[rank]])
 	})
 }
 
-// OrderLocations is like Order for ranks of which only the places are known: domains from the outermost to the node, separated by
-// slashes.
+// OrderLocations is like [Order] but needs only each rank's location: a slash-separated path from
+// the outermost domain to the node.
 func OrderLocations(locations []string) []int {
 	depth, numbers := 0, map[string]int{}
 	for _, p := range locations {
@@ -37,8 +37,9 @@ func OrderLocations(locations []string) []int {
 	return depthFirst(len(locations), depth, func(d, rank int) int { return domains[rank][d] })
 }
 
-// depthFirst orders ranks so that those of each domain follow one another. domain is a rank's domain at a depth, from
-// the outermost. Domains come in the order of their first ranks, so that the ring changes little when a rank moves.
+// depthFirst orders ranks so that the members of each domain are adjacent. domain returns a rank's
+// domain at a depth, where 0 is outermost. Domains are sorted by their lowest rank, so that the
+// ring changes little when one rank moves.
 func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
 	order := make([]int, ranks)
 	for i := range order {
@@ -73,8 +74,8 @@ func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
 	return order
 }
 
-// Crossings counts the ring's edges between domains of each level: at index i those whose ends are in different domains
-// of level i.
+// Crossings returns, for each level, the number of ring edges that connect different domains of
+// that level. A nil order means rank order.
 func (t *Topology) Crossings(p Placement, order []int) []int {
 	crossed := make([]int, len(t.levels))
 	for i := range p {

@@ -5,20 +5,23 @@ import (
 	"fmt"
 )
 
-// Outcome is what became of a Hint: where the ranks really run.
+// Outcome compares a job's actual placement with its [Hint].
 type Outcome struct {
-	// Actual is the innermost level at which all ranks share a domain, and Wanted the best that could hold them.
+	// Actual is the innermost level at which all ranks share a domain. Preferred is the innermost
+	// level that could hold them.
 	Actual, Preferred string
-	// Factor is how many times as long an AllReduce takes as at the level wanted.
+	// Factor is the predicted AllReduce time at Actual divided by the time at Preferred.
 	Factor float64
-	// Violated is the level at which the hint requires them to be together, if they are not.
+	// Violated names the required level if the placement violates it, and is empty otherwise.
 	Violated string
 }
 
-// Outcome compares the hint with the ranks' places, each as in "block=b1/rack=r7/node=n3". It fails if they do not tell enough.
+// Outcome compares the hint with the ranks' locations, which have the form
+// "block=b1/rack=r7/node=n3". It returns an error if a location lacks a level needed for the
+// comparison.
 func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 	if len(h.Levels) < 2 || len(locations) == 0 {
-		return o, errors.New("placement: a hint without levels, or no ranks")
+		return o, errors.New("placement: checking a hint requires at least two levels and one rank")
 	}
 	actual := 0
 	for ; actual < len(h.Levels)-1; actual++ {
@@ -27,7 +30,7 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 		for rank, location := range locations {
 			domain := Domain(location, level)
 			if domain == "" {
-				return o, fmt.Errorf("placement: rank %d says that it is in %q, which does not tell its %s", rank, location, level)
+				return o, fmt.Errorf("placement: rank %d has location %q, which does not name a %s", rank, location, level)
 			}
 			together = together && domain == first
 		}
@@ -53,14 +56,16 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 	return o, nil
 }
 
-// String says it in a sentence.
+// String returns a one-line summary for logs.
 func (o Outcome) String() string {
 	switch {
 	case o.Violated != "":
-		return fmt.Sprintf("the scheduler has dropped the hint: it requires one %s, and the ranks have only the %s in common; AllReduce takes %.1f times as long as in one %s",
+		return fmt.Sprintf("the scheduler ignored the hint: it requires one %s, but the ranks span the %s; "+
+			"AllReduce takes %.1f times as long as in one %s",
 			o.Violated, o.Actual, o.Factor, o.Preferred)
 	case o.Actual == o.Preferred:
-		return fmt.Sprintf("all ranks are in one %s, as the hint wants", o.Actual)
+		return fmt.Sprintf("all ranks are in one %s, as the hint prefers", o.Actual)
 	}
-	return fmt.Sprintf("the hint prefers one %s, and the ranks have the %s in common; AllReduce takes %.1f times as long as there", o.Preferred, o.Actual, o.Factor)
+	return fmt.Sprintf("the hint prefers one %s, but the ranks span the %s; AllReduce takes %.1f times as long",
+		o.Preferred, o.Actual, o.Factor)
 }

@@ -12,20 +12,21 @@ import (
 	"strings"
 )
 
-// ParseOptions is how Parse reads a cluster.
+// ParseOptions configures how [Parse] interprets Kubernetes and Slurm input.
 type ParseOptions struct {
-	// Slots is how many ranks a node takes. 0: as many as it has GPUs for or, where no node has any, processors; below Slurm's
-	// switches, one.
+	// Slots is the number of ranks per node. For Kubernetes, the default is derived from each
+	// node's GPUs, or from its CPUs if no node has a GPU. For Slurm, the default is 1.
 	Slots int
-	// GPUs is how many a rank needs; 0 is 1.
+	// GPUs is the number of GPUs per rank. The default is 1.
 	GPUs int
-	// Levels are the levels between the node and the whole with the labels that tell a node's domains, from the inside out. Nil:
-	// those of well-known labels.
+	// Levels gives the name and Kubernetes label of each level between node and cluster, innermost
+	// first. If it is nil, the levels are inferred from well-known labels.
 	Levels []Level
 }
 
-// Parse reads a cluster's topology: this package's JSON, the output of "kubectl get nodes -o json", or Slurm's
-// topology.conf.
+// Parse decodes a topology from this package's JSON format, the output of "kubectl get nodes -o
+// json", or Slurm's topology.conf. The last two contain no link costs, so their levels get default
+// costs and are marked Assumed.
 func Parse(text []byte, opts ParseOptions) (*Topology, error) {
 	if !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
 		return parseSlurm(string(text), opts.Slots)
@@ -35,7 +36,7 @@ func Parse(text []byte, opts ParseOptions) (*Topology, error) {
 		Items []json.RawMessage `json:"items"`
 	}
 	if err := json.Unmarshal(text, &kind); err != nil {
-		return nil, fmt.Errorf("placement: the topology is no JSON: %w", err)
+		return nil, fmt.Errorf("placement: parse topology: %w", err)
 	}
 	if kind.Kind != "" {
 		return parseNodes(kind.Items, opts)
@@ -44,8 +45,8 @@ func Parse(text []byte, opts ParseOptions) (*Topology, error) {
 	return t, json.Unmarshal(text, t)
 }
 
-// setDefaultCosts are the costs of levels of which nobody has measured any: a node has 10 GB/s inside and a card of 10 Gbit/s,
-// and each level further out adds 10 µs and halves the bandwidth.
+// setDefaultCosts assumes 10 GB/s within a node and a 10 Gbit/s NIC. Each further level adds 10 µs
+// and halves the bandwidth.
 func setDefaultCosts(levels []Level) {
 	for i := range levels {
 		l := &levels[i]
@@ -56,8 +57,8 @@ func setDefaultCosts(levels []Level) {
 	}
 }
 
-// newWithDefaultCosts makes a Topology with levels between the node and the whole, whose costs are assumed. Beyond the first so many,
-// outer levels of which there is one domain are left out: they are the whole.
+// newWithDefaultCosts builds a Topology with default costs from the levels between node and
+// cluster. It drops outer levels that have only one domain, but retains the first keep levels.
 func newWithDefaultCosts(between []Level, nodes []Node, keep int) (*Topology, error) {
 	for len(between) > keep {
 		outermost, _, _ := strings.Cut(nodes[0].Location, "/")
@@ -75,7 +76,7 @@ func newWithDefaultCosts(between []Level, nodes []Node, keep int) (*Topology, er
 	return NewTopology(levels, nodes)
 }
 
-// kubeNode is what counts of a Kubernetes node.
+// kubeNode is the subset of a Kubernetes Node that Parse uses.
 type kubeNode struct {
 	Metadata struct {
 		Name   string            `json:"name"`
@@ -93,7 +94,7 @@ type kubeNode struct {
 	} `json:"status"`
 }
 
-// unschedulable says that the node takes no pods: it is drained, or belongs to the control plane.
+// unschedulable reports whether the node is cordoned, evicts pods or belongs to the control plane.
 func (n *kubeNode) unschedulable() bool {
 	for _, t := range n.Spec.Taints {
 		if t.Effect == "NoExecute" || strings.HasPrefix(t.Key, "node-role.kubernetes.io/control-plane") {
@@ -103,15 +104,15 @@ func (n *kubeNode) unschedulable() bool {
 	return n.Spec.Unschedulable
 }
 
-// parseNodes reads a list of Kubernetes nodes. Those that take no pods are left out, and if some have GPUs, those that have
-// none.
+// parseNodes parses a Kubernetes node list. It skips unschedulable nodes and, if any node has GPUs,
+// the nodes without GPUs.
 func parseNodes(items []json.RawMessage, opts ParseOptions) (*Topology, error) {
 	var found []kubeNode
 	gpus := false
 	for _, raw := range items {
 		var n kubeNode
 		if err := json.Unmarshal(raw, &n); err != nil {
-			return nil, fmt.Errorf("placement: a node of the list: %w", err)
+			return nil, fmt.Errorf("placement: parse Kubernetes node: %w", err)
 		}
 		if !n.unschedulable() {
 			found = append(found, n)
@@ -133,7 +134,7 @@ func parseNodes(items []json.RawMessage, opts ParseOptions) (*Topology, error) {
 		}
 	}
 	if len(nodes) == 0 {
-		return nil, errors.New("placement: the list has no node that takes a rank; make it by: kubectl get nodes -o json")
+		return nil, errors.New("placement: no node in the list can run a rank; check the output of kubectl get nodes -o json")
 	}
 	between := opts.Levels
 	if between == nil {
@@ -143,7 +144,7 @@ func parseNodes(items []json.RawMessage, opts ParseOptions) (*Topology, error) {
 		var location []string
 		for _, l := range slices.Backward(between) {
 			domain := labels[i][l.Label]
-			if domain == "" { // for schedulers, the node is in none
+			if domain == "" { // an unlabeled node shares a domain with no other node
 				domain = "none-" + nodes[i].Name
 			}
 			location = append(location, domain)
@@ -157,18 +158,18 @@ func parseNodes(items []json.RawMessage, opts ParseOptions) (*Topology, error) {
 	return newWithDefaultCosts(between, nodes, keep)
 }
 
-// gpus counts the node's devices of every vendor, as in "nvidia.com/gpu".
+// gpus returns the number of allocatable GPUs of any vendor, such as "nvidia.com/gpu".
 func (n *kubeNode) gpus() (count int) {
 	for name, quantity := range n.Status.Allocatable {
 		if strings.HasSuffix(name, "/gpu") {
-			c, _ := strconv.Atoi(quantity) // devices are whole numbers
+			c, _ := strconv.Atoi(quantity) // device counts are always integers
 			count += c
 		}
 	}
 	return count
 }
 
-// cpus counts the node's, given as "8" or "7910m".
+// cpus returns the number of whole allocatable CPUs. The quantity has the form "8" or "7910m".
 func (n *kubeNode) cpus() int {
 	cpu := n.Status.Allocatable["cpu"]
 	if milli, ok := strings.CutSuffix(cpu, "m"); ok {
@@ -187,8 +188,9 @@ type slurmSwitch struct {
 
 var slurmField = regexp.MustCompile(`(?i)(SwitchName|Nodes|Switches)=(\S+)`)
 
-// parseSlurm reads the lines of switches in topology.conf: https://slurm.schedmd.com/topology.conf.html. The
-// domains of leaf switches are called racks, those above them blocks and so on, as elsewhere. Where leaves lie at different depths, missing switches are called as the one below.
+// parseSlurm parses the switch definitions in topology.conf
+// (https://slurm.schedmd.com/topology.conf.html). If leaf switches are at different depths, shorter
+// paths are padded by repeating their top switch.
 func parseSlurm(text string, slots int) (*Topology, error) {
 	switches, parent := map[string]*slurmSwitch{}, map[string]string{}
 	var leaves []*slurmSwitch
@@ -212,7 +214,8 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 			}
 		}
 		if s.name == "" || switches[s.name] != nil {
-			return nil, fmt.Errorf("placement: topology.conf: want a line for each switch, SwitchName=NAME Nodes=… or Switches=…, and found %q", strings.TrimSpace(line))
+			return nil, fmt.Errorf("placement: topology.conf: invalid or duplicate switch in %q; "+
+				"want SwitchName=NAME with Nodes=LIST or Switches=LIST", strings.TrimSpace(line))
 		}
 		switches[s.name] = s
 		for _, inner := range s.switches {
@@ -224,9 +227,9 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 	}
 	locations, depth := make([][]string, len(leaves)), 0
 	for i, leaf := range leaves {
-		for name := leaf.name; name != ""; name = parent[name] { // outwards
+		for name := leaf.name; name != ""; name = parent[name] {
 			if locations[i] = append(locations[i], name); len(locations[i]) > 16 {
-				return nil, fmt.Errorf("placement: topology.conf: switch %s is above itself", name)
+				return nil, fmt.Errorf("placement: topology.conf: switch %s is part of a cycle", name)
 			}
 		}
 		depth = max(depth, len(locations[i]))
@@ -242,7 +245,7 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 		}
 	}
 	if len(nodes) == 0 {
-		return nil, errors.New("placement: topology.conf names no nodes")
+		return nil, errors.New("placement: topology.conf lists no nodes")
 	}
 	var between []Level
 	for level := range depth {
@@ -255,7 +258,7 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 	return t, err
 }
 
-// switchLevel is the name of the domains of switches that are so many above the leaves.
+// switchLevel returns the level name for switches at the given height. Leaf switches have height 0.
 func switchLevel(height int) string {
 	if height > 2 {
 		return fmt.Sprintf("core%d", height-1)
@@ -263,8 +266,8 @@ func switchLevel(height int) string {
 	return [...]string{"rack", "block", "core"}[height]
 }
 
-// LocationFromSwitches is the place of a node below switches, from the outermost to the node's own: "block=spine/rack=leaf2/node=n7" of "spine",
-// "leaf2", "n7".
+// LocationFromSwitches returns the location for a path of switch names, outermost first, followed
+// by a node name. For "spine", "leaf2", "n7" it returns "block=spine/rack=leaf2/node=n7".
 func LocationFromSwitches(switches ...string) string {
 	location := make([]string, len(switches))
 	for i, name := range switches {

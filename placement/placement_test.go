@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// flatTopology is nodes called A, B and so on, without racks.
+// flatTopology returns a cluster without racks whose nodes are named A, B and so on.
 func flatTopology(t testing.TB, nodes, slots int) *placement.Topology {
 	var list []placement.Node
 	for i := range nodes {
@@ -26,7 +26,7 @@ func flatTopology(t testing.TB, nodes, slots int) *placement.Topology {
 	return topology
 }
 
-// TestPredictions: known values of the cost model, for 100 MB. The letters are the nodes of the ranks.
+// TestPredictions checks known values of the cost model for 100 MB. Each letter is one rank's node.
 func TestPredictions(t *testing.T) {
 	topology := flatTopology(t, 8, 8)
 	for ranks, want := range map[string]float64{
@@ -48,13 +48,17 @@ func parsePlacement(letters string) (p placement.Placement) {
 	return p
 }
 
-// randomTopology is a small cluster with costs that nobody would guess.
+// randomTopology returns a small cluster with random structure and link costs.
 func randomTopology(t testing.TB, nodes, slots int) *placement.Topology {
 	r := testenv.Rand(t)
 	levels := []placement.Level{{Name: "node", LatencyUS: r.Float64() * 10, GBPerS: 1 + 10*r.Float64()}}
 	for i := range 2 + r.IntN(3) {
 		inner := levels[i]
-		levels = append(levels, placement.Level{Name: fmt.Sprint("level", i), LatencyUS: inner.LatencyUS + 20*r.Float64(), GBPerS: levels[0].GBPerS * (0.1 + 0.9*r.Float64())})
+		levels = append(levels, placement.Level{
+			Name:      fmt.Sprint("level", i),
+			LatencyUS: inner.LatencyUS + 20*r.Float64(),
+			GBPerS:    levels[0].GBPerS * (0.1 + 0.9*r.Float64()),
+		})
 	}
 	var list []placement.Node
 	for i := range nodes {
@@ -62,14 +66,16 @@ func randomTopology(t testing.TB, nodes, slots int) *placement.Topology {
 		for range len(levels) - 2 {
 			location = append(location, fmt.Sprint(r.IntN(2)))
 		}
-		list = append(list, placement.Node{Name: fmt.Sprint(i), Location: strings.Join(location, "/"), Slots: r.IntN(slots + 1), NICs: r.IntN(3)})
+		list = append(list, placement.Node{
+			Name: fmt.Sprint(i), Location: strings.Join(location, "/"), Slots: r.IntN(slots + 1), NICs: r.IntN(3),
+		})
 	}
 	topology, err := placement.NewTopology(levels, list)
 	require.NoError(t, err)
 	return topology
 }
 
-// TestOrderIsOptimal: no ring costs less, and the order never costs more than the given one.
+// TestOrderIsOptimal compares Order with an exhaustive search.
 func TestOrderIsOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	for round := range 60 {
@@ -95,7 +101,7 @@ func TestOrderIsOptimal(t *testing.T) {
 	}
 }
 
-// permutations calls f with each order around a ring that begins with rank 0.
+// permutations calls f with every ring order that starts at rank 0.
 func permutations(n int, f func([]int)) {
 	order := make([]int, n)
 	for i := range order {
@@ -116,7 +122,7 @@ func permutations(n int, f func([]int)) {
 	from(1)
 }
 
-// TestBestIsOptimal: no other way to place a gang makes its steps shorter.
+// TestBestIsOptimal compares Best with an exhaustive search.
 func TestBestIsOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	placedGangs := 0
@@ -145,37 +151,38 @@ func TestBestIsOptimal(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, allowed(topology, free, j, p), "%v for %+v with %v free", p, j, free)
 		require.InEpsilon(t, want, rate(t, topology, j, p), 1e-6, "%v for %+v with %v free", p, j, free)
-		require.InEpsilon(t, topology.AllReduce(p, placement.Order(topology, p), j.Bytes)+1, topology.AllReduce(p, nil, j.Bytes)+1, 1e-9, "by rank is the best ring")
+		require.InEpsilon(t, topology.AllReduce(p, placement.Order(topology, p), j.Bytes)+1, topology.AllReduce(p, nil, j.Bytes)+1, 1e-9,
+			"rank order must be optimal")
 		placedGangs++
 	}
 	assert.Greater(t, placedGangs, 100)
 }
 
-// rate is how many ranks' steps a placement does in a second.
+// rate returns the throughput of a placement in ranks × steps per second.
 func rate(t testing.TB, topology *placement.Topology, j *placement.Job, p placement.Placement) float64 {
 	s, err := placement.Score(topology, p, j)
 	require.NoError(t, err)
 	return float64(len(p)) / max(s.StepS, 1e-12)
 }
 
-// bruteForce is the best rate of all placements, or 0.
+// bruteForce returns the highest rate of any allowed placement, or 0 if the job does not fit.
 func bruteForce(t testing.TB, topology *placement.Topology, free []int, j *placement.Job) (best float64) {
-	var location func(p placement.Placement)
-	location = func(p placement.Placement) {
+	var extend func(p placement.Placement)
+	extend = func(p placement.Placement) {
 		if len(p) >= max(j.Min, 1) && (j.Min > 0 || len(p) == j.Ranks) && allowed(topology, free, j, p) {
 			best = max(best, rate(t, topology, j, p))
 		}
 		if len(p) < j.Ranks {
 			for n := range free {
-				location(append(p, n))
+				extend(append(p, n))
 			}
 		}
 	}
-	location(nil)
+	extend(nil)
 	return best
 }
 
-// allowed says that a placement is what the job asks for, in words of its own.
+// allowed reports whether p satisfies the job's constraints. It is independent of Best.
 func allowed(topology *placement.Topology, free []int, j *placement.Job, p placement.Placement) bool {
 	taken := make([]int, len(free))
 	for _, n := range p {
@@ -212,7 +219,7 @@ func TestOrderLocations(t *testing.T) {
 		{"r1/a r1/a r1/b r2/c", []int{0, 1, 2, 3}},
 		{"r1/a r2/b r1/a r2/b", []int{0, 2, 1, 3}},
 		{"r1/a r2/b r1/c r2/d", []int{0, 2, 1, 3}},
-		{"r1/a r2/b r2/b r1/a", []int{0, 1, 2, 3}}, // the ring closes
+		{"r1/a r2/b r2/b r1/a", []int{0, 1, 2, 3}}, // adjacent by wraparound
 		{"z/a a/a z/b a/a", []int{0, 2, 1, 3}},     // by first rank, not by name
 		{"a b a b", []int{0, 2, 1, 3}},
 		{"a", []int{0}},
@@ -222,7 +229,7 @@ func TestOrderLocations(t *testing.T) {
 	assert.Equal(t, []int{0, 1, 2}, placement.OrderLocations([]string{"", "", ""}))
 }
 
-// BenchmarkBest places 1,024 ranks on 10,000 nodes of 8.
+// BenchmarkBest places 1,024 ranks on 10,000 nodes with 8 slots each.
 func BenchmarkBest(b *testing.B) {
 	topology := largeTopology(b)
 	j := &placement.Job{Ranks: 1024, Bytes: 1e9, StepS: 0.3}
@@ -239,21 +246,25 @@ func largeTopology(t testing.TB) *placement.Topology {
 	for i := range 10000 {
 		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("s%d/r%d", i/640, i/32), Slots: 8})
 	}
-	topology, err := placement.NewTopology([]placement.Level{{Name: "node", LatencyUS: 1, GBPerS: 300},
-		{Name: "rack", LatencyUS: 10, GBPerS: 40}, {Name: "block", LatencyUS: 20, GBPerS: 20}, {Name: "cluster", LatencyUS: 30, GBPerS: 10}}, nodes)
+	topology, err := placement.NewTopology([]placement.Level{
+		{Name: "node", LatencyUS: 1, GBPerS: 300},
+		{Name: "rack", LatencyUS: 10, GBPerS: 40},
+		{Name: "block", LatencyUS: 20, GBPerS: 20},
+		{Name: "cluster", LatencyUS: 30, GBPerS: 10},
+	}, nodes)
 	require.NoError(t, err)
 	return topology
 }
 
-// TestTraffic: a job is slower beside another whose ring leaves the same nodes, as much as that communicates, and as fast as alone
-// beside one that stays within its node.
+// TestTraffic checks that a job is slowed by a ring that shares its NIC, but not by an intra-node
+// ring.
 func TestTraffic(t *testing.T) {
 	c := flatTopology(t, 4, 4)
 	alone := placement.Placement{0, 0, 1, 1}
 	x := c.NewTraffic()
 	x.Add(alone, nil, 0.5)
 	want := c.AllReduce(alone, nil, 1e8)
-	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5), "its own ring counts once")
+	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5), "a ring must not contend with itself")
 	x.Add(placement.Placement{2, 2, 2}, nil, 1)
 	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5))
 	x.Add(placement.Placement{0, 3}, nil, 1)

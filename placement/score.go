@@ -5,22 +5,24 @@ import (
 	"strings"
 )
 
-// Prediction is what a placement is worth to a job.
+// Prediction is the predicted performance of a job with a given placement.
 type Prediction struct {
 	// Level is the innermost level at which all ranks share a domain.
 	Level string `json:"level"`
-	// AllReduceS is the time of one AllReduce in seconds on the best ring, and ByRankS on the one that follows the ranks.
+	// AllReduceS is the time of one AllReduce in seconds with the optimal ring order. ByRankS is
+	// the time with the ring in rank order.
 	AllReduceS float64 `json:"allreduce_s"`
 	ByRankS    float64 `json:"by_rank_s"`
-	// StepS is the time of a step in seconds, with AllReduce.
+	// StepS is the time of one step in seconds, including the AllReduce.
 	StepS float64 `json:"step_s"`
-	// Slowdown is how many times as long a step takes as in the smallest domain that would hold the ranks if it were empty.
+	// Slowdown is StepS relative to the best placement in the empty cluster. It is at least 1.
 	Slowdown float64 `json:"slowdown"`
-	// Order is the best ring: ranks in its order.
+	// Order lists the ranks in optimal ring order.
 	Order []int `json:"order"`
 }
 
-// Score predicts what a placement is worth. Schedulers compare placements by StepS: less is better.
+// Score predicts the performance of j with placement p. Compare placements by StepS; lower is
+// better. Score returns an error if j is invalid, or if p is empty or has an invalid node index.
 func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	empty, err := newSearch(t, nil, j)
 	if err != nil {
@@ -31,11 +33,16 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	}
 	for rank, n := range p {
 		if n < 0 || n >= len(t.nodes) {
-			return Prediction{}, fmt.Errorf("placement: rank %d is on node %d of %d", rank, n, len(t.nodes))
+			return Prediction{}, fmt.Errorf("placement: rank %d has node index %d, want 0 to %d", rank, n, len(t.nodes)-1)
 		}
 	}
 	order := Order(t, p)
-	s := Prediction{Level: t.levels[t.CommonLevel(p)].Name, AllReduceS: t.AllReduce(p, order, j.Bytes), ByRankS: t.AllReduce(p, nil, j.Bytes), Order: order}
+	s := Prediction{
+		Level:      t.levels[t.CommonLevel(p)].Name,
+		AllReduceS: t.AllReduce(p, order, j.Bytes),
+		ByRankS:    t.AllReduce(p, nil, j.Bytes),
+		Order:      order,
+	}
 	s.StepS, s.Slowdown = j.StepTime(s.AllReduceS), 1
 	for level, capacity := range empty.capacity {
 		for _, r := range capacity {
@@ -50,7 +57,7 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 	return s, nil
 }
 
-// Explain says in sentences what [Score] finds.
+// Explain returns the result of [Score] as human-readable text.
 func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	s, err := Score(t, p, j)
 	if err != nil {
@@ -61,9 +68,10 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 		nodes[n] = true
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.", len(p), len(nodes), s.Level, formatBytes(j.Bytes), formatSeconds(s.AllReduceS))
+	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.",
+		len(p), len(nodes), s.Level, formatBytes(j.Bytes), formatSeconds(s.AllReduceS))
 	if s.ByRankS > 1.001*s.AllReduceS {
-		fmt.Fprintf(&b, " On a ring by rank it would take %s: that crosses more borders.", formatSeconds(s.ByRankS))
+		fmt.Fprintf(&b, " A ring in rank order would take %s because it crosses more domain boundaries.", formatSeconds(s.ByRankS))
 	}
 	if s.Slowdown > 1.001 {
 		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", s.Slowdown)

@@ -9,33 +9,35 @@ import (
 	"strings"
 )
 
-// Version is the version of the JSON forms of Topology, Job and Hint.
+// Version is the version of the JSON encodings of Topology, Job and Hint.
 const Version = 1
 
-// Level is a kind of domain, such as a rack, and the links on the way into and out of the next smaller domains in it.
+// Level is one tier of a topology, such as the rack. Its costs describe the links between the next
+// smaller domains, such as the nodes of a rack.
 type Level struct {
-	// Name is the level's name, as in "node", "rack" or "zone".
+	// Name identifies the level, for example "node", "rack" or "zone".
 	Name string `json:"name"`
-	// Label is the key of the Kubernetes node label that holds a node's domain at this level, if there is one.
+	// Label is the optional Kubernetes node label whose value names a node's domain at this level.
 	Label string `json:"label,omitempty"`
-	// LatencyUS is the time in microseconds that a message takes whatever its length.
+	// LatencyUS is the fixed cost of a message in microseconds.
 	LatencyUS float64 `json:"latency_us"`
-	// GBPerS is the bandwidth in 10^9 bytes per second and direction: within a node of each connection, at the next level
-	// of each network card, and from there on of the uplink that the nodes of a domain share.
+	// GBPerS is the bandwidth in 10^9 bytes per second in each direction. It applies per connection
+	// at the node level, per NIC at the next level, and per shared uplink at outer levels.
 	GBPerS float64 `json:"gb_per_s"`
-	// Times are measured times, which take the place of latency and bandwidth. They are ordered by their bytes.
+	// Times holds measurements in order of increasing size. If there are at least two, the model
+	// interpolates between them instead of using LatencyUS and GBPerS.
 	Times []Sample `json:"times,omitempty"`
-	// Assumed says that nobody has measured the costs.
+	// Assumed marks costs that are defaults rather than measurements.
 	Assumed bool `json:"assumed,omitempty"`
 }
 
-// Sample is how long a message took.
+// Sample is the measured transfer time of one message size.
 type Sample struct {
 	Bytes float64 `json:"bytes"`
 	US    float64 `json:"us"` // microseconds
 }
 
-// seconds is the time of a message of that many bytes.
+// seconds returns the transfer time of a message.
 func (l *Level) seconds(bytes float64) float64 {
 	n := len(l.Times)
 	if n < 2 {
@@ -47,38 +49,39 @@ func (l *Level) seconds(bytes float64) float64 {
 		}
 		return 1
 	})
-	above = min(max(above, 1), n-1) // the first and the last line go on beyond their ends
+	above = min(max(above, 1), n-1) // extrapolate outside the measured range
 	a, b := l.Times[above-1], l.Times[above]
 	return max(0, a.US+(b.US-a.US)*(bytes-a.Bytes)/(b.Bytes-a.Bytes)) / 1e6
 }
 
-// Node is a machine.
+// Node is one machine of a cluster.
 type Node struct {
 	Name string `json:"name"`
-	// Location is the domains that the node is in, from the outermost to the innermost, separated by slashes, as in
-	// "spine0/rack7". The node itself and the whole cluster are not in it.
+	// Location is the slash-separated path of domains that contain the node, outermost first, such
+	// as "spine0/rack7". It omits level names, the cluster and the node itself.
 	Location string `json:"place,omitempty"`
-	// Slots is how many ranks the node takes.
+	// Slots is the number of ranks that the node can run.
 	Slots int `json:"slots"`
-	// NICs is how many network cards share the node's messages. 0 is 1.
+	// NICs is the number of network interfaces that share the node's traffic. The default is 1.
 	NICs int `json:"cards,omitempty"`
 }
 
-// Topology is a cluster: nodes in domains that lie within each other, and what messages between them cost. It does
-// not change. Make one with [NewTopology] or [Parse].
+// Topology describes a cluster's nodes, their nested domains and the cost of the links between
+// them. Create one with [NewTopology] or [Parse]. It is immutable and safe for concurrent use.
 type Topology struct {
 	levels   []Level
 	nodes    []Node
-	domains  [][]int32 // by level and node: the number of the domain. Nodes are their own, and all are in the last
-	counts   []int     // of the domains of each level
-	maxSlots []int     // slots that a domain of each level has
+	domains  [][]int32 // domain index by level and node
+	counts   []int     // number of domains by level
+	maxSlots []int     // slots in the largest domain, by level
 }
 
-// validName are what nodes, levels and domains may be called: as labels and host names are, so that they fit into any text.
+// validName restricts names to characters that need no quoting in generated scripts and host files.
 var validName = regexp.MustCompile(`^[\w.-]{1,253}$`)
 
-// NewTopology makes a Topology. levels go from the node outwards; the last one is the whole cluster. Each node's
-// Place names a domain of each level between these two. Messages within a node must not be slower than others.
+// NewTopology validates its arguments and returns a Topology that retains both slices. The first
+// level must be named "node", and the last is the whole cluster. Each node's Location must name one
+// domain for every level in between. Intra-node links must be at least as fast as a NIC.
 func NewTopology(levels []Level, nodes []Node) (*Topology, error) {
 	t := &Topology{levels: levels, nodes: nodes}
 	if err := t.checkLevels(); err != nil {
@@ -91,13 +94,15 @@ func NewTopology(levels []Level, nodes []Node) (*Topology, error) {
 	for _, n := range nodes {
 		switch location := splitLocation(n.Location); {
 		case !validName.MatchString(n.Name) || slices.ContainsFunc(location, func(d string) bool { return !validName.MatchString(d) }):
-			return nil, fmt.Errorf("placement: node %q in %q: names have letters, digits, dots, dashes and underscores", n.Name, n.Location)
+			return nil, fmt.Errorf("placement: invalid node name %q or location %q; "+
+				"use only letters, digits, dots, dashes and underscores", n.Name, n.Location)
 		case known[n.Name]:
-			return nil, fmt.Errorf("placement: node %s is there twice", n.Name)
+			return nil, fmt.Errorf("placement: duplicate node %s", n.Name)
 		case n.Slots < 0 || n.NICs < 0:
-			return nil, fmt.Errorf("placement: node %s has %d slots and %d cards", n.Name, n.Slots, n.NICs)
+			return nil, fmt.Errorf("placement: node %s has %d slots and %d NICs; neither may be negative", n.Name, n.Slots, n.NICs)
 		case len(location) != len(levels)-2:
-			return nil, fmt.Errorf("placement: node %s is in %q; name a domain for each level between the node and the whole: %s", n.Name, n.Location, strings.Join(t.intermediateLevels(), "/"))
+			return nil, fmt.Errorf("placement: node %s has location %q, want the form %q",
+				n.Name, n.Location, strings.Join(t.intermediateLevels(), "/"))
 		}
 		known[n.Name] = true
 	}
@@ -107,31 +112,35 @@ func NewTopology(levels []Level, nodes []Node) (*Topology, error) {
 
 func (t *Topology) checkLevels() error {
 	if len(t.levels) < 2 {
-		return errors.New("placement: the topology has no levels, or one; it needs the node, all nodes, and what there is between them")
+		return fmt.Errorf("placement: topology has %d levels, want at least 2 (node and cluster)", len(t.levels))
 	}
 	if t.levels[0].Name != "node" {
-		return fmt.Errorf("placement: the first level is called %q; it is the node", t.levels[0].Name)
+		return fmt.Errorf("placement: first level is named %q, want \"node\"", t.levels[0].Name)
 	}
 	for i, l := range t.levels {
 		if !validName.MatchString(l.Name) || slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name }) {
-			return fmt.Errorf("placement: level %d is called %q; each needs a name of its own, of letters, digits, dots, dashes and underscores", i, l.Name)
+			return fmt.Errorf("placement: level %d has invalid or duplicate name %q; "+
+				"use only letters, digits, dots, dashes and underscores", i, l.Name)
 		}
-		if !(l.LatencyUS >= 0 && l.LatencyUS < 1e12 && l.GBPerS > 0 && l.GBPerS < 1e9) { // also if one is no number
-			return fmt.Errorf("placement: level %s has latency_us %v and gb_per_s %v; want a latency from 0 and a bandwidth above it", l.Name, l.LatencyUS, l.GBPerS)
+		// The negated form also rejects NaN.
+		if !(l.LatencyUS >= 0 && l.LatencyUS < 1e12 && l.GBPerS > 0 && l.GBPerS < 1e9) {
+			return fmt.Errorf("placement: level %s has latency_us %v and gb_per_s %v, want latency_us >= 0 and gb_per_s > 0",
+				l.Name, l.LatencyUS, l.GBPerS)
 		}
 		for k := 1; k < len(l.Times); k++ {
 			if !(l.Times[k].Bytes > l.Times[k-1].Bytes) {
-				return fmt.Errorf("placement: level %s: its times are not ordered by bytes", l.Name)
+				return fmt.Errorf("placement: level %s: times must be sorted by increasing bytes", l.Name)
 			}
 		}
 		if node := t.levels[0]; i > 0 && (l.LatencyUS < node.LatencyUS || l.GBPerS > node.GBPerS && i == 1) {
-			return fmt.Errorf("placement: messages to another %s are faster than within a %s; make the %[2]s at least as fast: the best ring would not stay in it otherwise", l.Name, node.Name)
+			return fmt.Errorf("placement: level %s is faster than level %s; "+
+				"the cost model requires intra-node links to be at least as fast", l.Name, node.Name)
 		}
 	}
 	return nil
 }
 
-// intermediateLevels names the levels of a node's Place.
+// intermediateLevels returns the names of the levels in Node.Location, outermost first.
 func (t *Topology) intermediateLevels() (names []string) {
 	for _, l := range slices.Backward(t.levels[1 : len(t.levels)-1]) {
 		names = append(names, l.Name)
@@ -139,7 +148,6 @@ func (t *Topology) intermediateLevels() (names []string) {
 	return names
 }
 
-// splitLocation lists the domains of a place.
 func splitLocation(location string) []string {
 	if location == "" {
 		return nil
@@ -147,7 +155,7 @@ func splitLocation(location string) []string {
 	return strings.Split(location, "/")
 }
 
-// locationPrefix is the first so many domains of a place, or all of it.
+// locationPrefix truncates location to at most the given number of domains.
 func locationPrefix(location string, domains int) string {
 	end := -1
 	for range domains {
@@ -160,8 +168,8 @@ func locationPrefix(location string, domains int) string {
 	return location[:end]
 }
 
-// indexDomains gives each domain a number within its level. A domain is its whole place: racks that are called 1 in two
-// rooms are two.
+// indexDomains numbers the domains of each level. A domain is identified by its full path, so racks
+// with the same name in different blocks are distinct.
 func (t *Topology) indexDomains() {
 	outer := len(t.levels) - 1
 	t.domains = make([][]int32, len(t.levels))
@@ -198,13 +206,13 @@ func (t *Topology) indexDomains() {
 	}
 }
 
-// Levels are the levels, from the node outwards. The caller must not change them.
+// Levels returns the levels, innermost first. The caller must not modify the result.
 func (t *Topology) Levels() []Level { return t.levels }
 
-// Nodes are the nodes. The caller must not change them.
+// Nodes returns the nodes. The caller must not modify the result.
 func (t *Topology) Nodes() []Node { return t.nodes }
 
-// Location is where a node is, as ranks tell it each other: "block=b1/rack=r7/node=n3".
+// Location returns the full location of n with level names, such as "block=b1/rack=r7/node=n3".
 func (t *Topology) Location(n Node) string {
 	location := splitLocation(n.Location)
 	for i, domain := range location {
@@ -213,7 +221,7 @@ func (t *Topology) Location(n Node) string {
 	return strings.Join(append(location, "node="+n.Name), "/")
 }
 
-// Level is the index of the level of that name.
+// Level returns the index of the named level, or an error if there is no such level.
 func (t *Topology) Level(name string) (int, error) {
 	at := slices.IndexFunc(t.levels, func(l Level) bool { return l.Name == name })
 	if at < 0 {
@@ -221,17 +229,17 @@ func (t *Topology) Level(name string) (int, error) {
 		for _, l := range t.levels {
 			names = append(names, l.Name)
 		}
-		return 0, fmt.Errorf("placement: no level is called %q; there are %s", name, strings.Join(names, ", "))
+		return 0, fmt.Errorf("placement: unknown level %q; want one of %s", name, strings.Join(names, ", "))
 	}
 	return at, nil
 }
 
-// WithCosts is t with the costs of links that were measured elsewhere, from the node outwards: nodes and their cards have those of the
-// first two levels, and further levels those of the level of their name. Where there is none they cost what leaving the next inner
-// one does, which is then Assumed.
+// WithCosts returns a copy of t that uses the costs in links, which is ordered innermost first. The
+// first two levels (intra-node and NIC) are matched by position and the others by name. An
+// unmatched level inherits the costs of the next inner level and is marked Assumed.
 func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 	if len(links) < 2 {
-		return nil, errors.New("placement: costs of a node and of what leaves it are needed")
+		return nil, fmt.Errorf("placement: got link costs for %d levels, want at least 2 (intra-node and NIC)", len(links))
 	}
 	levels := slices.Clone(t.levels)
 	for i := range levels {
@@ -249,7 +257,6 @@ func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 	return NewTopology(levels, t.nodes)
 }
 
-// topologyJSON is a Topology's JSON form.
 type topologyJSON struct {
 	Version int     `json:"version"`
 	Levels  []Level `json:"levels"`
@@ -261,14 +268,14 @@ func (t *Topology) MarshalJSON() ([]byte, error) {
 	return json.Marshal(topologyJSON{Version, t.levels, t.nodes})
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It refuses what NewTopology refuses.
+// UnmarshalJSON implements json.Unmarshaler. It validates the topology like [NewTopology].
 func (t *Topology) UnmarshalJSON(b []byte) error {
 	var d topologyJSON
 	if err := json.Unmarshal(b, &d); err != nil {
 		return err
 	}
 	if d.Version != Version {
-		return fmt.Errorf("placement: the topology has version %d; this program reads version %d", d.Version, Version)
+		return fmt.Errorf("placement: topology has version %d, want %d", d.Version, Version)
 	}
 	parsed, err := NewTopology(d.Levels, d.Nodes)
 	if err != nil {

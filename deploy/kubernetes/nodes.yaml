@@ -1,5 +1,5 @@
-# Lets the pods of a namespace read the labels of nodes, once for a cluster: then ranks know their racks (RINGO_NODE).
-# Put the namespace's name in place of "default".
+# Allows the pods of a namespace to read Node objects, so that ranks can determine their location
+# from node labels (see RINGO_NODE). Replace "default" with your namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: ringo-nodes}

@@ -1,6 +1,6 @@
-# The scheduler "ringsched" beside the cluster's own. The API server needs
+# Deploys ringsched as a second scheduler. The API server must run with:
 #   --runtime-config=scheduling.k8s.io/v1beta1=true --feature-gates=GenericWorkload=true,TopologyAwareWorkloadScheduling=true
-# Put your registry in place of registry.example, and deploy/ringsched/config.yaml into a ConfigMap:
+# Replace registry.example with your registry, and create the configuration with:
 #   kubectl -n kube-system create configmap ringsched --from-file=deploy/ringsched/config.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -32,7 +32,7 @@ kind: Deployment
 metadata: {name: ringsched, namespace: kube-system}
 spec:
   replicas: 1
-  strategy: {type: Recreate} # never two
+  strategy: {type: Recreate} # leader election is disabled, so replicas must not overlap
   selector: {matchLabels: {app: ringsched}}
   template:
     metadata: {labels: {app: ringsched}}

@@ -1,4 +1,4 @@
-# The scheduler "ringsched", beside the cluster's own: pods that name it are placed by it.
+# Configuration for ringsched, which schedules pods that set "schedulerName: ringsched".
 apiVersion: kubescheduler.config.k8s.io/v1
 kind: KubeSchedulerConfiguration
 leaderElection: {leaderElect: false} # one replica
@@ -13,7 +13,8 @@ profiles:
       bind:
         disabled: [{name: DefaultBinder}]
         enabled: [{name: RingoPlacement}, {name: DefaultBinder}]
-    pluginConfig: # nodes that have GPUs in use come first, so that others stay free for whole jobs; kube-scheduler's own way is the opposite
+    # Bin-pack GPUs to keep whole nodes free for gangs. By default, kube-scheduler spreads pods.
+    pluginConfig:
       - name: NodeResourcesFit
         args:
           scoringStrategy: {type: MostAllocated, resources: [{name: nvidia.com/gpu, weight: 1}]}

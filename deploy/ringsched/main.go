@@ -1,4 +1,4 @@
-// Command ringsched is kube-scheduler with the plug-in that follows placement hints. See docs/PLACEMENT.md.
+// Command ringsched is kube-scheduler with a plugin for placement hints. See docs/PLACEMENT.md.
 package main
 
 import (

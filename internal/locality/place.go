@@ -1,4 +1,4 @@
-// Package locality finds out where in its cluster a process runs.
+// Package locality detects the location of a process in the cluster topology.
 package locality
 
 import (
@@ -21,20 +21,22 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Detect is the place of the process that has these variables, as in "block=b1/rack=r7/node=n3": domains from the outermost to the
-// node. It is "" if nothing says it. The levels of h, if there is a hint, say which labels of a Kubernetes node count. The
-// error says why a source that exists does not answer; the place is then another source's, or "".
+// Detect returns the location of the process, such as "block=b1/rack=r7/node=n3", or "" if it is
+// unknown. It uses the first available source:
 //
-//	RINGO_NODE            the labels of this Kubernetes node, where the pod may read them
-//	RINGO_PLACE           the place itself, as ringsched writes it on the pod; or without the names of levels: b1/r7/n3
+//	RINGO_NODE            a Kubernetes node, whose labels are read from the API server
+//	RINGO_PLACE           the location itself; level names may be omitted, as in b1/r7/n3
 //	SLURM_TOPOLOGY_ADDR   the switches above the node
+//
+// If h is not nil, its levels select the node labels. If the labels cannot be read, Detect returns
+// that error together with the location from the remaining sources.
 func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) (location string, err error) {
 	if node := getenv("RINGO_NODE"); node != "" {
 		labels, labelErr := cachedLabels.get(ctx, getenv, node)
 		if labelErr == nil {
 			return placement.LocationFromLabels(node, labels, h), nil
 		}
-		err = fmt.Errorf("the labels of node %s: %w", node, labelErr)
+		err = fmt.Errorf("locality: read labels of node %s: %w", node, labelErr)
 	}
 	if location := getenv("RINGO_PLACE"); location != "" {
 		if !strings.Contains(location, "=") {
@@ -43,13 +45,14 @@ func Detect(ctx context.Context, getenv func(string) string, h *placement.Hint) 
 		return location, err
 	}
 	if address := getenv("SLURM_TOPOLOGY_ADDR"); address != "" {
-		levels := strings.Count(getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), ".") + 1 // host names may have dots too
+		// Host names may contain dots, so take the number of components from the pattern.
+		levels := strings.Count(getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), ".") + 1
 		return placement.LocationFromSwitches(strings.SplitN(address, ".", levels)...), err
 	}
 	return "", err
 }
 
-// labelCache are what the API server has said about this process's node: it is asked until it answers.
+// labelCache caches the labels of the local node. Failures are not cached.
 type labelCache struct {
 	mu     sync.Mutex
 	labels map[string]string
@@ -70,13 +73,12 @@ func (a *labelCache) get(ctx context.Context, getenv func(string) string, node s
 	return labels, err
 }
 
-// serviceAccountDir is where Kubernetes puts what a pod needs to ask the API server.
+// serviceAccountDir is where Kubernetes mounts a pod's API credentials.
 const serviceAccountDir = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-// requestTimeout is how long the API server may take.
 const requestTimeout = 3 * time.Second
 
-// nodeLabels asks the API server of the cluster for a node's labels, as the pod's service account.
+// nodeLabels fetches a node's labels from the API server using the pod's service account.
 func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, node string) (map[string]string, error) {
 	host, port := getenv("KUBERNETES_SERVICE_HOST"), getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
@@ -100,7 +102,7 @@ func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, nod
 		return nil, err
 	}
 	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
-	request.Header.Set("Accept", "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1") // labels, without the rest
+	request.Header.Set("Accept", "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1")
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}, DisableKeepAlives: true}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
@@ -110,9 +112,9 @@ func nodeLabels(ctx context.Context, getenv func(string) string, accountDir, nod
 	switch response.StatusCode {
 	case http.StatusOK:
 	case http.StatusForbidden, http.StatusUnauthorized:
-		return nil, errors.New("the pod's service account may not read nodes; give it the ClusterRole of deploy/kubernetes/nodes.yaml")
+		return nil, errors.New("the pod's service account may not read nodes; apply deploy/kubernetes/nodes.yaml")
 	default:
-		return nil, errors.New("the API server answers " + response.Status)
+		return nil, errors.New("API server returned " + response.Status)
 	}
 	var object struct {
 		Metadata struct {

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// variables is an environment.
+// variables is a fake environment.
 type variables map[string]string
 
 func (v variables) get(name string) string { return v[name] }
@@ -23,22 +23,23 @@ func TestDetect(t *testing.T) {
 		name, want string
 		env        variables
 	}{
-		{"nothing", "", nil},
+		{"unset", "", nil},
 		{"ringsched", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "block=b1/rack=r7/node=n3", "SLURM_TOPOLOGY_ADDR": "s.n"}},
-		{"by hand", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
-		{"slurm", "block=spine/rack=leafA/node=n1", variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
-		{"slurm, names with dots", "rack=leaf/node=n1.example.com", variables{"SLURM_TOPOLOGY_ADDR": "leaf.n1.example.com", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.node"}},
+		{"without level names", "block=b1/rack=r7/node=n3", variables{"RINGO_PLACE": "b1/r7/n3"}},
+		{"slurm", "block=spine/rack=leafA/node=n1",
+			variables{"SLURM_TOPOLOGY_ADDR": "spine.leafA.n1", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.switch.node"}},
+		{"slurm, names with dots", "rack=leaf/node=n1.example.com",
+			variables{"SLURM_TOPOLOGY_ADDR": "leaf.n1.example.com", "SLURM_TOPOLOGY_ADDR_PATTERN": "switch.node"}},
 	} {
 		got, err := Detect(t.Context(), c.env.get, nil)
 		assert.NoError(t, err)
 		assert.Equal(t, c.want, got, c.name)
 	}
 	got, err := Detect(t.Context(), variables{"RINGO_NODE": "n3", "RINGO_PLACE": "zone=z/node=n3"}.get, nil)
-	assert.Equal(t, "zone=z/node=n3", got, "what else there is")
+	assert.Equal(t, "zone=z/node=n3", got, "fallback to RINGO_PLACE")
 	assert.ErrorContains(t, err, "KUBERNETES_SERVICE_HOST")
 }
 
-// TestNodeLabels asks a server that answers as Kubernetes does.
 func TestNodeLabels(t *testing.T) {
 	status := http.StatusOK
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -50,7 +51,8 @@ func TestNodeLabels(t *testing.T) {
 	defer server.Close()
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte("secret\n"), 0o600))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.crt"), cert, 0o600))
 	host, port, err := net.SplitHostPort(server.Listener.Addr().String())
 	require.NoError(t, err)
 	env := variables{"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}

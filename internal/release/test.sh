@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Releases the checkout, uncommitted changes included, in a repository of its own, and installs the
-# modules from there as users do: from an empty folder, through a proxy.
+# Releases the working tree, including uncommitted changes, in a temporary repository. Then installs
+# the modules as a user would: through a module proxy, from an empty directory.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 module=github.com/ringo-ccl/ringo
@@ -8,10 +8,11 @@ version=v0.999.0
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 fail() { echo "FAIL: $*" >&2; exit 1; }
-try() { "$@" >"$work/said" 2>&1 || fail "$*: $(cat "$work/said")"; } # try COMMAND: it works, or says why not
+# try COMMAND runs a command and shows its output only if it fails.
+try() { "$@" >"$work/output" 2>&1 || fail "$*: $(cat "$work/output")"; }
 
 echo "== make release"
-unset $(git rev-parse --local-env-vars) # in a hook, they name the repository of the checkout
+unset $(git rev-parse --local-env-vars) # in a git hook, these point to the real repository
 export GIT_AUTHOR_NAME=test GIT_AUTHOR_EMAIL=test@example.com GIT_COMMITTER_NAME=test GIT_COMMITTER_EMAIL=test@example.com
 git init -q -b main "$work/repo"
 git --git-dir="$work/repo/.git" --work-tree=. add -A
@@ -19,21 +20,21 @@ cd "$work/repo"
 git commit -q -m "the checkout"
 git reset -q --hard
 before=$(git rev-parse HEAD)
-refuses() { # refuses VERSION WHY
-  ! make release VERSION="$1" >"$work/said" 2>&1 || fail "make release VERSION=$1 did not refuse"
-  grep -q "$2" "$work/said" || fail "make release VERSION=$1 said: $(cat "$work/said")"
+refuses() { # refuses VERSION EXPECTED_MESSAGE
+  ! make release VERSION="$1" >"$work/output" 2>&1 || fail "make release VERSION=$1 succeeded, want an error"
+  grep -q "$2" "$work/output" || fail "make release VERSION=$1 printed: $(cat "$work/output")"
 }
 unchanged() { [ "$(git rev-parse HEAD)$(git tag)$(git status --porcelain)" = "$before" ] || fail "the repository changed: $(git status)"; }
 
-refuses 0.2 "has to be like"
+refuses 0.2 "invalid VERSION"
 touch new && refuses $version "has changes.* new" && rm new
 git switch -q -c other && refuses $version "branch 'other'" && git switch -q main
 try make release VERSION=$version DRYRUN=1
-grep -q "^+## \[0.999.0\]" "$work/said" || fail "the dry run does not show the changelog: $(cat "$work/said")"
+grep -q "^+## \[0.999.0\]" "$work/output" || fail "the dry run does not show the changelog: $(cat "$work/output")"
 unchanged
 try make release VERSION=$version
 [ "$(git tag --points-at HEAD | xargs)" = "bench/$version cmd/$version cuda/$version sim/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
-[ -z "$(git status --porcelain)" ] || fail "left behind: $(git status --porcelain)"
+[ -z "$(git status --porcelain)" ] || fail "uncommitted changes after release: $(git status --porcelain)"
 refuses $version-rc.1 "not newer"
 refuses v0.1000.0 "no entry"
 
@@ -52,8 +53,8 @@ echo "== install"
 mkdir "$work/user"
 cd "$work/user"
 try go install $module/cmd/arbench@$version
-"$work/bin/arbench" --version | tee "$work/said"
-grep -q "^arbench $version, ringo ${version#v}," "$work/said" || fail "the version is $version"
+"$work/bin/arbench" --version | tee "$work/output"
+grep -q "^arbench $version, ringo ${version#v}," "$work/output" || fail "arbench --version does not report $version"
 try "$work/bin/arbench" -np 2 -b 4 -e 4
 
 echo "== go get"
@@ -74,7 +75,7 @@ import (
 )
 
 func main() {
-	g, err := allreduce.Join(context.Background(), allreduce.Config{Ranks: 1})
+	g, err := allreduce.Join(context.Background(), allreduce.Config{WorldSize: 1})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -83,11 +84,11 @@ func main() {
 	if err := allreduce.AllReduce(context.Background(), g, sum, reduce.Sum); err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("a program of its own:", sum[0], "from ringo", allreduce.Version)
+	fmt.Println("result:", sum[0], "from ringo", allreduce.Version)
 }
 END
-go run . | tee "$work/said"
-grep -q "42 from ringo ${version#v}" "$work/said" || fail "the program said something else"
+go run . | tee "$work/output"
+grep -q "42 from ringo ${version#v}" "$work/output" || fail "unexpected output from the test program"
 
 echo "== the released commit builds without go.work"
 for m in bench sim cuda cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done

@@ -1,6 +1,7 @@
-// Package render writes placement hints in the words of schedulers and launchers.
+// Package render translates placement hints into Kubernetes manifests, Slurm batch scripts, MPI
+// host files and torchrun commands.
 //
-// No scheduler can say all that a hint says. What one cannot carry is listed in [Result].Lost and stands in a comment of
-// the text; nothing is dropped without a word. Where a scheduler knows only "must", a preference becomes several
-// submissions, to be tried one after the other.
+// No scheduler supports every part of a hint. The parts that a target cannot express are listed in
+// [Result].Unsupported and in comments in the output. For kube-scheduler, which supports only hard
+// topology constraints, a preference becomes a sequence of increasingly relaxed submissions.
 package render

@@ -14,26 +14,27 @@ import (
 //go:embed job.yaml.tmpl
 var jobText string
 
-// jobTemplate writes a Service and a Job. All that it inserts is a number, a string as text writes it, or JSON, which YAML contains.
-var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"text": yamlQuote, "json": func(v any) (string, error) {
+// jobTemplate renders a Service and a Job. To prevent YAML injection, it inserts user input only as
+// numbers, quoted strings or JSON.
+var jobTemplate = template.Must(template.New("job").Funcs(template.FuncMap{"quote": yamlQuote, "json": func(v any) (string, error) {
 	b, err := json.Marshal(v)
 	return string(b), err
 }}).Parse(jobText))
 
-// yamlQuote is a string in YAML, as it stands.
+// yamlQuote returns s as a single-quoted YAML scalar.
 func yamlQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
 
-// manifest is what differs between the schedulers of Kubernetes.
+// manifest is the input of jobTemplate.
 type manifest struct {
 	*request
 	Comments          string
-	NamespaceField    string       // the namespace, within braces
-	Gang              string       // the objects that describe the gang
-	Annotations       []annotation // of the pods
-	Scheduler         string       // its name, if it is not the cluster's own
-	Queued            bool         // by Kueue
-	Grouped           bool         // by a PodGroup of Kubernetes itself
-	LocationAnnotated bool         // an annotation tells the pods their places
+	NamespaceField    string       // ", namespace: NAME" for a flow mapping, or empty
+	Gang              string       // PodGroup manifest, if any
+	Annotations       []annotation // pod annotations
+	Scheduler         string       // empty for the default scheduler
+	Queued            bool         // Kueue admits the job
+	Grouped           bool         // the pods belong to a native PodGroup
+	LocationAnnotated bool         // the scheduler sets LocationAnnotation on the pods
 }
 
 type annotation struct{ Key, Value string }
@@ -47,7 +48,7 @@ func (m *manifest) String() (string, error) {
 	return b.String(), err
 }
 
-// podGroupHeader begins a PodGroup of that API.
+// podGroupHeader starts a PodGroup manifest with the given API version.
 func (r *request) podGroupHeader(version string) *strings.Builder {
 	b := &strings.Builder{}
 	fmt.Fprintf(b, "apiVersion: %s\nkind: PodGroup\nmetadata:\n  name: %s\n", version, yamlQuote(r.Name))
@@ -57,10 +58,12 @@ func (r *request) podGroupHeader(version string) *strings.Builder {
 	return b
 }
 
-// podGroup is the gang for kube-scheduler: all ranks in one domain of the nodes' label, or anywhere if that is "".
+// podGroup returns a native PodGroup that confines the gang to nodes with the same value of label.
+// An empty label means no constraint.
 func (r *request) podGroup(label string) string {
 	b := r.podGroupHeader("scheduling.k8s.io/v1beta1")
-	fmt.Fprintf(b, "  annotations:\n    %s: %s\nspec:\n  schedulingPolicy: {gang: {minCount: %d}}\n", HintAnnotation, yamlQuote(r.Compact()), r.Ranks)
+	fmt.Fprintf(b, "  annotations:\n    %s: %s\nspec:\n  schedulingPolicy: {gang: {minCount: %d}}\n",
+		HintAnnotation, yamlQuote(r.Compact()), r.Ranks)
 	if label != "" {
 		fmt.Fprintf(b, "  schedulingConstraints: {topology: [{key: %s}]}\n", label)
 	}
@@ -68,7 +71,8 @@ func (r *request) podGroup(label string) string {
 	return b.String()
 }
 
-// kubeScheduler writes a submission for each level that fits: kube-scheduler knows one level, which must be.
+// kubeScheduler renders one submission per feasible level, because kube-scheduler supports only a
+// single, required level.
 func kubeScheduler(r *request) error {
 	levels := r.FeasibleLevels()
 	r.unsupportedMinAndSegments()
@@ -76,24 +80,24 @@ func kubeScheduler(r *request) error {
 	var labeled []placement.Preference
 	for i, w := range levels {
 		if w.Label == "" && i < len(levels)-1 {
-			r.unsupported("One %s: the topology does not say which label of the nodes tells it.", w.Name)
+			r.unsupported("Preference for one %s, because that level has no node label.", w.Name)
 			continue
 		}
 		labeled = append(labeled, w)
 	}
 	if last := levels[len(levels)-1]; last.Required && last.Label == "" && !r.isCluster(last) {
-		return fmt.Errorf("render: the job requires one %s, and the topology does not say which label of the nodes tells it", last.Name)
+		return errNoLabel(last.Name, "kube-scheduler")
 	}
 	for i, w := range labeled {
 		attempt := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(labeled), w.Name)
 		s := Submission{Level: w.Name}
 		if i < len(labeled)-1 {
 			s.Wait = time.Duration(w.WaitS * float64(time.Second)).Round(time.Second)
-			attempt += " If it is not placed"
+			attempt += " If it is not scheduled"
 			if s.Wait > 0 {
 				attempt += fmt.Sprintf(" after %v", s.Wait)
 			}
-			attempt += fmt.Sprintf(", delete it and take the next (arbench hint --attempt %d, or --submit).", i+2)
+			attempt += fmt.Sprintf(", delete it and try the next (arbench hint --attempt %d, or --submit).", i+2)
 		}
 		m := &manifest{request: r, Comments: attempt + "\n" + r.comments("# "), Gang: r.podGroup(w.Label), Grouped: true}
 		var err error
@@ -105,11 +109,15 @@ func kubeScheduler(r *request) error {
 	return nil
 }
 
-// ringsched leaves all levels to the plug-in, which reads the hint.
+func errNoLabel(level, scheduler string) error {
+	return fmt.Errorf("render: level %s has no node label in the topology; %s requires one", level, scheduler)
+}
+
+// ringsched renders an unconstrained PodGroup. The plugin reads the levels from the hint annotation.
 func ringsched(r *request) error {
 	for _, w := range r.Levels[1:] {
 		if w.Label == "" && !r.isCluster(w) {
-			return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; ringsched needs it", w.Name)
+			return errNoLabel(w.Name, "ringsched")
 		}
 	}
 	r.unsupportedMinAndSegments()
@@ -118,10 +126,11 @@ func ringsched(r *request) error {
 	return r.single(&manifest{Gang: r.podGroup(""), Grouped: true, LocationAnnotated: true, Scheduler: "ringsched"})
 }
 
-// kueue writes annotations: https://kueue.sigs.k8s.io/docs/concepts/topology_aware_scheduling/.
+// kueue renders a Job with topology annotations. See
+// https://kueue.sigs.k8s.io/docs/concepts/topology_aware_scheduling/.
 func kueue(r *request) error {
 	if r.Queue == "" {
-		return fmt.Errorf(`render: Kueue ignores jobs without a queue; give one, as in "run": {"queue": "team-a"}`)
+		return fmt.Errorf(`render: Kueue ignores jobs without a queue; set one, for example "run": {"queue": "team-a"}`)
 	}
 	m := &manifest{Queued: true}
 	annotate := func(key, value string) {
@@ -130,13 +139,14 @@ func kueue(r *request) error {
 	levels := r.FeasibleLevels()
 	switch best, last := levels[0], levels[len(levels)-1]; {
 	case last.Required && last.Label == "" && !r.isCluster(last):
-		return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; Kueue needs it", last.Name)
+		return errNoLabel(last.Name, "Kueue")
 	case best.Label == "" && len(levels) > 1:
-		return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; Kueue needs it", best.Name)
+		return errNoLabel(best.Name, "Kueue")
 	case last.Required && last.Label != "":
 		annotate("podset-required-topology", last.Label)
 		if len(levels) > 1 {
-			r.unsupported("The wish for one %s within one %s: Kueue takes a level that must be or one that should be, and not both.", best.Name, last.Name)
+			r.unsupported("Preference for one %s within one %s. Kueue accepts a required or a preferred level, but not both.",
+				best.Name, last.Name)
 		}
 	case best.Label != "":
 		annotate("podset-preferred-topology", best.Label)
@@ -145,7 +155,7 @@ func kueue(r *request) error {
 	}
 	for _, w := range r.Levels {
 		if r.Segment > 1 && w.Name == r.SegmentIn && w.Label == "" {
-			return fmt.Errorf("render: the topology does not say which label of the nodes tells their %s; Kueue needs it for segments", w.Name)
+			return errNoLabel(w.Name, "Kueue")
 		}
 		if r.Segment > 1 && w.Name == r.SegmentIn {
 			annotate("podset-slice-required-topology", w.Label)
@@ -157,8 +167,8 @@ func kueue(r *request) error {
 	return r.single(m)
 }
 
-// volcano writes a PodGroup: https://volcano.sh/en/docs/network_topology_aware_scheduling/. Its tiers are numbers, from the
-// domains just above the nodes.
+// volcano renders a Job and a Volcano PodGroup. Tier 1 is the level directly above the nodes. See
+// https://volcano.sh/en/docs/network_topology_aware_scheduling/.
 func volcano(r *request) error {
 	b := r.podGroupHeader("scheduling.volcano.sh/v1beta1")
 	queue := r.Queue
@@ -173,18 +183,20 @@ func volcano(r *request) error {
 		}
 	}
 	if tier == 1 && r.Levels[0].Required {
-		r.unsupported("That all ranks must be on one node: for Volcano, a node is no tier.")
+		r.unsupported("Requiring a single node. Volcano has no tier for nodes.")
 	}
 	if tier > 0 {
 		fmt.Fprintf(b, " {mode: hard, highestTierAllowed: %d}\n---\n", tier)
-		r.unsupported("The names of levels: Volcano counts tiers. Tier %d should be the %s; kubectl get hypernodes shows whether it is.", tier, r.Levels[tier].Name)
+		r.unsupported("Level names. Volcano uses tier numbers; check with kubectl get hypernodes that tier %d is the %s.",
+			tier, r.Levels[tier].Name)
 	} else {
 		b.WriteString(" {mode: soft}\n---\n")
 	}
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	r.unsupportedWait()
-	return r.single(&manifest{Gang: b.String(), Scheduler: "volcano", Annotations: []annotation{{"scheduling.k8s.io/group-name", r.Name}}})
+	annotations := []annotation{{"scheduling.k8s.io/group-name", r.Name}}
+	return r.single(&manifest{Gang: b.String(), Scheduler: "volcano", Annotations: annotations})
 }
 
 // isCluster says that the level is the whole cluster.
@@ -192,7 +204,7 @@ func (r *request) isCluster(w placement.Preference) bool {
 	return w.Name == r.Levels[len(r.Levels)-1].Name
 }
 
-// single is a scheduler that takes a hint in one go.
+// single renders m as the only submission.
 func (r *request) single(m *manifest) error {
 	m.request, m.Comments = r, r.comments("# ")
 	text, err := m.String()

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// slurm writes a script for sbatch. Slurm knows how many leaf switches a job may span, and how long it waits for that.
+// slurm renders an sbatch script. Its --switches option limits the number of leaf switches that the
+// job spans and sets how long to wait for such an allocation.
 func slurm(r *request) error {
 	if len(r.Command) == 0 {
-		return fmt.Errorf(`render: the job has no command; give one, as in "run": {"command": ["./train"]}`)
+		return fmt.Errorf(`render: the job has no command; set one, for example "run": {"command": ["./train"]}`)
 	}
 	leaf := r.Levels[1]
 	if len(r.Levels) == 2 || leaf.Capacity == 0 {
-		leaf.Capacity = r.Ranks // one switch above all nodes
+		leaf.Capacity = r.Ranks // all nodes share one switch
 	}
 	switches := (r.Ranks + leaf.Capacity - 1) / leaf.Capacity
 	wait := time.Duration(leaf.WaitS * float64(time.Second)).Round(time.Second)
@@ -33,44 +34,47 @@ func slurm(r *request) error {
 	switch next := r.Levels[min(2, len(r.Levels)-1)]; {
 	case wait > 0:
 		option("--switches=%d@%s", switches, slurmTime(wait))
-	case switches > 1 || next.Slowdown > leaf.Slowdown: // nobody says how long the job runs
+	case switches > 1 || next.Slowdown > leaf.Slowdown: // no wait time is known
 		option("--switches=%d", switches)
 	}
 	for _, w := range r.Levels {
 		if w.Required && !r.isCluster(w) {
-			r.unsupported("That all ranks must be in one %s.", w.Name)
+			r.unsupported("Requiring all ranks in one %s.", w.Name)
 		}
 	}
-	r.unsupported("Slurm waits no longer for switches than its max_switch_wait says (5 minutes, if nothing else is configured), and then takes any nodes.")
+	r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes), after which the job runs on any nodes.")
 	if r.Segment > 1 {
-		r.unsupported("Segments of %d ranks in one %s; clusters with topology/block have --segment for it.", r.Segment, r.SegmentIn)
+		r.unsupported("Segments of %d ranks in one %s. With topology/block, use --segment.", r.Segment, r.SegmentIn)
 	}
 	r.unsupportedMin()
-	r.unsupported("The order of the ranks: Slurm orders nodes by name. Ringo's rings follow the switches all the same; for other programs see arbench hint --for slurm-hosts.")
-	text := "#!/bin/sh\n" + options.String() + r.comments("# ") + fmt.Sprintf("export RINGO_HINT=%s\nexec srun %s\n", shellQuote(r.Compact()), shellCommand(r.Command))
+	r.unsupported("Rank order. Slurm sorts nodes by name, but Ringo still orders its rings by topology. " +
+		"For other programs, see arbench hint --for slurm-hosts.")
+	text := "#!/bin/sh\n" + options.String() + r.comments("# ") +
+		fmt.Sprintf("export RINGO_HINT=%s\nexec srun %s\n", shellQuote(r.Compact()), shellCommand(r.Command))
 	r.Submissions = []Submission{{Level: leaf.Name, Text: text}}
 	return nil
 }
 
-// slurmTime writes days-hours:minutes:seconds.
+// slurmTime formats d as days-hours:minutes:seconds.
 func slurmTime(d time.Duration) string {
 	s := int(math.Ceil(d.Seconds()))
 	return fmt.Sprintf("%d-%02d:%02d:%02d", s/86400, s/3600%24, s/60%60, s%60)
 }
 
-// hosts lists the host of each rank.
+// hosts renders a host file with one line per rank.
 func hosts(r *request) error {
 	r.Submissions = []Submission{{Text: strings.Join(r.Nodes, "\n") + "\n"}}
 	return nil
 }
 
-// openMPI lists the host of each rank, for the mapper that takes them as they stand: a host file alone is no order.
+// openMPI renders a host file for the sequential mapper, which assigns ranks in file order.
 func openMPI(r *request) error {
-	r.Submissions = []Submission{{Text: "# mpirun --hostfile FILE --map-by seq " + commandComment(r.Command) + "\n" + r.comments("# ") + strings.Join(r.Nodes, "\n") + "\n"}}
+	usage := "# mpirun --hostfile FILE --map-by seq " + commandComment(r.Command) + "\n"
+	r.Submissions = []Submission{{Text: usage + r.comments("# ") + strings.Join(r.Nodes, "\n") + "\n"}}
 	return nil
 }
 
-// nodeRun is ranks that follow one another on a node.
+// nodeRun is a run of consecutive ranks on one node.
 type nodeRun struct {
 	Node  string
 	Ranks int
@@ -99,22 +103,24 @@ func torchrun(r *request) error {
 	runs := r.runs()
 	for _, run := range runs {
 		if run.Ranks != runs[0].Ranks {
-			return fmt.Errorf("render: torchrun starts as many ranks on every node, and here %s has %d and %s has %d", runs[0].Node, runs[0].Ranks, run.Node, run.Ranks)
+			return fmt.Errorf("render: torchrun requires the same number of ranks on every node, but %s has %d and %s has %d",
+				runs[0].Node, runs[0].Ranks, run.Node, run.Ranks)
 		}
 	}
-	r.unsupported("The order of the nodes, if torchrun is told to find them itself (--rdzv-backend=c10d): it sorts them by name. So each gets its number.")
+	r.unsupported("Node order with --rdzv-backend=c10d, which sorts nodes by name. These commands set --node-rank instead.")
 	text := r.comments("# ")
 	for i, run := range runs {
 		command := fmt.Sprintf("torchrun --nnodes=%d --node-rank=%d --nproc-per-node=%d --master-addr=%s --master-port=29500 %s",
 			len(runs), i, run.Ranks, runs[0].Node, shellCommand(r.Command))
-		text += fmt.Sprintf("ssh %s %s &\n", run.Node, shellQuote(command)) // whose shell reads it once more
+		// Quote again for the remote shell.
+		text += fmt.Sprintf("ssh %s %s &\n", run.Node, shellQuote(command))
 	}
 	text += "wait\n"
 	r.Submissions = []Submission{{Text: text}}
 	return nil
 }
 
-// shellQuote is a word for the shell.
+// shellQuote quotes word for a POSIX shell if necessary.
 func shellQuote(word string) string {
 	if word != "" && strings.Trim(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-./:=@%+,") == "" {
 		return word
@@ -122,7 +128,7 @@ func shellQuote(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// commandComment is a command in a comment.
+// commandComment formats a command for a single-line comment.
 func commandComment(words []string) string {
 	return strings.ReplaceAll(shellCommand(words), "\n", "; ")
 }

@@ -16,9 +16,10 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-var update = flag.Bool("update", false, "write the expected texts again")
+var update = flag.Bool("update", false, "update the golden files")
 
-// cluster is 2 blocks of 2 racks of 2 nodes with 8 slots, whose names alternate between the racks.
+// cluster returns 2 blocks × 2 racks × 2 nodes with 8 slots each. Consecutive node names are in
+// different racks.
 func cluster(t testing.TB, labels bool) *placement.Topology {
 	levels := []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: 300}, {Name: "rack", LatencyUS: 5, GBPerS: 40},
 		{Name: "block", LatencyUS: 10, GBPerS: 20}, {Name: "cluster", LatencyUS: 20, GBPerS: 10}}
@@ -49,7 +50,6 @@ func program() *render.Program {
 		Resources: map[string]string{"nvidia.com/gpu": "1"}, Queue: "team-a"}
 }
 
-// TestGolden compares what each target gets with a text that people have read.
 func TestGolden(t *testing.T) {
 	h := hint(t, cluster(t, true), nil)
 	for _, target := range render.Targets() {
@@ -57,7 +57,7 @@ func TestGolden(t *testing.T) {
 		require.NoError(t, err, target.Name)
 		for i, s := range r.Submissions {
 			for _, feature := range r.Unsupported {
-				assert.Contains(t, s.Text, feature, "what is lost stands in the text")
+				assert.Contains(t, s.Text, feature, "the output must mention every unsupported feature")
 			}
 			file := filepath.Join("testdata", fmt.Sprintf("%s-%d.txt", target.Name, i+1))
 			if *update {
@@ -65,12 +65,13 @@ func TestGolden(t *testing.T) {
 			}
 			want, err := os.ReadFile(file)
 			require.NoError(t, err, "run with -update")
-			assert.Equal(t, string(want), s.Text, "%s differs; run with -update if that is meant", file)
+			assert.Equal(t, string(want), s.Text, "%s differs; run with -update if the change is intended", file)
 		}
 	}
 }
 
-// TestFallbackAttempts: where a scheduler knows only "must", a preference becomes attempts, down to the level that is required.
+// TestFallbackAttempts checks that kube-scheduler gets one submission per level, up to the required
+// level.
 func TestFallbackAttempts(t *testing.T) {
 	levels := func(edit func(*placement.Job)) (names []string) {
 		r, err := render.Render("kubernetes", hint(t, cluster(t, true), edit), program())
@@ -92,15 +93,15 @@ func TestErrors(t *testing.T) {
 		edit   func(*placement.Job)
 		run    func(*render.Program)
 	}{
-		`there is no target "nomad"; there are kubernetes`: {target: "nomad"},
-		`the job is called "Train_1"`:                      {target: "kubernetes", edit: func(j *placement.Job) { j.Name = "Train_1" }},
-		`"" is no container image`:                         {target: "kubernetes", run: func(p *render.Program) { p.Image = "" }},
-		`"a b" is no container image`:                      {target: "kubernetes", run: func(p *render.Program) { p.Image = "a b" }},
-		`"kube system" is no namespace`:                    {target: "kueue", run: func(p *render.Program) { p.Namespace = "kube system" }},
-		`"nvidia.com/gpu": "one"`:                          {target: "volcano", run: func(p *render.Program) { p.Resources["nvidia.com/gpu"] = "one" }},
-		`Kueue ignores jobs without a queue`:               {target: "kueue", run: func(p *render.Program) { p.Queue = "" }},
-		`the job has no command`:                           {target: "slurm", run: func(p *render.Program) { p.Command = nil }},
-		`torchrun starts as many ranks on every node`:      {target: "torchrun", edit: func(j *placement.Job) { j.Ranks = 10 }},
+		`unknown target "nomad"; want one of kube`: {target: "nomad"},
+		`invalid job name "Train_1"`:               {target: "kubernetes", edit: func(j *placement.Job) { j.Name = "Train_1" }},
+		`invalid container image ""`:               {target: "kubernetes", run: func(p *render.Program) { p.Image = "" }},
+		`invalid container image "a b"`:            {target: "kubernetes", run: func(p *render.Program) { p.Image = "a b" }},
+		`invalid namespace "kube system"`:          {target: "kueue", run: func(p *render.Program) { p.Namespace = "kube system" }},
+		`"nvidia.com/gpu": "one"`:                  {target: "volcano", run: func(p *render.Program) { p.Resources["nvidia.com/gpu"] = "one" }},
+		`Kueue ignores jobs without a queue`:       {target: "kueue", run: func(p *render.Program) { p.Queue = "" }},
+		`the job has no command`:                   {target: "slurm", run: func(p *render.Program) { p.Command = nil }},
+		`same number of ranks on every node`:       {target: "torchrun", edit: func(j *placement.Job) { j.Ranks = 10 }},
 	} {
 		p := program()
 		if c.run != nil {
@@ -110,14 +111,14 @@ func TestErrors(t *testing.T) {
 		assert.ErrorContains(t, err, want)
 	}
 	_, err := render.Render("kubernetes", hint(t, cluster(t, false), func(j *placement.Job) { j.Require = "rack" }), program())
-	assert.ErrorContains(t, err, "does not say which label")
+	assert.ErrorContains(t, err, "level rack has no node label")
 	full, err := placement.Advise(cluster(t, true), make([]int, 8), &placement.Job{Name: "x", Ranks: 16})
 	require.NoError(t, err)
 	_, err = render.Render("mpich", full, program())
-	assert.ErrorContains(t, err, "no room")
+	assert.ErrorContains(t, err, "not enough free slots")
 }
 
-// TestShellQuoting: arguments reach the program as they are.
+// TestShellQuoting checks that arguments reach the program unchanged.
 func TestShellQuoting(t *testing.T) {
 	sh, err := exec.LookPath("sh")
 	if err != nil {
@@ -136,7 +137,7 @@ func TestShellQuoting(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-// TestRemoteCommand: ssh has a second shell read a command.
+// TestRemoteCommand checks that arguments survive the second shell that ssh starts.
 func TestRemoteCommand(t *testing.T) {
 	p := program()
 	p.Command = []string{"x", "my data"}

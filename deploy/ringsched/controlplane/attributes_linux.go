@@ -2,5 +2,5 @@ package controlplane
 
 import "syscall"
 
-// attributes has processes end with the test, however that ends.
-func attributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }
+// sysProcAttr makes the kernel kill a child process when the test exits or crashes.
+func sysProcAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

@@ -4,4 +4,4 @@ package controlplane
 
 import "syscall"
 
-func attributes() *syscall.SysProcAttr { return nil }
+func sysProcAttr() *syscall.SysProcAttr { return nil }

@@ -1,8 +1,9 @@
-// Package plugin has kube-scheduler follow placement hints: it tries the domains of all levels of a hint in one pass, takes
-// the one in which the gang's AllReduce is fastest, and tells each pod its place in the cluster.
+// Package plugin is a kube-scheduler plugin for placement hints. It evaluates the domains of all
+// levels in one scheduling cycle, prefers the one with the fastest predicted AllReduce, and
+// annotates each pod with its location.
 //
-// kube-scheduler itself knows one level for a gang, which must be. Pod groups without a hint are placed as by
-// kube-scheduler.
+// By itself, kube-scheduler supports a single, required topology level per gang. Pod groups without
+// a hint keep that behavior.
 package plugin
 
 import (
@@ -27,13 +28,13 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// Name is what the plug-in is called in a KubeSchedulerConfiguration.
+// Name identifies the plugin in a KubeSchedulerConfiguration.
 const Name = "RingoPlacement"
 
 // Plugin implements the extension points placementGenerate, placementScore and bind.
 type Plugin struct {
 	handle fwk.Handle
-	stock  *topologyaware.TopologyPlacement // for pod groups' own constraints
+	stock  *topologyaware.TopologyPlacement // applies a PodGroup's native constraints
 }
 
 var (
@@ -42,7 +43,7 @@ var (
 	_ fwk.BindPlugin              = &Plugin{}
 )
 
-// New makes the plug-in. It takes no arguments from the configuration.
+// New creates the plugin. It has no configuration arguments.
 func New(ctx context.Context, args runtime.Object, h fwk.Handle) (fwk.Plugin, error) {
 	stock, err := topologyaware.New(ctx, args, h, feature.Features{})
 	return &Plugin{handle: h, stock: stock}, err
@@ -51,7 +52,7 @@ func New(ctx context.Context, args runtime.Object, h fwk.Handle) (fwk.Plugin, er
 // Name implements fwk.Plugin.
 func (*Plugin) Name() string { return Name }
 
-// hintOf is the hint on an object, or nil if it has none.
+// hintOf returns the hint in an object's annotations, or nil if there is no hint.
 func hintOf(o metav1.Object) (*placement.Hint, error) {
 	text := o.GetAnnotations()[render.HintAnnotation]
 	if text == "" {
@@ -65,18 +66,21 @@ func hintOf(o metav1.Object) (*placement.Hint, error) {
 }
 
 func hintOfGroup(g fwk.PodGroupInfo) (*placement.Hint, error) {
-	if g.GetPodGroup() == nil { // a composite one
+	if g.GetPodGroup() == nil { // composite pod group
 		return nil, nil
 	}
 	return hintOf(g.GetPodGroup())
 }
 
-// mostDomains is how many domains of a level are offered, those first that are filled best: the scheduler tries each of them.
-const mostDomains = 64
+// maxCandidates limits the domains proposed per preferred level, because the scheduler simulates
+// each of them. The tightest fits are kept.
+const maxCandidates = 64
 
-// GeneratePlacements offers the domains of every level that the hint allows, if they have room, within what the pod group's own
-// constraint allows.
-func (p *Plugin) GeneratePlacements(ctx context.Context, state fwk.PodGroupCycleState, g fwk.PodGroupInfo, parent *fwk.Placement) (*fwk.GeneratePlacementsResult, *fwk.Status) {
+// GeneratePlacements proposes the domains that have enough free capacity and satisfy both the hint
+// and the pod group's native constraints.
+func (p *Plugin) GeneratePlacements(
+	ctx context.Context, state fwk.PodGroupCycleState, g fwk.PodGroupInfo, parent *fwk.Placement,
+) (*fwk.GeneratePlacementsResult, *fwk.Status) {
 	allowed, status := p.stock.GeneratePlacements(ctx, state, g, parent)
 	h, err := hintOfGroup(g)
 	switch {
@@ -89,59 +93,59 @@ func (p *Plugin) GeneratePlacements(ctx context.Context, state fwk.PodGroupCycle
 	if err != nil {
 		return nil, fwk.AsStatus(err)
 	}
-	running := map[string]bool{} // nodes that have some of the gang already
+	running := map[string]bool{} // nodes that already host a member of the gang
 	for _, pod := range members.ScheduledPods() {
 		running[pod.Spec.NodeName] = true
 	}
 	needed := max(h.Min-len(members.ScheduledPods()), 1)
 	result, pod := &fwk.GeneratePlacementsResult{}, g.GetUnscheduledPods()[0]
 	for _, within := range allowed.Placements {
-		result.Placements = append(result.Placements, offers(h, within, running, pod, needed)...)
+		result.Placements = append(result.Placements, candidates(h, within, running, pod, needed)...)
 	}
 	return result, nil
 }
 
-// offers are the domains within a placement that have room for so many pods like that one.
-func offers(h *placement.Hint, within *fwk.Placement, running map[string]bool, pod *v1.Pod, needed int) (all []*fwk.Placement) {
-	places, free := make([]string, len(within.Nodes)), map[fwk.NodeInfo]int{}
+// candidates returns the domains inside within that can hold needed copies of pod.
+func candidates(h *placement.Hint, within *fwk.Placement, running map[string]bool, pod *v1.Pod, needed int) (all []*fwk.Placement) {
+	locations, free := make([]string, len(within.Nodes)), map[fwk.NodeInfo]int{}
 	requests := resource.PodRequests(pod, resource.PodResourcesOptions{})
 	for i, n := range within.Nodes {
-		places[i], free[n] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h), room(n, requests)
+		locations[i], free[n] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h), podCapacity(n, requests)
 	}
 	var outermost []*fwk.Placement
 	for level, w := range h.Levels {
-		outermost = domains(h, level, within, places, running)
-		rooms, roomy := map[*fwk.Placement]int{}, []*fwk.Placement(nil)
+		outermost = domains(h, level, within, locations, running)
+		capacity, fitting := map[*fwk.Placement]int{}, []*fwk.Placement(nil)
 		for _, d := range outermost {
 			for _, n := range d.Nodes {
-				rooms[d] += free[n]
+				capacity[d] += free[n]
 			}
-			if rooms[d] >= needed {
-				roomy = append(roomy, d)
+			if capacity[d] >= needed {
+				fitting = append(fitting, d)
 			}
 		}
-		slices.SortStableFunc(roomy, func(a, b *fwk.Placement) int { return cmp.Compare(rooms[a], rooms[b]) })
-		if !w.Required && len(roomy) > mostDomains {
-			roomy = roomy[:mostDomains]
+		slices.SortStableFunc(fitting, func(a, b *fwk.Placement) int { return cmp.Compare(capacity[a], capacity[b]) })
+		if !w.Required && len(fitting) > maxCandidates {
+			fitting = fitting[:maxCandidates]
 		}
-		if all = append(all, roomy...); w.Required {
+		if all = append(all, fitting...); w.Required {
 			break
 		}
 	}
 	if all == nil {
-		all = outermost // for the scheduler to say why, and to make room if the gang may preempt others
+		all = outermost // lets the scheduler report the reason or preempt other pods
 	}
 	return all
 }
 
-// domains are the domains of a level that have all nodes on which the gang runs already. A node that no label puts into a domain is
-// in none, but for the whole. places are the nodes'.
-func domains(h *placement.Hint, level int, within *fwk.Placement, places []string, running map[string]bool) (all []*fwk.Placement) {
+// domains returns the domains of level that contain all nodes in running. locations[i] is the
+// location of within.Nodes[i]. An unlabeled node belongs to no intermediate domain.
+func domains(h *placement.Hint, level int, within *fwk.Placement, locations []string, running map[string]bool) (all []*fwk.Placement) {
 	byName, has := map[string]*fwk.Placement{}, map[string]int{}
 	for i, n := range within.Nodes {
 		name := "all"
 		if level < len(h.Levels)-1 {
-			name = placement.Domain(places[i], h.Levels[level].Name)
+			name = placement.Domain(locations[i], h.Levels[level].Name)
 		}
 		if name == "" {
 			continue
@@ -168,21 +172,21 @@ func domains(h *placement.Hint, level int, within *fwk.Placement, places []strin
 	return nil
 }
 
-// room is for how many pods with these requests there is room on a node.
-func room(n fwk.NodeInfo, requests v1.ResourceList) int {
-	has, taken := n.GetAllocatable(), n.GetRequested()
+// podCapacity returns how many more pods with the given requests fit on n.
+func podCapacity(n fwk.NodeInfo, requests v1.ResourceList) int {
+	has, requested := n.GetAllocatable(), n.GetRequested()
 	fits := int64(has.GetAllowedPodNumber() - len(n.GetPods()))
 	for name, q := range requests {
 		var free, each int64
 		switch name {
 		case v1.ResourceCPU:
-			free, each = has.GetMilliCPU()-taken.GetMilliCPU(), q.MilliValue()
+			free, each = has.GetMilliCPU()-requested.GetMilliCPU(), q.MilliValue()
 		case v1.ResourceMemory:
-			free, each = has.GetMemory()-taken.GetMemory(), q.Value()
+			free, each = has.GetMemory()-requested.GetMemory(), q.Value()
 		case v1.ResourceEphemeralStorage:
-			free, each = has.GetEphemeralStorage()-taken.GetEphemeralStorage(), q.Value()
+			free, each = has.GetEphemeralStorage()-requested.GetEphemeralStorage(), q.Value()
 		default:
-			free, each = has.GetScalarResources()[name]-taken.GetScalarResources()[name], q.Value()
+			free, each = has.GetScalarResources()[name]-requested.GetScalarResources()[name], q.Value()
 		}
 		if each > 0 {
 			fits = min(fits, free/each)
@@ -191,18 +195,20 @@ func room(n fwk.NodeInfo, requests v1.ResourceList) int {
 	return int(max(fits, 0))
 }
 
-// ScorePlacement is the predicted time of one AllReduce among all of the gang, in nanoseconds for each rank.
-// NormalizePlacementScore turns it round.
-func (p *Plugin) ScorePlacement(_ context.Context, _ fwk.PlacementCycleState, g fwk.PodGroupInfo, a *fwk.PodGroupAssignments) (int64, *fwk.Status) {
+// ScorePlacement returns the gang's predicted AllReduce time in nanoseconds, divided by the number
+// of ranks. Lower is better; NormalizePlacementScore inverts the scale.
+func (p *Plugin) ScorePlacement(
+	_ context.Context, _ fwk.PlacementCycleState, g fwk.PodGroupInfo, a *fwk.PodGroupAssignments,
+) (int64, *fwk.Status) {
 	h, err := hintOfGroup(g)
 	if err != nil || h == nil {
-		return 0, nil // GeneratePlacements has said what is wrong
+		return 0, nil // GeneratePlacements reports invalid hints
 	}
 	members, err := p.handle.SnapshotSharedLister().PodGroupStates().Get(g.GetNamespace(), g.GetName())
 	if err != nil {
 		return 0, fwk.AsStatus(err)
 	}
-	var names []string // the nodes of the ranks
+	var names []string // node name by rank
 	for _, pod := range members.ScheduledPods() {
 		names = append(names, pod.Spec.NodeName)
 	}
@@ -217,7 +223,7 @@ func (p *Plugin) ScorePlacement(_ context.Context, _ fwk.PlacementCycleState, g 
 	return int64(math.Ceil(seconds * 1e9 / float64(len(ranks)))), nil
 }
 
-// topology is the nodes of the ranks, and where each rank is among them.
+// topology builds a topology and a placement from the node name of each rank.
 func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topology, placement.Placement, error) {
 	at, nodes := map[string]int{}, []placement.Node(nil)
 	var ranks placement.Placement
@@ -227,11 +233,12 @@ func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topolog
 			if err != nil {
 				return nil, nil, err
 			}
-			place := placement.LocationFromLabels(name, info.Node().Labels, h)
+			location := placement.LocationFromLabels(name, info.Node().Labels, h)
 			var domains []string
 			for _, w := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
-				_, domain, _ := strings.Cut(path.Base(placement.Domain(place, w.Name)), "=")
-				domains = append(domains, cmp.Or(domain, "none-"+name)) // what no label tells is shared with nobody
+				_, domain, _ := strings.Cut(path.Base(placement.Domain(location, w.Name)), "=")
+				// An unlabeled node gets a domain of its own.
+				domains = append(domains, cmp.Or(domain, "none-"+name))
 			}
 			at[name] = len(nodes)
 			nodes = append(nodes, placement.Node{Name: name, Location: strings.Join(domains, "/")})
@@ -246,7 +253,9 @@ func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topolog
 func (p *Plugin) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return p }
 
 // NormalizePlacementScore gives the fastest placement the highest score.
-func (p *Plugin) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCycleState, _ fwk.PodGroupInfo, scores []fwk.PlacementScore) *fwk.Status {
+func (p *Plugin) NormalizePlacementScore(
+	_ context.Context, _ fwk.PodGroupCycleState, _ fwk.PodGroupInfo, scores []fwk.PlacementScore,
+) *fwk.Status {
 	fastest := int64(math.MaxInt64)
 	for _, s := range scores {
 		fastest = min(fastest, s.Score)
@@ -259,8 +268,8 @@ func (p *Plugin) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCycleS
 	return nil
 }
 
-// Bind binds a pod of a gang with a hint, with an annotation that says where it is. What a binding carries is on the pod
-// before it starts, so its program finds it in a variable, and needs no rights.
+// Bind binds a pod whose group has a hint and annotates the pod with its location. The annotation
+// is set before the pod starts, so the downward API can expose it without RBAC permissions.
 func (p *Plugin) Bind(ctx context.Context, _ fwk.CycleState, pod *v1.Pod, node string) *fwk.Status {
 	g := pod.Spec.SchedulingGroup
 	if g == nil || g.PodGroupName == nil {
@@ -274,7 +283,8 @@ func (p *Plugin) Bind(ctx context.Context, _ fwk.CycleState, pod *v1.Pod, node s
 	if err != nil || h == nil {
 		return fwk.NewStatus(fwk.Skip)
 	}
-	n, err := p.handle.SharedInformerFactory().Core().V1().Nodes().Lister().Get(node) // the snapshot is the next gang's already
+	// Binding is asynchronous, so the snapshot may already belong to the next scheduling cycle.
+	n, err := p.handle.SharedInformerFactory().Core().V1().Nodes().Lister().Get(node)
 	if err != nil {
 		return fwk.NewStatus(fwk.Skip)
 	}

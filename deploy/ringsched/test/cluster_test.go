@@ -1,5 +1,5 @@
-// Package test tries placement hints on a real control plane of Kubernetes. Where ranks run is read from their pods' nodes,
-// never from what a scheduler says about it.
+// Package test tests placement hints against a real Kubernetes control plane. The tests verify
+// placement from the pods' node assignments rather than from scheduler status.
 package test
 
 import (
@@ -27,19 +27,19 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// The nodes: 2 blocks of 2 racks of 2 accelerator domains of 2 nodes with 8 GPUs each.
+// The cluster has 2 blocks × 2 racks × 2 accelerator domains × 2 nodes with 8 GPUs each.
 const (
 	gpus        = "nvidia.com/gpu"
 	accelerator = "network.topology.nvidia.com/accelerator"
 	leaf        = "network.topology.nvidia.com/leaf"
 	spine       = "network.topology.nvidia.com/spine"
 	nodes       = 16
-	gpusOfNode  = 8
+	gpusPerNode = 8
 )
 
-var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed of the random tests")
+var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed for randomized tests")
 
-// programs are what the tests start.
+// programs holds the paths of the binaries that the tests run.
 var programs struct{ dir, arbench, ringsched, kubectl string }
 
 func TestMain(m *testing.M) {
@@ -62,7 +62,7 @@ func buildPrograms() (err error) {
 	if programs.dir, err = os.MkdirTemp("", "programs"); err != nil {
 		return err
 	}
-	if err = os.Setenv("CGO_ENABLED", "0"); err != nil { // what links Kubernetes is compiled once
+	if err = os.Setenv("CGO_ENABLED", "0"); err != nil { // reuse the cached Kubernetes build
 		return err
 	}
 	if programs.arbench, err = testenv.Build(programs.dir, "../../../cmd/arbench"); err != nil {
@@ -75,24 +75,27 @@ func buildPrograms() (err error) {
 	return err
 }
 
-// started are the control planes of this run, by what is switched on.
+// started caches the running control planes by configuration.
 var started = map[controlplane.Config]*cluster{}
 
-// cluster is a control plane with nodes, for one test after the other.
+// cluster is a control plane with nodes. Tests share it sequentially.
 type cluster struct {
 	*controlplane.Cluster
-	t testing.TB // that uses it now
+	t testing.TB // current test
 }
 
-// withRingsched is a control plane with both schedulers, on which all is switched on.
+// withRingsched returns a cluster with both schedulers and all feature gates enabled.
 func withRingsched(t testing.TB) *cluster {
 	config, err := os.ReadFile("../config.yaml")
 	require.NoError(t, err)
-	return with(t, controlplane.Config{Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates, Second: programs.ringsched, SecondConfig: string(config)})
+	return withConfig(t, controlplane.Config{
+		Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates,
+		ExtraScheduler: programs.ringsched, ExtraSchedulerConfig: string(config),
+	})
 }
 
-// with is a control plane with that configuration, empty but for its nodes.
-func with(t testing.TB, cfg controlplane.Config) *cluster {
+// withConfig returns a cluster with the given configuration and no pods.
+func withConfig(t testing.TB, cfg controlplane.Config) *cluster {
 	c := started[cfg]
 	if c == nil {
 		plane, err := controlplane.Start(t.Context(), cfg)
@@ -109,12 +112,20 @@ func with(t testing.TB, cfg controlplane.Config) *cluster {
 }
 
 func (c *cluster) addNode(t testing.TB, i int) {
-	has := v1.ResourceList{gpus: resource.MustParse(fmt.Sprint(gpusOfNode)), v1.ResourceCPU: resource.MustParse("64"), v1.ResourceMemory: resource.MustParse("512Gi"), v1.ResourcePods: resource.MustParse("110")}
+	resources := v1.ResourceList{
+		gpus:              resource.MustParse(fmt.Sprint(gpusPerNode)),
+		v1.ResourceCPU:    resource.MustParse("64"),
+		v1.ResourceMemory: resource.MustParse("512Gi"),
+		v1.ResourcePods:   resource.MustParse("110"),
+	}
 	name := fmt.Sprintf("n%02d", i)
 	_, err := c.Client.CoreV1().Nodes().Create(t.Context(), &v1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{v1.LabelHostname: name, "pool": "gpu",
 			accelerator: fmt.Sprint("a", i/2), leaf: fmt.Sprint("l", i/4), spine: fmt.Sprint("s", i/8)}},
-		Status: v1.NodeStatus{Capacity: has, Allocatable: has, Conditions: []v1.NodeCondition{{Type: v1.NodeReady, Status: v1.ConditionTrue}}},
+		Status: v1.NodeStatus{
+			Capacity: resources, Allocatable: resources,
+			Conditions: []v1.NodeCondition{{Type: v1.NodeReady, Status: v1.ConditionTrue}},
+		},
 	}, metav1.CreateOptions{})
 	require.NoError(t, err)
 }
@@ -131,7 +142,8 @@ func (c *cluster) clear() {
 	}
 	c.kubectl(ctx, "delete", "jobs,services", "--all", "--cascade=orphan", "--wait=true")
 	c.deletePods(ctx, "")
-	if out, err := c.kubectl(ctx, "api-resources", "--api-group=scheduling.k8s.io", "-o", "name"); err == nil && strings.Contains(out, "podgroups") {
+	out, err := c.kubectl(ctx, "api-resources", "--api-group=scheduling.k8s.io", "-o", "name")
+	if err == nil && strings.Contains(out, "podgroups") {
 		c.kubectl(ctx, "delete", "podgroups.scheduling.k8s.io", "--all", "--wait=true")
 	}
 }
@@ -141,71 +153,82 @@ func (c *cluster) kubectl(ctx context.Context, args ...string) (string, error) {
 	return string(out), err
 }
 
-// occupy takes GPUs of a node, as another job does.
+func gpuContainers(count int) []v1.Container {
+	limits := v1.ResourceList{gpus: resource.MustParse(fmt.Sprint(count))}
+	return []v1.Container{{Name: "main", Image: "unused", Resources: v1.ResourceRequirements{Limits: limits}}}
+}
+
+// occupy creates an unrelated pod that holds count GPUs on a node.
 func (c *cluster) occupy(node, count int) *v1.Pod {
 	if count == 0 {
 		return nil
 	}
-	pod, err := c.Client.CoreV1().Pods("default").Create(c.t.Context(), &v1.Pod{ObjectMeta: metav1.ObjectMeta{GenerateName: "other-"},
-		Spec: v1.PodSpec{NodeName: fmt.Sprintf("n%02d", node), Containers: []v1.Container{{Name: "other", Image: "other",
-			Resources: v1.ResourceRequirements{Limits: v1.ResourceList{gpus: resource.MustParse(fmt.Sprint(count))}}}}}}, metav1.CreateOptions{})
+	pod, err := c.Client.CoreV1().Pods("default").Create(c.t.Context(), &v1.Pod{
+		ObjectMeta: metav1.ObjectMeta{GenerateName: "other-"},
+		Spec:       v1.PodSpec{NodeName: fmt.Sprintf("n%02d", node), Containers: gpuContainers(count)},
+	}, metav1.CreateOptions{})
 	require.NoError(c.t, err)
 	return pod
 }
 
-// alone makes a rank that no gang knows of.
-func (c *cluster) alone(job string) {
-	_, err := c.Client.CoreV1().Pods("default").Create(c.t.Context(), &v1.Pod{ObjectMeta: metav1.ObjectMeta{GenerateName: job + "-", Labels: map[string]string{"job-name": job}},
-		Spec: v1.PodSpec{Containers: []v1.Container{{Name: "rank", Image: "rank", Resources: v1.ResourceRequirements{Limits: v1.ResourceList{gpus: resource.MustParse("1")}}}}}}, metav1.CreateOptions{})
+// createUngroupedPod creates one rank of job without a PodGroup.
+func (c *cluster) createUngroupedPod(job string) {
+	_, err := c.Client.CoreV1().Pods("default").Create(c.t.Context(), &v1.Pod{
+		ObjectMeta: metav1.ObjectMeta{GenerateName: job + "-", Labels: map[string]string{"job-name": job}},
+		Spec:       v1.PodSpec{Containers: gpuContainers(1)},
+	}, metav1.CreateOptions{})
 	require.NoError(c.t, err)
 }
 
-// remove ends a job, as if its ranks had.
+// remove deletes a job and its pods.
 func (c *cluster) remove(job string) {
 	out, err := c.kubectl(c.t.Context(), "delete", "job", job, "--cascade=orphan")
 	require.NoError(c.t, err, out)
 	c.deletePods(c.t.Context(), "job-name="+job)
 }
 
-// deletePods deletes pods at once: nobody would say that they have ended.
+// deletePods force-deletes pods, because there is no kubelet to confirm their termination.
 func (c *cluster) deletePods(ctx context.Context, selector string) {
 	now := int64(0)
-	err := c.Client.CoreV1().Pods("default").DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: &now}, metav1.ListOptions{LabelSelector: selector})
+	err := c.Client.CoreV1().Pods("default").DeleteCollection(ctx,
+		metav1.DeleteOptions{GracePeriodSeconds: &now}, metav1.ListOptions{LabelSelector: selector})
 	require.NoError(c.t, err)
 }
 
 func (c *cluster) release(pod *v1.Pod) {
 	now := int64(0)
-	require.NoError(c.t, c.Client.CoreV1().Pods("default").Delete(c.t.Context(), pod.Name, metav1.DeleteOptions{GracePeriodSeconds: &now}))
+	err := c.Client.CoreV1().Pods("default").Delete(c.t.Context(), pod.Name, metav1.DeleteOptions{GracePeriodSeconds: &now})
+	require.NoError(c.t, err)
 }
 
-// job writes a job's description. A program for it stands ready.
+// job writes a job description file and returns its path.
 func job(t testing.TB, name string, ranks int, edit func(*placement.Job)) string {
 	j := placement.Job{Version: 1, Name: name, Ranks: ranks, Bytes: 256e6, StepS: 0.3}
 	if edit != nil {
 		edit(&j)
 	}
-	described := struct {
+	jobSpec := struct {
 		placement.Job
 		Run map[string]any `json:"run"`
 	}{j, map[string]any{"image": "registry.example/train", "resources": map[string]string{gpus: "1"}, "queue": "team-a"}}
-	text, err := json.Marshal(described)
+	text, err := json.Marshal(jobSpec)
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), name+".json")
 	require.NoError(t, os.WriteFile(file, text, 0o600))
 	return file
 }
 
-// hint runs arbench hint on the cluster's own nodes.
+// hint runs arbench hint with the cluster's node list as the topology.
 func (c *cluster) hint(job string, args ...string) (stdout, stderr string, err error) {
 	list, err := c.kubectl(c.t.Context(), "get", "nodes", "-o", "json")
 	require.NoError(c.t, err, list)
 	return c.hintFor(list, job, args...)
 }
 
-// hintFor runs arbench hint on a topology.
+// hintFor runs arbench hint with the given topology.
 func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr string, err error) {
-	args = append([]string{"hint", "--job", job, "--topology", "-", "--kubectl", programs.kubectl + " --kubeconfig " + c.Kubeconfig}, args...)
+	kubectl := programs.kubectl + " --kubeconfig " + c.Kubeconfig
+	args = append([]string{"hint", "--job", job, "--topology", "-", "--kubectl", kubectl}, args...)
 	cmd := exec.CommandContext(c.t.Context(), programs.arbench, args...)
 	var out, errs strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(topology), &out, &errs
@@ -213,14 +236,14 @@ func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr 
 	return out.String(), errs.String(), err
 }
 
-// submit creates the objects of a job's hint and does not look after them.
+// submit renders and creates a job without waiting for it to be scheduled.
 func (c *cluster) submit(job, target string) {
 	text, stderr, err := c.hint(job, "--for", target)
 	require.NoError(c.t, err, stderr)
 	c.create(text)
 }
 
-// create creates the objects of a text.
+// create creates the objects in a manifest.
 func (c *cluster) create(text string) {
 	file := filepath.Join(c.t.TempDir(), "objects.yaml")
 	require.NoError(c.t, os.WriteFile(file, []byte(text), 0o600))
@@ -228,7 +251,7 @@ func (c *cluster) create(text string) {
 	require.NoError(c.t, err, out)
 }
 
-// pods are the ranks of a job, as soon as they are as wanted.
+// pods waits until a job's pods satisfy wanted and returns them.
 func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
@@ -236,7 +259,7 @@ func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 	api := c.Client.CoreV1().Pods("default")
 	for {
 		list, err := api.List(ctx, metav1.ListOptions{LabelSelector: "job-name=" + job})
-		require.NoError(c.t, err, "the pods of %s do not become what is wanted", job)
+		require.NoError(c.t, err, "waiting for the pods of %s", job)
 		if wanted(list.Items) {
 			return list.Items
 		}
@@ -245,19 +268,20 @@ func (c *cluster) pods(job string, wanted func(pods []v1.Pod) bool) []v1.Pod {
 		_, open := <-changes.ResultChan()
 		changes.Stop()
 		if !open && ctx.Err() != nil {
-			require.Fail(c.t, "the ranks do not get their nodes", "job %s has %d pods, %d of them on nodes", job, len(list.Items), len(placesOf(list.Items)))
+			require.Fail(c.t, "timed out waiting for pods", "job %s has %d pods, %d of them scheduled",
+				job, len(list.Items), len(nodeNames(list.Items)))
 		}
 	}
 }
 
-// placed waits until all ranks of a job have nodes.
+// placed waits until all ranks of a job are scheduled and returns their pods.
 func (c *cluster) placed(job string, ranks int) []v1.Pod {
 	c.t.Helper()
-	return c.pods(job, func(pods []v1.Pod) bool { return len(placesOf(pods)) == ranks })
+	return c.pods(job, func(pods []v1.Pod) bool { return len(nodeNames(pods)) == ranks })
 }
 
-// placesOf are the nodes of the pods that have one.
-func placesOf(pods []v1.Pod) (names []string) {
+// nodeNames returns the node of each scheduled pod.
+func nodeNames(pods []v1.Pod) (names []string) {
 	for _, p := range pods {
 		if p.Spec.NodeName != "" {
 			names = append(names, p.Spec.NodeName)
@@ -266,9 +290,9 @@ func placesOf(pods []v1.Pod) (names []string) {
 	return names
 }
 
-// domains are the different domains of pods, of which each has that many nodes.
+// domains returns the distinct domains that the pods occupy, for domains of size nodes.
 func domains(pods []v1.Pod, size int) (all []int) {
-	for _, name := range placesOf(pods) {
+	for _, name := range nodeNames(pods) {
 		var node int
 		fmt.Sscanf(name, "n%d", &node)
 		all = append(all, node/size)
@@ -277,8 +301,8 @@ func domains(pods []v1.Pod, size int) (all []int) {
 	return slices.Compact(all)
 }
 
-// verdict waits for the condition of a gang that it was looked at, and returns its status.
-func (c *cluster) verdict(job string) metav1.ConditionStatus {
+// scheduledStatus waits for the scheduler's first decision about a gang and returns it.
+func (c *cluster) scheduledStatus(job string) metav1.ConditionStatus {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
@@ -298,7 +322,7 @@ func (c *cluster) verdict(job string) metav1.ConditionStatus {
 	}
 }
 
-// random is a source that the test's log can repeat.
+// random returns a seeded generator and logs the seed.
 func random(t testing.TB) *rand.Rand {
 	t.Logf("-seed %d", *seed)
 	return rand.New(rand.NewPCG(*seed, 0))

@@ -13,9 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-var allOn = controlplane.Config{Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates}
+var allGates = controlplane.Config{Gates: controlplane.AllGates, SchedulerGates: controlplane.AllGates}
 
-// TestGangInOneDomain: 16 ranks run in the accelerator domain that the hint prefers.
 func TestGangInOneDomain(t *testing.T) {
 	c := withRingsched(t)
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
@@ -24,52 +23,52 @@ func TestGangInOneDomain(t *testing.T) {
 	assert.Contains(t, stderr, "placed: all ranks are in one accelerator, as the hint wants")
 }
 
-// TestAllOrNothing: no rank of a gang gets a node while one would not, and all do when there is room.
+// No pod of a gang is scheduled until all of them fit.
 func TestAllOrNothing(t *testing.T) {
-	c := with(t, allOn)
+	c := withConfig(t, allGates)
 	var others []*v1.Pod
 	for domain := range nodes / 2 {
 		others = append(others, c.occupy(2*domain, 1))
 	}
 	c.submit(job(t, "ring", 16, func(j *placement.Job) { j.Require = "accelerator" }), "kubernetes")
-	assert.Equal(t, metav1.ConditionFalse, c.verdict("ring"))
-	assert.Empty(t, placesOf(c.pods("ring", func(pods []v1.Pod) bool { return len(pods) == 16 })))
+	assert.Equal(t, metav1.ConditionFalse, c.scheduledStatus("ring"))
+	assert.Empty(t, nodeNames(c.pods("ring", func(pods []v1.Pod) bool { return len(pods) == 16 })))
 	c.release(others[5])
 	assert.Equal(t, []int{5}, domains(c.placed("ring", 16), 2))
 }
 
-// TestTwoLargeJobs: pod by pod, two jobs of 80 ranks on 128 GPUs take each other's, and neither can start. As gangs they run
-// in turn.
+// Two jobs of 80 ranks deadlock on 128 GPUs if their pods are scheduled individually. As gangs,
+// they run one after the other.
 func TestTwoLargeJobs(t *testing.T) {
-	c := with(t, allOn)
+	c := withConfig(t, allGates)
 	names := []string{"first", "second"}
 	for range 80 {
 		for _, name := range names {
-			c.alone(name)
+			c.createUngroupedPod(name)
 		}
 	}
 	full := 0
 	for _, name := range names {
-		pods := c.pods(name, func(pods []v1.Pod) bool { return len(placesOf(pods)) >= 40 })
-		full += len(placesOf(pods))
-		assert.Less(t, len(placesOf(pods)), 80, "%s has all its ranks", name)
+		pods := c.pods(name, func(pods []v1.Pod) bool { return len(nodeNames(pods)) >= 40 })
+		full += len(nodeNames(pods))
+		assert.Less(t, len(nodeNames(pods)), 80, "%s must be only partially scheduled", name)
 	}
-	assert.LessOrEqual(t, full, nodes*gpusOfNode)
+	assert.LessOrEqual(t, full, nodes*gpusPerNode)
 	c.clear()
 
 	for _, name := range names {
 		c.submit(job(t, name, 80, nil), "kubernetes")
-		c.verdict(name)
+		c.scheduledStatus(name)
 	}
 	c.placed("first", 80)
-	assert.Empty(t, placesOf(c.pods("second", func(pods []v1.Pod) bool { return len(pods) == 80 })))
+	assert.Empty(t, nodeNames(c.pods("second", func(pods []v1.Pod) bool { return len(pods) == 80 })))
 	c.remove("first")
 	c.placed("second", 80)
 }
 
-// TestLadder: kube-scheduler knows no preference, so the hint is submitted level by level.
-func TestLadder(t *testing.T) {
-	c := with(t, allOn)
+// kube-scheduler has no soft topology constraints, so --submit tries one level after another.
+func TestFallbackAttempts(t *testing.T) {
+	c := withConfig(t, allGates)
 	for domain := range nodes / 2 {
 		c.occupy(2*domain, 1)
 	}
@@ -82,33 +81,35 @@ func TestLadder(t *testing.T) {
 	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, and the ranks have the rack in common")
 }
 
-// TestChurn: whatever comes and goes, a gang is in one domain of its level, or nowhere.
+// While jobs start and finish, each gang is either pending or within one domain of its required
+// level.
 func TestChurn(t *testing.T) {
 	if testing.Short() {
-		t.Skip("-short: left to make test-kube")
+		t.Skip("skipped in short mode")
 	}
-	c, r := with(t, allOn), random(t)
+	c, r := withConfig(t, allGates), random(t)
 	type gang struct {
 		name        string
-		ranks, size int // nodes in a domain of its level
+		ranks, size int // size is the number of nodes per required domain
 	}
 	var all []gang
 	complete := 0
 	for i := range 60 {
 		g := gang{name: fmt.Sprint("gang", i), ranks: 2 + r.IntN(39), size: []int{2, 4, 8}[r.IntN(3)]}
-		g.ranks = min(g.ranks, g.size*gpusOfNode)
-		c.submit(job(t, g.name, g.ranks, func(j *placement.Job) { j.Require = map[int]string{2: "accelerator", 4: "rack", 8: "block"}[g.size] }), "kubernetes")
-		c.verdict(g.name)
-		if all = append(all, g); len(all) > 5 { // one ends
+		g.ranks = min(g.ranks, g.size*gpusPerNode)
+		level := map[int]string{2: "accelerator", 4: "rack", 8: "block"}[g.size]
+		c.submit(job(t, g.name, g.ranks, func(j *placement.Job) { j.Require = level }), "kubernetes")
+		c.scheduledStatus(g.name)
+		if all = append(all, g); len(all) > 5 { // finish the oldest job
 			c.remove(all[0].name)
 			all = all[1:]
 		}
 		for _, g := range all {
 			pods := c.pods(g.name, func([]v1.Pod) bool { return true })
-			if bound := len(placesOf(pods)); bound == 0 {
+			if bound := len(nodeNames(pods)); bound == 0 {
 				continue
 			}
-			pods = c.placed(g.name, g.ranks) // they are bound one after the other
+			pods = c.placed(g.name, g.ranks) // binding is not atomic
 			assert.Len(t, domains(pods, g.size), 1, "%+v", g)
 			complete++
 		}

@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestManifests: the cluster takes the files of deploy/kubernetes as they are, and every target's objects that it knows.
+// The API server accepts the files in deploy/kubernetes and the rendered manifests.
 func TestManifests(t *testing.T) {
-	c := with(t, allOn)
+	c := withConfig(t, allGates)
 	files, err := filepath.Glob("../../kubernetes/*.yaml")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)

@@ -13,32 +13,33 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// TestRingCrossings counts how often the ring of 48 ranks leaves a node, an accelerator domain, a rack and a block, by rank and
-// in the order that follows from the ranks' places. No scheduler here knows of ranks.
+// TestRingCrossings counts the domain boundaries that a ring of 48 ranks crosses in rank order and
+// in topology order. These schedulers are not rank-aware.
 func TestRingCrossings(t *testing.T) {
 	if testing.Short() {
-		t.Skip("-short: left to make test-kube")
+		t.Skip("skipped in short mode")
 	}
 	c := withRingsched(t)
 	for _, scheduler := range []string{"pod by pod", "kubernetes", "ringsched"} {
 		others := random(t)
 		for n := range nodes {
-			if n%3 == 0 { // some GPUs are taken, so that the ranks do not fill node after node
+			if n%3 == 0 { // fragment the free GPUs
 				c.occupy(n, 1+others.IntN(3))
 			}
 		}
-		described := job(t, "ring", 48, nil)
+		jobSpec := job(t, "ring", 48, nil)
 		if scheduler == "pod by pod" {
-			text, stderr, err := c.hint(described, "--for", "kubernetes")
+			text, stderr, err := c.hint(jobSpec, "--for", "kubernetes")
 			require.NoError(t, err, stderr)
 			c.create(strings.Replace(text, "schedulingGroup: {podGroupName: ring}", "terminationGracePeriodSeconds: 0", 1))
 		} else {
-			c.submit(described, scheduler)
+			c.submit(jobSpec, scheduler)
 		}
-		topology, ranks := placesByRank(t, c.placed("ring", 48))
+		topology, ranks := placementOf(t, c.placed("ring", 48))
 		order := placement.Order(topology, ranks)
 		before, after := topology.Crossings(ranks, nil), topology.Crossings(ranks, order)
-		t.Logf("%s: the ring leaves a node, accelerator, rack and block %v times by rank, and %v times in order", scheduler, before[:4], after[:4])
+		t.Logf("%s: node, accelerator, rack and block crossings: %v in rank order, %v in topology order",
+			scheduler, before[:4], after[:4])
 		for level := range before {
 			assert.LessOrEqual(t, after[level], before[level])
 		}
@@ -46,11 +47,12 @@ func TestRingCrossings(t *testing.T) {
 	}
 }
 
-// placesByRank are the nodes of a job's ranks.
-func placesByRank(t *testing.T, pods []v1.Pod) (*placement.Topology, placement.Placement) {
+// placementOf returns the cluster's topology and the placement of a job's pods.
+func placementOf(t *testing.T, pods []v1.Pod) (*placement.Topology, placement.Placement) {
 	var list []placement.Node
 	for i := range nodes {
-		list = append(list, placement.Node{Name: fmt.Sprintf("n%02d", i), Location: fmt.Sprintf("s%d/l%d/a%d", i/8, i/4, i/2), Slots: gpusOfNode})
+		location := fmt.Sprintf("s%d/l%d/a%d", i/8, i/4, i/2)
+		list = append(list, placement.Node{Name: fmt.Sprintf("n%02d", i), Location: location, Slots: gpusPerNode})
 	}
 	var levels []placement.Level
 	for _, name := range []string{"node", "accelerator", "rack", "block", "cluster"} {

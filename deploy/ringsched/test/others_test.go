@@ -26,10 +26,10 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// object is one of Kubernetes'.
+// object is an unstructured Kubernetes object.
 type object = map[string]any
 
-// field is what an object has at a path. It must be there.
+// field returns the nested object at path. It panics if the path does not exist.
 func field(o object, path ...string) object {
 	for _, name := range path {
 		o = o[name].(object)
@@ -37,8 +37,8 @@ func field(o object, path ...string) object {
 	return o
 }
 
-// source is the folder of a module that the go.mod of a folder requires.
-func source(t testing.TB, folder, module string) string {
+// moduleDir returns the source directory of a module required by the go.mod in folder.
+func moduleDir(t testing.TB, folder, module string) string {
 	cmd := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module)
 	cmd.Dir, cmd.Env = folder, append(os.Environ(), "GOWORK=off")
 	dir, err := cmd.Output()
@@ -46,7 +46,7 @@ func source(t testing.TB, folder, module string) string {
 	return strings.TrimSpace(string(dir))
 }
 
-// objects reads the objects of YAML files.
+// objects decodes the YAML files that match pattern.
 func objects(t testing.TB, pattern string) (all []object) {
 	files, err := filepath.Glob(pattern)
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func objects(t testing.TB, pattern string) (all []object) {
 	return all
 }
 
-// install creates objects, as soon as the cluster takes them.
+// install applies objects, retrying until the API server accepts them.
 func (c *cluster) install(all []object) {
 	text := []byte{}
 	for _, o := range all {
@@ -79,32 +79,34 @@ func (c *cluster) install(all []object) {
 	}
 	file := filepath.Join(c.t.TempDir(), "objects")
 	require.NoError(c.t, os.WriteFile(file, text, 0o600))
-	said := ""
+	message := ""
 	c.eventually(func(ctx context.Context) (err error) {
-		said, err = c.kubectl(ctx, "apply", "--server-side", "-f", file)
+		message, err = c.kubectl(ctx, "apply", "--server-side", "-f", file)
 		return err
-	}, &said)
+	}, &message)
 }
 
-// eventually waits until f succeeds.
-func (c *cluster) eventually(f func(context.Context) error, said *string) {
+// eventually retries f until it succeeds. On timeout, it fails the test with *message.
+func (c *cluster) eventually(f func(context.Context) error, message *string) {
 	c.t.Helper()
-	err := wait.PollUntilContextTimeout(c.t.Context(), 200*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) { return f(ctx) == nil, nil })
-	require.NoError(c.t, err, *said)
+	err := wait.PollUntilContextTimeout(c.t.Context(), 200*time.Millisecond, time.Minute, true,
+		func(ctx context.Context) (bool, error) { return f(ctx) == nil, nil })
+	require.NoError(c.t, err, *message)
 }
 
-// withKueue is a control plane on which Kueue admits the jobs of the queue team-a.
+// withKueue returns a cluster in which Kueue admits jobs from the queue team-a.
 func withKueue(t testing.TB) *cluster {
-	c := with(t, controlplane.Config{Gates: "GenericWorkload=true", SchedulerGates: controlplane.AllGates}) // no other test's
-	components := filepath.Join(source(t, "kueue", "sigs.k8s.io/kueue"), "config/components")
+	// The configuration is unique, so no other test shares this cluster.
+	c := withConfig(t, controlplane.Config{Gates: "GenericWorkload=true", SchedulerGates: controlplane.AllGates})
+	components := filepath.Join(moduleDir(t, "kueue", "sigs.k8s.io/kueue"), "config/components")
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	port := l.Addr().(*net.TCPAddr).Port
 	l.Close()
 
-	// Kueue's own files, with a webhook that is a process of this machine instead of a pod.
+	// Install Kueue's manifests, with the webhook pointing to a local process instead of a pod.
 	const namespace, service, secret = "kueue-system", "kueue-webhook-service", "kueue-webhook-server-cert"
-	way := func(path any) object {
+	serviceRef := func(path any) object {
 		return object{"namespace": namespace, "name": service, "port": port, "path": path}
 	}
 	all := []object{{"apiVersion": "v1", "kind": "Namespace", "metadata": object{"name": namespace}},
@@ -114,7 +116,9 @@ func withKueue(t testing.TB) *cluster {
 	converted := "localqueues clusterqueues workloads cohorts multikueueclusters"
 	for _, o := range objects(t, components+"/crd/bases/*.yaml") {
 		if plural := field(o, "spec", "names")["plural"].(string); strings.Contains(converted, plural) {
-			field(o, "spec")["conversion"] = object{"strategy": "Webhook", "webhook": object{"conversionReviewVersions": []any{"v1"}, "clientConfig": object{"service": way("/convert")}}}
+			field(o, "spec")["conversion"] = object{"strategy": "Webhook", "webhook": object{
+				"conversionReviewVersions": []any{"v1"}, "clientConfig": object{"service": serviceRef("/convert")},
+			}}
 		}
 		all = append(all, o)
 	}
@@ -126,7 +130,7 @@ func withKueue(t testing.TB) *cluster {
 			config := field(w.(object), "clientConfig")
 			path := field(config, "service")["path"]
 			if text := path.(string); strings.Contains(text, "kueue-x-k8s-io") || strings.HasSuffix(text, "-batch-v1-job") {
-				config["service"] = way(path)
+				config["service"] = serviceRef(path)
 				kept = append(kept, w)
 			}
 		}
@@ -152,11 +156,11 @@ featureGates: {VisibilityOnDemand: false}
 	kueue, err := controlplane.Tool("kueue", "sigs.k8s.io/kueue/cmd/kueue")
 	require.NoError(t, err)
 	require.NoError(t, c.Start(kueue, "--config="+config))
-	said := "Kueue makes no certificate"
-	c.eventually(func(ctx context.Context) error { // what the kubelet does for a pod: a secret becomes files
+	message := "Kueue did not create its webhook certificate"
+	c.eventually(func(ctx context.Context) error { // write the secret to files, as a kubelet would
 		s, err := c.Client.CoreV1().Secrets(namespace).Get(ctx, secret, metav1.GetOptions{})
 		if err == nil && len(s.Data["tls.crt"]) == 0 {
-			err = errors.New(said)
+			err = errors.New(message)
 		}
 		if err == nil {
 			for name, b := range s.Data {
@@ -164,15 +168,15 @@ featureGates: {VisibilityOnDemand: false}
 			}
 		}
 		return err
-	}, &said)
+	}, &message)
 	c.install(objects(t, "kueue.yaml"))
 	return c
 }
 
-// TestKueue: a gang is in the domain that the hint wants, and its ranks are in order.
+// Kueue places a gang in the hinted domain, with its ranks in topology order.
 func TestKueue(t *testing.T) {
 	if testing.Short() {
-		t.Skip("-short: left to make test-kube")
+		t.Skip("skipped in short mode")
 	}
 	c := withKueue(t)
 	c.submit(job(t, "ring", 16, nil), "kueue")
@@ -181,28 +185,33 @@ func TestKueue(t *testing.T) {
 	c.submit(job(t, "strict", 24, func(j *placement.Job) { j.Require = "rack" }), "kueue")
 	assert.Len(t, domains(c.placed("strict", 24), 4), 1)
 	c.submit(job(t, "large", 64, nil), "kueue")
-	topology, ranks := placesByRank(t, c.placed("large", 64))
+	topology, ranks := placementOf(t, c.placed("large", 64))
 	before, after := topology.Crossings(ranks, nil), topology.Crossings(ranks, placement.Order(topology, ranks))
-	t.Logf("kueue: the ring leaves a node, accelerator, rack and block %v times by rank, and %v times in order", before[:4], after[:4])
+	t.Logf("kueue: node, accelerator, rack and block crossings: %v in rank order, %v in topology order", before[:4], after[:4])
 	assert.Equal(t, after, before, "Kueue orders the ranks itself")
 }
 
-// withVolcano is a control plane with Volcano's scheduler, which knows the domains as hyper-nodes of three tiers.
+// withVolcano returns a cluster with the Volcano scheduler and three tiers of HyperNodes.
 func withVolcano(t testing.TB) *cluster {
-	c := with(t, controlplane.Config{SchedulerGates: controlplane.AllGates}) // no other test's
-	c.install(objects(t, source(t, "volcano", "volcano.sh/volcano")+"/config/crd/volcano/bases/*.yaml"))
+	// The configuration is unique, so no other test shares this cluster.
+	c := withConfig(t, controlplane.Config{SchedulerGates: controlplane.AllGates})
+	c.install(objects(t, moduleDir(t, "volcano", "volcano.sh/volcano")+"/config/crd/volcano/bases/*.yaml"))
 	var all []object
 	node := func(tier, i int) string { return fmt.Sprintf("tier%d-%d", tier, i) }
 	for tier := 1; tier <= 3; tier++ {
 		for i := range nodes >> tier {
-			members := []any{object{"type": "Node", "selector": object{"labelMatch": object{"matchLabels": object{accelerator: fmt.Sprint("a", i)}}}}}
+			selector := object{"labelMatch": object{"matchLabels": object{accelerator: fmt.Sprint("a", i)}}}
+			members := []any{object{"type": "Node", "selector": selector}}
 			if tier > 1 {
 				members = nil
 				for _, inner := range []int{2 * i, 2*i + 1} {
 					members = append(members, object{"type": "HyperNode", "selector": object{"exactMatch": object{"name": node(tier-1, inner)}}})
 				}
 			}
-			all = append(all, object{"apiVersion": "topology.volcano.sh/v1alpha1", "kind": "HyperNode", "metadata": object{"name": node(tier, i)}, "spec": object{"tier": tier, "members": members}})
+			all = append(all, object{
+				"apiVersion": "topology.volcano.sh/v1alpha1", "kind": "HyperNode",
+				"metadata": object{"name": node(tier, i)}, "spec": object{"tier": tier, "members": members},
+			})
 		}
 	}
 	c.install(all)
@@ -210,40 +219,44 @@ func withVolcano(t testing.TB) *cluster {
 	require.NoError(t, os.WriteFile(config, []byte(`actions: "enqueue, allocate, backfill"
 tiers:
 - plugins: [{name: priority}, {name: gang}]
-- plugins: [{name: predicates}, {name: proportion}, {name: nodeorder}, {name: binpack}, {name: network-topology-aware, arguments: {weight: 10}}]
+- plugins: [{name: predicates}, {name: proportion}, {name: nodeorder}, {name: binpack},
+            {name: network-topology-aware, arguments: {weight: 10}}]
 `), 0o600))
 	scheduler, err := controlplane.Tool("volcano", "volcano.sh/volcano/cmd/scheduler")
 	require.NoError(t, err)
-	require.NoError(t, c.Start(scheduler, "--kubeconfig="+c.Kubeconfig, "--leader-elect=false", "--scheduler-conf="+config, "--enable-healthz=false", "--cache-dumper=false", "--schedule-period=200ms", "--listen-address=127.0.0.1:0"))
-	said := ""
-	c.eventually(func(ctx context.Context) (err error) { // what Volcano's controllers do
-		said, err = c.kubectl(ctx, "patch", "queues.scheduling.volcano.sh", "default", "--subresource=status", "--type=merge", "-p", `{"status":{"state":"Open"}}`)
+	require.NoError(t, c.Start(scheduler, "--kubeconfig="+c.Kubeconfig, "--leader-elect=false", "--scheduler-conf="+config,
+		"--enable-healthz=false", "--cache-dumper=false", "--schedule-period=200ms", "--listen-address=127.0.0.1:0"))
+	message := ""
+	c.eventually(func(ctx context.Context) (err error) { // Open the queue, as Volcano's controller would.
+		message, err = c.kubectl(ctx, "patch", "queues.scheduling.volcano.sh", "default",
+			"--subresource=status", "--type=merge", "-p", `{"status":{"state":"Open"}}`)
 		return err
-	}, &said)
+	}, &message)
 	return c
 }
 
-// TestVolcano: a gang is in the domain that the hint requires, or nowhere.
+// Volcano places a gang in the required domain or leaves it pending.
 func TestVolcano(t *testing.T) {
 	if testing.Short() {
-		t.Skip("-short: left to make test-kube")
+		t.Skip("skipped in short mode")
 	}
 	c := withVolcano(t)
-	described := func(name string, ranks int, require string) string { // in the queue that there is
+	jobSpec := func(name string, ranks int, require string) string { // use the default queue
 		file := job(t, name, ranks, func(j *placement.Job) { j.Require = require })
 		text, err := os.ReadFile(file)
 		assert.NoError(t, err)
 		assert.NoError(t, os.WriteFile(file, bytes.Replace(text, []byte(`"queue":"team-a"`), []byte(`"queue":"default"`), 1), 0o600))
 		return file
 	}
-	c.submit(described("strict", 24, "rack"), "volcano")
+	c.submit(jobSpec("strict", 24, "rack"), "volcano")
 	assert.Len(t, domains(c.placed("strict", 24), 4), 1)
-	c.submit(described("ring", 48, ""), "volcano")
-	topology, ranks := placesByRank(t, c.placed("ring", 48))
+	c.submit(jobSpec("ring", 48, ""), "volcano")
+	topology, ranks := placementOf(t, c.placed("ring", 48))
 	order := placement.Order(topology, ranks)
-	t.Logf("volcano: the ring leaves a node, accelerator, rack and block %v times by rank, and %v times in order", topology.Crossings(ranks, nil)[:4], topology.Crossings(ranks, order)[:4])
-	c.submit(described("none", 64, "block"), "volcano") // no block has so many left
-	c.submit(described("late", 8, ""), "volcano")
+	t.Logf("volcano: node, accelerator, rack and block crossings: %v in rank order, %v in topology order",
+		topology.Crossings(ranks, nil)[:4], topology.Crossings(ranks, order)[:4])
+	c.submit(jobSpec("none", 64, "block"), "volcano") // no block has 64 free GPUs
+	c.submit(jobSpec("late", 8, ""), "volcano")
 	c.placed("late", 8)
-	assert.Empty(t, placesOf(c.pods("none", func(pods []v1.Pod) bool { return len(pods) == 64 })))
+	assert.Empty(t, nodeNames(c.pods("none", func(pods []v1.Pod) bool { return len(pods) == 64 })))
 }

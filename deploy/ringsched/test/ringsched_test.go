@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// TestRingschedFindsTheTightest: whatever else runs, a gang gets an accelerator domain if one has room, in one pass.
-func TestRingschedFindsTheTightest(t *testing.T) {
+// Under random load, ringsched places a gang in one accelerator domain whenever one is free.
+func TestRingschedPrefersInnermostLevel(t *testing.T) {
 	rounds := 30
 	if testing.Short() {
 		rounds = 5
@@ -26,31 +26,31 @@ func TestRingschedFindsTheTightest(t *testing.T) {
 			free := r.IntN(nodes / 2)
 			for n := range nodes {
 				if n/2 != free {
-					c.occupy(n, r.IntN(gpusOfNode+1))
+					c.occupy(n, r.IntN(gpusPerNode+1))
 				}
 			}
 			c.submit(job(t, "ring", 16, nil), "ringsched")
 			pods := c.placed("ring", 16)
 			assert.Len(t, domains(pods, 2), 1)
 			for _, p := range pods {
-				place := strings.Split(p.Annotations[render.LocationAnnotation], "/")
-				assert.Len(t, place, 4, "the pod knows its place")
-				assert.Equal(t, "node="+p.Spec.NodeName, place[len(place)-1])
+				location := strings.Split(p.Annotations[render.LocationAnnotation], "/")
+				assert.Len(t, location, 4, "location annotation")
+				assert.Equal(t, "node="+p.Spec.NodeName, location[len(location)-1])
 			}
 		})
 	}
 }
 
-// TestRingschedTakesTheNextLevel: where no accelerator domain has room, a rack takes its place at once, unless the job requires
-// better.
-func TestRingschedTakesTheNextLevel(t *testing.T) {
+// If no accelerator domain is free, ringsched immediately falls back to a rack, unless the job
+// requires an accelerator domain.
+func TestRingschedFallsBack(t *testing.T) {
 	c := withRingsched(t)
 	for domain := range nodes / 2 {
 		c.occupy(2*domain, 1)
 	}
 	c.submit(job(t, "strict", 16, func(j *placement.Job) { j.Require = "accelerator" }), "ringsched")
-	assert.Equal(t, metav1.ConditionFalse, c.verdict("strict"))
+	assert.Equal(t, metav1.ConditionFalse, c.scheduledStatus("strict"))
 	c.submit(job(t, "ring", 16, nil), "ringsched")
 	assert.Len(t, domains(c.placed("ring", 16), 4), 1)
-	assert.Empty(t, placesOf(c.pods("strict", func(pods []v1.Pod) bool { return true })))
+	assert.Empty(t, nodeNames(c.pods("strict", func(pods []v1.Pod) bool { return true })))
 }
