@@ -92,7 +92,7 @@ func (w *row) source(rank, ranks int) []byte {
 	l := w.layout(rank, ranks)
 	rnd := rand.New(rand.NewPCG(w.seed, uint64(rank)))
 	n := l.SourceLen(rank)
-	switch w.typ {
+	switch w.typ.Component() {
 	case reduce.F16:
 		return elements(n, func() reduce.Float16 { return reduce.NewFloat16(float32(rnd.NormFloat64())) })
 	case reduce.BF16:

@@ -20,6 +20,10 @@ func (p pattern) format(b []byte) string {
 		value = mem.SliceOf[float32](b)[0]
 	case reduce.Float64:
 		value = mem.SliceOf[float64](b)[0]
+	case reduce.Complex64:
+		value = mem.SliceOf[complex64](b)[0]
+	case reduce.Complex128:
+		value = mem.SliceOf[complex128](b)[0]
 	default:
 		value = p.decodeInteger(b)
 	}

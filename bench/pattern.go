@@ -38,6 +38,10 @@ func (p pattern) fill(dst []byte, rank, first int) {
 		fillFloats(p, mem.SliceOf[float32](dst), rank, first, func(v float64) float32 { return float32(v) })
 	case reduce.Float64:
 		fillFloats(p, mem.SliceOf[float64](dst), rank, first, func(v float64) float64 { return v })
+	case reduce.Complex64:
+		fillComplex(p, mem.SliceOf[complex64](dst), rank, first)
+	case reduce.Complex128:
+		fillComplex(p, mem.SliceOf[complex128](dst), rank, first)
 	default:
 		p.fillIntegers(dst, rank, first)
 	}
@@ -101,6 +105,25 @@ func (b bias) apply(word uint64) uint64 {
 		}
 	}
 	return word
+}
+
+// fillComplex is fill for complex types. For products, rank 0 holds a multiple of 1+2i, which the
+// other ranks scale by a power of two and rotate by a multiple of 90 degrees. The result is exact
+// and has no zero part, whose sign would depend on the reduction order.
+func fillComplex[T complex64 | complex128](p pattern, dst []T, rank, first int) {
+	p.typ = p.typ.Component()
+	for i := range dst {
+		switch k := first + i; {
+		case p.op.Base() != reduce.Prod:
+			dst[i] = T(complex(p.integer(rank, 2*k), p.integer(rank, 2*k+1)))
+		case rank == 0:
+			dst[i] = T(complex(p.power(rank, k), 2*p.power(rank, k)))
+		case p.bits(rank, k)&1 == 0:
+			dst[i] = T(complex(p.power(rank, k), 0))
+		default:
+			dst[i] = T(complex(0, p.power(rank, k)))
+		}
+	}
 }
 
 func fillFloats[T any](p pattern, dst []T, rank, first int, from func(float64) T) {

@@ -40,6 +40,17 @@ func values(t reduce.Type, b []byte) []*big.Rat {
 	return out
 }
 
+// complexProduct returns the exact real and imaginary parts of the product of all ranks' element i.
+func complexProduct(inputs [][]*big.Rat, i int) [2]*big.Rat {
+	mul := func(x, y *big.Rat) *big.Rat { return new(big.Rat).Mul(x, y) }
+	re, im := big.NewRat(1, 1), new(big.Rat)
+	for _, in := range inputs {
+		c, d := in[2*i], in[2*i+1]
+		re, im = new(big.Rat).Sub(mul(re, c), mul(im, d)), new(big.Rat).Add(mul(re, d), mul(im, c))
+	}
+	return [2]*big.Rat{re, im}
+}
+
 func value(t reduce.Type, b []byte) *big.Rat {
 	r := new(big.Rat)
 	switch t {
@@ -129,16 +140,20 @@ func TestExpected(t *testing.T) {
 			for rank := range ranks {
 				b := make([]byte, n*typ.Size())
 				p.fill(b, rank, 0)
-				inputs[rank] = values(typ, b)
+				inputs[rank] = values(typ.Component(), b)
 			}
 			k := newChecker(p, n)
 			k.checkReduced(nil, 0, ranks)
-			for i, got := range values(typ, k.want) {
+			for i, got := range values(typ.Component(), k.want) {
 				var in []*big.Rat
 				for rank := range ranks {
 					in = append(in, inputs[rank][i])
 				}
-				if want := bruteForce(typ, op, in); got.Cmp(want) != 0 {
+				want := bruteForce(typ.Component(), op, in)
+				if typ != typ.Component() && op == reduce.Prod {
+					want = complexProduct(inputs, i/2)[i%2]
+				}
+				if got.Cmp(want) != 0 {
 					t.Fatalf("%v %v of %d ranks, element %d: %v; want %v from %v", typ, op, ranks, i, got, want, in)
 				}
 			}

@@ -19,8 +19,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// onGPU does on the device what Fold.Into does: operands go there, at the same distance from a piece's beginning, and the
-// result comes back.
+// onGPU returns the equivalent of Reducer.Reduce on the device. It uploads the operands, preserving
+// their alignment, and downloads the result.
 func onGPU(t *testing.T, d Device, op reduce.Op, typ reduce.Type) func(dst []byte, ranks int, xs ...[]byte) {
 	s, err := d.NewStream()
 	require.NoError(t, err)
@@ -60,7 +60,7 @@ func openDevice(t testing.TB) Device {
 	return d
 }
 
-// TestKernels compares every kernel with the processor's reference, bit for bit.
+// TestKernels compares every kernel with the CPU reference, bit for bit.
 func TestKernels(t *testing.T) {
 	d := openDevice(t)
 	for _, typ := range reduce.Types() {
@@ -71,7 +71,26 @@ func TestKernels(t *testing.T) {
 	reducetest.RunReducer(t, "counts", reduce.Avg, reduce.F16, onGPU(t, d, reduce.Avg, reduce.F16), 1, 2, reduce.MaxOperands)
 }
 
-// TestConvert compares with the processor: what goes into accumulators, and what comes back.
+// TestReduceOnHost checks a complex product that spans several staging chunks.
+func TestReduceOnHost(t *testing.T) {
+	d := openDevice(t)
+	s, err := d.NewStream()
+	require.NoError(t, err)
+	defer s.Close()
+	const size = 2*hostChunkSize + 24
+	all, err := d.Alloc(2 * size)
+	require.NoError(t, err)
+	defer d.Free(all)
+	f, err := reduce.Prod.Reducer(reduce.Complex64)
+	require.NoError(t, err)
+	in, got, want := mem.Of(reducetest.Noise(0, 2*size/4)), make([]byte, size), make([]byte, size)
+	a, b := all.Slice(0, size), all.Slice(size, size)
+	require.NoError(t, errors.Join(s.Copy(all, in), s.Reduce(f, b, 2, a, b), copySync(s, mem.Bytes(got), b)))
+	f.Reduce(want, 2, in.Bytes()[:size], in.Bytes()[size:])
+	assert.True(t, bytes.Equal(want, got), "GPU and host results differ")
+}
+
+// TestConvert compares conversions to and from the accumulator types with the CPU's.
 func TestConvert(t *testing.T) {
 	d := openDevice(t)
 	s, err := d.NewStream()
@@ -88,12 +107,14 @@ func TestConvert(t *testing.T) {
 				factor = 0.3
 			}
 			x := mem.Of(reducetest.Noise(1, n*4)).Bytes()[:n*typ.Size()]
-			if factor != 1 { // any bits are integers, but not numbers
-				reduce.Convert(x, typ, mem.Of(reducetest.Noise(1, n)).Bytes(), reduce.Float32, 1)
+			if factor != 1 { // avoid NaNs
+				part := typ.Component()
+				reduce.Convert(x, part, mem.Of(reducetest.Noise(1, len(x)/part.Size())).Bytes(), reduce.Float32, 1)
 			}
 			sums, back, want := make([]byte, n*acc.Size()), make([]byte, len(x)), make([]byte, n*acc.Size())
 			buf, accBuf := all.Slice(0, len(x)), all.Slice(16*n, len(sums))
-			require.NoError(t, errors.Join(s.Copy(buf, mem.Bytes(x)), s.Convert(accBuf, acc, buf, typ, factor), s.Copy(mem.Bytes(sums), accBuf),
+			require.NoError(t, errors.Join(s.Copy(buf, mem.Bytes(x)),
+				s.Convert(accBuf, acc, buf, typ, factor), s.Copy(mem.Bytes(sums), accBuf),
 				s.Convert(buf, typ, accBuf, acc, 1), s.Copy(mem.Bytes(back), buf), reduce.Synchronize(s)))
 			reduce.Convert(want, acc, x, typ, factor)
 			assert.True(t, bytes.Equal(want, sums), "%v to %v", typ, acc)
@@ -104,7 +125,7 @@ func TestConvert(t *testing.T) {
 	assert.ErrorIs(t, s.Convert(all, reduce.Bool, all, reduce.Int8, 1), errors.ErrUnsupported)
 }
 
-// TestReduceErrors: what the device does not do is an error, and nothing is posted.
+// TestReduceErrors checks that an unsupported reduction returns an error and enqueues nothing.
 func TestReduceErrors(t *testing.T) {
 	d := openDevice(t)
 	s, err := d.NewStream()
@@ -113,15 +134,16 @@ func TestReduceErrors(t *testing.T) {
 	x := d.At(1<<20, 64)
 	own, err := reduce.Func("own", true, func(in, inout []float32) {}).Reducer(reduce.Float32)
 	require.NoError(t, err)
-	assert.ErrorIs(t, s.Reduce(own, x, 0, x, x), errors.ErrUnsupported, "a Go function")
+	assert.ErrorIs(t, s.Reduce(own, x, 0, x, x), errors.ErrUnsupported, "user-defined operator")
 	sum, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
-	assert.ErrorIs(t, s.Reduce(sum, x, 0, slices.Repeat([]mem.Memory{x}, reduce.MaxOperands+1)...), errors.ErrUnsupported, "too many")
+	tooMany := slices.Repeat([]mem.Memory{x}, reduce.MaxOperands+1)
+	assert.ErrorIs(t, s.Reduce(sum, x, 0, tooMany...), errors.ErrUnsupported, "too many operands")
 	assert.ErrorContains(t, s.Reduce(sum, x, 0, x, x.Slice(0, 60)), "64 and 60 bytes")
 	assert.NoError(t, reduce.Synchronize(s))
 }
 
-// TestEvent: an event has passed when the work before it is done.
+// TestEvent checks that an event completes only after the work enqueued before it.
 func TestEvent(t *testing.T) {
 	d := openDevice(t)
 	s, err := d.NewStream()
@@ -147,27 +169,27 @@ func TestEvent(t *testing.T) {
 			require.NoError(t, err)
 		}
 		if !bytes.Equal(in, out) {
-			t.Fatalf("round %d: the event came before the copies", round)
+			t.Fatalf("round %d: the event completed before the copies", round)
 		}
 	}
 	_, err = d.QueryEvent(1)
-	assert.ErrorIs(t, err, errors.ErrUnsupported, "asked about a number")
-	assert.ErrorIs(t, s.Record(1), errors.ErrUnsupported, "recorded a number")
+	assert.ErrorIs(t, err, errors.ErrUnsupported, "QueryEvent with an int")
+	assert.ErrorIs(t, s.Record(1), errors.ErrUnsupported, "Record with an int")
 }
 
-// TestClose: a device is one, however often it is opened, and stays while it is in use.
+// TestClose checks that devices are reference counted and cannot be closed while in use.
 func TestClose(t *testing.T) {
 	a, b := openDevice(t), openDevice(t)
 	if a != b {
-		t.Error("two devices of one number")
+		t.Error("opening the same ordinal twice returned different devices")
 	}
 	block, err := mem.Alloc(1 << 16)
 	require.NoError(t, err)
 	defer block.Close()
 	unlock, err := a.RegisterHost(block.Memory())
 	require.NoError(t, err)
-	assert.NoError(t, b.Close(), "one of two users cannot leave")
-	assert.Error(t, a.Close(), "closed while memory is locked")
+	assert.NoError(t, b.Close(), "closing one of two references")
+	assert.Error(t, a.Close(), "Close while host memory is registered")
 	assert.NoError(t, errors.Join(unlock(), a.Close()))
 	_, err = a.Alloc(1)
 	assert.ErrorIs(t, err, errClosed, "after Close")

@@ -3,42 +3,51 @@
 package cuda
 
 import (
+	"cmp"
 	_ "embed"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"unsafe"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
+	"gorgonia.org/cu"
 )
 
-// kernels is what kernels/reduce.cu compiles to. The driver compiles it for its device.
+// kernels is the PTX compiled from kernels/reduce.cu. The driver JIT-compiles it for the device.
 //
 //go:embed kernels/reduce.ptx
 var kernels string
 
 const (
-	threads = 256 // of a block
-	// maxBlocks is enough for every processor of the largest devices; threads take more
-	// than one piece then.
+	threads = 256 // per block
+	// maxBlocks is enough to occupy every multiprocessor of the largest GPUs. For larger buffers,
+	// each thread processes several vectors.
 	maxBlocks = 2048
-	// vectorSize is how many bytes a thread moves at a time.
+	// vectorSize is the number of bytes that a thread loads or stores at a time.
 	vectorSize = 16
 )
 
-// The kernels know operations and types by their places here. In front are integers, of which each unsigned one follows the signed one
-// of its size.
+// The kernels identify operators and types by their index in these lists. Integer types come first,
+// and each unsigned type follows the signed type of the same size.
 var (
 	operations = []reduce.Op{reduce.Sum, reduce.Prod, reduce.Min, reduce.Max, reduce.And, reduce.Or, reduce.Xor}
-	types      = []reduce.Type{reduce.Int8, reduce.Uint8, reduce.Int16, reduce.Uint16, reduce.Int32, reduce.Uint32, reduce.Int64, reduce.Uint64,
-		reduce.Int128, reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64}
+	types      = []reduce.Type{
+		reduce.Int8, reduce.Uint8, reduce.Int16, reduce.Uint16, reduce.Int32, reduce.Uint32, reduce.Int64, reduce.Uint64,
+		reduce.Int128, reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64,
+	}
 )
 
-// folding is a kernel's struct fold, and conversion its namesake.
+// foldParams and convertParams mirror struct fold and struct conversion in kernels/reduce.cu.
 type (
 	foldParams struct {
-		dst, n, head, body, sign uint64 // elements: all, those before the first whole piece; whole pieces; signed integers' highest bit
+		dst                      uint64
+		n                        uint64 // number of elements
+		head                     uint64 // elements before the first aligned vector
+		body                     uint64 // number of aligned vectors
+		sign                     uint64 // sign bit of a signed integer type, otherwise 0
 		op, ranks, narrow, count uint32
 		xs                       [reduce.MaxOperands]uint64
 	}
@@ -49,20 +58,21 @@ type (
 	}
 )
 
-// kernelName names the kernel that folds elements of type t in accumulators of type total.
+// kernelName returns the name of the kernel for element type t and accumulator type acc.
 func kernelName(t, acc reduce.Type) string {
 	switch i := slices.Index(types, t); {
 	case i > slices.Index(types, reduce.Int128):
-		return fmt.Sprintf("fold_%v_%v", t, max(acc, reduce.Float32)) // which rounds after each step where that is asked for
+		// For Narrow, the float32 kernel rounds to t after each step.
+		return fmt.Sprintf("fold_%v_%v", t, max(acc, reduce.Float32))
 	case i < 0:
-		return "fold_int8" // it takes bool as well
+		return "fold_int8" // bool
 	default:
 		return fmt.Sprintf("fold_%v", types[i&^1])
 	}
 }
 
-// loadKernels finds all kernels, on the device's thread. The driver may wait for the whole
-// device to do so, which must not happen in the middle of a collective.
+// loadKernels resolves all kernels in advance, on the device thread. Resolving a kernel may
+// synchronize the whole device, which must not happen during a collective.
 func (d *device) loadKernels() error {
 	names := []string{"convert", "fold_bits"}
 	for _, t := range types {
@@ -80,7 +90,7 @@ func (d *device) loadKernels() error {
 	return nil
 }
 
-// Reduce runs the kernel of a built in operation.
+// Reduce implements reduce.Stream for the built-in operators.
 func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	op, t, acc := f.Op().Base(), f.Type(), f.Op().Accumulator(f.Type())
 	if op == reduce.Avg {
@@ -90,18 +100,22 @@ func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 	}
 	code := slices.Index(operations, op)
 	if code < 0 || len(xs) > reduce.MaxOperands {
-		return fmt.Errorf("%v: %v, of %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
+		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
 	}
 	k := foldParams{dst: uint64(dst.Address()), op: uint32(code), ranks: uint32(ranks), count: uint32(len(xs))}
 	for i, x := range xs {
 		if x.Len() != dst.Len() {
-			return fmt.Errorf("%v: operands of %d and %d bytes", s.d, dst.Len(), x.Len())
+			return fmt.Errorf("%v: reduce: operand lengths differ: %d and %d bytes", s.d, dst.Len(), x.Len())
 		}
 		k.xs[i] = uint64(x.Address())
 	}
 	if len(xs) == 1 && ranks == 0 {
 		return s.Copy(dst, xs[0])
 	}
+	if op == reduce.Prod && t != t.Component() {
+		return s.reduceOnHost(f, dst, xs)
+	}
+	t, acc = t.Component(), acc.Component() // complex sums use the floating-point kernels
 	name, size := kernelName(t, acc), t.Size()
 	if op == reduce.And || op == reduce.Or || op == reduce.Xor {
 		name, size = "fold_bits", 1
@@ -117,7 +131,42 @@ func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 	return nil
 }
 
-// align finds the elements that can be moved in pieces: none, if the operands lie at different distances from one.
+// hostChunkSize is the number of bytes per operand that reduceOnHost stages at a time.
+const hostChunkSize = 256 << 10
+
+// reduceOnHost is the fallback for complex products, which have no kernel. It copies the operands
+// to the host, reduces them there and copies the result back, blocking the device thread meanwhile.
+func (s *stream) reduceOnHost(f *reduce.Reducer, dst mem.Memory, xs []mem.Memory) error {
+	// The caller may reuse f and xs before the task runs.
+	f, err := f.Op().Reducer(f.Type())
+	if err != nil {
+		return err
+	}
+	xs = slices.Clone(xs)
+	s.post(f.String()+" on the host", func() (err error) {
+		staging, operands := make([]byte, len(xs)*min(hostChunkSize, dst.Len())), make([][]byte, len(xs))
+		defer runtime.KeepAlive(staging)
+		for off := 0; off < dst.Len() && err == nil; off += hostChunkSize {
+			n := min(hostChunkSize, dst.Len()-off)
+			address := func(m mem.Memory) cu.DevicePtr { return cu.DevicePtr(m.Slice(off, n).Address()) }
+			for i, x := range xs {
+				operands[i] = staging[i*n:][:n]
+				err = cmp.Or(err, cu.MemcpyDtoHAsync(unsafe.Pointer(&operands[i][0]), address(x), int64(n), s.s))
+			}
+			if err = cmp.Or(err, s.s.Synchronize()); err != nil {
+				break
+			}
+			f.Reduce(operands[0], 0, operands...)
+			err = cu.MemcpyHtoDAsync(address(dst), unsafe.Pointer(&operands[0][0]), int64(n), s.s)
+			err = cmp.Or(err, s.s.Synchronize())
+		}
+		return err
+	})
+	return nil
+}
+
+// align splits n bytes of elements of the given size into a scalar head and a vectorized body. The
+// body is empty unless all operands have the same offset from a vector boundary.
 func (k *foldParams) align(n, size int) {
 	k.n = uint64(n / size)
 	k.head = k.n
@@ -130,26 +179,33 @@ func (k *foldParams) align(n, size int) {
 	k.body = (k.n - k.head) * uint64(size) / vectorSize
 }
 
-// Convert runs the one kernel for all types.
+// Convert implements reduce.Stream. A single kernel handles all types.
 func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from reduce.Type, factor float64) error {
 	if to == from && factor == 1 {
 		return s.Copy(dst, src)
 	}
-	k := convertParams{dst: uint64(dst.Address()), src: uint64(src.Address()), factor: factor, to: uint32(slices.Index(types, to)), from: uint32(slices.Index(types, from))}
+	if to != to.Component() && from != from.Component() {
+		to, from = to.Component(), from.Component()
+	}
+	k := convertParams{
+		dst: uint64(dst.Address()), src: uint64(src.Address()), factor: factor,
+		to: uint32(slices.Index(types, to)), from: uint32(slices.Index(types, from)),
+	}
 	if max(k.to, k.from) >= uint32(len(types)) || dst.Len()/to.Size() != src.Len()/from.Size() {
-		return fmt.Errorf("%v: conversion of %d bytes of %v to %d of %v: %w", s.d, src.Len(), from, dst.Len(), to, errors.ErrUnsupported)
+		return fmt.Errorf("%v: cannot convert %d bytes of %v to %d bytes of %v: %w",
+			s.d, src.Len(), from, dst.Len(), to, errors.ErrUnsupported)
 	}
 	k.n = uint64(dst.Len() / to.Size())
 	s.launch(fmt.Sprintf("convert_%v_%v", from, to), "convert", dst.Len(), unsafe.Pointer(&k))
 	return nil
 }
 
-// launch posts a kernel that makes n bytes. Errors say what it does.
-func (s *stream) launch(what, name string, n int, parameters unsafe.Pointer) {
+// launch enqueues the named kernel, which writes n bytes. label identifies it in errors.
+func (s *stream) launch(label, name string, n int, parameters unsafe.Pointer) {
 	if n == 0 {
 		return
 	}
-	s.post("cuLaunchKernel of "+what, func() error {
+	s.post("cuLaunchKernel of "+label, func() error {
 		blocks := min((n+threads*vectorSize-1)/(threads*vectorSize), maxBlocks)
 		return launch(s.d.kernels[name], blocks, s.s, parameters)
 	})

@@ -7,26 +7,41 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Convert sets dst[i] = factor·src[i], where one of the types is an Accumulator of the other, or both are the same. The product is
-// computed in the wider type, and at least in float32, and then rounded once to nearest even. Integers take no factor but 1; of a
-// wide one the lower bits remain. dst and src have the same number of elements, at any alignment. dst may be src if the types are
-// the same; else they do not overlap.
+// Convert sets dst[i] = factor·src[i]. The types must be equal, or one must be an accumulator type
+// of the other (see [Op.Accumulator]).
+//
+// The product is computed in the wider type, at least float32, and rounded to nearest even. For
+// types other than floating-point and complex numbers, factor must be 1. Narrowing an integer keeps
+// its low bits.
+//
+// dst and src must hold the same number of elements, at any alignment. They must not overlap,
+// except that they may be identical if the types are equal. Convert panics if the types or lengths
+// do not match.
 func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
-	if to == from && (factor == 1 || !to.isFloat()) {
+	if to == from && (factor == 1 || !to.Component().isFloat()) {
 		checkLengths(dst, src, src)
 		copy(dst, src)
 		return
 	}
-	if !to.valid() || !from.valid() || converters[from][to] == nil || len(dst)/to.Size() != len(src)/from.Size() {
-		panic(fmt.Sprintf("reduce: conversion of %d bytes of %v to %d of %v", len(src), from, len(dst), to))
+	convert := converterFor(to, from)
+	if convert == nil || len(dst)/to.Size() != len(src)/from.Size() {
+		panic(fmt.Sprintf("reduce: cannot convert %d bytes of %v to %d bytes of %v", len(src), from, len(dst), to))
 	}
-	converters[from][to](dst, src, factor)
+	convert(dst, src, factor)
 }
 
-// converter is Convert for two types.
+// converterFor returns the fastest converter between two types, or nil if there is none.
+func converterFor(to, from Type) converter {
+	if !to.builtin() || !from.builtin() || to.isComplex() != from.isComplex() {
+		return nil
+	}
+	return converters[from.Component()][to.Component()]
+}
+
+// converter implements Convert for one pair of types.
 type converter func(dst, src []byte, factor float64)
 
-// converters has what conversions returns last.
+// converters holds the fastest converters, indexed by source and destination type.
 var converters = func() (all [numTypes][numTypes]converter) {
 	for from := range all {
 		for to := range all[from] {
@@ -38,7 +53,7 @@ var converters = func() (all [numTypes][numTypes]converter) {
 	return all
 }()
 
-// conversions returns the implementations for two types that this processor can run, slowest first.
+// conversions returns the converters that this CPU supports for two types, slowest first.
 func conversions(to, from Type) []converter {
 	plain := genericConversions[from][to]
 	if plain == nil {
@@ -47,7 +62,7 @@ func conversions(to, from Type) []converter {
 	return append([]converter{plain}, vectorConversions(to, from, plain)...)
 }
 
-// genericConversions are in plain Go, by the type that they take and the one that they make.
+// genericConversions holds the portable converters, indexed by source and destination type.
 var genericConversions = [numTypes][numTypes]converter{
 	Int8:   {Int64: convertInt[int64, int8]},
 	Uint8:  {Int64: convertInt[int64, uint8]},
@@ -86,7 +101,7 @@ var genericConversions = [numTypes][numTypes]converter{
 	},
 }
 
-// elementwise makes a converter of a function for one element.
+// elementwise returns a converter that applies f to each element.
 func elementwise[To, From Number](f func(x From, factor float64) To) converter {
 	return func(dst, src []byte, factor float64) {
 		d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
@@ -104,7 +119,7 @@ func convertInt[To, From integer](dst, src []byte, _ float64) {
 	}
 }
 
-// convertFloat multiplies in the type Wider.
+// convertFloat converts between floating-point types, multiplying in the type Wider.
 func convertFloat[To, From, Wider float](dst, src []byte, factor float64) {
 	d, s := mem.SliceOf[To](dst), mem.SliceOf[From](src)
 	s = s[:len(d)]
@@ -113,8 +128,9 @@ func convertFloat[To, From, Wider float](dst, src []byte, factor float64) {
 	}
 }
 
-// roundToOdd rounds to float32 such that a half type gets what one rounding alone would give it: a value that float32 does not have
-// becomes the neighbour whose last bit is 1, which lies on the same side of all values and midpoints of the half type.
+// roundToOdd converts f to float32. If f is not representable, it returns the neighbor whose last
+// bit is 1. Rounding that to a half type gives the same result as rounding f directly, which avoids
+// a double-rounding error.
 func roundToOdd(f float64) float32 {
 	r := float32(f)
 	if float64(r) == f || f != f {

@@ -20,8 +20,8 @@ func Example() {
 }
 
 func ExampleFunc() {
-	// The argument of the largest magnitude; equal ones go to the earlier rank.
-	absMax := reduce.Func("loudest", false, func(in, inout []int32) {
+	// Select the value with the largest magnitude. Ties go to the lower rank.
+	absMax := reduce.Func("absmax", false, func(in, inout []int32) {
 		for i := range inout {
 			if in[i]*in[i] >= inout[i]*inout[i] {
 				inout[i] = in[i]
@@ -36,4 +36,30 @@ func ExampleFunc() {
 	k(mem.Of(later).Bytes(), mem.Of(earlier).Bytes(), mem.Of(later).Bytes())
 	fmt.Println(later)
 	// Output: [-7 3 5]
+}
+
+// This operator finds the maximum and the rank that holds it, like MPI_MAXLOC.
+func ExampleFunc_maxLoc() {
+	type valueRank struct {
+		Value float64
+		Rank  int
+	}
+	maxLoc := reduce.Func("maxloc", true, func(in, inout []valueRank) {
+		for i, a := range in {
+			if b := inout[i]; a.Value > b.Value || a.Value == b.Value && a.Rank < b.Rank {
+				inout[i] = a
+			}
+		}
+	})
+
+	// A program would pass maxLoc to a collective. This example applies it locally.
+	r, err := maxLoc.Reducer(reduce.TypeOf[valueRank]())
+	if err != nil {
+		panic(err)
+	}
+	rank0, rank1 := []valueRank{{1.5, 0}, {7, 0}}, []valueRank{{2.5, 1}, {7, 1}}
+	result := make([]valueRank, 2)
+	r.Reduce(mem.Of(result).Bytes(), 2, mem.Of(rank0).Bytes(), mem.Of(rank1).Bytes())
+	fmt.Printf("%+v\n", result)
+	// Output: [{Value:2.5 Rank:1} {Value:7 Rank:0}]
 }

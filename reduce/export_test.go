@@ -2,16 +2,18 @@ package reduce
 
 import "fmt"
 
-// Reducers returns the Folds for all that this processor can run, by the instructions' place among those that it has.
+// Reducers returns a Reducer for each implementation that this CPU supports. Key "0" is the tiled
+// loop; the others are the assembly sums.
 func Reducers(op Op, t Type) map[string]*Reducer {
 	all := map[string]*Reducer{}
-	for i := range 1 + len(vectorSums(t, op.Accumulator(t))) {
+	sums := vectorSums(t.Component(), op.Accumulator(t).Component())
+	for i := range 1 + len(sums) {
 		f, err := op.Reducer(t)
 		if err != nil {
 			return nil
 		}
 		if f.simd != nil && i > 0 {
-			f.simd.sum = vectorSums(t, f.acc)[i-1]
+			f.simd.sum = sums[i-1]
 		} else {
 			f.simd = nil
 		}
@@ -20,7 +22,7 @@ func Reducers(op Op, t Type) map[string]*Reducer {
 	return all
 }
 
-// Conversions returns all that does what Convert does for two types; the first is in plain Go.
+// Conversions returns all implementations of Convert for two types. The first is portable Go.
 func Conversions(to, from Type) (all []func(dst, src []byte, factor float64)) {
 	for _, c := range conversions(to, from) {
 		all = append(all, c)

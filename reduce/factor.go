@@ -1,8 +1,9 @@
 package reduce
 
-// Prescale returns op on contributions that are multiplied first: this rank's is factor·x, computed in op's Accumulator. Ranks may
-// have different factors. A second factor multiplies the first. It is for Sum and Avg on floating-point numbers; Fold answers an
-// error for others.
+// Prescale returns an operator that multiplies this rank's input by factor, in the accumulator
+// type, before reducing it, like NCCL's PreMulSum. Ranks may use different factors. Repeated calls
+// multiply the factors. Only Sum and Avg of floating-point or complex numbers can be prescaled;
+// using any other combination returns an error.
 func (op Op) Prescale(factor float64) Op {
 	if op.scaled {
 		factor *= op.factor
@@ -11,7 +12,7 @@ func (op Op) Prescale(factor float64) Op {
 	return op
 }
 
-// Factor returns what Times was given, or 1, and whether it was called.
+// Factor returns the prescale factor and true, or 1 and false if op is not prescaled.
 func (op Op) Factor() (factor float64, scaled bool) {
 	if !op.scaled {
 		return 1, false
@@ -19,11 +20,13 @@ func (op Op) Factor() (factor float64, scaled bool) {
 	return op.factor, true
 }
 
-// Unscaled returns op without its factor, for contributions that have been multiplied.
+// Unscaled returns op without its prescale factor, for inputs that are already scaled.
 func (op Op) Unscaled() Op {
 	op.scaled, op.factor = false, 0
 	return op
 }
 
-// validPrescale reports whether t's elements may have the factor that op has, if any.
-func (op Op) validPrescale(t Type) bool { return !op.scaled || op.code == opSum && t.isFloat() }
+// validPrescale reports whether op is either not prescaled or can be prescaled for t.
+func (op Op) validPrescale(t Type) bool {
+	return !op.scaled || op.code == opSum && t.Component().isFloat()
+}

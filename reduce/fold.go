@@ -2,61 +2,79 @@ package reduce
 
 import "fmt"
 
-// Reducer combines the ranks' contributions to one operation on elements of one type, in the order in which they are given:
-// ((x0 ∘ x1) ∘ x2) ∘ …. It does so in accumulators of the type Op.Accumulator and rounds once, at the end.
+// Reducer applies one operator to any number of inputs of one type, from left to right: ((x0 ∘ x1)
+// ∘ x2) ∘ …. It accumulates in the type given by [Op.Accumulator] and rounds to the element type
+// once, at the end.
 //
-// One goroutine at a time uses a Fold: it has scratch memory.
+// A Reducer holds scratch memory and is not safe for concurrent use.
 type Reducer struct {
 	op      Op
 	t       Type
-	acc     Type      // of the accumulators
-	pair    Kernel    // for two contributions without a closing step: one rounding, and the same bits as with wider accumulators
-	widen   converter // from t to total, and narrow back, if they differ
-	narrow  converter
-	step    Kernel   // in the type total
-	finish  finisher // in the type total; nil: nothing closes the operation
+	acc     Type      // accumulator type
+	pair    Kernel    // fast path for two inputs; nil if it would round differently than acc
+	widen   converter // t to acc
+	narrow  converter // acc to t
+	step    Kernel    // operates on acc
+	finish  finisher  // operates on acc; nil unless op is Avg
 	simd    *simdSum
-	tile    int // how many bytes of elements have accumulators in scratch
+	tile    int // input bytes per tile, a multiple of the element size
 	scratch [2][]byte
 }
 
-// tileSize is how many bytes of accumulators are finished before the next: what is added in between stays in the first-level cache.
+// tileSize is the number of accumulator bytes processed at a time. It keeps intermediate results in
+// the L1 cache.
 const tileSize = 8 << 10
 
-// Reducer returns what combines contributions to op on elements of type t, or an error when op or t is invalid or op is not
-// defined for t.
+// tileElements returns the number of elements of type t in a tile, which is at least 1.
+func tileElements(t Type) int { return max(1, tileSize/t.Size()) }
+
+// Reducer returns a new Reducer for op on elements of type t. It returns an error if op or t is
+// invalid or if op does not support t.
 func (op Op) Reducer(t Type) (*Reducer, error) {
 	v, err := op.lookup(t)
 	if err != nil {
 		return nil, err
 	}
 	acc := op.Accumulator(t)
-	reduceTile := op.variants[acc]
+	steps := op.variantsFor(acc)
 	f := &Reducer{
-		op: op, t: t, acc: acc, pair: v[len(v)-1].Kernel, step: reduceTile[len(reduceTile)-1].Kernel, finish: op.finish[acc],
-		widen: converters[t][acc], narrow: converters[acc][t], tile: tileSize / acc.Size() * t.Size(),
+		op: op, t: t, acc: acc, tile: tileElements(acc) * t.Size(),
+		step: steps[len(steps)-1].Kernel, finish: op.Finish(acc),
 	}
-	if all := vectorSums(t, acc); op.code == opSum && len(all) > 0 {
+	if acc != t {
+		f.widen, f.narrow = converterFor(acc, t), converterFor(t, acc)
+	}
+	// A single arithmetic operation gives the same bits with or without a wider accumulator, but a
+	// complex product consists of several.
+	if acc == t || op.code != opProd || !t.isComplex() {
+		f.pair = v[len(v)-1].Kernel
+	}
+	if all := vectorSums(t.Component(), acc.Component()); op.code == opSum && len(all) > 0 {
 		f.simd = &simdSum{sum: all[len(all)-1]}
 	}
 	return f, nil
 }
 
-// Op returns the operation.
+// Op returns the operator.
 func (f *Reducer) Op() Op { return f.op }
 
-// Type returns the elements' type.
+// Type returns the element type.
 func (f *Reducer) Type() Type { return f.t }
 
-// Reduce sets dst to the combination of xs, of which there is at least one. All have dst's length, a multiple of the element's
-// size, at any alignment. dst may be exactly one of xs, or overlap none. ranks is how many ranks' contributions xs hold when they
-// are all, and the closing step is due, such as the division of an average; 0: it is not. It does not allocate after the first call,
-// and panics with *PanicError when a user's operation panics. It multiplies nothing: if Op has a factor, Convert has applied it.
+// Reduce sets dst to the elementwise reduction of one or more inputs. All slices must have the same
+// length, a multiple of the element size, and may have any alignment. dst must either be identical
+// to one of xs or overlap none of them.
+//
+// For a final result, ranks is the total number of ranks reduced, by which Avg divides. For a
+// partial result, ranks is 0. Reduce does not apply the prescale factor; use [Convert] for that.
+//
+// Reduce allocates only to grow its scratch memory. It panics with a [*PanicError] if a
+// user-defined operator panics.
 func (f *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	if f.finish == nil {
 		ranks = 0
 	}
-	if ranks == 0 && len(xs) == 2 && (f.simd == nil || len(dst)%blockSize <= maxScalarTail) {
+	if ranks == 0 && len(xs) == 2 && f.pair != nil && (f.simd == nil || len(dst)%blockSize <= maxScalarTail) {
 		f.pair(dst, xs[0], xs[1])
 		return
 	}
@@ -79,8 +97,8 @@ func (f *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	}
 }
 
-// reduceTile makes the part dst of the result, from byte at on, of elements that need no wider accumulators. What it has so far is in
-// scratch memory, because dst may be an operand; the last step writes to dst.
+// reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
+// Intermediate results go to scratch memory because dst may alias an input.
 func (f *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
 	end, last := off+len(dst), len(xs)-1
 	sum := xs[0][off:end]
@@ -99,7 +117,7 @@ func (f *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
 	}
 }
 
-// reduceTileWide makes the part dst of the result, from byte at on, in wider accumulators.
+// reduceTileWide is like reduceTile for an accumulator that is wider than the element type.
 func (f *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
 	end, n := off+len(dst), len(dst)/f.t.Size()*f.acc.Size()
 	sum, next := f.buffer(0)[:n], f.buffer(1)[:n]
@@ -114,13 +132,13 @@ func (f *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
 	f.narrow(dst, sum, 1)
 }
 
-// buffer is scratch memory for a tile of accumulators.
+// buffer returns scratch buffer i, which holds one tile of accumulators.
 func (f *Reducer) buffer(i int) []byte {
 	if f.scratch[i] == nil {
-		f.scratch[i] = make([]byte, tileSize)
+		f.scratch[i] = make([]byte, max(tileSize, f.acc.Size()))
 	}
 	return f.scratch[i]
 }
 
-// String names the operation and the type, as in "sum of float32".
+// String returns the operator and the type, as in "sum of float32".
 func (f *Reducer) String() string { return fmt.Sprintf("%v of %v", f.op, f.t) }

@@ -25,7 +25,7 @@ func TestReducers(t *testing.T) {
 	}
 }
 
-// reduceValues combines xs, each of which is a rank's contribution of one element.
+// reduceValues reduces one element per rank.
 func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 	t.Helper()
 	f, err := op.Reducer(reduce.TypeOf[T]())
@@ -39,7 +39,7 @@ func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 	return result[0]
 }
 
-// TestRoundsOnce has sums that do not survive a rounding after each step.
+// TestRoundsOnce uses inputs whose result changes if every step is rounded.
 func TestRoundsOnce(t *testing.T) {
 	half, bf16 := reduce.NewFloat16, reduce.NewBFloat16
 	assert.Equal(t, half(40000), reduceValues(t, reduce.Avg, half(40000), half(40000)))
@@ -49,7 +49,7 @@ func TestRoundsOnce(t *testing.T) {
 	sixteen := append(slices.Repeat([]reduce.BFloat16{bf16(1. / 256)}, 15), bf16(1))
 	slices.Reverse(sixteen)
 	assert.Equal(t, bf16(1+15./256), reduceValues(t, reduce.Sum, sixteen...))
-	assert.Equal(t, bf16(1), reduceValues(t, reduce.Sum.Narrow(), sixteen...), "each of the small ones is lost")
+	assert.Equal(t, bf16(1), reduceValues(t, reduce.Sum.Narrow(), sixteen...), "each small term is rounded away")
 	assert.Equal(t, float32(1), reduceValues(t, reduce.Sum.Wide(), float32(1e8), 1, -1e8))
 	assert.Equal(t, float32(0), reduceValues(t, reduce.Sum, float32(1e8), 1, -1e8))
 	assert.Equal(t, int8(100), reduceValues(t, reduce.Avg, int8(100), 100))
@@ -59,7 +59,9 @@ func TestRoundsOnce(t *testing.T) {
 	assert.Equal(t, int64(math.MinInt64), reduceValues(t, reduce.Avg, int64(math.MinInt64), math.MinInt64, math.MinInt64))
 	assert.Equal(t, uint64(math.MaxUint64-1), reduceValues(t, reduce.Avg, uint64(math.MaxUint64), math.MaxUint64-2))
 	assert.Equal(t, int32(-1), reduceValues(t, reduce.Avg, int32(-1), -2), "truncated toward zero")
-	assert.True(t, reduceValues(t, reduce.Or, false, true, false) && !reduceValues(t, reduce.Min, true, false) && reduceValues(t, reduce.Xor, true, true, true))
+	assert.True(t, reduceValues(t, reduce.Or, false, true, false))
+	assert.False(t, reduceValues(t, reduce.Min, true, false))
+	assert.True(t, reduceValues(t, reduce.Xor, true, true, true))
 }
 
 // checkAverages compares averages of random integers with exact arithmetic.
@@ -87,7 +89,7 @@ func TestIntegerAverages(t *testing.T) {
 	checkAverages(t, func(x uint64) *big.Int { return new(big.Int).SetUint64(x) })
 }
 
-// TestHalfTypesAccumulateInFloat32 compares with the loop that a user would write.
+// TestHalfTypesAccumulateInFloat32 compares Reduce with a plain float32 loop.
 func TestHalfTypesAccumulateInFloat32(t *testing.T) {
 	random := testenv.Rand(t)
 	for range 2000 {
@@ -102,7 +104,8 @@ func TestHalfTypesAccumulateInFloat32(t *testing.T) {
 	}
 }
 
-// TestForwardedPartialResults: ranks that pass on what they have so far, in accumulators, come to the bits of a Fold of all contributions.
+// TestForwardedPartialResults checks that forwarding partial results in the accumulator type gives
+// the same bits as reducing all inputs at once.
 func TestForwardedPartialResults(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
@@ -129,16 +132,20 @@ func TestReducerWithFunc(t *testing.T) {
 	require.NoError(t, err)
 	reducetest.RunReducer(t, "aliases", appendDigit, reduce.Int64, f.Reduce, 1, 2, 3)
 	assert.Equal(t, int64(1234), reduceValues(t, appendDigit, int64(1), 2, 3, 4))
-	assert.True(t, f.Op() == appendDigit && f.Type() == reduce.Int64 && f.String() == "latest of int64", "%v", f)
+	assert.True(t, f.Op() == appendDigit && f.Type() == reduce.Int64 && f.String() == "appendDigit of int64", "%v", f)
 }
 
 func TestReducerDoesNotAllocate(t *testing.T) {
-	a, b, c := make([]byte, 1000), make([]byte, 1000), make([]byte, 1000)
+	a, b, c := make([]byte, 1008), make([]byte, 1008), make([]byte, 1008)
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
 			f, err := op.Reducer(typ)
 			require.NoError(t, err)
-			assert.Zero(t, testing.AllocsPerRun(10, func() { f.Reduce(b, 0, a, b); f.Reduce(b, 3, a, b, c); f.Reduce(b[:8], 3, a[:8]) }), f)
+			assert.Zero(t, testing.AllocsPerRun(10, func() {
+				f.Reduce(b, 0, a, b)
+				f.Reduce(b, 3, a, b, c)
+				f.Reduce(b[:16], 3, a[:16])
+			}), f)
 		}
 	}
 }

@@ -8,34 +8,39 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Func makes an operation on elements of type T, as MPI_Op_create does: f
-// computes inout[i] = in[i] ∘ inout[i], where in is the contribution of earlier
-// ranks. name appears in errors. A commutative operation may be applied to the
-// ranks in any order; any other only in theirs, but still with any bracketing,
-// so ∘ must be associative up to the error that the caller accepts.
+// Func returns a user-defined operator on elements of type T, like MPI_Op_create. f must compute
+// inout[i] = in[i] ∘ inout[i], where in comes from the lower ranks. name appears in errors and must
+// be the same on all ranks. Each call returns a distinct Op.
 //
-// f must be deterministic and elementwise, since it is called on pieces of the
-// data, and must not keep its arguments, which have the same length and do not
-// overlap. It may run in several goroutines at once. It must not call the group
-// whose collective it is part of, which waits for it. Each call of Func makes a
-// different Op.
-func Func[T Number](name string, commutative bool, f func(in, inout []T)) Op {
-	d := &definition{name: name, commutative: commutative}
-	u := &userOp[T]{name: name, f: f}
-	d.variants[TypeOf[T]()] = []Variant{{"generic", u.kernel}}
+// T may be any type that [CheckType] accepts, including a struct or an array. For other types,
+// using the operator returns an error.
+//
+// A commutative operator may be applied to the ranks' inputs in any order, and a non-commutative
+// one is applied in rank order. In both cases the grouping is unspecified, so ∘ must be associative
+// to within the error that the caller accepts.
+//
+// f is called on chunks of the data, possibly from several goroutines at once, so it must be
+// deterministic and elementwise. Its arguments have equal lengths and do not overlap. f must not
+// modify in, retain either slice, or call the group that is running the collective.
+func Func[T any](name string, commutative bool, f func(in, inout []T)) Op {
+	d := &definition{name: name, commutative: commutative, userType: TypeOf[T](), userErr: CheckType[T]()}
+	if d.userErr == nil {
+		u := &userOp[T]{name: name, f: f, tile: tileElements(d.userType)}
+		d.userVariants = []Variant{{"generic", u.kernel}}
+	}
 	return Op{definition: d}
 }
 
-// PanicError is a panic of a user's operation.
+// PanicError describes a panic in a user-defined operator.
 type PanicError struct {
 	Op    string // name given to Func
-	Value any    // value the operation panicked with
-	Stack []byte // where, as runtime/debug.Stack prints it
+	Value any    // value passed to panic
+	Stack []byte // stack trace, as formatted by runtime/debug.Stack
 }
 
-// Error names the operation and the value.
+// Error returns the operator's name and the panic value.
 func (e *PanicError) Error() string {
-	return fmt.Sprintf("reduce: operation %q panicked: %v", e.Op, e.Value)
+	return fmt.Sprintf("reduce: operator %q panicked: %v", e.Op, e.Value)
 }
 
 // Unwrap returns Value when it is an error.
@@ -44,15 +49,13 @@ func (e *PanicError) Unwrap() error {
 	return err
 }
 
-// userOp runs a user's function as a Kernel.
-type userOp[T Number] struct {
+// userOp adapts a user's function to the Kernel signature.
+type userOp[T any] struct {
 	name    string
 	f       func(in, inout []T)
-	scratch sync.Pool // of *[piece]T
+	tile    int       // length of a scratch buffer, in elements
+	scratch sync.Pool // of *[]T
 }
-
-// piece is how many elements are combined at a time when dst is a.
-const piece = 1024
 
 func (u *userOp[T]) kernel(dst, a, b []byte) {
 	checkLengths(dst, a, b)
@@ -70,30 +73,33 @@ func (u *userOp[T]) kernel(dst, a, b []byte) {
 	u.f(mem.SliceOf[T](a), mem.SliceOf[T](dst))
 }
 
-// intoA computes a = a ∘ b. f writes where b was, so b goes through scratch.
+// intoA computes a = a ∘ b. Because f overwrites its second operand, b is copied to scratch memory
+// one tile at a time.
 func (u *userOp[T]) intoA(a, b []T) {
-	s, _ := u.scratch.Get().(*[piece]T)
-	if s == nil {
-		s = new([piece]T)
+	scratch, _ := u.scratch.Get().(*[]T)
+	if scratch == nil {
+		scratch = new([]T)
+		*scratch = make([]T, u.tile)
 	}
+	s := *scratch
 	for len(a) > 0 {
-		n := copy(s[:], b)
+		n := copy(s, b)
 		u.f(a[:n:n], s[:n:n])
 		copy(a, s[:n])
 		a, b = a[n:], b[n:]
 	}
-	u.scratch.Put(s)
+	u.scratch.Put(scratch)
 }
 
-// wrapPanic adds the operation's name to a panic.
+// wrapPanic, when deferred, wraps a panic in a PanicError.
 func (u *userOp[T]) wrapPanic() {
 	if r := recover(); r != nil {
 		panic(&PanicError{Op: u.name, Value: r, Stack: debug.Stack()})
 	}
 }
 
-// RecoveredError is the error for what a kernel panicked with, as recover returns it:
-// *PanicError, which names the operation, when a user's operation panicked.
+// RecoveredError converts a value recovered from a kernel's panic to an error. The error is a
+// [*PanicError] if a user-defined operator panicked.
 func RecoveredError(v any) error {
 	switch v := v.(type) {
 	case *PanicError:

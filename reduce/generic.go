@@ -12,7 +12,8 @@ type integer interface {
 
 type float interface{ float32 | float64 }
 
-// genericKernel returns o on t, for which it is defined, in plain Go.
+// genericKernel returns the portable kernel of o for t. o must be defined for t, and must be opProd
+// if t is complex.
 func genericKernel(o opcode, t Type) Kernel {
 	if o >= opAnd {
 		return bitwise(o)
@@ -42,13 +43,17 @@ func genericKernel(o opcode, t Type) Kernel {
 		return floatKernel[float32](o)
 	case Float64:
 		return floatKernel[float64](o)
+	case Complex64:
+		return typedKernel(multiplyComplex[float32])
+	case Complex128:
+		return typedKernel(multiplyComplex[float64])
 	}
 	return sum128
 }
 
-// typedKernel turns a loop over elements into a Kernel. The loops check that a and
-// b are as long as dst once more, which frees their bodies of bounds checks.
-func typedKernel[T Number | int128](loop func(dst, a, b []T)) Kernel {
+// typedKernel adapts a loop over typed slices to a Kernel. The loops reslice a and b to len(dst) so
+// that the compiler can eliminate bounds checks.
+func typedKernel[T any](loop func(dst, a, b []T)) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
 		loop(mem.SliceOf[T](dst), mem.SliceOf[T](a), mem.SliceOf[T](b))
@@ -113,7 +118,7 @@ func bfloat16Kernel(o opcode) Kernel {
 	})
 }
 
-// scalarOps are the operations on two half numbers widened to float32.
+// scalarOps holds the operations on half-precision values that have been widened to float32.
 var scalarOps = [numOpcodes]func(x, y float32) float32{
 	opSum:  func(x, y float32) float32 { return x + y },
 	opProd: func(x, y float32) float32 { return x * y },
@@ -135,8 +140,21 @@ func multiply[T integer | float](dst, a, b []T) {
 	}
 }
 
-// canonicalNaN replaces any NaN by the canonical one. The conversion from float32 to T
-// widens it to the same NaN.
+// complexOf has the memory layout of a complex number with parts of type T.
+type complexOf[T float] struct{ re, im T }
+
+// multiplyComplex multiplies complex numbers with the same rounding on every CPU. The conversions
+// are required: they stop the compiler from using fused multiply-add (FMA) instructions.
+func multiplyComplex[T float](dst, a, b []complexOf[T]) {
+	a, b = a[:len(dst)], b[:len(dst)]
+	for i := range dst {
+		x, y := a[i], b[i]
+		dst[i] = complexOf[T]{T(x.re*y.re) - T(x.im*y.im), T(x.re*y.im) + T(x.im*y.re)}
+	}
+}
+
+// canonicalNaN returns the canonical quiet NaN if x is a NaN, and x otherwise. Widening the float32
+// NaN gives the canonical float64 NaN.
 func canonicalNaN[T float](x T) T {
 	if x != x {
 		return T(math.Float32frombits(0x7fc00000))

@@ -6,27 +6,35 @@ import (
 	"strings"
 )
 
-// Op is an operation that combines two elements into one. It is a small
-// comparable value. The zero Op is invalid.
+// Op is a reduction operator: it combines two elements into one. Ops are small, comparable values
+// and are safe for concurrent use. The zero Op is invalid.
 type Op struct {
 	*definition
 	precision precision
-	scaled    bool    // by Times
-	factor    float64 // if scaled
+	scaled    bool    // Prescale was called
+	factor    float64 // valid if scaled
 }
 
-// definition is what an operation is, for each type for which it is defined.
+// definition holds the implementations of an operator.
 type definition struct {
 	name        string
 	code        opcode
 	commutative bool
-	variants    [numTypes][]Variant // slowest first
-	finish      [numTypes]finisher
+
+	// Built-in operators.
+	variants [numTypes][]Variant // slowest first
+	finish   [numTypes]finisher
+
+	// User-defined operators.
+	userType     Type
+	userVariants []Variant
+	userErr      error // set if Func was given an invalid element type
 }
 
-// The built in operations. All commute. Sum, Prod and Avg are for numbers, Min and Max for
-// all types, of which Bool has false < true, and And, Or and Xor for integers, bit by bit, and Bool.
-// The package documentation says what they answer for overflow, NaN and signed zeros.
+// The built-in operators, all of which are commutative. Sum, Prod and Avg apply to integers and to
+// floating-point and complex numbers; Min and Max to integers, floating-point numbers and bool;
+// And, Or and Xor to integers and bool. The package documentation specifies overflow, NaNs and
+// signed zeros.
 var (
 	Sum  = builtin("sum", opSum, false)
 	Prod = builtin("prod", opProd, false)
@@ -39,11 +47,11 @@ var (
 	Xor = builtin("xor", opXor, false)
 )
 
-// opcode is what a built in kernel does to two elements.
+// opcode identifies the elementwise operation of a built-in kernel.
 type opcode uint8
 
 const (
-	opNone opcode = iota // of a Go function, and where nothing is defined
+	opNone opcode = iota // user-defined or unsupported
 	opSum
 	opProd
 	opMin
@@ -55,14 +63,14 @@ const (
 	numOpcodes = iota
 )
 
-// forType is the operation that does o to elements of type t; none if there is no o for them.
+// forType returns the opcode that implements o for t, or opNone if o is not defined for t.
 func (o opcode) forType(t Type) opcode {
 	switch {
 	case t == Bool && o == opMin:
 		return opAnd
 	case t == Bool && o == opMax:
 		return opOr
-	case t == Bool && (o == opSum || o == opProd), t == Int128 && o != opSum, t.isFloat() && o >= opAnd:
+	case t == Bool && (o == opSum || o == opProd), t.isComplex() && o > opProd, t == Int128 && o != opSum, t.isFloat() && o >= opAnd:
 		return opNone
 	}
 	return o
@@ -75,20 +83,24 @@ func builtin(name string, o opcode, average bool) Op {
 		if code == opNone {
 			continue
 		}
-		d.variants[t] = append([]Variant{{"generic", genericKernel(code, t)}}, vectorKernels(code, t)...)
+		kernelType := t
+		if code == opSum {
+			kernelType = t.Component() // complex sums use the floating-point kernels
+		}
+		d.variants[t] = append([]Variant{{"generic", genericKernel(code, kernelType)}}, vectorKernels(code, kernelType)...)
 		if average {
-			q := quotients(t)
+			q := quotients(kernelType)
 			d.finish[t] = q[len(q)-1]
 		}
 	}
 	return Op{definition: d}
 }
 
-// Ops returns the built in operations, without those that Narrow, Wide and Times make of them.
+// Ops returns the built-in operators, without their Narrow, Wide and Prescale forms.
 func Ops() []Op { return []Op{Sum, Prod, Min, Max, Avg, And, Or, Xor} }
 
-// ParseOp returns the built in operation whose String is name, such as "sum" or "sum-wide", or an
-// error that lists the valid names.
+// ParseOp returns the built-in operator with the given name, such as "sum" or "sum-wide". The error
+// lists the valid names.
 func ParseOp(name string) (Op, error) {
 	var names []string
 	for _, op := range Ops() {
@@ -99,15 +111,15 @@ func ParseOp(name string) (Op, error) {
 		}
 		names = append(names, op.String())
 	}
-	return Op{}, fmt.Errorf("reduce: unknown operation %q; valid operations: %s; sum, prod and avg also with -narrow or -wide behind",
-		name, strings.Join(names, ", "))
+	return Op{}, fmt.Errorf("reduce: unknown operator %q; valid operators: %s; "+
+		"sum, prod and avg also accept the suffix -narrow or -wide", name, strings.Join(names, ", "))
 }
 
-// Valid reports whether op is an operation; the zero Op is none.
+// Valid reports whether op is a built-in operator or was created by [Func].
 func (op Op) Valid() bool { return op.definition != nil }
 
-// String returns the name that ParseOp takes, or the name given to Func. A factor adds "-scaled": ranks whose
-// operations have the same name may combine their contributions.
+// String returns the name accepted by [ParseOp], or the name given to [Func]. Prescale appends
+// "-scaled". The factor is omitted because ranks compare names and may use different factors.
 func (op Op) String() string {
 	if !op.Valid() {
 		return "reduce.Op(invalid)"
@@ -119,47 +131,62 @@ func (op Op) String() string {
 	return name
 }
 
-// Base returns op without what Narrow, Wide and Times have added: one of Ops, or else a Go function's.
+// Base returns op without the effects of Narrow, Wide and Prescale.
 func (op Op) Base() Op { return Op{definition: op.definition} }
 
-// Commutative reports whether a ∘ b = b ∘ a, so that contributions may be
-// combined in any order of ranks. It is false for the zero Op.
+// Commutative reports whether a ∘ b = b ∘ a, in which case inputs need not be reduced in rank
+// order. It returns false for the zero Op.
 func (op Op) Commutative() bool { return op.Valid() && op.commutative }
 
 // Supports reports whether op is defined for elements of type t.
 func (op Op) Supports(t Type) bool {
-	return op.Valid() && t.valid() && op.variants[t] != nil && op.validPrescale(t)
+	return op.Valid() && op.variantsFor(t) != nil && op.validPrescale(t)
 }
 
-// Finish returns what turns a complete reduction of t over ranks contributions
-// into the result, in place: the closing division of Avg. It is nil for all
-// other operations and for an invalid t. len(x) is a multiple of t's size, ranks
-// is at least 1; any alignment.
+// Finish returns the final step of op on t, which for Avg divides the sums in x by ranks, in place.
+// It returns nil for other operators and for unsupported types. x holds whole elements at any
+// alignment, and ranks must be at least 1.
 func (op Op) Finish(t Type) func(x []byte, ranks int) {
-	if !op.Valid() || !t.valid() {
+	if !op.Valid() || !t.builtin() {
 		return nil
 	}
 	return op.finish[t]
 }
 
-// lookup returns op's variants for t; they are at least one when err is nil.
-func (op Op) lookup(t Type) (variants []Variant, err error) {
+// variantsFor returns the kernels of a valid op for t, slowest first, or nil if there are none.
+func (op Op) variantsFor(t Type) []Variant {
+	switch {
+	case t == op.userType:
+		return op.userVariants
+	case t < numTypes:
+		return op.variants[t]
+	}
+	return nil
+}
+
+// lookup returns at least one kernel of op for t, or an error that explains why t is unsupported.
+func (op Op) lookup(t Type) ([]Variant, error) {
+	var hint string
 	switch {
 	case op.Supports(t):
-		return op.variants[t], nil
+		return op.variantsFor(t), nil
 	case !op.Valid():
-		return nil, errors.New("reduce: the zero Op is no operation")
-	case !t.valid():
-		return nil, fmt.Errorf("reduce: %v is no element type", t)
-	case !op.validPrescale(t):
-		return nil, fmt.Errorf("reduce: operation %q on %v: only sum and avg of floating-point numbers take a factor", op, t)
-	case op.code != opNone:
-		return nil, fmt.Errorf("reduce: operation %q is not defined for %v", op, t)
+		return nil, errors.New("reduce: the zero Op is invalid; use a built-in operator or reduce.Func")
+	case op.userErr != nil:
+		return nil, fmt.Errorf("%w (operator %q)", op.userErr, op.name)
+	case t.Size() == 0:
+		return nil, fmt.Errorf("reduce: invalid element type %v", t)
+	case op.code == opNone && t != op.userType:
+		return nil, fmt.Errorf("reduce: operator %q was created for %v, not for %v", op.name, op.userType, t)
+	case op.variantsFor(t) != nil:
+		hint = ": only sum and avg of floating-point or complex numbers can be prescaled"
+	case t == namedUint16:
+		hint = ": a named uint16 type may hold integers, float16 or bfloat16; convert the slice with " +
+			"mem.SliceOf[T](mem.Of(x).Bytes()), where T is uint16, reduce.Float16 or reduce.BFloat16"
+	case t.Opaque():
+		hint = ": structs and arrays need a user-defined operator; create one with reduce.Func"
+	case t.isComplex():
+		hint = ": complex numbers support only sum, prod and avg"
 	}
-	for made := range op.variants {
-		if op.variants[made] != nil {
-			return nil, fmt.Errorf("reduce: operation %q was made for %v, not for %v", op.name, Type(made), t)
-		}
-	}
-	return nil, fmt.Errorf("reduce: operation %q has no kernel for %v", op.name, t)
+	return nil, fmt.Errorf("reduce: operator %q is not defined for %v%s", op, t, hint)
 }

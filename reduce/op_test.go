@@ -25,34 +25,24 @@ func TestNamesParse(t *testing.T) {
 			t.Errorf("%v is not valid and commutative", op)
 		}
 	}
-	for name, op := range map[string]reduce.Op{"sum-narrow": reduce.Sum.Narrow(), "prod-wide": reduce.Prod.Narrow().Wide(), "max": reduce.Max.Wide()} {
+	for name, op := range map[string]reduce.Op{
+		"sum-narrow": reduce.Sum.Narrow(), "prod-wide": reduce.Prod.Narrow().Wide(), "max": reduce.Max.Wide(),
+	} {
 		got, err := reduce.ParseOp(name)
 		assert.True(t, got == op && err == nil && op.String() == name, "%s is %v, %v", name, got, err)
 	}
 	_, err := reduce.ParseType("half")
-	assert.ErrorContains(t, err, "int8, uint8, int16, uint16, int32, uint32, int64, uint64, float16, bfloat16, float32, float64, bool", "ParseType")
+	assert.ErrorContains(t, err, "int8, uint8, int16, uint16, int32, uint32, int64, uint64, "+
+		"float16, bfloat16, float32, float64, bool, complex64, complex128", "ParseType")
 	_, err = reduce.ParseOp("mean")
 	assert.ErrorContains(t, err, "sum, prod, min, max, avg, and, or, xor;", "ParseOp")
-}
-
-func TestTypeOf(t *testing.T) {
-	got := []reduce.Type{
-		reduce.TypeOf[int8](), reduce.TypeOf[uint8](), reduce.TypeOf[int16](), reduce.TypeOf[uint16](), reduce.TypeOf[int32](), reduce.TypeOf[uint32](),
-		reduce.TypeOf[int64](), reduce.TypeOf[uint64](), reduce.TypeOf[reduce.Float16](), reduce.TypeOf[reduce.BFloat16](),
-		reduce.TypeOf[float32](), reduce.TypeOf[float64](), reduce.TypeOf[bool](),
-	}
-	for i, want := range reduce.Types() {
-		if got[i] != want {
-			t.Errorf("TypeOf answers %v for %v", got[i], want)
-		}
-	}
 }
 
 func TestZeroValuesAreInvalid(t *testing.T) {
 	var op reduce.Op
 	var typ reduce.Type
 	if op.Valid() || op.Commutative() || op.Finish(reduce.Int8) != nil || typ.Size() != 0 {
-		t.Error("a zero value claims to be something")
+		t.Error("the zero Op or Type is reported as valid")
 	}
 	for _, c := range []struct {
 		op  reduce.Op
@@ -69,28 +59,41 @@ func TestZeroValuesAreInvalid(t *testing.T) {
 	}
 }
 
-// TestSupports: what is not defined is an error that says so, and no kernel.
+// TestSupports checks that unsupported combinations of operator and type return a clear error.
 func TestSupports(t *testing.T) {
-	appendDigit := reduce.Func("latest", false, func(in, inout []bool) {})
+	user := reduce.Func("user", false, func(in, inout []bool) {})
+	type foreignHalf reduce.BFloat16
 	for _, c := range []struct {
 		op      reduce.Op
 		typ     reduce.Type
-		wantErr string // "": it is defined
+		wantErr string // empty if supported
 	}{
 		{reduce.And, reduce.Int16, ""},
 		{reduce.Xor, reduce.Bool, ""},
 		{reduce.Max, reduce.Bool, ""},
 		{reduce.Sum.Prescale(2), reduce.BF16, ""},
 		{reduce.Avg.Wide().Prescale(0), reduce.Float64, ""},
-		{appendDigit, reduce.Bool, ""},
+		{user, reduce.Bool, ""},
+		{reduce.Prod.Wide(), reduce.Complex64, ""},
+		{reduce.Avg.Prescale(2), reduce.Complex128, ""},
+		{reduce.Func("half", true, func(in, inout []foreignHalf) {}), reduce.TypeOf[foreignHalf](), ""},
 		{reduce.Avg, reduce.Int128, ""},
 		{reduce.Or, reduce.Float32, `"or" is not defined for float32`},
 		{reduce.Sum, reduce.Bool, `"sum" is not defined for bool`},
 		{reduce.Avg.Narrow(), reduce.Bool, `"avg-narrow" is not defined for bool`},
 		{reduce.Min, reduce.Int128, `"min" is not defined for int128`},
-		{reduce.Sum.Prescale(2), reduce.Int8, `"sum-scaled" on int8: only sum and avg of floating-point numbers`},
-		{reduce.Prod.Prescale(1), reduce.Float32, `"prod-scaled" on float32: only sum and avg of floating-point numbers`},
-		{appendDigit.Prescale(2), reduce.Bool, "only sum and avg"},
+		{reduce.Sum.Prescale(2), reduce.Int8, `"sum-scaled" is not defined for int8: only sum and avg of floating-point`},
+		{reduce.Prod.Prescale(1), reduce.Float32, `"prod-scaled" is not defined for float32: only sum and avg of floating-point`},
+		{reduce.Prod.Prescale(1), reduce.Complex64, "only sum and avg"},
+		{user.Prescale(2), reduce.Bool, "only sum and avg"},
+		{reduce.Min, reduce.Complex64, `"min" is not defined for complex64: complex numbers support only`},
+		{reduce.Max, reduce.Complex128, "complex numbers support only"},
+		{reduce.Xor, reduce.Complex128, "complex numbers support only"},
+		{reduce.Avg, reduce.TypeOf[[3]float32](), "create one with reduce.Func"},
+		{reduce.Sum, reduce.TypeOf[foreignHalf](), "convert the slice with mem.SliceOf"},
+		{user, reduce.TypeOf[[3]bool](), "was created for bool, not for opaque(3 bytes"},
+		{user, 0, "invalid element type"},
+		{reduce.Func("concat", false, func(in, inout []string) {}), 0, `string contains pointers`},
 	} {
 		_, kernel := c.op.Kernel(c.typ)
 		_, fold := c.op.Reducer(c.typ)
@@ -110,7 +113,7 @@ func TestPrescale(t *testing.T) {
 	factor, scaled := op.Factor()
 	assert.True(t, scaled && factor == 1.5, "factor %v", factor)
 	assert.Equal(t, "sum-wide-scaled", op.String())
-	assert.Equal(t, reduce.Sum.Prescale(2).String(), reduce.Sum.Prescale(1).String(), "ranks with other factors")
+	assert.Equal(t, reduce.Sum.Prescale(2).String(), reduce.Sum.Prescale(1).String(), "the name must not depend on the factor")
 	assert.True(t, op.Unscaled() == reduce.Sum.Wide() && op.Base() == reduce.Sum, "%v and %v", op.Unscaled(), op.Base())
 	factor, scaled = op.Unscaled().Factor()
 	assert.True(t, !scaled && factor == 1, "without a factor: %v", factor)
@@ -137,6 +140,10 @@ func TestAccumulators(t *testing.T) {
 		{reduce.Avg.Narrow(), reduce.Int64, reduce.Int64},
 		{reduce.Avg, reduce.Int128, reduce.Int128},
 		{reduce.Sum, reduce.Bool, reduce.Bool},
+		{reduce.Avg, reduce.Complex64, reduce.Complex64},
+		{reduce.Prod.Wide(), reduce.Complex64, reduce.Complex128},
+		{reduce.Sum.Wide(), reduce.Complex128, reduce.Complex128},
+		{reduce.Avg, reduce.TypeOf[[3]int8](), reduce.TypeOf[[3]int8]()},
 	} {
 		assert.Equal(t, c.want, c.op.Accumulator(c.typ), "%v of %v", c.op, c.typ)
 	}

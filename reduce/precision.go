@@ -1,6 +1,6 @@
 package reduce
 
-// precision is in which type sums grow, beside that of the elements.
+// precision selects the accumulator type relative to the element type.
 type precision int8
 
 const (
@@ -9,15 +9,16 @@ const (
 	wide
 )
 
-// String is what an operation's name has behind it.
+// String returns the suffix of the operator's name.
 func (p precision) String() string { return [...]string{"-narrow", "", "-wide"}[p-narrow] }
 
-// Narrow returns op with each step rounded to the elements' own type. That is less exact, and faster where sums travel between
-// ranks: they are shorter. Integers' averages wrap. It changes Sum, Prod and Avg only.
+// Narrow returns an operator that accumulates in the element type, rounding after every step. It is
+// less accurate, but algorithms that forward partial results send fewer bytes. The sum in an
+// integer average wraps on overflow. Narrow affects only Sum, Prod and Avg.
 func (op Op) Narrow() Op { return op.withPrecision(narrow) }
 
-// Wide returns op with sums that grow in a type one size wider than they do without it: float64 for float32 and for the half
-// types. It changes Sum, Prod and Avg only, and nothing for other elements.
+// Wide returns an operator that accumulates float16, bfloat16 and float32 in float64, and complex64
+// in complex128. It affects only Sum, Prod and Avg, and no other element types.
 func (op Op) Wide() Op { return op.withPrecision(wide) }
 
 func (op Op) withPrecision(p precision) Op {
@@ -27,12 +28,14 @@ func (op Op) withPrecision(p precision) Op {
 	return op
 }
 
-// accumulates reports whether results of op need more room than its operands.
+// accumulates reports whether a result of op can need more range or precision than its operands.
 func (op Op) accumulates() bool { return op.Valid() && (op.code == opSum || op.code == opProd) }
 
-// Accumulator returns the type in which contributions of type t are combined before the result is rounded to t, once: t itself
-// if nothing would be lost in it, and where op is not defined. Sums that travel between ranks travel in it. They are combined by
-// the Fold of op.Narrow() for that type, and Convert takes contributions to it and results back.
+// Accumulator returns the type in which op reduces elements of type t before rounding the result to
+// t. It returns t if op does not widen t or does not support it.
+//
+// The accumulator is also the wire datatype of partial results: [Convert] converts inputs to it and
+// results from it, and op.Narrow() reduces the values in between.
 func (op Op) Accumulator(t Type) Type {
 	if !op.Supports(t) || !op.accumulates() || op.precision == narrow {
 		return t
@@ -47,6 +50,10 @@ func (op Op) Accumulator(t Type) Type {
 	case Float32:
 		if op.precision == wide {
 			return Float64
+		}
+	case Complex64:
+		if op.precision == wide {
+			return Complex128
 		}
 	case Int8, Uint8, Int16, Uint16, Int32, Uint32:
 		if average {

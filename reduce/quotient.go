@@ -2,26 +2,17 @@ package reduce
 
 import "github.com/ringo-ccl/ringo/mem"
 
-// finisher turns complete sums of ranks contributions into averages, in place.
+// finisher divides the sums in x by ranks, in place.
 type finisher func(x []byte, ranks int)
 
-// quotients returns the implementations of the closing division of Avg on t that
-// this processor can run, slowest first; the first is the specification.
+// quotients returns the implementations of Avg's final division for t that this CPU supports,
+// slowest first.
 func quotients(t Type) []finisher {
 	plain := genericQuotient(t)
 	return append([]finisher{plain}, vectorQuotients(t, plain)...)
 }
 
-// ReferenceFinish is op's Finish in portable Go: the specification of the closing
-// division, nil for operations that have none.
-func ReferenceFinish(op Op, t Type) func(x []byte, ranks int) {
-	if op.Finish(t) == nil {
-		return nil
-	}
-	return genericQuotient(t)
-}
-
-// genericQuotient is the specification of the closing division.
+// genericQuotient returns the portable implementation of Avg's final division for t.
 func genericQuotient(t Type) finisher {
 	switch t {
 	case Int8:
@@ -52,7 +43,7 @@ func genericQuotient(t Type) finisher {
 	return quotient128
 }
 
-// Integers divide in 64 bits: the number of ranks need not fit the type.
+// Integers are divided in 64 bits because the number of ranks may not fit in the element type.
 
 func signedQuotient[T int8 | int16 | int32 | int64](x []byte, ranks int) {
 	s := mem.SliceOf[T](x)

@@ -8,8 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// ReferenceReducer returns the specification of Fold.Into for op on elements of type t: one element after the other, as slow as it is
-// simple. Errors as Op.Fold. Where Min and Max have the canonical NaN, it is exact to the bit; any other NaN stands for all.
+// ReferenceReducer returns a slow, simple implementation of [Reducer.Reduce] for op on t, which
+// serves as its specification. The two agree bit for bit, except in the sign and payload of NaNs
+// from Sum, Prod and Avg. The errors are those of [Op.Reducer].
 func ReferenceReducer(op Op, t Type) (func(dst []byte, ranks int, xs ...[]byte), error) {
 	if _, err := op.lookup(t); err != nil {
 		return nil, err
@@ -19,6 +20,10 @@ func ReferenceReducer(op Op, t Type) (func(dst []byte, ranks int, xs ...[]byte),
 	switch {
 	case op.code == opNone:
 		return r.userDefined, nil
+	case r.acc == Complex128:
+		element = floatReference[float64](r).complexElement
+	case r.acc == Complex64:
+		element = floatReference[float32](r).complexElement
 	case r.acc == Float64:
 		element = floatReference[float64](r).element
 	case t.isFloat():
@@ -38,22 +43,22 @@ func ReferenceReducer(op Op, t Type) (func(dst []byte, ranks int, xs ...[]byte),
 	}, nil
 }
 
-// reference is an operation, the elements' type and that of the accumulators.
+// reference holds the operator, element type and accumulator type of a reference reduction.
 type reference struct {
 	op     Op
 	t, acc Type
 }
 
-// userDefined has a Go function combine one contribution after the other.
+// userDefined applies a user-defined operator to the inputs from left to right.
 func (r reference) userDefined(dst []byte, _ int, xs ...[]byte) {
 	result := slices.Clone(xs[0])
 	for _, x := range xs[1:] {
-		r.op.variants[r.t][0].Kernel(result, result, x)
+		r.op.userVariants[0].Kernel(result, result, x)
 	}
 	copy(dst, result)
 }
 
-// integer computes the element at byte at. An accumulator wraps when it is full.
+// integer reduces the integers at byte offset off. The accumulator wraps on overflow.
 func (r reference) integer(dst []byte, off, ranks int, xs [][]byte) {
 	result := integerAt(xs[0][off:], r.t)
 	for _, x := range xs[1:] {
@@ -82,12 +87,12 @@ func (r reference) integer(dst []byte, off, ranks int, xs [][]byte) {
 	copy(dst[:r.t.Size()], swapBigEndian(unsigned(result, r.t).FillBytes(make([]byte, r.t.Size()))))
 }
 
-// integerAt is the integer of type t with which b begins.
+// integerAt decodes the integer of type t at the start of b.
 func integerAt(b []byte, t Type) *big.Int {
 	return wrap(new(big.Int).SetBytes(swapBigEndian(slices.Clone(b[:t.Size()]))), t)
 }
 
-// swapBigEndian turns bytes of the machine's order into those of a big.Int, or back.
+// swapBigEndian converts b in place between host byte order and big-endian, which big.Int uses.
 func swapBigEndian(b []byte) []byte {
 	if binary.NativeEndian.Uint16([]byte{1, 0}) == 1 {
 		slices.Reverse(b)
@@ -95,12 +100,12 @@ func swapBigEndian(b []byte) []byte {
 	return b
 }
 
-// unsigned is what an integer of type t that holds x has as bits.
+// unsigned returns the two's complement representation of x in the width of t.
 func unsigned(x *big.Int, t Type) *big.Int {
 	return new(big.Int).And(x, new(big.Int).Sub(new(big.Int).Lsh(big.NewInt(1), uint(8*t.Size())), big.NewInt(1)))
 }
 
-// wrap is what remains of x in an integer of type t.
+// wrap returns x wrapped to the range of t.
 func wrap(x *big.Int, t Type) *big.Int {
 	x = unsigned(x, t)
 	signed := slices.Contains([]Type{Int8, Int16, Int32, Int64, Int128}, t)
@@ -110,10 +115,10 @@ func wrap(x *big.Int, t Type) *big.Int {
 	return x
 }
 
-// floatReference is reference for floating-point numbers; A has those of the accumulators.
+// floatReference is a reference reduction that computes in the floating-point type A.
 type floatReference[A float] reference
 
-// element computes the element at byte at.
+// element reduces the floating-point numbers at byte offset off.
 func (r floatReference[A]) element(dst []byte, off, ranks int, xs [][]byte) {
 	result := r.load(xs[0][off:], r.t)
 	for _, x := range xs[1:] {
@@ -138,7 +143,26 @@ func (r floatReference[A]) element(dst []byte, off, ranks int, xs [][]byte) {
 	r.store(dst, r.t, result)
 }
 
-// load is the number of type t with which b begins.
+// complexElement reduces the complex numbers at byte offset off.
+func (r floatReference[A]) complexElement(dst []byte, off, ranks int, xs [][]byte) {
+	part := r.t.Component()
+	load := func(x []byte) (re, im A) { return r.load(x[off:], part), r.load(x[off+part.Size():], part) }
+	re, im := load(xs[0])
+	for _, x := range xs[1:] {
+		if c, d := load(x); r.op.code == opSum {
+			re, im = re+c, im+d
+		} else {
+			re, im = A(re*c)-A(im*d), A(re*d)+A(im*c) // the conversions prevent FMA
+		}
+	}
+	if ranks > 0 {
+		re, im = re/A(ranks), im/A(ranks)
+	}
+	r.store(dst, part, re)
+	r.store(dst[part.Size():], part, im)
+}
+
+// load decodes the number of type t at the start of b.
 func (floatReference[A]) load(b []byte, t Type) A {
 	b = b[:t.Size()]
 	switch t {
@@ -152,7 +176,7 @@ func (floatReference[A]) load(b []byte, t Type) A {
 	return A(mem.SliceOf[float64](b)[0])
 }
 
-// store rounds x to type t, once.
+// store rounds x to type t and writes it to the start of b.
 func (floatReference[A]) store(b []byte, t Type, x A) {
 	b = b[:t.Size()]
 	switch t {

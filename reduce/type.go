@@ -5,15 +5,23 @@ import (
 	"strings"
 )
 
-// Number lists the Go types of elements, of which bool is the one that is no number.
+// Number is the constraint for the element types of the built-in operators. It includes bool, for
+// the logical operators. [Op.Supports] reports whether an operator applies to a type.
+//
+// Named types based on uint16 satisfy Number, but the built-in operators reject all of them except
+// [Float16] and [BFloat16]; see [TypeOf].
 type Number interface {
-	int8 | uint8 | int16 | uint16 | int32 | uint32 | int64 | uint64 | Float16 | BFloat16 | float32 | float64 | bool
+	~int | ~int8 | ~int16 | ~int32 | ~int64 |
+		~uint | ~uint8 | ~uint16 | ~uint32 | ~uint64 |
+		~float32 | ~float64 | ~complex64 | ~complex128 | ~bool
 }
 
-// Type names the element type of untyped bytes. The zero Type is invalid.
-type Type uint8
+// Type identifies the element type of an untyped buffer. It is one of the constants below or an
+// opaque type returned by [TypeOf]. A Go type has the same Type in every process that lays it out
+// the same way, so ranks can exchange and compare Types. The zero Type is invalid.
+type Type uint64
 
-// The element types.
+// The built-in element types.
 const (
 	Int8 Type = iota + 1
 	Uint8
@@ -27,11 +35,14 @@ const (
 	BF16 // bfloat16, Go type BFloat16
 	Float32
 	Float64
-	Bool // a byte that is 0 or 1
+	Bool // one byte, 0 or 1
 
-	// Int128 is the type in which averages of 64-bit integers are summed, two's complement with the lower half first. No Go type
-	// is like it, and Types does not list it.
+	// Int128 is the accumulator for averages of 64-bit integers: two's complement, low word first.
+	// It has no corresponding Go type, and Types does not list it.
 	Int128
+
+	Complex64
+	Complex128
 
 	numTypes = iota + 1
 )
@@ -47,46 +58,18 @@ var types = [numTypes]struct {
 	F16: {"float16", 2}, BF16: {"bfloat16", 2},
 	Float32: {"float32", 4}, Float64: {"float64", 8},
 	Bool: {"bool", 1}, Int128: {"int128", 16},
+	Complex64: {"complex64", 8}, Complex128: {"complex128", 16},
 }
 
-// TypeOf returns the Type of elements of Go type T.
-func TypeOf[T Number]() Type {
-	var zero T
-	switch any(zero).(type) {
-	case int8:
-		return Int8
-	case uint8:
-		return Uint8
-	case int16:
-		return Int16
-	case uint16:
-		return Uint16
-	case int32:
-		return Int32
-	case uint32:
-		return Uint32
-	case int64:
-		return Int64
-	case uint64:
-		return Uint64
-	case Float16:
-		return F16
-	case BFloat16:
-		return BF16
-	case float32:
-		return Float32
-	case float64:
-		return Float64
-	}
-	return Bool
-}
-
-// Types returns all types that elements can have.
+// Types returns the built-in element types.
 func Types() []Type {
-	return []Type{Int8, Uint8, Int16, Uint16, Int32, Uint32, Int64, Uint64, F16, BF16, Float32, Float64, Bool}
+	return []Type{
+		Int8, Uint8, Int16, Uint16, Int32, Uint32, Int64, Uint64,
+		F16, BF16, Float32, Float64, Bool, Complex64, Complex128,
+	}
 }
 
-// ParseType returns the Type whose String is name, or an error that lists the
+// ParseType returns the built-in type with the given name, such as "float16". The error lists the
 // valid names.
 func ParseType(name string) (Type, error) {
 	var names []string
@@ -99,23 +82,45 @@ func ParseType(name string) (Type, error) {
 	return 0, fmt.Errorf("reduce: unknown type %q; valid types: %s", name, strings.Join(names, ", "))
 }
 
-// Size is the size of one element in bytes, 0 for an invalid Type.
+// Size returns the size of one element in bytes, or 0 if t is invalid.
 func (t Type) Size() int {
-	if !t.valid() {
-		return 0
+	if t < numTypes {
+		return types[t].size
 	}
-	return types[t].size
+	return int(t >> opaqueSizeShift)
 }
 
-// String returns the name that ParseType takes, such as "float16".
+// Opaque reports whether t is a struct, an array or a named uint16 type. Opaque elements can be
+// transferred and reduced with an operator from [Func], but not with a built-in operator.
+func (t Type) Opaque() bool { return t>>opaqueSizeShift != 0 }
+
+// Component returns the type of the real and imaginary parts if t is complex, and t otherwise.
+func (t Type) Component() Type {
+	switch t {
+	case Complex64:
+		return Float32
+	case Complex128:
+		return Float64
+	}
+	return t
+}
+
+// String returns the name of a built-in type, as accepted by [ParseType], or a description of an
+// opaque type.
 func (t Type) String() string {
-	if !t.valid() {
-		return fmt.Sprintf("reduce.Type(%d)", uint8(t))
+	switch {
+	case t.builtin():
+		return types[t].name
+	case t == namedUint16:
+		return "opaque(named uint16)"
+	case t.Opaque():
+		return fmt.Sprintf("opaque(%d bytes, layout %08x)", t.Size(), uint32(t))
 	}
-	return types[t].name
+	return fmt.Sprintf("reduce.Type(%d)", uint64(t))
 }
 
-func (t Type) valid() bool { return t > 0 && t < numTypes }
+func (t Type) builtin() bool { return t > 0 && t < numTypes }
 
-// isFloat reports whether t's elements are floating-point numbers.
 func (t Type) isFloat() bool { return t >= F16 && t <= Float64 }
+
+func (t Type) isComplex() bool { return t == Complex64 || t == Complex128 }

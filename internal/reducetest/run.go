@@ -1,5 +1,5 @@
-// Package reducetest checks kernels of package reduce against the reference, for
-// the built in variants and for those that later devices bring.
+// Package reducetest checks CPU and device reduction kernels against the reference implementation.
+// It also provides test data and a fake GPU.
 package reducetest
 
 import (
@@ -11,16 +11,15 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// maxLength is the longest vector, in elements, whose every shorter length is
-// tried.
+// maxLength is the length, in elements, up to which every length is tested.
 const maxLength = 257
 
-// RunKernel fails t wherever k, a kernel of op on typ, differs from reduce.Reference.
-// It tries every length from 0 to 257 elements, starts that are aligned, off by
-// one element and off by one byte, a dst of its own, dst == a and dst == b, all
-// pairs of special values and random bits, and looks for bytes written outside
-// dst. NaN must equal the reference's bit for bit for reduce.Min and reduce.Max;
-// for other operations any NaN equals any other. name titles the subtest.
+// RunKernel runs a subtest that compares k, a kernel of op on typ, with reduce.ReferenceKernel.
+//
+// It covers every length from 0 to 257 elements; buffers that are aligned, offset by one element
+// and offset by one byte; a separate dst, dst == a and dst == b; all pairs of edge cases; and
+// random bits. It also detects writes outside dst. NaNs must match bit for bit for reduce.Min and
+// reduce.Max; for other operators all NaNs are considered equal.
 func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduce.Kernel) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
@@ -35,7 +34,7 @@ func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduc
 	})
 }
 
-// comparison is a kernel beside the one that it must agree with.
+// comparison holds a kernel under test and its reference.
 type comparison struct {
 	op        reduce.Op
 	typ       reduce.Type
@@ -60,7 +59,7 @@ func (c comparison) run(v *values) error {
 	return nil
 }
 
-// checkAliasing tries every aliasing of a ∘ b.
+// checkAliasing checks a ∘ b with a separate dst, dst == a and dst == b.
 func (c comparison) checkAliasing(a, b []byte, start int) error {
 	want := make([]byte, len(a))
 	c.want(want, a, b)
@@ -90,22 +89,23 @@ func (c comparison) checkAliasing(a, b []byte, start int) error {
 	return nil
 }
 
-// diff names the first element of got that is not want's, and what it was made of.
+// diff returns an error that describes the first mismatch between got and want, if there is one.
 func (c comparison) diff(got, want []byte, operands ...[]byte) error {
 	if bytes.Equal(got, want) {
 		return nil
 	}
 	exact := c.op == reduce.Min || c.op == reduce.Max
-	for i := range len(got) / c.typ.Size() {
-		g, w := bitsAt(c.typ, got, i), bitsAt(c.typ, want, i)
-		if g == w || !exact && isNaN(c.typ, g) && isNaN(c.typ, w) {
+	part := c.typ.Component()
+	for i := range len(got) / part.Size() {
+		g, w := bitsAt(part, got, i), bitsAt(part, want, i)
+		if g == w || !exact && isNaN(part, g) && isNaN(part, w) {
 			continue
 		}
 		var of []uint64
 		for _, x := range operands {
-			of = append(of, bitsAt(c.typ, x, i))
+			of = append(of, bitsAt(part, x, i))
 		}
-		return fmt.Errorf("element %d: %#x gave %#x, want %#x", i, of, g, w)
+		return fmt.Errorf("element %d: %#x gave %#x, want %#x", i*part.Size()/c.typ.Size(), of, g, w)
 	}
 	return nil
 }

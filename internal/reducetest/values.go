@@ -7,15 +7,17 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// values makes operands of one type.
+// values generates test operands of one type.
 type values struct {
-	typ     reduce.Type
+	typ     reduce.Type // the element type, or its component type if it is complex
+	parts   int         // values of typ per element
 	special []uint64
 	rand    *rand.Rand
 }
 
 func newValues(typ reduce.Type, random *rand.Rand) *values {
-	return &values{typ: typ, special: special(typ), rand: random}
+	part := typ.Component()
+	return &values{typ: part, parts: typ.Size() / part.Size(), special: special(part), rand: random}
 }
 
 // layout is the number of fraction and exponent bits of a floating point type.
@@ -28,7 +30,7 @@ var layouts = map[reduce.Type]layout{
 	reduce.Float64: {52, 11},
 }
 
-// special lists the bits of the values at which implementations differ.
+// special returns the bit patterns of the edge cases of typ.
 func special(typ reduce.Type) (bits []uint64) {
 	l, float := layouts[typ]
 	sign := uint64(1) << (8*typ.Size() - 1)
@@ -43,7 +45,7 @@ func special(typ reduce.Type) (bits []uint64) {
 	one := (uint64(1)<<(l.exponent-1) - 1) * unit
 	for _, magnitude := range []uint64{
 		0, 1, unit / 2, unit - 1, unit, // zero, subnormals, the smallest normal
-		one, one + 1, one + unit, // 1, the next after it, 2
+		one, one + 1, one + unit, // 1, its successor, 2
 		infinity - unit, infinity - 1, infinity, // large, the largest, infinity
 		infinity + 1, infinity + unit/2, infinity + unit - 1, // signaling NaN, quiet NaNs
 	} {
@@ -58,9 +60,9 @@ func isNaN(typ reduce.Type, bits uint64) bool {
 	return float && bits&(1<<(l.fraction+l.exponent)-1) > (1<<l.exponent-1)<<l.fraction
 }
 
-// random returns n elements of random bits, as far as the type has them.
+// random returns n elements with random bits. Bool elements are 0 or 1.
 func (v *values) random(n int) []byte {
-	b := make([]byte, n*v.typ.Size())
+	b := make([]byte, n*v.parts*v.typ.Size())
 	for i := range b {
 		b[i] = byte(v.rand.Uint32())
 		if v.typ == reduce.Bool {
@@ -70,10 +72,10 @@ func (v *values) random(n int) []byte {
 	return b
 }
 
-// mixed returns n elements, a quarter of them special.
+// mixed returns n random elements, about a quarter of which are edge cases.
 func (v *values) mixed(n int) []byte {
 	b := v.random(n)
-	for i := range n {
+	for i := range n * v.parts {
 		if v.rand.IntN(4) == 0 {
 			putBits(v.typ, b, i, v.special[v.rand.IntN(len(v.special))])
 		}
@@ -81,11 +83,12 @@ func (v *values) mixed(n int) []byte {
 	return b
 }
 
-// summands returns n elements as mixed does. Of floating-point numbers half are near 1, so that every bit of every one counts in a sum.
+// summands is like mixed, but half of the floating-point values have a magnitude between 1 and 16,
+// so that all their bits affect a sum.
 func (v *values) summands(n int) []byte {
 	b := v.mixed(n)
 	l, float := layouts[v.typ]
-	for i := range n {
+	for i := range n * v.parts {
 		if float && v.rand.IntN(2) == 0 {
 			one := uint64(1)<<(l.exponent-1) - 1
 			sign := v.rand.Uint64N(2) << (l.fraction + l.exponent)
