@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// acceptLoop takes connections until Close or Retire.
+// acceptLoop accepts connections until Close or StopAccepting.
 func (s *Server) acceptLoop() {
 	for backoff := time.Millisecond; ; {
 		conn, err := s.listener.Accept()
@@ -23,9 +23,10 @@ func (s *Server) acceptLoop() {
 		if errors.Is(err, net.ErrClosed) || s.isClosing() {
 			return
 		}
-		s.config.Log.Warn("rendezvous store cannot accept; it tries again", "addr", s.Addr(), "reason", err, "pause", backoff)
+		s.config.Log.Warn("rendezvous store cannot accept connections; retrying",
+			"addr", s.Addr(), "reason", err, "backoff", backoff)
 		select {
-		case <-time.After(backoff): // out of descriptors, mostly
+		case <-time.After(backoff): // usually out of file descriptors
 		case <-s.closing:
 			return
 		}
@@ -33,11 +34,11 @@ func (s *Server) acceptLoop() {
 	}
 }
 
-// startConn gives conn a place at the door and lets it prove itself there.
+// startConn adds conn to the handshake limiter and serves it in a new goroutine.
 func (s *Server) startConn(conn net.Conn) {
-	v, evicted := s.limiter.Add(conn)
+	pc, evicted := s.limiter.Add(conn)
 	if evicted != nil {
-		s.reject(evicted, errors.New("it was silent, and others needed its place in the handshake"))
+		s.reject(evicted, errors.New("evicted: too many pending handshakes"))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -47,7 +48,7 @@ func (s *Server) startConn(conn net.Conn) {
 	}
 	s.sessions[conn] = nil
 	s.wg.Go(func() {
-		s.serve(v)
+		s.serve(pc)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.sessions[conn] != nil {
@@ -57,24 +58,24 @@ func (s *Server) startConn(conn net.Conn) {
 	})
 }
 
-// serve leads one connection through the handshake and its session.
-func (s *Server) serve(v *connlimit.PendingConn) {
-	conn := v.Conn
+// serve runs the handshake and then the session of one connection.
+func (s *Server) serve(pc *connlimit.PendingConn) {
+	conn := pc.Conn
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(s.config.HandshakeTimeout))
-	err := auth.Server(v, protocol, s.config.Token)
-	var g hello
+	err := auth.Server(pc, protocol, s.config.Token)
+	var peer hello
 	if err == nil {
-		g, err = s.readClientHello(conn)
+		peer, err = s.readClientHello(conn)
 	}
-	if pending := s.limiter.Done(v, err == nil); err != nil {
+	if pending := s.limiter.Done(pc, err == nil); err != nil {
 		if pending && !s.isClosing() {
 			s.reject(conn, err)
 		}
 		return
 	}
 	conn.SetDeadline(time.Time{})
-	session := newSession(s, conn, g)
+	session := newSession(s, conn, peer)
 	if last, err := s.admit(session); err != nil {
 		session.closeAndDrain(last)
 		if !errors.Is(err, ErrClosed) {
@@ -85,29 +86,29 @@ func (s *Server) serve(v *connlimit.PendingConn) {
 	session.run()
 }
 
-// readClientHello reads who the client is.
 func (s *Server) readClientHello(conn net.Conn) (hello, error) {
-	g, f, err := readHello(conn)
+	peer, f, err := readHello(conn)
 	if err == nil && f.op != opHello {
-		err = fmt.Errorf("%w: op %d in place of a greeting", errFrame, f.op)
+		err = fmt.Errorf("%w: got op %d, want hello", errFrame, f.op)
 	}
-	return g, err
+	return peer, err
 }
 
-// admit greets a new client, if it belongs here. Otherwise, last is what to tell
-// it.
+// admit registers a session and sends the server's hello. If the client is rejected, admit returns
+// the final frame to send to it.
 func (s *Server) admit(sess *session) (last frame, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch g := sess.client; {
+	switch peer := sess.client; {
 	case s.isClosing() || s.draining:
 		return frame{op: opClosed}, ErrClosed
-	case g.Probe:
-		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("%s asked who serves here", g.label())
-	case g.Job != s.config.Job:
-		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("%s is of %s, not of %s", g.label(), describeJob(g.Job), describeJob(s.config.Job))
+	case peer.Probe:
+		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("identity probe from %s", peer.label())
+	case peer.Job != s.config.Job:
+		err := fmt.Errorf("%s belongs to %s, want %s", peer.label(), describeJob(peer.Job), describeJob(s.config.Job))
+		return frame{op: opInUse, value: s.hello.encode()}, err
 	case s.clients >= s.config.MaxClients:
-		err := fmt.Errorf("%d clients are connected already", s.clients)
+		err := fmt.Errorf("client limit of %d reached", s.clients)
 		return frame{op: opDrop, value: []byte(err.Error())}, err
 	}
 	s.sessions[sess.conn] = sess
@@ -116,7 +117,7 @@ func (s *Server) admit(sess *session) (last frame, err error) {
 	return frame{}, nil
 }
 
-// reject hangs up on a connection that does not become a client.
+// reject logs the reason and closes conn.
 func (s *Server) reject(conn net.Conn, reason error) {
 	s.rejections.Record(s.config.Log, "rendezvous store refused a connection", conn.RemoteAddr(), reason)
 	conn.Close()

@@ -9,17 +9,17 @@ import (
 	"strconv"
 )
 
-// address is where a store is: one of its fields is set.
+// address is a parsed store URL. Exactly one field is set.
 type address struct {
 	hostPort string
 	dir      string
 }
 
-// parseAddress reads "tcp://host:port" or "file:///dir".
+// parseAddress parses "tcp://host:port" or "file:///dir".
 func parseAddress(text string) (address, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return address{}, fmt.Errorf("no address of a store: %w", errors.Unwrap(err))
+		return address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
 	}
 	switch u.Scheme {
 	case "tcp":
@@ -37,11 +37,12 @@ func parseAddress(text string) (address, error) {
 	return address{}, errors.New("want tcp://HOST:PORT or file:///DIR")
 }
 
-// tcpAddress and fileAddress write what parseAddress reads.
+// tcpAddress returns the URL of a TCP store.
 func tcpAddress(host string, port int) string {
 	return (&url.URL{Scheme: "tcp", Host: net.JoinHostPort(host, strconv.Itoa(port))}).String()
 }
 
+// fileAddress returns the URL of a rendezvous directory.
 func fileAddress(dir string) string {
 	return (&url.URL{Scheme: "file", Path: dir}).String()
 }

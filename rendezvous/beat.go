@@ -10,36 +10,35 @@ import (
 	"time"
 )
 
-// The server asks each client several times in silenceLimit whether it runs, and
-// the client answers. So both notice a peer that is frozen, or whose machine or
-// network died, within 11 s. A peer whose process ended is noticed
-// at once, because its kernel says so.
+// The server sends several heartbeats per timeout period, and each client echoes them. Both sides
+// therefore detect a frozen peer, a host failure or a network failure within 11 s. A process exit
+// is detected immediately because the kernel closes the connection.
 //
-// Where processes lack processor time, all wait longer for others. The server
-// measures how late it is itself and how long the clients take to answer, and
-// tells them. Who waits for a processor of the same machine is not given up.
+// The timeout grows when CPUs are oversubscribed: the server measures its own scheduling delay and
+// the clients' response time, and includes this lag in each heartbeat. A runnable process on the
+// same host never times out.
 const (
 	defaultHeartbeatTimeout = 8 * time.Second
 	heartbeatsPerTimeout    = 4
-	ticksPerTimeout         = 20 // looks of the server at its clients
-	lagFactor               = 4  // what one's own lateness allows to others
+	ticksPerTimeout         = 20 // server-side timeout checks per period
+	lagFactor               = 4  // the timeout is extended by lagFactor × lag
 )
 
-// closeTimeout is how long a closing end waits for the other to take note.
+// closeTimeout limits how long a graceful close waits for the peer.
 const closeTimeout = time.Second
 
-// errHeartbeatTimeout says that the other end has said nothing for too long.
-var errHeartbeatTimeout = errors.New("it has not answered for 8 s: it is stopped by a debugger, paused or swapping, or its host cannot be reached")
+// errHeartbeatTimeout indicates that the server stopped sending heartbeats.
+var errHeartbeatTimeout = errors.New(string(reasonTimeout))
 
-// lagMeter is how late a goroutine that should run every so often does so. It
-// forgets slowly, because who is short of processor time is so for a while.
+// lagMeter estimates the scheduling delay of a periodic goroutine. The estimate decays slowly
+// because CPU contention tends to persist.
 type lagMeter struct {
 	interval time.Duration
-	last     atomic.Int64 // the last time it ran, since start
+	last     atomic.Int64 // time of the last tick, relative to start
 	worst    atomic.Int64
 	start    time.Time
-	// meanRTT is how long the clients have taken to answer lately, on average. One that is
-	// frozen changes little: it does not answer.
+	// meanRTT is a moving average of heartbeat round-trip times. A frozen client has little effect
+	// on it because it produces no samples.
 	meanRTT atomic.Int64
 }
 
@@ -47,33 +46,32 @@ func newLagMeter(interval time.Duration) *lagMeter {
 	return &lagMeter{interval: interval, start: time.Now()}
 }
 
-// tick says that the goroutine runs.
+// tick records one iteration of the periodic goroutine.
 func (l *lagMeter) tick() {
 	worst := l.local()
 	l.last.Store(int64(time.Since(l.start)))
 	l.worst.Store(int64(worst) * 9 / 10)
 }
 
-// local is how late the goroutine is, or was a while ago.
+// local returns the larger of the current delay and the decayed maximum.
 func (l *lagMeter) local() time.Duration {
 	lag := time.Since(l.start) - time.Duration(l.last.Load()) - l.interval
 	return max(lag, time.Duration(l.worst.Load()))
 }
 
-// timestamp is the time since start in milliseconds, which beats carry.
+// timestamp returns the milliseconds since start, as sent in heartbeats.
 func (l *lagMeter) timestamp() uint32 { return uint32(time.Since(l.start).Milliseconds()) }
 
-// recordReply says that a client has answered the beat with that stamp.
+// recordReply updates meanRTT from an echoed heartbeat timestamp.
 func (l *lagMeter) recordReply(timestamp uint32) {
 	took := min(time.Duration(l.timestamp()-timestamp)*time.Millisecond, defaultHeartbeatTimeout)
-	l.meanRTT.Add(int64(took-time.Duration(l.meanRTT.Load())) / 16) // a lost update does no harm
+	l.meanRTT.Add(int64(took-time.Duration(l.meanRTT.Load())) / 16) // racing updates are harmless
 }
 
-// overall is how late processes are, this one and the clients.
+// overall returns the lag of the server or its clients, whichever is larger.
 func (l *lagMeter) overall() time.Duration { return max(l.local(), 2*time.Duration(l.meanRTT.Load())) }
 
-// heartbeatLoop asks all clients whether they run, and gives up those that do not answer,
-// until the server closes.
+// heartbeatLoop sends heartbeats and drops unresponsive clients until the server closes.
 func (s *Server) heartbeatLoop() {
 	ticker := time.NewTicker(s.lag.interval)
 	defer ticker.Stop()
@@ -96,16 +94,17 @@ func (s *Server) heartbeatLoop() {
 	}
 }
 
-// heartbeat asks the client whether it runs when that is due, and gives it up when it
-// has been silent for more than limit. Only Server.beat calls it.
+// heartbeat sends ping if it is due, or drops the client if it has timed out. Only
+// Server.heartbeatLoop calls it.
 func (s *session) heartbeat(ping frame, timeout, lag time.Duration) {
 	now := time.Since(s.server.lag.start)
 	if lastSeen := s.lastSeen.Load(); now-time.Duration(lastSeen) > timeout+lagFactor*lag {
 		if isCPUStarved(s.conn, s.client) {
-			s.lastSeen.CompareAndSwap(lastSeen, int64(now-timeout*3/4)) // look again soon
+			s.lastSeen.CompareAndSwap(lastSeen, int64(now-timeout*3/4)) // check again soon
 		} else if !s.timedOut.Swap(true) {
 			s.server.table.disconnect(&s.owner, reasonTimeout)
-			s.beginClose(frame{op: opDrop, value: []byte("this process has not answered for 8 s, because it did not run or its host heard nothing, and the others have given it up")})
+			const reason = "this process was declared failed after missing heartbeats for 8 s (stalled or unreachable)"
+			s.beginClose(frame{op: opDrop, value: []byte(reason)})
 		}
 		return
 	}
@@ -115,52 +114,52 @@ func (s *session) heartbeat(ping frame, timeout, lag time.Duration) {
 	}
 }
 
-// abortAfterStall ends a server that did not run for so long that its clients leave: they
-// have blamed this process, which must not now blame them.
+// abortAfterStall shuts down a server that stalled until its clients timed out. They have declared
+// this process failed, so it must not report their disconnects as failures.
 func (s *Server) abortAfterStall(lag time.Duration) {
-	reason := fmt.Sprintf("this process, which serves the store, did not run for about %v, and the others have given it up", lag.Round(time.Second))
-	s.config.Log.Warn("rendezvous store ends", "reason", reason)
+	reason := fmt.Sprintf("the store server process was declared failed after stalling for about %v", lag.Round(time.Second))
+	s.config.Log.Warn("rendezvous store is shutting down", "reason", reason)
 	s.shutdown(frame{op: opAbort, value: []byte(reason)})
 }
 
-// markAlive says that the client is alive: it has answered a beat, or it is sending or
-// taking a long frame. What else it sends proves nothing about what it receives.
+// markAlive resets the client's timeout after a heartbeat reply or progress on a large frame.
+// Ordinary requests do not count, since they do not show that the client can receive.
 func (s *session) markAlive() { s.lastSeen.Store(int64(time.Since(s.server.lag.start))) }
 
-// failureDetector reads what a server sends, and notices when it falls silent.
+// failureDetector wraps reads from the server and detects heartbeat timeouts.
 type failureDetector struct {
 	conn    net.Conn
 	server  hello
 	timeout time.Duration
-	lag     time.Duration // the server, by its own words
-	stall   time.Duration // this process, when it last did not run in time
-	resumed time.Time     // from that
+	lag     time.Duration // as reported by the server
+	stall   time.Duration // how far this process last overshot a read deadline
+	resumed time.Time     // when that stall ended
 }
 
-// Read answers errSilent when nothing comes for too long. What came while this
-// process itself did not run counts: it is there when the time is up.
-func (e *failureDetector) Read(p []byte) (int, error) {
-	timeout := e.timeout + lagFactor*e.lag
+// Read returns errHeartbeatTimeout if no data arrives in time. It retries after the first deadline
+// to pick up data that arrived while this process was stalled.
+func (d *failureDetector) Read(p []byte) (int, error) {
+	timeout := d.timeout + lagFactor*d.lag
 	for retry := false; ; retry = true {
 		deadline := time.Now().Add(timeout)
-		e.conn.SetReadDeadline(deadline)
-		n, err := e.conn.Read(p)
+		d.conn.SetReadDeadline(deadline)
+		n, err := d.conn.Read(p)
 		stall := time.Since(deadline)
 		if stall > 0 {
-			e.stall, e.resumed = stall, time.Now()
+			d.stall, d.resumed = stall, time.Now()
 		}
 		if n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
-		if retry && !isCPUStarved(e.conn, e.server) {
+		if retry && !isCPUStarved(d.conn, d.server) {
 			return 0, errHeartbeatTimeout
 		}
-		timeout = e.timeout/10 + min(stall, e.timeout)
+		timeout = d.timeout/10 + min(stall, d.timeout)
 	}
 }
 
-// recentlyStalled says that this process did not run for long until just now, so that
-// others may have given it up.
-func (e *failureDetector) recentlyStalled() bool {
-	return e.stall > e.timeout/2 && time.Since(e.resumed) < e.timeout
+// recentlyStalled reports whether this process has just resumed from a stall long enough for the
+// server to have dropped it.
+func (d *failureDetector) recentlyStalled() bool {
+	return d.stall > d.timeout/2 && time.Since(d.resumed) < d.timeout
 }

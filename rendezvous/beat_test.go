@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// pipeListener is a network within a test, so that it can run in virtual time.
+// pipeListener is an in-memory listener, which lets tests run in virtual time.
 type pipeListener struct {
 	conns  chan net.Conn
 	closed chan struct{}
@@ -42,7 +42,7 @@ func (p *pipeListener) Close() error {
 
 func (p *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// dial connects a client that can freeze.
+// dial connects a client that the test can freeze.
 func (p *pipeListener) dial(t *testing.T) (*client, *freezableConn) {
 	t.Helper()
 	local, remote := net.Pipe()
@@ -53,7 +53,7 @@ func (p *pipeListener) dial(t *testing.T) (*client, *freezableConn) {
 	return newClient(conn, "pipe", hello{}, defaultHeartbeatTimeout), conn
 }
 
-// freezableConn is the connection of a process that can freeze.
+// freezableConn simulates a stopped process by blocking all I/O.
 type freezableConn struct {
 	net.Conn
 	mu     sync.Mutex
@@ -96,38 +96,38 @@ func TestFrozenClientTimesOut(t *testing.T) {
 		victim, conn := network.dial(t)
 		observer, _ := network.dial(t)
 		defer observer.Close()
-		require.NoError(t, victim.OnDisconnect(t.Context(), "will", []byte("victim")))
-		_, err := victim.PutEphemeral(t.Context(), "held", nil)
+		require.NoError(t, victim.OnDisconnect(t.Context(), "events", []byte("victim")))
+		_, err := victim.PutEphemeral(t.Context(), "ephemeral", nil)
 		require.NoError(t, err)
-		time.Sleep(time.Hour) // silence alone is no death
+		time.Sleep(time.Hour) // an idle client must not time out
 
 		start := time.Now()
 		thaw := conn.freeze()
-		entry, err := observer.Get(t.Context(), "will/0")
+		entry, err := observer.Get(t.Context(), "events/0")
 		require.NoError(t, err)
 		if took := time.Since(start); took < defaultHeartbeatTimeout/2 || took > defaultHeartbeatTimeout+time.Second {
-			t.Errorf("given up after %v", took)
+			t.Errorf("timed out after %v", took)
 		}
 		if value, exited, reason := ParseDisconnect(entry); string(value) != "victim" || exited || reason != string(reasonTimeout) {
 			t.Errorf("got %q", entry)
 		}
-		stored, err := observer.PutEphemeral(t.Context(), "held", []byte("heir"))
-		if string(stored) != "heir" || err != nil {
-			t.Errorf("its key is still there: %q, %v", stored, err)
+		stored, err := observer.PutEphemeral(t.Context(), "ephemeral", []byte("observer"))
+		if string(stored) != "observer" || err != nil {
+			t.Errorf("ephemeral key was not deleted: %q, %v", stored, err)
 		}
 		time.Sleep(time.Minute)
 		thaw()
 		_, err = victim.Get(t.Context(), "never")
 		var lost *LostError
 		if !errors.As(err, &lost) || lost.Exited || !errors.Is(err, ErrLost) {
-			t.Errorf("the victim hears %v", err)
+			t.Errorf("dropped client got %v, want a *LostError without Exited", err)
 		}
-		assert.ErrorContains(t, err, "have given it up")
+		assert.ErrorContains(t, err, "declared failed")
 		victim.Close()
 	})
 }
 
-// Who has no processor time is late, and so is the server beside it.
+// A server that is starved of CPU time assumes that its clients are too.
 func TestServerLagExtendsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newPipeListener()
@@ -149,7 +149,7 @@ func TestServerLagExtendsTimeout(t *testing.T) {
 	})
 }
 
-// Clients that take their time are all short of processor time: none of them is dead.
+// Uniformly slow replies indicate oversubscription rather than failure.
 func TestClientLagExtendsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newPipeListener()
@@ -162,7 +162,7 @@ func TestClientLagExtendsTimeout(t *testing.T) {
 			defer slow[i].Close()
 		}
 		var first func()
-		for round := range 13 { // each runs for a moment now and then, and the first not in the end
+		for round := range 13 { // clients run briefly each round; client 0 stalls for the last three
 			var thaws []func()
 			for i, c := range conns {
 				if i > 0 || first == nil {
@@ -184,7 +184,7 @@ func TestClientLagExtendsTimeout(t *testing.T) {
 	})
 }
 
-// A server that receives, and whose answers are lost, hears no accusation.
+// A client that can send but not receive must not be able to report failures.
 func TestAppendRequiresRoundTrip(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		local, remote := net.Pipe()
@@ -206,7 +206,7 @@ func TestAppendRequiresRoundTrip(t *testing.T) {
 		c.Close()
 		for op := range received {
 			if op == opAppend {
-				t.Error("it accused somebody")
+				t.Error("client sent opAppend without a reply from the server")
 			}
 		}
 	})
@@ -225,9 +225,9 @@ func TestFrozenServer(t *testing.T) {
 	c := dial()
 	_, err := c.Put(t.Context(), "key", nil)
 	require.NoError(t, err)
-	config.heartbeatTimeout = time.Minute // what the server's own client has
+	config.heartbeatTimeout = time.Minute // emulates the client in the server's own process
 	local := dial()
-	require.NoError(t, local.OnDisconnect(t.Context(), "will", nil))
+	require.NoError(t, local.OnDisconnect(t.Context(), "events", nil))
 	start := time.Now()
 	require.NoError(t, process.Signal(syscall.SIGSTOP))
 	_, err = c.Get(context.Background(), "never")
@@ -236,17 +236,17 @@ func TestFrozenServer(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if took := time.Since(start); took < limit/4 {
-		t.Errorf("given up after %v", took)
+		t.Errorf("timed out after %v", took)
 	}
 	require.NoError(t, process.Signal(syscall.SIGCONT))
 	_, err = local.Get(context.Background(), "never")
 	if !errors.As(err, &lost) || lost.Exited {
-		t.Errorf("after the thaw: %v", err)
+		t.Errorf("after SIGCONT: %v", err)
 	}
-	assert.ErrorContains(t, err, "which serves the store, did not run")
+	assert.ErrorContains(t, err, "store server process was declared failed")
 }
 
-// A client may take longer than any limit over an answer, as long as it reads.
+// A client that makes progress on a large response must not time out.
 func TestSlowReaderIsAlive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := newPipeListener()
@@ -267,7 +267,7 @@ func TestSlowReaderIsAlive(t *testing.T) {
 	})
 }
 
-// slowConn reads 64 KiB a second.
+// slowConn reads at 64 KiB/s.
 type slowConn struct{ net.Conn }
 
 func (s *slowConn) Read(p []byte) (int, error) {

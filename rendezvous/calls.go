@@ -7,35 +7,37 @@ import (
 	"fmt"
 )
 
-// Put is Store.Put.
+// Put implements [Store].
 func (c *client) Put(ctx context.Context, key string, value []byte) ([]byte, error) {
 	return c.write(ctx, opPut, "put", key, value, checkPut)
 }
 
-// PutEphemeral is Store.Hold.
+// PutEphemeral implements [Store].
 func (c *client) PutEphemeral(ctx context.Context, key string, value []byte) ([]byte, error) {
-	return c.write(ctx, opPutEphemeral, "hold", key, value, checkPut)
+	return c.write(ctx, opPutEphemeral, "put ephemeral", key, value, checkPut)
 }
 
-// write asks the server to keep value, once check has found nothing.
-func (c *client) write(ctx context.Context, op op, action, key string, value []byte, check func(string, []byte) error) ([]byte, error) {
+// write validates key and value with check and sends them to the server.
+func (c *client) write(ctx context.Context, op op, action, key string, value []byte,
+	check func(string, []byte) error) ([]byte, error) {
 	if err := check(key, value); err != nil {
 		return nil, err
 	}
-	answer, _, err := c.roundTrip(ctx, frame{op: op, key: key, value: clone(value)}) // which may be sent after the call has ended
-	return answer, c.wrapError(action, key, err)
+	// Copy the value: if ctx is canceled, the frame may be sent after the call returns.
+	resp, _, err := c.roundTrip(ctx, frame{op: op, key: key, value: clone(value)})
+	return resp, c.wrapError(action, key, err)
 }
 
-// Release is Store.Release.
+// Release implements [Store].
 func (c *client) Release(ctx context.Context, key string) error {
 	if checkKey(key) != nil {
-		return nil // nobody holds it
+		return nil // an invalid key cannot exist
 	}
 	_, _, err := c.roundTrip(ctx, frame{op: opRelease, key: key})
 	return c.wrapError("release", key, err)
 }
 
-// Get is Store.Get.
+// Get implements [Store].
 func (c *client) Get(ctx context.Context, key string) ([]byte, error) {
 	if err := checkKey(key); err != nil {
 		return nil, err
@@ -43,7 +45,7 @@ func (c *client) Get(ctx context.Context, key string) ([]byte, error) {
 	return c.await(ctx, frame{op: opGet, key: key})
 }
 
-// Collect is Store.Collect.
+// Collect implements [Store].
 func (c *client) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
 	if err := checkCollect(prefix, n); err != nil {
 		return nil, err
@@ -55,8 +57,8 @@ func (c *client) Collect(ctx context.Context, prefix string, n int) ([][]byte, e
 	return unpack(packed, n)
 }
 
-// await asks for keys that may come late. More than maxWaits such calls wait here
-// for one another.
+// await sends a request that blocks on the server until its keys exist. Calls beyond maxWaits queue
+// locally.
 func (c *client) await(ctx context.Context, f frame) ([]byte, error) {
 	select {
 	case c.waits <- struct{}{}:
@@ -66,38 +68,40 @@ func (c *client) await(ctx context.Context, f frame) ([]byte, error) {
 		return nil, c.wrapError("waiting for", f.key, c.err)
 	}
 	defer func() { <-c.waits }()
-	answer, id, err := c.roundTrip(ctx, f)
+	resp, id, err := c.roundTrip(ctx, f)
 	if err != nil && id != 0 && ctx.Err() != nil {
-		c.out.send(frame{id: id, op: opCancel}) // before the place is free
+		c.out.send(frame{id: id, op: opCancel}) // must precede releasing the semaphore
 	}
-	return answer, c.wrapError("waiting for", f.key, err)
+	return resp, c.wrapError("waiting for", f.key, err)
 }
 
-// Append is Store.Append.
+// Append implements [Store].
 func (c *client) Append(ctx context.Context, log string, value []byte) (int, error) {
 	if err := checkAppend(log, value); err != nil {
 		return 0, err
 	}
-	if _, _, err := c.roundTrip(ctx, frame{op: opPing}); err != nil { // who hears nothing shall not speak
+	// Require a round trip first. Otherwise a client that can send but not receive could report its
+	// healthy peers as failed.
+	if _, _, err := c.roundTrip(ctx, frame{op: opPing}); err != nil {
 		return 0, c.wrapError("append to", log, err)
 	}
-	answer, err := c.write(ctx, opAppend, "append to", log, value, checkAppend)
+	resp, err := c.write(ctx, opAppend, "append to", log, value, checkAppend)
 	switch {
 	case err != nil:
 		return 0, err
-	case len(answer) != 4:
-		return 0, c.wrapError("append to", log, fmt.Errorf("%w: %d bytes for a number", errFrame, len(answer)))
+	case len(resp) != 4:
+		return 0, c.wrapError("append to", log, fmt.Errorf("%w: index has %d bytes, want 4", errFrame, len(resp)))
 	}
-	return int(binary.BigEndian.Uint32(answer)), nil
+	return int(binary.BigEndian.Uint32(resp)), nil
 }
 
-// OnDisconnect is Store.Will.
+// OnDisconnect implements [Store].
 func (c *client) OnDisconnect(ctx context.Context, log string, value []byte) error {
-	_, err := c.write(ctx, opOnDisconnect, "leave a will in", log, value, checkDisconnect)
+	_, err := c.write(ctx, opOnDisconnect, "register disconnect event for", log, value, checkDisconnect)
 	return err
 }
 
-// List is Store.List.
+// List implements [Store].
 func (c *client) List(ctx context.Context, prefix string) ([]string, error) {
 	if err := checkPrefix(prefix); err != nil {
 		return nil, err
@@ -109,7 +113,7 @@ func (c *client) List(ctx context.Context, prefix string) ([]string, error) {
 	return unpackKeys(packed)
 }
 
-// wrapError says what the client was doing when err happened, and with whom.
+// wrapError adds the store address, the operation and the key to err.
 func (c *client) wrapError(action, key string, err error) error {
 	if err == nil || errors.Is(err, ErrTooLarge) {
 		return err

@@ -8,16 +8,16 @@ import (
 	"strings"
 )
 
-// environment is what FromEnv looks at.
+// environment holds the inputs of launcher detection. Tests substitute their own.
 type environment struct {
 	get     func(string) string
 	machine machine
 }
 
-// maxRanks bounds what a variable may say.
+// maxRanks is the largest accepted rank or size.
 const maxRanks = 1 << 20
 
-// intVar is a variable that holds one; the zero number is a variable not set.
+// intVar is an integer environment variable. The zero value means that it is not set.
 type intVar struct {
 	name  string
 	value int
@@ -25,7 +25,7 @@ type intVar struct {
 
 func (n intVar) String() string { return n.name + "=" + strconv.Itoa(n.value) }
 
-// lookupInt reads the first variable of names that is set.
+// lookupInt parses the first of the named variables that is set.
 func (e environment) lookupInt(names ...string) (intVar, error) {
 	for _, name := range names {
 		text := e.get(name)
@@ -41,22 +41,25 @@ func (e environment) lookupInt(names ...string) (intVar, error) {
 	return intVar{}, nil
 }
 
-// detection is what one launcher says this process is.
+// detection is the rank assignment read from one launcher's variables.
 type detection struct {
 	launcher             string
 	rank, worldSize      intVar
-	localRank, localSize intVar // both zero where the launcher does not say
-	localVars            string // names the variables of local and locals
+	localRank, localSize intVar // both zero if unknown
+	localVars            string // names of their variables, for error messages
 	job                  func(environment, detection) string
 	store                func(environment, detection) (store string, err error)
 }
 
-// read makes the launcher's claim, or none where it did not start this process.
+// read returns the launcher's rank assignment, or nil if it did not start this process.
 func (l launcher) read(e environment) (*detection, error) {
 	if l.absent != nil && l.absent(e) {
 		return nil, nil
 	}
-	c := detection{launcher: l.name, job: l.job, store: l.store, localVars: strings.Join(slices.Concat(l.localRank, l.localSize), " and ")}
+	c := detection{
+		launcher: l.name, job: l.job, store: l.store,
+		localVars: strings.Join(slices.Concat(l.localRank, l.localSize), " and "),
+	}
 	for _, v := range []struct {
 		to    *intVar
 		names []string
@@ -71,7 +74,7 @@ func (l launcher) read(e environment) (*detection, error) {
 		return nil, nil
 	}
 	if c.worldSize.name == "" {
-		return nil, fmt.Errorf("%v is set, but %s, the number of ranks, is not; set both or none", c.rank, l.worldSize[0])
+		return nil, fmt.Errorf("%v is set but %s is not; set both or neither", c.rank, l.worldSize[0])
 	}
 	if l.countLocal != nil && c.localSize.name == "" {
 		c.localSize = l.countLocal(e)
@@ -82,24 +85,24 @@ func (l launcher) read(e environment) (*detection, error) {
 	return &c, c.check()
 }
 
-// check says whether c makes sense.
+// check validates the ranks against the sizes.
 func (c *detection) check() error {
 	if c.rank.value >= c.worldSize.value {
-		return fmt.Errorf("%v with %v: ranks run from 0 to one less than their number", c.rank, c.worldSize)
+		return fmt.Errorf("%v with %v: the rank must be less than the world size", c.rank, c.worldSize)
 	}
 	if c.localSize.name != "" && (c.localRank.value >= c.localSize.value || c.localSize.value > c.worldSize.value) {
-		return fmt.Errorf("%v with %v and %v makes no sense", c.localRank, c.localSize, c.worldSize)
+		return fmt.Errorf("%v with %v and %v: want local rank < local size <= world size", c.localRank, c.localSize, c.worldSize)
 	}
 	return nil
 }
 
-// agrees says whether c and o are the same rank.
+// agrees reports whether c and o have the same rank and world size.
 func (c *detection) agrees(o detection) bool {
 	return c.rank.value == o.rank.value && c.worldSize.value == o.worldSize.value
 }
 
-// detect finds what this process is, nil for no rank at all, and the launchers
-// that say so, the innermost first.
+// detect returns the effective rank assignment, or nil if there is none, and the launchers that
+// agree with it, innermost first.
 func (e environment) detect() (*detection, []detection, error) {
 	explicit, err := e.explicitRank()
 	if err != nil {
@@ -124,24 +127,29 @@ func (e environment) detect() (*detection, []detection, error) {
 	return &first, detections, checkConflict(explicit, first)
 }
 
-// explicitRank is what the program's own variables say.
+// explicitRank reads the rank assignment from the RINGO_* variables.
 func (e environment) explicitRank() (explicit detection, err error) {
 	explicit.launcher = "ringo"
 	for _, v := range []struct {
 		to   *intVar
 		name string
-	}{{&explicit.rank, "RINGO_RANK"}, {&explicit.worldSize, "RINGO_WORLD_SIZE"}, {&explicit.localRank, "RINGO_LOCAL_RANK"}, {&explicit.localSize, "RINGO_LOCAL_WORLD_SIZE"}} {
+	}{
+		{&explicit.rank, "RINGO_RANK"},
+		{&explicit.worldSize, "RINGO_WORLD_SIZE"},
+		{&explicit.localRank, "RINGO_LOCAL_RANK"},
+		{&explicit.localSize, "RINGO_LOCAL_WORLD_SIZE"},
+	} {
 		if *v.to, err = e.lookupInt(v.name); err != nil {
 			return explicit, err
 		}
 	}
 	if (explicit.localRank.name == "") != (explicit.localSize.name == "") {
-		return explicit, errors.New("of RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE one is set; set both or none")
+		return explicit, errors.New("only one of RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE is set; set both or neither")
 	}
 	return explicit, nil
 }
 
-// agreeing are the claims that say what own does.
+// agreeing returns the detections that agree with explicit.
 func agreeing(explicit detection, detections []detection) []detection {
 	var same []detection
 	for _, c := range detections {
@@ -152,21 +160,20 @@ func agreeing(explicit detection, detections []detection) []detection {
 	return same
 }
 
-// checkIncomplete complains about one of RINGO_RANK and RINGO_WORLD_SIZE without the other.
+// checkIncomplete returns an error for a lone RINGO_RANK or RINGO_WORLD_SIZE.
 func checkIncomplete(explicit detection) error {
 	switch {
 	case explicit.rank.name != "":
-		return fmt.Errorf("%v is set, but RINGO_WORLD_SIZE, the number of ranks, is not; set both or none", explicit.rank)
+		return fmt.Errorf("%v is set but RINGO_WORLD_SIZE is not; set both or neither", explicit.rank)
 	case explicit.worldSize.name != "":
-		return fmt.Errorf("%v is set, but nothing says which of them this process is: set RINGO_RANK", explicit.worldSize)
+		return fmt.Errorf("%v is set but no launcher provides a rank; set RINGO_RANK", explicit.worldSize)
 	}
 	return nil
 }
 
-// checkConflict complains about one of RINGO_RANK and RINGO_WORLD_SIZE that the
-// launcher contradicts.
+// checkConflict returns an error if a lone RINGO_RANK or RINGO_WORLD_SIZE contradicts c.
 func checkConflict(explicit, c detection) error {
-	const fix = "unset the former, or set both RINGO_RANK and RINGO_WORLD_SIZE, which win"
+	const fix = "unset the former, or set both RINGO_RANK and RINGO_WORLD_SIZE to override the launcher"
 	switch {
 	case explicit.rank.name != "" && explicit.rank.value != c.rank.value:
 		return fmt.Errorf("%v and %v (%s) disagree: %s", explicit.rank, c.rank, c.launcher, fix)
@@ -176,8 +183,9 @@ func checkConflict(explicit, c detection) error {
 	return nil
 }
 
-// conflictError complains about two launchers.
+// conflictError returns the error for two launchers that disagree.
 func conflictError(a, b detection) error {
-	return fmt.Errorf("%v of %v (%s) and %v of %v (%s) disagree: unset the variables of one, or set RINGO_RANK and RINGO_WORLD_SIZE, which win",
+	return fmt.Errorf("%v of %v (%s) and %v of %v (%s) disagree: "+
+		"unset one launcher's variables, or set RINGO_RANK and RINGO_WORLD_SIZE to override both",
 		a.rank, a.worldSize, a.launcher, b.rank, b.worldSize, b.launcher)
 }

@@ -11,18 +11,18 @@ import (
 	"time"
 )
 
-// maxWaits is how many calls of one client may wait for keys at the server.
+// maxWaits limits the Get and Collect requests that one client has blocked on the server.
 const maxWaits = 1024
 
-// client is a rank's end of a TCP store. Its one goroutine reads; calls post
-// their frames and wait for it. The methods of Store are in calls.go.
+// client implements Store over TCP. Calls queue a request and wait for the reader goroutine to
+// deliver the response.
 type client struct {
 	conn     net.Conn
-	addr     string // as it was dialled, for errors
+	addr     string // for error messages
 	detector *failureDetector
 	out      *sendQueue
-	waits    chan struct{} // one for each call that waits for keys at the server
-	done     chan struct{} // closed when the client ends, after err is set
+	waits    chan struct{} // semaphore that enforces maxWaits
+	done     chan struct{} // closed after err is set
 	err      error
 
 	reader sync.WaitGroup
@@ -30,16 +30,17 @@ type client struct {
 	mu      sync.Mutex
 	closed  bool
 	nextID  uint32
-	pending map[uint32]*call // without an answer, by id
+	pending map[uint32]*call // by request ID
 }
 
-// call is a call that waits for its answer.
+// call is a request awaiting its response.
 type call struct {
-	parts    []byte // what came of a long one
+	parts    []byte // accumulated opMore fragments
 	response chan frame
 }
 
-// newClient takes over conn, by which server has greeted. limit is how long the server may be silent.
+// newClient takes ownership of conn, which has completed the handshake, and applies the given
+// heartbeat timeout.
 func newClient(conn net.Conn, addr string, server hello, timeout time.Duration) *client {
 	c := &client{
 		conn:     conn,
@@ -54,22 +55,22 @@ func newClient(conn net.Conn, addr string, server hello, timeout time.Duration) 
 	return c
 }
 
-// roundTrip sends f under a new id and waits for the answer.
-func (c *client) roundTrip(ctx context.Context, f frame) (answer []byte, id uint32, err error) {
-	a := &call{response: make(chan frame, 1)}
-	if f.id, err = c.addPending(ctx, a); err != nil {
+// roundTrip sends f with a new request ID and waits for the response.
+func (c *client) roundTrip(ctx context.Context, f frame) (value []byte, id uint32, err error) {
+	req := &call{response: make(chan frame, 1)}
+	if f.id, err = c.addPending(ctx, req); err != nil {
 		return nil, 0, err
 	}
 	defer c.removePending(f.id)
 	c.out.send(f)
 	var resp frame
 	select {
-	case resp = <-a.response:
+	case resp = <-req.response:
 	case <-ctx.Done():
 		return nil, f.id, ctx.Err()
 	case <-c.done:
 		select {
-		case resp = <-a.response: // it came before the end
+		case resp = <-req.response: // arrived before the connection closed
 		default:
 			return nil, f.id, c.err
 		}
@@ -80,8 +81,8 @@ func (c *client) roundTrip(ctx context.Context, f frame) (answer []byte, id uint
 	return resp.value, f.id, nil
 }
 
-// addPending gives a an id, unless there will be no answer.
-func (c *client) addPending(ctx context.Context, a *call) (uint32, error) {
+// addPending registers a call and returns its request ID.
+func (c *client) addPending(ctx context.Context, req *call) (uint32, error) {
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -91,18 +92,18 @@ func (c *client) addPending(ctx context.Context, a *call) (uint32, error) {
 		return 0, c.err
 	}
 	c.nextID++
-	c.pending[c.nextID] = a
+	c.pending[c.nextID] = req
 	return c.nextID, nil
 }
 
-// removePending forgets id; an answer that still comes is dropped.
+// removePending unregisters a call. A late response is discarded.
 func (c *client) removePending(id uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.pending, id)
 }
 
-// readLoop hands answers to those who wait, until the connection ends.
+// readLoop delivers responses and echoes heartbeats until the connection closes.
 func (c *client) readLoop() {
 	defer c.conn.Close()
 	r := bufio.NewReader(c.detector)
@@ -119,10 +120,10 @@ func (c *client) readLoop() {
 			c.stop(fmt.Errorf("%w by its server", ErrClosed))
 			return
 		case f.op == opDrop:
-			c.stop(&LostError{Dropped: true, Reason: "its server dropped this client: " + sanitize(string(f.value))})
+			c.stop(&LostError{Dropped: true, Reason: "server dropped this client: " + sanitize(string(f.value))})
 			return
 		case f.op == opAbort:
-			c.stop(&LostError{Reason: "its server gave up: " + sanitize(string(f.value))})
+			c.stop(&LostError{Reason: "server aborted: " + sanitize(string(f.value))})
 			return
 		default:
 			c.deliver(f)
@@ -130,33 +131,34 @@ func (c *client) readLoop() {
 	}
 }
 
-// deliver gives an answer, or a part of one, to the call that waits for it.
+// deliver passes a response or a fragment to its pending call.
 func (c *client) deliver(f frame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	a := c.pending[f.id]
+	req := c.pending[f.id]
 	switch {
-	case a == nil: // nobody waits any more
+	case req == nil: // canceled
 	case f.op == opMore:
-		a.parts = append(a.parts, f.value...)
+		req.parts = append(req.parts, f.value...)
 	default:
 		delete(c.pending, f.id)
-		if a.parts != nil {
-			f.value = append(a.parts, f.value...)
+		if req.parts != nil {
+			f.value = append(req.parts, f.value...)
 		}
-		a.response <- f
+		req.response <- f
 	}
 }
 
-// connectionLost ends the client because its connection failed.
+// connectionLost stops the client after a read error.
 func (c *client) connectionLost(err error) {
 	lost := &LostError{Exited: isPeerClosed(err), Reason: err.Error()}
 	switch {
 	case c.detector.recentlyStalled():
 		lost.Exited, lost.Dropped = false, true
-		lost.Reason = fmt.Sprintf("this process itself did not run for about %v, and the others have given it up", (c.detector.timeout + c.detector.stall).Round(time.Second))
+		lost.Reason = fmt.Sprintf("this process was declared failed after stalling for about %v",
+			(c.detector.timeout + c.detector.stall).Round(time.Second))
 	case lost.Exited:
-		lost.Reason = "the process that served it ended"
+		lost.Reason = "the store server process exited"
 	}
 	if c.stop(lost) && errors.Is(err, errHeartbeatTimeout) {
 		timer := time.AfterFunc(closeTimeout, func() { c.conn.Close() })
@@ -166,7 +168,7 @@ func (c *client) connectionLost(err error) {
 	}
 }
 
-// stop ends the client with err unless it has ended, and says whether it did.
+// stop fails all current and future calls with err. It reports whether the client was still open.
 func (c *client) stop(err error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -178,19 +180,19 @@ func (c *client) stop(err error) bool {
 	return true
 }
 
-// closeError is why the client has ended, or nil.
+// closeError returns the error that stopped the client, or nil.
 func (c *client) closeError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// Close is Store.Close. It takes a second at most.
+// Close implements [Store]. It blocks for at most closeTimeout.
 func (c *client) Close() error {
 	if c.stop(ErrClosed) {
-		timer := time.AfterFunc(closeTimeout, func() { c.conn.Close() }) // whatever a stuck server keeps us from
+		timer := time.AfterFunc(closeTimeout, func() { c.conn.Close() }) // in case the server hangs
 		defer timer.Stop()
-		c.out.sendLast(frame{op: opClose}) // a server that is gone needs none
+		c.out.sendLast(frame{op: opClose}) // best effort
 	}
 	c.reader.Wait()
 	c.out.wait()

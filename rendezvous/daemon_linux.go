@@ -9,23 +9,22 @@ import (
 	"strings"
 )
 
-// hydraDaemons are processes, by the first 15 letters of their names, that start
-// an MPI's ranks.
+// hydraDaemons lists the programs that spawn MPI ranks. Linux truncates names to 15 bytes.
 var hydraDaemons = []string{"hydra_pmi_proxy", "hydra_bstrap_pr", "pmi_proxy", "mpiexec.hydra", "mpiexec", "mpispawn"}
 
-// daemonOf is the process that started this rank for its launcher: the nearest
-// ancestor that is known as such, or has not the variable, as in "PMI_RANK=3",
-// that the launcher sets for the rank. Shells, profilers and other starters
-// between the two inherit it. There is none where this process does not see that far.
+// daemonOf returns the launcher daemon that spawned this rank: the nearest ancestor that is a known
+// daemon or whose environment lacks variable (such as "PMI_RANK=3"). Wrappers such as shells and
+// profilers inherit the variable and are skipped. It returns the zero value if the daemon is not
+// visible, as in a container.
 func daemonOf(variable string) daemon {
 	for pid := os.Getppid(); pid > 1; {
 		p, err := readProcess(strconv.Itoa(pid))
 		if err != nil {
 			return daemon{}
 		}
-		// An environment that cannot be read is that of a starter with more rights.
+		// Treat a process with an unreadable environment as a privileged wrapper.
 		env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
-		inherits := err != nil || slices.ContainsFunc(bytes.Split(env, []byte{0}), func(v []byte) bool { return string(v) == variable })
+		inherits := err != nil || slices.Contains(strings.Split(string(env), "\x00"), variable)
 		if !inherits || slices.Contains(hydraDaemons, p.name) {
 			return daemon{id: fmt.Sprintf("%s %d started at %s", p.name, pid, p.start), launcher: argument(pid, "--control-port")}
 		}
@@ -34,7 +33,7 @@ func daemonOf(variable string) daemon {
 	return daemon{}
 }
 
-// argument is what follows option on the process's command line, or "".
+// argument returns the value of option on the process's command line, or "".
 func argument(pid int, option string) string {
 	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	arguments := strings.Split(string(line), "\x00")
@@ -44,28 +43,28 @@ func argument(pid int, option string) string {
 	return ""
 }
 
-// runningProcess is what the kernel says of one.
+// runningProcess holds selected fields of /proc/PID/stat; see proc_pid_stat(5).
 type runningProcess struct {
 	name   string
-	state  string // as ps shows it
+	state  string // "R" if running or runnable
 	parent int
-	start  string // in ticks since the machine's start
+	start  string // start time in clock ticks since boot
 }
 
-// readProcess reads what there is of a process, or of a thread, at that place in /proc.
-func readProcess(of string) (runningProcess, error) {
-	stat, err := os.ReadFile("/proc/" + of + "/stat")
+// readProcess parses the stat file in a directory of /proc, such as "self" or "PID/task/TID".
+func readProcess(dir string) (runningProcess, error) {
+	stat, err := os.ReadFile("/proc/" + dir + "/stat")
 	if err != nil {
 		return runningProcess{}, err
 	}
-	// The name, in parentheses, may hold anything.
+	// The parenthesized name may itself contain spaces and parentheses.
 	open, end := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
 	if open < 0 || end < open {
-		return runningProcess{}, fmt.Errorf("/proc/%s/stat has no name", of)
+		return runningProcess{}, fmt.Errorf("/proc/%s/stat: missing command name", dir)
 	}
 	fields := bytes.Fields(stat[end+1:])
 	if len(fields) < 20 {
-		return runningProcess{}, fmt.Errorf("/proc/%s/stat is short", of)
+		return runningProcess{}, fmt.Errorf("/proc/%s/stat: too few fields", dir)
 	}
 	parent, err := strconv.Atoi(string(fields[1]))
 	return runningProcess{name: string(stat[open+1 : end]), state: string(fields[0]), parent: parent, start: string(fields[19])}, err

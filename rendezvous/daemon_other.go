@@ -7,6 +7,6 @@ import (
 	"os"
 )
 
-// daemonOf is this process's parent: a script between the launcher and the
-// program must exec it, or RINGO_JOB be set.
+// daemonOf assumes that the parent process is the launcher daemon. A wrapper script must therefore
+// exec the program, unless RINGO_JOB is set.
 func daemonOf(string) daemon { return daemon{id: fmt.Sprint(os.Getppid())} }

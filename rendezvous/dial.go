@@ -11,16 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// Dial connects to the Server at addr ("host:port", a name or an address of IPv4
-// or IPv6); of a name with several addresses, all at the same time. It tries again
-// while nobody answers there, because ranks start in any order, until ctx ends; the
-// error then says for how long and what the last tries met. Where somebody else
-// answers for 5 s, the error says who: *OtherJobError, auth.ErrToken,
-// auth.ErrStranger or *auth.VersionError.
+// Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in
+// parallel. Because ranks start in any order, it retries until ctx is done. It fails early if the
+// address is occupied for 5 s by another job ([InUseError]), by a server with a different token or
+// version, or by an unrelated service.
 //
-// The server and the client notice within about 10 s that the other does not run
-// any more or cannot be reached, and at once that its process ended. Calls then get
-// a *LostError.
+// Client and server detect a stalled or unreachable peer within about 10 s, and a process exit
+// immediately. Calls then return a [LostError].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err == nil {
@@ -47,32 +44,31 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 	return c, nil
 }
 
-// resolver finds the addresses of a host, again and again: a container that was
-// started again has another.
+// resolver resolves a host name periodically, since a restarted container may change its address.
 type resolver struct {
 	host string
 
 	mu         sync.Mutex
 	found      []string
-	err        error         // of the last time
-	nextLookup time.Time     // when to ask the resolver next
-	done       chan struct{} // closed when it has answered
+	err        error // result of the last lookup
+	nextLookup time.Time
+	done       chan struct{} // closed when the latest lookup completes
 }
 
-// addresses are the last that were found. Only the first time it waits for the
-// resolver.
-func (l *resolver) addresses(ctx context.Context) ([]string, error) {
-	if _, err := netip.ParseAddr(l.host); err == nil || l.host == "" {
-		return []string{l.host}, nil
+// addresses returns the cached addresses and refreshes them in the background. It blocks only if no
+// lookup has succeeded yet.
+func (r *resolver) addresses(ctx context.Context) ([]string, error) {
+	if _, err := netip.ParseAddr(r.host); err == nil || r.host == "" {
+		return []string{r.host}, nil
 	}
-	l.mu.Lock()
-	if time.Now().After(l.nextLookup) {
-		l.nextLookup = time.Now().Add(2 * time.Second)
-		l.done = make(chan struct{})
-		go l.resolve(ctx, l.done)
+	r.mu.Lock()
+	if time.Now().After(r.nextLookup) {
+		r.nextLookup = time.Now().Add(2 * time.Second)
+		r.done = make(chan struct{})
+		go r.resolve(ctx, r.done)
 	}
-	found, err, done := l.found, l.err, l.done
-	l.mu.Unlock()
+	found, err, done := r.found, r.err, r.done
+	r.mu.Unlock()
 	if found != nil {
 		return found, nil
 	}
@@ -81,25 +77,25 @@ func (l *resolver) addresses(ctx context.Context) ([]string, error) {
 	case <-ctx.Done():
 		return nil, err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.found, l.err
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.found, r.err
 }
 
-func (l *resolver) resolve(ctx context.Context, done chan struct{}) {
+func (r *resolver) resolve(ctx context.Context, done chan struct{}) {
 	defer close(done)
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	found, err := net.DefaultResolver.LookupHost(ctx, l.host)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.err = err; err == nil {
-		l.found = found
+	found, err := net.DefaultResolver.LookupHost(ctx, r.host)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err = err; err == nil {
+		r.found = found
 	}
 }
 
-// LocalAddr is this machine's address on the network over which it reached s. It is
-// the zero Addr where s is in this process, or was reached within this machine.
+// LocalAddr returns this host's address on the network that connects it to s. It returns the zero
+// Addr for an in-memory store, a custom store or a store on a loopback address.
 func LocalAddr(s Store) netip.Addr {
 	switch s := s.(type) {
 	case *Handle:

@@ -15,10 +15,10 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// failFast is a client that gives up at once where somebody else is.
+// failFast does not wait for an occupied address to become free.
 var failFast = ClientConfig{conflictTimeout: time.Nanosecond}
 
-// freeAddr is an address where nobody listens.
+// freeAddr returns an unused loopback address.
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -50,7 +50,7 @@ func TestDialBeforeServe(t *testing.T) {
 	}()
 	s, err := Serve(t.Context(), addr, ServerConfig{})
 	if err != nil {
-		t.Skipf("somebody took %s meanwhile: %v", addr, err)
+		t.Skipf("%s is no longer free: %v", addr, err)
 	}
 	defer s.Close()
 	assert.NoError(t, <-dialed)
@@ -75,13 +75,12 @@ func TestDialForeignProtocol(t *testing.T) {
 	assert.ErrorIs(t, err, auth.ErrProtocol)
 }
 
-// What a server of another handshake answers is final: Dial does not try again.
 func TestDialVersionMismatch(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	go func() {
-		if conn, err := l.Accept(); err == nil { // once: a second try would wait
+		if conn, err := l.Accept(); err == nil { // accept only once, so that a retry would hang
 			defer conn.Close()
 			io.ReadFull(conn, make([]byte, 40))
 			conn.Write([]byte("RNGO\x09" + strings.Repeat("x", 48)))
@@ -100,7 +99,7 @@ func TestDialInvalidAddress(t *testing.T) {
 	}
 }
 
-// A server that takes connections and says nothing must not hold Dial.
+// An unresponsive server must not delay cancellation.
 func TestDialCanceledDuringHandshake(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -1,16 +1,17 @@
-// Package rendezvous lets the ranks of a job find one another.
+// Package rendezvous provides the key-value store through which the ranks of a job discover each
+// other and report failures. It corresponds to the Store of PyTorch and Gloo.
 //
-// FromEnv reads from the environment which rank a launcher made this process
-// and where the ranks meet, and Open opens the Store there: a map of keys that
-// are written once and can be waited for, with logs beside it.
+// Most programs do not use this package directly: allreduce.Join calls [FromEnv] to read the rank
+// and the store address from the launcher's environment, and [Open] to connect.
 //
-// There are two stores. Memory serves the ranks of one process. Serve and Dial are
-// the ends of a store over TCP, whose clients prove that they know the job's token
-// before the server reads anything else, which notices clients that die, and which
-// executes their last wills. Ranks find it at an address that all know, or by a
-// notice that it leaves in a directory that all share.
+// [Store] has two implementations. [Memory] is for ranks within one process. [Serve] and [Dial]
+// provide a TCP store, which detects failed clients with heartbeats. Ranks locate it by a known
+// address (tcp://HOST:PORT) or through an address file in a shared directory (file:///DIR). Package
+// rendezvoustest verifies custom implementations.
 //
-// What the TCP store receives is bounded before it is allocated, and a peer
-// whose bytes make no sense is dropped with one line in the log. The token
-// keeps strangers out; it does not encrypt what is stored.
+// # Security
+//
+// The TCP server authenticates each client with the job token before reading any request. It
+// validates lengths before allocating and drops clients that violate the protocol. Traffic is not
+// encrypted.
 package rendezvous

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// A program asks which rank its launcher made it.
+// This example reads the variables set by torchrun. A real program passes os.Getenv.
 func ExampleFromEnv() {
 	environment := map[string]string{
 		"RANK": "3", "WORLD_SIZE": "8", "LOCAL_RANK": "1", "LOCAL_WORLD_SIZE": "2",
@@ -16,17 +16,17 @@ func ExampleFromEnv() {
 	}
 	launch, found, err := rendezvous.FromEnv(func(name string) string { return environment[name] })
 	fmt.Println(found, err)
-	fmt.Println(launch.Launcher, launch.Rank, "of", launch.WorldSize, "meet at", launch.Store)
+	fmt.Println(launch.Launcher, launch.Rank, "of", launch.WorldSize, "with store", launch.Store)
 	// Output:
 	// true <nil>
-	// torchrun 3 of 8 meet at tcp://node-0:29500
+	// torchrun 3 of 8 with store tcp://node-0:29500
 }
 
-// One process serves a store, and any process with the token reaches it.
+// This example starts a server and connects to it. The first write to a key wins.
 func ExampleServe() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	token := []byte("a secret of this job")
+	token := []byte("shared secret")
 
 	server, err := rendezvous.Serve(ctx, "127.0.0.1:0", rendezvous.ServerConfig{Token: token})
 	if err != nil {

@@ -1,15 +1,15 @@
 package rendezvous
 
-// Drop ends the client as a killed process would: without goodbye.
+// Drop simulates a crash by closing the connection without sending opClose.
 func (c *client) Drop() {
 	c.conn.Close()
 	c.Close()
 }
 
-// frameBytes is f as it travels.
+// frameBytes returns the wire encoding of f.
 func frameBytes(f frame) []byte { return f.bytes() }
 
-// waits says how many calls wait for name.
+// waits returns the number of calls blocked on name.
 func (t *table) waits(name string) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

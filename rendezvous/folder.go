@@ -12,31 +12,30 @@ import (
 	"time"
 )
 
-// A directory is a meeting place: the rank that serves the store leaves a notice
-// there, and the others read where it is. Whoever else writes to the directory can
-// remove the notice, but not forge one: it must belong to this user.
+// directory is a shared directory in which the store server publishes its address file. Clients
+// accept only a file owned by the current user, so other users with write access can delete it but
+// not forge it.
 //
-// Two runs may come to one directory. The notice is made by whoever is first; one
-// whose server is gone makes room for the next.
+// If two runs use the same directory, the first to create the file wins. A stale file, whose server
+// no longer responds, is replaced.
 type directory struct{ dir string }
 
 const (
 	addressFileName = "ringo-store"
 	maxAddressFile  = 64 << 10
-	// lockTimeout is how long a notice may be locked, and how long one may be there
-	// that cannot be read: somebody is writing it.
+	// lockTimeout limits the wait for the directory lock and for a partially written file.
 	lockTimeout = time.Second
 )
 
-// addressFile says where a store is, and who serves it. It is written as JSON.
+// addressFile is the JSON document that identifies and locates a store server.
 type addressFile struct {
 	hello
-	Addrs      []string `json:"addrs"`            // all at which the server listens
-	Secret     string   `json:"secret,omitempty"` // the token, where none is configured
-	CreatedDir bool     `json:"made"`             // the server has made the directory
+	Addrs      []string `json:"addrs"`            // all addresses of the server
+	Secret     string   `json:"secret,omitempty"` // generated token, if none is configured
+	CreatedDir bool     `json:"made"`             // the server created the directory
 }
 
-// endpoints are those at which n's server may be reached.
+// endpoints returns the server's addresses, each with the token to use.
 func (af addressFile) endpoints(token []byte) []endpoint {
 	if len(token) == 0 {
 		token = []byte(af.Secret)
@@ -48,12 +47,12 @@ func (af addressFile) endpoints(token []byte) []endpoint {
 	return all
 }
 
-// errIncomplete says that a notice is not finished, or never will be.
-var errIncomplete = errors.New("it is unfinished")
+// errIncomplete indicates that an address file is partially written or corrupt.
+var errIncomplete = errors.New("incomplete address file")
 
-// read reads the notice. It answers fs.ErrNotExist where there is none.
-func (f directory) read() (addressFile, error) {
-	root, err := os.OpenRoot(f.dir) // each time: network file systems then look whether the directory has changed
+// read returns the address file, or fs.ErrNotExist.
+func (d directory) read() (addressFile, error) {
+	root, err := os.OpenRoot(d.dir) // reopening makes NFS revalidate its cache
 	if err != nil {
 		return addressFile{}, err
 	}
@@ -68,7 +67,7 @@ func readAddressFile(root *os.Root) (af addressFile, err error) {
 	}
 	path := filepath.Join(root.Name(), addressFileName)
 	if !existing.Mode().IsRegular() {
-		return af, fmt.Errorf("%s is no regular file: somebody else made it; choose another directory", path)
+		return af, fmt.Errorf("%s is not a regular file; choose another directory", path)
 	}
 	file, err := root.OpenFile(addressFileName, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
@@ -92,8 +91,8 @@ func readAddressFile(root *os.Root) (af addressFile, err error) {
 	return af, nil
 }
 
-// checkOwner refuses a file of another user, who could lead the ranks to a store of
-// his own. Who this user is, a network file system may see in its own way.
+// checkOwner rejects a file owned by another user, who could redirect the ranks to a rogue store.
+// Network file systems may remap UIDs, so it also compares the owner with that of a probe file.
 func checkOwner(root *os.Root, path string, info fs.FileInfo) error {
 	owner, uid := ownerOf(info), os.Geteuid()
 	if owner == uid || owner < 0 {
@@ -111,19 +110,18 @@ func checkOwner(root *os.Root, path string, info fs.FileInfo) error {
 	return fmt.Errorf("%s belongs to user %d, not to this user (%d): choose another directory", path, owner, uid)
 }
 
-// publish makes n the notice, in place of the one of the server old, which is gone; ""
-// for none or one that cannot be read. It answers fs.ErrExist when somebody else
-// was faster.
-func (f directory) publish(af addressFile, old string) error {
-	err := os.MkdirAll(filepath.Dir(f.dir), 0o700)
+// publish writes the address file. It replaces an incomplete file or that of the dead server with
+// ID old, and returns fs.ErrExist if another server published first.
+func (d directory) publish(af addressFile, old string) error {
+	err := os.MkdirAll(filepath.Dir(d.dir), 0o700)
 	if err == nil {
-		err = os.Mkdir(f.dir, 0o700)
+		err = os.Mkdir(d.dir, 0o700)
 		af.CreatedDir = err == nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return f.withLock(func(root *os.Root) error {
+	return d.withLock(func(root *os.Root) error {
 		existing, err := readAddressFile(root)
 		switch {
 		case err == nil && existing.Server == old, errors.Is(err, errIncomplete):
@@ -141,7 +139,7 @@ func (f directory) publish(af addressFile, old string) error {
 	})
 }
 
-// writeAddressFile writes a new notice. Its last byte makes it readable.
+// writeAddressFile creates the file. A partial write is invalid JSON, so readers can detect it.
 func writeAddressFile(root *os.Root, af addressFile) error {
 	text, err := json.Marshal(af)
 	if err != nil {
@@ -152,26 +150,26 @@ func writeAddressFile(root *os.Root, af addressFile) error {
 		return err
 	}
 	_, err = file.Write(text)
-	if err = errors.Join(err, file.Close()); err != nil { // a network file system may say at close that the disk is full
+	if err = errors.Join(err, file.Close()); err != nil { // NFS may report write errors at close
 		root.Remove(addressFileName)
 	}
 	return err
 }
 
-// remove takes away the notice of server, if it is still there, and the directory
-// if that server made it and nothing else is in it.
-func (f directory) remove(server string) error {
+// remove deletes the address file if it belongs to server. It also deletes the directory if the
+// server created it and it is now empty.
+func (d directory) remove(server string) error {
 	created := false
-	err := f.withLock(func(root *os.Root) error {
+	err := d.withLock(func(root *os.Root) error {
 		af, err := readAddressFile(root)
 		if err != nil || af.Server != server {
-			return nil // gone, or somebody else's
+			return nil // already removed or replaced
 		}
 		created = af.CreatedDir
 		return root.Remove(addressFileName)
 	})
 	if created && err == nil {
-		os.Remove(f.dir) // refuses, as it should, while there is anything else
+		os.Remove(d.dir) // fails harmlessly if not empty
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -179,10 +177,10 @@ func (f directory) remove(server string) error {
 	return err
 }
 
-// withLock calls do while no other server changes the notice. On a file system
-// without locks, and where somebody holds one for too long, it goes on without.
-func (f directory) withLock(do func(*os.Root) error) error {
-	root, err := os.OpenRoot(f.dir)
+// withLock calls do with the directory locked. It proceeds without the lock after lockTimeout or if
+// the file system does not support locking.
+func (d directory) withLock(do func(*os.Root) error) error {
+	root, err := os.OpenRoot(d.dir)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// serveInDirectory serves a store at any port, and leaves a notice in f.
-func (o *opener) serveInDirectory(ctx context.Context, f directory) (*Handle, error) {
+// serveInDirectory serves a store on a free port and publishes its address in d.
+func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, error) {
 	token, secret := o.Token, ""
 	if len(token) == 0 {
 		secret = nonce() + nonce()
@@ -22,50 +22,50 @@ func (o *opener) serveInDirectory(ctx context.Context, f directory) (*Handle, er
 		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
 	}
 	server := ServeListener(l, o.config(token))
-	m := &Handle{Token: token, IsServer: true, server: server, file: &publishedFile{f, server.hello.Server}}
-	n := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: secret}
+	h := &Handle{Token: token, IsServer: true, server: server, file: &publishedFile{d, server.hello.Server}}
+	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: secret}
 	if !o.SingleHost() {
 		_, port, _ := net.SplitHostPort(server.Addr())
-		n.Addrs = localAddrs(port)
+		af.Addrs = localAddrs(port)
 	}
-	if err = o.claimDirectory(ctx, f, n); err != nil {
-		return nil, errors.Join(f.wrapError(err), server.Close())
+	if err = o.claimDirectory(ctx, d, af); err != nil {
+		return nil, errors.Join(d.wrapError(err), server.Close())
 	}
 	o.client.Token = token
-	if m.Store, err = Dial(ctx, server.Addr(), o.client); err != nil {
-		return nil, errors.Join(server.fail(err), f.remove(server.hello.Server))
+	if h.Store, err = Dial(ctx, server.Addr(), o.client); err != nil {
+		return nil, errors.Join(server.fail(err), d.remove(server.hello.Server))
 	}
-	return m, nil
+	return h, nil
 }
 
-// claimDirectory leaves n in f, once whoever is there has left.
-func (o *opener) claimDirectory(ctx context.Context, f directory, n addressFile) error {
+// claimDirectory publishes the address file, first waiting for any previous server to exit.
+func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile) error {
 	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
 	incompleteUntil := time.Now().Add(lockTimeout)
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		existing, err := f.read()
+		existing, err := d.read()
 		old, conflict := existing.Server, error(nil)
 		switch {
 		case errors.Is(err, errIncomplete):
 			if time.Now().Before(incompleteUntil) {
-				conflict = err // somebody is writing it
+				conflict = err // probably still being written
 			}
 		case err != nil && !errors.Is(err, fs.ErrNotExist):
 			return err
 		case err == nil:
-			g, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
-			if err == nil && g.Server == old {
-				conflict = g.inUseError("directory "+f.dir, o.Job)
+			peer, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
+			if err == nil && peer.Server == old {
+				conflict = peer.inUseError("directory "+d.dir, o.Job)
 			} else if err != nil && isConflict(err) {
-				conflict = fmt.Errorf("directory %s is in use by another job: %w", f.dir, err)
+				conflict = fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)
 			}
 		}
 		if conflict == nil {
-			err := f.publish(n, old)
+			err := d.publish(af, old)
 			if err == nil || !errors.Is(err, fs.ErrExist) && !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
-			conflict = err // somebody else was faster, or has just removed it
+			conflict = err // raced with another server's publish or remove
 		}
 		select {
 		case <-time.After(backoff):
@@ -78,16 +78,16 @@ func (o *opener) claimDirectory(ctx context.Context, f directory, n addressFile)
 	}
 }
 
-// dialDirectory finds the store that a notice in f leads to.
-func (o *opener) dialDirectory(ctx context.Context, f directory) (*Handle, error) {
+// dialDirectory connects to the store whose address is published in d.
+func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error) {
 	var last addressFile
-	s := storeDialer{ClientConfig: o.client, name: "the place that " + f.dir + " names", endpoints: func(context.Context) ([]endpoint, error) {
-		n, err := f.read()
+	s := storeDialer{ClientConfig: o.client, name: "file://" + d.dir, endpoints: func(context.Context) ([]endpoint, error) {
+		af, err := d.read()
 		if err != nil {
-			return nil, f.wrapError(err)
+			return nil, d.wrapError(err)
 		}
-		last = n
-		return n.endpoints(o.Token), nil
+		last = af
+		return af.endpoints(o.Token), nil
 	}}
 	c, err := s.run(ctx)
 	if err != nil {
@@ -97,5 +97,5 @@ func (o *opener) dialDirectory(ctx context.Context, f directory) (*Handle, error
 	if len(token) == 0 {
 		token = []byte(last.Secret)
 	}
-	return &Handle{Store: c, Token: token, file: &publishedFile{f, last.Server}}, nil
+	return &Handle{Store: c, Token: token, file: &publishedFile{d, last.Server}}, nil
 }

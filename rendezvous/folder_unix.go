@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// ownerOf is the user to whom a file belongs, or -1 where that is unknown.
+// ownerOf returns the UID of a file's owner, or -1 if it is unknown.
 func ownerOf(info fs.FileInfo) int {
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		return int(stat.Uid)
@@ -16,6 +16,5 @@ func ownerOf(info fs.FileInfo) int {
 	return -1
 }
 
-// tryLock locks f for this process until f is closed, unless somebody else has.
-// A file system without locks answers an error.
+// tryLock takes an exclusive lock on f without blocking. Closing f releases the lock.
 func tryLock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }

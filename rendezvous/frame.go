@@ -8,44 +8,41 @@ import (
 	"io"
 )
 
-// protocol names the protocol of the TCP store and its version in the handshake.
-// It changes with every change to the frames.
+// protocol identifies the store protocol in the handshake. Increment the version whenever the frame
+// format changes.
 const protocol = "ringo store v2"
 
-// op says what a frame asks or answers.
+// op is the frame type. In the list below, "→" introduces the response to a request.
 type op byte
 
 const (
-	opHello        op = 1 + iota // the first frame in each direction; value is a greeting
-	opPut                        // ask: key, value; answer opOK with what is stored
-	opPutEphemeral               // the same for a key that goes with the client
-	opRelease                    // ask: key; answer opOK
-	opGet                        // ask: key; answer opOK with the value once it is there
-	opCollect                    // ask: key is the prefix, value the number(4); answer opMore and opOK with packed values
-	opCancel                     // the opGet or opCollect of this id needs no answer any more
-	opPing                       // ask: nothing; answer opOK
-	opAppend                     // ask: key is the log, value; answer opOK with the entry's number(4)
-	opOnDisconnect               // ask: key is the log, value; answer opOK
-	opList                       // ask: key is the prefix; answer opOK with packed keys
-	opHeartbeat                  // the server asks whether the client runs, and how many ms late(4) it is itself; the client sends it back
-	opClose                      // the client closes on purpose
-	opTimeout                    // the client gives up, because it hears nothing from the server
-	opOK                         // answer to the ask of this id
-	opMore                       // a part of the answer to the ask of this id
-	opFail                       // the ask of this id was too large; value says why
-	opInUse                      // in place of opGreet: the server is another job's; value is its greeting
-	opClosed                     // the server closes on purpose
-	opDrop                       // the server drops this client; value says why
-	opAbort                      // the server gives itself up; value says why
+	opHello        op = 1 + iota // first frame in each direction; value is a hello
+	opPut                        // key, value → opOK with the stored value
+	opPutEphemeral               // like opPut
+	opRelease                    // key → opOK
+	opGet                        // key → opOK with the value, once it exists
+	opCollect                    // prefix, count(4) → opMore..., opOK with packed values
+	opCancel                     // cancels the opGet or opCollect with this ID
+	opPing                       // → opOK
+	opAppend                     // log, value → opOK with the entry's index(4)
+	opOnDisconnect               // log, value → opOK
+	opList                       // prefix → opOK with packed keys
+	opHeartbeat                  // server's lag(4) in ms; echoed by the client
+	opClose                      // graceful close by the client
+	opTimeout                    // the client disconnects after a heartbeat timeout
+	opOK                         // final response to the request with this ID
+	opMore                       // fragment of a response
+	opFail                       // the request exceeded a size limit; value is the error
+	opInUse                      // replaces opHello for a probe or another job's client
+	opClosed                     // graceful close by the server
+	opDrop                       // the server drops this client; value is the reason
+	opAbort                      // the server aborts; value is the reason
 	opEnd
 )
 
-// frame is one message in either direction:
+// frame is one message in either direction. Its encoding is big-endian, with sizes in bytes:
 //
-//	id(4) op(1) 0(1) key length(2) value length(4) key value
-//
-// in big-endian byte order. Lengths are checked before anything is allocated, and
-// memory for key and value grows as they come.
+//	id(4) op(1) reserved(1) keyLength(2) valueLength(4) key value
 type frame struct {
 	id    uint32
 	op    op
@@ -55,13 +52,13 @@ type frame struct {
 
 const headerSize = 12
 
-// errFrame says that bytes are no frame.
+// errFrame indicates a protocol violation.
 var errFrame = errors.New("malformed frame")
 
-// writeFrame writes f, which obeys the limits, to w. Long values pass w's buffer
-// by; progress is called after each part of one but the last.
+// writeFrame writes f, which must be within the size limits. It writes large values in parts and
+// calls progress between them.
 func writeFrame(w *bufio.Writer, f frame, progress func()) error {
-	w.Write(f.appendHeader(w.AvailableBuffer())) // its error is the next one's as well
+	w.Write(f.appendHeader(w.AvailableBuffer())) // bufio.Writer errors are sticky
 	w.WriteString(f.key)
 	rest := f.value
 	for ; len(rest) > partSize; rest = rest[partSize:] {
@@ -74,10 +71,10 @@ func writeFrame(w *bufio.Writer, f frame, progress func()) error {
 	return err
 }
 
-// partSize is how much of a long value is written at once, in bytes.
+// partSize is the number of bytes written between progress callbacks.
 const partSize = 64 << 10
 
-// bytes is f as it travels.
+// bytes returns the wire encoding of f.
 func (f frame) bytes() []byte {
 	return append(append(f.appendHeader(nil), f.key...), f.value...)
 }
@@ -89,18 +86,17 @@ func (f frame) appendHeader(b []byte) []byte {
 	return binary.BigEndian.AppendUint32(b, uint32(len(f.value)))
 }
 
-// header is a frame without its key and value: their lengths, which are within
-// the limits.
+// header is a validated frame header. key and value are lengths in bytes.
 type header struct {
 	id         uint32
 	op         op
 	key, value int
 }
 
-// firstRead is how much memory a body gets before any of it has come.
+// firstRead is the largest initial allocation for a frame body, in bytes.
 const firstRead = 4 << 10
 
-// readFrame reads one frame. It answers io.EOF only between frames.
+// readFrame reads one frame. It returns an unwrapped io.EOF only at a frame boundary.
 func readFrame(r io.Reader) (frame, error) {
 	h, err := readHeader(r)
 	if err != nil {
@@ -109,7 +105,7 @@ func readFrame(r io.Reader) (frame, error) {
 	return h.readBody(r, func() {})
 }
 
-// readHeader reads and checks the beginning of a frame.
+// readHeader reads and validates a frame header.
 func readHeader(r io.Reader) (header, error) {
 	var b [headerSize]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
@@ -122,22 +118,21 @@ func readHeader(r io.Reader) (header, error) {
 	case b[5] != 0:
 		return header{}, fmt.Errorf("%w: reserved byte is %d", errFrame, b[5])
 	case key > MaxKey:
-		return header{}, fmt.Errorf("%w: key of %d bytes, at most %d", errFrame, key, MaxKey)
+		return header{}, fmt.Errorf("%w: key of %d bytes, want at most %d", errFrame, key, MaxKey)
 	case value > MaxValue:
-		return header{}, fmt.Errorf("%w: value of %d bytes, at most %d", errFrame, value, MaxValue)
+		return header{}, fmt.Errorf("%w: value of %d bytes, want at most %d", errFrame, value, MaxValue)
 	}
 	return header{id: binary.BigEndian.Uint32(b[0:]), op: op(b[4]), key: int(key), value: int(value)}, nil
 }
 
-// readBody reads the rest of the frame that h begins. It takes memory as the
-// bytes come, so that announcing many costs the other end as much as this one. It
-// calls progress after each part but the last.
+// readBody reads the key and value, calling progress between reads. The buffer grows as data
+// arrives, so a peer cannot force a large allocation with a header alone.
 func (h header) readBody(r io.Reader, progress func()) (frame, error) {
 	size := h.key + h.value
 	body := make([]byte, min(size, firstRead))
 	for have := 0; ; {
 		if _, err := io.ReadFull(r, body[have:]); err != nil {
-			return frame{}, fmt.Errorf("frame cut short: %w", err)
+			return frame{}, fmt.Errorf("truncated frame: %w", err)
 		}
 		if len(body) == size {
 			break
@@ -151,8 +146,8 @@ func (h header) readBody(r io.Reader, progress func()) (frame, error) {
 	return frame{id: h.id, op: h.op, key: string(body[:h.key]), value: body[h.key:]}, nil
 }
 
-// packKeys lays out keys as the value of an opList's answer: length(2) key, and
-// so on. It answers ErrTooLarge when they do not fit into a value.
+// packKeys encodes an opList response as a sequence of length(2) and key. It returns ErrTooLarge if
+// the result exceeds MaxValue.
 func packKeys(keys []string) ([]byte, error) {
 	var b []byte
 	for _, key := range keys {
@@ -160,7 +155,8 @@ func packKeys(keys []string) ([]byte, error) {
 		b = append(b, key...)
 	}
 	if len(b) > MaxValue {
-		return nil, fmt.Errorf("%w: a list of %d keys takes %d bytes, at most %d; use a longer prefix", ErrTooLarge, len(keys), len(b), MaxValue)
+		return nil, fmt.Errorf("%w: list of %d keys has %d bytes, want at most %d; use a longer prefix",
+			ErrTooLarge, len(keys), len(b), MaxValue)
 	}
 	return b, nil
 }
@@ -170,12 +166,12 @@ func unpackKeys(b []byte) ([]string, error) {
 	keys := []string{}
 	for len(b) > 0 {
 		if len(b) < 2 {
-			return nil, fmt.Errorf("%w: key list cut short", errFrame)
+			return nil, fmt.Errorf("%w: truncated key list", errFrame)
 		}
 		n := int(binary.BigEndian.Uint16(b))
 		b = b[2:]
 		if n == 0 || n > MaxKey || n > len(b) {
-			return nil, fmt.Errorf("%w: key of %d bytes in a list with %d left", errFrame, n, len(b))
+			return nil, fmt.Errorf("%w: invalid key length %d with %d bytes remaining", errFrame, n, len(b))
 		}
 		keys = append(keys, string(b[:n]))
 		b = b[n:]

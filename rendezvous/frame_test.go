@@ -67,7 +67,7 @@ func FuzzFrame(f *testing.F) {
 			return
 		}
 		if again := frameBytes(got); !bytes.Equal(again, b[:len(again)]) {
-			t.Fatalf("%x reads as %x", b, again)
+			t.Fatalf("%x re-encoded as %x", b, again)
 		}
 	})
 }
@@ -80,7 +80,7 @@ func FuzzKeys(f *testing.F) {
 			return
 		}
 		if again, err := packKeys(keys); err != nil || !bytes.Equal(again, b) {
-			t.Fatalf("%x reads as %q, %v", b, keys, err)
+			t.Fatalf("%x decoded as %q, %v", b, keys, err)
 		}
 	})
 }
@@ -115,7 +115,7 @@ func FuzzUnpack(f *testing.F) {
 			return
 		}
 		if again := (&watchResult{values: values}).pack(); !bytes.Equal(again, b) || len(values) != n {
-			t.Fatalf("%x reads as %x", b, values)
+			t.Fatalf("%x decoded as %x", b, values)
 		}
 	})
 }

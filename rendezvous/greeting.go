@@ -12,38 +12,37 @@ import (
 	"time"
 )
 
-// hello is what both ends of a store's connection say once each has proved
-// that it knows the token: who they are. It is written as JSON.
+// hello is the JSON message with which client and server identify themselves after authentication.
 type hello struct {
 	Job     string `json:"job"`
-	Name    string `json:"name"` // of the process in its job, as in "rank 3"
+	Name    string `json:"name"` // for example "rank 3"
 	Host    string `json:"host"`
 	PID     int    `json:"pid"`
-	Process string `json:"process"`        // tells it from all other processes
-	Probe   bool   `json:"asks,omitempty"` // only who serves the store, and goes
-	Server  string `json:"server,omitempty"`
-	Since   int64  `json:"since,omitempty"` // when the server began, in Unix seconds
-	// PIDNamespace tells the processes among which PID is valid, if the system says it.
+	Process string `json:"process"`          // random process ID
+	Probe   bool   `json:"asks,omitempty"`   // the client only wants the server's hello
+	Server  string `json:"server,omitempty"` // random server ID
+	Since   int64  `json:"since,omitempty"`  // server start time in Unix seconds
+	// PIDNamespace identifies the namespace of PID. It is empty if unknown.
 	PIDNamespace string `json:"numbering,omitempty"`
 }
 
-// maxHello is the longest greeting, in bytes.
+// maxHello is the maximum size of an encoded hello, in bytes.
 const maxHello = 4 << 10
 
-// thisProcess is a random name, and the host's.
+// thisProcess returns a random ID for this process and the host name.
 var thisProcess = sync.OnceValues(func() (process, host string) {
 	host, _ = os.Hostname()
 	return nonce(), host
 })
 
-// nonce is a random name that nobody else has.
+// nonce returns 64 random bits in hexadecimal.
 func nonce() string {
 	var b [8]byte
 	rand.Read(b[:])
 	return hex.EncodeToString(b[:])
 }
 
-// newHello is the greeting of this process.
+// newHello returns the hello of this process.
 func newHello(job, name string) hello {
 	process, host := thisProcess()
 	return hello{Job: job, Name: name, Host: host, PID: os.Getpid(), Process: process, PIDNamespace: pidNamespace()}
@@ -54,7 +53,7 @@ func (g hello) encode() []byte {
 	return b
 }
 
-// label names the process to people.
+// label describes the process in errors and logs.
 func (g hello) label() string {
 	name := g.Name
 	if name == "" {
@@ -63,62 +62,61 @@ func (g hello) label() string {
 	return fmt.Sprintf("%s (host %s, pid %d)", sanitize(name), sanitize(g.Host), g.PID)
 }
 
-// readHello reads the other end's greeting, or what it says instead.
+// readHello reads the peer's first frame and decodes the hello if the frame carries one.
 func readHello(conn net.Conn) (g hello, f frame, err error) {
 	h, err := readHeader(conn)
 	if err == nil && h.key+h.value > maxHello {
-		err = fmt.Errorf("%w: greeting of %d bytes", errFrame, h.key+h.value)
+		err = fmt.Errorf("%w: oversized hello (%d bytes)", errFrame, h.key+h.value)
 	}
 	if err == nil {
 		f, err = h.readBody(conn, func() {})
 	}
 	if err == nil && (f.op == opHello || f.op == opInUse) {
 		if json.Unmarshal(f.value, &g) != nil {
-			err = fmt.Errorf("%w: no greeting", errFrame)
+			err = fmt.Errorf("%w: hello is not valid JSON", errFrame)
 		}
 	}
 	return g, f, err
 }
 
-// sanitize makes a text from outside fit for an error or a log: no control
-// characters, and not too many bytes.
+// sanitize truncates and escapes untrusted text for use in errors and logs.
 func sanitize(text string) string {
 	quoted := strconv.Quote(text[:min(len(text), 300)])
 	return quoted[1 : len(quoted)-1]
 }
 
-// InUseError says that a store is taken by another job, or by another process
-// that serves this one.
+// InUseError indicates that the store's port or directory is in use by another job, or by another
+// server with the same job ID.
 type InUseError struct {
-	Location string    // where the store is
-	LocalJob string    // this process' job
-	Job      string    // whose store it is
-	Server   string    // who serves it, as in "rank 0 (host node-3, pid 12)"
-	Since    time.Time // when that began
+	Location string    // the port or directory
+	LocalJob string    // job ID of this process
+	Job      string    // job ID of the existing server
+	Server   string    // the existing server, for example "rank 0 (host node-3, pid 12)"
+	Since    time.Time // its start time
 }
 
-// Error says who is there, and what to do.
+// Error describes the existing server and how to resolve the conflict.
 func (e *InUseError) Error() string {
 	since := e.Since.Format(time.TimeOnly)
 	if time.Since(e.Since) > 12*time.Hour {
 		since = e.Since.Format(time.DateTime)
 	}
+	inUse := fmt.Sprintf("%s is in use by %s, serving %s since %s", e.Location, e.Server, describeJob(e.Job), since)
+	const fix = "use a different RINGO_STORE or launcher port"
 	if e.Job == e.LocalJob {
-		return fmt.Sprintf("%s is in use by %s, which has served %s there since %s: end it, or give this run another place (RINGO_STORE, or the launcher's port) and, if runs overlap, a RINGO_JOB of its own",
-			e.Location, e.Server, describeJob(e.Job), since)
+		return fmt.Sprintf("%s; stop that process, or %s and a unique RINGO_JOB for each concurrent run", inUse, fix)
 	}
-	return fmt.Sprintf("%s is in use by %s, which has served %s there since %s; this is %s: give it another place (RINGO_STORE, or the launcher's port)",
-		e.Location, e.Server, describeJob(e.Job), since, describeJob(e.LocalJob))
+	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), fix)
 }
 
 func describeJob(job string) string {
 	if job == "" {
-		return "a job without a name"
+		return "an unnamed job"
 	}
 	return "job " + strconv.Quote(sanitize(job))
 }
 
-// inUseError is the error of a place where somebody else serves a store.
+// inUseError returns the error for finding the server g at location.
 func (g hello) inUseError(location, localJob string) *InUseError {
 	return &InUseError{Location: location, LocalJob: localJob, Job: g.Job, Server: g.label(), Since: time.Unix(g.Since, 0)}
 }

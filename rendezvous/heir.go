@@ -9,49 +9,48 @@ import (
 	"net"
 )
 
-// Standby is a place at which this process can serve the job's store once the process that serves it now
-// has died. It listens from the beginning: who comes before this process has noticed the death waits
-// there.
+// Standby is a standby store server for failover. It listens from creation, so clients that detect
+// the failure first wait in the accept queue until [Standby.Serve] is called.
 type Standby struct {
 	launch   Launch
 	listener net.Listener
 	served   bool
 }
 
-// NewStandby opens a place that the other processes of l's job can reach.
+// NewStandby listens on a free port that the other ranks of l's job can reach.
 func NewStandby(ctx context.Context, l Launch) (*Standby, error) {
 	localSize := cmp.Or(l.LocalSize, l.WorldSize)
-	listener, err := listen(ctx, l, localSize+min(localSize, 4)) // heirs are few
+	listener, err := listen(ctx, l, localSize+min(localSize, 4)) // at most 4 standbys per host
 	if err != nil {
-		return nil, fmt.Errorf("rendezvous: a place for the next store: %w", err)
+		return nil, fmt.Errorf("rendezvous: listen as a standby server: %w", err)
 	}
 	return &Standby{launch: l, listener: listener}, nil
 }
 
-// Addrs are the heir's addresses, each "host:port". Others give them to Follow.
-func (h *Standby) Addrs() []string {
-	if h.launch.SingleHost() {
-		return []string{h.listener.Addr().String()}
+// Addrs returns the "host:port" addresses that other ranks pass to [DialStandby].
+func (s *Standby) Addrs() []string {
+	if s.launch.SingleHost() {
+		return []string{s.listener.Addr().String()}
 	}
-	_, port, _ := net.SplitHostPort(h.listener.Addr().String()) // cannot fail: a listener wrote it
+	_, port, _ := net.SplitHostPort(s.listener.Addr().String()) // always well-formed
 	all := localAddrs(port)
-	return all[:max(1, len(all)-1)] // loopback leads each host to itself
+	return all[:max(1, len(all)-1)] // omit loopback unless it is the only address
 }
 
-// Close gives the place up. After Serve it does nothing.
-func (h *Standby) Close() error {
-	if h.served {
+// Close closes the listener. It has no effect after Serve.
+func (s *Standby) Close() error {
+	if s.served {
 		return nil
 	}
-	return h.listener.Close()
+	return s.listener.Close()
 }
 
-// Serve serves an empty store at the heir's place, which is the Meeting's from now on.
-func (h *Standby) Serve(ctx context.Context, token []byte, log *slog.Logger) (*Handle, error) {
-	o := newOpener(h.launch, log)
+// Serve starts an empty store and connects to it. The returned Handle owns the listener.
+func (s *Standby) Serve(ctx context.Context, token []byte, log *slog.Logger) (*Handle, error) {
+	o := newOpener(s.launch, log)
 	o.client.Token = token
-	h.served = true
-	m := &Handle{Token: token, IsServer: true, server: ServeListener(h.listener, o.config(token))}
+	s.served = true
+	m := &Handle{Token: token, IsServer: true, server: ServeListener(s.listener, o.config(token))}
 	var err error
 	if m.Store, err = Dial(ctx, m.server.Addr(), o.client); err != nil {
 		return nil, m.server.fail(err)
@@ -59,17 +58,17 @@ func (h *Standby) Serve(ctx context.Context, token []byte, log *slog.Logger) (*H
 	return m, nil
 }
 
-// ErrNoFailover says that a process that could serve the next store lives and does not: the others still have
-// the one that this process has lost.
-var ErrNoFailover = errors.New("the others still have the store that this process has lost")
+// ErrNoFailover indicates that a standby is alive but has not taken over. The original store is
+// presumably still running, and only this process has lost its connection.
+var ErrNoFailover = errors.New("standby has not taken over: this process is cut off from a running store")
 
-// DialStandby opens the store of the heir with these addresses. It dials all of them at the same time and waits
-// until the heir has noticed, too, that a new store is needed, for 15 s at most; then the error is ErrNoHeir.
-// Other errors say that the heir has ended or cannot be reached.
+// DialStandby connects to a standby, trying all addrs in parallel. It waits up to 15 s for the
+// standby to take over, then returns [ErrNoFailover]. Other errors mean that the standby has exited
+// or is unreachable.
 func DialStandby(ctx context.Context, l Launch, token []byte, addrs []string) (*Handle, error) {
 	o := newOpener(l, nil)
 	o.client.Token = token
-	s := storeDialer{ClientConfig: o.client, name: "the heir's place"}
+	s := storeDialer{ClientConfig: o.client, name: "the standby's address"}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan attempt)
@@ -97,7 +96,7 @@ func DialStandby(ctx context.Context, l Launch, token []byte, addrs []string) (*
 	return &Handle{Store: first, Token: token}, nil
 }
 
-// isDialError says that nobody listens where a connection was tried.
+// isDialError reports whether err occurred while establishing the TCP connection.
 func isDialError(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"

@@ -1,19 +1,18 @@
 package rendezvous
 
-// job is the job's identity, "" for none. claims are the launchers that started
-// the ranks, the innermost first.
+// job returns the job ID, or "". It falls back to the enclosing Slurm allocation if there is no run
+// ID. detections are ordered innermost first.
 func (e environment) job(detections []detection) string {
 	if job := e.runID(detections); job != "" || len(detections) == 0 {
 		return job
 	}
-	if id := e.slurmAllocation(); id != "" { // where the launcher is
+	if id := e.slurmAllocation(); id != "" {
 		return "slurm " + id
 	}
 	return ""
 }
 
-// runID is the job's identity that no other run has: what the user says, else what
-// the first of the launchers says that says one.
+// runID returns an ID unique to this run: RINGO_JOB, or else the first ID provided by a launcher.
 func (e environment) runID(detections []detection) string {
 	if job := e.get("RINGO_JOB"); job != "" {
 		return job
@@ -29,7 +28,8 @@ func (e environment) runID(detections []detection) string {
 	return ""
 }
 
-// joinVars joins the variables of names that are set. It is "" without the first.
+// joinVars joins the values of the named variables with dots, skipping suffixes that are unset or
+// "0". It returns "" if the first variable is not set.
 func (e environment) joinVars(names ...string) string {
 	id := e.get(names[0])
 	if id == "" {
@@ -43,24 +43,22 @@ func (e environment) joinVars(names ...string) string {
 	return id
 }
 
-// torchrunJob is the run's identity and how often torchrun has started its
-// ranks again: they are a new job then.
+// torchrunJob returns the run ID and the restart count, so that each restart is a new job.
 func torchrunJob(e environment, _ detection) string {
-	if e.get("TORCHELASTIC_RUN_ID") == "none" { // nobody has chosen one
+	if e.get("TORCHELASTIC_RUN_ID") == "none" { // torchrun's default
 		return ""
 	}
 	return e.joinVars("TORCHELASTIC_RUN_ID", "TORCHELASTIC_RESTART_COUNT")
 }
 
-// pmixJob is PMIx' name for the job, made of the host and the number of mpirun,
-// which repeat in containers, and a random key that Open MPI has for its transports.
+// pmixJob returns the PMIx namespace and Open MPI's random transport key. The namespace alone
+// derives from mpirun's host name and PID, which repeat across containers.
 func pmixJob(e environment, _ detection) string {
 	return e.joinVars("PMIX_NAMESPACE", "OMPI_MCA_orte_precondition_transports")
 }
 
-// hydraJob is what Intel MPI, or who else speaks MPICH's protocol, calls the
-// job. MPICH itself calls it nothing: the daemon stands in that started the ranks
-// on this host, or the place at which all hosts' daemons reach mpiexec.
+// hydraJob returns the job ID set by Intel MPI or another PMI launcher. MPICH sets none, so the
+// fallback is the daemon's ID on a single host and mpiexec's control address on multiple hosts.
 func hydraJob(e environment, c detection) string {
 	for _, name := range []string{"I_MPI_HYDRA_UUID", "PMI_JOBID"} {
 		if id := e.get(name); id != "" {
@@ -78,7 +76,7 @@ func (e environment) hydraDaemon(c detection) daemon {
 	return e.machine.daemon(c.rank.name + "=" + e.get(c.rank.name))
 }
 
-// slurmStep is the job step whose tasks are the ranks.
+// slurmStep returns the ID of the Slurm job step.
 func slurmStep(e environment, _ detection) string {
 	job := e.slurmAllocation()
 	if job == "" {
@@ -87,8 +85,8 @@ func slurmStep(e environment, _ detection) string {
 	return job + " step " + e.get("SLURM_STEP_ID")
 }
 
-// slurmAllocation is the Slurm job, and how often it was queued again. The parts
-// of a heterogeneous job have different numbers, which say nothing here.
+// slurmAllocation returns the Slurm job ID and its requeue count. It returns "" for a heterogeneous
+// job, whose components have different IDs.
 func (e environment) slurmAllocation() string {
 	if e.get("SLURM_HET_SIZE") != "" {
 		return ""

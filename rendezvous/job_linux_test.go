@@ -14,21 +14,22 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// TestHelperRank is a rank that others of these tests start: it says who it is.
+// TestHelperRank runs as a child process of other tests and prints the detected settings.
 func TestHelperRank(t *testing.T) {
 	if os.Getenv("RENDEZVOUS_TEST_RANK") == "" {
-		t.Skip("a part of other tests")
+		t.Skip("helper process for other tests")
 	}
 	l, found, err := FromEnv(os.Getenv)
 	fmt.Printf("rank %d of %d, found %v, error %v, store %s, job %s\n", l.Rank, l.WorldSize, found, err, l.Store, l.Job)
 }
 
-// launchRanks runs two ranks by launcher, and returns where they meet and what they take
-// for the job's identity. Each stands behind a shell script and a timeout.
+// launchRanks starts two ranks, each wrapped in timeout(1) and a shell, and returns their common
+// store address and job ID.
 func launchRanks(t *testing.T, launcher ...string) string {
 	t.Helper()
-	cmd := exec.Command(launcher[0], append(launcher[1:], "timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])...)
-	for _, name := range []string{"PATH", "HOME"} { // no launcher's
+	wrapped := []string{"timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0]}
+	cmd := exec.Command(launcher[0], append(launcher[1:], wrapped...)...)
+	for _, name := range []string{"PATH", "HOME"} { // do not inherit launcher variables
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
 	cmd.Env = append(cmd.Env, "RENDEZVOUS_TEST_RANK=1")
@@ -47,8 +48,8 @@ func launchRanks(t *testing.T, launcher ...string) string {
 	return output["rank 0 of 2"]
 }
 
-// TestJobOfRealLaunchers holds that all ranks of a run have one identity and one place
-// to meet, whatever stands between the launcher and them, and the next run others.
+// The job ID and store address must be the same within a run, despite wrapper processes, and differ
+// between runs.
 func TestJobOfRealLaunchers(t *testing.T) {
 	for _, launcher := range [][]string{
 		{"mpirun.openmpi", "--allow-run-as-root", "--oversubscribe", "-np", "2"},
@@ -59,16 +60,16 @@ func TestJobOfRealLaunchers(t *testing.T) {
 				_, err := exec.LookPath(launcher[0])
 				return err
 			})
-			assert.NotEqual(t, launchRanks(t, launcher...), launchRanks(t, launcher...), "two runs look the same")
+			assert.NotEqual(t, launchRanks(t, launcher...), launchRanks(t, launcher...), "two runs have the same job ID and store")
 		})
 	}
 }
 
-// TestDaemonOf holds that the daemon is found behind what inherits the rank's variable.
+// daemonOf must skip wrappers that inherit the rank variable.
 func TestDaemonOf(t *testing.T) {
-	here, err := readProcess("self")
+	self, err := readProcess("self")
 	require.NoError(t, err)
-	want := fmt.Sprintf("%s %d started at %s", here.name, os.Getpid(), here.start)
+	want := fmt.Sprintf("%s %d started at %s", self.name, os.Getpid(), self.start)
 	cmd := exec.Command("timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])
 	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_RANK=1", "PMI_RANK=0", "PMI_SIZE=2", "MPI_LOCALRANKID=0", "MPI_LOCALNRANKS=2")
 	out, err := cmd.CombinedOutput()

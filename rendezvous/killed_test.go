@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A child of the test plays the part that is killed.
+// TestMain also implements the child processes that tests stop or kill.
 func TestMain(m *testing.M) {
-	switch os.Getenv("RENDEZVOUS_TEST_PART") {
+	switch os.Getenv("RENDEZVOUS_TEST_ROLE") {
 	case "server":
 		s, err := Serve(context.Background(), "127.0.0.1:0", ServerConfig{})
 		fmt.Println(s.Addr(), err)
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	case "client":
 		s, err := Dial(context.Background(), os.Getenv("RENDEZVOUS_TEST_ADDR"), ClientConfig{})
 		if err == nil {
-			err = s.OnDisconnect(context.Background(), "will", []byte("final"))
+			err = s.OnDisconnect(context.Background(), "events", []byte("final"))
 		}
 		fmt.Println("ready", err)
 		select {}
@@ -39,18 +39,17 @@ func TestMain(m *testing.M) {
 			_, err = new(storeDialer).handshake(conn, endpoint{})
 		}
 		fmt.Println("ready", err)
-		for { // and answers nothing
+		for { // stay runnable but ignore heartbeats
 		}
 	}
 	os.Exit(m.Run())
 }
 
-// startChild starts a part in a child and returns the first word it says, and what
-// kills it.
+// startChild starts a child process in the given role and returns the first word it prints.
 func startChild(t *testing.T, role, addr string) (word string, kill func(), process *os.Process) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_PART="+role, "RENDEZVOUS_TEST_ADDR="+addr)
+	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_ROLE="+role, "RENDEZVOUS_TEST_ADDR="+addr)
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -63,7 +62,7 @@ func startChild(t *testing.T, role, addr string) (word string, kill func(), proc
 	t.Cleanup(kill)
 	var failed string
 	if _, err := fmt.Fscanln(out, &word, &failed); err != nil || failed != "<nil>" {
-		t.Fatalf("the %s said %q %q, %v", role, word, failed, err)
+		t.Fatalf("%s printed %q %q, %v", role, word, failed, err)
 	}
 	return word, kill, cmd.Process
 }
@@ -79,9 +78,9 @@ func TestServerKilled(t *testing.T) {
 	c.Put(t.Context(), "early", nil)
 	kill()
 	if err := <-got; !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), addr) {
-		t.Errorf("Get says %v", err)
+		t.Errorf("Get returned %v, want ErrLost with the address", err)
 	}
-	assert.ErrorIs(t, c.OnDisconnect(t.Context(), "key", nil), ErrLost, "Will")
+	assert.ErrorIs(t, c.OnDisconnect(t.Context(), "key", nil), ErrLost, "OnDisconnect")
 }
 
 func TestClientKilled(t *testing.T) {
@@ -89,8 +88,8 @@ func TestClientKilled(t *testing.T) {
 	_, kill, _ := startChild(t, "client", s.Addr())
 	observer := dialTest(t, s.Addr(), "")
 	kill()
-	if will, err := observer.Get(t.Context(), "will/0"); string(will) != "final\nits process ended" {
+	if will, err := observer.Get(t.Context(), "events/0"); string(will) != "final\nits process ended" {
 		t.Errorf("got %q, %v", will, err)
 	}
-	lines.next(t, "lost a client", "will=true")
+	lines.next(t, "lost a client", "disconnect_event=true")
 }

@@ -6,99 +6,91 @@ import (
 	"strconv"
 )
 
-// DefaultPort is where rank 0 of a Kubernetes Job serves the store unless
-// RINGO_SERVICE names another port.
-const DefaultPort = 29000
+// defaultPort is the store port of a Kubernetes Job unless RINGO_SERVICE specifies one.
+const defaultPort = 29000
 
-// Launch is what a launcher says about this process.
+// Launch holds the settings that a launcher passed to this process.
 type Launch struct {
-	// Launcher is "torchrun", "openmpi", "mpich", "slurm", "kubernetes", or
-	// "ringo" when RINGO_RANK and RINGO_WORLD_SIZE say it all.
+	// Launcher is "torchrun", "openmpi", "mpich", "slurm" or "kubernetes". It is "ringo" if both
+	// RINGO_RANK and RINGO_WORLD_SIZE are set.
 	Launcher string
-	// Rank is this process, of Ranks.
+	// Rank is this process's index in [0, WorldSize).
 	Rank, WorldSize int
-	// LocalRank is this process among the LocalRanks on its host. LocalRanks is
-	// 0, and LocalRank means nothing, where the launcher does not say.
+	// LocalRank is this process's index among the LocalSize ranks on its host. Both are 0 if the
+	// launcher does not provide them.
 	LocalRank, LocalSize int
-	// Job is the job's identity: the same on all its ranks, and another for each
-	// run. It is "" where nothing says one.
+	// Job is the job ID, which is identical on all ranks and unique to the run, or "" if unknown.
 	Job string
-	// Store is where the ranks meet: "tcp://host:port", "file:///dir", or ""
-	// for a job of one rank that needs no others.
+	// Store is the rendezvous address: "tcp://host:port", "file:///dir", or "" for a single rank.
 	Store string
-	// Serve says that this rank serves the TCP store at Store's port.
+	// Serve reports whether this rank runs the server for a tcp:// address.
 	Serve bool
-	// Forwarded says that the store's address leads to this rank in a way that it
-	// cannot see, such as a forwarded port: RINGO_SERVE=true was set.
+	// Forwarded disables the check that Store refers to this host, for use with port forwarding.
+	// RINGO_SERVE=true sets it.
 	Forwarded bool
 	// Token is the job's shared secret, or nil.
 	Token []byte
 }
 
-// SingleHost reports whether the launcher says that all ranks are on this host.
+// SingleHost reports whether all ranks are known to run on this host.
 func (l Launch) SingleHost() bool {
 	return l.WorldSize == 1 || l.WorldSize > 0 && l.LocalSize == l.WorldSize
 }
 
-// FromEnv reads what the launcher that started this process left in its
-// environment, through getenv (os.Getenv, mostly). It returns false, and no
-// error, where there is no launcher.
+// FromEnv detects the launcher that started this process and returns its settings. getenv is
+// usually os.Getenv. If there is no launcher, FromEnv returns false and a nil error. It returns an
+// error for invalid, incomplete or conflicting variables.
 //
-//	launcher    rank                  ranks                 where the ranks meet
+//	launcher    rank                  world size            store address
 //	torchrun    RANK                  WORLD_SIZE            MASTER_ADDR:MASTER_PORT
-//	openmpi     OMPI_COMM_WORLD_RANK  OMPI_COMM_WORLD_SIZE  one host: a directory; else mpirun's host
-//	mpich       PMI_RANK              PMI_SIZE              one host: a directory; else mpiexec's host
-//	slurm       SLURM_PROCID          SLURM_STEP_NUM_TASKS  first of SLURM_STEP_NODELIST
+//	openmpi     OMPI_COMM_WORLD_RANK  OMPI_COMM_WORLD_SIZE  a directory, or mpirun's host
+//	mpich       PMI_RANK              PMI_SIZE              a directory, or mpiexec's host
+//	slurm       SLURM_PROCID          SLURM_STEP_NUM_TASKS  first host of SLURM_STEP_NODELIST
 //	kubernetes  JOB_COMPLETION_INDEX  RINGO_WORLD_SIZE      <job>-0.RINGO_SERVICE
 //
-// torchrun: where its agent holds MASTER_PORT itself
-// (TORCHELASTIC_USE_AGENT_STORE=True), the store is at MASTER_PORT+1.
+// With torchrun, the store uses MASTER_PORT+1 if the agent occupies MASTER_PORT
+// (TORCHELASTIC_USE_AGENT_STORE=True).
 //
-// Open MPI, MPICH: the directory is in os.TempDir, named after the user and the
-// job's identity. On several hosts, rank 0 must run where mpirun does, or, in a
-// Slurm job, on its first host; the port is from 28000 to 28999. RINGO_STORE says
-// otherwise.
+// With Open MPI and MPICH, a single-host job uses a directory in os.TempDir named after the user
+// and the job ID. A multi-host job uses a port from 28000 to 28999, and rank 0 must run on mpirun's
+// host or, within a Slurm allocation, on the first host.
 //
-// Slurm counts in a job step of more than one task; a batch script and an
-// interactive shell are no ranks, whatever SLURM_PROCID says there. The port is
-// 28000 + (SLURM_JOB_ID*31 + SLURM_STEP_ID) mod 1000. SLURM_NTASKS stands in
-// for SLURM_STEP_NUM_TASKS. Rank 0 must run on the step's first host, as it
-// does unless tasks are distributed by hand.
+// Slurm is detected only in job steps with more than one task, not in batch scripts or interactive
+// shells. The port is 28000 + (SLURM_JOB_ID*31 + SLURM_STEP_ID) mod 1000. SLURM_NTASKS is the
+// fallback for SLURM_STEP_NUM_TASKS. Rank 0 must run on the step's first host, which is the
+// default.
 //
-// Kubernetes: an indexed Job's pods, one rank each. RINGO_SERVICE is the
-// headless service ("name" or "name:port", port 29000 by default), and the
-// job's name is JOB_NAME, or the pod's host name without its index.
+// On Kubernetes, each pod of an indexed Job is one rank. RINGO_SERVICE is the headless service, as
+// "name" or "name:port" (default port 29000). The Job's name is JOB_NAME or else the pod's host
+// name without its index.
 //
-// The program's own variables go before all others:
+// Launchers can be nested. If the outer one starts only the agents of the inner one, as when a pod
+// or a Slurm step with one task per node runs torchrun or mpirun, the inner one is used. Otherwise
+// they must agree on the rank and the world size.
 //
-//   - RINGO_RANK and RINGO_WORLD_SIZE, when both are set, win. One alone must
-//     agree with the launcher.
-//   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE are this process among those
-//     on its host.
-//   - RINGO_JOB is the job's identity.
-//   - RINGO_STORE is where the ranks meet: tcp://HOST:PORT, with the host of
-//     rank 0, or file:///DIR, shared by all hosts and new for each run.
-//   - RINGO_SERVE (true or false) says whether this process serves a TCP store.
-//     By default rank 0 does.
-//   - RINGO_TOKEN is the job's secret, or RINGO_TOKEN_FILE a file with it.
+// # Overrides
 //
-// Two launchers may be there at once. Where one only started the other's agents
-// (a Slurm step of one task per node around torchrun or mpirun, a pod around
-// either), the inner one counts. Others must agree, else the error names both.
+// These variables take precedence over the launcher:
 //
-// The job's identity is the first that is set of
+//   - RINGO_RANK and RINGO_WORLD_SIZE. If only one is set, it must agree with the launcher.
+//   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE, if both of the above are also set.
+//   - RINGO_STORE: tcp://HOST:PORT on rank 0's host, or file:///DIR for a directory that is shared
+//     by all hosts and unique to the run.
+//   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
+//   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it.
+//
+// # Job ID
+//
+// The job ID comes from the first of these variables that is set:
 //
 //	RINGO_JOB
-//	TORCHELASTIC_RUN_ID       with TORCHELASTIC_RESTART_COUNT; "none", the default, is none
-//	PMIX_NAMESPACE            with the key of Open MPI's transports, since names repeat
+//	TORCHELASTIC_RUN_ID       with TORCHELASTIC_RESTART_COUNT; the default "none" is ignored
+//	PMIX_NAMESPACE            with Open MPI's random transport key
 //	I_MPI_HYDRA_UUID, PMI_JOBID
-//	SLURM_JOB_ID              with SLURM_STEP_ID, where the step's tasks are the ranks
+//	SLURM_JOB_ID              with SLURM_STEP_ID if the step's tasks are the ranks
 //
-// MPICH's mpiexec sets none of them. There, the number and the start time of its
-// daemon on this host stand in, if all ranks are here. What stands between the
-// launcher and this program, such as a shell script or a profiler, changes nothing.
-//
-// Errors name the variable and its value, and say what to set.
+// MPICH's mpiexec sets none of them, so the ID is derived from its daemon process. On Linux this
+// also works through wrappers such as shell scripts and profilers.
 func FromEnv(getenv func(string) string) (Launch, bool, error) {
 	return fromEnv(environment{get: getenv, machine: localMachine()})
 }
@@ -124,12 +116,12 @@ func fromEnv(e environment) (l Launch, found bool, err error) {
 	return l, true, nil
 }
 
-// StoreFromEnv reads RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_TOKEN and RINGO_TOKEN_FILE
-// alone, as FromEnv does, for a program that knows itself that this process is
-// rank of ranks. Store is "" where RINGO_STORE is not set.
+// StoreFromEnv is like [FromEnv] for a program that determines its own rank and world size. It
+// reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE, RINGO_TOKEN and RINGO_TOKEN_FILE. The result's
+// Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
 	if rank < 0 || rank >= worldSize {
-		return Launch{}, fmt.Errorf("rendezvous: rank %d of %d makes no sense", rank, worldSize)
+		return Launch{}, fmt.Errorf("launcher: rank %d is out of range for world size %d", rank, worldSize)
 	}
 	e := environment{get: getenv}
 	l := Launch{Rank: rank, WorldSize: worldSize, Job: e.get("RINGO_JOB")}
@@ -143,7 +135,7 @@ func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, erro
 	return l, nil
 }
 
-// readStoreOptions reads what follows from the store.
+// readStoreOptions sets l.Serve, l.Forwarded and l.Token. l.Store must already be set.
 func (e environment) readStoreOptions(l *Launch) (err error) {
 	if l.Serve, err = e.serve(*l); err == nil {
 		l.Token, err = e.token()
@@ -152,8 +144,7 @@ func (e environment) readStoreOptions(l *Launch) (err error) {
 	return err
 }
 
-// store finds where the ranks meet: what the user says, else what the first of
-// the launchers knows that knows.
+// store returns RINGO_STORE or else the first valid address provided by a launcher.
 func (e environment) store(c *detection, launchers []detection) (string, error) {
 	if address, err := e.explicitStore(); address != "" || err != nil {
 		return address, err
@@ -175,25 +166,29 @@ func (e environment) store(c *detection, launchers []detection) (string, error) 
 		}
 	}
 	if first == nil {
-		first = fmt.Errorf("%v and %v are set, but not where the ranks meet", c.rank, c.worldSize)
+		first = fmt.Errorf("%v and %v are set but the store address is not", c.rank, c.worldSize)
 	}
 	return "", fmt.Errorf("%w; %s", first, e.storeAdvice(c))
 }
 
-// storeAdvice says how the user tells c and the other ranks where to meet.
+// storeAdvice explains how to set RINGO_STORE with c's launcher.
 func (e environment) storeAdvice(c *detection) string {
 	host := "HOST"
 	if c.rank.value == 0 && e.machine.hostname != "" {
 		host = e.machine.hostname
 	}
-	format := map[string]string{"openmpi": "mpirun -x RINGO_STORE=%s …", "mpich": "mpiexec -genv RINGO_STORE %s …"}[c.launcher]
+	format := map[string]string{
+		"openmpi": "mpirun -x RINGO_STORE=%s …",
+		"mpich":   "mpiexec -genv RINGO_STORE %s …",
+	}[c.launcher]
 	if format == "" {
 		format = "RINGO_STORE=%s"
 	}
-	return fmt.Sprintf("set, on all ranks, "+format+" (the host of rank 0), or a new directory that all share, file:///DIR", tcpAddress(host, DefaultPort))
+	return fmt.Sprintf("set the store address on all ranks with "+format+" (rank 0's host), "+
+		"or use a new shared directory (file:///DIR)", tcpAddress(host, defaultPort))
 }
 
-// explicitStore is RINGO_STORE, or "" where it is not set.
+// explicitStore returns the validated value of RINGO_STORE, or "" if it is not set.
 func (e environment) explicitStore() (string, error) {
 	address := e.get("RINGO_STORE")
 	if address == "" {
@@ -205,7 +200,7 @@ func (e environment) explicitStore() (string, error) {
 	return address, nil
 }
 
-// serve says whether this rank serves the store.
+// serve reports whether this rank serves a TCP store.
 func (e environment) serve(l Launch) (bool, error) {
 	a, err := parseAddress(l.Store)
 	if err != nil || a.hostPort == "" {
@@ -222,7 +217,7 @@ func (e environment) serve(l Launch) (bool, error) {
 	return serve, nil
 }
 
-// token reads the job's secret.
+// token returns the job token, or nil if none is configured.
 func (e environment) token() ([]byte, error) {
 	token, file := e.get("RINGO_TOKEN"), e.get("RINGO_TOKEN_FILE")
 	switch {

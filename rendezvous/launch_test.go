@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// environ is an environment written as "A=1 B=2".
+// environ returns a fake environment with variables given as "A=1 B=2".
 func environ(text string) environment {
 	vars := map[string]string{}
 	for _, field := range strings.Fields(text) {
@@ -59,7 +59,7 @@ func TestFromEnv(t *testing.T) {
 		{"torchrun agent store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=True", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29501"}},
 		{"torchrun worker store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=False", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 		{"torchrun IPv6", torchrun + "MASTER_ADDR=fd00::1", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://[fd00::1]:29500"}},
-		{"torchrun of one", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", WorldSize: 1}},
+		{"torchrun with one rank", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", WorldSize: 1}},
 		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 		{"torchrun under srun, one per node", torchrun + agents + "WORLD_SIZE=2 RANK=0 LOCAL_RANK=0 LOCAL_WORLD_SIZE=1 TORCHELASTIC_RUN_ID=x",
 			Launch{Launcher: "torchrun", Rank: 0, WorldSize: 2, LocalSize: 1, Store: "tcp://node-0:29500", Serve: true}},
@@ -75,11 +75,11 @@ func TestFromEnv(t *testing.T) {
 		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=", Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, Store: "tcp://n09:28043"}},
 		{"kubernetes", pod, Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://train-0.ring.jobs.svc:29000"}},
 		{"kubernetes with port and job", pod + "RINGO_SERVICE=ring:99 JOB_NAME=j", Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://j-0.ring:99"}},
-		{"own", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
-		{"own, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://h:77"}},
-		{"own directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b", Launch{Launcher: "ringo", WorldSize: 2, Store: "file:///a/b"}},
-		{"own wins", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8", Launch{Launcher: "ringo", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"own wins over nonsense", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1", Launch{Launcher: "ringo", WorldSize: 1}},
+		{"explicit", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
+		{"explicit, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://h:77"}},
+		{"explicit directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b", Launch{Launcher: "ringo", WorldSize: 2, Store: "file:///a/b"}},
+		{"override", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8", Launch{Launcher: "ringo", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"explicit overrides invalid launcher", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1", Launch{Launcher: "ringo", WorldSize: 1}},
 		{"agreeing launchers", step + torchrun, Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestFromEnvNoLauncher(t *testing.T) {
 		"an interactive step":     batch + "SLURM_STEP_ID=4294967290",
 		"a shell of one task":     step + "SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_STEP_TASKS_PER_NODE=1 SLURM_STEP_NUM_TASKS=1",
 		"a store and a token":     "RINGO_STORE=tcp://h:1 RINGO_TOKEN=t",
-		"a world size of torch's": "WORLD_SIZE=4 MASTER_ADDR=h",
+		"a world size of torch's": "WORLD_SIZE without RANK",
 	} {
 		if got, found, err := fromEnv(environ(text)); found || err != nil {
 			t.Errorf("%s: %+v, %v, %v", name, got, found, err)
@@ -114,7 +114,7 @@ func TestFromEnvErrors(t *testing.T) {
 		name, env string
 		words     []string
 	}{
-		{"no number", torchrun + "RANK=five", []string{"RANK=five"}},
+		{"not a number", torchrun + "RANK=five", []string{"RANK=five"}},
 		{"negative", torchrun + "RANK=-1", []string{"RANK=-1"}},
 		{"huge", torchrun + "WORLD_SIZE=99999999999", []string{"WORLD_SIZE=99999999999"}},
 		{"rank too high", torchrun + "RANK=8", []string{"RANK=8", "WORLD_SIZE=8"}},
@@ -126,20 +126,20 @@ func TestFromEnvErrors(t *testing.T) {
 		{"last port is the agent's", torchrun + "MASTER_PORT=65535 TORCHELASTIC_USE_AGENT_STORE=True", []string{"MASTER_PORT=65535"}},
 		{"bad master host", torchrun + "MASTER_ADDR=a/b", []string{"torchrun", "RINGO_STORE"}},
 		{"several hosts", openmpi + "PMIX_NAMESPACE=77 OMPI_COMM_WORLD_SIZE=8", []string{"OMPI_COMM_WORLD_SIZE=8", "OMPI_COMM_WORLD_LOCAL_SIZE=4", "RINGO_STORE"}},
-		{"mpich on several hosts", "PMI_RANK=0 PMI_SIZE=2", []string{"mpich", "MPI_LOCALNRANKS are set", "RINGO_STORE"}},
+		{"mpich on several hosts", "PMI_RANK=0 PMI_SIZE=2", []string{"mpich", "MPI_LOCALNRANKS must both be set", "RINGO_STORE"}},
 		{"two launchers", openmpi + step, []string{"OMPI_COMM_WORLD_RANK=2", "SLURM_PROCID=5", "openmpi", "slurm", "RINGO_RANK", "unset"}},
-		{"own rank alone disagrees", torchrun + "RINGO_RANK=1", []string{"RINGO_RANK=1", "RANK=5", "torchrun"}},
-		{"own size alone disagrees", torchrun + "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "WORLD_SIZE=8", "torchrun"}},
-		{"own rank alone", "RINGO_RANK=1", []string{"RINGO_RANK=1", "RINGO_WORLD_SIZE"}},
-		{"own size alone", "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "RINGO_RANK"}},
-		{"own rank too high", "RINGO_RANK=4 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=4", "RINGO_WORLD_SIZE=4"}},
-		{"own without a store", "RINGO_RANK=1 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=1", "RINGO_STORE"}},
-		{"own wins but has no store", torchrun + "RINGO_RANK=1 RINGO_WORLD_SIZE=8", []string{"RINGO_RANK=1", "RINGO_STORE"}},
+		{"explicit rank alone disagrees", torchrun + "RINGO_RANK=1", []string{"RINGO_RANK=1", "RANK=5", "torchrun"}},
+		{"explicit size alone disagrees", torchrun + "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "WORLD_SIZE=8", "torchrun"}},
+		{"explicit rank alone", "RINGO_RANK=1", []string{"RINGO_RANK=1", "RINGO_WORLD_SIZE"}},
+		{"explicit size alone", "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "RINGO_RANK"}},
+		{"explicit rank too high", "RINGO_RANK=4 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=4", "RINGO_WORLD_SIZE=4"}},
+		{"explicit without a store", "RINGO_RANK=1 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=1", "RINGO_STORE"}},
+		{"override but has no store", torchrun + "RINGO_RANK=1 RINGO_WORLD_SIZE=8", []string{"RINGO_RANK=1", "RINGO_STORE"}},
 		{"bad store", torchrun + "RINGO_STORE=redis://h", []string{"RINGO_STORE=redis://h", "tcp://HOST:PORT"}},
 		{"bad serve", torchrun + "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", []string{"RINGO_SERVE=maybe"}},
 		{"two tokens", torchrun + "RINGO_TOKEN=a RINGO_TOKEN_FILE=b", []string{"RINGO_TOKEN", "RINGO_TOKEN_FILE"}},
-		{"no identity", mpich + "IN_A_CONTAINER=1", []string{"RINGO_JOB", "RINGO_STORE"}},
-		{"own local rank without size", openmpi + "RINGO_LOCAL_RANK=1", []string{"RINGO_LOCAL_RANK", "RINGO_LOCAL_WORLD_SIZE"}},
+		{"no job ID", mpich + "IN_A_CONTAINER=1", []string{"RINGO_JOB", "RINGO_STORE"}},
+		{"explicit local rank without size", openmpi + "RINGO_LOCAL_RANK=1", []string{"RINGO_LOCAL_RANK", "RINGO_LOCAL_WORLD_SIZE"}},
 		{"bad node list", step + "SLURM_STEP_NODELIST=n[", []string{"SLURM_STEP_NODELIST=n["}},
 		{"bad job id", step + "SLURM_JOB_ID=x", []string{"SLURM_JOB_ID=x"}},
 		{"pod without size", "JOB_COMPLETION_INDEX=1", []string{"JOB_COMPLETION_INDEX=1", "RINGO_WORLD_SIZE"}},
@@ -171,7 +171,7 @@ func TestTokenFile(t *testing.T) {
 	assert.ErrorContains(t, err, file)
 }
 
-// TestJob holds which variables make the job's identity.
+// TestJob checks how the job ID is derived.
 func TestJob(t *testing.T) {
 	const elastic = torchrun + "TORCHELASTIC_RUN_ID=a TORCHELASTIC_RESTART_COUNT="
 	for _, test := range []struct{ env, want string }{
@@ -208,9 +208,9 @@ func TestJob(t *testing.T) {
 
 func TestJobDir(t *testing.T) {
 	m := machine{tempDir: "/tmp", uid: 1}
-	assert.Equal(t, m.jobDir("a"), m.jobDir("a"), "a job's directory changes")
-	assert.NotEqual(t, m.jobDir("a"), m.jobDir("b"), "two jobs have one directory")
-	assert.NotEqual(t, m.jobDir("a"), machine{tempDir: "/tmp", uid: 2}.jobDir("a"), "two users have one directory")
+	assert.Equal(t, m.jobDir("a"), m.jobDir("a"), "the directory must be deterministic")
+	assert.NotEqual(t, m.jobDir("a"), m.jobDir("b"), "jobs must not share a directory")
+	assert.NotEqual(t, m.jobDir("a"), machine{tempDir: "/tmp", uid: 2}.jobDir("a"), "users must not share a directory")
 }
 
 func TestSingleHost(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A server that closes owes every Get that waits the key that is there.
+// Close must deliver the responses of Get calls whose key has been written.
 func TestCloseFlushesCompletedGets(t *testing.T) {
 	const clients, gets = 4, 4
 	for range 50 {
@@ -35,7 +35,7 @@ func TestCloseFlushesCompletedGets(t *testing.T) {
 		waiting := func() bool { return s.table.waits("key") == clients*gets }
 		for deadline := time.Now().Add(10 * time.Second); !waiting(); runtime.Gosched() {
 			if time.Now().After(deadline) {
-				t.Fatal("the Gets do not arrive at the server")
+				t.Fatal("timed out waiting for the Get requests to reach the server")
 			}
 		}
 		_, err := s.table.put("key", []byte("value"), nil)
@@ -45,7 +45,7 @@ func TestCloseFlushesCompletedGets(t *testing.T) {
 	}
 }
 
-// An answer that came before the goodbye counts, whichever a call sees first.
+// A response that precedes opClosed must be returned even if the caller observes the close first.
 func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	for range 100 {
 		local, remote := net.Pipe()
@@ -63,14 +63,14 @@ func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	}
 }
 
-// halfPipe is a pipe of which one direction seems to end alone, as with TCP.
+// halfPipe imitates TCP half-close: CloseWrite leaves the pipe open for reading.
 type halfPipe struct{ net.Conn }
 
 func (halfPipe) CloseWrite() error { return nil }
 
 func TestClientCloseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		local, remote := net.Pipe() // to a server that reads late and never hangs up
+		local, remote := net.Pipe() // the server reads late and never closes
 		defer remote.Close()
 		time.AfterFunc(closeTimeout*9/10, func() { io.Copy(io.Discard, remote) })
 		c := newClient(halfPipe{local}, "pipe", hello{}, defaultHeartbeatTimeout)
@@ -97,8 +97,8 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	_, err = Dial(ctx, s.Addr(), ClientConfig{})
-	assert.ErrorContains(t, err, "1 clients are connected already")
-	lines.next(t, "refused", "1 clients are connected already")
+	assert.ErrorContains(t, err, "client limit of 1 reached")
+	lines.next(t, "refused", "client limit of 1 reached")
 	first.Close()
 	admitted := func() bool {
 		s.mu.Lock()
@@ -107,14 +107,14 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 	}
 	for deadline := time.Now().Add(10 * time.Second); admitted(); runtime.Gosched() {
 		if time.Now().After(deadline) {
-			t.Fatal("a client that left keeps its place")
+			t.Fatal("a closed client still counts toward the limit")
 		}
 	}
 	_, err = dialTest(t, s.Addr(), "").Put(t.Context(), "key", nil)
 	assert.NoError(t, err, "the next client")
 }
 
-// recordingReader reads text and remembers how much it was asked for at most.
+// recordingReader reads from text and records the largest buffer passed to Read.
 type recordingReader struct {
 	text    []byte
 	largest int
@@ -135,9 +135,9 @@ func TestFrameAllocatesIncrementally(t *testing.T) {
 	for _, received := range []int{headerSize, headerSize + 5000, headerSize + 100000} {
 		r := &recordingReader{text: slices.Clone(whole[:received])}
 		_, err := readFrame(r)
-		assert.Error(t, err, "%d bytes are a frame", received)
+		assert.Error(t, err, "accepted a frame truncated to %d bytes", received)
 		if limit := max(firstRead, 2*received); r.largest > limit {
-			t.Errorf("after %d bytes it took room for %d, want at most %d", received, r.largest, limit)
+			t.Errorf("after %d bytes the read buffer has %d, want at most %d", received, r.largest, limit)
 		}
 	}
 }

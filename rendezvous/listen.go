@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/env"
 )
 
-// listen takes any port for a store, for the ranks of this machine only if there are no others. Of
-// RINGO_PORTS it takes the last free one: the ranks begin with the first. needed is how many ports this
-// host needs in all.
+// listen opens a store listener on a free port, on loopback for a single-host job. It searches
+// RINGO_PORTS from the top because transports search from the bottom. needed is the total number of
+// ports that this host requires.
 func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
 	if l.SingleHost() {
 		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
@@ -21,7 +21,8 @@ func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
 		return nil, err
 	}
 	if have := last - first + 1; last != 0 && have < needed {
-		return nil, fmt.Errorf("RINGO_PORTS has %d ports, and this host may need %d: give more, or say how many ranks a host has (RINGO_LOCAL_WORLD_SIZE)", have, needed)
+		return nil, fmt.Errorf("RINGO_PORTS has %d ports, but this host may need %d; "+
+			"widen the range or set RINGO_LOCAL_WORLD_SIZE", have, needed)
 	}
 	return connlimit.Listen(ctx, "", last, first)
 }

@@ -6,25 +6,24 @@ import (
 	"syscall"
 )
 
-// LostError says how a store was lost. It is ErrLost.
+// LostError describes how the connection to a store was lost. It matches [ErrLost].
 type LostError struct {
-	// Exited says that the server's process has ended, because its kernel says so.
-	// Otherwise the server has fallen silent, or has given this client up.
+	// Exited is true if the server's kernel closed the connection, which means that the process
+	// exited. Otherwise the server may still be alive.
 	Exited bool
-	// Dropped says that the server goes on without this client, which did not run or
-	// did not hear it.
+	// Dropped is true if the server declared this client failed and continues without it.
 	Dropped bool
-	Reason  string // for people
+	Reason  string // human-readable
 }
 
-// Error says why.
+// Error returns a message that includes the reason.
 func (e *LostError) Error() string { return ErrLost.Error() + ": " + e.Reason }
 
-// Is says that e is ErrLost.
+// Is reports whether target is [ErrLost].
 func (e *LostError) Is(target error) bool { return target == ErrLost }
 
-// isPeerClosed says that a connection's error is how a peer's kernel tells that the
-// process ended.
+// isPeerClosed reports whether err means that the peer closed or reset the connection.
 func isPeerClosed(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

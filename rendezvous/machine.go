@@ -10,22 +10,21 @@ import (
 	"path/filepath"
 )
 
-// machine is what FromEnv needs to know beside the environment.
+// machine holds the properties of the local host that detection depends on.
 type machine struct {
 	tempDir  string
 	hostname string
 	uid      int
-	networks func() []netip.Prefix        // its addresses, with their networks
+	networks func() []netip.Prefix        // see localNetworks
 	daemon   func(variable string) daemon // see daemonOf
 }
 
 func localMachine() machine {
-	hostname, _ := os.Hostname() // its user complains about an empty one
+	hostname, _ := os.Hostname() // code that needs the name reports an empty one
 	return machine{tempDir: os.TempDir(), hostname: hostname, uid: os.Getuid(), networks: localNetworks, daemon: daemonOf}
 }
 
-// localNetworks are the addresses of this machine's interfaces; none where the
-// system does not tell.
+// localNetworks returns the address and prefix length of every local interface, or nil on error.
 func localNetworks() (all []netip.Prefix) {
 	addresses, _ := net.InterfaceAddrs()
 	for _, a := range addresses {
@@ -36,19 +35,19 @@ func localNetworks() (all []netip.Prefix) {
 	return all
 }
 
-// daemon is the process that started the ranks of one host for their launcher.
+// daemon is the launcher process that spawned the ranks on this host.
 type daemon struct {
-	id       string // tells it from every other of this machine; "" for no daemon
-	launcher string // the "host:port" at which it reaches mpiexec; "" if it does not say
+	id       string // unique on this host; "" if no daemon was found
+	launcher string // mpiexec's control address as "host:port"; "" if unknown
 }
 
-// jobDir is a directory that only this job of this user uses on this machine.
+// jobDir returns a temporary directory path unique to the user and the job.
 func (m machine) jobDir(job string) string {
 	sum := sha256.Sum256([]byte(job))
 	return filepath.Join(m.tempDir, fmt.Sprintf("ringo-%d-%x", m.uid, sum[:8]))
 }
 
-// readToken reads a token from a file, without the white space around it.
+// readToken reads a token from a file and trims surrounding white space.
 func readToken(file string) ([]byte, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

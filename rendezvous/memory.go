@@ -6,13 +6,13 @@ import (
 	"sync"
 )
 
-// Memory is a store within one process. It is a Store that all ranks may share;
-// where they need ends of their own, each takes a Client.
+// Memory is an in-process [Store]. Ranks can share it directly, or each can use a [Memory.Client]
+// to have its own ephemeral keys and disconnect event.
 type Memory struct {
 	*MemoryClient
 }
 
-// NewMemory makes an empty store.
+// NewMemory returns an empty store.
 func NewMemory() *Memory {
 	return &Memory{newMemoryClient(newTable())}
 }
@@ -23,12 +23,12 @@ func (m *Memory) Close() error {
 	return m.MemoryClient.Close()
 }
 
-// Client makes one rank's own end of the store.
+// Client returns a new client of the store.
 func (m *Memory) Client() *MemoryClient {
 	return newMemoryClient(m.table)
 }
 
-// MemoryClient is one rank's end of a Memory.
+// MemoryClient is a client of a [Memory] store. It implements [Store].
 type MemoryClient struct {
 	table  *table
 	owner  owner
@@ -40,7 +40,7 @@ func newMemoryClient(t *table) *MemoryClient {
 	return &MemoryClient{table: t, closed: make(chan struct{})}
 }
 
-// check answers what keeps a call from starting.
+// check returns an error if the client is closed or ctx is done.
 func (c *MemoryClient) check(ctx context.Context, action, key string) error {
 	select {
 	case <-c.closed:
@@ -53,12 +53,12 @@ func (c *MemoryClient) check(ctx context.Context, action, key string) error {
 	return nil
 }
 
-// Put is Store.Put.
+// Put implements [Store].
 func (c *MemoryClient) Put(ctx context.Context, key string, value []byte) ([]byte, error) {
 	return c.put(ctx, key, value, nil)
 }
 
-// PutEphemeral is Store.Hold.
+// PutEphemeral implements [Store].
 func (c *MemoryClient) PutEphemeral(ctx context.Context, key string, value []byte) ([]byte, error) {
 	return c.put(ctx, key, value, &c.owner)
 }
@@ -74,7 +74,7 @@ func (c *MemoryClient) put(ctx context.Context, key string, value []byte, h *own
 	return clone(stored), nil
 }
 
-// Release is Store.Release.
+// Release implements [Store].
 func (c *MemoryClient) Release(ctx context.Context, key string) error {
 	if err := c.check(ctx, "release", key); err != nil {
 		return err
@@ -83,7 +83,7 @@ func (c *MemoryClient) Release(ctx context.Context, key string) error {
 	return nil
 }
 
-// Get is Store.Get.
+// Get implements [Store].
 func (c *MemoryClient) Get(ctx context.Context, key string) ([]byte, error) {
 	if err := checkKey(key); err != nil {
 		return nil, err
@@ -98,7 +98,7 @@ func (c *MemoryClient) Get(ctx context.Context, key string) ([]byte, error) {
 	return values[0], nil
 }
 
-// Collect is Store.Collect.
+// Collect implements [Store].
 func (c *MemoryClient) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
 	if err := checkCollect(prefix, n); err != nil {
 		return nil, err
@@ -109,7 +109,7 @@ func (c *MemoryClient) Collect(ctx context.Context, prefix string, n int) ([][]b
 	return c.table.await(ctx, c.closed, prefix, n)
 }
 
-// Append is Store.Append.
+// Append implements [Store].
 func (c *MemoryClient) Append(ctx context.Context, log string, value []byte) (int, error) {
 	if err := c.check(ctx, "append to", log); err != nil {
 		return 0, err
@@ -117,16 +117,15 @@ func (c *MemoryClient) Append(ctx context.Context, log string, value []byte) (in
 	return c.table.append(log, clone(value))
 }
 
-// OnDisconnect is Store.Will. Drop executes it; a Memory that all ranks share never ends
-// without Close, so nothing does there.
+// OnDisconnect implements [Store]. Only [MemoryClient.Drop] triggers the event.
 func (c *MemoryClient) OnDisconnect(ctx context.Context, log string, value []byte) error {
-	if err := c.check(ctx, "leave a will in", log); err != nil {
+	if err := c.check(ctx, "register disconnect event for", log); err != nil {
 		return err
 	}
 	return c.table.onDisconnect(&c.owner, log, clone(value))
 }
 
-// List is Store.List.
+// List implements [Store].
 func (c *MemoryClient) List(ctx context.Context, prefix string) ([]string, error) {
 	if err := c.check(ctx, "list", prefix); err != nil {
 		return nil, err
@@ -134,14 +133,14 @@ func (c *MemoryClient) List(ctx context.Context, prefix string) ([]string, error
 	return c.table.list(prefix)
 }
 
-// Close is Store.Close.
+// Close implements [Store].
 func (c *MemoryClient) Close() error {
 	c.disconnect("")
 	return nil
 }
 
-// Drop ends the client as a process that is killed would: what it held goes, and
-// its will is executed.
+// Drop simulates a crash: it closes the client, appends its disconnect event and deletes its
+// ephemeral keys.
 func (c *MemoryClient) Drop() { c.disconnect(reasonExited) }
 
 func (c *MemoryClient) disconnect(reason disconnectReason) {

@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// MissingError says which ranks had not come when the time to wait for them was up.
+// MissingError lists the ranks that had not joined when a rendezvous timed out or was canceled.
 type MissingError struct {
-	WorldSize int   // the world size
+	WorldSize int
 	Missing   []int // sorted
-	Err       error // the context's error and, where it has one, its cause
+	Err       error // wraps the context's error and cause
 }
 
-// Error is the sentence of MissingSentence and why the waiting ended.
+// Error lists the missing ranks, as [FormatMissing] does, followed by the cause.
 func (e *MissingError) Error() string {
 	if len(e.Missing) == 0 {
 		return fmt.Sprintf("all %d joined, but %v", e.WorldSize, e.Err)
@@ -23,17 +23,16 @@ func (e *MissingError) Error() string {
 	return fmt.Sprintf("%s: %v", FormatMissing(e.WorldSize, e.Missing), e.Err)
 }
 
-// Unwrap returns why the waiting ended.
+// Unwrap returns e.Err.
 func (e *MissingError) Unwrap() error { return e.Err }
 
-// causeError is the error of a context that was given a cause. It reads as the cause
-// and is both.
+// causeError prints as a context's cause and wraps both the cause and the context's error.
 type causeError struct{ cause, err error }
 
 func (e *causeError) Error() string   { return e.cause.Error() }
 func (e *causeError) Unwrap() []error { return []error{e.cause, e.err} }
 
-// contextError says why ctx ended.
+// contextError returns an error that matches both ctx.Err() and context.Cause(ctx).
 func contextError(ctx context.Context) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
 	if errors.Is(cause, err) {
@@ -42,24 +41,23 @@ func contextError(ctx context.Context) error {
 	return &causeError{cause, err}
 }
 
-// DuplicateRankError says that two processes use one rank number.
+// DuplicateRankError indicates that two processes joined with the same rank.
 type DuplicateRankError struct {
 	Rank          int
-	First, Second string // who they are, in the order they came
+	First, Second string // host and PID of each process, in order of arrival
 }
 
-// Error names both processes.
+// Error returns a message that identifies both processes.
 func (e *DuplicateRankError) Error() string {
 	return fmt.Sprintf("rank %d is both %s and %s: each process needs its own rank",
 		e.Rank, e.First, e.Second)
 }
 
-// maxRanges is how many ranges MissingSentence lists.
+// maxRanges limits the number of ranges that FormatMissing prints.
 const maxRanges = 16
 
-// FormatMissing says who of ranks has joined, given the sorted list of those
-// who have not: "6 of 8 joined; missing 3, 7". Neighbours are drawn together
-// ("3-5, 7"), and a very long list ends in "and 12 more".
+// FormatMissing summarizes rendezvous progress, as in "4 of 8 joined; missing 3-5, 7". missing must
+// be sorted. A long list is truncated with a suffix such as "and 12 more".
 func FormatMissing(worldSize int, missing []int) string {
 	joined := fmt.Sprintf("%d of %d joined", worldSize-len(missing), worldSize)
 	if len(missing) == 0 {
@@ -77,14 +75,14 @@ func FormatMissing(worldSize int, missing []int) string {
 		parts = append(parts, part)
 		rest = rest[n:]
 	}
-	sentence := joined + "; missing " + strings.Join(parts, ", ")
+	text := joined + "; missing " + strings.Join(parts, ", ")
 	if len(rest) > 0 {
-		sentence += fmt.Sprintf(" and %d more", len(rest))
+		text += fmt.Sprintf(" and %d more", len(rest))
 	}
-	return sentence
+	return text
 }
 
-// runLength is how many numbers at the start of sorted follow each other.
+// runLength returns the number of consecutive integers at the start of sorted.
 func runLength(sorted []int) int {
 	n := 1
 	for n < len(sorted) && sorted[n] == sorted[0]+n {

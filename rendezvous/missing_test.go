@@ -9,15 +9,15 @@ import (
 )
 
 func TestMissingErrorIncludesCause(t *testing.T) {
-	cause := errors.New("the program was told to stop")
+	cause := errors.New("interrupted")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(cause)
 	for _, test := range []struct {
 		missing []int
 		want    string
 	}{
-		{[]int{1}, "2 of 3 joined; missing 1: the program was told to stop"},
-		{nil, "all 3 joined, but the program was told to stop"},
+		{[]int{1}, "2 of 3 joined; missing 1: interrupted"},
+		{nil, "all 3 joined, but interrupted"},
 	} {
 		err := &MissingError{WorldSize: 3, Missing: test.missing, Err: contextError(ctx)}
 		if err.Error() != test.want || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) {
@@ -41,8 +41,8 @@ func TestStoreFromEnv(t *testing.T) {
 	} {
 		got, err := StoreFromEnv(environ(test.env).get, test.rank, 2)
 		test.want.Rank, test.want.WorldSize = test.rank, 2
-		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve || string(got.Token) != string(test.want.Token) ||
-			got.Rank != test.rank || got.WorldSize != 2 {
+		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve ||
+			string(got.Token) != string(test.want.Token) || got.Rank != test.rank || got.WorldSize != 2 {
 			t.Errorf("%q: got %+v, %v", test.env, got, err)
 		}
 	}

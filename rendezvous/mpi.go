@@ -10,19 +10,18 @@ import (
 	"strings"
 )
 
-// mpiStore finds the place for the ranks of an MPI's launcher. It is a
-// directory if all are on this host. Else it is the first host of the Slurm job
-// in which the launcher runs, or the launcher's own, which host finds; here says
-// that this is it.
+// mpiStore returns a function that derives the store address for an MPI launcher. A single-host job
+// uses a directory. Other jobs use the first host of the Slurm allocation, if any, or else the
+// launcher's host. The host function returns that host and whether it is the local one.
 func mpiStore(host func(environment, detection) (host string, local bool)) func(environment, detection) (string, error) {
 	return func(e environment, c detection) (string, error) {
 		if c.localSize.name == "" {
-			return "", fmt.Errorf("%v, but not both of %s are set, which say how many of the ranks are on this host: no variable says where they meet", c.worldSize, c.localVars)
+			return "", fmt.Errorf("cannot derive a store address for %v: %s must both be set", c.worldSize, c.localVars)
 		}
 		job := e.runID([]detection{c})
 		if c.localSize.value == c.worldSize.value {
 			if job == "" {
-				return "", errors.New("nothing tells this job from others on this host: set RINGO_JOB to a name that is new for each run")
+				return "", errors.New("cannot determine a job ID: set RINGO_JOB to a unique name for each run")
 			}
 			return fileAddress(e.machine.jobDir(job)), nil
 		}
@@ -32,25 +31,26 @@ func mpiStore(host func(environment, detection) (host string, local bool)) func(
 		launcherHost, local := host(e, c)
 		switch {
 		case launcherHost == "":
-			return "", fmt.Errorf("%v with %v: the ranks are on several hosts and no variable says where they meet", c.worldSize, c.localSize)
+			return "", fmt.Errorf("cannot derive a store address for a multi-host job (%v with %v)", c.worldSize, c.localSize)
 		case c.rank.value == 0 && !local:
-			return "", fmt.Errorf("the ranks are on several hosts and look for rank 0 beside the launcher, on %s, but it is on %s", launcherHost, e.machine.hostname)
+			return "", fmt.Errorf("rank 0 must run on the launcher's host %s, but runs on %s", launcherHost, e.machine.hostname)
 		}
 		return tcpAddress(launcherHost, portFor(job)), nil
 	}
 }
 
-// portFor is a port that other jobs are unlikely to have.
+// portFor hashes a job ID to a port from 28000 to 28999.
 func portFor(job string) int {
 	h := fnv.New32a()
 	h.Write([]byte(job))
 	return 28000 + int(h.Sum32()%1000)
 }
 
-// ompiHost is the host of Open MPI's mpirun. Version 4 tells its addresses to all
-// ranks, version 5 has its name in the job's.
+// ompiHost returns the host of Open MPI's mpirun. Version 4 exports its addresses; version 5 embeds
+// its host name in the PMIx namespace.
 func ompiHost(e environment, _ detection) (host string, local bool) {
-	uri := e.get("OMPI_MCA_orte_hnp_uri") // 21364736.0;tcp://192.0.2.2,10.0.0.2:58659;tcp6://[fd00::2]:53895
+	// Example: 21364736.0;tcp://192.0.2.2,10.0.0.2:58659;tcp6://[fd00::2]:53895
+	uri := e.get("OMPI_MCA_orte_hnp_uri")
 	if _, rest, ok := strings.Cut(uri, ";tcp://"); ok {
 		list, _, _ := strings.Cut(rest, ":")
 		local = uri == e.get("OMPI_MCA_orte_local_daemon_uri")
@@ -65,7 +65,7 @@ func ompiHost(e environment, _ detection) (host string, local bool) {
 	return name[:last], e.machine.isLocal(name[:last])
 }
 
-// hydraHost is the host of MPICH's mpiexec, as the daemon of this host reaches it.
+// hydraHost returns the host of MPICH's mpiexec, taken from the local daemon's command line.
 func hydraHost(e environment, c detection) (host string, local bool) {
 	host, _, err := net.SplitHostPort(e.hydraDaemon(c).launcher)
 	if err != nil {
@@ -74,8 +74,8 @@ func hydraHost(e environment, c detection) (host string, local bool) {
 	return host, e.machine.isLocal(host)
 }
 
-// isLocal says whether host is this machine: its name, with or without a domain,
-// or one of its addresses.
+// isLocal reports whether host is this machine's name, ignoring the domain, or one of its
+// addresses.
 func (m machine) isLocal(host string) bool {
 	if a, err := netip.ParseAddr(host); err == nil {
 		return slices.ContainsFunc(m.networks(), func(p netip.Prefix) bool { return p.Addr() == a })
@@ -85,9 +85,8 @@ func (m machine) isLocal(host string) bool {
 	return strings.EqualFold(host, name)
 }
 
-// nearest is the address, of those of another machine, or this one if here, that
-// this machine most likely reaches: in a network of its own, if there is one.
-// What both machines have, such as a container bridge's address, leads nowhere.
+// nearest returns the address most likely to be reachable, preferring directly attached subnets.
+// Unless local is true, it skips addresses that this host also has, such as a container bridge's.
 func (m machine) nearest(addresses []string, local bool) string {
 	networks := m.networks()
 	best := ""

@@ -9,95 +9,94 @@ import (
 	"net/netip"
 )
 
-// Handle is a store that Open opened, with what belongs to it.
+// Handle is a store client returned by [Open]. On the serving rank it also owns the server.
 type Handle struct {
 	Store
-	// Token is the job's secret: Launch.Token or, where the ranks meet in a
-	// directory and have none, one that they found there. It is nil where there is
-	// none.
+	// Token is the job's shared secret, or nil. It equals Launch.Token, except that directory
+	// rendezvous generates a token if none is configured.
 	Token []byte
-	// IsServer says that the store ends when this rank closes the Meeting.
+	// IsServer reports whether closing the Handle shuts down the store.
 	IsServer bool
 
-	localAddr netip.Addr     // see Reached
-	server    *Server        // nil where another process serves
-	file      *publishedFile // nil where the ranks do not meet in a directory
+	localAddr netip.Addr     // see LocalAddr
+	server    *Server        // nil unless this process runs a TCP server
+	file      *publishedFile // nil except with directory rendezvous
 }
 
-// publishedFile is the notice that led to a store.
+// publishedFile identifies an address file by its directory and server ID.
 type publishedFile struct {
 	directory directory
 	server    string
 }
 
-// Open opens the store that l names, and serves it first where l says that this
-// rank does. It waits for the store until ctx ends; see Dial.
+// Open connects to the store at l.Store, first starting the server if this rank is to run it. Like
+// [Dial], it retries until ctx is done.
 //
-// Where something else is at the store's place, such as an earlier run that is
-// ending, the rank that serves tries again for 5 s and then returns an error that
-// says who is there: *OtherJobError, if it is another job. Where the store's address
-// leads to another host, the rank that serves says so within 2 s, unless
-// Launch.Forwarded.
+// If the port or directory is occupied, for example by a previous run that is shutting down, the
+// serving rank retries for 5 s. The error is an [InUseError] if the occupant is identified as
+// another store. If the address refers to another host, the serving rank fails within 2 s unless
+// l.Forwarded is set.
 //
-// log gets a warning where others could join, because the job has several hosts and
-// no token; see also ServerConfig.Log. It may be nil.
+// log may be nil. It receives the server's messages (see [ServerConfig]) and a warning if a
+// multi-host job has no token.
 func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
 	return newOpener(l, log).open(ctx)
 }
 
-// OwnsStore says that the store ends when this rank closes its Meeting.
+// OwnsStore reports whether this rank runs the store server, for either kind of address.
 func (l Launch) OwnsStore() bool {
 	a, err := parseAddress(l.Store)
 	return err == nil && (a.dir != "" && l.Rank == 0 || a.dir == "" && l.Serve)
 }
 
-// Close ends this rank's client and, where this rank serves it, the store: once no
-// rank needs it any more.
-func (m *Handle) Close() error {
-	c, remote := m.Store.(*client)
+// Close closes the client and, on the serving rank, the server. It does not wait for other ranks to
+// finish using the store.
+func (h *Handle) Close() error {
+	c, remote := h.Store.(*client)
 	if !remote {
-		return m.Store.Close()
+		return h.Store.Close()
 	}
 	var lost *LostError
-	orphaned := m.file != nil && errors.As(c.closeError(), &lost) && lost.Exited
+	orphaned := h.file != nil && errors.As(c.closeError(), &lost) && lost.Exited
 	errs := []error{c.Close()}
-	if m.file != nil && (m.server != nil || orphaned) {
-		errs = append(errs, m.file.directory.remove(m.file.server)) // a dead server cannot
+	if h.file != nil && (h.server != nil || orphaned) {
+		// Clients remove the file on behalf of a server that has exited.
+		errs = append(errs, h.file.directory.remove(h.file.server))
 	}
-	if m.server != nil {
-		errs = append(errs, m.server.Close())
+	if h.server != nil {
+		errs = append(errs, h.server.Close())
 	}
 	return errors.Join(errs...)
 }
 
-// AcceptError is why nobody can join the store at present, where this rank serves it; nil if there is no reason.
-func (m *Handle) AcceptError() error {
-	if m.server == nil || m.server.acceptErr.Load() == nil {
+// AcceptError returns the error of the server's latest accept call, such as EMFILE. It returns nil
+// if that call succeeded or this rank is not the server.
+func (h *Handle) AcceptError() error {
+	if h.server == nil || h.server.acceptErr.Load() == nil {
 		return nil
 	}
-	return *m.server.acceptErr.Load()
+	return *h.server.acceptErr.Load()
 }
 
-// StopAccepting lets nobody join the store any more, where this rank serves it: who opens
-// it from now on waits for the next server, which may begin at once. The clients that
-// there are stay.
-func (m *Handle) StopAccepting() {
-	if m.server != nil {
-		m.server.StopAccepting()
+// StopAccepting frees the store's port or directory for the next job while existing clients stay
+// connected. It has no effect unless this rank is the server.
+func (h *Handle) StopAccepting() {
+	if h.server != nil {
+		h.server.StopAccepting()
 	}
-	if m.server != nil && m.file != nil {
-		_ = m.file.directory.remove(m.file.server) // Close tries again, and says what is wrong
+	if h.server != nil && h.file != nil {
+		_ = h.file.directory.remove(h.file.server) // Close retries and reports the error
 	}
 }
 
-// wrapError says which directory err is about.
-func (f directory) wrapError(err error) error {
+// wrapError adds the directory path to err.
+func (d directory) wrapError(err error) error {
 	var other *InUseError
 	if errors.As(err, &other) {
 		return fmt.Errorf("rendezvous: %w", err)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("rendezvous: %s: the rank that serves the store has not come yet: %w", f.dir, err)
+		return fmt.Errorf("rendezvous: %s: the store server has not published its address yet: %w", d.dir, err)
 	}
-	return fmt.Errorf("rendezvous: meeting in %s: %w", f.dir, err)
+	return fmt.Errorf("rendezvous: directory %s: %w", d.dir, err)
 }

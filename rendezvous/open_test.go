@@ -17,19 +17,19 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// openFailFast is Open without patience for others.
+// openFailFast is like Open but does not wait for an occupied address.
 func openFailFast(ctx context.Context, l Launch) (*Handle, error) {
 	o := newOpener(l, nil)
 	o.client.conflictTimeout = time.Nanosecond
 	return o.open(ctx)
 }
 
-// stores are the two kinds of places where processes meet.
+// stores returns one store address for each URL scheme.
 func stores(t *testing.T) map[string]string {
 	return map[string]string{"tcp": "tcp://" + freeAddr(t), "file": fileAddress(t.TempDir() + "/a b")}
 }
 
-// launch is rank of a job of 3.
+// launch returns the settings for one rank of a three-rank job.
 func launch(store string, rank int) Launch {
 	l := Launch{Rank: rank, WorldSize: 3, Store: store, Job: "a"}
 	l.Serve = rank == 0 && store[0] == 't'
@@ -39,7 +39,7 @@ func launch(store string, rank int) Launch {
 func TestOpen(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
-			for range 3 { // one job after the other
+			for range 3 { // consecutive jobs reuse the address
 				var all sync.WaitGroup
 				for rank := range 3 {
 					all.Go(func() {
@@ -56,10 +56,12 @@ func TestOpen(t *testing.T) {
 						if assert.NoError(t, err) {
 							assert.Equal(t, tokens[0], tokens[rank])
 						}
-						for _, all := range []string{"met/", "left/"} { // who leaves takes its rank/ along, and rank 0 the store
+						// Two barriers: Close deletes the rank's key and, on rank 0, stops the
+						// server.
+						for _, all := range []string{"joined/", "left/"} {
 							_, err = m.Put(t.Context(), fmt.Sprint(all, rank), nil)
 							assert.NoError(t, err)
-							if all == "met/" || rank == 0 {
+							if all == "joined/" || rank == 0 {
 								_, err = m.Collect(t.Context(), all, 3)
 								assert.NoError(t, err)
 							}
@@ -73,7 +75,7 @@ func TestOpen(t *testing.T) {
 	}
 }
 
-// A server that retires keeps its clients. Who comes belongs to the next, which may begin at once.
+// After StopAccepting, existing clients stay connected and new ones reach the next server.
 func TestStopAccepting(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
@@ -100,7 +102,7 @@ func TestStopAccepting(t *testing.T) {
 	}
 }
 
-// Two jobs at one place: the first goes on, and the second is told who is there.
+// A second job at the same address gets an InUseError and does not disturb the first.
 func TestStoreInUse(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
@@ -110,7 +112,7 @@ func TestStoreInUse(t *testing.T) {
 			for _, job := range []string{"b", "", "a"} {
 				for rank := range 2 {
 					if job == "a" && rank > 0 {
-						continue // it belongs there
+						continue // a legitimate member of the first job
 					}
 					l := launch(store, rank)
 					l.Job = job
@@ -131,7 +133,6 @@ func TestStoreInUse(t *testing.T) {
 	}
 }
 
-// An earlier run that is ending leaves its place to the next.
 func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 	for kind, store := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
@@ -145,9 +146,9 @@ func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 					m, err := Open(t.Context(), l, nil)
 					if err == nil {
 						if rank == 0 {
-							m.Get(t.Context(), "met")
+							m.Get(t.Context(), "joined")
 						} else {
-							m.Put(t.Context(), "met", nil)
+							m.Put(t.Context(), "joined", nil)
 						}
 						err = m.Close()
 					}
@@ -181,22 +182,22 @@ func TestOpenErrors(t *testing.T) {
 	}{
 		"no store":     {Launch{WorldSize: 2}, "2 ranks"},
 		"bad store":    {Launch{WorldSize: 2, Store: "x"}, "tcp://HOST:PORT"},
-		"port taken":   {Launch{WorldSize: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is taken"},
+		"port taken":   {Launch{WorldSize: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is in use"},
 		"wrong token":  {Launch{Rank: 1, WorldSize: 2, Store: "tcp://" + taken.Addr()}, auth.ErrToken.Error()},
 		"no directory": {Launch{WorldSize: 2, Store: "file:///dev/null/x"}, "/dev/null"},
-		"another host": {Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("x")}, "taken"},
+		"another host": {Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true, Token: []byte("x")}, "is in use"},
 	} {
 		_, err := openFailFast(t.Context(), test.launch)
 		assert.ErrorContains(t, err, test.word, name)
 	}
 }
 
-// TestForgedAddressFile: in a directory where others write, nobody can lead the ranks to another file or store.
+// Another user with write access to the directory must not be able to redirect the ranks.
 func TestForgedAddressFile(t *testing.T) {
 	link, foreign := t.TempDir(), t.TempDir()
 	require.NoError(t, os.Symlink("/etc/passwd", filepath.Join(link, addressFileName)))
-	dirs := map[string]string{link: "is no regular file"}
-	if os.Geteuid() == 0 { // who may give files away
+	dirs := map[string]string{link: "is not a regular file"}
+	if os.Geteuid() == 0 { // chown requires root
 		path := filepath.Join(foreign, addressFileName)
 		require.NoError(t, os.WriteFile(path, []byte(`{"server":"x"}`), 0o644))
 		require.NoError(t, os.Chown(path, 12345, 12345))
@@ -208,15 +209,14 @@ func TestForgedAddressFile(t *testing.T) {
 	}
 }
 
-// The store's address is another host's.
 func TestServeOnTheWrongHost(t *testing.T) {
 	_, port, err := net.SplitHostPort(freeAddr(t))
 	require.NoError(t, err)
-	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // an address that nobody has
+	l := Launch{WorldSize: 2, Store: "tcp://192.0.2.1:" + port, Serve: true} // TEST-NET-1
 	start := time.Now()
 	_, err = Open(t.Context(), l, nil)
-	assert.ErrorContains(t, err, "that is not this host")
-	assert.ErrorContains(t, err, "nobody answers there")
+	assert.ErrorContains(t, err, "is not an address of this host")
+	assert.ErrorContains(t, err, "no store responds there")
 	assert.Less(t, time.Since(start), 2*probeTimeout)
 	l.Forwarded = true
 	m, err := Open(t.Context(), l, nil)

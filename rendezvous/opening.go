@@ -6,24 +6,25 @@ import (
 	"log/slog"
 )
 
-// opener is one call of Open.
+// opener holds the state of one Open call.
 type opener struct {
 	Launch
 	log    *slog.Logger
-	client ClientConfig // of this rank
+	client ClientConfig
 }
 
 func newOpener(l Launch, log *slog.Logger) *opener {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &opener{Launch: l, log: log, client: ClientConfig{Token: l.Token, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}}
+	client := ClientConfig{Token: l.Token, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
+	return &opener{Launch: l, log: log, client: client}
 }
 
 func (o *opener) open(ctx context.Context) (*Handle, error) {
 	if o.Store == "" {
 		if o.WorldSize > 1 {
-			return nil, fmt.Errorf("rendezvous: %d ranks and no store where they could meet", o.WorldSize)
+			return nil, fmt.Errorf("rendezvous: %d ranks require a store address; set RINGO_STORE", o.WorldSize)
 		}
 		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true}, nil
 	}
@@ -32,7 +33,7 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		return nil, fmt.Errorf("rendezvous: store %q: %w", o.Store, err)
 	}
 	if a.dir == "" && len(o.Token) == 0 && !o.SingleHost() {
-		o.log.Warn("rendezvous store without a token: whoever reaches it may join the job; set RINGO_TOKEN", "store", o.Store)
+		o.log.Warn("rendezvous store has no token, so any process that can connect may join; set RINGO_TOKEN", "store", o.Store)
 	}
 	switch {
 	case a.dir != "" && o.OwnsStore():

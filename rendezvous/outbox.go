@@ -6,111 +6,109 @@ import (
 	"sync"
 )
 
-// maxUnsent is how many frames may wait for a peer that reads slowly before its
-// own asks wait too.
+// maxUnsent is the queue length above which the server stops reading a client's requests.
 const maxUnsent = 256
 
-// sendQueue is what one end of a connection still has to send. Anybody may post; a
-// goroutine writes while there is something to write. How long a peer may take
-// nothing is the business of beats: they close the connection.
+// sendQueue holds a connection's outgoing frames. It is safe for concurrent use. A writer goroutine
+// runs while the queue is not empty. Writes have no deadline; a heartbeat timeout closes the
+// connection instead.
 type sendQueue struct {
 	conn     net.Conn
-	progress func() // the peer takes a long frame
+	progress func() // called between the parts of a large frame
 
 	mu      sync.Mutex
-	drained *sync.Cond // the queue has become shorter
+	drained *sync.Cond // signaled when the queue shrinks
 	queue   []frame
 	writing bool
-	last    bool // nothing may follow the queue
+	last    bool // no more frames are accepted
 	failed  bool
 	writers sync.WaitGroup
 }
 
 func newSendQueue(conn net.Conn, progress func()) *sendQueue {
-	o := &sendQueue{conn: conn, progress: progress}
-	o.drained = sync.NewCond(&o.mu)
-	return o
+	q := &sendQueue{conn: conn, progress: progress}
+	q.drained = sync.NewCond(&q.mu)
+	return q
 }
 
-// send sends frames, in this order and soon. It does not block.
-func (o *sendQueue) send(frames ...frame) { o.add(false, frames) }
+// send queues frames in order without blocking.
+func (q *sendQueue) send(frames ...frame) { q.add(false, frames) }
 
-// sendLast sends f as the last frame, and ends this direction of the connection.
-func (o *sendQueue) sendLast(f frame) { o.add(true, []frame{f}) }
+// sendLast queues a final frame, after which the connection is half-closed.
+func (q *sendQueue) sendLast(f frame) { q.add(true, []frame{f}) }
 
-func (o *sendQueue) add(last bool, frames []frame) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.last || o.failed {
+func (q *sendQueue) add(last bool, frames []frame) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.last || q.failed {
 		return
 	}
-	o.last = last
-	o.queue = append(o.queue, frames...)
-	if !o.writing {
-		o.writing = true
-		o.writers.Go(o.write)
+	q.last = last
+	q.queue = append(q.queue, frames...)
+	if !q.writing {
+		q.writing = true
+		q.writers.Go(q.write)
 	}
 }
 
-// waitForCapacity waits while the peer is far behind.
-func (o *sendQueue) waitForCapacity() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	for len(o.queue) > maxUnsent && !o.failed {
-		o.drained.Wait()
+// waitForCapacity blocks while more than maxUnsent frames are queued.
+func (q *sendQueue) waitForCapacity() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.queue) > maxUnsent && !q.failed {
+		q.drained.Wait()
 	}
 }
 
-// write writes until nothing is left. Why a connection fails, its reader knows.
-func (o *sendQueue) write() {
-	w := bufio.NewWriter(o.conn)
+// write drains the queue. Connection errors are left for the reader to report.
+func (q *sendQueue) write() {
+	w := bufio.NewWriter(q.conn)
 	for {
-		o.mu.Lock()
-		queue, last := o.queue, o.last
-		o.queue = nil
-		o.writing = len(queue) > 0
-		o.drained.Broadcast()
-		o.mu.Unlock()
+		q.mu.Lock()
+		queue, last := q.queue, q.last
+		q.queue = nil
+		q.writing = len(queue) > 0
+		q.drained.Broadcast()
+		q.mu.Unlock()
 		if len(queue) == 0 {
 			return
 		}
 		var err error
 		for _, f := range queue {
 			if err == nil {
-				err = writeFrame(w, f, o.progress)
+				err = writeFrame(w, f, q.progress)
 			}
 		}
 		if err == nil {
 			err = w.Flush()
 		}
 		if err == nil && last {
-			closeWrite(o.conn)
+			closeWrite(q.conn)
 		}
 		if err != nil {
-			o.fail()
+			q.fail()
 		}
 	}
 }
 
-// fail drops what is queued and all that follows.
-func (o *sendQueue) fail() {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.failed, o.queue = true, nil
-	o.drained.Broadcast()
+// fail discards all queued and future frames.
+func (q *sendQueue) fail() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.failed, q.queue = true, nil
+	q.drained.Broadcast()
 }
 
-// wait waits until nobody writes any more. finish must have been called, or the
-// connection closed.
-func (o *sendQueue) wait() {
-	o.mu.Lock()
-	o.last = true // no writer starts beside Wait
-	o.mu.Unlock()
-	o.writers.Wait()
+// wait waits for the writer to exit. The caller must have called sendLast or closed the connection.
+func (q *sendQueue) wait() {
+	q.mu.Lock()
+	q.last = true // prevents a writer from starting during Wait
+	q.mu.Unlock()
+	q.writers.Wait()
 }
 
-// closeWrite ends this direction of conn, so that the other end can read to the
-// last byte; conn as a whole where one direction cannot end alone.
+// closeWrite half-closes conn so that the peer can read all remaining data. It falls back to Close
+// if conn does not support half-close.
 func closeWrite(conn net.Conn) {
 	if checkIncomplete, ok := conn.(interface{ CloseWrite() error }); ok {
 		checkIncomplete.CloseWrite()

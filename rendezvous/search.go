@@ -15,57 +15,55 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// A search tries again after 10 ms, then less and less often. A connection must be
-// there within connectTimeout, and the handshake over within greetTimeout.
+// Retry intervals and timeouts for connecting to a store.
 const (
 	minBackoff       = 10 * time.Millisecond
 	maxBackoff       = 250 * time.Millisecond
 	connectTimeout   = 5 * time.Second
 	handshakeTimeout = 15 * time.Second
-	// defaultConflictTimeout is how long somebody else may be where the store should be: an
-	// earlier run that is ending, mostly.
+	// defaultConflictTimeout limits the wait for an occupied address, which usually belongs to a
+	// previous run that is shutting down.
 	defaultConflictTimeout = 5 * time.Second
 )
 
-// ClientConfig says who dials a store. The zero value is a process of a job
-// without a name or a token.
+// ClientConfig configures [Dial]. The zero value connects to an unnamed job without a token.
 type ClientConfig struct {
 	// Token is the job's shared secret; see ServerConfig.
 	Token []byte
-	// Job is the job's identity, which must be the server's.
+	// Job is the job ID. It must match the server's.
 	Job string
-	// Name is what people call this process in its job, as in "rank 3".
+	// Name identifies this process in errors and logs, for example "rank 3".
 	Name string
 
-	conflictTimeout  time.Duration // with others; 0 means otherPatience
-	heartbeatTimeout time.Duration // of the server; 0 means silenceLimit
+	conflictTimeout  time.Duration // 0 means defaultConflictTimeout
+	heartbeatTimeout time.Duration // 0 means defaultHeartbeatTimeout
 }
 
-// endpoint is where a store may be.
+// endpoint is a candidate address of a store.
 type endpoint struct {
 	addr   string // host and port, both numeric
 	token  []byte
-	server string // the one that must answer; "" for any
+	server string // required server ID; "" accepts any
 }
 
-// storeDialer looks for a store at several places at the same time. What does not
-// answer at one keeps it from no other.
+// storeDialer dials several endpoints in parallel, so that an unresponsive one does not delay the
+// others.
 type storeDialer struct {
 	ClientConfig
-	name      string                                    // of the store, for people
-	endpoints func(context.Context) ([]endpoint, error) // now; they may change
-	probe     bool                                      // only who serves
+	name      string                                    // store address, for errors
+	endpoints func(context.Context) ([]endpoint, error) // called before every retry
+	probe     bool                                      // only request the server's hello
 }
 
-// attempt is how one try at a place ended.
+// attempt is the result of one connection attempt.
 type attempt struct {
 	endpoint endpoint
 	conn     net.Conn
-	server   hello // of the server that answered; zero if none did
+	server   hello // zero if no server responded
 	err      error
 }
 
-// run returns the client that was there first.
+// run retries with exponential backoff and returns the first client that connects.
 func (s *storeDialer) run(ctx context.Context) (*client, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var tries sync.WaitGroup
@@ -102,10 +100,10 @@ func (s *storeDialer) run(ctx context.Context) (*client, error) {
 					return newClient(a.conn, a.endpoint.addr, a.server, cmp.Or(s.heartbeatTimeout, defaultHeartbeatTimeout)), nil
 				}
 				if errors.Is(a.err, ErrClosed) {
-					backoff = minBackoff // the next server may be there at once
+					backoff = minBackoff // a new server may start immediately
 				}
 				if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && h.lastErr[a.endpoint.addr] != nil {
-					continue // it was cut short, which says less than what was met before
+					continue // keep the earlier error, which is more informative than the deadline
 				}
 				if err := h.add(a, cmp.Or(s.conflictTimeout, defaultConflictTimeout)); err != nil {
 					return nil, fmt.Errorf("rendezvous: dial the store at %s: %w", s.name, err)
@@ -113,23 +111,23 @@ func (s *storeDialer) run(ctx context.Context) (*client, error) {
 			case <-next:
 				next = nil
 			case <-ctx.Done():
-				return nil, fmt.Errorf("rendezvous: no store at %s for %v (tried %d times; the last met: %s): %w",
+				return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
 					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), contextError(ctx))
 			}
 		}
 	}
 }
 
-// dialHistory is what a search has met.
+// dialHistory tracks failed connection attempts.
 type dialHistory struct {
 	start         time.Time
 	tries         int
-	lastErr       map[string]error // last, at each place that there is now
-	lookupErr     error            // why there is no place
-	conflictSince time.Time        // since when somebody else is at all places; zero if that is not so
+	lastErr       map[string]error // by address, for the current endpoints
+	lookupErr     error            // error from listing the endpoints
+	conflictSince time.Time        // when all endpoints became occupied; zero if they are not
 }
 
-// setEndpoints says which places there are now.
+// setEndpoints discards the errors of endpoints that are no longer candidates.
 func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
 	h.lookupErr = err
 	for addr := range h.lastErr {
@@ -148,8 +146,8 @@ func containsEndpoint(endpoints []endpoint, addr string) bool {
 	return false
 }
 
-// add notes how a failed, and returns an error when the search makes no sense any
-// more.
+// add records a failed attempt. It returns an error once all endpoints have been occupied for
+// conflictTimeout.
 func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	h.lastErr[a.endpoint.addr] = a.err
 	for addr, err := range h.lastErr {
@@ -170,7 +168,7 @@ func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
 	return a.err
 }
 
-// summary is what the last tries met, for people.
+// summary formats the most recent errors.
 func (h *dialHistory) summary() string {
 	if h.lookupErr != nil {
 		return h.lookupErr.Error()
@@ -178,32 +176,33 @@ func (h *dialHistory) summary() string {
 	var all []string
 	for _, err := range h.lastErr {
 		if len(all) == 4 {
-			all = append(all, fmt.Sprintf("and the same or similar at %d more addresses", len(h.lastErr)-4))
+			all = append(all, fmt.Sprintf("and errors at %d more addresses", len(h.lastErr)-4))
 			break
 		}
 		all = append(all, err.Error())
 	}
 	if len(all) == 0 {
-		return "no answer yet"
+		return "no response yet"
 	}
 	return strings.Join(all, "; ")
 }
 
-// isConflict says that somebody else is there. Trying again helps only if it leaves.
+// isConflict reports whether err means that another job or service occupies the address.
 func isConflict(err error) bool {
 	var version *auth.VersionError
 	var job *InUseError
 	return errors.Is(err, auth.ErrToken) || errors.Is(err, auth.ErrProtocol) || errors.As(err, &version) || errors.As(err, &job)
 }
 
-// isUnusedLoopback says that nobody listens at an address of loopback. A name such as
-// localhost has several, and no store uses only some.
+// isUnusedLoopback reports whether a loopback address refused the connection. Such an address is
+// ignored when detecting conflicts, since localhost resolves to several and the occupant may listen
+// on only one.
 func isUnusedLoopback(addr string, err error) bool {
 	p, parseErr := netip.ParseAddrPort(addr)
 	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// try makes one connection to p and leads it through the handshake.
+// try connects to p once and runs the handshake.
 func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
 	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
 	conn, err := dialer.DialContext(ctx, "tcp", p.addr)
@@ -224,8 +223,8 @@ func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
 	return attempt{endpoint: p, conn: conn, server: server}
 }
 
-// handshake proves the token and says who this is. It returns who serves there, and no
-// error once that server has taken this client.
+// handshake authenticates and exchanges hellos. It returns the server's hello, if one was received,
+// even when the server rejects the client.
 func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
 	if err := auth.Client(conn, protocol, p.token); err != nil {
 		return hello{}, err
@@ -238,7 +237,7 @@ func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
 	g, f, err := readHello(conn)
 	switch {
 	case err != nil:
-		return g, fmt.Errorf("waiting for the store's greeting: %w", err)
+		return g, fmt.Errorf("reading the server's hello: %w", err)
 	case f.op == opHello && (p.server == "" || p.server == g.Server):
 		return g, nil
 	case f.op == opHello:
@@ -249,5 +248,5 @@ func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
 	case f.op == opClosed:
 		return g, fmt.Errorf("%w by its server", ErrClosed)
 	}
-	return g, fmt.Errorf("the server refuses this client: %s", sanitize(string(f.value)))
+	return g, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
 }

@@ -13,16 +13,15 @@ import (
 	"time"
 )
 
-// probeTimeout is how long somebody has to say who serves at a place.
+// probeTimeout limits the wait for a server to identify itself.
 const probeTimeout = 2 * time.Second
 
 func (o *opener) config(token []byte) ServerConfig {
 	return ServerConfig{Token: token, Job: o.Job, Name: o.client.Name, Log: o.log}
 }
 
-// serveAt serves a store at the port of hostPort. It listens on all interfaces,
-// since the name by which others reach this host need not be one that this host
-// has, or that this rank was told.
+// serveAt serves a store on the port of hostPort. Except for a single-host job on loopback, it
+// listens on all interfaces, because other ranks may reach this host by a different address.
 func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) {
 	host, port, err := net.SplitHostPort(hostPort)
 	if err != nil {
@@ -36,17 +35,17 @@ func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) 
 	if err != nil {
 		return nil, err
 	}
-	m := &Handle{Token: o.Token, IsServer: true, server: server}
-	if m.localAddr, err = o.checkAddress(ctx, host, port, server); err == nil {
-		m.Store, err = Dial(ctx, server.Addr(), o.client) // an unspecified host is this one
+	h := &Handle{Token: o.Token, IsServer: true, server: server}
+	if h.localAddr, err = o.checkAddress(ctx, host, port, server); err == nil {
+		h.Store, err = Dial(ctx, server.Addr(), o.client) // a wildcard address dials this host
 	}
 	if err != nil {
 		return nil, server.fail(err)
 	}
-	return m, nil
+	return h, nil
 }
 
-// claimPort serves at listen, once whoever is there has left.
+// claimPort starts a server at listen, retrying while the port is in use.
 func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) {
 	var conflict error
 	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
@@ -69,22 +68,22 @@ func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) 
 	}
 }
 
-// portConflict asks who has the port of listen, which err says is taken.
+// portConflict returns an InUseError if the port's owner is a store server, and err otherwise.
 func (o *opener) portConflict(ctx context.Context, listen string, err error) error {
 	_, port, _ := net.SplitHostPort(listen)
 	var endpoints []endpoint
 	for _, a := range localAddrs(port) {
 		endpoints = append(endpoints, endpoint{addr: a, token: o.Token})
 	}
-	if g, err := probeServer(ctx, o.client, endpoints); err == nil {
+	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
 		_, host := thisProcess()
-		return fmt.Errorf("rendezvous: %w", g.inUseError(fmt.Sprintf("port %s of host %s", port, host), o.Job))
+		return fmt.Errorf("rendezvous: %w", peer.inUseError(fmt.Sprintf("port %s of host %s", port, host), o.Job))
 	}
 	return err
 }
 
-// probeServer asks at all places at the same time who serves there, and returns the
-// first answer, or why there is none: of several reasons, that somebody else is there.
+// probeServer queries all endpoints in parallel and returns the first server hello. If all fail, it
+// prefers an error that indicates a conflict.
 func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hello, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -93,7 +92,7 @@ func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hel
 	for _, p := range endpoints {
 		go func() { answers <- s.try(ctx, p) }()
 	}
-	cause := errors.New("there is no place")
+	cause := errors.New("no address to probe")
 	for i := range endpoints {
 		a := <-answers
 		if a.server.Server != "" {
@@ -106,7 +105,7 @@ func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hel
 	return hello{}, cause
 }
 
-// localAddrs are this machine's, each with port: loopback last.
+// localAddrs returns this host's addresses joined with port. The loopback address is last.
 func localAddrs(port string) (all []string) {
 	ips := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
 	for _, p := range localNetworks() {
@@ -120,16 +119,15 @@ func localAddrs(port string) (all []string) {
 	return all
 }
 
-// checkAddress says whether the others, who were told host and port, will find server
-// there, as far as this host can know. It returns which address of this machine that
-// is, unless that is one that all machines have.
+// checkAddress verifies, as far as is possible locally, that host:port leads to server. It returns
+// the matching local address, if there is one other than loopback.
 func (o *opener) checkAddress(ctx context.Context, host, port string, server *Server) (netip.Addr, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	found, err := (&resolver{host: host}).addresses(ctx)
 	networks := localNetworks()
 	if err != nil || len(found) == 0 || len(networks) == 0 {
-		return netip.Addr{}, nil // a name that only others know, or that is not yet in the books
+		return netip.Addr{}, nil // the name may resolve only later or on other hosts
 	}
 	var endpoints []endpoint
 	loopback := false
@@ -144,16 +142,17 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 	if loopback || o.Forwarded {
 		return netip.Addr{}, nil
 	}
-	status := "nobody answers there"
-	if g, err := probeServer(ctx, o.client, endpoints); err == nil {
-		if g.Server == server.hello.Server {
+	status := "no store responds there"
+	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
+		if peer.Server == server.hello.Server {
 			return netip.Addr{}, nil // a forwarded port
 		}
-		status = g.label() + " serves there"
+		status = peer.label() + " serves a store there"
 	}
 	_, name := thisProcess()
 	addrs := localAddrs(port)
-	return netip.Addr{}, fmt.Errorf("rendezvous: %s is to serve the store at %s, but that is not this host, %s (%s), and %s: "+
-		"start this rank there, or set RINGO_STORE=tcp://%s on all ranks; if the port is forwarded to this host, set RINGO_SERVE=true here",
+	return netip.Addr{}, fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
+		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
+		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
 		o.client.Name, net.JoinHostPort(host, port), name, strings.Join(addrs[:len(addrs)-1], ", "), status, addrs[0])
 }

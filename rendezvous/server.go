@@ -14,32 +14,28 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// ServerConfig says how a Server treats its clients. The zero value works.
+// ServerConfig configures a [Server]. The zero value is valid.
 type ServerConfig struct {
-	// Token is the job's shared secret, which clients must prove to know. With
-	// an empty one, whoever reaches the address may join.
+	// Token is the shared secret that authenticates clients. If it is empty, any process that can
+	// connect may join.
 	Token []byte
-	// Job is the job's identity. Clients of another are refused, and told who
-	// serves here.
+	// Job is the job ID. Clients with a different ID get an InUseError.
 	Job string
-	// Name is what people call this process in its job, as in "rank 0".
+	// Name identifies this process in errors and logs, for example "rank 0".
 	Name string
-	// Log takes a line for each client that is lost, with its address and the
-	// reason, and now and then one for those that are refused. Nil discards them.
+	// Log receives a warning for each lost client and rate-limited warnings for rejected
+	// connections. If Log is nil, nothing is logged.
 	Log *slog.Logger
-	// HandshakeTimeout is how long a new connection has to prove that it knows
-	// the token. Zero means 15 s.
+	// HandshakeTimeout limits the time a new connection has to authenticate. The default is 15 s.
 	HandshakeTimeout time.Duration
-	// MaxHandshakes is how many connections may be in the handshake at once. For
-	// more, the oldest silent one of the address that has the most goes. Zero
-	// means 1024.
+	// MaxHandshakes limits concurrent handshakes. At the limit, the server evicts the oldest idle
+	// connection of the address with the most pending handshakes. The default is 1024.
 	MaxHandshakes int
-	// MaxClients is how many clients may be connected at once; more are refused.
-	// Zero means 16384.
+	// MaxClients limits the number of connected clients. The default is 16384.
 	MaxClients int
 
-	heartbeatTimeout time.Duration // how long a client may say nothing
-	logInterval      time.Duration // between lines about refused connections
+	heartbeatTimeout time.Duration
+	logInterval      time.Duration // between warnings about rejected connections
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
@@ -64,7 +60,7 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	return c
 }
 
-// Server is a store that ranks reach by TCP, with Dial.
+// Server is a TCP store server. Clients connect to it with [Dial].
 type Server struct {
 	config     ServerConfig
 	hello      hello
@@ -72,14 +68,14 @@ type Server struct {
 	table      *table
 	limiter    *connlimit.Limiter
 	rejections connlimit.RejectionLog
-	lag        *lagMeter             // of beat
-	acceptErr  atomic.Pointer[error] // of the last try to accept
+	lag        *lagMeter             // measures heartbeatLoop
+	acceptErr  atomic.Pointer[error] // result of the latest Accept
 	closing    chan struct{}         // closed by Close
 	wg         sync.WaitGroup
 
 	mu       sync.Mutex
-	sessions map[net.Conn]*session // nil for those at the door
-	clients  int                   // sessions that are not nil
+	sessions map[net.Conn]*session // nil values for connections in the handshake
+	clients  int                   // number of non-nil sessions
 	draining bool
 }
 
@@ -90,7 +86,8 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return nil, fmt.Errorf("rendezvous: port of %s is taken, perhaps by another job; set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err)
+		return nil, fmt.Errorf("rendezvous: %s is in use, possibly by another job; "+
+			"set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: serve the store on %s: %w", addr, err)
@@ -98,7 +95,7 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 	return ServeListener(l, config), nil
 }
 
-// ServeListener serves an empty store on l, which it owns from now on.
+// ServeListener serves an empty store on l. The server takes ownership of l.
 func ServeListener(l net.Listener, config ServerConfig) *Server {
 	s := &Server{
 		config:   config.withDefaults(),
@@ -117,26 +114,27 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	return s
 }
 
-// Addr is where the server listens, as "host:port".
+// Addr returns the listening address as "host:port".
 func (s *Server) Addr() string { return s.listener.Addr().String() }
 
-// Close ends the store: calls that wait get ErrClosed, and wills are not executed.
-// It returns when all connections are gone, at the latest after about a second.
+// Close shuts down the store. Blocked calls return [ErrClosed], and no disconnect events are
+// generated. Close waits up to about one second for clients to disconnect.
 func (s *Server) Close() error {
 	err := s.shutdown(frame{op: opClosed})
 	s.wg.Wait()
 	return err
 }
 
-// fail closes a server whose own process cannot join it, and returns err with what keeps everybody out.
+// fail closes a server whose local client could not connect. It returns err, annotated with any
+// accept error.
 func (s *Server) fail(err error) error {
 	if acceptErr := s.acceptErr.Load(); acceptErr != nil && *acceptErr != nil {
-		err = fmt.Errorf("%w: the store, which this process serves, can let nobody in: %w", err, *acceptErr)
+		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, *acceptErr)
 	}
 	return errors.Join(err, s.Close())
 }
 
-// shutdown closes the server with f as its last word to the clients.
+// shutdown starts closing the server and sends f to every client as the final frame.
 func (s *Server) shutdown(f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,14 +150,14 @@ func (s *Server) shutdown(f frame) error {
 			session.beginClose(f)
 		}
 	}
-	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) { // by Retire
+	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) { // see StopAccepting
 		return err
 	}
 	return nil
 }
 
-// StopAccepting lets nobody in any more: who dials looks for the next server, which may
-// listen at the same port. The clients that there are stay.
+// StopAccepting closes the listener so that another server can use the port. Existing clients stay
+// connected.
 func (s *Server) StopAccepting() {
 	s.mu.Lock()
 	s.draining = true

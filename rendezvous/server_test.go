@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// logLines is a log whose lines a test can wait for.
+// logLines is a log destination from which tests receive lines.
 type logLines chan string
 
 func (l logLines) Write(p []byte) (int, error) {
@@ -25,7 +25,7 @@ func (l logLines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// next waits for a line and expects words in it.
+// next waits for a line and checks that it contains all words.
 func (l logLines) next(t *testing.T, words ...string) {
 	t.Helper()
 	select {
@@ -40,7 +40,7 @@ func (l logLines) next(t *testing.T, words ...string) {
 
 func (l logLines) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
 
-// serveTest serves a store whose log the test reads.
+// serveTest starts a server and captures its log.
 func serveTest(t *testing.T, config ServerConfig) (*Server, logLines) {
 	t.Helper()
 	lines := make(logLines, 1000)
@@ -60,7 +60,7 @@ func dialTest(t *testing.T, addr, token string) *client {
 	return s.(*client)
 }
 
-// dialRaw connects to s without any protocol.
+// dialRaw connects to s without performing the handshake.
 func dialRaw(t *testing.T, s *Server) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("tcp", s.Addr())
@@ -98,7 +98,8 @@ func TestHandshakeTimeout(t *testing.T) {
 func TestWrongToken(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{Token: []byte("right")})
 	for _, token := range []string{"wrong", ""} {
-		if _, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond}); !errors.Is(err, auth.ErrToken) || !strings.Contains(err.Error(), s.Addr()) {
+		_, err := Dial(t.Context(), s.Addr(), ClientConfig{Token: []byte(token), conflictTimeout: time.Nanosecond})
+		if !errors.Is(err, auth.ErrToken) || !strings.Contains(err.Error(), s.Addr()) {
 			t.Errorf("token %q: %v", token, err)
 		}
 		lines.next(t, "refused", "different job token")
@@ -109,12 +110,12 @@ func TestVersionMismatch(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{})
 	err := auth.Client(dialRaw(t, s), "ringo store v0", nil)
 	if err == nil || !strings.Contains(err.Error(), "v0") || !strings.Contains(err.Error(), protocol) {
-		t.Errorf("the client says %v", err)
+		t.Errorf("got %v, want an error with both versions", err)
 	}
 	lines.next(t, "refused", "v0", protocol)
 }
 
-// Silent connections take all places again and again. A member has one all the same.
+// A client must be able to connect while idle connections saturate the handshake limit.
 func TestIdleHandshakesAreEvicted(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{MaxHandshakes: 4, HandshakeTimeout: time.Minute})
 	var held []net.Conn
@@ -123,15 +124,15 @@ func TestIdleHandshakesAreEvicted(t *testing.T) {
 	}
 	for i := range 20 {
 		held = append(held, dialRaw(t, s))
-		if answer, _ := io.ReadAll(held[i]); len(answer) > 0 { // the oldest is hung up on
+		if answer, _ := io.ReadAll(held[i]); len(answer) > 0 { // the oldest is evicted
 			t.Errorf("the server answered %q", answer)
 		}
-		lines.next(t, "refused", held[i].LocalAddr().String(), "needed its place")
+		lines.next(t, "refused", held[i].LocalAddr().String(), "too many pending handshakes")
 		if i%5 == 0 {
 			c := dialTest(t, s.Addr(), "")
 			_, err := c.Put(t.Context(), "key", nil)
 			require.NoError(t, err)
-			lines.next(t, "refused", "needed its place") // for the member
+			lines.next(t, "refused", "too many pending handshakes") // evicted by the client
 			held = slices.Delete(held, i+1, i+2)
 			held = append(held, dialRaw(t, s))
 		}
@@ -140,17 +141,17 @@ func TestIdleHandshakesAreEvicted(t *testing.T) {
 
 func TestBadFramesDropTheClient(t *testing.T) {
 	for name, text := range map[string]string{
-		"oversized":  "\x00\x00\x00\x01\x01\x00\x00\x01\xff\xff\xff\xff",
-		"unknown op": "\x00\x00\x00\x01\x63\x00\x00\x00\x00\x00\x00\x00",
-		"empty key":  "\x00\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x00",
-		"an answer":  "\x00\x00\x00\x01\x0f\x00\x00\x00\x00\x00\x00\x00",
+		"oversized":   "\x00\x00\x00\x01\x01\x00\x00\x01\xff\xff\xff\xff",
+		"unknown op":  "\x00\x00\x00\x01\x63\x00\x00\x00\x00\x00\x00\x00",
+		"empty key":   "\x00\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x00",
+		"response op": "\x00\x00\x00\x01\x0f\x00\x00\x00\x00\x00\x00\x00",
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")
 		c.conn.Write([]byte(text))
 		_, err := c.Get(t.Context(), "never")
 		if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "dropped this client") {
-			t.Errorf("%s: the client says %v", name, err)
+			t.Errorf("%s: got %v, want the client dropped", name, err)
 		}
 		lines.next(t, "lost a client", "malformed frame")
 	}
@@ -181,8 +182,8 @@ func TestCanceledGetsLeaveNoWatch(t *testing.T) {
 		cancel()
 		<-got
 	}
-	c.Put(t.Context(), "early", nil) // comes after the server has been told
-	assert.Zero(t, s.table.waits("never"), "waiting for a key that nobody wants")
+	c.Put(t.Context(), "early", nil) // ordered after the cancellations
+	assert.Zero(t, s.table.waits("never"), "canceled calls are still registered")
 }
 
 func TestStoreHasALimit(t *testing.T) {
@@ -206,14 +207,14 @@ func TestPortTaken(t *testing.T) {
 func TestServerClosesGracefully(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	waits, idle := dialTest(t, s.Addr(), ""), dialTest(t, s.Addr(), "")
-	require.NoError(t, idle.OnDisconnect(t.Context(), "will", nil))
+	require.NoError(t, idle.OnDisconnect(t.Context(), "events", nil))
 	got := make(chan error, 1)
 	go func() {
 		_, err := waits.Get(context.Background(), "never")
 		got <- err
 	}()
 	waits.List(t.Context(), "")
-	dialRaw(t, s) // one in the handshake must not keep the server
+	dialRaw(t, s) // a pending handshake must not delay Close
 	start := time.Now()
 	s.Close()
 	s.Close()
@@ -221,9 +222,9 @@ func TestServerClosesGracefully(t *testing.T) {
 		t.Errorf("Close took %v", took)
 	}
 	if err := <-got; !errors.Is(err, ErrClosed) || errors.Is(err, ErrLost) {
-		t.Errorf("the Get that waited says %v", err)
+		t.Errorf("blocked Get returned %v, want ErrClosed", err)
 	}
 	_, err := idle.Put(t.Context(), "key", nil)
 	assert.ErrorIs(t, err, ErrClosed, "Put")
-	assert.Empty(t, s.table.entries, "keys after the end, though nobody died")
+	assert.Empty(t, s.table.entries, "a graceful close must not generate disconnect events")
 }

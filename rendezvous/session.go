@@ -14,21 +14,21 @@ import (
 	"time"
 )
 
-// session is the server's end of one client's connection. The goroutine in run
-// reads and asks the table; the table answers through the outbox.
+// session is the server side of a client connection. Its goroutine reads requests and applies them
+// to the table. Responses go through the send queue.
 type session struct {
 	server *Server
 	client hello
 	conn   net.Conn
 	out    *sendQueue
-	owner  owner // of the table
+	owner  owner // guarded by the table's lock
 
-	lastSeen atomic.Int64  // when the client last answered, since the server's start
-	timedOut atomic.Bool   // the server has given it up
-	lastPing time.Duration // the last beat; Server.beat owns it
+	lastSeen atomic.Int64 // time of the last markAlive, relative to the server's start
+	timedOut atomic.Bool
+	lastPing time.Duration // accessed only by Server.heartbeatLoop
 
 	mu      sync.Mutex
-	waiting map[uint32]*waiter // asks for keys that are not there, by id
+	waiting map[uint32]*waiter // blocked requests by ID
 }
 
 func newSession(s *Server, conn net.Conn, client hello) *session {
@@ -38,15 +38,14 @@ func newSession(s *Server, conn net.Conn, client hello) *session {
 	return sess
 }
 
-// errBye is how a session ends when its client closes, and errDeaf when the client
-// hears nothing.
+// Errors that end a session at the client's request.
 var (
-	errClientClosed  = errors.New("goodbye")
-	errClientTimeout = errors.New("it hears nothing from the store")
+	errClientClosed  = errors.New("client closed the session")
+	errClientTimeout = errors.New("client timed out waiting for heartbeats")
 )
 
-// run answers the client's frames until either side ends. What the client held
-// goes, and the will of one that ended without goodbye is executed.
+// run serves requests until the connection ends. It then deletes the client's ephemeral keys and,
+// unless the close was graceful, appends its disconnect event.
 func (s *session) run() {
 	err := s.readLoop()
 	reason := s.disconnectReason(err)
@@ -65,13 +64,15 @@ func (s *session) run() {
 		s.server.table.cancel(w)
 	}
 	s.out.wait()
-	transient := reason == reasonExited && s.owner.log == "" // it has found a better way here, or only asked
+	// Do not log connections that a client abandons, such as the losers of a parallel dial.
+	transient := reason == reasonExited && s.owner.log == ""
 	if reason != "" && !transient && !s.server.isClosing() {
-		s.server.config.Log.Warn("rendezvous store lost a client", "client", s.client.label(), "remote", s.conn.RemoteAddr(), "reason", reason, "err", err, "will", s.owner.log != "")
+		s.server.config.Log.Warn("rendezvous store lost a client", "client", s.client.label(),
+			"remote", s.conn.RemoteAddr(), "reason", reason, "err", err, "disconnect_event", s.owner.log != "")
 	}
 }
 
-// disconnectReason is how the client ended when its connection did with err.
+// disconnectReason classifies the error that ended the session. It returns "" for a graceful close.
 func (s *session) disconnectReason(err error) disconnectReason {
 	switch {
 	case err == errClientClosed:
@@ -84,8 +85,8 @@ func (s *session) disconnectReason(err error) disconnectReason {
 	return reasonTimeout
 }
 
-// closeAndDrain says f as the server's last word, and waits until the client has hung up, so
-// that it can read it.
+// closeAndDrain sends a final frame and discards input until the client closes, so that a TCP reset
+// cannot destroy the frame.
 func (s *session) closeAndDrain(f frame) {
 	s.beginClose(f)
 	io.Copy(io.Discard, s.conn)
@@ -93,7 +94,7 @@ func (s *session) closeAndDrain(f frame) {
 	s.out.wait()
 }
 
-// readLoop reads and answers until the connection ends.
+// readLoop handles requests until the connection ends.
 func (s *session) readLoop() error {
 	r := bufio.NewReader(s.conn)
 	for {
@@ -112,7 +113,7 @@ func (s *session) readLoop() error {
 	}
 }
 
-// handle does what f asks. An error ends the session.
+// handle executes one request. An error ends the session.
 func (s *session) handle(f frame) error {
 	table := s.server.table
 	switch f.op {
@@ -157,12 +158,12 @@ func (s *session) handle(f frame) error {
 	return fmt.Errorf("%w: op %d from a client", errFrame, f.op)
 }
 
-// await lets the table answer f when the keys are there.
+// await registers a watch for an opGet or opCollect request.
 func (s *session) await(f frame) error {
 	n, err := 0, checkKey(f.key)
 	if f.op == opCollect {
 		if len(f.value) != 4 {
-			return fmt.Errorf("%w: %d bytes for a number", errFrame, len(f.value))
+			return fmt.Errorf("%w: count has %d bytes, want 4", errFrame, len(f.value))
 		}
 		n = int(binary.BigEndian.Uint32(f.value))
 		err = checkCollect(f.key, n)
@@ -176,7 +177,7 @@ func (s *session) await(f frame) error {
 	s.waiting[f.id] = nil
 	s.mu.Unlock()
 	if duplicate || waiting >= maxWaits {
-		return fmt.Errorf("%w: ask %d while %d wait, at most %d, each with its own id", errFrame, f.id, waiting, maxWaits)
+		return fmt.Errorf("%w: request %d with %d outstanding, want a unique ID and at most %d", errFrame, f.id, waiting, maxWaits)
 	}
 	w := s.server.table.wait(f.key, n, func(found *watchResult, err error) { s.completeWait(f, found, err) })
 	s.mu.Lock()
@@ -187,10 +188,10 @@ func (s *session) await(f frame) error {
 	return nil
 }
 
-// completeWait answers f with what it waited for. The table calls it.
+// completeWait sends the response to a blocked request. It runs with the table locked.
 func (s *session) completeWait(f frame, found *watchResult, err error) {
 	if _, waits := s.removeWaiter(f.id); !waits || err != nil {
-		return // goodbye answers a store that closed
+		return // canceled, or the final frame will report the shutdown
 	}
 	if f.op == opGet {
 		s.out.send(frame{id: f.id, op: opOK, value: found.values[0]})
@@ -205,7 +206,7 @@ func (s *session) completeWait(f frame, found *watchResult, err error) {
 	s.out.send(append(parts, frame{id: f.id, op: opOK, value: packed})...)
 }
 
-// removeWaiter ends the waiting of an ask, if it waits.
+// removeWaiter unregisters a blocked request and reports whether it existed.
 func (s *session) removeWaiter(id uint32) (w *waiter, waits bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -214,22 +215,21 @@ func (s *session) removeWaiter(id uint32) (w *waiter, waits bool) {
 	return w, waits
 }
 
-// reply answers the ask of id with value, or with err if that is the asker's
-// fault. An error ends the session.
+// reply sends the response to request id. Exceeding a size limit fails only the request; other
+// invalid requests return an error that ends the session.
 func (s *session) reply(id uint32, value []byte, err error) error {
 	switch {
 	case err == nil:
 		s.out.send(frame{id: id, op: opOK, value: value})
 	case errors.Is(err, ErrTooLarge):
 		s.out.send(frame{id: id, op: opFail, value: []byte(err.Error())})
-	case !errors.Is(err, ErrClosed): // which goodbye answers
+	case !errors.Is(err, ErrClosed): // the final frame reports ErrClosed
 		return fmt.Errorf("%w: %w", errFrame, err)
 	}
 	return nil
 }
 
-// beginClose says f as the server's last word. The connection ends when the client
-// has hung up, or soon after if it does not.
+// beginClose sends a final frame and closes the connection after closeTimeout.
 func (s *session) beginClose(f frame) {
 	s.out.sendLast(f)
 	time.AfterFunc(closeTimeout, func() { s.conn.Close() })

@@ -6,21 +6,20 @@ import (
 	"strings"
 )
 
-// noSlurmStep says that this is no task of a Slurm job step: not in Slurm, or in
-// a batch script or interactive shell, whose steps are named or have numbers at
-// the end of 32 bits.
+// noSlurmStep reports whether this process is outside a regular Slurm job step. Batch and
+// interactive steps have a name or a reserved ID near 2^32.
 func noSlurmStep(e environment) bool {
 	step, err := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32)
 	return err != nil || step >= 0xfffffff0
 }
 
-// startedAgents says that the Slurm step runs one torchrun or one daemon of
-// mpirun on each node, and not the ranks, which inherited its variables.
+// startedAgents reports whether the Slurm step's tasks are torchrun agents or MPI daemons rather
+// than ranks. The ranks then merely inherit the step's variables.
 func (e environment) startedAgents(step detection, inner []detection) bool {
 	if step.worldSize.value == 1 {
-		return true // or a lonely shell
+		return true // a single agent or a shell
 	}
-	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)": one on each of four
+	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)" is one task on each of four nodes
 	onePerNode := tasks == "1" || strings.HasPrefix(tasks, "1(x") && strings.HasSuffix(tasks, ")")
 	if !onePerNode || len(inner) == 0 {
 		return false
@@ -29,9 +28,9 @@ func (e environment) startedAgents(step detection, inner []detection) bool {
 	return agent || inner[0].worldSize.value > step.worldSize.value
 }
 
-// slurmLocalSize is how many tasks of the step run on this node, from
-// SLURM_STEP_TASKS_PER_NODE ("4(x2),1": four on each of two nodes, one on the
-// third) and SLURM_NODEID. It is the zero number where they do not tell.
+// slurmLocalSize returns the number of tasks on node SLURM_NODEID, or the zero intVar if unknown.
+// In SLURM_STEP_TASKS_PER_NODE, "4(x2),1" means four tasks on each of two nodes and one on the
+// third.
 func slurmLocalSize(e environment) intVar {
 	const name = "SLURM_STEP_TASKS_PER_NODE"
 	node, err := strconv.ParseUint(e.get("SLURM_NODEID"), 10, 32)
@@ -56,8 +55,8 @@ func slurmLocalSize(e environment) intVar {
 	return intVar{}
 }
 
-// slurmStore is the host of a Slurm step's rank 0, with a port that other
-// steps are unlikely to have.
+// slurmStore returns an address on the step's first host, with a port derived from the job and step
+// IDs.
 func slurmStore(e environment, _ detection) (string, error) {
 	list := e.get("SLURM_STEP_NODELIST")
 	host, err := firstHost(list)

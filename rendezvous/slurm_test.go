@@ -76,7 +76,7 @@ func FuzzParseAddress(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		a, err := parseAddress(text)
 		if err == nil && (a.hostPort == "") == (a.dir == "") {
-			t.Fatalf("%q reads as %+v", text, a)
+			t.Fatalf("%q parsed as %+v", text, a)
 		}
 	})
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// pidNamespace tells the processes among which this one's number is valid: of one start of one machine, and of one
-// namespace. It is empty if the system does not say.
+// pidNamespace returns a globally unique ID of this process's PID namespace, or "" if unknown.
 var pidNamespace = sync.OnceValue(func() string {
 	boot, err1 := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	name, err2 := os.Readlink("/proc/self/ns/pid")
@@ -21,8 +20,8 @@ var pidNamespace = sync.OnceValue(func() string {
 	return strings.TrimSpace(string(boot)) + " " + name
 })
 
-// isCPUStarved says that the other end of conn, which has greeted with g, is a process of this machine that waits
-// for a processor. It is late and not frozen, whatever it fails to answer.
+// isCPUStarved reports whether the peer g is a process on this host with a runnable thread. Such a
+// peer is assumed to miss heartbeats for lack of CPU time.
 func isCPUStarved(conn net.Conn, g hello) bool {
 	local, remote := connlimit.AddrOf(conn.LocalAddr()), connlimit.AddrOf(conn.RemoteAddr())
 	if !local.IsValid() || local != remote || g.PIDNamespace == "" || g.PIDNamespace != pidNamespace() {

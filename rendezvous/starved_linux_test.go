@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestStarvedClientIsNotDead: a client of this machine that answers nothing, but runs, only lacks processor time.
+// A runnable local client must not time out, but a stopped one must.
 func TestStarvedClientIsNotDead(t *testing.T) {
 	const heartbeatTimeout = 500 * time.Millisecond
 	s, lines := serveTest(t, ServerConfig{heartbeatTimeout: heartbeatTimeout})

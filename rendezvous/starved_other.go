@@ -4,7 +4,7 @@ package rendezvous
 
 import "net"
 
-// pidNamespace is not known here, and who lacks a processor neither.
+// pidNamespace returns "": CPU starvation is detected only on Linux.
 func pidNamespace() string { return "" }
 
 func isCPUStarved(net.Conn, hello) bool { return false }

@@ -8,31 +8,29 @@ import (
 	"sync"
 )
 
-// table is the map behind the memory store and the TCP server. Values in it are
-// never changed, so what it hands out may be shared, and must not be changed
-// either.
+// table holds the data of a Memory store or a Server. Stored values are immutable and shared, so
+// callers must not modify them.
 type table struct {
 	mu      sync.Mutex
 	closed  bool
 	entries map[string]entry
 	size    int                 // bytes of all keys and values
-	logs    map[string]int      // by name: the number that the next entry tries first
-	watches map[string][]*watch // by name; see wish
-	latest  *watch              // the last Collect that was fulfilled, for those who come late
+	logs    map[string]int      // next candidate index of each log
+	watches map[string][]*watch // by key or prefix
+	latest  *watch              // caches the result of the last completed Collect
 }
 
 // entry is the value of a key.
 type entry struct {
 	value []byte
-	owner *owner // nil: for good
+	owner *owner // nil for a permanent key
 }
 
-// owner is one client, as far as the table has to know it. The table's lock
-// protects it.
+// owner is the table's per-client state, guarded by the table's lock.
 type owner struct {
 	closed bool
-	keys   map[string]bool // that go with the client
-	log    string          // of its will; "" without one
+	keys   map[string]bool // ephemeral keys
+	log    string          // log for the disconnect event; "" if there is none
 	value  []byte
 }
 
@@ -40,57 +38,57 @@ func newTable() *table {
 	return &table{entries: make(map[string]entry), logs: make(map[string]int), watches: make(map[string][]*watch)}
 }
 
-// put is Store.Put, or Store.Hold where h is not nil. The table keeps value.
-func (t *table) put(key string, value []byte, h *owner) ([]byte, error) {
+// put stores a key, which is ephemeral if o is not nil. The table retains value.
+func (t *table) put(key string, value []byte, o *owner) ([]byte, error) {
 	if err := checkPut(key, value); err != nil {
 		return nil, err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h != nil && h.closed {
+	if t.closed || o != nil && o.closed {
 		return nil, ErrClosed
 	}
 	if e, exists := t.entries[key]; exists {
 		return e.value, nil
 	}
-	return value, t.set(key, value, h)
+	return value, t.set(key, value, o)
 }
 
-// set stores a new key and tells those who wait for it. The caller holds mu.
-func (t *table) set(key string, value []byte, h *owner) error {
+// set stores a new key and notifies its watches. The caller holds mu.
+func (t *table) set(key string, value []byte, o *owner) error {
 	if t.size+len(key)+len(value) > MaxStored {
-		return fmt.Errorf("%w: it holds %d of at most %d bytes", ErrTooLarge, t.size, MaxStored)
+		return fmt.Errorf("%w: %d of %d bytes are in use", ErrTooLarge, t.size, MaxStored)
 	}
 	t.size += len(key) + len(value)
-	t.entries[key] = entry{value, h}
-	if h != nil {
-		if h.keys == nil {
-			h.keys = make(map[string]bool)
+	t.entries[key] = entry{value, o}
+	if o != nil {
+		if o.keys == nil {
+			o.keys = make(map[string]bool)
 		}
-		h.keys[key] = true
+		o.keys[key] = true
 	}
 	t.keyAdded(key)
 	return nil
 }
 
-// release is Store.Release.
-func (t *table) release(key string, h *owner) {
+// release implements Store.Release.
+func (t *table) release(key string, o *owner) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if h.keys[key] && !t.closed {
-		t.remove(key, h)
+	if o.keys[key] && !t.closed {
+		t.remove(key, o)
 	}
 }
 
-// remove takes away a key that h holds. The caller holds mu.
-func (t *table) remove(key string, h *owner) {
+// remove deletes an ephemeral key owned by o. The caller holds mu.
+func (t *table) remove(key string, o *owner) {
 	t.size -= len(key) + len(t.entries[key].value)
 	delete(t.entries, key)
-	delete(h.keys, key)
+	delete(o.keys, key)
 	t.keyRemoved(key)
 }
 
-// append is Store.Append.
+// append implements Store.Append.
 func (t *table) append(log string, value []byte) (int, error) {
 	if err := checkAppend(log, value); err != nil {
 		return 0, err
@@ -103,49 +101,49 @@ func (t *table) append(log string, value []byte) (int, error) {
 	return t.add(log, value)
 }
 
-// add gives value the first free number of log. The caller holds mu.
+// add stores value at the next free index of log. The caller holds mu.
 func (t *table) add(log string, value []byte) (int, error) {
 	for i := t.logs[log]; ; i++ {
 		key := log + "/" + strconv.Itoa(i)
-		if _, exists := t.entries[key]; !exists { // somebody may have put it
+		if _, exists := t.entries[key]; !exists { // Put may have used this index
 			t.logs[log] = i + 1
 			return i, t.set(key, value, nil)
 		}
 	}
 }
 
-// onDisconnect is Store.Will.
-func (t *table) onDisconnect(h *owner, log string, value []byte) error {
+// onDisconnect implements Store.OnDisconnect.
+func (t *table) onDisconnect(o *owner, log string, value []byte) error {
 	if err := checkDisconnect(log, value); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h.closed {
+	if t.closed || o.closed {
 		return ErrClosed
 	}
-	h.log, h.value = log, value
+	o.log, o.value = log, value
 	return nil
 }
 
-// disconnect ends h: how it ended is "" when it closed on purpose. Whoever misses one
-// of its keys finds its will already there.
-func (t *table) disconnect(h *owner, reason disconnectReason) {
+// disconnect atomically appends o's disconnect event and deletes its ephemeral keys. An empty
+// reason means a graceful close, which generates no event.
+func (t *table) disconnect(o *owner, reason disconnectReason) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || h.closed {
+	if t.closed || o.closed {
 		return
 	}
-	h.closed = true
-	if reason != "" && h.log != "" {
-		_, _ = t.add(h.log, disconnectEntry(h.value, reason)) // a full store has no heirs
+	o.closed = true
+	if reason != "" && o.log != "" {
+		_, _ = t.add(o.log, disconnectEntry(o.value, reason)) // dropped if the store is full
 	}
-	for key := range h.keys {
-		t.remove(key, h)
+	for key := range o.keys {
+		t.remove(key, o)
 	}
 }
 
-// list is Store.List.
+// list implements Store.List.
 func (t *table) list(prefix string) ([]string, error) {
 	if err := checkPrefix(prefix); err != nil {
 		return nil, err
@@ -165,7 +163,7 @@ func (t *table) list(prefix string) ([]string, error) {
 	return keys, nil
 }
 
-// close answers all who wait with ErrClosed.
+// close fails all blocked calls with ErrClosed.
 func (t *table) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -178,7 +176,7 @@ func (t *table) close() {
 	clear(t.watches)
 }
 
-// clone copies b and never returns nil, so that an empty value is a value.
+// clone copies b. Unlike bytes.Clone, it never returns nil.
 func clone(b []byte) []byte {
 	return append([]byte{}, b...)
 }

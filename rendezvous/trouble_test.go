@@ -9,12 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// exhaustedListener is a listener of a process that has no descriptors left.
+// exhaustedListener simulates running out of file descriptors.
 type exhaustedListener struct{ net.Listener }
 
 func (exhaustedListener) Accept() (net.Conn, error) { return nil, syscall.EMFILE }
 
-// TestAcceptErrorIsReported: a process that cannot join its own store says what keeps it out.
+// A process that cannot connect to its own server must report the accept error.
 func TestAcceptErrorIsReported(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

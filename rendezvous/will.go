@@ -2,30 +2,30 @@ package rendezvous
 
 import "bytes"
 
-// disconnectReason is how a client ended that did not close: the sentence that the store
-// adds to its will.
+// disconnectReason describes an unexpected disconnect. The store appends it to the client's
+// disconnect event, and ParseDisconnect matches the exact text.
 type disconnectReason string
 
 const (
-	reasonExited   disconnectReason = "its process ended"
-	reasonTimeout  disconnectReason = "it has not answered for 8 s: it is stopped by a debugger, paused or swapping, or its host cannot be reached"
-	reasonProtocol disconnectReason = "the store dropped it, because it sent what makes no sense"
+	reasonExited  disconnectReason = "its process ended"
+	reasonTimeout disconnectReason = "it has not answered for 8 s: " +
+		"it is stopped by a debugger, paused or swapping, or its host cannot be reached"
+	reasonProtocol disconnectReason = "the store dropped it after a protocol violation"
 )
 
-// maxReason is room for a line with any ending.
+// maxReason is the number of bytes reserved for a newline and a disconnectReason.
 const maxReason = 256
 
-// disconnectEntry is the entry of a log that a will becomes.
+// disconnectEntry encodes a disconnect event as a log entry.
 func disconnectEntry(value []byte, reason disconnectReason) []byte {
 	entry := make([]byte, 0, len(value)+1+len(reason))
 	return append(append(append(entry, value...), '\n'), reason...)
 }
 
-// ParseDisconnect takes apart an entry of a log that Will left: the value that the
-// client chose, and how it ended, in words that go on after its name ("its
-// process ended"). ended says that this is certain, because the client's kernel
-// said so; otherwise the client has only fallen silent. For an entry that came
-// by Append, how is "".
+// ParseDisconnect splits a log entry into the value passed to [Store.OnDisconnect] and the reason
+// for the disconnect, such as "its process ended". exited reports whether the client's process is
+// known to have exited; otherwise it may still be alive. For an entry written by Append, it returns
+// the entry unchanged and an empty reason.
 func ParseDisconnect(entry []byte) (value []byte, exited bool, reason string) {
 	i := bytes.LastIndexByte(entry, '\n')
 	if i < 0 {

@@ -9,32 +9,31 @@ import (
 	"strings"
 )
 
-// watch is what some clients wait for: a key, or n keys that begin alike. All who
-// want the same share one, and its answer.
+// A watch waits for one key (Get) or for n numbered keys (Collect). Identical requests share a
+// watch and its result.
 type watch struct {
-	name    string // the key, or what the keys begin with
-	n       int    // 0 for a key
-	missing int    // keys
+	name    string // key or prefix
+	n       int    // 0 for a single key
+	missing int    // number of keys that do not exist yet
 	waiters map[*waiter]bool
-	result  *watchResult // once nothing was missing
+	result  *watchResult // set once all keys exist
 }
 
-// watchResult is what a wish was for. Nobody changes it but pack.
+// watchResult holds the values of a completed watch. Only pack modifies it.
 type watchResult struct {
 	values [][]byte
 	packed []byte
 }
 
-// waiter is one call that waits. The table calls answer once, with its lock
-// held, unless the call is cancelled before: answer must neither block nor call
-// the table.
+// waiter is one blocked call. Unless it is canceled, its callback runs exactly once with the table
+// locked, so the callback must not block or use the table.
 type waiter struct {
 	watch    *watch
 	callback func(*watchResult, error)
 }
 
-// wait asks for the key name, or for n keys that begin with it, and answers at
-// once what is there.
+// wait registers callback for the key name (n == 0) or for n keys with that prefix. If they already
+// exist or the table is closed, it invokes callback immediately and returns nil.
 func (t *table) wait(name string, n int, callback func(*watchResult, error)) *waiter {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -52,7 +51,7 @@ func (t *table) wait(name string, n int, callback func(*watchResult, error)) *wa
 	return wt
 }
 
-// watch finds or makes a wish. The caller holds mu.
+// watch finds or creates a watch. The caller holds mu.
 func (t *table) watch(name string, n int) *watch {
 	if w := t.latest; w != nil && w.name == name && w.n == n {
 		return w
@@ -74,7 +73,7 @@ func (t *table) watch(name string, n int) *watch {
 	return w
 }
 
-// keys are what w is for.
+// keys returns the watched keys.
 func (w *watch) keys() []string {
 	if w.n == 0 {
 		return []string{w.name}
@@ -86,8 +85,7 @@ func (w *watch) keys() []string {
 	return keys
 }
 
-// resolve finds the values of a wish of which nothing is missing. The caller
-// holds mu.
+// resolve returns the result of a watch whose keys all exist. The caller holds mu.
 func (t *table) resolve(w *watch) *watchResult {
 	if w.result != nil {
 		return w.result
@@ -102,7 +100,7 @@ func (t *table) resolve(w *watch) *watchResult {
 	return w.result
 }
 
-// cancel ends the waiting of one, which may be over.
+// cancel unregisters wt, which may be nil or already complete.
 func (t *table) cancel(wt *waiter) {
 	if wt == nil {
 		return
@@ -115,7 +113,7 @@ func (t *table) cancel(wt *waiter) {
 	}
 }
 
-// removeWatch drops a wish that nobody has any more. The caller holds mu.
+// removeWatch unregisters a watch that has no waiters. The caller holds mu.
 func (t *table) removeWatch(w *watch) {
 	rest := slices.DeleteFunc(t.watches[w.name], func(o *watch) bool { return o == w })
 	if len(rest) == 0 {
@@ -125,7 +123,7 @@ func (t *table) removeWatch(w *watch) {
 	}
 }
 
-// notify answers all who have the wish.
+// notify completes all waiters.
 func (w *watch) notify(err error) {
 	for wt := range w.waiters {
 		wt.callback(w.result, err)
@@ -133,8 +131,8 @@ func (w *watch) notify(err error) {
 	clear(w.waiters)
 }
 
-// keyAdded and went say that key is there now, and that it is not any more. The
-// caller holds mu.
+// keyAdded updates the watches on a new key and completes those that are satisfied. The caller
+// holds mu.
 func (t *table) keyAdded(key string) {
 	for _, w := range t.watchesFor(key) {
 		if w.missing--; w.missing == 0 {
@@ -145,6 +143,7 @@ func (t *table) keyAdded(key string) {
 	}
 }
 
+// keyRemoved updates the watches and the cached result for a deleted key. The caller holds mu.
 func (t *table) keyRemoved(key string) {
 	for _, w := range t.watchesFor(key) {
 		w.missing++
@@ -154,7 +153,7 @@ func (t *table) keyRemoved(key string) {
 	}
 }
 
-// watchesFor are the open wishes that key belongs to.
+// watchesFor returns the pending watches that include key.
 func (t *table) watchesFor(key string) []*watch {
 	var found []*watch
 	for i := len(key); i >= 0 && len(key)-i <= numberSize; i-- {
@@ -164,13 +163,13 @@ func (t *table) watchesFor(key string) []*watch {
 			}
 		}
 		if i > 0 && (key[i-1] < '0' || key[i-1] > '9') {
-			break // a number begins behind it at the latest
+			break // only digits can follow a Collect prefix
 		}
 	}
 	return found
 }
 
-// has says that key is one of those that w is for.
+// has reports whether w includes key.
 func (w *watch) has(key string) bool {
 	if w.n == 0 {
 		return key == w.name
@@ -180,14 +179,14 @@ func (w *watch) has(key string) bool {
 	return ok && err == nil && number >= 0 && number < w.n && text == strconv.Itoa(number)
 }
 
-// await waits for a wish until ctx or the caller's own end.
+// await is the blocking form of wait. It returns early if ctx is done or end is closed.
 func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n int) ([][]byte, error) {
 	type answer struct {
 		found *watchResult
 		err   error
 	}
 	answered := make(chan answer, 1)
-	wt := t.wait(name, n, func(f *watchResult, err error) { answered <- answer{f, err} })
+	wt := t.wait(name, n, func(r *watchResult, err error) { answered <- answer{r, err} })
 	var err error
 	select {
 	case a := <-answered:
@@ -198,7 +197,7 @@ func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n i
 		err = fmt.Errorf("rendezvous: waiting for %q: %w", name, ctx.Err())
 	}
 	t.cancel(wt)
-	select { // what came before the end is there
+	select { // prefer a result that raced with the cancellation
 	case a := <-answered:
 		return a.found.copies(), a.err
 	default:
@@ -206,33 +205,33 @@ func (t *table) await(ctx context.Context, end <-chan struct{}, name string, n i
 	}
 }
 
-// copies are f's values for somebody who may change them.
-func (f *watchResult) copies() [][]byte {
-	if f == nil {
+// copies returns a deep copy of the values.
+func (r *watchResult) copies() [][]byte {
+	if r == nil {
 		return nil
 	}
-	copies := make([][]byte, len(f.values))
-	for i, value := range f.values {
+	copies := make([][]byte, len(r.values))
+	for i, value := range r.values {
 		copies[i] = clone(value)
 	}
 	return copies
 }
 
-// pack lays out f's values one after the other, each behind its length(4). It
-// does so once, whoever asks; the caller holds the table's lock.
-func (f *watchResult) pack() []byte {
-	if f.packed == nil {
+// pack encodes the values, each with a 4-byte length prefix, and caches the result. The caller
+// holds the table's lock.
+func (r *watchResult) pack() []byte {
+	if r.packed == nil {
 		size := 0
-		for _, value := range f.values {
+		for _, value := range r.values {
 			size += 4 + len(value)
 		}
-		f.packed = make([]byte, 0, size)
-		for _, value := range f.values {
-			f.packed = binary.BigEndian.AppendUint32(f.packed, uint32(len(value)))
-			f.packed = append(f.packed, value...)
+		r.packed = make([]byte, 0, size)
+		for _, value := range r.values {
+			r.packed = binary.BigEndian.AppendUint32(r.packed, uint32(len(value)))
+			r.packed = append(r.packed, value...)
 		}
 	}
-	return f.packed
+	return r.packed
 }
 
 // unpack is the inverse of pack for n values, which share b's memory.
@@ -241,7 +240,7 @@ func unpack(b []byte, n int) ([][]byte, error) {
 	for len(b) >= 4 {
 		size := int(binary.BigEndian.Uint32(b))
 		if b = b[4:]; size > len(b) {
-			return nil, fmt.Errorf("%w: value of %d bytes with %d left", errFrame, size, len(b))
+			return nil, fmt.Errorf("%w: invalid value length %d with %d bytes remaining", errFrame, size, len(b))
 		}
 		values = append(values, b[:size:size])
 		b = b[size:]

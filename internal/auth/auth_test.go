@@ -14,7 +14,7 @@ import (
 
 const protocol = "ringo test v1"
 
-// handshake runs both ends over a pipe and returns what each answered.
+// handshake runs Client and Server over a pipe and returns their errors.
 func handshake(clientProtocol, serverProtocol, clientToken, serverToken string) (client, server error) {
 	c, s := net.Pipe()
 	done := make(chan error, 1)
@@ -49,7 +49,7 @@ func TestProtocolMismatch(t *testing.T) {
 	for _, err := range []error{client, server} {
 		var v *VersionError
 		if !errors.As(err, &v) {
-			t.Fatalf("%v is no VersionError", err)
+			t.Fatalf("got %v, want a *VersionError", err)
 		}
 		for _, want := range []string{"ringo test v1", "ringo test v2"} {
 			assert.ErrorContains(t, err, want)
@@ -59,12 +59,12 @@ func TestProtocolMismatch(t *testing.T) {
 
 func TestInvalidProtocolName(t *testing.T) {
 	for _, p := range []string{"", strings.Repeat("p", protocolSize+1)} {
-		assert.Error(t, Client(nil, p, nil), "Client took purpose %q", p)
-		assert.Error(t, Server(nil, p, nil), "Server took purpose %q", p)
+		assert.Error(t, Client(nil, p, nil), "Client accepted protocol %q", p)
+		assert.Error(t, Server(nil, p, nil), "Server accepted protocol %q", p)
 	}
 }
 
-// scriptedPeer is a peer that says fixed bytes and remembers what it was told.
+// scriptedPeer sends fixed bytes and records what it receives.
 type scriptedPeer struct {
 	io.Reader
 	received bytes.Buffer
@@ -81,7 +81,7 @@ func TestForeignProtocols(t *testing.T) {
 	} {
 		peer := &scriptedPeer{Reader: strings.NewReader(text)}
 		assert.ErrorIs(t, Server(peer, protocol, nil), ErrProtocol, "%s: server", name)
-		assert.Zero(t, peer.received.Len(), "%s: server answered a stranger with %q", name, peer.received.Bytes())
+		assert.Zero(t, peer.received.Len(), "%s: server replied %q to a foreign protocol", name, peer.received.Bytes())
 		assert.ErrorIs(t, Client(&scriptedPeer{Reader: strings.NewReader(text)}, protocol, nil), ErrProtocol, "%s: client", name)
 	}
 }
@@ -91,7 +91,7 @@ func TestForeignProtocolRejectedAfterPreamble(t *testing.T) {
 	before := r.Len()
 	Server(&scriptedPeer{Reader: r}, protocol, nil)
 	if read := before - r.Len(); read > preambleSize {
-		t.Errorf("server read %d bytes of a stranger", read)
+		t.Errorf("server read %d bytes, want only the preamble", read)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestHandshakeVersionMismatch(t *testing.T) {
 	peer := &scriptedPeer{Reader: rest}
 	err := Server(peer, protocol, nil)
 	if rest.Len() > 0 || peer.received.Len() != helloSize || !strings.HasPrefix(peer.received.String(), magic) {
-		t.Errorf("the server left %d bytes and told the client %q", rest.Len(), peer.received.Bytes())
+		t.Errorf("server left %d bytes unread and replied %q", rest.Len(), peer.received.Bytes())
 	}
 	if err == nil || !strings.Contains(err.Error(), "v1") || !strings.Contains(err.Error(), "v9") {
 		t.Errorf("%v does not name both versions", err)
@@ -113,7 +113,7 @@ func TestEarlyCloseReturnsEOF(t *testing.T) {
 }
 
 func TestReflectedMACIsRejected(t *testing.T) {
-	// A server that knows no token and sends the client's own bytes back.
+	// This server does not know the token and echoes the client's messages.
 	c, s := net.Pipe()
 	go func() {
 		defer s.Close()
@@ -140,13 +140,13 @@ func FuzzServer(f *testing.F) {
 	h.write(&good)
 	f.Add(append(good.Bytes(), make([]byte, macSize)...))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Server(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "fixed bytes passed a fresh challenge")
+		require.Error(t, Server(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "replayed bytes authenticated")
 	})
 }
 
 func FuzzClient(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Client(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "fixed bytes passed a fresh challenge")
+		require.Error(t, Client(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "replayed bytes authenticated")
 	})
 }

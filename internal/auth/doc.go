@@ -1,20 +1,17 @@
-// Package auth lets two ends of a new connection prove to each other that they
-// hold the same job token, before either reads anything else.
+// Package auth implements mutual challenge-response authentication with a shared job token. It runs
+// before any other data is read from a connection.
 //
-// The token never travels. Each end sends a fresh nonce and an HMAC-SHA256
-// over its role, the protocol's purpose and both nonces:
+// The token is never transmitted. Each side sends a random nonce, then an HMAC-SHA256 over its
+// role, the protocol name and both nonces (sizes in bytes):
 //
-//	client → server  magic(4) version(1) purpose(32) nonce(16)
-//	server → client  magic(4) version(1) purpose(32) nonce(16)
+//	client → server  magic(4) version(1) protocol(32) nonce(16)
+//	server → client  magic(4) version(1) protocol(32) nonce(16)
 //	client → server  mac(32)
 //	server → client  status(1) mac(32)
 //
-// Every message has a fixed size, so a stranger can make the server allocate
-// nothing, and the first five bytes already tell a stranger from a rank. The
-// server answers even when it refuses, so a wrong token looks different from a
-// dead server.
+// All messages have a fixed size, so an unauthenticated peer cannot control allocations, and
+// foreign protocols are rejected after five bytes. The server reports a failed authentication so
+// that the client can distinguish a wrong token from a dead server.
 //
-// The exchange authenticates the moment of connecting. It neither encrypts nor
-// signs what follows. A key for that needs no more messages: both ends know the
-// token and two fresh nonces, and an HMAC over another role is a secret of theirs.
+// Only the handshake is authenticated. Later traffic is neither encrypted nor integrity-protected.
 package auth

@@ -5,23 +5,20 @@ import (
 	"fmt"
 )
 
-// The answers of Client and Server that are no fault of the network. Test with
-// errors.Is.
+// Authentication errors returned by Client and Server. Test for them with errors.Is.
 var (
-	// ErrToken says that the ends hold different tokens.
-	ErrToken = errors.New("the other side holds a different job token")
-	// ErrProtocol says that the other end speaks some other protocol: a port
-	// scanner, a web browser, a foreign service.
-	ErrProtocol = errors.New("the other side does not speak this protocol")
+	// ErrToken indicates that the two sides have different tokens.
+	ErrToken = errors.New("authentication failed: peer has a different job token")
+	// ErrProtocol indicates that the peer is not Ringo, for example a port scanner.
+	ErrProtocol = errors.New("peer does not speak this protocol")
 )
 
-// VersionError says that both ends come from this library but speak different
-// protocols or versions of one.
+// VersionError indicates that the two sides use different Ringo protocols or protocol versions.
 type VersionError struct {
-	Local, Remote string // as in "ringo store v1"
+	Local, Remote string // for example "ringo store v1"
 }
 
-// Error names both versions.
+// Error returns a message with both versions.
 func (e *VersionError) Error() string {
-	return fmt.Sprintf("this side speaks %q, the other %q: use one release everywhere", e.Local, e.Remote)
+	return fmt.Sprintf("protocol mismatch: local %q, remote %q; use the same release on all ranks", e.Local, e.Remote)
 }

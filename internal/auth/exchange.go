@@ -7,19 +7,18 @@ import (
 	"io"
 )
 
-// The server's verdict on the client's proof.
+// Status codes in the server's final message.
 const (
 	statusAccepted byte = 1
 	statusRejected byte = 2
 )
 
-// Client runs the dialling end of the exchange on rw. Nothing may have been
-// read or written before it, and on success both ends stand at the first byte
-// of the protocol that purpose names (1 to 32 bytes, as in "ringo store v1").
-// An empty token is a token like any other and keeps nobody out.
+// Client runs the client side of the handshake on rw, which must be unused. protocol names the
+// protocol that follows the handshake (1 to 32 bytes, such as "ringo store v1"). An empty token is
+// valid but gives no protection.
 //
-// It answers ErrToken, ErrStranger, *VersionError, or what rw answered. It sets
-// no deadline: the caller does, on the connection.
+// Client returns ErrToken, ErrProtocol, a *VersionError or an I/O error. It does not read past the
+// handshake. The caller is responsible for setting a deadline.
 func Client(rw io.ReadWriter, protocol string, token []byte) error {
 	local, err := newHello(protocol)
 	if err != nil {
@@ -37,16 +36,16 @@ func Client(rw io.ReadWriter, protocol string, token []byte) error {
 	}
 	mac := computeMAC(token, clientRole, local, remote)
 	if _, err := rw.Write(mac[:]); err != nil {
-		return fmt.Errorf("auth: sending proof: %w", err)
+		return fmt.Errorf("auth: sending MAC: %w", err)
 	}
 	return readResult(rw, computeMAC(token, serverRole, local, remote))
 }
 
-// readResult reads the server's status and proof, and compares it with want.
+// readResult reads the server's status and verifies its MAC against want.
 func readResult(r io.Reader, want [macSize]byte) error {
 	var b [1 + macSize]byte
 	if _, err := io.ReadFull(r, b[:]); err != nil {
-		return fmt.Errorf("auth: waiting for the verdict: %w", err)
+		return fmt.Errorf("auth: reading result: %w", err)
 	}
 	if b[0] != statusAccepted || !hmac.Equal(b[1:], want[:]) {
 		return ErrToken
@@ -54,9 +53,8 @@ func readResult(r io.Reader, want [macSize]byte) error {
 	return nil
 }
 
-// Server runs the accepting end of the exchange on rw; see Client. It answers
-// ErrStranger after at most five bytes that do not belong here. To a client of
-// another version and to one with another token it says so before it returns.
+// Server runs the server side of the handshake on rw; see Client. It detects a foreign protocol
+// within five bytes. A version or token mismatch is also reported to the client.
 func Server(rw io.ReadWriter, protocol string, token []byte) error {
 	local, err := newHello(protocol)
 	if err != nil {
@@ -64,8 +62,9 @@ func Server(rw io.ReadWriter, protocol string, token []byte) error {
 	}
 	remote, err := readHello(rw)
 	if other := new(VersionError); errors.As(err, &other) {
-		io.CopyN(io.Discard, rw, int64(helloSize-preambleSize)) // what is left unread would cost the client our answer
-		local.write(rw)                                         // best effort, like any refusal
+		// Closing with unread data would reset the connection and discard the reply.
+		io.CopyN(io.Discard, rw, int64(helloSize-preambleSize))
+		local.write(rw) // best effort
 	}
 	if err != nil {
 		return err
@@ -78,20 +77,20 @@ func Server(rw io.ReadWriter, protocol string, token []byte) error {
 	}
 	var mac [macSize]byte
 	if _, err := io.ReadFull(rw, mac[:]); err != nil {
-		return fmt.Errorf("auth: waiting for the proof: %w", err)
+		return fmt.Errorf("auth: reading MAC: %w", err)
 	}
 	want := computeMAC(token, clientRole, remote, local)
 	if !hmac.Equal(mac[:], want[:]) {
-		rw.Write(encodeResult(statusRejected, [macSize]byte{})) // best effort: the refusal stands either way
+		rw.Write(encodeResult(statusRejected, [macSize]byte{})) // best effort
 		return ErrToken
 	}
 	if _, err := rw.Write(encodeResult(statusAccepted, computeMAC(token, serverRole, remote, local))); err != nil {
-		return fmt.Errorf("auth: sending the verdict: %w", err)
+		return fmt.Errorf("auth: sending result: %w", err)
 	}
 	return nil
 }
 
-// encodeResult lays out the server's last message.
+// encodeResult encodes the server's final message.
 func encodeResult(status byte, mac [macSize]byte) []byte {
 	return append([]byte{status}, mac[:]...)
 }

@@ -21,10 +21,10 @@ type hello struct {
 	nonce    [nonceSize]byte
 }
 
-// newHello makes this end's hello with a fresh nonce.
+// newHello returns a hello with a random nonce.
 func newHello(protocol string) (*hello, error) {
 	if protocol == "" || len(protocol) > protocolSize {
-		return nil, fmt.Errorf("auth: purpose %q: want 1 to %d bytes", protocol, protocolSize)
+		return nil, fmt.Errorf("auth: protocol name %q: want 1 to %d bytes", protocol, protocolSize)
 	}
 	h := new(hello)
 	copy(h.protocol[:], protocol)
@@ -32,7 +32,6 @@ func newHello(protocol string) (*hello, error) {
 	return h, nil
 }
 
-// write sends h.
 func (h *hello) write(w io.Writer) error {
 	var b [helloSize]byte
 	n := copy(b[:], magic)
@@ -44,21 +43,20 @@ func (h *hello) write(w io.Writer) error {
 	return err
 }
 
-// readHello reads the other end's hello. It looks at the first five bytes
-// before it waits for more.
+// readHello reads the peer's hello. It validates the preamble before waiting for the rest.
 func readHello(r io.Reader) (*hello, error) {
 	var b [helloSize]byte
 	if n, err := io.ReadFull(r, b[:preambleSize]); err != nil {
 		return nil, shortHelloError(b[:n], err)
 	}
 	if string(b[:len(magic)]) != magic {
-		return nil, fmt.Errorf("%w: it began with %q", ErrProtocol, b[:preambleSize])
+		return nil, fmt.Errorf("%w: received %q", ErrProtocol, b[:preambleSize])
 	}
 	if v := b[len(magic)]; v != version {
 		return nil, &VersionError{Local: fmt.Sprint("handshake v", version), Remote: fmt.Sprint("handshake v", v)}
 	}
 	if _, err := io.ReadFull(r, b[preambleSize:]); err != nil {
-		return nil, fmt.Errorf("auth: reading the other side's hello: %w", err)
+		return nil, fmt.Errorf("auth: reading hello: %w", err)
 	}
 	h := new(hello)
 	n := preambleSize + copy(h.protocol[:], b[preambleSize:])
@@ -66,16 +64,16 @@ func readHello(r io.Reader) (*hello, error) {
 	return h, nil
 }
 
-// shortHelloError explains a hello that ended within its first bytes: a stranger if they
-// were the wrong ones, else what the connection says.
+// shortHelloError returns the error for an incomplete preamble: ErrProtocol if the received bytes
+// do not match the magic, and the I/O error otherwise.
 func shortHelloError(got []byte, err error) error {
 	if !bytes.HasPrefix([]byte(magic), got) {
-		return fmt.Errorf("%w: it began with %q", ErrProtocol, got)
+		return fmt.Errorf("%w: received %q", ErrProtocol, got)
 	}
-	return fmt.Errorf("auth: no hello from the other side: %w", err)
+	return fmt.Errorf("auth: no hello from peer: %w", err)
 }
 
-// name is the purpose without its padding.
+// name returns the protocol name without padding.
 func (h *hello) name() string {
 	return string(bytes.TrimRight(h.protocol[:], "\x00"))
 }

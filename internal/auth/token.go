@@ -12,14 +12,14 @@ const (
 	macSize   = sha256.Size
 )
 
-// NewToken makes a job token: 32 random bytes as 64 hexadecimal digits.
+// NewToken returns a job token: 32 random bytes as 64 hexadecimal digits.
 func NewToken() string {
 	var raw [32]byte
-	rand.Read(raw[:]) // never fails, by its documentation
+	rand.Read(raw[:]) // never fails
 	return hex.EncodeToString(raw[:])
 }
 
-// A role keeps one end's proof from being sent back to it as the other's.
+// A role is included in the MAC to prevent reflection attacks.
 type role byte
 
 const (
@@ -27,8 +27,8 @@ const (
 	serverRole role = 'S'
 )
 
-// computeMAC is the MAC by which one end of an exchange shows that it holds token.
-// All parts have fixed sizes, so no two exchanges hash the same bytes.
+// computeMAC returns the MAC that authenticates sender. All hashed fields have a fixed size, so
+// their concatenation is unambiguous.
 func computeMAC(token []byte, sender role, client, server *hello) [macSize]byte {
 	mac := hmac.New(sha256.New, token)
 	mac.Write([]byte{byte(sender), version})

@@ -1,5 +1,5 @@
-// Package connlimit keeps strangers from keeping members out: silent ones by the
-// thousand neither hold all places of a listener nor fill its log.
+// Package connlimit limits unauthenticated connections so that they cannot prevent ranks from
+// joining or flood the log.
 package connlimit
 
 import (
@@ -11,65 +11,65 @@ import (
 	"sync/atomic"
 )
 
-// Limiter is where connections wait that have not proved yet that they belong here.
-// There is always a place for the next: when all are taken, the address that has
-// the most gives one up, and addresses of members do so last.
+// Limiter bounds the number of connections in the handshake. A new connection is always admitted:
+// at capacity, the Limiter evicts one from the address with the most pending connections. Addresses
+// that have authenticated before are evicted last. A Limiter is safe for concurrent use.
 type Limiter struct {
 	capacity int
 
 	mu      sync.Mutex
-	pending []*PendingConn // in the order in which they came
+	pending []*PendingConn // oldest first
 	perAddr map[netip.Addr]int
 	trusted map[netip.Addr]bool
 }
 
-// PendingConn is a connection at the door. Whoever proves it reads from the Visitor.
+// PendingConn is a connection that has not yet authenticated. The handshake must read through it so
+// that the Limiter can distinguish active from idle connections.
 type PendingConn struct {
 	net.Conn
 	addr    netip.Addr
 	hasRead atomic.Bool
 }
 
-// Read notes that the visitor speaks.
-func (v *PendingConn) Read(p []byte) (int, error) {
-	n, err := v.Conn.Read(p)
+// Read reads from the connection and marks it active if data arrives.
+func (pc *PendingConn) Read(p []byte) (int, error) {
+	n, err := pc.Conn.Read(p)
 	if n > 0 {
-		v.hasRead.Store(true)
+		pc.hasRead.Store(true)
 	}
 	return n, err
 }
 
-// New makes a Door for so many connections.
+// New returns a Limiter for at most capacity pending connections.
 func New(capacity int) *Limiter {
 	return &Limiter{capacity: capacity, perAddr: make(map[netip.Addr]int), trusted: make(map[netip.Addr]bool)}
 }
 
-// Add gives conn a place. gone is who had to go for it, if somebody had: the
-// caller closes it.
-func (l *Limiter) Add(conn net.Conn) (v, evicted *PendingConn) {
-	v = &PendingConn{Conn: conn, addr: AddrOf(conn.RemoteAddr())}
+// Add starts tracking conn. If evicted is not nil, the caller must close it.
+func (l *Limiter) Add(conn net.Conn) (pc, evicted *PendingConn) {
+	pc = &PendingConn{Conn: conn, addr: AddrOf(conn.RemoteAddr())}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.perAddr[v.addr]++
+	l.perAddr[pc.addr]++
 	if len(l.pending) >= l.capacity {
 		evicted = slices.MaxFunc(l.pending, l.compareForEviction)
 		l.remove(evicted)
 	}
-	l.pending = append(l.pending, v)
-	return v, evicted
+	l.pending = append(l.pending, pc)
+	return pc, evicted
 }
 
-// compareForEviction is positive if a has to go before b: it is from a more crowded address, or
-// has said nothing. The caller holds mu.
+// compareForEviction returns a positive value if a should be evicted before b. It compares the
+// number of pending connections per address, then prefers idle connections. The caller holds mu.
 func (l *Limiter) compareForEviction(a, b *PendingConn) int {
-	load := func(v *PendingConn) int {
-		if l.trusted[v.addr] {
-			return l.perAddr[v.addr] - l.capacity - 1 // after all others
+	load := func(pc *PendingConn) int {
+		if l.trusted[pc.addr] {
+			return l.perAddr[pc.addr] - l.capacity - 1 // below every untrusted address
 		}
-		return l.perAddr[v.addr]
+		return l.perAddr[pc.addr]
 	}
-	idle := func(v *PendingConn) int {
-		if v.hasRead.Load() {
+	idle := func(pc *PendingConn) int {
+		if pc.hasRead.Load() {
 			return 0
 		}
 		return 1
@@ -77,31 +77,31 @@ func (l *Limiter) compareForEviction(a, b *PendingConn) int {
 	return cmp.Or(load(a)-load(b), idle(a)-idle(b))
 }
 
-// Done frees v's place, and says whether v still had it. member says that v belongs
-// here.
-func (l *Limiter) Done(v *PendingConn, authenticated bool) bool {
+// Done stops tracking pc and reports whether it was still pending, that is, not evicted. If
+// authenticated is true, pc's address becomes trusted.
+func (l *Limiter) Done(pc *PendingConn, authenticated bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if authenticated {
-		l.trusted[v.addr] = true
+		l.trusted[pc.addr] = true
 	}
-	return l.remove(v)
+	return l.remove(pc)
 }
 
-// remove forgets v, and says whether it was still there. The caller holds mu.
-func (l *Limiter) remove(v *PendingConn) bool {
-	i := slices.Index(l.pending, v)
+// remove deletes pc and reports whether it was pending. The caller holds mu.
+func (l *Limiter) remove(pc *PendingConn) bool {
+	i := slices.Index(l.pending, pc)
 	if i < 0 {
 		return false
 	}
 	l.pending = slices.Delete(l.pending, i, i+1)
-	if l.perAddr[v.addr]--; l.perAddr[v.addr] == 0 {
-		delete(l.perAddr, v.addr)
+	if l.perAddr[pc.addr]--; l.perAddr[pc.addr] == 0 {
+		delete(l.perAddr, pc.addr)
 	}
 	return true
 }
 
-// AddrOf is the address in a, without its port; the zero one where a has none.
+// AddrOf returns the IP address of a, or the zero Addr if a has none.
 func AddrOf(a net.Addr) netip.Addr {
 	p, _ := netip.ParseAddrPort(a.String())
 	return p.Addr().Unmap()

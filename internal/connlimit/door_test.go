@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
-// fakeConn is a connection from an address. It has one byte to say.
+// fakeConn is a connection from a given address. Every Read returns one byte.
 type fakeConn struct {
 	net.Conn
 	from string
@@ -28,7 +28,7 @@ func (g fakeConn) Read(p []byte) (int, error) { return 1, nil }
 
 func TestEvictionOrder(t *testing.T) {
 	l := connlimit.New(4)
-	add := func(from string) (v, evicted *connlimit.PendingConn) { return l.Add(fakeConn{from: from}) }
+	add := func(from string) (pc, evicted *connlimit.PendingConn) { return l.Add(fakeConn{from: from}) }
 	authenticated, _ := add("10.0.0.1")
 	assert.True(t, l.Done(authenticated, true))
 	var trusted [2]*connlimit.PendingConn
@@ -38,13 +38,13 @@ func TestEvictionOrder(t *testing.T) {
 	first, _ := add("10.0.0.8")
 	second, _ := add("10.0.0.9")
 	third, evicted := add("10.0.0.9")
-	assert.Same(t, second, evicted, "the oldest of the address that has the most")
-	assert.False(t, l.Done(second, false), "it has no place any more")
+	assert.Same(t, second, evicted, "want the oldest connection of the busiest address evicted")
+	assert.False(t, l.Done(second, false), "an evicted connection must not be pending")
 	_, _ = first.Read(make([]byte, 1))
 	_, evicted = add("10.0.0.7")
-	assert.Same(t, third, evicted, "who is silent, before who speaks")
-	for _, v := range trusted {
-		assert.True(t, l.Done(v, true), "members' addresses give up places last")
+	assert.Same(t, third, evicted, "idle connections must be evicted first")
+	for _, pc := range trusted {
+		assert.True(t, l.Done(pc, true), "trusted addresses must be evicted last")
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// Listen listens on the first free port on the way from one to another, at a host's address; "" is all
-// addresses. Port 0 is any.
+// Listen listens on the first free TCP port in the inclusive range from..to, which may be
+// descending. An empty host means all interfaces, and port 0 means an ephemeral port.
 func Listen(ctx context.Context, host string, from, to int) (net.Listener, error) {
 	var lc net.ListenConfig
 	step := 1
@@ -25,7 +25,8 @@ func Listen(ctx context.Context, host string, from, to int) (net.Listener, error
 			return nil, fmt.Errorf("listen address %q: %w", host, err)
 		}
 		if port == to {
-			return nil, fmt.Errorf("every port of %d-%d is taken (%w); widen the port range or leave it out", min(from, to), max(from, to), err)
+			return nil, fmt.Errorf("all ports in %d-%d are in use (%w); widen the port range or unset it",
+				min(from, to), max(from, to), err)
 		}
 	}
 }

@@ -8,18 +8,18 @@ import (
 	"time"
 )
 
-// RejectionLog are connections that were turned away. The log gets a line for the first, and
-// then one now and then, with how many there were.
+// RejectionLog rate-limits log messages about rejected connections. Each message includes the
+// number of rejections since the previous one.
 type RejectionLog struct {
-	// Interval is how long the log is left alone after a line.
+	// Interval is the minimum time between messages.
 	Interval time.Duration
 
 	mu       sync.Mutex
-	next     time.Time // of a line
+	next     time.Time // earliest time of the next message
 	unlogged int
 }
 
-// Record counts a connection from an address, and writes what to log when it is time for a line.
+// Record counts a rejected connection and logs msg as a warning, subject to the rate limit.
 func (r *RejectionLog) Record(log *slog.Logger, msg string, from net.Addr, reason error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

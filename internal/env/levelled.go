@@ -5,7 +5,7 @@ import (
 	"log/slog"
 )
 
-// levelHandler is a handler that takes records from its own level on.
+// levelHandler overrides the minimum level of a handler.
 type levelHandler struct {
 	slog.Handler
 	level slog.Level

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Ports are the first and the last port of RINGO_PORTS, or 0 and 0 if any will do.
+// Ports returns the inclusive range in RINGO_PORTS, or 0, 0 if it is not set.
 func Ports() (first, last int, err error) {
 	text := os.Getenv("RINGO_PORTS")
 	if text == "" {
@@ -19,7 +19,7 @@ func Ports() (first, last int, err error) {
 	return first, last, err
 }
 
-// ParsePorts reads "5000-5010" or "5000".
+// ParsePorts parses a port range ("5000-5010") or a single port ("5000").
 func ParsePorts(s string) (first, last int, err error) {
 	lo, hi, two := strings.Cut(s, "-")
 	if !two {

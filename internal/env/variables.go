@@ -1,5 +1,4 @@
-// Package env has the variables by which the user of a launcher sets what a
-// program leaves open.
+// Package env lists and parses the RINGO_* environment variables.
 package env
 
 import (
@@ -11,40 +10,40 @@ import (
 	"time"
 )
 
-// Variable is one of them.
+// Variable documents an environment variable.
 type Variable struct {
 	Name        string
-	Example     string // as in "DURATION", or an example
-	Description string // a sentence without its full stop
+	Example     string
+	Description string // without a trailing period
 }
 
-// Variables are all, in the order in which users need them. docs/DEPLOY.md has the
-// same table.
+// Variables lists all supported variables. The table in docs/DEPLOY.md must match it.
 var Variables = []Variable{
-	{"RINGO_RANK", "0", "this process, where no launcher says it"},
-	{"RINGO_WORLD_SIZE", "4", "the number of ranks"},
-	{"RINGO_LOCAL_RANK", "0", "this process among those on its host"},
-	{"RINGO_LOCAL_WORLD_SIZE", "4", "the number of ranks on this host"},
-	{"RINGO_JOB", "run-17", "the job's identity: the same on all its ranks, new for each run"},
-	{"RINGO_STORE", "tcp://node1:29000", "where the ranks meet: a port of rank 0's host, or file:///DIR, a directory that all share"},
-	{"RINGO_SERVE", "true", "whether this process serves the store; by default rank 0 does"},
-	{"RINGO_SERVICE", "train:29000", "the headless service of a Kubernetes Job, with a port or without"},
-	{"RINGO_TOKEN", "SECRET", "the job's secret, without which nobody joins"},
-	{"RINGO_TOKEN_FILE", "/run/secrets/ringo", "a file with the job's secret"},
-	{"RINGO_NETWORK", "eth0", "the network between the hosts: an interface, a subnet such as 10.99.0.0/24, or an address"},
-	{"RINGO_PORTS", "29100-29199", "the ports at which ranks listen: two for each rank of a host"},
-	{"RINGO_ADVERTISE", "203.0.113.7", "the address at which the others reach this host, if it does not have it itself"},
-	{"RINGO_PLACE", "block1/rack7/node3", "where this process runs in the cluster, from the outermost domain to the node"},
-	{"RINGO_PROFILE", "profile.json", "what messages cost here, as `arbench tune` writes it; rank 0's counts"},
-	{"RINGO_NODE", "node3", "the Kubernetes node of this process, whose labels say more than `RINGO_PLACE`"},
-	{"RINGO_HINT", "{…}", "what the scheduler was told: the ranks say in the log whether it has followed that"},
-	{"RINGO_JOIN_TIMEOUT", "2m", "how long to wait for all ranks; none: for ever"},
-	{"RINGO_OP_TIMEOUT", "5m", "how long one collective may take; none: for ever"},
-	{"RINGO_PEER_TIMEOUT", "10s", "how long an unreachable host goes unnoticed"},
-	{"RINGO_LOG", "info", "what is logged: debug, info, warn or error, and what is worse"},
+	{"RINGO_RANK", "0", "rank of this process; overrides the launcher if `RINGO_WORLD_SIZE` is also set"},
+	{"RINGO_WORLD_SIZE", "4", "number of ranks"},
+	{"RINGO_LOCAL_RANK", "0", "rank of this process within its host"},
+	{"RINGO_LOCAL_WORLD_SIZE", "4", "number of ranks on this host"},
+	{"RINGO_JOB", "run-17", "job ID; identical on all ranks and unique to each run"},
+	{"RINGO_STORE", "tcp://node1:29000", "rendezvous address: a port on rank 0's host, or a shared directory as file:///DIR"},
+	{"RINGO_SERVE", "true", "whether this process serves the store (default: true on rank 0)"},
+	{"RINGO_SERVICE", "train:29000", "headless service of a Kubernetes Job, with an optional port"},
+	{"RINGO_TOKEN", "SECRET", "shared secret that authenticates the ranks"},
+	{"RINGO_TOKEN_FILE", "/run/secrets/ringo", "file that contains the token"},
+	{"RINGO_NETWORK", "eth0", "network for inter-host traffic: an interface, a subnet such as 10.99.0.0/24, or an address"},
+	{"RINGO_PORTS", "29100-29199", "listening port range; allow two ports per local rank"},
+	{"RINGO_ADVERTISE", "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},
+	{"RINGO_PLACE", "block1/rack7/node3", "topology path of this process, from the outermost domain to the node"},
+	{"RINGO_PROFILE", "profile.json", "tuning profile written by `arbench tune`; all ranks use rank 0's"},
+	{"RINGO_NODE", "node3", "Kubernetes node of this process; its labels take precedence over `RINGO_PLACE`"},
+	{"RINGO_HINT", "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
+	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join; `none` disables it"},
+	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective; `none` disables it"},
+	{"RINGO_PEER_TIMEOUT", "10s", "time after which an unreachable host is considered failed"},
+	{"RINGO_LOG", "info", "minimum log level: debug, info, warn or error"},
 }
 
-// Duration reads the variable name, 0 if it is not set. The word none is -1: no limit.
+// Duration parses the named variable. It returns 0 if the variable is not set and -1 (no limit) for
+// "none".
 func Duration(name string) (time.Duration, error) {
 	text := os.Getenv(name)
 	switch text {
@@ -55,12 +54,12 @@ func Duration(name string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil || d <= 0 {
-		return 0, fmt.Errorf("%s=%s: want a duration with its unit, such as 90s or 5m", name, text)
+		return 0, fmt.Errorf("%s=%s: want a duration with a unit, such as 90s or 5m", name, text)
 	}
 	return d, nil
 }
 
-// Logger is log with the level of RINGO_LOG, or log itself if that is not set.
+// Logger returns log with the minimum level set by RINGO_LOG, if any.
 func Logger(log *slog.Logger) (*slog.Logger, error) {
 	text := os.Getenv("RINGO_LOG")
 	if text == "" {
@@ -73,32 +72,33 @@ func Logger(log *slog.Logger) (*slog.Logger, error) {
 	return slog.New(h), nil
 }
 
-// Unknown says which of variables, each NAME=VALUE, begin like those of this
-// package but are none, and which may have been meant.
+// Unknown returns a warning with a suggested spelling for each unrecognized RINGO_* variable.
+// Entries have the form NAME=VALUE, as returned by os.Environ.
 func Unknown(variables []string) (warnings []string) {
 	for _, v := range variables {
 		name, _, _ := strings.Cut(v, "=")
 		switch {
-		case name == "RINGO_SERVICE_HOST": // Kubernetes has made variables for a service called ringo
+		case name == "RINGO_SERVICE_HOST": // injected by Kubernetes for a Service named ringo
 			return nil
 		case !strings.HasPrefix(name, "RINGO_") || strings.HasPrefix(name, "RINGO_TEST_"):
 		case !slices.ContainsFunc(Variables, func(known Variable) bool { return known.Name == name }):
-			warnings = append(warnings, fmt.Sprintf("%s has no meaning; the nearest that has one is %s", name, nearest(name)))
+			warnings = append(warnings, fmt.Sprintf("unknown variable %s; did you mean %s?", name, nearest(name)))
 		}
 	}
 	return warnings
 }
 
-// nearest is the variable whose name takes the fewest changes of a letter to
-// become name, in any case.
+// nearest returns the known variable closest to name, ignoring case.
 func nearest(name string) string {
 	name = strings.ToUpper(name)
-	return slices.MinFunc(Variables, func(a, b Variable) int { return editDistance(a.Name, name) - editDistance(b.Name, name) }).Name
+	return slices.MinFunc(Variables, func(a, b Variable) int {
+		return editDistance(a.Name, name) - editDistance(b.Name, name)
+	}).Name
 }
 
-// editDistance counts the letters to insert, delete or replace that make b of a.
+// editDistance returns the Levenshtein distance between a and b.
 func editDistance(a, b string) int {
-	row := make([]int, len(b)+1) // from what there is of a to each beginning of b
+	row := make([]int, len(b)+1) // row[j] is the distance from a[:i] to b[:j]
 	for i := range row {
 		row[i] = i
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestVariablesAreDocumented: docs/DEPLOY.md lists them all, in the same words.
 func TestVariablesAreDocumented(t *testing.T) {
 	text, err := os.ReadFile("../../docs/DEPLOY.md")
 	require.NoError(t, err)
@@ -73,8 +72,8 @@ func TestUnknown(t *testing.T) {
 		warnings := Unknown([]string{"HOME=/", "RINGO_RANK=1", variable, "RINGO_TEST_SEED=3", "RINGO=1"})
 		if assert.Len(t, warnings, 1, variable) {
 			name, _, _ := strings.Cut(variable, "=")
-			assert.Contains(t, warnings[0], name+" has")
-			assert.Contains(t, warnings[0], "is "+want)
+			assert.Contains(t, warnings[0], name+";")
+			assert.Contains(t, warnings[0], "did you mean "+want)
 		}
 	}
 	assert.Empty(t, Unknown([]string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}))

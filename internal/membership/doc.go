@@ -1,10 +1,9 @@
-// Package membership knows who takes part in a job with this process, and what has become of them.
+// Package membership is the control plane of a job: it tracks which processes are alive.
 //
-// A process enters the World of each store in which it meets others, once for all its groups. Through
-// the store the processes exchange what they need in order to find each other ([World.Exchange]), and
-// share news: a log that all read in the same order, so that all come to the same conclusions. It says
-// who died, which group was ended and why, and who is asked what it is doing. Who has no news of a
-// group's end goes on.
+// A process has one [World] per rendezvous store, shared by all its groups. A World provides an
+// out-of-band allgather for bootstrap ([World.Exchange]), store failover, and a totally ordered
+// event log. The log carries process failures, group aborts, status queries and join requests.
+// Because all processes read it in the same order, they agree on which failure came first.
 //
-// A World has no data plane. Groups, transports and collectives are package allreduce's.
+// Groups, transports and collectives are implemented in package allreduce.
 package membership

@@ -9,85 +9,86 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// eventLog is where the news are in the store.
+// eventLog is the name of the event log in the store.
 const eventLog = "news"
 
-// Kind says what News are about.
+// Kind identifies the type of an Event.
 type Kind string
 
 const (
-	// ProcessLost is the end of a process that had not left, as far as the store knows.
+	// ProcessLost reports that a process disconnected without releasing its World.
 	ProcessLost Kind = "death"
-	// Abort is the end of a group, with its cause in Text.
+	// Abort reports that a group was aborted. Text is the cause.
 	Abort Kind = "abort"
-	// StatusQuery asks the ranks of a group what they are doing. Text is where to answer.
+	// StatusQuery requests the status of a group's ranks. Text is the key prefix for replies.
 	StatusQuery Kind = "question"
-	// Warning is something that the ranks of a group should tell people.
+	// Warning carries a message for a group's ranks to log.
 	Warning Kind = "notice"
-	// JoinRequest is a process that came late: it waits to be let into a running group. Text is its record.
+	// JoinRequest asks to add a process to a running group. Text is its record.
 	JoinRequest Kind = "arrival"
-	// StoreServer is a process that serves the store.
+	// StoreServer announces the process that serves the store.
 	StoreServer Kind = "server"
-	// StandbyServer is a process that could serve the next store. Text is where.
+	// StandbyServer announces a standby. Text is a JSON array of its addresses.
 	StandbyServer Kind = "heir"
-	// StoreLost is the last of the news: the store is gone without goodbye, or goes on without Process, which
-	// is this one. Text says why.
+	// StoreLost is generated locally as the final event. Process is the failed server, or this
+	// process if the server dropped it. Text is the cause.
 	StoreLost Kind = "store lost"
 )
 
-// Event is something that all processes of a World hear, in the same order.
+// Event is an entry in the event log. All processes of a World see events in the same order.
 type Event struct {
 	Kind    Kind
-	Process string `json:",omitempty"`      // whose death
-	Label   string `json:"Who,omitempty"`   // the same, for people
-	Exited  bool   `json:"Ended,omitempty"` // its system said that it ended; otherwise it fell silent, and may live
-	Group   uint64 `json:",omitempty"`      // whose end, or whose question
+	Process string `json:",omitempty"`      // ID of the process concerned
+	Label   string `json:"Who,omitempty"`   // its host and PID
+	Exited  bool   `json:"Ended,omitempty"` // false after a timeout: it may still be alive
+	Group   uint64 `json:",omitempty"`      // ID of the group concerned
 	Text    string `json:",omitempty"`
 }
 
-func (n Event) encode() []byte {
-	b, _ := json.Marshal(n) // cannot fail: strings and numbers only
+func (ev Event) encode() []byte {
+	b, _ := json.Marshal(ev) // cannot fail: strings and numbers only
 	return b
 }
 
-// decodeEvent never fails: what it cannot read is of no kind.
-func decodeEvent(entry []byte) (n Event) {
+// decodeEvent decodes a log entry. A malformed entry yields the zero Event.
+func decodeEvent(entry []byte) (ev Event) {
 	b, exited, reason := rendezvous.ParseDisconnect(entry)
-	if json.Unmarshal(b, &n) != nil {
+	if json.Unmarshal(b, &ev) != nil {
 		return Event{}
 	}
-	if reason != "" { // otherwise who died wrote it, and did not know
-		n.Text, n.Exited = reason, exited
+	if reason != "" { // a disconnect event, whose reason the store supplied
+		ev.Text, ev.Exited = reason, exited
 	}
-	return n
+	return ev
 }
 
-// Listener is told the news, one piece at a time, in order. It must not wait for other news.
-type Listener interface{ HandleEvent(n Event) }
+// A Listener receives events one at a time, in order. HandleEvent runs with the World locked, so it
+// must not block or call methods that take the lock.
+type Listener interface{ HandleEvent(ev Event) }
 
-// Subscribe has h hear all news from now on, and those of the past first.
-func (w *World) Subscribe(h Listener) {
+// Subscribe replays past events to l and registers it for future ones.
+func (w *World) Subscribe(l Listener) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, n := range w.events {
-		h.HandleEvent(n)
+	for _, ev := range w.events {
+		l.HandleEvent(ev)
 	}
-	w.listeners[h] = true
+	w.listeners[l] = true
 }
 
-// Unsubscribe has h hear nothing any more.
-func (w *World) Unsubscribe(h Listener) {
+// Unsubscribe stops the delivery of events to l.
+func (w *World) Unsubscribe(l Listener) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.listeners, h)
+	delete(w.listeners, l)
 }
 
-// Publish adds n to the news and returns when this process has heard it, and all that came before. If the
-// store is lost meanwhile, n is told in the next.
-func (w *World) Publish(ctx context.Context, n Event) error {
+// Publish appends an event to the log and waits until local listeners have received it. If the
+// store is lost in the meantime, Publish retries after failover.
+func (w *World) Publish(ctx context.Context, ev Event) error {
 	for {
 		e := w.currentEpoch()
-		number, err := e.store.Append(ctx, eventLog, n.encode())
+		number, err := e.store.Append(ctx, eventLog, ev.encode())
 		if err == nil {
 			if err = w.waitDelivered(ctx, e, number); err == nil {
 				return nil
@@ -102,7 +103,7 @@ func (w *World) Publish(ctx context.Context, n Event) error {
 	}
 }
 
-// waitDelivered waits until this process has heard that many news of e.
+// waitDelivered waits until the event with the given index in epoch e has been dispatched.
 func (w *World) waitDelivered(ctx context.Context, e *epoch, number int) error {
 	for {
 		w.mu.Lock()
@@ -122,7 +123,7 @@ func (w *World) waitDelivered(ctx context.Context, e *epoch, number int) error {
 	}
 }
 
-// eventLoop passes the news on until the World ends, or its last store.
+// eventLoop dispatches events until the World is released or no store remains.
 func (w *World) eventLoop(quit context.Context) {
 	for {
 		err := w.readEvents(quit, w.currentEpoch().store)
@@ -133,7 +134,7 @@ func (w *World) eventLoop(quit context.Context) {
 	}
 }
 
-// readEvents passes the news of one store on, and returns how it ended.
+// readEvents dispatches the events of one store until a read fails.
 func (w *World) readEvents(quit context.Context, store rendezvous.Store) error {
 	for i := 0; ; i++ {
 		entry, err := store.Get(quit, fmt.Sprintf("%s/%d", eventLog, i))
@@ -144,7 +145,7 @@ func (w *World) readEvents(quit context.Context, store rendezvous.Store) error {
 	}
 }
 
-// storeFailed says how the store ended, unless this process left.
+// storeFailed records the permanent loss of the store, unless the World is being released.
 func (w *World) storeFailed(quit context.Context, err error) {
 	if quit.Err() != nil {
 		return
@@ -152,7 +153,7 @@ func (w *World) storeFailed(quit context.Context, err error) {
 	w.unregister()
 	w.mu.Lock()
 	w.storeErr = err
-	close(w.changed) // by those who wait for more
+	close(w.changed) // wake waiters
 	w.changed = make(chan struct{})
 	last := Event{Kind: StoreLost, Process: w.server.Process, Text: err.Error()}
 	w.mu.Unlock()
@@ -160,41 +161,41 @@ func (w *World) storeFailed(quit context.Context, err error) {
 	if errors.As(err, &lost) && lost.Dropped {
 		last.Process = w.id
 	}
-	if errors.Is(err, rendezvous.ErrLost) { // otherwise it was closed on purpose: groups live on without news
+	if errors.Is(err, rendezvous.ErrLost) { // after a graceful close, groups continue without events
 		w.dispatch(last)
 	}
 }
 
-// dispatch tells all who listen.
-func (w *World) dispatch(n Event) {
+// dispatch records an event and delivers it to all listeners.
+func (w *World) dispatch(ev Event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch n.Kind {
+	switch ev.Kind {
 	case StoreServer:
-		w.server = n
+		w.server = ev
 	case StandbyServer:
-		w.standbys = append(w.standbys, n)
+		w.standbys = append(w.standbys, ev)
 	}
-	if n.Kind == StatusQuery || n.Kind == Warning {
-		w.events = append(w.events, Event{}) // of no interest to who comes later
+	if ev.Kind == StatusQuery || ev.Kind == Warning {
+		w.events = append(w.events, Event{}) // transient: keep the index, but do not replay
 	} else {
-		w.events = append(w.events, n)
+		w.events = append(w.events, ev)
 	}
-	for h := range w.listeners {
-		h.HandleEvent(n)
+	for l := range w.listeners {
+		l.HandleEvent(ev)
 	}
 	close(w.changed)
 	w.changed = make(chan struct{})
 }
 
-// LostProcesses are those that this process has heard of, by process.
+// LostProcesses returns the ProcessLost events received so far, keyed by process ID.
 func (w *World) LostProcesses() map[string]Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	dead := map[string]Event{}
-	for _, n := range w.events {
-		if n.Kind == ProcessLost {
-			dead[n.Process] = n
+	for _, ev := range w.events {
+		if ev.Kind == ProcessLost {
+			dead[ev.Process] = ev
 		}
 	}
 	return dead

@@ -9,14 +9,12 @@ import (
 	"io"
 )
 
-// record is what a rank brings to an exchange:
+// record is one rank's input to an exchange. Its encoding is big-endian, with sizes in bytes:
 //
-//	id length(1) id, who length(1) who, ranks(4), value
-//
-// in big-endian byte order.
+//	idLength(1) id labelLength(1) label worldSize(4) value
 type record struct {
-	id, label string // of the process: for machines, and for people
-	worldSize int    // as this rank counts them
+	id, label string // see World.ID and World.Label
+	worldSize int    // as configured on this rank
 	value     []byte
 }
 
@@ -29,7 +27,7 @@ func (r record) encode() []byte {
 	return append(b, r.value...)
 }
 
-var errRecord = errors.New("not what a rank brings")
+var errRecord = errors.New("malformed rendezvous record")
 
 func decodeRecord(b []byte) (r record, err error) {
 	for _, text := range []*string{&r.id, &r.label} {
@@ -45,13 +43,13 @@ func decodeRecord(b []byte) (r record, err error) {
 	return r, nil
 }
 
-// maxUnpacked bounds what a packed value may say it holds.
+// maxUnpacked limits the decompressed size of an exchange result, in bytes.
 const maxUnpacked = 64 << 20
 
-// pack makes one value of many, which are much alike: their lengths and themselves, compressed.
+// pack concatenates length-prefixed values and compresses them.
 func pack(values [][]byte) []byte {
 	var b bytes.Buffer
-	w, _ := flate.NewWriter(&b, flate.BestSpeed) // the level is one
+	w, _ := flate.NewWriter(&b, flate.BestSpeed) // fails only for an invalid level
 	for _, v := range values {                   // writing to memory cannot fail
 		_, _ = w.Write(binary.AppendUvarint(nil, uint64(len(v))))
 		_, _ = w.Write(v)
@@ -64,12 +62,12 @@ func pack(values [][]byte) []byte {
 func unpack(b []byte) (values [][]byte, err error) {
 	all, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(b)), maxUnpacked+1))
 	if err != nil || len(all) > maxUnpacked {
-		return nil, fmt.Errorf("%w: %d bytes that do not unpack: %w", errRecord, len(b), err)
+		return nil, fmt.Errorf("%w: decompress %d bytes: %w", errRecord, len(b), err)
 	}
 	for len(all) > 0 {
 		n, head := binary.Uvarint(all)
 		if head <= 0 || n > uint64(len(all)-head) {
-			return nil, fmt.Errorf("%w: a value is cut short", errRecord)
+			return nil, fmt.Errorf("%w: truncated value", errRecord)
 		}
 		values = append(values, all[head:][:n:n])
 		all = all[head+int(n):]

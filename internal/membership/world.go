@@ -15,57 +15,59 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Config says which World to enter.
+// Config identifies the World to acquire.
 type Config struct {
-	// Store is the caller's, who closes it after the last Leave. Nil: the one that Launch names.
+	// Store is owned by the caller, which closes it after the last Release. If Store is nil, the
+	// World opens the store specified by Launch.
 	Store rendezvous.Store
-	// Launch is what the environment says.
+	// Launch holds the settings from the launcher's environment.
 	Launch rendezvous.Launch
-	// Log takes warnings.
+	// Log receives warnings. It must not be nil.
 	Log *slog.Logger
 }
 
-// World is this process's part in a job. Its methods may be called from any goroutine.
+// World represents this process's membership in a job. It is reference-counted and safe for
+// concurrent use.
 type World struct {
 	id, label string
 	key       key
 	launch    rendezvous.Launch
 	log       *slog.Logger
-	standby   *rendezvous.Standby // of the store; nil if this process is none
+	standby   *rendezvous.Standby // nil unless this process is a standby
 
 	stop   context.CancelFunc
 	reader sync.WaitGroup
 
-	opened  chan struct{} // closed when the store is open, or failed is set
+	opened  chan struct{} // closed once the store is open or openErr is set
 	openErr error
 	refs    int // guarded by worlds
 
 	mu        sync.Mutex
 	epoch     *epoch
-	server    Event           // of the store
-	standbys  []Event         // in order
-	peers     map[string]bool // by their keys in the store: processes that this one has met, who may still need the store when it does not
+	server    Event           // announcement of the current store server
+	standbys  []Event         // in failover order
+	peers     map[string]bool // presence keys of all participants in completed exchanges
 	events    []Event
-	storeErr  error         // why there are no more news
-	changed   chan struct{} // closed, and replaced, with each piece of news and each era
+	storeErr  error         // set when the event log has ended permanently
+	changed   chan struct{} // closed and replaced on every event and failover
 	listeners map[Listener]bool
 }
 
-// key tells Worlds apart.
+// key identifies a World within the process.
 type key struct {
 	store               rendezvous.Store
 	address, job, token string
 	serve               bool
 }
 
-// worlds are those of this process that are in use.
+// worlds is the registry of this process's open Worlds.
 var worlds = struct {
 	sync.Mutex
 	open map[key]*World
 }{open: map[key]*World{}}
 
-// Acquire returns the World that c names, which this process may be in already. It waits for the store
-// until ctx ends. Each Enter needs a Leave.
+// Acquire returns a reference to the World identified by c, opening it if necessary. It waits for
+// the store until ctx is done. Each successful call must be paired with a Release.
 func Acquire(ctx context.Context, c Config) (*World, error) {
 	k := keyOf(c)
 	for {
@@ -86,7 +88,7 @@ func Acquire(ctx context.Context, c Config) (*World, error) {
 			if w.openErr == nil {
 				return w, nil
 			}
-			w.unref() // another's attempt ended, perhaps with another's context
+			w.unref() // retry: the other caller's context may have caused the failure
 		case <-ctx.Done():
 			w.unref()
 			return nil, context.Cause(ctx)
@@ -94,7 +96,7 @@ func Acquire(ctx context.Context, c Config) (*World, error) {
 	}
 }
 
-// keyOf is the key of c's World. The zero key is for Worlds that no other Enter can be meant to find.
+// keyOf returns the registry key for c, or the zero key if the World cannot be shared.
 func keyOf(c Config) key {
 	switch {
 	case c.Store == nil:
@@ -105,13 +107,17 @@ func keyOf(c Config) key {
 	return key{}
 }
 
-// ref counts one more user of the World of k. The first has to open it.
+// ref finds or creates the World for k and adds a reference. The first caller must open it.
 func ref(k key, c Config) (w *World, first bool) {
 	worlds.Lock()
 	defer worlds.Unlock()
 	if w = worlds.open[k]; w == nil {
 		first = true
-		w = &World{id: rand.Text(), label: processLabel(), key: k, launch: c.Launch, log: c.Log, opened: make(chan struct{}), changed: make(chan struct{}), listeners: map[Listener]bool{}, peers: map[string]bool{}}
+		w = &World{
+			id: rand.Text(), label: processLabel(), key: k, launch: c.Launch, log: c.Log,
+			opened: make(chan struct{}), changed: make(chan struct{}),
+			listeners: map[Listener]bool{}, peers: map[string]bool{},
+		}
 		if k != (key{}) {
 			worlds.open[k] = w
 		}
@@ -120,7 +126,7 @@ func ref(k key, c Config) (w *World, first bool) {
 	return w, first
 }
 
-// unref counts one user less, and says whether it was the last.
+// unref drops a reference and reports whether it was the last.
 func (w *World) unref() (last bool) {
 	worlds.Lock()
 	defer worlds.Unlock()
@@ -131,7 +137,7 @@ func (w *World) unref() (last bool) {
 	return last
 }
 
-// unregister has later calls of Enter open a new World: this one's store did not open, or has ended.
+// unregister removes w from the registry, so that the next Acquire opens a new World.
 func (w *World) unregister() {
 	worlds.Lock()
 	defer worlds.Unlock()
@@ -148,20 +154,20 @@ func processLabel() string {
 	return fmt.Sprintf("%s, pid %d", host, os.Getpid())
 }
 
-// ID is this process's name in the news: no other process has it, nor an earlier one in its place.
+// ID returns the random identifier of this process in events. A restarted process has a new ID.
 func (w *World) ID() string { return w.id }
 
-// Label is this process for people: its host and number.
+// Label returns this process's host name and PID, for use in messages.
 func (w *World) Label() string { return w.label }
 
-// Retain counts one more user of the World, for whom there will be a Leave.
+// Retain adds a reference, which must be paired with a Release.
 func (w *World) Retain() {
 	worlds.Lock()
 	defer worlds.Unlock()
 	w.refs++
 }
 
-// open opens the store and begins to read the news.
+// open opens the store and starts the event loop.
 func (w *World) open(ctx context.Context, c Config) (err error) {
 	w.epoch = &epoch{store: c.Store}
 	if c.Store == nil {
@@ -182,10 +188,10 @@ func (w *World) open(ctx context.Context, c Config) (err error) {
 	return nil
 }
 
-// presencePrefix begins the keys of the processes that are there.
+// presencePrefix is the prefix of the ephemeral keys that mark live processes.
 const presencePrefix = "there/"
 
-// registerPresence says that this process is there, and leaves word for the case that it dies.
+// registerPresence creates this process's presence key and registers its disconnect event.
 func (w *World) registerPresence(ctx context.Context, store rendezvous.Store) error {
 	if _, err := store.PutEphemeral(ctx, presencePrefix+w.id, []byte(w.label)); err != nil {
 		return err
@@ -193,8 +199,8 @@ func (w *World) registerPresence(ctx context.Context, store rendezvous.Store) er
 	return store.OnDisconnect(ctx, eventLog, Event{Kind: ProcessLost, Process: w.id, Label: w.label}.encode())
 }
 
-// Present says which of some processes are there, by ID: they have neither left nor died. Those that may
-// not have noticed yet that there is a new store count as there.
+// Present reports, for each process ID, whether the process is still a member. During the grace
+// period after a failover, every process not known to be lost counts as present.
 func (w *World) Present(ctx context.Context, ids []string) (map[string]bool, error) {
 	e := w.currentEpoch()
 	keys, err := e.store.List(ctx, presencePrefix)
@@ -202,25 +208,26 @@ func (w *World) Present(ctx context.Context, ids []string) (map[string]bool, err
 	dead := w.LostProcesses()
 	for _, process := range ids {
 		_, died := dead[process]
-		present[process] = slices.Contains(keys, presencePrefix+process) || e.number > 0 && !died && time.Since(e.start) < failoverGrace
+		reconnecting := e.number > 0 && !died && time.Since(e.start) < failoverGrace
+		present[process] = reconnecting || slices.Contains(keys, presencePrefix+process)
 	}
 	return present, err
 }
 
-// releaseTimeout is how long the process that serves the store waits for the others.
+// releaseTimeout limits how long the store server waits for its peers to leave.
 const releaseTimeout = 2 * time.Second
 
-// Release ends the use of the World; with the last the process is gone from it. If this process serves
-// the store, it then lets the others leave before it, for up to 2 s.
+// Release drops a reference. The last one removes the process from the job. If this process serves
+// the store, it first waits up to 2 s for its peers to leave.
 func (w *World) Release() error {
 	if !w.unref() {
 		return nil
 	}
 	w.stop()
 	w.reader.Wait()
-	e := w.currentEpoch() // nothing changes any more
+	e := w.currentEpoch() // stable now that the event loop has stopped
 	if len(w.peers) > 0 && e.handle != nil {
-		e.handle.StopAccepting() // who comes from now on belongs to the next job here
+		e.handle.StopAccepting() // new connections belong to the next job
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)
 	defer cancel()
@@ -232,12 +239,13 @@ func (w *World) Release() error {
 		waitForPeers(ctx, e.store, w.peers)
 	}
 	if errors.Is(err, rendezvous.ErrClosed) || errors.Is(err, rendezvous.ErrLost) || errors.Is(err, context.DeadlineExceeded) {
-		err = nil // the others know, or learn it from a store that is slow when its client closes
+		err = nil // closing the client removes the presence key anyway
 	}
 	return errors.Join(err, w.close())
 }
 
-// Token is the job's secret, or nil: otherwise's, or one that the processes found where they met.
+// Token returns configured if it is not empty, and otherwise the token obtained during rendezvous,
+// which may be nil.
 func (w *World) Token(configured []byte) []byte {
 	if e := w.currentEpoch(); e.handle != nil && len(configured) == 0 {
 		return e.handle.Token
@@ -245,7 +253,7 @@ func (w *World) Token(configured []byte) []byte {
 	return configured
 }
 
-// addPeers remembers the processes of an exchange that has come about.
+// addPeers records the participants of a completed exchange.
 func (w *World) addPeers(peers []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -254,7 +262,7 @@ func (w *World) addPeers(peers []string) {
 	}
 }
 
-// waitForPeers returns when none of party is there, or when ctx ends.
+// waitForPeers polls until all peers have left, the store fails or ctx is done.
 func waitForPeers(ctx context.Context, store rendezvous.Store, peers map[string]bool) {
 	for backoff := time.Millisecond; ctx.Err() == nil; backoff = min(2*backoff, 20*time.Millisecond) {
 		present, err := store.List(ctx, presencePrefix)
@@ -268,7 +276,7 @@ func waitForPeers(ctx context.Context, store rendezvous.Store, peers map[string]
 	}
 }
 
-// close closes what open opened.
+// close closes the standby listener and the store, if the World opened them.
 func (w *World) close() error {
 	var errs []error
 	if w.standby != nil {

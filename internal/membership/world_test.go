@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// process is a World with a client of its own, as another process has it.
+// process simulates a separate process: a World with its own store client.
 type process struct {
 	*membership.World
 	client *rendezvous.MemoryClient
@@ -35,7 +35,7 @@ func newProcess(t *testing.T, store *rendezvous.Memory) process {
 	return process{w, client}
 }
 
-// valueOf is what a rank brings to an exchange, and what it is to get.
+// valueOf returns a rank's input to an exchange.
 func valueOf(rank int) []byte { return []byte(strings.Repeat("x", rank)) }
 
 func (p process) exchange(ctx context.Context, rank, ranks int) error {
@@ -64,7 +64,7 @@ func TestExchange(t *testing.T) {
 	}
 }
 
-// TestReplaceRankDuringExchange: a process that dies before all have come makes room for the next.
+// A process that dies before the exchange completes can be replaced.
 func TestReplaceRankDuringExchange(t *testing.T) {
 	leak.Check(t)
 	store := rendezvous.NewMemory()
@@ -78,11 +78,11 @@ func TestReplaceRankDuringExchange(t *testing.T) {
 	all.Go(func() { first = dying.exchange(t.Context(), 2, 3) })
 	_, err := store.Get(t.Context(), "all/2")
 	require.NoError(t, err)
-	// Rank 0 may not have come yet: only then is the first process too late to be counted.
+	// The outcome depends on whether rank 0 collects the records before the drop.
 	dying.client.Drop()
 	all.Go(func() { second = replacement.exchange(t.Context(), 2, 3) })
 	all.Wait()
-	if second != nil { // the first was counted in time
+	if second != nil { // the exchange completed before the drop
 		assert.ErrorIs(t, second, membership.ErrAlreadyFormed)
 	} else {
 		assert.Error(t, first, "two processes were rank 2")
@@ -100,10 +100,10 @@ func TestMissing(t *testing.T) {
 	require.ErrorIs(t, missing, context.DeadlineExceeded)
 	keys, err := p.client.List(t.Context(), "all/")
 	require.NoError(t, err)
-	assert.Empty(t, keys, "nobody is to count on who has given up")
+	assert.Empty(t, keys, "a rank that timed out must withdraw its record")
 }
 
-// TestWorldSizeMismatch: ranks that count differently do not wait for those that never come.
+// Ranks with different world sizes must fail rather than wait for nonexistent peers.
 func TestWorldSizeMismatch(t *testing.T) {
 	leak.Check(t)
 	for _, counts := range [][]int{{2, 3}, {3, 2}} {
@@ -119,7 +119,7 @@ func TestWorldSizeMismatch(t *testing.T) {
 	}
 }
 
-// recorder keeps the news that it hears.
+// recorder is a Listener that stores all events.
 type recorder struct {
 	mu     sync.Mutex
 	events []membership.Event
@@ -133,7 +133,7 @@ func (d *recorder) HandleEvent(n membership.Event) {
 	d.more <- struct{}{}
 }
 
-// TestEventOrder: all hear the same news in the same order, also who comes later; and of deaths.
+// All listeners, including late subscribers, see aborts and failures in the same order.
 func TestEventOrder(t *testing.T) {
 	leak.Check(t)
 	store := rendezvous.NewMemory()
@@ -164,7 +164,6 @@ func TestEventOrder(t *testing.T) {
 	assert.NotEmpty(t, last.Text)
 }
 
-// TestReferenceCounting: a process that enters again is in the same World until it has left as often.
 func TestReferenceCounting(t *testing.T) {
 	leak.Check(t)
 	store := rendezvous.NewMemory()
@@ -186,7 +185,7 @@ func TestReferenceCounting(t *testing.T) {
 	assert.Empty(t, keys)
 }
 
-// slowStore is a store that does not answer in time when a process leaves.
+// slowStore blocks in Release until the context is done.
 type slowStore struct{ rendezvous.Store }
 
 func (slowStore) Release(ctx context.Context, _ string) error {
@@ -194,7 +193,7 @@ func (slowStore) Release(ctx context.Context, _ string) error {
 	return ctx.Err()
 }
 
-// TestReleaseWithSlowStore: hundreds that leave at once keep a store busy. Nobody's work has failed.
+// A store can be slow when hundreds of ranks leave at once. That must not cause an error.
 func TestReleaseWithSlowStore(t *testing.T) {
 	leak.Check(t)
 	client := rendezvous.NewMemory().Client()

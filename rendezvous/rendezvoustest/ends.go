@@ -16,7 +16,7 @@ func getWaits(s *suite) {
 		value, err := a.Get(s.ctx, "late")
 		got <- fmt.Sprint(string(value), err)
 	}()
-	s.put(a, "early", "1", "1") // the same client works while its Get waits
+	s.put(a, "early", "1", "1") // a blocked Get must not block the client
 	s.put(b, "late", "value", "value")
 	if v := <-got; v != "value<nil>" {
 		s.Errorf("Get = %s", v)
@@ -39,7 +39,7 @@ func getHonorsContext(s *suite) {
 }
 
 func manyGetsWait(s *suite) {
-	// More in a row than any store lets wait at once: ended ones must not count.
+	// Canceled calls must not count toward any limit on blocked calls.
 	c := s.client()
 	for i := range 200 {
 		ctx, cancel := context.WithCancel(s.ctx)
@@ -83,29 +83,29 @@ func closeFailsCalls(s *suite) {
 	if err := c.Close(); err != nil {
 		s.Errorf("Close: %v", err)
 	}
-	s.wantError("a Get that waited", <-got, rendezvous.ErrClosed)
+	s.wantError("blocked Get", <-got, rendezvous.ErrClosed)
 	_, err := c.Get(s.ctx, "early")
 	s.wantError("Get", err, rendezvous.ErrClosed)
 	_, err = c.Put(s.ctx, "key", nil)
 	s.wantError("Put", err, rendezvous.ErrClosed)
 	_, err = c.List(s.ctx, "")
 	s.wantError("List", err, rendezvous.ErrClosed)
-	s.get(other, "early", "1") // one client's end is no other's
+	s.get(other, "early", "1") // other clients are unaffected
 }
 
-// droppable clients can end without Close.
+// droppable is a client that can simulate a crash.
 type droppable interface {
 	rendezvous.Store
 	Drop()
 }
 
-// droppable opens a client that the test can kill, or skips the test.
+// droppable opens a client that implements Drop, or skips the test.
 func (s *suite) droppable() droppable {
 	s.Helper()
 	c := s.client()
 	m, ok := c.(droppable)
 	if !ok {
-		s.Skipf("%T has no Drop by which the test could kill it", c)
+		s.Skipf("%T does not implement Drop", c)
 	}
 	return m
 }
@@ -119,38 +119,38 @@ func (s *suite) onDisconnect(c rendezvous.Store, log, value string) {
 
 func disconnectEventAfterDrop(s *suite) {
 	c, observer := s.droppable(), s.client()
-	s.onDisconnect(c, "will", "draft")
-	s.onDisconnect(c, "will", "final\nword")
-	if _, err := c.PutEphemeral(s.ctx, "held", nil); err != nil {
+	s.onDisconnect(c, "events", "draft")
+	s.onDisconnect(c, "events", "final\nword")
+	if _, err := c.PutEphemeral(s.ctx, "ephemeral", nil); err != nil {
 		s.Fatal(err)
 	}
 	c.Drop()
-	entry, err := observer.Get(s.ctx, "will/0")
+	entry, err := observer.Get(s.ctx, "events/0")
 	value, exited, reason := rendezvous.ParseDisconnect(entry)
 	if err != nil || string(value) != "final\nword" || !exited || reason == "" {
 		s.Errorf("got %q, %v", entry, err)
 	}
-	s.putEphemeral(observer, "held", "free", "free") // it went with the client, at the same moment
+	s.putEphemeral(observer, "ephemeral", "free", "free") // deleted atomically with the event
 }
 
 func noDisconnectEventAfterClose(s *suite) {
 	c, cleared, observer := s.droppable(), s.droppable(), s.client()
-	s.onDisconnect(c, "will", "closed")
-	s.onDisconnect(cleared, "will", "undone")
+	s.onDisconnect(c, "events", "closed")
+	s.onDisconnect(cleared, "events", "cleared")
 	s.onDisconnect(cleared, "", "")
-	s.putEphemeral(cleared, "held", "1", "1")
+	s.putEphemeral(cleared, "ephemeral", "1", "1")
 	if err := c.Close(); err != nil {
 		s.Fatal(err)
 	}
 	cleared.Drop()
-	// The store learns of ends in any order, but Close has said goodbye when it
-	// returns, and what the other held goes with its end.
+	// Close is synchronous, but Drop is not. Wait until the dropped client's ephemeral key is
+	// deleted, then check that the log is empty.
 	for stored := "1"; stored == "1"; {
-		b, err := observer.PutEphemeral(s.ctx, "held", []byte("2"))
+		b, err := observer.PutEphemeral(s.ctx, "ephemeral", []byte("2"))
 		if err != nil {
 			s.Fatal(err)
 		}
 		stored = string(b)
 	}
-	s.append(observer, "will", "first", 0)
+	s.append(observer, "events", "first", 0)
 }

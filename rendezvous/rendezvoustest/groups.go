@@ -10,16 +10,16 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// putEphemeral holds and expects want to be stored.
+// putEphemeral calls PutEphemeral and checks that the stored value is want.
 func (s *suite) putEphemeral(c rendezvous.Store, key, value, want string) {
 	s.Helper()
 	stored, err := c.PutEphemeral(s.ctx, key, []byte(value))
 	if err != nil || string(stored) != want {
-		s.Fatalf("Hold(%q, %.20q) = %.20q, %v; want %.20q", key, value, stored, err, want)
+		s.Fatalf("PutEphemeral(%q, %.20q) = %.20q, %v; want %.20q", key, value, stored, err, want)
 	}
 }
 
-// append adds to a log and expects the number want.
+// append calls Append and checks that the entry's index is want.
 func (s *suite) append(c rendezvous.Store, log, value string, want int) {
 	s.Helper()
 	number, err := c.Append(s.ctx, log, []byte(value))
@@ -34,11 +34,11 @@ func ephemeralKeysExpire(s *suite) {
 	s.putEphemeral(b, "key", "b", "a")
 	s.put(b, "key", "b", "a")
 	s.put(a, "kept", "a", "a")
-	s.putEphemeral(a, "kept", "a", "a") // somebody put it: it stays
+	s.putEphemeral(a, "kept", "a", "a") // the key remains permanent
 	if err := a.Close(); err != nil {
 		s.Fatal(err)
 	}
-	for stored := "a"; stored == "a"; { // the store may hear of the end later
+	for stored := "a"; stored == "a"; { // deletion may be asynchronous
 		value, err := b.PutEphemeral(s.ctx, "key", []byte("b"))
 		if err != nil {
 			s.Fatal(err)
@@ -55,7 +55,7 @@ func release(s *suite) {
 	s.put(a, "put", "a", "a")
 	for _, key := range []string{"key", "unknown", ""} {
 		if err := b.Release(s.ctx, key); err != nil {
-			s.Errorf("Release(%q) by another: %v", key, err)
+			s.Errorf("Release(%q) by a non-owner: %v", key, err)
 		}
 	}
 	s.get(b, "key", "a")
@@ -68,7 +68,7 @@ func release(s *suite) {
 	s.get(b, "put", "a")
 }
 
-// collect expects the values want.
+// collect calls Collect and checks that it returns want.
 func (s *suite) collect(c rendezvous.Store, prefix string, want ...string) {
 	s.Helper()
 	values, err := c.Collect(s.ctx, prefix, len(want))
@@ -95,7 +95,7 @@ func collectWaits(s *suite) {
 		wg.Go(func() {
 			s.putEphemeral(c, fmt.Sprint("rank/", rank), want[rank], want[rank])
 			s.collect(c, "rank/", want...)
-			s.collect(c, "rank/", want[:3]...) // some of them
+			s.collect(c, "rank/", want[:3]...) // a subset
 		})
 	}
 	wg.Wait()
@@ -121,11 +121,11 @@ func collectIsAtomic(s *suite) {
 	go func() {
 		values, err := c.Collect(s.ctx, "rank/", 2)
 		if err == nil && string(values[0]) != "late" {
-			err = fmt.Errorf("a value that was gone: %q", values[0])
+			err = fmt.Errorf("Collect returned deleted value %q", values[0])
 		}
 		got <- err
 	}()
-	s.put(c, "after", "", "") // the same client: its Collect most likely waits
+	s.put(c, "after", "", "") // a round trip, so that the Collect is probably blocked by now
 	if err := a.Release(s.ctx, "rank/0"); err != nil {
 		s.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func collectIsAtomic(s *suite) {
 		s.Fatal(err)
 	}
 	s.putEphemeral(b, "rank/0", "latest", "latest")
-	s.collect(c, "rank/", "latest", "1") // not what was right before
+	s.collect(c, "rank/", "latest", "1") // must not be a stale cached result
 }
 
 func collectLargeValues(s *suite) {
@@ -179,9 +179,9 @@ func logsAreNumbered(s *suite) {
 		sum += 1 << number
 	}
 	if sum != 1<<len(numbers)-1 {
-		s.Errorf("%d appends at once got the numbers %v", len(numbers), numbers)
+		s.Errorf("%d concurrent appends returned indexes %v", len(numbers), numbers)
 	}
 	if _, err := a.Append(s.ctx, "", nil); err == nil {
-		s.Error("Append took the empty name")
+		s.Error("Append accepted an empty log name")
 	}
 }

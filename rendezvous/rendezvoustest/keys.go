@@ -70,7 +70,7 @@ func list(s *suite) {
 	waiting, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 	var get sync.WaitGroup
-	get.Go(func() { c.Get(waiting, "b/awaited") }) // a key only once it is put
+	get.Go(func() { c.Get(waiting, "b/awaited") }) // a watched key must not be listed
 	for prefix, want := range map[string][]string{
 		"b/": {"b/1", "b/10", "b/2"},
 		"":   {"a", "b", "b/1", "b/10", "b/2", "c"},
@@ -119,10 +119,10 @@ func tooLarge(s *suite) {
 	_, err = c.List(s.ctx, long)
 	s.wantError("List with a long prefix", err, rendezvous.ErrTooLarge)
 	if _, err := c.Put(s.ctx, "", nil); err == nil {
-		s.Error("Put took the empty key")
+		s.Error("Put accepted an empty key")
 	}
 	if _, err := c.Get(s.ctx, ""); err == nil {
-		s.Error("Get took the empty key")
+		s.Error("Get accepted an empty key")
 	}
 	s.put(c, "key", "fine", "fine") // the client still works
 }

@@ -1,4 +1,4 @@
-// Package rendezvoustest holds the tests that every rendezvous.Store passes.
+// Package rendezvoustest is a conformance suite for implementations of [rendezvous.Store].
 package rendezvoustest
 
 import (
@@ -12,17 +12,15 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Open makes an empty store for one test and returns what makes clients of it.
-// What the store needs beside its clients is released by t.Cleanup.
+// Open creates an empty store for one test and returns a function that creates clients for it. The
+// suite closes the clients; release other resources with t.Cleanup.
 //
-// Clients that have a method Drop, which ends them as a killed process would
-// end, are tested for their wills too.
+// Disconnect events are tested only if the clients have a Drop() method that simulates a crash.
 type Open func(t *testing.T) (newClient func() rendezvous.Store)
 
-// testTimeout is what no test needs unless it fails.
+// testTimeout limits the duration of each test.
 const testTimeout = 10 * time.Second
 
-// tests are the sentences of the contract.
 var tests = []struct {
 	name string
 	run  func(*suite)
@@ -31,26 +29,26 @@ var tests = []struct {
 	{"ConcurrentPutsHaveOneWinner", concurrentPuts},
 	{"ValuesAreCopies", valuesAreCopies},
 	{"GetWaits", getWaits},
-	{"GetHonoursContext", getHonorsContext},
+	{"GetHonorsContext", getHonorsContext},
 	{"ManyGetsWait", manyGetsWait},
-	{"CallsHonourContext", callsHonorContext},
+	{"CallsHonorContext", callsHonorContext},
 	{"List", list},
-	{"AnyBytesAreAKey", binaryKeys},
+	{"BinaryKeys", binaryKeys},
 	{"LargestValue", largestValue},
 	{"TooLargeIsRefused", tooLarge},
-	{"CloseEndsCalls", closeFailsCalls},
-	{"HeldKeysGoWithTheirClient", ephemeralKeysExpire},
-	{"ReleaseIsForTheHolder", release},
+	{"CloseFailsCalls", closeFailsCalls},
+	{"EphemeralKeysExpire", ephemeralKeysExpire},
+	{"ReleaseRequiresOwnership", release},
 	{"CollectWaitsForAll", collectWaits},
-	{"CollectWantsAllAtOnce", collectIsAtomic},
-	{"CollectIsLarge", collectLargeValues},
+	{"CollectIsAtomic", collectIsAtomic},
+	{"CollectLargeValues", collectLargeValues},
 	{"LogsAreNumbered", logsAreNumbered},
-	{"WillOfTheDead", disconnectEventAfterDrop},
-	{"NoWillOfTheClosed", noDisconnectEventAfterClose},
+	{"DisconnectEventAfterDrop", disconnectEventAfterDrop},
+	{"NoDisconnectEventAfterClose", noDisconnectEventAfterClose},
 }
 
-// Run runs the conformance tests, each with a store of its own from open, and
-// checks after each that no goroutine of the store is left.
+// Run runs each conformance test against a new store from open, and checks for goroutines leaked by
+// package rendezvous.
 func Run(t *testing.T, open Open) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -64,7 +62,7 @@ func Run(t *testing.T, open Open) {
 	}
 }
 
-// suite is one test with its store.
+// suite holds the state of one test.
 type suite struct {
 	*testing.T
 	ctx     context.Context
@@ -72,19 +70,19 @@ type suite struct {
 	clients []rendezvous.Store
 }
 
-// client opens one more client, which the end of the test closes.
+// client opens a client that is closed when the test ends.
 func (s *suite) client() rendezvous.Store {
 	s.Helper()
 	c := s.open()
 	if c == nil {
-		s.Fatal("no client")
+		s.Fatal("newClient returned nil")
 	}
 	s.clients = append(s.clients, c)
 	return c
 }
 
 func (s *suite) closeAll() {
-	for range 2 { // a second Close does nothing
+	for range 2 { // Close must be idempotent
 		for _, c := range s.clients {
 			if err := c.Close(); err != nil {
 				s.Errorf("Close: %v", err)
@@ -93,7 +91,7 @@ func (s *suite) closeAll() {
 	}
 }
 
-// put stores and expects want to be stored.
+// put calls Put and checks that the stored value is want.
 func (s *suite) put(c rendezvous.Store, key, value, want string) {
 	s.Helper()
 	stored, err := c.Put(s.ctx, key, []byte(value))
@@ -102,7 +100,7 @@ func (s *suite) put(c rendezvous.Store, key, value, want string) {
 	}
 }
 
-// get expects want under key.
+// get calls Get and checks that it returns want.
 func (s *suite) get(c rendezvous.Store, key, want string) {
 	s.Helper()
 	value, err := c.Get(s.ctx, key)
@@ -111,7 +109,7 @@ func (s *suite) get(c rendezvous.Store, key, want string) {
 	}
 }
 
-// wantError expects err to be want.
+// wantError checks that err matches want.
 func (s *suite) wantError(what string, err, want error) {
 	s.Helper()
 	if !errors.Is(err, want) {
@@ -119,14 +117,13 @@ func (s *suite) wantError(what string, err, want error) {
 	}
 }
 
-// checkGoroutineLeaks waits for goroutines that are ending, and fails for those
-// that stay.
+// checkGoroutineLeaks fails the test if store goroutines do not exit within testTimeout.
 func checkGoroutineLeaks(t *testing.T) {
 	stacks := make([]byte, 1<<20)
 	for deadline := time.Now().Add(testTimeout); ; runtime.Gosched() {
 		var left []string
 		all := string(stacks[:runtime.Stack(stacks, true)])
-		for _, stack := range strings.Split(all, "\n\n")[1:] { // the first is this one
+		for _, stack := range strings.Split(all, "\n\n")[1:] { // skip the current goroutine
 			if strings.Contains(stack, "ringo/rendezvous.(") {
 				left = append(left, stack)
 			}
@@ -135,7 +132,7 @@ func checkGoroutineLeaks(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%d goroutines left, among them\n%s", len(left), left[0])
+			t.Fatalf("%d goroutines leaked, including\n%s", len(left), left[0])
 		}
 	}
 }
