@@ -20,7 +20,7 @@ func TestGangInOneDomain(t *testing.T) {
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	require.NoError(t, err, stderr)
 	assert.Len(t, domains(c.placed("ring", 16), 2), 1)
-	assert.Contains(t, stderr, "placed: all ranks are in one accelerator, as the hint wants")
+	assert.Contains(t, stderr, "placed: all ranks are in one accelerator, as the hint prefers")
 }
 
 // No pod of a gang is scheduled until all of them fit.
@@ -78,7 +78,7 @@ func TestFallbackAttempts(t *testing.T) {
 	assert.Len(t, domains(pods, 4), 1, "one rack")
 	assert.Greater(t, len(domains(pods, 2)), 1)
 	assert.Contains(t, stderr, "no accelerator had room in")
-	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, and the ranks have the rack in common")
+	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, but the ranks span the rack")
 }
 
 // While jobs start and finish, each gang is either pending or within one domain of its required

@@ -198,7 +198,7 @@ func TestHintsOnSlurm(t *testing.T) {
 	for _, p := range small.Locations {
 		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "all below one switch: %v", small.Locations)
 	}
-	assert.Contains(t, output, "placement: all ranks are in one rack, as the hint wants")
+	assert.Contains(t, output, "placement: all ranks are in one rack, as the hint prefers")
 
 	all := parseGroupInfo(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
 	require.Len(t, all.Order, 8, "%+v", all)
@@ -220,7 +220,7 @@ func TestNoCapacityUnderOneSwitch(t *testing.T) {
 	}
 	output := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 30})
 	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "below both switches: %s", output)
-	assert.Contains(t, output, "placement: the hint prefers one rack, and the ranks have the cluster in common")
+	assert.Contains(t, output, "placement: the hint prefers one rack, but the ranks span the cluster")
 }
 
 // TestHostsForOpenMPI: mpirun starts the ranks on the hosts in the order of the list.
