@@ -31,7 +31,9 @@ func TestRingCrossings(t *testing.T) {
 		if scheduler == "pod by pod" {
 			text, stderr, err := c.hint(jobSpec, "--for", "kubernetes")
 			require.NoError(t, err, stderr)
-			c.create(strings.Replace(text, "schedulingGroup: {podGroupName: ring}", "terminationGracePeriodSeconds: 0", 1))
+			const group = "schedulingGroup: {podGroupName: 'ring'}"
+			require.Contains(t, text, group)
+			c.create(strings.Replace(text, group, "terminationGracePeriodSeconds: 0", 1))
 		} else {
 			c.submit(jobSpec, scheduler)
 		}
