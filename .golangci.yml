@@ -55,7 +55,7 @@ linters:
         path: _test\.go$
       - linters: [forbidigo]
         text: only commands may exit
-        path: (^cmd/[^/]+/[^/]+|/main)\.go$
+        path: /main(_linux)?\.go$
       - linters: [forbidigo]
         text: tests should wait
         path-except: _test\.go$

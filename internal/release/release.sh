@@ -40,7 +40,7 @@ export GOPROXY GOMODCACHE=$work/mod
   cd "$work/repo"
   commit() { git -c user.name=release -c user.email= commit -q --no-verify "$@"; }
   sed -i -E "s,($module(/[a-z/]+)?) v[^ ]+,\1 $version," $(git ls-files '*go.mod' '*go.work')
-  sed -i -E "s,^(const Version = ).*,\1\"${version#v}\"," allreduce/config.go
+  sed -i -E "s,^(const Version = ).*,\1\"${version#v}\"," allreduce/*.go
   sed -i "s,^## \[Unreleased\].*,&\n\n## [${version#v}] - $(date -u +%F)," CHANGELOG.md
   commit -a -m "Release $version"
   git tag "$version"

@@ -1,0 +1,30 @@
+# Checks that are too slow for every commit, or whose result can change without a commit.
+name: Weekly
+
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  make:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [vuln, fuzz-short, test-kube]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: 1.26.x
+          check-latest: true # govulncheck also checks the standard library
+          cache-dependency-path: "**/go.sum"
+      - run: make ${{ matrix.target }}
