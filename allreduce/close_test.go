@@ -97,6 +97,7 @@ func TestCloseAfterCollective(t *testing.T) {
 					for straggler := range ranks {
 						noErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 							if g.Rank() == straggler {
+								//nolint:forbidigo // the delay creates the straggler under test
 								time.Sleep(10 * time.Millisecond) // longer than the peers spin
 							}
 							return callCollective[int32](ctx, g, name, callArgs{count: count, op: reduce.Sum})

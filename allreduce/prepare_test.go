@@ -59,6 +59,7 @@ func TestPlacesOfCalls(t *testing.T) {
 		}
 		sum(0)
 		if g.Rank() == 2 {
+			//nolint:forbidigo // the delay creates the straggler under test
 			time.Sleep(400 * time.Millisecond) // late, and no more than that
 		}
 		sum(4)

@@ -43,6 +43,7 @@ func (s *Slot) Release() { s.slab.pool.release(s) }
 // checkInUse panics, with what the holder did wrong, when nobody holds s.
 func (s *Slot) checkInUse(misuse string) {
 	if !s.inUse {
+		//nolint:forbidigo // continuing after misuse would corrupt results
 		panic("mem: slot " + misuse)
 	}
 }

@@ -25,6 +25,7 @@ func Convert(dst []byte, to Type, src []byte, from Type, factor float64) {
 	}
 	convert := converterFor(to, from)
 	if convert == nil || len(dst)/to.Size() != len(src)/from.Size() {
+		//nolint:forbidigo // mismatched operands are a programmer error
 		panic(fmt.Sprintf("reduce: cannot convert %d bytes of %v to %d bytes of %v", len(src), from, len(dst), to))
 	}
 	convert(dst, src, factor)

@@ -94,6 +94,7 @@ func (u *userOp[T]) intoA(a, b []T) {
 // wrapPanic, when deferred, wraps a panic in a PanicError.
 func (u *userOp[T]) wrapPanic() {
 	if r := recover(); r != nil {
+		//nolint:forbidigo // re-raises the user function's panic
 		panic(&PanicError{Op: u.name, Value: r, Stack: debug.Stack()})
 	}
 }

@@ -50,6 +50,7 @@ func Variants(op Op, t Type) []Variant {
 // checkLengths panics when a kernel's operands differ in length.
 func checkLengths(dst, a, b []byte) {
 	if len(a) != len(dst) || len(b) != len(dst) {
+		//nolint:forbidigo // mismatched operands are a programmer error
 		panic(fmt.Sprintf("reduce: kernel operands of %d, %d and %d bytes", len(dst), len(a), len(b)))
 	}
 }

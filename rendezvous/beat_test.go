@@ -1,3 +1,4 @@
+//nolint:forbidigo // time.Sleep advances virtual time in synctest bubbles
 package rendezvous
 
 import (

@@ -116,6 +116,7 @@ func (r *running) wait(t *testing.T, limit time.Duration) int {
 
 func (r *running) checkRanksExited(t *testing.T) {
 	t.Helper()
+	//nolint:forbidigo // there is no event for the exit of an orphaned process
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		left := slices.DeleteFunc(slices.Clone(r.ranks), func(pid int) bool { return !alive(pid) })
 		if len(left) == 0 {

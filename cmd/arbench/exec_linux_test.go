@@ -78,6 +78,7 @@ func awaitFiles(pattern string, n int) {
 		if found, _ := filepath.Glob(pattern); len(found) == n {
 			return
 		}
+		//nolint:forbidigo // polls for files written by other processes
 		time.Sleep(time.Millisecond)
 	}
 }

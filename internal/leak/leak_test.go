@@ -51,6 +51,7 @@ func TestGoroutine(t *testing.T) {
 }
 
 func TestExitingGoroutine(t *testing.T) {
+	//nolint:forbidigo // the test needs a goroutine that exits late
 	got := observe(t, gracePeriod, func() { go time.Sleep(30 * time.Millisecond) })
 	assert.Empty(t, got, "a goroutine on its way out was reported")
 }

@@ -178,6 +178,7 @@ func (d *Device) Host(m mem.Memory) []byte {
 		return a.data[at:][:m.Len():m.Len()]
 	}
 	if m.Len() > 0 {
+		//nolint:forbidigo // use after free must fail the test
 		panic(fmt.Sprintf("%v: use of %d bytes that are not allocated", d, m.Len()))
 	}
 	return nil

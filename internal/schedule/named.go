@@ -143,6 +143,7 @@ func Names(c Collective) []string { return slices.Sorted(maps.Keys(algorithms[c]
 func planOf(c Collective, name string, n, root int) Plan {
 	r, err := Lookup(c, name, Shape{Ranks: n, Root: root})
 	if err != nil {
+		//nolint:forbidigo // an invalid rank count is a programmer error
 		panic(err.Error())
 	}
 	return r.Plan()

@@ -101,6 +101,8 @@ func runBoth(a, b *endpoint, n int, start time.Time) (atA, atB []time.Duration) 
 }
 
 // advanceClock lets virtual time pass.
+//
+//nolint:forbidigo // virtual time in a synctest bubble
 func advanceClock(d time.Duration) { time.Sleep(d) }
 
 func wantTimes(t *testing.T, what string, got []time.Duration, want ...time.Duration) {

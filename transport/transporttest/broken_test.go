@@ -33,6 +33,7 @@ func (b *broken) Caps() transport.Caps {
 
 func (b *broken) Poll(done []transport.Completion) (int, error) {
 	if b.how == "PollNeverBlocks" {
+		//nolint:forbidigo // simulates a transport that blocks
 		time.Sleep(50 * time.Millisecond)
 	}
 	if b.how == "SteadyStateAllocs" {

@@ -25,6 +25,7 @@ func newFixture(t testing.TB, cfg Config, kind mem.Kind) *fixture {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout+cfg.PeerTimeout)
 	watchdog := time.AfterFunc(4*testTimeout+2*cfg.PeerTimeout, func() {
+		//nolint:forbidigo // aborts a hung test and dumps all goroutines
 		panic(t.Name() + ": a call that should have returned long ago has not")
 	})
 	t.Cleanup(func() { watchdog.Stop(); cancel() })
