@@ -2,7 +2,7 @@ package verbs
 
 import "golang.org/x/sys/unix"
 
-// allowedCPUs says which processors this process may use.
+// allowedCPUs returns a function that reports whether a CPU is in the affinity mask.
 func allowedCPUs() func(cpu int) bool {
 	var set unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &set); err != nil {

@@ -2,5 +2,5 @@
 
 package verbs
 
-// allowedCPUs says which processors this process may use: any.
+// allowedCPUs returns a function that allows every CPU.
 func allowedCPUs() func(cpu int) bool { return func(int) bool { return true } }

@@ -11,13 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stubConn is a control connection of which only the end matters.
+// stubConn is a control connection that implements only Close.
 type stubConn struct{ transport.Conn }
 
 func (stubConn) Close() error { return nil }
 
-// TestLostAck: the fastest rank closes when it has all data, and its last acknowledgements may be lost. What the device has sent has
-// ended well then; what it had not sent yet has not, and if the peer is lost, nothing has. It takes no device.
+// TestLostAck covers a peer that closes as soon as it has all data, so that its final ACKs may be
+// lost. After a graceful close, sends already posted to the QP succeed and the rest fail. If the
+// peer is lost, all fail. The test needs no RDMA device.
 func TestLostAck(t *testing.T) {
 	for _, cause := range []error{transport.ErrPeerClosed, transport.ErrPeerLost} {
 		c := &conn{t: &Transport{}, control: stubConn{}, posted: 2}

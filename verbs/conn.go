@@ -11,8 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// conn is a queue pair and the control connection that it was made over. The
-// Transport's owner owns it.
+// conn is a queue pair (QP) together with its control connection. It is guarded by t.mu.
 type conn struct {
 	t            *Transport
 	index        int // in t.conns
@@ -22,39 +21,36 @@ type conn struct {
 	qp           *ibv.QP
 	recvBufs     recvBuffers
 	handshake    handshakeState
-	established  bool  // both pairs are connected
-	controlErr   error // what the control connection ended with; counts when the device has no more to say
-	err          error // why the connection is dead, for every later request
-	errQueueFull error // what a post to a full queue answers
+	established  bool  // both QPs are connected
+	controlErr   error // error from the control connection, deferred until the CQs are drained
+	err          error // sticky error, returned for all later requests
+	errQueueFull error // preallocated, so that a full queue costs no allocation
 
 	sends      queue
-	posted     int // of them, from the oldest on: the device has them
+	posted     int // number of sends, oldest first, posted to the QP
 	recvs      queue
-	advertised int // of them: the peer has a credit for them
-	granted
-	unsignaled int // requests since the last whose end is reported
+	advertised int // number of receives, oldest first, for which a credit was sent
+
+	credits    [queueDepth]message // ring of unused credits from the peer
+	creditHead int
+	numCredits int
+
+	unsignaled int // messages posted since the last signaled one
 	wrs        [maxBatch]ibv.WR
-	inlineData [maxBatch][messageSize]byte // the messages in work
+	inlineData [maxBatch][messageSize]byte // encoded messages for wrs
 }
 
-// granted are the places that the peer has for messages.
-type granted struct {
-	credits    [queueDepth]message
-	creditHead int // of those that are not used
-	numCredits int // how many there are
-}
-
-// maxBatch is how many requests one call hands to the device.
+// maxBatch is the maximum number of work requests (WRs) posted in one call.
 const maxBatch = 32
 
 // pending is a queued request.
 type pending struct {
 	transport.Request
 	region    *region
-	truncated bool // a send that was longer than its receive
+	truncated bool // the send exceeds the peer's receive buffer
 }
 
-// queue is a fixed ring of requests, oldest first.
+// queue is a fixed-size FIFO of requests.
 type queue struct {
 	ring    [queueDepth]pending
 	head, n int
@@ -62,15 +58,17 @@ type queue struct {
 
 func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 
-// A request's id says whose it is and what it was.
+// requestKind is the part of a request ID that selects the completion handler.
 type requestKind uint64
 
 const (
-	wrPayload requestKind = iota // a payload, or the news that there is none
-	wrCredit                     // credits
-	wrRecv                       // a message; the place follows
+	wrPayload requestKind = iota // RDMA write, msgPayload or msgTruncated
+	wrCredit                     // msgCredit
+	wrRecv                       // incoming message
 )
 
+// requestID packs the connection index (bits 32-63), the request kind (16-31) and the receive
+// buffer slot (0-15).
 func (c *conn) requestID(p requestKind, slot int) uint64 {
 	return uint64(c.index)<<32 | uint64(p)<<16 | uint64(slot)
 }
@@ -105,7 +103,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	return nil
 }
 
-// advance hands the device what it can do now.
+// advance posts all credits and sends that are ready to the QP.
 func (c *conn) advance() {
 	for c.established && c.err == nil {
 		n := c.appendCredits(0)
@@ -119,8 +117,8 @@ func (c *conn) advance() {
 	}
 }
 
-// appendCredits adds credits for receives that the peer does not know of to the n requests in
-// work.
+// appendCredits adds a credit to c.wrs[:n] for each receive that has not been advertised, up to
+// maxBatch. It returns the new length.
 func (c *conn) appendCredits(n int) int {
 	for ; c.advertised < c.recvs.n && n < maxBatch; n++ {
 		p := c.recvs.at(c.advertised)
@@ -134,7 +132,7 @@ func (c *conn) appendCredits(n int) int {
 	return n
 }
 
-// appendSends adds sends for which there are credits.
+// appendSends adds the WRs of sends that have a credit to c.wrs[:n]. It returns the new length.
 func (c *conn) appendSends(n int) int {
 	for c.posted < c.sends.n && c.numCredits > 0 && n+2 <= maxBatch {
 		p, to := c.sends.at(c.posted), c.credits[c.creditHead]
@@ -144,9 +142,14 @@ func (c *conn) appendSends(n int) int {
 		case p.Len > int(to.n):
 			m.kind, p.truncated = msgTruncated, true
 		case p.Len > 0:
-			c.wrs[n] = ibv.WR{Local: uint64(p.region.m.Address()) + uint64(p.Off), Remote: to.addr, Length: uint32(p.Len),
-				ID:   c.requestID(wrPayload, 0), // told only if it fails
-				LKey: p.region.mrs[c.rail].LKey, RKey: to.rkey}
+			c.wrs[n] = ibv.WR{
+				ID:     c.requestID(wrPayload, 0), // unsignaled: completes only on error
+				Local:  uint64(p.region.m.Address()) + uint64(p.Off),
+				Remote: to.addr,
+				Length: uint32(p.Len),
+				LKey:   p.region.mrs[c.rail].LKey,
+				RKey:   to.rkey,
+			}
 			n++
 		}
 		c.setMessageWR(n, m, wrPayload)
@@ -156,22 +159,29 @@ func (c *conn) appendSends(n int) int {
 	return n
 }
 
-// setMessageWR makes work[n] a message. The ends of payloads are reported, and those of every
-// few others: the device's queue is emptied by reports only.
+// setMessageWR makes c.wrs[n] an inline send of m. Payload notifications are always signaled.
+// Credits are signaled periodically, because only completions free send queue entries.
 func (c *conn) setMessageWR(n int, m message, p requestKind) {
 	m.put(&c.inlineData[n])
 	c.unsignaled++
 	w := &c.wrs[n]
-	*w = ibv.WR{ID: c.requestID(p, 0), Local: uint64(mem.Bytes(c.inlineData[n][:]).Address()), Length: messageSize, Send: true, Inline: true, Signaled: p == wrPayload || c.unsignaled >= maxBatch/2}
+	*w = ibv.WR{
+		ID:       c.requestID(p, 0),
+		Local:    uint64(mem.Bytes(c.inlineData[n][:]).Address()),
+		Length:   messageSize,
+		Send:     true,
+		Inline:   true,
+		Signaled: p == wrPayload || c.unsignaled >= maxBatch/2,
+	}
 	if w.Signaled {
 		c.unsignaled = 0
 	}
 }
 
-// handleWC takes the end of one of the pair's requests.
+// handleWC processes a work completion of the connection's QP.
 func (c *conn) handleWC(d *ibv.WC) {
 	if c.err != nil {
-		return // what was on its way when the connection ended
+		return // stale completion of a closed connection
 	}
 	if d.Status != 0 {
 		c.handleErrorWC(d)
@@ -200,7 +210,7 @@ func (c *conn) handleWC(d *ibv.WC) {
 	c.advance()
 }
 
-// handleMessage acts on a message.
+// handleMessage processes a message from the peer.
 func (c *conn) handleMessage(m message) {
 	switch {
 	case m.kind == msgCredit && c.numCredits < queueDepth:
@@ -210,13 +220,14 @@ func (c *conn) handleMessage(m message) {
 		c.advertised--
 		c.complete(&c.recvs, transport.Completion{Seq: m.seq, Tag: m.tag, N: int(m.n)})
 	case m.kind == msgTruncated && c.advertised > 0:
-		c.fail("recv", fmt.Errorf("%w: %d bytes (operation %d, tag %#x) for a receive of %d", transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.at(0).Len))
+		c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+			transport.ErrTruncated, m.n, m.seq, m.tag, c.recvs.at(0).Len))
 	default:
-		c.fail("recv", fmt.Errorf("%w: %+v with %d receives offered", transport.ErrProtocol, m, c.advertised))
+		c.fail("recv", fmt.Errorf("%w: unexpected message %+v with %d receives advertised", transport.ErrProtocol, m, c.advertised))
 	}
 }
 
-// complete removes the oldest request of q and reports it.
+// complete removes the oldest request from q and queues its completion.
 func (c *conn) complete(q *queue, done transport.Completion) {
 	p := q.at(0)
 	if p.region != nil {
@@ -229,13 +240,13 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 	c.t.done.Add(done)
 }
 
-// fail ends the connection: every outstanding request gets err.
+// fail closes the connection and completes its outstanding requests with err.
 func (c *conn) fail(op string, err error) {
 	if c.err != nil {
 		return
 	}
 	c.err = c.t.opError(op, c.peer.Rank, err)
-	c.destroyQP() // first: afterwards nobody reads or writes the requests' memory
+	c.destroyQP() // first, so that the NIC stops accessing the requests' buffers
 	if errors.Is(err, transport.ErrPeerClosed) {
 		c.completePostedSends()
 	}
@@ -250,8 +261,9 @@ func (c *conn) fail(op string, err error) {
 	c.handshake.close()
 }
 
-// completePostedSends ends the sends that the device has. A peer that has closed on purpose will acknowledge them no more, though it may have them:
-// acknowledgements can be lost. As with a socket, a send that has ended says only that its memory is free.
+// completePostedSends reports success for sends already posted to the QP. A peer that closed
+// gracefully may have received them even though its ACKs were lost. As with a socket, a completed
+// send means only that the buffer can be reused.
 func (c *conn) completePostedSends() {
 	for ; c.posted > 0 && !c.sends.at(0).truncated; c.posted-- {
 		p := c.sends.at(0)
@@ -259,7 +271,7 @@ func (c *conn) completePostedSends() {
 	}
 }
 
-// destroyQP gives back the pair and its memory.
+// destroyQP releases the QP and its receive buffers.
 func (c *conn) destroyQP() {
 	if !c.established && c.qp != nil {
 		c.t.connecting--
@@ -272,7 +284,7 @@ func (c *conn) destroyQP() {
 	c.recvBufs.close()
 }
 
-// Close ends the connection and tells the peer.
+// Close closes the connection gracefully.
 func (c *conn) Close() error {
 	c.t.mu.Lock()
 	defer c.t.mu.Unlock()

@@ -1,7 +1,25 @@
-// Package verbs is the transport over RDMA devices: InfiniBand, and Ethernet that
-// speaks RoCE. The sender's card writes a message into the receiver's memory, where
-// the receiver has asked for it; neither kernel is involved and no processor copies.
+// Package verbs implements a transport over RDMA, for InfiniBand and RoCE v2. The sender's NIC
+// writes each payload directly into the receive buffer, bypassing both kernels. The transport
+// requires Linux and cgo, and loads libibverbs at run time. See docs/RDMA.md for setup.
 //
+// # Data transfer
+//
+// Each connection is a reliable connected (RC) queue pair. Posting a receive sends the peer a
+// credit: a 32-byte message with the buffer's address, length and remote key. A send waits for a
+// credit, transfers the payload with an RDMA write, and then sends a 32-byte notification with the
+// length, Seq and Tag. RC queue pairs preserve order even if the network does not, so the payload
+// is in place when the notification arrives. A payload that exceeds its credit is not written, and
+// both sides get [transport.ErrTruncated].
+//
+// Enough receive buffers are always posted for all credits and notifications that can be in flight.
+//
+// # Connections
+//
+// Each queue pair is set up and monitored over a control connection from Config.Control, usually
+// TCP. The control connection authenticates the peer, detects a process exit immediately, and
+// distinguishes a graceful close from a crash.
+//
+// If several ports are in use, the lanes between two ranks are assigned to them round-robin.
 // # A message
 //
 // Two ranks are connected by a reliable queue pair. Whoever posts a receive sends the

@@ -10,22 +10,24 @@ import (
 // Name is the driver's name.
 const Name = "verbs"
 
-// Config says which devices to use, and how. Control must be given.
+// Config selects and configures the RDMA devices.
 type Config struct {
-	// Control opens the transport over which connections are set up and watched.
+	// Control is the driver for the connections that set up and monitor queue pairs, usually
+	// tcp.New(tcp.Config{}). It is required.
 	Control transport.Driver
-	// Devices names the devices to use, as in "mlx5_0", or "mlx5_0:2" for its second
-	// port. Nil: the first that Find picks or, with Near, Near.
+	// Devices lists the devices ("mlx5_0") or ports ("mlx5_0:2") to use. The default is one port:
+	// the first returned by Find, or the one closest to NearPCIDevice.
 	Devices []string
-	// NearPCIDevice is the PCI address of a device whose memory will be sent, as in "0000:07:00.0".
-	// Empty: none; the port is near the processors.
+	// NearPCIDevice is the PCI address, such as "0000:07:00.0", of the GPU or other device whose
+	// memory will be transferred. If it is empty, ports are chosen by their NUMA distance from the
+	// process's CPUs.
 	NearPCIDevice string
-	// TrafficClass is that of RoCE packets, by which switches tell lossless traffic.
-	// Default: 0.
+	// TrafficClass is the traffic class of RoCE packets, which switches use to recognize lossless
+	// traffic. The default is 0.
 	TrafficClass uint8
 }
 
-// Driver opens the transport for a rank.
+// Driver is the transport.Driver for RDMA.
 type Driver struct {
 	cfg   Config
 	ports atomic.Pointer[[]Port]
@@ -36,7 +38,8 @@ var _ transport.Driver = (*Driver)(nil)
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 
-// Ports are those that Open has opened last, in the order of Config.Devices; nil before.
+// Ports returns the ports used by the last successful Open, in the order of Config.Devices, or nil
+// if there has been none.
 func (d *Driver) Ports() []Port {
 	if ports := d.ports.Load(); ports != nil {
 		return *ports
@@ -44,10 +47,10 @@ func (d *Driver) Ports() []Port {
 	return nil
 }
 
-// Name is "verbs".
+// Name returns "verbs".
 func (d *Driver) Name() string { return Name }
 
-// Check says whether Open would find devices here. It connects nothing.
+// Check opens and closes the devices to test whether Open would succeed. It makes no connections.
 func (d *Driver) Check() error {
 	t, err := d.Open(context.Background(), transport.Identity{WorldSize: 1})
 	if err != nil {
@@ -56,8 +59,8 @@ func (d *Driver) Check() error {
 	return t.Close()
 }
 
-// Open opens the devices. It answers ErrNotSupported, with the reason, where there is
-// none, no libibverbs, or none of the devices has a port that is up.
+// Open opens the devices and returns a transport for the rank id. If libibverbs is unavailable or
+// no port is usable, the error wraps transport.ErrNotSupported and gives the cause.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	t, err := open(ctx, d.cfg, id)
 	if u, ok := t.(interface{ Ports() []Port }); ok {

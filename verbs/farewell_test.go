@@ -13,7 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestCloseReasonReachesPeer: an end that fails says why. It takes no device.
+// TestCloseReasonReachesPeer checks that a failing connection sends its error to the peer. It needs
+// no RDMA device.
 func TestCloseReasonReachesPeer(t *testing.T) {
 	var trs [2]transport.Transport
 	for rank := range trs {
@@ -41,7 +42,7 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 		require.NoError(t, far.PostRecv(transport.Request{Region: recvRegion, Off: lane * maxCloseReason, Len: maxCloseReason}))
 		ends[lane] = &conn{t: &Transport{control: trs[0]}, control: near, handshake: handshakeState{region: sendRegion}}
 	}
-	for _, c := range ends { // as for a port that is down
+	for _, c := range ends { // a port failure affects all connections at once
 		c.fail("use", errors.New("the port is down"))
 	}
 	for left := lanes; left > 0; {
@@ -49,8 +50,9 @@ func TestCloseReasonReachesPeer(t *testing.T) {
 		if n, err := trs[1].Poll(done[:]); err != nil {
 			t.Fatal(err)
 		} else if n == 1 {
-			if got := text[done[0].Peer.Lane*maxCloseReason:][:done[0].N]; done[0].Err != nil || string(got) != "the port is down" {
-				t.Fatalf("the peer hears %q on lane %d, %v", got, done[0].Peer.Lane, done[0].Err)
+			got := text[done[0].Peer.Lane*maxCloseReason:][:done[0].N]
+			if done[0].Err != nil || string(got) != "the port is down" {
+				t.Fatalf("peer received %q on lane %d, error %v", got, done[0].Peer.Lane, done[0].Err)
 			}
 			left--
 		} else if err := trs[1].Wait(t.Context()); err != nil {

@@ -14,36 +14,36 @@ import (
 	"strings"
 )
 
-// Port is a port of an RDMA device, as the system's files describe it.
+// Port describes a port of an RDMA device, as reported by sysfs.
 type Port struct {
-	Device    string
-	Number    int    // from 1
-	NetDevice string // the network device that it belongs to; empty for InfiniBand
-	Ethernet  bool
-	NUMA      int // node of the device, or -1
-	// Distance is how far the device is from the processors that this process may use, as
-	// the system counts: 10 within a node, 20 or so beside it.
+	Device    string // device name, such as "mlx5_0"
+	Number    int    // port number, starting at 1
+	NetDevice string // associated network interface; empty for InfiniBand
+	Ethernet  bool   // the link layer is Ethernet (RoCE)
+	NUMA      int    // NUMA node of the device, or -1 if unknown
+	// Distance is the NUMA distance to the nearest CPU in the process's affinity mask: 10 on the
+	// same node, typically about 20 on another.
 	Distance int
-	// Network is what ports have in common that can reach each other, as far as this
-	// machine can tell: on Ethernet the network of GID, as in "10.9.0.0/24", on InfiniBand
-	// the subnet's prefix.
+	// Network is the IP subnet of GID on Ethernet, such as "10.9.0.0/24", or the subnet prefix on
+	// InfiniBand. Ports on the same network are assumed to reach each other.
 	Network string
-	// Rate is what the port moves in each direction, in Gbit/s; 0 if it does not say.
+	// Rate is the link rate per direction in Gbit/s, or 0 if unknown.
 	Rate float64
-	// GIDIndex is the address that connections use, from the port's table. On
-	// Ethernet that is one of RoCE version 2 that can be routed, IPv4 if there is one.
+	// GIDIndex is the GID table entry that connections use. On Ethernet it is a routable RoCE v2
+	// entry, preferably IPv4, and GID is its address.
 	GIDIndex int
 	GID      netip.Addr
-	// Unusable says in a clause why the port cannot be used; empty when it can.
+	// Unusable is the reason why the port cannot be used, or empty if it can.
 	Unusable string
 }
 
-// String is the port's name as in Config.Devices.
+// String returns "device:number", the format used in Config.Devices.
 func (p Port) String() string { return fmt.Sprintf("%s:%d", p.Device, p.Number) }
 
-// Find lists the ports of this machine's RDMA devices: those that can be used first, in
-// the order of their names, but ports on the first one's network before others, and of them
-// the nearest first. So ranks that are near different ports still reach each other.
+// Find returns the RDMA ports of this host in order of preference. Usable ports come first. Among
+// them, ports on the same network as the first usable port by name are preferred, so that ranks on
+// different NUMA nodes still choose the same network. Ties are broken by NUMA distance, then by
+// name. A host without RDMA devices yields an empty list and no error.
 func Find() ([]Port, error) { return find("/sys", allowedCPUs()) }
 
 func find(root string, allowed func(cpu int) bool) ([]Port, error) {
@@ -77,12 +77,16 @@ func find(root string, allowed func(cpu int) bool) ([]Port, error) {
 	}
 	primary := ports[first]
 	slices.SortStableFunc(ports, func(a, b Port) int {
-		return cmp.Or(strings.Compare(a.Unusable, b.Unusable), networkDistance(a, primary)-networkDistance(b, primary), cmp.Compare(a.Distance, b.Distance))
+		return cmp.Or(
+			strings.Compare(a.Unusable, b.Unusable),
+			networkDistance(a, primary)-networkDistance(b, primary),
+			cmp.Compare(a.Distance, b.Distance),
+		)
 	})
 	return ports, nil
 }
 
-// networkDistance is 1 for ports that may not reach each other, else 0.
+// networkDistance returns 0 if a and b are on the same network and 1 otherwise.
 func networkDistance(a, b Port) int {
 	if a.Ethernet != b.Ethernet || a.Network != b.Network {
 		return 1
@@ -90,7 +94,7 @@ func networkDistance(a, b Port) int {
 	return 0
 }
 
-// numaNodes lists the NUMA nodes of the processors that are allowed.
+// numaNodes returns the NUMA nodes that contain an allowed CPU.
 func numaNodes(root string, allowed func(cpu int) bool) (list []int) {
 	paths, _ := filepath.Glob(filepath.Join(root, "devices/system/node/node*/cpu[0-9]*"))
 	for _, path := range paths {
@@ -103,8 +107,8 @@ func numaNodes(root string, allowed func(cpu int) bool) (list []int) {
 	return list
 }
 
-// numaDistance is that between a node and the nearest of others. What is not known counts
-// as near.
+// numaDistance returns the distance from node to the nearest of others. An unknown distance counts
+// as local.
 func numaDistance(root string, others []int, node int) int {
 	const localDistance = 10
 	best := math.MaxInt
@@ -123,7 +127,7 @@ func numaDistance(root string, others []int, node int) int {
 	return best
 }
 
-// readPort reads a port's files.
+// readPort reads the attributes of a port from the device's sysfs directory.
 func readPort(dir, device string, number int) Port {
 	portDir := filepath.Join(dir, "ports", strconv.Itoa(number))
 	p := Port{Device: device, Number: number, Ethernet: readAttr(portDir, "link_layer") == "Ethernet", NUMA: -1}
@@ -134,11 +138,12 @@ func readPort(dir, device string, number int) Port {
 		p.Rate, _ = strconv.ParseFloat(rate, 64)
 	}
 	if state := readAttr(portDir, "state"); !strings.Contains(state, "ACTIVE") {
-		p.Unusable = "its state is " + state
+		p.Unusable = "port state is " + state
 		return p
 	}
-	if layer := readAttr(portDir, "link_layer"); !p.Ethernet && layer != "InfiniBand" { // Amazon's EFA, for one, has no reliable connections
-		p.Unusable = "its link layer is " + layer + ", neither InfiniBand nor Ethernet"
+	// Amazon EFA, for example, has no RC queue pairs.
+	if layer := readAttr(portDir, "link_layer"); !p.Ethernet && layer != "InfiniBand" {
+		p.Unusable = "unsupported link layer " + layer + "; want InfiniBand or Ethernet"
 		return p
 	}
 	if !p.Ethernet {
@@ -159,12 +164,12 @@ func readPort(dir, device string, number int) Port {
 	}
 	p.Network = networkOf(p.NetDevice, p.GID)
 	if best == 0 {
-		p.Unusable = "it has no address of RoCE version 2 that can be routed; give its network device an IP address"
+		p.Unusable = "no routable RoCE v2 GID; assign an IP address to the network interface"
 	}
 	return p
 }
 
-// networkOf is the network of an address of a network device.
+// networkOf returns the subnet of address a on the named interface, or "" if it is unknown.
 func networkOf(device string, a netip.Addr) string {
 	d, err := net.InterfaceByName(device)
 	if err != nil {
@@ -179,7 +184,7 @@ func networkOf(device string, a netip.Addr) string {
 	return ""
 }
 
-// scoreGID ranks an address: 0 for one that cannot be used.
+// scoreGID parses a GID table entry and scores it: 2 for IPv4, 1 for IPv6 and 0 if unusable.
 func scoreGID(gid, kind string) (int, netip.Addr) {
 	a, err := netip.ParseAddr(gid)
 	switch {
@@ -191,21 +196,22 @@ func scoreGID(gid, kind string) (int, netip.Addr) {
 	return 1, a
 }
 
-// readAttr is the content of a file without its newline, empty if there is none: some
-// entries of a table cannot be read.
+// readAttr returns the trimmed contents of a sysfs file, or "" on error. Reading an unused table
+// entry can fail.
 func readAttr(dir, name string) string {
 	b, _ := os.ReadFile(filepath.Join(dir, name))
 	return strings.TrimSpace(string(b))
 }
 
-// selectPorts chooses the ports that cfg names, or the first that can be used.
+// selectPorts returns the ports named in wanted, or the first port if wanted is empty. It fails if
+// a port is missing or unusable.
 func selectPorts(ports []Port, wanted []string) ([]Port, error) {
 	if len(ports) == 0 {
-		return nil, errors.New("this machine has no RDMA device")
+		return nil, errors.New("no RDMA device found")
 	}
 	if len(wanted) == 0 {
 		if ports[0].Unusable != "" {
-			return nil, fmt.Errorf("no RDMA port can be used: %s", formatPorts(ports))
+			return nil, fmt.Errorf("no usable RDMA port: %s", formatPorts(ports))
 		}
 		return ports[:1], nil
 	}
@@ -213,7 +219,7 @@ func selectPorts(ports []Port, wanted []string) ([]Port, error) {
 	for _, name := range wanted {
 		i := slices.IndexFunc(ports, func(p Port) bool { return p.String() == name || p.Device == name })
 		if i < 0 {
-			return nil, fmt.Errorf("there is no RDMA device %s; there are %s", name, formatPorts(ports))
+			return nil, fmt.Errorf("RDMA device %s not found; available: %s", name, formatPorts(ports))
 		}
 		if cause := ports[i].Unusable; cause != "" {
 			return nil, fmt.Errorf("RDMA device %v cannot be used: %s", ports[i], cause)
@@ -223,7 +229,7 @@ func selectPorts(ports []Port, wanted []string) ([]Port, error) {
 	return picked, nil
 }
 
-// formatPorts lists ports, and why those cannot be used that cannot.
+// formatPorts lists ports for an error message, with the reason for each unusable one.
 func formatPorts(ports []Port) string {
 	var all []string
 	for _, p := range ports {

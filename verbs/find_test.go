@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// sysfs makes a tree of files by their paths, most of them below class/infiniband.
+// sysfs creates a fake sysfs tree and returns its root. Paths are relative to class/infiniband
+// unless they start with "devices/".
 func sysfs(t *testing.T, files map[string]string) string {
 	root := t.TempDir()
 	for name, content := range files {
@@ -24,8 +25,7 @@ func sysfs(t *testing.T, files map[string]string) string {
 	return root
 }
 
-// roce are the files of an Ethernet port whose table of addresses holds gids, each
-// with its type.
+// roce adds an Ethernet port to files. Each element of gids is a GID and its type.
 func roce(files map[string]string, port, state string, gids ...[2]string) {
 	files[port+"/link_layer"], files[port+"/state"] = "Ethernet", state
 	for i, g := range gids {
@@ -41,7 +41,11 @@ const (
 )
 
 func TestFind(t *testing.T) {
-	files := map[string]string{"mlx5_2/device/numa_node": "1", "mlx5_2/ports/1/link_layer": "InfiniBand", "mlx5_2/ports/1/state": "4: ACTIVE"}
+	files := map[string]string{
+		"mlx5_2/device/numa_node":   "1",
+		"mlx5_2/ports/1/link_layer": "InfiniBand",
+		"mlx5_2/ports/1/state":      "4: ACTIVE",
+	}
 	roce(files, "mlx5_0/ports/1", "1: DOWN", [2]string{v4, "RoCE v2"})
 	roce(files, "mlx5_1/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"}, [2]string{v4, "IB/RoCE v1"}, [2]string{v6, "RoCE v2"}, [2]string{v4, "RoCE v2"})
 	roce(files, "mlx5_10/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"})
@@ -57,13 +61,13 @@ func TestFind(t *testing.T) {
 	}
 	for _, c := range []struct {
 		wanted []string
-		want   string // the ports, or a part of the error
+		want   string // port names, or a substring of the error
 	}{
 		{nil, "mlx5_1:1"},
 		{[]string{"mlx5_2", "mlx5_1:1"}, "mlx5_2:1 mlx5_1:1"},
 		{[]string{"mlx5_0"}, "DOWN"},
 		{[]string{"mlx5_10"}, "IP address"},
-		{[]string{"mlx5"}, "there is no RDMA device mlx5; there are mlx5_1:1, mlx5_2:1, "},
+		{[]string{"mlx5"}, "RDMA device mlx5 not found; available: mlx5_1:1, mlx5_2:1, "},
 	} {
 		picked, err := selectPorts(ports, c.wanted)
 		var names []string
@@ -78,15 +82,18 @@ func TestFind(t *testing.T) {
 
 func allCPUs(int) bool { return true }
 
-// TestFindPrefersLocalNUMANode: of ports that can be used, the one comes first that is near the
-// processors which the process may use.
 func TestFindPrefersLocalNUMANode(t *testing.T) {
 	files := map[string]string{
 		"mlx5_0/device/numa_node": "0", "mlx5_0/ports/1/link_layer": "InfiniBand", "mlx5_0/ports/1/state": "4: ACTIVE",
 		"mlx5_1/device/numa_node": "1", "mlx5_1/ports/1/link_layer": "InfiniBand", "mlx5_1/ports/1/state": "4: ACTIVE",
-		"mlx5_1/ports/1/rate":                "100 Gb/sec (4X EDR)",
-		"devices/system/node/node0/distance": "10 21", "devices/system/node/node0/cpu0/x": "", "devices/system/node/node0/cpu1/x": "",
-		"devices/system/node/node1/distance": "21 10", "devices/system/node/node1/cpu2/x": "", "devices/system/node/node1/cpu3/x": "",
+		"mlx5_1/ports/1/rate": "100 Gb/sec (4X EDR)",
+
+		"devices/system/node/node0/distance": "10 21",
+		"devices/system/node/node0/cpu0/x":   "",
+		"devices/system/node/node0/cpu1/x":   "",
+		"devices/system/node/node1/distance": "21 10",
+		"devices/system/node/node1/cpu2/x":   "",
+		"devices/system/node/node1/cpu3/x":   "",
 	}
 	root := sysfs(t, files)
 	for _, c := range []struct {
@@ -103,7 +110,7 @@ func TestFindPrefersLocalNUMANode(t *testing.T) {
 			t.Errorf("%+v, %v; want %s first", ports, err, c.want)
 		}
 	}
-	// Ports of different subnets may not reach each other: all ranks take the first one's.
+	// Subnets may not be connected, so the first port's subnet takes precedence over NUMA distance.
 	files["mlx5_0/ports/1/gids/0"], files["mlx5_1/ports/1/gids/0"] = local, v6
 	ports, err := find(sysfs(t, files), func(cpu int) bool { return cpu == 3 })
 	if err != nil || ports[0].Device != "mlx5_0" || ports[0].Network != "fe80:0000:0000:0000" {
@@ -111,7 +118,7 @@ func TestFindPrefersLocalNUMANode(t *testing.T) {
 	}
 	ports, _ = find(root, allCPUs)
 	if ports[1].Rate != 100 || ports[0].Rate != 0 {
-		t.Errorf("rates %v and %v, want none and 100", ports[0].Rate, ports[1].Rate)
+		t.Errorf("got rates %v and %v, want 0 and 100", ports[0].Rate, ports[1].Rate)
 	}
 }
 
@@ -121,5 +128,5 @@ func TestNoDevices(t *testing.T) {
 		t.Fatalf("%v, %v", ports, err)
 	}
 	_, err = selectPorts(ports, nil)
-	assert.Error(t, err, "picked a port of none")
+	assert.Error(t, err, "selectPorts succeeded without any ports")
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// handshakeState are the messages by which two ends connect their pairs, over the control
-// connection: where each is, and then that it is ready. After them one receive stays
-// posted: it ends when the peer does, or with a farewell, by which an end that fails says why.
+// handshakeState holds the state of QP setup. Each side sends two qpInfo messages over the control
+// connection: first its address, then a ready notification. Afterward, one receive stays posted to
+// detect a disconnect or to receive the peer's close reason.
 type handshakeState struct {
-	region transport.MemoryRegion
-	psn    uint32
+	region transport.MemoryRegion // four qpInfo slots, then two close reasons
+	psn    uint32                 // initial packet sequence number
 }
 
-// The ids of requests on the control connection, in a conn's idOf as the purpose.
+// Kinds of requests on the control connection.
 const (
 	ctrlRecvAddress requestKind = iota
 	ctrlRecvReady
@@ -30,7 +30,8 @@ const (
 	ctrlRecvCloseReason
 )
 
-// newConn makes a connection of the transport of a control connection.
+// newConn starts QP setup over control and takes ownership of it. Setup finishes during later
+// polls; requests posted in the meantime are queued.
 func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -46,20 +47,21 @@ func (t *Transport) newConn(control transport.Conn) (transport.Conn, error) {
 		c.fail("connect", err)
 		return nil, c.err
 	}
-	// Room for every completion that can be outstanding: the hot path never grows it.
+	// Reserve space for all possible completions so that the hot path never allocates.
 	t.done.Reserve(len(t.conns) * 2 * queueDepth)
 	return c, nil
 }
 
-// maxSendWR is how many a pair holds: each send takes two, and credits are reported a
-// few at a time.
+// maxSendWR is the send queue size: two WRs per send, one per credit, and slack for unsignaled
+// credits.
 const maxSendWR = 3*queueDepth + 2*maxBatch
 
-// open makes the pair and greets the peer.
+// open creates the QP and sends its address to the peer.
 func (c *conn) open() (err error) {
 	r := c.t.rails[c.rail]
 	if maxConns := r.cqSize / (maxSendWR + numRecvBuffers); c.t.liveConns(c.rail) > maxConns {
-		return fmt.Errorf("%w: device %v has room for the completions of %d connections; use more devices, or fewer connections per neighbour",
+		return fmt.Errorf("%w: the completion queue of device %v supports at most %d connections; "+
+			"use more devices or fewer connections per peer",
 			transport.ErrNotSupported, r.port, maxConns)
 	}
 	if c.qp, err = r.pd.CreateQP(r.cq, maxSendWR, numRecvBuffers, messageSize); err != nil {
@@ -67,7 +69,8 @@ func (c *conn) open() (err error) {
 	}
 	c.t.connecting++
 	if c.qp.MaxInline < messageSize {
-		return fmt.Errorf("%w: device %v takes messages of %d bytes at once, %d are needed", transport.ErrNotSupported, r.port, c.qp.MaxInline, messageSize)
+		return fmt.Errorf("%w: device %v supports %d bytes of inline data, need %d",
+			transport.ErrNotSupported, r.port, c.qp.MaxInline, messageSize)
 	}
 	if err := c.qp.Init(r.port.Number); err != nil {
 		return err
@@ -92,7 +95,8 @@ func (c *conn) open() (err error) {
 	return c.sendQPInfo(0, qpInfo{qpn: c.qp.Number, psn: c.handshake.psn, gid: gid, lid: r.state.LID, mtu: uint8(r.state.MTU)})
 }
 
-// request is for the i-th of the four places for greetings.
+// request returns a control request for qpInfo slot i. Slots 0 and 1 are for sending, 2 and 3 for
+// receiving.
 func (g *handshakeState) request(c *conn, i int, id requestKind) transport.Request {
 	return transport.Request{Region: g.region, Off: i * qpInfoSize, Len: qpInfoSize, ID: c.requestID(id, 0)}
 }
@@ -103,7 +107,7 @@ func (c *conn) sendQPInfo(i int, info qpInfo) error {
 	return c.control.PostSend(r)
 }
 
-// handleControl takes what the control connection has completed.
+// handleControl processes a completion of the control connection.
 func (c *conn) handleControl(done *transport.Completion) {
 	if c.err != nil {
 		return
@@ -125,7 +129,7 @@ func (c *conn) handleControl(done *transport.Completion) {
 	case ctrlRecvReady:
 		var info qpInfo
 		if info, err = c.receivedQPInfo(3, done.N); err == nil && !info.ready {
-			err = fmt.Errorf("%w: greeted twice", transport.ErrProtocol)
+			err = fmt.Errorf("%w: got a second QP address, want a ready notification", transport.ErrProtocol)
 		}
 		if err == nil {
 			c.established = true
@@ -135,7 +139,7 @@ func (c *conn) handleControl(done *transport.Completion) {
 		c.advance()
 	case ctrlRecvCloseReason:
 		text := c.handshake.region.Memory().Bytes()[closeReasonOffset:][:done.N]
-		c.controlErr = fmt.Errorf("%w: its end of the connection failed: %s", transport.ErrPeerLost, bytes.ToValidUTF8(text, []byte("?")))
+		c.controlErr = fmt.Errorf("%w: remote error: %s", transport.ErrPeerLost, bytes.ToValidUTF8(text, []byte("?")))
 		c.t.closing++
 	}
 	if err != nil {
@@ -143,59 +147,68 @@ func (c *conn) handleControl(done *transport.Completion) {
 	}
 }
 
-// A farewell's longest text in bytes, and where the one that comes is in the greetings'
-// memory; the one that goes is behind it.
+// The maximum length of a close reason in bytes, and the offset of the incoming one in
+// handshakeState.region. The outgoing one follows it.
 const (
 	maxCloseReason    = 512
 	closeReasonOffset = 4 * qpInfoSize
 )
 
-// sendCloseReason tells the peer why this end fails, if the control connection still can. Without
-// it the peer would take the end for one on purpose.
+// sendCloseReason makes a best-effort attempt to send cause to the peer, which would otherwise
+// mistake the failure for a graceful close.
 func (c *conn) sendCloseReason(cause error) {
 	if c.handshake.region == nil || errors.Is(cause, transport.ErrClosed) {
 		return
 	}
 	n := copy(c.handshake.region.Memory().Bytes()[closeReasonOffset+maxCloseReason:], cause.Error())
 	_ = c.control.PostSend(transport.Request{Region: c.handshake.region, Off: closeReasonOffset + maxCloseReason, Len: n, ID: c.requestID(ctrlSend, 0)})
-	_, _ = c.t.control.Poll(nil) // Close gives up what is only queued
+	_, _ = c.t.control.Poll(nil) // flush now, since Close discards queued sends
 }
 
 func (c *conn) receivedQPInfo(i, n int) (qpInfo, error) {
 	return parseQPInfo(c.handshake.region.Memory().Bytes()[i*qpInfoSize:][:n])
 }
 
-// connect makes the pair one end of the connection with the peer's.
+// connect connects the QP to the peer's and sends the ready notification.
 func (c *conn) connect(info *qpInfo) error {
 	r := c.t.rails[c.rail]
-	l := ibv.ConnectParams{GID: info.gid, DestQPNum: info.qpn, SendPSN: c.handshake.psn, ReceivePSN: info.psn, MTU: min(r.state.MTU, uint32(info.mtu)), LID: info.lid,
-		Port: uint8(r.port.Number), GIDIndex: uint8(r.port.GIDIndex), Global: r.state.Global, TrafficClass: c.t.cfg.TrafficClass,
-		Timeout: ackTimeout(c.t.id.PeerTimeout), Retries: retryCount}
+	l := ibv.ConnectParams{
+		GID:          info.gid,
+		LID:          info.lid,
+		DestQPNum:    info.qpn,
+		SendPSN:      c.handshake.psn,
+		ReceivePSN:   info.psn,
+		MTU:          min(r.state.MTU, uint32(info.mtu)),
+		Port:         uint8(r.port.Number),
+		GIDIndex:     uint8(r.port.GIDIndex),
+		Global:       r.state.Global,
+		TrafficClass: c.t.cfg.TrafficClass,
+		Timeout:      ackTimeout(c.t.id.PeerTimeout),
+		Retries:      retryCount,
+	}
 	if err := c.qp.Connect(&l); err != nil {
-		return fmt.Errorf("%w (from %v, GID %x, to pair %d at GID %x)", err, r.port, r.port.GID, info.qpn, info.gid)
+		return fmt.Errorf("%w (from %v, GID %x, to QP %d at GID %x)", err, r.port, r.port.GID, info.qpn, info.gid)
 	}
 	return c.sendQPInfo(1, qpInfo{qpn: c.qp.Number, psn: c.handshake.psn, mtu: uint8(l.MTU), ready: true})
 }
 
-// retryCount is how often a device sends again what is not acknowledged. Soft-RoCE takes
-// 7 for "for ever".
+// retryCount is the QP's retransmission limit. Soft-RoCE treats the maximum, 7, as infinite.
 const retryCount = 6
 
-// ackTimeout is how long a device waits before it sends again, so that all retries
-// take no longer than the peer may be unreachable: 4.096 µs times two to the power of
-// the result.
+// ackTimeout returns the largest local ACK timeout for which all retries fit within the peer
+// timeout. The result t encodes a duration of 4.096 µs × 2^t.
 func ackTimeout(peer time.Duration) uint8 {
 	if peer == 0 {
 		peer = transport.DefaultPeerTimeout
 	}
-	t := uint8(8) // a millisecond: less ends connections that are only slow
+	t := uint8(8) // at least 1 ms; shorter timeouts break connections that are merely slow
 	for t < 31 && time.Duration(4096)<<(t+1)*(retryCount+1) <= peer {
 		t++
 	}
 	return t
 }
 
-// unwrapOpError is the cause in an error of the control transport, which names itself.
+// unwrapOpError strips the control transport's OpError from err.
 func unwrapOpError(err error) error {
 	var op *transport.OpError
 	if errors.As(err, &op) {
@@ -204,7 +217,7 @@ func unwrapOpError(err error) error {
 	return err
 }
 
-// close gives back the greetings' memory, if the control transport is done with it.
+// close deregisters the handshake buffer. The control connection must be closed first.
 func (g *handshakeState) close() {
 	if g.region != nil {
 		g.region.Close()

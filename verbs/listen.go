@@ -8,13 +8,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// listener accepts over the control transport.
+// listener accepts control connections and creates a QP for each.
 type listener struct {
 	transport.Listener
 	t *Transport
 }
 
-// Listen starts to accept connections.
+// Listen starts accepting connections on the control transport.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := t.control.Listen(ctx)
 	if err != nil {

@@ -7,22 +7,22 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// message is what ranks tell each other beside payloads.
+// message is a credit or a notification, sent over the QP. See docs/WIRE.md for the layout.
 type message struct {
 	kind messageKind
 	seq  uint32
 	tag  uint32
-	n    uint32 // bytes: of the payload, or that there is room for
-	rkey uint32 // to the memory that a credit is about
-	addr uint64 // where that is
+	n    uint32 // payload length, or buffer length for a credit, in bytes
+	rkey uint32 // remote key of the buffer (credits only)
+	addr uint64 // address of the buffer (credits only)
 }
 
 type messageKind uint8
 
 const (
-	msgCredit    messageKind = iota + 1 // the next payload may be written there
+	msgCredit    messageKind = iota + 1 // advertises a receive buffer
 	msgPayload                          // the payload has been written, or was empty
-	msgTruncated                        // it was longer than the credit, and was not written
+	msgTruncated                        // the payload exceeded the buffer and was not written
 )
 
 // messageSize is the length of an encoded message in bytes.
@@ -43,28 +43,27 @@ func (m message) put(b *[messageSize]byte) {
 
 func parseMessage(b []byte) (message, error) {
 	if len(b) != messageSize {
-		return message{}, fmt.Errorf("%w: a message of %d bytes", transport.ErrProtocol, len(b))
+		return message{}, fmt.Errorf("%w: message has %d bytes, want %d", transport.ErrProtocol, len(b), messageSize)
 	}
 	le := binary.LittleEndian
 	head := le.Uint32(b)
 	m := message{kind: messageKind(head), seq: le.Uint32(b[4:]), tag: le.Uint32(b[8:]), n: le.Uint32(b[12:]), addr: le.Uint64(b[16:]), rkey: le.Uint32(b[24:])}
 	if head>>8 != messageMagic || m.kind < msgCredit || m.kind > msgTruncated || le.Uint32(b[28:]) != 0 {
-		return message{}, fmt.Errorf("%w: %x is no message", transport.ErrProtocol, b)
+		return message{}, fmt.Errorf("%w: malformed message %x", transport.ErrProtocol, b)
 	}
 	return m, nil
 }
 
-// qpInfo is what the ends of a connection tell each other over the control
-// transport: how to reach the pair.
+// qpInfo is the handshake message that carries a QP's address over the control connection.
 type qpInfo struct {
 	qpn, psn uint32
 	gid      [16]byte
 	lid      uint16
 	mtu      uint8
-	ready    bool // the sender's pair is connected: it may be written to
+	ready    bool // the sender's QP is connected and can receive
 }
 
-// qpInfoSize is the length of an encoded greeting in bytes.
+// qpInfoSize is the length of an encoded qpInfo in bytes.
 const qpInfoSize = 40
 
 const qpInfoMagic = 0x476e5201 // version 1, "RnG"
@@ -85,12 +84,12 @@ func (g *qpInfo) put(b []byte) {
 
 func parseQPInfo(b []byte) (qpInfo, error) {
 	if len(b) != qpInfoSize {
-		return qpInfo{}, fmt.Errorf("%w: a greeting of %d bytes", transport.ErrProtocol, len(b))
+		return qpInfo{}, fmt.Errorf("%w: QP handshake has %d bytes, want %d", transport.ErrProtocol, len(b), qpInfoSize)
 	}
 	le := binary.LittleEndian
 	g := qpInfo{qpn: le.Uint32(b[4:]), psn: le.Uint32(b[8:]), gid: [16]byte(b[12:28]), lid: le.Uint16(b[28:]), mtu: b[30], ready: b[31] == 1}
 	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || g.mtu < 1 || g.mtu > 5 || g.psn >= 1<<24 || g.qpn >= 1<<24 {
-		return qpInfo{}, fmt.Errorf("%w: %x is no greeting of this version", transport.ErrProtocol, b)
+		return qpInfo{}, fmt.Errorf("%w: QP handshake %x is malformed or from another version", transport.ErrProtocol, b)
 	}
 	return g, nil
 }

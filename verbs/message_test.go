@@ -16,7 +16,7 @@ func FuzzMessage(f *testing.F) {
 		}
 		var out [messageSize]byte
 		if m.put(&out); !bytes.Equal(out[:], in) {
-			t.Errorf("%x became %x", in, out)
+			t.Errorf("round trip of %x gave %x", in, out)
 		}
 	})
 }
@@ -34,7 +34,7 @@ func FuzzQPInfo(f *testing.F) {
 		out := make([]byte, qpInfoSize)
 		g.put(out)
 		if again, err := parseQPInfo(out); err != nil || again != g {
-			t.Errorf("%+v became %+v, %v", g, again, err)
+			t.Errorf("round trip of %+v gave %+v, %v", g, again, err)
 		}
 	})
 }

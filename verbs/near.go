@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// SortByPCIDistance sorts ports as Find returns them: first those that have the fewest bridges between
-// them and the device with a PCI address, as in "0000:07:00.0": a GPU, for one. Ports stay
-// behind that cannot be used, or are on another network than the first.
+// SortByPCIDistance returns ports, a result of Find, ordered by the number of PCI hops to the
+// device at address pci, such as a GPU at "0000:07:00.0". Ports that are unusable or on a different
+// network than ports[0] come last. If the device does not exist, the order is unchanged. The
+// argument is not modified.
 func SortByPCIDistance(ports []Port, pci string) []Port { return sortByPCIDistance("/sys", ports, pci) }
 
 func sortByPCIDistance(root string, ports []Port, pci string) []Port {
@@ -34,7 +35,7 @@ func sortByPCIDistance(root string, ports []Port, pci string) []Port {
 	return sorted
 }
 
-// pciPath is the way to a device through the tree of buses, or nil.
+// pciPath returns the components of a device's path in the sysfs bus hierarchy, or nil on error.
 func pciPath(link string) []string {
 	path, err := filepath.EvalSymlinks(link)
 	if err != nil {

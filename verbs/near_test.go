@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSortByPCIDistance: a GPU's port is the one behind the same switch, if it can be used and is on the same
-// network as the others.
+// TestSortByPCIDistance checks that the port on the GPU's PCIe switch is preferred, provided that
+// it is usable and on the primary network.
 func TestSortByPCIDistance(t *testing.T) {
 	root := t.TempDir()
 	link := func(name, to string) {
@@ -31,7 +31,7 @@ func TestSortByPCIDistance(t *testing.T) {
 		{Port{Device: "mlx5_1", Number: 1}, "0000:03:00.0", "mlx5_1:1"},
 		{Port{Device: "mlx5_1", Number: 1, Network: "10.9.0.0/24"}, "0000:03:00.0", "mlx5_0:1"},
 		{Port{Device: "mlx5_1", Number: 1, Unusable: "it is down"}, "0000:03:00.0", "mlx5_0:1"},
-		{Port{Device: "mlx5_1", Number: 1}, "0000:09:00.0", "mlx5_0:1"}, // there is none
+		{Port{Device: "mlx5_1", Number: 1}, "0000:09:00.0", "mlx5_0:1"}, // no such device
 		{Port{Device: "mlx5_1", Number: 1}, "", "mlx5_0:1"},
 	} {
 		ports := []Port{{Device: "mlx5_0", Number: 1}, c.second, {Device: "rxe0", Number: 1}}
@@ -40,6 +40,6 @@ func TestSortByPCIDistance(t *testing.T) {
 		}
 	}
 	if got := sortByPCIDistance(root, nil, "0000:03:00.0"); len(got) != 0 {
-		t.Errorf("%v of no ports", got)
+		t.Errorf("got %v, want no ports", got)
 	}
 }

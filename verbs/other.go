@@ -11,5 +11,6 @@ import (
 )
 
 func open(_ context.Context, _ Config, _ transport.Identity) (transport.Transport, error) {
-	return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: fmt.Errorf("%w: %w", transport.ErrNotSupported, ibv.Load())}
+	err := fmt.Errorf("%w: %w", transport.ErrNotSupported, ibv.Load())
+	return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
 }

@@ -9,20 +9,19 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// recvBuffers is memory for the messages that come on a connection. The device fills one
-// place after the other, around and around.
+// recvBuffers is the ring of buffers posted to a QP for incoming messages.
 type recvBuffers struct {
 	block    *mem.Block
 	mr       *ibv.MR
-	first    int // place that was read and is to be filled again next
-	consumed int // how many there are
+	first    int // next slot to repost
+	consumed int // slots consumed but not reposted yet
 }
 
 const (
-	// numRecvBuffers covers all that can be on its way, credits and payloads, and those
-	// that were read and are not renewed yet.
+	// numRecvBuffers covers all credits and notifications that can be in flight, plus the buffers
+	// waiting to be reposted.
 	numRecvBuffers = 2*queueDepth + repostBatch
-	// repostBatch is how many places are renewed in one call.
+	// repostBatch is the number of buffers reposted in one call.
 	repostBatch = 16
 )
 
@@ -31,30 +30,30 @@ func (p *recvBuffers) open(c *conn, pd *ibv.PD) (err error) {
 		return err
 	}
 	if p.mr, err = pd.Register(p.block.Memory().Address(), numRecvBuffers*messageSize); err != nil {
-		return fmt.Errorf("memory for messages: %w", c.t.addMemlockHint(err, numRecvBuffers*messageSize))
+		return fmt.Errorf("receive buffers: %w", c.t.addMemlockHint(err, numRecvBuffers*messageSize))
 	}
 	return p.post(c, 0, numRecvBuffers)
 }
 
-// post makes n places ready, from the i-th on.
+// post posts n buffers to the QP, starting at slot i.
 func (p *recvBuffers) post(c *conn, i, n int) error {
 	return c.qp.PostRecv(c.requestID(wrRecv, i), p.block.Memory().Address()+uintptr(i*messageSize), messageSize, p.mr.LKey, n)
 }
 
-// take returns the message in place i, valid until the place is renewed.
+// take returns the n-byte message in slot i. It is valid until the slot is reposted.
 func (p *recvBuffers) take(i, n int) []byte {
 	p.consumed++
 	return p.block.Bytes()[i*messageSize:][:min(n, messageSize)]
 }
 
-// repost readies places that were read, several at a time.
+// repost posts consumed buffers again once a full batch has accumulated.
 func (p *recvBuffers) repost(c *conn) error {
 	if p.consumed < repostBatch {
 		return nil
 	}
 	at := p.first
 	p.first, p.consumed = (p.first+repostBatch)%numRecvBuffers, p.consumed-repostBatch
-	return p.post(c, at, repostBatch) // placeCount is a multiple: they do not wrap
+	return p.post(c, at, repostBatch) // never wraps: repostBatch divides numRecvBuffers
 }
 
 func (p *recvBuffers) close() {

@@ -13,23 +13,22 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// rail is one port in use: the device, what belongs to it, and two goroutines that
-// sleep in Go's network poller until the device has something to say.
+// rail holds the resources of one open port. Two goroutines wait for its events in the Go network
+// poller.
 type rail struct {
 	port         Port
 	state        ibv.PortAttr
-	cqSize       int // completions that queue holds
+	cqSize       int // capacity of cq
 	device       *ibv.Device
 	pd           *ibv.PD
 	channel      *ibv.CompChannel
 	cq           *ibv.CQ
-	cqWatcher    *fdWatcher // completions, after the queue was armed
-	eventWatcher *fdWatcher // the device's own
+	cqWatcher    *fdWatcher // completion events
+	eventWatcher *fdWatcher // asynchronous device events
 }
 
-// maxCQSize is how many completions a rail holds, if the device can: those of 81
-// connections whose queues are full. Cards take one more, round it up to a power of two, and
-// lock 64 bytes for each.
+// maxCQSize is the CQ size, if the device supports it. It is enough for 81 connections with full
+// queues. NICs add one entry, round up to a power of two and lock 64 bytes per entry.
 const maxCQSize = 1<<15 - 1
 
 func openRail(p Port, wake func(), onFatal func(error)) (r *rail, err error) {
@@ -75,7 +74,7 @@ func openRail(p Port, wake func(), onFatal func(error)) (r *rail, err error) {
 	return r, err
 }
 
-// The device's events that end connections, by the library's numbers.
+// Values of enum ibv_event_type that fail all connections.
 const (
 	eventCQError     = 0
 	eventDeviceFatal = 8
@@ -86,14 +85,14 @@ func isFatalEvent(kind uint32) bool {
 	return kind == eventCQError || kind == eventDeviceFatal || kind == eventPortError
 }
 
-// stopWatchers ends the rail's goroutines.
+// stopWatchers stops the rail's goroutines and waits for them to exit.
 func (r *rail) stopWatchers() {
 	r.cqWatcher.stop()
 	r.eventWatcher.stop()
 	r.cqWatcher, r.eventWatcher = nil, nil
 }
 
-// close gives everything back, after the rail's pairs and regions.
+// close releases the rail's resources. Its QPs and MRs must be closed first.
 func (r *rail) close() error {
 	var errs []error
 	r.stopWatchers()
@@ -113,20 +112,20 @@ func (r *rail) close() error {
 	return errors.Join(errs...)
 }
 
-// fdWatcher is a goroutine that waits for a descriptor without a thread of its own.
+// fdWatcher is a goroutine that waits on a file descriptor without occupying a thread.
 type fdWatcher struct {
 	file *os.File
 	done chan struct{}
 }
 
-// watchFD calls take whenever fd is readable, until it fails with anything but EAGAIN.
+// watchFD calls handle whenever fd is readable, until it returns an error other than EAGAIN.
 func watchFD(fd int, handle func() error) (*fdWatcher, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, err
 	}
 	dup, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("duplicate descriptor (ulimit -n?): %w", err)
+		return nil, fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", err)
 	}
 	w := &fdWatcher{os.NewFile(uintptr(dup), "rdma events"), make(chan struct{})}
 	raw, err := w.file.SyscallConn()
@@ -136,7 +135,7 @@ func watchFD(fd int, handle func() error) (*fdWatcher, error) {
 	}
 	go func() {
 		defer close(w.done)
-		raw.Read(func(uintptr) bool { // false waits until there is more
+		raw.Read(func(uintptr) bool { // returning false waits until fd is readable again
 			for {
 				if err := handle(); err != nil {
 					return !errors.Is(err, syscall.EAGAIN)

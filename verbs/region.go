@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// region is memory that every rail's device may read, and peers may write.
+// region is memory that is registered on every rail for local access and remote writes.
 type region struct {
 	t      *Transport
 	m      mem.Memory
@@ -23,7 +23,9 @@ type region struct {
 	closed bool
 }
 
-// Register pins m's pages on every device in use.
+// Register registers m with every device in use and pins its pages until the region is closed. Host
+// memory counts against RLIMIT_MEMLOCK. For GPU memory that a NIC cannot access, the error wraps
+// transport.ErrNotSupported.
 func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -54,7 +56,8 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return r, nil
 }
 
-// register makes m known to the rail's device.
+// register creates an MR for m. For GPU memory, it tries DMA-BUF first and falls back to
+// registration by address.
 func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	if m.Kind() != mem.OnDevice {
 		return r.pd.Register(m.Address(), m.Len())
@@ -67,7 +70,7 @@ func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	cause := errors.New("there is no DMA-BUF of it")
+	cause := errors.New("no DMA-BUF available")
 	if fd >= 0 {
 		defer unix.Close(fd)
 		mr, err := r.pd.RegisterDMABUF(fd, off, m.Len(), m.Address())
@@ -78,27 +81,29 @@ func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	}
 	mr, err := r.pd.Register(m.Address(), m.Len())
 	if err != nil {
-		err = fmt.Errorf("%w: %s cannot reach the memory of %v: %w; by its address: %w", transport.ErrNotSupported, r.port.Device, m.Device(), cause, err)
+		err = fmt.Errorf("%w: %s cannot access the memory of %v: %w; registration by address: %w",
+			transport.ErrNotSupported, r.port.Device, m.Device(), cause, err)
 	}
 	return mr, err
 }
 
-// addMemlockHint says what to do where no more memory may be pinned: n bytes, or 0 for queues, of
-// which only the card's library knows how long they are.
+// addMemlockHint adds advice to err if RLIMIT_MEMLOCK is its likely cause. n is the number of bytes
+// requested, or 0 for NIC queues, whose size only the provider knows.
 func (t *Transport) addMemlockHint(err error, n int) error {
 	var limit unix.Rlimit
 	if !errors.Is(err, syscall.ENOMEM) || unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit) != nil || limit.Cur > 1<<62 {
 		return err
 	}
-	more := "room for a card's queues"
+	more := "memory for NIC queues"
 	if n > 0 {
 		more = fmt.Sprintf("%d more", n)
 	}
-	return fmt.Errorf("%w; this process may lock %d bytes, this transport has locked %d and asked for %s: raise memlock in /etc/security/limits.conf, "+
-		"LimitMEMLOCK= in the systemd unit, or --ulimit memlock=-1 for a container", err, limit.Cur, t.pinned, more)
+	return fmt.Errorf("%w; locked memory limit is %d bytes, this transport has locked %d and requested %s: "+
+		"raise memlock in /etc/security/limits.conf or LimitMEMLOCK= in the systemd unit, "+
+		"or use --ulimit memlock=-1 for a container", err, limit.Cur, t.pinned, more)
 }
 
-// lockedBytes is how much of the host's memory each rail keeps where it is.
+// lockedBytes returns the amount of host memory that the region pins per rail.
 func (r *region) lockedBytes() int {
 	if r.m.Kind() == mem.OnDevice {
 		return 0
@@ -108,7 +113,7 @@ func (r *region) lockedBytes() int {
 
 func (r *region) Memory() mem.Memory { return r.m }
 
-// Close ends the registration, unless a request is outstanding.
+// Close deregisters the memory. It fails if requests are still using it.
 func (r *region) Close() error {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()

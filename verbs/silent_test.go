@@ -15,8 +15,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestUnresponsivePeer: a device that no longer answers costs the connection to it and no
-// other, also while the peer's process is well.
+// TestUnresponsivePeer checks that when a peer's QP stops responding while its process stays alive,
+// only the connection to that peer fails.
 func TestUnresponsivePeer(t *testing.T) {
 	driver := New(Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 	testenv.Need(t, "rdma", driver.Check)
@@ -40,7 +40,7 @@ func TestUnresponsivePeer(t *testing.T) {
 		near[rank], failed = trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: rank})
 		require.NoError(t, errors.Join(failed, <-accepted))
 	}
-	// until polls all ranks until rank 0 has a completion, or ok.
+	// until polls all ranks until rank 0 has a completion or ok returns true.
 	until := func(ok func() bool) (c transport.Completion) {
 		t.Helper()
 		for start := time.Now(); time.Since(start) < 10*time.Second; {
@@ -56,7 +56,7 @@ func TestUnresponsivePeer(t *testing.T) {
 				return c
 			}
 		}
-		t.Fatal("nothing happened")
+		t.Fatal("timed out while polling")
 		return c
 	}
 	post := func(rank int, post func(transport.Request) error) {
@@ -77,12 +77,12 @@ func TestUnresponsivePeer(t *testing.T) {
 
 	post(0, near[2].PostSend)
 	if c := until(nil); c.Peer.Rank != 2 || !errors.Is(c.Err, transport.ErrPeerLost) {
-		t.Errorf("a send to the silent peer: %+v", c)
+		t.Errorf("send to the unresponsive peer: got %+v, want ErrPeerLost", c)
 	} else {
 		t.Log(c.Err)
 	}
 	post(0, near[1].PostSend)
 	if c := until(nil); c.Peer.Rank != 1 || c.Err != nil {
-		t.Errorf("a send to the other peer: %+v", c)
+		t.Errorf("send to the healthy peer: got %+v, want success", c)
 	}
 }

@@ -18,42 +18,42 @@ import (
 	"github.com/ringo-ccl/ringo/verbs/internal/ibv"
 )
 
-// queueDepth is how many sends and how many receives a connection holds.
+// queueDepth is the maximum number of outstanding requests per connection and direction.
 const queueDepth = 64
 
-// Transport is one rank's RDMA devices. mu serialises its owner with Close and with
-// what the devices report.
+// Transport holds the RDMA devices and connections of one rank. It implements transport.Transport.
 type Transport struct {
 	id         transport.Identity
 	cfg        Config
 	control    transport.Transport
 	rails      []*rail
-	maxMessage int // message in bytes
+	maxMessage int // in bytes
 	spinner    spinwait.Spinner
 
 	mu                sync.Mutex
-	conns             []*conn // by number; one that has ended stays, and ignores what still comes
+	conns             []*conn // failed connections keep their index, since stale completions refer to it
 	done              transport.CompletionQueue
 	closed            bool
-	regions           int // open
-	pinned            int // bytes, over all devices
-	pollsSinceControl int // polls since the control transport was polled
+	regions           int // number of open regions
+	pinned            int // bytes, summed over all rails
+	pollsSinceControl int
 	connecting        int // connections that are being set up
-	closing           int // connections whose control connection has ended
+	closing           int // connections with a deferred controlErr
 	wcs               [32]ibv.WC
-	controlDone       [16]transport.Completion // of the control transport
+	controlDone       [16]transport.Completion
 
 	woken    atomic.Bool
-	fatalErr atomic.Pointer[error] // what a device has reported
+	fatalErr atomic.Pointer[error] // first error that affects all connections
 }
 
 var _ transport.Transport = (*Transport)(nil)
 
-// controlJobMask makes another job of the control connections: the same rank may use their driver besides,
-// and both listen on one port.
+// controlJobMask gives control connections their own job ID. The rank may also use the control
+// driver for data, and both transports then listen on the same port.
 const controlJobMask = 0x5645524253 // "VERBS"
 
-// Network is the ports in use, and how fast they claim to be, as in "mlx5_0:1 10.9.0.0/24, 100 Gbit/s".
+// Network describes the ports in use and their nominal rates, for example "mlx5_0:1 10.9.0.0/24,
+// 100 Gbit/s".
 func (t *Transport) Network() string {
 	var all []string
 	for _, r := range t.rails {
@@ -68,7 +68,7 @@ func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.T
 		return t.opError("open", -1, fmt.Errorf("%w: %w", transport.ErrNotSupported, err))
 	}
 	if cfg.Control == nil {
-		return nil, t.opError("open", -1, fmt.Errorf("%w: Config.Control is nil; give it tcp.New", transport.ErrInvalid))
+		return nil, t.opError("open", -1, fmt.Errorf("%w: Config.Control is nil; set it to tcp.New(tcp.Config{})", transport.ErrInvalid))
 	}
 	if err := ibv.Load(); err != nil {
 		return nil, unsupported(err)
@@ -97,13 +97,13 @@ func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.T
 	return t, nil
 }
 
-// setFatalErr ends all connections because of what a device has reported.
+// setFatalErr makes the next poll fail all connections with err. It is safe for concurrent use.
 func (t *Transport) setFatalErr(err error) {
 	t.fatalErr.CompareAndSwap(nil, &err)
 	t.Wake()
 }
 
-// Caps says what can be sent.
+// Caps returns the capabilities of the transport.
 func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, PinsMemory: true, MaxMessage: t.maxMessage, QueueDepth: queueDepth}
 }
@@ -112,7 +112,7 @@ func (t *Transport) opError(op string, peer int, err error) error {
 	return &transport.OpError{Transport: Name, Op: op, Peer: peer, Err: err}
 }
 
-// Ports are the ports in use.
+// Ports returns the ports in use.
 func (t *Transport) Ports() (ports []Port) {
 	for _, r := range t.rails {
 		ports = append(ports, r.port)
@@ -120,7 +120,7 @@ func (t *Transport) Ports() (ports []Port) {
 	return ports
 }
 
-// Poll takes what the devices have done and hands out completions.
+// Poll makes progress without blocking, stores completions in done and returns their number.
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -130,11 +130,12 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// controlPollInterval is how many polls pass between two at the control transport, which costs
+// controlPollInterval is the number of CQ polls per poll of the control transport, which needs
 // system calls.
 const controlPollInterval = 64
 
-// progress says whether it found anything; then there may be more.
+// progress polls the CQs and, periodically, the control transport. It reports whether it found any
+// work, in which case there may be more. The caller must hold t.mu.
 func (t *Transport) progress() (busy bool) {
 	if err := t.fatalErr.Load(); err != nil {
 		for _, c := range t.conns {
@@ -153,7 +154,7 @@ func (t *Transport) progress() (busy bool) {
 		}
 		busy = busy || n > 0
 	}
-	if !busy && t.closing > 0 { // the devices have had their last word
+	if !busy && t.closing > 0 { // the CQs are drained, so apply deferred errors
 		t.closing = 0
 		for _, c := range t.conns {
 			if c.controlErr != nil {
@@ -168,8 +169,8 @@ func (t *Transport) progress() (busy bool) {
 	return busy
 }
 
-// pollControl takes what the control transport has: greetings, and the ends of
-// connections, which count when the devices have nothing more to say.
+// pollControl processes handshake messages and disconnects on the control transport. It reports
+// whether there were any.
 func (t *Transport) pollControl() (busy bool) {
 	n, err := t.control.Poll(t.controlDone[:])
 	if err != nil {
@@ -179,13 +180,13 @@ func (t *Transport) pollControl() (busy bool) {
 	for i := range t.controlDone[:n] {
 		t.conns[connIndex(t.controlDone[i].ID)].handleControl(&t.controlDone[i])
 	}
-	if n > 0 { // what was heard may have led to more
+	if n > 0 { // the handlers may have posted requests, so poll again next time
 		t.pollsSinceControl = controlPollInterval
 	}
 	return n > 0
 }
 
-// liveConns is how many connections use a rail.
+// liveConns returns the number of open connections on a rail.
 func (t *Transport) liveConns(rail int) (n int) {
 	for _, c := range t.conns {
 		if c.rail == rail && c.err == nil {
@@ -195,21 +196,20 @@ func (t *Transport) liveConns(rail int) (n int) {
 	return n
 }
 
-// spinDuration is how long a Wait looks before it sleeps, on a port that moves rate Gbit/s:
-// what others wait as well, but on slow ports as long as 4 MiB take, a few sub-chunks each
-// way.
+// spinDuration returns how long Wait spins for a port of the given rate in Gbit/s. Slow ports
+// extend the default to the transfer time of 4 MiB, or a few sub-chunks in each direction.
 func spinDuration(rate float64) time.Duration {
 	if rate <= 0 {
 		return transport.SpinDuration
 	}
-	return max(transport.SpinDuration, time.Duration(8*4<<20/rate)) // bits by Gbit/s are nanoseconds
+	return max(transport.SpinDuration, time.Duration(8*4<<20/rate)) // bits / (Gbit/s) = ns
 }
 
-// sleeper is a control transport that can sleep without looking for a while first.
+// sleeper is implemented by control transports that can block without spinning first.
 type sleeper interface{ Sleep(context.Context) error }
 
-// Wait looks, and then sleeps on the control transport, which the devices' watchers
-// wake.
+// Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly and
+// then sleeps on the control transport, which completion events wake up.
 func (t *Transport) Wait(ctx context.Context) error {
 	if done, err := t.spin(ctx); done {
 		return err
@@ -217,7 +217,7 @@ func (t *Transport) Wait(ctx context.Context) error {
 	if err := t.arm(); err != nil {
 		return t.opError("wait", -1, err)
 	}
-	for busy := true; busy; { // until there is nothing left that came before the queues were armed
+	for busy := true; busy; { // drain completions that arrived before the CQs were armed
 		var ready bool
 		var err error
 		if ready, busy, err = t.pollOnce(); ready || err != nil {
@@ -233,17 +233,17 @@ func (t *Transport) Wait(ctx context.Context) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pollsSinceControl = controlPollInterval // what woke it may be there
+	t.pollsSinceControl = controlPollInterval // the wakeup may be for a control message
 	t.woken.Store(false)
 	return ctx.Err()
 }
 
-// pollsBeforeYield is how often Wait looks before it gives way for the first time, where
-// every rank may have a processor of its own.
+// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
+// oversubscribed.
 const pollsBeforeYield = 8
 
-// spin looks for as long as that pays, or until Wait should return. It gives way to other ranks, or to a
-// device that is software.
+// spin polls until the spin budget is used up, yielding the CPU to other ranks or to a software
+// device such as Soft-RoCE. done reports whether Wait should return err instead of sleeping.
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	defer t.spinner.End()
 	again := t.spinner.Begin()
@@ -261,8 +261,8 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// pollOnce makes progress and says whether there is something to poll, and whether there
-// may be more to do.
+// pollOnce makes progress. It reports whether completions are ready and whether more work may be
+// pending.
 func (t *Transport) pollOnce() (ready, busy bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -275,11 +275,11 @@ func (t *Transport) pollOnce() (ready, busy bool, err error) {
 	return t.done.Ready(), busy, nil
 }
 
-// arm makes the devices wake this rank for the next completion.
+// arm requests an event for the next completion on every CQ.
 func (t *Transport) arm() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pollsSinceControl = controlPollInterval // the control transport is looked at before the sleep, too
+	t.pollsSinceControl = controlPollInterval // also poll the control transport before sleeping
 	for _, r := range t.rails {
 		if err := r.cq.Arm(); err != nil {
 			return err
@@ -294,7 +294,7 @@ func (t *Transport) Wake() {
 	t.control.Wake()
 }
 
-// Close ends every connection. The devices are given back with the last region.
+// Close closes all connections. The devices stay open until the last region is closed.
 func (t *Transport) Close() error {
 	t.mu.Lock()
 	if t.closed {
@@ -313,7 +313,7 @@ func (t *Transport) Close() error {
 	return errors.Join(err, t.releaseDevices())
 }
 
-// releaseDevices closes the devices of a closed transport when no memory is registered.
+// releaseDevices closes the devices once the transport and all its regions are closed.
 func (t *Transport) releaseDevices() error {
 	if !t.closed {
 		return nil
@@ -332,8 +332,8 @@ func (t *Transport) releaseDevices() error {
 	return errors.Join(errs...)
 }
 
-// Kill ends all connections as the death of the process would. It is for tests of
-// what the others then do; the owner must be in no call.
+// Kill simulates a process crash for tests by dropping all connections. It must not be called
+// concurrently with other methods.
 func (t *Transport) Kill() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// TestConformance needs a device: AR_REQUIRE=rdma makes its lack a failure.
+// TestConformance is skipped without an RDMA device, unless AR_REQUIRE=rdma is set.
 func TestConformance(t *testing.T) {
 	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 	testenv.Need(t, "rdma", func() error {
@@ -35,7 +35,7 @@ func TestConformance(t *testing.T) {
 			return transporttest.DefaultAlloc(kind, n)
 		}
 		if !testenv.Required("dmabuf") {
-			return mem.Memory{}, nil, errors.New("that of tests can be registered with verbs/guest/dmabuf.c only")
+			return mem.Memory{}, nil, errors.New("registering fake GPU memory requires verbs/guest/dmabuf.c")
 		}
 		m, err := gpu.Alloc(n)
 		return m, func() error { return gpu.Free(m) }, err
@@ -45,9 +45,8 @@ func TestConformance(t *testing.T) {
 	assert.NoError(t, gpu.Close())
 }
 
-// BenchmarkRegister is what registering memory for one transfer costs beside copying it
-// to memory that is registered: where the first is cheaper is the place for
-// allreduce.Config.RegisterFrom.
+// BenchmarkRegister compares registering a buffer for one transfer with copying it to a staging
+// buffer. The crossover size is the best value for allreduce's RegisterThreshold.
 func BenchmarkRegister(b *testing.B) {
 	tr, err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})}).Open(b.Context(), transport.Identity{WorldSize: 1})
 	if err != nil {
@@ -55,7 +54,7 @@ func BenchmarkRegister(b *testing.B) {
 	}
 	defer tr.Close()
 	const longest = 4 << 20
-	user := make([]byte, 8*longest) // more than caches hold
+	user := make([]byte, 8*longest) // larger than the CPU caches
 	slot := make([]byte, longest)
 	for n := 64 << 10; n <= longest; n *= 2 {
 		at := 0

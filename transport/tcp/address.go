@@ -11,12 +11,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// An endpoint is what one rank tells the others about its listening port:
-// "hostid|number|addr:port,addr:port". Addresses of the loopback interface are of use
-// to ranks with the same host id only, and are given to no other.
+// An endpoint is the listening address that a rank publishes, in the form
+// "hostID|socketID|addr:port,addr:port". Only ranks with the same host ID dial its loopback
+// addresses.
 type endpoint struct {
 	host     string   // identity of the machine and network namespace
-	socketID uint64   // of the process's socket: others may have the same address, later or elsewhere
+	socketID uint64   // identifies the listening socket, since addresses are not unique
 	addrs    []string // "ip:port" or "name:port", best first
 }
 
@@ -29,7 +29,7 @@ func parseEndpoint(s string) (endpoint, error) {
 	hex, list, ok := strings.Cut(rest, "|")
 	socketID, _ := strconv.ParseUint(hex, 16, 64)
 	if !ok || len(s) > 4096 || strconv.FormatUint(socketID, 16) != hex {
-		return endpoint{}, fmt.Errorf("address %.64q is not of the form host|number|addr:port,…", s)
+		return endpoint{}, fmt.Errorf("address %.64q is not of the form hostID|socketID|addr:port,...", s)
 	}
 	e := endpoint{host: host, socketID: socketID, addrs: strings.Split(list, ",")}
 	for _, a := range e.addrs {
@@ -44,8 +44,8 @@ func parseEndpoint(s string) (endpoint, error) {
 	return e, nil
 }
 
-// dialable lists the addresses that a rank on host may try, best first:
-// loopback within a host, never beyond it.
+// dialable returns the addresses that a rank on host should try, best first. Loopback addresses
+// come first on the same host and are omitted otherwise.
 func (e endpoint) dialable(host string) []string {
 	var local, remote []string
 	for _, a := range e.addrs {
@@ -73,8 +73,8 @@ func isLoopback(hostport string) bool {
 	return err == nil && ip.IsLoopback()
 }
 
-// advertisedEndpoint derives the endpoint from what was configured, the address over which this machine has
-// reached others, if any, and the port that is listened on.
+// advertisedEndpoint returns the endpoint to publish for a listener on port. via is the local
+// address used for rendezvous, or the zero Addr.
 func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) {
 	e := endpoint{host: stream.HostID()}
 	p := strconv.Itoa(port)
@@ -97,7 +97,7 @@ func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) 
 		var addrs []netip.Addr
 		own, err := net.InterfaceAddrs()
 		if err != nil {
-			return e, fmt.Errorf("this host's addresses: %w", err)
+			return e, fmt.Errorf("list local addresses: %w", err)
 		}
 		for _, p := range usablePrefixes(own) {
 			addrs = append(addrs, p.Addr())
@@ -108,12 +108,11 @@ func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) 
 	return e, err
 }
 
-// maxAddrs is how many addresses of each kind others are told. A node of Kubernetes may have
-// thousands, one for each service, behind its own.
+// maxAddrs limits the advertised addresses per IP family. A Kubernetes node can have thousands of
+// service addresses, which are listed after its own.
 const maxAddrs = 16
 
-// orderAddrs sorts this machine's addresses for others: loopback, the one over which it has reached others
-// already, IPv4, IPv6.
+// orderAddrs returns "host:port" strings in order of preference: loopback, via, IPv4, IPv6.
 func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
 	list := []string{net.JoinHostPort("127.0.0.1", port)}
 	if slices.Contains(addrs, via) {

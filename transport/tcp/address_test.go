@@ -18,7 +18,7 @@ func TestAdvertised(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		cfg  Config
-		want string // the addresses
+		want string // comma-separated addresses
 	}{
 		{"listen address", Config{Listen: "10.1.2.3"}, "10.1.2.3:4711"},
 		{"IPv6", Config{Listen: "fd00::1"}, "[fd00::1]:4711"},
@@ -33,11 +33,11 @@ func TestAdvertised(t *testing.T) {
 	}
 	e, err := advertisedEndpoint(Config{}, netip.Addr{}, 4711)
 	if err != nil || e.addrs[0] != "127.0.0.1:4711" {
-		t.Errorf("all interfaces: %v, %v; loopback comes first", e, err)
+		t.Errorf("all interfaces: got %v, %v; want loopback first", e, err)
 	}
 }
 
-// TestAddressOrder: others try the network first on which the ranks have met.
+// TestAddressOrder checks that the address used for rendezvous comes right after loopback.
 func TestAddressOrder(t *testing.T) {
 	var own []netip.Addr
 	for _, a := range []string{"127.0.0.1", "10.1.0.1", "fd00::1", "10.2.0.1", "::1"} {

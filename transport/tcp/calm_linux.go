@@ -2,9 +2,7 @@ package tcp
 
 import "golang.org/x/sys/unix"
 
-// useReno sets the congestion control of a connection within a host to reno, which
-// every kernel has. Algorithms that pace by measured bandwidth, such as bbr, take
-// a rank that was scheduled late for a slow link and stay slow long afterwards
-// (docs/PERFORMANCE.md has the figures); nothing can be congested here. Failing
-// leaves the system's default.
+// useReno selects Reno congestion control, which every kernel has, for a same-host connection.
+// Pacing algorithms such as BBR mistake scheduling delays for a slow link and take long to recover
+// (see ADR 5). On error, the system default stays in effect.
 func useReno(fd int) { unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") }

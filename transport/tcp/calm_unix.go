@@ -2,5 +2,5 @@
 
 package tcp
 
-// useReno has nothing to do where congestion control cannot be chosen by socket.
+// useReno is a no-op on systems other than Linux.
 func useReno(fd int) {}

@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestCloseWithUnreadInput: a rank that closes before it has read what its peer
-// sent still delivers what it sent itself.
+// TestCloseWithUnreadInput checks that completed sends are delivered even if the sender closes with
+// unread input.
 func TestCloseWithUnreadInput(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
@@ -44,7 +44,7 @@ func TestListenAfterClose(t *testing.T) {
 	tr := config(Config{Listen: "127.0.0.1"}).Open(t, 1)[0]
 	tr.Close()
 	_, err := tr.Listen(t.Context())
-	assert.Error(t, err, "a closed transport listens")
+	assert.Error(t, err, "Listen succeeded on a closed transport")
 }
 
 // connect opens one connection from a to b and returns both ends.

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestManyDialers: the ranks of a large job may all dial one at the same time, also while it is
-// held up by connections that say nothing.
+// TestManyDialers checks that all ranks of a large job can dial one rank at once, even while idle
+// connections occupy handshake slots.
 func TestManyDialers(t *testing.T) {
 	leak.Check(t)
 	const ranks = 200
@@ -52,8 +52,8 @@ func TestManyDialers(t *testing.T) {
 	all.Wait()
 }
 
-// TestDeliveredBeforeFailedSend: what a peer sent before it left is received, also when this rank
-// finds out by a send of its own.
+// TestDeliveredBeforeFailedSend checks that a message sent before the peer closed is received even
+// if a failing send detects the close first.
 func TestDeliveredBeforeFailedSend(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)

@@ -8,7 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// Dial tries the addresses that addr lists, best first, until one answers.
+// Dial connects to the rank whose listener has the address addr. It tries that rank's IP addresses
+// in order of preference and returns once the peer has accepted the connection or ctx is done.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	ep, err := parseEndpoint(addr)
 	if err != nil {
@@ -17,7 +18,8 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	candidates := ep.dialable(stream.HostID())
 	if len(candidates) == 0 {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
-			"%w: it listens on loopback only (%s) and is another host than this; give it a listen or advertise address that this host can reach", transport.ErrPeerLost, addr))
+			"%w: peer is on another host but listens on loopback only (%s); "+
+				"set its Listen or Advertise address to one that this host can reach", transport.ErrPeerLost, addr))
 	}
 	nc, err := t.dialParallel(ctx, preferResponsive(candidates), ep.socketID)
 	if err == nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestDialDeadline: when Dial says that time was up, its context says so, too. Callers
-// tell by that whether a peer was late.
+// TestDialDeadline checks that ctx is done whenever Dial returns DeadlineExceeded. Callers rely on
+// ctx.Err to recognize a timeout.
 func TestDialDeadline(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
@@ -23,7 +23,7 @@ func TestDialDeadline(t *testing.T) {
 	late := 0
 	for range 500 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.IntN(200))*time.Microsecond)
-		_, err := trs[1].Dial(ctx, l.Addr(), transport.Peer{Rank: 0}) // nobody accepts
+		_, err := trs[1].Dial(ctx, l.Addr(), transport.Peer{Rank: 0}) // never accepted
 		if errors.Is(err, context.DeadlineExceeded) {
 			require.Error(t, ctx.Err(), err)
 			late++

@@ -1,9 +1,9 @@
-// Package tcp is the transport over TCP sockets, IPv4 and IPv6: addresses,
-// listening, dialing and socket options. What happens on an open connection is
-// in package stream.
+// Package tcp implements a transport over TCP, for IPv4 and IPv6.
 //
-// Connections are opened by the net package (dial.go, listen.go). Before the
-// first frame both ends prove that they hold the job's token and say which
-// ranks they are; everything else is a stranger, is refused with a log line and
-// costs no memory. What travels is not encrypted.
+// All groups in a process that use the same [Config] and job token share one listening port. A rank
+// advertises several addresses by default, and peers use the first one that works.
+//
+// Both ends of a connection authenticate with the job token before they exchange data. Other
+// connections are rejected and logged, and use a bounded amount of memory. Traffic is not
+// encrypted. See docs/WIRE.md for the protocol.
 package tcp

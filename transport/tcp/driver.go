@@ -13,24 +13,25 @@ import (
 // Name is the driver's name.
 const Name = "tcp"
 
-// Config places a process's one listening port. The zero value works.
+// Config selects the addresses that a process listens on and advertises. The zero value is valid.
 type Config struct {
-	// Listen is the IP address to listen on, without a port. Empty: all
-	// addresses of this machine, IPv4 and IPv6.
+	// Listen is the IP address to listen on, without a port. The default is all local IPv4 and IPv6
+	// addresses.
 	Listen string
-	// Advertise is what other ranks dial, when that is not the address listened
-	// on (NAT, Kubernetes services): "host" or "host:port". A name is resolved by
-	// the dialer. Empty: Listen, or every address of this machine.
+	// Advertise is the "host" or "host:port" that other ranks dial, for use behind NAT or a
+	// Kubernetes service. Names are resolved by the dialer. It defaults to RINGO_ADVERTISE, then to
+	// Listen, then to the local addresses selected by Network.
 	Advertise string
-	// Ports bounds the listening port. The zero range lets the system choose.
+	// Ports restricts the listening port. It defaults to RINGO_PORTS, then to an ephemeral port.
 	Ports PortRange
-	// Network is the network between the hosts, where they have several: an interface ("eth0"), a subnet
-	// ("10.99.0.0/24"), or an address in it. Others then dial this machine's addresses there. Empty: the
-	// network over which the job's ranks have met comes first.
+	// Network selects the network to advertise on a multihomed host: an interface name ("eth0"), a
+	// subnet ("10.99.0.0/24") or any address in that subnet. It defaults to RINGO_NETWORK unless
+	// Listen is set. If it is empty, all networks are advertised and the one used for rendezvous is
+	// preferred.
 	Network string
 }
 
-// withEnvDefaults takes what the program leaves open from RINGO_NETWORK, RINGO_ADVERTISE and RINGO_PORTS.
+// withEnvDefaults fills unset fields from the environment and validates the result.
 func (c Config) withEnvDefaults() (Config, error) {
 	if c.Listen == "" && c.Network == "" {
 		c.Network = os.Getenv("RINGO_NETWORK")
@@ -45,10 +46,10 @@ func (c Config) withEnvDefaults() (Config, error) {
 		}
 	}
 	if c.Ports.Max < c.Ports.Min {
-		return c, fmt.Errorf("%w: ports from %d to %d", transport.ErrInvalid, c.Ports.Min, c.Ports.Max)
+		return c, fmt.Errorf("%w: port range %d-%d: Max is less than Min", transport.ErrInvalid, c.Ports.Min, c.Ports.Max)
 	}
 	if c.Listen != "" && net.ParseIP(c.Listen) == nil {
-		return c, fmt.Errorf("%w: listen address %q is no IP address of this machine; give one without a port", transport.ErrInvalid, c.Listen)
+		return c, fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
 	}
 	if c.Network != "" {
 		_, err = localAddrsOn(c.Network)
@@ -56,16 +57,16 @@ func (c Config) withEnvDefaults() (Config, error) {
 	return c, err
 }
 
-// PortRange is an inclusive range of ports; the zero range means any.
+// PortRange is an inclusive range of ports. The zero value allows any port.
 type PortRange struct{ Min, Max int }
 
-// ParsePortRange reads "5000-5010" or "5000".
+// ParsePortRange parses a range such as "5000-5010" or a single port such as "5000".
 func ParsePortRange(s string) (PortRange, error) {
 	first, last, err := env.ParsePorts(s)
 	return PortRange{first, last}, err
 }
 
-// String is the form that ParsePortRange reads, or "any".
+// String returns "min-max", or "any" for the zero value.
 func (r PortRange) String() string {
 	if r == (PortRange{}) {
 		return "any"
@@ -73,7 +74,7 @@ func (r PortRange) String() string {
 	return fmt.Sprintf("%d-%d", r.Min, r.Max)
 }
 
-// Driver opens the transport for a rank.
+// Driver is the transport.Driver for TCP.
 type Driver struct{ cfg Config }
 
 var _ transport.Driver = (*Driver)(nil)
@@ -81,10 +82,11 @@ var _ transport.Driver = (*Driver)(nil)
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 
-// Name is "tcp".
+// Name returns "tcp".
 func (d *Driver) Name() string { return Name }
 
-// Open makes a transport without connections; it opens no socket yet.
+// Open returns a transport for the rank id. It opens no sockets. If the configuration is invalid,
+// the error wraps transport.ErrInvalid.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	cfg, err := d.cfg.withEnvDefaults()
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestEnvDefaults: the environment says what the program leaves open.
+// TestEnvDefaults checks that environment variables apply only to unset fields and are validated.
 func TestEnvDefaults(t *testing.T) {
 	t.Setenv("RINGO_NETWORK", "127.0.0.0/8")
 	t.Setenv("RINGO_PORTS", "7-9")
@@ -32,7 +32,7 @@ func TestEnvDefaults(t *testing.T) {
 	}
 }
 
-// TestNetworkByName: an interface, a subnet and an address in it all name the same network.
+// TestNetworkByName checks that a network can be selected by interface, subnet or address.
 func TestNetworkByName(t *testing.T) {
 	all, err := interfaceAddrs()
 	require.NoError(t, err)

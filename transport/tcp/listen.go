@@ -9,13 +9,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// socketKey tells the listening ports of this process apart: Transports that agree in it share one.
+// socketKey identifies a listening socket. Transports with the same key and token share it.
 type socketKey struct {
 	cfg  Config
 	host string
 }
 
-// Listen accepts connections on the process's one port for this configuration.
+// Listen starts accepting connections. Transports in one process that have the same Config and job
+// token share a port.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	open := func(ctx context.Context) (net.Listener, error) {
 		return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// shell runs a script that changes the machine's networks.
+// shell runs a shell script and includes its output in any error.
 func shell(script string) error {
 	if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
@@ -24,28 +24,32 @@ func shell(script string) error {
 	return nil
 }
 
-// The ends of the cable that another lays. Other processes may run these tests at the same time.
+// Addresses of the veth pair created by newNetns. They depend on the PID so that several test
+// processes can run at once.
 var (
 	subnet   = fmt.Sprintf("10.%d.%d", 128+unix.Getpid()>>8%127, unix.Getpid()%256)
 	localIP  = subnet + ".1"
 	remoteIP = subnet + ".2"
 )
 
-// newNetns makes a network of its own, joined to this one by a cable.
+// newNetns creates a network namespace and connects it to the current one with a veth pair.
 func newNetns(t *testing.T) (name string) {
 	name = fmt.Sprintf("ringo%d", unix.Getpid())
-	t.Cleanup(func() { _ = shell("ip link del " + name + "a; ip netns del " + name) }) // if they were made
+	// The commands fail harmlessly if the setup did not run.
+	t.Cleanup(func() { _ = shell("ip link del " + name + "a; ip netns del " + name) })
 	testenv.Need(t, "netns", func() error {
 		return shell(fmt.Sprintf(`ip netns add %[1]s; ip link add %[1]sa type veth peer name %[1]sb netns %[1]s
 			ip addr add %[2]s/24 dev %[1]sa; ip link set %[1]sa up
 			ip -n %[1]s addr add %[3]s/24 dev %[1]sb; ip -n %[1]s link set %[1]sb up; ip -n %[1]s link set lo up
-			until ip link show %[1]sa | grep -q "state UP" && ip -n %[1]s link show %[1]sb | grep -q "state UP"; do sleep 0.01; done # else it drops frames`,
+			# The link drops packets until both ends are up.
+			until ip link show %[1]sa | grep -q "state UP" && ip -n %[1]s link show %[1]sb | grep -q "state UP"
+			do sleep 0.01; done`,
 			name, localIP, remoteIP))
 	})
 	return name
 }
 
-// listenIn has tr listen there.
+// listenIn calls tr.Listen in the named network namespace.
 func listenIn(t *testing.T, name string, tr transport.Transport) transport.Listener {
 	type result struct {
 		l   transport.Listener
@@ -53,7 +57,7 @@ func listenIn(t *testing.T, name string, tr transport.Transport) transport.Liste
 	}
 	done := make(chan result)
 	go func() {
-		runtime.LockOSThread() // for ever: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		fd, err := unix.Open("/run/netns/"+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err == nil {
 			err = unix.Setns(fd, unix.CLONE_NEWNET)
@@ -70,7 +74,8 @@ func listenIn(t *testing.T, name string, tr transport.Transport) transport.Liste
 	return r.l
 }
 
-// connectAcrossNetns connects a rank here with one there. cut keeps all that comes from there.
+// connectAcrossNetns opens two connections to a rank in a new network namespace. Calling partition
+// drops all packets from that rank.
 func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transport.Conn, partition func()) {
 	name := newNetns(t)
 	var trs [2]transport.Transport
@@ -99,8 +104,8 @@ func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transpor
 	}
 }
 
-// TestManyAddresses: a machine with hundreds of addresses, such as a node of Kubernetes that has
-// one for each service, is reached all the same.
+// TestManyAddresses checks that a host with hundreds of addresses, such as a Kubernetes node,
+// advertises a valid endpoint.
 func TestManyAddresses(t *testing.T) {
 	leak.Check(t)
 	name := newNetns(t)

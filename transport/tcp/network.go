@@ -12,15 +12,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// interfaceAddr is an address of this machine on a network.
+// interfaceAddr is an address of a local network interface.
 type interfaceAddr struct {
-	netip.Prefix        // the address, and how long its network's part is
-	device       string // the interface
+	netip.Prefix        // address and prefix length
+	device       string // interface name
 }
 
 func (a interfaceAddr) String() string { return a.device + " " + a.Prefix.String() }
 
-// interfaceAddrs lists this machine's addresses, in the order of its interfaces.
+// interfaceAddrs returns the usable local addresses in interface order.
 func interfaceAddrs() (all []interfaceAddr, err error) {
 	devices, err := net.Interfaces()
 	for _, d := range devices {
@@ -32,7 +32,8 @@ func interfaceAddrs() (all []interfaceAddr, err error) {
 	return all, err
 }
 
-// usablePrefixes leaves out link-local addresses: they need a zone that means nothing elsewhere.
+// usablePrefixes returns the global unicast and loopback addresses in addrs. Link-local addresses
+// need a zone, which is meaningless on other hosts.
 func usablePrefixes(addrs []net.Addr) (all []netip.Prefix) {
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
@@ -43,13 +44,13 @@ func usablePrefixes(addrs []net.Addr) (all []netip.Prefix) {
 	return all
 }
 
-// localAddrsOn lists this machine's addresses on a network, which is named as in Config.Network.
+// localAddrsOn returns the local addresses on network, which has the syntax of Config.Network.
 func localAddrsOn(network string) (addrs []netip.Addr, err error) {
 	subnet, subnetErr := netip.ParsePrefix(network)
 	member, addrErr := netip.ParseAddr(network)
 	all, err := interfaceAddrs()
 	if err != nil {
-		return nil, fmt.Errorf("this host's networks: %w", err)
+		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
 	for _, a := range all {
 		if a.device == network || subnetErr == nil && subnet.Contains(a.Addr()) || addrErr == nil && a.Contains(member) {
@@ -57,16 +58,18 @@ func localAddrsOn(network string) (addrs []netip.Addr, err error) {
 		}
 	}
 	if len(addrs) == 0 {
-		return nil, fmt.Errorf("%w: network %q (RINGO_NETWORK) is none of this machine's; there are %v", transport.ErrInvalid, network, all)
+		return nil, fmt.Errorf("%w: network %q (RINGO_NETWORK) matches no local interface; available: %v",
+			transport.ErrInvalid, network, all)
 	}
 	return addrs, nil
 }
 
-// Network is the network over which this rank reaches others, and how fast its interface claims to be, as
-// in "eth0 10.0.0.5/24, 100 Gbit/s". It is empty before the first connection.
+// Network describes the interface that carries this rank's traffic and its nominal speed, for
+// example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
+// concurrent use.
 func (t *Transport) Network() string {
 	addr := *t.local.Load()
-	all, _ := interfaceAddrs() // it is for people
+	all, _ := interfaceAddrs() // best effort: the result is informational
 	for _, a := range all {
 		if a.Addr() == addr {
 			return a.String() + linkSpeed(a.device)
@@ -75,7 +78,8 @@ func (t *Transport) Network() string {
 	return ""
 }
 
-// recordLocalAddr notes the network of a connection. One that leaves the machine says more than others.
+// recordLocalAddr saves the local address of nc for Network. Connections to other hosts take
+// precedence.
 func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
 	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
 	if addr := local.Addr().Unmap(); !isSameHost(nc) || !t.local.Load().IsValid() {
@@ -83,7 +87,7 @@ func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
 	}
 }
 
-// linkSpeed is what the system says of an interface, if it knows.
+// linkSpeed returns a suffix such as ", 10 Gbit/s" for an interface, or "" if its speed is unknown.
 func linkSpeed(device string) string {
 	b, _ := os.ReadFile(filepath.Join("/sys/class/net", device, "speed"))
 	mbits, err := strconv.Atoi(strings.TrimSpace(string(b)))

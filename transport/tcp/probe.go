@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeHost opens a connection to the address of fd's peer, because that takes short frames only. An
-// answer may well be no.
+// probeHost dials the peer address of fd in the background and sets the returned flag if the host
+// accepts or refuses. A TCP handshake uses only small packets, so this distinguishes an MTU black
+// hole from an unreachable host.
 func probeHost(fd int, timeout time.Duration) *atomic.Bool {
 	reachable := new(atomic.Bool)
 	peer, err := unix.Getpeername(fd)

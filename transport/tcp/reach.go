@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// fallbackDelay is how long an address has to answer before the next is dialed as well.
+	// fallbackDelay is how long to wait for a connection before also dialing the next address.
 	fallbackDelay = 50 * time.Millisecond
-	// authFallbackDelay is how long a process that answers has to prove who it is until then. It may wait for a
-	// processor.
+	// authFallbackDelay replaces fallbackDelay once an address has connected. It is long because
+	// the peer needs CPU time to authenticate.
 	authFallbackDelay = 3 * time.Second
 )
 
-// dialResult is an address that is dialed.
+// dialResult is the outcome of dialing one address.
 type dialResult struct {
 	addr string
 	nc   net.Conn
@@ -27,13 +27,14 @@ type dialResult struct {
 }
 
 var (
-	// errNoResponse is the end of an attempt to which nobody said anything, not even no.
-	errNoResponse     = errors.New("no answer")
-	errAuthIncomplete = errors.New("something answers, but has not proved yet that it belongs to the job")
+	// errNoResponse means that the connection was neither accepted nor refused.
+	errNoResponse     = errors.New("no response")
+	errAuthIncomplete = errors.New("connected, but authentication did not complete")
 )
 
-// dialParallel connects to the first of addrs at which the process with that number proves itself. They are
-// dialed in their order, the next when those before it have failed or are slow.
+// dialParallel returns the first connection to one of addrs that authenticates with the given
+// socket ID. As in Happy Eyeballs (RFC 8305), addresses are dialed in order, and the next attempt
+// starts when the previous one fails or is slow.
 func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
 	dialCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -78,7 +79,7 @@ func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID u
 	return result.nc, nil
 }
 
-// dialOne connects to one address. It tells answers when something listens there.
+// dialOne connects to addr and authenticates. It signals connected between the two steps.
 func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
 	d := net.Dialer{Timeout: t.Identity().PeerTimeout}
 	nc, err := d.DialContext(ctx, "tcp", addr)
@@ -88,7 +89,7 @@ func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, c
 		case ctx.Err() != nil || errors.As(err, &op) && op.Timeout():
 			err = errNoResponse
 		case op != nil:
-			err = op.Err // the rest is said already
+			err = op.Err // dialErrors adds the address
 		}
 		return dialResult{addr: addr, err: err}
 	}
@@ -102,10 +103,10 @@ func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, c
 	return dialResult{addr: addr, nc: nc}
 }
 
-// dialErrors are attempts that failed.
+// dialErrors is an error that lists failed attempts.
 type dialErrors []dialResult
 
-// unresponsive lists the addresses that did not answer.
+// unresponsive returns the addresses that did not respond.
 func (fs dialErrors) unresponsive() (addrs []string) {
 	for _, f := range fs {
 		if f.err == errNoResponse {
@@ -115,10 +116,10 @@ func (fs dialErrors) unresponsive() (addrs []string) {
 	return addrs
 }
 
-// withContextErr is the error of a Dial of which nothing came before the end of ctx.
+// withContextErr returns fs, wrapped together with the context's cause if ctx is done.
 func (fs dialErrors) withContextErr(ctx context.Context) error {
 	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
-		<-ctx.Done() // the dialer has a timer of its own, which may be the first to ring
+		<-ctx.Done() // the dialer's own timer can fire just before the context's
 	}
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", context.Cause(ctx), fs)
@@ -135,7 +136,8 @@ func (fs dialErrors) Error() string {
 		fmt.Fprintf(&b, "%s: %v", f.addr, f.err)
 	}
 	if len(fs.unresponsive()) > 0 {
-		b.WriteString(" (a firewall that drops connections to this port? RINGO_PORTS has others taken; or a network that does not join the hosts? RINGO_NETWORK names the right one)")
+		b.WriteString(" (if a firewall blocks this port, set RINGO_PORTS to an open range; " +
+			"if this network does not connect the hosts, set RINGO_NETWORK)")
 	}
 	return b.String()
 }
@@ -148,15 +150,15 @@ func (fs dialErrors) Unwrap() (errs []error) {
 	return errs
 }
 
-// unresponsiveNetworks are those on which others did not answer this process while they did on another, and how
-// often. Their addresses are dialed last from the second time on, since one answer may have been lost: so a dead network
-// costs time twice.
+// unresponsiveNetworks counts, per network, the dials that got no response although the peer was
+// reachable at another address. A network is demoted only after two failures, since one may be due
+// to packet loss.
 var unresponsiveNetworks = struct {
 	sync.Mutex
 	counts map[netip.Prefix]int
 }{counts: map[netip.Prefix]int{}}
 
-// recordDialOutcome remembers that an address has answered, and that others have not.
+// recordDialOutcome updates unresponsiveNetworks after a successful dial.
 func recordDialOutcome(answered string, unresponsive []string) {
 	unresponsiveNetworks.Lock()
 	defer unresponsiveNetworks.Unlock()
@@ -166,7 +168,7 @@ func recordDialOutcome(answered string, unresponsive []string) {
 	delete(unresponsiveNetworks.counts, networkOf(answered))
 }
 
-// preferResponsive puts addresses on silent networks last.
+// preferResponsive returns addrs with the addresses on demoted networks moved to the end.
 func preferResponsive(addrs []string) []string {
 	unresponsiveNetworks.Lock()
 	defer unresponsiveNetworks.Unlock()
@@ -184,7 +186,8 @@ func preferResponsive(addrs []string) []string {
 	return append(first, last...)
 }
 
-// networkOf is the network on which an address probably is. Names have none.
+// networkOf guesses the subnet of an address (/24 or /64). It returns the zero Prefix for a host
+// name.
 func networkOf(hostport string) netip.Prefix {
 	a, err := netip.ParseAddrPort(hostport)
 	if err != nil {
@@ -194,6 +197,6 @@ func networkOf(hostport string) netip.Prefix {
 	if a.Addr().Is6() {
 		bits = 64
 	}
-	p, _ := a.Addr().Prefix(bits) // cannot fail: addresses have more bits
+	p, _ := a.Addr().Prefix(bits) // cannot fail: bits is in range
 	return p
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// blackholeAddr returns an address in this machine that does not answer, like one behind a firewall: connections
-// that nobody accepts fill its queue.
+// blackholeAddr returns a local address that ignores connection attempts, as if behind a firewall.
+// It does so by filling the listen backlog.
 func blackholeAddr(t *testing.T, ip string) string {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
@@ -36,8 +36,8 @@ func blackholeAddr(t *testing.T, ip string) string {
 	}
 }
 
-// TestUnresponsiveNetworkIsDemoted: an address that does not answer keeps a rank from no other, and its network is
-// tried last from the second time on.
+// TestUnresponsiveNetworkIsDemoted checks that Dial falls back from an unresponsive address and
+// tries its network last after two failures.
 func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	leak.Check(t)
 	trs := config(Config{Listen: "127.0.0.1"}).Open(t, 2)
@@ -59,18 +59,21 @@ func TestUnresponsiveNetworkIsDemoted(t *testing.T) {
 	assert.Contains(t, trs[0].(*Transport).Network(), "127.0.0.1")
 }
 
-// TestDialNoResponse: the error names the address that does not answer, and calls it no end of the caller's
-// context unless it is.
+// TestDialNoResponse checks that the error includes the address and wraps DeadlineExceeded only if
+// the caller's context expired.
 func TestDialNoResponse(t *testing.T) {
 	leak.Check(t)
 	dead := blackholeAddr(t, "127.7.7.8")
-	for _, c := range []struct{ peer, caller time.Duration }{{100 * time.Millisecond, time.Hour}, {time.Hour, 100 * time.Millisecond}} {
+	for _, c := range []struct{ peer, caller time.Duration }{
+		{100 * time.Millisecond, time.Hour},
+		{time.Hour, 100 * time.Millisecond},
+	} {
 		tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2, PeerTimeout: c.peer})
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), c.caller)
 		_, err = tr.(*Transport).dialParallel(ctx, []string{dead}, 0)
 		cancel()
-		assert.ErrorContains(t, err, dead+": no answer")
+		assert.ErrorContains(t, err, dead+": no response")
 		assert.ErrorContains(t, err, "firewall")
 		assert.Equal(t, c.caller < c.peer, errors.Is(err, context.DeadlineExceeded), err)
 		tr.Close()

@@ -6,14 +6,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeGracePeriod is how long a peer that is well may let probes go unanswered: systems answer two a second
-// at most (net.ipv4.tcp_invalid_ratelimit).
+// probeGracePeriod is how long a healthy peer may leave TCP probes unanswered. Linux answers at
+// most two per second (net.ipv4.tcp_invalid_ratelimit).
 const probeGracePeriod = 2 * time.Second
 
-// ackState says that bytes are on their way to the peer, or that it was asked whether it has room for them and
-// has not answered, and how many it has acknowledged so far. What else comes from it proves nothing: a host
-// that hears nothing goes on sending. TCP_USER_TIMEOUT is no way to find out: it also ends connections to
-// peers that are well and do not read yet.
+// ackState returns the total number of bytes that the peer has acknowledged, and whether data or a
+// zero-window probe is unacknowledged.
+//
+// Incoming data does not prove that the connection works, since a host that receives nothing can
+// still send. TCP_USER_TIMEOUT is unsuitable because it also drops healthy peers that are not
+// reading yet.
 func ackState(fd int) (acknowledged uint64, unacked bool) {
 	i, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	if err != nil {

@@ -13,9 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestUnreachableHost: a peer whose host has gone silent is lost within PeerTimeout, or little more: while
-// this rank sends, when its last send has completed and the answer is awaited, and when the peer had
-// no room for more.
+// TestUnreachableHost checks that a partition causes ErrPeerLost while sending, while waiting for a
+// reply, and while blocked on the peer's receive window.
 func TestUnreachableHost(t *testing.T) {
 	const long = 64 << 20
 	awaiting := func(on int) func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
@@ -33,9 +32,9 @@ func TestUnreachableHost(t *testing.T) {
 			partition()
 			send(t, tr, c[0], long)
 		},
-		"awaiting an answer":                       awaiting(0),
-		"awaiting an answer on another connection": awaiting(1),
-		"awaiting room": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
+		"awaiting a reply":                       awaiting(0),
+		"awaiting a reply on another connection": awaiting(1),
+		"zero window": func(t *testing.T, tr transport.Transport, c [2]transport.Conn, partition func()) {
 			send(t, tr, c[0], long)
 			full, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
@@ -58,7 +57,7 @@ func TestUnreachableHost(t *testing.T) {
 	}
 }
 
-// send posts n bytes.
+// send posts a send of n bytes.
 func send(t *testing.T, tr transport.Transport, c transport.Conn, n int) {
 	t.Helper()
 	r, err := tr.Register(mem.Bytes(make([]byte, n)))
@@ -66,7 +65,7 @@ func send(t *testing.T, tr transport.Transport, c transport.Conn, n int) {
 	require.NoError(t, c.PostSend(transport.Request{Region: r, Len: n}))
 }
 
-// TestBusyPeer: a peer that is well, and reads nothing for a while, is not lost.
+// TestBusyPeer checks that a healthy peer that stops reading is not declared lost.
 func TestBusyPeer(t *testing.T) {
 	leak.Check(t)
 	var trs [2]transport.Transport

@@ -2,5 +2,5 @@
 
 package tcp
 
-// ackState cannot tell here.
+// ackState never reports a stall on systems other than Linux.
 func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }

@@ -54,7 +54,8 @@ func (l *logBuffer) waitFor(t *testing.T, word string) {
 	}
 }
 
-// startListener opens rank 1 of 2 in job 7 and returns where it listens.
+// startListener listens as rank 1 of 2 in job 7. It returns the listener, its TCP address and its
+// log.
 func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 	t.Helper()
 	log := &logBuffer{written: make(chan struct{}, 1)}
@@ -68,8 +69,8 @@ func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 	return l, e.addrs[0], log
 }
 
-// TestBadHandshakesAreRejected: whatever comes, one log line says why it was refused,
-// and a rank of the job still gets in afterwards.
+// TestBadHandshakesAreRejected checks that each rejection is logged with its reason and that a
+// legitimate rank can still connect afterward.
 func TestBadHandshakesAreRejected(t *testing.T) {
 	hello := func(h wire.Hello) []byte {
 		var b [wire.HelloSize]byte
@@ -81,8 +82,9 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 		name, token, log string
 		input            []byte
 	}{
-		{"another world size", "token", "another number", hello(wire.Hello{Job: 7, WorldSize: 3, From: 0, To: 1})},
-		{"older version", "token", "protocol version", append(hello(valid)[:4:4], append([]byte{0, 0, 0, 0}, hello(valid)[8:]...)...)},
+		{"wrong world size", "token", "world size mismatch", hello(wire.Hello{Job: 7, WorldSize: 3, From: 0, To: 1})},
+		{"older version", "token", "protocol version",
+			append(hello(valid)[:4:4], append([]byte{0, 0, 0, 0}, hello(valid)[8:]...)...)},
 		{"junk after the token", "token", "magic", bytes.Repeat([]byte("x"), wire.HelloSize)},
 		{"wrong token", "other", "token", nil},
 		{"port scanner", "", "reason", []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
@@ -95,11 +97,11 @@ func TestBadHandshakesAreRejected(t *testing.T) {
 			defer nc.Close()
 			if c.token != "" {
 				if err := auth.Client(nc, authPurpose, []byte(c.token)); (err != nil) != (c.token != "token") {
-					t.Fatalf("proof of the token: %v", err)
+					t.Fatalf("authenticate: %v", err)
 				}
 			}
 			nc.Write(c.input)
-			io.Copy(io.Discard, nc) // until it hangs up
+			io.Copy(io.Discard, nc) // until the listener closes the connection
 			log.waitFor(t, "connection refused")
 			log.waitFor(t, c.log)
 			requireRankConnects(t, l)

@@ -12,14 +12,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// authPurpose keeps a proof for this protocol from being one for another.
+// authPurpose separates this protocol's authentication from that of other protocols.
 const authPurpose = "ringo tcp data v1"
 
-// Transport is one rank's TCP connections.
+// Transport holds the TCP connections of one rank. It implements transport.Transport.
 type Transport struct {
 	*stream.Transport
 	cfg   Config
-	local atomic.Pointer[netip.Addr] // this end of a connection, see Network
+	local atomic.Pointer[netip.Addr] // local address reported by Network
 }
 
 var _ transport.Transport = (*Transport)(nil)
@@ -27,14 +27,21 @@ var _ transport.Transport = (*Transport)(nil)
 func open(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
-	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, SetOptions: t.setOptions, AckState: ackState, Probe: probeHost}, id)
+	t.Transport = stream.Open(stream.Config{
+		Name:       Name,
+		Purpose:    authPurpose,
+		SetOptions: t.setOptions,
+		AckState:   ackState,
+		Probe:      probeHost,
+	}, id)
 	return t
 }
 
-// setOptions makes a connection notice a dead peer and send at once.
+// setOptions enables keepalive, disables Nagle's algorithm and selects the congestion control.
 func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc := nc.(*net.TCPConn)
-	interval := max(time.Second, (peerTimeout / 4).Truncate(time.Second)) // the kernel counts seconds
+	// The kernel's keepalive timers have a resolution of one second.
+	interval := max(time.Second, (peerTimeout / 4).Truncate(time.Second))
 	tc.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: interval, Interval: interval, Count: 3})
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	if isSameHost(tc) {
@@ -43,7 +50,7 @@ func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	t.recordLocalAddr(tc)
 }
 
-// isSameHost says that the connection never leaves this machine.
+// isSameHost reports whether both ends of tc have the same IP address.
 func isSameHost(tc *net.TCPConn) bool {
 	local, ok1 := tc.LocalAddr().(*net.TCPAddr)
 	remote, ok2 := tc.RemoteAddr().(*net.TCPAddr)

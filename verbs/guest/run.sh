@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Runs a command on a machine with RDMA devices: a small virtual one, whose kernel
-# makes them of ordinary network devices (Soft-RoCE). It is for correctness, not for
-# speed: there is no hardware acceleration, and 64 KiB take a millisecond.
+# Runs a command in a small virtual machine with Soft-RoCE devices. Use it for correctness tests
+# only: the machine is fully emulated, and a 64 KiB transfer takes a millisecond.
 #
 #   run.sh [--host N] [--limit SECONDS] [FILE ...] -- COMMAND
 #
-# Each FILE, with the libraries it needs, is in the guest's /bin. COMMAND is a shell's.
-# The status is the command's, or 124 if the guest took longer than the limit (600 s).
-# With --host 1 and --host 2, two guests that run at the same time share a network.
+# Each FILE is copied to the guest's /bin, and its shared libraries are included. COMMAND is run
+# by the shell. The exit status is that of COMMAND, or 124 after the time limit (default 600 s).
+# Two guests started with --host 1 and --host 2 share a network.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 cache=${RINGO_GUEST:-$here/../../out/guest}
@@ -40,13 +39,13 @@ download_kernel() {
   [ -n "$package" ] && (cd "$cache/package" && apt-get -o Acquire::Retries=3 download -qq "$package")
 }
 
-# fetch_kernel unpacks Debian's kernel; nothing of it is installed.
+# fetch_kernel unpacks Debian's kernel into the cache without installing it.
 fetch_kernel() {
   local names="crc32_generic ib_core ib_uverbs udp_tunnel ip6_udp_tunnel rdma_rxe dummy virtio_pci virtio_net sch_netem"
   [ "$(cat "$cache/names" 2>/dev/null)" = "$names" ] && return
   rm -rf "$cache"
   mkdir -p "$cache/package"
-  download_kernel || { # the lists of packages are missing or old
+  download_kernel || { # the package lists are missing or stale
     $([ "$(id -u)" = 0 ] || echo sudo) apt-get -o Acquire::Retries=3 update -qq
     download_kernel
   }
@@ -69,12 +68,13 @@ fetch_kernel() {
   echo "$names" >"$cache/names"
 }
 
-# pack puts files, and the libraries they need, into the guest's memory.
+# pack builds the guest's initramfs.
 pack() {
   local root=$1 f lib
   mkdir -p "$root"/{bin,lib,lib64,proc,sys,dev,tmp,etc,usr/lib}
   cp "$(command -v busybox)" "$root/bin/busybox"
-  for f in $("$root/bin/busybox" --list); do ln -s busybox "$root/bin/$f" 2>/dev/null || true; done # but itself
+  # Linking fails harmlessly for busybox itself.
+  for f in $("$root/bin/busybox" --list); do ln -s busybox "$root/bin/$f" 2>/dev/null || true; done
   cp "$here/init" "$root/init"
   cp -r "$cache/modules" "$root/modules"
   mkdir -p "$root/etc/libibverbs.d" "$root/usr/lib/x86_64-linux-gnu/libibverbs"
@@ -103,7 +103,7 @@ net=()
 if [ -n "$host" ]; then
   port=${RINGO_GUEST_PORT:-7471}
   end=$([ "$host" = 1 ] && echo "listen=127.0.0.1:$port" || echo "connect=127.0.0.1:$port")
-  # The second guest would stay without a network if it came before the first one listens.
+  # Wait for the first guest to listen; otherwise the second one boots without a network.
   [ "$host" = 1 ] || timeout "$limit" bash -c "until ss -Hltn 'sport = :$port' | grep -q .; do sleep 0.1; done" ||
     { echo "guest: no other guest on port $port within $limit s" >&2; exit 124; }
   net=(-netdev "socket,id=n,$end" -device "virtio-net-pci,netdev=n,romfile=,mac=52:54:00:00:00:0$host")
@@ -112,7 +112,8 @@ else
 fi
 status=0
 timeout "$limit" qemu-system-x86_64 -accel tcg,thread=multi -cpu max -m 3072 -smp 2 -nographic -no-reboot "${net[@]}" \
-  -kernel "$cache/vmlinuz" -initrd "$work/root.img" -append "console=ttyS0 quiet loglevel=1 panic=-1 ${host:+ringo.host=$host}" </dev/null >"$work/log" 2>&1 || status=$?
-tr -d '\r' <"$work/log" | sed 's/\x1b\[[0-9;?]*[a-zA-Z]//g; s/\x1bc//g' | tee "$work/said"
-[ "$status" = 0 ] || { echo "guest: ended after $limit s" >&2; exit "$status"; }
-exit "$(sed -n 's/.*guest: status \([0-9]*\).*/\1/p' "$work/said" | tail -1 | grep . || echo 125)"
+  -kernel "$cache/vmlinuz" -initrd "$work/root.img" -append "console=ttyS0 quiet loglevel=1 panic=-1 ${host:+ringo.host=$host}" \
+  </dev/null >"$work/log" 2>&1 || status=$?
+tr -d '\r' <"$work/log" | sed 's/\x1b\[[0-9;?]*[a-zA-Z]//g; s/\x1bc//g' | tee "$work/output"
+[ "$status" = 0 ] || { echo "guest: qemu failed or exceeded the limit of $limit s" >&2; exit "$status"; }
+exit "$(sed -n 's/.*guest: status \([0-9]*\).*/\1/p' "$work/output" | tail -1 | grep . || echo 125)"

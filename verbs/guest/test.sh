@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests the RDMA transport on a machine that has none: see run.sh. It fails where a
-# device is missing instead of skipping.
+# Tests the RDMA transport in virtual machines with Soft-RoCE (see run.sh). A missing device fails
+# the tests instead of skipping them.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 mkdir -p out bin
@@ -11,17 +11,17 @@ gcc -O2 -Wall -Werror -shared -fPIC -o out/dmabuf.so verbs/guest/dmabuf.c -ldl
 echo "== one guest with two devices"
 verbs/guest/run.sh --limit 1200 out/verbs.test out/dmabuf.so bin/arbench -- '
 set -e
-measure() { # all elements are checked; arbench fails if one is wrong
+measure() { # arbench verifies every element
   echo "-- arbench $*"
   arbench -t verbs -n 2 -w 1 "$@" >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
   grep -E "^ +[0-9]" /tmp/out
 }
-running() { # waits until arbench measures
+wait_running() { # waits until the benchmark has started
   until grep -q "algbw" /tmp/out; do sleep 1; done
   sleep 2
 }
-broken() { # waits for arbench, which has lost a rank or the link, to say so
-  wait $1 && { echo "arbench did not notice"; exit 1; }
+expect_failure() { # PID PATTERN: arbench must fail, print PATTERN and leave no process behind
+  wait $1 && { echo "arbench succeeded despite the fault"; exit 1; }
   grep "arbench: " /tmp/out
   grep -q "$2" /tmp/out
   [ -z "$(pidof arbench)" ]
@@ -33,42 +33,43 @@ echo "-- every collective, type and operator"
 for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" "5 float32 sum" "7 bfloat16 avg" "8 float32 max"; do
   set -- $ranks
   arbench -t verbs -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
-  echo "$1 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"
+  echo "$1 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all correct"
 done
 measure -np 2 -b 256K -e 256K --conns 2 --rdma rxe0,rxe1
-for from in 1 never; do # buffers that are registered piece by piece, and that are copied
+for from in 1 never; do # register on demand, then copy through staging buffers
   measure -np 3 -b 4 -e 1M -f 512 --memory ordinary --register-from $from
 done
 
-echo "-- a user may lock too little memory"
+echo "-- locked memory limit too low"
 echo "user:x:1000:1000::/tmp:/bin/sh" >/etc/passwd
 chmod 666 /dev/infiniband/*
 chmod 1777 /tmp /dev/shm
 if (ulimit -l 64; su user -c "arbench -t verbs -np 2 -e 4K") >/tmp/out 2>&1; then exit 1; fi
-grep "this process may lock 65536 bytes" /tmp/out
-for memory in registered ordinary; do # what may not be registered is copied
-  (ulimit -l 8192; su user -c "arbench -t verbs -np 2 -b 16M -e 16M -n 1 -w 0 --memory $memory --register-from 1") >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
-  grep "this process may lock 8388608 bytes" /tmp/out | head -1
+grep "locked memory limit is 65536 bytes" /tmp/out
+for memory in registered ordinary; do # buffers that cannot be registered are copied
+  (ulimit -l 8192; su user -c "arbench -t verbs -np 2 -b 16M -e 16M -n 1 -w 0 --memory $memory --register-from 1") >/tmp/out 2>&1 ||
+    { cat /tmp/out; exit 1; }
+  grep "locked memory limit is 8388608 bytes" /tmp/out | head -1
 done
 
 echo "-- a rank is killed"
 arbench -t verbs -np 3 -b 1M -e 1M -n 100000 -w 0 -c 0 >/tmp/out 2>&1 & p=$!
-running
+wait_running
 for k in $(pidof arbench); do [ $k = $p ] || { kill -9 $k; break; }; done
-broken $p "peer lost"
+expect_failure $p "peer lost"
 
 echo "-- the link goes down"
 arbench -t verbs -np 2 -b 1M -e 1M -n 100000 -w 0 -c 0 >/tmp/out 2>&1 & p=$!
-running
+wait_running
 ip link set dummy0 down
-broken $p "rxe0:1"
+expect_failure $p "rxe0:1"
 arbench devices >/tmp/out
-grep "rxe0:1 .*dummy0 .*its state is" /tmp/out
+grep "rxe0:1 .*dummy0 .*port state is" /tmp/out
 grep "link_downed" /tmp/out
 [ -z "$(rdma resource show mr)" ]'
 
-# two JOB: runs it in two guests that share a network, as ranks 0 and 1.
-two() {
+# two_guests JOB runs JOB as ranks 0 and 1 in two connected guests.
+two_guests() {
   local job="echo; export RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://10.9.0.1:7777 RINGO_TOKEN=secret; $1" first status=0
   export RINGO_GUEST_PORT=${RINGO_GUEST_PORT:-7471}
   verbs/guest/run.sh --limit 120 --host 1 bin/arbench -- "export RINGO_RANK=0; $job" &
@@ -78,21 +79,21 @@ two() {
 }
 
 echo "== two guests"
-two 'arbench -t verbs -b 64K -e 64K -n 2 -w 1'
+two_guests 'arbench -t verbs -b 64K -e 64K -n 2 -w 1'
 
-echo "== two guests whose network loses packets: the counters tell"
-two '/bin/tc qdisc add dev eth0 root netem loss 2%
+echo "== two guests with packet loss: network counters are reported"
+two_guests '/bin/tc qdisc add dev eth0 root netem loss 2%
   port=7777
   for run in "verbs -n 2" "tcp -n 100"; do
-    export RINGO_STORE=tcp://10.9.0.1:$((port += 1)) # not one that the other rank is about to leave
+    export RINGO_STORE=tcp://10.9.0.1:$((port += 1)) # avoid the store of the previous run
     arbench -t $run -b 64K -e 64K -w 1 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
     [ $RINGO_RANK = 1 ] || grep "on guest[12] \(rxe0:1 (eth0)\|TCP\)" /tmp/out || { cat /tmp/out; exit 1; }
   done
   arbench devices | grep "rxe0:1 .*retransmissions"'
 
-echo "== two guests whose RDMA ports are on networks of their own: TCP takes their place"
-two 'rdma link delete rxe0
+echo "== two guests with disconnected RDMA networks: fallback to TCP"
+two_guests 'rdma link delete rxe0
   ip link add dummy9 type dummy; ip addr add 10.8.$RINGO_RANK.1/24 dev dummy9; ip link set dummy9 up
   rdma link add rxe9 type rxe netdev dummy9; sleep 1
   arbench -b 64K -e 64K -n 2 -w 1 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
-  [ $RINGO_RANK = 1 ] || grep -o "transport: tcp (verbs: rank [01] .*the peer did not answer" /tmp/out'
+  [ $RINGO_RANK = 1 ] || grep -o "transport: tcp (verbs: rank [01] .*the peer did not respond" /tmp/out'

@@ -4,7 +4,7 @@ package stream
 
 import "golang.org/x/sys/unix"
 
-// openWakeupFD opens a pipe.
+// openWakeupFD opens a non-blocking pipe.
 func openWakeupFD() (read, write int, err error) {
 	var pipe [2]int
 	if err := unix.Pipe(pipe[:]); err != nil {

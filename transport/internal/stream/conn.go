@@ -14,21 +14,21 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// conn is one socket. Its Transport's owner owns it.
+// conn is a connection over one non-blocking socket. It is guarded by t.mu.
 type conn struct {
 	t            *Transport
 	fd           int
 	peer         transport.Peer
-	err          error // why the connection is dead, for every later request
-	errQueueFull error // what a post to a full queue answers
+	err          error // sticky error, returned for all later requests
+	errQueueFull error // preallocated, so that a full queue costs no allocation
 	sends        queue
 	recvs        queue
-	sent         int // bytes of the first send, header included, that the kernel took
+	sent         int // bytes of the oldest send already written, including its header
 	rx           receiver
 
-	acked        uint64       // see Config.Owes
-	stalledSince time.Time    // since when the peer is known to acknowledge nothing
-	reachable    *atomic.Bool // see Config.Probe
+	acked        uint64       // last count returned by Config.AckState
+	stalledSince time.Time    // start of the current stall, or zero
+	reachable    *atomic.Bool // result of Config.Probe, or nil if not probed
 }
 
 // pending is a queued request. hdr is a send's encoded frame header.
@@ -45,7 +45,7 @@ func (p *pending) bytes() []byte {
 	return p.region.m.Bytes()[p.Off : p.Off+p.Len]
 }
 
-// queue is a fixed ring of requests, oldest first.
+// queue is a fixed-size FIFO of requests.
 type queue struct {
 	ring    [queueDepth]pending
 	head, n int
@@ -53,11 +53,11 @@ type queue struct {
 
 func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 
-// newConn takes the socket out of nc: from here on it is read and written raw,
-// because the net package costs ten times as much at small sizes.
+// newConn duplicates nc's descriptor and closes nc. The connection uses raw system calls because
+// package net costs ten times as much for small messages.
 func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 	defer nc.Close()
-	fd, err := DupFD(nc)
+	fd, err := dupFD(nc)
 	if err != nil {
 		return nil, err
 	}
@@ -67,12 +67,11 @@ func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 	return &conn{t: t, fd: fd, peer: peer, errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull)}, nil
 }
 
-// DupFD duplicates nc's descriptor, which must be a socket's. The caller
-// closes it.
-func DupFD(nc net.Conn) (int, error) {
+// dupFD duplicates the socket descriptor of nc. The caller must close the result.
+func dupFD(nc net.Conn) (int, error) {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
-		return -1, fmt.Errorf("%w: %T is no socket", transport.ErrInvalid, nc)
+		return -1, fmt.Errorf("%w: %T is not a socket", transport.ErrInvalid, nc)
 	}
 	raw, err := sc.SyscallConn()
 	if err != nil {
@@ -85,12 +84,12 @@ func DupFD(nc net.Conn) (int, error) {
 		return -1, err
 	}
 	if dupErr != nil {
-		return -1, fmt.Errorf("duplicate descriptor (ulimit -n?): %w", dupErr)
+		return -1, fmt.Errorf("duplicate file descriptor (check ulimit -n): %w", dupErr)
 	}
 	return fd, nil
 }
 
-// abandon closes a connection that nobody was given.
+// abandon closes a connection that has not been added to the transport.
 func (c *conn) abandon() { unix.Close(c.fd) }
 
 func (c *conn) Peer() transport.Peer { return c.peer }
@@ -124,11 +123,11 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	return nil
 }
 
-// RegionWrapper is a region of a transport built on this one that adds to a region of
-// its.
+// RegionWrapper is implemented by memory regions that wrap a region from Transport.Register.
+// Requests may use either.
 type RegionWrapper interface{ Unwrap() transport.MemoryRegion }
 
-// regionOf is the Transport's own region behind r, or nil.
+// regionOf returns the region underlying r, or nil if r does not come from this package.
 func regionOf(r transport.MemoryRegion) *region {
 	if own, ok := r.(*region); ok {
 		return own
@@ -140,7 +139,7 @@ func regionOf(r transport.MemoryRegion) *region {
 	return nil
 }
 
-// complete removes the oldest request of q and reports it.
+// complete removes the oldest request from q and queues its completion.
 func (c *conn) complete(q *queue, done transport.Completion) {
 	p := q.at(0)
 	if p.region != nil {
@@ -153,7 +152,7 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 	c.t.done.Add(done)
 }
 
-// fail ends the connection: every outstanding request gets err.
+// fail closes the socket and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
@@ -170,8 +169,8 @@ func (c *conn) fail(op string, err error) {
 	}
 }
 
-// failMemoryFault ends the connection for memory of this rank's that cannot be used. The socket stays open
-// until Close, so that the peer, who would take this rank for lost, can hear the reason before.
+// failMemoryFault fails the connection after EFAULT on a local buffer. The socket stays open until
+// Close so that the peer can learn the real cause before it sees a lost connection.
 func (c *conn) failMemoryFault(op string) {
 	fd := c.fd
 	c.fd = -1
@@ -188,8 +187,9 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// closeLocked says goodbye, if the stream stands at a frame boundary and the socket
-// has room, and closes. A peer that gets no goodbye sees a lost connection.
+// closeLocked closes the connection and removes it from the transport. It sends a Bye frame if the
+// stream is at a frame boundary and the socket buffer has space; otherwise the peer sees
+// ErrPeerLost. The caller must hold t.mu.
 func (c *conn) closeLocked() {
 	if c.fd >= 0 && c.err == nil {
 		c.sendControlFrame(wire.Bye)
@@ -205,20 +205,20 @@ func (c *conn) closeLocked() {
 	}
 }
 
-// drainInput reads what nobody will receive: a socket that is closed with unread
-// bytes takes back what it still had to deliver.
+// drainInput shuts down the write side and discards unread input. Closing a socket with unread
+// input would reset the connection and drop data that has not been delivered yet.
 func (c *conn) drainInput() {
 	unix.Shutdown(c.fd, unix.SHUT_WR)
 	var b [4096]byte
-	for range 1 << 12 { // a peer that sends faster than this must not hold up Close
+	for range 1 << 12 { // bounded, so that a fast sender cannot block Close
 		if n, _ := unix.Read(c.fd, b[:]); n <= 0 {
 			return
 		}
 	}
 }
 
-// sendControlFrame sends a frame without payload, best effort, unless the stream stands
-// within a frame.
+// sendControlFrame makes a best-effort attempt to send a frame without payload. It does nothing
+// while a data frame is partially written.
 func (c *conn) sendControlFrame(kind wire.FrameKind) {
 	if c.sent > 0 {
 		return
@@ -227,7 +227,3 @@ func (c *conn) sendControlFrame(kind wire.FrameKind) {
 	wire.Frame{Kind: kind, Job: c.t.id.Job}.Put(b[:])
 	unix.Write(c.fd, b[:])
 }
-
-// notifyVerdict answers the dialer's hello. Should the dialer be gone, the first
-// request on the connection says so.
-func (c *conn) notifyVerdict(v wire.HelloStatus) { unix.Write(c.fd, []byte{byte(v)}) }

@@ -13,10 +13,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Authenticate shows the process at the other end of nc that this one holds the job's token, and the reverse.
-// number is the one that Serve gave to addr there, or 0 for any: another process may have got the
-// address since, or on this network. It takes until ctx ends, if that process has no processor, and closes
-// nc when it fails.
+// Authenticate performs mutual authentication on nc using the job token. If socketID is nonzero, it
+// must match the ID that Serve assigned to the remote socket; this detects addresses that have been
+// reused or that lead to a different process on this network.
+//
+// Only ctx bounds the call, since the peer may be starved of CPU. On error, nc is closed.
 func (t *Transport) Authenticate(ctx context.Context, nc net.Conn, socketID uint64) error {
 	return withContext(ctx, nc, func() error {
 		if err := auth.Client(nc, t.cfg.Purpose, t.id.Token); err != nil {
@@ -27,13 +28,14 @@ func (t *Transport) Authenticate(ctx context.Context, nc net.Conn, socketID uint
 			return err
 		}
 		if socketID != 0 && socketID != binary.LittleEndian.Uint64(b[:]) {
-			return fmt.Errorf("%w: another process listens there", transport.ErrPeerLost)
+			return fmt.Errorf("%w: a different process is listening on this address", transport.ErrPeerLost)
 		}
 		return nil
 	})
 }
 
-// Connect makes nc, on which Prove has succeeded, one of the Transport's connections.
+// Connect completes the handshake on the authenticated connection nc and adds it to the transport.
+// It takes ownership of nc.
 func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Peer) (transport.Conn, error) {
 	if err := t.SendHello(ctx, nc, peer); err != nil {
 		return nil, err
@@ -45,12 +47,18 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	return c, t.addConn(c)
 }
 
-// SendHello says who this is and waits for the verdict, which comes when the other rank calls Accept
-// and is bounded by ctx. It closes nc when it fails.
+// SendHello identifies this rank to the peer and waits until the peer accepts or rejects the
+// connection, or ctx is done. On error, nc is closed.
 func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.Peer) error {
 	return withContext(ctx, nc, func() error {
 		var b [wire.HelloSize]byte
-		wire.Hello{Job: t.id.Job, WorldSize: uint32(t.id.WorldSize), From: uint32(t.id.Rank), To: uint32(peer.Rank), Lane: uint32(peer.Lane)}.Put(b[:])
+		wire.Hello{
+			Job:       t.id.Job,
+			WorldSize: uint32(t.id.WorldSize),
+			From:      uint32(t.id.Rank),
+			To:        uint32(peer.Rank),
+			Lane:      uint32(peer.Lane),
+		}.Put(b[:])
 		if _, err := nc.Write(b[:]); err != nil {
 			return err
 		}
@@ -63,12 +71,12 @@ func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.P
 		case wire.ListenerClosed:
 			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, v)
 		default:
-			return fmt.Errorf("refused: %v", v)
+			return fmt.Errorf("handshake rejected: %v", v)
 		}
 	})
 }
 
-// withContext lets do use nc until ctx ends. It closes nc when do fails.
+// withContext calls do and interrupts its I/O on nc when ctx is done. On error, nc is closed.
 func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	err := do()
@@ -83,7 +91,7 @@ func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 
 func readFull(r io.Reader, b []byte) error {
 	if _, err := io.ReadFull(r, b); err != nil {
-		return fmt.Errorf("connection ended during the handshake: %w", err)
+		return fmt.Errorf("connection closed during handshake: %w", err)
 	}
 	return nil
 }

@@ -1,11 +1,10 @@
-// Package stream turns byte-stream sockets into the connections of a transport:
-// framing, queues, polling and sleeping. It is the common part of the transports
-// over TCP and over unix sockets, which add how to listen, to dial and to tune a
-// socket.
+// Package stream implements transport connections over stream sockets: handshake, framing, request
+// queues, polling and blocking. The tcp and shm transports build on it and add listening, dialing
+// and socket options.
 //
-// The way of one message: PostSend writes a 32-byte header and queues it with
-// the payload (conn.go). Poll gathers what is queued into one sendmsg (send.go)
-// and reads each arriving payload straight into the memory of the receive that
-// is first in line (recv.go); nothing is copied in between. Sockets never
-// block: Wait looks for a bounded time, then sleeps in poll(2) (wait.go).
+// PostSend encodes a 32-byte frame header and queues the request (conn.go). Poll writes queued
+// frames with one sendmsg call (send.go) and reads each payload directly into the buffer of the
+// oldest posted receive (recv.go). Small messages are copied through an internal buffer instead,
+// which is cheaper. All sockets are non-blocking: Wait spins for a bounded time and then blocks in
+// poll(2) (wait.go).
 package stream

@@ -8,9 +8,9 @@ import (
 	"sync"
 )
 
-// HostID names this machine and network namespace: two containers on one
-// machine share neither a loopback interface nor abstract unix sockets. It holds
-// no '|' and no ','.
+// HostID returns an identifier for this machine and network namespace. The namespace matters
+// because containers share neither the loopback interface nor abstract Unix sockets. The result
+// contains no '|' or ','.
 func HostID() string {
 	name, _ := os.Hostname()
 	boot := bootID()
@@ -18,7 +18,7 @@ func HostID() string {
 		return replaceSeparators(name)
 	}
 	ns, err := os.Readlink("/proc/thread-self/ns/net")
-	if err != nil { // an old kernel, or another that poses as Linux
+	if err != nil { // old kernel or Linux emulation
 		ns, _ = os.Readlink("/proc/self/ns/net")
 	}
 	h := fnv.New64a()
@@ -26,13 +26,13 @@ func HostID() string {
 	return replaceSeparators(fmt.Sprintf("%s-%x", name, h.Sum64()))
 }
 
-// bootID is read once: later there may be no descriptor for it, and the host would have another name.
+// bootID is cached so that running out of file descriptors later cannot change the host ID.
 var bootID = sync.OnceValue(func() string {
 	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return string(b)
 })
 
-// replaceSeparators keeps the separators of an endpoint out of a host name.
+// replaceSeparators replaces the characters that delimit the fields of an endpoint.
 func replaceSeparators(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r == '|' || r == ',' {

@@ -20,60 +20,62 @@ import (
 )
 
 const (
-	// maxHandshakes bounds the connections that have proved nothing yet.
+	// maxHandshakes limits the number of unauthenticated connections.
 	maxHandshakes = 256
-	// handshakeTimeout is how long one of them may take. Members may wait for a processor; strangers
-	// keep nobody out, see package door.
+	// handshakeTimeout is generous because ranks may be starved of CPU. Package connlimit prevents
+	// idle connections from locking ranks out in the meantime.
 	handshakeTimeout = 30 * time.Second
-	// maxWaitingConns bounds the connections that wait for their group to open here.
+	// maxWaitingConns limits the connections whose target rank is not listening yet.
 	maxWaitingConns = 4096
-	// maxClosedRoutes is how many ranks a hub remembers that listen no more.
+	// maxClosedRoutes limits the number of closed listeners that a mux remembers.
 	maxClosedRoutes = 4096
 )
 
-// muxes are the listening sockets of this process.
+// muxes holds the listening sockets of this process.
 var muxes = struct {
 	sync.Mutex
 	byKey map[muxKey]*mux
 }{byKey: map[muxKey]*mux{}}
 
-// muxKey is what Transports that share a socket have in common.
+// muxKey identifies a shared listening socket.
 type muxKey struct {
 	purpose, token string
 	socket         any
-	index          int // from 0: a rank that listens twice, as over two drivers, does so on two sockets
+	// index separates the sockets of a rank that listens more than once, e.g. with two drivers.
+	index int
 }
 
-// mux is one listening socket for all Transports that this process opens with equal configuration
-// and token. Each connection proves the token in a goroutine of its own; its hello then says which
-// rank of which job it is for. One for a rank that does not listen yet waits until it does.
+// mux shares one listening socket among all Transports in the process that have the same
+// configuration and token. Each incoming connection is authenticated in its own goroutine and
+// routed by the job and rank in its hello. If that rank is not listening yet, the connection waits
+// for it.
 type mux struct {
 	key        muxKey
-	cfg        Config // of the first Transport: what concerns strangers is the same for all
-	socketID   uint64 // tells this hub from all others: who has it in an address finds out whether it is there still
+	cfg        Config // from the first Transport; only Name and Purpose are used
+	socketID   uint64 // random; lets dialers detect a reused address
 	l          net.Listener
-	refs       int // guarded by hubs
+	refs       int // guarded by muxes
 	quit       chan struct{}
 	wg         sync.WaitGroup
 	limiter    *connlimit.Limiter
 	rejections connlimit.RejectionLog
 
 	mu          sync.Mutex
-	handshaking map[net.Conn]bool // by greet: closed with the hub
+	handshaking map[net.Conn]bool // owned by handleConn; closed with the mux
 	listeners   map[route]*listener
 	waiting     map[net.Conn]route
 	closed      map[route]bool
-	closedOrder []route // left, oldest first
+	closedOrder []route // keys of closed, oldest first
 }
 
-// route is whom a connection is for.
+// route identifies the target of an incoming connection.
 type route struct {
 	job  uint64
 	rank int
 }
 
-// attachToMux has l take part in the first of the process's hubs for a socket that has no other listener for its
-// rank, and opens one if there is none.
+// attachToMux registers l with the first matching mux on which l's route is free, creating one if
+// necessary.
 func attachToMux(ctx context.Context, l *listener, socket any, open func(context.Context) (net.Listener, error)) error {
 	key := muxKey{purpose: l.t.cfg.Purpose, token: string(l.t.id.Token), socket: socket}
 	muxes.Lock()
@@ -99,14 +101,25 @@ func attachToMux(ctx context.Context, l *listener, socket any, open func(context
 func newMux(key muxKey, cfg Config, l net.Listener) *mux {
 	var id [8]byte
 	rand.Read(id[:])
-	m := &mux{key: key, cfg: cfg, socketID: binary.LittleEndian.Uint64(id[:]), l: l, quit: make(chan struct{}),
-		limiter: connlimit.New(maxHandshakes), rejections: connlimit.RejectionLog{Interval: 10 * time.Second},
-		handshaking: map[net.Conn]bool{}, listeners: map[route]*listener{}, waiting: map[net.Conn]route{}, closed: map[route]bool{}}
+	m := &mux{
+		key:         key,
+		cfg:         cfg,
+		socketID:    binary.LittleEndian.Uint64(id[:]),
+		l:           l,
+		quit:        make(chan struct{}),
+		limiter:     connlimit.New(maxHandshakes),
+		rejections:  connlimit.RejectionLog{Interval: 10 * time.Second},
+		handshaking: map[net.Conn]bool{},
+		listeners:   map[route]*listener{},
+		waiting:     map[net.Conn]route{},
+		closed:      map[route]bool{},
+	}
 	m.wg.Go(m.acceptLoop)
 	return m
 }
 
-// release ends the hub with its last user. Who opens the next one finds the port free.
+// release drops a reference and shuts the mux down after the last one. The socket is closed under
+// the muxes lock so that the next mux can bind the same port.
 func (m *mux) release() (err error) {
 	muxes.Lock()
 	m.refs--
@@ -129,8 +142,8 @@ func (m *mux) release() (err error) {
 	return err
 }
 
-// register lets l have the connections for its rank, also those that wait for it already. It says whether
-// that was free.
+// register routes connections to l, including those already waiting. It returns false if the route
+// is taken.
 func (m *mux) register(l *listener) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,13 +155,13 @@ func (m *mux) register(l *listener) bool {
 	delete(m.closed, r)
 	for nc, to := range m.waiting {
 		if to == r {
-			nc.SetReadDeadline(time.Unix(1, 0)) // see await
+			nc.SetReadDeadline(time.Unix(1, 0)) // wakes awaitListener
 		}
 	}
 	return true
 }
 
-// unregister gives l no more connections.
+// unregister removes l and marks its route as closed.
 func (m *mux) unregister(l *listener) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -162,14 +175,15 @@ func (m *mux) unregister(l *listener) {
 	}
 }
 
-// acceptLoop takes connections as fast as they come, so that the kernel's queue always has room for members.
+// acceptLoop accepts connections without waiting for their handshakes, which keeps the listen
+// backlog from filling up.
 func (m *mux) acceptLoop() {
 	for {
 		nc, err := m.l.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // out of descriptors, or the peer is gone already
+		if err != nil { // out of file descriptors, or the peer has already disconnected
 			m.logRejection(m.l.Addr(), fmt.Errorf("accept: %w", err))
 			select {
 			case <-time.After(50 * time.Millisecond):
@@ -181,13 +195,13 @@ func (m *mux) acceptLoop() {
 		pc, evicted := m.limiter.Add(nc)
 		if evicted != nil {
 			evicted.Close()
-			m.logRejection(evicted.RemoteAddr(), errors.New("others needed its place in the handshake"))
+			m.logRejection(evicted.RemoteAddr(), errors.New("evicted: too many pending handshakes"))
 		}
 		m.wg.Go(func() { m.handleConn(pc) })
 	}
 }
 
-// handleConn lets one connection prove itself, and hands it to the rank that it is for or closes it.
+// handleConn authenticates a connection and dispatches it to its listener, or closes it on error.
 func (m *mux) handleConn(pc *connlimit.PendingConn) {
 	nc := pc.Conn
 	if !m.trackConn(nc) {
@@ -208,7 +222,7 @@ func (m *mux) handleConn(pc *connlimit.PendingConn) {
 	}
 }
 
-// trackConn has nc closed with the hub, and says whether that is still open.
+// trackConn arranges for nc to be closed with the mux. It returns false if the mux is closed.
 func (m *mux) trackConn(nc net.Conn) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -227,14 +241,15 @@ func (m *mux) untrackConn(nc net.Conn) {
 	delete(m.handshaking, nc)
 }
 
-// isDisconnect says that the other end has closed the connection: it has found a better way, or this
-// hub has closed.
+// isDisconnect reports whether err means that either side closed the connection. This is routine:
+// dialers race several addresses and drop all connections but one.
 func isDisconnect(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
-// handshake reads nothing but fixed-size messages.
+// handshake authenticates the dialer, sends the socket ID and reads the hello. It reads only
+// fixed-size messages.
 func (m *mux) handshake(pc *connlimit.PendingConn) (hello wire.Hello, err error) {
 	pc.SetDeadline(time.Now().Add(handshakeTimeout))
 	if err := auth.Server(pc, m.cfg.Purpose, []byte(m.key.token)); err != nil {
@@ -253,7 +268,7 @@ func (m *mux) handshake(pc *connlimit.PendingConn) (hello wire.Hello, err error)
 	return hello, pc.SetDeadline(time.Time{})
 }
 
-// dispatch gives a connection that has proved itself to the rank that it is for, or tells it why not.
+// dispatch hands an authenticated connection to its listener, or sends the dialer a rejection.
 func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	l, err := m.awaitListener(nc, route{hello.Job, int(hello.To)})
 	if err != nil {
@@ -265,14 +280,14 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	}
 	if err == nil && pc != wire.Accepted {
 		nc.Write([]byte{byte(pc)})
-		err = fmt.Errorf("rank %d of job %#x dialed rank %d, but %v", hello.From, hello.Job, hello.To, pc)
+		err = fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, pc)
 	}
 	return err
 }
 
-// awaitListener finds the listener of the rank that nc is for, nil if that listens no more. It waits for one to
-// come as long as the dialer does, which says nothing meanwhile: reading from it notices its end, and
-// enter interrupts that.
+// awaitListener returns the listener for a route, or nil if it has closed. If there is none yet, it
+// waits by reading from nc, on which the dialer must not send anything. The read returns when the
+// dialer disconnects or when register expires its deadline.
 func (m *mux) awaitListener(nc net.Conn, to route) (*listener, error) {
 	for {
 		if l, known, err := m.lookupOrEnqueue(nc, to); known || err != nil {
@@ -285,7 +300,7 @@ func (m *mux) awaitListener(nc net.Conn, to route) (*listener, error) {
 		m.mu.Unlock()
 		switch {
 		case n > 0:
-			return nil, fmt.Errorf("%w: it spoke before it was answered", transport.ErrProtocol)
+			return nil, fmt.Errorf("%w: dialer sent data before the handshake completed", transport.ErrProtocol)
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return nil, err
 		}
@@ -295,8 +310,8 @@ func (m *mux) awaitListener(nc net.Conn, to route) (*listener, error) {
 	}
 }
 
-// lookupOrEnqueue returns the listener of a rank, nil if that listens no more. If it is not known yet, nc is listed
-// among those that wait for it.
+// lookupOrEnqueue returns the listener for a route, or nil if it has closed. If the route is
+// unknown, it adds nc to m.waiting and returns known == false.
 func (m *mux) lookupOrEnqueue(nc net.Conn, to route) (l *listener, known bool, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -305,17 +320,18 @@ func (m *mux) lookupOrEnqueue(nc net.Conn, to route) (l *listener, known bool, e
 	case l != nil || m.closed[to]:
 		return l, true, nil
 	case len(m.waiting) >= maxWaitingConns:
-		return nil, false, fmt.Errorf("%d connections wait for groups that are not open here", maxWaitingConns)
+		return nil, false, fmt.Errorf("too many connections are waiting for a group that this process has not opened (limit %d)", maxWaitingConns)
 	}
 	m.waiting[nc] = to
 	return nil, false, nil
 }
 
-// logRejection logs that a connection was turned away. While the hub closes that is no fault of others.
+// logRejection logs a rejected connection. It logs nothing during shutdown, when no listener is
+// left.
 func (m *mux) logRejection(from net.Addr, reason error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, l := range m.listeners { // any will do
+	for _, l := range m.listeners { // use any listener's logger
 		m.rejections.Record(l.t.log, m.cfg.Name+": connection refused", from, reason)
 		return
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// listener is one Transport's part of a hub: the connections that are for its rank and wait for Accept.
+// listener queues the connections that a mux routes to one Transport until Accept takes them.
 type listener struct {
 	t       *Transport
 	mux     *mux
 	addr    string
 	quit    chan struct{} // closed with the listener
-	readyCh chan struct{} // has room for one: ready may not be empty
+	readyCh chan struct{} // capacity 1; signals that ready may be non-empty
 
 	mu      sync.Mutex
 	closed  bool
@@ -26,23 +26,30 @@ type listener struct {
 	ready   []incomingConn
 }
 
-// incomingConn is a connection whose dialer waits for the verdict.
+// incomingConn is an authenticated connection whose dialer is waiting for the hello status.
 type incomingConn struct {
 	net.Conn
 	peer transport.Peer
 }
 
-// reject tells the dialer why it is not accepted.
+// reject sends status v to the dialer and closes the connection.
 func (a incomingConn) reject(v wire.HelloStatus) {
 	a.Write([]byte{byte(v)})
 	a.Close()
 }
 
-// Serve accepts connections on a socket that all Transports of this process share whose purpose, token
-// and socket, a comparable value, are equal. The first of them opens it, and the last to close its
-// listener closes it. addr makes of the socket's address, and of the number that Prove compares, what
-// other ranks dial.
-func (t *Transport) Serve(ctx context.Context, socket any, open func(context.Context) (net.Listener, error), addr func(net.Addr, uint64) (string, error)) (transport.Listener, error) {
+// Serve starts accepting connections. Transports in one process share a listening socket if their
+// purpose, token and socket key (any comparable value) are equal. The first one calls open, and the
+// socket is closed with the last listener.
+//
+// addr builds the address that other ranks dial from the socket's address and ID. Dialers pass that
+// ID to Authenticate.
+func (t *Transport) Serve(
+	ctx context.Context,
+	socket any,
+	open func(context.Context) (net.Listener, error),
+	addr func(net.Addr, uint64) (string, error),
+) (transport.Listener, error) {
 	l := &listener{t: t, quit: make(chan struct{}), readyCh: make(chan struct{}, 1), claimed: map[transport.Peer]bool{}}
 	err := attachToMux(ctx, l, socket, open)
 	if err == nil {
@@ -88,7 +95,7 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	}
 }
 
-// next takes the connection that came first.
+// next dequeues the oldest connection.
 func (l *listener) next() (a incomingConn, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -97,7 +104,7 @@ func (l *listener) next() (a incomingConn, ok bool) {
 	}
 	a = l.ready[0]
 	if l.ready = l.ready[1:]; len(l.ready) > 0 {
-		l.signalReady() // another Accept may wait
+		l.signalReady() // another Accept call may be waiting
 	}
 	return a, true
 }
@@ -109,12 +116,12 @@ func (l *listener) signalReady() {
 	}
 }
 
-// Close takes no more connections. Those that nobody has accepted are told so.
+// Close stops listening and rejects the connections that are still queued.
 func (l *listener) Close() error {
 	return l.shutdown(func(a incomingConn) { a.reject(wire.ListenerClosed) })
 }
 
-// shutdown closes the listener, and with drop the connections that nobody has accepted.
+// shutdown closes the listener and calls drop for each queued connection.
 func (l *listener) shutdown(drop func(incomingConn)) error {
 	l.mu.Lock()
 	if l.closed {
@@ -134,7 +141,8 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 	return l.mux.release()
 }
 
-// admit judges a connection that has proved itself, and keeps it for Accept.
+// admit validates an authenticated connection, then queues it for Accept or passes it to
+// Config.Divert.
 func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
 	a := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
 	if int(h.WorldSize) != l.t.id.WorldSize {
@@ -151,17 +159,17 @@ func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
 		}
 		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, a.peer) {
 			l.unclaim(a.peer)
-			return 0, fmt.Errorf("%w: nobody wants lane %d", transport.ErrInvalid, a.peer.Lane)
+			return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, a.peer.Lane)
 		}
 		return wire.Accepted, nil
 	}
 	return l.enqueue(a), nil
 }
 
-// AcceptDiverted tells the dialer of a diverted connection that it is wanted.
+// AcceptDiverted completes the handshake of a connection that was passed to Config.Divert.
 func AcceptDiverted(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
 
-// enqueue has a wait for Accept.
+// enqueue queues a connection for Accept.
 func (l *listener) enqueue(a incomingConn) wire.HelloStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -169,7 +177,7 @@ func (l *listener) enqueue(a incomingConn) wire.HelloStatus {
 		return wire.ListenerClosed
 	}
 	for i, other := range l.ready {
-		if other.peer == a.peer { // its dialer has given it up, for it dials again
+		if other.peer == a.peer { // the dialer is retrying, so the queued connection is stale
 			other.Close()
 			l.ready[i] = a
 			return wire.Accepted
@@ -200,7 +208,7 @@ func (l *listener) unclaim(p transport.Peer) {
 	delete(l.claimed, p)
 }
 
-// sendHelloStatus tells the dialer that it is accepted, unless it has given up.
+// sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
 func (c *conn) sendHelloStatus(v wire.HelloStatus) bool {
 	var b [1]byte
 	if _, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT); err != unix.EAGAIN {

@@ -9,33 +9,31 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxSpeculativeRead is the longest receive for which header and payload are read in one
-// system call, on the guess that the message fills its receive. A wrong guess
-// costs one copy into the stash.
+// maxSpeculativeRead is the largest receive for which header and payload are read in one system
+// call, assuming that the message fills the buffer. If it is shorter, the excess bytes are copied
+// to receiver.buffered.
 const maxSpeculativeRead = 64 << 10
 
-// maxBufferedRecv is the longest receive for which everything that the socket holds is
-// read ahead in one plain system call, and copied on from there. Such messages
-// often come several at a time, and are shorter than what a second call costs.
+// maxBufferedRecv is the largest receive that goes through the read-ahead buffer. Small messages
+// often arrive in batches, and copying one is cheaper than another system call.
 const maxBufferedRecv = 20 << 10
 
-// readAheadSize is how much is read ahead at a time.
+// readAheadSize is the size of the read-ahead buffer.
 const readAheadSize = 32 << 10
 
-// receiver is the read side of a connection: the header being read, then the
-// payload of the first receive.
+// receiver is the read state of a connection.
 type receiver struct {
 	hdr         [wire.FrameSize]byte
-	hdrRead     int // bytes of hdr read; at FrameSize frame is valid
+	hdrRead     int // bytes of hdr read; frame is valid once this reaches wire.FrameSize
 	frame       wire.Frame
-	payloadRead int    // payload bytes of frame in place
-	readBuf     []byte // where what is read ahead goes; nil until the first time
-	buffered    []byte // bytes that were read ahead, or too far by a wrong guess: to be read first
+	payloadRead int    // bytes of the payload read
+	readBuf     []byte // read-ahead buffer, allocated on first use
+	buffered    []byte // bytes read from the socket but not consumed yet
 }
 
-// progressRecvs reads until the socket is empty, receives run out or a burst is read.
+// progressRecvs reads until the socket is empty, no receive is posted or maxBurst is reached.
 func (c *conn) progressRecvs() {
-	drained := false // by reading ahead
+	drained := false // readAhead has emptied the socket
 	for left := maxBurst; c.recvs.n > 0 && left > 0; {
 		if len(c.rx.buffered) == 0 {
 			if drained {
@@ -56,7 +54,8 @@ func (c *conn) progressRecvs() {
 	}
 }
 
-// readAhead fills the stash from the socket. drained says that there was no more.
+// readAhead fills rx.buffered. It reports whether it read anything and whether the socket is now
+// empty.
 func (c *conn) readAhead() (ok, drained bool) {
 	rx := &c.rx
 	if rx.readBuf == nil {
@@ -70,7 +69,7 @@ func (c *conn) readAhead() (ok, drained bool) {
 	return true, n < len(rx.readBuf)
 }
 
-// readOnce makes one read and says whether the socket may hold more.
+// readOnce performs one read. full reports whether more data may be available.
 func (c *conn) readOnce() (n int, full bool) {
 	if c.rx.hdrRead < wire.FrameSize {
 		return c.readHeader()
@@ -107,8 +106,8 @@ func (c *conn) readHeader() (n int, full bool) {
 	return n, full || len(rx.buffered) > 0
 }
 
-// checkHeader judges the header that was read. A message that is no data for the
-// first receive ends the connection.
+// checkHeader reports whether the header just read announces data that fits receive p. Otherwise it
+// fails the connection.
 func (c *conn) checkHeader(p *pending) bool {
 	f, err := wire.ParseFrame(c.rx.hdr[:], c.t.id.Job)
 	switch {
@@ -120,7 +119,8 @@ func (c *conn) checkHeader(p *pending) bool {
 		c.fail("send", transport.ErrTruncated)
 	case f.Len > p.Len:
 		c.sendControlFrame(wire.Truncated)
-		c.fail("recv", fmt.Errorf("%w: %d bytes (operation %d, tag %#x) for a receive of %d", transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
+		c.fail("recv", fmt.Errorf("%w: got %d bytes (operation %d, tag %#x), receive buffer holds %d",
+			transport.ErrTruncated, f.Len, f.Seq, f.Tag, p.Len))
 	default:
 		c.rx.frame = f
 		return true
@@ -140,7 +140,7 @@ func (c *conn) readPayload() (n int, full bool) {
 	return n, full
 }
 
-// completeIfDone completes the first receive when its payload is in place.
+// completeIfDone completes the oldest receive if its whole payload has been read.
 func (c *conn) completeIfDone() {
 	rx := &c.rx
 	if rx.payloadRead < rx.frame.Len {
@@ -150,8 +150,8 @@ func (c *conn) completeIfDone() {
 	c.complete(&c.recvs, transport.Completion{Seq: rx.frame.Seq, Tag: rx.frame.Tag, N: rx.frame.Len})
 }
 
-// read fills the vector from the stash or the socket. full says that everything
-// asked for came, so more may be there.
+// read reads into the transport's vector from rx.buffered or, if that is empty, from the socket.
+// full reports whether more data may be available.
 func (c *conn) read() (n int, full bool) {
 	v := &c.t.vec
 	if len(c.rx.buffered) > 0 {
@@ -168,7 +168,8 @@ func (c *conn) read() (n int, full bool) {
 	return n, n == v.bytes
 }
 
-// checkRead judges what a read of want bytes returned: whether it got anything.
+// checkRead reports whether a read of up to want bytes succeeded. It fails the connection on EOF
+// and on any error but EAGAIN.
 func (c *conn) checkRead(n int, err error, want int) bool {
 	switch {
 	case err == unix.EAGAIN:
@@ -180,7 +181,7 @@ func (c *conn) checkRead(n int, err error, want int) bool {
 		c.fail("recv", fmt.Errorf("%w: %w", transport.ErrPeerLost, err))
 		return false
 	case n == 0 && want > 0:
-		c.fail("recv", fmt.Errorf("%w: its end of the connection closed without a goodbye", transport.ErrPeerLost))
+		c.fail("recv", fmt.Errorf("%w: connection closed unexpectedly", transport.ErrPeerLost))
 		return false
 	}
 	return true

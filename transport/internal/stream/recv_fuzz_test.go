@@ -14,9 +14,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// FuzzReceiver feeds a connection any bytes in any pieces. Whatever comes, each
-// receive completes at most once, nothing outside its range is touched, and what
-// is delivered without an error is a payload of the stream, in order.
+// FuzzReceiver feeds a connection arbitrary bytes in pieces of arbitrary size. Each receive must
+// complete at most once and stay within its buffer, and delivered payloads must appear in the input
+// in the same order.
 func FuzzReceiver(f *testing.F) {
 	frame := func(n int) []byte {
 		b := make([]byte, wire.FrameSize+n)
@@ -55,12 +55,12 @@ func FuzzReceiver(f *testing.F) {
 			}
 			k, err = unix.Write(peerFD, rest[:min(len(rest), int(piece)+1)])
 			if err != nil {
-				break // the connection refused the rest
+				break // the receiver closed the connection
 			}
 			rest = rest[k:]
 		}
 		if got > slots {
-			t.Fatalf("%d completions of %d receives", got, slots)
+			t.Fatalf("got %d completions for %d receives", got, slots)
 		}
 		for i, d := range done[:got] {
 			require.Equal(t, uint64(i), d.ID, "completion %d", i)
@@ -82,7 +82,7 @@ func FuzzReceiver(f *testing.F) {
 	})
 }
 
-// socketPair is a connection whose far end is a raw descriptor.
+// socketPair returns a transport, a connection and the raw descriptor of the peer's end.
 func socketPair(t *testing.T) (*Transport, *conn, int) {
 	t.Helper()
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)

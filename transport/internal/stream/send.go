@@ -10,14 +10,14 @@ import (
 )
 
 const (
-	// gatherFrames is how many queued frames one system call takes.
+	// gatherFrames is the maximum number of frames per system call.
 	gatherFrames = 8
-	// maxBurst bounds what one Poll writes to one connection, so that receives get
-	// their turn.
+	// maxBurst limits the bytes that one Poll moves per connection and direction, so that no queue
+	// starves.
 	maxBurst = 1 << 20
 )
 
-// progressSends writes queued frames until the socket is full or the burst is spent.
+// progressSends writes queued frames until the socket buffer is full or maxBurst is reached.
 func (c *conn) progressSends() {
 	for left := maxBurst; c.sends.n > 0 && left > 0; {
 		want, n, err := c.write()
@@ -40,17 +40,17 @@ func (c *conn) progressSends() {
 	}
 }
 
-// maxCoalescedSend is up to which length header and payload of a message are put side by
-// side to be written in one plain call.
+// maxCoalescedSend is the largest payload that is copied next to its header to avoid a vectored
+// write.
 const maxCoalescedSend = 4 << 10
 
-// write writes some of what is queued: n of want bytes.
+// write performs one write. It returns the number of bytes attempted and the number written.
 func (c *conn) write() (want, n int, err error) {
 	if p := c.sends.at(0); c.sends.n == 1 && c.sent == 0 && p.Len <= maxCoalescedSend {
 		b := c.t.sendBuf[:wire.FrameSize+p.Len]
 		copy(b, p.hdr[:])
 		copy(b[wire.FrameSize:], p.bytes())
-		n, err = WritePlain(c.fd, b)
+		n, err = writePlain(c.fd, b)
 		return len(b), n, err
 	}
 	want = c.gather()
@@ -58,8 +58,8 @@ func (c *conn) write() (want, n int, err error) {
 	return want, n, err
 }
 
-// gather lists the unsent bytes of the oldest frames, header and payload in
-// turn, and returns how many there are.
+// gather fills the transport's vector with the unsent headers and payloads of the oldest frames and
+// returns their total length.
 func (c *conn) gather() int {
 	v := &c.t.vec
 	v.reset()
@@ -77,7 +77,7 @@ func (c *conn) gather() int {
 	return v.bytes
 }
 
-// advanceSends accounts n bytes to the oldest frames and completes those that are gone.
+// advanceSends records that n more bytes were written and completes the sends that are finished.
 func (c *conn) advanceSends(n int) {
 	c.sent += n
 	for c.sends.n > 0 {
@@ -91,23 +91,23 @@ func (c *conn) advanceSends(n int) {
 	}
 }
 
-// sendFailed takes what the peer has sent and looks for its last word before it calls the peer lost.
+// sendFailed fails the connection after a write error. It first delivers the messages that have
+// already arrived and checks whether the peer gave a reason for closing.
 func (c *conn) sendFailed(err error) {
 	for n, got := 0, 0; c.recvs.n > 0 && (c.recvs.n != n || c.rx.payloadRead != got); {
 		n, got = c.recvs.n, c.rx.payloadRead
 		c.progressRecvs()
 	}
-	if c.fd < 0 { // the last word was among it
+	if c.fd < 0 { // the receive path has already failed the connection
 		return
 	}
 	c.fail("send", c.closeReason(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
 }
 
-// closeReason reads what the peer said before the connection ended: a goodbye or a
-// refusal explain the end, anything else leaves it as err.
+// closeReason returns the error for a pending Bye or Truncated frame, or err if there is none.
 func (c *conn) closeReason(err error) error {
 	if c.rx.hdrRead > 0 || len(c.rx.buffered) > 0 {
-		return err // mid-message: what follows is no header
+		return err // not at a frame boundary
 	}
 	var b [wire.FrameSize]byte
 	if n, _ := unix.Read(c.fd, b[:]); n != wire.FrameSize {

@@ -8,11 +8,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// stallChecks is how often a Transport looks for silent peers in PeerTimeout. One is lost after looks-2 in a row.
+// stallChecks is the number of stall checks per PeerTimeout. A peer is declared lost after
+// stallChecks-2 consecutive intervals without progress.
 const stallChecks = 16
 
-// pollTimeout is how long poll(2) may sleep, in milliseconds: for ever, unless it is time to look
-// for silent peers before.
+// pollTimeout returns the poll(2) timeout in milliseconds: the stall check interval, or -1 if no
+// check is needed.
 func (t *Transport) pollTimeout() int {
 	if len(t.waiter.fds) == 1 || t.cfg.AckState == nil {
 		return -1
@@ -20,9 +21,10 @@ func (t *Transport) pollTimeout() int {
 	return int(max(1, (t.id.PeerTimeout / stallChecks).Milliseconds()))
 }
 
-// failStalledPeers ends the connections whose peers acknowledge nothing of what is sent to them. Probes
-// notice such a peer on idle connections only; on others the system would try for a quarter of an hour.
-// That may be about bytes of a send that has completed, while this rank waits for the answer.
+// failStalledPeers fails all connections to peers that have stopped acknowledging data. TCP
+// keepalive covers only idle connections; with data in flight, the kernel retransmits for about 15
+// minutes. The unacknowledged data may belong to a completed send whose reply this rank is waiting
+// for.
 func (t *Transport) failStalledPeers() {
 	now := time.Now()
 	if t.cfg.AckState == nil || now.Sub(t.lastStallCheck) < t.id.PeerTimeout/stallChecks {
@@ -39,7 +41,8 @@ func (t *Transport) failStalledPeers() {
 			c.stalledSince = now
 		case c.reachable == nil && t.cfg.Probe != nil && now.Sub(c.stalledSince) >= t.id.PeerTimeout/2:
 			c.reachable = t.cfg.Probe(c.fd, t.id.PeerTimeout/4)
-		case now.Sub(c.stalledSince) >= t.id.PeerTimeout*(stallChecks-2)/stallChecks: // it began before that look
+		case now.Sub(c.stalledSince) >= t.id.PeerTimeout*(stallChecks-2)/stallChecks:
+			// The margin allows for the stall starting before it was first observed.
 			err := c.stallError(now.Sub(c.stalledSince).Round(time.Millisecond))
 			for _, o := range t.conns {
 				if o.peer.Rank == c.peer.Rank {
@@ -50,12 +53,12 @@ func (t *Transport) failStalledPeers() {
 	}
 }
 
-// hasOutstanding says that a request to or from a rank has not completed, on any of its connections.
+// hasOutstanding reports whether any connection to rank has an incomplete request.
 func (t *Transport) hasOutstanding(rank int) bool {
 	return slices.ContainsFunc(t.conns, func(c *conn) bool { return c.peer.Rank == rank && c.sends.n+c.recvs.n > 0 })
 }
 
-// checkStalled says that the peer has acknowledged nothing since the last look, and should have.
+// checkStalled reports whether an acknowledgment is due and none has arrived since the last call.
 func (c *conn) checkStalled() bool {
 	acked, unacked := c.t.cfg.AckState(c.fd)
 	same := acked == c.acked
@@ -63,11 +66,11 @@ func (c *conn) checkStalled() bool {
 	return unacked && same
 }
 
-// stallError is why a connection ended whose peer acknowledged nothing for so long.
+// stallError returns the error for a connection that has been stalled for d.
 func (c *conn) stallError(d time.Duration) error {
 	if c.reachable != nil && c.reachable.Load() {
-		return fmt.Errorf("%w: its host answers short frames, but has acknowledged no data for %v: long ones do not get through; "+
-			"make the MTU of this host's network as small as that of the tunnels on the way", transport.ErrPeerLost, d)
+		return fmt.Errorf("%w: no data acknowledged for %v although the host responds to small packets (MTU black hole); "+
+			"lower this host's MTU to the path MTU, allowing for any tunnels", transport.ErrPeerLost, d)
 	}
-	return fmt.Errorf("%w: it has acknowledged nothing for %v", transport.ErrPeerLost, d)
+	return fmt.Errorf("%w: no data acknowledged for %v", transport.ErrPeerLost, d)
 }

@@ -6,22 +6,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SetLocalRank tells the transport that this rank is the i-th of n on its machine. Where that
-// is one for each processor, each gets its own: see Spread.
+// SetLocalRank records that this rank is number i of the n ranks on its host and calls
+// MoveToHomeCPU.
 func (t *Transport) SetLocalRank(i, n int) {
 	t.localRank, t.localSize = i, n
 	t.MoveToHomeCPU()
 }
 
-// MoveToHomeCPU moves the calling thread to the processor that is this rank's share, and
-// leaves it free to go elsewhere.
+// MoveToHomeCPU migrates the calling thread to the allowed CPU whose index is the local rank, then
+// restores its affinity mask. It does nothing unless there is exactly one local rank per allowed
+// CPU.
 //
-// Ranks are woken together, by each other, and the system may put whoever is woken
-// beside who woke it. With as many ranks as processors two then share one, and take
-// turns, until the system notices, which takes it milliseconds: thousands of
-// collectives. This costs a few microseconds, after a sleep that was longer. With more
-// ranks than processors the system does better: moving only those that slept upsets
-// what it has balanced.
+// Ranks wake each other, and the scheduler may put the woken thread on the waker's CPU. The two
+// then share that CPU until the load balancer runs, which takes milliseconds, or thousands of
+// collectives. Migrating takes a few microseconds, less than the preceding sleep. On an
+// oversubscribed host the scheduler does better, and migrating would undo its balancing.
 func (t *Transport) MoveToHomeCPU() {
 	if t.localSize < 2 {
 		return
@@ -44,6 +43,6 @@ func (t *Transport) MoveToHomeCPU() {
 		k--
 	}
 	if unix.SchedSetaffinity(0, &home) == nil {
-		_ = unix.SchedSetaffinity(0, &allowed) // what was allowed a moment ago
+		_ = unix.SchedSetaffinity(0, &allowed) // this mask was valid a moment ago
 	}
 }

@@ -2,8 +2,8 @@
 
 package stream
 
-// SetLocalRank is for systems that let threads choose a processor.
+// SetLocalRank is a no-op on systems without thread affinity.
 func (t *Transport) SetLocalRank(i, n int) {}
 
-// MoveToHomeCPU does nothing: see Among.
+// MoveToHomeCPU is a no-op on systems without thread affinity.
 func (t *Transport) MoveToHomeCPU() {}

@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// msghdr is the kernel's description of a vector.
+// msghdr holds the argument of sendmsg and recvmsg.
 type msghdr struct{ hdr unix.Msghdr }
 
-// write sends the vector without blocking. Raw system calls skip the scheduler's
-// book-keeping, which costs more than the call at small sizes; they never block.
+// write sends the vector without blocking. A raw system call is therefore safe, and it skips the Go
+// scheduler's bookkeeping, which dominates the cost for small messages.
 func (v *vector) write(fd int) (int, error) {
 	return v.call(unix.SYS_SENDMSG, fd, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
@@ -29,34 +29,33 @@ func (v *vector) call(trap uintptr, fd int, flags uintptr) (int, error) {
 	for {
 		n, _, errno := syscall.RawSyscall(trap, uintptr(fd), uintptr(unsafe.Pointer(&v.msg.hdr)), flags)
 		if errno != unix.EINTR {
-			return max(int(n), 0), Errno(errno)
+			return max(int(n), 0), errnoErr(errno)
 		}
 	}
 }
 
-// readPlain and WritePlain move one range without blocking: for short ones a
-// vector costs noticeably more.
+// readPlain reads into b without blocking. For small sizes it is cheaper than a vectored read.
 func readPlain(fd int, b []byte) (int, error) {
 	return plain(unix.SYS_RECVFROM, fd, b, unix.MSG_DONTWAIT)
 }
 
-// WritePlain writes some of b to a socket, or EAGAIN.
-func WritePlain(fd int, b []byte) (int, error) {
+// writePlain writes a prefix of b without blocking. It returns EAGAIN if the socket is full.
+func writePlain(fd int, b []byte) (int, error) {
 	return plain(unix.SYS_SENDTO, fd, b, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
 func plain(trap uintptr, fd int, b []byte, flags uintptr) (int, error) {
 	for {
-		n, _, errno := syscall.RawSyscall6(trap, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)
+		n, _, errno := syscall.RawSyscall6(trap,
+			uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), flags, 0, 0)
 		if errno != unix.EINTR {
-			return max(int(n), 0), Errno(errno)
+			return max(int(n), 0), errnoErr(errno)
 		}
 	}
 }
 
-// Errno is the error of a raw system call, nil for 0. EAGAIN, which comes often,
-// costs no allocation.
-func Errno(errno syscall.Errno) error {
+// errnoErr converts errno to an error, or nil for 0. The common case EAGAIN does not allocate.
+func errnoErr(errno syscall.Errno) error {
 	switch errno {
 	case 0:
 		return nil

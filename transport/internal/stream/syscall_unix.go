@@ -6,17 +6,16 @@ import "golang.org/x/sys/unix"
 
 type msghdr struct{}
 
-// write and read move the vector's first range only; the callers take partial
-// results anyway.
+// write and read transfer only the first range of the vector. Callers handle short transfers.
 func (v *vector) write(fd int) (int, error) { return retry(unix.Write, fd, v.at(0)) }
 
 func (v *vector) read(fd int) (int, error) { return retry(unix.Read, fd, v.at(0)) }
 
-// readPlain and WritePlain move one range.
+// readPlain reads into b without blocking.
 func readPlain(fd int, b []byte) (int, error) { return retry(unix.Read, fd, b) }
 
-// WritePlain writes some of b to a socket.
-func WritePlain(fd int, b []byte) (int, error) { return retry(unix.Write, fd, b) }
+// writePlain writes a prefix of b without blocking.
+func writePlain(fd int, b []byte) (int, error) { return retry(unix.Write, fd, b) }
 
 func retry(call func(int, []byte) (int, error), fd int, b []byte) (int, error) {
 	for {

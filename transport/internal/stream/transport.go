@@ -17,37 +17,36 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// queueDepth is how many sends and how many receives a connection holds.
+// queueDepth is the maximum number of outstanding requests per connection and direction.
 const queueDepth = 64
 
-// Config says what kind of socket a Transport uses. Name and Purpose must be
-// given; the rest may be left out.
+// Config adapts a Transport to a socket type. Name and Purpose are required; the hooks may be nil.
 type Config struct {
-	// Name is the transport's, for errors and logs.
+	// Name identifies the transport in errors and logs.
 	Name string
-	// Purpose keeps a proof of the job's token for this protocol from being one
-	// for another.
+	// Purpose is the domain separator for authentication. It keeps a handshake for one protocol
+	// from being valid for another.
 	Purpose string
-	// SetOptions sets options on the descriptor of a new connection, which nc still
-	// shares.
+	// SetOptions sets socket options on a new connection. fd and nc refer to the same socket.
 	SetOptions func(fd int, nc net.Conn, peerTimeout time.Duration)
-	// AckState says how many bytes the peer has acknowledged so far, and whether it should acknowledge more.
-	AckState func(fd int) (acknowledged uint64, owes bool)
-	// Probe finds out, while the caller goes on, whether the host of a silent peer answers short frames.
-	Probe func(fd int, within time.Duration) (answers *atomic.Bool)
-	// CheckPeer refuses a rank that has proved itself.
+	// AckState returns the total number of bytes that the peer has acknowledged and whether another
+	// acknowledgment is due. If it is nil, stall detection is disabled.
+	AckState func(fd int) (acked uint64, unacked bool)
+	// Probe checks in the background whether the host of a stalled peer responds to small packets,
+	// and sets the returned flag if it does.
+	Probe func(fd int, timeout time.Duration) (reachable *atomic.Bool)
+	// CheckPeer can reject an authenticated incoming connection by returning an error.
 	CheckPeer func(nc net.Conn, peer transport.Peer) error
-	// Divert takes a connection whose peer has proved itself, instead of Accept,
-	// if its lane is at least DivertFrom; ok is false when it does not want it.
+	// Divert receives authenticated connections on lanes from FirstDivertedLane up, which bypass
+	// Accept. It returns true to take ownership of nc and false to reject it.
 	Divert func(nc net.Conn, peer transport.Peer) (ok bool)
 }
 
-// FirstDivertedLane is the first lane that is not an ordinary connection's.
+// FirstDivertedLane is the lowest lane whose connections go to Config.Divert.
 const FirstDivertedLane = 1 << 30
 
-// Transport is one rank's sockets: all of a transport.Transport but how to listen
-// and to dial. mu serialises its owner with Close, the only method besides Wake
-// that another goroutine may call.
+// Transport holds the connections of one rank. It implements transport.Transport except for Listen
+// and Dial. One goroutine, the owner, drives it; others may call only Close and Wake.
 type Transport struct {
 	cfg Config
 	id  transport.Identity
@@ -57,19 +56,19 @@ type Transport struct {
 	conns    []*conn
 	done     transport.CompletionQueue
 	closed   bool
-	listener *listener // to close with the transport
-	vec      vector    // the one system call in flight
+	listener *listener // closed with the transport
+	vec      vector    // scratch space for the current system call
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte
 
 	spinner        spinwait.Spinner
-	localRank      int // of this rank among those of the machine, see Among
+	localRank      int // see SetLocalRank
 	localSize      int
 	waiter         waiter
-	lastStallCheck time.Time // when it last looked for silent peers
+	lastStallCheck time.Time
 	woken          atomic.Bool
 }
 
-// Open makes a Transport without connections. It takes no descriptor before it is needed.
+// Open returns a Transport without connections. File descriptors are opened on demand.
 func Open(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg, id: id, log: id.Logger}
 	t.spinner = spinwait.Spinner{MaxSpin: transport.SpinDuration, Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8, OnContention: t.MoveToHomeCPU}
@@ -83,13 +82,18 @@ func Open(cfg Config, id transport.Identity) *Transport {
 	return t
 }
 
-// Caps says that any host memory can be sent.
+// Caps returns the capabilities of the transport, which supports host memory only.
 func (t *Transport) Caps() transport.Caps {
-	return transport.Caps{Name: t.cfg.Name, Kinds: []mem.Kind{mem.Host, mem.Pinned}, MaxMessage: wire.MaxPayload, QueueDepth: queueDepth}
+	return transport.Caps{
+		Name:       t.cfg.Name,
+		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
+		MaxMessage: wire.MaxPayload,
+		QueueDepth: queueDepth,
+	}
 }
 
-// Poll writes and reads what the sockets take and hold, unless there are completions
-// already. Without room for any it does so all the same.
+// Poll stores completions in done and returns their number. If no completion is queued, or done is
+// empty, it first performs non-blocking I/O on all connections.
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,7 +103,7 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// progress moves what can be moved without blocking.
+// progress performs non-blocking I/O on all connections. The caller must hold t.mu.
 func (t *Transport) progress() {
 	for _, c := range t.conns {
 		if c.sends.n > 0 {
@@ -117,7 +121,7 @@ func (t *Transport) Wake() {
 	t.waiter.wake()
 }
 
-// Close ends every connection with a goodbye, and stops listening.
+// Close stops listening and closes all connections gracefully.
 func (t *Transport) Close() error {
 	t.mu.Lock()
 	if t.closed {
@@ -131,7 +135,7 @@ func (t *Transport) Close() error {
 		l.Close()
 	}
 	t.Wake()
-	t.waiter.close() // returns when no Wait sleeps on the descriptors
+	t.waiter.close() // waits until poll(2) no longer uses the descriptors
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for len(t.conns) > 0 {
@@ -140,9 +144,8 @@ func (t *Transport) Close() error {
 	return nil
 }
 
-// Kill ends all connections as the kernel does when a process dies: sockets close
-// and nobody says goodbye. It is for tests of what the others then do; the owner
-// must be in no call.
+// Kill simulates a process crash for tests by closing all sockets without a Bye frame. It must not
+// be called concurrently with other methods.
 func (t *Transport) Kill() {
 	t.mu.Lock()
 	l := t.listener
@@ -159,7 +162,7 @@ func (t *Transport) Kill() {
 	}
 }
 
-// addConn makes c part of the transport, or closes it with a closed one.
+// addConn adds c to the transport. If the transport is closed, it closes c and returns an error.
 func (t *Transport) addConn(c *conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -168,12 +171,12 @@ func (t *Transport) addConn(c *conn) error {
 		return t.OpError("connect", c.peer.Rank, transport.ErrClosed)
 	}
 	t.conns = append(t.conns, c)
-	// Room for every completion that can be outstanding: the hot path never grows it.
+	// Reserve space for all possible completions so that the hot path never allocates.
 	t.done.Reserve(len(t.conns) * 2 * queueDepth)
 	return nil
 }
 
-// setListener makes l the one listener of the transport, which Close closes too.
+// setListener records l so that Close closes it. A transport has at most one listener.
 func (t *Transport) setListener(l *listener) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -181,7 +184,7 @@ func (t *Transport) setListener(l *listener) error {
 	case t.closed:
 		return transport.ErrClosed
 	case t.listener != nil:
-		return fmt.Errorf("%w: it listens already", transport.ErrInvalid)
+		return fmt.Errorf("%w: already listening", transport.ErrInvalid)
 	}
 	t.listener = l
 	return nil
@@ -195,8 +198,8 @@ func (t *Transport) clearListener(l *listener) {
 	}
 }
 
-// region is registered memory. A socket takes any host memory, so registration
-// only counts requests.
+// region is registered memory. Sockets need no registration, so it only counts outstanding
+// requests.
 type region struct {
 	t      *Transport
 	m      mem.Memory
@@ -207,7 +210,8 @@ type region struct {
 // Register makes host memory usable in requests.
 func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if !t.Caps().Supports(m.Kind()) {
-		return nil, t.OpError("register", -1, fmt.Errorf("%w: %v memory; %s sends from host memory only", transport.ErrNotSupported, m.Kind(), t.cfg.Name))
+		return nil, t.OpError("register", -1,
+			fmt.Errorf("%w: %v memory; %s supports host memory only", transport.ErrNotSupported, m.Kind(), t.cfg.Name))
 	}
 	return &region{t: t, m: m}, nil
 }
@@ -219,7 +223,7 @@ func (r *region) Close() error {
 	defer r.t.mu.Unlock()
 	switch {
 	case r.inUse > 0:
-		return r.t.OpError("deregister", -1, fmt.Errorf("%w: %d of them", transport.ErrRegionInUse, r.inUse))
+		return r.t.OpError("deregister", -1, fmt.Errorf("%w: %d outstanding", transport.ErrRegionInUse, r.inUse))
 	case r.closed:
 		return r.t.OpError("deregister", -1, transport.ErrClosed)
 	}
@@ -227,10 +231,10 @@ func (r *region) Close() error {
 	return nil
 }
 
-// OpError wraps err in the form of all the Transport's errors.
+// OpError wraps err in a transport.OpError. peer is -1 if no peer is involved.
 func (t *Transport) OpError(op string, peer int, err error) error {
 	return &transport.OpError{Transport: t.cfg.Name, Op: op, Peer: peer, Err: err}
 }
 
-// Identity is the rank's, with the defaults filled in.
+// Identity returns the identity passed to Open, with the default PeerTimeout applied.
 func (t *Transport) Identity() transport.Identity { return t.id }

@@ -6,11 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// vector is a list of byte ranges for one gathering write or scattering read.
+// vector is a list of byte ranges for one scatter/gather system call.
 type vector struct {
 	iov   [2 * gatherFrames]unix.Iovec
-	n     int // ranges
-	bytes int // their sum
+	n     int // number of ranges
+	bytes int // total length
 	msg   msghdr
 }
 
@@ -19,7 +19,7 @@ func (v *vector) reset() {
 	v.n, v.bytes = 0, 0
 }
 
-// add appends b; empty ranges are left out.
+// add appends b unless it is empty.
 func (v *vector) add(b []byte) {
 	if len(b) == 0 {
 		return
@@ -30,7 +30,7 @@ func (v *vector) add(b []byte) {
 	v.bytes += len(b)
 }
 
-// copyFrom fills the ranges from b and returns how much fit.
+// copyFrom scatters b into the ranges and returns the number of bytes copied.
 func (v *vector) copyFrom(b []byte) int {
 	total := 0
 	for i := range v.iov[:v.n] {

@@ -11,30 +11,30 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// waiter puts the owner to sleep in poll(2). A bell wakes it: it is opened for the first sleep, so
-// that a Transport that never sleeps has no descriptor of its own.
+// waiter blocks the owner in poll(2). The wakeup descriptor is opened on first use, so a Transport
+// that never sleeps does not need one.
 type waiter struct {
-	mu         sync.Mutex // guards the bell against close
+	mu         sync.Mutex // keeps wake from racing with close
 	closed     bool
 	wakeup     *wakeupFD // nil before the first sleep
 	asleep     atomic.Bool
-	sleep      sync.Mutex // held during poll(2): close waits for it
+	sleep      sync.Mutex // held during poll(2), so that close waits for it
 	fds        []unix.PollFd
-	ctxWatcher ContextWatcher // wakes the waiter
+	ctxWatcher ContextWatcher
 	drainBuf   [16]byte
 }
 
-// wakeupFD is one descriptor, or the two of a pipe.
+// wakeupFD interrupts poll(2). It is an eventfd (read == write) or a pipe.
 type wakeupFD struct{ read, write int }
 
-// open makes the bell if there is none.
+// open creates the wakeup descriptor if necessary.
 func (w *waiter) open() error {
 	if w.wakeup != nil {
 		return nil
 	}
 	read, write, err := openWakeupFD()
 	if err != nil {
-		return fmt.Errorf("descriptor to be woken by (ulimit -n?): %w", err)
+		return fmt.Errorf("open wakeup descriptor (check ulimit -n): %w", err)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -49,7 +49,8 @@ func (w *waiter) wake() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.closed {
-		unix.Write(w.wakeup.write, []byte{1, 0, 0, 0, 0, 0, 0, 0}) // one that is full wakes as well
+		// EAGAIN is harmless: a full descriptor is already readable.
+		unix.Write(w.wakeup.write, []byte{1, 0, 0, 0, 0, 0, 0, 0})
 	}
 }
 
@@ -69,11 +70,12 @@ func (w *waiter) close() {
 	}
 }
 
-// pollsBeforeYield is how often Wait looks before it gives way for the first time, where
-// every rank may have a processor of its own.
+// pollsBeforeYield is the number of polls before Wait starts to yield the CPU, unless the host is
+// oversubscribed.
 const pollsBeforeYield = 4
 
-// Wait looks for transport.LookFor, as far as that pays, and then sleeps.
+// Wait blocks until Poll may make progress, Wake is called or ctx is done. It spins briefly before
+// it sleeps.
 func (t *Transport) Wait(ctx context.Context) error {
 	if done, err := t.spin(ctx); done {
 		return err
@@ -81,11 +83,12 @@ func (t *Transport) Wait(ctx context.Context) error {
 	return t.Sleep(ctx)
 }
 
-// spin looks for as long as that pays, or until Wait should return.
+// spin polls until the spin budget is used up. done reports whether Wait should return err instead
+// of sleeping.
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	defer t.spinner.End()
 	again := t.spinner.Begin()
-	if again && t.spinner.Oversubscribed { // the caller has just looked
+	if again && t.spinner.Oversubscribed { // the caller has just polled, so yield first
 		again = t.spinner.Yield()
 	}
 	for n := 1; ; n++ {
@@ -109,7 +112,7 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// pollOnce makes progress and says whether there is something to poll.
+// pollOnce makes progress and reports whether completions are ready and whether t is closed.
 func (t *Transport) pollOnce() (ready, closed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -119,8 +122,8 @@ func (t *Transport) pollOnce() (ready, closed bool) {
 	return t.done.Ready(), t.closed
 }
 
-// Sleep sleeps until a connection can make progress, Wake, or the end of ctx. It is
-// for owners that have just polled everything, and have looked for long enough.
+// Sleep is like Wait but does not spin. It is for callers that have their own spin loop and have
+// just polled.
 func (t *Transport) Sleep(ctx context.Context) error {
 	w := &t.waiter
 	w.sleep.Lock()
@@ -153,33 +156,33 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// ContextWatcher calls Wake at the end of a context. It keeps the last registration: a
-// caller that passes the same context again pays nothing. One goroutine uses it at a
-// time.
+// ContextWatcher calls Wake when a context is done. Watching the same context repeatedly reuses the
+// registration and does not allocate. It is not safe for concurrent use.
 type ContextWatcher struct {
 	Wake func()
-	done <-chan struct{} // the Done of the context that is followed
+	done <-chan struct{} // Done channel of the watched context
 	stop func() bool
 }
 
-// Watch follows ctx, and no other from now on.
-func (f *ContextWatcher) Watch(ctx context.Context) {
-	if ctx.Done() == f.done || ctx.Done() == nil {
+// Watch replaces the watched context with ctx. It ignores contexts that cannot be canceled.
+func (w *ContextWatcher) Watch(ctx context.Context) {
+	if ctx.Done() == w.done || ctx.Done() == nil {
 		return
 	}
-	f.Stop()
-	f.done, f.stop = ctx.Done(), context.AfterFunc(ctx, f.Wake)
+	w.Stop()
+	w.done, w.stop = ctx.Done(), context.AfterFunc(ctx, w.Wake)
 }
 
-// Stop follows nothing any more.
-func (f *ContextWatcher) Stop() {
-	if f.stop != nil {
-		f.stop()
+// Stop stops watching the current context.
+func (w *ContextWatcher) Stop() {
+	if w.stop != nil {
+		w.stop()
 	}
-	f.done, f.stop = nil, nil
+	w.done, w.stop = nil, nil
 }
 
-// buildPollSet names the sockets and what is wanted of each.
+// buildPollSet fills t.waiter.fds with the wakeup descriptor and the sockets that have outstanding
+// requests.
 func (t *Transport) buildPollSet() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -1,58 +1,58 @@
-// What this package needs of libibverbs' binary interface, declared anew, so that a
-// build needs none of its headers. testdata/abi.c compares sizes, places and values
-// with the real <infiniband/verbs.h> where that is installed.
+// The subset of the libibverbs ABI that this package uses, redeclared so that building does not
+// require the rdma-core headers. testdata/abi.c checks sizes, offsets and constants against
+// <infiniband/verbs.h>.
 //
-// Names are this package's; a comment gives the library's where they differ.
+// Struct names omit the ibv_ prefix, so that both headers can be included together.
 #ifndef RINGO_ABI_H
 #define RINGO_ABI_H
 
 #include <stdint.h>
 #include <stddef.h>
 
-struct device; // ibv_device, only passed around
-struct domain; // ibv_pd, likewise
+struct device; // opaque
+struct pd; // opaque
 struct cq;
 struct qp;
 struct wc;
 struct send_wr;
 struct recv_wr;
 
-struct context { // ibv_context; its operations are called through it
+struct context { // leading fields, including the provider's function table
 	struct device *device;
 	void *before_poll[11];
-	int (*poll)(struct cq *, int, struct wc *);
-	int (*arm)(struct cq *, int); // req_notify_cq
+	int (*poll_cq)(struct cq *, int, struct wc *);
+	int (*req_notify_cq)(struct cq *, int);
 	void *before_send[12];
-	int (*send)(struct qp *, struct send_wr *, struct send_wr **); // post_send
-	int (*receive)(struct qp *, struct recv_wr *, struct recv_wr **); // post_recv
+	int (*post_send)(struct qp *, struct send_wr *, struct send_wr **);
+	int (*post_recv)(struct qp *, struct recv_wr *, struct recv_wr **);
 	void *rest[5];
 	int command_fd, async_fd;
 };
 
-struct channel { // ibv_comp_channel
+struct comp_channel {
 	struct context *context;
 	int fd;
 };
 
-struct cq { // ibv_cq, as far as it is read
+struct cq { // leading fields only
 	struct context *context;
 };
 
-struct region { // ibv_mr
+struct mr {
 	struct context *context;
-	struct domain *domain;
+	struct pd *pd;
 	void *addr;
 	size_t length;
 	uint32_t handle, lkey, rkey;
 };
 
-struct qp { // ibv_qp, as far as it is read
+struct qp { // leading fields only
 	struct context *context;
 	void *user;
-	struct domain *domain;
-	struct cq *send, *receive;
+	struct pd *pd;
+	struct cq *send_cq, *recv_cq;
 	void *srq;
-	uint32_t handle, number; // qp_num
+	uint32_t handle, qp_num;
 };
 
 union gid {
@@ -60,53 +60,54 @@ union gid {
 	uint64_t align;
 };
 
-struct port { // ibv_port_attr
+struct port_attr {
 	uint32_t state, max_mtu, active_mtu;
-	int32_t gids; // gid_tbl_len
-	uint32_t caps, max_message, bad_pkeys, qkey_violations;
+	int32_t gid_tbl_len;
+	uint32_t caps, max_msg_sz, bad_pkeys, qkey_violations;
 	uint16_t pkeys, lid, sm_lid;
 	uint8_t lmc, vls, sm_sl, subnet_timeout, init_type, width, speed, physical, link_layer, flags;
 	uint16_t caps2;
-	uint8_t room[64]; // for what later versions add
+	uint8_t reserved[64]; // space for fields added by later versions
 };
 
-struct limits { // ibv_device_attr
+struct device_attr {
 	char firmware[64];
 	uint64_t node_guid, image_guid, max_region, page_sizes;
 	uint32_t vendor, part, hardware;
 	int32_t max_qp, max_qp_wr;
 	uint32_t flags;
 	int32_t max_sge, max_sge_read, max_cq, max_cqe, max_mr, max_pd;
-	uint8_t room[256];
+	uint8_t reserved[256];
 };
 
-struct caps { // ibv_qp_cap
-	uint32_t sends, receives, send_sges, receive_sges, inlined;
+struct qp_cap {
+	uint32_t max_send_wr, max_recv_wr, max_send_sge, max_recv_sge, max_inline_data;
 };
 
-struct qp_init { // ibv_qp_init_attr
+struct qp_init_attr {
 	void *user;
-	struct cq *send, *receive;
+	struct cq *send_cq, *recv_cq;
 	void *srq;
-	struct caps caps;
+	struct qp_cap caps;
 	uint32_t type;
-	int32_t signal_all;
+	int32_t sq_sig_all;
 };
 
-struct route { // ibv_ah_attr
+struct ah_attr {
 	union gid gid;
 	uint32_t flow;
-	uint8_t gid_index, hops, traffic_class;
+	uint8_t gid_index, hop_limit, traffic_class;
 	uint16_t lid;
 	uint8_t sl, path_bits, rate, global, port;
 };
 
-struct qp_attr { // ibv_qp_attr
-	uint32_t state, current, mtu, migration, qkey, receive_psn, send_psn, peer, access;
-	struct caps caps;
-	struct route route, alternate;
+struct qp_attr {
+	uint32_t state, current, mtu, migration, qkey, rq_psn, sq_psn, dest_qp_num, access;
+	struct qp_cap caps;
+	struct ah_attr ah_attr, alt_ah_attr;
 	uint16_t pkey, alternate_pkey;
-	uint8_t notify, draining, reads, reads_served, rnr_timer, port, timeout, retries, rnr_retries, alternate_port, alternate_timeout;
+	uint8_t notify, draining, max_rd_atomic, max_dest_rd_atomic, min_rnr_timer, port, timeout;
+	uint8_t retry_cnt, rnr_retry, alternate_port, alternate_timeout;
 	uint32_t rate;
 };
 
@@ -119,21 +120,21 @@ struct recv_wr {
 	uint64_t id;
 	struct recv_wr *next;
 	struct sge *list;
-	int32_t count;
+	int32_t num_sge;
 };
 
 struct send_wr {
 	uint64_t id;
 	struct send_wr *next;
 	struct sge *list;
-	int32_t count;
+	int32_t num_sge;
 	uint32_t opcode, flags, immediate;
 	uint64_t remote;
 	uint32_t rkey;
-	uint8_t rest[96]; // of operations that are not used here
+	uint8_t rest[96]; // fields of unused operations
 };
 
-struct wc { // ibv_wc
+struct wc {
 	uint64_t id;
 	uint32_t status, opcode, vendor, bytes, immediate, qp, source;
 	uint32_t flags;
@@ -141,23 +142,25 @@ struct wc { // ibv_wc
 	uint8_t sl, path_bits;
 };
 
-struct event { // ibv_async_event
+struct async_event {
 	union {
-		void *of;
+		void *element;
 		int32_t port;
 	};
 	uint32_t type;
 };
 
-enum { // the values that are used
-	SEND = 2, WRITE = 0,
-	SIGNALED = 1 << 1, INLINE = 1 << 3,
-	LOCAL_WRITE = 1, REMOTE_WRITE = 1 << 1,
-	RELIABLE = 2,
-	INIT = 1, READY_TO_RECEIVE = 2, READY_TO_SEND = 3, ERROR = 6,
-	SET_STATE = 1 << 0, SET_ACCESS = 1 << 3, SET_PKEY = 1 << 4, SET_PORT = 1 << 5, SET_ROUTE = 1 << 7, SET_MTU = 1 << 8,
-	SET_TIMEOUT = 1 << 9, SET_RETRIES = 1 << 10, SET_RNR_RETRIES = 1 << 11, SET_RECEIVE_PSN = 1 << 12, SET_READS = 1 << 13,
-	SET_RNR_TIMER = 1 << 15, SET_SEND_PSN = 1 << 16, SET_READS_SERVED = 1 << 17, SET_PEER = 1 << 20,
+enum { // named as in libibverbs, without the IBV_ prefix
+	WR_SEND = 2, WR_RDMA_WRITE = 0,
+	SEND_SIGNALED = 1 << 1, SEND_INLINE = 1 << 3,
+	ACCESS_LOCAL_WRITE = 1, ACCESS_REMOTE_WRITE = 1 << 1,
+	QPT_RC = 2,
+	QPS_INIT = 1, QPS_RTR = 2, QPS_RTS = 3, QPS_ERR = 6,
+	QP_STATE = 1 << 0, QP_ACCESS_FLAGS = 1 << 3, QP_PKEY_INDEX = 1 << 4, QP_PORT = 1 << 5,
+	QP_AV = 1 << 7, QP_PATH_MTU = 1 << 8, QP_TIMEOUT = 1 << 9, QP_RETRY_CNT = 1 << 10,
+	QP_RNR_RETRY = 1 << 11, QP_RQ_PSN = 1 << 12, QP_MAX_QP_RD_ATOMIC = 1 << 13,
+	QP_MIN_RNR_TIMER = 1 << 15, QP_SQ_PSN = 1 << 16, QP_MAX_DEST_RD_ATOMIC = 1 << 17,
+	QP_DEST_QPN = 1 << 20,
 };
 
 #endif

@@ -4,8 +4,7 @@ package ibv
 
 import "testing"
 
-// BenchmarkCall is what a call into the library costs, whatever it does there: hence
-// requests and completions go in batches.
+// BenchmarkCall measures the cgo call overhead that batching WRs and WCs amortizes.
 func BenchmarkCall(b *testing.B) {
 	if err := Load(); err != nil {
 		b.Skip(err)

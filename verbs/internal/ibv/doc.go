@@ -1,13 +1,10 @@
-// Package ibv calls libibverbs, the library through which programs use RDMA devices.
-// It is opened at run time: a program with this package builds without its headers and
-// starts without the library, and then [Load] says what is missing.
+// Package ibv is a minimal binding for libibverbs. The library is loaded at run time, so programs
+// build without its headers and start without it. [Load] must succeed before any other call.
 //
-// The functions are the library's own, under the names of what they make: a [Device]
-// has a [Domain] of registered memory, a [Queue] of completions with a [Channel] to
-// sleep on, and [Pair]s, the queue pairs that are connected with others. Everything is
-// given back by Close, in the opposite order. What posts and polls takes many requests
-// in one call from Go to C; a call costs some 50 ns.
+// The types follow libibverbs: [Device], protection domain ([PD]), memory region ([MR]), completion
+// queue ([CQ]), completion channel ([CompChannel]) and queue pair ([QP]). Close them in reverse
+// order of creation. Posting and polling are batched because a cgo call costs about 50 ns.
 //
-// Addresses are passed as numbers. Whoever registers memory keeps it alive, and where
-// it is, until its Region is closed.
+// Addresses are passed as integers. The caller must keep registered memory alive and at a fixed
+// address until its MR is closed.
 package ibv

@@ -6,7 +6,7 @@ package ibv
 #cgo LDFLAGS: -ldl
 #include <errno.h>
 #include <stdlib.h>
-#include "table.h"
+#include "shim.h"
 */
 import "C"
 
@@ -18,7 +18,7 @@ import (
 	"unsafe"
 )
 
-// Load opens the library, once. Its error is ErrNoLibrary with the reason.
+// Load loads libibverbs on the first call. Its error wraps ErrNoLibrary.
 var Load = sync.OnceValue(func() error {
 	reason := make([]byte, 512)
 	if C.ringo_load((*C.char)(unsafe.Pointer(&reason[0])), C.size_t(len(reason))) != 0 {
@@ -31,7 +31,7 @@ var Load = sync.OnceValue(func() error {
 	return nil
 })
 
-// checkErrno is the error of a function that returns one.
+// checkErrno converts a return code, which is 0 or an errno of either sign, to an error.
 func checkErrno(op string, e C.int) error {
 	if e == 0 {
 		return nil
@@ -41,10 +41,10 @@ func checkErrno(op string, e C.int) error {
 
 func abs(n int) int { return max(n, -n) }
 
-// allocError is the error of a function that returned a null pointer.
+// allocError returns the error for a call that returned NULL. err is the errno, if it was set.
 func allocError(op string, err error) error {
 	if err == nil {
-		err = errors.New("failed without a reason")
+		err = errors.New("failed without setting errno")
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }
@@ -52,199 +52,209 @@ func allocError(op string, err error) error {
 // Device is an open device.
 type Device struct{ c *C.struct_context }
 
-// Open opens the device of that name.
+// Open opens the named device, such as "mlx5_0".
 func Open(name string) (*Device, error) {
 	var n C.int
-	list, err := C.ringo_devices(&n)
+	list, err := C.ringo_get_device_list(&n)
 	if list == nil {
 		return nil, allocError("list devices", err)
 	}
-	defer C.ringo_free_devices(list)
+	defer C.ringo_free_device_list(list)
 	for _, d := range unsafe.Slice(list, int(n)) {
-		if C.GoString(C.ringo_name(d)) != name {
+		if C.GoString(C.ringo_get_device_name(d)) != name {
 			continue
 		}
-		c, err := C.ringo_open(d)
+		c, err := C.ringo_open_device(d)
 		if c == nil {
 			return nil, allocError("open "+name, err)
 		}
 		return &Device{c}, nil
 	}
-	return nil, fmt.Errorf("no device %s: %w; its provider may be missing (Debian: ibverbs-providers)", name, syscall.ENODEV)
+	return nil, fmt.Errorf("open %s: %w; its provider may be missing (Debian: ibverbs-providers)", name, syscall.ENODEV)
 }
 
-// Close gives the device back.
-func (d *Device) Close() error { return checkErrno("close device", C.ringo_close(d.c)) }
+// Close closes the device.
+func (d *Device) Close() error { return checkErrno("close device", C.ringo_close_device(d.c)) }
 
-// MaxCQE is the most completions that a Queue of the device holds.
+// MaxCQE returns the maximum number of entries in a CQ.
 func (d *Device) MaxCQE() (int, error) {
-	var l C.struct_limits
-	err := checkErrno("query device", C.ringo_limits(d.c, &l))
+	var l C.struct_device_attr
+	err := checkErrno("query device", C.ringo_query_device(d.c, &l))
 	return int(l.max_cqe), err
 }
 
-// QueryPort is the state of a port, numbered from 1.
+// QueryPort returns the attributes of port n. Ports are numbered from 1.
 func (d *Device) QueryPort(n int) (PortAttr, error) {
-	var p C.struct_port
-	err := checkErrno(fmt.Sprintf("query port %d", n), C.ringo_port(d.c, C.int(n), &p))
-	return PortAttr{Active: p.state == 4, Global: p.link_layer == 2 || p.flags&1 != 0, MTU: uint32(p.active_mtu), LID: uint16(p.lid),
-		MaxMessage: int(p.max_message)}, err
+	var p C.struct_port_attr
+	err := checkErrno(fmt.Sprintf("query port %d", n), C.ringo_query_port(d.c, C.int(n), &p))
+	return PortAttr{
+		Active:     p.state == 4,                        // IBV_PORT_ACTIVE
+		Global:     p.link_layer == 2 || p.flags&1 != 0, // IBV_LINK_LAYER_ETHERNET, IBV_QPF_GRH_REQUIRED
+		MTU:        uint32(p.active_mtu),
+		LID:        uint16(p.lid),
+		MaxMessage: int(p.max_msg_sz),
+	}, err
 }
 
-// QueryGID is an entry of a port's table of addresses.
+// QueryGID returns an entry of a port's GID table.
 func (d *Device) QueryGID(port, index int) ([16]byte, error) {
 	var g C.union_gid
-	err := checkErrno(fmt.Sprintf("query GID %d", index), C.ringo_gid(d.c, C.int(port), C.int(index), &g))
+	err := checkErrno(fmt.Sprintf("query GID %d", index), C.ringo_query_gid(d.c, C.int(port), C.int(index), &g))
 	return *(*[16]byte)(unsafe.Pointer(&g)), err
 }
 
-// AsyncFD is the descriptor on which the device's own events come, for NextEvent.
+// AsyncFD returns the file descriptor that is readable when GetAsyncEvent has an event.
 func (d *Device) AsyncFD() int { return int(d.c.async_fd) }
 
-// GetAsyncEvent takes one event: what it is called, and the port that it is about, if any.
+// GetAsyncEvent reads and acknowledges one asynchronous event. It returns the event's description,
+// its ibv_event_type and, for port events, the port number.
 func (d *Device) GetAsyncEvent() (name string, kind uint32, port int, err error) {
 	var t C.uint32_t
 	var p C.int32_t
-	if err := checkErrno("device event", C.ringo_event(d.c, &t, &p)); err != nil {
+	if err := checkErrno("device event", C.ringo_get_async_event(d.c, &t, &p)); err != nil {
 		return "", 0, 0, err
 	}
-	return C.GoString(C.ringo_event_name(t)), uint32(t), int(p), nil
+	return C.GoString(C.ringo_event_type_str(t)), uint32(t), int(p), nil
 }
 
-// PD is what a device's memory and Pairs belong to.
-type PD struct{ d *C.struct_domain }
+// PD is a protection domain.
+type PD struct{ d *C.struct_pd }
 
-// AllocPD makes one.
+// AllocPD allocates a protection domain.
 func (d *Device) AllocPD() (*PD, error) {
-	p, err := C.ringo_domain(d.c)
+	p, err := C.ringo_alloc_pd(d.c)
 	if p == nil {
 		return nil, allocError("allocate protection domain", err)
 	}
 	return &PD{p}, nil
 }
 
-// Close frees the domain.
-func (d *PD) Close() error { return checkErrno("free protection domain", C.ringo_free_domain(d.d)) }
+// Close frees the PD. Its MRs and QPs must be closed first.
+func (d *PD) Close() error { return checkErrno("free protection domain", C.ringo_dealloc_pd(d.d)) }
 
-// MR is registered memory.
+// MR is a registered memory region.
 type MR struct {
-	r          *C.struct_region
+	r          *C.struct_mr
 	LKey, RKey uint32
 }
 
-// Register lets the device read n bytes from address on, and peers write them.
+// Register registers n bytes at address for local access and remote writes.
 func (d *PD) Register(address uintptr, n int) (*MR, error) {
-	r, err := C.ringo_register(d.d, C.uint64_t(address), C.size_t(n))
+	r, err := C.ringo_reg_mr(d.d, C.uint64_t(address), C.size_t(n))
 	if r == nil {
 		return nil, allocError(fmt.Sprintf("register %d bytes", n), err)
 	}
 	return &MR{r, uint32(r.lkey), uint32(r.rkey)}, nil
 }
 
-// RegisterDMABUF does the same with memory of another device, which begins at off in the
-// DMA-BUF fd. In requests it begins at address.
+// RegisterDMABUF is like Register for n bytes at offset off in the DMA-BUF fd. WRs refer to the
+// start of the region as address.
 func (d *PD) RegisterDMABUF(fd, off, n int, address uintptr) (*MR, error) {
-	r, err := C.ringo_register_dmabuf(d.d, C.int(fd), C.uint64_t(off), C.size_t(n), C.uint64_t(address))
+	r, err := C.ringo_reg_dmabuf_mr(d.d, C.int(fd), C.uint64_t(off), C.size_t(n), C.uint64_t(address))
 	if r == nil {
 		return nil, allocError(fmt.Sprintf("register %d bytes of a DMA-BUF", n), err)
 	}
 	return &MR{r, uint32(r.lkey), uint32(r.rkey)}, nil
 }
 
-// Close ends the registration.
-func (r *MR) Close() error { return checkErrno("deregister", C.ringo_deregister(r.r)) }
+// Close deregisters the region.
+func (r *MR) Close() error { return checkErrno("deregister", C.ringo_dereg_mr(r.r)) }
 
-// CompChannel tells, on its descriptor, that a Queue which was armed has completions.
+// CompChannel is a completion channel. FD becomes readable when an armed CQ gets a completion.
 type CompChannel struct {
-	c  *C.struct_channel
+	c  *C.struct_comp_channel
 	FD int
 }
 
-// CreateCompChannel makes one.
+// CreateCompChannel creates a completion channel.
 func (d *Device) CreateCompChannel() (*CompChannel, error) {
-	c, err := C.ringo_channel(d.c)
+	c, err := C.ringo_create_comp_channel(d.c)
 	if c == nil {
 		return nil, allocError("create completion channel", err)
 	}
 	return &CompChannel{c, int(c.fd)}, nil
 }
 
-// ConsumeEvent takes an event off the channel.
-func (c *CompChannel) ConsumeEvent() error { return checkErrno("completion event", C.ringo_heard(c.c)) }
+// ConsumeEvent reads and acknowledges one completion event.
+func (c *CompChannel) ConsumeEvent() error { return checkErrno("completion event", C.ringo_consume_cq_event(c.c)) }
 
-// Close frees the channel, after its Queues.
+// Close destroys the channel. Its CQs must be closed first.
 func (c *CompChannel) Close() error {
-	return checkErrno("destroy completion channel", C.ringo_free_channel(c.c))
+	return checkErrno("destroy completion channel", C.ringo_destroy_comp_channel(c.c))
 }
 
-// CQ holds the completions of Pairs.
+// CQ is a completion queue.
 type CQ struct{ q *C.struct_cq }
 
-// CreateCQ makes one with room for that many completions.
+// CreateCQ creates a CQ with at least the given number of entries that sends its events to c.
 func (d *Device) CreateCQ(entries int, c *CompChannel) (*CQ, error) {
-	q, err := C.ringo_cq(d.c, C.int(entries), c.c)
+	q, err := C.ringo_create_cq(d.c, C.int(entries), c.c)
 	if q == nil {
-		return nil, allocError(fmt.Sprintf("create completion queue of %d", entries), err)
+		return nil, allocError(fmt.Sprintf("create completion queue with %d entries", entries), err)
 	}
 	return &CQ{q}, nil
 }
 
-// Arm makes the Channel report the next completion.
-func (q *CQ) Arm() error { return checkErrno("arm completion queue", C.ringo_arm(q.q)) }
+// Arm requests a completion event for the next WC.
+func (q *CQ) Arm() error { return checkErrno("arm completion queue", C.ringo_req_notify_cq(q.q)) }
 
-// Poll takes completions and returns how many.
+// Poll stores available completions in wcs and returns their number. It does not block.
 func (q *CQ) Poll(wcs []WC) (int, error) {
 	if len(wcs) == 0 {
 		return 0, nil
 	}
-	n := int(C.ringo_poll(q.q, (*C.struct_done)(unsafe.Pointer(&wcs[0])), C.int(len(wcs))))
+	n := int(C.ringo_poll_cq(q.q, (*C.struct_go_wc)(unsafe.Pointer(&wcs[0])), C.int(len(wcs))))
 	if n < 0 {
 		return 0, checkErrno("poll completion queue", C.int(n))
 	}
 	return n, nil
 }
 
-// Close frees the queue, after its Pairs.
-func (q *CQ) Close() error { return checkErrno("destroy completion queue", C.ringo_free_cq(q.q)) }
+// Close destroys the CQ. Its QPs must be closed first.
+func (q *CQ) Close() error { return checkErrno("destroy completion queue", C.ringo_destroy_cq(q.q)) }
 
-// QP is one end of a reliable connection.
+// QP is a reliable connected (RC) queue pair.
 type QP struct {
 	q         *C.struct_qp
 	Number    uint32
-	MaxInline int // bytes of a message that Post takes at once
+	MaxInline int // maximum inline data size in bytes
 }
 
-// CreateQP makes one with room for that many requests and expected messages.
+// CreateQP creates a QP with the given queue sizes and inline data size. Both its queues use q.
 func (d *PD) CreateQP(q *CQ, maxSendWR, maxRecvWR, inline int) (*QP, error) {
-	caps := C.struct_caps{sends: C.uint32_t(maxSendWR), receives: C.uint32_t(maxRecvWR), send_sges: 1, receive_sges: 1, inlined: C.uint32_t(inline)}
-	p, err := C.ringo_qp(d.d, q.q, &caps)
+	caps := C.struct_qp_cap{
+		max_send_wr:     C.uint32_t(maxSendWR),
+		max_recv_wr:     C.uint32_t(maxRecvWR),
+		max_send_sge:    1,
+		max_recv_sge:    1,
+		max_inline_data: C.uint32_t(inline),
+	}
+	p, err := C.ringo_create_qp(d.d, q.q, &caps)
 	if p == nil {
 		return nil, allocError(fmt.Sprintf("create queue pair for %d requests", maxSendWR), err)
 	}
-	return &QP{p, uint32(p.number), int(caps.inlined)}, nil
+	return &QP{p, uint32(p.qp_num), int(caps.max_inline_data)}, nil
 }
 
-// Init readies the Pair for messages that are expected, before it is connected.
+// Init moves the QP to the INIT state, in which receives can be posted.
 func (p *QP) Init(port int) error {
-	return checkErrno("initialise queue pair", C.ringo_prepare(p.q, C.int(port)))
+	return checkErrno("initialize queue pair", C.ringo_init_qp(p.q, C.int(port)))
 }
 
-// Connect makes the Pair one end of the connection that l describes.
+// Connect moves the QP from INIT through RTR to RTS.
 func (p *QP) Connect(l *ConnectParams) error {
-	c := C.struct_link{gid: *(*C.union_gid)(unsafe.Pointer(&l.GID)), peer: C.uint32_t(l.DestQPNum), send_psn: C.uint32_t(l.SendPSN),
-		receive_psn: C.uint32_t(l.ReceivePSN), mtu: C.uint32_t(l.MTU), lid: C.uint16_t(l.LID), port: C.uint8_t(l.Port),
-		gid_index: C.uint8_t(l.GIDIndex), traffic_class: C.uint8_t(l.TrafficClass), timeout: C.uint8_t(l.Timeout), retries: C.uint8_t(l.Retries)}
+	c := C.struct_connect_params{gid: *(*C.union_gid)(unsafe.Pointer(&l.GID)), dest_qp_num: C.uint32_t(l.DestQPNum), sq_psn: C.uint32_t(l.SendPSN), rq_psn: C.uint32_t(l.ReceivePSN), mtu: C.uint32_t(l.MTU), lid: C.uint16_t(l.LID), port: C.uint8_t(l.Port), gid_index: C.uint8_t(l.GIDIndex), traffic_class: C.uint8_t(l.TrafficClass), timeout: C.uint8_t(l.Timeout), retry_cnt: C.uint8_t(l.Retries)}
 	if l.Global {
 		c.global = 1
 	}
-	return checkErrno("connect queue pair", C.ringo_connect(p.q, &c))
+	return checkErrno("connect queue pair", C.ringo_connect_qp(p.q, &c))
 }
 
-// PostSend queues work in order.
+// PostSend posts wrs to the send queue in order.
 func (p *QP) PostSend(wrs []WR) error {
 	for len(wrs) > 0 {
 		n := min(len(wrs), maxBatch)
-		if err := checkErrno("post", C.ringo_post(p.q, (*C.struct_work)(unsafe.Pointer(&wrs[0])), C.int(n))); err != nil {
+		if err := checkErrno("post", C.ringo_post_send(p.q, (*C.struct_go_wr)(unsafe.Pointer(&wrs[0])), C.int(n))); err != nil {
 			return err
 		}
 		wrs = wrs[n:]
@@ -252,14 +262,14 @@ func (p *QP) PostSend(wrs []WR) error {
 	return nil
 }
 
-// PostRecv makes places for n messages of up to size bytes, one after the other from
-// address on. Their completions have ids that count up from id.
+// PostRecv posts n contiguous receive buffers of size bytes each, starting at address. Their WR IDs
+// count up from id.
 func (p *QP) PostRecv(id uint64, address uintptr, size int, lkey uint32, n int) error {
-	return checkErrno("post receive", C.ringo_expect(p.q, C.uint64_t(id), C.uint64_t(address), C.uint32_t(size), C.uint32_t(lkey), C.int(n)))
+	return checkErrno("post receive", C.ringo_post_recv(p.q, C.uint64_t(id), C.uint64_t(address), C.uint32_t(size), C.uint32_t(lkey), C.int(n)))
 }
 
-// Close frees the Pair. Nothing that the peer sent is written after it.
-func (p *QP) Close() error { return checkErrno("destroy queue pair", C.ringo_free_qp(p.q)) }
+// Close destroys the QP. No remote write arrives through it after Close returns.
+func (p *QP) Close() error { return checkErrno("destroy queue pair", C.ringo_destroy_qp(p.q)) }
 
-// StatusText is the library's word for a completion's status.
-func StatusText(status uint32) string { return C.GoString(C.ringo_status(C.uint32_t(status))) }
+// StatusText returns the libibverbs description of a WC status.
+func StatusText(status uint32) string { return C.GoString(C.ringo_wc_status_str(C.uint32_t(status))) }

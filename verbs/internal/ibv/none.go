@@ -4,7 +4,7 @@ package ibv
 
 import "fmt"
 
-// Load says that this program was built without what it takes.
+// Load always returns an error that wraps ErrNoLibrary, because this build has no RDMA support.
 func Load() error {
-	return fmt.Errorf("%w: this program was built without cgo, or not for Linux; build it with CGO_ENABLED=1", ErrNoLibrary)
+	return fmt.Errorf("%w: RDMA requires Linux and cgo; build for Linux with CGO_ENABLED=1", ErrNoLibrary)
 }

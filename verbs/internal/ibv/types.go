@@ -2,52 +2,52 @@ package ibv
 
 import "errors"
 
-// ErrNoLibrary means that libibverbs cannot be used by this program.
-var ErrNoLibrary = errors.New("libibverbs cannot be used")
+// ErrNoLibrary means that libibverbs could not be loaded.
+var ErrNoLibrary = errors.New("libibverbs is unavailable")
 
-// WR is one request: a write of [Local, Local+Length) to the peer's memory at Remote
-// or, with Send, a short message to the next place that the peer has for one. It is
-// laid out like struct work in table.h.
+// WR is a work request for Length bytes at address Local: an RDMA write to address Remote or, if
+// Send is set, a send. Its layout matches struct go_wr in shim.h.
 type WR struct {
 	ID, Local, Remote uint64
 	Length            uint32
 	LKey, RKey        uint32
 	Send              bool
-	Signaled          bool // its end is reported, and that of all before it
-	Inline            bool // the bytes are free when Post returns
+	Signaled          bool // generate a WC, which implies that all earlier WRs have completed
+	Inline            bool // copy the data, so that the buffer is reusable when PostSend returns
 }
 
-// WC is the end of a request. Status 0 is success. It is laid out like struct done.
+// WC is a work completion. Status 0 means success. Its layout matches struct go_wc in shim.h.
 type WC struct {
 	ID        uint64
 	Status    uint32
-	Bytes     uint32 // of a message that came
-	QPNum     uint32 // number of the Pair
+	Bytes     uint32 // length of a received message
+	QPNum     uint32 // local QP number
 	VendorErr uint32
 }
 
-// ConnectParams connects a Pair with its peer. Numbers are as the other end's Pair and Port say.
+// ConnectParams holds the arguments of QP.Connect. GID, LID, DestQPNum and ReceivePSN come from the
+// peer.
 type ConnectParams struct {
 	GID                            [16]byte
 	DestQPNum, SendPSN, ReceivePSN uint32
-	MTU                            uint32 // as Port.MTU
+	MTU                            uint32 // encoded like PortAttr.MTU
 	LID                            uint16
 	Port, GIDIndex                 uint8
-	Global                         bool // by GID, as RoCE needs it
+	Global                         bool // route by GID, as RoCE requires
 	TrafficClass                   uint8
-	Timeout                        uint8 // 4.096 µs · 2^Timeout until something is sent again
+	Timeout                        uint8 // ACK timeout of 4.096 µs × 2^Timeout
 	Retries                        uint8
 }
 
-// PortAttr is the state of a device's port.
+// PortAttr holds the attributes of a port.
 type PortAttr struct {
 	Active bool
-	Global bool   // packets carry GIDs: on Ethernet, and where the port demands it
-	MTU    uint32 // 1: 256 bytes, each step doubles
+	Global bool   // packets need a global route header; always true on Ethernet
+	MTU    uint32 // enum ibv_mtu: 128 << MTU bytes
 	LID    uint16
-	// MaxMessage is the longest write in bytes.
+	// MaxMessage is the maximum message size in bytes.
 	MaxMessage int
 }
 
-// maxBatch is how many requests or completions one call takes.
+// maxBatch is the maximum number of WRs or WCs per cgo call. It equals BATCH in shim.c.
 const maxBatch = 32
