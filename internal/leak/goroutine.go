@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// permanentFuncs lists functions whose goroutines the runtime and the standard library
-// start once, on demand, and never end.
+// permanentFuncs identifies goroutines that the runtime and the standard library start on demand
+// and never stop.
 var permanentFuncs = []string{
 	"os/signal.loop(",
 	"os/signal.signal_recv(",
@@ -15,10 +15,10 @@ var permanentFuncs = []string{
 	"runtime.ReadTrace(",
 }
 
-// addGoroutines adds all goroutines to s but those that are there for good.
+// addGoroutines adds all goroutines except the permanent ones to s.
 func addGoroutines(s snapshot) {
 	for _, stack := range strings.Split(stacks(), "\n\n") {
-		// The first line is like "goroutine 18 [chan receive, 2 minutes]:".
+		// The first line has the form "goroutine 18 [chan receive, 2 minutes]:".
 		id, frames, ok := strings.Cut(stack, " [")
 		if ok && !permanent(frames) {
 			s[id] = "[" + strings.TrimSpace(frames)

@@ -1,5 +1,4 @@
-// Package leak fails a test that leaves something behind: a goroutine, an open
-// descriptor or a child process.
+// Package leak detects goroutines, file descriptors and child processes leaked by a test.
 package leak
 
 import (
@@ -10,16 +9,14 @@ import (
 	"time"
 )
 
-// gracePeriod is how long what a test started may take to end. Goroutines and
-// processes end asynchronously after they were told to.
+// gracePeriod is how long Check waits for goroutines and processes that are still exiting.
 const gracePeriod = 5 * time.Second
 
-// Check notes what exists now and, when the test and the cleanups it registers
-// later are over, fails it if there is more. It looks at the whole process, so
-// it is of no use in a test that runs in parallel with others. A test that has
-// failed already is not checked.
+// Check fails t if resources created after the call still exist once the test and any cleanups
+// registered later have finished. It inspects the whole process, so it cannot be used in parallel
+// tests. It skips tests that have already failed.
 //
-// Descriptors and child processes are seen on Linux only.
+// File descriptors and child processes are checked only on Linux.
 func Check(t testing.TB) {
 	t.Helper()
 	check(t, gracePeriod)
@@ -44,14 +41,14 @@ func check(t testing.TB, grace time.Duration) {
 			}
 			time.Sleep(min(pause, time.Until(end)+time.Millisecond))
 		}
-		t.Errorf("the test left behind:\n%s", strings.Join(leaked, "\n"))
+		t.Errorf("leaked resources:\n%s", strings.Join(leaked, "\n"))
 	})
 }
 
-// snapshot is what exists at a time: a description of each thing, by its identity.
+// snapshot maps resource IDs to descriptions.
 type snapshot map[string]string
 
-// takeSnapshot takes in the whole process.
+// takeSnapshot returns the current resources of the process.
 func takeSnapshot() snapshot {
 	s := snapshot{}
 	addGoroutines(s)
@@ -60,7 +57,7 @@ func takeSnapshot() snapshot {
 	return s
 }
 
-// addedSince describes what is in s and not in before.
+// addedSince returns sorted descriptions of the resources that are in s but not in before.
 func (s snapshot) addedSince(before snapshot) []string {
 	var leaked []string
 	for id, desc := range s {

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// recorder is a test that only notes what would happen to it.
+// recorder is a testing.TB that records cleanups and errors.
 type recorder struct {
 	testing.TB
 	cleanups []func()
@@ -26,7 +26,7 @@ func (r *recorder) Errorf(format string, args ...any) {
 	r.errors = append(r.errors, fmt.Sprintf(format, args...))
 }
 
-// observe runs body as a checked test and returns what the check says.
+// observe runs body under a leak check and returns the reported errors.
 func observe(t *testing.T, grace time.Duration, body func()) string {
 	r := &recorder{TB: t}
 	check(r, grace)
@@ -57,7 +57,7 @@ func TestExitingGoroutine(t *testing.T) {
 }
 
 func TestDescriptor(t *testing.T) {
-	if runtime.GOOS != "linux" {
+	if runtime.GOOS != "descriptors are checked only on Linux" {
 		t.Skip("descriptors are seen on Linux only")
 	}
 	var r, w *os.File

@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// initPoller makes the runtime open the descriptors that it keeps for good (its poller's),
-// so that they are not mistaken for the first test's.
+// initPoller makes the runtime open its network poller's descriptors, so that they are not
+// attributed to the first test.
 var initPoller = sync.OnceFunc(func() {
 	if r, w, err := os.Pipe(); err == nil {
 		r.Close()
@@ -16,8 +16,8 @@ var initPoller = sync.OnceFunc(func() {
 	}
 })
 
-// addDescriptors adds what this process has open. A descriptor is the same only if
-// it still refers to the same file.
+// addDescriptors adds the open file descriptors to s. The ID includes the target, since descriptor
+// numbers are reused.
 func addDescriptors(s snapshot) {
 	dir, err := os.Open("/proc/self/fd")
 	if err != nil {
@@ -28,13 +28,13 @@ func addDescriptors(s snapshot) {
 	for _, fd := range names {
 		target, err := os.Readlink("/proc/self/fd/" + fd)
 		if err != nil || strings.HasSuffix(target, "/fd") && strings.HasPrefix(target, "/proc/") {
-			continue // closed meanwhile, or dir itself
+			continue // already closed, or dir itself
 		}
 		s["descriptor "+fd+" of "+target] = "is open"
 	}
 }
 
-// addChildren adds this process's children, the dead that nobody waited for too.
+// addChildren adds the child processes, including zombies, to s.
 func addChildren(s snapshot) {
 	files, _ := filepath.Glob("/proc/self/task/*/children")
 	for _, file := range files {

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 )
 
-// Build builds the program in a folder of the repository, for a test to start. It puts it into dir, under the folder's name,
-// and returns its path.
+// Build compiles the main package in srcDir into dir and returns the path of the executable, which
+// is named after srcDir.
 func Build(dir, srcDir string) (program string, err error) {
 	if srcDir, err = filepath.Abs(srcDir); err != nil {
 		return "", err

@@ -1,6 +1,6 @@
-// Package testenv tells tests what the machine and the build can do. A test
-// that needs more than every machine has probes for it and skips with the
-// reason; AR_REQUIRE, a comma-separated list of capabilities as in
-// AR_REQUIRE=rdma,cuda, turns those skips into failures on machines that are
-// known to have them.
+// Package testenv provides information about the machine and build that tests run on.
+//
+// Tests that need special hardware or privileges call [Need] and are skipped if these are missing.
+// Set AR_REQUIRE to a comma-separated list of capabilities, such as "rdma,cuda", to make those
+// tests fail instead.
 package testenv

@@ -2,11 +2,10 @@ package testenv
 
 import "testing"
 
-// Long says that t takes long and seldom breaks: make test, which runs go test -short, leaves it
-// to .ci/run.
+// Long skips t in -short mode, which "make test" uses. It is for slow tests that rarely break.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("takes long: .ci/run runs it, or go test without -short")
+		t.Skip("skipping slow test in -short mode")
 	}
 }

@@ -6,15 +6,14 @@ import (
 	"testing"
 )
 
-// Need goes on with t when probe returns nil. Otherwise it skips t with the
-// reason, or fails it when AR_REQUIRE lists capability.
+// Need skips t if probe returns an error. If AR_REQUIRE lists capability, it fails t instead.
 func Need(t testing.TB, capability string, probe func() error) {
 	t.Helper()
 	err := probe()
 	switch {
 	case err == nil:
 	case Required(capability):
-		t.Fatalf("AR_REQUIRE lists %s, but: %v", capability, err)
+		t.Fatalf("%s is required by AR_REQUIRE: %v", capability, err)
 	default:
 		t.Skipf("needs %s: %v", capability, err)
 	}

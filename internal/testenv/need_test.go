@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// fakeTB is a testing.TB that remembers how a test was ended.
+// fakeTB records whether a test was skipped or failed.
 type fakeTB struct {
 	testing.TB
 	outcome string
@@ -31,7 +31,7 @@ func TestNeed(t *testing.T) {
 		{"rdma", nil, ""},
 		{"", missing, "skip: needs rdma: no such device"},
 		{"cuda,rdmax", missing, "skip: needs rdma: no such device"},
-		{"cuda, rdma", missing, "fail: AR_REQUIRE lists rdma, but: no such device"},
+		{"cuda, rdma", missing, "fail: rdma is required by AR_REQUIRE: no such device"},
 	} {
 		t.Setenv("AR_REQUIRE", c.require)
 		v := &fakeTB{TB: t}

@@ -2,6 +2,6 @@
 
 package testenv
 
-// Race says whether this build has the race detector, which allocates, slows
-// down and keeps blocks of memory in the Go heap.
+// Race reports whether the race detector is enabled. Race builds are slower, allocate more and keep
+// mem.Block memory on the Go heap.
 const Race = false

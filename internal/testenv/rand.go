@@ -7,10 +7,9 @@ import (
 	"testing"
 )
 
-// seedEnv has the seed of random tests in the environment.
 const seedEnv = "RINGO_TEST_SEED"
 
-// Rand returns random numbers whose seed t logs. RINGO_TEST_SEED=SEED gives the same ones again.
+// Rand returns a randomly seeded generator and logs the seed. RINGO_TEST_SEED overrides the seed.
 func Rand(t testing.TB) *rand.Rand {
 	t.Helper()
 	seed := rand.Uint64()
@@ -20,6 +19,6 @@ func Rand(t testing.TB) *rand.Rand {
 			t.Fatalf("%s: %v", seedEnv, err)
 		}
 	}
-	t.Logf("%s=%d repeats these random numbers", seedEnv, seed)
+	t.Logf("to reproduce, set %s=%d", seedEnv, seed)
 	return rand.New(rand.NewPCG(seed, 0))
 }

@@ -1,6 +1,6 @@
-// Package testhosts makes hosts for tests out of this machine's namespaces: each has a name, network
-// interfaces, shared memory, temporary files and process numbers of its own, and is wired to a switch that can
-// lose some or all of what passes.
+// Package testhosts emulates a cluster on one machine using Linux namespaces. Each host has its own
+// host name, network interfaces, shared memory, temporary directory and PIDs. The hosts are
+// connected by a virtual switch that can drop packets and limit bandwidth.
 //
-// A host lives as long as the process that made it, however that one ends. Nothing is left behind.
+// All hosts are destroyed when the process that created them exits, even if it is killed.
 package testhosts

@@ -14,29 +14,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Host is a machine as far as its processes can tell.
+// Host is an emulated machine.
 type Host struct {
-	// Name is what the host is called.
+	// Name is the host name.
 	Name string
-	// Addresses are the host's own, one for each Wire.
+	// Addresses holds the host's IP address on each LAN.
 	Addresses []string
 
-	cloneFlags uintptr   // its namespaces
-	init       *exec.Cmd // process 1 of the host: when it ends, the kernel kills all others
-	initStdin  io.Closer // what init reads; it ends when this closes, also because this process was killed
-	pidfd      int       // descriptor of init, by which others enter
+	cloneFlags uintptr   // namespaces that the host owns
+	init       *exec.Cmd // PID 1 of the host; its exit kills all other processes there
+	initStdin  io.Closer // init exits when this pipe closes, including when this process dies
+	pidfd      int       // pidfd of init, for setns(2)
 }
 
-// What hosts have of their own. The switch tells processes of all hosts apart.
+// The namespaces to create. The switch stays in the parent PID namespace so that it can refer to
+// the hosts by PID.
 const (
 	switchNamespaces = unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWUTS
 	hostNamespaces   = switchNamespaces | unix.CLONE_NEWIPC | unix.CLONE_NEWPID
 )
 
-// tmpDir is where a host's processes have their temporary files.
+// tmpDir is the TMPDIR of processes on a host.
 const tmpDir = "/mnt"
 
-// boot makes a host without cables, with namespaces of its own.
+// boot creates a host with the given namespaces and no network links.
 func boot(name string, cloneFlags uintptr) (*Host, error) {
 	h := &Host{Name: name, cloneFlags: cloneFlags, pidfd: -1, init: exec.Command("cat")}
 	h.init.SysProcAttr = &syscall.SysProcAttr{Cloneflags: cloneFlags, Setpgid: true, PidFD: &h.pidfd}
@@ -55,12 +56,13 @@ func boot(name string, cloneFlags uintptr) (*Host, error) {
 	return h, nil
 }
 
-// setUp gives the host its name and its own files.
+// setUp mounts the host's private file systems and sets its name. It must run on the host.
 func (h *Host) setUp() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
-	cgroupFD, err := unix.Open(cgroupRoot, unix.O_PATH, 0) // stays the machine's; the new /sys has none
+	// Mounting a new /sys hides the cgroup tree, so keep a reference and bind it back.
+	cgroupFD, err := unix.Open(cgroupRoot, unix.O_PATH, 0)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", cgroupRoot, err)
 	}
@@ -76,18 +78,17 @@ func (h *Host) setUp() error {
 	return unix.Sethostname([]byte(h.Name))
 }
 
-// cgroupRoot is where the kernel shows the groups of processes, and the limits on them.
 const cgroupRoot = "/sys/fs/cgroup"
 
 func (h *Host) halt() {
 	h.initStdin.Close()
-	_ = h.init.Wait() // whatever its exit status, the host is gone
+	_ = h.init.Wait() // the exit status is irrelevant
 	unix.Close(h.pidfd)
 }
 
-// Start starts cmd on the host, like cmd.Start. Its temporary files are the host's own.
+// Start is like cmd.Start but runs cmd on the host, with the host's TMPDIR.
 func (h *Host) Start(cmd *exec.Cmd) error {
-	if cmd.Dir == "" { // whoever enters a host stands in its root
+	if cmd.Dir == "" { // entering a mount namespace resets the working directory
 		dir, err := os.Getwd()
 		if err != nil {
 			return err
@@ -98,15 +99,15 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
-	cmd.SysProcAttr.Setpgid = true // an interrupt from the keyboard is for the test alone
+	cmd.SysProcAttr.Setpgid = true // deliver Ctrl-C only to the test process
 	return h.Do(cmd.Start)
 }
 
-// Do calls f in a thread that is on the host: sockets that f opens are the host's.
+// Do calls f on a thread in the host's namespaces, so sockets that f opens belong to the host.
 func (h *Host) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for ever: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		err := unix.Unshare(unix.CLONE_FS)
 		if err == nil {
 			err = unix.Setns(h.pidfd, int(h.cloneFlags))
@@ -122,7 +123,7 @@ func (h *Host) Do(f func() error) error {
 	return nil
 }
 
-// Run runs a command on the host that reads input. What it prints is part of the error.
+// Run runs a command on the host with input as its stdin. Errors include the command's output.
 func (h *Host) Run(input, name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Stdin = strings.NewReader(input)
@@ -138,15 +139,17 @@ func (h *Host) Run(input, name string, args ...string) error {
 	return nil
 }
 
-// Leftovers lists what processes have left on the host: those that still run, shared memory, temporary files, and
-// unix sockets.
+// Leftovers lists the running processes, shared memory files, temporary files and Unix sockets that
+// remain on the host.
 func (h *Host) Leftovers() (left []string, err error) {
 	root := fmt.Sprintf("/proc/%d/root", h.init.Process.Pid)
 	names, err := filepath.Glob(root + "/proc/[0-9]*/cmdline")
 	for _, name := range names {
 		line, e := os.ReadFile(name)
-		if pid := filepath.Base(filepath.Dir(name)); pid != "1" && e == nil && len(line) > 0 { // a dead process has no command line
-			left = append(left, fmt.Sprintf("process %s: %s", pid, strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")))
+		// Zombies have an empty command line.
+		if pid := filepath.Base(filepath.Dir(name)); pid != "1" && e == nil && len(line) > 0 {
+			args := strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")
+			left = append(left, fmt.Sprintf("process %s: %s", pid, args))
 		}
 	}
 	for _, dir := range []string{"/dev/shm", tmpDir} {

@@ -11,29 +11,30 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// LAN is a network that all hosts are on.
+// LAN describes a subnet on which every host has an interface.
 type LAN struct {
-	// Name is the hosts' interface, as in "eth0".
+	// Name is the interface name, such as "eth0".
 	Name string
-	// Subnet is how the hosts' addresses begin, as in "10.99.0"; the host's number follows, from 1.
+	// Subnet is the /24 prefix, such as "10.99.0". The last octet is the host number, starting at
+	// 1.
 	Subnet string
-	// Disconnected says that the hosts do not reach each other on it: the cables end in different networks.
+	// Disconnected leaves the interfaces up but unable to reach each other.
 	Disconnected bool
 }
 
-// Ethernet is the network of hosts for which nothing else is said.
+// Ethernet is the default LAN.
 var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
 
-// Network is some hosts on one switch.
+// Network is a set of hosts connected by a switch.
 type Network struct {
-	// Hosts are called host1, host2, and so on.
+	// Hosts are named host1, host2, and so on.
 	Hosts []*Host
 
-	bridge *Host // the switch: a host that no process of the test runs on
+	bridge *Host // the switch; test processes do not run on it
 	rules  []string
 }
 
-// New makes hosts for t, which end with it. It skips t where the machine cannot have any.
+// New is like Open but closes the Network when t finishes. It skips t if CheckSupport fails.
 func New(t testing.TB, hosts int, lans ...LAN) *Network {
 	t.Helper()
 	testenv.Need(t, "hosts", CheckSupport)
@@ -45,12 +46,12 @@ func New(t testing.TB, hosts int, lans ...LAN) *Network {
 	return n
 }
 
-// CheckSupport returns why this machine cannot have hosts for tests, or nil.
+// CheckSupport returns an error if this machine cannot emulate hosts.
 func CheckSupport() error { return checkSupport() }
 
 var checkSupport = sync.OnceValue(func() error {
 	if os.Getuid() != 0 {
-		return errors.New("only root may make network namespaces")
+		return errors.New("creating network namespaces requires root")
 	}
 	n, err := Open(1)
 	if err != nil {
@@ -60,8 +61,8 @@ var checkSupport = sync.OnceValue(func() error {
 	return n.Drop(nil, nil, LargePackets)
 })
 
-// Open makes hosts. Their interfaces are listed in the order of wires; without any there is Ethernet. The
-// caller closes the Network.
+// Open creates a Network with the given number of hosts. Each gets one interface per LAN, in order;
+// the default is Ethernet. The caller must close the Network.
 func Open(hosts int, lans ...LAN) (*Network, error) {
 	if len(lans) == 0 {
 		lans = []LAN{Ethernet}
@@ -69,7 +70,7 @@ func Open(hosts int, lans ...LAN) (*Network, error) {
 	n := &Network{}
 	if err := n.open(hosts, lans); err != nil {
 		n.Close()
-		return nil, fmt.Errorf("hosts for tests: %w", err)
+		return nil, fmt.Errorf("testhosts: %w", err)
 	}
 	return n, nil
 }
@@ -114,7 +115,7 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 	return nil
 }
 
-// Close ends the hosts and all that runs on them.
+// Close destroys the hosts and kills their processes.
 func (n *Network) Close() {
 	for _, h := range append(n.Hosts, n.bridge) {
 		if h != nil {

@@ -13,20 +13,20 @@ import (
 	"syscall"
 )
 
-// Process is a program that runs on a host, and what it has printed.
+// Process is a process on a Host whose output is captured.
 type Process struct {
-	// Name tells the process apart from others in errors.
+	// Name identifies the process in errors.
 	Name string
 
 	cmd *exec.Cmd
 
 	mu      sync.Mutex
 	lines   []string
-	changed chan struct{} // closed and replaced after each line, and closed for good at the end
+	changed chan struct{} // closed and replaced after each line and on exit
 	exited  bool
 }
 
-// Launch starts cmd on the host and collects what it prints.
+// Launch starts cmd on the host and captures its stdout and stderr.
 func (h *Host) Launch(name string, cmd *exec.Cmd) (*Process, error) {
 	out, in, err := os.Pipe()
 	if err != nil {
@@ -55,7 +55,7 @@ func (p *Process) collect(out io.ReadCloser) {
 			break
 		}
 	}
-	_ = p.cmd.Wait() // State has it
+	_ = p.cmd.Wait() // the result is in cmd.ProcessState
 	p.update(func() { p.exited = true })
 }
 
@@ -67,21 +67,21 @@ func (p *Process) update(f func()) {
 	p.changed = make(chan struct{})
 }
 
-// Signal sends a signal to the process, which may have ended.
+// Signal sends s to the process. It does nothing if the process has exited.
 func (p *Process) Signal(s syscall.Signal) { _ = p.cmd.Process.Signal(s) }
 
-// PID is the process's number as the test sees it.
+// PID returns the process ID in the caller's PID namespace.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Lines returns what the process has printed so far, and whether it has ended.
+// Lines returns the output so far and whether the process has exited.
 func (p *Process) Lines() (lines []string, exited bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.lines), p.exited
 }
 
-// WaitForLine waits for the first line that is wanted, and returns it. It fails when the process ends without one, or
-// ctx does.
+// WaitForLine returns the first output line that satisfies match. It returns an error if the
+// process exits or ctx is done before there is one.
 func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool) (string, error) {
 	for seen := 0; ; {
 		p.mu.Lock()
@@ -92,7 +92,7 @@ func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool)
 		}
 		seen += len(lines)
 		if exited {
-			return "", fmt.Errorf("%s ended (%v) without the line that was waited for", p.Name, p.cmd.ProcessState)
+			return "", fmt.Errorf("%s exited (%v) without printing the expected line", p.Name, p.cmd.ProcessState)
 		}
 		select {
 		case <-changed:
@@ -102,7 +102,7 @@ func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool)
 	}
 }
 
-// Wait waits until the process has ended, and returns its exit status; -1 after a signal.
+// Wait waits for the process to exit and returns its exit code, or -1 if a signal killed it.
 func (p *Process) Wait(ctx context.Context) (int, error) {
 	for {
 		p.mu.Lock()
@@ -114,7 +114,7 @@ func (p *Process) Wait(ctx context.Context) (int, error) {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return 0, fmt.Errorf("%s still runs: %w", p.Name, context.Cause(ctx))
+			return 0, fmt.Errorf("%s is still running: %w", p.Name, context.Cause(ctx))
 		}
 	}
 }

@@ -2,14 +2,15 @@ package testhosts
 
 import "fmt"
 
-// Racks puts the hosts into racks of equal size, in their order, each with a switch of its own. Each host's card has the rate
-// card in each direction, and each rack's way to the others the rate uplink, as in "400mbit". Frames wait their turn; few are
-// lost.
+// Racks divides the hosts, in order, into racks of equal size with one switch each. It limits each
+// NIC to nicRate and each rack's uplink to uplinkRate, per direction. Rates use tc syntax, such as
+// "400mbit". Excess packets are queued and rarely dropped.
 func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
 	commands := ""
 	for r := range racks {
 		commands += fmt.Sprintf("link add rack%d type bridge mcast_snooping 0\nlink set rack%[1]d up\n"+
-			"link add up%[1]d mtu 9000 type veth peer name down%[1]d mtu 9000\nlink set up%[1]d master rack%[1]d up\nlink set down%[1]d master %s up\n", r, Ethernet.Name)
+			"link add up%[1]d mtu 9000 type veth peer name down%[1]d mtu 9000\n"+
+			"link set up%[1]d master rack%[1]d up\nlink set down%[1]d master %s up\n", r, Ethernet.Name)
 	}
 	for i, h := range n.Hosts {
 		commands += fmt.Sprintf("link set %s-%s mtu 9000 master rack%d\n", h.Name, Ethernet.Name, i*racks/len(n.Hosts))
@@ -25,7 +26,8 @@ func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
 		}
 	}
 	for _, h := range n.Hosts {
-		if err := h.Run("", "ip", "link", "set", Ethernet.Name, "mtu", "9000"); err != nil { // with less, this machine has too much to do
+		// Jumbo frames keep the CPU from becoming the bottleneck.
+		if err := h.Run("", "ip", "link", "set", Ethernet.Name, "mtu", "9000"); err != nil {
 			return err
 		}
 		if err := n.Limit(h, nicRate); err != nil {
@@ -35,7 +37,7 @@ func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
 	return nil
 }
 
-// Limit gives the host's card that rate in each direction.
+// Limit limits the NIC of h to rate in each direction.
 func (n *Network) Limit(h *Host, rate string) error {
 	if err := n.bridge.limit(h.Name+"-"+Ethernet.Name, rate); err != nil {
 		return err
@@ -43,7 +45,7 @@ func (n *Network) Limit(h *Host, rate string) error {
 	return h.limit(Ethernet.Name, rate)
 }
 
-// limit bounds what leaves through an interface.
+// limit limits the egress rate of an interface.
 func (h *Host) limit(device, rate string) error {
 	return h.Run("", "tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms")
 }

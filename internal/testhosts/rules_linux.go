@@ -5,25 +5,25 @@ import (
 	"strings"
 )
 
-// Frames that the switch may lose, in the language of nft. The empty string is all of them.
+// Packet matches for Drop, in nftables syntax.
 const (
-	// LargePackets are those longer than most tunnels let through.
+	// LargePackets matches packets that exceed the MTU of a typical tunnel.
 	LargePackets = "ip length > 1400"
-	// SYNPackets are the first ones of connections.
+	// SYNPackets matches TCP connection requests.
 	SYNPackets = "tcp flags & (syn | ack) == syn"
 )
 
-// RandomPackets is that many of 100 frames, by chance.
+// RandomPackets returns a match for the given percentage of packets, chosen at random.
 func RandomPackets(percent int) string { return fmt.Sprintf("numgen random mod 100 < %d", percent) }
 
-// Drop has the switch lose the frames that go from one of the first hosts to one of the second. Nil stands for
-// any host. Neither side is told.
+// Drop makes the switch silently drop matching packets sent by a host in from to a host in to. A
+// nil list means any host, and an empty match means all packets.
 func (n *Network) Drop(from, to []*Host, match string) error {
 	rule := matchPorts("iifname", from) + matchPorts("oifname", to) + match + " drop\n"
 	return n.applyRules(append(n.rules, rule))
 }
 
-// Heal ends what Drop began.
+// Heal removes all rules added by Drop.
 func (n *Network) Heal() error { return n.applyRules(nil) }
 
 func (n *Network) applyRules(rules []string) error {
@@ -43,7 +43,7 @@ func matchPorts(side string, hosts []*Host) string {
 	return side + " { " + strings.Join(names, ", ") + " } "
 }
 
-// Unplug takes the cables out of the host, which sees it; Plug puts them in again.
+// Unplug takes down the switch ports of h, which sees a loss of carrier.
 func (n *Network) Unplug(h *Host) error { return n.setLinks(h, "down") }
 
 // Plug undoes Unplug.

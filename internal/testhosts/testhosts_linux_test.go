@@ -26,7 +26,7 @@ func launch(t *testing.T, h *testhosts.Host, script string) *testhosts.Process {
 
 func equals(what string) func(string) bool { return func(line string) bool { return line == what } }
 
-// checkReachable checks whether packets with size bytes go from one host to another, and back.
+// checkReachable asserts that a UDP round trip of size bytes succeeds if and only if want is true.
 func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, network, size int) {
 	t.Helper()
 	var server, client net.Conn
@@ -47,7 +47,7 @@ func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, network, 
 			if err != nil {
 				return
 			}
-			_, _ = server.(*net.UDPConn).WriteTo(b[:n], from) // the client sends again
+			_, _ = server.(*net.UDPConn).WriteTo(b[:n], from) // the client retries
 		}
 	}()
 	tries := 2
@@ -55,7 +55,7 @@ func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, network, 
 		tries = 300
 	}
 	err := errors.New("not sent")
-	for i := 0; i < tries && err != nil; i++ { // a packet may be lost while hosts look for each other
+	for i := 0; i < tries && err != nil; i++ { // packets may be lost during ARP resolution
 		require.NoError(t, client.SetDeadline(time.Now().Add(50*time.Millisecond)))
 		if _, err = client.Write(make([]byte, size)); err == nil {
 			_, err = client.Read(make([]byte, 2000))
@@ -115,7 +115,7 @@ func TestSignals(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err = p.Wait(ctx)
-	assert.ErrorIs(t, err, context.DeadlineExceeded, "a stopped process does not end")
+	assert.ErrorIs(t, err, context.DeadlineExceeded, "a stopped process must not exit")
 	p.Signal(syscall.SIGCONT)
 	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
@@ -124,7 +124,7 @@ func TestSignals(t *testing.T) {
 	assert.ErrorContains(t, err, "exit status 3")
 }
 
-// TestOwnerKilled kills the process that made a host: what ran there ends.
+// TestOwnerKilled checks that a host's processes die when the process that created it is killed.
 func TestOwnerKilled(t *testing.T) {
 	if os.Getenv("RINGO_TEST_OWNER") != "" {
 		n, err := testhosts.Open(1)
@@ -136,7 +136,7 @@ func TestOwnerKilled(t *testing.T) {
 		os.NewFile(3, "witness").Close()
 		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGKILL))
 	}
-	testhosts.New(t, 1) // skips where there can be none
+	testhosts.New(t, 1) // skips the test if hosts are unsupported
 	ends, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
 	theirs, ours := os.NewFile(uintptr(ends[0]), "theirs"), os.NewFile(uintptr(ends[1]), "ours")
@@ -152,5 +152,5 @@ func TestOwnerKilled(t *testing.T) {
 	defer witness.Close()
 	require.NoError(t, witness.SetReadDeadline(time.Now().Add(10*time.Second)))
 	_, err = witness.Read(make([]byte, 1))
-	assert.ErrorContains(t, err, "EOF", "the last process that has the other end is gone")
+	assert.ErrorContains(t, err, "EOF", "the process on the host should have exited and closed the socket")
 }

@@ -12,55 +12,55 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// How soon each healthy rank must have its error, after the fault began.
+// Time limits from the start of a fault until every healthy rank has returned an error.
 const (
 	crashBound     = 500 * time.Millisecond // the kernel closes a dead process's connections
-	freezeBound    = 15 * time.Second       // nothing but silence tells
-	partitionBound = 11 * time.Second       // the same, of a host
-	joinBound      = 10 * time.Second       // Join ends after joinTimeout
+	freezeBound    = 15 * time.Second       // a stopped process is detected only by a timeout
+	partitionBound = 11 * time.Second       // likewise for an unreachable host
+	joinBound      = 10 * time.Second       // Join fails after joinTimeout
 )
 
-// joinTimeout bounds Join where a fault keeps it from ending.
+// joinTimeout is the JoinTimeout for faults that prevent Join from succeeding.
 const joinTimeout = 8 * time.Second
 
-// fault is something that happens to jobs.
+// fault describes one kind of injected failure.
 type fault struct {
 	name  string
-	hosts int           // at least so many
-	bound time.Duration // 0: the job goes on
-	// maySurvive says that the job goes on where it has no connection that the fault ends.
+	hosts int           // minimum number of hosts
+	bound time.Duration // detection time limit, or 0 if the job must survive
+	// maySurvive allows the job to continue, since it may not use the affected path.
 	maySurvive bool
-	// duringJoin says that inject starts the job itself.
+	// duringJoin means that inject starts the job itself.
 	duringJoin bool
 	inject     func(*trial) error
 }
 
-// faults are all of them. Who is the right culprit:
+// faults lists all fault kinds. A healthy rank's error must identify:
 //
-//   - of a dead, frozen or starved process, its rank; of several, any of them;
-//   - of a host that is cut off or mute or deaf, any of its ranks. A host that is cut off names one of the others: from there, they
-//     are silent. What a host says that is mute or deaf does not count;
-//   - of a way that is cut between two hosts, in one direction or both, any rank of the two;
-//   - of a network in halves, for either half, any rank of the other.
+//   - for killed, frozen or out-of-memory processes, any of their ranks;
+//   - for a partition, including an isolated host, any rank on the other side;
+//   - for a host that cannot send or cannot receive, any of its ranks (their own errors are not
+//     checked);
+//   - for a broken path between two hosts, any rank on either host.
 var faults = []fault{
 	{name: "killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.randomRanks(1)) }},
 	{name: "two killed", hosts: 3, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.randomRanks(2)) }},
-	{name: "all of a host killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.ranksOn(t.randomHost())) }},
-	{name: "store's rank killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, []int{0}) }},
+	{name: "all ranks of a host killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.ranksOn(t.randomHost())) }},
+	{name: "store rank killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, []int{0}) }},
 	{name: "out of memory", hosts: 2, bound: crashBound, inject: exhaustMemory},
 	{name: "frozen", hosts: 2, bound: freezeBound, inject: freeze(1)},
 	{name: "two frozen", hosts: 3, bound: freezeBound, inject: freeze(2)},
-	{name: "store's rank frozen", hosts: 2, bound: freezeBound, inject: func(t *trial) error { return t.freeze([]int{0}) }},
-	{name: "frozen for a while", hosts: 2, inject: freezeBriefly},
-	{name: "host cut off", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.randomHost())) }},
-	{name: "store's host cut off", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.Hosts[0])) }},
-	{name: "halves", hosts: 4, bound: partitionBound, inject: func(t *trial) error {
+	{name: "store rank frozen", hosts: 2, bound: freezeBound, inject: func(t *trial) error { return t.freeze([]int{0}) }},
+	{name: "frozen briefly", hosts: 2, inject: freezeBriefly},
+	{name: "host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.randomHost())) }},
+	{name: "store host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.Hosts[0])) }},
+	{name: "partition into halves", hosts: 4, bound: partitionBound, inject: func(t *trial) error {
 		return t.partition(append(t.ranksOn(t.net.Hosts[0]), t.ranksOn(t.net.Hosts[1+t.random.IntN(3)])...))
 	}},
-	{name: "host deaf", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, nil, h) }},
-	{name: "host mute", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, h, nil) }},
-	{name: "one way between two", hosts: 3, bound: partitionBound, maySurvive: true, inject: partitionOneWay},
-	{name: "loss for a while", hosts: 2, inject: dropRandomPackets},
+	{name: "host cannot receive", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, nil, h) }},
+	{name: "host cannot send", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, h, nil) }},
+	{name: "one-way partition", hosts: 3, bound: partitionBound, maySurvive: true, inject: partitionOneWay},
+	{name: "transient packet loss", hosts: 2, inject: dropRandomPackets},
 	{name: "flapping link", hosts: 2, inject: flap},
 	{name: "firewall while running", hosts: 2, inject: func(t *trial) error { return t.net.Drop(nil, nil, testhosts.SYNPackets) }},
 	{name: "no descriptors while running", hosts: 2, inject: noDescriptors},
@@ -70,13 +70,12 @@ var faults = []fault{
 	{name: "second job on the port", hosts: 2, duringJoin: true, inject: startSecondJob},
 }
 
-// randomRanks returns n ranks.
+// randomRanks returns n distinct random ranks.
 func (t *trial) randomRanks(n int) []int { return t.random.Perm(len(t.Hosts))[:n] }
 
-// randomHost returns a host.
 func (t *trial) randomHost() *testhosts.Host { return t.net.Hosts[t.random.IntN(len(t.net.Hosts))] }
 
-// ranksOn returns the ranks on a host.
+// ranksOn returns the ranks that run on h.
 func (t *trial) ranksOn(h *testhosts.Host) (ranks []int) {
 	for r, where := range t.Hosts {
 		if where == h {
@@ -86,7 +85,7 @@ func (t *trial) ranksOn(h *testhosts.Host) (ranks []int) {
 	return ranks
 }
 
-// markFaulty says that ranks are sick, and that all others are to name one of them.
+// markFaulty records that the other ranks' errors must identify one of ranks.
 func (t *trial) markFaulty(ranks []int) {
 	t.faulty, t.validSuspects = ranks, func(int) []int { return ranks }
 	t.result.Target = fmt.Sprintf("ranks %v", ranks)
@@ -100,7 +99,7 @@ func (t *trial) signal(s syscall.Signal, ranks []int) error {
 	return nil
 }
 
-// freeze stops ranks. They thaw when the others have ended, and must end then, too.
+// freeze stops ranks with SIGSTOP. They are resumed once the others have failed and must then exit.
 func (t *trial) freeze(ranks []int) error {
 	t.resume = func() {
 		for _, r := range ranks {
@@ -114,7 +113,7 @@ func freeze(n int) func(*trial) error {
 	return func(t *trial) error { return t.freeze(t.randomRanks(n)) }
 }
 
-// freezeBriefly freezes a rank for less time than makes it dead.
+// freezeBriefly stops a rank for less than the failure detection timeout.
 func freezeBriefly(t *trial) error {
 	v := t.randomRanks(1)
 	_ = t.freeze(v)
@@ -124,7 +123,7 @@ func freezeBriefly(t *trial) error {
 	return nil
 }
 
-// exhaustMemory lets a rank use up what memory it may have.
+// exhaustMemory limits a rank's address space and makes it allocate until it crashes.
 func exhaustMemory(t *trial) error {
 	v := t.randomRanks(1)
 	t.markFaulty(v)
@@ -147,7 +146,7 @@ func exhaustMemory(t *trial) error {
 	return err
 }
 
-// partition parts the hosts of some ranks from those of all others.
+// partition disconnects the hosts of the ranks in side from all other hosts.
 func (t *trial) partition(side []int) error {
 	var other []int
 	var sideHosts, otherHosts []*testhosts.Host
@@ -168,7 +167,7 @@ func (t *trial) partition(side []int) error {
 	return t.drop(sideHosts, otherHosts, otherHosts, sideHosts)
 }
 
-// drop loses all frames from the first hosts to the second, from the third to the fourth, and so on.
+// drop takes (from, to) pairs of host lists and drops all packets in those directions.
 func (t *trial) drop(pairs ...[]*testhosts.Host) error {
 	for pair := range slices.Chunk(pairs, 2) {
 		if err := t.net.Drop(pair[0], pair[1], ""); err != nil {
@@ -178,7 +177,8 @@ func (t *trial) drop(pairs ...[]*testhosts.Host) error {
 	return nil
 }
 
-// impairHost loses what goes from one host to another, where nil is any, and says that h is to blame.
+// impairHost marks the ranks on h as faulty and drops packets in one direction. A nil from or to
+// means any host.
 func (t *trial) impairHost(h, from, to *testhosts.Host) error {
 	t.markFaulty(t.ranksOn(h))
 	return t.drop(hostList(from), hostList(to))

@@ -1,5 +1,6 @@
-// Command faults injects faults into running jobs, by seed, and checks what the healthy ranks say: how soon, and about whom. It
-// prints a table, and exits with 1 when a bound is broken. The jobs run on hosts made of namespaces, several at a time.
+// Command faults injects seeded faults into jobs on emulated hosts and checks that the healthy
+// ranks fail promptly and identify the right rank. It prints a summary table and exits with status
+// 1 if any trial fails.
 package main
 
 import (
@@ -18,10 +19,10 @@ import (
 )
 
 var (
-	numFaults   = flag.Int("n", 300, "faults to inject")
-	seed        = flag.Uint64("seed", 0, "the first fault's seed, which says all about it; 0: any. The others have the next ones")
-	parallelism = flag.Int("j", 6, "jobs at a time")
-	outDir      = flag.String("o", "out/faults", "folder for faults.jsonl, a line for each, and for what the ranks of failed ones printed")
+	numFaults   = flag.Int("n", 300, "number of faults to inject")
+	seed        = flag.Uint64("seed", 0, "seed of the first trial, incremented for each further one (0 picks a random seed)")
+	parallelism = flag.Int("j", 6, "number of trials to run in parallel")
+	outDir      = flag.String("o", "out/faults", "output directory for faults.jsonl and the logs of failed trials")
 )
 
 func main() {
@@ -41,7 +42,7 @@ func main() {
 	}
 }
 
-// run injects the faults, and reports whether all bounds held.
+// run runs the trials and reports whether all passed.
 func run(ctx context.Context) (ok bool, err error) {
 	if err := testhosts.CheckSupport(); err != nil {
 		return false, err
@@ -65,7 +66,7 @@ func run(ctx context.Context) (ok bool, err error) {
 			return false, err
 		}
 		if !r.ok() {
-			fmt.Printf("\n%s\n  again: make test-faults FAULTS=1 SEED=%d\n", r, r.Seed)
+			fmt.Printf("\n%s\n  to reproduce: make test-faults FAULTS=1 SEED=%d\n", r, r.Seed)
 		}
 	}
 	if ctx.Err() != nil {
@@ -74,7 +75,7 @@ func run(ctx context.Context) (ok bool, err error) {
 	return printSummary(os.Stdout, all), nil
 }
 
-// runTrials runs all trials, several at a time.
+// runTrials runs the trials in parallel. It closes the returned channel after the last result.
 func runTrials(ctx context.Context) <-chan result {
 	seeds, results := make(chan uint64), make(chan result)
 	go func() {

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// dropRandomPackets loses some frames for some seconds.
+// dropRandomPackets causes 1-5% packet loss for a few seconds.
 func dropRandomPackets(t *trial) error {
 	percent := 1 + t.random.IntN(5)
 	t.result.Target = fmt.Sprintf("%d %%", percent)
@@ -26,7 +26,7 @@ func dropRandomPackets(t *trial) error {
 	return t.net.Heal()
 }
 
-// flap takes a host's cable out and puts it in again.
+// flap takes a host's link down and up again, up to three times.
 func flap(t *trial) error {
 	h := t.randomHost()
 	t.result.Target = h.Name
@@ -44,7 +44,7 @@ func flap(t *trial) error {
 	return nil
 }
 
-// noDescriptors forbids a rank to open anything more.
+// noDescriptors lowers a rank's RLIMIT_NOFILE to just above its highest open descriptor.
 func noDescriptors(t *trial) error {
 	v := t.randomRanks(1)[0]
 	t.result.Target = fmt.Sprint("rank ", v)
@@ -55,19 +55,20 @@ func noDescriptors(t *trial) error {
 	}
 	limit := uint64(0)
 	for _, fd := range open {
-		n, _ := strconv.ParseUint(fd.Name(), 10, 64) // names are numbers
+		n, _ := strconv.ParseUint(fd.Name(), 10, 64) // all names are numeric
 		limit = max(limit, n+1)
 	}
 	return unix.Prlimit(pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}, nil)
 }
 
-// firewallDuringJoin keeps connections away from a host. The ranks meet all the same, or say which address does not answer.
+// firewallDuringJoin blocks incoming connections to one host. Errors on the other hosts must
+// include its address.
 func firewallDuringJoin(t *trial) error {
 	h := t.randomHost()
 	t.result.Target = h.Name
 	t.wantText = func(r *job.Rank) string {
 		if r.Host == h {
-			return "" // it sees the others not come
+			return "" // this rank sees only that its peers never connect
 		}
 		return h.Addresses[0]
 	}
@@ -81,7 +82,7 @@ func firewallDuringJoin(t *trial) error {
 	return t.Start()
 }
 
-// fewDescriptors starts a rank that can open hardly anything.
+// fewDescriptors starts one rank with a limit of 8 file descriptors.
 func fewDescriptors(t *trial) error {
 	v := t.randomRanks(1)[0]
 	t.result.Target = fmt.Sprint("rank ", v)
@@ -106,7 +107,7 @@ func fewDescriptors(t *trial) error {
 	return nil
 }
 
-// restart kills a rank while it waits in Join for another, and starts it again.
+// restart kills and restarts a rank that is waiting in Join.
 func restart(t *trial) error {
 	order := t.randomRanks(len(t.Hosts))
 	v, last := order[0], order[len(order)-1]
@@ -128,7 +129,8 @@ func restart(t *trial) error {
 	return t.Start(v, last)
 }
 
-// startSecondJob starts another job on the same hosts and port while this one forms. It may have to give up.
+// startSecondJob starts another job on the same hosts and port during bootstrap. The second job may
+// fail, but must not hang or compute wrong results.
 func startSecondJob(t *trial) error {
 	other := job.New("second job", job.Plan{Factor: 100, JoinTimeout: joinTimeout}, t.Hosts...)
 	t.ID, other.ID = "first", "second"

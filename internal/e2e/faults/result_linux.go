@@ -12,22 +12,22 @@ import (
 	"github.com/ringo-ccl/ringo/internal/e2e/job"
 )
 
-// result is what came of a fault.
+// result is the outcome of a trial.
 type result struct {
 	Seed   uint64 `json:"seed"`
 	Fault  string `json:"fault"`
 	Hosts  int    `json:"hosts"`
 	Ranks  int    `json:"ranks"`
-	Target string `json:"what,omitempty"` // to whom it happened
+	Target string `json:"target,omitempty"` // affected ranks or hosts
 
-	Detected      []float64 `json:"detected,omitempty"` // seconds until each healthy rank had its error
-	Late          int       `json:"late"`               // of them, later than the bound
-	Misattributed []string  `json:"culprits,omitempty"` // errors that name the wrong one
-	Unclear       []string  `json:"texts,omitempty"`    // errors that do not say what a user has to know
+	Detected      []float64 `json:"detected,omitempty"`      // seconds until each healthy rank failed
+	Late          int       `json:"late"`                    // detections that exceeded the bound
+	Misattributed []string  `json:"misattributed,omitempty"` // errors that blame the wrong rank
+	Unclear       []string  `json:"unclear,omitempty"`       // errors that lack required details
 	Hangs         int       `json:"hangs"`
 	WrongSums     int       `json:"wrong_sums"`
 	Leftovers     []string  `json:"leftovers,omitempty"`
-	OtherError    string    `json:"trouble,omitempty"` // anything else
+	OtherError    string    `json:"other_error,omitempty"`
 	Logs          string    `json:"logs,omitempty"`
 }
 
@@ -40,7 +40,7 @@ var (
 	rankAndHost = regexp.MustCompile(`rank \d+ \(host\d+`)
 )
 
-// recordError takes in the error of a healthy rank.
+// recordError checks the latency, attribution and text of a healthy rank's error.
 func (r *result) recordError(rank *job.Rank, e job.Event, after, bound time.Duration, validSuspects []int) {
 	r.Detected = append(r.Detected, math.Round(after.Seconds()*1000)/1000)
 	if after > bound {
@@ -48,7 +48,7 @@ func (r *result) recordError(rank *job.Rank, e job.Event, after, bound time.Dura
 	}
 	msg := fmt.Sprintf("%s: %s", rank.Name, e.Text)
 	if !slices.Contains(validSuspects, e.FailedRank) {
-		r.Misattributed = append(r.Misattributed, fmt.Sprintf("%d instead of %v: %s", e.FailedRank, validSuspects, msg))
+		r.Misattributed = append(r.Misattributed, fmt.Sprintf("blamed rank %d, want one of %v: %s", e.FailedRank, validSuspects, msg))
 	}
 	if unclearText.MatchString(e.Text) || e.FailedRank >= 0 && !rankAndHost.MatchString(e.Text) || len(e.Text) > 1000 {
 		r.Unclear = append(r.Unclear, msg)
@@ -64,21 +64,27 @@ func (r result) String() string {
 		}
 	}
 	fmt.Fprintf(&b, " detected after %v s\n", r.Detected)
-	for what, list := range map[string][]string{"wrong culprit": r.Misattributed, "unclear": r.Unclear, "left": r.Leftovers, "trouble": {r.OtherError}} {
+	for what, list := range map[string][]string{
+		"misattributed": r.Misattributed,
+		"unclear":       r.Unclear,
+		"leftover":      r.Leftovers,
+		"error":         {r.OtherError},
+	} {
 		for _, s := range list {
 			if s != "" {
 				fmt.Fprintf(&b, "  %s: %s\n", what, s)
 			}
 		}
 	}
-	fmt.Fprintf(&b, "  what the ranks printed: %s", r.Logs)
+	fmt.Fprintf(&b, "  logs: %s", r.Logs)
 	return b.String()
 }
 
-// printSummary prints a line for each fault and one for all, and reports whether all bounds held.
+// printSummary prints a Markdown table with one row per fault kind and a total. It reports whether
+// all trials passed.
 func printSummary(w io.Writer, results []result) (ok bool) {
 	ok = true
-	fmt.Fprintln(w, "\n| fault | number | median s | p99 s | max s | late | wrong culprits | hangs | wrong sums | leftovers | other |")
+	fmt.Fprintln(w, "\n| fault | trials | median s | p99 s | max s | late | misattributed | hangs | wrong sums | leftovers | other |")
 	fmt.Fprintln(w, "| --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |")
 	for _, f := range append(slices.Clone(faults), fault{name: "all"}) {
 		var times []float64
@@ -89,7 +95,11 @@ func printSummary(w io.Writer, results []result) (ok bool) {
 			}
 			n++
 			times = append(times, r.Detected...)
-			late, misattributed, hangs, sums, left = late+r.Late, misattributed+len(r.Misattributed), hangs+r.Hangs, sums+r.WrongSums, left+len(r.Leftovers)
+			late += r.Late
+			misattributed += len(r.Misattributed)
+			hangs += r.Hangs
+			sums += r.WrongSums
+			left += len(r.Leftovers)
 			other += len(r.Unclear)
 			if r.OtherError != "" {
 				other++
@@ -104,7 +114,7 @@ func printSummary(w io.Writer, results []result) (ok bool) {
 	return ok
 }
 
-// quantile is empty where the job goes on.
+// quantile sorts times and formats their q-quantile. It returns "" if times is empty.
 func quantile(times []float64, q float64) string {
 	if len(times) == 0 {
 		return ""

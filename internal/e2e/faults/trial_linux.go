@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// trial is a job to which something happens.
+// trial is one job with one injected fault.
 type trial struct {
 	*job.Job
 	ctx    context.Context
@@ -25,24 +25,30 @@ type trial struct {
 	fault  fault
 	result *result
 
-	began time.Time // when the fault began, or, if the job is to go on, when it was over
-	// faulty are the ranks whose own errors count for nothing; all the same they must not hang.
+	began time.Time // start of the fault, or its end if the job must survive
+	// faulty lists the ranks whose errors are not checked. They still must not hang.
 	faulty []int
-	// validSuspects returns whom a healthy rank may name.
+	// validSuspects returns the ranks that a healthy rank may report as failed.
 	validSuspects func(rank int) []int
-	// wantText returns what a rank's error has to contain.
+	// wantText returns a substring that the rank's error must contain.
 	wantText func(*job.Rank) string
-	// resume is called when the healthy ranks have ended.
+	// resume is called after the healthy ranks have failed.
 	resume func()
 }
 
-// hangTimeout is how long after a bound a rank may still end. Later ones hang.
+// hangTimeout is how far a rank may exceed the bound before it counts as hung instead of late.
 const hangTimeout = 15 * time.Second
 
-// runTrial injects the fault that seed stands for.
+// runTrial runs the trial determined by seed.
 func runTrial(ctx context.Context, seed uint64) (r result) {
-	t := &trial{ctx: ctx, random: rand.New(rand.NewPCG(seed, 0)), fault: faults[seed%uint64(len(faults))], result: &r, resume: func() {},
-		wantText: func(*job.Rank) string { return "" }}
+	t := &trial{
+		ctx:      ctx,
+		random:   rand.New(rand.NewPCG(seed, 0)),
+		fault:    faults[seed%uint64(len(faults))],
+		result:   &r,
+		resume:   func() {},
+		wantText: func(*job.Rank) string { return "" },
+	}
 	r.Seed, r.Fault = seed, t.fault.name
 	if err := t.run(); err != nil {
 		r.OtherError = err.Error()
@@ -69,7 +75,7 @@ func (t *trial) run() (err error) {
 		t.checkAborts()
 	}
 	for _, r := range t.Ranks {
-		r.Signal(syscall.SIGKILL) // the sick and the hanging ones
+		r.Signal(syscall.SIGKILL) // faulty and hung ranks may still be running
 		if _, err := r.Wait(t.ctx); err != nil {
 			return err
 		}
@@ -84,7 +90,8 @@ func (t *trial) run() (err error) {
 	return nil
 }
 
-// chooseJob chooses a job: one or two ranks a host, side by side or in turn, and messages of any size.
+// chooseJob creates a job with a random message size and one or two ranks per host, in block or
+// round-robin order.
 func (t *trial) chooseJob() {
 	hosts := t.net.Hosts
 	if t.random.IntN(3) == 0 {
@@ -106,14 +113,14 @@ func (t *trial) inject() error {
 		return err
 	}
 	if err := t.waitRunning(time.Time{}); err != nil {
-		return fmt.Errorf("the job does not start: %w", err)
+		return fmt.Errorf("job failed to start: %w", err)
 	}
 	t.sleepBetween(0, 200*time.Millisecond)
 	t.began = time.Now()
 	return t.fault.inject(t)
 }
 
-// sleepBetween waits for any time between two.
+// sleepBetween sleeps for a random duration in [lo, hi).
 func (t *trial) sleepBetween(lo, hi time.Duration) {
 	select {
 	case <-time.After(lo + time.Duration(t.random.Int64N(int64(hi-lo)))):
@@ -121,7 +128,7 @@ func (t *trial) sleepBetween(lo, hi time.Duration) {
 	}
 }
 
-// waitRunning waits until each rank has done a step after since.
+// waitRunning waits until every rank has completed a step after since.
 func (t *trial) waitRunning(since time.Time) error {
 	ctx, cancel := context.WithTimeout(t.ctx, 2*hangTimeout)
 	defer cancel()
@@ -139,7 +146,7 @@ func (t *trial) waitRunning(since time.Time) error {
 	return nil
 }
 
-// checkSurvives checks that the job does as if nothing had happened.
+// checkSurvives checks that the job keeps running and shuts down cleanly.
 func (t *trial) checkSurvives() {
 	err := t.waitRunning(t.began)
 	if err == nil {
@@ -158,11 +165,11 @@ func (t *trial) checkSurvives() {
 		t.result.Hangs++
 	}
 	if err != nil {
-		t.result.OtherError = "the job does not go on: " + err.Error()
+		t.result.OtherError = "job did not survive: " + err.Error()
 	}
 }
 
-// checkAborts checks that each healthy rank gets an error in time that names a culprit.
+// checkAborts checks that every healthy rank fails in time and identifies a valid suspect.
 func (t *trial) checkAborts() {
 	if t.fault.maySurvive && t.waitRunning(t.began.Add(t.fault.bound)) == nil {
 		t.checkSurvives()
@@ -179,7 +186,7 @@ func (t *trial) checkAborts() {
 		}
 		t.result.recordError(r, e, max(0, e.Time.Sub(t.began)), t.fault.bound, t.validSuspects(r.Number))
 		if wantText := t.wantText(r); !strings.Contains(e.Text, wantText) {
-			t.result.Unclear = append(t.result.Unclear, fmt.Sprintf("%s does not say %q: %s", r.Name, wantText, e.Text))
+			t.result.Unclear = append(t.result.Unclear, fmt.Sprintf("error of %s does not contain %q: %s", r.Name, wantText, e.Text))
 		}
 	}
 	t.resume()
@@ -192,7 +199,7 @@ func (t *trial) checkAborts() {
 	}
 }
 
-// countWrongSums looks for wrong ones.
+// countWrongSums adds the wrong results that r reported to t.result.
 func (t *trial) countWrongSums(r *job.Rank) {
 	for _, e := range r.Events() {
 		if e.Kind == job.WrongResult {
@@ -201,7 +208,7 @@ func (t *trial) countWrongSums(r *job.Rank) {
 	}
 }
 
-// saveLogs writes what the ranks printed, and returns where.
+// saveLogs writes the ranks' output to files. It returns their directory, or an error message.
 func (t *trial) saveLogs() string {
 	dir := filepath.Join(*outDir, fmt.Sprint(t.result.Seed))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -215,7 +222,8 @@ func (t *trial) saveLogs() string {
 			continue
 		}
 		lines, _ := r.Lines()
-		if err := os.WriteFile(filepath.Join(dir, fmt.Sprint("rank", r.Number)), []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+		file := filepath.Join(dir, fmt.Sprint("rank", r.Number))
+		if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
 			return err.Error()
 		}
 	}

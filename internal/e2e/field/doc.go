@@ -1,4 +1,4 @@
-// Package field holds situations in which jobs were found by those who run them: networks that lead nowhere, hosts
-// that fall silent, programs that freeze, and other jobs beside this one. Its tests rebuild them, with namespaces as
-// hosts. They need root, and wait more than they compute.
+// Package field contains end-to-end tests of deployment problems such as disconnected networks,
+// unreachable hosts, frozen processes and conflicting jobs. The tests run on emulated hosts and
+// require root. They spend most of their time waiting for timeouts.
 package field

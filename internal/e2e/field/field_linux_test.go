@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// hosts makes hosts for a test that runs beside others.
+// hosts marks t as slow and parallel, and creates n hosts for it.
 func hosts(t *testing.T, n int, wires ...testhosts.LAN) []*testhosts.Host {
 	return network(t, n, wires...).Hosts
 }
@@ -34,7 +34,7 @@ func network(t *testing.T, n int, wires ...testhosts.LAN) *testhosts.Network {
 	return testhosts.New(t, n, wires...)
 }
 
-// start starts all ranks of jobs. What they print is logged if t fails.
+// start starts all ranks of jobs. Their output is logged if t fails.
 func start(t *testing.T, jobs ...*job.Job) {
 	t.Helper()
 	for _, j := range jobs {
@@ -55,26 +55,26 @@ func logOnFailure(t *testing.T, j *job.Job) {
 	}
 }
 
-// expect waits until each of ranks has said kind, and returns the events.
+// expect waits for an event of the given kind from each rank and returns the events.
 func expect(t *testing.T, timeout time.Duration, kind job.Kind, ranks ...*job.Rank) (events []job.Event) {
 	t.Helper()
 	ctx := deadline(t, timeout)
 	for _, r := range ranks {
 		e, err := r.WaitFor(ctx, kind)
-		require.NoError(t, err, "%s, %s in %v", r.Name, kind, timeout)
+		require.NoError(t, err, "%s: no %s event within %v", r.Name, kind, timeout)
 		events = append(events, e)
 	}
 	return events
 }
 
-// deadline is a context that ends with t, or sooner.
+// deadline returns the test's context with a timeout.
 func deadline(t *testing.T, timeout time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// expectDone waits until the jobs have ended well.
+// expectDone waits for the jobs to finish successfully.
 func expectDone(t *testing.T, timeout time.Duration, jobs ...*job.Job) {
 	t.Helper()
 	for _, j := range jobs {
@@ -82,14 +82,16 @@ func expectDone(t *testing.T, timeout time.Duration, jobs ...*job.Job) {
 	}
 }
 
-// expectFailure waits until each of ranks has failed, and checks that it names one of the culprits, in words for people.
+// expectFailure waits for each rank to fail. Its error must identify one of the faulty ranks and
+// must not expose a raw context error.
 func expectFailure(t *testing.T, timeout time.Duration, faulty []int, ranks ...*job.Rank) {
 	t.Helper()
 	for i, e := range expect(t, timeout, job.Failed, ranks...) {
-		assert.True(t, slices.Contains(faulty, e.FailedRank), "%s names %d instead of %v: %s", ranks[i].Name, e.FailedRank, faulty, e.Text)
+		assert.True(t, slices.Contains(faulty, e.FailedRank),
+			"%s blamed rank %d, want one of %v: %s", ranks[i].Name, e.FailedRank, faulty, e.Text)
 		assert.NotRegexp(t, "context (deadline exceeded|canceled|ended)", e.Text)
 	}
 }
 
-// endless is a plan for jobs to which something happens.
+// endless is the plan for jobs that run until they fail or are stopped.
 var endless = job.Plan{Steps: job.Endless, Pause: 20 * time.Millisecond}

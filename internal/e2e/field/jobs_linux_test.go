@@ -14,7 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// TestStartedTwice: a script that names a fixed place to meet is started a second time. The first run goes on.
+// TestStartedTwice checks that a running job is unaffected by a second launch with the same
+// rendezvous address.
 func TestStartedTwice(t *testing.T) {
 	h := hosts(t, 1)[0]
 	for name, env := range map[string]string{"directory": "RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store"), "port": ""} {
@@ -38,8 +39,8 @@ func TestStartedTwice(t *testing.T) {
 	}
 }
 
-// TestOnePortTwoJobs: two jobs get the same port on one machine, and the first one's last rank comes after the second
-// job. Nobody adds up numbers of both.
+// TestOnePortTwoJobs starts a second job on the same port while the first is waiting for its last
+// rank. The ranks of the two jobs must not mix.
 func TestOnePortTwoJobs(t *testing.T) {
 	h := hosts(t, 1)[0]
 	a := job.New("first job", job.Plan{JoinTimeout: 12 * time.Second}, h, h, h)
@@ -60,17 +61,16 @@ func TestOnePortTwoJobs(t *testing.T) {
 	expectDone(t, 15*time.Second, a)
 }
 
-// TestManyGroups: a program has groups one after the other, at the same time, and both, with nothing but the
-// launcher's environment.
+// TestManyGroups creates sequential and concurrent groups configured only by the environment.
 func TestManyGroups(t *testing.T) {
 	h := hosts(t, 2)
 	var jobs []*job.Job
 	for i, p := range []job.Plan{{Groups: 5}, {Concurrent: 2}, {Groups: 3, Concurrent: 3}} {
 		p.JoinTimeout = 10 * time.Second
 		for k, layout := range [][]*testhosts.Host{{h[0], h[0], h[0]}, {h[0], h[1], h[0]}} {
-			tcpJob := job.New("over a port", p, layout...)
+			tcpJob := job.New("TCP store", p, layout...)
 			tcpJob.Port = job.Port + 10*i + k
-			fileJob := job.New("over a directory", p, layout...)
+			fileJob := job.New("file store", p, layout...)
 			fileJob.Env = []string{"RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store")}
 			jobs = append(jobs, tcpJob, fileJob)
 		}
@@ -79,11 +79,11 @@ func TestManyGroups(t *testing.T) {
 	expectDone(t, 40*time.Second, jobs...)
 }
 
-// TestWrapper: between mpirun and the program stands a script, or a program that starts it and waits.
+// TestWrapper runs the ranks under mpirun through a wrapper script or process.
 func TestWrapper(t *testing.T) {
 	h := hosts(t, 1)[0]
 	if out, err := exec.Command("mpirun", "--version").Output(); err != nil || !strings.Contains(string(out), "Open MPI") {
-		t.Skip("needs mpirun of Open MPI")
+		t.Skip("requires Open MPI's mpirun")
 	}
 	for name, wrapper := range map[string][]string{
 		"script":  {"sh", "-c", `export OMP_NUM_THREADS=1; "$@"; exit $?`, "sh"},
@@ -106,8 +106,8 @@ func TestWrapper(t *testing.T) {
 	}
 }
 
-// TestSeparateUsers: the ranks of one host are different users, or run in containers of one pod. They join, over TCP
-// if they cannot share memory.
+// TestSeparateUsers runs the ranks of one host as different users or in separate containers. They
+// must fall back to TCP if they cannot share memory.
 func TestSeparateUsers(t *testing.T) {
 	h := hosts(t, 1)[0]
 	for name, wrapper := range map[string][]string{
@@ -125,7 +125,7 @@ func TestSeparateUsers(t *testing.T) {
 	}
 }
 
-// TestMasterAddrAliases: rank 0 calls its own host localhost, and the others by its address.
+// TestMasterAddrAliases sets MASTER_ADDR to localhost on rank 0 and to its IP address elsewhere.
 func TestMasterAddrAliases(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{JoinTimeout: 10 * time.Second}, h...)
@@ -137,7 +137,7 @@ func TestMasterAddrAliases(t *testing.T) {
 	expectDone(t, 20*time.Second, j)
 }
 
-// TestWrongMasterAddr: rank 0 runs on another host than the address says. It says so at once.
+// TestWrongMasterAddr checks that rank 0 fails promptly if MASTER_ADDR refers to another host.
 func TestWrongMasterAddr(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{}, h...)

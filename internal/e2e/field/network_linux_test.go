@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// TestDeadNetworks: the first interfaces of each host are in networks that join nobody.
+// TestDeadNetworks checks that Join is fast even if each host's first interfaces are disconnected.
 func TestDeadNetworks(t *testing.T) {
 	dead := func(name, subnet string) testhosts.LAN {
 		return testhosts.LAN{Name: name, Subnet: subnet, Disconnected: true}
@@ -31,13 +31,13 @@ func TestDeadNetworks(t *testing.T) {
 	expectDone(t, 10*time.Second, j)
 }
 
-// TestNetworkSelection: data goes over the network on which the ranks met, or over the one that the user names.
+// TestNetworkSelection checks that data uses the rendezvous network unless RINGO_NETWORK is set.
 func TestNetworkSelection(t *testing.T) {
 	h := hosts(t, 2, testhosts.LAN{Name: "slow0", Subnet: "10.98.0"}, testhosts.Ethernet)
 	for name, c := range map[string]struct{ master, network string }{
-		"where they met": {master: "10.99.0.1"},
-		"interface":      {"10.98.0.1", "eth0"},
-		"subnet":         {"10.98.0.1", "10.99.0.0/24"},
+		"rendezvous network": {master: "10.99.0.1"},
+		"interface":          {"10.98.0.1", "eth0"},
+		"subnet":             {"10.98.0.1", "10.99.0.0/24"},
 	} {
 		before := txBytes(t, h[0], "eth0")
 		j := job.New(name, job.Plan{Elements: 1_000_000}, h...)
@@ -51,7 +51,7 @@ func TestNetworkSelection(t *testing.T) {
 	}
 }
 
-// txBytes returns how many bytes have left through an interface.
+// txBytes returns the number of bytes transmitted on an interface.
 func txBytes(t *testing.T, h *testhosts.Host, name string) (bytes int) {
 	require.NoError(t, h.Do(func() error {
 		text, err := os.ReadFile(filepath.Join("/sys/class/net", name, "statistics/tx_bytes"))
@@ -63,7 +63,7 @@ func txBytes(t *testing.T, h *testhosts.Host, name string) (bytes int) {
 	return bytes
 }
 
-// TestMTUBlackHole: a tunnel on the way lets through only short frames, towards one host or between all.
+// TestMTUBlackHole drops large packets to one host and checks that the errors mention the MTU.
 func TestMTUBlackHole(t *testing.T) {
 	n := network(t, 2)
 	p := endless
@@ -73,13 +73,13 @@ func TestMTUBlackHole(t *testing.T) {
 	expect(t, 20*time.Second, job.Running, j.Ranks...)
 	require.NoError(t, n.Drop(nil, n.Hosts[1:], testhosts.LargePackets))
 	for i, e := range expect(t, 9*time.Second, job.Failed, j.Ranks...) {
-		assert.GreaterOrEqual(t, e.FailedRank, 0, "%s names nobody: %s", j.Ranks[i].Name, e.Text)
+		assert.GreaterOrEqual(t, e.FailedRank, 0, "%s did not identify a failed rank: %s", j.Ranks[i].Name, e.Text)
 		assert.Contains(t, e.Text, "MTU")
 	}
 }
 
-// TestFirewall: a host takes no new connections from the others. The error gives the address that does not answer,
-// and names no healthy rank.
+// TestFirewall blocks incoming connections to one host. The errors must include its address and
+// must not blame a healthy rank.
 func TestFirewall(t *testing.T) {
 	n := network(t, 3)
 	require.NoError(t, n.Drop(nil, n.Hosts[2:], testhosts.SYNPackets))
@@ -98,7 +98,8 @@ func TestFirewall(t *testing.T) {
 	}
 }
 
-// TestInboundTrafficDropped: a host still sends but receives nothing. What it says about healthy ranks is not believed.
+// TestInboundTrafficDropped checks that a host that can send but not receive is identified as
+// failed, even though it reports its healthy peers as unreachable.
 func TestInboundTrafficDropped(t *testing.T) {
 	n := network(t, 4)
 	p := endless
@@ -119,7 +120,8 @@ func TestInboundTrafficDropped(t *testing.T) {
 	}
 }
 
-// TestIdleUnauthenticatedConns: somebody keeps many connections to the port where a job with a token meets, and says nothing.
+// TestIdleUnauthenticatedConns checks that idle connections to the rendezvous port cannot prevent a
+// job from starting.
 func TestIdleUnauthenticatedConns(t *testing.T) {
 	h := hosts(t, 4)
 	j := job.New("job", job.Plan{JoinTimeout: 20 * time.Second}, h[:3]...)
@@ -131,7 +133,7 @@ func TestIdleUnauthenticatedConns(t *testing.T) {
 	expectDone(t, 25*time.Second, j)
 }
 
-// holdIdleConns keeps n connections from h to addr until t ends; those that are closed are opened again.
+// holdIdleConns keeps n connections from h to addr open until t finishes, redialing as necessary.
 func holdIdleConns(t *testing.T, h *testhosts.Host, addr string, n int) {
 	wanted, first := make(chan struct{}, n), make(chan struct{}, n)
 	for range n {
@@ -172,7 +174,7 @@ func holdIdleConns(t *testing.T, h *testhosts.Host, addr string, n int) {
 	}
 }
 
-// TestManyHosts: a job on more hosts than most people have.
+// TestManyHosts runs a job on 128 hosts.
 func TestManyHosts(t *testing.T) {
 	j := job.New("job", job.Plan{Elements: 10}, hosts(t, 128)...)
 	start(t, j)

@@ -17,8 +17,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// TestFrozen: a debugger, a paused machine or a host that swaps stops a rank: the one that serves the store, another,
-// or two at once, on one host or apart. All others name it.
+// TestFrozen stops one or two ranks, as a debugger or a paused VM would, including the rank that
+// serves the store. All other ranks must identify a stopped rank.
 func TestFrozen(t *testing.T) {
 	h := hosts(t, 4)
 	type freeze struct {
@@ -26,7 +26,7 @@ func TestFrozen(t *testing.T) {
 		victims []int
 	}
 	var all []freeze
-	for layout, where := range map[string][]*testhosts.Host{"apart": h, "on one host": {h[0], h[0], h[0], h[0]}} {
+	for layout, where := range map[string][]*testhosts.Host{"separate hosts": h, "on one host": {h[0], h[0], h[0], h[0]}} {
 		for _, victims := range [][]int{{0}, {1}, {0, 2}, {2, 3}} {
 			j := job.New(fmt.Sprintf("%s, %v frozen:", layout, victims), endless, where...)
 			j.Port = job.Port + len(all)
@@ -48,8 +48,8 @@ func TestFrozen(t *testing.T) {
 	}
 }
 
-// TestResumedRankDoesNotWrite: a rank freezes in a collective. The others get their error and use their buffers for something else, and
-// it thaws. It does not write to them any more.
+// TestResumedRankDoesNotWrite stops a rank during a collective and resumes it after its peer has
+// timed out and reused its buffer. The resumed rank must not write to that buffer.
 func TestResumedRankDoesNotWrite(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
@@ -76,7 +76,7 @@ func TestResumedRankDoesNotWrite(t *testing.T) {
 	}
 }
 
-// TestStraggler: a rank is long in coming to a collective. The others log who it is, long before the deadline.
+// TestStraggler checks that waiting ranks log the straggler well before the operation times out.
 func TestStraggler(t *testing.T) {
 	h := hosts(t, 1)[0]
 	j := job.New("job", job.Plan{}, h, h, h)
@@ -91,11 +91,12 @@ func TestStraggler(t *testing.T) {
 			running = running || strings.Contains(line, `"event":"running"`)
 			return running && late.MatchString(line)
 		})
-		assert.NoError(t, err, "nothing about rank 1")
+		assert.NoError(t, err, "no warning about rank 1")
 	}
 }
 
-// TestRejoinWithoutFailedRank: a rank dies; the others close their group and form one without it.
+// TestRejoinWithoutFailedRank checks that the survivors of a crash can close their group and join a
+// smaller one.
 func TestRejoinWithoutFailedRank(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
@@ -116,7 +117,7 @@ func TestRejoinWithoutFailedRank(t *testing.T) {
 	}
 }
 
-// TestRestartDuringJoin: a rank dies while it waits for the last one, and is started again. It takes its place.
+// TestRestartDuringJoin checks that a rank that is killed while waiting in Join can be restarted.
 func TestRestartDuringJoin(t *testing.T) {
 	h := hosts(t, 3)
 	for i, after := range []time.Duration{0, 50 * time.Millisecond, 500 * time.Millisecond} {
@@ -127,7 +128,7 @@ func TestRestartDuringJoin(t *testing.T) {
 			other, last := (victim+1)%3, (victim+2)%3
 			require.NoError(t, j.Start(victim, other))
 			expect(t, 20*time.Second, job.Joining, j.Ranks[victim], j.Ranks[other])
-			<-time.After(after) // at any moment of joining
+			<-time.After(after) // vary the stage of Join at which the rank dies
 			j.Ranks[victim].Signal(syscall.SIGKILL)
 			_, err := j.Ranks[victim].Wait(t.Context())
 			require.NoError(t, err)
@@ -137,20 +138,22 @@ func TestRestartDuringJoin(t *testing.T) {
 	}
 }
 
-// TestCrashDuringJoin: a rank dies before all are there, and nobody starts it again. The others say which.
+// TestCrashDuringJoin checks that the error identifies a rank that died during Join and was not
+// restarted.
 func TestCrashDuringJoin(t *testing.T) {
 	h := hosts(t, 2)
 	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second}, h[0], h[1], h[0])
 	t.Cleanup(func() { logOnFailure(t, j) })
 	require.NoError(t, j.Start(0, 1))
 	expect(t, 20*time.Second, job.Joining, j.Ranks[:2]...)
-	<-time.After(time.Second) // so that it has met the other
+	<-time.After(time.Second) // let both ranks reach the rendezvous
 	j.Ranks[1].Signal(syscall.SIGKILL)
 	e := expect(t, 10*time.Second, job.Failed, j.Ranks[0])[0]
 	assert.Regexp(t, `\b1\b.*(died|ended)`, e.Text)
 }
 
-// TestShrinkAfterCrash: any rank is killed at any time, also the one that serves the store. The others go on.
+// TestShrinkAfterCrash kills a random rank, possibly the one that serves the store, and checks that
+// the others recover with Shrink.
 func TestShrinkAfterCrash(t *testing.T) {
 	h, rnd := hosts(t, 2), testenv.Rand(t)
 	for i := range 25 {
@@ -159,7 +162,8 @@ func TestShrinkAfterCrash(t *testing.T) {
 		j.Port, j.Shrink = job.Port+i, true
 		start(t, j)
 		expect(t, 20*time.Second, job.Running, j.Ranks...)
-		<-time.After(time.Duration(rnd.IntN(int(100 * time.Millisecond)))) // at any moment of a step
+		// Kill the rank at a random point in a step.
+		<-time.After(time.Duration(rnd.IntN(int(100 * time.Millisecond))))
 		j.Ranks[victim].Signal(syscall.SIGKILL)
 		for _, e := range expect(t, 10*time.Second, job.Shrunk, j.Except(victim)...) {
 			assert.Equal(t, 3, e.Ranks, j.Name)

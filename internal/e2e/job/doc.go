@@ -1,9 +1,9 @@
-// Package job is a small job for tests: ranks, each a process on a host of its own or beside others, that add up
-// numbers in a loop, check the sums, and say what happens to them.
+// Package job implements a multi-process workload for end-to-end tests. Each rank calls AllReduce
+// in a loop, verifies the results and reports events as JSON lines on stdout.
 //
-// The ranks run the test's own program. Its main function begins with
+// Ranks re-execute the current binary, whose main or TestMain function must begin with:
 //
-//	if job.Called() {
+//	if job.IsRank() {
 //		os.Exit(job.Main())
 //	}
 package job

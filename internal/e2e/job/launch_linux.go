@@ -13,46 +13,45 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// Port is where the ranks meet if nothing else is said. Each host has ports of its own.
+// Port is the default rendezvous port. Jobs on different emulated hosts do not conflict.
 const Port = 29500
 
-// Job is some ranks and where they run. They find each other as torchrun's processes do.
+// Job is a set of ranks on emulated hosts, configured through torchrun's environment variables.
 type Job struct {
 	Plan
-	// Name tells the job's processes apart from those of others in errors.
+	// Name identifies the job in errors.
 	Name string
-	// Hosts are where the ranks run.
+	// Hosts holds the host of each rank.
 	Hosts []*testhosts.Host
-	// ID is what the launcher calls the job; empty: it does not say.
+	// ID, if not empty, is passed as TORCHELASTIC_RUN_ID.
 	ID string
-	// Master is the address of rank 0's host (default: the last of its addresses), Port the one that the job uses
-	// there (default Port).
+	// Master and Port are passed as MASTER_ADDR and MASTER_PORT. They default to the last address
+	// of rank 0's host and to the constant Port.
 	Master string
 	Port   int
-	// Env is added to the ranks' environment, and wins.
+	// Env adds to or overrides the ranks' environment.
 	Env []string
-	// NoLauncherEnv leaves out what torchrun says: the Wrapper is a launcher.
+	// NoLauncherEnv omits the torchrun variables, for a Wrapper that is itself a launcher.
 	NoLauncherEnv bool
-	// Wrapper is the command that starts a rank's program, as in ["timeout", "30"].
+	// Wrapper is a prefix for each rank's command line, such as ["timeout", "30"].
 	Wrapper []string
-	// Ranks are the processes that were started last.
+	// Ranks holds the most recently started process of each rank.
 	Ranks []*Rank
 }
 
 // Rank is a process of a Job.
 type Rank struct {
 	*testhosts.Process
-	// Number is which rank it is, Host where it runs.
 	Number int
 	Host   *testhosts.Host
 }
 
-// New returns a job with a rank for each of the hosts. None is started.
+// New returns a job with one rank per element of hosts. It does not start them.
 func New(name string, p Plan, hosts ...*testhosts.Host) *Job {
 	return &Job{Name: name, Plan: p, Hosts: hosts, Ranks: make([]*Rank, len(hosts))}
 }
 
-// Start starts the ranks, or all if none is named.
+// Start starts the given ranks, or all ranks if none are given.
 func (j *Job) Start(ranks ...int) error {
 	if len(ranks) == 0 {
 		for r := range j.Hosts {
@@ -67,7 +66,7 @@ func (j *Job) Start(ranks ...int) error {
 	return nil
 }
 
-// StartWithPlan starts a rank that does what p says.
+// StartWithPlan starts rank r with p instead of the job's Plan.
 func (j *Job) StartWithPlan(r int, p Plan) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -88,7 +87,8 @@ func (j *Job) StartWithPlan(r int, p Plan) error {
 	return nil
 }
 
-// environment is what a rank knows. What this process's own launcher said is not for it.
+// environment returns the environment of rank r. It inherits only PATH and HOME, so that variables
+// set by this process's launcher do not leak.
 func (j *Job) environment(r int) []string {
 	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME")}
 	if !j.NoLauncherEnv {
@@ -116,7 +116,7 @@ func (j *Job) port() int {
 	return Port
 }
 
-// Except returns the job's ranks without those given.
+// Except returns all ranks except the given ones.
 func (j *Job) Except(ranks ...int) (others []*Rank) {
 	for _, r := range j.Ranks {
 		if !slices.Contains(ranks, r.Number) {
@@ -126,19 +126,20 @@ func (j *Job) Except(ranks ...int) (others []*Rank) {
 	return others
 }
 
-// Stop tells the ranks to end together after their next step.
+// Stop asks the ranks to exit together after their next step.
 func (j *Job) Stop() {
 	for _, r := range j.Ranks {
 		r.Signal(syscall.SIGTERM)
 	}
 }
 
-// WaitFor waits until the rank has said one of kinds, and returns the event. It fails when the rank ends without.
+// WaitFor returns the rank's first event of one of the given kinds. It returns an error if the rank
+// exits or ctx is done before there is one.
 func (r *Rank) WaitFor(ctx context.Context, kinds ...Kind) (Event, error) {
 	return r.WaitForFunc(ctx, func(e Event) bool { return slices.Contains(kinds, e.Kind) })
 }
 
-// WaitForFunc is Until for any condition.
+// WaitForFunc is like WaitFor but uses a predicate.
 func (r *Rank) WaitForFunc(ctx context.Context, match func(Event) bool) (found Event, err error) {
 	_, err = r.Process.WaitForLine(ctx, func(line string) bool {
 		e, ok := parse(line)
@@ -151,7 +152,7 @@ func (r *Rank) WaitForFunc(ctx context.Context, match func(Event) bool) (found E
 	return found, err
 }
 
-// Events returns what the rank has said so far.
+// Events returns the events that the rank has reported so far.
 func (r *Rank) Events() (events []Event) {
 	lines, _ := r.Lines()
 	for _, line := range lines {
@@ -162,7 +163,7 @@ func (r *Rank) Events() (events []Event) {
 	return events
 }
 
-// parse reads a line that may as well come from the library's log.
+// parse decodes an output line. ok is false for other output, such as log messages.
 func parse(line string) (e Event, ok bool) {
 	return e, strings.HasPrefix(line, `{"event":`) && json.Unmarshal([]byte(line), &e) == nil
 }

@@ -2,32 +2,33 @@ package job
 
 import "time"
 
-// Plan is what the ranks of a job do. The zero Plan is five steps of a collective of a thousand elements.
+// Plan configures a rank's workload. The zero value runs five AllReduce steps on 1000 elements.
 type Plan struct {
 	// Elements is the length of the buffer (default 1000).
 	Elements int
-	// Steps is the number of collectives (default 5). Endless ones go on until the job is told to stop.
+	// Steps is the number of collectives (default 5). Use Endless to run until Job.Stop.
 	Steps int
-	// Pause comes before each step.
+	// Pause is the time to sleep before each step.
 	Pause time.Duration
-	// Factor multiplies what the ranks contribute (default 1), so that the sums of two jobs differ.
+	// Factor scales the inputs (default 1), so that the results of two jobs differ.
 	Factor int
-	// Shared takes the buffer from the group, and never fills it again: each step leaves it as it is.
+	// Shared uses a buffer from allreduce.Alloc, which is filled only once.
 	Shared bool
-	// Groups are formed one after the other (default 1), each of Together at the same time (default 1).
+	// Groups is the number of sequential rounds, and Concurrent is the number of groups open in
+	// each round. Both default to 1.
 	Groups, Concurrent int
-	// JoinTimeout, OpTimeout and PeerTimeout are those of the group.
+	// These timeouts are copied to allreduce.Config.
 	JoinTimeout, OpTimeout, PeerTimeout time.Duration
-	// Delay is a pause of this rank before its third step.
+	// Delay is an additional sleep before the third step.
 	Delay time.Duration
-	// Crash says that this rank ends before its third step, without a word.
+	// Crash makes the rank kill itself before the third step.
 	Crash bool
-	// Watch is how long the rank uses its buffer after an error, to see whether others still write there.
+	// Watch is how long the rank checks its buffer for writes by other ranks after an error.
 	Watch time.Duration
-	// Rejoin says that after an error the ranks join another group without the one that it names.
+	// Rejoin makes the ranks join a new group without the failed rank after an error.
 	Rejoin bool
-	// Shrink says that after an error the ranks that are left go on in the group of them. Grow says that between steps
-	// they let in those that come in the place of the dead.
+	// Shrink makes the survivors call Group.Shrink after an error and continue. Grow makes the
+	// ranks call Group.Grow between steps to admit replacements.
 	Shrink, Grow bool
 }
 
@@ -43,37 +44,37 @@ func (p Plan) withDefaults() Plan {
 	return p
 }
 
-// Kind is what an Event is about.
+// Kind is the type of an Event.
 type Kind string
 
-// What happens to a rank.
+// Event kinds.
 const (
-	Joining     Kind = "joining"     // it is about to call Join
-	Joined      Kind = "joined"      // it is in a group
-	Running     Kind = "running"     // a step ended well; said a few times a second
+	Joining     Kind = "joining"     // about to call Join
+	Joined      Kind = "joined"      // Join succeeded
+	Running     Kind = "running"     // a step succeeded; reported at most every 200 ms
 	Failed      Kind = "failed"      // Join, a collective or Close returned an error
-	WrongResult Kind = "wrong"       // a sum is wrong
-	Watching    Kind = "watching"    // it uses its buffer after an error
-	Overwritten Kind = "overwritten" // somebody else has written there
-	Shrunk      Kind = "shrunk"      // it goes on without ranks that died
-	Grown       Kind = "grown"       // newcomers are in
-	Done        Kind = "done"        // it did all steps
+	WrongResult Kind = "wrong"       // a result failed verification
+	Watching    Kind = "watching"    // Plan.Watch has started
+	Overwritten Kind = "overwritten" // another rank wrote to the watched buffer
+	Shrunk      Kind = "shrunk"      // Shrink succeeded
+	Grown       Kind = "grown"       // Grow admitted new ranks
+	Done        Kind = "done"        // all steps completed
 )
 
-// Event is something that happened to a rank.
+// Event is a status report from a rank.
 type Event struct {
 	Kind Kind      `json:"event"`
 	Time time.Time `json:"time"`
-	// Text is the error, or what else there is to say.
+	// Text is the error message or other detail.
 	Text string `json:"text,omitempty"`
-	// FailedRank is the rank that an error names; -1 when it names none.
-	FailedRank int `json:"culprit,omitempty"`
-	// Step is how many collectives of the group the rank had done.
+	// FailedRank, in a Failed event, is the rank that the error identifies, or -1.
+	FailedRank int `json:"failed_rank,omitempty"`
+	// Step is the number of completed steps.
 	Step int `json:"step,omitempty"`
-	// Ranks is how many there are in the group.
+	// Ranks is the size of the group.
 	Ranks int `json:"ranks,omitempty"`
-	// PID is the rank's own, as its host numbers it.
-	PID int `json:"process"`
-	// Elapsed is what the call took that the event is about.
-	Elapsed time.Duration `json:"took,omitempty"`
+	// PID is the process ID in the host's PID namespace.
+	PID int `json:"pid"`
+	// Elapsed is the duration of the call that caused the event.
+	Elapsed time.Duration `json:"elapsed,omitempty"`
 }

@@ -15,24 +15,24 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// planEnv has the Plan in a rank's environment.
+// planEnv is the environment variable that holds the JSON-encoded Plan.
 const planEnv = "RINGO_TEST_JOB"
 
-// IsRank reports whether this process is a rank of a test's job.
+// IsRank reports whether this process was started as a rank of a Job.
 func IsRank() bool { return os.Getenv(planEnv) != "" }
 
-// rank is a process of the job.
+// rank is the state of a rank process.
 type rank struct {
 	Plan
 	out        *json.Encoder
-	stop       atomic.Bool // it has been told to stop, and votes for it in the next step
-	lastReport time.Time   // when it last said that it runs
+	stop       atomic.Bool // set by SIGTERM; the next step propagates it to all ranks
+	lastReport time.Time   // time of the last Running event
 }
 
-// errReported ends a rank that has said why.
-var errReported = errors.New("the rank has said why it ends")
+// errReported is returned for failures that have already been emitted as events.
+var errReported = errors.New("failure already reported")
 
-// Main does what the environment's Plan says, and returns the exit status.
+// Main runs the Plan from the environment and returns the exit status.
 func Main() int {
 	r := &rank{out: json.NewEncoder(os.Stdout)}
 	if err := json.Unmarshal([]byte(os.Getenv(planEnv)), &r.Plan); err != nil {
@@ -50,7 +50,7 @@ func Main() int {
 	return 0
 }
 
-// handleSignals does what signals say: to stop with the others after a step, or to use up memory.
+// handleSignals makes SIGTERM request a coordinated stop and SIGUSR1 exhaust memory.
 func (r *rank) handleSignals() {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGUSR1)
@@ -61,7 +61,7 @@ func (r *rank) handleSignals() {
 				r.stop.Store(true)
 				continue
 			}
-			for { // until the system refuses
+			for { // until the process crashes
 				b := make([]byte, 1<<20)
 				for i := 0; i < len(b); i += 4096 {
 					b[i] = 1
@@ -74,10 +74,10 @@ func (r *rank) handleSignals() {
 
 func (r *rank) emit(e Event) {
 	e.Time, e.PID = time.Now(), os.Getpid()
-	_ = r.out.Encode(e) // nobody hears a rank whose test has ended
+	_ = r.out.Encode(e) // fails only if the test has exited
 }
 
-// reportError says that err ended something, and returns the rank that it names, or -1.
+// reportError emits a Failed event and returns the rank that err identifies, or -1.
 func (r *rank) reportError(err error, step int, since time.Time) int {
 	failedRank := -1
 	if e := (*allreduce.RankError)(nil); errors.As(err, &e) {
@@ -87,7 +87,7 @@ func (r *rank) reportError(err error, step int, since time.Time) int {
 	return failedRank
 }
 
-// runGroups forms the groups that live at the same time, and works in one after the other.
+// runGroups joins r.Concurrent groups and then runs the workload on each in turn.
 func (r *rank) runGroups() error {
 	var groups []*allreduce.Group
 	for i := range r.Concurrent {
@@ -122,7 +122,7 @@ func (r *rank) join(c allreduce.Config) (*allreduce.Group, error) {
 	return g, nil
 }
 
-// train works in g, and in what becomes of it when ranks die and others come in their place.
+// train runs the workload on g and on the groups that replace it after membership changes.
 func (r *rank) train(g *allreduce.Group) error {
 	for step := 0; ; {
 		next, err := r.runSteps(g, &step)
@@ -138,7 +138,7 @@ func (r *rank) train(g *allreduce.Group) error {
 	}
 }
 
-// runSteps does steps in g. It returns the group in which to go on, or nil after the last step.
+// runSteps runs steps on g. It returns the group to continue with, or nil after the last step.
 func (r *rank) runSteps(g *allreduce.Group, step *int) (next *allreduce.Group, err error) {
 	x, err := r.buffer(g)
 	if err != nil {
@@ -183,7 +183,7 @@ func (r *rank) runSteps(g *allreduce.Group, step *int) (next *allreduce.Group, e
 	return nil, nil
 }
 
-// syncStep agrees on the step where a group goes on that has lost ranks or has new ones.
+// syncStep advances all ranks to the highest step number after a membership change.
 func (r *rank) syncStep(g *allreduce.Group, step *int) error {
 	if !r.Shrink && !r.Grow {
 		return nil
@@ -194,7 +194,7 @@ func (r *rank) syncStep(g *allreduce.Group, step *int) error {
 	return err
 }
 
-// grow lets in those who wait, if that is the Plan.
+// grow admits waiting ranks if Plan.Grow is set.
 func (r *rank) grow(g *allreduce.Group) (*allreduce.Group, error) {
 	if !r.Grow {
 		return g, nil
@@ -206,7 +206,7 @@ func (r *rank) grow(g *allreduce.Group) (*allreduce.Group, error) {
 	return next, err
 }
 
-// recoverFrom says what ended g, and returns the group of those that are left, if the Plan is to go on.
+// recoverFrom reports err and, if the Plan enables recovery, returns a group of the survivors.
 func (r *rank) recoverFrom(g *allreduce.Group, x []float32, step int, start time.Time, err error) (*allreduce.Group, error) {
 	failedRank := r.reportError(err, step, start)
 	r.watch(x)
@@ -221,7 +221,7 @@ func (r *rank) recoverFrom(g *allreduce.Group, x []float32, step int, start time
 		r.emit(Event{Kind: Shrunk, Ranks: next.Size(), Elapsed: time.Since(start)})
 		return next, nil
 	case r.Rejoin && failedRank >= 0:
-		_ = g.Close() // it is dead already
+		_ = g.Close() // already aborted
 		c := allreduce.Config{Name: "smaller", Rank: g.Rank(), WorldSize: g.Size() - 1}
 		if c.Rank > failedRank {
 			c.Rank--

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// buffer is what the rank works on. Its last element is for votes to stop.
+// buffer allocates the AllReduce buffer. An extra last element carries the stop request.
 func (r *rank) buffer(g *allreduce.Group) ([]float32, error) {
 	if !r.Shared {
 		return make([]float32, r.Elements+1), nil
@@ -20,7 +20,8 @@ func (r *rank) buffer(g *allreduce.Group) ([]float32, error) {
 	return x, err
 }
 
-// operator is such that a shared buffer stays as it is after the first step.
+// operator returns the reduction operator. Shared buffers are not refilled, so they use the
+// idempotent Max.
 func (r *rank) operator() reduce.Op {
 	if r.Shared {
 		return reduce.Max
@@ -28,7 +29,8 @@ func (r *rank) operator() reduce.Op {
 	return reduce.Sum
 }
 
-// input is what a rank contributes to element i; all differ between steps and neighbours.
+// input returns a rank's value for element i. It differs between adjacent ranks, steps and
+// elements.
 func (r *rank) input(rank, step, i int) float32 { return float32(r.Factor * (rank + 1 + (step+i)%11)) }
 
 func (r *rank) fill(x []float32, rank, step int) {
@@ -45,7 +47,7 @@ func (r *rank) fill(x []float32, rank, step int) {
 	}
 }
 
-// check compares a result with what the ranks contributed.
+// check verifies the result of a step.
 func (r *rank) check(x []float32, ranks, step int) error {
 	for i := range len(x) - 1 {
 		want := float32(r.Factor * (ranks*(ranks+1)/2 + ranks*((step+i)%11)))
@@ -53,13 +55,13 @@ func (r *rank) check(x []float32, ranks, step int) error {
 			want = float32(r.Factor * ranks)
 		}
 		if x[i] != want {
-			return fmt.Errorf("element %d is %v instead of %v", i, x[i], want)
+			return fmt.Errorf("element %d is %v, want %v", i, x[i], want)
 		}
 	}
 	return nil
 }
 
-// watch uses the buffer for something else after an error, and tells whether another rank writes there.
+// watch fills x with a sentinel and emits Overwritten if it changes within r.Watch.
 func (r *rank) watch(x []float32) {
 	if r.Watch == 0 {
 		return

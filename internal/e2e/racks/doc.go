@@ -1,3 +1,4 @@
-// Package racks measures what following placement hints is worth: on hosts made of network namespaces in two racks, with links
-// of known rates. Its tests need root, and run by make test-field; make placement writes the figures of docs/PLACEMENT.md.
+// Package racks measures the benefit of placement hints on emulated hosts in two racks with
+// rate-limited links. The tests require root. "make test-field" runs them, and "make placement"
+// produces the figures in docs/PLACEMENT.md.
 package racks

@@ -23,12 +23,12 @@ import (
 )
 
 var (
-	report  = flag.String("report", "", "measure more sizes, and write them to this file as CSV: WHAT,BYTES,SECONDS")
-	healthy = flag.Int("healthy", 1, "runs on healthy links, in none of which a host may be named")
-	slowed  = flag.Int("slowed", 1, "hosts whose link is slowed, one after the other")
+	report  = flag.String("report", "", "measure more sizes and write the results to this CSV file (label,bytes,seconds)")
+	healthy = flag.Int("healthy", 1, "number of runs that check healthy links for false positives")
+	slowed  = flag.Int("slowed", 1, "number of hosts to throttle, one at a time")
 )
 
-// arbench is the program that TestMain built.
+// arbench is the path of the binary built by TestMain.
 var arbench string
 
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
@@ -48,7 +48,7 @@ func testMain(m *testing.M) int {
 	return m.Run()
 }
 
-// hosts are 8 in that many racks: 50 MB/s for each card, and 25 MB/s for each rack.
+// hosts creates 8 hosts in the given number of racks, with 50 MB/s NICs and 25 MB/s uplinks.
 func hosts(t *testing.T, racks int) *testhosts.Network {
 	testenv.Long(t)
 	n := testhosts.New(t, 8)
@@ -56,7 +56,7 @@ func hosts(t *testing.T, racks int) *testhosts.Network {
 	return n
 }
 
-// run runs arbench on the hosts with these numbers, one rank on each, and returns what rank 0 printed.
+// run runs arbench with rank i on host on[i] and returns the output of rank 0.
 func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) string {
 	t.Helper()
 	text := ""
@@ -72,7 +72,7 @@ func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string
 	return text
 }
 
-// launch starts arbench as run does.
+// launch is like run but does not wait for the ranks.
 func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) (ranks []*testhosts.Process) {
 	t.Helper()
 	for rank, host := range on {
@@ -89,15 +89,15 @@ func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) str
 	return ranks
 }
 
-// allHosts are the numbers of all hosts.
 var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
 
-// locationEnv is what a scheduler would tell a rank.
+// locationEnv returns the location variable that a scheduler would set for a host.
 func locationEnv(host int) string {
 	return fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=host%d", host/4+1, host+1)
 }
 
-// TestHintBenefit measures AllReduce for good and bad places and orders, beside what the cost model says after arbench tune.
+// TestHintBenefit measures AllReduce with hinted, random and worst-case placements, and compares
+// the times with the cost model calibrated by arbench tune.
 func TestHintBenefit(t *testing.T) {
 	n := hosts(t, 2)
 	file := filepath.Join(t.TempDir(), "profile.json")
@@ -109,21 +109,22 @@ func TestHintBenefit(t *testing.T) {
 	profile, err := tuner.Parse(text)
 	require.NoError(t, err)
 	for host, node := range profile.Topology.Nodes() {
-		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "%s: the racks follow from what was measured", node.Name)
+		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "rack inferred for %s", node.Name)
 	}
 
 	r, draws := testenv.Rand(t), 1
-	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "1M", "-e", "4M", "-f", "4", "-n", "3", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "1M", "-e", "4M", "-f", "4",
+		"-n", "3", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 	if *report != "" {
 		draws, args[9] = 5, "16M"
 	}
 	csv := ""
-	autoArgs := slices.Clone(args) // as a program that has the profile and leaves the rest to ringo
+	autoArgs := slices.Clone(args) // let the tuner choose the algorithm from the profile
 	autoArgs[3] = "auto"
 	auto := parseResults(t, run(t, n, []int{0, 4, 1, 5, 2, 6, 3, 7}, locationEnv, append(autoArgs, "--profile", file)...))
 	for _, ranks := range []int{8, 4} {
 		alternating := []int{0, 4, 1, 5, 2, 6, 3, 7}[:ranks]
-		good := alternating // whatever the numbers of the ranks, the ring finds the racks
+		good := alternating // the ring order follows the racks, regardless of rank numbers
 		if ranks == 4 {
 			good = []int{4, 5, 6, 7}
 		}
@@ -131,8 +132,8 @@ func TestHintBenefit(t *testing.T) {
 		hinted := measure(t, n, profile.Topology, good, locationEnv, args)
 		if ranks == 8 {
 			for i, a := range auto {
-				t.Logf("8 ranks, the algorithm left open, %.0f bytes: %.4f s; ring %.4f s", a.bytes, a.seconds, hinted[i].seconds)
-				assert.Less(t, a.seconds, 1.1*hinted[i].seconds, "what is chosen keeps to the racks too")
+				t.Logf("8 ranks, automatic algorithm, %.0f bytes: %.4f s; ring %.4f s", a.bytes, a.seconds, hinted[i].seconds)
+				assert.Less(t, a.seconds, 1.1*hinted[i].seconds, "the selected algorithm should be rack-aware")
 			}
 		}
 		random := map[float64][]measurement{}
@@ -145,13 +146,14 @@ func TestHintBenefit(t *testing.T) {
 			drawn := random[h.bytes]
 			slices.SortFunc(drawn, func(a, b measurement) int { return cmp.Compare(a.seconds, b.seconds) })
 			median := drawn[len(drawn)/2]
-			assert.LessOrEqual(t, h.seconds, 1.1*drawn[0].seconds, "the hint is worth following")
+			assert.LessOrEqual(t, h.seconds, 1.1*drawn[0].seconds, "the hint should match the best random placement")
 			assert.Greater(t, worst[i].seconds, 2.5*h.seconds)
 			for _, c := range []struct {
 				name string
 				measurement
 			}{{"hinted", h}, {"random", median}, {"worst", worst[i]}} {
-				csv += fmt.Sprintf("\"%[1]d ranks, %[2]s\",%.0[3]f,%[4]g\n\"%[1]d ranks, %[2]s, predicted\",%.0[3]f,%[5]g\n", ranks, c.name, c.bytes, c.seconds, c.predicted)
+				csv += fmt.Sprintf("\"%[1]d ranks, %[2]s\",%.0[3]f,%[4]g\n\"%[1]d ranks, %[2]s, predicted\",%.0[3]f,%[5]g\n",
+					ranks, c.name, c.bytes, c.seconds, c.predicted)
 			}
 		}
 	}
@@ -160,8 +162,9 @@ func TestHintBenefit(t *testing.T) {
 	}
 }
 
-// TestUplinkContention measures a job beside another that uses the network all the time, and holds to it what the cluster simulator goes by: rings that
-// leave a rack by the same uplink share it, and others do not disturb.
+// TestUplinkContention measures a job while another one saturates the network. It validates the
+// simulator's model: rings that use the same uplink share its bandwidth, and other rings do not
+// interfere.
 func TestUplinkContention(t *testing.T) {
 	n := hosts(t, 2)
 	var nodes []placement.Node
@@ -170,7 +173,8 @@ func TestUplinkContention(t *testing.T) {
 	}
 	topology, err := placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 1}, {Name: "rack", GBPerS: 0.05}, {Name: "cluster", GBPerS: 0.025}}, nodes)
 	require.NoError(t, err)
-	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "4M", "-e", "4M", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "4M", "-e", "4M",
+		"-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 	on := placement.Placement{0, 4}
 	for _, other := range []placement.Placement{{1, 5}, {1, 2}} {
 		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
@@ -179,12 +183,13 @@ func TestUplinkContention(t *testing.T) {
 		traffic.Add(other, nil, 1)
 		for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
 			predicted := traffic.AllReduce(on, nil, a.bytes, 1)
-			t.Logf("ring over hosts %v beside one over hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, other, a.bytes, predicted, a.seconds)
-			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the two share fairly, if not exactly")
+			t.Logf("ring on hosts %v, competing ring on %v, %.0f bytes: predicted %.4f s, measured %.4f s",
+				on, other, a.bytes, predicted, a.seconds)
+			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the jobs should share bandwidth about equally")
 		}
 		for _, p := range busy {
 			_, ended := p.Lines()
-			assert.False(t, ended, "the other job ran all the time")
+			assert.False(t, ended, "the competing job exited early")
 			p.Signal(syscall.SIGKILL)
 			_, err := p.Wait(t.Context())
 			require.NoError(t, err)
@@ -192,7 +197,7 @@ func TestUplinkContention(t *testing.T) {
 	}
 }
 
-// measure measures AllReduce on these hosts, and holds the cost model to it.
+// measure times AllReduce on the given hosts and checks that the cost model is within 15%.
 func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string) []measurement {
 	var order []int
 	if env != nil {
@@ -201,7 +206,8 @@ func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, o
 	all := parseResults(t, run(t, n, on, env, args...))
 	for i, a := range all {
 		all[i].predicted = topology.AllReduce(on, order, a.bytes)
-		t.Logf("ring over hosts %v, in order: %v, %.0f bytes: predicted %.4f s, measured %.4f s", on, env != nil, a.bytes, all[i].predicted, a.seconds)
+		t.Logf("ring on hosts %v, reordered: %v, %.0f bytes: predicted %.4f s, measured %.4f s",
+			on, env != nil, a.bytes, all[i].predicted, a.seconds)
 		assert.InEpsilon(t, a.seconds, all[i].predicted, 0.15)
 	}
 	return all
@@ -209,7 +215,7 @@ func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, o
 
 type measurement struct{ bytes, seconds, predicted float64 }
 
-// parseResults reads arbench's JSON.
+// parseResults parses the JSON output of arbench.
 func parseResults(t *testing.T, text string) (all []measurement) {
 	var r struct {
 		Results []struct {
@@ -227,7 +233,8 @@ func parseResults(t *testing.T, text string) (all []measurement) {
 	return all
 }
 
-// TestSlowLinkIsReported: a host whose link has a third of its rate is named, and no other, wherever it is. Healthy ones are not.
+// TestSlowLinkIsReported checks that arbench tune reports a host throttled to a third of its rate,
+// and no healthy host.
 func TestSlowLinkIsReported(t *testing.T) {
 	n := hosts(t, 1)
 	tune := func() (slow []string) {

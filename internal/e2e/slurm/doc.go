@@ -1,3 +1,4 @@
-// Package slurm tries placement hints on a real Slurm: 8 virtual nodes on one host, below two leaf switches. Its tests need root and
-// Debian's packages, and run by make test-field.
+// Package slurm tests placement hints against a real Slurm installation with 8 virtual nodes under
+// two leaf switches. The tests require root and Debian's Slurm packages; "make test-field" runs
+// them.
 package slurm

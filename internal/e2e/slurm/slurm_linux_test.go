@@ -21,7 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// rankEnv makes the test binary a rank.
+// rankEnv, if set, makes the test binary run as a rank.
 const rankEnv = "RINGO_TEST_SLURM_RANK"
 
 func TestMain(m *testing.M) {
@@ -31,13 +31,13 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// groupInfo is what rank 0 says about the group.
+// groupInfo is the JSON that rank 0 prints.
 type groupInfo struct {
 	Locations []string
 	Order     []int
 }
 
-// rankMain joins the others. All that a user's program does for its place is to join.
+// rankMain joins with a zero Config, which must be enough to discover the placement.
 func rankMain() int {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
@@ -59,7 +59,7 @@ func rankMain() int {
 	return 0
 }
 
-// The switches hold nodes whose names alternate, as it happens where machines are numbered by their racks' rows.
+// Node numbers alternate between the switches, so rank order is the worst ring order.
 const topology = `SwitchName=leafA Nodes=n[1,3,5,7]
 SwitchName=leafB Nodes=n[2,4,6,8]
 SwitchName=spine Switches=leafA,leafB
@@ -86,7 +86,7 @@ ReturnToService=2
 PartitionName=all Nodes=n[1-8] Default=YES MaxTime=INFINITE State=UP
 `
 
-// cluster is Slurm on one host.
+// cluster is a Slurm cluster that runs on one emulated host.
 type cluster struct {
 	t       *testing.T
 	host    *testhosts.Host
@@ -113,7 +113,8 @@ func start(t *testing.T) *cluster {
 		require.NoError(t, os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o400))
 	}
 	munge := func(name string) string { return filepath.Join(c.dir, "munge."+name) }
-	c.daemon("munged", "--foreground", "--force", "--key-file="+munge("key"), "--socket="+munge("sock"), "--pid-file="+munge("pid"), "--log-file="+munge("log"), "--seed-file="+munge("seed"))
+	c.daemon("munged", "--foreground", "--force", "--key-file="+munge("key"), "--socket="+munge("sock"),
+		"--pid-file="+munge("pid"), "--log-file="+munge("log"), "--seed-file="+munge("seed"))
 	c.daemon("slurmctld", "-D", "-c")
 	for i := range 8 {
 		c.daemon("slurmd", "-D", "-N", fmt.Sprint("n", i+1))
@@ -127,7 +128,7 @@ func (c *cluster) command(name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// daemon starts a program that runs until the host ends.
+// daemon starts a process that runs until the host is destroyed.
 func (c *cluster) daemon(name string, args ...string) {
 	p, err := c.host.Launch(name, c.command(name, args...))
 	require.NoError(c.t, err)
@@ -138,7 +139,7 @@ func (c *cluster) daemon(name string, args ...string) {
 	})
 }
 
-// submit has Slurm run a job of this binary as arbench hint says, and returns what it printed.
+// submit runs the test binary with a batch script from arbench hint and returns the job's output.
 func (c *cluster) submit(job placement.Job) string {
 	job.Version = placement.Version
 	spec, err := json.Marshal(struct {
@@ -146,27 +147,30 @@ func (c *cluster) submit(job placement.Job) string {
 		Run map[string]any `json:"run"`
 	}{job, map[string]any{"command": []string{os.Args[0]}}})
 	require.NoError(c.t, err)
-	file, script, output := filepath.Join(c.dir, job.Name+".json"), filepath.Join(c.dir, job.Name+".sh"), filepath.Join(c.dir, job.Name+".out")
+	base := filepath.Join(c.dir, job.Name)
+	file, script, output := base+".json", base+".sh", base+".out"
 	require.NoError(c.t, os.WriteFile(file, spec, 0o600))
-	text, err := exec.Command(c.arbench, "hint", "--for", "slurm", "--job", file, "--topology", filepath.Join(c.dir, "topology.conf")).Output()
+	text, err := exec.Command(c.arbench, "hint", "--for", "slurm", "--job", file,
+		"--topology", filepath.Join(c.dir, "topology.conf")).Output()
 	require.NoError(c.t, err)
 	require.NoError(c.t, os.WriteFile(script, text, 0o700))
 
 	batch := c.command("sbatch", "--wait", "--output="+output, script)
-	batch.Env = append(batch.Env, rankEnv+"=1", "RINGO_STORE=tcp://127.0.0.1:29000") // the nodes' names lead nowhere
+	// The node names do not resolve, so set the store address explicitly.
+	batch.Env = append(batch.Env, rankEnv+"=1", "RINGO_STORE=tcp://127.0.0.1:29000")
 	p, err := c.host.Launch("sbatch", batch)
 	require.NoError(c.t, err)
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
 	defer cancel()
 	status, err := p.Wait(ctx)
 	lines, _ := p.Lines()
-	out, _ := os.ReadFile(output) // there is none if sbatch has failed
+	out, _ := os.ReadFile(output) // missing if sbatch failed
 	require.NoError(c.t, err, "%v\n%s", lines, out)
 	require.Zero(c.t, status, "%v\n%s", lines, out)
 	return string(out)
 }
 
-// parseGroupInfo is what rank 0 said.
+// parseGroupInfo extracts the groupInfo from a job's output.
 func parseGroupInfo(t *testing.T, output string) (g groupInfo) {
 	for line := range strings.Lines(output) {
 		if strings.HasPrefix(line, "{") {
@@ -174,7 +178,7 @@ func parseGroupInfo(t *testing.T, output string) (g groupInfo) {
 			return g
 		}
 	}
-	require.Fail(t, "rank 0 has said nothing", output)
+	require.Fail(t, "no output from rank 0", output)
 	return g
 }
 
@@ -189,26 +193,28 @@ func crossings(locations []string, order []int) (n int) {
 	return n
 }
 
-// TestHintsOnSlurm: a job that fits below one switch runs there, and one that needs both has a ring that crosses the border twice.
+// TestHintsOnSlurm checks that a small job is placed under one switch, and that the ring of a job
+// that spans both crosses between them only twice.
 func TestHintsOnSlurm(t *testing.T) {
 	c := start(t)
 	output := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
 	small := parseGroupInfo(t, output)
 	assert.Len(t, small.Locations, 4)
 	for _, p := range small.Locations {
-		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "all below one switch: %v", small.Locations)
+		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "want all ranks under one switch: %v", small.Locations)
 	}
 	assert.Contains(t, output, "placement: all ranks are in one rack, as the hint prefers")
 
 	all := parseGroupInfo(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
 	require.Len(t, all.Order, 8, "%+v", all)
 	before, after := crossings(all.Locations, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Locations, all.Order)
-	t.Logf("the ring of 8 ranks leaves a switch %d times by rank, and %d times in the order that follows from the places", before, after)
+	t.Logf("switch crossings with 8 ranks: %d in rank order, %d in topology order", before, after)
 	assert.Equal(t, 8, before)
 	assert.Equal(t, 2, after)
 }
 
-// TestNoCapacityUnderOneSwitch: a job waits for one switch only as long as that pays, and is told what it has got instead.
+// TestNoCapacityUnderOneSwitch checks that a job stops waiting for a single switch once the wait
+// outweighs the benefit, and logs the placement that it got.
 func TestNoCapacityUnderOneSwitch(t *testing.T) {
 	c := start(t)
 	for _, node := range []string{"n1", "n2"} {
@@ -219,11 +225,12 @@ func TestNoCapacityUnderOneSwitch(t *testing.T) {
 		require.Zero(t, status)
 	}
 	output := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 30})
-	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "below both switches: %s", output)
+	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "want both switches: %s", output)
 	assert.Contains(t, output, "placement: the hint prefers one rack, but the ranks span the cluster")
 }
 
-// TestHostsForOpenMPI: mpirun starts the ranks on the hosts in the order of the list.
+// TestHostsForOpenMPI checks that mpirun accepts the rendered hostfile and starts one rank per
+// entry.
 func TestHostsForOpenMPI(t *testing.T) {
 	testenv.Long(t)
 	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
@@ -232,7 +239,8 @@ func TestHostsForOpenMPI(t *testing.T) {
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "hosts")
 	require.NoError(t, os.WriteFile(file, []byte(r.Submissions[0].Text), 0o600))
-	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq", "sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
+	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq",
+		"sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
 	require.NoError(t, err)
 	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
