@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/hostlist"
 )
 
 // ParseOptions configures how [Parse] interprets Kubernetes and Slurm input.
@@ -201,10 +203,10 @@ func parseSlurm(text string, slots int) (*Topology, error) {
 		}
 		s := &slurmSwitch{}
 		for _, field := range slurmField.FindAllStringSubmatch(line, -1) {
-			names, err := expandHosts(field[2])
+			names, err := hostlist.Expand(field[2])
 			switch {
 			case err != nil:
-				return nil, err
+				return nil, fmt.Errorf("placement: %w", err)
 			case strings.EqualFold(field[1], "SwitchName"):
 				s.name = field[2]
 			case strings.EqualFold(field[1], "Nodes"):
@@ -278,60 +280,4 @@ func LocationFromSwitches(switches ...string) string {
 		}
 	}
 	return strings.Join(location, "/")
-}
-
-// maxHosts bounds how many hosts a list may name.
-const maxHosts = 1 << 20
-
-var hostRange = regexp.MustCompile(`^([^\[\]]*)\[([0-9,-]+)\](.*)$`)
-
-// expandHosts lists the hosts of a Slurm host list, as in "n[1-3,7],login".
-func expandHosts(list string) (hosts []string, err error) {
-	depth, start := 0, 0
-	for i, c := range list + "," {
-		switch {
-		case c == '[':
-			depth++
-		case c == ']':
-			depth--
-		case c == ',' && depth == 0:
-			if hosts, err = appendHosts(hosts, list[start:i]); err != nil {
-				return nil, err
-			}
-			start = i + 1
-		}
-	}
-	if depth != 0 {
-		return nil, fmt.Errorf("placement: host list %q: its brackets do not match", list)
-	}
-	return hosts, nil
-}
-
-// appendHosts appends the hosts of one word, which may have several brackets.
-func appendHosts(hosts []string, word string) ([]string, error) {
-	m := hostRange.FindStringSubmatch(word)
-	if m == nil {
-		if word == "" || strings.ContainsAny(word, "[]") {
-			return nil, fmt.Errorf("placement: %q is no host", word)
-		}
-		return append(hosts, word), nil
-	}
-	for part := range strings.SplitSeq(m[2], ",") {
-		lo, hi, many := strings.Cut(part, "-")
-		if !many {
-			hi = lo
-		}
-		first, err1 := strconv.Atoi(lo)
-		last, err2 := strconv.Atoi(hi)
-		if err1 != nil || err2 != nil || first > last || last-first >= maxHosts-len(hosts) {
-			return nil, fmt.Errorf("placement: %q in the host list %q: want a range such as 01-16", part, word)
-		}
-		for n := first; n <= last; n++ {
-			var err error
-			if hosts, err = appendHosts(hosts, fmt.Sprintf("%s%0*d%s", m[1], len(lo), n, m[3])); err != nil {
-				return nil, err
-			}
-		}
-	}
-	return hosts, nil
 }

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/hostlist"
 )
 
 // mpiStore returns a function that derives the store address for an MPI launcher. A single-host job
@@ -25,7 +27,7 @@ func mpiStore(host func(environment, detection) (host string, local bool)) func(
 			}
 			return fileAddress(e.machine.jobDir(job)), nil
 		}
-		if first, err := firstHost(e.get("SLURM_JOB_NODELIST")); err == nil {
+		if first, err := hostlist.First(e.get("SLURM_JOB_NODELIST")); err == nil {
 			return tcpAddress(first, portFor(e.job([]detection{c}))), nil
 		}
 		launcherHost, local := host(e, c)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/hostlist"
 )
 
 // noSlurmStep reports whether this process is outside a regular Slurm job step. Batch and
@@ -59,7 +61,7 @@ func slurmLocalSize(e environment) intVar {
 // IDs.
 func slurmStore(e environment, _ detection) (string, error) {
 	list := e.get("SLURM_STEP_NODELIST")
-	host, err := firstHost(list)
+	host, err := hostlist.First(list)
 	if err != nil {
 		return "", fmt.Errorf("SLURM_STEP_NODELIST=%s: %w", list, err)
 	}

@@ -8,12 +8,13 @@ const root = "github.com/ringo-ccl/ringo"
 var allowedImports = map[string][]string{
 	// Foundations.
 	"mem":                {},
-	"placement":          {},
+	"placement":          {"internal/hostlist"},
 	"placement/render":   {"placement"},
 	"internal/schedule":  {},
 	"internal/archtest":  {},
 	"internal/auth":      {},
 	"internal/connlimit": {},
+	"internal/hostlist":  {},
 	"internal/env":       {},
 	"internal/leak":      {},
 	"internal/testenv":   {},
@@ -30,7 +31,7 @@ var allowedImports = map[string][]string{
 	"reduce":                    {"mem"},
 	"reduce/_asm":               {},
 	"internal/reducetest":       {"mem", "reduce", "internal/testenv"},
-	"rendezvous":                {"internal/auth", "internal/connlimit", "internal/env"},
+	"rendezvous":                {"internal/auth", "internal/connlimit", "internal/env", "internal/hostlist"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/leak"},
 	"transport":                 {"mem"},
 	"transport/transporttest":   {"mem", "transport", "internal/leak", "internal/testenv"},
