@@ -26,36 +26,6 @@ func TestMissingErrorIncludesCause(t *testing.T) {
 	}
 }
 
-func TestStoreFromEnv(t *testing.T) {
-	for _, test := range []struct {
-		env  string
-		rank int
-		want Launch
-	}{
-		{"", 0, Launch{}},
-		{torchrun, 0, Launch{}},
-		{"RINGO_STORE=tcp://h:1 RINGO_TOKEN=t", 0, Launch{Store: "tcp://h:1", Serve: true, Token: []byte("t")}},
-		{"RINGO_STORE=tcp://h:1 RINGO_SERVE=false", 0, Launch{Store: "tcp://h:1"}},
-		{"RINGO_STORE=tcp://h:1 RINGO_SERVE=1", 1, Launch{Store: "tcp://h:1", Serve: true}},
-		{"RINGO_STORE=file:///d RINGO_SERVE=1", 1, Launch{Store: "file:///d"}},
-	} {
-		got, err := StoreFromEnv(environ(test.env).get, test.rank, 2)
-		test.want.Rank, test.want.WorldSize = test.rank, 2
-		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve ||
-			string(got.Token) != string(test.want.Token) || got.Rank != test.rank || got.WorldSize != 2 {
-			t.Errorf("%q: got %+v, %v", test.env, got, err)
-		}
-	}
-	for _, text := range []string{"RINGO_STORE=x", "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", "RINGO_TOKEN=a RINGO_TOKEN_FILE=b"} {
-		if got, err := StoreFromEnv(environ(text).get, 0, 2); err == nil {
-			t.Errorf("%q: got %+v", text, got)
-		}
-	}
-	if got, err := StoreFromEnv(environ("").get, 2, 2); err == nil {
-		t.Errorf("rank 2 of 2: got %+v", got)
-	}
-}
-
 func TestFormatMissing(t *testing.T) {
 	odd := make([]int, 100)
 	for i := range odd {

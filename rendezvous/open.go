@@ -43,12 +43,6 @@ func Open(ctx context.Context, l Launch, log *slog.Logger) (*Handle, error) {
 	return newOpener(l, log).open(ctx)
 }
 
-// OwnsStore reports whether this rank runs the store server, for either kind of address.
-func (l Launch) OwnsStore() bool {
-	a, err := parseAddress(l.Store)
-	return err == nil && (a.dir != "" && l.Rank == 0 || a.dir == "" && l.Serve)
-}
-
 // Close closes the client and, on the serving rank, the server. It does not wait for other ranks to
 // finish using the store.
 func (h *Handle) Close() error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
@@ -26,7 +27,7 @@ func openFailFast(ctx context.Context, l Launch) (*Handle, error) {
 
 // stores returns one store address for each URL scheme.
 func stores(t *testing.T) map[string]string {
-	return map[string]string{"tcp": "tcp://" + freeAddr(t), "file": fileAddress(t.TempDir() + "/a b")}
+	return map[string]string{"tcp": "tcp://" + freeAddr(t), "file": (&url.URL{Scheme: "file", Path: t.TempDir() + "/a b"}).String()}
 }
 
 // launch returns the settings for one rank of a three-rank job.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+
+	"github.com/ringo-ccl/ringo/internal/launcher"
 )
 
 // opener holds the state of one Open call.
@@ -28,22 +30,22 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		}
 		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true}, nil
 	}
-	a, err := parseAddress(o.Store)
+	a, err := launcher.ParseAddress(o.Store)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: store %q: %w", o.Store, err)
 	}
-	if a.dir == "" && len(o.Token) == 0 && !o.SingleHost() {
+	if a.Dir == "" && len(o.Token) == 0 && !o.SingleHost() {
 		o.log.Warn("rendezvous store has no token, so any process that can connect may join; set RINGO_TOKEN", "store", o.Store)
 	}
 	switch {
-	case a.dir != "" && o.OwnsStore():
-		return o.serveInDirectory(ctx, directory{a.dir})
-	case a.dir != "":
-		return o.dialDirectory(ctx, directory{a.dir})
+	case a.Dir != "" && o.OwnsStore():
+		return o.serveInDirectory(ctx, directory{a.Dir})
+	case a.Dir != "":
+		return o.dialDirectory(ctx, directory{a.Dir})
 	case o.Serve:
-		return o.serveAt(ctx, a.hostPort)
+		return o.serveAt(ctx, a.HostPort)
 	}
-	s, err := Dial(ctx, a.hostPort, o.client)
+	s, err := Dial(ctx, a.HostPort, o.client)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/hostinfo"
 )
 
 // probeTimeout limits the wait for a server to identify itself.
@@ -108,7 +110,7 @@ func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hel
 // localAddrs returns this host's addresses joined with port. The loopback address is last.
 func localAddrs(port string) (all []string) {
 	ips := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
-	for _, p := range localNetworks() {
+	for _, p := range hostinfo.Networks() {
 		if a := p.Addr(); !a.IsLoopback() && !a.IsLinkLocalUnicast() {
 			ips = slices.Insert(ips, len(ips)-1, a)
 		}
@@ -125,7 +127,7 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	found, err := (&resolver{host: host}).addresses(ctx)
-	networks := localNetworks()
+	networks := hostinfo.Networks()
 	if err != nil || len(found) == 0 || len(networks) == 0 {
 		return netip.Addr{}, nil // the name may resolve only later or on other hosts
 	}

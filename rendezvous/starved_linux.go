@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/hostinfo"
 )
 
 // pidNamespace returns a globally unique ID of this process's PID namespace, or "" if unknown.
@@ -29,7 +30,7 @@ func isCPUStarved(conn net.Conn, g hello) bool {
 	}
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", g.PID))
 	for _, t := range threads {
-		if p, err := readProcess(fmt.Sprintf("%d/task/%s", g.PID, t.Name())); err == nil && p.state == "R" {
+		if p, err := hostinfo.ReadProcess(fmt.Sprintf("%d/task/%s", g.PID, t.Name())); err == nil && p.State == "R" {
 			return true
 		}
 	}

@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"net/netip"
@@ -37,10 +37,12 @@ func environ(text string) environment {
 
 const (
 	torchrun = "RANK=5 WORLD_SIZE=8 LOCAL_RANK=1 LOCAL_WORLD_SIZE=4 MASTER_ADDR=node-0 MASTER_PORT=29500 "
-	openmpi  = "OMPI_COMM_WORLD_RANK=2 OMPI_COMM_WORLD_SIZE=4 OMPI_COMM_WORLD_LOCAL_RANK=2 OMPI_COMM_WORLD_LOCAL_SIZE=4 PMIX_NAMESPACE=prterun-h-9@1 "
-	mpich    = "PMI_RANK=1 PMI_SIZE=2 MPI_LOCALRANKID=1 MPI_LOCALNRANKS=2 "
-	batch    = "SLURM_JOB_ID=4711 SLURM_PROCID=0 SLURM_NTASKS=8 SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_JOB_NODELIST=n[1-2] "
-	step     = "SLURM_JOB_ID=4711 SLURM_STEP_ID=2 SLURM_PROCID=5 SLURM_STEP_NUM_TASKS=8 SLURM_NTASKS=8 SLURM_LOCALID=1 SLURM_NODEID=1 " +
+	openmpi  = "OMPI_COMM_WORLD_RANK=2 OMPI_COMM_WORLD_SIZE=4 OMPI_COMM_WORLD_LOCAL_RANK=2 OMPI_COMM_WORLD_LOCAL_SIZE=4 " +
+		"PMIX_NAMESPACE=prterun-h-9@1 "
+	mpich = "PMI_RANK=1 PMI_SIZE=2 MPI_LOCALRANKID=1 MPI_LOCALNRANKS=2 "
+	batch = "SLURM_JOB_ID=4711 SLURM_PROCID=0 SLURM_NTASKS=8 SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_JOB_NODELIST=n[1-2] "
+	step  = "SLURM_JOB_ID=4711 SLURM_STEP_ID=2 SLURM_PROCID=5 SLURM_STEP_NUM_TASKS=8 SLURM_NTASKS=8 " +
+		"SLURM_LOCALID=1 SLURM_NODEID=1 " +
 		"SLURM_STEP_TASKS_PER_NODE=4(x2) SLURM_STEP_NODELIST=n[09-10],login1 "
 	agents = "SLURM_JOB_ID=4711 SLURM_STEP_ID=0 SLURM_PROCID=1 SLURM_STEP_NUM_TASKS=2 SLURM_LOCALID=0 SLURM_NODEID=1 " +
 		"SLURM_STEP_TASKS_PER_NODE=1(x2) SLURM_STEP_NODELIST=n[09-10] "
@@ -54,33 +56,55 @@ func TestFromEnv(t *testing.T) {
 		name, env string
 		want      Launch
 	}{
-		{"torchrun", torchrun, Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"torchrun rank 0", torchrun + "RANK=0", Launch{Launcher: "torchrun", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500", Serve: true}},
-		{"torchrun agent store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=True", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29501"}},
-		{"torchrun worker store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=False", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"torchrun IPv6", torchrun + "MASTER_ADDR=fd00::1", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://[fd00::1]:29500"}},
+		{"torchrun", torchrun,
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun rank 0", torchrun + "RANK=0",
+			Launch{Launcher: "torchrun", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500", Serve: true}},
+		{"torchrun agent store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=True",
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29501"}},
+		{"torchrun worker store", torchrun + "TORCHELASTIC_USE_AGENT_STORE=False",
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun IPv6", torchrun + "MASTER_ADDR=fd00::1",
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://[fd00::1]:29500"}},
 		{"torchrun with one rank", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", WorldSize: 1}},
-		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x",
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 		{"torchrun under srun, one per node", torchrun + agents + "WORLD_SIZE=2 RANK=0 LOCAL_RANK=0 LOCAL_WORLD_SIZE=1 TORCHELASTIC_RUN_ID=x",
 			Launch{Launcher: "torchrun", Rank: 0, WorldSize: 2, LocalSize: 1, Store: "tcp://node-0:29500", Serve: true}},
-		{"torchrun in a pod", torchrun + "JOB_COMPLETION_INDEX=1", Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"openmpi", openmpi, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
-		{"openmpi on two hosts", openmpi + "OMPI_COMM_WORLD_SIZE=8 RINGO_STORE=tcp://h:1", Launch{Launcher: "openmpi", Rank: 2, WorldSize: 8, LocalRank: 2, LocalSize: 4, Store: "tcp://h:1"}},
-		{"openmpi in a batch script", openmpi + batch, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
-		{"openmpi by daemons of a step", openmpi + agents, Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"torchrun in a pod", torchrun + "JOB_COMPLETION_INDEX=1",
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"openmpi", openmpi,
+			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"openmpi on two hosts", openmpi + "OMPI_COMM_WORLD_SIZE=8 RINGO_STORE=tcp://h:1",
+			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 8, LocalRank: 2, LocalSize: 4, Store: "tcp://h:1"}},
+		{"openmpi in a batch script", openmpi + batch,
+			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
+		{"openmpi by daemons of a step", openmpi + agents,
+			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
 		{"mpich", mpich, Launch{Launcher: "mpich", Rank: 1, WorldSize: 2, LocalRank: 1, LocalSize: 2, Store: mpichDir}},
-		{"mpich by srun", step + "PMI_RANK=5 PMI_SIZE=8", Launch{Launcher: "mpich", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
-		{"slurm", step, Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
-		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0", Launch{Launcher: "slurm", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043", Serve: true}},
-		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=", Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, Store: "tcp://n09:28043"}},
+		{"mpich by srun", step + "PMI_RANK=5 PMI_SIZE=8",
+			Launch{Launcher: "mpich", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
+		{"slurm", step,
+			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
+		{"slurm rank 0", step + "SLURM_PROCID=0 SLURM_NODEID=0",
+			Launch{Launcher: "slurm", WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043", Serve: true}},
+		{"slurm without step size", step + "SLURM_STEP_NUM_TASKS= SLURM_NODEID=",
+			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, Store: "tcp://n09:28043"}},
 		{"kubernetes", pod, Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://train-0.ring.jobs.svc:29000"}},
-		{"kubernetes with port and job", pod + "RINGO_SERVICE=ring:99 JOB_NAME=j", Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://j-0.ring:99"}},
-		{"explicit", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
-		{"explicit, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false", Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://h:77"}},
-		{"explicit directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b", Launch{Launcher: "ringo", WorldSize: 2, Store: "file:///a/b"}},
-		{"override", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8", Launch{Launcher: "ringo", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"explicit overrides invalid launcher", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1", Launch{Launcher: "ringo", WorldSize: 1}},
-		{"agreeing launchers", step + torchrun, Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"kubernetes with port and job", pod + "RINGO_SERVICE=ring:99 JOB_NAME=j",
+			Launch{Launcher: "kubernetes", Rank: 2, WorldSize: 3, Store: "tcp://j-0.ring:99"}},
+		{"explicit", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://[::1]:77 RINGO_TOKEN=abc",
+			Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://[::1]:77", Serve: true, Token: []byte("abc")}},
+		{"explicit, served elsewhere", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://h:77 RINGO_SERVE=false",
+			Launch{Launcher: "ringo", WorldSize: 2, Store: "tcp://h:77"}},
+		{"explicit directory", "RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_STORE=file:///a/b",
+			Launch{Launcher: "ringo", WorldSize: 2, Store: "file:///a/b"}},
+		{"override", openmpi + torchrun + "RINGO_RANK=5 RINGO_WORLD_SIZE=8",
+			Launch{Launcher: "ringo", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
+		{"explicit overrides invalid launcher", "RANK=x RINGO_RANK=0 RINGO_WORLD_SIZE=1",
+			Launch{Launcher: "ringo", WorldSize: 1}},
+		{"agreeing launchers", step + torchrun,
+			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			got, found, err := fromEnv(environ(test.env))
@@ -94,12 +118,13 @@ func TestFromEnv(t *testing.T) {
 
 func TestFromEnvNoLauncher(t *testing.T) {
 	for name, text := range map[string]string{
-		"nothing":                 "",
-		"a batch script":          batch,
-		"a named batch step":      batch + "SLURM_STEP_ID=batch",
-		"a numbered batch step":   batch + "SLURM_STEP_ID=4294967291",
-		"an interactive step":     batch + "SLURM_STEP_ID=4294967290",
-		"a shell of one task":     step + "SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_STEP_TASKS_PER_NODE=1 SLURM_STEP_NUM_TASKS=1",
+		"nothing":               "",
+		"a batch script":        batch,
+		"a named batch step":    batch + "SLURM_STEP_ID=batch",
+		"a numbered batch step": batch + "SLURM_STEP_ID=4294967291",
+		"an interactive step":   batch + "SLURM_STEP_ID=4294967290",
+		"a shell of one task": step + "SLURM_PROCID=0 " +
+			"SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_STEP_TASKS_PER_NODE=1 SLURM_STEP_NUM_TASKS=1",
 		"a store and a token":     "RINGO_STORE=tcp://h:1 RINGO_TOKEN=t",
 		"a world size of torch's": "WORLD_SIZE without RANK",
 	} {
@@ -123,13 +148,18 @@ func TestFromEnvErrors(t *testing.T) {
 		{"no size", "RANK=3", []string{"RANK=3", "WORLD_SIZE"}},
 		{"no master", torchrun + "MASTER_ADDR=", []string{"torchrun", "MASTER_ADDR", "RINGO_STORE"}},
 		{"bad master port", torchrun + "MASTER_PORT=65536", []string{"MASTER_PORT=65536"}},
-		{"last port is the agent's", torchrun + "MASTER_PORT=65535 TORCHELASTIC_USE_AGENT_STORE=True", []string{"MASTER_PORT=65535"}},
+		{"last port is the agent's", torchrun + "MASTER_PORT=65535 TORCHELASTIC_USE_AGENT_STORE=True",
+			[]string{"MASTER_PORT=65535"}},
 		{"bad master host", torchrun + "MASTER_ADDR=a/b", []string{"torchrun", "RINGO_STORE"}},
-		{"several hosts", openmpi + "PMIX_NAMESPACE=77 OMPI_COMM_WORLD_SIZE=8", []string{"OMPI_COMM_WORLD_SIZE=8", "OMPI_COMM_WORLD_LOCAL_SIZE=4", "RINGO_STORE"}},
-		{"mpich on several hosts", "PMI_RANK=0 PMI_SIZE=2", []string{"mpich", "MPI_LOCALNRANKS must both be set", "RINGO_STORE"}},
-		{"two launchers", openmpi + step, []string{"OMPI_COMM_WORLD_RANK=2", "SLURM_PROCID=5", "openmpi", "slurm", "RINGO_RANK", "unset"}},
+		{"several hosts", openmpi + "PMIX_NAMESPACE=77 OMPI_COMM_WORLD_SIZE=8",
+			[]string{"OMPI_COMM_WORLD_SIZE=8", "OMPI_COMM_WORLD_LOCAL_SIZE=4", "RINGO_STORE"}},
+		{"mpich on several hosts", "PMI_RANK=0 PMI_SIZE=2",
+			[]string{"mpich", "MPI_LOCALNRANKS must both be set", "RINGO_STORE"}},
+		{"two launchers", openmpi + step,
+			[]string{"OMPI_COMM_WORLD_RANK=2", "SLURM_PROCID=5", "openmpi", "slurm", "RINGO_RANK", "unset"}},
 		{"explicit rank alone disagrees", torchrun + "RINGO_RANK=1", []string{"RINGO_RANK=1", "RANK=5", "torchrun"}},
-		{"explicit size alone disagrees", torchrun + "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "WORLD_SIZE=8", "torchrun"}},
+		{"explicit size alone disagrees", torchrun + "RINGO_WORLD_SIZE=4",
+			[]string{"RINGO_WORLD_SIZE=4", "WORLD_SIZE=8", "torchrun"}},
 		{"explicit rank alone", "RINGO_RANK=1", []string{"RINGO_RANK=1", "RINGO_WORLD_SIZE"}},
 		{"explicit size alone", "RINGO_WORLD_SIZE=4", []string{"RINGO_WORLD_SIZE=4", "RINGO_RANK"}},
 		{"explicit rank too high", "RINGO_RANK=4 RINGO_WORLD_SIZE=4", []string{"RINGO_RANK=4", "RINGO_WORLD_SIZE=4"}},
@@ -139,7 +169,8 @@ func TestFromEnvErrors(t *testing.T) {
 		{"bad serve", torchrun + "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", []string{"RINGO_SERVE=maybe"}},
 		{"two tokens", torchrun + "RINGO_TOKEN=a RINGO_TOKEN_FILE=b", []string{"RINGO_TOKEN", "RINGO_TOKEN_FILE"}},
 		{"no job ID", mpich + "IN_A_CONTAINER=1", []string{"RINGO_JOB", "RINGO_STORE"}},
-		{"explicit local rank without size", openmpi + "RINGO_LOCAL_RANK=1", []string{"RINGO_LOCAL_RANK", "RINGO_LOCAL_WORLD_SIZE"}},
+		{"explicit local rank without size", openmpi + "RINGO_LOCAL_RANK=1",
+			[]string{"RINGO_LOCAL_RANK", "RINGO_LOCAL_WORLD_SIZE"}},
 		{"bad node list", step + "SLURM_STEP_NODELIST=n[", []string{"SLURM_STEP_NODELIST=n["}},
 		{"bad job id", step + "SLURM_JOB_ID=x", []string{"SLURM_JOB_ID=x"}},
 		{"pod without size", "JOB_COMPLETION_INDEX=1", []string{"JOB_COMPLETION_INDEX=1", "RINGO_WORLD_SIZE"}},
@@ -229,4 +260,46 @@ func TestFromEnvOfThisProcess(t *testing.T) {
 	if err != nil || !found || a.Store != b.Store || !strings.HasPrefix(a.Store, "file:///") {
 		t.Errorf("%+v, %+v, %v", a, b, err)
 	}
+}
+
+func TestStoreFromEnv(t *testing.T) {
+	for _, test := range []struct {
+		env  string
+		rank int
+		want Launch
+	}{
+		{"", 0, Launch{}},
+		{torchrun, 0, Launch{}},
+		{"RINGO_STORE=tcp://h:1 RINGO_TOKEN=t", 0, Launch{Store: "tcp://h:1", Serve: true, Token: []byte("t")}},
+		{"RINGO_STORE=tcp://h:1 RINGO_SERVE=false", 0, Launch{Store: "tcp://h:1"}},
+		{"RINGO_STORE=tcp://h:1 RINGO_SERVE=1", 1, Launch{Store: "tcp://h:1", Serve: true}},
+		{"RINGO_STORE=file:///d RINGO_SERVE=1", 1, Launch{Store: "file:///d"}},
+	} {
+		got, err := StoreFromEnv(environ(test.env).get, test.rank, 2)
+		test.want.Rank, test.want.WorldSize = test.rank, 2
+		if err != nil || got.Store != test.want.Store || got.Serve != test.want.Serve ||
+			string(got.Token) != string(test.want.Token) || got.Rank != test.rank || got.WorldSize != 2 {
+			t.Errorf("%q: got %+v, %v", test.env, got, err)
+		}
+	}
+	for _, text := range []string{"RINGO_STORE=x", "RINGO_STORE=tcp://h:1 RINGO_SERVE=maybe", "RINGO_TOKEN=a RINGO_TOKEN_FILE=b"} {
+		if got, err := StoreFromEnv(environ(text).get, 0, 2); err == nil {
+			t.Errorf("%q: got %+v", text, got)
+		}
+	}
+	if got, err := StoreFromEnv(environ("").get, 2, 2); err == nil {
+		t.Errorf("rank 2 of 2: got %+v", got)
+	}
+}
+
+func FuzzParseAddress(f *testing.F) {
+	for _, text := range []string{"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		a, err := ParseAddress(text)
+		if err == nil && (a.HostPort == "") == (a.Dir == "") {
+			t.Fatalf("%q parsed as %+v", text, a)
+		}
+	})
 }

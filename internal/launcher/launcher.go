@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"errors"

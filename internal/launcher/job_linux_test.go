@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"errors"
@@ -11,12 +11,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/internal/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
 // TestHelperRank runs as a child process of other tests and prints the detected settings.
 func TestHelperRank(t *testing.T) {
-	if os.Getenv("RENDEZVOUS_TEST_RANK") == "" {
+	if os.Getenv("LAUNCHER_TEST_RANK") == "" {
 		t.Skip("helper process for other tests")
 	}
 	l, found, err := FromEnv(os.Getenv)
@@ -32,7 +33,7 @@ func launchRanks(t *testing.T, launcher ...string) string {
 	for _, name := range []string{"PATH", "HOME"} { // do not inherit launcher variables
 		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
 	}
-	cmd.Env = append(cmd.Env, "RENDEZVOUS_TEST_RANK=1")
+	cmd.Env = append(cmd.Env, "LAUNCHER_TEST_RANK=1")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	output := map[string]string{}
@@ -67,15 +68,15 @@ func TestJobOfRealLaunchers(t *testing.T) {
 
 // daemonOf must skip wrappers that inherit the rank variable.
 func TestDaemonOf(t *testing.T) {
-	self, err := readProcess("self")
+	self, err := hostinfo.ReadProcess("self")
 	require.NoError(t, err)
-	want := fmt.Sprintf("%s %d started at %s", self.name, os.Getpid(), self.start)
+	want := fmt.Sprintf("%s %d started at %s", self.Name, os.Getpid(), self.Start)
 	cmd := exec.Command("timeout", "60", "sh", "-c", `"$0" -test.run '^TestHelperRank$'; exit $?`, os.Args[0])
-	cmd.Env = append(os.Environ(), "RENDEZVOUS_TEST_RANK=1", "PMI_RANK=0", "PMI_SIZE=2", "MPI_LOCALRANKID=0", "MPI_LOCALNRANKS=2")
+	cmd.Env = append(os.Environ(), "LAUNCHER_TEST_RANK=1", "PMI_RANK=0", "PMI_SIZE=2", "MPI_LOCALRANKID=0", "MPI_LOCALNRANKS=2")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err)
 	assert.Contains(t, string(out), "job mpich "+want)
 
-	_, err = readProcess("1073741824")
+	_, err = hostinfo.ReadProcess("1073741824")
 	assert.True(t, errors.Is(err, os.ErrNotExist), "%v", err)
 }

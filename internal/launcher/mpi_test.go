@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"testing"
@@ -18,14 +18,18 @@ func TestMPIOnSeveralHosts(t *testing.T) {
 	at := func(host, job string) string { return tcpAddress(host, portFor(job)) }
 	for _, test := range []struct{ name, env, want string }{
 		{"openmpi 5", ompi + "PMIX_NAMESPACE=prterun-node-1-77@1", at("node-1", "openmpi prterun-node-1-77@1")},
-		{"openmpi 5 on mpirun's host", ompi + "OMPI_COMM_WORLD_RANK=0 PMIX_NAMESPACE=prterun-train-2-77@1", at("train-2", "openmpi prterun-train-2-77@1")},
+		{"openmpi 5 on mpirun's host", ompi + "OMPI_COMM_WORLD_RANK=0 PMIX_NAMESPACE=prterun-train-2-77@1",
+			at("train-2", "openmpi prterun-train-2-77@1")},
 		{"openmpi 4 in this network", ompi4 + "10.9.0.1,172.17.0.1,10.1.0.1:5", at("10.1.0.1", "openmpi 77")},
 		{"openmpi 4 behind a router", ompi4 + "172.17.0.1,10.9.0.1:5;tcp6://[fd00::2]:53", at("10.9.0.1", "openmpi 77")},
-		{"openmpi 4 on mpirun's host", ompi4 + "10.1.0.2:5 OMPI_COMM_WORLD_RANK=0 OMPI_MCA_orte_local_daemon_uri=76.0;tcp://10.1.0.2:5", at("10.1.0.2", "openmpi 77")},
+		{"openmpi 4 on mpirun's host", ompi4 + "10.1.0.2:5 OMPI_COMM_WORLD_RANK=0 OMPI_MCA_orte_local_daemon_uri=76.0;tcp://10.1.0.2:5",
+			at("10.1.0.2", "openmpi 77")},
 		{"openmpi in Slurm", ompi4 + "10.9.0.1:5 SLURM_JOB_ID=3 SLURM_JOB_NODELIST=n[3-9]", at("n3", "openmpi 77")},
 		{"mpich", hydra + "CONTROL_PORT=node-1:123", at("node-1", "mpich node-1:123")},
-		{"mpich on mpiexec's host", hydra + "CONTROL_PORT=train-2.example.org:123 PMI_RANK=0", at("train-2.example.org", "mpich train-2.example.org:123")},
-		{"mpich with a local control address", hydra + "CONTROL_PORT=10.1.0.2:123 PMI_RANK=0", at("10.1.0.2", "mpich 10.1.0.2:123")},
+		{"mpich on mpiexec's host", hydra + "CONTROL_PORT=train-2.example.org:123 PMI_RANK=0",
+			at("train-2.example.org", "mpich train-2.example.org:123")},
+		{"mpich with a local control address", hydra + "CONTROL_PORT=10.1.0.2:123 PMI_RANK=0",
+			at("10.1.0.2", "mpich 10.1.0.2:123")},
 		{"mpich in Slurm", hydra + "SLURM_JOB_ID=3 SLURM_JOB_NODELIST=n[3-9]", at("n3", "slurm 3")},
 	} {
 		l, _, err := fromEnv(environ(test.env))

@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 // job returns the job ID, or "". It falls back to the enclosing Slurm allocation if there is no run
 // ID. detections are ordered innermost first.

@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"testing"
@@ -26,16 +26,4 @@ func TestSlurmLocalSize(t *testing.T) {
 		got := slurmLocalSize(environ("SLURM_STEP_TASKS_PER_NODE=" + test.tasks + " SLURM_NODEID=" + test.node))
 		assert.Equal(t, test.want, got.value, "%q on node %q", test.tasks, test.node)
 	}
-}
-
-func FuzzParseAddress(f *testing.F) {
-	for _, text := range []string{"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d"} {
-		f.Add(text)
-	}
-	f.Fuzz(func(t *testing.T, text string) {
-		a, err := parseAddress(text)
-		if err == nil && (a.hostPort == "") == (a.dir == "") {
-			t.Fatalf("%q parsed as %+v", text, a)
-		}
-	})
 }

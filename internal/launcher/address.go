@@ -1,4 +1,4 @@
-package rendezvous
+package launcher
 
 import (
 	"errors"
@@ -9,32 +9,32 @@ import (
 	"strconv"
 )
 
-// address is a parsed store URL. Exactly one field is set.
-type address struct {
-	hostPort string
-	dir      string
+// Address is a parsed store URL. Exactly one field is set.
+type Address struct {
+	HostPort string
+	Dir      string
 }
 
-// parseAddress parses "tcp://host:port" or "file:///dir".
-func parseAddress(text string) (address, error) {
+// ParseAddress parses "tcp://host:port" or "file:///dir".
+func ParseAddress(text string) (Address, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
+		return Address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
 	}
 	switch u.Scheme {
 	case "tcp":
 		port, err := strconv.ParseUint(u.Port(), 10, 16)
 		if err != nil || port == 0 || u.Hostname() == "" || u.Path != "" || u.RawQuery != "" || u.User != nil {
-			return address{}, errors.New("want tcp://HOST:PORT, with a port from 1 to 65535")
+			return Address{}, errors.New("want tcp://HOST:PORT, with a port from 1 to 65535")
 		}
-		return address{hostPort: net.JoinHostPort(u.Hostname(), u.Port())}, nil
+		return Address{HostPort: net.JoinHostPort(u.Hostname(), u.Port())}, nil
 	case "file":
 		if u.Host != "" || !filepath.IsAbs(u.Path) || u.RawQuery != "" {
-			return address{}, errors.New("want file:///DIR, with three slashes")
+			return Address{}, errors.New("want file:///DIR, with three slashes")
 		}
-		return address{dir: filepath.Clean(u.Path)}, nil
+		return Address{Dir: filepath.Clean(u.Path)}, nil
 	}
-	return address{}, errors.New("want tcp://HOST:PORT or file:///DIR")
+	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR")
 }
 
 // tcpAddress returns the URL of a TCP store.

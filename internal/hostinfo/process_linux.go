@@ -1,0 +1,35 @@
+package hostinfo
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strconv"
+)
+
+// Process holds selected fields of /proc/PID/stat; see proc_pid_stat(5).
+type Process struct {
+	Name   string
+	State  string // "R" if running or runnable
+	Parent int
+	Start  string // start time in clock ticks since boot
+}
+
+// ReadProcess parses the stat file in a directory of /proc, such as "self" or "PID/task/TID".
+func ReadProcess(dir string) (Process, error) {
+	stat, err := os.ReadFile("/proc/" + dir + "/stat")
+	if err != nil {
+		return Process{}, err
+	}
+	// The parenthesized name may itself contain spaces and parentheses.
+	open, end := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
+	if open < 0 || end < open {
+		return Process{}, fmt.Errorf("/proc/%s/stat: missing command name", dir)
+	}
+	fields := bytes.Fields(stat[end+1:])
+	if len(fields) < 20 {
+		return Process{}, fmt.Errorf("/proc/%s/stat: too few fields", dir)
+	}
+	parent, err := strconv.Atoi(string(fields[1]))
+	return Process{Name: string(stat[open+1 : end]), State: string(fields[0]), Parent: parent, Start: string(fields[19])}, err
+}
