@@ -1,13 +1,18 @@
 package rendezvous
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
+	"syscall"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/auth"
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 )
 
@@ -109,4 +114,240 @@ func LocalAddr(s Store) netip.Addr {
 		}
 	}
 	return netip.Addr{}
+}
+
+// Retry intervals and timeouts for connecting to a store.
+const (
+	minBackoff       = 10 * time.Millisecond
+	maxBackoff       = 250 * time.Millisecond
+	connectTimeout   = 5 * time.Second
+	handshakeTimeout = 15 * time.Second
+	// defaultConflictTimeout limits the wait for an occupied address, which usually belongs to a
+	// previous run that is shutting down.
+	defaultConflictTimeout = 5 * time.Second
+)
+
+// ClientConfig configures [Dial]. The zero value connects to an unnamed job without a token.
+type ClientConfig struct {
+	// Token is the job's shared secret; see ServerConfig.
+	Token []byte
+	// Job is the job ID. It must match the server's.
+	Job string
+	// Name identifies this process in errors and logs, for example "rank 3".
+	Name string
+
+	conflictTimeout  time.Duration // 0 means defaultConflictTimeout
+	heartbeatTimeout time.Duration // 0 means defaultHeartbeatTimeout
+}
+
+// endpoint is a candidate address of a store.
+type endpoint struct {
+	addr   string // host and port, both numeric
+	token  []byte
+	server string // required server ID; "" accepts any
+}
+
+// storeDialer dials several endpoints in parallel, so that an unresponsive one does not delay the
+// others.
+type storeDialer struct {
+	ClientConfig
+	name      string                                    // store address, for errors
+	endpoints func(context.Context) ([]endpoint, error) // called before every retry
+	probe     bool                                      // only request the server's hello
+}
+
+// attempt is the result of one connection attempt.
+type attempt struct {
+	endpoint endpoint
+	conn     net.Conn
+	server   hello // zero if no server responded
+	err      error
+}
+
+// run retries with exponential backoff and returns the first client that connects.
+func (s *storeDialer) run(ctx context.Context) (*client, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var tries sync.WaitGroup
+	defer tries.Wait()
+	defer cancel()
+	h := dialHistory{start: time.Now(), lastErr: make(map[string]error)}
+	results := make(chan attempt)
+	busy := make(map[string]bool)
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		endpoints, err := s.endpoints(ctx)
+		h.setEndpoints(endpoints, err)
+		for _, p := range endpoints {
+			if busy[p.addr] {
+				continue
+			}
+			busy[p.addr] = true
+			h.tries++
+			tries.Go(func() {
+				a := s.try(ctx, p)
+				select {
+				case results <- a:
+				case <-ctx.Done():
+					if a.conn != nil {
+						a.conn.Close()
+					}
+				}
+			})
+		}
+		for next := time.After(backoff); next != nil; {
+			select {
+			case a := <-results:
+				delete(busy, a.endpoint.addr)
+				if a.err == nil {
+					return newClient(a.conn, a.endpoint.addr, a.server, cmp.Or(s.heartbeatTimeout, defaultHeartbeatTimeout)), nil
+				}
+				if errors.Is(a.err, ErrClosed) {
+					backoff = minBackoff // a new server may start immediately
+				}
+				if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && h.lastErr[a.endpoint.addr] != nil {
+					continue // keep the earlier error, which is more informative than the deadline
+				}
+				if err := h.add(a, cmp.Or(s.conflictTimeout, defaultConflictTimeout)); err != nil {
+					return nil, fmt.Errorf("rendezvous: dial the store at %s: %w", s.name, err)
+				}
+			case <-next:
+				next = nil
+			case <-ctx.Done():
+				return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
+					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), contextError(ctx))
+			}
+		}
+	}
+}
+
+// dialHistory tracks failed connection attempts.
+type dialHistory struct {
+	start         time.Time
+	tries         int
+	lastErr       map[string]error // by address, for the current endpoints
+	lookupErr     error            // error from listing the endpoints
+	conflictSince time.Time        // when all endpoints became occupied; zero if they are not
+}
+
+// setEndpoints discards the errors of endpoints that are no longer candidates.
+func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
+	h.lookupErr = err
+	for addr := range h.lastErr {
+		if !containsEndpoint(endpoints, addr) {
+			delete(h.lastErr, addr)
+		}
+	}
+}
+
+func containsEndpoint(endpoints []endpoint, addr string) bool {
+	for _, p := range endpoints {
+		if p.addr == addr {
+			return true
+		}
+	}
+	return false
+}
+
+// add records a failed attempt. It returns an error once all endpoints have been occupied for
+// conflictTimeout.
+func (h *dialHistory) add(a attempt, conflictTimeout time.Duration) error {
+	h.lastErr[a.endpoint.addr] = a.err
+	for addr, err := range h.lastErr {
+		if !isConflict(err) && !isUnusedLoopback(addr, err) {
+			h.conflictSince = time.Time{}
+			return nil
+		}
+	}
+	if !isConflict(a.err) {
+		return nil
+	}
+	if h.conflictSince.IsZero() {
+		h.conflictSince = time.Now()
+	}
+	if time.Since(h.conflictSince) < conflictTimeout {
+		return nil
+	}
+	return a.err
+}
+
+// summary formats the most recent errors.
+func (h *dialHistory) summary() string {
+	if h.lookupErr != nil {
+		return h.lookupErr.Error()
+	}
+	var all []string
+	for _, err := range h.lastErr {
+		if len(all) == 4 {
+			all = append(all, fmt.Sprintf("and errors at %d more addresses", len(h.lastErr)-4))
+			break
+		}
+		all = append(all, err.Error())
+	}
+	if len(all) == 0 {
+		return "no response yet"
+	}
+	return strings.Join(all, "; ")
+}
+
+// isConflict reports whether err means that another job or service occupies the address.
+func isConflict(err error) bool {
+	var version *auth.VersionError
+	var job *InUseError
+	return errors.Is(err, auth.ErrToken) || errors.Is(err, auth.ErrProtocol) || errors.As(err, &version) || errors.As(err, &job)
+}
+
+// isUnusedLoopback reports whether a loopback address refused the connection. Such an address is
+// ignored when detecting conflicts, since localhost resolves to several and the occupant may listen
+// on only one.
+func isUnusedLoopback(addr string, err error) bool {
+	p, parseErr := netip.ParseAddrPort(addr)
+	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// try connects to p once and runs the handshake.
+func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
+	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
+	conn, err := dialer.DialContext(ctx, "tcp", p.addr)
+	if err != nil {
+		return attempt{endpoint: p, err: err}
+	}
+	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	server, err := s.handshake(conn, p)
+	if !stop() && err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		conn.Close()
+		return attempt{endpoint: p, server: server, err: fmt.Errorf("%s: %w", p.addr, err)}
+	}
+	conn.SetDeadline(time.Time{})
+	return attempt{endpoint: p, conn: conn, server: server}
+}
+
+// handshake authenticates and exchanges hellos. It returns the server's hello, if one was received,
+// even when the server rejects the client.
+func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
+	if err := auth.Client(conn, protocol, p.token); err != nil {
+		return hello{}, err
+	}
+	local := newHello(s.Job, s.Name)
+	local.Probe = s.probe
+	if _, err := conn.Write(frame{op: opHello, value: local.encode()}.bytes()); err != nil {
+		return hello{}, err
+	}
+	g, f, err := readHello(conn)
+	switch {
+	case err != nil:
+		return g, fmt.Errorf("reading the server's hello: %w", err)
+	case f.op == opHello && (p.server == "" || p.server == g.Server):
+		return g, nil
+	case f.op == opHello:
+		conn.Write(frame{op: opClose}.bytes())
+		return g, g.inUseError(s.name, s.Job)
+	case f.op == opInUse:
+		return g, g.inUseError(s.name, s.Job)
+	case f.op == opClosed:
+		return g, fmt.Errorf("%w by its server", ErrClosed)
+	}
+	return g, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
 }

@@ -4,9 +4,65 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 )
+
+// LostError describes how the connection to a store was lost. It matches [ErrLost].
+type LostError struct {
+	// Exited is true if the server's kernel closed the connection, which means that the process
+	// exited. Otherwise the server may still be alive.
+	Exited bool
+	// Dropped is true if the server declared this client failed and continues without it.
+	Dropped bool
+	Reason  string // human-readable
+}
+
+// Error returns a message that includes the reason.
+func (e *LostError) Error() string { return ErrLost.Error() + ": " + e.Reason }
+
+// Is reports whether target is [ErrLost].
+func (e *LostError) Is(target error) bool { return target == ErrLost }
+
+// isPeerClosed reports whether err means that the peer closed or reset the connection.
+func isPeerClosed(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
+
+// InUseError indicates that the store's port or directory is in use by another job, or by another
+// server with the same job ID.
+type InUseError struct {
+	Location string    // the port or directory
+	LocalJob string    // job ID of this process
+	Job      string    // job ID of the existing server
+	Server   string    // the existing server, for example "rank 0 (host node-3, pid 12)"
+	Since    time.Time // its start time
+}
+
+// Error describes the existing server and how to resolve the conflict.
+func (e *InUseError) Error() string {
+	since := e.Since.Format(time.TimeOnly)
+	if time.Since(e.Since) > 12*time.Hour {
+		since = e.Since.Format(time.DateTime)
+	}
+	inUse := fmt.Sprintf("%s is in use by %s, serving %s since %s", e.Location, e.Server, describeJob(e.Job), since)
+	const fix = "use a different RINGO_STORE or launcher port"
+	if e.Job == e.LocalJob {
+		return fmt.Sprintf("%s; stop that process, or %s and a unique RINGO_JOB for each concurrent run", inUse, fix)
+	}
+	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), fix)
+}
+
+func describeJob(job string) string {
+	if job == "" {
+		return "an unnamed job"
+	}
+	return "job " + strconv.Quote(sanitize(job))
+}
 
 // MissingError lists the ranks that had not joined when a rendezvous timed out or was canceled.
 type MissingError struct {

@@ -1,6 +1,8 @@
 package rendezvous
 
-import "bytes"
+import (
+	"bytes"
+)
 
 // disconnectReason describes an unexpected disconnect. The store appends it to the client's
 // disconnect event, and ParseDisconnect matches the exact text.

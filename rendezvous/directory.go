@@ -195,3 +195,15 @@ func (d directory) withLock(do func(*os.Root) error) error {
 	}
 	return do(root)
 }
+
+// wrapError adds the directory path to err.
+func (d directory) wrapError(err error) error {
+	var other *InUseError
+	if errors.As(err, &other) {
+		return fmt.Errorf("rendezvous: %w", err)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("rendezvous: %s: the store server has not published its address yet: %w", d.dir, err)
+	}
+	return fmt.Errorf("rendezvous: directory %s: %w", d.dir, err)
+}

@@ -85,37 +85,6 @@ func sanitize(text string) string {
 	return quoted[1 : len(quoted)-1]
 }
 
-// InUseError indicates that the store's port or directory is in use by another job, or by another
-// server with the same job ID.
-type InUseError struct {
-	Location string    // the port or directory
-	LocalJob string    // job ID of this process
-	Job      string    // job ID of the existing server
-	Server   string    // the existing server, for example "rank 0 (host node-3, pid 12)"
-	Since    time.Time // its start time
-}
-
-// Error describes the existing server and how to resolve the conflict.
-func (e *InUseError) Error() string {
-	since := e.Since.Format(time.TimeOnly)
-	if time.Since(e.Since) > 12*time.Hour {
-		since = e.Since.Format(time.DateTime)
-	}
-	inUse := fmt.Sprintf("%s is in use by %s, serving %s since %s", e.Location, e.Server, describeJob(e.Job), since)
-	const fix = "use a different RINGO_STORE or launcher port"
-	if e.Job == e.LocalJob {
-		return fmt.Sprintf("%s; stop that process, or %s and a unique RINGO_JOB for each concurrent run", inUse, fix)
-	}
-	return fmt.Sprintf("%s; this process belongs to %s: %s", inUse, describeJob(e.LocalJob), fix)
-}
-
-func describeJob(job string) string {
-	if job == "" {
-		return "an unnamed job"
-	}
-	return "job " + strconv.Quote(sanitize(job))
-}
-
 // inUseError returns the error for finding the server g at location.
 func (g hello) inUseError(location, localJob string) *InUseError {
 	return &InUseError{Location: location, LocalJob: localJob, Job: g.Job, Server: g.label(), Since: time.Unix(g.Since, 0)}
