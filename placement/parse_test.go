@@ -49,7 +49,7 @@ SwitchName=leafB Nodes=n2,n04
 SwitchName=leafC Nodes=g[08-10]
 switchname=spine1 switches=leaf[A-B] # invalid: ranges must be numeric
 `), placement.ParseOptions{Slots: 2})
-	assert.ErrorContains(t, err, `"leaf[A-B]" is no host`)
+	assert.ErrorContains(t, err, `invalid entry "leaf[A-B]"`)
 	assert.Nil(t, topology)
 	topology, err = placement.Parse([]byte(`
 SwitchName=leafA Nodes=n[1,3]
