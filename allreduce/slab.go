@@ -13,6 +13,7 @@ import (
 // descriptors, mappings and registrations. Who has the turn owns it.
 type slab struct {
 	memory mem.Memory
+	alloc  transport.Allocation
 	shared transport.MemoryRegion // of the transport that shares memory, or nil
 	region transport.MemoryRegion // of the message transport; may be the same
 	block  *mem.Block             // the memory, where none is shared
@@ -66,7 +67,10 @@ func (g *Group) newSlab(n int) (*slab, error) {
 
 func (s *slab) open(g *Group, n int) (err error) {
 	if g.local != nil {
-		if s.shared, err = g.local.SharedMemory.Alloc(n); err != nil {
+		if s.alloc, err = g.local.SharedMemory.Alloc(n); err != nil {
+			return err
+		}
+		if s.shared, err = g.local.SharedMemory.Share(s.alloc); err != nil {
 			return err
 		}
 		s.memory = s.shared.Memory()
@@ -95,6 +99,9 @@ func (s *slab) close() error {
 	}
 	if s.shared != nil {
 		errs = append(errs, s.shared.Close())
+	}
+	if s.alloc != nil {
+		errs = append(errs, s.alloc.Close())
 	}
 	if s.block != nil {
 		errs = append(errs, s.block.Close())

@@ -6,82 +6,104 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// SharedMemory is the ability of a Transport to let ranks address each other's memory:
-// shared memory within a host, the ranks of one process, later the devices of
-// one machine. A Transport that has it implements Direct besides; what it adds
-// are boards to signal on, and views of peers' buffers to read and write.
+// SharedMemory is an optional interface of a [Transport] whose ranks can access each other's
+// memory, such as processes on one host or goroutines in one process. The ranks that share memory
+// are called local ranks.
 //
-// The ranks that share memory are a team. Every member has one board: bytes that
-// it alone writes and every member reads. Words on boards are 8-byte aligned and
-// accessed with sync/atomic; a store of a word makes everything that its rank
-// wrote before, on its board or in any shared buffer, visible to whoever loads
-// the new value. What lies where on a board is the user's business.
+// Each local rank has a control segment, which only that rank writes and all local ranks read. The
+// caller defines its layout. Flags in a control segment are 8-byte aligned uint64 values accessed
+// with sync/atomic. A rank that loads the new value of a flag also observes all earlier writes of
+// the storing rank, both to its control segment and to shared buffers.
 //
-// Like the rest of a Transport, a Direct has one owner at a time; only Wake and
-// Close, which end an Await too, may come from elsewhere.
+// As with Transport, one goroutine at a time may call the methods. The exceptions are Wake and
+// Transport.Close, both of which interrupt Await.
 type SharedMemory interface {
-	// Locality is the part of a Listener's address that ranks which can form a team
-	// have in common, and no others.
+	// Locality returns the part of a listener address that identifies its shared-memory domain.
+	// Ranks can share memory only if their localities are equal.
 	Locality(addr string) string
-	// Map connects this rank with the other members of its team: team holds
-	// the Listener.Addr of every member by rank, this rank's included, and is the
-	// same on all of them, as is boardSize (bytes). It returns when every member
-	// is there and all boards are mapped and zeroed. What keeps any member from sharing
-	// memory, such as too little of it or another user, is ErrNotSupported on all of them, with
-	// the reason. Teams are for up to 64 ranks, since each looks at all others; larger hosts have
-	// several. A Transport assembles at most once, after Listen and before its listener is closed.
+	// Map sets up shared memory among up to 64 local ranks. localRanks maps each of them, including
+	// the caller, to its Listener.Addr, and controlSize is the size of a control segment in bytes.
+	// All local ranks must pass the same values. Map returns when all of them have called it and
+	// every control segment is mapped and zeroed.
+	//
+	// If any rank cannot share memory, for example because it lacks memory, descriptors or
+	// permission, Map returns ErrNotSupported with the cause on all of them. Call Map at most once,
+	// after Listen and before closing the listener.
 	Map(ctx context.Context, localRanks map[int]string, controlSize int) error
-	// ControlSegment is the board of a member, boardSize bytes at a page boundary; nil for
-	// any other rank. It stays mapped until Disband, also when its rank dies.
+	// ControlSegment returns the control segment of a local rank, or nil for any other rank. The
+	// segment stays mapped until Unmap, even if its rank dies.
 	ControlSegment(rank int) []byte
-	// Notify makes members that sleep in Await look again, if they wait for this
-	// rank. Call it after a store that others wait for; when nobody sleeps it costs
-	// a few loads.
+	// Notify wakes the local ranks that sleep in Await waiting for this rank. Call it after storing
+	// a flag. It costs a few loads if no rank is asleep.
 	Notify()
-	// Await returns true when the word at off (bytes, a multiple of 8) has reached
-	// value on the board of each of ranks, which are members. It looks for a bounded
-	// time, giving way to other processes while that helps, and then sleeps, using no
-	// processor; only the last of ranks to arrive wakes it, if they are all that there
-	// are. It returns false and nil after Wake, when only some have arrived, and
-	// possibly for no reason: the caller looks around and waits again. Its error is
-	// ctx's; ErrPeerLost when a member has died, ErrPeerClosed when one of ranks has
-	// closed without storing the word, named in an *OpError; or ErrClosed.
+	// Await returns true once the flag at byte offset off, a multiple of 8, is at least value in
+	// the control segment of each of the given local ranks. It spins for a bounded time and then
+	// sleeps.
+	//
+	// Await returns false and a nil error after Wake. It may also do so when only some of the flags
+	// are set, or spuriously, so call it in a loop. The error is ctx.Err() or an *OpError that
+	// wraps ErrPeerLost (any local rank died), ErrPeerClosed (one of ranks closed its transport
+	// without setting the flag) or ErrClosed.
 	Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error)
-	// Wake is the Transport's: it makes the current or the next Await return, too.
+	// Wake is Transport.Wake. It also makes the current or next Await return.
 	Wake()
-	// Alloc returns n zeroed bytes, registered, that every member can address.
-	// The memory is mapped until the region's Close. When there is too little of
-	// it the error says how much was wanted, where, and what to do; touching what
-	// Alloc returned never faults.
-	Alloc(n int) (MemoryRegion, error)
-	// Address is the name under which members can View the bytes of r from off
-	// on; ok is false when r is not memory of Alloc.
+	// Alloc allocates n zeroed bytes that can be passed to Share. Call it between Map and Unmap.
+	// The memory is reserved up front, so a shortage is an error here and never a fault later.
+	Alloc(n int) (Allocation, error)
+	// Share registers a with this transport so that the local ranks can address it. The region
+	// can also be used in requests. Closing it leaves the contents of a intact. Call Share
+	// between Map and Unmap.
+	//
+	// The allocation may come from any Transport of this process, open or closed, and may be
+	// shared through several at once. Share returns ErrNotSupported if a is revoked or comes from
+	// an incompatible kind of transport.
+	Share(a Allocation) (MemoryRegion, error)
+	// Address returns the address that local ranks pass to View to access r starting at byte off.
+	// ok is false if they cannot access r, for example because it did not come from Share or its
+	// allocation has been revoked.
 	Address(r MemoryRegion, off int) (a Address, ok bool)
-	// Revoke takes n bytes of r, which is of Alloc, away from the other members. They stay
-	// where they are, with what they hold, also while this process uses them; whatever a
-	// member writes there from now on, this process never sees, and what it reads means
-	// nothing. It is for members that may be frozen and go on later, after Close. The pages
-	// around the range are detached as a whole. Who has them pinned, such as a device that
-	// they are registered with, keeps the old ones. An error says that there is too little
-	// memory, and members can still write; or ErrNotSupported, always, where members are of
-	// one process, which is frozen as a whole. A nil r only asks for that.
+	// Revoke ends all peer access to bytes [off, off+n) of r, a region returned by Share. After a
+	// failure it protects the buffer from a suspended peer that resumes later. It may be called
+	// after Transport.Close.
+	//
+	// The range, extended to page boundaries, is replaced by a private copy with the same address
+	// and contents, even while this process is using it. Later writes by peers are invisible to
+	// this process, and their reads return undefined data. This applies to the peers of every
+	// transport that shares the allocation, and to devices that have pinned the old pages.
+	//
+	// If there is not enough memory for the copy, Revoke fails and peers keep their access. A
+	// transport whose ranks are all in one process always returns ErrNotSupported; pass a nil r to
+	// test for that.
 	Revoke(r MemoryRegion, off, n int) error
-	// View returns n bytes of peer's memory at a, mapping them on first use. The
-	// view is valid while peer keeps the region open. A name that peer never gave
-	// out, or a range outside its region, is ErrInvalid.
+	// View returns n bytes of peer's memory at a, mapping the memory on first use. The view is
+	// valid as long as peer keeps the region open. View returns ErrInvalid if the address is
+	// unknown or freed, or if the range is out of bounds.
 	View(peer int, a Address, n int) (mem.Memory, error)
-	// ReadCMA copies len(dst) bytes from the private memory of peer, at the virtual
-	// address from, with one copy by the kernel. Where that is not possible or
-	// not allowed it answers ErrNotSupported with the reason.
+	// ReadCMA copies len(dst) bytes from the virtual address from in peer's process using
+	// cross-memory attach (process_vm_readv(2)). It returns ErrNotSupported with the cause if CMA
+	// is unavailable or not permitted.
 	ReadCMA(dst []byte, peer int, from uintptr) error
-	// Unmap unmaps the boards and all views. Unlike Close it is the owner's to
-	// call, when it touches none of them any more, and after Close.
+	// Unmap unmaps the control segments and all views. Allocations stay valid. Only the goroutine
+	// that owns the transport may call it, after Transport.Close.
 	Unmap() error
 }
 
-// Address names bytes that a rank shares with its team. The zero Address names
-// nothing.
+// Allocation is shareable memory returned by [SharedMemory.Alloc]. It belongs to the process and
+// outlives every Transport. It is safe for concurrent use.
+type Allocation interface {
+	// Memory returns the allocated memory, which is valid until Close.
+	Memory() mem.Memory
+	// Revoked reports whether SharedMemory.Revoke has replaced any of the pages with private
+	// copies. It becomes true before the first page is replaced. A revoked allocation remains
+	// usable as non-shared memory, but other processes can never address it again.
+	Revoked() bool
+	// Close frees the memory. Close its regions first: an open region may keep the memory
+	// allocated until it is closed too. A second Close returns ErrClosed.
+	Close() error
+}
+
+// Address identifies a location in a rank's shared memory. The zero Address is invalid.
 type Address struct {
-	Segment uint64 // of the owning rank, from 1
-	Offset  uint64 // bytes
+	Segment uint64 // nonzero; unique within the owning rank
+	Offset  uint64 // in bytes from the start of the segment
 }

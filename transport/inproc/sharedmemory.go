@@ -189,8 +189,29 @@ func (t *Transport) notifyClosed(remote error) {
 	t.localGroup.signal()
 }
 
-// Alloc returns memory of the Go heap: every rank can address that here.
-func (t *Transport) Alloc(n int) (transport.MemoryRegion, error) {
+// allocation is memory on the Go heap, which all ranks of a process can access.
+type allocation struct {
+	memory atomic.Pointer[mem.Memory] // nil after Close
+}
+
+func (a *allocation) Memory() mem.Memory {
+	if m := a.memory.Load(); m != nil {
+		return *m
+	}
+	return mem.Memory{}
+}
+
+func (a *allocation) Revoked() bool { return false }
+
+func (a *allocation) Close() error {
+	if a.memory.Swap(nil) == nil {
+		return opError("free", -1, transport.ErrClosed)
+	}
+	return nil
+}
+
+// Alloc allocates n zeroed bytes on the Go heap.
+func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	if n < 0 {
 		return nil, invalid("alloc", -1, "%d bytes", n)
 	}
@@ -201,7 +222,17 @@ func (t *Transport) Alloc(n int) (transport.MemoryRegion, error) {
 	if err := probe.Close(); err != nil {
 		return nil, opError("alloc", -1, err)
 	}
-	return t.Register(mem.Bytes(alignedBytes(n)))
+	a, m := &allocation{}, mem.Bytes(alignedBytes(n))
+	a.memory.Store(&m)
+	return a, nil
+}
+
+// Share registers a, which may come from any kind of transport but must not be revoked.
+func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+	if a.Revoked() {
+		return nil, opError("share", -1, fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported))
+	}
+	return t.Register(a.Memory())
 }
 
 // regionKey is where commons keeps rank's segment.

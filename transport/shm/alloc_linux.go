@@ -4,145 +4,254 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// region is a segment of this rank's. As a region of messages it is the stream's.
-type region struct {
-	transport.MemoryRegion
-	t       *Transport
+// revokeStep is the number of bytes that Revoke copies at a time. It bounds the extra memory used.
+const revokeStep = 16 << 20
+
+// allocation implements transport.Allocation. It is freed once it and all its regions are closed.
+type allocation struct {
+	arena   *arena
 	segment *segment
+	memory  mem.Memory
+	revoked atomic.Bool
+
+	mu      sync.Mutex
+	regions int
+	closed  bool
+	private []bool // by page: remapped by revoke; nil until then
 }
 
-// Alloc makes a segment.
-func (t *Transport) Alloc(n int) (transport.MemoryRegion, error) {
-	m := &t.local
-	if n < 0 || n > math.MaxInt/2 || m.file == nil {
-		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: %d bytes (before Assemble: %t)", transport.ErrInvalid, n, m.file == nil))
+func (a *allocation) Memory() mem.Memory { return a.memory }
+
+func (a *allocation) Revoked() bool { return a.revoked.Load() }
+
+func (a *allocation) Close() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed {
+		return &transport.OpError{Transport: Name, Op: "free", Peer: -1, Err: transport.ErrClosed}
 	}
-	if err := m.unmapStale(); err != nil {
-		return nil, err
-	}
-	s, err := m.file.newSegment(n)
-	if err != nil {
-		return nil, t.OpError("alloc", -1, err)
-	}
-	inner, err := t.Transport.Register(mem.Bytes(s.bytes[:n:n]))
-	if err != nil {
-		return nil, errors.Join(err, s.withdraw())
-	}
-	r := &region{MemoryRegion: inner, t: t, segment: s}
-	m.regions[uint64(s.off)] = r
-	return r, nil
+	a.closed = true
+	return a.freeIfUnused()
 }
 
-// Close gives the segment back. The members' views of it are empty from then on.
-func (r *region) Close() error {
-	if r.segment == nil {
-		return r.t.OpError("deregister", -1, transport.ErrClosed)
+// addRegion counts a new region of a transport whose peers have access to the given arena.
+func (a *allocation) addRegion(accessible *arena) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case a.closed:
+		return fmt.Errorf("the allocation is %w", transport.ErrClosed)
+	case a.Revoked():
+		return fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported)
+	case a.arena != accessible:
+		return fmt.Errorf("%w: the allocation was made with Config.Dir %q, want %q",
+			transport.ErrNotSupported, a.arena.cfg.Dir, accessible.cfg.Dir)
 	}
-	if err := r.MemoryRegion.Close(); err != nil {
-		return err
-	}
-	m, s := &r.t.local, r.segment
-	delete(m.regions, uint64(s.off))
-	r.segment = nil
-	err := s.withdraw()
-	if m.header != nil {
-		atomic.AddUint64(&m.header.unshared, 1)
-	}
-	return err
+	a.regions++
+	return nil
 }
 
-// Unwrap is the region as messages know it.
-func (r *region) Unwrap() transport.MemoryRegion { return r.MemoryRegion }
-
-// Address names bytes of a region of Alloc's.
-func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
-	own, ok := r.(*region)
-	if !ok || own.t != t || own.segment == nil || off < 0 || off > own.Memory().Len() {
-		return transport.Address{}, false
-	}
-	return transport.Address{Segment: uint64(own.segment.off), Offset: uint64(off)}, true
+func (a *allocation) removeRegion() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.regions--
+	return a.freeIfUnused()
 }
 
-// Revoke maps a copy of the bytes in their place.
-func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
-	if r == nil {
+// freeIfUnused must be called with a.mu held.
+func (a *allocation) freeIfUnused() error {
+	if !a.closed || a.regions > 0 {
 		return nil
 	}
-	own, ok := r.(*region)
-	if !ok || own.t != t || own.segment == nil || off < 0 || n < 0 || n > len(own.segment.bytes)-off {
-		return t.OpError("detach", -1, fmt.Errorf("%w: %d bytes at %d", transport.ErrInvalid, n, off))
+	defer a.arena.release()
+	return a.arena.free(a.segment)
+}
+
+// revoke replaces the pages that overlap [off, off+n) with private copies and releases the shared
+// pages.
+func (a *allocation) revoke(off, n int) error {
+	if n == 0 {
+		return nil
 	}
-	if err := own.segment.revoke(off, n); err != nil {
-		return t.OpError("detach", -1, err)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	s := a.segment
+	if a.private == nil {
+		a.private = make([]bool, len(s.bytes)/pageSize)
+	}
+	for page, end := off/pageSize, roundToPages(off+n)/pageSize; page < end; {
+		// Take a run of pages in the same state. Another transport may have revoked some already,
+		// and remapping those would discard their contents.
+		run := a.private[page:min(page+revokeStep/pageSize, end)]
+		if i := slices.Index(run, !run[0]); i >= 0 {
+			run = run[:i]
+		}
+		b, fileOff := s.bytes[page*pageSize:][:len(run)*pageSize], s.off+int64(page*pageSize)
+		if !run[0] {
+			if err := mem.CheckAvailable(len(b)); err != nil {
+				return fmt.Errorf("copy shared memory: %w", err)
+			}
+			a.revoked.Store(true)
+			if err := mapPrivate(b, a.arena.fd, fileOff); err != nil {
+				return fmt.Errorf("remap %d bytes of shared memory: %w", len(b), err)
+			}
+			for i := range run {
+				run[i] = true
+			}
+		}
+		if err := forceCopy(b); err != nil {
+			return fmt.Errorf("copy %d bytes of shared memory: %w", len(b), err)
+		}
+		a.arena.punchHole(fileOff, len(b))
+		page += len(run)
 	}
 	return nil
 }
 
-// View finds the mapping of peer's segment, or makes it.
+// region is an allocation registered with one transport.
+type region struct {
+	transport.MemoryRegion // the registration for messages
+	t                      *Transport
+	alloc                  *allocation // nil after Close
+}
+
+// Close deregisters the region without changing the allocation's contents.
+func (r *region) Close() error {
+	if err := r.MemoryRegion.Close(); err != nil { // also rejects a second Close
+		return err
+	}
+	a, regions := r.alloc, r.t.local.regions
+	r.alloc = nil
+	key := uint64(a.segment.off)
+	regions[key] = slices.DeleteFunc(regions[key], func(other *region) bool { return other == r })
+	if len(regions[key]) == 0 {
+		delete(regions, key)
+	}
+	return a.removeRegion()
+}
+
+// Unwrap returns the registration that package stream uses for messages.
+func (r *region) Unwrap() transport.MemoryRegion { return r.MemoryRegion }
+
+var (
+	errNotMapped = fmt.Errorf("%w: shared memory is not mapped; call Map first", transport.ErrInvalid)
+	errNotLocal  = fmt.Errorf("%w: not a local peer", transport.ErrInvalid)
+)
+
+// Alloc implements [transport.SharedMemory]. The memory is page-aligned.
+func (t *Transport) Alloc(n int) (transport.Allocation, error) {
+	m := &t.local
+	if m.arena == nil {
+		return nil, t.OpError("alloc", -1, errNotMapped)
+	}
+	if n < 0 || n > math.MaxInt/2 {
+		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: size %d is out of range", transport.ErrInvalid, n))
+	}
+	if err := m.unmapStale(); err != nil {
+		return nil, err
+	}
+	s, err := m.arena.alloc(n)
+	if err != nil {
+		return nil, t.OpError("alloc", -1, err)
+	}
+	return &allocation{arena: m.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}, nil
+}
+
+// Share implements [transport.SharedMemory]. It accepts the allocations of every shm transport
+// with the same Config.Dir.
+func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
+	m := &t.local
+	if m.arena == nil {
+		return nil, t.OpError("share", -1, errNotMapped)
+	}
+	alloc, ok := a.(*allocation)
+	if !ok {
+		return nil, t.OpError("share", -1, fmt.Errorf("%w: %T is not an shm allocation", transport.ErrNotSupported, a))
+	}
+	if err := alloc.addRegion(m.arena); err != nil {
+		return nil, t.OpError("share", -1, err)
+	}
+	inner, err := t.Register(alloc.memory)
+	if err != nil {
+		return nil, errors.Join(err, alloc.removeRegion())
+	}
+	r, key := &region{MemoryRegion: inner, t: t, alloc: alloc}, uint64(alloc.segment.off)
+	m.regions[key] = append(m.regions[key], r)
+	return r, nil
+}
+
+// allocationOf returns the allocation behind r, or nil unless r is an open region from t.Share.
+func (t *Transport) allocationOf(r transport.MemoryRegion) *allocation {
+	if own, ok := r.(*region); ok && own.t == t {
+		return own.alloc
+	}
+	return nil
+}
+
+// Address implements [transport.SharedMemory].
+func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
+	a := t.allocationOf(r)
+	if a == nil || off < 0 || off > a.memory.Len() || a.Revoked() {
+		return transport.Address{}, false
+	}
+	return transport.Address{Segment: uint64(a.segment.off), Offset: uint64(off)}, true
+}
+
+// Revoke implements [transport.SharedMemory].
+func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
+	if r == nil {
+		return nil
+	}
+	a := t.allocationOf(r)
+	if a == nil || off < 0 || n < 0 || n > len(a.segment.bytes)-off {
+		return t.OpError("revoke", -1, fmt.Errorf("%w: %d bytes at offset %d are not in a shared region of this transport",
+			transport.ErrInvalid, n, off))
+	}
+	if err := a.revoke(off, n); err != nil {
+		return t.OpError("revoke", -1, err)
+	}
+	return nil
+}
+
+// View implements [transport.SharedMemory]. It caches the mapping until peer frees the allocation.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
 	m := &t.local
 	if peer == t.Identity().Rank {
-		if r := m.regions[a.Segment]; r != nil {
-			return subrange(t, peer, r.segment.bytes, a, n)
+		if regions := m.regions[a.Segment]; len(regions) > 0 {
+			return t.subrange(peer, regions[0].alloc.segment.bytes, a, n)
 		}
 	}
 	p := m.peer(peer)
 	if p == nil {
-		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: the rank is not of this team", transport.ErrInvalid))
+		return mem.Memory{}, t.OpError("view", peer, errNotLocal)
 	}
 	m.dropStaleViews(p)
 	s := p.views[a.Segment]
 	if s == nil {
-		var err error
-		if err = m.unmapStale(); err == nil && a.Segment <= maxFileSize {
-			s, err = m.file.segmentAt(p.index, int64(a.Segment))
+		err := m.unmapStale()
+		if err == nil {
+			s, err = p.arena.view(int64(a.Segment))
 		}
 		if err != nil {
 			return mem.Memory{}, t.OpError("view", peer, err)
 		}
-		if s == nil {
-			return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: it has no segment %#x", transport.ErrInvalid, a.Segment))
-		}
 		p.views[a.Segment] = s
 	}
-	return subrange(t, peer, s.bytes, a, n)
+	return t.subrange(peer, s.bytes, a, n)
 }
 
-func subrange(t *Transport, peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
+func (t *Transport) subrange(peer int, b []byte, a transport.Address, n int) (mem.Memory, error) {
 	if n < 0 || a.Offset > uint64(len(b)) || n > len(b)-int(a.Offset) {
-		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: %d bytes at %d of a segment of %d", transport.ErrInvalid, n, a.Offset, len(b)))
+		return mem.Memory{}, t.OpError("view", peer, fmt.Errorf("%w: %d bytes at offset %d exceed the segment size %d",
+			transport.ErrInvalid, n, a.Offset, len(b)))
 	}
 	return mem.Bytes(b[a.Offset:][:n:n]), nil
-}
-
-// dropStaleViews sorts out the views of p's segments that are closed. They stay mapped: some may be in use.
-func (m *localGroup) dropStaleViews(p *localPeer) {
-	closed := atomic.LoadUint64(&p.header.unshared)
-	if closed == p.unshared {
-		return
-	}
-	p.unshared = closed
-	for name, v := range p.views {
-		if m.file.labelled(v.off) == 0 {
-			delete(p.views, name)
-			m.stale = append(m.stale, v)
-		}
-	}
-}
-
-// unmapStale unmaps views whose owners have closed them. The owner calls it where none
-// of its views is in use.
-func (m *localGroup) unmapStale() error {
-	var errs []error
-	for _, s := range m.stale {
-		errs = append(errs, s.close())
-	}
-	m.stale = m.stale[:0]
-	return errors.Join(errs...)
 }

@@ -2,6 +2,10 @@ package shm
 
 import (
 	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -21,7 +25,7 @@ func TestRevoke(t *testing.T) {
 	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
 		trs := mapRanks(t, cfg, 2, 4096)
 		const n = revokeStep + 10*4096
-		r, err := trs[0].Alloc(n)
+		r, err := allocRegion(trs[0], n)
 		require.NoError(t, err)
 		a, _ := trs[0].Address(r, 0)
 		theirs, err := trs[1].View(0, a, n)
@@ -88,4 +92,169 @@ func TestTouch(t *testing.T) {
 	touch(private)
 	clear(shared)
 	assert.Equal(t, bytes.Repeat([]byte{7}, len(private)), private)
+}
+
+// allocRegion returns a shared region whose Close also frees the memory.
+func allocRegion(tr *Transport, n int) (transport.MemoryRegion, error) {
+	a, err := tr.Alloc(n)
+	if err != nil {
+		return nil, err
+	}
+	r, err := tr.Share(a)
+	return r, errors.Join(err, a.Close())
+}
+
+// shareAndView shares a through rank 0 and returns the region and rank 1's view of it.
+func shareAndView(t *testing.T, trs []*Transport, a transport.Allocation) (transport.MemoryRegion, []byte) {
+	t.Helper()
+	r, err := trs[0].Share(a)
+	require.NoError(t, err)
+	addr, ok := trs[0].Address(r, 0)
+	require.True(t, ok)
+	v, err := trs[1].View(0, addr, a.Memory().Len())
+	require.NoError(t, err)
+	return r, v.Bytes()
+}
+
+func closeAll(t testing.TB, trs ...*Transport) {
+	t.Helper()
+	for _, tr := range trs {
+		assert.NoError(t, errors.Join(tr.Close(), tr.Unmap()))
+	}
+}
+
+// usage counts a process's references to the transport's memfds.
+type usage struct{ descriptors, mappings int }
+
+func currentUsage(t *testing.T) usage {
+	t.Helper()
+	maps, err := os.ReadFile("/proc/self/maps")
+	require.NoError(t, err)
+	u := usage{mappings: bytes.Count(maps, []byte("memfd:ringo"))}
+	fds, err := filepath.Glob("/proc/self/fd/*")
+	require.NoError(t, err)
+	for _, fd := range fds {
+		if target, _ := os.Readlink(fd); strings.Contains(target, "memfd:ringo") {
+			u.descriptors++
+		}
+	}
+	return u
+}
+
+func TestAllocationOutlivesTransports(t *testing.T) {
+	leak.Check(t)
+	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
+		first := mapRanks(t, cfg, 2, 4096)
+		a, err := first[0].Alloc(5)
+		require.NoError(t, err)
+		r, view := shareAndView(t, first, a)
+		copy(view, "hello")
+		closeAll(t, first...)
+		require.NoError(t, r.Close())
+		assert.ErrorIs(t, r.Close(), transport.ErrClosed)
+
+		second, third := mapRanks(t, cfg, 2, 4096), mapRanks(t, cfg, 3, 4096)
+		r2, view2 := shareAndView(t, second, a)
+		r3, view3 := shareAndView(t, third, a)
+		view2[0] = 'j'
+		require.NoError(t, r2.Close())
+		assert.Equal(t, "jello", string(view3))
+		require.NoError(t, r3.Close())
+		closeAll(t, append(second, third...)...)
+
+		assert.Equal(t, "jello", string(a.Memory().Bytes()))
+		require.NoError(t, a.Close())
+		assert.ErrorIs(t, a.Close(), transport.ErrClosed)
+		assert.Zero(t, currentUsage(t))
+	}
+}
+
+// TestFreeInvalidatesViews checks that a peer drops its cached view even if the allocation is freed
+// long after its last region was closed.
+func TestFreeInvalidatesViews(t *testing.T) {
+	leak.Check(t)
+	trs := mapRanks(t, Config{}, 2, 4096)
+	before := currentUsage(t)
+	a, err := trs[0].Alloc(100)
+	require.NoError(t, err)
+	r, _ := shareAndView(t, trs, a)
+	duplicate, _ := shareAndView(t, trs, a)
+	require.NoError(t, duplicate.Close())
+	addr, _ := trs[0].Address(r, 0)
+	_, err = trs[0].View(0, addr, 100)
+	require.NoError(t, err, "view of the rank's own region")
+	require.NoError(t, r.Close())
+	_, _ = trs[1].View(0, addr, 100)
+	require.NoError(t, a.Close())
+	_, err = trs[1].View(0, addr, 100)
+	assert.ErrorIs(t, err, transport.ErrInvalid)
+	assert.Equal(t, before, currentUsage(t))
+}
+
+func TestShareErrors(t *testing.T) {
+	leak.Check(t)
+	tr, otherDir := mapRanks(t, Config{}, 1, 4096)[0], mapRanks(t, Config{Dir: t.TempDir()}, 1, 4096)[0]
+	a, err := tr.Alloc(1)
+	require.NoError(t, err)
+	_, err = tr.Share(struct{ transport.Allocation }{a})
+	assert.ErrorIs(t, err, transport.ErrNotSupported, "foreign allocation")
+	_, err = otherDir.Share(a)
+	assert.ErrorIs(t, err, transport.ErrNotSupported, "different Config.Dir")
+	closeAll(t, otherDir)
+	_, err = otherDir.Share(a)
+	assert.ErrorIs(t, err, transport.ErrInvalid, "after Unmap")
+	require.NoError(t, a.Close())
+	_, err = tr.Share(a)
+	assert.ErrorIs(t, err, transport.ErrClosed, "closed allocation")
+}
+
+// TestRevokeAcrossTransports checks that a revocation applies to every transport, and that
+// revoking overlapping ranges preserves the contents.
+func TestRevokeAcrossTransports(t *testing.T) {
+	leak.Check(t)
+	first, second := mapRanks(t, Config{}, 2, 4096), mapRanks(t, Config{}, 2, 4096)
+	a, err := first[0].Alloc(4 * pageSize)
+	require.NoError(t, err)
+	r1, _ := shareAndView(t, first, a)
+	r2, view := shareAndView(t, second, a)
+	want := bytes.Repeat([]byte{7}, 4*pageSize)
+	copy(view, want)
+	require.NoError(t, first[0].Revoke(r1, 5, 0))
+	assert.False(t, a.Revoked(), "after revoking an empty range")
+
+	require.NoError(t, first[0].Revoke(r1, pageSize, pageSize))
+	assert.True(t, a.Revoked())
+	_, ok := second[0].Address(r2, 0)
+	assert.False(t, ok, "Address of a revoked allocation")
+	_, err = second[0].Share(a)
+	assert.ErrorIs(t, err, transport.ErrNotSupported)
+
+	require.NoError(t, second[0].Revoke(r2, 0, 4*pageSize))
+	clear(view)
+	assert.True(t, bytes.Equal(want, a.Memory().Bytes()), "contents changed")
+	assert.NoError(t, errors.Join(r1.Close(), r2.Close(), a.Close()))
+}
+
+// TestConcurrentShare uses one allocation and one arena from several transports while others close.
+func TestConcurrentShare(t *testing.T) {
+	leak.Check(t)
+	trs := mapRanks(t, Config{}, 4, 4096)
+	a, err := trs[0].Alloc(1)
+	require.NoError(t, err)
+	var wg sync.WaitGroup
+	for i, tr := range trs {
+		wg.Go(func() {
+			defer closeAll(t, tr)
+			for range 50 * i {
+				common, err1 := tr.Share(a)
+				own, err2 := allocRegion(tr, 1)
+				if assert.NoError(t, errors.Join(err1, err2)) {
+					assert.NoError(t, errors.Join(common.Close(), own.Close()))
+				}
+			}
+		})
+	}
+	wg.Wait()
+	require.NoError(t, a.Close())
+	assert.Zero(t, currentUsage(t))
 }

@@ -3,126 +3,226 @@ package shm
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// segment is a mapped part of a team's memory, with a label in the page before it.
-type segment struct {
-	of    *controlFile
-	off   int64 // in the file: its name
-	bytes []byte
+const (
+	// arenaSize is the size of an arena file in bytes, if the file system allows it.
+	arenaSize = 1 << 60
+	// hugePage is the size of a transparent huge page. The file offset must be aligned to it.
+	hugePage = 2 << 20
+	// labelSize is the size of a segment's label: its offset and length as little-endian uint64s.
+	labelSize = 16
+)
+
+// arena is the file that holds all shared allocations of one process, either this one or a peer.
+// Only the process that created it allocates from it. Offsets are never reused, so a late write to
+// a freed segment cannot corrupt another one. An arena is safe for concurrent use.
+type arena struct {
+	file
+	id   fileID
+	size int64
+
+	// Guarded by arenas.mu.
+	refs        int       // held by transports and allocations
+	subscribers []*header // headers of the mapped transports that allocate from this arena
+
+	mu   sync.Mutex
+	next int64 // end of the last segment
 }
 
-// label says that a segment is at a place in the file, and how long it is. Where none is, a peer has
-// closed the segment, or never made one.
-const labelSize = 16
+type fileID struct{ dev, ino uint64 }
 
-func label(off int64, n int) []byte {
-	var b [labelSize]byte
-	binary.LittleEndian.PutUint64(b[0:], uint64(off))
-	binary.LittleEndian.PutUint64(b[8:], uint64(n))
-	return b[:]
+// arenas tracks the arenas that this process has open, so that each takes one descriptor no matter
+// how many transports use it.
+var arenas = struct {
+	mu   sync.Mutex
+	open map[fileID]*arena
+	own  map[Config]*arena // the subset that this process created
+}{open: map[fileID]*arena{}, own: map[Config]*arena{}}
+
+// processArena returns a new reference to this process's arena, creating the arena if necessary.
+func processArena(cfg Config) (*arena, error) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	if a := arenas.own[cfg]; a != nil {
+		a.refs++
+		return a, nil
+	}
+	f, err := createFile(cfg, arenaSize)
+	if err != nil {
+		return nil, err
+	}
+	a, err := importArenaLocked(f)
+	if err != nil {
+		return nil, err
+	}
+	arenas.own[cfg] = a
+	return a, nil
 }
 
-// newSegment makes n zero bytes of memory, reserved and mapped.
-func (m *controlFile) newSegment(n int) (*segment, error) {
+// importArena returns a new reference to the arena in f. It takes ownership of the descriptor.
+func importArena(f file) (*arena, error) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	return importArenaLocked(f)
+}
+
+func importArenaLocked(f file) (*arena, error) {
+	st, err := f.stat()
+	if err != nil {
+		closeFD(f.fd)
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+	id := fileID{uint64(st.Dev), st.Ino}
+	a := arenas.open[id]
+	if a == nil {
+		a = &arena{file: f, id: id, size: st.Size}
+		arenas.open[id] = a
+	} else {
+		closeFD(f.fd)
+	}
+	a.refs++
+	return a, nil
+}
+
+// retain adds a reference and returns a.
+func (a *arena) retain() *arena {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	a.refs++
+	return a
+}
+
+// release drops a reference and closes the file with the last one. It does nothing if a is nil.
+func (a *arena) release() {
+	if a == nil {
+		return
+	}
+	arenas.mu.Lock()
+	a.refs--
+	last := a.refs == 0
+	if last {
+		delete(arenas.open, a.id)
+		if arenas.own[a.cfg] == a {
+			delete(arenas.own, a.cfg)
+		}
+	}
+	arenas.mu.Unlock()
+	if last {
+		closeFD(a.fd) // outside the lock, because this may free all the memory of a dead peer
+	}
+}
+
+// subscribe makes free increment h.freed, which tells peers to check their views.
+func (a *arena) subscribe(h *header) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	a.subscribers = append(a.subscribers, h)
+}
+
+// unsubscribe undoes subscribe. It must be called before h is unmapped.
+func (a *arena) unsubscribe(h *header) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	a.subscribers = slices.DeleteFunc(a.subscribers, func(s *header) bool { return s == h })
+}
+
+// alloc reserves and maps a zeroed segment of at least n bytes.
+func (a *arena) alloc(n int) (*segment, error) {
 	n = roundToPages(n)
 	page, align := int64(pageSize), int64(pageSize)
 	if n >= hugePage {
 		align = hugePage
 	}
-	off := (m.taken + page + align - 1) / align * align
-	if int64(n) > m.rangeOf(m.me+1)-off {
-		return nil, fmt.Errorf("%w: %d bytes: this rank has used up its part of the team's file", transport.ErrNotSupported, n)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	off := (a.next + page + align - 1) / align * align
+	if int64(n) > a.size-off {
+		return nil, fmt.Errorf("%w: cannot allocate %d bytes: the shared-memory file has %d bytes left",
+			transport.ErrNotSupported, n, max(0, a.size-off))
 	}
-	s := &segment{of: m, off: off}
-	err := m.reserve(off-page, n+pageSize)
+	var s *segment
+	err := a.reserve(off-page, n+pageSize)
 	if err == nil {
-		s.bytes, err = m.mapped(off, n)
+		err = a.writeLabel(off, n)
 	}
 	if err == nil {
-		_ = unix.Madvise(s.bytes, unix.MADV_POPULATE_WRITE) // so that no operation pays for it later
-		_, err = unix.Pwrite(m.fd, label(off, n), off-page)
+		s, err = a.mapSegment(off, n)
 	}
 	if err != nil {
-		m.punch(off-page, n+pageSize)
+		a.punchHole(off-page, n+pageSize)
 		return nil, err
 	}
-	m.taken = off + int64(n)
+	a.next = off + int64(n)
 	return s, nil
 }
 
-// segmentAt maps member i's segment at off. It is nil where there is none.
-func (m *controlFile) segmentAt(i int, off int64) (*segment, error) {
-	if off < m.rangeOf(i)+int64(pageSize) || off >= m.rangeOf(i+1) || off%int64(pageSize) != 0 {
-		return nil, nil
+// free unmaps a segment returned by alloc and releases its memory in all processes.
+func (a *arena) free(s *segment) error {
+	n := len(s.bytes)
+	err := s.unmap()
+	_ = a.writeLabel(s.off, 0) // in case the file system cannot punch holes
+	a.punchHole(s.off-int64(pageSize), n+pageSize)
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	for _, h := range a.subscribers {
+		atomic.AddUint64(&h.freed, 1)
 	}
-	n := m.labelled(off)
-	if n <= 0 || int64(n) > m.rangeOf(i+1)-off {
-		return nil, nil
+	return err
+}
+
+// view maps the segment that a peer allocated at off.
+func (a *arena) view(off int64) (*segment, error) {
+	if off >= int64(pageSize) && off%int64(pageSize) == 0 {
+		if n := a.segmentLen(off); n > 0 && int64(n) <= a.size-off {
+			return a.mapSegment(off, n)
+		}
 	}
-	b, err := m.mapped(off, n)
+	return nil, fmt.Errorf("%w: no shared segment at offset %#x", transport.ErrInvalid, uint64(off))
+}
+
+func (a *arena) mapSegment(off int64, n int) (*segment, error) {
+	b, err := a.mmap(off, n)
 	if err != nil {
 		return nil, err
 	}
-	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE)
-	return &segment{of: m, off: off, bytes: b}, nil
+	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) // avoids page faults during collectives
+	return &segment{off: off, bytes: b}, nil
 }
 
-// labelled is the length of the segment at off, 0 where there is none.
-func (m *controlFile) labelled(off int64) int {
+func (a *arena) writeLabel(off int64, n int) error {
 	var b [labelSize]byte
-	if n, err := unix.Pread(m.fd, b[:], off-int64(pageSize)); n != labelSize || err != nil || binary.LittleEndian.Uint64(b[0:]) != uint64(off) {
+	binary.LittleEndian.PutUint64(b[0:], uint64(off))
+	binary.LittleEndian.PutUint64(b[8:], uint64(n))
+	_, err := unix.Pwrite(a.fd, b[:], off-int64(pageSize))
+	return err
+}
+
+// segmentLen returns the length of the segment at off, or 0 if it was freed or never existed.
+func (a *arena) segmentLen(off int64) int {
+	var b [labelSize]byte
+	n, err := unix.Pread(a.fd, b[:], off-int64(pageSize))
+	if n != labelSize || err != nil || binary.LittleEndian.Uint64(b[0:]) != uint64(off) {
 		return 0
 	}
 	return int(binary.LittleEndian.Uint64(b[8:]))
 }
 
-// punch gives memory back. Who has it mapped finds zeros.
-func (m *controlFile) punch(off int64, n int) {
-	if m.fd >= 0 { // else it goes with the last member
-		_ = unix.Fallocate(m.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, int64(n))
-	}
+// segment is a mapping of one allocation. In the arena, the page before it holds a label, from
+// which peers learn its length.
+type segment struct {
+	off   int64 // offset in the arena; used as Address.Segment
+	bytes []byte
 }
 
-// withdraw ends a segment of this rank's for all members.
-func (s *segment) withdraw() error {
-	n := len(s.bytes)
-	err := s.close()
-	if s.of.fd >= 0 { // where no hole can be made, the label has to go
-		_, _ = unix.Pwrite(s.of.fd, make([]byte, labelSize), s.off-int64(pageSize))
-	}
-	s.of.punch(s.off-int64(pageSize), n+pageSize)
-	return err
-}
-
-// revokeStep is how many bytes are detached at a time: as much memory is needed besides.
-const revokeStep = 16 << 20
-
-// revoke makes n bytes from off on private to this process, and whole pages around them. What
-// others have of them from then on is empty: the memory is not taken twice.
-func (s *segment) revoke(off, n int) error {
-	end := min((off+n+pageSize-1)/pageSize*pageSize, len(s.bytes))
-	for from := off / pageSize * pageSize; n > 0 && from < end; from += revokeStep {
-		part := s.bytes[from:min(from+revokeStep, end)]
-		if err := mem.CheckAvailable(len(part)); err != nil {
-			return fmt.Errorf("copy shared memory: %w", err)
-		}
-		if err := mapPrivate(part, s.of.fd, s.off+int64(from)); err != nil {
-			return fmt.Errorf("copy %d bytes of shared memory: %w", len(part), err)
-		}
-		// Where this is not possible, memory is taken twice until the others unmap it.
-		s.of.punch(s.off+int64(from), len(part))
-	}
-	return nil
-}
-
-// close unmaps the segment here.
-func (s *segment) close() error {
+func (s *segment) unmap() error {
 	err := unix.Munmap(s.bytes)
 	s.bytes = nil
 	return err

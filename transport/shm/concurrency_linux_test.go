@@ -37,7 +37,7 @@ func TestManyBuffers(t *testing.T) {
 			both.Go(func() {
 				var kept []transport.MemoryRegion
 				for i := range 1000 {
-					r, err := tr.Alloc(4096)
+					r, err := allocRegion(tr, 4096)
 					if err != nil {
 						t.Error(err)
 						return

@@ -26,7 +26,8 @@ type localGroup struct {
 	spinner    spinwait.Spinner
 	firstSleep time.Duration // the first of a sleep's naps
 
-	regions    map[uint64]*region    // this rank's, by segment
+	arena      *arena                // of this process; nil before Map and after Unmap
+	regions    map[uint64][]*region  // open regions from Share, by segment offset
 	ctxWatcher stream.ContextWatcher // wakes the owner
 	stale      []*segment            // views whose owner has closed them
 
@@ -52,12 +53,13 @@ type setupState struct {
 
 // localPeer is another rank of the team, and what this one has mapped of its memory.
 type localPeer struct {
-	rank     int
-	index    int // among the members
-	header   *header
-	pid      int                 // 0 when its process is of another namespace
-	views    map[uint64]*segment // by name
-	unshared uint64              // the header's, when views were compared last
+	rank   int
+	index  int // among the members
+	header *header
+	arena  *arena
+	pid    int                 // 0 when its process is of another namespace
+	views  map[uint64]*segment // by name
+	freed  uint64              // the header's, when views were compared last
 }
 
 // header is what others need to wake a rank and to use its memory. The fields lie on cache lines of
@@ -74,11 +76,13 @@ type header struct {
 	peerExited uint32 // 1 when one of them has left since it looked
 	_          [30]uint32
 
-	unshared uint64 // segments that the rank has closed
-	closing  uint64 // 1 when it has left on purpose
-	dead     uint64 // 1 when another has found that its process ended
-	pidNS    uint64 // its pid namespace
-	pid      uint64 // its process; the last to be set while the team is made
+	freed   uint64 // segments that the rank has closed
+	closing uint64 // 1 when it has left on purpose
+	dead    uint64 // 1 when another has found that its process ended
+	stage   uint64 // progress of Map: 0, stageControl or stageArenas
+	arena   uint64 // index of the rank's arena in msgArenas; written by the leader
+	pidNS   uint64 // its pid namespace
+	pid     uint64 // its process; the last to be set while the team is made
 }
 
 // headerSize is the room for a header: whole cache lines, and those that are fetched with them.
@@ -88,7 +92,7 @@ func (m *localGroup) open(t *Transport) (err error) {
 	m.t = t
 	m.ctxWatcher.Wake = m.wake
 	m.connReady = make(chan struct{}, 1)
-	m.regions = map[uint64]*region{}
+	m.regions = map[uint64][]*region{}
 	m.spareFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
 	return err
 }
@@ -158,25 +162,27 @@ const resultTimeout = 3 * time.Second
 func (m *localGroup) sendResult(nc *net.UnixConn) {
 	if m.result.kind != 0 {
 		nc.SetDeadline(time.Now().Add(resultTimeout))
-		_ = m.result.send(nc, -1) // who has died is noticed later
+		_ = m.result.send(nc) // who has died is noticed later
 	}
 	nc.Close()
 }
 
 // attach makes memory the team's.
-func (m *localGroup) attach(file *controlFile, ranks []int, controlSize int) error {
+func (m *localGroup) attach(s *setup, controlSize int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed.Load() {
-		return m.t.OpError("assemble", -1, transport.ErrClosed)
+		return m.t.OpError("map", -1, transport.ErrClosed)
 	}
-	m.file, m.header = file, file.header(file.me)
-	for i, rank := range ranks {
+	file := s.file
+	m.file, m.header, m.arena = file, file.header(file.me), s.arenas[file.me]
+	m.arena.subscribe(m.header)
+	for i, rank := range s.ranks {
 		m.controls[rank] = file.control(i)[:controlSize:controlSize]
 		if i == file.me {
 			continue
 		}
-		p := &localPeer{rank: rank, index: i, header: file.header(i), views: map[uint64]*segment{}}
+		p := &localPeer{rank: rank, index: i, header: file.header(i), arena: s.arenas[i], views: map[uint64]*segment{}}
 		if p.header.pidNS == m.header.pidNS && p.header.pidNS != 0 {
 			p.pid = int(p.header.pid)
 		}
@@ -256,15 +262,18 @@ func (t *Transport) Unmap() error {
 	errs := []error{m.unmapStale()}
 	for _, p := range m.peers {
 		for _, v := range p.views {
-			errs = append(errs, v.close())
+			errs = append(errs, v.unmap())
 		}
+		p.arena.release()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.file != nil {
+		m.arena.unsubscribe(m.header)
+		m.arena.release()
 		errs = append(errs, m.file.close())
 	}
-	m.file, m.header, m.peers = nil, nil, nil
+	m.file, m.header, m.arena, m.peers = nil, nil, nil, nil
 	clear(m.controls)
 	return errors.Join(errs...)
 }
@@ -282,4 +291,30 @@ func pidNamespace() uint64 {
 func (h *header) setPID() {
 	h.pidNS = pidNamespace()
 	atomic.StoreUint64(&h.pid, uint64(os.Getpid()))
+}
+
+// dropStaleViews moves the views of segments that p has freed to m.stale. They stay mapped until
+// unmapStale.
+func (m *localGroup) dropStaleViews(p *localPeer) {
+	freed := atomic.LoadUint64(&p.header.freed)
+	if freed == p.freed {
+		return
+	}
+	p.freed = freed
+	for off, v := range p.views {
+		if p.arena.segmentLen(v.off) == 0 {
+			delete(p.views, off)
+			m.stale = append(m.stale, v)
+		}
+	}
+}
+
+// unmapStale unmaps the views of freed segments, which must no longer be in use.
+func (m *localGroup) unmapStale() error {
+	var errs []error
+	for _, s := range m.stale {
+		errs = append(errs, s.unmap())
+	}
+	m.stale = m.stale[:0]
+	return errors.Join(errs...)
 }

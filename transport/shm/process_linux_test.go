@@ -34,7 +34,7 @@ func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestProcess$") // its path may not be another user's to know
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestChildProcess$") // its path may not be another user's to know
 	what, err := json.Marshal(p)
 	require.NoError(t, err)
 	cmd.Env = append(os.Environ(), "RINGO_TEST_PROCESS="+string(what))

@@ -20,249 +20,380 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// The connections over which a team is made. They end when it is.
+// Lanes of the temporary connections that Map uses.
 const (
-	joinLane   = stream.FirstDivertedLane + iota // from a member to the first: it wants to be in the team
-	statusLane                                   // from the first to a member: why does it not come?
+	joinLane   = stream.FirstDivertedLane + iota // follower to leader
+	statusLane                                   // leader to a follower that has not connected
 )
 
-// statusDelay is how long the first member waits for the others before it asks those that are missing.
+// statusDelay is how long the leader waits before it queries the followers that have not connected.
 const statusDelay = 200 * time.Millisecond
 
-// setup makes a team. The member with the lowest rank, the first, makes the memory. The others
-// connect to it, are given the memory and say whether they can use it; then the first tells all whether
-// there is a team. A member may be kept from connecting: the first asks it why.
+// Values of header.stage. They identify the stragglers if Map times out.
+const (
+	stageControl = iota + 1 // the rank has mapped the control file
+	stageArenas             // the rank has the arenas of all local ranks
+)
+
+// setup is the state of one call to Map. The lowest local rank is the leader. Each of the others,
+// the followers, connects to it and exchanges these messages:
+//
+//	leader    msgOffer   the control file
+//	follower  msgArenas  its own arena
+//	leader    msgArenas  all distinct arenas, once every follower has replied
+//	follower  msgReady
+//	leader    msgReady   once every follower has replied
+//
+// Either side may send msgUnsupported or msgLost instead. The leader forwards the first failure to
+// all followers, so that every rank returns the same error.
 type setup struct {
 	t           *Transport
 	addrs       map[int]string
-	ranks       []int // of the members, ascending
-	controlSize int   // its length in whole pages, in bytes
+	ranks       []int // ascending
+	me          int   // index of this rank in ranks
+	controlSize int   // in bytes, rounded up to whole pages
 	file        *controlFile
+	arenas      []*arena // one reference for each of ranks
 }
 
-// Map makes the team's memory and passes it on, or takes it.
-func (t *Transport) Map(ctx context.Context, members map[int]string, controlSize int) error {
-	m := &t.local
+// Map implements [transport.SharedMemory].
+func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
+	m, id := &t.local, t.Identity()
 	if m.controls != nil {
-		return t.OpError("assemble", -1, fmt.Errorf("%w: the team is assembled already", transport.ErrInvalid))
+		return t.OpError("map", -1, fmt.Errorf("%w: Map was already called", transport.ErrInvalid))
 	}
-	m.controls = make([][]byte, t.Identity().WorldSize)
-	m.spinner = spinwait.Spinner{MaxSpin: transport.SpinDuration, Oversubscribed: len(members) > runtime.NumCPU(), MaxIdleYields: 4, OnContention: t.MoveToHomeCPU}
-	m.firstSleep = minSleep * time.Duration(max(1, t.Identity().WorldSize/(sleepersPerCPU*runtime.NumCPU())))
+	ranks := slices.Sorted(maps.Keys(localRanks))
+	me := slices.Index(ranks, id.Rank)
+	if me < 0 {
+		return t.OpError("map", -1, fmt.Errorf("%w: local ranks %v do not include rank %d", transport.ErrInvalid, ranks, id.Rank))
+	}
+	m.controls = make([][]byte, id.WorldSize)
+	m.spinner = spinwait.Spinner{
+		MaxSpin:        transport.SpinDuration,
+		Oversubscribed: len(ranks) > runtime.NumCPU(),
+		MaxIdleYields:  4,
+		OnContention:   t.MoveToHomeCPU,
+	}
+	m.firstSleep = minSleep * time.Duration(max(1, id.WorldSize/(sleepersPerCPU*runtime.NumCPU())))
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if !m.beginSetup(cancel) {
-		return t.OpError("assemble", -1, transport.ErrClosed)
+		return t.OpError("map", -1, transport.ErrClosed)
 	}
-	a := &setup{t: t, addrs: members, ranks: slices.Sorted(maps.Keys(members)), controlSize: roundToPages(controlSize)}
-	part, descriptors := a.follow, 4 // a connection, the memory twice, and a question
-	if a.ranks[0] == t.Identity().Rank {
-		part, descriptors = a.lead, 2*len(members)+2
+	s := &setup{
+		t: t, addrs: localRanks, ranks: ranks, me: me,
+		controlSize: roundToPages(controlSize), arenas: make([]*arena, len(ranks)),
 	}
-	err := checkDescriptors(descriptors)
+	err := s.run(ctx)
 	if err == nil {
-		err = part(ctx)
+		err = m.attach(s, controlSize)
 	}
-	if err == nil {
-		err = m.attach(a.file, a.ranks, controlSize)
+	if ctx.Err() == nil { // otherwise each peer times out too and identifies the straggler itself
+		m.finishSetup(s.resultOf(err))
 	}
-	if ctx.Err() == nil { // else the others see it end for themselves, and know better whose fault that is
-		m.finishSetup(t.resultOf(err))
+	if err != nil {
+		if s.file != nil {
+			_ = s.file.close()
+		}
+		for _, a := range s.arenas {
+			a.release()
+		}
 	}
-	if err == nil {
-		return nil
-	}
-	if a.file != nil {
-		_ = a.file.close() // of a mapping that exists
-	}
-	if errors.As(err, new(*transport.OpError)) {
-		return err
-	}
-	return t.OpError("assemble", -1, err)
+	return s.wrap(-1, err)
 }
 
-// resultOf is what other members are told when this one's part has ended with err.
-func (t *Transport) resultOf(err error) setupMsg {
-	n := setupMsg{kind: msgReady, rank: t.Identity().Rank}
+func (s *setup) run(ctx context.Context) (err error) {
+	// A follower needs two connections, its arena and the control file twice. If it later lacks
+	// descriptors for its peers' arenas, it can report that on the open connection.
+	role, descriptors := s.follow, 5
+	if s.me == 0 {
+		role, descriptors = s.lead, 3*len(s.ranks)+2 // two connections and an arena per rank
+	}
+	if err := checkDescriptors(descriptors); err != nil {
+		return err
+	}
+	if s.arenas[s.me], err = processArena(s.t.cfg); err != nil {
+		return err
+	}
+	return role(ctx)
+}
+
+// wrap attributes err to peer, unless err is nil or already an *OpError.
+func (s *setup) wrap(peer int, err error) error {
+	if err == nil || errors.As(err, new(*transport.OpError)) {
+		return err
+	}
+	return s.t.OpError("map", peer, err)
+}
+
+// resultOf returns the message that reports err, or success if err is nil, to the peers.
+func (s *setup) resultOf(err error) setupMsg {
+	msg := setupMsg{kind: msgReady, rank: s.ranks[s.me]}
 	if err == nil {
-		return n
+		return msg
 	}
 	if op := (*transport.OpError)(nil); errors.As(err, &op) {
 		err = op.Err
 		if op.Peer >= 0 {
-			n.rank = op.Peer
+			msg.rank = op.Peer
 		}
 	}
-	n.kind, n.text = msgLost, err.Error()
+	msg.kind, msg.text = msgLost, err.Error()
 	if errors.Is(err, transport.ErrNotSupported) {
-		n.kind, n.text = msgUnsupported, strings.TrimPrefix(n.text, transport.ErrNotSupported.Error()+": ")
+		msg.kind, msg.text = msgUnsupported, strings.TrimPrefix(msg.text, transport.ErrNotSupported.Error()+": ")
 	}
-	return n
+	return msg
 }
 
-// errorOf is the error that another member's verdict means for this one.
-func (a *setup) errorOf(n setupMsg) error {
-	switch n.kind {
-	case msgUnsupported:
-		return a.t.OpError("assemble", n.rank, fmt.Errorf("%w: %s", transport.ErrNotSupported, n.text))
-	case msgLost:
-		return a.t.OpError("assemble", n.rank, fmt.Errorf("%w: %s", transport.ErrPeerLost, n.text))
+// expect receives a message of the given kind with 1 to limit descriptors, or with none if limit is
+// 0. If the peer reports a failure instead, expect returns an *OpError that names the failed rank.
+func (s *setup) expect(nc *net.UnixConn, kind msgKind, limit int) (setupMsg, []int, error) {
+	msg, fds, err := receive(nc)
+	switch {
+	case err != nil:
+	case msg.kind == msgUnsupported:
+		err = s.wrap(msg.rank, fmt.Errorf("%w: %s", transport.ErrNotSupported, msg.text))
+	case msg.kind == msgLost:
+		err = s.wrap(msg.rank, fmt.Errorf("%w: %s", transport.ErrPeerLost, msg.text))
+	case msg.kind != kind || len(fds) < min(1, limit) || len(fds) > limit:
+		err = fmt.Errorf("%w: setup message has kind %d and %d descriptors, want kind %d and %d to %d",
+			transport.ErrProtocol, msg.kind, len(fds), kind, min(1, limit), limit)
+	default:
+		return msg, fds, nil
+	}
+	closeFD(fds...)
+	return msg, nil, err
+}
+
+// openControl maps the control file and fills in this rank's header. It closes fd.
+func (s *setup) openControl(fd int) (err error) {
+	if s.file, err = openControlFile(s.t.cfg, fd, s.me, len(s.ranks), s.controlSize); err != nil {
+		return err
+	}
+	s.file.header(s.me).setPID()
+	s.setStage(stageControl)
+	return nil
+}
+
+func (s *setup) setStage(stage uint64) { atomic.StoreUint64(&s.file.header(s.me).stage, stage) }
+
+// interrupted returns the error for a canceled ctx. It names the ranks that are furthest behind.
+func (s *setup) interrupted(ctx context.Context) error {
+	var late []int
+	for stage := uint64(stageControl); s.file != nil && late == nil && stage <= stageArenas; stage++ {
+		for i, rank := range s.ranks {
+			if atomic.LoadUint64(&s.file.header(i).stage) < stage {
+				late = append(late, rank)
+			}
+		}
+	}
+	if late == nil {
+		late = s.ranks[:1]
+	}
+	return s.t.OpError("map", late[0], fmt.Errorf("waiting for ranks %v: %w", late, context.Cause(ctx)))
+}
+
+// follow connects to the leader and runs the follower's side of the protocol.
+func (s *setup) follow(ctx context.Context) error {
+	leader := s.ranks[0]
+	nc, err := s.t.dialSetup(ctx, leader, s.addrs[leader], joinLane)
+	if err != nil {
+		if ctx.Err() != nil {
+			return s.interrupted(ctx)
+		}
+		return s.t.OpError("map", leader, err)
+	}
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })()
+	err = s.join(nc)
+	switch {
+	case ctx.Err() != nil:
+		return s.interrupted(ctx)
+	case errors.Is(err, transport.ErrNotSupported):
+		_ = s.resultOf(err).send(nc) // fails only if the leader has already given up
+		return err
+	}
+	return s.wrap(leader, err)
+}
+
+// join exchanges the follower's messages. It ignores a broken connection while sending, because the
+// leader sends the cause before it disconnects and the next receive returns that.
+func (s *setup) join(nc *net.UnixConn) error {
+	if err := s.t.checkUser(nc); err != nil {
+		return err
+	}
+	offer, fds, err := s.expect(nc, msgOffer, 1)
+	if err != nil {
+		return err
+	}
+	if offer.controlSize != s.controlSize {
+		closeFD(fds...)
+		return fmt.Errorf("%w: the leader's control segment size is %d, want %d",
+			transport.ErrProtocol, offer.controlSize, s.controlSize)
+	}
+	if err := s.openControl(fds[0]); err != nil {
+		return err
+	}
+	err = setupMsg{kind: msgArenas}.send(nc, s.arenas[s.me].fd)
+	if err != nil && !errors.Is(err, transport.ErrPeerLost) {
+		return err
+	}
+	if _, fds, err = s.expect(nc, msgArenas, len(s.ranks)); err != nil {
+		return err
+	}
+	if err := s.importArenas(fds); err != nil {
+		return err
+	}
+	s.setStage(stageArenas)
+	_ = setupMsg{kind: msgReady}.send(nc)
+	_, _, err = s.expect(nc, msgReady, 0)
+	return err
+}
+
+// importArenas fills in the peers' arenas from the result of the leader's exportArenas. It takes
+// ownership of fds.
+func (s *setup) importArenas(fds []int) error {
+	distinct := make([]*arena, len(fds))
+	for i, fd := range fds {
+		a, err := importArena(file{s.t.cfg, fd})
+		if err != nil {
+			closeFD(fds[i+1:]...)
+			return err
+		}
+		defer a.release()
+		distinct[i] = a
+	}
+	for i, rank := range s.ranks {
+		k := atomic.LoadUint64(&s.file.header(i).arena)
+		if k >= uint64(len(distinct)) {
+			return fmt.Errorf("%w: rank %d has arena index %d, want less than %d", transport.ErrProtocol, rank, k, len(distinct))
+		}
+		if i != s.me {
+			s.arenas[i] = distinct[k].retain()
+		}
 	}
 	return nil
 }
 
-// openControl uses the team's file with boards of that length, and closes fd.
-func (a *setup) openControl(fd, controlSize int) (err error) {
-	if controlSize != a.controlSize {
-		closeFD(fd)
-		return fmt.Errorf("%w: its boards have %d bytes, this rank's %d", transport.ErrProtocol, controlSize, a.controlSize)
+// exportArenas returns the descriptors of the distinct arenas and stores each rank's index into
+// that list in its header. Ranks in the same process have the same arena.
+func (s *setup) exportArenas() (fds []int) {
+	for i, a := range s.arenas {
+		k := slices.Index(fds, a.fd)
+		if k < 0 {
+			k, fds = len(fds), append(fds, a.fd)
+		}
+		atomic.StoreUint64(&s.file.header(i).arena, uint64(k))
 	}
-	me := slices.Index(a.ranks, a.t.Identity().Rank)
-	if a.file, err = openControlFile(a.t.cfg, fd, me, len(a.ranks), a.controlSize); err == nil {
-		a.file.header(me).setPID()
-	}
-	return err
+	return fds
 }
 
-// interrupted is the error of a rank whose context has ended: it names who does not use the memory yet.
-func (a *setup) interrupted(ctx context.Context) error {
-	late := a.ranks[:1]
-	if a.file != nil {
-		late = slices.DeleteFunc(slices.Clone(a.ranks), func(rank int) bool {
-			return atomic.LoadUint64(&a.file.header(slices.Index(a.ranks, rank)).pid) != 0
+// lead runs the leader's side of the protocol, except for the final message, which Map sends.
+func (s *setup) lead(ctx context.Context) error {
+	fd, err := createControlFile(s.t.cfg, len(s.ranks), s.controlSize)
+	if err != nil {
+		return err
+	}
+	if err = s.openControl(fd); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	results := make(chan error, 3*len(s.ranks)) // two rounds and a status query per follower
+	conns := map[int]*net.UnixConn{}
+	// exchange runs one round with a follower in the background.
+	exchange := func(rank int, round func(*net.UnixConn) error) {
+		nc := conns[rank]
+		wg.Go(func() {
+			defer context.AfterFunc(ctx, func() { nc.CloseRead() })() // Map can still send the result
+			results <- s.wrap(rank, round(nc))
 		})
 	}
-	err := fmt.Errorf("waiting for ranks %v: %w", late, context.Cause(ctx))
-	if len(late) == 0 {
-		late = a.ranks[:1]
-	}
-	return a.t.OpError("assemble", late[0], err)
-}
-
-// follow is the part of all members but the first.
-func (a *setup) follow(ctx context.Context) error {
-	leader := a.ranks[0]
-	nc, err := a.t.dialSetup(ctx, leader, a.addrs[leader], joinLane)
-	if ctx.Err() != nil {
-		return a.interrupted(ctx)
-	}
-	if err != nil {
-		return a.t.OpError("assemble", leader, err)
-	}
-	defer nc.Close()
-	defer context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })()
-	n, err := a.join(nc)
-	switch {
-	case ctx.Err() != nil:
-		return a.interrupted(ctx)
-	case errors.Is(err, transport.ErrNotSupported):
-		_ = a.t.resultOf(err).send(nc, -1) // if that fails, the first asks
-		return err
-	case err != nil:
-		return a.t.OpError("assemble", leader, err)
-	}
-	return a.errorOf(n)
-}
-
-// join takes the memory that the first member offers, and returns its verdict.
-func (a *setup) join(nc *net.UnixConn) (n setupMsg, err error) {
-	if err = a.t.checkUser(nc); err != nil {
-		return n, err
-	}
-	n, fd, err := receive(nc)
-	if err != nil || n.kind != msgOffer {
-		return n, err
-	}
-	if err = a.openControl(fd, n.controlSize); err != nil {
-		return n, err
-	}
-	_ = setupMsg{kind: msgReady}.send(nc, -1) // if the first no longer listens, it says why
-	n, _, err = receive(nc)
-	return n, err
-}
-
-// lead is the part of the first member. All others have its verdict from Assemble.
-func (a *setup) lead(ctx context.Context) error {
-	fd, err := newFile(a.t.cfg, len(a.ranks), a.controlSize)
-	if err != nil {
-		return err
-	}
-	if err = a.openControl(fd, a.controlSize); err != nil {
-		return err
-	}
-	ctx, stop := context.WithCancel(ctx)
-	var talks sync.WaitGroup
-	defer talks.Wait()
-	defer stop()
-	answers := make(chan error, 2*len(a.ranks)) // what is given and what is asked
-	here := map[int]bool{}
-	ask := time.NewTimer(statusDelay)
-	defer ask.Stop()
-	for missing := len(a.ranks) - 1; missing > 0; {
+	query := time.NewTimer(statusDelay)
+	defer query.Stop()
+	followers := s.ranks[1:]
+	for replies := 0; replies < 2*len(followers); {
 		select {
-		case <-a.t.local.connReady:
-			for _, j := range a.t.local.newConns() {
-				if here[j.rank] = true; !slices.Contains(a.ranks[1:], j.rank) {
-					return a.t.OpError("assemble", j.rank, fmt.Errorf("%w: the rank is not of this team", transport.ErrProtocol))
+		case <-s.t.local.connReady:
+			for _, c := range s.t.local.newConns() {
+				i := slices.Index(s.ranks, c.rank)
+				if i <= 0 || conns[c.rank] != nil {
+					return s.wrap(c.rank, fmt.Errorf("%w: not a local peer, or connected twice", transport.ErrProtocol))
 				}
-				talks.Go(func() { answers <- a.serve(ctx, j) })
+				conns[c.rank] = c.nc
+				exchange(c.rank, func(nc *net.UnixConn) error { return s.collectArena(nc, i) })
 			}
-		case err := <-answers:
+		case err := <-results:
+			if ctx.Err() != nil {
+				return s.interrupted(ctx)
+			}
 			if err != nil {
 				return err
 			}
-			missing--
-		case <-ask.C:
-			for _, rank := range a.ranks[1:] {
-				if !here[rank] {
-					talks.Go(func() {
-						if err := a.queryStatus(ctx, rank); err != nil {
-							answers <- err
+			if replies++; replies == len(followers) { // the first round is complete
+				fds := s.exportArenas()
+				s.setStage(stageArenas)
+				for _, rank := range followers {
+					exchange(rank, func(nc *net.UnixConn) error { return s.sendArenas(nc, fds) })
+				}
+			}
+		case <-query.C:
+			for _, rank := range followers {
+				if conns[rank] == nil {
+					wg.Go(func() {
+						if err := s.queryStatus(ctx, rank); err != nil {
+							results <- err
 						}
 					})
 				}
 			}
 		case <-ctx.Done():
-			return a.interrupted(ctx)
+			return s.interrupted(ctx)
 		}
 	}
 	return nil
 }
 
-// serve gives the memory to a member, and returns why it cannot use it.
-func (a *setup) serve(ctx context.Context, j setupConn) error {
-	defer context.AfterFunc(ctx, func() { j.nc.CloseRead() })() // the verdict can still be written
-	n := setupMsg{kind: msgOffer, controlSize: a.controlSize}
-	err := a.t.checkUser(j.nc)
-	if err == nil {
-		err = n.send(j.nc, a.file.fd)
+// collectArena sends the control file to the follower with local index i and receives its arena.
+func (s *setup) collectArena(nc *net.UnixConn, i int) error {
+	if err := s.t.checkUser(nc); err != nil {
+		return err
 	}
-	if err == nil {
-		n, _, err = receive(j.nc)
+	if err := (setupMsg{kind: msgOffer, controlSize: s.controlSize}).send(nc, s.file.fd); err != nil {
+		return err
 	}
+	_, fds, err := s.expect(nc, msgArenas, 1)
+	if err == nil {
+		s.arenas[i], err = importArena(file{s.t.cfg, fds[0]})
+	}
+	return err
+}
+
+// sendArenas sends all arenas to a follower and waits for its acknowledgment.
+func (s *setup) sendArenas(nc *net.UnixConn, fds []int) error {
+	if err := (setupMsg{kind: msgArenas}).send(nc, fds...); err != nil {
+		return err
+	}
+	_, _, err := s.expect(nc, msgReady, 0)
+	return err
+}
+
+// queryStatus returns an error if a follower has died or its Map has failed, for example because it
+// cannot connect to the leader. If the follower is only late, queryStatus blocks until ctx is done.
+func (s *setup) queryStatus(ctx context.Context, rank int) error {
+	nc, err := s.t.dialSetup(ctx, rank, s.addrs[rank], statusLane)
 	if err != nil {
-		return a.t.OpError("assemble", j.rank, err)
+		return s.t.OpError("map", rank, err)
 	}
-	return a.errorOf(n)
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })()
+	_, _, err = s.expect(nc, msgReady, 0)
+	return s.wrap(rank, err)
 }
 
-// queryStatus returns why a member cannot connect to this one, or that it has died. It returns nil when the
-// member comes after all.
-func (a *setup) queryStatus(ctx context.Context, rank int) error {
-	nc, err := a.t.dialSetup(ctx, rank, a.addrs[rank], statusLane)
-	n := setupMsg{kind: msgReady}
-	if err == nil {
-		defer nc.Close()
-		defer context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })()
-		n, _, err = receive(nc)
-	}
-	if ctx.Err() == nil && err != nil {
-		return a.t.OpError("assemble", rank, err)
-	}
-	return a.errorOf(n)
-}
-
-// dialSetup connects to another member.
+// dialSetup connects to a local peer on joinLane or statusLane.
 func (t *Transport) dialSetup(ctx context.Context, rank int, addr string, lane int) (*net.UnixConn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err == nil {
@@ -272,11 +403,12 @@ func (t *Transport) dialSetup(ctx context.Context, rank int, addr string, lane i
 	case err == nil:
 		return nc, nil
 	case errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, transport.ErrPeerClosed):
-		return nil, fmt.Errorf("%w: its process has ended, or listens no more: %w", transport.ErrPeerLost, err)
+		return nil, fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
 	case errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE):
 		return nil, fmt.Errorf("%w: %w; raise ulimit -n", transport.ErrNotSupported, err)
 	case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):
-		return nil, fmt.Errorf("%w: processes are kept from each other (AppArmor, SELinux or Landlock): %w", transport.ErrNotSupported, err)
+		return nil, fmt.Errorf("%w: connection denied by a security policy (AppArmor, SELinux or Landlock): %w",
+			transport.ErrNotSupported, err)
 	}
 	return nil, err
 }

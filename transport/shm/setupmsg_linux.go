@@ -6,115 +6,119 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// setupMsg is what members tell each other while they make a team.
+// setupMsg is a message of the protocol described at [setup].
 type setupMsg struct {
 	kind        msgKind
-	rank        int    // whom it is about
-	controlSize int    // the length of an offered board, in bytes
-	text        string // what is wrong
+	rank        int    // the rank that failed
+	controlSize int    // in bytes; msgOffer only
+	text        string // the cause of the failure
 }
 
 type msgKind uint8
 
 const (
-	msgOffer       msgKind = iota + 1 // the team's file comes along
-	msgReady                          // the member uses it
+	msgOffer       msgKind = iota + 1 // carries the control file's descriptor
+	msgReady                          // success
 	msgUnsupported                    // rank cannot share memory
-	msgLost                           // rank does not come
+	msgLost                           // rank died or is unreachable
+	msgArenas                         // carries one or more arena descriptors
 )
 
 const (
 	msgHeaderSize = 16
 	maxText       = 2000 // bytes
+	maxFDs        = 253  // per message; the kernel's SCM_MAX_FD
+
+	// inFlightTimeout is how long send retries while too many descriptors are in flight.
+	inFlightTimeout = 3 * time.Second
 )
 
-func (n setupMsg) encode() []byte {
-	text := n.text[:min(len(n.text), maxText)]
+func (m setupMsg) encode() []byte {
+	text := m.text[:min(len(m.text), maxText)]
 	b := make([]byte, msgHeaderSize, msgHeaderSize+len(text))
 	binary.LittleEndian.PutUint16(b[0:], uint16(len(text)))
-	b[2] = byte(n.kind)
-	binary.LittleEndian.PutUint32(b[4:], uint32(n.rank))
-	binary.LittleEndian.PutUint64(b[8:], uint64(n.controlSize))
+	b[2] = byte(m.kind)
+	binary.LittleEndian.PutUint32(b[4:], uint32(m.rank))
+	binary.LittleEndian.PutUint64(b[8:], uint64(m.controlSize))
 	return append(b, text...)
 }
 
-// parseSetupMsg reads all but the text, and says how long that is.
-func parseSetupMsg(b *[msgHeaderSize]byte) (n setupMsg, text int, err error) {
-	n = setupMsg{kind: msgKind(b[2]), rank: int(binary.LittleEndian.Uint32(b[4:])), controlSize: int(binary.LittleEndian.Uint64(b[8:]))}
-	text = int(binary.LittleEndian.Uint16(b[0:]))
-	if n.kind < msgOffer || n.kind > msgLost || b[3] != 0 || text > maxText || n.rank > 1<<30 || n.controlSize < 0 {
-		return n, 0, fmt.Errorf("%w: %x while a team is made", transport.ErrProtocol, b[:])
-	}
-	return n, text, nil
-}
-
-// send writes a note, and a descriptor unless fd is -1.
-func (n setupMsg) send(nc *net.UnixConn, fd int) error {
+// send writes m and passes fds with SCM_RIGHTS.
+func (m setupMsg) send(nc *net.UnixConn, fds ...int) error {
 	var oob []byte
-	if fd >= 0 {
-		oob = unix.UnixRights(fd)
+	if len(fds) > 0 {
+		oob = unix.UnixRights(fds...)
 	}
-	_, _, err := nc.WriteMsgUnix(n.encode(), oob, nil)
-	return wrapDisconnect(err)
-}
-
-// wrapDisconnect is err, or that the other process has gone.
-func wrapDisconnect(err error) error {
-	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, unix.ECONNRESET, unix.EPIPE} {
-		if errors.Is(err, end) {
-			return fmt.Errorf("%w while a team was made", transport.ErrPeerLost)
+	// RLIMIT_NOFILE also limits the descriptors that all processes of a user have sent but not yet
+	// received; see unix(7). The leader sends ranks² of them, so it may have to wait for receivers.
+	for start := time.Now(); ; time.Sleep(time.Millisecond) {
+		_, _, err := nc.WriteMsgUnix(m.encode(), oob, nil)
+		if !errors.Is(err, unix.ETOOMANYREFS) {
+			return wrapDisconnect(err)
+		}
+		if time.Since(start) > inFlightTimeout {
+			return fmt.Errorf("%w: send file descriptors: %w; raise ulimit -n", transport.ErrNotSupported, err)
 		}
 	}
-	return err
 }
 
-// receive reads a note, and the descriptor that came along or -1.
-func receive(nc *net.UnixConn) (n setupMsg, fd int, err error) {
+// parseSetupMsg decodes a message header and returns the length of the text that follows it.
+func parseSetupMsg(b *[msgHeaderSize]byte) (m setupMsg, textLen int, err error) {
+	m = setupMsg{
+		kind:        msgKind(b[2]),
+		rank:        int(binary.LittleEndian.Uint32(b[4:])),
+		controlSize: int(binary.LittleEndian.Uint64(b[8:])),
+	}
+	textLen = int(binary.LittleEndian.Uint16(b[0:]))
+	if m.kind < msgOffer || m.kind > msgArenas || b[3] != 0 || textLen > maxText || m.rank > 1<<30 || m.controlSize < 0 {
+		return m, 0, fmt.Errorf("%w: malformed setup message %x", transport.ErrProtocol, b[:])
+	}
+	return m, textLen, nil
+}
+
+// receive reads a message and the descriptors passed with it, which the caller must close.
+func receive(nc *net.UnixConn) (m setupMsg, fds []int, err error) {
 	var b [msgHeaderSize]byte
-	oob := make([]byte, unix.CmsgSpace(4))
-	got, rights, flags, _, err := nc.ReadMsgUnix(b[:], oob)
-	fd = descriptorIn(oob[:rights])
-	if err == nil {
-		_, err = io.ReadFull(nc, b[got:])
+	oob := make([]byte, unix.CmsgSpace(4*maxFDs))
+	n, oobLen, flags, _, err := nc.ReadMsgUnix(b[:], oob)
+	if cmsgs, _ := unix.ParseSocketControlMessage(oob[:oobLen]); len(cmsgs) > 0 {
+		fds, _ = unix.ParseUnixRights(&cmsgs[0]) // the caller checks the count
 	}
-	length := 0
 	if err == nil {
-		n, length, err = parseSetupMsg(&b)
+		_, err = io.ReadFull(nc, b[n:])
 	}
-	text := make([]byte, length)
+	textLen := 0
+	if err == nil {
+		m, textLen, err = parseSetupMsg(&b)
+	}
+	text := make([]byte, textLen)
 	if err == nil {
 		_, err = io.ReadFull(nc, text)
 	}
-	n.text = string(text)
-	switch {
-	case err != nil:
-	case flags&unix.MSG_CTRUNC != 0:
-		err = fmt.Errorf("%w: this process has no place for the descriptor of shared memory; raise ulimit -n", transport.ErrNotSupported)
-	case (n.kind == msgOffer) != (fd >= 0):
-		err = fmt.Errorf("%w: a descriptor too many or too few while a team is made", transport.ErrProtocol)
+	m.text = string(text)
+	if err == nil && flags&unix.MSG_CTRUNC != 0 {
+		err = fmt.Errorf("%w: cannot receive shared-memory file descriptors; raise ulimit -n", transport.ErrNotSupported)
 	}
 	if err != nil {
-		closeFD(fd)
-		fd = -1
+		closeFD(fds...)
+		return m, nil, wrapDisconnect(err)
 	}
-	return n, fd, wrapDisconnect(err)
+	return m, fds, nil
 }
 
-// descriptorIn is the one descriptor that came with a note, or -1.
-func descriptorIn(oob []byte) int {
-	messages, err := unix.ParseSocketControlMessage(oob)
-	if err != nil || len(messages) == 0 {
-		return -1
+// wrapDisconnect converts the errors of a broken connection to ErrPeerLost.
+func wrapDisconnect(err error) error {
+	for _, target := range []error{io.EOF, io.ErrUnexpectedEOF, unix.ECONNRESET, unix.EPIPE} {
+		if errors.Is(err, target) {
+			return fmt.Errorf("%w during shared-memory setup", transport.ErrPeerLost)
+		}
 	}
-	fds, err := unix.ParseUnixRights(&messages[0])
-	if err != nil || len(fds) == 0 {
-		return -1
-	}
-	return fds[0] // there is room for one only
+	return err
 }

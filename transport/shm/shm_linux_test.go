@@ -176,7 +176,7 @@ func TestCloseInterruptsAwait(t *testing.T) {
 func TestAllocAndView(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
-	r, err := trs[0].Alloc(10000)
+	r, err := allocRegion(trs[0], 10000)
 	require.NoError(t, err)
 	copy(r.Memory().Bytes()[5000:], "seen by both")
 	a, ok := trs[0].Address(r, 5000)
@@ -245,7 +245,7 @@ func TestAllocExceedsMemory(t *testing.T) {
 	tr := mapRanks(t, Config{}, 1, 4096)[0]
 	blocks := func() int64 {
 		var st unix.Stat_t
-		require.NoError(t, unix.Fstat(tr.local.file.fd, &st))
+		require.NoError(t, unix.Fstat(tr.local.arena.fd, &st))
 		return st.Blocks
 	}
 	before := blocks()
@@ -265,6 +265,9 @@ func TestShrinkableMemoryIsRefused(t *testing.T) {
 		if err == nil {
 			assert.NoError(t, m.close())
 		}
+		a, err := importArena(file{fd: memoryFile(t, size, seals)})
+		assert.Equal(t, seals != 0, err == nil, "arena, %s: %v", name, err)
+		a.release()
 	}
 	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), 1, 2, 8192)
 	assert.ErrorIs(t, err, transport.ErrProtocol, "shorter than the boards")

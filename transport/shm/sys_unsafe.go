@@ -21,12 +21,15 @@ func wordOf(b []byte) *uint64 { return (*uint64)(unsafe.Pointer(&b[0])) }
 // headerOf is the header of a segment.
 func headerOf(b []byte) *header { return (*header)(unsafe.Pointer(&b[:headerSize][0])) }
 
-// mapPrivate puts a private copy of what fd holds from off on in the place of b, which is a mapping of
-// just that. Whoever uses b meanwhile notices nothing.
+// mapPrivate atomically replaces b, a shared mapping of fd at off, with a copy-on-write mapping.
 func mapPrivate(b []byte, fd int, off int64) error {
-	if _, err := unix.MmapPtr(fd, off, unsafe.Pointer(unsafe.SliceData(b)), uintptr(len(b)), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_FIXED); err != nil {
-		return err
-	}
+	_, err := unix.MmapPtr(fd, off, unsafe.Pointer(unsafe.SliceData(b)), uintptr(len(b)),
+		unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_FIXED)
+	return err
+}
+
+// forceCopy makes the kernel copy every page of the copy-on-write mapping b.
+func forceCopy(b []byte) error {
 	err := error(unix.EINTR)
 	for err == unix.EINTR {
 		err = unix.Madvise(b, unix.MADV_POPULATE_WRITE)

@@ -76,9 +76,14 @@ func (s *Buffer) grow(n int) error {
 		return err
 	}
 	if s.shm != nil {
-		region, err := s.shm.Alloc(max(n, 1))
+		alloc, err := s.shm.Alloc(max(n, 1))
 		if err != nil {
 			return fmt.Errorf("pipeline: shared memory in place of a private buffer: %w", err)
+		}
+		s.cleanup = append(s.cleanup, alloc.Close)
+		region, err := s.shm.Share(alloc)
+		if err != nil {
+			return err
 		}
 		s.shared, s.memory = region, region.Memory()
 		s.cleanup = append(s.cleanup, region.Close)

@@ -1,0 +1,122 @@
+package shm
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// eagerReserve is the number of bytes of a control segment that Map populates, enough for small
+// messages. Populating the whole segment would dominate the cost of Map.
+const eagerReserve = 64 << 10
+
+// controlFile is one rank's handle to the file that holds the headers of all local ranks, followed
+// by their control segments.
+//
+// Each rank reopens the file and holds an open file description lock on the byte at its local
+// index. The kernel releases the lock when the process exits, which lets peers detect its death.
+type controlFile struct {
+	file
+	me          int    // this rank's local index
+	controlSize int    // bytes per control segment; a multiple of the page size
+	controlOff  int    // offset of the first control segment
+	mapping     []byte // the whole file
+}
+
+// createControlFile creates the control file for the given number of ranks and returns its
+// descriptor.
+func createControlFile(cfg Config, ranks, controlSize int) (int, error) {
+	if err := mem.CheckAvailable(ranks * controlSize); err != nil {
+		return -1, fmt.Errorf("%w: control segments for %d ranks: %w", transport.ErrNotSupported, ranks, err)
+	}
+	headers := roundToPages(ranks * headerSize)
+	f, err := createFile(cfg, int64(headers+ranks*controlSize))
+	if err != nil {
+		return -1, err
+	}
+	if err := f.reserve(0, headers); err != nil {
+		closeFD(f.fd)
+		return -1, err
+	}
+	return f.fd, nil
+}
+
+// openControlFile validates, maps and locks the control file as local rank me. It closes fd.
+func openControlFile(cfg Config, fd, me, ranks, controlSize int) (*controlFile, error) {
+	defer closeFD(fd)
+	c := &controlFile{file: file{cfg, -1}, me: me, controlSize: controlSize, controlOff: roundToPages(ranks * headerSize)}
+	if err := c.open(fd, ranks); err != nil {
+		return nil, errors.Join(fmt.Errorf("%w: %w", transport.ErrNotSupported, err), c.close())
+	}
+	return c, nil
+}
+
+func (c *controlFile) open(fd, ranks int) error {
+	st, err := file{c.cfg, fd}.stat()
+	if err != nil {
+		return err
+	}
+	size := c.controlOff + ranks*c.controlSize
+	if st.Size < int64(size) {
+		return fmt.Errorf("%w: control file has %d bytes, want %d for %d ranks", transport.ErrProtocol, st.Size, size, ranks)
+	}
+	if c.fd, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", fd), unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
+		return fmt.Errorf("reopen control file: %w; check ulimit -n and that /proc is mounted", err)
+	}
+	if c.mapping, err = c.mmap(0, size); err != nil {
+		return err
+	}
+	if err := c.reserve(int64(c.controlOff+c.me*c.controlSize), min(c.initialReserve(), c.controlSize)); err != nil {
+		return err
+	}
+	_ = unix.Madvise(c.control(c.me)[:min(eagerReserve, c.controlSize)], unix.MADV_POPULATE_WRITE)
+	if err := c.lock(unix.F_WRLCK); err != nil {
+		return fmt.Errorf("lock control file: %w", err)
+	}
+	return nil
+}
+
+// initialReserve returns how many bytes of a control segment to reserve up front. That is all of
+// it if a later page fault could fail with SIGBUS: in a file system that can fill up, or under
+// strict overcommit accounting.
+func (c *controlFile) initialReserve() int {
+	overcommit, _ := os.ReadFile("/proc/sys/vm/overcommit_memory")
+	if c.cfg.Dir != "" || string(overcommit) == "2\n" {
+		return c.controlSize
+	}
+	return eagerReserve
+}
+
+func (c *controlFile) header(i int) *header { return headerOf(c.mapping[i*headerSize:]) }
+
+// control returns the control segment of local rank i.
+func (c *controlFile) control(i int) []byte {
+	return c.mapping[c.controlOff+i*c.controlSize:][:c.controlSize:c.controlSize]
+}
+
+// lock acquires (F_WRLCK) or releases (F_UNLCK) this rank's liveness lock.
+func (c *controlFile) lock(kind int16) error {
+	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: int64(c.me), Len: 1})
+}
+
+// alive reports whether the peer with local index i still holds its liveness lock.
+func (c *controlFile) alive(i int) bool {
+	l := unix.Flock_t{Type: unix.F_WRLCK, Start: int64(i), Len: 1}
+	return unix.FcntlFlock(uintptr(c.fd), unix.F_OFD_GETLK, &l) != nil || l.Type != unix.F_UNLCK
+}
+
+func (c *controlFile) close() error {
+	closeFD(c.fd)
+	c.fd = -1
+	if c.mapping == nil {
+		return nil
+	}
+	err := unix.Munmap(c.mapping)
+	c.mapping = nil
+	return err
+}

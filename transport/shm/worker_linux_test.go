@@ -1,0 +1,210 @@
+package shm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// workerEnv makes TestWorker serve commands. Its value is the descriptor limit, or 0 for the default.
+const workerEnv = "RINGO_TEST_SHM_WORKER"
+
+// command is a request to a worker. The worker replies with the same value, results filled in.
+type command struct {
+	Op              string
+	Job             uint64
+	Rank, WorldSize int
+	Addrs           map[int]string
+	Address         transport.Address
+	Text            string
+}
+
+// worker is a child process that acts as one rank in any number of jobs.
+type worker struct {
+	t   testing.TB
+	cmd *exec.Cmd
+	in  *json.Encoder
+	out *json.Decoder
+}
+
+// startWorkers starts n workers. With a descriptor limit they run unprivileged, because root is
+// exempt from the limit on descriptors in flight.
+func startWorkers(t testing.TB, n, fdLimit int) []*worker {
+	var workers []*worker
+	for range n {
+		cmd := exec.Command("/proc/self/exe", "-test.run=^TestWorker$")
+		cmd.Env, cmd.Stderr = append(os.Environ(), fmt.Sprint(workerEnv, "=", fdLimit)), os.Stderr
+		if fdLimit > 0 && os.Getuid() == 0 {
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 2000, Gid: 2000}}
+		}
+		in, err1 := cmd.StdinPipe()
+		out, err2 := cmd.StdoutPipe()
+		require.NoError(t, errors.Join(err1, err2, cmd.Start()))
+		w := &worker{t, cmd, json.NewEncoder(in), json.NewDecoder(out)}
+		t.Cleanup(w.kill)
+		workers = append(workers, w)
+	}
+	return workers
+}
+
+func (w *worker) kill() {
+	w.cmd.Process.Kill()
+	w.cmd.Wait()
+}
+
+func (w *worker) call(c command) (reply command) {
+	assert.NoError(w.t, w.in.Encode(c))
+	assert.NoError(w.t, w.out.Decode(&reply), c.Op)
+	return reply
+}
+
+func listenAs(t testing.TB, job uint64, rank, worldSize int) (*Transport, string) {
+	id := transport.Identity{Job: job, Rank: rank, WorldSize: worldSize, Token: []byte("token")}
+	tr, err := New(Config{}).Open(t.Context(), id)
+	require.NoError(t, err)
+	l, err := tr.Listen(t.Context())
+	require.NoError(t, err)
+	return tr.(*Transport), l.Addr()
+}
+
+// mapWorkers maps a job in which worker i is rank i and this process is the last rank. It returns
+// this process's transport, and the duration and error of its Map.
+func mapWorkers(t testing.TB, job uint64, workers []*worker) (*Transport, time.Duration, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	n := len(workers)
+	tr, addr := listenAs(t, job, n, n+1)
+	addrs := map[int]string{n: addr}
+	for rank, w := range workers {
+		addrs[rank] = w.call(command{Op: "listen", Job: job, Rank: rank, WorldSize: n + 1}).Text
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	start := time.Now()
+	for _, w := range workers {
+		wg.Go(func() { w.call(command{Op: "map", Job: job, Addrs: addrs}) })
+	}
+	err := tr.Map(ctx, addrs, 4096)
+	return tr, time.Since(start), err
+}
+
+// TestWorker is the main function of a worker.
+func TestWorker(t *testing.T) {
+	limit, err := strconv.ParseUint(os.Getenv(workerEnv), 10, 64)
+	if err != nil {
+		t.Skip("helper process for other tests")
+	}
+	if limit > 0 {
+		require.NoError(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}))
+	}
+	jobs := map[uint64]*Transport{}
+	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); in.More(); {
+		var c command
+		require.NoError(t, in.Decode(&c))
+		switch tr := jobs[c.Job]; c.Op {
+		case "listen":
+			jobs[c.Job], c.Text = listenAs(t, c.Job, c.Rank, c.WorldSize)
+		case "map":
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			_ = tr.Map(ctx, c.Addrs, 4096) // the parent's Map reports any failure
+			cancel()
+		case "alloc":
+			r, err := allocRegion(tr, len(c.Text))
+			require.NoError(t, err)
+			copy(r.Memory().Bytes(), c.Text)
+			c.Address, _ = tr.Address(r, 0)
+		case "write":
+			v, err := tr.View(c.Rank, c.Address, len(c.Text))
+			require.NoError(t, err)
+			copy(v.Bytes(), c.Text)
+		}
+		require.NoError(t, out.Encode(c))
+	}
+}
+
+// TestShareAcrossProcesses follows an allocation through a recovery: a peer dies, the survivors
+// close the old job, and they use the same allocation in a new one.
+func TestShareAcrossProcesses(t *testing.T) {
+	leak.Check(t)
+	workers := startWorkers(t, 3, 0)
+	old, _, err := mapWorkers(t, 1, workers)
+	require.NoError(t, err)
+	for rank, w := range workers {
+		text := fmt.Sprint("rank ", rank)
+		v, err := old.View(rank, w.call(command{Op: "alloc", Job: 1, Text: text}).Address, len(text))
+		require.NoError(t, err)
+		assert.Equal(t, text, string(v.Bytes()))
+	}
+	a, err := old.Alloc(6)
+	require.NoError(t, err)
+	copy(a.Memory().Bytes(), "..kept")
+
+	workers[0].kill()
+	shrunk, _, err := mapWorkers(t, 2, workers[1:])
+	require.NoError(t, err)
+	assert.Equal(t, 4+2, currentUsage(t).descriptors, "one arena per process and one control file per job")
+	closeAll(t, old)
+	assert.Equal(t, usage{descriptors: 3 + 1, mappings: 2}, currentUsage(t), "after releasing the dead peer's arena")
+
+	r, err := shrunk.Share(a)
+	require.NoError(t, err)
+	for i, w := range workers[1:] {
+		addr, _ := shrunk.Address(r, i)
+		w.call(command{Op: "write", Job: 2, Rank: 2, Address: addr, Text: fmt.Sprint(i)})
+	}
+	require.NoError(t, r.Close())
+	closeAll(t, shrunk)
+	assert.Equal(t, "01kept", string(a.Memory().Bytes()))
+	require.NoError(t, a.Close())
+	assert.Zero(t, currentUsage(t))
+}
+
+// TestArenaDescriptorLimits maps a job whose leader sends more descriptors than it may have in
+// flight, and then one with a follower that can connect but cannot hold all arenas.
+func TestArenaDescriptorLimits(t *testing.T) {
+	leak.Check(t)
+	workers := startWorkers(t, 20, 128)
+	tr, _, err := mapWorkers(t, 1, workers)
+	assert.NoError(t, err)
+	closeAll(t, tr)
+
+	tr, _, err = mapWorkers(t, 2, append(workers, startWorkers(t, 1, 24)...))
+	assert.ErrorIs(t, err, transport.ErrNotSupported)
+	assert.ErrorContains(t, err, "rank 20: not supported: cannot receive shared-memory file descriptors; raise ulimit -n")
+	closeAll(t, tr)
+}
+
+// BenchmarkMapProcesses measures the first Map of newly started processes.
+func BenchmarkMapProcesses(b *testing.B) {
+	for _, ranks := range []int{4, 64} {
+		b.Run(fmt.Sprintf("P=%d", ranks), func(b *testing.B) {
+			var total time.Duration
+			for range b.N {
+				workers := startWorkers(b, ranks-1, 0)
+				tr, elapsed, err := mapWorkers(b, 1, workers)
+				require.NoError(b, err)
+				total += elapsed
+				closeAll(b, tr)
+				for _, w := range workers {
+					w.kill()
+				}
+			}
+			b.ReportMetric(float64(total.Microseconds())/float64(b.N), "µs/map")
+		})
+	}
+}
