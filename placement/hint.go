@@ -34,7 +34,7 @@ type Hint struct {
 type Preference struct {
 	Level
 	// Capacity is the number of ranks that the largest domain holds when it is empty.
-	Capacity int `json:"room"`
+	Capacity int `json:"capacity"`
 	// Required marks the outermost level that the job may span.
 	Required bool `json:"required,omitempty"`
 	// AllReduceS is the predicted time of one AllReduce in seconds. Slowdown is the step time

@@ -103,7 +103,7 @@ func TestInvalidTopologies(t *testing.T) {
 		{`"name":"block"`, `"name":"rack"`, "invalid or duplicate name"},
 		{`"gb_per_s":40`, `"gb_per_s":0`, "gb_per_s > 0"},
 		{`"gb_per_s":300`, `"gb_per_s":200`, "level rack is faster than level node"},
-		{`"place":"b0/r0"`, `"place":"r0"`, `want the form "block/rack"`},
+		{`"location":"b0/r0"`, `"location":"r0"`, `want the form "block/rack"`},
 		{`"name":"n1"`, `"name":"n0"`, "duplicate node n0"},
 		{`"slots":8`, `"slots":-8`, "-8 slots"},
 		{`"name":"n1"`, `"name":"n1\\nrm -rf"`, "invalid node name"},

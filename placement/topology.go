@@ -59,11 +59,11 @@ type Node struct {
 	Name string `json:"name"`
 	// Location is the slash-separated path of domains that contain the node, outermost first, such
 	// as "spine0/rack7". It omits level names, the cluster and the node itself.
-	Location string `json:"place,omitempty"`
+	Location string `json:"location,omitempty"`
 	// Slots is the number of ranks that the node can run.
 	Slots int `json:"slots"`
 	// NICs is the number of network interfaces that share the node's traffic. The default is 1.
-	NICs int `json:"cards,omitempty"`
+	NICs int `json:"nics,omitempty"`
 }
 
 // Topology describes a cluster's nodes, their nested domains and the cost of the links between

@@ -16,7 +16,7 @@ kind: PodGroup
 metadata:
   name: 'arbench'
   annotations:
-    ringo-ccl.github.io/hint: '{"version":1,"name":"arbench","ranks":16,"min":16,"bytes":256000000,"levels":[{"name":"node","label":"kubernetes.io/hostname","latency_us":5,"gb_per_s":10,"room":8,"allreduce_s":0.04815,"slowdown":1},{"name":"rack","label":"network.topology.nvidia.com/leaf","latency_us":20,"gb_per_s":1.25,"room":16,"allreduce_s":0.3846,"slowdown":1,"wait_s":8083},{"name":"cluster","latency_us":30,"gb_per_s":0.625,"room":32,"allreduce_s":0.7689,"slowdown":1.561}]}'
+    ringo-ccl.github.io/hint: '{"version":1,"name":"arbench","ranks":16,"min":16,"bytes":256000000,"levels":[{"name":"node","label":"kubernetes.io/hostname","latency_us":5,"gb_per_s":10,"capacity":8,"allreduce_s":0.04815,"slowdown":1},{"name":"rack","label":"network.topology.nvidia.com/leaf","latency_us":20,"gb_per_s":1.25,"capacity":16,"allreduce_s":0.3846,"slowdown":1,"wait_s":8083},{"name":"cluster","latency_us":30,"gb_per_s":0.625,"capacity":32,"allreduce_s":0.7689,"slowdown":1.561}]}'
 spec:
   schedulingPolicy: {gang: {minCount: 16}}
   schedulingConstraints: {topology: [{key: network.topology.nvidia.com/leaf}]}
@@ -48,7 +48,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}}
             - name: RINGO_TOKEN
               valueFrom: {secretKeyRef: {name: 'arbench', key: token, optional: true}}
-            - {name: RINGO_HINT, value: '{"version":1,"name":"arbench","ranks":16,"min":16,"bytes":256000000,"levels":[{"name":"node","label":"kubernetes.io/hostname","latency_us":5,"gb_per_s":10,"room":8,"allreduce_s":0.04815,"slowdown":1},{"name":"rack","label":"network.topology.nvidia.com/leaf","latency_us":20,"gb_per_s":1.25,"room":16,"allreduce_s":0.3846,"slowdown":1,"wait_s":8083},{"name":"cluster","latency_us":30,"gb_per_s":0.625,"room":32,"allreduce_s":0.7689,"slowdown":1.561}]}'}
+            - {name: RINGO_HINT, value: '{"version":1,"name":"arbench","ranks":16,"min":16,"bytes":256000000,"levels":[{"name":"node","label":"kubernetes.io/hostname","latency_us":5,"gb_per_s":10,"capacity":8,"allreduce_s":0.04815,"slowdown":1},{"name":"rack","label":"network.topology.nvidia.com/leaf","latency_us":20,"gb_per_s":1.25,"capacity":16,"allreduce_s":0.3846,"slowdown":1,"wait_s":8083},{"name":"cluster","latency_us":30,"gb_per_s":0.625,"capacity":32,"allreduce_s":0.7689,"slowdown":1.561}]}'}
             - name: RINGO_NODE # for reading topology labels; requires deploy/kubernetes/nodes.yaml
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: REGION
