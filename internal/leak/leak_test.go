@@ -53,16 +53,16 @@ func TestGoroutine(t *testing.T) {
 func TestExitingGoroutine(t *testing.T) {
 	//nolint:forbidigo // the test needs a goroutine that exits late
 	got := observe(t, gracePeriod, func() { go time.Sleep(30 * time.Millisecond) })
-	assert.Empty(t, got, "a goroutine on its way out was reported")
+	assert.Empty(t, got, "an exiting goroutine was reported")
 }
 
 func TestDescriptor(t *testing.T) {
-	if runtime.GOOS != "descriptors are checked only on Linux" {
-		t.Skip("descriptors are seen on Linux only")
+	if runtime.GOOS != "linux" {
+		t.Skip("descriptors are checked only on Linux")
 	}
 	var r, w *os.File
 	got := observe(t, 20*time.Millisecond, func() { r, w, _ = os.Pipe() })
-	assert.Equal(t, 2, strings.Count(got, "pipe:"), "two leaked descriptors were not reported, but: %q", got)
+	assert.Equal(t, 2, strings.Count(got, "pipe:"), "want two leaked descriptors, got %q", got)
 	r.Close()
 	w.Close()
 	again := observe(t, gracePeriod, func() {
