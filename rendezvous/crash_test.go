@@ -88,8 +88,8 @@ func TestClientKilled(t *testing.T) {
 	_, kill, _ := startChild(t, "client", s.Addr())
 	observer := dialTest(t, s.Addr(), "")
 	kill()
-	if will, err := observer.Get(t.Context(), "events/0"); string(will) != "final\nits process ended" {
-		t.Errorf("got %q, %v", will, err)
+	if entry, err := observer.Get(t.Context(), "events/0"); string(entry) != "final\nits process ended" {
+		t.Errorf("got %q, %v", entry, err)
 	}
 	lines.next(t, "lost a client", "disconnect_event=true")
 }

@@ -258,7 +258,8 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 	loopback := false
 	for _, text := range found {
 		a, err := netip.ParseAddr(text)
-		if err == nil && !a.IsLoopback() && slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr() == a.WithZone("") }) {
+		if err == nil && !a.IsLoopback() &&
+			slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Addr() == a.WithZone("") }) {
 			return a, nil
 		}
 		loopback = loopback || err == nil && (a.IsLoopback() || a.IsUnspecified())

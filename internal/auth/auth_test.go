@@ -140,13 +140,15 @@ func FuzzServer(f *testing.F) {
 	h.write(&good)
 	f.Add(append(good.Bytes(), make([]byte, macSize)...))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Server(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "replayed bytes authenticated")
+		peer := &scriptedPeer{Reader: bytes.NewReader(text)}
+		require.Error(t, Server(peer, protocol, []byte("secret")), "replayed bytes authenticated")
 	})
 }
 
 func FuzzClient(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		require.Error(t, Client(&scriptedPeer{Reader: bytes.NewReader(text)}, protocol, []byte("secret")), "replayed bytes authenticated")
+		peer := &scriptedPeer{Reader: bytes.NewReader(text)}
+		require.Error(t, Client(peer, protocol, []byte("secret")), "replayed bytes authenticated")
 	})
 }

@@ -38,8 +38,8 @@ func launchRanks(t *testing.T, launcher ...string) string {
 	require.NoError(t, err, "%s", out)
 	output := map[string]string{}
 	for line := range strings.Lines(string(out)) {
-		if who, rest, ok := strings.Cut(line, ", "); ok {
-			output[who] = strings.TrimSpace(rest)
+		if rank, rest, ok := strings.Cut(line, ", "); ok {
+			output[rank] = strings.TrimSpace(rest)
 		}
 	}
 	require.Contains(t, output, "rank 0 of 2", "%s", out)

@@ -69,7 +69,8 @@ func TestFromEnv(t *testing.T) {
 		{"torchrun with one rank", "RANK=0 WORLD_SIZE=1", Launch{Launcher: "torchrun", WorldSize: 1}},
 		{"torchrun under srun", torchrun + agents + "TORCHELASTIC_RUN_ID=x",
 			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
-		{"torchrun under srun, one per node", torchrun + agents + "WORLD_SIZE=2 RANK=0 LOCAL_RANK=0 LOCAL_WORLD_SIZE=1 TORCHELASTIC_RUN_ID=x",
+		{"torchrun under srun, one per node",
+			torchrun + agents + "WORLD_SIZE=2 RANK=0 LOCAL_RANK=0 LOCAL_WORLD_SIZE=1 TORCHELASTIC_RUN_ID=x",
 			Launch{Launcher: "torchrun", Rank: 0, WorldSize: 2, LocalSize: 1, Store: "tcp://node-0:29500", Serve: true}},
 		{"torchrun in a pod", torchrun + "JOB_COMPLETION_INDEX=1",
 			Launch{Launcher: "torchrun", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://node-0:29500"}},
@@ -293,7 +294,9 @@ func TestStoreFromEnv(t *testing.T) {
 }
 
 func FuzzParseAddress(f *testing.F) {
-	for _, text := range []string{"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d"} {
+	for _, text := range []string{
+		"tcp://h:1", "tcp://[::1]:29500", "tcp://[fe80::1%25eth0]:9", "file:///a/b%20c", "tcp://:1", "file://h/d",
+	} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
