@@ -34,7 +34,8 @@ func decodeRecord(b []byte) (r record, err error) {
 		if len(b) == 0 || len(b) <= int(b[0]) {
 			return r, errRecord
 		}
-		*text, b = string(b[1:1+b[0]]), b[1+b[0]:]
+		end := 1 + int(b[0])
+		*text, b = string(b[1:end]), b[end:]
 	}
 	if len(b) < 4 {
 		return r, errRecord

@@ -10,6 +10,7 @@ import (
 func FuzzRecord(f *testing.F) {
 	f.Add(record{id: "A", label: "host, pid 1", worldSize: 3, value: []byte("v")}.encode())
 	f.Add([]byte{3, 'a'})
+	f.Add(record{label: string(make([]byte, 255))}.encode()) // longest label
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if r, err := decodeRecord(b); err == nil {
 			assert.Equal(t, b, r.encode())
