@@ -56,7 +56,8 @@ func copyModule(t *testing.T, to, from string) {
 			}
 			return os.MkdirAll(filepath.Join(to, name), 0o755)
 		}
-		if !strings.Contains(name, "testdata") && !strings.HasPrefix(name, "go.") && !strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, ".s") {
+		if !strings.Contains(name, "testdata") && !strings.HasPrefix(name, "go.") &&
+			!strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, ".s") {
 			return nil
 		}
 		data, err := os.ReadFile(path)
