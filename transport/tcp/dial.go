@@ -2,7 +2,13 @@ package tcp
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
@@ -29,4 +35,194 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 		}
 	}
 	return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
+}
+
+const (
+	// fallbackDelay is how long to wait for a connection before also dialing the next address.
+	fallbackDelay = 50 * time.Millisecond
+	// authFallbackDelay replaces fallbackDelay once an address has connected. It is long because
+	// the peer needs CPU time to authenticate.
+	authFallbackDelay = 3 * time.Second
+)
+
+// dialResult is the outcome of dialing one address.
+type dialResult struct {
+	addr string
+	nc   net.Conn
+	err  error
+}
+
+var (
+	// errNoResponse means that the connection was neither accepted nor refused.
+	errNoResponse     = errors.New("no response")
+	errAuthIncomplete = errors.New("connected, but authentication did not complete")
+)
+
+// dialParallel returns the first connection to one of addrs that authenticates with the given
+// socket ID. As in Happy Eyeballs (RFC 8305), addresses are dialed in order, and the next attempt
+// starts when the previous one fails or is slow.
+func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID uint64) (net.Conn, error) {
+	dialCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	connected, results := make(chan struct{}, len(addrs)), make(chan dialResult, len(addrs))
+	next := time.NewTimer(0)
+	defer next.Stop()
+	var result dialResult
+	var failed dialErrors
+	dialed, running := 0, 0
+	for result.nc == nil && len(failed) < len(addrs) && dialCtx.Err() == nil {
+		select {
+		case <-next.C:
+			if dialed < len(addrs) {
+				addr := addrs[dialed]
+				go func() { results <- t.dialOne(dialCtx, addr, socketID, connected) }()
+				dialed++
+				running++
+				next.Reset(fallbackDelay)
+			}
+		case <-connected:
+			next.Reset(authFallbackDelay)
+		case result = <-results:
+			if running--; result.err != nil {
+				failed = append(failed, result)
+				next.Reset(0)
+			}
+		case <-dialCtx.Done():
+		}
+	}
+	cancel()
+	for ; running > 0; running-- {
+		if a := <-results; a.err == nil {
+			a.nc.Close()
+		} else {
+			failed = append(failed, a)
+		}
+	}
+	if result.nc == nil {
+		return nil, failed.withContextErr(ctx)
+	}
+	recordDialOutcome(result.addr, failed.unresponsive())
+	return result.nc, nil
+}
+
+// dialOne connects to addr and authenticates. It signals connected between the two steps.
+func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
+	d := net.Dialer{Timeout: t.Identity().PeerTimeout}
+	nc, err := d.DialContext(ctx, "tcp", addr)
+	var op *net.OpError
+	if err != nil {
+		switch {
+		case ctx.Err() != nil || errors.As(err, &op) && op.Timeout():
+			err = errNoResponse
+		case op != nil:
+			err = op.Err // dialErrors adds the address
+		}
+		return dialResult{addr: addr, err: err}
+	}
+	connected <- struct{}{}
+	if err = t.Authenticate(ctx, nc, socketID); err != nil {
+		if ctx.Err() != nil {
+			err = errAuthIncomplete
+		}
+		return dialResult{addr: addr, err: err}
+	}
+	return dialResult{addr: addr, nc: nc}
+}
+
+// dialErrors is an error that lists failed attempts.
+type dialErrors []dialResult
+
+// unresponsive returns the addresses that did not respond.
+func (fs dialErrors) unresponsive() (addrs []string) {
+	for _, f := range fs {
+		if f.err == errNoResponse {
+			addrs = append(addrs, f.addr)
+		}
+	}
+	return addrs
+}
+
+// withContextErr returns fs, wrapped together with the context's cause if ctx is done.
+func (fs dialErrors) withContextErr(ctx context.Context) error {
+	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
+		<-ctx.Done() // the dialer's own timer can fire just before the context's
+	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", context.Cause(ctx), fs)
+	}
+	return fs
+}
+
+func (fs dialErrors) Error() string {
+	var b strings.Builder
+	for i, f := range fs {
+		if i > 0 {
+			b.WriteString("; ")
+		}
+		fmt.Fprintf(&b, "%s: %v", f.addr, f.err)
+	}
+	if len(fs.unresponsive()) > 0 {
+		b.WriteString(" (if a firewall blocks this port, set RINGO_PORTS to an open range; " +
+			"if this network does not connect the hosts, set RINGO_NETWORK)")
+	}
+	return b.String()
+}
+
+// Unwrap returns the attempts' errors.
+func (fs dialErrors) Unwrap() (errs []error) {
+	for _, f := range fs {
+		errs = append(errs, f.err)
+	}
+	return errs
+}
+
+// unresponsiveNetworks counts, per network, the dials that got no response although the peer was
+// reachable at another address. A network is demoted only after two failures, since one may be due
+// to packet loss.
+var unresponsiveNetworks = struct {
+	sync.Mutex
+	counts map[netip.Prefix]int
+}{counts: map[netip.Prefix]int{}}
+
+// recordDialOutcome updates unresponsiveNetworks after a successful dial.
+func recordDialOutcome(answered string, unresponsive []string) {
+	unresponsiveNetworks.Lock()
+	defer unresponsiveNetworks.Unlock()
+	for _, addr := range unresponsive {
+		unresponsiveNetworks.counts[networkOf(addr)]++
+	}
+	delete(unresponsiveNetworks.counts, networkOf(answered))
+}
+
+// preferResponsive returns addrs with the addresses on demoted networks moved to the end.
+func preferResponsive(addrs []string) []string {
+	unresponsiveNetworks.Lock()
+	defer unresponsiveNetworks.Unlock()
+	if len(unresponsiveNetworks.counts) == 0 {
+		return addrs
+	}
+	var first, last []string
+	for _, addr := range addrs {
+		if unresponsiveNetworks.counts[networkOf(addr)] > 1 {
+			last = append(last, addr)
+		} else {
+			first = append(first, addr)
+		}
+	}
+	return append(first, last...)
+}
+
+// networkOf guesses the subnet of an address (/24 or /64). It returns the zero Prefix for a host
+// name.
+func networkOf(hostport string) netip.Prefix {
+	a, err := netip.ParseAddrPort(hostport)
+	if err != nil {
+		return netip.Prefix{}
+	}
+	bits := 24
+	if a.Addr().Is6() {
+		bits = 64
+	}
+	p, _ := a.Addr().Prefix(bits) // cannot fail: bits is in range
+	return p
 }

@@ -1,13 +1,17 @@
 package tcp
 
 import (
+	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/internal/connlimit"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -55,4 +59,49 @@ func isSameHost(tc *net.TCPConn) bool {
 	local, ok1 := tc.LocalAddr().(*net.TCPAddr)
 	remote, ok2 := tc.RemoteAddr().(*net.TCPAddr)
 	return ok1 && ok2 && local.IP.Equal(remote.IP)
+}
+
+// socketKey identifies a listening socket. Transports with the same key and token share it.
+type socketKey struct {
+	cfg  Config
+	host string
+}
+
+// Listen starts accepting connections. Transports in one process that have the same Config and job
+// token share a port.
+func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
+	open := func(ctx context.Context) (net.Listener, error) {
+		return connlimit.Listen(ctx, t.cfg.Listen, t.cfg.Ports.Min, t.cfg.Ports.Max)
+	}
+	return t.Serve(ctx, socketKey{t.cfg, stream.HostID()}, open, func(a net.Addr, socketID uint64) (string, error) {
+		ep, err := advertisedEndpoint(t.cfg, t.Identity().RendezvousIP, a.(*net.TCPAddr).Port)
+		ep.socketID = socketID
+		return ep.String(), err
+	})
+}
+
+// probeHost dials the peer address of fd in the background and sets the returned flag if the host
+// accepts or refuses. A TCP handshake uses only small packets, so this distinguishes an MTU black
+// hole from an unreachable host.
+func probeHost(fd int, timeout time.Duration) *atomic.Bool {
+	reachable := new(atomic.Bool)
+	peer, err := unix.Getpeername(fd)
+	if err != nil {
+		return reachable
+	}
+	var addr netip.AddrPort
+	switch a := peer.(type) {
+	case *unix.SockaddrInet4:
+		addr = netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		addr = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
+	}
+	go func() {
+		nc, err := net.DialTimeout("tcp", addr.String(), timeout)
+		if err == nil {
+			nc.Close()
+		}
+		reachable.Store(err == nil || errors.Is(err, syscall.ECONNREFUSED))
+	}()
+	return reachable
 }

@@ -176,7 +176,9 @@ func (d *Device) CreateCompChannel() (*CompChannel, error) {
 }
 
 // ConsumeEvent reads and acknowledges one completion event.
-func (c *CompChannel) ConsumeEvent() error { return checkErrno("completion event", C.ringo_consume_cq_event(c.c)) }
+func (c *CompChannel) ConsumeEvent() error {
+	return checkErrno("completion event", C.ringo_consume_cq_event(c.c))
+}
 
 // Close destroys the channel. Its CQs must be closed first.
 func (c *CompChannel) Close() error {

@@ -24,3 +24,8 @@ func ackState(fd int) (acknowledged uint64, unacked bool) {
 	last := time.Duration(i.Last_ack_recv) * time.Millisecond
 	return i.Bytes_acked, i.Unacked > 0 || i.Probes > 0 && last >= probeGracePeriod
 }
+
+// useReno selects Reno congestion control, which every kernel has, for a same-host connection.
+// Pacing algorithms such as BBR mistake scheduling delays for a slow link and take long to recover
+// (see ADR 5). On error, the system default stays in effect.
+func useReno(fd int) { unix.SetsockoptString(fd, unix.IPPROTO_TCP, unix.TCP_CONGESTION, "reno") }

@@ -4,3 +4,6 @@ package tcp
 
 // ackState never reports a stall on systems other than Linux.
 func ackState(fd int) (acknowledged uint64, unacked bool) { return 0, false }
+
+// useReno is a no-op on systems other than Linux.
+func useReno(fd int) {}
