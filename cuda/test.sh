@@ -59,7 +59,7 @@ measure() {
 }
 measure -np 2 -C all --sizes 4,40000,1M
 echo "by way of the host: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"
-grep -q "messages from and to a device pass through the host" /tmp/out
+grep -q "device messages are staged through host memory" /tmp/out
 
 export LD_PRELOAD=/bin/dmabuf.so
 for run in "registered 3 all sum" "ordinary 2 float32 avg" "ordinary 3 float16 sum"; do

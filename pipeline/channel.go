@@ -5,11 +5,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// channel is the traffic to or from one peer during a run: a cursor over its route, in the order window, operation, unit. Both ends walk
-// the same order, so the n-th send meets the n-th receive, on lane n modulo the number of lanes.
+// A channel tracks the messages to or from one peer during a run. Its cursor walks the route by
+// window, then operation, then sub-chunk. Both ends use the same order, so the nth send matches the
+// nth receive, on lane n modulo the number of lanes.
 type channel struct {
 	peer        int
-	conns       []transport.Conn // those of the other direction, too
+	conns       []transport.Conn // one per lane; shared with the opposite channel
 	fingerprint int              // index of the channel's first fingerprint buffer
 	route       []int32
 
@@ -17,20 +18,20 @@ type channel struct {
 	routeIndex int // index into route
 	subChunk   int
 	lane       int
-	inFlight   int // posted units that have not come, gone or been added
+	inFlight   int // sub-chunks posted but not yet completed or reduced
 
-	bounces  *staging.Slots // what passes through when the transport does not know a buffer
-	deferred []deferredSend // posted units that are being copied there, oldest first
+	bounces  *staging.Slots // bounce buffers for unregistered memory
+	deferred []deferredSend // oldest first
 }
 
-// deferredSend is a message that is being copied to its slot, or waits behind such a one.
+// A deferredSend is waiting for a copy into a bounce buffer, either its own or an earlier send's.
 type deferredSend struct {
 	transport.Request
 	conn    transport.Conn
-	copySeq uint64 // of the last copy that was posted before it
+	copySeq uint64 // sequence number of the copy that must complete first
 }
 
-// reset sets the cursor to the start of a run.
+// reset moves the cursor to the start of route.
 func (c *channel) reset(route []int32) {
 	c.route = route
 	c.window, c.routeIndex, c.subChunk, c.lane = 0, 0, 0, 0
@@ -38,7 +39,7 @@ func (c *channel) reset(route []int32) {
 	c.deferred = c.deferred[:0]
 }
 
-// advance moves the cursor to the next unit.
+// advance moves the cursor to the next sub-chunk.
 func (c *channel) advance() {
 	if c.subChunk++; c.subChunk < subChunksPerWindow {
 		return
@@ -51,10 +52,10 @@ func (c *channel) advance() {
 	c.window++
 }
 
-// conn is the connection of the next unit.
+// conn returns the connection for the next sub-chunk.
 func (c *channel) conn() transport.Conn { return c.conns[c.lane] }
 
-// markPosted counts a unit that was posted.
+// markPosted counts a sub-chunk as in flight and moves to the next lane.
 func (c *channel) markPosted() {
 	c.inFlight++
 	if c.lane++; c.lane == len(c.conns) {

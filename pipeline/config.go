@@ -9,47 +9,51 @@ import (
 )
 
 const (
-	// DefaultSubChunk is the longest sub-chunk in bytes: large enough that a
-	// system call costs little beside its copy, small enough that slots stay in
-	// the second-level cache.
+	// DefaultSubChunk is the default maximum sub-chunk size in bytes. It is large enough to
+	// amortize a system call and small enough for the scratch slots to stay in the L2 cache.
 	DefaultSubChunk = 256 << 10
-	// DefaultDepth is how many sub-chunks are in flight to, and from, a peer.
+	// DefaultDepth is the default number of sub-chunks in flight per connection and direction.
 	DefaultDepth = 2
-	// MaxDepth bounds the depth.
+	// MaxDepth is the largest valid [Config.Depth].
 	MaxDepth = 32
 )
 
-// Config sizes a Runner. The zero value works. None of it changes a result.
+// Config configures a [Runner]. The zero value is valid. No setting affects results.
 type Config struct {
-	SubChunk int // longest sub-chunk in bytes; 0: DefaultSubChunk
-	Depth    int // sub-chunks in flight per peer and direction; 0: DefaultDepth
-	// Rank and Ranks are this rank and the world size, which plans of short messages need;
-	// Ranks 0: such plans run like others.
+	// SubChunk is the maximum sub-chunk size in bytes. It must be the same on all ranks. Zero means
+	// [DefaultSubChunk].
+	SubChunk int
+	// Depth is the number of sub-chunks in flight per connection and direction. Zero means
+	// [DefaultDepth].
+	Depth int
+	// Rank and WorldSize identify this rank. A zero WorldSize disables the eager protocol.
 	Rank, WorldSize int
-	// StagingBlock is the length in bytes of the blocks through which private
-	// buffers pass between ranks that share memory; 0: StageBlockFor(2).
+	// StagingBlock is the size in bytes of the shared-memory blocks through which local ranks copy
+	// non-shared buffers. It must be a multiple of 4096, at most 16 MiB. Zero means
+	// DefaultStagingBlock(2).
 	StagingBlock int
-	// CopyStrategy is how private buffers pass between ranks that share memory; 0: by the fastest, which the ranks find out.
+	// CopyStrategy selects how local ranks read each other's non-shared buffers. By default they
+	// time the strategies and use the fastest.
 	CopyStrategy intranode.CopyStrategy
-	// RegisterThreshold is the length in bytes from which unregistered memory is registered,
-	// not copied, where the transport needs one or the other; see Unregistered. 0:
-	// DefaultRegisterFrom, -1: never.
+	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
+	// instead of being copied through bounce buffers. Zero means [DefaultRegisterThreshold]. A
+	// negative value prefers copying at every size.
 	RegisterThreshold int
-	// GPUPath is the way of messages from and to devices.
+	// GPUPath selects how GPU buffers are sent and reduced.
 	GPUPath GPUPath
-	// CollectStats has the Runner measure what TakeStages returns.
+	// CollectStats enables the measurements returned by [Runner.TakeStats].
 	CollectStats bool
-	// Logger takes warnings; nil: nobody does.
+	// Logger receives warnings. If it is nil, they are discarded.
 	Logger *slog.Logger
 }
 
-// SegmentSize is the length in bytes of the control segments of ranks that share memory, for Direct.Assemble.
+// SegmentSize returns the size in bytes of the control segment that each local rank needs.
 func (c Config) SegmentSize() int {
 	n := c.intranode()
 	return n.SegmentSize()
 }
 
-// intranode is the configuration of the ranks that share memory.
+// intranode returns the configuration of the shared-memory engine.
 func (c *Config) intranode() intranode.Config {
 	n := intranode.Config{BlockSize: c.StagingBlock, CopyStrategy: c.CopyStrategy, Logger: c.Logger}
 	if n.BlockSize == 0 {
@@ -58,9 +62,9 @@ func (c *Config) intranode() intranode.Config {
 	return n
 }
 
-// DefaultStagingBlock is the length in bytes of a block through which private buffers pass on a node of that many ranks, if nothing else is
-// configured. Between two, blocks that stay in the second-level cache are best; with more, the signals around each block count for
-// more. It bounds what many segments take together.
+// DefaultStagingBlock returns the default staging block size in bytes for the given number of local
+// ranks. Two ranks are fastest with blocks that fit in the L2 cache. More ranks need larger blocks
+// to amortize synchronization. Above 16 ranks the size drops again to limit total memory.
 func DefaultStagingBlock(ranks int) int {
 	if ranks > 2 && ranks <= 16 {
 		return 1 << 20
@@ -68,25 +72,28 @@ func DefaultStagingBlock(ranks int) int {
 	return 256 << 10
 }
 
-// GPUPath is a way of messages from and to the memory of devices. All give the same result.
+// GPUPath selects how data in GPU memory is sent and reduced. All paths give the same result.
 type GPUPath uint8
 
 const (
-	// GPUDirectRDMA: the transport reads and writes devices' memory, and they add. Where it cannot,
-	// the way is Hosted.
+	// GPUDirectRDMA lets the transport access GPU memory directly and reduces on the GPU. If the
+	// transport cannot do that, it falls back to HostReduction, or to HostStaging when local ranks
+	// access each other's GPU buffers.
 	GPUDirectRDMA GPUPath = iota
-	// HostStaging: messages are copied through the host, and the devices add.
+	// HostStaging copies messages through host memory and reduces on the GPU.
 	HostStaging
-	// HostReduction: each part of a buffer is copied to the host once, added there, and copied back.
+	// HostReduction copies the input to the host once, reduces on the CPU and copies the result
+	// back.
 	HostReduction
 )
 
-// String is the route's name, as in "direct".
+// String returns "direct", "staged" or "hosted".
 func (r GPUPath) String() string {
 	return [...]string{"direct", "staged", "hosted"}[min(r, HostReduction)]
 }
 
-// Validate fills in the defaults and refuses what cannot work.
+// Validate returns c with defaults applied. It fails if a field is out of range or the scratch
+// slots would need more than half of poolLimit bytes.
 func (c Config) Validate(poolLimit int) (Config, error) {
 	if c.SubChunk == 0 {
 		c.SubChunk = DefaultSubChunk
@@ -108,20 +115,21 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 	}
 	switch {
 	case c.GPUPath > HostReduction:
-		return c, fmt.Errorf("pipeline: route %d of devices' messages, want 0 to %d", c.GPUPath, HostReduction)
+		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, HostReduction)
 	case c.Depth < 1 || c.Depth > MaxDepth:
 		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, MaxDepth)
 	case c.StagingBlock < 4096 || c.StagingBlock > 16<<20 || c.StagingBlock%4096 != 0:
-		return c, fmt.Errorf("pipeline: stage block of %d bytes, want whole pages up to 16 MiB", c.StagingBlock)
+		return c, fmt.Errorf("pipeline: staging block of %d bytes, want a multiple of 4096 up to 16 MiB", c.StagingBlock)
 	case c.SubChunk < 64:
 		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
 	case c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow) > poolLimit/2:
-		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory; at most %d may be used",
+		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory, "+
+			"limit is %d; lower SubChunk or Depth",
 			c.SubChunk, c.Depth, c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow), poolLimit/2)
 	}
 	return c, nil
 }
 
-// slotsNeeded is how many a flow with that many sources needs, of which each keeps depth sub-chunks in flight, if its windows hold so many until
-// they have been sent on.
+// slotsNeeded returns the number of scratch slots for a flow that has depth sub-chunks in flight
+// from each source and keeps up to held more until they are forwarded.
 func slotsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }

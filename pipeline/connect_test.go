@@ -17,14 +17,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// connector connects one rank of a rig: of two ranks the lower one dials.
+// A connector opens the connections of one rank of a testGroup. The lower rank of each pair dials.
 type connector struct {
 	tr          transport.Transport
 	l           transport.Listener
 	rank, lanes int
 	addrs       *[]string                         // by rank
-	accepted    map[transport.Peer]transport.Conn // that are not needed yet
-	peers       []int                             // with whom it was asked to connect
+	accepted    map[transport.Peer]transport.Conn // may arrive before they are needed
+	peers       []int                             // all peers requested so far
 }
 
 func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
@@ -61,20 +61,20 @@ func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transpo
 	return all, errors.Join(acceptErr, dialErr)
 }
 
-// TestConnectsOnDemand: programs find their connections, whatever ran before, and each pair of
-// ranks has those that it needs and no others.
+// TestConnectsOnDemand checks that each program opens only the connections that it needs and that
+// earlier programs have not opened.
 func TestConnectsOnDemand(t *testing.T) {
 	leak.Check(t)
 	const ranks, lanes = 8, 2
-	for _, worldSize := range []int{0, ranks} { // without and with the way of short messages
+	for _, worldSize := range []int{0, ranks} { // without and with the eager protocol
 		r := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: worldSize}, lanes, nil)
 		for _, step := range []struct {
 			plan  schedule.Plan
 			count int
-			want  int // peers of rank 0 by then
+			want  int // cumulative number of peers of rank 0
 		}{
-			{schedule.Ring(ranks), 1000, 2}, {schedule.Flat(ranks), 1, map[int]int{0: 7, ranks: 4}[worldSize]}, {schedule.Chain(ranks), 50_000, map[int]int{0: 7, ranks: 4}[worldSize]},
-			{schedule.Exchange(ranks), 100_000, 7}, {schedule.Flat(ranks), 5000, 7}, {schedule.Ring(ranks), 100_000, 7},
+			{planOf(schedule.AllReduce, "ring", ranks), 1000, 2}, {planOf(schedule.AllReduce, "flat", ranks), 1, map[int]int{0: 7, ranks: 4}[worldSize]}, {planOf(schedule.AllReduce, "chain", ranks), 50_000, map[int]int{0: 7, ranks: 4}[worldSize]},
+			{planOf(schedule.AllReduce, "pairwise", ranks), 100_000, 7}, {planOf(schedule.AllReduce, "flat", ranks), 5000, 7}, {planOf(schedule.AllReduce, "ring", ranks), 100_000, 7},
 		} {
 			src := sources(ranks, step.count)
 			want := rankSum(src, step.count)
@@ -83,18 +83,18 @@ func TestConnectsOnDemand(t *testing.T) {
 			}
 			noErrors(t, r.run(step.plan, reduce.Sum, step.count, src, src, true))
 			for rank := range src {
-				assert.True(t, reducetest.SameBits(want, src[rank]), "rank %d has another sum by %s", rank, step.plan.Name)
+				assert.True(t, reducetest.SameBits(want, src[rank]), "rank %d: wrong sum with %s", rank, step.plan.Name)
 			}
 			assert.Len(t, r.connectors[0].peers, step.want, "%s", step.plan.Name)
 		}
 	}
 }
 
-// TestConnectIsAborted: a rank that waits for another to connect says for whom, and ends at once
-// when it is told to.
+// TestConnectIsAborted checks that a blocked Connect reports the peer it is waiting for and returns
+// on Abort or cancellation.
 func TestConnectIsAborted(t *testing.T) {
 	leak.Check(t)
-	cause := errors.New("on purpose")
+	cause := errors.New("injected failure")
 	for _, abort := range []bool{true, false} {
 		r := newUnconnectedGroup(t, 3, pipeline.Config{}, 1, nil)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -17,32 +17,33 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// devices run jobs whose buffers are on one. A flow runs near the device, in slots there, whose messages leave from there if the transport
-// reaches them and else pass through the host; or it runs on the host, where each part of a buffer is copied once. All give the same result,
-// and peers cannot tell.
+// devices runs jobs whose buffers are in device memory. The [GPUPath] determines whether a flow is
+// reduced on the device or on the host. The messages are the same either way, so each rank chooses
+// independently.
 type devices struct {
 	r         *Runner
-	executors map[executorKey]*executor // nil where there cannot be one
+	executors map[executorKey]*executor // a nil entry records that creation failed
 	queues    map[reduce.Device]*deviceQueues
-	pending   *staging.Queue // which has the last steps of a job
-	reported  bool           // a job has returned an error
-	asyncErr  error          // of the last steps, when there was no job left to report it
+	pending   *staging.Queue // has the previous job's unfinished work, if any
+	reported  bool           // a job has already returned the error
+	asyncErr  error          // error from pending work that no job reported
 }
 
-// executorKey names the site of a device.
 type executorKey struct {
 	device reduce.Device
 	path   GPUPath
 }
 
-// deviceQueues are a device's queues: of copies from and to its buffers, and of work that stays on devices, which no stage counts.
+// deviceQueues holds a device's queues for device-to-host copies (out), host-to-device copies (in)
+// and intra-node work, which is not traced.
 type deviceQueues struct{ out, in, intranode *staging.Queue }
 
 func (c *deviceQueues) stop() error {
 	return errors.Join(c.out.Stop(), c.in.Stop(), c.intranode.Stop())
 }
 
-// DeviceOf is the device on which j's buffers are, which are on no other, and what is added there goes to.
+// DeviceOf returns the device that holds j's buffers, and its queue for intra-node work. The
+// buffers must not be on different devices.
 func (d *devices) DeviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
 	var on mem.Device
 	for _, b := range []transport.MemoryRegion{j.Source.Region, j.Result.Region} {
@@ -61,11 +62,10 @@ func (d *devices) DeviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
 	return dev, c.intranode, nil
 }
 
-// asReduceDevice is what a device of memory can do.
 func asReduceDevice(on mem.Device) (reduce.Device, error) {
 	dev, ok := on.(reduce.Device)
 	if !ok {
-		return nil, fmt.Errorf("%w: %v cannot copy its memory", transport.ErrNotSupported, on)
+		return nil, fmt.Errorf("%w: device %v does not implement reduce.Device", transport.ErrNotSupported, on)
 	}
 	return dev, nil
 }
@@ -88,23 +88,32 @@ func (d *devices) queuesFor(dev reduce.Device) (c *deviceQueues, err error) {
 	return c, nil
 }
 
-// run runs a job whose buffers are on a device when they may be used.
+// run executes a job with device buffers, honoring its wait and done events. Small messages are
+// staged through the host.
 func (d *devices) run(ctx context.Context, j *Job) error {
 	if err := d.waitEvent(ctx, j); err != nil {
 		return err
 	}
-	if s := j.Eager; s != nil && (d.r.eager != nil && d.r.eager.accepts(j) || j.Program.UsesSharedMemory() && !j.Program.Mixed() && j.MaxSourceLen <= intranode.EagerBufferSize) {
-		return d.runOnHost(ctx, j)
+	eagerMessage := d.r.eager != nil && d.r.eager.accepts(j)
+	eagerLocal := j.Program.UsesSharedMemory() && !j.Program.Mixed() && j.MaxSourceLen <= intranode.EagerBufferSize
+	var err error
+	if j.Eager != nil && (eagerMessage || eagerLocal) {
+		err = d.runOnHost(ctx, j)
+	} else {
+		err = d.r.dispatch(ctx, j)
 	}
-	return d.r.run(ctx, j)
+	if err == nil && j.DoneEvent != nil {
+		err = d.recordDone(j)
+	}
+	return err
 }
 
-// waitEvent waits until j's buffers may be used.
+// waitEvent blocks until j.WaitEvent has completed.
 func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 	if j.WaitEvent == nil {
 		return nil
 	}
-	d.r.control.SetWaitingFor(j.Rank()) // for work of its program's
+	d.r.control.SetWaitingFor(j.Rank()) // waiting for the application's own GPU work
 	defer d.r.control.SetWaitingFor(-1)
 	dev, _, err := d.DeviceOf(j)
 	for start, done := time.Now(), false; err == nil && !done; {
@@ -120,10 +129,10 @@ func (d *devices) waitEvent(ctx context.Context, j *Job) error {
 	return err
 }
 
-// runOnHost runs a job on a copy of its buffers in host memory. One that is there already runs as it is.
+// runOnHost runs j on a host copy of its buffers, or directly if they are already in host memory.
 func (d *devices) runOnHost(ctx context.Context, j *Job) error {
 	if !j.OnDevice {
-		return d.r.run(ctx, j)
+		return d.r.dispatch(ctx, j)
 	}
 	dev, _, err := d.DeviceOf(j)
 	if err != nil {
@@ -141,7 +150,7 @@ func (d *devices) runOnHost(ctx context.Context, j *Job) error {
 		err = c.out.Sync(ctx, &d.r.control)
 	}
 	if err == nil {
-		err = d.r.run(ctx, k)
+		err = d.r.dispatch(ctx, k)
 	}
 	if err == nil {
 		d.pending = c.in
@@ -150,16 +159,17 @@ func (d *devices) runOnHost(ctx context.Context, j *Job) error {
 	return d.finish(ctx, j, err)
 }
 
-// finish waits for the last steps of a job, if somebody has to. A meter waits, to see their end.
+// finish waits for j's pending device work, unless j has a done event. Even then it waits if the
+// tracer needs the end time or local ranks are about to read the result.
 func (d *devices) finish(ctx context.Context, j *Job, err error) error {
-	if err != nil || j.DoneEvent != nil && d.r.tracer == nil && !d.r.node.OnDevices() { // else others read the result next
+	if err != nil || j.DoneEvent != nil && d.r.tracer == nil && !d.r.node.OnDevices() {
 		d.reported = err != nil
 		return err
 	}
 	return d.sync(ctx)
 }
 
-// sync waits for what the last job has left to a device.
+// sync waits for the pending device work of the latest job.
 func (d *devices) sync(ctx context.Context) error {
 	if d.pending == nil {
 		return nil
@@ -172,7 +182,7 @@ func (d *devices) sync(ctx context.Context) error {
 	return err
 }
 
-// recordDone has the event come to pass that j's caller waits for.
+// recordDone records j.DoneEvent after all of j's device work.
 func (d *devices) recordDone(j *Job) error {
 	_, q, err := d.DeviceOf(j)
 	if d.pending != nil {
@@ -184,19 +194,19 @@ func (d *devices) recordDone(j *Job) error {
 	return q.Record(j.DoneEvent)
 }
 
-// runFlowAtSite runs a flow near its job's device or, where that cannot be, on the host.
-func (d *devices) runFlowAtSite(ctx context.Context, j *Job, p *program.Program, f *program.Flow) error {
+// runFlow runs f on j's device, falling back to reduction on the host.
+func (d *devices) runFlow(ctx context.Context, j *Job, p *program.Program, f *program.Flow) error {
 	dev, _, err := d.DeviceOf(j)
 	if err != nil {
 		return err
 	}
 	if j.Source.OnDeviceOrNil() && j.Result.OnDeviceOrNil() && deviceCanReduce(j) {
 		if s := d.deviceExecutor(dev); s != nil {
-			err := d.r.loop.runAt(ctx, j, p, f, s)
+			err := d.r.loop.run(ctx, j, p, f, s)
 			if errors.Is(err, errNoDeviceMemory) {
 				d.logFallback(s, err)
 			} else {
-				if err == nil { // others are to see what the network has written to the caller's buffers
+				if err == nil { // make the NIC's writes to the caller's buffers visible
 					d.pending = s.work
 					err = s.work.Flush(staging.NoID)
 				}
@@ -205,9 +215,9 @@ func (d *devices) runFlowAtSite(ctx context.Context, j *Job, p *program.Program,
 		}
 	}
 	switch {
-	case d.r.node.OnDevices(): // which was prepared
-		return fmt.Errorf("pipeline: %v cannot run the program on its memory", dev)
-	case j.Wire != nil: // which the host's processor converts
+	case d.r.node.OnDevices(): // Prepare succeeded, so local ranks expect no fallback
+		return fmt.Errorf("pipeline: cannot run the program in the memory of device %v", dev)
+	case j.Wire != nil: // the CPU converts to the wire datatype
 		return d.runOnHost(ctx, j)
 	}
 	s, err := d.hostExecutor(dev)
@@ -215,10 +225,10 @@ func (d *devices) runFlowAtSite(ctx context.Context, j *Job, p *program.Program,
 		return err
 	}
 	d.pending = s.in
-	return d.finish(ctx, j, d.r.loop.runAt(ctx, j, p, f, s))
+	return d.finish(ctx, j, d.r.loop.run(ctx, j, p, f, s))
 }
 
-// deviceCanReduce says that devices can do what j does to elements.
+// deviceCanReduce reports whether devices support j's operator and wire datatype.
 func deviceCanReduce(j *Job) bool {
 	if j.Wire != nil && j.Wire.To == reduce.Int128 {
 		return false
@@ -226,15 +236,15 @@ func deviceCanReduce(j *Job) bool {
 	return j.Reducer == nil || slices.Contains(reduce.Ops(), j.Reducer.Op().Base())
 }
 
-// logFallback says once that messages do, because of err.
+// logFallback logs, once per executor, that err forces messages through host memory.
 func (d *devices) logFallback(s *executor, err error) {
 	if !s.loggedFallback {
 		s.loggedFallback = true
-		d.r.cfg.Logger.Info("messages from and to a device pass through the host", "device", s.device, "because", err)
+		d.r.cfg.Logger.Info("device messages are staged through host memory", "device", s.device, "err", err)
 	}
 }
 
-// deviceExecutor is the site of flows on a device, made at first; nil where they run on the host.
+// deviceExecutor returns the executor that reduces on dev, or nil if the host must reduce.
 func (d *devices) deviceExecutor(dev reduce.Device) (s *executor) {
 	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Supports(mem.OnDevice) {
 		s = d.executorFor(executorKey{dev, GPUDirectRDMA})
@@ -245,6 +255,8 @@ func (d *devices) deviceExecutor(dev reduce.Device) (s *executor) {
 	return s
 }
 
+// executorFor returns the on-device executor for k, creating it on first use. It returns nil if
+// creation fails.
 func (d *devices) executorFor(k executorKey) *executor {
 	s, tried := d.executors[k]
 	if tried {
@@ -257,19 +269,19 @@ func (d *devices) executorFor(k executorKey) *executor {
 		s.allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), k.device)
 	}
 	err := s.openQueues(k.device, d.r.tracer)
-	if err == nil && gpuDirect { // which the transport may still refuse
+	if err == nil && gpuDirect { // check that the transport can register device memory
 		err = s.slots.Reset(d.r.cfg.SubChunk, 1)
 	}
 	if err != nil {
 		d.logFallback(s, err)
-		_ = s.close() // it is of no more use
+		_ = s.close() // the cause has been logged
 		s = nil
 	}
 	d.executors[k] = s
 	return s
 }
 
-// hostExecutor is the site of flows on the host whose buffers are on a device.
+// hostExecutor returns the executor that reduces dev's buffers on the host.
 func (d *devices) hostExecutor(dev reduce.Device) (*executor, error) {
 	k := executorKey{dev, HostReduction}
 	if s := d.executors[k]; s != nil {
@@ -287,7 +299,7 @@ func (d *devices) hostExecutor(dev reduce.Device) (*executor, error) {
 	return s, nil
 }
 
-// Prepare makes all that j's messages need to run on the device's memory.
+// Prepare allocates everything that j's flows need to run on dev.
 func (d *devices) Prepare(j *Job, dev reduce.Device) error {
 	if !deviceCanReduce(j) {
 		return errors.ErrUnsupported
@@ -315,7 +327,7 @@ func (d *devices) Prepare(j *Job, dev reduce.Device) error {
 	return nil
 }
 
-// drain ends what is posted, and keeps an error that nobody has seen.
+// drain stops all device queues. It saves any unreported error for close.
 func (d *devices) drain() {
 	for d.pending != nil && d.pending.Busy() && d.asyncErr == nil && !d.reported {
 		_, d.asyncErr = d.pending.Poll(nil)
@@ -323,7 +335,7 @@ func (d *devices) drain() {
 	}
 	for _, s := range d.executors {
 		if s != nil {
-			_ = s.stop() // the transport has closed, and reported why
+			_ = s.stop() // the failure has already been reported
 		}
 	}
 	for _, c := range d.queues {

@@ -1,16 +1,31 @@
-// Package pipeline runs collectives over a transport. It owns every byte that moves.
+// Package pipeline is the engine that executes collectives over a transport.
 //
-// A message is divided three times (units.go): into the plan's chunks, the chunks into sub-chunks, and the sub-chunks into windows. A window is
-// a small collective of its own on a part of every chunk. A few are in flight at once, so that what a rank has just added is sent on while it is
-// still in the cache, and memory stays bounded whatever the message's length.
+// This package has no stability guarantee: its API may change in any release. Applications should
+// use package allreduce.
 //
-// Runner (runner.go) finds the way of a job. Most run in the loop (loop.go), which posts messages and work and reaps what is done. One sub-chunk
-// passes the files behind it in their order: its receive is posted (post.go), it arrives (reap.go), it is added to the rank's own part (work.go),
-// and it is sent on. The goroutine that calls Run owns all state. There is no goroutine for each chunk, no callback and no lock.
+// # Chunks, sub-chunks and windows
 //
-// Which operation waits for which comes from package program, never from timing. So the order of every addition is fixed, and results are
-// bit-identical on all ranks and for every sub-chunk size, depth and transport.
+// A plan divides a buffer into chunks. The engine divides each chunk into sub-chunks, which are
+// sent as individual messages. A window consists of up to four sub-chunks of every chunk and runs
+// as a small collective of its own. Only a few windows are in flight at a time, so reduced data is
+// forwarded while it is still cached and scratch memory does not grow with the buffer.
 //
-// Beside the loop, eager.go runs short messages and transfer.go messages between two ranks. Package node runs what ranks do in each other's
-// memory, and device.go says where a job runs whose buffers are on a GPU.
+// # Execution
+//
+// [Runner.Run] dispatches a job to one of three protocols:
+//
+//   - The eager protocol (eager.go) sends a small input in a single message.
+//   - Package internal/engine/intranode works directly on memory shared by local ranks.
+//   - The progress loop (loop.go) handles everything else. For each sub-chunk it posts a receive
+//     (post.go), handles the completion (completion.go), reduces it with the local input
+//     (compute.go) and forwards the result.
+//
+// Hierarchical programs alternate between the last two. An executor (executor.go) provides the loop
+// with scratch memory and work queues on the CPU or a GPU (device.go). [Runner.RunBatch] runs
+// point-to-point operations (p2p.go).
+//
+// The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies
+// between operations come from the compiled program, never from timing. The reduction order of a
+// plan is therefore fixed, and its results are bit-identical on all ranks and for every sub-chunk
+// size, depth and transport.
 package pipeline

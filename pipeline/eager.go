@@ -12,13 +12,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// maxFlatEager is the longest contribution in bytes that ranks send straight to all who want it when that takes more messages than passing
-// contributions on.
+// maxFlatEager is the largest input in bytes that the eager protocol sends directly to every peer.
 const maxFlatEager = 16 << 10
 
-// eager runs flat programs of short messages: contributions travel with fingerprints in the same messages, and every rank computes its
-// result from them. It does what the loop does with the same program, in half the messages and without windows; docs/adr says what that
-// saves. Where ranks are many, relay passes the contributions on.
+// eager runs flat programs on small inputs. Each rank sends its fingerprint and input in one
+// message and computes its result locally. This takes half as many messages as the progress loop
+// and needs no windows (see ADR 9). Where it saves messages, inputs are distributed with a Bruck
+// allgather.
 type eager struct {
 	tr          transport.Transport
 	connections *connections
@@ -29,12 +29,12 @@ type eager struct {
 	out         staging.Block
 	in          map[int]*eagerRecv // by rank
 	bruck       bruck
-	recvs       []*eagerRecv // messages that this run waits for, by ticket
+	recvs       []*eagerRecv // posted receives, indexed by request ID >> 1
 	pending     int          // requests that have not completed
 	completions [pollBatch]transport.Completion
 }
 
-// eagerRecv is the message of one rank.
+// An eagerRecv is the receive buffer and state for one peer.
 type eagerRecv struct {
 	rank  int
 	block staging.Block
@@ -42,18 +42,18 @@ type eagerRecv struct {
 	want  int // bytes
 }
 
-// accepts says that e runs j. Where ranks disagree about the root they would not hear of it, since the next message would be shorter than
-// what is due: there fingerprints travel alone.
+// accepts reports whether j uses the eager protocol. Rooted collectives do not: they need separate
+// fingerprint messages to detect that ranks disagree about the root.
 func (e *eager) accepts(j *job.Job) bool {
 	return j.Program.Flat && !j.Layout.Collective.Rooted() && j.Layout.Ranks > 1 && j.Eager != nil && (j.MaxSourceLen <= maxFlatEager && j.Layout.Ranks <= program.MaxMeshRanks || usesBruck(j))
 }
 
-// usesBruck says that contributions are passed on rather than sent to all who want them.
+// usesBruck reports whether j's inputs are distributed with a Bruck allgather.
 func usesBruck(j *job.Job) bool {
 	return program.UsesBruck(j.Layout.Collective, j.Layout.Ranks, j.MaxSourceLen, j.Layout.BlockEnds != nil)
 }
 
-// peers are the ranks with whom j's messages are exchanged.
+// peers returns the ranks that this rank communicates with for j.
 func (e *eager) peers(j *job.Job) ([]int, error) {
 	if usesBruck(j) {
 		return e.bruck.plan(j)
@@ -63,7 +63,7 @@ func (e *eager) peers(j *job.Job) ([]int, error) {
 	return slices.Compact(peers), nil
 }
 
-// reserve makes the buffers for messages of peers.
+// reserve allocates the send buffer and a receive buffer for each peer.
 func (e *eager) reserve(peers []int) (err error) {
 	if e.out.Region == nil {
 		if e.out, err = e.alloc(job.FingerprintSize + program.MaxEagerPayload); err != nil {
@@ -91,7 +91,7 @@ func (e *eager) close() error {
 	return errors.Join(errs...)
 }
 
-// run executes j. The peers are connected.
+// run executes j. Its peers must be connected.
 func (e *eager) run(ctx context.Context, j *job.Job) error {
 	e.job = j
 	own := j.SourceBytes()

@@ -11,15 +11,16 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Connector opens the connections to peers, lane by lane. The loop calls it when a program first needs them; the peers' loops do so in the
-// same collective. One two-way connection for each lane joins two ranks. Its errors name the rank that is not reached. While it waits for
-// one, it may tell Runner.Await so.
+// A Connector opens one bidirectional connection per lane to each peer and returns them by rank.
+// The Runner calls it when a program first needs those peers, which call their own Connectors
+// during the same collective. Errors should name the unreachable rank. While blocked, a Connector
+// may call [Runner.SetWaitingFor].
 type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
-// connections are the connections to the peers of all programs that have run.
+// connections holds the channels to all peers used so far.
 type connections struct {
 	connect       Connector
-	cancelConnect atomic.Pointer[context.CancelCauseFunc] // ends the Connector's work; nil when it has none
+	cancelConnect atomic.Pointer[context.CancelCauseFunc] // nil unless a Connector is running
 	out, in       map[int]*channel                        // by peer
 	fingerprints  fingerprints
 }
@@ -32,7 +33,7 @@ func channelsOf(list []*channel, all map[int]*channel, routes []program.Route) [
 	return list
 }
 
-// open has connect connect with those of peers that are not connected yet, until stop is raised, and returns them.
+// open connects to the peers that are not connected yet and returns them.
 func (k *connections) open(ctx context.Context, control *job.Control, peers []int, connect Connector) (missing []int, err error) {
 	for _, peer := range peers {
 		if k.in[peer] == nil {
@@ -46,7 +47,7 @@ func (k *connections) open(ctx context.Context, control *job.Control, peers []in
 	defer cancel(nil)
 	k.cancelConnect.Store(&cancel)
 	defer k.cancelConnect.Store(nil)
-	if err := control.Aborted(); err != nil { // which has not seen cancel
+	if err := control.Aborted(); err != nil { // aborted before cancel was stored
 		return nil, err
 	}
 	control.SetWaitingFor(missing[0])
@@ -61,7 +62,7 @@ func (k *connections) open(ctx context.Context, control *job.Control, peers []in
 	for _, peer := range missing {
 		lanes := conns[peer]
 		if len(lanes) == 0 {
-			return nil, fmt.Errorf("pipeline: the program needs rank %d, which is not connected", peer)
+			return nil, fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", peer)
 		}
 		first, err := k.fingerprints.add(peer, len(lanes))
 		if err != nil {
@@ -73,7 +74,7 @@ func (k *connections) open(ctx context.Context, control *job.Control, peers []in
 	return missing, nil
 }
 
-// cancel ends the Connector's work because of err.
+// cancel interrupts a running Connector with err as the cause.
 func (k *connections) cancel(err error) {
 	if cancel := k.cancelConnect.Load(); cancel != nil {
 		(*cancel)(err)

@@ -12,52 +12,54 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// pollBatch is how many completions are reaped at a time.
+// pollBatch is the maximum number of completions per poll.
 const pollBatch = 64
 
-// cancelCheckInterval is how many busy turns of the loop pass between two looks at the context.
+// cancelCheckInterval is the number of busy loop iterations between checks for cancellation.
 const cancelCheckInterval = 64
 
-// loop runs flows: it posts what can be posted and reaps what is done, until nothing is left. The goroutine that runs it owns all of it.
+// loop is the progress loop. It posts a flow's operations as they become ready and handles their
+// completions. It is not safe for concurrent use.
 type loop struct {
 	cfg            *Config
 	tr             transport.Transport
 	control        *job.Control
 	tracer         *trace.Tracer
 	connections    *connections
-	node           *intranode.Node // nil: no rank shares memory with this one
+	node           *intranode.Node // nil without local peers
 	windowCache    map[*program.Flow]*windows
-	stagedPrograms map[*program.Program]*program.Program // which do the same, but copy from and to buffers
+	stagedPrograms map[*program.Program]*program.Program // cache of program.CompileStaged
 	ids            []uint64                              // scratch
 	operands       []mem.Memory                          // scratch
 	completions    [pollBatch]transport.Completion
 	flowState
 }
 
-// windows are those in flight, by number modulo windowsInFlight.
+// windows holds the windows in flight, indexed by number modulo windowsInFlight.
 type windows [windowsInFlight]*window
 
-// flowState is the flow that runs, and how far it is.
+// flowState is the state of the running flow.
 type flowState struct {
 	job           *job.Job
 	program       *program.Program
 	flow          *program.Flow
-	executor      *executor // where its sub-chunks are worked on
+	executor      *executor
 	partition     partition
 	windows       *windows
-	base, started int        // the oldest window in flight, and how many have begun
-	maxWindows    int        // windows at a time
-	depth         int        // sub-chunks in flight on each connection
-	sends, recvs  []*channel // the flow's routes
-	starved       []uint64   // tickets of work that found no free slot
-	staged        bool       // buffers are only copied from and to
-	asyncResult   bool       // a device may still copy the result when the run returns
+	base, started int        // windows [base, started) are in flight
+	maxWindows    int        // limit on windows in flight
+	depth         int        // limit on sub-chunks in flight per connection
+	sends, recvs  []*channel // one per route of the flow
+	starved       []uint64   // request IDs of work waiting for a free slot
+	staged        bool       // the job's buffers are accessed only by copies
+	asyncResult   bool       // run may return while a device is still copying the result
 	registrations registrations
 	err           error
 }
 
-// runAt runs a flow at a site. Where the buffers are out of reach there, or have another type, it is one that copies from and to them.
-func (l *loop) runAt(ctx context.Context, j *Job, p *program.Program, f *program.Flow, s *executor) error {
+// run executes f, a part of p, on executor s. The peers must be connected. If s cannot access j's
+// buffers or they need conversion to a wire datatype, it runs the staged form of p instead.
+func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.Flow, s *executor) error {
 	if s.hostReduction || j.Wire != nil {
 		staged := l.stagedPrograms[p]
 		if staged == nil {
@@ -69,12 +71,10 @@ func (l *loop) runAt(ctx context.Context, j *Job, p *program.Program, f *program
 		}
 		p, f = staged, staged.Parts[0].Flow
 	}
-	return l.turnUntilDone(ctx, j, p, f, s)
-}
-
-// turnUntilDone runs f, a part of p, for j at a site. The peers are connected.
-func (l *loop) turnUntilDone(ctx context.Context, j *job.Job, p *program.Program, f *program.Flow, s *executor) error {
-	if err := l.start(j, p, f, s); err != nil {
+	if err := l.prepare(j, p, f, s); err != nil {
+		return err
+	}
+	if err := l.postFingerprints(); err != nil {
 		return err
 	}
 	for iterations := 0; !l.finished(); iterations++ {
@@ -94,7 +94,7 @@ func (l *loop) turnUntilDone(ctx context.Context, j *job.Job, p *program.Program
 		if n > 0 {
 			continue
 		}
-		if l.executor.busy() { // which wakes nobody
+		if l.executor.busy() { // device completions do not wake the transport
 			runtime.Gosched()
 			continue
 		}
@@ -107,15 +107,7 @@ func (l *loop) turnUntilDone(ctx context.Context, j *job.Job, p *program.Program
 	return nil
 }
 
-// start readies the loop for a flow and posts the stamps.
-func (l *loop) start(j *job.Job, p *program.Program, f *program.Flow, s *executor) error {
-	if err := l.prepare(j, p, f, s); err != nil {
-		return err
-	}
-	return l.postFingerprints()
-}
-
-// prepare takes all that a flow needs before the first message.
+// prepare resets the loop for f and allocates its scratch memory. It sends nothing.
 func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *executor) error {
 	ws := l.windowCache[f]
 	if ws == nil {
@@ -140,12 +132,13 @@ func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *execu
 	return s.allocSlots(l)
 }
 
-// finished says that nothing is left to do.
+// finished reports whether the flow is complete.
 func (l *loop) finished() bool {
 	return l.base == l.partition.windows && l.connections.fingerprints.pending == 0
 }
 
-// progress posts what can be posted, then reaps what is done, and returns how much that was.
+// progress posts ready operations and handles completions without blocking. It returns the number
+// of events processed.
 func (l *loop) progress() (n int, err error) {
 	n = l.advanceWindows() + l.retryStarved()
 	for _, c := range l.recvs {
@@ -169,7 +162,8 @@ func (l *loop) progress() (n int, err error) {
 	return n + polled + l.pollQueues(), l.err
 }
 
-// advanceWindows retires the oldest windows that are done and begins others in their place. It returns how many it touched.
+// advanceWindows retires completed windows in order and starts new ones. It returns the number of
+// windows retired or started.
 func (l *loop) advanceWindows() (touched int) {
 	for ; l.base < l.started && l.windowDone(l.windows[l.base%windowsInFlight]); l.base++ {
 		l.fail(l.deregister(l.windows[l.base%windowsInFlight]))
@@ -189,12 +183,13 @@ func (l *loop) advanceWindows() (touched int) {
 	return touched
 }
 
-// windowDone says that nothing is left to do for w, but perhaps for a device that copies the last results.
+// windowDone reports whether w is complete, apart from asynchronous copies of the final results.
 func (l *loop) windowDone(w *window) bool {
 	return w.pending == 0 || l.asyncResult && l.started == l.partition.windows && w.pending == w.asyncCopies
 }
 
-// blockedOn is the rank that the run waits for: one whose data is due, else one that does not take ours, else -1.
+// blockedOn returns a rank with an outstanding receive, or else one with an outstanding send, or
+// -1.
 func (l *loop) blockedOn() int {
 	for _, c := range l.recvs {
 		if c.inFlight > 0 {

@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// postRecv posts a message with n bytes of payload.
+// postRecv posts a receive for a fingerprint and n bytes of payload.
 func (e *eager) postRecv(in *eagerRecv, n int) error {
 	in.done, in.want = false, job.FingerprintSize+n
 	e.recvs = append(e.recvs, in)
@@ -19,14 +19,15 @@ func (e *eager) postRecv(in *eagerRecv, n int) error {
 	return e.connections.in[in.rank].conns[0].PostRecv(transport.Request{Region: in.block.Region, Len: in.want, ID: uint64(len(e.recvs)-1)<<1 | 1})
 }
 
-// postSend posts a message with n bytes of payload to a rank, on the same connection: what one way carries acknowledges what came the other.
+// postSend posts a send of a fingerprint and n bytes of payload. It uses the same connection as
+// postRecv so that acknowledgments can piggyback on data.
 func (e *eager) postSend(rank int, message *staging.Block, n int) error {
 	e.pending++
 	e.tracer.Begin(trace.Sending, uint64(rank), n)
 	return e.connections.in[rank].conns[0].PostSend(transport.Request{Region: message.Region, Len: job.FingerprintSize + n, Seq: e.job.Seq, Tag: eagerTag, ID: uint64(rank) << 1})
 }
 
-// wait polls until every message has come and gone.
+// wait blocks until all posted requests have completed.
 func (e *eager) wait(ctx context.Context) error {
 	for idle := 0; e.pending > 0; {
 		n, err := e.tr.Poll(e.completions[:])
@@ -59,7 +60,7 @@ func (e *eager) wait(ctx context.Context) error {
 	return nil
 }
 
-// complete takes account of a completion.
+// complete handles a completion and validates a received message.
 func (e *eager) complete(c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
@@ -73,7 +74,7 @@ func (e *eager) complete(c *transport.Completion) error {
 	e.tracer.End(trace.Receiving, uint64(in.rank))
 	in.done = true
 	if c.Tag != eagerTag && c.Tag != fingerprintTag || c.N < job.FingerprintSize {
-		return unexpectedMessage(e.tr, c, fmt.Sprintf("the one message of operation %d", e.job.Seq))
+		return unexpectedMessage(e.tr, c, fmt.Sprintf("the eager message of operation %d", e.job.Seq))
 	}
 	if e.job.Check != nil {
 		if err := e.job.Check(in.rank, e.job.Fingerprint[:], in.block.Bytes()[:job.FingerprintSize]); err != nil {
@@ -86,7 +87,7 @@ func (e *eager) complete(c *transport.Completion) error {
 	return nil
 }
 
-// blockedOn is a rank whose message has not come, or -1.
+// blockedOn returns a rank whose message has not arrived, or -1.
 func (e *eager) blockedOn() int {
 	for _, in := range e.recvs {
 		if !in.done {
@@ -96,5 +97,5 @@ func (e *eager) blockedOn() int {
 	return -1
 }
 
-// eagerTag marks a message that is fingerprint and payload in one.
+// eagerTag marks a message that contains both a fingerprint and a payload.
 const eagerTag = 2

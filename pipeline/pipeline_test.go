@@ -26,17 +26,17 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// testGroup is a group of ranks in this process, without the public face.
+// A testGroup is a set of in-process ranks that use Runners directly.
 type testGroup struct {
 	t            *testing.T
 	trs          []transport.Transport
 	runners      []*pipeline.Runner
 	pools        []*mem.Pool
 	connectors   []*connector
-	unregistered bool // buffers are not registered
+	unregistered bool // do not register buffers
 }
 
-// newTestGroup connects the ranks of the plan with lanes connections each.
+// newTestGroup returns a group with the connections that plan needs.
 func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
 	t.Helper()
 	r := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
@@ -53,7 +53,7 @@ func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes i
 	return r
 }
 
-// newUnconnectedGroup makes ranks that are not connected yet.
+// newUnconnectedGroup returns a group that connects on demand.
 func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
 	t.Helper()
 	n := inproc.NewNetwork(inproc.Config{})
@@ -119,7 +119,7 @@ func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 	return errs
 }
 
-// newJob is a collective on float32 numbers.
+// newJob returns a float32 job.
 func newJob(p *program.Program, fold *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
 	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(4, count), Seq: 1, Reducer: fold, Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst}}
 	if !p.Schedule.Collective.Reduces() {
@@ -136,8 +136,7 @@ func (r *testGroup) region(rank int, x []float32) (transport.MemoryRegion, error
 	return r.trs[rank].Register(mem.Of(x))
 }
 
-// chunkBounds is the definition of the chunks of an AllReduce, apart from the
-// pipeline's.
+// chunkBounds computes the bounds of AllReduce chunk c independently of the code under test.
 func chunkBounds(count, chunks, c int) (lo, hi int) {
 	for i := 0; i <= c; i++ {
 		lo = hi
@@ -149,7 +148,7 @@ func chunkBounds(count, chunks, c int) (lo, hi int) {
 	return lo, hi
 }
 
-// ringSum adds in the ring's order: chunk c begins at rank c+1 and ends at rank c.
+// ringSum sums in ring order: chunk c starts at rank c+1 and ends at rank c.
 func ringSum(src [][]float32, count int) []float32 {
 	p := len(src)
 	out := make([]float32, count)
@@ -189,18 +188,18 @@ func noErrors(t *testing.T, errs []error) {
 	}
 }
 
-// TestAllReduceBits is the promise of bit-identical results: one definition of
-// the order of additions, whatever the sub-chunk, depth, lanes and placement.
+// TestAllReduceBits checks that results are bit-identical for every sub-chunk size, depth and lane
+// count, both in place and out of place.
 func TestAllReduceBits(t *testing.T) {
 	for _, p := range []int{1, 2, 3, 4, 5, 8} {
-		testBits(t, schedule.Ring(p), ringSum)
-		testBits(t, schedule.Chain(p), rankSum)
-		testBits(t, schedule.Exchange(p), rankSum)
-		testBits(t, schedule.Flat(p), rankSum)
+		testBits(t, planOf(schedule.AllReduce, "ring", p), ringSum)
+		testBits(t, planOf(schedule.AllReduce, "chain", p), rankSum)
+		testBits(t, planOf(schedule.AllReduce, "pairwise", p), rankSum)
+		testBits(t, planOf(schedule.AllReduce, "flat", p), rankSum)
 	}
 }
 
-// rankSum adds in rank order.
+// rankSum sums in rank order.
 func rankSum(src [][]float32, count int) []float32 {
 	out := slices.Clone(src[0])
 	for _, x := range src[1:] {
@@ -224,22 +223,22 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 				r := newTestGroup(t, plan, cfg, lanes, nil)
 				for count, want := range wants {
 					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
-						continue // two ranks show what goes wrong behind a thousand sub-chunks
+						continue // two ranks suffice to cover thousands of sub-chunks
 					}
 					src, dst := sources(p, count), buffers(p, count)
 					noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
 					for rank := range dst {
 						if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
-							t.Fatalf("count %d: rank %d's source was written", count, rank)
+							t.Fatalf("count %d: rank %d: source was modified", count, rank)
 						}
 						if !reducetest.SameBits(dst[rank], want) {
-							t.Fatalf("count %d: rank %d out of place has another sum", count, rank)
+							t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
 						}
 					}
 					noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
 					for rank := range src {
 						if !reducetest.SameBits(src[rank], want) {
-							t.Fatalf("count %d: rank %d in place has another sum", count, rank)
+							t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
 						}
 					}
 				}
@@ -251,9 +250,9 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 func TestReduceScatter(t *testing.T) {
 	leak.Check(t)
 	for _, p := range []int{1, 2, 3, 4, 7} {
-		testReduceScatter(t, schedule.RingReduceScatter(p), ringSum)
-		testReduceScatter(t, schedule.ChainReduceScatter(p), rankSum)
-		testReduceScatter(t, schedule.ExchangeReduceScatter(p), rankSum)
+		testReduceScatter(t, planOf(schedule.ReduceScatter, "ring", p), ringSum)
+		testReduceScatter(t, planOf(schedule.ReduceScatter, "chain", p), rankSum)
+		testReduceScatter(t, planOf(schedule.ReduceScatter, "pairwise", p), rankSum)
 	}
 }
 
@@ -267,10 +266,10 @@ func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float3
 		noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
 		for rank := range dst {
 			if !reducetest.SameBits(dst[rank], want[rank*count:][:count]) {
-				t.Fatalf("%s P=%d count %d: rank %d has not its block of the sum", plan.Name, p, count, rank)
+				t.Fatalf("%s P=%d count %d: rank %d: wrong block of the sum", plan.Name, p, count, rank)
 			}
 			if !reducetest.SameBits(src[rank], reducetest.Noise(rank, p*count)) {
-				t.Fatalf("%s P=%d count %d: rank %d's source was written", plan.Name, p, count, rank)
+				t.Fatalf("%s P=%d count %d: rank %d: source was modified", plan.Name, p, count, rank)
 			}
 		}
 	}
@@ -279,22 +278,21 @@ func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float3
 func TestAllGather(t *testing.T) {
 	leak.Check(t)
 	for _, p := range []int{1, 2, 3, 4, 7} {
-		plan := schedule.RingAllGather(p)
+		plan := planOf(schedule.AllGather, "ring", p)
 		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 		for _, count := range []int{0, 1, 33, 5000} {
 			src, dst := sources(p, count), buffers(p, p*count)
 			noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
 			for rank := range dst {
 				if !reducetest.SameBits(dst[rank], slices.Concat(src...)) {
-					t.Fatalf("P=%d count %d: rank %d has not all blocks", p, count, rank)
+					t.Fatalf("P=%d count %d: rank %d: wrong result", p, count, rank)
 				}
 			}
 		}
 	}
 }
 
-// TestChain runs an operator that does not commute: a ∘ b = a·2 + b tells the
-// order of its operands.
+// TestChain uses the non-commutative operator a ∘ b = 2a + b to check the operand order.
 func TestChain(t *testing.T) {
 	leak.Check(t)
 	op := reduce.Func("shift", false, func(in, inout []float32) {
@@ -303,7 +301,7 @@ func TestChain(t *testing.T) {
 		}
 	})
 	for _, p := range []int{1, 2, 3, 5} {
-		plan := schedule.Chain(p)
+		plan := planOf(schedule.AllReduce, "chain", p)
 		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
 		for _, count := range []int{1, 7, 3000} {
 			src, dst := sources(p, count), buffers(p, count)
@@ -323,8 +321,8 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// TestFaultyTransport: a transport that is slow, full and wakes for nothing changes no
-// bit, for any plan.
+// TestFaultyTransport checks that delayed completions, full queues and spurious wakeups do not
+// change results.
 func TestFaultyTransport(t *testing.T) {
 	leak.Check(t)
 	faulty := func(tr transport.Transport) transport.Transport {
@@ -333,9 +331,9 @@ func TestFaultyTransport(t *testing.T) {
 	for _, p := range []int{2, 5, 9} {
 		for _, depth := range []int{1, 4} {
 			const count = 3000
-			for _, plan := range []schedule.Plan{schedule.Ring(p), schedule.RingReduceScatter(p)} {
+			for _, plan := range []schedule.Plan{planOf(schedule.AllReduce, "ring", p), planOf(schedule.ReduceScatter, "ring", p)} {
 				r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
-				r.unregistered = depth > 1 // of which the last piece is shorter, and is copied
+				r.unregistered = depth > 1 // the short last piece is copied, not registered
 				n, out := count, count
 				if plan.Collective == schedule.ReduceScatter {
 					n = p * count
@@ -358,7 +356,7 @@ func TestFaultyTransport(t *testing.T) {
 }
 
 func TestAvgDividesOnce(t *testing.T) {
-	plan := schedule.Ring(3)
+	plan := planOf(schedule.AllReduce, "ring", 3)
 	r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
 	src := sources(3, 1000)
 	want := ringSum(src, 1000)
@@ -375,7 +373,7 @@ func TestAvgDividesOnce(t *testing.T) {
 
 func TestAbortEndsRun(t *testing.T) {
 	leak.Check(t)
-	plan := schedule.Ring(2)
+	plan := planOf(schedule.AllReduce, "ring", 2)
 	r := newTestGroup(t, plan, pipeline.Config{}, 1, nil)
 	cause := errors.New("the cause")
 	p, err := program.Compile(plan.Schedule(), 0)
@@ -384,16 +382,30 @@ func TestAbortEndsRun(t *testing.T) {
 	require.NoError(t, err)
 	fold, _ := reduce.Sum.Reducer(reduce.Float32)
 	failed := make(chan error, 1)
-	go func() { // rank 1 never comes
+	go func() { // rank 1 never calls Run
 		failed <- r.runners[0].Run(t.Context(), newJob(p, fold, 10, x, x))
 	}()
-	for r.runners[0].WaitingFor() != 1 { // it says whom it waits for
+	for r.runners[0].WaitingFor() != 1 {
 		select {
 		case err := <-failed:
-			t.Fatalf("ended early: %v", err)
+			t.Fatalf("Run returned early: %v", err)
 		default:
 		}
 	}
 	r.runners[0].Abort(cause)
 	require.ErrorIs(t, <-failed, cause, "Run")
+}
+
+// planOf returns the plan of the named algorithm for n ranks.
+func planOf(c schedule.Collective, name string, n int) schedule.Plan {
+	return rootedPlan(c, name, n, 0)
+}
+
+// rootedPlan is like planOf with the given root.
+func rootedPlan(c schedule.Collective, name string, n, root int) schedule.Plan {
+	s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: root})
+	if err != nil {
+		panic(err)
+	}
+	return s.Plan()
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// locate is where unit u of o's chunk is at a place of this rank; off is in the chunk.
+// locate returns the region and offset of sub-chunk u of o's chunk at the local location p. off is
+// the offset of the sub-chunk within the chunk.
 func (l *loop) locate(w *window, o *program.Op, p program.Location, off, u int) (transport.MemoryRegion, int) {
 	chunk := l.program.Chunks[o.Chunk]
 	switch p.In {
@@ -24,7 +25,7 @@ func (l *loop) locate(w *window, o *program.Op, p program.Location, off, u int) 
 	return l.job.Result.Region, l.job.Result.Off + at + l.bufferBytes(off)
 }
 
-// bufferBytes is how long bytes on the way are in the job's buffers, where elements may have another type.
+// bufferBytes converts a size in the wire datatype to a size in the job's buffers.
 func (l *loop) bufferBytes(bytes int) int {
 	if l.job.Wire == nil {
 		return bytes
@@ -32,7 +33,7 @@ func (l *loop) bufferBytes(bytes int) int {
 	return bytes / l.partition.Elem * l.job.Layout.Elem
 }
 
-// memoryAt is n bytes of o's chunk from off on, at a place of any rank.
+// memoryAt returns n bytes at offset off of o's chunk at location p, which may be on a local peer.
 func (l *loop) memoryAt(w *window, o *program.Op, p program.Location, off, n, u int) mem.Memory {
 	chunk := l.program.Chunks[o.Chunk]
 	switch p.In {
@@ -50,12 +51,12 @@ func (l *loop) memoryAt(w *window, o *program.Op, p program.Location, off, n, u 
 	return region.Memory().Slice(at, n)
 }
 
-// subChunkTag is what sender and receiver must agree on for a unit: chunk and place, spread over 32 bits.
+// subChunkTag hashes the position of a sub-chunk into a message tag that the receiver verifies.
 func subChunkTag(chunk, window, u int) uint32 {
 	return uint32(chunk)*0x9e3779b1 ^ uint32(window*subChunksPerWindow+u+1)*0x85ebca6b
 }
 
-// reducer is what adds elements of the type in which they travel.
+// reducer returns the reducer for the wire datatype.
 func (l *loop) reducer() *reduce.Reducer {
 	if l.job.Wire != nil {
 		return l.job.Wire.Job.Reducer
@@ -63,22 +64,22 @@ func (l *loop) reducer() *reduce.Reducer {
 	return l.job.Reducer
 }
 
-// fail ends the run with err, unless that is nil or something else was first.
+// fail records err unless the run has already failed. A nil err has no effect.
 func (l *loop) fail(err error) {
 	if l.err == nil {
 		l.err = err
 	}
 }
 
-// pollQueue finds out what a queue has done. Its error ends the run.
+// pollQueue appends the IDs of q's completed work to ids. A queue error fails the run.
 func (l *loop) pollQueue(q *staging.Queue, ids []uint64) []uint64 {
 	ids, err := q.Poll(ids)
 	l.fail(err)
 	return ids
 }
 
-// unexpectedMessage says that a peer sent something else than what was due: a message was lost, repeated or mixed up.
+// unexpectedMessage returns the protocol error for a lost, duplicated or reordered message.
 func unexpectedMessage(tr transport.Transport, c *transport.Completion, want string) error {
 	return &transport.OpError{Transport: tr.Caps().Name, Op: "recv", Peer: c.Peer.Rank,
-		Err: fmt.Errorf("%w: operation %d, tag %#x, %d bytes came where %s was due", transport.ErrProtocol, c.Seq, c.Tag, c.N, want)}
+		Err: fmt.Errorf("%w: received operation %d, tag %#x, %d bytes; want %s", transport.ErrProtocol, c.Seq, c.Tag, c.N, want)}
 }

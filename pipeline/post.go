@@ -9,8 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// nextSubChunk is the unit at c's cursor: its window, operation and place in the chunk. It passes over units that the chunk is too short for.
-// The window is nil when depth units are in flight or the cursor's window has not begun.
+// nextSubChunk returns the window, operation index, offset and length of the sub-chunk at c's
+// cursor, skipping empty sub-chunks. The window is nil if c is at its depth limit or the next
+// window has not started.
 func (l *loop) nextSubChunk(c *channel) (w *window, i int32, off, n int) {
 	for c.inFlight < l.depth*len(c.conns) && c.window < l.started {
 		i = c.route[c.routeIndex]
@@ -22,7 +23,7 @@ func (l *loop) nextSubChunk(c *channel) (w *window, i int32, off, n int) {
 	return nil, 0, 0, 0
 }
 
-// postReceives posts what may be received from c's peer, into a slot or in place.
+// postReceives posts all ready receives from c's peer, into slots or directly into the result.
 func (l *loop) postReceives(c *channel) (posted int) {
 	for {
 		w, i, off, n := l.nextSubChunk(c)
@@ -56,8 +57,9 @@ func (l *loop) postReceives(c *channel) (posted int) {
 	}
 }
 
-// takeSlot takes one for what comes from c's peer. A source may not hold more than its share with what has not been added: those that are
-// early would leave none for one that is late, and that all wait for.
+// takeSlot takes a slot for a receive from c's peer. Each source is limited to its share of the
+// slots. Otherwise fast peers could take them all and deadlock a reduction that needs a straggler's
+// data.
 func (l *loop) takeSlot(c *channel) (int16, bool) {
 	s := &l.executor.slots
 	if n := len(l.recvs); n > 1 && c.inFlight >= max(l.depth, (s.Count()-l.maxWindows*l.partition.perWindow*l.flow.PeakSlots-1)/n) {
@@ -66,7 +68,7 @@ func (l *loop) takeSlot(c *channel) (int16, bool) {
 	return s.Take()
 }
 
-// postSends posts what may be sent to c's peer: sub-chunks whose value is final at this step of the plan, from wherever it lies.
+// postSends posts the sends to c's peer whose dependencies are complete.
 func (l *loop) postSends(c *channel) (posted int) {
 	for {
 		posted += l.postDeferred(c)
@@ -96,7 +98,7 @@ func (l *loop) postSends(c *channel) (posted int) {
 	}
 }
 
-// postDeferred posts the sends to c's peer that have waited for their bytes, in order.
+// postDeferred posts, in order, the deferred sends whose copies have completed.
 func (l *loop) postDeferred(c *channel) (posted int) {
 	for len(c.deferred) > 0 && l.executor.out.DoneSeq() >= c.deferred[0].copySeq {
 		m := &c.deferred[0]
@@ -111,8 +113,8 @@ func (l *loop) postDeferred(c *channel) (posted int) {
 	return posted
 }
 
-// checkPost says that a post has not failed, with err. If it has, the slot is free again that the unit was to pass through, or -1, and the
-// next turn tries again if the queue was full.
+// checkPost reports whether a post that returned err succeeded. If not, it releases bounceSlot (-1
+// for none). A post that found the queue full is retried by the next call to progress.
 func (l *loop) checkPost(c *channel, bounceSlot int16, err error) bool {
 	if err == nil {
 		return true
@@ -124,7 +126,6 @@ func (l *loop) checkPost(c *channel, bounceSlot int16, err error) bool {
 	return false
 }
 
-// failUnlessQueueFull ends the run with the error of a post, unless the queue was full.
 func (l *loop) failUnlessQueueFull(err error) {
 	if !errors.Is(err, transport.ErrQueueFull) {
 		l.fail(err)

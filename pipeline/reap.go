@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// complete takes one completion to its next stage.
+// complete handles a transport completion.
 func (l *loop) complete(c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
@@ -39,7 +39,7 @@ func (l *loop) complete(c *transport.Completion) error {
 	case *bounce >= 0:
 		l.copyFromBounce(w, i, u)
 	case l.executor.device != nil && !l.flow.FeedsReduce(i) && len(l.connections.in[c.Peer.Rank].conns) > 1:
-		// Another card may send this on, which sees it behind a mark.
+		// Another NIC may forward this sub-chunk. Flush so that it sees the data.
 		l.fail(l.executor.in.Flush(subChunkID(subChunkCopied, w.number, i, u)))
 	default:
 		l.received(w, i, u)
@@ -47,7 +47,8 @@ func (l *loop) complete(c *transport.Completion) error {
 	return nil
 }
 
-// received goes on with a unit that is where it belongs. One that is to be added keeps its place in flight until it is.
+// received marks a sub-chunk as delivered to its destination. One that feeds a reduction counts as
+// in flight until it is reduced.
 func (l *loop) received(w *window, i int32, u int) {
 	if !l.flow.FeedsReduce(i) {
 		l.connections.in[int(l.flow.Ops[i].Peer)].inFlight--
@@ -55,7 +56,7 @@ func (l *loop) received(w *window, i int32, u int) {
 	l.markDone(w, i, u)
 }
 
-// copyFromBounce copies what arrived in a slot of its channel to where it belongs.
+// copyFromBounce copies a received sub-chunk from its bounce buffer to its destination.
 func (l *loop) copyFromBounce(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
 	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
@@ -63,13 +64,14 @@ func (l *loop) copyFromBounce(w *window, i int32, u int) {
 	l.fail(l.executor.in.Copy(subChunkID(subChunkCopied, w.number, i, u), l.memoryAt(w, o, o.To, off, n, u), from))
 }
 
-// pollQueues takes all work that is done to its next stage, also what that leads to, and returns how much it was.
+// pollQueues handles completed reductions and copies until there are no more, and returns their
+// number.
 func (l *loop) pollQueues() (n int) {
 	for again := true; again && l.err == nil; {
 		again = false
 		for _, q := range l.executor.queues {
 			l.ids = l.pollQueue(q, l.ids[:0])
-			n += len(l.ids) // also of copies for which messages wait
+			n += len(l.ids) // includes the copies that deferred sends wait for
 			for _, id := range l.ids {
 				if id == staging.NoID {
 					continue
@@ -91,7 +93,7 @@ func (l *loop) pollQueues() (n int) {
 	return n
 }
 
-// checkMessage verifies that a message is the one this receive stands for.
+// checkMessage verifies the sequence number, tag and length of a received sub-chunk.
 func (l *loop) checkMessage(c *transport.Completion, o *program.Op, window, u int) error {
 	chunk := l.program.Chunks[o.Chunk]
 	_, n := l.partition.subChunk(chunk, window, u)

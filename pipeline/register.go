@@ -11,21 +11,22 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// DefaultRegisterThreshold is the length in bytes from which registering a part of a chunk beats copying its sub-chunks, measured in
-// docs/PERFORMANCE.md.
+// DefaultRegisterThreshold is the size in bytes from which registering memory is faster than
+// copying it through bounce buffers. See docs/PERFORMANCE.md for the measurements.
 const DefaultRegisterThreshold = 512 << 10
 
-// maxRegistered bounds the memory in bytes that is registered for a run at a time; what is beyond passes through slots.
+// maxRegistered limits the bytes registered on demand at any time. The rest uses bounce buffers.
 const maxRegistered = 64 << 20
 
-// registrations is what a run has registered of memory that the transport does not know.
+// registrations accounts for the memory that a run registers on demand.
 type registrations struct {
 	bytes  int
-	budget int  // how much more may be, as far as is known
-	warned bool // that no more can
+	budget int  // bytes that may still be registered
+	warned bool // a registration failure has been logged
 }
 
-// ensureRegistered makes the bytes of a message ones that the transport can use. It is false when that has to wait for a slot, or has failed.
+// ensureRegistered points req at registered memory, by registering its buffer or substituting a
+// bounce buffer. out is true for a send. It returns false if no bounce buffer is available.
 func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.Request, out bool) bool {
 	u, unregistered := req.Region.(*staging.Unregistered)
 	if !unregistered || req.Len == 0 {
@@ -51,8 +52,9 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 	return true
 }
 
-// register returns a region that holds the window's part of a chunk, and where the channel's unit begins in it, which is at off in u; nil
-// if the unit is to be copied. A channel without slots has no such choice.
+// register registers w's part of the chunk of operation i. It returns the region and the offset in
+// it of c's current sub-chunk, which is at offset off in u. It returns nil if the sub-chunk should
+// be copied instead. A channel without bounce buffers always tries to register.
 func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32, off int) (region transport.MemoryRegion, at int) {
 	o := &l.flow.Ops[i]
 	at = c.subChunk * l.partition.subChunkSize
@@ -76,16 +78,17 @@ func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32,
 		l.registrations.budget -= n
 		return region, at
 	case must:
-		l.fail(fmt.Errorf("pipeline: memory can neither be registered nor copied: %w", err))
+		l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
 	case !l.registrations.warned:
-		l.cfg.Logger.Warn("memory cannot be registered; it is copied instead, which takes longer", "err", err)
+		l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)
 		l.registrations.warned = true
 	}
 	l.registrations.budget = 0
 	return nil, 0
 }
 
-// regionOf is where the registration of a part of a chunk is kept: of the source or the result, which may be the same memory.
+// regionOf returns the cache entry for the registration of part. Each chunk has two entries,
+// because its source and result may be different memory.
 func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion {
 	pair := w.regions[2*chunk:][:2]
 	if pair[0] == nil || pair[0].Memory().Address() == part.Address() {
@@ -94,7 +97,7 @@ func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion 
 	return &pair[1]
 }
 
-// deregister ends the registrations of a window that has ended.
+// deregister releases the registrations of a completed window.
 func (l *loop) deregister(w *window) error {
 	if l.registrations.bytes == 0 {
 		return nil

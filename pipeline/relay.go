@@ -13,23 +13,23 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// bruck passes on all contributions to short messages, in the rounds of schedule.BruckAllGather: log2 of the ranks' number of messages
-// do, and as many connections.
+// bruck distributes eager inputs with the "bruck" AllGather schedule, which needs only O(log n)
+// messages and connections per rank.
 type bruck struct {
 	rounds []round
 	peers  []int
-	inputs staging.Block // the contributions, by rank
-	out    staging.Block // a message
-	in     eagerRecv     // one message at a time
+	inputs staging.Block // all inputs, in rank order
+	out    staging.Block // send buffer
+	in     eagerRecv     // reused in every round
 }
 
-// round is one message to a rank and one from another.
+// A round is one send and one receive.
 type round struct {
 	to, from int
-	out, in  []schedule.Step // at most two of each: blocks may go on at rank 0
+	out, in  []schedule.Step // two steps if the block range wraps around, otherwise one
 }
 
-// plan finds this rank's rounds, and the ranks in them.
+// plan computes this rank's rounds on first use and returns its peers.
 func (y *bruck) plan(j *job.Job) ([]int, error) {
 	if y.rounds != nil {
 		return y.peers, nil
@@ -59,7 +59,7 @@ func (y *bruck) plan(j *job.Job) ([]int, error) {
 	return y.peers, nil
 }
 
-// grow makes buffers for contributions of that many bytes together.
+// grow ensures that the buffers can hold inputs of the given total size.
 func (y *bruck) grow(alloc staging.Allocator, bytes int) (err error) {
 	if y.inputs.Region != nil && len(y.inputs.Bytes()) >= bytes {
 		return nil
@@ -67,7 +67,8 @@ func (y *bruck) grow(alloc staging.Allocator, bytes int) (err error) {
 	if err := y.close(); err != nil {
 		return err
 	}
-	capacity := max(job.FingerprintSize+program.MaxEagerPayload, 1<<bits.Len(uint(bytes/2+job.FingerprintSize-1))) // no message has more than half of them
+	// A message carries at most half of the inputs.
+	capacity := max(job.FingerprintSize+program.MaxEagerPayload, 1<<bits.Len(uint(bytes/2+job.FingerprintSize-1)))
 	for _, b := range []*staging.Block{&y.out, &y.in.block} {
 		if *b, err = alloc(capacity); err != nil {
 			return err
@@ -81,7 +82,7 @@ func (y *bruck) close() error {
 	return errors.Join(y.inputs.Close(), y.out.Close(), y.in.block.Close())
 }
 
-// run executes e's job, to which this rank contributes own.
+// run executes e's job with own as this rank's input.
 func (y *bruck) run(ctx context.Context, e *eager, own []byte) error {
 	n := e.job.MaxSourceLen
 	if err := y.grow(e.alloc, n*e.job.Layout.Ranks); err != nil {
@@ -102,7 +103,7 @@ func (y *bruck) run(ctx context.Context, e *eager, own []byte) error {
 	return nil
 }
 
-// runRound runs a round with blocks of n bytes.
+// runRound runs round d with inputs of n bytes each.
 func (y *bruck) runRound(ctx context.Context, e *eager, d *round, all []byte, n int) error {
 	size, message := 0, y.out.Bytes()[job.FingerprintSize:]
 	for _, s := range d.out {

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestEagerBruck: many ranks add short messages in rank order over few connections each, whatever their
-// number and whatever length came before.
+// TestEagerBruck checks that large groups reduce small inputs in rank order over O(log n)
+// connections per rank, as the message size grows and shrinks.
 func TestEagerBruck(t *testing.T) {
 	leak.Check(t)
 	for _, ranks := range []int{33, 50, 64} {
@@ -24,23 +24,23 @@ func TestEagerBruck(t *testing.T) {
 			src := sources(ranks, count)
 			sum := rankSum(src, count)
 			dst := buffers(ranks, count)
-			noErrors(t, r.run(schedule.Flat(ranks), reduce.Sum, count, dst, src, false))
+			noErrors(t, r.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, dst, src, false))
 			for rank := range dst {
-				assert.True(t, reducetest.SameBits(sum, dst[rank]), "rank %d of %d has another sum of %d", rank, ranks, count)
+				assert.True(t, reducetest.SameBits(sum, dst[rank]), "rank %d of %d: wrong sum, count %d", rank, ranks, count)
 			}
-			noErrors(t, r.run(schedule.Flat(ranks), reduce.Sum, count, src, src, true))
-			assert.True(t, reducetest.SameBits(sum, src[ranks-1]), "%d ranks have another sum of %d in place", ranks, count)
+			noErrors(t, r.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, src, src, true))
+			assert.True(t, reducetest.SameBits(sum, src[ranks-1]), "%d ranks: wrong in-place sum, count %d", ranks, count)
 
 			src, dst = sources(ranks, count), buffers(ranks, count*ranks)
-			noErrors(t, r.run(schedule.FlatAllGather(ranks), reduce.Sum, count, dst, src, false))
+			noErrors(t, r.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src, false))
 			for rank := range dst {
-				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]), "rank %d of %d has gathered something else", rank, ranks)
+				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]), "rank %d of %d: wrong AllGather result", rank, ranks)
 			}
 
 			each := count / ranks
 			src, dst = sources(ranks, each*ranks), buffers(ranks, each)
-			noErrors(t, r.run(schedule.FlatReduceScatter(ranks), reduce.Sum, each, dst, src, false))
-			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)), "%d ranks have other blocks of %d", ranks, each)
+			noErrors(t, r.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, each, dst, src, false))
+			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)), "%d ranks: wrong ReduceScatter result, count %d", ranks, each)
 		}
 		for rank, c := range r.connectors {
 			assert.LessOrEqual(t, len(c.peers), 2*bits.Len(uint(ranks-1)), "rank %d of %d", rank, ranks)

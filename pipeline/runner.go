@@ -16,36 +16,37 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Job is one collective to run.
+// A Job describes one rank's part in one collective call.
 type Job = job.Job
 
-// MaxEagerSize is the longest payload in bytes that Job.Prepare need look at.
+// MaxEagerSize is the largest input in bytes that any eager protocol handles. Pass it to
+// Job.Prepare.
 const MaxEagerSize = program.MaxBruckBytes
 
-// Runner runs jobs over one transport, one after the other. One goroutine at a time owns it; Abort and WaitingFor may be called from any.
+// A Runner executes jobs sequentially over one transport. It is not safe for concurrent use, except
+// for [Runner.Abort], [Runner.WaitingFor] and [Runner.SetWaitingFor].
 type Runner struct {
 	cfg         Config
 	tr          transport.Transport
 	pool        *mem.Pool
 	control     job.Control
-	tracer      *trace.Tracer // nil: nobody wants to know
+	tracer      *trace.Tracer // nil unless Config.CollectStats is set
 	connections connections
 	loop        loop
-	eager       *eager          // nil: no program is for short messages
-	node        *intranode.Node // nil: no rank shares memory with this one
+	eager       *eager          // nil if the eager protocol is disabled
+	node        *intranode.Node // nil without local peers
 	host        *executor
 	devices     devices
-	staging     *staging.Buffer  // of buffers that something does not reach
-	converted   *staging.Buffer  // of those in another type
-	wire        *executor        // of flows in another type
-	connected   *program.Program // the last whose peers are connected
+	staging     *staging.Buffer  // host or shared-memory copy of a job's buffers
+	converted   *staging.Buffer  // copy of a job's buffers in the wire datatype
+	wire        *executor        // runs flows that convert to a wire datatype
+	connected   *program.Program // latest program whose peers were connected
 	batch       batch
 }
 
-// New makes a Runner over tr, which connect connects with the peers of programs when they first run; nil is for programs without messages.
-// Scratch memory comes from pool.
-//
-// With share, which may be nil, it also runs programs on the memory of share's ranks.
+// New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
+// ownership of both. connect opens connections on demand and may be nil if no program sends
+// messages. local describes the ranks that share memory with this one and may be nil.
 func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup, pool *mem.Pool, cfg Config) (*Runner, error) {
 	cfg, err := cfg.Validate(pool.Stats().Limit)
 	if err != nil {
@@ -76,7 +77,7 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 	return r, nil
 }
 
-// Close gives the scratch memory back. The Runner must not be running.
+// Close releases the scratch memory. It must not be called during a run.
 func (r *Runner) Close() error {
 	errs := []error{r.devices.close(), r.host.close(), r.wire.close(), r.staging.Close(), r.converted.Close(), r.connections.close(), r.batch.close()}
 	if r.eager != nil {
@@ -88,29 +89,29 @@ func (r *Runner) Close() error {
 	return errors.Join(errs...)
 }
 
-// Abort makes the current Run, and every later one, return err. The first call wins.
+// Abort makes the current run and all later runs return err. Only the first call has an effect.
 func (r *Runner) Abort(err error) {
 	if !r.control.Abort(err) {
 		return
 	}
 	r.tr.Wake()
 	r.connections.cancel(err)
-	if r.node != nil { // which may sleep on another transport's memory
+	if r.node != nil { // shared memory may belong to a different transport
 		r.node.SharedMemory.Wake()
 	}
 }
 
-// WaitingFor is the rank whose data the current Run is waiting for, or -1.
+// WaitingFor returns the rank that the current run is blocked on, or -1.
 func (r *Runner) WaitingFor() int { return r.control.WaitingFor() }
 
-// SetWaitingFor has WaitingFor return rank while the Connector waits for it.
+// SetWaitingFor sets the rank returned by WaitingFor. It is intended for a blocked [Connector].
 func (r *Runner) SetWaitingFor(rank int) { r.control.SetWaitingFor(rank) }
 
-// TakeStats returns what was measured since the last call, and starts again. Nothing is measured without Config.Stages. The Runner must
-// not be running.
+// TakeStats returns and resets the statistics, which are zero unless [Config.CollectStats] is set.
+// It must not be called during a run.
 func (r *Runner) TakeStats() trace.Stats { return r.tracer.Take() }
 
-// OwnerOf is the rank that shared the memory at an address with this one, for the job that ran last; -1 if none did.
+// OwnerOf returns the local rank whose buffer was mapped at address in the latest job, or -1.
 func (r *Runner) OwnerOf(address uintptr) int {
 	if r.node == nil {
 		return -1
@@ -118,9 +119,11 @@ func (r *Runner) OwnerOf(address uintptr) int {
 	return r.node.OwnerOf(address)
 }
 
-// Run executes j and returns when the result is complete and no request is outstanding. On an error the transport must be closed, and its
-// completions drained with Drain, before the buffers may be touched again. The panic of a user's operator is an error, and so is that of
-// memory which cannot be read, if it panics.
+// Run executes j and returns when the result is complete and no request is outstanding. If j has a
+// DoneEvent, the device may still be writing the result until that event completes.
+//
+// After an error, the caller must close the transport and call [Runner.Drain] before reusing the
+// buffers. A panic in a user-defined operator or from a memory fault is returned as an error.
 func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -131,21 +134,18 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 		return err
 	}
 	r.tracer.StartRun()
-	if err := r.devices.sync(ctx); err != nil { // what the job before left to one
+	if err := r.devices.sync(ctx); err != nil { // the previous job may have left device work pending
 		return err
 	}
-	if !j.OnDevice {
-		return r.run(ctx, j)
+	if j.OnDevice {
+		return r.devices.run(ctx, j)
 	}
-	err = r.devices.run(ctx, j)
-	if err == nil && j.DoneEvent != nil {
-		err = r.devices.recordDone(j)
-	}
-	return err
+	return r.dispatch(ctx, j)
 }
 
-// run executes a job by the way that its program and length ask for. Those of devices do not get here if they are short.
-func (r *Runner) run(ctx context.Context, j *Job) error {
+// dispatch runs j with the protocol that suits its program and size. Small device jobs must already
+// be staged in host memory.
+func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 	p := j.Program
 	switch {
 	case j.Wire != nil && (p.UsesSharedMemory() || p.Mixed() || r.eager != nil && r.eager.accepts(j)):
@@ -155,7 +155,7 @@ func (r *Runner) run(ctx context.Context, j *Job) error {
 	case !p.UsesSharedMemory():
 		return r.runFlow(ctx, j, p, p.Parts[0].Flow)
 	case r.node == nil:
-		return errors.New("pipeline: the program works on other ranks' memory, but no rank shares memory with this one")
+		return errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
 	case p.Mixed():
 		return r.runHierarchical(ctx, j)
 	}
@@ -166,7 +166,7 @@ func (r *Runner) run(ctx context.Context, j *Job) error {
 	return err
 }
 
-// runEager runs a job of short messages.
+// runEager connects j's peers on first use and runs the eager protocol.
 func (r *Runner) runEager(ctx context.Context, j *Job) error {
 	if !j.Eager.Connected {
 		peers, err := r.eager.peers(j)
@@ -181,7 +181,7 @@ func (r *Runner) runEager(ctx context.Context, j *Job) error {
 	return r.eager.run(ctx, j)
 }
 
-// runFlow runs a part of a program that sends messages.
+// runFlow runs f, a message-passing part of p, on the executor that suits j's buffers.
 func (r *Runner) runFlow(ctx context.Context, j *Job, p *program.Program, f *program.Flow) error {
 	if r.connected != p {
 		if err := r.Connect(ctx, p.Peers); err != nil {
@@ -190,15 +190,15 @@ func (r *Runner) runFlow(ctx context.Context, j *Job, p *program.Program, f *pro
 		r.connected = p
 	}
 	if j.OnDevice {
-		return r.devices.runFlowAtSite(ctx, j, p, f)
+		return r.devices.runFlow(ctx, j, p, f)
 	}
 	if j.Wire != nil {
-		return r.loop.runAt(ctx, j, p, f, r.wire)
+		return r.loop.run(ctx, j, p, f, r.wire)
 	}
-	return r.loop.runAt(ctx, j, p, f, r.host)
+	return r.loop.run(ctx, j, p, f, r.host)
 }
 
-// runConverted runs a job on a copy of its buffers in the type in which its elements travel.
+// runConverted runs j on a copy of its buffers converted to the wire datatype.
 func (r *Runner) runConverted(ctx context.Context, j *Job) error {
 	if j.OnDevice {
 		return r.devices.runOnHost(ctx, j)
@@ -210,16 +210,17 @@ func (r *Runner) runConverted(ctx context.Context, j *Job) error {
 		return err
 	}
 	reduce.Convert(k.Source.Bytes(0, k.SourceLen), wire.To, j.SourceBytes(), wire.From, wire.Prescale)
-	if err = r.run(ctx, k); err == nil {
+	if err = r.dispatch(ctx, k); err == nil {
 		reduce.Convert(j.Result.Bytes(0, j.ResultLen), wire.From, k.Result.Bytes(0, k.ResultLen), wire.To, 1)
 	}
 	return err
 }
 
-// runHierarchical runs a job whose program works on shared memory within the host and sends messages between hosts: part by part, each on the
-// whole message. Callers keep messages short enough for a stand-in of private buffers.
+// runHierarchical runs a program that uses shared memory within hosts and messages between them.
+// Its parts run in sequence, each on the whole buffer. Non-shared buffers are staged in full, so
+// the caller must limit their size.
 func (r *Runner) runHierarchical(ctx context.Context, j *Job) (err error) {
-	if r.connected != j.Program { // all of it, before anybody waits for this rank's memory
+	if r.connected != j.Program { // connect before local ranks start to wait for this one
 		if err := r.Connect(ctx, j.Program.Peers); err != nil {
 			return err
 		}
@@ -244,7 +245,7 @@ func (r *Runner) runHierarchical(ctx context.Context, j *Job) (err error) {
 		part := &p.Parts[i]
 		if part.Flow == nil {
 			err = r.node.RunOps(ctx, part.SharedOps)
-		} else if err = r.node.Sync(ctx); err == nil { // it sends what the part before has added
+		} else if err = r.node.Sync(ctx); err == nil { // the flow sends the previous part's output
 			err = r.runFlow(ctx, k, p, part.Flow)
 		}
 		if err != nil {
@@ -258,8 +259,8 @@ func (r *Runner) runHierarchical(ctx context.Context, j *Job) (err error) {
 	return nil
 }
 
-// Connect opens the connections to those of peers that are not connected yet. All of them do the same, here or in a collective. The Runner
-// must not be running.
+// Connect opens connections to the peers that are not connected yet. Each of them must do the same,
+// either by calling Connect or in a collective. It must not be called during a run.
 func (r *Runner) Connect(ctx context.Context, peers []int) error {
 	missing, err := r.connections.open(ctx, &r.control, peers, r.connections.connect)
 	if err != nil {
@@ -268,8 +269,8 @@ func (r *Runner) Connect(ctx context.Context, peers []int) error {
 	return r.reserve(missing)
 }
 
-// reserve takes the memory now that short messages and flows with all sources at once may need, and gives the channels of new peers a slot
-// for copies, as long as there is some. Later a program may have registered all that may be.
+// reserve preallocates eager buffers, scratch slots and bounce buffers for new peers if the
+// transport pins memory. The application might otherwise exhaust the locked-memory limit first.
 func (r *Runner) reserve(peers []int) error {
 	if len(peers) == 0 || !r.tr.Caps().PinsMemory {
 		return nil
@@ -290,8 +291,8 @@ func (r *Runner) reserve(peers []int) error {
 	return nil
 }
 
-// Drain reaps what a closed transport still reports, so that no request is outstanding on the caller's memory, and none of that is
-// registered any more.
+// Drain discards the remaining completions of a closed transport, releases on-demand registrations
+// and revokes local peers' access, so that the caller can reuse its buffers.
 func (r *Runner) Drain() {
 	r.devices.drain()
 	for {
@@ -301,7 +302,7 @@ func (r *Runner) Drain() {
 	}
 	if r.loop.windows != nil {
 		for _, w := range r.loop.windows {
-			_ = r.loop.deregister(w) // the transport has closed, and reported why
+			_ = r.loop.deregister(w) // the failure has already been reported
 		}
 	}
 	if r.node != nil {

@@ -22,8 +22,9 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the scenarios in testdata")
 
-// TestScenarios plays the files in testdata: dialogues of the loops of some ranks, one turn after the other, that say what each does. They
-// are there to be read. A line "run" begins one, "turn RANK" lets a rank's loop turn once, and what stands below is what it did.
+// TestScenarios replays the transcripts in testdata, which also document the progress loop. A "run"
+// line starts a collective, "progress RANK" calls that rank's loop.progress once, and the indented
+// lines are the expected actions.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	require.NoError(t, err)
@@ -37,18 +38,18 @@ func TestScenarios(t *testing.T) {
 				require.NoError(t, os.WriteFile(file, []byte(got), 0o644))
 				return
 			}
-			assert.Equal(t, string(text), got, "run this with -update if the loop does as it should")
+			assert.Equal(t, string(text), got, "run with -update if the change is intended")
 		})
 	}
 }
 
-// play repeats the comments and commands of a scenario, with what happens now.
+// play executes the commands in text and returns the new transcript.
 func play(t *testing.T, text string) string {
 	var out strings.Builder
 	var s *scenario
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, "  ") {
-			continue // what happened before
+			continue // expected output
 		}
 		out.WriteString(line)
 		command := strings.Fields(line)
@@ -58,7 +59,7 @@ func play(t *testing.T, text string) string {
 			s = newScenario(t, strings.TrimSpace(strings.TrimPrefix(line, "run")))
 		default:
 			var rank int
-			_, err := fmt.Sscanf(line, "turn %d", &rank)
+			_, err := fmt.Sscanf(line, "progress %d", &rank)
 			require.NoError(t, err, "%q", line)
 			out.WriteString(s.progress(rank))
 		}
@@ -66,22 +67,22 @@ func play(t *testing.T, text string) string {
 	return out.String()
 }
 
-// scenario has the loops of all ranks of a job, with a network and processors that tell what they are asked to do.
+// A scenario runs the loops of all ranks on a fake transport and stream that log every action.
 type scenario struct {
 	t     *testing.T
 	ranks []*fakeRank
 	wires map[[2]int]*wire
 }
 
-// wire is the messages from one rank to another: posted sends and receives, and completions that were not polled.
+// A wire holds the unmatched sends and receives from one rank to another.
 type wire struct{ sends, recvs []transport.Request }
 
-// newScenario reads "allreduce ring ranks 3 numbers 48 subchunk 64 depth 2".
+// newScenario parses a description such as "allreduce ring ranks 3 count 48 subchunk 64 depth 2".
 func newScenario(t *testing.T, what string) *scenario {
 	var collective, algorithm string
 	var ranks, count int
 	var c Config
-	_, err := fmt.Sscanf(what, "%s %s ranks %d numbers %d subchunk %d depth %d", &collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
+	_, err := fmt.Sscanf(what, "%s %s ranks %d count %d subchunk %d depth %d", &collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
 	require.NoError(t, err, "%q", what)
 	kind, err := schedule.ParseCollective(collective)
 	require.NoError(t, err)
@@ -92,24 +93,25 @@ func newScenario(t *testing.T, what string) *scenario {
 		s.ranks = append(s.ranks, newFakeRank(t, s, rule, rank, count, c))
 	}
 	for _, a := range s.ranks {
-		require.NoError(t, a.loop.start(a.job, a.job.Program, a.job.Program.Parts[0].Flow, a.loop.executor))
+		require.NoError(t, a.loop.prepare(a.job, a.job.Program, a.job.Program.Parts[0].Flow, a.loop.executor))
+		require.NoError(t, a.loop.postFingerprints())
 		a.log.Reset()
 	}
 	return s
 }
 
-// progress lets a rank's loop turn once.
+// progress advances rank's loop once and returns its log.
 func (s *scenario) progress(rank int) string {
 	a := s.ranks[rank]
 	a.log.Reset()
 	if a.loop.finished() {
-		return "  has finished\n"
+		return "  already finished\n"
 	}
 	_, err := a.loop.progress()
 	require.NoError(s.t, err)
-	a.loop.advanceWindows() // which retires what is done
+	a.loop.advanceWindows() // retire completed windows
 	if a.loop.finished() {
-		fmt.Fprintf(&a.log, "  is done, with %v\n", a.result())
+		fmt.Fprintf(&a.log, "  finishes with %v\n", a.result())
 	}
 	if a.log.Len() == 0 {
 		return "  waits for rank " + fmt.Sprint(a.loop.blockedOn()) + "\n"
@@ -117,7 +119,7 @@ func (s *scenario) progress(rank int) string {
 	return a.log.String()
 }
 
-// fakeRank is one rank: its loop, and the transport and stream that this uses.
+// A fakeRank is the transport and stream of one rank's loop.
 type fakeRank struct {
 	transport.Transport
 	reduce.HostStream
@@ -158,7 +160,7 @@ func newFakeRank(t *testing.T, s *scenario, rule *schedule.Schedule, rank, count
 	return a
 }
 
-// result is what the buffer holds, each run of equal numbers once.
+// result returns the buffer with consecutive duplicates removed.
 func (a *fakeRank) result() (parts []float32) {
 	for i, v := range a.data {
 		if i == 0 || v != a.data[i-1] {
@@ -168,7 +170,7 @@ func (a *fakeRank) result() (parts []float32) {
 	return parts
 }
 
-// region is memory with a name.
+// region is a fake memory registration.
 type region struct {
 	name string
 	m    mem.Memory
@@ -178,7 +180,7 @@ func (r *region) Memory() mem.Memory { return r.m }
 func (r *region) Close() error       { return nil }
 
 func (a *fakeRank) Caps() transport.Caps {
-	return transport.Caps{Name: "stage", MaxMessage: 1 << 20, QueueDepth: 64}
+	return transport.Caps{Name: "fake", MaxMessage: 1 << 20, QueueDepth: 64}
 }
 func (a *fakeRank) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return &region{"slot", m}, nil
@@ -192,10 +194,10 @@ func (a *fakeRank) Poll(done []transport.Completion) (int, error) {
 	return n, nil
 }
 
-// describe names a part of memory: its number where it lies in the buffer, or the slot.
+// describe names m as a range of buffer elements or as a slot.
 func (a *fakeRank) describe(m mem.Memory) string {
 	if at := m.Address() - mem.Of(a.data).Address(); at < uintptr(4*len(a.data)) {
-		return fmt.Sprintf("numbers %d to %d", at/4, int(at)/4+m.Len()/4-1)
+		return fmt.Sprintf("elements %d to %d", at/4, int(at)/4+m.Len()/4-1)
 	}
 	for i := range a.loop.executor.slots.Count() {
 		if a.loop.executor.slots.Memory(int16(i), 1).Address() == m.Address() {
@@ -205,7 +207,7 @@ func (a *fakeRank) describe(m mem.Memory) string {
 	return "other memory"
 }
 
-// Reduce is what the processor does.
+// Reduce logs and performs a reduction.
 func (a *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	var names []string
 	for _, x := range xs {
@@ -213,13 +215,13 @@ func (a *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...me
 	}
 	end := ""
 	if ranks > 0 {
-		end = fmt.Sprintf(", which has the contributions of all %d ranks", ranks)
+		end = fmt.Sprintf(", completing the result of %d ranks", ranks)
 	}
-	fmt.Fprintf(&a.log, "  adds %s into %s%s\n", strings.Join(names, " and "), a.describe(dst), end)
+	fmt.Fprintf(&a.log, "  reduces %s into %s%s\n", strings.Join(names, " and "), a.describe(dst), end)
 	return a.HostStream.Reduce(f, dst, ranks, xs...)
 }
 
-// fakeConn is one rank's end of a connection.
+// A fakeConn is one end of a connection.
 type fakeConn struct {
 	a    *fakeRank
 	peer int
@@ -240,7 +242,7 @@ func (e *fakeConn) PostSend(r transport.Request) error {
 
 func (e *fakeConn) PostRecv(r transport.Request) error {
 	if requestID(r.ID).kind() == subChunkDone {
-		fmt.Fprintf(&e.a.log, "  has %s ready for rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+		fmt.Fprintf(&e.a.log, "  posts a receive into %s from rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
 	}
 	w := e.a.scenario.wire(e.peer, e.a.rank)
 	w.recvs = append(w.recvs, r)
@@ -257,7 +259,7 @@ func (s *scenario) wire(from, to int) *wire {
 	return w
 }
 
-// deliver moves messages whose both ends are posted.
+// deliver completes matching sends and receives.
 func (s *scenario) deliver(from, to int) {
 	w := s.wire(from, to)
 	for len(w.sends) > 0 && len(w.recvs) > 0 {

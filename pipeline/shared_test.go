@@ -23,14 +23,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// fakeCMA stands in for the kernel's copies out of private memory.
+// fakeCMA emulates cross-memory attach.
 type fakeCMA struct {
 	mu      sync.Mutex
 	private map[uintptr][]byte // by address of the first byte
 	copied  int
 }
 
-// hidingSharedMemory is a Direct that hides its rank's buffers.
+// hidingSharedMemory can make its rank's buffers appear non-shared.
 type hidingSharedMemory struct {
 	transport.SharedMemory
 	hide bool
@@ -53,10 +53,10 @@ func (s hidingSharedMemory) ReadCMA(dst []byte, peer int, from uintptr) error {
 			return nil
 		}
 	}
-	return errors.New("nobody's memory")
+	return errors.New("address is not mapped")
 }
 
-// localGroup is ranks of one process that share memory, all or some of it.
+// A localGroup is a set of in-process ranks that communicate through shared memory.
 type localGroup struct {
 	t       *testing.T
 	ranks   int
@@ -107,23 +107,22 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, 
 	return r
 }
 
-// plans are the direct plan of a collective and what takes its place where
-// results cannot be written.
+// directPlans returns the shared-memory plan for c and its variant that never writes to peers.
 func directPlans(c schedule.Collective, n, root int) (push, pull schedule.Plan) {
 	switch c {
 	case schedule.ReduceScatter:
-		push = schedule.DirectReduceScatter(n)
+		push = planOf(schedule.ReduceScatter, "direct", n)
 	case schedule.AllGather:
-		push = schedule.DirectAllGather(n)
+		push = planOf(schedule.AllGather, "direct", n)
 	case schedule.Broadcast:
-		push = schedule.DirectBroadcast(n, root)
+		push = rootedPlan(schedule.Broadcast, "direct", n, root)
 	default:
-		return schedule.Direct(n), schedule.DirectPull(n)
+		return planOf(schedule.AllReduce, "direct", n), planOf(schedule.AllReduce, "direct-pull", n)
 	}
 	return push, push
 }
 
-// bufferLengths are the lengths of source and result in elements.
+// bufferLengths returns the source and result lengths in elements.
 func bufferLengths(c schedule.Collective, ranks, count int) (src, dst int) {
 	switch c {
 	case schedule.ReduceScatter:
@@ -134,8 +133,8 @@ func bufferLengths(c schedule.Collective, ranks, count int) (src, dst int) {
 	return count, count
 }
 
-// run executes a collective `times` times on every rank, each time on new data,
-// and compares every element with a loop in rank order.
+// run executes a collective repeatedly on fresh data and compares each result with a sequential
+// reference.
 func (r *localGroup) run(c schedule.Collective, root, count, times int, inPlace bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), 30*time.Second)
@@ -204,7 +203,7 @@ func (r *localGroup) runRank(ctx context.Context, rank int, push, pull schedule.
 	return nil
 }
 
-// expose lets the stand-in for the kernel copy from these buffers.
+// expose makes buffers readable through the fake CMA.
 func (r *localGroup) expose(buffers ...[]float32) {
 	r.k.mu.Lock()
 	defer r.k.mu.Unlock()
@@ -215,8 +214,7 @@ func (r *localGroup) expose(buffers ...[]float32) {
 	}
 }
 
-// expected is the result on rank, by the definition of the collective and of the
-// order of additions.
+// expected returns the reference result of iteration i on rank.
 func expected(c schedule.Collective, ranks, rank, root, count, i int) []float32 {
 	nsrc, ndst := bufferLengths(c, ranks, count)
 	data := make([][]float32, ranks)
@@ -246,20 +244,20 @@ func expected(c schedule.Collective, ranks, rank, root, count, i int) []float32 
 	return want
 }
 
-// TestShared: every collective, on every mix of shared and private buffers, is
-// the sum in rank order, bit by bit.
+// TestShared checks for bit-exact, rank-ordered results with every mix of shared and non-shared
+// buffers.
 func TestShared(t *testing.T) {
 	leak.Check(t)
 	mixes := map[string]struct {
 		hide     func(rank int) bool
 		strategy intranode.CopyStrategy
 	}{
-		"shared":   {func(int) bool { return false }, intranode.LargeBlocks},
-		"private":  {func(int) bool { return true }, intranode.LargeBlocks},
-		"mixed":    {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
-		"fetched":  {func(int) bool { return true }, intranode.CMA},
-		"some":     {func(rank int) bool { return rank == 1 }, intranode.CMA},
-		"measured": {func(int) bool { return true }, intranode.Auto},
+		"shared":     {func(int) bool { return false }, intranode.LargeBlocks},
+		"non-shared": {func(int) bool { return true }, intranode.LargeBlocks},
+		"mixed":      {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
+		"cma":        {func(int) bool { return true }, intranode.CMA},
+		"mixed-cma":  {func(rank int) bool { return rank == 1 }, intranode.CMA},
+		"auto":       {func(int) bool { return true }, intranode.Auto},
 	}
 	for name, mix := range mixes {
 		for _, ranks := range []int{1, 2, 3, 5} {
@@ -276,7 +274,7 @@ func TestShared(t *testing.T) {
 					}
 				}
 				if mix.strategy == intranode.CMA && ranks > 2 && r.k.copied == 0 {
-					t.Error("nothing was fetched")
+					t.Error("CMA was not used")
 				}
 			})
 		}

@@ -13,29 +13,29 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// executor is where a flow's sub-chunks are worked on: the processor, or a device. It has the slots there, and the queues that add and copy.
-// The loop does not ask which it is.
+// An executor provides a flow with scratch slots and with queues for reductions and copies. It
+// hides from the loop whether they belong to the CPU or a device.
 type executor struct {
 	slots          staging.Slots
-	allocBounce    staging.Allocator // makes the slots that messages pass through when the transport does not know their memory
+	allocBounce    staging.Allocator // allocates bounce buffers for unregistered memory
 	bounces        map[*channel]*staging.Slots
-	capacity       int              // bytes that slots may take
-	work           *staging.Queue   // adds
+	capacity       int              // limit in bytes for slots
+	work           *staging.Queue   // reductions
 	out            *staging.Queue   // copies from the job's buffers to slots
 	in             *staging.Queue   // copies from slots to the job's buffers
-	device         reduce.Device    // whose memory slots and buffers are; nil: the host's
-	hostReduction  bool             // the buffers are a device's, but the slots are the host's
-	queues         []*staging.Queue // all three
-	loggedFallback bool             // that messages pass the host although this is near a device
+	device         reduce.Device    // holds the slots and buffers; nil for the host
+	hostReduction  bool             // buffers are on a device, slots on the host
+	queues         []*staging.Queue // work, in and out
+	loggedFallback bool
 }
 
-// maxStagingBytes is how many bytes slots take that stand in for buffers, unless a single window needs more.
+// maxStagingBytes limits the slot memory of staged programs, unless a single window needs more.
 const maxStagingBytes = 32 << 20
 
-// errNoDeviceMemory says that a device has no memory for a flow's slots.
-var errNoDeviceMemory = errors.New("no memory for slots")
+// errNoDeviceMemory indicates that an on-device executor could not allocate a flow's slots.
+var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
-// openQueues opens those of a device that adds.
+// openQueues creates the queues of an on-device executor.
 func (s *executor) openQueues(d reduce.Device, m *trace.Tracer) (err error) {
 	if s.work, err = staging.NewQueue(d, m, trace.Reducing, false); err != nil {
 		return err
@@ -48,7 +48,7 @@ func (s *executor) openQueues(d reduce.Device, m *trace.Tracer) (err error) {
 	return err
 }
 
-// newHostExecutor makes the site of the processor. Each channel has slots of its own to pass through, so that none waits for another's peer.
+// newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, m *trace.Tracer) *executor {
 	s := &executor{allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{}, capacity: pool.Stats().Limit / 4 * 3,
 		work: staging.NewCPUQueue(m, trace.Reducing), out: staging.NewCPUQueue(m, trace.Copying), in: staging.NewCPUQueue(m, trace.Copying)}
@@ -57,7 +57,7 @@ func newHostExecutor(tr transport.Transport, pool *mem.Pool, m *trace.Tracer) *e
 	return s
 }
 
-// queueFor is the queue that does o.
+// queueFor returns the queue that executes o.
 func (s *executor) queueFor(o *program.Op) *staging.Queue {
 	switch {
 	case o.Kind == program.Reduce:
@@ -68,15 +68,17 @@ func (s *executor) queueFor(o *program.Op) *staging.Queue {
 	return s.in
 }
 
-// busy says that a device is at work.
+// busy reports whether any queue has pending work.
 func (s *executor) busy() bool { return slices.ContainsFunc(s.queues, (*staging.Queue).Busy) }
 
-// allocSlots makes the slots of the flow that begins, and decides how much of it is in flight. Depths and windows change no result, and may
-// differ between ranks.
+// allocSlots allocates the slots for l's flow, lowering its depth and window count to fit the
+// capacity. Neither affects results, and both may differ between ranks.
 //
-// One source, as in a ring, needs room for two windows only: number n of what a rank sends meets number n of what the next receives, and a
-// sub-chunk received as number n is sent as number n plus a window. Summed around the ring both advance together, so some rank always holds
-// at most a window of them, and can go on. Copies of a source take their slots when a window begins, and need them all.
+// A flow with one source, such as a ring, needs slots for only two windows. A rank's nth send
+// matches its successor's nth receive, and its nth receive is forwarded one window later. Sends and
+// receives summed around the ring advance together, so some rank always holds at most one window
+// and can make progress. Staged programs take slots as soon as a window starts, so they need them
+// for every window.
 func (s *executor) allocSlots(l *loop) error {
 	l.depth, l.maxWindows = l.cfg.Depth, min(windowsInFlight, max(1, l.partition.windows))
 	need := func() int {
@@ -104,8 +106,9 @@ func (s *executor) allocSlots(l *loop) error {
 	return nil
 }
 
-// allocBounces gives channels as many slots as they have sub-chunks in flight. On the host it may be fewer, and none where only buffers are
-// to pass through: it can register these instead.
+// allocBounces gives each channel one bounce buffer per sub-chunk in flight. Channels do not share
+// them, so a slow peer cannot block the others. A host executor accepts fewer, and even none unless
+// needed is set, because it can register the job's buffers instead.
 func (s *executor) allocBounces(l *loop, channels []*channel, needed bool) error {
 	for _, c := range channels {
 		p := s.bounces[c]
@@ -125,7 +128,7 @@ func (s *executor) allocBounces(l *loop, channels []*channel, needed bool) error
 	return nil
 }
 
-// allocError is the error of a flow that cannot begin here.
+// allocError wraps an on-device executor's allocation error so that the caller can fall back.
 func (s *executor) allocError(err error) error {
 	if s.device == nil {
 		return err
@@ -133,17 +136,17 @@ func (s *executor) allocError(err error) error {
 	return fmt.Errorf("%w: %w", errNoDeviceMemory, err)
 }
 
-// reserveBounces gives the channels of a new peer a slot, if there is memory for that.
+// reserveBounces gives each channel one bounce buffer, as far as memory allows.
 func (s *executor) reserveBounces(size int, channels ...*channel) {
 	for _, c := range channels {
 		p := &staging.Slots{Alloc: s.allocBounce}
 		if s.bounces[c] = p; p.Reset(size, 1) != nil {
-			return // the others register all
+			return // the remaining channels register on demand
 		}
 	}
 }
 
-// stop ends all that was posted.
+// stop stops all queues.
 func (s *executor) stop() error { return errors.Join(s.work.Stop(), s.out.Stop(), s.in.Stop()) }
 
 func (s *executor) close() error {

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// TestScratchSuffices: the scratch memory of a group is enough for any flow, also of ranks that pass on the blocks of many others, and
-// most of it stays free where these are short.
+// TestScratchSuffices checks that the default pool is large enough for ranks that forward many
+// blocks, and that small blocks use little of it.
 func TestScratchSuffices(t *testing.T) {
 	for _, c := range []struct {
 		collective          schedule.Collective

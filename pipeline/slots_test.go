@@ -11,12 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestSlotsReservedForStraggler: sources that are early leave slots for one that is late.
+// TestSlotsReservedForStraggler checks that fast peers cannot take the slots that a slow peer
+// needs.
 func TestSlotsReservedForStraggler(t *testing.T) {
 	for _, c := range []struct {
 		plan         schedule.Plan
 		depth, lanes int
-	}{{schedule.Exchange(7), 2, 7}, {schedule.Halving(16), 1, 1}} {
+	}{{planOf(schedule.AllReduce, "pairwise", 7), 2, 7}, {planOf(schedule.AllReduce, "halving-doubling", 16), 1, 1}} {
 		t.Run(fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", c.plan.Name, c.plan.Ranks, c.depth, c.lanes), func(t *testing.T) {
 			r := newTestGroup(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
 			count := c.plan.Chunks * 16 * 40

@@ -10,13 +10,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// fingerprints are the places of the messages that open a run: each peer has one for the outgoing fingerprint, followed by one for each
-// lane's incoming fingerprint.
+// fingerprints holds the buffers of the messages that start a run. Each peer has one send buffer
+// followed by one receive buffer per lane.
 type fingerprints struct {
 	alloc   staging.Allocator
 	pages   []staging.Block
-	peers   []int                     // by number: the source
-	pending int                       // stamps of this run not completed
+	peers   []int                     // peer of each buffer
+	pending int                       // incomplete fingerprint requests in this run
 	want    [job.FingerprintSize]byte // scratch space for the expected fingerprint
 }
 
@@ -25,7 +25,7 @@ const (
 	fingerprintsPerPage = fingerprintPageSize / job.FingerprintSize
 )
 
-// add makes places for the lanes of a peer, and returns the first one's number.
+// add allocates the buffers for peer and returns the index of the first.
 func (s *fingerprints) add(peer, lanes int) (first int, err error) {
 	first = len(s.peers)
 	for range 1 + lanes {
@@ -41,7 +41,7 @@ func (s *fingerprints) add(peer, lanes int) (first int, err error) {
 	return first, nil
 }
 
-// at is where a stamp is.
+// at returns the location of a buffer.
 func (s *fingerprints) at(number int) (region transport.MemoryRegion, off int) {
 	return s.pages[number/fingerprintsPerPage].Region, number % fingerprintsPerPage * job.FingerprintSize
 }
@@ -51,7 +51,7 @@ func (s *fingerprints) bytes(number int) []byte {
 	return region.Memory().Bytes()[off:][:job.FingerprintSize]
 }
 
-// postFingerprints opens the run on every connection of the program.
+// postFingerprints starts the fingerprint exchange on every connection of the flow.
 func (l *loop) postFingerprints() error {
 	s := &l.connections.fingerprints
 	s.pending = 0
@@ -79,10 +79,10 @@ func (l *loop) postFingerprints() error {
 	return nil
 }
 
-// fingerprintTag marks a stamp.
+// fingerprintTag marks a message that contains only a fingerprint.
 const fingerprintTag = 1
 
-// completeFingerprint judges a stamp that came in.
+// completeFingerprint handles the completion of a fingerprint message and validates a received one.
 func (l *loop) completeFingerprint(t requestID, c *transport.Completion) error {
 	s := &l.connections.fingerprints
 	s.pending--

@@ -13,69 +13,74 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// P2POp is a message from one rank to another, outside of collectives.
+// A P2POp is a point-to-point send or receive.
 type P2POp struct {
 	Peer   int
-	Send   bool // to Peer; else from it
+	Send   bool // false for a receive
 	Buffer job.Buffer
 	Len    int // bytes
-	// Fingerprint says what it is, the same at both ends. It goes ahead of the bytes.
+	// Fingerprint describes the operation and must match at both ends. It is sent before the data.
 	Fingerprint [job.FingerprintSize]byte
 }
 
-// BatchHooks is how two ranks that are not connected find each other for a transfer, while both go on with others.
+// BatchHooks lets [Runner.RunBatch] connect to new peers and validate messages.
 type BatchHooks struct {
-	// WaitForPeer returns when peer wants to be connected with this rank, which wants it too. It runs beside the transfers.
+	// WaitForPeer blocks until peer is also ready to connect. It runs in its own goroutine while
+	// other operations make progress.
 	WaitForPeer func(ctx context.Context, peer int) error
-	// Connect opens the connections to a peer for whom Await has returned. It leaves alone what is in flight on others.
+	// Connect connects to a peer after WaitForPeer has returned. It must not disturb requests in
+	// flight on other connections.
 	Connect Connector
-	// Check judges the stamp of what comes in.
-	Check func(t *P2POp, stamp []byte) error
+	// Check validates the fingerprint received for an operation.
+	Check func(t *P2POp, fingerprint []byte) error
 }
 
-// batch runs several at the same time. Those with the same peer and direction go one after the other, through a stream.
+// batch runs point-to-point operations concurrently. Operations with the same peer and direction
+// form a stream and run in order.
 type batch struct {
 	r              *Runner
 	hooks          *BatchHooks
 	streams        []*stream
-	pages          []staging.Block // for the stamps of each stream
-	messageSize    int             // bytes in a message
-	slotsPerStream int             // slots of the host's that a stream may have
+	pages          []staging.Block // fingerprint buffers, one page per stream
+	messageSize    int             // maximum, in bytes
+	slotsPerStream int
 	ready          chan peerReady
-	newPeers       []int // peers that were connected meanwhile
+	newPeers       []int // peers connected during this batch
 	completions    [pollBatch]transport.Completion
 }
 
-// peerReady says that a peer is ready to be connected, or why it never will be.
+// peerReady is the result of BatchHooks.WaitForPeer.
 type peerReady struct {
 	peer int
 	err  error
 }
 
-// maxP2PMessage is the longest message in bytes that transfers are cut into. Many may run at the same time, each through slots of its own.
+// maxP2PMessage is the maximum point-to-point message size in bytes. It is small because every
+// concurrent stream needs its own slots.
 const maxP2PMessage = 128 << 10
 
-// stream is what goes to a peer, or comes from it.
+// A stream is the sequence of operations to or from one peer.
 type stream struct {
 	peer     int
 	send     bool
-	conn     transport.Conn // nil: there is none yet
-	queue    []*P2POp       // not posted in full, oldest first
-	off      int            // how much of the first is posted; -1: its stamp is not
-	inFlight []p2pMessage   // posted, oldest first
+	conn     transport.Conn // nil until connected
+	queue    []*P2POp       // not yet fully posted, oldest first
+	off      int            // bytes of queue[0] posted, or -1 before its fingerprint
+	inFlight []p2pMessage   // oldest first
 	posted   int
-	slots    int // of the flying
+	slots    int // slots held by inFlight
 }
 
-// p2pMessage is a posted message: a stamp or bytes of a transfer.
+// A p2pMessage is a posted fingerprint or data fragment.
 type p2pMessage struct {
 	*P2POp
-	off, n      int // off is -1 for a stamp
+	off, n      int // off is -1 for a fingerprint
 	slot        int16
 	fingerprint []byte
 }
 
-// RunBatch runs ts, and returns when all are done. All ranks that they name run their ends.
+// RunBatch runs ops concurrently and returns when all have completed. Each peer must run the
+// matching operations. Errors require the same cleanup as those of [Runner.Run].
 func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) error {
 	if err := r.control.Aborted(); err != nil {
 		return err
@@ -85,7 +90,7 @@ func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) er
 	}
 	x := &r.batch
 	x.r, x.hooks, x.streams, x.newPeers, x.messageSize = r, &hooks, x.streams[:0], x.newPeers[:0], min(r.cfg.SubChunk, maxP2PMessage)
-	longest := 0 // of the messages that need slots
+	longest := 0 // largest message that needs a slot
 	for i := range ops {
 		if staging.IsUnregistered(ops[i].Buffer.Region) {
 			longest = max(longest, min(ops[i].Len, x.messageSize))
@@ -104,7 +109,7 @@ func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) er
 	end := x.waitForPeers(ctx)
 	defer func() {
 		end()
-		clear(x.streams) // which know the caller's memory
+		clear(x.streams) // drop references to the caller's memory
 	}()
 	if err := x.run(ctx); err != nil {
 		return err
@@ -112,7 +117,7 @@ func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) er
 	return r.reserve(x.newPeers)
 }
 
-// add queues a transfer.
+// add appends t to its stream, creating the stream if necessary.
 func (x *batch) add(t *P2POp) error {
 	i := slices.IndexFunc(x.streams, func(s *stream) bool { return s.peer == t.Peer && s.send == t.Send })
 	if i < 0 {
@@ -134,8 +139,8 @@ func (x *batch) add(t *P2POp) error {
 	return nil
 }
 
-// waitForPeers awaits the peers that are not connected, each for itself: one may be ready only when it has heard from another. The function that
-// it returns ends that.
+// waitForPeers waits for each unconnected peer in a separate goroutine, because one peer may become
+// ready only after communicating with another. The returned function stops the goroutines.
 func (x *batch) waitForPeers(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -152,7 +157,7 @@ func (x *batch) waitForPeers(ctx context.Context) (end func()) {
 	return func() { cancel(); wg.Wait() }
 }
 
-// connect connects with who is ready.
+// connect connects to the peers that have become ready.
 func (x *batch) connect(ctx context.Context) error {
 	for {
 		select {
@@ -224,7 +229,7 @@ func (x *batch) run(ctx context.Context) error {
 	}
 }
 
-// blockedOn is a rank that has not done its part.
+// blockedOn returns a peer that is unconnected or has messages in flight, or -1.
 func (x *batch) blockedOn() int {
 	for _, s := range x.streams {
 		if len(s.inFlight) > 0 || s.conn == nil {
@@ -234,7 +239,7 @@ func (x *batch) blockedOn() int {
 	return -1
 }
 
-// post posts what it can of a stream, which is number i.
+// post posts as many messages as possible for s, the ith stream.
 func (x *batch) post(ctx context.Context, i int, s *stream) error {
 	slots := &x.r.host.slots
 	for len(s.queue) > 0 && len(s.inFlight) < x.r.cfg.Depth {
@@ -293,7 +298,7 @@ func (x *batch) post(ctx context.Context, i int, s *stream) error {
 	return nil
 }
 
-// complete takes account of a message.
+// complete handles a completion and validates a received message.
 func (x *batch) complete(ctx context.Context, c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
@@ -306,7 +311,7 @@ func (x *batch) complete(ctx context.Context, c *transport.Completion) error {
 			return x.hooks.Check(p.P2POp, p.fingerprint)
 		}
 		if tag := subChunkTag(0, 0, p.off/x.messageSize); p.off < 0 || c.N != p.n || c.Tag != tag {
-			return unexpectedMessage(x.r.tr, c, fmt.Sprintf("%d bytes from %d on of a transfer", p.n, p.off))
+			return unexpectedMessage(x.r.tr, c, fmt.Sprintf("%d bytes at offset %d of a point-to-point operation", p.n, p.off))
 		}
 		if p.slot >= 0 {
 			if err := x.r.devices.copy(ctx, p.Buffer.Memory(p.off, p.n), x.r.host.slots.Memory(p.slot, p.n)); err != nil {
@@ -321,7 +326,7 @@ func (x *batch) complete(ctx context.Context, c *transport.Completion) error {
 	return nil
 }
 
-// copy copies memory, some of which may be a device's, and returns when that is done.
+// copy synchronously copies src to dst. Either may be device memory.
 func (d *devices) copy(ctx context.Context, dst, src mem.Memory) error {
 	on := dst.Device()
 	if on == nil {

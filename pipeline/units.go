@@ -6,23 +6,24 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// subChunksPerWindow is how many sub-chunks of each chunk form a window: enough that a rank sends one while it waits for the next, few enough
-// that all of a window stays in the cache. A sub-chunk is called a unit here.
+// subChunksPerWindow is the number of sub-chunks of each chunk in a window. It is large enough to
+// overlap sends with receives and small enough for a window to stay in the cache.
 const subChunksPerWindow = 4
 
-// minSubChunk is the smallest sub-chunk in bytes that a message is cut into to overlap its transfer with its reduction.
+// minSubChunk is the smallest size in bytes at which splitting a chunk to overlap transfer and
+// reduction pays off.
 const minSubChunk = 128 << 10
 
-// maxForwardedBytes is how many bytes of the blocks of all ranks a window has.
+// maxForwardedBytes limits the total size of a Gather or Scatter window.
 const maxForwardedBytes = 32 << 20
 
-// partition divides the chunks of a message into sub-chunks and windows.
+// A partition divides the chunks of a layout into sub-chunks and windows.
 type partition struct {
 	*schedule.Layout
-	subChunkSize int // bytes, a multiple of the element's size
-	slotSize     int // bytes that any sub-chunk fits into
+	subChunkSize int // bytes; a multiple of the element size
+	slotSize     int // bytes; enough for any sub-chunk
 	windows      int
-	perWindow    int // how many a window has of the longest chunk
+	perWindow    int // sub-chunks of the largest chunk in one window
 }
 
 func newPartition(l *schedule.Layout, maxSub int) partition {
@@ -33,32 +34,34 @@ func newPartition(l *schedule.Layout, maxSub int) partition {
 	return u
 }
 
-// slotSize is the length in bytes of slots for messages of up to longest bytes, but at most most. There are few, since slots are cut anew for
-// each.
+// slotSize returns a slot size of at most limit for messages of up to longest bytes. It rounds up
+// to a power of two because every change of size repartitions the slots.
 func slotSize(longest, limit int) int { return min(limit, max(4096, 1<<bits.Len(uint(longest)))) }
 
-// subChunkSize is the length in bytes of the pieces in which chunks are moved: windowUnits equal ones if that leaves them at least
-// minSubChunk long, and never longer than maxSub. It depends on nothing that differs between ranks.
+// subChunkSize returns the sub-chunk size in bytes, which is the same on all ranks. It aims for one
+// window per chunk, within the bounds minSubChunk and maxSub, and rounds down to whole elements. A
+// sub-chunk has at least one element, even if that exceeds maxSub.
 func subChunkSize(l *schedule.Layout, maxSub int) int {
-	if l.Collective.Rooted() && l.Collective.HasBlocks() { // a rank may pass on the blocks of half of all
+	if l.Collective.Rooted() && l.Collective.HasBlocks() { // a rank may forward half of all blocks
 		maxSub = min(maxSub, maxForwardedBytes/(subChunksPerWindow*l.Ranks))
 	}
 	sub := maxSub
-	if !l.Collective.HasPairBlocks() || l.BlockEnds == nil { // else nobody knows all lengths
+	if !l.Collective.HasPairBlocks() || l.BlockEnds == nil { // in an AllToAllV no rank knows all lengths
 		sub = max((l.MaxChunkLen()+subChunksPerWindow-1)/subChunksPerWindow, min(minSubChunk, maxSub))
 		sub = min((sub+4095)&^4095, maxSub)
 	}
 	return max(sub/l.Elem, 1) * l.Elem
 }
 
-// subChunk is the place of unit u of a chunk in window w within the chunk. n is 0 when the chunk ends before it.
+// subChunk returns the offset and length within chunk of sub-chunk u of window w. The length is 0
+// past the end of the chunk.
 func (p *partition) subChunk(chunk, w, u int) (off, n int) {
 	off = (w*subChunksPerWindow + u) * p.subChunkSize
 	return off, max(0, min(p.subChunkSize, p.Len(chunk)-off))
 }
 
-// MaxMessageSize is the length in bytes of the longest message by which r passes on an array of so many bytes, where sub-chunks are at
-// most maxSub long.
+// MaxMessageSize returns the size of the largest message that r sends for a buffer of the given
+// size, with element size elem and sub-chunk limit maxSub. All sizes are in bytes.
 func MaxMessageSize(r *schedule.Schedule, bytes, elem, maxSub int) int {
 	count := bytes / elem
 	if r.Collective.HasBlocks() {

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// TestPartitionCoversChunks: the sub-chunks of all windows are each chunk, without gaps.
+// TestPartitionCoversChunks checks that sub-chunks cover each chunk exactly, in whole elements.
 func TestPartitionCoversChunks(t *testing.T) {
 	for _, c := range []struct{ chunks, elem, count, sub int }{
 		{1, 4, 0, 64}, {3, 4, 1, 64}, {4, 8, 1000, 100}, {7, 2, 99999, 4096}, {2, 1, 1<<20 + 1, 256 << 10}, {64, 8, 63, 64},
@@ -24,7 +24,7 @@ func TestPartitionCoversChunks(t *testing.T) {
 						continue
 					}
 					if off != at || n%c.elem != 0 || n > max(c.sub, c.elem) {
-						t.Fatalf("%+v: unit %d of window %d is [%d,+%d), want it at %d", c, u, w, off, n, at)
+						t.Fatalf("%+v: sub-chunk %d of window %d is [%d,+%d), want offset %d", c, u, w, off, n, at)
 					}
 					at += n
 				}

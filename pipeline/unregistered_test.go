@@ -18,13 +18,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// pinningTransport watches what is registered with a rank's transport, and refuses what goes
-// beyond the limit.
+// pinningTransport records registrations and enforces a limit on registered memory.
 type pinningTransport struct {
 	transport.Transport
 	rank    int
 	limit   int                      // bytes
-	regions []transport.MemoryRegion // all there ever were
+	regions []transport.MemoryRegion // includes closed regions
 }
 
 func (p *pinningTransport) Caps() transport.Caps {
@@ -42,7 +41,7 @@ func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 	return r, err
 }
 
-// registered is how many bytes are registered: those that others can address.
+// registered returns the number of bytes currently registered.
 func (p *pinningTransport) registered() (n int) {
 	direct := p.Transport.(transport.SharedMemory)
 	for _, r := range p.regions {
@@ -54,16 +53,15 @@ func (p *pinningTransport) registered() (n int) {
 	return n
 }
 
-// TestUnregistered: buffers that the transport does not know give the same bits,
-// whether they are registered piece by piece, copied, or copied from where no more may
-// be registered; and none of them stays registered.
+// TestUnregistered checks that unregistered buffers give identical results whether they are
+// registered on demand, copied, or copied after hitting the limit, and that no registration leaks.
 func TestUnregistered(t *testing.T) {
 	leak.Check(t)
 	const ranks, count, sub = 3, 100_000, 4 << 10
 	for _, c := range []struct {
 		name          string
-		threshold     int // Config.RegisterFrom
-		capacity      int // bytes that may be registered beyond what the Runner has at first
+		threshold     int // Config.RegisterThreshold
+		capacity      int // bytes allowed beyond the Runner's initial registrations
 		pieces, warns bool
 	}{
 		{"registered", 1, 1 << 30, true, false},
@@ -71,7 +69,7 @@ func TestUnregistered(t *testing.T) {
 		{"limited", 1, 20 * sub, true, true},
 		{"full", 1, 0, false, true},
 	} {
-		for _, plan := range []schedule.Plan{schedule.Ring(ranks), schedule.Chain(ranks), schedule.Exchange(ranks)} {
+		for _, plan := range []schedule.Plan{planOf(schedule.AllReduce, "ring", ranks), planOf(schedule.AllReduce, "chain", ranks), planOf(schedule.AllReduce, "pairwise", ranks)} {
 			t.Run(c.name+"/"+plan.Name, func(t *testing.T) {
 				var trs []*pinningTransport
 				var log bytes.Buffer
@@ -89,18 +87,18 @@ func TestUnregistered(t *testing.T) {
 				noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
 				want := slices.Clone(dst[0])
 				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) || plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
-					t.Error("another sum")
+					t.Error("wrong sum")
 				}
-				idle := trs[0].registered() // with the slots for copies, of which there are at most as many as in flight
+				idle := trs[0].registered() // includes at most one bounce buffer per sub-chunk in flight
 				pieces := len(trs[0].regions) - own - 2*len(plan.Steps)*pipeline.DefaultDepth*2
 				noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
 				for rank := range ranks {
 					if !reducetest.SameBits(dst[rank], want) || !reducetest.SameBits(src[rank], want) {
-						t.Errorf("rank %d has another sum", rank)
+						t.Errorf("rank %d: wrong sum", rank)
 					}
 				}
 				if open := trs[0].registered(); open != idle || pieces > 0 != c.pieces {
-					t.Errorf("%d bytes are registered, %d were before; at least %d pieces were", open, idle, pieces)
+					t.Errorf("%d bytes registered, want %d; at least %d on-demand registrations", open, idle, pieces)
 				}
 				if warned := bytes.Contains(log.Bytes(), []byte("too much memory")); warned != c.warns {
 					t.Errorf("warned: %v; %s", warned, &log)
@@ -110,16 +108,16 @@ func TestUnregistered(t *testing.T) {
 	}
 }
 
-// TestUnregisteredWithoutSlots: where scratch memory takes all there may be, buffers are
-// registered that would be copied.
+// TestUnregisteredWithoutSlots checks that buffers are registered when the pool has no space left
+// for bounce buffers.
 func TestUnregisteredWithoutSlots(t *testing.T) {
 	leak.Check(t)
-	plan := schedule.Exchange(5)
+	plan := planOf(schedule.AllReduce, "pairwise", 5)
 	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20}, 1, func(tr transport.Transport) transport.Transport {
 		return &pinningTransport{Transport: tr, limit: 1 << 30}
 	})
 	if s := r.pools[0].Stats(); s.Slots > 25+8 {
-		t.Fatalf("there is a slot for each of 8 channels: %+v", s)
+		t.Fatalf("all 8 channels have a bounce buffer, want some without: %+v", s)
 	}
 	r.unregistered = true
 	src := sources(5, 100_000)
@@ -127,15 +125,15 @@ func TestUnregisteredWithoutSlots(t *testing.T) {
 	noErrors(t, r.run(plan, reduce.Sum, 100_000, src, src, true))
 	for rank := range src {
 		if !reducetest.SameBits(src[rank], want) {
-			t.Errorf("rank %d has another sum", rank)
+			t.Errorf("rank %d: wrong sum", rank)
 		}
 	}
 }
 
-// TestUnregisteredAfterFailure: what a failed run had registered is given back.
+// TestUnregisteredAfterFailure checks that Drain releases the registrations of a failed run.
 func TestUnregisteredAfterFailure(t *testing.T) {
 	leak.Check(t)
-	plan := schedule.Ring(2)
+	plan := planOf(schedule.AllReduce, "ring", 2)
 	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10}, 1, func(tr transport.Transport) transport.Transport {
 		return &pinningTransport{Transport: tr, limit: 1 << 30}
 	})
@@ -144,17 +142,17 @@ func TestUnregisteredAfterFailure(t *testing.T) {
 	go func() {
 		for r.runners[0].WaitingFor() != 1 {
 		}
-		r.runners[0].Abort(errors.New("on purpose"))
+		r.runners[0].Abort(errors.New("injected failure"))
 	}()
-	r.runners[1].Abort(errors.New("never comes"))
+	r.runners[1].Abort(errors.New("aborted before the run"))
 	for rank, err := range r.run(plan, reduce.Sum, len(x[0]), x, x, true) {
-		assert.Error(t, err, "rank %d has not failed", rank)
+		assert.Error(t, err, "rank %d", rank)
 	}
 	tr := r.trs[0].(*pinningTransport)
 	during := tr.registered()
 	tr.Close()
 	r.runners[0].Drain()
 	if after := tr.registered(); after >= during || during-after > 16*4<<10*2 {
-		t.Errorf("%d bytes are registered, %d were during the run", after, during)
+		t.Errorf("%d bytes registered after Drain, %d during the run", after, during)
 	}
 }

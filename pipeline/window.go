@@ -5,18 +5,18 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// windowsInFlight bounds the windows that have begun and not ended.
+// windowsInFlight is the maximum number of concurrent windows.
 const windowsInFlight = 4
 
-// window is the state of one window in flight: for every operation a bit for each of its units, and the slots that they have.
+// A window holds the completion state and slots of every sub-chunk operation in one window.
 type window struct {
 	number      int
-	pending     int                      // units of operations not done yet
-	asyncCopies int                      // of these, copies to the caller's result that a device makes
-	done        []uint8                  // by operation: bit u is unit u
-	slot        []int16                  // by operation*windowUnits+u: its slot, or -1
-	bounce      []int16                  // the same: the slot of its channel that it passes through, or -1
-	regions     []transport.MemoryRegion // by 2*chunk, and 1 more for the result's: see loop.register
+	pending     int                      // incomplete sub-chunk operations
+	asyncCopies int                      // pending operations that are asynchronous result copies
+	done        []uint8                  // by operation; bit u is sub-chunk u
+	slot        []int16                  // scratch slot or -1; see slotOf
+	bounce      []int16                  // bounce buffer or -1; see bounceOf
+	regions     []transport.MemoryRegion // on-demand registrations; see regionOf
 }
 
 const allSubChunks = 1<<subChunksPerWindow - 1
@@ -30,7 +30,7 @@ func newWindow(f *program.Flow, chunks int) *window {
 	}
 }
 
-// reset readies w for window number of a message: units that the chunk is too short for count as done.
+// reset initializes w as the window with the given number. Empty sub-chunks start out done.
 func (w *window) reset(p *program.Program, f *program.Flow, part *partition, number int) {
 	w.number, w.pending, w.asyncCopies = number, 0, 0
 	for i := range f.Ops {
@@ -47,7 +47,7 @@ func (w *window) reset(p *program.Program, f *program.Flow, part *partition, num
 
 func (w *window) isDone(i int32, u int) bool { return w.done[i]>>u&1 != 0 }
 
-// ready says that every operation that o waits for has done unit u.
+// ready reports whether all dependencies of o have completed sub-chunk u.
 func (w *window) ready(o *program.Op, u int) bool {
 	for _, d := range o.Deps {
 		if !w.isDone(d, u) {
@@ -61,19 +61,20 @@ func (w *window) slotOf(i int32, u int) *int16 { return &w.slot[int(i)*subChunks
 
 func (w *window) bounceOf(i int32, u int) *int16 { return &w.bounce[int(i)*subChunksPerWindow+u] }
 
-// requestID packs what the end of a step must say into a request's ID, or a queue's ticket.
+// A requestID identifies a transport request or queued work. It packs a kind, a sub-chunk, a window
+// and an index.
 type requestID uint64
 
 type requestKind uint8
 
 const (
-	subChunkDone   requestKind = iota // a message, or work on a unit
-	subChunkCopied                    // what came through a channel's slot is where it belongs
+	subChunkDone   requestKind = iota // a send, receive, reduction or copy
+	subChunkCopied                    // the bounce buffer copy or flush that follows a receive
 	fingerprintSent
 	fingerprintReceived
 )
 
-// subChunkID names unit u of operation i in window w. Windows in flight are few, so their number modulo windowsInFlight tells them apart.
+// subChunkID returns the request ID for sub-chunk u of operation i in window w.
 func subChunkID(kind requestKind, w int, i int32, u int) uint64 {
 	return uint64(kind) | uint64(u)<<8 | uint64(w%windowsInFlight)<<16 | uint64(i)<<32
 }

@@ -6,7 +6,8 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// startIfReady starts work on one unit if everything it needs is there. Whoever is the last of those to be done finds that, so it starts once.
+// startIfReady starts reduction or copy i on sub-chunk u if its dependencies are complete. It is
+// called as each dependency completes, so only the last call starts the work.
 func (l *loop) startIfReady(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
 	if w.isDone(i, u) || !w.ready(o, u) || l.err != nil {
@@ -23,7 +24,7 @@ func (l *loop) startIfReady(w *window, i int32, u int) {
 	l.fail(l.submit(w, i, u))
 }
 
-// retryStarved tries again what found no free slot.
+// retryStarved retries work that was waiting for a free slot.
 func (l *loop) retryStarved() (retried int) {
 	for n := len(l.starved); n > 0 && l.executor.slots.Available() > 0; n-- {
 		t := requestID(l.starved[0])
@@ -34,7 +35,7 @@ func (l *loop) retryStarved() (retried int) {
 	return retried
 }
 
-// submit has the site fold or copy a unit, and tell of its end.
+// submit enqueues reduction or copy i of sub-chunk u on the executor.
 func (l *loop) submit(w *window, i int32, u int) (err error) {
 	o, id := &l.flow.Ops[i], subChunkID(subChunkDone, w.number, i, u)
 	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
@@ -42,7 +43,7 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 	if l.isAsyncCopy(o) {
 		w.asyncCopies++
 	}
-	last := id // is told when the last copy is done
+	last := id // only the final step carries the request ID
 	if len(o.CopyTo) > 0 {
 		last = staging.NoID
 	}
@@ -55,7 +56,7 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 		if o.Finish {
 			ranks = l.job.NumInputs()
 		}
-		err = q.Fold(last, l.reducer(), dst, ranks, l.operands...)
+		err = q.Reduce(last, l.reducer(), dst, ranks, l.operands...)
 	} else if src := l.memoryAt(w, o, o.From[0], off, n, u); l.job.Wire != nil {
 		err = l.convert(q, last, o, dst, src)
 	} else if src.Address() != dst.Address() {
@@ -75,21 +76,21 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 	return err
 }
 
-// convert copies a contribution to a slot, or a result from one, in another type.
+// convert enqueues the conversion of an input to the wire datatype, or of a result from it.
 func (l *loop) convert(q *staging.Queue, id uint64, o *program.Op, dst, src mem.Memory) error {
-	if wire := l.job.Wire; o.To.In == program.Slot {
+	wire := l.job.Wire
+	if o.To.In == program.Slot {
 		return q.Convert(id, dst, wire.To, src, wire.From, wire.Prescale)
-	} else {
-		return q.Convert(id, dst, wire.From, src, wire.To, 1)
 	}
+	return q.Convert(id, dst, wire.From, src, wire.To, 1)
 }
 
-// isAsyncCopy says that o copies a device's result, for which the run does not wait.
+// isAsyncCopy reports whether o is a copy to a device result that may outlast the run.
 func (l *loop) isAsyncCopy(o *program.Op) bool {
 	return l.asyncResult && o.Kind == program.Copy && o.To.In == program.Result
 }
 
-// markDone marks a unit of operation i, frees slots and places in flight, and starts what waited for it.
+// markDone completes sub-chunk u of operation i, releases its resources and starts its dependents.
 func (l *loop) markDone(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
 	w.done[i] |= 1 << u

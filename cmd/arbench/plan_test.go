@@ -9,7 +9,11 @@ import (
 
 func TestPlanPrints(t *testing.T) {
 	r := arbench(t, "plan", "-a", "ring", "-np", "3")
-	if r.status != 0 || r.stdout != schedule.Ring(3).String() {
+	ring, err := schedule.Lookup(schedule.AllReduce, "ring", schedule.Shape{Ranks: 3})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r.status != 0 || r.stdout != ring.Plan().String() {
 		t.Errorf("status %d, %s%s", r.status, r.stdout, r.stderr)
 	}
 }

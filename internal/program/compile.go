@@ -6,18 +6,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// compiler follows each chunk's value through the steps of a rank.
+// A compiler tracks the location of each chunk's value through one rank's steps.
 type compiler struct {
 	p        *Program
-	layout   schedule.Layout // without lengths
+	layout   schedule.Layout // chunk ownership only; lengths are zero
 	steps    []schedule.Step
 	staged   bool
-	index    map[int]int32 // of a chunk in Program.Chunks
-	value    []Location    // by chunk: where its value is
-	operands [][]Location  // by chunk: the operands of one that has begun
-	wrote    []bool        // by chunk: this rank has changed it
-	ops      []Op          // of the part
-	uses     []uses        // of the part, by chunk
+	index    map[int]int32 // maps a chunk number to its index in Program.Chunks
+	value    []Location    // by chunk: location of the current value
+	operands [][]Location  // by chunk: operands accumulated so far
+	wrote    []bool        // by chunk: modified by this rank
+	ops      []Op          // operations of the current part
+	uses     []uses        // by chunk; nil in a shared-memory part
 }
 
 func newCompiler(p *Program, steps []schedule.Step, staged bool) *compiler {
@@ -48,14 +48,15 @@ func newCompiler(p *Program, steps []schedule.Step, staged bool) *compiler {
 
 func isSignal(o schedule.Op) bool { return o == schedule.Signal || o == schedule.Await }
 
-// stepGroup is adjacent steps that become one part.
+// A stepGroup is a sequence of steps that compiles to one Part.
 type stepGroup struct {
 	shared bool
 	steps  []schedule.Step
 }
 
-// groupSteps cuts steps wherever they turn from peers' memory to messages or back. Steps that are at home in both stay with what came
-// before them, and so does a Put: what a message brought goes to the peers while the next one is on its way.
+// groupSteps splits steps wherever they switch between shared memory and messages. Compute steps
+// stay in the current group. So does Put, which lets a received sub-chunk be copied to local peers
+// while the next one is in flight.
 func groupSteps(steps []schedule.Step) (all []stepGroup) {
 	shared := slices.ContainsFunc(steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() })
 	for _, s := range steps {
@@ -72,7 +73,7 @@ func groupSteps(steps []schedule.Step) (all []stepGroup) {
 		all = append(all, stepGroup{shared, []schedule.Step{s}})
 	}
 	if len(all) == 0 {
-		return []stepGroup{{}} // nothing to do is a flow without operations
+		return []stepGroup{{}} // an empty flow
 	}
 	return all
 }

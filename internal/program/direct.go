@@ -6,8 +6,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// compileShared compiles steps on memory that ranks share. Operations that belong together become one: what has just been added goes to
-// the peers while it is in the cache, and a rank waits for all others at once.
+// compileShared compiles shared-memory steps. It fuses a reduction with the copies of its output,
+// for cache locality, and merges consecutive waits for the same signal.
 func (c *compiler) compileShared(steps []schedule.Step) ([]Op, error) {
 	c.ops, c.uses = nil, nil
 	for _, s := range steps {
@@ -37,7 +37,7 @@ func (c *compiler) await(s schedule.Step) {
 	c.push(Op{Kind: Await, Chunk: int32(s.Lo), From: []Location{peer}})
 }
 
-// sharedStep compiles a step on one chunk.
+// sharedStep compiles a shared-memory step for one chunk.
 func (c *compiler) sharedStep(s schedule.Step, chunk int32) error {
 	switch s.Op {
 	case schedule.Load, schedule.Fold:
@@ -57,17 +57,17 @@ func (c *compiler) sharedStep(s schedule.Step, chunk int32) error {
 		c.value[chunk], c.wrote[chunk] = c.target(chunk, int32(len(c.ops))), true
 		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{from}, To: c.value[chunk]})
 	default:
-		return errStep(s, "is not one on shared memory")
+		return errStep(s, "is not valid in a shared-memory part")
 	}
 	return nil
 }
 
-// copyLocalChunks adds the copies of chunks that the rank ends with as it began, to a program that works on shared memory: behind the first
-// signal, so that nobody waits for them.
+// copyLocalChunks adds source-to-result copies of unmodified local chunks to a shared-memory
+// program. They follow the first signal so that they do not delay peers.
 func (c *compiler) copyLocalChunks() {
 	part := &c.p.Parts[0]
 	if part.Flow != nil {
-		return // which has them
+		return // handled by copyToResult
 	}
 	var rest []Op
 	for _, chunk := range c.localChunks() {
@@ -79,7 +79,7 @@ func (c *compiler) copyLocalChunks() {
 	part.SharedOps = slices.Insert(part.SharedOps, at, rest...)
 }
 
-// splitAtSignals cuts operations behind each signal.
+// splitAtSignals splits ops after each Signal.
 func splitAtSignals(ops []Op) (spans [][]Op) {
 	start := 0
 	for i := range ops {

@@ -1,7 +1,7 @@
-// Package program turns a plan of package schedule into what one rank does: operations on single chunks, with the places of their
-// operands and what each waits for. It is data; package pipeline runs it.
+// Package program compiles one rank's steps of a schedule into operations on single chunks, with
+// explicit operand locations and dependencies. Package pipeline executes the result.
 //
-// A plan says that a rank adds what comes from its neighbour to a chunk. A [Program] says that operation 3 receives into a slot of
-// scratch memory, and that operation 4 folds this slot and the rank's source into its result, and frees the slot. Nothing is left to
-// decide when bytes move.
+// For example, a schedule step may reduce a neighbor's data into a chunk. The [Program] has one
+// operation that receives into a scratch slot, and another that reduces the slot and the source
+// into the result and frees the slot. This keeps such decisions off the data path.
 package program

@@ -6,13 +6,13 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// uses is the history of a chunk in a flow.
+// uses records the latest accesses to a chunk in a flow.
 type uses struct {
 	writer  int32   // the latest operation that wrote it, or -1
-	readers []int32 // those that have read it since
+	readers []int32 // operations that have read it since
 }
 
-// compileFlow compiles steps that are messages, and what is added and copied between them.
+// compileFlow compiles message steps and the reductions and copies between them.
 func (c *compiler) compileFlow(steps []schedule.Step) (*Flow, error) {
 	c.ops, c.uses = nil, make([]uses, len(c.p.Chunks))
 	for i := range c.uses {
@@ -38,14 +38,14 @@ func (c *compiler) compileFlow(steps []schedule.Step) (*Flow, error) {
 	return f, nil
 }
 
-// flowStep compiles one step on one chunk.
+// flowStep compiles a step of a flow for one chunk.
 func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 	next := int32(len(c.ops))
 	switch s.Op {
 	case schedule.Send:
 		from := c.local(chunk)
 		if from.In == Nowhere {
-			return errStep(s, "sends what the rank does not have")
+			return errStep(s, "sends a chunk that the rank does not hold")
 		}
 		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Location{from}})
 	case schedule.Recv:
@@ -73,12 +73,13 @@ func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 	case schedule.Put:
 		c.put(chunk, s.Peer)
 	default:
-		return errStep(s, "is not one of a flow")
+		return errStep(s, "is not valid in a message-passing part")
 	}
 	return nil
 }
 
-// copyToResult adds what no plan says: a chunk that belongs to the result and is not there is copied.
+// copyToResult adds a copy for each result chunk whose final value is still in the source or a
+// slot.
 func (c *compiler) copyToResult() {
 	for i, chunk := range c.p.Chunks {
 		i, from := int32(i), c.value[i]
@@ -92,13 +93,13 @@ func (c *compiler) copyToResult() {
 	}
 }
 
-// link finds out who follows whom, which way messages take, and when slots are free.
+// link computes the dependents, routes and slot lifetimes of the operations.
 func (f *Flow) link() {
 	f.freeSlots()
 	for i := range f.Ops {
 		o := &f.Ops[i]
 		slices.Sort(o.Deps)
-		o.Deps = slices.Compact(o.Deps) // who follows an operation does so once
+		o.Deps = slices.Compact(o.Deps) // a duplicate would start the operation twice
 		switch o.Kind {
 		case Send:
 			f.Out = addToRoute(f.Out, o.Peer, int32(i))
@@ -132,7 +133,7 @@ func addToRoute(routes []Route, peer, op int32) []Route {
 	return routes
 }
 
-// freeSlots has the last user of each slot wait for the others, and free it.
+// freeSlots makes the last user of each slot depend on all other users and free the slot.
 func (f *Flow) freeSlots() {
 	users := make([][]int32, len(f.Ops))
 	for i, o := range f.Ops {
@@ -156,11 +157,10 @@ func (f *Flow) freeSlots() {
 	}
 }
 
-// countSlots finds out how many slots there are, and how many a sub-chunk of every chunk holds at most, if its operations run in order.
-// A message that waits to be added does not count: it is one of those on their way.
+// countSlots computes Slots and PeakSlots, assuming that operations run in order.
 func (f *Flow) countSlots() {
 	held, n := map[int32]bool{}, 0
-	for _, i := range f.Roots { // which all run at the beginning
+	for _, i := range f.Roots { // roots all start immediately
 		if f.Ops[i].To == (Location{Slot, i}) {
 			held[i] = true
 			n++
@@ -183,7 +183,8 @@ func (f *Flow) countSlots() {
 	}
 }
 
-// FeedsReduce reports whether what operation i receives is added to something: it is then still on its way until that is done.
+// FeedsReduce reports whether operation i receives an operand of a reduction. Such a message counts
+// as in flight until the reduction completes.
 func (f *Flow) FeedsReduce(i int32) bool {
 	return f.Ops[i].Kind == Receive && f.Ops[i].To.In == Slot && len(f.Ops[i].Next) > 0 && f.Ops[f.Ops[i].Next[0]].Kind == Reduce
 }

@@ -6,123 +6,127 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// Program is one rank's part of a plan, ready to run. It is immutable and may be shared.
+// A Program is one rank's part of a plan in executable form. It is immutable and safe for
+// concurrent use.
 //
-// Its parts run one after the other. Each is either a flow of messages, whose operations run as soon as they can, or a list of
-// operations on memory that ranks share, which run in order.
+// Its parts run in sequence. Each is either a message-passing flow, whose operations run as soon as
+// their dependencies allow, or a list of shared-memory operations that run in order.
 type Program struct {
 	Schedule *schedule.Schedule
 	Rank     int
-	// Hash identifies the plan: equal on all ranks that run the same one.
+	// Hash identifies the plan. It is the same on all ranks.
 	Hash uint64
-	// Chunks are those that this rank has to do with, by their numbers in the plan. Operations name them by their index here.
+	// Chunks lists the numbers of the plan's chunks that this rank uses. Op.Chunk indexes it.
 	Chunks []int
 	Parts  []Part
-	// Peers are the ranks with which it exchanges messages, ascending.
+	// Peers lists, in ascending order, the ranks that this rank sends to or receives from.
 	Peers []int
-	// Signals is how many the rank gives on shared memory.
+	// Signals is the number of Signal operations.
 	Signals int
-	// Flat says that every rank sends each other all it has, and nothing else.
+	// Flat is true for the "flat" algorithm, which is eligible for the eager protocol.
 	Flat          bool
 	shared, mixed bool
 }
 
-// Part is a flow, or operations on shared memory: never both.
+// A Part has either a Flow or shared-memory operations.
 type Part struct {
 	Flow      *Flow
 	SharedOps []Op
-	Spans     [][]Op // Direct, cut behind each signal
+	Spans     [][]Op // SharedOps split after each Signal
 }
 
-// Op is one step on one chunk.
+// An Op is an operation on one chunk.
 type Op struct {
 	Kind  Kind
-	Chunk int32 // index in Program.Chunks; the number of a Signal or Await
-	Peer  int32 // of a Send or Receive
-	// From are the operands: of a Send and a Copy one, of a Fold one or more in the order in which they are combined. Of an Await, the
-	// ranks that are awaited.
+	Chunk int32 // index in Program.Chunks, or the signal number for Signal and Await
+	Peer  int32 // for Send and Receive
+	// From lists the operands: one for Send and Copy, and one or more in reduction order for
+	// Reduce. For Await, the N fields are the ranks to wait for.
 	From []Location
-	// To is where the result goes, and Also are places that get a copy of it.
+	// To is the destination. The output is also copied to each location in CopyTo.
 	To     Location
 	CopyTo []Location
-	// Finish is set on a Fold that completes the chunk, and applies the operator's closing step.
+	// Finish marks a Reduce that completes the chunk and applies the operator's final step.
 	Finish bool
 
-	// Of a flow: Deps are the operations on the same chunk that must be done before. Next are those that wait for this one and run by
-	// themselves, as all do but sends and receives. Frees are operations whose slots nobody needs after this one, and Takes those that
-	// have received what it is the first to add.
-	Deps, Next, Frees, Consumes []int32
+	// The remaining fields are used only in flows and hold indexes into Flow.Ops.
+	Deps     []int32 // operations on the same chunk that must complete first
+	Next     []int32 // reductions and copies that depend on this operation
+	Frees    []int32 // operations whose slots are freed when this one completes
+	Consumes []int32 // receives whose data this operation is the first to reduce
 }
 
-// Kind is what an Op does.
+// Kind is the type of an Op.
 type Kind uint8
 
 // The kinds of operations.
 const (
-	Send    Kind = iota // From to Peer
-	Receive             // what Peer sends into To
+	Send    Kind = iota // send From[0] to Peer
+	Receive             // receive from Peer into To
 	Reduce              // To = From[0] ∘ From[1] ∘ …
 	Copy                // To = From[0]
-	Signal              // on shared memory: all earlier operations of this rank happen before
-	Await               // all later ones happen after the same signal of other ranks
+	Signal              // publish that all earlier operations are complete
+	Await               // wait for a signal from other ranks
 )
 
-// Location is where a value of the operation's chunk is.
+// A Location identifies the memory that holds a value of an operation's chunk.
 type Location struct {
 	In Storage
-	N  int32 // of Slot: the operation that the slot belongs to; of Sources and Results: the rank
+	N  int32 // the owning operation for Slot; the rank for PeerSource and PeerResult
 }
 
-// Storage is a kind of Place.
+// Storage is the kind of memory that a Location refers to.
 type Storage uint8
 
-// The kinds of places.
+// The kinds of storage.
 const (
 	Nowhere    Storage = iota
 	Source             // this rank's source buffer
-	Result             // its result buffer
+	Result             // this rank's result buffer
 	Slot               // scratch memory for one sub-chunk
 	PeerSource         // another rank's source buffer, in shared memory
 	PeerResult         // another rank's result buffer
 )
 
-// Flow is the operations of a part that sends and receives.
+// A Flow is the dependency graph of a message-passing part.
 type Flow struct {
 	Ops   []Op
 	Out   []Route // sends, by destination
 	In    []Route // receives, by source
-	Roots []int32 // operations that run by themselves and wait for nothing
-	// Slots is how many operations have a slot of their own, and Held how many slots a sub-chunk of every chunk holds at most, beside those
-	// that a message has just arrived in.
+	Roots []int32 // reductions and copies without dependencies
+	// Slots is the number of operations that allocate a slot. PeakSlots is the maximum number in
+	// use when one sub-chunk of every chunk is processed, excluding receives that await reduction.
 	Slots, PeakSlots int
 }
 
-// Route is the order in which operations use the connections to or from one peer.
+// A Route lists, in order, the sends to one peer or the receives from it.
 type Route struct {
 	Peer int
 	Ops  []int32
 }
 
-// UsesSharedMemory reports whether the program works on other ranks' memory.
+// UsesSharedMemory reports whether the program accesses other ranks' memory.
 func (p *Program) UsesSharedMemory() bool { return p.shared }
 
-// Mixed reports whether some rank sends messages and some rank works on shared memory.
+// Mixed reports whether the plan as a whole uses both messages and shared memory.
 func (p *Program) Mixed() bool { return p.mixed }
 
-// Compile makes rank's program of a rule whose plan schedule.Check accepts, from what that rank does alone.
+// Compile returns the program for rank, using only that rank's steps. The plan of sched must pass
+// [schedule.Check].
 func Compile(sched *schedule.Schedule, rank int) (*Program, error) {
 	return compile(sched, rank, false)
 }
 
-// CompileStaged is Compile for a rank whose buffers are where messages and the processor do not reach. Chunks are copied from the
-// source to slots, and from slots to the result, and all else happens there. The program must be one of messages alone.
+// CompileStaged is like Compile for buffers that cannot be sent or reduced in place. The program
+// copies chunks from the source to slots, works only on slots and copies them to the result. The
+// schedule must not use shared memory.
 func CompileStaged(sched *schedule.Schedule, rank int) (*Program, error) {
 	return compile(sched, rank, true)
 }
 
 func compile(sched *schedule.Schedule, rank int, staged bool) (*Program, error) {
 	if rank < 0 || rank >= sched.Ranks {
-		return nil, fmt.Errorf("program: rank %d of a plan for %d ranks", rank, sched.Ranks)
+		return nil, fmt.Errorf("program: rank %d is out of range for a plan with %d ranks", rank, sched.Ranks)
 	}
 	p := &Program{Schedule: sched, Rank: rank, Hash: sched.Hash(), Flat: sched.Name == "flat", mixed: sched.Mixed()}
 	c := newCompiler(p, sched.Steps(rank), staged)

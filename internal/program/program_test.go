@@ -9,8 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// TestRuleMatchesPlan: what a rank makes of its own steps is its part of the whole plan.
-func TestRuleMatchesPlan(t *testing.T) {
+// TestScheduleMatchesPlan checks that a schedule and its expanded plan compile to the same
+// programs.
+func TestScheduleMatchesPlan(t *testing.T) {
 	for _, c := range schedule.Collectives() {
 		for _, name := range schedule.Names(c) {
 			for ranks := 1; ranks <= 9; ranks++ {
@@ -38,12 +39,12 @@ func TestRuleMatchesPlan(t *testing.T) {
 	}
 }
 
-// TestPeakSlots: how much scratch memory a sub-chunk needs is what the loop reserves.
+// TestPeakSlots checks the slot counts from which the engine sizes its scratch memory.
 func TestPeakSlots(t *testing.T) {
 	for _, c := range []struct {
 		plan schedule.Plan
 		held int
-	}{{schedule.Ring(5), 0}, {schedule.RingReduceScatter(5), 1}, {schedule.Exchange(5), 0}, {schedule.Chain(5), 0}, {schedule.BinomialGather(8, 0), 3}} {
+	}{{planOf(schedule.AllReduce, "ring", 5), 0}, {planOf(schedule.ReduceScatter, "ring", 5), 1}, {planOf(schedule.AllReduce, "pairwise", 5), 0}, {planOf(schedule.AllReduce, "chain", 5), 0}, {rootedPlan(schedule.Gather, "binomial", 8, 0), 3}} {
 		held := 0
 		for rank := range c.plan.Ranks {
 			p, err := Compile(c.plan.Schedule(), rank)
@@ -54,7 +55,8 @@ func TestPeakSlots(t *testing.T) {
 	}
 }
 
-// TestRoundedOnce: where only contributions travel, whatever adds also finishes, so that nothing is rounded in between.
+// TestRoundedOnce checks that plans that send no partial results reduce each chunk in a single
+// operation, so that no intermediate value is rounded.
 func TestRoundedOnce(t *testing.T) {
 	for _, c := range schedule.Collectives() {
 		for _, name := range schedule.Names(c) {
@@ -80,4 +82,18 @@ func TestRoundedOnce(t *testing.T) {
 			}
 		}
 	}
+}
+
+// planOf returns the plan of the named algorithm for n ranks.
+func planOf(c schedule.Collective, name string, n int) schedule.Plan {
+	return rootedPlan(c, name, n, 0)
+}
+
+// rootedPlan is like planOf with the given root.
+func rootedPlan(c schedule.Collective, name string, n, root int) schedule.Plan {
+	s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: root})
+	if err != nil {
+		panic(err)
+	}
+	return s.Plan()
 }

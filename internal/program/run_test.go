@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// interpreter runs the programs of all ranks on texts: the contribution of rank r to a chunk is a letter, a fold puts brackets around its
-// operands, and one that finishes a chunk "=" before them. It takes any operation that may run, in random order.
+// An interpreter runs the programs of all ranks symbolically, in a random valid order. Each rank's
+// input is a letter, a reduction parenthesizes its operands, and finishing prepends "=".
 type interpreter struct {
 	programs []*Program
 	inPlace  bool
@@ -23,11 +23,11 @@ type interpreter struct {
 	signals  []int
 }
 
-// state is one rank's memory, and how far it is.
+// state is the memory and program counter of one rank.
 type state struct {
 	source, result map[int]string // by chunk of the plan
 	slots          map[int32]string
-	part, at       int // in the program, and in a part on shared memory
+	part, at       int // current part, and position within a shared-memory part
 	done           []bool
 }
 
@@ -51,7 +51,7 @@ func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace, staged bool
 	return j
 }
 
-// run ends when nothing is left to do, or nothing can be done.
+// run executes operations until all programs finish or deadlock.
 func (j *interpreter) run(rng *rand.Rand) error {
 	for {
 		var runnable []func() error
@@ -64,7 +64,7 @@ func (j *interpreter) run(rng *rand.Rand) error {
 		case ended:
 			return nil
 		case len(runnable) == 0:
-			return fmt.Errorf("stuck")
+			return fmt.Errorf("deadlock")
 		}
 		if err := runnable[rng.IntN(len(runnable))](); err != nil {
 			return err
@@ -72,7 +72,7 @@ func (j *interpreter) run(rng *rand.Rand) error {
 	}
 }
 
-// runnable lists what rank r can do now, and says whether anything is left.
+// runnable returns the operations that rank r can run now, and whether it has any left.
 func (j *interpreter) runnable(r int) (runnable []func() error, left bool) {
 	p, s := j.programs[r], j.ranks[r]
 	if s.part == len(p.Parts) {
@@ -105,7 +105,7 @@ func (j *interpreter) runnable(r int) (runnable []func() error, left bool) {
 	return runnable, true
 }
 
-// ready says that operation i can run: all before it on its route are done, too.
+// ready reports whether operation i can run, given its dependencies and the order of its route.
 func (j *interpreter) ready(r int, f *Flow, i int32) bool {
 	s, o := j.ranks[r], &f.Ops[i]
 	if s.done[i] || slices.ContainsFunc(o.Deps, func(d int32) bool { return !s.done[d] }) {
@@ -123,7 +123,7 @@ func (j *interpreter) do(r int, i int32, o *Op) error {
 	s := j.ranks[r]
 	if o.Kind == Signal {
 		if j.signals[r]++; j.signals[r] != int(o.Chunk)+1 {
-			return fmt.Errorf("rank %d gives signal %d as number %d", r, o.Chunk, j.signals[r]-1)
+			return fmt.Errorf("rank %d publishes signal %d, want %d", r, o.Chunk, j.signals[r]-1)
 		}
 	}
 	if o.Kind == Signal || o.Kind == Await {
@@ -134,7 +134,7 @@ func (j *interpreter) do(r int, i int32, o *Op) error {
 	for _, p := range o.From {
 		v := *j.at(r, chunk, p)
 		if v == "" {
-			return fmt.Errorf("rank %d operation %d (%+v) reads nothing at %+v", r, i, *o, p)
+			return fmt.Errorf("rank %d operation %d (%+v) reads uninitialized location %+v", r, i, *o, p)
 		}
 		operands = append(operands, v)
 	}
@@ -191,14 +191,14 @@ func (j *interpreter) put(r, chunk int, p Location, v string) {
 		j.ranks[p.N].result[chunk] = v
 	case p.In == Result:
 		s.result[chunk] = v
-	case s.done == nil: // a result on its way to the root: others read it
+	case s.done == nil: // a chunk staged for the root to read
 		s.result[-1-chunk] = v
 	default:
 		s.slots[p.N] = v
 	}
 }
 
-// want is what a rank ends with in a chunk, without brackets.
+// want returns the letters expected in a chunk of rank r's result.
 func want(sched *schedule.Schedule, r, chunk int) string {
 	l, all := sched.Layout(1, 1), ""
 	for q := range sched.Ranks {
@@ -209,8 +209,8 @@ func want(sched *schedule.Schedule, r, chunk int) string {
 	return all
 }
 
-// TestPrograms: in whatever order operations run, every rank of every plan ends with what the collective promises, in place and
-// not; a staged program does the same, and touches buffers in copies only.
+// TestPrograms checks that every algorithm gives the correct result in random execution orders: out
+// of place, in place and staged.
 func TestPrograms(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, c := range schedule.Collectives() {
@@ -255,7 +255,7 @@ func (j *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string
 			}
 		}
 		if len(s.slots) > 0 {
-			t.Fatalf("%s: rank %d has left slots %v", what, r, s.slots)
+			t.Fatalf("%s: rank %d leaked slots %v", what, r, s.slots)
 		}
 	}
 }

@@ -2,19 +2,19 @@ package program
 
 import "github.com/ringo-ccl/ringo/internal/schedule"
 
-// MaxMeshRanks is the most ranks that are all connected with each other. Algorithms in which every rank sends to every other exist up to here.
+// MaxMeshRanks is the largest world size for algorithms that connect every pair of ranks.
 const MaxMeshRanks = 32
 
 const (
-	// MaxEagerPayload is the longest payload in bytes that travels in one message with its fingerprint. Up to here the copy into that message
-	// costs less than a message of its own does.
+	// MaxEagerPayload is the largest payload in bytes that shares a message with its fingerprint.
+	// Up to this size, copying the payload is cheaper than sending a second message.
 	MaxEagerPayload = 64<<10 - 64
-	// MaxBruckBytes is how many bytes the contributions of many ranks may have together, to be passed on.
+	// MaxBruckBytes limits the total size of all inputs to the eager Bruck allgather.
 	MaxBruckBytes = 1<<20 - 128
 )
 
-// UsesBruck reports whether short contributions, of published bytes each, are passed on from rank to rank, in place of flat programs that
-// send each to all who want it. It needs contributions that are equally long.
+// UsesBruck reports whether the eager protocol distributes inputs of inputSize bytes with a Bruck
+// allgather instead of sending them directly to every peer. That requires inputs of equal size.
 func UsesBruck(c schedule.Collective, ranks, inputSize int, uneven bool) bool {
 	switch {
 	case c.Rooted() || uneven:

@@ -7,7 +7,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// target is where the chunk's next value belongs: into the result, if that has it and the processor reaches it, else into a slot.
+// target returns the destination for the chunk's next value: the result buffer if it contains the
+// chunk and the program is not staged, and the given slot otherwise.
 func (c *compiler) target(chunk int32, slot int32) Location {
 	if c.inResult(c.p.Chunks[chunk]) && !c.staged {
 		return Location{In: Result}
@@ -15,7 +16,7 @@ func (c *compiler) target(chunk int32, slot int32) Location {
 	return Location{Slot, slot}
 }
 
-// addOperand takes what a Load or Fold adds: this rank's value, or the chunk in the memory of another.
+// addOperand records the operand of a Load or Fold step.
 func (c *compiler) addOperand(chunk int32, peer int) {
 	from := Location{PeerSource, int32(peer)}
 	if peer == c.p.Rank {
@@ -24,7 +25,8 @@ func (c *compiler) addOperand(chunk int32, peer int) {
 	c.operands[chunk] = append(c.operands[chunk], from)
 }
 
-// local is where the rank's value of a chunk is. A staged program copies it from the source first.
+// local returns the location of this rank's value of a chunk. A staged program first copies it from
+// the source to a slot.
 func (c *compiler) local(chunk int32) Location {
 	if c.staged && c.value[chunk].In == Source {
 		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: Location{Slot, int32(len(c.ops))}})
@@ -33,7 +35,8 @@ func (c *compiler) local(chunk int32) Location {
 	return c.value[chunk]
 }
 
-// finish applies the closing step to the chunk's value: within the fold that made it, if nobody has read it.
+// finish applies the operator's final step to a chunk. It is fused into the preceding reduction
+// unless another operation reads the unfinished value.
 func (c *compiler) finish(chunk int32) {
 	if producer := c.unreadProducer(chunk); producer != nil && producer.Kind == Reduce {
 		producer.Finish = true
@@ -43,9 +46,10 @@ func (c *compiler) finish(chunk int32) {
 	c.ops[len(c.ops)-1].Finish = true
 }
 
-// unreadProducer is the operation that made the chunk's value, if nothing has used that since.
+// unreadProducer returns the operation that produced the chunk's value, or nil if the value has
+// been read since.
 func (c *compiler) unreadProducer(chunk int32) *Op {
-	if c.uses == nil { // on shared memory
+	if c.uses == nil { // shared-memory part
 		return c.lastOn(chunk)
 	}
 	if u := &c.uses[chunk]; u.writer >= 0 && len(u.readers) == 0 {
@@ -54,20 +58,20 @@ func (c *compiler) unreadProducer(chunk int32) *Op {
 	return nil
 }
 
-// put copies the chunk's value to a peer's result, together with others if it can.
+// put copies the chunk's value to a peer's result, fused with the previous operation if possible.
 func (c *compiler) put(chunk int32, peer int) {
 	to := Location{PeerResult, int32(peer)}
 	switch last := c.lastOn(chunk); {
 	case last == nil || last.Kind != Reduce && last.Kind != Copy:
 		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: to})
-	case last.To.In == Slot: // of no other use
+	case last.To.In == Slot: // the slot has no other reader, so bypass it
 		last.To = to
 	default:
 		last.CopyTo = append(last.CopyTo, to)
 	}
 }
 
-// lastOn is the latest operation, if it is on the chunk.
+// lastOn returns the most recent operation if it works on chunk, and nil otherwise.
 func (c *compiler) lastOn(chunk int32) *Op {
 	if n := len(c.ops); n > 0 && c.ops[n-1].Chunk == chunk && c.ops[n-1].Kind != Signal && c.ops[n-1].Kind != Await {
 		return &c.ops[n-1]
@@ -75,27 +79,27 @@ func (c *compiler) lastOn(chunk int32) *Op {
 	return nil
 }
 
-// errStep refuses a step where it stands.
+// errStep returns the error for an invalid step.
 func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v %s", s, reason) }
 
-// reduce adds what is at these places, and has the chunk's value where the sum is.
+// reduce appends a reduction of the given operands and makes its output the chunk's value.
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk, int32(len(c.ops)))
 	if to.In == Slot {
 		if i := slices.IndexFunc(from, func(p Location) bool { return p.In == Slot }); i >= 0 {
-			to = from[i] // which nobody else needs any more
+			to = from[i] // reuse an operand's slot
 		}
 	}
 	c.value[chunk] = to
 	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
 }
 
-// push appends an operation and derives what it waits for: who writes a chunk waits for all that have used it, who reads it for the
-// last writer, and who reads a slot for what comes there. A copy only reads: between this rank's buffers it changes nothing that
-// others read, also where they are the same.
+// push appends o, derives its dependencies and returns its index. A write depends on all earlier
+// accesses to the chunk, a read on the last write, and a slot operand on the operation that fills
+// the slot. A Copy counts as a read because it does not change the chunk's value, even in place.
 func (c *compiler) push(o Op) int32 {
 	i := int32(len(c.ops))
-	if c.uses == nil { // on shared memory everything runs in order
+	if c.uses == nil { // shared-memory operations run in order
 		c.ops = append(c.ops, o)
 		return i
 	}
@@ -114,7 +118,7 @@ func (c *compiler) push(o Op) int32 {
 		o.Deps = append(o.Deps, u.readers...)
 		u.writer, u.readers = i, nil
 		c.wrote[o.Chunk] = true
-	case o.Kind == Receive && c.value[o.Chunk] == o.To: // the value passes through a slot
+	case o.Kind == Receive && c.value[o.Chunk] == o.To: // the slot now holds the chunk's value
 		u.writer, u.readers = i, nil
 		c.wrote[o.Chunk] = true
 	case o.Kind != Receive:
@@ -124,13 +128,13 @@ func (c *compiler) push(o Op) int32 {
 	return i
 }
 
-// localChunks are the chunks that the rank has from the beginning and ends with, if nothing is added to them.
+// localChunks returns the chunks that move unchanged from this rank's source to its result.
 func (c *compiler) localChunks() (chunks []int) {
 	r := c.p.Schedule
 	if r.Collective.Reduces() {
 		return nil
 	}
-	if r.Collective.HasPairBlocks() { // and no other of the many
+	if r.Collective.HasPairBlocks() { // avoid scanning all n² chunks
 		return []int{c.p.Rank*r.Ranks + c.p.Rank}
 	}
 	for chunk := range r.Chunks {
@@ -141,7 +145,7 @@ func (c *compiler) localChunks() (chunks []int) {
 	return chunks
 }
 
-// inResult says that the rank's result has the chunk.
+// inResult reports whether this rank's result contains chunk.
 func (c *compiler) inResult(chunk int) bool {
 	_, ok := c.layout.Result(c.p.Rank, chunk)
 	return ok

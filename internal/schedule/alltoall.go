@@ -1,9 +1,7 @@
 package schedule
 
-// ExchangeAllToAll returns the AllToAll of n ranks in which each sends every other its block, the nearest first (the pairwise
-// exchange of Thakur, Rabenseifner and Gropp 2005). It panics when n < 1.
-func ExchangeAllToAll(n int) Plan { return planOf(AllToAll, "pairwise", n, 0) }
-
+// pairwiseAllToAllSteps sends each block directly to its destination, in order of increasing
+// distance (the pairwise exchange of Thakur, Rabenseifner and Gropp 2005).
 func pairwiseAllToAllSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	for d := 1; d < n; d++ {
@@ -15,7 +13,7 @@ func pairwiseAllToAllSteps(r int, s *Shape) (steps []Step) {
 
 func chunkPerPair(s *Shape) int { return s.Ranks * s.Ranks }
 
-// directAllToAllSteps is for ranks that share memory: each copies the blocks that are for it.
+// directAllToAllSteps has each rank copy its blocks from its peers through shared memory.
 func directAllToAllSteps(r int, s *Shape) []Step {
 	n := s.Ranks
 	steps := []Step{{Signal, -1, 0, 1}}

@@ -1,13 +1,10 @@
 package schedule
 
-// BinomialBroadcast returns the Broadcast of n ranks along a binomial tree: in
-// each round every rank that has the data sends it to one that has not (Thakur,
-// Rabenseifner and Gropp 2005). It panics when n < 1.
-func BinomialBroadcast(n, root int) Plan { return planOf(Broadcast, "binomial", n, root) }
-
+// binomialBroadcastSteps broadcasts along a binomial tree: in each round, every rank that has the
+// data sends it to one that does not (Thakur, Rabenseifner and Gropp 2005).
 func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
-	rank := func(v int) int { return (v + s.Root) % n } // of the v-th place, the root's being 0
+	rank := func(v int) int { return (v + s.Root) % n } // v is relative to the root
 	v := (r - s.Root + n) % n
 	for d := floorPowerOfTwo(max(n-1, 1)); d >= 1; d /= 2 {
 		switch {
@@ -20,12 +17,9 @@ func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// ScatterBroadcast returns the Broadcast of n ranks for long messages: root sends
-// each rank one chunk, and then all ranks pass chunks around a ring (van de Geijn;
-// in Thakur, Rabenseifner and Gropp 2005). Every link carries little more than the
-// message once. It panics when n < 1.
-func ScatterBroadcast(n, root int) Plan { return planOf(Broadcast, "scatter-allgather", n, root) }
-
+// scatterAllGatherSteps broadcasts a large buffer with a scatter followed by a ring allgather (van
+// de Geijn's algorithm; see Thakur, Rabenseifner and Gropp 2005). Each link carries about one copy
+// of the buffer.
 func scatterAllGatherSteps(r int, s *Shape) (steps []Step) {
 	for q := range s.Ranks {
 		switch {
@@ -38,7 +32,7 @@ func scatterAllGatherSteps(r int, s *Shape) (steps []Step) {
 	}
 	for _, pass := range appendRingGather(nil, r, s.Ranks) {
 		if pass.Op == Recv && r == s.Root || pass.Op == Send && pass.Peer == s.Root {
-			continue // root has everything
+			continue // the root already has all chunks
 		}
 		steps = append(steps, pass)
 	}

@@ -1,13 +1,10 @@
 package schedule
 
-// BruckAllGather returns the AllGather of n ranks in log2(n) rounds, rounded up: in round k every
-// rank passes all blocks that it has to the rank 2^k before it, and gets as many from the one 2^k
-// behind it; in the last, those that are missing (Bruck and others, "Efficient algorithms for
-// all-to-all communications in multiport message-passing systems", 1997). If n is a power of two,
-// the rank whose number differs in bit k takes the place of both: half as many connections do
-// (recursive doubling; Thakur, Rabenseifner and Gropp 2005). It panics when n < 1.
-func BruckAllGather(n int) Plan { return planOf(AllGather, "bruck", n, 0) }
-
+// bruckSteps implements AllGather in ceil(log2(n)) rounds. In round k, rank r sends the blocks it
+// has to rank r-2^k and receives as many from rank r+2^k; the last round moves only the missing
+// blocks (Bruck et al., "Efficient algorithms for all-to-all communications in multiport
+// message-passing systems", 1997). If n is a power of two, it uses recursive doubling instead,
+// which needs half as many connections (Thakur, Rabenseifner and Gropp 2005).
 func bruckSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	for d := 1; d < n; d *= 2 {
@@ -23,7 +20,7 @@ func bruckSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// appendWrapped appends a step on chunks that may go on at 0 behind the last of n.
+// appendWrapped appends s, split in two if its chunk range wraps around at n.
 func appendWrapped(steps []Step, s Step, n int) []Step {
 	if s.Hi <= n {
 		return append(steps, s)

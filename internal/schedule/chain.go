@@ -1,13 +1,8 @@
 package schedule
 
-// Chain returns the AllReduce of n ranks for operators that do not commute. Each
-// chunk's contributions are reduced in rank order along 0→1→…→n-1, and the
-// result, finished on rank n-1, travels n-1→0→1→…→n-2. The chunks follow one
-// another as in a pipeline (Patarasuk and Yuan 2009 discuss the pipelined chain).
-// There are chainChunks of them at most: whoever runs the plan cuts long chunks
-// once more, and short messages are better few. Chain panics when n < 1.
-func Chain(n int) Plan { return planOf(AllReduce, "chain", n, 0) }
-
+// chainSteps implements AllReduce as a pipelined chain (discussed by Patarasuk and Yuan 2009). Each
+// chunk is reduced in rank order along 0→1→…→n-1, so the operator need not commute. The result is
+// then forwarded along n-1→0→1→…→n-2.
 func chainSteps(r int, s *Shape) []Step {
 	n, chunks := s.Ranks, chainChunkCount(s)
 	if r == n-1 {
@@ -18,16 +13,12 @@ func chainSteps(r int, s *Shape) []Step {
 
 func chainChunkCount(s *Shape) int { return min(s.Ranks, maxChainChunks) }
 
-// maxChainChunks is how many chunks of a chain are worth their messages: with more
-// than that on their way, ranks that share processors take turns more often than
-// they get on.
+// maxChainChunks limits the chunks in a chain. More would add messages and, on oversubscribed CPUs,
+// context switches. The engine subdivides large chunks anyway.
 const maxChainChunks = 4
 
-// ChainReduceScatter returns the ReduceScatter of n ranks for operators that do
-// not commute. Each chunk is reduced in rank order along 0→1→…→n-1 and finished
-// on rank n-1, which sends it to its owner. It panics when n < 1.
-func ChainReduceScatter(n int) Plan { return planOf(ReduceScatter, "chain", n, 0) }
-
+// chainReduceScatterSteps reduces each chunk in rank order along 0→1→…→n-1. The last rank sends the
+// finished chunk to its owner.
 func chainReduceScatterSteps(r int, s *Shape) []Step {
 	n := s.Ranks
 	if r == n-1 {
@@ -36,8 +27,8 @@ func chainReduceScatterSteps(r int, s *Shape) []Step {
 	return append(appendChainReduce(make([]Step, 0, 2*n+1), r, n, n), Step{Recv, n - 1, r, r + 1})
 }
 
-// appendChainReduce appends the steps with which rank r adds its contribution to
-// every chunk and, unless it is the last, passes the partial sum on.
+// appendChainReduce appends the steps in which rank r reduces its input into every chunk and,
+// unless it is the last rank, forwards the partial result.
 func appendChainReduce(steps []Step, r, n, chunks int) []Step {
 	for c := range chunks {
 		if r > 0 {
@@ -50,8 +41,7 @@ func appendChainReduce(steps []Step, r, n, chunks int) []Step {
 	return steps
 }
 
-// appendChainReturn appends the steps with which rank r < n-1 receives every
-// result and passes it on.
+// appendChainReturn appends the steps in which rank r < n-1 receives and forwards finished chunks.
 func appendChainReturn(steps []Step, r, n, chunks int) []Step {
 	for c := range chunks {
 		steps = append(steps, Step{Recv, (r + n - 1) % n, c, c + 1})

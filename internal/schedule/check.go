@@ -3,39 +3,35 @@ package schedule
 import "fmt"
 
 const (
-	maxCells    = 1 << 28 // ranks times chunks that Check takes
-	maxAccesses = 1 << 28 // chunks in all ranges together that Check takes
+	maxCells    = 1 << 28 // limit on ranks × chunks
+	maxAccesses = 1 << 28 // limit on the total length of all chunk ranges
 )
 
-// Check proves p right, or says in a sentence what is wrong. It returns nil only
-// when all of this holds:
+// Check verifies p and returns an error that describes the first problem. A nil error guarantees
+// that:
 //
-//   - every step is well-formed, and p is no larger than the Max constants;
-//   - the k-th send from one rank to another meets the k-th receive there, for the
-//     same chunks, and no message is left over;
-//   - p cannot deadlock, even where a send completes only with its receive;
-//   - no two ranks access a chunk in shared memory, one of them writing, without a
-//     signal in between; nor does one access another's memory before that rank
-//     has signalled, or after it has ended;
-//   - no accumulator is used when it is empty, or filled when it is full;
-//   - every rank's contribution, of a Scan those of the ranks up to its own, arrives
-//     exactly once in every chunk that a rank must end with;
-//   - each such chunk is finished exactly once, when complete;
-//   - all ranks that end with a chunk sum it in the same order.
+//   - every step is well-formed, and p is within the Max limits;
+//   - the kth send from one rank to another matches the kth receive and covers the same chunks, and
+//     no message is unmatched;
+//   - p cannot deadlock, even if sends are synchronous;
+//   - conflicting accesses to shared memory are ordered by signals, and no rank accesses a peer's
+//     memory before the peer's first signal or after the peer has finished;
+//   - no accumulator is read while empty or loaded while in use;
+//   - every result chunk contains each required input exactly once;
+//   - every reduced chunk is finished exactly once, after its last input;
+//   - all ranks that receive a chunk reduce it in the same order.
 //
-// Check runs the plan on summation trees instead of numbers, in one of the orders
-// that its dependencies allow; all of them give the same trees. It takes time and
-// memory in proportion to the ranges of the steps and to ranks times chunks, and
-// refuses plans where either exceeds 2^28.
+// Check executes p symbolically on reduction trees. One valid execution order suffices, because all
+// produce the same trees. Time and memory are proportional to ranks × chunks and to the total
+// length of all chunk ranges. Check fails if either exceeds 2^28.
 func Check(p Plan) error {
 	_, err := simulate(&p)
 	return err
 }
 
-// RankOrdered reports whether p is right ([Check]) and sums every chunk's
-// contributions in rank order, though perhaps in any bracketing. Such a plan is fit
-// for operators that associate but do not commute. A collective that sums nothing is always
-// in order.
+// RankOrdered reports whether p passes [Check] and keeps the operands of every reduction in rank
+// order, with any parenthesization. Such a plan supports associative, non-commutative operators.
+// Collectives without a reduction are trivially ordered.
 func RankOrdered(p Plan) bool {
 	m, err := simulate(&p)
 	if err != nil {
@@ -44,11 +40,10 @@ func RankOrdered(p Plan) bool {
 	return m.allResults(m.forest.ranked)
 }
 
-// LeftToRight reports whether p is right ([Check]) and sums every chunk's
-// contributions one after the other in rank order, ((0 ∘ 1) ∘ 2) ∘ …, where the
-// two operands of an ∘ may have changed places. All such plans give the same bits
-// for an operator that commutes: it is the order that a loop over the ranks has.
-// Collectives that sum nothing always are in order.
+// LeftToRight reports whether p passes [Check] and reduces every chunk as ((0 ∘ 1) ∘ 2) ∘ …,
+// allowing the two operands of any ∘ to be swapped. With a commutative operator, such plans give
+// the same bits as a sequential loop over the ranks. Collectives without a reduction trivially
+// qualify.
 func LeftToRight(p Plan) bool {
 	m, err := simulate(&p)
 	if err != nil {
@@ -57,7 +52,7 @@ func LeftToRight(p Plan) bool {
 	return m.allResults(m.forest.leftToRight)
 }
 
-// allResults reports whether the sums that the plan ends with all are as wanted.
+// allResults reports whether the reduction tree of every result chunk satisfies wanted.
 func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 	p := m.plan
 	if !p.Collective.Reduces() {
@@ -66,7 +61,7 @@ func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 	traits := p.Collective.traits()
 	for r := range p.Ranks {
 		if r > 0 && traits.result == allChunks && !traits.prefix {
-			break // all have the same
+			break // all ranks have the same trees
 		}
 		for c := range p.Chunks {
 			if traits.result.holds(c, r, p.Root, p.Ranks) && !wanted(*m.at(r, c), p.Collective.NumInputs(r, p.Ranks)) {
@@ -77,7 +72,7 @@ func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 	return true
 }
 
-// simulate checks p and returns the machine after its last step.
+// simulate checks p and returns the final state of the simulator.
 func simulate(p *Plan) (*simulator, error) {
 	if err := p.validate(); err != nil {
 		return nil, err
@@ -100,7 +95,7 @@ func simulate(p *Plan) (*simulator, error) {
 	return m, m.result()
 }
 
-// checkSize fails when performing p would take too much memory.
+// checkSize fails if simulating p would take too much memory.
 func (p *Plan) checkSize() error {
 	touches := 0
 	for _, steps := range p.Steps {
@@ -111,7 +106,7 @@ func (p *Plan) checkSize() error {
 		}
 	}
 	if cells := p.Ranks * p.Chunks; cells > maxCells || touches > maxAccesses {
-		return fmt.Errorf("schedule: %d ranks with %d chunks and %d chunks in all ranges are too much to check",
+		return fmt.Errorf("schedule: plan is too large to check: %d ranks with %d chunks and %d chunk accesses",
 			p.Ranks, p.Chunks, touches)
 	}
 	return nil

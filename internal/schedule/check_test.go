@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// basicPlans are all of them.
-var basicPlans = []func(int) Plan{Ring, RingReduceScatter, RingAllGather, Chain, ChainReduceScatter}
+// basicPlans lists the algorithms that the reference interpreter is run on.
+var basicPlans = []func(int) Plan{builder(AllReduce, "ring"), builder(ReduceScatter, "ring"), builder(AllGather, "ring"), builder(AllReduce, "chain"), builder(ReduceScatter, "chain")}
 
 func TestBasicPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
@@ -24,7 +24,7 @@ func TestBasicPlansAreCorrect(t *testing.T) {
 			p := build(n)
 			require.NoError(t, Check(p), "%v %s of %d", p.Collective, p.Name, n)
 			for _, order := range [][]int{backwards, rng.Perm(n)} {
-				q, err := Permute(p, order)
+				q, err := permute(p, order)
 				if err == nil {
 					err = Check(q)
 				}
@@ -34,7 +34,7 @@ func TestBasicPlansAreCorrect(t *testing.T) {
 	}
 }
 
-// TestAnyOrder runs plans in many orders; the results must be the same text.
+// TestAnyOrder checks that the result does not depend on the execution order.
 func TestAnyOrder(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, build := range basicPlans {
@@ -58,19 +58,19 @@ func TestRankOrdered(t *testing.T) {
 			p    Plan
 			want bool
 		}{
-			{Chain(n), true},
-			{ChainReduceScatter(n), true},
-			{RingAllGather(n), true},
-			{Ring(n), n == 1},
-			{RingReduceScatter(n), n == 1},
+			{planOf(AllReduce, "chain", n), true},
+			{planOf(ReduceScatter, "chain", n), true},
+			{planOf(AllGather, "ring", n), true},
+			{planOf(AllReduce, "ring", n), n == 1},
+			{planOf(ReduceScatter, "ring", n), n == 1},
 		} {
 			assert.Equal(t, tt.want, RankOrdered(tt.p), "%v %s of %d", tt.p.Collective, tt.p.Name, n)
 		}
 	}
-	wrong := Chain(3)
+	wrong := planOf(AllReduce, "chain", 3)
 	wrong.Steps[1] = wrong.Steps[1][1:]
 	if RankOrdered(wrong) {
-		t.Error("a wrong plan is called rank-ordered")
+		t.Error("RankOrdered accepted an incorrect plan")
 	}
 }
 
@@ -86,13 +86,13 @@ func TestRingFollowsThePaper(t *testing.T) {
 			gather = append(gather, one(Send, r+1, r-s), one(Recv, r-1, r-s-1))
 		}
 		reduce = append(reduce, Step{Finish, -1, r, r + 1})
-		if got := RingReduceScatter(n).Steps[r]; !slices.Equal(got, reduce) {
+		if got := planOf(ReduceScatter, "ring", n).Steps[r]; !slices.Equal(got, reduce) {
 			t.Errorf("reducescatter, rank %d: %v", r, got)
 		}
-		if got := RingAllGather(n).Steps[r]; !slices.Equal(got, gather) {
+		if got := planOf(AllGather, "ring", n).Steps[r]; !slices.Equal(got, gather) {
 			t.Errorf("allgather, rank %d: %v", r, got)
 		}
-		if got := Ring(n).Steps[r]; !slices.Equal(got, append(reduce, gather...)) {
+		if got := planOf(AllReduce, "ring", n).Steps[r]; !slices.Equal(got, append(reduce, gather...)) {
 			t.Errorf("allreduce, rank %d: %v", r, got)
 		}
 	}
@@ -112,45 +112,41 @@ func TestSingleRank(t *testing.T) {
 }
 
 func TestZeroRanksRejected(t *testing.T) {
-	for _, build := range basicPlans {
-		func() {
-			defer func() {
-				if recover() == nil {
-					t.Error("a plan for 0 ranks was made")
-				}
-			}()
-			build(0)
-		}()
+	for _, c := range Collectives() {
+		for _, name := range Names(c) {
+			_, err := Lookup(c, name, Shape{})
+			assert.Error(t, err, "%v %s", c, name)
+		}
 	}
 }
 
-// TestCheckErrors holds what Check says of wrong plans.
+// TestCheckErrors checks the exact error for each kind of incorrect plan.
 func TestCheckErrors(t *testing.T) {
 	const header = "ringo schedule 1\n"
 	for _, tt := range []struct{ text, want string }{
 		{"allreduce x ranks 1 chunks 1\nrank 0\n",
 			"rank 0 ends with chunk 0 complete but not finished"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\n  finish 0:1\nrank 1\n",
-			"rank 0 step 0 (finish 0:1): chunk 0 holds no contribution of rank 1"},
+			"rank 0 step 0 (finish 0:1): chunk 0 holds no input from rank 1"},
 		{"allgather x ranks 2 chunks 2\nrank 0\nrank 1\n",
 			"rank 0 ends with nothing in chunk 1"},
 		{"allgather x ranks 2 chunks 2\nrank 0\n  send 1:2 to 1\nrank 1\n  recv 1:2 from 0\n",
 			"rank 0 step 0 (send 1:2 to 1): the rank does not hold chunk 1 yet"},
 		{"allreduce x ranks 2 chunks 2\nrank 0\n  send 0:1 to 1\nrank 1\n  recv 0:2 from 0\n",
-			"rank 1 step 0 (recv 0:2 from 0): it meets a send of other chunks, rank 0 step 0 (send 0:1 to 1)"},
+			"rank 1 step 0 (recv 0:2 from 0): chunks differ from the matching send, rank 0 step 0 (send 0:1 to 1)"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\nrank 1\n",
-			"rank 0 step 0 (send 0:1 to 1): rank 1 has no receive left for it"},
+			"rank 0 step 0 (send 0:1 to 1): rank 1 has no matching receive"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\nrank 1\n  recv 0:1 from 0\n",
-			"rank 1 step 0 (recv 0:1 from 0): rank 0 has no send left for it"},
+			"rank 1 step 0 (recv 0:1 from 0): rank 0 has no matching send"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\n  recvreduce 0:1 from 1\n  send 0:1 to 1\nrank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 0\n",
 			"deadlock: rank 0 step 0 (recvreduce 0:1 from 1) with rank 1 step 1 (send 0:1 to 0), which waits for " +
 				"rank 0 step 1 (send 0:1 to 1) with rank 1 step 0 (recvreduce 0:1 from 0), which waits for the first"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\n  send 0:1 to 1\nrank 1\n  recvreduce 0:1 from 0\n  recvreduce 0:1 from 0\n  finish 0:1\n",
-			"rank 1 step 2 (finish 0:1): chunk 0 holds the contribution of rank 0 twice"},
+			"rank 1 step 2 (finish 0:1): chunk 0 holds the input from rank 0 twice"},
 		{"reducescatter x ranks 1 chunks 1\nrank 0\n  finish 0:1\n  finish 0:1\n",
-			"rank 0 step 1 (finish 0:1): chunk 0 was finished before"},
+			"rank 0 step 1 (finish 0:1): chunk 0 is already finished"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\n  recvreduce 0:1 from 1\nrank 1\n  recvreduce 0:1 from 0\n  finish 0:1\n  send 0:1 to 0\n",
-			"rank 0 step 1 (recvreduce 0:1 from 1): chunk 0 comes finished, so it cannot be reduced"},
+			"rank 0 step 1 (recvreduce 0:1 from 1): chunk 0 arrives finished and cannot be reduced further"},
 		{"allreduce x ranks 4 chunks 2\n" + // only the order of the messages 0→1 closes the cycle
 			"rank 0\n  recv 0:1 from 3\n  send 0:1 to 1\n  send 1:2 to 1\n" +
 			"rank 1\n  recv 0:1 from 0\n  recv 1:2 from 0\n  send 1:2 to 2\n" +
@@ -166,20 +162,20 @@ func TestCheckErrors(t *testing.T) {
 			"rank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 3\n  recvreduce 0:1 from 2\n  finish 0:1\n  send 0:1 to 0\n" +
 			"rank 2\n  send 0:1 to 3\n  recv 0:1 from 3\n  send 0:1 to 1\n  recv 0:1 from 3\n" +
 			"rank 3\n  recvreduce 0:1 from 2\n  send 0:1 to 2\n  recvreduce 0:1 from 1\n  finish 0:1\n  send 0:1 to 2\n",
-			"rank 2 ends with chunk 0 summed in another order than on rank 0"},
+			"rank 2 ends with chunk 0 reduced in a different order than on rank 0"},
 	} {
-		p, err := Parse([]byte(header + tt.text))
+		p, err := parsePlan([]byte(header + tt.text))
 		if err != nil {
 			t.Errorf("%q: %v", tt.text, err)
 			continue
 		}
 		if err = Check(p); err == nil || err.Error() != "schedule: "+tt.want {
-			t.Errorf("%v says\n%v, not\n%s", p, err, tt.want)
+			t.Errorf("Check of\n%vreturned %v, want %s", p, err, tt.want)
 		}
 	}
 }
 
-// TestLongDeadlock looks at how a cycle through many ranks is told.
+// TestLongDeadlock checks that a long cycle is abbreviated in the error.
 func TestLongDeadlock(t *testing.T) {
 	p := Plan{Collective: AllReduce, Name: "x", Ranks: 20, Chunks: 20, Steps: make([][]Step, 20)}
 	for r := range p.Steps {
@@ -193,21 +189,21 @@ func TestMalformedPlans(t *testing.T) {
 		"collective 0 is unknown":                   func(p *Plan) { p.Collective = 0 },
 		`name "a b" is not one word`:                func(p *Plan) { p.Name = "a b" },
 		`name "" is not one word`:                   func(p *Plan) { p.Name = "" },
-		"0 ranks are not in":                        func(p *Plan) { p.Ranks = 0 },
-		"65537 ranks are not in":                    func(p *Plan) { p.Ranks = MaxRanks + 1 },
-		"-1 chunks are not in":                      func(p *Plan) { p.Chunks = -1 },
-		"has 3 chunks, not 4":                       func(p *Plan) { p.Collective, p.Chunks = ReduceScatter, 4 },
+		"rank count 0 is not in":                    func(p *Plan) { p.Ranks = 0 },
+		"rank count 65537 is not in":                func(p *Plan) { p.Ranks = MaxRanks + 1 },
+		"chunk count -1 is not in":                  func(p *Plan) { p.Chunks = -1 },
+		"needs 3 chunks, got 4":                     func(p *Plan) { p.Collective, p.Chunks = ReduceScatter, 4 },
 		"lists the steps of 2":                      func(p *Plan) { p.Steps = p.Steps[:2] },
 		"operation 99 is unknown":                   func(p *Plan) { p.Steps[0][0].Op = 99 },
 		"rank 1 step 0 (send 0:1 to 3): peer 3":     func(p *Plan) { p.Steps[1][0].Peer = 3 },
 		"the peer is the rank itself":               func(p *Plan) { p.Steps[1][0].Peer = 1 },
-		"chunks 0:0 are no chunks":                  func(p *Plan) { p.Steps[1][0].Hi = 0 },
-		"chunks 0:4 leave the plan's 3 chunks":      func(p *Plan) { p.Steps[1][0].Hi = 4 },
+		"chunk range 0:0 is empty":                  func(p *Plan) { p.Steps[1][0].Hi = 0 },
+		"range 0:4 exceeds the plan's 3 chunks":     func(p *Plan) { p.Steps[1][0].Hi = 4 },
 		"(finish 1:2 from 0): finish takes no peer": func(p *Plan) { p.Steps[1][4].Peer = 0 },
 		"allgather has no operator to reduce":       func(p *Plan) { p.Collective = AllGather },
 		"3 ranks with 1048576 chunks and 268435457": nil,
 	} {
-		p := Ring(3)
+		p := planOf(AllReduce, "ring", 3)
 		if change == nil {
 			p = hugePlan()
 		} else {
@@ -217,7 +213,7 @@ func TestMalformedPlans(t *testing.T) {
 	}
 }
 
-// hugePlan is short to write but touches 2^28+1 chunks.
+// hugePlan returns a plan with few steps but 2^28+1 chunk accesses.
 func hugePlan() Plan {
 	p := Plan{Collective: AllReduce, Name: "x", Ranks: 3, Chunks: MaxChunks, Steps: make([][]Step, 3)}
 	for range 256 {
@@ -230,7 +226,7 @@ func hugePlan() Plan {
 func BenchmarkCheck(b *testing.B) {
 	for _, n := range []int{64, 256, 1024} {
 		b.Run(fmt.Sprintf("Ring%d", n), func(b *testing.B) {
-			p := Ring(n)
+			p := planOf(AllReduce, "ring", n)
 			b.ReportAllocs()
 			for b.Loop() {
 				if err := Check(p); err != nil {

@@ -2,17 +2,18 @@ package schedule
 
 import "fmt"
 
-// Collective says what a plan makes of the ranks' buffers. The table below has a row for each.
+// Collective identifies a collective operation.
 type Collective uint8
 
 const (
 	// AllReduce leaves the reduction of all ranks' buffers on every rank.
 	AllReduce Collective = iota + 1
-	// ReduceScatter leaves block r of the reduction on rank r. The other blocks of a rank's buffer are scratch space to the plan.
+	// ReduceScatter leaves block r of the reduction on rank r. A plan may use the other blocks as
+	// scratch space.
 	ReduceScatter
 	// AllGather starts with block r on rank r and leaves every block on every rank.
 	AllGather
-	// Broadcast starts with everything on the plan's Root and leaves it on every rank.
+	// Broadcast copies Root's buffer to every rank.
 	Broadcast
 	// Reduce leaves the reduction of all ranks' buffers on Root.
 	Reduce
@@ -20,8 +21,8 @@ const (
 	Gather
 	// Scatter starts with every block on Root and leaves block r on rank r.
 	Scatter
-	// AllToAll starts with a block for every rank on each rank, and leaves on each the blocks that are for it. With P ranks, chunk
-	// P·i+j goes from rank i to rank j.
+	// AllToAll sends a separate block from every rank to every rank. With P ranks, chunk P·i+j goes
+	// from rank i to rank j.
 	AllToAll
 	// Scan leaves on rank r the reduction of the buffers of ranks 0 to r.
 	Scan
@@ -29,12 +30,12 @@ const (
 	endOfCollectives
 )
 
-// A row is all that tells a collective from others. Whoever needs to know more asks Layout.
+// traits defines the semantics of a collective. Layout derives all sizes and offsets from it.
 type traits struct {
 	name           string
 	source, result chunkSet
-	reduces        bool // contributions are combined by an operator
-	prefix         bool // of the ranks up to each, not of all
+	reduces        bool // inputs are combined by an operator
+	prefix         bool // rank r reduces only the inputs of ranks 0 to r
 }
 
 var collectives = [endOfCollectives]traits{
@@ -49,18 +50,18 @@ var collectives = [endOfCollectives]traits{
 	Scan:          {name: "scan", source: allChunks, result: allChunks, reduces: true, prefix: true},
 }
 
-// chunkSet says which chunks of the whole array a buffer holds.
+// A chunkSet specifies which chunks a buffer holds.
 type chunkSet uint8
 
 const (
-	allChunks chunkSet = iota + 1 // all
-	ownChunk                      // of rank r, chunk r
-	atRoot                        // all on the root, none elsewhere
-	outbound                      // of an AllToAll: those from the rank
-	inbound                       // and those to it
+	allChunks chunkSet = iota + 1
+	ownChunk           // chunk r on rank r
+	atRoot             // all on the root, none elsewhere
+	outbound           // AllToAll chunks sent by the rank
+	inbound            // AllToAll chunks received by the rank
 )
 
-// holds reports whether this part of the array, on rank, has the chunk.
+// holds reports whether the set contains chunk on the given rank.
 func (p chunkSet) holds(chunk, rank, root, ranks int) bool {
 	switch p {
 	case ownChunk:
@@ -75,7 +76,7 @@ func (p chunkSet) holds(chunk, rank, root, ranks int) bool {
 	return true
 }
 
-// Collectives lists all.
+// Collectives returns all collectives.
 func Collectives() (all []Collective) {
 	for c := AllReduce; c < endOfCollectives; c++ {
 		all = append(all, c)
@@ -93,7 +94,7 @@ func (c Collective) traits() *traits {
 	return &collectives[c]
 }
 
-// String returns the lower-case name of c, as [ParseCollective] reads it.
+// String returns the lowercase name of c, as accepted by [ParseCollective].
 func (c Collective) String() string {
 	if !c.Valid() {
 		return fmt.Sprintf("schedule.Collective(%d)", uint8(c))
@@ -104,7 +105,7 @@ func (c Collective) String() string {
 // Reduces reports whether c applies an operator.
 func (c Collective) Reduces() bool { return c.traits().reduces }
 
-// NumInputs is how many ranks' contributions the result on rank has, of a collective that reduces.
+// NumInputs returns the number of inputs that are reduced into rank's result.
 func (c Collective) NumInputs(rank, ranks int) int {
 	if c.traits().prefix {
 		return rank + 1
@@ -112,24 +113,24 @@ func (c Collective) NumInputs(rank, ranks int) int {
 	return ranks
 }
 
-// Rooted reports whether one rank, the Root, has another part in c than the others.
+// Rooted reports whether c has a root rank.
 func (c Collective) Rooted() bool { return c.traits().source == atRoot || c.traits().result == atRoot }
 
-// HasBlocks reports whether the array consists of a block for each rank: the plan's chunks are these blocks.
+// HasBlocks reports whether the data consists of per-rank blocks. If so, each block is one chunk.
 func (c Collective) HasBlocks() bool {
 	r := c.traits()
 	return r.source == ownChunk || r.result == ownChunk || c.HasPairBlocks()
 }
 
-// HasPairBlocks reports whether there is a block for each pair of ranks.
+// HasPairBlocks reports whether there is a block for each pair of ranks, as in AllToAll.
 func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound }
 
-// ParseCollective returns the collective of that name.
+// ParseCollective returns the collective with the given name.
 func ParseCollective(name string) (Collective, error) {
 	for _, c := range Collectives() {
 		if name == c.String() {
 			return c, nil
 		}
 	}
-	return 0, fmt.Errorf("schedule: no collective is named %q", name)
+	return 0, fmt.Errorf("schedule: unknown collective %q", name)
 }

@@ -2,14 +2,13 @@ package schedule
 
 import "slices"
 
-// Deps returns for each step of rank the earlier steps of the same rank that it
-// must wait for, ascending: the latest writer of each chunk it touches and, when
-// it writes the chunk itself, the readers since; and the latest step on each
-// accumulator that it changes. Send and Put read a chunk, and so do Load and Fold
-// of the rank's own memory; Recv, Store and Copy write it; RecvReduce and Finish
-// do both. Waiting for these is enough to make every execution agree with program
-// order, in plans without steps on shared memory; those of a plan that has such
-// are the subject of the package comment. The steps' chunks must lie within p.
+// Deps returns, for each step of rank, the indexes of the earlier steps that it depends on, in
+// ascending order. A step depends on the last writer of each chunk it accesses, on the subsequent
+// readers of each chunk it writes, and on the last step that used each accumulator it changes.
+//
+// Send, Put and a local Load or Fold read a chunk. Recv, Store and Copy write it. RecvReduce and
+// Finish do both. Without shared memory, these dependencies make every execution equivalent to
+// program order; the package comment covers shared memory. All chunk ranges must be valid.
 func (p Plan) Deps(rank int) [][]int32 {
 	steps := p.Steps[rank]
 	var flat []int32
@@ -28,7 +27,7 @@ func (p Plan) Deps(rank int) [][]int32 {
 	return deps
 }
 
-// history remembers who touched each chunk of a rank last.
+// history records the latest accesses to each chunk of one rank.
 type history struct {
 	writer []int32 // by chunk: the latest step that wrote it, or -1
 	acc    []int32 // by chunk: the latest step on its accumulator, or -1
@@ -45,7 +44,7 @@ func newHistory(chunks int) *history {
 	return h
 }
 
-// reset forgets every step.
+// reset clears the history.
 func (h *history) reset() {
 	for c := range h.writer {
 		h.writer[c], h.acc[c], h.reader[c] = -1, -1, -1
@@ -53,7 +52,7 @@ func (h *history) reset() {
 	h.reads = h.reads[:0]
 }
 
-// appendDeps appends to deps what step i of rank must wait for, and remembers it.
+// appendDeps appends the dependencies of s, step i of rank, to deps and records its accesses.
 func (h *history) appendDeps(deps []int32, i int32, s Step, rank int) []int32 {
 	if s.Op == Signal || s.Op == Await {
 		return deps
@@ -87,7 +86,7 @@ func (h *history) appendDeps(deps []int32, i int32, s Step, rank int) []int32 {
 	return deps[:from+len(slices.Compact(deps[from:]))]
 }
 
-// touches says what s does to the chunks of its own rank.
+// touches reports how s accesses the chunks of its own rank. A read-modify-write counts as a write.
 func (s Step) touches(rank int) (reads, writes bool) {
 	switch s.Op {
 	case Send, Put:

@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestDeps compares Deps with its definition, read chunk by chunk, on plans and
-// on random steps with wide ranges.
+// TestDeps compares Deps with a naive implementation, on real plans and on random steps.
 func TestDeps(t *testing.T) {
 	plans := []Plan{{Chunks: 8, Steps: randomSteps(testenv.Rand(t), 50, 40, 8)}}
 	for _, build := range basicPlans {
@@ -22,7 +21,7 @@ func TestDeps(t *testing.T) {
 			require.Len(t, deps, len(steps))
 			for i := range steps {
 				if want := naiveDeps(steps, i); !slices.Equal(deps[i], want) {
-					t.Fatalf("step %d of %v waits for %v, not %v", i, steps, deps[i], want)
+					t.Fatalf("step %d of %v depends on %v, want %v", i, steps, deps[i], want)
 				}
 			}
 		}
@@ -40,7 +39,7 @@ func randomSteps(rng *rand.Rand, ranks, n, chunks int) [][]Step {
 	return all
 }
 
-// naiveDeps goes back from step i until it meets a writer, for every chunk.
+// naiveDeps scans backward from step i to the last writer of each chunk.
 func naiveDeps(steps []Step, i int) (deps []int32) {
 	for c := steps[i].Lo; c < steps[i].Hi; c++ {
 		for j := i - 1; j >= 0; j-- {
@@ -58,9 +57,9 @@ func naiveDeps(steps []Step, i int) (deps []int32) {
 	return deps
 }
 
-// TestDepsDoNotAlias appends to one list and looks at its neighbour.
+// TestDepsDoNotAlias checks that appending to one list does not overwrite the next.
 func TestDepsDoNotAlias(t *testing.T) {
-	p := Ring(4)
+	p := planOf(AllReduce, "ring", 4)
 	deps, want := p.Deps(0), p.Deps(0)
 	for i := range deps {
 		_ = append(deps[i], 99)

@@ -1,10 +1,7 @@
 package schedule
 
-// Direct returns the AllReduce of n ranks that share memory: each rank sums one
-// chunk straight out of all buffers, in rank order, and puts the result into all
-// of them. It panics when n < 1.
-func Direct(n int) Plan { return planOf(AllReduce, "direct", n, 0) }
-
+// directSteps implements AllReduce in shared memory. Each rank reduces one chunk from all sources,
+// in rank order, and writes it to all results.
 func directSteps(r int, s *Shape) []Step {
 	n, all := s.Ranks, allRanks(s.Ranks)
 	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
@@ -14,18 +11,14 @@ func directSteps(r int, s *Shape) []Step {
 	return appendBarrier(steps, all, r, 1)
 }
 
-// DirectPull is Direct, but ranks read each other's results instead of writing
-// them. It panics when n < 1.
-func DirectPull(n int) Plan { return planOf(AllReduce, "direct-pull", n, 0) }
-
+// directPullSteps is like directSteps, but ranks read their peers' results instead of writing them.
 func directPullSteps(r int, s *Shape) []Step {
 	all := allRanks(s.Ranks)
 	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
 	return appendBarrier(appendPull(steps, r, s.Ranks, 1), all, r, 2)
 }
 
-// appendPull appends rank r's signal k and its copies of the chunks of all others, each when that
-// has given the same signal.
+// appendPull appends signal k of rank r, then copies each peer's chunk after that peer's signal k.
 func appendPull(steps []Step, r, n, k int) []Step {
 	steps = append(steps, Step{Signal, -1, k, k + 1})
 	for d := 1; d < n; d++ {
@@ -35,27 +28,18 @@ func appendPull(steps []Step, r, n, k int) []Step {
 	return steps
 }
 
-// DirectReduceScatter returns the ReduceScatter of n ranks that share memory. It
-// panics when n < 1.
-func DirectReduceScatter(n int) Plan { return planOf(ReduceScatter, "direct", n, 0) }
-
+// directReduceScatterSteps has each rank reduce its block from all sources through shared memory.
 func directReduceScatterSteps(r int, s *Shape) []Step {
 	all := allRanks(s.Ranks)
 	return appendBarrier(appendFullReduce(appendBarrier(nil, all, r, 0), all, r), all, r, 1)
 }
 
-// DirectAllGather returns the AllGather of n ranks that share memory. It panics
-// when n < 1.
-func DirectAllGather(n int) Plan { return planOf(AllGather, "direct", n, 0) }
-
+// directAllGatherSteps has each rank copy its peers' blocks through shared memory.
 func directAllGatherSteps(r int, s *Shape) []Step {
 	return appendBarrier(appendPull(nil, r, s.Ranks, 0), allRanks(s.Ranks), r, 1)
 }
 
-// DirectBroadcast returns the Broadcast from root of n ranks that share memory.
-// It panics when n < 1.
-func DirectBroadcast(n, root int) Plan { return planOf(Broadcast, "direct", n, root) }
-
+// directBroadcastSteps has each rank copy the root's buffer through shared memory.
 func directBroadcastSteps(r int, s *Shape) []Step {
 	steps := []Step{{Signal, -1, 0, 1}}
 	if r != s.Root {
@@ -64,7 +48,7 @@ func directBroadcastSteps(r int, s *Shape) []Step {
 	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
 }
 
-// allRanks lists the ranks 0 to n-1.
+// allRanks returns the ranks 0 to n-1.
 func allRanks(n int) []int {
 	ranks := make([]int, n)
 	for r := range ranks {
@@ -73,8 +57,7 @@ func allRanks(n int) []int {
 	return ranks
 }
 
-// appendBarrier appends rank ranks[i]'s signal k and its waits for that of all others
-// of ranks, nearest first.
+// appendBarrier appends the steps of ranks[i] in a barrier among ranks that uses signal k.
 func appendBarrier(steps []Step, ranks []int, i, k int) []Step {
 	steps = append(steps, Step{Signal, -1, k, k + 1})
 	for d := 1; d < len(ranks); d++ {
@@ -83,8 +66,8 @@ func appendBarrier(steps []Step, ranks []int, i, k int) []Step {
 	return steps
 }
 
-// appendReduce appends the sum of chunks over the memory of ranks, in order. first is
-// Load, or Fold to go on from what the accumulators hold.
+// appendReduce appends a reduction of chunks [lo, hi) over the memory of ranks, in order. first is
+// Load to start a new reduction, or Fold to continue from the accumulators.
 func appendReduce(steps []Step, first Op, ranks []int, lo, hi int) []Step {
 	for _, r := range ranks {
 		steps = append(steps, Step{first, r, lo, hi})
@@ -93,7 +76,7 @@ func appendReduce(steps []Step, first Op, ranks []int, lo, hi int) []Step {
 	return append(steps, Step{Store, -1, lo, hi})
 }
 
-// appendFullReduce appends the sum of a chunk over the memory of all ranks, finished.
+// appendFullReduce is like appendReduce for a single chunk, followed by Finish.
 func appendFullReduce(steps []Step, ranks []int, chunk int) []Step {
 	return append(appendReduce(steps, Load, ranks, chunk, chunk+1), Step{Finish, -1, chunk, chunk + 1})
 }

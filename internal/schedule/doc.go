@@ -1,14 +1,25 @@
-// Package schedule holds collectives as plans: for every rank the sends,
-// receives and reductions it performs, as plain data. A [Plan] is made by a
-// constructor such as [Ring] or [Chain], read and written as text, and proved
-// right by [Check] before a byte is moved.
+// Package schedule describes collective algorithms as data: the sends, receives and reductions of
+// every rank. [Lookup] finds an algorithm by name and returns a [Schedule], which generates the
+// steps of any one rank. A [Plan] holds the steps of all ranks and can be printed, or verified with
+// [Check].
 //
-// A plan cuts the buffer into chunks 0..Chunks-1. A rank's steps are listed in
-// program order but need not run in it: a step waits for the earlier steps it
-// conflicts with ([Plan.Deps]) and for the earlier steps with the same peer in
-// the same direction, and for nothing else. Every execution that respects this
-// computes the same result, bit for bit.
+// A plan divides the buffer into chunks 0 to Chunks-1. Steps are listed in program order but may
+// run out of order. A step waits only for earlier steps that it conflicts with ([Plan.Deps]) and
+// for earlier messages with the same peer and direction. All such executions give bit-identical
+// results.
 //
+// # Accumulators and shared memory
+//
+// A step may reduce into a chunk's accumulator instead of the chunk itself, which lets a rank's own
+// input take any position in the reduction order.
+//
+// Ranks that share memory may access each other's chunks. The shared-memory steps Copy, Put, Signal
+// and Await run in program order. A sequence of messages starts after the preceding shared-memory
+// step and completes before the next one. Load, Fold, Store and Finish belong to the same phase as
+// the step before them. A Signal happens after all earlier steps of its rank and before all steps
+// that follow a matching Await. [Check] verifies that signals order all conflicting accesses.
+//
+// The package does no I/O and depends only on the standard library.
 // # Accumulators and shared memory
 //
 // A step may add to a chunk's accumulator instead of the chunk, so that a rank's

@@ -1,13 +1,9 @@
 package schedule
 
-// Doubling returns the AllReduce of n ranks by recursive doubling: in round k
-// every rank exchanges all it has with the rank at distance 2^k, so that after
-// log2(n) rounds each has added everything (Thakur, Rabenseifner and Gropp 2005).
-// The lower rank's partial sum is always the left operand, so contributions are
-// added in rank order, though not from left to right. When n is no power of two,
-// the ranks beyond one take part through a neighbour. It panics when n < 1.
-func Doubling(n int) Plan { return planOf(AllReduce, "recursive-doubling", n, 0) }
-
+// recursiveDoublingSteps implements AllReduce in log2(n) rounds. In round k, each rank exchanges
+// its whole partial result with the rank at distance 2^k (Thakur, Rabenseifner and Gropp 2005). The
+// lower rank's value is always the left operand, so the plan is [RankOrdered] but not
+// [LeftToRight]. If n is not a power of two, the extra ranks participate through a neighbor.
 func recursiveDoublingSteps(r int, s *Shape) []Step {
 	return withPowerOfTwo(r, s.Ranks, 1, func(steps []Step, c core, i int) []Step {
 		for d := 1; d < c.size; d *= 2 {
@@ -17,11 +13,11 @@ func recursiveDoublingSteps(r int, s *Shape) []Step {
 	})
 }
 
-// core is a power of two of ranks. Those beyond it are extra: each even one of the first 2·extra
-// takes part through the odd one after it.
+// A core is the largest power-of-two subset of the ranks. It excludes the even ranks below 2·extra,
+// each of which is represented by the next odd rank.
 type core struct{ size, extra int }
 
-// rank is the i-th rank of the core.
+// rank returns the ith rank of the core.
 func (c core) rank(i int) int {
 	if i < c.extra {
 		return 2*i + 1
@@ -29,8 +25,9 @@ func (c core) rank(i int) int {
 	return i + c.extra
 }
 
-// withPowerOfTwo returns the steps of rank r of n: an extra one hands over its contribution to all
-// chunks and gets the result; the others do what inner appends for the i-th of the core.
+// withPowerOfTwo extends a power-of-two algorithm to n ranks and returns the steps of rank r. An
+// extra rank sends its input to its neighbor and receives the result. inner appends the steps of
+// the ith core rank.
 func withPowerOfTwo(r, n, chunks int, inner func(steps []Step, c core, i int) []Step) []Step {
 	c := core{size: floorPowerOfTwo(n)}
 	c.extra = n - c.size
@@ -44,7 +41,7 @@ func withPowerOfTwo(r, n, chunks int, inner func(steps []Step, c core, i int) []
 	return append(steps, Step{Send, r - 1, 0, chunks})
 }
 
-// floorPowerOfTwo is the largest power of two that is not above n.
+// floorPowerOfTwo returns the largest power of two that is at most n.
 func floorPowerOfTwo(n int) int {
 	p := 1
 	for p*2 <= n {
@@ -53,8 +50,8 @@ func floorPowerOfTwo(n int) int {
 	return p
 }
 
-// appendExchange appends the steps of rank r that send peer the chunks of out and
-// add what peer sends of in, the lower rank's sum on the left.
+// appendExchange appends steps in which rank r sends the chunks of out to peer, and receives and
+// reduces the chunks of in. The lower rank's value is the left operand.
 func appendExchange(steps []Step, r, peer int, out, in Step) []Step {
 	steps = append(steps, Step{Send, peer, out.Lo, out.Hi})
 	if peer < r {

@@ -1,11 +1,7 @@
 package schedule
 
-// Flat returns the AllReduce of n ranks in which every rank sends its whole
-// buffer to every other, and each adds all of them in rank order. One hop is all
-// there is, at the price of n-1 times the bytes: it is for small messages. It
-// panics when n < 1.
-func Flat(n int) Plan { return planOf(AllReduce, "flat", n, 0) }
-
+// flatSteps implements AllReduce in one hop: every rank sends its whole buffer to every peer and
+// reduces all buffers in rank order. It sends n-1 copies, so it suits small buffers.
 func flatSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	for d := 1; d < n; d++ {
@@ -14,25 +10,15 @@ func flatSteps(r int, s *Shape) (steps []Step) {
 	return appendRankOrderReduce(steps, r, n, 0)
 }
 
-// FlatReduceScatter returns the ReduceScatter of n ranks in which every rank sends
-// each other its block, and each adds its own block in rank order. It panics when
-// n < 1.
-func FlatReduceScatter(n int) Plan { return planOf(ReduceScatter, "flat", n, 0) }
-
+// flatReduceScatterSteps sends each block directly to its owner, which reduces it in rank order.
 func flatReduceScatterSteps(r int, s *Shape) []Step {
 	return appendRankOrderReduce(appendScatter(nil, r, s.Ranks), r, s.Ranks, r)
 }
 
-// FlatAllGather returns the AllGather of n ranks in which every rank sends its
-// block to every other. It panics when n < 1.
-func FlatAllGather(n int) Plan { return planOf(AllGather, "flat", n, 0) }
-
+// flatAllGatherSteps sends each rank's block directly to every peer.
 func flatAllGatherSteps(r int, s *Shape) []Step { return appendAllGather(nil, r, s.Ranks) }
 
-// FlatBroadcast returns the Broadcast of n ranks in which root sends to every
-// other. It panics when n < 1.
-func FlatBroadcast(n, root int) Plan { return planOf(Broadcast, "flat", n, root) }
-
+// flatBroadcastSteps sends the root's buffer directly to every peer.
 func flatBroadcastSteps(r int, s *Shape) (steps []Step) {
 	if r != s.Root {
 		return []Step{{Recv, s.Root, 0, 1}}
@@ -45,8 +31,7 @@ func flatBroadcastSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// appendScatter appends the steps with which rank r sends every other rank its
-// chunk, nearest first, so that not all ranks send to one.
+// appendScatter appends a send of chunk q to every peer q. It starts at rank r+1 to avoid incast.
 func appendScatter(steps []Step, r, n int) []Step {
 	for d := 1; d < n; d++ {
 		q := (r + d) % n
@@ -55,8 +40,7 @@ func appendScatter(steps []Step, r, n int) []Step {
 	return steps
 }
 
-// appendAllGather appends the steps with which rank r sends its chunk to every
-// other rank and receives theirs.
+// appendAllGather appends steps in which rank r sends its chunk to every peer and receives theirs.
 func appendAllGather(steps []Step, r, n int) []Step {
 	for d := 1; d < n; d++ {
 		steps = append(steps, Step{Send, (r + d) % n, r, r + 1})
@@ -68,8 +52,8 @@ func appendAllGather(steps []Step, r, n int) []Step {
 	return steps
 }
 
-// appendRankOrderReduce appends the sum of a chunk, in rank order, of what the other
-// ranks send to rank r and of its own contribution.
+// appendRankOrderReduce appends steps in which rank r receives a chunk from its peers among the
+// first n ranks and reduces all inputs in rank order.
 func appendRankOrderReduce(steps []Step, r, n, chunk int) []Step {
 	for q := range n {
 		op := RecvFold

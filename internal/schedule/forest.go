@@ -5,27 +5,26 @@ import (
 	"iter"
 )
 
-// tree names a summation tree: how a value was put together from the ranks'
-// contributions. Tree r < ranks is rank r's contribution itself. Equal trees
-// have equal names.
+// A tree identifies a reduction tree, which records how inputs were combined into a value. Tree r <
+// ranks is the input of rank r. Equal trees have equal IDs.
 type tree uint32
 
 const (
-	// finished marks a tree to which the operator's closing step was applied.
+	// finished marks a tree to which the operator's final step has been applied.
 	finished tree = 1 << 31
 	// nothing is the tree of a chunk that holds no data yet.
 	nothing tree = 1<<31 - 1
 )
 
-// sum is a tree's node: in ∘ local.
+// A sum is an inner node: in ∘ local.
 type sum struct{ in, local tree }
 
-// forest holds all trees of a plan, each once.
+// A forest interns the trees of a plan.
 type forest struct {
 	ranks int
 	sums  []sum // tree ranks+i is sums[i]
 	ids   map[sum]tree
-	seen  []bool // by rank, scratch of fault
+	seen  []bool // by rank; scratch space for problem
 }
 
 func newForest(ranks int) *forest {
@@ -44,7 +43,7 @@ func (f *forest) join(in, local tree) tree {
 	return t
 }
 
-// leaves yields the ranks whose contributions t holds, from left to right.
+// leaves yields the ranks of t's inputs from left to right.
 func (f *forest) leaves(t tree) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		path := []tree{t &^ finished}
@@ -63,25 +62,25 @@ func (f *forest) leaves(t tree) iter.Seq[int] {
 	}
 }
 
-// problem says in a clause why t does not hold the contributions of the first so many
-// ranks exactly once, and no others, or returns "".
+// problem returns "" if t has exactly the inputs 0 to ranks-1, once each. Otherwise it describes
+// the difference.
 func (f *forest) problem(t tree, ranks int) string {
 	clear(f.seen)
 	for rank := range f.leaves(t) {
 		if f.seen[rank] {
-			return fmt.Sprintf("the contribution of rank %d twice", rank)
+			return fmt.Sprintf("the input from rank %d twice", rank)
 		}
 		f.seen[rank] = true
 	}
 	for rank, seen := range f.seen {
 		if seen != (rank < ranks) {
-			return fmt.Sprintf("%s contribution of rank %d", map[bool]string{true: "a", false: "no"}[seen], rank)
+			return fmt.Sprintf("%s input from rank %d", map[bool]string{true: "an unexpected", false: "no"}[seen], rank)
 		}
 	}
 	return ""
 }
 
-// ranked reports whether the leaves of t are the first so many ranks in order.
+// ranked reports whether the leaves of t are 0 to ranks-1, in order.
 func (f *forest) ranked(t tree, ranks int) bool {
 	want := 0
 	for rank := range f.leaves(t) {
@@ -93,8 +92,8 @@ func (f *forest) ranked(t tree, ranks int) bool {
 	return want == ranks
 }
 
-// leftToRight reports whether t is ((0 ∘ 1) ∘ 2) ∘ … of the first so many ranks, up to the
-// order of the two operands of any one ∘.
+// leftToRight reports whether t is ((0 ∘ 1) ∘ 2) ∘ … ∘ (ranks-1), allowing the two operands of any
+// ∘ to be swapped.
 func (f *forest) leftToRight(t tree, ranks int) bool {
 	t &^= finished
 	for rank := ranks - 1; rank > 0; rank-- {

@@ -1,14 +1,10 @@
 package schedule
 
-// FlatGather returns the Gather of n ranks in which each sends root its block. It panics when n < 1.
-func FlatGather(n, root int) Plan { return planOf(Gather, "flat", n, root) }
-
+// flatGatherSteps sends each block directly to the root.
 func flatGatherSteps(r int, s *Shape) []Step { return appendToRoot(nil, r, s) }
 
-// BinomialGather returns the Gather of n ranks along a binomial tree: log2(n) rounds, in which blocks travel together (Thakur,
-// Rabenseifner and Gropp 2005). It panics when n < 1.
-func BinomialGather(n, root int) Plan { return planOf(Gather, "binomial", n, root) }
-
+// binomialGatherSteps gathers along a binomial tree in log2(n) rounds (Thakur, Rabenseifner and
+// Gropp 2005).
 func binomialGatherSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	v := (r - s.Root + n) % n
@@ -23,16 +19,15 @@ func binomialGatherSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// appendSubtree appends a step on the blocks of the places from lo to hi in a binomial tree, with the rank at place peer.
+// appendSubtree appends a step that transfers blocks [lo, hi) to or from peer. All three numbers
+// are relative to the root.
 func appendSubtree(steps []Step, op Op, peer, lo, hi int, s *Shape) []Step {
 	n := s.Ranks
 	first := (lo + s.Root) % n
 	return appendWrapped(steps, Step{op, (peer + s.Root) % n, first, first + hi - lo}, n)
 }
 
-// FlatScatter returns the Scatter of n ranks in which root sends each its block. It panics when n < 1.
-func FlatScatter(n, root int) Plan { return planOf(Scatter, "flat", n, root) }
-
+// flatScatterSteps sends each block directly from the root to its owner.
 func flatScatterSteps(r int, s *Shape) []Step {
 	if r == s.Root {
 		return appendScatter(nil, r, s.Ranks)
@@ -40,9 +35,7 @@ func flatScatterSteps(r int, s *Shape) []Step {
 	return []Step{{Recv, s.Root, r, r + 1}}
 }
 
-// BinomialScatter returns the Scatter of n ranks along a binomial tree, the way back of [BinomialGather]. It panics when n < 1.
-func BinomialScatter(n, root int) Plan { return planOf(Scatter, "binomial", n, root) }
-
+// binomialScatterSteps is the reverse of binomialGatherSteps.
 func binomialScatterSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	v := (r - s.Root + n) % n
@@ -57,7 +50,7 @@ func binomialScatterSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// directGatherSteps is for ranks that share memory: root copies all blocks.
+// directGatherSteps has the root copy all blocks through shared memory.
 func directGatherSteps(r int, s *Shape) []Step {
 	steps := []Step{{Signal, -1, 0, 1}}
 	if r == s.Root {
@@ -66,7 +59,7 @@ func directGatherSteps(r int, s *Shape) []Step {
 	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
 }
 
-// directScatterSteps is for ranks that share memory: each copies its block from root.
+// directScatterSteps has each rank copy its block from the root through shared memory.
 func directScatterSteps(r int, s *Shape) []Step {
 	steps := []Step{{Signal, -1, 0, 1}}
 	if r != s.Root {

@@ -6,23 +6,15 @@ import (
 	"slices"
 )
 
-// Hierarchical returns the AllReduce of ranks on several hosts, where those of one
-// host share memory. hosts lists the ranks of each, ascending. The message is cut
-// into shares, as many as the largest host has ranks; on every host each share is
-// one rank's, so all network cards work. A rank sums its share over its host's
-// memory, the ranks of all hosts that have the share pass it around a ring, and
-// each puts the result into its host's memory.
+// hierarchicalSteps implements AllReduce with shared memory within hosts and rings between them.
+// The buffer has as many shards as the largest host has ranks. Each shard has one owner per host,
+// which spreads the traffic over all NICs. The owner reduces the shard within its host, runs a ring
+// AllReduce with the other owners and writes the result to its local peers.
 //
-// The order of additions depends on the hosts. See [HierarchicalOrdered] for one
-// that does not.
-func Hierarchical(hosts [][]int) (Plan, error) { return planFor("hierarchical", hosts) }
-
-// HierarchicalPull is Hierarchical, but ranks read each other's results instead of writing
-// them.
-func HierarchicalPull(hosts [][]int) (Plan, error) { return planFor("hierarchical-pull", hosts) }
-
+// The reduction order depends on the placement, unlike that of hierarchicalOrderedSteps.
 func hierarchicalSteps(r int, s *Shape) []Step { return ringsOfHosts(r, s, false) }
 
+// hierarchicalPullSteps is the variant in which local peers read the owner's result.
 func hierarchicalPullSteps(r int, s *Shape) []Step { return ringsOfHosts(r, s, true) }
 
 func ringsOfHosts(r int, s *Shape, pull bool) []Step {
@@ -46,21 +38,13 @@ func ringsOfHosts(r int, s *Shape, pull bool) []Step {
 
 func hostRingChunks(s *Shape) int { return shardCount(s) * len(s.Hosts) }
 
-// HierarchicalOrdered is Hierarchical with contributions added in rank order, from
-// left to right: each share goes from host to host as in a chain, and every host's
-// owner adds its ranks in order. It fails unless the ranks of each host follow one
-// another. With two hosts each direction of the link between them carries the
-// message once, which is the least there is; with more, almost twice that.
-func HierarchicalOrdered(hosts [][]int) (Plan, error) { return planFor("hierarchical-ordered", hosts) }
-
-// HierarchicalOrderedPull is HierarchicalOrdered, but ranks read each other's results instead
-// of writing them.
-func HierarchicalOrderedPull(hosts [][]int) (Plan, error) {
-	return planFor("hierarchical-ordered-pull", hosts)
-}
-
+// hierarchicalOrderedSteps is like hierarchicalSteps but reduces from left to right in rank order,
+// by passing each shard along a chain of hosts. The ranks of each host must be consecutive. With
+// two hosts the buffer crosses the link once in each direction, which is optimal. With more, a link
+// carries almost twice as much.
 func hierarchicalOrderedSteps(r int, s *Shape) []Step { return chainsOfHosts(r, s, false) }
 
+// hierarchicalOrderedPullSteps is the variant in which local peers read the owner's result.
 func hierarchicalOrderedPullSteps(r int, s *Shape) []Step { return chainsOfHosts(r, s, true) }
 
 func chainsOfHosts(r int, s *Shape, pull bool) []Step {
@@ -72,16 +56,17 @@ func chainsOfHosts(r int, s *Shape, pull bool) []Step {
 	return p.appendResults(steps, 1, pull)
 }
 
-// hostPosition is a rank's among the hosts.
+// A hostPosition locates a rank among the hosts.
 type hostPosition struct {
 	*Shape
 	rank, host, index int
-	local             []int // the ranks of its host
-	shards            int   // of the message: as many as the largest host has ranks
+	local             []int // ranks on the same host
+	shards            int   // number of ranks on the largest host
 }
 
 func positionOf(r int, s *Shape) hostPosition {
-	i := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) }) // there is one: the hosts were checked
+	// checkHosts guarantees a match.
+	i := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) })
 	return hostPosition{s, r, i, slices.Index(s.Hosts[i], r), s.Hosts[i], shardCount(s)}
 }
 
@@ -92,10 +77,10 @@ func shardCount(s *Shape) (n int) {
 	return n
 }
 
-// owner is the rank that has a share on host i.
+// owner returns the rank that owns shard on host i.
 func (p *hostPosition) owner(i, shard int) int { return p.Hosts[i][shard%len(p.Hosts[i])] }
 
-// owned yields the shares that the rank has on its host.
+// owned yields the shards that the rank owns.
 func (p *hostPosition) owned() iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for shard := p.index; shard < p.shards && yield(shard); shard += len(p.local) {
@@ -103,7 +88,7 @@ func (p *hostPosition) owned() iter.Seq[int] {
 	}
 }
 
-// appendBarrier appends the steps by which the ranks of the host meet with signal k.
+// appendBarrier appends a barrier among the local ranks that uses signal k.
 func (p *hostPosition) appendBarrier(steps []Step, k int) []Step {
 	if len(p.local) == 1 {
 		return steps
@@ -111,7 +96,7 @@ func (p *hostPosition) appendBarrier(steps []Step, k int) []Step {
 	return appendBarrier(steps, p.local, p.index, k)
 }
 
-// appendLink appends what the rank does for its share in the chain of hosts.
+// appendLink appends the rank's steps for shard in the chain of hosts.
 func (p *hostPosition) appendLink(steps []Step, shard int) []Step {
 	i, last := p.host, len(p.Hosts)-1
 	one := func(op Op, host int) Step { return Step{op, p.owner(host, shard), shard, shard + 1} }
@@ -134,8 +119,8 @@ func (p *hostPosition) appendLink(steps []Step, shard int) []Step {
 	return steps
 }
 
-// appendResults appends the way of each share, of that many chunks, from its owner into the
-// memory of the host's other ranks, who fetch it if pull is set.
+// appendResults appends steps that distribute each shard, of the given number of chunks, from its
+// owner to the other local ranks. They read it if pull is set; otherwise the owner writes it.
 func (p *hostPosition) appendResults(steps []Step, chunks int, pull bool) []Step {
 	if !pull {
 		for shard := range p.owned() {
@@ -147,7 +132,7 @@ func (p *hostPosition) appendResults(steps []Step, chunks int, pull bool) []Step
 		}
 		return p.appendBarrier(steps, 1)
 	}
-	steps = p.appendBarrier(steps, 1) // when all shares are complete
+	steps = p.appendBarrier(steps, 1) // wait until all shards are complete
 	for shard := range p.shards {
 		if owner := p.owner(p.host, shard); owner != p.rank {
 			steps = append(steps, Step{Copy, owner, shard * chunks, (shard + 1) * chunks})
@@ -156,12 +141,13 @@ func (p *hostPosition) appendResults(steps []Step, chunks int, pull bool) []Step
 	return p.appendBarrier(steps, 2)
 }
 
-// checkHosts fails unless the hosts have each rank once, in ascending order.
+// checkHosts verifies that s.Hosts lists every rank once, ascending within each host. It sets
+// s.Ranks.
 func checkHosts(s *Shape) error {
 	ranks := 0
 	for _, host := range s.Hosts {
 		if len(host) == 0 || !slices.IsSorted(host) {
-			return fmt.Errorf("schedule: %v is no ascending list of a host's ranks", host)
+			return fmt.Errorf("schedule: host has ranks %v, want a non-empty ascending list", host)
 		}
 		ranks += len(host)
 	}
@@ -169,19 +155,20 @@ func checkHosts(s *Shape) error {
 	for _, host := range s.Hosts {
 		for _, r := range host {
 			if r < 0 || r >= ranks || seen[r] {
-				return fmt.Errorf("schedule: the hosts do not have each rank from 0 to %d once: %d is one too many", ranks-1, r)
+				return fmt.Errorf("schedule: hosts must list each rank from 0 to %d once; rank %d is repeated or out of range", ranks-1, r)
 			}
 			seen[r] = true
 		}
 	}
 	if ranks == 0 || s.Ranks != 0 && s.Ranks != ranks {
-		return fmt.Errorf("schedule: the hosts have %d ranks, not %d", ranks, s.Ranks)
+		return fmt.Errorf("schedule: hosts list %d ranks, want %d", ranks, s.Ranks)
 	}
 	s.Ranks = ranks
 	return nil
 }
 
-// checkConsecutiveHosts puts the hosts into the order of their ranks, which must follow one another.
+// checkConsecutiveHosts is like checkHosts but also requires consecutive ranks on each host. It
+// sorts the hosts by rank.
 func checkConsecutiveHosts(s *Shape) error {
 	if err := checkHosts(s); err != nil {
 		return err
@@ -190,7 +177,7 @@ func checkConsecutiveHosts(s *Shape) error {
 	slices.SortFunc(s.Hosts, func(a, b []int) int { return a[0] - b[0] })
 	for _, ranks := range s.Hosts {
 		if ranks[len(ranks)-1]-ranks[0] != len(ranks)-1 {
-			return fmt.Errorf("schedule: the ranks %v of a host do not follow one another, so they cannot be added in order", ranks)
+			return fmt.Errorf("schedule: cannot reduce in rank order: host has non-consecutive ranks %v", ranks)
 		}
 	}
 	return nil

@@ -5,26 +5,27 @@ import (
 	"slices"
 )
 
-// Layout says how long the chunks of a collective's array are, and where they lie in the buffers of each rank. All figures are
-// bytes; buffers have no gaps.
+// A Layout gives the size of each chunk and its offset in each rank's buffers. Sizes and offsets
+// are in bytes, and buffers are contiguous.
 type Layout struct {
 	Collective  Collective
 	Ranks, Root int
-	Chunks      int // the plan's
-	Elem        int // of an element
-	Count       int // elements of the array or, where ranks have blocks, of a block
-	// BlockEnds says where the blocks of a buffer end that holds all, where they differ in length; nil: they do not. Of an AllToAll, Blocks
-	// is for the source and Inbound for the result of Rank, which knows no other blocks.
+	Chunks      int // number of chunks in the plan
+	Elem        int // element size in bytes
+	Count       int // elements in total, or per block if the collective has blocks
+	// BlockEnds holds the end offset of each block if block sizes vary, and is nil otherwise. For
+	// AllToAll, BlockEnds describes the source of Rank and RecvBlockEnds its result; the sizes of
+	// all other blocks are unknown.
 	BlockEnds, RecvBlockEnds []int
 	Rank                     int
 }
 
-// Layout returns the layout of r's array.
+// Layout returns the layout for count elements of elem bytes each.
 func (r *Schedule) Layout(elem, count int) Layout {
 	return Layout{Collective: r.Collective, Ranks: r.Ranks, Root: r.Root, Chunks: r.Chunks, Elem: elem, Count: count}
 }
 
-// WithElem is the same layout for elements of another size in bytes.
+// WithElem returns a copy of l with the element size changed to elem bytes.
 func (l Layout) WithElem(elem int) Layout {
 	for _, ends := range []*[]int{&l.BlockEnds, &l.RecvBlockEnds} {
 		if *ends != nil {
@@ -38,7 +39,7 @@ func (l Layout) WithElem(elem int) Layout {
 	return l
 }
 
-// BlockEnds is what Layout.Blocks takes for blocks of these numbers of elements.
+// BlockEnds converts per-block element counts to the form used by [Layout.BlockEnds].
 func BlockEnds(counts []int, elem int) []int {
 	ends, at := make([]int, len(counts)), 0
 	for i, n := range counts {
@@ -48,12 +49,12 @@ func BlockEnds(counts []int, elem int) []int {
 	return ends
 }
 
-// Source is where chunk c begins in the source of a rank, if that has it.
+// Source returns the offset of chunk c in rank's source, and whether the source contains it.
 func (l *Layout) Source(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().source, rank, c)
 }
 
-// Result is where chunk c begins in the result of a rank, if that has it.
+// Result returns the offset of chunk c in rank's result, and whether the result contains it.
 func (l *Layout) Result(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().result, rank, c)
 }
@@ -73,10 +74,9 @@ func (l *Layout) at(p chunkSet, rank, c int) (off int, ok bool) {
 	return l.offset(l.BlockEnds, c), true
 }
 
-// Offset is where chunk c begins in a buffer that has all.
+// Offset returns the offset of chunk c in a buffer that contains all chunks.
 func (l *Layout) Offset(c int) int { return l.offset(l.BlockEnds, c) }
 
-// offset is where chunk c begins among all.
 func (l *Layout) offset(ends []int, c int) int {
 	switch {
 	case !l.Collective.HasBlocks():
@@ -90,7 +90,8 @@ func (l *Layout) offset(ends []int, c int) int {
 	return ends[c-1]
 }
 
-// Len is the length of chunk c: what an array of Count elements is cut into differs by at most one element, the longer ones first.
+// Len returns the size of chunk c. If the elements do not divide evenly, the first chunks have one
+// more.
 func (l *Layout) Len(c int) int {
 	pairs := l.Collective.HasPairBlocks()
 	switch {
@@ -110,17 +111,17 @@ func (l *Layout) Len(c int) int {
 	return l.BlockEnds[c] - l.offset(l.BlockEnds, c)
 }
 
-// HasSource reports whether a rank has a source, and HasResult whether it has a result, if perhaps one without elements.
+// HasSource reports whether rank has a source buffer, possibly an empty one.
 func (l *Layout) HasSource(rank int) bool {
 	return l.Collective.traits().source != atRoot || rank == l.Root
 }
 
-// HasResult reports whether a rank has a result.
+// HasResult reports whether rank has a result buffer, possibly an empty one.
 func (l *Layout) HasResult(rank int) bool {
 	return l.Collective.traits().result != atRoot || rank == l.Root
 }
 
-// Origin is the rank whose source has chunk c, of a collective that adds nothing.
+// Origin returns the rank whose source contains chunk c. The collective must not be a reduction.
 func (l *Layout) Origin(c int) int {
 	switch l.Collective.traits().source {
 	case ownChunk:
@@ -131,7 +132,7 @@ func (l *Layout) Origin(c int) int {
 	return l.Root
 }
 
-// SourceRange says that a rank's source has the chunks from lo to hi-1.
+// SourceRange returns the range [lo, hi) of chunks in rank's source.
 func (l *Layout) SourceRange(rank int) (lo, hi int) {
 	switch {
 	case !l.HasSource(rank):
@@ -144,7 +145,7 @@ func (l *Layout) SourceRange(rank int) (lo, hi int) {
 	return 0, l.Chunks
 }
 
-// ResultChunks lists the chunks of a rank's result.
+// ResultChunks returns the chunks in rank's result.
 func (l *Layout) ResultChunks(rank int) (chunks []int) {
 	switch l.Collective.traits().result {
 	case ownChunk:
@@ -161,7 +162,7 @@ func (l *Layout) ResultChunks(rank int) (chunks []int) {
 	return chunks
 }
 
-// SourceChunks is how many chunks the largest source has. Chunk c is number c%Rows of those.
+// SourceChunks returns the number n of chunks in a source. Chunk c has index c%n in its source.
 func (l *Layout) SourceChunks() int {
 	switch {
 	case l.Collective.traits().source == ownChunk:
@@ -172,12 +173,12 @@ func (l *Layout) SourceChunks() int {
 	return l.Chunks
 }
 
-// SourceLen is the length of a rank's source, and ResultLen that of its result: 0 where it has none.
+// SourceLen returns the size of rank's source, or 0 if it has none.
 func (l *Layout) SourceLen(rank int) int {
 	return l.length(l.Collective.traits().source, rank, l.BlockEnds)
 }
 
-// ResultLen is the length of a rank's result.
+// ResultLen returns the size of rank's result, or 0 if it has none.
 func (l *Layout) ResultLen(rank int) int {
 	return l.length(l.Collective.traits().result, rank, l.RecvBlockEnds)
 }
@@ -198,7 +199,7 @@ func (l *Layout) length(p chunkSet, rank int, ends []int) int {
 	return ends[len(ends)-1]
 }
 
-// MaxChunkLen is the length of the longest chunk.
+// MaxChunkLen returns the size of the largest chunk.
 func (l *Layout) MaxChunkLen() (longest int) {
 	if l.BlockEnds == nil {
 		return l.Len(0)
@@ -211,10 +212,11 @@ func (l *Layout) MaxChunkLen() (longest int) {
 	return longest
 }
 
-// TotalLen is the length of the array; of pairs, that of what a rank sends.
+// TotalLen returns the total size of all chunks or, for AllToAll, of those that one rank sends.
 func (l *Layout) TotalLen() int { return l.length(allChunks, 0, nil) }
 
-// MaxSourceLen is the length of the longest source of any rank, alike on all; more than any if a rank does not know that.
+// MaxSourceLen returns the size of the largest source on any rank. For an AllToAll with varying
+// block sizes, where that is unknown, it returns math.MaxInt. All ranks get the same value.
 func (l *Layout) MaxSourceLen() int {
 	switch r := l.Collective.traits(); {
 	case r.source == ownChunk:

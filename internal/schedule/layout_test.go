@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// TestLayout: the chunks that a rank has fill its buffers without gaps, in order, and a chunk is as long on all ranks.
+// TestLayout checks that chunks fill each rank's buffers in order and without gaps.
 func TestLayout(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, c := range Collectives() {
@@ -35,7 +35,7 @@ func TestLayout(t *testing.T) {
 			}
 		}
 	}
-	// Of three ranks, rank 1 sends 1, 2 and 3 elements to them, and gets 4, 2 and 5.
+	// Rank 1 of 3 sends 1, 2 and 3 elements and receives 4, 2 and 5.
 	l := Layout{Collective: AllToAll, Ranks: 3, Chunks: 9, Elem: 2, Rank: 1, BlockEnds: BlockEnds([]int{1, 2, 3}, 2), RecvBlockEnds: BlockEnds([]int{4, 2, 5}, 2)}
 	for _, want := range []struct{ chunk, n, source, result int }{{3, 2, 0, -1}, {4, 4, 2, 8}, {5, 6, 6, -1}, {1, 8, -1, 0}, {7, 10, -1, 12}} {
 		place := func(off int, ok bool) int {
@@ -49,7 +49,7 @@ func TestLayout(t *testing.T) {
 	assert.Equal(t, []int{12, 22, 10}, []int{l.SourceLen(1), l.ResultLen(1), l.MaxChunkLen()})
 }
 
-// TestChunkOwnership spells out for three ranks, of which 1 is the root, which chunks the source and the result of each have.
+// TestChunkOwnership checks the chunks in each source and result, for three ranks with root 1.
 func TestChunkOwnership(t *testing.T) {
 	for c, want := range map[Collective]string{
 		AllReduce:     "012 012 012 > 012 012 012",

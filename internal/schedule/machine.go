@@ -2,17 +2,16 @@ package schedule
 
 import "fmt"
 
-// simulator runs a plan on summation trees in place of numbers.
+// A simulator executes a plan on reduction trees instead of numbers.
 type simulator struct {
 	*messageGraph
 	forest       *forest
-	held         []tree        // by rank and chunk: what the rank's buffer holds
-	acc          []tree        // by rank and chunk: what the accumulator holds; nil in plans without
+	held         []tree        // buffer contents, by rank and chunk
+	acc          []tree        // accumulators, by rank and chunk; nil if unused
 	raceDetector *raceDetector // nil in plans without shared memory
 }
 
-// newSimulator returns a machine before the first step: every rank holds its own
-// contribution to each chunk of its source.
+// newSimulator returns the initial state, in which each rank holds its input in its source chunks.
 func newSimulator(w *messageGraph) *simulator {
 	p := w.plan
 	m := &simulator{messageGraph: w, forest: newForest(p.Ranks), held: make([]tree, p.Ranks*p.Chunks)}
@@ -36,12 +35,12 @@ func newSimulator(w *messageGraph) *simulator {
 	return m
 }
 
-// at returns the place of a rank's chunk, and accAt that of its accumulator.
+// at returns the cell for a chunk of rank.
 func (m *simulator) at(rank, chunk int) *tree { return &m.held[rank*m.plan.Chunks+chunk] }
 
 func (m *simulator) accAt(rank, chunk int) *tree { return &m.acc[rank*m.plan.Chunks+chunk] }
 
-// run performs the events in this order.
+// run executes the events in the given order.
 func (m *simulator) run(order []int32) error {
 	for _, e := range order {
 		var err error
@@ -60,7 +59,7 @@ func (m *simulator) run(order []int32) error {
 	return nil
 }
 
-// runLocal performs step g, which is no message.
+// runLocal executes step g, which is not a send or receive.
 func (m *simulator) runLocal(g int32) error {
 	if m.raceDetector != nil {
 		if err := m.raceDetector.step(g); err != nil {
@@ -110,7 +109,7 @@ func (m *simulator) move(g int32, from, to, c int) error {
 func (m *simulator) finish(g int32, c int) error {
 	cell := m.at(int(m.rank[g]), c)
 	if *cell&finished != 0 {
-		return m.errorf(g, "chunk %d was finished before", c)
+		return m.errorf(g, "chunk %d is already finished", c)
 	}
 	if problem := m.problem(int(m.rank[g]), *cell); problem != "" {
 		return m.errorf(g, "chunk %d holds %s", c, problem)
@@ -119,8 +118,7 @@ func (m *simulator) finish(g int32, c int) error {
 	return nil
 }
 
-// accumulate performs step g on the accumulator of a chunk; what comes is in, from
-// the step by.
+// accumulate executes step g on the accumulator of chunk c. The operand in comes from step by.
 func (m *simulator) accumulate(g, by int32, c int, in tree) error {
 	acc := m.accAt(int(m.rank[g]), c)
 	op := m.step(g).Op
@@ -129,7 +127,7 @@ func (m *simulator) accumulate(g, by int32, c int, in tree) error {
 	case in == nothing:
 		return m.errorf(by, "the rank does not hold chunk %d yet", c)
 	case in&finished != 0:
-		return m.errorf(g, "chunk %d comes finished, so it cannot be reduced", c)
+		return m.errorf(g, "chunk %d arrives finished and cannot be reduced further", c)
 	case first && *acc != nothing:
 		return m.errorf(g, "the accumulator of chunk %d is full", c)
 	case first:
@@ -164,9 +162,9 @@ func (m *simulator) deliver(send, recv int32) error {
 		case s.Op == Recv:
 			*cell = in
 		case in&finished != 0:
-			return m.errorf(recv, "chunk %d comes finished, so it cannot be reduced", c)
+			return m.errorf(recv, "chunk %d arrives finished and cannot be reduced further", c)
 		case *cell&finished != 0:
-			return m.errorf(recv, "chunk %d was finished before, so nothing can be reduced into it", c)
+			return m.errorf(recv, "chunk %d is already finished, so nothing can be reduced into it", c)
 		default:
 			*cell = m.forest.join(in, *cell)
 		}
@@ -174,13 +172,13 @@ func (m *simulator) deliver(send, recv int32) error {
 	return nil
 }
 
-// errorf is the error that step g has this fault.
+// errorf returns an error attributed to step g.
 func (m *simulator) errorf(g int32, format string, args ...any) error {
 	r := m.rank[g]
 	return m.plan.errorAt(int(r), int(g-m.first[r]), fmt.Sprintf(format, args...))
 }
 
-// result checks what the ranks hold in the end.
+// result verifies the final state.
 func (m *simulator) result() error {
 	if m.raceDetector != nil {
 		if err := m.raceDetector.end(); err != nil {
@@ -200,13 +198,13 @@ func (m *simulator) result() error {
 	return nil
 }
 
-// problem says in a clause why t is not the reduction that rank ends with, or returns "".
+// problem describes why t is not the reduction required on rank, or returns "".
 func (m *simulator) problem(rank int, t tree) string {
 	return m.forest.problem(t, m.plan.Collective.NumInputs(rank, m.plan.Ranks))
 }
 
-// resultProblem says what is wrong with the chunk that rank must end with, or
-// returns "". A finished tree is known to be complete.
+// resultProblem describes the error in a chunk of rank's result, or returns "". Finished trees have
+// already been checked for completeness.
 func (m *simulator) resultProblem(rank, chunk int) string {
 	t, traits := *m.at(rank, chunk), m.plan.Collective.traits()
 	switch {
@@ -220,7 +218,7 @@ func (m *simulator) resultProblem(rank, chunk int) string {
 		}
 		return fmt.Sprintf("chunk %d complete but not finished", chunk)
 	case traits.result == allChunks && !traits.prefix && t != *m.at(0, chunk):
-		return fmt.Sprintf("chunk %d summed in another order than on rank 0", chunk)
+		return fmt.Sprintf("chunk %d reduced in a different order than on rank 0", chunk)
 	}
 	return ""
 }

@@ -9,10 +9,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestMutants breaks right plans in every small way and in many random pairs of
-// small ways. Some mutants are right still, for example where two independent
-// steps change places; the toy interpreter says which, and Check must agree with
-// it on every one.
+// TestMutants applies every single mutation, and random pairs of mutations, to correct plans. Some
+// mutants remain correct, for example when independent steps are swapped. Check must agree with the
+// reference interpreter on all of them.
 func TestMutants(t *testing.T) {
 	pairs := 500
 	if testing.Short() {
@@ -36,9 +35,9 @@ func TestMutants(t *testing.T) {
 						tally.compare(t, twice[rng.IntN(len(twice))], rng)
 					}
 				}
-				t.Logf("%d mutants are wrong, %d right", tally.wrong, tally.right)
+				t.Logf("%d incorrect and %d correct mutants", tally.wrong, tally.right)
 				if len(all) > 0 && tally.wrong == 0 || n > 2 && tally.right == 0 {
-					t.Error("the mutants do not try both verdicts")
+					t.Error("want both correct and incorrect mutants")
 				}
 			})
 		}
@@ -48,24 +47,24 @@ func TestMutants(t *testing.T) {
 // tally counts the verdicts on mutants.
 type tally struct{ right, wrong int }
 
-// compare holds Check and RankOrdered against the toy interpreter.
+// compare checks Check and RankOrdered against the reference interpreter.
 func (ty *tally) compare(t *testing.T, p Plan, rng *rand.Rand) {
 	t.Helper()
 	held, refErr := interpret(p, rng)
 	err := Check(p)
-	assert.Equal(t, refErr == nil, err == nil, "Check says %v, the toy %v, of\n%v", err, refErr, p)
+	assert.Equal(t, refErr == nil, err == nil, "Check returned %v, reference returned %v, for\n%v", err, refErr, p)
 	if err != nil {
 		ty.wrong++
 		return
 	}
 	ty.right++
 	if got, want := RankOrdered(p), inOrder(p, held); got != want {
-		t.Errorf("RankOrdered says %v, the toy %v, of\n%v", got, want, p)
+		t.Errorf("RankOrdered = %v, want %v, for\n%v", got, want, p)
 	}
 }
 
-// mutants returns p with every small change: to one step, to two steps of a rank,
-// or to both ends of a message, which then still match.
+// mutants returns every variant of p that changes one step, swaps two steps of a rank, or changes
+// both ends of a message consistently.
 func mutants(p Plan) (all []Plan) {
 	edit := func(change func(steps [][]Step)) {
 		q := clone(p)
@@ -115,8 +114,7 @@ func variants(p Plan, s Step) (all []Step) {
 	return slices.DeleteFunc(all, func(v Step) bool { return v == s })
 }
 
-// partner returns the receive that meets the i-th step of rank r, if that is a
-// send with one.
+// partner returns the receive that matches step i of rank r. j is -1 if there is none.
 func partner(p Plan, r, i int) (rank, j int) {
 	s := p.Steps[r][i]
 	if s.Op != Send || s.Peer < 0 || s.Peer >= p.Ranks {

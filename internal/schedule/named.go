@@ -6,28 +6,29 @@ import (
 	"slices"
 )
 
-// Shape is what a plan depends on beside its collective and algorithm.
+// A Shape holds the parameters of an algorithm.
 type Shape struct {
 	Ranks int
-	Root  int     // of a collective that is Rooted
-	Hosts [][]int // the ranks of each host, for hierarchical plans; nil for others
-	// Order is the order of the ranks, as for [Permute]; nil: by rank.
+	Root  int     // used only by rooted collectives
+	Hosts [][]int // ranks of each host, ascending; used only by hierarchical algorithms
+	// Order, if non-nil, permutes the ranks: rank Order[i] takes position i in the algorithm. This
+	// changes the reduction order. Scan ignores it.
 	Order []int
 }
 
-// algorithm makes the steps of any rank from the shape alone.
+// An algorithm generates the steps of any rank from the shape alone.
 type algorithm struct {
-	// version is another whenever the steps are: ranks that run the same version of an algorithm
-	// fit together. TestVersions watches over it.
+	// version must be incremented whenever the steps change, so that ranks running incompatible
+	// builds detect the mismatch. TestVersions enforces this.
 	version int
 	steps   func(rank int, s *Shape) []Step
-	chunks  func(s *Shape) int   // nil: as many as there are ranks
-	prepare func(s *Shape) error // says what is wrong with the hosts; nil: the algorithm needs none
-	// partial says that sums of some contributions travel, and are added to elsewhere; else only contributions and results do.
+	chunks  func(s *Shape) int   // if nil, there is one chunk per rank
+	prepare func(s *Shape) error // validates Hosts; nil if they are unused
+	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
 }
 
-// algorithms are all algorithms, by collective and name.
+// algorithms lists all algorithms by collective and name.
 var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
 		"ring":                      {version: 1, steps: ringSteps, partial: true},
@@ -95,19 +96,19 @@ var algorithms = map[Collective]map[string]algorithm{
 	},
 }
 
-// SendsPartialResults is [Rule.SumsTravel] for plans of that many ranks by the name of their algorithm.
+// SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
 func SendsPartialResults(c Collective, name string, ranks int) bool {
 	return algorithms[c][name].partial && ranks > 2
 }
 
 func oneChunk(*Shape) int { return 1 }
 
-// Lookup returns the rule of a collective by the name of its algorithm, one of [Names]. It fails
-// when there is none of that name, or none for s.
+// Lookup returns the schedule of the named algorithm for c. It fails if name is not one of [Names]
+// or s is invalid for the algorithm.
 func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	a, ok := algorithms[c][name]
 	if !ok {
-		return nil, fmt.Errorf("schedule: there is no %v algorithm %q", c, name)
+		return nil, fmt.Errorf("schedule: unknown %v algorithm %q, want one of %v", c, name, Names(c))
 	}
 	r := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
 	if a.prepare == nil {
@@ -116,13 +117,13 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 		return nil, err
 	}
 	if r.Ranks < 1 || c.Rooted() && (r.Root < 0 || r.Root >= r.Ranks) {
-		return nil, fmt.Errorf("schedule: a plan for %d ranks with root %d", r.Ranks, r.Root)
+		return nil, fmt.Errorf("schedule: invalid shape with %d ranks and root %d, want 0 <= root < ranks", r.Ranks, r.Root)
 	}
 	if !c.Rooted() {
 		r.Root = 0
 	}
 	if c.traits().prefix {
-		r.Order = nil // each rank has a place of its own
+		r.Order = nil // a prefix reduction depends on rank order
 	}
 	if r.Order != nil {
 		if err := CheckOrder(r.Order, r.Ranks); err != nil {
@@ -136,24 +137,5 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	return r, nil
 }
 
-// Names lists the algorithms of a collective, sorted.
+// Names returns the sorted names of the algorithms for c.
 func Names(c Collective) []string { return slices.Sorted(maps.Keys(algorithms[c])) }
-
-// planOf writes out the plan of n ranks by that name. It panics when there is none.
-func planOf(c Collective, name string, n, root int) Plan {
-	r, err := Lookup(c, name, Shape{Ranks: n, Root: root})
-	if err != nil {
-		//nolint:forbidigo // an invalid rank count is a programmer error
-		panic(err.Error())
-	}
-	return r.Plan()
-}
-
-// planFor writes out the plan for hosts by that name.
-func planFor(name string, hosts [][]int) (Plan, error) {
-	r, err := Lookup(AllReduce, name, Shape{Hosts: hosts})
-	if err != nil {
-		return Plan{}, err
-	}
-	return r.Plan(), nil
-}

@@ -13,8 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestLookup: every plan that has a name is right, and for the collective it was
-// asked for.
+// TestLookup checks that every named algorithm is correct and that invalid arguments are rejected.
 func TestLookup(t *testing.T) {
 	s := Shape{Ranks: 5, Hosts: [][]int{{0, 1}, {2, 3, 4}}}
 	for _, c := range Collectives() {
@@ -24,7 +23,7 @@ func TestLookup(t *testing.T) {
 			require.NoError(t, err, "%v %s", c, name)
 			p := r.Plan()
 			if err := Check(p); err != nil || p.Collective != c || p.Name != name {
-				t.Errorf("%v %s: is %v %s, %v", c, name, p.Collective, p.Name, err)
+				t.Errorf("%v %s: got %v %s, error %v", c, name, p.Collective, p.Name, err)
 			}
 			assert.Equal(t, p.Schedule().Mixed(), r.Mixed(), "%v %s", c, name)
 		}
@@ -34,7 +33,7 @@ func TestLookup(t *testing.T) {
 	}
 	for _, c := range []Collective{0, AllGather} {
 		_, err := Lookup(c, "halving-doubling", s)
-		assert.Error(t, err, "%v by halving exists", c)
+		assert.Error(t, err, "%v has no halving-doubling algorithm", c)
 	}
 	for _, bad := range []Shape{{}, {Ranks: 4, Root: 4}, {Ranks: 4, Root: -1}, {Ranks: 4, Order: []int{0, 1, 2}}} {
 		_, err := Lookup(Broadcast, "binomial", bad)
@@ -42,7 +41,7 @@ func TestLookup(t *testing.T) {
 	}
 }
 
-// TestOrder: a rank's steps in an order of the ranks are those of the permuted plan.
+// TestOrder checks that Shape.Order is equivalent to permuting the plan.
 func TestOrder(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, c := range Collectives() {
@@ -52,11 +51,11 @@ func TestOrder(t *testing.T) {
 			require.NoError(t, err)
 			s.Order = rng.Perm(s.Ranks)
 			if c.traits().prefix {
-				_, err := Permute(r.Plan(), s.Order)
-				assert.Error(t, err, "the ranks of a %v change places", c)
+				_, err := permute(r.Plan(), s.Order)
+				assert.Error(t, err, "%v cannot be permuted", c)
 				continue
 			}
-			want, err := Permute(r.Plan(), s.Order)
+			want, err := permute(r.Plan(), s.Order)
 			require.NoError(t, err)
 			s.Root = want.Root
 			r, err = Lookup(c, name, s)
@@ -66,8 +65,8 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// TestVersions: ranks tell each other the version of an algorithm, not its steps. Who changes the
-// steps gives them another version, and runs this with -update.
+// TestVersions checks that an algorithm's steps do not change without its version, because ranks
+// compare only versions. After changing steps, increment the version and run with -update.
 func TestVersions(t *testing.T) {
 	const file = "testdata/versions.txt"
 	old, err := os.ReadFile(file)
@@ -85,7 +84,7 @@ func TestVersions(t *testing.T) {
 			line := fmt.Sprintf("%s%016x\n", version, steps.Sum64())
 			now.WriteString(line)
 			if before := "\n" + string(old); strings.Contains(before, "\n"+version) && !strings.Contains(before, "\n"+line) {
-				t.Errorf("%v %s has other steps, but is version %d still: raise it in named.go", c, name, algorithms[c][name].version)
+				t.Errorf("%v %s: steps changed but the version is still %d; increment it in algorithms.go", c, name, algorithms[c][name].version)
 			}
 		}
 	}
@@ -96,7 +95,7 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// TestSendsPartialResults: no plan sends a sum of some contributions whose algorithm denies it.
+// TestSendsPartialResults checks that every algorithm that sends partial results declares it.
 func TestSendsPartialResults(t *testing.T) {
 	for _, c := range Collectives() {
 		for _, name := range Names(c) {
@@ -107,13 +106,13 @@ func TestSendsPartialResults(t *testing.T) {
 				w.sent = func(v string) { partial = partial || v[0] == '(' }
 				_, err = w.run(testenv.Rand(t))
 				require.NoError(t, err)
-				assert.False(t, partial && !r.SendsPartialResults(), "%v %s of %d ranks sends sums", c, name, n)
+				assert.False(t, partial && !r.SendsPartialResults(), "%v %s with %d ranks sends partial results", c, name, n)
 			}
 		}
 	}
 }
 
-// TestHash: whatever determines a plan is in its hash.
+// TestHash checks that every parameter of a plan affects its hash.
 func TestHash(t *testing.T) {
 	seen := map[uint64]string{}
 	for _, s := range []Shape{{Ranks: 4}, {Ranks: 5}, {Ranks: 4, Root: 1}, {Ranks: 4, Order: []int{0, 2, 1, 3}}, {Ranks: 4, Order: []int{0, 1, 3, 2}}} {
@@ -121,7 +120,7 @@ func TestHash(t *testing.T) {
 			r, err := Lookup(Broadcast, name, s)
 			require.NoError(t, err)
 			what := fmt.Sprintf("%s %+v", name, s)
-			assert.Empty(t, seen[r.Hash()], "%s has the hash of another", what)
+			assert.Empty(t, seen[r.Hash()], "hash collision for %s", what)
 			seen[r.Hash()] = what
 			assert.Equal(t, r.Plan().Schedule().Hash(), r.Plan().Schedule().Hash())
 		}
@@ -129,15 +128,15 @@ func TestHash(t *testing.T) {
 	for _, hosts := range [][][]int{{{0, 1}, {2, 3}}, {{0}, {1, 2, 3}}, {{0, 2}, {1, 3}}, {{0, 1, 2}, {3}}} {
 		r, err := Lookup(AllReduce, "hierarchical", Shape{Hosts: hosts})
 		require.NoError(t, err)
-		assert.Empty(t, seen[r.Hash()], "%v has the hash of another", hosts)
+		assert.Empty(t, seen[r.Hash()], "hash collision for %v", hosts)
 		seen[r.Hash()] = fmt.Sprint(hosts)
 	}
-	broken := Ring(4)
+	broken := planOf(AllReduce, "ring", 4)
 	broken.Steps[3] = broken.Steps[3][1:]
-	assert.NotEqual(t, Ring(4).Schedule().Hash(), broken.Schedule().Hash())
+	assert.NotEqual(t, planOf(AllReduce, "ring", 4).Schedule().Hash(), broken.Schedule().Hash())
 }
 
-// TestStepsScaleToManyRanks: what one rank of very many does takes no longer to make than it is long.
+// TestStepsScaleToManyRanks checks that generating one rank's steps is cheap in a very large group.
 func TestStepsScaleToManyRanks(t *testing.T) {
 	const ranks = 1 << 14
 	for c, names := range map[Collective][]string{AllReduce: {"recursive-doubling", "chain"}, Broadcast: {"binomial"}} {

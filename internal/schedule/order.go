@@ -5,16 +5,14 @@ import (
 	"strings"
 )
 
-// waitGraph lists for every step of a wiring the steps it waits for: its
-// dependencies, for a send its predecessor on the link, and for an Await the
-// signal. A receive has the same predecessor through its send.
+// A waitGraph lists the steps that each step waits for: its data dependencies, the previous send on
+// the same link, and for an Await the matching Signal. Receives are ordered through their sends.
 type waitGraph struct {
 	*messageGraph
 	ends []int   // by step: the end of its list in flat
-	flat []int32 // the lists, one after another
+	flat []int32 // the concatenated lists
 }
 
-// newWaitGraph derives the waits of every step of w.
 func newWaitGraph(w *messageGraph) *waitGraph {
 	ws := &waitGraph{messageGraph: w, ends: make([]int, 0, len(w.rank)), flat: make([]int32, 0, 2*len(w.rank))}
 	h := newHistory(w.plan.Chunks)
@@ -44,16 +42,15 @@ func newWaitGraph(w *messageGraph) *waitGraph {
 	return ws
 }
 
-// phases follows a rank through a plan with steps on shared memory. Those run in
-// program order; runs of messages lie between them, each begun when the direct
-// step before it is done and ended before the one after it begins.
+// phases tracks one rank's alternation between shared-memory steps and messages, as described in
+// the package comment.
 type phases struct {
-	last     int32   // the latest direct step, or -1
+	last     int32   // the latest shared-memory step, or -1
 	messages []int32 // steps since then
-	flow     bool    // the latest step that is at home in one kind only was a message
+	flow     bool    // currently in a message phase
 }
 
-// appendDeps appends what step i must wait for because of whose turn it is.
+// appendDeps appends the dependencies that phase ordering imposes on step i.
 func (t *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
 	if !s.Op.isCompute() {
 		t.flow = !s.Op.IsSharedMemory()
@@ -70,7 +67,7 @@ func (t *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
 	return deps
 }
 
-// of returns what step g waits for.
+// of returns the steps that step g waits for.
 func (ws *waitGraph) of(g int32) []int32 {
 	if g == 0 {
 		return ws.flat[:ws.ends[0]]
@@ -94,16 +91,14 @@ func (ws *waitGraph) at(e int32, k int) int32 {
 	return -1
 }
 
-// frame is an event on the path of a depth-first walk and the count of its waits
-// that have been followed.
+// A frame is an event on the depth-first search path and the index of its next edge.
 type frame struct {
 	event int32
 	next  int
 }
 
-// order returns all events, each after everything it waits for: an order in
-// which the plan can run even when a send completes only with its receive. It
-// fails when there is none, that is when events wait for one another in a cycle.
+// order returns the events in a topological order, which is valid even if sends are synchronous. It
+// returns a deadlock error if the graph has a cycle.
 func (ws *waitGraph) order() ([]int32, error) {
 	const (
 		unseen = iota
@@ -140,12 +135,12 @@ func (ws *waitGraph) order() ([]int32, error) {
 	return order, nil
 }
 
-// deadlock is the error that the last event of path waits for event e further up.
+// deadlock returns the error for the cycle from the last event of path back to e.
 func (ws *waitGraph) deadlock(path []frame, e int32) error {
 	for path[0].event != e {
 		path = path[1:]
 	}
-	const limit = 8 // events spelled out
+	const limit = 8 // events listed in the error
 	more := ""
 	if len(path) > limit {
 		more = fmt.Sprintf("%d more, the last of which waits for ", len(path)-limit)

@@ -5,35 +5,7 @@ import (
 	"slices"
 )
 
-// Permute returns p with its ranks in another order, for instance one that
-// follows the machines' cabling: what rank i does in p, rank order[i] does in
-// the result. Where chunks have owners (ReduceScatter, AllGather) they are
-// renumbered along, so that rank r still owns chunk r; a step whose chunks are
-// then no longer adjacent becomes several. A plan that was right stays right,
-// but a rank-ordered one ([RankOrdered]) is so no longer, unless order is the
-// identity. Permute fails when p is ill-formed, when order is not a permutation of
-// p's ranks, and for a Scan, in which each rank has a place of its own.
-func Permute(p Plan, order []int) (Plan, error) {
-	if err := p.validate(); err != nil {
-		return Plan{}, err
-	}
-	if err := CheckOrder(order, p.Ranks); err != nil {
-		return Plan{}, err
-	}
-	if p.Collective.traits().prefix {
-		return Plan{}, fmt.Errorf("schedule: the ranks of a %v cannot change places", p.Collective)
-	}
-	q := p
-	if q.Steps = make([][]Step, p.Ranks); p.Collective.Rooted() {
-		q.Root = order[p.Root]
-	}
-	for i, steps := range p.Steps {
-		q.Steps[order[i]] = reordered(p.Collective, steps, order)
-	}
-	return q, nil
-}
-
-// reordered returns steps with their ranks renumbered, and chunks where those have owners.
+// reordered returns steps with their peers and per-rank blocks renumbered by order.
 func reordered(c Collective, steps []Step, order []int) []Step {
 	out := make([]Step, 0, len(steps))
 	for _, s := range steps {
@@ -49,9 +21,8 @@ func reordered(c Collective, steps []Step, order []int) []Step {
 	return out
 }
 
-// appendRenumbered appends s with every block renumbered as its owner, or its two
-// ends, are, as one step for each run of adjacent chunks, in ascending order. A send
-// and its receive have the same chunks, so they fall into the same steps.
+// appendRenumbered renumbers the blocks of s and appends one step per contiguous range, in
+// ascending order. A send and its receive cover the same chunks, so they are split identically.
 func appendRenumbered(steps []Step, s Step, c Collective, order []int) []Step {
 	chunks := make([]int, 0, s.Hi-s.Lo)
 	for b := s.Lo; b < s.Hi; b++ {
@@ -74,7 +45,7 @@ func appendRenumbered(steps []Step, s Step, c Collective, order []int) []Step {
 	return steps
 }
 
-// CheckOrder says why order is no permutation of the n ranks, or returns nil.
+// CheckOrder returns an error unless order is a permutation of 0 to n-1.
 func CheckOrder(order []int, n int) error {
 	if len(order) != n {
 		return fmt.Errorf("schedule: the order lists %d ranks, the plan has %d", len(order), n)

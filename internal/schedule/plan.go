@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// The largest plan that [Check] and [Parse] accept.
+// Limits on the plans that [Check] accepts.
 const (
 	MaxRanks  = 1 << 16 // ranks in a plan
 	MaxChunks = 1 << 20 // chunks in a plan
@@ -13,19 +13,18 @@ const (
 	maxName   = 64      // bytes in a plan's name
 )
 
-// Plan is a collective written out: Steps[r] is what rank r does, in program
-// order. The package documentation says what may overlap.
+// A Plan lists the steps of all ranks. Steps[r] holds those of rank r in program order. See the
+// package comment for which steps may overlap.
 type Plan struct {
 	Collective Collective
 	Name       string // the algorithm: one word, such as "ring" or "chain"
 	Ranks      int
-	Chunks     int // the equal parts into which the buffer is cut
-	Root       int // of a collective that is Rooted; otherwise 0
+	Chunks     int // number of chunks that the buffer is divided into
+	Root       int // 0 unless the collective is rooted
 	Steps      [][]Step
 }
 
-// validate checks everything about p that can be seen without following data: its
-// head, its size and each step by itself.
+// validate checks p's header, size and individual steps, but not its data flow.
 func (p *Plan) validate() error {
 	if problem := p.headerProblem(); problem != "" {
 		return fmt.Errorf("schedule: %s", problem)
@@ -47,8 +46,7 @@ func (p *Plan) validate() error {
 	return nil
 }
 
-// headerProblem says in a clause what is wrong with p's fields other than Steps, or
-// "" when nothing is.
+// headerProblem describes the first invalid field other than Steps, or returns "".
 func (p *Plan) headerProblem() string {
 	switch {
 	case !p.Collective.Valid():
@@ -56,18 +54,18 @@ func (p *Plan) headerProblem() string {
 	case !isWord(p.Name):
 		return fmt.Sprintf("name %.80q is not one word of up to %d letters, digits and -_.", p.Name, maxName)
 	case p.Ranks < 1 || p.Ranks > MaxRanks:
-		return fmt.Sprintf("%d ranks are not in 1..%d", p.Ranks, MaxRanks)
+		return fmt.Sprintf("rank count %d is not in 1..%d", p.Ranks, MaxRanks)
 	case p.Chunks < 1 || p.Chunks > MaxChunks:
-		return fmt.Sprintf("%d chunks are not in 1..%d", p.Chunks, MaxChunks)
+		return fmt.Sprintf("chunk count %d is not in 1..%d", p.Chunks, MaxChunks)
 	case p.Root < 0 || p.Root >= p.Ranks || p.Root != 0 && !p.Collective.Rooted():
-		return fmt.Sprintf("%v of %d ranks has no root %d", p.Collective, p.Ranks, p.Root)
+		return fmt.Sprintf("%v with %d ranks cannot have root %d", p.Collective, p.Ranks, p.Root)
 	case p.Collective.HasBlocks() && p.Chunks != blocks(p.Collective, p.Ranks):
-		return fmt.Sprintf("%v of %d ranks has %d chunks, not %d", p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
+		return fmt.Sprintf("%v with %d ranks needs %d chunks, got %d", p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
 	}
 	return ""
 }
 
-// blocks is how many blocks a collective with such has.
+// blocks returns the number of blocks in a collective that has blocks.
 func blocks(c Collective, ranks int) int {
 	if c.HasPairBlocks() {
 		return ranks * ranks
@@ -83,7 +81,7 @@ func isWord(s string) bool {
 	})
 }
 
-// errorAt is the error that step i of rank has this fault.
+// errorAt returns an error attributed to step i of rank.
 func (p *Plan) errorAt(rank, i int, problem string) error {
 	return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, p.Steps[rank][i], problem)
 }

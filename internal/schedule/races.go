@@ -5,28 +5,25 @@ import (
 	"slices"
 )
 
-// raceDetector watches all accesses to memory that ranks share and finds two that no
-// signal puts in order. It sees the steps in one of the orders that the plan
-// allows; since which step signals which is fixed, a race in any order shows in
-// every order (as in vector-clock race detectors; Fidge and Mattern, 1988).
+// A raceDetector finds conflicting shared-memory accesses that no signal orders, using vector
+// clocks (Fidge and Mattern, 1988). The pairing of signals and waits is fixed, so any one valid
+// execution order reveals a race if there is one.
 //
-// Time is counted in signals: what a rank does before its signal number k, and
-// after the one before, is its epoch k. An access in epoch k of rank q happens
-// before a step of rank r if r has awaited signal k of q, or somebody's signal
-// that came after such an await. Messages order more than is counted here; what
-// races says is in order, is.
+// Epoch k of a rank consists of its steps between signals k-1 and k. An access in epoch k of rank q
+// happens before a step of rank r if r has waited for signal k of q, directly or transitively. The
+// detector is conservative: it ignores the additional ordering that messages provide.
 type raceDetector struct {
 	*messageGraph
-	epoch        []int32   // by rank: signals so far, its present epoch
-	clock        [][]int32 // by rank: how many signals of each rank happened before
+	epoch        []int32   // by rank: number of signals so far
+	clock        [][]int32 // by rank: number of signals observed from each rank
 	signalClocks [][][]int32
 	writes       []access   // by rank and chunk: the latest write
 	reads        [][]access // by rank and chunk: the reads since
 }
 
-// access is a step on a chunk, and its rank's epoch.
+// An access records a step and the epoch in which it ran.
 type access struct {
-	step  int32 // -1: none
+	step  int32 // -1 if there was no access
 	epoch int32
 }
 
@@ -40,7 +37,7 @@ func newRaceDetector(w *messageGraph) *raceDetector {
 	return r
 }
 
-// step takes account of step g, whose predecessors have all been seen.
+// step records step g. Its predecessors must already be recorded.
 func (r *raceDetector) step(g int32) error {
 	rank, s := int(r.rank[g]), r.messageGraph.step(g)
 	switch s.Op {
@@ -79,12 +76,11 @@ func (r *raceDetector) step(g int32) error {
 	return nil
 }
 
-// access notes that step g reads or writes a chunk of owner's memory, and fails if
-// another rank's access is not in order with it.
+// access records that step g reads or writes a chunk of owner's memory, and fails on a race.
 func (r *raceDetector) access(g int32, owner, chunk int, write bool) error {
 	i := owner*r.plan.Chunks + chunk
 	if rank := int(r.rank[g]); rank != owner && r.clock[rank][owner] == 0 {
-		return r.plan.errorAt(rank, int(g-r.first[rank]), fmt.Sprintf("chunk %d of rank %d is used before a signal says that the rank has begun", chunk, owner))
+		return r.plan.errorAt(rank, int(g-r.first[rank]), fmt.Sprintf("chunk %d of rank %d is accessed before its owner's first signal", chunk, owner))
 	}
 	if err := r.inOrder(g, r.writes[i], owner, chunk); err != nil {
 		return err
@@ -103,7 +99,7 @@ func (r *raceDetector) access(g int32, owner, chunk int, write bool) error {
 	return nil
 }
 
-// inOrder fails unless before happened before step g, or is the same rank's.
+// inOrder fails unless the earlier access happens before step g or belongs to the same rank.
 func (r *raceDetector) inOrder(g int32, before access, owner, chunk int) error {
 	if before.step < 0 || r.rank[before.step] == r.rank[g] {
 		return nil
@@ -112,12 +108,11 @@ func (r *raceDetector) inOrder(g int32, before access, owner, chunk int) error {
 		return nil
 	}
 	rank := r.rank[g]
-	return r.plan.errorAt(int(rank), int(g-r.first[rank]), fmt.Sprintf("a race for chunk %d of rank %d with %s: no signal says which comes first",
+	return r.plan.errorAt(int(rank), int(g-r.first[rank]), fmt.Sprintf("data race on chunk %d of rank %d with %s: no signal orders the accesses",
 		chunk, owner, r.describe(before.step)))
 }
 
-// end fails if a rank may have ended, and use its memory for something else, while
-// another still works on it.
+// end fails if a rank can finish, and reuse its memory, while a peer is still accessing it.
 func (r *raceDetector) end() error {
 	for i, write := range r.writes {
 		owner := int32(i / r.plan.Chunks)
@@ -125,7 +120,7 @@ func (r *raceDetector) end() error {
 			if a.step < 0 || r.rank[a.step] == owner || r.clock[owner][r.rank[a.step]] > a.epoch {
 				continue
 			}
-			return fmt.Errorf("schedule: rank %d ends without a signal that says that %s is done with its chunk %d", owner, r.describe(a.step), i%r.plan.Chunks)
+			return fmt.Errorf("schedule: rank %d finishes without waiting for %s, which accesses its chunk %d", owner, r.describe(a.step), i%r.plan.Chunks)
 		}
 	}
 	return nil

@@ -1,9 +1,6 @@
 package schedule
 
-// FlatReduce returns the Reduce of n ranks in which every rank sends root its whole buffer, and root adds all of them in rank
-// order. It panics when n < 1.
-func FlatReduce(n, root int) Plan { return planOf(Reduce, "flat", n, root) }
-
+// flatReduceSteps sends every buffer directly to the root, which reduces them in rank order.
 func flatReduceSteps(r int, s *Shape) []Step {
 	if r != s.Root {
 		return []Step{{Send, s.Root, 0, 1}}
@@ -11,15 +8,15 @@ func flatReduceSteps(r int, s *Shape) []Step {
 	return appendRankOrderReduce(nil, r, s.Ranks, 0)
 }
 
-// pairwiseReduceSteps is an exchange whose second half brings every chunk to root alone: each rank adds one, in rank order.
+// pairwiseReduceSteps is a pairwise ReduceScatter followed by a gather to the root.
 func pairwiseReduceSteps(r int, s *Shape) []Step {
 	return appendToRoot(flatReduceScatterSteps(r, s), r, s)
 }
 
-// ringReduceSteps is the same for a ring.
+// ringReduceSteps is a ring ReduceScatter followed by a gather to the root.
 func ringReduceSteps(r int, s *Shape) []Step { return appendToRoot(ringReduceScatterSteps(r, s), r, s) }
 
-// appendToRoot appends the way of each rank's chunk to root.
+// appendToRoot appends steps that gather each rank's chunk on the root.
 func appendToRoot(steps []Step, r int, s *Shape) []Step {
 	if r != s.Root {
 		return append(steps, Step{Send, s.Root, r, r + 1})
@@ -31,7 +28,7 @@ func appendToRoot(steps []Step, r int, s *Shape) []Step {
 	return steps
 }
 
-// chainReduceSteps adds in rank order along 0→1→…→n-1, whose last rank sends the result to root.
+// chainReduceSteps reduces in rank order along 0→1→…→n-1 and sends the result to the root.
 func chainReduceSteps(r int, s *Shape) []Step {
 	n, chunks := s.Ranks, chainChunkCount(s)
 	if r == n-1 {
@@ -44,10 +41,8 @@ func chainReduceSteps(r int, s *Shape) []Step {
 	return steps
 }
 
-// BinomialReduce returns the Reduce of n ranks along a binomial tree, the way back of [BinomialBroadcast]. Contributions are added
-// in rank order, though not from left to right, if root is 0. It panics when n < 1.
-func BinomialReduce(n, root int) Plan { return planOf(Reduce, "binomial", n, root) }
-
+// binomialReduceSteps is the reverse of binomialBroadcastSteps. If the root is 0, the plan is
+// [RankOrdered] but not [LeftToRight].
 func binomialReduceSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	rank := func(v int) int { return (v + s.Root) % n }
@@ -63,7 +58,8 @@ func binomialReduceSteps(r int, s *Shape) (steps []Step) {
 	return append(steps, Step{Finish, -1, 0, 1})
 }
 
-// directReduceSteps is for ranks that share memory: each adds one chunk straight out of all buffers and puts it into root's.
+// directReduceSteps has each rank reduce one chunk from all sources through shared memory and write
+// it to the root's result.
 func directReduceSteps(r int, s *Shape) []Step {
 	all := allRanks(s.Ranks)
 	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
@@ -73,7 +69,7 @@ func directReduceSteps(r int, s *Shape) []Step {
 	return appendBarrier(steps, all, r, 1)
 }
 
-// directReducePullSteps is the same, but root reads the others' results.
+// directReducePullSteps is the variant in which the root reads the reduced chunks.
 func directReducePullSteps(r int, s *Shape) []Step {
 	all := allRanks(s.Ranks)
 	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)

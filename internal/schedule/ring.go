@@ -1,33 +1,23 @@
 package schedule
 
-// Ring returns the AllReduce of n ranks in a ring: [RingReduceScatter], then
-// [RingAllGather]. Every rank sends 2(n-1) chunks of n, which is the least any
-// AllReduce can (Patarasuk and Yuan, "Bandwidth optimal all-reduce algorithms
-// for clusters of workstations", 2009). The summation of chunk c starts at rank
-// c+1 and goes round, so the operator must commute. Ring panics when n < 1.
-func Ring(n int) Plan { return planOf(AllReduce, "ring", n, 0) }
-
+// ringSteps implements AllReduce as a ring ReduceScatter followed by a ring AllGather. Each rank
+// sends 2(n-1) of n chunks, which is optimal (Patarasuk and Yuan, "Bandwidth optimal all-reduce
+// algorithms for clusters of workstations", 2009). The reduction of chunk c starts at rank c+1, so
+// the operator must commute.
 func ringSteps(r int, s *Shape) []Step {
 	steps := appendRingReduce(make([]Step, 0, 4*s.Ranks-3), r, s.Ranks)
 	return appendRingGather(steps, r, s.Ranks)
 }
 
-// RingReduceScatter returns the ReduceScatter of n ranks in a ring (Patarasuk
-// and Yuan 2009; the "bucket" algorithm of Thakur, Rabenseifner and Gropp,
-// "Optimization of collective communication operations in MPICH", 2005). Partial
-// sums travel round; each rank adds its contribution and passes the sum on. It
-// panics when n < 1.
-func RingReduceScatter(n int) Plan { return planOf(ReduceScatter, "ring", n, 0) }
-
+// ringReduceScatterSteps passes partial results around a ring, with each rank reducing its input
+// into them (Patarasuk and Yuan 2009; the "bucket" algorithm of Thakur, Rabenseifner and Gropp,
+// "Optimization of collective communication operations in MPICH", 2005).
 func ringReduceScatterSteps(r int, s *Shape) []Step {
 	return appendRingReduce(make([]Step, 0, 2*s.Ranks-1), r, s.Ranks)
 }
 
-// RingAllGather returns the AllGather of n ranks in a ring (Thakur, Rabenseifner
-// and Gropp 2005): every rank passes on the chunk it received last. It panics
-// when n < 1.
-func RingAllGather(n int) Plan { return planOf(AllGather, "ring", n, 0) }
-
+// ringAllGatherSteps has each rank forward the chunk that it received last (Thakur, Rabenseifner
+// and Gropp 2005).
 func ringAllGatherSteps(r int, s *Shape) []Step {
 	return appendRingGather(make([]Step, 0, 2*s.Ranks-2), r, s.Ranks)
 }

@@ -8,28 +8,28 @@ import (
 	"slices"
 )
 
-// Schedule is an algorithm for the ranks of a [Shape]: it says what each of them does, rank by rank. A
-// rank that takes part needs no other's steps; a [Plan] has those of all.
+// A Schedule is an algorithm applied to a [Shape]. It generates each rank's steps on demand, so a
+// rank never has to build the whole [Plan].
 type Schedule struct {
 	Collective Collective
 	Name       string // the algorithm
 	Shape
-	Chunks int // the equal parts into which the buffer is cut
+	Chunks int // number of chunks that the buffer is divided into
 	algorithm
 	mixed bool
 }
 
-// Steps returns what rank does. Its cost does not depend on how much others do.
+// Steps returns the steps of rank without generating those of other ranks.
 func (r *Schedule) Steps(rank int) []Step {
 	if r.Order == nil {
 		return r.steps(rank, &r.Shape)
 	}
-	s := r.Shape // by position in the order
+	s := r.Shape // the algorithm works on positions in Order
 	s.Root = max(0, slices.Index(r.Order, r.Root))
 	return reordered(r.Collective, r.steps(slices.Index(r.Order, rank), &s), r.Order)
 }
 
-// Plan writes out what all ranks do.
+// Plan returns the steps of all ranks.
 func (r *Schedule) Plan() Plan {
 	p := Plan{Collective: r.Collective, Name: r.Name, Ranks: r.Ranks, Chunks: r.Chunks, Root: r.Root, Steps: make([][]Step, r.Ranks)}
 	for rank := range p.Steps {
@@ -38,15 +38,16 @@ func (r *Schedule) Plan() Plan {
 	return p
 }
 
-// Mixed reports whether some rank sends messages and some rank works on shared memory.
+// Mixed reports whether the schedule uses both messages and shared memory.
 func (r *Schedule) Mixed() bool { return r.mixed }
 
-// SendsPartialResults reports whether ranks send sums of some contributions, to which others add: not only contributions, and what is complete.
+// SendsPartialResults reports whether ranks may send partially reduced values, as opposed to only
+// inputs and final results.
 func (r *Schedule) SendsPartialResults() bool {
 	return SendsPartialResults(r.Collective, r.Name, r.Ranks)
 }
 
-// Hash identifies the plan: it is equal where all that determines the plan is.
+// Hash returns a hash of the algorithm, its version and all parameters that determine the plan.
 func (r *Schedule) Hash() uint64 {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%v %s %d %d %d %d\n", r.Collective, r.Name, r.version, r.Ranks, r.Chunks, r.Root)
@@ -65,7 +66,7 @@ func hashRanks(w io.Writer, ranks []int) {
 	w.Write(b)
 }
 
-// Schedule returns the rule of which p is the plan.
+// Schedule returns a schedule that generates the steps of p.
 func (p Plan) Schedule() *Schedule {
 	text := fnv.New32a()
 	text.Write(p.appendTo(nil))

@@ -10,65 +10,53 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func must(p Plan, err error) Plan {
-	if err != nil {
-		panic(err)
-	}
-	return p
-}
-
-// hostsOf cuts n ranks into hosts of the given sizes, over and over.
-func hostsOf(n int, sizes ...int) (hosts [][]int) {
-	for r, i := 0, 0; r < n; i++ {
-		var host []int
-		for range min(sizes[i%len(sizes)], n-r) {
-			host = append(host, r)
-			r++
-		}
-		hosts = append(hosts, host)
-	}
-	return hosts
-}
-
-// otherPlans are the constructors that use accumulators, shared memory or a root, and all plans of the collectives beside the first four.
+// otherPlans lists the algorithms that are not in basicPlans.
 var otherPlans = withNamed(map[string]func(n int) Plan{
-	"flat": Flat, "flat-reducescatter": FlatReduceScatter, "flat-allgather": FlatAllGather,
-	"flat-broadcast": func(n int) Plan { return FlatBroadcast(n, n-1) },
-	"pairwise":       Exchange, "pairwise-reducescatter": ExchangeReduceScatter, "pairwise-allgather": ExchangeAllGather,
-	"bruck-allgather":    BruckAllGather,
-	"recursive-doubling": Doubling, "halving-doubling": Halving, "direct": Direct, "direct-pull": DirectPull,
-	"direct-reducescatter": DirectReduceScatter, "direct-allgather": DirectAllGather,
-	"direct-broadcast":  func(n int) Plan { return DirectBroadcast(n, n/2) },
-	"binomial":          func(n int) Plan { return BinomialBroadcast(n, n/3) },
-	"scatter-allgather": func(n int) Plan { return ScatterBroadcast(n, n/2) },
-	"hierarchical":      func(n int) Plan { return must(Hierarchical(hostsOf(n, 2, 3, 1))) },
+	"flat":                   builder(AllReduce, "flat"),
+	"flat-reducescatter":     builder(ReduceScatter, "flat"),
+	"flat-allgather":         builder(AllGather, "flat"),
+	"flat-broadcast":         func(n int) Plan { return rootedPlan(Broadcast, "flat", n, n-1) },
+	"pairwise":               builder(AllReduce, "pairwise"),
+	"pairwise-reducescatter": builder(ReduceScatter, "pairwise"),
+	"pairwise-allgather":     builder(AllGather, "pairwise"),
+	"bruck-allgather":        builder(AllGather, "bruck"),
+	"recursive-doubling":     builder(AllReduce, "recursive-doubling"),
+	"halving-doubling":       builder(AllReduce, "halving-doubling"),
+	"direct":                 builder(AllReduce, "direct"),
+	"direct-pull":            builder(AllReduce, "direct-pull"),
+	"direct-reducescatter":   builder(ReduceScatter, "direct"),
+	"direct-allgather":       builder(AllGather, "direct"),
+	"direct-broadcast":       func(n int) Plan { return rootedPlan(Broadcast, "direct", n, n/2) },
+	"binomial":               func(n int) Plan { return rootedPlan(Broadcast, "binomial", n, n/3) },
+	"scatter-allgather":      func(n int) Plan { return rootedPlan(Broadcast, "scatter-allgather", n, n/2) },
+	"hierarchical":           func(n int) Plan { return must(hostPlan("hierarchical", hostsOf(n, 2, 3, 1))) },
 	"hierarchical-interleaved": func(n int) Plan {
 		hosts := make([][]int, min(n, 3))
 		for r := range n {
 			hosts[r%len(hosts)] = append(hosts[r%len(hosts)], r)
 		}
-		return must(Hierarchical(hosts))
+		return must(hostPlan("hierarchical", hosts))
 	},
-	"hierarchical-pull":         func(n int) Plan { return must(HierarchicalPull(hostsOf(n, 2, 3, 1))) },
-	"hierarchical-ordered-pull": func(n int) Plan { return must(HierarchicalOrderedPull(hostsOf(n, 1, 3, 2))) },
-	"hierarchical-one":          func(n int) Plan { return must(Hierarchical(hostsOf(n, n))) },
-	"hierarchical-ordered":      func(n int) Plan { return must(HierarchicalOrdered(hostsOf(n, 1, 3, 2))) },
-	"hierarchical-two":          func(n int) Plan { return must(HierarchicalOrdered(hostsOf(n, (n+1)/2))) },
-	"double-tree":               Trees,
-	"double-tree-broadcast":     func(n int) Plan { return TreesBroadcast(n, n/2) },
+	"hierarchical-pull":         func(n int) Plan { return must(hostPlan("hierarchical-pull", hostsOf(n, 2, 3, 1))) },
+	"hierarchical-ordered-pull": func(n int) Plan { return must(hostPlan("hierarchical-ordered-pull", hostsOf(n, 1, 3, 2))) },
+	"hierarchical-one":          func(n int) Plan { return must(hostPlan("hierarchical", hostsOf(n, n))) },
+	"hierarchical-ordered":      func(n int) Plan { return must(hostPlan("hierarchical-ordered", hostsOf(n, 1, 3, 2))) },
+	"hierarchical-two":          func(n int) Plan { return must(hostPlan("hierarchical-ordered", hostsOf(n, (n+1)/2))) },
+	"double-tree":               builder(AllReduce, "double-tree"),
+	"double-tree-broadcast":     func(n int) Plan { return rootedPlan(Broadcast, "double-tree", n, n/2) },
 })
 
 func withNamed(all map[string]func(n int) Plan) map[string]func(n int) Plan {
 	for _, c := range Collectives()[Broadcast:] {
 		for _, name := range Names(c) {
-			all[c.String()+" "+name] = func(n int) Plan { return planOf(c, name, n, n/2) }
+			all[c.String()+" "+name] = func(n int) Plan { return rootedPlan(c, name, n, n/2) }
 		}
 	}
 	return all
 }
 
-// TestOtherPlansAreCorrect: every plan is proved, and walks to the same result in any
-// interleaving.
+// TestOtherPlansAreCorrect checks that every plan passes Check and gives the same result in random
+// interleavings.
 func TestOtherPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
 	for name, build := range otherPlans {
@@ -82,22 +70,23 @@ func TestOtherPlansAreCorrect(t *testing.T) {
 			for range 10 {
 				got, err := newInterleaver(p).run(rng)
 				if err != nil || want != "" && got != want {
-					t.Fatalf("%s of %d walks to %s, %v; before to %s", name, n, got, err, want)
+					t.Fatalf("%s with %d ranks: got %s, %v; an earlier interleaving gave %s", name, n, got, err, want)
 				}
 				want = got
 			}
 		}
 	}
-	for _, build := range []func(int) Plan{Direct, DirectPull, Exchange, Halving} {
-		assert.NoError(t, Check(build(64)))
+	for _, name := range []string{"direct", "direct-pull", "pairwise", "halving-doubling"} {
+		assert.NoError(t, Check(planOf(AllReduce, name, 64)))
 	}
 }
 
-// TestLeftToRight is the canonical order: which plans keep it, and that swapping
-// the operands of one addition does not break it.
+// TestLeftToRight checks which plans reduce in the order of a sequential loop.
 func TestLeftToRight(t *testing.T) {
-	always := "reduce flat,reduce pairwise,reduce chain,reduce direct,reduce direct-pull,scan flat,scan chain,flat,flat-reducescatter,pairwise,pairwise-reducescatter,direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
-	never := "recursive-doubling halving-doubling" // from 4 ranks on
+	always := "reduce flat,reduce pairwise,reduce chain,reduce direct,reduce direct-pull," +
+		"scan flat,scan chain,flat,flat-reducescatter,pairwise,pairwise-reducescatter," +
+		"direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
+	never := "recursive-doubling halving-doubling" // with 4 or more ranks
 	for name, build := range otherPlans {
 		for n := 1; n <= 9; n++ {
 			p := build(n)
@@ -105,27 +94,27 @@ func TestLeftToRight(t *testing.T) {
 			switch {
 			case strings.Contains(","+always+",", ","+name+","):
 				if !got || p.Collective != AllReduce && !RankOrdered(p) {
-					t.Errorf("%s of %d is not in rank order", name, n)
+					t.Errorf("%s with %d ranks is not in rank order", name, n)
 				}
 			case n <= 2 && !got:
-				t.Errorf("%s of %d adds in more than one way", name, n)
+				t.Errorf("%s with %d ranks: LeftToRight = false, want true", name, n)
 			case strings.Contains(never, name) && n > 3 && got:
-				t.Errorf("%s of %d is in rank order", name, n)
+				t.Errorf("%s with %d ranks: LeftToRight = true, want false", name, n)
 			}
 		}
 	}
 	for n := 1; n <= 9; n++ {
-		if !LeftToRight(Chain(n)) || LeftToRight(Ring(n)) != (n <= 2) {
-			t.Errorf("the chain or ring of %d", n)
+		if !LeftToRight(planOf(AllReduce, "chain", n)) || LeftToRight(planOf(AllReduce, "ring", n)) != (n <= 2) {
+			t.Errorf("wrong LeftToRight for chain or ring with %d ranks", n)
 		}
-		if !RankOrdered(Doubling(n)) || !RankOrdered(Flat(n)) || !RankOrdered(Direct(n)) || !RankOrdered(Exchange(n)) {
-			t.Errorf("%d ranks: an operator that does not commute goes wrong", n)
+		for _, name := range []string{"recursive-doubling", "halving-doubling", "flat", "direct", "pairwise"} {
+			assert.True(t, RankOrdered(planOf(AllReduce, name, n)), "%s with %d ranks", name, n)
 		}
 	}
 }
 
-// TestBadInterleavingsAreRaces breaks plans in all small ways. Where a walk goes
-// wrong, gets stuck or differs from another walk, Check must have said so.
+// TestBadInterleavingsAreRaces checks that Check rejects every mutant for which some interleaving
+// fails, deadlocks or gives a different result.
 func TestBadInterleavingsAreRaces(t *testing.T) {
 	for name, build := range otherPlans {
 		for _, n := range []int{2, 3} {
@@ -142,23 +131,23 @@ func TestBadInterleavingsAreRaces(t *testing.T) {
 					for range 30 {
 						got, err := newInterleaver(m).run(rng)
 						if err == errStuck && strings.Contains(m.String(), "send") {
-							continue // a walk's messages keep program order, a plan's need not
+							continue // the interleaver runs messages in program order, which is stricter
 						}
 						if err != nil || want != "" && got != want {
-							t.Fatalf("Check accepts what walks to %q, %v, and before to %q:\n%v", got, err, want, m)
+							t.Fatalf("Check accepted a plan that gave %q, %v after giving %q:\n%v", got, err, want, m)
 						}
 						want = got
 					}
 				}
 				if caught == 0 {
-					t.Error("no breakage was caught")
+					t.Error("Check rejected no mutant")
 				}
 			})
 		}
 	}
 }
 
-// stepMutants are p with a step left out, repeated, moved one place, or changed.
+// stepMutants returns the variants of p with one step removed, repeated, swapped or changed.
 func stepMutants(p Plan) (all []Plan) {
 	for r, steps := range p.Steps {
 		for i, s := range steps {
@@ -193,17 +182,18 @@ func stepMutants(p Plan) (all []Plan) {
 	return all
 }
 
-// TestRaceErrors: the error says who races with whom for what.
+// TestRaceErrors checks the error for each kind of unsynchronized access.
 func TestRaceErrors(t *testing.T) {
 	for want, edit := range map[string]func(p *Plan){
-		"has begun": func(p *Plan) { p.Steps[0] = append(p.Steps[0][:1], p.Steps[0][2:]...) }, // rank 0 does not wait for rank 1
-		"rank 1 ends without a signal": func(p *Plan) {
+		"first signal": func(p *Plan) { p.Steps[0] = append(p.Steps[0][:1], p.Steps[0][2:]...) }, // rank 0 does not wait for rank 1
+		"rank 1 finishes without waiting": func(p *Plan) {
 			n := len(p.Steps[1])
 			p.Steps[1] = p.Steps[1][:n-1] // rank 1 does not wait for rank 0's put
 		},
-		"race for chunk": func(p *Plan) { p.Steps[0][6] = Step{Put, 1, 1, 2} }, // which is rank 1's
+		// chunk 1 belongs to rank 1
+		"data race on chunk": func(p *Plan) { p.Steps[0][6] = Step{Put, 1, 1, 2} },
 	} {
-		p := Direct(2)
+		p := planOf(AllReduce, "direct", 2)
 		edit(&p)
 		assert.ErrorContains(t, Check(p), want)
 	}
@@ -211,9 +201,9 @@ func TestRaceErrors(t *testing.T) {
 
 func TestHostsAreChecked(t *testing.T) {
 	for _, hosts := range [][][]int{nil, {{0, 1}, {3}}, {{1, 0}}, {{0}, {}}, {{0, 1}, {1, 2}}} {
-		_, err := Hierarchical(hosts)
-		assert.Error(t, err, "%v are no hosts", hosts)
+		_, err := hostPlan("hierarchical", hosts)
+		assert.Error(t, err, "invalid hosts %v", hosts)
 	}
-	_, err := HierarchicalOrdered([][]int{{0, 2}, {1, 3}})
-	assert.Error(t, err, "interleaved hosts cannot be added in rank order")
+	_, err := hostPlan("hierarchical-ordered", [][]int{{0, 2}, {1, 3}})
+	assert.Error(t, err, "interleaved hosts cannot reduce in rank order")
 }

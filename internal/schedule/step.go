@@ -5,43 +5,38 @@ import (
 	"strconv"
 )
 
-// Op says what a step does.
+// Op is the operation of a step.
 type Op uint8
 
 const (
 	// Send sends the chunks to Peer.
 	Send Op = iota + 1
-	// Recv overwrites the chunks with what Peer sends.
+	// Recv overwrites the chunks with data received from Peer.
 	Recv
-	// RecvReduce reduces what Peer sends into the chunks:
-	// local = incoming ∘ local. The incoming operand holds the earlier
-	// contributions.
+	// RecvReduce reduces data received from Peer into the chunks: local = incoming ∘ local.
 	RecvReduce
-	// Finish applies the operator's closing step, such as the division of an
-	// average, to chunks in which every contribution has arrived. Its Peer is
-	// -1.
+	// Finish applies the operator's final step, such as the division of an average, to fully
+	// reduced chunks. Peer is -1.
 	Finish
-	// Load makes the chunks' accumulators what rank Peer's memory holds; Peer may
-	// be the rank itself.
+	// Load initializes the chunks' accumulators from the memory of Peer, which may be the rank
+	// itself.
 	Load
-	// Fold adds what rank Peer's memory holds: acc = acc ∘ chunk.
+	// Fold reduces Peer's memory into the accumulators: acc = acc ∘ chunk.
 	Fold
-	// RecvLoad makes the accumulators what Peer sends.
+	// RecvLoad initializes the accumulators with data received from Peer.
 	RecvLoad
-	// RecvFold adds what Peer sends: acc = acc ∘ incoming.
+	// RecvFold reduces data received from Peer into the accumulators: acc = acc ∘ incoming.
 	RecvFold
-	// Store makes the chunks what their accumulators hold, and empties these. Its
-	// Peer is -1.
+	// Store moves the accumulators into the chunks, leaving the accumulators empty. Peer is -1.
 	Store
-	// Copy overwrites the chunks with what rank Peer's memory holds.
+	// Copy overwrites this rank's chunks with Peer's, through shared memory.
 	Copy
-	// Put overwrites rank Peer's chunks with this rank's.
+	// Put overwrites Peer's chunks with this rank's, through shared memory.
 	Put
-	// Signal gives the rank's signal number Lo; all its earlier steps happen
-	// before. Its Peer is -1 and Hi is Lo+1.
+	// Signal publishes signal number Lo after all earlier steps of the rank. Peer is -1 and Hi is
+	// Lo+1.
 	Signal
-	// Await waits for signal number Lo of rank Peer; all later steps happen after.
-	// Hi is Lo+1.
+	// Await blocks all later steps until Peer has published signal number Lo. Hi is Lo+1.
 	Await
 )
 
@@ -56,14 +51,13 @@ func (o Op) String() string {
 	return fmt.Sprintf("schedule.Op(%d)", uint8(o))
 }
 
-// IsSharedMemory reports whether o works on shared memory and nothing else.
+// IsSharedMemory reports whether o is valid only on shared memory.
 func (o Op) IsSharedMemory() bool { return o == Copy || o == Put || o == Signal || o == Await }
 
-// IsMessage reports whether o is one end of a message. What is neither that nor
-// Direct is at home among both.
+// IsMessage reports whether o is a send or a receive.
 func (o Op) IsMessage() bool { return o == Send || o.receives() }
 
-// isCompute reports whether o is at home among direct steps and among messages.
+// isCompute reports whether o may appear in both shared-memory and message phases.
 func (o Op) isCompute() bool { return o == Finish || o == Load || o == Fold || o == Store }
 
 // accumulates reports whether o changes accumulators.
@@ -79,16 +73,14 @@ func (o Op) receives() bool {
 	return o == Recv || o == RecvReduce || o == RecvLoad || o == RecvFold
 }
 
-// Step is one operation of one rank on the chunks [Lo,Hi), with the rank Peer
-// at the other end.
+// A Step is one operation of one rank on the chunks [Lo, Hi).
 type Step struct {
 	Op           Op
 	Peer, Lo, Hi int
 }
 
-// String returns the step as plans are written: "send 2:3 to 1",
-// "recvreduce 0:4 from 3", "finish 1:2". The chunks read like a Go slice
-// expression.
+// String formats the step as in a plan, for example "send 2:3 to 1" or "finish 1:2". Chunk ranges
+// are half-open, like Go slice expressions.
 func (s Step) String() string { return string(s.append(nil)) }
 
 // append appends the text of s to b.
@@ -111,8 +103,7 @@ func (s Step) append(b []byte) []byte {
 	return strconv.AppendInt(b, int64(s.Peer), 10)
 }
 
-// problem says in a clause what is wrong with s as a step of rank in a plan with
-// the head of p, or "" when nothing is.
+// problem describes why s is not a well-formed step of rank in p, or returns "".
 func (s Step) problem(p *Plan, rank int) string {
 	switch s.Op {
 	case Send, Recv, Copy, Put:
@@ -127,28 +118,28 @@ func (s Step) problem(p *Plan, rank int) string {
 	}
 	switch {
 	case s.Op.peerless() && s.Peer != -1:
-		return fmt.Sprintf("%v takes no peer but -1, not %d", s.Op, s.Peer)
+		return fmt.Sprintf("%v takes no peer: got %d, want -1", s.Op, s.Peer)
 	case !s.Op.peerless() && (s.Peer < 0 || s.Peer >= p.Ranks):
 		return fmt.Sprintf("peer %d is not one of the %d ranks", s.Peer, p.Ranks)
 	case s.Peer == rank && s.Op != Load && s.Op != Fold:
 		return "the peer is the rank itself"
 	case s.Lo < 0 || s.Hi > p.Chunks:
-		return fmt.Sprintf("chunks %d:%d leave the plan's %d chunks", s.Lo, s.Hi, p.Chunks)
+		return fmt.Sprintf("range %d:%d exceeds the plan's %d chunks", s.Lo, s.Hi, p.Chunks)
 	case s.Lo >= s.Hi:
-		return fmt.Sprintf("chunks %d:%d are no chunks", s.Lo, s.Hi)
+		return fmt.Sprintf("chunk range %d:%d is empty", s.Lo, s.Hi)
 	}
 	return ""
 }
 
-// signalProblem is fault for a Signal or Await.
+// signalProblem is like problem for a Signal or Await.
 func (s Step) signalProblem(p *Plan, rank int) string {
 	switch {
 	case s.Op == Signal && s.Peer != -1:
-		return fmt.Sprintf("signal takes no peer but -1, not %d", s.Peer)
+		return fmt.Sprintf("signal takes no peer: got %d, want -1", s.Peer)
 	case s.Op == Await && (s.Peer < 0 || s.Peer >= p.Ranks || s.Peer == rank):
-		return fmt.Sprintf("peer %d is not another of the %d ranks", s.Peer, p.Ranks)
+		return fmt.Sprintf("peer %d is the rank itself or not one of the %d ranks", s.Peer, p.Ranks)
 	case s.Lo < 0 || s.Lo >= MaxSteps || s.Hi != s.Lo+1:
-		return fmt.Sprintf("%d:%d is no number of a signal", s.Lo, s.Hi)
+		return fmt.Sprintf("%d:%d is not a valid signal number", s.Lo, s.Hi)
 	}
 	return ""
 }

@@ -5,8 +5,7 @@ import "strconv"
 // version is the first line of every plan's text.
 const version = "ringo schedule 1"
 
-// String returns p's text, also where p is ill-formed and [Parse] would not read
-// it back:
+// String formats p as text, even if p is malformed:
 //
 //	ringo schedule 1
 //	allreduce ring ranks 2 chunks 2
@@ -16,14 +15,13 @@ const version = "ringo schedule 1"
 //	  finish 0:1
 //	  ...
 //
-// The first line names the format and its version, the second is the plan's head,
-// which for a collective with a root ends in "root N".
-// Then come the ranks, ascending, each with its steps, one to a line. Equal plans
-// have equal texts.
+// The first line gives the format version. The second is the header, which ends in "root N" for a
+// rooted collective. The ranks follow in ascending order, with one step per line. Equal plans have
+// equal text.
 func (p Plan) String() string { return string(p.appendTo(nil)) }
 
-// AppendText implements [encoding.TextAppender]: it appends what [Plan.String]
-// returns. It fails when p is ill-formed, so what it appends can be parsed.
+// AppendText implements [encoding.TextAppender] with the format of [Plan.String]. It fails if p is
+// malformed.
 func (p Plan) AppendText(b []byte) ([]byte, error) {
 	if err := p.validate(); err != nil {
 		return b, err

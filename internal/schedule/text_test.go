@@ -24,33 +24,51 @@ var (
 	_ encoding.TextMarshaler = Plan{}
 )
 
-// golden are the plans whose texts lie in testdata.
+// golden returns the plans that have golden files in testdata.
 func golden(t testing.TB) map[string]Plan {
-	permuted, err := Permute(Ring(4), []int{0, 2, 1, 3})
-	scattered, err2 := Permute(RingReduceScatter(4), []int{0, 2, 1, 3})
+	permuted, err := permute(planOf(AllReduce, "ring", 4), []int{0, 2, 1, 3})
+	scattered, err2 := permute(planOf(ReduceScatter, "ring", 4), []int{0, 2, 1, 3})
 	require.NoError(t, errors.Join(err, err2))
 	return map[string]Plan{
-		"ring-1": Ring(1), "ring-2": Ring(2), "ring-3": Ring(3),
-		"ring-4": Ring(4), "ring-5": Ring(5), "ring-8": Ring(8),
+		"ring-1":                        planOf(AllReduce, "ring", 1),
+		"ring-2":                        planOf(AllReduce, "ring", 2),
+		"ring-3":                        planOf(AllReduce, "ring", 3),
+		"ring-4":                        planOf(AllReduce, "ring", 4),
+		"ring-5":                        planOf(AllReduce, "ring", 5),
+		"ring-8":                        planOf(AllReduce, "ring", 8),
 		"ring-4-permuted":               permuted,
-		"ring-reducescatter-4":          RingReduceScatter(4),
+		"ring-reducescatter-4":          planOf(ReduceScatter, "ring", 4),
 		"ring-reducescatter-4-permuted": scattered,
-		"ring-allgather-4":              RingAllGather(4),
-		"chain-4":                       Chain(4),
-		"chain-reducescatter-4":         ChainReduceScatter(4),
-		"flat-3":                        Flat(3), "flat-broadcast-3": FlatBroadcast(3, 1), "pairwise-3": Exchange(3), "pairwise-4": Exchange(4),
-		"recursive-doubling-4": Doubling(4), "bruck-4": BruckAllGather(4), "bruck-5": BruckAllGather(5), "recursive-doubling-5": Doubling(5), "halving-doubling-4": Halving(4), "halving-doubling-6": Halving(6),
-		"direct-1": Direct(1), "direct-2": Direct(2), "direct-3": Direct(3), "direct-pull-3": DirectPull(3),
-		"direct-reducescatter-3": DirectReduceScatter(3), "direct-allgather-3": DirectAllGather(3),
-		"direct-broadcast-3": DirectBroadcast(3, 2), "binomial-6": BinomialBroadcast(6, 1), "scatter-allgather-4": ScatterBroadcast(4, 2),
-		"hierarchical-2+1": must(Hierarchical([][]int{{0, 1}, {2}})), "hierarchical-2+2": must(Hierarchical([][]int{{0, 2}, {1, 3}})),
-		"hierarchical-pull-2+2":    must(HierarchicalPull([][]int{{0, 2}, {1, 3}})),
-		"hierarchical-ordered-2+3": must(HierarchicalOrdered([][]int{{0, 1}, {2, 3, 4}})),
+		"ring-allgather-4":              planOf(AllGather, "ring", 4),
+		"chain-4":                       planOf(AllReduce, "chain", 4),
+		"chain-reducescatter-4":         planOf(ReduceScatter, "chain", 4),
+		"flat-3":                        planOf(AllReduce, "flat", 3),
+		"flat-broadcast-3":              rootedPlan(Broadcast, "flat", 3, 1),
+		"pairwise-3":                    planOf(AllReduce, "pairwise", 3),
+		"pairwise-4":                    planOf(AllReduce, "pairwise", 4),
+		"recursive-doubling-4":          planOf(AllReduce, "recursive-doubling", 4),
+		"bruck-4":                       planOf(AllGather, "bruck", 4),
+		"bruck-5":                       planOf(AllGather, "bruck", 5),
+		"recursive-doubling-5":          planOf(AllReduce, "recursive-doubling", 5),
+		"halving-doubling-4":            planOf(AllReduce, "halving-doubling", 4),
+		"halving-doubling-6":            planOf(AllReduce, "halving-doubling", 6),
+		"direct-1":                      planOf(AllReduce, "direct", 1),
+		"direct-2":                      planOf(AllReduce, "direct", 2),
+		"direct-3":                      planOf(AllReduce, "direct", 3),
+		"direct-pull-3":                 planOf(AllReduce, "direct-pull", 3),
+		"direct-reducescatter-3":        planOf(ReduceScatter, "direct", 3),
+		"direct-allgather-3":            planOf(AllGather, "direct", 3),
+		"direct-broadcast-3":            rootedPlan(Broadcast, "direct", 3, 2),
+		"binomial-6":                    rootedPlan(Broadcast, "binomial", 6, 1),
+		"scatter-allgather-4":           rootedPlan(Broadcast, "scatter-allgather", 4, 2),
+		"hierarchical-2+1":              must(hostPlan("hierarchical", [][]int{{0, 1}, {2}})),
+		"hierarchical-2+2":              must(hostPlan("hierarchical", [][]int{{0, 2}, {1, 3}})),
+		"hierarchical-pull-2+2":         must(hostPlan("hierarchical-pull", [][]int{{0, 2}, {1, 3}})),
+		"hierarchical-ordered-2+3":      must(hostPlan("hierarchical-ordered", [][]int{{0, 1}, {2, 3, 4}})),
 	}
 }
 
-// TestGolden compares the plans with the files that people read and other
-// programs may keep.
+// TestGolden compares the plans with their golden files.
 func TestGolden(t *testing.T) {
 	for name, p := range golden(t) {
 		file := filepath.Join("testdata", name+".txt")
@@ -59,8 +77,8 @@ func TestGolden(t *testing.T) {
 		}
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
-		assert.Equal(t, p.String(), string(text), "%s holds another plan; run with -update if that is meant:\n%v", file, p)
-		if q, err := Parse(text); err != nil || !reflect.DeepEqual(p, q) {
+		assert.Equal(t, p.String(), string(text), "%s differs; run with -update if the change is intended:\n%v", file, p)
+		if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
 			t.Errorf("%s: %v\n%v", file, err, q)
 		}
 		assert.NoError(t, Check(p), file)
@@ -71,13 +89,13 @@ func TestTextRoundTrip(t *testing.T) {
 	rng := testenv.Rand(t)
 	for n := 1; n <= 20; n++ {
 		for _, build := range basicPlans {
-			p, err := Permute(build(n), rng.Perm(n))
+			p, err := permute(build(n), rng.Perm(n))
 			require.NoError(t, err)
 			text, err := p.MarshalText()
 			if err != nil || string(text) != p.String() {
 				t.Fatalf("%v\n%s\n%v", err, text, p)
 			}
-			if q, err := Parse(text); err != nil || !reflect.DeepEqual(p, q) {
+			if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
 				t.Fatalf("%v\n%v", err, q)
 			}
 		}
@@ -85,7 +103,7 @@ func TestTextRoundTrip(t *testing.T) {
 }
 
 func TestMarshalRejectsMalformedPlan(t *testing.T) {
-	p := Ring(2)
+	p := planOf(AllReduce, "ring", 2)
 	p.Name = "x\nrank 0"
 	if text, err := p.MarshalText(); err == nil {
 		t.Errorf("%q", text)
@@ -111,33 +129,33 @@ func TestNames(t *testing.T) {
 		assert.Equal(t, tt.want, tt.got)
 	}
 	_, err := ParseCollective("alltosome")
-	assert.Error(t, err, "alltosome is no collective")
+	assert.Error(t, err, "unknown collective")
 }
 
 func TestParseErrors(t *testing.T) {
 	const v, header = "ringo schedule 1\n", "ringo schedule 1\nallreduce x ranks 2 chunks 2\n"
 	for _, tt := range []struct{ text, want string }{
-		{"", "line 1: the text ends early"},
-		{"ringo schedule 1", `line 1: the line "ringo schedule 1" has no end`},
+		{"", "line 1: unexpected end of input"},
+		{"ringo schedule 1", `line 1: the line "ringo schedule 1" has no newline`},
 		{"ringo schedule 2\n", `line 1: "ringo schedule 2" is not "ringo schedule 1"`},
-		{v, "line 2: the text ends early"},
+		{v, "line 2: unexpected end of input"},
 		{v + "broadcast x ranks 2 chunks 2\n", `line 2: "broadcast x ranks 2 chunks 2" is not "COLLECTIVE`},
 		{v + "allreduce x ranks 02 chunks 2\n", "line 2: \"allreduce x ranks 02 chunks 2\" is not"},
 		{v + "allreduce x ranks 2 chunks +2\n", "line 2: \"allreduce x ranks 2 chunks +2\" is not"},
 		{v + "allreduce x ranks 2 chunks 2 \n", "line 2: \"allreduce x ranks 2 chunks 2 \" is not"},
 		{v + "allreduce x ranks 2 chunks 9999999999\n", "line 2: \"allreduce x ranks 2 chunks 9999999999\" is not"},
-		{v + "allreduce x ranks 65537 chunks 2\n", "line 2: 65537 ranks are not in 1..65536"},
-		{v + "allreduce x ranks 2 chunks 1048577\n", "line 2: 1048577 chunks are not in 1..1048576"},
+		{v + "allreduce x ranks 65537 chunks 2\n", "line 2: rank count 65537 is not in 1..65536"},
+		{v + "allreduce x ranks 2 chunks 1048577\n", "line 2: chunk count 1048577 is not in 1..1048576"},
 		{v + "allreduce x y ranks 2 chunks 2\n", `line 2: name "x y" is not one word`},
 		{v + "allreduce " + strings.Repeat("x", 65) + " ranks 2 chunks 2\n", "line 2: name "},
 		{header, "line 2: the text ends after 0 of 2 ranks"},
 		{header + "rank 0\n", "line 3: the text ends after 1 of 2 ranks"},
-		{header + "rank 1\n", "line 3: rank 1 stands where rank 0 should"},
+		{header + "rank 1\n", "line 3: got rank 1, want rank 0"},
 		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is not one of the 2 ranks"},
 		{header + "rank x\n", `line 3: "rank x" is neither "rank N" nor an indented step`},
 		{header + "\n", `line 3: "" is neither`},
-		{header + "  finish 0:1\n", "line 3: a step stands before the first rank"},
-		{header + "rank 0\n  finish 0:1", `line 4: the line "  finish 0:1" has no end`},
+		{header + "  finish 0:1\n", "line 3: step before the first rank"},
+		{header + "rank 0\n  finish 0:1", `line 4: the line "  finish 0:1" has no newline`},
 		{header + "rank 0\n  finish 0:1 \n", `line 4: "finish 0:1 " is not a step`},
 		{header + "rank 0\n  finish 0:1\r\n", `line 4: "finish 0:1\r" is not a step`},
 		{header + "rank 0\n  send 0:1\n", `line 4: "send 0:1" is not a step`},
@@ -146,21 +164,21 @@ func TestParseErrors(t *testing.T) {
 		{header + "rank 0\n  recv :1 from 1\n", `line 4: "recv :1 from 1" is not a step`},
 		{header + "rank 0\n  shout 0:1 to 1\n", `line 4: "shout 0:1 to 1" is not a step`},
 		{header + "rank 0\n  send 0:1 to 0\n", "line 4: send 0:1 to 0: the peer is the rank itself"},
-		{header + "rank 0\n  send 1:3 to 1\n", "line 4: send 1:3 to 1: chunks 1:3 leave the plan's 2 chunks"},
+		{header + "rank 0\n  send 1:3 to 1\n", "line 4: send 1:3 to 1: range 1:3 exceeds the plan's 2 chunks"},
 	} {
-		if _, err := Parse([]byte(tt.text)); err == nil || !strings.HasPrefix(err.Error(), "schedule: "+tt.want) {
-			t.Errorf("%q: %v, not %s", tt.text, err, tt.want)
+		if _, err := parsePlan([]byte(tt.text)); err == nil || !strings.HasPrefix(err.Error(), "schedule: "+tt.want) {
+			t.Errorf("%q: got %v, want %s", tt.text, err, tt.want)
 		}
 	}
 }
 
-// TestParseBoundsMemory parses a short text that announces a large plan.
+// TestParseBoundsMemory parses a short input whose header declares a huge plan.
 func TestParseBoundsMemory(t *testing.T) {
 	text := []byte("ringo schedule 1\nallreduce x ranks 65536 chunks 1048576\nrank 0\n")
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	_, err := Parse(text)
-	assert.Error(t, err, "a plan of one rank passed for 65536")
+	_, err := parsePlan(text)
+	assert.Error(t, err, "only 1 of 65536 ranks is listed")
 	runtime.ReadMemStats(&after)
 	if n := after.TotalAlloc - before.TotalAlloc; n > 64<<10 {
 		t.Errorf("%d bytes of text took %d bytes of memory", len(text), n)
@@ -174,7 +192,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("ringo schedule 1\nallgather x ranks 1 chunks 1\nrank 0\n"))
 	f.Add([]byte("ringo schedule 1\nallreduce x ranks 2 chunks 9\nrank 0\n  send 0:9 to 1\nrank 1\n  recv 0:9 from 0\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		p, err := Parse(text)
+		p, err := parsePlan(text)
 		if err != nil {
 			return
 		}
@@ -187,10 +205,11 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		_, _, _ = Check(p), RankOrdered(p), LeftToRight(p)
-		if p.Ranks > 8 || steps > 40 { // the toy's texts can double with every step
+		if p.Ranks > 8 || steps > 40 { // the reference's strings can double with every step
 			return
 		}
-		if p.accumulates() || p.usesSharedMemory() || p.Collective == Broadcast { // the toy knows none of these
+		// not supported by the reference
+		if p.accumulates() || p.usesSharedMemory() || p.Collective == Broadcast {
 			return
 		}
 		new(tally).compare(t, p, rand.New(rand.NewPCG(10, 11)))

@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// reference is a second, slow interpreter of plans that shares no code with Check. Its
-// values are texts: rank r's contribution is the r-th letter, a reduction is
-// "(incoming local)" without the blank, a finished value stands in "[]".
+// reference is a slow plan interpreter that shares no code with Check. Its values are strings: the
+// input of rank r is the rth letter, a reduction is "(" + incoming + local + ")", and a finished
+// value is enclosed in square brackets.
 type reference struct {
 	Plan
 	done [][]bool
 	held [][]string
 }
 
-// interpret runs p in a random one of its orders. It returns what the ranks hold
-// in the end, or an error when p is wrong.
+// interpret runs p in a random valid order. It returns the final buffers, or an error if p is
+// incorrect.
 func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
 	t := reference{Plan: p}
 	if err := t.start(); err != nil {
@@ -26,7 +26,7 @@ func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
 	for left := t.count(); left > 0; {
 		ready := t.ready()
 		if len(ready) == 0 {
-			return nil, errors.New("stuck")
+			return nil, errors.New("deadlock")
 		}
 		pick := ready[rng.IntN(len(ready))]
 		if err := t.perform(pick[0], pick[1]); err != nil {
@@ -37,10 +37,10 @@ func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
 	return t.held, t.verify()
 }
 
-// start fills the buffers and rejects steps that mean nothing.
+// start initializes the buffers and rejects malformed steps.
 func (t *reference) start() error {
 	if len(t.Steps) != t.Ranks || t.Ranks < 1 || t.Chunks < 1 {
-		return errors.New("size")
+		return errors.New("invalid plan size")
 	}
 	for r, steps := range t.Steps {
 		t.done = append(t.done, make([]bool, len(steps)))
@@ -58,7 +58,7 @@ func (t *reference) start() error {
 			}
 			if s.Op < Send || s.Op > Finish || badPeer || s.Lo < 0 || s.Lo >= s.Hi ||
 				s.Hi > t.Chunks || reduces && t.Collective == AllGather {
-				return errors.New("step")
+				return errors.New("malformed step")
 			}
 		}
 	}
@@ -67,7 +67,7 @@ func (t *reference) start() error {
 
 func letter(rank int) string { return string(rune('A' + rank)) }
 
-// count returns the number of steps to do.
+// count returns the number of remaining steps.
 func (t *reference) count() (left int) {
 	for _, done := range t.done {
 		for _, d := range done {
@@ -98,7 +98,7 @@ func (t *reference) ready() (list [][2]int) {
 	return list
 }
 
-// blocked reports whether an earlier step of r must go before its step i.
+// blocked reports whether step i of rank r must wait for an earlier step.
 func (t *reference) blocked(r, i int) bool {
 	s := t.Steps[r][i]
 	for j, e := range t.Steps[r][:i] {
@@ -111,7 +111,7 @@ func (t *reference) blocked(r, i int) bool {
 	return false
 }
 
-// receive returns rank's first receive from peer that is to be done, or -1.
+// receive returns the index of rank's first pending receive from peer, or -1.
 func (t *reference) receive(rank, peer int) int {
 	for j, s := range t.Steps[rank] {
 		if !t.done[rank][j] && (s.Op == Recv || s.Op == RecvReduce) && s.Peer == peer {
@@ -156,7 +156,7 @@ func (t *reference) perform(r, i int) error {
 	return nil
 }
 
-// complete reports whether v is unfinished and holds every contribution once.
+// complete reports whether v is unfinished and contains every input once.
 func complete(v string, ranks int) bool {
 	for r := range ranks {
 		if strings.Count(v, letter(r)) != 1 {
@@ -166,7 +166,7 @@ func complete(v string, ranks int) bool {
 	return !strings.Contains(v, "[")
 }
 
-// verify looks at what the ranks hold in the end.
+// verify checks the final buffers.
 func (t *reference) verify() error {
 	for r := range t.Ranks {
 		for c, v := range t.held[r] {

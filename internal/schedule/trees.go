@@ -2,16 +2,14 @@ package schedule
 
 import "math/bits"
 
-// Trees returns the AllReduce of n ranks over two binary trees at once: each adds and spreads one half of the buffer, and the ranks
-// that pass on much in one are leaves of the other, so that all links work (Sanders, Speck and Träff, "Two-tree algorithms for full
-// bandwidth broadcast, reduction and scan", 2009). It takes log2(n) hops up and as many down. The order of additions follows the
-// trees. It panics when n < 1.
-func Trees(n int) Plan { return planOf(AllReduce, "double-tree", n, 0) }
-
+// doubleTreeSteps implements AllReduce with two binary trees, each of which reduces and then
+// broadcasts half of the buffer. Inner nodes of one tree are leaves of the other, which balances
+// the links (Sanders, Speck and Träff, "Two-tree algorithms for full bandwidth broadcast, reduction
+// and scan", 2009). It takes 2·log2(n) hops, and the reduction order follows the trees.
 func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	var nodes [2]node
-	for t := range nodes { // the second tree is the first, moved on by one rank
+	for t := range nodes { // the second tree is the first shifted by one rank
 		p := &nodes[t]
 		*p = nodeOf((r+t)%n+1, n)
 		rank := func(v int) int { return (v - 1 - t + n) % n }
@@ -33,12 +31,10 @@ func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 	return steps
 }
 
-// TreesBroadcast returns the Broadcast of n ranks over two binary trees at once, see [Trees]: root sends a half to the top of each.
-// It panics when n < 1.
-func TreesBroadcast(n, root int) Plan { return planOf(Broadcast, "double-tree", n, root) }
-
+// doubleTreeBroadcastSteps has the root send half of its buffer down each of two binary trees. See
+// doubleTreeSteps.
 func doubleTreeBroadcastSteps(r int, s *Shape) (steps []Step) {
-	n := s.Ranks - 1 // in the trees
+	n := s.Ranks - 1 // the trees exclude the root
 	for t := 0; t < 2 && n > 0; t++ {
 		rank := func(v int) int { return ((v-1-t+n)%n + 1 + s.Root) % s.Ranks }
 		if r == s.Root {
@@ -59,14 +55,14 @@ func doubleTreeBroadcastSteps(r int, s *Shape) (steps []Step) {
 
 func twoChunks(*Shape) int { return 2 }
 
-// node is a place from 1 to n in a binary tree whose places are numbered from left to right: odd ones are leaves.
+// A node is a position in a binary tree numbered in order from 1 to n. Odd positions are leaves.
 type node struct {
-	parent   int // 0 or -1: none
+	parent   int // for the root, 0 as a position and -1 as a rank
 	isRoot   bool
 	children []int
 }
 
-// appendDown appends a chunk's way from the parent to the children.
+// appendDown appends steps that forward chunk from the parent to the children.
 func (p *node) appendDown(steps []Step, chunk int) []Step {
 	if p.parent >= 0 {
 		steps = append(steps, Step{Recv, p.parent, chunk, chunk + 1})
@@ -77,7 +73,7 @@ func (p *node) appendDown(steps []Step, chunk int) []Step {
 	return steps
 }
 
-// nodeOf finds place v of n, from the top down.
+// nodeOf returns the node at position v in a tree of n nodes.
 func nodeOf(v, n int) (p node) {
 	lo, hi := 1, n
 	for at := subtreeRoot(lo, hi); at != v; at = subtreeRoot(lo, hi) {
@@ -97,11 +93,11 @@ func nodeOf(v, n int) (p node) {
 	return p
 }
 
-// subtreeRoot is the top of the subtree of the places lo to hi: the one that most powers of two divide.
+// subtreeRoot returns the root of positions lo to hi, which has the most trailing zero bits.
 func subtreeRoot(lo, hi int) int {
 	if lo == hi {
 		return lo
 	}
-	bit := bits.Len(uint((lo-1)^hi)) - 1 // the highest in which hi differs from what comes before lo
+	bit := bits.Len(uint((lo-1)^hi)) - 1 // highest bit in which hi differs from lo-1
 	return hi >> bit << bit
 }

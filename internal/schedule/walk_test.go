@@ -7,20 +7,20 @@ import (
 	"strings"
 )
 
-// interleaver is a third interpreter, for all operations: every rank goes through its
-// steps in program order, in a random one of all interleavings with the others,
-// and sends never wait. It shares no code with Check. Its values are those of toy.
+// An interleaver interprets all operations, independently of Check. Each rank runs in program
+// order, ranks are interleaved randomly, and sends never block. Values are strings, as in
+// reference.
 type interleaver struct {
 	Plan
-	next    []int                 // by rank: the step that comes next
+	next    []int                 // by rank: index of the next step
 	held    [][]string            // by rank and chunk
-	acc     [][]string            // the same for accumulators
-	wires   map[[2]int][][]string // messages on their way
-	signals []int                 // by rank: given so far
-	sent    func(value string)    // sees what is sent; nil: nobody does
+	acc     [][]string            // accumulators, by rank and chunk
+	wires   map[[2]int][][]string // messages in flight
+	signals []int                 // by rank: number published
+	sent    func(value string)    // if non-nil, called for each value sent
 }
 
-var errStuck = errors.New("stuck")
+var errStuck = errors.New("deadlock")
 
 func newInterleaver(p Plan) *interleaver {
 	w := &interleaver{Plan: p, next: make([]int, p.Ranks), wires: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
@@ -38,7 +38,7 @@ func newInterleaver(p Plan) *interleaver {
 	return w
 }
 
-// run walks to the end and returns what each rank must end with.
+// run executes the plan and returns the results of all ranks.
 func (w *interleaver) run(rng *rand.Rand) (string, error) {
 	for {
 		var runnable []int
@@ -98,7 +98,7 @@ func (w *interleaver) step(r int, s Step) error {
 		link := [2]int{s.Peer, r}
 		received, w.wires[link] = w.wires[link][0], w.wires[link][1:]
 		if len(received) != s.Hi-s.Lo {
-			return errors.New("another length")
+			return errors.New("message length mismatch")
 		}
 	}
 	for c := s.Lo; c < s.Hi; c++ {
@@ -129,7 +129,7 @@ func (w *interleaver) step(r int, s Step) error {
 	return nil
 }
 
-// result is what the ranks must agree on, as a text.
+// result verifies the final buffers and formats them as a string.
 func (w *interleaver) result() (string, error) {
 	l := w.layout()
 	for r := range w.Ranks {
@@ -149,12 +149,12 @@ func (w *interleaver) result() (string, error) {
 	return fmt.Sprint(w.held), nil
 }
 
-// layout says who has which chunks.
+// layout returns a layout that describes only chunk ownership.
 func (p *Plan) layout() Layout {
 	return Layout{Collective: p.Collective, Ranks: p.Ranks, Root: p.Root, Chunks: p.Chunks}
 }
 
-// reduced says that v is finished and has the contributions of the first so many ranks.
+// reduced reports whether v is finished and contains the inputs 0 to ranks-1.
 func reduced(v string, ranks int) bool {
 	return len(v) > 2 && v[0] == '[' && complete(v[1:len(v)-1], ranks) && !strings.Contains(v, letter(ranks))
 }

@@ -5,21 +5,20 @@ import (
 	"slices"
 )
 
-// messageGraph is the communication graph of a plan. The steps of all ranks are
-// numbered through, rank by rank; a number is called g here.
+// A messageGraph matches the sends and receives of a plan. Steps are numbered globally, rank by
+// rank; variables named g hold such numbers.
 type messageGraph struct {
 	plan  *Plan
 	first []int32 // by rank: the number of its step 0
 	rank  []int32 // by step: its rank
 	match []int32 // by step: the other end of its message, or -1
-	prev  []int32 // by step: for a send, the one before it to the same peer; or -1
-	// signals lists each rank's signals, by their numbers.
+	prev  []int32 // by step: the previous send to the same peer, or -1
+	// signals maps a rank and signal number to the Signal step.
 	signals [][]int32
 }
 
-// newMessageGraph pairs the k-th send from one rank to another with the k-th receive
-// there, and fails where their chunks differ or one is without the other. The
-// plan's shape must be right.
+// newMessageGraph matches the kth send from one rank to another with the kth receive. It fails if
+// their chunks differ or either is missing. p must be well-formed.
 func newMessageGraph(p *Plan) (*messageGraph, error) {
 	w := numberSteps(p)
 	if err := w.findSignals(); err != nil {
@@ -39,7 +38,7 @@ func newMessageGraph(p *Plan) (*messageGraph, error) {
 	return w, w.unreceived()
 }
 
-// numberSteps returns the wiring of p without its messages.
+// numberSteps returns a graph for p with no messages matched yet.
 func numberSteps(p *Plan) *messageGraph {
 	w := &messageGraph{plan: p, first: make([]int32, p.Ranks)}
 	total := int32(0)
@@ -58,8 +57,8 @@ func numberSteps(p *Plan) *messageGraph {
 	return w
 }
 
-// findSignals lists the signals, and fails where their numbers do not count up
-// from 0 or one is awaited that is never given.
+// findSignals indexes the signals. It fails unless they are numbered consecutively from 0 and every
+// Await has a matching Signal.
 func (w *messageGraph) findSignals() error {
 	p := w.plan
 	w.signals = make([][]int32, p.Ranks)
@@ -69,7 +68,7 @@ func (w *messageGraph) findSignals() error {
 				continue
 			}
 			if s.Lo != len(w.signals[r]) {
-				return p.errorAt(r, i, fmt.Sprintf("the rank has given %d signals before", len(w.signals[r])))
+				return p.errorAt(r, i, fmt.Sprintf("signal is out of sequence, want signal %d", len(w.signals[r])))
 			}
 			w.signals[r] = append(w.signals[r], w.first[r]+int32(i))
 		}
@@ -77,7 +76,7 @@ func (w *messageGraph) findSignals() error {
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			if s.Op == Await && s.Lo >= len(w.signals[s.Peer]) {
-				return p.errorAt(r, i, fmt.Sprintf("rank %d gives %d signals only", s.Peer, len(w.signals[s.Peer])))
+				return p.errorAt(r, i, fmt.Sprintf("rank %d has only %d signals", s.Peer, len(w.signals[s.Peer])))
 			}
 		}
 	}
@@ -113,15 +112,15 @@ func (w *messageGraph) links() map[route]*link {
 	return links
 }
 
-// pair pairs the receive g with the next send of its link, nil for a link
-// without sends, and returns what is wrong with that, or "".
+// pair matches receive g with the next send on l, which may be nil. It describes a mismatch or
+// returns "".
 func (w *messageGraph) pair(g int32, l *link) (problem string) {
 	if l == nil || l.paired == len(l.sends) {
-		return fmt.Sprintf("rank %d has no send left for it", w.step(g).Peer)
+		return fmt.Sprintf("rank %d has no matching send", w.step(g).Peer)
 	}
 	send := l.sends[l.paired]
 	if in, out := w.step(g), w.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
-		return "it meets a send of other chunks, " + w.describe(send)
+		return "chunks differ from the matching send, " + w.describe(send)
 	}
 	w.match[g], w.match[send] = send, g
 	if l.paired > 0 {
@@ -136,7 +135,7 @@ func (w *messageGraph) unreceived() error {
 	for r, steps := range w.plan.Steps {
 		for i, s := range steps {
 			if s.Op == Send && w.match[w.first[r]+int32(i)] < 0 {
-				return w.plan.errorAt(r, i, fmt.Sprintf("rank %d has no receive left for it", s.Peer))
+				return w.plan.errorAt(r, i, fmt.Sprintf("rank %d has no matching receive", s.Peer))
 			}
 		}
 	}
@@ -155,8 +154,8 @@ func (w *messageGraph) describe(g int32) string {
 	return fmt.Sprintf("rank %d step %d (%v)", r, g-w.first[r], w.step(g))
 }
 
-// event returns the number under which step g completes: a message is one event
-// at both its ends, named by the smaller number.
+// event returns the event that step g belongs to. A send and its receive form one event, identified
+// by the lower step number.
 func (w *messageGraph) event(g int32) int32 {
 	if m := w.match[g]; m >= 0 && m < g {
 		return m

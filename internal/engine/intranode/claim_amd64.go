@@ -2,8 +2,8 @@
 
 package intranode
 
-// prefetchWrite asks for the cache lines of b, which others have read, so that writing them
-// soon does not have to wait.
+// prefetchWrite requests exclusive ownership of b's cache lines, so that a later write does not
+// stall on other CPUs that have read them.
 //
 //go:noescape
 func prefetchWrite(b []byte)

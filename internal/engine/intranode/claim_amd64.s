@@ -3,7 +3,7 @@
 #include "textflag.h"
 
 // func prefetchWrite(b []byte)
-// PREFETCHW, which the assembler does not know, for each line of b.
+// Issues PREFETCHW for each cache line of b. The assembler has no mnemonic for it.
 TEXT ·prefetchWrite(SB), NOSPLIT, $0-24
 	MOVQ b_base+0(FP), AX
 	MOVQ b_len+8(FP), CX

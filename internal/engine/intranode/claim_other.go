@@ -2,5 +2,5 @@
 
 package intranode
 
-// prefetchWrite has no instruction here.
+// prefetchWrite does nothing on this platform.
 func prefetchWrite([]byte) {}

@@ -11,46 +11,48 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Ranks that share host memory may have their buffers on devices. They learn that from each other's lines. If all have, and the devices
-// can address each other's memory, the program runs there, on memory that stays where it is: its work is posted to a device's queue.
-// Otherwise those on a device copy their message to the host, and all run the job again.
+// Headers show which local ranks have device buffers. If all do and the devices have peer access,
+// the program runs directly on device memory. Otherwise the ranks with device buffers stage them in
+// host memory and all ranks run the job again.
 
-// Devices is what a Node needs of whoever keeps the devices' queues.
+// Devices gives a Node access to device queues.
 type Devices interface {
-	// DeviceOf is the device on which j's buffers are, and what work there is posted to.
+	// DeviceOf returns the device that holds j's buffers, and its queue for intra-node work.
 	DeviceOf(j *job.Job) (reduce.Device, *staging.Queue, error)
-	// Prepare makes all that j's messages need to run on the device's memory; errors.ErrUnsupported where they cannot.
+	// Prepare allocates everything that j's flows need to run on d. It returns
+	// errors.ErrUnsupported if they cannot run there.
 	Prepare(j *job.Job, d reduce.Device) error
 }
 
-// deviceSegment, in a handle, says that the rank's buffers are on a device.
+// deviceSegment is the segment number in the handle of a device buffer.
 const deviceSegment = ^uint64(0)
 
 const (
-	// minOnDeviceSize is the size in bytes from which a message stays on the devices. Opening a peer's memory takes about as long as
-	// copying this much to the host and back.
+	// minOnDeviceSize is the smallest input in bytes that stays on the devices. Importing a peer's
+	// memory takes about as long as copying this much to the host and back.
 	minOnDeviceSize = 1 << 20
-	// What a rank puts beside its line: the exported names of source and result, each behind its length, and whether it could import
-	// the others'.
+	// The eager buffer holds the length-prefixed IPC handles of the source and the result, followed
+	// by a flag that is set once the rank has imported its peers' buffers.
 	exportStride   = 256
 	importedOffset = 2 * exportStride
 )
 
-// devices are this rank's means to work there.
+// devices is the device-related state of a Node.
 type devices struct {
 	Devices
 	host           *staging.Queue
-	imports        map[string]imported // others' buffers, by name
-	loggedFallback bool                // why there are none
+	imports        map[string]imported // by IPC handle
+	loggedFallback bool
 }
 
-// imported is a buffer of another rank.
+// imported is a peer's device buffer mapped into this process.
 type imported struct {
 	m     mem.Memory
 	close func() error
 }
 
-// deviceHandles are those of a rank whose job is on a device. The names of its buffers go beside the line.
+// deviceHandles writes the IPC handles of the job's device buffers to the eager buffer and returns
+// the handles for the header.
 func (n *Node) deviceHandles() (handles, error) {
 	j := n.op.Job
 	d, _, err := n.devices.DeviceOf(j)
@@ -58,13 +60,13 @@ func (n *Node) deviceHandles() (handles, error) {
 		return handles{}, err
 	}
 	if !n.peerAccess.retained {
-		n.peerAccess.since = n.counters.headers // from when the line is out, others may open what it names
+		n.peerAccess.since = n.counters.headers // peers may import once the header is published
 	}
 	buf := n.eagerBuffer(n.localRank)
 	for i, b := range []*job.Buffer{&j.Source, &j.Result} {
 		name, err := []byte(nil), error(nil)
 		if b.Region != nil && b.OnDeviceOrNil() && j.MaxSourceLen >= minOnDeviceSize {
-			name, err = d.Export(b.Region.Memory()) // all of it, for when the job has more runs
+			name, err = d.Export(b.Region.Memory()) // whole region: later jobs may use other parts
 		}
 		if err != nil || len(name) > reduce.MaxHandleSize {
 			n.logFallback(err)
@@ -77,7 +79,7 @@ func (n *Node) deviceHandles() (handles, error) {
 	return handles{handle{deviceSegment, uint64(j.Source.Off)}, handle{deviceSegment, uint64(j.Result.Off)}}, nil
 }
 
-// countOnDevice counts the ranks whose buffers are on a device.
+// countOnDevice returns the number of ranks with device buffers.
 func (n *Node) countOnDevice() (count int) {
 	for i := range n.members {
 		if n.members[i].source.segment == deviceSegment {
@@ -87,20 +89,20 @@ func (n *Node) countOnDevice() (count int) {
 	return count
 }
 
-// logFallback says once why buffers do not stay on the devices, if this rank knows.
+// logFallback logs the first unexpected error that forces staging through the host.
 func (n *Node) logFallback(err error) {
 	if err != nil && err != errors.ErrUnsupported && !n.devices.loggedFallback {
 		n.devices.loggedFallback = true
-		n.Logger.Info("messages between devices of this machine pass through the host", "because", err)
+		n.Logger.Info("intra-node device transfers are staged through host memory", "err", err)
 	}
 }
 
-// tryOnDevices has the operation run on the devices, unless a rank cannot: its buffers are on the host, or its device does not address the
-// others' memory, or does not add.
+// tryOnDevices sets up the operation to run on device memory. It returns false on all ranks if the
+// input is small, or any rank has host buffers, lacks peer access or cannot reduce on its device.
 func (n *Node) tryOnDevices(ctx context.Context) (bool, error) {
 	j := n.op.Job
 	if n.countOnDevice() < len(n.Ranks) || j.MaxSourceLen < minOnDeviceSize {
-		return false, n.closeImports() // of what the run before, on another part, may have used
+		return false, n.closeImports() // the previous job may have retained imports
 	}
 	d, queue, err := n.devices.DeviceOf(j)
 	if err == nil {
@@ -125,14 +127,14 @@ func (n *Node) tryOnDevices(ctx context.Context) (bool, error) {
 		}
 	}
 	n.op.partition, n.op.mode, n.op.eager, n.op.queue = newPartition(j, 0), zeroCopy, false, queue
-	n.setProgram(pullProgram(j)) // ranks write to their own buffers only, also when one gives up
+	n.setProgram(pullProgram(j)) // never write to a peer's buffer: the peer may have aborted
 	return true, nil
 }
 
-// OnDevices reports whether the running operation stays on devices.
+// OnDevices reports whether the current operation runs on device memory. n may be nil.
 func (n *Node) OnDevices() bool { return n != nil && n.op.queue != n.devices.host }
 
-// closeImports ends the use of the others' buffers, and says so.
+// closeImports unmaps the peers' device buffers and publishes their release.
 func (n *Node) closeImports() error {
 	var errs []error
 	for name, b := range n.devices.imports {
@@ -144,7 +146,7 @@ func (n *Node) closeImports() error {
 	return errors.Join(errs...)
 }
 
-// importBuffers makes all buffers that this rank reads ones that its device addresses.
+// importBuffers makes every buffer that this rank reads accessible to d.
 func (n *Node) importBuffers(d reduce.Device) (err error) {
 	l := &n.op.Layout
 	for i, rank := range n.Ranks {
@@ -163,7 +165,7 @@ func (n *Node) importBuffers(d reduce.Device) (err error) {
 	return nil
 }
 
-// importBuffer is n bytes from off on of the source (0) or result (1) of the rank at i.
+// importBuffer returns a range of the source (which = 0) or result (which = 1) of local rank i.
 func (n *Node) importBuffer(d reduce.Device, i, which int, off uint64, bytes int) (mem.Memory, error) {
 	buf := n.eagerBuffer(i)[which*exportStride:]
 	name := string(buf[1:][:buf[0]])
@@ -171,13 +173,14 @@ func (n *Node) importBuffer(d reduce.Device, i, which int, off uint64, bytes int
 	case bytes == 0:
 		return mem.Memory{}, nil
 	case name == "":
-		return mem.Memory{}, errors.ErrUnsupported // it is on the host, or nobody can have it
+		return mem.Memory{}, errors.ErrUnsupported // host memory, or the export failed
 	case i == n.localRank:
 		return []*job.Buffer{&n.op.Source, &n.op.Result}[which].Memory(0, bytes), nil
 	}
 	b, ok := n.devices.imports[name]
 	if !ok {
-		// Either this rank sees that the other has given the operation up, or that one sees this rank's line, and waits in Retrieve.
+		// If the peer aborts concurrently, either this rank sees its release here, or the peer sees
+		// this rank's header and waits in Revoke.
 		if atomic.LoadUint64(n.segments[i].released) >= n.counters.headers {
 			return mem.Memory{}, errors.ErrUnsupported
 		}
@@ -190,7 +193,8 @@ func (n *Node) importBuffer(d reduce.Device, i, which int, off uint64, bytes int
 	return b.m.Slice(int(off), bytes), nil
 }
 
-// syncBeforeSignal waits until a device has done what was posted, before this rank gives a signal. After the last one owners may free their buffers.
+// syncBeforeSignal waits for pending device work. Before the last signal it also closes the
+// imports, because their owners may then free them.
 func (n *Node) syncBeforeSignal(ctx context.Context, signal int) error {
 	if !n.OnDevices() {
 		return nil
@@ -204,7 +208,7 @@ func (n *Node) syncBeforeSignal(ctx context.Context, signal int) error {
 	return nil
 }
 
-// Sync waits until the running operation's device has done what was posted.
+// Sync waits for the pending device work of the current operation.
 func (n *Node) Sync(ctx context.Context) error {
 	if !n.OnDevices() {
 		return nil

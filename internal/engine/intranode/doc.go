@@ -1,11 +1,18 @@
-// Package intranode runs collectives on the memory that the ranks of one machine share.
+// Package intranode runs collectives through memory shared by the ranks of one host.
 //
-// An operation opens with a line from every rank, on its control segment (segment.go): the operation's number, a digest of its
-// fingerprint, and the payload itself or handles of its buffers (lines.go, handles.go). Short payloads are all there is to it
-// (short.go). Otherwise the handles say how ranks get at each other's buffers, the same for all: where every buffer is shared memory,
-// they read and write them in place; where some are private, these pass through blocks of the segments, window by window
-// (windows.go), or the kernel copies out of them. The program's operations are the same in all cases (work.go). Everything after the
-// lines is counted signals. All ranks go through the same operations, so all count alike.
+// Each rank starts an operation by publishing a header in its control segment (segment.go,
+// header.go). The header holds a sequence number, a digest of the fingerprint, and either a small
+// input or handles to the rank's buffers (handles.go). Small inputs need no further
+// synchronization. For larger ones, all ranks derive the same access mode from the handles
+// (run.go):
 //
-// If something fails, the caller gets its buffers back although others may still use them (retrieve.go).
+//   - If all buffers are in shared memory, ranks read and write them in place.
+//   - Otherwise non-shared buffers are copied through staging blocks, one window at a time
+//     (windows.go), or read with cross-memory attach (CMA). See [CopyStrategy].
+//
+// Every mode executes program operations with the same code (compute.go). After the headers, ranks
+// synchronize with signal counters. They all run the same sequence of operations, so their counters
+// agree.
+//
+// After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

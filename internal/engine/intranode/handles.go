@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// handlesOf names j's buffers: by their segments if others can address all that they need, else all by virtual addresses, so that the
-// kernel finds them.
+// handlesOf returns shared-memory handles for j's buffers if every buffer that peers need is
+// shared. Otherwise it returns virtual addresses for CMA.
 func (n *Node) handlesOf(j *job.Job) handles {
 	h := handles{n.handleOf(&j.Source), n.handleOf(&j.Result)}
 	if n.isShared(n.Rank, h) {
@@ -36,13 +36,13 @@ func (n *Node) handleOf(b *job.Buffer) handle {
 	return handle{a.Segment, a.Offset}
 }
 
-// IsShared reports whether others can address all that they need of j's buffers.
+// IsShared reports whether every buffer of j that peers need is in shared memory.
 func (n *Node) IsShared(j *job.Job) bool {
 	n.setJob(j)
 	return n.isShared(n.Rank, n.handlesOf(j))
 }
 
-// isShared says that others can address all that they need of a rank with these handles. Empty buffers need no address.
+// isShared is like IsShared for a rank with handles h. Empty buffers count as shared.
 func (n *Node) isShared(rank int, h handles) bool {
 	if h.source.segment == deviceSegment {
 		return false
@@ -54,12 +54,14 @@ func (n *Node) isShared(rank int, h handles) bool {
 	return (h.source.segment != 0 || source == 0) && (h.result.segment != 0 || result == 0 || !n.needsResult(rank))
 }
 
-// needsResult says that others write to a rank's result, or read it: where it consists of what several ranks have added.
+// needsResult reports whether peers access rank's result. They do when different ranks reduce
+// different chunks of it.
 func (n *Node) needsResult(rank int) bool {
 	return n.op.reduces && n.op.Layout.HasResult(rank)
 }
 
-// readHandles reads all lines, views what can be addressed, and counts the ranks that are covered.
+// readHandles waits for all headers, maps the shared buffers and returns the number of ranks whose
+// buffers are shared.
 func (n *Node) readHandles(ctx context.Context) (numShared int, err error) {
 	tuningRank := n.tuningRank()
 	for i, rank := range n.Ranks {
@@ -94,17 +96,17 @@ func (n *Node) view(rank int, h handle, bytes int) (mem.Memory, error) {
 	}
 	m, err := n.SharedMemory.View(rank, transport.Address{Segment: h.segment, Offset: h.offset}, bytes)
 	if err != nil {
-		return m, fmt.Errorf("pipeline: the buffer of rank %d: %w", rank, err)
+		return m, fmt.Errorf("intranode: map buffer of rank %d: %w", rank, err)
 	}
 	return m, nil
 }
 
-// Source is bytes of a rank's source, from off on, which this rank can address; Result the same of its result.
+// Source returns a byte range of rank's source, which must be mapped.
 func (n *Node) Source(rank, off, bytes int) mem.Memory {
 	return n.members[n.index[rank]].src.Slice(off, bytes)
 }
 
-// Result is bytes of a rank's result, from off on, which this rank can address.
+// Result returns a byte range of rank's result, which must be mapped.
 func (n *Node) Result(rank, off, bytes int) mem.Memory {
 	return n.members[n.index[rank]].dst.Slice(off, bytes)
 }

@@ -9,21 +9,23 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// looks is how often a word is looked at before the transport is asked to wait, where every rank can have a processor: about a
-// microsecond, in which most arrive that were at the last operation. looksCrowded is the same where ranks take turns: as long as one
-// on another processor needs to store it.
+// The number of polls before a wait is handed to the transport. With one CPU per rank, spinning
+// lasts about a microsecond, which covers most back-to-back operations. When oversubscribed, it
+// covers only the latency of a store from another CPU.
 const (
 	spins               = 1000
 	spinsOversubscribed = 30
 )
 
-// ErrRootMismatch means that ranks did not agree on the root. They learn of it at the next operation if each thought that it was the root.
+// ErrRootMismatch indicates that ranks passed different roots. If each rank named itself, the
+// mismatch is detected only in the next operation.
 var ErrRootMismatch = errors.New("ranks disagree about the root")
 
-// nextHeader opens an operation and returns the line to be filled in and published.
+// nextHeader starts an operation and returns the header to fill in and publish.
 //
-// What the rank publishes now takes the place of what it published two operations ago. Whoever has published a line for the last
-// operation has read that. Most operations end with every line read; after one that did not, the lines are awaited here.
+// Headers are double-buffered: operation n overwrites the header of operation n-2. That is safe
+// once every peer has published header n-1. Most operations read all headers anyway; if the
+// previous one did not, nextHeader waits for them.
 func (n *Node) nextHeader(ctx context.Context, j *job.Job) (*header, error) {
 	n.setJob(j)
 	c := &n.counters
@@ -45,8 +47,8 @@ func (n *Node) nextHeader(ctx context.Context, j *job.Job) (*header, error) {
 	return own.headers[c.headers&1], nil
 }
 
-// publish puts up this rank's line, whose room is set already. Ranks that read it find everything there that this rank wrote before.
-// While they are on their way, it claims what it will write next.
+// publish makes this rank's header and all earlier writes visible to peers. It then prefetches the
+// cache lines that the next operation will write, overlapping that with the wait for peers.
 func (n *Node) publish() {
 	own, c := &n.segments[n.localRank], &n.counters
 	l := own.headers[c.headers&1]
@@ -58,16 +60,16 @@ func (n *Node) publish() {
 	n.op.prefetchLen = 0
 }
 
-// eagerBuffer is where a rank's payload of the running operation is, if it is on its segment beside the line.
+// eagerBuffer returns the eager buffer of local rank i for the current operation.
 func (n *Node) eagerBuffer(i int) []byte { return n.segments[i].eagerBuffer(n.counters.eagerBuffers) }
 
-// fillEagerBuffer puts this rank's payload there.
+// fillEagerBuffer copies this rank's input to its eager buffer.
 func (n *Node) fillEagerBuffer() { n.op.prefetchLen = copy(n.eagerBuffer(n.localRank), n.op.source) }
 
-// headerOffset is where the number of the running operation's line is on a segment.
+// headerOffset returns the segment offset of the current header's sequence number.
 func (n *Node) headerOffset() int { return int(n.counters.headers&1) * headerStride }
 
-// waitHeader waits for the line of the rank at i, one of ranks whose lines are all needed, and compares its fingerprint.
+// waitHeader waits for the header of local rank i and verifies its digest. See wait for ranks.
 func (n *Node) waitHeader(ctx context.Context, i int, ranks []int) (*header, error) {
 	if err := n.wait(ctx, i, ranks, n.headerOffset(), n.counters.headers); err != nil {
 		return nil, err
@@ -79,8 +81,8 @@ func (n *Node) waitHeader(ctx context.Context, i int, ranks []int) (*header, err
 	return l, nil
 }
 
-// wait returns when the word at off, on the segment of the rank at i, has reached value. A rank that has to sleep does so for all of
-// ranks, of which that is one: it would sleep again for the next.
+// wait blocks until the word at off in the segment of local rank i is at least value. ranks lists
+// all ranks that the caller is going to wait for, so that one sleep can cover them all.
 func (n *Node) wait(ctx context.Context, i int, ranks []int, off int, value uint64) error {
 	word := n.segments[i].word(off)
 	for range n.spins {
@@ -98,7 +100,7 @@ func (n *Node) sleep(ctx context.Context, i int, ranks []int, off int, value uin
 			return err
 		}
 		reached, err := n.SharedMemory.Await(ctx, ranks, off, value)
-		if reached || atomic.LoadUint64(word) >= value { // the caller waits for the next, by name
+		if reached || atomic.LoadUint64(word) >= value { // the caller waits for the other ranks in turn
 			n.control.SetWaitingFor(-1)
 			return nil
 		}
@@ -108,13 +110,14 @@ func (n *Node) sleep(ctx context.Context, i int, ranks []int, off int, value uin
 	}
 }
 
-// signal gives this rank's signal number k of the operation, from 1.
+// signal publishes signal k of the current operation, counting from 1.
 func (n *Node) signal(k int) {
 	atomic.StoreUint64(n.segments[n.localRank].signals, n.counters.signals+uint64(k))
 	n.SharedMemory.Notify()
 }
 
-// waitSignal waits for signal number k of the rank at i, one of ranks that are all needed. Number 0 was the line.
+// waitSignal waits for signal k of local rank i. Signal 0 is the header, which has already been
+// read. See wait for ranks.
 func (n *Node) waitSignal(ctx context.Context, i int, ranks []int, k int) error {
 	if k == 0 {
 		return nil
@@ -122,7 +125,7 @@ func (n *Node) waitSignal(ctx context.Context, i int, ranks []int, k int) error 
 	return n.wait(ctx, i, ranks, signalsOffset, n.counters.signals+uint64(k))
 }
 
-// waitAllSignals waits for everybody's signal number k.
+// waitAllSignals waits for signal k of every local rank.
 func (n *Node) waitAllSignals(ctx context.Context, k int) error {
 	for i := range n.segments {
 		if err := n.waitSignal(ctx, i, n.Ranks, k); err != nil {
@@ -132,7 +135,7 @@ func (n *Node) waitAllSignals(ctx context.Context, k int) error {
 	return nil
 }
 
-// mismatch explains why the digest of the rank at i is another than this rank's.
+// mismatch returns an error that explains why the digest of local rank i differs from this rank's.
 func (n *Node) mismatch(i int) error {
 	if parity := int(n.counters.headers & 1); n.op.Check != nil {
 		if err := n.op.Check(n.Ranks[i], n.segments[n.localRank].fingerprint(parity), n.segments[i].fingerprint(parity)); err != nil {
@@ -143,8 +146,8 @@ func (n *Node) mismatch(i int) error {
 }
 
 func (n *Node) rootMismatch(i int) error {
-	return fmt.Errorf("%w: in an earlier operation, rank %d named itself as the root, and rank %d did, too", ErrRootMismatch, n.Rank, n.Ranks[i])
+	return fmt.Errorf("%w: ranks %d and %d both acted as the root of an earlier operation", ErrRootMismatch, n.Rank, n.Ranks[i])
 }
 
-// release says that this rank has done with the others' buffers.
+// release publishes that this rank no longer accesses its peers' buffers.
 func (n *Node) release() { atomic.StoreUint64(n.segments[n.localRank].released, n.counters.headers) }

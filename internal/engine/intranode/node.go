@@ -11,71 +11,72 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// LocalGroup says with whom a rank shares memory.
+// A LocalGroup describes the ranks that share memory with this one.
 type LocalGroup struct {
-	// SharedMemory has assembled the ranks, with control segments of Config.SegmentSize.
+	// SharedMemory must have mapped the control segments, each of Config.SegmentSize bytes.
 	SharedMemory transport.SharedMemory
-	// Ranks lists them, ascending, this rank among them.
+	// Ranks lists the local ranks in ascending order, including this one.
 	Ranks []int
 	// Rank is this rank.
 	Rank int
-	// CMA says that every rank can have the kernel copy from every other's private memory. It must be the same on all of them.
+	// CMA is true if every rank can read every other with cross-memory attach. All ranks must agree
+	// on it.
 	CMA bool
 }
 
-// MayUseCMA says that the kernel may copy between the ranks' private buffers in a collective that adds, or in another. Where each rank
-// adds what it copies from all others, that pays between two only.
+// MayUseCMA reports whether CMA is a candidate strategy for a collective. For reductions it pays
+// off only with two ranks.
 func (s *LocalGroup) MayUseCMA(reduces bool) bool { return s.CMA && (len(s.Ranks) == 2 || !reduces) }
 
-// Config sizes a Node. It is the same on all its ranks.
+// Config configures a Node. It must be the same on all local ranks.
 type Config struct {
-	// BlockSize is the length in bytes of the blocks through which private buffers pass.
+	// BlockSize is the size in bytes of a staging block.
 	BlockSize int
-	// CopyStrategy is how private buffers reach other ranks; Measured: by the fastest.
+	// CopyStrategy selects how peers read non-shared buffers.
 	CopyStrategy CopyStrategy
-	// Logger takes warnings.
+	// Logger receives warnings.
 	Logger *slog.Logger
 }
 
-// SegmentSize is the length in bytes of control segments, for Direct.Assemble.
+// SegmentSize returns the size in bytes of a control segment.
 func (c *Config) SegmentSize() int { return blocksOffset + blockCount*c.BlockSize }
 
-// Node is the ranks that share memory with this one, and what this rank knows of them. One goroutine at a time uses it.
+// A Node runs one rank's shared-memory operations. It is not safe for concurrent use.
 type Node struct {
 	LocalGroup
 	Config
 	control    *job.Control
 	pool       *mem.Pool
-	localRank  int     // index of this rank
-	index      []int16 // by rank: its index, or -1
-	spins      int     // at a word, before asking the transport to wait
+	localRank  int     // index of this rank in Ranks
+	index      []int16 // maps a rank to its local rank, or -1
+	spins      int     // polls before sleeping
 	segments   []segment
 	counters   counters
-	members    []member // by index
+	members    []member // by local rank
 	selectors  selectors
 	op         operation
 	peerAccess peerAccess
 	devices    devices
-	cmaScratch []*mem.Slot // tiles of what the kernel copies, one for each operand
+	cmaScratch []*mem.Slot // one tile per operand
 }
 
-// counters is how much this rank has published. All ranks of a node count alike.
+// counters tracks this rank's position in the protocol.
 type counters struct {
-	headers      uint64 // operations begun
-	eagerBuffers uint64 // operations begun whose payload may be beside the line
-	signals      uint64 // signals given before this operation
-	windows      int    // that have passed through blocks before this operation
-	read         uint64 // the last operation of which every rank's line was read
-	digest       uint64 // of the fingerprints of all operations begun
+	headers      uint64 // operations started
+	eagerBuffers uint64 // operations started that may use the eager buffer
+	signals      uint64 // signals published before this operation
+	windows      int    // windows staged before this operation
+	read         uint64 // latest operation for which all headers were read
+	digest       uint64 // running digest of all fingerprints
 }
 
-// member is what the running operation knows of a rank's buffers.
+// A member describes a local rank's buffers in the current operation.
 type member struct {
 	handles
-	src, dst mem.Memory // views of them; empty where they are private, or there are none
+	src, dst mem.Memory // mapped buffers; empty if non-shared or absent
 }
 
-// New makes a Node of ranks that have assembled. Work on the processor goes to queue.
+// New returns a Node for the group s. It submits CPU work to queue.
 func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
 	ranks := len(s.Ranks)
 	n := &Node{LocalGroup: s, Config: c, control: control, pool: pool, localRank: -1, spins: spinsOversubscribed, segments: make([]segment, ranks), members: make([]member, ranks), selectors: selectors{},
@@ -88,7 +89,7 @@ func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 		n.index[rank] = int16(i)
 		b := s.SharedMemory.ControlSegment(rank)
 		if len(b) < blocksOffset {
-			return nil, fmt.Errorf("pipeline: the control segment of rank %d has %d bytes", rank, len(b))
+			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want at least %d", rank, len(b), blocksOffset)
 		}
 		n.segments[i] = newSegment(b)
 		if rank == s.Rank {
@@ -99,12 +100,12 @@ func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 		n.spins = spins
 	}
 	if n.localRank < 0 {
-		return nil, fmt.Errorf("pipeline: rank %d is not on its own node %v", s.Rank, s.Ranks)
+		return nil, fmt.Errorf("intranode: rank %d is not among the local ranks %v", s.Rank, s.Ranks)
 	}
 	return n, nil
 }
 
-// Close gives scratch memory back.
+// Close releases the scratch memory.
 func (n *Node) Close() {
 	for _, s := range n.cmaScratch {
 		s.Release()
@@ -112,7 +113,7 @@ func (n *Node) Close() {
 	n.cmaScratch = nil
 }
 
-// OwnerOf is the rank that shared the memory at an address with this one, for the job that ran last; -1 if none did.
+// OwnerOf returns the rank whose buffer was mapped at address in the latest job, or -1.
 func (n *Node) OwnerOf(address uintptr) int {
 	for i, rank := range n.Ranks {
 		for _, m := range []mem.Memory{n.members[i].src, n.members[i].dst} {

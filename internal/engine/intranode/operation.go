@@ -9,27 +9,27 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// operation is the one that runs.
+// operation is the state of the current operation.
 type operation struct {
 	*job.Job
-	source      []byte // what others may want of this rank's source, if that is on the host
+	source      []byte // this rank's input; nil if it is on a device
 	program     *program.Program
-	chunks      []job.Chunk // of the program
-	blocks      bool        // ranks have blocks: a chunk is not at the same place for all
-	reduces     bool        // results consist of what several ranks have added
-	signals     int         // that it gives
+	chunks      []job.Chunk // the chunks of program
+	blocks      bool        // chunk offsets differ between ranks
+	reduces     bool        // several ranks reduce into each result
+	signals     int         // number of signals in this operation
 	mode        mode
-	selector    *selector // between ways
-	start       time.Time // if that matters
+	selector    *selector // chooses the copy strategy
+	start       time.Time // set only if the selector is active
 	partition   partition
-	eager       bool           // private buffers pass through payloads beside the lines, not through blocks
-	queue       *staging.Queue // does the work
+	eager       bool           // stage through eager buffers instead of blocks
+	queue       *staging.Queue // executes reductions and copies
 	operands    []mem.Memory
 	awaited     []int
-	prefetchLen int // bytes of this rank's beside the line, until they are published
+	prefetchLen int // bytes written to the eager buffer, until published
 }
 
-// pullProgram is the program that reads peers' results instead of writing them.
+// pullProgram returns the variant of j's program that never writes to peers.
 func pullProgram(j *job.Job) *program.Program {
 	if j.Pull != nil {
 		return j.Pull
@@ -37,7 +37,7 @@ func pullProgram(j *job.Job) *program.Program {
 	return j.Program
 }
 
-// setProgram makes p, which is one of the job's, the current program.
+// setProgram makes p, which must be the job's Program or Pull, the current program.
 func (n *Node) setProgram(p *program.Program) {
 	n.op.program, n.op.chunks, n.op.signals = p, n.op.Chunks, p.Signals
 	if p == n.op.Pull {
@@ -55,13 +55,14 @@ func (n *Node) setJob(j *job.Job) {
 	n.op.reduces = c.Reduces() && !n.op.blocks
 }
 
-// partition divides a message into windows. Each has a piece of every chunk, of up to size bytes.
+// A partition divides the buffers into count windows, each with up to size bytes of every chunk.
 type partition struct {
 	size  int
 	count int
 }
 
-// newPartition makes windows whose pieces of one source have at most room bytes together; 0 makes a single window.
+// newPartition returns a partition whose windows hold at most capacity bytes of one source. A zero
+// capacity gives a single window.
 func newPartition(j *job.Job, capacity int) partition {
 	if capacity == 0 || j.MaxChunkLen*j.SourceChunks <= capacity {
 		return partition{j.MaxChunkLen, 1}
@@ -71,7 +72,7 @@ func newPartition(j *job.Job, capacity int) partition {
 	return c
 }
 
-// piece is window w's part of a chunk of that length: off is within the chunk.
+// piece returns the offset and size of window w within a chunk of the given length.
 func (c *partition) piece(w, length int) (off, bytes int) {
 	off = w * c.size
 	return off, max(0, min(c.size, length-off))

@@ -10,15 +10,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// probeValue is what ranks put into private memory for others to find.
+// probeValue is the value that peers expect to read from a Probe.
 const probeValue = 0x52696e676f204343
 
-// Probe is a word of private memory that other ranks try to read.
+// A Probe is a word of non-shared memory used to test cross-memory attach.
 type Probe struct{ word [8]byte }
 
-// CheckCMA tries whether the kernel copies from the private memory of every
-// other member of s, and is nil if so. All members call it, after Assemble. They
-// keep their Probe until all others' calls have returned.
+// CheckCMA returns nil if this rank can read every peer in s with cross-memory attach. All ranks of
+// s must call it, and each must keep p alive until all calls have returned.
 func (p *Probe) CheckCMA(ctx context.Context, s *LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
 	own := newSegment(s.SharedMemory.ControlSegment(s.Rank))

@@ -7,11 +7,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The protocol of control segments, as programs of three instructions on shared words, checked
-// in every interleaving. Words only hold numbers of operations or windows: what is
-// read must be what the operation or window put there, neither older nor newer.
-// Go's atomics are sequentially consistent and order the plain accesses around
-// them, so interleavings are all there is to check.
+// This file model-checks the control segment protocol. Each rank is a program of writes, waits and
+// reads on shared words that hold operation or window numbers. Every read must see exactly the
+// expected number. Go's atomics are sequentially consistent and order the plain accesses around
+// them, so checking all interleavings is sufficient.
 
 type instruction struct {
 	kind  byte // 'w'rite, 'a'wait at least, 'r'ead exactly
@@ -19,7 +18,7 @@ type instruction struct {
 	value int8
 }
 
-// explorer visits every state of programs that run at the same time.
+// An explorer visits every reachable state of a set of concurrent programs.
 type explorer struct {
 	programs [][]instruction
 	words    int
@@ -27,15 +26,14 @@ type explorer struct {
 	fault    string
 }
 
-// run returns what went wrong in some interleaving, or "". Every program must be
-// able to end in all of them.
+// run describes a bad read or deadlock in some interleaving, or returns "" if there is none.
 func (e *explorer) run() string {
 	e.seen = map[string]bool{}
 	e.visit(make([]int8, len(e.programs)+e.words))
 	return e.fault
 }
 
-// visit explores the states behind s: the programs' counters, then the words.
+// visit explores the states reachable from s, which holds the program counters and then the words.
 func (e *explorer) visit(s []int8) {
 	if e.fault != "" || e.seen[string(bytesOf(s))] {
 		return
@@ -67,7 +65,7 @@ func (e *explorer) visit(s []int8) {
 		e.visit(next)
 	}
 	if !moved && ended < n && e.fault == "" {
-		e.fault = fmt.Sprintf("stuck at %v", s[:n])
+		e.fault = fmt.Sprintf("deadlock at %v", s[:n])
 	}
 }
 
@@ -79,9 +77,8 @@ func bytesOf(s []int8) []byte {
 	return b
 }
 
-// headers is the protocol of small payloads: operation after operation, each rank
-// fills in its payload and its line, by parities of the number, and reads all
-// others'.
+// headers models the eager protocol with the given number of alternating buffers. In each operation
+// every rank writes its payload and header and reads those of all peers.
 func headers(ranks, operations, parities int) *explorer {
 	e := &explorer{words: 2 * ranks * parities}
 	payload := func(r, op int) int { return 2 * (r*parities + op%parities) }
@@ -100,9 +97,9 @@ func headers(ranks, operations, parities int) *explorer {
 	return e
 }
 
-// broadcasts is the protocol of small Broadcasts, from a root for each operation, or
-// of an operation that reads all lines where there is none (-1). Before its next
-// line a rank awaits what it has not read of the last operation, if it is careful.
+// broadcasts models a sequence of eager Broadcasts. A root of -1 stands for an operation that reads
+// all headers. With waitForReaders, a rank waits for all headers of a Broadcast before it starts
+// the next operation.
 func broadcasts(ranks int, roots []int, waitForReaders bool) *explorer {
 	e := &explorer{words: 4 * ranks}
 	payload := func(r, op int) int { return 2 * (2*r + op%2) }
@@ -127,9 +124,8 @@ func broadcasts(ranks int, roots []int, waitForReaders bool) *explorer {
 	return e
 }
 
-// blocks is the protocol of inWindows, for a plan with that many signals in each
-// window: rank r signals that its block is filled one window ahead, and reads the
-// others' blocks in the window's last part.
+// blocks models runWindows with per signals per window and count staging blocks. Each rank fills
+// its block one window ahead.
 func blocks(ranks, windows, per, count int) *explorer {
 	e := &explorer{words: ranks * (count + 1)}
 	stage := func(r int) int { return r * (count + 1) }
@@ -163,25 +159,24 @@ func blocks(ranks, windows, per, count int) *explorer {
 	return e
 }
 
-// TestProtocol: in every interleaving each rank reads what belongs to its
-// operation or window, and nobody gets stuck; and one parity or block fewer than
-// there are shows that the check can tell.
+// TestProtocol checks that no interleaving has a bad read or deadlock. Deliberately broken variants
+// confirm that the model detects errors.
 func TestProtocol(t *testing.T) {
 	for name, c := range map[string]struct {
 		e     *explorer
 		valid bool
 	}{
-		"lines, 2 ranks":                {headers(2, 6, 2), true},
-		"lines, 3 ranks":                {headers(3, 4, 2), true},
-		"lines, one parity":             {headers(2, 3, 1), false},
-		"broadcasts from one rank":      {broadcasts(3, []int{0, 0, 0, 0, 0}, true), true},
-		"broadcasts from all":           {broadcasts(3, []int{0, 1, 2, -1, 1, -1}, true), true},
-		"broadcasts, careless":          {broadcasts(2, []int{0, 0, 0}, false), false},
-		"blocks, 2 ranks, 1 signal":     {blocks(2, 8, 1, blockCount), true},
-		"blocks, 2 ranks, 2 signals":    {blocks(2, 7, 2, blockCount), true},
-		"blocks, 3 ranks, 1 signal":     {blocks(3, 5, 1, blockCount), true},
-		"blocks, 3 ranks, 2 signals":    {blocks(3, 4, 2, blockCount), true},
-		"blocks, two where four belong": {blocks(2, 6, 1, 2), false},
+		"headers, 2 ranks":           {headers(2, 6, 2), true},
+		"headers, 3 ranks":           {headers(3, 4, 2), true},
+		"headers, single buffer":     {headers(2, 3, 1), false},
+		"broadcasts from one rank":   {broadcasts(3, []int{0, 0, 0, 0, 0}, true), true},
+		"broadcasts from all":        {broadcasts(3, []int{0, 1, 2, -1, 1, -1}, true), true},
+		"broadcasts without waiting": {broadcasts(2, []int{0, 0, 0}, false), false},
+		"blocks, 2 ranks, 1 signal":  {blocks(2, 8, 1, blockCount), true},
+		"blocks, 2 ranks, 2 signals": {blocks(2, 7, 2, blockCount), true},
+		"blocks, 3 ranks, 1 signal":  {blocks(3, 5, 1, blockCount), true},
+		"blocks, 3 ranks, 2 signals": {blocks(3, 4, 2, blockCount), true},
+		"too few blocks":             {blocks(2, 6, 1, 2), false},
 	} {
 		fault := c.e.run()
 		assert.Equal(t, c.valid, fault == "", "%s: %q after %d states", name, fault, len(c.e.seen))

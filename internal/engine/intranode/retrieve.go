@@ -10,31 +10,31 @@ import (
 )
 
 const (
-	// releaseTimeout is how long a rank waits after a failure until the others have let go of its
-	// buffers. They have all heard of it, and need microseconds where each has a processor.
+	// releaseTimeout is how long a rank waits after a failure for peers to release its buffers. A
+	// peer that is running needs only microseconds.
 	releaseTimeout = 300 * time.Millisecond
-	// deviceReleaseTimeout is the same for buffers on devices, which another rank reads at most, but
-	// which must not be freed meanwhile.
+	// deviceReleaseTimeout is the additional wait for device buffers. Peers only read them, but
+	// they must not be freed while imported.
 	deviceReleaseTimeout = time.Second
 )
 
-// peerAccess is what other ranks may do with this one's buffers.
+// peerAccess tracks the access that peers have to this rank's buffers.
 type peerAccess struct {
-	exposed  bool   // use those of the host
-	since    uint64 // the operation since which they may use those on a device
-	retained bool   // they keep these from the last operation for the next
-	failed   bool   // the last operation failed while others read this rank's buffers
-	writable extent // where they may write then
+	exposed  bool   // peers may access the host buffers
+	since    uint64 // first operation in which peers may import the device buffers
+	retained bool   // imports stay open for the next operation
+	failed   bool   // the last operation failed while peers had access
+	writable extent // the range that peers may still write after the failure
 }
 
-// extent is a part of a region; none when that is nil.
+// An extent is a byte range of a region. The zero value is empty.
 type extent struct {
 	region transport.MemoryRegion
 	off, n int
 }
 
-// HandleFailure turns the panic of a user's operator into an error, and notes whether the operation has failed. Others may then still write to its
-// result, where that is memory that they address.
+// HandleFailure must be deferred. It converts a panic into *err and, if the operation failed,
+// records for Revoke which memory peers may still write.
 func (n *Node) HandleFailure(err *error) {
 	if v := recover(); v != nil {
 		*err = reduce.RecoveredError(v)
@@ -44,18 +44,18 @@ func (n *Node) HandleFailure(err *error) {
 	}
 	l, r := &n.peerAccess, &n.op
 	l.failed, l.writable = l.exposed || r.OnDevice, extent{}
-	if r.Result.Shared != nil && n.needsResult(n.Rank) { // nobody writes others' results elsewhere
+	if r.Result.Shared != nil && n.needsResult(n.Rank) { // otherwise peers never write the result
 		l.writable = extent{r.Result.Shared, r.Result.Off, r.ResultLen}
 	}
 }
 
-// Revoke gives the caller this rank's buffers back after a failure, of which the other members
-// know. They let go of them at once, unless one is frozen. That one may thaw at any time: it
-// then writes where nobody sees it, and finds no signal with which it could end the operation and
-// believe what it has read.
+// Revoke ends the peers' access to this rank's buffers after a failure that they have been notified
+// of. Running peers release the buffers promptly, but a stopped peer may resume at any time. Revoke
+// therefore detaches the memory, so that the peer's writes are invisible, and resets the signals,
+// so that the peer cannot complete the operation with invalid data.
 func (n *Node) Revoke() {
-	_ = n.closeImports()      // what has failed was reported
-	if n.peerAccess.exposed { // who has not read this rank's line will not
+	_ = n.closeImports()      // the failure has already been reported
+	if n.peerAccess.exposed { // withdraw the header from peers that have not read it
 		atomic.StoreUint64(&n.segments[n.localRank].headers[n.counters.headers&1].seq, 0)
 	}
 	if n.peerAccess.failed {
@@ -64,14 +64,15 @@ func (n *Node) Revoke() {
 	if straggler := n.waitRelease(releaseTimeout); straggler >= 0 {
 		n.detach(straggler)
 	}
-	n.peerAccess.since, n.peerAccess.exposed, n.peerAccess.writable = 0, false, extent{} // whoever closes the group need not wait once more
+	// A second call, when the group is closed, need not wait again.
+	n.peerAccess.since, n.peerAccess.exposed, n.peerAccess.writable = 0, false, extent{}
 }
 
-// detach takes away the buffers that members still use, of whom late is one.
+// detach disconnects the buffers from peers that still use them, such as local rank straggler.
 func (n *Node) detach(straggler int) {
 	err := n.SharedMemory.Revoke(n.peerAccess.writable.region, n.peerAccess.writable.off, n.peerAccess.writable.n)
 	switch {
-	case errors.Is(err, transport.ErrNotSupported): // it cannot be frozen, only slow
+	case errors.Is(err, transport.ErrNotSupported): // an in-process peer can be slow, but not stopped
 		straggler = n.waitRelease(transport.DefaultPeerTimeout)
 	case n.peerAccess.exposed && err == nil:
 		return
@@ -79,12 +80,12 @@ func (n *Node) detach(straggler int) {
 		straggler = n.waitRelease(deviceReleaseTimeout)
 	}
 	if straggler >= 0 {
-		n.Logger.Warn("a rank does not let go of this one's buffers; do not use or free them before its process has ended", "rank", n.Ranks[straggler], "err", err)
+		n.Logger.Warn("a peer has not released this rank's buffers; do not use or free them until its process exits", "rank", n.Ranks[straggler], "err", err)
 	}
 }
 
-// waitRelease waits until no member uses this rank's buffers, and returns the index of one that still
-// does after that time, or -1.
+// waitRelease waits until no peer can access this rank's buffers and returns -1. On timeout it
+// returns the local rank of a peer that still can.
 func (n *Node) waitRelease(timeout time.Duration) int {
 	end := time.Now().Add(timeout)
 	for i := range n.segments {
@@ -98,18 +99,18 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 	return -1
 }
 
-// mayAccess says that member i may still use this rank's buffers. Who has begun no operation since they were
-// offered has not seen where they are.
+// mayAccess reports whether local rank i may still access this rank's buffers. A peer that has not
+// started an operation since they were exposed has not seen their handles.
 func (n *Node) mayAccess(i int) bool {
 	b, l := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
 	released := atomic.LoadUint64(b.released)
 	start := max(atomic.LoadUint64(&b.headers[0].seq), atomic.LoadUint64(&b.headers[1].seq))
-	return start >= n.peerAccess.since && released < n.peerAccess.since || // on a device
+	return start >= n.peerAccess.since && released < n.peerAccess.since || // device buffers
 		n.peerAccess.exposed && atomic.LoadUint64(&l.seq) == n.counters.headers && l.digest == n.counters.digest && released < n.counters.headers
 }
 
-// exited reports whether the process of member i is known to have ended: the kernel does not
-// even look where it is to read. Connections cannot tell; they are closed by now.
+// exited reports whether the process of local rank i is known to have exited. Connections are
+// closed by now, so it probes with CMA, which checks the process before the address.
 func (n *Node) exited(i int) bool {
 	var b [1]byte
 	return errors.Is(n.SharedMemory.ReadCMA(b[:], n.Ranks[i], 0), transport.ErrPeerLost)

@@ -9,23 +9,26 @@ import (
 	"github.com/ringo-ccl/ringo/internal/program"
 )
 
-// mode is how an operation gets at the ranks' buffers. It follows from the size and from what the lines say, so that all pick the same.
+// mode is the method by which an operation accesses peers' buffers. It depends only on the size and
+// the headers, so all ranks choose the same one.
 type mode uint8
 
 const (
-	// zeroCopy: every buffer that anyone needs is shared memory, or memory that devices address. The message is one window.
+	// zeroCopy accesses shared or imported device memory in place, in a single window.
 	zeroCopy mode = iota
-	// staged: private buffers pass through the segments' blocks, window by window.
+	// staged copies non-shared buffers through staging blocks, one window at a time.
 	staged
-	// crossMemory: the kernel copies out of private buffers; one window.
+	// crossMemory reads non-shared buffers with CMA, in a single window.
 	crossMemory
 )
 
-// minZeroCopySize is the size in bytes from which reading shared buffers, with a second signal, beats a copy on the segment.
+// minZeroCopySize is the size in bytes from which reading shared buffers in place, at the cost of a
+// second signal, is faster than copying them to the eager buffer.
 const minZeroCopySize = 2 << 10
 
-// Run runs a job whose program works on shared memory only. Buffers on devices have more than BesideRoom bytes. It is false, without an error, if some buffers are on devices and cannot
-// stay there: then all ranks run the job again, with buffers on the host.
+// Run executes a job whose program uses only shared memory. Device inputs must be larger than
+// EagerBufferSize. If some rank has device buffers that cannot be used in place, Run returns false
+// and a nil error on all ranks, which must then run the job again with host buffers.
 func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 	l, err := n.nextHeader(ctx, j)
 	if err != nil {
@@ -46,7 +49,7 @@ func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 	return true, n.computeEager(ctx, buffered)
 }
 
-// runLarge runs an operation whose line has handles.
+// runLarge runs an operation whose header carries buffer handles.
 func (n *Node) runLarge(ctx context.Context, l *header) (done bool, err error) {
 	defer n.HandleFailure(&err)
 	j := n.op.Job
@@ -99,7 +102,7 @@ func (n *Node) runLarge(ctx context.Context, l *header) (done bool, err error) {
 	return true, err
 }
 
-// strategy is how private buffers reach the other ranks.
+// strategy returns the copy strategy for the current operation.
 func (n *Node) strategy() CopyStrategy {
 	strategy := n.CopyStrategy
 	if strategy == Auto {
@@ -111,13 +114,15 @@ func (n *Node) strategy() CopyStrategy {
 	return strategy
 }
 
-// hasPartialResults says that ranks without a result add parts of one. Others find these in blocks only.
+// hasPartialResults reports whether ranks without a result buffer reduce chunks for the root. Those
+// chunks exist only in staging blocks, which rules out CMA.
 func (n *Node) hasPartialResults() bool {
 	l := &n.op.Layout
 	return l.Collective.Reduces() && l.Collective.Rooted()
 }
 
-// runOnHost does the work once it is known how many ranks' buffers can be addressed.
+// runOnHost selects the mode for host buffers and runs the program. The tuning rank also records
+// the elapsed time.
 func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrategy) (err error) {
 	j := n.op.Job
 	switch {
@@ -136,7 +141,7 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 	}
 	switch c := n.op.selector; {
 	case n.op.eager || n.localRank != n.tuningRank():
-	case !c.active: // so far
+	case !c.active: // start timing with the next call
 		c.active = true
 	case n.MayUseCMA(j.Layout.Collective.Reduces()):
 		c.record(strategy, CMA, time.Since(n.op.start))
@@ -146,8 +151,9 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 	return err
 }
 
-// Begin opens an operation whose program also sends messages. Every rank's buffers are shared memory, or on devices. It is false if
-// they cannot stay on devices, as Run is. After it the caller runs the program's parts, with Do, and ends with Leave.
+// Begin starts an operation whose program also sends messages. Every rank's buffers must be in
+// shared or device memory. A false result has the same meaning as for Run. Otherwise the caller
+// runs the parts of Program, using RunOps for those in shared memory, and then calls End.
 func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 	defer n.HandleFailure(&err)
 	l, err := n.nextHeader(ctx, j)
@@ -174,21 +180,21 @@ func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 	case n.countOnDevice() > 0:
 		return n.tryOnDevices(ctx)
 	case missing > 0:
-		return false, fmt.Errorf("pipeline: %d of %d ranks have no shared memory for a program that needs it", missing, len(n.Ranks))
+		return false, fmt.Errorf("intranode: the program requires shared buffers, but %d of %d local ranks have non-shared ones", missing, len(n.Ranks))
 	}
 	return true, nil
 }
 
-// Program is what runs after Meet: one whose ranks write to their own buffers only, if these are on devices.
+// Program returns the program selected by Begin, which is the pull variant for device buffers.
 func (n *Node) Program() *program.Program { return n.op.program }
 
-// runWhole runs a program that sends no messages on the whole message. The first signal was the line.
+// runWhole runs a shared-memory program in a single window.
 func (n *Node) runWhole(ctx context.Context, p *program.Program) error {
 	n.setProgram(p)
 	return n.RunOps(ctx, p.Parts[0].SharedOps)
 }
 
-// RunOps runs a part of the current program on the whole message.
+// RunOps runs operations of the current program in a single window.
 func (n *Node) RunOps(ctx context.Context, ops []program.Op) error {
 	for i := range ops {
 		if err := n.runOp(ctx, &ops[i], 0, int(ops[i].Chunk)); err != nil {
@@ -198,7 +204,7 @@ func (n *Node) RunOps(ctx context.Context, ops []program.Op) error {
 	return nil
 }
 
-// End ends an operation: this rank has done with the others' buffers.
+// End completes the operation and releases the peers' buffers.
 func (n *Node) End() {
 	n.counters.signals += uint64(n.op.signals)
 	n.peerAccess.exposed, n.op.queue = false, n.devices.host

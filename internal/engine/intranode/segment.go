@@ -6,22 +6,21 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// A control segment is what one rank shows the others of its node. It alone writes it; they
-// read. There are two of everything that an operation publishes, used in turn: lines
-// by the parity of the operation's number, payloads beside them by their own count.
-// A rank overwrites what it published two operations ago, or longer, and it does so
-// only after it has seen every member's line of the last operation, which a member
-// publishes when it has read all it wanted before.
+// Each rank writes its own control segment and reads those of its peers. Headers and fingerprints
+// are double-buffered by operation number, and eager buffers by a separate counter. A rank reuses a
+// buffer only after it has seen every peer's header for the previous operation, which shows that
+// the peer has finished reading older data.
 //
-//	0     two lines, 128 bytes apart, each within one cache line:
-//	      number (the flag), digest of the fingerprint, and 48 bytes of payload
-//	      or the addresses of the buffers
-//	256   stage: how many signals the rank has given, ever
-//	384   what ProbeFetch needs
+// The layout, by byte offset:
+//
+//	0     two headers of one cache line each, 128 bytes apart: sequence number,
+//	      fingerprint digest, and 48 bytes of payload or buffer handles
+//	256   total number of signals published
+//	384   CMA probe address and ready flag
 //	512   two fingerprints, read only to explain a mismatch
-//	1024  the last operation in which the rank used others' buffers, once it has let go
-//	4096  two payloads of up to BesideRoom bytes
-//	then  blockCount blocks through which private buffers pass
+//	1024  latest operation for which the rank has released its peers' buffers
+//	4096  two eager buffers of EagerBufferSize bytes
+//	then  blockCount staging blocks
 const (
 	headerStride       = 128
 	headerSize         = 64
@@ -32,43 +31,41 @@ const (
 	fingerprintsOffset = 512
 	releasedOffset     = 1024
 	eagerOffset        = 4096
-	// EagerBufferSize is the longest payload in bytes that ranks publish beside the line.
+	// EagerBufferSize is the largest input in bytes that a rank publishes along with its header.
 	EagerBufferSize = 16 << 10
 	blocksOffset    = eagerOffset + 2*EagerBufferSize
-	// blockCount is how many blocks a rank has. A rank fills the next block
-	// before it has read everything of this one, and may be a signal ahead of the
-	// slowest reader; see inWindows.
+	// blockCount is the number of staging blocks per rank. See runWindows for why it is four.
 	blockCount = 4
 )
 
-// header is what a rank publishes at the start of an operation. Storing number,
-// atomically and last, makes the rest and all that came before visible.
+// A header starts an operation. The atomic store of seq comes last and publishes all earlier
+// writes.
 type header struct {
 	seq    uint64
 	digest uint64
 	data   [inlineSize / 8]uint64
 }
 
-// handles is the use of a line's room that says where the rank's source and result are.
+// handles locates a rank's source and result.
 type handles struct{ source, result handle }
 
-// handle names a buffer. Segment 0 means private memory, and the offset is then its virtual address.
+// A handle locates a buffer. For non-shared memory, segment is 0 and offset is a virtual address.
 type handle struct{ segment, offset uint64 }
 
 func (l *header) handles() handles {
 	return handles{handle{l.data[0], l.data[1]}, handle{l.data[2], l.data[3]}}
 }
 
-// setHandles also says what the rank plans, see ways.
+// setHandles stores h and the copy strategy proposed for the next operation (see selectors).
 func (l *header) setHandles(h handles, next CopyStrategy) {
 	l.data[4] = uint64(next)
 	l.data[0], l.data[1], l.data[2], l.data[3] = h.source.segment, h.source.offset, h.result.segment, h.result.offset
 }
 
-// header is the bytes of the line of operation n.
+// header returns the bytes of the header of operation n.
 func (s *segment) header(n uint64) []byte { return s.bytes[n&1*headerStride:][:headerSize] }
 
-// eagerBuffer is where the payload of the n-th operation goes that has one beside its line.
+// eagerBuffer returns the buffer for the nth operation that uses one.
 func (s *segment) eagerBuffer(n uint64) []byte {
 	return s.bytes[eagerOffset+n&1*EagerBufferSize:][:EagerBufferSize:EagerBufferSize]
 }
@@ -77,15 +74,14 @@ func (s *segment) fingerprint(parity int) []byte {
 	return s.bytes[fingerprintsOffset+parity*job.FingerprintSize:][:job.FingerprintSize:job.FingerprintSize]
 }
 
-// block is where window number w of a message passes through.
+// block returns the staging block for window w.
 func (s *segment) block(w int) []byte {
 	n := (len(s.bytes) - blocksOffset) / blockCount
 	return s.bytes[blocksOffset+w%blockCount*n:][:n:n]
 }
 
-// digest condenses a fingerprint to one word, which differs when ranks call
-// different things: a sum of its words, each times an odd number of its own. The
-// processor does these multiplications at the same time.
+// digest hashes a fingerprint to one word. It sums the words multiplied by distinct odd constants,
+// so the CPU can run the multiplications in parallel.
 func digest(fingerprint *[job.FingerprintSize]byte) (h uint64) {
 	for i, odd := range digestFactors {
 		h += binary.LittleEndian.Uint64(fingerprint[8*i:]) * odd
@@ -93,7 +89,7 @@ func digest(fingerprint *[job.FingerprintSize]byte) (h uint64) {
 	return h
 }
 
-// digestFactors are the first digits of the square roots of the first primes, made odd.
+// digestFactors holds the fractional bits of the square roots of the first eight primes, made odd.
 var digestFactors = [job.FingerprintSize / 8]uint64{
 	0x6a09e667f3bcc909, 0xbb67ae8584caa73b, 0x3c6ef372fe94f82b, 0xa54ff53a5f1d36f1,
 	0x510e527fade682d1, 0x9b05688c2b3e6c1f, 0x1f83d9abfb41bd6b, 0x5be0cd19137e2179,

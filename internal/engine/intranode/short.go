@@ -2,10 +2,9 @@ package intranode
 
 import "context"
 
-// computeEager computes the result from payloads on the segments: in the lines themselves or beside them. Every rank publishes what others
-// want of its source, waits for the lines that it needs, and computes its own result, so one hop is all there is.
-//
-// That nobody overwrites a payload early is what the two parities of a segment are for; it takes the place of a plan's closing signal.
+// computeEager waits for the headers it needs and computes this rank's result from the published
+// inputs. They are in the eager buffers if buffered is set, and inline in the headers otherwise.
+// Double buffering makes the plan's final barrier unnecessary.
 func (n *Node) computeEager(ctx context.Context, buffered bool) error {
 	s := n.op.Eager
 	for _, rank := range s.From {

@@ -6,51 +6,53 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// CopyStrategy is how private buffers reach other ranks. All give the same result, and which is fastest depends on the processor's caches, on the
-// pages that the buffers lie in, and on what the kernel does before it copies. So the ranks try them.
+// A CopyStrategy is a method of making non-shared buffers available to peers. All give the same
+// result. The fastest depends on cache sizes, page sizes and the kernel, so by default it is found
+// by measurement (see ADR 24).
 type CopyStrategy uint8
 
 const (
-	// Auto is no way: the ranks find out which is fastest for each size.
+	// Auto times the other strategies and uses the fastest for each size class.
 	Auto CopyStrategy = iota
-	// LargeBlocks passes them through the segments' blocks, as much at a time as these hold.
+	// LargeBlocks copies through whole staging blocks.
 	LargeBlocks
-	// SmallBlocks passes them through the beginnings of blocks: less waits in the caches, and more signals are given.
+	// SmallBlocks uses only part of each block, trading more signals for a smaller cache footprint.
 	SmallBlocks
-	// CMA has the kernel copy out of them.
+	// CMA reads peers' memory with cross-memory attach.
 	CMA
 
 	numStrategies = iota
 )
 
-// minSmallBlock is the least that ShortBlocks uses of a block, in bytes.
+// minSmallBlock is the smallest window in bytes that SmallBlocks aims for.
 const minSmallBlock = 16 << 10
 
-// smallBlockSize is how much ShortBlocks uses where ranks publish so many bytes: others read the first part while the next is copied.
+// smallBlockSize returns the window size of SmallBlocks for inputs of the given size. Having
+// several windows lets peers read one while the next is copied.
 func (c *Config) smallBlockSize(bytes int) int {
 	return min(max(bytes/4, minSmallBlock), c.BlockSize/4)
 }
 
-// selectors says which way is taken for each kind of operation. One rank times those of a kind and decides; its line tells the others what holds
-// from the next one on, so that all take the same.
+// selectors holds one selector per size class. The tuning rank times the operations and announces
+// in its header which strategy all ranks use from the next operation on.
 type selectors map[job.SizeClass]*selector
 
-// selector is a way, and what the rank that decides knows of the others.
+// A selector chooses a copy strategy. Ranks other than the tuning rank use only current.
 type selector struct {
 	current, next CopyStrategy
-	active        bool         // there were private buffers
-	best          CopyStrategy // when no other is tried
+	active        bool         // non-shared buffers have been seen
+	best          CopyStrategy // used between trials
 	baseline      time.Duration
-	wins          [numStrategies]int // of a way that was tried, over the usual one just before
+	wins          [numStrategies]int // net number of trials won against best
 	calls         int
 }
 
 const (
-	minGainDivisor = 12 // one part in so many
-	winsToSwitch   = 3  // more than defeats, and the way is the usual one
+	minGainDivisor = 12 // a trial wins if it is more than 1/12 faster
+	winsToSwitch   = 3  // net wins needed to become the best strategy
 )
 
-// get is the choice for a kind.
+// get returns the selector for k, creating it on first use.
 func (w selectors) get(k job.SizeClass) *selector {
 	c := w[k]
 	if c == nil {
@@ -60,8 +62,9 @@ func (w selectors) get(k job.SizeClass) *selector {
 	return c
 }
 
-// record notes how long an operation took, and plans the next, which may go by the ways up to last. A way that is tried is compared with
-// the call before: all take longer at first, and buffers come to lie in other pages.
+// record notes that strategy took d and picks the next one from LargeBlocks through highest. A
+// trial is compared only with the latest run of the best strategy, because timings drift during
+// warm-up and as buffers move to huge pages.
 func (c *selector) record(strategy, highest CopyStrategy, d time.Duration) {
 	switch {
 	case strategy == c.best:
@@ -84,7 +87,7 @@ func (c *selector) record(strategy, highest CopyStrategy, d time.Duration) {
 	}
 }
 
-// trialInterval is how many calls pass for one that tries another way.
+// trialInterval returns the number of calls per trial of an alternative strategy.
 func (c *selector) trialInterval() int {
 	switch {
 	case c.calls < 16:
@@ -95,7 +98,8 @@ func (c *selector) trialInterval() int {
 	return 256
 }
 
-// tuningRank is the index of the rank that times an operation: the first whose result needs what others have.
+// tuningRank returns the local rank that times the operation: the first whose result depends on a
+// peer's input.
 func (n *Node) tuningRank() int {
 	l := &n.op.Layout
 	for i, rank := range n.Ranks {

@@ -9,7 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 )
 
-// TestStrategySelection: the fastest way becomes the usual one, also when it is another than before, and others are tried ever more rarely.
+// TestStrategySelection checks that the selector converges on the fastest strategy, adapts when
+// that changes, and runs fewer trials over time.
 func TestStrategySelection(t *testing.T) {
 	took := [numStrategies]time.Duration{LargeBlocks: 30, SmallBlocks: 20, CMA: 40}
 	c := selectors{}.get(job.SizeClass{Log2Size: 20})
@@ -17,14 +18,14 @@ func TestStrategySelection(t *testing.T) {
 		for range n {
 			c.current = c.next
 			taken[c.current]++
-			c.record(c.current, CMA, took[c.current]*time.Duration(10000-c.calls)) // faster by and by
+			c.record(c.current, CMA, took[c.current]*time.Duration(10000-c.calls)) // simulate warm-up
 		}
 		return taken
 	}
 	assert.GreaterOrEqual(t, calls(8)[LargeBlocks], 4, "half of the first calls")
 	calls(100)
 	assert.Equal(t, SmallBlocks, c.best)
-	took[CMA] = 5 // pages have become long
+	took[CMA] = 5 // as if the buffers had moved to huge pages
 	calls(300)
 	assert.Equal(t, CMA, c.best)
 	calls(700)

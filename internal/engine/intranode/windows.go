@@ -10,7 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// block is what the bytes at p pass through on the segment of the rank at i.
+// block returns the staging memory for p in the segment of local rank i.
 func (n *Node) block(i int, p chunkRange) mem.Memory {
 	if n.op.eager {
 		return mem.Bytes(n.eagerBuffer(i)[n.sourceOffset(n.Ranks[i], p.Chunk)+p.off:][:p.bytes])
@@ -19,7 +19,8 @@ func (n *Node) block(i int, p chunkRange) mem.Memory {
 	return mem.Bytes(n.segments[i].block(n.counters.windows + p.w)[at:][:p.bytes])
 }
 
-// stageIn copies what others want of window w from this rank's private source to its block.
+// stageIn copies the parts of window w that peers read from this rank's source to its staging
+// block.
 func (n *Node) stageIn(w int) {
 	l := &n.op.Layout
 	lo, hi := l.SourceRange(n.Rank)
@@ -33,7 +34,7 @@ func (n *Node) stageIn(w int) {
 	}
 }
 
-// copyCached copies within the caches, where others read what was copied at once.
+// copyCached copies in tiles small enough not to bypass the cache, since peers read the data next.
 func copyCached(dst, src []byte) {
 	for len(src) > 0 {
 		n := copy(dst, src[:min(copyTile, len(src))])
@@ -41,30 +42,30 @@ func copyCached(dst, src []byte) {
 	}
 }
 
-// readByPeers says that another rank reads this one's source of a chunk: whoever adds it, or ends with it.
+// readByPeers reports whether another rank reads the given chunk of this rank's source.
 func (n *Node) readByPeers(chunk int) bool {
 	l := &n.op.Layout
 	if l.Collective.Reduces() {
-		return chunk != n.localRank // which this rank adds
+		return chunk != n.localRank // each rank reduces its own chunk
 	}
 	_, mine := l.Result(n.Rank, chunk)
 	_, others := l.Result((n.Rank+1)%l.Ranks, chunk)
 	return !mine || others
 }
 
-// runWindows runs a program on one window after the other. It ends with a closing signal, after which nobody reads this rank's memory:
-// here that is needed once, at the end, and only if memory other than blocks was read. The signals before it are given in each window:
-// the first when the rank's block is filled, which it does one window ahead, so that nobody waits for a copy that could have been made
-// earlier.
+// runWindows runs p once per window. The first signal of a window announces that the rank's staging
+// block is full; ranks fill blocks one window ahead to hide the copy. The final barrier of p runs
+// only after the last window, and only if some buffer was read in place.
 //
-// A block is filled again blockCount windows later. Before it fills block b+1 a rank sees everybody's first signal of window b; a rank
-// gives that when it has read all of window b-2, and four blocks cover b-2 to b+1.
+// A block is reused after blockCount windows. Before filling block b+1, a rank waits for every
+// peer's first signal of window b, which implies that the peer has finished reading window b-2.
+// Four blocks therefore cover the live windows b-2 to b+1.
 func (n *Node) runWindows(ctx context.Context, p *program.Program) error {
 	n.setProgram(p)
 	spans := p.Parts[0].Spans
-	per := len(spans) - 2 // signals of a window: the last span has none, the one before it closes
+	per := len(spans) - 2 // signals per window, excluding the final barrier
 	if per < 1 {
-		return fmt.Errorf("pipeline: a program with %d signals cannot run in windows", len(spans)-1)
+		return fmt.Errorf("intranode: staging requires a program with at least 2 signals, got %d", len(spans)-1)
 	}
 	windows, nonShared := n.op.partition.count, !n.isShared(n.Rank, n.members[n.localRank].handles)
 	for w := range windows {
@@ -80,7 +81,7 @@ func (n *Node) runWindows(ctx context.Context, p *program.Program) error {
 			}
 			ops := spans[s]
 			if s == per {
-				ops = ops[:len(ops)-1] // but for the closing signal
+				ops = ops[:len(ops)-1] // skip the signal of the final barrier
 			}
 			for i := range ops {
 				if err := n.runOp(ctx, &ops[i], w, w*per+int(ops[i].Chunk)); err != nil {
@@ -90,7 +91,8 @@ func (n *Node) runWindows(ctx context.Context, p *program.Program) error {
 		}
 	}
 	last := windows * per
-	if slices.ContainsFunc(n.members, func(m member) bool { return m.src.Len() > 0 }) { // some buffer was read, not a block of it
+	// Peers may still be reading a buffer in place.
+	if slices.ContainsFunc(n.members, func(m member) bool { return m.src.Len() > 0 }) {
 		n.signal(last)
 		if err := n.waitAllSignals(ctx, last); err != nil {
 			return err

@@ -9,21 +9,22 @@ import (
 )
 
 const (
-	// reduceTile is how many bytes of a sum are finished before they are copied to where else they belong: they are still in the
-	// first-level cache.
+	// reduceTile is the number of bytes reduced at a time, so that the output is still in the L1
+	// cache when it is copied to peers.
 	reduceTile = 16 << 10
-	// copyTile is how many bytes are copied at a time where the results of all ranks take no more than half of the last cache. Longer copies go past it, which is
-	// faster where they do not fit.
+	// copyTile is the number of bytes copied at a time if all results fit in half of the last-level
+	// cache. Larger copies bypass the cache, which is faster for data that does not fit.
 	copyTile = 512 << 10
-	// cmaTile is how many bytes the kernel copies at a time: they are still in the second-level cache when they are added.
+	// cmaTile is the number of bytes read with CMA at a time, so that they are still in the L2
+	// cache when they are reduced.
 	cmaTile = 256 << 10
 )
 
-// runOp runs one operation on window w. signal is the number, within the run, of the signal that it gives or waits for.
+// runOp runs o on window w. For a Signal or Await, signal is its number counted across windows.
 func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 	switch o.Kind {
 	case program.Signal:
-		if signal == 0 { // the line
+		if signal == 0 { // the header served as signal 0
 			return nil
 		}
 		if err := n.syncBeforeSignal(ctx, signal); err != nil {
@@ -59,7 +60,7 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 	return nil
 }
 
-// awaited lists the ranks of an Await, for all of whom the rank sleeps at once.
+// awaited returns the ranks to sleep on for the Await o.
 func (n *Node) awaited(o *program.Op) []int {
 	if len(o.From) == len(n.Ranks)-1 {
 		return n.Ranks
@@ -71,13 +72,13 @@ func (n *Node) awaited(o *program.Op) []int {
 	return n.op.awaited
 }
 
-// chunkRange is bytes of a chunk, from off on, in window w.
+// A chunkRange is a byte range of a chunk that lies in window w.
 type chunkRange struct {
 	*job.Chunk
 	w, off, bytes int
 }
 
-// sourceOffset is where a chunk begins in a rank's source, and resultAt where it does in a rank's result.
+// sourceOffset returns the offset of c in rank's source.
 func (n *Node) sourceOffset(rank int, c *job.Chunk) int {
 	if !n.op.blocks {
 		return c.Offset
@@ -86,6 +87,7 @@ func (n *Node) sourceOffset(rank int, c *job.Chunk) int {
 	return at
 }
 
+// resultOffset returns the offset of c in rank's result.
 func (n *Node) resultOffset(rank int, c *job.Chunk) int {
 	if !n.op.blocks {
 		return c.Offset
@@ -94,7 +96,7 @@ func (n *Node) resultOffset(rank int, c *job.Chunk) int {
 	return at
 }
 
-// runTile runs a Fold or Copy on part of a chunk.
+// runTile runs a Reduce or Copy on p.
 func (n *Node) runTile(o *program.Op, p chunkRange) (err error) {
 	r := &n.op
 	dst := n.target(o.To, p)
@@ -130,12 +132,13 @@ func (n *Node) runTile(o *program.Op, p chunkRange) (err error) {
 	return err
 }
 
-// stagesResult says that others read what this rank has added from its block, since its result is private.
+// stagesResult reports whether the output of o must also go to the staging block, because peers
+// read it and the result buffer is non-shared.
 func (n *Node) stagesResult(o *program.Op) bool {
 	return n.op.mode == staged && o.To.In == program.Result && n.needsResult(n.Rank) && n.members[n.localRank].dst.Len() == 0
 }
 
-// target is where an operation writes. A slot is this rank's block, where others find what has no place in its result.
+// target returns the memory for p at the destination to. A slot maps to this rank's staging block.
 func (n *Node) target(to program.Location, p chunkRange) mem.Memory {
 	rank := n.Rank
 	switch to.In {
@@ -151,7 +154,7 @@ func (n *Node) target(to program.Location, p chunkRange) mem.Memory {
 	return n.Result(rank, at, p.bytes)
 }
 
-// operand is what an operation reads: number k of its operands.
+// operand returns the memory for p at from, which is the kth operand of an operation.
 func (n *Node) operand(from program.Location, p chunkRange, k int) (mem.Memory, error) {
 	switch from.In {
 	case program.Source:
@@ -174,7 +177,7 @@ func (n *Node) operand(from program.Location, p chunkRange, k int) (mem.Memory, 
 	return n.block(i, p), nil
 }
 
-// buffer is the view of a rank's source or result, and where the bytes are in it.
+// buffer returns m's mapped source or result, and the offset of p in it.
 func (n *Node) buffer(m *member, from program.Location, p chunkRange) (buffer mem.Memory, at int) {
 	if from.In == program.PeerSource {
 		return m.src, n.sourceOffset(int(from.N), p.Chunk) + p.off
@@ -182,7 +185,7 @@ func (n *Node) buffer(m *member, from program.Location, p chunkRange) (buffer me
 	return m.dst, n.resultOffset(int(from.N), p.Chunk) + p.off
 }
 
-// readPeer has the kernel copy bytes of a rank's private buffer, or copies them itself where that is shared.
+// readPeer copies p from a peer's buffer to dst, using CMA unless the buffer is shared.
 func (n *Node) readPeer(dst []byte, from program.Location, p chunkRange) error {
 	m := &n.members[n.index[from.N]]
 	buffer, at := n.buffer(m, from, p)
@@ -197,7 +200,7 @@ func (n *Node) readPeer(dst []byte, from program.Location, p chunkRange) error {
 	return n.SharedMemory.ReadCMA(dst, int(from.N), uintptr(h.offset)+uintptr(at))
 }
 
-// scratch is memory for operand k, of up to fetchTile bytes.
+// scratch returns a buffer of at most cmaTile bytes for the kth operand.
 func (n *Node) scratch(k, bytes int) ([]byte, error) {
 	for len(n.cmaScratch) <= k {
 		s, err := n.pool.Get(cmaTile)

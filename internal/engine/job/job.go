@@ -1,5 +1,5 @@
-// Package job says what a collective is to the parts of the pipeline: what runs, on which buffers, with which arithmetic; and how it
-// is stopped.
+// Package job defines the description of a collective call and the abort state that the components
+// of the engine share.
 package job
 
 import (
@@ -13,33 +13,37 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// FingerprintSize is the length in bytes of the fingerprint that opens every run.
+// FingerprintSize is the size in bytes of the fingerprint that ranks exchange to verify that their
+// calls match.
 const FingerprintSize = 64
 
-// Job is one collective to run.
+// A Job describes one rank's part in one collective call.
 type Job struct {
 	Program *program.Program
-	// Pull does the same where ranks share memory, but not their buffers: results are read instead of written. Nil: Program can do that too.
+	// Pull is a variant of Program that reads peers' results instead of writing them, for
+	// non-shared and device buffers. It is nil if Program never writes to peers.
 	Pull   *program.Program
 	Layout schedule.Layout
 	Prepared
-	// Reducer combines contributions; nil: nothing is added.
+	// Reducer combines the inputs. It is nil for collectives that only move data.
 	Reducer *reduce.Reducer
-	// Wire is set where elements travel in another type than that of the buffers; nil: they do not.
+	// Wire is non-nil if elements are converted or prescaled before they are sent.
 	Wire *Wire
 	Seq  uint32
-	// Source and Result overlap either exactly, chunk by chunk, or not at all.
+	// For each chunk, Source and Result must be either the same memory or disjoint.
 	Source, Result Buffer
-	OnDevice       bool // one of them is memory of a device
-	// WaitEvent is when a device's buffers may be used.
+	OnDevice       bool // Source or Result is in device memory
+	// WaitEvent, if non-nil, must complete before device buffers are accessed.
 	WaitEvent reduce.Event
-	// DoneEvent comes to pass when a device's result is complete. With it, a run returns as soon as only the device has something left to do.
+	// DoneEvent, if non-nil, completes when a device result is ready. It lets the run return while
+	// device work is still pending.
 	DoneEvent reduce.Event
-	// Continues says that the next job has the same buffers, and works on another part of them.
+	// Continues is true if the next job works on another part of the same buffers.
 	Continues bool
-	// Fingerprint opens the run on every connection. Check judges what peer sent beside what this rank did.
+	// Fingerprint is sent to every peer before the data.
 	Fingerprint [FingerprintSize]byte
-	Check       func(peer int, want, got []byte) error
+	// Check, if non-nil, compares the fingerprint received from peer with the expected one.
+	Check func(peer int, want, got []byte) error
 }
 
 // PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this rank.
@@ -51,31 +55,35 @@ func (j *Job) PutFingerprint(b []byte, from, to int) {
 	}
 }
 
-// Wire says in which type elements travel and are added. Contributions are converted to it, and results from it.
+// Wire describes the datatype in which elements are sent and reduced.
 type Wire struct {
-	From, To reduce.Type // of the buffers, and on the way
-	Prescale float64     // of this rank's contribution
+	From, To reduce.Type // buffer datatype and wire datatype
+	Prescale float64     // multiplies this rank's input
 	Job      *Job        // the same collective on elements of type To, without buffers
 }
 
-// Prepared is what follows from a Job's programs and layout, and is the same for all collectives like it. Job.Prepare makes it.
+// Prepared holds the values that Job.Prepare derives from the programs and layout. They do not
+// depend on the buffers, so they can be reused across calls.
 type Prepared struct {
-	// Eager is set where the collective is short enough to be computed from what every rank has published.
+	// Eager is non-nil if the inputs are small enough for an eager protocol.
 	Eager *Eager
-	// MaxSourceLen is the length in bytes of what a rank publishes at most; SourceLen and ResultLen are those of this rank's buffers.
+	// MaxSourceLen is the size in bytes of the largest source on any rank. SourceLen and ResultLen
+	// are the sizes of this rank's buffers.
 	MaxSourceLen, SourceLen, ResultLen int
-	// Uniform says that these are the lengths of all ranks' buffers. Longest is the longest chunk, and Rows is how many a source has.
-	Uniform                   bool
+	// Uniform is true if all ranks have the same SourceLen and ResultLen.
+	Uniform bool
+	// MaxChunkLen and SourceChunks cache the Layout methods of the same names.
 	MaxChunkLen, SourceChunks int
-	// Chunks are those of Program, and PullChunks those of Pull.
+	// Chunks and PullChunks describe the chunks of Program and Pull.
 	Chunks, PullChunks []Chunk
 }
 
-// Chunk is one of a program's.
+// A Chunk gives the size and position of one chunk of a program.
 type Chunk struct {
 	Number int // in the plan
 	Len    int // bytes
-	// Offset is where it begins in every rank's source and result, if the array is cut into chunks. Where ranks have blocks, Layout says it.
+	// Offset is the byte offset in every rank's source and result. It is not set for collectives
+	// with per-rank blocks; use Layout for those.
 	Offset int
 }
 
@@ -93,7 +101,8 @@ func chunksOf(p *program.Program, l *schedule.Layout) []Chunk {
 	return chunks
 }
 
-// Prepare sets Prepared. Whoever publishes at most limit bytes may have a Short. Programs and Layout are set.
+// Prepare computes j.Prepared from the programs and Layout. It sets Eager if no source is larger
+// than limit bytes.
 func (j *Job) Prepare(limit int) {
 	if w := j.Wire; w != nil {
 		w.Job.Layout = j.Layout.WithElem(w.To.Size())
@@ -108,27 +117,28 @@ func (j *Job) Prepare(limit int) {
 	}
 }
 
-// SizeClass is collectives that take about as long.
+// A SizeClass groups calls that take a similar time.
 type SizeClass struct {
 	Collective schedule.Collective
-	Log2Size   int // bits of the length in bytes of what a rank publishes
+	Log2Size   int // bit length of MaxSourceLen
 }
 
-// SizeClass is j's.
+// SizeClass returns the size class of j.
 func (j *Job) SizeClass() SizeClass {
 	return SizeClass{j.Layout.Collective, bits.Len(uint(j.MaxSourceLen))}
 }
 
-// Buffer is where a rank's source or result is.
+// A Buffer locates a rank's source or result.
 type Buffer struct {
-	// Region holds the bytes from Off on; nil: there are none.
+	// Region contains the buffer at byte offset Off. It is nil if there is no buffer.
 	Region transport.MemoryRegion
 	Off    int
-	// Shared is the same memory, with the same offset, as others of the machine can address it; nil: they cannot.
+	// Shared is the same memory as Region, registered for access by local ranks. It is nil for
+	// non-shared memory.
 	Shared transport.MemoryRegion
 }
 
-// Memory is n bytes from off on.
+// Memory returns n bytes of the buffer starting at off.
 func (b *Buffer) Memory(off, n int) mem.Memory {
 	if n == 0 {
 		return mem.Memory{}
@@ -136,23 +146,23 @@ func (b *Buffer) Memory(off, n int) mem.Memory {
 	return b.Region.Memory().Slice(b.Off+off, n)
 }
 
-// Bytes is the same as a slice, of memory that the processor reaches.
+// Bytes is like Memory but returns a slice. The buffer must be in host memory.
 func (b *Buffer) Bytes(off, n int) []byte { return b.Memory(off, n).Bytes() }
 
-// OnDeviceOrNil reports whether the buffer is on a device, or there is none.
+// OnDeviceOrNil reports whether the buffer is in device memory or absent.
 func (b *Buffer) OnDeviceOrNil() bool {
 	return b.Region == nil || b.Region.Memory().Kind() == mem.OnDevice
 }
 
-// Rank is the rank that runs the job.
+// Rank returns the rank that runs the job.
 func (j *Job) Rank() int { return j.Program.Rank }
 
-// NumInputs is what a Fold that completes a chunk has to know: how many ranks' contributions are in it.
+// NumInputs returns the number of ranks whose inputs are reduced into this rank's result.
 func (j *Job) NumInputs() int {
 	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
 }
 
-// Lengths are those of a rank's source and result in bytes.
+// Lengths returns the sizes in bytes of rank's source and result.
 func (j *Job) Lengths(rank int) (source, result int) {
 	if j.Uniform {
 		return j.SourceLen, j.ResultLen
@@ -160,5 +170,5 @@ func (j *Job) Lengths(rank int) (source, result int) {
 	return j.Layout.SourceLen(rank), j.Layout.ResultLen(rank)
 }
 
-// SourceBytes is what others may want of this rank's source.
+// SourceBytes returns this rank's source, which must be in host memory.
 func (j *Job) SourceBytes() []byte { return j.Source.Bytes(0, j.SourceLen) }

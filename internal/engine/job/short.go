@@ -2,21 +2,23 @@ package job
 
 import "github.com/ringo-ccl/ringo/internal/schedule"
 
-// Eager says how a rank computes its result when it knows what others have published: in one step, without a plan.
+// Eager describes how a rank computes its result in one step from the complete inputs of its peers.
 type Eager struct {
-	// From are the ranks, beside this one, whose contributions the result has, ascending; To those whose results have this one's.
+	// From lists the peers whose inputs this rank needs, and To those that need its input. Both are
+	// in ascending order.
 	From, To  []int
-	Connected bool // this rank is connected with them, for those who send messages
-	// Inputs is what From and this rank have published, by rank. Whoever runs the job sets it.
+	Connected bool // the connections for the eager protocol are open
+	// Inputs is indexed by rank. The caller of ComputeEager sets the entries for From and this
+	// rank.
 	Inputs   [][]byte
 	pieces   []piece
 	operands [][]byte
 }
 
-// piece is a part of the result, and where it is in what a rank has published or, if the collective adds, in what each has.
+// A piece is n bytes of the result, copied from the input of rank from or reduced from all inputs.
 type piece struct{ dstOff, n, from, srcOff int }
 
-// newEager says what me has to do.
+// newEager returns the eager computation for rank me.
 func newEager(l *schedule.Layout, me int) *Eager {
 	s := &Eager{Inputs: make([][]byte, l.Ranks)}
 	contributes := func(from, to int) bool {
@@ -48,7 +50,7 @@ func newEager(l *schedule.Layout, me int) *Eager {
 	return s
 }
 
-// ComputeEager makes the result of what the ranks have published.
+// ComputeEager computes the result from j.Eager.Inputs.
 func (j *Job) ComputeEager() {
 	s := j.Eager
 	for _, p := range s.pieces {
@@ -68,7 +70,7 @@ func (j *Job) ComputeEager() {
 	}
 }
 
-// ClearBuffers lets go of the caller's memory.
+// ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
 	j.Source, j.Result, j.WaitEvent, j.DoneEvent = Buffer{}, Buffer{}, nil, nil
 	if s := j.Eager; s != nil {

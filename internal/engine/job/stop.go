@@ -5,16 +5,18 @@ import (
 	"sync/atomic"
 )
 
-// Control ends runs from outside, and says for whom they wait. Any goroutine may use it.
+// Control lets other goroutines abort runs and see which rank a run is blocked on. It is safe for
+// concurrent use.
 type Control struct {
 	cause      atomic.Pointer[error]
-	waitingFor atomic.Int64 // 1 + the rank whose data is missing, 0: none
+	waitingFor atomic.Int64 // rank + 1, or 0 if not blocked
 }
 
-// Abort makes the current run, and every later one, return err. It is false if there was an error before, which stays.
+// Abort makes the current run and all later runs return err. Only the first call has an effect and
+// returns true.
 func (s *Control) Abort(err error) bool { return s.cause.CompareAndSwap(nil, &err) }
 
-// Aborted is what Raise was called with, or nil.
+// Aborted returns the error passed to Abort, or nil.
 func (s *Control) Aborted() error {
 	if p := s.cause.Load(); p != nil {
 		return *p
@@ -22,7 +24,7 @@ func (s *Control) Aborted() error {
 	return nil
 }
 
-// Err is why a run has to end, or nil.
+// Err returns the abort error if there is one, and ctx.Err() otherwise.
 func (s *Control) Err(ctx context.Context) error {
 	if err := s.Aborted(); err != nil {
 		return err
@@ -30,7 +32,7 @@ func (s *Control) Err(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// CauseOr is why a wait ended with err: the run has to end, or err itself.
+// CauseOr returns s.Err(ctx) if it is non-nil, and err otherwise.
 func (s *Control) CauseOr(ctx context.Context, err error) error {
 	if cause := s.Err(ctx); cause != nil {
 		return cause
@@ -38,8 +40,8 @@ func (s *Control) CauseOr(ctx context.Context, err error) error {
 	return err
 }
 
-// SetWaitingFor notes that the run waits for rank, or for nobody (-1).
+// SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it.
 func (s *Control) SetWaitingFor(rank int) { s.waitingFor.Store(int64(rank) + 1) }
 
-// WaitingFor is the rank whose data the current run is waiting for, or -1.
+// WaitingFor returns the rank that the current run is blocked on, or -1.
 func (s *Control) WaitingFor() int { return int(s.waitingFor.Load()) - 1 }

@@ -1,5 +1,5 @@
-// Package staging holds the memory through which bytes pass on their way: slots for sub-chunks, and whole buffers that stand in for
-// those of a job.
+// Package staging provides the engine's intermediate memory and work queues: scratch slots for
+// sub-chunks, staging buffers for whole jobs, and queues of copies and reductions.
 package staging
 
 import (
@@ -12,17 +12,19 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Queue is a Stream, and how far it is. The processor's is always done.
+// A Queue tracks the completion of work posted to a reduce.Stream. Each item has an ID, chosen by
+// the caller, that Poll returns once the item completes.
 type Queue struct {
 	reduce.Stream
 	tracer       *trace.Tracer
 	stage        trace.Stage
-	second       bool // the other queue of its stage
+	second       bool // see NewQueue
 	posted, done uint64
-	pending      []uint64 // tickets of what is not done, oldest first
+	pending      []uint64 // IDs of incomplete work, oldest first
 }
 
-// NewQueue opens a queue whose steps count as stage. second tells apart two of the same stage.
+// NewQueue returns a queue on a new stream of d, traced as stage s. If two queues share a stage,
+// one must set second to keep their spans distinct.
 func NewQueue(d reduce.Device, m *trace.Tracer, s trace.Stage, second bool) (*Queue, error) {
 	stream, err := d.NewStream()
 	if err != nil {
@@ -31,12 +33,12 @@ func NewQueue(d reduce.Device, m *trace.Tracer, s trace.Stage, second bool) (*Qu
 	return &Queue{Stream: stream, tracer: m, stage: s, second: second}, nil
 }
 
-// NewCPUQueue is a queue of the calling goroutine, whose steps count as stage.
+// NewCPUQueue returns a queue that works synchronously on the calling goroutine, traced as stage s.
 func NewCPUQueue(m *trace.Tracer, s trace.Stage) *Queue {
 	return &Queue{Stream: new(reduce.HostStream), tracer: m, stage: s}
 }
 
-// spanID tells a step from others of its stage.
+// spanID returns a trace ID that is unique within the stage.
 func (q *Queue) spanID(mark uint64) uint64 {
 	if q.second {
 		return mark<<1 | 1
@@ -44,28 +46,28 @@ func (q *Queue) spanID(mark uint64) uint64 {
 	return mark << 1
 }
 
-// NoID is the ticket of a step of whose end nobody needs to hear.
+// NoID is the ID of work whose completion needs no handling.
 const NoID = ^uint64(0)
 
-// Copy posts the copy of src to dst. Look tells of its end by the ticket.
+// Copy enqueues a copy from src to dst.
 func (q *Queue) Copy(id uint64, dst, src mem.Memory) error {
 	q.begin(id, dst.Len())
 	return q.end(q.Stream.Copy(dst, src))
 }
 
-// Convert posts the conversion of src to dst, see reduce.Convert. Look tells of its end by the ticket.
+// Convert enqueues a conversion from src to dst. See reduce.Convert.
 func (q *Queue) Convert(id uint64, dst mem.Memory, to reduce.Type, src mem.Memory, from reduce.Type, factor float64) error {
 	q.begin(id, dst.Len())
 	return q.end(q.Stream.Convert(dst, to, src, from, factor))
 }
 
-// Fold posts f, see reduce.Fold. Look tells of its end by the ticket.
-func (q *Queue) Fold(id uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+// Reduce enqueues a reduction of xs into dst. See reduce.Reducer.
+func (q *Queue) Reduce(id uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	q.begin(id, dst.Len())
 	return q.end(q.Stream.Reduce(f, dst, ranks, xs...))
 }
 
-// Flush posts a step without work, behind all others.
+// Flush enqueues a marker that completes after all earlier work.
 func (q *Queue) Flush(id uint64) error {
 	q.begin(id, 0)
 	return q.end(nil)
@@ -83,13 +85,13 @@ func (q *Queue) end(err error) error {
 	return err
 }
 
-// PostedSeq is the number of the latest step, and Done that of the latest one that has ended, as far as Look knows.
+// PostedSeq returns the sequence number of the most recently posted work.
 func (q *Queue) PostedSeq() uint64 { return q.posted }
 
-// DoneSeq is the number of the latest step that has ended.
+// DoneSeq returns the sequence number of the latest work that Poll has seen complete.
 func (q *Queue) DoneSeq() uint64 { return q.done }
 
-// Poll finds out what is done, and appends the tickets of these steps to list.
+// Poll appends the IDs of newly completed work to list. It does not block.
 func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 	if !q.Busy() {
 		return list, nil
@@ -107,10 +109,10 @@ func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 	return list, err
 }
 
-// Busy reports whether something that was posted is not done, as far as Look knows.
+// Busy reports whether there is work that Poll has not seen complete. q may be nil.
 func (q *Queue) Busy() bool { return q != nil && q.done < q.posted }
 
-// Sync waits until all is done that was posted.
+// Sync waits until all posted work has completed, the run is aborted or ctx is done.
 func (q *Queue) Sync(ctx context.Context, control *job.Control) error {
 	for q.Busy() {
 		if err := control.Err(ctx); err != nil {
@@ -127,7 +129,8 @@ func (q *Queue) Sync(ctx context.Context, control *job.Control) error {
 	return nil
 }
 
-// Stop ends all that was posted, also on a device that fails: afterwards nothing touches the memory of its steps.
+// Stop closes the stream. When it returns, no posted work accesses memory, even if the device has
+// failed.
 func (q *Queue) Stop() error {
 	if q == nil || q.Stream == nil {
 		return nil

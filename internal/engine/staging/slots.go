@@ -11,7 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Slots is scratch memory, cut into equal pieces that hold a sub-chunk each. How long they are may change from run to run.
+// Slots is scratch memory divided into equal slots of one sub-chunk each. The slot size may change
+// between runs.
 type Slots struct {
 	Alloc  Allocator
 	blocks []Block
@@ -20,44 +21,45 @@ type Slots struct {
 	free   []int16
 }
 
-// Block is memory that a Source has made.
+// A Block is memory returned by an Allocator.
 type Block struct {
 	Region transport.MemoryRegion
-	Free   func() error // after the region was closed; nil: there is nothing to do
+	Free   func() error // if non-nil, called after Region is closed
 }
 
-// Allocator makes at least that many bytes of memory, which a transport knows if it can, at most MaxBlock.
+// An Allocator returns a block of at least the given size, registered with the transport if
+// possible. The size must not exceed mem.MaxSlot.
 type Allocator func(bytes int) (Block, error)
 
-// maxBlock is how long a Block is at most, in bytes.
+// maxBlock is the maximum size of a Block in bytes.
 const maxBlock = mem.MaxSlot
 
-// location is where a slot is.
+// location is the address of a slot.
 type location struct {
 	region transport.MemoryRegion
 	off    int
 }
 
-// PoolAllocator makes memory of the pool, and registers it.
+// PoolAllocator allocates from pool and registers the memory with tr.
 func PoolAllocator(tr transport.Transport, pool *mem.Pool) Allocator {
 	return func(bytes int) (Block, error) {
 		s, err := pool.Get(bytes)
 		if err != nil {
-			return Block{}, fmt.Errorf("pipeline: scratch memory of %d bytes: %w", bytes, err)
+			return Block{}, fmt.Errorf("staging: allocate %d bytes of scratch memory: %w", bytes, err)
 		}
 		region, err := tr.Register(s.Memory())
 		if err != nil {
 			s.Release()
-			return Block{}, fmt.Errorf("pipeline: register scratch memory: %w", err)
+			return Block{}, fmt.Errorf("staging: register scratch memory: %w", err)
 		}
 		return Block{region, func() error { s.Release(); return nil }}, nil
 	}
 }
 
-// DeviceAllocator makes memory on a device, which the transport knows if it reaches it.
+// DeviceAllocator allocates on d and, if register is set, registers the memory with tr.
 func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) Allocator {
 	return func(bytes int) (Block, error) {
-		m, err := d.Alloc((bytes + 4095) &^ 4095) // whole pages can be registered
+		m, err := d.Alloc((bytes + 4095) &^ 4095) // registration requires whole pages
 		if err != nil {
 			return Block{}, err
 		}
@@ -71,7 +73,7 @@ func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) All
 	}
 }
 
-// HeapAllocator makes memory of no pool, and registers it if that is allowed.
+// HeapAllocator allocates host memory outside the pool and registers it with TryRegister.
 func HeapAllocator(tr transport.Transport) Allocator {
 	return func(bytes int) (Block, error) {
 		b, err := mem.AllocWith(bytes, mem.AllocOptions{HugePages: true})
@@ -80,13 +82,13 @@ func HeapAllocator(tr transport.Transport) Allocator {
 		}
 		region, _, err := TryRegister(tr, b.Memory())
 		if err != nil {
-			return Block{}, errors.Join(fmt.Errorf("pipeline: register scratch memory: %w", err), b.Close())
+			return Block{}, errors.Join(fmt.Errorf("staging: register scratch memory: %w", err), b.Close())
 		}
 		return Block{region, b.Close}, nil
 	}
 }
 
-// PinnedAllocator prepares what from makes for the copies of a device.
+// PinnedAllocator wraps alloc to pin its blocks for copies to and from d.
 func PinnedAllocator(alloc Allocator, d reduce.Device) Allocator {
 	return func(bytes int) (Block, error) {
 		b, err := alloc(bytes)
@@ -103,7 +105,8 @@ func PinnedAllocator(alloc Allocator, d reduce.Device) Allocator {
 	}
 }
 
-// Reset makes want slots of size bytes, all free, or as many as there is memory for. The error says why there are not all.
+// Reset frees all slots and ensures that there are at least want slots of size bytes. If allocation
+// fails, it returns the error and provides as many slots as fit.
 func (s *Slots) Reset(size, want int) error {
 	size, want = max(size+63, 64)&^63, min(want, math.MaxInt16)
 	err := s.grow(size, want)
@@ -122,7 +125,7 @@ func (s *Slots) Reset(size, want int) error {
 	return err
 }
 
-// MaxSlots is how many slots of size bytes can be cut from blocks that have room bytes together.
+// MaxSlots returns the number of slots of size bytes that fit in blocks totaling capacity bytes.
 func MaxSlots(capacity, size int) int {
 	size = max(size+63, 64) &^ 63
 	block := maxBlock
@@ -132,7 +135,7 @@ func MaxSlots(capacity, size int) int {
 	return capacity / max(block, 1) * (block / size)
 }
 
-// grow makes blocks until there is room.
+// grow allocates blocks until they can hold want slots of size bytes.
 func (s *Slots) grow(size, want int) error {
 	have := 0
 	for _, b := range s.blocks {
@@ -144,7 +147,7 @@ func (s *Slots) grow(size, want int) error {
 			bytes = 1 << bits.Len(uint(size-1))
 		}
 		b, err := s.Alloc(bytes)
-		for ; err != nil && bytes/2 >= size; b, err = s.Alloc(bytes) { // a shorter piece may still be had
+		for ; err != nil && bytes/2 >= size; b, err = s.Alloc(bytes) { // retry with a smaller block
 			bytes /= 2
 		}
 		if err != nil {
@@ -156,13 +159,14 @@ func (s *Slots) grow(size, want int) error {
 	return nil
 }
 
-// Count is how many slots there are, and Left how many are free.
+// Count returns the total number of slots.
 func (s *Slots) Count() int { return len(s.all) }
 
-// Available is how many slots are free.
+// Available returns the number of free slots.
 func (s *Slots) Available() int { return len(s.free) }
 
-// Take returns a free slot, the most recently used first: it is still in the cache.
+// Take returns the most recently freed slot, which is likely to be cached, or false if none is
+// free.
 func (s *Slots) Take() (int16, bool) {
 	if len(s.free) == 0 {
 		return 0, false
@@ -172,21 +176,22 @@ func (s *Slots) Take() (int16, bool) {
 	return i, true
 }
 
-// Put takes a slot back.
+// Put frees slot i.
 func (s *Slots) Put(i int16) { s.free = append(s.free, i) }
 
-// At is where slot i is.
+// At returns the region and offset of slot i.
 func (s *Slots) At(i int16) (transport.MemoryRegion, int) { return s.all[i].region, s.all[i].off }
 
-// Memory is n bytes of slot i.
+// Memory returns the first n bytes of slot i.
 func (s *Slots) Memory(i int16, n int) mem.Memory {
 	return s.all[i].region.Memory().Slice(s.all[i].off, n)
 }
 
-// Blocks are what the slots are cut from.
+// Blocks returns the underlying blocks.
 func (s *Slots) Blocks() []Block { return s.blocks }
 
-// Close gives the memory back. Regions that a dead transport still holds are closed with it.
+// Close releases the memory. Regions still in use by a failed transport are closed with that
+// transport.
 func (s *Slots) Close() error {
 	var errs []error
 	for _, b := range s.blocks {
@@ -196,10 +201,10 @@ func (s *Slots) Close() error {
 	return errors.Join(errs...)
 }
 
-// Bytes is the memory, if it is the host's.
+// Bytes returns the contents of a block in host memory.
 func (b *Block) Bytes() []byte { return b.Region.Memory().Bytes() }
 
-// Close ends the registration and gives the memory back.
+// Close deregisters and frees the block.
 func (b *Block) Close() error {
 	if b.Region == nil {
 		return nil

@@ -11,29 +11,30 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Buffer is memory of the host that takes the place of a job's buffers, where something does not reach those: the processor, or
-// others of the machine. It grows to the longest job.
+// A Buffer is host memory that substitutes for a job's buffers when the CPU or local ranks cannot
+// access them. It grows to fit the largest job.
 type Buffer struct {
 	tr      transport.Transport
-	shm     transport.SharedMemory // nil: the memory is this rank's alone
+	shm     transport.SharedMemory // nil to use non-shared memory
 	memory  mem.Memory
-	region  transport.MemoryRegion // of messages
-	shared  transport.MemoryRegion // of share
-	cleanup []func() error         // what gives it back, last first
-	pinned  bool                   // for the copies of devices
-	job     job.Job                // what For returned last
+	region  transport.MemoryRegion // registration with tr
+	shared  transport.MemoryRegion // registration with shm
+	cleanup []func() error         // run in reverse order by Close
+	pinned  bool                   // pinned for device copies
+	job     job.Job                // latest result of Stage
 }
 
-// NewBuffer makes one without memory.
+// NewBuffer returns an empty Buffer that allocates from shm if shm is non-nil.
 func NewBuffer(tr transport.Transport, shm transport.SharedMemory) *Buffer {
 	return &Buffer{tr: tr, shm: shm}
 }
 
-// Stage makes the job that stands for j. It runs in place where j's collective can. With a device, the memory is prepared for its
-// copies. Nothing is copied yet. The job is valid until the next.
+// Stage returns a copy of j that uses the staging memory, in place if the collective allows it. It
+// copies no data. If d is non-nil, the memory is pinned for d. The returned job is valid until the
+// next call.
 func (s *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 	l, me := &j.Layout, j.Rank()
-	source, result := 0, 0 // where they begin
+	source, result := 0, 0 // byte offsets
 	switch {
 	case l.Collective.HasPairBlocks():
 		result = (l.SourceLen(me) + 63) &^ 63
@@ -55,13 +56,13 @@ func (s *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 	return k, nil
 }
 
-// CopyIn posts the copy of j's source to k, which stands for it, and CopyOut that of the result back.
+// CopyIn enqueues a copy of j's source to its staged job k.
 func CopyIn(q *Queue, j, k *job.Job) error {
 	n := j.Layout.SourceLen(j.Rank())
 	return q.Copy(NoID, k.Source.Memory(0, n), j.Source.Memory(0, n))
 }
 
-// CopyOut posts the copy of k's result to j, for which it stands.
+// CopyOut enqueues a copy of the staged job k's result to j.
 func CopyOut(q *Queue, j, k *job.Job) error {
 	n := j.Layout.ResultLen(j.Rank())
 	return q.Copy(NoID, j.Result.Memory(0, n), k.Result.Memory(0, n))
@@ -78,7 +79,7 @@ func (s *Buffer) grow(n int) error {
 	if s.shm != nil {
 		alloc, err := s.shm.Alloc(max(n, 1))
 		if err != nil {
-			return fmt.Errorf("pipeline: shared memory in place of a private buffer: %w", err)
+			return fmt.Errorf("staging: allocate shared staging buffer: %w", err)
 		}
 		s.cleanup = append(s.cleanup, alloc.Close)
 		region, err := s.shm.Share(alloc)
@@ -104,7 +105,7 @@ func (s *Buffer) grow(n int) error {
 	return nil
 }
 
-// pin prepares the memory for the copies of all devices, of which d is one; nil is none.
+// pin pins the memory through d, which makes it usable by all devices. It does nothing if d is nil.
 func (s *Buffer) pin(d reduce.Device) error {
 	if d == nil || s.pinned {
 		return nil
@@ -118,7 +119,7 @@ func (s *Buffer) pin(d reduce.Device) error {
 	return nil
 }
 
-// Close gives the memory back. All that was posted on it has ended.
+// Close releases the memory. No request or device work may be pending on it.
 func (s *Buffer) Close() error {
 	var errs []error
 	for _, cleanup := range slices.Backward(s.cleanup) {

@@ -5,19 +5,20 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Unregistered is memory that the transport does not know. Where a plan sends or receives messages there, either each window's part
-// of a chunk, a few sub-chunks, is registered before its first transfer, while others are on their way, and deregistered when the
-// window has ended; or the sub-chunks pass through slots of registered memory. pipeline.Config.RegisterFrom says which.
+// Unregistered is a transport.MemoryRegion for memory that is not registered. The engine either
+// registers it on demand, one window at a time while other windows are in flight, or copies it
+// through bounce buffers, depending on pipeline.Config.RegisterThreshold.
 type Unregistered struct{ M mem.Memory }
 
-// Memory is the memory.
+// Memory returns u.M.
 func (u *Unregistered) Memory() mem.Memory { return u.M }
 
 // Close does nothing.
 func (u *Unregistered) Close() error { return nil }
 
-// TryRegister registers m with tr. Where that pins memory, of which there may be too much, m stays Unregistered instead, and
-// refused says why.
+// TryRegister registers m with tr. If tr pins memory, a failure is not fatal, since it may be due
+// to the locked-memory limit: TryRegister then returns an Unregistered region and the cause as
+// pinErr.
 func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, pinErr, err error) {
 	region, err = tr.Register(m)
 	if err != nil && tr.Caps().PinsMemory {
@@ -26,7 +27,7 @@ func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryR
 	return region, nil, err
 }
 
-// IsUnregistered reports whether region is memory that the transport does not know.
+// IsUnregistered reports whether region is an *Unregistered.
 func IsUnregistered(region transport.MemoryRegion) bool {
 	_, ok := region.(*Unregistered)
 	return ok

@@ -1,4 +1,4 @@
-// Package trace measures how long sub-chunks were in the stages of the pipeline.
+// Package trace measures the time that sub-chunks spend in each stage of the pipeline.
 package trace
 
 import (
@@ -7,53 +7,51 @@ import (
 	"time"
 )
 
-// Stage is something that happens to a sub-chunk.
+// A Stage is one step in the processing of a sub-chunk.
 type Stage uint8
 
-// The stages, in the order in which a sub-chunk goes through them.
+// The stages, in pipeline order.
 const (
-	Registering   Stage = iota // its memory, with the transport
-	Copying                    // to or from registered memory
-	Sending                    // from its post until it has left, waiting for the peer included
-	Receiving                  // from its post until it is there, waiting for the peer included
-	Reducing                   // with the rank's own part
-	Deregistering              // its memory
+	Registering   Stage = iota // registering memory with the transport
+	Copying                    // copying to or from registered memory
+	Sending                    // from post to completion, including the wait for the peer
+	Receiving                  // from post to completion, including the wait for the peer
+	Reducing                   // applying the operator
+	Deregistering              // releasing a registration
 	StageCount    int   = iota
 )
 
-// String is the stage's name, as in "register".
+// String returns the name of the stage, such as "register".
 func (s Stage) String() string {
 	return [StageCount]string{"register", "copy", "send", "receive", "reduce", "deregister"}[s]
 }
 
-// Stats says how a rank's messages spent their time. Stages on memory that ranks share
-// are not part of it.
+// Stats breaks down a rank's communication time by stage. It excludes work done directly on shared
+// memory.
 type Stats struct {
-	// Time is how long at least one sub-chunk was in a stage, and Bytes how much went
-	// through it.
-	Time  [StageCount]time.Duration
+	// Time is the time during which at least one sub-chunk was in each stage.
+	Time [StageCount]time.Duration
+	// Bytes is the amount of data that entered each stage.
 	Bytes [StageCount]int64
-	// Busy is how long any stage was at work, and Overlapped how long at least two
-	// different ones were.
+	// Busy is the time during which at least one stage was active, and Overlapped the time during
+	// which at least two were.
 	Busy, Overlapped time.Duration
-	// Timeline is the latest run, or its last maxSpans sub-chunks, by their ends. A long
-	// message that the collective divides, as between hosts that share memory, has several
-	// runs.
+	// Timeline holds up to the last 16,384 spans of the latest run, ordered by end time. A large
+	// collective, such as a hierarchical one, may be split into several runs.
 	Timeline []Span
 }
 
-// Span is a sub-chunk in a stage.
+// A Span is the time that one sub-chunk spent in one stage.
 type Span struct {
 	Stage      Stage
 	Bytes      int
-	Start, End time.Duration // since the run began
+	Start, End time.Duration // relative to the start of the run
 }
 
-// maxSpans is about what a ring AllReduce of 1 GiB between 2 ranks has.
+// maxSpans limits the timeline. It roughly covers a 1 GiB ring AllReduce on 2 ranks.
 const maxSpans = 1 << 14
 
-// Overlap is the share of the time, from 0 to 1, in which at least two stages were at
-// work.
+// Overlap returns the fraction of the busy time during which at least two stages were active.
 func (s *Stats) Overlap() float64 {
 	if s.Busy == 0 {
 		return 0
@@ -61,30 +59,30 @@ func (s *Stats) Overlap() float64 {
 	return float64(s.Overlapped) / float64(s.Busy)
 }
 
-// Tracer keeps Stages. A nil one measures nothing. One goroutine at a time uses it.
+// A Tracer collects Stats. A nil Tracer records nothing. It is not safe for concurrent use.
 type Tracer struct {
 	Stats
-	runStart  time.Time              // the run
-	open      [StageCount][]openSpan // sub-chunks, by their beginnings
-	active    uint                   // bit s: some are in stage s
-	lastEvent time.Time              // the last change
+	runStart  time.Time
+	open      [StageCount][]openSpan // ordered by start time
+	active    uint                   // bit s is set if stage s has open spans
+	lastEvent time.Time
 }
 
-// openSpan is a sub-chunk that has not left its stage. Its id tells it from others there.
+// An openSpan is a span that has not ended. Its id is unique within its stage.
 type openSpan struct {
 	id    uint64
 	bytes int
 	start time.Time
 }
 
-// StartRun begins another timeline.
+// StartRun starts a new timeline.
 func (m *Tracer) StartRun() {
 	if m != nil {
 		m.runStart, m.Timeline = time.Now(), m.Timeline[:0]
 	}
 }
 
-// Begin counts a sub-chunk of n bytes into a stage.
+// Begin opens a span for a sub-chunk of n bytes.
 func (m *Tracer) Begin(s Stage, id uint64, n int) {
 	if m == nil {
 		return
@@ -95,7 +93,7 @@ func (m *Tracer) Begin(s Stage, id uint64, n int) {
 	m.active |= 1 << s
 }
 
-// End counts it out, if it was counted in.
+// End closes the span with the given id, if it is open.
 func (m *Tracer) End(s Stage, id uint64) {
 	if m == nil {
 		return
@@ -115,7 +113,7 @@ func (m *Tracer) End(s Stage, id uint64) {
 	m.Timeline = append(m.Timeline, Span{s, c.bytes, c.start.Sub(m.runStart), m.lastEvent.Sub(m.runStart)})
 }
 
-// advance adds the time since the last change to what was going on.
+// advance charges the time since the last event to the active stages.
 func (m *Tracer) advance() {
 	now := time.Now()
 	d := now.Sub(m.lastEvent)
@@ -134,7 +132,7 @@ func (m *Tracer) advance() {
 	}
 }
 
-// Take returns what was measured since the last call, and starts again.
+// Take returns the statistics and resets the Tracer.
 func (m *Tracer) Take() Stats {
 	if m == nil {
 		return Stats{}

@@ -6,11 +6,10 @@ import (
 	"fmt"
 )
 
-// Parse reads a plan from its text, the exact form that [Plan.String] writes. The
-// text may come from anyone: Parse takes memory in proportion to it, and reports
-// the line of the first mistake. A plan that it returns is well-formed but may
-// still be wrong; that is for [Check] to say.
-func Parse(text []byte) (Plan, error) {
+// parsePlan parses the exact format written by [Plan.String], using memory proportional to the input.
+// Errors include the line number. The returned plan is well-formed but has not been verified by
+// [Check].
+func parsePlan(text []byte) (Plan, error) {
 	ps := parser{rest: text}
 	if err := ps.parse(); err != nil {
 		return Plan{}, fmt.Errorf("schedule: line %d: %w", ps.line, err)
@@ -18,23 +17,23 @@ func Parse(text []byte) (Plan, error) {
 	return ps.plan, nil
 }
 
-// parser is the state of Parse.
+// parser is the state of parsePlan.
 type parser struct {
-	rest  []byte // what follows the current line
+	rest  []byte // unread input
 	line  int    // the number of the current line
-	steps int    // the steps so far
+	steps int    // number of steps parsed
 	plan  Plan
 }
 
-// next returns the next line without its end.
+// next returns the next line without its newline.
 func (ps *parser) next() ([]byte, error) {
 	ps.line++
 	line, rest, ended := bytes.Cut(ps.rest, []byte("\n"))
 	if !ended {
 		if len(line) == 0 {
-			return nil, errors.New("the text ends early")
+			return nil, errors.New("unexpected end of input")
 		}
-		return nil, fmt.Errorf("the line %.40q has no end", line)
+		return nil, fmt.Errorf("the line %.40q has no newline", line)
 	}
 	ps.rest = rest
 	return line, nil
@@ -88,7 +87,7 @@ func (ps *parser) header() error {
 		p.Chunks = f.number("")
 	}
 	if f.bad || err != nil {
-		return fmt.Errorf(`%.80q is not "COLLECTIVE NAME ranks N chunks N", with "root N" where there is one`, line)
+		return fmt.Errorf(`%.80q is not "COLLECTIVE NAME ranks N chunks N [root N]"`, line)
 	}
 	if problem := p.headerProblem(); problem != "" {
 		return errors.New(problem)
@@ -108,7 +107,7 @@ func (ps *parser) rank(line []byte) error {
 	case r >= p.Ranks:
 		return fmt.Errorf("rank %d is not one of the %d ranks", r, p.Ranks)
 	case r != len(p.Steps):
-		return fmt.Errorf("rank %d stands where rank %d should", r, len(p.Steps))
+		return fmt.Errorf("got rank %d, want rank %d", r, len(p.Steps))
 	}
 	p.Steps = append(p.Steps, []Step{})
 	return nil
@@ -119,7 +118,7 @@ func (ps *parser) step(line []byte) error {
 	p := &ps.plan
 	rank := len(p.Steps) - 1
 	if rank < 0 {
-		return errors.New("a step stands before the first rank")
+		return errors.New("step before the first rank")
 	}
 	if ps.steps++; ps.steps > MaxSteps {
 		return fmt.Errorf("there are more than %d steps", MaxSteps)
@@ -163,7 +162,7 @@ func parseStep(line []byte) (Step, error) {
 	return s, nil
 }
 
-// opNamed is the operation of that name, or 0.
+// opNamed returns the operation with the given name, or 0.
 func opNamed(name string) Op {
 	for o, have := range opNames {
 		if have == name && name != "" {
@@ -171,4 +170,51 @@ func opNamed(name string) Op {
 		}
 	}
 	return 0
+}
+
+// fields scans a line from left to right. After the first mismatch, bad is set and all methods
+// return zero values.
+type fields struct {
+	line []byte
+	bad  bool
+}
+
+// word skips w.
+func (f *fields) word(w string) {
+	rest, ok := bytes.CutPrefix(f.line, []byte(w))
+	f.line, f.bad = rest, f.bad || !ok
+}
+
+// upTo consumes the input through the next sep and returns the text before it, which may be at most
+// limit bytes long. An empty sep matches the end of the line.
+func (f *fields) upTo(sep string, limit int) string {
+	end := len(f.line)
+	if sep != "" {
+		end = bytes.Index(f.line[:min(len(f.line), limit+len(sep))], []byte(sep))
+	}
+	if f.bad || end < 0 || end > limit {
+		f.bad = true
+		return ""
+	}
+	s := f.line[:end]
+	f.line = f.line[end+len(sep):]
+	return string(s)
+}
+
+// number consumes a decimal number of at most 9 digits without leading zeros, followed by sep.
+func (f *fields) number(sep string) int {
+	digits := f.upTo(sep, 9)
+	n := 0
+	for _, d := range []byte(digits) {
+		if d < '0' || d > '9' {
+			f.bad = true
+			return 0
+		}
+		n = 10*n + int(d-'0')
+	}
+	if digits == "" || digits[0] == '0' && len(digits) > 1 {
+		f.bad = true
+		return 0
+	}
+	return n
 }
