@@ -2,7 +2,7 @@ package sim
 
 import "slices"
 
-// gpusOf lists the GPUs that a change of machines is about.
+// gpusOf returns the GPUs affected by a node change.
 func (s *simulation) gpusOf(ch *Change) (gpus []GPU) {
 	c := s.c.Cluster
 	n := slices.IndexFunc(c.Nodes, func(n Node) bool { return n.Name == ch.Node })
@@ -14,7 +14,7 @@ func (s *simulation) gpusOf(ch *Change) (gpus []GPU) {
 	return gpus
 }
 
-// takeOffline takes away GPUs that nobody uses.
+// takeOffline removes GPUs from service. They must not be allocated to a job.
 func (s *simulation) takeOffline(gpus []GPU) {
 	for _, g := range gpus {
 		if s.online.Contains(g) {
@@ -26,7 +26,7 @@ func (s *simulation) takeOffline(gpus []GPU) {
 	}
 }
 
-// applyChange makes machines fail or come, or a job's rank fail.
+// applyChange applies a node or GPU failure or recovery, or a rank failure.
 func (s *simulation) applyChange(ch *Change) {
 	if ch.Node == "" {
 		if a := s.jobs[ch.Job]; a != nil && !a.Waiting() {
@@ -57,7 +57,7 @@ func (s *simulation) applyChange(ch *Change) {
 	}
 }
 
-// fail makes a job wait that has lost a rank. Its progress is kept: it saves its state as often as that costs nothing.
+// fail requeues a job that lost a rank. Checkpointing is modeled as free, so no progress is lost.
 func (s *simulation) fail(a *JobState) {
 	s.emit("fail", a, a.Alloc)
 	s.release(a)

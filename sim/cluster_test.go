@@ -8,12 +8,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// staticScheduler is a Scheduler that gives jobs the GPUs that a table says, as soon as these are free.
+// staticScheduler maps job IDs to fixed GPUs and starts each job once its GPUs are free.
 type staticScheduler map[int][]sim.GPU
 
 func (s staticScheduler) Schedule(v *sim.View) (decisions []sim.Decision, _ sim.Time) {
@@ -31,7 +30,6 @@ func (s staticScheduler) Schedule(v *sim.View) (decisions []sim.Decision, _ sim.
 	return decisions, sim.Never
 }
 
-// submit submits jobs at their times.
 func submit(jobs ...*sim.Job) sim.Submitter { return workload.FromJobs(jobs...).Submitter() }
 
 func run(t *testing.T, c sim.Config) map[int]sim.JobResult {
@@ -45,7 +43,7 @@ func run(t *testing.T, c sim.Config) map[int]sim.JobResult {
 	return jobs
 }
 
-// TestContention: a job on two nodes slows down while a neighbour's ring passes the same network cards, and only then.
+// TestContention checks that a two-node job slows down only while another job shares its NICs.
 func TestContention(t *testing.T) {
 	c, err := sim.Uniform(2, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
@@ -55,17 +53,18 @@ func TestContention(t *testing.T) {
 	crossNode, neighbor := []sim.GPU{0, 4}, []sim.GPU{1, 5}
 	alone := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode}, Costs: sim.NewRing(c), Submitters: []sim.Submitter{submit(job(1, 0, time.Hour))}})[1].End
 	slowdown := float64(alone) / float64(time.Hour)
-	assert.InDelta(t, 8, slowdown, 0.1, "the network card has an eighth of the bandwidth within a node")
+	assert.InDelta(t, 8, slowdown, 0.1, "the NIC has 1/8 of the intra-node bandwidth")
 	both := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode, 2: neighbor}, Costs: sim.NewRing(c),
 		Submitters: []sim.Submitter{submit(job(1, 0, time.Hour), job(2, time.Hour, time.Hour/8))}})
-	assert.InDelta(t, 2*alone.Hours()/8, (both[2].End - time.Hour).Hours(), 0.02, "the neighbour takes twice as long as alone")
-	assert.InDelta(t, alone.Hours()+1, both[1].End.Hours(), 0.02, "the job loses half of the time that the neighbour is there")
+	assert.InDelta(t, 2*alone.Hours()/8, (both[2].End - time.Hour).Hours(), 0.02, "contention should double the second job's run time")
+	assert.InDelta(t, alone.Hours()+1, both[1].End.Hours(), 0.02, "the first job should run at half speed under contention")
 	within := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode, 2: {1, 2}}, Costs: sim.NewRing(c),
 		Submitters: []sim.Submitter{submit(job(1, 0, time.Hour), job(2, time.Hour, time.Hour))}})
-	assert.Equal(t, alone, within[1].End, "a neighbour within one node takes nothing")
+	assert.Equal(t, alone, within[1].End, "a single-node job should not cause contention")
 }
 
-// TestFailures: a job goes on where it was when its node has failed and come back, and when a rank has failed; nodes that come later give nothing before.
+// TestFailures checks that jobs keep their progress across node and rank failures, and that a node
+// is unavailable until it joins the cluster.
 func TestFailures(t *testing.T) {
 	c, err := sim.Uniform(2, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
@@ -74,10 +73,11 @@ func TestFailures(t *testing.T) {
 	assert.Equal(t, 150*time.Minute, jobs[1].End)
 	assert.Equal(t, 1, jobs[1].Preemptions)
 	assert.Equal(t, 3*time.Hour, jobs[2].Start)
-	assert.Equal(t, 4*time.Hour, jobs[2].End, "a rank failed, and the job was started again at once")
+	assert.Equal(t, 4*time.Hour, jobs[2].End, "the job should restart immediately after a rank failure")
 }
 
-// TestSummary: GPUs can be busy for longer than a Time holds, and what happens after the last job does not count.
+// TestSummary checks that total GPU time may exceed the range of Time, and that changes after the
+// last job completes do not extend the makespan.
 func TestSummary(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
@@ -88,17 +88,17 @@ func TestSummary(t *testing.T) {
 	assert.InDelta(t, 1, result.Summary().Utilization, 1e-9)
 }
 
-// TestErrors: a scheduler that gives away what is taken, and jobs that nobody runs, end a simulation with an error that names them.
+// TestErrors checks the errors for double allocation, unschedulable jobs and oversized nodes.
 func TestErrors(t *testing.T) {
 	c, err := sim.Uniform(1, 2, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	two := submit(&sim.Job{ID: 1, GPUs: 1, Duration: time.Hour}, &sim.Job{ID: 2, GPUs: 1, Duration: time.Hour})
 	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: doubleBookingScheduler{}, Submitters: []sim.Submitter{two}})
-	assert.ErrorContains(t, err, "gives job 2 GPU 0, which is not free")
+	assert.ErrorContains(t, err, "assigned GPU 0 to job 2, but the GPU is not free")
 	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: idleScheduler{}, Submitters: []sim.Submitter{submit(&sim.Job{ID: 7, GPUs: 1, Duration: time.Hour})}})
 	assert.ErrorIs(t, err, sim.ErrStuck)
 	assert.ErrorContains(t, err, "job 7")
-	_, err = sim.New(placementLevels(), []sim.Node{{Name: "n", GPUs: 65}})
+	_, err = sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 65}})
 	assert.ErrorContains(t, err, "65 GPUs")
 }
 
@@ -115,9 +115,7 @@ type idleScheduler struct{}
 
 func (idleScheduler) Schedule(*sim.View) ([]sim.Decision, sim.Time) { return nil, sim.Never }
 
-func placementLevels() []placement.Level { return sim.FlatNetwork(10) }
-
-// oneHourCosts are costs whose jobs advance by a course: each takes an hour with its GPUs.
+// oneHourCosts gives every job a progress model that completes after one hour.
 type oneHourCosts struct{ sim.Constant }
 
 func (*oneHourCosts) Progress(*sim.Job) sim.Progress { return &oneHourProgress{left: time.Hour} }
@@ -136,7 +134,7 @@ func (h *oneHourProgress) Advance(now time.Duration) (time.Duration, bool) {
 func (h *oneHourProgress) Next(time.Duration) time.Duration { return h.since + h.left }
 func (h *oneHourProgress) Remaining() time.Duration         { return h.left }
 
-// predictingScheduler asks, when the second job comes, what will be.
+// predictingScheduler calls PredictJCT when the second job arrives.
 type predictingScheduler struct {
 	staticScheduler
 	mean time.Duration
@@ -150,7 +148,7 @@ func (f *predictingScheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	return f.staticScheduler.Schedule(v)
 }
 
-// TestPredictJCT: jobs that advance by a course end in a simulation within the simulation, too.
+// TestPredictJCT checks that jobs with a progress model complete in a forked simulation.
 func TestPredictJCT(t *testing.T) {
 	c, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)

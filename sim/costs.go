@@ -1,35 +1,36 @@
 package sim
 
-// CostModel say how fast jobs go where they are.
+// A CostModel determines how fast jobs run on their allocations.
 type CostModel interface {
-	// Update hears of jobs that have just got other GPUs, or none any more. It returns those whose pace may be another now, each once, in
-	// the order in which they were submitted. The slice is valid until the next call.
+	// Update is called with the jobs whose allocations changed. It returns the jobs whose rates
+	// must be recomputed. The result is valid until the next call.
 	Update(jobs []*JobState) []*JobState
-	// Rate is that of a job that has GPUs.
+	// Rate returns the rate of a running job.
 	Rate(a *JobState) Rate
-	// Speedup is how much work a job does in a unit of time with so many GPUs in the best place of an empty cluster.
+	// Speedup returns j's throughput on the given number of GPUs relative to its throughput on
+	// j.GPUs, assuming ideal placements.
 	Speedup(j *Job, gpus int) float64
-	// Progress is how a job advances if no pace says it; else nil.
+	// Progress returns a new progress model for j, or nil if j advances according to Rate.
 	Progress(j *Job) Progress
 }
 
-// Constant is costs of jobs that take Factor times as long on several nodes as on one; 1, or 0: the network takes no time. A job on half
-// the GPUs that it asked for takes twice as long.
+// Constant is a cost model with linear scaling in which multi-node jobs run Factor times slower
+// than single-node jobs. If Factor is at most 1, communication is free.
 type Constant struct {
 	Cluster *Cluster
 	Factor  float64
 }
 
-// Progress implements [Costs].
+// Progress implements [CostModel].
 func (c *Constant) Progress(*Job) Progress { return nil }
 
-// Speedup implements [Costs].
+// Speedup implements [CostModel].
 func (c *Constant) Speedup(j *Job, gpus int) float64 { return float64(gpus) / float64(j.GPUs) }
 
-// Update implements [Costs].
+// Update implements [CostModel].
 func (c *Constant) Update(jobs []*JobState) []*JobState { return jobs }
 
-// Rate implements [Costs].
+// Rate implements [CostModel].
 func (c *Constant) Rate(a *JobState) Rate {
 	p := Rate{int64(len(a.Alloc)), int64(a.GPUs)}
 	if c.Factor <= 1 {

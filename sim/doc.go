@@ -1,9 +1,13 @@
-// Package sim simulates a cluster, its jobs and its scheduler in simulated time.
+// Package sim is a discrete-event simulator for GPU cluster scheduling.
 //
-// A [Cluster] has nodes with GPUs and the links between them. Submitters hand in jobs, a [Scheduler] says who runs where, and [Costs] say
-// how fast a job goes there: with [Ring], a step takes its computation and an AllReduce on the links that its ranks really have, which it
-// shares with its neighbours. Package policy has the schedulers of the literature, package workload traces and made-up jobs.
+// A [Cluster] describes nodes, GPUs and the network topology. A [Submitter] supplies jobs, a
+// [Scheduler] allocates GPUs to them, and a [CostModel] determines how fast each job runs on its
+// allocation. The [Ring] model accounts for AllReduce time and link contention. Package policy
+// implements published schedulers, and package workload provides traces and synthetic workloads.
 //
-// [Run] handles one event after the other, ordered by time, kind and number. Time is a whole number of nanoseconds. The same
-// configuration gives the same events, byte by byte.
+// A job's ideal placement is its fastest placement on an idle cluster. Job durations and slowdowns
+// are defined relative to it.
+//
+// [Run] is deterministic: time is an integer number of nanoseconds, simultaneous events are
+// processed in a fixed order, and the same configuration always produces the same events.
 package sim

@@ -2,24 +2,24 @@ package sim
 
 import "container/heap"
 
-// eventKind orders what happens at the same time.
+// eventKind is the type of a queued event. Simultaneous events are processed in this order.
 type eventKind uint8
 
 const (
-	jobEvent    eventKind = iota // a job, or a part of its course
-	changeEvent                  // machines
-	submitEvent                  // a submitter's turn
+	jobEvent    eventKind = iota // a job completes, or its progress model is due for an update
+	changeEvent                  // a Change takes effect
+	submitEvent                  // a Submitter is due
 )
 
 type event struct {
 	at      Time
 	kind    eventKind
-	seq     int // ends: of the job; changes, comes: their index
-	version int // ends: which of its job's events it is; others are out of date
+	seq     int // the job's sequence number, or the index of the Change or Submitter
+	version int // a jobEvent is stale if this differs from job.version
 	job     *JobState
 }
 
-// eventQueue is a heap of them.
+// eventQueue is a min-heap ordered by time, kind and sequence number.
 type eventQueue []event
 
 func (e eventQueue) Len() int { return len(e) }
@@ -53,7 +53,7 @@ func (e *eventQueue) add(x event) {
 
 func (e *eventQueue) next() event { return heap.Pop(e).(event) }
 
-// pending is how many there are, of which the next one is not out of date.
+// pending discards stale events from the head of the queue and returns the queue's length.
 func (e *eventQueue) pending() int {
 	for len(*e) > 0 && (*e)[0].kind == jobEvent && (*e)[0].version != (*e)[0].job.version {
 		heap.Pop(e)

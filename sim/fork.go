@@ -5,8 +5,9 @@ import (
 	"math/rand/v2"
 )
 
-// PredictJCT is the mean time from submission to end that the present jobs would have if s scheduled them from now on and nobody else came. The
-// network takes no time in it beyond what it takes from jobs that stay where they are.
+// PredictJCT forks the simulation and returns the mean job completion time of the current jobs
+// under s, assuming no further arrivals. Running jobs keep their current rate until they are
+// reallocated; new allocations have no communication cost.
 func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	from := v.s
 	c := Config{Cluster: from.c.Cluster, Scheduler: s, Costs: &Constant{Cluster: from.c.Cluster}, Quantum: from.c.Quantum}
@@ -35,7 +36,7 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	return f.totalJCT / Time(max(1, len(f.result.Jobs))), err
 }
 
-// useEstimate has a go on with so much work, at the pace of costs, in place of its course.
+// useEstimate replaces a's progress model with a fixed amount of remaining work.
 func (a *JobState) useEstimate(work Time, costs CostModel) {
 	j := *a.Job
 	j.Duration = work

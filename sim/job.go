@@ -6,39 +6,40 @@ import (
 	"time"
 )
 
-// Time is how long after the beginning of the simulation something is.
+// Time is a simulated duration, or an instant measured from the start of the simulation.
 type Time = time.Duration
 
-// Never is later than everything.
+// Never is a Time later than any event.
 const Never Time = math.MaxInt64
 
-// Job is a job as it was submitted.
+// Job is the immutable description of a training job.
 type Job struct {
-	ID     int // of the trace; each job has its own
+	ID     int // unique within a simulation
 	User   string
-	Model  string // what it trains, for costs that know it
+	Model  string // name of the model being trained; optional
 	Submit Time
-	GPUs   int // that it asks for
-	// Min and Max are with how few and how many GPUs an elastic job can do; 0: with GPUs only.
+	GPUs   int // number of GPUs requested
+	// Min and Max bound the GPU count of an elastic job. Each defaults to GPUs.
 	Min, Max int
-	// Duration is how long the job runs on GPUs of its own, in the best place of an empty cluster.
+	// Duration is the run time on the requested number of GPUs with the ideal placement. It is also
+	// the measure of the job's work.
 	Duration Time
-	Priority float64 // more is more urgent
-	// Steps and Batch are how many steps the job takes, and how many samples in each, for costs that know its Model; 0: Work says it.
+	Priority float64 // larger values mean higher priority
+	// Steps is the number of training steps and Batch the global batch size. Both are optional.
 	Steps, Batch int
-	// Bytes is what each step all-reduces, and Step how long it computes; 0: nobody knows. Overlap is the share of AllReduce, from 0 to 1,
-	// that can run while the job computes.
+	// Bytes is the AllReduce size per step; zero means no communication. Step is the compute time
+	// per step. Overlap is the fraction of the AllReduce, in [0, 1], that can overlap computation.
 	Bytes   float64
 	Step    Time
 	Overlap float64
-	// CPUs and MemoryGB are what each GPU wants beside it; 0: nothing.
+	// CPUs and MemoryGB are the host resources requested per GPU.
 	CPUs, MemoryGB float64
-	// ProportionalSpeed is how fast the job goes with only the same part of a node's CPUs and memory as of its GPUs, of how fast with all that it
-	// wants; 0: as fast as there is less of them.
+	// ProportionalSpeed is the job's relative speed when limited to a GPU-proportional share of its
+	// node's CPUs and memory. If zero, speed scales linearly with the scarcer resource.
 	ProportionalSpeed float64
 }
 
-// MinGPUs and Most are the limits of how many GPUs the job can use.
+// MinGPUs returns the smallest number of GPUs the job can run on.
 func (j *Job) MinGPUs() int {
 	if j.Min > 0 {
 		return j.Min
@@ -46,63 +47,66 @@ func (j *Job) MinGPUs() int {
 	return j.GPUs
 }
 
-// MaxGPUs is the largest number of GPUs that the job can use.
+// MaxGPUs returns the largest number of GPUs the job can use.
 func (j *Job) MaxGPUs() int { return max(j.Max, j.GPUs) }
 
-// JobState is a job that has arrived. Schedulers read it; the simulation alone changes it.
+// JobState is the runtime state of a submitted job. Schedulers must not modify it.
 type JobState struct {
 	*Job
-	// Alloc is the job's GPUs by rank, nil while it waits.
+	// Alloc holds the job's GPUs, indexed by rank. It is nil unless the job is running.
 	Alloc []GPU
-	// Since is when it got these, or began to wait.
+	// Since is the time of the job's arrival or of the last change to Alloc.
 	Since Time
-	// Started is when it first ran, -1 before.
+	// Started is the time of the first start, or -1 if the job has not started.
 	Started Time
-	// Preemptions is how often it lost its GPUs before its end, and Moves how often it got others instead.
+	// Preemptions counts how often the job was requeued, including after failures. Migrations
+	// counts how often it was moved or resized.
 	Preemptions, Migrations int
 	Ended                   bool
-	// Speed is how fast the scheduler lets it go with what it has beside GPUs, of what it could; see [Decision].
+	// Speed is the relative speed set by the scheduler; see [Decision].
 	Speed float64
 
 	now             *Time
-	seq             int  // in the order of submission
-	runTime         Time // with GPUs, before Since
-	gpuTime         Time // the same times the number of GPUs
-	done            Time // work, at from
-	target          Time // so much of it will be done
-	rateSince       Time // since when it goes at its pace
-	rate            Rate // with Share
-	baseRate        Rate // without
-	networkOverhead Time // of its GPUs, that the network took
-	version         int  // of its next event
+	seq             int  // position in submission order
+	runTime         Time // run time accumulated before Since
+	gpuTime         Time // GPU time accumulated before Since
+	done            Time // work completed before rateSince
+	target          Time // work at which the job completes
+	rateSince       Time // start of the interval to which rate applies
+	rate            Rate // baseRate scaled by Speed
+	baseRate        Rate // rate given by the cost model
+	networkOverhead Time // GPU time lost relative to the ideal placement
+	version         int  // incremented to invalidate queued events
 	progress        Progress
 }
 
-// Rate is work by time.
+// Rate is a job's speed, expressed as the fraction Work/Time. A job with rate 1 completes in
+// [Job.Duration].
 type Rate struct{ Work, Time int64 }
 
-// scaled is such a part of p, up to 1, as exactly as numbers can say it.
+// scaled returns p multiplied by share, which must be at most 1. It first expands the fraction to
+// minimize rounding error.
 func (p Rate) scaled(share float64) Rate {
 	k := (1 << 62) / max(p.Work, p.Time)
 	return Rate{int64(float64(p.Work*k) * share), p.Time * k}
 }
 
-// Progress is how a job advances that is not described by Work alone.
+// Progress is a progress model for a job whose speed varies during training.
 type Progress interface {
-	// Place tells it which GPUs the job has from now on, and for how long it cannot go on there.
+	// Place sets the job's allocation; nil stops the job. Training resumes after the launch delay.
 	Place(now Time, alloc []GPU, launch Time)
-	// Advance brings it up to now. It says when the job has ended, if it has.
+	// Advance updates the model to now and reports whether, and when, the job completed.
 	Advance(now Time) (end Time, ended bool)
-	// Next is when it wants to be advanced again; Never while the job waits.
+	// Next returns the time of the next call to Advance, or Never if the job is waiting.
 	Next(now Time) Time
-	// Remaining is how long the job would still run with the GPUs that it asks for.
+	// Remaining estimates the remaining run time on the requested number of GPUs.
 	Remaining() Time
 }
 
-// Waiting says that the job has no GPUs.
+// Waiting reports whether the job has no GPUs.
 func (a *JobState) Waiting() bool { return a.Alloc == nil }
 
-// RunTime is for how long the job has had GPUs.
+// RunTime returns the total time for which the job has held GPUs.
 func (a *JobState) RunTime() Time {
 	if a.Waiting() {
 		return a.runTime
@@ -110,7 +114,7 @@ func (a *JobState) RunTime() Time {
 	return a.runTime + *a.now - a.Since
 }
 
-// GPUTime is its GPUs' time.
+// GPUTime returns the job's attained service: its run time weighted by its GPU count.
 func (a *JobState) GPUTime() Time {
 	if a.Waiting() {
 		return a.gpuTime
@@ -118,10 +122,10 @@ func (a *JobState) GPUTime() Time {
 	return a.gpuTime + (*a.now-a.Since)*Time(len(a.Alloc))
 }
 
-// WaitTime is for how long it has been without GPUs, in all.
+// WaitTime returns the total time the job has spent queued.
 func (a *JobState) WaitTime() Time { return *a.now - a.Submit - a.RunTime() }
 
-// Done is how much of Work is done.
+// Done returns the completed portion of Duration.
 func (a *JobState) Done() Time {
 	if a.Waiting() || *a.now <= a.rateSince {
 		return a.done
@@ -129,7 +133,7 @@ func (a *JobState) Done() Time {
 	return min(a.target, a.done+scale(*a.now-a.rateSince, a.rate.Work, a.rate.Time, false))
 }
 
-// Remaining is how much of Work is left.
+// Remaining returns the remaining run time with the ideal placement.
 func (a *JobState) Remaining() Time {
 	if a.progress != nil {
 		return a.progress.Remaining()
@@ -137,10 +141,10 @@ func (a *JobState) Remaining() Time {
 	return a.Duration - a.Done()
 }
 
-// Progress is how the job advances, if its costs say so, else nil.
+// Progress returns the job's progress model, or nil if it has none.
 func (a *JobState) Progress() Progress { return a.progress }
 
-// Slowdown is how many times as long a step takes on the job's GPUs as in the best place. It is 1 while it waits.
+// Slowdown returns the inverse of the job's current rate, or 1 if the job is waiting.
 func (a *JobState) Slowdown() float64 {
 	if a.Waiting() || a.rate.Work == 0 {
 		return 1
@@ -148,7 +152,7 @@ func (a *JobState) Slowdown() float64 {
 	return float64(a.rate.Time) / float64(a.rate.Work)
 }
 
-// endTime is when the job will have done its work at its pace.
+// endTime returns the time at which the job completes at its current rate.
 func (a *JobState) endTime() Time {
 	if a.rate.Work <= 0 {
 		return Never
@@ -156,7 +160,7 @@ func (a *JobState) endTime() Time {
 	return a.rateSince + scale(a.target-a.done, a.rate.Time, a.rate.Work, true)
 }
 
-// scale is t·by/per without rounding in between, rounded down or up.
+// scale returns t*num/den, rounded down or up. It uses a 128-bit product and saturates at Never/2.
 func scale(t Time, num, den int64, up bool) Time {
 	if num == den {
 		return t

@@ -8,41 +8,43 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// GPU is the number of a GPU in the cluster: those of a node follow one another.
+// GPU is a cluster-wide GPU index. The GPUs of a node have consecutive indexes.
 type GPU int32
 
-// Node is a machine.
+// Node describes one machine.
 type Node struct {
 	Name string
-	// Location is the domains that the node is in, from the outermost, as in "spine0/rack7".
+	// Location is the path of the node's topology domains, outermost first, such as "spine0/rack7".
 	Location string
 	GPUs     int    // at most 64
-	Type     string // of the GPUs; "": any
-	// CPUs and MemoryGB are what jobs on the node share beside the GPUs; 0: nobody counts them.
+	Type     string // GPU type; optional
+	// CPUs and MemoryGB are the node's host resources. Zero means unlimited.
 	CPUs, MemoryGB float64
-	NICs           int // network cards; 0 is 1
-	// Links are the bandwidths in GB/s between the node's GPUs; nil: all are alike.
+	NICs           int // number of NICs; defaults to 1
+	// Links is the GPU-to-GPU bandwidth matrix in GB/s. Nil means uniform bandwidth.
 	Links [][]float64
 }
 
-// Cluster is machines and what leads from one to another. It does not change; nodes may be away for a time, see [Change].
+// Cluster is an immutable set of nodes and their network topology. Use [Change] to take nodes
+// offline during a simulation.
 type Cluster struct {
 	Nodes    []Node
 	Topology *placement.Topology
-	first    []GPU // by node, and one past the last
+	first    []GPU // first GPU of each node, followed by the total GPU count
 	node     []int32
 }
 
-// New makes a Cluster. levels are those of [placement.NewTopology]: the node, what there is between, and the whole cluster.
+// New returns a cluster that retains nodes. As in [placement.NewTopology], levels are ordered from
+// the node to the whole cluster.
 func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 	c := &Cluster{Nodes: nodes, first: make([]GPU, 0, len(nodes)+1)}
 	topoNodes := make([]placement.Node, len(nodes))
 	for i, n := range nodes {
 		if n.GPUs < 0 || n.GPUs > 64 {
-			return nil, fmt.Errorf("cluster: node %s has %d GPUs; want 0 to 64", n.Name, n.GPUs)
+			return nil, fmt.Errorf("sim: node %s has %d GPUs; want 0 to 64", n.Name, n.GPUs)
 		}
 		if n.Links != nil && (len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
-			return nil, fmt.Errorf("cluster: node %s has %d GPUs, and links that are not %[2]d lists of %[2]d numbers", n.Name, n.GPUs)
+			return nil, fmt.Errorf("sim: node %s has %d GPUs, so links must be a %[2]dx%[2]d matrix", n.Name, n.GPUs)
 		}
 		topoNodes[i] = placement.Node{Name: n.Name, Location: n.Location, Slots: n.GPUs, NICs: n.NICs}
 		c.first = append(c.first, GPU(len(c.node)))
@@ -56,19 +58,19 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 	return c, err
 }
 
-// FlatNetwork are the levels of a cluster whose nodes have 10 GB/s within, and a network card of that many Gbit/s each on a switch that all
-// share.
+// FlatNetwork returns the topology levels of nodes attached to one switch at gbitPerS Gbit/s.
+// Intra-node bandwidth is 10 GB/s or the NIC bandwidth, whichever is higher.
 func FlatNetwork(gbitPerS float64) []placement.Level {
 	return []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: max(10, gbitPerS/8)}, {Name: "cluster", LatencyUS: 50, GBPerS: gbitPerS / 8}}
 }
 
-// MaxNodes is how many a cluster can have that is described in a few words.
+// MaxNodes limits the size of clusters built by [Uniform] or parsed from a description.
 const MaxNodes = 100_000
 
-// Uniform is a cluster of nodes that are alike.
+// Uniform returns a cluster of identical nodes named n0, n1, and so on.
 func Uniform(nodes, gpus int, levels []placement.Level) (*Cluster, error) {
 	if nodes < 1 || nodes > MaxNodes || gpus < 1 {
-		return nil, fmt.Errorf("cluster: %d nodes of %d GPUs; want 1 to %d nodes, and GPUs", nodes, gpus, MaxNodes)
+		return nil, fmt.Errorf("sim: got %d nodes of %d GPUs; want 1 to %d nodes with at least 1 GPU each", nodes, gpus, MaxNodes)
 	}
 	all := make([]Node, nodes)
 	for i := range all {
@@ -77,19 +79,19 @@ func Uniform(nodes, gpus int, levels []placement.Level) (*Cluster, error) {
 	return New(levels, all)
 }
 
-// GPUs is how many there are.
+// GPUs returns the total number of GPUs.
 func (c *Cluster) GPUs() int { return len(c.node) }
 
-// NodeOf is the index of a GPU's node.
+// NodeOf returns the index of the node that contains g.
 func (c *Cluster) NodeOf(g GPU) int { return int(c.node[g]) }
 
-// FirstGPU is the first GPU of a node.
+// FirstGPU returns the lowest-numbered GPU of a node.
 func (c *Cluster) FirstGPU(node int) GPU { return c.first[node] }
 
-// NodeCount is so many GPUs of a node.
+// NodeCount is a number of GPUs on one node.
 type NodeCount struct{ Node, GPUs int }
 
-// CountByNode counts GPUs by node. Nodes are in the order in which the GPUs come to them.
+// CountByNode counts the GPUs of an allocation per node, in order of first appearance.
 func (c *Cluster) CountByNode(alloc []GPU) (spots []NodeCount) {
 	for _, g := range alloc {
 		n := c.NodeOf(g)
@@ -103,7 +105,7 @@ func (c *Cluster) CountByNode(alloc []GPU) (spots []NodeCount) {
 	return spots
 }
 
-// placementOf appends the nodes of GPUs to p.
+// placementOf appends the node index of each GPU to p.
 func (c *Cluster) placementOf(p placement.Placement, gpus []GPU) placement.Placement {
 	for _, g := range gpus {
 		p = append(p, int(c.node[g]))
@@ -111,10 +113,10 @@ func (c *Cluster) placementOf(p placement.Placement, gpus []GPU) placement.Place
 	return p
 }
 
-// Pool is the GPUs that are free. Schedulers try placements on a copy.
+// Pool is a set of free GPUs. Schedulers plan allocations on the copy returned by [View.Free].
 type Pool struct {
 	c     *Cluster
-	free  []uint64 // by node: a bit for each GPU
+	free  []uint64 // one bitmap per node
 	total int
 }
 
@@ -133,26 +135,27 @@ func (r *Pool) set(from *Pool) {
 	r.free = append(r.free[:0], from.free...)
 }
 
-// Clone is a copy.
+// Clone returns an independent copy of r.
 func (r *Pool) Clone() *Pool {
 	c := &Pool{}
 	c.set(r)
 	return c
 }
 
-// Total is how many GPUs are free.
+// Total returns the number of free GPUs.
 func (r *Pool) Total() int { return r.total }
 
-// OnNode is how many are free on a node.
+// OnNode returns the number of free GPUs on a node.
 func (r *Pool) OnNode(node int) int { return bits.OnesCount64(r.free[node]) }
 
-// Contains says that a GPU is free.
+// Contains reports whether g is free.
 func (r *Pool) Contains(g GPU) bool {
 	n := r.c.node[g]
 	return r.free[n]>>(g-r.c.first[n])&1 == 1
 }
 
-// Pick appends n free GPUs of a node to gpus, the first ones, and takes them.
+// Pick removes a node's n lowest-numbered free GPUs from the pool and appends them to gpus. The
+// node must have at least n free GPUs.
 func (r *Pool) Pick(gpus []GPU, node, n int) []GPU {
 	for range n {
 		i := bits.TrailingZeros64(r.free[node])
@@ -163,7 +166,7 @@ func (r *Pool) Pick(gpus []GPU, node, n int) []GPU {
 	return gpus
 }
 
-// Take takes GPUs that are free.
+// Take removes gpus from the pool. All of them must be free.
 func (r *Pool) Take(gpus []GPU) {
 	for _, g := range gpus {
 		n := r.c.node[g]
@@ -172,7 +175,7 @@ func (r *Pool) Take(gpus []GPU) {
 	r.total -= len(gpus)
 }
 
-// Release gives GPUs back.
+// Release returns gpus to the pool. None of them may already be free.
 func (r *Pool) Release(gpus []GPU) {
 	for _, g := range gpus {
 		n := r.c.node[g]

@@ -6,34 +6,35 @@ import (
 	"gonum.org/v1/gonum/stat"
 )
 
-// JobResult is what became of a job.
+// JobResult holds the metrics of a completed job.
 type JobResult struct {
 	*Job
-	Start, End  Time // Start is the first one
-	GPUTime     Time // of its GPUs
+	Start, End  Time // first start and completion
+	GPUTime     Time // attained service
 	Preemptions int
-	Nodes       int // that it last ran on
-	// Slowdown is how many times as long it ran as it would have in the best place.
+	Nodes       int // number of nodes in the final allocation
+	// Slowdown is the ratio of the GPU time used to the GPU time needed with the ideal placement.
 	Slowdown float64
 }
 
-// JCT is the time from submission to end, which the literature calls job completion time.
+// JCT returns the job completion time: the time from submission to completion.
 func (o *JobResult) JCT() Time { return o.End - o.Submit }
 
-// Result is what came out of a simulation.
+// Result is the output of a simulation.
 type Result struct {
-	// Jobs are those that have ended, in the order of their numbers.
+	// Jobs lists the completed jobs, sorted by ID.
 	Jobs []JobResult
-	GPUs int // of the cluster
+	GPUs int // cluster size
 	End  Time
-	// GPUSeconds is for how many seconds GPUs had a job, all together, and Lost the part of it that the network took beyond what it takes in the
-	// best places. A large cluster has more of them in a year than a Time can hold.
+	// GPUSeconds is the total allocated GPU time. LostGPUSeconds is the portion lost to
+	// communication beyond that of ideal placements. They are floats because a year on a large
+	// cluster overflows Time.
 	GPUSeconds, LostGPUSeconds float64
 	Preemptions                int
-	SchedulerCalls             int // of the scheduler
+	SchedulerCalls             int
 }
 
-// accumulate counts the time until at.
+// accumulate adds the GPU time allocated between s.now and at.
 func (r *Result) accumulate(s *simulation, at Time) {
 	if len(s.running) > 0 {
 		busy := s.online.total - s.free.total
@@ -56,7 +57,7 @@ func (r *Result) finish(s *simulation) {
 	slices.SortFunc(r.Jobs, func(a, b JobResult) int { return a.ID - b.ID })
 }
 
-// Summary is a Result in a few numbers. Times are in seconds.
+// Summary holds the aggregate metrics of a simulation. Times are in seconds.
 type Summary struct {
 	Jobs          int     `json:"jobs"`
 	AvgJCT        float64 `json:"avg_jct_s"`
@@ -67,10 +68,10 @@ type Summary struct {
 	Makespan      float64 `json:"makespan_s"`
 	Preemptions   int     `json:"preemptions"`
 	Utilization   float64 `json:"utilization"`
-	LostToNetwork float64 `json:"lost_to_network"` // of the GPUs' busy time
+	LostToNetwork float64 `json:"lost_to_network"` // fraction of allocated GPU time
 }
 
-// Summary condenses r. Wait is until the first start.
+// Summary aggregates r. AvgWait is the mean queueing delay before a job's first start.
 func (r *Result) Summary() Summary {
 	s := Summary{Jobs: len(r.Jobs), Preemptions: r.Preemptions, Makespan: r.End.Seconds()}
 	if len(r.Jobs) == 0 {

@@ -6,34 +6,34 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Ring is costs by the model of package placement, which the library's tuner and its placement hints use, too: a step takes its
-// computation and an AllReduce on a ring of the job's ranks, in their order. Rings that pass the same card or uplink share it, each for the
-// part of its time in which it communicates when it is alone.
+// Ring is a cost model based on package placement. Each step consists of computation and a ring
+// AllReduce in rank order. Jobs that use the same NIC or uplink contend for it, each weighted by
+// the fraction of time it would spend communicating without contention.
 type Ring struct {
 	c            *Cluster
 	traffic      *placement.Traffic
 	rings        map[*JobState]*ring
-	jobsByUplink map[int][]*JobState // by way, see placement.Topology.Ways
+	jobsByUplink map[int][]*JobState // see placement.Topology.Uplinks
 	changed      []*JobState
 }
 
-// ring is a job's.
+// ring describes the traffic of one running job.
 type ring struct {
 	nodes     placement.Placement
 	uplinks   []int
-	dutyCycle float64 // of the job's time that it communicates
-	idealStep float64 // seconds of a step in the best place
+	dutyCycle float64 // fraction of time spent communicating
+	idealStep float64 // step time with the ideal placement, in seconds
 }
 
-// NewRing makes the costs of a cluster.
+// NewRing returns a cost model for one simulation of c.
 func NewRing(c *Cluster) *Ring {
 	return &Ring{c: c, traffic: c.Topology.NewTraffic(), rings: map[*JobState]*ring{}, jobsByUplink: map[int][]*JobState{}}
 }
 
-// Progress implements [Costs].
+// Progress implements [CostModel].
 func (r *Ring) Progress(*Job) Progress { return nil }
 
-// Speedup implements [Costs].
+// Speedup implements [CostModel].
 func (r *Ring) Speedup(j *Job, gpus int) float64 {
 	rate := float64(gpus) / float64(j.GPUs)
 	if j.Bytes == 0 {
@@ -42,7 +42,7 @@ func (r *Ring) Speedup(j *Job, gpus int) float64 {
 	return rate * stepTime(j, r.c.Topology.MinAllReduce(j.GPUs, j.Bytes)) / stepTime(j, r.c.Topology.MinAllReduce(gpus, j.Bytes))
 }
 
-// Update implements [Costs].
+// Update implements [CostModel].
 func (r *Ring) Update(jobs []*JobState) []*JobState {
 	r.changed = append(r.changed[:0], jobs...)
 	for _, a := range jobs {
@@ -74,13 +74,13 @@ func (r *Ring) Update(jobs []*JobState) []*JobState {
 	return r.changed
 }
 
-// stepTime is how many seconds a step of j's takes with an AllReduce that takes that long.
+// stepTime returns j's step time for a given AllReduce time, both in seconds.
 func stepTime(j *Job, allReduce float64) float64 {
 	p := placement.Job{StepS: j.Step.Seconds(), Overlap: j.Overlap}
 	return p.StepTime(allReduce)
 }
 
-// Rate implements [Costs].
+// Rate implements [CostModel].
 func (r *Ring) Rate(a *JobState) Rate {
 	work, time := int64(len(a.Alloc)), int64(a.GPUs)
 	n := r.rings[a]
@@ -94,5 +94,5 @@ func (r *Ring) Rate(a *JobState) Rate {
 	return Rate{work * nanoseconds(n.idealStep), time * nanoseconds(step)}
 }
 
-// nanoseconds is at least 1.
+// nanoseconds converts seconds to nanoseconds, with a minimum of 1.
 func nanoseconds(seconds float64) int64 { return max(1, int64(seconds*1e9)) }

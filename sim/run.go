@@ -8,79 +8,86 @@ import (
 	"slices"
 )
 
-// Config is a simulation.
+// Config configures a simulation. Cluster and Scheduler are required.
 type Config struct {
 	Cluster    *Cluster
 	Scheduler  Scheduler
-	Costs      CostModel // nil: the network takes no time
+	Costs      CostModel // if nil, communication is free
 	Submitters []Submitter
 	Changes    []Change
-	// Quantum is the time of a round if the end of a job is noticed only when a round ends, as in simulators that look every few minutes.
+	// Quantum, if positive, rounds completion times up to a multiple of itself, as in round-based
+	// simulators.
 	Quantum Time
-	// Until ends the simulation although jobs are left; 0: it ends with the last job.
+	// Until, if positive, stops the simulation at that time even if jobs remain.
 	Until Time
 	Seed  uint64
-	// Observe hears of every event; nil: nobody does.
+	// Observe, if non-nil, is called for every event.
 	Observe func(Event)
-	// Explain hears why the job ExplainID waits, whenever its scheduler looks at it.
+	// Explain, if non-nil, receives the scheduler's reasons for keeping job ExplainID queued.
 	Explain   func(at Time, reason string)
 	ExplainID int
 }
 
-// Submitter submits jobs. It is called at the beginning, and again at the time that it returned; Never: not any more. It sees how the
-// simulation goes. Jobs begin to count when they are submitted: their Submit is the time of the call, or before.
+// A Submitter supplies jobs. It is called at time zero and then at each time it returns, until it
+// returns Never. The jobs arrive at the time of the call; their completion times are measured from
+// [Job.Submit].
 type Submitter func(v *View) (jobs []*Job, next Time)
 
-// Change is something that happens to machines or jobs.
+// Change is a scheduled failure or recovery.
 type Change struct {
 	At   Time
 	Node string
-	GPU  int // of the node, from 0; -1: all of them
-	// Up says that they are there from now on. Nodes whose first change is this one are not there before.
+	GPU  int // index within the node, or -1 for all of its GPUs
+	// Up brings the GPUs online instead of taking them offline. If the first change listed for a
+	// node has Up set, those GPUs start offline.
 	Up bool
-	// Job is a job one of whose ranks fails, in place of machines: it begins again where it was.
+	// Job, if Node is empty, is the ID of a job that loses a rank. The job is requeued and keeps
+	// its progress.
 	Job int
 }
 
-// Event is something that happened.
+// Event reports a state change to [Config.Observe].
 type Event struct {
-	At   Time
-	Type string // submit, start, stop, end, fail, up or down; start also for GPUs in place of others
+	At Time
+	// Type is "submit", "start", "stop" (preemption), "end" or "fail" for jobs, and "up" or "down"
+	// for nodes. A migration is reported as another "start".
+	Type string
 	Job  *JobState
 	GPUs []GPU
 	Node string
 }
 
-// maxIdleCalls is how often a scheduler may look in vain when no other event is to come.
+// maxIdleCalls limits consecutive scheduler calls that decide nothing while no events are pending.
 const maxIdleCalls = 1000
 
-// simulation is a run.
+// simulation is the state of one run.
 type simulation struct {
 	c                *Config
 	now              Time
 	events           eventQueue
 	view             View
-	free             *Pool       // that is free and there
-	online           *Pool       // whose free GPUs are those that there are
-	arrived          []*JobState // since the scheduler asked
+	free             *Pool       // online GPUs that are not allocated
+	online           *Pool       // online GPUs, allocated or not
+	arrived          []*JobState // submitted since the last View.Arrived
 	waiting          []*JobState
 	running          []*JobState
 	jobs             map[int]*JobState
 	rand             *rand.Rand
-	submitted        int // of jobs submitted
+	submitted        int // number of jobs submitted
 	activeSubmitters int // submitters that will be called again
 	wake             Time
 	moved            []*JobState
 
-	totalJCT Time // of those that have ended, together
+	totalJCT Time // sum over completed jobs
 	result   *Result
 }
 
-// ErrStuck means that jobs wait that nobody will ever run.
-var ErrStuck = errors.New("jobs wait, and nothing will happen any more")
+// ErrStuck indicates that jobs are queued but no future event can start them.
+var ErrStuck = errors.New("queued jobs can never be scheduled")
 
-// Run simulates until all jobs have ended. Errors are those of the scheduler, which has given away what is not free, ErrStuck, and ctx's.
-// The Result has what was known until then.
+// Run simulates until all jobs complete or c.Until is reached. If the scheduler fails or makes an
+// invalid decision, jobs are stuck ([ErrStuck]), or ctx is canceled, Run returns a partial result
+// along with the error. The result is nil if c.Changes is invalid.
 func Run(ctx context.Context, c Config) (*Result, error) {
 	if c.Costs == nil {
 		c.Costs = &Constant{Cluster: c.Cluster}
@@ -96,7 +103,7 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	return s.result, err
 }
 
-// prepare puts the first events on the heap, and takes away the nodes that come later.
+// prepare queues the initial events and takes GPUs that join later offline.
 func (s *simulation) prepare() error {
 	s.activeSubmitters = len(s.c.Submitters)
 	for i := range s.c.Submitters {
@@ -107,7 +114,7 @@ func (s *simulation) prepare() error {
 		if ch.Node != "" {
 			n := slices.IndexFunc(s.c.Cluster.Nodes, func(n Node) bool { return n.Name == ch.Node })
 			if n < 0 || ch.GPU >= s.c.Cluster.Nodes[n].GPUs {
-				return fmt.Errorf("cluster: a change of node %q, GPU %d (-1: all), which there is not", ch.Node, ch.GPU)
+				return fmt.Errorf("sim: change refers to an unknown node or GPU (node %q, GPU %d)", ch.Node, ch.GPU)
 			}
 			if ch.Up && !first[ch.Node] {
 				s.takeOffline(s.gpusOf(&ch))
@@ -120,7 +127,7 @@ func (s *simulation) prepare() error {
 }
 
 func (s *simulation) run(ctx context.Context) error {
-	idleCalls := 0 // calls of the scheduler that changed nothing while nothing else was to come
+	idleCalls := 0
 	for iter := 0; s.activeSubmitters+len(s.waiting)+len(s.running) > 0 && (s.events.pending() > 0 || s.wake < Never); iter++ {
 		if iter%1024 == 0 && ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -150,10 +157,10 @@ func (s *simulation) run(ctx context.Context) error {
 		s.result.SchedulerCalls++
 		decisions, wake := s.c.Scheduler.Schedule(&s.view)
 		if f, ok := s.c.Scheduler.(Failer); ok && f.Err() != nil {
-			return fmt.Errorf("cluster: %w", f.Err())
+			return fmt.Errorf("sim: %w", f.Err())
 		}
 		if wake <= at {
-			return fmt.Errorf("cluster: the scheduler wants to be called at %v, which is not later than now, %v", wake, at)
+			return fmt.Errorf("sim: scheduler requested a wakeup at %v; want a time after %v", wake, at)
 		}
 		s.wake = wake
 		if err := s.apply(decisions); err != nil {
@@ -162,16 +169,16 @@ func (s *simulation) run(ctx context.Context) error {
 		if idleCalls++; len(decisions) > 0 || s.events.pending() > 0 {
 			idleCalls = 0
 		} else if idleCalls > maxIdleCalls {
-			break // it looks again and again, and nothing will ever be different
+			break // the scheduler is polling without making progress
 		}
 	}
 	if len(s.waiting) > 0 {
-		return fmt.Errorf("cluster: %w: %d of them, the first is job %d, which wants %d GPUs", ErrStuck, len(s.waiting), s.waiting[0].ID, s.waiting[0].GPUs)
+		return fmt.Errorf("sim: %w: %d queued, starting with job %d (%d GPUs)", ErrStuck, len(s.waiting), s.waiting[0].ID, s.waiting[0].GPUs)
 	}
 	return nil
 }
 
-// handle handles one event. It says whether there is something to decide.
+// handle processes one event and reports whether the scheduler must run.
 func (s *simulation) handle(e event) bool {
 	switch e.kind {
 	case jobEvent:
@@ -207,7 +214,7 @@ func (s *simulation) submit(j *Job) {
 	s.emit("submit", a, nil)
 }
 
-// advance ends a job whose work is done, or lets it go on.
+// advance handles a job event. It completes the job or queues the job's next event.
 func (s *simulation) advance(a *JobState) (ended bool) {
 	end := s.now
 	if a.progress != nil {
@@ -227,7 +234,7 @@ func (s *simulation) advance(a *JobState) (ended bool) {
 	return true
 }
 
-// release takes a's GPUs from it.
+// release frees a's GPUs and invalidates its queued event.
 func (s *simulation) release(a *JobState) {
 	s.updateProgress(a)
 	a.runTime, a.gpuTime = a.RunTime(), a.GPUTime()
@@ -236,7 +243,7 @@ func (s *simulation) release(a *JobState) {
 	a.version++
 }
 
-// updateProgress writes down what a has done so far at its pace.
+// updateProgress credits a with the work done since a.rateSince.
 func (s *simulation) updateProgress(a *JobState) {
 	if a.Waiting() || s.now <= a.rateSince {
 		return
@@ -248,7 +255,8 @@ func (s *simulation) updateProgress(a *JobState) {
 	a.done, a.rateSince = done, s.now
 }
 
-// apply carries out decisions: first all that free GPUs.
+// apply executes decisions. All GPUs are released before any are allocated, so one job can take
+// over another's GPUs within the same batch.
 func (s *simulation) apply(decisions []Decision) error {
 	s.moved = s.moved[:0]
 	for _, d := range decisions {
@@ -281,7 +289,7 @@ func (s *simulation) apply(decisions []Decision) error {
 		}
 		for _, g := range d.Alloc {
 			if !s.free.Contains(g) {
-				return fmt.Errorf("cluster: the scheduler gives job %d GPU %d, which is not free", a.ID, g)
+				return fmt.Errorf("sim: scheduler assigned GPU %d to job %d, but the GPU is not free", g, a.ID)
 			}
 			s.free.Take([]GPU{g})
 		}
@@ -306,7 +314,8 @@ func (s *simulation) apply(decisions []Decision) error {
 	return nil
 }
 
-// updateRates tells the costs who has moved, and plans the ends of all whom that concerns.
+// updateRates reports changed allocations to the cost model and recomputes the rates and completion
+// times of all affected jobs.
 func (s *simulation) updateRates(jobs []*JobState) {
 	if len(jobs) == 0 {
 		return
@@ -327,7 +336,7 @@ func (s *simulation) updateRates(jobs []*JobState) {
 	}
 }
 
-// scheduleEvent puts a's next event on the heap.
+// scheduleEvent queues a's next event and invalidates the previous one.
 func (s *simulation) scheduleEvent(a *JobState) {
 	a.version++
 	at := Never
@@ -345,7 +354,7 @@ func (s *simulation) emit(eventType string, a *JobState, alloc []GPU) {
 	}
 }
 
-// insert puts a where it belongs among jobs by the order of submission, and remove takes it out.
+// insert adds a to jobs, which is sorted in submission order.
 func insert(jobs []*JobState, a *JobState) []*JobState {
 	i, _ := slices.BinarySearchFunc(jobs, a.seq, func(b *JobState, n int) int { return b.seq - n })
 	return slices.Insert(jobs, i, a)

@@ -2,73 +2,78 @@ package sim
 
 import "math/rand/v2"
 
-// Scheduler decides who runs where. Package policy makes one of small functions; any other Go code can be one, too.
+// A Scheduler allocates GPUs to jobs. Package policy builds schedulers from reusable components.
 type Scheduler interface {
-	// Schedule is called when jobs have come or ended, when machines have changed, and at the time that it asked for with the last call. It
-	// returns what is to change, and when it wants to be called if nothing happens before; Never: not at all.
+	// Schedule is called after arrivals, completions, failures and recoveries, and at the wakeup
+	// time returned by the previous call, provided that unfinished jobs exist. It returns
+	// allocation changes and the next wakeup time, which must be in the future or Never.
 	Schedule(v *View) ([]Decision, Time)
 }
 
-// Terminator is a Scheduler that ends jobs before their work is done.
+// Terminator is an optional interface for schedulers that stop jobs early.
 type Terminator interface {
-	// StopFraction is after which part of its work j ends, up to 1.
+	// StopFraction returns the fraction of j's work, at most 1, after which j completes.
 	StopFraction(j *Job) float64
 }
 
-// Failer is a Scheduler that can fail, as one in another process can.
+// Failer is an optional interface for schedulers that can fail, such as remote ones.
 type Failer interface {
-	// Err is why it cannot go on; the simulation ends with it.
+	// Err is checked after each call to Schedule. A non-nil error aborts the simulation.
 	Err() error
 }
 
-// Decision gives a job GPUs, or others than before, or takes them away.
+// A Decision starts, migrates, resizes or preempts a job.
 type Decision struct {
 	Job   *JobState
-	Alloc []GPU // by rank; nil: the job waits
-	// Delay is how long the job needs before it goes on there, and holds the GPUs.
+	Alloc []GPU // GPUs indexed by rank; nil preempts the job
+	// Delay is the startup overhead, during which the job holds its GPUs but makes no progress.
 	Delay Time
-	// Speed is how fast the job can go with what it has beside its GPUs, such as processors, of what Work assumes; 0 is 1.
+	// Speed scales the job's rate, for example to model a shortage of CPUs. It must be at most 1.
+	// Zero means 1 for a new allocation and no change otherwise.
 	Speed float64
 }
 
-// View is what schedulers and submitters see. They change nothing in it.
+// View exposes the simulation state to schedulers and submitters, which must not modify it.
 type View struct {
 	s       *simulation
 	scratch Pool
 	arrived []*JobState
 }
 
-// Now is the time.
+// Now returns the current simulated time.
 func (v *View) Now() Time { return v.s.now }
 
-// Cluster is the machines.
+// Cluster returns the simulated cluster.
 func (v *View) Cluster() *Cluster { return v.s.c.Cluster }
 
-// Arrived are the jobs that have been submitted since the last call of Arrived.
+// Arrived returns the jobs submitted since the previous call. The slice is valid until the next
+// call.
 func (v *View) Arrived() []*JobState {
 	v.arrived, v.s.arrived = v.s.arrived, v.arrived[:0]
 	return v.arrived
 }
 
-// Waiting are the jobs without GPUs, in the order in which they were submitted. The slice is valid until the function returns.
+// Waiting returns the queued jobs in submission order. The slice is valid until the calling
+// scheduler or submitter returns.
 func (v *View) Waiting() []*JobState { return v.s.waiting }
 
-// Running are those with GPUs, in the same order.
+// Running is like [View.Waiting] but returns the running jobs.
 func (v *View) Running() []*JobState { return v.s.running }
 
-// Free is a copy of what is free, for the caller to try placements in. It is valid until the next call.
+// Free returns a copy of the pool of free GPUs. The caller may modify it; the next call overwrites
+// it.
 func (v *View) Free() *Pool {
 	v.scratch.set(v.s.free)
 	return &v.scratch
 }
 
-// GPUs is how many there are now, free or not: others have failed, or are still to come.
+// GPUs returns the number of online GPUs, including allocated ones.
 func (v *View) GPUs() int { return v.s.online.Total() }
 
-// NodeGPUs is how many of them a node has.
+// NodeGPUs returns the number of online GPUs on a node.
 func (v *View) NodeGPUs(node int) int { return v.s.online.OnNode(node) }
 
-// Ended is how many jobs have ended, and their mean time from submission to end.
+// Ended returns the number of completed jobs and their mean job completion time.
 func (v *View) Ended() (jobs int, mean Time) {
 	if jobs = len(v.s.result.Jobs); jobs == 0 {
 		return 0, 0
@@ -76,13 +81,14 @@ func (v *View) Ended() (jobs int, mean Time) {
 	return jobs, v.s.totalJCT / Time(jobs)
 }
 
-// Rand is the simulation's source of random numbers.
+// Rand returns the simulation's random number generator, seeded with [Config.Seed].
 func (v *View) Rand() *rand.Rand { return v.s.rand }
 
-// Explaining says that somebody wants to know why a job waits.
+// Explaining reports whether explanations were requested for a. Use it to avoid formatting reasons
+// that would be discarded.
 func (v *View) Explaining(a *JobState) bool { return v.s.c.Explain != nil && a.ID == v.s.c.ExplainID }
 
-// Explain says why a job waits. It costs nothing where nobody asks.
+// Explain reports why a is still queued. It does nothing unless [View.Explaining] is true.
 func (v *View) Explain(a *JobState, reason string) {
 	if v.Explaining(a) {
 		v.s.c.Explain(v.Now(), reason)

@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/report"
 )
 
-// compareOptions is what "ringsim compare" takes.
+// compareOptions holds the flags of "ringsim compare".
 type compareOptions struct {
 	scenario
 	policies []string
@@ -27,22 +27,28 @@ type compareOptions struct {
 	plot     string
 }
 
+const compareHelp = `Simulates every combination of policy and hint level with several seeds.
+Reports the reduction in mean job completion time (JCT) relative to the first
+hint level, paired by seed, with its 95% confidence interval.
+
+Overload is not detected: check that results hold with more jobs. No built-in
+placement waits to consolidate a job, so "none" is a weak baseline.`
+
 func compareCommand() *cobra.Command {
 	m := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
-	c, f := cli.Subcommand("compare", "simulate several schedulers and hints, and say what the hints are worth", `Simulates each scheduler with each kind of hints on the same jobs, with
-several seeds, and says how much less time jobs take with hints than without:
-the mean of the differences between runs with the same seed, and their 95 %
-interval.`, func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
-	f.Add("", "policy", "LIST", "fifo,las,tiresias", "schedulers, separated by commas", cli.Into(&m.policies, parsePolicies), policies.CompleteList)
-	f.Add("", "hints", "LIST", "none,order", "what they follow of the jobs' placement hints: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
-	f.Add("", "seeds", "N", "5", "how many times, each with other jobs", cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
-	f.Add("", "summary", "FILE", "", "every run, as JSON", cli.Into(&m.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
+	c, f := cli.Subcommand("compare", "compare scheduling policies and hint levels", compareHelp,
+		func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
+	f.Add("", "policy", "LIST", "fifo,las,tiresias", "comma-separated scheduling policies", cli.Into(&m.policies, parsePolicies), policies.CompleteList)
+	f.Add("", "hints", "LIST", "none,order", "comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
+	f.Add("", "seeds", "N", "5", "number of seeds per combination (1 with --trace)", cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
+	f.Add("", "summary", "FILE", "", "write the summary of every run as JSON", cli.Into(&m.summary, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "write a chart of mean JCT (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
 	m.addFlags(f)
 	return c
 }
 
-// parsePolicies reads policies, whose options have commas, too: tiresias,limits=325/720,las is two.
+// parsePolicies splits a comma-separated list of policies, keeping options with their policy. For
+// example, "tiresias,limits=325/720,las" has two elements.
 func parsePolicies(text string) (list []string, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		if strings.Contains(word, "=") && len(list) > 0 {
@@ -58,10 +64,10 @@ func (m *compareOptions) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if m.seeds < 1 || m.seeds > 1000 {
-		return cli.Usagef("--seeds %d: give 1 to 1000", m.seeds)
+		return cli.Usagef("--seeds %d: want 1 to 1000", m.seeds)
 	}
 	if m.trace != "" {
-		m.seeds = 1 // they are the same jobs each time
+		m.seeds = 1 // a trace has the same jobs for every seed
 	}
 	var all []report.Series
 	var files cli.OutputFiles
@@ -90,7 +96,7 @@ func (m *compareOptions) run(out io.Writer) error {
 	return errors.Join(report.WriteTable(out, all), files.Finish())
 }
 
-// simulate runs all, as many at a time as there are processors.
+// simulate runs all combinations, up to GOMAXPROCS at a time.
 func (m *compareOptions) simulate(ctx context.Context) ([]report.Series, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -125,7 +131,7 @@ func (m *compareOptions) simulate(ctx context.Context) ([]report.Series, error) 
 	return all, context.Cause(ctx)
 }
 
-// simulate is one simulation.
+// simulate runs the scenario under one policy.
 func (w *scenario) simulate(ctx context.Context, spec string) (*report.Run, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)

@@ -1,4 +1,4 @@
-// Command ringsim simulates clusters, jobs and schedulers.
+// Command ringsim simulates GPU cluster schedulers. See docs/SIMULATOR.md.
 package main
 
 import (
@@ -11,26 +11,25 @@ import (
 )
 
 const (
-	about = `Simulates a cluster, its jobs and its scheduler, and says what following
-placement hints is worth.
+	about = `Simulates a GPU cluster scheduler on a job trace or a synthetic workload.
 
-How fast a job goes follows from where its ranks are: a step takes its
-computation, and an AllReduce on the links that they share with others.`
+A job's speed depends on its placement: each training step consists of
+computation and a ring AllReduce over links shared with other jobs.`
 
 	examples = `ringsim run --cluster 32x4 --generate philly --policy tiresias
 ringsim run --cluster 32x4 --trace jobs.csv --policy fifo --why 17
 ringsim compare --policy fifo,las --hints none,order --seeds 5`
 
-	exitStatus = `0  the simulation has ended
-1  it has failed, or jobs are left that can never run
-2  the command line makes no sense`
+	exitStatus = `0  success
+1  the simulation failed, or some jobs can never be scheduled
+2  invalid arguments or input files`
 )
 
 func main() { os.Exit(run(os.Args[1:])) }
 
-// run is main with an exit status.
+// run executes the command and returns its exit status.
 func run(args []string) int {
-	root := &cobra.Command{Use: "ringsim", Short: "simulate clusters, jobs and schedulers", Long: about, Example: examples, Version: cli.VersionLine("ringsim"),
+	root := &cobra.Command{Use: "ringsim", Short: "simulate GPU cluster schedulers", Long: about, Example: examples, Version: cli.VersionLine("ringsim"),
 		Annotations: map[string]string{cli.ExitStatus: exitStatus}, Args: cli.NoArguments, SilenceErrors: true, SilenceUsage: true,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return cli.WriteErr(io.WriteString(c.OutOrStdout(), cli.HelpText(c)))

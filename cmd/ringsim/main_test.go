@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestMain makes the test's own program ringsim when a test starts it.
+// TestMain lets the test binary act as ringsim.
 func TestMain(m *testing.M) {
 	if os.Getenv("RINGSIM_TEST") != "" {
 		os.Exit(run(os.Args[1:]))
@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// ringsim runs the program in a folder of its own, in which other programs are not found.
+// ringsim runs the command in a temporary directory with no executables in PATH.
 func ringsim(t *testing.T, args ...string) (status int, stdout, stderr, dir string) {
 	t.Helper()
 	program, err := os.Executable()
@@ -35,12 +35,12 @@ func ringsim(t *testing.T, args ...string) (status int, stdout, stderr, dir stri
 	}
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
-	_ = cmd.Run() // the status says it
+	_ = cmd.Run() // callers check the exit status
 	require.NotNil(t, cmd.ProcessState)
 	return cmd.ProcessState.ExitCode(), out.String(), errOut.String(), cmd.Dir
 }
 
-// files are in each folder.
+// files holds the inputs written to each temporary directory.
 var files = map[string]string{
 	"jobs.csv":     "job_id,submit_s,duration_s,gpus\n7,0,100,4\n8,10,50,2\n9,20,1.5,1\n",
 	"long.csv":     "job_id,submit_s,duration_s,gpus\n1,0,36000,4\n2,3600,100,4\n",
@@ -55,9 +55,9 @@ var files = map[string]string{
 func TestJobs(t *testing.T) {
 	status, stdout, stderr, dir := ringsim(t, "run", "--cluster", "2x2", "--trace", "jobs.csv", "--jobs", "out.csv", "--summary", "out.json", "--plot", "out.svg", "--why", "8")
 	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "3 jobs ended in 2m30s, fifo, placement best-fit")
-	assert.Contains(t, stdout, "10s: job 8: it wants 2 GPUs, and none is free")
-	assert.Contains(t, stdout, "1m40s: job 8: gets 2 GPUs on n0")
+	assert.Contains(t, stdout, "3 jobs completed in 2m30s, policy fifo, placement best-fit")
+	assert.Contains(t, stdout, "10s: job 8: needs 2 GPUs, but none are free")
+	assert.Contains(t, stdout, "1m40s: job 8: started with 2 GPUs on n0")
 
 	text, err := os.ReadFile(filepath.Join(dir, "out.csv"))
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func TestJobs(t *testing.T) {
 
 	text, err = os.ReadFile(filepath.Join(dir, "out.svg"))
 	require.NoError(t, err)
-	assert.Contains(t, string(text), "that jobs want")
+	assert.Contains(t, string(text), "requested")
 
 	var summary map[string]any
 	text, err = os.ReadFile(filepath.Join(dir, "out.json"))
@@ -83,7 +83,6 @@ func TestJobs(t *testing.T) {
 	}
 }
 
-// TestDeterministicEvents: the same seed gives the same events, another one others.
 func TestDeterministicEvents(t *testing.T) {
 	events := func(seed int) string {
 		status, _, stderr, dir := ringsim(t, "run", "--generate", "multi,jobs=200", "--policy", "tiresias", "--hints", "wait", "--events", "log", "--seed", fmt.Sprint(seed))
@@ -97,7 +96,8 @@ func TestDeterministicEvents(t *testing.T) {
 	assert.NotEqual(t, events(1), events(2))
 }
 
-// TestTraceWithoutMessageSizes: who has a trace that says nothing of the network hears it, and can have it count.
+// TestTraceWithoutMessageSizes checks the warning for such a trace, and that --model adds
+// communication costs.
 func TestTraceWithoutMessageSizes(t *testing.T) {
 	lost := func(args ...string) (fraction float64, stderr string) {
 		status, _, stderr, dir := ringsim(t, append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, args...)...)
@@ -112,7 +112,7 @@ func TestTraceWithoutMessageSizes(t *testing.T) {
 	}
 	fraction, stderr := lost()
 	assert.Zero(t, fraction)
-	assert.Contains(t, stderr, "--model mixed has them train common models")
+	assert.Contains(t, stderr, "use --model mixed")
 	fraction, stderr = lost("--model", "vgg16", "--placement", "spread", "--gbit", "1")
 	assert.Greater(t, fraction, 0.1)
 	assert.NotContains(t, stderr, "--model")
@@ -123,15 +123,15 @@ func TestTraceWithoutMessageSizes(t *testing.T) {
 func TestNodeFailure(t *testing.T) {
 	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "cluster.yaml", "--trace", "jobs.csv", "--why", "7")
 	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "30s: job 7: loses a rank")
-	assert.Contains(t, stdout, "1m10s: job 7: gets 4 GPUs on a0, a1")
+	assert.Contains(t, stdout, "30s: job 7: requeued after a rank failure")
+	assert.Contains(t, stdout, "1m10s: job 7: started with 4 GPUs on a0, a1")
 }
 
-// TestRounds: a policy that counts service does so in rounds, too.
+// TestRounds checks that Tiresias still tracks attained service with --round.
 func TestRounds(t *testing.T) {
 	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "1x4", "--trace", "long.csv", "--policy", "tiresias", "--round", "7m", "--why", "2")
 	require.Zero(t, status, stderr)
-	assert.Contains(t, stdout, "1h3m0s: job 2: gets 4 GPUs on n0")
+	assert.Contains(t, stdout, "1h3m0s: job 2: started with 4 GPUs on n0")
 }
 
 func TestCompare(t *testing.T) {
@@ -150,44 +150,44 @@ func TestCompare(t *testing.T) {
 	assert.Contains(t, string(text), "</svg>")
 }
 
-// TestUsageErrors: who asks for something that there is not hears what there is.
+// TestUsageErrors checks that invalid input produces exit status 2 and a specific message.
 func TestUsageErrors(t *testing.T) {
 	for args, want := range map[string]string{
-		"run --policy fifi":                               `no policy is called "fifi"; there are fifo, `,
-		"run --policy tiresias,limit=3":                   `policy tiresias has no option "limit=3"; it has `,
-		"run --policy las,round=x":                        "round=x of policy las: give a duration",
-		"run --policy kube":                               "needs the program ringsim-kube, which is neither beside ringsim nor in PATH",
-		"run --policy kube --placement spread":            "policy kube has pieces of its own",
+		"run --policy fifi":                               `unknown policy "fifi"; available: fifo,`,
+		"run --policy tiresias,limit=3":                   `policy tiresias has no option "limit=3"; available: `,
+		"run --policy las,round=x":                        "policy las: invalid option round=x: want a positive duration",
+		"run --policy kube":                               "ringsim-kube not found in ringsim's directory or PATH",
+		"run --policy kube --placement spread":            "policy kube does not support --admission, --placement",
 		"run --hints all":                                 "available: none, place, order, wait, defragment",
-		"run --cluster 4by4":                              "--cluster 4by4 is neither a size like 32x4 nor a file",
+		"run --cluster 4by4":                              "--cluster 4by4: want a size such as 32x4 or a readable file",
 		"run --cluster 0x4":                               "0 nodes of 4 GPUs",
-		"run --cluster wrong.yaml":                        "field gpu is unknown: a node has name, count",
+		"run --cluster wrong.yaml":                        "field gpu is unknown; valid fields: name, count",
 		"run --cluster empty.yaml":                        "no nodes",
 		"run --trace no.csv":                              "no such file",
-		"run --trace broken.csv":                          "job 2 of the file: duration_s is \"soon\"",
-		"run --trace wrong.yaml":                          "a trace of your own begins with job_id,submit_s,duration_s,gpus",
-		"run --trace large.csv --cluster 2x4":             "job 1 wants 40 GPUs, and the cluster has 8; give a larger --cluster",
-		"run --generate philly,load=0":                    "load=0: give a number that is more than 0",
-		"run --generate phily":                            `"phily" is neither a mix of jobs`,
-		"run --generate blox,load=-1":                     "give a load up to 100",
+		"run --trace broken.csv":                          "data row 2: duration_s is \"soon\"",
+		"run --trace wrong.yaml":                          "a custom trace needs the header job_id,submit_s,duration_s,gpus",
+		"run --trace large.csv --cluster 2x4":             "job 1 needs 40 GPUs, but the cluster has 8; use a larger --cluster",
+		"run --generate philly,load=0":                    "load=0: want a positive number",
+		"run --generate phily":                            `unknown kind "phily"; want a job mix`,
+		"run --generate blox,load=-1":                     "want load in (0, 100]",
 		"run --cluster 99999999x4":                        "want 1 to 100000 nodes",
-		"run --until -5s":                                 "no negative times",
+		"run --until -5s":                                 "must not be negative",
 		"run --until 99999999999999":                      "give a duration",
 		"run --jobs out --summary out":                    "give each a file of its own",
-		"run --policy auto,candidates=fifo/fifi":          `no policy is called "fifi"`,
+		"run --policy auto,candidates=fifo/fifi":          `unknown policy "fifi"`,
 		"run --policy auto,candidates=auto":               "policy auto cannot be a candidate",
-		"run --cost none=3":                               `no costs are called "none=3"`,
-		"run --gbit 0":                                    "give a number above 0",
-		"run --gbit 5 --cluster levels.yaml":              "its levels say how fast the links are",
-		"run --trace jobs.csv --generate philly":          "give one of them",
-		"run --trace jobs.csv --model gpt":                "no model is called \"gpt\"",
-		"run --why 99 --trace jobs.csv":                   "no job has that number",
-		"run --cost free":                                 `no costs are called "free"`,
-		"run --admission most":                            "give all, or a load",
+		"run --cost none=3":                               `unknown cost model "none=3"`,
+		"run --gbit 0":                                    "want a positive number",
+		"run --gbit 5 --cluster levels.yaml":              "levels cannot be combined with gbit_per_s or --gbit",
+		"run --trace jobs.csv --generate philly":          "mutually exclusive",
+		"run --trace jobs.csv --model gpt":                "unknown model \"gpt\"",
+		"run --why 99 --trace jobs.csv":                   "no job with that ID",
+		"run --cost free":                                 `unknown cost model "free"`,
+		"run --admission most":                            "want all or load=X",
 		"run --events /no/such/folder/log":                "no such file or directory",
 		"run --jobs /no/such/folder/out":                  "there is no directory /no/such/folder",
 		"compare --plot /no/such/folder/x.svg":            "there is no directory /no/such/folder",
-		"compare --seeds 0":                               "give 1 to 1000",
+		"compare --seeds 0":                               "want 1 to 1000",
 		"compare --plot out.pdf2 --generate multi,jobs=2": "--plot",
 		"simulate": `"simulate"`,
 	} {

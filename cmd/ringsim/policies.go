@@ -12,11 +12,12 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// policies are the schedulers' names.
+// policies provides shell completion for --policy.
 var policies = cli.Choice{Noun: "policy", Available: policy.Names()}
 
 func policiesCommand() *cobra.Command {
-	c, _ := cli.Subcommand("policies", "list the schedulers, their pieces and options", "Lists the schedulers: what each does, its pieces, its source, and its options\nwith their defaults.",
+	c, _ := cli.Subcommand("policies", "list the scheduling policies",
+		"Lists each scheduling policy with its components, source and default options.",
 		func(c *cobra.Command) error { return list(c.OutOrStdout()) })
 	return c
 }
@@ -34,7 +35,7 @@ func list(w io.Writer) error {
 				return err
 			}
 			if components := policy.Components(s); components != nil {
-				fmt.Fprintf(w, "  pieces  %s\n", strings.Join(components, " · "))
+				fmt.Fprintf(w, "  components  %s\n", strings.Join(components, " · "))
 			}
 		}
 		if r.Source != "" {

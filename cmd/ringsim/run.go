@@ -20,26 +20,29 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// runOptions is what "ringsim run" takes.
+// runOptions holds the flags of "ringsim run".
 type runOptions struct {
 	scenario
 	policy, jobs, summary, events, plot string
 	why                                 int
 }
 
+const runHelp = `Simulates one scheduling policy and prints summary metrics.
+
+Policy options follow the name, as in --policy tiresias,limits=325/720.
+Run "ringsim policies" to list the policies and their options.`
+
 func runCommand() *cobra.Command {
 	s := &runOptions{policy: "fifo", why: -1}
-	c, f := cli.Subcommand("run", "simulate one scheduler", `Simulates one scheduler, and prints what became of the jobs.
-
-ringsim policies lists the schedulers with their options, which follow the
-name: --policy tiresias,limits=325/720.`, func(c *cobra.Command) error { return s.run(c.OutOrStdout()) })
-	f.Add("", "policy", "NAME,K=V", s.policy, "the scheduler", cli.Into(&s.policy, cli.String), policies.Complete)
-	f.Add("", "hints", "NAME", "none", "what it follows of the jobs' placement hints, each with what stands before it: "+hintLevels.Help(), cli.Into(&s.overrides.Hints, hintLevels.Find), hintLevels.Complete)
-	f.Add("", "why", "JOB", "", "say why that job waits, whenever the reason changes", cli.Into(&s.why, cli.Int), cli.NoCompletion)
-	f.Add("", "jobs", "FILE", "", "a line for each job, as CSV", cli.Into(&s.jobs, cli.String), cli.Files)
-	f.Add("", "summary", "FILE", "", "the summary, as JSON", cli.Into(&s.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture of the GPUs that jobs have and want (.svg or .png)", cli.Into(&s.plot, cli.String), cli.Images)
-	f.Add("", "events", "FILE", "", "every event, as a line of JSON", cli.Into(&s.events, cli.String), cli.Files)
+	c, f := cli.Subcommand("run", "simulate one scheduling policy", runHelp,
+		func(c *cobra.Command) error { return s.run(c.OutOrStdout()) })
+	f.Add("", "policy", "NAME,K=V", s.policy, "scheduling policy and its options", cli.Into(&s.policy, cli.String), policies.Complete)
+	f.Add("", "hints", "NAME", "none", "placement hint level; each includes the previous ones: "+hintLevels.Help(), cli.Into(&s.overrides.Hints, hintLevels.Find), hintLevels.Complete)
+	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued", cli.Into(&s.why, cli.Int), cli.NoCompletion)
+	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&s.jobs, cli.String), cli.Files)
+	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&s.summary, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)", cli.Into(&s.plot, cli.String), cli.Images)
+	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&s.events, cli.String), cli.Files)
 	s.addFlags(f)
 	return c
 }
@@ -52,7 +55,7 @@ func (s *runOptions) run(out io.Writer) error {
 		return cli.Usagef("%w", err)
 	}
 	if s.why >= 0 && !slices.ContainsFunc(prepared.jobs, func(a workload.Arrival) bool { return a.ID == s.why }) {
-		return cli.Usagef("--why %d: no job has that number", s.why)
+		return cli.Usagef("--why %d: no job with that ID", s.why)
 	}
 	var result *sim.Result
 	var files cli.OutputFiles
@@ -98,7 +101,7 @@ func (s *runOptions) run(out io.Writer) error {
 	return errors.Join(err, flushEvents(), summarize(out, &prepared.report, len(prepared.jobs)), files.Finish())
 }
 
-// explain prints why a job waits.
+// explain installs callbacks that print status changes of the job selected by --why.
 func (s *runOptions) explain(out io.Writer, prepared *simulation) {
 	if s.why < 0 {
 		return
@@ -115,15 +118,20 @@ func (s *runOptions) explain(out io.Writer, prepared *simulation) {
 		if e.Job == nil || e.Job.ID != s.why {
 			return
 		}
-		status := map[string]string{"submit": "is submitted", "stop": "loses its GPUs to others", "end": "ends", "fail": "loses a rank"}[e.Type]
+		status := map[string]string{
+			"submit": "submitted",
+			"stop":   "preempted",
+			"end":    "completed",
+			"fail":   "requeued after a rank failure",
+		}[e.Type]
 		if e.Type == "start" {
-			status = fmt.Sprintf("gets %d GPUs on %s", len(e.GPUs), nodeNames(prepared.Cluster, e.GPUs))
+			status = fmt.Sprintf("started with %d GPUs on %s", len(e.GPUs), nodeNames(prepared.Cluster, e.GPUs))
 		}
 		printStatus(e.At, status)
 	})
 }
 
-// nodeNames names the nodes of GPUs.
+// nodeNames returns the comma-separated names of the nodes in alloc.
 func nodeNames(c *sim.Cluster, alloc []sim.GPU) string {
 	var names []string
 	for _, g := range alloc {
@@ -134,17 +142,17 @@ func nodeNames(c *sim.Cluster, alloc []sim.GPU) string {
 	return strings.Join(names, ", ")
 }
 
-// summarize prints a run for people.
+// summarize prints a human-readable summary. jobs is the size of the workload.
 func summarize(w io.Writer, r *report.Run, jobs int) error {
 	ended := fmt.Sprint(r.Jobs)
 	if r.Jobs < jobs {
 		ended = fmt.Sprintf("%d of %d", r.Jobs, jobs)
 	}
 	duration := func(seconds float64) time.Duration { return time.Duration(seconds) * time.Second }
-	return cli.WriteErr(fmt.Fprintf(w, `%s jobs ended in %v, %s, placement %s
-from submission to end   %v on average, median %v, 95 %% within %v
-before the first start   %v on average
-GPUs in use              %.0f %% of the time, %.1f %% of that lost to the network
-preemptions              %d
+	return cli.WriteErr(fmt.Fprintf(w, `%s jobs completed in %v, policy %s, placement %s
+job completion time  mean %v, median %v, p95 %v
+queueing delay       mean %v
+GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)
+preemptions          %d
 `, ended, duration(r.Makespan), r.Policy, r.Placement, duration(r.AvgJCT), duration(r.MedianJCT), duration(r.P95JCT), duration(r.AvgWait), 100*r.Utilization, 100*r.LostToNetwork, r.Preemptions))
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// scenario is what is simulated, as the flags say it.
+// scenario holds the flags shared by "ringsim run" and "ringsim compare".
 type scenario struct {
 	cluster       string
 	gbits         float64
@@ -36,14 +36,14 @@ type scenario struct {
 	until         time.Duration
 	overrides     policy.Overrides
 	model         string
-	warnNoTraffic func() // says, once, that the network takes no time
+	warnNoTraffic func() // warns once that the trace has no message sizes
 }
 
-// What flags take whose values are names.
+// Values of enumerated flags.
 var (
 	formats    = cli.Choice{Noun: "format", Available: workload.Formats()}
-	emulations = cli.Choice{Noun: "published program", Available: []string{"blox", "pollux", "synergy", "tiresias"}}
-	hintLevels = cli.Choice{Noun: "hint", Available: policy.HintLevels}
+	emulations = cli.Choice{Noun: "simulator", Available: []string{"blox", "pollux", "synergy", "tiresias"}}
+	hintLevels = cli.Choice{Noun: "hint level", Available: policy.HintLevels}
 	leases     = cli.Choice{Noun: "lease", Available: policy.Leases}
 	placements = cli.Choice{Noun: "placement", Available: placementNames()}
 )
@@ -55,44 +55,47 @@ func placementNames() (names []string) {
 	return names
 }
 
-// addFlags adds the flags that all simulations have.
+// addFlags registers the shared flags and sets their defaults.
 func (w *scenario) addFlags(f *cli.Flags) {
 	w.cluster, w.cost, w.seed, w.model = "32x4", "ring", 1, "none"
 	w.warnNoTraffic = sync.OnceFunc(func() {
-		fmt.Fprintln(os.Stderr, "ringsim: the trace does not say what jobs send (column bytes), so that the network takes no time and hints are worth nothing; --model mixed has them train common models")
+		fmt.Fprintln(os.Stderr, "ringsim: no multi-GPU job in the trace has a message size (column bytes), "+
+			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	})
-	f.Group = "Cluster and jobs"
-	f.Add("", "cluster", "NxG|FILE", w.cluster, "N nodes of G GPUs, or a description in YAML", cli.Into(&w.cluster, cli.String), cli.Files)
-	f.Add("", "gbit", "X", "10", "Gbit/s of each node's network card", cli.Into(&w.gbits, positive), cli.NoCompletion)
-	f.Add("", "trace", "FILE", "", "jobs, gzipped or not; without it they are made up", cli.Into(&w.trace, cli.String), cli.Files)
-	f.Add("", "format", "NAME", "", "the trace's, if its header does not tell: "+formats.Help(), cli.Into(&w.format, formats.Find), formats.Complete)
-	f.Add("", "model", "NAME", w.model, "what jobs train of which the trace does not say what they send: mixed, or the name of a model", cli.Into(&w.model, cli.String), cli.NoCompletion)
-	f.Add("", "generate", "KIND,K=V", "", "make jobs up: sizes and lengths philly, multi or blox, or arrivals poisson, uniform, binomial, bursty or diurnal; with load, jobs, users, elastic, model, mix or arrivals (philly)",
+	f.Group = "Cluster and workload"
+	f.Add("", "cluster", "NxG|FILE", w.cluster, "N nodes with G GPUs each, or a YAML cluster description", cli.Into(&w.cluster, cli.String), cli.Files)
+	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&w.gbits, positive), cli.NoCompletion)
+	f.Add("", "trace", "FILE", "", "job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&w.trace, cli.String), cli.Files)
+	f.Add("", "format", "NAME", "", "trace format, detected by default: "+formats.Help(), cli.Into(&w.format, formats.Find), formats.Complete)
+	f.Add("", "model", "NAME", w.model, "model to assume for trace jobs without a message size: a model name, mixed or none", cli.Into(&w.model, cli.String), cli.NoCompletion)
+	f.Add("", "generate", "KIND,K=V", "philly",
+		"synthetic workload: a job mix (philly, multi, blox) or an arrival process (poisson, uniform, "+
+			"binomial, bursty, diurnal), with the options load, jobs, users, elastic, model, mix and arrivals",
 		cli.Into(&w.generate, cli.String), cli.NoCompletion)
-	f.Add("", "cost", "KIND", w.cost, "what the network takes: ring, the library's model; table=FOLDER, measured steps; constant=X, X times as long on several nodes; none",
+	f.Add("", "cost", "KIND", w.cost, "communication cost model: ring, table=DIR (measured step times), constant=X (multi-node slowdown) or none",
 		cli.Into(&w.cost, cli.String), cli.NoCompletion)
-	f.Add("", "seed", "N", "1", "where random numbers begin", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
-	f.Add("", "until", "D", "", "end at that time although jobs are left", cli.Into(&w.until, cli.Duration), cli.NoCompletion)
-	f.Group = "In place of the policy's own pieces"
-	f.Add("", "admission", "all|load=X", "", "who comes in: all, or as long as those inside want X times the GPUs", cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
-	f.Add("", "placement", "NAME", "", placements.Help(), cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
-	f.Add("", "termination", "epochs|loss=X", "", "jobs end when their work is done, or when their loss falls no more", cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
-	f.Add("", "lease", "NAME", "", "how GPUs are taken back: "+leases.Help(), cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
-	f.Add("", "restart", "D", "", "how long a job needs that was stopped or moved", cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
-	f.Add("", "round", "D", "", "look only every D, not when something changes", cli.Into(&w.round, cli.Duration), cli.NoCompletion)
-	f.Add("", "as", "NAME", "", "keep the ways of a published program, rounding and slips included: "+emulations.Help(), cli.Into(&w.emulate, emulations.Find), emulations.Complete)
+	f.Add("", "seed", "N", "1", "random seed", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
+	f.Add("", "until", "D", "", "stop at this simulated time even if jobs remain", cli.Into(&w.until, cli.Duration), cli.NoCompletion)
+	f.Group = "Policy overrides"
+	f.Add("", "admission", "all|load=X", "", "admit all jobs, or admit while GPU demand is at most X times the cluster size", cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
+	f.Add("", "placement", "NAME", "", "placement policy: "+placements.Help(), cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
+	f.Add("", "termination", "epochs|loss=X", "", "run jobs in full, or stop 75% of them after 40% of their work to model convergence", cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
+	f.Add("", "lease", "NAME", "", "lease overhead model: "+leases.Help(), cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
+	f.Add("", "restart", "D", "", "overhead of resuming a job after a preemption, failure or migration", cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
+	f.Add("", "round", "D", "", "schedule in rounds of this length instead of on every event", cli.Into(&w.round, cli.Duration), cli.NoCompletion)
+	f.Add("", "as", "NAME", "", "emulate a published simulator, including its rounding and bugs: "+emulations.Help(), cli.Into(&w.emulate, emulations.Find), emulations.Complete)
 }
 
-// positive reads a number above 0.
+// positive parses a positive number.
 func positive(text string) (float64, error) {
 	x, err := cli.Float(text)
 	if err == nil && !(x > 0) {
-		err = errors.New("give a number above 0")
+		err = errors.New("want a positive number")
 	}
 	return x, err
 }
 
-// loadCluster makes the cluster.
+// loadCluster builds the cluster specified by --cluster.
 func (w *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
 	if nodes, gpus, ok := describe.ParseSize(w.cluster); ok {
 		c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(cmp.Or(w.gbits, describe.DefaultGbits)))
@@ -100,15 +103,15 @@ func (w *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
 	}
 	text, err := os.ReadFile(w.cluster)
 	if err != nil {
-		return nil, nil, errors.New("--cluster " + w.cluster + " is neither a size like 32x4 nor a file that can be read")
+		return nil, nil, fmt.Errorf("--cluster %s: want a size such as 32x4 or a readable file: %w", w.cluster, err)
 	}
 	return describe.Parse(text, w.gbits)
 }
 
-// loadJobs reads the trace, or makes one.
+// loadJobs reads the trace or generates a synthetic workload.
 func (w *scenario) loadJobs(gpus int) (*workload.Trace, error) {
 	if w.trace == "" {
-		m, err := workload.ParseSpec(orElse(w.generate, "philly"))
+		m, err := workload.ParseSpec(cmp.Or(w.generate, "philly"))
 		if err != nil {
 			return nil, err
 		}
@@ -116,7 +119,7 @@ func (w *scenario) loadJobs(gpus int) (*workload.Trace, error) {
 		return workload.Generate(m, gpus)
 	}
 	if w.generate != "" {
-		return nil, errors.New("--trace and --generate: give one of them")
+		return nil, errors.New("--trace and --generate are mutually exclusive")
 	}
 	f, err := os.Open(w.trace)
 	if err != nil {
@@ -126,23 +129,16 @@ func (w *scenario) loadJobs(gpus int) (*workload.Trace, error) {
 	return workload.Read(f, w.format)
 }
 
-func orElse(text, other string) string {
-	if text == "" {
-		return other
-	}
-	return text
-}
-
-// simulation is one that can begin.
+// simulation is a fully configured run.
 type simulation struct {
 	sim.Config
-	report  report.Run // but for what comes out
+	report  report.Run // Summary is filled in after the run
 	jobs    []workload.Arrival
-	program string          // that simulates it; "": ringsim itself
-	request *remote.Request // to the program
+	program string          // subprocess to run; empty for in-process policies
+	request *remote.Request // input to the subprocess
 }
 
-// observe has f hear of all events, too.
+// observe adds f to the event observers.
 func (s *simulation) observe(f func(sim.Event)) {
 	before := s.Observe
 	s.Observe = func(e sim.Event) {
@@ -153,7 +149,7 @@ func (s *simulation) observe(f func(sim.Event)) {
 	}
 }
 
-// run simulates.
+// run executes the simulation, in a subprocess if the policy requires one.
 func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 	if s.program == "" {
 		return sim.Run(ctx, s.Config)
@@ -164,10 +160,10 @@ func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 	return remote.Run(ctx, s.program, s.request, s.Observe, s.Explain)
 }
 
-// prepare makes a simulation of one policy. Errors are about what was asked for.
+// prepare configures a simulation of one policy. All of its errors are usage errors.
 func (w *scenario) prepare(spec string) (*simulation, error) {
 	if min(w.until, w.round, w.overrides.Restart) < 0 {
-		return nil, errors.New("--until, --round and --restart take no negative times")
+		return nil, errors.New("--until, --round and --restart must not be negative")
 	}
 	def, options, err := policy.Find(spec)
 	if err != nil {
@@ -181,8 +177,9 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 	if err != nil {
 		return nil, err
 	}
-	if largest := slices.MaxFunc(trace.Jobs, func(a, b workload.Arrival) int { return a.MinGPUs() - b.MinGPUs() }); largest.MinGPUs() > c.GPUs() {
-		return nil, fmt.Errorf("job %d wants %d GPUs, and the cluster has %d; give a larger --cluster", largest.ID, largest.MinGPUs(), c.GPUs())
+	largest := slices.MaxFunc(trace.Jobs, func(a, b workload.Arrival) int { return a.MinGPUs() - b.MinGPUs() })
+	if largest.MinGPUs() > c.GPUs() {
+		return nil, fmt.Errorf("job %d needs %d GPUs, but the cluster has %d; use a larger --cluster", largest.ID, largest.MinGPUs(), c.GPUs())
 	}
 	if w.trace != "" {
 		if err := trace.AssignModels(w.model, w.seed); err != nil {
@@ -197,7 +194,7 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 		return nil, fmt.Errorf("--cost: %w", err)
 	}
 	s := &simulation{jobs: trace.Jobs, Config: sim.Config{Cluster: c, Changes: changes, Costs: costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: w.seed, Until: w.until},
-		report: report.Run{Policy: spec, Hints: orElse(w.overrides.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.DefaultGbits), Workload: orElse(w.trace, orElse(w.generate, "philly")), Cost: w.cost, Seed: w.seed}}
+		report: report.Run{Policy: spec, Hints: cmp.Or(w.overrides.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.DefaultGbits), Workload: cmp.Or(w.trace, w.generate, "philly"), Cost: w.cost, Seed: w.seed}}
 	if w.emulate == "blox" || w.emulate == "synergy" {
 		s.Quantum = 300 * time.Second
 	}
@@ -217,17 +214,19 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 	return s, err
 }
 
-// prepareRemote has another program simulate s: the one beside ringsim, or else that in PATH.
+// prepareRemote configures s to run in a subprocess. It looks for the executable in ringsim's
+// directory and then in PATH.
 func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options map[string]string, trace *workload.Trace) error {
 	if own := (policy.Overrides{Hints: w.overrides.Hints}); w.overrides != own || w.round > 0 || w.emulate != "" {
-		return fmt.Errorf("policy %s has pieces of its own; leave out --admission, --placement, --termination, --lease, --restart, --round and --as", def.Name)
+		return fmt.Errorf("policy %s does not support --admission, --placement, --termination, "+
+			"--lease, --restart, --round or --as", def.Name)
 	}
 	if !slices.Contains(remote.HintLevels, s.report.Hints) {
-		return fmt.Errorf("policy %s does not %s; it has --hints %s", def.Name, s.report.Hints, strings.Join(remote.HintLevels, ", "))
+		return fmt.Errorf("policy %s does not support --hints %s; available: %s", def.Name, s.report.Hints, strings.Join(remote.HintLevels, ", "))
 	}
 	ringsched := options["ringsched"]
 	if ringsched != "yes" && ringsched != "no" {
-		return fmt.Errorf("ringsched=%s of policy %s: give yes or no", ringsched, def.Name)
+		return fmt.Errorf("policy %s: invalid option ringsched=%s: want yes or no", def.Name, ringsched)
 	}
 	s.report.Placement = def.Name
 	s.request = &remote.Request{Levels: s.Cluster.Topology.Levels(), Nodes: s.Cluster.Nodes, Jobs: trace.Jobs, Changes: s.Changes, Cost: w.cost, Quantum: s.Quantum,
@@ -240,7 +239,7 @@ func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options 
 	}
 	var err error
 	if s.program, err = exec.LookPath(def.Program); err != nil {
-		return fmt.Errorf("policy %s needs the program %s, which is neither beside ringsim nor in PATH; make %s builds it", def.Name, def.Program, def.Program)
+		return fmt.Errorf("policy %s: %s not found in ringsim's directory or PATH; build it with make %s", def.Name, def.Program, def.Program)
 	}
 	return nil
 }

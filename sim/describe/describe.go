@@ -1,4 +1,4 @@
-// Package describe reads descriptions of clusters.
+// Package describe parses cluster descriptions. The format is documented in docs/SIMULATOR.md.
 package describe
 
 import (
@@ -17,19 +17,24 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// file is a description in YAML.
+// file is the schema of a YAML description.
 type file struct {
-	// Levels are the links, from the node outwards. Without them nodes have a network card of Gbits each on a switch that all share.
+	// Levels lists the topology levels, innermost first. If it is omitted, all nodes are attached
+	// to one switch at Gbits Gbit/s.
 	Levels []level     `yaml:"levels"`
 	Gbits  float64     `yaml:"gbit_per_s"`
 	Nodes  []nodeGroup `yaml:"nodes"`
-	// Changes are machines that fail and come, and jobs of which a rank fails.
+	// Changes lists failures and recoveries.
 	Changes []change `yaml:"changes"`
 }
 
-// errorRewriter says what is wrong with a description without the names of Go's types.
-var errorRewriter = strings.NewReplacer(" not found in type describe.file", " is unknown: there are levels, gbit_per_s, nodes and changes", " not found in type describe.nodes",
-	" is unknown: a node has name, count, place, gpus, type, cpus, memory_gb, cards and links", " not found in type describe.", " is unknown in a ", "into time.Duration", "as a time; write 90s or 1h")
+// errorRewriter replaces Go type names in YAML errors with the terms of the file format.
+var errorRewriter = strings.NewReplacer(
+	" not found in type describe.file", " is unknown; valid fields: levels, gbit_per_s, nodes, changes",
+	" not found in type describe.nodeGroup", " is unknown; valid fields: name, count, place, gpus, type, cpus, memory_gb, cards, links",
+	" not found in type describe.", " is unknown in a ",
+	"into time.Duration", "as a duration; want a value such as 90s or 1h",
+)
 
 type level struct {
 	Name      string  `yaml:"name"`
@@ -37,7 +42,7 @@ type level struct {
 	GBPerS    float64 `yaml:"gb_per_s"`
 }
 
-// nodeGroup are Count machines that are alike, called Name and a number, or Name if there is one.
+// nodeGroup describes Count identical nodes. If Count exceeds 1, an index is appended to Name.
 type nodeGroup struct {
 	Name     string      `yaml:"name"`
 	Count    int         `yaml:"count"`
@@ -53,25 +58,26 @@ type nodeGroup struct {
 type change struct {
 	At   time.Duration `yaml:"at"`
 	Node string        `yaml:"node"`
-	GPU  *int          `yaml:"gpu"` // nil: all of the node's
+	GPU  *int          `yaml:"gpu"` // nil means all GPUs of the node
 	Up   bool          `yaml:"up"`
 	Job  *int          `yaml:"job"`
 }
 
-// DefaultGbits are those of a node's network card if nobody says them, in Gbit/s.
+// DefaultGbits is the default NIC bandwidth in Gbit/s.
 const DefaultGbits = 10
 
-// Parse reads a cluster in YAML, and what happens to it. gbitPerS is that of the nodes' cards if the description has neither that nor levels;
-// 0: [Gbits].
+// Parse parses a YAML description and returns the cluster and its scheduled changes. gbitPerS is
+// the NIC bandwidth to use if the description specifies none; zero means [DefaultGbits]. It must be
+// zero if the description has levels.
 func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	d.KnownFields(true)
 	var f file
 	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
-		return nil, nil, fmt.Errorf("cluster: %s", errorRewriter.Replace(err.Error()))
+		return nil, nil, fmt.Errorf("describe: %s", errorRewriter.Replace(err.Error()))
 	}
 	if f.Levels != nil && (f.Gbits != 0 || gbitPerS != 0) {
-		return nil, nil, errors.New("cluster: its levels say how fast the links are; leave out what else says it (gbit_per_s, --gbit)")
+		return nil, nil, errors.New("describe: levels cannot be combined with gbit_per_s or --gbit")
 	}
 	levels := sim.FlatNetwork(cmp.Or(f.Gbits, gbitPerS, DefaultGbits))
 	if f.Levels != nil {
@@ -83,7 +89,7 @@ func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
 	var all []sim.Node
 	for _, n := range f.Nodes {
 		if n.Count < 0 || n.Count > sim.MaxNodes-len(all) {
-			return nil, nil, fmt.Errorf("cluster: there are more than %d nodes", sim.MaxNodes)
+			return nil, nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes", n.Name, n.Count, sim.MaxNodes)
 		}
 		for i := range max(n.Count, 1) {
 			name := n.Name
@@ -107,14 +113,15 @@ func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
 			ch.Job = *x.Job
 		}
 		if (x.Node == "") != (x.Job != nil) || x.At < 0 || x.GPU != nil && *x.GPU < 0 {
-			return nil, nil, fmt.Errorf("cluster: change %d: give a node or a job, a time from 0, and a GPU from 0 if it is not all of them", i+1)
+			return nil, nil, fmt.Errorf("describe: change %d: set either node or job; at and gpu must not be negative", i+1)
 		}
 		changes = append(changes, ch)
 	}
 	return c, changes, nil
 }
 
-// ParseSize reads "32x4", which is 32 nodes of 4 GPUs. False: text is something else, such as a file's name.
+// ParseSize parses a cluster size such as "32x4" (32 nodes with 4 GPUs each) and reports whether
+// text has that form.
 func ParseSize(text string) (nodes, gpus int, ok bool) {
 	left, right, found := strings.Cut(text, "x")
 	nodes, err := strconv.Atoi(left)

@@ -39,15 +39,14 @@ func TestParse(t *testing.T) {
 		{At: 150 * time.Minute, Node: "b", GPU: -1, Up: true}, {At: 3 * time.Hour, GPU: -1, Job: 7}}, changes)
 }
 
-// TestParseErrors: what cannot be is named.
 func TestParseErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"nodes: [{name: a, gpu: 2}]":                                        "field gpu is unknown",
 		"nodes: [{name: a, gpus: 65}]":                                      "node a has 65 GPUs; want 0 to 64",
 		"nodes: [{name: a, count: 2000000, gpus: 1}]":                       "more than 100000 nodes",
-		"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]": "give a node or a job",
-		"nodes: [{name: a, gpus: 2, links: [[1]]}]":                         "links that are not 2 lists of 2 numbers",
-		"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]":                    "links that are not",
+		"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]": "set either node or job",
+		"nodes: [{name: a, gpus: 2, links: [[1]]}]":                         "links must be a 2x2 matrix",
+		"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]":                    "links must be a 2x2 matrix",
 		"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]":                   "node a is there twice",
 		"nodes: []": "no nodes",
 		"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]": "level",
@@ -57,7 +56,7 @@ func TestParseErrors(t *testing.T) {
 	}
 }
 
-// FuzzParse: whatever a file says, there is an error or a cluster on which jobs can be simulated.
+// FuzzParse checks that every accepted description can be simulated without a panic.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(racks))
 	f.Add([]byte("gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]"))
@@ -70,7 +69,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// idle starts nothing.
+// idle is a scheduler that never starts a job.
 type idle struct{}
 
 func (idle) Schedule(*sim.View) ([]sim.Decision, sim.Time) { return nil, sim.Never }

@@ -21,12 +21,12 @@ import (
 	"k8s.io/client-go/tools/cache"
 )
 
-// informer has the objects of one kind. It tells its handlers of a change at once, in the caller's goroutine.
+// informer is a fake informer for one object type. It calls event handlers synchronously.
 type informer struct {
-	cache.SharedIndexInformer // is never started: it only has the index
+	cache.SharedIndexInformer // never started; provides only the indexer
 	objectType                runtime.Object
 	handlers                  []cache.ResourceEventHandler
-	version                   int // of the last object
+	version                   int // latest resource version
 }
 
 func newInformer(objectType runtime.Object) *informer {
@@ -34,7 +34,8 @@ func newInformer(objectType runtime.Object) *informer {
 	return &informer{SharedIndexInformer: cache.NewSharedIndexInformer(&cache.ListWatch{}, objectType, 0, index), objectType: objectType}
 }
 
-// newFactory gives kube-scheduler its informers. It is never started, so there are no objects of other kinds.
+// newFactory returns an informer factory that uses the given fakes. It is never started, so
+// informers for other types stay empty.
 func newFactory(client kubernetes.Interface, own ...*informer) informers.SharedInformerFactory {
 	f := informers.NewSharedInformerFactory(client, 0)
 	for _, i := range own {
@@ -43,7 +44,7 @@ func newFactory(client kubernetes.Interface, own ...*informer) informers.SharedI
 	return f
 }
 
-// syncedRegistration says that a handler has heard of all there is.
+// syncedRegistration is a handler registration that always reports being synced.
 type syncedRegistration struct {
 	cache.ResourceEventHandlerRegistration
 }
@@ -61,10 +62,11 @@ func (i *informer) AddEventHandlerWithOptions(h cache.ResourceEventHandler, _ ca
 	return i.AddEventHandler(h)
 }
 
-// set adds an object, or puts it in place of the one with its name. The index fails only for objects without names.
+// set adds or updates an object. Indexer errors are ignored because they occur only for objects
+// without metadata.
 func (i *informer) set(o metav1.Object) {
 	i.version++
-	o.SetResourceVersion(strconv.Itoa(i.version)) // updates without a new one are ignored
+	o.SetResourceVersion(strconv.Itoa(i.version)) // updates with an unchanged version are ignored
 	old, exists, _ := i.GetIndexer().Get(o)
 	_ = i.GetIndexer().Update(o)
 	for _, h := range i.handlers {
@@ -83,14 +85,14 @@ func (i *informer) remove(o metav1.Object) {
 	}
 }
 
-// api is the client: it has the calls that kube-scheduler makes; others panic on a nil interface. It keeps what it is told until somebody
-// reads it while the scheduler is quiet.
+// api is a fake client that records kube-scheduler's requests. Unimplemented methods panic. The
+// records may be read without locking while kube-scheduler is idle.
 type api struct {
 	kubernetes.Interface
-	mu      sync.Mutex // among kube-scheduler's goroutines
+	mu      sync.Mutex // serializes kube-scheduler's goroutines
 	bound   []*v1.Binding
-	evicted []string          // pods
-	reasons map[string]string // by pod group: the scheduler's last word
+	evicted []string          // pod names
+	reasons map[string]string // latest condition message by pod group
 }
 
 type (
@@ -116,7 +118,7 @@ func (a *api) CoreV1() corev1.CoreV1Interface { return coreAPI{api: a} }
 func (a *api) SchedulingV1beta1() schedulingv1beta1client.SchedulingV1beta1Interface {
 	return schedulingAPI{api: a}
 }
-func (coreAPI) Events(string) corev1.EventInterface { return nil } // is asked for, and never called
+func (coreAPI) Events(string) corev1.EventInterface { return nil } // the result is never used
 func (c coreAPI) Pods(string) corev1.PodInterface   { return podAPI{api: c.api} }
 func (s schedulingAPI) PodGroups(string) schedulingv1beta1client.PodGroupInterface {
 	return groupAPI{api: s.api}
@@ -137,7 +139,7 @@ func (p podAPI) Delete(_ context.Context, name string, _ metav1.DeleteOptions) e
 }
 
 func (podAPI) Patch(context.Context, string, types.PatchType, []byte, metav1.PatchOptions, ...string) (*v1.Pod, error) {
-	return nil, nil // the result is not looked at
+	return nil, nil // kube-scheduler ignores the result
 }
 
 func (g groupAPI) Patch(_ context.Context, name string, _ types.PatchType, patch []byte, _ metav1.PatchOptions, _ ...string) (
@@ -154,7 +156,7 @@ func (g groupAPI) Patch(_ context.Context, name string, _ types.PatchType, patch
 	return nil, nil
 }
 
-// drain returns what kube-scheduler has bound and evicted since the last call, in the order of the pods' names.
+// drain returns the bindings and evictions since the previous call, sorted by pod name.
 func (a *api) drain() (bound []*v1.Binding, evicted []string) {
 	bound, evicted = a.bound, a.evicted
 	a.bound, a.evicted = nil, nil

@@ -1,11 +1,13 @@
-// Package kube simulates a cluster whose scheduler is the real kube-scheduler 1.37, with its default plug-ins and gangs. There is no API
-// server: what the scheduler binds and evicts comes back to it from this package.
+// Package kube runs kube-scheduler 1.37, with its default plugins and gang scheduling, inside the
+// simulator. A fake client and fake informers replace the API server.
 //
-// [Run] is [cluster.Run] with kube-scheduler as its scheduler. Each job is a PodGroup of pods with one GPU each. All of it runs in a bubble of
-// testing/synctest, whose clock is the simulation's, and in which the scheduler has decided when all its goroutines wait.
+// Each job is a PodGroup of single-GPU pods. Pod priority is the job's Priority rounded to an
+// integer, and preemption evicts whole jobs.
 //
-// The pods have the job's Priority, as a whole number. A job of higher priority can have others stopped, each as a whole.
+// The simulation runs in a testing/synctest bubble whose clock tracks simulated time. A scheduling
+// pass is complete when the active queue is empty and all goroutines are blocked.
 //
-// It differs from a real cluster in two ways. A gang that was rejected is tried again at once when there may be room, and not within ten
-// seconds. And equal placements are drawn from the simulation's seed, so that the same seed gives the same events.
+// Scheduling differs from a real cluster in two ways. A rejected gang is retried as soon as it may
+// fit, rather than after a backoff of up to ten seconds. Ties between scores are broken using the
+// simulation's seed, so runs are deterministic.
 package kube

@@ -11,14 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/sim/remote"
 )
 
-// hints is how jobs use their placement hints.
+// hints translates placement hints into pod group constraints.
 type hints struct {
-	topology  *placement.Topology // with labels
-	ringsched bool                // the scheduler reads them, and tries all levels in one pass
-	level     int                 // of remote.Hints
+	topology  *placement.Topology // includes node label keys
+	ringsched bool                // whether the ringsched plugin is enabled
+	level     int                 // index into remote.HintLevels
 }
 
-// What the scheduler asks hints.level for: places in remote.Hints.
+// Indexes into remote.HintLevels.
 const (
 	levelOrder   = 2
 	levelWait    = 3
@@ -30,8 +30,8 @@ func newHints(c *sim.Cluster, o remote.Options) (*hints, error) {
 	return &hints{topology: t, ringsched: o.Ringsched, level: max(0, slices.Index(remote.HintLevels, o.Hints))}, err
 }
 
-// reset gives g its hint for a submission. Jobs on one GPU, those that do not communicate and those that are too large for the cluster
-// have none.
+// reset computes g's hint and the topology levels to try. Jobs that use one GPU, do not communicate
+// or exceed the cluster size get no hint.
 func (h *hints) reset(g *gang) {
 	g.hint, g.levels, g.deadline = nil, nil, sim.Never
 	if h.level == 0 || g.GPUs < 2 || g.Bytes == 0 {
@@ -48,7 +48,8 @@ func (h *hints) reset(g *gang) {
 	}
 }
 
-// constrain puts the level that g tries now into its pod group, and says until when it does.
+// constrain restricts g's pod group to its current topology level and sets the deadline for falling
+// back to the next one.
 func (h *hints) constrain(g *gang, now sim.Time) {
 	if g.hint == nil {
 		return
@@ -75,7 +76,7 @@ func (h *hints) constrain(g *gang, now sim.Time) {
 	}
 }
 
-// order puts the nodes of g's ranks in the order of the ring, if its hint is followed so far.
+// order returns nodes in ring order if the hint level calls for it, and unchanged otherwise.
 func (h *hints) order(g *gang, nodes placement.Placement) placement.Placement {
 	if g.hint == nil || h.level < levelOrder {
 		return nodes

@@ -19,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// TestMain makes the test's own program do ringsim-kube's work when TestAnotherProgram starts it.
+// TestMain lets the test binary act as ringsim-kube for TestSubprocess.
 func TestMain(m *testing.M) {
 	if os.Getenv("RINGSIM_KUBE") == "" {
 		os.Exit(m.Run())
@@ -31,12 +31,12 @@ func TestMain(m *testing.M) {
 
 const second = time.Second
 
-// levels are those of racks.
+// levels is the topology of the clusters returned by racks.
 var levels = []placement.Level{
 	{Name: "node", LatencyUS: 5, GBPerS: 10}, {Name: "rack", LatencyUS: 20, GBPerS: 5}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.5},
 }
 
-// racks is so many racks with two nodes of four GPUs each: rack r has the GPUs from 8r.
+// racks returns a cluster of n racks with two 4-GPU nodes each. Rack r holds GPUs 8r to 8r+7.
 func racks(t testing.TB, n int) *sim.Cluster {
 	nodes := make([]sim.Node, 2*n)
 	for i := range nodes {
@@ -47,19 +47,19 @@ func racks(t testing.TB, n int) *sim.Cluster {
 	return c
 }
 
-// job computes for 100 ms and all-reduces 100 MB in each step.
+// job returns a job with 100 ms of computation and a 100 MB AllReduce per step.
 func job(id, gpus int, submit, work time.Duration) *sim.Job {
 	return &sim.Job{ID: id, GPUs: gpus, Submit: submit, Duration: work, Bytes: 100e6, Step: 100 * time.Millisecond}
 }
 
-// run simulates jobs. Without costs, the network takes no time.
+// run simulates jobs under kube-scheduler.
 func run(t testing.TB, c sim.Config, o remote.Options, observe func(sim.Event), jobs ...*sim.Job) {
 	c.Submitters, c.Observe = []sim.Submitter{workload.FromJobs(jobs...).Submitter()}, observe
 	_, err := kube.Run(context.Background(), c, o)
 	require.NoError(t, err)
 }
 
-// recordEvents writes down what happens to jobs after their submission.
+// recordEvents returns an observer that records all job events except submissions.
 func recordEvents(to *[]string) func(sim.Event) {
 	return func(e sim.Event) {
 		if e.Job != nil && e.Type != "submit" {
@@ -73,7 +73,7 @@ func simulate(t testing.TB, c sim.Config, o remote.Options, jobs ...*sim.Job) (e
 	return events
 }
 
-// domains is in how many domains of that many GPUs a job is.
+// domains returns the number of domains, of size GPUs each, that alloc spans.
 func domains(alloc []sim.GPU, size int) int {
 	in := map[int]bool{}
 	for _, g := range alloc {
@@ -82,7 +82,8 @@ func domains(alloc []sim.GPU, size int) int {
 	return len(in)
 }
 
-// TestGangScheduling: a gang that does not fit holds no GPU, and smaller ones pass it.
+// TestGangScheduling checks that a gang that does not fit holds no GPUs and does not block smaller
+// gangs.
 func TestGangScheduling(t *testing.T) {
 	why := ""
 	c := sim.Config{Cluster: racks(t, 1), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = text }}
@@ -91,7 +92,7 @@ func TestGangScheduling(t *testing.T) {
 	assert.Contains(t, why, "minCount (4) cannot be satisfied")
 }
 
-// TestOrder: gangs that come at the same time, and those that wait, are placed by priority and in the order of submission.
+// TestOrder checks that gangs are scheduled by priority, then in submission order.
 func TestOrder(t *testing.T) {
 	var jobs []*sim.Job
 	for i := range 20 {
@@ -108,7 +109,7 @@ func TestOrder(t *testing.T) {
 	assert.Equal(t, []int{0, 7, 1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19}, order)
 }
 
-// TestPriority: a job is stopped for one of higher priority as a whole, and goes on where it was.
+// TestPriority checks that preemption evicts a whole job and preserves its progress.
 func TestPriority(t *testing.T) {
 	urgent := job(3, 4, 20*second, 50*second)
 	urgent.Priority = 5
@@ -117,7 +118,8 @@ func TestPriority(t *testing.T) {
 		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second), job(2, 3, 10*second, 100*second), urgent))
 }
 
-// TestBackfillAfterPreemption: what a stopped job leaves over goes to who has waited longest.
+// TestBackfillAfterPreemption checks that GPUs left over after a preemption go to the oldest queued
+// job.
 func TestBackfillAfterPreemption(t *testing.T) {
 	jobs := []*sim.Job{job(0, 8, 0, 100*second)}
 	for i := range 9 {
@@ -129,7 +131,7 @@ func TestBackfillAfterPreemption(t *testing.T) {
 		simulate(t, sim.Config{Cluster: racks(t, 1), Until: 60 * second}, remote.Options{}, jobs...))
 }
 
-// TestNodeFailure: nothing runs on nodes that are away, and their jobs start again elsewhere.
+// TestNodeFailure checks that a failed node is not used and that its job resumes after recovery.
 func TestNodeFailure(t *testing.T) {
 	down, up := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
 	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{down, up}}
@@ -137,7 +139,7 @@ func TestNodeFailure(t *testing.T) {
 		simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second)))
 }
 
-// TestSameSeed: the same seed gives the same events, and another one other placements.
+// TestSameSeed checks that the seed determines the events.
 func TestSameSeed(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 1))
 	var jobs []*sim.Job
@@ -160,14 +162,15 @@ func TestSameSeed(t *testing.T) {
 	}
 }
 
-// TestHints: a job wants the 8 GPUs of a rack. Of three racks two have lost 3 GPUs each, and the third one has all, or lacks one for 100 s.
+// TestHints schedules a job that needs all 8 GPUs of a rack. Two of the three racks have 3 failed
+// GPUs each. The third is fully available either from the start or after 100 s.
 func TestHints(t *testing.T) {
 	for _, x := range []struct {
 		remote.Options
-		free    bool // from the beginning
+		free    bool // a whole rack is available from the start
 		work    time.Duration
-		start   time.Duration // until then at least
-		oneRack bool          // rack
+		start   time.Duration // expected start time, truncated to 10 s
+		oneRack bool          // whether the job should run within one rack
 	}{
 		{remote.Options{}, true, 1000 * second, 0, false},
 		{remote.Options{Hints: "place"}, true, 1000 * second, 0, true},
@@ -176,7 +179,8 @@ func TestHints(t *testing.T) {
 		{remote.Options{Hints: "place", Ringsched: true}, false, 1000 * second, 0, false},
 		{remote.Options{Hints: "wait"}, false, 1000 * second, 100 * second, true},
 		{remote.Options{Hints: "wait", Ringsched: true}, false, 1000 * second, 100 * second, true},
-		{remote.Options{Hints: "wait"}, false, 10 * second, 20 * second, false}, // the better rack would save less than 100 s
+		// Waiting for the rack would save less than 100 s.
+		{remote.Options{Hints: "wait"}, false, 10 * second, 20 * second, false},
 		{remote.Options{Hints: "require"}, false, 10 * second, 100 * second, true},
 		{remote.Options{Hints: "require", Ringsched: true}, false, 10 * second, 100 * second, true},
 	} {
@@ -198,7 +202,7 @@ func TestHints(t *testing.T) {
 	}
 }
 
-// TestNodesWithoutRacks: hints need no label but that of the node, and no links between.
+// TestNodesWithoutRacks checks that hints work on a flat topology with only hostname labels.
 func TestNodesWithoutRacks(t *testing.T) {
 	for _, o := range []remote.Options{{Hints: "place"}, {Hints: "place", Ringsched: true}} {
 		c, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
@@ -211,7 +215,7 @@ func TestNodesWithoutRacks(t *testing.T) {
 	}
 }
 
-// TestRingOrder: kube-scheduler knows nothing of ranks. The hint's order has their ring leave each node once.
+// TestRingOrder checks that at hint level "order" the ring leaves each node exactly once.
 func TestRingOrder(t *testing.T) {
 	crossings := map[string]int{}
 	for _, hints := range []string{"place", "order"} {
@@ -230,7 +234,7 @@ func TestRingOrder(t *testing.T) {
 	assert.Greater(t, crossings["place"], 5*4)
 }
 
-// TestSubprocess: what ringsim hears of ringsim-kube is what happens here.
+// TestSubprocess checks that a simulation through package remote matches one run in process.
 func TestSubprocess(t *testing.T) {
 	jobs := []*sim.Job{job(1, 6, 0, 100*second), job(2, 5, 10*second, 50*second), job(3, 2, 20*second, 10*second)}
 	c := racks(t, 1)
@@ -248,5 +252,5 @@ func TestSubprocess(t *testing.T) {
 	assert.Contains(t, strings.Join(why, " "), "cannot be satisfied")
 	r.Options.Hints = "magic"
 	_, err = remote.Run(context.Background(), program, r, nil, nil)
-	assert.ErrorContains(t, err, `no hints are called "magic"; there are none, place, order, wait, require`)
+	assert.ErrorContains(t, err, `unknown hint level "magic"; available: none, place, order, wait, require`)
 }

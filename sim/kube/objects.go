@@ -20,11 +20,11 @@ import (
 const (
 	namespace   = "default"
 	gpuResource = v1.ResourceName("nvidia.com/gpu")
-	// unlimited is how many CPUs and GB a node has of which the cluster does not say it: more than anybody asks for.
+	// unlimited is the CPU count and memory size in GB of nodes that do not specify them.
 	unlimited = 1 << 20
 )
 
-// withLabels is a topology whose levels all have the label that tells them, but for the whole cluster.
+// withLabels returns a copy of t in which every level except the outermost has a node label key.
 func withLabels(t *placement.Topology) (*placement.Topology, error) {
 	levels := slices.Clone(t.Levels())
 	levels[0].Label = v1.LabelHostname
@@ -35,11 +35,11 @@ func withLabels(t *placement.Topology) (*placement.Topology, error) {
 	return placement.NewTopology(levels, t.Nodes())
 }
 
-// nodeObject is a node with so many GPUs.
+// nodeObject returns the Kubernetes object for n with count GPUs.
 func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
 	o := &v1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, Labels: map[string]string{v1.LabelHostname: n.Name}}}
 	location := strings.Split(n.Location, "/")
-	for i := 1; i < len(levels)-1; i++ { // racks that are called 1 in two rooms are two
+	for i := 1; i < len(levels)-1; i++ { // use full paths: domain names need not be unique
 		o.Labels[levels[i].Label] = strings.Join(location[:len(levels)-1-i], ".")
 	}
 	o.Status.Allocatable = resources(count, cmp.Or(n.CPUs, unlimited), cmp.Or(n.MemoryGB, unlimited))
@@ -48,7 +48,7 @@ func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
 	return o
 }
 
-// resources leaves out CPUs and memory of which there are none.
+// resources returns a resource list, omitting CPU and memory if they are zero.
 func resources(count int, cpus, memoryGB float64) v1.ResourceList {
 	l := v1.ResourceList{gpus: *resource.NewQuantity(int64(count), resource.DecimalSI)}
 	if cpus > 0 {
@@ -60,26 +60,27 @@ func resources(count int, cpus, memoryGB float64) v1.ResourceList {
 	return l
 }
 
-// gang is a job in Kubernetes.
+// gang holds a job's Kubernetes objects and scheduling state.
 type gang struct {
 	*sim.JobState
 	priority    int32
-	submissions int // each has objects of its own
+	submissions int // makes object names unique across resubmissions
 	group       *schedulingv1beta1.PodGroup
 	pods        []*v1.Pod // by rank
-	bound       int       // of these
-	running     bool      // the simulation knows where
+	bound       int       // number of bound pods
+	running     bool      // the allocation was reported to the simulator
 
-	hint     *placement.Hint        // nil: it has none
-	levels   []placement.Preference // levels in one domain of which the job should be, from the present one on
-	deadline sim.Time               // when the next one takes its place
+	hint     *placement.Hint        // nil if the job has no hint
+	levels   []placement.Preference // topology levels left to try, current one first
+	deadline sim.Time               // time to fall back to the next level
 }
 
 func newGang(a *sim.JobState) *gang {
-	return &gang{JobState: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))} // 1e9 is the most that users can have
+	// Kubernetes limits user-defined priorities to 1e9.
+	return &gang{JobState: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))}
 }
 
-// buildObjects makes the next submission.
+// buildObjects builds the pod group and pods for a new submission.
 func (g *gang) buildObjects() {
 	g.submissions++
 	name := fmt.Sprintf("job%d.%d", g.ID, g.submissions)

@@ -22,11 +22,12 @@ import (
 	"github.com/ringo-ccl/ringo/deploy/ringsched/plugin"
 )
 
-// scoreBase is how many scores a plug-in can give: 0 to 100. Two plug-ins together rank digit² nodes, below all other scores.
+// scoreBase is the number of distinct plugin scores (0 to 100). Two tie-breaker plugins supply the
+// two lowest digits of the total score in this base; all other weights are scaled by scoreBase².
 const scoreBase = 101
 
-// configure makes kube-scheduler's default profile, and the plug-ins that it has beside its own. With ringsched it is as in
-// deploy/ringsched/config.yaml.
+// configure returns the default scheduler profile with tie breakers added, and the registry of
+// out-of-tree plugins. If ringsched is set, the profile matches deploy/ringsched/config.yaml.
 func configure(ringsched bool, seed uint64) (*config.KubeSchedulerProfile, frameworkruntime.Registry, error) {
 	var defaults configv1.KubeSchedulerConfiguration
 	var c config.KubeSchedulerConfiguration
@@ -61,10 +62,11 @@ func configure(ringsched bool, seed uint64) (*config.KubeSchedulerProfile, frame
 	return profile, registry, nil
 }
 
-// tieBreaker is a plug-in that decides between nodes and placements with the same score, by lot. kube-scheduler does it, too, but not from a seed.
+// tieBreaker is a score plugin that replaces kube-scheduler's unseeded random tie breaking with a
+// seeded one.
 type tieBreaker struct {
 	name string
-	unit int // this plug-in is the digit with that weight
+	unit int // place value of the digit that this plugin supplies
 	seed uint64
 }
 
@@ -99,13 +101,13 @@ func (d *tieBreaker) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCy
 	return nil
 }
 
-// SignPod implements fwk.SignPlugin: pods that are alike to others are alike to this one.
+// SignPod implements fwk.SignPlugin. The plugin adds nothing to a pod's signature.
 func (*tieBreaker) SignPod(context.Context, *v1.Pod) ([]fwk.SignFragment, *fwk.Status) {
 	return nil, nil
 }
 
-// rank gives n candidates different scores, by lot. The lot depends on the seed, on whom it is for and on the candidates' names, not on their
-// order.
+// rank shuffles n candidates and scores each with one digit of its position. The result depends on
+// the seed, the subject and the candidates' names, but not on their input order.
 func (d *tieBreaker) rank(subject string, n int, name func(i int) string, set func(i int, score int64)) {
 	order := make([]int, n)
 	for i := range order {

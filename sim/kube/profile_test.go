@@ -11,7 +11,8 @@ import (
 	"k8s.io/kubernetes/pkg/scheduler/apis/config/scheme"
 )
 
-// TestProfileMatchesDeployment: the simulated ringsched has the plug-ins and their arguments that the deployed one has.
+// TestProfileMatchesDeployment checks that the simulated and deployed ringsched profiles have the
+// same plugins and arguments.
 func TestProfileMatchesDeployment(t *testing.T) {
 	text, err := os.ReadFile("../../deploy/ringsched/config.yaml")
 	require.NoError(t, err)
@@ -26,7 +27,7 @@ func TestProfileMatchesDeployment(t *testing.T) {
 		for i, p := range set[0].Enabled {
 			assert.Equal(t, p.Name, set[1].Enabled[i].Name)
 			if p.Weight > 0 {
-				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight, "the simulation puts digits below the weights")
+				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight, "weights should be scaled for the tie breakers")
 			}
 		}
 		assert.Equal(t, set[0].Disabled, set[1].Disabled)

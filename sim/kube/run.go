@@ -18,11 +18,11 @@ import (
 	"github.com/ringo-ccl/ringo/sim/remote"
 )
 
-// Run simulates c, whose Scheduler it replaces, as [sim.Run] does. c's functions are called in the simulated time of the bubble. One
-// simulation runs at a time.
+// Run is like [sim.Run] but replaces c.Scheduler with kube-scheduler. The callbacks in c run inside
+// the synctest bubble. Run must not be called concurrently.
 func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Result, err error) {
 	if o.Hints != "" && !slices.Contains(remote.HintLevels, o.Hints) {
-		return nil, fmt.Errorf("no hints are called %q; there are %s", o.Hints, strings.Join(remote.HintLevels, ", "))
+		return nil, fmt.Errorf("kube: unknown hint level %q; available: %s", o.Hints, strings.Join(remote.HintLevels, ", "))
 	}
 	if err := initProcess(); err != nil {
 		return nil, err
@@ -40,14 +40,16 @@ func Run(ctx context.Context, c sim.Config, o remote.Options) (result *sim.Resul
 	return result, err
 }
 
-// initProcess does what must be done once in a process, and outside of bubbles.
+// initProcess performs process-wide setup. It must be called outside a synctest bubble.
 var initProcess = sync.OnceValue(func() error {
-	c := make(chan os.Signal, 1) // kube-scheduler waits for this signal; the first call starts a goroutine that never ends
+	// kube-scheduler subscribes to SIGUSR2. The first call to Notify starts a goroutine that never
+	// exits, so it must not happen inside a bubble.
+	c := make(chan os.Signal, 1)
 	signal.Notify(c, syscall.SIGUSR2)
 	signal.Stop(c)
 	return utilfeature.DefaultMutableFeatureGate.SetFromMap(map[string]bool{
-		"GenericWorkload":                 true, // gangs
+		"GenericWorkload":                 true, // gang scheduling
 		"TopologyAwareWorkloadScheduling": true,
-		"SchedulerPopFromBackoffQ":        false, // the active queue alone says whether there is something to do
+		"SchedulerPopFromBackoffQ":        false, // so that an empty active queue means idle
 	})
 })

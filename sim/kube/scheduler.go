@@ -18,29 +18,31 @@ import (
 	"github.com/ringo-ccl/ringo/sim/remote"
 )
 
-// tick passes between submissions, and between attempts to place gangs: kube-scheduler's queue orders gangs of one priority by time.
+// tick separates submissions and scheduling attempts, because kube-scheduler orders gangs of equal
+// priority by timestamp.
 const tick = time.Microsecond
 
-// scheduler is a [sim.Scheduler] that plays the API server, the nodes and the jobs' controller for kube-scheduler.
+// scheduler adapts kube-scheduler to [sim.Scheduler]. It acts as the API server, the kubelets and
+// the job controller.
 type scheduler struct {
 	*api
 	pods, nodes, groups *informer
 	kube                *kubescheduler.Scheduler
-	ctx                 context.Context // of kube-scheduler
+	ctx                 context.Context // passed to kube-scheduler
 	stop                context.CancelFunc
-	epoch               time.Time // when the simulation's time is 0
+	epoch               time.Time // bubble time at simulated time zero
 
 	cluster *sim.Cluster
 	hints   *hints
-	node    map[string]int // by name: its index
-	gpus    []int          // that nodes have now
-	total   int            // of these
-	taken   map[int32]int  // of these, by the priority of their pods
-	gangs   []*gang        // that have not ended, in the order of submission
+	node    map[string]int // node index by name
+	gpus    []int          // online GPUs per node
+	total   int            // sum of gpus
+	taken   map[int32]int  // allocated GPUs by pod priority
+	gangs   []*gang        // unfinished jobs in submission order
 	member  map[string]rank
 }
 
-// rank is whose pod a pod is, and which.
+// rank identifies a pod by its gang and its index in the gang.
 type rank struct {
 	*gang
 	index int
@@ -60,9 +62,10 @@ func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, er
 	}
 	all := int32(100)
 	initCtx, cancelInit := context.WithCancel(context.Background())
-	defer cancelInit() // ends recorders of metrics, which would wake up every simulated second
+	defer cancelInit() // stops the metrics recorders, which would wake every simulated second
 	s.kube, err = kubescheduler.New(initCtx, s.api, newFactory(s.api, s.pods, s.nodes, s.groups), nil,
-		func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }, // the conditions of pod groups say more
+		// Discard events; pod group conditions are more informative.
+		func(string) events.EventRecorderLogger { return &events.FakeRecorder{} },
 		kubescheduler.WithProfiles(*profile), kubescheduler.WithFrameworkOutOfTreeRegistry(registry),
 		kubescheduler.WithParallelism(1), kubescheduler.WithPercentageOfNodesToScore(&all))
 	if err != nil {
@@ -76,7 +79,7 @@ func newScheduler(c *sim.Cluster, o remote.Options, seed uint64) (*scheduler, er
 	return s, nil
 }
 
-// close ends kube-scheduler's goroutines.
+// close stops kube-scheduler's goroutines.
 func (s *scheduler) close() {
 	s.stop()
 	s.kube.SchedulingQueue.Close()
@@ -109,7 +112,8 @@ func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	return s.decisions(v), wake
 }
 
-// sync tells kube-scheduler what has happened since the last turn. It says whether GPUs may have become free.
+// sync propagates completions, failures and recoveries to kube-scheduler. It reports whether GPUs
+// may have become free.
 func (s *scheduler) sync(v *sim.View) (freed bool) {
 	var failed []*gang
 	s.gangs = slices.DeleteFunc(s.gangs, func(g *gang) bool {
@@ -134,20 +138,20 @@ func (s *scheduler) sync(v *sim.View) (freed bool) {
 	return freed
 }
 
-// resize tells how many GPUs a node has.
+// resize sets the GPU capacity of node n.
 func (s *scheduler) resize(n, count int) {
 	s.total += count - s.gpus[n]
 	s.gpus[n] = count
 	s.nodes.set(nodeObject(&s.cluster.Nodes[n], s.hints.topology.Levels(), count))
 }
 
-// submit hands in a gang that is new, or has lost its nodes.
+// submit queues a new, failed or evicted gang, starting at its preferred topology level.
 func (s *scheduler) submit(g *gang, now sim.Time) {
 	s.hints.reset(g)
 	s.create(g, now)
 }
 
-// create makes a gang's objects for the level that it tries now.
+// create publishes g's objects for its current topology level.
 func (s *scheduler) create(g *gang, now sim.Time) {
 	time.Sleep(tick)
 	g.buildObjects()
@@ -171,8 +175,8 @@ func (s *scheduler) withdraw(g *gang) {
 	g.bound, g.running = 0, false
 }
 
-// retry has gangs tried again after GPUs have become free, by priority and in the order of submission. One waits for the other: most would be
-// tried in vain.
+// retry reactivates queued gangs by priority, then in submission order. It schedules them one at a
+// time so that gangs that no longer fit can be skipped.
 func (s *scheduler) retry(now sim.Time) {
 	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int { return cmp.Compare(b.priority, a.priority) }) {
 		if s.activate(g) {
@@ -181,8 +185,8 @@ func (s *scheduler) retry(now sim.Time) {
 	}
 }
 
-// activate has a gang tried again that waits, unless it wants more GPUs than are free or have jobs of lower priority. kube-scheduler would
-// try it within ten seconds, and every ten seconds until then.
+// activate moves a queued gang to the active queue, bypassing backoff, and reports whether it did.
+// It skips gangs that would not fit even after preempting all lower-priority pods.
 func (s *scheduler) activate(g *gang) bool {
 	free := s.total
 	for priority, taken := range s.taken {
@@ -193,11 +197,12 @@ func (s *scheduler) activate(g *gang) bool {
 	if g.bound > 0 || g.GPUs > free {
 		return false
 	}
-	s.kube.SchedulingQueue.Activate(klog.Background(), map[string]*v1.Pod{"": g.pods[0]}) // the first one stands for the gang
+	// Activating one pod activates its whole group.
+	s.kube.SchedulingQueue.Activate(klog.Background(), map[string]*v1.Pod{"": g.pods[0]})
 	return true
 }
 
-// runUntilIdle lets kube-scheduler work until it has nothing to do.
+// runUntilIdle runs scheduling cycles until the active queue is empty.
 func (s *scheduler) runUntilIdle(now sim.Time) {
 	for {
 		synctest.Wait()
@@ -210,7 +215,7 @@ func (s *scheduler) runUntilIdle(now sim.Time) {
 	}
 }
 
-// deliver carries out what kube-scheduler has told the API server. Gangs that lose pods are submitted again, as a whole.
+// deliver applies the recorded bindings and evictions. A gang that loses any pod is resubmitted.
 func (s *scheduler) deliver(now sim.Time) {
 	bound, evicted := s.drain()
 	for _, b := range bound {
@@ -223,7 +228,7 @@ func (s *scheduler) deliver(now sim.Time) {
 		s.pods.set(p)
 	}
 	for _, name := range evicted {
-		if m, ok := s.member[name]; ok { // else the first one of its gang took it along
+		if m, ok := s.member[name]; ok { // absent if the gang was already withdrawn
 			s.withdraw(m.gang)
 			s.submit(m.gang, now)
 		}
@@ -235,7 +240,8 @@ func (s *scheduler) deliver(now sim.Time) {
 	}
 }
 
-// relax submits gangs for the next level that have tried one for long enough. It says whether there were any.
+// relax resubmits gangs whose deadline has passed at the next topology level, and reports whether
+// there were any.
 func (s *scheduler) relax(now sim.Time) (changed bool) {
 	for _, g := range s.gangs {
 		if g.bound < g.GPUs && g.deadline <= now {
@@ -248,7 +254,7 @@ func (s *scheduler) relax(now sim.Time) (changed bool) {
 	return changed
 }
 
-// decisions are what is to change for the simulation: gangs that are bound as a whole run, and evicted ones do not.
+// decisions returns the decisions that start fully bound gangs and preempt evicted ones.
 func (s *scheduler) decisions(v *sim.View) (decisions []sim.Decision) {
 	free := v.Free()
 	for _, g := range s.gangs {

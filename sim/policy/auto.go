@@ -8,12 +8,12 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// auto is a function, since it makes other rows of the table.
+// auto is a function to avoid an initialization cycle through [Definitions].
 func auto() Definition {
-	return Definition{Name: "auto", Description: "simulates what others would do with the present jobs, and does what the best of them would",
-		Source: "S. Agarwal and others, Blox: A Modular Toolkit for Deep Learning Schedulers, 2024",
-		Options: []Option{{"candidates", "fifo-backfill/srtf/las", "policies that are simulated"}, {"loads", "0/1.2/1.4", "each with these limits of admission; 0: none"},
-			{"every", "50m", "how often they are compared"}},
+	return Definition{Name: "auto", Description: "periodically simulates candidate policies and switches to the one with the lowest mean JCT",
+		Source: "S. Agarwal et al., Blox: A Modular Toolkit for Deep Learning Schedulers, 2024",
+		Options: []Option{{"candidates", "fifo-backfill/srtf/las", "policies to evaluate"}, {"loads", "0/1.2/1.4", "admission limits to try with each policy; 0 means unlimited"},
+			{"every", "50m", "interval between evaluations"}},
 		New: func(s *Setup) sim.Scheduler {
 			a := &autoSelector{interval: s.Duration("every")}
 			for name := range strings.SplitSeq(s.Text("candidates"), "/") {
@@ -24,7 +24,7 @@ func auto() Definition {
 			for _, candidate := range a.candidates {
 				p, err := candidate()
 				if err != nil {
-					s.invalid("candidates", "names of policies: "+err.Error())
+					s.invalid("candidates", "policy names: "+err.Error())
 					break
 				}
 				a.stopFraction = p.Termination.Fraction
@@ -33,7 +33,7 @@ func auto() Definition {
 		}}
 }
 
-// candidate makes a policy with a limit of admission.
+// candidate builds the named policy with an admission limit.
 func candidate(name, load string, s Setup) (*Policy, error) {
 	scheduler, err := New(name, &s)
 	if err != nil {
@@ -50,7 +50,8 @@ func candidate(name, load string, s Setup) (*Policy, error) {
 	return p, s.err
 }
 
-// autoSelector runs the candidate that would do best. The first of equals wins.
+// autoSelector delegates to the candidate with the lowest predicted JCT. Ties go to the earlier
+// candidate.
 type autoSelector struct {
 	interval     sim.Time
 	candidates   []func() (*Policy, error)
@@ -72,13 +73,13 @@ func (a *autoSelector) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	return decisions, min(next, a.compared+a.interval)
 }
 
-// compare simulates the candidates, and puts the best in charge.
+// compare simulates every candidate and switches to the best one.
 func (a *autoSelector) compare(v *sim.View) {
 	best, least := a.chosen, sim.Never
 	for i, candidate := range a.candidates {
 		p, err := candidate()
 		if err != nil {
-			continue // which New has reported
+			continue // already reported by New
 		}
 		if mean, err := v.PredictJCT(context.Background(), p); err == nil && mean < least {
 			best, least = i, mean
@@ -91,17 +92,17 @@ func (a *autoSelector) compare(v *sim.View) {
 	if err != nil {
 		return
 	}
-	if a.current != nil { // the new one decides again whom to admit
+	if a.current != nil {
 		p.adopt(v)
 	}
 	a.current, a.chosen = p, best
 }
 
-// adopt takes over the jobs of another policy.
+// adopt takes over from another policy. Queued jobs must pass admission again.
 func (p *Policy) adopt(v *sim.View) {
 	for _, a := range v.Running() {
 		p.jobs, p.demand = append(p.jobs, a), p.demand+a.GPUs
 	}
 	p.pending = append(p.pending, v.Waiting()...)
-	v.Arrived() // are among them
+	v.Arrived() // discard: new arrivals are included in Waiting
 }

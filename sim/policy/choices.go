@@ -9,40 +9,40 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Overrides are pieces that a user puts in place of a policy's own. Empty ones stay.
+// Overrides replaces components of a policy. Zero fields leave the policy unchanged.
 type Overrides struct {
-	Admission   string // all, or load=1.2: no more than so many times the GPUs are wanted by those inside
-	Termination string // epochs, or loss=0.002: jobs end when their loss falls no more
-	Placement   string // one of Placements
-	Hints       string // one of HintLevels
-	Lease       string // one of Leases
+	Admission   string // "all" or "load=X"; see [ByLoad]
+	Termination string // "epochs" or "loss=X"; see [ByLoss]
+	Placement   string // name of one of [Placements]
+	Hints       string // one of [HintLevels]
+	Lease       string // one of [Leases]
 	Restart     time.Duration
 	Seed        uint64
 }
 
-// Placements are those that a user can choose.
+// Placements lists the placements that can be selected by name.
 var Placements = []Placement{BestFit, FirstFree, Spread, Pack, Random, LeastFragments, Skew, Bandwidth}
 
-// Leases are how schedulers take GPUs back.
+// Leases lists the models of lease renewal and revocation overhead.
 var Leases = []string{
-	"none",       // at once, for nothing
-	"central",    // every job asks every five minutes whether it may go on: 0.1 s, and 1 ms for each GPU of the cluster
-	"optimistic", // who has to stop hears of it, and all its ranks end the same step
+	"none",       // no overhead
+	"central",    // jobs renew every 5 minutes, costing 0.1 s plus 1 ms per GPU in the cluster
+	"optimistic", // leases renew implicitly; a preempted job needs two steps to exit
 }
 
-// Apply changes p's pieces. Errors list what there is.
+// Apply applies the overrides to p. It can be used as [Setup.Customize].
 func (c *Overrides) Apply(p *Policy) error {
 	if c.Admission != "" && c.Admission != "all" {
 		factor, err := parseValue(c.Admission, "load")
 		if err != nil {
-			return fmt.Errorf("admission %s: give all, or a load as in load=1.2", c.Admission)
+			return fmt.Errorf("invalid admission policy %q: want all or load=X with X > 0", c.Admission)
 		}
 		p.Admission = ByLoad(factor)
 	}
 	if c.Termination != "" && c.Termination != "epochs" {
 		threshold, err := parseValue(c.Termination, "loss")
 		if err != nil {
-			return fmt.Errorf("termination %s: give epochs, or a part of the loss as in loss=0.002", c.Termination)
+			return fmt.Errorf("invalid termination policy %q: want epochs or loss=X with X > 0", c.Termination)
 		}
 		p.Termination = ByLoss(c.Seed, threshold)
 	}
@@ -56,7 +56,7 @@ func (c *Overrides) Apply(p *Policy) error {
 			names = append(names, x.Name)
 		}
 		if !found {
-			return fmt.Errorf("no placement is called %q; there are %s", c.Placement, strings.Join(names, ", "))
+			return fmt.Errorf("unknown placement %q; available: %s", c.Placement, strings.Join(names, ", "))
 		}
 	}
 	if c.Restart > 0 {
@@ -71,17 +71,17 @@ func (c *Overrides) Apply(p *Policy) error {
 	return p.applyHints(c.Hints)
 }
 
-// parseValue reads the number behind a name.
+// parseValue parses "name=X", where X is a positive number.
 func parseValue(text, name string) (float64, error) {
 	key, number, _ := strings.Cut(text, "=")
 	x, err := strconv.ParseFloat(number, 64)
 	if key != name || err != nil || !(x > 0) {
-		return 0, fmt.Errorf("%s is no %s", text, name)
+		return 0, fmt.Errorf("got %q, want %s=X with X > 0", text, name)
 	}
 	return x, nil
 }
 
-// applyLease has jobs pay for how GPUs are taken back.
+// applyLease adds the overhead of the named lease model to p.
 func (p *Policy) applyLease(name string) error {
 	switch name {
 	case "", "none":
@@ -90,9 +90,10 @@ func (p *Policy) applyLease(name string) error {
 			return 1 - (0.1+0.001*float64(v.Cluster().GPUs()))/300
 		}
 	case "optimistic":
-		p.Launch.Exit = func(a *sim.JobState) time.Duration { return 2 * a.Step } // the step that runs, and one more
+		// Ranks finish the current step and one more.
+		p.Launch.Exit = func(a *sim.JobState) time.Duration { return 2 * a.Step }
 	default:
-		return fmt.Errorf("no lease is called %q; there are %s", name, strings.Join(Leases, ", "))
+		return fmt.Errorf("unknown lease model %q; available: %s", name, strings.Join(Leases, ", "))
 	}
 	return nil
 }

@@ -7,13 +7,13 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var drs = Definition{Name: "drs", Description: "urgent jobs take GPUs from elastic ones that are less so, and what is free goes to who can use more",
-	Source: "DRAGON (C. Lin and others, 2019) with the priorities of OASiS (Y. Bao and others, 2018), as \"Dynamic resource scheduling\" joins them",
+var drs = Definition{Name: "drs", Description: "shrinks lower-priority elastic jobs to start queued jobs, and grows jobs into idle GPUs",
+	Source: "DRAGON (C. Lin et al., 2019) with OASiS priorities (Y. Bao et al., 2018), as in \"Dynamic resource scheduling\"",
 	New: func(*Setup) sim.Scheduler {
-		return &Policy{Order: Order{"priority, then size", byPriorityAndSize}, Preemption: Preemption{"GPUs of less urgent elastic jobs", rescale}}
+		return &Policy{Order: Order{"priority, then size", byPriorityAndSize}, Preemption: Preemption{"shrink lower-priority jobs", rescale}}
 	}}
 
-// byPriorityAndSize puts urgent jobs first, and of these those that want most.
+// byPriorityAndSize sorts jobs by descending priority, descending GPU count and submission time.
 func byPriorityAndSize(_ *sim.View, jobs []*sim.JobState) []Claim {
 	slices.SortStableFunc(jobs, func(a, b *sim.JobState) int {
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(b.GPUs, a.GPUs), cmp.Compare(a.Submit, b.Submit))
@@ -21,7 +21,7 @@ func byPriorityAndSize(_ *sim.View, jobs []*sim.JobState) []Claim {
 	return nil
 }
 
-// scalingPlan is what jobs are to have.
+// scalingPlan holds the tentative allocations of one scheduling pass.
 type scalingPlan struct {
 	p     *Policy
 	v     *sim.View
@@ -29,7 +29,8 @@ type scalingPlan struct {
 	alloc map[*sim.JobState][]sim.GPU
 }
 
-// rescale starts who fits, shrinks others for the first in line if that is more urgent than they are, and lets jobs grow into what is left.
+// rescale starts queued jobs, shrinking lower-priority jobs if necessary, and then distributes idle
+// GPUs among elastic jobs.
 func rescale(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	s := &scalingPlan{p, v, v.Free(), map[*sim.JobState][]sim.GPU{}}
 	for _, c := range claims {
@@ -53,7 +54,8 @@ func rescale(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) 
 	return decisions
 }
 
-// start places a job with as many GPUs as it asks for, or else as few as will do.
+// start tries to place c at its requested size and then at its minimum size. It reports whether it
+// succeeded.
 func (s *scalingPlan) start(c Claim) bool {
 	for _, gpus := range slices.Compact([]int{c.JobState.GPUs, c.MinGPUs()}) {
 		if gpus > s.pool.Total() {
@@ -67,7 +69,8 @@ func (s *scalingPlan) start(c Claim) bool {
 	return false
 }
 
-// shrink takes GPUs one by one from running jobs that are less urgent, the least first, until c can start. If it never can, all keep theirs.
+// shrink takes one GPU at a time from lower-priority jobs, lowest priority first, until c starts.
+// If c still does not fit, the plan is rolled back.
 func (s *scalingPlan) shrink(later []Claim, c Claim) {
 	pool, before := s.pool.Clone(), map[*sim.JobState][]sim.GPU{}
 	for _, x := range slices.Backward(later) {
@@ -91,7 +94,7 @@ func (s *scalingPlan) shrink(later []Claim, c Claim) {
 	}
 }
 
-// grow gives a running job what is free, up to the most that it can use.
+// grow adds free GPUs to a running job, up to its maximum size.
 func (s *scalingPlan) grow(c Claim) {
 	alloc := s.alloc[c.JobState]
 	if alloc == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// elastic is jobs of so many hours on one GPU that can use eight.
+// elastic returns single-GPU jobs with the given durations that can scale to eight GPUs.
 func elastic(hours ...int) (jobs []*sim.Job) {
 	for i, h := range hours {
 		jobs = append(jobs, &sim.Job{ID: i, GPUs: 1, Max: 8, Duration: time.Duration(h) * time.Hour})
@@ -20,16 +20,16 @@ func elastic(hours ...int) (jobs []*sim.Job) {
 	return jobs
 }
 
-// TestOptimus: of eight GPUs each job gets one, and the other six go where the next one saves most. The long job's save 5, 1.7, 0.8, 0.5 and 0.3
-// hours, the short job's first one half an hour.
+// TestOptimus checks allocation by marginal gain. Each job gets one of the eight GPUs. Additional
+// GPUs save the long job 5, 1.7, 0.8, 0.5 and 0.3 hours, and the short job 0.5 hours at first.
 func TestOptimus(t *testing.T) {
 	_, gpus, _ := simulate(t, "optimus", 2, 4, 10*time.Minute, elastic(10, 1)...)
 	assert.Equal(t, map[int]int{0: 6, 1: 2}, gpus)
 	_, gpus, _ = simulate(t, "optimus", 1, 2, 10*time.Minute, elastic(1, 10, 10)...)
-	assert.Equal(t, map[int]int{0: 1, 1: 1}, gpus, "who came first")
+	assert.Equal(t, map[int]int{0: 1, 1: 1}, gpus, "earlier jobs should win when GPUs are scarce")
 }
 
-// TestPollux: jobs gain alike, however long they are; one that can use no more than a GPU leaves the rest to the others.
+// TestPollux checks that allocations do not depend on job duration and respect maximum job sizes.
 func TestPollux(t *testing.T) {
 	_, gpus, _ := simulate(t, "pollux", 2, 4, 10*time.Minute, elastic(10, 1)...)
 	assert.Equal(t, map[int]int{0: 4, 1: 4}, gpus)
@@ -37,7 +37,8 @@ func TestPollux(t *testing.T) {
 	assert.Equal(t, map[int]int{0: 7, 1: 1}, gpus)
 }
 
-// TestPolluxAvoidsInterference: a job of six GPUs does not share a node with one of five, and so has that of a small job.
+// TestPolluxAvoidsInterference checks that a multi-node job shares a node with a single-node job
+// rather than with another multi-node job.
 func TestPolluxAvoidsInterference(t *testing.T) {
 	c, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
@@ -58,7 +59,8 @@ func TestPolluxAvoidsInterference(t *testing.T) {
 	assert.Equal(t, map[int][]int{5: {0, 1}, 2: {2}, 6: {3, 2}}, nodes)
 }
 
-// TestTiresiasAsPollux: in the authors' program of Pollux a job that came first takes GPUs from one that runs, also if both are in the same queue.
+// TestTiresiasAsPollux checks that an earlier job preempts a running job in the same queue only
+// when emulating the Pollux simulator.
 func TestTiresiasAsPollux(t *testing.T) {
 	for as, stops := range map[string]int{"": 0, "pollux": 1} {
 		c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))

@@ -10,15 +10,15 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// A scheduler of your own is a composition like those of the table, with a piece of yours: here, who has waited longest for the work that it wants runs
-// first.
+// This example builds a highest-response-ratio-next scheduler by replacing two components of a
+// built-in policy.
 func Example() {
 	cluster, err := sim.Uniform(8, 4, sim.FlatNetwork(10))
 	if err != nil {
 		panic(err)
 	}
 	scheduler, err := policy.New("srtf", &policy.Setup{Cluster: cluster, Customize: func(p *policy.Policy) error {
-		p.Order = policy.By("longest wait by work", func(_ *sim.View, a *sim.JobState) float64 {
+		p.Order = policy.By("highest response ratio", func(_ *sim.View, a *sim.JobState) float64 {
 			return -float64(a.WaitTime()) / float64(a.Duration)
 		})
 		p.Preemption = policy.NoPreemption
@@ -36,11 +36,11 @@ func Example() {
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(len(result.Jobs), "jobs have ended; more than a day on average:", result.Summary().AvgJCT > (24*time.Hour).Seconds())
-	// Output: 200 jobs have ended; more than a day on average: true
+	fmt.Println(len(result.Jobs), "jobs completed; mean JCT exceeds one day:", result.Summary().AvgJCT > (24*time.Hour).Seconds())
+	// Output: 200 jobs completed; mean JCT exceeds one day: true
 }
 
-// Filters and scores, as kube-scheduler's plug-ins have them, make a placement: nodes of the rack where the job has ranks already are best.
+// This placement prefers nodes in racks that already hold ranks of the job.
 func ExampleScored() {
 	together := policy.Scored("same rack", nil, func(v *sim.View, _ *sim.Pool, _ policy.Claim, taken []sim.GPU, node int) (score float64) {
 		for _, g := range taken {
@@ -54,7 +54,7 @@ func ExampleScored() {
 	// Output: same rack
 }
 
-// A submitter sees how the simulation goes: this one looks every hour, and submits a job whenever nobody waits.
+// This closed-loop submitter checks the queue every hour and submits a job if it is empty.
 func Example_submitter() {
 	cluster, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
 	if err != nil {
@@ -79,6 +79,6 @@ func Example_submitter() {
 	if err != nil {
 		panic(err)
 	}
-	fmt.Println(len(result.Jobs), "jobs, and GPUs in use for", time.Duration(result.GPUSeconds*1e9)/16, "of", result.End)
-	// Output: 11 jobs, and GPUs in use for 27h30m0s of 30h0m0s
+	fmt.Println(len(result.Jobs), "jobs; mean GPU busy time", time.Duration(result.GPUSeconds*1e9)/16, "of", result.End)
+	// Output: 11 jobs; mean GPU busy time 27h30m0s of 30h0m0s
 }

@@ -14,10 +14,14 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var extender = Definition{Name: "extender", Description: "a scheduler in another process places pods, over the protocol that kube-scheduler has for its extenders",
+var extender = Definition{Name: "extender", Description: "delegates placement to an HTTP server that implements the kube-scheduler extender protocol",
 	Source: "Kubernetes, KubeSchedulerConfiguration.extenders",
-	Options: []Option{{"url", "http://localhost:8888", "where it answers"}, {"filter", "filter", "path that says which nodes will do; empty: none does"},
-		{"prioritize", "prioritize", "path that gives them scores; empty: none does"}, {"names", "false", "true: it knows the nodes, and wants names only"}},
+	Options: []Option{
+		{"url", "http://localhost:8888", "base URL of the extender"},
+		{"filter", "filter", "path of the filter endpoint; empty disables filtering"},
+		{"prioritize", "prioritize", "path of the scoring endpoint; empty disables scoring"},
+		{"names", "false", "send node names instead of node objects (nodeCacheCapable)"},
+	},
 	New: func(s *Setup) sim.Scheduler {
 		names, err := strconv.ParseBool(s.Text("names"))
 		if err != nil {
@@ -25,10 +29,10 @@ var extender = Definition{Name: "extender", Description: "a scheduler in another
 		}
 		x := &extenderClient{url: strings.TrimRight(s.Text("url"), "/"), filter: s.Text("filter"), prioritize: s.Text("prioritize"), names: names,
 			client: &http.Client{Timeout: 30 * time.Second}}
-		return &extenderPolicy{&Policy{Placement: Placement{Name: "the extender's", Find: x.find}}, x}
+		return &extenderPolicy{&Policy{Placement: Placement{Name: "extender", Find: x.find}}, x}
 	}}
 
-// extenderPolicy is a Policy that ends when the other process fails.
+// extenderPolicy is a Policy that aborts the simulation if the extender fails.
 type extenderPolicy struct {
 	*Policy
 	x *extenderClient
@@ -37,7 +41,7 @@ type extenderPolicy struct {
 // Err implements [sim.Failer].
 func (p *extenderPolicy) Err() error { return p.x.err }
 
-// extenderClient is the other process.
+// extenderClient calls a scheduler extender over HTTP.
 type extenderClient struct {
 	url, filter, prioritize string
 	names                   bool
@@ -45,7 +49,8 @@ type extenderClient struct {
 	err                     error
 }
 
-// The protocol's objects, as far as schedulers look at them. Keys without tags are those of Kubernetes' own structs, which have none.
+// These types are a subset of the extender protocol. Untagged fields are also untagged in
+// Kubernetes.
 type (
 	metadata struct {
 		Name      string            `json:"name"`
@@ -93,16 +98,16 @@ type (
 	}
 )
 
-// gpuResource is what clusters call GPUs.
+// gpuResource is the Kubernetes resource name for GPUs.
 const gpuResource = "nvidia.com/gpu"
 
-// find asks for each rank's node. Of equal scores the first node wins.
+// find places each rank on the node chosen by the extender.
 func (x *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for rank := range c.GPUs {
 		node, err := x.pick(v, pool, c, rank)
 		if err != nil {
-			x.err = fmt.Errorf("the extender at %s: %w", x.url, err)
+			x.err = fmt.Errorf("extender %s: %w", x.url, err)
 		}
 		if node < 0 {
 			pool.Release(alloc)
@@ -113,7 +118,7 @@ func (x *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return alloc
 }
 
-// podOf is a rank as Kubernetes would describe it.
+// podOf returns the pod for one rank of c.
 func podOf(c Claim, rank int) *podObject {
 	pod := &podObject{Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Namespace: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
 		Labels: map[string]string{"job-name": fmt.Sprintf("job%d", c.ID), "ranks": strconv.Itoa(c.GPUs)}}}
@@ -124,14 +129,14 @@ func podOf(c Claim, rank int) *podObject {
 	return pod
 }
 
-// nodeOf is a machine with so many free GPUs.
+// nodeOf returns a node object that reports the free GPUs as allocatable.
 func nodeOf(spec sim.Node, free int) (o nodeObject) {
 	o.Metadata = metadata{Name: spec.Name, Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "place": strings.ReplaceAll(spec.Location, "/", ".")}}
 	o.Status.Capacity, o.Status.Allocatable = resources{gpuResource: strconv.Itoa(spec.GPUs)}, resources{gpuResource: strconv.Itoa(free)}
 	return o
 }
 
-// pick asks for a rank's node; -1: there is none.
+// pick returns the first highest-scoring node for a rank, or -1 if no node is feasible.
 func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (node int, err error) {
 	var names []string
 	nodes := nodeObjects{}
@@ -181,12 +186,12 @@ func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (n
 	}
 	node = slices.IndexFunc(v.Cluster().Nodes, func(n sim.Node) bool { return n.Name == best })
 	if node < 0 || pool.OnNode(node) == 0 {
-		return -1, fmt.Errorf("it wants pod %s on node %q, which was not offered", args.Pod.Metadata.Name, best)
+		return -1, fmt.Errorf("pod %s was assigned to node %q, which is not a candidate", args.Pod.Metadata.Name, best)
 	}
 	return node, nil
 }
 
-// names are the nodes that passed.
+// names returns the nodes that passed the filter.
 func (a *filterResult) names() (names []string) {
 	if a.NodeNames != nil {
 		return *a.NodeNames
@@ -216,7 +221,7 @@ func (x *extenderClient) post(path string, args, response any) error {
 	}
 	defer r.Body.Close()
 	if r.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answers %s", path, r.Status)
+		return fmt.Errorf("POST /%s: %s", path, r.Status)
 	}
 	return json.NewDecoder(r.Body).Decode(response)
 }

@@ -13,11 +13,11 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-var gavel = Definition{Name: "gavel", Description: "each job gets the part of the time on each type of GPU that a linear program finds for it",
-	Source: "D. Narayanan and others, Heterogeneity-Aware Cluster Scheduling Policies for Deep Learning Workloads, 2020",
-	Options: []Option{{"objective", "fairness", "fairness, for who gets the least; ftf, for whose end is delayed the most; makespan; or throughput"},
-		{"throughputs", "", "a file with speeds of models by type of GPU, like the authors' simulation_throughputs.json; without it, types are alike"},
-		{"round", "6m", "how often it looks"}},
+var gavel = Definition{Name: "gavel", Description: "time-shares heterogeneous GPUs according to the solution of a linear program",
+	Source: "D. Narayanan et al., Heterogeneity-Aware Cluster Scheduling Policies for Deep Learning Workloads, 2020",
+	Options: []Option{{"objective", "fairness", "fairness (max-min), ftf (finish-time fairness), makespan or throughput"},
+		{"throughputs", "", "file in the format of Gavel's simulation_throughputs.json; by default, GPU types are equally fast"},
+		{"round", "6m", "scheduling interval"}},
 	New: func(s *Setup) sim.Scheduler {
 		g := &gavelState{round: s.Duration("round"), solve: objectives[s.Text("objective")], jobs: map[*sim.JobState]*gavelJob{}}
 		if g.solve == nil {
@@ -31,10 +31,10 @@ var gavel = Definition{Name: "gavel", Description: "each job gets the part of th
 		if file := s.Text("throughputs"); file != "" {
 			g.rates = s.rates(file, g.types)
 		}
-		return &Policy{Order: Order{"least of its share", g.sort}, Preemption: Preemption{Reallocate.Name, g.run}, Trigger: Rounds(g.round)}
+		return &Policy{Order: Order{"furthest below target share", g.sort}, Preemption: Preemption{Reallocate.Name, g.run}, Trigger: Rounds(g.round)}
 	}}
 
-// objectives are Gavel's.
+// objectives maps values of the objective option to solvers.
 var objectives = map[string]func(*allocate.Problem) (allocate.Shares, float64, error){
 	"fairness":   (*allocate.Problem).Fairness,
 	"ftf":        (*allocate.Problem).FinishTime,
@@ -42,47 +42,47 @@ var objectives = map[string]func(*allocate.Problem) (allocate.Shares, float64, e
 	"throughput": (*allocate.Problem).Throughput,
 }
 
-// rates reads a table that has to know the types.
+// rates loads a throughput table and checks that it covers the given GPU types.
 func (s *Setup) rates(file string, types []string) allocate.Rates {
 	rates, err := allocate.ReadRates(file)
 	if err != nil {
-		s.invalid("throughputs", "a table of speeds: "+err.Error())
+		s.invalid("throughputs", "a throughput table: "+err.Error())
 		return nil
 	}
 	for _, t := range types {
 		if rates[t] == nil {
-			s.invalid("throughputs", fmt.Sprintf("a table that has GPUs of type %q, as the cluster does", t))
+			s.invalid("throughputs", fmt.Sprintf("a table that includes the cluster's GPU type %q", t))
 		}
 	}
 	return rates
 }
 
-// minSolveInterval is for how long shares stay as they are, though jobs come and end.
+// minSolveInterval is the minimum time between recomputations of the target shares.
 const minSolveInterval = 32 * time.Minute
 
-// gavelState is Gavel's order. Lists by type are in the order of types.
+// gavelState implements Gavel's round-based scheduling. Per-type slices are parallel to types.
 type gavelState struct {
 	solve func(*allocate.Problem) (allocate.Shares, float64, error)
-	rates allocate.Rates // nil: all types are alike
+	rates allocate.Rates // if nil, all GPU types are equally fast
 	round sim.Time
 	types []string
 
 	jobs    map[*sim.JobState]*gavelJob
-	since   sim.Time  // when the shares were found
-	gpus    []float64 // by type, at that time
-	numJobs int       // jobs, at that time
-	last    sim.Time  // when time was counted
+	since   sim.Time  // time of the last solve
+	gpus    []float64 // GPU count per type at the last solve
+	numJobs int       // job count at the last solve
+	last    sim.Time  // time of the last call to account
 }
 
-// gavelJob is what is known of a job. Times are in seconds.
+// gavelJob is the per-job state. Slices are indexed by GPU type, and times are in seconds.
 type gavelJob struct {
-	speeds       []float64 // by type, of the fastest one; 0: the job cannot run there
-	share        []float64 // of the time, by type; nil: the job came later
-	ran          []float64 // by type, since the shares were found, and half a round, so that it is never 0
-	deficit      []float64 // by type, of earlier shares
-	left         float64   // work, when the shares were found
-	equalRate    float64   // speed with an equal part of the cluster
-	isolatedTime float64   // how long the job would have taken with that until then
+	speeds       []float64 // relative to the fastest type; 0 if the job cannot use the type
+	share        []float64 // target time fraction; nil if the job arrived after the last solve
+	ran          []float64 // run time since the last solve, plus half a round to avoid zero
+	deficit      []float64 // run time owed from earlier intervals
+	left         float64   // remaining work at the last solve
+	equalRate    float64   // speed with an equal share of the cluster
+	isolatedTime float64   // time the completed work would have taken at equalRate
 }
 
 func (g *gavelState) sort(v *sim.View, jobs []*sim.JobState) []Claim {
@@ -102,7 +102,8 @@ func (g *gavelState) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	return g.claims(jobs, gpus)
 }
 
-// account adds the time since the last look to the jobs that ran. It returns how many GPUs the jobs can have, by type.
+// account charges running jobs for the time since the previous call. It returns the number of
+// online GPUs per type.
 func (g *gavelState) account(v *sim.View, jobs []*sim.JobState) []float64 {
 	gpus := make([]float64, len(g.types))
 	for n := range v.Cluster().Nodes {
@@ -121,7 +122,7 @@ func (g *gavelState) typeOf(v *sim.View, node int) int {
 	return slices.Index(g.types, v.Cluster().Nodes[node].Type)
 }
 
-// newJob looks up how fast a job is. It is as fast everywhere if nobody knows its model.
+// newJob returns the initial state for a. Unknown models run equally fast on all GPU types.
 func (g *gavelState) newJob(a *sim.JobState) *gavelJob {
 	n := len(g.types)
 	e := &gavelJob{speeds: make([]float64, n), ran: slices.Repeat([]float64{g.round.Seconds() / 2}, n), deficit: make([]float64, n)}
@@ -139,7 +140,8 @@ func (g *gavelState) newJob(a *sim.JobState) *gavelJob {
 	return e
 }
 
-// reallocate finds new shares. They are 0 for jobs that want more GPUs than there are of any type, and for all if the program has no solution.
+// reallocate recomputes the target shares. A job that is too large for every GPU type gets a zero
+// share, as do all jobs if the solver fails.
 func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float64) {
 	problem, included := allocate.Problem{GPUs: gpus}, []*gavelJob{}
 	for _, a := range jobs {
@@ -172,7 +174,8 @@ func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float6
 	}
 }
 
-// closeInterval writes down what a job had and did with its last share, which lasted for some seconds. left is its work.
+// closeInterval updates a job's deficit and isolated time, and clears its share. elapsed is the
+// time since the last solve and left is the job's remaining work.
 func (g *gavelState) closeInterval(e *gavelJob, elapsed, left float64) {
 	if e.equalRate > 0 {
 		e.isolatedTime += (e.left - left) / e.equalRate
@@ -184,7 +187,7 @@ func (g *gavelState) closeInterval(e *gavelJob, elapsed, left float64) {
 	e.left, e.share = left, make([]float64, len(g.types))
 }
 
-// claims gives out each type of GPU, the fastest first, to those who had the least of their shares.
+// claims assigns each GPU type, fastest first, to the jobs furthest below their target shares.
 func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) (claims []Claim) {
 	chosen := map[*sim.JobState]bool{}
 	for _, t := range g.fastest(jobs) {
@@ -211,7 +214,7 @@ func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) (claims []Clai
 	return claims
 }
 
-// compare is more than 0 if e should have GPUs of type t before f.
+// compare returns a positive number if e has priority over f for GPU type t.
 func (e *gavelJob) compare(f *gavelJob, t int) int {
 	if e.share == nil || f.share == nil {
 		return boolToInt(e.share != nil) - boolToInt(f.share != nil)
@@ -219,7 +222,7 @@ func (e *gavelJob) compare(f *gavelJob, t int) int {
 	return cmp.Or(cmp.Compare(e.share[t]/e.ran[t], f.share[t]/f.ran[t]), cmp.Compare(e.deficit[t], f.deficit[t]), cmp.Compare(e.share[t], f.share[t]))
 }
 
-// fastest orders the types by how fast all jobs together would be on them.
+// fastest returns the GPU types sorted by descending total speed of jobs.
 func (g *gavelState) fastest(jobs []*sim.JobState) (types []int) {
 	speeds := make([]float64, len(g.types))
 	for _, a := range jobs {
@@ -232,7 +235,7 @@ func (g *gavelState) fastest(jobs []*sim.JobState) (types []int) {
 	return types
 }
 
-// run has jobs go as fast as the GPUs are that they get.
+// run applies [Reallocate] and scales each job's speed for its GPU type.
 func (g *gavelState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	decisions := Reallocate.Run(p, v, claims)
 	for i := range decisions {

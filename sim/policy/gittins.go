@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var gittins = Definition{Name: "gittins", Description: "queues as tiresias, and in each who is likeliest to end soon for the GPU time that it will take", Source: tiresiasPaper,
-	Options: append([]Option{{"history", "", "a file with the GPU seconds of earlier jobs, one a line; without it, a thousand jobs from 2 minutes to 2 weeks"}}, tiresiasOptions...),
+var gittins = Definition{Name: "gittins", Description: "like tiresias, but orders each queue by Gittins index", Source: tiresiasPaper,
+	Options: append([]Option{{"history", "", "file of past job sizes in GPU seconds, one per line; by default, log-uniform from 2 minutes to 2 weeks"}}, tiresiasOptions...),
 	New: func(s *Setup) sim.Scheduler {
 		q := s.queues()
 		samples, err := history(s.Text("history"))
@@ -23,7 +23,8 @@ var gittins = Definition{Name: "gittins", Description: "queues as tiresias, and 
 		return s.tiresias(q)
 	}}
 
-// history reads how long jobs were, or makes it up: as many in each part of a logarithmic scale.
+// history returns the sorted job sizes in file, in GPU seconds. If file is empty, it returns 1000
+// logarithmically spaced sizes.
 func history(file string) (seconds []float64, err error) {
 	if file == "" {
 		for i := range 1000 {
@@ -39,7 +40,7 @@ func history(file string) (seconds []float64, err error) {
 		x, err := strconv.ParseFloat(line, 64)
 		if err != nil {
 			if i == 0 {
-				continue // a header
+				continue // skip the header
 			}
 			return nil, err
 		}
@@ -49,15 +50,17 @@ func history(file string) (seconds []float64, err error) {
 	return seconds, nil
 }
 
-// gittinsIndex is the Gittins index of a job that has had some service: how likely it is to end within another 3250 GPU seconds, by how much of
-// these it will use. It is known at the lengths of earlier jobs, rounded as Tiresias' authors do; their program also rounds down what a job uses.
+// gittinsIndex returns a function that maps attained service to the Gittins index: the probability
+// of completing within the next service quantum, divided by the expected service. The index is
+// tabulated at the sorted samples and rounded as in the Tiresias simulator. If truncate is set, the
+// expected service is also rounded down, as that simulator does.
 func gittinsIndex(samples []float64, truncate bool) func(service time.Duration) float64 {
 	const quantum = 3250
 	round := func(x float64, digits int) float64 {
 		x, _ = strconv.ParseFloat(strconv.FormatFloat(x, 'f', digits, 64), 64)
 		return x
 	}
-	longer := func(x float64) int { // the first earlier job that was
+	longer := func(x float64) int { // index of the first sample greater than x
 		i, _ := slices.BinarySearchFunc(samples, x, func(e, x float64) int {
 			if e > x {
 				return 1

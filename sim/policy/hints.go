@@ -9,20 +9,21 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// HintLevels are how much of the jobs' placement hints a scheduler follows, each with what stands before it.
+// HintLevels lists how much of a job's placement hint a policy can apply. Each level includes the
+// previous ones.
 var HintLevels = []string{
-	"none",       // nothing: its own placement
-	"place",      // the ranks go to the smallest domain that holds them
-	"order",      // and lie there in the order of the ring
-	"wait",       // a job waits for a better place as long as that costs it less than the worse one
-	"defragment", // and jobs on one GPU move away for it
+	"none",       // use the policy's own placement
+	"place",      // place the job in the smallest topology domain that fits it
+	"order",      // assign ranks in ring order
+	"wait",       // wait for a better placement, up to the time the available one would lose
+	"defragment", // migrate single-GPU jobs to consolidate multi-node jobs
 }
 
-// applyHints has p follow the hints of jobs on several GPUs, up to a level.
+// applyHints makes p place multi-GPU jobs according to the given hint level.
 func (p *Policy) applyHints(level string) error {
 	n := slices.Index(HintLevels, level)
 	if n < 0 {
-		return fmt.Errorf("no hints are called %q; there are %s", level, strings.Join(HintLevels, ", "))
+		return fmt.Errorf("unknown hint level %q; available: %s", level, strings.Join(HintLevels, ", "))
 	}
 	if n == 0 {
 		return nil
@@ -53,7 +54,7 @@ type hintPlacer struct {
 	free           []int
 }
 
-// hintJob is what a job's hint says.
+// hintJob converts c to the job description used by package placement.
 func hintJob(c Claim) *placement.Job {
 	return &placement.Job{Version: placement.Version, Ranks: c.GPUs, Bytes: c.Bytes, StepS: c.Step.Seconds(), Overlap: c.Overlap}
 }
@@ -81,7 +82,8 @@ func (h *hintPlacer) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return alloc
 }
 
-// shouldWait says that the job should wait for a better place than nodes: as long as it has waited less than it would lose there.
+// shouldWait reports whether c should decline nodes, which it does until it has been queued for as
+// long as that placement would delay its completion. If so, shouldWait schedules a retry.
 func (h *hintPlacer) shouldWait(v *sim.View, c Claim, nodes placement.Placement, job *placement.Job) bool {
 	s, err := placement.Score(v.Cluster().Topology, nodes, job)
 	if err != nil || s.Slowdown <= 1.01 {
@@ -93,12 +95,12 @@ func (h *hintPlacer) shouldWait(v *sim.View, c Claim, nodes placement.Placement,
 	}
 	h.p.retryAt = min(h.p.retryAt, until)
 	if v.Explaining(c.JobState) {
-		v.Explain(c.JobState, fmt.Sprintf("it waits for a better place until %v: in the free one its steps take %.2f times as long", until, s.Slowdown))
+		v.Explain(c.JobState, fmt.Sprintf("waiting until %v for a better placement; the available one is %.2fx slower", until, s.Slowdown))
 	}
 	return true
 }
 
-// interleave deals the ranks out to the nodes, one each in turn.
+// interleave reorders an allocation so that ranks are assigned to its nodes round-robin.
 func interleave(c *sim.Cluster, alloc []sim.GPU) (ranks []sim.GPU) {
 	nodes := map[int][]sim.GPU{}
 	var order []int
@@ -119,11 +121,11 @@ func interleave(c *sim.Cluster, alloc []sim.GPU) (ranks []sim.GPU) {
 	return ranks
 }
 
-// minMigrationDelay is how long a job is away that moves, if the launch says nothing.
+// minMigrationDelay is the minimum overhead of a defragmentation move, in nanoseconds.
 const minMigrationDelay = 30e9
 
-// defragment moves jobs on one GPU away from a node where then a whole job fits that runs on several, if that one gains more than they
-// lose. It makes room for one job at a time.
+// defragment consolidates at most one slowed job on a single node by migrating single-GPU jobs
+// away, provided that the time saved exceeds the total migration overhead.
 func (h *hintPlacer) defragment(v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	cost := max(h.p.Launch.Restart, minMigrationDelay)
 	for _, c := range claims {
@@ -143,7 +145,8 @@ func (h *hintPlacer) defragment(v *sim.View, claims []Claim) (decisions []sim.De
 	return nil
 }
 
-// evacuate moves jobs off node n until c fits there, and c to it; nil if that cannot be.
+// evacuate returns decisions that move c to node n and enough single-GPU jobs off it, or nil if c
+// cannot be made to fit.
 func (h *hintPlacer) evacuate(v *sim.View, c Claim, n int) (decisions []sim.Decision) {
 	pool := v.Free()
 	pool.Release(c.Alloc)

@@ -19,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// simulation is what the tests of all policies run.
+// simulation configures a test run on a synthetic workload.
 type simulation struct {
 	policy   string
 	workload workload.Spec
@@ -53,13 +53,13 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	return result, [32]byte(digest.Sum(nil))
 }
 
-// forEachPolicy runs a test for every policy of the table.
+// forEachPolicy runs test as a subtest for every in-process policy.
 func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
 	server := httptest.NewServer(http.HandlerFunc(firstNode))
 	defer server.Close()
 	for _, r := range policy.Definitions() {
 		if r.New == nil {
-			continue // another program
+			continue // runs in a subprocess
 		}
 		spec := r.Name
 		switch spec {
@@ -72,7 +72,7 @@ func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
 	}
 }
 
-// firstNode is a scheduler behind the extender's protocol that likes earlier nodes better.
+// firstNode is a scheduler extender that prefers the first node offered.
 func firstNode(w http.ResponseWriter, r *http.Request) {
 	var args struct {
 		Nodes struct {
@@ -91,8 +91,9 @@ func firstNode(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(scores)
 }
 
-// TestInvariants holds for every scheduler: a GPU has one job, gangs start whole, no job is faster than alone in the best place, the cluster gives no
-// more time than it has, and the same seed gives the same events.
+// TestInvariants checks, for every policy, that no GPU is allocated twice, gangs start atomically,
+// no fixed-size job beats its ideal run time, GPU time stays within capacity, and runs are
+// deterministic.
 func TestInvariants(t *testing.T) {
 	forEachPolicy(t, func(t *testing.T, spec string) {
 		for _, jobs := range []workload.Spec{{Jobs: 150, Load: 1.2, Seed: 1}, {Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"}} {
@@ -110,11 +111,11 @@ func TestInvariants(t *testing.T) {
 					return
 				}
 				if n := len(e.GPUs); n < e.Job.MinGPUs() || n > e.Job.MaxGPUs() {
-					t.Errorf("job %d starts with %d GPUs", e.Job.ID, n)
+					t.Errorf("job %d started with %d GPUs, outside its allowed range", e.Job.ID, n)
 				}
 				for _, g := range e.GPUs {
 					if job, taken := owner[g]; taken {
-						t.Errorf("GPU %d has jobs %d and %d", g, job, e.Job.ID)
+						t.Errorf("GPU %d is allocated to both job %d and job %d", g, job, e.Job.ID)
 					}
 					owner[g] = e.Job.ID
 				}
@@ -124,18 +125,17 @@ func TestInvariants(t *testing.T) {
 			for _, o := range result.Jobs {
 				served += o.GPUTime
 				if o.JCT() < o.Duration && o.MaxGPUs() == o.GPUs {
-					t.Errorf("job %d of %v took %v", o.ID, o.Duration, o.JCT())
+					t.Errorf("job %d: ideal run time %v exceeds JCT %v", o.ID, o.Duration, o.JCT())
 				}
 			}
 			assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
 			s.observe = nil
 			_, again := s.run(t)
-			assert.Equal(t, log, again, "the same seed gives other events")
+			assert.Equal(t, log, again, "the same seed produced different events")
 		}
 	})
 }
 
-// TestHintsIgnoreSingleGPUJobs: hints change nothing for jobs on one GPU.
 func TestHintsIgnoreSingleGPUJobs(t *testing.T) {
 	single := workload.Spec{Mix: "blox", Load: 8, Jobs: 200}
 	for _, spec := range []string{"fifo", "las", "tiresias"} {
@@ -145,7 +145,7 @@ func TestHintsIgnoreSingleGPUJobs(t *testing.T) {
 	}
 }
 
-// TestFIFO: jobs start in the order in which they were submitted.
+// TestFIFO checks that jobs start in submission order.
 func TestFIFO(t *testing.T) {
 	last := -1
 	simulation{policy: "fifo", workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 1.5}, costs: ring, observe: func(e sim.Event) {
@@ -156,7 +156,7 @@ func TestFIFO(t *testing.T) {
 	}}.run(t)
 }
 
-// TestTermination: jobs end as early as the user says, also where a policy chooses among others.
+// TestTermination checks that the termination override applies to both fifo and auto.
 func TestTermination(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
@@ -172,7 +172,7 @@ func TestTermination(t *testing.T) {
 	assert.Equal(t, ends("fifo"), ends("auto"))
 }
 
-// TestBandwidthPlacementOnLargeNode: a placement by bandwidth takes no time that grows with all the ways to choose GPUs of a large node.
+// TestBandwidthPlacementOnLargeNode checks that the GPU subset search is bounded.
 func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
 	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
@@ -185,7 +185,7 @@ func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	assert.Equal(t, time.Hour, result.End)
 }
 
-// TestHintsDoNotIncreaseJCT: where ranks are dealt out to nodes, jobs on several GPUs take less time the more of their hints is followed.
+// TestHintsDoNotIncreaseJCT compares the order level with no hints on one workload.
 func TestHintsDoNotIncreaseJCT(t *testing.T) {
 	before := math.Inf(1)
 	for _, level := range []string{"none", "order"} {
@@ -196,8 +196,8 @@ func TestHintsDoNotIncreaseJCT(t *testing.T) {
 	}
 }
 
-// TestBlox: on the stream of jobs that Blox' authors used, their results come out. The numbers are of their artifact: 128 GPUs, rounds of 300 s, 8 jobs an
-// hour, the mean of jobs 1000 to 2000.
+// TestBlox reproduces results of the Blox artifact: the mean JCT of jobs 1000 to 2000 with 128
+// GPUs, 300 s rounds and 8 arrivals per hour.
 func TestBlox(t *testing.T) {
 	for spec, want := range map[string]float64{"fifo": 77469.6204, "las load=1.2": 89664.4256, "srtf load=1.4": 77520.5694} {
 		var name, admission string

@@ -7,32 +7,35 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var optimus = Definition{Name: "optimus", Description: "every job gets a GPU, and each further one goes where it saves the most time", Options: elasticOptions,
-	Source: "Y. Peng and others, Optimus: An Efficient Dynamic Resource Scheduler for Deep Learning Clusters, 2018, in Pollux' form for AllReduce",
+var optimus = Definition{Name: "optimus", Description: "gives each job its minimum size, then assigns GPUs by marginal reduction in remaining time", Options: elasticOptions,
+	Source: "Y. Peng et al., Optimus: An Efficient Dynamic Resource Scheduler for Deep Learning Clusters, 2018; Pollux's variant",
 	New: func(s *Setup) sim.Scheduler {
 		o := &optimusOrder{costs: s.Costs, maxStep: unlimited}
 		if s.Emulate == "pollux" {
 			o.maxStep = 1
 		}
-		return s.elastic(Order{"most time saved by a GPU", o.sort})
+		return s.elastic(Order{"largest marginal gain", o.sort})
 	}}
 
-var elasticOptions = []Option{{"round", "1m", "how often it looks"}, {"restart", "30s", "how long a job needs to go on with other GPUs, or to begin"}}
+var elasticOptions = []Option{
+	{"round", "1m", "scheduling interval"},
+	{"restart", "30s", "overhead of starting, resuming or resizing a job"},
+}
 
-// elastic makes a policy that gives out all GPUs anew in each round, as many to each job as the order says.
+// elastic returns a policy that reallocates all GPUs every round, with job sizes chosen by o.
 func (s *Setup) elastic(o Order) *Policy {
 	return &Policy{Order: o, Placement: Pack, Preemption: Reallocate, Launch: delayedLaunch(s.Duration("restart")), Trigger: Rounds(s.Duration("round"))}
 }
 
-// elasticClaim is a claim that may get more GPUs. cost is by their number, from none.
+// elasticClaim is a claim that can grow. cost[k] is its cost with k GPUs.
 type elasticClaim struct {
 	Claim
 	cost []float64
-	to   int     // how many it should get next
-	gain float64 // by each of those that this adds
+	to   int     // GPU count after the next growth step
+	gain float64 // cost reduction per GPU added by that step
 }
 
-// planStep finds the best next number of GPUs, at most so many more.
+// planStep finds the growth step with the highest gain, adding at most the given number of GPUs.
 func (g *elasticClaim) planStep(more int) {
 	g.gain = 0
 	for k := g.GPUs + 1; k < min(len(g.cost), g.GPUs+more+1); k++ {
@@ -42,8 +45,8 @@ func (g *elasticClaim) planStep(more int) {
 	}
 }
 
-// grow gives the GPUs that are left to the job whose cost falls the most by each, one after the other, and several at a time where one alone
-// brings less. ahead is how many at a time.
+// grow greedily distributes left GPUs by marginal gain. A step may add up to maxStep GPUs, which
+// lets a job skip inefficient sizes.
 func grow(jobs []elasticClaim, left, maxStep int) {
 	for i := range jobs {
 		jobs[i].planStep(min(left, maxStep))
@@ -68,7 +71,7 @@ func grow(jobs []elasticClaim, left, maxStep int) {
 	}
 }
 
-// bySize are the claims of jobs, those for few GPUs first, or last.
+// bySize returns the claims sorted by GPU count, ascending if sign is 1 and descending if it is -1.
 func bySize(jobs []elasticClaim, sign int) []Claim {
 	claims := make([]Claim, len(jobs))
 	for i := range jobs {
@@ -78,21 +81,21 @@ func bySize(jobs []elasticClaim, sign int) []Claim {
 	return claims
 }
 
-// optimusOrder is Optimus' order.
+// optimusOrder sizes jobs to minimize their total remaining run time.
 type optimusOrder struct {
 	costs   sim.CostModel
 	maxStep int
 }
 
-// predictor is a course that knows how long its job takes with other numbers of GPUs, as those of package goodput do.
+// predictor is a [sim.Progress] that can estimate run times for other job sizes.
 type predictor interface {
-	// MaxGPUs is with how many GPUs the job can do.
+	// MaxGPUs returns the largest number of GPUs the job can use.
 	MaxGPUs() int
-	// RemainingSeconds is how many seconds the job would still run with that many.
+	// RemainingSeconds estimates the remaining run time on the given number of GPUs.
 	RemainingSeconds(gpus int) float64
 }
 
-// sort claims the fewest GPUs that each job can do with, while there are some, and then those that save the most time.
+// sort grants minimum sizes while GPUs remain, then distributes the rest by marginal gain.
 func (s *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
 	for i, a := range jobs {
@@ -110,7 +113,7 @@ func (s *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	return bySize(all, 1)
 }
 
-// job begins with the fewest GPUs. Its cost is how long it still runs.
+// job returns a minimum-size claim for a whose cost is the remaining run time.
 func (s *optimusOrder) job(a *sim.JobState, gpus int) elasticClaim {
 	minGPUs, maxGPUs, left := a.MinGPUs(), a.MaxGPUs(), a.Remaining().Seconds()
 	runTime := func(gpus int) float64 { return left / s.costs.Speedup(a.Job, gpus) }

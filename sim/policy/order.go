@@ -7,10 +7,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// FIFO is who came first.
-var FIFO = Order{"submitted", func(*sim.View, []*sim.JobState) []Claim { return nil }}
+// FIFO keeps jobs in submission order.
+var FIFO = Order{"fifo", func(*sim.View, []*sim.JobState) []Claim { return nil }}
 
-// By orders jobs by a key, the smallest first. Those with the same key stay as they were.
+// By returns an Order that stably sorts jobs by ascending key.
 func By(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	type keyed struct {
 		key float64
@@ -30,7 +30,7 @@ func By(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	}}
 }
 
-// The keys of common orders.
+// Common sort keys.
 var (
 	remaining = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.Remaining()) }
 	service   = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.Remaining()) * float64(a.GPUs) }
@@ -38,10 +38,10 @@ var (
 	size      = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.GPUs) }
 )
 
-// bySubmission orders jobs by submission, then by number.
+// bySubmission compares jobs by submission time, then by ID.
 func bySubmission(a, b *sim.JobState) int { return cmp.Or(cmp.Compare(a.Submit, b.Submit), a.ID-b.ID) }
 
-// ranked orders jobs by a key, the smallest first, then by submission and number.
+// ranked is like [By] but breaks ties with bySubmission.
 func ranked(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	by := By(name, key)
 	return Order{name, func(v *sim.View, jobs []*sim.JobState) []Claim {
@@ -50,7 +50,8 @@ func ranked(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	}}
 }
 
-// idealRunTime is how many nanoseconds a job takes on GPUs of its own.
+// idealRunTime returns a's run time on an idle cluster in nanoseconds, or an estimate if the job
+// has no Duration.
 func idealRunTime(a *sim.JobState) float64 {
 	if a.Duration > 0 {
 		return float64(a.Duration)
@@ -58,7 +59,6 @@ func idealRunTime(a *sim.JobState) float64 {
 	return float64(a.RunTime() + a.Remaining())
 }
 
-// boolToInt is 1 for true, to compare by.
 func boolToInt(b bool) int {
 	if b {
 		return 1

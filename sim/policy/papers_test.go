@@ -12,10 +12,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// submit hands in jobs at their times.
 func submit(jobs ...*sim.Job) sim.Submitter { return workload.FromJobs(jobs...).Submitter() }
 
-// simulate runs jobs on nodes of so many GPUs, and notes how many GPUs each user's, or each job's, ranks have at a time.
+// simulate runs jobs on a uniform cluster until the given time. It returns the final GPU counts by
+// user and by job ID, and the number of preemptions.
 func simulate(t *testing.T, spec string, nodes, gpus int, until sim.Time, jobs ...*sim.Job) (users map[string]int, byJob map[int]int, stops int) {
 	t.Helper()
 	c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(10))
@@ -40,7 +40,8 @@ func simulate(t *testing.T, spec string, nodes, gpus int, until sim.Time, jobs .
 	return users, byJob, stops
 }
 
-// TestRunAI is the example of the scheduler's authors: Bob has all four GPUs, Alice wants two, and gets them at once from exactly two of Bob's jobs.
+// TestRunAI follows Run:AI's example: Bob holds all four GPUs, and exactly two of his jobs are
+// preempted to give Alice her fair share.
 func TestRunAI(t *testing.T) {
 	var jobs []*sim.Job
 	for i := range 4 {
@@ -54,7 +55,8 @@ func TestRunAI(t *testing.T) {
 	assert.Equal(t, 2, stops)
 }
 
-// TestRunAIWeights is that of its successor: of 100 GPUs two users are entitled to 10 each, and share the rest three to one.
+// TestRunAIWeights follows the KAI Scheduler's example: two users have quotas of 10 GPUs each and
+// share the other 80 in the ratio 3:1.
 func TestRunAIWeights(t *testing.T) {
 	var jobs []*sim.Job
 	for i := range 200 {
@@ -64,7 +66,8 @@ func TestRunAIWeights(t *testing.T) {
 	assert.Equal(t, map[string]int{"a": 70, "b": 30}, users)
 }
 
-// TestDRS: an urgent job takes GPUs from an elastic one, but not below what that needs; when it has ended, they go back.
+// TestDRS checks that a high-priority job shrinks an elastic job no further than its minimum size,
+// and that the elastic job grows back afterward.
 func TestDRS(t *testing.T) {
 	elastic := &sim.Job{ID: 1, GPUs: 2, Min: 1, Max: 4, Duration: 10 * time.Hour}
 	urgent := &sim.Job{ID: 2, GPUs: 3, Priority: 1, Duration: time.Hour, Submit: time.Hour}

@@ -8,7 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// BestFit takes the node with the fewest free GPUs that has enough; if none has, those with the most, and for the rest again the tightest.
+// BestFit picks the node with the fewest free GPUs that fits the job. If no node fits, it fills the
+// node with the most free GPUs and repeats for the remaining ranks.
 var BestFit = Placement{Name: "best-fit", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for left := c.GPUs; left > 0; left = c.GPUs - len(alloc) {
@@ -38,17 +39,18 @@ var BestFit = Placement{Name: "best-fit", Find: func(v *sim.View, pool *sim.Pool
 	return alloc
 }}
 
-// accepts says that node n has the GPUs that the claim wants.
+// accepts reports whether node n has the GPU type that c requires.
 func (c *Claim) accepts(v *sim.View, n int) bool {
 	return c.Type == "" || v.Cluster().Nodes[n].Type == c.Type
 }
 
-// satisfied says that the GPUs that a job has are what the claim wants.
+// satisfied reports whether a running job's allocation has the size and GPU type that c requires.
 func (c *Claim) satisfied(v *sim.View) bool {
 	return len(c.Alloc) == c.GPUs && c.accepts(v, v.Cluster().NodeOf(c.Alloc[0]))
 }
 
-// takeFrom takes free GPUs of nodes in an order.
+// takeFrom allocates GPUs for c by cycling through nodes and taking at most perNode GPUs per visit.
+// It returns nil if the nodes have too few.
 func takeFrom(v *sim.View, pool *sim.Pool, c Claim, nodes []int, perNode int) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for len(alloc) < c.GPUs {
@@ -66,7 +68,6 @@ func takeFrom(v *sim.View, pool *sim.Pool, c Claim, nodes []int, perNode int) []
 	return alloc
 }
 
-// nodeIndexes lists the nodes.
 func nodeIndexes(v *sim.View) []int {
 	nodes := make([]int, len(v.Cluster().Nodes))
 	for n := range nodes {
@@ -75,7 +76,8 @@ func nodeIndexes(v *sim.View) []int {
 	return nodes
 }
 
-// nodesByFree lists the nodes by how many GPUs are free.
+// nodesByFree returns node indexes sorted by free GPUs, ascending if sign is 1 and descending if it
+// is -1.
 func nodesByFree(v *sim.View, pool *sim.Pool, sign int) []int {
 	nodes := nodeIndexes(v)
 	slices.SortStableFunc(nodes, func(a, b int) int { return sign * cmp.Compare(pool.OnNode(a), pool.OnNode(b)) })
@@ -84,27 +86,27 @@ func nodesByFree(v *sim.View, pool *sim.Pool, sign int) []int {
 
 const unlimited = 1 << 30
 
-// FirstFree takes free GPUs as they come.
+// FirstFree takes the lowest-numbered free GPUs.
 var FirstFree = Placement{Name: "first-free", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return takeFrom(v, pool, c, nodeIndexes(v), unlimited)
 }}
 
-// Spread takes one GPU of each node, the emptiest first, as kube-scheduler does unless it is told otherwise.
+// Spread assigns ranks to nodes round-robin, starting with the node that has the most free GPUs.
 var Spread = Placement{Name: "spread", Interleaves: true, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return takeFrom(v, pool, c, nodesByFree(v, pool, -1), 1)
 }}
 
-// Pack fills the emptiest nodes first.
+// Pack fills the nodes with the most free GPUs first.
 var Pack = Placement{Name: "pack", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return takeFrom(v, pool, c, nodesByFree(v, pool, -1), unlimited)
 }}
 
-// LeastFragments fills the fullest nodes first.
+// LeastFragments fills the nodes with the fewest free GPUs first.
 var LeastFragments = Placement{Name: "least-fragments", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	return takeFrom(v, pool, c, nodesByFree(v, pool, 1), unlimited)
 }}
 
-// Random takes any free GPUs.
+// Random assigns each rank to a random node that has a free GPU.
 var Random = Placement{Name: "random", Interleaves: true, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	nodes := nodeIndexes(v)
 	alloc := make([]sim.GPU, 0, c.GPUs)
@@ -119,11 +121,11 @@ var Random = Placement{Name: "random", Interleaves: true, Find: func(v *sim.View
 	return alloc
 }}
 
-// skewed are models with most of their size in one tensor, which suffer most from other nodes: J. Gu and others, "Tiresias", 2019. So are those
-// of which nothing is known.
+// skewed lists models dominated by one large tensor, which are the most sensitive to placement (J.
+// Gu et al., "Tiresias", 2019). Jobs without a model are treated as skewed.
 var skewed = map[string]bool{"": true, "vgg11": true, "vgg16": true, "vgg19": true, "alexnet": true}
 
-// Skew keeps jobs on one node whose models have most of their size in one tensor, and lets others fill gaps.
+// Skew uses [BestFit] for models dominated by one large tensor and [LeastFragments] for all others.
 var Skew = Placement{Name: "skew", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	if !skewed[c.Model] {
 		return LeastFragments.Find(v, pool, c)
@@ -131,7 +133,8 @@ var Skew = Placement{Name: "skew", Find: func(v *sim.View, pool *sim.Pool, c Cla
 	return BestFit.Find(v, pool, c)
 }}
 
-// Bandwidth is BestFit, and takes on each node those free GPUs with the fastest links among them, in the order of the fastest ring.
+// Bandwidth selects nodes like [BestFit]. Within each node, it uses [sim.Node.Links] to pick the
+// best-connected free GPUs and their ring order.
 var Bandwidth = Placement{Name: "bandwidth", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := BestFit.Find(v, pool, c)
 	pool.Release(alloc)
@@ -150,8 +153,8 @@ var Bandwidth = Placement{Name: "bandwidth", Find: func(v *sim.View, pool *sim.P
 	return alloc
 }}
 
-// bestConnected finds count free GPUs of a node with the most bandwidth between them, the first of equals, and orders them so that the slowest link of
-// their ring is as fast as it can be. Of more than 16 free ones it looks at the first, as there are too many ways to choose.
+// bestConnected returns, in ring order, the count free GPUs of a node with the highest total
+// pairwise bandwidth. To bound the search, it considers only the first max(count, 16) free GPUs.
 func bestConnected(c *sim.Cluster, pool *sim.Pool, node, count int) (alloc []sim.GPU) {
 	links, free := c.Nodes[node].Links, pool.Clone().Pick(nil, node, pool.OnNode(node))
 	free = free[:min(len(free), max(count, 16))]
@@ -172,7 +175,7 @@ func bestConnected(c *sim.Cluster, pool *sim.Pool, node, count int) (alloc []sim
 	return bestRing(alloc, link)
 }
 
-// combinations calls f with each way to choose count of all, in lexical order.
+// combinations calls f for each subset of all with count elements, in lexicographic order.
 func combinations(all []sim.GPU, count int, f func([]sim.GPU)) {
 	var choose func(set, rest []sim.GPU)
 	choose = func(set, rest []sim.GPU) {
@@ -187,7 +190,8 @@ func combinations(all []sim.GPU, count int, f func([]sim.GPU)) {
 	choose(make([]sim.GPU, 0, count), all)
 }
 
-// bestRing orders GPUs so that the slowest link is the fastest possible: it tries all orders of up to eight.
+// bestRing returns the order of alloc that maximizes the ring's bottleneck bandwidth. The search is
+// exhaustive, so more than eight GPUs are returned unchanged.
 func bestRing(alloc []sim.GPU, link func(a, b sim.GPU) float64) []sim.GPU {
 	if len(alloc) > 8 {
 		return alloc

@@ -1,5 +1,7 @@
-// Package policy has the schedulers of the literature, each as a composition of seven small pieces. [Table] lists them; a new one is a row,
-// or a row with one piece exchanged. What two schedulers share stands once.
+// Package policy implements published GPU cluster schedulers.
+//
+// A [Policy] has seven interchangeable components. [Definitions] lists the built-in policies, [New]
+// builds one by name, and [Setup.Customize] replaces individual components.
 package policy
 
 import (
@@ -9,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Policy is a scheduler that is made of pieces. Each has a name, for lists of policies, and a function. Those that remember something
-// belong to one simulation.
+// Policy is a [sim.Scheduler] composed of named components. Policies and some components are
+// stateful and must not be shared between simulations.
 type Policy struct {
 	Admission   Admission
 	Order       Order
@@ -20,61 +22,65 @@ type Policy struct {
 	Termination Termination
 	Trigger     Trigger
 
-	pending []*sim.JobState // that have arrived, and are not admitted
-	jobs    []*sim.JobState // that are, in the order of the last call
-	demand  int             // GPUs that these want
-	retryAt sim.Time        // when a job that would rather wait will have waited enough
+	pending []*sim.JobState // jobs awaiting admission
+	jobs    []*sim.JobState // admitted jobs, as sorted by the last pass
+	demand  int             // GPUs requested by admitted jobs
+	retryAt sim.Time        // earliest deadline of a deferred placement
 }
 
-// Admission says which of the jobs that have arrived the scheduler considers.
+// Admission controls when submitted jobs become eligible for scheduling.
 type Admission struct {
 	Name string
-	// Admits says that the next one comes in, while those inside want demand GPUs.
+	// Admits reports whether to admit next, given the total GPU demand of admitted jobs.
 	Admits func(v *sim.View, next *sim.JobState, demand int) bool
 }
 
-// Order says who comes first, and with how many GPUs.
+// Order prioritizes jobs and optionally resizes them.
 type Order struct {
 	Name string
-	// Sort orders jobs in place: they are in the order of the last call, with new ones behind, as they were submitted. It may return
-	// claims for other numbers of GPUs than the jobs ask for; nil: for these.
+	// Sort sorts jobs in place, highest priority first. On entry, jobs are in the previous order,
+	// followed by newly admitted jobs. Sort may return claims in priority order; if it returns nil,
+	// each job claims its requested size.
 	Sort func(v *sim.View, jobs []*sim.JobState) []Claim
 }
 
-// Claim is a job that wants GPUs.
+// Claim is a job's request for GPUs in one scheduling pass.
 type Claim struct {
 	*sim.JobState
 	GPUs int
-	Type string // of GPU; "": any
+	Type string // required GPU type; empty means any
 }
 
-// Placement finds free GPUs for a claim, by rank, and takes them from the room. It returns nil if they are not there, and none at all if the
-// job would rather wait.
+// Placement selects the GPUs for a claim.
 type Placement struct {
 	Name string
+	// Find removes GPUs from pool and returns them in rank order. It returns nil if the claim does
+	// not fit, and an empty non-nil slice if the job should wait for a better placement.
 	Find func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU
-	// Interleaves says that ranks that follow one another go to different nodes.
+	// Interleaves indicates that Find tends to put consecutive ranks on different nodes.
 	Interleaves bool
 }
 
-// Launch says what happens when jobs start.
+// Launch controls backfilling and the overhead of starting and stopping jobs.
 type Launch struct {
 	Name string
-	// Strict: nobody starts before one who comes first and does not fit.
+	// Strict disables backfilling: a job that does not fit blocks all jobs behind it.
 	Strict bool
-	// Restart is how long a job holds GPUs before it goes on, after it was stopped or moved, and Start before it begins.
+	// Start is the overhead of a job's first start. Restart is the overhead of resuming it after a
+	// preemption, failure or migration.
 	Start, Restart sim.Time
-	// Exit is how long a job is still there that has to stop, and Share how fast it goes beside talking to the scheduler; nil: no time, and 1.
-	Exit  func(a *sim.JobState) time.Duration
+	// Exit, if non-nil, returns the time a preempted job needs to vacate its GPUs.
+	Exit func(a *sim.JobState) time.Duration
+	// Speed, if non-nil, returns a job's relative speed after scheduling overhead.
 	Speed func(v *sim.View, a *sim.JobState) float64
 }
 
-// delayedLaunch is for jobs that need so long before they go on, and also before they begin.
+// delayedLaunch returns a Launch with the same overhead for starts and restarts.
 func delayedLaunch(delay sim.Time) Launch {
 	return Launch{Name: "after " + delay.String(), Start: delay, Restart: delay}
 }
 
-// delay is how long a job needs that gets GPUs now.
+// delay returns the overhead of starting or resuming a.
 func (l *Launch) delay(a *sim.JobState) sim.Time {
 	if a.Started >= 0 {
 		return l.Restart
@@ -82,24 +88,26 @@ func (l *Launch) delay(a *sim.JobState) sim.Time {
 	return l.Start
 }
 
-// Preemption says whose GPUs a job may have. Run decides about claims in their order.
+// Preemption decides which jobs run. Run converts claims, given in priority order, to decisions.
 type Preemption struct {
 	Name string
 	Run  func(p *Policy, v *sim.View, claims []Claim) []sim.Decision
 }
 
-// Termination says when a job ends: after which part of its work, up to 1.
+// Termination models early stopping. Fraction returns the fraction of a job's work, at most 1,
+// after which the job completes.
 type Termination struct {
 	Name     string
 	Fraction func(j *sim.Job) float64
 }
 
-// Trigger says when the scheduler looks.
+// Trigger determines when scheduling passes run.
 type Trigger struct {
 	Name string
-	// Due says that it looks. If it does not, next is when it will if nothing happens before.
+	// Due reports whether to run a pass now. If not, next is the time to check again.
 	Due func(v *sim.View) (now bool, next sim.Time)
-	// Next is when it looks again after it has, if nothing happens before. runs says who has GPUs from now on.
+	// Next is called after a pass and returns the next wakeup time. runs reports whether a job will
+	// be running once the decisions are applied.
 	Next func(v *sim.View, runs func(*sim.JobState) bool) sim.Time
 }
 
@@ -131,7 +139,7 @@ func (p *Policy) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 // StopFraction implements [sim.Terminator].
 func (p *Policy) StopFraction(j *sim.Job) float64 { return p.Termination.Fraction(j) }
 
-// admit forgets jobs that have ended, and lets others in.
+// admit drops completed jobs and admits pending jobs in submission order.
 func (p *Policy) admit(v *sim.View) {
 	p.jobs = slices.DeleteFunc(p.jobs, func(a *sim.JobState) bool {
 		if a.Ended {
@@ -146,22 +154,22 @@ func (p *Policy) admit(v *sim.View) {
 		n++
 	}
 	for _, a := range p.pending[n:] {
-		v.Explain(a, "the admission holds it back: those inside want enough GPUs")
+		v.Explain(a, "held by admission control")
 	}
 	p.jobs = append(p.jobs, p.pending[:n]...)
 	p.pending = slices.Delete(p.pending, 0, n)
 }
 
-// placeResult says what became of a claim.
+// placeResult is the outcome of a placement attempt.
 type placeResult uint8
 
 const (
 	placeOK placeResult = iota
 	placeNoCapacity
-	placeDeferred // it could start, and would rather wait for a better place
+	placeDeferred // the job fits but is waiting for a better placement
 )
 
-// place finds GPUs for a claim and starts it there, or moves it.
+// place allocates GPUs for c from pool and returns the decision that starts or migrates the job.
 func (p *Policy) place(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, placeResult) {
 	if pool.Total() < c.GPUs {
 		return sim.Decision{}, placeNoCapacity
@@ -183,7 +191,7 @@ func (p *Policy) place(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, plac
 	return d, placeOK
 }
 
-// exitDelay is how long the last job needs to leave that still runs on some of these GPUs.
+// exitDelay returns the longest exit time among the jobs still running on alloc.
 func (p *Policy) exitDelay(v *sim.View, alloc []sim.GPU) (longest time.Duration) {
 	for _, a := range v.Running() {
 		if slices.ContainsFunc(a.Alloc, func(g sim.GPU) bool { return slices.Contains(alloc, g) }) {

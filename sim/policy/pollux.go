@@ -6,31 +6,32 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var pollux = Definition{Name: "pollux", Description: "GPUs go where they add the most goodput, and jobs choose their batch sizes", Options: elasticOptions,
-	Source: "A. Qiao and others, Pollux: Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning, 2021, with a greedy search",
+var pollux = Definition{Name: "pollux", Description: "adapts GPU counts and batch sizes to maximize goodput", Options: elasticOptions,
+	Source: "A. Qiao et al., Pollux: Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning, 2021; greedy search",
 	New: func(s *Setup) sim.Scheduler {
-		p := s.elastic(Order{"most goodput", (&polluxOrder{s.Costs, s.Duration("restart")}).sort})
-		p.Placement = Placement{Name: "apart", Find: (&interferenceAvoider{at: -1}).find}
+		p := s.elastic(Order{"highest goodput", (&polluxOrder{s.Costs, s.Duration("restart")}).sort})
+		p.Placement = Placement{Name: "interference avoidance", Find: (&interferenceAvoider{at: -1}).find}
 		return p
 	}}
 
-// polluxOrder is Pollux' order: it makes the harmonic mean of the jobs' speedups large.
+// polluxOrder sizes jobs to maximize the harmonic mean of their speedups.
 type polluxOrder struct {
 	costs   sim.CostModel
 	restart sim.Time
 }
 
-// adaptive is a course whose job can choose its batch size, as those of package goodput can.
+// adaptive is a [sim.Progress] that can tune its job's batch size.
 type adaptive interface {
-	// Adapt lets it.
+	// Adapt enables batch size tuning.
 	Adapt()
-	// ScaleLimit is with how many GPUs the job knows what to expect.
+	// ScaleLimit returns the largest GPU count the job may currently scale to.
 	ScaleLimit() int
-	// Goodput is how fast the job expects to be with that many.
+	// Goodput estimates the job's goodput on the given number of GPUs.
 	Goodput(gpus int) float64
 }
 
-// sort begins with no GPUs for anybody. Large claims come first, as they are the hardest to place.
+// sort grows all claims from zero GPUs. It returns large claims first because they are the hardest
+// to place.
 func (g *polluxOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
 	for i, a := range jobs {
@@ -40,8 +41,8 @@ func (g *polluxOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	return bySize(all, -1)
 }
 
-// cost is the inverse of a's speedup, which compares its goodput with that on a fair share of the GPUs. Other GPUs than now cost a restart, which
-// jobs that have had many can afford less.
+// cost returns a's inverse speedup for each GPU count. Speedup is goodput relative to a fair share
+// of the cluster. Resizing incurs a penalty that grows with the job's past restarts.
 func (g *polluxOrder) cost(v *sim.View, a *sim.JobState, gpus, jobs int) []float64 {
 	minGPUs, maxGPUs, rate := a.MinGPUs(), a.MaxGPUs(), func(gpus int) float64 { return g.costs.Speedup(a.Job, gpus) }
 	if c, ok := a.Progress().(adaptive); ok {
@@ -65,17 +66,18 @@ func (g *polluxOrder) cost(v *sim.View, a *sim.JobState, gpus, jobs int) []float
 	return cost
 }
 
-// interferenceAvoider packs jobs as [Pack] does, and keeps those that need several nodes from sharing one if it can, so that they do not share its network.
+// interferenceAvoider places jobs like [Pack] but, where possible, keeps multi-node jobs on
+// disjoint nodes so that they do not contend for NICs.
 type interferenceAvoider struct {
-	at    sim.Time
-	nodes []bool // that have a job of several nodes, at that time
+	at    sim.Time // time of the pass for which nodes is valid
+	nodes []bool   // whether each node hosts a multi-node job
 }
 
 func (p *interferenceAvoider) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	if v.Now() != p.at {
 		p.at, p.nodes = v.Now(), make([]bool, len(v.Cluster().Nodes))
 		for _, a := range v.Running() {
-			if !pool.Contains(a.Alloc[0]) { // it stays
+			if !pool.Contains(a.Alloc[0]) { // the job keeps its allocation
 				p.mark(v, a.Alloc)
 			}
 		}
@@ -92,7 +94,7 @@ func (p *interferenceAvoider) find(v *sim.View, pool *sim.Pool, c Claim) []sim.G
 	return alloc
 }
 
-// mark notes the nodes of a job if there are several.
+// mark records the nodes of alloc if it spans more than one.
 func (p *interferenceAvoider) mark(v *sim.View, alloc []sim.GPU) {
 	for _, g := range alloc {
 		if n, first := v.Cluster().NodeOf(g), v.Cluster().NodeOf(alloc[0]); n != first {

@@ -6,12 +6,12 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// NoPreemption loses GPUs before the end.
-var NoPreemption = Preemption{"nobody", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
+// NoPreemption lets running jobs keep their GPUs until they complete.
+var NoPreemption = Preemption{"none", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	pool := v.Free()
 	for i, c := range claims {
 		if pool.Total() == 0 {
-			explain(v, claims[i:], func(x Claim) string { return fmt.Sprintf("it wants %d GPUs, and none is free", x.GPUs) })
+			explain(v, claims[i:], func(x Claim) string { return fmt.Sprintf("needs %d GPUs, but none are free", x.GPUs) })
 			break
 		}
 		if !c.Waiting() {
@@ -26,17 +26,17 @@ var NoPreemption = Preemption{"nobody", func(p *Policy, v *sim.View, claims []Cl
 			continue
 		}
 		explain(v, claims[i:i+1], func(Claim) string {
-			return fmt.Sprintf("it wants %d GPUs, and of the %d free ones none will do", c.GPUs, pool.Total())
+			return fmt.Sprintf("needs %d GPUs, but does not fit on the %d free GPUs", c.GPUs, pool.Total())
 		})
 		if p.Launch.Strict {
-			explain(v, claims[i+1:], func(Claim) string { return fmt.Sprintf("job %d comes first and wants %d GPUs", c.ID, c.GPUs) })
+			explain(v, claims[i+1:], func(Claim) string { return fmt.Sprintf("blocked by job %d, which needs %d GPUs", c.ID, c.GPUs) })
 			break
 		}
 	}
 	return decisions
 }}
 
-// explain says why claims wait, where somebody asks.
+// explain reports a reason for the job being explained, if it is queued and among claims.
 func explain(v *sim.View, claims []Claim, reason func(Claim) string) {
 	for _, c := range claims {
 		if c.Waiting() && v.Explaining(c.JobState) {
@@ -45,9 +45,9 @@ func explain(v *sim.View, claims []Claim, reason func(Claim) string) {
 	}
 }
 
-// Reallocate may lose GPUs to those who come first: at each look they are given out anew, in the order of the claims, and who keeps some keeps the
-// same.
-var Reallocate = Preemption{"everyone", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
+// Reallocate grants claims in priority order on every pass and preempts jobs that no longer fit. A
+// job whose allocation still satisfies its claim is not moved.
+var Reallocate = Preemption{"reallocate", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	pool, left := v.Free(), v.GPUs()
 	var chosen []Claim
 	for i, c := range claims {
@@ -57,7 +57,7 @@ var Reallocate = Preemption{"everyone", func(p *Policy, v *sim.View, claims []Cl
 			chosen = append(chosen, c)
 		} else {
 			explain(v, claims[i:i+1], func(Claim) string {
-				return fmt.Sprintf("it wants %d GPUs, and those who come first leave %d", c.Job.GPUs, left)
+				return fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.Job.GPUs, left)
 			})
 		}
 		if !c.Waiting() && (!fits || !c.satisfied(v)) {
@@ -80,9 +80,9 @@ var Reallocate = Preemption{"everyone", func(p *Policy, v *sim.View, claims []Cl
 	return decisions
 }}
 
-// PreemptLowest lose GPUs: for a job that does not fit, running ones are stopped from the end of the order until it does. If it never does,
-// nobody behind it starts.
-var PreemptLowest = Preemption{"the last", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
+// PreemptLowest preempts running jobs, lowest priority first, until a queued job fits. A job that
+// still does not fit blocks all jobs behind it.
+var PreemptLowest = Preemption{"lowest priority first", func(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	pool, last := v.Free(), len(claims)-1
 	stopped := map[*sim.JobState]bool{}
 	for i, c := range claims {
@@ -100,7 +100,7 @@ var PreemptLowest = Preemption{"the last", func(p *Policy, v *sim.View, claims [
 		}
 		if result == placeNoCapacity {
 			explain(v, claims[i:], func(Claim) string {
-				return fmt.Sprintf("job %d comes first and wants %d GPUs, and %d are free", c.ID, c.GPUs, pool.Total())
+				return fmt.Sprintf("job %d at the head of the queue needs %d GPUs, but %d are free", c.ID, c.GPUs, pool.Total())
 			})
 			break
 		}

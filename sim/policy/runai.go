@@ -10,9 +10,9 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var runai = Definition{Name: "runai", Description: "each user's jobs in line, the user with the fewest GPUs next; who has more than a fair share gives back",
+var runai = Definition{Name: "runai", Description: "per-user queues with weighted fair sharing; preempts jobs of users above their share",
 	Source:  "Run:AI, Batch Scheduler for Kubernetes, 2018; shares as in its successor, the KAI Scheduler",
-	Options: []Option{{"quota", "0", "GPUs that each user is entitled to before the rest is shared"}, {"weights", "", "shares of the rest, as in alice:3/bob:1; else 1"}},
+	Options: []Option{{"quota", "0", "GPUs guaranteed to each user"}, {"weights", "", "over-quota weights, such as alice:3/bob:1; unlisted users have weight 1"}},
 	New: func(s *Setup) sim.Scheduler {
 		f := &fairShare{quota: int(s.Number("quota")), weights: map[string]float64{}}
 		for word := range strings.SplitSeq(s.Text("weights"), "/") {
@@ -22,20 +22,20 @@ var runai = Definition{Name: "runai", Description: "each user's jobs in line, th
 			user, text, _ := strings.Cut(word, ":")
 			w, err := strconv.ParseFloat(text, 64)
 			if err != nil || !(w > 0) {
-				s.invalid("weights", "users and numbers, as in alice:3/bob:1")
+				s.invalid("weights", "positive weights by user, such as alice:3/bob:1")
 			}
 			f.weights[user] = w
 		}
-		return &Policy{Order: Order{"priority, then submitted", f.order}, Preemption: Preemption{"who has more than a fair share", f.run}}
+		return &Policy{Order: Order{"priority, then fifo", f.order}, Preemption: Preemption{"users above fair share", f.run}}
 	}}
 
-// fairShare shares GPUs among users.
+// fairShare divides GPUs among users by quota and weight.
 type fairShare struct {
 	quota   int
 	weights map[string]float64
 }
 
-// user is who submits jobs, with claims in order.
+// user holds one user's GPU counts and claims during a scheduling pass.
 type user struct {
 	name                     string
 	weight                   float64
@@ -48,7 +48,8 @@ func (*fairShare) order(_ *sim.View, jobs []*sim.JobState) []Claim {
 	return nil
 }
 
-// run gives GPUs to users in turn, and then takes some from those who have more than they deserve.
+// run assigns free GPUs to the users furthest below their fair shares, then reclaims GPUs from
+// users above their shares.
 func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	users := f.users(claims)
 	f.computeShares(users, v.Cluster().GPUs())
@@ -64,7 +65,7 @@ func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) (decisions []sim
 				decisions = append(decisions, d)
 				u.startNext()
 				progress = true
-				break // whoever has least of a fair share now is next
+				break // re-sort the users
 			}
 		}
 	}
@@ -81,13 +82,13 @@ func (f *fairShare) run(p *Policy, v *sim.View, claims []Claim) (decisions []sim
 	return decisions
 }
 
-// startNext moves u's first waiting job to the running ones.
+// startNext dequeues u's first waiting job and adds its GPUs to u's allocation.
 func (u *user) startNext() {
 	u.allocated += u.waiting[0].GPUs
 	u.waiting = u.waiting[1:]
 }
 
-// users deals claims out to those who submitted them, in the order of their names.
+// users groups claims by user and returns the users sorted by name.
 func (f *fairShare) users(claims []Claim) (users []*user) {
 	known := map[string]*user{}
 	for _, c := range claims {
@@ -109,7 +110,8 @@ func (f *fairShare) users(claims []Claim) (users []*user) {
 	return users
 }
 
-// computeShares finds what users deserve: their quota, and of the rest a share by weight, in whole GPUs, as long as they want it.
+// computeShares sets each user's fair share: the quota plus a weighted share of the remaining GPUs,
+// capped at the user's demand.
 func (f *fairShare) computeShares(users []*user, gpus int) {
 	for _, u := range users {
 		u.share = min(f.quota, u.demand, gpus)
@@ -132,7 +134,7 @@ func (f *fairShare) computeShares(users []*user, gpus int) {
 				given += n
 			}
 		}
-		if gpus -= given; given == 0 { // less than one each: by weight
+		if gpus -= given; given == 0 { // all shares rounded to zero; assign the rest by weight
 			rest := slices.DeleteFunc(slices.Clone(users), func(u *user) bool { return u.share >= u.demand })
 			slices.SortStableFunc(rest, func(a, b *user) int { return cmp.Compare(b.weight, a.weight) })
 			for _, u := range rest[:min(gpus, len(rest))] {
@@ -143,15 +145,15 @@ func (f *fairShare) computeShares(users []*user, gpus int) {
 	}
 }
 
-// starved are users with fewer GPUs than they deserve, the poorest first.
+// starved returns the users who have queued jobs and are below their share, furthest below first.
 func starved(users []*user) []*user {
 	under := slices.DeleteFunc(slices.Clone(users), func(u *user) bool { return u.allocated >= u.share || len(u.waiting) == 0 })
 	slices.SortStableFunc(under, func(a, b *user) int { return cmp.Compare(a.allocated*b.share, b.allocated*a.share) })
 	return under
 }
 
-// preempt tries to stop jobs of users who have more than they deserve, the newest first, until u's next job fits. If it never does, nobody is
-// stopped.
+// preempt stops jobs of users above their share, in reverse priority order, until u's next job
+// fits. If the job cannot fit, preempt changes nothing and returns nil.
 func (*fairShare) preempt(p *Policy, v *sim.View, pool *sim.Pool, users []*user, u *user) (decisions []sim.Decision) {
 	trial := pool.Clone()
 	over := slices.DeleteFunc(slices.Clone(users), func(x *user) bool { return x.allocated <= x.share })

@@ -2,8 +2,9 @@ package policy
 
 import "github.com/ringo-ccl/ringo/sim"
 
-// Scored places rank by rank, as kube-scheduler places pods: on the node with the highest score among those that pass the filter and have
-// a free GPU; the first of equals. taken are the ranks that have their places. If a rank has no node, none is placed.
+// Scored returns a filter-and-score placement in the style of kube-scheduler. Each rank goes to the
+// first highest-scoring node that has a free GPU and passes filter, which may be nil. taken holds
+// the GPUs of the ranks placed so far. Either all ranks are placed or none are.
 func Scored(name string, filter func(v *sim.View, c Claim, node int) bool, score func(v *sim.View, pool *sim.Pool, c Claim, taken []sim.GPU, node int) float64) Placement {
 	return Placement{Name: name, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 		alloc := make([]sim.GPU, 0, c.GPUs)

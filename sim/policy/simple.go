@@ -8,37 +8,37 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// The policies that only order jobs.
+// Classic queueing disciplines.
 var (
-	fifo = Definition{Name: "fifo", Description: "who came first runs first, and nobody overtakes",
+	fifo = Definition{Name: "fifo", Description: "first in, first out, with head-of-line blocking",
 		New: func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{Launch: Launch{Strict: true}}) }}
 
-	backfill = Definition{Name: "fifo-backfill", Description: "who came first runs first, and others may fill what is left",
+	backfill = Definition{Name: "fifo-backfill", Description: "FIFO, but later jobs may start if earlier ones do not fit (no reservations)",
 		New: func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{}) }}
 
-	smallest = Definition{Name: "smallest", Description: "who wants the fewest GPUs runs first",
+	smallest = Definition{Name: "smallest", Description: "fewest requested GPUs first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
 			return s.emulateBlox(&Policy{Order: By("fewest GPUs", size), Preemption: Reallocate})
 		}}
 
-	srtf = Definition{Name: "srtf", Description: "who has the least time left runs first",
+	srtf = Definition{Name: "srtf", Description: "shortest remaining time first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("least time left", remaining), Preemption: Reallocate})
+			return s.emulateBlox(&Policy{Order: By("shortest remaining time", remaining), Preemption: Reallocate})
 		}}
 
-	srsf = Definition{Name: "srsf", Description: "who has the least GPU time left runs first",
+	srsf = Definition{Name: "srsf", Description: "shortest remaining service (GPU time) first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("least GPU time left", service), Preemption: Reallocate})
+			return s.emulateBlox(&Policy{Order: By("shortest remaining service", service), Preemption: Reallocate})
 		}}
 
-	las = Definition{Name: "las", Description: "who has run for the least time runs first", Options: []Option{{"round", "5m", "how often it looks"}},
+	las = Definition{Name: "las", Description: "least attained service (run time) first, preemptive", Options: []Option{{"round", "5m", "scheduling interval"}},
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("least time attained", attained), Preemption: Reallocate, Trigger: Rounds(s.Duration("round"))})
+			return s.emulateBlox(&Policy{Order: By("least run time", attained), Preemption: Reallocate, Trigger: Rounds(s.Duration("round"))})
 		}}
 )
 
-// emulateBlox keeps p as it is, or gives it the ways of Blox: it looks every 300 s, stops jobs from the end of the order, and prefers for ever who has
-// waited for a thousand hours.
+// emulateBlox returns p unchanged unless Blox is being emulated. Blox schedules in 300 s rounds,
+// preempts the lowest-priority jobs, and permanently promotes jobs that have waited 1000 hours.
 func (s *Setup) emulateBlox(p *Policy) *Policy {
 	if s.Emulate != "blox" {
 		return p
@@ -51,12 +51,13 @@ func (s *Setup) emulateBlox(p *Policy) *Policy {
 	case "srtf":
 		key = remaining
 	}
-	idle, starving := map[*sim.JobState]sim.Time{}, map[*sim.JobState]bool{} // since when jobs wait; those that are preferred
+	// idle holds the time at which each job started waiting.
+	idle, starving := map[*sim.JobState]sim.Time{}, map[*sim.JobState]bool{}
 	sorted := By(p.Order.Name, func(v *sim.View, a *sim.JobState) float64 {
 		since, known := idle[a]
 		switch {
 		case !a.Waiting():
-			idle[a] = v.Now() + round // it may be stopped now, which counts from the next round on
+			idle[a] = v.Now() + round // if preempted now, the job's wait starts next round
 		case !known:
 			idle[a] = v.Now()
 		case v.Now()-since >= starvationLimit:
@@ -70,7 +71,7 @@ func (s *Setup) emulateBlox(p *Policy) *Policy {
 	p.Order = Order{sorted.Name, func(v *sim.View, jobs []*sim.JobState) []Claim {
 		maps.DeleteFunc(idle, func(a *sim.JobState, _ sim.Time) bool { return a.Ended })
 		maps.DeleteFunc(starving, func(a *sim.JobState, _ bool) bool { return a.Ended })
-		slices.SortFunc(jobs, func(a, b *sim.JobState) int { return a.ID - b.ID }) // who is equal stands by number
+		slices.SortFunc(jobs, func(a, b *sim.JobState) int { return a.ID - b.ID }) // Break ties by job ID.
 		return sorted.Sort(v, jobs)
 	}}
 	p.Preemption, p.Trigger, p.Launch.Strict = PreemptLowest, Rounds(round), true

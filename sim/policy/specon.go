@@ -9,20 +9,24 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var specon = Definition{Name: "specon", Description: "jobs whose loss hardly falls any more move once to where few still learn fast, and idle nodes are filled",
-	Source: "Y. Mao and others, Speculative Container Scheduling for Deep Learning Applications in a Kubernetes Cluster, 2020",
-	Options: []Option{{"every", "30s", "how often the loss of each job is looked at"}, {"alpha", "0.01", "growth of the loss, of its whole fall, below which a job has converged"},
-		{"migrate", "5s", "how long a job is away that moves"}, {"curve", "5.25", "how fast the loss falls: after a part p of the work, exp(-curve·p) of it is left"}},
+var specon = Definition{Name: "specon", Description: "migrates converged jobs away from nodes with progressing jobs, and rebalances onto idle nodes",
+	Source: "Y. Mao et al., Speculative Container Scheduling for Deep Learning Applications in a Kubernetes Cluster, 2020",
+	Options: []Option{
+		{"every", "30s", "loss sampling interval"},
+		{"alpha", "0.01", "convergence threshold for the change in normalized loss per interval"},
+		{"migrate", "5s", "migration overhead"},
+		{"curve", "5.25", "loss decay rate: after a fraction p of the work, the loss is exp(-curve*p)"},
+	},
 	New: func(s *Setup) sim.Scheduler {
 		w := &speconState{interval: s.Duration("every"), alpha: s.Number("alpha"), migrate: s.Duration("migrate"), curve: s.Number("curve"), jobs: map[*sim.JobState]*speconJob{}}
 		rounds := Rounds(w.interval)
-		return &Policy{Placement: roundRobin(), Preemption: Preemption{"converged jobs move", w.run}, Trigger: Trigger{rounds.Name, OnChange.Due, rounds.Next}}
+		return &Policy{Placement: roundRobin(), Preemption: Preemption{"migrate converged jobs", w.run}, Trigger: Trigger{rounds.Name, OnChange.Due, rounds.Next}}
 	}}
 
-// roundRobin deals jobs out to the nodes, one after the other.
+// roundRobin places each job on the next node that fits it, falling back to [BestFit].
 func roundRobin() Placement {
 	next := 0
-	return Placement{Name: "in turn", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	return Placement{Name: "round-robin", Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 		nodes := len(v.Cluster().Nodes)
 		for i := range nodes {
 			if n := (next + i) % nodes; pool.OnNode(n) >= c.GPUs && c.accepts(v, n) {
@@ -34,25 +38,25 @@ func roundRobin() Placement {
 	}}
 }
 
-// class says how far a job has come.
+// class is a job's convergence category.
 type class uint8
 
 const (
-	progressing class = iota // its loss falls
-	watching                 // it has fallen little once
+	progressing class = iota // the loss is still falling quickly
+	watching                 // the change in loss fell below the threshold once
 	converged
 )
 
-// weight is what a job of a class counts where others look for a place.
+// weight returns a job's contribution to its node's load score.
 func (c class) weight() float64 { return [...]float64{2, 1.5, 1}[c] }
 
-// speconJob is what is known of a job.
+// speconJob is the per-job state.
 type speconJob struct {
 	class       class
 	loss, delta float64
 	samples     int
-	migrated    bool // once, because it had converged
-	rebalanced  bool // once, to fill a node
+	migrated    bool // already considered for migration after converging
+	rebalanced  bool // already moved by rebalance
 	moved       sim.Time
 }
 
@@ -62,7 +66,8 @@ type speconState struct {
 	jobs              map[*sim.JobState]*speconJob
 }
 
-// run starts waiting jobs, and at each look moves those that have converged.
+// run starts queued jobs. At sampling times when no job starts, it migrates converged jobs and
+// rebalances the nodes.
 func (w *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	decisions := NoPreemption.Run(p, v, claims)
 	if v.Now()%w.interval != 0 || len(decisions) > 0 {
@@ -88,7 +93,7 @@ func (w *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision
 	return append(decisions, w.rebalance(v, pool, claims, jobNode)...)
 }
 
-// sample notes how much a job's loss has fallen since the last look. True: it has converged for good, and may move.
+// sample updates a's loss and class, and reports whether the job should migrate.
 func (w *speconState) sample(a *sim.JobState, contended bool) bool {
 	j := w.jobs[a]
 	if j == nil {
@@ -113,7 +118,7 @@ func (w *speconState) sample(a *sim.JobState, contended bool) bool {
 	return false
 }
 
-// contended says that on a node more than one job still learns.
+// contended reports whether node n runs more than one unconverged job.
 func (w *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n int) bool {
 	learning := 0
 	for _, c := range claims {
@@ -124,7 +129,8 @@ func (w *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n
 	return learning > 1
 }
 
-// best is the node with the least weight; the job's own if that is among them, else the one with the fewest jobs.
+// best returns the feasible node with the lowest load score. Ties favor the job's current node,
+// then the node with the fewest jobs.
 func (w *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int, mover Claim) int {
 	weights, jobs := make([]float64, len(v.Cluster().Nodes)), make([]int, len(v.Cluster().Nodes))
 	for _, c := range claims {
@@ -157,8 +163,8 @@ func (w *speconState) move(pool *sim.Pool, c Claim, to int, jobNode map[*sim.Job
 	return sim.Decision{Job: c.JobState, Alloc: alloc, Delay: w.migrate}
 }
 
-// rebalance moves the jobs that have moved last to nodes that have fewer than an even share, if some are idle or far below it. Each job does
-// so once.
+// rebalance moves jobs to idle nodes or, if there are none, to nodes well below the mean job count.
+// Each job is rebalanced at most once.
 func (w *speconState) rebalance(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int) (decisions []sim.Decision) {
 	jobs := make([]int, len(v.Cluster().Nodes))
 	for _, n := range jobNode {
@@ -187,7 +193,7 @@ func (w *speconState) rebalance(v *sim.View, pool *sim.Pool, claims []Claim, job
 	return decisions
 }
 
-// movable are the running jobs that may still be moved to fill a node, the last that moved first.
+// movable returns the running jobs eligible for rebalancing, most recently migrated first.
 func (w *speconState) movable(claims []Claim) []Claim {
 	candidates := slices.DeleteFunc(slices.Clone(claims), func(c Claim) bool { return c.Waiting() || w.jobs[c.JobState] == nil || w.jobs[c.JobState].rebalanced })
 	slices.SortStableFunc(candidates, func(a, b Claim) int { return cmp.Compare(w.jobs[b.JobState].moved, w.jobs[a.JobState].moved) })

@@ -9,25 +9,25 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var synergy = Definition{Name: "synergy", Description: "jobs that go faster with more CPUs or memory get them from those that do not",
-	Source: "J. Mohan and others, Looking Beyond GPUs for DNN Scheduling on Multi-Tenant Clusters, 2022",
-	Options: []Option{{"order", "fifo", "who comes first: fifo, las, srtf, or ftf, whose end is latest by what the job takes alone"},
-		{"alloc", "tune", "CPUs and memory: tune, what jobs want where it is there, or fair, in proportion to their GPUs"},
-		{"round", "5m", "how often it looks"}},
+var synergy = Definition{Name: "synergy", Description: "allocates CPUs and memory according to each job's sensitivity to them",
+	Source: "J. Mohan et al., Looking Beyond GPUs for DNN Scheduling on Multi-Tenant Clusters, 2022",
+	Options: []Option{{"order", "fifo", "job order: fifo, las, srtf or ftf (finish-time fairness)"},
+		{"alloc", "tune", "CPU and memory allocation: tune (by demand) or fair (GPU-proportional)"},
+		{"round", "5m", "scheduling interval"}},
 	New: func(s *Setup) sim.Scheduler {
 		r := &synergyPlanner{fair: s.Text("alloc") == "fair", round: s.Duration("round"), emulate: s.Emulate == "synergy"}
 		if !r.fair && s.Text("alloc") != "tune" {
 			s.invalid("alloc", "tune or fair")
 		}
-		p := &Policy{Preemption: Preemption{"everyone, with CPUs and memory", r.run}, Trigger: Rounds(r.round)}
+		p := &Policy{Preemption: Preemption{"reallocate GPUs, CPUs and memory", r.run}, Trigger: Rounds(r.round)}
 		if r.emulate {
 			p.Placement = FirstFree
 		}
 		p.Order = map[string]Order{
 			"fifo": FIFO,
-			"las":  ranked("least GPU time attained", func(_ *sim.View, a *sim.JobState) float64 { return float64(a.GPUTime()) }),
-			"srtf": ranked("least time left", r.remaining),
-			"ftf":  ranked("latest by the time alone", r.finishTimeRatio),
+			"las":  ranked("least attained service", func(_ *sim.View, a *sim.JobState) float64 { return float64(a.GPUTime()) }),
+			"srtf": ranked("shortest remaining time", r.remaining),
+			"ftf":  ranked("finish-time fairness", r.finishTimeRatio),
 		}[s.Text("order")]
 		if p.Order.Sort == nil {
 			s.invalid("order", "fifo, las, srtf or ftf")
@@ -35,31 +35,33 @@ var synergy = Definition{Name: "synergy", Description: "jobs that go faster with
 		return p
 	}}
 
-// synergyPlanner plans each round anew: which jobs run, and what each has of the CPUs and the memory of its nodes.
+// synergyPlanner decides in each round which jobs run and how much CPU and memory they get.
 type synergyPlanner struct {
-	fair  bool // all jobs are modest
+	fair  bool // limit all jobs to GPU-proportional shares
 	round sim.Time
-	// emulate is as in the authors' program: a round has only whole steps, jobs do not stay where they are, ftf begins with those who are best
-	// off, and who was modest in the last round counts as if that were for ever.
+	// emulate matches the Synergy simulator: only whole steps count in a round, jobs are placed
+	// again every round, the ftf order is reversed, and remaining time is estimated from the
+	// previous round's resources.
 	emulate bool
-	capped  map[*sim.JobState]bool // who ran in the last round, and whether as a modest one
+	capped  map[*sim.JobState]bool // jobs limited to a proportional share in the last round
 
 	p     *Policy
 	v     *sim.View
-	pool  *sim.Pool  // the GPUs that the plan has left
-	nodes []nodePlan // what else it has left
+	pool  *sim.Pool  // GPUs not yet assigned in this round
+	nodes []nodePlan // indexed by node
 }
 
-// hostResources are CPUs and GB of memory.
+// hostResources is a number of CPUs and an amount of memory in GB.
 type hostResources struct{ cpus, memory float64 }
 
-// nodePlan is what a node has left, and who is there.
+// nodePlan holds a node's unassigned resources and its planned jobs.
 type nodePlan struct {
 	hostResources
 	jobs []*plannedJob
 }
 
-// plannedJob is a job in the plan. A modest one has only the same part of a node's goods as of its GPUs, others have what they want.
+// plannedJob is a job selected for this round. It gets its full CPU and memory demand unless
+// proportional limits it to a GPU-proportional share.
 type plannedJob struct {
 	sim.Decision
 	proportional bool
@@ -67,7 +69,7 @@ type plannedJob struct {
 
 func (r *synergyPlanner) run(p *Policy, v *sim.View, claims []Claim) (decisions []sim.Decision) {
 	r.begin(p, v, claims)
-	capped := map[*sim.JobState]bool{} // who is in the plan, and whether as a modest one
+	capped := map[*sim.JobState]bool{} // has an entry for every planned job
 	var plan []*plannedJob
 	for _, c := range r.choose(claims) {
 		if g := r.allocate(c); g != nil {
@@ -92,7 +94,7 @@ func (r *synergyPlanner) run(p *Policy, v *sim.View, claims []Claim) (decisions 
 	return decisions
 }
 
-// begin empties the cluster for the plan.
+// begin starts a new plan with all resources unassigned.
 func (r *synergyPlanner) begin(p *Policy, v *sim.View, claims []Claim) {
 	r.p, r.v, r.pool = p, v, v.Free().Clone()
 	for _, c := range claims {
@@ -104,7 +106,7 @@ func (r *synergyPlanner) begin(p *Policy, v *sim.View, claims []Claim) {
 	}
 }
 
-// capacity is all that a node has. Nodes that do not count something have enough of it.
+// capacity returns node n's total resources. Unspecified resources are infinite.
 func (r *synergyPlanner) capacity(n int) hostResources {
 	node := &r.v.Cluster().Nodes[n]
 	g := hostResources{node.CPUs, node.MemoryGB}
@@ -117,7 +119,8 @@ func (r *synergyPlanner) capacity(n int) hostResources {
 	return g
 }
 
-// choose takes the first jobs for which there are enough GPUs. Those that stay where they are come first in the plan, then large ones.
+// choose selects the highest-priority claims that fit. It returns them in placement order: jobs
+// that keep their GPUs first, then by descending size.
 func (r *synergyPlanner) choose(claims []Claim) (chosen []Claim) {
 	left := r.pool.Total()
 	for _, c := range claims {
@@ -125,7 +128,7 @@ func (r *synergyPlanner) choose(claims []Claim) (chosen []Claim) {
 			left -= c.GPUs
 			chosen = append(chosen, c)
 		} else if r.v.Explaining(c.JobState) {
-			r.v.Explain(c.JobState, fmt.Sprintf("it wants %d GPUs, and those who come first leave %d", c.GPUs, left))
+			r.v.Explain(c.JobState, fmt.Sprintf("needs %d GPUs, but higher-priority jobs leave %d", c.GPUs, left))
 		}
 	}
 	slices.SortStableFunc(chosen, func(a, b Claim) int {
@@ -134,10 +137,11 @@ func (r *synergyPlanner) choose(claims []Claim) (chosen []Claim) {
 	return chosen
 }
 
-// stays says that a job keeps its GPUs if it runs in this round, too.
+// stays reports whether c keeps its current GPUs if selected.
 func (r *synergyPlanner) stays(c Claim) bool { return !c.Waiting() && !r.emulate }
 
-// allocate finds a place for a job: with all that it wants, else as a modest one, else where others become modest for it.
+// allocate places c with its full demand if possible, and otherwise with a proportional share,
+// reclaiming resources from other jobs if necessary. It returns nil if c cannot be placed.
 func (r *synergyPlanner) allocate(c Claim) *plannedJob {
 	if !r.fair {
 		if g := r.tryPlace(c, false); g != nil {
@@ -151,7 +155,7 @@ func (r *synergyPlanner) allocate(c Claim) *plannedJob {
 	return r.tryPlace(c, true)
 }
 
-// tryPlace finds GPUs with enough beside them.
+// tryPlace places c on nodes with enough CPUs and memory, or returns nil.
 func (r *synergyPlanner) tryPlace(c Claim, proportional bool) *plannedJob {
 	g := &plannedJob{sim.Decision{Job: c.JobState, Alloc: c.Alloc}, proportional}
 	if r.stays(c) {
@@ -179,7 +183,7 @@ func (r *synergyPlanner) tryPlace(c Claim, proportional bool) *plannedJob {
 	return g
 }
 
-// supportedGPUs is beside how many GPUs a node has left what a job wants.
+// supportedGPUs returns how many of j's ranks the unassigned CPUs and memory of node n can support.
 func (r *synergyPlanner) supportedGPUs(j *sim.Job, n int, proportional bool) int {
 	want, has := r.perGPU(j, n, proportional), r.nodes[n]
 	gpus := r.v.Cluster().Nodes[n].GPUs
@@ -189,7 +193,7 @@ func (r *synergyPlanner) supportedGPUs(j *sim.Job, n int, proportional bool) int
 	return gpus
 }
 
-// perGPU is what a job has on a node for each GPU.
+// perGPU returns the resources that j gets per GPU on node n.
 func (r *synergyPlanner) perGPU(j *sim.Job, n int, proportional bool) hostResources {
 	all, gpus := r.capacity(n), float64(r.v.Cluster().Nodes[n].GPUs)
 	if !proportional {
@@ -198,7 +202,7 @@ func (r *synergyPlanner) perGPU(j *sim.Job, n int, proportional bool) hostResour
 	return hostResources{min(j.CPUs, all.cpus/gpus), min(j.MemoryGB, all.memory/gpus)}
 }
 
-// charge takes a job's rations from its nodes, or gives them back with sign 1.
+// charge subtracts (sign -1) or restores (sign 1) g's resources on its nodes.
 func (r *synergyPlanner) charge(g *plannedJob, sign float64) {
 	for _, s := range r.v.Cluster().CountByNode(g.Alloc) {
 		has, gpus := r.perGPU(g.Job.Job, s.Node, g.proportional), sign*float64(s.GPUs)
@@ -207,8 +211,8 @@ func (r *synergyPlanner) charge(g *plannedJob, sign float64) {
 	}
 }
 
-// reclaim makes others modest until there is enough for a modest job where it will be. Jobs on one node come first, and of these those with the
-// most.
+// reclaim limits jobs on c's target nodes to proportional shares until c fits. It starts with the
+// jobs that span the fewest nodes, and among those with the largest consumers.
 func (r *synergyPlanner) reclaim(c Claim) {
 	for _, s := range r.target(c) {
 		jobs := r.nodes[s.Node].jobs
@@ -227,7 +231,8 @@ func (r *synergyPlanner) reclaim(c Claim) {
 	}
 }
 
-// target is where a job stays, else the fullest node that has enough GPUs, else the fullest nodes.
+// target returns the nodes intended for c: its current nodes if it stays, otherwise the fullest
+// node that fits it, otherwise several nodes, fullest first.
 func (r *synergyPlanner) target(c Claim) (counts []sim.NodeCount) {
 	if r.stays(c) {
 		return r.v.Cluster().CountByNode(c.Alloc)
@@ -244,20 +249,22 @@ func (r *synergyPlanner) target(c Claim) (counts []sim.NodeCount) {
 	return counts
 }
 
-// speed is how fast a job goes with its rations.
+// speed returns g's relative speed, which is determined by its slowest node.
 func (r *synergyPlanner) speed(g *plannedJob) float64 {
 	speed, j := 1.0, g.Job.Job
 	for _, s := range r.v.Cluster().CountByNode(g.Alloc) {
 		speed = min(speed, r.speedOn(j, s.Node, g.proportional))
 	}
 	if r.emulate && j.Steps > 0 {
-		steps := r.round.Seconds() / (j.Duration.Seconds() / float64(j.Steps)) // in a round, with all that it wants
+		// Steps per round at full speed.
+		steps := r.round.Seconds() / (j.Duration.Seconds() / float64(j.Steps))
 		speed = math.Floor(speed*steps+1e-6) / steps * (1 + 1e-9)
 	}
 	return speed
 }
 
-// speedOn is how fast a job goes on a node. It grows in a straight line from a modest job's pace to 1, with all that the job wants.
+// speedOn returns j's relative speed on node n, interpolated linearly between its speed with a
+// proportional share and 1 at full demand.
 func (r *synergyPlanner) speedOn(j *sim.Job, n int, proportional bool) float64 {
 	least, has := r.perGPU(j, n, true), r.perGPU(j, n, proportional)
 	slowest := j.ProportionalSpeed
@@ -267,7 +274,7 @@ func (r *synergyPlanner) speedOn(j *sim.Job, n int, proportional bool) float64 {
 	return 1 - (1-slowest)*max(shortfall(least.cpus, has.cpus, j.CPUs), shortfall(least.memory, has.memory, j.MemoryGB))
 }
 
-// shortfall is which part of the way from least to want is beyond has.
+// shortfall returns 1 if has equals least and 0 if it equals want, and is linear in between.
 func shortfall(least, has, want float64) float64 {
 	if want <= least {
 		return 0
@@ -275,13 +282,14 @@ func shortfall(least, has, want float64) float64 {
 	return (want - has) / (want - least)
 }
 
-// remaining is how long a job still runs with its usual rations. Here, nodes count as if they were like the first one.
+// remaining estimates a's remaining run time in nanoseconds, assuming that all nodes match node 0.
 func (r *synergyPlanner) remaining(v *sim.View, a *sim.JobState) float64 {
 	r.v = v
 	return float64(a.Remaining()) / r.speedOn(a.Job, 0, r.fair || r.emulate && r.capped[a])
 }
 
-// finishTimeRatio orders jobs by when they will end, from their submission, by what they take as modest ones alone.
+// finishTimeRatio returns the sort key for finish-time fairness: the projected JCT divided by the
+// run time with a proportional share. It is negated, except in emulation, so the worst sorts first.
 func (r *synergyPlanner) finishTimeRatio(v *sim.View, a *sim.JobState) float64 {
 	ratio := (float64(v.Now()-a.Submit) + r.remaining(v, a)) * r.speedOn(a.Job, 0, true) / idealRunTime(a)
 	if r.emulate {

@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// TestSynergyCPUs: beside a job that wants one of four processors, another one has the three that it wants, and is twice as fast as with its half of
-// them. Two such jobs have a half each.
+// TestSynergyCPUs runs two jobs on four CPUs. A job that demands three CPUs runs at full speed next
+// to one that demands one, and at half speed when limited to its proportional share.
 func TestSynergyCPUs(t *testing.T) {
 	node := []sim.Node{{Name: "n", GPUs: 2, CPUs: 4, MemoryGB: 64}}
 	job := func(id int, cpus float64) *sim.Job {

@@ -11,31 +11,31 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Definition is a policy in the table.
+// Definition describes a built-in policy.
 type Definition struct {
 	Name        string
-	Description string // in one sentence
-	Source      string // the paper or the program that it follows
+	Description string // one-line summary
+	Source      string // paper or system that the policy is based on
 	Options     []Option
-	// New makes the scheduler of one simulation.
+	// New builds a scheduler for one simulation. It is nil if Program is set.
 	New func(s *Setup) sim.Scheduler
-	// Program is what simulates the policy in place of Make, as package remote says.
+	// Program names the executable that simulates the policy; see package remote.
 	Program string
 }
 
-var kube = Definition{Name: "kube", Description: "the real kube-scheduler with its own plug-ins, in simulated time", Program: "ringsim-kube",
-	Source:  "Kubernetes 1.37.1, which ringsim does not link: make ringsim-kube builds the program that does",
-	Options: []Option{{"ringsched", "no", "yes adds the plug-in that follows placement hints in one pass"}}}
+var kube = Definition{Name: "kube", Description: "runs the unmodified kube-scheduler in simulated time", Program: "ringsim-kube",
+	Source:  "Kubernetes 1.37.1; build it with make ringsim-kube",
+	Options: []Option{{"ringsched", "no", "yes enables the ringsched plugin and MostAllocated scoring"}}}
 
-// Option is something about a policy that can be chosen.
+// Option describes a policy parameter.
 type Option struct{ Name, Default, Description string }
 
-// Definitions lists the policies. The command line, its help, the documentation and the tests are made from it.
+// Definitions returns the built-in policies.
 func Definitions() []Definition {
 	return []Definition{fifo, backfill, smallest, srtf, srsf, las, tiresias, tiresiasTime, gittins, optimus, themis, gavel, pollux, synergy, drs, runai, specon, auto(), extender, kube}
 }
 
-// Names are those of the table.
+// Names returns the names of the built-in policies.
 func Names() (names []string) {
 	for _, r := range Definitions() {
 		names = append(names, r.Name)
@@ -43,15 +43,16 @@ func Names() (names []string) {
 	return names
 }
 
-// Setup is what a policy is made with.
+// Setup holds the inputs for building a policy. Its methods read the policy's options and record
+// invalid values, which [New] returns as errors.
 type Setup struct {
 	Cluster *sim.Cluster
 	Costs   sim.CostModel
 	Seed    uint64
-	// Emulate is the published program whose conventions are kept, rounding and known slips included, to reproduce its results: "blox",
-	// "pollux", "synergy" or "tiresias"; "": none.
+	// Emulate optionally names a published simulator whose behavior to reproduce, including its
+	// rounding and known bugs: "blox", "pollux", "synergy" or "tiresias".
 	Emulate string
-	// Customize changes the pieces that the user has chosen; nil: none.
+	// Customize, if non-nil, can replace components after the defaults have been filled in.
 	Customize func(p *Policy) error
 
 	def    *Definition
@@ -59,13 +60,14 @@ type Setup struct {
 	err    error
 }
 
-// Find finds the row that spec names, as in "tiresias,limits=325/720", and the values of its options. Errors list what there is.
+// Find parses a policy specification such as "tiresias,limits=325/720". It returns the policy's
+// definition and its option values, including defaults.
 func Find(spec string) (*Definition, map[string]string, error) {
 	name, rest, _ := strings.Cut(spec, ",")
 	table := Definitions()
 	i := slices.IndexFunc(table, func(r Definition) bool { return r.Name == name })
 	if i < 0 {
-		return nil, nil, fmt.Errorf("no policy is called %q; there are %s", name, strings.Join(Names(), ", "))
+		return nil, nil, fmt.Errorf("unknown policy %q; available: %s", name, strings.Join(Names(), ", "))
 	}
 	def, values := &table[i], map[string]string{}
 	for _, o := range def.Options {
@@ -84,13 +86,13 @@ func Find(spec string) (*Definition, map[string]string, error) {
 	return def, values, nil
 }
 
-// New makes the policy that spec names, see [Find].
+// New builds the scheduler described by spec; see [Find] for the syntax.
 func New(spec string, s *Setup) (sim.Scheduler, error) {
 	if s.def, s.values, s.err = Find(spec); s.err != nil {
 		return nil, s.err
 	}
 	if s.def.New == nil {
-		return nil, fmt.Errorf("policy %s is not simulated here, but by the program %s", s.def.Name, s.def.Program)
+		return nil, fmt.Errorf("policy %s cannot run in process; it requires the %s executable", s.def.Name, s.def.Program)
 	}
 	scheduler := s.def.New(s)
 	if p, ok := scheduler.(interface{ base() *Policy }); ok {
@@ -102,50 +104,50 @@ func New(spec string, s *Setup) (sim.Scheduler, error) {
 	return scheduler, s.err
 }
 
-// options says what can be chosen.
+// options lists the policy's options for an error message.
 func (r *Definition) options() string {
 	if len(r.Options) == 0 {
-		return "it has none"
+		return "it takes no options"
 	}
 	var list []string
 	for _, o := range r.Options {
 		list = append(list, o.Name+"="+o.Default)
 	}
-	return "it has " + strings.Join(list, ", ")
+	return "available: " + strings.Join(list, ", ")
 }
 
-// Text is the value of an option. The other functions read it, and remember the first error for New.
+// Text returns an option's unparsed value.
 func (s *Setup) Text(name string) string { return s.values[name] }
 
 func (s *Setup) invalid(name, want string) {
-	s.err = errors.Join(s.err, fmt.Errorf("%s=%s of policy %s: give %s", name, s.values[name], s.def.Name, want))
+	s.err = errors.Join(s.err, fmt.Errorf("policy %s: invalid option %s=%s: want %s", s.def.Name, name, s.values[name], want))
 }
 
-// Number reads a number from 0.
+// Number parses an option as a non-negative number.
 func (s *Setup) Number(name string) float64 {
 	x, err := strconv.ParseFloat(s.values[name], 64)
 	if err != nil || !(x >= 0 && x < 1e15) {
-		s.invalid(name, "a number from 0")
+		s.invalid(name, "a non-negative number below 1e15")
 	}
 	return x
 }
 
-// Duration reads a time longer than nothing.
+// Duration parses an option as a positive duration.
 func (s *Setup) Duration(name string) sim.Time {
 	d, err := time.ParseDuration(s.values[name])
 	if err != nil || d <= 0 {
-		s.invalid(name, "a duration, such as 30s or 20m")
+		s.invalid(name, "a positive duration, such as 30s or 20m")
 		return time.Second
 	}
 	return d
 }
 
-// Seconds reads numbers of seconds, separated by slashes.
+// Seconds parses an option as a slash-separated list of positive durations in seconds.
 func (s *Setup) Seconds(name string) (list []time.Duration) {
 	for word := range strings.SplitSeq(s.values[name], "/") {
 		x, err := strconv.ParseFloat(word, 64)
 		if err != nil || !(x > 0 && x < 1e9) {
-			s.invalid(name, "numbers of seconds, as in 3250/7200")
+			s.invalid(name, "a list of seconds, such as 3250/7200")
 			return nil
 		}
 		list = append(list, time.Duration(x*float64(time.Second)))
@@ -153,7 +155,8 @@ func (s *Setup) Seconds(name string) (list []time.Duration) {
 	return list
 }
 
-// Components names the pieces of a scheduler that New has made; nil: it has none.
+// Components returns a "kind: name" string for each component of s, or nil if s is not based on a
+// single [Policy].
 func Components(s sim.Scheduler) []string {
 	composed, ok := s.(interface{ base() *Policy })
 	if !ok {
@@ -161,13 +164,13 @@ func Components(s sim.Scheduler) []string {
 	}
 	p := composed.base()
 	return []string{"admission: " + p.Admission.Name, "order: " + p.Order.Name, "placement: " + p.Placement.Name, "launch: " + p.Launch.Name,
-		"preemption: " + p.Preemption.Name, "termination: " + p.Termination.Name, "wake-up: " + p.Trigger.Name}
+		"preemption: " + p.Preemption.Name, "termination: " + p.Termination.Name, "trigger: " + p.Trigger.Name}
 }
 
-// base is p, also where p is within another scheduler.
+// base gives access to the Policy embedded in another scheduler.
 func (p *Policy) base() *Policy { return p }
 
-// setDefaults puts the usual pieces where a row names none.
+// setDefaults fills in the components that a definition left unset.
 func (p *Policy) setDefaults() {
 	if p.Admission.Admits == nil {
 		p.Admission = AdmitAll
@@ -179,9 +182,9 @@ func (p *Policy) setDefaults() {
 		p.Placement = BestFit
 	}
 	if p.Launch.Name == "" {
-		p.Launch.Name = "who fits"
+		p.Launch.Name = "backfill"
 		if p.Launch.Strict {
-			p.Launch.Name = "in order"
+			p.Launch.Name = "strict"
 		}
 	}
 	if p.Preemption.Run == nil {

@@ -7,11 +7,11 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Epochs ends a job when its work is done.
+// Epochs runs every job for its full duration.
 var Epochs = Termination{"epochs", func(*sim.Job) float64 { return 1 }}
 
-// ByLoss ends a job when its loss no longer falls by more than that part: three of four are there after 40 % of their work, as in S. Agarwal
-// and others, "Blox", 2024.
+// ByLoss approximates loss-based early stopping as in S. Agarwal et al., "Blox", 2024: a random 75%
+// of jobs converge after 40% of their work. The threshold affects only the component's name.
 func ByLoss(seed uint64, threshold float64) Termination {
 	return Termination{fmt.Sprintf("loss=%g", threshold), func(j *sim.Job) float64 {
 		if rand.New(rand.NewPCG(seed, uint64(j.ID))).Float64() < 0.75 {

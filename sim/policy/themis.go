@@ -8,32 +8,33 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var themis = Definition{Name: "themis", Description: "when leases end, GPUs are offered to those whom sharing the cluster delays the most",
-	Source: "K. Mahajan and others, Themis: Fair and Efficient GPU Cluster Scheduling, 2020; for jobs of a fixed size on GPUs that are alike",
-	Options: []Option{{"lease", "20m", "for how long a job keeps GPUs; all leases end together"},
-		{"fairness", "0.8", "from 0 to 1: the rest of 1 is which part of the jobs, the most delayed, are offered GPUs first"}},
+var themis = Definition{Name: "themis", Description: "leases GPUs to the jobs with the worst finish-time fairness",
+	Source: "K. Mahajan et al., Themis: Fair and Efficient GPU Cluster Scheduling, 2020; fixed-size jobs, homogeneous GPUs",
+	Options: []Option{{"lease", "20m", "lease duration; all leases expire together"},
+		{"fairness", "0.8", "fairness knob f in [0, 1]: GPUs are offered first to the worst-off fraction 1-f of jobs"}},
 	New: func(s *Setup) sim.Scheduler {
-		l := &themisOrder{length: s.Duration("lease"), fairness: s.Number("fairness"), byRho: ranked("most delayed", negativeRho)}
+		l := &themisOrder{length: s.Duration("lease"), fairness: s.Number("fairness"), byRho: ranked("finish-time fairness", negativeRho)}
 		if l.fairness > 1 {
 			s.invalid("fairness", "a number from 0 to 1")
 		}
-		return &Policy{Order: Order{l.byRho.Name, l.sort}, Preemption: Reallocate, Trigger: Trigger{"when leases end", OnChange.Due, Rounds(l.length).Next}}
+		return &Policy{Order: Order{l.byRho.Name, l.sort}, Preemption: Reallocate, Trigger: Trigger{"on change or lease expiry", OnChange.Due, Rounds(l.length).Next}}
 	}}
 
-// negativeRho is the time from a job's submission to its likely end, by the time that it takes alone; less than 0, so that the largest comes first.
+// negativeRho returns the finish-time fairness metric rho (projected JCT divided by ideal run
+// time), negated so that the worst-off job sorts first.
 func negativeRho(v *sim.View, a *sim.JobState) float64 {
 	return -float64(v.Now()-a.Submit+a.Remaining()) / idealRunTime(a)
 }
 
-// themisOrder is Themis' order.
+// themisOrder orders jobs by lease state and finish-time fairness.
 type themisOrder struct {
 	length   sim.Time
 	fairness float64
 	byRho    Order
 }
 
-// sort puts those first who have a lease, then those who are offered GPUs, the most delayed first. The others take what is left: those first
-// whose lease has just ended, who need not move.
+// sort puts jobs with unexpired leases first, followed by the worst-off jobs. Among the rest,
+// running jobs precede queued ones to avoid preemptions.
 func (l *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	l.byRho.Sort(v, jobs)
 	waits := func(a, b *sim.JobState) int { return cmp.Compare(boolToInt(a.Waiting()), boolToInt(b.Waiting())) }

@@ -9,8 +9,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// TestThemisLease: a short job waits until the lease of a long one ends, also if the scheduler looks before because another job comes. Then it is the
-// most delayed, and comes first.
+// TestThemisLease checks that a lease survives scheduling passes triggered by arrivals, and that
+// the worst-off job runs when it expires.
 func TestThemisLease(t *testing.T) {
 	unusable, other := singleGPUJob(1, 1.0/6), singleGPUJob(2, 2)
 	unusable.Submit, other.Submit = time.Minute, 11*time.Minute
@@ -18,8 +18,8 @@ func TestThemisLease(t *testing.T) {
 	assert.Equal(t, map[int]time.Duration{0: 90 * time.Minute, 1: 30 * time.Minute, 2: 190 * time.Minute}, at)
 }
 
-// TestThemisFairness: of four jobs on two GPUs, only the most delayed one is offered a GPU of others. With fairness=0 all are, and both that waited
-// get one.
+// TestThemisFairness runs four jobs on two GPUs. By default only the worst-off job preempts
+// another; with fairness=0, both queued jobs do.
 func TestThemisFairness(t *testing.T) {
 	jobs := func() []*sim.Job {
 		return []*sim.Job{singleGPUJob(0, 10), singleGPUJob(1, 9), singleGPUJob(2, 1), singleGPUJob(3, 2)}

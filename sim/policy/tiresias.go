@@ -9,21 +9,21 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-const tiresiasPaper = "J. Gu and others, Tiresias: A GPU Cluster Manager for Distributed Deep Learning, 2019"
+const tiresiasPaper = "J. Gu et al., Tiresias: A GPU Cluster Manager for Distributed Deep Learning, 2019"
 
 var (
-	tiresias = Definition{Name: "tiresias", Description: "queues by GPU time: who has had the least runs first, and in a queue who is there", Source: tiresiasPaper, Options: tiresiasOptions,
+	tiresias = Definition{Name: "tiresias", Description: "multilevel feedback queue by attained GPU time (discretized 2D-LAS)", Source: tiresiasPaper, Options: tiresiasOptions,
 		New: func(s *Setup) sim.Scheduler { return s.tiresias(s.queues()) }}
 
-	tiresiasTime = Definition{Name: "tiresias-time", Description: "queues by time, whatever the number of GPUs", Source: tiresiasPaper, Options: tiresiasOptions,
+	tiresiasTime = Definition{Name: "tiresias-time", Description: "like tiresias, but measures service in run time instead of GPU time", Source: tiresiasPaper, Options: tiresiasOptions,
 		New: func(s *Setup) sim.Scheduler {
 			q := s.queues()
 			q.byTime = true
 			return s.tiresias(q)
 		}}
 
-	tiresiasOptions = []Option{{"limits", "3250/7200", "GPU seconds after which a job goes to the next queue"},
-		{"promote", "0", "a job that waits so many times as long as it ran goes back to the first queue; 0: none does"}}
+	tiresiasOptions = []Option{{"limits", "3250/7200", "attained service, in seconds, at which a job is demoted to the next queue"},
+		{"promote", "0", "promote a job to the first queue after it waits this multiple of its run time; 0 disables promotion"}}
 )
 
 func (s *Setup) queues() *queues {
@@ -36,36 +36,38 @@ func (s *Setup) queues() *queues {
 	return q
 }
 
-// tiresias makes the policy. As in Pollux' simulator it looks every minute, takes the emptiest nodes first, and jobs need 30 s to start.
+// tiresias builds a policy around q. When emulating the Pollux simulator, it uses one-minute
+// rounds, [Pack] placement and a 30 s launch delay.
 func (s *Setup) tiresias(q *queues) *Policy {
-	p := &Policy{Order: Order{"queues by service", q.sort}, Preemption: Reallocate, Trigger: Trigger{"at queue limits", OnChange.Due, q.next}}
+	p := &Policy{Order: Order{"multilevel feedback queue", q.sort}, Preemption: Reallocate, Trigger: Trigger{"on change or queue threshold", OnChange.Due, q.next}}
 	if s.Emulate == "pollux" {
 		p.Placement, p.Launch, p.Trigger = Pack, delayedLaunch(30*time.Second), p.Trigger.InRounds(time.Minute)
 	}
 	return p
 }
 
-// queues is Tiresias' order and wake-up: jobs begin in the first queue, and go to the next when they have had as much service as the limit between
-// them says. In a queue, who runs stays in front of who waits.
+// queues is the multilevel feedback queue of Tiresias. Jobs enter the first queue and are demoted
+// when their attained service reaches its limit. Within a queue, running jobs precede waiting ones.
 type queues struct {
-	limits       []time.Duration // of service
-	byTime       bool            // service is time, not GPU time
-	promote      float64         // a job that waits so many times as long as it ran goes back to the first queue; 0: it does not
-	emulateTimer bool            // jobs go to the next queue as late as in the program that the authors published
-	fixedOrder   bool            // jobs stand in a queue as they came into it, whether they run or not
-	rank         func(service time.Duration) float64
+	limits       []time.Duration // demotion threshold of each queue
+	byTime       bool            // measure service in run time, not GPU time
+	promote      float64         // ratio of wait to run time for promotion; 0 disables
+	emulateTimer bool            // reproduce the Tiresias simulator's late demotions
+	fixedOrder   bool            // do not move running jobs ahead of waiting ones
+	// rank, if non-nil, orders each queue by descending value.
+	rank func(service time.Duration) float64
 
-	jobs   []*sim.JobState // as they were submitted
+	jobs   []*sim.JobState // in submission order
 	state  map[*sim.JobState]*tiresiasJob
 	queues [][]*sim.JobState
 }
 
-// tiresiasJob is what is known of a job.
+// tiresiasJob is the per-job state.
 type tiresiasJob struct {
 	queue       int
 	runs        bool
-	since       sim.Time      // what was counted last
-	ran, waited time.Duration // since it entered the first queue
+	since       sim.Time      // time of the last call to account
+	ran, waited time.Duration // since the job last entered the first queue
 	rank        float64
 }
 
@@ -73,7 +75,7 @@ func newQueues(limits []time.Duration) *queues {
 	return &queues{limits: limits, state: map[*sim.JobState]*tiresiasJob{}, queues: make([][]*sim.JobState, len(limits)+1)}
 }
 
-// service is what counts for a job's queue.
+// service returns the attained service that determines a's queue.
 func (t *queues) service(a *sim.JobState, j *tiresiasJob) time.Duration {
 	if t.byTime {
 		return j.ran
@@ -113,7 +115,7 @@ func (t *queues) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	return nil
 }
 
-// account adds the time since the last look, and moves a to the queue where it then belongs.
+// account adds the time since the previous pass to j and demotes or promotes the job if due.
 func (t *queues) account(now sim.Time, a *sim.JobState, j *tiresiasJob) {
 	elapsed := now - j.since
 	j.since = now
@@ -135,7 +137,7 @@ func (t *queues) account(now sim.Time, a *sim.JobState, j *tiresiasJob) {
 	}
 }
 
-// promoteAfter is how long a job waits before it goes back to the first queue.
+// promoteAfter returns the waiting time after which j returns to the first queue.
 func (t *queues) promoteAfter(j *tiresiasJob) time.Duration {
 	return time.Duration(float64(j.ran) * t.promote).Truncate(time.Second)
 }
@@ -146,7 +148,8 @@ func (t *queues) move(a *sim.JobState, j *tiresiasJob, to int) {
 	j.queue = to
 }
 
-// next finds when a job changes its queue, if nothing happens before.
+// next records which jobs are running, reorders the queues accordingly, and returns the time of the
+// next demotion or promotion.
 func (t *queues) next(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
 	next := sim.Never
 	for _, a := range t.jobs {
@@ -173,7 +176,7 @@ func (t *queues) next(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
 	return next
 }
 
-// untilLimit is how long a runs until it has had its queue's service, in whole seconds.
+// untilLimit returns the run time, in whole seconds, until a reaches its queue's limit.
 func (t *queues) untilLimit(a *sim.JobState, j *tiresiasJob) time.Duration {
 	left, gpus := t.limits[j.queue]-t.service(a, j), time.Duration(a.GPUs)
 	switch {

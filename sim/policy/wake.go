@@ -2,13 +2,14 @@ package policy
 
 import "github.com/ringo-ccl/ringo/sim"
 
-// OnChange looks whenever a job has come or ended, or machines have changed.
+// OnChange runs a scheduling pass on every arrival, completion, failure and recovery.
 var OnChange = Trigger{"on change",
 	func(*sim.View) (bool, sim.Time) { return true, sim.Never },
 	func(*sim.View, func(*sim.JobState) bool) sim.Time { return sim.Never },
 }
 
-// InRounds looks at the beginning of each round only, for an order that counts on w to hear who runs.
+// InRounds is like [Rounds] but still calls w.Next after each pass, because some components use
+// that call to track running jobs.
 func (w Trigger) InRounds(length sim.Time) Trigger {
 	rounds := Rounds(length)
 	return Trigger{rounds.Name, rounds.Due, func(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
@@ -17,7 +18,7 @@ func (w Trigger) InRounds(length sim.Time) Trigger {
 	}}
 }
 
-// Rounds looks at the beginning of each round of that length.
+// Rounds runs a scheduling pass at every multiple of length.
 func Rounds(length sim.Time) Trigger {
 	next := func(v *sim.View) sim.Time { return (v.Now()/length + 1) * length }
 	return Trigger{"every " + length.String(),

@@ -1,7 +1,9 @@
-// Package remote runs a simulation in another program, for a scheduler that the simulator itself does not link: kube-scheduler.
+// Package remote runs a simulation in a subprocess. It lets ringsim use kube-scheduler without
+// linking Kubernetes.
 //
-// The program reads a [Request] as JSON from its standard input. It writes a [Line] of JSON for each event, and a last one with the result.
-// Keys are the names of the Go fields; times are nanoseconds.
+// The subprocess reads one JSON [Request] from standard input. It writes one JSON [Message] per
+// event to standard output, followed by a message with the result. Keys are Go field names and
+// times are in nanoseconds, so both programs must be built from the same version.
 package remote
 
 import (
@@ -19,55 +21,58 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// Request is a simulation. What has the name of a field of [sim.Config] is the same.
+// Request describes a simulation. Fields named after those of [sim.Config] have the same meaning.
 type Request struct {
-	Levels         []placement.Level // of the cluster, as in [sim.New]
+	Levels         []placement.Level // see [sim.New]
 	Nodes          []sim.Node
-	Jobs           []workload.Arrival // in the order in which the scheduler hears of them
+	Jobs           []workload.Arrival // in arrival order
 	Changes        []sim.Change       `json:",omitempty"`
-	Cost           string             // what the network takes, for [Costs]
+	Cost           string             // see [ParseCostModel]
 	Quantum, Until sim.Time           `json:",omitempty"`
 	Seed           uint64             `json:",omitempty"`
-	// ExplainID is the number of a job of which every wait is explained; nil: of none.
+	// ExplainID, if non-nil, selects the job whose queueing is explained.
 	ExplainID *int `json:",omitempty"`
 	Options   Options
 }
 
-// Options are what kube-scheduler has beside its default plug-ins.
+// Options configures kube-scheduler.
 type Options struct {
-	// Ringsched adds the plug-in that follows placement hints: it tries the domains of all levels in one pass.
+	// Ringsched enables the ringsched plugin, which evaluates all topology levels in one pass, and
+	// the MostAllocated scoring strategy.
 	Ringsched bool `json:",omitempty"`
-	// Hints is one of [Hints]; "" is the first.
+	// Hints is one of [HintLevels]. The default is "none".
 	Hints string `json:",omitempty"`
 }
 
-// HintLevels are how far jobs on several GPUs follow their placement hints, each with what stands before it. Without ringsched, a job is
-// submitted for one domain of the best level, then of the next, and at last for any nodes.
+// HintLevels lists how strictly multi-GPU jobs follow their placement hints. Each level includes
+// the previous ones. Without ringsched, a job is first constrained to one domain of its preferred
+// topology level, then resubmitted for each wider level, and finally left unconstrained.
 var HintLevels = []string{
-	"none",    // the pods say nothing
-	"place",   // a job tries each level once
-	"order",   // and its ranks are in the order of the ring
-	"wait",    // and it waits for a domain of a better level as long as that pays
-	"require", // and never takes a worse one
+	"none",    // ignore hints
+	"place",   // try each topology level once
+	"order",   // assign ranks in ring order
+	"wait",    // wait at each topology level for the time given by the hint
+	"require", // never fall back to a wider topology level
 }
 
-// Message is a part of the answer.
+// Message is one line of the response: an event, an explanation or the final result.
 type Message struct {
-	// At, What, On and Node are those of a [sim.Event], and Job is the number of its job, or nil.
+	// At, Type, Job, GPUs and Node describe a [sim.Event]. Job is a job ID, or nil for node events.
 	At   sim.Time
 	Type string    `json:",omitempty"`
 	Job  *int      `json:",omitempty"`
 	GPUs []sim.GPU `json:",omitempty"`
 	Node string    `json:",omitempty"`
-	// Reason says why the request's job Why waits. The line has no What.
+	// Reason explains why the job selected by Request.ExplainID is queued.
 	Reason string `json:",omitempty"`
-	// Result ends the answer. If the simulation has failed, it has what was known until then, and Error says why.
+	// Result and Error are set only in the last message. After a failure, Result is partial or nil.
 	Result *sim.Result `json:",omitempty"`
 	Error  string      `json:",omitempty"`
 }
 
-// Run has a program simulate r. observe and explain hear what they would as members of a [sim.Config], and may be nil; of the jobs of
-// events they hear only what was submitted. If the simulation fails, there is the result until then beside the error.
+// Run executes program to simulate r. The optional callbacks behave as in [sim.Config], except that
+// a [sim.JobState] has only its Job field set. If the simulation fails, Run may return a partial
+// result along with the error.
 func Run(ctx context.Context, program string, r *Request, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
 	input, err := json.Marshal(r)
 	if err != nil {
@@ -84,17 +89,17 @@ func Run(ctx context.Context, program string, r *Request, observe func(sim.Event
 		return nil, err
 	}
 	result, err := r.readResponse(response, observe, explain)
-	_, _ = io.Copy(io.Discard, response) // so that it can end
+	_, _ = io.Copy(io.Discard, response) // drain the pipe so that the subprocess can exit
 	if exitErr := p.Wait(); errors.Is(err, errTruncated) {
 		err = fmt.Errorf("%s: %w", program, errors.Join(context.Cause(ctx), exitErr, err, errors.New(strings.TrimSpace(stderr.String()))))
 	}
 	return result, err
 }
 
-// errTruncated means that the program has ended before its answer.
-var errTruncated = errors.New("its answer has no end")
+// errTruncated indicates that the subprocess did not send a final message.
+var errTruncated = errors.New("incomplete response")
 
-// readResponse reads an answer.
+// readResponse dispatches messages to the callbacks until it reads the final one.
 func (r *Request) readResponse(response io.Reader, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
 	jobs := map[int]*sim.JobState{}
 	for _, j := range r.Jobs {

@@ -15,7 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// fifo is a simulation whose scheduler is the simulator's own.
+// fifo runs a simulation with the built-in FIFO policy.
 func fifo(ctx context.Context, c sim.Config, _ remote.Options) (*sim.Result, error) {
 	s, err := policy.New("fifo", &policy.Setup{Cluster: c.Cluster, Costs: c.Costs, Seed: c.Seed})
 	if err != nil {
@@ -25,7 +25,7 @@ func fifo(ctx context.Context, c sim.Config, _ remote.Options) (*sim.Result, err
 	return sim.Run(ctx, c)
 }
 
-// TestMain makes the test's own program the other one when a test starts it.
+// TestMain lets the test binary act as the subprocess.
 func TestMain(m *testing.M) {
 	if os.Getenv("RINGO_REMOTE") == "" {
 		os.Exit(m.Run())
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// request is three jobs on two nodes of four GPUs. The second one waits for the first.
+// request returns three jobs for two 4-GPU nodes. Job 2 must wait for job 1.
 func request() *remote.Request {
 	second := 2
 	r := &remote.Request{Levels: sim.FlatNetwork(10), Nodes: []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}}, ExplainID: &second,
@@ -48,13 +48,13 @@ func request() *remote.Request {
 	return r
 }
 
-// recordedEvent is an event as far as both sides know it.
+// recordedEvent holds the parts of an event that the protocol preserves.
 type recordedEvent struct {
 	sim.Event
 	job *sim.Job
 }
 
-// TestRun: a simulation in another program is as one here, event by event.
+// TestRun checks that remote and in-process simulations produce the same events and result.
 func TestRun(t *testing.T) {
 	t.Setenv("RINGO_REMOTE", "1")
 	program, err := os.Executable()
@@ -90,7 +90,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestFailures: the other program's errors arrive, with what was known until then.
+// TestFailures checks that subprocess errors and partial results reach the caller.
 func TestFailures(t *testing.T) {
 	t.Setenv("RINGO_REMOTE", "1")
 	program, err := os.Executable()
@@ -98,14 +98,14 @@ func TestFailures(t *testing.T) {
 	r := request()
 	r.Jobs[1].GPUs = 9
 	result, err := remote.Run(t.Context(), program, r, nil, nil)
-	assert.ErrorContains(t, err, "nothing will happen any more")
+	assert.ErrorContains(t, err, "can never be scheduled")
 	require.NotNil(t, result)
 	assert.Len(t, result.Jobs, 1)
 
 	r = request()
 	r.Cost = "free"
 	_, err = remote.Run(t.Context(), program, r, nil, nil)
-	assert.ErrorContains(t, err, `no costs are called "free"; there are ring, none`)
+	assert.ErrorContains(t, err, `unknown cost model "free"; available: ring, none`)
 	_, err = remote.Run(t.Context(), "/bin/false", r, nil, nil)
 	assert.ErrorContains(t, err, "/bin/false: exit status 1")
 	_, err = remote.Run(t.Context(), "/no/such/program", r, nil, nil)

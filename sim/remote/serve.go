@@ -14,11 +14,12 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// Serve is the program: it reads a request, simulates it with run, and writes the answer. run gets a config without a scheduler. What is
-// wrong with the request, or fails in the simulation, is in the answer and is returned, too.
+// Serve implements the subprocess side of the protocol. It reads one request from in, calls run
+// with a Config that has no Scheduler, and writes the response to out. Errors are both included in
+// the response and returned.
 func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Options) (*sim.Result, error)) error {
 	response := json.NewEncoder(out)
-	var writeErr error // the first line that could not be written
+	var writeErr error // first write error
 	write := func(l Message) {
 		if writeErr == nil {
 			writeErr = response.Encode(l)
@@ -28,7 +29,7 @@ func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Op
 	var result *sim.Result
 	err := json.NewDecoder(in).Decode(&r)
 	if err != nil {
-		err = fmt.Errorf("no request: %w", err)
+		err = fmt.Errorf("remote: decode request: %w", err)
 	} else if c, configErr := r.config(write); configErr != nil {
 		err = configErr
 	} else {
@@ -42,7 +43,7 @@ func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Op
 	return errors.Join(err, writeErr)
 }
 
-// config is the simulation, which writes what happens.
+// config converts r to a Config whose callbacks send messages to write.
 func (r *Request) config(write func(Message)) (*sim.Config, error) {
 	cluster, err := sim.New(r.Levels, r.Nodes)
 	if err != nil {
@@ -66,8 +67,11 @@ func (r *Request) config(write func(Message)) (*sim.Config, error) {
 	return c, nil
 }
 
-// ParseCostModel are what the network takes, by name: "ring" or "", the library's model; "none"; "constant" or "constant=X", X times as long on several nodes, or 1; or
-// "table=FOLDER", the measurements that [goodput.Read] reads.
+// ParseCostModel returns the named cost model for c:
+//   - "ring" or "": [sim.Ring].
+//   - "none" or "constant": communication is free.
+//   - "constant=X": multi-node jobs run X times slower.
+//   - "table=DIR": measured step times in the format of the Pollux simulator.
 func ParseCostModel(name string, c *sim.Cluster) (sim.CostModel, error) {
 	kind, value, hasValue := strings.Cut(name, "=")
 	switch {
@@ -84,5 +88,5 @@ func ParseCostModel(name string, c *sim.Cluster) (sim.CostModel, error) {
 	case kind == "table" && hasValue && value != "":
 		return goodput.Read(value, c)
 	}
-	return nil, fmt.Errorf("no costs are called %q; there are ring, none, constant=X with X from 1, and table=FOLDER", name)
+	return nil, fmt.Errorf("unknown cost model %q; available: ring, none, constant=X (1 <= X < 1e6), table=DIR", name)
 }

@@ -11,11 +11,12 @@ import (
 	"gonum.org/v1/gonum/stat/distuv"
 )
 
-// Difference is how much lower the mean time of jobs is in one series of runs than in another, as a part of the other's: paired by seed, with
-// the ends of the 95 % interval. With one pair the interval is everything.
+// Difference is a relative reduction in mean job completion time (JCT), with the bounds of its 95%
+// confidence interval. The interval is infinite for a single pair of runs.
 type Difference struct{ Mean, Low, High float64 }
 
-// Compare pairs runs with the same index.
+// Compare returns the JCT reduction from before to after. Runs are paired by index, so the slices
+// must have equal lengths. The interval uses Student's t-distribution.
 func Compare(before, after []Run) Difference {
 	reductions := make([]float64, len(before))
 	for i := range before {
@@ -37,13 +38,13 @@ func (d Difference) String() string {
 	return fmt.Sprintf("%.1f %% [%.1f, %.1f]", 100*d.Mean, 100*d.Low, 100*d.High)
 }
 
-// Series is runs that differ in their seed only.
+// Series is a set of runs that differ only in their seeds.
 type Series struct {
 	Policy, Hints string
 	Runs          []Run
 }
 
-// Mean is that of a value over the runs.
+// Mean returns the mean of a metric over the runs.
 func (s *Series) Mean(value func(r *Run) float64) float64 {
 	sum := 0.0
 	for i := range s.Runs {
@@ -52,11 +53,11 @@ func (s *Series) Mean(value func(r *Run) float64) float64 {
 	return sum / float64(len(s.Runs))
 }
 
-// WriteTable writes a line for each series: means over its runs, in hours, and how much less time jobs take than with the first hints of the same
-// policy.
+// WriteTable writes one row of mean metrics per series, with times in hours. The last column is the
+// JCT reduction relative to the first series with the same policy.
 func WriteTable(w io.Writer, all []Series) error {
 	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(t, "policy\thints\tavg JCT h\tmedian\tp95\twait\tpreemptions\tutilization\tlost to network\tless time than without")
+	fmt.Fprintln(t, "policy\thints\tavg JCT h\tmedian\tp95\twait\tpreemptions\tutilization\tnetwork overhead\tJCT reduction")
 	for i := range all {
 		s := &all[i]
 		hours := func(value func(r *Run) float64) float64 { return s.Mean(value) / 3600 }

@@ -13,10 +13,10 @@ import (
 	"gonum.org/v1/plot/vg/draw"
 )
 
-// Colors are those of the hints, from none to all.
+// Colors is the chart palette, with one color per hint level.
 var Colors = []color.Color{color.RGBA{120, 120, 120, 255}, color.RGBA{86, 180, 233, 255}, color.RGBA{0, 114, 178, 255}, color.RGBA{230, 159, 0, 255}, color.RGBA{213, 94, 0, 255}}
 
-// Plot draws the mean time of jobs by policy, with a bar for each kind of hints, as "svg" or "png".
+// Plot writes a bar chart of mean JCT by policy and hint level. The format is "svg" or "png".
 func Plot(w io.Writer, all []Series, format string) error {
 	var policies, hints []string
 	for _, s := range all {
@@ -28,7 +28,7 @@ func Plot(w io.Writer, all []Series, format string) error {
 		}
 	}
 	p := plot.New()
-	p.Title.Text = "Mean time from submission to end"
+	p.Title.Text = "Mean job completion time"
 	p.Y.Label.Text = "hours"
 	p.Y.Min = 0
 	p.Legend.Top = true
@@ -42,7 +42,7 @@ func Plot(w io.Writer, all []Series, format string) error {
 		}
 		bars, err := plotter.NewBarChart(values, width)
 		if err != nil {
-			return fmt.Errorf("plot: %w", err)
+			return fmt.Errorf("report: plot: %w", err)
 		}
 		bars.LineStyle.Width = 0
 		bars.Color = Colors[i%len(Colors)]
@@ -54,23 +54,23 @@ func Plot(w io.Writer, all []Series, format string) error {
 	return Draw(w, max(vg.Length(len(policies))*vg.Inch+2*vg.Inch, 6*vg.Inch), 4.5*vg.Inch, format, []*plot.Plot{p})
 }
 
-// Draw writes plots in rows, as "svg" or "png".
+// Draw writes a grid of plots, leaving nil entries blank. The format is "svg" or "png".
 func Draw(w io.Writer, width, height vg.Length, format string, rows ...[]*plot.Plot) error {
 	c, err := draw.NewFormattedCanvas(width, height, format)
 	if err != nil {
-		return fmt.Errorf("plot: %w", err)
+		return fmt.Errorf("report: plot: %w", err)
 	}
 	tiles := draw.Tiles{Rows: len(rows), Cols: len(rows[0]), PadX: vg.Points(12), PadY: vg.Points(12)}
 	for i, row := range plot.Align(rows, tiles, draw.New(c)) {
 		for j, canvas := range row {
-			if rows[i][j] != nil { // there may be gaps
+			if rows[i][j] != nil {
 				rows[i][j].Draw(canvas)
 			}
 		}
 	}
-	var buf bytes.Buffer // the drawing libraries lose some errors of a writer
+	var buf bytes.Buffer // the canvas encoders drop some write errors
 	if _, err := c.WriteTo(&buf); err != nil {
-		return fmt.Errorf("plot: %w", err)
+		return fmt.Errorf("report: plot: %w", err)
 	}
 	_, err = w.Write(buf.Bytes())
 	return err

@@ -1,4 +1,4 @@
-// Package report writes what came out of simulations.
+// Package report formats simulation results as tables, CSV, JSON and charts.
 package report
 
 import (
@@ -13,10 +13,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// seconds writes a time in seconds with as many decimals as it has.
+// seconds formats t in seconds without trailing zeros.
 func seconds(t time.Duration) string { return strconv.FormatFloat(t.Seconds(), 'f', -1, 64) }
 
-// WriteJobs writes a line for each job as CSV.
+// WriteJobs writes a CSV header and one row per completed job.
 func WriteJobs(w io.Writer, r *sim.Result) error {
 	c := csv.NewWriter(w)
 	lines := [][]string{{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}}
@@ -28,20 +28,20 @@ func WriteJobs(w io.Writer, r *sim.Result) error {
 	return c.WriteAll(lines)
 }
 
-// Run is a simulation and what was simulated.
+// Run holds the parameters and summary metrics of one simulation.
 type Run struct {
 	sim.Summary
 	Policy    string  `json:"policy"`
 	Hints     string  `json:"hints"`
 	Placement string  `json:"placement"`
 	Cluster   string  `json:"cluster"`
-	Gbits     float64 `json:"gbit_s"` // of each node's network card
+	Gbits     float64 `json:"gbit_s"` // NIC bandwidth in Gbit/s
 	Workload  string  `json:"workload"`
 	Cost      string  `json:"cost"`
 	Seed      uint64  `json:"seed"`
 }
 
-// WriteSummary writes runs as JSON: one as an object, several as a list.
+// WriteSummary writes runs as a JSON array, or as an object if there is exactly one.
 func WriteSummary(w io.Writer, runs ...Run) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
@@ -51,7 +51,7 @@ func WriteSummary(w io.Writer, runs ...Run) error {
 	return e.Encode(runs)
 }
 
-// event is a line of the log.
+// event is one record of the event log.
 type event struct {
 	At   float64   `json:"t"` // seconds
 	Type string    `json:"event"`
@@ -60,8 +60,8 @@ type event struct {
 	Node string    `json:"node,omitempty"`
 }
 
-// EventWriter returns an observer that writes every event as a line of JSON. The same simulation gives the same bytes. finish writes the last ones,
-// and returns the first error, after which nothing was written.
+// EventWriter returns an observer that writes events to w as JSON Lines and stops at the first
+// error. The caller must call finish, which flushes the output and returns that error.
 func EventWriter(w io.Writer) (observe func(sim.Event), finish func() error) {
 	b := bufio.NewWriter(w)
 	e := json.NewEncoder(b)

@@ -11,9 +11,9 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Usage is how many GPUs jobs have and want over the time of a simulation, whose events it observes.
+// Usage tracks allocated and requested GPUs over time. The zero value is ready to use.
 type Usage struct {
-	allocated map[int]int // GPUs that a job has
+	allocated map[int]int // GPU count by job ID
 	points    []usagePoint
 }
 
@@ -22,7 +22,7 @@ type usagePoint struct {
 	used, requested int
 }
 
-// Observe notes an event.
+// Observe records an event. Use it as [sim.Config.Observe].
 func (u *Usage) Observe(e sim.Event) {
 	if e.Job == nil {
 		return
@@ -48,10 +48,11 @@ func (u *Usage) Observe(e sim.Event) {
 	u.points = append(u.points, now)
 }
 
-// maxBuckets is how many means a plot has at most.
+// maxBuckets limits the number of points per plotted line.
 const maxBuckets = 500
 
-// mean is what jobs have and want on average in each of the steps from the beginning to the last event, over hours.
+// mean divides the run into equal buckets and returns the time-weighted mean of allocated and
+// requested GPUs in each. X values are in hours.
 func (u *Usage) mean() (used, requested plotter.XYs) {
 	if len(u.points) == 0 {
 		return nil, nil
@@ -80,22 +81,22 @@ func (u *Usage) mean() (used, requested plotter.XYs) {
 	return used, requested
 }
 
-// Plot draws it as "svg" or "png".
+// Plot writes a chart of GPU usage over time. The format is "svg" or "png".
 func (u *Usage) Plot(w io.Writer, format string) error {
 	p := plot.New()
-	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = "GPUs over the time of the simulation", "hours", "GPUs"
+	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = "GPU usage", "hours", "GPUs"
 	p.Legend.Top, p.Y.Min = true, 0
 	used, requested := u.mean()
 	for i, line := range []struct {
 		name string
 		plotter.XYs
-	}{{"that jobs want", requested}, {"that jobs have", used}} {
+	}{{"requested", requested}, {"allocated", used}} {
 		if len(line.XYs) == 0 {
 			continue
 		}
 		drawn, err := plotter.NewLine(line.XYs)
 		if err != nil {
-			return fmt.Errorf("plot: %w", err)
+			return fmt.Errorf("report: plot: %w", err)
 		}
 		drawn.Color, drawn.Width = Colors[2*i], vg.Points(1.5)
 		p.Add(drawn)

@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// TestUsage: the means over time are those of the jobs' GPUs, also when jobs are stopped and moved.
+// TestUsage checks the GPU counts across preemption and resizing.
 func TestUsage(t *testing.T) {
 	one, two := &sim.JobState{Job: &sim.Job{ID: 1, GPUs: 4}}, &sim.JobState{Job: &sim.Job{ID: 2, GPUs: 2}}
 	var u Usage

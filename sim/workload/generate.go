@@ -16,20 +16,20 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Spec is how jobs are made up. The zero value of a field has the default that Generate names.
+// Spec describes a synthetic workload. Zero fields take their defaults.
 type Spec struct {
-	Arrivals string  // uniform, binomial, poisson (default), bursty or diurnal
-	Mix      string  // of sizes and lengths: philly (default), multi or blox
-	Load     float64 // GPU time that the jobs want by GPU time that there is; 0.8
-	Jobs     int     // how many; 5000: with fewer, the longest ones decide
-	Users    int     // among whom they are dealt; 10
-	Models   string  // what they train: mixed (default), none, or one of the names in models
-	Elastic  float64 // part of the jobs on several GPUs that can do with a quarter or four times as many; 0
+	Arrivals string  // arrival process: poisson (default), uniform, binomial, bursty or diurnal
+	Mix      string  // job size and duration distribution: philly (default), multi or blox
+	Load     float64 // offered load as a fraction of capacity (blox: jobs per hour); default 0.8
+	Jobs     int     // number of jobs; default 5000
+	Users    int     // number of users; default 10
+	Models   string  // mixed (default), none, resnet50, vgg16, bert-base, inception3 or lstm
+	Elastic  float64 // fraction of multi-GPU jobs that can scale from 1/4 to 4 times their size
 	Seed     uint64
 }
 
-// sizeClass is jobs with that many GPUs: their part of all, and how many seconds the shortest, 5, 10, 25, 50, 75, 90, 95, 99 % and all of them run
-// at most.
+// sizeClass describes the jobs with a given GPU count: their fraction of all jobs and their
+// duration at each of the quantiles.
 type sizeClass struct {
 	gpus     int
 	fraction float64
@@ -38,8 +38,10 @@ type sizeClass struct {
 
 var quantiles = [10]float64{0, 0.05, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1}
 
-// mixes are sizes and lengths. philly is what the 82,247 jobs of Microsoft's Philly trace have (M. Jeon and others, "Analysis of Large-Scale
-// Multi-Tenant GPU Clusters for DNN Training Workloads", 2019), cut at 12 days; multi is the virtual cluster in it with most jobs on several GPUs.
+// mixes holds the job distributions. "philly" is derived from the 82,247 jobs of Microsoft's Philly
+// trace (M. Jeon et al., "Analysis of Large-Scale Multi-Tenant GPU Clusters for DNN Training
+// Workloads", 2019), with durations capped at 12 days. "multi" is derived from the trace's virtual
+// cluster with the most multi-GPU jobs.
 var mixes = map[string][]sizeClass{
 	"philly": {
 		{1, 0.932, [10]float64{30, 52, 62, 122, 1117, 2716, 8512, 19137, 135404, 600000}},
@@ -57,7 +59,8 @@ var mixes = map[string][]sizeClass{
 	},
 }
 
-// model is what a job trains: bytes of gradients in float32, how long a V100 computes for a step, and how much of an AllReduce can run beside.
+// model describes a neural network by its float32 gradient size, its compute time per step on a
+// V100, and the fraction of the AllReduce that overlaps computation.
 type model struct {
 	name    string
 	bytes   float64
@@ -65,7 +68,8 @@ type model struct {
 	overlap float64
 }
 
-// models are common ones; times of a step are about right, and count only beside the AllReduce.
+// models lists common networks. Step times are approximate; only their ratio to the AllReduce time
+// matters.
 var models = []model{
 	{"resnet50", 102e6, 180 * time.Millisecond, 0.5},
 	{"vgg16", 553e6, 270 * time.Millisecond, 0.5},
@@ -74,18 +78,21 @@ var models = []model{
 	{"lstm", 260e6, 150 * time.Millisecond, 0.3},
 }
 
-// Generate makes up jobs for a cluster of that many GPUs. Jobs want at most all of them.
+// Generate returns a synthetic workload for a cluster with the given number of GPUs. Job sizes are
+// capped at that number.
 func Generate(m Spec, gpus int) (*Trace, error) {
 	m.Arrivals, m.Mix, m.Models = cmp.Or(m.Arrivals, "poisson"), cmp.Or(m.Mix, "philly"), cmp.Or(m.Models, "mixed")
 	m.Load, m.Jobs, m.Users = cmp.Or(m.Load, 0.8), cmp.Or(m.Jobs, 5000), cmp.Or(m.Users, 10)
 	mix, gap := mixes[m.Mix], arrivals[m.Arrivals]
 	switch {
 	case mix == nil && m.Mix != "blox":
-		return nil, fmt.Errorf("no mix of jobs is called %q; there are blox, multi and philly", m.Mix)
+		return nil, fmt.Errorf("workload: unknown job mix %q; available: blox, multi, philly", m.Mix)
 	case gap == nil:
-		return nil, fmt.Errorf("no arrivals are called %q; there are binomial, bursty, diurnal, poisson and uniform", m.Arrivals)
+		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform", m.Arrivals)
 	case !(m.Load > 0 && m.Load <= 100) || m.Jobs < 1 || m.Jobs > 1e7 || m.Users < 1 || !(m.Elastic >= 0 && m.Elastic <= 1):
-		return nil, fmt.Errorf("load=%g, jobs=%d, users=%d, elastic=%g: give a load up to 100, one job and user at least, and a part from 0 to 1", m.Load, m.Jobs, m.Users, m.Elastic)
+		return nil, fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
+			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",
+			m.Load, m.Jobs, m.Users, m.Elastic)
 	case m.Mix == "blox":
 		return blox(m), nil
 	}
@@ -94,7 +101,7 @@ func Generate(m Spec, gpus int) (*Trace, error) {
 		return nil, err
 	}
 	r := rand.New(rand.NewPCG(m.Seed, 1))
-	t := &Trace{Format: "made"}
+	t := &Trace{Format: "synthetic"}
 	work := 0.0 // GPU seconds
 	for i := range m.Jobs {
 		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(m.Users)), Duration: time.Second}
@@ -122,16 +129,16 @@ func Generate(m Spec, gpus int) (*Trace, error) {
 	return t, nil
 }
 
-// selectModels are the models of that name: mixed is all, and none is none.
+// selectModels returns the named model, all models for "mixed", or no models for "none".
 func selectModels(name string) ([]model, error) {
 	candidates := slices.DeleteFunc(slices.Clone(models), func(m model) bool { return name != "mixed" && m.name != name })
 	if len(candidates) == 0 && name != "none" {
-		return nil, fmt.Errorf("no model is called %q; there are mixed, none, %s", name, modelNames(models))
+		return nil, fmt.Errorf("workload: unknown model %q; available: mixed, none, %s", name, modelNames(models))
 	}
 	return candidates, nil
 }
 
-// assignModel has a job train one of those models, by lot.
+// assignModel assigns j a random model from candidates, if there are any.
 func assignModel(j *sim.Job, candidates []model, r *rand.Rand) {
 	if len(candidates) > 0 {
 		m := candidates[r.IntN(len(candidates))]
@@ -139,7 +146,8 @@ func assignModel(j *sim.Job, candidates []model, r *rand.Rand) {
 	}
 }
 
-// AssignModels has jobs all-reduce as a model does if the trace does not say what they send: the one of that name, or with "mixed" one by lot.
+// AssignModels assigns the named model to every job without a message size. See [Spec.Models] for
+// the names; "mixed" picks a random model for each job.
 func (t *Trace) AssignModels(name string, seed uint64) error {
 	candidates, err := selectModels(name)
 	r := rand.New(rand.NewPCG(seed, 2))
@@ -151,7 +159,7 @@ func (t *Trace) AssignModels(name string, seed uint64) error {
 	return err
 }
 
-// Communicates says that some job on several GPUs all-reduces something.
+// Communicates reports whether any multi-GPU job has a nonzero message size.
 func (t *Trace) Communicates() bool {
 	return slices.ContainsFunc(t.Jobs, func(a Arrival) bool { return a.GPUs > 1 && a.Bytes > 0 })
 }
@@ -164,7 +172,8 @@ func modelNames(models []model) string {
 	return strings.Join(list, ", ")
 }
 
-// duration is how long a job runs that is longer than that part of those of its size, in whole seconds.
+// duration returns the q-quantile of the job duration, interpolated geometrically and truncated to
+// seconds.
 func (s *sizeClass) duration(q float64) sim.Time {
 	i, _ := slices.BinarySearch(quantiles[:], q)
 	i = max(i, 1)
@@ -172,23 +181,26 @@ func (s *sizeClass) duration(q float64) sim.Time {
 	return sim.Time(s.seconds[i-1]*math.Pow(s.seconds[i]/s.seconds[i-1], share)) * time.Second
 }
 
-// arrivals are times between two jobs, by their mean, at that many seconds.
+// arrivals holds the arrival processes. Each takes the current time in seconds and returns an
+// interarrival time as a multiple of the mean.
 var arrivals = map[string]func(r *rand.Rand, at float64) float64{
-	"uniform":  func(*rand.Rand, float64) float64 { return 1 },
-	"poisson":  func(r *rand.Rand, _ float64) float64 { return r.ExpFloat64() },
-	"binomial": func(r *rand.Rand, _ float64) float64 { return math.Ceil(math.Log(1-r.Float64())/math.Log(0.9)) / 10 }, // a job or none in each tenth
-	"bursty": func(r *rand.Rand, _ float64) float64 { // nine of ten follow the last at once
+	"uniform": func(*rand.Rand, float64) float64 { return 1 },
+	"poisson": func(r *rand.Rand, _ float64) float64 { return r.ExpFloat64() },
+	// One Bernoulli trial per tenth of the mean interarrival time.
+	"binomial": func(r *rand.Rand, _ float64) float64 { return math.Ceil(math.Log(1-r.Float64())/math.Log(0.9)) / 10 },
+	"bursty": func(r *rand.Rand, _ float64) float64 { // 90% of jobs arrive in bursts
 		if r.Float64() < 0.9 {
 			return 0.05 * r.ExpFloat64()
 		}
 		return 9.55 * r.ExpFloat64()
 	},
-	"diurnal": func(r *rand.Rand, at float64) float64 { // at noon three times as many as at midnight
+	"diurnal": func(r *rand.Rand, at float64) float64 { // the rate triples from midnight to noon
 		return r.ExpFloat64() / (1 - 0.5*math.Cos(2*math.Pi*at/86400))
 	},
 }
 
-// ParseSpec reads a description such as "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
+// ParseSpec parses a job mix or arrival process followed by options, such as
+// "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
 func ParseSpec(text string) (m Spec, err error) {
 	kind, rest, _ := strings.Cut(text, ",")
 	switch {
@@ -197,7 +209,8 @@ func ParseSpec(text string) (m Spec, err error) {
 	case arrivals[kind] != nil:
 		m.Arrivals = kind
 	default:
-		return m, fmt.Errorf("%q is neither a mix of jobs (philly, multi, blox) nor a kind of arrivals (poisson, uniform, binomial, bursty, diurnal)", kind)
+		return m, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, blox) "+
+			"or an arrival process (poisson, uniform, binomial, bursty, diurnal)", kind)
 	}
 	for word := range strings.SplitSeq(rest, ",") {
 		if word == "" {
@@ -221,18 +234,19 @@ func ParseSpec(text string) (m Spec, err error) {
 		case "elastic":
 			m.Elastic = number
 		default:
-			return m, fmt.Errorf("there is no %q; give load, jobs, users, elastic, model, mix or arrivals", key)
+			return m, fmt.Errorf("workload: unknown option %q; available: load, jobs, users, elastic, model, mix, arrivals", key)
 		}
 		if parseErr != nil || number == 0 && (key == "load" || key == "jobs" || key == "users") {
-			return m, fmt.Errorf("%s=%s: give a number that is more than 0", key, value)
+			return m, fmt.Errorf("workload: invalid option %s=%s: want a positive number", key, value)
 		}
 	}
 	return m, nil
 }
 
-// blox is the stream of jobs on which S. Agarwal and others show their results ("Blox: A Modular Toolkit for Deep Learning Schedulers", 2024):
-// Load jobs an hour of 10 to 24 hours on one GPU, and every four hours four times as many of up to one hour. It draws what Python's random
-// draws when its seed is 1.
+// blox generates the workload of S. Agarwal et al., "Blox: A Modular Toolkit for Deep Learning
+// Schedulers", 2024. Single-GPU jobs of 10 to 24 hours arrive at m.Load jobs per hour, and a burst
+// of 4*m.Load jobs of up to one hour arrives every four hours. The random sequence matches Python's
+// random module with seed 1.
 func blox(m Spec) *Trace {
 	source := prng.NewMT19937()
 	source.SeedFromKeys([]uint32{1})
@@ -248,7 +262,7 @@ func blox(m Spec) *Trace {
 			}
 		}
 	}
-	t := &Trace{Format: "made"}
+	t := &Trace{Format: "synthetic"}
 	add := func(round, submit, seconds int) {
 		t.Jobs = append(t.Jobs, Arrival{At: sim.Time(round) * time.Second, Job: &sim.Job{ID: len(t.Jobs), GPUs: 1,
 			Submit: sim.Time(submit) * time.Second, Duration: sim.Time(seconds) * time.Second}})
@@ -256,7 +270,7 @@ func blox(m Spec) *Trace {
 	at, seconds := 0, 0
 	next := func() {
 		at += int(math.Ceil(-math.Log(1-uniform()) / m.Load * 60 * 60))
-		randInt(0, 8) // a model
+		randInt(0, 8) // Blox draws a model here
 		seconds = randInt(36000, 86400)
 	}
 	next()

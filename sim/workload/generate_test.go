@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBlox: the stream is the published one. The numbers are of its first jobs at 8 an hour, and of one in the middle.
+// TestBlox compares sample jobs with the published Blox trace for 8 jobs per hour.
 func TestBlox(t *testing.T) {
 	trace, err := Generate(Spec{Mix: "blox", Load: 8, Jobs: 20000}, 128)
 	require.NoError(t, err)
@@ -19,7 +19,7 @@ func TestBlox(t *testing.T) {
 	}
 }
 
-// TestLoad: jobs want as much GPU time as they should, whatever the way in which they arrive.
+// TestLoad checks that every arrival process produces the requested offered load.
 func TestLoad(t *testing.T) {
 	for name := range arrivals {
 		trace, err := Generate(Spec{Arrivals: name, Load: 0.7, Jobs: 20000, Seed: 3}, 100)

@@ -10,11 +10,11 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// profile is what a model of Synergy's traces does on a GPU. J. Mohan and others measured them for "Looking Beyond GPUs for DNN Scheduling on
-// Multi-Tenant Clusters", 2022; the numbers are those of their simulator.
+// profile is a model's per-GPU resource sensitivity. The values come from the simulator of J. Mohan
+// et al., "Looking Beyond GPUs for DNN Scheduling on Multi-Tenant Clusters", 2022.
 type profile struct {
-	step    float64 // seconds, with 3 CPUs and 62.5 GB, which is an eighth of their nodes
-	speedup float64 // times, with what follows
+	step    float64 // step time in seconds with a proportional share (3 CPUs, 62.5 GB)
+	speedup float64 // speedup when given cpus and memory
 	cpus    float64
 	memory  float64 // GB
 }
@@ -32,12 +32,12 @@ var profiles = map[string]profile{
 	"transformer": {0.67, 1, 1, 20},
 }
 
-// synergy reads a line of job, model, submission in seconds, steps and GPUs.
+// synergy parses a row with the columns job ID, model, submission time in seconds, steps and GPUs.
 func synergy(r *record) sim.Job {
 	j := sim.Job{ID: r.integerAt(0), Model: r.at(1), Submit: r.secondsAt(2), Steps: r.integerAt(3), GPUs: r.integerAt(4)}
 	p, ok := profiles[j.Model]
 	if !ok && r.err == nil {
-		r.err = fmt.Errorf("no model is called %q; there are %s", j.Model, strings.Join(slices.Sorted(maps.Keys(profiles)), ", "))
+		r.err = fmt.Errorf("unknown model %q; available: %s", j.Model, strings.Join(slices.Sorted(maps.Keys(profiles)), ", "))
 	}
 	j.CPUs, j.MemoryGB, j.ProportionalSpeed = p.cpus, p.memory, 1/p.speedup
 	j.Duration = time.Duration(float64(j.Steps) * p.step / p.speedup * float64(time.Second))

@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// TestSynergy: a job's model says how long its steps take, and what it wants beside GPUs.
+// TestSynergy checks that a job's duration and resource demands are derived from its model.
 func TestSynergy(t *testing.T) {
 	trace, err := workload.Read(strings.NewReader("3,res18,12.5,2400,1\n"), "")
 	require.NoError(t, err)

@@ -1,4 +1,4 @@
-// Package workload makes the jobs of a simulation: traces in the formats of published simulators, and made-up ones.
+// Package workload reads job traces and generates synthetic workloads.
 package workload
 
 import (
@@ -18,19 +18,21 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Trace is jobs, in the order in which schedulers hear of them.
+// Trace is a sequence of jobs in arrival order.
 type Trace struct {
 	Format string
 	Jobs   []Arrival
 }
 
-// Arrival is a job, and when schedulers hear of it: mostly when it is submitted.
+// Arrival pairs a job with the time at which it becomes visible to the scheduler, which is usually
+// its submission time.
 type Arrival struct {
 	At sim.Time
 	*sim.Job
 }
 
-// FromJobs is a trace of jobs that schedulers hear of when they are submitted, in that order.
+// FromJobs returns a trace in which each job arrives at its submission time. The jobs must be
+// sorted by that time.
 func FromJobs(jobs ...*sim.Job) *Trace {
 	t := &Trace{}
 	for _, j := range jobs {
@@ -39,17 +41,18 @@ func FromJobs(jobs ...*sim.Job) *Trace {
 	return t
 }
 
-// format is a kind of trace file.
+// format describes a trace file format.
 type format struct {
 	name string
-	// header are column names that tell the format; nil: files have no header, and fields columns.
+	// header lists the columns that identify the format. If it is nil, the format has no header and
+	// is identified by its number of fields.
 	header []string
 	fields int
 	tabs   bool
 	job    func(r *record) sim.Job
 }
 
-// formats are those of published simulators. Where a header could be of several, the first is meant.
+// formats lists the supported formats. Detection picks the first match.
 var formats = []format{
 	{name: "tiresias", header: []string{"num_gpu", "submit_time", "duration"}, job: func(r *record) sim.Job {
 		return sim.Job{ID: r.integer("job_id", r.line), GPUs: r.integer("num_gpu", 0), Submit: r.seconds("submit_time", 0), Duration: r.seconds("duration", 0).Truncate(time.Second),
@@ -72,7 +75,7 @@ var formats = []format{
 	{name: "synergy", fields: 5, job: synergy},
 }
 
-// Formats are the names of the formats that Read knows.
+// Formats returns the format names accepted by [Read].
 func Formats() (names []string) {
 	for _, f := range formats {
 		names = append(names, f.name)
@@ -80,19 +83,20 @@ func Formats() (names []string) {
 	return names
 }
 
-// Read reads a trace, gzipped or not. An empty format is found by the header. Lines that make no sense are errors that name them.
+// Read parses an optionally gzipped trace in the named format. If name is empty, the format is
+// detected from the first line. An invalid row is an error.
 func Read(r io.Reader, name string) (*Trace, error) {
 	b := bufio.NewReader(r)
 	if magic, err := b.Peek(2); err == nil && magic[0] == 0x1f && magic[1] == 0x8b {
 		z, err := gzip.NewReader(b)
 		if err != nil {
-			return nil, fmt.Errorf("trace: %w", err)
+			return nil, fmt.Errorf("workload: read trace: %w", err)
 		}
 		b = bufio.NewReader(z)
 	}
 	first, err := b.Peek(min(b.Size(), 4096))
 	if len(first) == 0 {
-		return nil, fmt.Errorf("trace: the file is empty (%w)", err)
+		return nil, fmt.Errorf("workload: read trace: empty file (%w)", err)
 	}
 	line, _, _ := strings.Cut(string(first), "\n")
 	f, err := findFormat(strings.TrimSuffix(line, "\r"), name)
@@ -108,7 +112,7 @@ func Read(r io.Reader, name string) (*Trace, error) {
 	if f.header != nil {
 		names, err := c.Read()
 		if err != nil {
-			return nil, fmt.Errorf("trace: %w", err)
+			return nil, fmt.Errorf("workload: read trace: %w", err)
 		}
 		for i, n := range names {
 			rows.columns[n] = i
@@ -119,33 +123,34 @@ func Read(r io.Reader, name string) (*Trace, error) {
 		if rows.values, err = c.Read(); errors.Is(err, io.EOF) {
 			break
 		} else if err != nil {
-			return nil, fmt.Errorf("trace: %w", err)
+			return nil, fmt.Errorf("workload: read trace: %w", err)
 		}
 		j := f.job(&rows)
 		a := Arrival{At: rows.seconds("visible_round_s", j.Submit), Job: &j}
 		switch {
 		case rows.err != nil:
 		case j.GPUs < 1:
-			rows.err = fmt.Errorf("a job with %d GPUs", j.GPUs)
+			rows.err = fmt.Errorf("job requests %d GPUs, want at least 1", j.GPUs)
 		case j.Submit < 0 && f.name != "philly" || j.Duration < 0 || a.At < 0:
-			rows.err = errors.New("a negative time")
+			rows.err = errors.New("times must not be negative")
 		case j.Min < 0 || j.Min > j.GPUs || j.Max != 0 && j.Max < j.GPUs:
-			rows.err = fmt.Errorf("a job with %d GPUs that can do with %d to %d", j.GPUs, j.Min, j.Max)
+			rows.err = fmt.Errorf("gpus=%d, min_gpus=%d, max_gpus=%d; want 0 <= min_gpus <= gpus <= max_gpus", j.GPUs, j.Min, j.Max)
 		case min(j.Bytes, j.Step.Seconds(), j.CPUs, j.MemoryGB, j.Overlap) < 0 || j.Overlap > 1:
-			rows.err = errors.New("bytes, step_s, cpus or memory_gb below 0, or an overlap that is not from 0 to 1")
+			rows.err = errors.New("bytes, step_s, cpus and memory_gb must not be negative, and overlap must be in [0, 1]")
 		}
 		if rows.err != nil {
-			return nil, fmt.Errorf("trace: job %d of the file: %w", rows.line+1, rows.err)
+			return nil, fmt.Errorf("workload: read trace: data row %d: %w", rows.line+1, rows.err)
 		}
 		t.Jobs = append(t.Jobs, a)
 	}
 	if len(t.Jobs) == 0 {
-		return nil, errors.New("trace: no job in it")
+		return nil, errors.New("workload: read trace: no jobs")
 	}
 	return t, t.normalize()
 }
 
-// normalize sorts jobs by when they are heard of. Dates become times since the first job.
+// normalize sorts jobs by arrival time, makes Philly timestamps relative to the first job, and
+// rejects duplicate IDs.
 func (t *Trace) normalize() error {
 	slices.SortStableFunc(t.Jobs, func(a, b Arrival) int { return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.ID, b.ID)) })
 	seen := map[int]bool{}
@@ -157,14 +162,14 @@ func (t *Trace) normalize() error {
 			a.Submit -= first
 		}
 		if seen[a.ID] {
-			return fmt.Errorf("trace: two jobs have the number %d", a.ID)
+			return fmt.Errorf("workload: read trace: duplicate job ID %d", a.ID)
 		}
 		seen[a.ID] = true
 	}
 	return nil
 }
 
-// findFormat is the format of that name, or that with the columns of a header.
+// findFormat returns the named format or, if name is empty, the one that matches header.
 func findFormat(header, name string) (*format, error) {
 	columns := strings.Split(header, ",")
 	for i := range formats {
@@ -180,13 +185,14 @@ func findFormat(header, name string) (*format, error) {
 		}
 	}
 	if name != "" {
-		return nil, fmt.Errorf("trace: no format is called %q; there are %s", name, strings.Join(Formats(), ", "))
+		return nil, fmt.Errorf("workload: read trace: unknown format %q; available: %s", name, strings.Join(Formats(), ", "))
 	}
-	return nil, fmt.Errorf("trace: the first line is %.60q, which is the beginning of no format (%s); a trace of your own begins with job_id,submit_s,duration_s,gpus",
+	return nil, fmt.Errorf("workload: read trace: first line %.60q matches no known format (%s); "+
+		"a custom trace needs the header job_id,submit_s,duration_s,gpus",
 		header, strings.Join(Formats(), ", "))
 }
 
-// record is a line, and the first thing that is wrong with it.
+// record is one row of a trace. Its accessors store the first parse error in err.
 type record struct {
 	columns map[string]int
 	values  []string
@@ -221,7 +227,7 @@ func (r *record) number(column string, fallback float64) float64 {
 func (r *record) parse(text, column string) float64 {
 	x, err := strconv.ParseFloat(text, 64)
 	if (err != nil || math.IsNaN(x) || math.Abs(x) > 1e15) && r.err == nil {
-		r.err = fmt.Errorf("%s is %q, and no number that can be", column, text)
+		r.err = fmt.Errorf("%s is %q, want a number of magnitude at most 1e15", column, text)
 	}
 	return x
 }
@@ -229,7 +235,7 @@ func (r *record) parse(text, column string) float64 {
 func (r *record) integer(column string, fallback int) int {
 	x := r.number(column, float64(fallback))
 	if x != math.Trunc(x) && r.err == nil {
-		r.err = fmt.Errorf("%s is %g, and no whole number", column, x)
+		r.err = fmt.Errorf("%s is %g, want an integer", column, x)
 	}
 	return int(x)
 }
@@ -243,7 +249,7 @@ func (r *record) seconds(column string, fallback sim.Time) sim.Time {
 
 func (r *record) duration(seconds float64) sim.Time {
 	if math.Abs(seconds) > 1e9 && r.err == nil {
-		r.err = fmt.Errorf("a time of %g seconds is more than there can be", seconds)
+		r.err = fmt.Errorf("time %g s exceeds the limit of 1e9 s; use times relative to the start of the trace", seconds)
 	}
 	return sim.Time(math.Round(seconds * 1e9))
 }
@@ -252,18 +258,18 @@ func (r *record) numberAt(i int) float64   { return r.parse(r.at(i), fmt.Sprintf
 func (r *record) integerAt(i int) int      { return int(r.numberAt(i)) }
 func (r *record) secondsAt(i int) sim.Time { return r.duration(r.numberAt(i)) }
 
-// epoch is what dates count from.
+// epoch is the origin for converting timestamps to simulated time.
 var epoch = time.Date(2017, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func (r *record) date(column string) sim.Time {
 	t, err := time.Parse(time.DateTime, r.text(column))
 	if err != nil && r.err == nil {
-		r.err = fmt.Errorf("%s is %q, and no date like %s", column, r.text(column), time.DateTime)
+		r.err = fmt.Errorf("%s is %q, want a timestamp such as %s", column, r.text(column), time.DateTime)
 	}
 	return t.Sub(epoch)
 }
 
-// Submitter hands in the trace's jobs.
+// Submitter returns a submitter that replays the trace once.
 func (t *Trace) Submitter() sim.Submitter {
 	jobs := t.Jobs
 	return func(v *sim.View) (due []*sim.Job, next sim.Time) {

@@ -1,5 +1,6 @@
-// Package allocate says for which part of the time each job gets GPUs of each type. It solves the linear programs of D. Narayanan and
-// others, "Heterogeneity-Aware Cluster Scheduling Policies for Deep Learning Workloads", 2020, whose system is called Gavel.
+// Package allocate computes the fraction of time each job should run on each GPU type. It solves
+// the linear programs of Gavel (D. Narayanan et al., "Heterogeneity-Aware Cluster Scheduling
+// Policies for Deep Learning Workloads", 2020).
 package allocate
 
 import (
@@ -11,46 +12,48 @@ import (
 	"gonum.org/v1/gonum/floats"
 )
 
-// Problem is a cluster and its jobs, of which there is at least one.
+// Problem is an allocation problem. It must have at least one job.
 type Problem struct {
-	GPUs []float64 // how many there are, by type
+	GPUs []float64 // GPU count per type
 	Jobs []Job
 }
 
-// Job is a job that wants a part of the time.
+// Job describes a job's demand and throughput.
 type Job struct {
-	GPUs   float64   // that it runs on, all of one type
-	Rates  []float64 // steps a second on them, by type; 0: the job cannot run there
-	Weight float64   // a job of twice the weight gets twice as much; for Fairness
-	Steps  float64   // that are left, more than 0; for FinishTime and Makespan
-	// Elapsed is how many seconds the job has been there. Alone is how many it would have needed for what it has done with the same part of
-	// the cluster as every other job. Both are for FinishTime.
+	GPUs   float64   // number of GPUs required, all of one type
+	Rates  []float64 // steps per second on each type; 0 if the job cannot use the type
+	Weight float64   // relative share; used by Fairness
+	Steps  float64   // remaining steps, positive; used by FinishTime and Makespan
+	// Elapsed is the time since submission. Isolated is the time the completed steps would have
+	// taken with an equal share of the cluster. Both are in seconds and used by FinishTime.
 	Elapsed, Isolated float64
 }
 
-// Shares are parts of the time, by job and type of GPU. Those of a job are 1 together, or less.
+// Shares holds time fractions indexed by job and GPU type. Each row sums to at most 1.
 type Shares [][]float64
 
-// ErrNoRate means that a job can run on no type of GPU.
-var ErrNoRate = errors.New("the job can run on no GPU")
+// ErrNoRate indicates that a job has zero throughput on every GPU type.
+var ErrNoRate = errors.New("job cannot run on any GPU type")
 
-// errNoConvergence means that rounding errors keep a program from its end.
-var errNoConvergence = errors.New("allocate: the linear program has no solution after 10000 steps")
+// errNoConvergence indicates that the solver reached its iteration limit.
+var errNoConvergence = errors.New("allocate: solver did not converge within the iteration limit")
 
-// Fairness maximises the smallest progress of a job, and returns it, too. Progress is speed times GPUs by weight. A job's speed is 1 when it
-// runs all the time, on each type as often as the cluster has it.
+// Fairness returns the weighted max-min fair allocation and its objective value: the minimum over
+// jobs of normalized throughput * GPUs / Weight. Throughput is normalized to the job's mean rate
+// over all GPUs in the cluster.
 func (p *Problem) Fairness() (Shares, float64, error) {
 	return p.maxMin(func(j *Job) float64 { return floats.Dot(j.Rates, p.GPUs) / floats.Sum(p.GPUs) * j.Weight / j.GPUs })
 }
 
-// Makespan minimises the seconds until the last job has ended, and returns them, too.
+// Makespan returns the allocation that minimizes the makespan, and that makespan in seconds.
 func (p *Problem) Makespan() (Shares, float64, error) {
 	x, worst, err := p.maxMin(func(j *Job) float64 { return j.Steps })
 	return x, 1 / worst, err
 }
 
-// FinishTime minimises the largest finish-time ratio of a job, and returns it, too. This is the time from the job's arrival to its end, divided
-// by the time that it would take with the same part of the cluster as every other job (K. Mahajan and others, "Themis", 2020).
+// FinishTime returns the allocation that minimizes the largest finish-time fairness ratio, and that
+// ratio. A job's ratio is its completion time divided by its completion time with an equal share of
+// the cluster (K. Mahajan et al., "Themis", 2020).
 func (p *Problem) FinishTime() (Shares, float64, error) {
 	isolated := make(map[*Job]float64, len(p.Jobs))
 	for i := range p.Jobs {
@@ -62,7 +65,8 @@ func (p *Problem) FinishTime() (Shares, float64, error) {
 		}
 		return ratio
 	}
-	// Equal parts are a beginning. Each turn asks for the speeds that give the last ratio; what is left over makes the next one smaller.
+	// Start from equal shares. Each iteration targets the throughputs that achieve the current
+	// ratio; any spare capacity lowers the ratio for the next iteration.
 	ratio := largest(func(i int) float64 { return p.EqualRate(&p.Jobs[i]) })
 	for range 1000 {
 		x, _, err := p.maxMin(func(j *Job) float64 { return j.Steps / (ratio*isolated[j] - j.Elapsed) })
@@ -78,13 +82,13 @@ func (p *Problem) FinishTime() (Shares, float64, error) {
 	return nil, 0, errNoConvergence
 }
 
-// EqualRate is how many steps a second a job does that has the same part of the cluster as every other one.
+// EqualRate returns j's steps per second when all jobs share the cluster equally.
 func (p *Problem) EqualRate(j *Job) float64 {
 	fraction := 1 / (float64(len(p.Jobs)) * j.GPUs)
 	return fraction * floats.Dot(j.Rates, p.GPUs) / max(1, fraction*floats.Sum(p.GPUs))
 }
 
-// Throughput maximises the steps a second of all jobs together, and returns them, too.
+// Throughput returns the allocation that maximizes total steps per second, and that total.
 func (p *Problem) Throughput() (Shares, float64, error) {
 	scale := 0.0
 	for i := range p.Jobs {
@@ -112,7 +116,8 @@ func (p *Problem) Throughput() (Shares, float64, error) {
 	return x, value * scale, err
 }
 
-// maxMin maximises the smallest ratio of a job's steps a second to what it wants of them, and returns it, too.
+// maxMin returns the allocation that maximizes the minimum ratio of a job's throughput to its
+// target, and that ratio.
 func (p *Problem) maxMin(target func(j *Job) float64) (Shares, float64, error) {
 	speeds, scale := make([][]float64, len(p.Jobs)), math.Inf(1)
 	for i := range p.Jobs {
@@ -128,7 +133,8 @@ func (p *Problem) maxMin(target func(j *Job) float64) (Shares, float64, error) {
 	return x, ratio * scale, err
 }
 
-// divided is a copy of a, with each number divided by x. The largest of them divided by itself is exactly 1.
+// divided returns a new slice holding a[i]/x. Unlike multiplication by 1/x, it yields exactly 1
+// where a[i] == x.
 func divided(a []float64, x float64) []float64 {
 	b := make([]float64, len(a))
 	for i := range a {

@@ -14,12 +14,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-// singleGPUJob makes a job on one GPU.
 func singleGPUJob(steps float64, rates ...float64) allocate.Job {
 	return allocate.Job{GPUs: 1, Rates: rates, Weight: 1, Steps: steps}
 }
 
-// TestAnalyticSolutions has programs that a pencil solves.
 func TestAnalyticSolutions(t *testing.T) {
 	p := allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{singleGPUJob(1, 5), singleGPUJob(1, 7)}}
 	p.Jobs[0].Weight = 2
@@ -29,7 +27,7 @@ func TestAnalyticSolutions(t *testing.T) {
 	assert.InDelta(t, 2.0/3, x[0][0], 1e-9)
 	assert.InDelta(t, 1.0/3, x[1][0], 1e-9)
 
-	// The second job has the fast type for the part s of the time: (2-s)/2 = (1+3s)/4, s = 0.6.
+	// The second job uses the fast type for a fraction s of the time: (2-s)/2 = (1+3s)/4, s = 0.6.
 	p = allocate.Problem{GPUs: []float64{1, 1}, Jobs: []allocate.Job{singleGPUJob(2, 2, 1), singleGPUJob(4, 4, 1)}}
 	x, seconds, err := p.Makespan()
 	require.NoError(t, err)
@@ -39,7 +37,8 @@ func TestAnalyticSolutions(t *testing.T) {
 	require.NoError(t, err)
 	assert.InDelta(t, 5, steps, 1e-9)
 
-	// With equal parts, the jobs would take 25 and 20 seconds in all. The first one gets the part a: (10 + 10/a)/25 = 10/(1-a)/20.
+	// With equal shares, the jobs take 25 and 20 seconds. The first job's optimal share a satisfies
+	// (10 + 10/a)/25 = 10/(1-a)/20.
 	p = allocate.Problem{GPUs: []float64{1}, Jobs: []allocate.Job{singleGPUJob(10, 1), singleGPUJob(10, 1)}}
 	p.Jobs[0].Elapsed, p.Jobs[0].Isolated = 10, 5
 	x, ratio, err := p.FinishTime()
@@ -49,7 +48,7 @@ func TestAnalyticSolutions(t *testing.T) {
 	assert.InDelta(t, 0.5/(1-a), ratio, 1e-6)
 }
 
-// TestGavel is a program whose values D. Narayanan and others' own program gives, with speeds that they measured.
+// TestGavel compares objective values with those of Gavel's solver, using its measured throughputs.
 func TestGavel(t *testing.T) {
 	resnet := []float64{13.180372871036058, 57.51885541851509, 94.24893164660543}
 	lm := []float64{17.142289692304086, 58.17267240669826, 64.74245099960703}
@@ -73,7 +72,7 @@ func TestGavel(t *testing.T) {
 	}
 }
 
-// TestFeasible: no job has more than all the time, no type has more jobs than GPUs, and jobs that are alike make degenerate programs no harder.
+// TestFeasible checks the time and capacity constraints on random, often degenerate problems.
 func TestFeasible(t *testing.T) {
 	const seed = 7
 	r := rand.New(rand.NewPCG(seed, 0))

@@ -10,24 +10,26 @@ import (
 	"gonum.org/v1/gonum/mat"
 )
 
-// A program has a variable for each job and type of GPU, and only the few types tie the jobs together. So it is solved by columns, as G. Dantzig
-// and P. Wolfe proposed in 1960: for given prices of GPUs, each job finds its best shares alone, and the simplex method mixes such proposals
-// until no prices bring a better one. Its matrix has a row for each type, and one more, however many jobs there are.
+// The linear programs have one variable per job and GPU type, and jobs are coupled only by the
+// capacity of each type. They are therefore solved by Dantzig-Wolfe decomposition (1960). Given
+// dual prices for the GPU types, a pricing subproblem proposes an allocation. The simplex method
+// finds the best convex combination of the proposals. The master problem has one row per GPU type
+// and one convexity row, regardless of the number of jobs.
 
-// epsilon is less than any number that matters: values are about 1.
+// epsilon is the numerical tolerance. Objective values are scaled to about 1.
 const epsilon = 1e-12
 
-// column is a proposal, or GPUs of one type that stay free.
+// column is a column of the master problem: a proposed allocation or a slack variable.
 type column struct {
-	shares Shares // nil: GPUs that stay free
+	shares Shares // nil for a slack variable
 	value  float64
-	usage  []float64 // GPUs, by type; behind them 1 for a proposal, else 0
+	usage  []float64 // GPUs used per type, followed by the convexity coefficient
 }
 
-// pricer returns the best shares for prices of a GPU of each type, and what they are worth, from 0 to 1.
+// A pricer returns the optimal allocation for the given GPU prices and its value in [0, 1].
 type pricer func(prices []float64) (x Shares, value float64)
 
-// solve finds the shares that are worth the most of those for which there are enough GPUs.
+// solve returns the optimal feasible allocation and its objective value, using column generation.
 func (p *Problem) solve(price pricer) (Shares, float64, error) {
 	types := len(p.GPUs)
 	basis := make([]column, types+1)
@@ -64,7 +66,7 @@ func (p *Problem) solve(price pricer) (Shares, float64, error) {
 	return nil, 0, errNoConvergence
 }
 
-// enteringColumn finds a column that is worth more than it costs, and how much more.
+// enteringColumn returns the next column to enter the basis and its reduced cost.
 func (p *Problem) enteringColumn(prices []float64, price pricer) (c column, gain float64) {
 	types := len(p.GPUs)
 	c.usage = make([]float64, types+1)
@@ -80,7 +82,7 @@ func (p *Problem) enteringColumn(prices []float64, price pricer) (c column, gain
 	return c, c.value - floats.Dot(prices, c.usage)
 }
 
-// combine adds up so much of each column's shares.
+// combine returns the weighted sum of the columns' allocations.
 func (p *Problem) combine(columns []column, weights []float64) Shares {
 	sum := p.zeroShares()
 	for c := range columns {
@@ -91,7 +93,6 @@ func (p *Problem) combine(columns []column, weights []float64) Shares {
 	return sum
 }
 
-// zeroShares is no share for anybody.
 func (p *Problem) zeroShares() Shares {
 	x := make(Shares, len(p.Jobs))
 	for i := range x {
@@ -100,15 +101,16 @@ func (p *Problem) zeroShares() Shares {
 	return x
 }
 
-// vertex is a speed that a job has on GPUs of one type, where no mixture of others gives it that speed for less.
+// vertex is a point on the lower convex hull of a job's cost as a function of its speed.
 type vertex struct {
-	gpuType int // the type; -1: the job waits
+	gpuType int // -1 for the origin, where the job is idle
 	speed   float64
 	cost    float64
-	slope   float64 // of the cost, from the corner before
+	slope   float64 // slope of the edge from the previous vertex
 }
 
-// lowerHull lists them, the slowest first. Between two of them, the cheapest way to a speed is a part of the time on each.
+// lowerHull returns the vertices in order of increasing speed. The cheapest way to reach a speed
+// between two vertices is to time-share their GPU types.
 func lowerHull(speeds []float64, gpus float64, prices []float64) []vertex {
 	list := []vertex{{gpuType: -1}}
 	for {
@@ -130,10 +132,13 @@ func lowerHull(speeds []float64, gpus float64, prices []float64) []vertex {
 	}
 }
 
-// equalSpeedPricer proposes shares that give all jobs the same speed, and this is what they are worth. speeds are by job and type; the fastest type of
-// the slowest job has 1.
+// equalSpeedPricer returns a pricer that gives all jobs the same normalized speed, which is also
+// the objective value. speeds is indexed by job and type, and scaled so that the slowest job's best
+// speed is 1.
 func (p *Problem) equalSpeedPricer(speeds [][]float64) pricer {
-	type breakpoint struct{ speed, slopeDelta float64 } // from that speed on, the cost of all jobs together rises by so much more
+	// Total cost is piecewise linear in speed. Its slope increases by slopeDelta at each
+	// breakpoint.
+	type breakpoint struct{ speed, slopeDelta float64 }
 	return func(prices []float64) (Shares, float64) {
 		hulls, breakpoints := make([][]vertex, len(speeds)), []breakpoint{{1, math.Inf(1)}}
 		for i := range speeds {

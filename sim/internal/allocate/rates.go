@@ -9,14 +9,15 @@ import (
 	"os"
 )
 
-// Rates are the speeds of models, in steps a second, by type of GPU and by [RateKey].
+// Rates holds throughputs in steps per second, keyed by GPU type and then by [RateKey].
 type Rates map[string]map[string]float64
 
-// RateKey names a model on a number of GPUs, as in "('ResNet-18 (batch size 16)', 1)".
+// RateKey returns Gavel's key for a model and GPU count: "('ResNet-18 (batch size 16)', 1)".
 func RateKey(model string, gpus int) string { return fmt.Sprintf("('%s', %d)", model, gpus) }
 
-// ReadRates reads a table of Gavel's authors, such as their simulation_throughputs.json, gzipped or not. It has objects by type of GPU, in
-// these by model, and there "null" is the speed of the model alone. What it says of two models on one GPU is not read.
+// ReadRates reads an optionally gzipped table in the format of Gavel's simulation_throughputs.json.
+// It uses the isolated throughputs, stored under the key "null", and ignores those of colocated
+// jobs.
 func ReadRates(file string) (Rates, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -10,37 +10,38 @@ import (
 	"strconv"
 )
 
-// application is a model that somebody has trained with several batch sizes and in several places. Its numbers are samples: a batch is shared by
-// the GPUs of a job, and a local batch is what each of them computes at a time.
+// application holds the measurements of one model. Batch sizes are in samples: "batch" is the
+// global batch size, and "local" is the size of one GPU's micro-batch.
 type application struct {
-	runs        []run // by batch size
+	runs        []run // sorted by batch size
 	steps       *steps
-	epochs      int  // that a job takes, whatever its batch size
-	singleGPU   bool // each job has one GPU
-	gpusPerNode int  // GPUs of the cluster's largest node
-	// minLocal and maxLocal are the smallest and the largest local batch.
+	epochs      int  // epochs per job, independent of batch size
+	singleGPU   bool // the model is limited to one GPU
+	gpusPerNode int  // GPU count of the cluster's largest node
+	// minLocal and maxLocal bound the local batch size.
 	minLocal, maxLocal int
 
-	optionCache map[size][]batchOption // what options has found
-	stepCache   map[int][]float64      // what packed has, by batch size and number of GPUs
+	optionCache map[size][]batchOption // results of options
+	stepCache   map[int][]float64      // results of packedStepTime, by batch size and GPUs-1
 }
 
-// run is a training with one batch size.
+// run is a recorded training run with a fixed batch size.
 type run struct {
 	batch  int
 	epochs []epoch
 }
 
-// epoch is what was known when it ended: progress counts the steps that the smallest batch size would have taken, and steps its own.
+// epoch holds the statistics at the end of an epoch. steps is the cumulative step count, and
+// progress is the equivalent count at the smallest batch size.
 type epoch struct {
 	progress, steps float64
 	noise
 }
 
-// noise is the square and the variance of gradients.
+// noise holds the squared norm and the variance of the gradient.
 type noise struct{ square, variance float64 }
 
-// modelOverrides are what the authors' program says of applications beside their files.
+// modelOverrides holds limits that are hard-coded in the Pollux simulator.
 var modelOverrides = map[string]struct {
 	maxLocal  int
 	singleGPU bool
@@ -55,7 +56,7 @@ func readApplication(model string, files fs.FS, gpusPerNode int) (*application, 
 	for _, name := range names {
 		r := run{}
 		if _, err := fmt.Sscanf(name, "validation-%d.csv", &r.batch); err != nil || r.batch < 1 {
-			return nil, fmt.Errorf("%s: want a batch size, as in validation-128.csv", name)
+			return nil, fmt.Errorf("%s: want a batch size in the file name, such as validation-128.csv", name)
 		}
 		if err := readCSV(files, name, []string{"progress", "iteration", "grad_sqr", "grad_var"}, func(v []float64) {
 			r.epochs = append(r.epochs, epoch{v[0], v[1], noise{v[2], v[3]}})
@@ -68,7 +69,7 @@ func readApplication(model string, files fs.FS, gpusPerNode int) (*application, 
 		a.runs = append(a.runs, r)
 	}
 	if a.epochs == 0 {
-		return nil, errors.New("want files validation-BATCH.csv, each with an epoch or more")
+		return nil, errors.New("want at least one validation-BATCH.csv file")
 	}
 	slices.SortFunc(a.runs, func(a, b run) int { return a.batch - b.batch })
 	if a.steps, err = readSteps(model, files); err != nil {
@@ -81,7 +82,8 @@ func readApplication(model string, files fs.FS, gpusPerNode int) (*application, 
 	return a, nil
 }
 
-// readCSV reads columns of numbers from a CSV file with a header, and hands over those of each line.
+// readCSV calls line with the values of the named numeric columns for each row of a CSV file. The
+// slice is reused between calls.
 func readCSV(files fs.FS, name string, columns []string, line func(values []float64)) error {
 	f, err := files.Open(name)
 	if err != nil {
@@ -93,7 +95,7 @@ func readCSV(files fs.FS, name string, columns []string, line func(values []floa
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	if len(rows) < 2 {
-		return fmt.Errorf("%s has no line below a header", name)
+		return fmt.Errorf("%s has no data rows", name)
 	}
 	values := make([]float64, len(columns))
 	for n, row := range rows[1:] {
@@ -111,11 +113,12 @@ func readCSV(files fs.FS, name string, columns []string, line func(values []floa
 	return nil
 }
 
-// minBatch and largest are the batch sizes of trainings.
+// minBatch and maxBatch return the range of measured batch sizes.
 func (a *application) minBatch() int { return a.runs[0].batch }
 func (a *application) maxBatch() int { return a.runs[len(a.runs)-1].batch }
 
-// interpolate is linear between the trainings with the next smaller and the next larger batch size, in an epoch.
+// interpolate returns an epoch's statistic, interpolated linearly between the nearest measured
+// batch sizes and clamped outside their range.
 func (a *application) interpolate(batch, epoch int, value func(e *epoch) float64) float64 {
 	i, exact := slices.BinarySearchFunc(a.runs, batch, func(r run, batch int) int { return r.batch - batch })
 	if exact || i == 0 || i == len(a.runs) {
@@ -125,7 +128,7 @@ func (a *application) interpolate(batch, epoch int, value func(e *epoch) float64
 	return (float64(batch-low.batch)*value(&high.epochs[epoch]) + float64(high.batch-batch)*value(&low.epochs[epoch])) / float64(high.batch-low.batch)
 }
 
-// noise is that of gradients in an epoch.
+// noise returns the gradient statistics for a batch size and epoch.
 func (a *application) noise(batch, epochIndex int) noise {
 	return noise{
 		square:   a.interpolate(batch, epochIndex, func(e *epoch) float64 { return e.square }),
@@ -133,12 +136,12 @@ func (a *application) noise(batch, epochIndex int) noise {
 	}
 }
 
-// gain is how much progress a step makes with so many times the smallest batch size.
+// gain returns the progress per step when the batch size is scale times the smallest one.
 func (n noise) gain(scale float64) float64 {
 	return (n.variance + n.square) / (n.variance/scale + n.square)
 }
 
-// progress is how much there is when so many epochs have ended.
+// progress returns the progress required to complete the given number of epochs.
 func (a *application) progress(epochs int) float64 {
 	if epochs == 0 {
 		return 0
@@ -150,7 +153,7 @@ func (a *application) progress(epochs int) float64 {
 	return least
 }
 
-// stepsLeft is how many steps a job takes after an epoch; at least 1.
+// stepsLeft returns the number of steps that follow an epoch, or 1 for the last epoch.
 func (a *application) stepsLeft(batch, epochIndex int) float64 {
 	last := a.epochs - 1
 	if epochIndex >= last {

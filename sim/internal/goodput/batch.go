@@ -2,10 +2,12 @@ package goodput
 
 import "math"
 
-// split is how a GPU computes its part of a batch: so many times a local batch, before the job adds up gradients.
+// split describes gradient accumulation: each GPU processes accum micro-batches of size local per
+// step.
 type split struct{ local, accum int }
 
-// splitBatch shares a batch among GPUs. One GPU computes two local batches or more if it is to tell the gradients' noise from them.
+// splitBatch divides a global batch among GPUs. If noise is set, a single GPU uses at least two
+// micro-batches, which it needs to estimate gradient noise.
 func (a *application) splitBatch(batch float64, gpus int, noise bool) split {
 	part := math.Ceil(batch/float64(gpus) - epsilon)
 	accum := max(1, ceil(part/float64(a.maxLocal)))
@@ -15,19 +17,19 @@ func (a *application) splitBatch(batch float64, gpus int, noise bool) split {
 	return split{max(1, min(ceil(part/float64(accum)), a.maxBatch()/(gpus*accum))), accum}
 }
 
-// epsilon is how much more than a whole number counts as that number.
+// epsilon keeps floating-point error from rounding an integer up.
 const epsilon = 1e-8
 
 func ceil(x float64) int { return int(math.Ceil(x - epsilon)) }
 
-// batchOption is a batch size that a job can choose.
+// batchOption is a candidate batch size for an adaptive job.
 type batchOption struct {
 	split
-	seconds float64 // of a step
-	scale   float64 // how many times the smallest batch size it is
+	seconds float64 // step time
+	scale   float64 // batch size relative to the smallest one
 }
 
-// options are what so many GPUs can share: 50 sizes at equal ratios, from the smallest to the largest.
+// options returns the feasible candidates among 50 geometrically spaced batch sizes.
 func (a *application) options(on size) []batchOption {
 	if all, known := a.optionCache[on]; known {
 		return all
@@ -46,7 +48,7 @@ func (a *application) options(on size) []batchOption {
 	return all
 }
 
-// best is the option that makes the most progress, and how much that is in a second.
+// best returns the split with the highest goodput, and that goodput in progress per second.
 func (a *application) best(on size, n noise) (best split, rate float64) {
 	for _, o := range a.options(on) {
 		if r := n.gain(o.scale) / o.seconds; r > rate {
@@ -56,7 +58,7 @@ func (a *application) best(on size, n noise) (best split, rate float64) {
 	return best, rate
 }
 
-// packedStepTime is how many seconds a step with a batch size takes on so many GPUs of as few nodes as can be.
+// packedStepTime returns the step time in seconds when the GPUs occupy as few nodes as possible.
 func (a *application) packedStepTime(batch, gpus int) float64 {
 	for len(a.stepCache[batch]) < gpus {
 		k := len(a.stepCache[batch]) + 1
@@ -66,7 +68,7 @@ func (a *application) packedStepTime(batch, gpus int) float64 {
 	return a.stepCache[batch][gpus-1]
 }
 
-// pack puts GPUs on as few nodes as can be.
+// pack returns the per-node GPU counts that use as few nodes as possible.
 func pack(gpus, gpusPerNode int) (layout []int) {
 	for ; gpus > 0; gpus -= gpusPerNode {
 		layout = append(layout, min(gpus, gpusPerNode))

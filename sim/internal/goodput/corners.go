@@ -9,15 +9,18 @@ import (
 	"gonum.org/v1/gonum/mat"
 )
 
-// cornerFiles has the measured points between which the authors' program interpolates for places that nobody has measured. It takes SciPy's Delaunay
-// triangulation of numbers of nodes, of GPUs and local batches. Points on a grid have many such triangulations, and jobs end at the published second
-// with the same one only. So SciPy's choice is written down for each point that the authors' workloads reach and for which [linear] finds another
-// time. A point has up to four corners; zeros are none.
+// cornerFiles lists the simplex corners from which the Pollux simulator interpolates unmeasured
+// step times. That simulator uses SciPy's Delaunay triangulation over (nodes, GPUs, local batch
+// size). The triangulation of a grid is not unique, and reproducing the published completion times
+// requires the same one. The files therefore record SciPy's choice for every point in the published
+// workloads where [linear] gives a different result. Each point has up to four corners, padded with
+// zeros.
 //
 //go:embed corners
 var cornerFiles embed.FS
 
-// readCorners finds the times at a model's points from those at their corners. Points whose corners were not measured are left out.
+// readCorners returns the interpolated step times of the points listed for model. It omits points
+// with an unmeasured corner.
 func readCorners(model string, means map[point]step) (map[point]step, error) {
 	columns := []string{"nodes", "gpus", "local"}
 	for i := range 4 {
@@ -37,7 +40,7 @@ func readCorners(model string, means map[point]step) (map[point]step, error) {
 
 func pointOf(v []float64) point { return point{size{int(v[0]), int(v[1])}, int(v[2])} }
 
-// barycentric gives corners the weights with which their mean is the point, and returns the time's mean.
+// barycentric interpolates the step time at p from the corners of its simplex.
 func barycentric(p, corners []float64, means map[point]step) (sum step, ok bool) {
 	for len(corners) > 0 && corners[len(corners)-1] == 0 {
 		corners = corners[:len(corners)-3]

@@ -1,6 +1,7 @@
-// Package goodput is costs by measured step times, for applications whose training was recorded epoch by epoch. A job advances by its goodput,
-// which is throughput times statistical efficiency, as in A. Qiao and others, "Pollux: Co-adaptive Cluster Scheduling for Goodput-Optimized Deep
-// Learning", 2021, and as in the simulator that its authors published: with epochs, batch sizes, whole seconds, and sums in the same order.
+// Package goodput implements a cost model based on recorded training runs. A job advances at its
+// goodput, the product of throughput and statistical efficiency (A. Qiao et al., "Pollux:
+// Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning", 2021). Rounding and
+// summation order match the Pollux simulator so that its results can be reproduced exactly.
 package goodput
 
 import (
@@ -11,18 +12,20 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// Costs are those of jobs that have a batch size, and a model with measurements. Others take the same time everywhere.
+// Costs is a [sim.CostModel] for jobs that have a batch size and a measured model. Other jobs have
+// no communication cost.
 type Costs struct {
 	sim.Constant
 	models map[string]*application
 }
 
-// Read reads a folder that has one for each model, with its name. In each there are
-//   - validation-BATCH.csv: for every epoch of a training with that batch size, progress (in steps of the smallest one), iteration (its own steps),
-//     grad_sqr and grad_var (of the gradients);
-//   - placements.csv: placement (how many GPUs on each node, as digits), local_bsz (samples that a GPU computes at a time), step_time and sync_time
-//     (seconds of a step, and of what the network adds to it);
-//   - scalability.csv: the same for larger jobs, with num_nodes and num_replicas in place of a placement.
+// Read loads measurements from dir, which has one subdirectory named after each model, containing:
+//   - validation-BATCH.csv, with a row per epoch of training at that batch size: progress (in steps
+//     of the smallest batch size), iteration (actual steps), grad_sqr and grad_var.
+//   - placements.csv: placement (GPUs per node, one digit each), local_bsz (micro-batch size), and
+//     step_time and sync_time (total and communication time per step, in seconds).
+//   - scalability.csv: the same for larger jobs, with num_nodes and num_replicas instead of
+//     placement.
 func Read(dir string, c *sim.Cluster) (*Costs, error) {
 	root := os.DirFS(dir)
 	all, err := fs.ReadDir(root, ".")
@@ -46,12 +49,12 @@ func Read(dir string, c *sim.Cluster) (*Costs, error) {
 		}
 	}
 	if len(costs.models) == 0 {
-		return nil, fmt.Errorf("%s has no folder of a model", dir)
+		return nil, fmt.Errorf("goodput: %s has no model subdirectories", dir)
 	}
 	return costs, nil
 }
 
-// Progress implements [sim.Costs].
+// Progress implements [sim.CostModel].
 func (c *Costs) Progress(j *sim.Job) sim.Progress {
 	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
 		return &jobProgress{application: a, job: j, cluster: c.Cluster, batch: j.Batch}
@@ -59,7 +62,7 @@ func (c *Costs) Progress(j *sim.Job) sim.Progress {
 	return nil
 }
 
-// Speedup implements [sim.Costs].
+// Speedup implements [sim.CostModel].
 func (c *Costs) Speedup(j *sim.Job, gpus int) float64 {
 	if a := c.models[j.Model]; a != nil && j.Batch > 0 {
 		return a.packedStepTime(j.Batch, j.GPUs) / a.packedStepTime(j.Batch, gpus)

@@ -7,34 +7,36 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-// round is the time after which sums are rounded, as in the authors' program.
+// round is the integration interval of the Pollux simulator.
 const round = time.Minute
 
-// jobProgress is how a job advances: it implements [sim.Course], and what the policies optimus and pollux ask for.
+// jobProgress implements [sim.Progress] and the estimators used by the optimus and pollux policies.
 type jobProgress struct {
 	*application
 	job     *sim.Job
 	cluster *sim.Cluster
-	batch   int   // 0: the job chooses it
-	layout  []int // how many GPUs it has on each node, in the order of ranks; nil: it waits
+	batch   int   // global batch size, or 0 if adaptive
+	layout  []int // GPUs per node in rank order; nil while queued
 	gpus    int
 
+	// current is the state as of at. projected is the state as of until, assuming that the
+	// allocation does not change.
 	at, until          sim.Time
-	current, projected state // at these times; then is what becomes of now if nothing happens
+	current, projected state
 }
 
-// state is where a job is.
+// state is a snapshot of a job's training progress.
 type state struct {
 	epoch    int
 	progress float64
-	launch   float64 // seconds until it goes on
+	launch   float64 // remaining launch delay in seconds
 	split    split
-	observed noise    // of its gradients, last
-	peakGPUs int      // GPUs that it has run with
-	end      sim.Time // 0: it goes on
+	observed noise    // latest gradient statistics
+	peakGPUs int      // largest GPU count used so far
+	end      sim.Time // completion time, or 0 if unfinished
 }
 
-// Place implements [sim.Course].
+// Place implements [sim.Progress].
 func (c *jobProgress) Place(now sim.Time, alloc []sim.GPU, launch sim.Time) {
 	if c.gpus > 0 {
 		c.current = c.after(now - c.at)
@@ -50,13 +52,13 @@ func (c *jobProgress) Place(now sim.Time, alloc []sim.GPU, launch sim.Time) {
 	}
 }
 
-// project finds out what will be at the end of the round.
+// project computes the state at the end of the current round.
 func (c *jobProgress) project() {
 	c.until = (c.at/round + 1) * round
 	c.projected = c.after(c.until - c.at)
 }
 
-// Advance implements [sim.Course].
+// Advance implements [sim.Progress].
 func (c *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
 	if c.projected.end > 0 && now >= c.Next(now) {
 		return c.projected.end, true
@@ -68,7 +70,8 @@ func (c *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
 	return 0, false
 }
 
-// Next implements [sim.Course]. A job with less than half a second left ends now, as times are whole seconds; but who looks now sees it run.
+// Next implements [sim.Progress]. A completion time can round down to the current instant. The
+// event is then delayed by 1 ns so that a scheduling pass at this instant still sees the job.
 func (c *jobProgress) Next(sim.Time) sim.Time {
 	switch {
 	case c.gpus == 0:
@@ -79,7 +82,7 @@ func (c *jobProgress) Next(sim.Time) sim.Time {
 	return c.until
 }
 
-// after is where the job is when it has been on its GPUs for another time, of which whole seconds count.
+// after returns the state after running for t, truncated to whole seconds.
 func (c *jobProgress) after(t time.Duration) state {
 	s, seconds := c.current, math.Floor(t.Seconds())
 	elapsed := min(s.launch, seconds)
@@ -104,14 +107,14 @@ func (c *jobProgress) after(t time.Duration) state {
 	return s
 }
 
-// rate is how much progress the job makes in a second. The job sees its gradients.
+// rate returns the job's progress per second and updates s.observed and s.peakGPUs.
 func (c *jobProgress) rate(s *state) float64 {
 	batch := c.gpus * s.split.local * s.split.accum
 	s.observed, s.peakGPUs = c.noise(batch, s.epoch), max(s.peakGPUs, c.gpus)
 	return s.observed.gain(float64(batch)/float64(c.minBatch())) / c.steps.forLayout(c.layout, s.split.local).accumulated(s.split)
 }
 
-// chooseBatch shares the job's batch among its GPUs, or the best one if the job may choose.
+// chooseBatch sets s.split for the fixed batch size or, for an adaptive job, the best one.
 func (c *jobProgress) chooseBatch(s *state) {
 	batch := c.batch
 	if batch == 0 {
@@ -124,17 +127,18 @@ func (c *jobProgress) chooseBatch(s *state) {
 	s.split = c.splitBatch(float64(batch), c.gpus, batch > c.minBatch())
 }
 
-// Remaining implements [sim.Course].
+// Remaining implements [sim.Progress].
 func (c *jobProgress) Remaining() sim.Time {
 	return sim.Time(c.RemainingSeconds(c.job.GPUs) * float64(time.Second))
 }
 
-// RemainingSeconds is how many seconds the job would still run with that many GPUs in the best place, and the batch size that it was submitted with.
+// RemainingSeconds estimates the remaining run time on the given number of packed GPUs, using the
+// submitted batch size.
 func (c *jobProgress) RemainingSeconds(gpus int) float64 {
 	return c.packedStepTime(c.job.Batch, gpus) * c.stepsLeft(c.job.Batch, c.current.epoch)
 }
 
-// MaxGPUs is with how many GPUs the job can do.
+// MaxGPUs returns the largest number of GPUs the job can use at its submitted batch size.
 func (c *jobProgress) MaxGPUs() int {
 	if c.singleGPU {
 		return 1
@@ -142,14 +146,14 @@ func (c *jobProgress) MaxGPUs() int {
 	return max(1, c.job.Batch/c.minLocal)
 }
 
-// Adapt lets the job choose its batch size from now on, and again whenever another one is better.
+// Adapt enables batch size tuning.
 func (c *jobProgress) Adapt() {
 	if c.batch = 0; c.singleGPU {
 		c.batch = c.maxBatch()
 	}
 }
 
-// ScaleLimit is with how many GPUs the job knows what to expect: twice as many as it has run with.
+// ScaleLimit returns the largest GPU count the job may scale to, at most twice its peak so far.
 func (c *jobProgress) ScaleLimit() int {
 	if c.singleGPU {
 		return 1
@@ -157,8 +161,9 @@ func (c *jobProgress) ScaleLimit() int {
 	return max(1, min(2*c.current.peakGPUs, c.maxBatch()/c.minLocal))
 }
 
-// Goodput is how much progress the job expects to make in a second with that many GPUs in the best place. It expects as much of other nodes as of
-// its own until it has run on several, and as much of every GPU until it has run.
+// Goodput estimates the progress per second on the given number of packed GPUs. The estimate is
+// optimistic: it assumes linear scaling until the job has run, and no inter-node overhead until the
+// job has outgrown one node.
 func (c *jobProgress) Goodput(gpus int) float64 {
 	if c.current.peakGPUs == 0 {
 		return float64(gpus)

@@ -14,11 +14,12 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/goodput"
 )
 
-// files are the measurements of a model.
+// files maps the names of a model's measurement files to their contents.
 type files map[string]string
 
-// measured takes two epochs of 100 steps with 8 samples, and of 30 with 64. A GPU needs a second for 8 samples and half of it for 4. Between two
-// nodes the network adds half a second.
+// measured describes a model that trains for two epochs, each of 100 steps at batch size 8 or 30
+// steps at batch size 64. A GPU processes 8 samples per second, and using two nodes adds 0.5 s per
+// step.
 var measured = files{
 	"validation-8.csv":  "progress,iteration,grad_sqr,grad_var\n100,100,1,4\n200,200,1,4\n",
 	"validation-64.csv": "progress,iteration,grad_sqr,grad_var\n100,30,1,4\n200,60,1,4\n",
@@ -27,7 +28,7 @@ var measured = files{
 	"scalability.csv": "num_nodes,num_replicas,local_bsz,step_time,sync_time\n6,6,8,100,0\n6,6,11,4,0\n",
 }
 
-// with is f with another file.
+// with returns a copy of f with one file added or replaced.
 func (f files) with(name, text string) files {
 	f = maps.Clone(f)
 	f[name] = text
@@ -48,7 +49,8 @@ func (f files) costs(t *testing.T, model string, gpus int) (*sim.Cluster, *goodp
 	return c, all, err
 }
 
-// plan is a scheduler that gives the only job other GPUs at certain times. It notes when it has seen the job run.
+// plan is a scheduler that reallocates a single job at fixed times. It records whether the job was
+// running at each call.
 type plan struct {
 	layouts map[sim.Time][]sim.GPU
 	launch  sim.Time
@@ -65,7 +67,7 @@ func (p *plan) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	return []sim.Decision{{Job: append(v.Waiting(), v.Running()...)[0], Alloc: alloc, Delay: p.launch}}, next
 }
 
-// end is when the job has ended, on nodes of two GPUs.
+// end simulates the job on 2-GPU nodes and returns its completion time.
 func (p *plan) end(t *testing.T, f files, batch int) sim.Time {
 	t.Helper()
 	c, costs, err := f.costs(t, "toy", 2)
@@ -79,7 +81,7 @@ func (p *plan) end(t *testing.T, f files, batch int) sim.Time {
 	return r.Jobs[0].End
 }
 
-// TestProgress is jobs that take as long as the measurements say.
+// TestProgress checks completion times against the measurements.
 func TestProgress(t *testing.T) {
 	type layouts = map[sim.Time][]sim.GPU
 	const s = time.Second
@@ -91,19 +93,20 @@ func TestProgress(t *testing.T) {
 		end     sim.Time
 	}{
 		{"one GPU", layouts{0: {0}}, 0, 8, 200 * s},
-		{"two of a node", layouts{0: {0, 1}}, 0, 8, 100 * s},
-		{"two of two nodes", layouts{0: {0, 2}}, 0, 8, 200 * s},
-		{"it needs 30 s to begin", layouts{0: {0, 1}}, 30 * s, 8, 130 * s},
-		{"and again to go on, with 170 steps left", layouts{0: {0}, 60 * s: {0, 1}}, 30 * s, 8, 175 * s},
-		{"it waits for a minute", layouts{0: {0, 1}, 60 * s: nil, 120 * s: {0, 1}}, 0, 8, 160 * s},
-		{"a step with 16 samples makes 5/3 of the progress", layouts{0: {0, 1}}, 0, 16, 120 * s},
+		{"two GPUs on one node", layouts{0: {0, 1}}, 0, 8, 100 * s},
+		{"two GPUs on two nodes", layouts{0: {0, 2}}, 0, 8, 200 * s},
+		{"launch delay", layouts{0: {0, 1}}, 30 * s, 8, 130 * s},
+		{"resized with 170 steps left", layouts{0: {0}, 60 * s: {0, 1}}, 30 * s, 8, 175 * s},
+		{"preempted for a minute", layouts{0: {0, 1}, 60 * s: nil, 120 * s: {0, 1}}, 0, 8, 160 * s},
+		{"batch size 16 makes 5/3 the progress per step", layouts{0: {0, 1}}, 0, 16, 120 * s},
 	} {
 		p := &plan{layouts: test.layouts, launch: test.launch}
 		assert.Equal(t, test.end, p.end(t, measured, test.batch), test.name)
 	}
 }
 
-// TestRoundsToSeconds: a job that has 0.4 s left when its scheduler looks ends at that second, as in the authors' program, and is seen to run.
+// TestRoundsToSeconds checks that a job with 0.4 s left at a round boundary completes at the
+// boundary but is still visible to the scheduler, as in the Pollux simulator.
 func TestRoundsToSeconds(t *testing.T) {
 	p := &plan{layouts: map[sim.Time][]sim.GPU{0: {0}}}
 	short := measured.with("validation-8.csv", "progress,iteration,grad_sqr,grad_var\n60.4,60,1,4\n")
@@ -111,11 +114,11 @@ func TestRoundsToSeconds(t *testing.T) {
 	assert.True(t, p.saw[time.Minute])
 }
 
-// TestInterpolation is five nodes with a GPU each, where four and six were measured. For a model of the authors' workloads, a step's time is
-// between those of the same three points as in their program: a third of 1 s, a sixth of 2 s and half of 4 s. For others it is the mean of both
-// sides.
+// TestInterpolation estimates the step time on five nodes from measurements on four and six. Models
+// of the Pollux workloads use the recorded simplex corners; other models use multilinear
+// interpolation.
 func TestInterpolation(t *testing.T) {
-	const left = 47.5 // steps with 50 samples after the first epoch, between 100 with 8 and 30 with 64
+	const left = 47.5 // steps per epoch at batch size 50, between 100 at 8 and 30 at 64
 	for model, step := range map[string]float64{"bert": 1./3 + 2./6 + 4./2, "toy": (1 + 2./3 + 100 - 64) / 2} {
 		_, costs, err := measured.costs(t, model, 1)
 		require.NoError(t, err)
@@ -124,7 +127,7 @@ func TestInterpolation(t *testing.T) {
 	}
 }
 
-// TestPredictions is what the policy optimus asks for: with how many GPUs a job can do, and how long it takes then.
+// TestPredictions checks the estimators used by the optimus policy.
 func TestPredictions(t *testing.T) {
 	_, costs, err := measured.costs(t, "toy", 2)
 	require.NoError(t, err)
@@ -136,8 +139,7 @@ func TestPredictions(t *testing.T) {
 	assert.Equal(t, []float64{100, 50}, []float64{progress.RemainingSeconds(1), progress.RemainingSeconds(2)})
 }
 
-// TestAdaptiveBatchSize is what the policy pollux asks for: a job that chooses its batch size takes the one with the most progress, and knows what to expect
-// of twice the GPUs that it has run with.
+// TestAdaptiveBatchSize checks the batch size tuning and estimators used by the pollux policy.
 func TestAdaptiveBatchSize(t *testing.T) {
 	_, costs, err := measured.costs(t, "toy", 2)
 	require.NoError(t, err)
@@ -154,16 +156,16 @@ func TestAdaptiveBatchSize(t *testing.T) {
 	assert.False(t, ended)
 	assert.Equal(t, 4, progress.ScaleLimit())
 	assert.Greater(t, progress.Goodput(2), 1.1*progress.Goodput(1))
-	assert.Less(t, progress.Next(time.Minute), 100*time.Second, "it keeps to 8 samples")
+	assert.Less(t, progress.Next(time.Minute), 100*time.Second, "the job should finish sooner than with batch size 8")
 }
 
-// TestRead: errors say which file is wrong, and how.
+// TestRead checks that errors name the file and the problem.
 func TestRead(t *testing.T) {
 	for _, test := range []struct{ file, text, want string }{
 		{"validation-x.csv", "", "want a batch size"},
 		{"validation-8.csv", "progress\n1\n", "no column iteration"},
 		{"placements.csv", "placement,local_bsz,step_time,sync_time\n1,8,fast,0\n", "line 2"},
-		{"scalability.csv", "", "no line"},
+		{"scalability.csv", "", "no data rows"},
 	} {
 		_, _, err := measured.with(test.file, test.text).costs(t, "toy", 1)
 		assert.ErrorContains(t, err, test.file)
@@ -172,5 +174,5 @@ func TestRead(t *testing.T) {
 	c, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	_, err = goodput.Read(t.TempDir(), c)
-	assert.ErrorContains(t, err, "no folder of a model")
+	assert.ErrorContains(t, err, "no model subdirectories")
 }

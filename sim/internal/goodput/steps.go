@@ -8,37 +8,37 @@ import (
 	"strconv"
 )
 
-// step is how many seconds a step takes, and how many of them the network adds.
+// step holds the total and communication time of a step, in seconds.
 type step struct{ time, sync float64 }
 
-// accumulated is how long it takes if the GPUs compute several local batches in it.
+// accumulated returns the step time with gradient accumulation.
 func (t step) accumulated(s split) float64 { return t.time + (t.time-t.sync)*float64(s.accum-1) }
 
-// size is a number of nodes, and of GPUs on all of them.
+// size is a job's node count and total GPU count.
 type size struct{ nodes, gpus int }
 
-// point is where a step was measured, or is asked for.
+// point is a job size and a local batch size.
 type point struct {
 	size
 	local int
 }
 
-// steps are the measured times of an application's steps.
+// steps holds a model's measured step times.
 type steps struct {
-	layouts map[string][]sample // by place, see ring
-	sizes   []sample            // the means of places that are alike in size: by nodes, in these by GPUs, in these by local batch
-	corners map[point]step      // for places that were not measured
+	layouts map[string][]sample // keyed by layoutKey
+	sizes   []sample            // means, nested by nodes, GPUs and local batch size
+	corners map[point]step      // precomputed interpolations; see cornerFiles
 	cache   map[cacheKey]step
 }
 
-// sample is a time at a number of nodes, or GPUs, or a local batch; within the first two there are further ones.
+// sample is a coordinate on one interpolation axis. It holds a step time on the innermost axis, and
+// the samples of the next axis otherwise.
 type sample struct {
 	at float64
 	step
 	children []sample
 }
 
-// cacheKey is a question that was answered before.
 type cacheKey struct {
 	layout string
 	local  int
@@ -81,7 +81,7 @@ func readSteps(model string, files fs.FS) (*steps, error) {
 	return s, err
 }
 
-// nest nests samples as [steps] has them.
+// nest arranges means into the tree stored in steps.sizes.
 func nest(means map[point]step) (sizes []sample) {
 	points := slices.SortedFunc(maps.Keys(means), func(a, b point) int {
 		return cmp.Or(a.nodes-b.nodes, a.gpus-b.gpus, a.local-b.local)
@@ -99,7 +99,7 @@ func nest(means map[point]step) (sizes []sample) {
 	return sizes
 }
 
-// localBatches are the smallest and the largest local batch.
+// localBatches returns the range of measured local batch sizes.
 func (s *steps) localBatches() (least, most int) {
 	for _, all := range s.layouts {
 		for _, x := range all {
@@ -112,7 +112,7 @@ func (s *steps) localBatches() (least, most int) {
 	return least, most
 }
 
-// forLayout is the time of a step with that many GPUs on each node, in the order of the ring.
+// forLayout returns the step time for the given per-node GPU counts in ring order.
 func (s *steps) forLayout(layout []int, local int) step {
 	q := cacheKey{layoutKey(layout), local}
 	if t, known := s.cache[q]; known {
@@ -132,7 +132,8 @@ func (s *steps) forLayout(layout []int, local int) step {
 	return t
 }
 
-// layoutKey names how many GPUs there are on each node. A ring has no first node: the smallest of its rotations stands for all.
+// layoutKey returns the lexicographically smallest rotation of layout, since all rotations of a
+// ring are equivalent.
 func layoutKey(layout []int) string {
 	digits := make([]byte, 0, 2*len(layout))
 	for range 2 {
@@ -147,7 +148,7 @@ func layoutKey(layout []int) string {
 	return least
 }
 
-// forSize is the time for any place of that size. If nobody has measured so many nodes, it is between that of as many GPUs on fewer and on more nodes.
+// forSize returns the step time for a job size regardless of layout, interpolating if necessary.
 func (s *steps) forSize(on size, local int) step {
 	if t, ok := s.corners[point{on, local}]; ok {
 		return t
@@ -155,7 +156,8 @@ func (s *steps) forSize(on size, local int) step {
 	return linear(s.sizes, float64(on.nodes), float64(on.gpus), float64(local))
 }
 
-// linear is the time between the next two samples, and beyond the last one the same as there. The first number is for the outer samples.
+// linear interpolates multilinearly at the given coordinates, outermost axis first. Coordinates are
+// clamped to the measured range.
 func linear(all []sample, at ...float64) step {
 	value := func(i int) step {
 		if len(at) > 1 {

@@ -12,23 +12,23 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-// gavelFixture is one that was solved with the program of Gavel's authors, and the values of its objectives.
+// gavelFixture is an allocation problem with the objective values computed by Gavel's solver.
 type gavelFixture struct {
 	GPUs        []float64   `json:"num_workers"` // by type
-	Rates       [][]float64 `json:"throughputs"` // by job and type; the other lists are by job
+	Rates       [][]float64 `json:"throughputs"` // by job and type; the following are by job
 	JobGPUs     []float64   `json:"scale_factors"`
 	Weights     []float64   `json:"priority_weights"`
 	Steps       []float64   `json:"steps_remaining"`
 	Elapsed     []float64   `json:"times_since_start"`
 	Isolated    []float64   `json:"cumulative_isolated_time"`
-	Homogeneous float64     `json:"max_min_fairness_objective"` // as if all rates were 1
+	Homogeneous float64     `json:"max_min_fairness_objective"` // with all rates set to 1
 	Fairness    float64     `json:"max_min_fairness_perf_objective"`
 	FinishTime  float64     `json:"finish_time_fairness_perf_max_rho"`
 	Makespan    float64     `json:"min_total_duration_perf_seconds"`
 	Throughput  float64     `json:"max_sum_throughput"`
 }
 
-// gavel solves the programs again. It prints how many of the five values of each differ by more than a millionth, and the makespans.
+// gavel solves each fixture and prints the number of mismatched objectives and the makespans.
 func (d dataDir) gavel() error {
 	text, err := os.ReadFile(filepath.Join(string(d), "reference/gavel/lp_fixtures.json"))
 	if err != nil {
@@ -44,7 +44,7 @@ func (d dataDir) gavel() error {
 		name := fmt.Sprintf("gavel program %d, makespan", i+1)
 		fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, len(p.Rates), mismatches, p.Makespan, makespan)
 		if err == nil && mismatches > 0 {
-			err = errors.New("it is not as published")
+			err = fmt.Errorf("%d objective values differ from the reference", mismatches)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
@@ -53,7 +53,7 @@ func (d dataDir) gavel() error {
 	return errors.Join(errs...)
 }
 
-// compare counts the objectives whose values are not as published.
+// compare counts the objectives with a relative error above 1e-6.
 func (p *gavelFixture) compare() (mismatches int, makespan float64, err error) {
 	homogeneous, heterogeneous := allocate.Problem{GPUs: p.GPUs}, allocate.Problem{GPUs: p.GPUs}
 	for i, rates := range p.Rates {

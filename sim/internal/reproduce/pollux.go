@@ -10,8 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// pollux runs what Pollux' authors ran in their simulator. With Tiresias and Optimus each job is to end at the same second. With Pollux itself, which
-// searches in another way here, the average is to be within 15 %.
+// pollux compares against the Pollux simulator. Every job must match under Tiresias and Optimus.
+// Under Pollux, whose search algorithm differs here, mean JCT must be within 15%.
 func (d dataDir) pollux() error {
 	var errs []error
 	for _, scheduler := range []string{"tiresias", "optimus", "pollux"} {
@@ -21,7 +21,7 @@ func (d dataDir) pollux() error {
 				return err
 			}
 			var published struct {
-				JCTs map[string]map[string]float64 `json:"jcts"` // from submission to end, by workload and job
+				JCTs map[string]map[string]float64 `json:"jcts"` // by workload and job
 			}
 			if err := json.Unmarshal(text, &published); err != nil {
 				return err

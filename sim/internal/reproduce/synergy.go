@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/sim/policy"
 )
 
-// synergy runs the schedules of the simulator of Synergy's authors.
+// synergy compares against the Synergy simulator.
 func (d dataDir) synergy() error {
 	rows, err := d.rows("reference/synergy/perjob.csv")
 	if err != nil {
