@@ -7,7 +7,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -85,16 +84,6 @@ func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32,
 	}
 	l.registrations.budget = 0
 	return nil, 0
-}
-
-// regionOf returns the cache entry for the registration of part. Each chunk has two entries,
-// because its source and result may be different memory.
-func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion {
-	pair := w.regions[2*chunk:][:2]
-	if pair[0] == nil || pair[0].Memory().Address() == part.Address() {
-		return &pair[0]
-	}
-	return &pair[1]
 }
 
 // deregister releases the registrations of a completed window.

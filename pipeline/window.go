@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -85,3 +86,13 @@ func (t requestID) kind() requestKind { return requestKind(t) }
 func (t requestID) subChunk() int     { return int(t >> 8 & 0xff) }
 func (t requestID) window() int       { return int(t >> 16 & 0xff) }
 func (t requestID) index() int32      { return int32(t >> 32) }
+
+// regionOf returns the cache entry for the registration of part. Each chunk has two entries,
+// because its source and result may be different memory.
+func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion {
+	pair := w.regions[2*chunk:][:2]
+	if pair[0] == nil || pair[0].Memory().Address() == part.Address() {
+		return &pair[0]
+	}
+	return &pair[1]
+}

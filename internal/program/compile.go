@@ -1,6 +1,7 @@
 package program
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/schedule"
@@ -76,4 +77,148 @@ func groupSteps(steps []schedule.Step) (all []stepGroup) {
 		return []stepGroup{{}} // an empty flow
 	}
 	return all
+}
+
+// target returns the destination for the chunk's next value: the result buffer if it contains the
+// chunk and the program is not staged, and the given slot otherwise.
+func (c *compiler) target(chunk int32, slot int32) Location {
+	if c.inResult(c.p.Chunks[chunk]) && !c.staged {
+		return Location{In: Result}
+	}
+	return Location{Slot, slot}
+}
+
+// addOperand records the operand of a Load or Fold step.
+func (c *compiler) addOperand(chunk int32, peer int) {
+	from := Location{PeerSource, int32(peer)}
+	if peer == c.p.Rank {
+		from = c.local(chunk)
+	}
+	c.operands[chunk] = append(c.operands[chunk], from)
+}
+
+// local returns the location of this rank's value of a chunk. A staged program first copies it from
+// the source to a slot.
+func (c *compiler) local(chunk int32) Location {
+	if c.staged && c.value[chunk].In == Source {
+		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: Location{Slot, int32(len(c.ops))}})
+		c.value[chunk] = c.ops[i].To
+	}
+	return c.value[chunk]
+}
+
+// finish applies the operator's final step to a chunk. It is fused into the preceding reduction
+// unless another operation reads the unfinished value.
+func (c *compiler) finish(chunk int32) {
+	if producer := c.unreadProducer(chunk); producer != nil && producer.Kind == Reduce {
+		producer.Finish = true
+		return
+	}
+	c.reduce(chunk, []Location{c.local(chunk)})
+	c.ops[len(c.ops)-1].Finish = true
+}
+
+// unreadProducer returns the operation that produced the chunk's value, or nil if the value has
+// been read since.
+func (c *compiler) unreadProducer(chunk int32) *Op {
+	if c.uses == nil { // shared-memory part
+		return c.lastOn(chunk)
+	}
+	if u := &c.uses[chunk]; u.writer >= 0 && len(u.readers) == 0 {
+		return &c.ops[u.writer]
+	}
+	return nil
+}
+
+// put copies the chunk's value to a peer's result, fused with the previous operation if possible.
+func (c *compiler) put(chunk int32, peer int) {
+	to := Location{PeerResult, int32(peer)}
+	switch last := c.lastOn(chunk); {
+	case last == nil || last.Kind != Reduce && last.Kind != Copy:
+		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: to})
+	case last.To.In == Slot: // the slot has no other reader, so bypass it
+		last.To = to
+	default:
+		last.CopyTo = append(last.CopyTo, to)
+	}
+}
+
+// lastOn returns the most recent operation if it works on chunk, and nil otherwise.
+func (c *compiler) lastOn(chunk int32) *Op {
+	if n := len(c.ops); n > 0 && c.ops[n-1].Chunk == chunk && c.ops[n-1].Kind != Signal && c.ops[n-1].Kind != Await {
+		return &c.ops[n-1]
+	}
+	return nil
+}
+
+// errStep returns the error for an invalid step.
+func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v %s", s, reason) }
+
+// reduce appends a reduction of the given operands and makes its output the chunk's value.
+func (c *compiler) reduce(chunk int32, from []Location) {
+	to := c.target(chunk, int32(len(c.ops)))
+	if to.In == Slot {
+		if i := slices.IndexFunc(from, func(p Location) bool { return p.In == Slot }); i >= 0 {
+			to = from[i] // reuse an operand's slot
+		}
+	}
+	c.value[chunk] = to
+	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
+}
+
+// push appends o, derives its dependencies and returns its index. A write depends on all earlier
+// accesses to the chunk, a read on the last write, and a slot operand on the operation that fills
+// the slot. A Copy counts as a read because it does not change the chunk's value, even in place.
+func (c *compiler) push(o Op) int32 {
+	i := int32(len(c.ops))
+	if c.uses == nil { // shared-memory operations run in order
+		c.ops = append(c.ops, o)
+		return i
+	}
+	u := &c.uses[o.Chunk]
+	for _, from := range o.From {
+		if from.In == Slot {
+			o.Deps = append(o.Deps, from.N)
+		}
+	}
+	writes := o.Kind == Receive && o.To.In != Slot || o.Kind == Reduce
+	if u.writer >= 0 && o.Kind != Receive || u.writer >= 0 && writes {
+		o.Deps = append(o.Deps, u.writer)
+	}
+	switch {
+	case writes:
+		o.Deps = append(o.Deps, u.readers...)
+		u.writer, u.readers = i, nil
+		c.wrote[o.Chunk] = true
+	case o.Kind == Receive && c.value[o.Chunk] == o.To: // the slot now holds the chunk's value
+		u.writer, u.readers = i, nil
+		c.wrote[o.Chunk] = true
+	case o.Kind != Receive:
+		u.readers = append(u.readers, i)
+	}
+	c.ops = append(c.ops, o)
+	return i
+}
+
+// localChunks returns the chunks that move unchanged from this rank's source to its result.
+func (c *compiler) localChunks() (chunks []int) {
+	r := c.p.Schedule
+	if r.Collective.Reduces() {
+		return nil
+	}
+	if r.Collective.HasPairBlocks() { // avoid scanning all n² chunks
+		return []int{c.p.Rank*r.Ranks + c.p.Rank}
+	}
+	for chunk := range r.Chunks {
+		if _, ok := c.layout.Source(c.p.Rank, chunk); ok && c.inResult(chunk) {
+			chunks = append(chunks, chunk)
+		}
+	}
+	return chunks
+}
+
+// inResult reports whether this rank's result contains chunk.
+func (c *compiler) inResult(chunk int) bool {
+	_, ok := c.layout.Result(c.p.Rank, chunk)
+	return ok
 }

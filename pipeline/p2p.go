@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -324,28 +323,4 @@ func (x *batch) complete(ctx context.Context, c *transport.Completion) error {
 		x.r.host.slots.Put(p.slot)
 	}
 	return nil
-}
-
-// copy synchronously copies src to dst. Either may be device memory.
-func (d *devices) copy(ctx context.Context, dst, src mem.Memory) error {
-	on := dst.Device()
-	if on == nil {
-		on = src.Device()
-	}
-	if on == nil {
-		copy(dst.Bytes(), src.Bytes())
-		return nil
-	}
-	dev, err := asReduceDevice(on)
-	if err != nil {
-		return err
-	}
-	c, err := d.queuesFor(dev)
-	if err != nil {
-		return err
-	}
-	if err := c.in.Copy(staging.NoID, dst, src); err != nil {
-		return err
-	}
-	return c.in.Sync(ctx, &d.r.control)
 }
