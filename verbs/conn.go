@@ -310,7 +310,8 @@ var statusHints = map[uint32]string{
 // handleErrorWC fails the connection after a work completion with an error status.
 func (c *conn) handleErrorWC(d *ibv.WC) {
 	r := c.t.rails[c.rail]
-	text := fmt.Sprintf("%s (status %d, vendor error %#x) on QP %d of %v", ibv.StatusText(d.Status), d.Status, d.VendorErr, d.QPNum, r.port)
+	text := fmt.Sprintf("%s (status %d, vendor error %#x) on QP %d of %v",
+		ibv.StatusText(d.Status), d.Status, d.VendorErr, d.QPNum, r.port)
 	if cause := statusHints[d.Status]; cause != "" {
 		text += ": " + cause
 	}

@@ -47,13 +47,15 @@ func TestFind(t *testing.T) {
 		"mlx5_2/ports/1/state":      "4: ACTIVE",
 	}
 	roce(files, "mlx5_0/ports/1", "1: DOWN", [2]string{v4, "RoCE v2"})
-	roce(files, "mlx5_1/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"}, [2]string{v4, "IB/RoCE v1"}, [2]string{v6, "RoCE v2"}, [2]string{v4, "RoCE v2"})
+	roce(files, "mlx5_1/ports/1", "4: ACTIVE",
+		[2]string{local, "RoCE v2"}, [2]string{v4, "IB/RoCE v1"}, [2]string{v6, "RoCE v2"}, [2]string{v4, "RoCE v2"})
 	roce(files, "mlx5_10/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"})
 	ports, err := find(sysfs(t, files), allCPUs)
 	if err != nil || len(ports) != 4 {
 		t.Fatalf("%+v, %v", ports, err)
 	}
-	if p := ports[0]; p.String() != "mlx5_1:1" || p.GIDIndex != 3 || p.GID.String() != "10.9.0.1" || p.NetDevice != "eth0" || p.NUMA != -1 {
+	if p := ports[0]; p.String() != "mlx5_1:1" || p.GIDIndex != 3 || p.GID.String() != "10.9.0.1" ||
+		p.NetDevice != "eth0" || p.NUMA != -1 {
 		t.Errorf("first %+v", p)
 	}
 	if p := ports[1]; p.String() != "mlx5_2:1" || p.Ethernet || p.NUMA != 1 || p.Unusable != "" {

@@ -134,7 +134,12 @@ func (c *conn) handleControl(done *transport.Completion) {
 		if err == nil {
 			c.established = true
 			c.t.connecting--
-			err = c.control.PostRecv(transport.Request{Region: c.handshake.region, Off: closeReasonOffset, Len: maxCloseReason, ID: c.requestID(ctrlRecvCloseReason, 0)})
+			err = c.control.PostRecv(transport.Request{
+				Region: c.handshake.region,
+				Off:    closeReasonOffset,
+				Len:    maxCloseReason,
+				ID:     c.requestID(ctrlRecvCloseReason, 0),
+			})
 		}
 		c.advance()
 	case ctrlRecvCloseReason:
@@ -161,7 +166,12 @@ func (c *conn) sendCloseReason(cause error) {
 		return
 	}
 	n := copy(c.handshake.region.Memory().Bytes()[closeReasonOffset+maxCloseReason:], cause.Error())
-	_ = c.control.PostSend(transport.Request{Region: c.handshake.region, Off: closeReasonOffset + maxCloseReason, Len: n, ID: c.requestID(ctrlSend, 0)})
+	_ = c.control.PostSend(transport.Request{
+		Region: c.handshake.region,
+		Off:    closeReasonOffset + maxCloseReason,
+		Len:    n,
+		ID:     c.requestID(ctrlSend, 0),
+	})
 	_, _ = c.t.control.Poll(nil) // flush now, since Close discards queued sends
 }
 

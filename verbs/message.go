@@ -47,7 +47,14 @@ func parseMessage(b []byte) (message, error) {
 	}
 	le := binary.LittleEndian
 	head := le.Uint32(b)
-	m := message{kind: messageKind(head), seq: le.Uint32(b[4:]), tag: le.Uint32(b[8:]), n: le.Uint32(b[12:]), addr: le.Uint64(b[16:]), rkey: le.Uint32(b[24:])}
+	m := message{
+		kind: messageKind(head),
+		seq:  le.Uint32(b[4:]),
+		tag:  le.Uint32(b[8:]),
+		n:    le.Uint32(b[12:]),
+		addr: le.Uint64(b[16:]),
+		rkey: le.Uint32(b[24:]),
+	}
 	if head>>8 != messageMagic || m.kind < msgCredit || m.kind > msgTruncated || le.Uint32(b[28:]) != 0 {
 		return message{}, fmt.Errorf("%w: malformed message %x", transport.ErrProtocol, b)
 	}
@@ -87,7 +94,14 @@ func parseQPInfo(b []byte) (qpInfo, error) {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake has %d bytes, want %d", transport.ErrProtocol, len(b), qpInfoSize)
 	}
 	le := binary.LittleEndian
-	g := qpInfo{qpn: le.Uint32(b[4:]), psn: le.Uint32(b[8:]), gid: [16]byte(b[12:28]), lid: le.Uint16(b[28:]), mtu: b[30], ready: b[31] == 1}
+	g := qpInfo{
+		qpn:   le.Uint32(b[4:]),
+		psn:   le.Uint32(b[8:]),
+		gid:   [16]byte(b[12:28]),
+		lid:   le.Uint16(b[28:]),
+		mtu:   b[30],
+		ready: b[31] == 1,
+	}
 	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || g.mtu < 1 || g.mtu > 5 || g.psn >= 1<<24 || g.qpn >= 1<<24 {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake %x is malformed or from another version", transport.ErrProtocol, b)
 	}

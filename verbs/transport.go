@@ -63,7 +63,12 @@ func (t *Transport) Network() string {
 }
 
 func open(ctx context.Context, cfg Config, id transport.Identity) (_ transport.Transport, err error) {
-	t := &Transport{id: id, cfg: cfg, maxMessage: 1 << 30, spinner: spinwait.Spinner{Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8}}
+	t := &Transport{
+		id:         id,
+		cfg:        cfg,
+		maxMessage: 1 << 30,
+		spinner:    spinwait.Spinner{Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8},
+	}
 	unsupported := func(err error) error {
 		return t.opError("open", -1, fmt.Errorf("%w: %w", transport.ErrNotSupported, err))
 	}
@@ -105,7 +110,13 @@ func (t *Transport) setFatalErr(err error) {
 
 // Caps returns the capabilities of the transport.
 func (t *Transport) Caps() transport.Caps {
-	return transport.Caps{Name: Name, Kinds: []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}, PinsMemory: true, MaxMessage: t.maxMessage, QueueDepth: queueDepth}
+	return transport.Caps{
+		Name:       Name,
+		Kinds:      []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice},
+		PinsMemory: true,
+		MaxMessage: t.maxMessage,
+		QueueDepth: queueDepth,
+	}
 }
 
 func (t *Transport) opError(op string, peer int, err error) error {

@@ -48,7 +48,8 @@ func TestConformance(t *testing.T) {
 // BenchmarkRegister compares registering a buffer for one transfer with copying it to a staging
 // buffer. The crossover size is the best value for allreduce's RegisterThreshold.
 func BenchmarkRegister(b *testing.B) {
-	tr, err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})}).Open(b.Context(), transport.Identity{WorldSize: 1})
+	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
+	tr, err := d.Open(b.Context(), transport.Identity{WorldSize: 1})
 	if err != nil {
 		b.Skip(err)
 	}

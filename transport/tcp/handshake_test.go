@@ -59,7 +59,13 @@ func (l *logBuffer) waitFor(t *testing.T, word string) {
 func startListener(t *testing.T) (transport.Listener, string, *logBuffer) {
 	t.Helper()
 	log := &logBuffer{written: make(chan struct{}, 1)}
-	tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Job: 7, Token: []byte("token"), Rank: 1, WorldSize: 2, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{
+		Job:       7,
+		Token:     []byte("token"),
+		Rank:      1,
+		WorldSize: 2,
+		Logger:    slog.New(slog.NewTextHandler(log, nil)),
+	})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
@@ -155,6 +161,7 @@ func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
 	tr, err := New(Config{}).Open(t.Context(), transport.Identity{WorldSize: 2})
 	require.NoError(t, err)
 	defer tr.Close()
-	_, err = tr.Dial(context.Background(), endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}.String(), transport.Peer{Rank: 1})
+	remote := endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}
+	_, err = tr.Dial(context.Background(), remote.String(), transport.Peer{Rank: 1})
 	require.ErrorContains(t, err, "loopback only")
 }

@@ -80,7 +80,8 @@ func connectAcrossNetns(t *testing.T) (tr transport.Transport, conns [2]transpor
 	name := newNetns(t)
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(), transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
+		tr, err := New(Config{Listen: []string{"", remoteIP}[rank]}).Open(t.Context(),
+			transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second})
 		require.NoError(t, err)
 		t.Cleanup(func() { tr.Close() })
 		trs[rank] = tr

@@ -70,7 +70,8 @@ func TestBusyPeer(t *testing.T) {
 	leak.Check(t)
 	var trs [2]transport.Transport
 	for rank := range trs {
-		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(), transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second / 4})
+		tr, err := New(Config{Listen: "127.0.0.1"}).Open(t.Context(),
+			transport.Identity{Rank: rank, WorldSize: 2, PeerTimeout: time.Second / 4})
 		require.NoError(t, err)
 		defer tr.Close()
 		trs[rank] = tr

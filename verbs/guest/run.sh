@@ -30,7 +30,8 @@ install_missing() {
   echo "guest: installing ${missing[*]}" >&2
   local sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
   $sudo apt-get -o Acquire::Retries=3 update -qq
-  $sudo env DEBIAN_FRONTEND=noninteractive apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+  $sudo env DEBIAN_FRONTEND=noninteractive apt-get -o Acquire::Retries=3 \
+    install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
 download_kernel() {

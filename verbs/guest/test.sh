@@ -30,7 +30,8 @@ arbench devices
 AR_REQUIRE=rdma,dmabuf LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
 for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
 echo "-- every collective, type and operator"
-for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" "5 float32 sum" "7 bfloat16 avg" "8 float32 max"; do
+for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" \
+  "5 float32 sum" "7 bfloat16 avg" "8 float32 max"; do
   set -- $ranks
   arbench -t verbs -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
   echo "$1 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all correct"

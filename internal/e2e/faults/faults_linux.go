@@ -46,26 +46,46 @@ type fault struct {
 //     checked);
 //   - for a broken path between two hosts, any rank on either host.
 var faults = []fault{
-	{name: "killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.randomRanks(1)) }},
-	{name: "two killed", hosts: 3, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.randomRanks(2)) }},
-	{name: "all ranks of a host killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, t.ranksOn(t.randomHost())) }},
-	{name: "store rank killed", hosts: 2, bound: crashBound, inject: func(t *trial) error { return t.signal(syscall.SIGKILL, []int{0}) }},
+	{name: "killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
+		return t.signal(syscall.SIGKILL, t.randomRanks(1))
+	}},
+	{name: "two killed", hosts: 3, bound: crashBound, inject: func(t *trial) error {
+		return t.signal(syscall.SIGKILL, t.randomRanks(2))
+	}},
+	{name: "all ranks of a host killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
+		return t.signal(syscall.SIGKILL, t.ranksOn(t.randomHost()))
+	}},
+	{name: "store rank killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
+		return t.signal(syscall.SIGKILL, []int{0})
+	}},
 	{name: "out of memory", hosts: 2, bound: crashBound, inject: exhaustMemory},
 	{name: "frozen", hosts: 2, bound: freezeBound, inject: freeze(1)},
 	{name: "two frozen", hosts: 3, bound: freezeBound, inject: freeze(2)},
 	{name: "store rank frozen", hosts: 2, bound: freezeBound, inject: func(t *trial) error { return t.freeze([]int{0}) }},
 	{name: "frozen briefly", hosts: 2, inject: freezeBriefly},
-	{name: "host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.randomHost())) }},
-	{name: "store host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error { return t.partition(t.ranksOn(t.Hosts[0])) }},
+	{name: "host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
+		return t.partition(t.ranksOn(t.randomHost()))
+	}},
+	{name: "store host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
+		return t.partition(t.ranksOn(t.Hosts[0]))
+	}},
 	{name: "partition into halves", hosts: 4, bound: partitionBound, inject: func(t *trial) error {
 		return t.partition(append(t.ranksOn(t.net.Hosts[0]), t.ranksOn(t.net.Hosts[1+t.random.IntN(3)])...))
 	}},
-	{name: "host cannot receive", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, nil, h) }},
-	{name: "host cannot send", hosts: 2, bound: partitionBound, inject: func(t *trial) error { h := t.randomHost(); return t.impairHost(h, h, nil) }},
+	{name: "host cannot receive", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
+		h := t.randomHost()
+		return t.impairHost(h, nil, h)
+	}},
+	{name: "host cannot send", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
+		h := t.randomHost()
+		return t.impairHost(h, h, nil)
+	}},
 	{name: "one-way partition", hosts: 3, bound: partitionBound, maySurvive: true, inject: partitionOneWay},
 	{name: "transient packet loss", hosts: 2, inject: dropRandomPackets},
 	{name: "flapping link", hosts: 2, inject: flap},
-	{name: "firewall while running", hosts: 2, inject: func(t *trial) error { return t.net.Drop(nil, nil, testhosts.SYNPackets) }},
+	{name: "firewall while running", hosts: 2, inject: func(t *trial) error {
+		return t.net.Drop(nil, nil, testhosts.SYNPackets)
+	}},
 	{name: "no descriptors while running", hosts: 2, inject: noDescriptors},
 	{name: "firewall in Join", hosts: 2, bound: joinBound, duringJoin: true, inject: firewallDuringJoin},
 	{name: "no descriptors in Join", hosts: 2, bound: joinBound, duringJoin: true, inject: fewDescriptors},

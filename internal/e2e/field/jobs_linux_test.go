@@ -18,7 +18,10 @@ import (
 // rendezvous address.
 func TestStartedTwice(t *testing.T) {
 	h := hosts(t, 1)[0]
-	for name, env := range map[string]string{"directory": "RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store"), "port": ""} {
+	for name, env := range map[string]string{
+		"directory": "RINGO_STORE=file://" + filepath.Join(t.TempDir(), "store"),
+		"port":      "",
+	} {
 		first := job.New(name+", first run", endless, h, h)
 		first.Env = []string{env}
 		start(t, first)

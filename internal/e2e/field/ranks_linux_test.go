@@ -54,7 +54,13 @@ func TestResumedRankDoesNotWrite(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
 	for i := range 3 {
-		j := job.New(fmt.Sprint("job", i), job.Plan{Steps: job.Endless, Elements: 8_000_000, Shared: true, OpTimeout: 2 * time.Second, Watch: 3 * time.Second}, h, h)
+		j := job.New(fmt.Sprint("job", i), job.Plan{
+			Steps:     job.Endless,
+			Elements:  8_000_000,
+			Shared:    true,
+			OpTimeout: 2 * time.Second,
+			Watch:     3 * time.Second,
+		}, h, h)
 		j.Port = job.Port + i
 		jobs = append(jobs, j)
 	}
@@ -101,7 +107,10 @@ func TestRejoinWithoutFailedRank(t *testing.T) {
 	h := hosts(t, 1)[0]
 	var jobs []*job.Job
 	for i := range 5 {
-		for _, store := range []string{fmt.Sprint("tcp://127.0.0.1:", job.Port+i), "file://" + filepath.Join(t.TempDir(), "store")} {
+		for _, store := range []string{
+			fmt.Sprint("tcp://127.0.0.1:", job.Port+i),
+			"file://" + filepath.Join(t.TempDir(), "store"),
+		} {
 			j := job.New(store, job.Plan{Rejoin: true, JoinTimeout: 8 * time.Second}, h, h, h)
 			j.Env = []string{"RINGO_STORE=" + store}
 			t.Cleanup(func() { logOnFailure(t, j) })

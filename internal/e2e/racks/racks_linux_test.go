@@ -171,7 +171,11 @@ func TestUplinkContention(t *testing.T) {
 	for host := range n.Hosts {
 		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: fmt.Sprint("rack", host/4+1), Slots: 1})
 	}
-	topology, err := placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 1}, {Name: "rack", GBPerS: 0.05}, {Name: "cluster", GBPerS: 0.025}}, nodes)
+	topology, err := placement.NewTopology([]placement.Level{
+		{Name: "node", GBPerS: 1},
+		{Name: "rack", GBPerS: 0.05},
+		{Name: "cluster", GBPerS: 0.025},
+	}, nodes)
 	require.NoError(t, err)
 	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "4M", "-e", "4M",
 		"-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
@@ -198,7 +202,9 @@ func TestUplinkContention(t *testing.T) {
 }
 
 // measure times AllReduce on the given hosts and checks that the cost model is within 15%.
-func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string) []measurement {
+func measure(
+	t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, env func(int) string, args []string,
+) []measurement {
 	var order []int
 	if env != nil {
 		order = placement.Order(topology, on)

@@ -106,10 +106,15 @@ func start(t *testing.T) *cluster {
 
 	config := fmt.Sprintf(configuration, c.dir)
 	for i := range 8 {
-		config += fmt.Sprintf("NodeName=n%d NodeHostname=host1 NodeAddr=127.0.0.1 Port=%d CPUs=1 RealMemory=64 State=UNKNOWN\n", i+1, 17001+i)
+		config += fmt.Sprintf("NodeName=n%d NodeHostname=host1 NodeAddr=127.0.0.1 Port=%d CPUs=1 RealMemory=64 State=UNKNOWN\n",
+			i+1, 17001+i)
 		require.NoError(t, os.Mkdir(filepath.Join(c.dir, fmt.Sprint("n", i+1)), 0o755))
 	}
-	for name, text := range map[string]string{"slurm.conf": config, "topology.conf": topology, "munge.key": strings.Repeat("not a secret ", 100)} {
+	for name, text := range map[string]string{
+		"slurm.conf":    config,
+		"topology.conf": topology,
+		"munge.key":     strings.Repeat("not a secret ", 100),
+	} {
 		require.NoError(t, os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o400))
 	}
 	munge := func(name string) string { return filepath.Join(c.dir, "munge."+name) }
@@ -235,7 +240,11 @@ func TestHostsForOpenMPI(t *testing.T) {
 	testenv.Long(t)
 	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
 	host := testhosts.New(t, 1).Hosts[0]
-	r, err := render.Render("openmpi", &placement.Hint{Ranks: 3, Nodes: []string{host.Name, host.Name, host.Name}, Levels: make([]placement.Preference, 2)}, &render.Program{})
+	r, err := render.Render("openmpi", &placement.Hint{
+		Ranks:  3,
+		Nodes:  []string{host.Name, host.Name, host.Name},
+		Levels: make([]placement.Preference, 2),
+	}, &render.Program{})
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "hosts")
 	require.NoError(t, os.WriteFile(file, []byte(r.Submissions[0].Text), 0o600))

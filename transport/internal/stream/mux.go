@@ -320,7 +320,7 @@ func (m *mux) lookupOrEnqueue(nc net.Conn, to route) (l *listener, known bool, e
 	case l != nil || m.closed[to]:
 		return l, true, nil
 	case len(m.waiting) >= maxWaitingConns:
-		return nil, false, fmt.Errorf("too many connections are waiting for a group that this process has not opened (limit %d)", maxWaitingConns)
+		return nil, false, fmt.Errorf("too many connections waiting for groups that are not open yet (limit %d)", maxWaitingConns)
 	}
 	m.waiting[nc] = to
 	return nil, false, nil

@@ -71,7 +71,12 @@ type Transport struct {
 // Open returns a Transport without connections. File descriptors are opened on demand.
 func Open(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg, id: id, log: id.Logger}
-	t.spinner = spinwait.Spinner{MaxSpin: transport.SpinDuration, Oversubscribed: id.WorldSize > runtime.NumCPU(), MaxIdleYields: 8, OnContention: t.MoveToHomeCPU}
+	t.spinner = spinwait.Spinner{
+		MaxSpin:        transport.SpinDuration,
+		Oversubscribed: id.WorldSize > runtime.NumCPU(),
+		MaxIdleYields:  8,
+		OnContention:   t.MoveToHomeCPU,
+	}
 	if t.log == nil {
 		t.log = slog.New(slog.DiscardHandler)
 	}

@@ -245,7 +245,19 @@ func (p *QP) Init(port int) error {
 
 // Connect moves the QP from INIT through RTR to RTS.
 func (p *QP) Connect(l *ConnectParams) error {
-	c := C.struct_connect_params{gid: *(*C.union_gid)(unsafe.Pointer(&l.GID)), dest_qp_num: C.uint32_t(l.DestQPNum), sq_psn: C.uint32_t(l.SendPSN), rq_psn: C.uint32_t(l.ReceivePSN), mtu: C.uint32_t(l.MTU), lid: C.uint16_t(l.LID), port: C.uint8_t(l.Port), gid_index: C.uint8_t(l.GIDIndex), traffic_class: C.uint8_t(l.TrafficClass), timeout: C.uint8_t(l.Timeout), retry_cnt: C.uint8_t(l.Retries)}
+	c := C.struct_connect_params{
+		gid:           *(*C.union_gid)(unsafe.Pointer(&l.GID)),
+		dest_qp_num:   C.uint32_t(l.DestQPNum),
+		sq_psn:        C.uint32_t(l.SendPSN),
+		rq_psn:        C.uint32_t(l.ReceivePSN),
+		mtu:           C.uint32_t(l.MTU),
+		lid:           C.uint16_t(l.LID),
+		port:          C.uint8_t(l.Port),
+		gid_index:     C.uint8_t(l.GIDIndex),
+		traffic_class: C.uint8_t(l.TrafficClass),
+		timeout:       C.uint8_t(l.Timeout),
+		retry_cnt:     C.uint8_t(l.Retries),
+	}
 	if l.Global {
 		c.global = 1
 	}
@@ -267,7 +279,8 @@ func (p *QP) PostSend(wrs []WR) error {
 // PostRecv posts n contiguous receive buffers of size bytes each, starting at address. Their WR IDs
 // count up from id.
 func (p *QP) PostRecv(id uint64, address uintptr, size int, lkey uint32, n int) error {
-	return checkErrno("post receive", C.ringo_post_recv(p.q, C.uint64_t(id), C.uint64_t(address), C.uint32_t(size), C.uint32_t(lkey), C.int(n)))
+	return checkErrno("post receive",
+		C.ringo_post_recv(p.q, C.uint64_t(id), C.uint64_t(address), C.uint32_t(size), C.uint32_t(lkey), C.int(n)))
 }
 
 // Close destroys the QP. No remote write arrives through it after Close returns.
