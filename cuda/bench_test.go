@@ -14,7 +14,8 @@ const (
 	benchStep = 256 << 10 // a sub-chunk
 )
 
-// onStreams runs what each stream is to do, and counts the bytes that this moves.
+// onStreams benchmarks the given functions concurrently, each on its own stream. bytes is the total
+// traffic per iteration.
 func onStreams(b *testing.B, d Device, bytes int, posts ...func(reduce.Stream) error) {
 	var streams []reduce.Stream
 	for range posts {
@@ -49,9 +50,9 @@ func allocate(b *testing.B, d Device) mem.Memory {
 	return m
 }
 
-// BenchmarkMemory is what bounds everything else: the speed of the GPU's memory, whose bytes
-// count once when they are read and once when they are written; and of its bus, with locked
-// memory, in one direction, in both at once, and in pieces like the pipeline's.
+// BenchmarkMemory measures the hardware limits: GPU memory bandwidth, counting both reads and
+// writes, and PCIe bandwidth with page-locked host memory in each direction, in both at once, and
+// in sub-chunks.
 func BenchmarkMemory(b *testing.B) {
 	d := openDevice(b)
 	x, y := allocate(b, d), allocate(b, d)
@@ -88,8 +89,8 @@ func BenchmarkMemory(b *testing.B) {
 	b.Run("from-the-device-in-256K", func(b *testing.B) { onStreams(b, d, benchSize, chunked) })
 }
 
-// BenchmarkKernels moves three bytes for each of the result. BenchmarkMemory says how fast the
-// memory is.
+// BenchmarkKernels reports memory traffic (two reads and one write), for comparison with
+// BenchmarkMemory.
 func BenchmarkKernels(b *testing.B) {
 	d := openDevice(b)
 	x, y, z := allocate(b, d), allocate(b, d), allocate(b, d)
@@ -97,7 +98,7 @@ func BenchmarkKernels(b *testing.B) {
 		for _, op := range []reduce.Op{reduce.Sum, reduce.Max} {
 			f, err := op.Reducer(typ)
 			if err != nil {
-				continue // it is not defined
+				continue // op does not support typ
 			}
 			b.Run(typ.String()+"/"+op.String(), func(b *testing.B) {
 				onStreams(b, d, 3*benchSize, func(s reduce.Stream) error { return s.Reduce(f, z, 0, x, y) })

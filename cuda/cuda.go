@@ -1,9 +1,9 @@
-// Package cuda lets collectives work on the memory of NVIDIA's GPUs. Its Memory goes into
-// package allreduce like any other; docs/CUDA.md says which way it takes.
+// Package cuda lets collectives operate on NVIDIA GPU memory. Use the memory from a [Device] as the
+// source or destination of an allreduce.Request. See docs/CUDA.md for setup and data paths.
 //
-// It needs the build tag cuda, CUDA's headers at build time, and its driver at run time:
-// a program built with the tag does not start without one. In other builds Open answers
-// transport.ErrNotSupported.
+// GPU support requires the cuda build tag, the CUDA headers at build time and the NVIDIA driver at
+// run time. A program built with the tag does not start without the driver. Without the tag, [Open]
+// returns transport.ErrNotSupported.
 package cuda
 
 import (
@@ -11,45 +11,46 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Device is a GPU. Any goroutine may use it. Its memory is that of the device's primary
-// context, which CUDA's runtime library uses as well.
+// Device is an open GPU. It uses the device's primary context, so it can share memory with code
+// that uses the CUDA runtime API. It is safe for concurrent use.
 type Device interface {
 	reduce.Device
-	// At describes n bytes from address on, which other code has allocated on the device,
-	// as with cudaMalloc. They stay the caller's.
+	// At returns a view of n bytes at a device address allocated by other code, for example with
+	// cudaMalloc. The caller retains ownership.
 	At(address uintptr, n int) mem.Memory
-	// PCI is the device's address, as in "0000:07:00.0": for verbs.Config.Near.
+	// PCI returns the device's PCI address, such as "0000:07:00.0". Package verbs uses it to select
+	// the nearest NIC.
 	PCI() string
-	// Close leaves the device. All memory must have been freed, and all Groups closed that
-	// used it: while one has not, Close fails. A device that was opened several times is left
-	// with the last Close.
+	// Close releases the reference obtained from Open. Before the last Close, free all memory and
+	// close all groups that used the device; it returns an error if such a group is still open.
 	Close() error
 }
 
-// Event is a CUevent, which is also a cudaEvent_t, as a number: what Request.After takes.
-// Record it on your stream behind the work that writes a collective's buffers, and not again
-// until the collective has ended.
+// Event is a CUevent or cudaEvent_t handle, for use as the WaitEvent or DoneEvent of an
+// allreduce.Request. Record a wait event on your stream after the work that writes the buffers. Do
+// not record an event again until its collective has finished.
 type Event uintptr
 
-// Open returns the device with that number, from 0, as the driver counts.
+// Open returns the device with the given CUDA ordinal, starting at 0. Opening an ordinal again
+// returns the same Device. Each Open needs a matching Close.
 func Open(ordinal int) (Device, error) { return open(ordinal) }
 
-// Count is how many devices there are. Its error is Open's.
+// Count returns the number of visible CUDA devices. Without the cuda build tag, it returns
+// transport.ErrNotSupported.
 func Count() (int, error) { return count() }
 
-// GPU describes a device, for people and for those who place ranks. The build tag is not
-// needed for that.
+// GPU describes a device, for diagnostics and rank placement.
 type GPU struct {
-	// Index counts as nvidia-smi does. CUDA, and so Open, may count otherwise, unless
-	// CUDA_DEVICE_ORDER=PCI_BUS_ID is in the environment.
+	// Index is the index shown by nvidia-smi. It may differ from the ordinal that Open takes unless
+	// CUDA_DEVICE_ORDER=PCI_BUS_ID is set.
 	Index   int
 	Name    string
 	Memory  int64  // bytes
-	PCI     string // its address, as in "0000:07:00.0"
-	NUMA    int    // its node, or -1
-	NVLinks int    // that are up, to other GPUs or switches
+	PCI     string // PCI address, such as "0000:07:00.0"
+	NUMA    int    // NUMA node, or -1 if unknown
+	NVLinks int    // active links to other GPUs or switches
 }
 
-// GPUs lists this machine's devices. It answers transport.ErrNotSupported, with the
-// reason, where NVIDIA's driver is missing.
+// GPUs lists the host's GPUs using NVML. It does not need the cuda build tag. The error wraps
+// transport.ErrNotSupported if the NVIDIA driver is unavailable.
 func GPUs() ([]GPU, error) { return gpus() }

@@ -18,28 +18,29 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// device is a GPU. One goroutine, locked to its thread, makes all calls to the driver:
-// others hand it tasks. While something is under way it looks after the events behind it.
+// device implements Device. CUDA contexts are bound to threads, so other goroutines send their
+// driver calls as tasks to the device thread, a goroutine locked to its OS thread. Between tasks,
+// it polls the streams' pending events.
 type device struct {
 	name          string
 	ordinal       int
 	gpu           cu.Device
 	tasks         chan func()
 	done          chan struct{}
-	registrations atomic.Int64 // held on host memory
+	registrations atomic.Int64 // active host registrations
 
-	mu     sync.RWMutex // held to read while something is sent to tasks
+	mu     sync.RWMutex // read-locked while sending to tasks
 	closed bool
-	users  int // calls of Open without a Close; opened.mu guards it
+	users  int // reference count, guarded by opened.mu
 
-	// The thread's.
+	// Owned by the device thread.
 	module  cu.Module
 	kernels map[string]cu.Function
 	streams []*stream
-	visible scope // of what network cards write, without a flush; see Expose
+	visible scope // where NIC writes are visible without a flush; see ExportDMABuf
 }
 
-// opened are the devices in use, by number: one that is opened again is the same.
+// opened holds the open devices by ordinal.
 var opened struct {
 	mu   sync.Mutex
 	list map[int]*device
@@ -63,9 +64,13 @@ func open(ordinal int) (Device, error) {
 	return d, nil
 }
 
-// start begins the thread of a device.
+// start creates a device and starts its thread.
 func start(ordinal int) (*device, error) {
-	d := &device{ordinal: ordinal, name: fmt.Sprintf("cuda:%d", ordinal), tasks: make(chan func(), 1024), done: make(chan struct{}), kernels: map[string]cu.Function{}, visible: scopeAllDevices}
+	d := &device{
+		ordinal: ordinal, name: fmt.Sprintf("cuda:%d", ordinal),
+		tasks: make(chan func(), 1024), done: make(chan struct{}),
+		kernels: map[string]cu.Function{}, visible: scopeAllDevices,
+	}
 	var err error
 	if d.gpu, err = cu.GetDevice(ordinal); err != nil {
 		return nil, d.wrapError("cuDeviceGet", err)
@@ -78,10 +83,10 @@ func start(ordinal int) (*device, error) {
 	return d, nil
 }
 
-// String is "cuda:" and the device's number.
+// String returns "cuda:" followed by the ordinal.
 func (d *device) String() string { return d.name }
 
-// PCI asks the driver, which has not failed to answer so far.
+// PCI implements Device. It ignores errors because every valid device has these attributes.
 func (d *device) PCI() string {
 	var n [3]int
 	for i, a := range []cu.DeviceAttribute{cu.PciDomainID, cu.PciBusID, cu.PciDeviceID} {
@@ -90,7 +95,7 @@ func (d *device) PCI() string {
 	return fmt.Sprintf("%04x:%02x:%02x.0", n[0], n[1], n[2])
 }
 
-// wrapError names the device and the call in the driver's error.
+// wrapError adds the device and call names to a non-nil driver error.
 func (d *device) wrapError(call string, err error) error {
 	if err == nil {
 		return nil
@@ -98,9 +103,9 @@ func (d *device) wrapError(call string, err error) error {
 	return fmt.Errorf("%s: %s: %w", d.name, call, err)
 }
 
-// run is the device's thread, from beginning to end.
+// run is the body of the device thread. It reports the result of initialization on started.
 func (d *device) run(started chan<- error) {
-	runtime.LockOSThread() // for good: the thread ends with the goroutine
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 	defer close(d.done)
 	context, err := d.gpu.RetainPrimaryCtx()
 	if err != nil {
@@ -127,8 +132,7 @@ func (d *device) run(started chan<- error) {
 	}
 }
 
-// next is the next task, nil after the last. Until there is one it looks at events, if
-// any are awaited.
+// next returns the next task, or nil after Close. It polls pending events while it waits.
 func (d *device) next() func() {
 	for {
 		pending := false
@@ -147,7 +151,7 @@ func (d *device) next() func() {
 	}
 }
 
-// send hands the thread a task.
+// send enqueues a task for the device thread.
 func (d *device) send(task func()) error {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -160,7 +164,7 @@ func (d *device) send(task func()) error {
 
 var errClosed = errors.New("the device was closed")
 
-// do has the thread make a call, and waits for it.
+// do runs f on the device thread and waits for it. call names the operation in errors.
 func (d *device) do(call string, f func() error) error {
 	done := make(chan error, 1)
 	if err := d.send(func() { done <- f() }); err != nil {
@@ -169,16 +173,16 @@ func (d *device) do(call string, f func() error) error {
 	return d.wrapError(call, <-done)
 }
 
-// event is e, which has to be an Event.
+// event converts e to an Event, or returns an error if it has another type.
 func (d *device) event(e reduce.Event) (Event, error) {
 	event, ok := e.(Event)
 	if !ok {
-		return 0, fmt.Errorf("%s: %w: event of type %T; give a cuda.Event", d.name, errors.ErrUnsupported, e)
+		return 0, fmt.Errorf("%s: %w: event has type %T, want cuda.Event", d.name, errors.ErrUnsupported, e)
 	}
 	return event, nil
 }
 
-// QueryEvent takes an Event.
+// QueryEvent reports whether e, which must be an Event, has completed.
 func (d *device) QueryEvent(e reduce.Event) (done bool, err error) {
 	event, err := d.event(e)
 	if err != nil {
@@ -212,7 +216,7 @@ func (d *device) Free(m mem.Memory) error {
 
 func (d *device) At(address uintptr, n int) mem.Memory { return mem.At(d, address, n) }
 
-// RegisterHost page-locks host memory: only then are copies asynchronous, and at full speed.
+// RegisterHost page-locks host memory, which asynchronous, full-speed copies require.
 func (d *device) RegisterHost(m mem.Memory) (func() error, error) {
 	if m.Len() == 0 {
 		return func() error { return nil }, nil
@@ -228,7 +232,7 @@ func (d *device) RegisterHost(m mem.Memory) (func() error, error) {
 	}, nil
 }
 
-// Close ends the thread when all who opened the device have closed it.
+// Close drops a reference. The last Close stops the device thread.
 func (d *device) Close() error {
 	opened.mu.Lock()
 	defer opened.mu.Unlock()
@@ -241,7 +245,7 @@ func (d *device) Close() error {
 		return err
 	}
 	if left > 0 {
-		return fmt.Errorf("%s: close: it is in use; close the groups that use the device first", d.name)
+		return fmt.Errorf("%s: close: the device is in use; close the groups that use it first", d.name)
 	}
 	d.mu.Lock()
 	d.closed = true
@@ -252,52 +256,52 @@ func (d *device) Close() error {
 	return nil
 }
 
-// removeStream takes a closed stream off the list.
+// removeStream stops polling s.
 func (d *device) removeStream(s *stream) {
 	d.streams = slices.DeleteFunc(d.streams, func(have *stream) bool { return have == s })
 }
 
 func count() (int, error) { return cu.NumDevices() }
 
-// processID tells this one from others, also from those of other containers.
+// processID identifies this process. It is random because PIDs are not unique across containers.
 var processID = rand.Uint64()
 
-// Export names the process, the device, the place there and within the allocation, and the
-// allocation's handle.
+// Export returns a handle of five little-endian uint64 values (processID, ordinal, address, offset
+// in the allocation, length) followed by the allocation's CUDA IPC handle.
 func (d *device) Export(m mem.Memory) ([]byte, error) {
 	p := cu.DevicePtr(m.Address())
-	var handle []byte
+	var ipcHandle []byte
 	var base cu.DevicePtr
 	err := d.do("cuIpcGetMemHandle", func() (err error) {
 		if _, base, err = p.AddressRange(); err == nil {
-			handle, err = ipcGetHandle(base)
+			ipcHandle, err = ipcGetHandle(base)
 		}
 		return err
 	})
-	var name []byte
+	var handle []byte
 	for _, v := range []uint64{processID, uint64(d.ordinal), uint64(p), uint64(p - base), uint64(m.Len())} {
-		name = binary.LittleEndian.AppendUint64(name, v)
+		handle = binary.LittleEndian.AppendUint64(handle, v)
 	}
-	return append(name, handle...), err
+	return append(handle, ipcHandle...), err
 }
 
-func (d *device) Import(name []byte) (m mem.Memory, done func() error, err error) {
-	if len(name) != 5*8+handleSize {
-		return m, nil, fmt.Errorf("%s: %w: no exported memory", d.name, errors.ErrUnsupported)
+func (d *device) Import(handle []byte) (m mem.Memory, release func() error, err error) {
+	if len(handle) != 5*8+handleSize {
+		return m, nil, fmt.Errorf("%s: import: %w: malformed memory handle", d.name, errors.ErrUnsupported)
 	}
-	at := func(i int) uint64 { return binary.LittleEndian.Uint64(name[8*i:]) }
+	field := func(i int) uint64 { return binary.LittleEndian.Uint64(handle[8*i:]) }
 	switch {
-	case at(0) != processID:
-	case at(1) == uint64(d.ordinal):
-		return d.At(uintptr(at(2)), int(at(4))), func() error { return nil }, nil
-	default: // that would take peer access between the contexts of one process
-		return m, nil, fmt.Errorf("%s: %w: memory of another device of this process", d.name, errors.ErrUnsupported)
+	case field(0) != processID:
+	case field(1) == uint64(d.ordinal):
+		return d.At(uintptr(field(2)), int(field(4))), func() error { return nil }, nil
+	default: // would require peer access between contexts of one process
+		return m, nil, fmt.Errorf("%s: import: %w: memory is on another GPU of the same process", d.name, errors.ErrUnsupported)
 	}
 	var base uintptr
-	if err := d.do("cuIpcOpenMemHandle", func() (err error) { base, err = ipcOpenHandle(name[5*8:]); return err }); err != nil {
+	if err := d.do("cuIpcOpenMemHandle", func() (err error) { base, err = ipcOpenHandle(handle[5*8:]); return err }); err != nil {
 		return m, nil, err
 	}
-	return d.At(base+uintptr(at(3)), int(at(4))), func() error {
+	return d.At(base+uintptr(field(3)), int(field(4))), func() error {
 		return d.do("cuIpcCloseMemHandle", func() error { return ipcCloseHandle(base) })
 	}, nil
 }

@@ -2,7 +2,7 @@
 
 package cuda
 
-// What the binding lacks.
+// This file wraps the driver calls that gorgonia.org/cu does not provide.
 
 /*
 #cgo linux CFLAGS: -I/usr/local/cuda/include
@@ -12,22 +12,23 @@ package cuda
 #include <dlfcn.h>
 #include <sched.h>
 
-// What older headers and drivers lack: drivers have them since CUDA 11.7 and 11.3.
+// The next two calls were added in CUDA 11.7 and 11.3. They are resolved at run time so that older
+// headers and drivers still work.
 
-// share makes a DMA-BUF of whole pages.
-static CUresult share(int *fd, CUdeviceptr p, size_t n) {
+// export_dmabuf exports a page-aligned range as a DMA-BUF.
+static CUresult export_dmabuf(int *fd, CUdeviceptr p, size_t n) {
 	CUresult (*f)(void *, CUdeviceptr, size_t, int, unsigned long long) = dlsym(RTLD_DEFAULT, "cuMemGetHandleForAddressRange");
 	return f ? f(fd, p, n, 1, 0) : CUDA_ERROR_NOT_SUPPORTED;
 }
 
-// flush waits until what other devices have written to the context's memory is seen by the
-// device, for a scope of 100, or by all, for 200.
+// flush blocks until GPUDirect RDMA writes to the current context are visible to the owning device
+// (scope 100) or to all devices (scope 200).
 static CUresult flush(int scope) {
 	CUresult (*f)(int, int) = dlsym(RTLD_DEFAULT, "cuFlushGPUDirectRDMAWrites");
 	return f ? f(0, scope) : CUDA_ERROR_NOT_SUPPORTED;
 }
 
-// launch runs a kernel that takes a struct. The binding passes on numbers only.
+// launch launches a kernel with one struct parameter. The Go binding supports only scalars.
 static CUresult launch(CUfunction f, unsigned blocks, unsigned threads, CUstream s, void *parameters) {
 	void *all[] = {parameters};
 	return cuLaunchKernel(f, blocks, 1, 1, threads, 1, 1, 0, s, all, NULL);
@@ -42,7 +43,7 @@ import (
 	"gorgonia.org/cu"
 )
 
-// driverError is the error of a call that returned e.
+// driverError converts a CUresult to an error, which is nil on success.
 func driverError(e C.CUresult) error {
 	if e == C.CUDA_SUCCESS {
 		return nil
@@ -53,14 +54,15 @@ func driverError(e C.CUresult) error {
 }
 
 func hostRegister(b []byte) error {
-	return driverError(C.cuMemHostRegister(unsafe.Pointer(unsafe.SliceData(b)), C.size_t(len(b)), C.CU_MEMHOSTREGISTER_PORTABLE)) // for all devices
+	const flags = C.CU_MEMHOSTREGISTER_PORTABLE // valid in all contexts
+	return driverError(C.cuMemHostRegister(unsafe.Pointer(unsafe.SliceData(b)), C.size_t(len(b)), flags))
 }
 
 func hostUnregister(b []byte) error {
 	return driverError(C.cuMemHostUnregister(unsafe.Pointer(unsafe.SliceData(b))))
 }
 
-// queryEvent asks about an event that may be another program part's.
+// queryEvent reports whether e, which the application may have created, has completed.
 func queryEvent(e Event) (bool, error) {
 	r := C.cuEventQuery(*(*C.CUevent)(unsafe.Pointer(&e)))
 	if r == C.CUDA_ERROR_NOT_READY {
@@ -69,18 +71,19 @@ func queryEvent(e Event) (bool, error) {
 	return r == C.CUDA_SUCCESS, driverError(r)
 }
 
-// recordEvent puts an event behind what was posted to a stream.
+// recordEvent records e after the work enqueued on s.
 func recordEvent(e Event, s cu.Stream) error {
 	return driverError(C.cuEventRecord(*(*C.CUevent)(unsafe.Pointer(&e)), *(*C.CUstream)(unsafe.Pointer(&s))))
 }
 
 func launch(f cu.Function, blocks int, s cu.Stream, parameters unsafe.Pointer) error {
-	return driverError(C.launch(*(*C.CUfunction)(unsafe.Pointer(&f)), C.uint(blocks), threads, *(*C.CUstream)(unsafe.Pointer(&s)), parameters))
+	function, stream := *(*C.CUfunction)(unsafe.Pointer(&f)), *(*C.CUstream)(unsafe.Pointer(&s))
+	return driverError(C.launch(function, C.uint(blocks), threads, stream, parameters))
 }
 
 const handleSize = C.CU_IPC_HANDLE_SIZE
 
-// ipcGetHandle is the handle by which other processes open an allocation.
+// ipcGetHandle returns the handle with which other processes can map the allocation at base.
 func ipcGetHandle(base cu.DevicePtr) ([]byte, error) {
 	var h C.CUipcMemHandle
 	err := driverError(C.cuIpcGetMemHandle(&h, C.CUdeviceptr(base)))

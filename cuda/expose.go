@@ -14,13 +14,14 @@ import (
 
 var _ mem.DMABufExporter = (*device)(nil)
 
-// What the driver says of a device, by the numbers that cuda.h has for it from CUDA 11.3 on.
+// Device attributes that cuda.h defines in CUDA 11.3 and later.
 const (
 	flushOptions   cu.DeviceAttribute = 117 // bit 0: cuFlushGPUDirectRDMAWrites works
 	writesOrdering cu.DeviceAttribute = 118 // the scope that needs no flush
 )
 
-// scope is who sees what network cards have written to a device's memory.
+// scope is the set of devices to which a NIC's writes to GPU memory are visible. The values are
+// those of CUGPUDirectRDMAWritesOrdering.
 type scope int
 
 const (
@@ -28,23 +29,24 @@ const (
 	scopeAllDevices scope = 200
 )
 
-// ExportDMABuf makes a DMA-BUF of the pages that hold m. Where the driver cannot, the kernel module
-// nvidia-peermem may translate their addresses.
+// ExportDMABuf exports the pages that contain m as a DMA-BUF. If the driver cannot, it returns fd
+// -1, and the caller may still register the addresses through nvidia-peermem.
 //
-// What a network card writes arrives in the device's memory, but the processors of many GPUs,
-// and others that read there, may still see what was there before, until somebody flushes it.
-// From now on the device's streams do so: for their own steps, and for others before a mark.
+// On many GPUs, a NIC's writes are not visible to kernels or peer GPUs until they are flushed.
+// After this call, the device's streams flush as needed: for this GPU before each operation, and
+// for all GPUs before each marker.
 func (d *device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
-	ordering, _ := d.gpu.Attribute(writesOrdering) // 0 where the driver does not know the question
+	ordering, _ := d.gpu.Attribute(writesOrdering) // 0 if the driver lacks the attribute
 	options, _ := d.gpu.Attribute(flushOptions)
 	if scope(ordering) < scopeAllDevices && options&1 == 0 {
-		return 0, 0, fmt.Errorf("%s: %w: the driver cannot say when what network cards write is there", d.name, errors.ErrUnsupported)
+		return 0, 0, fmt.Errorf("%s: %w: the driver cannot flush GPUDirect RDMA writes", d.name, errors.ErrUnsupported)
 	}
 	page := uintptr(os.Getpagesize())
 	first := m.Address() &^ (page - 1)
 	size := (m.Address() + uintptr(m.Len()) + page - 1 - first) &^ (page - 1)
 	err = d.do("cuMemGetHandleForAddressRange", func() error {
-		_ = setSyncMemops(m.Address()) // not of all memory; docs/CUDA.md says what programs do
+		// Not all memory supports this; docs/CUDA.md tells applications to synchronize.
+		_ = setSyncMemops(m.Address())
 		var failed error
 		if fd, failed = dmaBufFD(first, int(size)); failed != nil {
 			fd = -1

@@ -16,35 +16,35 @@ import (
 
 func gpus() ([]GPU, error) { return describeAll(nvml.New(), "/sys") }
 
-// describeAll asks the driver's management library, and the system's files below root.
+// describeAll lists the GPUs using NVML and the sysfs tree at root.
 func describeAll(lib nvml.Interface, root string) (list []GPU, err error) {
 	if r := lib.Init(); r != nvml.SUCCESS {
-		return nil, fmt.Errorf("%w: NVIDIA's driver does not answer: %s", transport.ErrNotSupported, errorString(lib, r))
+		return nil, fmt.Errorf("cuda: %w: cannot initialize NVML: %s", transport.ErrNotSupported, errorString(r))
 	}
 	defer lib.Shutdown()
 	n, r := lib.DeviceGetCount()
 	if r != nvml.SUCCESS {
-		return nil, fmt.Errorf("count GPUs: %s", errorString(lib, r))
+		return nil, fmt.Errorf("cuda: count GPUs: %s", errorString(r))
 	}
 	for i := range n {
 		d, r := lib.DeviceGetHandleByIndex(i)
 		if r != nvml.SUCCESS {
-			return nil, fmt.Errorf("GPU %d: %s", i, errorString(lib, r))
+			return nil, fmt.Errorf("cuda: query GPU %d: %s", i, errorString(r))
 		}
 		list = append(list, describe(d, i, root))
 	}
 	return list, nil
 }
 
-// errorString is the library's word for r; it has none while it is not loaded.
-func errorString(lib nvml.Interface, r nvml.Return) string {
+// errorString describes r. NVML cannot supply a description if it failed to load.
+func errorString(r nvml.Return) string {
 	if r == nvml.ERROR_LIBRARY_NOT_FOUND {
 		return "libnvidia-ml.so.1 was not found"
 	}
 	return r.Error()
 }
 
-// describe leaves out what the device does not tell.
+// describe returns the properties of d, omitting those that it cannot query.
 func describe(d nvml.Device, index int, root string) GPU {
 	g := GPU{Index: index, NUMA: -1}
 	g.Name, _ = d.GetName()

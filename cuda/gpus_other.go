@@ -9,5 +9,5 @@ import (
 )
 
 func gpus() ([]GPU, error) {
-	return nil, fmt.Errorf("%w: GPUs are found on Linux only, by programs built with cgo", transport.ErrNotSupported)
+	return nil, fmt.Errorf("cuda: %w: listing GPUs requires Linux and cgo", transport.ErrNotSupported)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestGPUs describes a server of which the library's makers have a model.
+// TestGPUs uses go-nvml's mock of a DGX A100.
 func TestGPUs(t *testing.T) {
 	server := dgxa100.New()
 	for i, d := range server.Devices {

@@ -8,7 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-var errBuild = fmt.Errorf("%w: this program was built without CUDA; build it with -tags cuda, as docs/CUDA.md says", transport.ErrNotSupported)
+var errBuild = fmt.Errorf("cuda: %w: this program was built without CUDA; build it with -tags cuda (see docs/CUDA.md)",
+	transport.ErrNotSupported)
 
 func open(int) (Device, error) { return nil, errBuild }
 

@@ -13,21 +13,20 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// stream is a queue of work on the device. Its owner posts; the device's thread does the
-// rest.
+// stream implements reduce.Stream by forwarding its operations to the device thread.
 type stream struct {
-	d       *device
-	marks   uint64 // the owner's
-	reached atomic.Uint64
-	failed  atomic.Pointer[error]
+	d         *device
+	marks     uint64 // owned by the calling goroutine
+	completed atomic.Uint64
+	failed    atomic.Pointer[error]
 
-	// The thread's.
+	// Owned by the device thread.
 	s          cu.Stream
 	pending    []mark
 	freeEvents []cu.Event
 }
 
-// mark is an event behind what was posted before it.
+// mark is a marker's CUDA event and sequence number.
 type mark struct {
 	event  cu.Event
 	number uint64
@@ -47,7 +46,7 @@ func (d *device) NewStream() (reduce.Stream, error) {
 	return s, nil
 }
 
-// post has the thread make a call that returns at once.
+// post runs f on the device thread without waiting for it. Completed reports any error.
 func (s *stream) post(call string, f func() error) {
 	err := s.d.send(func() {
 		if s.failed.Load() != nil {
@@ -64,8 +63,8 @@ func (s *stream) post(call string, f func() error) {
 	}
 }
 
-// flush makes what network cards have written visible, if it is not, and says whether that has
-// not failed.
+// flush makes NIC writes visible in the given scope, if necessary, and reports whether it
+// succeeded.
 func (s *stream) flush(to scope) bool {
 	if s.d.visible >= to {
 		return true
@@ -82,12 +81,13 @@ func (s *stream) fail(call string, err error) {
 	s.failed.CompareAndSwap(nil, &err)
 }
 
-// Copy goes by where the two are. What is the host's on both sides is copied on the spot.
+// Copy selects the driver call by the kinds of dst and src. A host-to-host copy runs directly on
+// the device thread.
 func (s *stream) Copy(dst, src mem.Memory) error {
 	n := int64(dst.Len())
 	switch {
 	case src.Len() != dst.Len():
-		return fmt.Errorf("%v: copy of %d bytes to %d", s.d, src.Len(), dst.Len())
+		return fmt.Errorf("%v: copy: src has %d bytes, dst has %d", s.d, src.Len(), dst.Len())
 	case n == 0:
 	case dst.Kind() != mem.OnDevice && src.Kind() != mem.OnDevice:
 		s.post("copy", func() error { copy(dst.Bytes(), src.Bytes()); return nil })
@@ -112,7 +112,7 @@ func (s *stream) Mark() (uint64, error) {
 	n := s.marks
 	s.post("cuEventRecord", func() (err error) {
 		if !s.flush(scopeAllDevices) {
-			return nil // it was reported
+			return nil // flush stored the error
 		}
 		var e cu.Event
 		if k := len(s.freeEvents); k > 0 {
@@ -126,21 +126,21 @@ func (s *stream) Mark() (uint64, error) {
 	return n, nil
 }
 
-// Record returns when the driver knows of it: before that, others would not wait.
+// Record waits until the driver has recorded e, because waiting on an unrecorded event is a no-op.
 func (s *stream) Record(e reduce.Event) error {
 	event, err := s.d.event(e)
 	if err != nil {
 		return err
 	}
 	err = s.d.do("cuEventRecord", func() error { return recordEvent(event, s.s) })
-	if _, failed := s.Completed(); failed != nil { // the event would say that all was well
+	if _, failed := s.Completed(); failed != nil { // e would complete although work was skipped
 		return failed
 	}
 	return err
 }
 
-// poll takes account of the events that have come to pass, on the device's thread, and
-// says whether others are awaited.
+// poll retires completed markers and reports whether any are still pending. It runs on the device
+// thread.
 func (s *stream) poll() bool {
 	for len(s.pending) > 0 && s.failed.Load() == nil {
 		m := s.pending[0]
@@ -154,22 +154,22 @@ func (s *stream) poll() bool {
 		}
 		s.pending = append(s.pending[:0], s.pending[1:]...)
 		s.freeEvents = append(s.freeEvents, m.event)
-		s.reached.Store(m.number)
+		s.completed.Store(m.number)
 	}
 	return false
 }
 
 func (s *stream) Completed() (uint64, error) {
 	if err := s.failed.Load(); err != nil {
-		return s.reached.Load(), *err
+		return s.completed.Load(), *err
 	}
-	return s.reached.Load(), nil
+	return s.completed.Load(), nil
 }
 
 func (s *stream) Close() error {
 	return s.d.do("cuStreamDestroy", func() error {
 		s.d.removeStream(s)
-		_ = s.s.Synchronize() // its error has been reported
+		_ = s.s.Synchronize() // stream errors are reported by Completed
 		for _, m := range s.pending {
 			s.freeEvents = append(s.freeEvents, m.event)
 		}
@@ -178,7 +178,7 @@ func (s *stream) Close() error {
 		}
 		err := s.s.Destroy()
 		if s.failed.Load() != nil {
-			return nil // of a device that failed nothing more can be had
+			return nil // cleanup errors are expected after a failure
 		}
 		return err
 	})

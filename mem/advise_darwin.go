@@ -2,5 +2,5 @@
 
 package mem
 
-// adviseHuge does nothing: the system offers no such advice.
+// adviseHuge does nothing because macOS has no transparent huge pages.
 func adviseHuge([]byte) {}

@@ -4,5 +4,5 @@ package mem
 
 import "golang.org/x/sys/unix"
 
-// adviseHuge asks for huge pages. Where the kernel has none, ordinary ones do.
+// adviseHuge requests transparent huge pages. On failure, the mapping keeps its regular pages.
 func adviseHuge(pages []byte) { _ = unix.Madvise(pages, unix.MADV_HUGEPAGE) }

@@ -7,41 +7,41 @@ import (
 	"os"
 )
 
-// hugePage is the size from which a block is worth huge pages.
+// hugePage is the size of a huge page, in bytes.
 const hugePage = 2 << 20
 
-// Block owns page-aligned memory outside the Go heap (see the package comment
-// for the exceptions). One goroutine at a time owns a Block; Close unmaps the
-// bytes, and touching them afterwards is a fault.
+// Block owns page-aligned memory outside the Go heap (see the package documentation for
+// exceptions). Accessing the memory after Close faults. A Block is not safe for concurrent use.
 type Block struct {
 	pages  []byte // whole pages; nil once closed
 	n      int
 	pinned bool
 }
 
-// AllocOptions says how to map a Block. The zero value is an ordinary one.
+// AllocOptions configures [AllocWith]. The zero value gives the behavior of [Alloc].
 type AllocOptions struct {
-	// HugePages asks for transparent huge pages, for blocks of 2 MiB and more on
-	// Linux. It is a wish that the system may ignore. Default: false.
+	// HugePages requests transparent huge pages on Linux for blocks of at least 2 MiB. The kernel
+	// may ignore the request.
 	HugePages bool
 }
 
-// Alloc returns a Block of n zero bytes, or an error if there is too little memory for them.
+// Alloc returns a Block of n zeroed bytes, or an error if not enough memory is available. The
+// caller must close the Block.
 func Alloc(n int) (*Block, error) { return AllocWith(n, AllocOptions{}) }
 
-// AllocWith returns a Block of n zero bytes, mapped as o says.
+// AllocWith is like [Alloc] with options.
 func AllocWith(n int, o AllocOptions) (*Block, error) {
 	page := os.Getpagesize()
 	if n < 0 || n > math.MaxInt-page {
-		return nil, fmt.Errorf("mem: block of %d bytes: size out of range", n)
+		return nil, fmt.Errorf("mem: allocate %d bytes: size out of range", n)
 	}
 	mapped := max(page, (n+page-1)/page*page)
 	if err := CheckAvailable(mapped); err != nil {
-		return nil, fmt.Errorf("mem: block of %v: %w", byteSize(n), err)
+		return nil, fmt.Errorf("mem: allocate %v: %w", byteSize(n), err)
 	}
 	pages, err := mapPages(mapped)
 	if err != nil {
-		return nil, fmt.Errorf("mem: map block of %v: %w; ask for less, or raise the limits on "+
+		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or raise the limits on "+
 			"address space (ulimit -v, vm.overcommit_memory)", byteSize(n), err)
 	}
 	if o.HugePages && mapped >= hugePage {
@@ -50,7 +50,7 @@ func AllocWith(n int, o AllocOptions) (*Block, error) {
 	return &Block{pages: pages, n: n}, nil
 }
 
-// Memory describes the block's n bytes. It is empty once the block is closed.
+// Memory returns the block's memory, or an empty Memory after Close.
 func (b *Block) Memory() Memory {
 	if b.pages == nil {
 		return Memory{}
@@ -62,11 +62,11 @@ func (b *Block) Memory() Memory {
 	return m
 }
 
-// Bytes returns the block's n bytes.
+// Bytes returns the block's memory as a slice, or nil after Close.
 func (b *Block) Bytes() []byte { return b.Memory().Bytes() }
 
-// Pin keeps the block's pages resident until Close and makes its Memory of kind
-// Pinned. The error names the limit that stands in the way and how to raise it.
+// Pin locks the block's pages in RAM (mlock) until Close. Afterward, Memory returns memory of kind
+// [Pinned]. The error gives the current limit and how to raise it.
 func (b *Block) Pin() error {
 	if b.pages == nil {
 		return errors.New("mem: pin block: already closed")
@@ -78,7 +78,7 @@ func (b *Block) Pin() error {
 	return nil
 }
 
-// Close gives the memory back to the system. A second Close is an error.
+// Close unmaps the block. It returns an error if the block is already closed.
 func (b *Block) Close() error {
 	if b.pages == nil {
 		return errors.New("mem: close block: already closed")

@@ -51,11 +51,11 @@ func TestAllocErrors(t *testing.T) {
 		assert.ErrorContains(t, err, "out of range", "Alloc(%d)", n)
 	}
 	if testenv.Race {
-		t.Skip("built with -race, blocks are Go memory, and running out of that is fatal")
+		t.Skip("with -race, blocks are on the Go heap, where running out of memory is fatal")
 	}
 	_, err := mem.Alloc(1 << 60)
 	require.Error(t, err, "a block of 2^60 bytes was mapped")
-	for _, want := range []string{"1073741824 GiB", "ask for less, or "} {
+	for _, want := range []string{"1073741824 GiB", "allocate less, or "} {
 		assert.ErrorContains(t, err, want)
 	}
 }
@@ -69,4 +69,4 @@ func TestPin(t *testing.T) {
 }
 
 // aligned reports whether m begins on a page boundary.
-func aligned(m mem.Memory) bool { return mem.Address(m)%uintptr(os.Getpagesize()) == 0 }
+func aligned(m mem.Memory) bool { return m.Address()%uintptr(os.Getpagesize()) == 0 }

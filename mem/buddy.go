@@ -2,21 +2,19 @@ package mem
 
 import "math/bits"
 
-// buddyAllocator divides a power of two of units into runs of a power of two by the
-// buddy system (Knowlton 1965): a free run is halved until it fits, and two
-// free halves of one run become that run again.
+// buddyAllocator is a binary buddy allocator (Knowlton, "A fast storage allocator", 1965). It
+// allocates runs of 1<<order units by splitting larger runs, and merges free buddies on release.
 //
-// It is a complete binary tree in an array: node 1 is all units, the halves of
-// node i are 2i and 2i+1, and the leaves are the units. Each node holds one more
-// than the order (the log2 of the units) of the largest free run within it, and
-// 0 when nothing within it is free. What lies below a run that is handed out is
-// not looked at and so stays as it was: free.
+// The state is a complete binary tree stored in an array: node 1 covers all units, the children of
+// node i are 2i and 2i+1, and each leaf is one unit. A node holds 1 plus the order of the largest
+// free run in its subtree, or 0 if there is no free run. The descendants of an allocated node are
+// never visited, so they remain marked as free.
 type buddyAllocator struct {
 	largest []uint8
-	order   int // of the whole
+	order   int // log2 of the total number of units
 }
 
-// newBuddyAllocator returns 1<<order free units.
+// newBuddyAllocator returns an allocator with 1<<order free units.
 func newBuddyAllocator(order int) buddyAllocator {
 	b := buddyAllocator{largest: make([]uint8, 2<<order), order: order}
 	for i := 1; i < len(b.largest); i++ {
@@ -25,7 +23,7 @@ func newBuddyAllocator(order int) buddyAllocator {
 	return b
 }
 
-// alloc hands out 1<<order units and returns the first.
+// alloc allocates a run of 1<<order units and returns the index of its first unit.
 func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	need := uint8(order + 1)
 	if order > b.order || b.largest[1] < need {
@@ -34,7 +32,7 @@ func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	i := 1
 	for range b.order - order {
 		left, right := b.largest[2*i], b.largest[2*i+1]
-		// Where both halves fit, the one with less to lose.
+		// If both children fit, choose the tighter fit to preserve large runs.
 		if i *= 2; left < need || right >= need && right < left {
 			i++
 		}
@@ -44,17 +42,17 @@ func (b *buddyAllocator) alloc(order int) (unit int, ok bool) {
 	return i<<order - 1<<b.order, true
 }
 
-// allFree says that all units are free.
+// allFree reports whether no units are allocated.
 func (b *buddyAllocator) allFree() bool { return int(b.largest[1]) == b.order+1 }
 
-// release takes back the run of 1<<order units that begins at unit.
+// release frees the run of 1<<order units that starts at unit.
 func (b *buddyAllocator) release(unit, order int) {
 	i := (1<<b.order + unit) >> order
 	b.largest[i] = uint8(order + 1)
 	b.update(i)
 }
 
-// update makes the nodes above i right after i has changed.
+// update recomputes the ancestors of node i.
 func (b *buddyAllocator) update(i int) {
 	for i > 1 {
 		i /= 2

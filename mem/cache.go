@@ -2,11 +2,11 @@ package mem
 
 import "sync"
 
-// defaultCacheSize is the LastCache of a machine that does not say it.
+// defaultCacheSize is assumed when the operating system does not report a cache size.
 const defaultCacheSize = 8 << 20
 
-// LastLevelCacheSize is the size in bytes of the processor's last-level cache: what processes write to less memory than that, others read without
-// a way through the memory.
+// LastLevelCacheSize returns the size in bytes of the CPU's last-level cache, or 8 MiB if it is
+// unknown.
 var LastLevelCacheSize = sync.OnceValue(func() int {
 	if n := lastLevelCacheSize(); n > 0 {
 		return n

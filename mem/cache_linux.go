@@ -5,7 +5,7 @@ import (
 	"os"
 )
 
-// lastLevelCacheSize asks the kernel; 0 if it does not say.
+// lastLevelCacheSize returns the size of the largest cache listed in sysfs, or 0.
 func lastLevelCacheSize() (size int) {
 	for level := 0; ; level++ {
 		text, err := os.ReadFile(fmt.Sprintf("/sys/devices/system/cpu/cpu0/cache/index%d/size", level))

@@ -8,5 +8,5 @@ import (
 
 func TestLastLevelCacheSize(t *testing.T) {
 	n := LastLevelCacheSize()
-	assert.True(t, n >= 64<<10 && n < 1<<36, "a last-level cache of %d bytes", n)
+	assert.True(t, n >= 64<<10 && n < 1<<36, "implausible last-level cache size: %d bytes", n)
 }

@@ -1,9 +1,8 @@
 package mem
 
-// Collapse puts the i-th piece of m that fills a huge page (2 MiB) into one, where
-// the system can: Linux from 6.1 on. The bytes stay what and where they are, also
-// for who uses them meanwhile; it takes about a millisecond. It is false when m has
-// no i-th such piece, or the system will not.
+// Collapse asks the kernel to back the i-th aligned 2 MiB range within m with a huge page
+// (MADV_COLLAPSE, Linux 6.1 or later). Addresses and contents do not change, so m may be in use.
+// The call takes about a millisecond. It returns false if m has no such range or the request fails.
 func (m Memory) Collapse(i int) bool {
 	if i < 0 || i >= len(m.b)/hugePage || m.Kind() == OnDevice {
 		return false

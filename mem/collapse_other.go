@@ -2,5 +2,5 @@
 
 package mem
 
-// collapse does nothing: the system offers no such advice.
+// collapse returns false because only Linux has MADV_COLLAPSE.
 func collapse([]byte) bool { return false }

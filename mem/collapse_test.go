@@ -6,7 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// TestCollapse: the bytes stay, and only pieces within the range are moved.
+// TestCollapse checks that Collapse preserves the contents and stays within the range.
 func TestCollapse(t *testing.T) {
 	const huge = 2 << 20
 	b := make([]byte, 3*huge)
@@ -14,20 +14,20 @@ func TestCollapse(t *testing.T) {
 		b[i] = byte(i / 4099)
 	}
 	m := mem.Bytes(b[1 : len(b)-1])
-	moved := 0
-	for m.Collapse(moved) {
-		moved++
+	collapsed := 0
+	for m.Collapse(collapsed) {
+		collapsed++
 	}
-	if moved > 2 { // three do not fit where the first begins within one
-		t.Errorf("moved %d huge pages of %d bytes", moved, m.Len())
+	if collapsed > 2 { // m is shorter than three huge pages
+		t.Errorf("collapsed %d huge pages in %d bytes", collapsed, m.Len())
 	}
 	for _, i := range []int{-1, 3, 1 << 30} {
 		if m.Collapse(i) {
-			t.Errorf("moved piece %d", i)
+			t.Errorf("Collapse(%d) = true, want false", i)
 		}
 	}
 	if (mem.Memory{}).Collapse(0) || m.Slice(0, 100).Collapse(0) {
-		t.Error("moved what fills no huge page")
+		t.Error("collapsed a range smaller than a huge page")
 	}
 	for i := range b {
 		if b[i] != byte(i/4099) {

@@ -1,14 +1,9 @@
-// Package mem says where bytes are and owns the ones that the library itself
-// needs.
+// Package mem describes host and device buffers and allocates memory outside the Go heap.
 //
-//   - A [Memory] describes a range of bytes and the [Kind] of place it lies in.
-//     It is a value and owns nothing.
-//   - A [Block] owns page-aligned memory outside the Go heap.
-//   - A [Pool] divides a bounded number of such blocks, its slabs, into slots
-//     of a power of two and hands them out again and again. It pins them where
-//     the system allows it.
+//   - A [Memory] is a non-owning view of a byte range in host or device memory.
+//   - A [Block] owns a page-aligned allocation.
+//   - A [Pool] hands out reusable slots from a bounded set of blocks, which it pins if possible.
 //
-// Bytes outside the Go heap are invisible to the race detector. Built with
-// -race, and on systems other than Linux and macOS, blocks therefore are
-// ordinary Go memory, and whoever touches a slot that it does not own is found.
+// The race detector cannot see memory outside the Go heap, so builds with -race allocate blocks on
+// the Go heap instead. So do builds for systems other than Linux and macOS.
 package mem

@@ -29,7 +29,7 @@ func ExamplePool() {
 	fmt.Println(pool.Close())
 	// Output:
 	// 100000 bytes, taking 131072
-	// mem: close pool: 1 slots of together 128 KiB are still out; release them first
+	// mem: close pool: 1 slots (128 KiB) are still in use; release them first
 	// <nil>
 }
 

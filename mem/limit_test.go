@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// lowerMemlock makes the system refuse to pin more than n bytes, or skips.
+// lowerMemlock lowers RLIMIT_MEMLOCK to n bytes. It skips the test if the limit is not enforced.
 func lowerMemlock(t *testing.T, n uint64) {
 	t.Helper()
 	var old unix.Rlimit
@@ -40,9 +40,9 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 	assert.Equal(t, mem.Host, s.Memory().Kind())
 	st := p.Stats()
 	if st.Pinned != 0 || st.Mapped == 0 || st.PinError == nil {
-		t.Fatalf("stats %+v, want nothing pinned and why", st)
+		t.Fatalf("stats %+v, want nothing pinned and a PinError", st)
 	}
-	for _, want := range []string{"4 MiB", "RLIMIT_MEMLOCK allows this process 64 KiB", "limits.conf", "LimitMEMLOCK", "--ulimit memlock"} {
+	for _, want := range []string{"4 MiB", "RLIMIT_MEMLOCK is 64 KiB", "limits.conf", "LimitMEMLOCK", "--ulimit memlock"} {
 		assert.ErrorContains(t, st.PinError, want, "PinError")
 	}
 	s.Release()
@@ -53,10 +53,10 @@ func TestPinAlwaysFails(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinAlways})
 	if _, err := p.Get(100); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
-		t.Errorf("Get: %v, want the system's refusal", err)
+		t.Errorf("Get: %v, want ENOMEM or EAGAIN", err)
 	}
 	if st := p.Stats(); st.Mapped != 0 || st.Slots != 0 {
-		t.Errorf("stats %+v after a refusal, want nothing mapped", st)
+		t.Errorf("stats %+v after a failed Get, want nothing mapped", st)
 	}
 	assert.NoError(t, p.Close())
 }

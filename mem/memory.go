@@ -2,17 +2,16 @@ package mem
 
 import "fmt"
 
-// Kind says which processor can address a Memory, and so which transports can
-// send from it without staging.
+// Kind is the location of a [Memory]. It determines which transports can send from the memory
+// without staging.
 type Kind uint8
 
 const (
-	// Host is ordinary process memory: Go heap, C heap or an anonymous mapping.
+	// Host is pageable host memory: the Go heap, the C heap or a mapping.
 	Host Kind = iota
-	// Pinned is process memory whose pages the kernel was told to keep resident
-	// (mlock). Everything that takes Host takes Pinned.
+	// Pinned is host memory that is locked in RAM (mlock). It is accepted wherever Host is.
 	Pinned
-	// OnDevice is memory of a [Device]: the host's processors cannot address it.
+	// OnDevice is the memory of a [Device], which the CPU cannot access.
 	OnDevice
 )
 
@@ -29,16 +28,15 @@ func (k Kind) String() string {
 	return fmt.Sprintf("mem.Kind(%d)", uint8(k))
 }
 
-// Memory is a contiguous range of bytes and the Kind of place it lies in. It is
-// a value: copying it copies the description, never the bytes. The zero Memory
-// is empty host memory. Memory does not own what it describes.
+// Memory is a view of a contiguous byte range in host or device memory. It does not own the bytes,
+// and copying a Memory does not copy them. The zero value is empty host memory.
 type Memory struct {
-	b   []byte    // of a device: its addresses, which nobody here may touch
-	loc *location // nil: ordinary host memory
+	b   []byte    // must not be dereferenced for device memory
+	loc *location // nil for kind Host
 }
 
-// location is where a Memory lies. A pointer to it keeps Memory small: collectives of a few
-// bytes copy several.
+// location holds the kind and device of a Memory. It is stored by pointer to keep Memory cheap to
+// copy, which matters for small collectives.
 type location struct {
 	kind   Kind
 	device Device
@@ -46,27 +44,27 @@ type location struct {
 
 var pinned = &location{kind: Pinned}
 
-// Device is a processor with memory of its own, such as a GPU. What it can do is said
-// elsewhere; here it only says whose memory something is. It is comparable.
+// Device identifies an accelerator with its own memory, such as a GPU. Implementations must be
+// comparable. The interface reduce.Device adds the operations.
 type Device interface {
-	// String is the device's name, as in "cuda:0".
+	// String returns the device's name, such as "cuda:0".
 	String() string
 }
 
-// DMABufExporter is a Device whose memory others of the machine can be given, such as network cards.
+// DMABufExporter is a Device whose memory can be made accessible to other devices, such as NICs.
 type DMABufExporter interface {
 	Device
-	// ExportDMABuf returns the descriptor of a DMA-BUF (Linux's name for memory that devices share)
-	// that holds m, and the byte at which m begins there. The caller closes it. Without one, -1,
-	// m's addresses may still be registered like the host's, if a module of the kernel
-	// translates them. The error says why there is no way.
+	// ExportDMABuf returns the file descriptor of a Linux DMA-BUF that contains m, and m's byte
+	// offset in it. The caller must close the descriptor. If fd is -1, DMA-BUF is unavailable, but
+	// a peer-memory kernel module may still allow m to be registered by address. An error means
+	// that neither method can be used.
 	ExportDMABuf(m Memory) (fd, off int, err error)
 }
 
-// Bytes describes b as host memory. The bytes stay the caller's.
+// Bytes returns a view of b as host memory, without copying.
 func Bytes(b []byte) Memory { return Memory{b: b} }
 
-// Bytes returns the range as a slice without copying; nil for memory of a Device.
+// Bytes returns m as a slice, without copying. It returns nil for device memory.
 func (m Memory) Bytes() []byte {
 	if m.loc != nil && m.loc.kind == OnDevice {
 		return nil
@@ -74,7 +72,7 @@ func (m Memory) Bytes() []byte {
 	return m.b
 }
 
-// Device is whose memory m is; nil for the host's.
+// Device returns the device that holds m, or nil for host memory.
 func (m Memory) Device() Device {
 	if m.loc == nil {
 		return nil
@@ -82,10 +80,10 @@ func (m Memory) Device() Device {
 	return m.loc.device
 }
 
-// Len is the length of the range in bytes.
+// Len returns the length of m in bytes.
 func (m Memory) Len() int { return len(m.b) }
 
-// Kind says where the range lies.
+// Kind returns the location of m.
 func (m Memory) Kind() Kind {
 	if m.loc == nil {
 		return Host
@@ -93,8 +91,8 @@ func (m Memory) Kind() Kind {
 	return m.loc.kind
 }
 
-// Slice returns the n bytes of m that start at off. Like slicing a Go slice it
-// panics when the range does not lie within m.
+// Slice returns the n bytes of m that start at off. Like a slice expression, it panics if the range
+// is out of bounds.
 func (m Memory) Slice(off, n int) Memory {
 	return Memory{b: m.b[off : off+n : off+n], loc: m.loc}
 }

@@ -42,13 +42,13 @@ func TestOfAndSliceOfAreInverse(t *testing.T) {
 	y := mem.SliceOf[float64](m.Bytes())
 	y[1] = 7
 	if len(y) != 3 || x[1] != 7 {
-		t.Errorf("SliceOf(Of(x)) = %v beside x = %v, want a view of x", y, x)
+		t.Errorf("SliceOf(Of(x)) = %v with x = %v, want a view of x", y, x)
 	}
 	if got := mem.SliceOf[float64](make([]byte, 15)); len(got) != 1 {
 		t.Errorf("15 bytes hold %d float64, want 1", len(got))
 	}
 	if mem.Of([]int32(nil)).Len() != 0 || mem.SliceOf[int32](make([]byte, 3)) != nil {
-		t.Error("nothing is not empty")
+		t.Error("a view of zero elements is not empty")
 	}
 }
 

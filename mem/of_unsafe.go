@@ -2,9 +2,7 @@ package mem
 
 import "unsafe"
 
-// Of describes the elements of s as host memory, in this machine's byte order.
-// The elements stay the caller's. T must hold no pointers; the collectives'
-// element types do not.
+// Of returns a view of the bytes of s as host memory, without copying. T must not contain pointers.
 func Of[T any](s []T) Memory {
 	if len(s) == 0 {
 		return Memory{}
@@ -12,7 +10,7 @@ func Of[T any](s []T) Memory {
 	return Bytes(unsafe.Slice((*byte)(unsafe.Pointer(&s[0])), len(s)*int(unsafe.Sizeof(s[0]))))
 }
 
-// At describes n bytes of d's memory, from address on. They stay the caller's.
+// At returns a view of n bytes of d's memory starting at address. The caller retains ownership.
 func At(d Device, address uintptr, n int) Memory {
 	m := Memory{loc: &location{OnDevice, d}}
 	if n > 0 {
@@ -33,12 +31,12 @@ func SliceOf[T any](b []byte) []T {
 	return unsafe.Slice((*T)(unsafe.Pointer(&b[0])), n)
 }
 
-// Address is the virtual address of m's first byte, 0 when m is empty. It keeps the
-// memory neither alive nor where it is.
+// Address returns the virtual address of m's first byte, or 0 for the zero Memory. Holding the
+// address does not keep the memory alive or prevent it from moving.
 func (m Memory) Address() uintptr { return uintptr(unsafe.Pointer(unsafe.SliceData(m.b))) }
 
-// Contains reports whether inner lies wholly within outer, and at which byte
-// offset.
+// Contains reports whether inner is non-empty and lies entirely within outer. If so, it also
+// returns inner's byte offset.
 func Contains(outer, inner Memory) (off int, ok bool) {
 	if len(inner.b) == 0 || len(outer.b) == 0 {
 		return 0, false

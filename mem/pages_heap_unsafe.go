@@ -8,8 +8,8 @@ import (
 	"unsafe"
 )
 
-// mapPages returns n zero bytes of the Go heap that begin on a page boundary.
-// The collector does not move what it allocated, so they stay there.
+// mapPages returns n zeroed, page-aligned bytes from the Go heap. They stay aligned because the
+// garbage collector does not move heap objects.
 func mapPages(n int) ([]byte, error) {
 	page := os.Getpagesize()
 	b := make([]byte, n+page)
@@ -20,10 +20,10 @@ func mapPages(n int) ([]byte, error) {
 // unmapPages leaves pages to the garbage collector.
 func unmapPages([]byte) error { return nil }
 
-// pinPages answers that the Go heap stays unpinned.
+// pinPages returns an error because the Go heap is never pinned.
 func pinPages([]byte) error {
 	return errors.New("mem: this build keeps blocks in the Go heap, where they cannot be pinned")
 }
 
-// adviseHuge does nothing: the Go runtime decides about its own heap.
+// adviseHuge does nothing because the Go runtime manages huge pages for its heap.
 func adviseHuge([]byte) {}

@@ -8,33 +8,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mapPages returns n zero bytes, n being whole pages.
+// mapPages maps n zeroed bytes. n must be a multiple of the page size.
 func mapPages(n int) ([]byte, error) {
 	return unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 }
 
-// unmapPages gives back what mapPages returned and unpins it.
+// unmapPages unmaps, and thereby unpins, memory from mapPages.
 func unmapPages(pages []byte) error { return unix.Munmap(pages) }
 
-// pinPages makes pages resident for as long as they are mapped.
+// pinPages locks pages in RAM until they are unmapped.
 func pinPages(pages []byte) error {
 	err := unix.Mlock(pages)
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("mem: mlock of %v: %w; RLIMIT_MEMLOCK allows this process %s; raise it with memlock in "+
+	return fmt.Errorf("mem: mlock of %v: %w; RLIMIT_MEMLOCK is %s; raise it with memlock in "+
 		"/etc/security/limits.conf, LimitMEMLOCK= in the systemd unit, or --ulimit memlock=-1 for a container",
 		byteSize(len(pages)), err, memlockLimit())
 }
 
-// memlockLimit is the soft limit on locked memory, in words.
+// memlockLimit formats the soft RLIMIT_MEMLOCK for an error message.
 func memlockLimit() string {
 	var r unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &r); err != nil {
-		return "an unknown size"
+		return "unknown"
 	}
 	if r.Cur > 1<<62 {
-		return "any size"
+		return "unlimited"
 	}
 	return byteSize(r.Cur).String()
 }

@@ -10,50 +10,50 @@ import (
 )
 
 const (
-	// MaxSlot is the largest slot that a Pool hands out, in bytes. It is also
-	// the size of the largest slabs.
+	// MaxSlot is the maximum size of a slot, and of a slab, in bytes.
 	MaxSlot = 4 << 20
-	// slotsPerSlab is how many slots fit into a slab that is mapped for one, if that is not too large:
-	// who needs a byte does not wait for 4 MiB to be pinned.
+	// slotsPerSlab sizes a new slab relative to the requested slot, so that a small request does
+	// not wait for 4 MiB to be pinned.
 	slotsPerSlab = 16
-	// DefaultPoolLimit is the limit of a Pool that was given none, in bytes.
+	// DefaultPoolLimit is the default for PoolConfig.Limit, in bytes.
 	DefaultPoolLimit = 64 << 20
 )
 
-// ErrPoolExhausted says that a slot would take a Pool beyond its limit. The
-// error around it names the limit, the use and the remedy.
+// ErrPoolExhausted is wrapped by the error from [Pool.Get] when a request would exceed the pool's
+// limit.
 var ErrPoolExhausted = errors.New("pool exhausted")
 
-// Pinning says what a Pool does about the residence of its pages.
+// Pinning is a Pool's policy for locking its memory in RAM.
 type Pinning uint8
 
 const (
-	// PinIfAllowed pins what the system allows and carries on unpinned
-	// otherwise; Stats says how much and why not.
+	// PinIfAllowed pins memory if possible and otherwise falls back to pageable memory.
+	// Stats.PinError reports the cause of a fallback.
 	PinIfAllowed Pinning = iota
-	// PinAlways makes Get fail where pages cannot be pinned.
+	// PinAlways makes Get fail if memory cannot be pinned.
 	PinAlways
-	// PinNever leaves pages to the system.
+	// PinNever uses pageable memory.
 	PinNever
 )
 
-// PoolConfig says how much memory a Pool may take. The zero value works.
+// PoolConfig configures a [Pool]. The zero value selects the defaults.
 type PoolConfig struct {
-	// Limit is the most memory that the pool ever maps, in bytes. Default: 64 MiB.
+	// Limit is the maximum number of bytes that the pool maps. The default is 64 MiB.
 	Limit int
-	// Pin says whether slots are pinned. Default: where the system allows it.
+	// Pin is the pinning policy. The default is PinIfAllowed.
 	Pin Pinning
 }
 
-// Pool hands out page-aligned slots outside the Go heap. Slots are powers of
-// two, from one page to MaxSlot, carved out of slabs that stay mapped until
-// Close, or until the limit is reached and nobody uses them. Get and Release allocate nothing except when Get maps a new slab.
+// Pool allocates page-aligned slots outside the Go heap. Sizes are rounded up to a power of two
+// between one page and [MaxSlot]. Slots are carved from larger blocks, called slabs, which stay
+// mapped until Close; unused slabs are unmapped earlier if the pool reaches its limit. Get and
+// Release do not allocate, except when Get maps a new slab.
 //
-// Any goroutine may use a Pool: a mutex guards it, so take slots when an
-// operation is set up, not per message.
+// A Pool is safe for concurrent use. Each call takes a mutex, so get slots when setting up an
+// operation, not for each message.
 type Pool struct {
 	config PoolConfig
-	unit   int // bytes in the smallest slot: a page
+	unit   int // size of the smallest slot: one page
 
 	mu     sync.Mutex
 	slabs  []*slab
@@ -69,11 +69,10 @@ func NewPool(c PoolConfig) *Pool {
 	return &Pool{config: c, unit: os.Getpagesize(), stats: Stats{Limit: c.Limit}}
 }
 
-// Get returns a slot of n bytes, which may be 0 and at most MaxSlot. The caller
-// releases it.
+// Get returns a slot of n bytes, where 0 <= n <= MaxSlot. The caller must release it.
 func (p *Pool) Get(n int) (*Slot, error) {
 	if n < 0 || n > MaxSlot {
-		return nil, fmt.Errorf("mem: slot of %d bytes: a slot has 0 to %d; use Alloc for more", n, MaxSlot)
+		return nil, fmt.Errorf("mem: get slot: size is %d bytes, want 0 to %d; use Alloc for larger buffers", n, MaxSlot)
 	}
 	order := p.order(n)
 	p.mu.Lock()
@@ -96,12 +95,12 @@ func (p *Pool) Get(n int) (*Slot, error) {
 	return slot, nil
 }
 
-// order is the log2 of the units that a slot of n bytes takes.
+// order returns log2 of the number of units that a slot of n bytes occupies.
 func (p *Pool) order(n int) int {
 	return bits.Len(uint((max(n, 1) - 1) / p.unit))
 }
 
-// grow maps one more slab, in which a slot of unit<<order bytes fits.
+// grow maps a new slab that can hold a slot of unit<<order bytes.
 func (p *Pool) grow(n, order int) (*slab, error) {
 	slot := p.unit << order
 	if p.config.Limit-p.stats.Mapped < slot {
@@ -127,7 +126,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	return s, nil
 }
 
-// trim unmaps slabs of which no slot is out: others of another size may need the room.
+// trim unmaps unused slabs to free capacity for a slab of a different size.
 func (p *Pool) trim() {
 	p.slabs = slices.DeleteFunc(p.slabs, func(s *slab) bool {
 		n, pinned := s.memory.Len(), s.memory.Kind() == Pinned
@@ -142,7 +141,7 @@ func (p *Pool) trim() {
 	})
 }
 
-// pin pins b as the configuration says; its error is the pool's refusal.
+// pin applies the pinning policy to b. It returns an error only for PinAlways.
 func (p *Pool) pin(b *Block) error {
 	if p.config.Pin == PinNever {
 		return nil
@@ -158,7 +157,7 @@ func (p *Pool) pin(b *Block) error {
 	return nil
 }
 
-// release takes slot back.
+// release returns slot to the pool.
 func (p *Pool) release(slot *Slot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -167,15 +166,15 @@ func (p *Pool) release(slot *Slot) {
 	p.stats.recordRelease(p.unit << slot.order)
 }
 
-// Stats says how the pool stands.
+// Stats returns a snapshot of the pool's usage.
 func (p *Pool) Stats() Stats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.stats
 }
 
-// Close unmaps all slabs. It fails, and changes nothing, while slots are out;
-// registrations of slabs must have ended before.
+// Close unmaps all slabs. If any slot is in use, it returns an error and leaves the pool open. The
+// caller must first deregister any slabs that it registered with a transport or device.
 func (p *Pool) Close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -183,7 +182,7 @@ func (p *Pool) Close() error {
 		return errors.New("mem: close pool: already closed")
 	}
 	if p.stats.Slots > 0 {
-		return fmt.Errorf("mem: close pool: %d slots of together %v are still out; release them first",
+		return fmt.Errorf("mem: close pool: %d slots (%v) are still in use; release them first",
 			p.stats.Slots, byteSize(p.stats.InUse))
 	}
 	var err error

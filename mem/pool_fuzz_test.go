@@ -10,9 +10,9 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// FuzzPool plays a script of one byte per step: odd bytes release a slot, even
-// ones get one. Live slots never share a byte and keep what was written to
-// them, the books are right at each step, and in the end all memory is whole.
+// FuzzPool runs a script in which odd bytes release a slot and even bytes get one. It checks that
+// live slots never overlap and keep their contents, that the statistics are consistent, and that
+// all free memory is merged at the end.
 func FuzzPool(f *testing.F) {
 	rng := testenv.Rand(f)
 	for range 20 {
@@ -25,7 +25,7 @@ func FuzzPool(f *testing.F) {
 	f.Fuzz(playScript)
 }
 
-// held is a slot that the script holds, and the byte it is filled with.
+// held is a live slot and the marker written to its first and last byte.
 type held struct {
 	slot *mem.Slot
 	mark byte
@@ -54,7 +54,7 @@ func playScript(t *testing.T, script []byte) {
 	for _, h := range live {
 		h.release(t)
 	}
-	get(t, p, mem.MaxSlot).Release() // all halves are whole again
+	get(t, p, mem.MaxSlot).Release() // succeeds only if the buddies were merged
 	assert.NoError(t, p.Close())
 }
 
@@ -63,7 +63,7 @@ func scriptSize(b byte, i int) int {
 	return min(mem.MaxSlot, 1<<(b/2%23)+i*31)
 }
 
-// hold checks that s is apart from all of live, and marks its ends.
+// hold checks that s overlaps no live slot and marks its first and last byte.
 func hold(t *testing.T, live []held, s *mem.Slot, mark byte) held {
 	for _, l := range live {
 		if mem.Overlap(l.slot.Memory(), s.Memory()) {
@@ -76,11 +76,11 @@ func hold(t *testing.T, live []held, s *mem.Slot, mark byte) held {
 	return held{s, mark}
 }
 
-// release releases the slot after a look at its marks.
+// release checks the slot's markers and releases it.
 func (h held) release(t *testing.T) {
 	b := h.slot.Bytes()
 	if b[0] != h.mark || b[len(b)-1] != h.mark {
-		t.Fatalf("slot [%d,+%d) lost what was written to it", h.slot.Offset(), len(b))
+		t.Fatalf("slot [%d,+%d) was overwritten", h.slot.Offset(), len(b))
 	}
 	h.slot.Release()
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// get takes a slot or ends the test.
+// get returns a slot of n bytes or fails the test.
 func get(t testing.TB, p *mem.Pool, n int) *mem.Slot {
 	t.Helper()
 	s, err := p.Get(n)
@@ -34,12 +34,13 @@ func TestSlotSize(t *testing.T) {
 		}
 		if n > 0 {
 			if off, ok := mem.Contains(s.Slab(), s.Memory()); !ok || off != s.Offset() || !aligned(s.Memory()) {
-				t.Errorf("slot of %d: at %d (%v) of its slab, Offset says %d", n, off, ok, s.Offset())
+				t.Errorf("slot of %d: Contains = %d, %v; Offset = %d", n, off, ok, s.Offset())
 			}
 		}
 		s.Release()
 	}
-	if st := p.Stats(); st.InUse != 0 || st.Slots != 0 || st.Peak != mem.MaxSlot || st.Mapped < mem.MaxSlot || st.Mapped > 2*mem.MaxSlot {
+	if st := p.Stats(); st.InUse != 0 || st.Slots != 0 || st.Peak != mem.MaxSlot ||
+		st.Mapped < mem.MaxSlot || st.Mapped > 2*mem.MaxSlot {
 		t.Errorf("stats at the end: %+v", st)
 	}
 }
@@ -54,7 +55,7 @@ func TestGetRejectsInvalidSizes(t *testing.T) {
 }
 
 func TestLimit(t *testing.T) {
-	const limit = 5 << 20 // a whole slab, and a part of one
+	const limit = 5 << 20 // one full-size slab and a smaller one
 	p := mem.NewPool(mem.PoolConfig{Limit: limit, Pin: mem.PinNever})
 	var slots []*mem.Slot
 	for range 5 {
@@ -71,7 +72,7 @@ func TestLimit(t *testing.T) {
 	for _, s := range slots {
 		s.Release()
 	}
-	get(t, p, mem.MaxSlot).Release() // the halves have become whole again
+	get(t, p, mem.MaxSlot).Release() // succeeds only if the buddies were merged
 	assert.NoError(t, p.Close())
 }
 
@@ -84,7 +85,7 @@ func TestGetAvoidsFragmentation(t *testing.T) {
 	for _, i := range []int{0, 1, 3} {
 		quarters[i].Release()
 	}
-	get(t, p, mem.MaxSlot/4) // from the half that is broken already
+	get(t, p, mem.MaxSlot/4) // must come from the half that is already split
 	get(t, p, mem.MaxSlot/2)
 }
 
@@ -94,7 +95,7 @@ func TestZeroConfigTriesToPin(t *testing.T) {
 	st := p.Stats()
 	assert.Equal(t, mem.DefaultPoolLimit, st.Limit)
 	if pinned := s.Memory().Kind() == mem.Pinned; pinned != (st.Pinned == st.Mapped) || pinned != (st.PinError == nil) {
-		t.Errorf("slot is %v memory beside %+v", s.Memory().Kind(), st)
+		t.Errorf("slot kind %v is inconsistent with stats %+v", s.Memory().Kind(), st)
 	}
 }
 
@@ -112,21 +113,21 @@ func TestMisusePanics(t *testing.T) {
 		assert.Panics(t, misuse, "%s after Release did not panic", name)
 	}
 	if st := p.Stats(); st.Slots != 0 || st.InUse != 0 {
-		t.Errorf("misuse changed the books: %+v", st)
+		t.Errorf("misuse changed the statistics: %+v", st)
 	}
 }
 
 func TestPoolCloseReportsLeaks(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	a, b := get(t, p, 1), get(t, p, 1<<20)
-	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots out")
-	a.Bytes()[0] = 1 // still there
+	assert.ErrorContains(t, p.Close(), "2 slots", "Close with two slots in use")
+	a.Bytes()[0] = 1 // still mapped
 	a.Release()
 	b.Release()
 	assert.NoError(t, p.Close())
 	assert.Error(t, p.Close(), "the second Close returned nil")
 	_, err := p.Get(1)
-	assert.Error(t, err, "a closed pool gave a slot")
+	assert.Error(t, err, "Get succeeded after Close")
 }
 
 func TestGetAndReleaseDoNotAllocate(t *testing.T) {
@@ -164,8 +165,8 @@ func TestPoolConcurrentUse(t *testing.T) {
 	assert.NoError(t, p.Close())
 }
 
-// fillAndCheck writes v everywhere and returns the first place where something
-// else is then found, or -1.
+// fillAndCheck fills b with v and returns the index of the first byte that reads back differently,
+// or -1.
 func fillAndCheck(b []byte, v byte) int {
 	for i := range b {
 		b[i] = v

@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-// availability is how much memory this process can still be given.
+// availability describes how much more memory this process can allocate.
 type availability struct {
 	left  int    // bytes, without swapping
-	limit string // what sets the limit, for people
-	fix   string // how to raise it
+	limit string // description of the tightest limit, for error messages
+	fix   string // how to raise that limit
 }
 
-// availableCache is memory that was left a moment ago. To ask the system costs more than to make a small group of ranks.
+// availableCache caches the amount of available memory, because reading it from the operating
+// system takes longer than creating a small group.
 type availableCache struct {
 	mu   sync.Mutex
 	left int
@@ -23,7 +24,7 @@ type availableCache struct {
 
 var lastAvailable availableCache
 
-// reserve says that n bytes are so little of what was left that nobody needs to ask again.
+// reserve deducts n bytes and returns true if the cached value is recent and much larger than n.
 func (s *availableCache) reserve(n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,10 +41,11 @@ func (s *availableCache) update(left int) {
 	s.left, s.when = left, time.Now()
 }
 
-// CheckAvailable returns an error that wraps ENOMEM if this process cannot be given n more bytes: the
-// machine, or a container or cgroup that holds the process, has less. The error names the limit. Ask
-// before memory is touched: a system that has promised more than it has ends processes instead of
-// refusing. Where the limits are not known, CheckRoom returns nil.
+// CheckAvailable returns an error that wraps ENOMEM and names the limit if the host or one of the
+// process's cgroups has fewer than n bytes available. It returns nil if the limits are unknown.
+//
+// Call it before touching new memory: with overcommit, the allocation itself succeeds and the OOM
+// killer ends the process later.
 func CheckAvailable(n int) error {
 	if lastAvailable.reserve(n) {
 		return nil
@@ -53,6 +55,7 @@ func CheckAvailable(n int) error {
 		lastAvailable.update(r.left - n)
 		return nil
 	}
-	// What is left is said in whole MiB.
-	return fmt.Errorf("%w: %v are asked for, and %v are left of %s; ask for less, or %s", syscall.ENOMEM, byteSize(n), byteSize(r.left>>20<<20), r.limit, r.fix)
+	left := byteSize(r.left >> 20 << 20) // whole MiB
+	return fmt.Errorf("%w: requested %v, but only %v is left of %s; allocate less, or %s",
+		syscall.ENOMEM, byteSize(n), left, r.limit, r.fix)
 }

@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// available is the least that the machine and the process's cgroups have left.
+// available returns the minimum of the memory available on the host and in the process's cgroups.
 func available() (r availability, known bool) { return availableUnder("/") }
 
-// availableUnder is roomHere, with the system's files below root.
+// availableUnder is like available but reads /proc and /sys under root.
 func availableUnder(root string) (r availability, known bool) {
 	r.left = math.MaxInt
 	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
-		r = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "end other programs"}
+		r = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "stop other processes"}
 	}
 	for _, h := range hierarchies(root) {
 		for dir := h.dir; len(dir) >= len(h.top); dir = filepath.Dir(dir) {
@@ -28,19 +28,18 @@ func availableUnder(root string) (r availability, known bool) {
 	return r, r.limit != ""
 }
 
-// hierarchy is a tree of cgroups that limits memory, and where this process is in it. All levels'
-// limits hold.
+// hierarchy is a mounted cgroup hierarchy. The limits of the process's cgroup and of all its
+// ancestors apply.
 type hierarchy struct {
 	*layout
-	root     string // before the names that people know
-	top, dir string
+	root     string // path prefix for tests, omitted from messages
+	top, dir string // the mount point and the process's cgroup
 }
 
-// layout is how a version of cgroups names its files. Memory that caches files counts as used,
-// though the system gives it back when asked for.
+// layout holds the file names of one cgroup version.
 type layout struct {
 	limit, used string
-	cached      []string // in memory.stat
+	cached      []string // keys in memory.stat that count as used but are reclaimable
 }
 
 var (
@@ -48,13 +47,13 @@ var (
 	cgroup2 = layout{"memory.max", "memory.current", []string{"active_file", "inactive_file", "slab_reclaimable"}}
 )
 
-// hierarchies finds the trees in which this process is. A container may see no more of one than
-// its own part, by another path than the process is said to have.
+// hierarchies returns the cgroup hierarchies that can limit this process's memory. A container may
+// mount only a subtree, so paths from /proc/self/cgroup are resolved against the mount's root.
 func hierarchies(root string) (hs []hierarchy) {
 	groups, _ := os.ReadFile(filepath.Join(root, "proc/self/cgroup"))
 	mounts, _ := os.ReadFile(filepath.Join(root, "proc/self/mountinfo"))
 	for line := range strings.Lines(string(mounts)) {
-		// 35 31 0:32 /what/of/it /where rw,relatime - cgroup cgroup rw,memory
+		// 35 31 0:32 /root /mountpoint rw,relatime - cgroup cgroup rw,memory
 		before, after, _ := strings.Cut(line, " - ")
 		mount, kind := strings.Fields(before), strings.Fields(after)
 		if len(mount) < 5 || len(kind) < 3 {
@@ -78,7 +77,7 @@ func hierarchies(root string) (hs []hierarchy) {
 	return hs
 }
 
-// cgroupPath finds this process's group in /proc/self/cgroup.
+// cgroupPath returns the process's cgroup, given the contents of /proc/self/cgroup.
 func (l *layout) cgroupPath(groups string) string {
 	for line := range strings.Lines(groups) { // 4:memory:/group, or 0::/group
 		f := strings.SplitN(strings.TrimSpace(line), ":", 3)
@@ -89,12 +88,12 @@ func (l *layout) cgroupPath(groups string) string {
 	return "/"
 }
 
-// available is what a level has left; ok is false where it has no limit.
+// available returns the memory available in the cgroup at dir. ok is false if it has no limit.
 func (h *hierarchy) available(dir string) (r availability, ok bool) {
 	file := filepath.Join(dir, h.limit)
 	limit, limited := readNumber(file, "")
 	used, known := readNumber(filepath.Join(dir, h.used), "")
-	if !limited || !known || uint64(limit) > 1<<60 { // version 1 writes a large number for none
+	if !limited || !known || uint64(limit) > 1<<60 { // cgroup v1 reports no limit as a huge value
 		return r, false
 	}
 	for _, name := range h.cached {
@@ -106,7 +105,7 @@ func (h *hierarchy) available(dir string) (r availability, ok bool) {
 		"raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)"}, true
 }
 
-// readNumber reads the number that follows label at the beginning of a line of a file.
+// readNumber returns the number after label on the first line of file that starts with label.
 func readNumber(file, label string) (n int, ok bool) {
 	text, err := os.ReadFile(file)
 	if err != nil {

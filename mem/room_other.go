@@ -2,5 +2,5 @@
 
 package mem
 
-// available does not know.
+// available reports that the limits are unknown on this system.
 func available() (r availability, known bool) { return availability{}, false }

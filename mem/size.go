@@ -2,10 +2,10 @@ package mem
 
 import "fmt"
 
-// byteSize is a number of bytes that prints in the largest unit that divides it.
+// byteSize is a byte count that prints in the largest unit that divides it.
 type byteSize int
 
-// String returns s as in "64 MiB" or "1000 bytes".
+// String returns a string such as "64 MiB" or "1000 bytes".
 func (s byteSize) String() string {
 	switch {
 	case s != 0 && s%(1<<30) == 0:

@@ -2,7 +2,7 @@ package mem
 
 import "math/bits"
 
-// slab is one block of a pool, divided into units of a page. Its pool owns it.
+// slab is a block owned by a pool and divided into page-sized units.
 type slab struct {
 	pool   *Pool
 	block  *Block
@@ -12,7 +12,7 @@ type slab struct {
 	slots  []Slot // slots[i] is the slot that begins at unit i
 }
 
-// newSlab maps n bytes, unit times a power of two, for p.
+// newSlab maps a slab of n bytes for p. n must be unit times a power of two.
 func newSlab(p *Pool, n, unit int) (*slab, error) {
 	block, err := AllocWith(n, AllocOptions{HugePages: true})
 	if err != nil {
@@ -27,7 +27,7 @@ func newSlab(p *Pool, n, unit int) (*slab, error) {
 	return s, nil
 }
 
-// alloc returns a slot of unit<<order bytes of which the holder sees n, or nil.
+// alloc returns a slot of length n that occupies unit<<order bytes, or nil if it does not fit.
 func (s *slab) alloc(n, order int) *Slot {
 	i, ok := s.free.alloc(order)
 	if !ok {
@@ -38,7 +38,7 @@ func (s *slab) alloc(n, order int) *Slot {
 	return slot
 }
 
-// release takes slot back.
+// release returns slot to the slab.
 func (s *slab) release(slot *Slot) {
 	slot.inUse = false
 	s.free.release(slot.off/s.unit, slot.order)

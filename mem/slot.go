@@ -1,46 +1,45 @@
 package mem
 
-// Slot is a range of a Pool that its holder owns until Release. It begins on a
-// page boundary. What it holds at first is whatever the last holder left.
+// Slot is a page-aligned buffer from a [Pool], owned by the caller until Release. Its initial
+// contents are unspecified.
 //
-// Release twice, and any use after Release, are bugs of the holder and would
-// end in a wrong sum, so they panic, in tests and elsewhere. A pool hands out
-// the same Slot again, without allocating; from then on a forgotten pointer to
-// it cannot be told from the new holder's.
+// Calling any method after Release panics, because such a bug would otherwise corrupt results
+// silently. The pool reuses Slot values, so the check works only until Get returns the same Slot
+// again.
 type Slot struct {
 	slab  *slab
 	off   int // within the slab
-	n     int // as asked for; at most unit<<order
+	n     int // requested length, at most unit<<order
 	order int
 	inUse bool
 }
 
-// Memory describes the slot's bytes, as many as Get was asked for.
+// Memory returns the slot's memory, which has the length passed to Get.
 func (s *Slot) Memory() Memory {
-	s.checkInUse("used after its release")
+	s.checkInUse("used after release")
 	return s.slab.memory.Slice(s.off, s.n)
 }
 
 // Bytes returns the slot's bytes.
 func (s *Slot) Bytes() []byte { return s.Memory().Bytes() }
 
-// Slab describes the memory of which the slot is a part. A slab stays where it
-// is until the pool is closed, so it needs to be registered only once.
+// Slab returns the slab that contains the slot, so that one registration can cover all its slots. A
+// slab stays mapped at least as long as any of its slots is in use.
 func (s *Slot) Slab() Memory {
-	s.checkInUse("used after its release")
+	s.checkInUse("used after release")
 	return s.slab.memory
 }
 
-// Offset is where in its slab the slot begins, in bytes.
+// Offset returns the slot's byte offset in its slab.
 func (s *Slot) Offset() int {
-	s.checkInUse("used after its release")
+	s.checkInUse("used after release")
 	return s.off
 }
 
-// Release gives the slot back to its pool. Any goroutine may call it, once.
+// Release returns the slot to its pool. It must be called once, from any goroutine.
 func (s *Slot) Release() { s.slab.pool.release(s) }
 
-// checkInUse panics, with what the holder did wrong, when nobody holds s.
+// checkInUse panics with the given description if s has been released.
 func (s *Slot) checkInUse(misuse string) {
 	if !s.inUse {
 		//nolint:forbidigo // continuing after misuse would corrupt results

@@ -1,23 +1,25 @@
 package reduce
 
 const (
-	// blockSize is what assembly counts in, in bytes.
+	// blockSize is the granularity of the assembly kernels, in bytes.
 	blockSize = 64
-	// maxScalarTail is how many bytes behind the last block plain Go adds faster than an assembler copies them.
+	// maxScalarTail is the longest partial block, in bytes, for which a scalar loop is faster than
+	// simdSum.tail.
 	maxScalarTail = 8
 )
 
-// simdSum sums contributions in assembly, with accumulators that are registers.
+// simdSum sums any number of inputs in assembly, keeping the accumulators in vector registers.
 type simdSum struct {
 	sum      sumFunc
 	operands []*byte
-	tails    [][blockSize]byte // of the operands, where they are no whole block
+	tails    [][blockSize]byte // padded copy of each input's partial last block
 }
 
-// sumFunc adds count operands of n bytes, a multiple of block, and divides by ranks if that is not 0. dst may be an operand.
+// sumFunc sums count operands of n bytes, a multiple of blockSize, and divides by ranks unless it
+// is 0. dst may alias an operand.
 type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 
-// run is Fold.Into.
+// run implements Reducer.Reduce.
 func (a *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 	n := len(dst) &^ (blockSize - 1)
 	if n > 0 {
@@ -30,10 +32,11 @@ func (a *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 	if n < len(dst) {
 		a.tail(dst[n:], n, ranks, xs)
 	}
-	clear(a.operands) // they are the caller's
+	clear(a.operands) // do not retain the caller's buffers
 }
 
-// tail does what is shorter than a block, from byte at on. It copies the operands to where a block can be read and written.
+// tail sums the partial block at byte offset off. It copies the inputs to full blocks so that the
+// assembly stays in bounds.
 func (a *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
 	for len(a.tails) < len(xs) {
 		a.tails = append(a.tails, [blockSize]byte{})

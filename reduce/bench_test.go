@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// sizes are bytes per operand: in the L2 cache, in the L3 cache, in memory.
+// sizes lists operand sizes that range from cache-resident to memory-bound.
 var sizes = []struct {
 	name  string
 	bytes int
@@ -15,7 +15,7 @@ var sizes = []struct {
 	{"32K", 32 << 10}, {"256K", 256 << 10}, {"1M", 1 << 20}, {"8M", 8 << 20}, {"64M", 64 << 20}, {"256M", 256 << 20},
 }
 
-// page-aligned operands of the largest size, shared by all benchmarks.
+// benchA and benchB are page-aligned operands of the largest size, shared by all benchmarks.
 var benchA, benchB []byte
 
 func operands(n int) (a, b []byte) {
@@ -23,14 +23,14 @@ func operands(n int) (a, b []byte) {
 		most := sizes[len(sizes)-1].bytes
 		benchA, benchB = make([]byte, most), make([]byte, most)
 		for i := 0; i < most; i += 4096 {
-			benchA[i], benchB[i] = 0, 0 // have the pages
+			benchA[i], benchB[i] = 0, 0 // fault the pages in
 		}
 	}
 	return benchA[:n], benchB[:n]
 }
 
-// BenchmarkSumFloat32 sums in place, dst = b. Its MB/s count the bytes of one
-// operand; three times as many move (a and b read, b written).
+// BenchmarkSumFloat32 sums in place. It reports the bytes of one operand; memory traffic is three
+// times that (two reads and one write).
 func BenchmarkSumFloat32(b *testing.B) {
 	for _, v := range reduce.Variants(reduce.Sum, reduce.Float32) {
 		for _, size := range sizes {
@@ -45,7 +45,8 @@ func BenchmarkSumFloat32(b *testing.B) {
 	}
 }
 
-// BenchmarkReducer combines 2 and 4 operands of 16 KiB and 1 MiB beside what kernels of two do. Its MB/s count the bytes of the result.
+// BenchmarkReducer compares a Reducer with repeated pairwise kernels. It reports the bytes of the
+// result.
 func BenchmarkReducer(b *testing.B) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Float32} {
 		f, _ := reduce.Sum.Reducer(typ)
@@ -65,7 +66,7 @@ func BenchmarkReducer(b *testing.B) {
 						}
 					})
 				}
-				run("fold", func() { f.Reduce(dst, 0, xs...) })
+				run("reducer", func() { f.Reduce(dst, 0, xs...) })
 				run("pairs", func() {
 					k(dst, xs[0], xs[1])
 					for _, x := range xs[2:] {
@@ -77,7 +78,7 @@ func BenchmarkReducer(b *testing.B) {
 	}
 }
 
-// BenchmarkKernels is every operation on every type in the L2 cache, in place.
+// BenchmarkKernels runs each kernel in place on operands that fit in the L2 cache.
 func BenchmarkKernels(b *testing.B) {
 	for _, op := range []reduce.Op{reduce.Sum, reduce.Prod, reduce.Min, reduce.Max, reduce.And} {
 		for _, t := range reduce.Types() {
@@ -94,9 +95,12 @@ func BenchmarkKernels(b *testing.B) {
 	}
 }
 
-// BenchmarkAvgFinish is the closing division on every type in the L2 cache.
+// BenchmarkAvgFinish measures Avg's final division on data that fits in the L2 cache.
 func BenchmarkAvgFinish(b *testing.B) {
 	for _, t := range reduce.Types() {
+		if !reduce.Avg.Supports(t) {
+			continue
+		}
 		b.Run(t.String(), func(b *testing.B) {
 			x, _ := operands(256 << 10)
 			finish := reduce.Avg.Finish(t)

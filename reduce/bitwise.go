@@ -2,7 +2,8 @@ package reduce
 
 import "github.com/ringo-ccl/ringo/mem"
 
-// bitwise returns and, or or xor on elements of any type, eight bytes at a time.
+// bitwise returns the kernel for opAnd, opOr or opXor. It processes eight bytes at a time,
+// regardless of the element type.
 func bitwise(o opcode) Kernel {
 	words, bytes := logic[uint64](o), logic[uint8](o)
 	return func(dst, a, b []byte) {

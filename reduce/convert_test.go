@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestConversions compares what assembly converts with plain Go, except in NaN.
+// TestConversions compares the assembly conversions with the portable ones, ignoring NaN payloads.
 func TestConversions(t *testing.T) {
 	random := testenv.Rand(t)
 	guard := bytes.Repeat([]byte{0xa5}, 64)
@@ -33,7 +33,7 @@ func TestConversions(t *testing.T) {
 						dst = want
 					}
 					convert(dst, src[start:], factor)
-					assert.True(t, sameNumbers(to, dst, want), "%d elements of %v to %v, times %v, variant %d", n, from, to, factor, i)
+					assert.True(t, sameNumbers(to, dst, want), "%d elements of %v to %v, factor %v, variant %d", n, from, to, factor, i)
 					assert.Equal(t, guard, got[start+len(want):], "wrote past the end")
 				}
 			}
@@ -41,7 +41,7 @@ func TestConversions(t *testing.T) {
 	}
 }
 
-// sameNumbers compares bits, and takes all NaNs for one.
+// sameNumbers reports whether a and b have the same bits, treating all NaNs as equal.
 func sameNumbers(t reduce.Type, a, b []byte) bool {
 	if bytes.Equal(a, b) {
 		return true
@@ -66,7 +66,8 @@ func converted[To, From reduce.Number](factor float64, xs ...From) []To {
 	return dst
 }
 
-// TestRoundsFloat64Once has numbers beside the middle of two halves, which float32 cannot tell from it.
+// TestRoundsFloat64Once converts values next to the midpoint of two half-precision numbers, for
+// which rounding to float32 first would give the wrong result.
 func TestRoundsFloat64Once(t *testing.T) {
 	for i, typ := range []reduce.Type{reduce.F16, reduce.BF16} {
 		h := halfFormats[i]
@@ -88,13 +89,13 @@ func TestRoundsFloat64Once(t *testing.T) {
 func TestConvert(t *testing.T) {
 	half, bf16 := reduce.NewFloat16, reduce.NewBFloat16
 	assert.Equal(t, []float32{1.5, -0x1p-24}, converted[float32](1, half(1.5), half(-0x1p-24)))
-	assert.Equal(t, []reduce.Float16{half(3), half(2048)}, converted[reduce.Float16](2, float32(1.5), 1024.5), "a tie goes to the even one")
+	assert.Equal(t, []reduce.Float16{half(3), half(2048)}, converted[reduce.Float16](2, float32(1.5), 1024.5), "ties to even")
 	assert.Equal(t, []reduce.BFloat16{bf16(-0.5)}, converted[reduce.BFloat16](0.5, bf16(-1)))
 	tenth := 0.1
 	assert.Equal(t, []float32{float32(tenth) * 3}, converted[float32](tenth, float32(3)))
-	assert.Equal(t, []float64{tenth * 3}, converted[float64](tenth, float32(3)), "the factor has all its bits")
+	assert.Equal(t, []float64{tenth * 3}, converted[float64](tenth, float32(3)), "the factor keeps float64 precision")
 	assert.Equal(t, []int64{-1, 127}, converted[int64](1, int8(-1), 127))
-	assert.Equal(t, []int8{-1, -128}, converted[int8](1, int64(-1), 128), "the lower bits")
+	assert.Equal(t, []int8{-1, -128}, converted[int8](1, int64(-1), 128), "keeps the low bits")
 	assert.Equal(t, []bool{true, false}, converted[bool](1, true, false))
 	assert.Panics(t, func() { converted[int64](1, float32(1)) }, "float32 to int64")
 	assert.Panics(t, func() { reduce.Convert(make([]byte, 8), reduce.Float32, make([]byte, 8), reduce.F16, 1) }, "lengths")

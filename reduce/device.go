@@ -6,63 +6,66 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Device is a mem.Device that moves and combines bytes by itself.
+// Device is an accelerator, such as a GPU, that can copy and reduce data in its own memory. Package
+// cuda provides an implementation.
 type Device interface {
 	mem.Device
-	// NewStream opens a queue of work on the device. The caller closes it.
+	// NewStream creates a work queue on the device. The caller must close it.
 	NewStream() (Stream, error)
-	// Alloc returns n bytes of the device's memory, which hold anything. The caller gives
-	// them back with Free, as they are.
+	// Alloc returns n bytes of uninitialized device memory.
 	Alloc(n int) (mem.Memory, error)
+	// Free releases m, which must be exactly as returned by Alloc.
 	Free(m mem.Memory) error
-	// QueryEvent says whether e has come to pass. It does not wait.
+	// QueryEvent reports whether e has completed. It does not block.
 	QueryEvent(e Event) (bool, error)
-	// Export names memory for Import, in at most MaxExport bytes.
-	Export(m mem.Memory) (name []byte, err error)
-	// Import lets the device address memory that another rank of the machine has exported,
-	// until done is called; that must be before the owner frees it.
-	// Both answer an error where there is no way.
-	Import(name []byte) (m mem.Memory, done func() error, err error)
-	// RegisterHost prepares host memory for Stream.Copy, which is slow on any other, and returns
-	// what ends that.
-	RegisterHost(m mem.Memory) (unlock func() error, err error)
+	// Export returns a handle of at most MaxHandleSize bytes that another rank on the same host can
+	// pass to Import. It returns an error if m cannot be shared.
+	Export(m mem.Memory) (handle []byte, err error)
+	// Import maps memory exported by another rank on the same host, or returns an error if this
+	// device cannot access it. The caller must call release before the owner frees the memory.
+	Import(handle []byte) (m mem.Memory, release func() error, err error)
+	// RegisterHost page-locks host memory until unregister is called. Stream.Copy is slow on
+	// unregistered host memory.
+	RegisterHost(m mem.Memory) (unregister func() error, err error)
 }
 
-// MaxOperands is how many contributions a Stream folds at once.
+// MaxOperands is the maximum number of inputs to Stream.Reduce.
 const MaxOperands = 64
 
-// Event is something on a device that comes to pass, such as the end of a program's own
-// work. The package that makes the Device says what it takes.
+// Event marks the completion of work on a device. The Device implementation defines the concrete
+// type, such as cuda.Event.
 type Event any
 
-// MaxHandleSize is the length in bytes of the longest name of exported memory.
+// MaxHandleSize is the maximum length in bytes of a handle from Device.Export.
 const MaxHandleSize = 128
 
-// Stream is a queue of work on a device. What is posted runs in the background, in order.
-// One goroutine at a time uses a Stream. Errors name the device and the call that failed;
-// after one the Stream is of no more use.
+// Stream is a work queue on a device. Enqueued operations run asynchronously and in order. A Stream
+// is not safe for concurrent use. Errors name the device and the failed call. After a device error,
+// the Stream can only be closed.
 type Stream interface {
-	// Copy posts the copy of src to dst, which have the same length. Each is memory of the device,
-	// of one that it can address, or of the host, where Device.Lock makes it fast.
+	// Copy enqueues a copy from src to dst, which must have the same length. Each may be memory of
+	// this device, imported memory or host memory.
 	Copy(dst, src mem.Memory) error
-	// Reduce posts f.Into on memory that the device can address, for at most MaxOperands xs. f is the caller's again when Fold returns.
-	// It answers errors.ErrUnsupported for operations that are Go functions, and for types that the device lacks.
+	// Reduce enqueues the equivalent of f.Reduce on at most MaxOperands inputs that the device can
+	// address. It does not retain f or xs. A device returns errors.ErrUnsupported for user-defined
+	// operators and for types that it does not implement.
 	Reduce(f *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error
-	// Convert posts the function Convert, likewise.
+	// Convert enqueues the equivalent of the function Convert, on memory that the device can
+	// address.
 	Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error
-	// Mark ends what was posted so far and returns its number: 1, then 2, and so on.
+	// Mark enqueues a marker and returns its sequence number, starting at 1.
 	Mark() (uint64, error)
-	// Completed is the latest mark up to which all is done. It does not wait.
+	// Completed returns the number of the last marker that the device has reached, or 0. It does
+	// not block.
 	Completed() (uint64, error)
-	// Record makes e an event that comes to pass when all is done that was posted so far.
-	// Waiting for e means that as soon as Record has returned.
+	// Record makes e complete when all work enqueued so far has finished. Other streams may wait on
+	// e as soon as Record returns.
 	Record(e Event) error
-	// Close waits for what was posted and gives the queue back.
+	// Close waits for the enqueued work and destroys the stream.
 	Close() error
 }
 
-// Synchronize returns when all that was posted to s is done, or with the error that ended it. It
-// is for those who have nothing else to do meanwhile.
+// Synchronize busy-waits until all work enqueued on s has finished or s has failed.
 func Synchronize(s Stream) error {
 	last, err := s.Mark()
 	for reached := uint64(0); err == nil && reached < last; runtime.Gosched() {

@@ -4,19 +4,20 @@ package reduce
 
 import "golang.org/x/sys/cpu"
 
-// asmKernel computes dst = a ∘ b over n bytes, a multiple of block.
+// asmKernel computes dst = a ∘ b over n bytes, a multiple of blockSize.
 type asmKernel func(dst, a, b *byte, n int)
 
-// instructionSet is one instruction set and what is written for it.
+// instructionSet holds the assembly kernels for one instruction set.
 type instructionSet struct {
 	name       string
 	supported  bool
 	kernels    [numOpcodes][numTypes]asmKernel
-	bitwise    [numOpcodes]asmKernel // on any type
+	bitwise    [numOpcodes]asmKernel // independent of the element type
 	quotient32 [numTypes]func(x *byte, n int, by float32)
 	quotient64 [numTypes]func(x *byte, n int, by float64)
-	sums       map[[2]Type]sumFunc                                     // sums by the elements' type and the one in which they grow
-	converts   map[[2]Type]func(dst, src *byte, n int, factor float32) // by the type that is taken and the one that is made
+	sums       map[[2]Type]sumFunc // Keyed by element type and accumulator type.
+	// Keyed by source type and destination type.
+	converts map[[2]Type]func(dst, src *byte, n int, factor float32)
 }
 
 // instructionSets is ordered slowest first.
@@ -60,8 +61,9 @@ var instructionSets = []*instructionSet{
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX2},
 		sums: map[[2]Type]sumFunc{
-			{F16, Float32}: foldF16AVX2, {BF16, Float32}: foldBF16AVX2,
-			{Float32, Float32}: foldFloat32AVX2, {Float32, Float64}: foldWideAVX2, {Float64, Float64}: foldFloat64AVX2,
+			{F16, Float32}: multiSumF16AVX2, {BF16, Float32}: multiSumBF16AVX2,
+			{Float32, Float32}: multiSumFloat32AVX2, {Float32, Float64}: multiSumWideAVX2,
+			{Float64, Float64}: multiSumFloat64AVX2,
 		},
 		converts: map[[2]Type]func(*byte, *byte, int, float32){
 			{F16, Float32}: convertF16ToFloat32AVX2, {Float32, F16}: convertFloat32ToF16AVX2,
@@ -111,8 +113,9 @@ var instructionSets = []*instructionSet{
 		},
 		quotient64: [numTypes]func(*byte, int, float64){Float64: quotientFloat64AVX512},
 		sums: map[[2]Type]sumFunc{
-			{F16, Float32}: foldF16AVX512, {BF16, Float32}: foldBF16AVX512,
-			{Float32, Float32}: foldFloat32AVX512, {Float32, Float64}: foldWideAVX512, {Float64, Float64}: foldFloat64AVX512,
+			{F16, Float32}: multiSumF16AVX512, {BF16, Float32}: multiSumBF16AVX512,
+			{Float32, Float32}: multiSumFloat32AVX512, {Float32, Float64}: multiSumWideAVX512,
+			{Float64, Float64}: multiSumFloat64AVX512,
 		},
 		converts: map[[2]Type]func(*byte, *byte, int, float32){
 			{F16, Float32}: convertF16ToFloat32AVX512, {Float32, F16}: convertFloat32ToF16AVX512,
@@ -122,7 +125,7 @@ var instructionSets = []*instructionSet{
 	},
 }
 
-// vectorKernels returns the assembly variants of o on t that this processor can run.
+// vectorKernels returns the assembly variants of o for t that this CPU supports.
 func vectorKernels(o opcode, t Type) (found []Variant) {
 	for _, set := range instructionSets {
 		f := set.kernels[o][t]
@@ -136,7 +139,7 @@ func vectorKernels(o opcode, t Type) (found []Variant) {
 	return found
 }
 
-// kernel runs f over whole blocks and rest over the end.
+// kernel returns a Kernel that runs f on whole blocks and tail on the remainder.
 func (f asmKernel) kernel(tail Kernel) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
@@ -150,8 +153,8 @@ func (f asmKernel) kernel(tail Kernel) Kernel {
 	}
 }
 
-// vectorQuotients returns the assembly of the closing division on t; rest
-// divides the end.
+// vectorQuotients returns the assembly implementations of Avg's final division for t. They call
+// tail for a partial last block.
 func vectorQuotients(t Type, tail finisher) (found []finisher) {
 	for _, set := range instructionSets {
 		if set.supported && set.quotient32[t] != nil {
@@ -174,7 +177,7 @@ func blockwise[T float](f func(x *byte, n int, by T), tail finisher) finisher {
 	}
 }
 
-// vectorSums returns the assembly that adds contributions of type t in the type total.
+// vectorSums returns the assembly functions that sum inputs of type t in accumulators of type acc.
 func vectorSums(t, acc Type) (found []sumFunc) {
 	for _, set := range instructionSets {
 		if f := set.sums[[2]Type{t, acc}]; f != nil && set.supported {
@@ -184,10 +187,11 @@ func vectorSums(t, acc Type) (found []sumFunc) {
 	return found
 }
 
-// stride is how many elements the assembly converts at a time.
+// stride is the granularity of the assembly conversions, in elements.
 const stride = 32
 
-// vectorConversions returns the assembly of Convert; rest converts the end.
+// vectorConversions returns the assembly implementations of Convert. They call tail for a partial
+// last stride.
 func vectorConversions(to, from Type, tail converter) (found []converter) {
 	for _, set := range instructionSets {
 		f := set.converts[[2]Type{from, to}]

@@ -2,18 +2,19 @@ package reduce
 
 import "math"
 
-// Float16 is the bits of an IEEE 754 binary16 number: sign, 5 bits of exponent,
-// 10 bits of fraction.
+// Float16 holds the bits of an IEEE 754 binary16 number: 1 sign bit, 5 exponent bits and 10
+// fraction bits.
 type Float16 uint16
 
-// NewFloat16 rounds f to nearest even. What rounds beyond 65504 becomes an
-// infinity; a NaN stays a NaN, made quiet, with the top of its payload.
+// NewFloat16 returns f rounded to the nearest Float16, with ties to even. A magnitude that rounds
+// above 65504 yields an infinity. A NaN becomes a quiet NaN that keeps the high bits of its
+// payload.
 func NewFloat16(f float32) Float16 {
 	const (
 		infinity  = 0x7f800000
-		overflow  = 0x477ff000 // 65520, the first to round to infinity
+		overflow  = 0x477ff000 // 65520, the smallest value that rounds to infinity
 		minNormal = 0x38800000 // 2^-14
-		half      = 0x3f000000 // 0.5: its last bit is binary16's smallest number
+		half      = 0x3f000000 // 0.5, whose ULP is the smallest binary16 subnormal
 		rebias    = (127 - 15) << 23
 	)
 	bits := math.Float32bits(f)
@@ -25,15 +26,15 @@ func NewFloat16(f float32) Float16 {
 	case bits >= overflow:
 		return sign | 0x7c00
 	case bits < minNormal:
-		// The addition rounds at the right bit and leaves it at the bottom.
+		// Adding 0.5 rounds to a multiple of 2^-24 and leaves the result in the low bits.
 		sum := math.Float32frombits(bits) + 0.5
 		return sign | Float16(math.Float32bits(sum)-half)
 	}
-	bits += 0xfff + bits>>13&1 // carries into the exponent as it should
+	bits += 0xfff + bits>>13&1 // round to nearest even; a carry increments the exponent
 	return sign | Float16((bits-rebias)>>13)
 }
 
-// Float32 converts f exactly. A NaN becomes quiet and keeps its payload.
+// Float32 returns f as a float32. The conversion is exact, except that a NaN is made quiet.
 func (f Float16) Float32() float32 {
 	const (
 		rebias   = (127 - 15) << 23

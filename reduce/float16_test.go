@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// halfFormat is what is independent of the code under test: the layout of a type.
+// halfFormat describes a 16-bit floating-point format and the conversions under test.
 type halfFormat struct {
 	name     string
 	fraction int
@@ -28,8 +28,8 @@ var halfFormats = []halfFormat{
 		func(b uint16) float32 { return reduce.BFloat16(b).Float32() }},
 }
 
-// decode is the value of finite bits by the definition of the format. Infinity's
-// bits give the power of two that rounding takes for it.
+// decode computes the value of bits from the definition of the format. It treats infinity as the
+// next power of two after the largest finite value, as rounding does.
 func (h halfFormat) decode(bits uint16) float64 {
 	exponent, fraction := int(bits&0x7fff)>>h.fraction, int(bits)&(1<<h.fraction-1)
 	value := math.Ldexp(float64(fraction), 1-h.bias-h.fraction)
@@ -42,7 +42,7 @@ func (h halfFormat) decode(bits uint16) float64 {
 	return value
 }
 
-// round finds the half nearest to x, the even one of two, by bisection.
+// round returns the value nearest to x, with ties to even, using binary search.
 func (h halfFormat) round(x float64) uint16 {
 	sign := uint16(0)
 	if math.Signbit(x) {
@@ -77,7 +77,7 @@ func TestHalfWidensEveryValue(t *testing.T) {
 					t.Errorf("%s %#x is %v, want NaN", h.name, bits, got)
 				}
 				if back := h.convert(h.widen(bits)); back != bits|h.quiet {
-					t.Errorf("%s NaN %#x came back as %#x", h.name, bits, back)
+					t.Errorf("%s NaN %#x is %#x after a round trip", h.name, bits, back)
 				}
 				continue
 			case magnitude == h.infinity:
@@ -88,7 +88,7 @@ func TestHalfWidensEveryValue(t *testing.T) {
 				t.Errorf("%s %#x is %v, want %v", h.name, bits, got, h.decode(bits))
 			}
 			if back := h.convert(h.widen(bits)); back != bits {
-				t.Errorf("%s %#x came back as %#x", h.name, bits, back)
+				t.Errorf("%s %#x is %#x after a round trip", h.name, bits, back)
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// A model guesses the next letter from those before it: their embeddings, a layer with tanh, and one with softmax.
+// Dimensions of a character-level language model: embeddings, a tanh layer and a softmax layer.
 const (
 	context    = 4
 	vocabulary = 128
@@ -22,8 +22,8 @@ const (
 	weights    = vocabulary*width + context*width*hidden + hidden*vocabulary
 )
 
-// gradient is that of a batch, by backpropagation.
-func gradient(w []float32, text []byte, at []int) []float32 {
+// gradient backpropagates the batch of samples that start at the given offsets in text.
+func gradient(w []float32, text []byte, offsets []int) []float32 {
 	g := make([]float32, weights)
 	split := func(w []float32) (embed, first, second []float32) {
 		return w[:vocabulary*width], w[vocabulary*width:][:context*width*hidden], w[vocabulary*width+context*width*hidden:]
@@ -31,7 +31,7 @@ func gradient(w []float32, text []byte, at []int) []float32 {
 	e, a, b := split(w)
 	ge, ga, gb := split(g)
 	x, h, p, dh := make([]float32, context*width), make([]float32, hidden), make([]float64, vocabulary), make([]float32, hidden)
-	for _, i := range at {
+	for _, i := range offsets {
 		for c := range context {
 			copy(x[c*width:], e[int(text[i+c])*width:][:width])
 		}
@@ -56,7 +56,7 @@ func gradient(w []float32, text []byte, at []int) []float32 {
 			if o == int(text[i+context]) {
 				d--
 			}
-			d /= float32(len(at))
+			d /= float32(len(offsets))
 			for k, v := range h {
 				gb[k*vocabulary+o] += d * v
 				dh[k] += d * b[k*vocabulary+o]
@@ -73,8 +73,9 @@ func gradient(w []float32, text []byte, at []int) []float32 {
 	return g
 }
 
-// BenchmarkGradients tells how wrong averages of half types are, for the gradients of a training step: a model of the letters in the
-// project's documents, after 60 steps. The error is the distance from the exact average of the ranks' gradients, in millionths of its length.
+// BenchmarkGradients measures the rounding error of averaging real gradients in the half types. The
+// gradients come from a model trained for 60 steps on the project's documentation. The metric is
+// the relative L2 error against the exact average, in parts per million.
 func BenchmarkGradients(b *testing.B) {
 	text, err := os.ReadFile("../docs/ARCHITECTURE.md")
 	require.NoError(b, err)
@@ -82,11 +83,11 @@ func BenchmarkGradients(b *testing.B) {
 		text[i] &= vocabulary - 1
 	}
 	rnd := rand.New(rand.NewPCG(1, 2))
-	batch := func() (at []int) {
+	batch := func() (offsets []int) {
 		for range 64 {
-			at = append(at, rnd.IntN(len(text)-context))
+			offsets = append(offsets, rnd.IntN(len(text)-context))
 		}
-		return at
+		return offsets
 	}
 	w := make([]float32, weights)
 	for i := range w {
@@ -116,11 +117,11 @@ func BenchmarkGradients(b *testing.B) {
 			}
 			for name, op := range map[string]reduce.Op{"once": reduce.Avg, "each-time": reduce.Avg.Narrow()} {
 				b.Run(fmt.Sprintf("%v/%d/%s", typ, ranks, name), func(b *testing.B) {
-					fold, err := op.Reducer(typ)
+					reducer, err := op.Reducer(typ)
 					require.NoError(b, err)
 					sum, got := make([]byte, weights*typ.Size()), make([]float32, weights)
 					for b.Loop() {
-						fold.Reduce(sum, ranks, parts...)
+						reducer.Reduce(sum, ranks, parts...)
 					}
 					reduce.Convert(mem.Of(got).Bytes(), reduce.Float32, sum, typ, 1)
 					squaredError, squaredNorm := 0.0, 0.0

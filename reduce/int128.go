@@ -17,7 +17,7 @@ func (x int128) add(y int128) int128 {
 	return int128{low, x.high + y.high + int64(carry)}
 }
 
-// div is x/n truncated toward zero; n is at least 1.
+// div returns x/n truncated toward zero. n must be at least 1.
 func (x int128) div(n uint64) int128 {
 	high, low := uint64(x.high), x.low
 	if x.high < 0 {
@@ -56,7 +56,7 @@ func quotient128(x []byte, ranks int) {
 	}
 }
 
-// toInt128 is the converter to Int128, and lower the one back.
+// toInt128 sign-extends or zero-extends 64-bit integers.
 func toInt128[T int64 | uint64](dst, src []byte, _ float64) {
 	d, s := mem.SliceOf[int128](dst), mem.SliceOf[T](src)
 	for i, x := range s[:len(d)] {
@@ -67,6 +67,7 @@ func toInt128[T int64 | uint64](dst, src []byte, _ float64) {
 	}
 }
 
+// fromInt128 keeps the low 64 bits of each element.
 func fromInt128[T int64 | uint64](dst, src []byte, _ float64) {
 	d, s := mem.SliceOf[T](dst), mem.SliceOf[int128](src)
 	for i, x := range s[:len(d)] {

@@ -2,23 +2,23 @@ package reduce
 
 import "fmt"
 
-// Kernel computes dst[i] = a[i] ∘ b[i]; a comes from earlier ranks than b. All
-// three have the same length, a multiple of the element size; dst may be exactly
-// a or exactly b, or overlap neither. Any alignment. A Kernel does not allocate,
-// keeps no slice and may run in several goroutines at once. It panics when the
-// lengths differ, with *PanicError when a user's operation panics.
+// Kernel computes dst[i] = a[i] ∘ b[i], rounded to the element type, where a comes from lower ranks
+// than b. The slices must have the same length, a multiple of the element size, and may have any
+// alignment. dst must be identical to a or b, or overlap neither.
+//
+// A Kernel does not allocate or retain its arguments and is safe for concurrent use. It panics if
+// the lengths differ, and with a [*PanicError] if a user-defined operator panics.
 type Kernel func(dst, a, b []byte)
 
-// Variant is one implementation of an operation on a type.
+// Variant is one implementation of an operator for an element type.
 type Variant struct {
 	// Name is "generic", "avx2" or "avx512".
 	Name   string
 	Kernel Kernel
 }
 
-// Kernel returns the fastest variant of op on t for this processor, or an error
-// when op or t is invalid or op was made for another type. It does not allocate
-// unless it fails.
+// Kernel returns the fastest kernel of op for t on this CPU. It returns an error if op or t is
+// invalid or if op does not support t. It allocates only on error.
 func (op Op) Kernel(t Type) (Kernel, error) {
 	v, err := op.lookup(t)
 	if err != nil {
@@ -27,8 +27,8 @@ func (op Op) Kernel(t Type) (Kernel, error) {
 	return v[len(v)-1].Kernel, nil
 }
 
-// ReferenceKernel returns the generic kernel of op on t, which is the specification
-// that all variants are tested against. Errors as Op.Kernel.
+// ReferenceKernel returns the portable kernel of op for t, against which the other variants are
+// tested. The errors are those of [Op.Kernel].
 func ReferenceKernel(op Op, t Type) (Kernel, error) {
 	v, err := op.lookup(t)
 	if err != nil {
@@ -37,8 +37,8 @@ func ReferenceKernel(op Op, t Type) (Kernel, error) {
 	return v[0].Kernel, nil
 }
 
-// Variants lists every implementation of op on t that this processor can run,
-// slowest first, for tests and benchmarks. It is empty when there is none.
+// Variants returns the implementations of op for t that this CPU supports, slowest first, for use
+// in tests and benchmarks. It returns nil if op does not support t.
 func Variants(op Op, t Type) []Variant {
 	v, err := op.lookup(t)
 	if err != nil {
@@ -51,6 +51,6 @@ func Variants(op Op, t Type) []Variant {
 func checkLengths(dst, a, b []byte) {
 	if len(a) != len(dst) || len(b) != len(dst) {
 		//nolint:forbidigo // mismatched operands are a programmer error
-		panic(fmt.Sprintf("reduce: kernel operands of %d, %d and %d bytes", len(dst), len(a), len(b)))
+		panic(fmt.Sprintf("reduce: operand lengths differ: dst has %d bytes, inputs have %d and %d", len(dst), len(a), len(b)))
 	}
 }

@@ -96,9 +96,9 @@ func TestSupports(t *testing.T) {
 		{reduce.Func("concat", false, func(in, inout []string) {}), 0, `string contains pointers`},
 	} {
 		_, kernel := c.op.Kernel(c.typ)
-		_, fold := c.op.Reducer(c.typ)
+		_, reducer := c.op.Reducer(c.typ)
 		assert.Equal(t, c.wantErr == "", c.op.Supports(c.typ), "%v on %v", c.op, c.typ)
-		for _, err := range []error{kernel, fold} {
+		for _, err := range []error{kernel, reducer} {
 			if c.wantErr == "" {
 				assert.NoError(t, err)
 			} else {

@@ -6,46 +6,46 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// HostStream is the Stream of the calling goroutine: what is posted has happened when the call returns. The zero Processor is
-// ready for use.
+// HostStream is a [Stream] for host memory that runs each operation synchronously on the calling
+// goroutine. The zero value is ready to use.
 type HostStream struct {
 	marks    uint64
 	operands [][]byte
 }
 
-// Copy copies src, which is as long, to dst.
-func (p *HostStream) Copy(dst, src mem.Memory) error {
+// Copy copies src to dst, which must have the same length.
+func (s *HostStream) Copy(dst, src mem.Memory) error {
 	copy(dst.Bytes(), src.Bytes())
 	return nil
 }
 
-// Reduce runs f.
-func (p *HostStream) Reduce(f *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	p.operands = p.operands[:0]
+// Reduce calls f.Reduce.
+func (s *HostStream) Reduce(f *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	s.operands = s.operands[:0]
 	for _, x := range xs {
-		p.operands = append(p.operands, x.Bytes())
+		s.operands = append(s.operands, x.Bytes())
 	}
-	f.Reduce(dst.Bytes(), ranks, p.operands...)
+	f.Reduce(dst.Bytes(), ranks, s.operands...)
 	return nil
 }
 
 // Convert calls the function Convert.
-func (p *HostStream) Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error {
+func (s *HostStream) Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error {
 	Convert(dst.Bytes(), to, src.Bytes(), from, factor)
 	return nil
 }
 
-// Mark counts.
-func (p *HostStream) Mark() (uint64, error) {
-	p.marks++
-	return p.marks, nil
+// Mark returns the next sequence number.
+func (s *HostStream) Mark() (uint64, error) {
+	s.marks++
+	return s.marks, nil
 }
 
-// Completed is the last mark.
-func (p *HostStream) Completed() (uint64, error) { return p.marks, nil }
+// Completed returns the last number returned by Mark.
+func (s *HostStream) Completed() (uint64, error) { return s.marks, nil }
 
-// Record answers errors.ErrUnsupported: events are for devices.
-func (p *HostStream) Record(Event) error { return errors.ErrUnsupported }
+// Record returns errors.ErrUnsupported, because only devices have events.
+func (s *HostStream) Record(Event) error { return errors.ErrUnsupported }
 
 // Close does nothing.
-func (p *HostStream) Close() error { return nil }
+func (s *HostStream) Close() error { return nil }

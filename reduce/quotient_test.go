@@ -11,8 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// checkQuotients compares every implementation of the closing division on T with
-// divide, its meaning for one element.
+// checkQuotients compares every implementation of Avg's final division for T with divide.
 func checkQuotients[T Number](t *testing.T, divide func(x T, ranks int) T) {
 	t.Helper()
 	typ, random := TypeOf[T](), testenv.Rand(t)
@@ -33,7 +32,8 @@ func checkQuotients[T Number](t *testing.T, divide func(x T, ranks int) T) {
 					want[i] = divide(want[i], ranks)
 					got := mem.SliceOf[T](x)[i]
 					if got != want[i] && (got == got || want[i] == want[i]) && !halfNaN(got, want[i]) {
-						t.Fatalf("%v variant %d, %d elements, element %d over %d ranks: %v, want %v", typ, variant, n, i, ranks, got, want[i])
+						t.Fatalf("%v variant %d, %d elements, element %d over %d ranks: %v, want %v",
+							typ, variant, n, i, ranks, got, want[i])
 					}
 				}
 				if !bytes.Equal(all[start+len(raw):], guard) {
@@ -44,7 +44,7 @@ func checkQuotients[T Number](t *testing.T, divide func(x T, ranks int) T) {
 	}
 }
 
-// halfNaN reports whether x and y are half numbers and both NaN.
+// halfNaN reports whether x and y are both half-precision NaNs.
 func halfNaN[T Number](x, y T) bool {
 	switch x := any(x).(type) {
 	case Float16:
@@ -76,13 +76,13 @@ func TestQuotientExamples(t *testing.T) {
 	assert.Equal(t, [4]int8{}, [4]int8(x), "over 200 ranks")
 	x = []int8{-7, 7, -128, 127}
 	Avg.Finish(Int8)(mem.Of(x).Bytes(), 2)
-	assert.Equal(t, [4]int8{-3, 3, -64, 63}, [4]int8(x), "halves are truncated toward zero")
+	assert.Equal(t, [4]int8{-3, 3, -64, 63}, [4]int8(x), "quotients are truncated toward zero")
 	for _, op := range []Op{Sum, Prod, Min, Max, {}} {
 		if op.Finish(Float32) != nil {
-			t.Errorf("%v has a finish", op)
+			t.Errorf("Finish of %v is not nil", op)
 		}
 	}
 	if Avg.Finish(0) != nil || Avg.Finish(numTypes) != nil {
-		t.Error("an invalid type has a finish")
+		t.Error("Finish of an invalid type is not nil")
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// apply runs every variant of op on a and b, padded so that vector code takes
-// part, and returns the result that they share.
+// apply returns a ∘ b after checking that all variants of op agree. It repeats the operands enough
+// times to exercise the vector code.
 func apply[T reduce.Number](t *testing.T, op reduce.Op, a, b T) T {
 	t.Helper()
 	const n = 100

@@ -27,7 +27,7 @@ func TestKernelRejectsLengthMismatch(t *testing.T) {
 			func() {
 				defer func() {
 					if recover() == nil {
-						t.Errorf("%s: operand %d of 60 bytes among 64 accepted", v.Name, short)
+						t.Errorf("%s: no panic when operand %d has 60 bytes and the others have 64", v.Name, short)
 					}
 				}()
 				v.Kernel(operands[0], operands[1], operands[2])

@@ -4,112 +4,112 @@
 
 package reduce
 
-// sumInt8AVX2 combines n bytes, a multiple of 64.
+// sumInt8AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt8AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minInt8AVX2 combines n bytes, a multiple of 64.
+// minInt8AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt8AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxInt8AVX2 combines n bytes, a multiple of 64.
+// maxInt8AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt8AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minUint8AVX2 combines n bytes, a multiple of 64.
+// minUint8AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint8AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxUint8AVX2 combines n bytes, a multiple of 64.
+// maxUint8AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint8AVX2(dst *byte, a *byte, b *byte, n int)
 
-// sumInt16AVX2 combines n bytes, a multiple of 64.
+// sumInt16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodInt16AVX2 combines n bytes, a multiple of 64.
+// prodInt16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodInt16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minInt16AVX2 combines n bytes, a multiple of 64.
+// minInt16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxInt16AVX2 combines n bytes, a multiple of 64.
+// maxInt16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minUint16AVX2 combines n bytes, a multiple of 64.
+// minUint16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxUint16AVX2 combines n bytes, a multiple of 64.
+// maxUint16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// sumInt32AVX2 combines n bytes, a multiple of 64.
+// sumInt32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodInt32AVX2 combines n bytes, a multiple of 64.
+// prodInt32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodInt32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minInt32AVX2 combines n bytes, a multiple of 64.
+// minInt32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxInt32AVX2 combines n bytes, a multiple of 64.
+// maxInt32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minUint32AVX2 combines n bytes, a multiple of 64.
+// minUint32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxUint32AVX2 combines n bytes, a multiple of 64.
+// maxUint32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// sumInt64AVX2 combines n bytes, a multiple of 64.
+// sumInt64AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt64AVX2(dst *byte, a *byte, b *byte, n int)
 
-// sumFloat32AVX2 combines n bytes, a multiple of 64.
+// sumFloat32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumFloat32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodFloat32AVX2 combines n bytes, a multiple of 64.
+// prodFloat32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodFloat32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minFloat32AVX2 combines n bytes, a multiple of 64.
+// minFloat32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minFloat32AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxFloat32AVX2 combines n bytes, a multiple of 64.
+// maxFloat32AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxFloat32AVX2(dst *byte, a *byte, b *byte, n int)
@@ -119,27 +119,28 @@ func maxFloat32AVX2(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientFloat32AVX2(x *byte, n int, by float32)
 
-// foldFloat32AVX2 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumFloat32AVX2 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldFloat32AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumFloat32AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumFloat64AVX2 combines n bytes, a multiple of 64.
+// sumFloat64AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumFloat64AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodFloat64AVX2 combines n bytes, a multiple of 64.
+// prodFloat64AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodFloat64AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minFloat64AVX2 combines n bytes, a multiple of 64.
+// minFloat64AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minFloat64AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxFloat64AVX2 combines n bytes, a multiple of 64.
+// maxFloat64AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxFloat64AVX2(dst *byte, a *byte, b *byte, n int)
@@ -149,27 +150,28 @@ func maxFloat64AVX2(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientFloat64AVX2(x *byte, n int, by float64)
 
-// foldFloat64AVX2 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumFloat64AVX2 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldFloat64AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumFloat64AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumF16AVX2 combines n bytes, a multiple of 64.
+// sumF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodF16AVX2 combines n bytes, a multiple of 64.
+// prodF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minF16AVX2 combines n bytes, a multiple of 64.
+// minF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxF16AVX2 combines n bytes, a multiple of 64.
+// maxF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxF16AVX2(dst *byte, a *byte, b *byte, n int)
@@ -179,27 +181,28 @@ func maxF16AVX2(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientF16AVX2(x *byte, n int, by float32)
 
-// foldF16AVX2 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumF16AVX2 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumBF16AVX2 combines n bytes, a multiple of 64.
+// sumBF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumBF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// prodBF16AVX2 combines n bytes, a multiple of 64.
+// prodBF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodBF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// minBF16AVX2 combines n bytes, a multiple of 64.
+// minBF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minBF16AVX2(dst *byte, a *byte, b *byte, n int)
 
-// maxBF16AVX2 combines n bytes, a multiple of 64.
+// maxBF16AVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxBF16AVX2(dst *byte, a *byte, b *byte, n int)
@@ -209,187 +212,189 @@ func maxBF16AVX2(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientBF16AVX2(x *byte, n int, by float32)
 
-// foldBF16AVX2 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumBF16AVX2 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldBF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumBF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 
-// andBitsAVX2 combines n bytes, a multiple of 64.
+// andBitsAVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func andBitsAVX2(dst *byte, a *byte, b *byte, n int)
 
-// orBitsAVX2 combines n bytes, a multiple of 64.
+// orBitsAVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func orBitsAVX2(dst *byte, a *byte, b *byte, n int)
 
-// xorBitsAVX2 combines n bytes, a multiple of 64.
+// xorBitsAVX2 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func xorBitsAVX2(dst *byte, a *byte, b *byte, n int)
 
-// foldWideAVX2 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumWideAVX2 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldWideAVX2(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumWideAVX2(dst *byte, xs **byte, count int, n int, ranks int)
 
-// convertF16ToFloat32AVX2 multiplies n elements, a multiple of 32.
+// convertF16ToFloat32AVX2 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertF16ToFloat32AVX2(dst *byte, src *byte, n int, factor float32)
 
-// convertBF16ToFloat32AVX2 multiplies n elements, a multiple of 32.
+// convertBF16ToFloat32AVX2 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertBF16ToFloat32AVX2(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToF16AVX2 multiplies n elements, a multiple of 32.
+// convertFloat32ToF16AVX2 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToF16AVX2(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToBF16AVX2 multiplies n elements, a multiple of 32.
+// convertFloat32ToBF16AVX2 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToBF16AVX2(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToFloat32AVX2 multiplies n elements, a multiple of 32.
+// convertFloat32ToFloat32AVX2 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToFloat32AVX2(dst *byte, src *byte, n int, factor float32)
 
-// sumInt8AVX512 combines n bytes, a multiple of 64.
+// sumInt8AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt8AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minInt8AVX512 combines n bytes, a multiple of 64.
+// minInt8AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt8AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxInt8AVX512 combines n bytes, a multiple of 64.
+// maxInt8AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt8AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minUint8AVX512 combines n bytes, a multiple of 64.
+// minUint8AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint8AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxUint8AVX512 combines n bytes, a multiple of 64.
+// maxUint8AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint8AVX512(dst *byte, a *byte, b *byte, n int)
 
-// sumInt16AVX512 combines n bytes, a multiple of 64.
+// sumInt16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodInt16AVX512 combines n bytes, a multiple of 64.
+// prodInt16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodInt16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minInt16AVX512 combines n bytes, a multiple of 64.
+// minInt16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxInt16AVX512 combines n bytes, a multiple of 64.
+// maxInt16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minUint16AVX512 combines n bytes, a multiple of 64.
+// minUint16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxUint16AVX512 combines n bytes, a multiple of 64.
+// maxUint16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// sumInt32AVX512 combines n bytes, a multiple of 64.
+// sumInt32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodInt32AVX512 combines n bytes, a multiple of 64.
+// prodInt32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodInt32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minInt32AVX512 combines n bytes, a multiple of 64.
+// minInt32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxInt32AVX512 combines n bytes, a multiple of 64.
+// maxInt32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minUint32AVX512 combines n bytes, a multiple of 64.
+// minUint32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxUint32AVX512 combines n bytes, a multiple of 64.
+// maxUint32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// sumInt64AVX512 combines n bytes, a multiple of 64.
+// sumInt64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumInt64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodInt64AVX512 combines n bytes, a multiple of 64.
+// prodInt64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodInt64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minInt64AVX512 combines n bytes, a multiple of 64.
+// minInt64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minInt64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxInt64AVX512 combines n bytes, a multiple of 64.
+// maxInt64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxInt64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minUint64AVX512 combines n bytes, a multiple of 64.
+// minUint64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minUint64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxUint64AVX512 combines n bytes, a multiple of 64.
+// maxUint64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxUint64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// sumFloat32AVX512 combines n bytes, a multiple of 64.
+// sumFloat32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumFloat32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodFloat32AVX512 combines n bytes, a multiple of 64.
+// prodFloat32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodFloat32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minFloat32AVX512 combines n bytes, a multiple of 64.
+// minFloat32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minFloat32AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxFloat32AVX512 combines n bytes, a multiple of 64.
+// maxFloat32AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxFloat32AVX512(dst *byte, a *byte, b *byte, n int)
@@ -399,27 +404,28 @@ func maxFloat32AVX512(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientFloat32AVX512(x *byte, n int, by float32)
 
-// foldFloat32AVX512 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumFloat32AVX512 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldFloat32AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumFloat32AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumFloat64AVX512 combines n bytes, a multiple of 64.
+// sumFloat64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumFloat64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodFloat64AVX512 combines n bytes, a multiple of 64.
+// prodFloat64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodFloat64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minFloat64AVX512 combines n bytes, a multiple of 64.
+// minFloat64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minFloat64AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxFloat64AVX512 combines n bytes, a multiple of 64.
+// maxFloat64AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxFloat64AVX512(dst *byte, a *byte, b *byte, n int)
@@ -429,27 +435,28 @@ func maxFloat64AVX512(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientFloat64AVX512(x *byte, n int, by float64)
 
-// foldFloat64AVX512 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumFloat64AVX512 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldFloat64AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumFloat64AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumF16AVX512 combines n bytes, a multiple of 64.
+// sumF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodF16AVX512 combines n bytes, a multiple of 64.
+// prodF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minF16AVX512 combines n bytes, a multiple of 64.
+// minF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxF16AVX512 combines n bytes, a multiple of 64.
+// maxF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxF16AVX512(dst *byte, a *byte, b *byte, n int)
@@ -459,27 +466,28 @@ func maxF16AVX512(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientF16AVX512(x *byte, n int, by float32)
 
-// foldF16AVX512 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumF16AVX512 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 
-// sumBF16AVX512 combines n bytes, a multiple of 64.
+// sumBF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func sumBF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// prodBF16AVX512 combines n bytes, a multiple of 64.
+// prodBF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func prodBF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// minBF16AVX512 combines n bytes, a multiple of 64.
+// minBF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func minBF16AVX512(dst *byte, a *byte, b *byte, n int)
 
-// maxBF16AVX512 combines n bytes, a multiple of 64.
+// maxBF16AVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func maxBF16AVX512(dst *byte, a *byte, b *byte, n int)
@@ -489,52 +497,54 @@ func maxBF16AVX512(dst *byte, a *byte, b *byte, n int)
 //go:noescape
 func quotientBF16AVX512(x *byte, n int, by float32)
 
-// foldBF16AVX512 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumBF16AVX512 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldBF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumBF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 
-// andBitsAVX512 combines n bytes, a multiple of 64.
+// andBitsAVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func andBitsAVX512(dst *byte, a *byte, b *byte, n int)
 
-// orBitsAVX512 combines n bytes, a multiple of 64.
+// orBitsAVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func orBitsAVX512(dst *byte, a *byte, b *byte, n int)
 
-// xorBitsAVX512 combines n bytes, a multiple of 64.
+// xorBitsAVX512 reduces n bytes, a multiple of 64.
 //
 //go:noescape
 func xorBitsAVX512(dst *byte, a *byte, b *byte, n int)
 
-// foldWideAVX512 adds count operands of n bytes, a multiple of 64, and divides by ranks if that is not 0.
+// multiSumWideAVX512 sums count operands of n bytes, a multiple of 64.
+// It divides the sums by ranks unless ranks is 0.
 //
 //go:noescape
-func foldWideAVX512(dst *byte, xs **byte, count int, n int, ranks int)
+func multiSumWideAVX512(dst *byte, xs **byte, count int, n int, ranks int)
 
-// convertF16ToFloat32AVX512 multiplies n elements, a multiple of 32.
+// convertF16ToFloat32AVX512 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertF16ToFloat32AVX512(dst *byte, src *byte, n int, factor float32)
 
-// convertBF16ToFloat32AVX512 multiplies n elements, a multiple of 32.
+// convertBF16ToFloat32AVX512 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertBF16ToFloat32AVX512(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToF16AVX512 multiplies n elements, a multiple of 32.
+// convertFloat32ToF16AVX512 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToF16AVX512(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToBF16AVX512 multiplies n elements, a multiple of 32.
+// convertFloat32ToBF16AVX512 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToBF16AVX512(dst *byte, src *byte, n int, factor float32)
 
-// convertFloat32ToFloat32AVX512 multiplies n elements, a multiple of 32.
+// convertFloat32ToFloat32AVX512 scales and converts n elements, a multiple of 32.
 //
 //go:noescape
 func convertFloat32ToFloat32AVX512(dst *byte, src *byte, n int, factor float32)

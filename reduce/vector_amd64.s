@@ -1284,9 +1284,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldFloat32AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumFloat32AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX2
-TEXT ·foldFloat32AVX2(SB), NOSPLIT, $0-40
+TEXT ·multiSumFloat32AVX2(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -1701,9 +1701,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldFloat64AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumFloat64AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX2
-TEXT ·foldFloat64AVX2(SB), NOSPLIT, $0-40
+TEXT ·multiSumFloat64AVX2(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -2033,9 +2033,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX2, F16C
-TEXT ·foldF16AVX2(SB), NOSPLIT, $0-40
+TEXT ·multiSumF16AVX2(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -2541,9 +2541,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldBF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumBF16AVX2(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX2
-TEXT ·foldBF16AVX2(SB), NOSPLIT, $0-40
+TEXT ·multiSumBF16AVX2(SB), NOSPLIT, $0-40
 	VBROADCASTSS constant2<>+0(SB), Y0
 	VBROADCASTSS constant3<>+0(SB), Y1
 	MOVQ         dst+0(FP), AX
@@ -2942,9 +2942,9 @@ restDone:
 	VZEROUPPER
 	RET
 
-// func foldWideAVX2(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumWideAVX2(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX2
-TEXT ·foldWideAVX2(SB), NOSPLIT, $0-40
+TEXT ·multiSumWideAVX2(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -4734,9 +4734,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldFloat32AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumFloat32AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX512F
-TEXT ·foldFloat32AVX512(SB), NOSPLIT, $0-40
+TEXT ·multiSumFloat32AVX512(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -5099,9 +5099,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldFloat64AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumFloat64AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX512F
-TEXT ·foldFloat64AVX512(SB), NOSPLIT, $0-40
+TEXT ·multiSumFloat64AVX512(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -5497,9 +5497,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX512F
-TEXT ·foldF16AVX512(SB), NOSPLIT, $0-40
+TEXT ·multiSumF16AVX512(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX
@@ -6047,9 +6047,9 @@ mainDone:
 	VZEROUPPER
 	RET
 
-// func foldBF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumBF16AVX512(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX512F
-TEXT ·foldBF16AVX512(SB), NOSPLIT, $0-40
+TEXT ·multiSumBF16AVX512(SB), NOSPLIT, $0-40
 	VBROADCASTSS constant2<>+0(SB), Z0
 	VBROADCASTSS constant3<>+0(SB), Z1
 	MOVQ         dst+0(FP), AX
@@ -6391,9 +6391,9 @@ restDone:
 	VZEROUPPER
 	RET
 
-// func foldWideAVX512(dst *byte, xs **byte, count int, n int, ranks int)
+// func multiSumWideAVX512(dst *byte, xs **byte, count int, n int, ranks int)
 // Requires: AVX, AVX512F
-TEXT ·foldWideAVX512(SB), NOSPLIT, $0-40
+TEXT ·multiSumWideAVX512(SB), NOSPLIT, $0-40
 	MOVQ         dst+0(FP), AX
 	MOVQ         xs+8(FP), CX
 	MOVQ         count+16(FP), DX

@@ -1,5 +1,5 @@
-// What reduce.cu needs where a processor plays the device. Only the tests' driver is
-// compiled this way: one call of a kernel is one of its threads.
+// Definitions for compiling reduce.cu for the CPU, used only by the fake driver. Each call of a
+// kernel function emulates one GPU thread.
 #pragma once
 #include <cstring>
 
@@ -17,10 +17,10 @@
 #define NOINLINE
 #define PARAMETERS(type) const type &
 
-struct place { unsigned x; };
-inline thread_local place blockIdx, threadIdx, blockDim, gridDim;
+struct dim { unsigned x; };
+inline thread_local dim blockIdx, threadIdx, blockDim, gridDim;
 
-// binary16, by the definition of the format.
+// Software conversions for IEEE 754 binary16.
 inline float host_half_to_float(unsigned short x) {
 	unsigned sign = (x & 0x8000u) << 16, exponent = x >> 10 & 31, fraction = x & 1023, b;
 	if (exponent == 0) { // 2^-24 times the fraction, which float32 holds exactly

@@ -1,8 +1,9 @@
-// The kernels of package reduce: its Folds, of up to 64 operands, and Convert. They give the same bits as its reference, except
-// in the payload of NaNs that sum, prod and avg make. cuda/toolkit.sh compiles them.
+// GPU implementations of reduce.Reducer (the fold_* kernels, for up to 64 operands) and
+// reduce.Convert. They match the CPU reference bit for bit, except in the payload of NaNs from sum,
+// prod and avg. Run make generate-cuda to compile them.
 //
-// Each thread takes 16 bytes at a time where all operands allow it, and single elements at the ends and elsewhere. It reads them of
-// every operand, and adds them in registers, before it writes. So dst may be an operand.
+// Each thread processes 16-byte vectors where the operands' alignment allows it, and single
+// elements otherwise. It reads all operands before it writes, so dst may alias an operand.
 
 #ifdef __CUDACC__
 // One rounded operation each: the compiler must not fuse them.
@@ -17,7 +18,7 @@
 #define NOINLINE __noinline__
 #define PARAMETERS(type) const type
 #else
-#include "host.h" // compiled for the processor, by the tests' driver
+#include "host.h" // CPU build for the fake driver
 #endif
 
 typedef unsigned char u8;
@@ -28,7 +29,7 @@ typedef int i32;
 typedef long long i64;
 
 template <class To, class From> __device__ inline To bits(From x) {
-	static_assert(sizeof(To) == sizeof(From), "another size");
+	static_assert(sizeof(To) == sizeof(From), "sizes differ");
 	union { From from; To to; } u;
 	u.from = x;
 	return u.to;
@@ -68,7 +69,7 @@ struct bf16 {
 	}
 };
 
-// i128 is the sum of 64-bit integers.
+// i128 is the accumulator for 64-bit integers.
 struct i128 {
 	u64 lo;
 	i64 hi;
@@ -78,7 +79,7 @@ struct i128 {
 	__device__ bool operator<(i128 b) const { return hi != b.hi ? hi < b.hi : lo < b.lo; }
 };
 
-// over divides by 32 bits at a time, and truncates toward zero.
+// over returns a/n truncated toward zero, using long division in 32-bit digits.
 __device__ NOINLINE i128 over(i128 a, u32 n) {
 	const i128 x = a.hi < 0 ? -a : a;
 	u64 q[4], rest = 0;
@@ -91,13 +92,13 @@ __device__ NOINLINE i128 over(i128 a, u32 n) {
 	return a.hi < 0 ? -r : r;
 }
 
-// What accumulators of each type have for the operations. Integers' are so wide that up to 64 elements do not overflow them in a
-// sum; products wrap, as unsigned ones do.
+// traits<A> implements the operators for accumulator type A. Integer accumulators are wide enough
+// for a sum of 64 elements. Products wrap, using the unsigned type U.
 template <class A, class U> struct integers {
 	__device__ static A add(A a, A b) { return (A)((U)a + (U)b); }
 	__device__ static A mul(A a, A b) { return (A)((U)a * (U)b); }
-	__device__ static A lesser(A a, A b) { return b < a ? b : a; }
-	__device__ static A greater(A a, A b) { return a < b ? b : a; }
+	__device__ static A minimum(A a, A b) { return b < a ? b : a; }
+	__device__ static A maximum(A a, A b) { return a < b ? b : a; }
 	__device__ static A div(A a, u32 n) { return a / (A)n; }
 };
 
@@ -110,27 +111,28 @@ template <> struct traits<i128> {
 		const u64 lo = a.lo + b.lo;
 		return i128(lo, (i64)((u64)a.hi + (u64)b.hi + (lo < a.lo)));
 	}
-	__device__ static i128 mul(i128 a, i128 b) { return i128(a.lo * b.lo, 0); } // of elements of 64 bits
-	__device__ static i128 lesser(i128 a, i128 b) { return b < a ? b : a; }
-	__device__ static i128 greater(i128 a, i128 b) { return a < b ? b : a; }
+	__device__ static i128 mul(i128 a, i128 b) { return i128(a.lo * b.lo, 0); } // low 64 bits only
+	__device__ static i128 minimum(i128 a, i128 b) { return b < a ? b : a; }
+	__device__ static i128 maximum(i128 a, i128 b) { return a < b ? b : a; }
 	__device__ static i128 div(i128 a, u32 n) { return over(a, n); }
 };
 
-template <> struct traits<u64> { // bits
-	__device__ static u64 both(u64 a, u64 b) { return a & b; }
-	__device__ static u64 either(u64 a, u64 b) { return a | b; }
-	__device__ static u64 differ(u64 a, u64 b) { return a ^ b; }
+template <> struct traits<u64> { // bitwise operators
+	__device__ static u64 bit_and(u64 a, u64 b) { return a & b; }
+	__device__ static u64 bit_or(u64 a, u64 b) { return a | b; }
+	__device__ static u64 bit_xor(u64 a, u64 b) { return a ^ b; }
 	__device__ static u64 div(u64 a, u32) { return a; }
 };
 
-// Of floats, NaN wins, and -0 is less than +0. T has the bits U.
+// Floating-point min and max: NaN propagates, and -0 is less than +0. U is the unsigned integer
+// type with the size of T.
 template <class T, class U, U nan> struct order {
-	__device__ static T lesser(T a, T b) {
+	__device__ static T minimum(T a, T b) {
 		if (a != a || b != b) return bits<T>(nan);
 		if (a == b) return bits<T>((U)(bits<U>(a) | bits<U>(b)));
 		return a < b ? a : b;
 	}
-	__device__ static T greater(T a, T b) {
+	__device__ static T maximum(T a, T b) {
 		if (a != a || b != b) return bits<T>(nan);
 		if (a == b) return bits<T>((U)(bits<U>(a) & bits<U>(b)));
 		return a > b ? a : b;
@@ -149,16 +151,17 @@ template <> struct traits<double> : order<double, u64, 0x7ff8000000000000ull> {
 	__device__ static double div(double a, u32 n) { return DDIV(a, (double)n); }
 };
 
-// odd rounds to float such that a half type gets what one rounding alone would give it, as in package reduce.
-__device__ inline float odd(double v) {
+// round_to_odd avoids double rounding in a conversion from double to a half type; see roundToOdd in
+// package reduce.
+__device__ inline float round_to_odd(double v) {
 	const float r = (float)v;
 	if ((double)r == v || v != v) return r;
 	const double a = r < 0 ? -(double)r : (double)r, b = v < 0 ? -v : v;
 	return bits<float>((bits<u32>(r) - (a > b)) | 1);
 }
 
-// element is what an element of type T is in an accumulator of type A, and back. Integers are unsigned here; sign is the highest bit
-// of signed ones, and else 0.
+// element converts between element type T and accumulator type A. Integer elements are stored as
+// unsigned; sign is the sign bit for signed types and 0 otherwise.
 template <class T, class A> struct element {
 	__device__ static A widen(T x, u64 sign) { return (A)(x ^ (T)sign) - (A)sign; }
 	__device__ static T rounded(A a) { return (T)a; }
@@ -171,7 +174,7 @@ template <> struct element<u64, i128> {
 	__device__ static i128 widen(u64 x, u64 sign) { return i128(x, sign & x ? -1 : 0); }
 	__device__ static u64 rounded(i128 a) { return a.lo; }
 };
-template <> struct element<u8, u64> { // bits
+template <> struct element<u8, u64> { // bitwise operators
 	__device__ static u64 widen(u8 x, u64) { return x; }
 	__device__ static u8 rounded(u64 a) { return (u8)a; }
 };
@@ -189,14 +192,14 @@ template <> struct element<float, float> {
 };
 template <class T> struct element<T, double> {
 	__device__ static double widen(T x, u64) { return (float)x; }
-	__device__ static T rounded(double a) { return T::of(odd(a)); }
+	__device__ static T rounded(double a) { return T::of(round_to_odd(a)); }
 };
 template <> struct element<double, double> {
 	__device__ static double widen(double x, u64) { return x; }
 	__device__ static double rounded(double a) { return a; }
 };
 
-// gather and scatter move up to 8 bytes from and to any address.
+// gather and scatter load and store up to 8 bytes at any alignment.
 __device__ NOINLINE u64 gather(const u8 *p, int n) {
 	u64 x = 0;
 	ROLLED for (int i = 0; i < n; i++) x |= (u64)p[i] << 8 * i;
@@ -230,20 +233,26 @@ template <class T> __device__ inline void store(u8 *p, T x) {
 	UNROLL for (int i = 0; i < (int)sizeof(T); i += 8) scatter(p + i, sizeof(T) < 8 ? sizeof(T) : 8, w.word[i / 8]);
 }
 
-// pieces are what one thread moves at a time: 16 bytes at an address that is a multiple of that, or one element anywhere.
-struct __align__(16) piece { u64 lo, hi; };
+// vec16 is the unit of vectorized loads and stores.
+struct __align__(16) vec16 { u64 lo, hi; };
 
-template <class T, int N> union pieces {
-	piece all;
+template <class T, int N> union lanes {
+	vec16 all;
 	T one[N];
-	__device__ pieces() {}
+	__device__ lanes() {}
 };
 
-// fold is what a kernel is to do; kernels.go has the same.
+// fold holds the parameters of a reduction kernel. It must match foldParams in kernels.go.
 struct fold {
 	u8 *dst;
-	u64 n, head, body, sign;      // elements; those before the first whole piece; whole pieces; see element
-	u32 op, ranks, narrow, count; // an operation; 0 or what to divide by; whether each step is rounded; of xs
+	u64 n;      // number of elements
+	u64 head;   // elements before the first aligned vector
+	u64 body;   // number of aligned vectors
+	u64 sign;   // see element
+	u32 op;     // an enum operation
+	u32 ranks;  // divisor of an average, or 0
+	u32 narrow; // round to the element type after each step
+	u32 count;  // number of operands in xs
 	const u8 *xs[64];
 };
 
@@ -252,7 +261,7 @@ enum operation { SUM, PROD, MIN, MAX, AND, OR, XOR };
 #define STEP(name) \
 	UNROLL for (int k = 0; k < N; k++) a[k] = traits<A>::name(a[k], b[k])
 
-// Sets of operations, of which a kernel has one.
+// Each kernel implements one of these operator sets.
 struct sums {
 	template <class A, int N> __device__ static void step(u32 op, A *a, const A *b) {
 		if (op == SUM) STEP(add);
@@ -263,29 +272,30 @@ struct numbers {
 	template <class A, int N> __device__ static void step(u32 op, A *a, const A *b) {
 		if (op == SUM) STEP(add);
 		else if (op == PROD) STEP(mul);
-		else if (op == MIN) STEP(lesser);
-		else STEP(greater);
+		else if (op == MIN) STEP(minimum);
+		else STEP(maximum);
 	}
 };
 struct logic {
 	template <class A, int N> __device__ static void step(u32 op, A *a, const A *b) {
-		if (op == AND) STEP(both);
-		else if (op == OR) STEP(either);
-		else STEP(differ);
+		if (op == AND) STEP(bit_and);
+		else if (op == OR) STEP(bit_or);
+		else STEP(bit_xor);
 	}
 };
 
-// combine does N elements, at a byte. Of whole pieces the next one is on its way while one is added.
+// combine reduces the N elements at byte offset at. For vectors, it prefetches the next operand
+// while reducing the current one.
 template <class Ops, class T, class A, int N> __device__ inline void combine(const fold &f, u64 at) {
-	pieces<T, N> x, next;
+	lanes<T, N> x, next;
 	A a[N] = {}, b[N];
-	if (N > 1) next.all = *(const piece *)(f.xs[0] + at);
+	if (N > 1) next.all = *(const vec16 *)(f.xs[0] + at);
 	ROLLED for (u32 i = 0; i < f.count; i++) {
 		if (N == 1) {
 			x.one[0] = load<T>(f.xs[i] + at);
 		} else {
 			x = next;
-			if (i + 1 < f.count) next.all = *(const piece *)(f.xs[i + 1] + at);
+			if (i + 1 < f.count) next.all = *(const vec16 *)(f.xs[i + 1] + at);
 		}
 		UNROLL for (int k = 0; k < N; k++) b[k] = element<T, A>::widen(x.one[k], f.sign);
 		if (i == 0) {
@@ -302,20 +312,22 @@ template <class Ops, class T, class A, int N> __device__ inline void combine(con
 	}
 	UNROLL for (int k = 0; k < N; k++) x.one[k] = element<T, A>::rounded(a[k]);
 	if (N == 1) store<T>(f.dst + at, x.one[0]);
-	else *(piece *)(f.dst + at) = x.all;
+	else *(vec16 *)(f.dst + at) = x.all;
 }
 
-// share does all elements, with all threads: pieces of elements of type P, and single ones of type T.
-template <class Ops, class P, class T, class A> __device__ inline void share(const fold &f) {
+// reduce_grid reduces the buffer with grid-stride loops: the body as vectors of P, and the head and
+// tail as single elements of T.
+template <class Ops, class P, class T, class A> __device__ inline void reduce_grid(const fold &f) {
 	const u64 self = (u64)blockIdx.x * blockDim.x + threadIdx.x, all = (u64)gridDim.x * blockDim.x, each = 16 / sizeof(T);
 	ROLLED for (u64 i = self; i < f.body; i += all) combine<Ops, P, A, 16 / sizeof(P)>(f, f.head * sizeof(T) + i * 16);
 	const u64 tail = f.head + f.body * each;
-	ROLLED for (u64 i = self; i < f.head + (f.n - tail); i += all) combine<Ops, T, A, 1>(f, (i < f.head ? i : i - f.head + tail) * sizeof(T));
+	ROLLED for (u64 i = self; i < f.head + (f.n - tail); i += all)
+		combine<Ops, T, A, 1>(f, (i < f.head ? i : i - f.head + tail) * sizeof(T));
 }
 
-// Kernels are called after the elements and, for floating-point numbers, the accumulators.
+// Kernels are named after the element type and, for floating-point types, the accumulator type.
 #define FOLD(name, Ops, P, T, A) \
-	extern "C" __global__ void fold_##name(PARAMETERS(fold) f) { share<Ops, P, T, A>(f); }
+	extern "C" __global__ void fold_##name(PARAMETERS(fold) f) { reduce_grid<Ops, P, T, A>(f); }
 
 FOLD(bits, logic, u64, u8, u64)
 FOLD(int8, numbers, u8, u8, i32)
@@ -331,7 +343,7 @@ FOLD(float32_float32, numbers, float, float, float)
 FOLD(float32_float64, sums, float, float, double)
 FOLD(float64_float64, numbers, double, double, double)
 
-// conversion is what the kernel convert is to do; kernels.go has the same.
+// conversion holds the parameters of the convert kernel. It must match convertParams in kernels.go.
 struct conversion {
 	u8 *dst;
 	const u8 *src;
@@ -347,21 +359,22 @@ __device__ inline int size(u32 t) {
 	return t == INT128 ? 16 : t == F64 ? 8 : t == F32 ? 4 : 2;
 }
 
-// resize keeps the lower bits of an integer, or adds higher ones.
+// resize truncates or extends an integer.
 __device__ inline void resize(u32 to, u8 *dst, u32 from, const u8 *src) {
 	const int have = size(from) < 8 ? size(from) : 8, want = size(to);
-	const u64 x = gather(src, have), sign = from % 2 == 0 && from != INT128 ? (u64)1 << (8 * have - 1) : 0, wide = (x ^ sign) - sign;
+	const u64 x = gather(src, have), sign = from % 2 == 0 && from != INT128 ? (u64)1 << (8 * have - 1) : 0;
+	const u64 wide = (x ^ sign) - sign;
 	scatter(dst, want < 8 ? want : 8, wide);
 	if (want == 16) scatter(dst + 8, 8, sign && (i64)wide < 0 ? ~(u64)0 : 0);
 }
 
-__device__ inline float single(u32 from, const u8 *p) {
+__device__ inline float load_float(u32 from, const u8 *p) {
 	if (from == F16) return load<f16>(p);
 	if (from == BF16) return load<bf16>(p);
 	return load<float>(p);
 }
 
-// put rounds what has been computed in float, or made odd.
+// put rounds x to the given type and stores it.
 __device__ inline void put(u32 to, u8 *p, float x) {
 	if (to == F16) store<f16>(p, f16::of(x));
 	else if (to == BF16) store<bf16>(p, bf16::of(x));
@@ -376,11 +389,11 @@ extern "C" __global__ void convert(PARAMETERS(conversion) c) {
 		if (c.from <= INT128) {
 			resize(c.to, dst, c.from, src);
 		} else if (c.from != F64 && c.to != F64) {
-			put(c.to, dst, MUL(single(c.from, src), (float)c.factor));
+			put(c.to, dst, MUL(load_float(c.from, src), (float)c.factor));
 		} else {
-			const double x = DMUL(c.from == F64 ? load<double>(src) : (double)single(c.from, src), c.factor);
+			const double x = DMUL(c.from == F64 ? load<double>(src) : (double)load_float(c.from, src), c.factor);
 			if (c.to == F64) store<double>(dst, x);
-			else put(c.to, dst, c.to == F32 ? (float)x : odd(x));
+			else put(c.to, dst, c.to == F32 ? (float)x : round_to_odd(x));
 		}
 	}
 }

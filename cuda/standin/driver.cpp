@@ -1,14 +1,13 @@
-// A stand-in for the CUDA driver, for tests on machines without a GPU. It implements the
-// calls that package cuda makes, and is hard on those who get their order wrong:
+// A fake CUDA driver for testing without a GPU. It implements the calls that package cuda makes and
+// is designed to expose synchronization bugs:
 //
-//   - streams are threads, and take their time;
-//   - the host faults when it touches device memory, which holds rubbish at first;
-//   - RINGO_STANDIN_FAIL=CALL:N:CODE makes the N-th of those calls fail with that CUresult,
-//     and from 700 on (a lost device) all later ones;
-//   - RINGO_STANDIN_LEDGER=DIR has each process keep a file there that counts what it has
-//     not given back.
+//   - Each stream is a thread that adds random delays.
+//   - Device memory starts out poisoned, and host access to it faults.
+//   - RINGO_STANDIN_FAIL=CALL:N:CODE makes the N-th call to CALL fail with the CUresult CODE. Codes
+//     of 700 and above mean a lost device and make later calls fail too.
+//   - RINGO_STANDIN_LEDGER=DIR makes each process count its unreleased resources in a file in DIR.
 //
-// It is built by cuda/test.sh only, and found by LD_LIBRARY_PATH only.
+// cuda/test.sh builds it and selects it with LD_LIBRARY_PATH.
 #include <cuda.h>
 
 #include <dlfcn.h>
@@ -35,8 +34,8 @@
 
 namespace {
 
-// What can leak.
-enum kind { MEMORY, STREAMS, EVENTS, CONTEXTS, LOCKS, MAPPINGS, MODULES, KINDS };
+// Resources tracked for leak detection.
+enum kind { MEMORY, STREAMS, EVENTS, CONTEXTS, REGISTRATIONS, MAPPINGS, MODULES, KINDS };
 
 std::atomic<int> *ledger() {
 	static std::atomic<int> *counts = [] {
@@ -52,10 +51,10 @@ std::atomic<int> *ledger() {
 
 void count(kind k, int n) { ledger()[k] += n; }
 
-// Failures on demand.
+// Fault injection.
 std::atomic<int> lost{0};
 
-CUresult fails(const char *call) {
+CUresult injected_error(const char *call) {
 	static const std::string wanted = getenv("RINGO_STANDIN_FAIL") ? getenv("RINGO_STANDIN_FAIL") : "";
 	static std::atomic<int> calls{0};
 	if (lost) return (CUresult)lost.load();
@@ -69,12 +68,12 @@ CUresult fails(const char *call) {
 }
 
 #define MAYFAIL(call) \
-	if (CUresult e = fails(#call)) return e
+	if (CUresult e = injected_error(#call)) return e
 
-// An area of device memory is a file that is mapped twice: where programs see it and must
-// not touch it, and for the device itself. Other processes map the same file.
+// An area is a device allocation: a file mapped inaccessibly at the address that the program sees,
+// and read-write for the fake device. IPC peers map the same file.
 struct area {
-	char *seen, *own;
+	char *address, *backing;
 	size_t size;
 	int fd;
 };
@@ -83,10 +82,10 @@ std::map<char *, area> areas;
 
 area map_area(int fd, size_t size) {
 	area a{nullptr, nullptr, size, fd};
-	a.seen = (char *)mmap(nullptr, size, PROT_NONE, MAP_SHARED, fd, 0);
-	a.own = (char *)mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+	a.address = (char *)mmap(nullptr, size, PROT_NONE, MAP_SHARED, fd, 0);
+	a.backing = (char *)mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
 	std::lock_guard<std::mutex> l(areas_mutex);
-	areas[a.seen] = a;
+	areas[a.address] = a;
 	return a;
 }
 
@@ -94,26 +93,27 @@ bool unmap_area(CUdeviceptr p) {
 	std::lock_guard<std::mutex> l(areas_mutex);
 	auto i = areas.find((char *)p);
 	if (i == areas.end()) return false;
-	munmap(i->second.seen, i->second.size);
-	munmap(i->second.own, i->second.size);
+	munmap(i->second.address, i->second.size);
+	munmap(i->second.backing, i->second.size);
 	close(i->second.fd);
 	areas.erase(i);
 	return true;
 }
 
-// find is the area in which a program's n bytes at p are; areas_mutex is held.
+// find returns the area that contains the n bytes at p, or null. The caller holds areas_mutex.
 const area *find(CUdeviceptr p, size_t n) {
 	auto i = areas.upper_bound((char *)p);
 	if (i == areas.begin()) return nullptr;
 	const area &a = (--i)->second;
-	return (size_t)((char *)p - a.seen) + n <= a.size ? &a : nullptr;
+	return (size_t)((char *)p - a.address) + n <= a.size ? &a : nullptr;
 }
 
-// own is where the device finds what programs call p; null for memory that is not its.
-char *own(CUdeviceptr p, size_t n) {
+// backing translates device address p to the read-write mapping. It returns null if the range is
+// not allocated.
+char *backing(CUdeviceptr p, size_t n) {
 	std::lock_guard<std::mutex> l(areas_mutex);
 	const area *a = find(p, n);
-	return a ? a->own + ((char *)p - a->seen) : nullptr;
+	return a ? a->backing + ((char *)p - a->address) : nullptr;
 }
 
 } // namespace
@@ -122,7 +122,7 @@ struct CUstream_st {
 	std::mutex m;
 	std::condition_variable changed;
 	std::deque<std::function<void()>> tasks;
-	bool ending = false, idle = true;
+	bool stopping = false, idle = true;
 	std::thread thread;
 
 	CUstream_st() : thread([this] { run(); }) {}
@@ -133,7 +133,7 @@ struct CUstream_st {
 		while (true) {
 			idle = tasks.empty();
 			changed.notify_all();
-			changed.wait(l, [&] { return ending || !tasks.empty(); });
+			changed.wait(l, [&] { return stopping || !tasks.empty(); });
 			if (tasks.empty()) return;
 			idle = false;
 			auto task = std::move(tasks.front());
@@ -183,7 +183,7 @@ static thread_local CUcontext current;
 
 extern "C" {
 
-CUresult cuInit(unsigned) { return fails("cuInit"); }
+CUresult cuInit(unsigned) { return injected_error("cuInit"); }
 
 CUresult cuDeviceGetCount(int *n) {
 	*n = 2;
@@ -218,12 +218,12 @@ CUresult cuMemAlloc(CUdeviceptr *p, size_t n) {
 	MAYFAIL(cuMemAlloc);
 	if (n == 0) return CUDA_ERROR_INVALID_VALUE;
 	if (n > (size_t)1 << 30) return CUDA_ERROR_OUT_OF_MEMORY;
-	int fd = memfd_create("standin", MFD_CLOEXEC);
+	int fd = memfd_create("fakedriver", MFD_CLOEXEC);
 	if (fd < 0 || ftruncate(fd, n) != 0) return CUDA_ERROR_OUT_OF_MEMORY;
 	area a = map_area(fd, n);
-	memset(a.own, 0xa5, n);
+	memset(a.backing, 0xa5, n);
 	count(MEMORY, 1);
-	*p = (CUdeviceptr)a.seen;
+	*p = (CUdeviceptr)a.address;
 	return CUDA_SUCCESS;
 }
 
@@ -238,28 +238,28 @@ CUresult cuMemGetAddressRange(CUdeviceptr *base, size_t *size, CUdeviceptr p) {
 	std::lock_guard<std::mutex> l(areas_mutex);
 	const area *a = find(p, 1);
 	if (!a) return CUDA_ERROR_INVALID_VALUE;
-	*base = (CUdeviceptr)a->seen, *size = a->size;
+	*base = (CUdeviceptr)a->address, *size = a->size;
 	return CUDA_SUCCESS;
 }
 
-static std::mutex locks_mutex;
-static std::set<void *> locks;
+static std::mutex registrations_mutex;
+static std::set<void *> registrations;
 
 CUresult cuMemHostRegister(void *p, size_t n, unsigned) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuMemHostRegister);
 	if (n == 0) return CUDA_ERROR_INVALID_VALUE;
-	std::lock_guard<std::mutex> l(locks_mutex);
-	if (!locks.insert(p).second) return CUDA_ERROR_HOST_MEMORY_ALREADY_REGISTERED;
-	count(LOCKS, 1);
+	std::lock_guard<std::mutex> l(registrations_mutex);
+	if (!registrations.insert(p).second) return CUDA_ERROR_HOST_MEMORY_ALREADY_REGISTERED;
+	count(REGISTRATIONS, 1);
 	return CUDA_SUCCESS;
 }
 
 CUresult cuMemHostUnregister(void *p) {
 	NEEDS_CONTEXT;
-	std::lock_guard<std::mutex> l(locks_mutex);
-	if (!locks.erase(p)) return CUDA_ERROR_HOST_MEMORY_NOT_REGISTERED;
-	count(LOCKS, -1);
+	std::lock_guard<std::mutex> l(registrations_mutex);
+	if (!registrations.erase(p)) return CUDA_ERROR_HOST_MEMORY_NOT_REGISTERED;
+	count(REGISTRATIONS, -1);
 	return CUDA_SUCCESS;
 }
 
@@ -275,7 +275,7 @@ CUresult cuStreamDestroy(CUstream s) {
 	NEEDS_CONTEXT;
 	{
 		std::lock_guard<std::mutex> l(s->m);
-		s->ending = true;
+		s->stopping = true;
 		s->changed.notify_all();
 	}
 	s->thread.join();
@@ -321,7 +321,7 @@ CUresult cuEventQuery(CUevent e) {
 CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream s) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuMemcpyHtoDAsync);
-	char *to = own(dst, n);
+	char *to = backing(dst, n);
 	if (!to) return CUDA_ERROR_INVALID_VALUE;
 	return s->post([=] { memcpy(to, src, n); });
 }
@@ -329,7 +329,7 @@ CUresult cuMemcpyHtoDAsync(CUdeviceptr dst, const void *src, size_t n, CUstream 
 CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream s) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuMemcpyDtoHAsync);
-	char *from = own(src, n);
+	char *from = backing(src, n);
 	if (!from) return CUDA_ERROR_INVALID_VALUE;
 	return s->post([=] { memcpy(dst, from, n); });
 }
@@ -337,7 +337,7 @@ CUresult cuMemcpyDtoHAsync(void *dst, CUdeviceptr src, size_t n, CUstream s) {
 CUresult cuMemcpyDtoDAsync(CUdeviceptr dst, CUdeviceptr src, size_t n, CUstream s) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuMemcpyDtoDAsync);
-	char *to = own(dst, n), *from = own(src, n);
+	char *to = backing(dst, n), *from = backing(src, n);
 	if (!to || !from) return CUDA_ERROR_INVALID_VALUE;
 	return s->post([=] { memmove(to, from, n); });
 }
@@ -358,10 +358,11 @@ CUresult cuIpcOpenMemHandle(CUdeviceptr *p, CUipcMemHandle h, unsigned) {
 	MAYFAIL(cuIpcOpenMemHandle);
 	int pid, peer;
 	size_t size;
-	if (sscanf(h.reserved, "%d %d %zu", &pid, &peer, &size) != 3 || pid == getpid()) return CUDA_ERROR_INVALID_CONTEXT; // as the driver
+	// Like the real driver, reject a handle from the same process.
+	if (sscanf(h.reserved, "%d %d %zu", &pid, &peer, &size) != 3 || pid == getpid()) return CUDA_ERROR_INVALID_CONTEXT;
 	int fd = open(("/proc/" + std::to_string(pid) + "/fd/" + std::to_string(peer)).c_str(), O_RDWR | O_CLOEXEC);
 	if (fd < 0) return CUDA_ERROR_MAP_FAILED;
-	*p = (CUdeviceptr)map_area(fd, size).seen;
+	*p = (CUdeviceptr)map_area(fd, size).address;
 	count(MAPPINGS, 1);
 	return CUDA_SUCCESS;
 }
@@ -373,7 +374,7 @@ CUresult cuIpcCloseMemHandle(CUdeviceptr p) {
 	return CUDA_SUCCESS;
 }
 
-// Network cards can write to the memory, and what they wrote has to be flushed.
+// Emulate a GPU whose GPUDirect RDMA writes must be flushed.
 CUresult cuDeviceGetAttribute(int *v, CUdevice_attribute a, CUdevice) {
 	*v = a == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS;
 	return CUDA_SUCCESS;
@@ -381,16 +382,16 @@ CUresult cuDeviceGetAttribute(int *v, CUdevice_attribute a, CUdevice) {
 
 CUresult cuFlushGPUDirectRDMAWrites(CUflushGPUDirectRDMAWritesTarget, CUflushGPUDirectRDMAWritesScope) {
 	NEEDS_CONTEXT;
-	return fails("cuFlushGPUDirectRDMAWrites");
+	return injected_error("cuFlushGPUDirectRDMAWrites");
 }
 
 CUresult cuPointerSetAttribute(const void *, CUpointer_attribute, CUdeviceptr p) {
 	NEEDS_CONTEXT;
-	return own(p, 1) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
+	return backing(p, 1) ? CUDA_SUCCESS : CUDA_ERROR_INVALID_VALUE;
 }
 
-// In place of a DMA-BUF there is the area's file, at the position where the range begins;
-// verbs/guest/dmabuf.c knows.
+// Instead of a DMA-BUF, return the area's file, positioned at the start of the range. The dmabuf.c
+// shim of the RDMA tests relies on this convention.
 CUresult cuMemGetHandleForAddressRange(void *fd, CUdeviceptr p, size_t n, CUmemRangeHandleType, unsigned long long) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuMemGetHandleForAddressRange);
@@ -400,7 +401,7 @@ CUresult cuMemGetHandleForAddressRange(void *fd, CUdeviceptr p, size_t n, CUmemR
 	if (!a) return CUDA_ERROR_INVALID_VALUE;
 	int f = open(("/proc/self/fd/" + std::to_string(a->fd)).c_str(), O_RDWR | O_CLOEXEC);
 	if (f < 0) return CUDA_ERROR_OPERATING_SYSTEM;
-	lseek(f, (char *)p - a->seen, SEEK_SET);
+	lseek(f, (char *)p - a->address, SEEK_SET);
 	*(int *)fd = f;
 	return CUDA_SUCCESS;
 }
@@ -420,7 +421,7 @@ CUresult cuModuleUnload(CUmodule m) {
 	return CUDA_SUCCESS;
 }
 
-// A function must be in the PTX; what runs is the same source, compiled for the processor.
+// The kernel must exist in the PTX, but the code that runs is the CPU build of the same source.
 CUresult cuModuleGetFunction(CUfunction *f, CUmodule m, const char *name) {
 	static std::mutex guard;
 	static std::map<std::string, CUfunc_st> functions;
@@ -431,7 +432,8 @@ CUresult cuModuleGetFunction(CUfunction *f, CUmodule m, const char *name) {
 	return CUDA_SUCCESS;
 }
 
-CUresult cuLaunchKernel(CUfunction f, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned, unsigned, CUstream s, void **params, void **) {
+CUresult cuLaunchKernel(CUfunction f, unsigned blocks, unsigned, unsigned, unsigned threads, unsigned, unsigned,
+                        unsigned, CUstream s, void **params, void **) {
 	NEEDS_CONTEXT;
 	MAYFAIL(cuLaunchKernel);
 	if (blocks == 0 || threads == 0 || threads > 1024) return CUDA_ERROR_INVALID_VALUE;
@@ -443,20 +445,20 @@ CUresult cuLaunchKernel(CUfunction f, unsigned blocks, unsigned, unsigned, unsig
 	void *code = f->code;
 	if (f->name == "convert") {
 		conversion c = *(conversion *)params[0];
-		c.dst = (u8 *)own((CUdeviceptr)c.dst, 1), c.src = (u8 *)own((CUdeviceptr)c.src, 1);
+		c.dst = (u8 *)backing((CUdeviceptr)c.dst, 1), c.src = (u8 *)backing((CUdeviceptr)c.src, 1);
 		if (!c.dst || !c.src) return CUDA_ERROR_INVALID_VALUE;
 		return s->post([=] { each([&] { ((void (*)(const conversion &))code)(c); }); });
 	}
 	fold k = *(fold *)params[0];
-	k.dst = (u8 *)own((CUdeviceptr)k.dst, 1);
+	k.dst = (u8 *)backing((CUdeviceptr)k.dst, 1);
 	bool known = k.dst && k.count <= 64;
-	for (u32 i = 0; known && i < k.count; i++) known = (k.xs[i] = (u8 *)own((CUdeviceptr)k.xs[i], 1));
+	for (u32 i = 0; known && i < k.count; i++) known = (k.xs[i] = (u8 *)backing((CUdeviceptr)k.xs[i], 1));
 	if (!known) return CUDA_ERROR_INVALID_VALUE;
 	return s->post([=] { each([&] { ((void (*)(const fold &))code)(k); }); });
 }
 
 CUresult cuGetErrorName(CUresult e, const char **name) {
-	*name = "an error of the stand-in";
+	*name = "fake driver error";
 	return CUDA_SUCCESS;
 }
 

@@ -17,26 +17,26 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Device stands in for a GPU in tests. The host faults when it touches its memory; what
-// is posted runs later, on a goroutine of each Stream; and fresh memory holds rubbish.
+// Device is a fake GPU. Host access to its memory faults, new memory is poisoned, and each stream
+// runs its work asynchronously on its own goroutine.
 type Device struct {
-	// FailAfter is how many are carried out until all others fail; 0: all.
+	// FailAfter, if positive, is the number of operations that succeed before all later ones fail.
 	FailAfter int64
-	// NoExport keeps the memory from other ranks.
+	// NoExport makes Export and ExportDMABuf fail.
 	NoExport bool
 	// OutOfMemory makes Alloc fail.
 	OutOfMemory bool
-	// DelayPolls is how often each Stream is asked how far it is until it says so.
+	// DelayPolls is the number of initial calls to each stream's Completed that report no progress.
 	DelayPolls int
-	// Hold, if it is not nil, keeps copies from the host waiting until it is closed.
+	// BlockUploads, if not nil, blocks copies from the host until it is closed.
 	BlockUploads chan struct{}
-	// Reductions counts the calls of Stream.Fold, and Crossed the bytes that Stream.Copy has
-	// moved between the host and the device.
+	// Reductions counts the calls to Stream.Reduce. HostTransferBytes counts the bytes copied
+	// between the host and the device.
 	Reductions, HostTransferBytes atomic.Int64
 
 	name        string
-	allocations []*allocation // its own
-	open        atomic.Int64  // streams and locks
+	allocations []*allocation // guarded by allocationsMu
+	open        atomic.Int64  // open streams, imports and host registrations
 	posted      atomic.Int64
 	lost        atomic.Bool
 }
@@ -46,35 +46,36 @@ var (
 	_ mem.DMABufExporter = (*Device)(nil)
 )
 
-// Fail makes all that is still to be carried out fail.
+// Fail makes all pending and future operations fail with ErrLost.
 func (d *Device) Fail() { d.lost.Store(true) }
 
-// ErrLost is the failure of a Device after Device.Tasks, or Lose.
+// ErrLost is the error injected by Device.FailAfter and Device.Fail.
 var ErrLost = errors.New("the device is lost")
 
-// allocation is mapped twice: where the host must not touch it, and for the device.
+// allocation is a file that is mapped twice: inaccessibly at the address that callers see
+// (protected), and read-write for the fake device (data).
 type allocation struct {
 	protected, data []byte
 	fd              int
-	imports         int // by others; areasMu guards it
+	imports         int // guarded by allocationsMu
 }
 
-// poison is what fresh memory holds.
+// poison is the initial content of device memory.
 var poison = bytes.Repeat([]byte{0xa5}, 1<<16)
 
-// All devices address each other's areas.
+// Allocations are global because all devices can address each other's memory.
 var (
 	allocations   []*allocation
 	allocationsMu sync.Mutex
 )
 
-// NewDevice makes a device with that name.
+// NewDevice returns a fake device with the given name.
 func NewDevice(name string) *Device { return &Device{name: name} }
 
-// String is the device's name.
+// String returns the device's name.
 func (d *Device) String() string { return d.name }
 
-// Alloc returns n bytes of the device's memory, which stay until Free or Close.
+// Alloc returns n bytes of device memory, valid until Free or Close.
 func (d *Device) Alloc(n int) (mem.Memory, error) {
 	if d.OutOfMemory {
 		return mem.Memory{}, fmt.Errorf("%v: out of memory", d)
@@ -94,7 +95,7 @@ func (d *Device) Alloc(n int) (mem.Memory, error) {
 	if a.data, err = unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED); err != nil {
 		return mem.Memory{}, err
 	}
-	for at := 0; at < size; at += copy(a.data[at:], poison[:]) {
+	for off := 0; off < size; off += copy(a.data[off:], poison[:]) {
 	}
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
@@ -102,31 +103,31 @@ func (d *Device) Alloc(n int) (mem.Memory, error) {
 	return mem.At(d, mem.Bytes(a.protected).Address(), n), nil
 }
 
-// Free unmaps what Alloc returned. It fails while others use it.
+// Free releases memory from Alloc. It fails while the memory is imported.
 func (d *Device) Free(m mem.Memory) error {
 	if m.Len() == 0 {
-		return nil // Close does
+		return nil // released by Close
 	}
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
 	for _, a := range d.allocations {
 		if mem.Bytes(a.protected).Address() == m.Address() {
 			if a.imports > 0 {
-				return fmt.Errorf("%v: free of memory that others have imported", d)
+				return fmt.Errorf("%v: free: memory is still imported by another rank", d)
 			}
 			same := func(have *allocation) bool { return have == a }
 			allocations, d.allocations = slices.DeleteFunc(allocations, same), slices.DeleteFunc(d.allocations, same)
 			return a.unmap()
 		}
 	}
-	return fmt.Errorf("%v: free of what it did not allocate", d)
+	return fmt.Errorf("%v: free: memory was not allocated by this device", d)
 }
 
 func (a *allocation) unmap() error {
 	return errors.Join(unix.Munmap(a.protected), unix.Munmap(a.data), unix.Close(a.fd))
 }
 
-// QueryEvent takes a channel that will be closed.
+// QueryEvent reports whether e, a chan struct{}, is closed.
 func (d *Device) QueryEvent(e reduce.Event) (bool, error) {
 	c, ok := e.(chan struct{})
 	if !ok {
@@ -140,7 +141,7 @@ func (d *Device) QueryEvent(e reduce.Event) (bool, error) {
 	}
 }
 
-// Export names memory by its address. Device.Private makes it fail.
+// Export returns a handle that holds the address and length of m.
 func (d *Device) Export(m mem.Memory) ([]byte, error) {
 	if d.NoExport {
 		return nil, errors.ErrUnsupported
@@ -148,7 +149,7 @@ func (d *Device) Export(m mem.Memory) ([]byte, error) {
 	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(nil, uint64(m.Address())), uint64(m.Len())), nil
 }
 
-// Import returns that memory.
+// Import returns the memory identified by a handle from Export.
 func (d *Device) Import(handle []byte) (mem.Memory, func() error, error) {
 	if len(handle) != 16 {
 		return mem.Memory{}, nil, errors.ErrUnsupported
@@ -168,14 +169,14 @@ func (d *Device) Import(handle []byte) (mem.Memory, func() error, error) {
 	return m, func() error { count(-1); return nil }, nil
 }
 
-// Host is what m holds, for tests to read and write while nothing is posted. Memory that was freed
-// holds nothing: a stream that still uses it ends the test.
+// Host returns the contents of m, which a test may read and write while no work is pending. It
+// panics if m has been freed, which detects use after free by a stream.
 func (d *Device) Host(m mem.Memory) []byte {
 	if m.Kind() != mem.OnDevice {
 		return m.Bytes()
 	}
-	if a, at := find(m); a != nil {
-		return a.data[at:][:m.Len():m.Len()]
+	if a, off := find(m); a != nil {
+		return a.data[off:][:m.Len():m.Len()]
 	}
 	if m.Len() > 0 {
 		//nolint:forbidigo // use after free must fail the test
@@ -184,20 +185,20 @@ func (d *Device) Host(m mem.Memory) []byte {
 	return nil
 }
 
-// find is the area in which m begins, and where.
-func find(m mem.Memory) (a *allocation, at int) {
+// find returns the allocation that contains the start of m, and m's offset in it.
+func find(m mem.Memory) (a *allocation, off int) {
 	allocationsMu.Lock()
 	defer allocationsMu.Unlock()
 	for _, a := range allocations {
 		first := mem.Bytes(a.protected).Address()
-		if at := m.Address() - first; m.Address() >= first && at < uintptr(len(a.protected)) {
-			return a, int(at)
+		if off := m.Address() - first; m.Address() >= first && off < uintptr(len(a.protected)) {
+			return a, int(off)
 		}
 	}
 	return nil, 0
 }
 
-// ExportDMABuf returns the file that holds m, which nothing but tests will take for a DMA-BUF.
+// ExportDMABuf returns the memfd that backs m in place of a real DMA-BUF.
 func (d *Device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	a, off := find(m)
 	if a == nil || d.NoExport {
@@ -207,31 +208,31 @@ func (d *Device) ExportDMABuf(m mem.Memory) (fd, off int, err error) {
 	return fd, off, err
 }
 
-// Close unmaps all memory, and fails if a Stream or a lock is left.
+// Close frees all memory. It returns an error if a stream, import or host registration was leaked.
 func (d *Device) Close() error {
 	var errs []error
 	for len(d.allocations) > 0 {
 		errs = append(errs, d.Free(mem.Bytes(d.allocations[0].protected)))
 	}
 	if n := d.open.Load(); n != 0 {
-		errs = append(errs, fmt.Errorf("%d streams and locks of %s are left", n, d.name))
+		errs = append(errs, fmt.Errorf("%d streams, imports or host registrations of %s were leaked", n, d.name))
 	}
 	return errors.Join(errs...)
 }
 
-// registered is the host memory that devices hold, by its address.
+// registered holds the addresses of registered host memory.
 var registered sync.Map
 
-// RegisterHost notes that there is one more. Like CUDA's driver it refuses what is locked already.
+// RegisterHost records a registration. Like the CUDA driver, it rejects duplicates.
 func (d *Device) RegisterHost(m mem.Memory) (func() error, error) {
 	if _, held := registered.LoadOrStore(m.Address(), d); held {
-		return nil, fmt.Errorf("%v: the memory is locked already", d)
+		return nil, fmt.Errorf("%v: host memory is already registered", d)
 	}
 	d.open.Add(1)
 	return func() error { d.open.Add(-1); registered.Delete(m.Address()); return nil }, nil
 }
 
-// NewStream starts a goroutine that carries out what is posted.
+// NewStream returns a stream that runs its work on a new goroutine.
 func (d *Device) NewStream() (reduce.Stream, error) {
 	d.open.Add(1)
 	s := &stream{d: d, tasks: make(chan func() error, 1<<16), done: make(chan struct{})}
@@ -240,13 +241,13 @@ func (d *Device) NewStream() (reduce.Stream, error) {
 }
 
 type stream struct {
-	d       *Device
-	tasks   chan func() error
-	done    chan struct{}
-	marks   uint64
-	polls   int
-	reached atomic.Uint64
-	failed  atomic.Pointer[error]
+	d         *Device
+	tasks     chan func() error
+	done      chan struct{}
+	marks     uint64
+	polls     int
+	completed atomic.Uint64
+	failed    atomic.Pointer[error]
 }
 
 func (s *stream) run() {
@@ -277,7 +278,7 @@ func (s *stream) post(name string, task func()) error {
 
 func (s *stream) Copy(dst, src mem.Memory) error {
 	if dst.Len() != src.Len() {
-		return fmt.Errorf("%v: copy of %d bytes to %d", s.d, src.Len(), dst.Len())
+		return fmt.Errorf("%v: copy: src has %d bytes, dst has %d", s.d, src.Len(), dst.Len())
 	}
 	if dst.Kind() != src.Kind() {
 		s.d.HostTransferBytes.Add(int64(dst.Len()))
@@ -290,10 +291,10 @@ func (s *stream) Copy(dst, src mem.Memory) error {
 	})
 }
 
-// Reduce has a Fold of its own: f is in use elsewhere while this one waits.
+// Reduce creates its own Reducer because the caller may reuse f before the task runs.
 func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	if !slices.Contains(reduce.Ops(), f.Op().Base()) || len(xs) > reduce.MaxOperands {
-		return fmt.Errorf("%v: %v of %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
+		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
 	}
 	own, err := f.Op().Reducer(f.Type())
 	if err != nil {
@@ -301,7 +302,7 @@ func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 	}
 	s.d.Reductions.Add(1)
 	xs = slices.Clone(xs)
-	return s.post("fold", func() {
+	return s.post("reduce", func() {
 		var operands [][]byte
 		for _, x := range xs {
 			operands = append(operands, s.d.Host(x))
@@ -317,11 +318,11 @@ func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from re
 func (s *stream) Mark() (uint64, error) {
 	s.marks++
 	n := s.marks
-	s.tasks <- func() error { s.reached.Store(n); return nil }
+	s.tasks <- func() error { s.completed.Store(n); return nil }
 	return n, nil
 }
 
-// Record takes a channel, which it closes.
+// Record enqueues closing e, a chan struct{}.
 func (s *stream) Record(e reduce.Event) error {
 	c, ok := e.(chan struct{})
 	if !ok {
@@ -332,9 +333,9 @@ func (s *stream) Record(e reduce.Event) error {
 
 func (s *stream) Completed() (uint64, error) {
 	if err := s.failed.Load(); err != nil {
-		return s.reached.Load(), *err
+		return s.completed.Load(), *err
 	}
-	reached := s.reached.Load()
+	reached := s.completed.Load()
 	if s.polls++; s.polls <= s.d.DelayPolls {
 		return 0, nil
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Ops returns all built in operations that differ on typ, also of those that Narrow and Wide make.
+// Ops returns the built-in operators that support typ, including the Narrow and Wide forms that
+// change the accumulator type.
 func Ops(typ reduce.Type) (all []reduce.Op) {
 	for _, op := range reduce.Ops() {
 		for _, variant := range []reduce.Op{op, op.Narrow(), op.Wide()} {
@@ -22,11 +23,15 @@ func Ops(typ reduce.Type) (all []reduce.Op) {
 	return slices.Compact(all)
 }
 
-// RunReducer fails t wherever into, which does what reduce.Fold.Into does for op on typ, differs from reduce.ReferenceFold. It tries
-// these counts of operands and, with each, every length from 0 to 257 elements; and a long one. Starts are aligned, off by one element
-// or off by one byte, dst has its own memory or is one of the operands, and the closing step is due or not, in a random order. It
-// looks for bytes written outside dst. NaN is compared as Run does. name titles the subtest.
-func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type, got func(dst []byte, ranks int, xs ...[]byte), counts ...int) {
+// RunReducer runs a subtest that compares got, an implementation of reduce.Reducer.Reduce for op on
+// typ, with reduce.ReferenceReducer.
+//
+// For each number of inputs in counts, it tests every length from 0 to 257 elements. It then tests
+// one buffer that spans several tiles. The alignment, the input that dst aliases, if any, and
+// whether the result is final are chosen at random. Writes outside dst and NaNs are treated as in
+// [RunKernel].
+func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type,
+	got func(dst []byte, ranks int, xs ...[]byte), counts ...int) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		want, err := reduce.ReferenceReducer(op, typ)
@@ -48,16 +53,17 @@ func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type, got fu
 	})
 }
 
-// reducerCheck is a Fold beside the one that it must agree with, and what they combine.
+// reducerCheck holds a reducer under test, its reference and the test data.
 type reducerCheck struct {
 	comparison
 	got, want func(dst []byte, ranks int, xs ...[]byte)
 	values    *values
 	operands  [][]byte
-	results   map[int][]byte // by ranks
+	results   map[int][]byte // expected results, keyed by the ranks argument
 }
 
-// generate makes count operands of maxLength elements. What they give holds for the first of them, too.
+// generate creates count operands of maxLength elements and the expected results. Shorter tests use
+// prefixes of them.
 func (f *reducerCheck) generate(count int) {
 	f.operands, f.results = nil, map[int][]byte{}
 	for range count {
@@ -69,7 +75,8 @@ func (f *reducerCheck) generate(count int) {
 	}
 }
 
-// repeat makes the operands at least n bytes long, by repeating their elements, and returns how many they are.
+// repeat extends the operands and results to at least n bytes by repeating them, and returns the
+// new number of elements.
 func (f *reducerCheck) repeat(n int) int {
 	times := 1 + n/len(f.operands[0])
 	for i, x := range f.operands {
@@ -81,19 +88,21 @@ func (f *reducerCheck) repeat(n int) int {
 	return maxLength * times
 }
 
-// checkRandom compares what the first n elements give, somewhere in memory.
+// checkRandom checks the first n elements with random alignment and aliasing.
 func (f *reducerCheck) checkRandom(n int) error {
 	count := len(f.operands)
 	ranks := (count + 2) * f.values.rand.IntN(2)
 	start := []int{0, f.typ.Size(), 1}[f.values.rand.IntN(3)]
 	alias := f.values.rand.IntN(count + 1)
 	if err := f.check(n*f.typ.Size(), start, alias, ranks); err != nil {
-		return fmt.Errorf("%d elements of %d operands, start +%d bytes, dst is operand %d, %d ranks: %w", n, count, start, alias, ranks, err)
+		return fmt.Errorf("%d elements of %d operands, start +%d bytes, dst is operand %d, %d ranks: %w",
+			n, count, start, alias, ranks, err)
 	}
 	return nil
 }
 
-// check combines the first n bytes. dst is operand alias, or none if there is none of that number.
+// check reduces the first n bytes. dst is the operand with index alias, or a separate buffer if
+// alias is out of range.
 func (f *reducerCheck) check(n, start, alias, ranks int) error {
 	dst := newGuardedBuffer(make([]byte, n), start)
 	var all []guardedBuffer

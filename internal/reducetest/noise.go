@@ -8,18 +8,19 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// noise is what Noise copies from: random numbers cost more than what tests do with them.
+// noise is the table that Noise copies from. Generating random numbers on each call would dominate
+// the tests' run time.
 var noise = sync.OnceValue(func() []float32 {
 	random := rand.New(rand.NewPCG(1, 7))
-	x := make([]float32, 200_003) // a prime, so that no block of a message looks like another
+	x := make([]float32, 200_003) // prime, so that chunks of a message differ
 	for i := range x {
 		x[i] = float32(random.NormFloat64()) * float32(uint(1)<<random.UintN(20))
 	}
 	return x
 })
 
-// Noise returns n numbers of a rank, the same ones on every run, for which each order of additions
-// gives another sum.
+// Noise returns n deterministic pseudorandom values for a rank. Their magnitudes vary so widely
+// that a sum across ranks depends on the reduction order.
 func Noise(rank, n int) []float32 {
 	all := noise()
 	x := make([]float32, n)
@@ -29,7 +30,8 @@ func Noise(rank, n int) []float32 {
 	return x
 }
 
-// SumOfNoise adds the Noise of all ranks in their order. Callers share the result, and must not write to it.
+// SumOfNoise returns the sum of all ranks' Noise, in rank order. The result is cached and must not
+// be modified.
 func SumOfNoise(ranks, n int) []float32 {
 	once, _ := sums.LoadOrStore([2]int{ranks, n}, sync.OnceValue(func() []float32 {
 		sum := Noise(0, n)
@@ -43,7 +45,7 @@ func SumOfNoise(ranks, n int) []float32 {
 	return once.(func() []float32)()
 }
 
-var sums sync.Map // from ranks and n to their sum
+var sums sync.Map // cache of SumOfNoise, keyed by ranks and n
 
-// SameBits compares as memory, which is fast also under the race detector.
+// SameBits reports whether a and b are bitwise equal. It is fast even under the race detector.
 func SameBits(a, b []float32) bool { return bytes.Equal(mem.Of(a).Bytes(), mem.Of(b).Bytes()) }

@@ -13,7 +13,7 @@ type constants map[operand.Constant]reg.VecVirtual
 
 var constantData = map[operand.Constant]operand.Mem{}
 
-// broadcast emits the load of c into every lane; call it ahead of the loop.
+// broadcast emits code that loads c into every lane of a register. Call it before the loop.
 func (k constants) broadcast(s isa, c operand.Constant) {
 	if k[c] != nil {
 		return

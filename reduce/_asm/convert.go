@@ -8,7 +8,7 @@ import (
 	"github.com/mmcloughlin/avo/reg"
 )
 
-// conversions are those between types whose lanes in registers are float32.
+// conversions lists the pairs of formats to generate. All of them use float32 lanes.
 var conversions = []struct{ from, to format }{
 	{half, float}, {bfloat, float}, {float, half}, {float, bfloat}, {float, float},
 }
@@ -16,11 +16,12 @@ var conversions = []struct{ from, to format }{
 // stride is the granularity of conversions, in elements.
 const stride = 32
 
-// emitConvert emits func(dst, src *byte, n int, factor float32): dst = factor·src over n elements, a multiple of stride.
+// emitConvert emits a function that computes dst = factor·src over n elements, a multiple of
+// stride.
 func (s isa) emitConvert(from, to format) {
 	name := "convert" + from.name + "To" + to.name + s.name
 	TEXT(name, NOSPLIT, "func(dst, src *byte, n int, factor float32)")
-	Doc(fmt.Sprintf("%s multiplies n elements, a multiple of %d.", name, stride))
+	Doc(fmt.Sprintf("%s scales and converts n elements, a multiple of %d.", name, stride))
 	Pragma("noescape")
 	k := constants{}
 	for _, c := range to.constants {
@@ -54,7 +55,8 @@ func (s isa) emitConvert(from, to format) {
 	RET()
 }
 
-// canonicalizeNaN replaces any NaN by the canonical one, whose low half is zero: the rounding to bfloat16 would make a number of others.
+// canonicalizeNaN replaces every NaN in v with the canonical one, whose low 16 bits are zero.
+// Rounding any other NaN to bfloat16 could turn it into a number.
 func (s isa) canonicalizeNaN(k constants, v reg.VecVirtual) {
 	if s == avx512 {
 		nan := K()

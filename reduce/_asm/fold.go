@@ -8,13 +8,14 @@ import (
 	"github.com/mmcloughlin/avo/reg"
 )
 
-// emitSum emits func(dst *byte, xs **byte, count, n, ranks int): dst = x0 + x1 + … over n bytes, a multiple of block, divided by
-// ranks unless that is 0. The sum grows in registers, in the type of their lanes, and is rounded when it is stored. All of a
-// piece is read before it is written, so that dst may be any operand.
+// emitSum emits a function that computes dst = x0 + x1 + … over n bytes, a multiple of block, and
+// divides by ranks unless it is 0. The sum is accumulated in the lane type and rounded when stored.
+// Each iteration reads all operands before it writes, so dst may alias any of them.
 func (s isa) emitSum(f format) {
-	name := "fold" + f.name + s.name
+	name := "multiSum" + f.name + s.name
 	TEXT(name, NOSPLIT, "func(dst *byte, xs **byte, count, n, ranks int)")
-	Doc(fmt.Sprintf("%s adds count operands of n bytes, a multiple of %d, and divides by ranks if that is not 0.", name, block))
+	Doc(fmt.Sprintf("%s sums count operands of n bytes, a multiple of %d.", name, block),
+		"It divides the sums by ranks unless ranks is 0.")
 	Pragma("noescape")
 	k := constants{}
 	for _, c := range f.constants {
@@ -44,7 +45,7 @@ func (s isa) emitSum(f format) {
 	RET()
 }
 
-// sumOperands emits the additions of what all operands hold at offset.
+// sumOperands emits a loop that sums all operands at offset, and returns the result registers.
 func (s isa) sumOperands(f format, label string, xs, count, offset reg.Register, registers int) []reg.VecVirtual {
 	x, next, left := GP64(), GP64(), GP64()
 	address := func(i int) Mem { return Mem{Base: x, Index: offset, Scale: 1, Disp: i * f.bytes(s)} }
@@ -68,7 +69,7 @@ func (s isa) sumOperands(f format, label string, xs, count, offset reg.Register,
 	return sums
 }
 
-// divisor emits the conversion of ranks to the type of f's lanes, in all of them.
+// divisor emits code that converts ranks to f's lane type and broadcasts it.
 func (s isa) divisor(f format, ranks reg.Register) reg.VecVirtual {
 	by, scalar := s.vector(), XMM()
 	VXORPS(scalar, scalar, scalar)

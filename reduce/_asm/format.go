@@ -6,14 +6,14 @@ import (
 	"github.com/mmcloughlin/avo/reg"
 )
 
-// format is how elements of one type lie in memory and in a register.
+// format describes how an element type is represented in memory and in a register.
 type format struct {
 	name      string
-	narrow    bool       // half as long in memory as in a register
+	narrow    bool       // half as wide in memory as in a register
 	constants []Constant // needed to store rounded results
 	load      func(s isa, m Mem) reg.VecVirtual
 	store     func(s isa, k constants, v reg.VecVirtual, m Mem, exact bool)
-	sum       func(ops ...Op) // lane-wise addition, where contributions are folded
+	sum       func(ops ...Op) // lane-wise addition for emitSum, nil for integers
 	quotient  func(ops ...Op) // lane-wise division, nil for integers
 	divisor   string          // Go type of the divisor of quotient
 }
@@ -34,7 +34,7 @@ var formats = []format{
 	{name: "Bits", load: loadFull, store: storeFull},
 }
 
-// Formats that conversions name, and one more.
+// Formats that are also used outside the formats list.
 var (
 	float  = format{name: "Float32", load: loadFull, store: storeFull, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
 	half   = format{name: "F16", narrow: true, load: loadF16, store: storeF16, sum: VADDPS, quotient: VDIVPS, divisor: "float32"}
@@ -44,7 +44,7 @@ var (
 	wide = format{name: "Wide", narrow: true, load: loadWide, store: storeWide, sum: VADDPD, quotient: VDIVPD, divisor: "float64"}
 )
 
-// Constants of the rounding from float32 to bfloat16.
+// Constants for rounding float32 to bfloat16.
 const (
 	lowBit  = U32(1)
 	halfway = U32(0x7fff)
@@ -53,7 +53,7 @@ const (
 // unordered is the comparison predicate "either operand is NaN".
 const unordered = U8(3)
 
-// bytes is the memory that fills one register.
+// bytes returns the number of bytes in memory that fill one register.
 func (f format) bytes(s isa) int {
 	if f.narrow {
 		return s.width / 2
@@ -61,8 +61,8 @@ func (f format) bytes(s isa) int {
 	return s.width
 }
 
-// operand is the second operand of a step: memory where an instruction can take
-// it as it lies.
+// operand returns m as the second operand of an instruction, loading it first if it must be
+// widened.
 func (f format) operand(s isa, m Mem) Op {
 	if f.narrow {
 		return f.load(s, m)
@@ -111,9 +111,9 @@ func loadBF16(s isa, m Mem) reg.VecVirtual {
 	return v
 }
 
-// storeBF16 rounds to nearest even, or only drops the low half when the value
-// is known to be exact. NaN needs no care: made by arithmetic on widened halves
-// it is quiet and its low half is zero, so that the rounding does not carry.
+// storeBF16 rounds v to nearest even and stores it. If exact is set, it only truncates. NaNs need
+// no special case: arithmetic on widened bfloat16 values yields quiet NaNs whose low 16 bits are
+// zero, so rounding does not carry.
 func storeBF16(s isa, k constants, v reg.VecVirtual, m Mem, exact bool) {
 	if !exact {
 		v = roundBF16(s, k, v)
@@ -128,7 +128,7 @@ func storeBF16(s isa, k constants, v reg.VecVirtual, m Mem, exact bool) {
 	VMOVDQU(s.half(v), m)
 }
 
-// roundBF16 adds to v what carries into its upper half when that must grow.
+// roundBF16 adds the bias that makes truncating v to 16 bits round to nearest even.
 func roundBF16(s isa, k constants, v reg.VecVirtual) reg.VecVirtual {
 	r := s.vector()
 	VPSRLD(U8(16), v, r)

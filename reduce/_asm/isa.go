@@ -24,7 +24,7 @@ func (s isa) vector() reg.VecVirtual {
 	return build.YMM()
 }
 
-// half is the register that holds v's lanes at half their size.
+// half returns the lower half of register v.
 func (s isa) half(v reg.VecVirtual) reg.Register {
 	if s == avx512 {
 		return v.AsY()

@@ -10,19 +10,17 @@ import (
 )
 
 const (
-	// block is the granularity of every kernel in bytes; the Go side finishes
-	// what is shorter.
+	// block is the granularity of the kernels, in bytes. Go code handles any remainder.
 	block = 64
-	// unroll is how many registers one round of the main loop fills.
+	// unroll is the number of registers processed per iteration of the main loop.
 	unroll = 4
 )
 
-// emitPairwise emits func(dst, a, b *byte, n int): dst = a ∘ b over n bytes, n a
-// multiple of block.
+// emitPairwise emits a function that computes dst = a ∘ b over n bytes, a multiple of block.
 func (s isa) emitPairwise(p step, f format) {
 	name := p.name + f.name + s.name
 	TEXT(name, NOSPLIT, "func(dst, a, b *byte, n int)")
-	Doc(fmt.Sprintf("%s combines n bytes, a multiple of %d.", name, block))
+	Doc(fmt.Sprintf("%s reduces n bytes, a multiple of %d.", name, block))
 	Pragma("noescape")
 	k := constants{}
 	for _, c := range p.constants {
@@ -55,8 +53,7 @@ func (s isa) emitPairwise(p step, f format) {
 	RET()
 }
 
-// emitQuotient emits func(x *byte, n int, by float): x /= by over n bytes, n a
-// multiple of block.
+// emitQuotient emits a function that computes x /= by over n bytes, a multiple of block.
 func (s isa) emitQuotient(f format) {
 	name := "quotient" + f.name + s.name
 	TEXT(name, NOSPLIT, "func(x *byte, n int, by "+f.divisor+")")
@@ -86,7 +83,8 @@ func (s isa) emitQuotient(f format) {
 	RET()
 }
 
-// loop emits rounds while chunk bytes are left of n, moving the pointers along.
+// loop emits a loop that runs body while n >= chunk. Each iteration subtracts chunk from n and adds
+// it to the pointers.
 func loop(name string, chunk int, n Op, body func(registers int), registers int, pointers ...reg.Register) {
 	SUBQ(U32(chunk), n)
 	JL(LabelRef(name + "Done"))
@@ -102,7 +100,7 @@ func loop(name string, chunk int, n Op, body func(registers int), registers int,
 	ADDQ(U32(chunk), n)
 }
 
-// align places the loop that follows at the start of a cache line.
+// align aligns the next instruction to a cache line.
 func align() {
 	Instruction(&ir.Instruction{Opcode: "PCALIGN", Operands: []Op{U8(64)}})
 }

@@ -1,5 +1,5 @@
-// Command _asm writes the vector kernels of package reduce. Run it with
-// go generate in the package's directory.
+// Command _asm generates the vector kernels of package reduce. Run it with go generate in that
+// package's directory.
 package main
 
 import (

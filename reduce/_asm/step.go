@@ -10,10 +10,10 @@ import (
 type step struct {
 	name       string
 	formats    []string
-	avx512Only bool       // exists in AVX-512 alone
+	avx512Only bool       // has no AVX2 equivalent
 	exact      bool       // the result is one of the operands: no rounding
-	constants  []Constant // broadcast ahead of the loop
-	// emit combines x with y, a register or the memory that fills one.
+	constants  []Constant // broadcast before the loop
+	// emit emits x ∘ y, where y is a register or a memory operand.
 	emit func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual
 }
 
@@ -22,7 +22,7 @@ var (
 	double = []string{"Float64"}
 )
 
-// The quiet NaN that min and max answer.
+// The canonical quiet NaNs that min and max return.
 const (
 	nan32 = U32(0x7fc00000)
 	nan64 = U64(0x7ff8000000000000)
@@ -63,13 +63,13 @@ var steps = []step{
 	{name: "min", formats: []string{"Uint64"}, avx512Only: true, emit: plain(VPMINUQ)},
 	{name: "max", formats: []string{"Uint64"}, avx512Only: true, emit: plain(VPMAXUQ)},
 
-	// Bit by bit, whatever the type.
+	// Bitwise operations do not depend on the element type.
 	{name: "and", formats: []string{"Bits"}, emit: plain(VANDPS)},
 	{name: "or", formats: []string{"Bits"}, emit: plain(VORPS)},
 	{name: "xor", formats: []string{"Bits"}, emit: plain(VXORPS)},
 }
 
-// plain is a step of one instruction.
+// plain returns an emit function for a single instruction.
 func plain(instruction func(ops ...Op)) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
 	return func(_ isa, _ constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		instruction(y, x, x)
@@ -84,9 +84,9 @@ const (
 	rangeMax = U8(0b0101)
 )
 
-// extreme32 is min or max of float32 lanes. VMIN and VMAX answer their second
-// operand for two zeros, so AVX2 takes both orders and joins the signs; equal
-// nonzero operands are untouched by the join. NaN is blended in at the end.
+// extreme32 returns an emit function for min or max of float32 lanes. VMIN and VMAX return their
+// second operand when both are zero, so the AVX2 code computes both operand orders and merges the
+// sign bits with join, which leaves other results unchanged. NaNs are blended in last.
 func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
 	return func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		y = register(s, y)
@@ -128,7 +128,7 @@ func extreme64(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 	}
 }
 
-// register loads y if it lies in memory.
+// register loads y into a register if it is a memory operand.
 func register(s isa, y Op) Op {
 	if m, ok := y.(Mem); ok {
 		return loadFull(s, m)
