@@ -51,12 +51,18 @@ func TestContention(t *testing.T) {
 		return &sim.Job{ID: id, GPUs: 2, Submit: submit, Duration: work, Bytes: 1e9, Step: time.Millisecond}
 	}
 	crossNode, neighbor := []sim.GPU{0, 4}, []sim.GPU{1, 5}
-	alone := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode}, Costs: sim.NewRing(c), Submitters: []sim.Submitter{submit(job(1, 0, time.Hour))}})[1].End
+	alone := run(t, sim.Config{
+		Cluster:    c,
+		Scheduler:  staticScheduler{1: crossNode},
+		Costs:      sim.NewRing(c),
+		Submitters: []sim.Submitter{submit(job(1, 0, time.Hour))},
+	})[1].End
 	slowdown := float64(alone) / float64(time.Hour)
 	assert.InDelta(t, 8, slowdown, 0.1, "the NIC has 1/8 of the intra-node bandwidth")
 	both := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode, 2: neighbor}, Costs: sim.NewRing(c),
 		Submitters: []sim.Submitter{submit(job(1, 0, time.Hour), job(2, time.Hour, time.Hour/8))}})
-	assert.InDelta(t, 2*alone.Hours()/8, (both[2].End - time.Hour).Hours(), 0.02, "contention should double the second job's run time")
+	assert.InDelta(t, 2*alone.Hours()/8, (both[2].End - time.Hour).Hours(), 0.02,
+		"contention should double the second job's run time")
 	assert.InDelta(t, alone.Hours()+1, both[1].End.Hours(), 0.02, "the first job should run at half speed under contention")
 	within := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: crossNode, 2: {1, 2}}, Costs: sim.NewRing(c),
 		Submitters: []sim.Submitter{submit(job(1, 0, time.Hour), job(2, time.Hour, time.Hour))}})
@@ -68,8 +74,19 @@ func TestContention(t *testing.T) {
 func TestFailures(t *testing.T) {
 	c, err := sim.Uniform(2, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	jobs := run(t, sim.Config{Cluster: c, Scheduler: staticScheduler{1: {0}, 2: {1}}, Submitters: []sim.Submitter{submit(&sim.Job{ID: 1, GPUs: 1, Duration: time.Hour}, &sim.Job{ID: 2, GPUs: 1, Duration: time.Hour})},
-		Changes: []sim.Change{{At: 30 * time.Minute, Node: "n0", GPU: -1}, {At: 2 * time.Hour, Node: "n0", GPU: 0, Up: true}, {At: 3 * time.Hour, Node: "n1", GPU: -1, Up: true}, {At: 200 * time.Minute, Job: 2}}})
+	jobs := run(t, sim.Config{
+		Cluster:   c,
+		Scheduler: staticScheduler{1: {0}, 2: {1}},
+		Submitters: []sim.Submitter{
+			submit(&sim.Job{ID: 1, GPUs: 1, Duration: time.Hour}, &sim.Job{ID: 2, GPUs: 1, Duration: time.Hour}),
+		},
+		Changes: []sim.Change{
+			{At: 30 * time.Minute, Node: "n0", GPU: -1},
+			{At: 2 * time.Hour, Node: "n0", GPU: 0, Up: true},
+			{At: 3 * time.Hour, Node: "n1", GPU: -1, Up: true},
+			{At: 200 * time.Minute, Job: 2},
+		},
+	})
 	assert.Equal(t, 150*time.Minute, jobs[1].End)
 	assert.Equal(t, 1, jobs[1].Preemptions)
 	assert.Equal(t, 3*time.Hour, jobs[2].Start)
@@ -81,8 +98,12 @@ func TestFailures(t *testing.T) {
 func TestSummary(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: staticScheduler{1: {0, 1, 2, 3}}, Submitters: []sim.Submitter{submit(&sim.Job{ID: 1, GPUs: 4, Duration: 1e6 * time.Hour})},
-		Changes: []sim.Change{{At: 2e6 * time.Hour, Node: "n0", GPU: -1}}})
+	result, err := sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  staticScheduler{1: {0, 1, 2, 3}},
+		Submitters: []sim.Submitter{submit(&sim.Job{ID: 1, GPUs: 4, Duration: 1e6 * time.Hour})},
+		Changes:    []sim.Change{{At: 2e6 * time.Hour, Node: "n0", GPU: -1}},
+	})
 	require.NoError(t, err)
 	assert.Equal(t, 1e6*time.Hour, result.End)
 	assert.InDelta(t, 1, result.Summary().Utilization, 1e-9)
@@ -95,7 +116,11 @@ func TestErrors(t *testing.T) {
 	two := submit(&sim.Job{ID: 1, GPUs: 1, Duration: time.Hour}, &sim.Job{ID: 2, GPUs: 1, Duration: time.Hour})
 	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: doubleBookingScheduler{}, Submitters: []sim.Submitter{two}})
 	assert.ErrorContains(t, err, "assigned GPU 0 to job 2, but the GPU is not free")
-	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: idleScheduler{}, Submitters: []sim.Submitter{submit(&sim.Job{ID: 7, GPUs: 1, Duration: time.Hour})}})
+	_, err = sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  idleScheduler{},
+		Submitters: []sim.Submitter{submit(&sim.Job{ID: 7, GPUs: 1, Duration: time.Hour})},
+	})
 	assert.ErrorIs(t, err, sim.ErrStuck)
 	assert.ErrorContains(t, err, "job 7")
 	_, err = sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 65}})

@@ -11,8 +11,17 @@ import (
 func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	from := v.s
 	c := Config{Cluster: from.c.Cluster, Scheduler: s, Costs: &Constant{Cluster: from.c.Cluster}, Quantum: from.c.Quantum}
-	f := &simulation{c: &c, now: from.now, free: from.free.Clone(), online: from.online.Clone(), jobs: map[int]*JobState{},
-		rand: rand.New(rand.NewPCG(from.c.Seed, 1)), wake: from.now + 1, result: &Result{GPUs: from.result.GPUs}, submitted: from.submitted}
+	f := &simulation{
+		c:         &c,
+		now:       from.now,
+		free:      from.free.Clone(),
+		online:    from.online.Clone(),
+		jobs:      map[int]*JobState{},
+		rand:      rand.New(rand.NewPCG(from.c.Seed, 1)),
+		wake:      from.now + 1,
+		result:    &Result{GPUs: from.result.GPUs},
+		submitted: from.submitted,
+	}
 	f.view.s = f
 	clone := func(jobs []*JobState) (copies []*JobState) {
 		for _, a := range jobs {

@@ -43,7 +43,8 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 		if n.GPUs < 0 || n.GPUs > 64 {
 			return nil, fmt.Errorf("sim: node %s has %d GPUs; want 0 to 64", n.Name, n.GPUs)
 		}
-		if n.Links != nil && (len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
+		if n.Links != nil &&
+			(len(n.Links) != n.GPUs || slices.ContainsFunc(n.Links, func(row []float64) bool { return len(row) != n.GPUs })) {
 			return nil, fmt.Errorf("sim: node %s has %d GPUs, so links must be a %[2]dx%[2]d matrix", n.Name, n.GPUs)
 		}
 		topoNodes[i] = placement.Node{Name: n.Name, Location: n.Location, Slots: n.GPUs, NICs: n.NICs}
@@ -61,7 +62,10 @@ func New(levels []placement.Level, nodes []Node) (*Cluster, error) {
 // FlatNetwork returns the topology levels of nodes attached to one switch at gbitPerS Gbit/s.
 // Intra-node bandwidth is 10 GB/s or the NIC bandwidth, whichever is higher.
 func FlatNetwork(gbitPerS float64) []placement.Level {
-	return []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: max(10, gbitPerS/8)}, {Name: "cluster", LatencyUS: 50, GBPerS: gbitPerS / 8}}
+	return []placement.Level{
+		{Name: "node", LatencyUS: 5, GBPerS: max(10, gbitPerS/8)},
+		{Name: "cluster", LatencyUS: 50, GBPerS: gbitPerS / 8},
+	}
 }
 
 // MaxNodes limits the size of clusters built by [Uniform] or parsed from a description.

@@ -44,7 +44,15 @@ func (r *Result) accumulate(s *simulation, at Time) {
 
 func (r *Result) add(s *simulation, a *JobState, end Time) {
 	s.updateProgress(a)
-	o := JobResult{Job: a.Job, Start: a.Started, End: end, GPUTime: a.GPUTime(), Preemptions: a.Preemptions, Nodes: len(s.c.Cluster.CountByNode(a.Alloc)), Slowdown: 1}
+	o := JobResult{
+		Job:         a.Job,
+		Start:       a.Started,
+		End:         end,
+		GPUTime:     a.GPUTime(),
+		Preemptions: a.Preemptions,
+		Nodes:       len(s.c.Cluster.CountByNode(a.Alloc)),
+		Slowdown:    1,
+	}
 	if useful := o.GPUTime - a.networkOverhead; useful > 0 {
 		o.Slowdown = float64(o.GPUTime) / float64(useful)
 	}

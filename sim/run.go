@@ -92,8 +92,15 @@ func Run(ctx context.Context, c Config) (*Result, error) {
 	if c.Costs == nil {
 		c.Costs = &Constant{Cluster: c.Cluster}
 	}
-	s := &simulation{c: &c, free: newPool(c.Cluster), online: newPool(c.Cluster), jobs: map[int]*JobState{}, rand: rand.New(rand.NewPCG(c.Seed, 0)),
-		wake: Never, result: &Result{GPUs: c.Cluster.GPUs()}}
+	s := &simulation{
+		c:      &c,
+		free:   newPool(c.Cluster),
+		online: newPool(c.Cluster),
+		jobs:   map[int]*JobState{},
+		rand:   rand.New(rand.NewPCG(c.Seed, 0)),
+		wake:   Never,
+		result: &Result{GPUs: c.Cluster.GPUs()},
+	}
 	s.view.s = s
 	if err := s.prepare(); err != nil {
 		return nil, err
@@ -173,7 +180,8 @@ func (s *simulation) run(ctx context.Context) error {
 		}
 	}
 	if len(s.waiting) > 0 {
-		return fmt.Errorf("sim: %w: %d queued, starting with job %d (%d GPUs)", ErrStuck, len(s.waiting), s.waiting[0].ID, s.waiting[0].GPUs)
+		return fmt.Errorf("sim: %w: %d queued, starting with job %d (%d GPUs)",
+			ErrStuck, len(s.waiting), s.waiting[0].ID, s.waiting[0].GPUs)
 	}
 	return nil
 }

@@ -38,9 +38,12 @@ func compareCommand() *cobra.Command {
 	m := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
 	c, f := cli.Subcommand("compare", "compare scheduling policies and hint levels", compareHelp,
 		func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
-	f.Add("", "policy", "LIST", "fifo,las,tiresias", "comma-separated scheduling policies", cli.Into(&m.policies, parsePolicies), policies.CompleteList)
-	f.Add("", "hints", "LIST", "none,order", "comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
-	f.Add("", "seeds", "N", "5", "number of seeds per combination (1 with --trace)", cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
+	f.Add("", "policy", "LIST", "fifo,las,tiresias", "comma-separated scheduling policies",
+		cli.Into(&m.policies, parsePolicies), policies.CompleteList)
+	f.Add("", "hints", "LIST", "none,order",
+		"comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
+	f.Add("", "seeds", "N", "5", "number of seeds per combination (1 with --trace)",
+		cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
 	f.Add("", "summary", "FILE", "", "write the summary of every run as JSON", cli.Into(&m.summary, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "write a chart of mean JCT (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
 	m.addFlags(f)

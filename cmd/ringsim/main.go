@@ -29,11 +29,20 @@ func main() { os.Exit(run(os.Args[1:])) }
 
 // run executes the command and returns its exit status.
 func run(args []string) int {
-	root := &cobra.Command{Use: "ringsim", Short: "simulate GPU cluster schedulers", Long: about, Example: examples, Version: cli.VersionLine("ringsim"),
-		Annotations: map[string]string{cli.ExitStatus: exitStatus}, Args: cli.NoArguments, SilenceErrors: true, SilenceUsage: true,
+	root := &cobra.Command{
+		Use:           "ringsim",
+		Short:         "simulate GPU cluster schedulers",
+		Long:          about,
+		Example:       examples,
+		Version:       cli.VersionLine("ringsim"),
+		Annotations:   map[string]string{cli.ExitStatus: exitStatus},
+		Args:          cli.NoArguments,
+		SilenceErrors: true,
+		SilenceUsage:  true,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return cli.WriteErr(io.WriteString(c.OutOrStdout(), cli.HelpText(c)))
-		}}
+		},
+	}
 	root.AddCommand(runCommand(), compareCommand(), policiesCommand())
 	cli.Configure(root, args)
 	root.SetArgs(cli.NormalizeDashes(root, args))

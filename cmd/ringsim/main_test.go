@@ -42,18 +42,20 @@ func ringsim(t *testing.T, args ...string) (status int, stdout, stderr, dir stri
 
 // files holds the inputs written to each temporary directory.
 var files = map[string]string{
-	"jobs.csv":     "job_id,submit_s,duration_s,gpus\n7,0,100,4\n8,10,50,2\n9,20,1.5,1\n",
-	"long.csv":     "job_id,submit_s,duration_s,gpus\n1,0,36000,4\n2,3600,100,4\n",
-	"large.csv":    "job_id,submit_s,duration_s,gpus\n1,0,100,40\n",
-	"broken.csv":   "job_id,submit_s,duration_s,gpus\n1,0,100,2\n2,0,soon,2\n",
-	"cluster.yaml": "gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]\nchanges: [{at: 30s, node: a1}, {at: 70s, node: a1, up: true}]\n",
-	"levels.yaml":  "levels: [{name: node, gb_per_s: 50}, {name: cluster, gb_per_s: 1}]\nnodes: [{name: a, gpus: 2}]\n",
-	"wrong.yaml":   "nodes: [{name: a, gpu: 2}]\n",
-	"empty.yaml":   "",
+	"jobs.csv":   "job_id,submit_s,duration_s,gpus\n7,0,100,4\n8,10,50,2\n9,20,1.5,1\n",
+	"long.csv":   "job_id,submit_s,duration_s,gpus\n1,0,36000,4\n2,3600,100,4\n",
+	"large.csv":  "job_id,submit_s,duration_s,gpus\n1,0,100,40\n",
+	"broken.csv": "job_id,submit_s,duration_s,gpus\n1,0,100,2\n2,0,soon,2\n",
+	"cluster.yaml": "gbit_per_s: 25\nnodes: [{name: a, count: 2, gpus: 2}]\n" +
+		"changes: [{at: 30s, node: a1}, {at: 70s, node: a1, up: true}]\n",
+	"levels.yaml": "levels: [{name: node, gb_per_s: 50}, {name: cluster, gb_per_s: 1}]\nnodes: [{name: a, gpus: 2}]\n",
+	"wrong.yaml":  "nodes: [{name: a, gpu: 2}]\n",
+	"empty.yaml":  "",
 }
 
 func TestJobs(t *testing.T) {
-	status, stdout, stderr, dir := ringsim(t, "run", "--cluster", "2x2", "--trace", "jobs.csv", "--jobs", "out.csv", "--summary", "out.json", "--plot", "out.svg", "--why", "8")
+	status, stdout, stderr, dir := ringsim(t, "run", "--cluster", "2x2", "--trace", "jobs.csv",
+		"--jobs", "out.csv", "--summary", "out.json", "--plot", "out.svg", "--why", "8")
 	require.Zero(t, status, stderr)
 	assert.Contains(t, stdout, "3 jobs completed in 2m30s, policy fifo, placement best-fit")
 	assert.Contains(t, stdout, "10s: job 8: needs 2 GPUs, but none are free")
@@ -75,7 +77,14 @@ func TestJobs(t *testing.T) {
 	text, err = os.ReadFile(filepath.Join(dir, "out.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(text, &summary))
-	for name, want := range map[string]any{"jobs": 3.0, "makespan_s": 150.0, "median_jct_s": 100.0, "policy": "fifo", "hints": "none", "preemptions": 0.0} {
+	for name, want := range map[string]any{
+		"jobs":         3.0,
+		"makespan_s":   150.0,
+		"median_jct_s": 100.0,
+		"policy":       "fifo",
+		"hints":        "none",
+		"preemptions":  0.0,
+	} {
 		assert.Equal(t, want, summary[name], name)
 	}
 	for _, name := range []string{"avg_jct_s", "p95_jct_s", "p99_jct_s", "avg_wait_s", "utilization", "lost_to_network"} {
@@ -85,7 +94,8 @@ func TestJobs(t *testing.T) {
 
 func TestDeterministicEvents(t *testing.T) {
 	events := func(seed int) string {
-		status, _, stderr, dir := ringsim(t, "run", "--generate", "multi,jobs=200", "--policy", "tiresias", "--hints", "wait", "--events", "log", "--seed", fmt.Sprint(seed))
+		status, _, stderr, dir := ringsim(t, "run", "--generate", "multi,jobs=200", "--policy",
+			"tiresias", "--hints", "wait", "--events", "log", "--seed", fmt.Sprint(seed))
 		require.Zero(t, status, stderr)
 		text, err := os.ReadFile(filepath.Join(dir, "log"))
 		require.NoError(t, err)
@@ -100,7 +110,8 @@ func TestDeterministicEvents(t *testing.T) {
 // communication costs.
 func TestTraceWithoutMessageSizes(t *testing.T) {
 	lost := func(args ...string) (fraction float64, stderr string) {
-		status, _, stderr, dir := ringsim(t, append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, args...)...)
+		status, _, stderr, dir := ringsim(t,
+			append([]string{"run", "--cluster", "2x2", "--trace", "jobs.csv", "--summary", "out"}, args...)...)
 		require.Zero(t, status, stderr)
 		var summary struct {
 			Lost float64 `json:"lost_to_network"`
@@ -129,13 +140,15 @@ func TestNodeFailure(t *testing.T) {
 
 // TestRounds checks that Tiresias still tracks attained service with --round.
 func TestRounds(t *testing.T) {
-	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "1x4", "--trace", "long.csv", "--policy", "tiresias", "--round", "7m", "--why", "2")
+	status, stdout, stderr, _ := ringsim(t, "run", "--cluster", "1x4", "--trace", "long.csv",
+		"--policy", "tiresias", "--round", "7m", "--why", "2")
 	require.Zero(t, status, stderr)
 	assert.Contains(t, stdout, "1h3m0s: job 2: started with 4 GPUs on n0")
 }
 
 func TestCompare(t *testing.T) {
-	status, stdout, stderr, dir := ringsim(t, "compare", "--policy", "fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait", "--generate", "multi,jobs=100", "--seeds", "2",
+	status, stdout, stderr, dir := ringsim(t, "compare", "--policy",
+		"fifo-backfill,tiresias,limits=325/720", "--hints", "none,wait", "--generate", "multi,jobs=100", "--seeds", "2",
 		"--plot", "out.svg", "--summary", "out.json")
 	require.Zero(t, status, stderr)
 	assert.Len(t, strings.Split(strings.TrimSpace(stdout), "\n"), 5, stdout)

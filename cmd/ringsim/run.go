@@ -36,12 +36,17 @@ func runCommand() *cobra.Command {
 	s := &runOptions{policy: "fifo", why: -1}
 	c, f := cli.Subcommand("run", "simulate one scheduling policy", runHelp,
 		func(c *cobra.Command) error { return s.run(c.OutOrStdout()) })
-	f.Add("", "policy", "NAME,K=V", s.policy, "scheduling policy and its options", cli.Into(&s.policy, cli.String), policies.Complete)
-	f.Add("", "hints", "NAME", "none", "placement hint level; each includes the previous ones: "+hintLevels.Help(), cli.Into(&s.overrides.Hints, hintLevels.Find), hintLevels.Complete)
-	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued", cli.Into(&s.why, cli.Int), cli.NoCompletion)
+	f.Add("", "policy", "NAME,K=V", s.policy, "scheduling policy and its options",
+		cli.Into(&s.policy, cli.String), policies.Complete)
+	f.Add("", "hints", "NAME", "none",
+		"placement hint level; each includes the previous ones: "+hintLevels.Help(),
+		cli.Into(&s.overrides.Hints, hintLevels.Find), hintLevels.Complete)
+	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued",
+		cli.Into(&s.why, cli.Int), cli.NoCompletion)
 	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&s.jobs, cli.String), cli.Files)
 	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&s.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)", cli.Into(&s.plot, cli.String), cli.Images)
+	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)",
+		cli.Into(&s.plot, cli.String), cli.Images)
 	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&s.events, cli.String), cli.Files)
 	s.addFlags(f)
 	return c
@@ -154,5 +159,6 @@ job completion time  mean %v, median %v, p95 %v
 queueing delay       mean %v
 GPU utilization      %.0f %% (network overhead: %.1f %% of allocated GPU time)
 preemptions          %d
-`, ended, duration(r.Makespan), r.Policy, r.Placement, duration(r.AvgJCT), duration(r.MedianJCT), duration(r.P95JCT), duration(r.AvgWait), 100*r.Utilization, 100*r.LostToNetwork, r.Preemptions))
+`, ended, duration(r.Makespan), r.Policy, r.Placement, duration(r.AvgJCT), duration(r.MedianJCT),
+		duration(r.P95JCT), duration(r.AvgWait), 100*r.Utilization, 100*r.LostToNetwork, r.Preemptions))
 }

@@ -63,27 +63,45 @@ func (w *scenario) addFlags(f *cli.Flags) {
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	})
 	f.Group = "Cluster and workload"
-	f.Add("", "cluster", "NxG|FILE", w.cluster, "N nodes with G GPUs each, or a YAML cluster description", cli.Into(&w.cluster, cli.String), cli.Files)
+	f.Add("", "cluster", "NxG|FILE", w.cluster,
+		"N nodes with G GPUs each, or a YAML cluster description", cli.Into(&w.cluster, cli.String), cli.Files)
 	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&w.gbits, positive), cli.NoCompletion)
-	f.Add("", "trace", "FILE", "", "job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&w.trace, cli.String), cli.Files)
-	f.Add("", "format", "NAME", "", "trace format, detected by default: "+formats.Help(), cli.Into(&w.format, formats.Find), formats.Complete)
-	f.Add("", "model", "NAME", w.model, "model to assume for trace jobs without a message size: a model name, mixed or none", cli.Into(&w.model, cli.String), cli.NoCompletion)
+	f.Add("", "trace", "FILE", "",
+		"job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&w.trace, cli.String), cli.Files)
+	f.Add("", "format", "NAME", "", "trace format, detected by default: "+formats.Help(),
+		cli.Into(&w.format, formats.Find), formats.Complete)
+	f.Add("", "model", "NAME", w.model,
+		"model to assume for trace jobs without a message size: a model name, mixed or none",
+		cli.Into(&w.model, cli.String), cli.NoCompletion)
 	f.Add("", "generate", "KIND,K=V", "philly",
 		"synthetic workload: a job mix (philly, multi, blox) or an arrival process (poisson, uniform, "+
 			"binomial, bursty, diurnal), with the options load, jobs, users, elastic, model, mix and arrivals",
 		cli.Into(&w.generate, cli.String), cli.NoCompletion)
-	f.Add("", "cost", "KIND", w.cost, "communication cost model: ring, table=DIR (measured step times), constant=X (multi-node slowdown) or none",
+	f.Add("", "cost", "KIND", w.cost,
+		"communication cost model: ring, table=DIR (measured step times), constant=X (multi-node slowdown) or none",
 		cli.Into(&w.cost, cli.String), cli.NoCompletion)
 	f.Add("", "seed", "N", "1", "random seed", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
-	f.Add("", "until", "D", "", "stop at this simulated time even if jobs remain", cli.Into(&w.until, cli.Duration), cli.NoCompletion)
+	f.Add("", "until", "D", "", "stop at this simulated time even if jobs remain",
+		cli.Into(&w.until, cli.Duration), cli.NoCompletion)
 	f.Group = "Policy overrides"
-	f.Add("", "admission", "all|load=X", "", "admit all jobs, or admit while GPU demand is at most X times the cluster size", cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
-	f.Add("", "placement", "NAME", "", "placement policy: "+placements.Help(), cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
-	f.Add("", "termination", "epochs|loss=X", "", "run jobs in full, or stop 75% of them after 40% of their work to model convergence", cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
-	f.Add("", "lease", "NAME", "", "lease overhead model: "+leases.Help(), cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
-	f.Add("", "restart", "D", "", "overhead of resuming a job after a preemption, failure or migration", cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
-	f.Add("", "round", "D", "", "schedule in rounds of this length instead of on every event", cli.Into(&w.round, cli.Duration), cli.NoCompletion)
-	f.Add("", "as", "NAME", "", "emulate a published simulator, including its rounding and bugs: "+emulations.Help(), cli.Into(&w.emulate, emulations.Find), emulations.Complete)
+	f.Add("", "admission", "all|load=X", "",
+		"admit all jobs, or admit while GPU demand is at most X times the cluster size",
+		cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
+	f.Add("", "placement", "NAME", "", "placement policy: "+placements.Help(),
+		cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
+	f.Add("", "termination", "epochs|loss=X", "",
+		"run jobs in full, or stop 75% of them after 40% of their work to model convergence",
+		cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
+	f.Add("", "lease", "NAME", "", "lease overhead model: "+leases.Help(),
+		cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
+	f.Add("", "restart", "D", "",
+		"overhead of resuming a job after a preemption, failure or migration",
+		cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
+	f.Add("", "round", "D", "", "schedule in rounds of this length instead of on every event",
+		cli.Into(&w.round, cli.Duration), cli.NoCompletion)
+	f.Add("", "as", "NAME", "",
+		"emulate a published simulator, including its rounding and bugs: "+emulations.Help(),
+		cli.Into(&w.emulate, emulations.Find), emulations.Complete)
 }
 
 // positive parses a positive number.
@@ -179,7 +197,8 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 	}
 	largest := slices.MaxFunc(trace.Jobs, func(a, b workload.Arrival) int { return a.MinGPUs() - b.MinGPUs() })
 	if largest.MinGPUs() > c.GPUs() {
-		return nil, fmt.Errorf("job %d needs %d GPUs, but the cluster has %d; use a larger --cluster", largest.ID, largest.MinGPUs(), c.GPUs())
+		return nil, fmt.Errorf("job %d needs %d GPUs, but the cluster has %d; use a larger --cluster",
+			largest.ID, largest.MinGPUs(), c.GPUs())
 	}
 	if w.trace != "" {
 		if err := trace.AssignModels(w.model, w.seed); err != nil {
@@ -193,8 +212,26 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--cost: %w", err)
 	}
-	s := &simulation{jobs: trace.Jobs, Config: sim.Config{Cluster: c, Changes: changes, Costs: costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: w.seed, Until: w.until},
-		report: report.Run{Policy: spec, Hints: cmp.Or(w.overrides.Hints, "none"), Cluster: w.cluster, Gbits: cmp.Or(w.gbits, describe.DefaultGbits), Workload: cmp.Or(w.trace, w.generate, "philly"), Cost: w.cost, Seed: w.seed}}
+	s := &simulation{
+		jobs: trace.Jobs,
+		Config: sim.Config{
+			Cluster:    c,
+			Changes:    changes,
+			Costs:      costs,
+			Submitters: []sim.Submitter{trace.Submitter()},
+			Seed:       w.seed,
+			Until:      w.until,
+		},
+		report: report.Run{
+			Policy:   spec,
+			Hints:    cmp.Or(w.overrides.Hints, "none"),
+			Cluster:  w.cluster,
+			Gbits:    cmp.Or(w.gbits, describe.DefaultGbits),
+			Workload: cmp.Or(w.trace, w.generate, "philly"),
+			Cost:     w.cost,
+			Seed:     w.seed,
+		},
+	}
 	if w.emulate == "blox" || w.emulate == "synergy" {
 		s.Quantum = 300 * time.Second
 	}
@@ -222,15 +259,25 @@ func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options 
 			"--lease, --restart, --round or --as", def.Name)
 	}
 	if !slices.Contains(remote.HintLevels, s.report.Hints) {
-		return fmt.Errorf("policy %s does not support --hints %s; available: %s", def.Name, s.report.Hints, strings.Join(remote.HintLevels, ", "))
+		return fmt.Errorf("policy %s does not support --hints %s; available: %s",
+			def.Name, s.report.Hints, strings.Join(remote.HintLevels, ", "))
 	}
 	ringsched := options["ringsched"]
 	if ringsched != "yes" && ringsched != "no" {
 		return fmt.Errorf("policy %s: invalid option ringsched=%s: want yes or no", def.Name, ringsched)
 	}
 	s.report.Placement = def.Name
-	s.request = &remote.Request{Levels: s.Cluster.Topology.Levels(), Nodes: s.Cluster.Nodes, Jobs: trace.Jobs, Changes: s.Changes, Cost: w.cost, Quantum: s.Quantum,
-		Until: s.Until, Seed: s.Seed, Options: remote.Options{Ringsched: ringsched == "yes", Hints: s.report.Hints}}
+	s.request = &remote.Request{
+		Levels:  s.Cluster.Topology.Levels(),
+		Nodes:   s.Cluster.Nodes,
+		Jobs:    trace.Jobs,
+		Changes: s.Changes,
+		Cost:    w.cost,
+		Quantum: s.Quantum,
+		Until:   s.Until,
+		Seed:    s.Seed,
+		Options: remote.Options{Ringsched: ringsched == "yes", Hints: s.report.Hints},
+	}
 	if own, err := os.Executable(); err == nil {
 		s.program = filepath.Join(filepath.Dir(own), def.Program)
 		if _, err := os.Stat(s.program); err == nil {
@@ -239,7 +286,8 @@ func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options 
 	}
 	var err error
 	if s.program, err = exec.LookPath(def.Program); err != nil {
-		return fmt.Errorf("policy %s: %s not found in ringsim's directory or PATH; build it with make %s", def.Name, def.Program, def.Program)
+		return fmt.Errorf("policy %s: %s not found in ringsim's directory or PATH; build it with make %s",
+			def.Name, def.Program, def.Program)
 	}
 	return nil
 }

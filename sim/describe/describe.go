@@ -31,7 +31,8 @@ type file struct {
 // errorRewriter replaces Go type names in YAML errors with the terms of the file format.
 var errorRewriter = strings.NewReplacer(
 	" not found in type describe.file", " is unknown; valid fields: levels, gbit_per_s, nodes, changes",
-	" not found in type describe.nodeGroup", " is unknown; valid fields: name, count, place, gpus, type, cpus, memory_gb, cards, links",
+	" not found in type describe.nodeGroup",
+	" is unknown; valid fields: name, count, place, gpus, type, cpus, memory_gb, cards, links",
 	" not found in type describe.", " is unknown in a ",
 	"into time.Duration", "as a duration; want a value such as 90s or 1h",
 )
@@ -89,14 +90,24 @@ func Parse(text []byte, gbitPerS float64) (*sim.Cluster, []sim.Change, error) {
 	var all []sim.Node
 	for _, n := range f.Nodes {
 		if n.Count < 0 || n.Count > sim.MaxNodes-len(all) {
-			return nil, nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes", n.Name, n.Count, sim.MaxNodes)
+			return nil, nil, fmt.Errorf("describe: node %q: count %d is negative or gives the cluster more than %d nodes",
+				n.Name, n.Count, sim.MaxNodes)
 		}
 		for i := range max(n.Count, 1) {
 			name := n.Name
 			if n.Count > 1 {
 				name += strconv.Itoa(i)
 			}
-			all = append(all, sim.Node{Name: name, Location: n.Location, GPUs: n.GPUs, Type: n.Type, CPUs: n.CPUs, MemoryGB: n.MemoryGB, NICs: n.NICs, Links: n.Links})
+			all = append(all, sim.Node{
+				Name:     name,
+				Location: n.Location,
+				GPUs:     n.GPUs,
+				Type:     n.Type,
+				CPUs:     n.CPUs,
+				MemoryGB: n.MemoryGB,
+				NICs:     n.NICs,
+				Links:    n.Links,
+			})
 		}
 	}
 	c, err := sim.New(levels, all)

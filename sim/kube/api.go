@@ -31,7 +31,10 @@ type informer struct {
 
 func newInformer(objectType runtime.Object) *informer {
 	index := cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc}
-	return &informer{SharedIndexInformer: cache.NewSharedIndexInformer(&cache.ListWatch{}, objectType, 0, index), objectType: objectType}
+	return &informer{
+		SharedIndexInformer: cache.NewSharedIndexInformer(&cache.ListWatch{}, objectType, 0, index),
+		objectType:          objectType,
+	}
 }
 
 // newFactory returns an informer factory that uses the given fakes. It is never started, so
@@ -58,7 +61,10 @@ func (i *informer) AddEventHandler(h cache.ResourceEventHandler) (cache.Resource
 }
 
 // AddEventHandlerWithOptions implements cache.SharedInformer.
-func (i *informer) AddEventHandlerWithOptions(h cache.ResourceEventHandler, _ cache.HandlerOptions) (cache.ResourceEventHandlerRegistration, error) {
+func (i *informer) AddEventHandlerWithOptions(
+	h cache.ResourceEventHandler,
+	_ cache.HandlerOptions,
+) (cache.ResourceEventHandlerRegistration, error) {
 	return i.AddEventHandler(h)
 }
 

@@ -33,7 +33,9 @@ const second = time.Second
 
 // levels is the topology of the clusters returned by racks.
 var levels = []placement.Level{
-	{Name: "node", LatencyUS: 5, GBPerS: 10}, {Name: "rack", LatencyUS: 20, GBPerS: 5}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.5},
+	{Name: "node", LatencyUS: 5, GBPerS: 10},
+	{Name: "rack", LatencyUS: 20, GBPerS: 5},
+	{Name: "cluster", LatencyUS: 50, GBPerS: 0.5},
 }
 
 // racks returns a cluster of n racks with two 4-GPU nodes each. Rack r holds GPUs 8r to 8r+7.
@@ -87,8 +89,10 @@ func domains(alloc []sim.GPU, size int) int {
 func TestGangScheduling(t *testing.T) {
 	why := ""
 	c := sim.Config{Cluster: racks(t, 1), ExplainID: 2, Explain: func(_ sim.Time, text string) { why = text }}
-	assert.Equal(t, []string{"0s start 1 on 5", "20s start 3 on 3", "30s end 3 on 3", "1m40s end 1 on 5", "1m40s start 2 on 4", "2m30s end 2 on 4"},
-		simulate(t, c, remote.Options{}, job(1, 5, 0, 100*second), job(2, 4, 10*second, 50*second), job(3, 3, 20*second, 10*second)))
+	assert.Equal(t, []string{"0s start 1 on 5", "20s start 3 on 3", "30s end 3 on 3",
+		"1m40s end 1 on 5", "1m40s start 2 on 4", "2m30s end 2 on 4"},
+		simulate(t, c, remote.Options{}, job(1, 5, 0, 100*second), job(2, 4, 10*second, 50*second),
+			job(3, 3, 20*second, 10*second)))
 	assert.Contains(t, why, "minCount (4) cannot be satisfied")
 }
 
@@ -113,9 +117,11 @@ func TestOrder(t *testing.T) {
 func TestPriority(t *testing.T) {
 	urgent := job(3, 4, 20*second, 50*second)
 	urgent.Priority = 5
-	assert.Equal(t, []string{"0s start 1 on 3", "10s start 2 on 3", "20s stop 1 on 3", "20s start 3 on 4", "1m10s end 3 on 4", "1m10s start 1 on 3",
+	assert.Equal(t, []string{"0s start 1 on 3", "10s start 2 on 3", "20s stop 1 on 3",
+		"20s start 3 on 4", "1m10s end 3 on 4", "1m10s start 1 on 3",
 		"1m50s end 2 on 3", "2m30s end 1 on 3"},
-		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second), job(2, 3, 10*second, 100*second), urgent))
+		simulate(t, sim.Config{Cluster: racks(t, 1)}, remote.Options{}, job(1, 3, 0, 100*second),
+			job(2, 3, 10*second, 100*second), urgent))
 }
 
 // TestBackfillAfterPreemption checks that GPUs left over after a preemption go to the oldest queued
@@ -135,7 +141,8 @@ func TestBackfillAfterPreemption(t *testing.T) {
 func TestNodeFailure(t *testing.T) {
 	down, up := sim.Change{At: 50 * second, Node: "n0", GPU: -1}, sim.Change{At: 300 * second, Node: "n0", GPU: -1, Up: true}
 	c := sim.Config{Cluster: racks(t, 1), Changes: []sim.Change{down, up}}
-	assert.Equal(t, []string{"0s start 1 on 8", "50s fail 1 on 8", "1m0s start 2 on 4", "2m40s end 2 on 4", "5m0s start 1 on 8", "5m50s end 1 on 8"},
+	assert.Equal(t, []string{"0s start 1 on 8", "50s fail 1 on 8", "1m0s start 2 on 4",
+		"2m40s end 2 on 4", "5m0s start 1 on 8", "5m50s end 1 on 8"},
 		simulate(t, c, remote.Options{}, job(1, 8, 0, 100*second), job(2, 4, 60*second, 100*second)))
 }
 
@@ -244,9 +251,17 @@ func TestSubprocess(t *testing.T) {
 	t.Setenv("RINGSIM_KUBE", "1")
 	program, err := os.Executable()
 	require.NoError(t, err)
-	r := &remote.Request{Levels: levels, Nodes: c.Nodes, Jobs: workload.FromJobs(jobs...).Jobs, Seed: 7, ExplainID: &jobs[1].ID, Options: o}
+	r := &remote.Request{
+		Levels:    levels,
+		Nodes:     c.Nodes,
+		Jobs:      workload.FromJobs(jobs...).Jobs,
+		Seed:      7,
+		ExplainID: &jobs[1].ID,
+		Options:   o,
+	}
 	var events, why []string
-	_, err = remote.Run(context.Background(), program, r, recordEvents(&events), func(_ sim.Time, text string) { why = append(why, text) })
+	_, err = remote.Run(context.Background(), program, r, recordEvents(&events),
+		func(_ sim.Time, text string) { why = append(why, text) })
 	require.NoError(t, err)
 	assert.Equal(t, want, events)
 	assert.Contains(t, strings.Join(why, " "), "cannot be satisfied")

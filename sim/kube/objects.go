@@ -95,8 +95,12 @@ func (g *gang) buildObjects() {
 	each := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
 	for i := range g.pods {
 		p := &v1.Pod{ObjectMeta: meta(fmt.Sprintf("%s-%d", name, i))}
-		p.Spec = v1.PodSpec{SchedulerName: v1.DefaultSchedulerName, Priority: &g.priority,
-			SchedulingGroup: &v1.PodSchedulingGroup{PodGroupName: &name}, Containers: []v1.Container{{Name: "rank", Resources: each}}}
+		p.Spec = v1.PodSpec{
+			SchedulerName:   v1.DefaultSchedulerName,
+			Priority:        &g.priority,
+			SchedulingGroup: &v1.PodSchedulingGroup{PodGroupName: &name},
+			Containers:      []v1.Container{{Name: "rank", Resources: each}},
+		}
 		g.pods[i] = p
 	}
 }

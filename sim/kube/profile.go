@@ -49,13 +49,19 @@ func configure(ringsched bool, seed uint64) (*config.KubeSchedulerProfile, frame
 	if ringsched {
 		registry[plugin.Name] = plugin.New
 		own := []config.Plugin{{Name: plugin.Name, Weight: 10 * scoreBase * scoreBase}}
-		plugins.PlacementGenerate = config.PluginSet{Enabled: own, Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}}}
+		plugins.PlacementGenerate = config.PluginSet{
+			Enabled:  own,
+			Disabled: []config.Plugin{{Name: names.TopologyPlacementGenerator}},
+		}
 		plugins.PlacementScore = config.PluginSet{Enabled: own}
 		binder := config.Plugin{Name: names.DefaultBinder}
 		plugins.Bind = config.PluginSet{Enabled: append(own, binder), Disabled: []config.Plugin{binder}}
 		for _, p := range profile.PluginConfig {
 			if fit, ok := p.Args.(*config.NodeResourcesFitArgs); ok {
-				fit.ScoringStrategy = &config.ScoringStrategy{Type: config.MostAllocated, Resources: []config.ResourceSpec{{Name: string(gpuResource), Weight: 1}}}
+				fit.ScoringStrategy = &config.ScoringStrategy{
+					Type:      config.MostAllocated,
+					Resources: []config.ResourceSpec{{Name: string(gpuResource), Weight: 1}},
+				}
 			}
 		}
 	}
@@ -88,7 +94,12 @@ func (d *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1
 }
 
 // ScorePlacement implements fwk.PlacementScorePlugin.
-func (*tieBreaker) ScorePlacement(context.Context, fwk.PlacementCycleState, fwk.PodGroupInfo, *fwk.PodGroupAssignments) (int64, *fwk.Status) {
+func (*tieBreaker) ScorePlacement(
+	context.Context,
+	fwk.PlacementCycleState,
+	fwk.PodGroupInfo,
+	*fwk.PodGroupAssignments,
+) (int64, *fwk.Status) {
 	return 0, nil
 }
 
@@ -96,8 +107,14 @@ func (*tieBreaker) ScorePlacement(context.Context, fwk.PlacementCycleState, fwk.
 func (d *tieBreaker) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return d }
 
 // NormalizePlacementScore implements fwk.PlacementScoreExtensions.
-func (d *tieBreaker) NormalizePlacementScore(_ context.Context, _ fwk.PodGroupCycleState, g fwk.PodGroupInfo, all []fwk.PlacementScore) *fwk.Status {
-	d.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name }, func(i int, score int64) { all[i].Score = score })
+func (d *tieBreaker) NormalizePlacementScore(
+	_ context.Context,
+	_ fwk.PodGroupCycleState,
+	g fwk.PodGroupInfo,
+	all []fwk.PlacementScore,
+) *fwk.Status {
+	d.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name },
+		func(i int, score int64) { all[i].Score = score })
 	return nil
 }
 

@@ -27,7 +27,8 @@ func TestProfileMatchesDeployment(t *testing.T) {
 		for i, p := range set[0].Enabled {
 			assert.Equal(t, p.Name, set[1].Enabled[i].Name)
 			if p.Weight > 0 {
-				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight, "weights should be scaled for the tie breakers")
+				assert.Equal(t, p.Weight*scoreBase*scoreBase, set[1].Enabled[i].Weight,
+					"weights should be scaled for the tie breakers")
 			}
 		}
 		assert.Equal(t, set[0].Disabled, set[1].Disabled)

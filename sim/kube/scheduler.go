@@ -178,7 +178,9 @@ func (s *scheduler) withdraw(g *gang) {
 // retry reactivates queued gangs by priority, then in submission order. It schedules them one at a
 // time so that gangs that no longer fit can be skipped.
 func (s *scheduler) retry(now sim.Time) {
-	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int { return cmp.Compare(b.priority, a.priority) }) {
+	for _, g := range slices.SortedStableFunc(slices.Values(s.gangs), func(a, b *gang) int {
+		return cmp.Compare(b.priority, a.priority)
+	}) {
 		if s.activate(g) {
 			s.runUntilIdle(now)
 		}

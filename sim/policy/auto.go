@@ -10,10 +10,15 @@ import (
 
 // auto is a function to avoid an initialization cycle through [Definitions].
 func auto() Definition {
-	return Definition{Name: "auto", Description: "periodically simulates candidate policies and switches to the one with the lowest mean JCT",
-		Source: "S. Agarwal et al., Blox: A Modular Toolkit for Deep Learning Schedulers, 2024",
-		Options: []Option{{"candidates", "fifo-backfill/srtf/las", "policies to evaluate"}, {"loads", "0/1.2/1.4", "admission limits to try with each policy; 0 means unlimited"},
-			{"every", "50m", "interval between evaluations"}},
+	return Definition{
+		Name:        "auto",
+		Description: "periodically simulates candidate policies and switches to the one with the lowest mean JCT",
+		Source:      "S. Agarwal et al., Blox: A Modular Toolkit for Deep Learning Schedulers, 2024",
+		Options: []Option{
+			{"candidates", "fifo-backfill/srtf/las", "policies to evaluate"},
+			{"loads", "0/1.2/1.4", "admission limits to try with each policy; 0 means unlimited"},
+			{"every", "50m", "interval between evaluations"},
+		},
 		New: func(s *Setup) sim.Scheduler {
 			a := &autoSelector{interval: s.Duration("every")}
 			for name := range strings.SplitSeq(s.Text("candidates"), "/") {
@@ -30,7 +35,8 @@ func auto() Definition {
 				a.stopFraction = p.Termination.Fraction
 			}
 			return a
-		}}
+		},
+	}
 }
 
 // candidate builds the named policy with an admission limit.

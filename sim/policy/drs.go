@@ -7,11 +7,17 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var drs = Definition{Name: "drs", Description: "shrinks lower-priority elastic jobs to start queued jobs, and grows jobs into idle GPUs",
-	Source: "DRAGON (C. Lin et al., 2019) with OASiS priorities (Y. Bao et al., 2018), as in \"Dynamic resource scheduling\"",
+var drs = Definition{
+	Name:        "drs",
+	Description: "shrinks lower-priority elastic jobs to start queued jobs, and grows jobs into idle GPUs",
+	Source:      "DRAGON (C. Lin et al., 2019) with OASiS priorities (Y. Bao et al., 2018), as in \"Dynamic resource scheduling\"",
 	New: func(*Setup) sim.Scheduler {
-		return &Policy{Order: Order{"priority, then size", byPriorityAndSize}, Preemption: Preemption{"shrink lower-priority jobs", rescale}}
-	}}
+		return &Policy{
+			Order:      Order{"priority, then size", byPriorityAndSize},
+			Preemption: Preemption{"shrink lower-priority jobs", rescale},
+		}
+	},
+}
 
 // byPriorityAndSize sorts jobs by descending priority, descending GPU count and submission time.
 func byPriorityAndSize(_ *sim.View, jobs []*sim.JobState) []Claim {
@@ -101,6 +107,7 @@ func (s *scalingPlan) grow(c Claim) {
 		return
 	}
 	if more := min(c.MaxGPUs()-len(alloc), s.pool.Total()); more > 0 {
-		s.alloc[c.JobState] = append(slices.Clone(alloc), s.p.Placement.Find(s.v, s.pool, Claim{JobState: c.JobState, GPUs: more})...)
+		s.alloc[c.JobState] = append(slices.Clone(alloc),
+			s.p.Placement.Find(s.v, s.pool, Claim{JobState: c.JobState, GPUs: more})...)
 	}
 }

@@ -33,7 +33,8 @@ func TestOptimus(t *testing.T) {
 func TestPollux(t *testing.T) {
 	_, gpus, _ := simulate(t, "pollux", 2, 4, 10*time.Minute, elastic(10, 1)...)
 	assert.Equal(t, map[int]int{0: 4, 1: 4}, gpus)
-	_, gpus, _ = simulate(t, "pollux", 2, 4, 10*time.Minute, append(elastic(10), &sim.Job{ID: 1, GPUs: 1, Duration: time.Hour})...)
+	_, gpus, _ = simulate(t, "pollux", 2, 4, 10*time.Minute,
+		append(elastic(10), &sim.Job{ID: 1, GPUs: 1, Duration: time.Hour})...)
 	assert.Equal(t, map[int]int{0: 7, 1: 1}, gpus)
 }
 

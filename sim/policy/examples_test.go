@@ -42,14 +42,15 @@ func Example() {
 
 // This placement prefers nodes in racks that already hold ranks of the job.
 func ExampleScored() {
-	together := policy.Scored("same rack", nil, func(v *sim.View, _ *sim.Pool, _ policy.Claim, taken []sim.GPU, node int) (score float64) {
-		for _, g := range taken {
-			if v.Cluster().Nodes[v.Cluster().NodeOf(g)].Location == v.Cluster().Nodes[node].Location {
-				score++
+	together := policy.Scored("same rack", nil,
+		func(v *sim.View, _ *sim.Pool, _ policy.Claim, taken []sim.GPU, node int) (score float64) {
+			for _, g := range taken {
+				if v.Cluster().Nodes[v.Cluster().NodeOf(g)].Location == v.Cluster().Nodes[node].Location {
+					score++
+				}
 			}
-		}
-		return score
-	})
+			return score
+		})
 	fmt.Println(together.Name)
 	// Output: same rack
 }
@@ -75,7 +76,11 @@ func Example_submitter() {
 		submitted++
 		return []*sim.Job{{ID: submitted, GPUs: 8, Submit: v.Now(), Duration: 5 * time.Hour}}, v.Now() + time.Hour
 	}
-	result, err := sim.Run(context.Background(), sim.Config{Cluster: cluster, Scheduler: fifo, Submitters: []sim.Submitter{submit}})
+	result, err := sim.Run(context.Background(), sim.Config{
+		Cluster:    cluster,
+		Scheduler:  fifo,
+		Submitters: []sim.Submitter{submit},
+	})
 	if err != nil {
 		panic(err)
 	}

@@ -14,8 +14,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var extender = Definition{Name: "extender", Description: "delegates placement to an HTTP server that implements the kube-scheduler extender protocol",
-	Source: "Kubernetes, KubeSchedulerConfiguration.extenders",
+var extender = Definition{
+	Name:        "extender",
+	Description: "delegates placement to an HTTP server that implements the kube-scheduler extender protocol",
+	Source:      "Kubernetes, KubeSchedulerConfiguration.extenders",
 	Options: []Option{
 		{"url", "http://localhost:8888", "base URL of the extender"},
 		{"filter", "filter", "path of the filter endpoint; empty disables filtering"},
@@ -27,10 +29,16 @@ var extender = Definition{Name: "extender", Description: "delegates placement to
 		if err != nil {
 			s.invalid("names", "true or false")
 		}
-		x := &extenderClient{url: strings.TrimRight(s.Text("url"), "/"), filter: s.Text("filter"), prioritize: s.Text("prioritize"), names: names,
-			client: &http.Client{Timeout: 30 * time.Second}}
+		x := &extenderClient{
+			url:        strings.TrimRight(s.Text("url"), "/"),
+			filter:     s.Text("filter"),
+			prioritize: s.Text("prioritize"),
+			names:      names,
+			client:     &http.Client{Timeout: 30 * time.Second},
+		}
 		return &extenderPolicy{&Policy{Placement: Placement{Name: "extender", Find: x.find}}, x}
-	}}
+	},
+}
 
 // extenderPolicy is a Policy that aborts the simulation if the extender fails.
 type extenderPolicy struct {
@@ -120,8 +128,10 @@ func (x *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 
 // podOf returns the pod for one rank of c.
 func podOf(c Claim, rank int) *podObject {
-	pod := &podObject{Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Namespace: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
-		Labels: map[string]string{"job-name": fmt.Sprintf("job%d", c.ID), "ranks": strconv.Itoa(c.GPUs)}}}
+	pod := &podObject{
+		Metadata: metadata{Name: fmt.Sprintf("job%d-%d", c.ID, rank), Namespace: "default", UID: fmt.Sprintf("%d.%d", c.ID, rank),
+			Labels: map[string]string{"job-name": fmt.Sprintf("job%d", c.ID), "ranks": strconv.Itoa(c.GPUs)}},
+	}
 	one := container{Name: "rank"}
 	one.Resources.Requests = resources{gpuResource: "1"}
 	one.Resources.Limits = one.Resources.Requests
@@ -131,8 +141,12 @@ func podOf(c Claim, rank int) *podObject {
 
 // nodeOf returns a node object that reports the free GPUs as allocatable.
 func nodeOf(spec sim.Node, free int) (o nodeObject) {
-	o.Metadata = metadata{Name: spec.Name, Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "place": strings.ReplaceAll(spec.Location, "/", ".")}}
-	o.Status.Capacity, o.Status.Allocatable = resources{gpuResource: strconv.Itoa(spec.GPUs)}, resources{gpuResource: strconv.Itoa(free)}
+	o.Metadata = metadata{
+		Name:   spec.Name,
+		Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "place": strings.ReplaceAll(spec.Location, "/", ".")},
+	}
+	o.Status.Capacity = resources{gpuResource: strconv.Itoa(spec.GPUs)}
+	o.Status.Allocatable = resources{gpuResource: strconv.Itoa(free)}
 	return o
 }
 

@@ -13,11 +13,15 @@ import (
 	"github.com/ringo-ccl/ringo/sim/internal/allocate"
 )
 
-var gavel = Definition{Name: "gavel", Description: "time-shares heterogeneous GPUs according to the solution of a linear program",
-	Source: "D. Narayanan et al., Heterogeneity-Aware Cluster Scheduling Policies for Deep Learning Workloads, 2020",
-	Options: []Option{{"objective", "fairness", "fairness (max-min), ftf (finish-time fairness), makespan or throughput"},
+var gavel = Definition{
+	Name:        "gavel",
+	Description: "time-shares heterogeneous GPUs according to the solution of a linear program",
+	Source:      "D. Narayanan et al., Heterogeneity-Aware Cluster Scheduling Policies for Deep Learning Workloads, 2020",
+	Options: []Option{
+		{"objective", "fairness", "fairness (max-min), ftf (finish-time fairness), makespan or throughput"},
 		{"throughputs", "", "file in the format of Gavel's simulation_throughputs.json; by default, GPU types are equally fast"},
-		{"round", "6m", "scheduling interval"}},
+		{"round", "6m", "scheduling interval"},
+	},
 	New: func(s *Setup) sim.Scheduler {
 		g := &gavelState{round: s.Duration("round"), solve: objectives[s.Text("objective")], jobs: map[*sim.JobState]*gavelJob{}}
 		if g.solve == nil {
@@ -31,8 +35,13 @@ var gavel = Definition{Name: "gavel", Description: "time-shares heterogeneous GP
 		if file := s.Text("throughputs"); file != "" {
 			g.rates = s.rates(file, g.types)
 		}
-		return &Policy{Order: Order{"furthest below target share", g.sort}, Preemption: Preemption{Reallocate.Name, g.run}, Trigger: Rounds(g.round)}
-	}}
+		return &Policy{
+			Order:      Order{"furthest below target share", g.sort},
+			Preemption: Preemption{Reallocate.Name, g.run},
+			Trigger:    Rounds(g.round),
+		}
+	},
+}
 
 // objectives maps values of the objective option to solvers.
 var objectives = map[string]func(*allocate.Problem) (allocate.Shares, float64, error){
@@ -125,7 +134,11 @@ func (g *gavelState) typeOf(v *sim.View, node int) int {
 // newJob returns the initial state for a. Unknown models run equally fast on all GPU types.
 func (g *gavelState) newJob(a *sim.JobState) *gavelJob {
 	n := len(g.types)
-	e := &gavelJob{speeds: make([]float64, n), ran: slices.Repeat([]float64{g.round.Seconds() / 2}, n), deficit: make([]float64, n)}
+	e := &gavelJob{
+		speeds:  make([]float64, n),
+		ran:     slices.Repeat([]float64{g.round.Seconds() / 2}, n),
+		deficit: make([]float64, n),
+	}
 	for t, name := range g.types {
 		e.speeds[t] = g.rates[name][allocate.RateKey(a.Model, a.GPUs)]
 	}
@@ -147,8 +160,14 @@ func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float6
 	for _, a := range jobs {
 		e := g.jobs[a]
 		g.closeInterval(e, (v.Now() - g.since).Seconds(), a.Remaining().Seconds())
-		j := allocate.Job{GPUs: float64(a.GPUs), Rates: slices.Clone(e.speeds), Weight: 1, Steps: max(1, e.left), Isolated: e.isolatedTime,
-			Elapsed: (v.Now() - a.Submit).Seconds()}
+		j := allocate.Job{
+			GPUs:     float64(a.GPUs),
+			Rates:    slices.Clone(e.speeds),
+			Weight:   1,
+			Steps:    max(1, e.left),
+			Isolated: e.isolatedTime,
+			Elapsed:  (v.Now() - a.Submit).Seconds(),
+		}
 		if a.Priority > 0 {
 			j.Weight = a.Priority
 		}
@@ -219,7 +238,8 @@ func (e *gavelJob) compare(f *gavelJob, t int) int {
 	if e.share == nil || f.share == nil {
 		return boolToInt(e.share != nil) - boolToInt(f.share != nil)
 	}
-	return cmp.Or(cmp.Compare(e.share[t]/e.ran[t], f.share[t]/f.ran[t]), cmp.Compare(e.deficit[t], f.deficit[t]), cmp.Compare(e.share[t], f.share[t]))
+	return cmp.Or(cmp.Compare(e.share[t]/e.ran[t], f.share[t]/f.ran[t]),
+		cmp.Compare(e.deficit[t], f.deficit[t]), cmp.Compare(e.share[t], f.share[t]))
 }
 
 // fastest returns the GPU types sorted by descending total speed of jobs.

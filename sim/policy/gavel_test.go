@@ -67,12 +67,14 @@ func TestGavelTypes(t *testing.T) {
 	tolerant, sensitive := singleGPUJob(0, 2), singleGPUJob(1, 2)
 	tolerant.Model, sensitive.Model = "tolerant", "sensitive"
 	at := endTimes(t, "gavel,objective=throughput,throughputs="+table, nodes, tolerant, sensitive)
-	assert.Equal(t, map[int]time.Duration{0: 144 * time.Minute, 1: 2 * time.Hour}, at, "job 0 should move to the fast GPU after two hours")
+	assert.Equal(t, map[int]time.Duration{0: 144 * time.Minute, 1: 2 * time.Hour}, at,
+		"job 0 should move to the fast GPU after two hours")
 	at = endTimes(t, "gavel,objective=makespan,throughputs="+table, nodes, tolerant, sensitive)
 	assert.InDelta(t, 2/0.8372, at[0].Hours(), 0.06)
 	assert.InDelta(t, 2/0.8372, at[1].Hours(), 0.06)
 	homogeneous := endTimes(t, "gavel", nodes, tolerant, sensitive)
-	assert.Equal(t, map[int]time.Duration{0: 2 * time.Hour, 1: 2 * time.Hour}, homogeneous, "GPU types should be equally fast without a table")
+	assert.Equal(t, map[int]time.Duration{0: 2 * time.Hour, 1: 2 * time.Hour}, homogeneous,
+		"GPU types should be equally fast without a table")
 }
 
 func TestGavelErrors(t *testing.T) {
@@ -80,7 +82,11 @@ func TestGavelErrors(t *testing.T) {
 	nodes[0].Type = "ancient"
 	c, err := sim.New(sim.FlatNetwork(10), nodes)
 	require.NoError(t, err)
-	specs := map[string]string{"gavel,objective=joy": "makespan", "gavel,throughputs=" + table: "ancient", "gavel,throughputs=nowhere": "nowhere"}
+	specs := map[string]string{
+		"gavel,objective=joy":        "makespan",
+		"gavel,throughputs=" + table: "ancient",
+		"gavel,throughputs=nowhere":  "nowhere",
+	}
 	for spec, want := range specs {
 		_, err := policy.New(spec, &policy.Setup{Cluster: c})
 		assert.ErrorContains(t, err, want)

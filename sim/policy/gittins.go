@@ -11,8 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var gittins = Definition{Name: "gittins", Description: "like tiresias, but orders each queue by Gittins index", Source: tiresiasPaper,
-	Options: append([]Option{{"history", "", "file of past job sizes in GPU seconds, one per line; by default, log-uniform from 2 minutes to 2 weeks"}}, tiresiasOptions...),
+var gittins = Definition{
+	Name:        "gittins",
+	Description: "like tiresias, but orders each queue by Gittins index",
+	Source:      tiresiasPaper,
+	Options: append([]Option{
+		{"history", "", "file of past job sizes in GPU seconds, one per line; by default, log-uniform from 2 minutes to 2 weeks"},
+	}, tiresiasOptions...),
 	New: func(s *Setup) sim.Scheduler {
 		q := s.queues()
 		samples, err := history(s.Text("history"))
@@ -21,7 +26,8 @@ var gittins = Definition{Name: "gittins", Description: "like tiresias, but order
 		}
 		q.rank = gittinsIndex(samples, s.Emulate == "tiresias")
 		return s.tiresias(q)
-	}}
+	},
+}
 
 // history returns the sorted job sizes in file, in GPU seconds. If file is empty, it returns 1000
 // logarithmically spaced sizes.

@@ -95,7 +95,8 @@ func (h *hintPlacer) shouldWait(v *sim.View, c Claim, nodes placement.Placement,
 	}
 	h.p.retryAt = min(h.p.retryAt, until)
 	if v.Explaining(c.JobState) {
-		v.Explain(c.JobState, fmt.Sprintf("waiting until %v for a better placement; the available one is %.2fx slower", until, s.Slowdown))
+		v.Explain(c.JobState,
+			fmt.Sprintf("waiting until %v for a better placement; the available one is %.2fx slower", until, s.Slowdown))
 	}
 	return true
 }

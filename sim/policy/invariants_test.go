@@ -41,13 +41,19 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	p, err := policy.New(s.policy, setup)
 	require.NoError(t, err)
 	digest := sha256.New()
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Costs: setup.Costs, Submitters: []sim.Submitter{trace.Submitter()}, Seed: 5,
+	result, err := sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  p,
+		Costs:      setup.Costs,
+		Submitters: []sim.Submitter{trace.Submitter()},
+		Seed:       5,
 		Observe: func(e sim.Event) {
 			fmt.Fprintln(digest, e.At, e.Type, e.Job.ID, e.GPUs)
 			if s.observe != nil {
 				s.observe(e)
 			}
-		}})
+		},
+	})
 	require.NoError(t, err, s.policy)
 	require.Equal(t, s.workload.Jobs, len(result.Jobs))
 	return result, [32]byte(digest.Sum(nil))
@@ -96,7 +102,10 @@ func firstNode(w http.ResponseWriter, r *http.Request) {
 // deterministic.
 func TestInvariants(t *testing.T) {
 	forEachPolicy(t, func(t *testing.T, spec string) {
-		for _, jobs := range []workload.Spec{{Jobs: 150, Load: 1.2, Seed: 1}, {Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"}} {
+		for _, jobs := range []workload.Spec{
+			{Jobs: 150, Load: 1.2, Seed: 1},
+			{Mix: "multi", Jobs: 120, Load: 0.9, Seed: 2, Arrivals: "bursty"},
+		} {
 			owner := map[sim.GPU]int{}
 			release := func(id int) {
 				for g, job := range owner {
@@ -148,12 +157,17 @@ func TestHintsIgnoreSingleGPUJobs(t *testing.T) {
 // TestFIFO checks that jobs start in submission order.
 func TestFIFO(t *testing.T) {
 	last := -1
-	simulation{policy: "fifo", workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 1.5}, costs: ring, observe: func(e sim.Event) {
-		if e.Type == "start" {
-			assert.Greater(t, e.Job.ID, last)
-			last = e.Job.ID
-		}
-	}}.run(t)
+	simulation{
+		policy:   "fifo",
+		workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 1.5},
+		costs:    ring,
+		observe: func(e sim.Event) {
+			if e.Type == "start" {
+				assert.Greater(t, e.Job.ID, last)
+				last = e.Job.ID
+			}
+		},
+	}.run(t)
 }
 
 // TestTermination checks that the termination override applies to both fifo and auto.
@@ -161,7 +175,11 @@ func TestTermination(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	ends := func(spec string) (parts []float64) {
-		p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: ring(c), Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply})
+		p, err := policy.New(spec, &policy.Setup{
+			Cluster:   c,
+			Costs:     ring(c),
+			Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply,
+		})
 		require.NoError(t, err)
 		for id := range 20 {
 			parts = append(parts, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
@@ -177,7 +195,11 @@ func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
 	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
 	require.NoError(t, err)
-	p, err := policy.New("fifo", &policy.Setup{Cluster: c, Costs: ring(c), Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply})
+	p, err := policy.New("fifo", &policy.Setup{
+		Cluster:   c,
+		Costs:     ring(c),
+		Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply,
+	})
 	require.NoError(t, err)
 	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{
 		submit(&sim.Job{GPUs: 8, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Duration: time.Hour})}})
@@ -189,7 +211,12 @@ func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 func TestHintsDoNotIncreaseJCT(t *testing.T) {
 	before := math.Inf(1)
 	for _, level := range []string{"none", "order"} {
-		result, _ := simulation{policy: "fifo", workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"}, hints: level, costs: ring}.run(t)
+		result, _ := simulation{
+			policy:   "fifo",
+			workload: workload.Spec{Mix: "multi", Jobs: 200, Load: 0.5, Models: "vgg16"},
+			hints:    level,
+			costs:    ring,
+		}.run(t)
 		mean := result.Summary().AvgJCT
 		assert.LessOrEqual(t, mean, before, level)
 		before = mean
@@ -206,9 +233,19 @@ func TestBlox(t *testing.T) {
 		require.NoError(t, err)
 		trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
 		require.NoError(t, err)
-		p, err := policy.New(name, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: "blox", Customize: (&policy.Overrides{Admission: admission}).Apply})
+		p, err := policy.New(name, &policy.Setup{
+			Cluster:   c,
+			Costs:     &sim.Constant{Cluster: c},
+			Emulate:   "blox",
+			Customize: (&policy.Overrides{Admission: admission}).Apply,
+		})
 		require.NoError(t, err)
-		result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{trace.Submitter()}, Quantum: 300 * time.Second})
+		result, err := sim.Run(t.Context(), sim.Config{
+			Cluster:    c,
+			Scheduler:  p,
+			Submitters: []sim.Submitter{trace.Submitter()},
+			Quantum:    300 * time.Second,
+		})
 		require.NoError(t, err)
 		tracked := slices.DeleteFunc(result.Jobs, func(o sim.JobResult) bool { return o.ID < 1000 || o.ID > 2000 })
 		sum := 0.0

@@ -7,15 +7,19 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var optimus = Definition{Name: "optimus", Description: "gives each job its minimum size, then assigns GPUs by marginal reduction in remaining time", Options: elasticOptions,
-	Source: "Y. Peng et al., Optimus: An Efficient Dynamic Resource Scheduler for Deep Learning Clusters, 2018; Pollux's variant",
+var optimus = Definition{
+	Name:        "optimus",
+	Description: "gives each job its minimum size, then assigns GPUs by marginal reduction in remaining time",
+	Options:     elasticOptions,
+	Source:      "Y. Peng et al., Optimus: An Efficient Dynamic Resource Scheduler for Deep Learning Clusters, 2018; Pollux's variant",
 	New: func(s *Setup) sim.Scheduler {
 		o := &optimusOrder{costs: s.Costs, maxStep: unlimited}
 		if s.Emulate == "pollux" {
 			o.maxStep = 1
 		}
 		return s.elastic(Order{"largest marginal gain", o.sort})
-	}}
+	},
+}
 
 var elasticOptions = []Option{
 	{"round", "1m", "scheduling interval"},
@@ -24,7 +28,13 @@ var elasticOptions = []Option{
 
 // elastic returns a policy that reallocates all GPUs every round, with job sizes chosen by o.
 func (s *Setup) elastic(o Order) *Policy {
-	return &Policy{Order: o, Placement: Pack, Preemption: Reallocate, Launch: delayedLaunch(s.Duration("restart")), Trigger: Rounds(s.Duration("round"))}
+	return &Policy{
+		Order:      o,
+		Placement:  Pack,
+		Preemption: Reallocate,
+		Launch:     delayedLaunch(s.Duration("restart")),
+		Trigger:    Rounds(s.Duration("round")),
+	}
 }
 
 // elasticClaim is a claim that can grow. cost[k] is its cost with k GPUs.

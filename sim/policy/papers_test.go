@@ -16,26 +16,38 @@ func submit(jobs ...*sim.Job) sim.Submitter { return workload.FromJobs(jobs...).
 
 // simulate runs jobs on a uniform cluster until the given time. It returns the final GPU counts by
 // user and by job ID, and the number of preemptions.
-func simulate(t *testing.T, spec string, nodes, gpus int, until sim.Time, jobs ...*sim.Job) (users map[string]int, byJob map[int]int, stops int) {
+func simulate(
+	t *testing.T,
+	spec string,
+	nodes, gpus int,
+	until sim.Time,
+	jobs ...*sim.Job,
+) (users map[string]int, byJob map[int]int, stops int) {
 	t.Helper()
 	c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
 	users, byJob = map[string]int{}, map[int]int{}
-	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(jobs...)}, Until: until, Observe: func(e sim.Event) {
-		had := byJob[e.Job.ID]
-		switch e.Type {
-		case "start":
-			byJob[e.Job.ID] = len(e.GPUs)
-		case "stop", "end":
-			byJob[e.Job.ID] = 0
-			if e.Type == "stop" {
-				stops++
+	_, err = sim.Run(t.Context(), sim.Config{
+		Cluster:    c,
+		Scheduler:  p,
+		Submitters: []sim.Submitter{submit(jobs...)},
+		Until:      until,
+		Observe: func(e sim.Event) {
+			had := byJob[e.Job.ID]
+			switch e.Type {
+			case "start":
+				byJob[e.Job.ID] = len(e.GPUs)
+			case "stop", "end":
+				byJob[e.Job.ID] = 0
+				if e.Type == "stop" {
+					stops++
+				}
 			}
-		}
-		users[e.Job.User] += byJob[e.Job.ID] - had
-	}})
+			users[e.Job.User] += byJob[e.Job.ID] - had
+		},
+	})
 	require.NoError(t, err)
 	return users, byJob, stops
 }
@@ -72,7 +84,12 @@ func TestDRS(t *testing.T) {
 	elastic := &sim.Job{ID: 1, GPUs: 2, Min: 1, Max: 4, Duration: 10 * time.Hour}
 	urgent := &sim.Job{ID: 2, GPUs: 3, Priority: 1, Duration: time.Hour, Submit: time.Hour}
 	greedy := &sim.Job{ID: 3, GPUs: 4, Priority: 2, Duration: time.Hour, Submit: 90 * time.Minute}
-	for until, want := range map[time.Duration]map[int]int{30 * time.Minute: {1: 4}, 80 * time.Minute: {1: 1, 2: 3}, 100 * time.Minute: {1: 1, 2: 3}, 121 * time.Minute: {1: 4, 2: 0}} {
+	for until, want := range map[time.Duration]map[int]int{
+		30 * time.Minute:  {1: 4},
+		80 * time.Minute:  {1: 1, 2: 3},
+		100 * time.Minute: {1: 1, 2: 3},
+		121 * time.Minute: {1: 4, 2: 0},
+	} {
 		_, byJob, _ := simulate(t, "drs", 1, 4, until, elastic, urgent, greedy)
 		assert.Equal(t, want, byJob, "after %v", until)
 	}

@@ -6,13 +6,17 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var pollux = Definition{Name: "pollux", Description: "adapts GPU counts and batch sizes to maximize goodput", Options: elasticOptions,
-	Source: "A. Qiao et al., Pollux: Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning, 2021; greedy search",
+var pollux = Definition{
+	Name:        "pollux",
+	Description: "adapts GPU counts and batch sizes to maximize goodput",
+	Options:     elasticOptions,
+	Source:      "A. Qiao et al., Pollux: Co-adaptive Cluster Scheduling for Goodput-Optimized Deep Learning, 2021; greedy search",
 	New: func(s *Setup) sim.Scheduler {
 		p := s.elastic(Order{"highest goodput", (&polluxOrder{s.Costs, s.Duration("restart")}).sort})
 		p.Placement = Placement{Name: "interference avoidance", Find: (&interferenceAvoider{at: -1}).find}
 		return p
-	}}
+	},
+}
 
 // polluxOrder sizes jobs to maximize the harmonic mean of their speedups.
 type polluxOrder struct {

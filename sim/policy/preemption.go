@@ -29,7 +29,9 @@ var NoPreemption = Preemption{"none", func(p *Policy, v *sim.View, claims []Clai
 			return fmt.Sprintf("needs %d GPUs, but does not fit on the %d free GPUs", c.GPUs, pool.Total())
 		})
 		if p.Launch.Strict {
-			explain(v, claims[i+1:], func(Claim) string { return fmt.Sprintf("blocked by job %d, which needs %d GPUs", c.ID, c.GPUs) })
+			explain(v, claims[i+1:], func(Claim) string {
+				return fmt.Sprintf("blocked by job %d, which needs %d GPUs", c.ID, c.GPUs)
+			})
 			break
 		}
 	}

@@ -10,9 +10,14 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var runai = Definition{Name: "runai", Description: "per-user queues with weighted fair sharing; preempts jobs of users above their share",
-	Source:  "Run:AI, Batch Scheduler for Kubernetes, 2018; shares as in its successor, the KAI Scheduler",
-	Options: []Option{{"quota", "0", "GPUs guaranteed to each user"}, {"weights", "", "over-quota weights, such as alice:3/bob:1; unlisted users have weight 1"}},
+var runai = Definition{
+	Name:        "runai",
+	Description: "per-user queues with weighted fair sharing; preempts jobs of users above their share",
+	Source:      "Run:AI, Batch Scheduler for Kubernetes, 2018; shares as in its successor, the KAI Scheduler",
+	Options: []Option{
+		{"quota", "0", "GPUs guaranteed to each user"},
+		{"weights", "", "over-quota weights, such as alice:3/bob:1; unlisted users have weight 1"},
+	},
 	New: func(s *Setup) sim.Scheduler {
 		f := &fairShare{quota: int(s.Number("quota")), weights: map[string]float64{}}
 		for word := range strings.SplitSeq(s.Text("weights"), "/") {
@@ -27,7 +32,8 @@ var runai = Definition{Name: "runai", Description: "per-user queues with weighte
 			f.weights[user] = w
 		}
 		return &Policy{Order: Order{"priority, then fifo", f.order}, Preemption: Preemption{"users above fair share", f.run}}
-	}}
+	},
+}
 
 // fairShare divides GPUs among users by quota and weight.
 type fairShare struct {

@@ -5,7 +5,11 @@ import "github.com/ringo-ccl/ringo/sim"
 // Scored returns a filter-and-score placement in the style of kube-scheduler. Each rank goes to the
 // first highest-scoring node that has a free GPU and passes filter, which may be nil. taken holds
 // the GPUs of the ranks placed so far. Either all ranks are placed or none are.
-func Scored(name string, filter func(v *sim.View, c Claim, node int) bool, score func(v *sim.View, pool *sim.Pool, c Claim, taken []sim.GPU, node int) float64) Placement {
+func Scored(
+	name string,
+	filter func(v *sim.View, c Claim, node int) bool,
+	score func(v *sim.View, pool *sim.Pool, c Claim, taken []sim.GPU, node int) float64,
+) Placement {
 	return Placement{Name: name, Find: func(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 		alloc := make([]sim.GPU, 0, c.GPUs)
 		for range c.GPUs {

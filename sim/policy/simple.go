@@ -10,31 +10,54 @@ import (
 
 // Classic queueing disciplines.
 var (
-	fifo = Definition{Name: "fifo", Description: "first in, first out, with head-of-line blocking",
-		New: func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{Launch: Launch{Strict: true}}) }}
+	fifo = Definition{
+		Name:        "fifo",
+		Description: "first in, first out, with head-of-line blocking",
+		New:         func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{Launch: Launch{Strict: true}}) },
+	}
 
-	backfill = Definition{Name: "fifo-backfill", Description: "FIFO, but later jobs may start if earlier ones do not fit (no reservations)",
-		New: func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{}) }}
+	backfill = Definition{
+		Name:        "fifo-backfill",
+		Description: "FIFO, but later jobs may start if earlier ones do not fit (no reservations)",
+		New:         func(s *Setup) sim.Scheduler { return s.emulateBlox(&Policy{}) },
+	}
 
-	smallest = Definition{Name: "smallest", Description: "fewest requested GPUs first, preemptive",
+	smallest = Definition{
+		Name:        "smallest",
+		Description: "fewest requested GPUs first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
 			return s.emulateBlox(&Policy{Order: By("fewest GPUs", size), Preemption: Reallocate})
-		}}
+		},
+	}
 
-	srtf = Definition{Name: "srtf", Description: "shortest remaining time first, preemptive",
+	srtf = Definition{
+		Name:        "srtf",
+		Description: "shortest remaining time first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
 			return s.emulateBlox(&Policy{Order: By("shortest remaining time", remaining), Preemption: Reallocate})
-		}}
+		},
+	}
 
-	srsf = Definition{Name: "srsf", Description: "shortest remaining service (GPU time) first, preemptive",
+	srsf = Definition{
+		Name:        "srsf",
+		Description: "shortest remaining service (GPU time) first, preemptive",
 		New: func(s *Setup) sim.Scheduler {
 			return s.emulateBlox(&Policy{Order: By("shortest remaining service", service), Preemption: Reallocate})
-		}}
+		},
+	}
 
-	las = Definition{Name: "las", Description: "least attained service (run time) first, preemptive", Options: []Option{{"round", "5m", "scheduling interval"}},
+	las = Definition{
+		Name:        "las",
+		Description: "least attained service (run time) first, preemptive",
+		Options:     []Option{{"round", "5m", "scheduling interval"}},
 		New: func(s *Setup) sim.Scheduler {
-			return s.emulateBlox(&Policy{Order: By("least run time", attained), Preemption: Reallocate, Trigger: Rounds(s.Duration("round"))})
-		}}
+			return s.emulateBlox(&Policy{
+				Order:      By("least run time", attained),
+				Preemption: Reallocate,
+				Trigger:    Rounds(s.Duration("round")),
+			})
+		},
+	}
 )
 
 // emulateBlox returns p unchanged unless Blox is being emulated. Blox schedules in 300 s rounds,

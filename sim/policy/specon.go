@@ -9,8 +9,10 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var specon = Definition{Name: "specon", Description: "migrates converged jobs away from nodes with progressing jobs, and rebalances onto idle nodes",
-	Source: "Y. Mao et al., Speculative Container Scheduling for Deep Learning Applications in a Kubernetes Cluster, 2020",
+var specon = Definition{
+	Name:        "specon",
+	Description: "migrates converged jobs away from nodes with progressing jobs, and rebalances onto idle nodes",
+	Source:      "Y. Mao et al., Speculative Container Scheduling for Deep Learning Applications in a Kubernetes Cluster, 2020",
 	Options: []Option{
 		{"every", "30s", "loss sampling interval"},
 		{"alpha", "0.01", "convergence threshold for the change in normalized loss per interval"},
@@ -18,10 +20,21 @@ var specon = Definition{Name: "specon", Description: "migrates converged jobs aw
 		{"curve", "5.25", "loss decay rate: after a fraction p of the work, the loss is exp(-curve*p)"},
 	},
 	New: func(s *Setup) sim.Scheduler {
-		w := &speconState{interval: s.Duration("every"), alpha: s.Number("alpha"), migrate: s.Duration("migrate"), curve: s.Number("curve"), jobs: map[*sim.JobState]*speconJob{}}
+		w := &speconState{
+			interval: s.Duration("every"),
+			alpha:    s.Number("alpha"),
+			migrate:  s.Duration("migrate"),
+			curve:    s.Number("curve"),
+			jobs:     map[*sim.JobState]*speconJob{},
+		}
 		rounds := Rounds(w.interval)
-		return &Policy{Placement: roundRobin(), Preemption: Preemption{"migrate converged jobs", w.run}, Trigger: Trigger{rounds.Name, OnChange.Due, rounds.Next}}
-	}}
+		return &Policy{
+			Placement:  roundRobin(),
+			Preemption: Preemption{"migrate converged jobs", w.run},
+			Trigger:    Trigger{rounds.Name, OnChange.Due, rounds.Next},
+		}
+	},
+}
 
 // roundRobin places each job on the next node that fits it, falling back to [BestFit].
 func roundRobin() Placement {
@@ -142,7 +155,8 @@ func (w *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode 
 	own := jobNode[mover.JobState]
 	best := own
 	for n := range weights {
-		if pool.OnNode(n) >= mover.GPUs && (weights[n] < weights[best] || best != own && weights[n] == weights[best] && jobs[n] < jobs[best]) {
+		if pool.OnNode(n) >= mover.GPUs &&
+			(weights[n] < weights[best] || best != own && weights[n] == weights[best] && jobs[n] < jobs[best]) {
 			best = n
 		}
 	}
@@ -165,7 +179,12 @@ func (w *speconState) move(pool *sim.Pool, c Claim, to int, jobNode map[*sim.Job
 
 // rebalance moves jobs to idle nodes or, if there are none, to nodes well below the mean job count.
 // Each job is rebalanced at most once.
-func (w *speconState) rebalance(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int) (decisions []sim.Decision) {
+func (w *speconState) rebalance(
+	v *sim.View,
+	pool *sim.Pool,
+	claims []Claim,
+	jobNode map[*sim.JobState]int,
+) (decisions []sim.Decision) {
 	jobs := make([]int, len(v.Cluster().Nodes))
 	for _, n := range jobNode {
 		jobs[n]++
@@ -195,7 +214,11 @@ func (w *speconState) rebalance(v *sim.View, pool *sim.Pool, claims []Claim, job
 
 // movable returns the running jobs eligible for rebalancing, most recently migrated first.
 func (w *speconState) movable(claims []Claim) []Claim {
-	candidates := slices.DeleteFunc(slices.Clone(claims), func(c Claim) bool { return c.Waiting() || w.jobs[c.JobState] == nil || w.jobs[c.JobState].rebalanced })
-	slices.SortStableFunc(candidates, func(a, b Claim) int { return cmp.Compare(w.jobs[b.JobState].moved, w.jobs[a.JobState].moved) })
+	candidates := slices.DeleteFunc(slices.Clone(claims), func(c Claim) bool {
+		return c.Waiting() || w.jobs[c.JobState] == nil || w.jobs[c.JobState].rebalanced
+	})
+	slices.SortStableFunc(candidates, func(a, b Claim) int {
+		return cmp.Compare(w.jobs[b.JobState].moved, w.jobs[a.JobState].moved)
+	})
 	return candidates
 }

@@ -9,11 +9,15 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var synergy = Definition{Name: "synergy", Description: "allocates CPUs and memory according to each job's sensitivity to them",
-	Source: "J. Mohan et al., Looking Beyond GPUs for DNN Scheduling on Multi-Tenant Clusters, 2022",
-	Options: []Option{{"order", "fifo", "job order: fifo, las, srtf or ftf (finish-time fairness)"},
+var synergy = Definition{
+	Name:        "synergy",
+	Description: "allocates CPUs and memory according to each job's sensitivity to them",
+	Source:      "J. Mohan et al., Looking Beyond GPUs for DNN Scheduling on Multi-Tenant Clusters, 2022",
+	Options: []Option{
+		{"order", "fifo", "job order: fifo, las, srtf or ftf (finish-time fairness)"},
 		{"alloc", "tune", "CPU and memory allocation: tune (by demand) or fair (GPU-proportional)"},
-		{"round", "5m", "scheduling interval"}},
+		{"round", "5m", "scheduling interval"},
+	},
 	New: func(s *Setup) sim.Scheduler {
 		r := &synergyPlanner{fair: s.Text("alloc") == "fair", round: s.Duration("round"), emulate: s.Emulate == "synergy"}
 		if !r.fair && s.Text("alloc") != "tune" {
@@ -33,7 +37,8 @@ var synergy = Definition{Name: "synergy", Description: "allocates CPUs and memor
 			s.invalid("order", "fifo, las, srtf or ftf")
 		}
 		return p
-	}}
+	},
+}
 
 // synergyPlanner decides in each round which jobs run and how much CPU and memory they get.
 type synergyPlanner struct {
@@ -218,7 +223,8 @@ func (r *synergyPlanner) reclaim(c Claim) {
 		jobs := r.nodes[s.Node].jobs
 		slices.SortStableFunc(jobs, func(a, b *plannedJob) int {
 			x, y := r.perGPU(a.Job.Job, s.Node, a.proportional), r.perGPU(b.Job.Job, s.Node, b.proportional)
-			return cmp.Or(len(r.v.Cluster().CountByNode(a.Alloc))-len(r.v.Cluster().CountByNode(b.Alloc)), cmp.Compare(y.cpus, x.cpus), cmp.Compare(y.memory, x.memory))
+			return cmp.Or(len(r.v.Cluster().CountByNode(a.Alloc))-len(r.v.Cluster().CountByNode(b.Alloc)),
+				cmp.Compare(y.cpus, x.cpus), cmp.Compare(y.memory, x.memory))
 		})
 		for _, g := range jobs {
 			if r.supportedGPUs(c.Job, s.Node, true) >= s.GPUs {

@@ -23,16 +23,21 @@ type Definition struct {
 	Program string
 }
 
-var kube = Definition{Name: "kube", Description: "runs the unmodified kube-scheduler in simulated time", Program: "ringsim-kube",
-	Source:  "Kubernetes 1.37.1; build it with make ringsim-kube",
-	Options: []Option{{"ringsched", "no", "yes enables the ringsched plugin and MostAllocated scoring"}}}
+var kube = Definition{
+	Name:        "kube",
+	Description: "runs the unmodified kube-scheduler in simulated time",
+	Program:     "ringsim-kube",
+	Source:      "Kubernetes 1.37.1; build it with make ringsim-kube",
+	Options:     []Option{{"ringsched", "no", "yes enables the ringsched plugin and MostAllocated scoring"}},
+}
 
 // Option describes a policy parameter.
 type Option struct{ Name, Default, Description string }
 
 // Definitions returns the built-in policies.
 func Definitions() []Definition {
-	return []Definition{fifo, backfill, smallest, srtf, srsf, las, tiresias, tiresiasTime, gittins, optimus, themis, gavel, pollux, synergy, drs, runai, specon, auto(), extender, kube}
+	return []Definition{fifo, backfill, smallest, srtf, srsf, las, tiresias, tiresiasTime, gittins,
+		optimus, themis, gavel, pollux, synergy, drs, runai, specon, auto(), extender, kube}
 }
 
 // Names returns the names of the built-in policies.
@@ -163,8 +168,15 @@ func Components(s sim.Scheduler) []string {
 		return nil
 	}
 	p := composed.base()
-	return []string{"admission: " + p.Admission.Name, "order: " + p.Order.Name, "placement: " + p.Placement.Name, "launch: " + p.Launch.Name,
-		"preemption: " + p.Preemption.Name, "termination: " + p.Termination.Name, "trigger: " + p.Trigger.Name}
+	return []string{
+		"admission: " + p.Admission.Name,
+		"order: " + p.Order.Name,
+		"placement: " + p.Placement.Name,
+		"launch: " + p.Launch.Name,
+		"preemption: " + p.Preemption.Name,
+		"termination: " + p.Termination.Name,
+		"trigger: " + p.Trigger.Name,
+	}
 }
 
 // base gives access to the Policy embedded in another scheduler.

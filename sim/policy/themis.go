@@ -8,17 +8,30 @@ import (
 	"github.com/ringo-ccl/ringo/sim"
 )
 
-var themis = Definition{Name: "themis", Description: "leases GPUs to the jobs with the worst finish-time fairness",
-	Source: "K. Mahajan et al., Themis: Fair and Efficient GPU Cluster Scheduling, 2020; fixed-size jobs, homogeneous GPUs",
-	Options: []Option{{"lease", "20m", "lease duration; all leases expire together"},
-		{"fairness", "0.8", "fairness knob f in [0, 1]: GPUs are offered first to the worst-off fraction 1-f of jobs"}},
+var themis = Definition{
+	Name:        "themis",
+	Description: "leases GPUs to the jobs with the worst finish-time fairness",
+	Source:      "K. Mahajan et al., Themis: Fair and Efficient GPU Cluster Scheduling, 2020; fixed-size jobs, homogeneous GPUs",
+	Options: []Option{
+		{"lease", "20m", "lease duration; all leases expire together"},
+		{"fairness", "0.8", "fairness knob f in [0, 1]: GPUs are offered first to the worst-off fraction 1-f of jobs"},
+	},
 	New: func(s *Setup) sim.Scheduler {
-		l := &themisOrder{length: s.Duration("lease"), fairness: s.Number("fairness"), byRho: ranked("finish-time fairness", negativeRho)}
+		l := &themisOrder{
+			length:   s.Duration("lease"),
+			fairness: s.Number("fairness"),
+			byRho:    ranked("finish-time fairness", negativeRho),
+		}
 		if l.fairness > 1 {
 			s.invalid("fairness", "a number from 0 to 1")
 		}
-		return &Policy{Order: Order{l.byRho.Name, l.sort}, Preemption: Reallocate, Trigger: Trigger{"on change or lease expiry", OnChange.Due, Rounds(l.length).Next}}
-	}}
+		return &Policy{
+			Order:      Order{l.byRho.Name, l.sort},
+			Preemption: Reallocate,
+			Trigger:    Trigger{"on change or lease expiry", OnChange.Due, Rounds(l.length).Next},
+		}
+	},
+}
 
 // negativeRho returns the finish-time fairness metric rho (projected JCT divided by ideal run
 // time), negated so that the worst-off job sorts first.

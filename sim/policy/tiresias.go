@@ -12,18 +12,30 @@ import (
 const tiresiasPaper = "J. Gu et al., Tiresias: A GPU Cluster Manager for Distributed Deep Learning, 2019"
 
 var (
-	tiresias = Definition{Name: "tiresias", Description: "multilevel feedback queue by attained GPU time (discretized 2D-LAS)", Source: tiresiasPaper, Options: tiresiasOptions,
-		New: func(s *Setup) sim.Scheduler { return s.tiresias(s.queues()) }}
+	tiresias = Definition{
+		Name:        "tiresias",
+		Description: "multilevel feedback queue by attained GPU time (discretized 2D-LAS)",
+		Source:      tiresiasPaper,
+		Options:     tiresiasOptions,
+		New:         func(s *Setup) sim.Scheduler { return s.tiresias(s.queues()) },
+	}
 
-	tiresiasTime = Definition{Name: "tiresias-time", Description: "like tiresias, but measures service in run time instead of GPU time", Source: tiresiasPaper, Options: tiresiasOptions,
+	tiresiasTime = Definition{
+		Name:        "tiresias-time",
+		Description: "like tiresias, but measures service in run time instead of GPU time",
+		Source:      tiresiasPaper,
+		Options:     tiresiasOptions,
 		New: func(s *Setup) sim.Scheduler {
 			q := s.queues()
 			q.byTime = true
 			return s.tiresias(q)
-		}}
+		},
+	}
 
-	tiresiasOptions = []Option{{"limits", "3250/7200", "attained service, in seconds, at which a job is demoted to the next queue"},
-		{"promote", "0", "promote a job to the first queue after it waits this multiple of its run time; 0 disables promotion"}}
+	tiresiasOptions = []Option{
+		{"limits", "3250/7200", "attained service, in seconds, at which a job is demoted to the next queue"},
+		{"promote", "0", "promote a job to the first queue after it waits this multiple of its run time; 0 disables promotion"},
+	}
 )
 
 func (s *Setup) queues() *queues {
@@ -39,7 +51,11 @@ func (s *Setup) queues() *queues {
 // tiresias builds a policy around q. When emulating the Pollux simulator, it uses one-minute
 // rounds, [Pack] placement and a 30 s launch delay.
 func (s *Setup) tiresias(q *queues) *Policy {
-	p := &Policy{Order: Order{"multilevel feedback queue", q.sort}, Preemption: Reallocate, Trigger: Trigger{"on change or queue threshold", OnChange.Due, q.next}}
+	p := &Policy{
+		Order:      Order{"multilevel feedback queue", q.sort},
+		Preemption: Reallocate,
+		Trigger:    Trigger{"on change or queue threshold", OnChange.Due, q.next},
+	}
 	if s.Emulate == "pollux" {
 		p.Placement, p.Launch, p.Trigger = Pack, delayedLaunch(30*time.Second), p.Trigger.InRounds(time.Minute)
 	}

@@ -73,7 +73,13 @@ type Message struct {
 // Run executes program to simulate r. The optional callbacks behave as in [sim.Config], except that
 // a [sim.JobState] has only its Job field set. If the simulation fails, Run may return a partial
 // result along with the error.
-func Run(ctx context.Context, program string, r *Request, observe func(sim.Event), explain func(sim.Time, string)) (*sim.Result, error) {
+func Run(
+	ctx context.Context,
+	program string,
+	r *Request,
+	observe func(sim.Event),
+	explain func(sim.Time, string),
+) (*sim.Result, error) {
 	input, err := json.Marshal(r)
 	if err != nil {
 		return nil, err
@@ -91,7 +97,8 @@ func Run(ctx context.Context, program string, r *Request, observe func(sim.Event
 	result, err := r.readResponse(response, observe, explain)
 	_, _ = io.Copy(io.Discard, response) // drain the pipe so that the subprocess can exit
 	if exitErr := p.Wait(); errors.Is(err, errTruncated) {
-		err = fmt.Errorf("%s: %w", program, errors.Join(context.Cause(ctx), exitErr, err, errors.New(strings.TrimSpace(stderr.String()))))
+		err = fmt.Errorf("%s: %w",
+			program, errors.Join(context.Cause(ctx), exitErr, err, errors.New(strings.TrimSpace(stderr.String()))))
 	}
 	return result, err
 }

@@ -38,8 +38,12 @@ func TestMain(m *testing.M) {
 // request returns three jobs for two 4-GPU nodes. Job 2 must wait for job 1.
 func request() *remote.Request {
 	second := 2
-	r := &remote.Request{Levels: sim.FlatNetwork(10), Nodes: []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}}, ExplainID: &second,
-		Changes: []sim.Change{{At: 30 * time.Second, Node: "b", GPU: 3}}}
+	r := &remote.Request{
+		Levels:    sim.FlatNetwork(10),
+		Nodes:     []sim.Node{{Name: "a", GPUs: 4}, {Name: "b", GPUs: 4}},
+		ExplainID: &second,
+		Changes:   []sim.Change{{At: 30 * time.Second, Node: "b", GPU: 3}},
+	}
 	for i, gpus := range []int{5, 6, 2} {
 		at := time.Duration(i) * time.Second
 		j := &sim.Job{ID: i + 1, User: "u", GPUs: gpus, Submit: at, Duration: 10 * time.Second, Bytes: 1e9, Step: time.Second}
@@ -75,13 +79,21 @@ func TestRun(t *testing.T) {
 		}
 		cluster, err := sim.New(r.Levels, r.Nodes)
 		require.NoError(t, err)
-		c := sim.Config{Cluster: cluster, Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()}, Changes: r.Changes,
-			Observe: record(&localEvents), ExplainID: 2, Explain: func(_ sim.Time, text string) { localReasons = append(localReasons, text) }}
+		c := sim.Config{
+			Cluster:    cluster,
+			Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()},
+			Changes:    r.Changes,
+			Observe:    record(&localEvents),
+			ExplainID:  2,
+			Explain:    func(_ sim.Time, text string) { localReasons = append(localReasons, text) },
+		}
 		c.Costs, err = remote.ParseCostModel(costs, cluster)
 		require.NoError(t, err)
 		want, err := fifo(t.Context(), c, remote.Options{})
 		require.NoError(t, err)
-		got, err := remote.Run(t.Context(), program, r, record(&remoteEvents), func(_ sim.Time, text string) { remoteReasons = append(remoteReasons, text) })
+		got, err := remote.Run(t.Context(), program, r, record(&remoteEvents), func(_ sim.Time, text string) {
+			remoteReasons = append(remoteReasons, text)
+		})
 		require.NoError(t, err)
 		assert.Equal(t, want, got)
 		assert.Equal(t, localEvents, remoteEvents)

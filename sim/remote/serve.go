@@ -49,8 +49,14 @@ func (r *Request) config(write func(Message)) (*sim.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &sim.Config{Cluster: cluster, Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()}, Changes: r.Changes,
-		Quantum: r.Quantum, Until: r.Until, Seed: r.Seed}
+	c := &sim.Config{
+		Cluster:    cluster,
+		Submitters: []sim.Submitter{(&workload.Trace{Jobs: r.Jobs}).Submitter()},
+		Changes:    r.Changes,
+		Quantum:    r.Quantum,
+		Until:      r.Until,
+		Seed:       r.Seed,
+	}
 	if c.Costs, err = ParseCostModel(r.Cost, cluster); err != nil {
 		return nil, err
 	}

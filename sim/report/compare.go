@@ -65,9 +65,12 @@ func WriteTable(w io.Writer, all []Series) error {
 		if first := slices.IndexFunc(all, func(o Series) bool { return o.Policy == s.Policy }); first < i {
 			gain = Compare(all[first].Runs, s.Runs).String()
 		}
-		fmt.Fprintf(t, "%s\t%s\t%.2f\t%.2f\t%.2f\t%.2f\t%.0f\t%.0f %%\t%.1f %%\t%s\n", s.Policy, s.Hints, hours(func(r *Run) float64 { return r.AvgJCT }),
-			hours(func(r *Run) float64 { return r.MedianJCT }), hours(func(r *Run) float64 { return r.P95JCT }), hours(func(r *Run) float64 { return r.AvgWait }),
-			s.Mean(func(r *Run) float64 { return float64(r.Preemptions) }), 100*s.Mean(func(r *Run) float64 { return r.Utilization }),
+		fmt.Fprintf(t, "%s\t%s\t%.2f\t%.2f\t%.2f\t%.2f\t%.0f\t%.0f %%\t%.1f %%\t%s\n",
+			s.Policy, s.Hints, hours(func(r *Run) float64 { return r.AvgJCT }),
+			hours(func(r *Run) float64 { return r.MedianJCT }),
+			hours(func(r *Run) float64 { return r.P95JCT }), hours(func(r *Run) float64 { return r.AvgWait }),
+			s.Mean(func(r *Run) float64 { return float64(r.Preemptions) }),
+			100*s.Mean(func(r *Run) float64 { return r.Utilization }),
 			100*s.Mean(func(r *Run) float64 { return r.LostToNetwork }), gain)
 	}
 	return t.Flush()

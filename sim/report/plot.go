@@ -14,7 +14,13 @@ import (
 )
 
 // Colors is the chart palette, with one color per hint level.
-var Colors = []color.Color{color.RGBA{120, 120, 120, 255}, color.RGBA{86, 180, 233, 255}, color.RGBA{0, 114, 178, 255}, color.RGBA{230, 159, 0, 255}, color.RGBA{213, 94, 0, 255}}
+var Colors = []color.Color{
+	color.RGBA{120, 120, 120, 255},
+	color.RGBA{86, 180, 233, 255},
+	color.RGBA{0, 114, 178, 255},
+	color.RGBA{230, 159, 0, 255},
+	color.RGBA{213, 94, 0, 255},
+}
 
 // Plot writes a bar chart of mean JCT by policy and hint level. The format is "svg" or "png".
 func Plot(w io.Writer, all []Series, format string) error {

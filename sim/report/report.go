@@ -19,11 +19,24 @@ func seconds(t time.Duration) string { return strconv.FormatFloat(t.Seconds(), '
 // WriteJobs writes a CSV header and one row per completed job.
 func WriteJobs(w io.Writer, r *sim.Result) error {
 	c := csv.NewWriter(w)
-	lines := [][]string{{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"}}
+	lines := [][]string{
+		{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"},
+	}
 	for i := range r.Jobs {
 		o := &r.Jobs[i]
-		lines = append(lines, []string{strconv.Itoa(o.ID), o.User, strconv.Itoa(o.GPUs), seconds(o.Submit), seconds(o.Start), seconds(o.End), seconds(o.JCT()),
-			seconds(o.GPUTime), strconv.Itoa(o.Preemptions), strconv.Itoa(o.Nodes), strconv.FormatFloat(o.Slowdown, 'f', 4, 64)})
+		lines = append(lines, []string{
+			strconv.Itoa(o.ID),
+			o.User,
+			strconv.Itoa(o.GPUs),
+			seconds(o.Submit),
+			seconds(o.Start),
+			seconds(o.End),
+			seconds(o.JCT()),
+			seconds(o.GPUTime),
+			strconv.Itoa(o.Preemptions),
+			strconv.Itoa(o.Nodes),
+			strconv.FormatFloat(o.Slowdown, 'f', 4, 64),
+		})
 	}
 	return c.WriteAll(lines)
 }

@@ -88,7 +88,8 @@ func Generate(m Spec, gpus int) (*Trace, error) {
 	case mix == nil && m.Mix != "blox":
 		return nil, fmt.Errorf("workload: unknown job mix %q; available: blox, multi, philly", m.Mix)
 	case gap == nil:
-		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform", m.Arrivals)
+		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
+			m.Arrivals)
 	case !(m.Load > 0 && m.Load <= 100) || m.Jobs < 1 || m.Jobs > 1e7 || m.Users < 1 || !(m.Elastic >= 0 && m.Elastic <= 1):
 		return nil, fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
 			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",

@@ -12,7 +12,14 @@ import (
 func TestBlox(t *testing.T) {
 	trace, err := Generate(Spec{Mix: "blox", Load: 8, Jobs: 20000}, 128)
 	require.NoError(t, err)
-	for _, want := range [][4]int{{0, 0, 65, 1082}, {1, 0, 65, 2629}, {2, 0, 65, 2441}, {32, 300, 65, 52716}, {33, 900, 648, 50528}, {14998, 3340800, 3340832, 2926}} {
+	for _, want := range [][4]int{
+		{0, 0, 65, 1082},
+		{1, 0, 65, 2629},
+		{2, 0, 65, 2441},
+		{32, 300, 65, 52716},
+		{33, 900, 648, 50528},
+		{14998, 3340800, 3340832, 2926},
+	} {
 		j := trace.Jobs[want[0]]
 		assert.Equal(t, []time.Duration{time.Duration(want[1]), time.Duration(want[2]), time.Duration(want[3])},
 			[]time.Duration{j.At / time.Second, j.Submit / time.Second, j.Duration / time.Second}, "job %d", want[0])

@@ -54,24 +54,83 @@ type format struct {
 
 // formats lists the supported formats. Detection picks the first match.
 var formats = []format{
-	{name: "tiresias", header: []string{"num_gpu", "submit_time", "duration"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.integer("job_id", r.line), GPUs: r.integer("num_gpu", 0), Submit: r.seconds("submit_time", 0), Duration: r.seconds("duration", 0).Truncate(time.Second),
-			Model: r.text("model_name"), User: r.text("vc")}
-	}},
-	{name: "pollux", header: []string{"time", "application", "num_replicas"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, GPUs: r.integer("num_replicas", 0), Submit: r.seconds("time", 0), Model: r.text("application"), Batch: r.integer("batch_size", 0)}
-	}},
-	{name: "philly", header: []string{"timestamp", "duration", "num_gpus"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, GPUs: r.integer("num_gpus", 0), Submit: r.date("timestamp"), Duration: r.seconds("duration", 0), User: r.text("cluster")}
-	}},
-	{name: "ringo", header: []string{"submit_s", "duration_s", "gpus"}, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.integer("job_id", r.line), GPUs: r.integer("gpus", 0), Submit: r.seconds("submit_s", 0), Duration: r.seconds("duration_s", 0),
-			User: r.text("user"), Model: r.text("model"), Min: r.integer("min_gpus", 0), Max: r.integer("max_gpus", 0), Priority: r.number("priority", 0),
-			Bytes: r.number("bytes", 0), Step: r.seconds("step_s", 0), Overlap: r.number("overlap", 0), CPUs: r.number("cpus", 0), MemoryGB: r.number("memory_gb", 0)}
-	}},
-	{name: "gavel", fields: 10, tabs: true, job: func(r *record) sim.Job {
-		return sim.Job{ID: r.line, Model: r.at(0), Steps: r.integerAt(5), GPUs: r.integerAt(6), Priority: r.numberAt(7), Submit: r.secondsAt(9)}
-	}},
+	{
+		name:   "tiresias",
+		header: []string{"num_gpu", "submit_time", "duration"},
+		job: func(r *record) sim.Job {
+			return sim.Job{
+				ID:       r.integer("job_id", r.line),
+				GPUs:     r.integer("num_gpu", 0),
+				Submit:   r.seconds("submit_time", 0),
+				Duration: r.seconds("duration", 0).Truncate(time.Second),
+				Model:    r.text("model_name"),
+				User:     r.text("vc"),
+			}
+		},
+	},
+	{
+		name:   "pollux",
+		header: []string{"time", "application", "num_replicas"},
+		job: func(r *record) sim.Job {
+			return sim.Job{
+				ID:     r.line,
+				GPUs:   r.integer("num_replicas", 0),
+				Submit: r.seconds("time", 0),
+				Model:  r.text("application"),
+				Batch:  r.integer("batch_size", 0),
+			}
+		},
+	},
+	{
+		name:   "philly",
+		header: []string{"timestamp", "duration", "num_gpus"},
+		job: func(r *record) sim.Job {
+			return sim.Job{
+				ID:       r.line,
+				GPUs:     r.integer("num_gpus", 0),
+				Submit:   r.date("timestamp"),
+				Duration: r.seconds("duration", 0),
+				User:     r.text("cluster"),
+			}
+		},
+	},
+	{
+		name:   "ringo",
+		header: []string{"submit_s", "duration_s", "gpus"},
+		job: func(r *record) sim.Job {
+			return sim.Job{
+				ID:       r.integer("job_id", r.line),
+				GPUs:     r.integer("gpus", 0),
+				Submit:   r.seconds("submit_s", 0),
+				Duration: r.seconds("duration_s", 0),
+				User:     r.text("user"),
+				Model:    r.text("model"),
+				Min:      r.integer("min_gpus", 0),
+				Max:      r.integer("max_gpus", 0),
+				Priority: r.number("priority", 0),
+				Bytes:    r.number("bytes", 0),
+				Step:     r.seconds("step_s", 0),
+				Overlap:  r.number("overlap", 0),
+				CPUs:     r.number("cpus", 0),
+				MemoryGB: r.number("memory_gb", 0),
+			}
+		},
+	},
+	{
+		name:   "gavel",
+		fields: 10,
+		tabs:   true,
+		job: func(r *record) sim.Job {
+			return sim.Job{
+				ID:       r.line,
+				Model:    r.at(0),
+				Steps:    r.integerAt(5),
+				GPUs:     r.integerAt(6),
+				Priority: r.numberAt(7),
+				Submit:   r.secondsAt(9),
+			}
+		},
+	},
 	{name: "synergy", fields: 5, job: synergy},
 }
 
@@ -134,7 +193,8 @@ func Read(r io.Reader, name string) (*Trace, error) {
 		case j.Submit < 0 && f.name != "philly" || j.Duration < 0 || a.At < 0:
 			rows.err = errors.New("times must not be negative")
 		case j.Min < 0 || j.Min > j.GPUs || j.Max != 0 && j.Max < j.GPUs:
-			rows.err = fmt.Errorf("gpus=%d, min_gpus=%d, max_gpus=%d; want 0 <= min_gpus <= gpus <= max_gpus", j.GPUs, j.Min, j.Max)
+			rows.err = fmt.Errorf("gpus=%d, min_gpus=%d, max_gpus=%d; want 0 <= min_gpus <= gpus <= max_gpus",
+				j.GPUs, j.Min, j.Max)
 		case min(j.Bytes, j.Step.Seconds(), j.CPUs, j.MemoryGB, j.Overlap) < 0 || j.Overlap > 1:
 			rows.err = errors.New("bytes, step_s, cpus and memory_gb must not be negative, and overlap must be in [0, 1]")
 		}
@@ -178,7 +238,8 @@ func findFormat(header, name string) (*format, error) {
 		case name != "" && name != f.name:
 		case name != "":
 			return f, nil
-		case f.tabs && strings.Count(header, "\t") == f.fields-1, f.header == nil && !f.tabs && len(columns) == f.fields && !strings.ContainsAny(columns[0], "_abcdefgh"):
+		case f.tabs && strings.Count(header, "\t") == f.fields-1,
+			f.header == nil && !f.tabs && len(columns) == f.fields && !strings.ContainsAny(columns[0], "_abcdefgh"):
 			return f, nil
 		case f.header != nil && !slices.ContainsFunc(f.header, func(c string) bool { return !slices.Contains(columns, c) }):
 			return f, nil

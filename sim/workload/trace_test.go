@@ -22,7 +22,8 @@ func TestFormats(t *testing.T) {
 	require.Len(t, trace.Jobs, 2)
 	assert.Equal(t, 1, trace.Jobs[0].ID, "jobs should be sorted by submission time")
 	second := trace.Jobs[1]
-	assert.Equal(t, []any{"ann", 4, 5 * time.Second, 1500 * time.Millisecond}, []any{second.User, second.GPUs, second.Submit, second.Duration})
+	assert.Equal(t, []any{"ann", 4, 5 * time.Second, 1500 * time.Millisecond},
+		[]any{second.User, second.GPUs, second.Submit, second.Duration})
 }
 
 func TestInvalidJobs(t *testing.T) {

@@ -52,20 +52,56 @@ func TestAnalyticSolutions(t *testing.T) {
 func TestGavel(t *testing.T) {
 	resnet := []float64{13.180372871036058, 57.51885541851509, 94.24893164660543}
 	lm := []float64{17.142289692304086, 58.17267240669826, 64.74245099960703}
-	p := allocate.Problem{GPUs: []float64{6, 3, 9}, Jobs: []allocate.Job{
-		{GPUs: 2, Weight: 5, Steps: 125052, Elapsed: 29458, Isolated: 25428, Rates: []float64{3.0630786746251895, 7.886748284628143, 15.876496488983058}},
-		{GPUs: 2, Weight: 1, Steps: 352472, Elapsed: 17656, Isolated: 10015, Rates: resnet},
-		{GPUs: 1, Weight: 1, Steps: 908226, Elapsed: 21650, Isolated: 21413, Rates: lm},
-		{GPUs: 1, Weight: 1, Steps: 407375, Elapsed: 2720, Isolated: 1137, Rates: []float64{0.4583310125271042, 1.6776964927127545, 1.5951407072133263}},
-		{GPUs: 1, Weight: 1, Steps: 321667, Elapsed: 21077, Isolated: 14986, Rates: lm},
-		{GPUs: 1, Weight: 1, Steps: 692939, Elapsed: 2203, Isolated: 447, Rates: []float64{23.794428965833195, 77.0846780814848, 81.65163491883021}},
-		{GPUs: 2, Weight: 1, Steps: 374909, Elapsed: 43389, Isolated: 28667, Rates: []float64{0.8491945073883904, 2.941399294868527, 2.8852436298687203}},
-		{GPUs: 2, Weight: 1, Steps: 778260, Elapsed: 26204, Isolated: 25636, Rates: resnet},
-	}}
+	p := allocate.Problem{
+		GPUs: []float64{6, 3, 9},
+		Jobs: []allocate.Job{
+			{
+				GPUs:     2,
+				Weight:   5,
+				Steps:    125052,
+				Elapsed:  29458,
+				Isolated: 25428,
+				Rates:    []float64{3.0630786746251895, 7.886748284628143, 15.876496488983058},
+			},
+			{GPUs: 2, Weight: 1, Steps: 352472, Elapsed: 17656, Isolated: 10015, Rates: resnet},
+			{GPUs: 1, Weight: 1, Steps: 908226, Elapsed: 21650, Isolated: 21413, Rates: lm},
+			{
+				GPUs:     1,
+				Weight:   1,
+				Steps:    407375,
+				Elapsed:  2720,
+				Isolated: 1137,
+				Rates:    []float64{0.4583310125271042, 1.6776964927127545, 1.5951407072133263},
+			},
+			{GPUs: 1, Weight: 1, Steps: 321667, Elapsed: 21077, Isolated: 14986, Rates: lm},
+			{
+				GPUs:     1,
+				Weight:   1,
+				Steps:    692939,
+				Elapsed:  2203,
+				Isolated: 447,
+				Rates:    []float64{23.794428965833195, 77.0846780814848, 81.65163491883021},
+			},
+			{
+				GPUs:     2,
+				Weight:   1,
+				Steps:    374909,
+				Elapsed:  43389,
+				Isolated: 28667,
+				Rates:    []float64{0.8491945073883904, 2.941399294868527, 2.8852436298687203},
+			},
+			{GPUs: 2, Weight: 1, Steps: 778260, Elapsed: 26204, Isolated: 25636, Rates: resnet},
+		},
+	}
 	for _, c := range []struct {
 		value float64
 		solve func() (allocate.Shares, float64, error)
-	}{{0.6181393748772052, p.Fairness}, {1.3555923342517873, p.FinishTime}, {242818.03117070266, p.Makespan}, {420.12999248781944, p.Throughput}} {
+	}{
+		{0.6181393748772052, p.Fairness},
+		{1.3555923342517873, p.FinishTime},
+		{242818.03117070266, p.Makespan},
+		{420.12999248781944, p.Throughput},
+	} {
 		_, got, err := c.solve()
 		require.NoError(t, err)
 		assert.InEpsilon(t, c.value, got, 1e-6)
@@ -82,8 +118,13 @@ func TestFeasible(t *testing.T) {
 			p.GPUs = append(p.GPUs, float64(1+r.IntN(40)))
 		}
 		for range 1 + r.IntN(50) {
-			j := allocate.Job{GPUs: float64(int(1) << r.IntN(4)), Weight: float64(1 + r.IntN(2)), Steps: float64(1+r.IntN(9)) * 1000,
-				Elapsed: float64(r.IntN(10000)), Rates: make([]float64, len(p.GPUs))}
+			j := allocate.Job{
+				GPUs:    float64(int(1) << r.IntN(4)),
+				Weight:  float64(1 + r.IntN(2)),
+				Steps:   float64(1+r.IntN(9)) * 1000,
+				Elapsed: float64(r.IntN(10000)),
+				Rates:   make([]float64, len(p.GPUs)),
+			}
 			for t := range j.Rates {
 				j.Rates[t] = float64(r.IntN(4))
 			}
@@ -116,7 +157,8 @@ func TestNoRate(t *testing.T) {
 
 func TestReadRates(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "speeds.json")
-	require.NoError(t, os.WriteFile(file, []byte(`{"v100": {"('LM (batch size 5)', 2)": {"null": 81.5, "('LM (batch size 5)', 1)": [1, 2]}}}`), 0o600))
+	require.NoError(t, os.WriteFile(file,
+		[]byte(`{"v100": {"('LM (batch size 5)', 2)": {"null": 81.5, "('LM (batch size 5)', 1)": [1, 2]}}}`), 0o600))
 	rates, err := allocate.ReadRates(file)
 	require.NoError(t, err)
 	assert.Equal(t, allocate.Rates{"v100": {allocate.RateKey("LM (batch size 5)", 2): 81.5}}, rates)

@@ -48,7 +48,12 @@ var modelOverrides = map[string]struct {
 }{"yolov3": {maxLocal: 8}, "ncf": {singleGPU: true}}
 
 func readApplication(model string, files fs.FS, gpusPerNode int) (*application, error) {
-	a := &application{singleGPU: modelOverrides[model].singleGPU, gpusPerNode: gpusPerNode, optionCache: map[size][]batchOption{}, stepCache: map[int][]float64{}}
+	a := &application{
+		singleGPU:   modelOverrides[model].singleGPU,
+		gpusPerNode: gpusPerNode,
+		optionCache: map[size][]batchOption{},
+		stepCache:   map[int][]float64{},
+	}
 	names, err := fs.Glob(files, "validation-*.csv")
 	if err != nil {
 		return nil, err
@@ -125,7 +130,8 @@ func (a *application) interpolate(batch, epoch int, value func(e *epoch) float64
 		return value(&a.runs[min(i, len(a.runs)-1)].epochs[epoch])
 	}
 	low, high := &a.runs[i-1], &a.runs[i]
-	return (float64(batch-low.batch)*value(&high.epochs[epoch]) + float64(high.batch-batch)*value(&low.epochs[epoch])) / float64(high.batch-low.batch)
+	return (float64(batch-low.batch)*value(&high.epochs[epoch]) + float64(high.batch-batch)*value(&low.epochs[epoch])) /
+		float64(high.batch-low.batch)
 }
 
 // noise returns the gradient statistics for a batch size and epoch.

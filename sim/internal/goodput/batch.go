@@ -41,7 +41,8 @@ func (a *application) options(on size) []batchOption {
 		batch := least * math.Pow(most/least, float64(i)/(count-1))
 		s := a.splitBatch(batch, on.gpus, batch > float64(a.minBatch())+epsilon)
 		if s.local >= a.minLocal && s.local <= a.maxLocal {
-			all = append(all, batchOption{s, a.steps.forSize(on, s.local).accumulated(s), float64(on.gpus*s.local*s.accum) / float64(a.minBatch())})
+			all = append(all, batchOption{s, a.steps.forSize(on, s.local).accumulated(s),
+				float64(on.gpus*s.local*s.accum) / float64(a.minBatch())})
 		}
 	}
 	a.optionCache[on] = all

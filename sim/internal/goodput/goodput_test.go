@@ -23,7 +23,8 @@ type files map[string]string
 var measured = files{
 	"validation-8.csv":  "progress,iteration,grad_sqr,grad_var\n100,100,1,4\n200,200,1,4\n",
 	"validation-64.csv": "progress,iteration,grad_sqr,grad_var\n100,30,1,4\n200,60,1,4\n",
-	"placements.csv": "placement,local_bsz,step_time,sync_time\n1,4,0.5,0\n1,8,1,0\n2,4,0.5,0\n2,8,1,0\n11,4,1,0.5\n11,8,1.5,0.5\n" +
+	"placements.csv": "placement,local_bsz,step_time,sync_time\n" +
+		"1,4,0.5,0\n1,8,1,0\n2,4,0.5,0\n2,8,1,0\n11,4,1,0.5\n11,8,1.5,0.5\n" +
 		"1111,8,1,0\n1111,11,2,0\n",
 	"scalability.csv": "num_nodes,num_replicas,local_bsz,step_time,sync_time\n6,6,8,100,0\n6,6,11,4,0\n",
 }

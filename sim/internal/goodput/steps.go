@@ -60,10 +60,11 @@ func readSteps(model string, files fs.FS) (*steps, error) {
 	}); err != nil {
 		return nil, err
 	}
-	if err := readCSV(files, "scalability.csv", []string{"num_nodes", "num_replicas", "local_bsz", "step_time", "sync_time"}, func(v []float64) {
-		p := point{size{int(v[0]), int(v[1])}, int(v[2])}
-		all[p] = append(all[p], step{v[3], v[4]})
-	}); err != nil {
+	if err := readCSV(files, "scalability.csv",
+		[]string{"num_nodes", "num_replicas", "local_bsz", "step_time", "sync_time"}, func(v []float64) {
+			p := point{size{int(v[0]), int(v[1])}, int(v[2])}
+			all[p] = append(all[p], step{v[3], v[4]})
+		}); err != nil {
 		return nil, err
 	}
 	means := map[point]step{}

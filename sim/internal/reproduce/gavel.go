@@ -57,7 +57,14 @@ func (d dataDir) gavel() error {
 func (p *gavelFixture) compare() (mismatches int, makespan float64, err error) {
 	homogeneous, heterogeneous := allocate.Problem{GPUs: p.GPUs}, allocate.Problem{GPUs: p.GPUs}
 	for i, rates := range p.Rates {
-		j := allocate.Job{GPUs: p.JobGPUs[i], Rates: rates, Weight: p.Weights[i], Steps: p.Steps[i], Elapsed: p.Elapsed[i], Isolated: p.Isolated[i]}
+		j := allocate.Job{
+			GPUs:     p.JobGPUs[i],
+			Rates:    rates,
+			Weight:   p.Weights[i],
+			Steps:    p.Steps[i],
+			Elapsed:  p.Elapsed[i],
+			Isolated: p.Isolated[i],
+		}
 		heterogeneous.Jobs = append(heterogeneous.Jobs, j)
 		j.Rates = slices.Repeat([]float64{1}, len(rates))
 		homogeneous.Jobs = append(homogeneous.Jobs, j)

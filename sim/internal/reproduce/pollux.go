@@ -16,7 +16,8 @@ func (d dataDir) pollux() error {
 	var errs []error
 	for _, scheduler := range []string{"tiresias", "optimus", "pollux"} {
 		for _, load := range []string{"0.5", "1.0", "1.5", "2.0"} {
-			text, err := os.ReadFile(filepath.Join(string(d), "traces/pollux/results/results-jobload_"+scheduler+"-"+load+".json"))
+			text, err := os.ReadFile(filepath.Join(string(d),
+				"traces/pollux/results/results-jobload_"+scheduler+"-"+load+".json"))
 			if err != nil {
 				return err
 			}
@@ -32,8 +33,16 @@ func (d dataDir) pollux() error {
 			}
 			for i := range len(published.JCTs) {
 				workload := "workload-" + strconv.Itoa(i+1)
-				s := simulation{name: "pollux " + scheduler + " " + load + " " + workload, policy: scheduler, setup: policy.Setup{Emulate: "pollux"},
-					trace: dir + workload + ".csv", steps: "traces/pollux/traces", nodes: 16, gpus: 4, ends: map[int]float64{}}
+				s := simulation{
+					name:   "pollux " + scheduler + " " + load + " " + workload,
+					policy: scheduler,
+					setup:  policy.Setup{Emulate: "pollux"},
+					trace:  dir + workload + ".csv",
+					steps:  "traces/pollux/traces",
+					nodes:  16,
+					gpus:   4,
+					ends:   map[int]float64{},
+				}
 				if scheduler == "pollux" {
 					s.tolerance = 0.15
 				}

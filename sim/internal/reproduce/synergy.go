@@ -14,7 +14,8 @@ func (d dataDir) synergy() error {
 	if err != nil {
 		return err
 	}
-	names, ends := groupEndTimes(rows, func(r map[string]string) string { return r["policy"] + " " + r["alloc"] }, "job_id", "finish_s")
+	names, ends := groupEndTimes(rows,
+		func(r map[string]string) string { return r["policy"] + " " + r["alloc"] }, "job_id", "finish_s")
 	var errs []error
 	for _, name := range names {
 		w := strings.Fields(strings.ToLower(name))
