@@ -175,3 +175,14 @@ func scale(t Time, num, den int64, up bool) Time {
 	}
 	return Time(min(q, uint64(Never/2)))
 }
+
+// useEstimate replaces a's progress model with a fixed amount of remaining work.
+func (a *JobState) useEstimate(work Time, costs CostModel) {
+	j := *a.Job
+	j.Duration = work
+	a.Job, a.progress, a.done, a.target, a.rateSince = &j, nil, 0, work, max(a.rateSince, *a.now)
+	if !a.Waiting() {
+		a.baseRate = costs.Rate(a)
+		a.rate = a.baseRate
+	}
+}
