@@ -23,7 +23,8 @@ func Best(t *Topology, free []int, j *Job) (Placement, error) {
 		level, ranks int
 	}{}
 	for level := range s.outermost + 1 {
-		for ranks := min(j.Ranks, slices.Max(s.capacity[level])) / s.segment * s.segment; ranks >= j.minRanks() && ranks > 0; ranks -= s.segment {
+		limit := min(j.Ranks, slices.Max(s.capacity[level])) / s.segment * s.segment
+		for ranks := limit; ranks >= j.minRanks() && ranks > 0; ranks -= s.segment {
 			rate := float64(ranks) / max(j.StepTime(t.idealAllReduce(level, ranks, j.Bytes)), 1e-12)
 			if best.ranks == 0 || rate > best.rate*(1+1e-9) {
 				best.rate, best.level, best.ranks = rate, level, ranks
