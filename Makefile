@@ -26,7 +26,7 @@ SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda deploy/ringsched,$(ROOT
 # RACE_ONLY: the subset of RACE that `make test` does not run again without it.
 # NO_RACE:   packages that `make test-race` skips: they are sequential or run ranks as processes.
 ALL       := $(MODULES:%=./%/...)
-RACE      := ./allreduce ./mem ./pipeline ./rendezvous/... ./transport/... ./verbs
+RACE      := ./allreduce/... ./mem ./pipeline ./rendezvous/... ./transport/... ./verbs
 RACE_ONLY := ^$(ROOT)/(rendezvous|transport|verbs)(/|$$)
 NO_RACE   := ^$(ROOT)/internal/(tuner|schedule|program|archtest|wire|e2e/.*)$$
 

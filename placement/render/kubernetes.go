@@ -199,7 +199,7 @@ func volcano(r *request) error {
 	return r.single(&manifest{Gang: b.String(), Scheduler: "volcano", Annotations: annotations})
 }
 
-// isCluster says that the level is the whole cluster.
+// isCluster reports whether w is the outermost level.
 func (r *request) isCluster(w placement.Preference) bool {
 	return w.Name == r.Levels[len(r.Levels)-1].Name
 }

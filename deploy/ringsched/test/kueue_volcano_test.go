@@ -37,10 +37,10 @@ func field(o object, path ...string) object {
 	return o
 }
 
-// moduleDir returns the source directory of a module required by the go.mod in folder.
-func moduleDir(t testing.TB, folder, module string) string {
+// moduleDir returns the source directory of a module required by the go.mod in workDir.
+func moduleDir(t testing.TB, workDir, module string) string {
 	cmd := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", module)
-	cmd.Dir, cmd.Env = folder, append(os.Environ(), "GOWORK=off")
+	cmd.Dir, cmd.Env = workDir, append(os.Environ(), "GOWORK=off")
 	dir, err := cmd.Output()
 	require.NoError(t, err)
 	return strings.TrimSpace(string(dir))
