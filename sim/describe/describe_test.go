@@ -47,7 +47,7 @@ func TestParseErrors(t *testing.T) {
 		"nodes: [{name: a, gpus: 2}]\nchanges: [{at: 1h, node: a, job: 1}]": "set either node or job",
 		"nodes: [{name: a, gpus: 2, links: [[1]]}]":                         "links must be a 2x2 matrix",
 		"nodes: [{name: a, gpus: 2, links: [[1], [1]]}]":                    "links must be a 2x2 matrix",
-		"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]":                   "node a is there twice",
+		"nodes: [{name: a, gpus: 2}, {name: a, gpus: 2}]":                   "duplicate node a",
 		"nodes: []": "no nodes",
 		"levels: [{name: node}]\nnodes: [{name: a, gpus: 2}]": "level",
 	} {
