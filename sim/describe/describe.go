@@ -32,7 +32,7 @@ type file struct {
 var errorRewriter = strings.NewReplacer(
 	" not found in type describe.file", " is unknown; valid fields: levels, gbit_per_s, nodes, changes",
 	" not found in type describe.nodeGroup",
-	" is unknown; valid fields: name, count, place, gpus, type, cpus, memory_gb, cards, links",
+	" is unknown; valid fields: name, count, location, gpus, type, cpus, memory_gb, nics, links",
 	" not found in type describe.", " is unknown in a ",
 	"into time.Duration", "as a duration; want a value such as 90s or 1h",
 )
@@ -47,12 +47,12 @@ type level struct {
 type nodeGroup struct {
 	Name     string      `yaml:"name"`
 	Count    int         `yaml:"count"`
-	Location string      `yaml:"place"`
+	Location string      `yaml:"location"`
 	GPUs     int         `yaml:"gpus"`
 	Type     string      `yaml:"type"`
 	CPUs     float64     `yaml:"cpus"`
 	MemoryGB float64     `yaml:"memory_gb"`
-	NICs     int         `yaml:"cards"`
+	NICs     int         `yaml:"nics"`
 	Links    [][]float64 `yaml:"links"`
 }
 

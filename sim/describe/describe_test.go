@@ -17,8 +17,8 @@ levels:
   - {name: rack, latency_us: 30, gb_per_s: 1.25}
   - {name: cluster, latency_us: 40, gb_per_s: 2.5}
 nodes:
-  - {name: a, count: 2, gpus: 4, place: rack0, type: h200, cpus: 64, memory_gb: 512}
-  - {name: b, gpus: 2, place: rack1, links: [[0, 300], [300, 0]]}
+  - {name: a, count: 2, gpus: 4, location: rack0, type: h200, cpus: 64, memory_gb: 512}
+  - {name: b, gpus: 2, location: rack1, links: [[0, 300], [300, 0]]}
 changes:
   - {at: 1h, node: b}
   - {at: 2h, node: a1, gpu: 3}

@@ -143,7 +143,7 @@ func podOf(c Claim, rank int) *podObject {
 func nodeOf(spec sim.Node, free int) (o nodeObject) {
 	o.Metadata = metadata{
 		Name:   spec.Name,
-		Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "place": strings.ReplaceAll(spec.Location, "/", ".")},
+		Labels: map[string]string{"kubernetes.io/hostname": spec.Name, "location": strings.ReplaceAll(spec.Location, "/", ".")},
 	}
 	o.Status.Capacity = resources{gpuResource: strconv.Itoa(spec.GPUs)}
 	o.Status.Allocatable = resources{gpuResource: strconv.Itoa(free)}

@@ -4,7 +4,7 @@ levels:
   - {name: rack, latency_us: 30, gb_per_s: 1.25}
   - {name: cluster, latency_us: 40, gb_per_s: 2.5}
 nodes:
-  - {name: a, count: 8, gpus: 4, place: rack0}
-  - {name: b, count: 8, gpus: 4, place: rack1}
-  - {name: c, count: 8, gpus: 4, place: rack2}
-  - {name: d, count: 8, gpus: 4, place: rack3}
+  - {name: a, count: 8, gpus: 4, location: rack0}
+  - {name: b, count: 8, gpus: 4, location: rack1}
+  - {name: c, count: 8, gpus: 4, location: rack2}
+  - {name: d, count: 8, gpus: 4, location: rack3}
