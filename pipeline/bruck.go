@@ -30,9 +30,9 @@ type round struct {
 }
 
 // plan computes this rank's rounds on first use and returns its peers.
-func (y *bruck) plan(j *job.Job) ([]int, error) {
-	if y.rounds != nil {
-		return y.peers, nil
+func (b *bruck) plan(j *job.Job) ([]int, error) {
+	if b.rounds != nil {
+		return b.peers, nil
 	}
 	rule, err := schedule.Lookup(schedule.AllGather, "bruck", schedule.Shape{Ranks: j.Layout.Ranks})
 	if err != nil {
@@ -45,54 +45,54 @@ func (y *bruck) plan(j *job.Job) ([]int, error) {
 			n++
 		}
 		same, steps = steps[:n], steps[n:]
-		y.peers = append(y.peers, same[0].Peer)
+		b.peers = append(b.peers, same[0].Peer)
 		return same[0].Peer, same
 	}
 	for len(steps) > 0 {
-		var d round
-		d.to, d.out = next(schedule.Send)
-		d.from, d.in = next(schedule.Recv)
-		y.rounds = append(y.rounds, d)
+		var rd round
+		rd.to, rd.out = next(schedule.Send)
+		rd.from, rd.in = next(schedule.Recv)
+		b.rounds = append(b.rounds, rd)
 	}
-	slices.Sort(y.peers)
-	y.peers = slices.Compact(y.peers)
-	return y.peers, nil
+	slices.Sort(b.peers)
+	b.peers = slices.Compact(b.peers)
+	return b.peers, nil
 }
 
 // grow ensures that the buffers can hold inputs of the given total size.
-func (y *bruck) grow(alloc staging.Allocator, bytes int) (err error) {
-	if y.inputs.Region != nil && len(y.inputs.Bytes()) >= bytes {
+func (b *bruck) grow(alloc staging.Allocator, bytes int) (err error) {
+	if b.inputs.Region != nil && len(b.inputs.Bytes()) >= bytes {
 		return nil
 	}
-	if err := y.close(); err != nil {
+	if err := b.close(); err != nil {
 		return err
 	}
 	// A message carries at most half of the inputs.
 	capacity := max(job.FingerprintSize+program.MaxEagerPayload, 1<<bits.Len(uint(bytes/2+job.FingerprintSize-1)))
-	for _, b := range []*staging.Block{&y.out, &y.in.block} {
-		if *b, err = alloc(capacity); err != nil {
+	for _, block := range []*staging.Block{&b.out, &b.in.block} {
+		if *block, err = alloc(capacity); err != nil {
 			return err
 		}
 	}
-	y.inputs, err = alloc(2 * capacity)
+	b.inputs, err = alloc(2 * capacity)
 	return err
 }
 
-func (y *bruck) close() error {
-	return errors.Join(y.inputs.Close(), y.out.Close(), y.in.block.Close())
+func (b *bruck) close() error {
+	return errors.Join(b.inputs.Close(), b.out.Close(), b.in.block.Close())
 }
 
 // run executes e's job with own as this rank's input.
-func (y *bruck) run(ctx context.Context, e *eager, own []byte) error {
+func (b *bruck) run(ctx context.Context, e *eager, own []byte) error {
 	n := e.job.MaxSourceLen
-	if err := y.grow(e.alloc, n*e.job.Layout.Ranks); err != nil {
+	if err := b.grow(e.alloc, n*e.job.Layout.Ranks); err != nil {
 		return err
 	}
-	all := y.inputs.Bytes()
+	all := b.inputs.Bytes()
 	copy(all[e.job.Rank()*n:], own)
-	copy(y.out.Bytes(), e.job.Fingerprint[:])
-	for i := range y.rounds {
-		if err := y.runRound(ctx, e, &y.rounds[i], all, n); err != nil {
+	copy(b.out.Bytes(), e.job.Fingerprint[:])
+	for i := range b.rounds {
+		if err := b.runRound(ctx, e, &b.rounds[i], all, n); err != nil {
 			return err
 		}
 	}
@@ -103,26 +103,26 @@ func (y *bruck) run(ctx context.Context, e *eager, own []byte) error {
 	return nil
 }
 
-// runRound runs round d with inputs of n bytes each.
-func (y *bruck) runRound(ctx context.Context, e *eager, d *round, all []byte, n int) error {
-	size, message := 0, y.out.Bytes()[job.FingerprintSize:]
-	for _, s := range d.out {
+// runRound runs round rd with inputs of n bytes each.
+func (b *bruck) runRound(ctx context.Context, e *eager, rd *round, all []byte, n int) error {
+	size, message := 0, b.out.Bytes()[job.FingerprintSize:]
+	for _, s := range rd.out {
 		e.tracer.Begin(trace.Copying, 0, (s.Hi-s.Lo)*n)
 		size += copy(message[size:], all[s.Lo*n:s.Hi*n])
 		e.tracer.End(trace.Copying, 0)
 	}
-	y.in.rank = d.from
-	if err := e.postRecv(&y.in, size); err != nil {
+	b.in.rank = rd.from
+	if err := e.postRecv(&b.in, size); err != nil {
 		return err
 	}
-	if err := e.postSend(d.to, &y.out, size); err != nil {
+	if err := e.postSend(rd.to, &b.out, size); err != nil {
 		return err
 	}
 	if err := e.wait(ctx); err != nil {
 		return err
 	}
-	received := y.in.block.Bytes()[job.FingerprintSize:]
-	for _, s := range d.in {
+	received := b.in.block.Bytes()[job.FingerprintSize:]
+	for _, s := range rd.in {
 		received = received[copy(all[s.Lo*n:s.Hi*n], received):]
 	}
 	return nil

@@ -34,13 +34,15 @@ func TestEagerBruck(t *testing.T) {
 			src, dst = sources(ranks, count), buffers(ranks, count*ranks)
 			noErrors(t, r.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src, false))
 			for rank := range dst {
-				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]), "rank %d of %d: wrong AllGather result", rank, ranks)
+				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]),
+					"rank %d of %d: wrong AllGather result", rank, ranks)
 			}
 
 			each := count / ranks
 			src, dst = sources(ranks, each*ranks), buffers(ranks, each)
 			noErrors(t, r.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, each, dst, src, false))
-			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)), "%d ranks: wrong ReduceScatter result, count %d", ranks, each)
+			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)),
+				"%d ranks: wrong ReduceScatter result, count %d", ranks, each)
 		}
 		for rank, c := range r.connectors {
 			assert.LessOrEqual(t, len(c.peers), 2*bits.Len(uint(ranks-1)), "rank %d of %d", rank, ranks)

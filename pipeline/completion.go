@@ -98,7 +98,8 @@ func (l *loop) checkMessage(c *transport.Completion, o *program.Op, window, u in
 	chunk := l.program.Chunks[o.Chunk]
 	_, n := l.partition.subChunk(chunk, window, u)
 	if tag := subChunkTag(chunk, window, u); c.Seq != l.job.Seq || c.Tag != tag || c.N != n {
-		return unexpectedMessage(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)", l.job.Seq, tag, n, chunk, window, u))
+		return unexpectedMessage(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)",
+			l.job.Seq, tag, n, chunk, window, u))
 	}
 	return nil
 }

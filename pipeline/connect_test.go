@@ -73,8 +73,12 @@ func TestConnectsOnDemand(t *testing.T) {
 			count int
 			want  int // cumulative number of peers of rank 0
 		}{
-			{planOf(schedule.AllReduce, "ring", ranks), 1000, 2}, {planOf(schedule.AllReduce, "flat", ranks), 1, map[int]int{0: 7, ranks: 4}[worldSize]}, {planOf(schedule.AllReduce, "chain", ranks), 50_000, map[int]int{0: 7, ranks: 4}[worldSize]},
-			{planOf(schedule.AllReduce, "pairwise", ranks), 100_000, 7}, {planOf(schedule.AllReduce, "flat", ranks), 5000, 7}, {planOf(schedule.AllReduce, "ring", ranks), 100_000, 7},
+			{planOf(schedule.AllReduce, "ring", ranks), 1000, 2},
+			{planOf(schedule.AllReduce, "flat", ranks), 1, map[int]int{0: 7, ranks: 4}[worldSize]},
+			{planOf(schedule.AllReduce, "chain", ranks), 50_000, map[int]int{0: 7, ranks: 4}[worldSize]},
+			{planOf(schedule.AllReduce, "pairwise", ranks), 100_000, 7},
+			{planOf(schedule.AllReduce, "flat", ranks), 5000, 7},
+			{planOf(schedule.AllReduce, "ring", ranks), 100_000, 7},
 		} {
 			src := sources(ranks, step.count)
 			want := rankSum(src, step.count)

@@ -34,9 +34,9 @@ func channelsOf(list []*channel, all map[int]*channel, routes []program.Route) [
 }
 
 // open connects to the peers that are not connected yet and returns them.
-func (k *connections) open(ctx context.Context, control *job.Control, peers []int, connect Connector) (missing []int, err error) {
+func (c *connections) open(ctx context.Context, control *job.Control, peers []int, connect Connector) (missing []int, err error) {
 	for _, peer := range peers {
-		if k.in[peer] == nil {
+		if c.in[peer] == nil {
 			missing = append(missing, peer)
 		}
 	}
@@ -45,8 +45,8 @@ func (k *connections) open(ctx context.Context, control *job.Control, peers []in
 	}
 	opening, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	k.cancelConnect.Store(&cancel)
-	defer k.cancelConnect.Store(nil)
+	c.cancelConnect.Store(&cancel)
+	defer c.cancelConnect.Store(nil)
 	if err := control.Aborted(); err != nil { // aborted before cancel was stored
 		return nil, err
 	}
@@ -64,28 +64,28 @@ func (k *connections) open(ctx context.Context, control *job.Control, peers []in
 		if len(lanes) == 0 {
 			return nil, fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", peer)
 		}
-		first, err := k.fingerprints.add(peer, len(lanes))
+		first, err := c.fingerprints.add(peer, len(lanes))
 		if err != nil {
 			return nil, err
 		}
-		k.out[peer] = &channel{peer: peer, conns: lanes, fingerprint: first}
-		k.in[peer] = &channel{peer: peer, conns: lanes, fingerprint: first + 1}
+		c.out[peer] = &channel{peer: peer, conns: lanes, fingerprint: first}
+		c.in[peer] = &channel{peer: peer, conns: lanes, fingerprint: first + 1}
 	}
 	return missing, nil
 }
 
 // cancel interrupts a running Connector with err as the cause.
-func (k *connections) cancel(err error) {
-	if cancel := k.cancelConnect.Load(); cancel != nil {
+func (c *connections) cancel(err error) {
+	if cancel := c.cancelConnect.Load(); cancel != nil {
 		(*cancel)(err)
 	}
 }
 
-func (k *connections) close() error {
+func (c *connections) close() error {
 	var errs []error
-	for i := range k.fingerprints.pages {
-		errs = append(errs, k.fingerprints.pages[i].Close())
+	for i := range c.fingerprints.pages {
+		errs = append(errs, c.fingerprints.pages[i].Close())
 	}
-	k.fingerprints.pages = nil
+	c.fingerprints.pages = nil
 	return errors.Join(errs...)
 }

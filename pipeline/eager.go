@@ -46,7 +46,8 @@ type eagerRecv struct {
 // accepts reports whether j uses the eager protocol. Rooted collectives do not: they need separate
 // fingerprint messages to detect that ranks disagree about the root.
 func (e *eager) accepts(j *job.Job) bool {
-	return j.Program.Flat && !j.Layout.Collective.Rooted() && j.Layout.Ranks > 1 && j.Eager != nil && (j.MaxSourceLen <= maxFlatEager && j.Layout.Ranks <= program.MaxMeshRanks || usesBruck(j))
+	return j.Program.Flat && !j.Layout.Collective.Rooted() && j.Layout.Ranks > 1 &&
+		j.Eager != nil && (j.MaxSourceLen <= maxFlatEager && j.Layout.Ranks <= program.MaxMeshRanks || usesBruck(j))
 }
 
 // usesBruck reports whether j's inputs are distributed with a Bruck allgather.
@@ -134,7 +135,9 @@ func (e *eager) postRecv(in *eagerRecv, n int) error {
 	e.recvs = append(e.recvs, in)
 	e.pending++
 	e.tracer.Begin(trace.Receiving, uint64(in.rank), n)
-	return e.connections.in[in.rank].conns[0].PostRecv(transport.Request{Region: in.block.Region, Len: in.want, ID: uint64(len(e.recvs)-1)<<1 | 1})
+	return e.connections.in[in.rank].conns[0].PostRecv(transport.Request{
+		Region: in.block.Region, Len: in.want, ID: uint64(len(e.recvs)-1)<<1 | 1,
+	})
 }
 
 // postSend posts a send of a fingerprint and n bytes of payload. It uses the same connection as
@@ -142,7 +145,10 @@ func (e *eager) postRecv(in *eagerRecv, n int) error {
 func (e *eager) postSend(rank int, message *staging.Block, n int) error {
 	e.pending++
 	e.tracer.Begin(trace.Sending, uint64(rank), n)
-	return e.connections.in[rank].conns[0].PostSend(transport.Request{Region: message.Region, Len: job.FingerprintSize + n, Seq: e.job.Seq, Tag: eagerTag, ID: uint64(rank) << 1})
+	return e.connections.in[rank].conns[0].PostSend(transport.Request{
+		Region: message.Region, Len: job.FingerprintSize + n, Seq: e.job.Seq, Tag: eagerTag,
+		ID: uint64(rank) << 1,
+	})
 }
 
 // wait blocks until all posted requests have completed.

@@ -36,40 +36,43 @@ const maxStagingBytes = 32 << 20
 var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
 // openQueues creates the queues of an on-device executor.
-func (s *executor) openQueues(d reduce.Device, m *trace.Tracer) (err error) {
-	if s.work, err = staging.NewQueue(d, m, trace.Reducing, false); err != nil {
+func (e *executor) openQueues(d reduce.Device, m *trace.Tracer) (err error) {
+	if e.work, err = staging.NewQueue(d, m, trace.Reducing, false); err != nil {
 		return err
 	}
-	if s.out, err = staging.NewQueue(d, m, trace.Copying, false); err != nil {
+	if e.out, err = staging.NewQueue(d, m, trace.Copying, false); err != nil {
 		return err
 	}
-	s.in, err = staging.NewQueue(d, m, trace.Copying, true)
-	s.queues = []*staging.Queue{s.work, s.in, s.out}
+	e.in, err = staging.NewQueue(d, m, trace.Copying, true)
+	e.queues = []*staging.Queue{e.work, e.in, e.out}
 	return err
 }
 
 // newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, m *trace.Tracer) *executor {
-	s := &executor{allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{}, capacity: pool.Stats().Limit / 4 * 3,
-		work: staging.NewCPUQueue(m, trace.Reducing), out: staging.NewCPUQueue(m, trace.Copying), in: staging.NewCPUQueue(m, trace.Copying)}
-	s.slots.Alloc = s.allocBounce
-	s.queues = []*staging.Queue{s.work, s.in, s.out}
-	return s
+	e := &executor{
+		allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{},
+		capacity: pool.Stats().Limit / 4 * 3, work: staging.NewCPUQueue(m, trace.Reducing),
+		out: staging.NewCPUQueue(m, trace.Copying), in: staging.NewCPUQueue(m, trace.Copying),
+	}
+	e.slots.Alloc = e.allocBounce
+	e.queues = []*staging.Queue{e.work, e.in, e.out}
+	return e
 }
 
 // queueFor returns the queue that executes o.
-func (s *executor) queueFor(o *program.Op) *staging.Queue {
+func (e *executor) queueFor(o *program.Op) *staging.Queue {
 	switch {
 	case o.Kind == program.Reduce:
-		return s.work
+		return e.work
 	case o.To.In == program.Slot:
-		return s.out
+		return e.out
 	}
-	return s.in
+	return e.in
 }
 
 // busy reports whether any queue has pending work.
-func (s *executor) busy() bool { return slices.ContainsFunc(s.queues, (*staging.Queue).Busy) }
+func (e *executor) busy() bool { return slices.ContainsFunc(e.queues, (*staging.Queue).Busy) }
 
 // allocSlots allocates the slots for l's flow, lowering its depth and window count to fit the
 // capacity. Neither affects results, and both may differ between ranks.
@@ -79,7 +82,7 @@ func (s *executor) busy() bool { return slices.ContainsFunc(s.queues, (*staging.
 // receives summed around the ring advance together, so some rank always holds at most one window
 // and can make progress. Staged programs take slots as soon as a window starts, so they need them
 // for every window.
-func (s *executor) allocSlots(l *loop) error {
+func (e *executor) allocSlots(l *loop) error {
 	l.depth, l.maxWindows = l.cfg.Depth, min(windowsInFlight, max(1, l.partition.windows))
 	need := func() int {
 		windows := l.maxWindows
@@ -88,7 +91,7 @@ func (s *executor) allocSlots(l *loop) error {
 		}
 		return slotsNeeded(l.depth, len(l.recvs), windows*l.partition.perWindow*l.flow.PeakSlots)
 	}
-	capacity := staging.MaxSlots(s.capacity, l.partition.slotSize)
+	capacity := staging.MaxSlots(e.capacity, l.partition.slotSize)
 	for need() > capacity && l.depth > 1 {
 		l.depth--
 	}
@@ -96,12 +99,12 @@ func (s *executor) allocSlots(l *loop) error {
 		l.maxWindows--
 	}
 	want := min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows)
-	if err := s.slots.Reset(l.partition.slotSize, want); err != nil && want > 0 {
-		return s.allocError(err)
+	if err := e.slots.Reset(l.partition.slotSize, want); err != nil && want > 0 {
+		return e.allocError(err)
 	}
-	unregistered := slices.ContainsFunc(s.slots.Blocks(), func(b staging.Block) bool { return staging.IsUnregistered(b.Region) })
+	unregistered := slices.ContainsFunc(e.slots.Blocks(), func(b staging.Block) bool { return staging.IsUnregistered(b.Region) })
 	if unregistered || !l.staged && (staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)) {
-		return s.allocBounces(l, slices.Concat(l.sends, l.recvs), unregistered)
+		return e.allocBounces(l, slices.Concat(l.sends, l.recvs), unregistered)
 	}
 	return nil
 }
@@ -109,50 +112,50 @@ func (s *executor) allocSlots(l *loop) error {
 // allocBounces gives each channel one bounce buffer per sub-chunk in flight. Channels do not share
 // them, so a slow peer cannot block the others. A host executor accepts fewer, and even none unless
 // needed is set, because it can register the job's buffers instead.
-func (s *executor) allocBounces(l *loop, channels []*channel, needed bool) error {
+func (e *executor) allocBounces(l *loop, channels []*channel, needed bool) error {
 	for _, c := range channels {
-		p := s.bounces[c]
+		p := e.bounces[c]
 		if p == nil {
-			p = &staging.Slots{Alloc: s.allocBounce}
-			s.bounces[c] = p
+			p = &staging.Slots{Alloc: e.allocBounce}
+			e.bounces[c] = p
 		}
 		c.bounces = p
 		want := l.depth * len(c.conns)
-		if s.device == nil {
-			want = min(want, max(1, s.capacity/4/l.partition.slotSize/len(channels)))
+		if e.device == nil {
+			want = min(want, max(1, e.capacity/4/l.partition.slotSize/len(channels)))
 		}
-		if err := p.Reset(l.partition.slotSize, want); err != nil && (s.device != nil || needed && p.Count() == 0) {
-			return s.allocError(err)
+		if err := p.Reset(l.partition.slotSize, want); err != nil && (e.device != nil || needed && p.Count() == 0) {
+			return e.allocError(err)
 		}
 	}
 	return nil
 }
 
 // allocError wraps an on-device executor's allocation error so that the caller can fall back.
-func (s *executor) allocError(err error) error {
-	if s.device == nil {
+func (e *executor) allocError(err error) error {
+	if e.device == nil {
 		return err
 	}
 	return fmt.Errorf("%w: %w", errNoDeviceMemory, err)
 }
 
 // reserveBounces gives each channel one bounce buffer, as far as memory allows.
-func (s *executor) reserveBounces(size int, channels ...*channel) {
+func (e *executor) reserveBounces(size int, channels ...*channel) {
 	for _, c := range channels {
-		p := &staging.Slots{Alloc: s.allocBounce}
-		if s.bounces[c] = p; p.Reset(size, 1) != nil {
+		p := &staging.Slots{Alloc: e.allocBounce}
+		if e.bounces[c] = p; p.Reset(size, 1) != nil {
 			return // the remaining channels register on demand
 		}
 	}
 }
 
 // stop stops all queues.
-func (s *executor) stop() error { return errors.Join(s.work.Stop(), s.out.Stop(), s.in.Stop()) }
+func (e *executor) stop() error { return errors.Join(e.work.Stop(), e.out.Stop(), e.in.Stop()) }
 
-func (s *executor) close() error {
-	errs := []error{s.stop()}
-	for _, p := range s.bounces {
+func (e *executor) close() error {
+	errs := []error{e.stop()}
+	for _, p := range e.bounces {
 		errs = append(errs, p.Close())
 	}
-	return errors.Join(append(errs, s.slots.Close())...)
+	return errors.Join(append(errs, e.slots.Close())...)
 }

@@ -58,7 +58,10 @@ func (l *loop) postFingerprints() error {
 	for _, c := range l.recvs {
 		for lane, conn := range c.conns {
 			region, off := s.at(c.fingerprint + lane)
-			err := conn.PostRecv(transport.Request{Region: region, Off: off, Len: job.FingerprintSize, ID: fingerprintID(fingerprintReceived, c.fingerprint+lane)})
+			err := conn.PostRecv(transport.Request{
+				Region: region, Off: off, Len: job.FingerprintSize,
+				ID: fingerprintID(fingerprintReceived, c.fingerprint+lane),
+			})
 			if err != nil {
 				return err
 			}
@@ -69,7 +72,10 @@ func (l *loop) postFingerprints() error {
 		l.job.PutFingerprint(s.bytes(c.fingerprint), l.job.Rank(), c.peer)
 		own, off := s.at(c.fingerprint)
 		for _, conn := range c.conns {
-			err := conn.PostSend(transport.Request{Region: own, Off: off, Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag, ID: fingerprintID(fingerprintSent, 0)})
+			err := conn.PostSend(transport.Request{
+				Region: own, Off: off, Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag,
+				ID: fingerprintID(fingerprintSent, 0),
+			})
 			if err != nil {
 				return err
 			}

@@ -5,14 +5,13 @@ import (
 	"fmt"
 	"runtime"
 
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/reduce"
-
 	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -125,8 +124,20 @@ func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *execu
 	if j.Wire != nil {
 		layout = &j.Wire.Job.Layout
 	}
-	l.flowState = flowState{job: j, program: p, flow: f, executor: s, partition: newPartition(layout, l.cfg.SubChunk), windows: ws, staged: s.hostReduction || j.Wire != nil, asyncResult: j.DoneEvent != nil && l.tracer == nil && s.hostReduction,
-		sends: channelsOf(l.sends[:0], l.connections.out, f.Out), recvs: channelsOf(l.recvs[:0], l.connections.in, f.In), starved: l.starved[:0], registrations: registrations{budget: maxRegistered, warned: l.registrations.warned}}
+	l.flowState = flowState{
+		job:           j,
+		program:       p,
+		flow:          f,
+		executor:      s,
+		partition:     newPartition(layout, l.cfg.SubChunk),
+		windows:       ws,
+		sends:         channelsOf(l.sends[:0], l.connections.out, f.Out),
+		recvs:         channelsOf(l.recvs[:0], l.connections.in, f.In),
+		starved:       l.starved[:0],
+		staged:        s.hostReduction || j.Wire != nil,
+		asyncResult:   j.DoneEvent != nil && l.tracer == nil && s.hostReduction,
+		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
+	}
 	for i, c := range l.sends {
 		c.reset(f.Out[i].Ops)
 	}

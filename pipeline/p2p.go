@@ -31,7 +31,7 @@ type BatchHooks struct {
 	// flight on other connections.
 	Connect Connector
 	// Check validates the fingerprint received for an operation.
-	Check func(t *P2POp, fingerprint []byte) error
+	Check func(op *P2POp, fingerprint []byte) error
 }
 
 // batch runs point-to-point operations concurrently. Operations with the same peer and direction
@@ -87,91 +87,92 @@ func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) er
 	if err := r.devices.sync(ctx); err != nil {
 		return err
 	}
-	x := &r.batch
-	x.r, x.hooks, x.streams, x.newPeers, x.messageSize = r, &hooks, x.streams[:0], x.newPeers[:0], min(r.cfg.SubChunk, maxP2PMessage)
+	b := &r.batch
+	b.r, b.hooks, b.streams, b.newPeers = r, &hooks, b.streams[:0], b.newPeers[:0]
+	b.messageSize = min(r.cfg.SubChunk, maxP2PMessage)
 	longest := 0 // largest message that needs a slot
 	for i := range ops {
 		if staging.IsUnregistered(ops[i].Buffer.Region) {
-			longest = max(longest, min(ops[i].Len, x.messageSize))
+			longest = max(longest, min(ops[i].Len, b.messageSize))
 		}
-		if err := x.add(&ops[i]); err != nil {
+		if err := b.add(&ops[i]); err != nil {
 			return err
 		}
 	}
 	if longest > 0 {
-		size := slotSize(longest, x.messageSize)
-		err := r.host.slots.Reset(size, min(r.cfg.Depth*len(x.streams), staging.MaxSlots(r.host.capacity, size)))
-		if x.slotsPerStream = r.host.slots.Count() / len(x.streams); x.slotsPerStream == 0 {
+		size := slotSize(longest, b.messageSize)
+		err := r.host.slots.Reset(size, min(r.cfg.Depth*len(b.streams), staging.MaxSlots(r.host.capacity, size)))
+		if b.slotsPerStream = r.host.slots.Count() / len(b.streams); b.slotsPerStream == 0 {
 			return err
 		}
 	}
-	end := x.waitForPeers(ctx)
+	end := b.waitForPeers(ctx)
 	defer func() {
 		end()
-		clear(x.streams) // drop references to the caller's memory
+		clear(b.streams) // drop references to the caller's memory
 	}()
-	if err := x.run(ctx); err != nil {
+	if err := b.run(ctx); err != nil {
 		return err
 	}
-	return r.reserve(x.newPeers)
+	return r.reserve(b.newPeers)
 }
 
-// add appends t to its stream, creating the stream if necessary.
-func (x *batch) add(t *P2POp) error {
-	i := slices.IndexFunc(x.streams, func(s *stream) bool { return s.peer == t.Peer && s.send == t.Send })
+// add appends op to its stream, creating the stream if necessary.
+func (b *batch) add(op *P2POp) error {
+	i := slices.IndexFunc(b.streams, func(s *stream) bool { return s.peer == op.Peer && s.send == op.Send })
 	if i < 0 {
-		i = len(x.streams)
-		s := &stream{peer: t.Peer, send: t.Send, off: -1}
-		if c := x.r.connections.in[t.Peer]; c != nil {
+		i = len(b.streams)
+		s := &stream{peer: op.Peer, send: op.Send, off: -1}
+		if c := b.r.connections.in[op.Peer]; c != nil {
 			s.conn = c.conns[0]
 		}
-		x.streams = append(x.streams, s)
-		if i == len(x.pages) {
-			page, err := x.r.host.allocBounce(fingerprintPageSize)
+		b.streams = append(b.streams, s)
+		if i == len(b.pages) {
+			page, err := b.r.host.allocBounce(fingerprintPageSize)
 			if err != nil {
 				return err
 			}
-			x.pages = append(x.pages, page)
+			b.pages = append(b.pages, page)
 		}
 	}
-	x.streams[i].queue = append(x.streams[i].queue, t)
+	b.streams[i].queue = append(b.streams[i].queue, op)
 	return nil
 }
 
 // waitForPeers waits for each unconnected peer in a separate goroutine, because one peer may become
 // ready only after communicating with another. The returned function stops the goroutines.
-func (x *batch) waitForPeers(ctx context.Context) (end func()) {
+func (b *batch) waitForPeers(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	x.ready = make(chan peerReady, len(x.streams))
-	for i, s := range x.streams {
-		if s.conn != nil || slices.ContainsFunc(x.streams[:i], func(o *stream) bool { return o.peer == s.peer }) {
+	b.ready = make(chan peerReady, len(b.streams))
+	for i, s := range b.streams {
+		if s.conn != nil || slices.ContainsFunc(b.streams[:i], func(o *stream) bool { return o.peer == s.peer }) {
 			continue
 		}
 		wg.Go(func() {
-			x.ready <- peerReady{s.peer, x.hooks.WaitForPeer(ctx, s.peer)}
-			x.r.tr.Wake()
+			b.ready <- peerReady{s.peer, b.hooks.WaitForPeer(ctx, s.peer)}
+			b.r.tr.Wake()
 		})
 	}
 	return func() { cancel(); wg.Wait() }
 }
 
 // connect connects to the peers that have become ready.
-func (x *batch) connect(ctx context.Context) error {
+func (b *batch) connect(ctx context.Context) error {
 	for {
 		select {
-		case a := <-x.ready:
+		case a := <-b.ready:
 			if a.err != nil {
-				return x.r.control.CauseOr(ctx, a.err)
+				return b.r.control.CauseOr(ctx, a.err)
 			}
-			newPeers, err := x.r.connections.open(ctx, &x.r.control, []int{a.peer}, x.hooks.Connect)
+			newPeers, err := b.r.connections.open(ctx, &b.r.control, []int{a.peer}, b.hooks.Connect)
 			if err != nil {
 				return err
 			}
-			x.newPeers = append(x.newPeers, newPeers...)
-			for _, s := range x.streams {
+			b.newPeers = append(b.newPeers, newPeers...)
+			for _, s := range b.streams {
 				if s.peer == a.peer {
-					s.conn = x.r.connections.in[a.peer].conns[0]
+					s.conn = b.r.connections.in[a.peer].conns[0]
 				}
 			}
 		default:
@@ -180,57 +181,57 @@ func (x *batch) connect(ctx context.Context) error {
 	}
 }
 
-func (x *batch) close() error {
+func (b *batch) close() error {
 	var errs []error
-	for i := range x.pages {
-		errs = append(errs, x.pages[i].Close())
+	for i := range b.pages {
+		errs = append(errs, b.pages[i].Close())
 	}
 	return errors.Join(errs...)
 }
 
-func (x *batch) run(ctx context.Context) error {
+func (b *batch) run(ctx context.Context) error {
 	for {
-		if err := x.connect(ctx); err != nil {
+		if err := b.connect(ctx); err != nil {
 			return err
 		}
 		busy := false
-		for i, s := range x.streams {
+		for i, s := range b.streams {
 			if s.conn != nil {
-				if err := x.post(ctx, i, s); err != nil {
+				if err := b.post(ctx, i, s); err != nil {
 					return err
 				}
 			}
 			busy = busy || len(s.queue)+len(s.inFlight) > 0
 		}
 		if !busy {
-			x.r.control.SetWaitingFor(-1)
+			b.r.control.SetWaitingFor(-1)
 			return nil
 		}
-		n, err := x.r.tr.Poll(x.completions[:])
+		n, err := b.r.tr.Poll(b.completions[:])
 		if err != nil {
 			return err
 		}
-		for i := range x.completions[:n] {
-			if err := x.complete(ctx, &x.completions[i]); err != nil {
+		for i := range b.completions[:n] {
+			if err := b.complete(ctx, &b.completions[i]); err != nil {
 				return err
 			}
 		}
 		if n > 0 {
 			continue
 		}
-		if err := x.r.control.Err(ctx); err != nil {
+		if err := b.r.control.Err(ctx); err != nil {
 			return err
 		}
-		x.r.control.SetWaitingFor(x.blockedOn())
-		if err := x.r.tr.Wait(ctx); err != nil {
-			return x.r.control.CauseOr(ctx, err)
+		b.r.control.SetWaitingFor(b.blockedOn())
+		if err := b.r.tr.Wait(ctx); err != nil {
+			return b.r.control.CauseOr(ctx, err)
 		}
 	}
 }
 
 // blockedOn returns a peer that is unconnected or has messages in flight, or -1.
-func (x *batch) blockedOn() int {
-	for _, s := range x.streams {
+func (b *batch) blockedOn() int {
+	for _, s := range b.streams {
 		if len(s.inFlight) > 0 || s.conn == nil {
 			return s.peer
 		}
@@ -239,30 +240,30 @@ func (x *batch) blockedOn() int {
 }
 
 // post posts as many messages as possible for s, the ith stream.
-func (x *batch) post(ctx context.Context, i int, s *stream) error {
-	slots := &x.r.host.slots
-	for len(s.queue) > 0 && len(s.inFlight) < x.r.cfg.Depth {
-		t := s.queue[0]
-		p := p2pMessage{P2POp: t, off: s.off, slot: -1}
+func (b *batch) post(ctx context.Context, i int, s *stream) error {
+	slots := &b.r.host.slots
+	for len(s.queue) > 0 && len(s.inFlight) < b.r.cfg.Depth {
+		op := s.queue[0]
+		p := p2pMessage{P2POp: op, off: s.off, slot: -1}
 		req := transport.Request{ID: uint64(i), Tag: fingerprintTag}
 		if s.off < 0 {
 			at := s.posted % fingerprintsPerPage * job.FingerprintSize
-			p.n, p.fingerprint = job.FingerprintSize, x.pages[i].Bytes()[at:][:job.FingerprintSize]
-			if t.Send {
-				copy(p.fingerprint, t.Fingerprint[:])
+			p.n, p.fingerprint = job.FingerprintSize, b.pages[i].Bytes()[at:][:job.FingerprintSize]
+			if op.Send {
+				copy(p.fingerprint, op.Fingerprint[:])
 			}
-			req.Region, req.Off = x.pages[i].Region, at
+			req.Region, req.Off = b.pages[i].Region, at
 		} else {
-			p.n, req.Tag = min(x.messageSize, t.Len-s.off), subChunkTag(0, 0, s.off/x.messageSize)
-			req.Region, req.Off = t.Buffer.Region, t.Buffer.Off+s.off
-			if staging.IsUnregistered(t.Buffer.Region) {
-				if s.slots == x.slotsPerStream {
+			p.n, req.Tag = min(b.messageSize, op.Len-s.off), subChunkTag(0, 0, s.off/b.messageSize)
+			req.Region, req.Off = op.Buffer.Region, op.Buffer.Off+s.off
+			if staging.IsUnregistered(op.Buffer.Region) {
+				if s.slots == b.slotsPerStream {
 					return nil
 				}
 				p.slot, _ = slots.Take()
 				req.Region, req.Off = slots.At(p.slot)
-				if t.Send {
-					if err := x.r.devices.copy(ctx, slots.Memory(p.slot, p.n), t.Buffer.Memory(p.off, p.n)); err != nil {
+				if op.Send {
+					if err := b.r.devices.copy(ctx, slots.Memory(p.slot, p.n), op.Buffer.Memory(p.off, p.n)); err != nil {
 						return err
 					}
 				}
@@ -270,7 +271,7 @@ func (x *batch) post(ctx context.Context, i int, s *stream) error {
 		}
 		req.Len = p.n
 		post := s.conn.PostRecv
-		if t.Send {
+		if op.Send {
 			post = s.conn.PostSend
 		}
 		if err := post(req); err != nil {
@@ -290,7 +291,7 @@ func (x *batch) post(ctx context.Context, i int, s *stream) error {
 		if s.off = max(0, s.off) + p.n; p.off < 0 {
 			s.off = 0
 		}
-		if s.off >= t.Len {
+		if s.off >= op.Len {
 			s.queue, s.off = s.queue[1:], -1
 		}
 	}
@@ -298,29 +299,29 @@ func (x *batch) post(ctx context.Context, i int, s *stream) error {
 }
 
 // complete handles a completion and validates a received message.
-func (x *batch) complete(ctx context.Context, c *transport.Completion) error {
+func (b *batch) complete(ctx context.Context, c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
 	}
-	s := x.streams[c.ID]
+	s := b.streams[c.ID]
 	p := s.inFlight[0]
 	s.inFlight = append(s.inFlight[:0], s.inFlight[1:]...)
 	if !p.Send {
 		if p.off < 0 && c.N == job.FingerprintSize && c.Tag == fingerprintTag {
-			return x.hooks.Check(p.P2POp, p.fingerprint)
+			return b.hooks.Check(p.P2POp, p.fingerprint)
 		}
-		if tag := subChunkTag(0, 0, p.off/x.messageSize); p.off < 0 || c.N != p.n || c.Tag != tag {
-			return unexpectedMessage(x.r.tr, c, fmt.Sprintf("%d bytes at offset %d of a point-to-point operation", p.n, p.off))
+		if tag := subChunkTag(0, 0, p.off/b.messageSize); p.off < 0 || c.N != p.n || c.Tag != tag {
+			return unexpectedMessage(b.r.tr, c, fmt.Sprintf("%d bytes at offset %d of a point-to-point operation", p.n, p.off))
 		}
 		if p.slot >= 0 {
-			if err := x.r.devices.copy(ctx, p.Buffer.Memory(p.off, p.n), x.r.host.slots.Memory(p.slot, p.n)); err != nil {
+			if err := b.r.devices.copy(ctx, p.Buffer.Memory(p.off, p.n), b.r.host.slots.Memory(p.slot, p.n)); err != nil {
 				return err
 			}
 		}
 	}
 	if p.slot >= 0 {
 		s.slots--
-		x.r.host.slots.Put(p.slot)
+		b.r.host.slots.Put(p.slot)
 	}
 	return nil
 }

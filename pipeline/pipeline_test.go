@@ -38,7 +38,10 @@ type testGroup struct {
 }
 
 // newTestGroup returns a group with the connections that plan needs.
-func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
+func newTestGroup(
+	t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int,
+	wrap func(transport.Transport) transport.Transport,
+) *testGroup {
 	t.Helper()
 	r := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
 	var all sync.WaitGroup
@@ -55,7 +58,10 @@ func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes i
 }
 
 // newUnconnectedGroup returns a group that connects on demand.
-func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap func(transport.Transport) transport.Transport) *testGroup {
+func newUnconnectedGroup(
+	t *testing.T, ranks int, cfg pipeline.Config, lanes int,
+	wrap func(transport.Transport) transport.Transport,
+) *testGroup {
 	t.Helper()
 	n := inproc.NewNetwork(inproc.Config{})
 	r := &testGroup{t: t}
@@ -99,7 +105,7 @@ func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 	for rank := range plan.Ranks {
 		wg.Go(func() {
 			p, err1 := program.Compile(plan.Schedule(), rank)
-			fold, err2 := op.Reducer(reduce.Float32)
+			reducer, err2 := op.Reducer(reduce.Float32)
 			if err := errors.Join(err1, err2); err != nil {
 				errs[rank] = err
 				return
@@ -110,7 +116,7 @@ func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 				errs[rank] = err
 				return
 			}
-			errs[rank] = r.runners[rank].Run(ctx, newJob(p, fold, count, s, d))
+			errs[rank] = r.runners[rank].Run(ctx, newJob(p, reducer, count, s, d))
 			if errs[rank] == nil {
 				errs[rank] = errors.Join(s.Close(), d.Close())
 			}
@@ -121,8 +127,11 @@ func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 }
 
 // newJob returns a float32 job.
-func newJob(p *program.Program, fold *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
-	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(4, count), Seq: 1, Reducer: fold, Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst}}
+func newJob(p *program.Program, reducer *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
+	j := &pipeline.Job{
+		Program: p, Layout: p.Schedule.Layout(4, count), Seq: 1, Reducer: reducer,
+		Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst},
+	}
 	if !p.Schedule.Collective.Reduces() {
 		j.Reducer = nil
 	}
@@ -220,30 +229,31 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 	}
 	for _, cfg := range []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}} {
 		for lanes := 1; lanes <= 3; lanes += 2 {
-			t.Run(fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes), func(t *testing.T) {
-				r := newTestGroup(t, plan, cfg, lanes, nil)
-				for count, want := range wants {
-					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
-						continue // two ranks suffice to cover thousands of sub-chunks
-					}
-					src, dst := sources(p, count), buffers(p, count)
-					noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
-					for rank := range dst {
-						if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
-							t.Fatalf("count %d: rank %d: source was modified", count, rank)
+			t.Run(fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes),
+				func(t *testing.T) {
+					r := newTestGroup(t, plan, cfg, lanes, nil)
+					for count, want := range wants {
+						if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
+							continue // two ranks suffice to cover thousands of sub-chunks
 						}
-						if !reducetest.SameBits(dst[rank], want) {
-							t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
+						src, dst := sources(p, count), buffers(p, count)
+						noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+						for rank := range dst {
+							if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
+								t.Fatalf("count %d: rank %d: source was modified", count, rank)
+							}
+							if !reducetest.SameBits(dst[rank], want) {
+								t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
+							}
+						}
+						noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
+						for rank := range src {
+							if !reducetest.SameBits(src[rank], want) {
+								t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
+							}
 						}
 					}
-					noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
-					for rank := range src {
-						if !reducetest.SameBits(src[rank], want) {
-							t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
-						}
-					}
-				}
-			})
+				})
 		}
 	}
 }
@@ -327,7 +337,9 @@ func TestChain(t *testing.T) {
 func TestFaultyTransport(t *testing.T) {
 	leak.Check(t)
 	faulty := func(tr transport.Transport) transport.Transport {
-		return transporttest.Faulty(tr, transporttest.Faults{HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2, QueueFullEvery: 5})
+		return transporttest.Faulty(tr, transporttest.Faults{
+			HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2, QueueFullEvery: 5,
+		})
 	}
 	for _, p := range []int{2, 5, 9} {
 		for _, depth := range []int{1, 4} {
@@ -381,10 +393,10 @@ func TestAbortEndsRun(t *testing.T) {
 	require.NoError(t, err)
 	x, err := r.trs[0].Register(mem.Of(make([]float32, 10)))
 	require.NoError(t, err)
-	fold, _ := reduce.Sum.Reducer(reduce.Float32)
+	reducer, _ := reduce.Sum.Reducer(reduce.Float32)
 	failed := make(chan error, 1)
 	go func() { // rank 1 never calls Run
-		failed <- r.runners[0].Run(t.Context(), newJob(p, fold, 10, x, x))
+		failed <- r.runners[0].Run(t.Context(), newJob(p, reducer, 10, x, x))
 	}()
 	for r.runners[0].WaitingFor() != 1 {
 		select {

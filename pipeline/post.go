@@ -80,7 +80,10 @@ func (l *loop) postSends(c *channel) (posted int) {
 		if !w.ready(o, u) {
 			return posted
 		}
-		req := transport.Request{Len: n, Seq: l.job.Seq, Tag: subChunkTag(l.program.Chunks[o.Chunk], c.window, u), ID: subChunkID(subChunkDone, c.window, i, u)}
+		req := transport.Request{
+			Len: n, Seq: l.job.Seq, Tag: subChunkTag(l.program.Chunks[o.Chunk], c.window, u),
+			ID: subChunkID(subChunkDone, c.window, i, u),
+		}
 		req.Region, req.Off = l.locate(w, o, o.From[0], off, u)
 		switch {
 		case !l.ensureRegistered(c, w, i, &req, true):

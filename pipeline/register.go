@@ -57,7 +57,8 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32, off int) (region transport.MemoryRegion, at int) {
 	o := &l.flow.Ops[i]
 	at = c.subChunk * l.partition.subChunkSize
-	n := min(subChunksPerWindow*l.partition.subChunkSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*subChunksPerWindow*l.partition.subChunkSize)
+	windowSize := subChunksPerWindow * l.partition.subChunkSize
+	n := min(windowSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*windowSize)
 	part := u.M.Slice(off-at, n)
 	cached := w.regionOf(o.Chunk, part)
 	if *cached != nil {

@@ -58,28 +58,42 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 		r.tracer = &trace.Tracer{}
 	}
 	r.host = newHostExecutor(tr, pool, r.tracer)
-	r.connections = connections{connect: connect, out: map[int]*channel{}, in: map[int]*channel{}, fingerprints: fingerprints{alloc: r.host.allocBounce}}
+	r.connections = connections{
+		connect: connect, out: map[int]*channel{}, in: map[int]*channel{},
+		fingerprints: fingerprints{alloc: r.host.allocBounce},
+	}
 	r.devices = devices{r: r, executors: map[executorKey]*executor{}, queues: map[reduce.Device]*deviceQueues{}}
 	var shared transport.SharedMemory
 	if local != nil {
 		shared = local.SharedMemory
-		if r.node, err = intranode.New(*local, cfg.intranode(), &r.control, pool, staging.NewCPUQueue(nil, trace.Reducing), &r.devices); err != nil {
+		queue := staging.NewCPUQueue(nil, trace.Reducing)
+		if r.node, err = intranode.New(*local, cfg.intranode(), &r.control, pool, queue, &r.devices); err != nil {
 			return nil, err
 		}
 	}
 	r.staging, r.converted = staging.NewBuffer(tr, shared), staging.NewBuffer(tr, shared)
 	r.wire = newHostExecutor(tr, pool, r.tracer)
 	r.wire.slots.Alloc, r.wire.capacity, r.wire.bounces = staging.HeapAllocator(tr), maxStagingBytes, r.host.bounces
-	r.loop = loop{cfg: &r.cfg, tr: tr, control: &r.control, tracer: r.tracer, connections: &r.connections, node: r.node, windowCache: map[*program.Flow]*windows{}, stagedPrograms: map[*program.Program]*program.Program{}}
+	r.loop = loop{
+		cfg: &r.cfg, tr: tr, control: &r.control, tracer: r.tracer,
+		connections: &r.connections, node: r.node, windowCache: map[*program.Flow]*windows{},
+		stagedPrograms: map[*program.Program]*program.Program{},
+	}
 	if cfg.WorldSize > 1 {
-		r.eager = &eager{tr: tr, connections: &r.connections, control: &r.control, tracer: r.tracer, alloc: r.host.allocBounce, in: map[int]*eagerRecv{}}
+		r.eager = &eager{
+			tr: tr, connections: &r.connections, control: &r.control, tracer: r.tracer,
+			alloc: r.host.allocBounce, in: map[int]*eagerRecv{},
+		}
 	}
 	return r, nil
 }
 
 // Close releases the scratch memory. It must not be called during a run.
 func (r *Runner) Close() error {
-	errs := []error{r.devices.close(), r.host.close(), r.wire.close(), r.staging.Close(), r.converted.Close(), r.connections.close(), r.batch.close()}
+	errs := []error{
+		r.devices.close(), r.host.close(), r.wire.close(), r.staging.Close(),
+		r.converted.Close(), r.connections.close(), r.batch.close(),
+	}
 	if r.eager != nil {
 		errs = append(errs, r.eager.close())
 	}
@@ -157,7 +171,7 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 	case r.node == nil:
 		return errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
 	case p.Mixed():
-		return r.runHierarchical(ctx, j)
+		return r.runParts(ctx, j)
 	}
 	done, err := r.node.Run(ctx, j)
 	if !done && err == nil {
@@ -216,10 +230,10 @@ func (r *Runner) runConverted(ctx context.Context, j *Job) error {
 	return err
 }
 
-// runHierarchical runs a program that uses shared memory within hosts and messages between them.
+// runParts runs a program that uses shared memory within hosts and messages between them.
 // Its parts run in sequence, each on the whole buffer. Non-shared buffers are staged in full, so
 // the caller must limit their size.
-func (r *Runner) runHierarchical(ctx context.Context, j *Job) (err error) {
+func (r *Runner) runParts(ctx context.Context, j *Job) (err error) {
 	if r.connected != j.Program { // connect before local ranks start to wait for this one
 		if err := r.Connect(ctx, j.Program.Peers); err != nil {
 			return err

@@ -82,7 +82,8 @@ func newScenario(t *testing.T, what string) *scenario {
 	var collective, algorithm string
 	var ranks, count int
 	var c Config
-	_, err := fmt.Sscanf(what, "%s %s ranks %d count %d subchunk %d depth %d", &collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
+	_, err := fmt.Sscanf(what, "%s %s ranks %d count %d subchunk %d depth %d",
+		&collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
 	require.NoError(t, err, "%q", what)
 	kind, err := schedule.ParseCollective(collective)
 	require.NoError(t, err)
@@ -139,10 +140,10 @@ func newFakeRank(t *testing.T, s *scenario, rule *schedule.Schedule, rank, count
 	}
 	p, err := program.Compile(rule, rank)
 	require.NoError(t, err)
-	fold, err := reduce.Sum.Reducer(reduce.Float32)
+	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
 	buffer := job.Buffer{Region: &region{"result", mem.Of(a.data)}}
-	a.job = &Job{Program: p, Layout: rule.Layout(4, count), Reducer: fold, Seq: 1, Source: buffer, Result: buffer}
+	a.job = &Job{Program: p, Layout: rule.Layout(4, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
 	a.job.Prepare(0)
 	r, err := New(a, func(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
 		conns := map[int][]transport.Conn{}
@@ -242,7 +243,8 @@ func (e *fakeConn) PostSend(r transport.Request) error {
 
 func (e *fakeConn) PostRecv(r transport.Request) error {
 	if requestID(r.ID).kind() == subChunkDone {
-		fmt.Fprintf(&e.a.log, "  posts a receive into %s from rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+		fmt.Fprintf(&e.a.log, "  posts a receive into %s from rank %d\n",
+			e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
 	}
 	w := e.a.scenario.wire(e.peer, e.a.rank)
 	w.recvs = append(w.recvs, r)
@@ -266,7 +268,11 @@ func (s *scenario) deliver(from, to int) {
 		out, in := w.sends[0], w.recvs[0]
 		w.sends, w.recvs = w.sends[1:], w.recvs[1:]
 		copy(in.Region.Memory().Bytes()[in.Off:][:in.Len], out.Region.Memory().Bytes()[out.Off:][:out.Len])
-		s.ranks[from].completions = append(s.ranks[from].completions, transport.Completion{ID: out.ID, Peer: transport.Peer{Rank: to}, N: out.Len})
-		s.ranks[to].completions = append(s.ranks[to].completions, transport.Completion{ID: in.ID, Peer: transport.Peer{Rank: from}, Seq: out.Seq, Tag: out.Tag, N: out.Len})
+		s.ranks[from].completions = append(s.ranks[from].completions, transport.Completion{
+			ID: out.ID, Peer: transport.Peer{Rank: to}, N: out.Len,
+		})
+		s.ranks[to].completions = append(s.ranks[to].completions, transport.Completion{
+			ID: in.ID, Peer: transport.Peer{Rank: from}, Seq: out.Seq, Tag: out.Tag, N: out.Len,
+		})
 	}
 }

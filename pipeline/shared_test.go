@@ -156,7 +156,10 @@ func (r *localGroup) run(c schedule.Collective, root, count, times int, inPlace 
 	}
 }
 
-func (r *localGroup) runRank(ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int, inPlace bool) error {
+func (r *localGroup) runRank(
+	ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int,
+	inPlace bool,
+) error {
 	c := push.Collective
 	p1, err1 := program.Compile(push.Schedule(), rank)
 	p2, err2 := program.Compile(pull.Schedule(), rank)
@@ -182,10 +185,10 @@ func (r *localGroup) runRank(ctx context.Context, rank int, push, pull schedule.
 	}
 	defer d.Close()
 	defer s.Close()
-	fold, _ := reduce.Sum.Reducer(reduce.Float32)
+	reducer, _ := reduce.Sum.Reducer(reduce.Float32)
 	for i := range times {
 		copy(src, reducetest.Noise(rank*1000+i, nsrc))
-		j := newJob(p1, fold, count, s, d)
+		j := newJob(p1, reducer, count, s, d)
 		j.Pull, j.Seq, j.Source.Shared, j.Result.Shared = p2, uint32(i), s, d
 		j.Prepare(pipeline.MaxEagerSize)
 		j.Fingerprint[0] = byte(i)
@@ -264,7 +267,9 @@ func TestShared(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: mix.strategy}
 				r := newLocalGroup(t, ranks, mix.hide, mix.strategy == intranode.CMA || mix.strategy == intranode.Auto, cfg)
-				for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
+				for _, c := range []schedule.Collective{
+					schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast,
+				} {
 					for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
 						if testing.Short() && count > 5000 && ranks != 2 {
 							continue

@@ -69,11 +69,18 @@ func TestUnregistered(t *testing.T) {
 		{"limited", 1, 20 * sub, true, true},
 		{"full", 1, 0, false, true},
 	} {
-		for _, plan := range []schedule.Plan{planOf(schedule.AllReduce, "ring", ranks), planOf(schedule.AllReduce, "chain", ranks), planOf(schedule.AllReduce, "pairwise", ranks)} {
+		for _, plan := range []schedule.Plan{
+			planOf(schedule.AllReduce, "ring", ranks),
+			planOf(schedule.AllReduce, "chain", ranks),
+			planOf(schedule.AllReduce, "pairwise", ranks),
+		} {
 			t.Run(c.name+"/"+plan.Name, func(t *testing.T) {
 				var trs []*pinningTransport
 				var log bytes.Buffer
-				r := newTestGroup(t, plan, pipeline.Config{SubChunk: sub, RegisterThreshold: c.threshold, Logger: slog.New(slog.NewTextHandler(&log, nil))}, 2,
+				r := newTestGroup(t, plan, pipeline.Config{
+					SubChunk: sub, RegisterThreshold: c.threshold,
+					Logger: slog.New(slog.NewTextHandler(&log, nil)),
+				}, 2,
 					func(tr transport.Transport) transport.Transport {
 						trs = append(trs, &pinningTransport{Transport: tr, rank: len(trs), limit: 1 << 30})
 						return trs[len(trs)-1]
@@ -86,7 +93,8 @@ func TestUnregistered(t *testing.T) {
 				src, dst := sources(ranks, count), buffers(ranks, count)
 				noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
 				want := slices.Clone(dst[0])
-				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) || plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
+				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) ||
+					plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
 					t.Error("wrong sum")
 				}
 				idle := trs[0].registered() // includes at most one bounce buffer per sub-chunk in flight
@@ -113,9 +121,10 @@ func TestUnregistered(t *testing.T) {
 func TestUnregisteredWithoutSlots(t *testing.T) {
 	leak.Check(t)
 	plan := planOf(schedule.AllReduce, "pairwise", 5)
-	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20}, 1, func(tr transport.Transport) transport.Transport {
-		return &pinningTransport{Transport: tr, limit: 1 << 30}
-	})
+	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20},
+		1, func(tr transport.Transport) transport.Transport {
+			return &pinningTransport{Transport: tr, limit: 1 << 30}
+		})
 	if s := r.pools[0].Stats(); s.Slots > 25+8 {
 		t.Fatalf("all 8 channels have a bounce buffer, want some without: %+v", s)
 	}
@@ -134,9 +143,10 @@ func TestUnregisteredWithoutSlots(t *testing.T) {
 func TestUnregisteredAfterFailure(t *testing.T) {
 	leak.Check(t)
 	plan := planOf(schedule.AllReduce, "ring", 2)
-	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10}, 1, func(tr transport.Transport) transport.Transport {
-		return &pinningTransport{Transport: tr, limit: 1 << 30}
-	})
+	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10},
+		1, func(tr transport.Transport) transport.Transport {
+			return &pinningTransport{Transport: tr, limit: 1 << 30}
+		})
 	r.unregistered = true
 	x := buffers(2, 100_000)
 	go func() {

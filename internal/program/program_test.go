@@ -44,7 +44,13 @@ func TestPeakSlots(t *testing.T) {
 	for _, c := range []struct {
 		plan schedule.Plan
 		held int
-	}{{planOf(schedule.AllReduce, "ring", 5), 0}, {planOf(schedule.ReduceScatter, "ring", 5), 1}, {planOf(schedule.AllReduce, "pairwise", 5), 0}, {planOf(schedule.AllReduce, "chain", 5), 0}, {rootedPlan(schedule.Gather, "binomial", 8, 0), 3}} {
+	}{
+		{planOf(schedule.AllReduce, "ring", 5), 0},
+		{planOf(schedule.ReduceScatter, "ring", 5), 1},
+		{planOf(schedule.AllReduce, "pairwise", 5), 0},
+		{planOf(schedule.AllReduce, "chain", 5), 0},
+		{rootedPlan(schedule.Gather, "binomial", 8, 0), 3},
+	} {
 		held := 0
 		for rank := range c.plan.Ranks {
 			p, err := Compile(c.plan.Schedule(), rank)
@@ -75,7 +81,8 @@ func TestRoundedOnce(t *testing.T) {
 							ops = part.Flow.Ops
 						}
 						for _, o := range ops {
-							assert.False(t, o.Kind == Reduce && len(o.From) > 1 && !o.Finish, "%v %s: rank %d of %d: %+v", c, name, rank, n, o)
+							assert.False(t, o.Kind == Reduce && len(o.From) > 1 && !o.Finish,
+								"%v %s: rank %d of %d: %+v", c, name, rank, n, o)
 						}
 					}
 				}

@@ -250,7 +250,8 @@ func (j *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string
 			letters := strings.Split(strings.NewReplacer("(", "", ")", "", "=", "").Replace(got), "")
 			slices.Sort(letters)
 			finished := strings.HasPrefix(got, "=")
-			if strings.Join(letters, "") != want(sched, r, chunk) || finished != sched.Collective.Reduces() || strings.Count(got, "=") > 1 {
+			if strings.Join(letters, "") != want(sched, r, chunk) || finished != sched.Collective.Reduces() ||
+				strings.Count(got, "=") > 1 {
 				t.Fatalf("%s: rank %d ends with %q in chunk %d, want %q", what, r, got, chunk, want(sched, r, chunk))
 			}
 		}

@@ -31,19 +31,31 @@ type algorithm struct {
 // algorithms lists all algorithms by collective and name.
 var algorithms = map[Collective]map[string]algorithm{
 	AllReduce: {
-		"ring":                      {version: 1, steps: ringSteps, partial: true},
-		"chain":                     {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
-		"flat":                      {version: 1, steps: flatSteps, chunks: oneChunk},
-		"pairwise":                  {version: 1, steps: pairwiseSteps},
-		"recursive-doubling":        {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true},
-		"double-tree":               {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
-		"halving-doubling":          {version: 1, steps: halvingDoublingSteps, chunks: halvingChunks, partial: true},
-		"direct":                    {version: 1, steps: directSteps},
-		"direct-pull":               {version: 1, steps: directPullSteps},
-		"hierarchical":              {version: 1, steps: hierarchicalSteps, chunks: hostRingChunks, prepare: checkHosts, partial: true},
-		"hierarchical-pull":         {version: 1, steps: hierarchicalPullSteps, chunks: hostRingChunks, prepare: checkHosts, partial: true},
-		"hierarchical-ordered":      {version: 1, steps: hierarchicalOrderedSteps, chunks: shardCount, prepare: checkConsecutiveHosts, partial: true},
-		"hierarchical-ordered-pull": {version: 1, steps: hierarchicalOrderedPullSteps, chunks: shardCount, prepare: checkConsecutiveHosts, partial: true},
+		"ring":               {version: 1, steps: ringSteps, partial: true},
+		"chain":              {version: 1, steps: chainSteps, chunks: chainChunkCount, partial: true},
+		"flat":               {version: 1, steps: flatSteps, chunks: oneChunk},
+		"pairwise":           {version: 1, steps: pairwiseSteps},
+		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true},
+		"double-tree":        {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
+		"halving-doubling":   {version: 1, steps: halvingDoublingSteps, chunks: halvingChunks, partial: true},
+		"direct":             {version: 1, steps: directSteps},
+		"direct-pull":        {version: 1, steps: directPullSteps},
+		"hierarchical": {
+			version: 1, steps: hierarchicalSteps, chunks: hostRingChunks, prepare: checkHosts,
+			partial: true,
+		},
+		"hierarchical-pull": {
+			version: 1, steps: hierarchicalPullSteps, chunks: hostRingChunks, prepare: checkHosts,
+			partial: true,
+		},
+		"hierarchical-ordered": {
+			version: 1, steps: hierarchicalOrderedSteps, chunks: shardCount,
+			prepare: checkConsecutiveHosts, partial: true,
+		},
+		"hierarchical-ordered-pull": {
+			version: 1, steps: hierarchicalOrderedPullSteps, chunks: shardCount,
+			prepare: checkConsecutiveHosts, partial: true,
+		},
 	},
 	ReduceScatter: {
 		"ring":     {version: 1, steps: ringReduceScatterSteps, partial: true},

@@ -84,7 +84,8 @@ func TestVersions(t *testing.T) {
 			line := fmt.Sprintf("%s%016x\n", version, steps.Sum64())
 			now.WriteString(line)
 			if before := "\n" + string(old); strings.Contains(before, "\n"+version) && !strings.Contains(before, "\n"+line) {
-				t.Errorf("%v %s: steps changed but the version is still %d; increment it in algorithms.go", c, name, algorithms[c][name].version)
+				t.Errorf("%v %s: steps changed but the version is still %d; increment it in algorithms.go",
+					c, name, algorithms[c][name].version)
 			}
 		}
 	}
@@ -115,7 +116,10 @@ func TestSendsPartialResults(t *testing.T) {
 // TestHash checks that every parameter of a plan affects its hash.
 func TestHash(t *testing.T) {
 	seen := map[uint64]string{}
-	for _, s := range []Shape{{Ranks: 4}, {Ranks: 5}, {Ranks: 4, Root: 1}, {Ranks: 4, Order: []int{0, 2, 1, 3}}, {Ranks: 4, Order: []int{0, 1, 3, 2}}} {
+	for _, s := range []Shape{
+		{Ranks: 4}, {Ranks: 5}, {Ranks: 4, Root: 1}, {Ranks: 4, Order: []int{0, 2, 1, 3}},
+		{Ranks: 4, Order: []int{0, 1, 3, 2}},
+	} {
 		for _, name := range []string{"binomial", "scatter-allgather"} {
 			r, err := Lookup(Broadcast, name, s)
 			require.NoError(t, err)

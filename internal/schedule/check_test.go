@@ -11,7 +11,13 @@ import (
 )
 
 // basicPlans lists the algorithms that the reference interpreter is run on.
-var basicPlans = []func(int) Plan{builder(AllReduce, "ring"), builder(ReduceScatter, "ring"), builder(AllGather, "ring"), builder(AllReduce, "chain"), builder(ReduceScatter, "chain")}
+var basicPlans = []func(int) Plan{
+	builder(AllReduce, "ring"),
+	builder(ReduceScatter, "ring"),
+	builder(AllGather, "ring"),
+	builder(AllReduce, "chain"),
+	builder(ReduceScatter, "chain"),
+}
 
 func TestBasicPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
@@ -138,14 +144,20 @@ func TestCheckErrors(t *testing.T) {
 			"rank 0 step 0 (send 0:1 to 1): rank 1 has no matching receive"},
 		{"allreduce x ranks 2 chunks 1\nrank 0\nrank 1\n  recv 0:1 from 0\n",
 			"rank 1 step 0 (recv 0:1 from 0): rank 0 has no matching send"},
-		{"allreduce x ranks 2 chunks 1\nrank 0\n  recvreduce 0:1 from 1\n  send 0:1 to 1\nrank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 0\n",
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  recvreduce 0:1 from 1\n  send 0:1 to 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 0\n",
 			"deadlock: rank 0 step 0 (recvreduce 0:1 from 1) with rank 1 step 1 (send 0:1 to 0), which waits for " +
 				"rank 0 step 1 (send 0:1 to 1) with rank 1 step 0 (recvreduce 0:1 from 0), which waits for the first"},
-		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\n  send 0:1 to 1\nrank 1\n  recvreduce 0:1 from 0\n  recvreduce 0:1 from 0\n  finish 0:1\n",
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  send 0:1 to 1\n  send 0:1 to 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  recvreduce 0:1 from 0\n  finish 0:1\n",
 			"rank 1 step 2 (finish 0:1): chunk 0 holds the input from rank 0 twice"},
 		{"reducescatter x ranks 1 chunks 1\nrank 0\n  finish 0:1\n  finish 0:1\n",
 			"rank 0 step 1 (finish 0:1): chunk 0 is already finished"},
-		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\n  recvreduce 0:1 from 1\nrank 1\n  recvreduce 0:1 from 0\n  finish 0:1\n  send 0:1 to 0\n",
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  send 0:1 to 1\n  recvreduce 0:1 from 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  finish 0:1\n  send 0:1 to 0\n",
 			"rank 0 step 1 (recvreduce 0:1 from 1): chunk 0 arrives finished and cannot be reduced further"},
 		{"allreduce x ranks 4 chunks 2\n" + // only the order of the messages 0→1 closes the cycle
 			"rank 0\n  recv 0:1 from 3\n  send 0:1 to 1\n  send 1:2 to 1\n" +

@@ -70,7 +70,8 @@ func ExampleCheck() {
 }
 
 func ExampleRankOrdered() {
-	fmt.Println(schedule.RankOrdered(planOf(schedule.AllReduce, "ring", 4)), schedule.RankOrdered(planOf(schedule.AllReduce, "chain", 4)))
+	fmt.Println(schedule.RankOrdered(planOf(schedule.AllReduce, "ring", 4)),
+		schedule.RankOrdered(planOf(schedule.AllReduce, "chain", 4)))
 	// Output: false true
 }
 

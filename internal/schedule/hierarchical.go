@@ -155,7 +155,8 @@ func checkHosts(s *Shape) error {
 	for _, host := range s.Hosts {
 		for _, r := range host {
 			if r < 0 || r >= ranks || seen[r] {
-				return fmt.Errorf("schedule: hosts must list each rank from 0 to %d once; rank %d is repeated or out of range", ranks-1, r)
+				return fmt.Errorf("schedule: hosts must list each rank from 0 to %d once; rank %d is repeated or out of range",
+					ranks-1, r)
 			}
 			seen[r] = true
 		}

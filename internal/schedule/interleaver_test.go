@@ -139,7 +139,8 @@ func (w *interleaver) result() (string, error) {
 			case !ends:
 				w.held[r][c] = "" // scratch space
 				continue
-			case w.Collective.Reduces() && reduced(v, w.Collective.NumInputs(r, w.Ranks)) && (w.Collective != AllReduce || v == w.held[0][c]):
+			case w.Collective.Reduces() && reduced(v, w.Collective.NumInputs(r, w.Ranks)) &&
+				(w.Collective != AllReduce || v == w.held[0][c]):
 			case !w.Collective.Reduces() && v == letter(l.Origin(c)):
 			default:
 				return "", fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)

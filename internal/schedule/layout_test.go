@@ -36,15 +36,21 @@ func TestLayout(t *testing.T) {
 		}
 	}
 	// Rank 1 of 3 sends 1, 2 and 3 elements and receives 4, 2 and 5.
-	l := Layout{Collective: AllToAll, Ranks: 3, Chunks: 9, Elem: 2, Rank: 1, BlockEnds: BlockEnds([]int{1, 2, 3}, 2), RecvBlockEnds: BlockEnds([]int{4, 2, 5}, 2)}
-	for _, want := range []struct{ chunk, n, source, result int }{{3, 2, 0, -1}, {4, 4, 2, 8}, {5, 6, 6, -1}, {1, 8, -1, 0}, {7, 10, -1, 12}} {
+	l := Layout{
+		Collective: AllToAll, Ranks: 3, Chunks: 9, Elem: 2, Rank: 1,
+		BlockEnds: BlockEnds([]int{1, 2, 3}, 2), RecvBlockEnds: BlockEnds([]int{4, 2, 5}, 2),
+	}
+	for _, want := range []struct{ chunk, n, source, result int }{
+		{3, 2, 0, -1}, {4, 4, 2, 8}, {5, 6, 6, -1}, {1, 8, -1, 0}, {7, 10, -1, 12},
+	} {
 		place := func(off int, ok bool) int {
 			if !ok {
 				return -1
 			}
 			return off
 		}
-		assert.Equal(t, []int{want.n, want.source, want.result}, []int{l.Len(want.chunk), place(l.Source(1, want.chunk)), place(l.Result(1, want.chunk))}, "chunk %d", want.chunk)
+		assert.Equal(t, []int{want.n, want.source, want.result}, []int{l.Len(want.chunk),
+			place(l.Source(1, want.chunk)), place(l.Result(1, want.chunk))}, "chunk %d", want.chunk)
 	}
 	assert.Equal(t, []int{12, 22, 10}, []int{l.SourceLen(1), l.ResultLen(1), l.MaxChunkLen()})
 }

@@ -61,7 +61,8 @@ func (p *Plan) headerProblem() string {
 	case p.Root < 0 || p.Root >= p.Ranks || p.Root != 0 && !p.Collective.Rooted():
 		return fmt.Sprintf("%v with %d ranks cannot have root %d", p.Collective, p.Ranks, p.Root)
 	case p.Collective.HasBlocks() && p.Chunks != blocks(p.Collective, p.Ranks):
-		return fmt.Sprintf("%v with %d ranks needs %d chunks, got %d", p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
+		return fmt.Sprintf("%v with %d ranks needs %d chunks, got %d",
+			p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
 	}
 	return ""
 }

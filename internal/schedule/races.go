@@ -29,8 +29,12 @@ type access struct {
 
 func newRaceDetector(w *messageGraph) *raceDetector {
 	p := w.plan
-	r := &raceDetector{messageGraph: w, epoch: make([]int32, p.Ranks), clock: make([][]int32, p.Ranks), signalClocks: make([][][]int32, p.Ranks),
-		writes: slices.Repeat([]access{{step: -1}}, p.Ranks*p.Chunks), reads: make([][]access, p.Ranks*p.Chunks)}
+	r := &raceDetector{
+		messageGraph: w, epoch: make([]int32, p.Ranks), clock: make([][]int32, p.Ranks),
+		signalClocks: make([][][]int32, p.Ranks),
+		writes:       slices.Repeat([]access{{step: -1}}, p.Ranks*p.Chunks),
+		reads:        make([][]access, p.Ranks*p.Chunks),
+	}
 	for i := range r.clock {
 		r.clock[i] = make([]int32, p.Ranks)
 	}
@@ -80,7 +84,8 @@ func (r *raceDetector) step(g int32) error {
 func (r *raceDetector) access(g int32, owner, chunk int, write bool) error {
 	i := owner*r.plan.Chunks + chunk
 	if rank := int(r.rank[g]); rank != owner && r.clock[rank][owner] == 0 {
-		return r.plan.errorAt(rank, int(g-r.first[rank]), fmt.Sprintf("chunk %d of rank %d is accessed before its owner's first signal", chunk, owner))
+		return r.plan.errorAt(rank, int(g-r.first[rank]),
+			fmt.Sprintf("chunk %d of rank %d is accessed before its owner's first signal", chunk, owner))
 	}
 	if err := r.inOrder(g, r.writes[i], owner, chunk); err != nil {
 		return err
@@ -108,8 +113,9 @@ func (r *raceDetector) inOrder(g int32, before access, owner, chunk int) error {
 		return nil
 	}
 	rank := r.rank[g]
-	return r.plan.errorAt(int(rank), int(g-r.first[rank]), fmt.Sprintf("data race on chunk %d of rank %d with %s: no signal orders the accesses",
-		chunk, owner, r.describe(before.step)))
+	return r.plan.errorAt(int(rank), int(g-r.first[rank]),
+		fmt.Sprintf("data race on chunk %d of rank %d with %s: no signal orders the accesses",
+			chunk, owner, r.describe(before.step)))
 }
 
 // end fails if a rank can finish, and reuse its memory, while a peer is still accessing it.
@@ -120,7 +126,8 @@ func (r *raceDetector) end() error {
 			if a.step < 0 || r.rank[a.step] == owner || r.clock[owner][r.rank[a.step]] > a.epoch {
 				continue
 			}
-			return fmt.Errorf("schedule: rank %d finishes without waiting for %s, which accesses its chunk %d", owner, r.describe(a.step), i%r.plan.Chunks)
+			return fmt.Errorf("schedule: rank %d finishes without waiting for %s, which accesses its chunk %d",
+				owner, r.describe(a.step), i%r.plan.Chunks)
 		}
 	}
 	return nil

@@ -31,7 +31,10 @@ func (r *Schedule) Steps(rank int) []Step {
 
 // Plan returns the steps of all ranks.
 func (r *Schedule) Plan() Plan {
-	p := Plan{Collective: r.Collective, Name: r.Name, Ranks: r.Ranks, Chunks: r.Chunks, Root: r.Root, Steps: make([][]Step, r.Ranks)}
+	p := Plan{
+		Collective: r.Collective, Name: r.Name, Ranks: r.Ranks, Chunks: r.Chunks,
+		Root: r.Root, Steps: make([][]Step, r.Ranks),
+	}
 	for rank := range p.Steps {
 		p.Steps[rank] = r.Steps(rank)
 	}
@@ -76,6 +79,9 @@ func (p Plan) Schedule() *Schedule {
 			direct, messages = direct || s.Op.IsSharedMemory(), messages || s.Op.IsMessage()
 		}
 	}
-	return &Schedule{Collective: p.Collective, Name: p.Name, Shape: Shape{Ranks: p.Ranks, Root: p.Root}, Chunks: p.Chunks, mixed: direct && messages,
-		algorithm: algorithm{version: int(text.Sum32()), steps: func(rank int, _ *Shape) []Step { return p.Steps[rank] }}}
+	return &Schedule{
+		Collective: p.Collective, Name: p.Name, Shape: Shape{Ranks: p.Ranks, Root: p.Root},
+		Chunks: p.Chunks, mixed: direct && messages,
+		algorithm: algorithm{version: int(text.Sum32()), steps: func(rank int, _ *Shape) []Step { return p.Steps[rank] }},
+	}
 }

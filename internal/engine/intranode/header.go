@@ -51,9 +51,9 @@ func (n *Node) nextHeader(ctx context.Context, j *job.Job) (*header, error) {
 // cache lines that the next operation will write, overlapping that with the wait for peers.
 func (n *Node) publish() {
 	own, c := &n.segments[n.localRank], &n.counters
-	l := own.headers[c.headers&1]
-	l.digest = c.digest
-	atomic.StoreUint64(&l.seq, c.headers)
+	hdr := own.headers[c.headers&1]
+	hdr.digest = c.digest
+	atomic.StoreUint64(&hdr.seq, c.headers)
 	n.SharedMemory.Notify()
 	prefetchWrite(own.header(c.headers + 1))
 	prefetchWrite(own.eagerBuffer(c.eagerBuffers + 1)[:n.op.prefetchLen])
@@ -74,11 +74,11 @@ func (n *Node) waitHeader(ctx context.Context, i int, ranks []int) (*header, err
 	if err := n.wait(ctx, i, ranks, n.headerOffset(), n.counters.headers); err != nil {
 		return nil, err
 	}
-	l := n.segments[i].headers[n.counters.headers&1]
-	if l.digest != n.counters.digest {
+	hdr := n.segments[i].headers[n.counters.headers&1]
+	if hdr.digest != n.counters.digest {
 		return nil, n.mismatch(i)
 	}
-	return l, nil
+	return hdr, nil
 }
 
 // wait blocks until the word at off in the segment of local rank i is at least value. ranks lists
@@ -138,7 +138,8 @@ func (n *Node) waitAllSignals(ctx context.Context, k int) error {
 // mismatch returns an error that explains why the digest of local rank i differs from this rank's.
 func (n *Node) mismatch(i int) error {
 	if parity := int(n.counters.headers & 1); n.op.Check != nil {
-		if err := n.op.Check(n.Ranks[i], n.segments[n.localRank].fingerprint(parity), n.segments[i].fingerprint(parity)); err != nil {
+		want, got := n.segments[n.localRank].fingerprint(parity), n.segments[i].fingerprint(parity)
+		if err := n.op.Check(n.Ranks[i], want, got); err != nil {
 			return err
 		}
 	}

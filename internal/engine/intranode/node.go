@@ -79,8 +79,12 @@ type member struct {
 // New returns a Node for the group s. It submits CPU work to queue.
 func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
 	ranks := len(s.Ranks)
-	n := &Node{LocalGroup: s, Config: c, control: control, pool: pool, localRank: -1, spins: spinsOversubscribed, segments: make([]segment, ranks), members: make([]member, ranks), selectors: selectors{},
-		devices: devices{Devices: d, host: queue, imports: map[string]imported{}}}
+	n := &Node{
+		LocalGroup: s, Config: c, control: control, pool: pool, localRank: -1,
+		spins: spinsOversubscribed, segments: make([]segment, ranks),
+		members: make([]member, ranks), selectors: selectors{},
+		devices: devices{Devices: d, host: queue, imports: map[string]imported{}},
+	}
 	n.op.queue = queue
 	for i, rank := range s.Ranks {
 		for len(n.index) <= rank {
@@ -89,7 +93,8 @@ func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 		n.index[rank] = int16(i)
 		b := s.SharedMemory.ControlSegment(rank)
 		if len(b) < blocksOffset {
-			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want at least %d", rank, len(b), blocksOffset)
+			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want at least %d",
+				rank, len(b), blocksOffset)
 		}
 		n.segments[i] = newSegment(b)
 		if rank == s.Rank {

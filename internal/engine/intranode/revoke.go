@@ -42,10 +42,10 @@ func (n *Node) HandleFailure(err *error) {
 	if *err == nil {
 		return
 	}
-	l, r := &n.peerAccess, &n.op
-	l.failed, l.writable = l.exposed || r.OnDevice, extent{}
+	access, r := &n.peerAccess, &n.op
+	access.failed, access.writable = access.exposed || r.OnDevice, extent{}
 	if r.Result.Shared != nil && n.needsResult(n.Rank) { // otherwise peers never write the result
-		l.writable = extent{r.Result.Shared, r.Result.Off, r.ResultLen}
+		access.writable = extent{r.Result.Shared, r.Result.Off, r.ResultLen}
 	}
 }
 
@@ -80,7 +80,8 @@ func (n *Node) detach(straggler int) {
 		straggler = n.waitRelease(deviceReleaseTimeout)
 	}
 	if straggler >= 0 {
-		n.Logger.Warn("a peer has not released this rank's buffers; do not use or free them until its process exits", "rank", n.Ranks[straggler], "err", err)
+		n.Logger.Warn("a peer has not released this rank's buffers; do not use or free them until its process exits",
+			"rank", n.Ranks[straggler], "err", err)
 	}
 }
 
@@ -102,11 +103,12 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 // mayAccess reports whether local rank i may still access this rank's buffers. A peer that has not
 // started an operation since they were exposed has not seen their handles.
 func (n *Node) mayAccess(i int) bool {
-	b, l := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
+	b, hdr := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
 	released := atomic.LoadUint64(b.released)
 	start := max(atomic.LoadUint64(&b.headers[0].seq), atomic.LoadUint64(&b.headers[1].seq))
 	return start >= n.peerAccess.since && released < n.peerAccess.since || // device buffers
-		n.peerAccess.exposed && atomic.LoadUint64(&l.seq) == n.counters.headers && l.digest == n.counters.digest && released < n.counters.headers
+		n.peerAccess.exposed && atomic.LoadUint64(&hdr.seq) == n.counters.headers &&
+			hdr.digest == n.counters.digest && released < n.counters.headers
 }
 
 // exited reports whether the process of local rank i is known to have exited. Connections are

@@ -30,27 +30,27 @@ const minZeroCopySize = 2 << 10
 // EagerBufferSize. If some rank has device buffers that cannot be used in place, Run returns false
 // and a nil error on all ranks, which must then run the job again with host buffers.
 func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
-	l, err := n.nextHeader(ctx, j)
+	hdr, err := n.nextHeader(ctx, j)
 	if err != nil {
 		return false, err
 	}
 	s := j.Eager
 	if s == nil || j.MaxSourceLen >= minZeroCopySize {
-		return n.runLarge(ctx, l)
+		return n.runLarge(ctx, hdr)
 	}
 	buffered := j.MaxSourceLen > inlineSize
 	if buffered {
 		n.counters.eagerBuffers++
 		n.fillEagerBuffer()
 	} else {
-		copy(l.payload(), n.op.source)
+		copy(hdr.payload(), n.op.source)
 	}
 	n.publish()
 	return true, n.computeEager(ctx, buffered)
 }
 
 // runLarge runs an operation whose header carries buffer handles.
-func (n *Node) runLarge(ctx context.Context, l *header) (done bool, err error) {
+func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error) {
 	defer n.HandleFailure(&err)
 	j := n.op.Job
 	n.counters.eagerBuffers++
@@ -81,7 +81,7 @@ func (n *Node) runLarge(ctx context.Context, l *header) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	l.setHandles(h, n.op.selector.next)
+	hdr.setHandles(h, n.op.selector.next)
 	n.peerAccess.exposed = !j.OnDevice
 	n.publish()
 	numShared, err := n.readHandles(ctx)
@@ -156,7 +156,7 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 // runs the parts of Program, using RunOps for those in shared memory, and then calls End.
 func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 	defer n.HandleFailure(&err)
-	l, err := n.nextHeader(ctx, j)
+	hdr, err := n.nextHeader(ctx, j)
 	if err != nil {
 		return false, err
 	}
@@ -168,7 +168,7 @@ func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 		}
 	}
 	n.op.selector = n.selectors.get(j.SizeClass())
-	l.setHandles(h, n.op.selector.next)
+	hdr.setHandles(h, n.op.selector.next)
 	n.peerAccess.exposed = !j.OnDevice
 	n.publish()
 	n.op.partition, n.op.mode, n.op.eager = newPartition(j, 0), zeroCopy, false
@@ -220,14 +220,14 @@ func (n *Node) computeEager(ctx context.Context, buffered bool) error {
 	s := n.op.Eager
 	for _, rank := range s.From {
 		i := int(n.index[rank])
-		l, err := n.waitHeader(ctx, i, s.From)
+		hdr, err := n.waitHeader(ctx, i, s.From)
 		if err != nil {
 			return err
 		}
 		if buffered {
 			s.Inputs[rank] = n.eagerBuffer(i)
 		} else {
-			s.Inputs[rank] = l.payload()
+			s.Inputs[rank] = hdr.payload()
 		}
 	}
 	if len(s.From) == len(n.Ranks)-1 {

@@ -52,14 +52,14 @@ type handles struct{ source, result handle }
 // A handle locates a buffer. For non-shared memory, segment is 0 and offset is a virtual address.
 type handle struct{ segment, offset uint64 }
 
-func (l *header) handles() handles {
-	return handles{handle{l.data[0], l.data[1]}, handle{l.data[2], l.data[3]}}
+func (hdr *header) handles() handles {
+	return handles{handle{hdr.data[0], hdr.data[1]}, handle{hdr.data[2], hdr.data[3]}}
 }
 
 // setHandles stores h and the copy strategy proposed for the next operation (see selectors).
-func (l *header) setHandles(h handles, next CopyStrategy) {
-	l.data[4] = uint64(next)
-	l.data[0], l.data[1], l.data[2], l.data[3] = h.source.segment, h.source.offset, h.result.segment, h.result.offset
+func (hdr *header) setHandles(h handles, next CopyStrategy) {
+	hdr.data[4] = uint64(next)
+	hdr.data[0], hdr.data[1], hdr.data[2], hdr.data[3] = h.source.segment, h.source.offset, h.result.segment, h.result.offset
 }
 
 // header returns the bytes of the header of operation n.

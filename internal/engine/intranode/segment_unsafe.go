@@ -15,12 +15,15 @@ type segment struct {
 // newSegment returns a view of b, which must be page-aligned.
 func newSegment(b []byte) segment {
 	at := func(off int) unsafe.Pointer { return unsafe.Pointer(&b[off]) }
-	return segment{bytes: b, headers: [2]*header{(*header)(at(0)), (*header)(at(headerStride))}, signals: (*uint64)(at(signalsOffset)), released: (*uint64)(at(releasedOffset)),
-		probe: (*uint64)(at(probeOffset)), probed: (*uint64)(at(probedOffset))}
+	return segment{
+		bytes: b, headers: [2]*header{(*header)(at(0)), (*header)(at(headerStride))},
+		signals: (*uint64)(at(signalsOffset)), released: (*uint64)(at(releasedOffset)),
+		probe: (*uint64)(at(probeOffset)), probed: (*uint64)(at(probedOffset)),
+	}
 }
 
 // word returns the word at off, which must be a multiple of 8.
 func (s *segment) word(off int) *uint64 { return (*uint64)(unsafe.Pointer(&s.bytes[off])) }
 
 // payload returns the header's data as bytes.
-func (l *header) payload() []byte { return (*[inlineSize]byte)(unsafe.Pointer(&l.data))[:] }
+func (hdr *header) payload() []byte { return (*[inlineSize]byte)(unsafe.Pointer(&hdr.data))[:] }

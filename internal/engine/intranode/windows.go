@@ -30,7 +30,8 @@ func (n *Node) stageIn(w int) {
 		if bytes == 0 || !n.readByPeers(chunk) {
 			continue
 		}
-		copyCached(n.block(n.localRank, chunkRange{&c, w, off, bytes}).Bytes(), n.op.Source.Bytes(n.sourceOffset(n.Rank, &c)+off, bytes))
+		copyCached(n.block(n.localRank, chunkRange{&c, w, off, bytes}).Bytes(),
+			n.op.Source.Bytes(n.sourceOffset(n.Rank, &c)+off, bytes))
 	}
 }
 

@@ -14,34 +14,34 @@ type Control struct {
 
 // Abort makes the current run and all later runs return err. Only the first call has an effect and
 // returns true.
-func (s *Control) Abort(err error) bool { return s.cause.CompareAndSwap(nil, &err) }
+func (c *Control) Abort(err error) bool { return c.cause.CompareAndSwap(nil, &err) }
 
 // Aborted returns the error passed to Abort, or nil.
-func (s *Control) Aborted() error {
-	if p := s.cause.Load(); p != nil {
+func (c *Control) Aborted() error {
+	if p := c.cause.Load(); p != nil {
 		return *p
 	}
 	return nil
 }
 
 // Err returns the abort error if there is one, and ctx.Err() otherwise.
-func (s *Control) Err(ctx context.Context) error {
-	if err := s.Aborted(); err != nil {
+func (c *Control) Err(ctx context.Context) error {
+	if err := c.Aborted(); err != nil {
 		return err
 	}
 	return ctx.Err()
 }
 
-// CauseOr returns s.Err(ctx) if it is non-nil, and err otherwise.
-func (s *Control) CauseOr(ctx context.Context, err error) error {
-	if cause := s.Err(ctx); cause != nil {
+// CauseOr returns c.Err(ctx) if it is non-nil, and err otherwise.
+func (c *Control) CauseOr(ctx context.Context, err error) error {
+	if cause := c.Err(ctx); cause != nil {
 		return cause
 	}
 	return err
 }
 
 // SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it.
-func (s *Control) SetWaitingFor(rank int) { s.waitingFor.Store(int64(rank) + 1) }
+func (c *Control) SetWaitingFor(rank int) { c.waitingFor.Store(int64(rank) + 1) }
 
 // WaitingFor returns the rank that the current run is blocked on, or -1.
-func (s *Control) WaitingFor() int { return int(s.waitingFor.Load()) - 1 }
+func (c *Control) WaitingFor() int { return int(c.waitingFor.Load()) - 1 }

@@ -32,7 +32,7 @@ func NewBuffer(tr transport.Transport, shm transport.SharedMemory) *Buffer {
 // Stage returns a copy of j that uses the staging memory, in place if the collective allows it. It
 // copies no data. If d is non-nil, the memory is pinned for d. The returned job is valid until the
 // next call.
-func (s *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
+func (b *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 	l, me := &j.Layout, j.Rank()
 	source, result := 0, 0 // byte offsets
 	switch {
@@ -43,15 +43,16 @@ func (s *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
 		to, _ := l.Result(me, me)
 		source, result = max(0, to-from), max(0, from-to)
 	}
-	if err := s.grow(max(source+l.SourceLen(me), result+l.ResultLen(me))); err != nil {
+	if err := b.grow(max(source+l.SourceLen(me), result+l.ResultLen(me))); err != nil {
 		return nil, err
 	}
-	if err := s.pin(d); err != nil {
+	if err := b.pin(d); err != nil {
 		return nil, err
 	}
-	s.job = *j
-	k := &s.job
-	k.Source, k.Result = job.Buffer{Region: s.region, Off: source, Shared: s.shared}, job.Buffer{Region: s.region, Off: result, Shared: s.shared}
+	b.job = *j
+	k := &b.job
+	k.Source = job.Buffer{Region: b.region, Off: source, Shared: b.shared}
+	k.Result = job.Buffer{Region: b.region, Off: result, Shared: b.shared}
 	k.OnDevice, k.WaitEvent, k.DoneEvent = false, nil, nil
 	return k, nil
 }
@@ -69,63 +70,63 @@ func CopyOut(q *Queue, j, k *job.Job) error {
 }
 
 // grow makes the memory at least n bytes long.
-func (s *Buffer) grow(n int) error {
-	if s.memory.Len() >= n && s.region != nil {
+func (b *Buffer) grow(n int) error {
+	if b.memory.Len() >= n && b.region != nil {
 		return nil
 	}
-	if err := s.Close(); err != nil {
+	if err := b.Close(); err != nil {
 		return err
 	}
-	if s.shm != nil {
-		alloc, err := s.shm.Alloc(max(n, 1))
+	if b.shm != nil {
+		alloc, err := b.shm.Alloc(max(n, 1))
 		if err != nil {
 			return fmt.Errorf("staging: allocate shared staging buffer: %w", err)
 		}
-		s.cleanup = append(s.cleanup, alloc.Close)
-		region, err := s.shm.Share(alloc)
+		b.cleanup = append(b.cleanup, alloc.Close)
+		region, err := b.shm.Share(alloc)
 		if err != nil {
 			return err
 		}
-		s.shared, s.memory = region, region.Memory()
-		s.cleanup = append(s.cleanup, region.Close)
+		b.shared, b.memory = region, region.Memory()
+		b.cleanup = append(b.cleanup, region.Close)
 	} else {
 		block, err := mem.AllocWith(max(n, 1), mem.AllocOptions{HugePages: true})
 		if err != nil {
 			return err
 		}
-		s.memory = block.Memory()
-		s.cleanup = append(s.cleanup, block.Close)
+		b.memory = block.Memory()
+		b.cleanup = append(b.cleanup, block.Close)
 	}
-	region, _, err := TryRegister(s.tr, s.memory)
+	region, _, err := TryRegister(b.tr, b.memory)
 	if err != nil {
 		return err
 	}
-	s.region = region
-	s.cleanup = append(s.cleanup, region.Close)
+	b.region = region
+	b.cleanup = append(b.cleanup, region.Close)
 	return nil
 }
 
 // pin pins the memory through d, which makes it usable by all devices. It does nothing if d is nil.
-func (s *Buffer) pin(d reduce.Device) error {
-	if d == nil || s.pinned {
+func (b *Buffer) pin(d reduce.Device) error {
+	if d == nil || b.pinned {
 		return nil
 	}
-	unpin, err := d.RegisterHost(s.memory)
+	unpin, err := d.RegisterHost(b.memory)
 	if err != nil {
 		return err
 	}
-	s.pinned = true
-	s.cleanup = append(s.cleanup, unpin)
+	b.pinned = true
+	b.cleanup = append(b.cleanup, unpin)
 	return nil
 }
 
 // Close releases the memory. No request or device work may be pending on it.
-func (s *Buffer) Close() error {
+func (b *Buffer) Close() error {
 	var errs []error
-	for _, cleanup := range slices.Backward(s.cleanup) {
+	for _, cleanup := range slices.Backward(b.cleanup) {
 		errs = append(errs, cleanup())
 	}
-	s.cleanup, s.memory, s.region, s.shared = nil, mem.Memory{}, nil, nil
-	s.pinned = false
+	b.cleanup, b.memory, b.region, b.shared = nil, mem.Memory{}, nil, nil
+	b.pinned = false
 	return errors.Join(errs...)
 }

@@ -76,68 +76,68 @@ type openSpan struct {
 }
 
 // StartRun starts a new timeline.
-func (m *Tracer) StartRun() {
-	if m != nil {
-		m.runStart, m.Timeline = time.Now(), m.Timeline[:0]
+func (t *Tracer) StartRun() {
+	if t != nil {
+		t.runStart, t.Timeline = time.Now(), t.Timeline[:0]
 	}
 }
 
 // Begin opens a span for a sub-chunk of n bytes.
-func (m *Tracer) Begin(s Stage, id uint64, n int) {
-	if m == nil {
+func (t *Tracer) Begin(s Stage, id uint64, n int) {
+	if t == nil {
 		return
 	}
-	m.advance()
-	m.Bytes[s] += int64(n)
-	m.open[s] = append(m.open[s], openSpan{id, n, m.lastEvent})
-	m.active |= 1 << s
+	t.advance()
+	t.Bytes[s] += int64(n)
+	t.open[s] = append(t.open[s], openSpan{id, n, t.lastEvent})
+	t.active |= 1 << s
 }
 
 // End closes the span with the given id, if it is open.
-func (m *Tracer) End(s Stage, id uint64) {
-	if m == nil {
+func (t *Tracer) End(s Stage, id uint64) {
+	if t == nil {
 		return
 	}
-	i := slices.IndexFunc(m.open[s], func(c openSpan) bool { return c.id == id })
+	i := slices.IndexFunc(t.open[s], func(c openSpan) bool { return c.id == id })
 	if i < 0 {
 		return
 	}
-	m.advance()
-	c := m.open[s][i]
-	if m.open[s] = slices.Delete(m.open[s], i, i+1); len(m.open[s]) == 0 {
-		m.active &^= 1 << s
+	t.advance()
+	c := t.open[s][i]
+	if t.open[s] = slices.Delete(t.open[s], i, i+1); len(t.open[s]) == 0 {
+		t.active &^= 1 << s
 	}
-	if len(m.Timeline) == maxSpans {
-		m.Timeline = slices.Delete(m.Timeline, 0, maxSpans/2)
+	if len(t.Timeline) == maxSpans {
+		t.Timeline = slices.Delete(t.Timeline, 0, maxSpans/2)
 	}
-	m.Timeline = append(m.Timeline, Span{s, c.bytes, c.start.Sub(m.runStart), m.lastEvent.Sub(m.runStart)})
+	t.Timeline = append(t.Timeline, Span{s, c.bytes, c.start.Sub(t.runStart), t.lastEvent.Sub(t.runStart)})
 }
 
 // advance charges the time since the last event to the active stages.
-func (m *Tracer) advance() {
+func (t *Tracer) advance() {
 	now := time.Now()
-	d := now.Sub(m.lastEvent)
-	m.lastEvent = now
-	if m.active == 0 {
+	d := now.Sub(t.lastEvent)
+	t.lastEvent = now
+	if t.active == 0 {
 		return
 	}
-	m.Busy += d
-	if bits.OnesCount(m.active) > 1 {
-		m.Overlapped += d
+	t.Busy += d
+	if bits.OnesCount(t.active) > 1 {
+		t.Overlapped += d
 	}
-	for s := range m.Time {
-		if m.active>>s&1 != 0 {
-			m.Time[s] += d
+	for s := range t.Time {
+		if t.active>>s&1 != 0 {
+			t.Time[s] += d
 		}
 	}
 }
 
 // Take returns the statistics and resets the Tracer.
-func (m *Tracer) Take() Stats {
-	if m == nil {
+func (t *Tracer) Take() Stats {
+	if t == nil {
 		return Stats{}
 	}
-	s := m.Stats
-	*m = Tracer{}
+	s := t.Stats
+	*t = Tracer{}
 	return s
 }
