@@ -50,7 +50,7 @@ func nodeObject(n *sim.Node, levels []placement.Level, count int) *v1.Node {
 
 // resources returns a resource list, omitting CPU and memory if they are zero.
 func resources(count int, cpus, memoryGB float64) v1.ResourceList {
-	l := v1.ResourceList{gpus: *resource.NewQuantity(int64(count), resource.DecimalSI)}
+	l := v1.ResourceList{gpuResource: *resource.NewQuantity(int64(count), resource.DecimalSI)}
 	if cpus > 0 {
 		l[v1.ResourceCPU] = *resource.NewMilliQuantity(int64(math.Ceil(cpus*1000)), resource.DecimalSI)
 	}

@@ -18,7 +18,8 @@ compare() {
 }
 
 n=10
-for policy in fifo fifo-backfill smallest srtf srsf las tiresias tiresias-time gittins optimus themis gavel pollux synergy drs runai specon auto; do
+for policy in fifo fifo-backfill smallest srtf srsf las tiresias tiresias-time gittins \
+	optimus themis gavel pollux synergy drs runai specon auto; do
 	seeds=20
 	# These policies are slow to simulate.
 	case $policy in optimus | pollux | drs) seeds=10 ;; auto | specon) seeds=5 ;; esac
