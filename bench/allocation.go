@@ -9,11 +9,11 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// deviceBuffer is a Buffer on a Device.
+// deviceBuffer is a Buffer in device memory.
 type deviceBuffer struct {
 	d            reduce.Device
 	m            mem.Memory
-	registration io.Closer // its registration, if it has one
+	registration io.Closer // nil if the buffer is not registered
 }
 
 func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (a *deviceBuffer, err error) {
@@ -38,15 +38,15 @@ func (a *deviceBuffer) Close() error {
 	return a.d.Free(a.m)
 }
 
-// view is a part of a buffer. Of one on a Device it has a copy on the host, in which
-// inputs are written and results read; push and pull keep the two alike.
+// view is a slice of a buffer. A view of device memory has a host copy, in which inputs are written
+// and results are checked; upload and download synchronize the two.
 type view struct {
 	mem.Memory
-	host []byte // nil: the memory is the host's
+	host []byte // nil for host memory
 	s    reduce.Stream
 }
 
-// Bytes is what the host can read and write.
+// Bytes returns the host-accessible contents of v.
 func (v view) Bytes() []byte {
 	if v.s != nil {
 		return v.host
@@ -54,7 +54,7 @@ func (v view) Bytes() []byte {
 	return v.Memory.Bytes()
 }
 
-// Slice is n bytes of v from off on.
+// Slice returns the n bytes of v starting at off.
 func (v view) Slice(off, n int) view {
 	part := view{Memory: v.Memory.Slice(off, n), s: v.s}
 	if v.s != nil {
@@ -63,8 +63,7 @@ func (v view) Slice(off, n int) view {
 	return part
 }
 
-// upload brings what the host wrote to the device, and pull what the device holds to the
-// host.
+// upload copies the host copy to the device, and download does the reverse.
 func (v view) upload() error   { return v.copy(v.Memory, mem.Bytes(v.host)) }
 func (v view) download() error { return v.copy(mem.Bytes(v.host), v.Memory) }
 
@@ -76,7 +75,7 @@ func (v view) copy(dst, src mem.Memory) error {
 		return err
 	}
 	if err := reduce.Synchronize(v.s); err != nil {
-		return fmt.Errorf("copy a buffer to check it: %w", err)
+		return fmt.Errorf("bench: copy buffer between host and device: %w", err)
 	}
 	return nil
 }

@@ -7,28 +7,28 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Placement of user memory: where a run's buffers lie.
+// MemoryKind selects how the benchmark allocates its buffers.
 type MemoryKind string
 
-// The kinds of buffers that can be measured.
+// The supported memory kinds.
 const (
-	// Registered buffers come from the group, which knows what is best. What runs on them is prepared.
+	// Registered buffers come from [Group.Alloc], or are registered with the group if they are on a
+	// device. Collectives on them run as persistent requests.
 	Registered MemoryKind = "registered"
-	// Unregistered buffers are private memory that the group has not seen before.
+	// Unregistered buffers are process-private memory unknown to the group.
 	Unregistered MemoryKind = "ordinary"
-	// HugePages buffers are ordinary ones in huge pages.
+	// HugePages buffers are unregistered host buffers backed by huge pages.
 	HugePages MemoryKind = "huge"
 )
 
-// registered says that the buffers are Registered, as they are by default.
+// registered reports whether k is Registered, the default.
 func (k MemoryKind) registered() bool { return k == Registered || k == "" }
 
-// arena is a rank's two buffers, each large enough for the largest array of the
-// run.
+// arena holds a rank's two buffers, each sized for the largest message of the run.
 type arena struct {
 	buffers []Buffer
 	views   [2]view
-	stream  reduce.Stream // of a Device
+	stream  reduce.Stream // nil for host memory
 }
 
 // newArena allocates two buffers of n bytes.
@@ -64,10 +64,10 @@ func allocate(g Group, c *Config, n int) (Buffer, error) {
 	return mem.AllocWith(n, mem.AllocOptions{HugePages: kind == HugePages})
 }
 
-// Close gives the memory back.
+// Close frees the buffers.
 func (a *arena) Close() error {
 	var errs []error
-	if a.stream != nil { // first: it may still copy
+	if a.stream != nil { // close the stream first: copies may be in flight
 		errs = append(errs, a.stream.Close())
 	}
 	for _, b := range a.buffers {

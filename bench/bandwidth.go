@@ -5,13 +5,11 @@ import (
 	"math"
 )
 
-// Bandwidth is a rate in GB/s, with 1 GB = 10^9 bytes. NaN means that the rate
-// has no meaning, as for the bus bandwidth of a single rank: it prints as "-"
-// and is null in JSON.
+// Bandwidth is a rate in GB/s (10^9 bytes per second). NaN marks an undefined rate, such as the bus
+// bandwidth of a single rank; it prints as "-" and is null in JSON.
 type Bandwidth float64
 
-// String writes b the way nccl-tests writes its numbers: two decimals, fewer
-// when the number is wide.
+// String formats b like nccl-tests: with two decimals, or fewer for large values.
 func (b Bandwidth) String() string {
 	if math.IsNaN(float64(b)) {
 		return "-"
@@ -19,7 +17,7 @@ func (b Bandwidth) String() string {
 	return formatNumber(float64(b), 6)
 }
 
-// MarshalJSON writes null for a rate without meaning.
+// MarshalJSON encodes b as a number, or as null if it is undefined.
 func (b Bandwidth) MarshalJSON() ([]byte, error) {
 	if math.IsNaN(float64(b)) {
 		return []byte("null"), nil
@@ -37,7 +35,7 @@ func (b *Bandwidth) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// algorithmBandwidth is the rate at which size bytes are done with in micros.
+// algorithmBandwidth returns algbw: size in bytes divided by the time in microseconds.
 func algorithmBandwidth(size int, micros float64) Bandwidth {
 	if size == 0 || micros <= 0 {
 		return 0
@@ -45,8 +43,8 @@ func algorithmBandwidth(size int, micros float64) Bandwidth {
 	return Bandwidth(float64(size) / micros / 1e3)
 }
 
-// formatNumber writes v in at most width characters where that is possible:
-// with two decimals, one, none, or as an exponent.
+// formatNumber formats v with up to two decimals in at most width characters. It falls back to
+// scientific notation.
 func formatNumber(v float64, width int) string {
 	for decimals := 2; decimals >= 0; decimals-- {
 		if text := fmt.Sprintf("%.*f", decimals, v); len(text) <= width {

@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// minIterations is how many iterations are made whatever the budget says.
+// minIterations is the number of iterations that run even if they exceed the time budget.
 const minIterations = 3
 
-// runWithBudget is run with a budget. All ranks see the same times, and so count alike.
+// runWithBudget implements run under a time budget. All ranks see the same timings, so they choose
+// the same iteration counts.
 func (l *loop) runWithBudget(ctx context.Context, warmUp, n int) (timing, error) {
 	perIteration, done, err := l.warmUp(ctx, warmUp)
 	if err != nil {
@@ -25,9 +26,9 @@ func (l *loop) runWithBudget(ctx context.Context, warmUp, n int) (timing, error)
 	return t, nil
 }
 
-// warmUp makes most iterations or as many as a quarter of the budget has room for,
-// and returns the time of one in microseconds and their number. The first ones may
-// be far slower than the others, so there are more until the time is over.
+// warmUp runs one probe iteration and then up to limit more, within a quarter of the budget. It
+// returns the time per iteration in microseconds and the number of iterations run. The first
+// iterations can be much slower than later ones, so the estimate is updated after each batch.
 func (l *loop) warmUp(ctx context.Context, limit int) (perIteration float64, done int, err error) {
 	t, err := l.measure(ctx, 1)
 	if err != nil {
@@ -47,8 +48,8 @@ func (l *loop) warmUp(ctx context.Context, limit int) (perIteration float64, don
 	return perIteration, done + 1, nil
 }
 
-// iterationsWithin is how many iterations of micros microseconds there is time for in d: from
-// least to most of them.
+// iterationsWithin returns how many iterations of micros microseconds fit in d, clamped to
+// [minIterations, limit].
 func iterationsWithin(d time.Duration, micros float64, limit int) int {
 	n := float64(limit)
 	if micros > 0 {

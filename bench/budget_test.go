@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestBudget: as many iterations as fit, but never less than what a median needs.
+// TestBudget checks that the budget reduces the iteration count, but not below minIterations.
 func TestBudget(t *testing.T) {
 	for budget, want := range map[time.Duration]int{1: 3, time.Hour: 40} {
 		for _, mode := range []Mode{Throughput, Latency} {
@@ -23,9 +23,9 @@ func TestBudget(t *testing.T) {
 				}
 			}
 			more := c
-			more.WarmUp++ // the very first iteration is on top
+			more.WarmUp++ // the probe iteration is extra
 			if seen.work < c.Work(3) || seen.work > more.Work(3) {
-				t.Errorf("budget %v: work of %d was told, %d announced", budget, seen.work, c.Work(3))
+				t.Errorf("budget %v: reported work = %d, want about %d", budget, seen.work, c.Work(3))
 			}
 			if wrong[0] != 0 {
 				t.Errorf("%d wrong elements", wrong[0])

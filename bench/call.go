@@ -2,25 +2,24 @@ package bench
 
 import "github.com/ringo-ccl/ringo/allreduce"
 
-// call is a request, with the input that the rank puts in before and the output
-// that it finds after.
+// call is a request together with views of its input and output buffers.
 type call struct {
 	request       allreduce.Request
-	algorithm     string // that it runs with
+	algorithm     string // selected by the group
 	input, output view
-	inPlace       bool // they share memory
-	// separate says that they do not, though they were to: there is no such form.
+	inPlace       bool // input and output alias
+	// separate is set if an in-place call was requested but the collective has no in-place variant.
 	separate bool
 }
 
-// call lays p out for rank. In place, the shorter buffer lies in the longer one, where its
-// chunk is, if the rank has both.
+// call builds rank's request for p. For an in-place call on a rank that has both buffers, the
+// shorter buffer aliases the rank's own chunk of the longer one.
 func (a *arena) call(p *point, rank int, inPlace bool) *call {
 	c := &call{input: a.views[0].Slice(0, p.SourceLen(rank)), output: a.views[1].Slice(0, p.ResultLen(rank))}
 	c.separate = inPlace && p.Collective.HasPairBlocks()
 	if inPlace && !c.separate && p.HasSource(rank) && p.HasResult(rank) {
 		c.inPlace = true
-		own := rank % p.Chunks // both buffers have it
+		own := rank % p.Chunks // a chunk present in both buffers
 		from, _ := p.Source(rank, own)
 		to, _ := p.Result(rank, own)
 		if c.input.Len() > c.output.Len() {

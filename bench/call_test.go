@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// TestCallLayout: in place, the chunk that a rank has in both buffers is in one place, as the
-// library wants it. A rank without source or result has an empty one.
+// TestCallLayout checks that in-place calls alias the rank's own chunk, as allreduce requires. A
+// rank that has no input or no output gets an empty buffer.
 func TestCallLayout(t *testing.T) {
 	const ranks, root = 3, 1
 	newFakeWorld(ranks).run(t, func(g Group) error {

@@ -5,20 +5,20 @@ import (
 	"fmt"
 )
 
-// checker fills inputs from a pattern and compares results with it, in extra
-// memory of about a period, whatever the size of the buffers.
+// checker generates inputs from a pattern and validates results against it. It needs about one
+// period of scratch memory regardless of the buffer size.
 type checker struct {
 	pattern
 	want []byte // scratch: a period of elements
 }
 
-// checkResult is the outcome of comparing elements.
+// checkResult counts the checked and the incorrect elements.
 type checkResult struct {
 	checked, wrong int64
 	first          string // describes the first wrong element
 }
 
-// add counts what g found, too. about says where that was.
+// add merges g into f, prepending prefix to the description of g's first mismatch.
 func (f *checkResult) add(g checkResult, prefix string) {
 	f.checked += g.checked
 	f.wrong += g.wrong
@@ -27,22 +27,22 @@ func (f *checkResult) add(g checkResult, prefix string) {
 	}
 }
 
-// newChecker prepares for buffers of total elements.
+// newChecker returns a checker for buffers of up to total elements.
 func newChecker(p pattern, total int) *checker {
 	return &checker{pattern: p, want: make([]byte, min(total, period)*p.typ.Size())}
 }
 
-// fillInput fills dst with rank's elements.
+// fillInput fills dst with rank's input.
 func (c *checker) fillInput(dst []byte, rank int) {
 	c.fill(c.want, rank, 0)
 	c.tile(dst, 0, func(part, from []byte, _ int) { copy(part, from) })
 }
 
-// referenceBlock is how many bytes of all contributions there are at a time.
+// referenceBlock is the number of bytes per rank that the reference reduction processes at a time.
 const referenceBlock = 4 << 10
 
-// checkReduced compares got with the reduction of the first n ranks' elements from index first on:
-// with that of all in one go, whatever way they have taken.
+// checkReduced compares got with the reduction of the inputs of ranks 0 to n-1, starting at element
+// first. The reference reduces all inputs in one step, independently of the algorithm.
 func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 	fold, err := c.op.Reducer(c.typ)
 	if err != nil {
@@ -63,13 +63,13 @@ func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 	return c.diff(got, first)
 }
 
-// checkCopied compares got with rank's own elements from index first on.
+// checkCopied compares got with rank's input, starting at element first.
 func (c *checker) checkCopied(got []byte, rank, first int) checkResult {
 	c.fill(c.want, rank, 0)
 	return c.diff(got, first)
 }
 
-// diff holds got against the period in c.want.
+// diff compares got with the period in c.want.
 func (c *checker) diff(got []byte, first int) checkResult {
 	size := c.typ.Size()
 	f := checkResult{checked: int64(len(got) / size)}
@@ -89,9 +89,8 @@ func (c *checker) diff(got []byte, first int) checkResult {
 	return f
 }
 
-// tile cuts buf, whose first element has the given index, where
-// the pattern repeats, and calls do with each part, the equally long part of
-// c.want that belongs to it, and the index of its first element.
+// tile splits buf, which starts at element first, at period boundaries. It calls do with each part,
+// the corresponding slice of c.want, and the index of the part's first element.
 func (c *checker) tile(buf []byte, first int, do func(part, want []byte, index int)) {
 	size := c.typ.Size()
 	for len(buf) > 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// reduction is what c's ranks should get, one period after another.
+// reduction returns the first total elements of the expected result.
 func reduction(c *checker, total int) []byte {
 	out := make([]byte, total*c.typ.Size())
 	c.checkReduced(nil, 0, c.ranks)
@@ -21,7 +21,7 @@ func TestCheckerFindsEveryWrongElement(t *testing.T) {
 	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: 3, seed: 1}, total)
 	got := reduction(c, total)
 	if f := c.checkReduced(got, 0, 3); f.wrong != 0 || f.checked != total {
-		t.Fatalf("the right result: %+v", f)
+		t.Fatalf("correct result: %+v", f)
 	}
 	for _, i := range []int{0, 1, period - 1, period, 2 * period, total - 1} {
 		got[2*i] ^= 1
@@ -34,17 +34,17 @@ func TestCheckerFindsEveryWrongElement(t *testing.T) {
 		got[i] ^= 0x40
 	}
 	if f := c.checkReduced(got, 0, 3); f.wrong != total {
-		t.Errorf("all are wrong: found %d of %d", f.wrong, total)
+		t.Errorf("found %d wrong elements, want %d", f.wrong, total)
 	}
 }
 
-// TestCheckerAtAnOffset compares a block out of the middle of the array.
+// TestCheckerAtAnOffset checks a block that spans a period boundary.
 func TestCheckerAtAnOffset(t *testing.T) {
 	const total, first = 3 * period, period - 5
 	c := newChecker(pattern{typ: reduce.Int32, op: reduce.Max, ranks: 2, seed: 1}, total)
 	block := reduction(c, total)[first*4 : first*4+40000]
 	if f := c.checkReduced(block, first, 2); f.wrong != 0 || f.checked != 10000 {
-		t.Errorf("the right block: %+v", f)
+		t.Errorf("correct block: %+v", f)
 	}
 	if f := c.checkReduced(block, first+1, 2); f.wrong < 9000 {
 		t.Errorf("a block that is off by one has %d wrong elements", f.wrong)

@@ -7,13 +7,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// Collective is what is measured: one of package schedule's, or Barrier.
+// Collective identifies the operation to benchmark. Use [ParseCollective] or [Collectives] to
+// obtain one.
 type Collective schedule.Collective
 
-// Barrier moves no data, so package schedule does not know it.
+// Barrier is the only collective that moves no data.
 const Barrier Collective = 0
 
-// Collectives lists all of them.
+// Collectives returns all collectives that can be benchmarked.
 func Collectives() (all []Collective) {
 	for _, c := range schedule.Collectives() {
 		all = append(all, Collective(c))
@@ -21,7 +22,7 @@ func Collectives() (all []Collective) {
 	return append(all, Barrier)
 }
 
-// String returns the lower-case name of c, as ParseCollective reads it.
+// String returns the lowercase name of c, as accepted by [ParseCollective].
 func (c Collective) String() string {
 	if c == Barrier {
 		return "barrier"
@@ -29,18 +30,18 @@ func (c Collective) String() string {
 	return schedule.Collective(c).String()
 }
 
-// ParseCollective returns the collective of that name.
+// ParseCollective returns the collective with the given name, such as "allreduce".
 func ParseCollective(name string) (Collective, error) {
 	for _, c := range Collectives() {
 		if c.String() == name {
 			return c, nil
 		}
 	}
-	return 0, fmt.Errorf("there is no collective %q", name)
+	return 0, fmt.Errorf("bench: unknown collective %q", name)
 }
 
-// layout is that of arrays without elements, which are still to be counted. Each block
-// is a chunk, and an array without blocks is one.
+// layout returns the buffer layout of c; the caller sets Elem and Count. Each per-rank block is one
+// chunk, and a buffer that is not divided into blocks is a single chunk.
 func (c Collective) layout(ranks, root int) schedule.Layout {
 	l := schedule.Layout{Collective: schedule.Collective(c), Ranks: ranks, Chunks: 1}
 	if l.Collective.Rooted() {
@@ -55,12 +56,15 @@ func (c Collective) layout(ranks, root int) schedule.Layout {
 	return l
 }
 
-// BusFactor is what the algorithm bandwidth of c is multiplied by to get the bus
-// bandwidth: how much of the array the busiest link carries at the least. Where ranks
-// have blocks, that is all but a rank's own. What begins or ends on one rank goes through
-// its link as a whole; so does a Scan, for which nccl-tests has no factor: all that a rank
-// gets depends on others. An AllReduce is a ReduceScatter and an AllGather. The factor is
-// NaN for a single rank, which has no link, and for a barrier, which has no array.
+// BusFactor returns busbw/algbw for c on P ranks, as defined in doc/PERFORMANCE.md of nccl-tests.
+// It is the minimum traffic on the busiest link relative to the message size:
+//
+//	AllReduce                                            2(P-1)/P
+//	ReduceScatter, AllGather, AllToAll, Gather, Scatter  (P-1)/P
+//	Broadcast, Reduce, Scan                              1
+//
+// nccl-tests has no Scan; its factor is 1 because a rank's entire result depends on other ranks.
+// BusFactor returns NaN for a single rank and for Barrier.
 func (c Collective) BusFactor(ranks int) float64 {
 	of := schedule.Collective(c)
 	others := float64(ranks-1) / float64(ranks)

@@ -24,7 +24,7 @@ func TestParseCollective(t *testing.T) {
 	assert.ErrorContains(t, err, `"frob"`)
 }
 
-// TestBusFactors holds those that nccl-tests documents, and that of a Scan.
+// TestBusFactors checks the factors documented by nccl-tests, and the factor of Scan.
 func TestBusFactors(t *testing.T) {
 	for name, want := range map[string]float64{
 		"allreduce": 1.5, "reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75, "gather": 0.75, "scatter": 0.75, "broadcast": 1, "reduce": 1, "scan": 1,
@@ -37,7 +37,8 @@ func TestBusFactors(t *testing.T) {
 	assert.True(t, math.IsNaN(Barrier.BusFactor(4)))
 }
 
-// TestNoInPlaceVariant: an AllToAll looks as in nccl-tests, and says in JSON why it is not checked in place.
+// TestNoInPlaceVariant checks that in-place AllToAll prints N/A, as in nccl-tests, and sets
+// separate_buffers in JSON.
 func TestNoInPlaceVariant(t *testing.T) {
 	c := fullConfig()
 	c.Collectives = []Collective{Collective(schedule.AllToAll), Collective(schedule.Gather)}
@@ -57,7 +58,7 @@ func TestNoInPlaceVariant(t *testing.T) {
 		require.Len(t, row, 13)
 		assert.Equal(t, want, strings.Join(append(row[:5:5], row[8], row[12]), " "))
 	}
-	assert.Equal(t, 1, strings.Count(string(formatTable(r, 0)), "no in-place form"))
+	assert.Equal(t, 1, strings.Count(string(formatTable(r, 0)), "no in-place variant"))
 
 	var text bytes.Buffer
 	require.NoError(t, WriteJSON(&text, r))

@@ -9,18 +9,18 @@ import (
 // column is one column of the table.
 type column struct {
 	name, unit string
-	group      string // what stands above it and its neighbours
-	width      int    // with the space before it
+	group      string // heading shared with adjacent columns
+	width      int    // including the leading space
 	cell       func(r *Result) string
 }
 
-// The groups of columns.
+// Column group headings.
 const (
 	outOfPlace = "out-of-place"
 	inPlace    = "in-place"
 )
 
-// columnsFor lists nccl-tests' columns, and behind them the percentiles of s.
+// columnsFor returns the nccl-tests columns followed by the percentiles that s requests.
 func columnsFor(s Setup) []column {
 	list := []column{
 		{name: "size", unit: "(B)", width: 13, cell: func(r *Result) string { return strconv.Itoa(r.Size) }},
@@ -55,15 +55,15 @@ func (p Measurement) wrongText() string {
 	return fmt.Sprint(*p.NWrong)
 }
 
-// optionalColumns are the columns that a narrow terminal can do without, the first to go first.
-// What is the same in all rows of a series is said above them instead.
+// optionalColumns lists the columns to drop on a narrow terminal, in order. If the operator column
+// is dropped, Row prints the type and operator above each series.
 var optionalColumns = []column{
 	{name: "root"}, {name: "count"}, {name: "algbw", group: outOfPlace}, {name: "algbw", group: inPlace},
 	{name: "redop"}, {name: "type"}, {name: "busbw", group: outOfPlace}, {name: "time", group: outOfPlace},
 }
 
-// fitColumns leaves out columns until the rest fits into width, if it can, and makes the first
-// as narrow as the largest size allows.
+// fitColumns shrinks the size column to fit largest, then drops optional columns until the table is
+// at most width characters wide.
 func fitColumns(list []column, width, largest int) []column {
 	if width == 0 || totalWidth(list) <= width {
 		return list
@@ -94,7 +94,7 @@ func without(list []column, x column) (rest []column) {
 	return rest
 }
 
-// hasColumn reports whether a column of that name is left.
+// hasColumn reports whether the table includes the named column.
 func (t *Table) hasColumn(name string) bool {
 	return slices.ContainsFunc(t.columns, func(c column) bool { return c.name == name })
 }

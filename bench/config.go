@@ -6,50 +6,49 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// fullIterationsUpTo is the size in bytes above which fewer iterations are
-// timed, so that a row moves about as many bytes as one of this size.
+// fullIterationsUpTo is the size in bytes above which iteration counts are scaled down, keeping the
+// total bytes per row roughly constant.
 const fullIterationsUpTo = 64 << 20
 
-// Config says what a run measures. It is the same on all ranks.
+// Config describes a benchmark run. It must be identical on all ranks, except for Device.
 type Config struct {
 	Collectives []Collective
 	Types       []reduce.Type
-	Ops         []reduce.Op // for each type, those that are defined for it
+	Ops         []reduce.Op // operators not defined for a type are skipped
 	Sizes       Sizes
-	// Root is the rank at which collectives that have one begin or end.
+	// Root is the root rank of rooted collectives.
 	Root int
-	// Iterations are timed and WarmUp are not, for each row and placement; unless
-	// Exact is set there are fewer of both above 64 MiB.
+	// Iterations and WarmUp are the numbers of timed and warm-up iterations per measurement. Both
+	// are scaled down above 64 MiB unless Exact is set.
 	Iterations, WarmUp int
 	Exact              bool
-	// Budget, if not 0, is about how long a row and placement may take: there are
-	// no more timed iterations than fit into it, and no more warm-up ones than fit
-	// into a quarter of it, but at least 3 of each. The peers' programs in
-	// bench/peers follow the same rule.
+	// Budget, if nonzero, is the approximate time limit for the timed iterations of one
+	// measurement. Warm-up gets an additional quarter of it. The budget never reduces either count
+	// below 3. The programs in bench/peers use the same rule.
 	Budget time.Duration
-	// Check compares every element of the result after each timed loop.
+	// Check validates every element of one extra call after each timed loop.
 	Check bool
 	Mode  Mode
-	// Memory is the kind of the buffers. Default: Registered.
+	// Memory selects how buffers are allocated. The default is Registered.
 	Memory MemoryKind
-	// Device is where the buffers lie instead, if it is not nil.
+	// Device, if non-nil, allocates the buffers in place of the host.
 	Device reduce.Device
-	// Rewrite has owners write their input before each timed iteration, which a barrier
-	// precedes, and read their result within it.
+	// Rewrite models an application that uses its buffers: each rank rewrites its input and enters
+	// a barrier before every iteration (untimed), and reads the result afterward (timed).
 	Rewrite bool
-	// Stages reports how the messages of in-place iterations spent their time, if the
-	// group measures it.
+	// Stages reports the time per pipeline stage of the in-place iterations. The group must collect
+	// statistics.
 	Stages bool
-	// Repeats is how often every row is measured again, with fewer iterations, after the
-	// last one: what package compare judges by.
+	// Repeats is the number of extra, shorter passes over all rows at the end of the run. They
+	// provide the samples for arbench compare.
 	Repeats int
-	// Percentiles are reported of each row's in-place iterations.
+	// Percentiles lists additional percentiles of the in-place iteration times to report.
 	Percentiles []Percentile
-	// Seed chooses the input data.
+	// Seed seeds the input data.
 	Seed uint64
 }
 
-// iterations is how many timed and untimed iterations p gets.
+// iterations returns the numbers of timed and warm-up iterations for p.
 func (c *Config) iterations(p *point) (timed, warmUp int) {
 	if c.Exact {
 		return c.Iterations, c.WarmUp
@@ -57,7 +56,7 @@ func (c *Config) iterations(p *point) (timed, warmUp int) {
 	return scaleIterations(c.Iterations, p.TotalLen(), 2), scaleIterations(c.WarmUp, p.TotalLen(), 1)
 }
 
-// scaleIterations reduces n for sizes above fullIterationsUpTo, but not below least.
+// scaleIterations reduces n for sizes above fullIterationsUpTo, but not below floor.
 func scaleIterations(n, size, floor int) int {
 	if size <= fullIterationsUpTo {
 		return n
@@ -65,8 +64,8 @@ func scaleIterations(n, size, floor int) int {
 	return max(min(n, floor), int(float64(n)*fullIterationsUpTo/float64(size)))
 }
 
-// Work is the work of the whole run on ranks ranks, timed or not: what a progress bar
-// counts to. Its unit is that of Watcher.Iteration.
+// Work returns the total work of a run on the given number of ranks, including warm-up, in the
+// units passed to [Reporter.Iteration]. It is intended for progress bars.
 func (c *Config) Work(ranks int) int {
 	n := 0
 	for _, p := range c.points(ranks) {
@@ -76,7 +75,7 @@ func (c *Config) Work(ranks int) int {
 	return n
 }
 
-// largest is the size in bytes of the largest array of the run.
+// largest returns the largest message size of the run in bytes.
 func (c *Config) largest(ranks int) int {
 	n := 0
 	for _, p := range c.points(ranks) {

@@ -9,29 +9,28 @@ import (
 	"github.com/klauspost/cpuid/v2"
 )
 
-// Device is what a rank runs on and has its buffers in, with nccl-tests' names.
+// Device describes the process and hardware of one rank. The JSON keys follow nccl-tests.
 type Device struct {
 	Rank int    `json:"rank"`
 	PID  int    `json:"pid"`
 	Host string `json:"hostname"`
-	// Number is that of the GPU, or -1 where buffers are in the host's memory.
+	// Number is the GPU index, or -1 if the buffers are in host memory.
 	Number int    `json:"device"`
-	PCI    string `json:"device_hex"`  // the GPU's address, if there is one
-	Info   string `json:"device_info"` // the processor's name and how many there are, or the GPU's name
+	PCI    string `json:"device_hex"`  // PCI address of the GPU, if any
+	Info   string `json:"device_info"` // GPU name, or CPU model and count
 }
 
-// HostDevice is the Device of a rank whose buffers are in the host's memory. Rank and Host
-// are left to the caller.
+// HostDevice returns the Device of a rank that uses host memory. The caller sets Rank and Host.
 func HostDevice() Device {
 	name := cpuid.CPU.BrandName
 	if name == "" {
 		name = runtime.GOARCH
 	}
-	return Device{PID: os.Getpid(), Number: -1, Info: fmt.Sprintf("%s, %s", name, plural(runtime.NumCPU(), "processor"))}
+	return Device{PID: os.Getpid(), Number: -1, Info: fmt.Sprintf("%s, %s", name, plural(runtime.NumCPU(), "CPU"))}
 }
 
-// Devices tells rank 0 of g what each rank runs on, by rank; every rank calls it with its own. The
-// others get nil.
+// Devices gathers every rank's Device on rank 0, indexed by rank. All ranks must call it; it
+// returns nil on the other ranks.
 func Devices(ctx context.Context, g Group, local Device) ([]Device, error) {
 	return gather(ctx, g, local)
 }

@@ -7,7 +7,6 @@ import (
 	"testing"
 )
 
-// TestDevices has each of three ranks tell rank 0 what it runs on.
 func TestDevices(t *testing.T) {
 	host := func(rank int) string { return strings.Repeat("x", 1000*rank) }
 	newFakeWorld(3).run(t, func(g Group) error {

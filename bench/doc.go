@@ -1,11 +1,12 @@
-// Package bench measures collectives: warm-up, timed loops out of place and in
-// place, a check of every element, percentiles, and algorithm and bus bandwidth
-// as nccl-tests defines them. [Run] measures on a [Group] and tells a [Watcher];
-// [Table], [WriteJSON], [WriteCSV] and [Plot] present a [Report].
+// Package bench benchmarks collectives in the manner of nccl-tests. For each message size it times
+// out-of-place and in-place calls, validates every element, and reports algorithm bandwidth, bus
+// bandwidth and latency percentiles.
 //
-// The time of a row is the mean over its iterations of the slowest rank. In
-// [Throughput] mode nothing separates the iterations, so that is the longest
-// rank's loop divided by the number of iterations; in [Latency] mode a barrier
-// precedes each iteration and the maximum over the ranks is taken one by one.
-// The ranks exchange their times through the group that is measured.
+// [Run] benchmarks a [Group] and passes each result to a [Reporter]. [Table], [WriteJSON],
+// [WriteCSV] and [Plot] format a [Report].
+//
+// The reported time is the mean iteration time of the slowest rank. In [Throughput] mode iterations
+// run back to back, and the time is the longest loop of any rank divided by the iteration count. In
+// [Latency] mode a barrier precedes each iteration, and the maximum across ranks is taken per
+// iteration. Ranks exchange their timings through the group under test.
 package bench

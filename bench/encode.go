@@ -24,12 +24,12 @@ var csvHeader = []string{
 	"min_us", "p50_us", "p95_us", "p99_us", "max_us",
 }
 
-// WriteCSV writes the rows of r under one line of column names, the percentiles that were
-// asked for last. Bandwidths are in 10^9 bytes per second; a cell without meaning is empty.
+// WriteCSV writes a header line and one line per result, with any extra percentiles in the last
+// columns. Bandwidths are in GB/s. Undefined values are empty.
 func WriteCSV(w io.Writer, r *Report) error {
 	c := csv.NewWriter(w)
 	header := slices.Clone(csvHeader)
-	var more []Percentile // that are not in the header already
+	var more []Percentile // not among the fixed columns
 	for _, p := range r.Config.Percentiles {
 		if name := string(p) + "_us"; !slices.Contains(header, name) {
 			header, more = append(header, name), append(more, p)

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// printer is the Watcher of rank 0. It prints what is the same each time.
+// printer is the Reporter of rank 0. It prints only deterministic fields.
 type printer struct{}
 
 func (printer) Begin(c bench.Collective) { fmt.Println("measuring", c) }
@@ -25,13 +25,13 @@ func (printer) Row(r bench.Result) {
 	fmt.Printf("%d bytes of %s, %s: %d wrong of %d\n", r.Size, r.Type, r.Op, r.InPlace.Wrong()+r.OutOfPlace.Wrong(), r.Checked)
 }
 
-// quiet is the Watcher of the other ranks.
+// quiet is the Reporter of the other ranks.
 type quiet struct{ printer }
 
 func (quiet) Begin(bench.Collective) {}
 func (quiet) Row(bench.Result)       {}
 
-// Two ranks in one process measure AllReduce.
+// This example benchmarks AllReduce on two ranks in one process.
 func Example() {
 	config := bench.Config{
 		Collectives: []bench.Collective{bench.Collective(schedule.AllReduce)}, Types: []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},

@@ -15,17 +15,17 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// fakeWorld is a group in memory: the last rank to arrive does everybody's work.
+// fakeWorld is an in-memory group. The last rank to enter a call computes all results.
 type fakeWorld struct {
 	mu         sync.Mutex
 	arrived    *sync.Cond
 	ranks      int
-	waiting    []allreduce.Request // by rank, of the running call
+	waiting    []allreduce.Request // the current call, by rank
 	count      int
 	round      int
 	err        error
-	skipWrites bool // calls leave Dst as it is
-	// corrupt may change what a call left in a rank's Dst.
+	skipWrites bool // leave Dst unchanged
+	// corrupt, if set, runs after each call and may modify a rank's buffers.
 	corrupt func(round, rank int, r allreduce.Request)
 }
 
@@ -35,7 +35,7 @@ func newFakeWorld(ranks int) *fakeWorld {
 	return w
 }
 
-// run calls f as every rank.
+// run calls f concurrently on every rank.
 func (w *fakeWorld) run(t *testing.T, f func(g Group) error) {
 	t.Helper()
 	errs := make([]error, w.ranks)
@@ -87,7 +87,7 @@ type fakePersistent struct {
 func (f fakePersistent) Run(ctx context.Context) error { return f.g.Do(ctx, f.r) }
 func (f fakePersistent) Close() error                  { return nil }
 
-// perform carries out the call that all ranks wait in.
+// perform executes the current call once all ranks have entered it.
 func (w *fakeWorld) perform() error {
 	if w.waiting[0].Collective == 0 { // a barrier
 		return nil
@@ -100,7 +100,8 @@ func (w *fakeWorld) perform() error {
 		}
 	}
 	for rank, r := range w.waiting {
-		if !w.skipWrites || r.Type == reduce.Int64 || r.Type == reduce.Float64 { // those two carry findings and times
+		// Int64 and Float64 calls carry the benchmark's own counts and timings.
+		if !w.skipWrites || r.Type == reduce.Int64 || r.Type == reduce.Float64 {
 			copy(r.Dst.Bytes(), results[rank])
 		}
 		if w.corrupt != nil {
@@ -110,7 +111,7 @@ func (w *fakeWorld) perform() error {
 	return nil
 }
 
-// layout is that of the running call. One rank at least has both buffers: the root.
+// layout derives the layout of the current call from the root, which has both buffers.
 func (w *fakeWorld) layout() schedule.Layout {
 	r := w.waiting[w.waiting[0].Root]
 	l := Collective(r.Collective).layout(w.ranks, r.Root)
@@ -122,7 +123,7 @@ func (w *fakeWorld) layout() schedule.Layout {
 	return l
 }
 
-// result is what the running call gives a rank, by the definition of the collective.
+// result computes rank's output for the current call from the definition of the collective.
 func (w *fakeWorld) result(rank int) ([]byte, error) {
 	l, r := w.layout(), w.waiting[rank]
 	result := make([]byte, l.ResultLen(rank))
@@ -148,5 +149,5 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 	return result, nil
 }
 
-// fakeStages is what every rank says between two calls.
+// fakeStages is the value that Stats returns on every rank.
 var fakeStages = allreduce.Stats{Busy: 40e3, Overlapped: 10e3}

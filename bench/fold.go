@@ -2,8 +2,8 @@ package bench
 
 import "strings"
 
-// WrapLine breaks a line between words, so that no part is longer than width columns unless a
-// word is; further lines begin with indent. Width 0 leaves the line as it is.
+// WrapLine wraps line at spaces to at most width columns and prefixes continuation lines with
+// indent. Long words are not split. A width of 0 disables wrapping.
 func WrapLine(line, indent string, width int) string {
 	var b strings.Builder
 	at := 0

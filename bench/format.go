@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// format writes the one element in b for people, with its bits.
+// format returns the value and raw bytes of the single element in b.
 func (p pattern) format(b []byte) string {
 	var value any
 	switch p.typ {
@@ -30,7 +30,7 @@ func (p pattern) format(b []byte) string {
 	return fmt.Sprintf("%v (bytes %x)", value, b)
 }
 
-// decodeInteger is the one integer in b.
+// decodeInteger returns the single element in b as an int64 or uint64.
 func (p pattern) decodeInteger(b []byte) any {
 	var value uint64
 	switch len(b) {

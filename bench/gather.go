@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// gather tells rank 0 of g what each rank has to say, by rank, as JSON; every rank calls it with its own.
-// The others get nil: of many ranks, all would read what all say.
+// gather collects one JSON-encodable value per rank on rank 0. All ranks must call it. The other
+// ranks skip decoding, which is expensive in large jobs, and return nil.
 func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	text, err := json.Marshal(local)
 	if err != nil {
@@ -22,7 +22,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	m := mem.Of(longest)
 	err = g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Max, Dst: m, Src: m})
 	if err != nil {
-		return nil, fmt.Errorf("ask all ranks for %T: %w", local, err)
+		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
 	}
 	size := int(longest[0])
 	texts := make([]byte, g.Size()*size)
@@ -32,7 +32,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	}
 	err = g.Do(ctx, allreduce.Request{Collective: schedule.AllGather, Type: reduce.Uint8, Dst: mem.Of(texts), Src: mem.Of(own)})
 	if err != nil {
-		return nil, fmt.Errorf("ask all ranks for %T: %w", local, err)
+		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
 	}
 	if g.Rank() != 0 {
 		return nil, nil
@@ -40,7 +40,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 	all := make([]T, g.Size())
 	for rank := range all {
 		if err := json.Unmarshal(texts[rank*size:][:size], &all[rank]); err != nil {
-			return nil, fmt.Errorf("read %T of rank %d: %w", local, rank, err)
+			return nil, fmt.Errorf("bench: decode %T from rank %d: %w", local, rank, err)
 		}
 	}
 	return all, nil

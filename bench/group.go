@@ -8,38 +8,37 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// Group is what a run needs of a group of ranks. [Over] makes one from an
-// allreduce.Group.
+// Group is the subset of [allreduce.Group] that the benchmark uses. See [FromGroup].
 type Group interface {
 	Rank() int
 	Size() int
 	Do(ctx context.Context, r allreduce.Request) error
-	// Prepare checks r once, for many runs.
+	// Prepare creates a persistent request.
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
-	// Algorithm names what the group runs r with.
+	// Algorithm returns the name of the algorithm selected for r.
 	Algorithm(r allreduce.Request) string
-	// Stats says how messages spent their time since the last call.
+	// Stats returns the pipeline statistics accumulated since the previous call.
 	Stats() allreduce.Stats
-	// Alloc returns n bytes of the memory that is best for collectives.
+	// Alloc allocates n bytes of registered memory.
 	Alloc(n int) (Buffer, error)
-	// Register prepares other memory for collectives, until the Closer is closed.
+	// Register registers m for collectives until the returned Closer is closed.
 	Register(m mem.Memory) (io.Closer, error)
 }
 
-// Buffer is memory that somebody has to give back.
+// Buffer is allocated memory. Close frees it.
 type Buffer interface {
 	Memory() mem.Memory
 	io.Closer
 }
 
-// Persistent is a collective that was prepared.
+// Persistent is a prepared collective that can run repeatedly.
 type Persistent interface {
 	Run(ctx context.Context) error
 	io.Closer
 }
 
-// FromGroup lets a run measure g.
+// FromGroup adapts g to the [Group] interface. The caller retains ownership of g.
 func FromGroup(g *allreduce.Group) Group { return groupAdapter{g} }
 
 type groupAdapter struct{ *allreduce.Group }
@@ -53,7 +52,7 @@ func (m groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return 
 func (m groupAdapter) Algorithm(r allreduce.Request) string {
 	c, err := m.Group.Explain(r)
 	if err != nil {
-		return "-" // the call itself will say why
+		return "-" // running the request reports the error
 	}
 	return c.Algorithm
 }

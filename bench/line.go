@@ -7,19 +7,19 @@ import (
 	"gonum.org/v1/plot/plotter"
 )
 
-// line is one curve: the points at which bus bandwidth has a meaning.
+// line is one curve of bus bandwidth against message size.
 type line struct {
 	collective, typ, op, placement string
 	points                         plotter.XYs
 }
 
-// linesOf groups results into lines, in their order.
+// linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
 func linesOf(results []Result) []line {
 	var lines []line
 	at := map[[4]string]int{}
 	for _, r := range results {
 		if r.Size == 0 {
-			continue // has no place on a logarithmic axis
+			continue // cannot be shown on a logarithmic axis
 		}
 		for _, half := range []struct {
 			name string
@@ -44,7 +44,7 @@ func (l line) collectiveName() string { return l.collective }
 func (l line) typeName() string       { return l.typ }
 func (l line) opName() string         { return l.op }
 
-// name is what tells l from the other lines.
+// name returns the legend entry of l, omitting attributes that all lines share.
 func (l line) name(lines []line) string {
 	var parts []string
 	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
@@ -55,7 +55,7 @@ func (l line) name(lines []line) string {
 	return strings.Join(append(parts, l.placement), " ")
 }
 
-// distinct lists the values of part among lines, each once, in their order.
+// distinct returns the distinct values of part among lines, in order of first appearance.
 func distinct(lines []line, part func(line) string) []string {
 	var all []string
 	seen := map[string]bool{}
@@ -68,8 +68,7 @@ func distinct(lines []line, part func(line) string) []string {
 	return all
 }
 
-// extent is the range of the axes: sizes from the smallest to the largest,
-// bandwidths up to a little above the highest.
+// extent returns the axis ranges, leaving headroom above the highest bandwidth.
 func extent(lines []line) (xMin, xMax, yMax float64) {
 	xMin, xMax = math.Inf(1), math.Inf(-1)
 	for _, l := range lines {

@@ -11,32 +11,30 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// loop times one collective, again and again.
+// loop times repeated calls of one collective.
 type loop struct {
 	group   Group
 	mode    Mode
 	do      func(context.Context) error
-	cleanup func() error // of what do needs; nil: nothing
-	// budget limits the iterations, and stages are measured; see Config.
+	cleanup func() error // releases the resources of do; may be nil
+	// See Config.Budget and Config.Stages.
 	budget time.Duration
 	stages bool
-	tick   func() // called for each iteration, and for each that was left out
-	// before is called before each iteration and not timed; after is part of what
-	// is timed. Either may be nil.
+	tick   func() // called once per iteration, even if the budget skips it
+	// before and after, if non-nil, run around each iteration. Only after is timed.
 	before, after func()
 }
 
-// timing is the outcome of a loop, in microseconds, the same on all ranks.
+// timing is the result of a loop, in microseconds. The times are identical on all ranks.
 type timing struct {
-	mean  float64   // over iterations, of the slowest rank
-	times []float64 // by iteration, of the slowest rank; in Throughput mode the ranks' mean
-	cpu   float64   // processor time per iteration, of all ranks together, waiting included
-	// stages are per iteration and rank; nil where nobody asked.
+	mean  float64   // mean iteration time of the slowest rank
+	times []float64 // per iteration: maximum across ranks, or mean in Throughput mode
+	cpu   float64   // CPU time per iteration, summed over ranks, including spin-waiting
+	// stages holds means per iteration and rank, or nil if not requested.
 	stages *Pipeline
 }
 
-// run does warmUp untimed and n timed iterations, or as many as the budget has
-// room for.
+// run performs warmUp untimed and n timed iterations, or fewer if the budget requires it.
 func (l *loop) run(ctx context.Context, warmUp, n int) (timing, error) {
 	if l.budget > 0 {
 		return l.runWithBudget(ctx, warmUp, n)
@@ -50,7 +48,6 @@ func (l *loop) run(ctx context.Context, warmUp, n int) (timing, error) {
 	return l.measure(ctx, n)
 }
 
-// close ends what do needs.
 func (l *loop) close() error {
 	if l.cleanup == nil {
 		return nil
@@ -58,7 +55,7 @@ func (l *loop) close() error {
 	return l.cleanup()
 }
 
-// measure does n timed iterations.
+// measure runs n timed iterations and combines the timings of all ranks.
 func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	if err := l.group.Barrier(ctx); err != nil {
 		return timing{}, err
@@ -92,8 +89,8 @@ func (l *loop) measure(ctx context.Context, n int) (timing, error) {
 	return t, err
 }
 
-// cpuTime is what this process has used so far, in microseconds. Ranks that
-// are goroutines of one process count it once each.
+// cpuTime returns the CPU time of this process in microseconds. Ranks that share a process each see
+// the total.
 func cpuTime() float64 {
 	var u syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
@@ -102,15 +99,15 @@ func cpuTime() float64 {
 	return float64(u.Utime.Nano()+u.Stime.Nano()) / 1e3
 }
 
-// timeIterations fills times with this rank's iterations and returns the time of all.
+// timeIterations stores the duration of each local iteration in times and returns their sum.
 func (l *loop) timeIterations(ctx context.Context, times []float64) (total float64, err error) {
-	clock := time.Now() // time.Since reads one clock, and time.Now two
+	clock := time.Now() // time.Since reads only the monotonic clock, so it is cheaper
 	begin := time.Since(clock)
 	for i := range times {
 		if l.before != nil {
 			l.before()
 		}
-		if l.before != nil || l.mode == Latency { // nobody waits for another's preparations
+		if l.before != nil || l.mode == Latency { // keep other ranks' setup out of the timing
 			if err := l.group.Barrier(ctx); err != nil {
 				return 0, err
 			}
@@ -131,9 +128,9 @@ func (l *loop) timeIterations(ctx context.Context, times []float64) (total float
 	return total, nil
 }
 
-// reduceTimes takes the maximum over the ranks, of each iteration and of the total. Where
-// no barrier separates the iterations, the ranks are not in the same one at a time: a
-// maximum over them would be longer than any took, so it is their mean that counts.
+// reduceTimes combines timings across ranks. Latency mode takes the maximum of each iteration. In
+// Throughput mode ranks drift apart and per-iteration maxima would overstate the time, so it takes
+// the mean of each iteration and the maximum of the totals.
 func (l *loop) reduceTimes(ctx context.Context, times []float64, total float64) (timing, error) {
 	over := func(op reduce.Op, values []float64) error {
 		m := mem.Of(values)

@@ -8,28 +8,28 @@ import (
 	"strings"
 )
 
-// NetworkCounter says by how much a counter of trouble on a host's network has moved. It counts
-// the traffic of all programs.
+// NetworkCounter is the increase of a network error or congestion counter during a run. The
+// counters are system-wide and include the traffic of other processes.
 type NetworkCounter struct {
 	Host      string `json:"host"`
-	Device    string `json:"device"`    // the port of an RDMA device, as in "mlx5_0:1"; or "TCP"
-	Interface string `json:"interface"` // the network device that belongs to Device, if one does
-	Name      string `json:"counter"`   // as the system calls it
-	Meaning   string `json:"meaning"`   // what it counts, in the plural
+	Device    string `json:"device"`    // RDMA port, such as "mlx5_0:1", or "TCP"
+	Interface string `json:"interface"` // network interface of Device, if any
+	Name      string `json:"counter"`   // name used by the kernel or driver
+	Meaning   string `json:"meaning"`   // description, such as "retransmissions"
 	Count     uint64 `json:"count"`
 }
 
-// GatherNetwork returns on rank 0 the counters that all ranks of g have seen, each on its own host. All
-// ranks call it; the others get none. A counter that several ranks of a host have read is in the result once.
+// GatherNetwork gathers every rank's counters on rank 0 and merges duplicates from the same host.
+// All ranks must call it; it returns nil on the other ranks.
 func GatherNetwork(ctx context.Context, g Group, local []NetworkCounter) ([]NetworkCounter, error) {
 	lists, err := gather(ctx, g, local)
 	return merge(lists), err
 }
 
-// merge joins the lists of all ranks. Two ranks of a host read a counter at different moments: the
-// larger number counts.
+// merge combines the lists of all ranks. Ranks on one host read a counter at different times, so it
+// keeps the largest value.
 func merge(lists [][]NetworkCounter) (all []NetworkCounter) {
-	index := map[NetworkCounter]int{} // by all but the count
+	index := map[NetworkCounter]int{} // keys have a zero Count
 	for _, c := range slices.Concat(lists...) {
 		key := c
 		key.Count = 0
@@ -43,13 +43,12 @@ func merge(lists [][]NetworkCounter) (all []NetworkCounter) {
 	return all
 }
 
-// Network prints the counters that moved during a run, a line for each name, and nothing when there
-// are none.
+// Network prints one line per counter name. It prints nothing if counters is empty.
 func (t *Table) Network(counters []NetworkCounter) {
 	if len(counters) == 0 {
 		return
 	}
-	t.comment("Trouble on the network meanwhile, in the traffic of all programs:")
+	t.comment("Network error counters that increased during the run (system-wide):")
 	var names []string
 	byName := map[string][]NetworkCounter{}
 	for _, c := range counters {
@@ -63,7 +62,7 @@ func (t *Table) Network(counters []NetworkCounter) {
 	}
 }
 
-// formatTopCounters names the places where a counter moved most.
+// formatTopCounters lists the devices with the largest counts.
 func formatTopCounters(counters []NetworkCounter) string {
 	const limit = 3
 	slices.SortStableFunc(counters, func(a, b NetworkCounter) int { return cmp.Compare(b.Count, a.Count) })
@@ -76,7 +75,7 @@ func formatTopCounters(counters []NetworkCounter) string {
 		list = append(list, entry)
 	}
 	if more := len(counters) - limit; more > 0 {
-		list = append(list, fmt.Sprintf("fewer on %d more", more))
+		list = append(list, fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(list, ", ")
 }

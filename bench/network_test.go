@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestGatherNetwork has two ranks of one host and one of another tell what they have counted.
+// TestGatherNetwork checks that counters from ranks on the same host are merged.
 func TestGatherNetwork(t *testing.T) {
 	counted := func(host string, n uint64) NetworkCounter {
 		return NetworkCounter{Host: host, Device: "rxe0:1", Name: "seq", Meaning: "packets out of sequence", Count: n}
@@ -38,8 +38,8 @@ func TestNetworkSummary(t *testing.T) {
 		{"c", "rxe0:1", "eth0", "seq", "packets out of sequence", 1},
 		{"d", "rxe0:1", "eth0", "seq", "packets out of sequence", 1},
 	})
-	assert.Equal(t, `# Trouble on the network meanwhile, in the traffic of all programs:
-#   packets out of sequence (seq): 9 on b rxe0:1 (eth0), 2 on a rxe0:1 (eth0), 1 on c rxe0:1 (eth0), fewer on 1 more
+	assert.Equal(t, `# Network error counters that increased during the run (system-wide):
+#   packets out of sequence (seq): 9 on b rxe0:1 (eth0), 2 on a rxe0:1 (eth0), 1 on c rxe0:1 (eth0), and 1 more
 #   retransmissions (lost): 1 on b TCP
 `, out.String())
 }

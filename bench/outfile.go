@@ -9,18 +9,18 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// OutFile is a result file that is prepared before a run and filled after it, so
-// that a path that cannot be written fails early. A regular file appears under
-// its name only when it is complete, and a run that is killed leaves nothing.
+// OutFile is an output file that is checked before a run and written after it, so that an
+// unwritable path fails early. Regular files are replaced atomically; an interrupted run leaves no
+// partial file.
 type OutFile struct {
 	path   string
-	stream *os.File // a device or a pipe, open; nil for a regular file
+	stream *os.File // open device or pipe; nil for a regular file
 }
 
-// CreateOutFile prepares to write path.
+// CreateOutFile checks that path is writable. The caller must call Finish or Close.
 func CreateOutFile(path string) (*OutFile, error) {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target // a link stays one
+		path = target // replace the target, not the symlink
 	}
 	stream, err := prepare(path)
 	if err != nil {
@@ -29,32 +29,31 @@ func CreateOutFile(path string) (*OutFile, error) {
 	return &OutFile{path: path, stream: stream}, nil
 }
 
-// prepare opens path if it is a device or a pipe, and otherwise tries whether a
-// file could be put there.
+// prepare opens path if it is a device or pipe. Otherwise it checks that the file can be created
+// and returns nil.
 func prepare(path string) (*os.File, error) {
 	info, err := os.Stat(path)
 	switch {
 	case err == nil && info.IsDir():
-		return nil, fmt.Errorf("it is a directory")
+		return nil, fmt.Errorf("is a directory")
 	case err == nil && !info.Mode().IsRegular():
 		return os.OpenFile(path, os.O_WRONLY, 0)
 	}
 	trial, err := newPending(path)
 	if dir := filepath.Dir(path); os.IsNotExist(err) {
-		return nil, fmt.Errorf("there is no directory %s", dir)
+		return nil, fmt.Errorf("directory %s does not exist", dir)
 	} else if err != nil {
 		return nil, err
 	}
 	return nil, trial.Cleanup()
 }
 
-// newPending makes the file that Finish fills and then renames to path.
+// newPending creates the temporary file that Finish renames to path.
 func newPending(path string) (*renameio.PendingFile, error) {
 	return renameio.NewPendingFile(path, renameio.WithPermissions(0o644), renameio.WithExistingPermissions())
 }
 
-// Finish lets write fill the file and puts it in place. The error names the
-// file, for instance when the disk is full.
+// Finish calls write to produce the contents and commits the file. Errors include the path.
 func (o *OutFile) Finish(write func(io.Writer) error) error {
 	if err := o.finish(write); err != nil {
 		return fmt.Errorf("cannot write %s: %w", o.path, err)
@@ -74,14 +73,14 @@ func (o *OutFile) finish(write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	defer pending.Cleanup() // does nothing once the file is in place
+	defer pending.Cleanup() // no-op after the rename
 	if err := write(pending); err != nil {
 		return err
 	}
 	return pending.CloseAtomicallyReplace()
 }
 
-// Close gives up a file that was not finished.
+// Close discards a file for which Finish was not called.
 func (o *OutFile) Close() error {
 	if o.stream == nil {
 		return nil

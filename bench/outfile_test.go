@@ -22,7 +22,7 @@ func TestOutFileAppearsWhenFinished(t *testing.T) {
 	out, err := CreateOutFile(path)
 	require.NoError(t, err)
 	if left, _ := os.ReadDir(filepath.Dir(path)); len(left) != 0 {
-		t.Errorf("there is something before the file is complete: %v", left)
+		t.Errorf("directory is not empty before Finish: %v", left)
 	}
 	require.NoError(t, out.Finish(hello))
 	if got, err := os.ReadFile(path); string(got) != "hello\n" {
@@ -57,5 +57,5 @@ func TestOutFileFullDisk(t *testing.T) {
 	}
 	out, err := CreateOutFile("/dev/full")
 	require.NoError(t, err)
-	assert.ErrorContains(t, out.Finish(hello), "/dev/full", "a full disk went unnoticed")
+	assert.ErrorContains(t, out.Finish(hello), "/dev/full", "want an error for a full disk")
 }

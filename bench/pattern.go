@@ -8,26 +8,25 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// period is the number of elements after which the input data repeats. It is
-// prime, so pieces of a round number of elements that end up in each other's
-// place do not go unnoticed, and small enough to compute a period of the result
-// in a moment on every rank.
+// period is the number of elements after which the input repeats. It is prime so that swapped
+// chunks are detected, and small enough for every rank to compute one period of the expected result
+// quickly.
 const period = 262139
 
-// pattern makes the input data of one collective call. Every rank can compute
-// every other rank's input, and so the result, without talking to anyone.
+// pattern generates the input of one collective call. It is deterministic, so each rank can compute
+// all inputs and the expected result locally.
 //
-// Floating-point input is chosen such that every partial result is exact in any
-// order of operations: sums of up to 256 ranks and products of any number are,
-// in every type. Integers use all their bits and wrap.
+// Floating-point values are chosen so that partial results are exact in any order and in every
+// type: for sums of up to 256 ranks, and for products of any number. Integers use their full range
+// and wrap around.
 type pattern struct {
 	typ   reduce.Type
-	op    reduce.Op // the zero Op where elements are only moved
+	op    reduce.Op // zero for collectives that do not reduce
 	ranks int
 	seed  uint64
 }
 
-// fill writes rank's elements from index first on.
+// fill writes rank's input to dst, starting at element first.
 func (p pattern) fill(dst []byte, rank, first int) {
 	switch p.typ {
 	case reduce.F16:
@@ -47,7 +46,7 @@ func (p pattern) fill(dst []byte, rank, first int) {
 	}
 }
 
-// fillIntegers is fill for all other types: signed or not, the bits are random.
+// fillIntegers implements fill for integer and boolean types.
 func (p pattern) fillIntegers(dst []byte, rank, first int) {
 	switch p.typ.Size() {
 	case 1:
@@ -66,7 +65,7 @@ func fillWords[T uint8 | uint16 | uint32 | uint64](p pattern, dst []T, rank, fir
 	if p.typ == reduce.Bool {
 		mask = 1
 	}
-	if p.op.Base() == reduce.Prod { // which would soon be 0
+	if p.op.Base() == reduce.Prod { // even factors would soon make the product 0
 		odd = 1
 	}
 	for i := range dst {
@@ -74,14 +73,14 @@ func fillWords[T uint8 | uint16 | uint32 | uint64](p pattern, dst []T, rank, fir
 	}
 }
 
-// bias makes most bits of random words 1, or 0.
+// bias skews the bits of random words toward 1 or 0.
 type bias struct {
-	extraWords int // further words for each
+	extraWords int // number of additional random words to OR or AND in
 	ones       bool
 }
 
-// bias is what operators need that of many ranks' random bits would make the same result
-// whether one is missing or not.
+// bias returns the bias for p's operator. With unbiased bits, AND and OR over many ranks saturate,
+// and a missing input would go undetected.
 func (p pattern) bias() bias {
 	b := bias{extraWords: bits.Len(uint(p.ranks)) - 1}
 	isBool := p.typ == reduce.Bool
@@ -136,16 +135,15 @@ func fillFloats[T any](p pattern, dst []T, rank, first int, from func(float64) T
 	}
 }
 
-// integer is a whole number so small that the type holds the sum of all ranks'
-// numbers exactly. Minimum and maximum need no such care, yet do no worse.
+// integer returns an integer small enough that the sum over all ranks is exactly representable. It
+// is also used for min and max.
 func (p pattern) integer(rank, i int) float64 {
 	largest := max(1, exactIntegers(p.typ)/p.ranks)
 	span := uint64(2*largest + 1)
 	return float64(p.bits(rank, i)>>16%span) - float64(largest)
 }
 
-// exactIntegers is the size up to which t holds every integer; for wide types a
-// number that is large enough.
+// exactIntegers returns a bound up to which t represents every integer exactly.
 func exactIntegers(t reduce.Type) int {
 	switch t {
 	case reduce.BF16:
@@ -158,9 +156,8 @@ func exactIntegers(t reduce.Type) int {
 	return 1 << 50
 }
 
-// power is 1, 2 or 1/2 with either sign. At each index at most eight ranks, a
-// different eight from index to index, hold another magnitude than 1, so that
-// every product lies between 2^-8 and 2^8.
+// power returns ±1, ±2 or ±1/2. At each index at most eight ranks, which vary with the index, have
+// a magnitude other than 1, so every product has a magnitude between 2^-8 and 2^8.
 func (p pattern) power(rank, i int) float64 {
 	h := p.bits(rank, i)
 	exponent := 0
@@ -170,7 +167,7 @@ func (p pattern) power(rank, i int) float64 {
 	return math.Ldexp(1-float64(h>>21&1)*2, exponent)
 }
 
-// bits are 64 random bits for rank's element i.
+// bits returns 64 pseudorandom bits for element i of rank.
 func (p pattern) bits(rank, i int) uint64 {
 	return mix(mix(p.seed+uint64(rank)*0x9e3779b97f4a7c15) ^ uint64(i))
 }

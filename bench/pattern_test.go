@@ -31,7 +31,7 @@ func pairs(do func(typ reduce.Type, op reduce.Op)) {
 	}
 }
 
-// values reads n elements of type t as exact numbers.
+// values decodes the elements of type t in b as exact rationals.
 func values(t reduce.Type, b []byte) []*big.Rat {
 	var out []*big.Rat
 	for i := 0; i < len(b); i += t.Size() {
@@ -104,7 +104,7 @@ func bruteForce(t reduce.Type, op reduce.Op, in []*big.Rat) *big.Rat {
 	return wrapped(t, out.Num())
 }
 
-// wrapped takes an integer to t's range.
+// wrapped wraps n around to the range of t.
 func wrapped(t reduce.Type, n *big.Int) *big.Rat {
 	bits := 8 * t.Size()
 	modulus := new(big.Int).Lsh(big.NewInt(1), uint(bits))
@@ -115,7 +115,7 @@ func wrapped(t reduce.Type, n *big.Int) *big.Rat {
 	return new(big.Rat).SetInt(n)
 }
 
-// rounded is the number of type t that is nearest to v.
+// rounded returns the value of type t nearest to v.
 func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 	f32, _ := v.Float32()
 	f64, _ := v.Float64()
@@ -130,7 +130,7 @@ func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 	return new(big.Rat).SetFloat64(f64)
 }
 
-// TestExpected compares what the checker expects with exact arithmetic.
+// TestExpected compares the checker's reference with exact arithmetic.
 func TestExpected(t *testing.T) {
 	const n = 97
 	pairs(func(typ reduce.Type, op reduce.Op) {
@@ -161,8 +161,8 @@ func TestExpected(t *testing.T) {
 	})
 }
 
-// TestExactInAnyOrder sums and multiplies 64 ranks' inputs forwards, backwards
-// and in pairs: the bits must not differ.
+// TestExactInAnyOrder checks that reducing 64 inputs forward, backward and pairwise gives identical
+// bits.
 func TestExactInAnyOrder(t *testing.T) {
 	const n, ranks = 500, 64
 	pairs(func(typ reduce.Type, op reduce.Op) {
@@ -189,7 +189,7 @@ func TestExactInAnyOrder(t *testing.T) {
 	})
 }
 
-// TestEveryInputAffectsResult: a result that lacks the contribution of one of 16 ranks is another.
+// TestEveryInputAffectsResult checks that omitting one of 16 inputs changes the result.
 func TestEveryInputAffectsResult(t *testing.T) {
 	const n, ranks = 1000, 16
 	pairs(func(typ reduce.Type, op reduce.Op) {
@@ -207,7 +207,7 @@ func TestEveryInputAffectsResult(t *testing.T) {
 	})
 }
 
-// TestPatternVaries makes sure that ranks, seeds and positions differ.
+// TestPatternVaries checks that inputs differ between ranks and seeds.
 func TestPatternVaries(t *testing.T) {
 	pairs(func(typ reduce.Type, op reduce.Op) {
 		seen := map[string]string{}

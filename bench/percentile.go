@@ -9,15 +9,15 @@ import (
 	"gonum.org/v1/gonum/stat"
 )
 
-// Percentile names a time among those of all iterations: "p99.9" is the smallest that at
-// least 99.9 percent of them do not exceed; "min" and "max" are the ends.
+// Percentile names a nearest-rank percentile of the iteration times, such as "p99.9", "min" or
+// "max".
 type Percentile string
 
-// DefaultPercentiles are those that most people ask for.
+// DefaultPercentiles returns p50, p95, p99 and max.
 func DefaultPercentiles() []Percentile { return []Percentile{"p50", "p95", "p99", "max"} }
 
-// ParsePercentiles reads names separated by commas; 99.9 stands for p99.9, and all for
-// DefaultPercentiles.
+// ParsePercentiles parses a comma-separated list of percentiles. The "p" prefix is optional, and
+// "all" selects [DefaultPercentiles].
 func ParsePercentiles(text string) (list []Percentile, err error) {
 	if text == "all" {
 		return DefaultPercentiles(), nil
@@ -28,7 +28,7 @@ func ParsePercentiles(text string) (list []Percentile, err error) {
 			p = "p" + p
 		}
 		if fraction, err := p.fraction(); err != nil || !(fraction >= 0 && fraction <= 1) {
-			return nil, fmt.Errorf("%q is no percentile; give min, max, or p and a number up to 100, as in p50,p99.9,max", word)
+			return nil, fmt.Errorf("invalid percentile %q: want min, max or p0 to p100, as in p50,p99.9,max", word)
 		}
 		if !slices.Contains(list, p) {
 			list = append(list, p)
@@ -37,7 +37,7 @@ func ParsePercentiles(text string) (list []Percentile, err error) {
 	return list, nil
 }
 
-// fraction is the part of the iterations that p covers, from 0 to 1.
+// fraction returns p as a quantile between 0 and 1.
 func (p Percentile) fraction() (float64, error) {
 	switch p {
 	case "min":
@@ -49,10 +49,10 @@ func (p Percentile) fraction() (float64, error) {
 	if !ok {
 		return 0, strconv.ErrSyntax
 	}
-	return strconv.ParseFloat(number+"e-2", 64) // exactly, where a division would round
+	return strconv.ParseFloat(number+"e-2", 64) // dividing by 100 would round twice
 }
 
-// percentilesOf finds each of list in times; no times give zeros.
+// percentilesOf returns the listed percentiles of times. The map is empty if times is.
 func percentilesOf(times []float64, list []Percentile) map[Percentile]float64 {
 	if len(list) == 0 {
 		return nil

@@ -22,7 +22,7 @@ func TestPercentiles(t *testing.T) {
 	}
 	for _, text := range []string{"", "p", "p101", "p-1", "-1", "median", "pNaN", "50,,99", "pp50"} {
 		if list, err := ParsePercentiles(text); err == nil {
-			t.Errorf("%q gives %v", text, list)
+			t.Errorf("ParsePercentiles(%q) = %v, want an error", text, list)
 		}
 	}
 }

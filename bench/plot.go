@@ -21,17 +21,17 @@ const (
 	plotMargin = vg.Length(14) // points
 )
 
-// PlotFormat is the picture format that a file name asks for: "svg" or "png".
+// PlotFormat returns the image format for the extension of path: "svg" or "png".
 func PlotFormat(path string) (string, error) {
 	switch ext := strings.ToLower(filepath.Ext(path)); ext {
 	case ".svg", ".png":
 		return ext[1:], nil
 	}
-	return "", fmt.Errorf("%q does not say which kind of picture; name a file that ends in .svg or .png", path)
+	return "", fmt.Errorf("unsupported file extension in %q: want .svg or .png", path)
 }
 
-// Plot draws the bus bandwidth of r's results over the size, as "svg" or "png":
-// one line for each collective, type, operator and placement.
+// Plot plots bus bandwidth against message size in format "svg" or "png". Each combination of
+// collective, type and operator gets an out-of-place and an in-place curve.
 func Plot(w io.Writer, r *Report, format string) error {
 	lines := linesOf(r.Results)
 	p := newPlot(r, lines)
@@ -51,7 +51,7 @@ func writeImage(w io.Writer, p *plot.Plot, height vg.Length, format string) erro
 		return fmt.Errorf("plot: %w", err)
 	}
 	p.Draw(draw.Crop(draw.New(image), plotMargin, -1.5*plotMargin, plotMargin, -plotMargin))
-	var buf bytes.Buffer // the drawing libraries lose some errors of a writer
+	var buf bytes.Buffer // the plotting libraries drop some write errors
 	if _, err := image.WriteTo(&buf); err != nil {
 		return fmt.Errorf("plot: %w", err)
 	}
@@ -78,8 +78,8 @@ func newPlot(r *Report, lines []line) *plot.Plot {
 	return p
 }
 
-// titles says in two lines what a picture of lines shows; what all lines share
-// is said here and not in the legend.
+// titles returns the title and subtitle. Attributes common to all lines appear here instead of in
+// the legend.
 func titles(r *Report, lines []line) (title, subtitle string) {
 	c := r.Config
 	var shared []string
@@ -91,13 +91,13 @@ func titles(r *Report, lines []line) (title, subtitle string) {
 	title = strings.Join(append(shared, plural(c.Ranks, "rank")+" over "+c.Transport), ", ")
 	algorithm := "algorithm " + c.Algorithm
 	if ran := r.algorithms(); c.Algorithm != "auto" && ran != "" {
-		algorithm = ran // not always the one that was asked for
+		algorithm = ran // the algorithms that actually ran
 	}
 	subtitle = fmt.Sprintf("%s; %s; %s mode", ranksPerHost(c.Devices), algorithm, c.Mode)
 	return title, subtitle
 }
 
-// style sets all text in the sans-serif face, and gives it room.
+// style sets the fonts and padding.
 func style(p *plot.Plot) {
 	p.Title.TextStyle.Font.Size = 13
 	p.Title.Padding = vg.Points(10)
@@ -114,21 +114,21 @@ func style(p *plot.Plot) {
 	}
 }
 
-// grid is a light background grid.
+// grid returns a light background grid.
 func grid() *plotter.Grid {
 	g := plotter.NewGrid()
 	g.Vertical.Color, g.Horizontal.Color = color.Gray{0xd8}, color.Gray{0xd8}
 	return g
 }
 
-// Palette is Okabe and Ito's, which colour-blind people can tell apart.
+// Palette is the Okabe-Ito colorblind-safe palette.
 var Palette = []color.RGBA{
 	{0x00, 0x72, 0xb2, 0xff}, {0xd5, 0x5e, 0x00, 0xff}, {0x00, 0x9e, 0x73, 0xff}, {0xcc, 0x79, 0xa7, 0xff},
 	{0xe6, 0x9f, 0x00, 0xff}, {0x56, 0xb4, 0xe9, 0xff}, {0x00, 0x00, 0x00, 0xff},
 }
 
-// draw adds the i-th line to p under name: out of place solid with discs, in place dashed
-// with rings, both in the colour of their series.
+// draw adds l to p as the i-th line. Out-of-place lines are solid with filled markers; in-place
+// lines are dashed with hollow markers of the same color.
 func (l line) draw(p *plot.Plot, name string, i int) error {
 	curve, dots, err := plotter.NewLinePoints(l.points)
 	if err != nil {

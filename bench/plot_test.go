@@ -13,7 +13,7 @@ import (
 	"gonum.org/v1/plot"
 )
 
-// curves is a report whose bandwidths look like a real one's.
+// curves returns a report with realistic bandwidths.
 func curves(ops ...string) *Report {
 	r := NewReport(sampleSetup(4))
 	for i, op := range ops {
@@ -35,7 +35,7 @@ func TestPlot(t *testing.T) {
 		require.NoError(t, Plot(&svg, r, "svg"), name)
 		for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {
 			if r.Config.Ranks == 4 && !strings.Contains(svg.String(), text) {
-				t.Errorf("%s: the picture does not say %q", name, text)
+				t.Errorf("%s: SVG does not contain %q", name, text)
 			}
 		}
 		require.NoError(t, Plot(&image, r, "png"), name)

@@ -5,18 +5,16 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// point is one row to measure. Its Layout says what there is to know about the collective:
-// Whole is the row's size, and Count what the table shows as such. A barrier's is empty.
+// point is one row of the benchmark. TotalLen and Count of its Layout are the size and count
+// columns; both are zero for a barrier.
 type point struct {
 	schedule.Layout
 	typ reduce.Type // zero for a barrier
-	op  reduce.Op   // zero where nothing is reduced
+	op  reduce.Op   // zero for collectives that do not reduce
 }
 
-// points lists the rows for ranks ranks, in the order of the table. Sizes are
-// rounded down to whole elements, and to whole blocks where ranks have blocks;
-// a size that this makes equal to the one before is left out. So are operators that
-// are not defined for a type.
+// points returns the rows in table order. Sizes are rounded down to a whole number of elements per
+// block. Sizes that become duplicates and operators not defined for a type are skipped.
 func (c *Config) points(ranks int) (list []*point) {
 	for _, collective := range c.Collectives {
 		p := point{Layout: collective.layout(ranks, c.Root)}
@@ -33,8 +31,8 @@ func (c *Config) points(ranks int) (list []*point) {
 	return list
 }
 
-// operators are those that a collective is measured with on elements of type t: the zero
-// one if it reduces nothing.
+// operators returns the configured operators defined for t, or a single zero Op if the collective
+// does not reduce.
 func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.Op) {
 	if !of.Reduces() {
 		return []reduce.Op{{}}
@@ -47,7 +45,7 @@ func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.
 	return ops
 }
 
-// series lists p at every size.
+// series returns a copy of p for each size.
 func (c *Config) series(p point) (list []*point) {
 	p.Elem, p.Count = p.typ.Size(), 1
 	unit := p.TotalLen()
@@ -61,7 +59,7 @@ func (c *Config) series(p point) (list []*point) {
 	return list
 }
 
-// root is what the table shows as such: -1 where all ranks are alike.
+// root returns the root rank, or -1 if the collective has none.
 func (p *point) root() int {
 	if !p.Collective.Rooted() {
 		return -1
@@ -83,6 +81,5 @@ func (p *point) opName() string {
 	return p.op.String()
 }
 
-// work is about how long an iteration takes, in the time that a byte of a long message
-// takes: the shortest message takes as long as 64 KiB.
+// work estimates the cost of one iteration in bytes, counting the fixed latency as 64 KiB.
 func (p *point) work() int { return 64<<10 + p.TotalLen() }

@@ -7,9 +7,8 @@ import (
 	"gonum.org/v1/gonum/stat"
 )
 
-// Quantiles describes the times of single iterations, in microseconds: each that of
-// its slowest rank, or in Throughput mode the mean over the ranks. A percentile is the
-// smallest time that at least so many percent of the iterations do not exceed.
+// Quantiles holds nearest-rank percentiles of the iteration times, in microseconds. The time of an
+// iteration is the maximum across ranks in Latency mode and the mean in Throughput mode.
 type Quantiles struct {
 	Min float64 `json:"min_us"`
 	P50 float64 `json:"p50_us"`
@@ -18,7 +17,7 @@ type Quantiles struct {
 	Max float64 `json:"max_us"`
 }
 
-// quantilesOf sorts a copy of times; no times give zeros.
+// quantilesOf returns the quantiles of times, or zeros if it is empty. It does not modify times.
 func quantilesOf(times []float64) Quantiles {
 	if len(times) == 0 {
 		return Quantiles{}
@@ -28,7 +27,8 @@ func quantilesOf(times []float64) Quantiles {
 	return Quantiles{Min: sorted[0], P50: at(0.50), P95: at(0.95), P99: at(0.99), Max: sorted[len(sorted)-1]}
 }
 
-// Median is the middle of some numbers, or the mean of the two in the middle; of none it is 0.
+// Median returns the median of x, or 0 if x is empty. For an even length it averages the two middle
+// values.
 func Median(x []float64) float64 {
 	if len(x) == 0 {
 		return 0

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// repeatInterval is the pause before all rows are measured again. What disturbs a machine lasts
-// longer than a row of short messages, so one moment does not tell how much times vary.
+// repeatInterval is the pause before each repeat pass. System noise outlasts the measurement of a
+// small message, so samples must be spread over time to reveal the variance.
 const repeatInterval = 100 * time.Millisecond
 
-// Repeats are the times of a row at different moments of a run: for each the median over
-// some iterations, in microseconds. They say how far a time can be trusted.
+// Repeats holds a row's median iteration time in microseconds for each pass over the rows,
+// including the first. Their spread indicates the measurement noise.
 type Repeats struct {
 	OutOfPlace []float64 `json:"out_of_place_us"`
 	InPlace    []float64 `json:"in_place_us"`
@@ -25,14 +25,14 @@ func (r *Repeats) add(inPlace bool, t timing) {
 	*to = append(*to, quantilesOf(t.times).P50)
 }
 
-// repeatIterations is how many iterations p gets when it is measured again: most of what it had
-// up to 1 MiB, and one from 16 MiB on.
+// repeatIterations returns the iteration count of p in a repeat pass: at most 20 up to 1 MiB,
+// falling to 1 at 16 MiB.
 func (c *Config) repeatIterations(p *point) int {
 	timed, _ := c.iterations(p)
 	return scaleIterations(min(timed, 20), 64*p.TotalLen(), 1)
 }
 
-// runRepeats measures all points at further moments, and adds the times to rows.
+// runRepeats runs the repeat passes and appends their times to rows.
 func (r *run) runRepeats(ctx context.Context, points []*point, rows []*Repeats) error {
 	for range r.config.Repeats {
 		select {

@@ -28,24 +28,24 @@ func golden(t *testing.T, name string, got []byte) {
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	if !bytes.Equal(got, want) {
-		t.Errorf("%s differs (run go test -update and look at the difference)\ngot:\n%s\nwant:\n%s", path, got, want)
+		t.Errorf("%s differs (run go test -update and review the diff)\ngot:\n%s\nwant:\n%s", path, got, want)
 	}
 }
 
 func sampleSetup(ranks int) Setup {
 	var devices []Device
 	for rank, host := range []string{"alpha", "beta", "alpha", "beta"}[:ranks] {
-		devices = append(devices, Device{Rank: rank, PID: 100 + rank, Host: host, Number: -1, Info: "a processor"})
+		devices = append(devices, Device{Rank: rank, PID: 100 + rank, Host: host, Number: -1, Info: "test CPU"})
 	}
 	return Setup{
 		Program: "arbench 1.2.3", Library: "0.1.0", Go: "go1.26.0 linux/amd64",
-		Ranks: ranks, Devices: devices, Transport: "tcp", Reason: "best that all ranks offer", Algorithm: "ring",
+		Ranks: ranks, Devices: devices, Transport: "tcp", Reason: "best available on all ranks", Algorithm: "ring",
 		SubChunk: 256 << 10, Depth: 4, Conns: 1, Mode: Throughput, MinBytes: 0, MaxBytes: 128 << 20, Factor: 4,
 		Iterations: 20, WarmUp: 5, Check: true, Seed: 1, Units: ReportUnits,
 	}
 }
 
-// sampleReport has one row of each odd kind.
+// sampleReport returns a report with one row for each special case.
 func sampleReport(ranks int) *Report {
 	r := NewReport(sampleSetup(ranks))
 	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
@@ -92,7 +92,7 @@ func TestTable(t *testing.T) {
 	golden(t, "table1.txt", formatTable(sampleReport(1), 0))
 }
 
-// withPercentiles asks for some in r.
+// withPercentiles adds the listed percentiles to r.
 func withPercentiles(r *Report, list ...Percentile) *Report {
 	r.Config.Percentiles = list
 	for i := range r.Results {
@@ -101,7 +101,7 @@ func withPercentiles(r *Report, list ...Percentile) *Report {
 	return r
 }
 
-// TestNarrowTable prints for terminals: no line may wrap, and what people look for stays.
+// TestNarrowTable checks that lines fit the terminal and that the essential columns remain.
 func TestNarrowTable(t *testing.T) {
 	golden(t, "table80.txt", formatTable(sampleReport(4), 80))
 	golden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
@@ -111,22 +111,22 @@ func TestNarrowTable(t *testing.T) {
 			text := string(formatTable(r, width))
 			for line := range strings.Lines(text) {
 				if n := len(strings.TrimSuffix(line, "\n")); n > width {
-					t.Errorf("%s, %d columns: a line has %d:\n%s", name, width, n, line)
+					t.Errorf("%s, width %d: line has %d characters:\n%s", name, width, n, line)
 				}
 			}
 			for _, column := range []string{"size", "time", "busbw", "#wrong"} {
 				if !strings.Contains(text, column) {
-					t.Errorf("%s, %d columns: no %s", name, width, column)
+					t.Errorf("%s, width %d: missing column %s", name, width, column)
 				}
 			}
 		}
 	}
 	if wide := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 200); !bytes.Equal(wide, full) {
-		t.Errorf("a wide terminal gets another table than a file:\n%s", wide)
+		t.Errorf("table on a wide terminal differs from the full table:\n%s", wide)
 	}
 }
 
-// TestTableColumns reads rows the way scripts do.
+// TestTableColumns checks that rows have the 13 fields that nccl-tests parsers expect.
 func TestTableColumns(t *testing.T) {
 	for line := range strings.Lines(string(formatTable(sampleReport(4), 0))) {
 		if strings.HasPrefix(line, "#") {
@@ -146,7 +146,7 @@ func TestTableReportsFullDisk(t *testing.T) {
 	defer full.Close()
 	table := NewTable(full, 0)
 	table.Row(Result{})
-	assert.Error(t, table.Err(), "a full disk went unnoticed")
+	assert.Error(t, table.Err(), "want an error for a full disk")
 }
 
 func TestJSON(t *testing.T) {
@@ -158,12 +158,12 @@ func TestJSON(t *testing.T) {
 		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
 		var again bytes.Buffer
 		if err := WriteJSON(&again, &back); err != nil || !bytes.Equal(out.Bytes(), again.Bytes()) {
-			t.Errorf("%s does not survive reading and writing: %v\n%s", name, err, again.Bytes())
+			t.Errorf("%s does not round-trip: %v\n%s", name, err, again.Bytes())
 		}
 	}
 }
 
-// TestJSONNames holds the names that scripts rely on.
+// TestJSONNames checks the keys that scripts rely on.
 func TestJSONNames(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, WriteJSON(&out, sampleReport(2)))
@@ -200,10 +200,10 @@ func TestReportTotals(t *testing.T) {
 	low := r.Results[3].OutOfPlace.BusBW
 	assert.Equal(t, low, r.LargestBusBW(), "bus bandwidth at the largest size")
 	if !r.Require(low) || r.Require(low+0.001) || r.AverageBusBandwidth.Okay {
-		t.Error("the required bandwidth is compared wrongly")
+		t.Error("Require must accept the measured bandwidth and reject a higher one")
 	}
 	if sampleReport(1).Require(0.001) {
-		t.Error("one rank has no bus bandwidth, but enough of it")
+		t.Error("Require succeeded for one rank, whose bus bandwidth is undefined")
 	}
 }
 
@@ -213,8 +213,8 @@ func TestFormatNumber(t *testing.T) {
 	}
 }
 
-// TestLargestPerSeries: collectives round sizes differently, and the worst of
-// their last rows counts.
+// TestLargestPerSeries checks that LargestBusBW considers the largest size of each series, since
+// collectives round sizes differently.
 func TestLargestPerSeries(t *testing.T) {
 	row := func(collective string, size int, bw Bandwidth) Result {
 		return Result{Collective: collective, Size: size, OutOfPlace: Measurement{BusBW: bw}, InPlace: Measurement{BusBW: bw}}
@@ -222,7 +222,7 @@ func TestLargestPerSeries(t *testing.T) {
 	r := Report{Results: []Result{row("allreduce", 10, 1), row("allreduce", 64, 9), row("reducescatter", 10, 1), row("reducescatter", 60, 2), row("barrier", 0, 0)}}
 	assert.EqualValues(t, 2, r.LargestBusBW())
 	if r.Require(5) || !r.Require(2) {
-		t.Error("Require does not follow")
+		t.Error("Require is inconsistent with LargestBusBW")
 	}
 }
 
@@ -230,7 +230,7 @@ func TestExactIterations(t *testing.T) {
 	c := Config{Iterations: 7, WarmUp: 3, Exact: true}
 	big := &point{Layout: schedule.Layout{Elem: 4, Count: 1 << 28}}
 	if timed, warmUp := c.iterations(big); timed != 7 || warmUp != 3 {
-		t.Errorf("asked for 7 and 3, got %d and %d", timed, warmUp)
+		t.Errorf("iterations = %d, %d; want 7, 3", timed, warmUp)
 	}
 	c.Exact = false
 	if timed, _ := c.iterations(big); timed >= 7 {

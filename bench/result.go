@@ -6,16 +6,15 @@ import (
 	"time"
 )
 
-// SchemaVersion is the version of the JSON document. It grows when a name is
-// removed or changes its meaning, not when one is added.
+// SchemaVersion is the version of the JSON report. It increases when a key is removed or changes
+// meaning, but not when one is added.
 const SchemaVersion = 2
 
-// Report is everything that a run found; its JSON form uses nccl-tests' names.
+// Report holds the configuration and results of a run. Its JSON keys follow nccl-tests.
 type Report struct {
 	SchemaVersion int       `json:"schema_version"`
 	StartTime     time.Time `json:"start_time"`
-	// Args is the command line, and Env what of the environment bears on the run, as
-	// NAME=value; see Environment.
+	// Args is the command line. Env holds the variables selected by [Environment].
 	Args                []string    `json:"args"`
 	Env                 []string    `json:"env"`
 	Config              Setup       `json:"config"`
@@ -23,16 +22,16 @@ type Report struct {
 	OutOfBounds         OutOfBounds `json:"out_of_bounds"`
 	AverageBusBandwidth Average     `json:"average_bus_bandwidth"`
 	Errors              []string    `json:"errors"`
-	// Network is what went wrong on the hosts' networks meanwhile; see GatherNetwork.
+	// Network lists the error counters that increased during the run; see [GatherNetwork].
 	Network []NetworkCounter `json:"network_counters"`
 	EndTime time.Time        `json:"end_time"`
 
-	// The sums over all rows that were added, also of those no longer in Results.
+	// Totals over all rows passed to Add, including rows since removed from Results.
 	busBW, bandwidths Bandwidth
 	checked           int64
 }
 
-// Setup says what was measured, where and how.
+// Setup records the configuration and environment of a run.
 type Setup struct {
 	Program     string       `json:"program"`
 	Library     string       `json:"library"`
@@ -40,7 +39,7 @@ type Setup struct {
 	Ranks       int          `json:"ranks"`
 	Transport   string       `json:"transport"`
 	Reason      string       `json:"transport_why"`
-	Interface   string       `json:"network_interface,omitempty"` // rank 0's between hosts, and how fast it claims to be
+	Interface   string       `json:"network_interface,omitempty"` // rank 0's NIC and its link speed
 	Algorithm   string       `json:"algorithm"`
 	SubChunk    int          `json:"subchunk_bytes"`
 	Depth       int          `json:"depth"`
@@ -52,7 +51,7 @@ type Setup struct {
 	StepBytes   int          `json:"step_bytes"`
 	Iterations  int          `json:"iterations"`
 	WarmUp      int          `json:"warmup_iters"`
-	Exact       bool         `json:"exact_iters"` // not fewer for large sizes
+	Exact       bool         `json:"exact_iters"` // see Config.Exact
 	Check       bool         `json:"validation"`
 	Seed        uint64       `json:"seed"`
 	Percentiles []Percentile `json:"percentiles,omitempty"`
@@ -60,7 +59,7 @@ type Setup struct {
 	Devices     []Device     `json:"devices"` // by rank
 }
 
-// Units spells out the units of a Report's numbers.
+// Units names the units used in a Report.
 type Units struct {
 	Size      string `json:"size"`
 	Time      string `json:"time"`
@@ -72,11 +71,11 @@ var ReportUnits = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes 
 
 // Result is one row: one collective, type, operator and size.
 type Result struct {
-	Size       int         `json:"size"`  // bytes, of a rank's longer buffer
-	Count      int         `json:"count"` // elements, of one block where ranks have blocks
+	Size       int         `json:"size"`  // bytes in the larger buffer
+	Count      int         `json:"count"` // elements, per block if the collective has blocks
 	Type       string      `json:"type"`
 	Op         string      `json:"redop"`
-	Root       int         `json:"root"` // -1 where all ranks are alike
+	Root       int         `json:"root"` // -1 if the collective has no root
 	OutOfPlace Measurement `json:"out_of_place"`
 	InPlace    Measurement `json:"in_place"`
 	Iterations int         `json:"actual_iterations"`
@@ -86,33 +85,32 @@ type Result struct {
 	Algorithm  string      `json:"algorithm"`
 	Mode       Mode        `json:"mode"`
 	Quantiles              // of the in-place iterations
-	// Percentiles are those that Setup.Percentiles asks for, in microseconds, of the in-place iterations.
+	// Percentiles holds the requested percentiles of the in-place iterations, in microseconds.
 	Percentiles map[Percentile]float64 `json:"percentiles_us,omitempty"`
-	// CPU is the processor time in microseconds that all ranks together used per
-	// in-place iteration, waiting included.
+	// CPU is the CPU time per in-place iteration in microseconds, summed over all ranks and
+	// including spin-waiting.
 	CPU float64 `json:"cpu_us"`
-	// Pipeline is there when Config.Stages is set.
+	// Pipeline is nil unless Config.Stages is set.
 	Pipeline *Pipeline `json:"pipeline,omitempty"`
-	// Repeats is there when Config.Repeats is not 0, and complete when Run has returned.
+	// Repeats is nil if Config.Repeats is 0. Run appends to it until it returns.
 	Repeats *Repeats `json:"repeats,omitempty"`
 
-	// Checked counts the elements that were compared, over both placements and
-	// all ranks.
+	// Checked is the number of elements validated on all ranks, out of place and in place.
 	Checked int64 `json:"checked"`
 }
 
-// Measurement is the measurement with separate buffers or with one.
+// Measurement is the out-of-place or in-place half of a Result.
 type Measurement struct {
 	Time   float64   `json:"time"` // microseconds
 	AlgBW  Bandwidth `json:"alg_bw"`
 	BusBW  Bandwidth `json:"bus_bw"`
-	NWrong *int64    `json:"nwrong"` // nil when nothing was checked
-	// Separate is set in place where the collective has no such form, as AllToAll: what was
-	// measured has separate buffers all the same, and is not checked again.
+	NWrong *int64    `json:"nwrong"` // nil if not validated
+	// Separate marks the in-place measurement of a collective that has no in-place variant, such as
+	// AllToAll. It uses separate buffers and is not validated.
 	Separate bool `json:"separate_buffers,omitempty"`
 }
 
-// Wrong is the number of wrong elements found, 0 when nothing was checked.
+// Wrong returns the number of incorrect elements, or 0 if the result was not validated.
 func (p Measurement) Wrong() int64 {
 	if p.NWrong == nil {
 		return 0
@@ -126,14 +124,14 @@ type OutOfBounds struct {
 	Okay  bool  `json:"okay"`
 }
 
-// Average is the mean bus bandwidth over all rows and placements, small sizes
-// included, as nccl-tests defines it.
+// Average is the mean bus bandwidth over all measurements, including small sizes, as in nccl-tests.
+// Okay is false if the run or [Report.Require] failed.
 type Average struct {
 	Bandwidth Bandwidth `json:"bandwidth"`
 	Okay      bool      `json:"okay"`
 }
 
-// NewReport starts the report of a run that starts now in this process.
+// NewReport returns an empty report with the current time, command line and environment.
 func NewReport(s Setup) *Report {
 	return &Report{
 		SchemaVersion: SchemaVersion, StartTime: now(), Args: os.Args, Env: Environment(os.Environ()),
@@ -143,7 +141,7 @@ func NewReport(s Setup) *Report {
 	}
 }
 
-// End notes when the run ended, and the error that ended it, if any.
+// End records the end time and, if non-nil, the error that stopped the run.
 func (r *Report) End(err error) {
 	r.EndTime = now()
 	if err != nil {
@@ -154,7 +152,7 @@ func (r *Report) End(err error) {
 
 func now() time.Time { return time.Now().UTC().Truncate(time.Second) }
 
-// Add appends a row and brings the sums up to date.
+// Add appends a row and updates the totals.
 func (r *Report) Add(row Result) {
 	r.Results = append(r.Results, row)
 	r.checked += row.Checked
@@ -166,12 +164,12 @@ func (r *Report) Add(row Result) {
 	r.AverageBusBandwidth.Bandwidth = r.busBW / r.bandwidths
 }
 
-// Checked is the number of elements compared in all rows that were added.
+// Checked returns the number of elements validated in all rows passed to Add.
 func (r *Report) Checked() int64 { return r.checked }
 
-// LargestBusBW is the lowest bus bandwidth, over both placements, among the
-// rows of the largest size of each collective, type and operator; NaN where that
-// has no meaning, as for barriers alone.
+// LargestBusBW returns the lowest bus bandwidth, out of place or in place, at the largest size of
+// each collective, type and operator. It returns NaN if that is undefined, for example if only
+// barriers were measured.
 func (r *Report) LargestBusBW() Bandwidth {
 	type series struct{ collective, typ, op string }
 	last := map[series]*Result{}
@@ -190,8 +188,8 @@ func (r *Report) LargestBusBW() Bandwidth {
 	return low
 }
 
-// Require fails the report when the bus bandwidth at the largest size is below
-// min GB/s.
+// Require reports whether [Report.LargestBusBW] is at least min, and records the answer in
+// r.AverageBusBandwidth.Okay.
 func (r *Report) Require(min Bandwidth) bool {
 	r.AverageBusBandwidth.Okay = r.LargestBusBW() >= min
 	return r.AverageBusBandwidth.Okay

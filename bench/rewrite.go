@@ -2,9 +2,8 @@ package bench
 
 import "runtime"
 
-// rewrite makes a loop's iterations those of a program that uses its buffers: the
-// owner writes its input before, and reads its result as part of the time. Without
-// it, what the last call left in the processors' caches is taken over by the next.
+// rewrite implements Config.Rewrite. Without it, each call benefits from the cache state that the
+// previous call left, which a real application would disturb.
 func (l *loop) rewrite(c *call) {
 	fresh := append([]byte(nil), c.input.Bytes()...)
 	l.before = func() { copy(c.input.Bytes(), fresh) }

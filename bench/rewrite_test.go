@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// recordingGroup is a group that notes what it is called for.
+// recordingGroup records calls to Barrier and Do.
 type recordingGroup struct {
 	Group
 	calls []string
@@ -27,8 +27,8 @@ func (l *recordingGroup) Do(context.Context, allreduce.Request) error {
 	return nil
 }
 
-// TestPreparationIsNotTimed: a barrier stands between what ranks prepare and what is timed, or
-// each would wait for the slowest's preparations in its own time.
+// TestPreparationIsNotTimed checks that a barrier separates setup from the timed call. Otherwise
+// the timing would include the setup of slower ranks.
 func TestPreparationIsNotTimed(t *testing.T) {
 	for _, mode := range []Mode{Throughput, Latency} {
 		g := &recordingGroup{}

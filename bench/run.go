@@ -6,22 +6,21 @@ import (
 	"log/slog"
 )
 
-// Reporter is told about a run's progress, on the goroutine that runs it.
+// Reporter receives progress and results. Its methods run on the goroutine that calls [Run].
 type Reporter interface {
 	// Begin is called before the first row of a collective.
 	Begin(c Collective)
-	// Iteration is called after each iteration, timed or not, with its share of
-	// Config.Work.
+	// Iteration is called after each warm-up or timed iteration with its share of [Config.Work].
 	Iteration(work int)
-	// Row is called with each result. Results are the same on all ranks, but for
-	// Transport, which a Watcher may fill in.
+	// Row is called with each result. Timings and counts are identical on all ranks. Transport is
+	// left for the Reporter to set.
 	Row(r Result)
 }
 
-// Run measures what c asks for; all ranks of g call it with the same Config. It
-// returns how many elements were found wrong on this rank, which counts even if
-// g adds wrongly; the rows hold the sum over all ranks. Run logs the first wrong
-// element of each call to log.
+// Run runs the benchmark described by c. All ranks of g must call it with the same Config.
+//
+// It returns the number of incorrect elements on this rank. Unlike the totals in each Result, this
+// count does not depend on g reducing correctly. The first mismatch of each call is logged to log.
 func Run(ctx context.Context, g Group, c Config, w Reporter, log *slog.Logger) (wrong int64, err error) {
 	a, err := newArena(g, &c, c.largest(g.Size()))
 	if err != nil {
@@ -56,8 +55,8 @@ type run struct {
 	arena    *arena
 	reporter Reporter
 	log      *slog.Logger
-	checks   uint64 // calls checked so far: each gets its own data
-	wrong    int64  // elements, on this rank
+	checks   uint64 // number of validated calls; varies the seed
+	wrong    int64  // incorrect elements on this rank
 }
 
 // row measures p out of place, then in place.
@@ -80,7 +79,7 @@ func (r *run) row(ctx context.Context, p *point) (Result, error) {
 	return row, err
 }
 
-// measure times one loop and checks one further call.
+// measure times one loop and then validates one extra call.
 func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) (Measurement, timing, error) {
 	timed, warmUp := r.config.iterations(p)
 	l, c, err := r.prepare(p, inPlace)
@@ -96,7 +95,7 @@ func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) 
 	}
 	out := Measurement{Time: t.mean, AlgBW: algorithmBandwidth(p.TotalLen(), t.mean)}
 	out.BusBW = out.AlgBW * Bandwidth(Collective(p.Collective).BusFactor(p.Ranks))
-	if c == nil { // there is no data
+	if c == nil { // barrier
 		return out, t, nil
 	}
 	row.Algorithm, out.Separate = c.algorithm, c.separate
@@ -111,7 +110,7 @@ func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) 
 	return out, t, nil
 }
 
-// prepare makes the loop that measures p, and the call in it, whose input it fills: nil for a
+// prepare returns the loop for p and its call, with the input filled in. The call is nil for a
 // barrier.
 func (r *run) prepare(p *point, inPlace bool) (*loop, *call, error) {
 	work := p.work()
@@ -123,7 +122,7 @@ func (r *run) prepare(p *point, inPlace bool) (*loop, *call, error) {
 	c := r.arena.call(p, r.group.Rank(), inPlace)
 	c.algorithm = r.group.Algorithm(c.request)
 	l.do = func(ctx context.Context) error { return r.group.Do(ctx, c.request) }
-	if r.config.Memory.registered() { // whose user prepares what can be
+	if r.config.Memory.registered() { // registered buffers use a persistent request
 		o, err := r.group.Prepare(c.request)
 		if err != nil {
 			return nil, c, err

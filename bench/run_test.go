@@ -18,7 +18,7 @@ import (
 
 const allReduce = Collective(schedule.AllReduce)
 
-// recorder is a Watcher that remembers.
+// recorder is a Reporter that records its calls.
 type recorder struct {
 	begun []Collective
 	work  int
@@ -29,7 +29,7 @@ func (r *recorder) Begin(c Collective) { r.begun = append(r.begun, c) }
 func (r *recorder) Iteration(work int) { r.work += work }
 func (r *recorder) Row(row Result)     { r.rows = append(r.rows, row) }
 
-// fullConfig measures all that there is, quickly.
+// fullConfig returns a short run of every collective, type and operator.
 func fullConfig() Config {
 	return Config{
 		Collectives: Collectives(), Types: reduce.Types(), Ops: reduce.Ops(),
@@ -37,7 +37,7 @@ func fullConfig() Config {
 	}
 }
 
-// measure runs c on w and returns what rank 0 saw and each rank's wrong elements.
+// measure runs c on w and returns rank 0's results and the mismatch count of each rank.
 func measure(t *testing.T, w *fakeWorld, c Config) (*recorder, []int64) {
 	t.Helper()
 	seen := make([]*recorder, w.ranks)
@@ -70,7 +70,6 @@ func TestRunAllCollectives(t *testing.T) {
 	}
 }
 
-// TestRepeats measures every row again, later.
 func TestRepeats(t *testing.T) {
 	c := fullConfig()
 	c.Repeats, c.Percentiles = 2, []Percentile{"p50"}
@@ -101,19 +100,19 @@ func checkRow(t *testing.T, row Result, ranks int) {
 	require.NoError(t, err)
 	l := collective.layout(ranks, row.Root)
 	l.Elem, l.Count = 1, row.Count
-	var elements int64 // of all ranks' results together
+	var elements int64 // summed over all ranks
 	for rank := range ranks {
 		elements += int64(l.ResultLen(rank))
 	}
 	placements := int64(2)
-	if row.InPlace.NWrong == nil { // there is no such form
+	if row.InPlace.NWrong == nil { // no in-place variant
 		assert.True(t, row.InPlace.Separate, row.Collective)
 		placements = 1
 	}
 	assert.Equal(t, placements*elements, row.Checked, "%s size %d", row.Collective, row.Size)
 }
 
-// TestRunFindsOneWrongElement spoils one bit of one rank's result in each call.
+// TestRunFindsOneWrongElement flips one bit of one rank's result in each call.
 func TestRunFindsOneWrongElement(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
 		c := fullConfig()
@@ -140,7 +139,7 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 	}
 }
 
-// TestRunFindsSwappedBlocks has each call leave two blocks of a result in each other's place.
+// TestRunFindsSwappedBlocks swaps the two halves of each result.
 func TestRunFindsSwappedBlocks(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
 		c := fullConfig()
@@ -159,8 +158,8 @@ func TestRunFindsSwappedBlocks(t *testing.T) {
 	}
 }
 
-// TestRunFindsStaleResults has calls that do nothing after the first few,
-// which left right results for other data.
+// TestRunFindsStaleResults stops writing results after a few calls, leaving output that was correct
+// for earlier input.
 func TestRunFindsStaleResults(t *testing.T) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Int32} {
 		c := fullConfig()
@@ -175,7 +174,7 @@ func TestRunFindsStaleResults(t *testing.T) {
 	}
 }
 
-// TestRunFindsChangedInput scribbles on the source of out-of-place calls.
+// TestRunFindsChangedInput corrupts the input of out-of-place calls.
 func TestRunFindsChangedInput(t *testing.T) {
 	c := fullConfig()
 	c.Collectives, c.Types, c.Ops = []Collective{allReduce}, []reduce.Type{reduce.Float32}, []reduce.Op{reduce.Max}
@@ -195,7 +194,7 @@ func TestRunFindsChangedInput(t *testing.T) {
 		_, err := Run(context.Background(), g, c, &recorder{}, log)
 		return err
 	})
-	if !strings.Contains(out.String(), "the input was changed: element 1 ") || strings.Count(out.String(), "\n") != 1 {
+	if !strings.Contains(out.String(), "input was modified: element 1 ") || strings.Count(out.String(), "\n") != 1 {
 		t.Errorf("log: %s", out.String())
 	}
 }
@@ -230,7 +229,7 @@ func TestPointsRoundDown(t *testing.T) {
 	assert.Equal(t, want, got)
 }
 
-// TestUndefinedOperators: a type is measured with the operators that it has.
+// TestUndefinedOperators checks that operators not defined for a type are skipped.
 func TestUndefinedOperators(t *testing.T) {
 	last := reduce.Func("last", false, func(in, inout []int32) {})
 	c := Config{Collectives: []Collective{allReduce, Collective(schedule.Broadcast)}, Types: []reduce.Type{reduce.Int32, reduce.Float32},
@@ -242,7 +241,7 @@ func TestUndefinedOperators(t *testing.T) {
 	assert.Equal(t, []string{"int32 min", "int32 last", "float32 min", "int32 none", "float32 none"}, got)
 }
 
-// TestRoot: the table says where a collective begins or ends, and -1 where all ranks are alike.
+// TestRoot checks the root column, which is -1 for collectives without a root.
 func TestRoot(t *testing.T) {
 	c := fullConfig()
 	c.Types, c.Ops, c.Root = []reduce.Type{reduce.Int8}, []reduce.Op{reduce.Sum}, 2
@@ -262,6 +261,6 @@ func TestFewerIterationsAbove64M(t *testing.T) {
 		assert.Equal(t, want, scaleIterations(20, size, 2), FormatSize(size))
 	}
 	if scaleIterations(1, 1<<40, 2) != 1 || scaleIterations(0, 1<<40, 1) != 0 {
-		t.Error("more iterations than asked for")
+		t.Error("scaling increased the iteration count")
 	}
 }

@@ -13,16 +13,16 @@ import (
 // firstAfterZero is the size that follows 0 when sizes grow by a factor.
 const firstAfterZero = 4
 
-// Sizes is the series of message sizes that a run measures, in bytes: First,
-// then times Factor, or plus Step where Step is not 0, up to and including
-// Last. Where Listed is not empty, it is the series, and the rest has no meaning.
+// Sizes is a series of message sizes in bytes, from First up to and including Last. Each size is
+// the previous one plus Step or, if Step is 0, times Factor. A non-empty Listed replaces the
+// series.
 type Sizes struct {
 	First, Last  int
 	Factor, Step int
 	Listed       []int
 }
 
-// ListSizes is the series of the sizes in list, in ascending order.
+// ListSizes returns the series of the distinct sizes in list, in ascending order.
 func ListSizes(list []int) Sizes {
 	list = slices.Compact(slices.Sorted(slices.Values(list)))
 	if len(list) == 0 {
@@ -31,30 +31,29 @@ func ListSizes(list []int) Sizes {
 	return Sizes{First: list[0], Last: list[len(list)-1], Listed: list}
 }
 
-// Validate says in one sentence what is wrong with s, if anything.
+// Validate returns an error if s is not a valid series or has more than 10,000 steps.
 func (s Sizes) Validate() error {
 	switch {
 	case s.First < 0 || s.Last < 0:
 		return fmt.Errorf("sizes must not be negative")
 	case s.Last < s.First:
-		return fmt.Errorf("the last size %s is smaller than the first size %s", FormatSize(s.Last), FormatSize(s.First))
+		return fmt.Errorf("maximum size %s is less than minimum size %s", FormatSize(s.Last), FormatSize(s.First))
 	case len(s.Listed) > 0:
 		return nil
 	case s.Step < 0:
-		return fmt.Errorf("the step between sizes must not be negative")
+		return fmt.Errorf("step size must not be negative")
 	case s.Step > 0 && (s.Last-s.First)/s.Step >= maxSizes:
-		return fmt.Errorf("a step of %s from %s to %s makes more than %d sizes", FormatSize(s.Step), FormatSize(s.First), FormatSize(s.Last), maxSizes)
+		return fmt.Errorf("step %s from %s to %s produces more than %d sizes", FormatSize(s.Step), FormatSize(s.First), FormatSize(s.Last), maxSizes)
 	case s.Step == 0 && s.Factor < 2:
-		return fmt.Errorf("the factor between sizes must be at least 2, not %d", s.Factor)
+		return fmt.Errorf("step factor is %d, want at least 2", s.Factor)
 	}
 	return nil
 }
 
-// maxSizes is how many sizes a series may have: more than anybody reads.
+// maxSizes limits the length of a series, to catch a mistyped step.
 const maxSizes = 10_000
 
-// List returns the sizes in ascending order. A series that starts at 0 and
-// grows by a factor goes on at 4 bytes.
+// List returns the sizes in ascending order. In a geometric series, 0 is followed by 4.
 func (s Sizes) List() []int {
 	if len(s.Listed) > 0 {
 		return slices.Clone(s.Listed)
@@ -71,7 +70,7 @@ func (s Sizes) List() []int {
 	return list
 }
 
-// next is the size after n; false when it would not fit an int.
+// next returns the size after n, or false on overflow.
 func (s Sizes) next(n int) (int, bool) {
 	switch {
 	case s.Step > 0:
@@ -82,22 +81,21 @@ func (s Sizes) next(n int) (int, bool) {
 	return n * s.Factor, n <= math.MaxInt/s.Factor
 }
 
-// ParseSize reads a size in bytes with an optional binary suffix: 512, 64K,
-// 1.5M, 2GiB.
+// ParseSize parses a size in bytes with an optional binary suffix: 512, 64K, 1.5M, 2GiB.
 func ParseSize(text string) (int, error) {
 	text = strings.TrimSpace(text)
 	n, err := units.RAMInBytes(text)
 	if err != nil || !wellFormed(text) {
-		return 0, fmt.Errorf("%q is not a size; write a number of bytes with an optional suffix K, M or G (binary), such as 64K", text)
+		return 0, fmt.Errorf("invalid size %q: want bytes with an optional binary suffix K, M or G, such as 64K", text)
 	}
 	if n < 0 || n > math.MaxInt {
-		return 0, fmt.Errorf("the size %s does not fit into memory", text)
+		return 0, fmt.Errorf("size %s is out of range", text)
 	}
 	return int(n), nil
 }
 
-// wellFormed refuses what the size library lets through: signs, exponents,
-// spaces inside, and numbers without digits.
+// wellFormed rejects forms that units.RAMInBytes accepts: signs, exponents, embedded spaces, NaN
+// and Inf.
 func wellFormed(text string) bool {
 	if text == "" || text[0] < '0' || text[0] > '9' {
 		return false
@@ -107,8 +105,8 @@ func wellFormed(text string) bool {
 	return err == nil && !strings.ContainsAny(number, "eExXpP_ ") && value < math.MaxInt64
 }
 
-// FormatSize writes n as ParseSize reads it: with the largest binary suffix
-// that leaves a whole number.
+// FormatSize formats n with the largest binary suffix that divides it exactly. It is the inverse of
+// [ParseSize].
 func FormatSize(n int) string {
 	for _, u := range []struct {
 		suffix string

@@ -58,7 +58,7 @@ func TestSizesValidate(t *testing.T) {
 	}
 }
 
-// TestListedSizes: what is listed is the series, sorted and without repetitions.
+// TestListedSizes checks that an explicit list is sorted and deduplicated.
 func TestListedSizes(t *testing.T) {
 	s := ListSizes([]int{4096, 4, 64, 4})
 	if got := s.List(); !slices.Equal(got, []int{4, 64, 4096}) || s.First != 4 || s.Last != 4096 {

@@ -9,25 +9,24 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// Pipeline says what the messages of an operation did, as the mean over in-place
-// iterations and ranks.
+// Pipeline holds per-stage statistics of one operation, averaged over ranks and in-place
+// iterations.
 type Pipeline struct {
 	Stages []StageStats `json:"stages"`
-	// Overlap is the share of the time, from 0 to 1, in which at least two stages were
-	// at work.
+	// Overlap is the fraction of the busy time during which at least two stages were active.
 	Overlap float64 `json:"overlap"`
-	// Timeline is the last iteration on this rank; for WriteTimeline.
+	// Timeline holds this rank's spans from the last iteration; see [WriteTimeline].
 	Timeline []allreduce.Span `json:"-"`
 }
 
-// StageStats is one stage of the pipeline, such as "copy" or "send".
+// StageStats describes one pipeline stage, such as "copy" or "send".
 type StageStats struct {
 	Stage string  `json:"stage"`
-	Time  float64 `json:"time"`  // microseconds in which it was at work
-	Bytes float64 `json:"bytes"` // that went through it
+	Time  float64 `json:"time"`  // active time in microseconds
+	Bytes float64 `json:"bytes"` // bytes processed
 }
 
-// stageValues are the numbers of s that are summed over the ranks.
+// stageValues flattens s so that it can be summed across ranks.
 func stageValues(s allreduce.Stats) []float64 {
 	values := []float64{microseconds(s.Busy), microseconds(s.Overlapped)}
 	for i := range s.Time {
@@ -36,7 +35,7 @@ func stageValues(s allreduce.Stats) []float64 {
 	return values
 }
 
-// pipelineOf reads stageValues that were summed over n operations.
+// pipelineOf converts stageValues summed over n operations to means.
 func pipelineOf(values []float64, n float64) *Pipeline {
 	p := &Pipeline{Stages: []StageStats{}}
 	if values[0] > 0 {
@@ -48,7 +47,7 @@ func pipelineOf(values []float64, n float64) *Pipeline {
 	return p
 }
 
-// empty says that no message was sent.
+// empty reports whether no stage was active.
 func (p *Pipeline) empty() bool {
 	for _, s := range p.Stages {
 		if s.Time > 0 {
@@ -58,10 +57,10 @@ func (p *Pipeline) empty() bool {
 	return true
 }
 
-// stagesWidth is how wide a terminal must be for the bytes of each stage.
+// stagesWidth is the minimum terminal width for showing the byte columns.
 const stagesWidth = 140
 
-// stages prints what the stages took, size by size.
+// stages prints the time per stage for each size.
 func (t *Table) stages(r *Report) {
 	var text bytes.Buffer
 	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
@@ -93,12 +92,13 @@ func (t *Table) stages(r *Report) {
 		fmt.Fprintf(w, "%.0f%%\t\n", 100*p.Overlap)
 	}
 	if none {
-		t.comment("Stages               : none; these ranks share memory and send no messages")
+		t.comment("Stages               : none (ranks use shared memory and send no messages)")
 		return
 	}
-	_ = w.Flush() // to memory
-	t.comment("Stages of an in-place operation, mean of all ranks: us in which something was there%s; waiting for the peer counts; overlap is the share of the time with at least two busy",
-		ifElse(wide, ", and bytes", ""))
+	_ = w.Flush() // writes to a bytes.Buffer cannot fail
+	t.comment("Time (us)%s per pipeline stage: in-place, mean across ranks, including waits for peers",
+		ifElse(wide, " and bytes", ""))
+	t.comment("overlap: fraction of the time with at least two stages active")
 	for line := range strings.Lines(text.String()) {
 		t.printf("# %s", line)
 	}

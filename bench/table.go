@@ -8,20 +8,20 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// Table prints results as they come, in nccl-tests' columns.
+// Table prints results incrementally in the nccl-tests format.
 type Table struct {
 	w       io.Writer
 	width   int
-	err     error // the first failure to write
+	err     error // first write error
 	columns []column
-	series  string // what the rows have in common that is in no column
+	series  string // type and operator last printed above the rows
 }
 
-// NewTable prints to w. Where that is a terminal, width is how many characters fit into
-// its lines: a table that is wider has fewer columns. With width 0 it has all.
+// NewTable returns a Table that writes to w. If width is nonzero, the table drops columns and wraps
+// comments to fit that many characters.
 func NewTable(w io.Writer, width int) *Table { return &Table{w: w, width: width} }
 
-// Err is the first error met while printing.
+// Err returns the first write error.
 func (t *Table) Err() error { return t.err }
 
 func (t *Table) printf(format string, args ...any) {
@@ -30,12 +30,12 @@ func (t *Table) printf(format string, args ...any) {
 	}
 }
 
-// comment prints a comment, in as many lines as it needs.
+// comment prints a "#" line, wrapped to the table width.
 func (t *Table) comment(format string, args ...any) {
 	t.printf("%s\n", WrapLine("# "+fmt.Sprintf(format, args...), "#   ", t.width))
 }
 
-// Header prints what is measured, where and how. It comes before all rows.
+// Header prints the configuration. It must be called before Title and Row.
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
 	t.comment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
@@ -44,17 +44,16 @@ func (t *Table) Header(s Setup) {
 	if s.Interface != "" {
 		t.comment("network: %s", s.Interface)
 	}
-	t.comment("algorithm: %s, sub-chunk %s, depth %d, %s per neighbour",
+	t.comment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural(s.Conns, "connection"))
-	t.comment("mode: %s (%s); time is the mean over iterations of the slowest rank", s.Mode, s.Mode.describe())
-	t.comment("iterations: %d%s, warm-up %d; check: %s; seed %d",
-		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "every element", "off"), s.Seed)
-	t.comment("units: sizes in bytes (suffixes K M G are binary), time in us, GB/s is 10^9 bytes per second")
-	t.comment("busbw = algbw x 2(P-1)/P for allreduce, (P-1)/P where ranks have blocks, 1 otherwise")
+	t.comment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
+	t.comment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
+		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
+	t.comment("units: size in bytes (K, M, G are binary), time in us, 1 GB/s = 10^9 bytes/s")
+	t.comment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce and scan, else x (P-1)/P")
 }
 
-// scalingNote tells about the iterations left out at large sizes, where there are
-// such sizes.
+// scalingNote returns a remark for the header if iteration counts are scaled down in this run.
 func scalingNote(s Setup) string {
 	if s.MaxBytes <= fullIterationsUpTo || s.Exact {
 		return ""
@@ -62,12 +61,12 @@ func scalingNote(s Setup) string {
 	return " (fewer above " + FormatSize(fullIterationsUpTo) + ")"
 }
 
-// Title starts the rows of one collective.
+// Title prints the name of a collective and the column headings.
 func (t *Table) Title(c Collective) {
 	t.series = ""
 	t.printf("#\n# Collective test starting: %s\n", c)
 	if schedule.Collective(c).HasPairBlocks() {
-		t.comment("It has no in-place form: it is measured again with separate buffers instead.")
+		t.comment("This collective has no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")
 	t.heading(t.groups())
@@ -84,8 +83,8 @@ func (t *Table) heading(text func(column) string) {
 	t.printf("#%s\n", strings.TrimRight(line.String(), " ")[1:])
 }
 
-// groups returns the text above each column: its part of the group's name, which stands
-// over the middle of the group.
+// groups returns a function that, called for each column in order, yields that column's slice of
+// the centered group heading.
 func (t *Table) groups() func(column) string {
 	width, at := map[string]int{}, map[string]int{}
 	for _, c := range t.columns {
@@ -114,7 +113,7 @@ func (t *Table) Row(r Result) {
 	t.printf("\n")
 }
 
-// Footer prints the sums.
+// Footer prints the summary.
 func (t *Table) Footer(r *Report) {
 	if a := r.algorithms(); a != "" {
 		t.comment("Algorithms           : %s", a)
@@ -125,8 +124,7 @@ func (t *Table) Footer(r *Report) {
 	t.stages(r)
 }
 
-// algorithms says which algorithm ran from which size on, collective by
-// collective.
+// algorithms summarizes the algorithms used for each collective and the sizes at which they change.
 func (r *Report) algorithms() string {
 	var parts []string
 	var last Result
@@ -145,8 +143,7 @@ func (r *Report) algorithms() string {
 	return strings.Join(parts, ", ")
 }
 
-// ranksPerHost tells how many ranks run where, hosts in the order of their
-// first rank.
+// ranksPerHost formats the rank count of each host, ordered by lowest rank.
 func ranksPerHost(devices []Device) string {
 	var order []string
 	count := map[string]int{}

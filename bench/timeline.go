@@ -16,25 +16,24 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// ErrNoTimeline says that no message was sent in a run.
-var ErrNoTimeline = errors.New("no timeline: these ranks share memory and send no messages")
+// ErrNoTimeline is returned by [WriteTimeline] if the run recorded no messages.
+var ErrNoTimeline = errors.New("bench: no timeline: ranks use shared memory and send no messages")
 
-// TimelineFormat is the format that a file name asks for: "json", "svg" or "png".
+// TimelineFormat returns the format for the extension of path: "json", "svg" or "png".
 func TimelineFormat(path string) (string, error) {
 	if strings.EqualFold(filepath.Ext(path), ".json") {
 		return "json", nil
 	}
 	format, err := PlotFormat(path)
 	if err != nil {
-		err = fmt.Errorf("%q does not say in which format; name a file that ends in .json, .svg or .png", path)
+		err = fmt.Errorf("unsupported file extension in %q: want .json, .svg or .png", path)
 	}
 	return format, err
 }
 
-// WriteTimeline writes where each sub-chunk was, and when, in the last iteration of the last
-// row that has a Pipeline with messages. The picture has a lane for each sub-chunk that a
-// stage had at a time. "json" is the Trace Event Format, which ui.perfetto.dev and
-// chrome://tracing show.
+// WriteTimeline writes the sub-chunk timeline of the last iteration of the last row that has one.
+// The formats "svg" and "png" produce a Gantt chart with one lane per concurrent sub-chunk in each
+// stage. "json" is the Trace Event Format of ui.perfetto.dev and chrome://tracing.
 func WriteTimeline(w io.Writer, r *Report, format string) error {
 	for _, row := range slices.Backward(r.Results) {
 		if row.Pipeline == nil || len(row.Pipeline.Timeline) == 0 {
@@ -50,13 +49,13 @@ func WriteTimeline(w io.Writer, r *Report, format string) error {
 	return ErrNoTimeline
 }
 
-// lane is sub-chunks that were in a stage one after the other.
+// lane is a sequence of non-overlapping spans of one stage.
 type lane struct {
 	stage allreduce.Stage
 	spans []allreduce.Span
 }
 
-// lanesOf divides spans into as few lanes as there are, stage by stage.
+// lanesOf packs spans into the fewest lanes possible, ordered by stage.
 func lanesOf(spans []allreduce.Span) (lanes []lane) {
 	spans = slices.Clone(spans)
 	slices.SortStableFunc(spans, func(a, b allreduce.Span) int { return int(a.Start - b.Start) })
@@ -72,7 +71,7 @@ func lanesOf(spans []allreduce.Span) (lanes []lane) {
 	return lanes
 }
 
-// event is one of the Trace Event Format.
+// event is a record in the Trace Event Format.
 type event struct {
 	Name     string         `json:"name"`
 	Phase    string         `json:"ph"`
@@ -96,7 +95,7 @@ func writeTrace(w io.Writer, lanes []lane) error {
 
 const (
 	laneHeight = vg.Length(13) // points
-	laneGap    = 0.12          // of a lane, above and below
+	laneGap    = 0.12          // margin above and below a bar, as a fraction of the lane
 )
 
 func drawTimeline(w io.Writer, lanes []lane, title, format string) error {
@@ -119,7 +118,7 @@ func drawTimeline(w io.Writer, lanes []lane, title, format string) error {
 	return writeImage(w, p, 1.6*vg.Inch+laneHeight*vg.Length(len(lanes)), format)
 }
 
-// heightOf is the middle of a lane; the first is at the top.
+// heightOf returns the y coordinate of the center of lane i. Lane 0 is at the top.
 func heightOf(lanes []lane, i int) float64 { return float64(len(lanes)-i) - 0.5 }
 
 // bars draws lanes, each sub-chunk as a rectangle.
@@ -131,7 +130,7 @@ func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 		low, high := y(heightOf(b, i)-0.5+laneGap), y(heightOf(b, i)+0.5-laneGap)
 		for _, s := range l.spans {
 			left, right := x(microseconds(s.Start)), x(microseconds(s.End))
-			right = max(right-vg.Points(0.4), left+vg.Points(0.4)) // neighbours stay apart
+			right = max(right-vg.Points(0.4), left+vg.Points(0.4)) // Leave a gap between adjacent bars.
 			c.FillPolygon(Palette[int(l.stage)%len(Palette)], []vg.Point{{X: left, Y: low}, {X: left, Y: high}, {X: right, Y: high}, {X: right, Y: low}})
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// withTimeline is a report whose last but one row has messages.
+// withTimeline returns a report whose second-to-last row has a timeline.
 func withTimeline() *Report {
 	var spans []allreduce.Span
 	for i := range 200 {
@@ -27,7 +27,7 @@ func withTimeline() *Report {
 	return r
 }
 
-// TestTimeline: every sub-chunk is in a lane of its stage, in which nothing else is meanwhile.
+// TestTimeline checks that each span is in a lane of its stage and overlaps no other span there.
 func TestTimeline(t *testing.T) {
 	var text bytes.Buffer
 	require.NoError(t, WriteTimeline(&text, withTimeline(), "json"))
@@ -43,7 +43,7 @@ func TestTimeline(t *testing.T) {
 			t.Errorf("%+v is in the lane of %v", e, names[e.Thread])
 		}
 		if e.Time < ends[e.Thread]-1e-6 {
-			t.Errorf("%+v begins before another has ended, at %v", e, ends[e.Thread])
+			t.Errorf("%+v overlaps the previous span, which ends at %v", e, ends[e.Thread])
 		}
 		ends[e.Thread] = e.Time + e.Duration
 		bytesSeen += e.Args["bytes"].(float64)

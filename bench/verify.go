@@ -11,13 +11,13 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// checker makes the data of the next call on p.
+// checker returns the checker for the next call of p.
 func (r *run) checker(p *point) *checker {
 	return newChecker(pattern{typ: p.typ, op: p.op, ranks: p.Ranks, seed: mix(r.config.Seed) + r.checks}, p.TotalLen()/p.Elem)
 }
 
-// check makes one call on fresh data, compares every element of the result and,
-// where it has its own buffer, of the input, and adds up over all ranks.
+// check runs c once on fresh input and validates the result. For an out-of-place call it also
+// verifies that the input is unchanged. The returned counts are summed over all ranks.
 func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error) {
 	r.checks++
 	k := r.checker(p)
@@ -44,41 +44,38 @@ func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error)
 	return r.sumOverRanks(ctx, f)
 }
 
-// compare looks at each chunk of rank's output and, unless it lies there, at its input,
-// which must not have changed.
+// compare validates each chunk of rank's output and, for an out-of-place call, its input.
 func (k *checker) compare(p *point, rank int, c *call) (f checkResult) {
 	for _, chunk := range p.ResultChunks(rank) {
 		at, _ := p.Result(rank, chunk)
 		from := p.Origin(chunk)
-		off, _ := p.Source(from, chunk) // on all ranks, where contributions are added
+		off, _ := p.Source(from, chunk) // for reductions, the same offset on every rank
 		got, first := c.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
 		if p.Collective.Reduces() {
 			f.add(k.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
 		} else {
-			f.add(k.checkCopied(got, from, first), fmt.Sprintf("of rank %d's input, ", from))
+			f.add(k.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
 		}
 	}
 	if !c.inPlace {
 		input := k.checkCopied(c.input.Bytes(), rank, 0)
-		input.checked = 0 // the count is of results
-		f.add(input, "the input was changed: ")
+		input.checked = 0 // only output elements are counted
+		f.add(input, "input was modified: ")
 	}
 	return f
 }
 
-// sumOverRanks sums findings over all ranks.
 func (r *run) sumOverRanks(ctx context.Context, f checkResult) (checkResult, error) {
 	sums := []int64{f.checked, f.wrong}
 	m := mem.Of(sums)
 	err := r.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Sum, Dst: m, Src: m})
 	if err != nil {
-		return f, fmt.Errorf("add up the checks of all ranks: %w", err)
+		return f, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
 	}
 	return checkResult{checked: sums[0], wrong: sums[1]}, nil
 }
 
-// poison overwrites b, so that a result that was there before is not taken for
-// a new one.
+// poison overwrites b so that a stale result cannot pass validation.
 func poison(b []byte) {
 	if len(b) == 0 {
 		return

@@ -3,9 +3,8 @@
 //
 //	operation size min_ns median_ns min_GB/s median_GB/s
 //
-// The time is that of one call, taken over batches of about 20 ms each; GB is
-// 10^9 bytes moved: the sum moves 3n (a and b read, b written), the copy 2n
-// (a read, b written); what the cache reads before a write is not counted.
+// Times are per call, measured in batches of about 20 ms. GB is 10^9 bytes of memory traffic: 3n
+// for the sum (read a and b, write b) and 2n for the copy. Write-allocate reads are not counted.
 //
 //	gcc -O3 -mavx512f -o ck ck.c && ./ck
 #define _GNU_SOURCE
@@ -21,8 +20,8 @@ static const double batch_ns = 20e6;
 
 typedef void operation(float *b, const float *a, size_t n);
 
-// The same instructions as sumFloat32AVX512 of package reduce, four registers a
-// round. n is a multiple of 64 elements.
+// sum uses the same instructions as the AVX-512 float32 kernel of package reduce, unrolled four
+// times. n must be a multiple of 64.
 __attribute__((noinline)) static void sum(float *b, const float *a, size_t n) {
 	for (size_t i = 0; i < n; i += 4 * LANES) {
 		__m512 x0 = _mm512_loadu_ps(a + i);
@@ -55,7 +54,7 @@ static int by_value(const void *x, const void *y) {
 	return (d > 0) - (d < 0);
 }
 
-// batch is the nanoseconds of one call out of calls.
+// batch returns the mean time per call in nanoseconds.
 static double batch(operation *f, float *b, const float *a, size_t n, long calls) {
 	double start = now_ns();
 	for (long i = 0; i < calls; i++)

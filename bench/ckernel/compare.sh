@@ -1,8 +1,7 @@
 #!/bin/sh
-# Compares the in-place float32 sum of package reduce with ck.c, alternately, and
-# prints the best of each. GB is 10^9 bytes moved: 3n for the sum (a and b read, b
-# written), 2n for memcpy (read and written; a cache's read before a write is not
-# counted). ratio is Go/C; Go/memcpy is the figure for sizes beyond the caches.
+# Runs the in-place float32 sum of package reduce and that of ck.c alternately, and prints the best
+# bandwidth of each. GB is 10^9 bytes of memory traffic: 3n for the sum and 2n for memcpy, excluding
+# write-allocate reads. ratio is Go/C. Use Go/memcpy for sizes that exceed the caches.
 #
 #   bench/ckernel/compare.sh [rounds, default 5] [variant, default avx512]
 set -eu
@@ -12,7 +11,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-grep -q avx512f /proc/cpuinfo 2>/dev/null || { echo "compare.sh: this processor has no AVX-512: skipped"; exit 0; }
+grep -q avx512f /proc/cpuinfo 2>/dev/null || { echo "compare.sh: skipped: this CPU does not support AVX-512"; exit 0; }
 gcc -O3 -mavx512f -o "$work/ck" "$here/ck.c"
 (cd "$here/../../reduce" && go test -c -o "$work/reduce.test" .)
 

@@ -1,11 +1,11 @@
-# Builds the peers that ringo is compared with, into bin/peers at the top of the
-# repository, after installing the Debian/Ubuntu packages that are missing.
+# Builds the benchmark programs for `arbench vs` into bin/peers at the repository root, installing
+# missing Debian/Ubuntu packages first.
 #
-#   make            install what is missing, build everything
+#   make            install dependencies and build
 #   make build      build only
 #   make clean
 #
-# MPICH is optional: without mpicc.mpich its program is left out.
+# MPICH is optional: its programs are skipped if mpicc.mpich is not found.
 
 BIN      ?= ../../bin/peers
 OPT      ?= -O3 -march=native
@@ -29,7 +29,7 @@ deps:
 	done; \
 	test -z "$$missing" && exit 0; \
 	if ! command -v apt-get >/dev/null; then \
-	  echo "bench/peers: no apt-get here. Install Open MPI, Gloo and (optional) MPICH by hand, then: make build" >&2; exit 1; \
+	  echo "bench/peers: apt-get not found. Install Open MPI, Gloo and optionally MPICH, then run: make build" >&2; exit 1; \
 	fi; \
 	sudo=; \
 	if [ "$$(id -u)" != 0 ]; then \

@@ -1,32 +1,28 @@
 /*
- * The ring AllReduce of Baidu's 2017 demonstration (baidu-research/baidu-allreduce,
- * CPU path), written anew, under the protocol of protocol.h.
+ * A reimplementation of Baidu's 2017 ring AllReduce (baidu-research/baidu-allreduce, CPU path);
+ * see protocol.h.
  *
- * What is reproduced of the original, all of it inside the timed call:
- *   - the lengths of all ranks are gathered (MPI_Allgather of one integer) and compared;
- *   - the vector is cut into one chunk per rank, the remainder spread one element
- *     each over the first chunks;
- *   - a new output vector and a new scratch buffer of one chunk are allocated on
- *     each call, and the input is copied to the output: the operation is not in
- *     place, and above the allocator's mmap threshold every call page-faults the
- *     fresh memory;
- *   - scatter-reduce in P-1 steps: MPI_Irecv of a whole chunk from the left into the
- *     scratch, blocking MPI_Send of a whole chunk to the right, MPI_Wait, and only
- *     then the addition: transfer and addition do not overlap;
- *   - allgather in P-1 steps of MPI_Sendrecv of whole chunks, straight into the output;
- *   - the scratch is freed at the end. The caller frees the output, untimed (as the
- *     original's test program did).
- * What is not: CUDA, C++ containers and exceptions, and the original's build without
- * optimisation of the addition loop (this one is compiled with -O3 -march=native,
- * which favours it).
+ * Like the original, each timed call:
+ *   - gathers and compares the lengths of all ranks (MPI_Allgather of one integer);
+ *   - partitions the vector into one chunk per rank, with the remainder in the first chunks;
+ *   - allocates an output vector and a one-chunk scratch buffer, and copies the input to the
+ *     output, so above the allocator's mmap threshold every call incurs page faults;
+ *   - runs P-1 reduce-scatter steps of MPI_Irecv, blocking MPI_Send, MPI_Wait and then the
+ *     reduction, so communication and computation do not overlap;
+ *   - runs P-1 allgather steps of MPI_Sendrecv directly into the output;
+ *   - frees the scratch buffer. The caller frees the output outside the timed region.
  *
- * Own option: --in-place   the same ring on the caller's vector, with a scratch buffer
- *                          kept between calls: no copy, no allocation, no page faults.
+ * Unlike the original, it has no CUDA path, C++ containers or exceptions, and its reduction loop is
+ * optimized (-O3 -march=native), which works in its favor.
+ *
+ * Additional option:
+ *   --in-place  run the ring on the caller's vector and reuse the scratch buffer, avoiding the
+ *               copy, the allocations and the page faults
  */
 #include "mpi_peer.h"
 
 static int in_place;
-static float *kept_scratch;
+static float *cached_scratch;
 static float *output;
 
 struct chunk {
@@ -52,10 +48,10 @@ static void add(float *restrict to, const float *restrict from, size_t n) {
 }
 
 static void check_lengths(int ranks, size_t n) {
-  unsigned long mine = n, *all = must_alloc(sizeof *all * (size_t)ranks);
-  MPI_Allgather(&mine, 1, MPI_UNSIGNED_LONG, all, 1, MPI_UNSIGNED_LONG, MPI_COMM_WORLD);
+  unsigned long local = n, *all = must_alloc(sizeof *all * (size_t)ranks);
+  MPI_Allgather(&local, 1, MPI_UNSIGNED_LONG, all, 1, MPI_UNSIGNED_LONG, MPI_COMM_WORLD);
   for (int r = 0; r < ranks; r++)
-    if (all[r] != mine) fail("ranks disagree on the length", NULL);
+    if (all[r] != local) fail("ranks disagree on the length", NULL);
   free(all);
 }
 
@@ -82,7 +78,7 @@ static void *run(struct peer *p, const struct job *j) {
   float *data = j->in;
   const size_t n = j->count;
   if (in_place) {
-    ring(p->rank, p->size, data, n, kept_scratch);
+    ring(p->rank, p->size, data, n, cached_scratch);
     return data;
   }
   check_lengths(p->size, n);
@@ -94,27 +90,27 @@ static void *run(struct peer *p, const struct job *j) {
   return output;
 }
 
-static void settle(struct peer *p) {
+static void after_run(struct peer *p) {
   (void)p;
   free(output);
   output = NULL;
 }
 
 static void begin(struct peer *p, const struct job *j) {
-  if (j->collective != ALLREDUCE || j->element != FLOAT32) fail("only allreduce of float32", NULL);
-  if (j->count > INT_MAX) fail("more elements than an int counts", NULL);
-  if (in_place) kept_scratch = alloc_bytes(chunk_of(j->count, p->size, 0).len * sizeof *kept_scratch, 0);
+  if (j->collective != ALLREDUCE || j->element != FLOAT32) fail("only float32 allreduce is supported", NULL);
+  if (j->count > INT_MAX) fail("element count exceeds INT_MAX", NULL);
+  if (in_place) cached_scratch = alloc_bytes(chunk_of(j->count, p->size, 0).len * sizeof *cached_scratch, 0);
 }
 
 static void end(struct peer *p) {
   (void)p;
-  free(kept_scratch);
-  kept_scratch = NULL;
+  free(cached_scratch);
+  cached_scratch = NULL;
 }
 
 int main(int argc, char **argv) {
-  struct peer p = {.library = "baidu", .begin = begin, .run = run, .settle = settle, .end = end};
-  mpi_join(&p, &argc, &argv);
+  struct peer p = {.library = "baidu", .begin = begin, .run = run, .after_run = after_run, .end = end};
+  mpi_start(&p, &argc, &argv);
   struct options o = default_options();
   for (int i = 1; i < argc; i++) {
     if (!strcmp(argv[i], "--in-place")) in_place = 1;
@@ -122,6 +118,6 @@ int main(int argc, char **argv) {
   }
   p.config = in_place ? "in-place" : "original";
   measure(&p, &o);
-  mpi_part();
+  mpi_finish();
   return 0;
 }

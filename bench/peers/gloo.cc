@@ -1,23 +1,20 @@
 /*
- * Gloo's AllReduce, AllGather and Broadcast, in place, under the protocol of
- * protocol.h, over Gloo's TCP transport.
+ * Benchmarks Gloo's in-place AllReduce, AllGather and Broadcast over TCP; see protocol.h.
  *
- * Own options:
- *   --alg NAME     new_ring, new_bcube            gloo::allreduce (what PyTorch calls)
+ * Additional options:
+ *   --alg NAME     new_ring, new_bcube            gloo::allreduce (used by PyTorch)
  *                  ring, ring_chunked,
  *                  halving_doubling, bcube        the older algorithm classes (float32)
- *                  for AllReduce only: of the others Gloo has one algorithm each
- *   --np P         start P ranks here (default 2), with a rendezvous in a temporary
- *                  directory that is removed at the end
+ *                  AllReduce only; the other collectives have one algorithm each
+ *   --np P         launch P local ranks (default 2) with a temporary file store
  *   --rank R --size P --store DIR
- *                  be one rank of a group somebody else starts (or the variables
- *                  RANK, WORLD_SIZE and GLOO_STORE); DIR must be empty and shared
- *   --address IP   what the others reach this rank at (default 127.0.0.1)
+ *                  run as one rank under an external launcher (or set RANK, WORLD_SIZE and
+ *                  GLOO_STORE); DIR must be empty and shared
+ *   --address IP   address advertised to the other ranks (default 127.0.0.1)
  *
- * Options objects and algorithm objects are made once per size, outside the timed
- * call, which is the cheapest way Gloo allows. The additions are Gloo's header
- * templates, so they are compiled here (-O3 -march=native); the library itself is the
- * distribution's build.
+ * Option and algorithm objects are created once per size, outside the timed region, which is the
+ * fastest way to use Gloo. The reduction kernels are header templates and are compiled with
+ * -O3 -march=native; the library itself is the distribution's build.
  */
 #include "protocol.h"
 
@@ -55,11 +52,11 @@ std::shared_ptr<gloo::Context> context;
 std::function<void()> run;          // the collective, for the current buffer
 std::unique_ptr<gloo::BarrierOptions> barrier_options;
 
-enum Tag : uint32_t { kCollective = 1, kFold = 2, kBarrier = 3 };
+enum Tag : uint32_t { kCollective = 1, kCombine = 2, kBarrier = 3 };
 
 void sum(void *c, const void *a, const void *b, size_t n) { gloo::sum<float>(c, a, b, n); }
 
-// Gloo has no bfloat16, but takes any function.
+// Gloo has no bfloat16 type but accepts a custom reduction function.
 void sum_bf16(void *c, const void *a, const void *b, size_t n) {
   add_bf16(static_cast<uint16_t *>(c), static_cast<const uint16_t *>(a), static_cast<const uint16_t *>(b), n);
 }
@@ -78,7 +75,7 @@ std::function<void()> new_style(gloo::AllreduceOptions::Algorithm kind, const jo
 }
 
 template <template <typename> class Algorithm> std::function<void()> old_style(const job &j) {
-  if (j.element != FLOAT32) fail("this algorithm adds float32 only", algorithm.c_str());
+  if (j.element != FLOAT32) fail("algorithm supports only float32", algorithm.c_str());
   auto a = std::make_shared<Algorithm<float>>(context, std::vector<float *>{static_cast<float *>(j.out)}, static_cast<int>(j.count));
   return [a] { a->run(); };
 }
@@ -96,7 +93,7 @@ std::function<void()> allreduce(const job &j) {
 
 std::function<void()> allgather(const job &j) {
   auto options = std::make_shared<gloo::AllgatherOptions>(context);
-  options->setOutput(static_cast<char *>(j.out), j.count * j.width); // the input is in its place
+  options->setOutput(static_cast<char *>(j.out), j.count * j.width); // in place
   options->setTag(kCollective);
   return [options] { gloo::allgather(*options); };
 }
@@ -114,7 +111,7 @@ void begin(peer *, const job *j) {
   case ALLREDUCE: run = allreduce(*j); break;
   case ALLGATHER: run = allgather(*j); break;
   case BROADCAST: run = broadcast(*j); break;
-  case REDUCESCATTER: fail("Gloo has no ReduceScatter of this kind", nullptr);
+  case REDUCESCATTER: fail("reducescatter is not supported for Gloo", nullptr);
   }
 }
 
@@ -130,16 +127,16 @@ void end(peer *p) {
   run = nullptr;
 }
 
-void fold(peer *, double *v, int n, enum fold how) {
+void combine(peer *, double *v, int n, enum combine how) {
   gloo::AllreduceOptions options(context);
   options.setOutput(v, static_cast<size_t>(n));
-  if (how == FOLD_MAX) options.setReduceFunction([](void *c, const void *a, const void *b, size_t k) { gloo::max<double>(c, a, b, k); });
+  if (how == COMBINE_MAX) options.setReduceFunction([](void *c, const void *a, const void *b, size_t k) { gloo::max<double>(c, a, b, k); });
   else options.setReduceFunction([](void *c, const void *a, const void *b, size_t k) { gloo::sum<double>(c, a, b, k); });
-  options.setTag(kFold);
+  options.setTag(kCombine);
   gloo::allreduce(options);
 }
 
-int be_rank(int rank, int size, const std::string &store_dir, bool own_store, const options &o) {
+int run_rank(int rank, int size, const std::string &store_dir, bool own_store, const options &o) {
   try {
     gloo::transport::tcp::attr at(address.c_str());
     auto device = gloo::transport::tcp::CreateDevice(at);
@@ -150,7 +147,7 @@ int be_rank(int rank, int size, const std::string &store_dir, bool own_store, co
     context = c;
     barrier_options = std::make_unique<gloo::BarrierOptions>(context);
     barrier_options->setTag(kBarrier);
-    barrier(nullptr); // all are connected, and nobody needs the store any more
+    barrier(nullptr); // all ranks are connected, so the store can be removed
     if (own_store && rank == 0) {
       std::error_code ignored;
       std::filesystem::remove_all(store_dir, ignored);
@@ -165,7 +162,7 @@ int be_rank(int rank, int size, const std::string &store_dir, bool own_store, co
     p.run = perform;
     p.end = end;
     p.barrier = barrier;
-    p.fold = fold;
+    p.combine = combine;
     measure(&p, &o);
     barrier(&p);
   } catch (const std::exception &e) {
@@ -173,7 +170,7 @@ int be_rank(int rank, int size, const std::string &store_dir, bool own_store, co
     fflush(nullptr);
     _exit(1);
   }
-  // Tearing connections down one by one gains nothing and may wait for a peer.
+  // Skip connection teardown, which can block on a peer.
   fflush(nullptr);
   _exit(0);
 }
@@ -181,16 +178,16 @@ int be_rank(int rank, int size, const std::string &store_dir, bool own_store, co
 volatile sig_atomic_t interrupted;
 void interrupt(int) { interrupted = 1; }
 
-// Starts the ranks, waits for all; the first failure ends the others.
-int be_launcher(int np, const options &o) {
+// Launches the ranks and waits for them. The first failure kills the rest.
+int run_launcher(int np, const options &o) {
   char dir[] = "/tmp/gloo_peer.XXXXXX";
-  if (!mkdtemp(dir)) fail("cannot make a temporary directory", dir);
+  if (!mkdtemp(dir)) fail("cannot create a temporary directory", dir);
   std::vector<pid_t> ranks;
   for (int rank = 0; rank < np; rank++) {
     pid_t pid = fork();
     if (pid == 0) {
       die_with_parent();
-      be_rank(rank, np, dir, true, o);
+      run_rank(rank, np, dir, true, o);
     }
     if (pid > 0) ranks.push_back(pid);
   }
@@ -239,11 +236,11 @@ int main(int argc, char **argv) {
     else if (a == "--address") address = next, i++;
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
-  if (o.out_of_place) fail("only in place", nullptr);
+  if (o.out_of_place) fail("--out-of-place is not supported", nullptr);
   if (rank < 0) {
-    if (np < 1) fail("--np wants a positive number", nullptr);
-    return be_launcher(np, o);
+    if (np < 1) fail("--np must be positive", nullptr);
+    return run_launcher(np, o);
   }
-  if (rank >= size || store.empty()) fail("one rank needs --rank, --size and --store", nullptr);
-  return be_rank(rank, size, store, false, o);
+  if (rank >= size || store.empty()) fail("running as a single rank requires --rank, --size and --store", nullptr);
+  return run_rank(rank, size, store, false, o);
 }

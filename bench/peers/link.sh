@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Measures AllReduce between two hosts joined by a slow link, beside MPICH and Gloo. The
-# hosts are network namespaces of this machine, so it needs root (and iproute2).
+# Compares AllReduce in Ringo, MPICH and Gloo between two hosts on a rate-limited link. The hosts
+# are network namespaces, so the script requires root and iproute2.
 #
-#   make build peers; sudo bench/peers/link.sh [RATE] [ROUNDS]     10gbit, 5
+#   make build peers; sudo bench/peers/link.sh [RATE] [ROUNDS]     (defaults: 10gbit, 5)
 #
-# Prints the median over the rounds of each side's median time, and its share of the
-# link: each array crosses it once in each direction.
+# For each library and size it prints the median time across rounds and the link utilization,
+# assuming that the buffer crosses the link once in each direction.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 rate=${1:-10gbit} rounds=${2:-5}
@@ -30,7 +30,7 @@ for n in "$a 1" "$b 2"; do
   ip netns exec "$1" tc qdisc add dev eth0 root tbf rate "$rate" burst 1mb latency 10ms
 done
 
-# What MPICH takes for ssh: [options] HOST COMMAND.
+# An ssh replacement for MPICH's launcher: [options] HOST COMMAND.
 cat >"$work/enter" <<END
 #!/usr/bin/env bash
 while [[ \$1 == -* ]]; do shift; done
@@ -61,11 +61,11 @@ ringo() {
   wait
 }
 
-# forget drops what TCP has learned of the link from whoever was there before.
-forget() { for n in "$a" "$b"; do ip -n "$n" tcp_metrics flush; done; }
+# Clear cached TCP metrics so that one library's run does not affect the next.
+flush_metrics() { for n in "$a" "$b"; do ip -n "$n" tcp_metrics flush; done; }
 
 for _ in $(seq "$rounds"); do
-  for side in gloo mpich ringo; do forget; $side; done
+  for side in gloo mpich ringo; do flush_metrics; $side; done
 done | sort -k1,1 -k2,2n -k3,3n | awk -v rate="$rate" '
   function show() { if (n) printf "%-6s %9d B %9.0f us (%.0f to %.0f) %4.0f %%\n", side, size, t[int((n+1)/2)], t[1], t[n], size*8/(rate+0)/10/t[int((n+1)/2)]}
   $1 != side || $2 != size { show(); side = $1; size = $2; n = 0 }

@@ -1,18 +1,14 @@
 /*
- * What this machine needs for an AllReduce at the least, by the means that every
- * library has and with nothing around them: no calls to check, no ranks that come
- * late, no buffers but its own. Nobody gets all the way there; the distance is what
- * a library adds.
+ * Estimates a lower bound on the AllReduce time on this machine. It uses the primitives available
+ * to every library, without argument checks, stragglers or user buffers. The gap between this bound
+ * and a library's time is the library's overhead.
  *
- * Shared memory: one hand-over of a cache line between two processors, or of the
- * processor itself where ranks take turns; and the time in which the processors read
- * every rank's buffer and write the sum to all of them.
+ * Shared memory: one cache-line transfer between two CPUs (or context switches if the CPUs are
+ * oversubscribed), plus the time to read every rank's buffer and write the sum to all of them.
  *
- * TCP: the time in which two threads exchange the same bytes through loopback
- * sockets, looking all the time; and the additions. By
- * doubling (all of the array, log2 P times) or with as few bytes as there can be
- * (2(P-1)/P of it), whichever is less. With more ranks than processors each does as
- * many ranks' work.
+ * TCP: the time for two busy-polling threads to exchange and sum the same volume over loopback. The
+ * bound is the faster of recursive doubling (the full array, log2 P times) and the
+ * bandwidth-optimal volume (2(P-1)/P of the array), scaled by the ranks per CPU if oversubscribed.
  *
  *   machine --np P --transport shm|tcp [options of protocol.h] SIZE ...
  */
@@ -25,7 +21,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-enum { MOST = 16, TILE = 16 << 10, PIECE = 256 << 10, ROUNDS = 20000, TIMES = 100000, SHORT = 32 << 10 };
+enum { MAX_RANKS = 16, TILE = 16 << 10, IO_SIZE = 256 << 10, ROUNDS = 20000, MAX_SAMPLES = 100000, SHORT = 32 << 10 };
 
 struct line {
   _Alignas(128) volatile uint64_t word;
@@ -33,11 +29,11 @@ struct line {
 
 static int cores, ranks = 2;
 
-static void stay(int cpu) {
+static void pin_to_cpu(int cpu) {
   cpu_set_t set;
   CPU_ZERO(&set);
   CPU_SET(cpu, &set);
-  sched_setaffinity(0, sizeof set, &set); /* without it the figures are a little off */
+  sched_setaffinity(0, sizeof set, &set); /* best effort; failure only adds noise */
 }
 
 static void add(float *to, const float *from, size_t n) {
@@ -45,59 +41,59 @@ static void add(float *to, const float *from, size_t n) {
   for (size_t i = 0; i < n; i++) to[i] += from[i];
 }
 
-/* ---- threads that begin together ---- */
+/* ---- synchronized workers ---- */
 
-struct team {
+struct pool {
   int workers;
   double budget; /* seconds */
   void (*work)(int worker, void *arg);
   void *arg;
-  struct line begun[MOST], ended[MOST];
+  struct line begun[MAX_RANKS], ended[MAX_RANKS];
   volatile int stop;
   int n;
-  double us[TIMES];
+  double us[MAX_SAMPLES];
 };
 
-struct member {
-  struct team *team;
+struct worker_arg {
+  struct pool *pool;
   int worker;
 };
 
-static void meet(struct line *words, int worker, int workers, uint64_t round) {
+static void spin_barrier(struct line *words, int worker, int workers, uint64_t round) {
   __atomic_store_n(&words[worker].word, round, __ATOMIC_RELEASE);
   for (int i = 0; i < workers; i++)
     while (__atomic_load_n(&words[i].word, __ATOMIC_ACQUIRE) < round);
 }
 
-static void *take_part(void *arg) {
-  struct member *m = (struct member *)arg;
-  struct team *t = m->team;
-  stay(m->worker % cores);
+static void *worker_main(void *arg) {
+  struct worker_arg *m = (struct worker_arg *)arg;
+  struct pool *t = m->pool;
+  pin_to_cpu(m->worker % cores);
   double first = now_us();
   for (uint64_t round = 1;; round++) {
-    meet(t->begun, m->worker, t->workers, round);
+    spin_barrier(t->begun, m->worker, t->workers, round);
     if (t->stop) return NULL;
     double begin = now_us();
     t->work(m->worker, t->arg);
-    meet(t->ended, m->worker, t->workers, round);
+    spin_barrier(t->ended, m->worker, t->workers, round);
     if (m->worker == 0) {
       double end = now_us();
-      if (round > 2) t->us[t->n++] = end - begin; /* the first ones warm up */
-      t->stop = t->n >= LEAST && (t->n == TIMES || end - first > t->budget * 1e6);
+      if (round > 2) t->us[t->n++] = end - begin; /* skip two warm-up rounds */
+      t->stop = t->n >= MIN_ITERS && (t->n == MAX_SAMPLES || end - first > t->budget * 1e6);
     }
   }
 }
 
-/* The median of what the slowest worker takes, and how many times it was measured. */
-static double together(int workers, double budget, void (*work)(int, void *), void *arg, int *n) {
-  struct team *t = (struct team *)aligned_alloc(128, (sizeof *t + 127) / 128 * 128);
+/* Returns the median time of the slowest worker and stores the sample count in *n. */
+static double time_workers(int workers, double budget, void (*work)(int, void *), void *arg, int *n) {
+  struct pool *t = (struct pool *)aligned_alloc(128, (sizeof *t + 127) / 128 * 128);
   memset(t, 0, sizeof *t);
   t->workers = workers, t->budget = budget, t->work = work, t->arg = arg;
-  pthread_t threads[MOST];
-  struct member members[MOST];
+  pthread_t threads[MAX_RANKS];
+  struct worker_arg args[MAX_RANKS];
   for (int i = 0; i < workers; i++) {
-    members[i].team = t, members[i].worker = i;
-    if (pthread_create(&threads[i], NULL, take_part, &members[i])) fail("cannot start a thread", NULL);
+    args[i].pool = t, args[i].worker = i;
+    if (pthread_create(&threads[i], NULL, worker_main, &args[i])) fail("cannot start a thread", NULL);
   }
   for (int i = 0; i < workers; i++) pthread_join(threads[i], NULL);
   double us = median(t->us, t->n);
@@ -106,39 +102,39 @@ static double together(int workers, double budget, void (*work)(int, void *), vo
   return us;
 }
 
-/* ---- hand-overs ---- */
+/* ---- ping-pong latency ---- */
 
-struct table {
-  struct line ball[2];
-  int apart;
+struct ping_pong {
+  struct line flag[2];
+  int cross_cpu;
   double us;
 };
 
-static void play(struct table *t, int side) {
-  stay(t->apart ? side : 0);
+static void run_ping_pong(struct ping_pong *t, int side) {
+  pin_to_cpu(t->cross_cpu ? side : 0);
   double begin = now_us();
   for (uint64_t i = 1; i <= ROUNDS; i++) {
-    if (side == 0) __atomic_store_n(&t->ball[0].word, i, __ATOMIC_RELEASE);
-    while (__atomic_load_n(&t->ball[!side].word, __ATOMIC_ACQUIRE) < i)
-      if (!t->apart) sched_yield();
-    if (side == 1) __atomic_store_n(&t->ball[1].word, i, __ATOMIC_RELEASE);
+    if (side == 0) __atomic_store_n(&t->flag[0].word, i, __ATOMIC_RELEASE);
+    while (__atomic_load_n(&t->flag[!side].word, __ATOMIC_ACQUIRE) < i)
+      if (!t->cross_cpu) sched_yield();
+    if (side == 1) __atomic_store_n(&t->flag[1].word, i, __ATOMIC_RELEASE);
   }
   if (side == 0) t->us = (now_us() - begin) / (2 * ROUNDS);
 }
 
-static void *play_second(void *arg) {
-  play((struct table *)arg, 1);
+static void *ping_pong_thread(void *arg) {
+  run_ping_pong((struct ping_pong *)arg, 1);
   return NULL;
 }
 
-/* One way, between two threads on one processor or on two. */
-static double hand_over(int apart) {
-  static struct table t;
+/* Returns the one-way latency between two threads on the same CPU or on different CPUs. */
+static double handoff_latency(int cross_cpu) {
+  static struct ping_pong t;
   memset(&t, 0, sizeof t);
-  t.apart = apart && cores > 1;
+  t.cross_cpu = cross_cpu && cores > 1;
   pthread_t other;
-  if (pthread_create(&other, NULL, play_second, &t)) fail("cannot start a thread", NULL);
-  play(&t, 0);
+  if (pthread_create(&other, NULL, ping_pong_thread, &t)) fail("cannot start a thread", NULL);
+  run_ping_pong(&t, 0);
   pthread_join(other, NULL);
   return t.us;
 }
@@ -146,7 +142,7 @@ static double hand_over(int apart) {
 /* ---- memory ---- */
 
 struct arrays {
-  float *of[MOST];
+  float *of[MAX_RANKS];
   size_t count;
   int workers;
 };
@@ -165,10 +161,10 @@ static void sum_in_place(int worker, void *arg) {
 static double in_memory(size_t bytes, double budget, int *n) {
   struct arrays a = {.count = bytes / 4, .workers = ranks < cores ? ranks : cores};
   for (int r = 0; r < ranks; r++) a.of[r] = (float *)alloc_bytes(bytes, 1);
-  double us = together(a.workers, budget, sum_in_place, &a, n);
+  double us = time_workers(a.workers, budget, sum_in_place, &a, n);
   for (int r = 0; r < ranks; r++) free(a.of[r]);
-  double wait = ranks <= cores ? hand_over(1) : hand_over(0) * ((ranks + cores - 1) / cores - 1);
-  return bytes <= 4096 ? wait : wait + us; /* within the threads' own start, the sum takes no time */
+  double wait = ranks <= cores ? handoff_latency(1) : handoff_latency(0) * ((ranks + cores - 1) / cores - 1);
+  return bytes <= 4096 ? wait : wait + us; /* small sums take negligible time */
 }
 
 /* ---- sockets ---- */
@@ -180,27 +176,27 @@ struct wire {
 };
 
 static void connect_both(int *out, int *in) {
-  struct sockaddr_in here = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-  socklen_t size = sizeof here;
+  struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+  socklen_t size = sizeof addr;
   int one = 1, l = socket(AF_INET, SOCK_STREAM, 0);
-  if (l < 0 || bind(l, (struct sockaddr *)&here, size) || listen(l, 1) || getsockname(l, (struct sockaddr *)&here, &size)) fail("listen", strerror(errno));
+  if (l < 0 || bind(l, (struct sockaddr *)&addr, size) || listen(l, 1) || getsockname(l, (struct sockaddr *)&addr, &size)) fail("listen", strerror(errno));
   *out = socket(AF_INET, SOCK_STREAM, 0);
-  if (*out < 0 || connect(*out, (struct sockaddr *)&here, size) || (*in = accept(l, NULL, NULL)) < 0) fail("connect", strerror(errno));
+  if (*out < 0 || connect(*out, (struct sockaddr *)&addr, size) || (*in = accept(l, NULL, NULL)) < 0) fail("connect", strerror(errno));
   close(l);
   for (int i = 0; i < 2; i++) {
     int fd = i ? *in : *out;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &one, sizeof one);
-    setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "reno", 4); /* as ringo does within a host */
+    setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, "reno", 4); /* as Ringo does within a host */
   }
 }
 
 static void exchange(int worker, void *arg) {
   struct wire *w = (struct wire *)arg;
   for (size_t sent = 0, got = 0; sent < w->bytes || got < w->bytes;) {
-    size_t more = w->bytes - sent < PIECE ? w->bytes - sent : PIECE;
+    size_t more = w->bytes - sent < IO_SIZE ? w->bytes - sent : IO_SIZE;
     ssize_t n = more ? send(w->out[worker], w->from[worker], more, MSG_DONTWAIT | MSG_NOSIGNAL) : 0;
     if (n > 0) sent += (size_t)n;
-    more = w->bytes - got < PIECE ? w->bytes - got : PIECE;
+    more = w->bytes - got < IO_SIZE ? w->bytes - got : IO_SIZE;
     n = more ? recv(w->in[worker], w->to[worker], more, MSG_DONTWAIT) : 0;
     if (n > 0) {
       if (got < w->add) add((float *)w->from[worker], (float *)w->to[worker], (size_t)n / 4);
@@ -209,16 +205,16 @@ static void exchange(int worker, void *arg) {
   }
 }
 
-/* Each of two workers sends and receives bytes, and adds the first of them. Short
-   messages acknowledge each other if they go both ways on one connection. */
+/* Two workers each send and receive `bytes` bytes and sum the first `adds` of them. Short messages
+   share one connection so that ACKs piggyback on data. */
 static double over_loopback(size_t bytes, size_t adds, double budget, int *n) {
   struct wire w = {.bytes = bytes, .add = adds};
   connect_both(&w.out[0], &w.in[1]);
   connect_both(&w.out[1], &w.in[0]);
   int second[2] = {w.out[1], w.in[0]};
   if (bytes <= SHORT) w.out[1] = w.in[1], w.in[0] = w.out[0];
-  for (int i = 0; i < 2; i++) w.from[i] = (char *)alloc_bytes(PIECE, 1), w.to[i] = (char *)alloc_bytes(PIECE, 1);
-  double us = together(2, budget, exchange, &w, n);
+  for (int i = 0; i < 2; i++) w.from[i] = (char *)alloc_bytes(IO_SIZE, 1), w.to[i] = (char *)alloc_bytes(IO_SIZE, 1);
+  double us = time_workers(2, budget, exchange, &w, n);
   close(w.out[0]), close(w.in[1]), close(second[0]), close(second[1]);
   for (int i = 0; i < 2; i++) free(w.from[i]), free(w.to[i]);
   return us;
@@ -230,8 +226,8 @@ static double over_tcp(size_t bytes, double budget, int *n) {
   size_t part = bytes / 4 / (size_t)ranks * (size_t)(ranks - 1) * 4;
   double whole = over_loopback(bytes, bytes, budget / 2, n) * rounds;
   double parts = part ? over_loopback(2 * part, part, budget / 2, n) : whole;
-  double least = whole < parts ? whole : parts;
-  return ranks > cores ? least * ranks / cores : least;
+  double best = whole < parts ? whole : parts;
+  return ranks > cores ? best * ranks / cores : best;
 }
 
 int main(int argc, char **argv) {
@@ -243,10 +239,10 @@ int main(int argc, char **argv) {
     else if (!strcmp(argv[i], "--transport")) tcp = !strcmp(next, "tcp"), i++;
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
-  if (ranks < 2 || ranks > MOST) fail("--np wants 2 to 16", NULL);
-  if (o.collective != ALLREDUCE || o.element != FLOAT32) fail("only for allreduce of float32", NULL);
+  if (ranks < 2 || ranks > MAX_RANKS) fail("--np must be between 2 and 16", NULL);
+  if (o.collective != ALLREDUCE || o.element != FLOAT32) fail("only float32 allreduce is supported", NULL);
   cores = (int)sysconf(_SC_NPROCESSORS_ONLN);
-  if (cores > MOST) cores = MOST;
+  if (cores > MAX_RANKS) cores = MAX_RANKS;
   for (int i = 0; i < o.nsizes; i++) {
     int n = 0;
     double us = tcp ? over_tcp(o.sizes[i], o.budget, &n) : in_memory(o.sizes[i], o.budget, &n);

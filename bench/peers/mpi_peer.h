@@ -1,4 +1,4 @@
-/* The part of a peer that is the same for every program on top of MPI. */
+/* Code shared by the MPI-based benchmark programs. */
 #ifndef PEERS_MPI_PEER_H
 #define PEERS_MPI_PEER_H
 
@@ -20,36 +20,35 @@ static void mpi_barrier(struct peer *p) {
   MPI_Barrier(MPI_COMM_WORLD);
 }
 
-static void mpi_fold(struct peer *p, double *v, int n, enum fold how) {
+static void mpi_combine(struct peer *p, double *v, int n, enum combine how) {
   (void)p;
-  MPI_Allreduce(MPI_IN_PLACE, v, n, MPI_DOUBLE, how == FOLD_MAX ? MPI_MAX : MPI_SUM, MPI_COMM_WORLD);
+  MPI_Allreduce(MPI_IN_PLACE, v, n, MPI_DOUBLE, how == COMBINE_MAX ? MPI_MAX : MPI_SUM, MPI_COMM_WORLD);
 }
 
-static void leave(int signal) {
+static void on_timeout(int signal) {
   (void)signal;
   _exit(0);
 }
 
 /*
- * Ends MPI. MPICH over TCP sometimes hangs in MPI_Finalize for ever, one rank
- * polling for others that are past polling: all has been measured by then, and the
- * ranks leave.
+ * Finalizes MPI with a 3-second timeout. MPICH over TCP sometimes hangs in MPI_Finalize, with one
+ * rank waiting for others that have stopped polling. All results are printed by then.
  */
-static void mpi_part(void) {
+static void mpi_finish(void) {
   fflush(NULL);
-  signal(SIGALRM, leave);
+  signal(SIGALRM, on_timeout);
   alarm(3);
   MPI_Finalize();
 }
 
-/* Starts MPI; its default error handler ends all ranks on any error. */
-static void mpi_join(struct peer *p, int *argc, char ***argv) {
+/* Initializes MPI. The default error handler aborts all ranks on any error. */
+static void mpi_start(struct peer *p, int *argc, char ***argv) {
   MPI_Init(argc, argv);
   die_with_parent();
   MPI_Comm_rank(MPI_COMM_WORLD, &p->rank);
   MPI_Comm_size(MPI_COMM_WORLD, &p->size);
   p->barrier = mpi_barrier;
-  p->fold = mpi_fold;
+  p->combine = mpi_combine;
 }
 
 #endif

@@ -1,35 +1,33 @@
 /*
- * The measuring protocol that every peer program in this directory shares, so
- * that they differ in nothing but the call being measured. arbench measures
- * ringo in the same way (bench/loop.go).
+ * The benchmark harness shared by all programs in this directory, so that they differ only in the
+ * call being measured. arbench uses the same method (bench/loop.go).
  *
- * Per size:
- *   1. every rank fills its input with small integers (their sum is exact), runs
- *      the collective once, and every element is compared;
- *   2. warm-up iterations, then timed ones. Both are as many as --warmup and
- *      --iters say, but no more than fit into --budget (and a quarter of it on top, for
- *      warming up), and at least 3 of each;
- *   3. in latency mode a barrier precedes each iteration, and its time is the
- *      largest local duration of any rank; in throughput mode nothing does, but for
- *      --rewrite, its time is the ranks' mean, and the mean is the time of all iterations
- *      on the slowest rank over their number.
+ * For each size:
+ *   1. Each rank fills its input with small integers, whose sum is exact, runs the collective once
+ *      and validates every element.
+ *   2. Up to --warmup untimed and --iters timed iterations follow. The timed iterations are limited
+ *      to --budget and the warm-up to a quarter of it, but the budget allows at least 3 of each.
+ *   3. In latency mode a barrier precedes each iteration, whose time is the maximum across ranks.
+ *      In throughput mode there is no barrier (except with --rewrite), the time of an iteration is
+ *      the mean across ranks, and mean_us is the slowest rank's total divided by iters.
  *
- * Output, one line per size, by rank 0:
+ * Rank 0 prints one line per size:
  *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us
- * bytes is the whole array, for ReduceScatter and AllGather too; p99 is the
- * nearest rank (below 100 iterations: the slowest one); wrong counts the wrong
- * elements on all ranks; cpu_us is the processor time that all ranks together used
- * in the timed iterations, waiting included, over their number.
+ *
+ *   bytes   size of the full array, also for ReduceScatter and AllGather
+ *   p99_us  nearest-rank percentile (the maximum for fewer than 100 iterations)
+ *   wrong   incorrect elements, summed over ranks
+ *   cpu_us  CPU time per timed iteration, summed over ranks, including spin-waiting
  *
  * Arguments: [options] SIZE ...     SIZE takes K, M, G (binary)
  *   --collective NAME  allreduce, reducescatter, allgather, broadcast
  *   --type NAME        float32 or bfloat16
  *   --mode NAME        latency or throughput
- *   --out-of-place     input and output are different buffers
- *   --rewrite          the owner writes its input before each iteration, untimed,
- *                      and reads its output within the time
- *   --huge             ask for huge pages for the user's buffers
- *   --label TEXT       the config column
+ *   --out-of-place     use separate input and output buffers
+ *   --rewrite          rewrite the input before each iteration (untimed) and read the output
+ *                      after it (timed)
+ *   --huge             request huge pages for the buffers
+ *   --label TEXT       value of the config column
  *   --warmup N, --iters N, --budget SECONDS
  */
 #ifndef PEERS_PROTOCOL_H
@@ -49,11 +47,11 @@
 #include <sys/resource.h>
 #include <time.h>
 
-enum { MAX_SIZES = 64, LEAST = 3, MODULUS = 101 };
+enum { MAX_SIZES = 64, MIN_ITERS = 3, MODULUS = 101 };
 
 enum collective { ALLREDUCE, REDUCESCATTER, ALLGATHER, BROADCAST };
 enum element { FLOAT32, BFLOAT16 };
-enum fold { FOLD_MAX, FOLD_SUM };
+enum combine { COMBINE_MAX, COMBINE_SUM };
 
 struct options {
   const char *label;
@@ -70,28 +68,28 @@ struct options {
 struct job {
   enum collective collective;
   enum element element;
-  size_t width;    /* bytes of an element */
-  size_t count;    /* elements of the whole array */
-  size_t block;    /* elements of a rank's part of it */
-  void *in, *out;  /* equal, or one inside the other, when in place */
+  size_t width;    /* bytes per element */
+  size_t count;    /* elements in the full array */
+  size_t block;    /* elements per rank */
+  void *in, *out;  /* overlap if in_place is set */
   int in_place;
 };
 
-/* What a peer has to provide. */
+/* The interface that each library implements. */
 struct peer {
   const char *library;
   const char *config; /* used when no --label is given */
   int rank, size;
-  /* untimed: whatever the library sets up per buffer */
+  /* untimed: per-buffer setup */
   void (*begin)(struct peer *, const struct job *);
-  /* timed; returns where the result is */
+  /* timed; returns a pointer to the result */
   void *(*run)(struct peer *, const struct job *);
   /* untimed, after every run; may be NULL */
-  void (*settle)(struct peer *);
+  void (*after_run)(struct peer *);
   void (*end)(struct peer *);
   void (*barrier)(struct peer *);
-  /* element-wise over all ranks, result on all of them */
-  void (*fold)(struct peer *, double *v, int n, enum fold how);
+  /* in-place allreduce of timings and counts */
+  void (*combine)(struct peer *, double *v, int n, enum combine how);
 };
 
 static inline double now_us(void) {
@@ -111,7 +109,7 @@ static inline void fail(const char *what, const char *detail) {
   exit(2);
 }
 
-/* A rank must not outlive the launcher that a timeout has killed. */
+/* Ensures that ranks exit if the launcher is killed, for example on a timeout. */
 static inline void die_with_parent(void) { prctl(PR_SET_PDEATHSIG, SIGKILL); }
 
 /* ---- arguments ---- */
@@ -133,12 +131,12 @@ static inline void add_size(struct options *o, const char *text) {
   case 'm': case 'M': v *= 1048576.0; end++; break;
   case 'g': case 'G': v *= 1073741824.0; end++; break;
   }
-  if (*end || !(v >= 1) || v > (double)((size_t)1 << 32)) fail("not a size from 1 to 4G", text);
+  if (*end || !(v >= 1) || v > (double)((size_t)1 << 32)) fail("invalid size (want 1 to 4G)", text);
   if (o->nsizes == MAX_SIZES) fail("too many sizes", NULL);
   o->sizes[o->nsizes++] = (size_t)v;
 }
 
-/* The index of text in names, which ends with NULL. */
+/* Returns the index of text in the NULL-terminated array names. */
 static inline int one_of(const char *const *names, const char *text) {
   for (int i = 0; names[i]; i++)
     if (!strcmp(names[i], text)) return i;
@@ -146,7 +144,7 @@ static inline int one_of(const char *const *names, const char *text) {
   return -1;
 }
 
-/* Takes one argument of the common kind at argv[*i]; returns 0 if it is not one. */
+/* Parses the common option at argv[*i]. Returns 0 if it is not recognized. */
 static inline int common_option(struct options *o, int argc, char **argv, int *i) {
   static const char *const collectives[] = {"allreduce", "reducescatter", "allgather", "broadcast", NULL};
   static const char *const types[] = {"float32", "bfloat16", NULL};
@@ -177,7 +175,7 @@ static inline void *alloc_bytes(size_t n, int huge) {
   size_t align = (size_t)(huge ? 2 << 20 : 4 << 10);
   size_t bytes = (n + align - 1) / align * align;
   if (posix_memalign(&p, align, bytes ? bytes : align)) fail("out of memory", NULL);
-  if (huge) madvise(p, bytes, MADV_HUGEPAGE); /* else whatever the system does by default */
+  if (huge) madvise(p, bytes, MADV_HUGEPAGE);
   memset(p, 0, bytes); /* touch every page now */
   return p;
 }
@@ -195,14 +193,14 @@ static inline float from_bf16(uint16_t b) {
   return f;
 }
 
-/* The addition for libraries that have no bfloat16. The pragma lets compilers use
-   vectors where to is a or b, too. */
+/* bfloat16 sum for libraries that lack one. The pragma allows vectorization even if the output
+   aliases an input. */
 static inline void add_bf16(uint16_t *to, const uint16_t *a, const uint16_t *b, size_t n) {
 #pragma GCC ivdep
   for (size_t i = 0; i < n; i++) to[i] = to_bf16(from_bf16(a[i]) + from_bf16(b[i]));
 }
 
-/* Inputs are integers below this, so that sums of all ranks' are exact. */
+/* Returns an exclusive bound on the inputs that keeps their sum exact. */
 static inline int input_limit(const struct peer *p, enum element e) {
   int fits = 256 / p->size;
   return e == FLOAT32 || fits > MODULUS ? MODULUS : fits < 2 ? 2 : fits;
@@ -221,7 +219,7 @@ static inline float load(const struct job *j, const void *at, size_t i) {
   return j->element == FLOAT32 ? ((const float *)at)[i] : from_bf16(((const uint16_t *)at)[i]);
 }
 
-/* Which elements of the whole array a rank puts in and gets out. */
+/* The ranges of the full array that form a rank's input and output. */
 static inline size_t in_first(const struct job *j, int rank) { return j->collective == ALLGATHER ? (size_t)rank * j->block : 0; }
 static inline size_t in_count(const struct job *j) { return j->collective == ALLGATHER ? j->block : j->count; }
 static inline size_t out_first(const struct job *j, int rank) { return j->collective == REDUCESCATTER ? (size_t)rank * j->block : 0; }
@@ -235,7 +233,7 @@ static inline void fill(const struct peer *p, const struct job *j, void *to) {
 
 static inline size_t count_wrong(const struct peer *p, const struct job *j, const void *got) {
   int limit = input_limit(p, j->element);
-  float sums[MODULUS]; /* by the value of rank 0 before the limit */
+  float sums[MODULUS]; /* indexed by rank 0's input before the limit is applied */
   for (int v = 0; v < MODULUS; v++) {
     int sum = 0;
     for (int r = 0; r < p->size; r++) sum += (v + r * 7) % MODULUS % limit;
@@ -253,7 +251,7 @@ static inline size_t count_wrong(const struct peer *p, const struct job *j, cons
   return wrong;
 }
 
-/* The buffers and lengths of one size; count is 0 when no whole block fits. */
+/* Allocates the buffers for one size. count is 0 if the size is too small for the collective. */
 static inline struct job layout(const struct peer *p, const struct options *o, size_t bytes) {
   struct job j;
   memset(&j, 0, sizeof j);
@@ -276,9 +274,9 @@ static inline void release(struct job *j) {
   free(j->out);
 }
 
-/* ---- measuring ---- */
+/* ---- timing ---- */
 
-static volatile uint64_t sink; /* keeps what is read from being left out */
+static volatile uint64_t sink; /* prevents the reads from being optimized away */
 
 static inline void read_all(const void *from, size_t n) {
   const unsigned char *b = (const unsigned char *)from;
@@ -287,7 +285,7 @@ static inline void read_all(const void *from, size_t n) {
   sink += sum;
 }
 
-/* One loop's outcome, the same on all ranks; us[i] is the slowest rank's. */
+/* Mean wall and CPU time per iteration in microseconds, identical on all ranks. */
 struct timing {
   double mean, cpu;
 };
@@ -308,17 +306,17 @@ static inline struct timing iterate(struct peer *p, const struct options *o, con
     us[i] = end - begin;
     total += us[i];
     begin = end;
-    if (p->settle) {
-      p->settle(p);
+    if (p->after_run) {
+      p->after_run(p);
       begin = now_us();
     }
   }
   cpu = (cpu_us() - used) / n;
-  /* Without barriers the ranks are not in the same iteration at a time: the mean counts. */
-  p->fold(p, us, n, o->throughput ? FOLD_SUM : FOLD_MAX);
+  /* Without barriers ranks drift apart, so use the mean across ranks instead of the maximum. */
+  p->combine(p, us, n, o->throughput ? COMBINE_SUM : COMBINE_MAX);
   for (int i = 0; o->throughput && i < n; i++) us[i] /= p->size;
-  p->fold(p, &total, 1, FOLD_MAX);
-  p->fold(p, &cpu, 1, FOLD_SUM);
+  p->combine(p, &total, 1, COMBINE_MAX);
+  p->combine(p, &cpu, 1, COMBINE_SUM);
   struct timing t = {total / n, cpu};
   if (!o->throughput) {
     t.mean = 0;
@@ -332,17 +330,17 @@ static int by_value(const void *a, const void *b) {
   return (x > y) - (x < y);
 }
 
-/* Sorts n times; the lower of two in the middle, as in arbench. */
+/* Sorts us and returns the lower median, as arbench does. */
 static inline double median(double *us, int n) {
   qsort(us, (size_t)n, sizeof *us, by_value);
   return us[(n + 1) / 2 - 1];
 }
 
-/* How many iterations of us microseconds fit into the seconds: LEAST to most. */
-static inline int fit(double seconds, double us, int most) {
-  double n = us > 0 ? seconds * 1e6 / us : most;
-  if (n < LEAST) n = LEAST;
-  return n > most ? most : (int)n;
+/* Returns how many iterations of us microseconds fit in seconds, from MIN_ITERS to limit. */
+static inline int fit(double seconds, double us, int limit) {
+  double n = us > 0 ? seconds * 1e6 / us : limit;
+  if (n < MIN_ITERS) n = MIN_ITERS;
+  return n > limit ? limit : (int)n;
 }
 
 static inline void report(const struct peer *p, const struct options *o, const struct job *j, int n, double *us, struct timing t, double wrong) {
@@ -358,13 +356,13 @@ static inline void report(const struct peer *p, const struct options *o, const s
 static inline double verify(struct peer *p, const struct job *j) {
   p->barrier(p);
   double wrong = (double)count_wrong(p, j, p->run(p, j));
-  if (p->settle) p->settle(p);
-  p->fold(p, &wrong, 1, FOLD_SUM);
+  if (p->after_run) p->after_run(p);
+  p->combine(p, &wrong, 1, COMBINE_SUM);
   return wrong;
 }
 
-/* Warms up and returns the time of an iteration. The first ones may be far slower
-   than the others, so there are more until the time is over or their number full. */
+/* Warms up and returns the time per iteration. The first iterations can be much slower than later
+   ones, so the estimate is updated after each batch. */
 static inline double warm_up(struct peer *p, const struct options *o, const struct job *j, const void *fresh, double *us) {
   double left = o->budget / 4, each;
   struct timing t = iterate(p, o, j, fresh, 1, us);
@@ -386,15 +384,15 @@ static inline void measure_size(struct peer *p, const struct options *o, size_t 
   fill(p, &j, j.in);
   double wrong = verify(p, &j);
 
-  /* Zeros, so that sums in place stay finite, unless inputs are written each time. */
+  /* Use zeros so that repeated in-place sums stay finite. --rewrite restores the input instead. */
   void *fresh = NULL;
   memset(j.in, 0, in_count(&j) * j.width);
   if (o->rewrite) {
     fresh = alloc_bytes(in_count(&j) * j.width, o->huge);
     fill(p, &j, fresh);
   }
-  int most = o->iters > o->warmup ? o->iters : o->warmup;
-  double *us = (double *)malloc(sizeof *us * (size_t)most);
+  int limit = o->iters > o->warmup ? o->iters : o->warmup;
+  double *us = (double *)malloc(sizeof *us * (size_t)limit);
   if (!us) fail("out of memory", NULL);
   int iters = fit(o->budget, warm_up(p, o, &j, fresh, us), o->iters);
   struct timing t = iterate(p, o, &j, fresh, iters, us);

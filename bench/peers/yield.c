@@ -1,10 +1,9 @@
 /*
- * Preloaded into MPICH when ranks outnumber processors (LD_PRELOAD).
+ * An LD_PRELOAD shim for MPICH on oversubscribed CPUs.
  *
- * MPICH 4.0 polls without giving its processor away, and no setting of it changes
- * that: each hop then takes one tick of the scheduler, milliseconds, which says
- * nothing about the library. Its progress loop calls UCX's; this takes the place of
- * that function and yields whenever it had nothing to do.
+ * MPICH 4.0 busy-polls and has no setting to make it yield, so every hop costs a scheduler tick
+ * (milliseconds), which would make a comparison meaningless. This shim wraps the UCX progress
+ * function that MPICH calls and yields whenever it makes no progress.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

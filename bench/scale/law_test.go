@@ -27,17 +27,18 @@ import (
 )
 
 var (
-	maxRanks = flag.Int("ranks", 256, "the most ranks; plans with steps for each rank have a sixteenth of them")
-	csvPath  = flag.String("csv", "", "a file for the lines that scale -plot draws")
+	maxRanks = flag.Int("ranks", 256, "maximum world size; algorithms with O(P) steps use 1/16 of it")
+	csvPath  = flag.String("csv", "", "write the results to this file, for scale -plot")
 )
 
-// The network on which the law is tried.
+// Parameters of the simulated network.
 const (
 	latency   = 20 * time.Microsecond
 	bandwidth = 1e9 // bytes per second
 )
 
-// TestCostModel: on a network that takes exactly as long as its model says, AllReduce takes as long as the tuner assumes.
+// TestCostModel checks that the tuner predicts the AllReduce time on a simulated network with exact
+// latency and bandwidth.
 func TestCostModel(t *testing.T) {
 	out := os.Stdout
 	if *csvPath != "" {
@@ -49,7 +50,7 @@ func TestCostModel(t *testing.T) {
 	for _, c := range []struct {
 		algorithm string
 		bytes     int
-		ranks     int // the most
+		ranks     int // maximum
 		tolerance float64
 	}{
 		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.Doubling, 4 << 10, *maxRanks, 0.1}, {tuner.Halving, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
@@ -59,7 +60,7 @@ func TestCostModel(t *testing.T) {
 			want := predict(t, c.algorithm, ranks, c.bytes)
 			name := fmt.Sprintf("%s, %s", c.algorithm, size(c.bytes))
 			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n", name, ranks, elapsed.Seconds(), name, predictedSuffix, ranks, want.Seconds())
-			assert.InEpsilon(t, want, elapsed, c.tolerance, "%s, %d ranks: %v instead of %v", name, ranks, elapsed, want)
+			assert.InEpsilon(t, want, elapsed, c.tolerance, "%s, %d ranks: took %v, predicted %v", name, ranks, elapsed, want)
 		}
 	}
 }
@@ -71,7 +72,7 @@ func size(bytes int) string {
 	return fmt.Sprint(bytes>>10, " KiB")
 }
 
-// predict is the time by the tuner's law.
+// predict returns the tuner's time estimate.
 func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 	p := tuner.Default()
 	p.Cores = 1
@@ -87,7 +88,7 @@ func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 	return time.Duration(c.CostNS)
 }
 
-// allReduce runs a plan on so many ranks, in virtual time, and returns how long it took.
+// allReduce runs an AllReduce in virtual time and returns its duration.
 func allReduce(t *testing.T, algorithm string, ranks, bytes int) (elapsed time.Duration) {
 	rule, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
@@ -121,7 +122,7 @@ func runAll(job []*rank, do func(*rank)) {
 	all.Wait()
 }
 
-// rank is one of a job without the public face.
+// rank drives the pipeline directly, without an allreduce.Group.
 type rank struct {
 	number   int
 	tr       transport.Transport
@@ -144,7 +145,8 @@ func newRank(t *testing.T, n *inproc.Network, c pipeline.Config) *rank {
 	return r
 }
 
-// connect opens connections: of two ranks the lower one dials. All addresses of a network differ in the rank only.
+// connect opens connections to peers; the lower rank of each pair dials. Addresses on an inproc
+// network differ only in their rank suffix.
 func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	all := map[int][]transport.Conn{}
 	for _, peer := range peers {
@@ -172,7 +174,7 @@ func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Co
 	return all, nil
 }
 
-// prepare connects the rank and runs the plan once, so that what comes is like most runs.
+// prepare builds the task and runs it once, so that the timed run excludes connection setup.
 func (r *rank) prepare(t *testing.T, rule *schedule.Schedule, count int) {
 	p, err := program.Compile(rule, r.number)
 	if !assert.NoError(t, err) {

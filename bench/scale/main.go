@@ -1,14 +1,14 @@
 //go:build linux
 
-// Command scale shows how a job's costs grow with its ranks. Started as a rank, it joins the job and adds up
-// one number with the others; rank 0 then prints lines of "WHAT,RANKS,VALUE": the time until the last rank was
-// ready, and what the median of them has used.
+// Command scale measures how startup cost grows with the world size. Each rank joins the job and
+// runs a one-element AllReduce. Rank 0 then prints METRIC,RANKS,VALUE lines with the time until the
+// last rank was ready and the median resource usage per rank.
 //
 //	arbench exec -np 64 -- scale >>ranks.csv
 //
-// It draws such lines, and those that TestLaw and the tests of placement write:
+// With -plot it plots such lines, which TestCostModel and the placement tests also produce:
 //
-//	scale -plot law.svg -y seconds <law.csv
+//	scale -plot model.svg -y seconds <model.csv
 package main
 
 import (
@@ -26,9 +26,9 @@ import (
 )
 
 func main() {
-	imagePath := flag.String("plot", "", "the picture to draw of the lines that come in")
-	xLabel := flag.String("x", "ranks", "what the picture says of the numbers")
-	yLabel := flag.String("y", "", "what the picture says of the values")
+	imagePath := flag.String("plot", "", "plot CSV from standard input to this image file")
+	xLabel := flag.String("x", "ranks", "x-axis label")
+	yLabel := flag.String("y", "", "y-axis label")
 	flag.Parse()
 	var err error
 	if *imagePath != "" {
@@ -42,7 +42,7 @@ func main() {
 	}
 }
 
-// measure is a rank.
+// measure runs one rank.
 func measure(ctx context.Context) error {
 	g, err := allreduce.Join(ctx, allreduce.Config{})
 	if err != nil {
@@ -66,8 +66,8 @@ func measure(ctx context.Context) error {
 		columns[i%len(used)] = append(columns[i%len(used)], x)
 	}
 	emit := func(metric string, value float64) { fmt.Printf("%s,%d,%.4g\n", metric, g.Size(), value) }
-	emit("start of the job (s)", slices.Max(columns[1])-slices.Min(columns[0]))
-	for i, metric := range []string{"processor time of a rank (s)", "memory of a rank (MiB)", "descriptors of a rank"} {
+	emit("job startup time (s)", slices.Max(columns[1])-slices.Min(columns[0]))
+	for i, metric := range []string{"CPU time per rank (s)", "memory per rank (MiB)", "file descriptors per rank"} {
 		c := columns[2+i]
 		slices.Sort(c)
 		emit(metric, c[len(c)/2])
@@ -75,11 +75,10 @@ func measure(ctx context.Context) error {
 	return nil
 }
 
-// startTime is when this process did.
 var startTime = time.Now()
 
-// usage is when this process began and what the time is, in seconds, the processor time that it has used, its memory
-// and its descriptors.
+// usage returns the process start time, the current time and the CPU time in seconds, the anonymous
+// RSS in MiB, and the number of open file descriptors.
 func usage() ([]float64, error) {
 	var used syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {
@@ -91,12 +90,12 @@ func usage() ([]float64, error) {
 	}
 	descriptors, err := os.ReadDir("/proc/self/fd")
 	return []float64{seconds(startTime.UnixNano()), seconds(time.Now().UnixNano()), seconds(used.Utime.Nano() + used.Stime.Nano()),
-		memory, float64(len(descriptors) - 1)}, err // one of them reads the directory
+		memory, float64(len(descriptors) - 1)}, err // exclude the descriptor of ReadDir
 }
 
 func seconds(ns int64) float64 { return float64(ns) / 1e9 }
 
-// anonymousRSS is what this process shares with no file, in MiB.
+// anonymousRSS returns the resident anonymous memory of this process in MiB.
 func anonymousRSS() (float64, error) {
 	text, err := os.ReadFile("/proc/self/status")
 	if err != nil {

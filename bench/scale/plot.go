@@ -18,7 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// draw draws a curve for each WHAT. What was predicted has the colour of what was measured, and is dashed.
+// draw plots one curve per metric. A prediction is dashed and has the color of its measurement.
 func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	lines, err := csv.NewReader(from).ReadAll()
 	if err != nil {
@@ -28,12 +28,12 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	curves := map[string]plotter.XYs{}
 	for _, l := range lines {
 		if len(l) != 3 {
-			return fmt.Errorf("%q: want WHAT,NUMBER,VALUE", l)
+			return fmt.Errorf("invalid line %q: want METRIC,X,Y", l)
 		}
 		ranks, err1 := strconv.ParseFloat(l[1], 64)
 		value, err2 := strconv.ParseFloat(l[2], 64)
 		if err1 != nil || err2 != nil || ranks <= 0 || value <= 0 {
-			return fmt.Errorf("%q: want two numbers above 0 after the name", l)
+			return fmt.Errorf("invalid line %q: want two positive numbers after the metric", l)
 		}
 		if curves[l[0]] == nil {
 			names = append(names, l[0])
@@ -65,5 +65,5 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	return p.Save(9*vg.Inch, 5.5*vg.Inch, imagePath)
 }
 
-// predictedSuffix ends the names of curves that a cost model gives.
+// predictedSuffix marks metrics computed by a cost model.
 const predictedSuffix = ", predicted"

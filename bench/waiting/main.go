@@ -1,14 +1,21 @@
 //go:build unix
 
-// Command waiting measures what AllReduce of a few bytes takes beside other load, where a rank that waits
-// keeps a processor from those that it waits for.
+// Command waiting measures small-message AllReduce latency on oversubscribed CPUs, where a spinning
+// rank can starve the ranks it waits for.
 //
-//	go run ./bench/waiting [-rounds N] [-programs OLD,NEW] RANKS:GROUP:BUSY…
+//	go run ./bench/waiting [-rounds N] [-programs OLD,NEW] RANKS:GROUP:BUSY...
 //
-// GROUP says how the operating system's scheduler sees the ranks: "one" session for all, a "session" each
-// (as under MPICH's mpiexec), a "cgroup" each (as in containers; needs root), "load" for one session that
-// also has the busy loops, "process" for goroutines of one process, or "halves" for those of two. BUSY is the number of processes that
-// compute beside them. The programs are this one, built at two commits: they run in turns.
+// BUSY is the number of competing CPU-bound processes. GROUP selects how the ranks are grouped for
+// the OS scheduler:
+//
+//	one      all ranks in one session
+//	session  one session per rank, as under MPICH's mpiexec
+//	cgroup   one cgroup per rank, as in containers (requires root)
+//	load     ranks and busy processes in the same session
+//	process  ranks are goroutines in one process
+//	halves   ranks are goroutines in two processes
+//
+// -programs lists builds of this command from different commits, which run alternately.
 package main
 
 import (
@@ -36,7 +43,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// roleVar tells a process that this program started what it is: "rank", "goroutines" or "busy".
+// roleVar selects the role of a child process: "rank", "goroutines" or "busy".
 const roleVar = "WAITING_ROLE"
 
 func main() {
@@ -56,7 +63,7 @@ func main() {
 	}
 }
 
-// scenario is ranks that the scheduler sees in some way, with busy processes beside them.
+// scenario is a parsed RANKS:GROUP:BUSY argument.
 type scenario struct {
 	ranks int
 	kind  string
@@ -73,20 +80,20 @@ func parse(s string) (g scenario, err error) {
 		}
 	}
 	if err != nil || g.ranks < 1 || g.busy < 0 || !slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, g.kind) {
-		return g, fmt.Errorf("%q is not RANKS:GROUP:BUSY, such as 4:session:2; GROUP is one, session, cgroup, load, process or halves", s)
+		return g, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; GROUP is one, session, cgroup, load, process or halves", s)
 	}
 	return g, nil
 }
 
-// compare prints a row for each group: median and mean of each program, in microseconds, each the median
-// of all rounds with the least and the most.
+// compare prints one row per scenario with each program's median and mean latency in microseconds.
+// Both are shown as the median and range over the rounds.
 func compare(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	rounds := flag.Int("rounds", 5, "how often each is measured")
-	programs := flag.String("programs", self, "this program at some commits, with commas between")
+	rounds := flag.Int("rounds", 5, "number of rounds")
+	programs := flag.String("programs", self, "comma-separated builds of this command to compare")
 	flag.Parse()
 	for _, arg := range flag.Args() {
 		g, err := parse(arg)
@@ -118,7 +125,7 @@ func summarize(x []float64) string {
 	return fmt.Sprintf("%.3g (%.3g–%.3g)", x[len(x)/2], x[0], x[len(x)-1])
 }
 
-// run starts the group's processes and returns what its rank 0 found.
+// run starts the scenario's processes and returns the latencies measured by rank 0.
 func (g scenario) run(ctx context.Context, program string) (median, mean float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -141,7 +148,7 @@ func (g scenario) run(ctx context.Context, program string) (median, mean float64
 		}
 		defer func() { c.Process.Kill(); c.Wait() }()
 	}
-	processRole, step := "rank", 1 // ranks in a process
+	processRole, step := "rank", 1 // ranks per process
 	switch g.kind {
 	case "process":
 		processRole, step = "goroutines", g.ranks
@@ -175,7 +182,7 @@ func (g scenario) run(ctx context.Context, program string) (median, mean float64
 	return median, mean, err
 }
 
-// cpuCgroupRoot is where the system shares out processors between cgroups.
+// cpuCgroupRoot returns the mount point of the cgroup CPU controller (v1 or v2).
 func cpuCgroupRoot() string {
 	if _, err := os.Stat("/sys/fs/cgroup/cpu"); err == nil {
 		return "/sys/fs/cgroup/cpu"
@@ -183,7 +190,7 @@ func cpuCgroupRoot() string {
 	return "/sys/fs/cgroup"
 }
 
-// removeCgroup removes a cgroup, in which the last process may still be ending.
+// removeCgroup removes a cgroup, retrying while its last process exits.
 func removeCgroup(dir string) {
 	for range 100 {
 		if os.Remove(dir) == nil {
@@ -193,7 +200,7 @@ func removeCgroup(dir string) {
 	}
 }
 
-// measure is one rank, or all as goroutines. Rank 0 prints the median and the mean.
+// measure runs the ranks of this process. Rank 0 prints the median and mean latency.
 func measure(ctx context.Context) error {
 	if cg := os.Getenv("WAITING_CGROUP"); cg != "" {
 		if err := os.WriteFile(filepath.Join(cg, "cgroup.procs"), []byte(strconv.Itoa(os.Getpid())), 0); err != nil {
@@ -235,7 +242,7 @@ func measure(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// rank calls AllReduce of one float32 for half a second, which rank 0 ends.
+// rank repeats a one-element AllReduce until rank 0 signals that half a second has passed.
 func rank(ctx context.Context, c allreduce.Config) error {
 	g, err := allreduce.Join(ctx, c)
 	if err != nil {

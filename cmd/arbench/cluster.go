@@ -16,8 +16,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// tuneCluster measures the links between the hosts of all ranks that a launcher started. Rank 0 has a profile, to which it adds
-// them, and says what it finds.
+// tuneCluster measures the links between the hosts of a launched job. On rank 0 it adds the results
+// to p and prints a summary; p is nil on the other ranks.
 func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err error) {
 	o := defaults()
 	join := func(name, algorithm string) *allreduce.Group {
@@ -25,7 +25,8 @@ func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err erro
 			return nil
 		}
 		var g *allreduce.Group
-		g, err = allreduce.Join(ctx, allreduce.Config{Name: name, Algorithm: algorithm, Reproducible: allreduce.Off, // what passes between hosts
+		// network transports only
+		g, err = allreduce.Join(ctx, allreduce.Config{Name: name, Algorithm: algorithm, Reproducible: allreduce.Off,
 			Drivers: []transport.Driver{o.verbs(tcp.Config{}), tcp.New(tcp.Config{})}})
 		return g
 	}
@@ -55,26 +56,26 @@ func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err erro
 	return printCluster(r, log)
 }
 
-// maxPSPerByte is the most picoseconds per byte that a profile takes: 10 MB/s.
+// maxPSPerByte is the highest cost that a profile accepts, equivalent to 10 MB/s.
 const maxPSPerByte = 1e5
 
 func printCluster(r *links.Report, log io.Writer) error {
 	w := tabwriter.NewWriter(log, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "\nlevel\tlatency\tbandwidth\t")
 	for i, l := range r.Topology.Levels() {
-		note := "of an uplink that the hosts below share"
+		note := "per shared uplink"
 		switch {
 		case l.Assumed:
-			note = "assumed: nothing here to measure"
+			note = "assumed (no link to measure)"
 		case i == 0:
-			note = "of each connection"
+			note = "per connection"
 		case i == 1:
-			note = "of each host's card"
+			note = "per NIC"
 		}
 		fmt.Fprintf(w, "%s\t%.0f µs\t%.4g GB/s\t%s\n", l.Name, l.LatencyUS, l.GBPerS, note)
 	}
 	if r.Inferred {
-		fmt.Fprintln(w, "\nNothing says in which racks the hosts are; by their bandwidth:")
+		fmt.Fprintln(w, "\nRacks inferred from bandwidth (host locations are unknown):")
 		for _, n := range r.Topology.Nodes() {
 			fmt.Fprintf(w, "%s\t%s\t\t\n", n.Location, n.Name)
 		}
@@ -83,15 +84,15 @@ func printCluster(r *links.Report, log io.Writer) error {
 	for _, p := range r.Predictions {
 		fmt.Fprintf(w, "%s\t%v\t%v\t%+.0f %%\n", bench.FormatSize(p.Bytes), seconds(p.Predicted), seconds(p.Measured), 100*(p.Predicted/p.Measured-1))
 	}
-	fmt.Fprintf(w, "\n%.0f %% of an AllReduce ran while the ranks computed.\n", 100*r.Overlap)
+	fmt.Fprintf(w, "\nCommunication/computation overlap: %.0f %%\n", 100*r.Overlap)
 	for _, s := range r.Slow {
 		fmt.Fprintln(w, "SLOW: "+s)
 	}
 	switch all := len(r.Topology.Nodes()); {
 	case r.Compared < all:
-		fmt.Fprintf(w, "%d of %d hosts are alone in their racks: nothing says whether their links are slower than they should be.\n", all-r.Compared, all)
+		fmt.Fprintf(w, "%d of %d hosts are alone in their racks and were not checked for slow links.\n", all-r.Compared, all)
 	case len(r.Slow) == 0:
-		fmt.Fprintln(w, "No host or link is slower than the others.")
+		fmt.Fprintln(w, "No slow hosts or links found.")
 	}
 	return w.Flush()
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// newRoot is the command arbench, which measures, with all others below it. args are the
-// command line: the ranks are started with the same one.
+// newRoot returns the root command with all subcommands. args is the command line, which is passed
+// on to the ranks that arbench launches.
 func newRoot(args []string) *cobra.Command {
 	root, o := measureCommand()
 	root.RunE = func(c *cobra.Command, _ []string) error {
@@ -25,28 +25,29 @@ func newRoot(args []string) *cobra.Command {
 	}
 	root.Args = func(c *cobra.Command, stray []string) error {
 		if list := suggestList(c, args, stray); list != "" {
-			return cli.Usagef("several values are separated by commas: %s", list)
+			return cli.Usagef("multiple values must be separated by commas: %s", list)
 		}
 		return cli.NoArguments(c, stray)
 	}
 	root.AddCommand(execCommand(args), planCommand(), explainCommand(), hintCommand(), devicesCommand(), tuneCommand(), compareCommand(), versusCommand(), manCommand(),
-		&cobra.Command{Use: "nccl-tests", Short: "which of nccl-tests' command lines run, and how", Long: ncclTestsHelp, Annotations: map[string]string{cli.ShowGroup: compatGroup}})
+		&cobra.Command{Use: "nccl-tests", Short: "compatibility with nccl-tests command lines", Long: ncclTestsHelp, Annotations: map[string]string{cli.ShowGroup: compatGroup}})
 	cli.Configure(root, args)
 	return root
 }
 
-// measureCommand is arbench without its subcommands, and the options that its flags fill.
+// measureCommand returns the root command without subcommands, and the options its flags set.
 func measureCommand() (*cobra.Command, *options) {
 	c := &cobra.Command{
 		Use:         "arbench [flags]",
-		Short:       "measure collectives and check every element of their results",
+		Short:       "benchmark and validate collective operations",
 		Long:        arbenchHelp,
 		Example:     examples,
 		Annotations: map[string]string{cli.ExitStatus: exitStatus, cli.HiddenGroup: compatGroup},
 		Version:     cli.VersionLine("arbench"),
 		Args:        cli.NoArguments, ValidArgsFunction: cli.NoCompletion, SilenceErrors: true, SilenceUsage: true,
 	}
-	c.SetGlobalNormalizationFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName { // nccl-tests has --warmup_iters
+	// nccl-tests spells flags with underscores, as in --warmup_iters.
+	c.SetGlobalNormalizationFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 		return pflag.NormalizedName(strings.ReplaceAll(name, "_", "-"))
 	})
 	c.Flags().SortFlags = false
@@ -55,8 +56,8 @@ func measureCommand() (*cobra.Command, *options) {
 	return c, o
 }
 
-// suggestList writes -d half float as -d half,float, if stray arguments are among args because
-// somebody wrote a flag's values like that.
+// suggestList returns the corrected flag if the stray arguments look like a space-separated list,
+// for example "-d half,float" for "-d half float". Otherwise it returns "".
 func suggestList(c *cobra.Command, args, stray []string) string {
 	if len(stray) == 0 {
 		return ""

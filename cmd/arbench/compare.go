@@ -15,22 +15,23 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// compareCommand is "arbench compare".
+// compareCommand returns the "compare" subcommand.
 func compareCommand() *cobra.Command {
 	o := compare.Default
 	var json string
-	c, f := cli.Subcommand("compare", "what became slower or faster between two results", `Compares two results of arbench -J, and shows which times became slower or
-faster beyond the spread. NEW must have all rows of OLD.
+	c, f := cli.Subcommand("compare", "compare two sets of results and detect regressions",
+		`Compare two JSON reports written by arbench -J and show statistically
+significant changes. NEW must contain every row of OLD.
 
-OLD and NEW are files, or folders with the results of several runs each: those
-also show how much runs differ, which one run cannot know.
+OLD and NEW are files, or directories with the reports of several runs. Use
+directories to account for run-to-run variation.
 
-Exit status: 0 nothing is slower; 1 something is; 2 the two cannot be compared.`, nil)
+Exit status: 0 no regression, 1 regression, 2 the reports are not comparable.`, nil)
 	c.Use, c.Example = "compare OLD NEW [flags]", "arbench compare accepted.json today.json"
 	c.ValidArgsFunction = cli.Files
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) != 2 {
-			return cli.Usagef("give two results of arbench -J, the old one first; several runs of a side go into a folder")
+			return cli.Usagef("compare requires two arguments, OLD and NEW: reports from arbench -J or directories of them")
 		}
 		return nil
 	}
@@ -47,9 +48,9 @@ Exit status: 0 nothing is slower; 1 something is; 2 the two cannot be compared.`
 		}
 		return nil
 	}
-	f.Add("", "threshold", "PERCENT", "10", "smaller changes do not count", cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
-	f.Add("", "alpha", "P", "0.001", "how likely it may be that chance alone changes any row", cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
-	f.Add("J", "output-file", "FILE", "", "write JSON; - is standard output, the table then goes to standard error", cli.Into(&json, cli.String), cli.Files)
+	f.Add("", "threshold", "PERCENT", "10", "ignore changes smaller than this", cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
+	f.Add("", "alpha", "P", "0.001", "significance level for the comparison as a whole", cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr", cli.Into(&json, cli.String), cli.Files)
 	return c
 }
 
@@ -65,7 +66,7 @@ func compareFiles(old, new string, o compare.Options) (*compare.Comparison, erro
 	return compare.Compare(before, after, o)
 }
 
-// writeComparison prints the table, and writes JSON to path unless that is empty.
+// writeComparison prints the table and, if path is not empty, writes JSON to it.
 func writeComparison(c *compare.Comparison, path string) error {
 	var out io.Writer = os.Stdout
 	if path == "-" {
@@ -87,11 +88,11 @@ func writeComparison(c *compare.Comparison, path string) error {
 	return file.Finish(c.WriteJSON)
 }
 
-// parsePercent reads a share as "10" or "10%".
+// parsePercent parses "10" or "10%" as the fraction 0.1.
 func parsePercent(text string) (float64, error) {
 	x, err := strconv.ParseFloat(strings.TrimSuffix(text, "%"), 64)
 	if err != nil || !(x >= 0) {
-		return 0, errors.New("give a percentage from 0 on, such as 10")
+		return 0, errors.New("want a non-negative percentage, such as 10")
 	}
 	return x / 100, nil
 }
@@ -99,7 +100,7 @@ func parsePercent(text string) (float64, error) {
 func parseProbability(text string) (float64, error) {
 	x, err := strconv.ParseFloat(text, 64)
 	if err != nil || !(x > 0 && x < 1) {
-		return 0, errors.New("give a probability between 0 and 1, such as 0.001")
+		return 0, errors.New("want a probability between 0 and 1, such as 0.001")
 	}
 	return x, nil
 }

@@ -12,8 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// TestCompare compares a result with itself, with one that was slowed, and with one of
-// more ranks.
+// TestCompare compares a report with itself, a slower copy, and a run with more ranks.
 func TestCompare(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -39,10 +38,10 @@ func TestCompare(t *testing.T) {
 		status   int
 		message  string
 	}{
-		{"old.json", "old.json", cli.OK, "# slower: 0 of 4 times; faster: 0\n"},
-		{"old.json", "slow.json", cli.Failed, "# slower: 2 of 4 times; faster: 0\n"},
-		{"slow.json", "old.json", cli.OK, "# slower: 0 of 4 times; faster: 2\n"},
-		{"old.json", "three.json", cli.Usage, "differ in the number of ranks: 2, and 3\n"},
+		{"old.json", "old.json", cli.OK, "# slower: 0 of 4 measurements; faster: 0\n"},
+		{"old.json", "slow.json", cli.Failed, "# slower: 2 of 4 measurements; faster: 0\n"},
+		{"slow.json", "old.json", cli.OK, "# slower: 0 of 4 measurements; faster: 2\n"},
+		{"old.json", "three.json", cli.Usage, "differ in number of ranks: 2 vs. 3\n"},
 		{"old.json", "none.json", cli.Usage, "no such file"},
 	} {
 		r := arbench(t, "compare", name(c.old), name(c.new), "-J", name("c.json"))

@@ -14,8 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// shells say how each shell lists what it completes a command line to, one offer a line. The
-// first argument is the script of arbench completion, the second the command line.
+// shells maps each shell to a script that prints one completion per line. The script's arguments
+// are the output of "arbench completion" and the command line to complete.
 var shells = map[string]string{
 	"fish": `source $argv[1]; complete --do-complete $argv[2]`,
 	"bash": `compopt() { :; }
@@ -31,7 +31,7 @@ var shells = map[string]string{
 		_arbench`,
 }
 
-// TestCompletion holds that shells complete flags, values, commands and files.
+// TestCompletion checks completion of flags, values, commands and files in each shell.
 func TestCompletion(t *testing.T) {
 	for shell, list := range shells {
 		t.Run(shell, func(t *testing.T) {
@@ -66,16 +66,16 @@ func TestCompletion(t *testing.T) {
 				r := finished(t, cmd)
 				completions := strings.FieldsFunc(strings.ReplaceAll(r.stdout, `\,`, ","), func(c rune) bool { return c == '\n' || c == '\t' || c == '=' || c == ':' || c == ' ' })
 				if !slices.Contains(completions, want) {
-					t.Errorf("%q: want %s, not %q %s", line, want, r.stdout, r.stderr)
+					t.Errorf("%q: want completion %s, got %q %s", line, want, r.stdout, r.stderr)
 				}
 			}
 		})
 	}
 }
 
-// arguments runs commands in shell with two arguments.
+// arguments returns the argv that runs commands in shell with file and line as arguments.
 func arguments(shell, commands, file, line string) []string {
-	if shell == "fish" { // which has no name for the commands
+	if shell == "fish" { // fish -c takes no $0 argument
 		return []string{shell, "-c", commands, file, line}
 	}
 	return []string{shell, "-c", commands, shell, file, line}
@@ -88,10 +88,10 @@ func mustFind(t *testing.T, program string) string {
 	return path
 }
 
-// TestManPage holds that the man page has every flag, and that a formatter has no complaints.
+// TestManPage checks the contents of the man page and lints it with mandoc.
 func TestManPage(t *testing.T) {
 	r := arbench(t, "man")
-	for _, want := range []string{`.TH "ARBENCH" "1"`, ".SH WHAT TO MEASURE", "explain-choice", `\fB-np\fP \fIN\fP`, ".SH EXIT STATUS"} {
+	for _, want := range []string{`.TH "ARBENCH" "1"`, ".SH BENCHMARK OPTIONS", "explain-choice", `\fB-np\fP \fIN\fP`, ".SH EXIT STATUS"} {
 		if r.status != 0 || !strings.Contains(r.stdout, want) {
 			t.Errorf("status %d, %s; the page lacks %q", r.status, r.stderr, want)
 		}

@@ -9,18 +9,18 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// console is the Watcher of the rank that prints: it prints the table, collects
-// the report and shows progress.
+// console is the bench.Reporter of rank 0. It prints the table, builds the report and shows
+// progress.
 type console struct {
 	options  *options
 	table    *bench.Table
 	report   *bench.Report
 	progress *cli.Progress
-	warned   string // the collective whose algorithm is another than was asked for
-	complete int    // rows at the head of the report that are a whole cycle's
+	warned   string // last collective for which an algorithm fallback was reported
+	complete int    // number of leading report rows that belong to a completed cycle
 }
 
-// newConsole prints the header of the run on g, whose ranks run on devices.
+// newConsole prints the table header and starts the progress bar.
 func newConsole(o *options, g *allreduce.Group, devices []bench.Device, table *bench.Table) *console {
 	setup := setupOf(o, g)
 	setup.Devices = devices
@@ -42,38 +42,38 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 	}
 }
 
-// Begin implements bench.Watcher.
+// Begin implements bench.Reporter.
 func (c *console) Begin(name bench.Collective) {
 	c.progress.Suspend(func() { c.table.Title(name) })
 }
 
-// Iteration implements bench.Watcher.
+// Iteration implements bench.Reporter.
 func (c *console) Iteration(work int) { c.progress.Add(work) }
 
-// Row implements bench.Watcher.
+// Row implements bench.Reporter.
 func (c *console) Row(r bench.Result) {
 	r.Transport = c.report.Config.Transport
 	if c.options.transport == "inproc" {
-		r.CPU /= float64(r.Ranks) // each rank counted the whole process
+		r.CPU /= float64(r.Ranks) // each rank reported the CPU time of the whole process
 	}
 	if asked := c.options.algorithm; asked != "auto" && r.Algorithm != "" && r.Algorithm != asked && r.Collective != c.warned {
 		c.warned = r.Collective
 		c.progress.Suspend(func() {
-			fmt.Fprintf(os.Stderr, "arbench: -a %s cannot do this %s here, so %s is measured; arbench explain-choice -a %s says why\n", asked, r.Collective, r.Algorithm, asked)
+			fmt.Fprintf(os.Stderr, "arbench: -a %s is not applicable to this %s; using %s (see arbench explain-choice -a %s)\n", asked, r.Collective, r.Algorithm, asked)
 		})
 	}
 	c.report.Add(r)
 	c.progress.Suspend(func() { c.table.Row(r) })
 }
 
-// endCycle makes the cycle that has ended the one whose rows the files hold.
+// endCycle drops the previous cycle's rows, so output files hold the last completed cycle.
 func (c *console) endCycle() {
 	r := c.report
 	r.Results = r.Results[c.complete:]
 	c.complete = len(r.Results)
 }
 
-// end prints the sums, or notes the error that ended the run.
+// end finalizes the report and, if err is nil, prints the summary.
 func (c *console) end(err error) {
 	c.progress.Stop()
 	if c.complete > 0 {

@@ -20,18 +20,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// longRun is a run that does not end by itself while a test looks on.
+// longRun holds the arguments of a run that outlasts any test.
 var longRun = []string{"-np", "3", "-b", "1M", "-e", "1M", "-n", "1000000", "-w", "1", "-c", "0"}
 
-// running is an arbench that is measuring.
+// running is a running arbench process.
 type running struct {
 	cmd    *exec.Cmd
-	ranks  []int // process numbers by rank; none for goroutines
+	ranks  []int // PIDs by rank; empty with -t inproc
 	stderr *bytes.Buffer
 	stdout *bufio.Scanner
 }
 
-// start returns when the table's header is there, so all ranks have joined.
+// start starts arbench and waits for the table header, which implies that all ranks have joined.
 func start(t *testing.T, args ...string) *running {
 	t.Helper()
 	r := begin(t, command(t, args...))
@@ -40,7 +40,7 @@ func start(t *testing.T, args ...string) *running {
 	return r
 }
 
-// begin starts cmd, which is an arbench.
+// begin starts cmd and captures its output.
 func begin(t *testing.T, cmd *exec.Cmd) *running {
 	t.Helper()
 	r := &running{cmd: cmd, stderr: &bytes.Buffer{}}
@@ -53,13 +53,13 @@ func begin(t *testing.T, cmd *exec.Cmd) *running {
 	return r
 }
 
-// heading reads on behind the next heading of the table.
+// heading consumes output through the next table heading.
 func (r *running) heading(t *testing.T) {
 	t.Helper()
 	r.line(t, "(elements)")
 }
 
-// line reads on behind the next line with text, and returns it.
+// line returns the next output line that contains text.
 func (r *running) line(t *testing.T, text string) string {
 	t.Helper()
 	for r.stdout.Scan() {
@@ -71,7 +71,7 @@ func (r *running) line(t *testing.T, text string) string {
 	return ""
 }
 
-// rest reads what is printed until the end.
+// rest returns the remaining output.
 func (r *running) rest() string {
 	var text strings.Builder
 	for r.stdout.Scan() {
@@ -80,7 +80,7 @@ func (r *running) rest() string {
 	return text.String()
 }
 
-// children lists the processes that parent started, in the order of their start.
+// children returns the PIDs of parent's children in ascending order.
 func children(t *testing.T, parent int) (pids []int) {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -88,7 +88,7 @@ func children(t *testing.T, parent int) (pids []int) {
 	for _, path := range stats {
 		text, err := os.ReadFile(path)
 		if err != nil {
-			continue // it has ended
+			continue // the process has exited
 		}
 		after := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 		if after[1] == strconv.Itoa(parent) {
@@ -100,15 +100,15 @@ func children(t *testing.T, parent int) (pids []int) {
 	return pids
 }
 
-// wait waits for arbench and returns its status; it fails the test if that takes
-// longer than most or leaves a rank behind.
+// wait returns arbench's exit status. It fails the test if arbench takes longer than limit to exit
+// or leaves a rank running.
 func (r *running) wait(t *testing.T, limit time.Duration) int {
 	t.Helper()
 	begin := time.Now()
 	r.rest()
-	_ = r.cmd.Wait() // the state says more
+	_ = r.cmd.Wait() // the status is read from ProcessState
 	if took := time.Since(begin); took > limit {
-		t.Errorf("arbench took %v to end", took)
+		t.Errorf("arbench took %v to exit", took)
 	}
 	r.checkRanksExited(t)
 	return r.cmd.ProcessState.ExitCode()
@@ -123,14 +123,13 @@ func (r *running) checkRanksExited(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Errorf("processes %v are left behind", left)
+			t.Errorf("processes %v are still running", left)
 			return
 		}
 	}
 }
 
-// alive reports whether pid runs; what only waits for its parent to notice its
-// end does not.
+// alive reports whether pid exists and is not a zombie.
 func alive(pid int) bool {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return err == nil && text[bytes.LastIndexByte(text, ')')+2] != 'Z'
@@ -151,12 +150,12 @@ func TestKilledRank(t *testing.T) {
 			t.Errorf("victim %d: want %q and at most two lines more:\n%s", victim, want, text)
 		}
 		if victim != 0 && len(readJSON(t, report).Errors) != 1 {
-			t.Errorf("victim %d: the JSON document does not tell", victim)
+			t.Errorf("victim %d: want exactly one error in the JSON report", victim)
 		}
 	}
 }
 
-// TestParentDeathSignal kills a process whose child would not notice by itself.
+// TestParentDeathSignal checks that the kernel kills a rank whose parent is killed.
 func TestParentDeathSignal(t *testing.T) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), sleeperVariable+"=1")
@@ -188,7 +187,7 @@ func TestInterrupt(t *testing.T) {
 			require.NoError(t, r.cmd.Process.Signal(signal))
 			want := cli.Failed
 			if signal == syscall.SIGINT {
-				want = -1 // by the signal itself, so that a shell ends the loop it is in
+				want = -1 // killed by the signal, so that an enclosing shell loop stops
 			}
 			if status := r.wait(t, 5*time.Second); status != want || r.stderr.String() != "arbench: interrupted\n" {
 				t.Errorf("%s %v: status %d, %s", transport, signal, status, r.stderr)
@@ -197,7 +196,7 @@ func TestInterrupt(t *testing.T) {
 	}
 }
 
-// TestUntilInterrupt measures until a signal, which is then the way it ends well.
+// TestUntilInterrupt checks that SIGINT ends an unbounded run (-N 0) successfully.
 func TestUntilInterrupt(t *testing.T) {
 	t.Parallel()
 	for _, transport := range []string{"shm", "tcp", "inproc"} {
@@ -210,12 +209,12 @@ func TestUntilInterrupt(t *testing.T) {
 			t.Errorf("%s: status %d, %s\n%s", transport, status, r.stderr, rest)
 		}
 		if results := readJSON(t, report).Results; len(results) != 2 {
-			t.Errorf("%s: the document has %d rows; want those of the last whole cycle", transport, len(results))
+			t.Errorf("%s: report has %d rows, want the 2 of the last completed cycle", transport, len(results))
 		}
 	}
 }
 
-// TestStalledRank stops a rank, which then neither works nor dies.
+// TestStalledRank checks that a rank suspended with SIGSTOP causes a timeout and is reported.
 func TestStalledRank(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -225,6 +224,6 @@ func TestStalledRank(t *testing.T) {
 		t.Errorf("status %d", status)
 	}
 	if text := r.stderr.String(); !strings.Contains(text, "timed out") || !strings.Contains(text, "rank 1 (pid") {
-		t.Errorf("said:\n%s", text)
+		t.Errorf("stderr:\n%s", text)
 	}
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// anyDevice leaves it to the rank which GPU it takes.
+// anyDevice selects the GPU by local rank.
 const anyDevice = -1
 
-// deviceInto takes cpu, cuda or cuda:N.
+// deviceInto returns the setter of --device, which accepts cpu, cuda or cuda:N.
 func deviceInto(gpu *bool, number *int) func(string) error {
 	return func(name string) (err error) {
 		kind, n, numbered := strings.Cut(name, ":")
@@ -26,13 +26,12 @@ func deviceInto(gpu *bool, number *int) func(string) error {
 			*number, err = strconv.Atoi(n)
 		}
 		if err != nil || numbered && *number < 0 || kind != "cuda" && name != "cpu" {
-			return fmt.Errorf("give cpu, cuda or cuda:N")
+			return fmt.Errorf("want cpu, cuda or cuda:N")
 		}
 		return nil
 	}
 }
 
-// parseGPUPath reads the way of a device's messages.
 func parseGPUPath(name string) (allreduce.GPUPath, error) {
 	all := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
 	name, err := gpuPaths.Find(name)
@@ -42,7 +41,7 @@ func parseGPUPath(name string) (allreduce.GPUPath, error) {
 	return all[slices.Index(gpuPaths.Available, name)], nil
 }
 
-// checkDevice says early why there is no such GPU.
+// checkDevice verifies that the requested GPU exists before any rank starts.
 func (o *options) checkDevice() error {
 	if !o.gpu {
 		return nil
@@ -52,15 +51,15 @@ func (o *options) checkDevice() error {
 	case err != nil:
 		return cli.Usagef("%w", fmt.Errorf("--device: %w", err))
 	case n == 0:
-		return cli.Usagef("--device cuda: this machine has no GPU")
+		return cli.Usagef("--device cuda: no GPU found")
 	case o.gpuNumber >= n:
-		return cli.Usagef("--device cuda:%d: this machine has %d GPUs, which count from 0", o.gpuNumber, n)
+		return cli.Usagef("--device cuda:%d: out of range; this host has %d GPUs, numbered from 0", o.gpuNumber, n)
 	}
 	return nil
 }
 
-// openDevice is the GPU of a rank: the one that was named or, of several, each in turn, by the
-// rank's number on its machine if the launcher gives it one.
+// openDevice opens the GPU given by --device. Without an index it assigns GPUs round-robin by local
+// rank, or by rank if the launcher provides no local rank.
 func (o *options) openDevice(rank int) (cuda.Device, error) {
 	n := o.gpuNumber
 	if n == anyDevice {
@@ -76,7 +75,7 @@ func (o *options) openDevice(rank int) (cuda.Device, error) {
 	return cuda.Open(n)
 }
 
-// describe says what this rank of g runs on.
+// describe returns this rank's entry in the report's device list.
 func (o *options) describe(g *allreduce.Group) bench.Device {
 	d := bench.HostDevice()
 	d.Rank, d.Host = g.Rank(), g.Info().Hosts[g.Rank()]
@@ -84,7 +83,7 @@ func (o *options) describe(g *allreduce.Group) bench.Device {
 		return d
 	}
 	d.PCI, d.Info = o.gpuPCI, "GPU"
-	gpus, _ := cuda.GPUs() // without names it is still known where the GPU is
+	gpus, _ := cuda.GPUs() // on error, report only the PCI address
 	for _, x := range gpus {
 		if x.PCI == o.gpuPCI {
 			d.Number, d.Info = x.Index, x.Name

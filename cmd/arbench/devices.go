@@ -13,10 +13,12 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// devicesCommand is "arbench devices".
+// devicesCommand returns the "devices" subcommand.
 func devicesCommand() *cobra.Command {
-	c, _ := cli.Subcommand("devices", "list RDMA devices and GPUs, and which are used",
-		"Lists the ports of this machine's RDMA devices: which one is used without\n--rdma, and why others cannot be; its GPUs, each with the nearest port;\nand what went wrong on the ports' networks, such as retransmissions.",
+	c, _ := cli.Subcommand("devices", "list RDMA devices and GPUs",
+		`List the RDMA ports of this host, showing the default port and the reason why
+any port is unusable. Also list each GPU with its nearest port, and nonzero
+network error counters such as retransmissions.`,
 		func(c *cobra.Command) error { return printDevices(c.OutOrStdout()) })
 	return c
 }
@@ -27,11 +29,11 @@ func printDevices(out io.Writer) error {
 		return err
 	}
 	if len(ports) == 0 {
-		fmt.Fprintln(out, "this machine has no RDMA device")
+		fmt.Fprintln(out, "no RDMA devices found")
 		return printGPUs(out, ports)
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "port\tkind\tGbit/s\tnetwork device\taddress\tNUMA node\t")
+	fmt.Fprintln(w, "port\tlink layer\tGbit/s\tinterface\taddress\tNUMA node\t")
 	for i, p := range ports {
 		kind, note := "InfiniBand", p.Unusable
 		if p.Ethernet {
@@ -39,13 +41,13 @@ func printDevices(out io.Writer) error {
 		}
 		switch {
 		case note != "":
-			note = "cannot be used: " + note
+			note = "unusable: " + note
 		case i == 0:
-			note = "used"
+			note = "default"
 		case p.Distance > ports[0].Distance:
-			note = "farther from this process's processors; could be used: --rdma " + p.String()
+			note = "farther from this process's CPUs; select with --rdma " + p.String()
 		default:
-			note = "could be used: --rdma " + p.String()
+			note = "select with --rdma " + p.String()
 		}
 		address := ""
 		if p.GID.IsValid() {
@@ -57,7 +59,7 @@ func printDevices(out io.Writer) error {
 		return err
 	}
 	if err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{})}).Check(); err != nil {
-		fmt.Fprintf(out, "but %v\n", err)
+		fmt.Fprintf(out, "RDMA is unavailable: %v\n", err)
 	}
 	if err := printGPUs(out, ports); err != nil {
 		return err
@@ -65,9 +67,9 @@ func printDevices(out io.Writer) error {
 	return printErrorCounters(out, ports)
 }
 
-// completeRDMA offers this machine's ports.
+// completeRDMA completes the names of the local RDMA ports.
 func completeRDMA(*cobra.Command, []string, string) (names []string, _ cobra.ShellCompDirective) {
-	ports, _ := verbs.Find() // without a list there is nothing to offer
+	ports, _ := verbs.Find() // no completions on error
 	for _, p := range ports {
 		names = append(names, p.String())
 	}

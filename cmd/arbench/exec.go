@@ -21,20 +21,21 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-const execHelp = `Starts a program's ranks on this machine, and ends them together.
+const execHelp = `Launch PROGRAM as -np ranks on this host and supervise them.
 
-Each gets RINGO_RANK, RINGO_WORLD_SIZE and what else allreduce.Join needs, and the
-variables of torchrun. Their store is here, so that it outlives each of them.
+Each rank receives RINGO_RANK, RINGO_WORLD_SIZE and the other variables that
+allreduce.Join reads, as well as those set by torchrun. arbench hosts the
+rendezvous store, so the store survives the failure of any rank.
 
-Signals are passed on; a second one kills. When a rank fails, the others have
---grace to end by themselves, as they do on an error of allreduce. With --restarts
-they go on, and the rank is started again: its program calls allreduce.Join, and
-the others let it in with Group.Grow.
+Signals are forwarded to the ranks; a second termination signal kills them. If a
+rank fails, the others have the --grace period to exit. With --restarts they
+keep running and the failed rank is restarted: it calls allreduce.Join, and the
+others admit it with Group.Grow.
 
-Rank 0 reads standard input, unless that is a terminal. The exit status is that of
-the rank that failed first, or 128 and the number of the signal that killed it.`
+Rank 0 inherits standard input unless it is a terminal. The exit status is that
+of the first rank to fail, or 128+N if that rank was killed by signal N.`
 
-// execOptions is what "arbench exec" starts, and how.
+// execOptions holds the flags of "arbench exec".
 type execOptions struct {
 	ranks, restarts int
 	grace           time.Duration
@@ -42,17 +43,17 @@ type execOptions struct {
 	label           bool
 }
 
-// execCommand is "arbench exec". args are the whole command line: flags of the program's that look
-// like ours are as they were in it.
+// execCommand returns the "exec" subcommand. args is the original command line, from which the
+// program's arguments are taken so that cli.NormalizeDashes does not alter them.
 func execCommand(args []string) *cobra.Command {
 	e := &execOptions{ranks: 4, grace: 10 * time.Second, label: true}
 	c := &cobra.Command{
 		Use: "exec [flags] [--] PROGRAM [ARGUMENT…]", Aliases: []string{"run"}, DisableFlagsInUseLine: true,
-		Short: "start a program's ranks on this machine", Long: execHelp,
+		Short: "launch a program as multiple local ranks", Long: execHelp,
 		Example: "arbench exec -np 4 ./train -lr 0.1\narbench exec -np 4 --restarts 3 -- ./train",
 		Args: func(_ *cobra.Command, program []string) error {
 			if len(program) == 0 {
-				return cli.Usagef("name the program to start, as in arbench exec -np 4 ./train")
+				return cli.Usagef("missing program, as in: arbench exec -np 4 ./train")
 			}
 			return e.validate()
 		},
@@ -66,33 +67,33 @@ func execCommand(args []string) *cobra.Command {
 	c.Flags().SortFlags = false
 	c.Flags().SetInterspersed(false)
 	f := &cli.Flags{Command: c, Group: "Flags"}
-	f.Add("", "np", "N", "4", "ranks to start", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
-	f.Add("", "restarts", "N", "", "start a rank that failed again, up to N times in all, while the others go on", cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
-	f.Add("", "keep-going", "", "", "a rank that failed does not end the others, which may go on with Group.Shrink; the exit status is 0 if one ends well", cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
-	f.Add("", "grace", "D", "10s", "how long ranks have to end after another has failed, or after a signal", cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
-	f.Add("", "label", "", "true", "write the rank before each line; --label=false leaves lines as they are", cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total", cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
+	f.Add("", "keep-going", "", "", "keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds", cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
+	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal", cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
+	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false", cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
 	return c
 }
 
 func (e *execOptions) validate() error {
 	switch {
 	case e.ranks < 1 || e.ranks > maxRanks:
-		return cli.Usagef("-np %d: give 1 to %d ranks", e.ranks, maxRanks)
+		return cli.Usagef("-np %d: want 1 to %d ranks", e.ranks, maxRanks)
 	case e.restarts < 0:
-		return cli.Usagef("--restarts %d: give how often a rank may be started again, or 0", e.restarts)
+		return cli.Usagef("--restarts %d: want 0 or more", e.restarts)
 	case e.grace < 0:
-		return cli.Usagef("--grace %v: give a duration, such as 30s", e.grace)
+		return cli.Usagef("--grace %v: want a non-negative duration, such as 30s", e.grace)
 	}
 	return nil
 }
 
-// The exit statuses that shells have for a program that cannot be started.
+// Conventional shell exit statuses for a program that cannot be started.
 const (
 	exitNotExecutable = 126
 	exitNotFound      = 127
 )
 
-// run returns the exit status.
+// run launches program and returns the exit status.
 func (e *execOptions) run(program []string) int {
 	if _, err := exec.LookPath(program[0]); err != nil {
 		fmt.Fprintf(os.Stderr, "arbench: %v\n", err)
@@ -133,27 +134,28 @@ func (e *execOptions) run(program []string) int {
 		return cli.Finish("arbench", err)
 	}
 	s := t.finish(outcomes)
-	if s == 128+int(syscall.SIGINT) && t.first == nil { // which came to us
+	if s == 128+int(syscall.SIGINT) && t.first == nil { // arbench itself was interrupted
 		reraiseInterrupt()
 	}
 	return s
 }
 
-// reraiseInterrupt ends this process by SIGINT: a shell that runs it in a loop ends the loop only then.
+// reraiseInterrupt kills this process with SIGINT. A shell stops an enclosing loop only if the
+// command dies from the signal.
 func reraiseInterrupt() {
 	signal.Reset(os.Interrupt)
 	_ = syscall.Kill(os.Getpid(), syscall.SIGINT)
-	time.Sleep(time.Second) // until it arrives
+	time.Sleep(time.Second) // wait for delivery
 }
 
-// torchrunVariables returns what torchrun tells its ranks, for programs that use torch.distributed beside
-// this library: its store needs a port of its own.
+// torchrunVariables returns a function that builds torchrun's environment for a rank. Programs that
+// also use torch.distributed need it, including a free port for PyTorch's own store.
 func torchrunVariables() (func(rank, ranks int) []string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, fmt.Errorf("find a port for MASTER_PORT: %w", err)
 	}
-	_, port, _ := net.SplitHostPort(l.Addr().String()) // has both
+	_, port, _ := net.SplitHostPort(l.Addr().String()) // cannot fail for a TCP address
 	l.Close()
 	return func(rank, ranks int) []string {
 		return strings.Fields(fmt.Sprintf("RANK=%d WORLD_SIZE=%d LOCAL_RANK=%d LOCAL_WORLD_SIZE=%d MASTER_ADDR=127.0.0.1 MASTER_PORT=%s", rank, ranks, rank, ranks, port))

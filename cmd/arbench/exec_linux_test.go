@@ -25,14 +25,14 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// scenarioVariable makes the test binary a rank that arbench exec starts, and says what it does.
+// scenarioVariable makes the test binary act as a rank and names the scenario to run.
 const scenarioVariable = "ARBENCH_TEST_PART"
 
-// runScenario is what such a rank does. Its directory is that of the test.
+// runScenario is the main function of such a rank. It runs in the test's directory.
 func runScenario(scenario string) int {
 	rank := os.Getenv("RINGO_RANK")
 	switch scenario {
-	case "sum": // with allreduce, which takes all from the environment
+	case "sum": // join using only the environment
 		if err := sum(); err != nil {
 			fmt.Println(err)
 			return 1
@@ -48,9 +48,9 @@ func runScenario(scenario string) int {
 			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		}
 		return 7
-	case "polite":
+	case "graceful":
 		return await(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
-	case "deaf": // with a child, which nobody tells of a signal
+	case "ignore-signals": // also starts a child process
 		signal.Ignore(syscall.SIGINT, syscall.SIGTERM)
 		child := exec.Command("sleep", "60")
 		if err := child.Start(); err != nil {
@@ -60,7 +60,7 @@ func runScenario(scenario string) int {
 		_ = child.Wait()
 	case "train":
 		return exitCode(train())
-	case "recover": // rank 1 fails once, and rank 0 waits until it is there again
+	case "recover": // rank 1 fails once; rank 0 waits for its restart
 		if rank == "1" && os.Mkdir("failed", 0o755) == nil {
 			return 3
 		}
@@ -72,7 +72,7 @@ func runScenario(scenario string) int {
 	return 0
 }
 
-// awaitFiles returns when there are n files of that pattern.
+// awaitFiles waits until n files match pattern.
 func awaitFiles(pattern string, n int) {
 	for {
 		if found, _ := filepath.Glob(pattern); len(found) == n {
@@ -91,7 +91,7 @@ func exitCode(err error) int {
 	return 0
 }
 
-// await says when it is ready for the signals and which came.
+// await announces readiness, waits for one of signals and prints it.
 func await(signals ...os.Signal) int {
 	c := make(chan os.Signal, 1)
 	signal.Notify(c, signals...)
@@ -115,8 +115,8 @@ func sum() error {
 	return errors.Join(err, g.Close())
 }
 
-// train adds up in one group after the other. One rank dies at some step, and all end when they have one that was
-// started again.
+// train runs AllReduce in a loop, shrinking and growing the group as needed. The victim kills
+// itself at a given step, and all ranks exit once its replacement has joined.
 func train() error {
 	ctx := context.Background()
 	g, err := allreduce.Join(ctx, allreduce.Config{})
@@ -141,7 +141,7 @@ func train() error {
 		case err != nil:
 			next, err = g.Shrink(ctx)
 		case x[0] != int64(g.Size()):
-			err = fmt.Errorf("%d ranks have added up to %d", g.Size(), x[0])
+			err = fmt.Errorf("sum over %d ranks is %d", g.Size(), x[0])
 		case x[1] > 0:
 			fmt.Println("trained on", x[0])
 			return g.Close()
@@ -154,15 +154,15 @@ func train() error {
 			return err
 		}
 		if next != g {
-			_ = g.Close() // it may have failed
+			_ = g.Close() // the old group may have aborted
 			g = next
 		}
 	}
 }
 
-// execute is arbench exec with ranks that play part.
+// execute returns an "arbench exec" command whose ranks run scenario.
 func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
-	signals := make(chan os.Signal, 1) // what is ignored here, as under nohup, would be ignored there
+	signals := make(chan os.Signal, 1) // handle the signals: children inherit ignored ones (nohup)
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGHUP)
 	t.Cleanup(func() { signal.Stop(signals) })
 	cmd := command(t, slices.Concat([]string{"exec"}, flags, []string{os.Args[0], "-np", "3"})...)
@@ -170,7 +170,7 @@ func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
 	return cmd
 }
 
-// TestExec holds that a program's ranks find each other, and that each line says whose it is.
+// TestExec checks that the ranks can join a group and that their output is labeled.
 func TestExec(t *testing.T) {
 	r := finished(t, execute(t, "sum", "-np", "3"))
 	assert.Zero(t, r.status, r.stderr)
@@ -182,16 +182,16 @@ func TestExec(t *testing.T) {
 	assert.True(t, strings.HasPrefix(r.stdout, "the sum is 1\n"), r.stdout)
 }
 
-// TestExecFailure holds that the first rank that fails ends the job with its status.
+// TestExecFailure checks that the job exits with the status of the first failed rank.
 func TestExecFailure(t *testing.T) {
-	for scenario, want := range map[string]struct { // each in a directory of its own
+	for scenario, want := range map[string]struct {
 		status  int
 		message string
-	}{"fail": {7, "ended with status 7"}, "die": {137, "was killed by signal 9 (killed)"}} {
+	}{"fail": {7, "exited with status 7"}, "die": {137, "was killed by signal 9 (killed)"}} {
 		r := finished(t, execute(t, scenario, "-np", "3", "--grace", "100ms"))
 		assert.Equal(t, want.status, r.status)
-		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.message)+` after \S+; the others have 100ms to end\n`, r.stderr)
-		assert.Contains(t, r.stderr, "; the last that it printed:\n  something is wrong\n")
+		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.message)+` after \S+; waiting 100ms for the other ranks to exit\n`, r.stderr)
+		assert.Contains(t, r.stderr, "; last output:\n  something is wrong\n")
 		assert.Equal(t, 2, strings.Count(r.stdout, "got terminated"), r.stdout)
 	}
 }
@@ -208,15 +208,16 @@ func TestExecUsageErrors(t *testing.T) {
 	}
 }
 
-// TestExecRestarts holds that a rank that died is started again while the others go on.
+// TestExecRestarts checks that a failed rank is restarted while the others keep running.
 func TestExecRestarts(t *testing.T) {
 	r := finished(t, execute(t, "recover", "-np", "2", "--restarts", "1"))
 	assert.Zero(t, r.status)
-	assert.Contains(t, r.stderr, "ended with status 3")
-	assert.Contains(t, r.stderr, "it is started again (1 of 1)")
+	assert.Contains(t, r.stderr, "exited with status 3")
+	assert.Contains(t, r.stderr, "restarting (1 of 1)")
 }
 
-// TestExecTraining: a rank is killed at any step, also rank 0. The others go on, and let it in when it is back.
+// TestExecTraining kills a random rank, possibly rank 0, at a random step. The others must recover
+// and admit its replacement.
 func TestExecTraining(t *testing.T) {
 	rnd, runs := testenv.Rand(t), 25
 	if testing.Short() {
@@ -232,8 +233,7 @@ func TestExecTraining(t *testing.T) {
 	}
 }
 
-// ready starts an arbench exec of two ranks and returns when both have said that they are ready, with
-// the processes that they named.
+// ready launches two ranks, waits until both are ready and records the PIDs they print.
 func ready(t *testing.T, scenario string, flags ...string) *running {
 	t.Helper()
 	r := begin(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
@@ -248,10 +248,10 @@ func ready(t *testing.T, scenario string, flags ...string) *running {
 	return r
 }
 
-// TestExecSignals holds that signals reach the ranks, who may end well then.
+// TestExecSignals checks that signals are forwarded and that ranks can then exit cleanly.
 func TestExecSignals(t *testing.T) {
 	for s, name := range map[syscall.Signal]string{syscall.SIGINT: "interrupt", syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
-		r := ready(t, "polite")
+		r := ready(t, "graceful")
 		require.NoError(t, r.cmd.Process.Signal(s))
 		assert.Equal(t, 2, strings.Count(r.rest(), "got "+name))
 		assert.Zero(t, r.wait(t, 5*time.Second))
@@ -259,32 +259,33 @@ func TestExecSignals(t *testing.T) {
 	}
 }
 
-// TestExecSecondSignal holds that the second signal ends also ranks that hear none, and their children.
+// TestExecSecondSignal checks that a second signal kills ranks that ignore signals, and their
+// children.
 func TestExecSecondSignal(t *testing.T) {
-	r := ready(t, "deaf", "--grace", "1h")
+	r := ready(t, "ignore-signals", "--grace", "1h")
 	require.Len(t, r.ranks, 4)
-	require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT)) // two alike may arrive as one
+	require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT)) // identical signals could be coalesced
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
 	assert.Equal(t, 137, r.wait(t, 5*time.Second))
 }
 
-// TestExecGrace holds that a signal leaves the ranks no more time than they have.
+// TestExecGrace checks that ranks are killed when the grace period expires.
 func TestExecGrace(t *testing.T) {
-	r := ready(t, "deaf", "--grace", "200ms")
+	r := ready(t, "ignore-signals", "--grace", "200ms")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT))
 	assert.Equal(t, 137, r.wait(t, 5*time.Second))
 }
 
-// TestExecKilled holds that nothing is left when arbench is killed, not even what the ranks have started.
+// TestExecKilled checks that killing arbench also kills the ranks and their children.
 func TestExecKilled(t *testing.T) {
-	r := ready(t, "deaf")
+	r := ready(t, "ignore-signals")
 	require.NoError(t, r.cmd.Process.Kill())
 	r.wait(t, 5*time.Second)
 }
 
-// TestExecStopped holds that Ctrl-Z stops the ranks too, and that they go on with arbench.
+// TestExecStopped checks that the ranks are suspended and resumed together with arbench.
 func TestExecStopped(t *testing.T) {
-	r := ready(t, "polite")
+	r := ready(t, "graceful")
 	all := append(slices.Clone(r.ranks), r.cmd.Process.Pid)
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTSTP))
 	awaitStates(t, all, "T")
@@ -294,7 +295,7 @@ func TestExecStopped(t *testing.T) {
 	assert.Zero(t, r.wait(t, 5*time.Second))
 }
 
-// awaitStates returns when each process is in one of states.
+// awaitStates waits until each process is in one of the given /proc states.
 func awaitStates(t *testing.T, pids []int, states string) {
 	t.Helper()
 	require.Eventually(t, func() bool {

@@ -20,7 +20,7 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// explainOptions is the command line of explain-choice.
+// explainOptions holds the flags of "arbench explain-choice".
 type explainOptions struct {
 	sizes        bench.Sizes
 	query        tuner.Query
@@ -29,34 +29,35 @@ type explainOptions struct {
 	profile      *tuner.Profile
 }
 
-// explainCommand is "arbench explain-choice".
+// explainCommand returns the "explain-choice" subcommand.
 func explainCommand() *cobra.Command {
 	e := &explainOptions{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: tuner.Default(), transport: "auto"}
 	q := &e.query
 	q.Collective, q.Ranks, q.Commutative, q.Algorithm, q.HostsConsecutive = schedule.AllReduce, 4, true, "auto", true
-	c, f := cli.Subcommand("explain-choice", "tell which algorithm is picked for which size, and why",
-		"Prints, for each size, which algorithm is picked and why. It starts no\nranks; a job asks the same question of the same profile.",
+	c, f := cli.Subcommand("explain-choice", "show the algorithm selected for each message size",
+		`Show the algorithm that the tuner selects for each message size, with its
+estimated time and the runner-up. No ranks are launched.`,
 		func(c *cobra.Command) error {
 			if err := e.complete(c.Flags().Changed); err != nil {
 				return err
 			}
 			return e.print(c.OutOrStdout())
 		})
-	f.Add("b", "minbytes", "SIZE", "4", "first size; K, M and G are binary", cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
-	f.Add("e", "maxbytes", "SIZE", "64M", "last size", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "8", "factor between sizes", cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
-	f.Add("", "np", "N", "4", "ranks on one host", cli.Into(&q.Ranks, cli.Int), cli.NoCompletion)
-	f.Add("", "hosts", "N,N,...", "", "ranks on each host, instead of -np", cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "4", "minimum size in bytes; K, M and G are binary", cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "8", "multiplication factor between sizes", cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "number of ranks, all on one host", cli.Into(&q.Ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np", cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
-	f.Add("t", "transport", "NAME", "auto", "auto: ranks of a host share memory; tcp: they do not", cli.Into(&e.transport, transports.Find), transports.Complete)
+	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp", cli.Into(&e.transport, transports.Find), transports.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
-	f.Add("a", "algorithm", "NAME", "auto", "algorithm that is asked for", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
+	f.Add("a", "algorithm", "NAME", "auto", "force this algorithm", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
 	f.Add("", "reproducible", "on|off", "on", "sum in rank order", cli.Into(&e.reproducible, onOff), switches.Complete)
-	f.Add("", "profile", "FILE", "", "cost model, as arbench tune writes it (the built-in one)", cli.Into(&e.profile, loadProfile), cli.Files)
+	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)", cli.Into(&e.profile, loadProfile), cli.Files)
 	return c
 }
 
-// complete fills in what follows from the flags that were given.
+// complete validates the flags and derives the remaining options.
 func (e *explainOptions) complete(isSet func(name string) bool) error {
 	fitSizes(&e.sizes, isSet)
 	if err := e.sizes.Validate(); err != nil {
@@ -72,19 +73,19 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 		q.Hosts = []int{q.Ranks}
 	}
 	if q.Ranks < 1 || q.Ranks > schedule.MaxRanks {
-		return cli.Usagef("-np %d: give 1 to %d ranks", q.Ranks, schedule.MaxRanks)
+		return cli.Usagef("-np %d: want 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reproducible != allreduce.Off
 	return nil
 }
 
-// parseHosts reads "4,4,2".
+// parseHosts parses a list of ranks per host, such as "4,4,2".
 func parseHosts(text string) (hosts []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 1 {
-			return nil, errors.New("give the ranks of each host, as in 4,4,2")
+			return nil, errors.New("want the number of ranks on each host, as in 4,4,2")
 		}
 		hosts = append(hosts, n)
 	}
@@ -93,9 +94,9 @@ func parseHosts(text string) (hosts []int, err error) {
 
 func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
-	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; reproducible %t; depth %d, 1 connection per neighbour",
+	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; reproducible %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
-	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "best of the others")
+	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 	for _, size := range e.sizes.List() {
 		e.query.Bytes = size
 		c, chooseErr := e.profile.Choose(e.query)
@@ -109,17 +110,17 @@ func (e *explainOptions) print(out io.Writer) error {
 	return err
 }
 
-// runnerUp is the cheapest of those that could be used too.
+// runnerUp describes the cheapest eligible alternative.
 func runnerUp(others []tuner.Candidate) string {
 	others = slices.DeleteFunc(slices.Clone(others), func(c tuner.Candidate) bool { return c.Excluded != "" })
 	if len(others) == 0 {
-		return "none can do it"
+		return "none"
 	}
 	next := slices.MinFunc(others, func(a, b tuner.Candidate) int { return cmp.Compare(a.CostNS, b.CostNS) })
 	return fmt.Sprintf("%s, %v", next.Algorithm, threeDigits(next.CostNS))
 }
 
-// threeDigits rounds an estimate to what it may be worth.
+// threeDigits rounds an estimate to three significant digits.
 func threeDigits(ns int64) time.Duration {
 	unit := time.Duration(1)
 	for time.Duration(ns) >= 1000*unit {
@@ -128,7 +129,7 @@ func threeDigits(ns int64) time.Duration {
 	return time.Duration(ns).Round(unit)
 }
 
-// subChunk is the longest message that the algorithm sends, for the size in question.
+// subChunk returns the size of the largest message that algorithm sends for the current query.
 func (e *explainOptions) subChunk(algorithm string) string {
 	q := &e.query
 	var hosts [][]int

@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// runGoroutines runs all ranks in this process, joined by the inproc transport.
+// runGoroutines runs all ranks in this process over the inproc transport.
 func runGoroutines(ctx context.Context, o *options) int {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
@@ -30,7 +30,7 @@ func runGoroutines(ctx context.Context, o *options) int {
 			c.Drivers = []transport.Driver{network}
 			err := runRank(running, o, rank, c)
 			if err != nil {
-				client.Drop() // its will ends the others' collectives
+				client.Drop() // the disconnect event aborts the other ranks' collectives
 			}
 			if cli.StatusOf(err) == cli.Usage {
 				stop() // this rank did not join, and the others would wait for it

@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// printGPUs lists the GPUs, each with the network card that is nearest to it.
+// printGPUs lists each GPU with its nearest RDMA port.
 func printGPUs(out io.Writer, ports []verbs.Port) error {
 	gpus, err := cuda.GPUs()
 	switch {
@@ -21,7 +21,7 @@ func printGPUs(out io.Writer, ports []verbs.Port) error {
 	case err != nil:
 		return err
 	case len(gpus) == 0:
-		return cli.WriteErr(fmt.Fprintln(out, "this machine has no GPU that NVIDIA's driver knows"))
+		return cli.WriteErr(fmt.Fprintln(out, "no NVIDIA GPUs found"))
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")

@@ -19,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// hintOptions is the command line of hint.
+// hintOptions holds the flags of "arbench hint".
 type hintOptions struct {
 	target, job, topology string
 	profile               *tuner.Profile
@@ -30,13 +30,13 @@ type hintOptions struct {
 	verify, submit        bool
 }
 
-// nodeSlots are slots of a node.
+// nodeSlots is a parsed NODE[:SLOTS] argument.
 type nodeSlots struct {
 	node  string
-	slots int // -1: all
+	slots int // -1 if omitted
 }
 
-// hintCommand is "arbench hint".
+// hintCommand returns the "hint" subcommand.
 func hintCommand() *cobra.Command {
 	a := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
 	var names []string
@@ -45,33 +45,37 @@ func hintCommand() *cobra.Command {
 		names = append(names, t.Name)
 		about += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
 	}
-	c, f := cli.Subcommand("hint", "tell a scheduler where a job should run",
-		"Says where the ranks of a job should run, and what leaving that place costs,\nin the words of a scheduler. Without --for it prints the hint itself, as JSON.\nWhat a scheduler cannot be told stands in a comment.\n\nTargets:"+about,
+	c, f := cli.Subcommand("hint", "generate a placement hint for a cluster scheduler",
+		`Compute the preferred placement of a job's ranks and the cost of deviating from
+it. With --for, print the hint in that scheduler's format, with comments for
+anything the scheduler cannot express. Otherwise print it as JSON.
+
+Targets:`+about,
 		func(c *cobra.Command) error { return a.run(c) })
 	c.Example = `kubectl get nodes -o json | arbench hint --job job.json --topology - --for kueue
-arbench hint --job job.json --topology /etc/slurm/topology.conf --for slurm | sbatch
+arbench hint --job job.json --topology topology.conf --for slurm | sbatch
 arbench hint --job job.json --topology nodes.json --score node1:8,node7:8`
-	f.Add("", "for", "TARGET", "", "who is told", cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
-	f.Add("", "job", "FILE", "", "the job: its ranks, bytes per step and so on, see docs/PLACEMENT.md", cli.Into(&a.job, cli.String), cli.Files)
-	f.Add("", "topology", "FILE", "", "the cluster: what kubectl get nodes -o json prints, Slurm's topology.conf, or JSON as in docs/PLACEMENT.md; - is standard input", cli.Into(&a.topology, cli.String), cli.Files)
-	f.Add("", "profile", "FILE", "", "what links cost, as arbench tune writes it", cli.Into(&a.profile, loadProfile), cli.Files)
-	f.Add("", "slots", "N", "", "ranks that a node takes (as many as it has GPUs or processors for)", cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
-	f.Add("", "labels", "LIST", "", "own labels of Kubernetes nodes, from the inside out, as in rack=example.com/rack,hall=example.com/hall", cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
-	f.Add("", "nodes", "LIST", "", "only these nodes, each with so many free slots, as in node1:8,node2:4", cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
-	f.Add("", "attempt", "N", "1", "which of several texts: the next is for when the one before is not placed in time", cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
-	f.Add("", "score", "LIST", "", "predict what this placement is worth instead: the nodes of the ranks, in their order", cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
-	f.Add("", "verify", "", "", "ask the cluster whether it would drop part of the hint (needs kubectl)", cli.Into(&a.verify, cli.True), cli.NoCompletion)
-	f.Add("", "submit", "", "", "submit it, and take the next attempt when waiting for a better place no longer pays", cli.Into(&a.submit, cli.True), cli.NoCompletion)
-	f.Add("", "kubectl", "COMMAND", "kubectl", "how kubectl is called, as in \"kubectl --context lab\"", cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
+	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for", cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
+	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&a.job, cli.String), cli.Files)
+	f.Add("", "topology", "FILE", "", "cluster topology: output of kubectl get nodes -o json, Slurm topology.conf, or JSON (see docs/PLACEMENT.md); - reads stdin", cli.Into(&a.topology, cli.String), cli.Files)
+	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&a.profile, loadProfile), cli.Files)
+	f.Add("", "slots", "N", "", "ranks per node (default based on its GPUs or CPUs)", cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
+	f.Add("", "labels", "LIST", "", "custom Kubernetes topology labels, innermost first, as in rack=example.com/rack,hall=example.com/hall", cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
+	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in node1:8,node2:4", cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints", cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
+	f.Add("", "score", "LIST", "", "predict the performance of this placement (nodes in rank order) instead of generating a hint", cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "verify", "", "", "check with a dry run that the cluster honors the hint (requires kubectl)", cli.Into(&a.verify, cli.True), cli.NoCompletion)
+	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time", cli.Into(&a.submit, cli.True), cli.NoCompletion)
+	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"", cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
 	return c
 }
 
-// parseLabels reads levels with their labels.
+// parseLabels parses a list of LEVEL=LABEL pairs.
 func parseLabels(text string) (levels []placement.Level, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		name, label, found := strings.Cut(word, "=")
 		if !found || name == "" || label == "" {
-			return nil, fmt.Errorf("%q: write levels like rack=example.com/rack", word)
+			return nil, fmt.Errorf("invalid level %q: want LEVEL=LABEL, as in rack=example.com/rack", word)
 		}
 		levels = append(levels, placement.Level{Name: name, Label: label})
 	}
@@ -81,34 +85,34 @@ func parseLabels(text string) (levels []placement.Level, err error) {
 func parseCommand(text string) ([]string, error) {
 	words := strings.Fields(text)
 	if len(words) == 0 {
-		return nil, errors.New("give a program")
+		return nil, errors.New("command must not be empty")
 	}
 	return words, nil
 }
 
-// parseNodeSlots reads nodes with their slots, separated by commas or white space.
+// parseNodeSlots parses NODE[:SLOTS] entries separated by commas or white space.
 func parseNodeSlots(text string) (list []nodeSlots, err error) {
 	for _, word := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' || r == '\n' }) {
 		s := nodeSlots{node: word, slots: -1}
 		if name, slots, found := strings.Cut(word, ":"); found {
 			if s.node = name; name == "" {
-				return nil, fmt.Errorf("%q names no node", word)
+				return nil, fmt.Errorf("missing node name in %q", word)
 			}
 			if s.slots, err = strconv.Atoi(slots); err != nil || s.slots < 0 {
-				return nil, fmt.Errorf("%q: write nodes like node1:8,node2:4", word)
+				return nil, fmt.Errorf("invalid slot count in %q: want a list such as node1:8,node2:4", word)
 			}
 		}
 		list = append(list, s)
 	}
 	if len(list) == 0 {
-		return nil, fmt.Errorf("write nodes like node1:8,node2:4")
+		return nil, fmt.Errorf("want a list such as node1:8,node2:4")
 	}
 	return list, nil
 }
 
 func (a *hintOptions) run(c *cobra.Command) error {
 	if a.job == "" || a.topology == "" {
-		return cli.Usagef("a hint needs a job and a cluster: give --job FILE and --topology FILE; docs/PLACEMENT.md has examples")
+		return cli.Usagef("--job and --topology are required; see docs/PLACEMENT.md for examples")
 	}
 	jobJSON, err := os.ReadFile(a.job)
 	if err != nil {
@@ -143,7 +147,7 @@ func (a *hintOptions) run(c *cobra.Command) error {
 	}
 	forKubernetes := func(t render.Target) bool { return t.Kubernetes && t.Name == a.target }
 	if (a.submit || a.verify) && !slices.ContainsFunc(render.Targets(), forKubernetes) {
-		return cli.Usagef("--submit and --verify are for Kubernetes: add --for kubernetes, ringsched, kueue or volcano")
+		return cli.Usagef("--submit and --verify require a Kubernetes target; add --for kubernetes, ringsched, kueue or volcano")
 	}
 	if a.target == "" {
 		return printJSON(c.OutOrStdout(), h)
@@ -153,7 +157,7 @@ func (a *hintOptions) run(c *cobra.Command) error {
 		return cli.Usagef("%w", err)
 	}
 	if a.attempt < 1 || a.attempt > len(r.Submissions) {
-		return cli.Usagef("--attempt %d: there are %d", a.attempt, len(r.Submissions))
+		return cli.Usagef("--attempt %d: want 1 to %d", a.attempt, len(r.Submissions))
 	}
 	r.Submissions = r.Submissions[a.attempt-1:]
 	client := &kubectl.Client{Command: a.kubectl, Namespace: program.Namespace, Log: c.ErrOrStderr()}
@@ -168,7 +172,7 @@ func (a *hintOptions) run(c *cobra.Command) error {
 	return cli.WriteErr(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
 }
 
-// cluster reads the topology, and what its links cost.
+// cluster loads the topology and applies the link costs from --profile, if given.
 func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 	in := stdin
 	if a.topology != "-" {
@@ -188,12 +192,13 @@ func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 		return t, err
 	}
 	if a.profile.Topology == nil {
-		return nil, fmt.Errorf("the profile %s was measured on one machine; run arbench tune under a launcher, on several hosts", a.profile.Name)
+		return nil, fmt.Errorf("profile %s was measured on a single host; run arbench tune on several hosts under a launcher", a.profile.Name)
 	}
 	return t.WithCosts(a.profile.Topology.Levels())
 }
 
-// freeSlots is how many ranks each of t's nodes takes if only these count; nil: all.
+// freeSlots returns the free slots of each node in t, where nodes not in only have none. It returns
+// nil, meaning that all slots are free, if only is nil.
 func freeSlots(t *placement.Topology, only []nodeSlots) ([]int, error) {
 	if only == nil {
 		return nil, nil
@@ -220,7 +225,7 @@ func nodeIndex(t *placement.Topology, name string) (int, error) {
 	return 0, fmt.Errorf("the topology has no node %s", name)
 }
 
-// predict prints what a placement is worth.
+// predict prints the predicted performance of the placement given by --score.
 func (a *hintOptions) predict(t *placement.Topology, j *placement.Job, out io.Writer) error {
 	var p placement.Placement
 	for _, s := range a.score {

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// hintFiles are a job and a cluster.
+// hintFiles writes a job and a topology file and returns their paths.
 func hintFiles(t *testing.T) (job, topology string) {
 	job, topology = filepath.Join(t.TempDir(), "job.json"), filepath.Join(t.TempDir(), "topology.conf")
 	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`), 0o600))
@@ -43,7 +43,7 @@ func TestHint(t *testing.T) {
 
 	text, err = hintOutput(append(files, "--for", "mpich", "--nodes", "n1:2,n2:4,n4:4")...)
 	require.NoError(t, err)
-	assert.Contains(t, text, "\nn2:4\nn4:4\n", "only the free nodes count")
+	assert.Contains(t, text, "\nn2:4\nn4:4\n", "only nodes listed in --nodes may be used")
 
 	text, err = hintOutput(append(files, "--score", "n1:4,n2:4")...)
 	require.NoError(t, err)
@@ -53,11 +53,11 @@ func TestHint(t *testing.T) {
 	assert.Greater(t, s.Slowdown, 1.5)
 }
 
-// TestHintUsageErrors: what makes no sense ends with status 2 and says what to do.
+// TestHintUsageErrors checks the message and exit status for invalid arguments.
 func TestHintUsageErrors(t *testing.T) {
 	job, topology := hintFiles(t)
 	for args, message := range map[string]string{
-		"":                               "give --job FILE and --topology FILE",
+		"":                               "--job and --topology are required",
 		"--job none --topology none":     "--job: open none: no such file",
 		"--job JOB --topology none":      "--topology none: open none",
 		"--job JOB --topology JOB":       "topology has 0 levels",
@@ -65,14 +65,14 @@ func TestHintUsageErrors(t *testing.T) {
 		"FILES --for nomad":              "unknown target",
 		"FILES --for kubernets":          "did you mean kubernetes?",
 		"FILES --for kueue":              "give one, as in",
-		"FILES --for slurm --attempt 2":  "--attempt 2: there are 1",
+		"FILES --for slurm --attempt 2":  "--attempt 2: want 1 to 1",
 		"FILES --nodes n9":               "the topology has no node n9",
-		"FILES --nodes n1:x":             "write nodes like node1:8,node2:4",
+		"FILES --nodes n1:x":             "want a list such as node1:8,node2:4",
 		"FILES --score n1:1,x":           "--score: the topology has no node x",
-		"FILES --slots x":                "give a whole number",
+		"FILES --slots x":                "want an integer",
 		"FILES --submit":                 "add --for kubernetes",
 		"FILES --verify --for slurm":     "add --for kubernetes",
-		"FILES --labels rack":            "write levels like rack=example.com/rack",
+		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
 		"FILES --for mpich --nodes n1:1": "nobody knows their hosts",
 	} {
 		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4", "JOB", job, "TOPOLOGY", topology).Replace(args)

@@ -8,14 +8,14 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// launcher is what the environment says about this process.
+// launcher describes the launcher that started this process, if any.
 type launcher struct {
 	found       bool
-	builtin     bool // it is the arbench that started this process
+	builtin     bool // the launcher is a parent arbench process
 	rank, ranks int
 }
 
-// findLauncher reads the environment.
+// findLauncher detects the launcher from the environment.
 func findLauncher() (launcher, error) {
 	l, found, err := rendezvous.FromEnv(os.Getenv)
 	if err != nil {
@@ -24,9 +24,9 @@ func findLauncher() (launcher, error) {
 	return launcher{found: found, builtin: os.Getenv(reportVariable) != "", rank: l.Rank, ranks: l.WorldSize}, nil
 }
 
-// warn tells a user who gave -np under a launcher that it has no effect.
+// warn prints a warning on rank 0 if -np was given under an external launcher.
 func (l launcher) warn(o *options) {
 	if o.ranksSet && !l.builtin && l.rank == 0 {
-		fmt.Fprintf(os.Stderr, "arbench: -np %d has no effect under a launcher, which started %d\n", o.ranks, l.ranks)
+		fmt.Fprintf(os.Stderr, "arbench: -np %d has no effect under a launcher (world size is %d)\n", o.ranks, l.ranks)
 	}
 }

@@ -19,7 +19,7 @@ func main() {
 	os.Exit(run(os.Args[1:]))
 }
 
-// run is main with an exit status.
+// run executes the command line and returns the exit status.
 func run(args []string) int {
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	root := newRoot(args)
@@ -27,7 +27,7 @@ func run(args []string) int {
 	return cli.Finish("arbench", root.Execute())
 }
 
-// runBenchmark measures as a rank, or starts the ranks with the same args.
+// runBenchmark runs one rank if a launcher is detected. Otherwise it launches all ranks with args.
 func runBenchmark(o *options, args []string) int {
 	l, err := findLauncher()
 	if err != nil {
@@ -37,7 +37,7 @@ func runBenchmark(o *options, args []string) int {
 		return cli.Finish("arbench", err)
 	}
 	o.printNotes(l)
-	// After the first signal, a second one ends this process at once.
+	// Restore default handling after the first signal, so that a second one kills the process.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop)
@@ -50,13 +50,13 @@ func runBenchmark(o *options, args []string) int {
 	default:
 		status = runProcesses(ctx, o, args)
 	}
-	if status != cli.OK { // a run until Ctrl-C has ended well
+	if status != cli.OK { // with -N 0, an interrupt is a normal exit
 		reraiseIfInterrupted(ctx)
 	}
 	return status
 }
 
-// reraiseIfInterrupted ends this process by the SIGINT that ended ctx, if one did.
+// reraiseIfInterrupted kills this process with SIGINT if that signal canceled ctx.
 func reraiseIfInterrupted(ctx context.Context) {
 	if cause := context.Cause(ctx); cause != nil && strings.HasPrefix(cause.Error(), os.Interrupt.String()) {
 		reraiseInterrupt()

@@ -15,7 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 )
 
-// binary is the arbench that TestMain built.
+// binary is the path of the arbench executable built by TestMain.
 var binary string
 
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
@@ -40,11 +40,10 @@ func testMain(m *testing.M) int {
 	return m.Run()
 }
 
-// sleeperVariable makes the test binary startSleeper.
+// sleeperVariable makes the test binary run startSleeper.
 const sleeperVariable = "ARBENCH_TEST_SLEEPER"
 
-// startSleeper starts a process that knows nothing of its parent, the way that
-// ranks are started, and waits for it.
+// startSleeper runs sleep(1) with the process attributes of a rank and waits for it.
 func startSleeper() int {
 	runtime.LockOSThread()
 	cmd := exec.Command("sleep", "60")
@@ -57,7 +56,7 @@ func startSleeper() int {
 	return 0
 }
 
-// command is arbench in an environment without a launcher.
+// command returns an arbench command whose environment has no launcher variables.
 func command(t *testing.T, args ...string) *exec.Cmd {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	t.Cleanup(cancel)
@@ -69,27 +68,27 @@ func command(t *testing.T, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// result is what a finished arbench left.
+// result holds the exit status and output of a finished command.
 type result struct {
 	status         int
 	stdout, stderr string
 }
 
-// arbench runs the command to its end.
+// arbench runs the command to completion.
 func arbench(t *testing.T, args ...string) result { return finished(t, command(t, args...)) }
 
 func finished(t *testing.T, cmd *exec.Cmd) result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	_ = cmd.Run() // the state says more
+	_ = cmd.Run() // the status is read from ProcessState
 	if cmd.ProcessState == nil {
 		t.Fatalf("%v did not start", cmd)
 	}
 	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
-// rows are the table's lines that are no comments, cut into columns.
+// rows splits the non-comment lines of table into fields.
 func rows(table string) (all [][]string) {
 	for line := range strings.Lines(table) {
 		if !strings.HasPrefix(line, "#") {

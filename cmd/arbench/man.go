@@ -12,16 +12,16 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// manCommand is "arbench man".
+// manCommand returns the "man" subcommand.
 func manCommand() *cobra.Command {
-	c, _ := cli.Subcommand("man", "write the man page", "Writes the man page: arbench man | man -l - shows it.",
+	c, _ := cli.Subcommand("man", "print the man page", "Print the man page in roff format. View it with: arbench man | man -l -",
 		func(c *cobra.Command) error {
 			return cli.WriteErr(c.OutOrStdout().Write(md2man.Render([]byte(manPage(c.Root())))))
 		})
 	return c
 }
 
-// manPage is the man page of root and its subcommands in Markdown, made of what help says.
+// manPage generates the man page in Markdown from the help text of root and its subcommands.
 func manPage(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%% \"ARBENCH\" \"1\" %q %q \"User Commands\"\n", time.Now().Format(time.DateOnly), cli.ProgramName("arbench"))
@@ -50,7 +50,7 @@ func manPage(root *cobra.Command) string {
 	return b.String()
 }
 
-// manFlags describes the flags of a group.
+// manFlags writes the flags of a group.
 func manFlags(b *strings.Builder, title string, g cli.FlagGroup) {
 	if title != "" {
 		fmt.Fprintf(b, "# %s\n", title)
@@ -71,7 +71,7 @@ func manFlags(b *strings.Builder, title string, g cli.FlagGroup) {
 	})
 }
 
-// escaped keeps Markdown from reading signs in text.
+// escaped escapes Markdown metacharacters in text.
 func escaped(text string) string {
 	return strings.NewReplacer("*", `\*`, "_", `\_`, "[", `\[`, "<", `\<`, "`", "\\`", "|", `\|`).Replace(text)
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// storeServer is where the ranks meet that arbench starts. Its store is here, and so outlives each of them.
+// storeServer is the rendezvous store for the ranks that arbench launches. It runs in the parent
+// process, so it survives the failure of any rank.
 type storeServer struct {
 	*rendezvous.Server
 	ranks      int
@@ -20,7 +21,7 @@ type storeServer struct {
 func startStoreServer(ranks int) (*storeServer, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, fmt.Errorf("open a port for the ranks to meet at: %w", err)
+		return nil, fmt.Errorf("start rendezvous store: %w", err)
 	}
 	m := &storeServer{ranks: ranks, token: auth.NewToken(), job: os.Getenv("RINGO_JOB")}
 	if m.job == "" {
@@ -30,7 +31,7 @@ func startStoreServer(ranks int) (*storeServer, error) {
 	return m, nil
 }
 
-// environment tells rank who it is and where the others are.
+// environment returns the variables that rank needs to join the job.
 func (m *storeServer) environment(rank int) []string {
 	return []string{
 		fmt.Sprintf("RINGO_RANK=%d", rank),

@@ -8,13 +8,13 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// runLaunchedRank is one of the ranks that a launcher started.
+// runLaunchedRank runs this process as one rank under launcher l and returns the exit status.
 func runLaunchedRank(ctx context.Context, o *options, l launcher) int {
 	l.warn(o)
-	if l.builtin { // its process group is not the terminal's, which may stop what writes from another
+	if l.builtin { // ranks run in a background process group but write to the terminal
 		signal.Ignore(syscall.SIGTTOU)
 	}
-	err := runRank(ctx, o, l.rank, o.config()) // the environment says the rest
+	err := runRank(ctx, o, l.rank, o.config()) // Join reads the rest from the environment
 	if l.builtin {
 		sendReport(newRankReport(err))
 		return cli.StatusOf(err)

@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// networkMonitor watches the counters of what carries this rank's messages.
+// networkMonitor tracks the error counters of the transport that this rank uses.
 type networkMonitor struct {
 	group  *allreduce.Group
 	ports  []verbs.Port
@@ -24,7 +24,7 @@ type networkMonitor struct {
 	before counters.Snapshot
 }
 
-// watchNetwork begins to watch. Drivers are those with which g joined.
+// watchNetwork takes the initial counter snapshot. drivers are the drivers that g was joined with.
 func watchNetwork(g *allreduce.Group, drivers []transport.Driver) *networkMonitor {
 	n := &networkMonitor{group: g, read: func() counters.Snapshot { return nil }}
 	i := g.Info()
@@ -36,15 +36,16 @@ func watchNetwork(g *allreduce.Group, drivers []transport.Driver) *networkMonito
 			}
 		}
 		n.read = func() counters.Snapshot { return counters.RDMA(n.ports) }
-	case strings.Contains(i.Transport, "tcp") && len(hosts) > 1: // within a host nothing is lost
+	case strings.Contains(i.Transport, "tcp") && len(hosts) > 1: // loopback is lossless
 		n.read = counters.TCP
 	}
 	n.before = n.read()
 	return n
 }
 
-// deltas returns what all hosts have counted since, if the run ended well, and what this one has, if
-// it ended with err or by a signal. All ranks whose run ended well call it.
+// deltas returns the counters that increased since watchNetwork. After a successful run it is a
+// collective call that gathers all hosts' counters on rank 0. If err is non-nil or ctx is canceled,
+// it returns only the local counters.
 func (n *networkMonitor) deltas(ctx context.Context, err error) []bench.NetworkCounter {
 	local := n.read().Since(n.before)
 	for i, c := range local {
@@ -60,18 +61,18 @@ func (n *networkMonitor) deltas(ctx context.Context, err error) []bench.NetworkC
 	}
 	all, err := bench.GatherNetwork(ctx, bench.FromGroup(n.group), local)
 	if err != nil {
-		slog.Warn("the network counters of other hosts are missing", "error", err)
+		slog.Warn("cannot gather network counters from other hosts", "error", err)
 	}
 	return all
 }
 
-// printErrorCounters lists all that the drivers of ports have counted, the worst first.
+// printErrorCounters prints the nonzero error counters of ports, most severe first.
 func printErrorCounters(out io.Writer, ports []verbs.Port) error {
 	nonzero := counters.RDMA(ports).Since(nil)
 	if len(nonzero) == 0 {
 		return nil
 	}
-	fmt.Fprintln(out, "\ntrouble on the network since the ports' drivers were loaded:")
+	fmt.Fprintln(out, "\nnetwork error counters since the driver was loaded:")
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	for _, c := range nonzero {
 		fmt.Fprintf(w, "%s\t%d\t%s (%s)\n", c.Device, c.Count, c.Meaning, c.Name)

@@ -13,14 +13,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// options are the command line.
+// options holds the flags of the root command.
 type options struct {
 	ranks    int
 	ranksSet bool
 	bench    bench.Config
-	listed   []int // the sizes, if they are listed
-	cycles   int   // how often to measure all of it; 0: until a signal
-	// how to communicate
+	listed   []int // value of --sizes
+	cycles   int   // number of benchmark cycles; 0 runs until interrupted
+	// Communication options.
 	algorithm, transport   string
 	subChunk, depth, conns int
 	reproducible           allreduce.Switch
@@ -29,17 +29,17 @@ type options struct {
 	tcp                    tcp.Config
 	rdma                   []string
 	registerThreshold      int
-	gpu                    bool // buffers lie on one
+	gpu                    bool // buffers are in GPU memory
 	gpuNumber              int
 	gpuPCI                 string // the PCI address of the rank's GPU
 	timeout, joinTimeout   time.Duration
-	// what to do with the results
+	// Output options.
 	json, csv, plot, timeline string
 	minBusBW                  float64
 	compat                    compatOptions
 }
 
-// defaults are the options of an empty command line.
+// defaults returns the default options.
 func defaults() *options {
 	return &options{
 		ranks: 4, cycles: 1,
@@ -56,92 +56,92 @@ func defaults() *options {
 	}
 }
 
-// The titles of the groups of flags.
+// Flag group titles.
 const (
-	benchmarkGroup     = "What to measure"
-	communicationGroup = "How to communicate"
-	outputGroup        = "What to do with the results"
-	compatGroup        = "Flags of nccl-tests and osu-micro-benchmarks"
+	benchmarkGroup     = "Benchmark options"
+	communicationGroup = "Communication options"
+	outputGroup        = "Output options"
+	compatGroup        = "Compatibility options (nccl-tests, OSU Micro-Benchmarks)"
 )
 
-// declare adds the flags that fill o.
+// declare registers the flags that set o.
 func (o *options) declare(f *cli.Flags) {
 	o.declareMeasurement(f)
 	o.declareCommunication(f)
 	f.Group = outputGroup
-	f.Add("J", "output-file", "FILE", "", "write JSON; - is standard output, the table then goes to standard error", cli.Into(&o.json, cli.String), cli.Files)
-	f.Add("", "repeats", "N", "", "how often to measure all rows again, briefly, for arbench compare to judge by (9 with -J)", cli.Into(&o.bench.Repeats, cli.Int), cli.NoCompletion)
-	f.Add("", "percentiles", "LIST", "", "show percentiles of in-place iterations, as in p50,p99.9,max; all is p50,p95,p99,max", cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
-	f.Add("", "csv", "FILE", "", "write CSV; - as above", cli.Into(&o.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "draw bus bandwidth over size, as .svg or .png", cli.Into(&o.plot, cli.String), cli.Images)
-	f.Add("", "timeline", "FILE", "", "draw where each sub-chunk of one operation was, and when, as .svg or .png; or write it as .json, for ui.perfetto.dev", cli.Into(&o.timeline, cli.String), cli.Images)
-	f.Add("", "min-busbw", "X", "", "exit with status 1 below X GB/s at the largest size", cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr", cli.Into(&o.json, cli.String), cli.Files)
+	f.Add("", "repeats", "N", "", "number of extra short passes that collect samples for arbench compare (default 9 with -J, otherwise 0)", cli.Into(&o.bench.Repeats, cli.Int), cli.NoCompletion)
+	f.Add("", "percentiles", "LIST", "", "print percentiles of the in-place time, as in p50,p99.9,max; all selects p50,p95,p99,max", cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
+	f.Add("", "csv", "FILE", "", "write CSV to FILE; - writes it to stdout and the table to stderr", cli.Into(&o.csv, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "plot bus bandwidth against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+	f.Add("", "timeline", "FILE", "", "write the sub-chunk timeline of one operation as an image (.svg, .png) or a Perfetto trace (.json)", cli.Into(&o.timeline, cli.String), cli.Images)
+	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s", cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
 	o.declareCompat(f)
 }
 
 func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Group = benchmarkGroup
 	b := &o.bench
-	f.Add("", "np", "N", "4", "ranks to start here, without a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "number of local ranks; ignored under a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
 	f.Add("C", "collective", "LIST", "allreduce", "collectives: "+collectives.Help()+", or all", o.orNumber(cli.Into(&b.Collectives, cli.ListOf(collectives, bench.ParseCollective)), "-C", o.setCPUTime), collectives.CompleteList)
-	f.Add("r", "root", "N", "", "rank at which collectives with a root begin or end (0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
-	f.Add("b", "minbytes", "SIZE", "1K", "first size in bytes; K, M and G are binary", cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
-	f.Add("e", "maxbytes", "SIZE", "64M", "last size", cli.Into(&b.Sizes.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "4", "factor between sizes", cli.Into(&b.Sizes.Factor, cli.Int), cli.NoCompletion)
-	f.Add("i", "stepbytes", "SIZE", "", "step between sizes, in place of a factor", cli.Into(&b.Sizes.Step, bench.ParseSize), cli.NoCompletion)
-	f.Add("", "sizes", "LIST", "", "these sizes, in place of -b, -e, -f and -i", cli.Into(&o.listed, parseSizes), cli.NoCompletion)
-	f.Add("d", "datatype", "LIST", "float32", "element types: "+types.Help()+", or all", cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
-	f.Add("o", "op", "LIST", "sum", "operators: "+operators.Help()+", or all", cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
-	f.Add("n", "iters", "N", "20", "timed iterations; fewer above 64M", cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
-	f.Add("w", "warmup-iters", "N", "5", "warm-up iterations", cli.Into(&b.WarmUp, cli.Int), cli.NoCompletion)
-	f.Add("N", "run-cycles", "N", "1", "how often to measure all of it; 0 goes on until Ctrl-C", cli.Into(&o.cycles, cli.Int), cli.NoCompletion)
-	f.Add("", "budget", "D", "", "about how long a row and placement may take: fewer iterations than -n and -w where they do not fit", cli.Into(&b.Budget, cli.Duration), cli.NoCompletion)
-	f.Add("c", "check", "0|1", "1", "check every element of the result", o.setCheck, bits.Complete)
-	f.Add("", "mode", "MODE", "throughput", "throughput: no barrier between iterations, as nccl-tests; latency: a barrier before each, as OSU", cli.Into(&b.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "KIND", "registered", "buffers: registered, from the group; ordinary; huge, which is ordinary in huge pages and not for GPUs", cli.Into(&b.Memory, cli.OneOf[bench.MemoryKind](memoryKinds)), memoryKinds.Complete)
-	f.Add("", "rewrite", "", "", "owners write their input before and read their result in each timed iteration", cli.Into(&b.Rewrite, cli.True), cli.NoCompletion)
-	f.Add("", "seed", "N", "1", "input data", cli.Into(&b.Seed, cli.Seed), cli.NoCompletion)
-	f.Add("", "stages", "", "", "print what each stage of the pipeline took: registering, copying, sending, receiving, reducing", cli.Into(&b.Stages, cli.True), cli.NoCompletion)
+	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary", cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&b.Sizes.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes", cli.Into(&b.Sizes.Factor, cli.Int), cli.NoCompletion)
+	f.Add("i", "stepbytes", "SIZE", "", "fixed increment between sizes, instead of -f", cli.Into(&b.Sizes.Step, bench.ParseSize), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "", "comma-separated sizes, instead of -b, -e, -f and -i", cli.Into(&o.listed, parseSizes), cli.NoCompletion)
+	f.Add("d", "datatype", "LIST", "float32", "datatypes: "+types.Help()+", or all", cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
+	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+", or all", cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
+	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given", cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("w", "warmup-iters", "N", "5", "number of warmup iterations (not timed)", cli.Into(&b.WarmUp, cli.Int), cli.NoCompletion)
+	f.Add("N", "run-cycles", "N", "1", "number of times to run the benchmark; 0 runs until Ctrl-C", cli.Into(&o.cycles, cli.Int), cli.NoCompletion)
+	f.Add("", "budget", "TIME", "", "approximate time limit per measurement; reduces -n and -w to fit", cli.Into(&b.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("c", "check", "0|1", "1", "validate every element of the result", o.setCheck, bits.Complete)
+	f.Add("", "mode", "MODE", "throughput", "throughput (back-to-back iterations, like nccl-tests) or latency (barrier before each, like OSU)", cli.Into(&b.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "KIND", "registered", "buffer allocation: registered, unregistered, or huge (unregistered huge pages, host only)", cli.Into(&b.Memory, cli.OneOf[bench.MemoryKind](memoryKinds)), memoryKinds.Complete)
+	f.Add("", "rewrite", "", "", "rewrite the input before each iteration (untimed) and read the result after it (timed)", cli.Into(&b.Rewrite, cli.True), cli.NoCompletion)
+	f.Add("", "seed", "N", "1", "random seed for the input data", cli.Into(&b.Seed, cli.Seed), cli.NoCompletion)
+	f.Add("", "stages", "", "", "print the time per pipeline stage: register, copy, send, receive, reduce", cli.Into(&b.Stages, cli.True), cli.NoCompletion)
 }
 
 func (o *options) declareCommunication(f *cli.Flags) {
 	f.Group = communicationGroup
-	f.Add("t", "transport", "NAME", "auto", "how ranks reach each other: auto inproc shm tcp verbs", o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
-	f.Add("a", "algorithm", "NAME", "auto", "one of "+algorithms.Help(), o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
-	f.Add("", "device", "D", "cpu", "where buffers lie: cpu, or cuda or cuda:N for a GPU's memory, in programs built with -tags cuda", deviceInto(&o.gpu, &o.gpuNumber), devices.Complete)
-	f.Add("", "route", "NAME", "", "the way of messages from and to GPUs: direct, where RDMA devices reach their memory; staged, copied through the host and added on the GPU; hosted, added on the host (direct, else hosted)", cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
-	f.Add("", "rdma", "LIST", "", "RDMA devices, as in mlx5_0,mlx5_1:2; lanes go over them in turn (the first that can be used)", cli.Into(&o.rdma, cli.Strings), completeRDMA)
-	f.Add("", "register-from", "SIZE", "512K", "over RDMA, pieces of ordinary memory are registered from this size on, and copied below; or never", cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
+	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs", o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
+	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(), o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
+	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N; cuda requires a build with -tags cuda", deviceInto(&o.gpu, &o.gpuNumber), devices.Complete)
+	f.Add("", "route", "NAME", "", "data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) or hosted (reduce on the host) (default direct if available, otherwise hosted)", cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
+	f.Add("", "rdma", "LIST", "", "RDMA devices, as in mlx5_0,mlx5_1:2; connections use them round-robin (default first usable port)", cli.Into(&o.rdma, cli.Strings), completeRDMA)
+	f.Add("", "register-from", "SIZE", "512K", "minimum size at which RDMA registers an unregistered buffer instead of copying it, or never", cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
 	f.Add("", "reproducible", "on|off", "on", "sum every element in rank order", cli.Into(&o.reproducible, onOff), switches.Complete)
-	f.Add("", "profile", "FILE", "", "cost model to choose algorithms by, as arbench tune writes it", cli.Into(&o.profile, loadProfile), cli.Files)
-	f.Add("", "subchunk", "SIZE", "256K", "most bytes that the pipeline moves at a time", cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
-	f.Add("", "depth", "N", "", "sub-chunks in flight (4, or 2 where ranks share processors)", cli.Into(&o.depth, cli.Int), cli.NoCompletion)
-	f.Add("", "conns", "N", "1", "connections per neighbour", cli.Into(&o.conns, cli.Int), cli.NoCompletion)
-	f.Add("", "listen", "ADDR", "", "IP address to listen on (all)", cli.Into(&o.tcp.Listen, cli.String), cli.NoCompletion)
-	f.Add("", "advertise", "ADDR", "", "what other ranks dial: host or host:port (the address listened on)", cli.Into(&o.tcp.Advertise, cli.String), cli.NoCompletion)
-	f.Add("", "port-range", "A-B", "", "ports to listen on (any)", cli.Into(&o.tcp.Ports, tcp.ParsePortRange), cli.NoCompletion)
-	f.Add("", "join-timeout", "D", "2m", "how long to wait for all ranks", cli.Into(&o.joinTimeout, cli.Duration), cli.NoCompletion)
-	f.Add("T", "timeout", "D", "5m", "how long one collective may take", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
+	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune", cli.Into(&o.profile, loadProfile), cli.Files)
+	f.Add("", "subchunk", "SIZE", "256K", "maximum size of a pipelined message", cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
+	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)", cli.Into(&o.depth, cli.Int), cli.NoCompletion)
+	f.Add("", "conns", "N", "1", "number of connections per peer", cli.Into(&o.conns, cli.Int), cli.NoCompletion)
+	f.Add("", "listen", "ADDR", "", "IP address to listen on (default all)", cli.Into(&o.tcp.Listen, cli.String), cli.NoCompletion)
+	f.Add("", "advertise", "ADDR", "", "host or host:port advertised to other ranks (default listen address)", cli.Into(&o.tcp.Advertise, cli.String), cli.NoCompletion)
+	f.Add("", "port-range", "A-B", "", "ports to listen on (default any)", cli.Into(&o.tcp.Ports, tcp.ParsePortRange), cli.NoCompletion)
+	f.Add("", "join-timeout", "TIME", "2m", "timeout for all ranks to join", cli.Into(&o.joinTimeout, cli.Duration), cli.NoCompletion)
+	f.Add("T", "timeout", "TIME", "5m", "timeout for each collective", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
 }
 
-// complete fills in what follows from the flags that were given, and refuses what makes
-// no sense.
+// complete validates the flags and derives the remaining options.
 func (o *options) complete(isSet func(name string) bool) error {
 	b := &o.bench
 	if err := o.completeCompat(isSet); err != nil {
 		return err
 	}
-	if isSet("stepfactor") && isSet("stepbytes") && b.Sizes.Factor > 1 { // nccl-tests has -f 1 beside -i
-		return cli.Usagef("-f and -i exclude each other; give the factor or the step between sizes, not both")
+	// nccl-tests allows -f 1 together with -i.
+	if isSet("stepfactor") && isSet("stepbytes") && b.Sizes.Factor > 1 {
+		return cli.Usagef("-f and -i are mutually exclusive")
 	}
 	if isSet("sizes") {
 		if isSet("minbytes") || isSet("maxbytes") || isSet("stepfactor") || isSet("stepbytes") {
-			return cli.Usagef("--sizes excludes -b, -e, -f and -i; give the list or the series, not both")
+			return cli.Usagef("--sizes cannot be combined with -b, -e, -f or -i")
 		}
 		b.Sizes = bench.ListSizes(o.listed)
 	}
 	o.ranksSet = isSet("np")
-	b.Exact = isSet("iters") || isSet("warmup-iters") // what was asked for, at every size
+	b.Exact = isSet("iters") || isSet("warmup-iters") // explicit counts are not scaled down
 	b.Stages = b.Stages || o.timeline != ""
 	if o.json != "" && !isSet("repeats") {
 		b.Repeats = 9
@@ -161,8 +161,7 @@ func (o *options) complete(isSet func(name string) bool) error {
 	return nil
 }
 
-// fitSizes moves the default of one end of the sizes where the other end, which
-// was given, lies beyond it.
+// fitSizes adjusts the default bound if only one of -b and -e is set and the range would be empty.
 func fitSizes(s *bench.Sizes, isSet func(name string) bool) {
 	if isSet("minbytes") && !isSet("maxbytes") {
 		s.Last = max(s.First, s.Last)

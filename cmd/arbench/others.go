@@ -10,57 +10,59 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// compatOptions is what flags of nccl-tests and osu-micro-benchmarks said that arbench has under
-// other names, or not at all.
+// compatOptions holds flags accepted for compatibility with nccl-tests and the OSU
+// Micro-Benchmarks.
 type compatOptions struct {
-	gpus, threads int      // of each process, in nccl-tests; each is a rank here
-	aggregated    int      // operations that nccl-tests counts as one iteration
-	warmUp        int      // of osu-micro-benchmarks
-	osu           bool     // -m MIN:MAX was given, so that -i and -x count iterations, as there
-	notes         []string // what a reader of those programs' manuals should know
+	gpus, threads int      // nccl-tests -g and -t; their product is the number of ranks
+	aggregated    int      // nccl-tests -m: operations per iteration
+	warmUp        int      // OSU -x
+	osu           bool     // -m MIN:MAX was given, so -i and -x have their OSU meanings
+	notes         []string // differences in behavior to report to the user
 }
 
-// ncclTestsHelp is the help topic about those flags.
-const ncclTestsHelp = `Command lines of nccl-tests run with arbench in place of all_reduce_perf; -C
-names the collectives of its other programs. Letters mean what they mean there,
-except -t, -a and -C: arbench takes a name after them, and a number for what
-nccl-tests means. What arbench does not have is refused, with what to do.`
+// ncclTestsHelp is the text of "arbench help nccl-tests".
+const ncclTestsHelp = `arbench accepts the command lines of all_reduce_perf from nccl-tests. Use -C to
+select the other collectives.
 
-// declareCompat adds the flags that only those programs' users look for.
+Short flags have the same meanings as in nccl-tests. -t, -a and -C are
+overloaded: a number selects the nccl-tests meaning, and a name selects the
+transport, algorithm or collective. Unsupported features cause an error.`
+
+// declareCompat registers the compatibility flags.
 func (o *options) declareCompat(f *cli.Flags) {
 	f.Group = compatGroup
 	x := &o.compat
-	f.Add("g", "ngpus", "N", "1", "with --nthreads, the ranks to start here: their product", cli.Into(&x.gpus, cli.Int), cli.NoCompletion)
-	f.Add("", "nthreads", "N", "1", "as above; -t N is the same", o.number(o.setThreads), cli.NoCompletion)
-	f.Add("m", "agg-iters", "N", "1", "N times as many iterations; as MIN:MAX, the sizes of osu-micro-benchmarks, whose -i N and -x N are then the timed and the warm-up iterations", o.setAggregated, cli.NoCompletion)
-	f.Add("z", "blocking", "0|1", "0", "1 is --mode latency", o.number(func(n int) error {
+	f.Add("g", "ngpus", "N", "1", "launch ngpus x nthreads local ranks", cli.Into(&x.gpus, cli.Int), cli.NoCompletion)
+	f.Add("", "nthreads", "N", "1", "see --ngpus; same as -t N", o.number(o.setThreads), cli.NoCompletion)
+	f.Add("m", "agg-iters", "N", "1", "multiply the iteration count by N; MIN:MAX instead sets the size range as in OSU, and makes -i and -x the timed and warmup iteration counts", o.setAggregated, cli.NoCompletion)
+	f.Add("z", "blocking", "0|1", "0", "1 selects --mode latency", o.number(func(n int) error {
 		if n != 0 {
 			o.bench.Mode = bench.Latency
 		}
 		return nil
 	}), bits.Complete)
-	f.Add("R", "local-register", "0|1|2", "1", "0 is --memory ordinary; 1 and 2 are --memory registered", o.number(func(n int) error {
+	f.Add("R", "local-register", "0|1|2", "1", "0 selects --memory unregistered; 1 and 2 select --memory registered", o.number(func(n int) error {
 		o.bench.Memory = bench.Registered
 		if n == 0 {
 			o.bench.Memory = bench.Unregistered
 		}
 		return nil
 	}), cli.NoCompletion)
-	f.Add("", "average", "0|1|2|3", "3", "the time is always that of the slowest rank; -a N is the same", o.number(o.setAverage), cli.NoCompletion)
-	f.Add("", "report-cputime", "0|1", "0", "processor time is always in the results of -J, as cpu_us; -C N is the same", o.number(o.setCPUTime), bits.Complete)
-	f.Add("p", "parallel-init", "0|1", "1", "ranks always join at the same time", o.number(func(int) error { return nil }), bits.Complete)
-	f.Add("y", "stream-null", "0", "0", "there is no choice of streams", o.unsupported("each rank has a stream of its own"), cli.NoCompletion)
-	f.Add("G", "cudagraph", "0", "0", "there are no CUDA graphs", o.unsupported("operations are not captured in CUDA graphs"), cli.NoCompletion)
-	f.Add("x", "cta-policy", "0", "0", "there is no such policy; see also -m", func(text string) error {
+	f.Add("", "average", "0|1|2|3", "3", "ignored: the maximum across ranks is always reported; same as -a N", o.number(o.setAverage), cli.NoCompletion)
+	f.Add("", "report-cputime", "0|1", "0", "ignored: -J always includes CPU time as cpu_us; same as -C N", o.number(o.setCPUTime), bits.Complete)
+	f.Add("p", "parallel-init", "0|1", "1", "ignored: ranks always join in parallel", o.number(func(int) error { return nil }), bits.Complete)
+	f.Add("y", "stream-null", "0", "0", "unsupported", o.unsupported("the null stream is not supported"), cli.NoCompletion)
+	f.Add("G", "cudagraph", "0", "0", "unsupported", o.unsupported("CUDA graph capture is not supported"), cli.NoCompletion)
+	f.Add("x", "cta-policy", "0", "0", "unsupported; see -m for the OSU meaning of -x", func(text string) error {
 		return cli.Into(&x.warmUp, cli.Int)(text)
 	}, cli.NoCompletion)
-	f.Add("D", "device-implementation", "0", "0", "there is one implementation", o.unsupported("there is one implementation"), cli.NoCompletion)
-	f.Add("V", "device-cta-count", "N", "", "for other implementations than 0", o.unsupported("there are no implementations on the device"), cli.NoCompletion)
-	f.Add("S", "report-timestamps", "0", "0", "-J has the times of the run's begin and end", o.unsupported("the table has no times of day, and -J FILE writes those of the run's begin and end"), cli.NoCompletion)
-	f.Add("M", "memory-report", "0", "0", "there is no report about memory", o.unsupported("there is no report about memory"), cli.NoCompletion)
+	f.Add("D", "device-implementation", "0", "0", "unsupported", o.unsupported("the device API is not supported"), cli.NoCompletion)
+	f.Add("V", "device-cta-count", "N", "", "unsupported", o.unsupported("the device API is not supported"), cli.NoCompletion)
+	f.Add("S", "report-timestamps", "0", "0", "unsupported; -J records the start and end time", o.unsupported("per-row timestamps are not supported (-J records the start and end time)"), cli.NoCompletion)
+	f.Add("M", "memory-report", "0", "0", "unsupported", o.unsupported("memory reports are not supported"), cli.NoCompletion)
 }
 
-// number is the setter of a flag that takes a whole number.
+// number returns the setter of an integer flag.
 func (o *options) number(set func(n int) error) func(string) error {
 	return func(text string) error {
 		n, err := cli.Int(text)
@@ -71,25 +73,25 @@ func (o *options) number(set func(n int) error) func(string) error {
 	}
 }
 
-// unsupported refuses everything but 0, because of why.
+// unsupported returns a setter that rejects nonzero values with the given reason.
 func (o *options) unsupported(why string) func(string) error {
 	return o.number(func(n int) error {
 		if n != 0 {
-			return fmt.Errorf("%s; leave this flag out", why)
+			return fmt.Errorf("%s; remove this flag", why)
 		}
 		return nil
 	})
 }
 
-// orNumber is the setter of a flag whose letter has another meaning in nccl-tests: there
-// it takes a number, and here a name.
+// orNumber returns the setter of an overloaded short flag. It passes a number to set (the
+// nccl-tests meaning) and any other value to named.
 func (o *options) orNumber(named func(string) error, letter string, set func(n int) error) func(string) error {
 	return func(text string) error {
 		n, err := strconv.Atoi(text)
 		if err != nil {
 			return named(text)
 		}
-		o.note("%s %d is taken as in nccl-tests; %s NAME means something else here, see arbench -h", letter, n, letter)
+		o.note("%s %d is interpreted as in nccl-tests; see arbench -h for %s NAME", letter, n, letter)
 		return set(n)
 	}
 }
@@ -101,15 +103,15 @@ func (o *options) setThreads(n int) error {
 
 func (o *options) setAverage(n int) error {
 	if n != 3 {
-		o.note("the time is always that of the slowest rank, as with nccl-tests' --average 3")
+		o.note("--average is ignored; the maximum across ranks is always reported (--average 3)")
 	}
 	return nil
 }
 
-// setCheck also takes nccl-tests' number of iterations that are checked.
+// setCheck parses -c. It also accepts an iteration count, as nccl-tests does.
 func (o *options) setCheck(text string) error {
 	if n, err := strconv.Atoi(text); err == nil && n > 1 {
-		o.note("-c %d checks one operation of each row and placement, as -c 1 does", n)
+		o.note("-c %d is treated as -c 1: one operation per measurement is validated", n)
 		text = "1"
 	}
 	return cli.Into(&o.bench.Check, parseBit)(text)
@@ -117,7 +119,7 @@ func (o *options) setCheck(text string) error {
 
 func (o *options) setCPUTime(n int) error {
 	if n != 0 {
-		o.note("the table shows elapsed time; processor time is in the results of -J, as cpu_us")
+		o.note("the table shows wall-clock time; CPU time is reported as cpu_us with -J")
 	}
 	return nil
 }
@@ -141,16 +143,16 @@ func (o *options) setAggregated(text string) error {
 	return cli.Into(&s.Last, bench.ParseSize)(last)
 }
 
-// completeCompat puts what those flags said where arbench has it.
+// completeCompat translates the compatibility flags to native options.
 func (o *options) completeCompat(isSet func(name string) bool) error {
 	x, b := &o.compat, &o.bench
 	if isSet("ngpus") || x.threads != 1 {
 		if isSet("np") {
-			return cli.Usagef("-np and -g both say how many ranks to start; give one of them")
+			return cli.Usagef("-np and -g both set the number of ranks; use only one")
 		}
 		o.ranks = x.gpus * x.threads
 		if !o.gpu {
-			o.note("buffers lie in the host's memory; --device cuda puts them on GPUs")
+			o.note("buffers are in host memory; use --device cuda for GPU memory")
 		}
 	}
 	if x.aggregated > 1 {
@@ -158,7 +160,7 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 	}
 	if !x.osu {
 		if x.warmUp != 0 {
-			return cli.Usagef("-x %d: there is no policy for GPUs' thread blocks; leave this flag out, or give -w for warm-up iterations", x.warmUp)
+			return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations", x.warmUp)
 		}
 		return nil
 	}
@@ -171,12 +173,12 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 	return nil
 }
 
-// note keeps a sentence for sayNotes.
+// note queues a message for printNotes.
 func (o *options) note(format string, args ...any) {
 	o.compat.notes = append(o.compat.notes, fmt.Sprintf(format, args...))
 }
 
-// printNotes prints the notes, once for all ranks.
+// printNotes prints the queued messages once per job.
 func (o *options) printNotes(l launcher) {
 	if l.builtin || l.rank != 0 {
 		return

@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// TestCompatCommandLines holds that command lines of nccl-tests and osu-micro-benchmarks
-// mean here what they mean there.
+// TestCompatCommandLines checks that nccl-tests and OSU command lines keep their meaning.
 func TestCompatCommandLines(t *testing.T) {
 	for line, want := range map[string]string{
 		"-b8 -e128M -f2 -g8":                           "np 8, 8 to 134217728 by 2+0, 20 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
@@ -21,7 +20,7 @@ func TestCompatCommandLines(t *testing.T) {
 		"-m 4: -i 100":         "np 4, 4 to 67108864 by 2+0, 100 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
 	} {
 		o, err := parsed(line)
-		if want == "" { // nccl-tests' timeout 0 is none, which would be a hang
+		if want == "" { // --timeout 0 disables the timeout in nccl-tests; arbench rejects it
 			if err == nil || !strings.Contains(err.Error(), "positive duration") {
 				t.Errorf("%s: %v", line, err)
 			}
@@ -40,10 +39,10 @@ func TestCompatCommandLines(t *testing.T) {
 	}
 }
 
-// TestCompatNotes says once for all ranks that a letter means something else here.
+// TestCompatNotes checks that the note about an overloaded flag is printed once per job.
 func TestCompatNotes(t *testing.T) {
 	r := arbench(t, "-t", "2", "-b", "8", "-e", "8")
-	if r.status != 0 || strings.Count(r.stderr, "-t 2 is taken as in nccl-tests") != 1 || !strings.Contains(r.stdout, "# ranks: 2 ") {
+	if r.status != 0 || strings.Count(r.stderr, "-t 2 is interpreted as in nccl-tests") != 1 || !strings.Contains(r.stdout, "# ranks: 2 ") {
 		t.Errorf("status %d\n%s%s", r.status, r.stdout, r.stderr)
 	}
 }

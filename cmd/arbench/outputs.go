@@ -11,27 +11,27 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// outputs is where results go. All files are opened before the run, so that a
-// path that cannot be written costs no time.
+// outputs holds the table and the output files. Files are checked before the run, so an unwritable
+// path fails early.
 type outputs struct {
 	table *bench.Table
 	files []output
 }
 
-// output is one result file and what fills it.
+// output is an output file and the function that writes it.
 type output struct {
 	file      *bench.OutFile // nil for standard output
 	write     func(io.Writer, *bench.Report) error
-	needsRows bool // it says nothing of a run that failed before its first row
+	needsRows bool // skip the file if the report has no results
 }
 
-// openOutputs opens what o asks for.
+// openOutputs prepares the outputs that o requests.
 func openOutputs(o *options) (*outputs, error) {
 	out := &outputs{table: newTable(os.Stdout)}
 	if o.json == "-" || o.csv == "-" {
 		out.table = newTable(os.Stderr)
 	}
-	plot, _ := bench.PlotFormat(o.plot) // validate has looked at both
+	plot, _ := bench.PlotFormat(o.plot) // both formats were checked by validate
 	timeline, _ := bench.TimelineFormat(o.timeline)
 	for _, f := range []struct {
 		path  string
@@ -51,7 +51,7 @@ func openOutputs(o *options) (*outputs, error) {
 	return out, nil
 }
 
-// checkOutputs finds out whether o's files can be written, on the host that will write them. Devices and pipes are left alone.
+// checkOutputs verifies that the output files are writable. It does not open devices or pipes.
 func (o *options) checkOutputs() error {
 	for _, f := range o.resultFiles() {
 		if info, err := os.Stat(f.path); f.path == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
@@ -64,9 +64,9 @@ func (o *options) checkOutputs() error {
 	return nil
 }
 
-// newTable prints to f, as wide as f's terminal if it is one.
+// newTable returns a table that writes to f, fitted to the terminal width.
 func newTable(f *os.File) *bench.Table {
-	width, _, _ := term.GetSize(int(f.Fd())) // 0 where it is none
+	width, _, _ := term.GetSize(int(f.Fd())) // 0 if f is not a terminal
 	return bench.NewTable(f, width)
 }
 
@@ -82,14 +82,14 @@ func (out *outputs) add(path string, write func(io.Writer, *bench.Report) error,
 	return err
 }
 
-// finish writes r everywhere.
+// finish writes r to all output files.
 func (out *outputs) finish(r *bench.Report) error {
 	var errs []error
 	for _, f := range out.files {
 		if f.file == nil {
 			errs = append(errs, f.write(os.Stdout, r))
 		} else if f.needsRows && len(r.Results) == 0 {
-			continue // an empty picture would only replace an earlier one
+			continue // do not replace an existing file with an empty one
 		} else {
 			errs = append(errs, f.file.Finish(func(w io.Writer) error { return f.write(w, r) }))
 		}
@@ -97,11 +97,11 @@ func (out *outputs) finish(r *bench.Report) error {
 	return errors.Join(errs...)
 }
 
-// close gives up the files that were not finished.
+// close discards any files that finish has not written.
 func (out *outputs) close() {
 	for _, f := range out.files {
 		if f.file != nil {
-			_ = f.file.Close() // finish has closed it, mostly
+			_ = f.file.Close() // usually already closed by finish
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
-// twoRanksPerHost puts n ranks on hosts of two, the last of one if they are odd.
+// twoRanksPerHost assigns n ranks to hosts in pairs. If n is odd, the last host has one rank.
 func twoRanksPerHost(n int) (hosts [][]int) {
 	for r := range n {
 		if r%2 == 0 {
@@ -25,11 +25,12 @@ func twoRanksPerHost(n int) (hosts [][]int) {
 	return hosts
 }
 
-// planCommand is "arbench plan".
+// planCommand returns the "plan" subcommand.
 func planCommand() *cobra.Command {
 	algorithm, collective, check := "", schedule.AllReduce, false
 	s := schedule.Shape{Ranks: 4}
-	c, f := cli.Subcommand("plan", "print or check what each rank does in a collective", `Prints what each rank does in a collective, or checks it.`,
+	c, f := cli.Subcommand("plan", "print or verify the communication plan of a collective",
+		"Print the steps that each rank executes in a collective, or verify them.",
 		func(c *cobra.Command) error {
 			p, err := makePlan(collective, algorithm, s)
 			if err != nil {
@@ -40,15 +41,15 @@ func planCommand() *cobra.Command {
 			}
 			return cli.WriteErr(io.WriteString(c.OutOrStdout(), p.String()))
 		})
-	f.Add("a", "algorithm", "NAME", "", "any that exists for the collective; hierarchical ones are shown for hosts of two ranks (ring, or flat where there is none)", cli.Into(&algorithm, cli.String),
+	f.Add("a", "algorithm", "NAME", "", "algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat)", cli.Into(&algorithm, cli.String),
 		func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return schedule.Names(collective), cobra.ShellCompDirectiveNoFileComp
 		})
-	f.Add("", "np", "N", "4", "ranks", cli.Into(&s.Ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "np", "N", "4", "number of ranks", cli.Into(&s.Ranks, cli.Int), cli.NoCompletion)
 	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
-	f.Add("r", "root", "N", "", "rank at which collectives with a root begin or end (0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
-	f.Add("", "order", "LIST", "", "the ranks' order around the ring, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
-	f.Add("", "check", "", "", "prove the plan right instead of printing it", cli.Into(&check, cli.True), cli.NoCompletion)
+	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
+	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
+	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&check, cli.True), cli.NoCompletion)
 	return c
 }
 
@@ -63,7 +64,7 @@ func parsePlanCollective(name string) (schedule.Collective, error) {
 // makePlan builds the plan that the flags describe.
 func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedule.Plan, error) {
 	if s.Ranks < 1 || s.Ranks > maxRanks {
-		return schedule.Plan{}, cli.Usagef("-np %d: give 1 to %d ranks", s.Ranks, maxRanks)
+		return schedule.Plan{}, cli.Usagef("-np %d: want 1 to %d ranks", s.Ranks, maxRanks)
 	}
 	algorithms := cli.Choice{Noun: c.String() + " algorithm", Available: schedule.Names(c)}
 	if algorithm == "" {
@@ -76,7 +77,7 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 		return schedule.Plan{}, cli.Usagef("-a %s: %w", algorithm, err)
 	}
 	if c.Rooted() && (s.Root < 0 || s.Root >= s.Ranks) {
-		return schedule.Plan{}, cli.Usagef("-r %d: the ranks are 0 to %d", s.Root, s.Ranks-1)
+		return schedule.Plan{}, cli.Usagef("-r %d: want a rank from 0 to %d", s.Root, s.Ranks-1)
 	}
 	if s.Order != nil {
 		if err := schedule.CheckOrder(s.Order, s.Ranks); err != nil {
@@ -91,19 +92,19 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 	return r.Plan(), nil
 }
 
-// parseRanks reads ranks separated by commas.
+// parseRanks parses a comma-separated list of ranks.
 func parseRanks(text string) (list []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		rank, err := strconv.Atoi(strings.TrimSpace(word))
 		if err != nil {
-			return nil, fmt.Errorf("%q is no rank; write them like 3,1,0,2", word)
+			return nil, fmt.Errorf("invalid rank %q: want a list such as 3,1,0,2", word)
 		}
 		list = append(list, rank)
 	}
 	return list, nil
 }
 
-// checkPlan says what was proved.
+// checkPlan verifies p and prints a summary.
 func checkPlan(p schedule.Plan, out io.Writer) error {
 	if err := schedule.Check(p); err != nil {
 		return err
@@ -112,16 +113,16 @@ func checkPlan(p schedule.Plan, out io.Writer) error {
 	for _, s := range p.Steps {
 		steps += len(s)
 	}
-	return cli.WriteErr(fmt.Fprintf(out, "%v %s of %d ranks, %d chunks, %d steps: right; %s\n", p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
+	return cli.WriteErr(fmt.Fprintf(out, "%v %s: %d ranks, %d chunks, %d steps: verified; %s\n", p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
 }
 
-// orderOf says in which order p reduces.
+// orderOf describes the reduction order of p.
 func orderOf(p schedule.Plan) string {
 	switch {
 	case !p.Collective.Reduces():
-		return "nothing is reduced"
+		return "no reduction"
 	case schedule.RankOrdered(p):
 		return "reduces in rank order"
 	}
-	return "reduces in another order than the ranks', so the operator must commute"
+	return "does not reduce in rank order (requires a commutative operator)"
 }

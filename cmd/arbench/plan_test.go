@@ -20,18 +20,18 @@ func TestPlanPrints(t *testing.T) {
 
 func TestPlanChecks(t *testing.T) {
 	for args, message := range map[string]string{
-		"-np 4":                              "allreduce ring of 4 ranks, 4 chunks, 52 steps: right; reduces in another order",
-		"-np 1":                              "right",
+		"-np 4":                              "allreduce ring: 4 ranks, 4 chunks, 52 steps: verified; does not reduce in rank order",
+		"-np 1":                              "verified",
 		"-a chain -np 5":                     "reduces in rank order",
 		"-C reducescatter -np 4":             "reducescatter ring",
 		"-C reducescatter -a chain -np 3":    "reducescatter chain",
-		"-C allgather -np 6":                 "nothing is reduced",
-		"-C broadcast":                       "broadcast flat of 4 ranks",
+		"-C allgather -np 6":                 "no reduction",
+		"-C broadcast":                       "broadcast flat: 4 ranks",
 		"-C reduce -np 3 -r 2":               "reduce ring",
-		"-C alltoall -np 3":                  "alltoall flat of 3 ranks, 9 chunks",
+		"-C alltoall -np 3":                  "alltoall flat: 3 ranks, 9 chunks",
 		"-C scan -a chain":                   "reduces in rank order",
-		"-np 4 --order 3,1,0,2":              "right",
-		"-C allgather -np 4 --order 2,0,1,3": "right",
+		"-np 4 --order 3,1,0,2":              "verified",
+		"-C allgather -np 4 --order 2,0,1,3": "verified",
 	} {
 		r := arbench(t, append([]string{"plan", "--check"}, strings.Fields(args)...)...)
 		if r.status != 0 || !strings.Contains(r.stdout, message) || r.stderr != "" {

@@ -11,16 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// How long the other ranks have to report after one has failed, and to end
-// after a signal to arbench.
+// Grace periods before the remaining ranks are terminated.
 const (
-	reportGrace    = 5 * time.Second
-	interruptGrace = 2 * time.Second
-	summaryGrace   = 30 * time.Second // where the signal is the way to end, so that large buffers are filled first
+	reportGrace    = 5 * time.Second  // after a rank fails
+	interruptGrace = 2 * time.Second  // after a signal
+	summaryGrace   = 30 * time.Second // after a signal with -N 0; filling large buffers takes time
 )
 
-// runProcesses starts the ranks as processes of this machine, with the same
-// arguments, and waits for them.
+// runProcesses launches the ranks as local processes with args and returns the exit status.
 func runProcesses(ctx context.Context, o *options, args []string) int {
 	if err := o.checkOutputs(); err != nil { // before any rank starts
 		return cli.Finish("arbench", err)
@@ -58,8 +56,8 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 	return v.status()
 }
 
-// rankCommand is this program as a rank, and where its report comes from. Rank 0's
-// standard output is ours; the other ranks have none.
+// rankCommand returns the command that runs this executable as a rank, and the read end of its
+// report pipe. Only rank 0 inherits standard output.
 func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -18,12 +18,12 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// config is how a rank joins; Rank, Ranks, Store and Token are the caller's to
-// set, or the environment's.
+// config returns the configuration for Join. Rank, WorldSize, Store and Token come from the caller
+// or the environment.
 func (o *options) config() allreduce.Config {
 	tcpConfig := o.tcp
 	if os.Getenv(reportVariable) != "" && tcpConfig.Listen == "" && tcpConfig.Advertise == "" {
-		tcpConfig.Listen = "127.0.0.1" // arbench's own ranks are all on this machine
+		tcpConfig.Listen = "127.0.0.1" // ranks launched by arbench are all local
 	}
 	return allreduce.Config{
 		Drivers:   o.drivers(tcpConfig),
@@ -33,7 +33,7 @@ func (o *options) config() allreduce.Config {
 	}
 }
 
-// drivers are those that -t names, best first.
+// drivers returns the drivers selected by -t, in order of preference.
 func (o *options) drivers(tcpConfig tcp.Config) []transport.Driver {
 	switch o.transport {
 	case "shm":
@@ -46,12 +46,12 @@ func (o *options) drivers(tcpConfig tcp.Config) []transport.Driver {
 	return []transport.Driver{shm.New(shm.Config{}), o.verbs(tcpConfig), tcp.New(tcpConfig)}
 }
 
-// verbs is the driver of RDMA devices, which meet over TCP.
+// verbs returns the RDMA driver, which sets up its connections over TCP.
 func (o *options) verbs(tcpConfig tcp.Config) *verbs.Driver {
 	return verbs.New(verbs.Config{Control: tcp.New(tcpConfig), Devices: o.rdma, NearPCIDevice: o.gpuPCI})
 }
 
-// runRank is one rank from beginning to end. Rank 0 prints and writes files.
+// runRank joins the group, runs the benchmark and closes the group. Rank 0 writes all output.
 func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) error {
 	if o.gpu {
 		d, err := o.openDevice(rank)
@@ -62,7 +62,7 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 		local := *o
 		local.bench.Device, local.gpuPCI = d, d.PCI()
 		o = &local
-		if o.transport != "inproc" { // whose ranks share theirs
+		if o.transport != "inproc" { // inproc ranks share one driver
 			c.Drivers = o.config().Drivers
 		}
 	}
@@ -74,24 +74,24 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 		return err
 	}
 	var out *outputs
-	if rank == 0 { // only now, so that the others hear of a path that cannot be written
+	if rank == 0 { // open after Join, so that a failure reaches the other ranks
 		if out, err = openOutputs(o); err != nil {
 			return errors.Join(err, g.Close())
 		}
 		defer out.close()
 	}
 	if i := g.Info(); o.timeline != "" && len(i.LocalRanks) == g.Size() && (o.algorithm == "auto" || o.algorithm == tuner.Direct) {
-		err = cli.Usagef("--timeline shows messages, and these ranks share memory; add -t tcp")
+		err = cli.Usagef("--timeline is not available with shared memory; add -t tcp")
 	} else {
 		err = measure(ctx, o, g, out, watchNetwork(g, c.Drivers))
 	}
 	if closeErr := g.Close(); err == nil && closeErr != nil && ctx.Err() == nil {
-		err = fmt.Errorf("leave the group: %w", closeErr)
+		err = fmt.Errorf("close group: %w", closeErr)
 	}
 	return err
 }
 
-// measure runs the benchmark on g; out is nil on all ranks but 0.
+// measure runs the benchmark on g. out is nil except on rank 0.
 func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, n *networkMonitor) error {
 	devices, err := bench.Devices(ctx, bench.FromGroup(g), o.describe(g))
 	if err != nil {
@@ -101,7 +101,7 @@ func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, 
 		wrong, err := o.measureCycles(ctx, g, nopReporter{}, func() {})
 		n.deltas(ctx, err)
 		if err == nil && wrong > 0 {
-			err = fmt.Errorf("%d elements of this rank's results are wrong", wrong)
+			err = fmt.Errorf("validation failed: %d wrong elements on this rank", wrong)
 		}
 		return err
 	}
@@ -118,8 +118,8 @@ func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, 
 	return err
 }
 
-// measureCycles measures all of it as often as o says, calls ended after each time, and returns
-// how many elements were wrong. A run without an end ends well when a signal ends ctx.
+// measureCycles runs the benchmark o.cycles times, calling ended after each cycle, and returns the
+// number of wrong elements. For an unbounded run, cancellation of ctx is not an error.
 func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, w bench.Reporter, ended func()) (wrong int64, err error) {
 	for n := 1; ; n++ {
 		more, err := bench.Run(ctx, bench.FromGroup(g), o.bench, w, slog.Default())
@@ -137,8 +137,8 @@ func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, w bench
 	}
 }
 
-// signaled reports whether a signal has ended ctx, or does so soon: the first rank that
-// gets it ends the collective of all.
+// signaled reports whether ctx is canceled within one second. Another rank may receive the signal
+// first and abort the collective before it arrives here.
 func signaled(ctx context.Context) bool {
 	select {
 	case <-ctx.Done():
@@ -148,18 +148,18 @@ func signaled(ctx context.Context) bool {
 	}
 }
 
-// checkResults fails a run whose results are wrong or too slow.
+// checkResults returns an error if validation failed or the bandwidth is below --min-busbw.
 func (o *options) checkResults(r *bench.Report, wrong int64) error {
 	if n := max(wrong, r.OutOfBounds.Count); n > 0 {
-		return fmt.Errorf("%d elements of the results are wrong", n)
+		return fmt.Errorf("validation failed: %d wrong elements", n)
 	}
 	if o.minBusBW > 0 && !r.AverageBusBandwidth.Okay {
-		return fmt.Errorf("the bus bandwidth at the largest size is %v GB/s, below the %g that --min-busbw asks for", r.LargestBusBW(), o.minBusBW)
+		return fmt.Errorf("bus bandwidth at the largest size is %v GB/s, below --min-busbw %g", r.LargestBusBW(), o.minBusBW)
 	}
 	return nil
 }
 
-// nopReporter is the Watcher of the ranks that print nothing.
+// nopReporter is the bench.Reporter of all ranks except 0.
 type nopReporter struct{}
 
 func (nopReporter) Begin(bench.Collective) {}

@@ -12,23 +12,22 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// reportVariable tells a rank that arbench started on which descriptor to
-// report its error. The starting process prints all ranks' errors, so that what
-// is one failure does not look like many.
+// reportVariable holds the file descriptor on which a rank launched by arbench reports its error.
+// The parent merges the reports so that a single failure is printed once.
 const reportVariable = "ARBENCH_REPORT_FD"
 
-// rankReport is a rank's last word.
+// rankReport is the status that a rank sends to its parent before it exits.
 type rankReport struct {
-	Error  string `json:"error"` // empty when all went well
+	Error  string `json:"error"` // empty on success
 	Usage  bool   `json:"usage"`
-	During string `json:"during"` // the collective that failed and what the rank did in it
+	During string `json:"during"` // name and sequence number of the failed collective
 }
 
 func newRankReport(err error) rankReport {
 	if err == nil {
 		return rankReport{}
 	}
-	r := rankReport{Error: strings.ReplaceAll(err.Error(), "\n", "; "), // several errors were joined
+	r := rankReport{Error: strings.ReplaceAll(err.Error(), "\n", "; "), // errors.Join uses newlines
 		Usage: cli.StatusOf(err) == cli.Usage}
 	var rank *allreduce.RankError
 	if errors.As(err, &rank) && rank.Op != "" {
@@ -37,8 +36,7 @@ func newRankReport(err error) rankReport {
 	return r
 }
 
-// sendReport writes r to the process that started this one. If that cannot be
-// done there is nobody left to tell.
+// sendReport writes r to the parent. Errors are ignored because they mean that the parent is gone.
 func sendReport(r rankReport) {
 	fd, err := strconv.Atoi(os.Getenv(reportVariable))
 	if err != nil {
@@ -49,9 +47,9 @@ func sendReport(r rankReport) {
 	_ = f.Close()
 }
 
-// readReport waits until the rank at the other end has reported or died.
+// readReport blocks until the rank sends its report or exits.
 func readReport(from io.Reader) rankReport {
 	var r rankReport
-	_ = json.NewDecoder(from).Decode(&r) // a rank that died leaves nothing
+	_ = json.NewDecoder(from).Decode(&r) // a killed rank sends no report
 	return r
 }

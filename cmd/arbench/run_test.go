@@ -37,7 +37,7 @@ func TestSmallRun(t *testing.T) {
 	}
 }
 
-// TestListedSizes measures the sizes that are listed, each within a budget.
+// TestListedSizes checks --sizes and --budget.
 func TestListedSizes(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
@@ -88,7 +88,7 @@ func TestFiles(t *testing.T) {
 	if row := rows(r.stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 || len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
 		t.Errorf("row %v, report %+v", row, report)
 	}
-	require.Equal(t, []bench.NetworkCounter{}, report.Network, "shared memory loses nothing")
+	require.Equal(t, []bench.NetworkCounter{}, report.Network, "shared memory has no network counters")
 	f, err := os.Open(name("r.csv"))
 	require.NoError(t, err)
 	defer f.Close()
@@ -111,7 +111,7 @@ func readJSON(t *testing.T, path string) (report bench.Report) {
 	return report
 }
 
-// TestStandardOutput moves the table out of the document's way.
+// TestStandardOutput checks that -J - moves the table to standard error.
 func TestStandardOutput(t *testing.T) {
 	t.Parallel()
 	r := arbench(t, "-np", "2", "-e", "1K", "-J", "-")
@@ -137,7 +137,7 @@ func TestFullDisk(t *testing.T) {
 	cmd := command(t, "-np", "2", "-e", "1K")
 	cmd.Stdout = full
 	if err := cmd.Run(); err == nil || cmd.ProcessState.ExitCode() != cli.Failed {
-		t.Errorf("a table that cannot be written: %v", err)
+		t.Errorf("unwritable stdout: got %v, want exit status 1", err)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestMinBusBW(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)
-	if r.status != cli.Failed || !strings.Contains(r.stderr, "below the 1e+09 that --min-busbw asks for") || readJSON(t, path).AverageBusBandwidth.Okay {
+	if r.status != cli.Failed || !strings.Contains(r.stderr, "below --min-busbw 1e+09") || readJSON(t, path).AverageBusBandwidth.Okay {
 		t.Errorf("status %d, %s", r.status, r.stderr)
 	}
 	if r := arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9"); r.status != 0 {

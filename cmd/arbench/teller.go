@@ -15,43 +15,44 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// execReporter shows what the ranks of an execution print, and says which failed.
+// execReporter labels the output of ranks launched by "arbench exec" and reports their failures.
 type execReporter struct {
 	*execOptions
 	printer   ranks.Printer
-	writers   []*ranks.LineWriter // by rank: the last process's
+	writers   []*ranks.LineWriter // output of each rank's latest process
 	restarted int
-	first     *ranks.Outcome // to fail for good
-	last      []string       // that it printed
+	first     *ranks.Outcome // root cause: the first failure without a restart
+	last      []string       // last output lines of that rank
 }
 
-// output is where rank prints.
+// output returns the writers for a new process of rank.
 func (t *execReporter) output(rank int) (stdout, stderr io.Writer) {
 	out, err := t.printer.Rank(ranks.Destination{To: os.Stdout, Label: t.labelFor(rank, os.Stdout)}, ranks.Destination{To: os.Stderr, Label: t.labelFor(rank, os.Stderr)})
 	t.writers[rank] = out
 	return out, err
 }
 
-// labelFor is what stands before the lines of rank in to, in colour on a terminal.
+// labelFor returns the line prefix for rank, colored if to is a terminal.
 func (t *execReporter) labelFor(rank int, to *os.File) string {
 	if !t.label {
 		return ""
 	}
 	label := fmt.Sprintf("[rank %*d]", len(fmt.Sprint(t.ranks-1)), rank)
 	if term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
-		colors := []int{36, 33, 32, 35, 34, 96, 93, 92, 95, 94} // all but red
+		colors := []int{36, 33, 32, 35, 34, 96, 93, 92, 95, 94} // ANSI colors except red
 		label = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[rank%len(colors)], label)
 	}
 	return label + " "
 }
 
-// onExit tells at once of the first rank that failed, and of each that does not end the others.
+// onExit immediately reports the first failure and every failure that the job survives.
 func (t *execReporter) onExit(o ranks.Outcome, again bool) bool {
 	if !o.Failed() || o.Stopped {
 		return true
 	}
 	reported := t.first != nil && !t.keepGoing
-	if !again && (t.first == nil || o.Signal == syscall.SIGKILL && t.first.Signal == 0) { // which no other rank's failure leads to
+	// Prefer SIGKILL as the root cause, since it cannot result from another rank's failure.
+	if !again && (t.first == nil || o.Signal == syscall.SIGKILL && t.first.Signal == 0) {
 		t.first, t.last = &o, t.writers[o.Rank].Last()
 	}
 	if reported {
@@ -61,12 +62,12 @@ func (t *execReporter) onExit(o ranks.Outcome, again bool) bool {
 	switch {
 	case again:
 		t.restarted++
-		then = fmt.Sprintf("; it is started again (%d of %d)", t.restarted, t.restarts)
+		then = fmt.Sprintf("; restarting (%d of %d)", t.restarted, t.restarts)
 	case t.ranks == 1:
 	case t.keepGoing:
-		then = "; the others go on"
+		then = "; the other ranks keep running"
 	default:
-		then = fmt.Sprintf("; the others have %v to end", t.grace)
+		then = fmt.Sprintf("; waiting %v for the other ranks to exit", t.grace)
 	}
 	t.logf("%s after %v%s", describeExit(o), o.Elapsed.Round(10*time.Millisecond), then)
 	return true
@@ -76,9 +77,9 @@ func describeExit(o ranks.Outcome) string {
 	return fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
 }
 
-// finish says what is left to say, the cause of all last, and returns the exit status.
+// finish prints a summary of the failures, ending with the root cause, and returns the exit status.
 func (t *execReporter) finish(outcomes []ranks.Outcome) int {
-	if t.first == nil { // all well, or a signal came
+	if t.first == nil { // success, or stopped by a signal
 		for _, o := range outcomes {
 			if o.Failed() {
 				return o.ExitCode()
@@ -91,16 +92,16 @@ func (t *execReporter) finish(outcomes []ranks.Outcome) int {
 	}
 	t.reportOtherFailures(outcomes)
 	switch {
-	case t.ranks == 1: // it is said already
+	case t.ranks == 1: // already reported by onExit
 	case len(t.last) == 0:
-		t.logf("the cause: %s", describeExit(*t.first))
+		t.logf("root cause: %s", describeExit(*t.first))
 	default:
-		t.logf("the cause: %s; the last that it printed:\n  %s", describeExit(*t.first), strings.Join(t.last, "\n  "))
+		t.logf("root cause: %s; last output:\n  %s", describeExit(*t.first), strings.Join(t.last, "\n  "))
 	}
 	return t.first.ExitCode()
 }
 
-// reportOtherFailures says how the ranks failed that were not the first: those that did alike, in one line.
+// reportOtherFailures reports the failures other than the root cause, grouped by exit reason.
 func (t *execReporter) reportOtherFailures(outcomes []ranks.Outcome) {
 	var kinds []string
 	by := map[string][]int{}
@@ -110,7 +111,7 @@ func (t *execReporter) reportOtherFailures(outcomes []ranks.Outcome) {
 		}
 		how := o.Describe()
 		if o.Stopped {
-			how = "did not end and had to be stopped"
+			how = "did not exit and had to be terminated"
 		}
 		if by[how] == nil {
 			kinds = append(kinds, how)

@@ -22,22 +22,25 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// tuneCommand is "arbench tune", which measures and writes a profile.
+// tuneCommand returns the "tune" subcommand.
 func tuneCommand() *cobra.Command {
 	var path, network string
-	c, f := cli.Subcommand("tune", "measure what messages cost here, for --profile and hints",
-		"Measures what messages and bytes cost on this machine, in a few seconds, and\nwrites a cost model for --profile and allreduce.Config.Profile.\n\n"+
-			"Under a launcher it measures the links between the hosts too: what leaving a\nhost and a rack costs, for arbench hint and for the order of rings, and which\nhost or link is slower than the others.",
+	c, f := cli.Subcommand("tune", "measure link costs and write a tuning profile",
+		`Measure latency, bandwidth and reduction speed on this host and write a tuning
+profile for use with --profile or allreduce.Config. This takes a few seconds.
+
+Under a launcher, also measure the links between hosts and racks, and report
+slow hosts and links. These costs are used by arbench hint and to order rings.`,
 		func(c *cobra.Command) error {
 			l, err := findLauncher()
 			if err != nil {
 				return err
 			}
-			runtime.LockOSThread() // the kernel ends what is measured when this thread ends
+			runtime.LockOSThread() // child processes are killed when this thread exits (Pdeathsig)
 			if path == "" {
 				dir, err := os.UserConfigDir()
 				if err != nil {
-					return cli.Usagef("%w; give a file with -o", err)
+					return cli.Usagef("%w; specify a file with -o", err)
 				}
 				path = filepath.Join(dir, "ringo", "profile.json")
 			}
@@ -54,8 +57,8 @@ func tuneCommand() *cobra.Command {
 			}
 			return saveProfile(p, path, c.OutOrStdout())
 		})
-	f.Add("o", "output", "FILE", "", "where to write it; - is standard output (ringo/profile.json in the user's configuration directory)", cli.Into(&path, cli.String), cli.Files)
-	f.Add("", "network", "FILE", "", "results of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE between two hosts, to take the network's costs from", cli.Into(&network, cli.String), cli.Files)
+	f.Add("o", "output", "FILE", "", "output file, or - for stdout (default ringo/profile.json in the user configuration directory)", cli.Into(&path, cli.String), cli.Files)
+	f.Add("", "network", "FILE", "", "read network costs from the report of a two-host run of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE", cli.Into(&network, cli.String), cli.Files)
 	return c
 }
 
@@ -77,7 +80,8 @@ func saveProfile(p *tuner.Profile, path string, out io.Writer) error {
 	return cli.WriteErr(fmt.Fprintf(out, "wrote %s; use it with --profile\n", path))
 }
 
-// tune measures every link that this machine has by itself.
+// tune measures the local link and reduction costs. network optionally names a report from which to
+// derive the network costs.
 func tune(network string, log io.Writer) (*tuner.Profile, error) {
 	p := tuner.Default()
 	p.Name, p.Cores = hostName(), runtime.NumCPU()
@@ -91,13 +95,13 @@ func tune(network string, log io.Writer) (*tuner.Profile, error) {
 	} {
 		report, err := measureLocal(l.args)
 		if err != nil {
-			fmt.Fprintf(log, "%s: %v; its default costs stay\n", l.name, err)
+			fmt.Fprintf(log, "%s: %v; keeping the default costs\n", l.name, err)
 			continue
 		}
 		*l.to = fitLink(report, l.to.MessageNS, log, l.name)
 	}
 	p.ReducePSPerByte = reduceCost()
-	fmt.Fprintf(log, "%-14s %d ps per byte\n", "addition", p.ReducePSPerByte)
+	fmt.Fprintf(log, "%-14s %d ps per byte\n", "reduction", p.ReducePSPerByte)
 	if network != "" {
 		text, err := os.ReadFile(network)
 		if err != nil {
@@ -105,17 +109,17 @@ func tune(network string, log io.Writer) (*tuner.Profile, error) {
 		}
 		var report bench.Report
 		if err := json.Unmarshal(text, &report); err != nil {
-			return nil, fmt.Errorf("%s holds no results: %w", network, err)
+			return nil, fmt.Errorf("parse report %s: %w", network, err)
 		}
 		if n := len(report.Results); n < 2 {
-			return nil, fmt.Errorf("%s holds results of %d sizes; two are needed", network, n)
+			return nil, fmt.Errorf("report %s has %d sizes, want at least 2", network, n)
 		}
 		p.Network = fitLink(report, p.Network.MessageNS, log, "network")
 	}
 	return p, p.Validate()
 }
 
-// measureLocal runs two ranks of this program at two sizes.
+// measureLocal benchmarks two local ranks at a small and a large size.
 func measureLocal(args []string) (report bench.Report, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -126,7 +130,8 @@ func measureLocal(args []string) (report bench.Report, err error) {
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = ranks.SysProcAttr()
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")} // without the launcher's
+	// Omit the launcher's variables so that the child launches its own ranks.
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
 	text, err := cmd.Output()
 	if err != nil {
 		return report, fmt.Errorf("%w: %s", err, lastLine(stderr.Bytes()))
@@ -135,7 +140,7 @@ func measureLocal(args []string) (report bench.Report, err error) {
 		return report, err
 	}
 	if len(report.Results) != 2 {
-		return report, fmt.Errorf("%d results of two sizes", len(report.Results))
+		return report, fmt.Errorf("got %d results, want 2", len(report.Results))
 	}
 	return report, nil
 }
@@ -145,19 +150,19 @@ func lastLine(text []byte) []byte {
 	return lines[len(lines)-1]
 }
 
-// fitLink takes latency and time per byte from a small and a large size: of an
-// exchange between two ranks, in which each sends all it has to the other.
+// fitLink derives latency and time per byte from the first and last results of r. It assumes two
+// ranks that each send their whole buffer to the other.
 func fitLink(r bench.Report, message int64, log io.Writer, name string) tuner.Link {
 	small, large := r.Results[0], r.Results[len(r.Results)-1]
 	total := int64(small.Quantiles.P50 * 1e3)
 	l := tuner.Link{MessageNS: min(message, total/4)}
 	l.LatencyNS = max(total-2*l.MessageNS, 1)
 	l.PSPerByte = max(int64((large.Quantiles.P50-small.Quantiles.P50)*1e6/float64(max(large.Size-small.Size, 1))), 1)
-	fmt.Fprintf(log, "%-14s %v for a few bytes, %d ps per byte\n", name, time.Duration(total), l.PSPerByte)
+	fmt.Fprintf(log, "%-14s latency %v, %d ps per byte\n", name, time.Duration(total), l.PSPerByte)
 	return l
 }
 
-// reduceCost is the time in picoseconds to add a byte to another, from memory.
+// reduceCost measures a memory-bound float32 sum and returns picoseconds per byte.
 func reduceCost() int64 {
 	const n = 16 << 20
 	a, b := make([]byte, n), make([]byte, n)

@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// parsed reads a command line of arbench without running it.
+// parsed parses an arbench command line without running it.
 func parsed(line string) (*options, error) {
 	c, o := measureCommand()
 	if err := c.ParseFlags(cli.NormalizeDashes(c, strings.Fields(line))); err != nil {
@@ -20,16 +20,15 @@ func parsed(line string) (*options, error) {
 	return o, o.complete(c.Flags().Changed)
 }
 
-// TestUsageErrors holds that each senseless command line ends with status 2 and one
-// line, which says what to do.
+// TestUsageErrors checks that each invalid command line exits with status 2 and a one-line message.
 func TestUsageErrors(t *testing.T) {
 	for args, message := range map[string]string{
 		"-b 10X":                    "suffix K, M or G",
-		"-np 0":                     "give 1 to 1024",
-		"-np many":                  "-np many: give a whole number",
-		"-np":                       "-np needs a value: N",
-		"--rdma mlx5_99":            "arbench devices lists",
-		"-t pigeon":                 "there is no transport",
+		"-np 0":                     "want 1 to 1024",
+		"-np many":                  "-np many: want an integer",
+		"-np":                       "-np requires a value: N",
+		"--rdma mlx5_99":            "see arbench devices",
+		"-t pigeon":                 "unknown transport",
 		"-t tpc":                    "did you mean tcp?",
 		"--device cuda:1":           "built without CUDA",
 		"--route scenic":            "available: direct, staged, hosted",
@@ -37,31 +36,31 @@ func TestUsageErrors(t *testing.T) {
 		"--device cuda:-1":          "cuda:N",
 		"-np 1 --timeline a.svg":    "-np 2",
 		"-C alltoal":                "did you mean alltoall?",
-		"-r 4 -C reduce":            "-r 4: the ranks are 0 to 3",
-		"-np 2 --root 2 -C all":     "-r 2: the ranks are 0 to 1",
-		"-r -1 -C gather":           "each root needs a run of its own",
-		"-C frob":                   "there is no collective",
+		"-r 4 -C reduce":            "-r 4: want a rank from 0 to 3",
+		"-np 2 --root 2 -C all":     "-r 2: want a rank from 0 to 1",
+		"-r -1 -C gather":           "benchmark each root separately",
+		"-C frob":                   "unknown collective",
 		"-C allreduce,alreduce":     "did you mean allreduce?",
 		"-a tree":                   "available: auto, binomial",
 		"-a recursive-doublin":      "did you mean recursive-doubling?",
 		"-o frob":                   "available: sum",
 		"-d complex":                "available: int8",
-		"--frob":                    "there is no flag --frob; arbench -h lists the flags",
+		"--frob":                    "unknown flag --frob; see arbench -h",
 		"--tranport tcp":            "did you mean --transport?",
 		"-plott a.svg":              "did you mean --plot?",
-		"-nq 4":                     "there is no flag -nq (did you mean -np?)",
-		"-q":                        "there is no flag -q;",
+		"-nq 4":                     "unknown flag -nq (did you mean -np?)",
+		"-q":                        "unknown flag -q;",
 		"stray":                     "flags begin with a dash",
 		"plna":                      "did you mean plan?",
 		"help plna":                 "did you mean plan?",
-		"-b 2M -e 1M":               "smaller than the first",
+		"-b 2M -e 1M":               "less than minimum size",
 		"-f 1":                      "at least 2",
-		"-f 2 -i 4K":                "exclude each other",
+		"-f 2 -i 4K":                "mutually exclusive",
 		"--sizes 4,4X":              "suffix K, M or G",
-		"--sizes 4,8 -b 4":          "excludes -b",
-		"--repeats -1":              "or 0",
+		"--sizes 4,8 -b 4":          "cannot be combined with -b",
+		"--repeats -1":              "0 or more",
 		"--percentiles p101":        "as in p50,p99.9,max",
-		"compare a":                 "the old one first",
+		"compare a":                 "two arguments, OLD and NEW",
 		"compare a b --alpha 2":     "between 0 and 1",
 		"compare a b --threshold x": "such as 10",
 		"--budget -1s":              "positive duration",
@@ -70,7 +69,7 @@ func TestUsageErrors(t *testing.T) {
 		"-N -1":                     "until Ctrl-C",
 		"-c maybe":                  "available: 0, 1",
 		"--mode fast":               "available: throughput, latency",
-		"--seed -1":                 "from 0 on",
+		"--seed -1":                 "non-negative",
 		"--plot a.jpg":              ".svg or .png",
 		"--timeline a.txt":          ".json, .svg or .png",
 		"-J /nonexistent/x.json":    "cannot write /nonexistent/x.json",
@@ -89,32 +88,32 @@ func TestUsageErrors(t *testing.T) {
 		"vs gloo -t inproc":         "available: shm, tcp",
 		"vs gloo -np 1":             "from 2 to",
 		"vs gloo --sizes 6":         "multiples of 4",
-		"vs gloo -b 8 -e 4":         "smaller than the first",
+		"vs gloo -b 8 -e 4":         "less than minimum size",
 		"vs gloo --rounds 0":        "at least 1",
-		"vs gloo":                   "gloo is not measured with -t shm",
+		"vs gloo":                   "gloo has no benchmark for -t shm",
 		"tune foo":                  "unexpected argument",
-		"--csv .":                   "it is a directory",
+		"--csv .":                   "is a directory",
 		"-C barrier --min-busbw 1":  "no bandwidth",
 		"-i 4":                      "more than 10000 sizes",
 		"vs gloo --budget 0":        "positive budget",
 		"vs gloo --plot x.gif":      ".svg or .png",
 		"vs mpich -J /nowhere/x":    "cannot write /nowhere/x",
-		"plan -a frob":              "there is no allreduce algorithm",
+		"plan -a frob":              "unknown allreduce algorithm",
 		"plan -C frob":              "available: allreduce",
 		"plan -C barrier":           "available: allreduce",
-		"plan -C scatter -r 4":      "the ranks are 0 to 3",
-		"plan -C scan -a ring":      "there is no scan algorithm",
+		"plan -C scatter -r 4":      "want a rank from 0 to 3",
+		"plan -C scan -a ring":      "unknown scan algorithm",
 		"explain-choice -C barrier": "available: allreduce",
 		"vs -C scan":                "available: allreduce, reducescatter, allgather, broadcast",
-		"plan -np 0":                "give 1 to",
+		"plan -np 0":                "want 1 to",
 		"plan -np 3 --order 0,1":    "the order lists 2 ranks",
-		"plan -np 2 --order one,0":  "write them like",
-		"plan --frob":               "arbench plan -h lists the flags",
+		"plan -np 2 --order one,0":  "want a list such as",
+		"plan --frob":               "see arbench plan -h",
 		"plan -np 2 --order 0,1 xx": "unexpected argument",
-		"-g 2 -np 4":                "give one of them",
-		"-g 0":                      "give 1 to 1024",
-		"-G 4":                      "leave this flag out",
-		"-x 2":                      "-w for warm-up",
+		"-g 2 -np 4":                "use only one",
+		"-g 0":                      "want 1 to 1024",
+		"-G 4":                      "remove this flag",
+		"-x 2":                      "-w for warmup",
 		"-d half float double -n 2": "separated by commas: -d half,float,double",
 		"-C allreduce broadcast":    "-C allreduce,broadcast",
 		"-d flaot":                  "did you mean float?",
@@ -130,13 +129,13 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-// TestUndefinedOperators: an operator that was named for a type that lacks it is refused, with those
-// that there are. Of all operators, or for all types, it is left out.
+// TestUndefinedOperators checks that an explicit but undefined combination of type and operator is
+// rejected, while "all" skips such combinations.
 func TestUndefinedOperators(t *testing.T) {
 	for line, message := range map[string]string{
-		"-d float32 -o and":                  "-o and is not defined for -d float32; for float32 there are: sum, prod, min, max, avg; and is for: int8, ",
+		"-d float32 -o and":                  "-o and is not defined for -d float32; operators for float32: sum, prod, min, max, avg; types for and: int8, ",
 		"-o xor":                             "for -d float32",
-		"-d bool":                            "for bool there are: min, max, and, or, xor; sum is for: int8, ",
+		"-d bool":                            "operators for bool: min, max, and, or, xor; types for sum: int8, ",
 		"-d int32,float64 -o min,or -C scan": "-o or is not defined for -d float64",
 		"-d bool -C all":                     "-o sum is not defined",
 		"-d bool -C allgather,barrier":       "",
@@ -154,7 +153,8 @@ func TestUndefinedOperators(t *testing.T) {
 	}
 }
 
-// TestEmptyArgument: a shell's variable without a value is no misspelled command.
+// TestEmptyArgument checks that an empty argument, as from an unset shell variable, gets no
+// spelling suggestion.
 func TestEmptyArgument(t *testing.T) {
 	r := arbench(t, "")
 	if r.status != cli.Usage || !strings.Contains(r.stderr, `unexpected argument ""; `) {
@@ -162,19 +162,21 @@ func TestEmptyArgument(t *testing.T) {
 	}
 }
 
-// TestHelp holds that each command explains itself in 80 cli.Columns, on standard output.
+// TestHelp checks that each command prints its help to standard output within 80 columns.
 func TestHelp(t *testing.T) {
 	for args, message := range map[string]string{
 		"-h":                   "-np N ",
 		"-help":                "-np N ",
 		"--help":               "Exit status",
 		"-np 2 -h":             "-J, --output-file FILE",
-		"help":                 "What to measure",
+		"help":                 "Benchmark options",
 		"plan -h":              "--order LIST",
 		"help plan":            "--order LIST",
 		"help explain-choice":  "--hosts N,N,...",
 		"help devices":         "RDMA",
 		"help tune":            "--network FILE",
+		"help exec":            "--restarts N",
+		"help compare":         "--threshold PERCENT",
 		"help vs":              "PEERS",
 		"help man":             "man -l -",
 		"help nccl-tests":      "-g, --ngpus N",
@@ -186,13 +188,13 @@ func TestHelp(t *testing.T) {
 		}
 		for line := range strings.Lines(r.stdout) {
 			if len(line) > cli.Columns+1 && !strings.Contains(args, "completion") { // cobra's text
-				t.Errorf("%s: %d cli.Columns: %s", args, len(line)-1, line)
+				t.Errorf("%s: %d columns: %s", args, len(line)-1, line)
 			}
 		}
 	}
 }
 
-// TestExplainChoice holds that the answer fits a terminal.
+// TestExplainChoice checks that the output fits in 80 columns.
 func TestExplainChoice(t *testing.T) {
 	r := arbench(t, "explain-choice", "--hosts", "4,4", "-e", "1G")
 	assert.Regexp(t, `(?m)^   64M  hierarchical-ordered  .* chain, `, r.stdout)
@@ -207,7 +209,7 @@ func TestVersion(t *testing.T) {
 	}
 }
 
-// TestFlagSyntax holds that hands used to mpirun, getopt and Go all get their way.
+// TestFlagSyntax checks that mpirun-style, getopt-style and Go-style flags are all accepted.
 func TestFlagSyntax(t *testing.T) {
 	for _, line := range []string{"-np 2 -b 8 -e 8", "--np 2 --minbytes 8 --maxbytes 8", "-np=2 -b8 -e8", "--np=2 -minbytes=8 -maxbytes 8"} {
 		o, err := parsed(line)
@@ -218,7 +220,7 @@ func TestFlagSyntax(t *testing.T) {
 	}
 }
 
-// TestSizeRangeDefaults moves the default of the other end out of the way.
+// TestSizeRangeDefaults checks that setting only -b or -e adjusts the other bound if necessary.
 func TestSizeRangeDefaults(t *testing.T) {
 	for line, want := range map[string][2]int{"-e 512": {512, 512}, "-b 128M": {128 << 20, 128 << 20}, "-e 2K": {1 << 10, 2 << 10}, "-b 0": {0, 64 << 20}} {
 		o, err := parsed(line)

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -16,13 +15,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// The most that -np starts and --conns opens.
+// Upper limits for -np and --conns.
 const (
 	maxRanks = 1024
 	maxConns = 16
 )
 
-// validate says in one sentence what makes no sense, if anything.
+// validate returns an error for the first invalid option.
 func (o *options) validate() error {
 	b := &o.bench
 	if err := b.Sizes.Validate(); err != nil {
@@ -30,37 +29,37 @@ func (o *options) validate() error {
 	}
 	switch {
 	case o.ranks < 1 || o.ranks > maxRanks:
-		return fmt.Errorf("-np %d: give 1 to %d ranks", o.ranks, maxRanks)
+		return fmt.Errorf("-np %d: want 1 to %d ranks", o.ranks, maxRanks)
 	case b.Iterations < 1:
-		return fmt.Errorf("-n %d: give at least 1 timed iteration", b.Iterations)
+		return fmt.Errorf("-n %d: want at least 1 timed iteration", b.Iterations)
 	case b.WarmUp < 0:
-		return fmt.Errorf("-w %d: give 0 or more warm-up iterations", b.WarmUp)
+		return fmt.Errorf("-w %d: want 0 or more warmup iterations", b.WarmUp)
 	case o.cycles < 0:
-		return fmt.Errorf("-N %d: give how often to measure, or 0 to go on until Ctrl-C", o.cycles)
+		return fmt.Errorf("-N %d: want a positive count, or 0 to run until Ctrl-C", o.cycles)
 	case b.Repeats < 0:
-		return fmt.Errorf("--repeats %d: give how often to measure again, or 0", b.Repeats)
+		return fmt.Errorf("--repeats %d: want 0 or more", b.Repeats)
 	case b.Budget < 0:
-		return fmt.Errorf("--budget %v: give a positive duration, such as 500ms, or 0 for no limit", b.Budget)
+		return fmt.Errorf("--budget %v: want a positive duration, such as 500ms, or 0 for no limit", b.Budget)
 	case o.depth < 0:
-		return fmt.Errorf("--depth %d: give at least 1, or 0 for the tuned value", o.depth)
+		return fmt.Errorf("--depth %d: want at least 1, or 0 for the default", o.depth)
 	case o.conns < 0 || o.conns > maxConns:
-		return fmt.Errorf("--conns %d: give 1 to %d, or 0 for the tuned value", o.conns, maxConns)
+		return fmt.Errorf("--conns %d: want 1 to %d, or 0 for the default", o.conns, maxConns)
 	case o.timeout <= 0:
-		return fmt.Errorf("--timeout %v: give a positive duration, such as 30s", o.timeout)
+		return fmt.Errorf("--timeout %v: want a positive duration, such as 30s", o.timeout)
 	case o.joinTimeout <= 0:
-		return fmt.Errorf("--join-timeout %v: give a positive duration, such as 30s", o.joinTimeout)
+		return fmt.Errorf("--join-timeout %v: want a positive duration, such as 30s", o.joinTimeout)
 	case o.gpu && (b.Rewrite || b.Memory == bench.HugePages):
-		return fmt.Errorf("--device cuda excludes --rewrite and --memory huge, which are about the host's memory")
+		return fmt.Errorf("--rewrite and --memory huge require host memory and cannot be combined with --device cuda")
 	case !o.gpu && o.gpuPath != allreduce.GPUDirectRDMA:
-		return fmt.Errorf("--route %v is about a GPU's memory; add --device cuda", o.gpuPath)
+		return fmt.Errorf("--route %v requires GPU buffers; add --device cuda", o.gpuPath)
 	case b.Root < 0:
-		return fmt.Errorf("-r %d: give a rank from 0 on; each root needs a run of its own", b.Root)
+		return fmt.Errorf("-r %d: want a non-negative rank; benchmark each root separately", b.Root)
 	case o.minBusBW > 0 && !slices.ContainsFunc(b.Collectives, func(c bench.Collective) bool { return c.BusFactor(2) > 0 }):
 		return fmt.Errorf("--min-busbw: a barrier moves no data and has no bandwidth")
 	case !(o.minBusBW >= 0):
-		return fmt.Errorf("--min-busbw %v: give a positive number of GB/s", o.minBusBW)
+		return fmt.Errorf("--min-busbw %v: want a positive number of GB/s", o.minBusBW)
 	case o.tcp.Listen != "" && net.ParseIP(o.tcp.Listen) == nil:
-		return fmt.Errorf("--listen %s: give an IP address of this machine, without a port", o.tcp.Listen)
+		return fmt.Errorf("--listen %s: want a local IP address without a port", o.tcp.Listen)
 	}
 	if err := o.validateOperators(); err != nil {
 		return err
@@ -68,8 +67,8 @@ func (o *options) validate() error {
 	return o.validateOutputs()
 }
 
-// validateOperators refuses an operator that was named for a type for which it is not
-// defined, and says what is. Where all of either are measured, such pairs are left out.
+// validateOperators rejects an operator that is not defined for a requested type. With -d all or -o
+// all, such combinations are skipped instead.
 func (o *options) validateOperators() error {
 	b := &o.bench
 	reduces := func(c bench.Collective) bool { return schedule.Collective(c).Reduces() }
@@ -83,29 +82,29 @@ func (o *options) validateOperators() error {
 			}
 			ops := slices.DeleteFunc(reduce.Ops(), func(op reduce.Op) bool { return !op.Supports(t) })
 			of := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.Supports(t) })
-			return fmt.Errorf("-o %v is not defined for -d %v; for %v there are: %s; %v is for: %s", op, t,
+			return fmt.Errorf("-o %v is not defined for -d %v; operators for %v: %s; types for %v: %s", op, t,
 				t, strings.Join(namesOf(ops), ", "), op, strings.Join(namesOf(of), ", "))
 		}
 	}
 	return nil
 }
 
-// resultFile is where a flag has results go.
+// resultFile is an output path and the flag that set it.
 type resultFile struct{ flag, path string }
 
-// resultFiles lists those that were asked for.
+// resultFiles returns the requested output files.
 func (o *options) resultFiles() []resultFile {
 	all := []resultFile{{"-J", o.json}, {"--csv", o.csv}, {"--plot", o.plot}, {"--timeline", o.timeline}}
 	return slices.DeleteFunc(all, func(f resultFile) bool { return f.path == "" })
 }
 
-// validateOutputs looks at the names of the result files.
+// validateOutputs checks the output paths for duplicates and unsupported extensions.
 func (o *options) validateOutputs() error {
 	names := map[string]string{}
 	for _, out := range o.resultFiles() {
 		path := filepath.Clean(out.path)
 		if names[path] != "" {
-			return fmt.Errorf("%s and %s both write to %q; give them different files", names[path], out.flag, out.path)
+			return fmt.Errorf("%s and %s both write to %q; use different files", names[path], out.flag, out.path)
 		}
 		names[path] = out.flag
 	}
@@ -118,35 +117,35 @@ func (o *options) validateOutputs() error {
 	return nil
 }
 
-// validateEnvironment says whether the options make sense under l.
+// validateEnvironment checks the options that depend on the launcher or the hardware.
 func (o *options) validateEnvironment(l launcher) error {
 	ranks := o.ranks
 	if l.found {
 		ranks = l.ranks
 		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.builtin {
-			return cli.Usagef("each rank is a process here, and a launcher started this one; have it start %d, and leave out -g and -t N", n*l.ranks)
+			return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; launch %d processes instead", n*l.ranks)
 		}
 		if o.transport == "inproc" {
-			return cli.Usagef("%w", errors.New("-t inproc joins goroutines of one process, but a launcher started this one as a rank; use -t tcp"))
+			return cli.Usagef("-t inproc runs all ranks in one process and cannot be used under a launcher; use -t tcp")
 		}
 	}
-	if o.transport == "verbs" || o.rdma != nil { // found out once, and not by each rank
+	if o.transport == "verbs" || o.rdma != nil { // fail once, before launching the ranks
 		if err := o.verbs(tcp.Config{}).Check(); err != nil {
-			return cli.Usagef("%w", fmt.Errorf("%w; arbench devices lists what there is", err))
+			return cli.Usagef("%w; see arbench devices", err)
 		}
 	}
 	if err := o.checkDevice(); err != nil {
 		return err
 	}
 	if o.timeline != "" && ranks == 1 {
-		return cli.Usagef("%w", errors.New("--timeline shows messages, and one rank sends none; add ranks with -np 2"))
+		return cli.Usagef("--timeline requires at least 2 ranks; use -np 2 or more")
 	}
 	rooted := func(c bench.Collective) bool { return schedule.Collective(c).Rooted() }
 	if o.bench.Root >= ranks && slices.ContainsFunc(o.bench.Collectives, rooted) {
-		return cli.Usagef("-r %d: the ranks are 0 to %d", o.bench.Root, ranks-1)
+		return cli.Usagef("-r %d: want a rank from 0 to %d", o.bench.Root, ranks-1)
 	}
 	if o.minBusBW > 0 && ranks == 1 {
-		return cli.Usagef("%w", errors.New("--min-busbw needs at least 2 ranks: one has no bus bandwidth"))
+		return cli.Usagef("--min-busbw requires at least 2 ranks")
 	}
 	return nil
 }

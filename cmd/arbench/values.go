@@ -9,16 +9,16 @@ import (
 	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
-// parseRegisterThreshold reads a size, or never.
+// parseRegisterThreshold parses a size or "never".
 func parseRegisterThreshold(text string) (int, error) {
 	if text == "never" {
 		return -1, nil
 	}
 	n, err := bench.ParseSize(text)
-	return max(n, 1), err // 0 is the default
+	return max(n, 1), err // 0 would select the default
 }
 
-// parseSizes reads sizes separated by commas.
+// parseSizes parses a comma-separated list of sizes.
 func parseSizes(text string) (list []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := bench.ParseSize(word)
@@ -30,7 +30,7 @@ func parseSizes(text string) (list []int, err error) {
 	return list, nil
 }
 
-// parseBit reads 0 or 1.
+// parseBit parses "0" or "1".
 func parseBit(text string) (bool, error) {
 	name, err := bits.Find(text)
 	return name == "1", err
@@ -44,7 +44,7 @@ func onOff(text string) (allreduce.Switch, error) {
 	return allreduce.On, err
 }
 
-// loadProfile reads the file that arbench tune writes.
+// loadProfile reads a profile written by "arbench tune".
 func loadProfile(file string) (*tuner.Profile, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {

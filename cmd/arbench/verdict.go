@@ -11,25 +11,26 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// outcome is how a rank ended.
+// outcome combines a rank's exit state with its report.
 type outcome struct {
 	ranks.Outcome
 	report rankReport
 }
 
-// jobResult turns how the ranks ended into what the user reads.
+// jobResult derives arbench's diagnostics and exit status from the outcomes of all ranks.
 type jobResult struct {
 	outcomes    []outcome
-	interrupted func() bool // by a signal to arbench
-	endless     bool        // until such a signal
+	interrupted func() bool // reports whether arbench received a signal
+	endless     bool        // the job runs until interrupted (-N 0)
 }
 
-// stoppedCleanly reports whether a run without an end was ended, and all ranks ended well.
+// stoppedCleanly reports whether an unbounded run was interrupted and all ranks exited with status
+// 0.
 func (v *jobResult) stoppedCleanly() bool {
 	return v.endless && v.interrupted() && !slices.ContainsFunc(v.outcomes, func(o outcome) bool { return o.Status != cli.OK })
 }
 
-// status is arbench's exit status.
+// status returns arbench's exit status.
 func (v *jobResult) status() int {
 	worst := cli.OK
 	for _, o := range v.outcomes {
@@ -46,9 +47,8 @@ func (v *jobResult) status() int {
 	return worst
 }
 
-// print writes a line about each failure: what was killed from outside first,
-// since that is why the others failed, then what the ranks reported, equal
-// reports as one line, then the rest.
+// print writes one line per failure. Ranks killed by a signal come first, as the likely root cause,
+// followed by the distinct reported errors and then any unexplained exits.
 func (v *jobResult) print(w io.Writer) {
 	for _, line := range v.lines() {
 		fmt.Fprintf(w, "arbench: %s\n", line)
@@ -67,13 +67,13 @@ func (v *jobResult) lines() []string {
 			return []string{o.report.Error}
 		}
 		if o.Signal == syscall.SIGPIPE { // as in arbench | head
-			return []string{"standard output was closed before all was printed"}
+			return []string{"standard output was closed (broken pipe)"}
 		}
 	}
 	return slices.Concat(v.killed(), v.reported(), v.unexplained())
 }
 
-// killed tells about ranks that a signal from outside ended.
+// killed describes the ranks killed by a signal that arbench did not send.
 func (v *jobResult) killed() (lines []string) {
 	for _, o := range v.outcomes {
 		if o.Signal == 0 || o.Stopped {
@@ -88,7 +88,7 @@ func (v *jobResult) killed() (lines []string) {
 	return lines
 }
 
-// during is the collective that failed, as the first rank that knows it says.
+// during returns the first failed collective that any rank reported, or "".
 func (v *jobResult) during() string {
 	for _, o := range v.outcomes {
 		if o.report.During != "" {
@@ -98,7 +98,7 @@ func (v *jobResult) during() string {
 	return ""
 }
 
-// reported gives each distinct report one line.
+// reported returns one line per distinct reported error.
 func (v *jobResult) reported() (lines []string) {
 	var texts []string
 	of := map[string][]int{}
@@ -116,21 +116,21 @@ func (v *jobResult) reported() (lines []string) {
 	return lines
 }
 
-// unexplained tells about ranks that failed and did not say why.
+// unexplained describes the ranks that failed without reporting an error.
 func (v *jobResult) unexplained() (lines []string) {
 	for _, o := range v.outcomes {
 		switch {
 		case o.report.Error != "":
 		case o.Stopped && o.Status != 0:
-			lines = append(lines, fmt.Sprintf("rank %d (pid %d) did not end by itself and was stopped", o.Rank, o.PID))
+			lines = append(lines, fmt.Sprintf("rank %d (pid %d) did not exit and was terminated", o.Rank, o.PID))
 		case o.Status > 0:
-			lines = append(lines, fmt.Sprintf("rank %d (pid %d) ended with status %d and did not say why", o.Rank, o.PID, o.Status))
+			lines = append(lines, fmt.Sprintf("rank %d (pid %d) exited with status %d without reporting an error", o.Rank, o.PID, o.Status))
 		}
 	}
 	return lines
 }
 
-// formatRanks writes "rank 2" or "ranks 0, 1 and 3".
+// formatRanks returns a phrase such as "rank 2" or "ranks 0, 1 and 3".
 func formatRanks(ranks []int) string {
 	if len(ranks) == 1 {
 		return fmt.Sprintf("rank %d", ranks[0])

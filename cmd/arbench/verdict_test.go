@@ -20,19 +20,19 @@ func TestJobResult(t *testing.T) {
 		status   int
 		lines    []string
 	}{
-		"all well": {make([]outcome, 2), 0, nil},
-		"nobody reads": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, rankReport{}}, survivor(1)}, 1, []string{
-			"standard output was closed before all was printed",
+		"success": {make([]outcome, 2), 0, nil},
+		"broken pipe": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, rankReport{}}, survivor(1)}, 1, []string{
+			"standard output was closed (broken pipe)",
 		}},
 		"killed": {[]outcome{survivor(0), survivor(1), crashed, survivor(3)}, 1, []string{
 			"rank 2 (pid 9) was killed by signal 11 (segmentation fault) during allreduce #7",
 			"ranks 0, 1 and 3: rank 2 (a): peer lost"}},
-		"misuse": {[]outcome{misuse, stopped}, 2, []string{"no"}},
+		"usage error": {[]outcome{misuse, stopped}, 2, []string{"no"}},
 		"stuck": {[]outcome{survivor(0), stopped}, 1, []string{
 			"rank 0: rank 2 (a): peer lost",
-			"rank 1 (pid 5) did not end by itself and was stopped"}},
+			"rank 1 (pid 5) did not exit and was terminated"}},
 		"panic": {[]outcome{{}, {ranks.Outcome{Rank: 1, PID: 5, Status: 2}, rankReport{}}}, 1, []string{
-			"rank 1 (pid 5) ended with status 2 and did not say why"}},
+			"rank 1 (pid 5) exited with status 2 without reporting an error"}},
 	}
 	for name, c := range cases {
 		v := jobResult{outcomes: c.outcomes, interrupted: func() bool { return false }}

@@ -21,7 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
-// versusOptions is the command line of --vs.
+// versusOptions holds the flags of "arbench vs".
 type versusOptions struct {
 	job             versus.Job
 	ranks           []int
@@ -29,11 +29,11 @@ type versusOptions struct {
 	rounds          int
 	limit           time.Duration
 	json, csv, plot string
-	series          bench.Sizes // of -b, -e and -f; zero: none
+	series          bench.Sizes // set by -b, -e and -f
 	mode            bench.Mode
 }
 
-// versusCommand is "arbench vs".
+// versusCommand returns the "vs" subcommand.
 func versusCommand() *cobra.Command {
 	v := &versusOptions{ranks: []int{2}, rounds: 5, limit: 3 * time.Minute, mode: bench.Latency,
 		job: versus.Job{Transport: "shm", Collective: "allreduce", Type: "float32",
@@ -42,11 +42,13 @@ func versusCommand() *cobra.Command {
 		series: bench.Sizes{Factor: 4},
 		suite:  versus.Suite{Peers: versus.Peers(), Memory: []string{"registered", "ordinary"}}}
 	peers := cli.Choice{Noun: "peer", Available: versus.Peers()}
-	c, f := cli.Subcommand("vs", "measure beside other libraries", `Measures beside other libraries: each one's benchmark and ringo's in turn,
-several rounds, and ratios within a round. Times are in us.
+	c, f := cli.Subcommand("vs", "compare Ringo with other libraries",
+		`Benchmark Ringo and other libraries in interleaved rounds, and report times in
+microseconds and per-round ratios.
 
-PEERS are `+strings.Join(peers.Available, ", ")+`, separated by commas; all,
-if none is given. Those that are not installed are named, with what to do.`, nil)
+PEERS is a comma-separated list of `+peers.Help()+`.
+The default is all of them. Missing libraries are skipped and listed with
+installation instructions.`, nil)
 	c.Use, c.ValidArgsFunction = "vs [PEERS] [flags]", peers.CompleteList
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -70,40 +72,40 @@ if none is given. Those that are not installed are named, with what to do.`, nil
 func (v *versusOptions) declare(f *cli.Flags) {
 	j := &v.job
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp"}}
-	shared := cli.Choice{Noun: "collective of the peers' programs", Available: versus.Collectives()}
+	shared := cli.Choice{Noun: "collective", Available: versus.Collectives()}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
-	f.Add("", "np", "N,N,...", "2", "numbers of ranks", cli.Into(&v.ranks, parseRankCounts), cli.NoCompletion)
+	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&v.ranks, parseRankCounts), cli.NoCompletion)
 	f.Add("t", "transport", "NAME", "shm", "shm or tcp", cli.Into(&j.Transport, transports.Find), transports.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", shared.Help(), cli.Into(&j.Collective, shared.Find), shared.Complete)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "", "(4,64,1K,8K,64K,512K,1M,4M,16M,64M,256M)", cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
-	f.Add("b", "minbytes", "SIZE", "", "first size, in place of the list", cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
-	f.Add("e", "maxbytes", "SIZE", "", "last size, in place of the list", cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "4", "factor between them", cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
-	f.Add("n", "iters", "N", "20000", "most timed iterations of each size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
-	f.Add("w", "warmup-iters", "N", "5000", "most warm-up iterations of each size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
-	f.Add("", "budget", "D", "300ms", "about how long the timed iterations of a size take; both sides count by the same rule", cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
-	f.Add("", "rounds", "N", "5", "how often each side is measured", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
-	f.Add("", "quick", "", "", "3 rounds, and only the peers' best settings", cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
-	f.Add("", "mode", "MODE", "latency", "latency: a barrier before each iteration; throughput: none", cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "LIST", "registered,ordinary", "ringo's buffers: registered, ordinary, huge", cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
-	f.Add("", "rewrite", "", "", "owners write and read their buffers in each iteration", cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
-	f.Add("", "limit", "D", "3m", "for one command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
-	f.Add("", "peers", "DIR", "", "where bench/peers built its programs (peers, beside arbench)", cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
-	f.Add("J", "output-file", "FILE", "", "results as JSON", cli.Into(&v.json, cli.String), cli.Files)
-	f.Add("", "csv", "FILE", "", "raw rows as CSV", cli.Into(&v.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "a picture (.svg or .png)", cli.Into(&v.plot, cli.String), cli.Images)
+	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default 4, 64, 1K, 8K, 64K, 512K, 1M, 4M, 16M, 64M, 256M)", cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes", cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes", cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes", cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
+	f.Add("n", "iters", "N", "20000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
+	f.Add("", "budget", "TIME", "300ms", "approximate time limit per size, applied equally to all libraries", cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("", "rounds", "N", "5", "number of rounds", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
+	f.Add("", "quick", "", "", "run at most 3 rounds and skip peer configurations that rarely win", cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
+	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)", cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "LIST", "registered,ordinary", "buffer allocation for Ringo: registered, unregistered, huge", cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
+	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration", cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
+	f.Add("", "limit", "TIME", "3m", "timeout for each benchmark command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
+	f.Add("", "peers", "DIR", "", "directory of the programs built by bench/peers (default peers next to the arbench executable)", cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&v.json, cli.String), cli.Files)
+	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&v.csv, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&v.plot, cli.String), cli.Images)
 }
 
-// validate refuses what makes no sense.
+// validate returns an error for the first invalid option.
 func (c *versusOptions) validate() error {
 	switch {
 	case c.rounds < 1:
-		return cli.Usagef("--rounds %d: give at least 1", c.rounds)
+		return cli.Usagef("--rounds %d: want at least 1", c.rounds)
 	case c.job.Iterations < 1 || c.job.WarmUp < 0 || c.job.Budget <= 0:
-		return cli.Usagef("-n %d -w %d --budget %v: give at least 1 timed iteration, 0 warm-up ones, and a positive budget", c.job.Iterations, c.job.WarmUp, c.job.Budget)
+		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget", c.job.Iterations, c.job.WarmUp, c.job.Budget)
 	case c.limit <= 0:
-		return cli.Usagef("--limit %v: give a positive duration", c.limit)
+		return cli.Usagef("--limit %v: want a positive duration", c.limit)
 	case c.plot != "":
 		if _, err := bench.PlotFormat(c.plot); err != nil {
 			return cli.Usagef("--plot: %w", err)
@@ -112,7 +114,7 @@ func (c *versusOptions) validate() error {
 	return nil
 }
 
-// complete fills in what follows from the flags that were given.
+// complete validates the flags and derives the remaining options.
 func (c *versusOptions) complete(isSet func(name string) bool) error {
 	if err := c.validate(); err != nil {
 		return err
@@ -142,27 +144,26 @@ func (c *versusOptions) complete(isSet func(name string) bool) error {
 	return c.checkPeers()
 }
 
-// checkPeers refuses a peer that was named and would not be measured.
+// checkPeers rejects an explicitly named peer that has no configuration for the job.
 func (c *versusOptions) checkPeers() error {
 	if len(c.suite.Peers) == len(versus.Peers()) {
-		return nil // all: those that can
+		return nil // with all peers selected, unsupported ones are skipped
 	}
 	for _, peer := range c.suite.Peers {
 		alone := c.suite
 		alone.Peers = []string{peer}
 		if !slices.ContainsFunc(alone.Commands(c.job), func(x versus.Command) bool { return x.Library == peer }) {
-			return cli.Usagef("%s is not measured with -t %s -C %s -d %s at these sizes; change one of them, or leave it out", peer, c.job.Transport, c.job.Collective, c.job.Type)
+			return cli.Usagef("%s has no benchmark for -t %s -C %s -d %s at these sizes; change the options or omit this peer", peer, c.job.Transport, c.job.Collective, c.job.Type)
 		}
 	}
 	return nil
 }
 
-// run measures beside other libraries. A path that cannot be written is found before the
-// run, not after it; what was measured before a signal is reported.
+// run checks the output paths and runs the comparison. If interrupted, it reports partial results.
 func (c *versusOptions) run(out io.Writer) error {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // as nohup has it
-		signals = append(signals, syscall.SIGHUP) // what runs is in another process group and would stay
+	if !signal.Ignored(syscall.SIGHUP) { // respect nohup
+		signals = append(signals, syscall.SIGHUP) // children are in other process groups and miss it
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), signals...)
 	defer stop()
@@ -171,7 +172,7 @@ func (c *versusOptions) run(out io.Writer) error {
 	defer files.Close()
 	files.Add(c.json, func(w io.Writer) error { return r.WriteJSON(w) })
 	files.Add(c.csv, func(w io.Writer) error { return r.WriteCSV(w) })
-	format, _ := bench.PlotFormat(c.plot) // validate has looked at it
+	format, _ := bench.PlotFormat(c.plot) // checked by validate
 	files.Add(c.plot, func(w io.Writer) error { return r.Plot(w, format) })
 	err := files.Err()
 	if err != nil {
@@ -189,28 +190,28 @@ func (c *versusOptions) run(out io.Writer) error {
 		return err
 	}
 	if n := r.Failed(); n > 0 && err == nil {
-		err = fmt.Errorf("%d of ringo's own commands failed; the report says why", n)
+		err = fmt.Errorf("%d Ringo benchmark runs failed; see the report", n)
 	}
 	return errors.Join(err, r.WriteMarkdown(out), files.Finish())
 }
 
-// parseRankCounts reads numbers of ranks separated by commas.
+// parseRankCounts parses a comma-separated list of world sizes.
 func parseRankCounts(text string) (counts []int, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 2 || n > maxRanks {
-			return nil, fmt.Errorf("give numbers of ranks from 2 to %d, as in 2,4,8", maxRanks)
+			return nil, fmt.Errorf("want rank counts from 2 to %d, as in 2,4,8", maxRanks)
 		}
 		counts = append(counts, n)
 	}
 	return counts, nil
 }
 
-// checkElementSizes refuses sizes that the sides would round each in its own way.
+// checkElementSizes rejects sizes that the libraries might round differently.
 func checkElementSizes(sizes []int) error {
 	for _, n := range sizes {
 		if n < 4 || n%4 != 0 {
-			return cli.Usagef("%d is no size of whole float32 elements; give multiples of 4", n)
+			return cli.Usagef("size %d is not a whole number of float32 elements; use positive multiples of 4", n)
 		}
 	}
 	return nil

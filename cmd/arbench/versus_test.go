@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestVersus compares with a peer that is a script, and names one that is missing.
+// TestVersus runs against one fake peer and one that is not installed.
 func TestVersus(t *testing.T) {
 	dir := t.TempDir()
 	script := "#!/bin/sh\nfor size in 4 1024; do echo gloo,new_ring,$2,$size,9,1e6,2e6,3e6,0,2e6,1e6; done\n"

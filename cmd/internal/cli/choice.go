@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Choice is what a flag takes whose value is one of a few names, or several of them.
+// Choice is the set of names that an enumerated flag accepts.
 type Choice struct {
 	Noun      string
 	Available []string
-	Aliases   map[string]string // other programs' names for available ones
+	Aliases   map[string]string // maps alternative spellings to available names
 }
 
-// Find returns the available name that is meant, or says what there is.
+// Find resolves aliases and returns the canonical name. The error lists the valid names.
 func (c Choice) Find(name string) (string, error) {
 	if other := c.Aliases[name]; other != "" {
 		name = other
@@ -25,10 +25,10 @@ func (c Choice) Find(name string) (string, error) {
 		return name, nil
 	}
 	known := slices.Concat(c.Available, slices.Sorted(maps.Keys(c.Aliases)))
-	return "", fmt.Errorf("there is no %s %q%s; available: %s", c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
+	return "", fmt.Errorf("unknown %s %q%s; available: %s", c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
 }
 
-// List reads names separated by commas; all stands for every one.
+// List parses a comma-separated list of names. "all" selects every name.
 func (c Choice) List(text string) (names []string, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "all" {
@@ -43,15 +43,15 @@ func (c Choice) List(text string) (names []string, err error) {
 	return names, nil
 }
 
-// Help lists the names for the usage of a flag.
-func (c Choice) Help() string { return strings.Join(c.Available, " ") }
+// Help returns the names for use in a flag's usage text.
+func (c Choice) Help() string { return strings.Join(c.Available, ", ") }
 
-// Complete offers the names.
+// Complete is the shell completion function for a single name.
 func (c Choice) Complete(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 	return c.Available, cobra.ShellCompDirectiveNoFileComp
 }
 
-// CompleteList offers the names behind those that are there already.
+// CompleteList is the shell completion function for a comma-separated list of names.
 func (c Choice) CompleteList(_ *cobra.Command, _ []string, typed string) (completions []string, _ cobra.ShellCompDirective) {
 	before := typed[:strings.LastIndexByte(typed, ',')+1]
 	for _, name := range append(slices.Clone(c.Available), "all") {

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Subcommand is a command that takes no arguments besides the flags that declare adds.
+// Subcommand returns a command without positional arguments, and the Flags for declaring its flags.
 func Subcommand(name, short, long string, run func(c *cobra.Command) error) (*cobra.Command, *Flags) {
 	c := &cobra.Command{Use: name + " [flags]", Short: short, Long: long, Args: NoArguments, ValidArgsFunction: NoCompletion,
 		RunE: func(c *cobra.Command, _ []string) error { return run(c) }}
@@ -19,7 +19,7 @@ func Subcommand(name, short, long string, run func(c *cobra.Command) error) (*co
 	return c, &Flags{Command: c, Group: "Flags"}
 }
 
-// NoArguments refuses what is no flag, and guesses what was meant.
+// NoArguments rejects positional arguments. On the root command it suggests similar subcommands.
 func NoArguments(c *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -28,10 +28,10 @@ func NoArguments(c *cobra.Command, args []string) error {
 	if !c.HasParent() {
 		guess = DidYouMean(Suggestions(args[0], commandNames(c)))
 	}
-	return Usagef("unexpected argument %q%s; flags begin with a dash, several values are separated by commas, and %s -h lists all", args[0], guess, c.CommandPath())
+	return Usagef("unexpected argument %q%s; flags begin with a dash and lists are comma-separated (see %s -h)", args[0], guess, c.CommandPath())
 }
 
-// commandNames are the names of c's subcommands.
+// commandNames returns the names of c's visible subcommands.
 func commandNames(c *cobra.Command) (names []string) {
 	for _, c := range c.Commands() {
 		if !c.Hidden {
@@ -41,7 +41,7 @@ func commandNames(c *cobra.Command) (names []string) {
 	return names
 }
 
-// flagError says which flag or value of args is wrong, and what may have been meant.
+// flagError converts a pflag error to a usage error that names the flag and suggests corrections.
 func flagError(c *cobra.Command, err error, args []string) error {
 	similar := func(word string) (flags []string) {
 		var names []string
@@ -56,7 +56,7 @@ func flagError(c *cobra.Command, err error, args []string) error {
 		if len(word) == 1 || slices.Contains(args, "-"+word) {
 			dashes = "-"
 		}
-		return Usagef("there is no flag %s%s%s; %s -h lists the flags", dashes, word, DidYouMean(similar(word)), c.CommandPath())
+		return Usagef("unknown flag %s%s%s; see %s -h", dashes, word, DidYouMean(similar(word)), c.CommandPath())
 	}
 	var value *pflag.InvalidValueError
 	var none *pflag.ValueRequiredError
@@ -65,21 +65,21 @@ func flagError(c *cobra.Command, err error, args []string) error {
 	case errors.As(err, &value):
 		f := value.GetFlag()
 		if word := f.Shorthand + value.GetValue(); slices.Contains(args, "-"+word) && similar(word) != nil {
-			return unknown(word) // -nq 4 is no -n with the value q
+			return unknown(word) // treat -nq as a typo for -np, not as -n q
 		}
 		return Usagef("%s %s: %w", flagName(f), value.GetValue(), value.Unwrap())
 	case errors.As(err, &none):
-		return Usagef("%s needs a value: %s", flagName(none.GetFlag()), none.GetFlag().Value.Type())
+		return Usagef("%s requires a value: %s", flagName(none.GetFlag()), none.GetFlag().Value.Type())
 	case errors.As(err, &other) && other.GetSpecifiedShortnames() != "":
 		return unknown(other.GetSpecifiedShortnames())
 	case errors.As(err, &other):
 		return unknown(other.GetSpecifiedName())
 	}
-	return Usagef("%w; %s -h lists the flags", err, c.CommandPath())
+	return Usagef("%w; see %s -h", err, c.CommandPath())
 }
 
-// Configure gives a program's root command the help, the completion and the errors that all have. args are its command line. Add its subcommands
-// before.
+// Configure installs the shared help, completion and error handling on root. args is the command
+// line. Call it after adding all subcommands.
 func Configure(root *cobra.Command, args []string) {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetHelpCommand(helpCommand())
@@ -89,10 +89,10 @@ func Configure(root *cobra.Command, args []string) {
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err, args) })
 }
 
-// helpCommand is "help".
+// helpCommand returns the "help" subcommand.
 func helpCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "help [command]", Short: "explain a command",
+		Use: "help [command]", Short: "show help for a command",
 		ValidArgsFunction: func(c *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
 				return nil, cobra.ShellCompDirectiveNoFileComp
@@ -102,7 +102,7 @@ func helpCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, args []string) error {
 			target, rest, err := c.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return Usagef("there is no command %q%s; %s help lists them", strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
+				return Usagef("unknown command %q%s; see %s help", strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
 			}
 			return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
 		},

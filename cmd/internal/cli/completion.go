@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// bashFunctions do for cobra's script what it wants of the package bash-completion, where a
-// machine has no such package, as most containers have none.
+// bashFunctions defines fallbacks for the bash-completion functions that cobra's script calls. Most
+// containers do not have that package.
 const bashFunctions = `
 declare -F _get_comp_words_by_ref >/dev/null || _get_comp_words_by_ref() {
     read -ra words <<<"${COMP_LINE:0:COMP_POINT}x" # the x keeps an empty last word
@@ -18,26 +18,27 @@ declare -F _get_comp_words_by_ref >/dev/null || _get_comp_words_by_ref() {
 }
 declare -F _filedir >/dev/null || _filedir() {
     compopt -o filenames
-    mapfile -t COMPREPLY < <(compgen -f -- "$cur") # whatever their extension
+    mapfile -t COMPREPLY < <(compgen -f -- "$cur") # ignores extension filters
 }
 `
 
-// configureCompletion makes cobra's command "completion" of root work in bash without another package.
+// configureCompletion makes cobra's bash completion work without the bash-completion package.
 func configureCompletion(root *cobra.Command) {
 	completion, _, err := root.Find([]string{"completion"})
 	if err != nil {
 		return
 	}
-	completion.Short = "write what a shell needs to complete flags and values"
+	completion.Short = "generate a shell completion script"
 	for _, shell := range completion.Commands() {
 		if shell.Name() != "bash" {
 			continue
 		}
-		shell.Long = strings.ReplaceAll(`Writes what bash needs to complete commands, flags and values.
+		shell.Long = strings.ReplaceAll(`Generate the bash completion script for commands, flags and values.
 
-source <(PROGRAM completion bash)                          # in this shell
-PROGRAM completion bash > /etc/bash_completion.d/PROGRAM   # in all new ones,
-                                  # where the package bash-completion is there`, "PROGRAM", root.Name())
+source <(PROGRAM completion bash)                          # current shell
+PROGRAM completion bash > /etc/bash_completion.d/PROGRAM   # all new shells
+
+Installing the script for all shells requires the bash-completion package.`, "PROGRAM", root.Name())
 		write := shell.RunE
 		shell.RunE = func(c *cobra.Command, args []string) error {
 			if err := write(c, args); err != nil {

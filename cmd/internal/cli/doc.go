@@ -1,3 +1,3 @@
-// Package cli is what the command lines of the programs have in common: flags in groups and their help, names with guesses after
-// misspellings, values, and the exit status.
+// Package cli provides the command-line support shared by arbench and ringsim: grouped flags and
+// help, value parsers, typo suggestions, progress bars, output files and exit statuses.
 package cli

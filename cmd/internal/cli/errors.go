@@ -6,11 +6,11 @@ import (
 	"os"
 )
 
-// The exit status.
+// Exit statuses.
 const (
-	OK     = 0 // all went well
-	Failed = 1 // something went wrong, or is not as it should be
-	Usage  = 2 // the command line or the environment makes no sense
+	OK     = 0 // success
+	Failed = 1 // runtime error or failed check
+	Usage  = 2 // invalid command line or environment
 )
 
 // Finish prints err, if any, as one line and returns the exit status.
@@ -26,12 +26,13 @@ func Finish(program string, err error) int {
 	return StatusOf(err)
 }
 
-// Status is the exit status of a run that has printed its errors.
+// Status is an error that carries only an exit status. Commands return it after printing their own
+// diagnostics.
 type Status int
 
 func (s Status) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
-// StatusOf is the exit status for err.
+// StatusOf returns the exit status for err.
 func StatusOf(err error) int {
 	var u *UsageError
 	switch {
@@ -43,15 +44,15 @@ func StatusOf(err error) int {
 	return Failed
 }
 
-// WriteErr drops the count that print functions return.
+// WriteErr returns the error of a Write or Fprint call and discards the byte count.
 func WriteErr(_ int, err error) error { return err }
 
-// UsageError says what makes no sense and how to fix it.
+// UsageError reports an invalid command line or environment. Its exit status is Usage.
 type UsageError struct{ error }
 
 func (e *UsageError) Unwrap() error { return e.error }
 
-// Usagef makes a UsageError.
+// Usagef returns a UsageError formatted like fmt.Errorf.
 func Usagef(format string, args ...any) error {
 	return &UsageError{fmt.Errorf(format, args...)}
 }

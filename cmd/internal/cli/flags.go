@@ -7,33 +7,33 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Flags declares the flags of a command, group by group: in help and in the man page
-// they stand below their group's title, in the order of their declaration.
+// Flags declares the flags of a command. Help and the man page list each flag under the Group that
+// was set when it was added, in declaration order.
 type Flags struct {
 	Command *cobra.Command
 	Group   string
 }
 
-// groupKey is the annotation of a flag that names its group.
+// groupKey is the flag annotation that holds the group title.
 const groupKey = "group"
 
-// Add declares a flag. letter may be empty. value says what the flag takes, as in SIZE;
-// it is empty for a flag that takes nothing. def is the default for help to show, and
-// complete what a shell offers as values.
+// Add declares a flag. shorthand may be empty. value is the placeholder shown in help, such as
+// SIZE, or empty for a boolean flag. def is the default shown in help; it is not passed to set.
+// complete provides shell completion of the value.
 func (f *Flags) Add(shorthand, name, value, def, usage string, set func(string) error, complete cobra.CompletionFunc) {
 	v := &flagValue{placeholder: value, text: def, set: set}
 	x := f.Command.Flags().VarPF(v, name, shorthand, usage)
 	x.Annotations = map[string][]string{groupKey: {f.Group}}
 	if value == "" {
-		v.placeholder, x.NoOptDefVal = "boolfunc", "true" // the type of which help prints nothing
+		v.placeholder, x.NoOptDefVal = "boolfunc", "true" // pflag prints no placeholder for this type
 	}
-	_ = f.Command.RegisterFlagCompletionFunc(name, complete) // fails only for a flag that is not there
+	_ = f.Command.RegisterFlagCompletionFunc(name, complete) // fails only for an undeclared flag
 }
 
-// flagValue is a flag's value, which a function reads.
+// flagValue is a pflag.Value backed by a setter function.
 type flagValue struct {
 	placeholder string
-	text        string // the default, or what was given
+	text        string // the default until Set is called
 	set         func(string) error
 }
 
@@ -49,7 +49,7 @@ func (v *flagValue) String() string { return v.text }
 // Type implements pflag.Value.
 func (v *flagValue) Type() string { return v.placeholder }
 
-// What a shell offers as values of flags that have no list of names.
+// Completion functions for flags that are not enumerations.
 var (
 	NoCompletion = cobra.CompletionFunc(cobra.NoFileCompletions)
 	Files        = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault)
@@ -57,17 +57,17 @@ var (
 	Images       = cobra.FixedCompletions([]string{"svg", "png"}, cobra.ShellCompDirectiveFilterFileExt)
 )
 
-// FlagGroup is what a group of flags looks like in help.
+// FlagGroup is a titled section of flags in the help text.
 type FlagGroup struct {
 	Title string
 	Flags *pflag.FlagSet
 }
 
-// GroupsOf lists the groups of c's flags.
+// GroupsOf returns c's flag groups in declaration order.
 func GroupsOf(c *cobra.Command) (groups []FlagGroup) {
 	c.Flags().VisitAll(func(f *pflag.Flag) {
 		if len(f.Annotations[groupKey]) == 0 {
-			return // -h and --version, which help mentions elsewhere
+			return // -h and --version appear under Usage
 		}
 		title := f.Annotations[groupKey][0]
 		if len(groups) == 0 || groups[len(groups)-1].Title != title {
@@ -80,8 +80,8 @@ func GroupsOf(c *cobra.Command) (groups []FlagGroup) {
 	return groups
 }
 
-// NormalizeDashes gives long names behind one dash a second one, which pflag wants: mpirun's
-// users write -np 4. What pflag reads by itself stays, as -b8 and -b=8 do.
+// NormalizeDashes returns a copy of args in which single-dash long flags, such as mpirun's -np,
+// have the two dashes that pflag requires. Shorthand forms such as -b8 and -b=8 are unchanged.
 func NormalizeDashes(c *cobra.Command, args []string) []string {
 	long := map[string]bool{}
 	for _, c := range append(c.Commands(), c) {
@@ -99,7 +99,7 @@ func NormalizeDashes(c *cobra.Command, args []string) []string {
 	return args
 }
 
-// flagName writes a flag as people type it.
+// flagName returns the shortest spelling of f, including dashes.
 func flagName(f *pflag.Flag) string {
 	if f.Shorthand != "" {
 		return "-" + f.Shorthand
@@ -107,7 +107,7 @@ func flagName(f *pflag.Flag) string {
 	return LongForm(f.Name)
 }
 
-// LongForm writes a flag's name with its dashes: one for np, as mpirun has it.
+// LongForm returns the long flag name with its dashes. np gets a single dash, as in mpirun.
 func LongForm(name string) string {
 	if name == "np" {
 		return "-np"

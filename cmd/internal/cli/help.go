@@ -8,17 +8,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Columns is how wide help is: that of a terminal that nobody has resized.
+// Columns is the width of the help text.
 const Columns = 80
 
-// Annotations of commands that help reads.
+// Command annotations used by HelpText.
 const (
-	ExitStatus  = "exit status" // of the root: what the exit status means
-	HiddenGroup = "elsewhere"   // of the root: a group of flags that help shows with another command
-	ShowGroup   = "shows"       // of that command: the group
+	ExitStatus  = "exit status"  // on the root: text of the "Exit status" section
+	HiddenGroup = "hidden group" // on the root: flag group to omit from its help
+	ShowGroup   = "show group"   // on a help topic: flag group of the root to show
 )
 
-// HelpText is what help prints about c.
+// HelpText returns the help text of c.
 func HelpText(c *cobra.Command) string {
 	var b strings.Builder
 	section := func(title, text string) {
@@ -58,10 +58,10 @@ func HelpText(c *cobra.Command) string {
 	return b.String()
 }
 
-// ranksFlag finds -np in help, where pflag gives it two dashes.
+// ranksFlag matches pflag's rendering of -np with two dashes.
 var ranksFlag = regexp.MustCompile(`(?m)^      --np (\S+)`)
 
-// usageOf lists the flags of a group.
+// usageOf formats the flags of a group.
 func usageOf(g FlagGroup) string {
 	return ranksFlag.ReplaceAllString(g.Flags.FlagUsagesWrapped(Columns), "  -np $1     ")
 }

@@ -10,14 +10,14 @@ import (
 	"golang.org/x/term"
 )
 
-// A run shows its progress once it has taken longRun, every redraw.
+// The bar appears after progressDelay and is redrawn every redrawInterval.
 const (
 	progressDelay  = 2 * time.Second
 	redrawInterval = 200 * time.Millisecond
 )
 
-// Progress draws a bar and the time that is left on a terminal. It draws from a
-// goroutine of its own, so that Add costs next to nothing. A nil Progress draws nothing.
+// Progress draws a progress bar with the estimated remaining time. A separate goroutine draws it,
+// so Add is cheap. All methods are safe to call on a nil Progress.
 type Progress struct {
 	label string
 	total int64
@@ -25,12 +25,12 @@ type Progress struct {
 	quit  chan struct{}
 	wg    sync.WaitGroup
 
-	mu  sync.Mutex // held while something is on its way to the terminal
+	mu  sync.Mutex // serializes terminal output
 	bar *progressbar.ProgressBar
 }
 
-// StartProgress counts to the work of a whole run, of which doing is the name, as in "measuring". It returns nil when to is no terminal,
-// and for a run without an end, which has no work to count to.
+// StartProgress starts a bar with the given label that counts up to work. It returns nil if to is
+// not a terminal or work is 0, as for an unbounded run.
 func StartProgress(to *os.File, label string, work int) *Progress {
 	if work == 0 || !term.IsTerminal(int(to.Fd())) {
 		return nil
@@ -56,25 +56,25 @@ func (p *Progress) run() {
 		if done > 0 {
 			p.bar.Describe(p.label + ", " + timeLeft(time.Since(began), done, p.total))
 		}
-		_ = p.bar.Set64(done) // it is only a picture
+		_ = p.bar.Set64(done) // drawing errors are harmless
 		p.mu.Unlock()
 	}
 }
 
-// timeLeft says how long the rest of the work takes, if it goes on as before.
+// timeLeft formats the remaining time, assuming a constant rate.
 func timeLeft(elapsed time.Duration, done, total int64) string {
 	left := time.Duration(float64(elapsed) * float64(total-done) / float64(done))
 	return max(left, time.Second).Round(time.Second).String() + " left"
 }
 
-// Add counts work that is done.
+// Add records completed work.
 func (p *Progress) Add(work int) {
 	if p != nil {
 		p.done.Add(int64(work))
 	}
 }
 
-// Suspend takes the bar off the terminal while print prints.
+// Suspend hides the bar while print runs.
 func (p *Progress) Suspend(print func()) {
 	if p != nil {
 		p.mu.Lock()
@@ -84,7 +84,7 @@ func (p *Progress) Suspend(print func()) {
 	print()
 }
 
-// Stop takes the bar away for good.
+// Stop stops drawing and erases the bar.
 func (p *Progress) Stop() {
 	if p != nil {
 		close(p.quit)

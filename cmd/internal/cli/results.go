@@ -10,8 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// OutputFiles are the files that a command writes when its work is done. They are prepared before it, so that a path that cannot be written costs no
-// time.
+// OutputFiles is the set of files that a command writes when it finishes. Paths are checked up
+// front, so an unwritable path fails before a long run.
 type OutputFiles struct {
 	files []outputFile
 	err   error
@@ -23,7 +23,8 @@ type outputFile struct {
 	write func(io.Writer) error
 }
 
-// Add prepares a path for what write will write: "-" is standard output, and "" nothing. Ready has its error.
+// Add registers write as the producer of path. "-" is standard output, and an empty path is
+// ignored. Errors are reported by Err.
 func (r *OutputFiles) Add(path string, write func(io.Writer) error) {
 	if path == "" || r.err != nil {
 		return
@@ -31,7 +32,7 @@ func (r *OutputFiles) Add(path string, write func(io.Writer) error) {
 	f := outputFile{path: path, write: write}
 	if path != "-" {
 		if slices.ContainsFunc(r.files, func(other outputFile) bool { return other.path == path }) {
-			r.err = fmt.Errorf("%s is to have two things; give each a file of its own", path)
+			r.err = fmt.Errorf("%s is used for two outputs; use different files", path)
 			return
 		}
 		if f.file, r.err = bench.CreateOutFile(path); r.err != nil {
@@ -41,7 +42,7 @@ func (r *OutputFiles) Add(path string, write func(io.Writer) error) {
 	r.files = append(r.files, f)
 }
 
-// Err is the first error of Add, as one of usage.
+// Err returns the first error from Add as a UsageError.
 func (r *OutputFiles) Err() error {
 	if r.err != nil {
 		return Usagef("%w", r.err)
@@ -49,7 +50,7 @@ func (r *OutputFiles) Err() error {
 	return nil
 }
 
-// Finish writes all of them.
+// Finish writes all files.
 func (r *OutputFiles) Finish() error {
 	var errs []error
 	for _, f := range r.files {
@@ -62,11 +63,11 @@ func (r *OutputFiles) Finish() error {
 	return errors.Join(errs...)
 }
 
-// Close gives up those that were not finished.
+// Close discards any files that Finish has not written.
 func (r *OutputFiles) Close() {
 	for _, f := range r.files {
 		if f.file != nil {
-			_ = f.file.Close() // Finish has closed it, mostly
+			_ = f.file.Close() // usually already closed by Finish
 		}
 	}
 }

@@ -7,12 +7,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Suggestions lists those of names that word is a misspelling or the beginning of.
+// Suggestions returns the names that start with word or are within a small edit distance of it.
 func Suggestions(word string, names []string) []string {
-	if word == "" { // the beginning of all
+	if word == "" { // a prefix of every name
 		return nil
 	}
-	// cobra compares spellings, but only with those of its commands.
+	// Cobra exposes its edit-distance search only for subcommand names.
 	c := &cobra.Command{}
 	for _, name := range names {
 		c.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})
@@ -29,7 +29,7 @@ func Suggestions(word string, names []string) []string {
 	return nil
 }
 
-// DidYouMean asks whether one of names was meant; without names it is empty.
+// DidYouMean formats suggestions for an error message. It returns "" if names is empty.
 func DidYouMean(names []string) string {
 	if len(names) == 0 {
 		return ""

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Into makes a flag's setter of a function that reads a value.
+// Into returns a flag setter that parses its argument and stores the result in *to.
 func Into[T any](to *T, parse func(string) (T, error)) func(string) error {
 	return func(text string) error {
 		v, err := parse(text)
@@ -19,55 +19,55 @@ func Into[T any](to *T, parse func(string) (T, error)) func(string) error {
 	}
 }
 
-// String takes any value.
+// String accepts any value.
 func String(s string) (string, error) { return s, nil }
 
-// True is the value of a flag that takes none.
+// True is the parser for boolean flags that take no value.
 func True(string) (bool, error) { return true, nil }
 
-// Int reads one.
+// Int parses a decimal integer.
 func Int(text string) (int, error) {
 	n, err := strconv.Atoi(text)
 	if err != nil {
-		return 0, errors.New("give a whole number")
+		return 0, errors.New("want an integer")
 	}
 	return n, nil
 }
 
-// Seed reads what random numbers begin with.
+// Seed parses a random seed.
 func Seed(text string) (uint64, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
-		return 0, errors.New("give a whole number from 0 on")
+		return 0, errors.New("want a non-negative integer")
 	}
 	return n, nil
 }
 
-// Float reads a number.
+// Float parses a floating-point number.
 func Float(text string) (float64, error) {
 	x, err := strconv.ParseFloat(text, 64)
 	if err != nil {
-		return 0, errors.New("give a number")
+		return 0, errors.New("want a number")
 	}
 	return x, nil
 }
 
-// Duration reads a duration, or a number of seconds as nccl-tests takes it.
+// Duration parses a Go duration or, like nccl-tests, an integer number of seconds.
 func Duration(text string) (time.Duration, error) {
 	d, err := time.ParseDuration(text)
 	if seconds, e := strconv.Atoi(text); e == nil && max(seconds, -seconds) <= math.MaxInt64/int(time.Second) {
 		return time.Duration(seconds) * time.Second, nil
 	}
 	if err != nil {
-		return 0, errors.New("give a duration, such as 500ms, 30s or 5m")
+		return 0, errors.New("want a duration, such as 500ms, 30s or 5m")
 	}
 	return d, nil
 }
 
-// Strings reads texts separated by commas.
+// Strings parses a comma-separated list.
 func Strings(text string) ([]string, error) { return strings.Split(text, ","), nil }
 
-// OneOf reads one of c's names, which are texts of type T.
+// OneOf returns a parser for one of c's names.
 func OneOf[T ~string](c Choice) func(string) (T, error) {
 	return func(text string) (T, error) {
 		name, err := c.Find(text)
@@ -75,7 +75,7 @@ func OneOf[T ~string](c Choice) func(string) (T, error) {
 	}
 }
 
-// ListOf reads some of c's names, and what each stands for.
+// ListOf returns a parser for a comma-separated list of c's names, each converted by parse.
 func ListOf[T any](c Choice, parse func(string) (T, error)) func(string) ([]T, error) {
 	return func(text string) (values []T, err error) {
 		names, err := c.List(text)

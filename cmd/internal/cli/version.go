@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 )
 
-// ProgramName is a program and its version, as in "arbench v1.2.3".
+// ProgramName returns the program's name and version, such as "arbench v1.2.3".
 func ProgramName(program string) string {
 	version := "(devel)"
 	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
@@ -17,12 +17,12 @@ func ProgramName(program string) string {
 	return program + " " + version
 }
 
-// GoVersion is the toolchain and the platform, as in "go1.26.0 linux/amd64".
+// GoVersion returns the toolchain and platform, such as "go1.26.0 linux/amd64".
 func GoVersion() string {
 	return fmt.Sprintf("%s %s/%s", runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
-// VersionLine is what --version prints.
+// VersionLine returns the output of --version.
 func VersionLine(program string) string {
 	return fmt.Sprintf("%s, ringo %s, %s", ProgramName(program), allreduce.Version, GoVersion())
 }

@@ -77,7 +77,7 @@ func TestFallbackAttempts(t *testing.T) {
 	pods := c.placed("ring", 16)
 	assert.Len(t, domains(pods, 4), 1, "one rack")
 	assert.Greater(t, len(domains(pods, 2)), 1)
-	assert.Contains(t, stderr, "no accelerator had room in")
+	assert.Contains(t, stderr, "no accelerator had capacity within")
 	assert.Contains(t, stderr, "placed: the hint prefers one accelerator, but the ranks span the rack")
 }
 

@@ -103,7 +103,7 @@ func TestHintBenefit(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "profile.json")
 	output := run(t, n, allHosts, nil, "tune", "-o", file)
 	t.Log(output)
-	assert.Contains(t, output, "No host or link is slower than the others.")
+	assert.Contains(t, output, "No slow hosts or links found.")
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
 	profile, err := tuner.Parse(text)
@@ -258,7 +258,7 @@ func TestSlowLinkIsReported(t *testing.T) {
 		require.NoError(t, n.Limit(n.Hosts[host], "133mbit"))
 		slow := tune()
 		if assert.Len(t, slow, 1, "%s is slow", n.Hosts[host].Name) {
-			assert.Contains(t, slow[0], "SLOW: "+n.Hosts[host].Name+" has ")
+			assert.Contains(t, slow[0], "SLOW: host "+n.Hosts[host].Name+": ")
 		}
 		require.NoError(t, n.Limit(n.Hosts[host], "400mbit"))
 	}

@@ -6,31 +6,31 @@ import (
 	"golang.org/x/perf/benchmath"
 )
 
-// Options say what counts as a change.
+// Options defines when a difference is significant.
 type Options struct {
-	// Threshold is the smallest change that counts, as a share of the old time.
+	// Threshold is the smallest relative change to report.
 	Threshold float64 `json:"threshold"`
-	// Alpha is how likely it may be that at least one row of a comparison is called slower
-	// or faster by chance.
+	// Alpha is the family-wise significance level: the accepted probability of at least one false
+	// positive in the comparison.
 	Alpha float64 `json:"alpha"`
 }
 
-// Default are the options that arbench compare starts with: two processes of one program
-// often differ by some percent, for as long as they run.
+// Default holds the defaults of arbench compare. The threshold allows for the persistent
+// differences of a few percent between processes running the same program.
 var Default = Options{Threshold: 0.1, Alpha: 0.001}
 
-// Verdict says what became of a time.
+// Verdict classifies a change.
 type Verdict string
 
 // The verdicts.
 const (
-	Same   Verdict = "same" // no change that counts
+	Same   Verdict = "same" // no significant change
 	Slower Verdict = "slower"
 	Faster Verdict = "faster"
 )
 
-// Time is a median over samples, in microseconds, with its confidence interval at 95 %: of fewer
-// than six samples, from the least to the largest.
+// Time is a sample median in microseconds with its 95% confidence interval. With fewer than six
+// samples the interval is the sample range.
 type Time struct {
 	Median  float64 `json:"median_us"`
 	Low     float64 `json:"low_us"`
@@ -38,13 +38,13 @@ type Time struct {
 	Samples int     `json:"samples"`
 }
 
-// Change is what became of one row's time with one placement.
+// Change compares the old and new times of one measurement.
 type Change struct {
 	Old Time `json:"old"`
 	New Time `json:"new"`
-	// Ratio is the new median by the old one.
+	// Ratio is the new median divided by the old one.
 	Ratio float64 `json:"ratio"`
-	// P is the chance of samples that differ as much where nothing has changed.
+	// P is the p-value of the Mann-Whitney U test.
 	P       float64 `json:"p"`
 	Verdict Verdict `json:"verdict"`
 }
@@ -56,20 +56,20 @@ type Row struct {
 	InPlace    Change `json:"in_place"`
 }
 
-// Comparison is what became of all rows.
+// Comparison is the result of [Compare].
 type Comparison struct {
 	Old         ResultSet    `json:"old"`
 	New         ResultSet    `json:"new"`
 	Differences []Difference `json:"differences"`
 	Options
 	Rows []Row `json:"rows"`
-	// Slower and Faster count the times that changed, of two in each row.
+	// Slower and Faster count the changed measurements. Each row has two.
 	Slower int `json:"slower"`
 	Faster int `json:"faster"`
 }
 
-// Compare compares the rows of old with those of new, which must have them all. Its error
-// says why they cannot be compared.
+// Compare compares each row of old with the matching row of new. It returns an error if a row is
+// missing from new or has too few samples.
 func Compare(old, new ResultSet, o Options) (*Comparison, error) {
 	keys, before := old.rows()
 	newKeys, after := new.rows()
@@ -77,11 +77,11 @@ func Compare(old, new ResultSet, o Options) (*Comparison, error) {
 		return nil, err
 	}
 	c := &Comparison{Old: old, New: new, Differences: differences(old, new), Options: o}
-	o.Alpha /= float64(2 * len(keys)) // Bonferroni: each of so many tests may be wrong
+	o.Alpha /= float64(2 * len(keys)) // Bonferroni correction
 	for _, k := range keys {
 		b, a := before[k], after[k]
 		if p := minPValue(len(b.inPlace), len(a.inPlace)); p >= o.Alpha {
-			return nil, fmt.Errorf("%v was measured at %d and %d moments, too few to tell a change from chance; measure with more --repeats, or give folders with the results of several runs", k, len(b.inPlace), len(a.inPlace))
+			return nil, fmt.Errorf("%v has %d and %d samples, too few for a significance test; increase --repeats or compare directories of several runs", k, len(b.inPlace), len(a.inPlace))
 		}
 		c.Rows = append(c.Rows, Row{k, c.count(o.change(b.outOfPlace, a.outOfPlace)), c.count(o.change(b.inPlace, a.inPlace))})
 	}
@@ -98,7 +98,7 @@ func (c *Comparison) count(x Change) Change {
 	return x
 }
 
-// minPValue is the P of n and m samples that do not overlap.
+// minPValue returns the smallest p-value attainable with sample sizes n and m.
 func minPValue(n, m int) float64 {
 	low, high := make([]float64, n), make([]float64, m)
 	for i := range low {
@@ -114,7 +114,7 @@ func sampleOf(values []float64) *benchmath.Sample {
 	return benchmath.NewSample(values, &benchmath.DefaultThresholds)
 }
 
-// change compares the samples of one time.
+// change compares the samples of one measurement.
 func (o Options) change(old, new []float64) Change {
 	before, after := sampleOf(old), sampleOf(new)
 	c := Change{Old: timeOf(before), New: timeOf(after), Verdict: Same, P: benchmath.AssumeNothing.Compare(before, after).P}
@@ -131,6 +131,8 @@ func (o Options) change(old, new []float64) Change {
 
 func timeOf(s *benchmath.Sample) Time {
 	x := benchmath.AssumeNothing.Summary(s, 0.95)
-	last := len(s.Values) - 1 // they are sorted; the interval of a few has no ends, which JSON cannot say
+	// Small samples have an infinite interval, which JSON cannot encode. Clamp it to the sorted
+	// values.
+	last := len(s.Values) - 1
 	return Time{Median: x.Center, Low: max(x.Lo, s.Values[0]), High: min(x.Hi, s.Values[last]), Samples: len(s.Values)}
 }

@@ -19,8 +19,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden file in testdata")
 
-// machine makes results whose times vary as those of a real one: by noise, as the standard
-// deviation of their logarithm.
+// machine generates reports with exponentially distributed delays. noise is their mean relative to
+// the base time.
 type machine struct {
 	*rand.Rand
 	noise float64
@@ -28,7 +28,7 @@ type machine struct {
 
 func newMachine(noise float64) machine { return machine{rand.New(rand.NewPCG(1, 2)), noise} }
 
-// run has AllReduce at three sizes; slower stretches the times of the largest.
+// run returns an AllReduce report with three sizes. slower scales the times of the largest.
 func (m machine) run(slower float64) *bench.Report {
 	r := bench.NewReport(bench.Setup{Program: "arbench 1", Transport: "shm", Ranks: 4, Devices: []bench.Device{{Host: "alpha"}}})
 	r.StartTime, r.Env = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), nil
@@ -62,7 +62,7 @@ func compared(t *testing.T, old, new ResultSet, o Options) *Comparison {
 	return c
 }
 
-// TestNothingChanged compares many runs of one program.
+// TestNothingChanged checks that noise alone causes no false positives.
 func TestNothingChanged(t *testing.T) {
 	for _, noise := range []float64{0, 0.01, 0.3, 3} {
 		m := newMachine(noise)
@@ -94,14 +94,14 @@ func TestThreshold(t *testing.T) {
 	m := newMachine(0.001)
 	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1.05)
 	if c := compared(t, old, new, Default); c.Slower != 0 {
-		t.Errorf("5 %% slower counts: %+v", c.Rows[2])
+		t.Errorf("5%% slowdown reported with the default threshold: %+v", c.Rows[2])
 	}
 	if c := compared(t, old, new, Options{Threshold: 0.02, Alpha: 0.001}); c.Slower != 2 {
-		t.Errorf("5 %% slower does not count from 2 %% on: %+v", c.Rows[2])
+		t.Errorf("5%% slowdown not reported with a 2%% threshold: %+v", c.Rows[2])
 	}
 }
 
-// TestFewSamples: a comparison that asks for little certainty needs few samples, and can be written.
+// TestFewSamples checks that a large alpha permits few samples and that the result encodes as JSON.
 func TestFewSamples(t *testing.T) {
 	few := newMachine(0.1).resultSet("few", 1, 1)
 	each(few.Runs[0], func(x *bench.Result) {
@@ -112,17 +112,17 @@ func TestFewSamples(t *testing.T) {
 	require.LessOrEqual(t, c.Rows[0].InPlace.Old.Low, c.Rows[0].InPlace.Old.Median)
 }
 
-// TestIncomparable changes one thing of the new side at a time.
+// TestIncomparable changes one property of the new report at a time.
 func TestIncomparable(t *testing.T) {
 	for want, change := range map[string]func(r *bench.Report){
-		"collective: allreduce, and broadcast": func(r *bench.Report) { each(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
-		"number of ranks: 4, and 8":            func(r *bench.Report) { each(r, func(x *bench.Result) { x.Ranks = 8 }) },
-		"type: float32, and int8":              func(r *bench.Report) { each(r, func(x *bench.Result) { x.Type = "int8" }) },
-		"operator: sum, and max":               func(r *bench.Report) { each(r, func(x *bench.Result) { x.Op = "max" }) },
-		"mode: throughput, and latency":        func(r *bench.Report) { each(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
-		"sizes: 1K 1M 64M, and 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
-		"too few to tell a change from chance": func(r *bench.Report) { each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] }) },
-		"new has no allreduce float32 sum of 64M": func(r *bench.Report) {
+		"collective: allreduce vs. broadcast": func(r *bench.Report) { each(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
+		"number of ranks: 4 vs. 8":            func(r *bench.Report) { each(r, func(x *bench.Result) { x.Ranks = 8 }) },
+		"type: float32 vs. int8":              func(r *bench.Report) { each(r, func(x *bench.Result) { x.Type = "int8" }) },
+		"operator: sum vs. max":               func(r *bench.Report) { each(r, func(x *bench.Result) { x.Op = "max" }) },
+		"mode: throughput vs. latency":        func(r *bench.Report) { each(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
+		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
+		"too few for a significance test":     func(r *bench.Report) { each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] }) },
+		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) {
 			r.Results = append(r.Results[:2], bench.Result{Size: 64 << 20, Collective: "allreduce", Type: "float32", Op: "max", Ranks: 4, Mode: bench.Throughput, Repeats: r.Results[2].Repeats})
 		},
 	} {
@@ -141,7 +141,7 @@ func each(r *bench.Report, f func(*bench.Result)) {
 	}
 }
 
-// TestMoreSizes: what only the new side has is left out.
+// TestMoreSizes checks that rows present only in the new report are ignored.
 func TestMoreSizes(t *testing.T) {
 	m := newMachine(0.1)
 	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
@@ -176,12 +176,12 @@ func TestRead(t *testing.T) {
 func TestUnusable(t *testing.T) {
 	wrong := int64(3)
 	for want, change := range map[string]func(r *bench.Report){
-		"no result of arbench -J": func(r *bench.Report) { r.SchemaVersion = 0 },
-		"schema_version is 1":     func(r *bench.Report) { r.SchemaVersion = 1 },
-		"the run failed: rank 2":  func(r *bench.Report) { r.End(os.ErrDeadlineExceeded); r.Errors[0] = "rank 2" },
-		"it has no results":       func(r *bench.Report) { r.Results = nil },
-		"3 elements":              func(r *bench.Report) { r.Add(bench.Result{InPlace: bench.Measurement{NWrong: &wrong}}) },
-		"were measured only once": func(r *bench.Report) { r.Results[1].Repeats = nil },
+		"not a report from arbench -J": func(r *bench.Report) { r.SchemaVersion = 0 },
+		"schema_version is 1":          func(r *bench.Report) { r.SchemaVersion = 1 },
+		"the run failed: rank 2":       func(r *bench.Report) { r.End(os.ErrDeadlineExceeded); r.Errors[0] = "rank 2" },
+		"report has no results":        func(r *bench.Report) { r.Results = nil },
+		"3 wrong elements":             func(r *bench.Report) { r.Add(bench.Result{InPlace: bench.Measurement{NWrong: &wrong}}) },
+		"no repeated samples":          func(r *bench.Report) { r.Results[1].Repeats = nil },
 	} {
 		r := newMachine(0.1).run(1)
 		change(r)
@@ -212,7 +212,7 @@ func TestTable(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(out.String()), 0o644))
 	}
 	if want, err := os.ReadFile(path); err != nil || string(want) != out.String() {
-		t.Errorf("%s differs (run go test -update and look at the difference): %v\n%s", path, err, out.String())
+		t.Errorf("%s differs (run go test -update and review the diff): %v\n%s", path, err, out.String())
 	}
 	for line := range strings.Lines(out.String()) {
 		if utf8.RuneCountInString(line) > 81 {

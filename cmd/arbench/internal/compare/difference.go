@@ -8,15 +8,15 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// Difference is a circumstance that is not the same on both sides. It does not keep them
-// from being compared, and may be the reason for a change.
+// Difference is a setup field that differs between the result sets. It does not prevent a
+// comparison but may explain a change.
 type Difference struct {
 	What string `json:"what"`
 	Old  string `json:"old"`
 	New  string `json:"new"`
 }
 
-// setupFields are what Differences are looked for in.
+// setupFields lists the fields checked for differences.
 var setupFields = []struct {
 	what string
 	of   func(*bench.Report) string
@@ -40,8 +40,8 @@ var setupFields = []struct {
 	}},
 }
 
-// envDiff lists the variables of an environment that another lacks, but for those that are
-// others in each run.
+// envDiff formats the entries of env that are not in other, ignoring variables that change on every
+// run.
 func envDiff(env, other []string) string {
 	return listOf(env, func(variable string) string {
 		name, _, _ := strings.Cut(variable, "=")
@@ -52,7 +52,7 @@ func envDiff(env, other []string) string {
 	})
 }
 
-// listOf lists the texts of all items, each once.
+// listOf joins the distinct non-empty texts of items, or returns "none".
 func listOf[T any](items []T, text func(T) string) string {
 	var list []string
 	seen := map[string]bool{"": true}
@@ -68,7 +68,7 @@ func listOf[T any](items []T, text func(T) string) string {
 	return strings.Join(list, ", ")
 }
 
-// differences compares the first runs of both sides.
+// differences compares the setup of the first run of each set.
 func differences(old, new ResultSet) []Difference {
 	list := []Difference{}
 	for _, c := range setupFields {

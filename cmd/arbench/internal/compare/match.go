@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// Key is what two rows must have in common to be compared.
+// Key identifies a row. Only rows with equal keys are compared.
 type Key struct {
 	Collective string     `json:"collective"`
 	Ranks      int        `json:"ranks"`
@@ -23,7 +23,7 @@ func keyOf(r *bench.Result) Key {
 	return Key{Collective: r.Collective, Ranks: r.Ranks, Type: r.Type, Op: r.Op, Root: r.Root, Mode: r.Mode, Size: r.Size}
 }
 
-// properties are the parts of a Key, the most telling first.
+// properties lists the fields of a Key in the order in which mismatches are reported.
 var properties = []struct {
 	name string
 	of   func(Key) string
@@ -37,7 +37,7 @@ var properties = []struct {
 	{"sizes", func(k Key) string { return bench.FormatSize(k.Size) }},
 }
 
-// series are the samples of one row, for each placement.
+// series holds the samples of one row.
 type series struct{ outOfPlace, inPlace []float64 }
 
 // rows collects the samples of all runs, and their keys in the order of the first run.
@@ -66,12 +66,11 @@ func (s ResultSet) rows() (keys []Key, samples map[Key]series) {
 	return keys, samples
 }
 
-// targetSamples is about how many samples a side has of each row, however many runs it has.
+// targetSamples is the approximate number of samples per row after downsampling.
 const targetSamples = 10
 
-// downsample makes fewer samples of the times of one run of several, each the median of
-// neighbours: times of one run are more alike than those of two, and must not count as if
-// they were as many runs.
+// downsample replaces groups of adjacent times from one of several runs with their medians. Times
+// within a run are correlated and must not be weighted like independent runs.
 func downsample(times []float64, runs int) (samples []float64) {
 	each := max(1, len(times)*runs/max(targetSamples, runs))
 	for part := range slices.Chunk(times, each) {
@@ -82,28 +81,28 @@ func downsample(times []float64, runs int) (samples []float64) {
 	return samples
 }
 
-// checkComparable refuses a new side that lacks what the old one has, and says what differs.
+// checkComparable returns an error that describes the mismatch if new lacks a row of old.
 func checkComparable(old, new ResultSet, before, after []Key) error {
 	for _, p := range properties {
 		had, has := distinct(before, p.of), distinct(after, p.of)
 		if slices.ContainsFunc(had, func(v string) bool { return !slices.Contains(has, v) }) {
-			return fmt.Errorf("%s and %s differ in the %s: %s, and %s", old.Name, new.Name, p.name, strings.Join(had, " "), strings.Join(has, " "))
+			return fmt.Errorf("%s and %s differ in %s: %s vs. %s", old.Name, new.Name, p.name, strings.Join(had, " "), strings.Join(has, " "))
 		}
 	}
 	for _, k := range before {
 		if !slices.Contains(after, k) {
-			return fmt.Errorf("%s has no %v, which %s has", new.Name, k, old.Name)
+			return fmt.Errorf("%s has no row for %v, but %s does", new.Name, k, old.Name)
 		}
 	}
 	return nil
 }
 
-// String names the row for people.
+// String returns a short description of the row.
 func (k Key) String() string {
-	return fmt.Sprintf("%s %s %s of %s", k.Collective, k.Type, k.Op, bench.FormatSize(k.Size))
+	return fmt.Sprintf("%s %s %s %s", k.Collective, k.Type, k.Op, bench.FormatSize(k.Size))
 }
 
-// distinct lists the values of a property among keys, each once.
+// distinct returns the distinct values of a property among keys.
 func distinct(keys []Key, of func(Key) string) (values []string) {
 	for _, k := range keys {
 		if v := of(k); !slices.Contains(values, v) {

@@ -11,14 +11,14 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// ResultSet is one side of a comparison.
+// ResultSet holds the reports of one or more runs of the same benchmark.
 type ResultSet struct {
-	Name string          `json:"name"` // as it was given to Read
+	Name string          `json:"name"` // the path passed to Read
 	Runs []*bench.Report `json:"-"`
 }
 
-// Read reads a file that arbench -J wrote, or all files of a folder whose names end in
-// .json: several runs of the same. A file may hold several results, one after the other.
+// Read loads a file written by arbench -J, or all *.json files in a directory. A file may contain
+// several concatenated reports.
 func Read(path string) (ResultSet, error) {
 	s := ResultSet{Name: path}
 	files := []string{path}
@@ -35,7 +35,7 @@ func Read(path string) (ResultSet, error) {
 		}
 	}
 	if len(s.Runs) == 0 {
-		return s, fmt.Errorf("%s holds no results; arbench -J FILE writes them", path)
+		return s, fmt.Errorf("%s contains no reports; create one with arbench -J FILE", path)
 	}
 	return s, nil
 }
@@ -52,7 +52,7 @@ func (s *ResultSet) read(file string) error {
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
-			return fmt.Errorf("this is no result of arbench -J: %w", err)
+			return fmt.Errorf("not a report from arbench -J: %w", err)
 		}
 		if err := validate(r); err != nil {
 			return err
@@ -61,23 +61,23 @@ func (s *ResultSet) read(file string) error {
 	}
 }
 
-// validate says why the times of r mean nothing, if so.
+// validate returns an error if r cannot be used in a comparison.
 func validate(r *bench.Report) error {
 	switch {
-	case r.SchemaVersion == 0: // JSON, but another program's
-		return errors.New("this is no result of arbench -J")
+	case r.SchemaVersion == 0: // valid JSON from another program
+		return errors.New("not a report from arbench -J")
 	case r.SchemaVersion != bench.SchemaVersion:
-		return fmt.Errorf("its schema_version is %d, and this program reads %d; measure again with this version of arbench", r.SchemaVersion, bench.SchemaVersion)
+		return fmt.Errorf("schema_version is %d, want %d; rerun the benchmark with this version of arbench", r.SchemaVersion, bench.SchemaVersion)
 	case len(r.Errors) > 0:
 		return fmt.Errorf("the run failed: %s", r.Errors[0])
 	case len(r.Results) == 0:
-		return errors.New("it has no results")
+		return errors.New("report has no results")
 	case r.OutOfBounds.Count > 0:
-		return fmt.Errorf("%d elements of the results were wrong, so their times mean nothing", r.OutOfBounds.Count)
+		return fmt.Errorf("the run failed validation with %d wrong elements", r.OutOfBounds.Count)
 	}
 	for _, row := range r.Results {
 		if row.Repeats == nil || len(row.Repeats.InPlace) == 0 || len(row.Repeats.OutOfPlace) == 0 {
-			return errors.New("its rows were measured only once, which does not tell a change from chance; measure without --repeats 0")
+			return errors.New("report has no repeated samples; rerun the benchmark without --repeats 0")
 		}
 	}
 	return nil

@@ -18,26 +18,26 @@ func write(t *testing.T, path, text string) {
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 }
 
-// TestRDMA reads a device's files before and after some trouble.
+// TestRDMA reads a fake sysfs tree before and after its counters change.
 func TestRDMA(t *testing.T) {
 	defer func(dir string) { rdmamap.RdmaClassDir = dir }(rdmamap.RdmaClassDir)
 	rdmamap.RdmaClassDir = t.TempDir()
 	port := filepath.Join(rdmamap.RdmaClassDir, "mlx5_0/ports/2")
 	ports := []verbs.Port{{Device: "mlx5_0", Number: 2}, {Device: "gone", Number: 1}}
 
-	write(t, port+"/hw_counters/out_of_sequence", "4294967290\n") // a counter of 32 bits, just before it starts again
+	write(t, port+"/hw_counters/out_of_sequence", "4294967290\n") // about to wrap at 32 bits
 	write(t, port+"/hw_counters/np_cnp_sent", "7\n")
 	write(t, port+"/counters/port_xmit_data", "1000\n")
 	before := RDMA(ports)
 	assert.Empty(t, RDMA(ports).Since(before))
 
 	write(t, port+"/hw_counters/out_of_sequence", "4\n")
-	write(t, port+"/hw_counters/local_ack_timeout_err", "12\n") // nobody knows since when
+	write(t, port+"/hw_counters/local_ack_timeout_err", "12\n") // absent from the first snapshot
 	write(t, port+"/counters/port_xmit_data", "2000\n")
 	write(t, port+"/hw_counters/np_cnp_sent", "8\n")
 	assert.Equal(t, []bench.NetworkCounter{
-		{Device: "mlx5_0:2", Name: "out_of_sequence", Meaning: "packets that arrived out of sequence", Count: 10},
-		{Device: "mlx5_0:2", Name: "np_cnp_sent", Meaning: "congestion notices sent", Count: 1},
+		{Device: "mlx5_0:2", Name: "out_of_sequence", Meaning: "packets received out of sequence", Count: 10},
+		{Device: "mlx5_0:2", Name: "np_cnp_sent", Meaning: "congestion notifications (CNPs) sent", Count: 1},
 	}, RDMA(ports).Since(before))
 
 	all := RDMA(ports).Since(nil)
@@ -45,7 +45,7 @@ func TestRDMA(t *testing.T) {
 	assert.Equal(t, "local_ack_timeout_err", all[0].Name)
 }
 
-// TestTCP reads the kernel's two files, which have lines of names above lines of values.
+// TestTCP parses fake /proc/net/snmp and /proc/net/netstat files.
 func TestTCP(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir+"/snmp", "Ip: Forwarding InDiscards\nIp: 1 0\nTcp: RetransSegs InErrs\nTcp: 50 2\n")
@@ -59,7 +59,7 @@ func TestTCP(t *testing.T) {
 	assert.Equal(t, map[string]uint64{"TCPTimeouts": 3, "TCPFastRetrans": 4, "InErrs": 2}, counts)
 }
 
-// TestInterface asks for devices that no interface of this machine belongs to.
+// TestInterface uses devices that do not exist on the test host.
 func TestInterface(t *testing.T) {
 	assert.Equal(t, "eth7", Interface(verbs.Port{Device: "mlx5_0", Number: 1, NetDevice: "eth7", Ethernet: true}))
 	assert.Empty(t, Interface(verbs.Port{Device: "none", Number: 1, Ethernet: true}))

@@ -13,7 +13,8 @@ func RDMA(ports []verbs.Port) Snapshot {
 	r := Snapshot{}
 	for _, p := range ports {
 		values := map[string]uint64{}
-		// Either folder may be missing: Soft-RoCE has hw_counters only, old drivers have counters only.
+		// Either directory may be missing: Soft-RoCE has only hw_counters, and old drivers have
+		// only counters.
 		for _, read := range []func(string, int) ([]rdmamap.RdmaStatEntry, error){rdmamap.GetRdmaSysfsStats, rdmamap.GetRdmaSysfsHwStats} {
 			entries, _ := read(p.Device, p.Number)
 			for _, e := range entries {
@@ -25,15 +26,15 @@ func RDMA(ports []verbs.Port) Snapshot {
 	return r
 }
 
-// Interface names the network device that belongs to p, as in "ens1f0" or "ib0"; it is empty if
-// none does, or none that this process sees.
+// Interface returns the network interface of p, such as "ens1f0" or "ib0", or "" if none is visible
+// to this process.
 func Interface(p verbs.Port) string {
-	if p.NetDevice != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // the map knows devices, not their ports
+	if p.NetDevice != "" || len(rdmamap.GetPorts(p.Device)) > 1 { // rdmamap cannot distinguish ports
 		return p.NetDevice
 	}
 	interfaces, _ := net.Interfaces()
 	for _, i := range interfaces {
-		const ethernet = 6 // bytes of an address; InfiniBand's have 20
+		const ethernet = 6 // MAC address length; InfiniBand addresses have 20 bytes
 		if (len(i.HardwareAddr) == ethernet) != p.Ethernet {
 			continue
 		}

@@ -1,6 +1,5 @@
-// Package counters reads what the kernel and its drivers count when a network is in trouble:
-// retransmissions, packets out of sequence, congestion. What cannot be read is left out, and is never
-// an error: a measurement goes on without it.
+// Package counters reads the kernel's network error and congestion counters for TCP and RDMA.
+// Unreadable counters are omitted and never cause an error.
 package counters
 
 import (
@@ -10,18 +9,18 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// Snapshot is what the counters stood at, at one moment, by device and name.
+// Snapshot holds counter values by device and counter name.
 type Snapshot map[string]map[string]uint64
 
-// Since lists the counters that have moved since before, the worst kind first; after nil, all that
-// are not zero. Host and Interface are for the caller to set.
+// Since returns the counters that increased since before, most severe first. If before is nil, it
+// returns all nonzero counters. The caller sets Host and Interface.
 func (r Snapshot) Since(before Snapshot) (changed []bench.NetworkCounter) {
 	devices := slices.Sorted(maps.Keys(r))
 	for _, kind := range kinds {
 		for _, name := range kind.names {
 			for _, device := range devices {
 				prev, known := before[device][name]
-				if !known && before != nil { // the device has just come
+				if !known && before != nil { // no baseline
 					continue
 				}
 				if n := delta(prev, r[device][name]); n > 0 {
@@ -33,8 +32,8 @@ func (r Snapshot) Since(before Snapshot) (changed []bench.NetworkCounter) {
 	return changed
 }
 
-// delta is by how much a counter has moved. Many have 32 bits and begin again at 0; so do all when
-// the driver is loaded again, and those that can no longer be read are 0.
+// delta returns the increase from prev to cur. A decrease is treated as a 32-bit wraparound if that
+// is plausible, and otherwise as a reset, such as a driver reload.
 func delta(prev, cur uint64) uint64 {
 	const half, full = 1 << 31, 1 << 32
 	switch {

@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// TCP reads the counters of the kernel's TCP, which are those of all connections of this host or
-// container. Of retransmissions it has those that answered a loss: the kernel's RetransSegs also
-// counts its probes, which it sends to every receiver that is slow to answer.
+// TCP reads the TCP counters of the current network namespace. It omits RetransSegs, which also
+// counts probes sent to slow receivers, in favor of counters that indicate actual loss.
 func TCP() Snapshot { return tcp("/proc/net") }
 
 func tcp(dir string) Snapshot {
@@ -17,7 +16,7 @@ func tcp(dir string) Snapshot {
 	for _, file := range []string{"snmp", "netstat"} {
 		text, _ := os.ReadFile(filepath.Join(dir, file))
 		var names []string
-		for line := range strings.Lines(string(text)) { // a line of names, then one of values, both with the protocol in front
+		for line := range strings.Lines(string(text)) { // lines of names and values alternate
 			fields := strings.Fields(line)
 			if len(names) == 0 {
 				names = fields

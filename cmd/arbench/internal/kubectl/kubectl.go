@@ -1,5 +1,5 @@
-// Package kubectl submits placement hints to a Kubernetes cluster, and finds out whether the cluster has dropped part of
-// them. Clusters do that without a word, while a feature is switched off.
+// Package kubectl submits jobs with placement hints to Kubernetes and verifies that the cluster
+// honors them. The API server silently drops fields whose feature gate is disabled.
 package kubectl
 
 import (
@@ -13,20 +13,20 @@ import (
 	"strings"
 )
 
-// Client runs kubectl, which knows the user's cluster and credentials.
+// Client accesses the cluster through kubectl, using the user's context and credentials.
 type Client struct {
-	// Command is the program and its first arguments, as in {"kubectl", "--context", "lab"}.
+	// Command is the executable and its leading arguments, such as {"kubectl", "--context", "lab"}.
 	Command []string
-	// Namespace is that of the objects; "": kubectl's own.
+	// Namespace overrides kubectl's default namespace if it is not empty.
 	Namespace string
-	// Log takes what happens, line by line.
+	// Log receives progress messages.
 	Log io.Writer
 }
 
-// object is one of Kubernetes'.
+// object is a decoded Kubernetes object.
 type object = map[string]any
 
-// run runs kubectl with a text on its standard input, and reads the objects that it prints.
+// run runs kubectl with input on standard input and decodes the objects it prints.
 func (c *Client) run(ctx context.Context, input string, args ...string) (objects []object, err error) {
 	all := append([]string(nil), c.Command[1:]...)
 	if c.Namespace != "" {
@@ -40,19 +40,19 @@ func (c *Client) run(ctx context.Context, input string, args ...string) (objects
 	out, err := cmd.Output()
 	switch message := strings.TrimSpace(stderr.String()); {
 	case errors.Is(err, exec.ErrNotFound):
-		return nil, fmt.Errorf("%s is needed to talk to the cluster, and is not installed: %w", c.Command[0], err)
+		return nil, fmt.Errorf("%s is required to access the cluster but is not installed: %w", c.Command[0], err)
 	case err != nil:
 		return nil, fmt.Errorf("%s %s: %w", strings.Join(c.Command, " "), strings.Join(args, " "), explain(message, err))
 	}
 	if !bytes.HasPrefix(out, []byte("{")) {
-		return nil, nil // names of what was deleted
+		return nil, nil // kubectl delete prints plain text
 	}
 	for d := json.NewDecoder(bytes.NewReader(out)); ; {
 		var o object
 		if err := d.Decode(&o); errors.Is(err, io.EOF) {
 			return objects, nil
 		} else if err != nil {
-			return nil, fmt.Errorf("what kubectl prints: %w", err)
+			return nil, fmt.Errorf("parse kubectl output: %w", err)
 		}
 		if list, ok := o["items"].([]any); ok {
 			for _, item := range list {
@@ -66,28 +66,28 @@ func (c *Client) run(ctx context.Context, input string, args ...string) (objects
 	}
 }
 
-// explain says what to do about an answer of kubectl's that does not say it.
+// explain converts kubectl's error output to an error, adding a fix for known problems.
 func explain(message string, err error) error {
 	if message == "" {
 		return err
 	}
 	if strings.Contains(message, `no matches for kind "PodGroup"`) {
-		return fmt.Errorf("%s\nThe cluster does not know this kind of gang. For Kubernetes' own, from 1.37, start kube-apiserver with "+
-			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; or use --for kueue or volcano, if that is what the cluster has", message, featureGates)
+		return fmt.Errorf("%s\nThe cluster does not support this PodGroup API. For native gang scheduling (Kubernetes 1.37 or later), start kube-apiserver with "+
+			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; or use --for kueue or volcano if one is installed", message, featureGates)
 	}
 	return errors.New(message)
 }
 
-// featureGates are what gangs and their topology need, on kube-apiserver and kube-scheduler.
+// featureGates enables topology-aware gang scheduling in kube-apiserver and kube-scheduler.
 const featureGates = "GenericWorkload=true,TopologyAwareWorkloadScheduling=true"
 
-// stringAt is the string at a path of an object, or "".
+// stringAt returns the string at path in o, or "".
 func stringAt(o object, path ...string) string {
 	s, _ := valueAt(o, path...).(string)
 	return s
 }
 
-// labelsOf are a node's labels.
+// labelsOf returns the labels of node.
 func labelsOf(node object) map[string]string {
 	labels := map[string]string{}
 	all, _ := valueAt(node, "metadata", "labels").(object)
@@ -97,7 +97,7 @@ func labelsOf(node object) map[string]string {
 	return labels
 }
 
-// valueAt is what an object holds at a path, or nil.
+// valueAt returns the value at path in o, or nil.
 func valueAt(o object, path ...string) any {
 	var v any = o
 	for _, name := range path {

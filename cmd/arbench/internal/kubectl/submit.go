@@ -12,16 +12,15 @@ import (
 )
 
 const (
-	// pollInterval is how long after an answer the cluster is asked again what has become of a submission.
+	// pollInterval is the delay between status queries.
 	pollInterval = 500 * time.Millisecond
-	// grace is how long pods may have nodes before the scheduler says anything of their gang, and how long the cluster may not
-	// answer.
+	// grace is how long to tolerate API errors, or bound pods whose PodGroup has no status.
 	grace = 20 * time.Second
 )
 
-// Submit submits the hint's texts one after the other, each for as long as waiting for it pays, until the cluster has placed
-// the gang. It verifies each one first, and then looks where the ranks are. When ctx ends, the submission at hand stays in the
-// cluster.
+// Submit verifies and creates each submission of r in turn until the gang is scheduled, then checks
+// the placement against h. A submission that is not scheduled within its Wait is deleted, except
+// for the last. If ctx is canceled, the current submission remains in the cluster.
 func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result) error {
 	for i, s := range r.Submissions {
 		if err := c.Verify(ctx, s.Text); err != nil {
@@ -31,7 +30,7 @@ func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result
 			return err
 		}
 		last := i == len(r.Submissions)-1
-		c.logf("%s is submitted, to run in one %s", h.Name, s.Level)
+		c.logf("submitted %s, constrained to one %s", h.Name, s.Level)
 		nodes, err := c.waitScheduled(ctx, h, s, last)
 		if err != nil {
 			return err
@@ -39,21 +38,24 @@ func (c *Client) Submit(ctx context.Context, h *placement.Hint, r *render.Result
 		if nodes != nil {
 			return c.checkPlacement(ctx, h, nodes)
 		}
-		c.logf("no %s had room in %v; the next level takes its place", s.Level, s.Wait)
-		if _, err := c.run(ctx, s.Text, "delete", "--cascade=foreground", "--wait", "-f", "-"); err != nil { // the PodGroup stays until its pods are gone
+		c.logf("no %s had capacity within %v; falling back to the next level", s.Level, s.Wait)
+		// The PodGroup is removed only after its pods are gone.
+		if _, err := c.run(ctx, s.Text, "delete", "--cascade=foreground", "--wait", "-f", "-"); err != nil {
 			return err
 		}
 	}
-	return errors.New("there was nothing to submit")
+	return errors.New("hint has no submissions")
 }
 
 func (c *Client) logf(format string, args ...any) { fmt.Fprintf(c.Log, format+"\n", args...) }
 
-// waitScheduled returns the nodes of the job's pods once the gang is placed, or nil if its time is up.
+// waitScheduled returns the nodes of the job's pods once the gang is scheduled, or nil if s.Wait
+// expires first.
 func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.Submission, last bool) (nodes []string, err error) {
 	kind := gangKind(s.Text)
 	began, logged := time.Now(), ""
-	lastResponse, lastExpected := began, began // when the cluster last answered, and when no pod had a node, or the gang a verdict
+	// lastExpected is the last time at which no pod was bound or the PodGroup had a status.
+	lastResponse, lastExpected := began, began
 	for {
 		nodes, status, reason, err := c.poll(ctx, kind, h.Name)
 		switch {
@@ -66,13 +68,13 @@ func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.
 			lastExpected = time.Now()
 		}
 		switch {
-		case err != nil: // once more
+		case err != nil: // retry
 		case len(nodes) >= h.Ranks && (kind == "" || status == "True"):
 			return nodes, nil
 		case kind != "" && time.Since(lastExpected) > grace:
-			return nil, fmt.Errorf("%d of %d ranks have nodes, and nobody has looked at the gang: kube-scheduler places pod by pod. Start it with --feature-gates=%s", len(nodes), h.Ranks, featureGates)
+			return nil, fmt.Errorf("%d of %d pods are bound but the PodGroup has no status: gang scheduling is disabled; start kube-scheduler with --feature-gates=%s", len(nodes), h.Ranks, featureGates)
 		case status == "False" && reason != logged:
-			c.logf("not yet: %s", reason)
+			c.logf("pending: %s", reason)
 			logged = reason
 		}
 		if !last && (status == "False" || kind == "") && time.Since(began) >= s.Wait {
@@ -80,13 +82,13 @@ func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s waits in the cluster for one %s: %w", h.Name, s.Level, context.Cause(ctx))
+			return nil, fmt.Errorf("%s is still pending in the cluster, waiting for one %s: %w", h.Name, s.Level, context.Cause(ctx))
 		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// poll is the nodes of a job's pods, and what the scheduler says of the gang.
+// poll returns the nodes of the job's bound pods and the scheduling status of its gang.
 func (c *Client) poll(ctx context.Context, kind, name string) (nodes []string, status, reason string, err error) {
 	pods, err := c.run(ctx, "", "get", "pods", "-l", "job-name="+name, "-o", "json")
 	if err != nil {
@@ -103,7 +105,7 @@ func (c *Client) poll(ctx context.Context, kind, name string) (nodes []string, s
 	return nodes, status, reason, err
 }
 
-// gangKind is how kubectl calls the gang of a submission to kube-scheduler, or "".
+// gangKind returns the resource name of the submission's native PodGroup, or "" if it has none.
 func gangKind(submission string) string {
 	if strings.Contains(submission, "apiVersion: scheduling.k8s.io/") {
 		return "podgroups.scheduling.k8s.io"
@@ -111,7 +113,7 @@ func gangKind(submission string) string {
 	return ""
 }
 
-// gangStatus is the status of a gang's condition: "True", "False" or, while there is none, "".
+// gangStatus returns the PodGroup's scheduling condition: "True", "False", or "" if not yet set.
 func (c *Client) gangStatus(ctx context.Context, kind, name string) (status, reason string, err error) {
 	groups, err := c.run(ctx, "", "get", kind, name, "-o", "json")
 	if err != nil || len(groups) == 0 {
@@ -126,7 +128,7 @@ func (c *Client) gangStatus(ctx context.Context, kind, name string) (status, rea
 	return "", "", nil
 }
 
-// checkPlacement says where the ranks are, beside what the hint wants. The cluster's own word for it is not enough.
+// checkPlacement compares the actual placement with the hint instead of trusting the scheduler.
 func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, rankNodes []string) error {
 	nodes, err := c.run(ctx, "", "get", "nodes", "-o", "json")
 	if err != nil {
@@ -142,8 +144,8 @@ func (c *Client) checkPlacement(ctx context.Context, h *placement.Hint, rankNode
 		ranks = append(ranks, locations[n])
 	}
 	o, err := h.Outcome(ranks)
-	if err != nil { // the job runs all the same
-		c.logf("placed, and nobody knows whether as the hint wants: %v", err)
+	if err != nil { // not fatal: the job is running
+		c.logf("placed, but cannot check the placement against the hint: %v", err)
 		return nil
 	}
 	if o.Violated != "" {

@@ -12,8 +12,8 @@ import (
 	"github.com/ringo-ccl/ringo/placement/render"
 )
 
-// Verify asks the cluster what it would make of a submission, without submitting it. The error lists what would be dropped,
-// and levels that no node belongs to.
+// Verify checks a submission with a server-side dry run. The error lists the fields that the
+// cluster would drop and the topology labels that no node has.
 func (c *Client) Verify(ctx context.Context, submission string) error {
 	sent, err := c.run(ctx, submission, "create", "--dry-run=client", "-o", "json", "-f", "-")
 	if err != nil {
@@ -26,7 +26,7 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 	var problems []string
 	for i, o := range sent {
 		if i >= len(got) {
-			return fmt.Errorf("the cluster answers with %d objects to %d", len(got), len(sent))
+			return fmt.Errorf("dry run returned %d objects, want %d", len(got), len(sent))
 		}
 		for _, path := range dropped("", o, got[i]) {
 			problems = append(problems, fmt.Sprintf("the cluster drops %s%s%s", stringAt(o, "kind"), path, remedy(path)))
@@ -42,16 +42,16 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 	}
 	for _, key := range labelKeys(sent) {
 		if _, known := labels[key]; !known {
-			problems = append(problems, fmt.Sprintf("no node has the label %s, so the job would wait for ever; there are %s", key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
+			problems = append(problems, fmt.Sprintf("no node has the label %s, so the job would never be scheduled; available labels: %s", key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
 		}
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("the cluster would not follow the hint:\n  %s", strings.Join(problems, "\n  "))
+		return fmt.Errorf("the cluster would not honor the hint:\n  %s", strings.Join(problems, "\n  "))
 	}
 	return nil
 }
 
-// dropped lists the paths of all that was sent and did not come back.
+// dropped returns the paths of the fields in sent that are missing or different in got.
 func dropped(path string, sent, got any) (paths []string) {
 	if got == nil && sent != nil {
 		return []string{path}
@@ -71,25 +71,26 @@ func dropped(path string, sent, got any) (paths []string) {
 			paths = append(paths, dropped(fmt.Sprintf("%s[%d]", path, i), sent[i], other[i])...)
 		}
 	default:
-		if !reflect.DeepEqual(sent, got) && !strings.Contains(path, ".resources.") { // quantities are written anew
+		// The API server normalizes resource quantities.
+		if !reflect.DeepEqual(sent, got) && !strings.Contains(path, ".resources.") {
 			return []string{fmt.Sprintf("%s (sent %v, kept %v)", path, sent, got)}
 		}
 	}
 	return paths
 }
 
-// remedy says how to make the cluster keep a field.
+// remedy returns the effect of dropping the field at path and the fix, if known.
 func remedy(path string) string {
 	switch {
 	case strings.Contains(path, "schedulingGroup"):
-		return ", and places pod by pod; start kube-apiserver and kube-scheduler with --feature-gates=" + featureGates
+		return ", which disables gang scheduling; start kube-apiserver and kube-scheduler with --feature-gates=" + featureGates
 	case strings.Contains(path, "schedulingConstraints"):
-		return ", and places the gang anywhere; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true"
+		return ", which disables topology constraints; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true"
 	}
 	return ""
 }
 
-// labelKeys are the labels by which a submission names domains, to the cluster or in its hint.
+// labelKeys returns the topology label keys used by objects, including those in embedded hints.
 func labelKeys(objects []object) (keys []string) {
 	for _, o := range objects {
 		if hint, err := placement.ParseHint([]byte(stringAt(o, "metadata", "annotations", render.HintAnnotation))); err == nil {

@@ -1,7 +1,7 @@
-// Package links measures what messages between the hosts of a group cost: within a host, within a rack, and over the uplinks
-// of racks. It finds hosts and links that are slower than the others, and says how well the cost model of package placement
-// predicts an AllReduce.
+// Package links measures latency and bandwidth within hosts, within racks and across rack uplinks.
+// It also detects slow hosts and links, and compares the cost model of package placement with
+// measured AllReduce times.
 //
-// All ranks call [Measure]. Pairs of hosts measure at the same time, in as many rounds as it takes for each to meet the
-// others, or at most 63.
+// All ranks call [Measure]. Disjoint host pairs are measured concurrently in a round-robin schedule
+// of at most 63 rounds.
 package links

@@ -13,41 +13,41 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Report is what Measure finds. It is the same on all ranks.
+// Report is the result of Measure. It is identical on all ranks.
 type Report struct {
-	// Topology has the hosts and their racks, and what each level costs.
+	// Topology holds the hosts, their racks and the cost of each level.
 	Topology *placement.Topology
-	// Inferred says that nothing told where the hosts are: their racks follow from what was measured.
+	// Inferred is set if host locations were unknown and racks were inferred from bandwidth.
 	Inferred bool
-	// Slow names hosts and links that are slower than the others, each in a clause, and Compared is how many hosts could be
-	// compared: those that are not alone in their racks.
+	// Slow describes each unusually slow host or link. Compared is the number of hosts checked,
+	// which excludes hosts that are alone in their rack.
 	Slow     []string
 	Compared int
-	// Overlap is the share of an AllReduce, from 0 to 1, that ran while the ranks computed.
+	// Overlap is the fraction of an AllReduce that was hidden behind computation.
 	Overlap float64
-	// Predictions compare the cost model with AllReduces that were measured.
+	// Predictions compares the cost model with measurements.
 	Predictions []Prediction
 }
 
-// Prediction is an AllReduce on a ring, in seconds.
+// Prediction holds the predicted and measured time of a ring AllReduce, in seconds.
 type Prediction struct {
 	Bytes               int
 	Predicted, Measured float64
 }
 
-// sizes are the arrays in bytes whose AllReduce is predicted.
+// sizes lists the message sizes in bytes for Report.Predictions.
 var sizes = []int{64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20}
 
-// Measure measures the hosts of a group. Its ranks must exchange messages, with the algorithm "flat"; ring is a group of the same
-// ranks with the algorithm "ring". All ranks call it. It takes a few seconds for each doubling of the hosts, and more
-// where links are slow.
+// Measure measures the links between the hosts of g, which must use a network transport and the
+// flat algorithm. ring must have the same ranks and use the ring algorithm. All ranks must call
+// Measure. It takes a few seconds per doubling of the host count, and longer on slow links.
 func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 	s := &prober{g: g, minDuration: 100 * time.Millisecond}
 	info := g.Info()
-	sameLevels := true // all hosts tell their domains at the same levels
+	sameLevels := true // all locations have the same topology levels
 	for rank, host := range info.Hosts {
 		names, location, node := parseLocation(info.Locations[rank])
-		if node != "" { // pods of one node have names of their own
+		if node != "" { // pods on the same node have different hostnames
 			host = node
 		}
 		if rank == 0 {
@@ -101,13 +101,14 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 	return r, err
 }
 
-// parseLocation takes a place such as "block=b1/rack=r7/node=n3" apart: into the names of its levels from the inside out, "b1/r7", and "n3".
+// parseLocation splits a location such as "block=b1/rack=r7/node=n3" into its level names
+// (innermost first), its domain path "b1/r7" and its node "n3".
 func parseLocation(location string) (names []string, domains, node string) {
 	var all []string
 	for part := range strings.SplitSeq(location, "/") {
 		level, domain, _ := strings.Cut(part, "=")
 		switch {
-		case domain == "": // nothing tells it
+		case domain == "": // unknown
 		case level == "node":
 			node = domain
 		default:
@@ -117,7 +118,7 @@ func parseLocation(location string) (names []string, domains, node string) {
 	return names, strings.Join(all, "/"), node
 }
 
-// broadcastRacks is what rank 0 makes of the measurements, for all.
+// broadcastRacks returns rank 0's inferred rack assignment on all ranks.
 func (s *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error) {
 	racks := m.racks()
 	if racks == nil {
@@ -136,7 +137,7 @@ func (s *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error)
 	return racks, nil
 }
 
-// predictions measures the ring and asks the cost model.
+// predictions measures ring AllReduce at each size and evaluates the cost model for it.
 func predictions(ctx context.Context, ring *allreduce.Group, t *placement.Topology, hostOf []int) (all []Prediction, err error) {
 	if ring.Size() < 2 {
 		return nil, nil
@@ -157,10 +158,11 @@ func predictions(ctx context.Context, ring *allreduce.Group, t *placement.Topolo
 	return all, nil
 }
 
-// overlapBytes is the array in bytes during whose AllReduce the ranks compute.
+// overlapBytes is the message size of the overlap measurement.
 const overlapBytes = 4 << 20
 
-// overlap is the share of an AllReduce that takes no time while the ranks compute for as long as it takes.
+// overlap returns the fraction of an asynchronous AllReduce that is hidden by a computation of at
+// least equal length.
 func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 	if g.Size() < 2 {
 		return 0, nil
@@ -176,7 +178,7 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 	}
 	var fractions []float64
 	for range 5 {
-		if err := g.Barrier(ctx); err != nil { // ranks of one host share its processors
+		if err := g.Barrier(ctx); err != nil { // compute at the same time: local ranks share CPUs
 			return 0, err
 		}
 		computing := compute(work)
@@ -199,13 +201,13 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 	return lowest[0], err
 }
 
-// compute adds numbers for a while and returns how long it took.
+// compute runs a CPU-bound loop and returns its duration.
 func compute(work int) time.Duration {
 	start, x := time.Now(), 1.0
 	for i := range work * 100000 {
 		x += 1 / (x + float64(i))
 	}
-	if x < 0 { // never; the loop is not for nothing
+	if x < 0 { // never true; keeps the loop from being optimized away
 		return 0
 	}
 	return time.Since(start)

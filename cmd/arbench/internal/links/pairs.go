@@ -10,25 +10,25 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// sample is what the link of a pair costs. The zero sample was not measured.
+// sample holds the latency and bandwidth of a link. The zero value means not measured.
 type sample struct {
 	us, gbPerS  float64
-	gb, seconds float64 // what passed in each direction to find that out, and how many seconds that took
+	gb, seconds float64 // volume per direction and duration of the bandwidth test
 }
 
-// prober is a group whose hosts are measured. One rank speaks for each host.
+// prober measures the links between the hosts of a group, using one leader rank per host.
 type prober struct {
 	g           *allreduce.Group
-	hosts       []string // by their first ranks
-	locations   []string // of the hosts: their domains, from the outermost
-	names       []string // of the domains' levels, from the inside out
+	hosts       []string // ordered by lowest rank
+	locations   []string // domain path of each host, outermost first
+	names       []string // level names, innermost first
 	hostOf      []int    // by rank
 	leader      []int    // by host
 	minDuration time.Duration
 }
 
-// rounds are the partners of n hosts, round by round, so that each meets each other once and none has two partners at a
-// time; -1: none. (The circle method, as for tournaments.)
+// rounds returns a round-robin tournament for n hosts, built with the circle method. all[r][h] is
+// the partner of host h in round r, or -1 if h is idle.
 func rounds(n int) (all [][]int) {
 	even := n + n%2
 	for r := range even - 1 {
@@ -49,8 +49,8 @@ func rounds(n int) (all [][]int) {
 	return all
 }
 
-// measurePairs measures pairs of hosts at the same time. partner is by host, -1 for none. All ranks of the group call it with the
-// same partners, and get all samples, by host.
+// measurePairs measures host pairs concurrently and returns the samples by host. partner[h] is the
+// partner of host h, or -1. All ranks must call it with the same partners.
 func (s *prober) measurePairs(ctx context.Context, partner []int) ([]sample, error) {
 	me, color := s.hostOf[s.g.Rank()], allreduce.NoColor
 	if partner[me] >= 0 && s.leader[me] == s.g.Rank() {
@@ -59,8 +59,8 @@ func (s *prober) measurePairs(ctx context.Context, partner []int) ([]sample, err
 	return s.measure(ctx, color)
 }
 
-// measure measures the pairs of ranks that have the same colour: the time of a few bytes, and the bandwidth while all pairs
-// exchange many.
+// measure measures each pair of ranks with the same color: first the latency, then the bandwidth
+// while all pairs are active.
 func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 	pair, err := s.g.Split(ctx, color, 0)
 	if err != nil {
@@ -76,7 +76,7 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 			return nil, err
 		}
 	}
-	if err := s.g.Barrier(ctx); err != nil { // few bytes would wait behind others' many
+	if err := s.g.Barrier(ctx); err != nil { // keep bulk traffic out of the latency test
 		return nil, err
 	}
 	if pair != nil {
@@ -89,7 +89,8 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 			}
 		}
 	}
-	slowest := []float64{once.Seconds()} // all go on until each has had its turns, so that they share what they share
+	// Run all pairs for the same duration, so that they contend for shared links throughout.
+	slowest := []float64{once.Seconds()}
 	if err := allreduce.AllReduce(ctx, s.g, slowest, reduce.Max); err != nil {
 		return nil, err
 	}
@@ -101,7 +102,8 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 		if _, err = timeAllReduce(ctx, pair, size, times); err != nil {
 			return nil, err
 		}
-		mean = time.Since(start) / time.Duration(times) // the mean: pairs that share a link are fast in turns
+		// Use the mean, because pairs that share a link alternate between fast and slow iterations.
+		mean = time.Since(start) / time.Duration(times)
 		local[0], local[1] = latency.Seconds()*1e6, float64(4*size)/max(mean-latency, 1).Seconds()/1e9
 		local[2], local[3] = float64(4*size*times)/1e9, mean.Seconds()*float64(times)
 	}
@@ -118,14 +120,14 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 	return samples, nil
 }
 
-// The sizes of what a pair exchanges, in elements of 4 bytes: more than switches let pass at once.
+// Size range of the bandwidth test in float32 elements, chosen to exceed switch burst buffers.
 const (
 	firstSize = 128 << 10
 	lastSize  = 4 << 20
 )
 
-// timeAllReduce runs an AllReduce of that many elements over and over and returns the median time of its slowest rank, the same on
-// all.
+// timeAllReduce runs an AllReduce the given number of times and returns the largest per-rank
+// median. The result is identical on all ranks.
 func timeAllReduce(ctx context.Context, g *allreduce.Group, elements, times int) (time.Duration, error) {
 	x := make([]float32, elements)
 	took := make([]float64, times)
@@ -141,13 +143,13 @@ func timeAllReduce(ctx context.Context, g *allreduce.Group, elements, times int)
 	return time.Duration(slowest[0] * 1e9), err
 }
 
-// matrix is what each host measured with each other.
+// matrix holds the sample for each pair of hosts.
 type matrix [][]sample
 
-// maxRounds bounds how many others each host meets.
+// maxRounds limits the number of partners per host.
 const maxRounds = 63
 
-// measureAll measures the hosts with each other, or each with some where there are many.
+// measureAll measures all host pairs, or a subset if that would exceed maxRounds.
 func (s *prober) measureAll(ctx context.Context) (matrix, error) {
 	n := len(s.hosts)
 	m := make(matrix, n)
@@ -173,7 +175,7 @@ func (s *prober) measureAll(ctx context.Context) (matrix, error) {
 	return m, nil
 }
 
-// best is the bandwidth of a host's fastest link.
+// best returns the bandwidth of host's fastest link.
 func (m matrix) best(host int) (gbPerS float64) {
 	for _, s := range m[host] {
 		gbPerS = max(gbPerS, s.gbPerS)

@@ -10,12 +10,12 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// sameRackRatio is the share of its host's best bandwidth from which a link stays in the rack.
+// sameRackRatio is the fraction of a host's best bandwidth above which a link counts as intra-rack.
 const sameRackRatio = 0.6
 
-// racks finds out which hosts are in one rack where nothing says it: those that reach each other faster than the others, while
-// many pairs of different racks share the uplinks. An uplink that is as wide as several cards does not show.
-// It returns the rack of each host, or nil if there is one for all, or if every host would have its own.
+// racks infers the rack of each host from bandwidth: inter-rack pairs are slower because they
+// contend for the uplinks. Uplinks as fast as several NICs go undetected. It returns nil if it
+// finds a single rack, or one rack per host.
 func (m matrix) racks() []string {
 	rack := make([]int, len(m))
 	for i := range rack {
@@ -44,7 +44,7 @@ func (m matrix) racks() []string {
 	return names
 }
 
-// levels measures what each level costs.
+// levels measures the cost of each topology level.
 func (s *prober) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
 	within, err := s.withinHosts(ctx)
 	if err != nil {
@@ -59,14 +59,14 @@ func (s *prober) levels(ctx context.Context, m matrix) (levels []placement.Level
 				return nil, err
 			}
 		}
-		if costs.gbPerS == 0 { // nothing here to measure
+		if costs.gbPerS == 0 { // no link at this level
 			inner := levels[level-1]
 			costs, l.Assumed = sample{us: inner.LatencyUS, gbPerS: inner.GBPerS}, true
 		}
 		l.LatencyUS, l.GBPerS = costs.us, costs.gbPerS
 		levels = append(levels, l)
 	}
-	// The best ring stays in a node, so that must not cost more than leaving it.
+	// Placement assumes that intra-node links are no slower than inter-node links.
 	node := &levels[0]
 	if node.GBPerS == 0 {
 		node.Assumed, node.LatencyUS, node.GBPerS = true, 5, 10
@@ -80,7 +80,7 @@ func (s *prober) levels(ctx context.Context, m matrix) (levels []placement.Level
 	return levels, nil
 }
 
-// nicCost is the cost of links between hosts of one rack, or of all if no rack has two.
+// nicCost returns the median cost of intra-rack links, or of all links if no rack has two hosts.
 func (m matrix) nicCost(locations []string) sample {
 	var us, gbPerS, anyUS, anyGB []float64
 	for a := range m {
@@ -100,7 +100,7 @@ func (m matrix) nicCost(locations []string) sample {
 	return sample{us: bench.Median(us), gbPerS: bench.Median(gbPerS)}
 }
 
-// withinHosts measures the first two ranks of each host that has two.
+// withinHosts returns the median cost between the first two ranks of each multi-rank host.
 func (s *prober) withinHosts(ctx context.Context) (sample, error) {
 	color := -1
 	for host, first := range s.leader {
@@ -123,9 +123,10 @@ func (s *prober) withinHosts(ctx context.Context) (sample, error) {
 	return sample{us: bench.Median(us), gbPerS: bench.Median(gbPerS)}, err
 }
 
-// uplink measures what leaves the domains below a level when all their hosts send at once.
+// uplink measures the aggregate bandwidth out of the domains below level while all their hosts send
+// concurrently.
 func (s *prober) uplink(ctx context.Context, level int) (sample, error) {
-	// inner is the domain just below the level, and outer the one of the level.
+	// domain returns the path of host's domain, up levels above its innermost one.
 	domain := func(host, up int) string {
 		parts := strings.Split(s.locations[host], "/")
 		return strings.Join(parts[:max(len(parts)-up, 0)], "/")
@@ -153,7 +154,7 @@ func (s *prober) uplink(ctx context.Context, level int) (sample, error) {
 	}
 	var us, sums []float64
 	for _, hosts := range members {
-		gb, seconds := 0.0, 0.0 // the last pair has the uplink to itself: it is busy until then
+		gb, seconds := 0.0, 0.0 // the uplink is busy until the last pair finishes
 		for _, host := range hosts {
 			if partner[host] >= 0 {
 				us, gb, seconds = append(us, samples[host].us), gb+samples[host].gb, max(seconds, samples[host].seconds)

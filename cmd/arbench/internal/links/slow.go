@@ -8,13 +8,13 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// slowRatio is the share of the others' bandwidth below which a host or link is named.
+// slowRatio is the fraction of the typical bandwidth below which a host or link is reported.
 const slowRatio = 0.7
 
-// findSlow finds hosts and links that are slower than the others. What looks slow is measured once more, alone. Hosts that are alone in
-// their racks have nothing to be compared with; it returns how many were compared.
+// findSlow describes unusually slow hosts and links, confirming each by measuring it again in
+// isolation. It also returns the number of hosts checked; hosts alone in their rack are skipped.
 func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compared int, err error) {
-	typical := make([]float64, len(m)) // by host: with the others of its rack
+	typical := make([]float64, len(m)) // median intra-rack bandwidth by host
 	var all []float64
 	for a := range m {
 		if typical[a] = bench.Median(m.intraRack(a, s.locations)); typical[a] > 0 {
@@ -41,7 +41,7 @@ func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compar
 			return nil, 0, err
 		}
 		if isSlow[host] = again.gbPerS < slowRatio*usual; isSlow[host] {
-			found = append(found, fmt.Sprintf("%s has %s with the others, which have %s among themselves", s.hosts[host], formatRate(again.gbPerS), formatRate(usual)))
+			found = append(found, fmt.Sprintf("host %s: %s (typical: %s)", s.hosts[host], formatRate(again.gbPerS), formatRate(usual)))
 		}
 	}
 	for a := range m {
@@ -54,14 +54,14 @@ func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compar
 				return nil, 0, err
 			}
 			if again.gbPerS < slowRatio*min(typical[a], typical[b]) {
-				found = append(found, fmt.Sprintf("the way between %s and %s has %s, and both have %s with others", s.hosts[a], s.hosts[b], formatRate(again.gbPerS), formatRate(min(typical[a], typical[b]))))
+				found = append(found, fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)", s.hosts[a], s.hosts[b], formatRate(again.gbPerS), formatRate(min(typical[a], typical[b]))))
 			}
 		}
 	}
 	return found, len(all), nil
 }
 
-// intraRack are the bandwidths of a host's links within its rack.
+// intraRack returns the bandwidths of host's links within its rack.
 func (m matrix) intraRack(host int, locations []string) (gbPerS []float64) {
 	for other, s := range m[host] {
 		if s.gbPerS > 0 && locations[other] == locations[host] {
@@ -71,7 +71,7 @@ func (m matrix) intraRack(host int, locations []string) (gbPerS []float64) {
 	return gbPerS
 }
 
-// measurePair measures two hosts while the others rest.
+// measurePair measures hosts a and b while all others are idle.
 func (s *prober) measurePair(ctx context.Context, a, b int) (sample, error) {
 	partner := slices.Repeat([]int{-1}, len(s.hosts))
 	partner[a], partner[b] = b, a
@@ -82,7 +82,7 @@ func (s *prober) measurePair(ctx context.Context, a, b int) (sample, error) {
 	return samples[a], nil
 }
 
-// formatRate writes a bandwidth for people.
+// formatRate formats a bandwidth in MB/s or GB/s.
 func formatRate(gbPerS float64) string {
 	if gbPerS < 0.1 {
 		return fmt.Sprintf("%.3g MB/s", gbPerS*1000)

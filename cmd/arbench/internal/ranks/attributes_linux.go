@@ -2,8 +2,8 @@ package ranks
 
 import "syscall"
 
-// SysProcAttr puts a process into a group of its own, so that Ctrl-C reaches it only
-// through this one, and has the kernel end it when the thread that started it ends.
+// SysProcAttr returns the attributes of a rank process. The rank gets its own process group, so
+// Ctrl-C reaches it only through the parent, and is killed when the thread that started it exits.
 func SysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -4,8 +4,8 @@ package ranks
 
 import "syscall"
 
-// SysProcAttr puts a process into a group of its own, so that Ctrl-C reaches it only
-// through this one. If this one is killed, a rank notices that the store is gone.
+// SysProcAttr returns the attributes of a rank process. The rank gets its own process group, so
+// Ctrl-C reaches it only through the parent. If the parent dies, the rank detects the lost store.
 func SysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }

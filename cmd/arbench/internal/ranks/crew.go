@@ -1,5 +1,4 @@
-// Package ranks starts processes of this machine, one for each rank of a job, and ends them
-// together.
+// Package ranks launches and supervises the local processes of a job, one per rank.
 package ranks
 
 import (
@@ -13,36 +12,36 @@ import (
 	"time"
 )
 
-// Supervisor is the processes of a job's ranks.
+// Supervisor starts, restarts and terminates the processes of a job.
 type Supervisor struct {
-	// Ranks is how many there are.
+	// Ranks is the number of ranks.
 	Ranks int
-	// Command makes the process of a rank, whenever that is started. Its Stdout and Stderr
-	// may be Lines. Its ExtraFiles are closed here once it has them.
+	// Command returns the command for each start or restart of a rank. Stdout and Stderr may be
+	// LineWriters. The Supervisor closes ExtraFiles after starting the process.
 	Command func(rank int) (*exec.Cmd, error)
-	// Restarts is how many processes that failed are replaced in all, while the others go on.
-	// None is once a rank has ended well, since the job is nearly done then.
+	// Restarts is the total number of restarts allowed. Ranks are not restarted after any rank has
+	// exited successfully, since the job is then finishing.
 	Restarts int
-	// KeepGoing lets the others go on also when a rank has failed for good.
+	// KeepGoing keeps the other ranks running after a failure without a restart.
 	KeepGoing bool
-	// FailureGrace is how long the others have to end after that, SignalGrace after a signal.
+	// FailureGrace and SignalGrace are the times allowed for ranks to exit after a failure and
+	// after a signal, respectively.
 	FailureGrace, SignalGrace time.Duration
-	// Ended, which may be nil, hears of each process that ended, and whether it is started
-	// again. If it returns false all others are killed.
+	// OnExit, if non-nil, is called for each process that exits. Returning false kills all ranks.
 	OnExit func(o Outcome, restarted bool) bool
-	// Guard, if not nil, ends the ranks if this process is killed.
+	// Watchdog, if non-nil, kills the ranks if this process is killed.
 	Watchdog *Watchdog
 
-	running   []*process // by rank; nil for those that have ended
+	running   []*process // by rank; nil after exit
 	exits     chan Outcome
-	alive     int       // processes that run
-	succeeded bool      // a rank has ended well
-	stopping  bool      // the ranks to end
-	deadline  time.Time // to end by themselves; the zero time: no limit
+	alive     int       // number of running processes
+	succeeded bool      // some rank has exited with status 0
+	stopping  bool      // a termination signal was sent to the ranks
+	deadline  time.Time // end of the grace period, or zero if none is running
 }
 
-// Notify returns a channel of those of signals that this process does not ignore, as it does SIGHUP
-// under nohup, and of what stops and continues it.
+// Notify returns a channel that receives signals, SIGTSTP and SIGCONT. Ignored signals, such as
+// SIGHUP under nohup, stay ignored.
 func Notify(signals ...os.Signal) <-chan os.Signal {
 	caught := make(chan os.Signal, 8)
 	for _, s := range append(signals, syscall.SIGTSTP, syscall.SIGCONT) {
@@ -53,15 +52,14 @@ func Notify(signals ...os.Signal) <-chan os.Signal {
 	return caught
 }
 
-// killGrace is how long what was asked to end has until it is killed.
+// killGrace is the delay between SIGTERM and SIGKILL after FailureGrace expires.
 const killGrace = 2 * time.Second
 
-// Run starts the ranks and returns how the last process of each ended, by rank. The end of ctx
-// asks the ranks to end. So does the first of signals that says so, which is passed on; after the
-// second they are killed. An error means that a rank could not be started.
+// Run starts the ranks, waits for them, and returns the final outcome of each. It forwards signals
+// to the ranks and treats cancellation of ctx as SIGTERM. A second termination signal kills the
+// ranks. Run returns an error only if a rank cannot be started.
 func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outcome, error) {
-	// The kernel ends a rank when the thread that started it ends, so this goroutine keeps
-	// its thread.
+	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive.
 	runtime.LockOSThread()
 	c.running, c.exits = make([]*process, c.Ranks), make(chan Outcome, c.Ranks)
 	outcomes := make([]Outcome, c.Ranks)
@@ -132,7 +130,7 @@ func (c *Supervisor) start(rank int) error {
 	return nil
 }
 
-// handleExit decides what follows from the end of a process.
+// handleExit restarts a failed rank or starts the grace period, as configured.
 func (c *Supervisor) handleExit(o Outcome) {
 	c.succeeded = c.succeeded || !o.Failed()
 	restarted := o.Failed() && !c.succeeded && !c.stopping && c.deadline.IsZero() && c.Restarts > 0
@@ -148,10 +146,10 @@ func (c *Supervisor) handleExit(o Outcome) {
 	}
 }
 
-// forward gives the ranks a signal that came to us.
+// forward relays a signal received by this process to the ranks.
 func (c *Supervisor) forward(s syscall.Signal) {
 	switch s {
-	case syscall.SIGTSTP: // Ctrl-Z, which reaches only us. SIGCONT is passed on later
+	case syscall.SIGTSTP: // Ctrl-Z: suspend the ranks, then this process
 		c.each(func(p *process) { p.forward(syscall.SIGSTOP) })
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP:
@@ -165,13 +163,13 @@ func (c *Supervisor) forward(s syscall.Signal) {
 	}
 }
 
-// terminate asks the ranks to end, and gives them some time for it.
+// terminate sends s to the ranks and starts the grace period.
 func (c *Supervisor) terminate(s syscall.Signal, grace time.Duration) {
 	c.stopping, c.deadline = true, time.Now().Add(grace)
 	c.each(func(p *process) { p.stop(s) })
 }
 
-// expire ends ranks that did not end by themselves.
+// expire escalates to SIGTERM, then SIGKILL, when a grace period ends.
 func (c *Supervisor) expire() {
 	if !c.stopping {
 		c.terminate(syscall.SIGTERM, killGrace)

@@ -12,17 +12,17 @@ import (
 	"syscall"
 )
 
-// Watchdog is a process that ends the ranks, with all that they have started, when the process that
-// started it is gone, in whatever way. The kernel by itself would end only the ranks.
+// Watchdog is a helper process that kills the ranks' process groups when its parent exits for any
+// reason. Pdeathsig alone would kill the ranks but not their children.
 type Watchdog struct {
 	cmd *exec.Cmd
 	to  *os.File
 }
 
-// watchdogVariable makes a program the guard.
+// watchdogVariable is set in the environment of the watchdog process.
 const watchdogVariable = "ARBENCH_GUARD"
 
-// StartWatchdog runs this program again, whose main calls BeGuard.
+// StartWatchdog re-executes the current program, whose main function must call RunWatchdog.
 func StartWatchdog() (*Watchdog, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -38,18 +38,19 @@ func StartWatchdog() (*Watchdog, error) {
 	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := g.cmd.Start(); err != nil {
 		to.Close()
-		return nil, fmt.Errorf("start what ends the ranks if this process is killed: %w", err)
+		return nil, fmt.Errorf("start watchdog process: %w", err)
 	}
 	return g, nil
 }
 
-// Close ends the guard, and what is left of the ranks.
+// Close makes the watchdog kill any remaining ranks and waits for it to exit.
 func (g *Watchdog) Close() error {
 	g.to.Close()
 	return g.cmd.Wait()
 }
 
-// add and remove say which process groups there are. A guard that is gone cannot be told.
+// add and remove update the watchdog's set of process groups. Write errors mean that the watchdog
+// is gone and are ignored.
 func (g *Watchdog) add(group int) {
 	if g != nil {
 		_, _ = fmt.Fprintf(g.to, "+%d\n", group)
@@ -62,7 +63,8 @@ func (g *Watchdog) remove(group int) {
 	}
 }
 
-// RunWatchdog reports whether this process was started as the guard. If so, it has done its work.
+// RunWatchdog runs the watchdog to completion and returns true if this process was started by
+// StartWatchdog. Otherwise it returns false immediately.
 func RunWatchdog() bool {
 	if os.Getenv(watchdogVariable) == "" {
 		return false
@@ -70,12 +72,12 @@ func RunWatchdog() bool {
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	groups := readGroups(os.Stdin)
 	for group := range groups {
-		_ = syscall.Kill(-group, syscall.SIGKILL) // it may have ended
+		_ = syscall.Kill(-group, syscall.SIGKILL) // the group may already be gone
 	}
 	return true
 }
 
-// readGroups reads which groups there are until the other end is closed.
+// readGroups applies "+PGID" and "-PGID" lines until EOF and returns the remaining groups.
 func readGroups(from io.Reader) map[int]bool {
 	groups := map[int]bool{}
 	for lines := bufio.NewReader(from); ; {

@@ -9,49 +9,48 @@ import (
 )
 
 const (
-	maxLineLen     = 64 << 10    // more is cut into several
-	redrawInterval = time.Second // how often a line that is drawn over and over, such as a progress bar, is shown
+	maxLineLen     = 64 << 10    // longer lines are split
+	redrawInterval = time.Second // minimum time between updates of a progress bar
 )
 
-// LineWriter is where one rank prints. It passes whole lines on, in one piece each, so that
-// those of several ranks never mix. They all write through one Printer.
+// LineWriter buffers one output stream of a rank and writes complete lines through a shared
+// Printer, so that lines from different ranks never interleave.
 type LineWriter struct {
 	printer *Printer
 	to      Destination
 	tail    *tail
-	partial []byte // a line that has not ended yet
+	partial []byte // unterminated last line
 	shown   time.Time
 }
 
-// Printer is where the lines of all ranks come out.
+// Printer serializes the output of all ranks.
 type Printer struct{ mu sync.Mutex }
 
-// Destination is a writer that gets lines, each behind a label. With an empty one nothing is added
-// or left out.
+// Destination is a writer and a prefix for each line. If Label is empty, output is unmodified.
 type Destination struct {
 	To    io.Writer
 	Label string
 }
 
-// Rank returns what passes the lines of a rank's standard output and standard error on.
+// Rank returns the writers for a rank's standard output and standard error.
 func (p *Printer) Rank(out, err Destination) (stdout, stderr *LineWriter) {
 	both := &tail{}
 	return &LineWriter{printer: p, to: out, tail: both}, &LineWriter{printer: p, to: err, tail: both}
 }
 
-// Print writes text to to when no rank's line is on its way. What cannot be written is lost.
+// Print writes text without interleaving it with rank output. Write errors are ignored.
 func (p *Printer) Print(to io.Writer, text []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, _ = to.Write(text)
 }
 
-// Write never fails: lines that cannot be written are lost.
+// Write implements io.Writer. It never fails; lines that cannot be written are dropped.
 func (l *LineWriter) Write(b []byte) (int, error) {
 	l.partial = append(l.partial, b...)
 	ends := "\n"
 	if l.to.Label == "" {
-		ends = "\r\n" // a terminal shows what is drawn over
+		ends = "\r\n" // let the terminal handle carriage returns
 	}
 	end := bytes.LastIndexAny(l.partial, ends) + 1
 	if end == 0 && len(l.partial) >= maxLineLen {
@@ -66,9 +65,10 @@ func (l *LineWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// redraw shows, now and then, the last state of a line that a carriage return begins anew.
+// redraw prints the latest state of a line that is overwritten with carriage returns, at most once
+// per redrawInterval.
 func (l *LineWriter) redraw() {
-	end := bytes.LastIndexByte(l.partial[:max(0, len(l.partial)-1)], '\r') // behind the last one a line feed may follow
+	end := bytes.LastIndexByte(l.partial[:max(0, len(l.partial)-1)], '\r') // a final CR may start a CRLF
 	if end <= 0 {
 		return
 	}
@@ -79,7 +79,7 @@ func (l *LineWriter) redraw() {
 	l.partial = append(l.partial[:0], l.partial[bytes.LastIndexByte(l.partial[:end], '\r')+1:]...)
 }
 
-// flush writes a last line that did not end.
+// flush writes any unterminated last line.
 func (l *LineWriter) flush() {
 	if len(l.partial) > 0 {
 		l.print(l.partial)
@@ -101,17 +101,16 @@ func (l *LineWriter) print(text []byte) {
 	l.printer.Print(l.to.To, text)
 }
 
-// visible is what a terminal shows of line in the end: what follows the last carriage
-// return.
+// visible returns the part of line after the last carriage return, without the line ending.
 func visible(line []byte) []byte {
 	line = bytes.TrimRight(line, "\r\n")
 	return line[bytes.LastIndexByte(line, '\r')+1:]
 }
 
-// Last returns the last lines that the rank printed, up to ten.
+// Last returns up to ten of the rank's most recent non-empty lines from both streams.
 func (l *LineWriter) Last() []string { return l.tail.last() }
 
-// tail keeps the end of what a rank printed.
+// tail retains the most recent output of a rank.
 type tail struct {
 	mu   sync.Mutex
 	text []byte

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// printed is what comes out when a rank writes pieces.
+// printed writes pieces to a LineWriter and returns its output and last lines.
 func printed(label string, pieces ...string) (string, []string) {
 	var p Printer
 	var out bytes.Buffer
@@ -32,7 +32,7 @@ func TestLines(t *testing.T) {
 	}
 }
 
-// TestProgressBar holds that a line that is drawn over is one line in the end, and shown at once at first.
+// TestProgressBar checks that a quickly redrawn line is printed only in its first and final state.
 func TestProgressBar(t *testing.T) {
 	got, _ := printed("> ", "\r10%", "\r20%", "\r30%", "\r100%\r\n", "done\r", "\n")
 	assert.Equal(t, "> 10%\n> 100%\n> done\n", got)
@@ -40,7 +40,7 @@ func TestProgressBar(t *testing.T) {
 	assert.Equal(t, "\r10%\r20%\n", got)
 }
 
-// TestLongLine holds that a line without an end needs no more memory than the longest may.
+// TestLongLine checks that an unterminated line uses bounded memory.
 func TestLongLine(t *testing.T) {
 	var p Printer
 	var out bytes.Buffer
@@ -58,7 +58,7 @@ func TestLongLine(t *testing.T) {
 	}
 }
 
-// TestReadGroups holds that the guard knows which groups are left, and takes no half of a number.
+// TestReadGroups checks that malformed and truncated lines are ignored.
 func TestReadGroups(t *testing.T) {
 	groups := readGroups(strings.NewReader("+12\n+345\n\n-12\n+1\n+x\n+67"))
 	assert.Equal(t, map[int]bool{345: true}, groups)

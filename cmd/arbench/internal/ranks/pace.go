@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// throttleStart waits until the ranks that were started before have little left to do, but no longer than 50 ms:
-// hundreds that start at once take turns so seldom that some seem dead.
+// throttleStart waits up to 50 ms for the run queue to drain. Hundreds of ranks starting at once
+// would starve each other long enough to trigger failure detection.
 func throttleStart() {
 	for range 50 {
 		if runnable() <= 2*runtime.NumCPU() {
@@ -20,18 +20,18 @@ func throttleStart() {
 	}
 }
 
-// niceRanksPerCPU says how many ranks to a processor leave this process too little of it: the store, which they all
-// need, is here.
+// niceRanksPerCPU is the oversubscription above which ranks could starve this process, which serves
+// their rendezvous store.
 const niceRanksPerCPU = 16
 
-// lowerPriority has a rank give way to this process, where there are hundreds.
+// lowerPriority renices a rank if the CPUs are heavily oversubscribed.
 func (c *Supervisor) lowerPriority(pid int) {
 	if c.Ranks > niceRanksPerCPU*runtime.NumCPU() {
-		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, 10) // it can do without
+		_ = syscall.Setpriority(syscall.PRIO_PROCESS, pid, 10) // best effort
 	}
 }
 
-// runnable is how many threads of this machine run or want to, or 0 if the system does not say.
+// runnable returns the number of runnable threads on this host, or 0 if it is unknown.
 func runnable() int {
 	b, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

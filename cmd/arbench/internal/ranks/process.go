@@ -10,27 +10,27 @@ import (
 	"time"
 )
 
-// Outcome is how a rank's process ended.
+// Outcome describes how a rank's process exited.
 type Outcome struct {
 	Rank, PID int
-	Status    int            // exit status; -1 after a signal
-	Signal    syscall.Signal // that ended it
-	Stopped   bool           // by us, after another rank had failed or a signal had come
-	Elapsed   time.Duration  // it ran for so long
+	Status    int            // exit status, or -1 if killed by a signal
+	Signal    syscall.Signal // the fatal signal, or 0
+	Stopped   bool           // the Supervisor sent a termination signal
+	Elapsed   time.Duration  // run time
 }
 
-// Failed reports whether the process ended otherwise than well.
+// Failed reports whether the process was killed or exited with a nonzero status.
 func (o *Outcome) Failed() bool { return o.Status != 0 }
 
-// Describe says how the process ended.
+// Describe returns a phrase such as "exited with status 1".
 func (o *Outcome) Describe() string {
 	if o.Signal != 0 {
 		return fmt.Sprintf("was killed by signal %d (%v)", int(o.Signal), o.Signal)
 	}
-	return fmt.Sprintf("ended with status %d", o.Status)
+	return fmt.Sprintf("exited with status %d", o.Status)
 }
 
-// ExitCode is the exit status by which a shell would tell how the process ended.
+// ExitCode returns the exit status by shell convention: 128+N for signal N.
 func (o *Outcome) ExitCode() int {
 	if o.Signal != 0 {
 		return 128 + int(o.Signal)
@@ -38,21 +38,21 @@ func (o *Outcome) ExitCode() int {
 	return o.Status
 }
 
-// process is a rank that runs, with what it starts, in a process group of its own.
+// process is a running rank. It leads a process group that includes its children.
 type process struct {
 	rank   int
 	cmd    *exec.Cmd
 	began  time.Time
-	output []*os.File // what it prints comes out here
+	output []*os.File // read ends of the output pipes
 	copied sync.WaitGroup
 
 	mu      sync.Mutex
-	reaped  bool // it has been waited for: its number may be another's by now
+	reaped  bool // the PID may have been reused
 	stopped bool
 }
 
-// startProcess starts cmd as rank, and closes its ExtraFiles here. The thread must live as long as
-// the process may.
+// startProcess starts cmd and closes the parent's copies of its ExtraFiles. The calling thread must
+// outlive the process; see SysProcAttr.
 func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 	p := &process{rank: rank, cmd: cmd, began: time.Now()}
 	childFiles := cmd.ExtraFiles
@@ -64,7 +64,7 @@ func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 	for _, to := range []*io.Writer{&cmd.Stdout, &cmd.Stderr} {
 		lines, ok := (*to).(*LineWriter)
 		if !ok {
-			continue // a file, which it writes by itself
+			continue // the child writes to the file directly
 		}
 		from, childEnd, err := os.Pipe()
 		if err != nil {
@@ -73,7 +73,7 @@ func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 		}
 		*to, childFiles, p.output = childEnd, append(childFiles, childEnd), append(p.output, from)
 		p.copied.Go(func() {
-			_, _ = io.Copy(lines, from) // until all writers are gone, or we close it
+			_, _ = io.Copy(lines, from) // until EOF or closeOutput
 			lines.flush()
 		})
 	}
@@ -91,13 +91,13 @@ func (p *process) closeOutput() {
 	}
 }
 
-// outputGrace is how long the output of a process that has ended may stay open, as by a
-// child that left its group.
+// outputGrace is how long to keep reading after a process exits. A child that left the process
+// group can hold the pipes open.
 const outputGrace = time.Second
 
-// wait returns how the process ended. What it leaves behind in its group ends with it.
+// wait waits for the process to exit, kills the rest of its group and drains its output.
 func (p *process) wait() Outcome {
-	_ = p.cmd.Wait() // the state says more
+	_ = p.cmd.Wait() // the status is read from ProcessState
 	p.mu.Lock()
 	p.signal(syscall.SIGKILL)
 	p.reaped = true
@@ -114,14 +114,14 @@ func (p *process) wait() Outcome {
 	return o
 }
 
-// forward sends s to the process and what it has started.
+// forward sends s to the process group.
 func (p *process) forward(s syscall.Signal) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.signal(s)
 }
 
-// stop is pass with a signal that ends the process, as we want.
+// stop is like forward but marks the process as stopped by the Supervisor.
 func (p *process) stop(s syscall.Signal) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,8 +129,7 @@ func (p *process) stop(s syscall.Signal) {
 	p.signal(s)
 }
 
-// signal sends s to the process group; p.mu is held. An error means that the group has
-// just ended.
+// signal sends s to the process group, which may already be gone. p.mu must be held.
 func (p *process) signal(s syscall.Signal) {
 	if !p.reaped {
 		_ = syscall.Kill(-p.cmd.Process.Pid, s)

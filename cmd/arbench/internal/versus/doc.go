@@ -1,9 +1,7 @@
-// Package versus measures ringo beside its peers, in one run: every round runs each
-// side's benchmark once, the order rotates and turns from round to round so that
-// slow drifts of the machine fall on everybody, and ratios are taken within a
-// round.
+// Package versus compares Ringo with other libraries, called peers. Each round runs every benchmark
+// once, and ratios are computed within a round. The order rotates and reverses between rounds so
+// that drift in machine performance affects all libraries equally.
 //
-// A peer is data (peers.go): which program measures it, with which settings, and
-// for what. The programs are built by bench/peers/Makefile and share one protocol;
-// they print a row for each size.
+// The table in setting.go defines the peer configurations. Their programs are built by
+// bench/peers/Makefile and print one CSV row per size; see bench/peers/protocol.h.
 package versus

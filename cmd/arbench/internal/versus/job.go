@@ -5,70 +5,68 @@ import (
 	"time"
 )
 
-// Job says what is measured.
+// Job describes the benchmark that every library runs.
 type Job struct {
 	Ranks      int
 	Transport  string // "shm" or "tcp"
-	Collective string // as arbench's -C
-	Type       string // as arbench's -d: float32 or bfloat16
-	Sizes      []int  // of the whole array, in bytes
-	// Iterations and WarmUp are the most for each size, and Budget is about how long
-	// they take; arbench and the programs of bench/peers count by the same rule.
+	Collective string // a value of arbench -C
+	Type       string // "float32" or "bfloat16"
+	Sizes      []int  // full array sizes in bytes
+	// Iterations and WarmUp are upper limits per size; see bench.Config.Budget.
 	Iterations, WarmUp int
 	Budget             time.Duration
-	// Throughput leaves out the barrier before each iteration.
+	// Throughput omits the barrier before each iteration.
 	Throughput bool
-	// Rewrite has owners write their buffers before, and read them in, each timed
-	// iteration.
+	// Rewrite corresponds to bench.Config.Rewrite.
 	Rewrite bool
 }
 
-// String says what is measured in words.
+// String describes j for report headings.
 func (j Job) String() string {
 	s := fmt.Sprintf("%s %s, in place, %s", j.Collective, j.Type, map[string]string{"shm": "shared memory", "tcp": "TCP over loopback"}[j.Transport])
 	if j.Throughput {
 		s += ", no barrier between iterations"
 	} else {
-		s += ", a barrier before each iteration"
+		s += ", barrier before each iteration"
 	}
 	if j.Rewrite {
-		s += ", buffers written and read by their owners"
+		s += ", input rewritten and result read in each iteration"
 	}
 	return s
 }
 
-// Command is one side's benchmark of a job, ready to run.
+// Command runs a Job with one configuration of one library.
 type Command struct {
 	Library, Config string
 	Args            []string
 	Env             []string
-	// Missing says how to install what Args[0] lacks; empty when it is there.
+	// Missing, if not empty, explains why the command cannot run and how to install it.
 	Missing string
 	Format  Format
-	// Rows is how many rows it prints; one that has printed them all has done its
-	// work, however it ends. 0: not known.
+	// Rows is the expected number of rows, or 0 if unknown. A command that prints them all counts
+	// as successful regardless of its exit status.
 	Rows int
 }
 
-// Format is what a command prints.
+// Format is the output format of a Command.
 type Format int
 
 // The formats.
 const (
-	Protocol  Format = iota // rows, as bench/peers/protocol.h describes
+	Protocol  Format = iota // CSV as defined in bench/peers/protocol.h
 	Arbench                 // arbench's JSON
 	NCCLTests               // the table of nccl-tests
 )
 
 func (c Command) String() string { return c.Library + " " + c.Config }
 
-// Config says how a comparison is run.
+// Config configures [Run].
 type Config struct {
-	Jobs   []Job // alike but for the ranks
+	Jobs   []Job // must differ only in Ranks
 	Rounds int
-	Limit  time.Duration // for one command
-	// Commands makes the sides of a job.
+	Limit  time.Duration // timeout per command
+	// Commands returns the commands to compare for a job.
 	Commands func(Job) []Command
-	// Log is told about each command that has ended.
+	// Log receives a progress line after each command.
 	Log func(line string)
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Cell is one configuration at one size, for JSON.
+// Cell is the JSON result for one configuration, rank count and size.
 type Cell struct {
 	Library string             `json:"library"`
 	Config  string             `json:"config"`
@@ -17,13 +17,13 @@ type Cell struct {
 	Size    int64              `json:"size"`
 	Median  float64            `json:"median_us"` // over rounds
 	Rounds  map[string]float64 `json:"rounds_us"` // by round
-	// Best is, for ringo, the best peer's configuration, and Ratios its time by
-	// ringo's, in each round that has both, ascending.
+	// Best and Ratios are set only for Ringo. Best names the fastest peer configuration, and Ratios
+	// holds its time divided by Ringo's in each round, sorted.
 	Best   string    `json:"best_peer,omitempty"`
 	Ratios []float64 `json:"ratios,omitempty"`
 }
 
-// WriteJSON writes all cells, and what was left out.
+// WriteJSON writes all cells and the lists of missing libraries and failed commands.
 func (r *Results) WriteJSON(w io.Writer) error {
 	s := &r.samples
 	out := struct {

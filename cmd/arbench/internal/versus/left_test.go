@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// TestNoLeakedProcesses: what a command has started ends with it, when it takes too
-// long and when it ends without waiting for it. A process is gone when its end of a
-// pipe is closed.
+// TestNoLeakedProcesses checks that a command's children are killed when it times out or exits
+// without waiting for them. EOF on a FIFO shows that the child is gone.
 func TestNoLeakedProcesses(t *testing.T) {
 	for name, script := range map[string]string{
 		"hangs":  "(sleep 600 >pipe) & sleep 600",
@@ -26,7 +25,7 @@ func TestNoLeakedProcesses(t *testing.T) {
 			}
 			ended := make(chan error, 1)
 			go func() {
-				pipe, err := os.Open("pipe") // waits until the other end is open
+				pipe, err := os.Open("pipe") // blocks until the child opens the FIFO
 				if err != nil {
 					ended <- err
 					return
@@ -45,7 +44,7 @@ func TestNoLeakedProcesses(t *testing.T) {
 			}()
 			_, _ = runWithTimeout(context.Background(), 2*time.Second, shell("gloo", name, script))
 			if err := <-ended; err == nil || os.IsTimeout(err) {
-				t.Errorf("a process is left: %v", err)
+				t.Errorf("child process is still running: %v", err)
 			}
 		})
 	}

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// nccl runs nccl-tests, which measures GPUs' memory and never puts a barrier
-// between iterations: a figure to know, not a comparison of like with like.
+// nccl returns the nccl-tests command. It uses GPU memory and no barrier between iterations, so its
+// results are a reference point and not directly comparable.
 func nccl(s *Suite, j Job, label string) Command {
 	const program = "all_reduce_perf"
 	types := map[string]string{"float32": "float", "bfloat16": "bfloat16"}
@@ -26,8 +26,8 @@ func nccl(s *Suite, j Job, label string) Command {
 // ncclIterations is how many iterations nccl-tests averages.
 const ncclIterations = 20
 
-// convertNCCL turns the in-place half of nccl-tests' table into raw rows. The only
-// time it has is the mean; like fills the columns it does not have.
+// convertNCCL converts the in-place columns of an nccl-tests table to raw rows. nccl-tests reports
+// only the mean, which is used for all time columns. template supplies the remaining fields.
 func convertNCCL(in io.Reader, out io.Writer, template row) error {
 	scan := bufio.NewScanner(in)
 	rows := 0
@@ -42,7 +42,7 @@ func convertNCCL(in io.Reader, out io.Writer, template row) error {
 		}
 		micros, err := strconv.ParseFloat(f[9], 64)
 		if err != nil {
-			return fmt.Errorf("nccl-tests: size %d: time %q", bytes, f[9])
+			return fmt.Errorf("nccl-tests: size %d: invalid time %q", bytes, f[9])
 		}
 		wrong, err := strconv.ParseInt(f[12], 10, 64)
 		if err != nil {

@@ -7,7 +7,7 @@ import (
 	"strconv"
 )
 
-// arbenchFile is the part of arbench's JSON that is needed here.
+// arbenchFile is the subset of arbench's JSON report that this package reads.
 type arbenchFile struct {
 	Results []struct {
 		Size    int64 `json:"size"`
@@ -25,10 +25,8 @@ type arbenchFile struct {
 	Errors []json.RawMessage `json:"errors"`
 }
 
-// convertArbench prints one raw CSV row per result; like fills the columns that the
-// file does not have. A result that was not checked is an error (a time that
-// belongs to an unknown sum is worth nothing), and so is one of another number of
-// ranks.
+// convertArbench converts an arbench report to raw rows; template supplies the remaining fields. It
+// rejects results that were not validated or have the wrong number of ranks.
 func convertArbench(in io.Reader, out io.Writer, template row) error {
 	var file arbenchFile
 	if err := json.NewDecoder(in).Decode(&file); err != nil {
@@ -62,7 +60,7 @@ func convertArbench(in io.Reader, out io.Writer, template row) error {
 	return nil
 }
 
-// wrongCount takes a number, or the same number as a string.
+// wrongCount parses nwrong, which may be a number or a numeric string.
 func wrongCount(raw json.RawMessage) (int64, error) {
 	text := string(raw)
 	if s, err := strconv.Unquote(text); err == nil {

@@ -6,19 +6,19 @@ import (
 	"strings"
 )
 
-// Peers lists the names of the libraries that can be compared with.
+// Peers returns the names of the supported libraries.
 func Peers() []string { return []string{"openmpi", "mpich", "gloo", "baidu", "nccl"} }
 
-// Suite builds the commands of the wanted peers and of ringo.
+// Suite builds the benchmark commands for Ringo and the selected peers.
 type Suite struct {
-	Arbench string   // this program
-	Bin     string   // where bench/peers/Makefile puts its programs
-	Peers   []string // names of Peers
-	Memory  []string // the kinds of buffers that ringo is measured with, as arbench's --memory
-	Quick   bool     // only the settings that are best most often
+	Arbench string   // path of the arbench executable
+	Bin     string   // directory of the programs built from bench/peers
+	Peers   []string // a subset of Peers()
+	Memory  []string // values of arbench --memory to benchmark
+	Quick   bool     // skip configurations that rarely win
 }
 
-// Commands are the sides of j, ringo first.
+// Commands returns the commands for j, starting with Ringo's.
 func (s *Suite) Commands(j Job) []Command {
 	var list []Command
 	for _, memory := range s.Memory {
@@ -36,7 +36,6 @@ func (s *Suite) Commands(j Job) []Command {
 	return list
 }
 
-// ringoCommand is ringo.
 func (s *Suite) ringoCommand(j Job, memory string) Command {
 	args := []string{s.Arbench, "-np", strconv.Itoa(j.Ranks), "-t", j.Transport, "-C", j.Collective, "-d", j.Type, "--mode", j.mode(),
 		"--sizes", strings.Join(j.sizes(), ","), "-n", strconv.Itoa(j.Iterations), "-w", strconv.Itoa(j.WarmUp), "--budget", j.Budget.String(), "--repeats", "0",
@@ -62,7 +61,7 @@ func (j Job) sizes() []string {
 	return list
 }
 
-// arguments are those that all programs of bench/peers share.
+// arguments returns the arguments common to all programs in bench/peers.
 func (j Job) arguments(label string, more ...string) []string {
 	args := append([]string{"--label", label}, more...)
 	args = append(args, "--collective", j.Collective, "--type", j.Type, "--mode", j.mode(), "--iters", strconv.Itoa(j.Iterations),

@@ -14,13 +14,13 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 )
 
-// Plot draws, as "svg" or "png", the time over the size for each configuration of
-// ringo and for the best configuration of each peer; one colour for each library,
-// grey for the machine's limit, and one dash pattern for each number of ranks.
+// Plot plots time against size for the best configuration of each library, in format "svg" or
+// "png". Colors identify libraries, with gray for the lower bound, and dash patterns identify rank
+// counts.
 func (r *Results) Plot(w io.Writer, format string) error {
 	p := plot.New()
 	p.Title.Text = r.description
-	p.X.Label.Text, p.Y.Label.Text = "size of the array (bytes)", "time (µs), median of rounds"
+	p.X.Label.Text, p.Y.Label.Text = "message size (bytes)", "time (µs), median of rounds"
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
 	p.X.Tick.Marker, p.Y.Tick.Marker = bench.SizeTicks{}, plot.LogTicks{Prec: -1}
 	p.Legend.Top, p.Legend.Left = true, true
@@ -56,7 +56,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	return err
 }
 
-// curve is the best configuration of a library at each size.
+// curve returns the time of the library's best configuration at each size.
 func (s *samples) curve(lib string, ranks int) (points plotter.XYs) {
 	here := func(c cell) bool { return c.Ranks == ranks && c.Library == lib }
 	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {

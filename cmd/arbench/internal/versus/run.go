@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Results are the raw rows of a comparison and what became of it.
+// Results holds the samples and failures of a comparison.
 type Results struct {
 	description   string
 	raw           bytes.Buffer
@@ -23,12 +23,12 @@ type Results struct {
 	ringoFailures int
 }
 
-// Failed is how many of ringo's own commands failed.
+// Failed returns the number of failed Ringo commands.
 func (r *Results) Failed() int { return r.ringoFailures }
 
-// Run measures all jobs in all rounds. A command that fails, hangs or finds wrong
-// elements is noted and left out; the comparison goes on. The error is ctx's, whose
-// results are those until then, or that of rows that make no sense.
+// Run runs all rounds of all jobs. Commands that fail, time out or produce wrong results are
+// recorded and do not stop the comparison. If ctx is canceled, Run returns partial results together
+// with the error.
 func Run(ctx context.Context, c Config) (*Results, error) {
 	r := &Results{description: c.Jobs[0].String()}
 	r.samples.mean = c.Jobs[0].Throughput
@@ -37,7 +37,7 @@ func Run(ctx context.Context, c Config) (*Results, error) {
 	return r, errors.Join(err, r.samples.read(bytes.NewReader(r.raw.Bytes())))
 }
 
-// rounds runs every side of every job once in each round.
+// rounds runs every command of every job once per round.
 func (r *Results) rounds(ctx context.Context, c Config) error {
 	noted := map[string]bool{}
 	for round := range c.Rounds {
@@ -61,11 +61,11 @@ func (r *Results) rounds(ctx context.Context, c Config) error {
 	return nil
 }
 
-// converters make rows of what is none.
+// converters translate other output formats to raw rows.
 var converters = map[Format]func(in io.Reader, out io.Writer, template row) error{Arbench: convertArbench, NCCLTests: convertNCCL}
 
-// position rotates the order from round to round, and turns it around in every
-// other one.
+// position returns the index of the k-th of n commands to run in round. The order rotates every
+// round and is reversed in odd rounds.
 func position(k, round, n int) int {
 	if round%2 == 1 {
 		return (round%n - k + n) % n
@@ -73,7 +73,7 @@ func position(k, round, n int) int {
 	return (k + round) % n
 }
 
-// measure runs one command and takes its rows.
+// measure runs one command and records its rows.
 func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, cmd Command) error {
 	start := time.Now()
 	out, err := runWithTimeout(ctx, c.Limit, cmd)
@@ -90,7 +90,7 @@ func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, c
 	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, cmd, time.Since(start).Seconds())
 	switch {
 	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
-		note += " ended badly after its last row: " + oneLine(err)
+		note += " failed after its last row: " + oneLine(err)
 	case err != nil || parseErr != nil:
 		why := oneLine(errors.Join(err, parseErr))
 		if cmd.Library == Subject {
@@ -105,8 +105,8 @@ func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, c
 
 func oneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
 
-// addRows keeps the rows that belong to j and side, and returns how many there were
-// and the first line that was none.
+// addRows records the rows that match j and cmd. It returns their count and an error for the first
+// unexpected line.
 func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken int, parseErr error) {
 	for line := range strings.Lines(string(rows)) {
 		full := fmt.Sprintf("%d,%d,%s", round, at, strings.TrimSpace(line))
@@ -114,10 +114,10 @@ func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken
 		switch {
 		case err != nil || got.Ranks != j.Ranks || got.Library != cmd.Library:
 			if parseErr == nil {
-				parseErr = fmt.Errorf("printed %.60q", line)
+				parseErr = fmt.Errorf("unexpected output %.60q", line)
 			}
 		case got.Bytes == 0 || cmd.Format == NCCLTests && !slices.Contains(j.Sizes, int(got.Bytes)):
-			// Not a whole block for each rank; or a size that only nccl-tests measured.
+			// Skip sizes that were rounded down to zero or that only nccl-tests measured.
 		default:
 			fmt.Fprintln(&r.raw, full)
 			taken++
@@ -126,8 +126,8 @@ func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken
 	return taken, parseErr
 }
 
-// runWithTimeout runs a command in a process group of its own and returns what it
-// printed. Nothing of it is left when it returns.
+// runWithTimeout runs c in its own process group and returns its standard output. It kills the
+// group before returning.
 func runWithTimeout(ctx context.Context, limit time.Duration, c Command) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -140,10 +140,10 @@ func runWithTimeout(ctx context.Context, limit time.Duration, c Command) ([]byte
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()
 	if cmd.Process != nil {
-		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // what it may have left
+		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // kill leftover children
 	}
 	if ctx.Err() == context.DeadlineExceeded {
-		return out.Bytes(), fmt.Errorf("ended after %v", limit)
+		return out.Bytes(), fmt.Errorf("timed out after %v", limit)
 	}
 	if err != nil {
 		err = fmt.Errorf("%w: %.200s", err, bytes.TrimSpace(errs.Bytes()))
@@ -151,13 +151,13 @@ func runWithTimeout(ctx context.Context, limit time.Duration, c Command) ([]byte
 	return out.Bytes(), err
 }
 
-// WriteCSV writes the raw rows as CSV, with comments for what was left out.
+// WriteCSV writes the raw rows, with failed commands as comment lines.
 func (r *Results) WriteCSV(w io.Writer) error {
 	_, err := w.Write(r.raw.Bytes())
 	return err
 }
 
-// WriteMarkdown writes the tables, in Markdown.
+// WriteMarkdown writes the comparison tables.
 func (r *Results) WriteMarkdown(w io.Writer) error {
 	for _, m := range r.missing {
 		fmt.Fprintf(w, "not installed: %s\n", m)

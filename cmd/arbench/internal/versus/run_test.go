@@ -11,15 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// shell is a side that is a shell script.
+// shell returns a Command that runs a shell script.
 func shell(library, config, script string) Command {
 	return Command{Library: library, Config: config, Args: []string{"sh", "-c", script}}
 }
 
 const ringoJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
 
-// TestRun: peers that fail, hang, print nonsense or are missing are named, and the
-// others compared.
+// TestRun checks that failed, malformed and missing peers are reported and the rest are compared.
 func TestRun(t *testing.T) {
 	own := shell(Subject, "registered", ringoJSON)
 	own.Format = Arbench
@@ -47,13 +46,13 @@ func TestRun(t *testing.T) {
 	require.NoError(t, r.WriteMarkdown(&report))
 	for _, want := range []string{
 		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]", "8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
-		"openmpi crashes: exit status 3: no luck", `baidu talks: printed "hello`, `baidu others: printed "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
+		"openmpi crashes: exit status 3: no luck", `baidu talks: unexpected output "hello`, `baidu others: unexpected output "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
 	} {
 		assert.Contains(t, report.String(), want)
 	}
 	assert.Len(t, notes, 21)
 	if strings.Contains(report.String(), "failed: round 1 ranks 2 gloo late") {
-		t.Errorf("a peer that had printed all its rows counts as failed:\n%s", report.String())
+		t.Errorf("peer that printed all its rows was reported as failed:\n%s", report.String())
 	}
 	for name, write := range map[string]func() error{
 		"json": func() error { return r.WriteJSON(&report) }, "csv": func() error { return r.WriteCSV(&report) },
@@ -63,7 +62,7 @@ func TestRun(t *testing.T) {
 	}
 }
 
-// TestHang: a peer that hangs is ended and named.
+// TestHang checks that a hung peer is killed and reported.
 func TestHang(t *testing.T) {
 	r, err := Run(context.Background(), Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Second, Log: func(string) {},
 		Commands: func(Job) []Command {
@@ -71,12 +70,13 @@ func TestHang(t *testing.T) {
 		}})
 	require.NoError(t, err)
 	var report bytes.Buffer
-	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: ended after 1s") {
+	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: timed out after 1s") {
 		t.Errorf("%v\n%s", err, report.String())
 	}
 }
 
-// TestOrderRotates: every side is first, last and in between.
+// TestOrderRotates checks that each round runs every command and that each command gets to be
+// first.
 func TestOrderRotates(t *testing.T) {
 	const n = 4
 	first := map[int]bool{}
@@ -100,11 +100,11 @@ func TestCanceled(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 	var report bytes.Buffer
 	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "6 x") {
-		t.Errorf("what was measured until then is lost: %v\n%s", err, report.String())
+		t.Errorf("partial results are missing: %v\n%s", err, report.String())
 	}
 }
 
-// TestSettings: every peer has a command for what it can do, and it names the job.
+// TestSettings checks that the generated commands carry the job's parameters.
 func TestSettings(t *testing.T) {
 	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "ordinary"}}
 	for _, transport := range []string{"shm", "tcp"} {
@@ -118,7 +118,7 @@ func TestSettings(t *testing.T) {
 					t.Errorf("%v: %s", c, line)
 				}
 				if c.Library != Subject && c.Missing == "" {
-					t.Errorf("%v is not installed in an empty directory", c)
+					t.Errorf("%v is not reported as missing from an empty directory", c)
 				}
 			}
 			if !libraries["openmpi"] || !libraries["mpich"] || !libraries[Subject] {

@@ -20,11 +20,11 @@ type row struct {
 	Iters           int
 	Min, Median     float64
 	P99             float64
-	Mean, CPU       float64 // per iteration, CPU of all ranks together
+	Mean, CPU       float64 // per iteration; CPU is summed over ranks
 	Wrong           int64
 }
 
-// A cell is what rounds are collected for.
+// A cell identifies a measurement that is repeated in every round.
 type cell struct {
 	Library, Config string
 	Ranks           int
@@ -33,13 +33,13 @@ type cell struct {
 
 func (c cell) name() string { return c.Library + " " + c.Config }
 
-// samples holds the median of every cell in every round, and what was left out.
+// samples holds the time of every cell in every round, and the excluded results.
 type samples struct {
-	medians map[cell]map[string]float64 // by round; the mean where there is no barrier between iterations
+	medians map[cell]map[string]float64 // by round; holds means if mean is set
 	cpu     map[cell][]float64
-	mean    bool // means, not medians, are what rounds are compared by
+	mean    bool // compare means instead of medians (throughput mode)
 	rounds  map[string]bool
-	failed  []string // commands that did not end well, as they were noted
+	failed  []string // descriptions of failed commands
 	wrong   []row
 }
 
@@ -85,10 +85,10 @@ func (s *samples) add(r row) {
 	s.cpu[c] = append(s.cpu[c], r.CPU)
 }
 
-// columns are those of the raw rows.
+// columns is the header of the raw CSV.
 const columns = "round,position,library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us"
 
-// parse reads a raw row.
+// parse parses a raw row.
 func parse(line string) (row, error) {
 	f := strings.Split(line, ",")
 	if len(f) != 13 {
@@ -114,7 +114,7 @@ func parse(line string) (row, error) {
 	r.Min, r.Median, r.P99, r.Wrong = number(f[7]), number(f[8]), number(f[9]), integer(f[10])
 	r.Mean, r.CPU = number(f[11]), number(f[12])
 	if first == nil && !(r.Median > 0) {
-		first = fmt.Errorf("median %v is not a time", r.Median)
+		first = fmt.Errorf("median is %v, want a positive time", r.Median)
 	}
 	return r, first
 }

@@ -9,22 +9,22 @@ import (
 	"strconv"
 )
 
-// Collectives lists those that the programs of bench/peers have.
+// Collectives returns the collectives that the programs in bench/peers support.
 func Collectives() []string { return []string{"allreduce", "reducescatter", "allgather", "broadcast"} }
 
-// setting is one way to run a peer, and what it can be best at: a whole run stays
-// short because sizes are left out at which a setting has no chance.
+// setting is one configuration of a peer. To save time it is limited to the jobs and sizes at which
+// it is competitive.
 type setting struct {
 	library, name string
 	transport     string   // empty: any
 	collectives   []string // empty: any
 	types         []string // empty: any
 	from, to      int      // sizes in bytes; 0: any
-	fullOnly      bool     // left out when quick
+	fullOnly      bool     // skipped with --quick
 	command       func(s *Suite, j Job, label string) Command
 }
 
-// The boundaries between sizes in settings.
+// Size boundaries used in settings.
 const (
 	small  = 64 << 10
 	medium = 1 << 20
@@ -39,8 +39,7 @@ var (
 	seg64k             = []string{"UCX_TCP_TX_SEG_SIZE=64k", "UCX_TCP_RX_SEG_SIZE=64k"}
 )
 
-// settings are the best known ones of each peer: every one wins somewhere, or is
-// what the peer does by itself.
+// settings lists each peer's default configuration and the tuned ones known to win at some size.
 var settings = []setting{
 	{library: "openmpi", name: "default", transport: "shm", command: openmpi(openmpiShm)},
 	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: allReduceOnly, from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
@@ -71,18 +70,18 @@ var settings = []setting{
 	{library: Machine, name: "limit", collectives: allReduceOnly, types: float32Only, command: machine},
 }
 
-// Machine stands among the libraries for what the machine itself needs at the least.
+// Machine is the pseudo-library that measures the lower bound; see bench/peers/machine.c.
 const Machine = "machine"
 
 func machine(s *Suite, j Job, label string) Command {
 	path, missing := s.program("machine", "")
 	if j.Ranks > 16 {
-		missing = "it measures up to 16 ranks"
+		missing = "supports at most 16 ranks"
 	}
 	return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--transport", j.Transport}, j.arguments(label)...), Missing: missing}
 }
 
-// restrict returns the part of j that x is for; none when it has no sizes.
+// restrict returns j with only the sizes that x applies to, which may be none.
 func (x *setting) restrict(j Job) Job {
 	matches := func(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
 	sizes := j.Sizes
@@ -104,8 +103,8 @@ var (
 	mpichTCP   = []string{"MPIR_CVAR_NOLOCAL=1", "UCX_TLS=tcp,self", "UCX_NET_DEVICES=lo"}
 )
 
-// tuned forces an algorithm of Open MPI: 3 is recursive doubling, 5 the segmented
-// ring.
+// tuned returns the flags that force an Open MPI algorithm: 3 is recursive doubling and 5 is the
+// segmented ring.
 func tuned(transport []string, algorithm, segment int) []string {
 	return append([]string{"--mca", "coll_tuned_use_dynamic_rules", "1", "--mca", "coll_tuned_allreduce_algorithm", strconv.Itoa(algorithm),
 		"--mca", "coll_tuned_allreduce_algorithm_segmentsize", strconv.Itoa(segment)}, transport...)
@@ -115,8 +114,8 @@ func ucx(tls string) []string {
 	return []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any", "--mca", "pml_ucx_devices", "any", "-x", "UCX_TLS=" + tls}
 }
 
-// program finds a program of bench/peers and the launcher it needs, or says how to
-// get them.
+// program returns the path of a program from bench/peers. If it or its launcher is not installed,
+// missing holds installation instructions.
 func (s *Suite) program(name, launcher string) (path, missing string) {
 	path = filepath.Join(s.Bin, name)
 	if _, err := os.Stat(path); err != nil {
@@ -143,8 +142,8 @@ func baidu(more ...string) func(*Suite, Job, string) Command {
 	}, more)
 }
 
-// onOpenMPI starts a program with Open MPI's launcher, which refuses root and more
-// ranks than processors unless it is told otherwise.
+// onOpenMPI builds a command for Open MPI's mpirun, which needs explicit permission to run as root
+// or to oversubscribe.
 func onOpenMPI(program string, mca func(transport string) []string, more []string) func(*Suite, Job, string) Command {
 	return func(s *Suite, j Job, label string) Command {
 		path, missing := s.program(program, "mpirun.openmpi")
@@ -166,7 +165,7 @@ func mpich(env []string, more ...string) func(*Suite, Job, string) Command {
 		path, missing := s.program("mpi.mpich", "mpirun.mpich")
 		c := Command{Env: slices.Clone(env), Missing: missing,
 			Args: append([]string{"mpirun.mpich", "-np", strconv.Itoa(j.Ranks), path}, j.arguments(label, more...)...)}
-		if j.Ranks > runtime.NumCPU() { // it polls without giving way; see yield.c
+		if j.Ranks > runtime.NumCPU() { // MPICH polls without yielding; see bench/peers/yield.c
 			c.Env = append(c.Env, "LD_PRELOAD="+filepath.Join(s.Bin, "yield.so"))
 		}
 		return c

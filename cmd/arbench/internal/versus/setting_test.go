@@ -15,8 +15,7 @@ func jobOf(transport, collective, typ string, ranks int) Job {
 		Iterations: 100, WarmUp: 10, Budget: 250 * time.Millisecond}
 }
 
-// TestSameParameters: ringo and its peers get the same sizes and the same
-// limits.
+// TestSameParameters checks that Ringo and its peers get the same sizes and iteration limits.
 func TestSameParameters(t *testing.T) {
 	s := Suite{Arbench: "arbench", Peers: []string{"openmpi"}, Memory: []string{"ordinary"}}
 	list := s.Commands(jobOf("shm", "allreduce", "float32", 2))
@@ -29,8 +28,8 @@ func TestSameParameters(t *testing.T) {
 	}
 }
 
-// TestSettingSizeRanges: a setting is asked only for what it is for, and at every size
-// every library has one.
+// TestSettingSizeRanges checks that settings respect their sizes and types, and that --quick still
+// covers Open MPI at the smallest and largest size.
 func TestSettingSizeRanges(t *testing.T) {
 	for _, transport := range []string{"shm", "tcp"} {
 		j := jobOf(transport, "allreduce", "float32", 2)
@@ -47,17 +46,16 @@ func TestSettingSizeRanges(t *testing.T) {
 			}
 		}
 		if !covered["openmpi"][4] || !covered["openmpi"][256<<20] {
-			t.Errorf("%s: Open MPI at %v when quick", transport, covered["openmpi"])
+			t.Errorf("%s: --quick covers Open MPI only at %v", transport, covered["openmpi"])
 		}
 	}
 	for _, x := range settings {
 		if len(x.restrict(jobOf("shm", "allreduce", "bfloat16", 2)).Sizes) > 0 && slices.Equal(x.types, float32Only) {
-			t.Errorf("%s %s is asked for bfloat16", x.library, x.name)
+			t.Errorf("%s %s supports only float32 but was selected for bfloat16", x.library, x.name)
 		}
 	}
 }
 
-// TestYieldOnlyWhenOversubscribed: MPICH is left alone where each rank has a processor.
 func TestYieldOnlyWhenOversubscribed(t *testing.T) {
 	s := Suite{Bin: "bin", Peers: []string{"mpich"}}
 	for ranks, want := range map[int]bool{runtime.NumCPU(): false, runtime.NumCPU() + 1: true} {

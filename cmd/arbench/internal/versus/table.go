@@ -18,14 +18,14 @@ func write(out io.Writer, s samples, subject, description string) error {
 		iteration = "mean iteration (slowest rank)"
 	}
 	fmt.Fprintf(out, "%s; rounds: %d. Times are medians over rounds of the %s, in µs.\n", description, len(s.rounds), iteration)
-	fmt.Fprintf(out, "A peer is shown with its best configuration for that size; the ratio is peer/%s, paired within a round: median [min–max], above 1 where %s is faster.\n", subject, subject)
+	fmt.Fprintf(out, "Each peer uses its best configuration per size. Ratios are peer/%s within a round, as median [min–max]; above 1 means %s is faster.\n", subject, subject)
 	all := func(cell) bool { return true }
 	var behind []string
 	cells := 0
 	for _, ranks := range keys(&s, all, func(c cell) int { return c.Ranks }) {
 		configs := keys(&s, func(c cell) bool { return c.Library == subject && c.Ranks == ranks }, func(c cell) string { return c.Config })
 		if len(configs) == 0 {
-			configs = []string{""} // peers alone
+			configs = []string{""} // no results for the subject
 		}
 		for _, config := range configs {
 			compared, slower := table(out, &s, subject, config, ranks)
@@ -43,7 +43,8 @@ func write(out io.Writer, s samples, subject, description string) error {
 	return nil
 }
 
-// table prints one. It returns how many of its cells have a peer, and names those in which the subject is behind.
+// table prints one table. It returns the number of cells that have a peer result and describes
+// those in which the subject is slower.
 func table(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
 	here := func(c cell) bool { return c.Ranks == ranks }
 	peers := keys(s, func(c cell) bool { return here(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
@@ -55,7 +56,7 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 	for _, p := range peers {
 		fmt.Fprintf(out, " %s | %s/%s |", p, p, subject)
 	}
-	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | machine's limit, share |\n|---|---|%s---|---|---|---|\n", subject, strings.Repeat("---|---|", len(peers)))
+	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | lower bound, efficiency |\n|---|---|%s---|---|---|---|\n", subject, strings.Repeat("---|---|", len(peers)))
 	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {
 		own := cell{subject, config, ranks, bytes}
 		fmt.Fprintf(out, "| %s | %s |", bench.FormatSize(int(bytes)), timing(s, own))
@@ -81,8 +82,7 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 
 func isPeer(library, subject string) bool { return library != subject && library != Machine }
 
-// efficiency is what the machine needs at the least for what own does, and how much of
-// own's time that is.
+// efficiency formats the machine's lower bound and its ratio to the time of own.
 func (s *samples) efficiency(own cell) string {
 	limit, ok := s.best(Machine, own.Ranks, own.Bytes)
 	shares := s.ratios(limit, own)
@@ -92,8 +92,7 @@ func (s *samples) efficiency(own cell) string {
 	return fmt.Sprintf("%s, %.0f %%", timing(s, limit), 100*bench.Median(shares))
 }
 
-// cpuPerGB is what a cell's ranks used of processors, waiting included, for each
-// 10^9 bytes of the array.
+// cpuPerGB formats the CPU seconds of all ranks per 10^9 bytes, including spin-waiting.
 func (s *samples) cpuPerGB(c cell) string {
 	if len(s.cpu[c]) == 0 || c.Bytes < 1<<16 {
 		return "-"
@@ -101,8 +100,8 @@ func (s *samples) cpuPerGB(c cell) string {
 	return fmt.Sprintf("%.2f", bench.Median(s.cpu[c])*1e3/float64(c.Bytes))
 }
 
-// bestPeer returns the best peer and, round by round, its time by own's. The best
-// peer is the configuration, of any library, with the lowest median over the rounds.
+// bestPeer returns the peer configuration with the lowest median across rounds, and the sorted
+// per-round ratios of its time to that of own.
 func (s *samples) bestPeer(subject string, own cell) (best cell, ratios []float64) {
 	lowest := -1.0
 	for _, lib := range keys(s, func(c cell) bool { return c.Ranks == own.Ranks && c.Bytes == own.Bytes && isPeer(c.Library, subject) },
@@ -114,8 +113,8 @@ func (s *samples) bestPeer(subject string, own cell) (best cell, ratios []float6
 	return best, s.ratios(best, own)
 }
 
-// verdict is a word for sorted ratios: even when the rounds do not agree and the
-// median is within 5 %.
+// verdict classifies sorted ratios. The result is "even" if the rounds disagree and the median is
+// within 5% of 1.
 func verdict(ratios []float64) string {
 	switch {
 	case len(ratios) == 0:
@@ -139,7 +138,7 @@ func timing(s *samples, c cell) string {
 	return fmt.Sprintf("%.0f", v)
 }
 
-// spread expects sorted ratios; it says how many rounds they are when not all.
+// spread formats the median and range of sorted ratios, and their count if rounds are missing.
 func spread(r []float64, rounds int) string {
 	if len(r) == 0 {
 		return "-"
@@ -155,7 +154,7 @@ func writeExcluded(out io.Writer, s *samples) {
 	if len(s.wrong)+len(s.failed) == 0 {
 		return
 	}
-	fmt.Fprint(out, "\nLeft out:\n\n")
+	fmt.Fprint(out, "\nExcluded results:\n\n")
 	for _, r := range s.wrong {
 		fmt.Fprintf(out, "- %s %s, P = %d, %s, round %s: %d wrong elements\n", r.Library, r.Config, r.Ranks, bench.FormatSize(int(r.Bytes)), r.Round, r.Wrong)
 	}

@@ -30,7 +30,7 @@ func TestReportGolden(t *testing.T) {
 	}
 }
 
-// The figures of the sample, worked out by hand.
+// TestPairing checks the sample data against values computed by hand.
 func TestPairing(t *testing.T) {
 	var s samples
 	f, err := os.Open("testdata/sample.csv")
@@ -50,7 +50,7 @@ func TestPairing(t *testing.T) {
 	ompi := cell{"openmpi", "tcp", 2, 1 << 20}
 	assert.Equal(t, "x1.57 [1.55–1.60] n=2", spread(s.ratios(ompi, own), 3), "a round with wrong elements must not count")
 	if len(s.wrong) != 1 || len(s.failed) != 1 {
-		t.Errorf("left out: %d wrong, %d failed; want 1 and 1", len(s.wrong), len(s.failed))
+		t.Errorf("excluded: %d wrong, %d failed; want 1 and 1", len(s.wrong), len(s.failed))
 	}
 }
 
@@ -71,7 +71,7 @@ func TestConvertErrors(t *testing.T) {
 		"other ranks": `{"results":[{"size":4,"ranks":8,"in_place":{"time":1,"nwrong":0},"p50_us":1}]}`,
 		"no results":  `{"results":[]}`,
 		"errors":      `{"results":[],"errors":["rank 1 is gone"]}`,
-		"cut short":   `{"results":[{"size":4,`,
+		"truncated":   `{"results":[{"size":4,`,
 	} {
 		assert.Error(t, convertArbench(strings.NewReader(text), &bytes.Buffer{}, row{}), "%s: accepted", name)
 	}
@@ -84,9 +84,8 @@ func TestReadErrors(t *testing.T) {
 	}
 }
 
-// A file without a single row is a mistake, not an empty table.
 func TestEmptyIsAnError(t *testing.T) {
 	var s samples
 	require.NoError(t, s.read(strings.NewReader("# run A\n")))
-	assert.Error(t, write(&bytes.Buffer{}, s, "ringo", ""), "an empty file made a report")
+	assert.Error(t, write(&bytes.Buffer{}, s, "ringo", ""), "want an error for input without rows")
 }
