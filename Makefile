@@ -189,7 +189,7 @@ peers: ## install Open MPI, MPICH and Gloo and build their benchmarks
 bench-vs: build peers ## compare with Open MPI, MPICH and Gloo (about 1 h; VSFLAGS=--quick is shorter)
 	@mkdir -p out
 	bin/arbench vs -np 2,4,8 -t shm --csv out/vs-shm.csv -J out/vs-shm.json --plot out/vs-shm.svg $(VSFLAGS) | tee out/vs-shm.md
-	bin/arbench vs -np 2,4,8 -t tcp --memory registered,ordinary --csv out/vs-tcp.csv -J out/vs-tcp.json --plot out/vs-tcp.svg $(VSFLAGS) | tee out/vs-tcp.md
+	bin/arbench vs -np 2,4,8 -t tcp --memory registered,unregistered --csv out/vs-tcp.csv -J out/vs-tcp.json --plot out/vs-tcp.svg $(VSFLAGS) | tee out/vs-tcp.md
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module

@@ -16,7 +16,7 @@ const (
 	// device. Collectives on them run as persistent requests.
 	Registered MemoryKind = "registered"
 	// Unregistered buffers are process-private memory unknown to the group.
-	Unregistered MemoryKind = "ordinary"
+	Unregistered MemoryKind = "unregistered"
 	// HugePages buffers are unregistered host buffers backed by huge pages.
 	HugePages MemoryKind = "huge"
 )

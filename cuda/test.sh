@@ -35,7 +35,7 @@ echo "== package cuda"
 (cd cmd/arbench && go build -buildvcs=false -tags cuda -o ../../bin/arbench-cuda .)
 nothing_left
 
-for transport in tcp "tcp --route staged" shm; do # split into words below
+for transport in tcp "tcp --gpu-path staged" shm; do # split into words below
   for run in "1 float32 sum" "2 all all" "3 bfloat16,int16,float64 sum"; do
     set -- $run
     bin/arbench-cuda --device cuda -t $transport -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >"$work/out" || { cat "$work/out"; exit 1; }
@@ -62,7 +62,7 @@ echo "by way of the host: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"
 grep -q "device messages are staged through host memory" /tmp/out
 
 export LD_PRELOAD=/bin/dmabuf.so
-for run in "registered 3 all sum" "ordinary 2 float32 avg" "ordinary 3 float16 sum"; do
+for run in "registered 3 all sum" "unregistered 2 float32 avg" "unregistered 3 float16 sum"; do
   set -- $run
   measure --memory $1 -np $2 -C all -d $3 -o $4 --sizes 40000,300000
   echo "straight from $1 buffers, $2 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"

@@ -12,7 +12,7 @@ func TestCompatCommandLines(t *testing.T) {
 		"-b8 -e128M -f2 -g8":                           "np 8, 8 to 134217728 by 2+0, 20 after 5, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
 		"-b 8 -e 1K -f 2 -t 2 -g 2 -n 10 -w 1":         "np 4, 8 to 1024 by 2+0, 10 after 1, check true, throughput, registered, [float32] [sum], 5m0s, 1 cycles",
 		"-b 1M -e 4M -f 1 -i 1M -z 1 -m 3 -T 30 -N 0":  "np 4, 1048576 to 4194304 by 1+1048576, 60 after 5, check true, latency, registered, [float32] [sum], 30s, 0 cycles",
-		"-d half -o max -c 0 -R 0 -a 3 -C 0 -p 1 -r 0": "np 4, 1024 to 67108864 by 4+0, 20 after 5, check false, throughput, ordinary, [float16] [max], 5m0s, 1 cycles",
+		"-d half -o max -c 0 -R 0 -a 3 -C 0 -p 1 -r 0": "np 4, 1024 to 67108864 by 4+0, 20 after 5, check false, throughput, unregistered, [float16] [max], 5m0s, 1 cycles",
 		"--minbytes 8 --maxbytes 1K --stepfactor 2 --ngpus 1 --nthreads 2 --iters 5 --warmup_iters 2 --agg_iters 1 --run_cycles 1 " +
 			"--check 1 --op prod --datatype double --root 0 --blocking 0 --timeout 0 --stream_null 0": "",
 		"--stepbytes 4M --datatype float,double --average 3 --report_cputime 0 --parallel_init 0 --local_register 2 --cudagraph 0 --cta_policy 0 --device_implementation 0 --output_file x.json": "np 4, 1024 to 67108864 by 4+4194304, 20 after 5, check true, throughput, registered, [float32 float64] [sum], 5m0s, 1 cycles",

@@ -51,7 +51,7 @@ func (o *options) validate() error {
 	case o.gpu && (b.Rewrite || b.Memory == bench.HugePages):
 		return fmt.Errorf("--rewrite and --memory huge require host memory and cannot be combined with --device cuda")
 	case !o.gpu && o.gpuPath != allreduce.GPUDirectRDMA:
-		return fmt.Errorf("--route %v requires GPU buffers; add --device cuda", o.gpuPath)
+		return fmt.Errorf("--gpu-path %v requires GPU buffers; add --device cuda", o.gpuPath)
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: want a non-negative rank; benchmark each root separately", b.Root)
 	case o.minBusBW > 0 && !slices.ContainsFunc(b.Collectives, func(c bench.Collective) bool { return c.BusFactor(2) > 0 }):

@@ -38,7 +38,7 @@ for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int
 done
 measure -np 2 -b 256K -e 256K --conns 2 --rdma rxe0,rxe1
 for from in 1 never; do # register on demand, then copy through staging buffers
-  measure -np 3 -b 4 -e 1M -f 512 --memory ordinary --register-from $from
+  measure -np 3 -b 4 -e 1M -f 512 --memory unregistered --register-threshold $from
 done
 
 echo "-- locked memory limit too low"
@@ -47,8 +47,8 @@ chmod 666 /dev/infiniband/*
 chmod 1777 /tmp /dev/shm
 if (ulimit -l 64; su user -c "arbench -t verbs -np 2 -e 4K") >/tmp/out 2>&1; then exit 1; fi
 grep "locked memory limit is 65536 bytes" /tmp/out
-for memory in registered ordinary; do # buffers that cannot be registered are copied
-  (ulimit -l 8192; su user -c "arbench -t verbs -np 2 -b 16M -e 16M -n 1 -w 0 --memory $memory --register-from 1") >/tmp/out 2>&1 ||
+for memory in registered unregistered; do # buffers that cannot be registered are copied
+  (ulimit -l 8192; su user -c "arbench -t verbs -np 2 -b 16M -e 16M -n 1 -w 0 --memory $memory --register-threshold 1") >/tmp/out 2>&1 ||
     { cat /tmp/out; exit 1; }
   grep "locked memory limit is 8388608 bytes" /tmp/out | head -1
 done

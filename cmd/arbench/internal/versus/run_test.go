@@ -106,7 +106,7 @@ func TestCanceled(t *testing.T) {
 
 // TestSettings checks that the generated commands carry the job's parameters.
 func TestSettings(t *testing.T) {
-	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "ordinary"}}
+	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "unregistered"}}
 	for _, transport := range []string{"shm", "tcp"} {
 		for _, collective := range Collectives() {
 			j := Job{Ranks: 4, Transport: transport, Collective: collective, Type: "float32", Sizes: []int{4, 1 << 20}, Rewrite: true}

@@ -17,7 +17,7 @@ func jobOf(transport, collective, typ string, ranks int) Job {
 
 // TestSameParameters checks that Ringo and its peers get the same sizes and iteration limits.
 func TestSameParameters(t *testing.T) {
-	s := Suite{Arbench: "arbench", Peers: []string{"openmpi"}, Memory: []string{"ordinary"}}
+	s := Suite{Arbench: "arbench", Peers: []string{"openmpi"}, Memory: []string{"unregistered"}}
 	list := s.Commands(jobOf("shm", "allreduce", "float32", 2))
 	own, peer := strings.Join(list[0].Args, " "), strings.Join(list[1].Args, " ")
 	for _, want := range []string{"--sizes 4,1048576,268435456", "-n 100", "-w 10", "--budget 250ms", "--mode latency", "-d float32"} {
