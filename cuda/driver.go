@@ -104,7 +104,7 @@ func ipcCloseHandle(base uintptr) error {
 // dmaBufFD is the descriptor of a DMA-BUF of whole pages.
 func dmaBufFD(p uintptr, n int) (int, error) {
 	var fd C.int
-	err := driverError(C.share(&fd, C.CUdeviceptr(p), C.size_t(n)))
+	err := driverError(C.export_dmabuf(&fd, C.CUdeviceptr(p), C.size_t(n)))
 	return int(fd), err
 }
 
@@ -117,5 +117,5 @@ func setSyncMemops(p uintptr) error {
 	return driverError(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.CUdeviceptr(p)))
 }
 
-// yield gives way to others.
+// yield yields the CPU to other OS threads.
 func yield() { C.sched_yield() }

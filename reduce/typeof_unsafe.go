@@ -1,6 +1,7 @@
 package reduce
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
 	"io"
@@ -9,6 +10,7 @@ import (
 	"reflect"
 	"strings"
 	"sync"
+	"unsafe"
 )
 
 // An opaque Type holds the element size in its high 32 bits and a layout hash in its low 32 bits.
@@ -39,48 +41,51 @@ const (
 //	halves := mem.SliceOf[reduce.Float16](mem.Of(x).Bytes())
 //
 // TypeOf does not allocate, except the first time it sees a struct, array or invalid type.
-func TypeOf[T any]() Type { return elemType((*T)(nil)) }
-
-// elemType returns the Type of *pointer. Every collective call runs it, so the built-in types use a
-// type switch, which is faster than reflection.
-func elemType(pointer any) Type {
-	switch pointer.(type) {
-	case *int8:
-		return Int8
-	case *uint8:
-		return Uint8
-	case *int16:
-		return Int16
-	case *uint16:
-		return Uint16
-	case *int32:
-		return Int32
-	case *uint32:
-		return Uint32
-	case *int64:
-		return Int64
-	case *uint64:
-		return Uint64
-	case *int:
-		return intType
-	case *uint:
-		return uintType
-	case *Float16:
-		return F16
-	case *BFloat16:
-		return BF16
-	case *float32:
-		return Float32
-	case *float64:
-		return Float64
-	case *complex64:
-		return Complex64
-	case *complex128:
-		return Complex128
-	case *bool:
-		return Bool
+func TypeOf[T any]() Type {
+	// Every collective call runs this fast path. The compiler resolves the switch on the size, which
+	// leaves a few comparisons; a single type switch would need a slower indirect jump.
+	var p *T
+	switch unsafe.Sizeof(*p) {
+	case 1:
+		switch any(p).(type) {
+		case *int8:
+			return Int8
+		case *uint8:
+			return Uint8
+		case *bool:
+			return Bool
+		}
+	case 2:
+		switch any(p).(type) {
+		case *int16:
+			return Int16
+		case *uint16:
+			return Uint16
+		case *Float16:
+			return F16
+		case *BFloat16:
+			return BF16
+		}
+	case 4:
+		switch any(p).(type) {
+		case *int32:
+			return Int32
+		case *uint32:
+			return Uint32
+		case *float32:
+			return Float32
+		}
+	case 8:
+		switch any(p).(type) {
+		case *int64:
+			return Int64
+		case *uint64:
+			return Uint64
+		case *float64:
+			return Float64
+		}
 	}
-	t := reflect.TypeOf(pointer).Elem()
+	t := reflect.TypeFor[T]()
 	if scalar := scalarTypes[t.Kind()]; scalar != 0 {
 		return scalar
 	}
@@ -103,7 +108,7 @@ const (
 	uintType = Uint32 + (Uint64-Uint32)*(bits.UintSize/64)
 )
 
-// scalarTypes maps the kind of a named type to its Type, or to 0 if it is not a number or bool.
+// scalarTypes maps a kind to its Type, or to 0 if it is not a number or bool.
 var scalarTypes = [32]Type{
 	reflect.Bool: Bool,
 	reflect.Int:  intType, reflect.Uint: uintType, reflect.Uintptr: uintType,
@@ -111,6 +116,11 @@ var scalarTypes = [32]Type{
 	reflect.Uint8: Uint8, reflect.Uint16: namedUint16, reflect.Uint32: Uint32, reflect.Uint64: Uint64,
 	reflect.Float32: Float32, reflect.Float64: Float64,
 	reflect.Complex64: Complex64, reflect.Complex128: Complex128,
+}
+
+// uint16Types holds the types of kind Uint16 that are not opaque.
+var uint16Types = map[reflect.Type]Type{
+	reflect.TypeFor[uint16](): Uint16, reflect.TypeFor[Float16](): F16, reflect.TypeFor[BFloat16](): BF16,
 }
 
 // typeInfo is a cached result of opaqueType.
@@ -148,7 +158,7 @@ func opaqueType(t reflect.Type) (Type, error) {
 func writeLayout(w io.Writer, t reflect.Type, path string) error {
 	switch kind := t.Kind(); {
 	case scalarTypes[kind] != 0:
-		fmt.Fprint(w, elemType(reflect.New(t).Interface()))
+		fmt.Fprint(w, cmp.Or(uint16Types[t], scalarTypes[kind]))
 	case kind == reflect.Array:
 		fmt.Fprintf(w, "[%d]", t.Len())
 		return writeLayout(w, t.Elem(), path+"[0]")
