@@ -22,19 +22,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-var errBitsDiffer = errors.New("other bits than on the host")
+var errBitsDiffer = errors.New("GPU and host results differ")
 
-// TestSameBits: data of which every order of additions has another sum gives the same bits
-// on a GPU and on the host, whether the message passes through the host or not.
+// TestSameBits checks that order-sensitive data gives the same result in GPU and host buffers, both
+// when messages are staged through the host and when they stay on the GPU.
 func TestSameBits(t *testing.T) {
 	const ranks = 3
-	for name, driver := range map[string]transport.Driver{"tcp": tcp.New(tcp.Config{Listen: "127.0.0.1"}), "inproc": inproc.NewNetwork(inproc.Config{})} {
+	for name, driver := range map[string]transport.Driver{
+		"tcp":    tcp.New(tcp.Config{Listen: "127.0.0.1"}),
+		"inproc": inproc.NewNetwork(inproc.Config{}),
+	} {
 		store := rendezvous.NewMemory()
 		var all sync.WaitGroup
 		for rank := range ranks {
 			d := openDevice(t)
 			all.Go(func() {
-				assert.NoError(t, compareBits(t.Context(), d, allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}), "%s, rank %d", name, rank)
+				c := allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(), Drivers: []transport.Driver{driver}}
+				assert.NoError(t, compareBits(t.Context(), d, c), "%s, rank %d", name, rank)
 			})
 		}
 		all.Wait()
@@ -63,7 +67,9 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 			return err
 		}
 		for _, buffer := range []mem.Memory{host, m} {
-			err := g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Avg, Src: buffer, Dst: buffer})
+			err := g.Do(ctx, allreduce.Request{
+				Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Avg, Src: buffer, Dst: buffer,
+			})
 			if err != nil {
 				return err
 			}
@@ -78,7 +84,7 @@ func compareBits(ctx context.Context, d Device, c allreduce.Config) error {
 	return nil
 }
 
-// copySync copies and waits.
+// copySync copies src to dst and waits for the copy.
 func copySync(s reduce.Stream, dst, src mem.Memory) error {
 	return errors.Join(s.Copy(dst, src), reduce.Synchronize(s))
 }

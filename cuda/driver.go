@@ -101,7 +101,7 @@ func ipcCloseHandle(base uintptr) error {
 	return driverError(C.cuIpcCloseMemHandle(C.CUdeviceptr(base)))
 }
 
-// dmaBufFD is the descriptor of a DMA-BUF of whole pages.
+// dmaBufFD returns a DMA-BUF file descriptor for a page-aligned range.
 func dmaBufFD(p uintptr, n int) (int, error) {
 	var fd C.int
 	err := driverError(C.export_dmabuf(&fd, C.CUdeviceptr(p), C.size_t(n)))
@@ -110,8 +110,8 @@ func dmaBufFD(p uintptr, n int) (int, error) {
 
 func flush(s scope) error { return driverError(C.flush(C.int(s))) }
 
-// setSyncMemops makes calls that copy to or from p's allocation return when they are
-// done, as they seem to, also where only other devices could tell.
+// setSyncMemops makes synchronous copies on p's allocation finish before they return, so that a NIC
+// does not read stale data.
 func setSyncMemops(p uintptr) error {
 	on := C.uint(1)
 	return driverError(C.cuPointerSetAttribute(unsafe.Pointer(&on), C.CU_POINTER_ATTRIBUTE_SYNC_MEMOPS, C.CUdeviceptr(p)))

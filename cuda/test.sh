@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
-# Tests device buffers without a GPU: with the stand-in driver of cuda/standin, whose
-# memory faults when the host touches it and whose work takes its time. On a machine that has
-# a GPU, --gpu runs the same with the real driver.
+# Tests GPU buffers without a GPU, using the fake driver in cuda/fakedriver. With --gpu, uses the
+# real driver and skips the tests that depend on the fake one.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p out bin
 if ! command -v g++ >/dev/null; then
-  apt-get -o Acquire::Retries=3 update -qq && apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends g++ >/dev/null
+  apt-get -o Acquire::Retries=3 update -qq &&
+    apt-get -o Acquire::Retries=3 install -y -qq --no-install-recommends g++ >/dev/null
 fi
 eval "$(cuda/toolkit.sh)"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-where=${1:-}
-if [ "$where" != --gpu ]; then
+mode=${1:-}
+if [ "$mode" != --gpu ]; then
   g++ -std=c++17 -O2 -Wall -Werror -ffp-contract=off -shared -fPIC -Wl,-soname,libcuda.so.1 "${CGO_CFLAGS}" \
     -o "$work/libcuda.so.1" cuda/standin/driver.cpp -ldl -lpthread
   export LD_LIBRARY_PATH=$work
@@ -21,11 +21,12 @@ fi
 export RINGO_STANDIN_LEDGER=$work/ledger
 mkdir "$RINGO_STANDIN_LEDGER"
 
-nothing_left() { # in any process's ledger
+check_leaks() { # fails if any process's ledger has a nonzero count
   local f
   for f in "$RINGO_STANDIN_LEDGER"/*; do
     [ -e "$f" ] || continue
-    [ -z "$(od -An -v -i "$f" | tr -d ' 0\n')" ] || { echo "leaked (memory streams events contexts locks mappings modules):$(od -An -i "$f")"; exit 1; }
+    [ -z "$(od -An -v -i "$f" | tr -d ' 0\n')" ] ||
+      { echo "leaked (memory streams events contexts registrations mappings modules):$(od -An -i "$f")"; exit 1; }
   done
   rm -f "$RINGO_STANDIN_LEDGER"/*
 }
@@ -33,19 +34,20 @@ nothing_left() { # in any process's ledger
 echo "== package cuda"
 (cd cuda && go vet -tags cuda ./... && go test -tags cuda ./...)
 (cd cmd/arbench && go build -buildvcs=false -tags cuda -o ../../bin/arbench-cuda .)
-nothing_left
+check_leaks
 
 for transport in tcp "tcp --gpu-path staged" shm; do # split into words below
   for run in "1 float32 sum" "2 all all" "3 bfloat16,int16,float64 sum"; do
     set -- $run
-    bin/arbench-cuda --device cuda -t $transport -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >"$work/out" || { cat "$work/out"; exit 1; }
-    echo "== $transport, $1 ranks: $(grep -cE '^ +[0-9]' "$work/out") rows, all right"
-    nothing_left
+    bin/arbench-cuda --device cuda -t $transport -np $1 -C all -d $2 -o $3 --sizes 0,100,40000 -n 1 -w 0 >"$work/out" ||
+      { cat "$work/out"; exit 1; }
+    echo "== $transport, $1 ranks: $(grep -cE '^ +[0-9]' "$work/out") rows passed"
+    check_leaks
   done
   bin/arbench-cuda --device cuda -t $transport -np 2 -b 4M -e 4M -n 2 -w 0 | grep -E '^ +[0-9]'
 done
 
-[ "$where" = --gpu ] && exit
+[ "$mode" = --gpu ] && exit
 
 echo "== over RDMA, in the virtual machine of make test-rdma"
 gcc -O2 -Wall -Werror -shared -fPIC -o "$work/dmabuf.so" verbs/guest/dmabuf.c -ldl
@@ -58,27 +60,29 @@ measure() {
   arbench-cuda --device cuda -t verbs -n 1 -w 0 "$@" >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
 }
 measure -np 2 -C all --sizes 4,40000,1M
-echo "by way of the host: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"
+echo "through host memory: $(grep -cE "^ +[0-9]" /tmp/out) rows passed"
 grep -q "device messages are staged through host memory" /tmp/out
 
 export LD_PRELOAD=/bin/dmabuf.so
 for run in "registered 3 all sum" "unregistered 2 float32 avg" "unregistered 3 float16 sum"; do
   set -- $run
   measure --memory $1 -np $2 -C all -d $3 -o $4 --sizes 40000,300000
-  echo "straight from $1 buffers, $2 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows, all right"
+  echo "GPUDirect RDMA with $1 buffers, $2 ranks: $(grep -cE "^ +[0-9]" /tmp/out) rows passed"
 done
 measure -np 2 -b 1M -e 1M --stages
 echo "stages, in us: $(grep -A1 "#  *size  *register" /tmp/out)"
 grep -qE "^# +1048576 +0.00 +0 +0.00 +0 " /tmp/out # nothing was copied
 [ -z "$(cat $RINGO_STANDIN_LEDGER/* | tr -d "\\000")" ]
 [ -z "$(rdma resource show mr)" ]
-if RINGO_STANDIN_FAIL=cuFlushGPUDirectRDMAWrites:9:719 arbench-cuda --device cuda -t verbs -np 2 -b 1M -e 1M >/tmp/out 2>&1; then exit 1; fi
+if RINGO_STANDIN_FAIL=cuFlushGPUDirectRDMAWrites:9:719 \
+  arbench-cuda --device cuda -t verbs -np 2 -b 1M -e 1M >/tmp/out 2>&1; then exit 1; fi
 grep "cuda:[01]: cuFlushGPUDirectRDMAWrites" /tmp/out | head -1' >"$work/out" || { cat "$work/out"; exit 1; }
 grep -vE "BIOS|Booting|reboot" "$work/out"
 
-echo "== two machines with two GPUs each, over RDMA"
+echo "== two hosts with two GPUs each, over RDMA"
 host() { # NUMBER RANKS
-  RINGO_GUEST_PORT=${RINGO_GUEST_PORT:-7472} verbs/guest/run.sh --limit 120 --host "$1" bin/arbench-cuda "$work/libcuda.so.1" "$work/dmabuf.so" -- "
+  RINGO_GUEST_PORT=${RINGO_GUEST_PORT:-7472} verbs/guest/run.sh --limit 120 --host "$1" \
+    bin/arbench-cuda "$work/libcuda.so.1" "$work/dmabuf.so" -- "
 export LD_LIBRARY_PATH=/bin LD_PRELOAD=/bin/dmabuf.so RINGO_WORLD_SIZE=4 RINGO_STORE=tcp://10.9.0.1:7777 RINGO_TOKEN=secret
 echo
 run() { # without a progress bar
@@ -93,21 +97,21 @@ host 1 "1 0" >"$work/out" & first=$!
 sleep 1
 host 2 "2 3" >"$work/out2" && wait $first || { cat "$work/out" "$work/out2"; exit 1; }
 grep -E "^# (ranks|transport|Algorithms)|^ +[0-9]" "$work/out"
-grep -qE "^# +2097152 +0.00 +0 +0.00 +0 " "$work/out" # nothing crossed a GPU's bus but messages
+grep -qE "^# +2097152 +0.00 +0 +0.00 +0 " "$work/out" # no copies between host and GPU
 
-echo "== ranks of one machine leave their buffers on the GPUs"
+echo "== intra-node collectives stay on the GPUs"
 if RINGO_STANDIN_FAIL=cuLaunchKernel:1:719 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 >"$work/out" 2>&1; then
   echo "no kernel was launched"; exit 1
 fi
 grep "cuLaunchKernel of sum_float32" "$work/out" | head -1
-# … unless they cannot address each other's.
+# If CUDA IPC fails, they fall back to host memory.
 RINGO_STANDIN_FAIL=cuIpcOpenMemHandle:1:1 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 | grep "Out of"
 
 echo "== failures name the device, the call and the rank"
-# CALL:N:CODE, and what the error must say
+# Each line has a fault (CALL:N:CODE) and the expected error text.
 while read -r fail text; do
   if RINGO_STANDIN_FAIL=$fail timeout 60 bin/arbench-cuda --device cuda -t tcp -np 2 -b 4M -e 4M -n 5 >"$work/out" 2>&1; then
-    echo "$fail: nobody noticed"; exit 1
+    echo "$fail: the injected fault was not reported"; exit 1
   fi
   grep "cuda:[01]: $text" "$work/out" | grep "rank [01]" | head -1 || { cat "$work/out"; exit 1; }
 done <<'END'
@@ -118,4 +122,4 @@ cuMemcpyDtoHAsync:9:719 cuMemcpyDtoHAsync
 cuMemcpyHtoDAsync:9:719 cuMemcpyHtoDAsync
 cuEventQuery:50:700 cuEventQuery
 END
-rm -f "$RINGO_STANDIN_LEDGER"/* # of programs that failed
+rm -f "$RINGO_STANDIN_LEDGER"/* # failed runs may leak
