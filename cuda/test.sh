@@ -15,7 +15,7 @@ trap 'rm -rf "$work"' EXIT
 mode=${1:-}
 if [ "$mode" != --gpu ]; then
   g++ -std=c++17 -O2 -Wall -Werror -ffp-contract=off -shared -fPIC -Wl,-soname,libcuda.so.1 "${CGO_CFLAGS}" \
-    -o "$work/libcuda.so.1" cuda/standin/driver.cpp -ldl -lpthread
+    -o "$work/libcuda.so.1" cuda/fakedriver/driver.cpp -ldl -lpthread
   export LD_LIBRARY_PATH=$work
 fi
 export RINGO_STANDIN_LEDGER=$work/ledger

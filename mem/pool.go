@@ -193,3 +193,117 @@ func (p *Pool) Close() error {
 	p.stats.Mapped, p.stats.Pinned = 0, 0
 	return err
 }
+
+// Stats describes the usage of a [Pool]. All sizes are in bytes.
+type Stats struct {
+	// Limit is the configured maximum, Mapped is the total size of the slabs, and Pinned is the
+	// part of Mapped that is pinned.
+	Limit, Mapped, Pinned int
+	// InUse is the total size of the slots in use, each rounded up to a power of two. Peak is its
+	// high-water mark.
+	InUse, Peak int
+	// Slots is the number of slots in use.
+	Slots int
+	// PinError is the most recent pinning error, or nil if pinning has never failed.
+	PinError error
+}
+
+func (s *Stats) recordGet(n int) {
+	s.Slots++
+	s.InUse += n
+	s.Peak = max(s.Peak, s.InUse)
+}
+
+func (s *Stats) recordRelease(n int) {
+	s.Slots--
+	s.InUse -= n
+}
+
+// slab is a block owned by a pool and divided into page-sized units.
+type slab struct {
+	pool   *Pool
+	block  *Block
+	memory Memory
+	unit   int // bytes
+	free   buddyAllocator
+	slots  []Slot // slots[i] is the slot that begins at unit i
+}
+
+// newSlab maps a slab of n bytes for p. n must be unit times a power of two.
+func newSlab(p *Pool, n, unit int) (*slab, error) {
+	block, err := AllocWith(n, AllocOptions{HugePages: true})
+	if err != nil {
+		return nil, err
+	}
+	s := &slab{pool: p, block: block, unit: unit}
+	s.free = newBuddyAllocator(bits.Len(uint(n/unit)) - 1)
+	s.slots = make([]Slot, n/unit)
+	for i := range s.slots {
+		s.slots[i].slab, s.slots[i].off = s, i*unit
+	}
+	return s, nil
+}
+
+// alloc returns a slot of length n that occupies unit<<order bytes, or nil if it does not fit.
+func (s *slab) alloc(n, order int) *Slot {
+	i, ok := s.free.alloc(order)
+	if !ok {
+		return nil
+	}
+	slot := &s.slots[i]
+	slot.n, slot.order, slot.inUse = n, order, true
+	return slot
+}
+
+// release returns slot to the slab.
+func (s *slab) release(slot *Slot) {
+	slot.inUse = false
+	s.free.release(slot.off/s.unit, slot.order)
+}
+
+// Slot is a page-aligned buffer from a [Pool], owned by the caller until Release. Its initial
+// contents are unspecified.
+//
+// Calling any method after Release panics, because such a bug would otherwise corrupt results
+// silently. The pool reuses Slot values, so the check works only until Get returns the same Slot
+// again.
+type Slot struct {
+	slab  *slab
+	off   int // within the slab
+	n     int // requested length, at most unit<<order
+	order int
+	inUse bool
+}
+
+// Memory returns the slot's memory, which has the length passed to Get.
+func (s *Slot) Memory() Memory {
+	s.checkInUse("used after release")
+	return s.slab.memory.Slice(s.off, s.n)
+}
+
+// Bytes returns the slot's bytes.
+func (s *Slot) Bytes() []byte { return s.Memory().Bytes() }
+
+// Slab returns the slab that contains the slot, so that one registration can cover all its slots. A
+// slab stays mapped at least as long as any of its slots is in use.
+func (s *Slot) Slab() Memory {
+	s.checkInUse("used after release")
+	return s.slab.memory
+}
+
+// Offset returns the slot's byte offset in its slab.
+func (s *Slot) Offset() int {
+	s.checkInUse("used after release")
+	return s.off
+}
+
+// Release returns the slot to its pool. It must be called once, from any goroutine.
+func (s *Slot) Release() { s.slab.pool.release(s) }
+
+// checkInUse panics with the given description if s has been released.
+func (s *Slot) checkInUse(misuse string) {
+	if !s.inUse {
+		//nolint:forbidigo // continuing after misuse would corrupt results
+		panic("mem: slot " + misuse)
+	}
+}
