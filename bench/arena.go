@@ -2,7 +2,10 @@ package bench
 
 import (
 	"errors"
+	"fmt"
+	"io"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -74,4 +77,105 @@ func (a *arena) Close() error {
 		errs = append(errs, b.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// call is a request together with views of its input and output buffers.
+type call struct {
+	request       allreduce.Request
+	algorithm     string // selected by the group
+	input, output view
+	inPlace       bool // input and output alias
+	// separate is set if an in-place call was requested but the collective has no in-place variant.
+	separate bool
+}
+
+// call builds rank's request for p. For an in-place call on a rank that has both buffers, the
+// shorter buffer aliases the rank's own chunk of the longer one.
+func (a *arena) call(p *point, rank int, inPlace bool) *call {
+	c := &call{input: a.views[0].Slice(0, p.SourceLen(rank)), output: a.views[1].Slice(0, p.ResultLen(rank))}
+	c.separate = inPlace && p.Collective.HasPairBlocks()
+	if inPlace && !c.separate && p.HasSource(rank) && p.HasResult(rank) {
+		c.inPlace = true
+		own := rank % p.Chunks // a chunk present in both buffers
+		from, _ := p.Source(rank, own)
+		to, _ := p.Result(rank, own)
+		if c.input.Len() > c.output.Len() {
+			c.output = c.input.Slice(from, c.output.Len())
+		} else {
+			c.input = c.output.Slice(to, c.input.Len())
+		}
+	}
+	c.request = allreduce.Request{Collective: p.Collective, Type: p.typ, Op: p.op, Root: p.Root, Dst: c.output.Memory, Src: c.input.Memory}
+	return c
+}
+
+// deviceBuffer is a Buffer in device memory.
+type deviceBuffer struct {
+	d            reduce.Device
+	m            mem.Memory
+	registration io.Closer // nil if the buffer is not registered
+}
+
+func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (a *deviceBuffer, err error) {
+	a = &deviceBuffer{d: d}
+	if a.m, err = d.Alloc(n); err != nil || !register {
+		return a, err
+	}
+	if a.registration, err = g.Register(a.m); err != nil {
+		return nil, errors.Join(err, d.Free(a.m))
+	}
+	return a, nil
+}
+
+func (a *deviceBuffer) Memory() mem.Memory { return a.m }
+
+func (a *deviceBuffer) Close() error {
+	if a.registration != nil {
+		if err := a.registration.Close(); err != nil {
+			return err
+		}
+	}
+	return a.d.Free(a.m)
+}
+
+// view is a slice of a buffer. A view of device memory has a host copy, in which inputs are written
+// and results are checked; upload and download synchronize the two.
+type view struct {
+	mem.Memory
+	host []byte // nil for host memory
+	s    reduce.Stream
+}
+
+// Bytes returns the host-accessible contents of v.
+func (v view) Bytes() []byte {
+	if v.s != nil {
+		return v.host
+	}
+	return v.Memory.Bytes()
+}
+
+// Slice returns the n bytes of v starting at off.
+func (v view) Slice(off, n int) view {
+	part := view{Memory: v.Memory.Slice(off, n), s: v.s}
+	if v.s != nil {
+		part.host = v.host[off:][:n:n]
+	}
+	return part
+}
+
+// upload copies the host copy to the device, and download does the reverse.
+func (v view) upload() error   { return v.copy(v.Memory, mem.Bytes(v.host)) }
+func (v view) download() error { return v.copy(mem.Bytes(v.host), v.Memory) }
+
+func (v view) copy(dst, src mem.Memory) error {
+	if v.s == nil || dst.Len() == 0 {
+		return nil
+	}
+	if err := v.s.Copy(dst, src); err != nil {
+		return err
+	}
+	if err := reduce.Synchronize(v.s); err != nil {
+		return fmt.Errorf("bench: copy buffer between host and device: %w", err)
+	}
+	return nil
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"image/color"
 	"io"
+	"math"
 	"path/filepath"
+	"strconv"
 	"strings"
 
 	"gonum.org/v1/plot"
@@ -145,4 +147,126 @@ func (l line) draw(p *plot.Plot, name string, i int) error {
 	p.Add(curve, dots)
 	p.Legend.Add(name, curve, dots)
 	return nil
+}
+
+// line is one curve of bus bandwidth against message size.
+type line struct {
+	collective, typ, op, placement string
+	points                         plotter.XYs
+}
+
+// linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
+func linesOf(results []Result) []line {
+	var lines []line
+	at := map[[4]string]int{}
+	for _, r := range results {
+		if r.Size == 0 {
+			continue // cannot be shown on a logarithmic axis
+		}
+		for _, half := range []struct {
+			name string
+			p    Measurement
+		}{{"out of place", r.OutOfPlace}, {"in place", r.InPlace}} {
+			if math.IsNaN(float64(half.p.BusBW)) || half.p.Separate {
+				continue
+			}
+			key := [4]string{r.Collective, r.Type, r.Op, half.name}
+			if _, ok := at[key]; !ok {
+				at[key] = len(lines)
+				lines = append(lines, line{collective: r.Collective, typ: r.Type, op: r.Op, placement: half.name})
+			}
+			l := &lines[at[key]]
+			l.points = append(l.points, plotter.XY{X: float64(r.Size), Y: float64(half.p.BusBW)})
+		}
+	}
+	return lines
+}
+
+func (l line) collectiveName() string { return l.collective }
+func (l line) typeName() string       { return l.typ }
+func (l line) opName() string         { return l.op }
+
+// name returns the legend entry of l, omitting attributes that all lines share.
+func (l line) name(lines []line) string {
+	var parts []string
+	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
+		if text := part(l); text != "none" && len(distinct(lines, part)) > 1 {
+			parts = append(parts, text)
+		}
+	}
+	return strings.Join(append(parts, l.placement), " ")
+}
+
+// distinct returns the distinct values of part among lines, in order of first appearance.
+func distinct(lines []line, part func(line) string) []string {
+	var all []string
+	seen := map[string]bool{}
+	for _, l := range lines {
+		if v := part(l); !seen[v] {
+			seen[v] = true
+			all = append(all, v)
+		}
+	}
+	return all
+}
+
+// extent returns the axis ranges, leaving headroom above the highest bandwidth.
+func extent(lines []line) (xMin, xMax, yMax float64) {
+	xMin, xMax = math.Inf(1), math.Inf(-1)
+	for _, l := range lines {
+		for _, p := range l.points {
+			xMin, xMax, yMax = min(xMin, p.X), max(xMax, p.X), max(yMax, p.Y)
+		}
+	}
+	if len(lines) == 0 {
+		return 1, 2, 1
+	}
+	if xMin == xMax {
+		xMin, xMax = xMin/2, xMax*2
+	}
+	if yMax == 0 {
+		yMax = 1
+	}
+	return xMin, xMax, yMax * 1.15
+}
+
+// SizeTicks marks powers of two on a logarithmic axis, as 1K or 64M, and labels
+// about ten of them.
+type SizeTicks struct{}
+
+// Ticks implements plot.Ticker.
+func (SizeTicks) Ticks(lo, hi float64) []plot.Tick {
+	first, last := int(math.Ceil(math.Log2(lo))), int(math.Floor(math.Log2(hi)))
+	every := max(1, (last-first+9)/10)
+	var ticks []plot.Tick
+	for e := first; e <= last; e++ {
+		t := plot.Tick{Value: math.Exp2(float64(e))}
+		if (e-first)%every == 0 {
+			t.Label = FormatSize(1 << max(e, 0))
+		}
+		ticks = append(ticks, t)
+	}
+	return ticks
+}
+
+// roundTicks marks about six multiples of 1, 2 or 5 times a power of ten.
+type roundTicks struct{}
+
+// Ticks implements plot.Ticker.
+func (roundTicks) Ticks(lo, hi float64) []plot.Tick {
+	rough := (hi - lo) / 6
+	power := math.Pow(10, math.Floor(math.Log10(rough)))
+	step := 10 * power
+	for _, factor := range []float64{1, 2, 5} {
+		if factor*power >= rough {
+			step = factor * power
+			break
+		}
+	}
+	var ticks []plot.Tick
+	for i := math.Ceil(lo / step); i*step <= hi; i++ {
+		label := strconv.FormatFloat(i*step, 'g', 6, 64)
+		ticks = append(ticks, plot.Tick{Value: i * step, Label: label})
+	}
+	return ticks
 }

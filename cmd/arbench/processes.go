@@ -2,13 +2,23 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
+	"strconv"
+	"strings"
 	"time"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // Grace periods before the remaining ranks are terminated.
@@ -76,4 +86,82 @@ func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer
 		_, cmd.Stderr = printer.Rank(ranks.Destination{}, ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
 	}
 	return cmd, from, nil
+}
+
+// storeServer is the rendezvous store for the ranks that arbench launches. It runs in the parent
+// process, so it survives the failure of any rank.
+type storeServer struct {
+	*rendezvous.Server
+	ranks      int
+	token, job string
+}
+
+func startStoreServer(ranks int) (*storeServer, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, fmt.Errorf("start rendezvous store: %w", err)
+	}
+	m := &storeServer{ranks: ranks, token: auth.NewToken(), job: os.Getenv("RINGO_JOB")}
+	if m.job == "" {
+		m.job = "arbench " + rand.Text()[:8]
+	}
+	m.Server = rendezvous.ServeListener(l, rendezvous.ServerConfig{Token: []byte(m.token), Job: m.job, Name: "arbench"})
+	return m, nil
+}
+
+// environment returns the variables that rank needs to join the job.
+func (m *storeServer) environment(rank int) []string {
+	return []string{
+		fmt.Sprintf("RINGO_RANK=%d", rank),
+		fmt.Sprintf("RINGO_WORLD_SIZE=%d", m.ranks),
+		fmt.Sprintf("RINGO_LOCAL_RANK=%d", rank),
+		fmt.Sprintf("RINGO_LOCAL_WORLD_SIZE=%d", m.ranks),
+		"RINGO_JOB=" + m.job,
+		"RINGO_STORE=tcp://" + m.Addr(),
+		"RINGO_SERVE=false",
+		"RINGO_TOKEN=" + m.token,
+		"RINGO_TOKEN_FILE=",
+	}
+}
+
+// reportVariable holds the file descriptor on which a rank launched by arbench reports its error.
+// The parent merges the reports so that a single failure is printed once.
+const reportVariable = "ARBENCH_REPORT_FD"
+
+// rankReport is the status that a rank sends to its parent before it exits.
+type rankReport struct {
+	Error  string `json:"error"` // empty on success
+	Usage  bool   `json:"usage"`
+	During string `json:"during"` // name and sequence number of the failed collective
+}
+
+func newRankReport(err error) rankReport {
+	if err == nil {
+		return rankReport{}
+	}
+	r := rankReport{Error: strings.ReplaceAll(err.Error(), "\n", "; "), // errors.Join uses newlines
+		Usage: cli.StatusOf(err) == cli.Usage}
+	var rank *allreduce.RankError
+	if errors.As(err, &rank) && rank.Op != "" {
+		r.During = rank.Op + " #" + strconv.FormatUint(rank.Seq, 10)
+	}
+	return r
+}
+
+// sendReport writes r to the parent. Errors are ignored because they mean that the parent is gone.
+func sendReport(r rankReport) {
+	fd, err := strconv.Atoi(os.Getenv(reportVariable))
+	if err != nil {
+		return
+	}
+	f := os.NewFile(uintptr(fd), "report")
+	_ = json.NewEncoder(f).Encode(r)
+	_ = f.Close()
+}
+
+// readReport blocks until the rank sends its report or exits.
+func readReport(from io.Reader) rankReport {
+	var r rankReport
+	_ = json.NewDecoder(from).Decode(&r) // a killed rank sends no report
+	return r
 }

@@ -1,13 +1,43 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/reduce"
 )
+
+// Values of the enumerated flags.
+var (
+	algorithms      = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
+	transports      = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
+	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Collectives())}
+	planCollectives = cli.Choice{Noun: "data-moving collective", Available: namesOf(schedule.Collectives())}
+	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
+	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),
+		Aliases: map[string]string{"half": "float16", "float": "float32", "double": "float64"}}
+	memoryKinds = cli.Choice{Noun: "memory kind", Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
+	modes       = cli.Choice{Noun: "mode", Available: []string{string(bench.Throughput), string(bench.Latency)}}
+	switches    = cli.Choice{Noun: "switch", Available: []string{"on", "off"}}
+	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}
+	bits        = cli.Choice{Noun: "value", Available: []string{"0", "1"}}
+	devices     = cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
+	gpuPaths    = cli.Choice{Noun: "GPU path", Available: []string{"direct", "staged", "hosted"}}
+)
+
+// namesOf formats each value with fmt.Sprint.
+func namesOf[T any](values []T) (names []string) {
+	for _, v := range values {
+		names = append(names, fmt.Sprint(v))
+	}
+	return names
+}
 
 // parseRegisterThreshold parses a size or "never".
 func parseRegisterThreshold(text string) (int, error) {

@@ -1,11 +1,15 @@
 package bench
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -40,5 +44,34 @@ func TestIterationsWithin(t *testing.T) {
 		limit, want int
 	}{{1000, 100, 10}, {1, 100, 100}, {0, 100, 100}, {1e9, 100, 3}, {1e9, 2, 2}} {
 		assert.Equal(t, c.want, iterationsWithin(10*time.Millisecond, c.micros, c.limit), "%v us", c.micros)
+	}
+}
+
+// recordingGroup records calls to Barrier and Do.
+type recordingGroup struct {
+	Group
+	calls []string
+}
+
+func (l *recordingGroup) Barrier(context.Context) error {
+	l.calls = append(l.calls, "barrier")
+	return nil
+}
+
+func (l *recordingGroup) Do(context.Context, allreduce.Request) error {
+	l.calls = append(l.calls, "do")
+	return nil
+}
+
+// TestPreparationIsNotTimed checks that a barrier separates setup from the timed call. Otherwise
+// the timing would include the setup of slower ranks.
+func TestPreparationIsNotTimed(t *testing.T) {
+	for _, mode := range []Mode{Throughput, Latency} {
+		g := &recordingGroup{}
+		l := &loop{group: g, mode: mode, tick: func() {}, before: func() { g.calls = append(g.calls, "before") },
+			do: func(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) }}
+		_, err := l.timeIterations(t.Context(), make([]float64, 2))
+		require.NoError(t, err)
+		assert.Equal(t, "before barrier do before barrier do", strings.Join(g.calls, " "), mode)
 	}
 }
