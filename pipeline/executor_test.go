@@ -40,8 +40,11 @@ func TestScratchSuffices(t *testing.T) {
 		require.NoError(t, err)
 		f, layout := p.Parts[0].Flow, rule.Layout(4, c.bytes/4)
 		l := &loop{
-			cfg:       &cfg,
-			flowState: flowState{job: &job.Job{}, program: p, flow: f, partition: newPartition(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In))},
+			cfg: &cfg,
+			flowState: flowState{
+				job: &job.Job{}, program: p, flow: f,
+				partition: newPartition(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In)),
+			},
 		}
 		s := newHostExecutor(tr, pool, nil)
 		assert.NoError(t, s.allocSlots(l), "%v %s of %d ranks", c.collective, c.name, c.ranks)

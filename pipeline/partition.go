@@ -20,7 +20,7 @@ const maxForwardedBytes = 32 << 20
 // A partition divides the chunks of a layout into sub-chunks and windows.
 type partition struct {
 	*schedule.Layout
-	subChunkSize int // bytes; a multiple of the element size
+	subChunkSize int // bytes; whole elements in a reduction
 	slotSize     int // bytes; enough for any sub-chunk
 	windows      int
 	perWindow    int // sub-chunks of the largest chunk in one window
@@ -39,8 +39,8 @@ func newPartition(l *schedule.Layout, maxSub int) partition {
 func slotSize(longest, limit int) int { return min(limit, max(4096, 1<<bits.Len(uint(longest)))) }
 
 // subChunkSize returns the sub-chunk size in bytes, which is the same on all ranks. It aims for one
-// window per chunk, within the bounds minSubChunk and maxSub, and rounds down to whole elements. A
-// sub-chunk has at least one element, even if that exceeds maxSub.
+// window per chunk, within the bounds minSubChunk and maxSub, and rounds down to whole elements.
+// An element larger than that is split if it is only moved, and is one sub-chunk if it is reduced.
 func subChunkSize(l *schedule.Layout, maxSub int) int {
 	if l.Collective.Rooted() && l.Collective.HasBlocks() { // a rank may forward half of all blocks
 		maxSub = min(maxSub, maxForwardedBytes/(subChunksPerWindow*l.Ranks))
@@ -50,7 +50,10 @@ func subChunkSize(l *schedule.Layout, maxSub int) int {
 		sub = max((l.MaxChunkLen()+subChunksPerWindow-1)/subChunksPerWindow, min(minSubChunk, maxSub))
 		sub = min((sub+4095)&^4095, maxSub)
 	}
-	return max(sub/l.Elem, 1) * l.Elem
+	if l.Elem > sub && !l.Collective.Reduces() {
+		return sub
+	}
+	return l.WholeElements(sub)
 }
 
 // subChunk returns the offset and length within chunk of sub-chunk u of window w. The length is 0

@@ -229,31 +229,31 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 	}
 	for _, cfg := range []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}} {
 		for lanes := 1; lanes <= 3; lanes += 2 {
-			t.Run(fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes),
-				func(t *testing.T) {
-					r := newTestGroup(t, plan, cfg, lanes, nil)
-					for count, want := range wants {
-						if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
-							continue // two ranks suffice to cover thousands of sub-chunks
+			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes)
+			t.Run(name, func(t *testing.T) {
+				r := newTestGroup(t, plan, cfg, lanes, nil)
+				for count, want := range wants {
+					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
+						continue // two ranks suffice to cover thousands of sub-chunks
+					}
+					src, dst := sources(p, count), buffers(p, count)
+					noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+					for rank := range dst {
+						if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
+							t.Fatalf("count %d: rank %d: source was modified", count, rank)
 						}
-						src, dst := sources(p, count), buffers(p, count)
-						noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
-						for rank := range dst {
-							if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
-								t.Fatalf("count %d: rank %d: source was modified", count, rank)
-							}
-							if !reducetest.SameBits(dst[rank], want) {
-								t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
-							}
-						}
-						noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
-						for rank := range src {
-							if !reducetest.SameBits(src[rank], want) {
-								t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
-							}
+						if !reducetest.SameBits(dst[rank], want) {
+							t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
 						}
 					}
-				})
+					noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
+					for rank := range src {
+						if !reducetest.SameBits(src[rank], want) {
+							t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
+						}
+					}
+				}
+			})
 		}
 	}
 }

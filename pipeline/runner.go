@@ -170,7 +170,7 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 		return r.runFlow(ctx, j, p, p.Parts[0].Flow)
 	case r.node == nil:
 		return errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
-	case p.Mixed():
+	case p.Mixed() || !r.node.CanStage(j):
 		return r.runParts(ctx, j)
 	}
 	done, err := r.node.Run(ctx, j)
@@ -230,9 +230,10 @@ func (r *Runner) runConverted(ctx context.Context, j *Job) error {
 	return err
 }
 
-// runParts runs a program that uses shared memory within hosts and messages between them.
-// Its parts run in sequence, each on the whole buffer. Non-shared buffers are staged in full, so
-// the caller must limit their size.
+// runParts runs the parts of a program in sequence, each on the whole buffer. It handles
+// hierarchical programs, and intra-node reductions whose elements are too large for the staging
+// blocks. Non-shared buffers are copied to shared memory in full, so the caller should limit their
+// size.
 func (r *Runner) runParts(ctx context.Context, j *Job) (err error) {
 	if r.connected != j.Program { // connect before local ranks start to wait for this one
 		if err := r.Connect(ctx, j.Program.Peers); err != nil {

@@ -111,6 +111,9 @@ func (l *Layout) Len(c int) int {
 	return l.BlockEnds[c] - l.offset(l.BlockEnds, c)
 }
 
+// WholeElements rounds a size down to a whole number of elements, but at least one.
+func (l *Layout) WholeElements(bytes int) int { return max(bytes/l.Elem, 1) * l.Elem }
+
 // HasSource reports whether rank has a source buffer, possibly an empty one.
 func (l *Layout) HasSource(rank int) bool {
 	return l.Collective.traits().source != atRoot || rank == l.Root

@@ -52,6 +52,9 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 	case n.op.mode != crossMemory && 2*len(n.Ranks)*n.op.Layout.TotalLen() <= mem.LastLevelCacheSize():
 		tile = copyTile
 	}
+	if o.Kind == program.Reduce && bytes > tile {
+		tile = n.op.Layout.WholeElements(tile)
+	}
 	for end := off + bytes; off < end; off += tile {
 		if err := n.runTile(o, chunkRange{c, w, off, min(tile, end-off)}); err != nil {
 			return err

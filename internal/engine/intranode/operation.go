@@ -62,12 +62,16 @@ type partition struct {
 }
 
 // newPartition returns a partition whose windows hold at most capacity bytes of one source. A zero
-// capacity gives a single window.
+// capacity gives a single window. A reduction gets at least one whole element of every chunk, even
+// if that exceeds capacity; see CanStage.
 func newPartition(j *job.Job, capacity int) partition {
 	if capacity == 0 || j.MaxChunkLen*j.SourceChunks <= capacity {
 		return partition{j.MaxChunkLen, 1}
 	}
 	c := partition{size: max(capacity/j.SourceChunks&^63, 64)}
+	if j.Reducer != nil {
+		c.size = j.Layout.WholeElements(c.size)
+	}
 	c.count = (j.MaxChunkLen + c.size - 1) / c.size
 	return c
 }

@@ -151,9 +151,10 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 	return err
 }
 
-// Begin starts an operation whose program also sends messages. Every rank's buffers must be in
-// shared or device memory. A false result has the same meaning as for Run. Otherwise the caller
-// runs the parts of Program, using RunOps for those in shared memory, and then calls End.
+// Begin starts an operation that Run cannot handle, because its program also sends messages or
+// CanStage is false. Every rank's buffers must be in shared or device memory. A false result has
+// the same meaning as for Run. Otherwise the caller runs the parts of Program, using RunOps for
+// those in shared memory, and then calls End.
 func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 	defer n.HandleFailure(&err)
 	hdr, err := n.nextHeader(ctx, j)
@@ -180,7 +181,8 @@ func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 	case n.countOnDevice() > 0:
 		return n.tryOnDevices(ctx)
 	case missing > 0:
-		return false, fmt.Errorf("intranode: the program requires shared buffers, but %d of %d local ranks have non-shared ones", missing, len(n.Ranks))
+		return false, fmt.Errorf("intranode: the program requires shared buffers, but %d of %d local ranks have none",
+			missing, len(n.Ranks))
 	}
 	return true, nil
 }

@@ -10,6 +10,12 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
+// CanStage reports whether Run supports non-shared buffers for j. Reductions cannot split elements,
+// so a staging block must hold one element of every chunk. The result is the same on all ranks.
+func (n *Node) CanStage(j *job.Job) bool {
+	return j.MaxSourceLen <= EagerBufferSize || j.Reducer == nil || j.SourceChunks*j.Layout.Elem <= n.BlockSize
+}
+
 // block returns the staging memory for p in the segment of local rank i.
 func (n *Node) block(i int, p chunkRange) mem.Memory {
 	if n.op.eager {
