@@ -46,8 +46,8 @@ type Job struct {
 	Check func(peer int, want, got []byte) error
 }
 
-// PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this rank.
-// In an AllToAllV only these two know the length of their block, so it is checked pair by pair.
+// PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this
+// rank. In an AllToAllV only these two know the length of their block, so it is checked per pair.
 func (j *Job) PutFingerprint(b []byte, from, to int) {
 	copy(b, j.Fingerprint[:])
 	if l := &j.Layout; l.RecvBlockEnds != nil {
