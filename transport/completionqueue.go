@@ -1,26 +1,26 @@
 package transport
 
-// CompletionQueue keeps completions until Poll hands them out, for those that implement a
-// transport. Its owner serialises all calls. The zero value is empty.
+// CompletionQueue is a FIFO queue in which a transport implementation can keep completions until
+// they are polled. The zero value is an empty queue. It is not safe for concurrent use.
 type CompletionQueue struct {
 	list []Completion
-	head int // what is before it was taken
+	head int // index of the oldest completion
 }
 
-// Reserve makes room for n completions, so that Add does not allocate.
+// Reserve grows the capacity to n completions so that Add does not allocate.
 func (f *CompletionQueue) Reserve(n int) {
 	if cap(f.list) < n {
 		f.list = append(make([]Completion, 0, n), f.list...)
 	}
 }
 
-// Add puts c behind the others.
+// Add appends c to the queue.
 func (f *CompletionQueue) Add(c Completion) { f.list = append(f.list, c) }
 
-// Ready says whether there are some to take.
+// Ready reports whether the queue holds any completions.
 func (f *CompletionQueue) Ready() bool { return f.head < len(f.list) }
 
-// Take moves the oldest into done and returns how many.
+// Take moves up to len(done) of the oldest completions into done and returns their number.
 func (f *CompletionQueue) Take(done []Completion) int {
 	n := copy(done, f.list[f.head:])
 	f.head += n

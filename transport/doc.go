@@ -1,95 +1,82 @@
-// Package transport says how ranks exchange messages: what a [Driver], a
-// [Transport] and a [Conn] promise to the code above them. The transports
-// themselves are in the packages below this one and elsewhere; anybody can add
-// another.
+// Package transport defines the interfaces through which ranks exchange messages: [Driver],
+// [Transport], [Conn] and the optional [SharedMemory]. Packages tcp, shm, inproc and verbs
+// implement them; docs/TRANSPORT.md explains how to write another implementation.
 //
-// # The contract
+// # Contract
 //
-// Each numbered sentence is checked by the subtest of transporttest.Run whose
-// name comes first. "Completes" means: its one [Completion] comes out of Poll.
+// Each rule starts with the name of the transporttest.Run subtest that verifies it. A request
+// "completes" when Poll returns its [Completion].
 //
 // Messages:
 //
-//  1. Order: receives match sends in posting order, on each Conn and in each
-//     direction on its own.
-//  2. TagEcho: a Completion has its request's ID, the Peer of its Conn, and the
-//     Seq and Tag of the send, on both sides.
-//  3. ZeroLength: a message may be empty, with or without a region; it takes its
-//     turn like any other.
-//  4. MaxMessage: a message of Caps.MaxMessage bytes arrives, and a longer
-//     request is refused with ErrInvalid.
-//  5. SubRange: a send reads and a receive writes nothing outside
-//     [Off, Off+Len) of its region.
-//  6. ShorterSend: a receive may be longer than its send; N is what was sent.
-//  7. Truncated: a send longer than its receive ends the connection. The receive
-//     completes with ErrTruncated, memory past its Len is untouched, and what
-//     either side has outstanding or posts later fails.
-//  8. SendFirst: a send may be posted before its receive. It may complete before
-//     its receive is posted, but need not.
-//  9. RecvFirst: a receive may be posted before its send.
-//  10. Duplex: a direction does not wait for the other: a send that nobody
-//     receives holds up no receive.
-//  11. ManyInFlight: any number of requests up to QueueDepth, of any sizes, may
-//     be outstanding in both directions at once.
-//  12. BufferOwnership: from a post that returned nil until its Completion the
-//     transport owns the bytes, and at no other time. A completed send's bytes
-//     may be overwritten, whether they have arrived or not.
+//  1. Order: on each Conn and in each direction, receives match sends in posting order.
+//  2. TagEcho: on both sides, a Completion has the ID of its request, the Peer of its Conn, and
+//     the Seq and Tag of the send.
+//  3. ZeroLength: a message may be empty, with or without a region. It is ordered like any other.
+//  4. MaxMessage: a message of Caps.MaxMessage bytes is delivered. A longer request fails with
+//     ErrInvalid.
+//  5. SubRange: a request accesses only bytes [Off, Off+Len) of its region.
+//  6. ShorterSend: a receive may be longer than the matching send. N is the length of the send.
+//  7. Truncated: a send that is longer than the matching receive breaks the connection. The
+//     receive completes with ErrTruncated, memory past its Len is untouched, and all outstanding
+//     and later requests on both sides fail.
+//  8. SendFirst: a send may be posted before the matching receive. It may, but need not, complete
+//     before the receive is posted.
+//  9. RecvFirst: a receive may be posted before the matching send.
+//  10. Duplex: the two directions are independent. An unmatched send does not block receives.
+//  11. ManyInFlight: up to QueueDepth requests of any size may be outstanding in both directions
+//     at once.
+//  12. BufferOwnership: the transport accesses a buffer only between a successful post and its
+//     completion. A completed send's buffer may be overwritten even if the data has not arrived.
 //
 // Queues:
 //
-//  13. QueueFull: a Conn takes QueueDepth sends and QueueDepth receives,
-//     which is at least 4 of each. A request counts until its Completion has been
-//     polled. One more is refused with ErrQueueFull and has no effect.
-//  14. InvalidRange: a range outside its region, bytes without a region, and a
-//     region that is closed or another Transport's are refused with ErrInvalid
-//     and have no effect.
-//  15. RegionInUse: a region with an outstanding request does not close; it
-//     answers ErrRegionInUse and stays usable.
-//  16. PollNeverBlocks: Poll returns at once, with 0 if nothing has finished,
-//     and with no more than it has room for; the rest stays for the next Poll.
+//  13. QueueFull: a Conn accepts QueueDepth (at least 4) sends and as many receives. A request
+//     counts until its Completion is polled. Further posts return ErrQueueFull and have no effect.
+//  14. InvalidRange: a post returns ErrInvalid and has no effect if its range is out of bounds, if
+//     it has a length but no region, or if the region is closed or belongs to another Transport.
+//  15. RegionInUse: closing a region with an outstanding request returns ErrRegionInUse and leaves
+//     the region usable.
+//  16. PollNeverBlocks: Poll returns immediately with between 0 and len(done) completions. Any
+//     others remain queued.
 //
 // Waiting:
 //
-//  17. WaitWakes: Wait returns when a completion is there or arrives, also when
-//     it arrived before the Wait.
-//  18. WaitSleeps: a Wait that has nothing to do uses no processor.
-//  19. WaitCancel: Wait returns ctx's error when ctx ends.
-//  20. Wake: Wake makes the current Wait return or, if there is none, the next.
+//  17. WaitWakes: Wait returns when a completion is available, even one that predates the call.
+//  18. WaitSleeps: an idle Wait uses no CPU.
+//  19. WaitCancel: Wait returns ctx.Err() when ctx is done.
+//  20. Wake: Wake makes the current Wait return, or the next one if none is in progress.
 //
-// Ends:
+// Shutdown and failure:
 //
-//  21. CloseUnblocks: after Close every outstanding request completes exactly
-//     once: here with ErrClosed, at the peer with ErrPeerClosed; a send that had
-//     left already may have succeeded. Later posts fail. A Transport's Close
-//     does this for all its connections and makes its Wait return.
-//  22. CloseDelivers: a send that completed without error is received, even if
-//     its sender closes the connection at once.
-//  23. PeerDeath: if the peer dies, every outstanding request completes with
-//     ErrPeerLost within Identity.PeerTimeout, and a sleeping Wait returns for
-//     it.
+//  21. CloseUnblocks: after Close, every outstanding request completes exactly once, with ErrClosed
+//     locally and ErrPeerClosed at the peer. A send that was already transmitted may succeed.
+//     Later posts fail. Transport.Close does this for all connections and interrupts Wait.
+//  22. CloseDelivers: a send that completed successfully is delivered even if the sender closes
+//     the connection immediately.
+//  23. PeerDeath: if the peer dies, every outstanding request completes with ErrPeerLost within
+//     Identity.PeerTimeout, which also wakes a sleeping Wait.
 //
 // Connections:
 //
-//  24. Lanes: the connections between the same two ranks are independent, in
-//     both directions of dialing, and Peer is right on both ends.
-//  25. AcceptCancel: Accept returns ctx's error when ctx ends, and ErrClosed
-//     after Close; neither harms later connections.
-//  26. Groups: the Transports that one process opens for different jobs with equal
-//     configuration and token have one address. A Dial reaches the rank of the
-//     dialer's own job, and waits until that listens.
-//  27. DialRefused: a Dial that nobody answers fails, at the latest when ctx
-//     ends, with an error that names the address. One for a rank that listens no
-//     more fails at once.
-//  28. Strangers: a rank of another job, and one that dials the wrong rank, get
-//     an error; Accept never returns them.
+//  24. Lanes: connections between the same two ranks are independent, regardless of which rank
+//     dialed. Peer returns the remote rank and the lane on both ends.
+//  25. AcceptCancel: Accept returns ctx's error when ctx is done, and ErrClosed after Close.
+//     Neither affects other connections.
+//  26. Groups: Transports that a process opens for different jobs with the same configuration and
+//     token have the same address. Dial connects within its own job and waits for the peer to
+//     listen.
+//  27. DialRefused: a Dial that is never accepted fails by the time ctx is done, with an error that
+//     includes the address. A Dial to a closed listener fails immediately.
+//  28. Unauthorized: a Dial from another job or to the wrong rank fails, and Accept never returns
+//     the connection.
 //
-// As a whole:
+// General:
 //
-//  29. OneOwner: one goroutine at a time uses a Transport, and it need not stay
-//     the same one; Wake and Close may be called from any.
-//  30. NoLeak: after Close nothing is left: no goroutine, no descriptor, no
-//     process.
-//  31. SteadyStateAllocs: at steady state Post and Poll allocate nothing.
-//  32. Memory: the first five hold for every kind of memory in Caps.Kinds, and
-//     Register refuses any other with ErrNotSupported.
+//  29. OneOwner: one goroutine at a time uses a Transport, and ownership may move between
+//     goroutines. Wake and Close may be called from any goroutine.
+//  30. NoLeak: Close releases all goroutines, file descriptors and child processes.
+//  31. SteadyStateAllocs: in steady state, posting and polling do not allocate.
+//  32. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns
+//     ErrNotSupported for other kinds.
 package transport

@@ -5,41 +5,38 @@ import (
 	"fmt"
 )
 
-// The sentinels that every transport's errors wrap. Test with errors.Is.
+// Sentinel errors wrapped by the errors of every transport. Test for them with errors.Is.
 var (
-	// ErrNotSupported says that the machine or the build lacks what was asked
-	// for; the error around it says what.
+	// ErrNotSupported means that the host or the build lacks a required feature or resource. The
+	// wrapping error gives the cause.
 	ErrNotSupported = errors.New("not supported")
-	// ErrQueueFull says that a Conn holds QueueDepth requests already.
+	// ErrQueueFull means that a Conn already has QueueDepth outstanding sends or receives.
 	ErrQueueFull = errors.New("queue full")
-	// ErrTruncated says that a send was longer than its receive.
-	ErrTruncated = errors.New("message longer than its receive")
-	// ErrPeerLost says that the peer died or cannot be reached.
+	// ErrTruncated means that a message was longer than the matching receive buffer.
+	ErrTruncated = errors.New("message exceeds the receive buffer")
+	// ErrPeerLost means that the peer died or is unreachable.
 	ErrPeerLost = errors.New("peer lost")
-	// ErrPeerClosed says that the peer closed the connection on purpose.
+	// ErrPeerClosed means that the peer closed the connection gracefully.
 	ErrPeerClosed = errors.New("peer closed the connection")
-	// ErrClosed says that this end was closed.
+	// ErrClosed means that the local transport, connection or resource is closed.
 	ErrClosed = errors.New("closed")
-	// ErrRegionInUse says that a region has outstanding requests.
+	// ErrRegionInUse means that a region has outstanding requests.
 	ErrRegionInUse = errors.New("memory region has outstanding requests")
-	// ErrFault says that this rank's own memory, which a request names, cannot be
-	// read or written: it was unmapped, or is read-only.
-	ErrFault = errors.New("memory of this rank cannot be read or written")
-	// ErrPeerFault says the same about memory of the peer's.
-	ErrPeerFault = errors.New("its memory cannot be read or written")
-	// ErrProtocol says that the peer sent something that the wire format forbids.
+	// ErrFault means that a request's local buffer is unmapped or read-only.
+	ErrFault = errors.New("local buffer cannot be read or written")
+	// ErrPeerFault means that the peer's buffer is unmapped or read-only.
+	ErrPeerFault = errors.New("peer's buffer cannot be read or written")
+	// ErrProtocol means that the peer violated the wire protocol.
 	ErrProtocol = errors.New("protocol violation")
-	// ErrInvalid says that a request makes no sense, such as a range outside its
-	// region.
+	// ErrInvalid means that an argument is invalid, such as a range outside its region.
 	ErrInvalid = errors.New("invalid request")
 )
 
-// OpError says where a transport failed: which transport, doing what, with
-// which rank, and why.
+// OpError describes a failed transport operation.
 type OpError struct {
 	Transport string // the driver's name
 	Op        string // "dial", "send", "recv", …
-	Peer      int    // the other rank, or -1
+	Peer      int    // the peer's rank, or -1 if there is no peer
 	Err       error  // the cause; wraps one of the sentinels
 }
 

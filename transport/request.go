@@ -2,9 +2,9 @@ package transport
 
 import "fmt"
 
-// Check says why a transport cannot take r, for those that implement one. longest is
-// its longest message in bytes; ours says that r.Region is registered with it and not
-// closed.
+// Check validates r for a transport implementation and returns an error wrapping ErrInvalid if it
+// cannot be posted. maxMessage is Caps.MaxMessage, and registered is whether r.Region is an open
+// region of that transport.
 func (r *Request) Check(maxMessage int, registered bool) error {
 	switch {
 	case r.Len < 0 || r.Len > maxMessage:
@@ -17,7 +17,7 @@ func (r *Request) Check(maxMessage int, registered bool) error {
 		return fmt.Errorf("%w: the region is closed or was registered with another transport", ErrInvalid)
 	}
 	if n := r.Region.Memory().Len(); r.Off < 0 || r.Off > n-r.Len {
-		return fmt.Errorf("%w: bytes [%d, %d) of a region of %d", ErrInvalid, r.Off, r.Off+r.Len, n)
+		return fmt.Errorf("%w: range [%d, %d) is outside the region of %d bytes", ErrInvalid, r.Off, r.Off+r.Len, n)
 	}
 	return nil
 }

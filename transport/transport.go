@@ -5,186 +5,172 @@ import (
 	"io"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// A Driver opens one kind of transport. It is a value that the program passes
-// in; nothing registers itself.
+// A Driver opens one kind of transport. Programs pass drivers explicitly; there is no global
+// registry.
 type Driver interface {
-	// Name is the transport's short name, as in "tcp". It is the same on every
-	// rank and appears in errors, logs and tables.
+	// Name returns the transport's short name, such as "tcp". It must be the same on every rank.
 	Name() string
-	// Open makes this rank's end of the transport. It answers ErrNotSupported,
-	// wrapped with the reason, where the machine lacks what it takes.
+	// Open creates a rank's Transport. It returns ErrNotSupported, wrapped with the cause, if the
+	// transport is unavailable on this host.
 	Open(ctx context.Context, id Identity) (Transport, error)
 }
 
-// Identity is what a rank proves about itself on every new connection.
+// Identity holds a rank's credentials and connection settings.
 type Identity struct {
-	// Job names the job. Ranks of different jobs never accept each other.
+	// Job identifies the job. Connections between ranks of different jobs are rejected.
 	Job uint64
-	// Token is the job's shared secret. It never travels: both ends of a new
-	// connection prove by HMAC challenge and response that they know it.
+	// Token is the job's shared secret. It is never transmitted: both ends of a connection
+	// authenticate with an HMAC challenge-response.
 	Token []byte
-	// Rank is this rank, and Ranks the world size.
+	// Rank is the caller's rank, from 0 to WorldSize-1.
 	Rank, WorldSize int
-	// RendezvousIP is this machine's address on the network over which the ranks have met, if they did so over
-	// one. Transports between hosts try that network first.
+	// RendezvousIP is this host's address on the network used for rendezvous, if any. Inter-node
+	// transports try that network first.
 	RendezvousIP netip.Addr
-	// Logger takes lines about refused strangers. Nil discards them.
+	// Logger receives diagnostics such as rejected connections. If nil, they are discarded.
 	Logger *slog.Logger
 	// PeerTimeout is how long a peer may be unreachable before its outstanding
 	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout.
 	PeerTimeout time.Duration
 }
 
-// DefaultPeerTimeout is how long a peer may be unreachable if nobody says otherwise.
+// DefaultPeerTimeout is the default for Identity.PeerTimeout.
 const DefaultPeerTimeout = 10 * time.Second
 
-// SpinDuration is how long a Wait between processes looks at most, giving way to others in between,
-// before it sleeps. Being woken costs microseconds, and may put a rank on another
-// processor, beside others.
+// SpinDuration is the maximum time that an inter-process transport spin-waits before it sleeps.
+// Sleeping is avoided because a wakeup takes microseconds and may move the rank to a busy CPU.
 const SpinDuration = time.Millisecond
 
-// Transport is one rank's end of one device: its connections, its registered
-// memory and its queue of completions.
+// Transport holds one rank's connections, registered memory and completion queue. The package
+// comment defines its contract, which transporttest.Run verifies.
 //
-// It may have a method Network() string, for any goroutine, that says which network carries its messages
-// and how fast that claims to be, as in "eth0 10.0.0.5/24, 100 Gbit/s".
+// One goroutine at a time, the owner, may use a Transport and the objects created from it. Only
+// Wake and Close may be called concurrently.
 //
-// One goroutine at a time owns a Transport and everything made from it: only
-// Wake and Close may be called from another. The numbered sentences in the
-// package comment are the contract; transporttest.Run checks each of them.
+// A Transport may also have a method Network() string, safe for concurrent use, that describes its
+// NIC and link speed, for example "eth0 10.0.0.5/24, 100 Gbit/s".
 type Transport interface {
-	// Caps says what the transport can do. It never changes.
+	// Caps returns the transport's capabilities, which never change.
 	Caps() Caps
-	// Listen starts to accept connections. A Transport has at most one Listener.
+	// Listen starts listening for connections. A Transport has at most one Listener.
 	Listen(ctx context.Context) (Listener, error)
-	// Dial connects to the Listener at addr, which Listener.Addr gave on rank
-	// peer.Rank, and returns when both ends have accepted each other. Dial may
-	// run in its own goroutine beside Accept, but not beside Poll or Wait.
+	// Dial connects to addr, the Listener.Addr of peer.Rank, and returns when the handshake is
+	// complete. It may run concurrently with Accept, but not with Poll or Wait.
 	Dial(ctx context.Context, addr string, peer Peer) (Conn, error)
-	// Register makes m usable in requests. The region is the caller's to Close;
-	// m must stay valid until then.
+	// Register makes m usable in requests. The caller must close the region and keep m valid until
+	// then.
 	Register(m mem.Memory) (MemoryRegion, error)
-	// Poll makes progress and moves finished requests into done, oldest first
-	// per connection and direction. It never blocks and may return 0. Its error
-	// is for the transport as a whole; a request's own error is in its
-	// Completion.
+	// Poll makes progress without blocking, stores up to len(done) completions in done and returns
+	// their number. Completions are in posting order for each connection and direction. An error
+	// from Poll concerns the whole transport; a failed request is reported in Completion.Err.
 	Poll(done []Completion) (int, error)
-	// Wait returns when Poll would return a completion, after Wake, or when ctx
-	// ends (with ctx's error); it may also return early with nil. It first looks
-	// for a bounded time and then sleeps, so an idle rank uses no CPU.
+	// Wait blocks until a completion is available, Wake is called or ctx is done, in which case it
+	// returns ctx.Err(). It may also return nil spuriously. It spins for a bounded time and then
+	// sleeps, so an idle rank uses no CPU.
 	Wait(ctx context.Context) error
-	// Wake makes the current or the next Wait return. Any goroutine may call it.
+	// Wake makes the current or next Wait return. It is safe for concurrent use.
 	Wake()
-	// Close ends every connection; their outstanding requests complete with
-	// ErrClosed and may still be polled. Regions must be closed by their owner.
+	// Close closes every connection. Outstanding requests complete with ErrClosed and can still be
+	// polled. The caller must close regions separately.
 	Close() error
 }
 
-// Peer names the other end of a connection.
+// Peer identifies the remote end of a connection.
 type Peer struct {
-	// Rank is the other rank.
+	// Rank is the remote rank.
 	Rank int
-	// Lane tells apart the connections between the same two ranks. The dialer
-	// chooses it; at most one connection exists for each dialer, acceptor and
-	// lane.
+	// Lane distinguishes connections between the same two ranks. The dialer chooses it. At most one
+	// connection exists for each combination of dialer, acceptor and lane.
 	Lane int
 }
 
-// Listener accepts connections from ranks of the same job. Strangers are
-// refused inside it, with a log line, and never seen by the caller.
+// Listener accepts connections from ranks of the same job. It rejects and logs unauthenticated
+// connections without returning them to the caller.
 type Listener interface {
-	// Addr is what other ranks Dial; its form is the transport's own.
+	// Addr returns the address that peers pass to Dial. Its format depends on the transport.
 	Addr() string
-	// Accept returns the next connection, or ctx's error.
+	// Accept waits for the next connection or until ctx is done.
 	Accept(ctx context.Context) (Conn, error)
 	io.Closer
 }
 
-// Conn is a reliable, ordered, two-way connection between two ranks. Receives
-// match sends in posting order, each direction on its own.
+// Conn is a reliable, ordered, full-duplex connection between two ranks. In each direction,
+// receives match sends in posting order.
 type Conn interface {
-	// Peer is the rank and lane of the other end.
+	// Peer returns the remote rank and the lane.
 	Peer() Peer
-	// PostSend queues the range for sending. PostRecv queues it to be filled by
-	// the matching send. From a post that returned nil until its Completion the
-	// transport owns the bytes: a send's may be read but not written, a
-	// receive's neither. ErrQueueFull means that nothing was queued: poll, then
-	// try again.
+	// PostSend posts a send and PostRecv posts a receive. After a successful post, the transport
+	// owns the buffer until the request completes: the caller must not write a send buffer or
+	// access a receive buffer. After ErrQueueFull nothing was posted; call Poll and retry.
 	PostSend(r Request) error
 	PostRecv(r Request) error
-	// Close ends the connection and tells the peer that this was on purpose.
-	// Outstanding requests complete with ErrClosed, here, and with ErrPeerClosed
-	// at the peer.
+	// Close closes the connection gracefully. Outstanding requests complete with ErrClosed locally
+	// and with ErrPeerClosed at the peer.
 	io.Closer
 }
 
 // Request describes one send or receive.
 type Request struct {
-	// Region holds the bytes [Off, Off+Len). It may be nil when Len is 0.
+	// The buffer is bytes [Off, Off+Len) of Region. Region may be nil if Len is 0.
 	Region   MemoryRegion
 	Off, Len int
-	// Seq and Tag travel with a send and come out in the matching receive's
-	// Completion; the transport gives them no meaning. A receive's are ignored.
+	// Seq and Tag are opaque values that a send delivers to the Completion of the matching receive.
+	// They do not affect matching and are ignored in a receive request.
 	Seq, Tag uint32
-	// ID comes back in the Completion.
+	// ID is returned unchanged in the Completion.
 	ID uint64
 }
 
-// Completion reports the end of one request.
+// Completion reports the outcome of one request.
 type Completion struct {
-	// ID is the request's.
+	// ID is the Request.ID.
 	ID uint64
-	// Peer is the connection's.
+	// Peer is the remote end of the request's connection.
 	Peer Peer
-	// Seq and Tag are the sender's.
+	// Seq and Tag are the values of the send request.
 	Seq, Tag uint32
-	// N is the number of bytes moved; for a receive it may be less than Len.
+	// N is the number of bytes transferred. For a receive it may be less than Len.
 	N int
-	// Err is nil on success, else an *OpError that wraps one of the package's
-	// sentinels. After an error the connection is dead: all its other requests
-	// complete with an error too.
+	// Err is nil on success, or an *OpError that wraps one of the sentinel errors. Any error is
+	// fatal to the connection: all its other requests fail too.
 	Err error
 }
 
-// MemoryRegion is memory that a Transport may use in requests.
+// MemoryRegion is memory that is registered with a Transport for use in requests.
 type MemoryRegion interface {
-	// Memory is what was registered.
+	// Memory returns the registered memory.
 	Memory() mem.Memory
-	// Close ends the registration. It fails with ErrRegionInUse while a request
-	// on the region is outstanding.
+	// Close deregisters the memory. It fails with ErrRegionInUse while a request on the region is
+	// outstanding.
 	io.Closer
 }
 
-// Caps are a transport's fixed abilities.
+// Caps describes a transport's capabilities and limits.
 type Caps struct {
 	// Name is the driver's name.
 	Name string
-	// Kinds lists the memory that Register takes. A transport with mem.OnDevice may still
-	// refuse a Device whose memory it cannot reach, with ErrNotSupported.
+	// Kinds lists the kinds of memory that Register accepts. Even if it includes mem.OnDevice,
+	// Register returns ErrNotSupported for a device that the transport cannot access.
 	Kinds []mem.Kind
-	// InProcess says that a rank reaches only those of its process: ranks that it does not reach may
-	// be on the same machine.
+	// InProcess is true if the transport reaches only ranks in the same process. An unreachable
+	// rank may then still be on the same host.
 	InProcess bool
-	// PinsMemory says that Register pins pages: it takes time for each, and the system limits
-	// how many there may be. Otherwise it costs next to nothing.
+	// PinsMemory is true if Register pins pages, which takes time per page and counts against
+	// RLIMIT_MEMLOCK. Otherwise registration is nearly free.
 	PinsMemory bool
 	// MaxMessage is the largest Len in bytes.
 	MaxMessage int
-	// QueueDepth is how many sends, and how many receives, one Conn holds.
+	// QueueDepth is the maximum number of outstanding sends, and separately of receives, per Conn.
 	QueueDepth int
 }
 
-// Supports reports whether Register takes memory of kind k.
+// Supports reports whether Register accepts memory of kind k.
 func (c Caps) Supports(k mem.Kind) bool {
-	for _, have := range c.Kinds {
-		if have == k {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(c.Kinds, k)
 }

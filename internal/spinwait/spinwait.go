@@ -1,5 +1,5 @@
-// Package spinwait decides how ranks that wait share processors: how long one looks for what it waits for,
-// and when it gives way or sleeps.
+// Package spinwait implements the adaptive policy that decides whether a waiting rank polls, yields
+// the CPU or sleeps.
 package spinwait
 
 import (
@@ -9,51 +9,57 @@ import (
 	"time"
 )
 
-// Spinner is one rank's way to wait. One goroutine uses it.
+// Spinner holds one rank's spin-wait state. It is not safe for concurrent use.
 //
-// sched_yield(2) lets only processes of the caller's own scheduling group run: of its session, where the
-// system groups by session, or of its cgroup. A rank whose peers are in other groups keeps them waiting
-// by looking, for the rest of its time slice; and a stranger in the group who wants the processor gets a
-// whole slice by one yield. So a rank looks at what its yields bring. After a few that let nobody run it
-// sleeps, which lets anybody run, and the next time after one. After one that took a slice, the next waits
-// sleep at once, twice as many each time.
+// sched_yield(2) yields only within the caller's scheduling group, which is its cgroup or, with
+// autogroup, its session. A spinning rank can therefore starve peers in other groups for a whole
+// time slice, and a single yield can lose a slice to an unrelated process in the same group. A
+// Spinner detects both cases by timing its yields:
+//
+// An idle yield is one during which no other process ran. After MaxIdleYields of them the rank
+// sleeps, which lets any process run, and later waits sleep after the first. After a yield that
+// lost a time slice, the following waits do not spin at all; their number doubles with each loss.
 type Spinner struct {
-	// MaxSpin is how long a wait looks at most.
+	// MaxSpin is the maximum time that one wait spins.
 	MaxSpin time.Duration
-	// Oversubscribed says that ranks take turns on processors. Else a yield that lets nobody run
-	// means that this rank has its processor for itself, and may go on looking.
+	// Oversubscribed is true if there are more ranks than CPUs. If it is false, an idle yield means
+	// that the rank has a CPU to itself and may keep spinning.
 	Oversubscribed bool
-	// MaxIdleYields is how many yields that let nobody run are enough: the more, the dearer the sleep is.
+	// MaxIdleYields is the number of idle yields after which an oversubscribed rank sleeps. Use a
+	// larger value if sleeping is expensive.
 	MaxIdleYields int
-	// Shared, unless nil, hears that another process had a turn on this rank's processor
-	// although there is one for each rank.
+	// OnContention, if not nil, is called when another process ran on this rank's CPU although
+	// Oversubscribed is false.
 	OnContention func()
 
 	waits   int
-	untimed bool // the next yield is
-	// start and last are when this wait began, and when its last yield ended; 0 before the first
-	// that is timed.
+	untimed bool // do not time the next yield
+	// start is the start of this wait's first timed yield, or 0 before it. last is the end of the
+	// latest one.
 	start, last   time.Duration
-	idleYields    int  // yields of this wait that let nobody run
-	yieldsUseless bool // the last wait with such yields ended because of them
-	skip          int  // waits that will sleep at once
-	backoff       int  // how many, after the next slice that is lost
+	idleYields    int  // in the current wait
+	yieldsUseless bool // idle yields ended a wait, and no other process has run since
+	skip          int  // remaining waits that sleep without spinning
+	backoff       int  // value of skip after the next lost time slice
 }
 
 const (
-	// timeSlice is longer than the turn of a rank that moves a short message: a stranger had the processor.
+	// timeSlice exceeds the time that a rank needs for a small message, so a longer yield indicates
+	// that an unrelated process ran.
 	timeSlice = time.Millisecond
-	// skipMin and skipMax bound how many waits sleep at once.
+	// skipMin and skipMax bound Spinner.backoff.
 	skipMin, skipMax = 16, 4096
-	// sampleInterval is one in how many waits has its first yield timed while all goes well. Most waits
-	// end after one, and a clock costs 3 % of a short collective where ranks take turns.
+	// While yields are effective, the first yield is timed in only one of sampleInterval waits.
+	// Most waits need a single yield, and reading the clock adds 3% to a small oversubscribed
+	// collective.
 	sampleInterval = 16
 )
 
-// spinning is how many goroutines of this process look and give way.
+// spinning counts the goroutines of this process that are between Begin and End.
 var spinning atomic.Int32
 
-// Begin begins to look, until End. False means that the rank should sleep at once.
+// Begin starts a wait and reports whether the caller should spin before sleeping. The caller must
+// call End in either case.
 func (t *Spinner) Begin() (spin bool) {
 	spinning.Add(1)
 	if t.skip > 0 {
@@ -66,17 +72,17 @@ func (t *Spinner) Begin() (spin bool) {
 	return true
 }
 
-// End ends what Begin began: the rank has what it waited for, or sleeps now.
+// End marks the end of spinning.
 func (t *Spinner) End() { spinning.Add(-1) }
 
-// Yield lets others run. It answers whether to look again; if not, the rank should look once
-// more and sleep.
+// Yield yields the CPU and reports whether to keep spinning. If it returns false, the caller should
+// poll once more and then sleep.
 func (t *Spinner) Yield() (again bool) {
 	if !t.untimed && t.start == 0 {
 		t.start = now()
 		t.last = t.start
 	}
-	inProcess := spinning.Load() > 1 // ranks that are goroutines of this process
+	inProcess := spinning.Load() > 1 // other ranks are goroutines of this process
 	if inProcess {
 		runtime.Gosched()
 	}
@@ -90,10 +96,10 @@ func (t *Spinner) Yield() (again bool) {
 	return t.recordYield(t.last-then, inProcess)
 }
 
-// recordYield answers whether to look again after a yield that took so long.
+// recordYield updates the policy with the duration of a yield and reports whether to keep spinning.
 func (t *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	switch {
-	case inProcess: // the time was theirs; and who sleeps in the system keeps them waiting
+	case inProcess: // other goroutines used the time, and sleeping in the kernel would delay them
 	case took > timeSlice:
 		t.skip, t.backoff = t.backoff, min(2*t.backoff, skipMax)
 		return false
@@ -113,15 +119,16 @@ func (t *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	return t.last-t.start < t.MaxSpin
 }
 
-// ExcludeWork says that this rank used the time since the last yield itself.
+// ExcludeWork excludes the time since the last yield from the measured duration of the next one.
+// Call it after doing useful work during a wait.
 func (t *Spinner) ExcludeWork() {
 	if t.start != 0 {
 		t.last = now()
 	}
 }
 
-// switchThreshold is the least that a yield takes when another process ran. One that let nobody run costs
-// little more than any other system call, and that differs tenfold between machines.
+// switchThreshold returns the minimum duration of a yield during which another process ran. It is
+// calibrated from the cost of a trivial system call, which varies tenfold between machines.
 var switchThreshold = sync.OnceValue(func() time.Duration {
 	least := time.Hour
 	for range 20 {
@@ -132,7 +139,8 @@ var switchThreshold = sync.OnceValue(func() time.Duration {
 	return 300*time.Nanosecond + 3*least
 })
 
-// now is the time since the program began. It costs half as much as time.Now, which reads two clocks.
+// now returns the time since the process started. It costs half as much as time.Now, which reads
+// two clocks.
 func now() time.Duration { return time.Since(processStart) }
 
 var processStart = time.Now()

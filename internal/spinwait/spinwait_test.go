@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// simulateWaits makes n waits, each of up to three yields that take so long. It returns how many looked.
+// simulateWaits runs n waits with up to three yields of the given duration, and returns how many of
+// the waits spun.
 func simulateWaits(t *Spinner, n int, took time.Duration) (spun int) {
 	for range n {
 		if t.Begin() {
@@ -23,7 +24,7 @@ func simulateWaits(t *Spinner, n int, took time.Duration) (spun int) {
 func TestIdleYields(t *testing.T) {
 	dedicated := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3}
 	w := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
-	idleYields := func() (yields int) { // in one wait, before it sleeps
+	idleYields := func() (yields int) { // counts the yields of one wait
 		w.Begin()
 		defer w.End()
 		for again := true; again; yields++ {
@@ -32,25 +33,25 @@ func TestIdleYields(t *testing.T) {
 		return yields
 	}
 	assert.Equal(t, 3, idleYields())
-	assert.Equal(t, 1, idleYields(), "after a wait whose yields were in vain")
-	assert.True(t, w.recordYield(timeSlice, false), "somebody ran")
-	assert.Equal(t, 3, idleYields(), "after a yield that was not")
+	assert.Equal(t, 1, idleYields(), "after a wait that was ended by idle yields")
+	assert.True(t, w.recordYield(timeSlice, false), "another process ran")
+	assert.Equal(t, 3, idleYields(), "after an effective yield")
 	assert.True(t, w.recordYield(0, true), "goroutines ran")
 	w.MaxSpin = 0
-	assert.False(t, w.recordYield(timeSlice, false), "it has looked for long enough")
+	assert.False(t, w.recordYield(timeSlice, false), "MaxSpin has elapsed")
 	for range 10 {
-		assert.True(t, dedicated.recordYield(0, false), "with a processor for each rank a rank looks on")
+		assert.True(t, dedicated.recordYield(0, false), "a rank with its own CPU keeps spinning")
 	}
 }
 
-// TestBackoff: after a slice that was lost, waits sleep at once; more of them after each further loss, and again
-// few after a time without.
+// TestBackoff checks that the number of skipped waits doubles with each lost time slice and decays
+// afterward.
 func TestBackoff(t *testing.T) {
 	w := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
-	assert.Equal(t, 10, simulateWaits(&w, 10, 0), "nothing is lost")
+	assert.Equal(t, 10, simulateWaits(&w, 10, 0), "no time slice lost")
 	for skip := skipMin; skip < skipMax; skip *= 2 {
-		assert.Equal(t, 1, simulateWaits(&w, skip+1, 2*timeSlice), "the first loses a slice")
-		w.backoff++ // which the next wait takes back
+		assert.Equal(t, 1, simulateWaits(&w, skip+1, 2*timeSlice), "only the wait that loses the time slice spins")
+		w.backoff++ // cancel the decay in the next Begin
 	}
 	simulateWaits(&w, skipMax+1, 2*timeSlice)
 	assert.LessOrEqual(t, w.skip, skipMax)
@@ -59,12 +60,11 @@ func TestBackoff(t *testing.T) {
 	assert.Equal(t, 1, simulateWaits(&w, 1, 0))
 }
 
-// TestOnContention: a rank that has no processor for itself although there is one for each says so.
 func TestOnContention(t *testing.T) {
 	calls := 0
 	w := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, OnContention: func() { calls++ }}
 	w.recordYield(0, false)
-	assert.Zero(t, calls, "nobody ran")
+	assert.Zero(t, calls, "after an idle yield")
 	w.recordYield(switchThreshold()+time.Microsecond, false)
 	assert.Equal(t, 1, calls)
 }

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// yield lets another process run on this processor.
+// yield lets another process run on this CPU.
 func yield() { syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0) }
 
-// noopSyscall is a system call that does next to nothing.
+// noopSyscall makes a system call of minimal cost.
 func noopSyscall() { syscall.RawSyscall(unix.SYS_GETPPID, 0, 0, 0) }

@@ -7,20 +7,19 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// completion is a request on its way to Poll.
+// completion is a finished request that has not been polled.
 type completion struct {
 	transport.Completion
 	conn   *Conn
 	opKind opKind
 }
 
-// completions is a Transport's queue of finished requests. Any rank pushes; the
-// owner takes.
+// completions is a Transport's completion queue. Any rank may push; only the owner takes.
 type completions struct {
 	mu    sync.Mutex
 	queue ring[completion]
-	ready atomic.Int64  // the queue's length, to be read without the lock
-	wake  chan struct{} // holds a token when a sleeper should look again
+	ready atomic.Int64  // queue length, readable without mu
+	wake  chan struct{} // capacity 1; wakes Wait
 }
 
 func (c *completions) push(f completion) {
@@ -31,7 +30,7 @@ func (c *completions) push(f completion) {
 	c.signal()
 }
 
-// signal makes a sleeper look again.
+// signal wakes a sleeping Wait.
 func (c *completions) signal() {
 	select {
 	case c.wake <- struct{}{}:
@@ -39,8 +38,7 @@ func (c *completions) signal() {
 	}
 }
 
-// take moves the oldest completions into done and gives their places in the
-// connections' queues free. Only the owner calls it.
+// take moves the oldest completions into done and frees their slots in the connections' queues.
 func (c *completions) take(done []transport.Completion) int {
 	if c.ready.Load() == 0 {
 		return 0

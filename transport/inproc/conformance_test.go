@@ -13,12 +13,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// suite joins a Network to the conformance suite.
+// suite returns the conformance suite's configuration for a new Network.
 func suite(cfg inproc.Config) transporttest.Config {
 	return transporttest.ForDriver(inproc.NewNetwork(cfg))
 }
 
-// open makes a job of so many ranks on a Network of its own.
+// open opens all ranks of a job on a new Network.
 func open(t testing.TB, cfg inproc.Config, ranks int) []transport.Transport {
 	t.Helper()
 	n := inproc.NewNetwork(cfg)

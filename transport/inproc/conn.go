@@ -6,15 +6,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Conn is one end of a link. The owner of its Transport owns it.
+// Conn implements [transport.Conn].
 type Conn struct {
 	t           *Transport
 	peer        transport.Peer
-	accepted    bool // by Accept, not Dial
+	accepted    bool // created by Accept and not by Dial
 	link        *link
-	side        int      // which end of link this is
-	outstanding [2]int   // by half: posted and not yet polled
-	errFull     [2]error // by half: prepared, so that a full queue costs nothing
+	side        int      // index in link.ends
+	outstanding [2]int   // by opKind: posted and not yet polled
+	errFull     [2]error // by opKind: preallocated ErrQueueFull errors
 }
 
 func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
@@ -25,13 +25,13 @@ func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
 	return c
 }
 
-// Peer is the rank and lane of the other end.
+// Peer returns the remote rank and the lane.
 func (c *Conn) Peer() transport.Peer { return c.peer }
 
-// PostSend queues q for sending; if its receive is there, it copies the bytes.
+// PostSend posts a send. It copies the data if the matching receive is already posted.
 func (c *Conn) PostSend(q transport.Request) error { return c.post(opSend, q) }
 
-// PostRecv queues q to be filled; if its send is there, it copies the bytes.
+// PostRecv posts a receive. It copies the data if the matching send has already arrived.
 func (c *Conn) PostRecv(q transport.Request) error { return c.post(opRecv, q) }
 
 func (c *Conn) post(h opKind, q transport.Request) error {
@@ -54,13 +54,13 @@ func (c *Conn) post(h opKind, q transport.Request) error {
 	if !ok {
 		c.link.truncated()
 	}
-	if delayed { // the peer may sleep without a timer for this arrival
+	if delayed { // a sleeping peer must set its timer for this arrival
 		c.link.ends[1-c.side].t.completions.signal()
 	}
 	return nil
 }
 
-// Close ends the connection and tells the peer that this was on purpose.
+// Close closes the connection gracefully.
 func (c *Conn) Close() error {
 	c.t.removeConn(c)
 	c.link.fail(c.side, transport.ErrClosed, transport.ErrPeerClosed)

@@ -12,26 +12,25 @@ import (
 // request is a posted send or receive.
 type request struct {
 	buf      []byte
-	region   *region // nil when the request has none
+	region   *region // nil for an empty request without a region
 	id       uint64
 	seq, tag uint32
-	arrival  time.Time // of a send, where the network is modeled
+	arrival  time.Time // set for sends on a modeled network
 }
 
-// direction is one way of a link: the sends of one end, the receives of the
-// other, and the wire between them.
+// direction is one direction of a link. It matches one end's sends with the other end's receives.
 type direction struct {
 	cfg  *Config
-	ends [2]*Conn // by half
+	ends [2]*Conn // by opKind
 
 	mu        sync.Mutex
-	queues    [2]ring[request] // by half
-	busyUntil time.Time        // when the wire has taken all that was posted
-	errs      [2]error         // by half: why the direction is dead, or nil
+	queues    [2]ring[request] // by opKind
+	busyUntil time.Time        // when the last posted send finishes transmitting
+	errs      [2]error         // by opKind; set once the direction has failed
 }
 
-// post queues q and reports whether a match must wait for the wire; ok is false
-// after a truncation, which ends the link.
+// post queues q and matches requests. delayed reports whether a matched pair is waiting for its
+// modeled arrival time. ok is the result of match.
 func (d *direction) post(h opKind, q request, now time.Time) (delayed, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -49,7 +48,7 @@ func (d *direction) post(h opKind, q request, now time.Time) (delayed, ok bool, 
 	return d.paired(), ok, nil
 }
 
-// transmit puts n bytes on the wire and returns when they arrive.
+// transmit schedules the transmission of n bytes and returns their arrival time.
 func (d *direction) transmit(n int, now time.Time) time.Time {
 	if d.busyUntil.Before(now) {
 		d.busyUntil = now
@@ -60,20 +59,20 @@ func (d *direction) transmit(n int, now time.Time) time.Time {
 	return d.busyUntil.Add(d.cfg.Latency)
 }
 
-// advance is match under the lock.
+// advance locks d and calls match.
 func (d *direction) advance(now time.Time) (ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.match(now)
 }
 
-// match moves the bytes of each send that has arrived to its receive. It stops
-// and returns false at a send that does not fit.
+// match copies each send that has arrived into its receive. It returns false after a truncation or
+// a memory fault, in which case the caller must fail the link.
 func (d *direction) match(now time.Time) (ok bool) {
 	for d.paired() && !d.queues[opSend].front().arrival.After(now) {
 		s, r := d.queues[opSend].pop(), d.queues[opRecv].pop()
 		if len(s.buf) > len(r.buf) {
-			err := fmt.Errorf("%w: %d bytes for %d", transport.ErrTruncated, len(s.buf), len(r.buf))
+			err := fmt.Errorf("%w: got %d bytes, want at most %d", transport.ErrTruncated, len(s.buf), len(r.buf))
 			d.errs = [2]error{err, err}
 			d.finish(opSend, s, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
 			d.finish(opRecv, r, transport.Completion{Seq: s.seq, Tag: s.tag}, err)
@@ -94,8 +93,8 @@ func (d *direction) match(now time.Time) (ok bool) {
 	return true
 }
 
-// safeCopy copies a message. Where the owner of the goroutine has faults panic (runtime/debug), it
-// returns an error for either half when memory cannot be used.
+// safeCopy copies src to dst. If the goroutine has enabled debug.SetPanicOnFault and the copy
+// faults, it returns the errors for the sender and the receiver.
 func safeCopy(dst, src []byte) (faults *[2]error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -110,12 +109,12 @@ func safeCopy(dst, src []byte) (faults *[2]error) {
 	return nil
 }
 
-// paired reports whether a send and a receive stand opposite each other.
+// paired reports whether both a send and a receive are queued.
 func (d *direction) paired() bool {
 	return d.queues[opSend].len() > 0 && d.queues[opRecv].len() > 0
 }
 
-// finish hands a request back to the end that posted it.
+// finish queues the completion of q on the transport that posted it.
 func (d *direction) finish(h opKind, q request, c transport.Completion, err error) {
 	if q.region != nil {
 		q.region.users.Add(-1)
@@ -128,8 +127,7 @@ func (d *direction) finish(h opKind, q request, c transport.Completion, err erro
 	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: h})
 }
 
-// fail ends the direction, with an error for its sender and one for its
-// receiver, unless it has ended already.
+// fail fails the direction with the given errors, unless it has already failed.
 func (d *direction) fail(sender, receiver error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -139,7 +137,7 @@ func (d *direction) fail(sender, receiver error) {
 	}
 }
 
-// drain completes all that is queued with the direction's error.
+// drain completes all queued requests with the direction's errors.
 func (d *direction) drain() {
 	for _, h := range []opKind{opSend, opRecv} {
 		for d.queues[h].len() > 0 {
@@ -149,7 +147,7 @@ func (d *direction) drain() {
 	}
 }
 
-// nextArrival is when the next pair can meet.
+// nextArrival returns the arrival time of the oldest send, if its receive is posted.
 func (d *direction) nextArrival() (at time.Time, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,16 +1,14 @@
-// Package inproc is a transport between ranks of one process. It is the
-// simplest thing that keeps the transport contract: a message is copied once,
-// from the sender's memory to the receiver's, by whichever rank makes a send
-// and its receive meet. There are no goroutines of its own.
+// Package inproc implements a transport between ranks that are goroutines of one process. It is the
+// simplest complete implementation of the transport contract. The rank that posts the second
+// request of a matching pair copies the message directly between the two buffers. The package
+// starts no goroutines.
 //
-// A [Network] is the [transport.Driver]; ranks that open the same Network reach
-// each other. With [Config.Latency] or [Config.Bandwidth] set it models a wire
-// in time: a message of n bytes that is posted at time t on a direction that is
-// busy until f arrives at
+// A [Network] is a [transport.Driver] that connects the ranks that open it. If [Config.Latency] or
+// [Config.Bandwidth] is set, it models transfer time: a message of n bytes, posted at time t in a
+// direction that is busy until time f, arrives at
 //
 //	max(t, f) + n/Bandwidth + Latency
 //
-// and can be received from then on. The model reads only package time, so in a
-// testing/synctest bubble a whole job runs in virtual time and the result is
-// exact.
+// The model depends only on package time, so in a testing/synctest bubble a job runs in virtual
+// time with exact results.
 package inproc

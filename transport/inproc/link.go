@@ -6,7 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// opKind tells the two queues of a direction apart.
+// opKind distinguishes sends from receives.
 type opKind int
 
 const (
@@ -16,8 +16,7 @@ const (
 
 var opNames = [2]string{opSend: "send", opRecv: "recv"}
 
-// link joins two Conns. Its directions share nothing, so the ranks can copy in
-// both at once.
+// link connects two Conns. Its directions share no state, so both ranks can copy concurrently.
 type link struct {
 	ends [2]*Conn
 	dirs [2]direction // dirs[i] carries what ends[i] sends
@@ -33,7 +32,7 @@ func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 	return l
 }
 
-// direction returns the one in which the end at side does h.
+// direction returns the direction that carries requests of kind h from ends[side].
 func (l *link) direction(side int, h opKind) *direction {
 	if h == opRecv {
 		side = 1 - side
@@ -41,8 +40,8 @@ func (l *link) direction(side int, h opKind) *direction {
 	return &l.dirs[side]
 }
 
-// fail ends the link with one error for the end at side and one for its peer.
-// An error that is there already stays.
+// fail fails the link with the error local for ends[side] and remote for its peer. It does not
+// overwrite an earlier error.
 func (l *link) fail(side int, local, remote error) {
 	var cause [2]error
 	cause[side], cause[1-side] = local, remote
@@ -51,7 +50,7 @@ func (l *link) fail(side int, local, remote error) {
 	}
 }
 
-// progress matches what can be matched by now in both directions.
+// progress delivers the messages that have arrived by now, in both directions.
 func (l *link) progress(now time.Time) {
 	for i := range l.dirs {
 		if !l.dirs[i].advance(now) {
@@ -60,10 +59,10 @@ func (l *link) progress(now time.Time) {
 	}
 }
 
-// truncated ends the link after a send that was longer than its receive.
+// truncated fails the link with ErrTruncated.
 func (l *link) truncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
 
-// nextArrival is the earliest time at which progress would match something.
+// nextArrival returns the earliest time at which progress can deliver a message.
 func (l *link) nextArrival() (at time.Time, ok bool) {
 	for i := range l.dirs {
 		if d, some := l.dirs[i].nextArrival(); some && (!ok || d.Before(at)) {

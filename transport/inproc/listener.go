@@ -11,16 +11,16 @@ import (
 // Listener accepts connections from the other ranks of its Network.
 type Listener struct {
 	t      *Transport
-	dials  chan dialRequest // unbuffered: an offer that was taken will be answered
+	dials  chan dialRequest // unbuffered, so every request that is sent gets a result
 	once   sync.Once
 	closed chan struct{}
 }
 
-// dialRequest is a Dial that waits for an Accept.
+// dialRequest is a Dial waiting for an Accept.
 type dialRequest struct {
 	from   *Transport
 	lane   int
-	result chan dialResult // has room for one
+	result chan dialResult // capacity 1
 }
 
 type dialResult struct {
@@ -32,7 +32,7 @@ func newListener(t *Transport) *Listener {
 	return &Listener{t: t, dials: make(chan dialRequest), closed: make(chan struct{})}
 }
 
-// Addr is "inproc:", the Network's number, "/" and the rank.
+// Addr returns an address of the form "inproc:<network ID>/<rank>".
 func (l *Listener) Addr() string { return l.t.job.net.addr(l.t.id.Rank) }
 
 // Accept returns the next connection from a rank of the same job.
@@ -56,10 +56,10 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 	}
 }
 
-// admit makes both ends of the offered connection, or says why not.
+// admit authenticates the dialer and creates both ends of the connection.
 func (l *Listener) admit(o dialRequest) (local, remote *Conn, err error) {
 	if !sameJob(l.t.id, o.from.id) {
-		return nil, nil, fmt.Errorf("%w: the ranks are of different jobs", transport.ErrProtocol)
+		return nil, nil, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol)
 	}
 	local = newConn(l.t, transport.Peer{Rank: o.from.id.Rank, Lane: o.lane}, true)
 	remote = newConn(o.from, transport.Peer{Rank: l.t.id.Rank, Lane: o.lane}, false)
@@ -75,7 +75,7 @@ func (l *Listener) admit(o dialRequest) (local, remote *Conn, err error) {
 	return local, remote, nil
 }
 
-// Close stops accepting; connections stay.
+// Close stops accepting connections. Established connections stay open.
 func (l *Listener) Close() error {
 	l.once.Do(func() {
 		close(l.closed)

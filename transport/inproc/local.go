@@ -6,12 +6,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Local is the Driver for ranks that are goroutines of this process, without a Network that they
-// have to be given: all are in the same one. Ranks of other processes cannot be reached.
-// The zero value is ready.
+// Local is a [transport.Driver] backed by one process-wide Network, so its ranks need not share a
+// Network value. It cannot reach other processes. The zero value is ready to use.
 type Local struct{}
 
-// local is the Network of Local.
+// local is the process-wide Network.
 var local = NewNetwork(Config{})
 
 // Name returns "inproc".

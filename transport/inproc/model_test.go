@@ -16,10 +16,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// The wire of the tests below: 1 ms and 1 byte per ns.
+// wire models a link with a latency of 1 ms and a bandwidth of 1 byte/ns.
 var wire = inproc.Config{Latency: time.Millisecond, Bandwidth: 1e9}
 
-// endpoint is one end of a connection with memory of its own.
+// endpoint is one end of a connection with a registered buffer.
 type endpoint struct {
 	t      *testing.T
 	tr     transport.Transport
@@ -28,7 +28,7 @@ type endpoint struct {
 	region transport.MemoryRegion
 }
 
-// connect joins two ranks of a Network.
+// connect connects two ranks of a new Network.
 func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *endpoint) {
 	trs := open(t, cfg, 2)
 	ends := [2]*endpoint{}
@@ -54,18 +54,18 @@ func connect(t *testing.T, cfg inproc.Config, bytes int) (a, b *endpoint) {
 	return a, b
 }
 
-// request is n bytes at off.
+// request returns a request for n bytes at off.
 func (e *endpoint) request(off, n int) transport.Request {
 	return transport.Request{Region: e.region, Off: off, Len: n, ID: uint64(off)}
 }
 
-// post fails the test if an operation's post did.
+// post fails the test if posting returned an error.
 func (e *endpoint) post(err error) {
 	e.t.Helper()
 	require.NoError(e.t, err)
 }
 
-// finish waits for n completions and returns when each was there.
+// finish waits for n completions and returns their times.
 func (e *endpoint) finish(n int) (at []time.Time) {
 	var done [8]transport.Completion
 	for len(at) < n {
@@ -85,8 +85,7 @@ func (e *endpoint) finish(n int) (at []time.Time) {
 	return at
 }
 
-// runBoth runs both ends until each has n completions, and returns when they
-// came, relative to start.
+// runBoth runs both ends until each has n completions, and returns their times relative to start.
 func runBoth(a, b *endpoint, n int, start time.Time) (atA, atB []time.Duration) {
 	var wg sync.WaitGroup
 	since := func(e *endpoint, out *[]time.Duration) {
@@ -100,7 +99,7 @@ func runBoth(a, b *endpoint, n int, start time.Time) (atA, atB []time.Duration) 
 	return atA, atB
 }
 
-// advanceClock lets virtual time pass.
+// advanceClock advances virtual time by d.
 //
 //nolint:forbidigo // virtual time in a synctest bubble
 func advanceClock(d time.Duration) { time.Sleep(d) }
@@ -126,7 +125,7 @@ func TestModelOneWay(t *testing.T) {
 		b.post(b.conn.PostRecv(b.request(0, n)))
 		b.post(b.conn.PostRecv(b.request(n, n)))
 		atA, atB := runBoth(a, b, 2, start)
-		// The second message leaves when the first has; latencies overlap.
+		// Transmissions are serialized, but latencies overlap.
 		wantTimes(t, "sender", atA, n+time.Millisecond, 2*n+time.Millisecond)
 		wantTimes(t, "receiver", atB, n+time.Millisecond, 2*n+time.Millisecond)
 		if !bytes.Equal(a.b, b.b) {
@@ -163,8 +162,7 @@ func TestModelLateReceive(t *testing.T) {
 	})
 }
 
-// TestModelIdleWire sends again after the wire was idle: it owes nothing for
-// the time before.
+// TestModelIdleWire checks that idle time does not affect later transfers.
 func TestModelIdleWire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := connect(t, wire, 1000)
@@ -179,7 +177,7 @@ func TestModelIdleWire(t *testing.T) {
 	})
 }
 
-// TestModelSleeper has one end asleep before the other posts and goes away.
+// TestModelSleeper checks that a sleeping end wakes on time when its peer posts and never polls.
 func TestModelSleeper(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n = 1000
@@ -199,7 +197,7 @@ func TestModelSleeper(t *testing.T) {
 			v.idle.post(v.postSecond(v.idle.request(0, n)))
 			advanceClock(time.Hour)
 			want := time.Microsecond + time.Millisecond
-			if i == 1 { // the message left before the sleep
+			if i == 1 { // the send was posted half a millisecond before start
 				want -= time.Millisecond / 2
 			}
 			wantTimes(t, "sleeper", []time.Duration{(<-woke).Sub(start)}, want)

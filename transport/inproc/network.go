@@ -15,44 +15,43 @@ import (
 const (
 	driverName        = "inproc"
 	defaultQueueDepth = 64
-	minQueueDepth     = 4 // the contract's
+	minQueueDepth     = 4 // required by the transport contract
 	maxMessage        = 1 << 30
 )
 
-// Config describes the wires of a Network. The zero value is the fastest: no
-// model, and the default queue depth.
+// Config describes the links of a Network. The zero value delivers messages immediately.
 type Config struct {
 	// Latency is the time from the last byte's departure to its arrival.
 	Latency time.Duration
-	// Bandwidth is in bytes per second, of each direction of each connection.
-	// Zero means unlimited.
+	// Bandwidth is the rate in bytes per second for each direction of each connection. Zero means
+	// unlimited.
 	Bandwidth float64
-	// QueueDepth is how many sends, and how many receives, a Conn holds: at
-	// least 4. Zero means 64.
+	// QueueDepth is the maximum number of outstanding sends, and separately of receives, per Conn.
+	// The default is 64 and the minimum is 4.
 	QueueDepth int
 }
 
-// Network is a set of ranks that can reach each other within this process, in any number of
-// jobs. It is a transport.Driver and safe for use by all ranks at once.
+// Network is a [transport.Driver] that connects ranks within this process. It supports any number
+// of jobs and is safe for concurrent use.
 type Network struct {
 	cfg Config
-	id  uint64 // random: other processes have Networks, too
+	id  uint64 // random, so that it is unique across processes
 
 	mu   sync.Mutex
 	jobs map[uint64]*job
 }
 
-// job is the ranks of a Network that are in the same job. The Network's mu guards what is by rank.
+// job holds the ranks with the same Identity.Job. Network.mu guards its maps and listenerAdded.
 type job struct {
 	net           *Network
 	number        uint64
 	ranks         map[int]*Transport
-	listeners     map[int]*Listener // the last of each rank, also if it is closed
-	listenerAdded chan struct{}     // closed when another rank does
+	listeners     map[int]*Listener // each rank's most recent listener, even if closed
+	listenerAdded chan struct{}     // closed and replaced by addListener
 	sharedState   sharedState
 }
 
-// NewNetwork makes a Network without ranks.
+// NewNetwork returns an empty Network.
 func NewNetwork(cfg Config) *Network {
 	if cfg.QueueDepth <= 0 {
 		cfg.QueueDepth = defaultQueueDepth
@@ -71,7 +70,7 @@ func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Tr
 		return nil, &transport.OpError{Transport: driverName, Op: "open", Peer: -1, Err: err}
 	}
 	if id.Rank < 0 || id.Rank >= id.WorldSize {
-		return nil, invalid("open", -1, "rank %d of %d", id.Rank, id.WorldSize)
+		return nil, invalid("open", -1, "rank %d is out of range for world size %d", id.Rank, id.WorldSize)
 	}
 	if id.Logger == nil {
 		id.Logger = slog.New(slog.DiscardHandler)
@@ -85,20 +84,20 @@ func (n *Network) Open(ctx context.Context, id transport.Identity) (transport.Tr
 		n.jobs[id.Job] = j
 	}
 	if j.ranks[id.Rank] != nil {
-		return nil, invalid("open", -1, "rank %d is open already", id.Rank)
+		return nil, invalid("open", -1, "rank %d is already open", id.Rank)
 	}
 	t := newTransport(j, id)
 	j.ranks[id.Rank] = t
 	return t, nil
 }
 
-// modeled reports whether messages take time.
+// modeled reports whether the Network simulates latency or bandwidth.
 func (n *Network) modeled() bool { return n.cfg.Latency > 0 || n.cfg.Bandwidth > 0 }
 
-// addr is where rank listens.
+// addr returns the listener address of rank.
 func (n *Network) addr(rank int) string { return fmt.Sprintf("inproc:%x/%d", n.id, rank) }
 
-// remove forgets t, so that its rank may open again.
+// remove removes t from the job so that its rank can be opened again.
 func (j *job) remove(t *Transport) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
@@ -110,7 +109,7 @@ func (j *job) remove(t *Transport) {
 	}
 }
 
-// addListener has l found by those who dial its rank, or wait for it.
+// addListener publishes l and wakes the dialers that wait for a listener.
 func (j *job) addListener(l *Listener) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
@@ -119,14 +118,15 @@ func (j *job) addListener(l *Listener) {
 	j.listenerAdded = make(chan struct{})
 }
 
-// listener is rank's last, or nil with what to wait for.
+// listener returns rank's most recent listener, or nil, and a channel that the next addListener
+// closes.
 func (j *job) listener(rank int) (l *Listener, listenerAdded <-chan struct{}) {
 	j.net.mu.Lock()
 	defer j.net.mu.Unlock()
 	return j.listeners[rank], j.listenerAdded
 }
 
-// sameJob reports whether two ranks would accept each other.
+// sameJob reports whether a and b have the same job, world size and token.
 func sameJob(a, b transport.Identity) bool {
 	return a.Job == b.Job && a.WorldSize == b.WorldSize && subtle.ConstantTimeCompare(a.Token, b.Token) == 1
 }

@@ -23,7 +23,7 @@ func TestOpenTwice(t *testing.T) {
 	tr, err := n.Open(ctx, id)
 	require.NoError(t, err)
 	if _, err := n.Open(ctx, id); !errors.Is(err, transport.ErrInvalid) {
-		t.Errorf("a rank was opened twice: %v", err)
+		t.Errorf("opening a rank twice: got %v, want ErrInvalid", err)
 	}
 	tr.Close()
 	if tr, err = n.Open(ctx, id); err != nil {
@@ -66,7 +66,7 @@ func TestOtherJob(t *testing.T) {
 		_, err = tr.Dial(dialing, l.Addr(), transport.Peer{Rank: 0})
 		stop()
 		if !errors.Is(err, transport.ErrProtocol) || !strings.Contains(err.Error(), l.Addr()) {
-			t.Errorf("stranger %d: %v", rank, err)
+			t.Errorf("rank %d: got %v, want ErrProtocol with the address", rank, err)
 		}
 	}
 	cancel()
@@ -76,7 +76,7 @@ func TestOtherJob(t *testing.T) {
 	}
 }
 
-// TestSameLaneTwice dials a lane that exists, and again after it ended.
+// TestSameLaneTwice checks that a lane can be reused only after its connection is closed.
 func TestSameLaneTwice(t *testing.T) {
 	ctx := context.Background()
 	trs := open(t, inproc.Config{}, 2)

@@ -7,20 +7,19 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// region is registered memory. Registering costs nothing here: the region only
-// counts its outstanding requests.
+// region is registered memory. Registration pins nothing; it only tracks outstanding requests.
 type region struct {
 	t       *Transport
 	m       mem.Memory
-	segment uint64       // its number among the rank's regions
-	users   atomic.Int64 // the peer's goroutine may be the one that completes
-	closed  bool         // the owner's
+	segment uint64       // unique within the rank
+	users   atomic.Int64 // outstanding requests; the peer's goroutine may decrement it
+	closed  bool         // accessed only by the owner
 }
 
-// Memory returns what was registered.
+// Memory returns the registered memory.
 func (r *region) Memory() mem.Memory { return r.m }
 
-// Close ends the registration.
+// Close deregisters the memory.
 func (r *region) Close() error {
 	if r.users.Load() > 0 {
 		return opError("close region", -1, transport.ErrRegionInUse)
@@ -32,10 +31,10 @@ func (r *region) Close() error {
 	return nil
 }
 
-// requestBytes checks a request on a connection of t to peer and returns its bytes.
+// requestBytes validates q and returns its buffer and region.
 func requestBytes(t *Transport, op string, peer int, q transport.Request) ([]byte, *region, error) {
 	if q.Off < 0 || q.Len < 0 || q.Len > maxMessage {
-		return nil, nil, invalid(op, peer, "range of %d bytes at %d", q.Len, q.Off)
+		return nil, nil, invalid(op, peer, "length %d at offset %d, want length 0 to %d and offset >= 0", q.Len, q.Off, maxMessage)
 	}
 	if q.Region == nil {
 		if q.Len > 0 {
@@ -45,13 +44,13 @@ func requestBytes(t *Transport, op string, peer int, q transport.Request) ([]byt
 	}
 	r, ok := q.Region.(*region)
 	if !ok || r.t != t {
-		return nil, nil, invalid(op, peer, "region of another transport")
+		return nil, nil, invalid(op, peer, "region belongs to another transport")
 	}
 	if r.closed {
 		return nil, nil, invalid(op, peer, "region is closed")
 	}
 	if n := r.m.Len(); q.Off > n || q.Len > n-q.Off {
-		return nil, nil, invalid(op, peer, "range of %d bytes at %d in a region of %d", q.Len, q.Off, n)
+		return nil, nil, invalid(op, peer, "%d bytes at offset %d exceed the region size %d", q.Len, q.Off, n)
 	}
 	return r.m.Bytes()[q.Off : q.Off+q.Len : q.Off+q.Len], r, nil
 }

@@ -1,7 +1,7 @@
 package inproc
 
-// ring is a first-in first-out queue that keeps its storage, so that at steady
-// state pushing does not allocate. The zero ring is empty.
+// ring is a growable FIFO ring buffer that does not allocate in steady state. The zero value is
+// empty.
 type ring[T any] struct {
 	slots []T // its length is zero or a power of two
 	head  int
@@ -10,7 +10,7 @@ type ring[T any] struct {
 
 func (r *ring[T]) len() int { return r.n }
 
-// front is the oldest element, which must exist.
+// front returns the oldest element, which must exist.
 func (r *ring[T]) front() *T { return &r.slots[r.head] }
 
 func (r *ring[T]) push(v T) {

@@ -13,41 +13,45 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// All ranks of a Network are in one address space, so each can read and write
-// what any other has registered, and a board is ordinary memory.
+// All ranks of a Network share one address space, so every registered region is addressable and
+// control segments are ordinary heap memory.
 
 var _ transport.SharedMemory = (*Transport)(nil)
 
-// sharedState is what the ranks of a job share besides its wires.
+// sharedState holds the control segments and regions of all ranks in a job.
 type sharedState struct {
 	mu       sync.Mutex
 	controls map[int][]byte
 	members  map[int]*Transport
-	regions  map[transport.Address]*region // by rank and segment, see place
-	changed  chan struct{}                 // closed when a board is put up
+	regions  map[transport.Address]*region // keyed by regionKey
+	changed  chan struct{}                 // closed and replaced when a rank calls Map
 }
 
 func newSharedState() sharedState {
-	return sharedState{controls: map[int][]byte{}, members: map[int]*Transport{}, regions: map[transport.Address]*region{}, changed: make(chan struct{})}
+	return sharedState{
+		controls: map[int][]byte{},
+		members:  map[int]*Transport{},
+		regions:  map[transport.Address]*region{},
+		changed:  make(chan struct{}),
+	}
 }
 
-// localGroup is a rank's part in its team. Its Transport's owner owns it, but for the
-// atomics.
+// localGroup is one rank's shared-memory state. Only the transport's owner uses peers and controls.
 type localGroup struct {
-	peers    []*Transport // without this rank; nil before Assemble
+	peers    []*Transport // excludes this rank; nil before Map
 	controls map[int][]byte
 	asleep   atomic.Bool
-	wake     chan struct{} // holds a token when a sleeper should look again
+	wake     chan struct{} // capacity 1; wakes Await
 	closeErr atomic.Pointer[error]
 }
 
-// Locality is the Network's name: all its ranks can form a team.
+// Locality returns the Network's name, since all its ranks can share memory.
 func (t *Transport) Locality(addr string) string {
 	network, _, _ := strings.Cut(addr, "/")
 	return network
 }
 
-// Map puts up this rank's board and waits for the other ranks'.
+// Map publishes this rank's control segment and waits for those of the other local ranks.
 func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
 	c := &t.job.sharedState
 	c.mu.Lock()
@@ -63,19 +67,19 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return opError("assemble", missing, ctx.Err())
+			return opError("map", missing, ctx.Err())
 		}
 	}
 	for _, o := range t.localGroup.peers {
 		if !sameJob(t.id, o.id) {
-			return opError("assemble", o.id.Rank, fmt.Errorf("%w: it holds another token or is of another job", transport.ErrProtocol))
+			return opError("map", o.id.Rank, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol))
 		}
 	}
 	return nil
 }
 
-// tryMap takes this rank's seat if all boards are up, else it names a missing rank
-// and what to wait for.
+// tryMap completes Map and returns missing == -1 if all control segments are published. Otherwise
+// it returns a missing rank and a channel that is closed on the next change.
 func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, missing int) {
 	c := &t.job.sharedState
 	c.mu.Lock()
@@ -95,13 +99,13 @@ func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, mi
 	return nil, -1
 }
 
-// alignedBytes returns n zero bytes whose words are aligned.
+// alignedBytes returns n zeroed bytes with 8-byte alignment.
 func alignedBytes(n int) []byte { return mem.Of(make([]uint64, (n+7)/8)).Bytes()[:n:n] }
 
-// ControlSegment is a member's board.
+// ControlSegment implements [transport.SharedMemory].
 func (t *Transport) ControlSegment(rank int) []byte { return t.localGroup.controls[rank] }
 
-// Notify wakes the members that sleep.
+// Notify wakes all sleeping local ranks.
 func (t *Transport) Notify() {
 	for _, o := range t.localGroup.peers {
 		if o.localGroup.asleep.Load() {
@@ -117,7 +121,7 @@ func (s *localGroup) signal() {
 	}
 }
 
-// Await looks, then sleeps until somebody notifies.
+// Await implements [transport.SharedMemory].
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
 	arrived := func(rank int) bool {
 		return atomic.LoadUint64(&mem.SliceOf[uint64](t.localGroup.controls[rank][off:])[0]) >= value
@@ -131,7 +135,7 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 	if satisfied() {
 		return true, nil
 	}
-	missing := len(ranks) // whoever waits says for whom, and wants to know when that changes
+	missing := len(ranks) // return when this shrinks, so that the caller knows the straggler
 	for range spinPolls {
 		if satisfied() {
 			return true, nil
@@ -161,7 +165,7 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 	}
 }
 
-// peerError is why waiting for ranks is in vain: a member died, or one of them closed before it arrived.
+// peerError returns an error if any peer has died, or if one of ranks closed before it arrived.
 func (t *Transport) peerError(ranks []int, arrived func(rank int) bool) error {
 	for _, o := range t.localGroup.peers {
 		cause := o.localGroup.closeErr.Load()
@@ -172,7 +176,7 @@ func (t *Transport) peerError(ranks []int, arrived func(rank int) bool) error {
 	return nil
 }
 
-// notifyClosed tells the other members how this rank ended.
+// notifyClosed records the error that peers get for this rank and wakes them.
 func (t *Transport) notifyClosed(remote error) {
 	c := &t.job.sharedState
 	t.localGroup.closeErr.CompareAndSwap(nil, &remote)
@@ -213,9 +217,9 @@ func (a *allocation) Close() error {
 // Alloc allocates n zeroed bytes on the Go heap.
 func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	if n < 0 {
-		return nil, invalid("alloc", -1, "%d bytes", n)
+		return nil, invalid("alloc", -1, "negative size %d", n)
 	}
-	probe, err := mem.Alloc(n) // where there is too little, the heap ends the process
+	probe, err := mem.Alloc(n) // probe first, because a failed heap allocation is fatal
 	if err != nil {
 		return nil, opError("alloc", -1, err)
 	}
@@ -235,12 +239,12 @@ func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error
 	return t.Register(a.Memory())
 }
 
-// regionKey is where commons keeps rank's segment.
+// regionKey returns the key in sharedState.regions for a rank's segment.
 func regionKey(rank int, segment uint64) transport.Address {
 	return transport.Address{Segment: segment, Offset: uint64(rank)}
 }
 
-// Address names bytes of any region of this rank.
+// Address implements [transport.SharedMemory]. It also accepts regions from Register.
 func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
 	have, ok := r.(*region)
 	if !ok || have.t != t || off < 0 || off > have.m.Len() {
@@ -249,29 +253,29 @@ func (t *Transport) Address(r transport.MemoryRegion, off int) (transport.Addres
 	return transport.Address{Segment: have.segment, Offset: uint64(off)}, true
 }
 
-// Revoke is for ranks that can be frozen alone.
+// Revoke returns ErrNotSupported. A goroutine cannot be suspended separately from its process.
 func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
-	return opError("detach", -1, fmt.Errorf("%w: ranks of one process have all memory in common", transport.ErrNotSupported))
+	return opError("revoke", -1, fmt.Errorf("%w: all ranks share one address space", transport.ErrNotSupported))
 }
 
-// View returns bytes that peer has registered.
+// View returns a range of a region that peer has registered.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
 	c := &t.job.sharedState
 	c.mu.Lock()
 	r := c.regions[regionKey(peer, a.Segment)]
 	c.mu.Unlock()
 	if r == nil || n < 0 || a.Offset > uint64(r.m.Len()) || n > r.m.Len()-int(a.Offset) {
-		return mem.Memory{}, invalid("view", peer, "%d bytes at %d of segment %d", n, a.Offset, a.Segment)
+		return mem.Memory{}, invalid("view", peer, "%d bytes at offset %d of segment %d are not registered", n, a.Offset, a.Segment)
 	}
 	return r.m.Slice(int(a.Offset), n), nil
 }
 
-// ReadCMA is for memory that cannot be addressed, of which there is none here.
+// ReadCMA returns ErrNotSupported, because View can access all registered memory.
 func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
-	return opError("fetch", peer, fmt.Errorf("%w: ranks of one process address each other's memory", transport.ErrNotSupported))
+	return opError("CMA read", peer, fmt.Errorf("%w: all ranks share one address space; use View", transport.ErrNotSupported))
 }
 
-// add makes r addressable, and withdraw ends it.
+// add makes r available to View.
 func (c *sharedState) add(r *region) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -284,7 +288,7 @@ func (c *sharedState) remove(r *region) {
 	delete(c.regions, regionKey(r.t.id.Rank, r.segment))
 }
 
-// Unmap forgets the boards; the collector frees them.
+// Unmap drops the references to the control segments.
 func (t *Transport) Unmap() error {
 	t.localGroup.controls = nil
 	return nil

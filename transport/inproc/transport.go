@@ -12,20 +12,19 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Transport is one rank's end of a Network. One goroutine owns it; Wake, Close
-// and Kill may be called from others.
+// Transport implements [transport.Transport] and [transport.SharedMemory] for one rank of a
+// Network. Only Wake, Close and Kill may be called concurrently with other methods.
 type Transport struct {
 	job *job
 	id  transport.Identity
 
 	completions completions
-	woken       atomic.Bool // Wake was called and no Wait has returned for it
-	timer       *time.Timer // the owner's; sleeps until a modeled arrival
+	woken       atomic.Bool // set by Wake; cleared by the wait that it interrupts
+	timer       *time.Timer // fires at the next modeled arrival; used only by the owner
 	localGroup  localGroup
 	segments    atomic.Uint64 // regions registered so far
 
-	// mu guards what follows. It is taken before the locks of a link and of
-	// completions, never after.
+	// mu guards the fields below. Lock order: mu, direction.mu, completions.mu.
 	mu       sync.Mutex
 	conns    []*Conn
 	listener *Listener
@@ -37,11 +36,11 @@ func newTransport(j *job, id transport.Identity) *Transport {
 		localGroup: localGroup{wake: make(chan struct{}, 1)}}
 }
 
-// Caps says that any host memory will do.
+// Caps returns the transport's capabilities. It supports host and pinned memory.
 func (t *Transport) Caps() transport.Caps {
 	return transport.Caps{
 		Name:       driverName,
-		InProcess:  t.job.net == local, // any other Network may stand for a host
+		InProcess:  t.job.net == local, // other Networks may simulate separate hosts
 		Kinds:      []mem.Kind{mem.Host, mem.Pinned},
 		MaxMessage: maxMessage,
 		QueueDepth: t.job.net.cfg.QueueDepth,
@@ -58,7 +57,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return r, nil
 }
 
-// Listen starts to accept connections.
+// Listen starts listening for connections.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -68,20 +67,20 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	case t.closed:
 		return nil, opError("listen", -1, transport.ErrClosed)
 	case t.listener != nil:
-		return nil, invalid("listen", -1, "listening already")
+		return nil, invalid("listen", -1, "already listening")
 	}
 	t.listener = newListener(t)
 	t.job.addListener(t.listener)
 	return t.listener, nil
 }
 
-// Dial connects to the listener at addr. It waits until its rank listens.
+// Dial connects to the listener at addr, waiting for the peer to call Listen if necessary.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	fail := func(err error) error {
 		return opError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 	}
 	if addr != t.job.net.addr(peer.Rank) {
-		return nil, fail(fmt.Errorf("%w: nobody listens", transport.ErrPeerLost))
+		return nil, fail(fmt.Errorf("%w: the rank has no listener at this address", transport.ErrPeerLost))
 	}
 	l, listenerAdded := t.job.listener(peer.Rank)
 	for l == nil {
@@ -96,7 +95,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	select {
 	case l.dials <- o:
 	case <-l.closed:
-		return nil, fail(fmt.Errorf("%w: nobody listens any more", transport.ErrPeerLost))
+		return nil, fail(fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost))
 	case <-ctx.Done():
 		return nil, fail(ctx.Err())
 	}
@@ -114,17 +113,16 @@ func (t *Transport) Wake() {
 	t.localGroup.signal()
 }
 
-// Close ends every connection and tells the peers that this was on purpose.
+// Close closes all connections gracefully.
 func (t *Transport) Close() error {
 	t.shutdown(transport.ErrPeerClosed)
 	return nil
 }
 
-// Kill ends the transport as a crash of its rank would: the peers are not told
-// and find it lost.
+// Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
 func (t *Transport) Kill() { t.shutdown(transport.ErrPeerLost) }
 
-// shutdown closes the transport; the peers' requests fail with there.
+// shutdown closes the transport. The peers' requests fail with remote.
 func (t *Transport) shutdown(remote error) {
 	t.mu.Lock()
 	conns, l := t.conns, t.listener
@@ -141,8 +139,7 @@ func (t *Transport) shutdown(remote error) {
 	t.completions.signal()
 }
 
-// addConn adds c, of which there must be only one with its peer, lane and
-// dialer.
+// addConn adds c, unless a live connection has the same peer, lane and dialer.
 func (t *Transport) addConn(c *Conn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -151,14 +148,13 @@ func (t *Transport) addConn(c *Conn) error {
 	}
 	for _, o := range t.conns {
 		if o.peer == c.peer && o.accepted == c.accepted && o.link.alive() {
-			return fmt.Errorf("%w: lane %d to rank %d exists", transport.ErrInvalid, c.peer.Lane, c.peer.Rank)
+			return fmt.Errorf("%w: lane %d to rank %d is already connected", transport.ErrInvalid, c.peer.Lane, c.peer.Rank)
 		}
 	}
 	t.conns = append(t.conns, c)
 	return nil
 }
 
-// removeConn removes c.
 func (t *Transport) removeConn(c *Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -167,7 +163,7 @@ func (t *Transport) removeConn(c *Conn) {
 	}
 }
 
-// removeListener forgets the listener, so that another may be made.
+// removeListener removes l so that Listen can be called again.
 func (t *Transport) removeListener(l *Listener) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

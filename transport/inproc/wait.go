@@ -8,12 +8,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// spinPolls is how often Wait looks for a completion before it sleeps. A look and
-// the yield after it take some 100 ns when the processor is otherwise idle.
+// spinPolls is the number of times that Wait and Await poll before sleeping. A poll and the
+// following yield take about 100 ns on an idle CPU.
 const spinPolls = 200
 
-// Poll moves finished requests into done. Matching happens as requests are
-// posted, so only a modeled network leaves Poll anything else to do.
+// Poll stores completions in done. On a modeled network it first delivers the messages that have
+// arrived; otherwise delivery happens when requests are posted.
 func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	if t.job.net.modeled() {
 		t.progress(time.Now())
@@ -25,12 +25,11 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return n, nil
 }
 
-// Wait returns when Poll has something to return, after Wake, and when ctx or
-// the transport ends.
+// Wait blocks until a completion is available, Wake or Close is called, or ctx is done.
 func (t *Transport) Wait(ctx context.Context) error {
 	spin := spinPolls
 	if t.job.net.modeled() {
-		spin = 0 // a model's clock stands still while anybody runs
+		spin = 0 // virtual time advances only while all goroutines are blocked
 	}
 	for {
 		if done, err := t.waitDone(ctx); done {
@@ -45,7 +44,7 @@ func (t *Transport) Wait(ctx context.Context) error {
 	}
 }
 
-// waitDone reports whether Wait should return, and with what.
+// waitDone reports whether Wait should return, and its result.
 func (t *Transport) waitDone(ctx context.Context) (bool, error) {
 	if t.woken.Swap(false) || t.completions.ready.Load() > 0 {
 		return true, nil
@@ -59,7 +58,7 @@ func (t *Transport) waitDone(ctx context.Context) (bool, error) {
 	return false, nil
 }
 
-// sleep returns when something may have changed.
+// sleep blocks until the transport is signaled, a modeled message arrives or ctx is done.
 func (t *Transport) sleep(ctx context.Context) {
 	var arrival <-chan time.Time
 	if at, ok := t.nextArrival(); ok {
@@ -88,7 +87,7 @@ func (t *Transport) startTimer(d time.Duration) <-chan time.Time {
 	return t.timer.C
 }
 
-// progress receives what has arrived by now on all connections.
+// progress delivers the messages that have arrived by now on all connections.
 func (t *Transport) progress(now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,7 +96,7 @@ func (t *Transport) progress(now time.Time) {
 	}
 }
 
-// nextArrival is the earliest arrival that somebody waits for on any connection.
+// nextArrival returns the earliest arrival time of a matched message on any connection.
 func (t *Transport) nextArrival() (at time.Time, ok bool) {
 	if !t.job.net.modeled() {
 		return time.Time{}, false

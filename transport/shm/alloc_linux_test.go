@@ -18,8 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestRevoke: what a member writes to memory that its owner has detached does not arrive, while the owner
-// loses nothing of what it writes at the same time; memory beside it stays shared.
+// TestRevoke checks that a peer's writes to a revoked range are invisible, that the owner's
+// concurrent writes are preserved, and that adjacent pages stay shared.
 func TestRevoke(t *testing.T) {
 	leak.Check(t)
 	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
@@ -37,7 +37,7 @@ func TestRevoke(t *testing.T) {
 		var wg sync.WaitGroup
 		stop := make(chan struct{})
 		lost := false
-		wg.Go(func() { // a byte on each page, over and over
+		wg.Go(func() { // repeatedly write and verify one byte per page
 			for round := byte(1); ; round++ {
 				for at := 100; at < n; at += pageSize {
 					own[at] = round
@@ -55,7 +55,7 @@ func TestRevoke(t *testing.T) {
 		require.NoError(t, trs[0].Revoke(r, 2*pageSize+5, n-4*pageSize))
 		close(stop)
 		wg.Wait()
-		assert.False(t, lost, "the owner lost what it wrote meanwhile")
+		assert.False(t, lost, "a write concurrent with Revoke was lost")
 		for i := range other {
 			other[i] = 255
 		}
@@ -65,20 +65,20 @@ func TestRevoke(t *testing.T) {
 				continue
 			}
 			if want := byte(i % 251); i >= from && i < to && own[i] != want {
-				t.Fatalf("byte %d is %d instead of %d", i, own[i], want)
+				t.Fatalf("byte %d is %d, want %d", i, own[i], want)
 			} else if (i < from || i >= to) && own[i] != 255 {
-				t.Fatalf("byte %d is no more shared", i)
+				t.Fatalf("byte %d is no longer shared", i)
 			}
 		}
-		assert.ErrorIs(t, trs[0].Revoke(r, 1, n), transport.ErrInvalid, "beyond the end")
+		assert.ErrorIs(t, trs[0].Revoke(r, 1, n), transport.ErrInvalid, "out of range")
 		private, err := trs[0].Register(mem.Bytes(make([]byte, 10)))
 		require.NoError(t, err)
-		assert.ErrorIs(t, trs[0].Revoke(private, 0, 1), transport.ErrInvalid, "memory that is not Alloc's")
+		assert.ErrorIs(t, trs[0].Revoke(private, 0, 1), transport.ErrInvalid, "non-shared region")
 		require.NoError(t, r.Close())
 	}
 }
 
-// TestTouch: a page that was touched is private.
+// TestTouch checks that touch triggers copy-on-write for every page.
 func TestTouch(t *testing.T) {
 	fd := memoryFile(t, 3*pageSize, 0)
 	defer unix.Close(fd)

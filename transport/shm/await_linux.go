@@ -11,27 +11,26 @@ import (
 )
 
 const (
-	// busyPolls is how often Await looks before it gives way: about what another
-	// processor takes to store a word and its line to come here, a few times over.
+	// busyPolls is the number of polls before the first yield. They take a few times the latency of
+	// a cache line transfer between CPUs.
 	busyPolls = 300
-	// pollsPerYield is how many looks pass between two turns for others, where every member may have a
-	// processor of its own.
+	// pollsPerYield is the number of polls between yields if every rank has its own CPU.
 	pollsPerYield = 16
-	// minSleep is how long a sleeping rank first waits before it looks who is still there, and napMost how
-	// many times as long later. Where more than napRanks ranks share a processor, all wait longer in proportion:
-	// hundreds that look keep each other from working.
+	// A sleeping rank checks for dead peers after minSleep, and backs off to maxSleepFactor times
+	// that. Beyond sleepersPerCPU ranks per CPU, the intervals grow in proportion so that the
+	// checks do not starve the ranks that are working.
 	minSleep       = 2 * time.Millisecond
 	maxSleepFactor = 64
 	sleepersPerCPU = 16
 )
 
-// awake and anyMember are what a header's bed says beside 2 and a member's rank.
+// Values of header.waitingFor. The value 2+r means that the rank sleeps waiting for rank r.
 const (
-	awake    = 0 // the rank does not sleep
-	allPeers = 1 // it waits for all others
+	awake    = 0 // not sleeping
+	allPeers = 1 // sleeping until all peers have arrived
 )
 
-// Notify wakes the members that sleep and wait for this rank.
+// Notify implements [transport.SharedMemory].
 func (t *Transport) Notify() {
 	fence()
 	var l arrivals
@@ -47,18 +46,19 @@ func (t *Transport) Notify() {
 	}
 }
 
-// arrivals is on whose boards a word is missing. Mostly all that sleep wait for the same word.
+// arrivals caches which ranks have not yet set a flag, since sleepers usually wait for the same
+// one.
 type arrivals struct {
 	off, value uint64
-	missing    int // that lack it; 2 stands for more
-	rank       int // of the first
+	missing    int // number of ranks that have not set the flag, capped at 2
+	rank       int // the first such rank
 }
 
-// complete says that nobody but p itself lacks the word for which p waits.
+// complete reports whether all ranks other than p have set the flag that p waits for.
 func (l *arrivals) complete(m *localGroup, p *localPeer) bool {
 	off, value := atomic.LoadUint64(&p.header.off), atomic.LoadUint64(&p.header.value)
 	if off%8 != 0 || off > uint64(len(m.controls[p.rank])-8) {
-		return true // p will see
+		return true // invalid offset; a spurious wakeup is harmless
 	}
 	if l.value != value || l.off != off {
 		*l = arrivals{off: off, value: value}
@@ -75,7 +75,7 @@ func (l *arrivals) complete(m *localGroup, p *localPeer) bool {
 	return l.missing == 0 || l.missing == 1 && l.rank == p.rank
 }
 
-// Await looks, gives way while that pays, and then sleeps.
+// Await implements [transport.SharedMemory].
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
 	m := &t.local
 	w := condition{m: m, all: ranks, pending: ranks, off: off, value: value}
@@ -89,12 +89,12 @@ func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint6
 	return m.sleep(ctx, &w, missing)
 }
 
-// condition is what a rank waits for: that the word at off has reached value on the boards of ranks.
+// condition is satisfied once the flag at off is at least value on all of the given ranks.
 type condition struct {
 	m       *localGroup
-	all     []int   // all ranks that it waits for
-	pending []int   // those whose words are not there yet, as far as is known
-	next    *uint64 // the first one's
+	all     []int
+	pending []int   // suffix of all, starting at the first rank not yet seen to arrive
+	next    *uint64 // flag of pending[0], or nil
 	off     int
 	value   uint64
 }
@@ -114,13 +114,13 @@ func (w *condition) satisfied() bool {
 	}
 }
 
-// missing reports whether the waiter still needs the word of rank. A rank that stored its word and
-// then closed the transport has done its part.
+// missing reports whether the waiter still needs the flag of rank. A rank may close its transport
+// as soon as it has set the flag.
 func (w *condition) missing(rank int) bool {
 	return slices.Contains(w.pending, rank) && atomic.LoadUint64(wordOf(w.m.controls[rank][w.off:])) < w.value
 }
 
-// waitingFor says for whom the rank sleeps.
+// waitingFor returns the value to publish in header.waitingFor.
 func (w *condition) waitingFor() uint64 {
 	others := len(w.all)
 	if slices.Contains(w.all, w.m.t.Identity().Rank) {
@@ -132,6 +132,7 @@ func (w *condition) waitingFor() uint64 {
 	return 2 + uint64(w.pending[0])
 }
 
+// spin polls w for a bounded time and reports whether it was satisfied.
 func (m *localGroup) spin(w *condition) bool {
 	polls := 1
 	if !m.spinner.Oversubscribed {
@@ -154,8 +155,9 @@ func (m *localGroup) spin(w *condition) bool {
 	return false
 }
 
-// sleep naps until the words have come, Wake, the end of ctx, or a
-// member's. It also returns when fewer words are missing than before: whoever waits says for whom.
+// sleep blocks until w is satisfied, ctx is done, Wake or Close is called, or a peer fails. It also
+// returns if fewer than missing ranks are pending after a timeout, so that the caller can report
+// the current straggler.
 func (m *localGroup) sleep(ctx context.Context, w *condition, missing int) (bool, error) {
 	for timeout := m.firstSleep; ; timeout = min(4*timeout, maxSleepFactor*m.firstSleep) {
 		if m.sleepOnce(w, timeout) {
@@ -178,17 +180,16 @@ func (m *localGroup) sleep(ctx context.Context, w *condition, missing int) (bool
 	}
 }
 
-// sleepOnce waits on this rank's futex, for so long at most. It returns early after Wake and Close,
-// and when a member has left.
+// sleepOnce waits on this rank's futex for at most timeout and reports whether w is satisfied. It
+// returns early after Wake or Close, or when a peer closes.
 //
-// No wake-up is lost. The rank stores what it waits for, then that it sleeps, and then looks at the words
-// again; a writer stores its word, and then looks who sleeps. So either the rank sees the word or the
-// writer sees the rank. A bell that is rung between the last look and the system call is not what it was,
-// and the call returns. A rank that waits for some others names one whose word is missing: when that has
-// come before the sleep, it names the next.
+// No wakeup is lost. The waiter publishes waitingFor and then rechecks the flags, while a writer
+// stores its flag and then reads waitingFor, so at least one sees the other. A wakeup between the
+// recheck and the system call changes the futex word, which makes the call return.
 //
-// Where a rank waits for all others, only the last of them wakes it: a writer looks at all words after
-// it has stored its own, so the one whose store came last sees them all there.
+// A rank that waits for a subset of its peers publishes the first pending one, and moves on to the
+// next if that one arrives in the meantime. A rank that waits for all peers is woken by the last
+// writer, which sees all flags set because it checks them after storing its own.
 func (m *localGroup) sleepOnce(w *condition, timeout time.Duration) (ok bool) {
 	h := m.header
 	m.asleep.Store(true)
@@ -218,16 +219,16 @@ func (m *localGroup) sleepOnce(w *condition, timeout time.Duration) (ok bool) {
 	}
 }
 
-// failedPeer finds a member whose end makes waiting for ranks vain, and how it ended: any that died, or one of
-// them that has left. To ask the system about all would cost each rank a call for each other, so a rank asks
-// about the first that it waits for and about its neighbour, and tells the others who is dead.
+// failedPeer returns a peer that has died, or that has closed without setting the flag. To avoid a
+// system call per peer, it tests the liveness locks of only the first pending rank and its
+// neighbor, and records a death in the peer's header for the other ranks.
 func (m *localGroup) failedPeer(w *condition) (rank int, cause error) {
 	for i, p := range m.peers {
 		dead := atomic.LoadUint64(&p.header.dead) != 0
 		if !dead && (p.rank == w.pending[0] || i == m.neighbor) {
 			dead = !m.file.alive(p.index)
 		}
-		switch left := atomic.LoadUint64(&p.header.closing) != 0; { // set before the lock ends
+		switch left := atomic.LoadUint64(&p.header.closing) != 0; { // set before the lock is released
 		case left && w.missing(p.rank):
 			return p.rank, transport.ErrPeerClosed
 		case !left && dead:

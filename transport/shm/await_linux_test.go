@@ -14,19 +14,19 @@ import (
 	"github.com/ringo-ccl/ringo/internal/spinwait"
 )
 
-// disableSpinning has ranks sleep as soon as they wait, until somebody wakes them.
+// disableSpinning makes Await sleep almost immediately, with a futex timeout of an hour.
 func disableSpinning(trs []*Transport) {
 	for _, tr := range trs {
 		tr.local.spinner, tr.local.firstSleep = spinwait.Spinner{Oversubscribed: true}, time.Hour
 	}
 }
 
-// TestNoLostWakeups: no wake-up is lost. Ranks wait for all others, and for one, and would sleep for an hour.
+// TestNoLostWakeups alternates between waiting for all ranks and for a subset. A lost wakeup hangs.
 func TestNoLostWakeups(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
 	disableSpinning(trs)
-	mustFinish(t, "a rank that was not woken", func() {
+	mustFinish(t, "waiting for a wakeup", func() {
 		var wg sync.WaitGroup
 		for rank, tr := range trs {
 			wg.Go(func() {
@@ -34,8 +34,8 @@ func TestNoLostWakeups(t *testing.T) {
 					atomic.StoreUint64(word(tr, rank, 0), round)
 					tr.Notify()
 					ranks := []int{0, 1, 2}
-					if round%3 == 0 { // to the next, each in another order
-						ranks = []int{(rank + int(round)) % 3, rank}
+					if round%3 == 0 { // wait for a subset
+						ranks = []int{(rank + int(round/3)) % 3, rank}
 					}
 					if ok, err := tr.Await(t.Context(), ranks, 0, round); err != nil || !ok {
 						t.Errorf("rank %d, round %d: %t, %v", rank, round, ok, err)
@@ -48,8 +48,7 @@ func TestNoLostWakeups(t *testing.T) {
 	})
 }
 
-// TestStoreRacesWithSleep: a word that comes while a rank falls asleep is seen, or wakes it; and so does
-// the next.
+// TestStoreRacesWithSleep stores flags while the waiter is going to sleep.
 func TestStoreRacesWithSleep(t *testing.T) {
 	t.Run("all", func(t *testing.T) { testStoreRacesWithSleep(t, 2, []int{1}) })
 	t.Run("some", func(t *testing.T) { testStoreRacesWithSleep(t, 4, []int{1, 2}) })
@@ -60,7 +59,7 @@ func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
 	trs := mapRanks(t, Config{}, members, 4096)
 	disableSpinning(trs)
 	const last = math.MaxUint64
-	mustFinish(t, "a rank that was not woken", func() {
+	mustFinish(t, "waiting for a wakeup", func() {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for round := uint64(1); atomic.LoadUint64(word(trs[0], 1, 0)) != last; round++ {
@@ -76,8 +75,8 @@ func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
 			for begun := word(trs[1], 0, 0); atomic.LoadUint64(begun) < round; {
 				runtime.Gosched()
 			}
-			delay := round % 500                                      // every one of the fall
-			if round == 20_000 || time.Since(start) > 2*time.Second { // a loaded machine makes fewer
+			delay := round % 500                                      // sweep the race window
+			if round == 20_000 || time.Since(start) > 2*time.Second { // fewer rounds on a loaded machine
 				round = last
 			}
 			for _, rank := range others {
@@ -95,7 +94,7 @@ func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
 	})
 }
 
-// TestLastArrivalWakes: who waits for all others is woken once, by the last of them.
+// TestLastArrivalWakes checks that a rank waiting for all peers is woken once, by the last of them.
 func TestLastArrivalWakes(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 4, 4096)
@@ -113,10 +112,10 @@ func TestLastArrivalWakes(t *testing.T) {
 		runtime.Gosched()
 	}
 	for _, rank := range []int{2, 1, 3} {
-		assert.Zero(t, atomic.LoadUint32(&h.futex), "rung before rank %d came", rank)
+		assert.Zero(t, atomic.LoadUint32(&h.futex), "woken before rank %d arrived", rank)
 		atomic.StoreUint64(word(trs[rank], rank, 0), 1)
 		trs[rank].Notify()
 	}
-	mustFinish(t, "a rank that was not woken", func() { <-done })
+	mustFinish(t, "waiting for a wakeup", func() { <-done })
 	assert.EqualValues(t, 1, atomic.LoadUint32(&h.futex))
 }

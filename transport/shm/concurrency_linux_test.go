@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// mustFinish fails the test if f takes longer than any machine needs.
+// mustFinish fails the test if f does not return within 30 seconds.
 func mustFinish(t *testing.T, what string, f func()) {
 	t.Helper()
 	done := make(chan struct{})
@@ -22,16 +22,15 @@ func mustFinish(t *testing.T, what string, f func()) {
 	select {
 	case <-done:
 	case <-time.After(30 * time.Second):
-		t.Fatalf("%s does not end", what)
+		t.Fatalf("timed out: %s", what)
 	}
 }
 
-// TestManyBuffers: a rank makes, names and closes as many buffers as it likes, whether the others
-// read what they are told, do the same or have something else to do.
+// TestManyBuffers checks that allocating and freeing need no cooperation from peers.
 func TestManyBuffers(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
-	mustFinish(t, "making buffers", func() {
+	mustFinish(t, "allocating buffers", func() {
 		var both sync.WaitGroup
 		for _, tr := range trs[:2] {
 			both.Go(func() {
@@ -44,7 +43,7 @@ func TestManyBuffers(t *testing.T) {
 					}
 					if i%10 == 0 {
 						if _, ok := tr.Address(r, 0); !ok {
-							t.Error("a buffer has no address")
+							t.Error("Address failed for a shared region")
 						}
 					}
 					if i%2 == 0 {
@@ -62,19 +61,18 @@ func TestManyBuffers(t *testing.T) {
 	})
 }
 
-// TestAwaitClosedPeer: a rank whose goodbye was read earlier, as while this one waited for
-// another, is not waited for.
+// TestAwaitClosedPeer checks that Await fails if the peer closed before the call.
 func TestAwaitClosedPeer(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 3, 4096)
 	trs[1].Close()
-	mustFinish(t, "waiting for a rank that has left", func() {
+	mustFinish(t, "waiting for a closed peer", func() {
 		_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
 		assert.ErrorIs(t, err, transport.ErrPeerClosed)
 	})
 }
 
-// TestWakeBeforeMap: a Wake that nobody was there to hear does not keep a rank from reading.
+// TestWakeBeforeMap checks that a pending Wake does not disturb Map.
 func TestWakeBeforeMap(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -100,11 +98,11 @@ func TestWakeBeforeMap(t *testing.T) {
 	}
 }
 
-// TestNotifyWhileClosing: Close may come from elsewhere while the owner wakes others.
+// TestNotifyWhileClosing checks that Close may run concurrently with Notify.
 func TestNotifyWhileClosing(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
-	atomic.StoreUint64(&trs[1].local.header.waitingFor, 2) // rank 1 says that it sleeps
+	atomic.StoreUint64(&trs[1].local.header.waitingFor, 2) // pretend that rank 1 sleeps waiting for rank 0
 	began := make(chan struct{})
 	var owner sync.WaitGroup
 	owner.Go(func() {

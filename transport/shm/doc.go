@@ -1,7 +1,51 @@
-// Package shm is the transport between processes of one Linux host. Messages go
-// over unix sockets, as in package stream; besides, ranks address each other's
-// memory (transport.Direct), which is what the fast plans use.
+// Package shm implements a transport between processes on one Linux host. Messages use Unix domain
+// sockets. In addition, ranks access each other's buffers through [transport.SharedMemory], on
+// which the intra-node collectives are built.
 //
+// # Memory
+//
+// Shared memory is backed by two kinds of unnamed file. The local ranks of a job share one control
+// file with their headers and control segments. Each process has one sparse arena file with all its
+// allocations. A process therefore holds one descriptor per mapped transport and one per process
+// that it shares memory with, regardless of the number of buffers. The kernel frees the files when
+// the processes exit, even after SIGKILL.
+//
+// By default the files are memfds with a sealed size, so a peer cannot cause SIGBUS by truncating
+// them. If memfd is unavailable, they are created in /dev/shm, where they cannot be sealed.
+//
+// # Setup
+//
+// In Map, the lowest local rank acts as the leader. It creates the control file, collects and
+// distributes the file descriptors over temporary connections, and reports the outcome. If any rank
+// cannot share memory, all ranks get the same error. The leader queries a rank that has not
+// connected after 200 ms, since it may be dead or blocked by a security policy.
+//
+// # Security
+//
+// Both ends of a connection authenticate with the job's token. Without a token, they must run as
+// the same user. A local peer can access all allocations of the process that have the same
+// Config.Dir, including those used with other jobs.
+//
+// # Synchronization
+//
+// Each flag in a control segment has a single writer and increases monotonically. The writer writes
+// the data and then stores the flag; a reader loads the flag and then reads the data. Go's atomic
+// operations are sequentially consistent, so no further barriers are needed.
+//
+// A rank that has spun for long enough sleeps on a futex in its header. It publishes what it waits
+// for and then checks the flags once more. A writer stores its flag and then checks the headers for
+// sleepers. Since each side stores before it loads, either the waiter sees the flag or the writer
+// sees the waiter. A rank that waits for all peers is woken only by the last to arrive.
+//
+// The race detector cannot observe accesses across processes. The same engine code runs under it
+// with package inproc, and the tests of internal/engine/intranode model-check the protocol.
+//
+// # Failure detection
+//
+// Each rank holds a lock on one byte of the control file, which the kernel releases when the
+// process exits. A sleeping rank checks its peers' locks after 2, 8 and 32 ms and then every 128
+// ms, or less often if the CPUs are heavily oversubscribed. Mappings of a dead rank's memory stay
+// valid.
 // # Memory
 //
 // A team has one file without a name, in memory (memfd), that holds the headers and boards of all ranks and

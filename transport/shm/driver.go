@@ -9,15 +9,15 @@ import (
 // Name is the driver's name.
 const Name = "shm"
 
-// Config says where shared memory comes from. The zero value works.
+// Config configures the transport. The zero value is valid.
 type Config struct {
-	// Dir is a directory in which memory files are made, and unlinked at once, as
-	// in "/dev/shm". Empty: anonymous memory, and /dev/shm where the kernel has
-	// none. Whatever the place, memory is reserved before it is used.
+	// Dir is the directory in which to create the unnamed files that back shared memory, such as
+	// "/dev/shm". If it is empty, the transport uses memfd_create(2) and falls back to /dev/shm.
+	// Set it on all ranks of a host or on none.
 	Dir string
 }
 
-// Driver opens the transport for a rank.
+// Driver implements [transport.Driver] for shared memory.
 type Driver struct{ cfg Config }
 
 var _ transport.Driver = (*Driver)(nil)
@@ -25,11 +25,11 @@ var _ transport.Driver = (*Driver)(nil)
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 
-// Name is "shm".
+// Name returns "shm".
 func (d *Driver) Name() string { return Name }
 
-// Open makes a transport without connections. It tries whether memory can be
-// shared here and answers ErrNotSupported, with the reason, if not.
+// Open creates a transport. It returns ErrNotSupported with the cause if shared memory is
+// unavailable.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	return open(d.cfg, id)
 }

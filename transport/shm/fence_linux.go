@@ -2,5 +2,6 @@
 
 package shm
 
-// fence has others see what this rank has stored before it reads on: as Go's atomic operations do.
+// fence orders earlier stores before later loads. Go's atomic operations already do so, except
+// under the race detector.
 func fence() {}

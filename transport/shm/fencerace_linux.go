@@ -6,6 +6,6 @@ import "sync/atomic"
 
 var fences atomic.Uint32
 
-// fence has others see what this rank has stored before it reads on. Go's atomic operations do so by
-// themselves, but not on mapped memory under the race detector.
+// fence orders earlier stores before later loads. Under the race detector, atomic operations do not
+// guarantee this for memory outside the Go heap.
 func fence() { fences.Add(1) }

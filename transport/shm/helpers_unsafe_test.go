@@ -13,18 +13,18 @@ import (
 
 func addressOf(b []byte) uintptr { return uintptr(unsafe.Pointer(&b[0])) }
 
-// smallTmpfs mounts n bytes of memory as a directory, or skips.
+// smallTmpfs mounts a tmpfs of n bytes and returns its path, or skips the test.
 func smallTmpfs(t *testing.T, n int) string {
 	t.Helper()
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", n)); err != nil {
-		t.Skipf("mounting a small tmpfs takes root: %v", err)
+		t.Skipf("mounting a small tmpfs requires root: %v", err)
 	}
 	t.Cleanup(func() { unix.Unmount(dir, 0) })
 	return dir
 }
 
-// memoryFile is a memfd of n bytes with the given seals.
+// memoryFile returns a memfd of n bytes with the given seals.
 func memoryFile(t *testing.T, n, seals int) int {
 	t.Helper()
 	fd, err := unix.MemfdCreate("test", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)

@@ -16,25 +16,25 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// localGroup is the ranks of the host with which this one shares memory. The
-// Transport's owner owns it; what Wake and Close touch is atomic or under mu.
+// localGroup is a rank's shared-memory state. The transport's owner accesses it without locking;
+// the fields that Wake and Close use are atomic or guarded by mu.
 type localGroup struct {
 	t          *Transport
-	peers      []*localPeer // by rank
-	neighbor   int          // whose life this rank watches, among others
-	controls   [][]byte     // by rank; nil before Assemble
+	peers      []*localPeer // sorted by rank
+	neighbor   int          // index of the peer whose liveness this rank always checks
+	controls   [][]byte     // control segments by rank; nil before Map
 	spinner    spinwait.Spinner
-	firstSleep time.Duration // the first of a sleep's naps
+	firstSleep time.Duration // initial futex timeout
 
 	arena      *arena                // of this process; nil before Map and after Unmap
 	regions    map[uint64][]*region  // open regions from Share, by segment offset
-	ctxWatcher stream.ContextWatcher // wakes the owner
-	stale      []*segment            // views whose owner has closed them
+	ctxWatcher stream.ContextWatcher // interrupts Await when its context is done
+	stale      []*segment            // views of freed segments, still mapped
 
 	mu      sync.Mutex
-	file    *controlFile // nil before Assemble and after Disband
+	file    *controlFile // nil before Map and after Unmap
 	header  *header      // of this rank
-	spareFD int          // keeps a place for the descriptor with which the rank can say that it has no more
+	spareFD int          // held until Map, so that a rank out of descriptors can accept a status query
 	setupState
 
 	closed atomic.Bool
@@ -42,50 +42,49 @@ type localGroup struct {
 	asleep atomic.Bool
 }
 
-// setupState is how far Assemble is.
+// setupState passes connections from the listener to Map.
 type setupState struct {
 	conns     []setupConn
-	handled   int           // how many of them newcomers has returned
-	connReady chan struct{} // has room for one: somebody has joined
-	result    setupMsg      // what others are told who ask. It has no kind before
+	handled   int           // number of conns that newConns has returned
+	connReady chan struct{} // capacity 1; signaled when conns grows
+	result    setupMsg      // outcome of Map; zero until it finishes
 	cancel    context.CancelCauseFunc
 }
 
-// localPeer is another rank of the team, and what this one has mapped of its memory.
+// localPeer is another local rank and this rank's mappings of its memory.
 type localPeer struct {
 	rank   int
-	index  int // among the members
+	index  int // position among the local ranks
 	header *header
 	arena  *arena
-	pid    int                 // 0 when its process is of another namespace
-	views  map[uint64]*segment // by name
-	freed  uint64              // the header's, when views were compared last
+	pid    int                 // 0 if the process is in another PID namespace
+	views  map[uint64]*segment // by segment offset
+	freed  uint64              // header.freed when views was last validated
 }
 
-// header is what others need to wake a rank and to use its memory. The fields lie on cache lines of
-// their own.
+// header is the transport's per-rank state in the control file. The padding prevents false sharing.
 type header struct {
-	waitingFor uint64 // whether the rank sleeps, and for which member. Others wake it by storing awake
+	waitingFor uint64 // awake, allPeers or 2+rank; the waking peer resets it to awake
 	_          [15]uint64
 
-	// off and value are what it waits for on all boards; see nap.
+	// off and value describe the flag that the rank waits for; see sleepOnce.
 	off, value uint64
 	_          [14]uint64
 
-	futex      uint32 // the futex on which it sleeps; others count it up
-	peerExited uint32 // 1 when one of them has left since it looked
+	futex      uint32 // incremented to wake the rank
+	peerExited uint32 // 1 if a peer has closed since the rank last checked
 	_          [30]uint32
 
-	freed   uint64 // segments that the rank has closed
-	closing uint64 // 1 when it has left on purpose
-	dead    uint64 // 1 when another has found that its process ended
+	freed   uint64 // incremented whenever the rank's process frees a segment
+	closing uint64 // 1 if the rank closed gracefully
+	dead    uint64 // 1 if a peer found that the process has exited
 	stage   uint64 // progress of Map: 0, stageControl or stageArenas
 	arena   uint64 // index of the rank's arena in msgArenas; written by the leader
-	pidNS   uint64 // its pid namespace
-	pid     uint64 // its process; the last to be set while the team is made
+	pidNS   uint64 // inode of the PID namespace, or 0 if unknown
+	pid     uint64
 }
 
-// headerSize is the room for a header: whole cache lines, and those that are fetched with them.
+// headerSize is the space per header, a multiple of the 128 bytes that CPUs prefetch together.
 const headerSize = 512
 
 func (m *localGroup) open(t *Transport) (err error) {
@@ -97,13 +96,13 @@ func (m *localGroup) open(t *Transport) (err error) {
 	return err
 }
 
-// setupConn is a connection whose other end wants to be a member, or to know why this rank does not come.
+// setupConn is an accepted connection on joinLane or statusLane.
 type setupConn struct {
 	nc   *net.UnixConn
 	rank int
 }
 
-// divert takes a connection of the team's from the listener.
+// divert takes over an incoming connection if it is on a setup lane, and reports whether it did.
 func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
 	u, ok := nc.(*net.UnixConn)
 	if !ok || peer.Lane != joinLane && peer.Lane != statusLane {
@@ -125,7 +124,7 @@ func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
 	return true
 }
 
-// newConns are those who have joined since the last call.
+// newConns returns the connections accepted since the last call.
 func (m *localGroup) newConns() []setupConn {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -134,7 +133,8 @@ func (m *localGroup) newConns() []setupConn {
 	return js
 }
 
-// beginSetup opens the doors for Assemble, which quit ends. It says whether the transport is open.
+// beginSetup releases the spare descriptor and arranges for Close to call cancel. It reports
+// whether the transport is still open.
 func (m *localGroup) beginSetup(cancel context.CancelCauseFunc) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -144,7 +144,7 @@ func (m *localGroup) beginSetup(cancel context.CancelCauseFunc) bool {
 	return !m.closed.Load()
 }
 
-// finishSetup tells all who have joined, and who ask later, how Assemble ended.
+// finishSetup sends the outcome of Map on all current and future setup connections.
 func (m *localGroup) finishSetup(result setupMsg) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -155,19 +155,19 @@ func (m *localGroup) finishSetup(result setupMsg) {
 	m.conns, m.handled = nil, 0
 }
 
-// resultTimeout is how long somebody has to take a word for which the system has room.
+// resultTimeout is the write deadline for the result, which normally fits in the socket buffer.
 const resultTimeout = 3 * time.Second
 
-// sendResult ends a connection, with a word about how Assemble ended if it has.
+// sendResult sends the outcome of Map, if known, and closes nc.
 func (m *localGroup) sendResult(nc *net.UnixConn) {
 	if m.result.kind != 0 {
 		nc.SetDeadline(time.Now().Add(resultTimeout))
-		_ = m.result.send(nc) // who has died is noticed later
+		_ = m.result.send(nc) // Await detects a peer that has died
 	}
 	nc.Close()
 }
 
-// attach makes memory the team's.
+// attach installs the result of s. On success it takes ownership of the control file and arenas.
 func (m *localGroup) attach(s *setup, controlSize int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -188,14 +188,14 @@ func (m *localGroup) attach(s *setup, controlSize int) error {
 		}
 		m.peers = append(m.peers, p)
 	}
-	m.neighbor = file.me % max(1, len(m.peers)) // the next member
+	m.neighbor = file.me % max(1, len(m.peers)) // the next local rank, cyclically
 	return nil
 }
 
-// ControlSegment is a member's board.
+// ControlSegment implements [transport.SharedMemory].
 func (t *Transport) ControlSegment(rank int) []byte { return t.local.controls[rank] }
 
-// peer finds the member with that rank, or nil.
+// peer returns the local peer with the given rank, or nil.
 func (m *localGroup) peer(rank int) *localPeer {
 	for _, p := range m.peers {
 		if p.rank == rank {
@@ -217,13 +217,14 @@ func (m *localGroup) wake() {
 	}
 }
 
-// wake wakes whoever sleeps on the bell.
+// wake wakes the rank if it sleeps on its futex.
 func (h *header) wake() {
 	atomic.AddUint32(&h.futex, 1)
 	futexWake(&h.futex)
 }
 
-// close ends this rank's lock, with a goodbye if that is on purpose, and wakes all who may wait for it.
+// close cancels a running Map, releases the liveness lock and wakes all sleeping peers. Unless
+// graceful is set, they treat the rank as dead.
 func (m *localGroup) close(graceful bool) {
 	if m.closed.Swap(true) {
 		return
@@ -246,7 +247,7 @@ func (m *localGroup) close(graceful bool) {
 	if graceful {
 		atomic.StoreUint64(&m.header.closing, 1)
 	}
-	_ = m.file.lock(unix.F_UNLCK) // of a lock that exists
+	_ = m.file.lock(unix.F_UNLCK)
 	for _, p := range m.peers {
 		atomic.StoreUint32(&p.header.peerExited, 1)
 		if atomic.LoadUint64(&p.header.waitingFor) != awake {
@@ -255,7 +256,7 @@ func (m *localGroup) close(graceful bool) {
 	}
 }
 
-// Unmap unmaps the boards and views.
+// Unmap implements [transport.SharedMemory].
 func (t *Transport) Unmap() error {
 	m := &t.local
 	m.ctxWatcher.Stop()
@@ -278,7 +279,7 @@ func (t *Transport) Unmap() error {
 	return errors.Join(errs...)
 }
 
-// pidNamespace is the number of this process's pid namespace, or 0.
+// pidNamespace returns the inode of this process's PID namespace, or 0 if it is unknown.
 func pidNamespace() uint64 {
 	var st unix.Stat_t
 	if unix.Stat("/proc/self/ns/pid", &st) != nil {
@@ -287,7 +288,7 @@ func pidNamespace() uint64 {
 	return st.Ino
 }
 
-// setPID says whose header h is.
+// setPID records the calling process in h.
 func (h *header) setPID() {
 	h.pidNS = pidNamespace()
 	atomic.StoreUint64(&h.pid, uint64(os.Getpid()))

@@ -2,8 +2,8 @@
 
 package shm
 
-// pause tells the processor that this is a waiting loop: it leaves the loop
-// faster and lets a sibling thread run.
+// pause executes PAUSE, the spin-loop hint. It speeds up leaving the loop and yields execution
+// resources to the sibling hyperthread.
 //
 //go:noescape
 func pause()

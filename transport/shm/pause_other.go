@@ -2,5 +2,5 @@
 
 package shm
 
-// pause has no instruction here.
+// pause does nothing in this build.
 func pause() {}

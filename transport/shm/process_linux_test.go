@@ -21,20 +21,21 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// childConfig is a rank of three that lives in a process of its own.
+// childConfig describes the rank of a three-rank job that runs in a child process.
 type childConfig struct {
 	Rank    int
 	User    uint32
-	FreeFDs int // how many more descriptors it can have when the team is made, unless 0
+	FreeFDs int // descriptors available when Map starts; 0 means no limit
 	Token   string
 }
 
-// mapWithChild makes a team of p and two ranks of this process, and returns what Assemble does on these.
+// mapWithChild runs Map on p and on two ranks in this process, and returns the results of the two.
 func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestChildProcess$") // its path may not be another user's to know
+	// other users may not have access to os.Args[0]
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestChildProcess$")
 	what, err := json.Marshal(p)
 	require.NoError(t, err)
 	cmd.Env = append(os.Environ(), "RINGO_TEST_PROCESS="+string(what))
@@ -80,11 +81,11 @@ func (p childConfig) listen(t *testing.T, rank int) (*Transport, string) {
 	return tr.(*Transport), l.Addr()
 }
 
-// TestChildProcess is what besideProcess starts.
+// TestChildProcess is the main function of the process that mapWithChild starts.
 func TestChildProcess(t *testing.T) {
 	what := os.Getenv("RINGO_TEST_PROCESS")
 	if what == "" {
-		t.Skip("for other tests")
+		t.Skip("helper process for other tests")
 	}
 	var p childConfig
 	require.NoError(t, json.Unmarshal([]byte(what), &p))
@@ -99,6 +100,6 @@ func TestChildProcess(t *testing.T) {
 		limit := uint64(next + p.FreeFDs)
 		require.NoError(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}))
 	}
-	_ = tr.Map(t.Context(), addrs, 4096) // the others hear how it went
+	_ = tr.Map(t.Context(), addrs, 4096) // the parent checks the outcome
 	io.Copy(io.Discard, os.Stdin)
 }

@@ -19,14 +19,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// setupTest is ranks of this process that are about to make a team.
+// setupTest runs Map on several ranks in this process.
 type setupTest struct {
 	cfg    Config
 	ranks  int
-	before func(rank int, tr *Transport) // runs last before Assemble, when all listen
+	before func(rank int, tr *Transport) // called just before Map, once all ranks are listening
 }
 
-// run returns what Assemble does on each rank.
+// run returns each rank's result of Map.
 func (g setupTest) run(t *testing.T, ctx context.Context) []error {
 	t.Helper()
 	errs, trs, addrs := make([]error, g.ranks), make([]*Transport, g.ranks), map[int]string{}
@@ -63,7 +63,7 @@ func (g setupTest) run(t *testing.T, ctx context.Context) []error {
 	return errs
 }
 
-// requireUnsupported fails the test unless all ranks were told at once that they cannot share memory, and why.
+// requireUnsupported checks that Map fails promptly on all ranks with ErrNotSupported and reason.
 func requireUnsupported(t *testing.T, g setupTest, reason string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -71,38 +71,37 @@ func requireUnsupported(t *testing.T, g setupTest, reason string) {
 	start := time.Now()
 	for rank, err := range g.run(t, ctx) {
 		if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), reason) {
-			t.Errorf("rank %d: %v; it should say %q", rank, err, reason)
+			t.Errorf("rank %d: got %v, want ErrNotSupported containing %q", rank, err, reason)
 		}
 	}
 	assert.Less(t, time.Since(start), 5*time.Second)
 }
 
-// TestOtherUsers: ranks of different users share memory if they hold the same token, and else all hear why not.
+// TestOtherUsers checks that ranks of different users can share memory only if they have a token.
 func TestOtherUsers(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("only root can be another user")
+		t.Skip("switching users requires root")
 	}
 	leak.Check(t)
 	for rank := range 3 {
 		for _, err := range mapWithChild(t, childConfig{Rank: rank, User: 2000}) {
 			if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), "2000") {
-				t.Errorf("rank %d is another user's: %v", rank, err)
+				t.Errorf("rank %d runs as another user: got %v, want ErrNotSupported with its UID", rank, err)
 			}
 		}
 		for _, err := range mapWithChild(t, childConfig{Rank: rank, User: 2000, Token: "secret"}) {
-			assert.NoError(t, err, "rank %d is another user's", rank)
+			assert.NoError(t, err, "rank %d runs as another user", rank)
 		}
 	}
 }
 
-// TestNoSpaceForControlSegments: all ranks hear that there is none, where, and what to do.
 func TestNoSpaceForControlSegments(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
 	requireUnsupported(t, setupTest{cfg: Config{Dir: dir}, ranks: 3}, "bytes in "+dir)
 }
 
-// TestCannotConnect: a member that cannot reach the first says so when it is asked.
+// TestCannotConnect checks that the status query reports why a follower cannot reach the leader.
 func TestCannotConnect(t *testing.T) {
 	leak.Check(t)
 	requireUnsupported(t, setupTest{ranks: 3, before: func(rank int, tr *Transport) {
@@ -112,7 +111,8 @@ func TestCannotConnect(t *testing.T) {
 	}}, "AppArmor")
 }
 
-// TestFewDescriptors: however many a process has left, the ranks make a team or all hear at once why not.
+// TestFewDescriptors checks that under any descriptor limit Map either succeeds or returns
+// ErrNotSupported on all ranks.
 func TestFewDescriptors(t *testing.T) {
 	leak.Check(t)
 	for limited := range 2 {
@@ -129,16 +129,16 @@ func TestFewDescriptors(t *testing.T) {
 				}
 			}
 		}
-		assert.True(t, succeeded > 0 && succeeded < 15, "%d of 15 numbers of descriptors are enough for rank %d", succeeded, limited)
+		assert.True(t, succeeded > 0 && succeeded < 15, "Map succeeded with %d of 15 descriptor limits on rank %d", succeeded, limited)
 	}
 }
 
-// TestStraggler: when the time is up, all name the rank that has not come, not the one that they were waiting for on
-// its behalf.
+// TestStraggler checks that after a timeout every rank names the straggler and not the leader.
 func TestStraggler(t *testing.T) {
 	leak.Check(t)
 	wrong := []string{""}
-	for timeout := 2 * statusDelay; len(wrong) > 0 && timeout < 20*time.Second; timeout *= 3 { // on a loaded machine others are late, too
+	// Retry with longer timeouts, because other ranks can be late too on a loaded machine.
+	for timeout := 2 * statusDelay; len(wrong) > 0 && timeout < 20*time.Second; timeout *= 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
 		errs := setupTest{ranks: 4, before: func(rank int, _ *Transport) {
@@ -157,12 +157,12 @@ func TestStraggler(t *testing.T) {
 	assert.Empty(t, wrong)
 }
 
-// TestPeerDiesDuringMap: one that dies before it comes, or while the team is made, is named on all others.
+// TestPeerDiesDuringMap checks that all survivors name a rank that dies before or during setup.
 func TestPeerDiesDuringMap(t *testing.T) {
 	leak.Check(t)
 	for name, die := range map[string]func(*Transport, string){
 		"before": func(tr *Transport, _ string) { tr.Kill() },
-		"meanwhile": func(tr *Transport, leader string) {
+		"during": func(tr *Transport, leader string) {
 			nc, err := tr.dialSetup(t.Context(), 0, leader, joinLane)
 			require.NoError(t, err)
 			nc.Close()
@@ -182,7 +182,8 @@ func TestPeerDiesDuringMap(t *testing.T) {
 			for _, rank := range []int{0, 1, 3} {
 				all.Go(func() {
 					var op *transport.OpError
-					if err := trs[rank].(*Transport).Map(ctx, members, 4096); !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
+					err := trs[rank].(*Transport).Map(ctx, members, 4096)
+					if !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
 						t.Errorf("rank %d: %v", rank, err)
 					}
 				})
@@ -196,10 +197,10 @@ func TestPeerDiesDuringMap(t *testing.T) {
 	}
 }
 
-// FuzzSetupMsg: whatever a process sends is a note that means the same when it is written again, or an error.
+// FuzzSetupMsg checks that every message that parses encodes back to the same bytes.
 func FuzzSetupMsg(f *testing.F) {
 	f.Add(setupMsg{kind: msgOffer, controlSize: 4096}.encode())
-	f.Add(setupMsg{kind: msgUnsupported, rank: 1, text: "no room"}.encode())
+	f.Add(setupMsg{kind: msgUnsupported, rank: 1, text: "no space"}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if len(b) < msgHeaderSize {
 			return
@@ -212,7 +213,7 @@ func FuzzSetupMsg(f *testing.F) {
 	})
 }
 
-// BenchmarkMap makes teams of ranks that all are in this process.
+// BenchmarkMap measures Map with all ranks in this process.
 func BenchmarkMap(b *testing.B) {
 	for _, ranks := range []int{2, 4, 16, 64} {
 		b.Run(fmt.Sprintf("P=%d", ranks), func(b *testing.B) {
@@ -235,7 +236,7 @@ func BenchmarkMap(b *testing.B) {
 					require.NoError(b, errors.Join(tr.Close(), tr.(*Transport).Unmap()))
 				}
 			}
-			b.ReportMetric(float64(took.Microseconds())/float64(b.N), "µs/team")
+			b.ReportMetric(float64(took.Microseconds())/float64(b.N), "µs/map")
 		})
 	}
 }

@@ -26,7 +26,7 @@ func TestConformance(t *testing.T) { transporttest.Run(t, config(Config{})) }
 
 func BenchmarkTransport(b *testing.B) { transporttest.Bench(b, config(Config{})) }
 
-// mapRanks makes a team of ranks in this process.
+// mapRanks opens the ranks of a new job in this process and calls Map on them.
 func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -60,8 +60,8 @@ func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 
 func word(tr *Transport, rank, i int) *uint64 { return wordOf(tr.ControlSegment(rank)[8*i:]) }
 
-// TestControlSegments: what a rank writes on its board before it stores a word, others
-// read when they have awaited the word, whether they looked or slept.
+// TestControlSegments checks that data written before a flag is visible after Await, whether the
+// waiter spun or slept.
 func TestControlSegments(t *testing.T) {
 	leak.Check(t)
 	for _, cfg := range []Config{{}, {Dir: t.TempDir()}} {
@@ -73,7 +73,7 @@ func TestControlSegments(t *testing.T) {
 			wg.Go(func() {
 				for round := uint64(1); round <= 300; round++ {
 					tr.ControlSegment(rank)[9000+rank] = byte(round)
-					if round%100 == 0 && rank == 1 { // the others have time to fall asleep
+					if round%100 == 0 && rank == 1 { // let the other ranks fall asleep
 						<-asleep(t, trs[0], trs[2])
 					}
 					atomic.StoreUint64(word(tr, rank, 0), round)
@@ -85,8 +85,9 @@ func TestControlSegments(t *testing.T) {
 							cancel()
 							return
 						}
-						if peer != rank && tr.ControlSegment(peer)[9000+peer] < byte(round) && byte(round) != 0 && tr.ControlSegment(peer)[9000+peer] != byte(round)+1 {
-							t.Errorf("rank %d sees %d of %d on the board of %d", rank, tr.ControlSegment(peer)[9000+peer], byte(round), peer)
+						got, want := tr.ControlSegment(peer)[9000+peer], byte(round)
+						if peer != rank && got < want && want != 0 && got != want+1 {
+							t.Errorf("rank %d read %d from the control segment of rank %d, want %d", rank, got, peer, want)
 						}
 					}
 				}
@@ -96,7 +97,7 @@ func TestControlSegments(t *testing.T) {
 	}
 }
 
-// asleep is closed when all of trs sleep in Await.
+// asleep returns a channel that is closed once all of trs sleep in Await.
 func asleep(t *testing.T, trs ...*Transport) <-chan struct{} {
 	done := make(chan struct{})
 	deadline := time.Now().Add(20 * time.Second)
@@ -105,7 +106,7 @@ func asleep(t *testing.T, trs ...*Transport) <-chan struct{} {
 		for _, tr := range trs {
 			for !tr.local.asleep.Load() {
 				if time.Now().After(deadline) {
-					t.Error("a rank that waits in vain does not sleep")
+					t.Error("waiting rank did not go to sleep")
 					return
 				}
 				runtime.Gosched()
@@ -124,11 +125,12 @@ func TestAwaitInterrupted(t *testing.T) {
 		go func() {
 			var ok bool
 			var err error
-			for again := true; again; again = !ok && err == nil && !woken.Swap(false) { // it may return for no reason
+			// ignore spurious returns
+			for again := true; again; again = !ok && err == nil && !woken.Swap(false) {
 				ok, err = trs[0].Await(ctx, []int{peer}, 0, 1)
 			}
 			if ok {
-				err = errors.New("the word is there")
+				err = errors.New("the wait succeeded although the flag is not set")
 			}
 			errs <- err
 		}()
@@ -139,27 +141,26 @@ func TestAwaitInterrupted(t *testing.T) {
 	errs := await(ctx, 1)
 	cancel()
 	if err := <-errs; err != context.Canceled {
-		t.Errorf("a cancelled context: %v", err)
+		t.Errorf("canceled context: got %v", err)
 	}
 	errs = await(t.Context(), 1)
 	woken.Store(true)
 	trs[0].Wake()
 	assert.NoError(t, <-errs, "Wake")
 	errs = await(t.Context(), 1)
-	trs[1].Close() // on purpose, while rank 0 waits for it
-	assert.ErrorIs(t, <-errs, transport.ErrPeerClosed, "the peer leaves")
+	trs[1].Close()
+	assert.ErrorIs(t, <-errs, transport.ErrPeerClosed, "peer closed")
 	errs = await(t.Context(), 2)
 	trs[2].Kill()
 	var op *transport.OpError
 	if err := <-errs; !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
-		t.Errorf("the peer dies: %v", err)
+		t.Errorf("peer died: got %v, want ErrPeerLost for rank 2", err)
 	}
 	trs[0].Close()
 	_, err := trs[0].Await(t.Context(), []int{1}, 0, 1)
 	assert.ErrorIs(t, err, transport.ErrClosed, "closed")
 }
 
-// TestCloseInterruptsAwait: Close from elsewhere, while the owner sleeps.
 func TestCloseInterruptsAwait(t *testing.T) {
 	leak.Check(t)
 	trs := mapRanks(t, Config{}, 2, 4096)
@@ -181,30 +182,35 @@ func TestAllocAndView(t *testing.T) {
 	copy(r.Memory().Bytes()[5000:], "seen by both")
 	a, ok := trs[0].Address(r, 5000)
 	if !ok {
-		t.Fatal("memory of Alloc has no address")
+		t.Fatal("Address failed for a shared region")
 	}
 	v, err := trs[1].View(0, a, 12)
 	if err != nil || string(v.Bytes()) != "seen by both" {
 		t.Fatalf("%q, %v", v.Bytes(), err)
 	}
 	copy(v.Bytes(), "SEEN")
-	assert.Equal(t, "SEEN", string(r.Memory().Bytes()[5000:5004]), "the owner sees")
+	assert.Equal(t, "SEEN", string(r.Memory().Bytes()[5000:5004]), "contents seen by the owner")
 	for name, bad := range map[string]struct {
 		peer int
 		a    transport.Address
 		n    int
-	}{"no such segment": {0, transport.Address{Segment: 77}, 1}, "too far": {0, a, 1 << 20}, "overflow": {0, transport.Address{Segment: a.Segment, Offset: 1<<64 - 1}, 2}, "stranger": {9, a, 1}} {
+	}{
+		"no such segment": {0, transport.Address{Segment: 77}, 1},
+		"out of range":    {0, a, 1 << 20},
+		"overflow":        {0, transport.Address{Segment: a.Segment, Offset: 1<<64 - 1}, 2},
+		"unknown rank":    {9, a, 1},
+	} {
 		_, err := trs[1].View(bad.peer, bad.a, bad.n)
 		assert.ErrorIs(t, err, transport.ErrInvalid, name)
 	}
 	private, err := trs[0].Register(mem.Bytes(make([]byte, 10)))
 	require.NoError(t, err)
 	if _, ok := trs[0].Address(private, 0); ok {
-		t.Error("private memory has an address")
+		t.Error("Address succeeded for non-shared memory")
 	}
 	require.NoError(t, r.Close())
 	_, err = trs[1].View(0, a, 12)
-	assert.ErrorIs(t, err, transport.ErrInvalid, "a closed segment")
+	assert.ErrorIs(t, err, transport.ErrInvalid, "freed segment")
 }
 
 func TestReadCMA(t *testing.T) {
@@ -221,8 +227,8 @@ func TestReadCMA(t *testing.T) {
 	}
 }
 
-// TestAllocNoSpace: a place without space is an error that says so, and not a
-// fault later.
+// TestAllocNoSpace checks that a full file system causes an error from Alloc and not a later
+// SIGBUS.
 func TestAllocNoSpace(t *testing.T) {
 	leak.Check(t)
 	dir := smallTmpfs(t, 1<<20)
@@ -231,7 +237,7 @@ func TestAllocNoSpace(t *testing.T) {
 	if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "free") {
 		t.Fatal(err)
 	}
-	for range 10 { // what is closed makes room
+	for range 10 { // Close must release the space
 		r, err := tr.Alloc(256 << 10)
 		require.NoError(t, err)
 		clear(r.Memory().Bytes())
@@ -239,7 +245,7 @@ func TestAllocNoSpace(t *testing.T) {
 	}
 }
 
-// TestAllocExceedsMemory: without filling the machine's memory first.
+// TestAllocExceedsMemory checks that an oversized Alloc fails without consuming memory first.
 func TestAllocExceedsMemory(t *testing.T) {
 	leak.Check(t)
 	tr := mapRanks(t, Config{}, 1, 4096)[0]
@@ -251,11 +257,11 @@ func TestAllocExceedsMemory(t *testing.T) {
 	before := blocks()
 	_, err := tr.Alloc(1 << 50)
 	assert.ErrorIs(t, err, unix.ENOMEM, "alloc 1 PiB")
-	assert.Equal(t, before, blocks(), "some was taken")
+	assert.Equal(t, before, blocks(), "blocks allocated in the arena")
 }
 
-// TestShrinkableMemoryIsRefused: a peer that could shrink what it passes could
-// make this process fault.
+// TestShrinkableMemoryIsRefused checks that unsealed files are rejected: a peer could truncate them
+// and cause SIGBUS.
 func TestShrinkableMemoryIsRefused(t *testing.T) {
 	leak.Check(t)
 	const size = 1 << 40
@@ -270,7 +276,7 @@ func TestShrinkableMemoryIsRefused(t *testing.T) {
 		a.release()
 	}
 	_, err := openControlFile(Config{}, memoryFile(t, 4096, sizeSeals), 1, 2, 8192)
-	assert.ErrorIs(t, err, transport.ErrProtocol, "shorter than the boards")
+	assert.ErrorIs(t, err, transport.ErrProtocol, "file too small for the control segments")
 }
 
 func TestOtherHostsAreRefused(t *testing.T) {

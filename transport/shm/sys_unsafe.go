@@ -15,10 +15,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// wordOf is the word at the beginning of b, which lies on an 8-byte boundary.
+// wordOf returns a pointer to the first uint64 of b, which must be 8-byte aligned.
 func wordOf(b []byte) *uint64 { return (*uint64)(unsafe.Pointer(&b[0])) }
 
-// headerOf is the header of a segment.
+// headerOf returns the header at the start of b.
 func headerOf(b []byte) *header { return (*header)(unsafe.Pointer(&b[:headerSize][0])) }
 
 // mapPrivate atomically replaces b, a shared mapping of fd at off, with a copy-on-write mapping.
@@ -41,38 +41,40 @@ func forceCopy(b []byte) error {
 	return err
 }
 
-// touch writes to every page of b, and changes nothing.
+// touch write-faults every page of b without changing its contents.
 func touch(b []byte) {
 	for page := 0; page < len(b); page += pageSize {
 		atomic.AddUint32((*uint32)(unsafe.Pointer(&b[page])), 0)
 	}
 }
 
-// futexWait sleeps until futexWake, for at most d, if *w is still was.
+// futexWait sleeps until futexWake is called or d elapses, provided that *w equals expected.
 func futexWait(w *uint32, expected uint32, d time.Duration) {
 	limit := unix.NsecToTimespec(int64(d))
 	syscall.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWaitOp, uintptr(expected), uintptr(unsafe.Pointer(&limit)), 0, 0)
 }
 
-// futexWake wakes who sleeps on w.
+// futexWake wakes one thread that sleeps on w.
 func futexWake(w *uint32) {
 	syscall.RawSyscall(unix.SYS_FUTEX, uintptr(unsafe.Pointer(w)), futexWakeOp, 1)
 }
 
-// The operations of futex(2), for words that processes share.
+// Operations of futex(2), without FUTEX_PRIVATE_FLAG because the words are shared between
+// processes.
 const (
 	futexWaitOp = 0
 	futexWakeOp = 1
 )
 
-// ReadCMA has the kernel copy from peer's private memory.
+// ReadCMA implements [transport.SharedMemory].
 func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	p := t.local.peer(peer)
 	switch {
 	case p == nil:
-		return t.OpError("fetch", peer, fmt.Errorf("%w: the rank is not of this team", transport.ErrInvalid))
+		return t.OpError("CMA read", peer, errNotLocal)
 	case p.pid <= 0:
-		return t.OpError("fetch", peer, fmt.Errorf("%w: its process is in another pid namespace; share it (docker run --pid=host)", transport.ErrNotSupported))
+		return t.OpError("CMA read", peer, fmt.Errorf("%w: the peer is in another PID namespace; use docker run --pid=host",
+			transport.ErrNotSupported))
 	}
 	for len(dst) > 0 {
 		local := unix.Iovec{Base: &dst[0]}
@@ -83,15 +85,16 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 		case errno == unix.EINTR:
 			continue
 		case errno == unix.EPERM || errno == unix.ENOSYS:
-			return t.OpError("fetch", peer, fmt.Errorf("%w: process_vm_readv: %w; it needs kernel.yama.ptrace_scope=0, or CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno))
+			return t.OpError("CMA read", peer, fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
+				"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno))
 		case errno == unix.ESRCH:
-			return t.OpError("fetch", peer, fmt.Errorf("%w: process %d has ended", transport.ErrPeerLost, p.pid))
+			return t.OpError("CMA read", peer, fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, p.pid))
 		case errno == unix.EFAULT:
-			return t.OpError("fetch", peer, t.classifyFault(p, from))
+			return t.OpError("CMA read", peer, t.classifyFault(p, from))
 		case errno != 0:
-			return t.OpError("fetch", peer, fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno))
+			return t.OpError("CMA read", peer, fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno))
 		case n == 0:
-			return t.OpError("fetch", peer, fmt.Errorf("%w: process_vm_readv copied nothing", transport.ErrProtocol))
+			return t.OpError("CMA read", peer, fmt.Errorf("%w: process_vm_readv copied nothing", transport.ErrProtocol))
 		}
 		dst, from = dst[n:], from+n
 	}
@@ -99,8 +102,7 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	return nil
 }
 
-// classifyFault finds out which end of a copy cannot be used: p's memory, at the address from, or this
-// rank's.
+// classifyFault attributes an EFAULT to the local or the remote buffer by reading one remote byte.
 func (t *Transport) classifyFault(p *localPeer, from uintptr) error {
 	var b byte
 	local, remote := unix.Iovec{Base: &b, Len: 1}, unix.RemoteIovec{Base: from, Len: 1}

@@ -16,10 +16,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
-// authPurpose keeps a proof for this protocol from being one for another.
+// authPurpose is the domain separator of this protocol's authentication handshake.
 const authPurpose = "ringo shm v1"
 
-// Transport is one rank's unix sockets and shared memory.
+// Transport implements [transport.Transport] and [transport.SharedMemory] for one rank.
 type Transport struct {
 	*stream.Transport
 	cfg    Config
@@ -46,20 +46,20 @@ func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return t, nil
 }
 
-// Locality is the host part of an address.
+// Locality returns the host ID in addr.
 func (t *Transport) Locality(addr string) string {
 	host, _, _ := strings.Cut(addr, "|")
 	return host
 }
 
-// listenerKey tells the listening sockets of this process apart: Transports that agree in it share one.
+// listenerKey identifies a listening socket. Transports of a process with equal keys share it.
 type listenerKey struct {
 	cfg  Config
 	host string
 }
 
-// Listen accepts connections on the process's one socket, an abstract one with a name that nobody
-// can guess: nothing of it is left in any directory.
+// Listen accepts connections on the process's shared socket. The socket has a random name in the
+// abstract namespace, so it leaves no file behind.
 func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 	open := func(ctx context.Context) (net.Listener, error) {
 		var name [16]byte
@@ -68,10 +68,11 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 		return lc.Listen(ctx, "unix", "@ringo-"+hex.EncodeToString(name[:]))
 	}
 	host := stream.HostID()
-	return t.Serve(ctx, listenerKey{t.cfg, host}, open, func(a net.Addr, _ uint64) (string, error) { return host + "|" + a.String(), nil })
+	addr := func(a net.Addr, _ uint64) (string, error) { return host + "|" + a.String(), nil }
+	return t.Serve(ctx, listenerKey{t.cfg, host}, open, addr)
 }
 
-// Dial connects to a rank of the same host.
+// Dial connects to a rank on the same host.
 func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	nc, err := t.dial(ctx, addr)
 	if err == nil {
@@ -93,17 +94,18 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 		return nil, fmt.Errorf("%w: address %.64q is not of the form host|@socket", transport.ErrInvalid, addr)
 	}
 	if here := stream.HostID(); host != here {
-		return nil, fmt.Errorf("%w: it is on host %s, this is %s; shared memory ends at the host, or at its network namespace", transport.ErrNotSupported, host, here)
+		return nil, fmt.Errorf("%w: the peer is on host %s, this rank on %s; "+
+			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, here)
 	}
 	nc, err := t.dialer.DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, err
 	}
-	return nc.(*net.UnixConn), t.Authenticate(ctx, nc, 0) // as "unix" sockets are
+	return nc.(*net.UnixConn), t.Authenticate(ctx, nc, 0)
 }
 
-// authorize refuses processes of other users, unless the job's token tells strangers from members. Those who make a
-// team do so when they can tell each other.
+// authorize closes nc and returns an error if checkUser fails. It skips setup connections, which
+// Map checks itself so that it can report the error to all ranks.
 func (t *Transport) authorize(nc net.Conn, peer transport.Peer) error {
 	if peer.Lane >= stream.FirstDivertedLane {
 		return nil
@@ -115,7 +117,7 @@ func (t *Transport) authorize(nc net.Conn, peer transport.Peer) error {
 	return err
 }
 
-// checkUser says why a process of another user may not share memory with this one.
+// checkUser returns an error if the job has no token and the peer runs as a different user.
 func (t *Transport) checkUser(nc net.Conn) error {
 	if len(t.Identity().Token) > 0 {
 		return nil
@@ -125,11 +127,13 @@ func (t *Transport) checkUser(nc net.Conn) error {
 		return err
 	}
 	var c *unix.Ucred
-	if failed := raw.Control(func(fd uintptr) { c, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); failed != nil || err != nil {
-		return fmt.Errorf("who is at the other end: %w", errors.Join(failed, err))
+	ctlErr := raw.Control(func(fd uintptr) { c, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
+	if err := errors.Join(ctlErr, err); err != nil {
+		return fmt.Errorf("get peer credentials: %w", err)
 	}
 	if me := os.Geteuid(); int(c.Uid) != me {
-		return fmt.Errorf("%w: a process of user %d, and one of user %d; run all ranks as one user, or set a token (RINGO_TOKEN)", transport.ErrNotSupported, c.Uid, me)
+		return fmt.Errorf("%w: ranks run as different users (%d and %d); run all ranks as one user, or set a token (RINGO_TOKEN)",
+			transport.ErrNotSupported, c.Uid, me)
 	}
 	return nil
 }
@@ -140,15 +144,15 @@ func (t *Transport) Wake() {
 	t.local.wake()
 }
 
-// Close ends every connection with a goodbye, also those of the team. The memory
-// stays mapped until Disband.
+// Close closes all connections gracefully and notifies the local ranks. Shared memory stays mapped
+// until Unmap.
 func (t *Transport) Close() error {
 	err := t.Transport.Close()
 	t.local.close(true)
 	return err
 }
 
-// Kill ends the transport as the death of its process would; see stream's.
+// Kill simulates a crash for tests: it closes the transport so that peers get ErrPeerLost.
 func (t *Transport) Kill() {
 	t.Transport.Kill()
 	t.local.close(false)

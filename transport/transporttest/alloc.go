@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// DefaultAlloc makes host memory on the Go heap, and pinned memory where the
-// system allows it.
+// DefaultAlloc is the default for Config.Alloc. It allocates host memory on the Go heap, and pinned
+// memory if the system permits.
 func DefaultAlloc(kind mem.Kind, n int) (m mem.Memory, free func() error, err error) {
 	switch kind {
 	case mem.Host:

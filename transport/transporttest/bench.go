@@ -9,11 +9,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// window is how many messages Bench's streams keep in flight, at most.
+// window is the maximum number of messages in flight in the Stream benchmarks.
 const window = 16
 
-// Bench measures the latency of a message that is answered, and the throughput
-// of one direction. Each end runs in its own goroutine, as in a job.
+// Bench measures round-trip latency and unidirectional throughput. Each end of the connection runs
+// in its own goroutine.
 func Bench(b *testing.B, cfg Config) {
 	cfg = cfg.withDefaults()
 	for _, n := range []int{4, 8 << 10, 64 << 10} {
@@ -34,7 +34,7 @@ func bytesName(n int) string {
 	return fmt.Sprintf("%dB", n)
 }
 
-// benchEndpoint is one end of a benchmark and how many of its requests have completed.
+// benchEndpoint is an endpoint that counts its completions.
 type benchEndpoint struct {
 	*endpoint
 	ctx        context.Context
@@ -43,13 +43,13 @@ type benchEndpoint struct {
 	batch      [window]transport.Completion
 }
 
-// The IDs of a racer's requests.
+// Request IDs in benchmarks.
 const (
 	idSend = iota
 	idRecv
 )
 
-// until returns when count, which is sent or rcvd, has reached n.
+// until makes progress until count, which points to x.sent or x.rcvd, reaches n.
 func (x *benchEndpoint) until(count *int, n int) error {
 	for *count < n {
 		k, err := x.tr.Poll(x.batch[:])
@@ -84,7 +84,7 @@ func (x *benchEndpoint) post(id uint64, off, n int) error {
 	return x.conn.PostRecv(q)
 }
 
-// runBench runs both ends at once and times them.
+// runBench runs client and server concurrently and times them.
 func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEndpoint) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -107,7 +107,7 @@ func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEnd
 		cancel()
 	}
 	if other := <-ended; err != nil || other != nil {
-		b.Fatalf("near end: %v; far end: %v", err, other)
+		b.Fatalf("client: %v; server: %v", err, other)
 	}
 	b.StopTimer()
 }
@@ -119,8 +119,8 @@ func benchPingPong(b *testing.B, cfg Config, n int) {
 		func(x *benchEndpoint) error { return x.pingPong(b.N, n, false) })
 }
 
-// pingPong takes turns with the other end. The receive of the next turn is
-// posted before the message that provokes it is sent.
+// pingPong runs the given number of round trips. Each side posts the receive for the reply before
+// it sends.
 func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
 	sends := 0
 	send := func() error {
@@ -134,7 +134,7 @@ func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
 		if err := x.post(idRecv, n, n); err != nil {
 			return err
 		}
-		if first || i > 0 { // the second answers the turn before
+		if first || i > 0 { // the server replies to the previous round
 			if err := send(); err != nil {
 				return err
 			}

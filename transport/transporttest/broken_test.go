@@ -13,12 +13,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// broken breaks the contract in one way, named by the subtest that must notice.
+// broken is a transport that violates the contract rule named by how.
 type broken struct {
 	transport.Transport
 	how   string
 	waste []*int
-	again *transport.Completion // to be completed once more
+	again *transport.Completion // a completion to deliver twice
 }
 
 func (b *broken) Unwrap() transport.Transport { return b.Transport }
@@ -60,7 +60,7 @@ func (b *broken) corrupt(c *transport.Completion) {
 		again := *c
 		b.again = &again
 	case b.how == "CloseDelivers" && c.N == 10000:
-		c.Err = errors.New("the end")
+		c.Err = errors.New("injected failure")
 	case b.how == "PeerDeath" && c.Err != nil, b.how == "Truncated" && c.Err != nil:
 		c.Err = &transport.OpError{Err: transport.ErrProtocol}
 	case b.how == "ZeroLength":
@@ -106,7 +106,7 @@ func (c *brokenConn) Peer() transport.Peer {
 
 func (c *brokenConn) PostSend(q transport.Request) error {
 	switch c.b.how {
-	case "Order": // swap neighbours
+	case "Order": // swap consecutive sends
 		if c.stash == nil {
 			c.stash = &q
 			return nil
@@ -129,7 +129,7 @@ func (c *brokenConn) PostSend(q transport.Request) error {
 
 const breakEnv = "RINGO_TEST_BREAK"
 
-// TestBrokenTransport is run by TestSuiteNotices.
+// TestBrokenTransport runs in a child process of TestSuiteDetectsViolations.
 func TestBrokenTransport(t *testing.T) {
 	how := os.Getenv(breakEnv)
 	if how == "" {
@@ -140,8 +140,7 @@ func TestBrokenTransport(t *testing.T) {
 	}))
 }
 
-// TestSuiteDetectsViolations breaks a transport in each of several ways, in a process of
-// its own, and sees the subtest for it fail.
+// TestSuiteDetectsViolations checks that violating a rule fails the corresponding subtest.
 func TestSuiteDetectsViolations(t *testing.T) {
 	for _, how := range []string{
 		"Order", "TagEcho", "ZeroLength", "MaxMessage", "SubRange", "ShorterSend", "Truncated",
@@ -157,7 +156,7 @@ func TestSuiteDetectsViolations(t *testing.T) {
 				t.Skip("the race detector allocates")
 			}
 			if err == nil || !strings.Contains(string(out), "--- FAIL: TestBrokenTransport/"+how) {
-				t.Errorf("the suite did not notice: %v\n%s", err, out)
+				t.Errorf("the suite did not detect the violation: %v\n%s", err, out)
 			}
 		})
 	}

@@ -8,8 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// backlog is what an end of a connection has outstanding when it ends: receives
-// that nobody sends to, and large sends that nobody receives.
+// backlog is a set of unmatched receives and large unmatched sends on one endpoint.
 type backlog struct {
 	recvs, sends []*operation
 }
@@ -35,8 +34,7 @@ func (w backlog) done() bool {
 	return true
 }
 
-// wantError checks that the receives failed with cause, and the sends too unless
-// they had left.
+// wantError checks that all requests failed with cause. Sends may also have succeeded.
 func (w backlog) wantError(r *fixture, cause error) {
 	r.Helper()
 	for _, t := range w.recvs {
@@ -58,7 +56,7 @@ func checkCloseUnblocks(r *fixture) {
 	checkCloseBothReceive(r)
 }
 
-// checkClose closes a connection or its transport while one end has much to do.
+// checkClose closes a connection or its transport while one end has a backlog.
 func checkClose(r *fixture, wholeTransport, peerLoaded bool) {
 	a, b := r.pair()
 	loaded, cause := a, transport.ErrClosed
@@ -85,8 +83,8 @@ func checkClose(r *fixture, wholeTransport, peerLoaded bool) {
 	}
 }
 
-// checkCloseBothReceive closes a connection while both ends wait to receive, one
-// of them asleep.
+// checkCloseBothReceive closes a connection while both ends have outstanding receives and the peer
+// sleeps in Wait.
 func checkCloseBothReceive(r *fixture) {
 	a, b := r.pair()
 	local := []*operation{a.recv(nil, 0, 0), a.recv(a.region(9), 0, 9)}
@@ -100,7 +98,7 @@ func checkCloseBothReceive(r *fixture) {
 		r.Errorf("wait for the requests of a closed connection: %v", err)
 	}
 	if err := <-asleep; err != nil {
-		r.Fatalf("the peer of a closed connection slept on: %v%s", err, r.outstanding())
+		r.Fatalf("Wait did not return after the peer closed: %v%s", err, r.outstanding())
 	}
 	for i := range local {
 		r.wantError(local[i].got.Err, transport.ErrClosed)
@@ -111,8 +109,7 @@ func checkCloseBothReceive(r *fixture) {
 	}
 }
 
-// pollBriefly gives requests that completed a chance to complete again, which poll
-// would notice.
+// pollBriefly polls all ranks for a short time to detect duplicate or unexpected completions.
 func (r *fixture) pollBriefly() {
 	r.Helper()
 	r.pollUntil(2*time.Millisecond, func() bool { return false })
@@ -134,18 +131,18 @@ func checkCloseDelivers(r *fixture) {
 	r.await(late, t)
 	b.wantSuccess(t, size)
 	dst.wantBytes("a message whose sender closed", 0, src.b)
-	if late.got.Err == nil { // it left before its receive was posted
+	if late.got.Err == nil { // it completed before its receive was posted
 		t = b.recv(dst, size, size)
 		r.await(t)
 		b.wantSuccess(t, size)
-		dst.wantBytes("a message that waited when its sender closed", size, src.b)
+		dst.wantBytes("message received after its sender closed", size, src.b)
 	}
 	b.wantPostError(b.tryRecv, transport.ErrPeerClosed)
 }
 
 func checkPeerDeath(r *fixture) {
 	if r.cfg.Kill == nil {
-		r.Skip("Config.Kill is nil: the transport cannot be killed without a goodbye")
+		r.Skip("Config.Kill is nil")
 	}
 	for _, sending := range []bool{false, true} {
 		a, b := r.pair()
@@ -161,7 +158,7 @@ func checkPeerDeath(r *fixture) {
 		died := time.Now()
 		b.kill()
 		if err := <-asleep; err != nil && !errors.Is(err, transport.ErrPeerLost) {
-			r.Fatalf("the peer of the dead slept on for %v: %v%s", time.Since(died), err, r.outstanding())
+			r.Fatalf("Wait did not return within %v of the peer's death: %v%s", time.Since(died), err, r.outstanding())
 		}
 		r.mustPollUntil(testTimeout, w.done)
 		w.wantError(r, transport.ErrPeerLost)

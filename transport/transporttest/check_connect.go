@@ -23,8 +23,7 @@ func checkLanes(r *fixture) {
 	add(ranks[0], ranks[1], 7)
 	add(ranks[1], ranks[0], 0)
 
-	// Each lane's receives are posted before any sends, which come in another
-	// order and on the last lane not at all.
+	// Post a receive on every lane, then send in reverse order on all lanes but the last.
 	var recvs, sends []*operation
 	var got []*region
 	for _, l := range in {
@@ -45,7 +44,7 @@ func checkLanes(r *fixture) {
 		r.Errorf("close lane: %v", err)
 	}
 	if r.pollBriefly(); recvs[last].done {
-		r.Errorf("a message nobody sent: %+v", recvs[last].got)
+		r.Errorf("receive completed without a send: %+v", recvs[last].got)
 	}
 	s := out[last].send(nil, 0, 0, 9, 0)
 	r.await(s, recvs[last])
@@ -72,8 +71,8 @@ func checkAcceptCancel(r *fixture) {
 	waiting := accept(ctx)
 	time.Sleep(pause)
 	cancel()
-	r.wantReturn(waiting, "Accept after its context was cancelled", context.Canceled)
-	r.wantReturn(accept(ctx), "Accept on a cancelled context", context.Canceled)
+	r.wantReturn(waiting, "Accept after its context was canceled", context.Canceled)
+	r.wantReturn(accept(ctx), "Accept on a canceled context", context.Canceled)
 
 	a, b := r.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
@@ -88,7 +87,7 @@ func checkAcceptCancel(r *fixture) {
 	b.exchange(a)
 }
 
-// wantDialError fails the test unless k cannot dial addr.
+// wantDialError checks that dialing addr fails in time, and returns the error.
 func (k *rank) wantDialError(what, addr string, peer transport.Peer) error {
 	k.Helper()
 	const limit = 150 * time.Millisecond
@@ -97,7 +96,7 @@ func (k *rank) wantDialError(what, addr string, peer transport.Peer) error {
 	start := time.Now()
 	c, err := k.tr.Dial(ctx, addr, peer)
 	if took := time.Since(start); took > limit+testTimeout/4 {
-		k.Errorf("%s: Dial took %v of %v", what, took, limit)
+		k.Errorf("%s: Dial took %v with a timeout of %v", what, took, limit)
 	}
 	if err == nil {
 		c.Close()
@@ -114,12 +113,12 @@ func (k *rank) wantDialError(what, addr string, peer transport.Peer) error {
 func checkGroups(r *fixture) {
 	first, second := r.open(2), r.open(3)
 	addr := first[1].listen().Addr()
-	second[0].wantDialError("its job is not open there", addr, transport.Peer{Rank: 1})
+	second[0].wantDialError("job is not listening", addr, transport.Peer{Rank: 1})
 	dialed := make(chan transport.Conn, 1)
 	go func() {
 		c, err := second[0].tr.Dial(r.ctx, addr, transport.Peer{Rank: 1})
 		if err != nil {
-			r.Errorf("a Dial that came early: %v", err)
+			r.Errorf("Dial before Listen: %v", err)
 		}
 		dialed <- c
 	}()
@@ -141,14 +140,14 @@ func checkDialRefused(r *fixture) {
 	ranks := r.open(2)
 	l := ranks[1].listen()
 	addr := l.Addr()
-	notAccepted := ranks[0].wantDialError("nobody accepts", addr, transport.Peer{Rank: 1})
+	notAccepted := ranks[0].wantDialError("no Accept", addr, transport.Peer{Rank: 1})
 	if err := l.Close(); err != nil {
 		r.Fatal(err)
 	}
 	ranks[1].listener = nil // closed already
-	closed := ranks[0].wantDialError("nobody listens any more", addr, transport.Peer{Rank: 1})
+	closed := ranks[0].wantDialError("closed listener", addr, transport.Peer{Rank: 1})
 	if errors.Is(closed, context.DeadlineExceeded) {
-		r.Errorf("waited for a rank that listens no more: %v", closed)
+		r.Errorf("Dial to a closed listener timed out instead of failing immediately: %v", closed)
 	}
 	for _, err := range []error{notAccepted, closed} {
 		if err != nil && !strings.Contains(err.Error(), addr) {
@@ -175,13 +174,13 @@ func checkUnauthorized(r *fixture) {
 	others[1].wantDialError("the same rank of another job", l.Addr(), transport.Peer{Rank: 1})
 	ranks[0].wantDialError("the wrong rank", l.Addr(), transport.Peer{Rank: 2})
 	cancel()
-	r.wantReturn(accepted, "Accept, with only strangers", context.Canceled)
+	r.wantReturn(accepted, "Accept with only unauthorized dialers", context.Canceled)
 	a, b := r.connect(ranks[0], ranks[1], 0)
 	a.exchange(b)
 }
 
-// checkNoLeak leaves all kinds of things unfinished; the rig looks for leaks
-// after each subtest.
+// checkNoLeak abandons requests and connections in various states. The fixture checks for leaks
+// after every subtest.
 func checkNoLeak(r *fixture) {
 	for i := range 3 {
 		ranks := r.open(3)
@@ -190,7 +189,7 @@ func checkNoLeak(r *fixture) {
 		a.exchange(b)
 		b.recv(b.region(10), 0, 10)
 		c.send(c.filled(1<<20, 1), 0, 1<<20, 0, 0)
-		ranks[2].wantDialError("nobody accepts", ranks[0].listen().Addr(), transport.Peer{Rank: 0})
+		ranks[2].wantDialError("no Accept", ranks[0].listen().Addr(), transport.Peer{Rank: 0})
 		if i == 1 {
 			ranks[1].close()
 		}

@@ -26,7 +26,7 @@ func newStream(from, to *endpoint, n int, rnd *rand.Rand, seed uint64) *stream {
 	for range n {
 		size := rnd.IntN(maxStreamMessage)
 		if rnd.IntN(2) == 0 {
-			size = rnd.IntN(300) // small ones are where the order goes wrong
+			size = rnd.IntN(300) // small messages are the most likely to be reordered
 		}
 		s.sizes, s.offs = append(s.sizes, size), append(s.offs, total)
 		total += size
@@ -35,7 +35,7 @@ func newStream(from, to *endpoint, n int, rnd *rand.Rand, seed uint64) *stream {
 	return s
 }
 
-// post posts the next send or receive, if there is one and the queue has room.
+// post posts the next send or receive, if any, unless the queue is full.
 func (s *stream) post(r *fixture, send bool) {
 	l, posted, m := s.to, &s.rcvd, s.dst
 	try := l.tryRecv
@@ -92,7 +92,7 @@ func checkBufferOwnership(r *fixture) {
 		src, dst := a.filled(n, 1), b.filled(2*n, 2)
 		t, s := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
 		for i := 0; i < 1000 && !s.done; i++ {
-			a.poll() // a transport may need the peer's poll, or not
+			a.poll() // try to complete the send without polling the receiver
 		}
 		r.mustPollUntil(testTimeout, func() bool { return s.done })
 		fill(src.b, 3)

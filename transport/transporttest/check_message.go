@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// largest bounds the memory that MaxMessage takes, and small what it takes of
-// memory that is scarce, and with -short.
+// Limits on the message size in MaxMessage. The smaller applies with -short and to pinned and
+// device memory.
 const (
 	maxTestMessage  = 64 << 20
 	maxShortMessage = 1 << 20
@@ -31,8 +31,8 @@ func checkOrder(r *fixture) {
 		for i := range n {
 			to.wantSuccess(all[2*i], size-i)
 			from.wantSuccess(all[2*i+1], size-i)
-			equal(r, "Seq of a message in turn", all[2*i].got.Seq, uint32(i))
-			dst.wantBytes("a message in turn", i*size, src.b[i*size:i*size+size-i])
+			equal(r, "Seq", all[2*i].got.Seq, uint32(i))
+			dst.wantBytes("message contents", i*size, src.b[i*size:i*size+size-i])
 		}
 	}
 }
@@ -42,7 +42,7 @@ func checkTagEcho(r *fixture) {
 	src, dst := a.filled(8, 1), b.region(8)
 	for _, v := range [][2]uint32{{0, 0}, {1, 2}, {1<<32 - 1, 1 << 31}} {
 		s := a.send(src, 0, 8, v[0], v[1])
-		q := request(dst, 0, 8, 12345, 54321) // must not matter
+		q := request(dst, 0, 8, 12345, 54321) // a receive's Seq and Tag are ignored
 		t := b.must(b.tryRecv(q))
 		r.await(s, t)
 		for _, done := range []*operation{s, t} {
@@ -82,7 +82,7 @@ func checkMaxMessage(r *fixture) {
 	}
 	extra := 0
 	if n == limit {
-		extra = 1 // room to ask for too much
+		extra = 1 // allows a request that exceeds the limit but not the region
 	}
 	src, dst := a.filled(n+extra, 1), b.region(n+extra)
 	if extra > 0 {
@@ -132,8 +132,7 @@ func checkShorterSend(r *fixture) {
 	a.exchange(b)
 }
 
-// connErrors are the causes that a request may fail with when its connection ends for
-// a reason that is not its own.
+// connErrors are the errors allowed for a request whose connection was broken by another request.
 var connErrors = []error{
 	transport.ErrTruncated, transport.ErrPeerLost, transport.ErrPeerClosed, transport.ErrClosed,
 }
@@ -148,7 +147,7 @@ func checkTruncated(r *fixture) {
 		r.wantError(first.got.Err, transport.ErrTruncated)
 		r.wantError(behind.got.Err, connErrors...)
 		r.wantError(reverse.got.Err, connErrors...)
-		if long.got.Err != nil { // it may have left before anybody knew
+		if long.got.Err != nil { // the send may complete before the truncation is detected
 			r.wantError(long.got.Err, connErrors...)
 		}
 		dst.wantBytes("memory before the receive", 0, pattern(50, 2))
@@ -187,17 +186,17 @@ func checkRecvFirst(r *fixture) {
 		if t.done {
 			r.Fatalf("%v completed before its send was posted: %+v", t, t.got)
 		}
-		dst.wantBytes("memory that waits for its send", 0, make([]byte, n))
+		dst.wantBytes("receive buffer before the send", 0, make([]byte, n))
 		s := a.send(src, 0, n, 5, 6)
 		r.await(s, t)
 		a.wantSuccess(s, n)
 		b.wantSuccess(t, n)
-		dst.wantBytes("a message received before it was sent", 0, src.b)
+		dst.wantBytes("a message sent after its receive was posted", 0, src.b)
 	}
 }
 
 func checkDuplex(r *fixture) {
-	const size = 8 << 20 // more than any kernel takes from a sender
+	const size = 8 << 20 // larger than a socket buffer
 	a, b := r.pair()
 	src, dst := a.filled(size, 1), b.region(size)
 	stuck := a.send(src, 0, size, 0, 0)

@@ -16,7 +16,7 @@ func checkQueueFull(r *fixture) {
 	}
 	src, dst := a.filled(depth+1, 1), b.region(depth+1)
 	var sent, rcvd []*operation
-	for i := range depth { // nobody polls meanwhile
+	for i := range depth { // without polling
 		sent = append(sent, a.send(src, i, 1, uint32(i), 0))
 		rcvd = append(rcvd, b.recv(dst, i, 1))
 	}
@@ -26,7 +26,7 @@ func checkQueueFull(r *fixture) {
 		_, err = b.tryRecv(request(dst, depth, 1, 0, 0))
 		r.wantError(err, transport.ErrQueueFull)
 	}
-	a.recv(a.region(1), 0, 1) // the other half of the queue is empty
+	a.recv(a.region(1), 0, 1) // the receive queue is independent of the full send queue
 	r.await(sent...)
 	r.await(rcvd...)
 	for i, t := range rcvd {
@@ -53,14 +53,14 @@ func checkInvalidRange(r *fixture) {
 		"past the end":           request(mine, 1, size, 0, 0),
 		"offset past the end":    request(mine, size+1, 0, 0, 0),
 		"overflow":               request(mine, math.MaxInt, math.MaxInt, 0, 0),
-		"overflow to the inside": request(mine, math.MaxInt-1, 3, 0, 0),
+		"overflow into range":    request(mine, math.MaxInt-1, 3, 0, 0),
 		"bytes without a region": request(nil, 0, 1, 0, 0),
-		"another's region":       request(others, 0, 1, 0, 0),
+		"foreign region":         request(others, 0, 1, 0, 0),
 		"closed region":          request(gone, 0, 1, 0, 0),
 	} {
 		for _, try := range []func(transport.Request) (*operation, error){a.trySend, a.tryRecv} {
 			if t, err := try(q); err == nil {
-				r.Errorf("%s: %v was taken", what, t)
+				r.Errorf("%s: %v was accepted", what, t)
 				delete(t.rank.pending, t.q.ID)
 			} else {
 				r.wantError(err, transport.ErrInvalid)
@@ -75,7 +75,7 @@ func checkRegionInUse(r *fixture) {
 	a, b := r.pair()
 	src, dst := a.filled(10, 1), b.region(10)
 	if !bytes.Equal(dst.Memory().Bytes(), dst.b) {
-		r.Errorf("Memory is not what was registered")
+		r.Errorf("Memory differs from the registered memory")
 	}
 	first, second := b.recv(dst, 0, 5), b.recv(dst, 5, 5)
 	r.wantError(dst.Close(), transport.ErrRegionInUse)
@@ -85,7 +85,7 @@ func checkRegionInUse(r *fixture) {
 	s = a.send(src, 5, 5, 0, 0)
 	r.await(s, second)
 	b.wantSuccess(second, 5)
-	dst.wantBytes("a region that did not close", 0, src.b)
+	dst.wantBytes("region after a rejected Close", 0, src.b)
 	for _, m := range []*region{src, dst} {
 		if err := m.release(); err != nil {
 			r.Errorf("close region after all its requests: %v", err)
@@ -100,10 +100,10 @@ func checkPollNeverBlocks(r *fixture) {
 	start := time.Now()
 	for i := range 1000 {
 		if n := b.poll(); n != 0 {
-			r.Fatalf("Poll returned %d completions of nothing", n)
+			r.Fatalf("Poll returned %d completions, want 0", n)
 		}
 		if took := time.Since(start); took > time.Second {
-			r.Fatalf("%d Polls of nothing took %v", i+1, took)
+			r.Fatalf("%d idle calls to Poll took %v", i+1, took)
 		}
 	}
 	sends := []*operation{a.send(src, 0, 1, 0, 0), a.send(src, 1, 1, 1, 0), a.send(src, 2, 1, 2, 0)}
@@ -113,7 +113,7 @@ func checkPollNeverBlocks(r *fixture) {
 	for i := 0; i < len(recvs) && time.Now().Before(end); {
 		a.poll()
 		if n, err := b.tr.Poll(none[:0]); n != 0 || err != nil {
-			r.Fatalf("Poll without room returned %d, %v", n, err)
+			r.Fatalf("Poll with an empty slice returned %d, %v; want 0, nil", n, err)
 		}
 		n, err := b.tr.Poll(one[:])
 		if err != nil {
@@ -121,7 +121,7 @@ func checkPollNeverBlocks(r *fixture) {
 		}
 		if n == 1 {
 			b.complete(one[0])
-			equal(r, "the Seq of a Completion by itself", one[0].Seq, uint32(i))
+			equal(r, "Seq when polling one completion at a time", one[0].Seq, uint32(i))
 			i++
 		}
 	}

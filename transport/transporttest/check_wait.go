@@ -8,10 +8,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// pause is long enough that whoever waits is asleep.
+// pause is long enough for a waiting rank to stop spinning and sleep.
 const pause = 30 * time.Millisecond
 
-// waitFor alternates Poll and Wait, as the owner does, until done.
+// waitFor alternates Poll and Wait until done returns true.
 func (k *rank) waitFor(ctx context.Context, done func() bool) error {
 	for {
 		if k.poll(); done() {
@@ -23,7 +23,7 @@ func (k *rank) waitFor(ctx context.Context, done func() bool) error {
 	}
 }
 
-// waitAsync starts a goroutine that owns k until done or limit.
+// waitAsync runs waitFor with a timeout in a new goroutine, which owns k until it sends the result.
 func (k *rank) waitAsync(limit time.Duration, done func() bool) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
@@ -47,11 +47,11 @@ func checkWaitWakes(r *fixture) {
 		r.Fatalf("the sender's Wait: %v", err)
 	}
 	if err := <-asleep; err != nil {
-		r.Fatalf("the receiver slept through a message: %v", err)
+		r.Fatalf("the receiver's Wait did not return for a message: %v", err)
 	}
 	b.wantSuccess(t, 100)
 
-	// A message that arrives while nobody waits.
+	// The message arrives before Wait is called.
 	t = b.recv(dst, 0, 100)
 	s = a.send(src, 0, 100, 0, 0)
 	for i := 0; i < 1000 && !s.done; i++ {
@@ -76,14 +76,14 @@ func checkWaitSleeps(r *fixture) {
 	defer cancel()
 	before, ok := cpuTime()
 	wakeups := 0
-	for ; a.tr.Wait(ctx) == nil; wakeups++ { // it may return early
+	for ; a.tr.Wait(ctx) == nil; wakeups++ { // spurious returns are allowed
 	}
 	after, _ := cpuTime()
 	if wakeups > 1000 {
-		r.Errorf("a Wait for nothing returned %d times in %v", wakeups, idle)
+		r.Errorf("idle Wait returned %d times in %v", wakeups, idle)
 	}
 	if used := after - before; ok && used > idle/4 {
-		r.Errorf("a Wait for nothing of %v used %v of the processor", idle, used)
+		r.Errorf("idle Wait of %v used %v of CPU time", idle, used)
 	}
 }
 
@@ -94,15 +94,15 @@ func checkWaitCancel(r *fixture) {
 	asleep := a.waitUntilError(ctx)
 	time.Sleep(pause)
 	cancel()
-	r.wantReturn(asleep, "Wait after its context was cancelled", context.Canceled)
-	r.wantReturn(a.waitUntilError(ctx), "Wait on a cancelled context", context.Canceled)
+	r.wantReturn(asleep, "Wait after its context was canceled", context.Canceled)
+	r.wantReturn(a.waitUntilError(ctx), "Wait on a canceled context", context.Canceled)
 
 	ctx, cancel = context.WithTimeout(r.ctx, pause)
 	defer cancel()
 	r.wantReturn(a.waitUntilError(ctx), "Wait with a deadline", context.DeadlineExceeded)
 }
 
-// waitUntilError waits, early returns aside, until Wait fails.
+// waitUntilError calls Wait in a new goroutine until it fails, and sends the error.
 func (k *rank) waitUntilError(ctx context.Context) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
@@ -116,7 +116,7 @@ func (k *rank) waitUntilError(ctx context.Context) <-chan error {
 	return ended
 }
 
-// wantReturn fails the test unless err arrives and is want.
+// wantReturn checks that err delivers an error matching want within testTimeout.
 func (r *fixture) wantReturn(err <-chan error, what string, want error) {
 	r.Helper()
 	select {
@@ -144,7 +144,7 @@ func checkWake(r *fixture) {
 		r.wantReturn(asleep, "Wait that was woken", nil)
 
 		a.tr.Wake()
-		a.tr.Wake() // no more than one
+		a.tr.Wake() // must not block
 		r.wantReturn(wait(), "Wait after Wake", nil)
 	}
 }
@@ -172,7 +172,7 @@ func checkOneOwner(r *fixture) {
 			src, dst := a.filled(1000, 1), b.region(1000)
 			s, t := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
 			if !r.pollUntil(testTimeout, func() bool { return s.done && t.done }) {
-				r.Errorf("a new owner's message did not arrive")
+				r.Errorf("message did not arrive after a change of owner")
 			}
 		}()
 		<-done
@@ -180,7 +180,7 @@ func checkOneOwner(r *fixture) {
 	close(stop)
 	<-noise
 
-	// Close, while the owner waits.
+	// Close while the owner is in Wait.
 	t := a.recv(a.region(1), 0, 1)
 	asleep := a.waitAsync(testTimeout, func() bool { return t.done })
 	time.Sleep(pause)
@@ -189,6 +189,6 @@ func checkOneOwner(r *fixture) {
 		r.Errorf("Close: %v", err)
 	}
 	if err := <-asleep; err != nil && !errors.Is(err, transport.ErrClosed) {
-		r.Errorf("the owner of a closed transport: %v", err)
+		r.Errorf("Wait during Close: %v", err)
 	}
 }

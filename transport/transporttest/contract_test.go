@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestContract holds the numbered sentences of package transport against the
-// subtests.
+// TestContract checks that the numbered rules in package transport match the subtests.
 func TestContract(t *testing.T) {
 	text, err := os.ReadFile("../doc.go")
 	require.NoError(t, err)
@@ -20,10 +19,10 @@ func TestContract(t *testing.T) {
 	}
 	names = append(names, "Memory")
 	rules := regexp.MustCompile(`(?m)^//\s+(\d+)\. (\w+): `).FindAllStringSubmatch(string(text), -1)
-	assert.Len(t, rules, len(names), "sentences of the contract, and subtests of the suite")
+	assert.Len(t, rules, len(names), "number of contract rules")
 	for i := range min(len(rules), len(names)) {
 		if rules[i][2] != names[i] {
-			t.Errorf("sentence %s is about %s and subtest %d is %s", rules[i][1], rules[i][2], i+1, names[i])
+			t.Errorf("rule %s is %s, but subtest %d is %s", rules[i][1], rules[i][2], i+1, names[i])
 		}
 	}
 }

@@ -4,5 +4,5 @@ package transporttest
 
 import "time"
 
-// processorTime is not known here.
+// cpuTime is not implemented on this platform.
 func processorTime() (time.Duration, bool) { return 0, false }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// cpuTime is how much of the processors this process has used.
+// cpuTime returns the user and system CPU time of this process.
 func cpuTime() (time.Duration, bool) {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -1,18 +1,17 @@
-// Package transporttest checks that a transport keeps the contract in the
-// comment of package transport, measures it, and disturbs it.
+// Package transporttest provides a conformance suite, benchmarks and fault injection for
+// implementations of package transport.
 //
-// A transport joins with one line in a test of its own:
+// To verify the transport contract, call [Run] from a test:
 //
 //	func TestConformance(t *testing.T) {
 //		transporttest.Run(t, transporttest.Config{Open: open})
 //	}
 //
-// and its benchmarks with another:
+// To measure latency and throughput, call [Bench]:
 //
 //	func BenchmarkTransport(b *testing.B) {
 //		transporttest.Bench(b, transporttest.Config{Open: open})
 //	}
 //
-// [Faulty] wraps a transport that works in one that is slow, full or loses its
-// peers, for tests of the code above.
+// [Faulty] injects delays, full queues and peer failures to test code that uses a transport.
 package transporttest

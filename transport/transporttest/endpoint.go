@@ -12,7 +12,7 @@ type endpoint struct {
 	conn transport.Conn
 }
 
-// operation is a request that was posted.
+// operation tracks a posted request and its completion.
 type operation struct {
 	conn transport.Conn
 	rank *rank
@@ -27,13 +27,13 @@ func (t *operation) String() string {
 	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d lane %d", t.rank.n, t.op, t.q.Len, t.q.ID, p.Rank, p.Lane)
 }
 
-// send posts the send of n bytes at off and must succeed.
+// send posts a send of n bytes at off and fails the test on error.
 func (l *endpoint) send(m *region, off, n int, seq, tag uint32) *operation {
 	l.Helper()
 	return l.must(l.trySend(request(m, off, n, seq, tag)))
 }
 
-// recv posts the receive of n bytes at off and must succeed.
+// recv posts a receive of n bytes at off and fails the test on error.
 func (l *endpoint) recv(m *region, off, n int) *operation {
 	l.Helper()
 	return l.must(l.tryRecv(request(m, off, n, 0, 0)))
@@ -57,7 +57,7 @@ func (l *endpoint) tryRecv(q transport.Request) (*operation, error) {
 
 func (l *endpoint) try(op string, post func(transport.Request) error, q transport.Request) (*operation, error) {
 	l.lastID++
-	q.ID = l.lastID<<16 | 0xabcd // not a small number
+	q.ID = l.lastID<<16 | 0xabcd // catches transports that treat the ID as an index
 	t := &operation{conn: l.conn, rank: l.rank, op: op, q: q}
 	err := post(q)
 	if err == nil {
@@ -66,7 +66,7 @@ func (l *endpoint) try(op string, post func(transport.Request) error, q transpor
 	return t, err
 }
 
-// request describes n bytes of m; a nil m is no region.
+// request returns a request for n bytes of m, which may be nil.
 func request(m *region, off, n int, seq, tag uint32) transport.Request {
 	q := transport.Request{Off: off, Len: n, Seq: seq, Tag: tag}
 	if m != nil {
@@ -75,7 +75,7 @@ func request(m *region, off, n int, seq, tag uint32) transport.Request {
 	return q
 }
 
-// wantSuccess fails the test unless the request succeeded and moved n bytes.
+// wantSuccess checks that t succeeded and transferred n bytes.
 func (l *endpoint) wantSuccess(t *operation, n int) {
 	l.Helper()
 	if !t.done {
@@ -83,11 +83,11 @@ func (l *endpoint) wantSuccess(t *operation, n int) {
 	} else if t.got.Err != nil {
 		l.Errorf("%v: %v", t, t.got.Err)
 	} else if t.got.N != n {
-		l.Errorf("%v: moved %d bytes, want %d", t, t.got.N, n)
+		l.Errorf("%v: transferred %d bytes, want %d", t, t.got.N, n)
 	}
 }
 
-// exchange sends one byte to peer and awaits it: a sign of life.
+// exchange checks that the connection works by sending one byte to peer.
 func (l *endpoint) exchange(peer *endpoint) {
 	l.Helper()
 	from, to := l.filled(1, 77), peer.region(1)
@@ -95,11 +95,11 @@ func (l *endpoint) exchange(peer *endpoint) {
 	l.await(s, r)
 	l.wantSuccess(s, 1)
 	peer.wantSuccess(r, 1)
-	to.wantBytes("a sign of life", 0, from.b)
+	to.wantBytes("one-byte message", 0, from.b)
 }
 
-// wantPostError fails the test unless a new request fails with one of the causes, at once
-// or in its completion.
+// wantPostError checks that a new request fails with one of causes, either when it is posted or in
+// its completion.
 func (l *endpoint) wantPostError(post func(transport.Request) (*operation, error), causes ...error) {
 	l.Helper()
 	t, err := post(transport.Request{})

@@ -2,29 +2,26 @@ package transporttest
 
 import "github.com/ringo-ccl/ringo/transport"
 
-// Faults says how Faulty disturbs a transport. The zero value does not.
+// Faults selects the faults that [Faulty] injects. The zero value injects none.
 //
-// With HoldPolls, OneAtATime and SpuriousWaitEvery a transport still keeps the
-// contract: it is only unkind.
+// HoldPolls, OneAtATime and SpuriousWaitEvery stay within the transport contract.
 type Faults struct {
-	// HoldPolls holds every completion back for so many Polls.
+	// HoldPolls delays every completion by this many calls to Poll.
 	HoldPolls int
 	// OneAtATime makes Poll return no more than one completion.
 	OneAtATime bool
-	// SpuriousWaitEvery makes every n-th Wait return at once. Zero means none.
+	// SpuriousWaitEvery, if positive, makes every nth Wait return immediately.
 	SpuriousWaitEvery int
-	// QueueFullEvery refuses every n-th post, of sends and receives together,
-	// with ErrQueueFull. The Wait after it returns at once, as there may be
-	// nothing outstanding that could end it. Zero means none.
+	// QueueFullEvery, if positive, rejects every nth post with ErrQueueFull, counting sends and
+	// receives together. The next Wait returns immediately, since no request may be outstanding.
 	QueueFullEvery int
-	// LosePeerAt makes the n-th completion, counted from 1, and all later ones
-	// of its connection fail with ErrPeerLost. The peer sees the connection
-	// closed. Zero means none.
+	// LosePeerAt, if positive, makes the nth completion and all later ones on its connection fail
+	// with ErrPeerLost. The peer sees a graceful close.
 	LosePeerAt int
 }
 
-// Faulty wraps tr in a transport that misbehaves as faults say. The result owns
-// tr; its method Unwrap() transport.Transport returns it.
+// Faulty returns a transport that wraps tr and injects faults. It takes ownership of tr and has a
+// method Unwrap() transport.Transport that returns it.
 func Faulty(tr transport.Transport, faults Faults) transport.Transport {
 	return &faulty{Transport: tr, faults: faults, depth: tr.Caps().QueueDepth}
 }

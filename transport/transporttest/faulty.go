@@ -6,8 +6,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// faulty is a transport in between: it gives every request an ID of its own,
-// and queues completions before it hands them out.
+// faulty replaces request IDs with slot indexes and buffers completions before returning them.
 type faulty struct {
 	transport.Transport
 	faults Faults
@@ -15,10 +14,10 @@ type faulty struct {
 
 	posts, polls, waits, completed int
 
-	slots    []slot   // outstanding requests, by the ID below
+	slots    []slot   // outstanding requests, indexed by their replacement ID
 	free     []uint64 // unused slots
 	held     []held   // oldest first
-	skipWait bool     // the next Wait returns at once
+	skipWait bool     // the next Wait returns immediately
 	batch    [16]transport.Completion
 }
 
@@ -26,17 +25,17 @@ type faulty struct {
 type slot struct {
 	conn  *faultyConn
 	queue int
-	id    uint64 // the caller's
+	id    uint64 // the original request ID
 }
 
-// held is a completion that waits for its Poll.
+// held is a delayed completion.
 type held struct {
 	transport.Completion
 	slot
-	due int // the Poll that may return it
+	due int // value of faulty.polls from which it may be returned
 }
 
-// Unwrap returns the transport below.
+// Unwrap returns the wrapped transport.
 func (f *faulty) Unwrap() transport.Transport { return f.Transport }
 
 func (f *faulty) Listen(ctx context.Context) (transport.Listener, error) {
@@ -67,7 +66,7 @@ func (f *faulty) Poll(done []transport.Completion) (int, error) {
 	return f.deliver(done), nil
 }
 
-// hold queues a completion from below.
+// hold buffers a completion of the wrapped transport.
 func (f *faulty) hold(c transport.Completion) {
 	s := f.slots[c.ID]
 	f.slots[c.ID] = slot{}
@@ -76,7 +75,7 @@ func (f *faulty) hold(c transport.Completion) {
 	f.completed++
 	if f.completed == f.faults.LosePeerAt {
 		s.conn.lost = true
-		s.conn.Conn.Close() // what is outstanding comes back, and fails below
+		s.conn.Conn.Close() // flushes the outstanding requests
 	}
 	if s.conn.lost {
 		c.N, c.Err = 0, s.conn.error(s.queue, transport.ErrPeerLost)
@@ -84,7 +83,7 @@ func (f *faulty) hold(c transport.Completion) {
 	f.held = append(f.held, held{c, s, f.polls + f.faults.HoldPolls})
 }
 
-// deliver moves what is due into done.
+// deliver moves the completions that are due into done.
 func (f *faulty) deliver(done []transport.Completion) int {
 	if f.faults.OneAtATime && len(done) > 1 {
 		done = done[:1]
@@ -111,7 +110,7 @@ func (f *faulty) Wait(ctx context.Context) error {
 	return f.Transport.Wait(ctx)
 }
 
-// allocSlot finds a slot for a request and returns the ID that stands for it below.
+// allocSlot stores s and returns its index.
 func (f *faulty) allocSlot(s slot) uint64 {
 	if len(f.free) == 0 {
 		f.slots = append(f.slots, s)

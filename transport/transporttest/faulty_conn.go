@@ -11,10 +11,10 @@ type faultyConn struct {
 	transport.Conn
 	f           *faulty
 	lost        bool
-	outstanding [2]int // by half
+	outstanding [2]int // indexed by sends and recvs
 }
 
-// The halves of a faultyConn.
+// The two queues of a faultyConn.
 const (
 	sends = iota
 	recvs
@@ -38,7 +38,7 @@ func (c *faultyConn) post(queue int, post func(transport.Request) error, q trans
 	if c.lost {
 		return c.error(queue, transport.ErrPeerLost)
 	}
-	// Below, a request that is held here is over.
+	// The wrapped transport no longer counts held requests, so enforce the queue depth here.
 	if c.outstanding[queue] == f.depth {
 		return c.error(queue, transport.ErrQueueFull)
 	}

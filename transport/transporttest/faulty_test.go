@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
 
-// wrappedConfig joins wrapped inproc transports to the suite.
+// wrappedConfig returns a Config that applies wrap to inproc transports.
 func wrappedConfig(wrap func(transport.Transport) transport.Transport) transporttest.Config {
 	bare := transporttest.ForDriver(inproc.NewNetwork(inproc.Config{}))
 	return transporttest.Config{
@@ -31,12 +31,11 @@ func wrappedConfig(wrap func(transport.Transport) transport.Transport) transport
 	}
 }
 
-// TestFaultyConformance runs the suite over the faults that are allowed to a
-// transport, and over none.
+// TestFaultyConformance runs the suite without faults and with the faults that the contract allows.
 func TestFaultyConformance(t *testing.T) {
 	for name, faults := range map[string]transporttest.Faults{
-		"None":   {},
-		"Unkind": {HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2},
+		"None":    {},
+		"Allowed": {HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			transporttest.Run(t, wrappedConfig(func(tr transport.Transport) transport.Transport {
@@ -46,7 +45,7 @@ func TestFaultyConformance(t *testing.T) {
 	}
 }
 
-// faultyPair connects a faulty rank 0 to a sound rank 1.
+// faultyPair connects a faulty rank 0 to an unmodified rank 1.
 func faultyPair(t *testing.T, faults transporttest.Faults) (a, b transport.Transport, ac, bc transport.Conn) {
 	ctx := context.Background()
 	trs := wrappedConfig(func(tr transport.Transport) transport.Transport { return tr }).Open(t, 2)

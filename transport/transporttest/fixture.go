@@ -12,12 +12,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// fixture is what one subtest stands on: its ranks, and the clock.
+// fixture holds the ranks and the deadline of one subtest.
 type fixture struct {
 	testing.TB
 	cfg   Config
 	kind  mem.Kind
-	ctx   context.Context // ends some time after patience
+	ctx   context.Context // expires well after testTimeout
 	ranks []*rank
 }
 
@@ -26,19 +26,18 @@ func newFixture(t testing.TB, cfg Config, kind mem.Kind) *fixture {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*testTimeout+cfg.PeerTimeout)
 	watchdog := time.AfterFunc(4*testTimeout+2*cfg.PeerTimeout, func() {
 		//nolint:forbidigo // aborts a hung test and dumps all goroutines
-		panic(t.Name() + ": a call that should have returned long ago has not")
+		panic(t.Name() + ": timed out in a blocked transport call")
 	})
 	t.Cleanup(func() { watchdog.Stop(); cancel() })
 	return &fixture{TB: t, cfg: cfg, kind: kind, ctx: ctx}
 }
 
-// open makes a new job of n ranks. They are closed, and everything outstanding
-// on them is polled, when the subtest is over.
+// open opens a new job of n ranks. They are closed and drained when the subtest ends.
 func (r *fixture) open(n int) []*rank {
 	r.Helper()
 	trs := r.cfg.Open(r, n)
 	if len(trs) != n {
-		r.Fatalf("Config.Open made %d transports, not %d", len(trs), n)
+		r.Fatalf("Config.Open returned %d transports, want %d", len(trs), n)
 	}
 	var opened []*rank
 	for i, tr := range trs {
@@ -50,14 +49,14 @@ func (r *fixture) open(n int) []*rank {
 	return opened
 }
 
-// pair makes a job of two ranks and a connection between them.
+// pair opens a job of two ranks and connects them.
 func (r *fixture) pair() (a, b *endpoint) {
 	r.Helper()
 	ranks := r.open(2)
 	return r.connect(ranks[0], ranks[1], 0)
 }
 
-// connect makes rank from dial rank to.
+// connect dials from one rank to another and returns both ends.
 func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
 	r.Helper()
 	l := to.listen()
@@ -71,7 +70,7 @@ func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint)
 	go func() {
 		c, err := from.tr.Dial(ctx, l.Addr(), transport.Peer{Rank: to.n, Lane: lane})
 		if err != nil {
-			cancel() // nobody comes
+			cancel() // unblock Accept
 		}
 		dial <- result{c, err}
 	}()
@@ -86,8 +85,7 @@ func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint)
 	return &endpoint{from, out.conn}, &endpoint{to, in}
 }
 
-// await drives all ranks until the tickets are done, and fails the test if that
-// takes too long.
+// await polls all ranks until the operations complete. It fails the test after testTimeout.
 func (r *fixture) await(pending ...*operation) {
 	r.Helper()
 	r.mustPollUntil(testTimeout, func() bool {
@@ -100,15 +98,16 @@ func (r *fixture) await(pending ...*operation) {
 	})
 }
 
-// mustPollUntil polls all ranks until done.
+// mustPollUntil is like pollUntil but fails the test on timeout.
 func (r *fixture) mustPollUntil(limit time.Duration, done func() bool) {
 	r.Helper()
 	if !r.pollUntil(limit, done) {
-		r.Fatalf("nothing happened for too long%s", r.outstanding())
+		r.Fatalf("timed out%s", r.outstanding())
 	}
 }
 
-// pollUntil polls all ranks until done or for limit, and reports which.
+// pollUntil polls all ranks until done returns true or limit elapses, and returns done's last
+// result.
 func (r *fixture) pollUntil(limit time.Duration, done func() bool) bool {
 	r.Helper()
 	end := time.Now().Add(limit)
@@ -128,7 +127,7 @@ func (r *fixture) pollUntil(limit time.Duration, done func() bool) bool {
 	return true
 }
 
-// outstanding describes what all ranks still wait for.
+// outstanding lists the outstanding requests of all ranks for a failure message.
 func (r *fixture) outstanding() string {
 	s := "; outstanding:"
 	for _, k := range r.ranks {
@@ -155,7 +154,7 @@ func (r *fixture) wantError(err error, causes ...error) {
 	r.Errorf("got error %q, want one of %v", err, causes)
 }
 
-// equal fails the test unless got is what's wanted.
+// equal checks that got == want.
 func equal[T comparable](r *fixture, what string, got, want T) {
 	r.Helper()
 	if got != want {

@@ -7,7 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// rank is one transport of a subtest and what was posted on it.
+// rank is a transport under test, with its requests and regions.
 type rank struct {
 	*fixture
 	n        int
@@ -37,7 +37,7 @@ func (k *rank) listen() transport.Listener {
 // idle reports whether nothing is outstanding.
 func (k *rank) idle() bool { return len(k.pending) == 0 }
 
-// poll takes what has finished and returns how much that was.
+// poll calls Poll once, records the completions and returns their number.
 func (k *rank) poll() int {
 	k.Helper()
 	if k.killed {
@@ -53,12 +53,12 @@ func (k *rank) poll() int {
 	return n
 }
 
-// complete checks a completion against its ticket.
+// complete validates c and records it in its operation.
 func (k *rank) complete(c transport.Completion) {
 	k.Helper()
 	t := k.pending[c.ID]
 	if t == nil {
-		k.Errorf("rank %d: a completion of a request that is not outstanding: %+v", k.n, c)
+		k.Errorf("rank %d: completion for an unknown or completed request: %+v", k.n, c)
 		return
 	}
 	delete(k.pending, c.ID)
@@ -82,15 +82,14 @@ func (k *rank) close() {
 	}
 }
 
-// finish closes the rank, sees that every request has completed, and then closes
-// the regions.
+// finish closes the rank, checks that every request completes, and closes the regions.
 func (k *rank) finish() {
 	k.Helper()
 	k.close()
 	end := time.Now().Add(testTimeout)
 	for k.poll() > 0 || !k.idle() && !k.killed {
 		if time.Now().After(end) {
-			k.Errorf("rank %d: requests that did not complete after Close%s", k.n, k.outstanding())
+			k.Errorf("rank %d: requests did not complete after Close%s", k.n, k.outstanding())
 			break
 		}
 		time.Sleep(20 * time.Microsecond)
@@ -102,7 +101,7 @@ func (k *rank) finish() {
 	}
 }
 
-// kill ends the rank as a crash would.
+// kill simulates a crash of the rank.
 func (k *rank) kill() {
 	k.Helper()
 	k.closed, k.killed = true, true

@@ -12,15 +12,15 @@ type region struct {
 	transport.MemoryRegion
 	rank *rank
 	b    []byte
-	free func() error // of the memory, once the region is closed
+	free func() error // frees the memory; nil after release
 }
 
-// region registers n bytes of memory, which hold zeros.
+// region allocates and registers n zeroed bytes.
 func (k *rank) region(n int) *region {
 	k.Helper()
 	m, free, err := k.cfg.Alloc(k.kind, n)
 	if err != nil {
-		k.Skipf("there is no %v memory: %v", k.kind, err)
+		k.Skipf("cannot allocate %v memory: %v", k.kind, err)
 	}
 	mr, err := k.tr.Register(m)
 	if err != nil {
@@ -28,12 +28,12 @@ func (k *rank) region(n int) *region {
 		k.Fatalf("rank %d: Register: %v", k.n, err)
 	}
 	reg := &region{MemoryRegion: mr, rank: k, b: k.cfg.Bytes(m), free: free}
-	clear(reg.b) // a device's holds anything
+	clear(reg.b) // device memory is uninitialized
 	k.regions = append(k.regions, reg)
 	return reg
 }
 
-// release closes the region and frees its memory, once.
+// release closes the region and frees its memory. It is idempotent.
 func (m *region) release() error {
 	if m.free == nil {
 		return nil
@@ -46,7 +46,7 @@ func (m *region) release() error {
 	return free()
 }
 
-// filled registers n bytes that a seed determines.
+// filled returns a region that holds pattern(n, seed).
 func (k *rank) filled(n int, seed uint64) *region {
 	k.Helper()
 	reg := k.region(n)
@@ -54,7 +54,7 @@ func (k *rank) filled(n int, seed uint64) *region {
 	return reg
 }
 
-// wantBytes fails the test unless the bytes at off are want.
+// wantBytes checks that the bytes at off equal want.
 func (m *region) wantBytes(what string, off int, want []byte) {
 	m.rank.Helper()
 	got := m.b[off : off+len(want)]
@@ -69,7 +69,7 @@ func (m *region) wantBytes(what string, off int, want []byte) {
 	}
 }
 
-// fill writes a pattern that differs from seed to seed and never repeats.
+// fill writes a non-repeating pseudorandom pattern determined by seed.
 func fill(b []byte, seed uint64) {
 	for i := uint64(0); len(b) > 0; i++ {
 		// The finalizer of splitmix64.
@@ -89,7 +89,7 @@ func fill(b []byte, seed uint64) {
 	}
 }
 
-// pattern is n bytes of fill.
+// pattern returns n bytes initialized by fill.
 func pattern(n int, seed uint64) []byte {
 	b := make([]byte, n)
 	fill(b, seed)

@@ -9,29 +9,28 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Config says how to make the transports under test. Only Open is mandatory.
+// Config describes the transport under test. Only Open is required.
 type Config struct {
-	// Open makes the transports of a new job: element i is rank i's. All jobs have the
-	// same configuration and token. It skips the test where the machine lacks what they
-	// take. The suite closes them.
+	// Open returns the transports of a new job, indexed by rank. All jobs must use the same
+	// configuration and token. Open should skip the test if the transport is unavailable on this
+	// host. The suite closes the transports.
 	Open func(t testing.TB, ranks int) []transport.Transport
-	// Kill ends tr as a crash of its rank would, without a word to the peers.
-	// Nil skips what needs it. The suite does not use tr afterwards, but closes
-	// it.
+	// Kill simulates a crash of tr's rank, without a graceful close. Afterward the suite only
+	// closes tr. If Kill is nil, the checks that need it are skipped.
 	Kill func(tr transport.Transport) error
 	// PeerTimeout is the Identity.PeerTimeout that Open passes. Zero means 10 s.
 	PeerTimeout time.Duration
-	// Alloc makes n bytes of memory of a kind, and says how to free it. Its error
-	// skips what needs the kind. Nil means DefaultAlloc.
+	// Alloc allocates n bytes of the given kind. If it fails, the subtests for that kind are
+	// skipped. The default is DefaultAlloc.
 	Alloc func(kind mem.Kind, n int) (m mem.Memory, free func() error, err error)
-	// Bytes is what the host sees of memory that Alloc made. Nil means Memory.Bytes, which
-	// will not do for a device's.
+	// Bytes returns a host-accessible view of memory from Alloc. The default, Memory.Bytes, does
+	// not work for device memory.
 	Bytes func(m mem.Memory) []byte
 }
 
-// ForDriver tests what d opens, which has a method Kill besides.
+// ForDriver returns a Config that tests the transports of d, which must have a method Kill().
 func ForDriver(d transport.Driver) Config {
-	job := rand.Uint64() // others may test the same driver in this process
+	job := rand.Uint64() // avoids collisions with other tests of the same driver
 	open := func(t testing.TB, ranks int) []transport.Transport {
 		job++
 		var trs []transport.Transport
@@ -51,16 +50,16 @@ func ForDriver(d transport.Driver) Config {
 	return Config{Open: open, Kill: kill}
 }
 
-// testTimeout is how long the suite waits for what should happen at once.
+// testTimeout bounds operations that should complete promptly.
 const testTimeout = 10 * time.Second
 
-// subtest is one sentence of the contract.
+// subtest verifies one rule of the contract.
 type subtest struct {
 	name  string
 	check func(*fixture)
 }
 
-// memoryTests hold for every kind of memory.
+// memoryTests run for every supported kind of memory.
 var memoryTests = []subtest{
 	{"Order", checkOrder},
 	{"TagEcho", checkTagEcho},
@@ -69,6 +68,7 @@ var memoryTests = []subtest{
 	{"SubRange", checkSubRange},
 }
 
+// hostTests run for host memory only.
 var hostTests = []subtest{
 	{"ShorterSend", checkShorterSend},
 	{"Truncated", checkTruncated},
@@ -92,13 +92,13 @@ var hostTests = []subtest{
 	{"AcceptCancel", checkAcceptCancel},
 	{"Groups", checkGroups},
 	{"DialRefused", checkDialRefused},
-	{"Strangers", checkUnauthorized},
+	{"Unauthorized", checkUnauthorized},
 	{"OneOwner", checkOneOwner},
 	{"NoLeak", checkNoLeak},
 	{"SteadyStateAllocs", checkSteadyStateAllocs},
 }
 
-// kinds are all there are.
+// kinds lists every mem.Kind.
 var kinds = []mem.Kind{mem.Host, mem.Pinned, mem.OnDevice}
 
 func (c Config) withDefaults() Config {
@@ -114,7 +114,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Run checks each sentence of the contract in a subtest of its own.
+// Run verifies the transport contract, with one subtest per rule.
 func Run(t *testing.T, cfg Config) {
 	cfg = cfg.withDefaults()
 	runAll(t, cfg, mem.Host, memoryTests)
@@ -132,18 +132,18 @@ func runAll(t *testing.T, cfg Config, kind mem.Kind, tests []subtest) {
 	}
 }
 
-// runMemory runs the first five on memory of a kind that the transport takes,
-// and checks that it refuses one that it does not.
+// runMemory runs memoryTests if the transport supports kind, and otherwise checks that Register
+// rejects it.
 func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	m, free, err := cfg.Alloc(kind, 4096)
 	if err != nil {
-		t.Skipf("there is no %v memory: %v", kind, err)
+		t.Skipf("cannot allocate %v memory: %v", kind, err)
 	}
 	defer free()
 	r := newFixture(t, cfg, kind)
 	tr := r.open(1)[0].tr
 	if tr.Caps().Supports(kind) {
-		if kind != mem.Host { // the subtests above were on host memory
+		if kind != mem.Host { // Run has already covered host memory
 			runAll(t, cfg, kind, memoryTests)
 		}
 		return
@@ -151,7 +151,7 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 	reg, err := tr.Register(m)
 	if err == nil {
 		reg.Close()
-		t.Fatalf("Register took %v memory, which Caps lacks", kind)
+		t.Fatalf("Register accepted %v memory, which is not in Caps.Kinds", kind)
 	}
 	r.wantError(err, transport.ErrNotSupported)
 }
