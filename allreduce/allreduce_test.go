@@ -84,7 +84,7 @@ func TestSameBitsEverywhere(t *testing.T) {
 	for _, ranks := range []int{2, 3, 5} {
 		var want []float32
 		for name, driver := range drivers() {
-			for _, c := range []allreduce.Config{{}, {SubChunk: 1000, Depth: 1}, {SubChunk: 64 << 10, Depth: 2, Conns: 3}} {
+			for _, c := range []allreduce.Config{{}, {Tuning: allreduce.Tuning{SubChunk: 1000, Depth: 1}}, {Tuning: allreduce.Tuning{SubChunk: 64 << 10, Depth: 2, Conns: 3}}} {
 				c.Drivers = []transport.Driver{driver()}
 				results := make([][]float32, ranks)
 				noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -204,7 +204,7 @@ func TestStart(t *testing.T) {
 		var xs [][]float64
 		for i := range 5 {
 			x := []float64{float64(i), 1}
-			p, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum))
+			p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 			if err != nil {
 				return err
 			}

@@ -20,7 +20,7 @@ func (g *Group) resolveLocations() []string {
 		learn(path.Base(m.Location), m.Location)
 		learn(m.machine(), m.Location)
 	}
-	if t := g.profile.Topology; t != nil {
+	if t := g.cfg.Tuning.Profile.Topology; t != nil {
 		for _, n := range t.Nodes() {
 			learn("node="+n.Name, t.Location(n))
 		}
@@ -55,8 +55,7 @@ func told(place string) (n int) {
 // orderRing orders the ring by where the ranks run, unless the program has given an order. All ranks come to the same.
 func (g *Group) orderRing() {
 	g.locations = g.resolveLocations()
-	g.nodes = measuredNodes(g.profile.Topology, g.members, g.locations)
-	if g.cfg.RingOrder != nil {
+	if g.cfg.Tuning.RingOrder != nil {
 		return
 	}
 	places := slices.Clone(g.locations)
@@ -64,7 +63,7 @@ func (g *Group) orderRing() {
 		places[rank] += "/" + g.members[rank].machine()
 	}
 	if order := placement.OrderLocations(places); !slices.IsSorted(order) {
-		g.cfg.RingOrder = order
+		g.cfg.Tuning.RingOrder = order
 	}
 }
 
@@ -90,20 +89,6 @@ func measuredNodes(t *placement.Topology, members []member, places []string) pla
 		p[rank] = node
 	}
 	return p
-}
-
-// alongRing sorts the hosts by their first ranks' positions on the ring.
-func alongRing(hosts [][]int, order []int) [][]int {
-	if order == nil {
-		return hosts
-	}
-	position := make([]int, len(order))
-	for i, rank := range order {
-		position[rank] = i
-	}
-	hosts = slices.Clone(hosts)
-	slices.SortFunc(hosts, func(a, b []int) int { return position[a[0]] - position[b[0]] })
-	return hosts
 }
 
 // logHintOutcome says in the log whether the scheduler has followed the hint. Clusters drop hints without a word.

@@ -49,7 +49,7 @@ func TestBroadcast(t *testing.T) {
 func TestExplain(t *testing.T) {
 	for _, wanted := range []string{"auto", "recursive-doubling"} {
 		var picked [2]string
-		base := allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Algorithm: wanted, Reproducible: allreduce.Off}
+		base := allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{Algorithm: wanted}}
 		noErrors(t, world(t, len(picked), base, func(ctx context.Context, g *allreduce.Group) error {
 			m := mem.Of(make([]float32, 1<<16))
 			c, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: m, Src: m})

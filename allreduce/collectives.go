@@ -3,116 +3,270 @@ package allreduce
 import (
 	"context"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// AllReduce replaces x on every rank by the element-wise combination of all
-// ranks' x. len(x), T and op must be the same on all ranks; an empty x is
-// allowed. x is the caller's again when AllReduce returns; after an error its
-// content is undefined.
-func AllReduce[T reduce.Number](ctx context.Context, g *Group, x []T, op reduce.Op) error {
+// AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
+// (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package
+// documentation for the rules on element types, buffers and errors that apply to all collectives.
+func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error {
 	return AllReduceTo(ctx, g, x, x, op)
 }
 
-// AllReduceTo is AllReduce from src to dst, which are equally long and either
-// the same slice or disjoint. src is not written unless it is dst.
-func AllReduceTo[T reduce.Number](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	return run(ctx, g, schedule.AllReduce, dst, src, op, 0, nil, nil)
-}
-
-// Reduce combines all ranks' src and leaves the result in dst on root. The slices are equally long, and either the same or disjoint. On
-// other ranks dst is ignored, and may be nil.
-func Reduce[T reduce.Number](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
-	return run(ctx, g, schedule.Reduce, dst, src, op, root, nil, nil)
-}
-
-// ReduceScatter combines all ranks' src, block by block, and leaves block r on
-// rank r in dst. len(src) is Size()·len(dst). In place, dst is this rank's block
-// of src. src's other blocks are not written.
-func ReduceScatter[T reduce.Number](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	return run(ctx, g, schedule.ReduceScatter, dst, src, op, 0, nil, nil)
-}
-
-// ReduceScatterV is ReduceScatter for blocks of different lengths: blocks has that of every rank's, in elements, and is the same on all
-// ranks. len(dst) is this rank's, and len(src) that of all together.
-func ReduceScatterV[T reduce.Number](ctx context.Context, g *Group, dst, src []T, blocks []int, op reduce.Op) error {
-	return run(ctx, g, schedule.ReduceScatter, dst, src, op, 0, blocks, nil)
-}
-
-// Scan leaves in dst on each rank the combination of the src of all ranks up to its own, in rank order. dst and src are equally long, and
+// AllReduceTo is the out-of-place form of [AllReduce]. dst and src have the same length and are
 // either the same slice or disjoint.
-func Scan[T reduce.Number](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	return run(ctx, g, schedule.Scan, dst, src, op, 0, nil, nil)
+func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
+	r := AllReduceRequest(dst, src, op)
+	return g.do(ctx, &r)
 }
 
-// AllGather collects the ranks' src in dst on every rank, in rank order.
-// len(dst) is Size()·len(src). In place, src is this rank's block of dst.
-func AllGather[T reduce.Number](ctx context.Context, g *Group, dst, src []T) error {
-	return run(ctx, g, schedule.AllGather, dst, src, reduce.Op{}, 0, nil, nil)
+// AllReduceRequest returns the request that [AllReduceTo] runs.
+func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
+	r.Collective, r.Op = CollectiveAllReduce, op
+	setBuffers(&r, dst, src)
+	return r
 }
 
-// AllGatherV is AllGather for blocks of different lengths, see ReduceScatterV. To learn the lengths, AllGather them first.
-func AllGatherV[T reduce.Number](ctx context.Context, g *Group, dst, src []T, blocks []int) error {
-	return run(ctx, g, schedule.AllGather, dst, src, reduce.Op{}, 0, blocks, nil)
+// Reduce stores the element-wise reduction of all ranks' src in dst on root (MPI_Reduce). On root,
+// dst and src have the same length and are either the same slice or disjoint. Other ranks ignore
+// dst, which may be nil.
+func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
+	r := ReduceRequest(dst, src, op, root)
+	return g.do(ctx, &r)
 }
 
-// Gather collects the ranks' src in dst on root, in rank order. There len(dst) is Size()·len(src); elsewhere dst is ignored, and may be nil.
-// In place, src is root's block of dst.
-func Gather[T reduce.Number](ctx context.Context, g *Group, dst, src []T, root int) error {
-	return run(ctx, g, schedule.Gather, dst, src, reduce.Op{}, root, nil, nil)
+// ReduceRequest returns the request that [Reduce] runs.
+func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
+	r.Collective, r.Op, r.Root = CollectiveReduce, op, root
+	setBuffers(&r, dst, src)
+	return r
 }
 
-// GatherV is Gather for blocks of different lengths, see ReduceScatterV.
-func GatherV[T reduce.Number](ctx context.Context, g *Group, dst, src []T, blocks []int, root int) error {
-	return run(ctx, g, schedule.Gather, dst, src, reduce.Op{}, root, blocks, nil)
+// ReduceScatter reduces all ranks' src element-wise and stores block r of the result in dst on rank
+// r (MPI_Reduce_scatter_block). len(src) is Size() × len(dst). To run in place, pass this rank's
+// block of src as dst; the other blocks are not modified.
+func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
+	r := ReduceScatterRequest(dst, src, op)
+	return g.do(ctx, &r)
 }
 
-// Scatter sends block r of root's src to dst on rank r. On root len(src) is Size()·len(dst); elsewhere src is ignored, and may be nil. In
-// place, dst is root's block of src.
-func Scatter[T reduce.Number](ctx context.Context, g *Group, dst, src []T, root int) error {
-	return run(ctx, g, schedule.Scatter, dst, src, reduce.Op{}, root, nil, nil)
+// ReduceScatterRequest returns the request that [ReduceScatter] runs.
+func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
+	r.Collective, r.Op = CollectiveReduceScatter, op
+	setBuffers(&r, dst, src)
+	return r
 }
 
-// ScatterV is Scatter for blocks of different lengths, see ReduceScatterV.
-func ScatterV[T reduce.Number](ctx context.Context, g *Group, dst, src []T, blocks []int, root int) error {
-	return run(ctx, g, schedule.Scatter, dst, src, reduce.Op{}, root, blocks, nil)
+// ReduceScatterV is [ReduceScatter] with counts[r] elements in block r (MPI_Reduce_scatter). counts
+// is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
+func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
+	r := ReduceScatterVRequest(dst, src, counts, op)
+	return g.do(ctx, &r)
 }
 
-// AllToAll sends block r of each rank's src to rank r, which finds them in dst in the order of the ranks they come from. dst and src are
-// equally long, a multiple of Size(), and disjoint.
-func AllToAll[T reduce.Number](ctx context.Context, g *Group, dst, src []T) error {
-	return run(ctx, g, schedule.AllToAll, dst, src, reduce.Op{}, 0, nil, nil)
+// ReduceScatterVRequest returns the request that [ReduceScatterV] runs.
+func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r Request) {
+	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, required(counts), op
+	setBuffers(&r, dst, src)
+	return r
 }
 
-// AllToAllV is AllToAll for blocks of different lengths: to has the lengths in elements of src's blocks, by the rank that gets them, and from
-// those of dst's, by the rank they come from. Each rank knows its own only; AllToAll tells them to the others.
-func AllToAllV[T reduce.Number](ctx context.Context, g *Group, dst, src []T, to, from []int) error {
-	return run(ctx, g, schedule.AllToAll, dst, src, reduce.Op{}, 0, to, from)
+// Scan stores in dst on rank r the element-wise reduction of src over ranks 0 to r inclusive, in
+// rank order (MPI_Scan). dst and src have the same length and are either the same slice or
+// disjoint.
+func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
+	r := ScanRequest(dst, src, op)
+	return g.do(ctx, &r)
 }
 
-// Broadcast copies root's x to x on every other rank. len(x), T and root must be
-// the same on all ranks.
-func Broadcast[T reduce.Number](ctx context.Context, g *Group, x []T, root int) error {
+// ScanRequest returns the request that [Scan] runs.
+func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
+	r.Collective, r.Op = CollectiveScan, op
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// AllGather concatenates all ranks' src, in rank order, in dst on every rank (MPI_Allgather).
+// len(dst) is Size() × len(src). To run in place, pass this rank's block of dst as src.
+func AllGather[T any](ctx context.Context, g *Group, dst, src []T) error {
+	r := AllGatherRequest(dst, src)
+	return g.do(ctx, &r)
+}
+
+// AllGatherRequest returns the request that [AllGather] runs.
+func AllGatherRequest[T any](dst, src []T) (r Request) {
+	r.Collective = CollectiveAllGather
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// AllGatherV is [AllGather] with counts[r] elements from rank r (MPI_Allgatherv). counts is the
+// same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
+// its own count, AllGather the counts first.
+func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
+	r := AllGatherVRequest(dst, src, counts)
+	return g.do(ctx, &r)
+}
+
+// AllGatherVRequest returns the request that [AllGatherV] runs.
+func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
+	r.Collective, r.Counts = CollectiveAllGather, required(counts)
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// Gather concatenates all ranks' src, in rank order, in dst on root (MPI_Gather). On root, len(dst)
+// is Size() × len(src), and src may be root's block of dst. Other ranks ignore dst, which may be
+// nil.
+func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
+	r := GatherRequest(dst, src, root)
+	return g.do(ctx, &r)
+}
+
+// GatherRequest returns the request that [Gather] runs.
+func GatherRequest[T any](dst, src []T, root int) (r Request) {
+	r.Collective, r.Root = CollectiveGather, root
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// GatherV is [Gather] with counts[r] elements from rank r. Unlike MPI_Gatherv, it requires the same
+// counts on all ranks.
+func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
+	r := GatherVRequest(dst, src, counts, root)
+	return g.do(ctx, &r)
+}
+
+// GatherVRequest returns the request that [GatherV] runs.
+func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
+	r.Collective, r.Counts, r.Root = CollectiveGather, required(counts), root
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// Scatter copies block r of root's src to dst on rank r (MPI_Scatter). On root, len(src) is Size()
+// × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
+func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
+	r := ScatterRequest(dst, src, root)
+	return g.do(ctx, &r)
+}
+
+// ScatterRequest returns the request that [Scatter] runs.
+func ScatterRequest[T any](dst, src []T, root int) (r Request) {
+	r.Collective, r.Root = CollectiveScatter, root
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// ScatterV is [Scatter] with counts[r] elements for rank r. Unlike MPI_Scatterv, it requires the
+// same counts on all ranks.
+func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
+	r := ScatterVRequest(dst, src, counts, root)
+	return g.do(ctx, &r)
+}
+
+// ScatterVRequest returns the request that [ScatterV] runs.
+func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
+	r.Collective, r.Counts, r.Root = CollectiveScatter, required(counts), root
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// AllToAll copies block j of src on rank i to block i of dst on rank j (MPI_Alltoall). dst and src
+// are disjoint and have the same length, a multiple of Size().
+func AllToAll[T any](ctx context.Context, g *Group, dst, src []T) error {
+	r := AllToAllRequest(dst, src)
+	return g.do(ctx, &r)
+}
+
+// AllToAllRequest returns the request that [AllToAll] runs.
+func AllToAllRequest[T any](dst, src []T) (r Request) {
+	r.Collective = CollectiveAllToAll
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// AllToAllV is [AllToAll] with blocks of different lengths (MPI_Alltoallv). This rank sends
+// sendCounts[r] elements to rank r and receives recvCounts[r] elements from it; blocks are
+// contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
+// recvCounts, call AllToAll on sendCounts.
+func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
+	r := AllToAllVRequest(dst, src, sendCounts, recvCounts)
+	return g.do(ctx, &r)
+}
+
+// AllToAllVRequest returns the request that [AllToAllV] runs.
+func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Request) {
+	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, required(sendCounts), required(recvCounts)
+	setBuffers(&r, dst, src)
+	return r
+}
+
+// Broadcast copies root's x to x on every other rank (MPI_Bcast). len(x), T and root must be the
+// same on all ranks.
+func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 	return BroadcastTo(ctx, g, x, x, root)
 }
 
-// BroadcastTo is Broadcast from root's src to dst on every rank, root's included.
-// On root, dst and src are equally long and either the same slice or disjoint; on
-// other ranks src is ignored.
-func BroadcastTo[T reduce.Number](ctx context.Context, g *Group, dst, src []T, root int) error {
-	return run(ctx, g, schedule.Broadcast, dst, src, reduce.Op{}, root, nil, nil)
+// BroadcastTo is the out-of-place form of [Broadcast]: it copies root's src to dst on every rank,
+// including root. On root, dst and src have the same length and are either the same slice or
+// disjoint. Other ranks ignore src, which may be nil.
+func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
+	r := BroadcastRequest(dst, src, root)
+	return g.do(ctx, &r)
 }
 
-// RequestOf describes an AllReduce from src to dst for Start; dst and src may be
-// the same slice.
-func RequestOf[T reduce.Number](dst, src []T, op reduce.Op) Request {
-	return Request{Collective: schedule.AllReduce, Type: reduce.TypeOf[T](), Op: op, Dst: mem.Of(dst), Src: mem.Of(src)}
+// BroadcastRequest returns the request that [BroadcastTo] runs.
+func BroadcastRequest[T any](dst, src []T, root int) (r Request) {
+	r.Collective, r.Root = CollectiveBroadcast, root
+	setBuffers(&r, dst, src)
+	return r
 }
 
-// run runs a collective on slices.
-func run[T reduce.Number](ctx context.Context, g *Group, c schedule.Collective, dst, src []T, op reduce.Op, root int, blocks, inbound []int) error {
-	r := Request{Collective: c, Type: reduce.TypeOf[T](), Op: op, Dst: mem.Of(dst), Src: mem.Of(src), Root: root, Counts: blocks, RecvCounts: inbound}
-	return g.do(ctx, &r, false)
+// BroadcastBytes returns root's data on every rank. Only root needs to know the length: it gets data
+// back, while the other ranks ignore data and get a new slice. BroadcastBytes runs two collectives,
+// so no other goroutine may issue operations on g meanwhile.
+func BroadcastBytes(ctx context.Context, g *Group, data []byte, root int) ([]byte, error) {
+	return g.broadcastBytes(ctx, "BroadcastBytes", data, root)
+}
+
+func (g *Group) broadcastBytes(ctx context.Context, caller string, data []byte, root int) ([]byte, error) {
+	length := []int{len(data)}
+	if err := g.doAs(ctx, caller, BroadcastRequest(length, length, root)); err != nil {
+		return nil, err
+	}
+	if g.Rank() != root {
+		data = make([]byte, length[0])
+	}
+	if len(data) > 0 {
+		if err := g.doAs(ctx, caller, BroadcastRequest(data, data, root)); err != nil {
+			return nil, err
+		}
+	}
+	return data, nil
+}
+
+// Barrier returns when every rank has called it (MPI_Barrier).
+func (g *Group) Barrier(ctx context.Context) error { return g.do(ctx, &Request{kind: barrierRequest}) }
+
+// BarrierRequest returns the request that [Group.Barrier] runs.
+func BarrierRequest() Request { return Request{kind: barrierRequest} }
+
+// setBuffers sets the buffers and the element type of r.
+func setBuffers[T any](r *Request, dst, src []T) {
+	if r.Type = reduce.TypeOf[T](); r.Type == 0 {
+		r.err = errs.Invalidf("%s: %w", r.name(), reduce.CheckType[T]())
+		return
+	}
+	r.Dst, r.Src = mem.Of(dst), mem.Of(src)
+}
+
+// required replaces nil counts, which would select equal blocks, with counts that fail validation.
+func required(counts []int) []int {
+	if counts == nil {
+		return []int{}
+	}
+	return counts
 }

@@ -1,15 +1,17 @@
 package allreduce
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"slices"
-	"strings"
+	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/allreduce/defaults"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/env"
 	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/pipeline"
@@ -18,254 +20,299 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Version is the library's version, which make release writes. Ranks of different
-// versions refuse each other in Join.
+// Version is the library version. All ranks of a job must use the same version.
 const Version = "0.1.0"
 
-// PoolLimit bounds the memory that a Group uses beyond the caller's buffers, in
-// bytes, whatever the message size. Buffers on devices need more, see docs/CUDA.md.
+// PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Shared-memory
+// segments, GPU staging and conversion to a wider datatype use additional memory.
 const PoolLimit = 64 << 20
 
-// Config says how a rank joins its group. The zero value works: the launcher's
-// environment says who this is, and without a launcher the group has one rank.
-// Fields marked "same on all ranks" are compared in Join.
+// Config configures [Join]. The zero value takes the rank, the world size and the store from the
+// launcher's environment; without a launcher, the group has a single rank. A field that is set takes
+// precedence over its environment variable. Groups created from a group inherit its configuration.
 type Config struct {
-	// Name tells apart the groups that meet in one Store: those that are joined at once need one each.
-	// Default "world".
+	// Name distinguishes groups that are joined concurrently through one store. The default is
+	// "world".
 	Name string
-	// Rank and Ranks are this rank, from 0, and the world size. Both 0: the
-	// environment says them (see rendezvous.FromEnv).
+	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
+	// environment; see [rendezvous.FromEnv].
 	Rank, WorldSize int
-	// Store is where the ranks meet: a client of this process's own, for all its groups. The caller closes it after
-	// the last of them. Nil opens the one that the environment names, which is closed with the last Group.
+	// Store is this rank's client of the rendezvous store. The caller closes it after the last
+	// group that uses it. If it is nil, Join opens the store that the environment specifies.
 	Store rendezvous.Store
-	// Token is the job's shared secret; same on all ranks, and never sent. Nil
-	// takes the environment's RINGO_TOKEN or RINGO_TOKEN_FILE. Without a token
-	// any process that reaches a port can join.
+	// Token is the secret with which ranks authenticate each other. It is never transmitted. The
+	// default comes from RINGO_TOKEN or RINGO_TOKEN_FILE. Without a token, any process that can
+	// reach the job's ports can join.
 	Token []byte
-	// Drivers are the transports to use, best first. Nil: defaults.Drivers. Ranks
-	// of one host share memory over the first that can; messages go over the first
-	// that joins all ranks. Each has a name of its own.
-	Drivers []transport.Driver
-	// Algorithm is "auto" (the default) or the name of one, as in package choose;
-	// same on all ranks. Auto chooses by size, from Profile. A collective for
-	// which the named algorithm does not exist is chosen for as by auto.
-	Algorithm string
-	// Reproducible says whether every element is summed in rank order, left to
-	// right, whatever the transport, algorithm and hosts; same on all ranks. See
-	// the package comment. Default: on. An Algorithm that adds in another order needs Off.
-	Reproducible Switch
-	// Profile is the cost model by which algorithms are chosen; rank 0's counts
-	// for all. Nil: the one in the file RINGO_PROFILE, or tuner.Default.
-	Profile *tuner.Profile
-	// RingOrder is the order of the ranks around a ring; a permutation of 0 … Ranks-1, same on all ranks. It changes the
-	// order of additions in the algorithms "ring", "halving-doubling" and "hierarchical", and nothing else. Nil: by where the ranks run, so
-	// that the ring leaves each host, rack and so on once (see docs/PLACEMENT.md), or by rank if nothing says it.
-	RingOrder []int
-	// Hint is what the scheduler was told about this job. Join logs whether it has followed that, on rank 0. Nil:
-	// RINGO_HINT says it, if there was any.
-	Hint *placement.Hint
-	// SubChunk is the longest piece in bytes that the pipeline moves at a time,
-	// Depth how many are in flight per neighbour, Conns the connections per
-	// neighbour; same on all ranks. 0: 256 KiB, what the Profile says (see
-	// tuner.Profile.Depth), and 1. They change no result.
-	SubChunk, Depth, Conns int
-	// RegisterThreshold is the length in bytes from which a piece of memory that is not
-	// registered, of up to four sub-chunks, is registered for its transfer, where the
-	// transport needs that; what is shorter is copied. 0: 512 KiB; -1: all is copied. It
-	// changes no result.
-	RegisterThreshold int
-	// GPUPath is the way that messages take from and to buffers on devices: Direct (the
-	// default), Staged or Hosted. It changes no result.
-	GPUPath GPUPath
-	// CollectStats has the Group measure what Stages returns.
-	CollectStats bool
-	// What is 0 of the following is taken from RINGO_JOIN_TIMEOUT, RINGO_OP_TIMEOUT and RINGO_PEER_TIMEOUT first.
+	// Drivers lists the allowed transports in order of preference. Messages use the first one that
+	// connects all ranks, and ranks on the same host share memory if a driver supports it. The
+	// default is [DefaultDrivers].
 	//
-	// JoinTimeout bounds Join, Split, Shrink and Grow (default 2 minutes; negative: no limit).
-	JoinTimeout time.Duration
-	// OpTimeout bounds each collective: one that takes longer ends the group, with an error that names who
-	// is late. 0 or negative: no limit. A dead, frozen or unreachable rank ends the group without it; one that lives
-	// and is late, as while it writes a checkpoint, does not.
-	OpTimeout time.Duration
-	// WarnAfter is how long a collective waits until all ranks log who is late, and again after each
-	// doubling. Default: 30 s; negative: never.
-	WarnAfter time.Duration
-	// PeerTimeout is how long an unreachable host goes unnoticed (default 10 s).
-	PeerTimeout time.Duration
-	// Logger takes progress while joining and refused strangers. Nil: slog.Default, with
-	// the level that RINGO_LOG names.
+	// RINGO_TRANSPORT restricts the list. For example, "shm,verbs" requires RDMA between hosts,
+	// and "tcp" uses TCP even within a host. Join fails if no allowed transport connects all ranks.
+	Drivers []transport.Driver
+	// Hint is the placement hint that was given to the scheduler. Rank 0 logs whether the actual
+	// placement satisfies it. The default comes from RINGO_HINT.
+	Hint *placement.Hint
+	// ReductionOrder selects the reproducibility guarantee, and must be the same on all ranks. The
+	// default is AlgorithmOrder, unless RINGO_REDUCTION_ORDER is "rank".
+	ReductionOrder ReductionOrder
+	// Tuning holds performance settings. Most programs leave it zero.
+	Tuning Tuning
+	// Logger receives bootstrap progress and warnings about fallbacks and stragglers. The default
+	// is slog.Default at the level in RINGO_LOG.
 	Logger *slog.Logger
 
-	launch   rendezvous.Launch // what the environment says
-	location string            // where this process runs in the cluster, or ""
+	// JoinTimeout limits Join, Split, Sub, Shrink and Grow. The default is RINGO_JOIN_TIMEOUT or 2
+	// minutes. A negative value means no limit.
+	JoinTimeout time.Duration
+	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
+	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
+	// or no limit. A negative value means no limit.
+	OpTimeout time.Duration
+	// PeerTimeout is how long a transport waits for an unreachable host. The default is
+	// RINGO_PEER_TIMEOUT or 10 seconds.
+	PeerTimeout time.Duration
+	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
+	// repeated whenever the time doubles. The default is 30 seconds. A negative value disables it.
+	WarnAfter time.Duration
+
+	launch     rendezvous.Launch
+	location   string          // of this process in the cluster, or ""
+	algorithms tuner.Selection // parsed Tuning.Algorithm
 }
 
-// Switch is a setting that is on, off or left to the library.
-type Switch uint8
+// ReductionOrder specifies the order in which the ranks' inputs are combined. It matters because
+// floating-point addition is not associative.
+type ReductionOrder uint8
 
-// The values of a Switch.
 const (
-	Default Switch = iota
-	On
-	Off
+	// AlgorithmOrder lets each algorithm use its natural order, which allows ring AllReduce. Results
+	// are bit-identical on all ranks, and from run to run with the same world size, placement and
+	// configuration.
+	AlgorithmOrder ReductionOrder = iota
+	// RankOrder computes ((x0 + x1) + x2) + …, so results also match a serial loop and do not
+	// depend on placement, transport or message size. It is slower on large clusters.
+	RankOrder
 )
 
-func (s Switch) String() string { return [...]string{"default", "on", "off"}[min(s, Off)] }
+// String returns "algorithm" or "rank".
+func (o ReductionOrder) String() string {
+	switch o {
+	case AlgorithmOrder:
+		return "algorithm"
+	case RankOrder:
+		return "rank"
+	}
+	return fmt.Sprintf("ReductionOrder(%d)", uint8(o))
+}
 
-// GPUPath is a way of messages from and to the memory of devices.
+// Tuning holds performance settings. Algorithm, RingOrder, SubChunk, Depth and Conns must be the same
+// on all ranks.
+type Tuning struct {
+	// Algorithm overrides the automatic selection ("auto", the default). A name such as "ring"
+	// applies to every collective, and a list such as "allreduce:ring,broadcast:binomial" only to
+	// those listed. A call that cannot use its algorithm returns [ErrNotSupported] with the reason.
+	// Barrier, BroadcastBytes and the calls that create groups always select automatically.
+	// docs/ALGORITHMS.md lists the algorithms.
+	Algorithm string
+	// Profile is the cost model for automatic selection. All ranks use rank 0's. The default is
+	// the file that RINGO_PROFILE names, or [DefaultProfile].
+	Profile *Profile
+	// RingOrder is the order of the ranks around the ring, a permutation of 0 to WorldSize-1. By
+	// default the ring enters and leaves each host and rack once.
+	RingOrder []int
+	// SubChunk is the maximum size in bytes of one pipelined message. The default is 256 KiB.
+	SubChunk int
+	// Depth is the number of sub-chunks in flight per connection. The default is 4, or 2 if
+	// SubChunk exceeds its default or a host has more ranks than CPUs.
+	Depth int
+	// Conns is the number of connections per peer, from 1 (the default) to 16.
+	Conns int
+	// RegisterThreshold is the size in bytes from which RDMA registers a piece of an unregistered
+	// buffer instead of copying it. The default is 512 KiB. With -1, it always copies.
+	RegisterThreshold int
+	// GPUPath selects how GPU buffers reach the network. The default is GPUDirectRDMA.
+	GPUPath GPUPath
+	// CollectStats enables the measurements that [Group.Stats] returns.
+	CollectStats bool
+}
+
+// A Profile is the cost model from which algorithms are selected: latency and bandwidth of shared
+// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures one.
+type Profile = tuner.Profile
+
+// DefaultProfile returns the built-in profile, which assumes a 10 Gbit/s network.
+func DefaultProfile() *Profile { return tuner.Default() }
+
+// ParseProfile parses and validates the JSON that "arbench tune" writes.
+func ParseProfile(data []byte) (*Profile, error) { return tuner.Parse(data) }
+
+// GPUPath specifies how GPU buffers reach the network. It does not affect results.
 type GPUPath = pipeline.GPUPath
 
-// The routes.
 const (
-	// GPUDirectRDMA: network cards read and write the devices' memory, by RDMA, and the devices
-	// add. Where that cannot be, the way is Hosted.
+	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot
+	// access GPU memory, HostReduction is used.
 	GPUDirectRDMA = pipeline.GPUDirectRDMA
-	// HostStaging: messages are copied through the host, and the devices add.
+	// HostStaging copies messages through host memory and reduces on the GPU.
 	HostStaging = pipeline.HostStaging
-	// HostReduction: each part of a buffer is copied to the host once, added there, and copied back.
+	// HostReduction copies the buffer to the host, reduces on the CPU and copies the result back.
 	HostReduction = pipeline.HostReduction
 )
 
-// pipeline is the configuration of the loop in a team of that many ranks.
-func (c *Config) pipeline(team int) pipeline.Config {
-	return pipeline.Config{SubChunk: c.SubChunk, Depth: c.Depth, Rank: c.Rank, WorldSize: c.WorldSize, StagingBlock: pipeline.DefaultStagingBlock(team),
-		RegisterThreshold: c.RegisterThreshold, GPUPath: c.GPUPath, CollectStats: c.CollectStats, Logger: c.Logger}
+// pipeline returns the pipeline configuration for a host on which localSize ranks share memory.
+func (c *Config) pipeline(localSize int) pipeline.Config {
+	return pipeline.Config{
+		Rank:              c.Rank,
+		WorldSize:         c.WorldSize,
+		SubChunk:          c.Tuning.SubChunk,
+		Depth:             c.Tuning.Depth,
+		StagingBlock:      pipeline.DefaultStagingBlock(localSize),
+		RegisterThreshold: c.Tuning.RegisterThreshold,
+		GPUPath:           c.Tuning.GPUPath,
+		CollectStats:      c.Tuning.CollectStats,
+		Logger:            c.Logger,
+	}
 }
 
-// maxConns bounds the connections per neighbour.
 const maxConns = 16
 
-// complete fills in the defaults and refuses what makes no sense.
-func (c Config) complete() (Config, error) {
-	if err := c.fromEnvironment(); err != nil {
-		return c, err
+// complete applies the environment and the defaults to c, and validates the result.
+func (c Config) complete() (_ Config, err error) {
+	for _, step := range []func() error{c.readLauncher, c.readVariables, c.setDefaults, c.validate} {
+		if err := step(); err != nil {
+			return c, errs.Invalidf("%w", err)
+		}
 	}
-	if err := c.fromVariables(); err != nil {
-		return c, err
-	}
-	c.Name = or(c.Name, "world")
-	c.Algorithm = or(c.Algorithm, "auto")
-	c.JoinTimeout = or(c.JoinTimeout, 2*time.Minute)
-	c.WarnAfter = or(c.WarnAfter, 30*time.Second)
-	c.PeerTimeout = or(c.PeerTimeout, transport.DefaultPeerTimeout)
-	c.Conns = or(c.Conns, 1)
-	if c.Drivers == nil {
-		c.Drivers = defaults.Drivers()
-	}
-	if c.Profile == nil {
-		c.Profile = tuner.Default()
-	}
-	pc, err := c.pipeline(0).Validate(PoolLimit)
-	if err != nil {
-		return c, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
-	c.SubChunk = pc.SubChunk
-	return c, c.validate()
+	c.Drivers, err = selectDrivers(c.Drivers, os.Getenv("RINGO_TRANSPORT"))
+	return c, err
 }
 
-// fromEnvironment takes what the Config leaves open from the launcher.
-func (c *Config) fromEnvironment() error {
+// readLauncher fills in the rank, the world size, the token and the store address.
+func (c *Config) readLauncher() (err error) {
+	found := true
 	switch {
+	case c.WorldSize < 0:
+		return fmt.Errorf("Config.WorldSize is %d, want at least 1", c.WorldSize)
 	case c.WorldSize == 0 && c.Rank != 0:
-		return fmt.Errorf("%w: Config.Rank is %d, but Config.Ranks is missing; set it to the number of ranks, or set neither, and the launcher's environment says both", ErrInvalid, c.Rank)
-	case c.WorldSize != 0 && (c.Rank < 0 || c.Rank >= c.WorldSize):
-		return nil // validate says so
+		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; set both, or neither to use the launcher's values", c.Rank)
+	case c.WorldSize == 0:
+		c.launch, found, err = rendezvous.FromEnv(os.Getenv)
+	case c.Rank < 0 || c.Rank >= c.WorldSize:
+		return fmt.Errorf("Config.Rank is %d, want 0 to %d", c.Rank, c.WorldSize-1)
+	default:
+		c.launch, err = rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
 	}
-	l, err := c.readEnvironment()
 	if err != nil {
-		return fmt.Errorf("%w: environment: %w", ErrInvalid, err)
+		return err
+	}
+	if !found {
+		if c.Store != nil || os.Getenv("RINGO_STORE") != "" {
+			return errors.New("a store is configured but no launcher was detected; " +
+				"set Config.Rank and Config.WorldSize, or RINGO_RANK and RINGO_WORLD_SIZE")
+		}
+		c.launch = rendezvous.Launch{WorldSize: 1}
 	}
 	if c.Token != nil {
-		l.Token = c.Token
+		c.launch.Token = c.Token
 	}
-	c.Rank, c.WorldSize, c.Token, c.launch = l.Rank, l.WorldSize, l.Token, l
+	c.Rank, c.WorldSize, c.Token = c.launch.Rank, c.launch.WorldSize, c.launch.Token
 	return nil
 }
 
-func (c *Config) readEnvironment() (rendezvous.Launch, error) {
-	if c.WorldSize != 0 {
-		return rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
+// warnOfUnknown limits the warnings about misspelled variables to once per process.
+var warnOfUnknown sync.Once
+
+// readVariables fills in unset fields from the RINGO_* environment variables.
+func (c *Config) readVariables() (err error) {
+	if c.Logger == nil {
+		if c.Logger, err = env.Logger(slog.Default()); err != nil {
+			return err
+		}
 	}
-	l, found, err := rendezvous.FromEnv(os.Getenv)
-	if err != nil || found {
-		return l, err
+	for name, field := range map[string]*time.Duration{
+		"RINGO_JOIN_TIMEOUT": &c.JoinTimeout, "RINGO_OP_TIMEOUT": &c.OpTimeout, "RINGO_PEER_TIMEOUT": &c.PeerTimeout,
+	} {
+		if *field == 0 {
+			if *field, err = env.Duration(name); err != nil {
+				return err
+			}
+		}
 	}
-	alone := "no launcher says which rank this is; set Config.Rank and Config.Ranks, or RINGO_RANK and RINGO_WORLD_SIZE"
-	switch { // who names a place to meet does not mean to be alone
-	case c.Store != nil:
-		return l, errors.New("Config.Store is set, but " + alone)
-	case os.Getenv("RINGO_STORE") != "":
-		return l, errors.New("RINGO_STORE is set, but " + alone)
+	switch order := os.Getenv("RINGO_REDUCTION_ORDER"); order {
+	case "", AlgorithmOrder.String():
+	case RankOrder.String():
+		c.ReductionOrder = cmp.Or(c.ReductionOrder, RankOrder)
+	default:
+		return fmt.Errorf("RINGO_REDUCTION_ORDER=%s: want algorithm or rank", order)
 	}
-	return rendezvous.Launch{WorldSize: 1}, nil
+	if text := os.Getenv("RINGO_HINT"); text != "" && c.Hint == nil {
+		if c.Hint, err = placement.ParseHint([]byte(text)); err != nil && c.Rank == 0 {
+			c.Logger.Warn("ignoring malformed RINGO_HINT", "cause", err)
+		}
+	}
+	if c.Rank != 0 {
+		return nil
+	}
+	warnOfUnknown.Do(func() {
+		for _, warning := range env.Unknown(os.Environ()) {
+			c.Logger.Warn(warning)
+		}
+	})
+	if file := os.Getenv("RINGO_PROFILE"); file != "" && c.Tuning.Profile == nil {
+		data, err := os.ReadFile(file)
+		if err == nil {
+			c.Tuning.Profile, err = ParseProfile(data)
+		}
+		if err != nil {
+			return fmt.Errorf("RINGO_PROFILE=%s: %w", file, err)
+		}
+	}
+	return nil
 }
 
-func or[T comparable](v, otherwise T) T {
-	var zero T
-	if v == zero {
-		return otherwise
-	}
-	return v
+func (c *Config) setDefaults() (err error) {
+	c.Name = cmp.Or(c.Name, "world")
+	c.JoinTimeout = cmp.Or(c.JoinTimeout, 2*time.Minute)
+	c.WarnAfter = cmp.Or(c.WarnAfter, 30*time.Second)
+	c.PeerTimeout = cmp.Or(c.PeerTimeout, transport.DefaultPeerTimeout)
+	t := &c.Tuning
+	t.Algorithm = cmp.Or(t.Algorithm, tuner.Auto)
+	t.Profile = cmp.Or(t.Profile, DefaultProfile())
+	t.SubChunk = cmp.Or(t.SubChunk, pipeline.DefaultSubChunk)
+	t.Conns = cmp.Or(t.Conns, 1)
+	t.RingOrder = slices.Clone(t.RingOrder)
+	c.algorithms, err = tuner.ParseSelection(t.Algorithm)
+	return err
 }
 
 func (c *Config) validate() error {
-	switch {
-	case c.WorldSize < 1:
-		return fmt.Errorf("%w: %d ranks; a group has at least 1", ErrInvalid, c.WorldSize)
-	case c.Rank < 0 || c.Rank >= c.WorldSize:
-		return fmt.Errorf("%w: rank %d of %d; ranks go from 0 to %d", ErrInvalid, c.Rank, c.WorldSize, c.WorldSize-1)
-	case c.Conns < 1 || c.Conns > maxConns:
-		return fmt.Errorf("%w: %d connections per neighbour, want 1 to %d", ErrInvalid, c.Conns, maxConns)
-	case c.Algorithm != "auto" && !slices.Contains(tuner.Algorithms(), c.Algorithm):
-		return fmt.Errorf("%w: algorithm %q; there are auto, %s", ErrInvalid, c.Algorithm, strings.Join(tuner.Algorithms(), ", "))
-	case c.Reproducible == On && c.WorldSize > 2 && tuner.Reorders(c.Algorithm):
-		return fmt.Errorf("%w: algorithm %s does not add in rank order, as Reproducible asks for; leave one of them out", ErrInvalid, c.Algorithm)
-	case c.Reproducible > Off:
-		return fmt.Errorf("%w: Reproducible is %d; want Default, On or Off", ErrInvalid, c.Reproducible)
+	switch reordering := c.algorithms.Reordering(); {
+	case c.Tuning.Conns < 1 || c.Tuning.Conns > maxConns:
+		return fmt.Errorf("Tuning.Conns is %d, want 1 to %d", c.Tuning.Conns, maxConns)
+	case c.ReductionOrder > RankOrder:
+		return fmt.Errorf("Config.ReductionOrder is %d, want AlgorithmOrder or RankOrder", c.ReductionOrder)
+	case c.ReductionOrder == RankOrder && c.WorldSize > 2 && reordering != "":
+		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reordering)
 	case c.Store == nil && c.WorldSize > 1 && c.launch.Store == "":
-		return fmt.Errorf("%w: %d ranks but no Store to meet in; set Config.Store, or RINGO_STORE in the environment", ErrInvalid, c.WorldSize)
+		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
 	case c.PeerTimeout < 0:
-		return fmt.Errorf("%w: PeerTimeout, or RINGO_PEER_TIMEOUT, is none: give a limit, such as 10s", ErrInvalid)
+		return errors.New("the peer timeout cannot be disabled; set PeerTimeout or RINGO_PEER_TIMEOUT to a duration such as 10s")
 	}
-	if err := c.checkDrivers(); err != nil {
-		return err
-	}
-	if c.RingOrder != nil {
-		if err := schedule.CheckOrder(c.RingOrder, c.WorldSize); err != nil {
-			return fmt.Errorf("%w: ring order: %w", ErrInvalid, err)
+	if c.Tuning.RingOrder != nil {
+		if err := schedule.CheckOrder(c.Tuning.RingOrder, c.WorldSize); err != nil {
+			return fmt.Errorf("ring order: %w", err)
 		}
 	}
-	return nil
+	_, err := c.pipeline(0).Validate(PoolLimit)
+	return err
 }
 
-func (c *Config) checkDrivers() error {
-	if len(c.Drivers) == 0 {
-		return fmt.Errorf("%w: Config.Drivers is empty; leave it nil for those that are right for most", ErrInvalid)
-	}
-	names := map[string]bool{}
-	for i, d := range c.Drivers {
-		switch {
-		case d == nil:
-			return fmt.Errorf("%w: Config.Drivers[%d] is nil", ErrInvalid, i)
-		case names[d.Name()]:
-			return fmt.Errorf("%w: Config.Drivers has two that are called %s", ErrInvalid, d.Name())
-		}
-		names[d.Name()] = true
-	}
-	return nil
-}
-
-// settings lists what must be the same on all ranks: lines of "name=value".
+// settings returns the settings that must agree between ranks, as lines of "name=value".
 func (c *Config) settings() string {
-	return fmt.Sprintf("library version=%s\nworld size=%d\nalgorithm=%s\nReproducible=%v\nring order=%v\nsub-chunk in bytes=%d\ndepth=%d\nconnections per neighbour=%d",
-		Version, c.WorldSize, c.Algorithm, c.Reproducible, c.RingOrder, c.SubChunk, c.Depth, c.Conns)
-}
-
-func hostName() string {
-	h, err := os.Hostname()
-	if err != nil || h == "" {
-		return "unknown host"
-	}
-	return h
+	t := &c.Tuning
+	return fmt.Sprintf("library version=%s\nworld size=%d\nalgorithm=%s\nreduction order=%v\nring order=%v\n"+
+		"sub-chunk size=%d\ndepth=%d\nconnections per peer=%d",
+		Version, c.WorldSize, t.Algorithm, c.ReductionOrder, t.RingOrder, t.SubChunk, t.Depth, t.Conns)
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -33,11 +34,9 @@ func (g *Group) connect(ctx context.Context, f *bootstrap) error {
 			return err
 		}
 		if g.cfg.Rank == 0 {
-			g.cfg.Logger.Warn("a transport does not carry messages between all ranks; another takes its place", "transport", g.links.messages, "instead", next.messages, "cause", down)
+			g.cfg.Logger.Warn(fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", g.links.messages, next.messages), "cause", down)
 		}
-		if err := g.useLayout(f, next); err != nil {
-			return err
-		}
+		g.useLayout(f, next)
 	}
 }
 
@@ -128,7 +127,7 @@ func (g *Group) openConns(ctx context.Context, peers []int) (map[int][]transport
 	defer cancel(nil)
 	o := &opens{g: g, conns: map[int][]transport.Conn{}, left: slices.Clone(peers)}
 	for _, peer := range peers {
-		o.conns[peer] = make([]transport.Conn, g.cfg.Conns)
+		o.conns[peer] = make([]transport.Conn, g.cfg.Tuning.Conns)
 	}
 	accepted := make(chan error, 1)
 	go func() {
@@ -196,7 +195,7 @@ func (o *opens) dialAll(ctx context.Context, peers []int) error {
 			continue
 		}
 		addr := g.members[peer].endpoint(g.links.messages).Addr
-		for lane := range g.cfg.Conns {
+		for lane := range g.cfg.Tuning.Conns {
 			conn, err := g.tr.Dial(ctx, addr, transport.Peer{Rank: peer, Lane: lane})
 			if err != nil {
 				if errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -215,7 +214,7 @@ func (o *opens) dialAll(ctx context.Context, peers []int) error {
 func (o *opens) acceptAll(ctx context.Context) error {
 	g := o.g
 	for peer := range o.conns {
-		for lane := range g.cfg.Conns {
+		for lane := range g.cfg.Tuning.Conns {
 			if c := g.accepted[transport.Peer{Rank: peer, Lane: lane}]; c != nil {
 				delete(g.accepted, c.Peer())
 				o.add(peer, lane, c)
@@ -228,7 +227,7 @@ func (o *opens) acceptAll(ctx context.Context) error {
 			return g.waitedFor(ctx, ranks, fmt.Errorf("waiting for connections from %s: %w", rankList(ranks), err))
 		}
 		switch p := conn.Peer(); {
-		case p.Lane >= g.cfg.Conns || p.Rank > g.cfg.Rank:
+		case p.Lane >= g.cfg.Tuning.Conns || p.Rank > g.cfg.Rank:
 			return fmt.Errorf("rank %d (%s) opened lane %d, which no plan has", p.Rank, g.members[p.Rank].label(), p.Lane)
 		case slices.Contains(ranks, p.Rank):
 			o.add(p.Rank, p.Lane, conn)
@@ -245,7 +244,7 @@ const probeSize = 4096
 
 // probe sends a message over every connection, and receives one.
 func (g *Group) probe(ctx context.Context, conns map[int][]transport.Conn) (err error) {
-	if g.probeRegion, err = g.tr.Register(mem.Bytes(make([]byte, (1+g.cfg.Conns*len(conns))*probeSize))); err != nil {
+	if g.probeRegion, err = g.tr.Register(mem.Bytes(make([]byte, (1+g.cfg.Tuning.Conns*len(conns))*probeSize))); err != nil {
 		return err
 	}
 	silent := map[int]int{} // by rank: what has not ended
@@ -306,4 +305,26 @@ func (g *Group) waitedFor(ctx context.Context, ranks []int, err error) error {
 		return err
 	}
 	return g.rankError(ranks[0], g.stage(), fmt.Errorf("%w: nothing comes from %s", context.Cause(ctx), rankList(ranks)))
+}
+
+// initialPeers are those with whom this rank is connected in Join; all others are when a program
+// first needs them. Ranks that all share memory need none.
+// The neighbours show a network that is down. Where another transport could take the place of
+// messages' one, for all or none, Join tries all connections, or those at distances that
+// are powers of two where there are too many.
+func (g *Group) initialPeers(spare bool) (peers []int) {
+	n, me := g.cfg.WorldSize, g.cfg.Rank
+	if g.local != nil && len(g.local.Ranks) == n {
+		return nil
+	}
+	for d := 1; d < n && (d == 1 || spare); {
+		peers = append(peers, (me+d)%n, (me+n-d)%n)
+		if n <= program.MaxMeshRanks {
+			d++
+		} else {
+			d *= 2
+		}
+	}
+	slices.Sort(peers)
+	return slices.DeleteFunc(slices.Compact(peers), func(rank int) bool { return rank == me })
 }

@@ -56,7 +56,7 @@ func TestHalfShared(t *testing.T) {
 func TestUnevenHosts(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
-	noErrors(t, onHosts(t, []int{2, 12}, allreduce.Config{Algorithm: "hierarchical-ordered", SubChunk: 64 << 10}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, onHosts(t, []int{2, 12}, allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical-ordered", SubChunk: 64 << 10}}, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 4<<20), reduce.Sum)
 	}))
 }
@@ -102,7 +102,7 @@ func TestBuffersAfterError(t *testing.T) {
 // TestDepthFits: what Config accepts, Join does, too.
 func TestDepthFits(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 16, allreduce.Config{Depth: 16}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 16, allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))
 }
@@ -112,7 +112,7 @@ func TestDepthFits(t *testing.T) {
 func TestManyRanksOrdered(t *testing.T) {
 	leak.Check(t)
 	first := reduce.Func("first", false, func(in, inout []int32) { copy(inout, in) })
-	noErrors(t, world(t, 33, allreduce.Config{Reproducible: allreduce.Off}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 33, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]int32, 33*10)
 		return allreduce.ReduceScatter(ctx, g, x[g.Rank()*10:][:10], x, first)
 	}))

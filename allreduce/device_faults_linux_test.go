@@ -33,7 +33,7 @@ func TestDeviceLost(t *testing.T) {
 	for _, tasks := range []int64{1, 5, 40} {
 		for _, name := range []string{"tcp", "shm", "direct", "staged"} {
 			c := by(name)
-			c.SubChunk = 8 << 10
+			c.Tuning.SubChunk = 8 << 10
 			devices := newDevices(t, 2)
 			devices[1].FailAfter = tasks
 			for rank, err := range world(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {

@@ -38,7 +38,7 @@ func TestDeviceBuffers(t *testing.T) {
 			}
 			for _, odd := range []string{"none", "host", "private", "split"} { // rank 0's memory is the host's, or kept from others; all ranks' results are the host's
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
-					c := allreduce.Config{Drivers: []transport.Driver{driver()}, SubChunk: 8 << 10}
+					c := allreduce.Config{Drivers: []transport.Driver{driver()}, Tuning: allreduce.Tuning{SubChunk: 8 << 10}}
 					devices := newDevices(t, ranks)
 					devices[0].NoExport = odd == "private"
 					noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
@@ -71,9 +71,9 @@ func by(name string) allreduce.Config {
 	case "direct":
 		return allreduce.Config{Drivers: []transport.Driver{reaching{drivers()["tcp"]()}}}
 	case "hosted":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, GPUPath: allreduce.HostReduction}
+		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostReduction}}
 	case "staged":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, GPUPath: allreduce.HostStaging}
+		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostStaging}}
 	}
 	return allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}
 }
@@ -189,9 +189,9 @@ func TestDeviceRandom(t *testing.T) {
 		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
 		way := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
 		c := by(way)
-		c.SubChunk, c.Depth, c.Conns, c.RegisterThreshold, c.CollectStats = one(1000, 4<<10, 64<<10, 0), rnd.IntN(4), one(1, 2, 3), one(0, 1, -1), rnd.IntN(4) == 0
-		c.Algorithm = []string{"auto", "chain", "ring"}[rnd.IntN(3)]
-		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, way, c.Algorithm, c.SubChunk, c.Depth, c.Conns)
+		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns, c.Tuning.RegisterThreshold, c.Tuning.CollectStats = one(1000, 4<<10, 64<<10, 0), rnd.IntN(4), one(1, 2, 3), one(0, 1, -1), rnd.IntN(4) == 0
+		c.Tuning.Algorithm = []string{"auto", "chain", "ring"}[rnd.IntN(3)]
+		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, way, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
 		var plan []exchange
 		for range 10 {
 			plan = append(plan, exchange{collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))], n: one(0, 1, 100, 5000, 20_000, 100_003, 400_000)})
@@ -304,7 +304,7 @@ func TestDeviceLate(t *testing.T) {
 	d.DelayPolls = 200_000 // turns of the loop: enough for all to arrive
 	for _, name := range []string{"tcp", "direct", "staged"} {
 		c := by(name)
-		c.Algorithm, c.Reproducible, c.SubChunk, c.Depth = "ring", allreduce.Off, 4<<10, 4
+		c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth = "ring", 4<<10, 4
 		var sums [ranks][]float32
 		noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 			x := mem.Of(reducetest.Noise(g.Rank(), n))
@@ -342,7 +342,9 @@ func TestDeviceTransfers(t *testing.T) {
 				return err
 			}
 			copy(d.Host(out), mem.Of(reducetest.Noise(g.Rank(), n)).Bytes())
-			err := g.Exchange(ctx, allreduce.Transfer{Type: reduce.Float32, Data: out, Peer: peer, Out: true}, allreduce.Transfer{Type: reduce.Float32, Data: in, Peer: peer})
+			send, recv := allreduce.SendRequest[float32](nil, peer), allreduce.RecvRequest[float32](nil, peer)
+			send.Src, recv.Dst = out, in
+			err := g.Do(ctx, allreduce.Batch(send, recv))
 			if err == nil && !bytes.Equal(d.Host(in), mem.Of(reducetest.Noise(peer, n)).Bytes()) {
 				err = fmt.Errorf("%s: something else arrived", name)
 			}
@@ -355,7 +357,7 @@ func TestDeviceTransfers(t *testing.T) {
 func TestDeviceCopiesNothing(t *testing.T) {
 	leak.Check(t)
 	c := by("direct")
-	c.CollectStats = true
+	c.Tuning.CollectStats = true
 	devices := newDevices(t, 4)
 	noErrors(t, onHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]

@@ -1,45 +1,59 @@
-// Package allreduce is the public face of Ringo: collective communication
-// between the ranks of a job, with ring AllReduce at its heart.
+// Package allreduce provides collective communication between the processes of a job, in the style of
+// MPI and NCCL.
 //
-// A rank joins its group with [Join], which finds the others through the
-// launcher's environment or a given Store. It then calls collectives in the same
-// order as all other ranks: [AllReduce], [AllReduceTo], [ReduceScatter],
-// [AllGather], [Broadcast] and [Group.Barrier] block; [Group.Start] does not.
-// Buffers are slices: of [Alloc], which ranks of one host share and which are
-// several times faster there, or ordinary ones. [RegisterSlice] makes repeated use
-// of those cost no set-up.
+// Each process, or rank, calls [Join] to obtain a [Group]. All ranks then call the same collectives
+// in the same order:
 //
-// # Groups
+//	g, err := allreduce.Join(ctx, allreduce.Config{})
+//	if err != nil {
+//		return err
+//	}
+//	defer g.Close()
+//	return allreduce.AllReduce(ctx, g, gradients, reduce.Avg)
 //
-// [Join] may be called any number of times. [Group.Split] and [Group.Sub] make groups of a group's
-// ranks; collectives of different groups never wait for each other. When a rank has died, the others go
-// on with [Group.Shrink], and let in who is started in its place with [Group.Grow].
+// Ranks on the same host communicate through shared memory. Between hosts, they use RDMA if it is
+// available and TCP otherwise. [Group.Split] and [Group.Sub] create subgroups.
 //
-// # Promise: the same bits
+// # Requests
 //
-// With [Config].Reproducible, which is on by default, every element of a sum is
-// x0 ∘ x1 ∘ x2 ∘ … in rank order, from left to right: what a loop over the ranks
-// gives. It is bit-identical on all ranks and from run to run, and does not depend
-// on transport, algorithm, hosts, sub-chunk size, depth, number of connections,
-// buffers, timing or the processor's vector instructions. Only the payload of a
-// NaN is not promised. Operators that do not commute are always applied in rank
-// order.
+// Functions such as [AllReduce], [Broadcast] and [Send] block until the operation has completed on the
+// calling rank. Each has a constructor, such as [AllReduceRequest], for the other ways to run it:
 //
-// Switched off, the order also depends on the algorithm, which depends on size,
-// ranks, hosts and [Config].Profile, and on [Config].Order, which follows from
-// where the ranks run if the program does not set it; all else stays as promised.
+//	err := g.Do(ctx, request)          // blocking
+//	work, err := g.Start(ctx, request) // asynchronous; then work.Wait
+//	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
-// # Promise: no hang without a name
+// # Element types
 //
-// Every call that can block takes a context and honours it. Each collective opens
-// with a fingerprint, so ranks that call different things get an error with both
-// sides instead of a hang or a wrong sum. When a rank dies, is cancelled or falls
-// silent, all ranks return the same [*RankError], which names it. Who is merely
-// late is named in the log of all ranks after [Config].WarnAfter, and ends the
-// group if [Config].OpTimeout says so.
+// The built-in operators accept the types in [reduce.Number], including named types such as
+// "type Weight float32". Operations that only move data accept any fixed-size type without pointers,
+// and so do operators created with [reduce.Func], for elements of up to 16 KiB. Other types result in
+// [ErrInvalid]. All hosts must have the same byte order.
 //
-// # Memory
+// # Buffers
 //
-// Beyond the caller's buffers a Group uses at most [PoolLimit] bytes, whatever
-// the message size.
+// Any slice works as a buffer; memory from [Alloc] is faster. The caller must not modify src or access
+// dst while an operation runs. src is modified only if the operation is in place. After an error the
+// contents of dst are undefined, and both buffers may be reused.
+//
+// # Reproducibility
+//
+// The result of a reduction is bit-identical on all ranks. It is also the same from run to run, given
+// the same library version, world size, configuration and placement. Placement means the ranks' hosts
+// and racks, the transports available there, and the number of CPUs available to rank 0, since these
+// determine the algorithm. Timing, the kind of memory and the CPU's instruction set never matter,
+// except for NaN payloads. float16 and bfloat16 are accumulated in float32 and rounded once.
+//
+// [RankOrder] gives the stronger guarantee that the result equals that of a serial loop over the
+// ranks. Non-commutative operators always use rank order.
+//
+// # Errors
+//
+// Invalid arguments result in [ErrInvalid] and leave the group usable. Any failure during an
+// operation, including a canceled context, aborts the group, and all ranks return a [*RankError] with
+// the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with.
+//
+// Ranks compare the collective, count, element type, operator and root of every call before they use
+// each other's data, and return [ErrMismatch] if these differ. A rank that receives nothing from the
+// peer that disagrees, such as the root of a Broadcast, may get the error from a later call instead.
 package allreduce

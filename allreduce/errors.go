@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -25,7 +26,7 @@ var (
 	// ErrClosed says that the Group was closed.
 	ErrClosed = errors.New("group closed")
 	// ErrInvalid says that a call or a Config makes no sense. The group lives on.
-	ErrInvalid = errors.New("invalid argument")
+	ErrInvalid = errs.ErrInvalid
 	// ErrConfigMismatch says that ranks joined with different settings.
 	ErrConfigMismatch = errors.New("ranks have different settings")
 	// ErrNotSupported says that this version cannot do what was asked for.

@@ -76,7 +76,7 @@ func ExampleGroup_Start() {
 		log.Fatal(err)
 	}
 	defer reg.Close()
-	p, err := g.Start(ctx, allreduce.RequestOf(x, x, larger))
+	p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, larger))
 	if err != nil {
 		log.Fatal(err)
 	}

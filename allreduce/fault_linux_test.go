@@ -32,7 +32,7 @@ func protected(t *testing.T, n, prot int) []float32 {
 // TestOwnMemoryThatCannotBeUsed: a buffer that was unmapped, or is read-only, is the fault of the
 // rank that passed it, on all ranks, and ends no process.
 func TestOwnMemoryThatCannotBeUsed(t *testing.T) {
-	configs := map[string]allreduce.Config{"inproc, messages": {Algorithm: "ring", Reproducible: allreduce.Off, Drivers: []transport.Driver{drivers()["inproc"]()}}}
+	configs := map[string]allreduce.Config{"inproc, messages": {Tuning: allreduce.Tuning{Algorithm: "ring"}, Drivers: []transport.Driver{drivers()["inproc"]()}}}
 	for name, driver := range drivers() {
 		configs[name] = allreduce.Config{Drivers: []transport.Driver{driver()}}
 	}

@@ -29,12 +29,16 @@ func mismatch(rank int, its wire.Fingerprint, peer int, theirs wire.Fingerprint)
 }
 
 func describe(f wire.Fingerprint) string {
+	if c := schedule.Collective(f.Collective); c.Valid() && !c.Reduces() && f.OpString() != "" {
+		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, c, f.Root) // a step of Split, Sub and the like
+	}
 	s := fmt.Sprintf("%s #%d", collectiveName(f.Collective), f.Seq)
-	if f.Collective == barrierCollective {
+	if f.Collective == wire.Barrier {
 		return s
 	}
-	s += fmt.Sprintf(" of %d %v", f.Count, reduce.Type(f.Type))
-	if f.Collective == p2pCollective || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
+	t := reduce.Type(f.Type)
+	s += fmt.Sprintf(" of %d %v", f.Bytes/uint64(max(t.Size(), 1)), t)
+	if f.Collective == wire.P2P || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
 		return s + fmt.Sprintf(" from rank %d", f.Root)
 	}
 	if op := f.OpString(); op != "" {
@@ -51,9 +55,9 @@ func describe(f wire.Fingerprint) string {
 
 func collectiveName(c uint8) string {
 	switch c {
-	case barrierCollective:
+	case wire.Barrier:
 		return "barrier"
-	case p2pCollective:
+	case wire.P2P:
 		return "transfer"
 	}
 	return schedule.Collective(c).String()
@@ -66,18 +70,20 @@ func difference(a, b wire.Fingerprint) string {
 		return "the collective"
 	case a.Type != b.Type:
 		return "the type"
+	case a.Op != b.Op && !schedule.Collective(a.Collective).Reduces():
+		return "the call or its arguments"
 	case a.Op != b.Op:
 		return "the operator"
 	case a.Ordered != b.Ordered:
 		return "whether the operator commutes"
 	case a.Root != b.Root:
 		return "the root"
-	case a.Count != b.Count:
+	case a.Bytes != b.Bytes:
 		return "the count"
 	case a.CountsHash != b.CountsHash:
 		return "the lengths of the blocks"
 	case a.Seq != b.Seq:
 		return "the number of calls before"
 	}
-	return fmt.Sprintf("the plan that the library makes of it (%016x and %016x); run the same build on all ranks", a.Plan, b.Plan)
+	return fmt.Sprintf("the plan that the library makes of it (%08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
 }

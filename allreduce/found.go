@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
@@ -97,10 +98,7 @@ func (f *bootstrap) openTransports(ctx context.Context) error {
 		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // the caller's fault, or nobody's
 			return err
 		default: // whatever it is, the next may work
-			if !errors.Is(err, transport.ErrNotSupported) { // which is no surprise
-				f.cfg.Logger.Warn("a transport does not open here; another takes its place", "transport", d.Name(), "rank", f.cfg.Rank, "cause", err)
-			}
-			f.self.Unavailable = append(f.self.Unavailable, fmt.Sprintf("%s: %v", d.Name(), err))
+			f.self.Unavailable = append(f.self.Unavailable, newOpenFailure(d, err))
 			failures = append(failures, err)
 			continue
 		}
@@ -148,15 +146,46 @@ func (f *bootstrap) keepOnly(names ...string) {
 	}
 }
 
-// newGroup makes a group of ranks that know each other and are not connected yet.
+// newGroup returns a group whose members are known but not yet connected.
 func newGroup(f *bootstrap, members []member, l connectivity) *Group {
-	g := &Group{charter: charter{cfg: f.cfg, requestedCfg: f.cfg, links: l, id: f.id, world: f.world, members: members, profile: members[0].Profile, born: time.Now()},
-		planner:  planner{programs: map[programKey]*programs{}, picks: map[question]*pick{}},
-		holdings: holdings{pool: mem.NewPool(mem.PoolConfig{Limit: PoolLimit}), buffers: map[uintptr]*Buffer{}, regulars: regulars{}}}
-	g.aborted = make(chan struct{})
+	f.cfg.Tuning.Profile = members[0].Profile
+	g := &Group{
+		cfg: f.cfg, requestedCfg: f.cfg, id: f.id, world: f.world, members: members, links: l,
+		pool:       mem.NewPool(mem.PoolConfig{Limit: PoolLimit}),
+		aborted:    make(chan struct{}),
+		persistent: map[*Persistent]bool{},
+		p2pSeq:     map[[2]int]uint64{},
+	}
+	for rank := range members {
+		if members[rank].machine() == members[f.cfg.Rank].machine() {
+			g.hostRanks = append(g.hostRanks, rank)
+		}
+	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.orderRing()
 	return g
+}
+
+// newPlanner returns the planner for the group's final transports.
+func (g *Group) newPlanner() *planner.Planner {
+	t, hosts := &g.cfg.Tuning, g.links.hosts
+	return planner.New(planner.Config{
+		Rank: g.Rank(),
+		Query: tuner.Query{
+			Ranks:            g.Size(),
+			Hosts:            g.links.perHost(),
+			HostsConsecutive: !slices.ContainsFunc(hosts, func(h []int) bool { return h[len(h)-1]-h[0] != len(h)-1 }),
+			Nodes:            measuredNodes(t.Profile.Topology, g.members, g.locations),
+			Uplinks:          tuner.Uplinks(g.locations),
+			Shared:           g.links.memory != "",
+			RankOrder:        g.cfg.ReductionOrder == RankOrder,
+		},
+		Profile:    t.Profile,
+		Algorithms: g.cfg.algorithms,
+		Hosts:      hosts,
+		RingOrder:  t.RingOrder,
+		Check:      g.checkStamp,
+	})
 }
 
 // establish makes the teams that share memory, and a Runner that can connect all ranks. It ends at once when the
@@ -187,40 +216,29 @@ func (g *Group) establish(ctx context.Context, f *bootstrap, l connectivity) err
 			return err
 		}
 	}
-	if g.word, err = g.pool.Get(1); err != nil {
-		return err
-	}
 	g.local = share
-	if err := g.useLayout(f, l); err != nil {
-		return err
-	}
-	if g.cfg.Depth == 0 {
-		g.cfg.Depth = pipeline.DefaultDepth
-		if g.cfg.SubChunk <= pipeline.DefaultSubChunk { // longer ones may need all the memory there is
-			g.cfg.Depth = g.profile.Depth(l.perHost())
+	g.useLayout(f, l)
+	if g.cfg.Tuning.Depth == 0 {
+		g.cfg.Tuning.Depth = pipeline.DefaultDepth
+		if g.cfg.Tuning.SubChunk <= pipeline.DefaultSubChunk { // longer ones may need all the memory there is
+			g.cfg.Tuning.Depth = g.cfg.Tuning.Profile.Depth(l.perHost())
 		}
 	}
 	if err := g.connect(ctx, f); err != nil {
 		return err
 	}
+	g.planner = g.newPlanner()
+	g.buffers = buffers.NewManager(buffers.Config{
+		Heap: &heap, Transport: g.tr, Local: g.local, GPUDirect: g.cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: g.cfg.Logger,
+	})
 	return g.err() // a death that came before there was a runner to abort
 }
 
 // useLayout makes l's transports the group's.
-func (g *Group) useLayout(f *bootstrap, l connectivity) error {
+func (g *Group) useLayout(f *bootstrap, l connectivity) {
 	g.links, g.tr, g.sharedTr = l, f.open[l.messages].tr, nil
 	g.listener, g.accepted = f.open[l.messages].listener, map[transport.Peer]transport.Conn{}
-	g.pins = g.tr.Caps().PinsMemory
 	if l.memory != "" && l.memory != l.messages {
 		g.sharedTr = f.open[l.memory].tr
 	}
-	if g.local == nil || g.sharedTr != nil {
-		return nil
-	}
-	r, err := g.tr.Register(g.word.Memory())
-	if err != nil {
-		return err
-	}
-	_, g.sharesAll = g.local.SharedMemory.Address(r, 0)
-	return r.Close()
 }

@@ -7,145 +7,123 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/engine/intranode"
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Group is this rank's membership in a group of ranks. Its methods may be called
-// from any goroutine; collectives run one after the other, in the order of the
-// calls, which must be the same on all ranks.
+// A Group is a set of ranks that communicate with each other, like a communicator in MPI or NCCL.
 //
-// The first error of a collective ends the group on all ranks: each returns a
-// *RankError with the same cause, and later calls return it wrapped in
-// ErrAborted. Invalid arguments (ErrInvalid) end nothing.
+// A Group is safe for concurrent use. Its operations run one at a time in the order of the calls,
+// which must be the same on all ranks. Operations of different groups are independent.
+//
+// The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
+// same cause, and later calls return that error wrapped in [ErrAborted].
 type Group struct {
-	charter
-	life
-	queue             queue
-	operatorGoroutine atomic.Uint64 // the goroutine whose running collective calls an operator of the user's, or 0
-	progress          progress
-	currentCall       atomic.Pointer[wire.Fingerprint] // the collective that runs, or ran last, for ranks that ask
-	runner            atomic.Pointer[pipeline.Runner]  // nil until the group is made
-
-	// mu is held by the goroutine that runs a collective or registers memory:
-	// it owns what follows.
-	mu sync.Mutex
-	lines
-	planner
-	holdings
-}
-
-// charter is what the ranks have agreed on when they founded the group. It does not change, but for the layout until they are connected.
-type charter struct {
+	// Set during bootstrap and constant afterward.
 	cfg          Config
-	requestedCfg Config // c, before the library chose what was left to it
-	id           uint64 // the same on all ranks, and on no other group
+	requestedCfg Config // cfg without the values that depend on the members; inherited by subgroups
+	id           uint64 // unique, and the same on all ranks
 	world        *membership.World
 	members      []member
 	links        connectivity
-	profile      *tuner.Profile
-	locations    []string            // where each rank runs, as in Info
-	nodes        placement.Placement // the same in the profile's topology, or nil
-	born         time.Time
-}
+	locations    []string              // by rank; see Info.Locations
+	hostRanks    []int                 // the ranks on this host
+	tr           transport.Transport   // carries messages
+	sharedTr     transport.Transport   // provides shared memory, if that is not tr
+	local        *intranode.LocalGroup // ranks that share memory with this one, or nil
+	listener     transport.Listener    // of tr
+	pool         *mem.Pool
+	runner       atomic.Pointer[pipeline.Runner] // nil during bootstrap
 
-// life is how a group ends, and what watches over it until then.
-type life struct {
-	ctx      context.Context // ends with the group
-	cancel   context.CancelFunc
-	watchers sync.WaitGroup
-	cause    atomic.Pointer[error]
-	aborted  chan struct{} // closed by adopt when cause is set
-	closed   bool          // the turn's
-	queries  statusQueries
-	watchdog watchdog
-	// joinRequests are processes that wait to be let in.
+	// Failure detection.
+	ctx         context.Context // canceled by Close
+	cancel      context.CancelFunc
+	watchers    sync.WaitGroup
+	cause       atomic.Pointer[error] // the first error
+	aborted     chan struct{}         // closed by setError
+	progress    progress
+	currentCall atomic.Pointer[wire.Fingerprint] // of the latest collective, for status queries
+	queries     statusQueries
+	watchdog    watchdog
+
+	// Creation of other groups.
 	joinRequests struct {
 		sync.Mutex
 		waiting []joinRequest
 	}
-	splits, grows uint64 // calls of Split and Grow
+	splits, grows uint64 // number of calls
+
+	queue             queue
+	operatorGoroutine atomic.Uint64 // the goroutine that runs a user-defined operator, or 0
+
+	// mu is held while an operation runs. It guards the transports and the fields below.
+	mu          sync.Mutex
+	closed      bool
+	planner     *planner.Planner
+	buffers     *buffers.Manager
+	last        boundPlan                         // of the latest non-persistent collective
+	barrier     *Persistent                       // created on first use
+	persistent  map[*Persistent]bool              // the open ones
+	accepted    map[transport.Peer]transport.Conn // connections for operations not yet started here
+	probeRegion transport.MemoryRegion            // test messages on new connections
+	p2pSeq      map[[2]int]uint64                 // messages so far, by sender and receiver
 }
 
-// lines are the ways to the other ranks.
-type lines struct {
-	tr          transport.Transport               // of messages
-	sharedTr    transport.Transport               // on which ranks share memory, when that is another
-	local       *intranode.LocalGroup             // with whom this rank shares memory, or nil
-	listener    transport.Listener                // of tr
-	accepted    map[transport.Peer]transport.Conn // from ranks that are ahead
-	probeRegion transport.MemoryRegion            // the first messages on connections that are being opened
-	p2pSeq      map[[2]int]uint64                 // transfers from a rank to another, of which this is one
-}
-
-// planner knows what to do for a request.
-type planner struct {
-	programs map[programKey]*programs
-	picks    map[question]*pick
-	recent   recent
-	preparations
-}
-
-// holdings is the memory that the group has or knows.
-type holdings struct {
-	pool       *mem.Pool
-	word       *mem.Slot   // one byte, of barriers
-	barrier    *Persistent // nil: there was none yet
-	registered []*known
-	slabs      []*slab
-	buffers    map[uintptr]*Buffer     // by address
-	loose      [2]staging.Unregistered // the running collective's source and result, if they are not registered
-	regulars   regulars
-	repeated   []*Persistent // that are open
-	sharesAll  bool          // registered memory is memory that others can address
-	pins       bool          // registering memory takes time, and there may be too much of it
-}
-
-// Rank is this rank, from 0 to Size-1.
+// Rank returns the index of this rank in the group, from 0 to Size()-1.
 func (g *Group) Rank() int { return g.cfg.Rank }
 
-// Size is the world size.
+// Size returns the number of ranks in the group.
 func (g *Group) Size() int { return g.cfg.WorldSize }
 
-// Info describes a group, for logs and reports.
+// LocalRank returns the index of this rank among the group's ranks on this host, from 0 to
+// LocalSize()-1. It is typically used to select a GPU.
+func (g *Group) LocalRank() int { return slices.Index(g.hostRanks, g.cfg.Rank) }
+
+// LocalSize returns the number of the group's ranks on this host. Containers that cannot share memory
+// count as separate hosts.
+func (g *Group) LocalSize() int { return len(g.hostRanks) }
+
+// Info describes a group for logs and reports.
 type Info struct {
-	Version   string
-	Transport string // in use: "tcp", or "shm+tcp" for within and between hosts
-	Reason    string // why it was picked
-	// Network is what messages take between hosts, and how fast that claims to be, as in "eth0 10.0.0.5/24,
-	// 100 Gbit/s". Empty where the transport does not say.
-	Network   string
-	Algorithm string // as configured: "auto" or a name
-	// Reproducible says whether every element is summed in rank order.
-	Reproducible bool
-	// LocalRanks is the ranks that share memory with this one, itself included.
+	Version string
+	// Transport is the transport in use, such as "tcp", or "shm+verbs" for within and between hosts.
+	Transport string
+	// Reason explains why Transport was selected.
+	Reason string
+	// Network describes the interface between hosts, as in "eth0 10.0.0.5/24, 100 Gbit/s", if known.
+	Network string
+	// Algorithm is the configured value. [Group.Explain] returns the algorithm of a specific call.
+	Algorithm      string
+	ReductionOrder ReductionOrder
+	// LocalRanks lists the ranks that share memory with this one, including itself.
 	LocalRanks []int
-	Profile    string // the cost model's name
-	SubChunk   int    // bytes
-	Depth      int
-	Conns      int
-	Hosts      []string // by rank
-	// Locations is where each rank runs in the cluster, as in "block=b1/rack=r7/node=n3", or "" if nothing says it; see
-	// docs/PLACEMENT.md. Order is the order of the ranks around a ring that follows from it.
+	// Profile is the name of the cost model.
+	Profile string
+	// SubChunk, Depth and Conns are the effective values of the fields in [Tuning].
+	SubChunk, Depth, Conns int
+	// Hosts holds the host name of each rank.
+	Hosts []string
+	// Locations holds the location of each rank, such as "block=b1/rack=r7/node=n3", or "" if unknown.
 	Locations []string
+	// RingOrder is the order of the ranks around the ring, or nil for rank order.
 	RingOrder []int
-	PoolLimit int // most bytes beyond the caller's buffers
+	// PoolLimit is the size limit of the staging pool in bytes.
+	PoolLimit int
 }
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	i := Info{Version: Version, Transport: g.links.name(), Reason: g.links.reason, Algorithm: g.cfg.Algorithm, Reproducible: g.cfg.Reproducible != Off,
-		Profile: g.profile.Name, SubChunk: g.cfg.SubChunk, Depth: g.cfg.Depth, Conns: g.cfg.Conns, PoolLimit: PoolLimit}
+	i := Info{Version: Version, Transport: g.links.name(), Reason: g.links.reason, Algorithm: g.cfg.Tuning.Algorithm,
+		ReductionOrder: g.cfg.ReductionOrder,
+		Profile:        g.cfg.Tuning.Profile.Name, SubChunk: g.cfg.Tuning.SubChunk, Depth: g.cfg.Tuning.Depth, Conns: g.cfg.Tuning.Conns, PoolLimit: PoolLimit}
 	if n, ok := g.tr.(interface{ Network() string }); ok {
 		i.Network = n.Network()
 	}
@@ -155,7 +133,7 @@ func (g *Group) Info() Info {
 	for _, m := range g.members {
 		i.Hosts = append(i.Hosts, m.Host)
 	}
-	i.Locations, i.RingOrder = slices.Clone(g.locations), slices.Clone(g.cfg.RingOrder)
+	i.Locations, i.RingOrder = slices.Clone(g.locations), slices.Clone(g.cfg.Tuning.RingOrder)
 	return i
 }
 
@@ -200,7 +178,7 @@ func (g *Group) Abort(cause error) {
 
 // Close leaves the group. A collective that is still running fails on all
 // ranks; end collectives on all ranks first. After Close no goroutine, descriptor
-// or memory of the group is left. The rank that serves the Store, or removes its files, gives the
+// or staging memory of the group is left; memory from [Alloc] stays valid. The rank that serves the Store, or removes its files, gives the
 // others 2 s to close theirs.
 func (g *Group) Close() error {
 	if g.inOperator() {
@@ -236,7 +214,7 @@ func (g *Group) closeTransports() {
 
 // release gives back everything that the group holds.
 func (g *Group) release() error {
-	g.world.Unsubscribe(g)
+	g.world.Unsubscribe(eventListener{g})
 	g.cancel()
 	g.watchdog.stop()
 	g.closeTransports() // once more, if an abort has closed them
@@ -245,26 +223,17 @@ func (g *Group) release() error {
 		r.Drain()
 		errs = append(errs, r.Close(), g.closeProbeRegion())
 	}
-	for _, r := range g.registered {
-		errs = append(errs, r.region.Close())
+	g.last.binding.Release()
+	for p := range g.persistent {
+		errs = append(errs, p.release())
 	}
-	for _, o := range g.repeated {
-		errs = append(errs, o.temporary.close())
+	if g.buffers != nil {
+		errs = append(errs, g.buffers.Close())
 	}
-	for _, b := range g.buffers {
-		b.closed.Store(true)
-	}
-	for _, s := range g.slabs {
-		errs = append(errs, s.close())
-	}
-	g.registered, g.buffers, g.slabs = nil, nil, nil
 	if g.local != nil {
 		errs = append(errs, g.local.SharedMemory.Unmap())
 	}
 	g.watchers.Wait()
-	if g.word != nil {
-		g.word.Release()
-	}
 	errs = append(errs, g.pool.Close(), g.world.Release())
 	return errors.Join(errs...)
 }

@@ -11,9 +11,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // joinRequest is a process that came when the group was there already, to take the place of one that died.
@@ -59,7 +56,7 @@ func meetLate(ctx context.Context, w *membership.World, c Config, turn int) (*Gr
 		return nil, fmt.Errorf("what lets this process in: %w", err)
 	}
 	launchRank := c.Rank
-	c.Rank, c.WorldSize, c.RingOrder = a.Rank, a.Ranks, nil
+	c.Rank, c.WorldSize, c.Tuning.RingOrder = a.Rank, a.Ranks, nil
 	w.Retain()
 	f := &bootstrap{cfg: c, world: w, id: a.Group, allGather: storeAllGather(w, &c, fmt.Sprintf("%x", a.Group)), launchRank: launchRank}
 	return f.run(ctx)
@@ -160,7 +157,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 		g.gone(c.Process)
 	}
 	f := g.childBootstrap([]int{g.cfg.Rank}, id)
-	f.cfg.Rank, f.cfg.WorldSize, f.cfg.RingOrder = slices.Index(all, place{g.members[g.cfg.Rank].LaunchRank, g.cfg.Rank}), len(all), nil
+	f.cfg.Rank, f.cfg.WorldSize, f.cfg.Tuning.RingOrder = slices.Index(all, place{g.members[g.cfg.Rank].LaunchRank, g.cfg.Rank}), len(all), nil
 	f.allGather = storeAllGather(g.world, &f.cfg, fmt.Sprintf("%x", id))
 	_, era := g.world.Epoch()
 	ctx, stop := g.cancelOnFailure(ctx, ms, era)
@@ -180,16 +177,10 @@ func (g *Group) agreeOnNewcomers(ctx context.Context) (in []joinRequest, err err
 			list, _ = json.Marshal(in) // cannot fail: strings and numbers only
 		}
 	}
-	length := []int32{int32(len(list))}
-	r := Request{Collective: schedule.Broadcast, Type: reduce.Int32, Dst: mem.Of(length), Src: mem.Of(length), caller: "Grow"}
-	if err := g.Do(ctx, r); err != nil || length[0] == 0 {
+	list, err = g.broadcastBytes(ctx, "Grow", list, 0)
+	if err != nil || len(list) == 0 {
 		return nil, err
 	}
-	b := make([]byte, length[0])
-	copy(b, list)
-	m := mem.Bytes(b)
-	if err := g.Do(ctx, Request{Collective: schedule.Broadcast, Type: reduce.Uint8, Dst: m, Src: m}); err != nil {
-		return nil, err
-	}
-	return in, json.Unmarshal(b, &in)
+	err = json.Unmarshal(list, &in)
+	return in, err
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/allreduce/defaults"
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/testenv"
@@ -70,10 +69,10 @@ func TestHosts(t *testing.T) {
 	for _, sizes := range [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}} {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
-				c := allreduce.Config{Algorithm: algorithm}
+				c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm}}
 				exact := algorithm != "hierarchical"
-				if !exact {
-					c.Reproducible = allreduce.Off
+				if exact {
+					c.ReductionOrder = allreduce.RankOrder
 				}
 				noErrors(t, onHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
 					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
@@ -139,7 +138,7 @@ func TestTimeoutOnHosts(t *testing.T) {
 // TestGoroutines: ranks of one process use its memory, without being told.
 func TestGoroutines(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 3, allreduce.Config{Drivers: defaults.Drivers()}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 3, allreduce.Config{Drivers: allreduce.DefaultDrivers()}, func(ctx context.Context, g *allreduce.Group) error {
 		if i := g.Info(); i.Transport != "inproc" || i.Reason != "all 3 ranks are in one process" {
 			return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
 		}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/locality"
 	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -30,9 +29,6 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Reproducible == Default && c.WorldSize > 2 && c.Rank == 0 && tuner.Reorders(c.Algorithm) {
-		c.Logger.Warn("the algorithm does not add in rank order, so others do what adds; set Config.Reproducible to Off to have it", "algorithm", c.Algorithm)
-	}
 	ctx, cancel := c.joinContext(ctx)
 	defer cancel()
 	if c.location, err = locality.Detect(ctx, os.Getenv, c.Hint); err != nil {
@@ -45,6 +41,9 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	hosts := len(groupRanks(g.members, (*member).machine))
 	if i := g.Info(); hosts > 1 && c.Rank == 0 {
 		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "why", i.Reason)
+	}
+	if c.Rank == 0 {
+		g.warnOfFallbacks()
 	}
 	if c.Rank == 0 && c.Hint != nil {
 		g.logHintOutcome()

@@ -127,7 +127,7 @@ func TestOrder(t *testing.T) {
 			inout[i] += 10 * in[i]
 		}
 	})
-	noErrors(t, world(t, 4, allreduce.Config{RingOrder: []int{2, 0, 3, 1}}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 4, allreduce.Config{Tuning: allreduce.Tuning{RingOrder: []int{2, 0, 3, 1}}}, func(ctx context.Context, g *allreduce.Group) error {
 		x := []int64{int64(g.Rank()), 1, 1, 1, 1}
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err
@@ -231,7 +231,7 @@ func TestQueuedCallHonoursContext(t *testing.T) {
 		}
 		defer close(over)
 		x := []float32{1}
-		if _, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum)); err != nil {
+		if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithCancel(ctx)
@@ -253,22 +253,22 @@ func TestStoreAloneIsNoGroup(t *testing.T) {
 
 func TestConfigSaysWhatIsWrong(t *testing.T) {
 	for want, c := range map[string]allreduce.Config{
-		"rank 3 of 3":                {Rank: 3, WorldSize: 3},
-		"rank -1 of 3":               {Rank: -1, WorldSize: 3},
-		"-2 ranks":                   {WorldSize: -2},
-		"no Store to meet in":        {WorldSize: 2},
-		"100 connections":            {WorldSize: 1, Conns: 100},
-		"depth 33":                   {WorldSize: 1, Depth: 33},
-		"sub-chunk of 1 bytes":       {WorldSize: 1, SubChunk: 1},
-		"of scratch memory":          {WorldSize: 1, SubChunk: 1 << 30},
-		`algorithm "tree"`:           {WorldSize: 1, Algorithm: "tree"},
-		"the order lists 2 ranks":    {WorldSize: 1, RingOrder: []int{0, 1}},
-		"Config.Ranks is missing":    {Rank: 1},
-		"Config.Store is set, but":   {Store: rendezvous.NewMemory().Client()},
-		"Config.Drivers is empty":    {WorldSize: 1, Drivers: []transport.Driver{}},
-		"Config.Drivers[0] is nil":   {WorldSize: 1, Drivers: []transport.Driver{nil}},
-		"two that are called tcp":    {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
-		"does not add in rank order": {WorldSize: 3, Store: rendezvous.NewMemory().Client(), Algorithm: "ring", Reproducible: allreduce.On},
+		"Rank is 3, want 0 to 2":      {Rank: 3, WorldSize: 3},
+		"Rank is -1, want 0 to 2":     {Rank: -1, WorldSize: 3},
+		"WorldSize is -2":             {WorldSize: -2},
+		"no rendezvous store":         {WorldSize: 2},
+		"Conns is 100":                {WorldSize: 1, Tuning: allreduce.Tuning{Conns: 100}},
+		"depth 33":                    {WorldSize: 1, Tuning: allreduce.Tuning{Depth: 33}},
+		"sub-chunk of 1 bytes":        {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1}},
+		"of scratch memory":           {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1 << 30}},
+		`algorithm "tree"`:            {WorldSize: 1, Tuning: allreduce.Tuning{Algorithm: "tree"}},
+		"the order lists 2 ranks":     {WorldSize: 1, Tuning: allreduce.Tuning{RingOrder: []int{0, 1}}},
+		"WorldSize is not set":        {Rank: 1},
+		"no launcher was detected":    {Store: rendezvous.NewMemory().Client()},
+		"Config.Drivers is empty":     {WorldSize: 1, Drivers: []transport.Driver{}},
+		"Config.Drivers[0] is nil":    {WorldSize: 1, Drivers: []transport.Driver{nil}},
+		"two drivers named":           {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
+		"cannot reduce in rank order": {WorldSize: 3, Store: rendezvous.NewMemory().Client(), Tuning: allreduce.Tuning{Algorithm: "ring"}, ReductionOrder: allreduce.RankOrder},
 	} {
 		g, err := allreduce.Join(t.Context(), c)
 		if err == nil {
@@ -294,7 +294,7 @@ func TestJoinComparesSettings(t *testing.T) {
 	var wg sync.WaitGroup
 	for rank := range errs {
 		wg.Go(func() {
-			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client(), Depth: 2 + rank, Logger: slog.New(slog.DiscardHandler)}
+			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client(), Tuning: allreduce.Tuning{Depth: 2 + rank}, Logger: slog.New(slog.DiscardHandler)}
 			g, err := allreduce.Join(t.Context(), c)
 			if err == nil {
 				g.Close()

@@ -93,12 +93,12 @@ func TestEndsAtOnce(t *testing.T) {
 	noErrors(t, world(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1<<20)
 		for range 20 { // a select takes either way
-			if _, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum)); err != nil {
+			if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 				return err
 			}
 			after, cancel := context.WithCancel(ctx)
 			if err := g.Barrier(punctual{after, func() {
-				if next, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum)); err == nil {
+				if next, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err == nil {
 					<-next.Done()
 				}
 				cancel()
@@ -131,7 +131,7 @@ func TestWaitsForTheLast(t *testing.T) {
 					return allreduce.AllReduce(ended, g, x, reduce.Sum)
 				case 1:
 					<-entered
-					p, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum))
+					p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 					close(followed)
 					if err != nil {
 						return err

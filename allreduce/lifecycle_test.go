@@ -22,7 +22,7 @@ import (
 // calls are all that a program can do with a group, but to end it. b and r were made before.
 func calls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
 	x, y := make([]float32, 100), make([]float32, 100)
-	request := allreduce.RequestOf(x, x, reduce.Sum)
+	request := allreduce.AllReduceRequest(x, x, reduce.Sum)
 	return map[string]func() error{
 		"AllReduce":     func() error { return allreduce.AllReduce(ctx, g, x, reduce.Sum) },
 		"ReduceScatter": func() error { return allreduce.ReduceScatter(ctx, g, y[:100/g.Size()], x, reduce.Sum) },
@@ -139,7 +139,7 @@ func TestFreeWhatIsInUse(t *testing.T) {
 						return errors.Join(allreduce.AllReduce(ctx, g, x, reduce.Sum), g.Barrier(ctx))
 					}
 					defer close(tried)
-					first, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum))
+					first, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 					if err != nil {
 						return err
 					}
@@ -266,7 +266,7 @@ func TestQueuedCallEnds(t *testing.T) {
 				t.Error("the second call waits for the first")
 			}
 		})
-		first, err := g.Start(ctx, allreduce.RequestOf(x, x, slow))
+		first, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, slow))
 		if err != nil {
 			return err
 		}

@@ -242,7 +242,7 @@ func TestMatrix(t *testing.T) {
 		}
 		if ranks > 2 { // where sums travel
 			testRows(t, rnd, ranks, rows, all, "chain", func(f func(ctx context.Context, g *allreduce.Group) error) []error {
-				return world(t, ranks, allreduce.Config{Algorithm: "chain"}, f)
+				return world(t, ranks, allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "chain"}}, f)
 			})
 			hosts := []int{1 + rnd.IntN(ranks-2)}
 			hosts = append(hosts, 1, ranks-1-hosts[0])

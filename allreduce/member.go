@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -23,7 +24,7 @@ type member struct {
 	Location    string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
 	Transports  []endpoint     // that work here, best first
 	Profile     *tuner.Profile // rank 0's cost model
-	Unavailable []string       // transports that did not open, and why
+	Unavailable []openFailure  // transports that did not open, and why
 }
 
 // endpoint is a transport that works for a rank.
@@ -42,6 +43,16 @@ func (m *member) endpoint(name string) endpoint {
 	return endpoint{}
 }
 
+// failure returns why the named transport did not open on the rank, if it failed.
+func (m *member) failure(name string) (openFailure, bool) {
+	for _, f := range m.Unavailable {
+		if f.Transport == name {
+			return f, true
+		}
+	}
+	return openFailure{}, false
+}
+
 func (m *member) label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
 // machine is what ranks of one machine have in common.
@@ -53,9 +64,10 @@ func (m *member) machine() string {
 }
 
 func thisMember(c *Config, w *membership.World, launchRank int) member {
-	m := member{Process: w.ID(), LaunchRank: launchRank, Wire: wire.Version, Settings: c.settings(), Host: hostName(), PID: os.Getpid(), Location: c.location}
+	host, _ := os.Hostname()
+	m := member{Process: w.ID(), LaunchRank: launchRank, Wire: wire.Version, Settings: c.settings(), Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), Location: c.location}
 	if c.Rank == 0 {
-		m.Profile = c.Profile
+		m.Profile = c.Tuning.Profile
 	}
 	return m
 }

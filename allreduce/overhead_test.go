@@ -45,7 +45,7 @@ func BenchmarkOverhead(b *testing.B) {
 							b.Error(err)
 							return
 						}
-						o, err := g.Prepare(allreduce.RequestOf(x, x, reduce.Sum))
+						o, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
 						if err != nil {
 							b.Error(err)
 							return

@@ -96,7 +96,7 @@ func TestUnregisteredBuffer(t *testing.T) {
 				want[i] += v
 			}
 		}
-		noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, RegisterThreshold: from}, func(ctx context.Context, g *allreduce.Group) error {
+		noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{RegisterThreshold: from}}, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 2*n)
 			if err != nil {
 				return err
@@ -132,7 +132,7 @@ func TestUnregisteredOnHosts(t *testing.T) {
 // two ranks.
 func TestStages(t *testing.T) {
 	const n = 1 << 18
-	noErrors(t, world(t, 2, allreduce.Config{CollectStats: true}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 2, allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}, func(ctx context.Context, g *allreduce.Group) error {
 		g.Stats()
 		x := reducetest.Noise(g.Rank(), n)
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
@@ -168,7 +168,7 @@ func TestStages(t *testing.T) {
 func TestHalfSumsUnregistered(t *testing.T) {
 	leak.Check(t)
 	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Algorithm: tuner.Chain}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{Algorithm: tuner.Chain}}, func(ctx context.Context, g *allreduce.Group) error {
 		if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum), g.Barrier(ctx)); err != nil {
 			return err
 		}

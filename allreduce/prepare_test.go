@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,9 +11,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -36,34 +32,6 @@ func together(t *testing.T, ranks int, f func(ctx context.Context, g *Group)) {
 		})
 	}
 	wg.Wait()
-}
-
-// TestPlacesOfCalls: ranks that have remembered their calls in different places, because one was refused a call, still know what each other does when one is late.
-func TestPlacesOfCalls(t *testing.T) {
-	var row [][]float32 // arrays whose collectives are remembered in the same row
-	var ps preparations
-	for n := 1; len(row) < 5; n++ {
-		x := make([]float32, n)
-		m := mem.Of(x)
-		if p, _ := ps.of(&Request{Collective: schedule.AllReduce, Type: reduce.Float32, Dst: m, Src: m}); slices.ContainsFunc([]int{0, 1, 2, 3}, func(i int) bool { return p == &ps.rows[3][i] }) {
-			row = append(row, x)
-		}
-	}
-	together(t, 3, func(ctx context.Context, g *Group) {
-		sum := func(i int) { assert.NoError(t, AllReduce(ctx, g, make([]float32, len(row[i])), reduce.Sum)) }
-		for i := range 4 {
-			sum(i)
-			if g.Rank() == 1 && i == 0 {
-				assert.ErrorIs(t, AllReduceTo(ctx, g, make([]float32, 7), make([]float32, 8), reduce.Sum), ErrInvalid)
-			}
-		}
-		sum(0)
-		if g.Rank() == 2 {
-			//nolint:forbidigo // the delay creates the straggler under test
-			time.Sleep(400 * time.Millisecond) // late, and no more than that
-		}
-		sum(4)
-	})
 }
 
 // TestKeepsNothing: a group does not keep the memory of short calls that are over, but for the last one's.

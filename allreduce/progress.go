@@ -1,6 +1,10 @@
 package allreduce
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/internal/wire"
+)
 
 // progress says how far a group is, in one word, so that a collective begins and
 // ends with one atomic store each: the number of collectives begun, then 8 bits of
@@ -44,7 +48,7 @@ func (p *progress) runningBatch() uint64 {
 // operation is what runs, and its number among its like; empty if nothing does.
 func (p *progress) operation() (name string, seq uint64) {
 	if n := p.runningBatch(); n != 0 {
-		return collectiveName(p2pCollective), n
+		return collectiveName(wire.P2P), n
 	}
 	return p.name(), p.running()
 }

@@ -2,193 +2,148 @@ package allreduce
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 )
 
-// queue keeps the order of the calls. A blocking call that finds it idle, and the
-// turn free, runs in its own goroutine; everything else runs in one goroutine that
-// ends when the queue is empty.
-type queue struct {
-	busy    atomic.Bool // something is queued, or runs that was
-	mu      sync.Mutex  // guards what follows, and changes of busy
-	started []*Work     // those that have not ended, in order
-	closed  bool
-	driver  sync.WaitGroup
-}
-
-// Work is a collective that was started.
+// Work is the handle of a started request. It is safe for concurrent use.
 type Work struct {
 	g       *Group
 	ctx     context.Context
 	request Request
-	barrier bool
-	begun   bool // under the queue's mu
+	hold    *buffers.Hold
+	running bool // guarded by queue.mu
 	done    chan struct{}
-	err     error
+	err     error // valid once done is closed
 }
 
-// Start queues a collective and returns at once. It runs in the order of the
-// calls, bounded by ctx. The request's memory must stay untouched until Wait
-// returned the collective's result.
+// Start validates r, queues it and returns immediately. The requests of a group run one at a time,
+// in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
+// [Group.Do]. The caller must not access the buffers until the work has completed.
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
-	if err := g.err(); err != nil {
+	if err := g.accept(&r); err != nil {
 		return nil, err
 	}
-	if _, err := g.layoutOf(&r); err != nil {
-		return nil, err
-	}
-	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
-	return g.enqueue(ctx, r, false), nil
+	return g.enqueue(ctx, &r), nil
 }
 
-// Wait returns the collective's error when it has ended. If ctx ends before, Wait
-// returns ctx's error and the collective goes on; its own context is Start's.
-func (p *Work) Wait(ctx context.Context) error {
+// Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
+// the context's cause and the operation continues. Wait may be called more than once.
+func (w *Work) Wait(ctx context.Context) error {
 	select {
-	case <-p.done:
-		return p.err
+	case <-w.done:
+		return w.err
 	default:
 	}
-	if p.g.inOperator() {
+	if w.g.inOperator() {
 		return errInOperator
 	}
 	select {
-	case <-p.done:
-		return p.err
+	case <-w.done:
+		return w.err
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
-// Done is closed when the collective has ended.
-func (p *Work) Done() <-chan struct{} { return p.done }
+// Done returns a channel that is closed when the operation has completed.
+func (w *Work) Done() <-chan struct{} { return w.done }
 
-func (g *Group) enqueue(ctx context.Context, r Request, barrier bool) *Work {
-	p := &Work{g: g, ctx: ctx, request: r, barrier: barrier, done: make(chan struct{})}
+// enqueue appends a copy of r to the queue.
+func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
+	w := &Work{g: g, ctx: ctx, request: *r, done: make(chan struct{})}
 	q := &g.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		p.err = g.err()
-		close(p.done)
-		return p
+		w.err = g.err()
+		close(w.done)
+		return w
 	}
-	q.started = append(q.started, p)
-	if !q.busy.Load() {
-		q.busy.Store(true)
-		q.driver.Go(g.drive)
+	w.hold = r.hold(nil)
+	q.pending = append(q.pending, w)
+	if !q.busy.Swap(true) {
+		q.worker.Go(g.drainQueue)
 	}
-	return p
+	return w
 }
 
-// drive runs what is queued until nothing is.
-func (g *Group) drive() {
-	for p := g.queue.oldest(); p != nil; p = g.queue.oldest() {
+// drainQueue runs queued work until there is none.
+func (g *Group) drainQueue() {
+	for {
 		g.mu.Lock()
-		if g.queue.begin(p) {
-			r := p.request // run changes it, while uses may look
-			p.err = g.run(p.ctx, &r, p.barrier)
-			g.queue.remove(p)
-			close(p.done)
+		w := g.queue.next()
+		if w == nil {
+			g.mu.Unlock()
+			return
 		}
+		w.err = g.dispatch(w.ctx, &w.request)
+		more := g.queue.finish(w)
 		g.mu.Unlock()
+		close(w.done)
+		if !more {
+			return
+		}
 	}
 }
 
-// oldest is the next to run. An empty queue becomes idle.
-func (q *queue) oldest() *Work {
+// queue holds the work that has not completed, in order.
+type queue struct {
+	busy    atomic.Bool // the worker goroutine is active; written under mu
+	mu      sync.Mutex
+	pending []*Work
+	closed  bool
+	worker  sync.WaitGroup
+}
+
+// next marks the oldest work as running and returns it. If there is none, the queue becomes idle.
+func (q *queue) next() *Work {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.started) == 0 {
+	if len(q.pending) == 0 {
 		q.busy.Store(false)
 		return nil
 	}
-	return q.started[0]
+	q.pending[0].running = true
+	return q.pending[0]
 }
 
-// begin says that p may run: it was not withdrawn.
-func (q *queue) begin(p *Work) bool {
+// finish removes the running work w and reports whether there is more. If not, the queue becomes idle.
+func (q *queue) finish(w *Work) (more bool) {
+	heap.Release(w.hold)
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	p.begun = len(q.started) > 0 && q.started[0] == p
-	return p.begun
+	q.pending[0] = nil
+	q.pending = q.pending[1:]
+	q.busy.Store(len(q.pending) > 0)
+	return len(q.pending) > 0
 }
 
-func (q *queue) remove(p *Work) {
+// cancel removes w unless it has begun to run, and reports whether it did.
+func (q *queue) cancel(w *Work) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.started = slices.DeleteFunc(q.started, func(have *Work) bool { return have == p })
-}
-
-// withdraw takes p out of the queue, unless it has begun.
-func (q *queue) withdraw(p *Work) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !p.begun {
-		q.started = slices.DeleteFunc(q.started, func(have *Work) bool { return have == p })
+	if !w.running {
+		q.pending = slices.DeleteFunc(q.pending, func(other *Work) bool { return other == w })
+		heap.Release(w.hold)
 	}
-	return !p.begun
+	return !w.running
 }
 
-// uses refuses to free m while a collective needs it that was started and has not ended.
-func (q *queue) uses(m mem.Memory) error {
+// contains reports whether a run of p is queued or running.
+func (q *queue) contains(p *Persistent) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, p := range q.started {
-		if p.request.uses(m) {
-			return fmt.Errorf("%w: the buffer is in use by %v, which was started and has not ended; Wait for it before the buffer is freed",
-				ErrInvalid, p.request.name())
-		}
-	}
-	return nil
+	return slices.ContainsFunc(q.pending, func(w *Work) bool { return w.request.persistent == p })
 }
 
-// close has what is queued end, and takes nothing more. The group is dead.
+// close rejects new work and waits for the worker, which fails the remaining work.
 func (q *queue) close() {
 	q.mu.Lock()
 	q.closed = true
 	q.mu.Unlock()
-	q.driver.Wait()
-}
-
-// Do runs a collective on untyped memory and waits for its end.
-func (g *Group) Do(ctx context.Context, r Request) error { return g.do(ctx, &r, false) }
-
-// Barrier returns when every rank has called it.
-func (g *Group) Barrier(ctx context.Context) error {
-	return g.do(ctx, &Request{}, true)
-}
-
-// do runs r now, or when all is done that was started before.
-func (g *Group) do(ctx context.Context, r *Request, barrier bool) error {
-	if g.mu.TryLock() {
-		if !g.queue.busy.Load() {
-			defer g.mu.Unlock()
-			return g.run(ctx, r, barrier)
-		}
-		g.mu.Unlock()
-	}
-	if g.inOperator() {
-		return errInOperator
-	}
-	p := g.enqueue(ctx, *r, barrier)
-	select {
-	case <-p.done: // run honours ctx
-	case <-ctx.Done():
-		select {
-		case <-p.done: // all the same
-		default: // it may not even have begun
-			err := g.publishError(g.attribute(ctx.Err()))
-			if g.queue.withdraw(p) {
-				return err
-			}
-			<-p.done
-		}
-	}
-	return p.err
+	q.worker.Wait()
 }

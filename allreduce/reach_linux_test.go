@@ -97,9 +97,9 @@ func TestDeviceRoutes(t *testing.T) {
 					}
 					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, route, odd, algorithm), func(t *testing.T) {
 						c := by(route)
-						c.SubChunk, c.Algorithm = 8<<10, algorithm
+						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, algorithm
 						if algorithm != "auto" {
-							c.Reproducible = allreduce.Off
+							c.ReductionOrder = allreduce.AlgorithmOrder
 						}
 						devices := newDevices(t, ranks)
 						devices[0].NoExport = odd == "private"

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"strconv"
 )
 
 // encode is how a member tells all others about itself: texts and numbers, one after the other. Every
@@ -17,7 +18,10 @@ func (m *member) encode() []byte {
 	for _, o := range m.Transports {
 		b = appendTexts(b, o.Name, o.Addr, o.Locality)
 	}
-	return appendTexts(b, m.Unavailable...)
+	for _, f := range m.Unavailable {
+		b = appendTexts(b, f.Transport, f.Cause, strconv.FormatBool(f.Absent))
+	}
+	return b
 }
 
 func appendTexts(b []byte, texts ...string) []byte {
@@ -41,7 +45,7 @@ func (m *member) decode(b []byte) error {
 		}
 	}
 	for range gone {
-		if m.Unavailable = append(m.Unavailable, r.string()); r.bad {
+		if m.Unavailable = append(m.Unavailable, openFailure{r.string(), r.string(), r.string() == "true"}); r.bad {
 			break
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 func someMember() member {
 	return member{Process: "p", LaunchRank: 3, Wire: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Location: "r/n",
-		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Unavailable: []string{"verbs: none", ""}}
+		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
 }
 
 // TestMemberRecord: all that a member says arrives.

@@ -27,7 +27,7 @@ func TestPrepare(t *testing.T) {
 		for _, n := range []int{1, 3000, 300_000} {
 			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				x, y := make([]float32, n), make([]float32, n)
-				request := allreduce.RequestOf(y, x, reduce.Sum)
+				request := allreduce.AllReduceRequest(y, x, reduce.Sum)
 				run := func(ctx context.Context) error { return g.Do(ctx, request) }
 				if g.Rank() != 1 {
 					o, err := g.Prepare(request)
@@ -39,7 +39,7 @@ func TestPrepare(t *testing.T) {
 				}
 				for turn := range 4 {
 					copy(x, reducetest.Noise(g.Rank()+turn, n))
-					pending, err := g.Start(ctx, allreduce.RequestOf(slices.Clone(x), x, reduce.Max))
+					pending, err := g.Start(ctx, allreduce.AllReduceRequest(slices.Clone(x), x, reduce.Max))
 					if err != nil {
 						return err
 					}

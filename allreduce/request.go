@@ -1,291 +1,294 @@
 package allreduce
 
 import (
-	"fmt"
-	"math"
+	"cmp"
+	"context"
+	"errors"
 	"slices"
+	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Request describes a collective on untyped memory. For n elements a rank and P ranks:
+// Collective identifies a collective operation in a [Request].
+type Collective = schedule.Collective
+
+// The collectives. Request.Counts selects the variable-count forms.
+const (
+	CollectiveAllReduce     = schedule.AllReduce
+	CollectiveReduce        = schedule.Reduce
+	CollectiveReduceScatter = schedule.ReduceScatter
+	CollectiveScan          = schedule.Scan
+	CollectiveAllGather     = schedule.AllGather
+	CollectiveGather        = schedule.Gather
+	CollectiveScatter       = schedule.Scatter
+	CollectiveAllToAll      = schedule.AllToAll
+	CollectiveBroadcast     = schedule.Broadcast
+)
+
+// A Request describes an operation without running it. Create one with a constructor such as
+// [AllReduceRequest], [BarrierRequest] or [SendRequest], and pass it to [Group.Do], [Group.Start] or
+// [Group.Prepare], which validate it. A Request may be copied and reused.
 //
-//	AllReduce      Src n, Dst n          Dst == Src is in place
-//	Reduce         Src n, Dst n on Root  the same
-//	Broadcast      Src n on Root, Dst n  the same
-//	Scan           Src n, Dst n          the same
-//	ReduceScatter  Src P·n, Dst n        Dst == Src's block of this rank is in place
-//	AllGather      Src n, Dst P·n        Src == Dst's block of this rank is in place
-//	Gather         Src n, Dst P·n on Root  the same
-//	Scatter        Src P·n on Root, Dst n  Dst == Src's block of Root is in place
-//	AllToAll       Src P·n, Dst P·n      never in place
+// The fields are for memory that is not a Go slice, such as GPU memory. Either write a literal, or
+// call a constructor with nil slices and set the buffers afterward:
 //
-// Any other overlap is an error. A buffer that takes no part, such as Dst of a Reduce where this rank is not Root, is ignored. Both must
-// stay untouched until the collective ends, and Src of an operation that is not in place is never written.
+//	r := allreduce.SendRequest[float32](nil, peer)
+//	r.Src = gpuMemory
 type Request struct {
-	Collective schedule.Collective
+	Collective Collective
 	Type       reduce.Type
-	Op         reduce.Op // ignored by collectives that add nothing
-	Dst, Src   mem.Memory
-	Root       int // ignored where all ranks are alike
-	// Counts are the lengths in elements of all ranks' blocks, where these differ; the same on all ranks. Of an AllToAll, they are those
-	// of Src, by destination, and Inbound those of Dst, by source: what rank i sends to rank j is as long as j has it in its Inbound.
-	// Nil: all blocks are as long.
+	// Op is the reduction operator. Collectives that only move data ignore it.
+	Op reduce.Op
+	// Dst and Src have the shapes that the corresponding function, such as [AllGather], describes.
+	Dst, Src mem.Memory
+	// Root is the root rank. Collectives without a root ignore it.
+	Root int
+	// Counts holds the number of elements in each rank's block, or is nil if all blocks have the
+	// same length. For AllToAllV it holds the send counts, and RecvCounts the receive counts.
 	Counts, RecvCounts []int
-	// WaitEvent is an event behind the work that writes Src and Dst, where they are on a device: a
-	// cuda.Event, for one. The collective begins when it has come to pass. Nil: at once.
+	// WaitEvent, if not nil, delays a collective on GPU memory until the event completes. Record
+	// it after the kernels that write the buffers.
 	WaitEvent reduce.Event
-	// DoneEvent is an event that the collective records: it comes to pass when Dst is complete, where
-	// that is on a device. The collective may return before, when only the device has something
-	// left to do; until the event has come to pass, use neither Src nor Dst. If the device fails
-	// meanwhile, the next collective on its memory returns the error. Nil: none; Dst is
-	// complete at the return. For empty buffers nothing is recorded.
+	// DoneEvent, if not nil, is recorded by a collective on GPU memory and completes when Dst is
+	// ready. The collective may then return while the GPU is still working, so do not use either
+	// buffer until the event completes. A GPU failure in that interval is reported by the next
+	// collective on the device. Nothing is recorded for empty buffers.
 	DoneEvent reduce.Event
 
-	caller    string      // the call that this collective implements, such as "Split"; part of the fingerprint
-	transfers []Transfer  // in place of all else
-	repeated  *Persistent // the same, prepared
+	kind       requestKind
+	peer       int         // of a send or receive
+	batch      []Request   // sends and receives
+	persistent *Persistent // non-nil if the request was prepared
+	caller     string      // see planner.Call
+	err        error       // found by the constructor
 }
 
-// isOneBuffer says that r's source and result are the same memory.
-func (r *Request) isOneBuffer() bool {
-	return r.Src.Address() == r.Dst.Address() && r.Src.Len() == r.Dst.Len()
-}
+type requestKind uint8
 
-// uses says that r reads or writes some of m.
-func (r *Request) uses(m mem.Memory) bool {
-	return mem.Overlap(m, r.Dst) || mem.Overlap(m, r.Src) || slices.ContainsFunc(r.transfers, func(t Transfer) bool { return mem.Overlap(m, t.Data) })
-}
+const (
+	collectiveRequest requestKind = iota
+	barrierRequest
+	sendRequest
+	recvRequest
+	batchRequest
+)
 
-// name is what people call it.
+// name returns the name of the operation for error messages.
 func (r *Request) name() string {
-	if r.transfers != nil {
-		return "an exchange"
+	if r.kind == collectiveRequest {
+		return r.Collective.String()
 	}
-	return r.Collective.String()
+	return [...]string{barrierRequest: "barrier", sendRequest: "send", recvRequest: "recv", batchRequest: "batch"}[r.kind]
 }
 
-// barrierCollective marks, in a fingerprint, the one-byte AllReduce that is a
-// barrier.
-const barrierCollective = 255
+// setCall stores the arguments of a collective in c. It is on the path of every call, where
+// returning the struct would cost a copy.
+func (r *Request) setCall(c *planner.Call) {
+	c.Collective, c.Type, c.Op, c.Root, c.Caller = r.Collective, r.Type, r.Op, r.Root, r.caller
+	c.DstLen, c.SrcLen, c.Counts, c.RecvCounts = r.Dst.Len(), r.Src.Len(), r.Counts, r.RecvCounts
+}
 
-// layoutOf checks r and says where its chunks lie; how many there are is the plan's.
-func (g *Group) layoutOf(r *Request) (l schedule.Layout, err error) {
-	l = schedule.Layout{Collective: r.Collective, Ranks: g.cfg.WorldSize, Rank: g.cfg.Rank, Root: r.Root, Chunks: 1, Elem: r.Type.Size()}
-	switch {
-	case l.Elem == 0:
-		return l, fmt.Errorf("%w: element type %v", ErrInvalid, r.Type)
-	case !r.Collective.Valid():
-		return l, fmt.Errorf("%w: collective %v", ErrInvalid, r.Collective)
-	case !r.Collective.Rooted():
-		l.Root = 0
-	case r.Root < 0 || r.Root >= g.cfg.WorldSize:
-		return l, fmt.Errorf("%w: %v with rank %d of %d as its root", ErrInvalid, r.Collective, r.Root, g.cfg.WorldSize)
+// flatten returns the members of a batch, or else r itself.
+func (r *Request) flatten() []Request {
+	if r.kind == batchRequest {
+		return r.batch
 	}
-	if err := g.setLengths(&l, r); err != nil {
-		return l, err
+	return []Request{*r}
+}
+
+// message returns the buffer of a send or a receive.
+func (r *Request) message() mem.Memory {
+	if r.kind == sendRequest {
+		return r.Src
 	}
-	for _, b := range []struct {
-		name       string
-		takes      bool
-		have, want int
-	}{{"source", l.HasSource(g.cfg.Rank), r.Src.Len(), l.SourceLen(g.cfg.Rank)}, {"result", l.HasResult(g.cfg.Rank), r.Dst.Len(), l.ResultLen(g.cfg.Rank)}} {
-		if b.takes && b.have != b.want {
-			return l, fmt.Errorf("%w: %v from %d bytes to %d: with %d ranks the %s must have %d", ErrInvalid, r.Collective, r.Src.Len(), r.Dst.Len(), g.cfg.WorldSize, b.name, b.want)
+	return r.Dst
+}
+
+// usesDevice reports whether r has a GPU buffer or event.
+func (r *Request) usesDevice() bool {
+	return r.Dst.Device() != nil || r.Src.Device() != nil || r.WaitEvent != nil || r.DoneEvent != nil
+}
+
+// hold prevents the buffers of r from being freed.
+func (r *Request) hold(list *buffers.Hold) *buffers.Hold {
+	for i := range r.batch {
+		list = r.batch[i].hold(list)
+	}
+	return heap.Hold(heap.Hold(list, r.Dst, r.name()), r.Src, r.name())
+}
+
+// checkBuffers validates the buffers and events of a collective with layout l. It returns the
+// buffers that this rank uses; one that it ignores is empty.
+func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err error) {
+	if l.HasResult(l.Rank) {
+		dst = r.Dst
+	}
+	if l.HasSource(l.Rank) {
+		src = r.Src
+	}
+	device := dst.Device()
+	if other := src.Device(); device == nil {
+		device = other
+	} else if other != nil && other != device {
+		return dst, src, errs.Invalidf("%s: Dst is on %v and Src is on %v; use buffers of one device", r.name(), device, other)
+	}
+	for _, event := range [...]reduce.Event{r.WaitEvent, r.DoneEvent} {
+		if event == nil {
+			continue
+		}
+		d, ok := device.(reduce.Device)
+		if !ok {
+			return dst, src, errs.Invalidf("%s: WaitEvent and DoneEvent require a buffer in GPU memory", r.name())
+		}
+		if _, err := d.QueryEvent(event); errors.Is(err, errors.ErrUnsupported) {
+			return dst, src, errs.Invalidf("%s: %w", r.name(), err)
 		}
 	}
-	return l, g.checkOverlap(&l, r)
+	return dst, src, planner.CheckOverlap(l, dst, src)
 }
 
-// setLengths finds the length of a block, or of the array, by the shorter of the buffers that the rank has, unless r says it.
-func (g *Group) setLengths(l *schedule.Layout, r *Request) error {
-	if r.Counts != nil {
-		return g.setBlocks(l, r)
+// accept validates a request that will run later, and copies its counts. It does not need g.mu.
+func (g *Group) accept(r *Request) error {
+	if err := cmp.Or(g.err(), r.err); err != nil || r.kind == barrierRequest {
+		return err
 	}
-	bytes := r.Src.Len()
-	if !l.HasSource(g.cfg.Rank) || l.HasResult(g.cfg.Rank) && r.Dst.Len() < bytes {
-		bytes = r.Dst.Len()
+	if r.kind != collectiveRequest {
+		return g.checkP2P(r)
 	}
-	if l.Collective.HasPairBlocks() {
-		if bytes = r.Src.Len(); bytes%g.cfg.WorldSize != 0 {
-			return fmt.Errorf("%w: %v of %d bytes, which are no equal blocks for %d ranks", ErrInvalid, r.Collective, bytes, g.cfg.WorldSize)
-		}
-		bytes /= g.cfg.WorldSize
+	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
+	var call planner.Call
+	r.setCall(&call)
+	layout, err := g.planner.Layout(&call)
+	if err == nil {
+		r.Dst, r.Src, err = r.checkBuffers(&layout)
 	}
-	if bytes%l.Elem != 0 {
-		return fmt.Errorf("%w: %d bytes are no whole number of %v elements", ErrInvalid, bytes, r.Type)
-	}
-	l.Count = bytes / l.Elem
-	return nil
+	return err
 }
 
-func (g *Group) setBlocks(l *schedule.Layout, r *Request) error {
-	lists := [][]int{r.Counts}
-	if l.Collective.HasPairBlocks() {
-		lists = append(lists, r.RecvCounts)
+// Choice describes the algorithm selected for a collective; see [Group.Explain].
+type Choice = tuner.Choice
+
+// Candidate describes an algorithm that was considered for a [Choice].
+type Candidate = tuner.Candidate
+
+// Explain returns the algorithm that g uses for the collective r, its estimated time and the
+// alternatives. The result is the same on all ranks. Explain does not communicate, but it waits for
+// a running operation.
+func (g *Group) Explain(r Request) (Choice, error) {
+	if err := g.lock(); err != nil {
+		return Choice{}, err
 	}
-	for _, counts := range lists {
-		if !l.Collective.HasBlocks() || len(counts) != g.cfg.WorldSize || slices.Min(counts) < 0 {
-			return fmt.Errorf("%w: %v with blocks of %v elements for %d ranks", ErrInvalid, r.Collective, counts, g.cfg.WorldSize)
-		}
-		room := math.MaxInt / l.Elem
-		for _, n := range counts {
-			if room -= n; room < 0 {
-				return fmt.Errorf("%w: %v with blocks of %v elements, which are more than there can be", ErrInvalid, r.Collective, counts)
-			}
-		}
+	defer g.mu.Unlock()
+	if err := g.accept(&r); err != nil {
+		return Choice{}, err
 	}
-	l.BlockEnds = schedule.BlockEnds(r.Counts, l.Elem)
-	if l.Collective.HasPairBlocks() {
-		if l.RecvBlockEnds = schedule.BlockEnds(r.RecvCounts, l.Elem); r.Counts[g.cfg.Rank] != r.RecvCounts[g.cfg.Rank] {
-			return fmt.Errorf("%w: rank %d sends itself %d elements and gets %d", ErrInvalid, g.cfg.Rank, r.Counts[g.cfg.Rank], r.RecvCounts[g.cfg.Rank])
-		}
+	if r.kind == barrierRequest {
+		r = barrierAllReduce()
+	} else if r.kind != collectiveRequest {
+		return Choice{}, errs.Invalidf("explain: %s is not a collective", r.name())
 	}
-	return nil
+	var call planner.Call
+	r.setCall(&call)
+	plan, err := g.planner.NewPlan(&call)
+	if err != nil {
+		return Choice{}, err
+	}
+	return plan.Choice, nil
 }
 
-// checkOverlap refuses buffers that overlap, except in the one way that is in place: each chunk is where it was.
-func (g *Group) checkOverlap(l *schedule.Layout, r *Request) error {
-	me := g.cfg.Rank
-	if !l.HasSource(me) || !l.HasResult(me) || !mem.Overlap(r.Src, r.Dst) {
-		return nil
-	}
-	from, to := 0, 0
-	if l.Collective.HasBlocks() && !l.Collective.HasPairBlocks() {
-		from, _ = l.Source(me, me)
-		to, _ = l.Result(me, me)
-	}
-	if !l.Collective.HasPairBlocks() && r.Src.Address()+uintptr(from) == r.Dst.Address()+uintptr(to) {
-		return nil
-	}
-	return fmt.Errorf("%w: source and result of %v overlap, but not in the one way that is in place", ErrInvalid, l.Collective)
+// A Persistent is a request that is prepared once and run many times on the same buffers, like a
+// persistent collective in MPI 4. It is safe for concurrent use.
+type Persistent struct {
+	g       *Group
+	request Request
+	closed  atomic.Bool
+
+	// Guarded by g.mu.
+	bound         boundPlan
+	hold          *buffers.Hold
+	registrations []*buffers.Registration
 }
 
-// Registration is memory that was registered once and is used by every
-// collective on buffers inside it.
-type Registration struct {
-	g     *Group
-	known *known // nil once closed
-}
-
-// known is memory that was registered, for so many Registrations.
-type known struct {
-	region transport.MemoryRegion
-	uses   int
-}
-
-// Register prepares m for collectives: buffers that lie inside it cost no set-up
-// and no allocation. m must stay valid until the Registration is closed. Registering
-// the same range again costs nothing; it stays registered until the last Registration of it
-// is closed. Memory of Alloc is registered already. Register waits for a running collective.
-//
-// A device's memory is then used where it is, if the transport reaches it there; otherwise
-// registering it changes nothing.
-//
-// Over RDMA a rank's registered memory cannot be moved or swapped, and the system limits
-// how much of it there may be. The error then says how much that is, and how to raise it.
-// Collectives work all the same on memory that is not registered.
-func (g *Group) Register(m mem.Memory) (*Registration, error) {
+// Prepare validates and plans r and registers its buffers, so that running it does none of that.
+// Prepare is local: the other ranks may run the same operation without preparing it. The buffers
+// must stay valid until the Persistent or the group is closed; their contents may change between
+// runs. Prepare waits for a running operation.
+func (g *Group) Prepare(r Request) (*Persistent, error) {
 	if err := g.lock(); err != nil {
 		return nil, err
 	}
 	defer g.mu.Unlock()
-	if err := g.err(); err != nil {
+	return g.prepare(r)
+}
+
+func (g *Group) prepare(r Request) (_ *Persistent, err error) {
+	if err := g.accept(&r); err != nil {
 		return nil, err
 	}
-	for _, k := range g.registered {
-		if have := k.region.Memory(); have.Address() == m.Address() && have.Len() == m.Len() {
-			k.uses++
-			return &Registration{g, k}, nil
+	p := &Persistent{g: g, request: r}
+	p.request.persistent = p
+	if r.kind == collectiveRequest {
+		var call planner.Call
+		r.setCall(&call)
+		if p.bound.plan, err = g.planner.NewPlan(&call); err != nil {
+			return nil, err
 		}
 	}
-	region, err := g.register(m)
-	if err != nil {
+	p.hold = r.hold(nil)
+	for _, op := range r.flatten() {
+		p.registrations = append(p.registrations, g.buffers.RegisterIfNeeded(op.Src), g.buffers.RegisterIfNeeded(op.Dst))
+	}
+	g.persistent[p] = true
+	return p, nil
+}
+
+// Run runs the request and waits for it, like [Group.Do].
+func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.request) }
+
+// Start queues the request and returns immediately, like [Group.Start].
+func (p *Persistent) Start(ctx context.Context) (*Work, error) {
+	if err := cmp.Or(p.g.err(), p.checkOpen()); err != nil {
 		return nil, err
 	}
-	k := &known{region, 1}
-	g.registered = append(g.registered, k)
-	return &Registration{g, k}, nil
+	return p.g.enqueue(ctx, &p.request), nil
 }
 
-func (g *Group) register(m mem.Memory) (region transport.MemoryRegion, err error) {
-	switch {
-	case m.Kind() != mem.OnDevice:
-		return g.tr.Register(m)
-	case g.cfg.GPUPath == GPUDirectRDMA && g.tr.Caps().Supports(mem.OnDevice):
-		if region, err = g.tr.Register(m); err == nil {
-			return region, nil
-		}
-		g.cfg.Logger.Info("a device's buffer cannot be registered; collectives take longer on it", "because", err)
+func (p *Persistent) checkOpen() error {
+	if p.closed.Load() {
+		return errs.Invalidf("%s: persistent request is closed", p.request.name())
 	}
-	return &staging.Unregistered{M: m}, nil
+	return nil
 }
 
-// RegisterSlice is Register for a slice of elements.
-func RegisterSlice[T reduce.Number](g *Group, x []T) (*Registration, error) {
-	return g.Register(mem.Of(x))
-}
-
-// Close ends the registration. The memory stays the caller's. It waits for a
-// running collective.
-func (r *Registration) Close() error {
-	if err := r.g.lock(); err != nil {
+// Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
+// completed, and otherwise waits for a running operation. Closing p again has no effect.
+func (p *Persistent) Close() error {
+	if p.g.queue.contains(p) {
+		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
+	}
+	if err := p.g.lock(); err != nil {
 		return err
 	}
-	defer r.g.mu.Unlock()
-	if r.g.closed { // with the group
-		return nil
-	}
-	k := r.known
-	if k == nil {
-		return fmt.Errorf("%w: registration closed twice", ErrInvalid)
-	}
-	if err := r.g.repeats(k.region.Memory()); err != nil {
-		return err
-	}
-	r.known = nil
-	if k.uses--; k.uses > 0 {
-		return nil
-	}
-	g := r.g
-	g.registered = slices.DeleteFunc(g.registered, func(have *known) bool { return have == k })
-	return k.region.Close()
+	defer p.g.mu.Unlock()
+	return p.release()
 }
 
-// regionOf finds the registration that holds m, or registers m for one operation.
-// Where the pipeline does what is needed, or nothing is, spare takes m instead.
-func (g *Group) regionOf(m mem.Memory, spare *staging.Unregistered, private bool) (region transport.MemoryRegion, off int, temporary bool, err error) {
-	if m.Len() == 0 {
-		return nil, 0, false, nil // no part of it is ever used
+func (p *Persistent) release() (err error) {
+	if p.closed.Swap(true) {
+		return nil
 	}
-	for _, s := range g.slabs {
-		if off, ok := mem.Contains(s.memory, m); ok {
-			if !s.holds(off, m.Len()) {
-				return nil, 0, false, fmt.Errorf("%w: the collective's memory has been freed", ErrInvalid)
-			}
-			return s.region, off, false, nil
-		}
+	delete(p.g.persistent, p)
+	p.bound.binding.Release()
+	heap.Release(p.hold)
+	for _, r := range p.registrations {
+		err = errors.Join(err, p.g.buffers.Deregister(r))
 	}
-	for _, k := range g.registered {
-		if off, ok := mem.Contains(k.region.Memory(), m); ok && (!private || onDevice(m)) {
-			return k.region, off, false, nil
-		}
-	}
-	if private || g.pins {
-		spare.M = m
-		return spare, 0, false, nil
-	}
-	region, err = g.tr.Register(m)
-	return region, 0, true, err
-}
-
-// keepsPrivate says that r's plan sends no messages and that registering memory
-// would not make it one that others can address.
-func (g *Group) keepsPrivate(j *pipeline.Job) bool {
-	return g.local != nil && g.sharedTr == nil && !g.sharesAll && j.Program.UsesSharedMemory()
+	return err
 }

@@ -7,10 +7,6 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
-
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // NoColor is the colour of ranks that Split puts into no group.
@@ -81,7 +77,7 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 			talk.ranks = append(talk.ranks, c.rank)
 		}
 		f := g.childBootstrap(talk.ranks, g.childID("split", g.splits, uint64(color)))
-		f.tried, f.profile, f.cfg.Name, f.allGather = true, g.profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), talk.allGather
+		f.tried, f.profile, f.cfg.Name, f.allGather = true, g.cfg.Tuning.Profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), talk.allGather
 		child, err = f.run(ctx)
 	}
 	if failed := talk.end(ctx); err == nil && failed != nil {
@@ -105,11 +101,11 @@ func (g *Group) childID(how string, numbers ...uint64) uint64 {
 func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
 	g.world.Retain()
 	c := g.requestedCfg
-	c.Rank, c.WorldSize, c.Profile = slices.Index(ranks, g.cfg.Rank), len(ranks), g.profile
-	c.RingOrder = nil
-	for _, rank := range g.requestedCfg.RingOrder {
+	c.Rank, c.WorldSize = slices.Index(ranks, g.cfg.Rank), len(ranks)
+	c.Tuning.RingOrder = nil
+	for _, rank := range g.requestedCfg.Tuning.RingOrder {
 		if at := slices.Index(ranks, rank); at >= 0 {
-			c.RingOrder = append(c.RingOrder, at)
+			c.Tuning.RingOrder = append(c.Tuning.RingOrder, at)
 		}
 	}
 	return &bootstrap{cfg: c, world: g.world, id: id, excluded: g.links.excluded, launchRank: g.members[g.cfg.Rank].LaunchRank}
@@ -151,8 +147,7 @@ func (t *splitExchange) end(ctx context.Context) error {
 // allGatherBytes is an AllGather of values that differ in length.
 func (g *Group) allGatherBytes(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
 	lengths := make([]int32, g.cfg.WorldSize)
-	r := Request{Collective: schedule.AllGather, Type: reduce.Int32, Dst: mem.Of(lengths), Src: mem.Of([]int32{int32(len(mine))}), caller: caller}
-	if err := g.Do(ctx, r); err != nil {
+	if err := g.doAs(ctx, caller, AllGatherRequest(lengths, []int32{int32(len(mine))})); err != nil {
 		return nil, err
 	}
 	longest := int(slices.Max(lengths))
@@ -163,7 +158,7 @@ func (g *Group) allGatherBytes(ctx context.Context, caller string, mine []byte) 
 	room := make([]byte, longest*g.cfg.WorldSize)
 	own := room[longest*g.cfg.Rank:][:longest]
 	copy(own, mine)
-	err := g.Do(ctx, Request{Collective: schedule.AllGather, Type: reduce.Uint8, Dst: mem.Bytes(room), Src: mem.Bytes(own)})
+	err := g.doAs(ctx, caller, AllGatherRequest(room, own))
 	for rank, n := range lengths {
 		all[rank] = room[longest*rank:][:n]
 	}

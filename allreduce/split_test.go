@@ -112,7 +112,7 @@ func TestGroupsDoNotWait(t *testing.T) {
 					i := (k + g.Rank()) % 3
 					x[i] = []float32{float32(i + 1)}
 					var err error
-					if running[i], err = gs[i].Start(ctx, allreduce.RequestOf(x[i], x[i], reduce.Sum)); err != nil {
+					if running[i], err = gs[i].Start(ctx, allreduce.AllReduceRequest(x[i], x[i], reduce.Sum)); err != nil {
 						return err
 					}
 				}
@@ -172,7 +172,7 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 		defer other.Close()
 		busy, called := make(chan struct{}), make(chan struct{})
 		x, y := make([]float32, 10), make([]float32, 10)
-		running, err := other.Start(ctx, allreduce.RequestOf(x, x, reduce.Func("slow", true, func(in, inout []float32) {
+		running, err := other.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Func("slow", true, func(in, inout []float32) {
 			close(busy)
 			<-called
 		})))
@@ -181,7 +181,7 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 		}
 		<-busy
 		err = allreduce.AllReduce(ctx, g, y, reduce.Func("curious", true, func(in, inout []float32) {
-			later, err := other.Start(ctx, allreduce.RequestOf(y[:0], y[:0], reduce.Sum))
+			later, err := other.Start(ctx, allreduce.AllReduceRequest(y[:0], y[:0], reduce.Sum))
 			ended, cancel := context.WithCancel(ctx)
 			cancel()
 			if err = errors.Join(err, later.Wait(ended)); !errors.Is(err, context.Canceled) {

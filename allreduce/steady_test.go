@@ -68,7 +68,7 @@ func TestGoroutinesDoNotGrow(t *testing.T) {
 			most.Store(n)
 		}
 	})
-	noErrors(t, world(t, 2, allreduce.Config{Conns: 2}, func(ctx context.Context, g *allreduce.Group) error {
+	noErrors(t, world(t, 2, allreduce.Config{Tuning: allreduce.Tuning{Conns: 2}}, func(ctx context.Context, g *allreduce.Group) error {
 		var first int64
 		for _, n := range []int{2, 1 << 22} {
 			if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, n), count), g.Barrier(ctx)); err != nil {

@@ -1,6 +1,7 @@
 package allreduce
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -44,7 +45,8 @@ func newLayout(ms []member, excluded ...exclusion) (connectivity, error) {
 		}
 		hosts, missing := places(ms, name)
 		if missing >= 0 {
-			reasons = append(reasons, fmt.Sprintf("%s: not on rank %d %v", name, missing, ms[missing].Unavailable))
+			f, _ := ms[missing].failure(name)
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cmp.Or(f.Cause, "not configured")))
 			continue
 		}
 		if len(hosts) <= 1 && l.messages == "" {
@@ -62,6 +64,9 @@ func newLayout(ms []member, excluded ...exclusion) (connectivity, error) {
 		reasons = append(reasons, apart)
 	}
 	if l.messages == "" {
+		for _, f := range ms[0].Unavailable {
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
+		}
 		if l.memory != "" {
 			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
 		}

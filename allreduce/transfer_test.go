@@ -37,7 +37,7 @@ func TestExchange(t *testing.T) {
 			seed := rnd.Uint64()
 			noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				me, own := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-				var ts []allreduce.Transfer
+				var ts []allreduce.Request
 				type arrival struct {
 					x    []float32
 					from int
@@ -49,11 +49,11 @@ func TestExchange(t *testing.T) {
 						if peer != me {
 							in := make([]float32, lengths[peer][me][k])
 							came = append(came, arrival{in, peer, k})
-							ts = append(ts, allreduce.To(peer, reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k])), allreduce.From(peer, in))
+							ts = append(ts, allreduce.SendRequest(reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k]), peer), allreduce.RecvRequest(in, peer))
 						}
 					}
 				}
-				if err := g.Exchange(ctx, ts...); err != nil {
+				if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
 					return err
 				}
 				for _, a := range came {
@@ -81,7 +81,7 @@ func TestSendAndRecv(t *testing.T) {
 				return err
 			}
 		case 2:
-			p, err := g.StartExchange(ctx, allreduce.From(0, x))
+			p, err := g.Start(ctx, allreduce.RecvRequest(x, 0))
 			if err != nil {
 				return err
 			}
@@ -91,7 +91,7 @@ func TestSendAndRecv(t *testing.T) {
 		}
 		assert.ErrorIs(t, allreduce.Send(ctx, g, x, g.Rank()), allreduce.ErrInvalid)
 		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid)
-		assert.ErrorIs(t, g.Exchange(ctx, allreduce.To((g.Rank()+1)%3, x), allreduce.From((g.Rank()+1)%3, x)), allreduce.ErrInvalid)
+		assert.ErrorIs(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, (g.Rank()+1)%3), allreduce.RecvRequest(x, (g.Rank()+1)%3))), allreduce.ErrInvalid)
 		return g.Barrier(ctx)
 	}))
 	for _, err := range world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -117,7 +117,7 @@ func TestExchangeWithWhoWaits(t *testing.T) {
 				x, y := make([]float32, 100_000), make([]float32, 10)
 				switch g.Rank() {
 				case 0:
-					return g.Exchange(ctx, allreduce.To(first, x), allreduce.To(3-first, y))
+					return g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, first), allreduce.SendRequest(y, 3-first)))
 				case first:
 					return errors.Join(allreduce.Recv(ctx, g, x, 0), allreduce.Send(ctx, g, x, 3-first))
 				}
@@ -135,14 +135,14 @@ func TestExchangeOfMany(t *testing.T) {
 	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
 	noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
 		x, in := reducetest.Noise(g.Rank(), n), make([][]float32, ranks)
-		var ts []allreduce.Transfer
+		var ts []allreduce.Request
 		for peer := range ranks {
 			if peer != g.Rank() {
 				in[peer] = make([]float32, n)
-				ts = append(ts, allreduce.To(peer, x), allreduce.From(peer, in[peer]))
+				ts = append(ts, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
 			}
 		}
-		if err := g.Exchange(ctx, ts...); err != nil {
+		if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
 			return err
 		}
 		for peer, y := range in {
@@ -159,7 +159,7 @@ func TestTransfersThatAreNone(t *testing.T) {
 	leak.Check(t)
 	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
-		if err := g.Exchange(ctx); err != nil || g.Rank() == 1 {
+		if err := g.Do(ctx, allreduce.Batch()); err != nil || g.Rank() == 1 {
 			return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
 		}
 		keep, err := g.Alloc(4096)
@@ -175,7 +175,7 @@ func TestTransfersThatAreNone(t *testing.T) {
 		if err := b.Close(); err != nil {
 			return err
 		}
-		assert.ErrorIs(t, g.Exchange(ctx, allreduce.Transfer{Type: reduce.Float32, Data: freed, Peer: 1, Out: true}), allreduce.ErrInvalid)
+		assert.ErrorIs(t, allreduce.Send(ctx, g, freed.Bytes(), 1), allreduce.ErrInvalid)
 		return allreduce.Send(ctx, g, x, 1)
 	}))
 }

@@ -24,12 +24,16 @@ const storeFailureTimeout = 12 * time.Second
 func (g *Group) watch() {
 	g.watchdog.start(g)
 	if g.cfg.WorldSize > 1 {
-		g.world.Subscribe(g)
+		g.world.Subscribe(eventListener{g})
 	}
 }
 
+// eventListener subscribes a Group to the event log without adding to its exported methods.
+type eventListener struct{ g *Group }
+
 // HandleEvent is what the group does about news of its World.
-func (g *Group) HandleEvent(n membership.Event) {
+func (l eventListener) HandleEvent(n membership.Event) {
+	g := l.g
 	switch {
 	case n.Kind == membership.StoreLost:
 		g.storeLost(n)

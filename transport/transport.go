@@ -174,3 +174,11 @@ type Caps struct {
 func (c Caps) Supports(k mem.Kind) bool {
 	return slices.Contains(c.Kinds, k)
 }
+
+// A HardwareDriver is a Driver that depends on a device. If Open fails although a host of the job has
+// the device, the fallback to another transport is logged as a warning.
+type HardwareDriver interface {
+	Driver
+	// HasHardware reports whether this host has the device, usable or not.
+	HasHardware() bool
+}

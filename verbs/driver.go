@@ -33,7 +33,7 @@ type Driver struct {
 	ports atomic.Pointer[[]Port]
 }
 
-var _ transport.Driver = (*Driver)(nil)
+var _ transport.HardwareDriver = (*Driver)(nil)
 
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
@@ -68,4 +68,11 @@ func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Tra
 		d.ports.Store(&ports)
 	}
 	return t, err
+}
+
+// HasHardware reports whether this host has an RDMA port, usable or not. It works without cgo and
+// without libibverbs.
+func (d *Driver) HasHardware() bool {
+	ports, _ := Find()
+	return len(ports) > 0
 }

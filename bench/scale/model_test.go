@@ -53,7 +53,7 @@ func TestCostModel(t *testing.T) {
 		ranks     int // maximum
 		tolerance float64
 	}{
-		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.Doubling, 4 << 10, *maxRanks, 0.1}, {tuner.Halving, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
+		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.RecursiveDoubling, 4 << 10, *maxRanks, 0.1}, {tuner.HalvingDoubling, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
 	} {
 		for ranks := 4; ranks <= c.ranks; ranks *= 4 {
 			elapsed := allReduce(t, c.algorithm, ranks, c.bytes)

@@ -35,7 +35,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 	i, b := g.Info(), &o.bench
 	return bench.Setup{
 		Program: cli.ProgramName("arbench"), Library: i.Version, Go: cli.GoVersion(),
-		Ranks: g.Size(), Transport: i.Transport, Reason: i.Reason, Interface: i.Network, Algorithm: i.Algorithm,
+		Ranks: g.Size(), Transport: i.Transport, Reason: i.Reason, Interface: i.Network, Algorithm: o.algorithm,
 		SubChunk: i.SubChunk, Depth: i.Depth, Conns: i.Conns, Mode: b.Mode,
 		MinBytes: b.Sizes.First, MaxBytes: b.Sizes.Last, Factor: b.Sizes.Factor, StepBytes: b.Sizes.Step,
 		Iterations: b.Iterations, WarmUp: b.WarmUp, Exact: b.Exact, Check: b.Check, Seed: b.Seed, Percentiles: b.Percentiles, Units: bench.ReportUnits,

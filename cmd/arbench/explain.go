@@ -22,11 +22,11 @@ import (
 
 // explainOptions holds the flags of "arbench explain-choice".
 type explainOptions struct {
-	sizes        bench.Sizes
-	query        tuner.Query
-	transport    string
-	reproducible allreduce.Switch
-	profile      *tuner.Profile
+	sizes          bench.Sizes
+	query          tuner.Query
+	transport      string
+	reductionOrder allreduce.ReductionOrder
+	profile        *tuner.Profile
 }
 
 // explainCommand returns the "explain-choice" subcommand.
@@ -52,7 +52,8 @@ estimated time and the runner-up. No ranks are launched.`,
 	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp", cli.Into(&e.transport, transports.Find), transports.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "force this algorithm", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
-	f.Add("", "reproducible", "on|off", "on", "sum in rank order", cli.Into(&e.reproducible, onOff), switches.Complete)
+	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
+		cli.Into(&e.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)", cli.Into(&e.profile, loadProfile), cli.Files)
 	return c
 }
@@ -76,7 +77,7 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 		return cli.Usagef("-np %d: want 1 to %d ranks", q.Ranks, schedule.MaxRanks)
 	}
 	q.Shared = e.transport != "tcp"
-	q.RankOrder = e.reproducible != allreduce.Off
+	q.RankOrder = e.reductionOrder == allreduce.RankOrder
 	return nil
 }
 
@@ -94,7 +95,7 @@ func parseHosts(text string) (hosts []int, err error) {
 
 func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
-	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; reproducible %t; depth %d, 1 connection per peer",
+	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
 	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 	for _, size := range e.sizes.List() {

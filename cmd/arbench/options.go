@@ -23,7 +23,7 @@ type options struct {
 	// Communication options.
 	algorithm, transport   string
 	subChunk, depth, conns int
-	reproducible           allreduce.Switch
+	reductionOrder         allreduce.ReductionOrder
 	gpuPath                allreduce.GPUPath
 	profile                *tuner.Profile
 	tcp                    tcp.Config
@@ -112,7 +112,8 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("", "gpu-path", "NAME", "", "data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) or hosted (reduce on the host) (default direct if available, otherwise hosted)", cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
 	f.Add("", "rdma", "LIST", "", "RDMA devices, as in mlx5_0,mlx5_1:2; connections use them round-robin (default first usable port)", cli.Into(&o.rdma, cli.Strings), completeRDMA)
 	f.Add("", "register-threshold", "SIZE", "512K", "minimum size at which RDMA registers an unregistered buffer instead of copying it, or never", cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
-	f.Add("", "reproducible", "on|off", "on", "sum every element in rank order", cli.Into(&o.reproducible, onOff), switches.Complete)
+	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
+		cli.Into(&o.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune", cli.Into(&o.profile, loadProfile), cli.Files)
 	f.Add("", "subchunk", "SIZE", "256K", "maximum size of a pipelined message", cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
 	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)", cli.Into(&o.depth, cli.Int), cli.NoCompletion)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -26,11 +27,27 @@ func (o *options) config() allreduce.Config {
 		tcpConfig.Listen = "127.0.0.1" // ranks launched by arbench are all local
 	}
 	return allreduce.Config{
-		Drivers:   o.drivers(tcpConfig),
-		Algorithm: o.algorithm, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
-		Reproducible: o.reproducible, Profile: o.profile, RegisterThreshold: o.registerThreshold, GPUPath: o.gpuPath, CollectStats: o.bench.Stages,
+		Drivers:        o.drivers(tcpConfig),
+		ReductionOrder: o.reductionOrder,
+		Tuning: allreduce.Tuning{
+			Algorithm: o.algorithmSelection(), Profile: o.profile, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
+			RegisterThreshold: o.registerThreshold, GPUPath: o.gpuPath, CollectStats: o.bench.Stages,
+		},
 		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
 	}
+}
+
+// algorithmSelection applies -a to the measured collectives only, since arbench itself uses others to
+// collect the results.
+func (o *options) algorithmSelection() string {
+	var entries []string
+	for _, c := range o.bench.Collectives {
+		// Barrier has no selectable algorithm, which is an error only if nothing else is measured.
+		if o.algorithm != tuner.Auto && (c != bench.Barrier || len(o.bench.Collectives) == 1) {
+			entries = append(entries, c.String()+":"+o.algorithm)
+		}
+	}
+	return strings.Join(entries, ",")
 }
 
 // drivers returns the drivers selected by -t, in order of preference.

@@ -26,7 +26,7 @@ func tuneCluster(ctx context.Context, p *tuner.Profile, log io.Writer) (err erro
 		}
 		var g *allreduce.Group
 		// network transports only
-		g, err = allreduce.Join(ctx, allreduce.Config{Name: name, Algorithm: algorithm, Reproducible: allreduce.Off,
+		g, err = allreduce.Join(ctx, allreduce.Config{Name: name, Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm},
 			Drivers: []transport.Driver{o.verbs(tcp.Config{}), tcp.New(tcp.Config{})}})
 		return g
 	}

@@ -24,7 +24,7 @@ var (
 		Aliases: map[string]string{"half": "float16", "float": "float32", "double": "float64"}}
 	memoryKinds = cli.Choice{Noun: "memory kind", Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
 	modes       = cli.Choice{Noun: "mode", Available: []string{string(bench.Throughput), string(bench.Latency)}}
-	switches    = cli.Choice{Noun: "switch", Available: []string{"on", "off"}}
+	orders      = cli.Choice{Noun: "reduction order", Available: []string{"algorithm", "rank"}}
 	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}
 	bits        = cli.Choice{Noun: "value", Available: []string{"0", "1"}}
 	devices     = cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
@@ -66,12 +66,12 @@ func parseBit(text string) (bool, error) {
 	return name == "1", err
 }
 
-func onOff(text string) (allreduce.Switch, error) {
-	name, err := switches.Find(text)
-	if name == "off" {
-		return allreduce.Off, err
+func parseReductionOrder(text string) (allreduce.ReductionOrder, error) {
+	name, err := orders.Find(text)
+	if name == allreduce.RankOrder.String() {
+		return allreduce.RankOrder, err
 	}
-	return allreduce.On, err
+	return allreduce.AlgorithmOrder, err
 }
 
 // loadProfile reads a profile written by "arbench tune".

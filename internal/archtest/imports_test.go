@@ -54,11 +54,17 @@ var allowedImports = map[string][]string{
 	"pipeline": {"mem", "internal/schedule", "internal/program", "reduce", "transport", "internal/engine/job",
 		"internal/engine/trace", "internal/engine/staging",
 		"internal/engine/intranode"},
-	"allreduce/defaults": {"transport", "transport/inproc", "transport/shm", "transport/tcp"},
+	"allreduce/internal/errs": {},
+	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "transport",
+		"internal/engine/intranode", "internal/engine/job", "internal/engine/staging"},
+	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
+		"internal/engine/job", "internal/program", "internal/schedule", "internal/tuner", "internal/wire"},
 	"allreduce": {"mem", "internal/schedule", "reduce", "transport", "rendezvous", "internal/membership",
 		"internal/program", "pipeline", "internal/engine/job", "internal/engine/trace",
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",
-		"allreduce/defaults", "internal/env", "internal/locality", "internal/wire"},
+
+		"allreduce/internal/errs", "allreduce/internal/buffers", "allreduce/internal/planner",
+		"transport/inproc", "transport/shm", "transport/tcp", "verbs", "internal/env", "internal/locality", "internal/wire"},
 
 	// Benchmarks and commands.
 	"bench":                        {"internal/schedule", "rendezvous", "reduce", "mem", "allreduce"},
@@ -110,20 +116,20 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce":               {"transport/inproc", "transport/shm", "transport/tcp"},
-	"cuda":                    {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
-	"bench":                   {"transport", "transport/inproc"},
-	"pipeline":                {"transport/inproc"},
-	"sim":                     {"sim/workload"},
-	"sim/kube":                {"sim/workload"},
-	"sim/policy":              {"sim/workload"},
-	"sim/remote":              {"sim/policy"},
-	"internal/e2e/field":      {"internal/e2e/job"},
-	"internal/e2e/racks":      {"internal/tuner", "placement"},
-	"internal/e2e/slurm":      {"allreduce", "placement", "placement/render"},
-	"transport/tcp":           {"mem", "internal/auth", "internal/wire"},
-	"transport/transporttest": {"transport/inproc"},
-	"verbs":                   {"transport/tcp"},
+	"allreduce/internal/buffers": {"transport/inproc", "transport/shm", "internal/program", "internal/schedule"},
+	"cuda":                       {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
+	"bench":                      {"transport", "transport/inproc"},
+	"pipeline":                   {"transport/inproc"},
+	"sim":                        {"sim/workload"},
+	"sim/kube":                   {"sim/workload"},
+	"sim/policy":                 {"sim/workload"},
+	"sim/remote":                 {"sim/policy"},
+	"internal/e2e/field":         {"internal/e2e/job"},
+	"internal/e2e/racks":         {"internal/tuner", "placement"},
+	"internal/e2e/slurm":         {"allreduce", "placement", "placement/render"},
+	"transport/tcp":              {"mem", "internal/auth", "internal/wire"},
+	"transport/transporttest":    {"transport/inproc"},
+	"verbs":                      {"transport/tcp"},
 }
 
 // testSupport lists the packages that any test may import.

@@ -31,6 +31,8 @@ var Variables = []Variable{
 	{"RINGO_SERVICE", "train:29000", "headless service of a Kubernetes Job, with an optional port"},
 	{"RINGO_TOKEN", "SECRET", "shared secret that authenticates the ranks"},
 	{"RINGO_TOKEN_FILE", "/run/secrets/ringo", "file that contains the token"},
+	{"RINGO_TRANSPORT", "shm,verbs", "allowed transports in order of preference: inproc, shm, verbs (RDMA), tcp; by default all"},
+	{"RINGO_REDUCTION_ORDER", "rank", "order of reductions: algorithm (the default), or rank to match a serial loop"},
 	{"RINGO_NETWORK", "eth0", "network for inter-host traffic: an interface, a subnet such as 10.99.0.0/24, or an address"},
 	{"RINGO_PORTS", "29100-29199", "listening port range; allow two ports per local rank"},
 	{"RINGO_ADVERTISE", "203.0.113.7", "address that peers use to reach this host, for example behind NAT"},

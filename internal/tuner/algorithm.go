@@ -13,14 +13,14 @@ const (
 	Chain               = "chain"
 	Flat                = "flat"
 	Pairwise            = "pairwise"
-	Doubling            = "recursive-doubling"
-	Halving             = "halving-doubling"
+	RecursiveDoubling   = "recursive-doubling"
+	HalvingDoubling     = "halving-doubling"
 	Direct              = "direct"
 	Hierarchical        = "hierarchical"
 	HierarchicalOrdered = "hierarchical-ordered"
 	Binomial            = "binomial"
-	Scatter             = "scatter-allgather"
-	Trees               = "double-tree"
+	ScatterAllGather    = "scatter-allgather"
+	DoubleTree          = "double-tree"
 )
 
 // algorithm is what there is to know about one besides its cost.
@@ -28,13 +28,11 @@ type algorithm struct {
 	name string
 	// for these collectives
 	collectives []schedule.Collective
-	// canonical: adds strictly in rank order, whatever the number of ranks;
-	// ordered: in rank order with any brackets
-	canonical, ordered bool
-	memory             bool // needs ranks of one host to share memory
-	hosts              bool // is for several hosts
-	mesh               bool // needs every rank connected with every other
-	cost               func(e *estimate) int64
+	rankOrder   bool // reduces left to right in rank order
+	memory      bool // needs ranks of one host to share memory
+	hosts       bool // is for several hosts
+	mesh        bool // needs every rank connected with every other
+	cost        func(e *estimate) int64
 }
 
 var (
@@ -49,33 +47,32 @@ var (
 
 // algorithms is ordered by preference where estimates are equal.
 var algorithms = []algorithm{
-	{name: Direct, collectives: slices.Concat(addAll, gather, spread, rooted, pairs), canonical: true, ordered: true, memory: true, cost: (*estimate).direct},
-	{name: Flat, collectives: schedule.Collectives(), canonical: true, ordered: true, mesh: true, cost: (*estimate).flat},
-	{name: Pairwise, collectives: slices.Concat(addAll, gather, pairs), canonical: true, ordered: true, mesh: true, cost: (*estimate).exchange},
-	{name: HierarchicalOrdered, collectives: only, canonical: true, ordered: true, memory: true, hosts: true, cost: (*estimate).hierarchicalOrdered},
-	{name: Doubling, collectives: only, ordered: true, cost: (*estimate).doubling},
-	{name: Halving, collectives: only, cost: (*estimate).halving},
+	{name: Direct, collectives: slices.Concat(addAll, gather, spread, rooted, pairs), rankOrder: true, memory: true, cost: (*estimate).direct},
+	{name: Flat, collectives: schedule.Collectives(), rankOrder: true, mesh: true, cost: (*estimate).flat},
+	{name: Pairwise, collectives: slices.Concat(addAll, gather, pairs), rankOrder: true, mesh: true, cost: (*estimate).exchange},
+	{name: HierarchicalOrdered, collectives: only, rankOrder: true, memory: true, hosts: true, cost: (*estimate).hierarchicalOrdered},
+	{name: RecursiveDoubling, collectives: only, cost: (*estimate).doubling},
+	{name: HalvingDoubling, collectives: only, cost: (*estimate).halving},
 	{name: Hierarchical, collectives: only, memory: true, hosts: true, cost: (*estimate).hierarchical},
 	{name: Ring, collectives: slices.Concat(addAll, gather), cost: (*estimate).ring},
-	{name: Trees, collectives: slices.Concat(only, spread), cost: (*estimate).trees},
+	{name: DoubleTree, collectives: slices.Concat(only, spread), cost: (*estimate).trees},
 	{name: Binomial, collectives: slices.Concat(spread, rooted, []schedule.Collective{schedule.Reduce}), cost: (*estimate).binomial},
-	{name: Scatter, collectives: spread, mesh: true, cost: (*estimate).scatter},
-	{name: Chain, collectives: slices.Concat(addAll, scan), canonical: true, ordered: true, cost: (*estimate).chain},
+	{name: ScatterAllGather, collectives: spread, mesh: true, cost: (*estimate).scatter},
+	{name: Chain, collectives: slices.Concat(addAll, scan), rankOrder: true, cost: (*estimate).chain},
 }
 
-// Algorithms lists the names of all algorithms.
-func Algorithms() []string {
-	var names []string
+// Algorithms returns the sorted names of all algorithms.
+func Algorithms() []string { return namesFor(schedule.Collectives()...) }
+
+// namesFor returns the sorted names of the algorithms that implement any of the collectives.
+func namesFor(collectives ...schedule.Collective) (names []string) {
 	for _, a := range algorithms {
-		names = append(names, a.name)
+		if slices.ContainsFunc(collectives, func(c schedule.Collective) bool { return slices.Contains(a.collectives, c) }) {
+			names = append(names, a.name)
+		}
 	}
 	slices.Sort(names)
 	return names
-}
-
-// Reorders says that the algorithm with that name adds, but not in rank order from left to right.
-func Reorders(name string) bool {
-	return slices.ContainsFunc(algorithms, func(a algorithm) bool { return a.name == name && !a.canonical })
 }
 
 // excluded says in a clause why a cannot be used for q, or "".
@@ -97,10 +94,11 @@ func (a *algorithm) excluded(q *Query) string {
 		return "connects every rank with every other, which is done up to 32 ranks"
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "needs the ranks of each host to follow one another"
-	case q.RankOrder && q.Collective.Reduces() && !a.canonical && q.Ranks > 2:
-		return "does not add in rank order, left to right"
-	case !q.Commutative && q.Collective.Reduces() && !a.ordered:
-		return "does not add in rank order"
+	case a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1:
+	case !q.Commutative:
+		return "cannot reduce in rank order, which a non-commutative operator requires"
+	case q.RankOrder && q.Ranks > 2:
+		return "cannot reduce in rank order"
 	}
 	return ""
 }

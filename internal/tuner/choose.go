@@ -24,6 +24,8 @@ type Query struct {
 	HostsConsecutive bool
 	// Nodes is where the ranks are in the Profile's topology; nil if that is not known.
 	Nodes placement.Placement
+	// Uplinks describes the racks and higher levels. It is used if Nodes is nil.
+	Uplinks []Uplink
 	// Shared says that the ranks of a host share memory.
 	Shared bool
 	// Uneven says that blocks have different lengths. Where there is one for each pair, no rank knows all of them.
@@ -74,7 +76,8 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 		switch {
 		case q.wants(a.name):
 			if c.Excluded != "" {
-				return Choice{}, fmt.Errorf("choose: algorithm %s %s", a.name, c.Excluded)
+				return Choice{}, fmt.Errorf("%v: algorithm %q %s; select another one for this collective, as in \"%s,%v:auto\"",
+					q.Collective, a.name, c.Excluded, a.name, q.Collective)
 			}
 			best = i
 		case q.wantsOther() || c.Excluded != "":
@@ -85,16 +88,33 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 	if best < 0 {
 		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, reasons(candidates))
 	}
+	if !q.wantsOther() && q.Ranks > 2 && !algorithms[best].memory {
+		best = preferRing(candidates, best)
+	}
 	c := Choice{Algorithm: candidates[best].Algorithm, CostNS: candidates[best].CostNS}
 	c.Others = append(candidates[:best:best], candidates[best+1:]...)
 	c.Reason = c.why(&q)
 	return c, nil
 }
 
+// preferRing returns the index of the ring if its estimate is within 5% of candidates[best], and best
+// otherwise. The model is not more accurate than that, and it omits what favors the ring: each rank
+// sends to a single neighbor, so there is no incast and little contention in switches that the tuner
+// does not know about.
+func preferRing(candidates []Candidate, best int) int {
+	limit := candidates[best].CostNS + candidates[best].CostNS/20
+	for i, c := range candidates {
+		if c.Algorithm == Ring && c.Excluded == "" && c.CostNS <= limit {
+			return i
+		}
+	}
+	return best
+}
+
 // wants says that q names this algorithm, and wantsOther that it names any.
 func (q *Query) wants(name string) bool { return q.Algorithm == name }
 
-func (q *Query) wantsOther() bool { return q.Algorithm != "" && q.Algorithm != "auto" }
+func (q *Query) wantsOther() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
 func reasons(cs []Candidate) string {
 	var all []string

@@ -82,18 +82,18 @@ func TestDecisions(t *testing.T) {
 
 // TestNeverOutOfOrder: what must be in rank order is.
 func TestNeverOutOfOrder(t *testing.T) {
-	canonical := map[string]bool{tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true}
+	rankOrder := map[string]bool{tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true}
 	for ranks := 3; ranks <= 64; ranks++ {
 		for bytes := 1; bytes <= 1<<30; bytes *= 8 {
 			for _, hosts := range [][]int{{ranks}, {1, ranks - 1}} {
 				q := ask(bytes, ranks)
 				q.Hosts, q.Shared = hosts, len(hosts) > 1
 				c, err := profile().Choose(q)
-				if err != nil || !canonical[c.Algorithm] {
+				if err != nil || !rankOrder[c.Algorithm] {
 					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
 				}
 				q.RankOrder, q.Commutative = false, false
-				if c, err = profile().Choose(q); err != nil || !canonical[c.Algorithm] && c.Algorithm != tuner.Doubling {
+				if c, err = profile().Choose(q); err != nil || !rankOrder[c.Algorithm] {
 					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
 				}
 			}
@@ -167,7 +167,7 @@ func TestUplinks(t *testing.T) {
 		return float64(c.CostNS)
 	}
 	inOrder, alternating := placement.Placement{0, 1, 2, 3, 4, 5, 6, 7}, placement.Placement{0, 4, 1, 5, 2, 6, 3, 7}
-	assert.Greater(t, cost(tuner.Pairwise, inOrder), 3*cost(tuner.Halving, inOrder), "all send to all")
+	assert.Greater(t, cost(tuner.Pairwise, inOrder), 3*cost(tuner.HalvingDoubling, inOrder), "all send to all")
 	assert.InEpsilon(t, cost(tuner.Ring, inOrder), cost(tuner.Ring, alternating), 0.01, "a ring finds its way")
 	assert.Greater(t, cost(tuner.Chain, alternating), 3*cost(tuner.Chain, inOrder), "a chain goes by rank")
 	assert.InEpsilon(t, p.Topology.AllReduce(inOrder, nil, 64<<20)*1e9, cost(tuner.Ring, inOrder), 0.15, "hints have the same cost model")

@@ -10,16 +10,16 @@ import (
 // estimate is a question with the profile's answers to its parts, in nanoseconds.
 // n is the whole array and P the ranks throughout.
 type estimate struct {
-	p       *Profile
-	q       *Query
-	n       int64
-	ranks   int64
-	hosts   int64
-	local   int64 // ranks of the largest host
-	link    Link  // of a hop between ranks
-	ways    []way // that messages between hosts share
-	crowd   int64 // how many ranks take turns on a processor, times 16
-	between bool  // there are several hosts
+	p           *Profile
+	q           *Query
+	n           int64
+	ranks       int64
+	hosts       int64
+	local       int64        // ranks of the largest host
+	link        Link         // of a hop between ranks
+	bottlenecks []bottleneck // that messages between hosts share
+	crowd       int64        // how many ranks take turns on a processor, times 16
+	between     bool         // there are several hosts
 }
 
 func newEstimate(p *Profile, q *Query) *estimate {
@@ -27,7 +27,7 @@ func newEstimate(p *Profile, q *Query) *estimate {
 	e.local = e.ranks
 	if e.between = len(q.Hosts) > 1; e.between {
 		e.local = int64(slices.Max(q.Hosts))
-		e.link, e.ways = p.network(q.Nodes, e.hosts, e.local)
+		e.link, e.bottlenecks = p.network(q, e.hosts, e.local)
 	}
 	e.crowd = max(16, 16*e.local/int64(p.Cores))
 	return e
@@ -68,34 +68,36 @@ func (e *estimate) pass() int64 {
 func (e *estimate) crowded() bool { return e.crowd > 16 }
 
 // move is the time for each rank to send that many bytes, of which out pass a card or an uplink.
-func (e *estimate) move(bytes int64, out func(w way) int64) int64 {
+func (e *estimate) move(bytes int64, out func(w bottleneck) int64) int64 {
 	return max(e.busy(psToNS(bytes, e.p.Loopback.PSPerByte)), e.over(out))
 }
 
 // over is the time that bytes take on the slowest card or uplink on the way.
-func (e *estimate) over(bytes func(w way) int64) (ns int64) {
-	for _, w := range e.ways {
+func (e *estimate) over(bytes func(w bottleneck) int64) (ns int64) {
+	for _, w := range e.bottlenecks {
 		ns = max(ns, psToNS(bytes(w), w.psPerByte))
 	}
 	return ns
 }
 
 // once is for what each card and uplink passes once: rings that follow the places of the ranks.
-func once(bytes int64) func(way) int64 { return func(way) int64 { return bytes } }
+func once(bytes int64) func(bottleneck) int64 { return func(bottleneck) int64 { return bytes } }
 
 // inTurn is for what goes from rank to rank, in their order.
-func inTurn(bytes int64) func(way) int64 { return func(w way) int64 { return w.leaving * bytes } }
-
-// toAll is for what that many of the ranks that share a way send to each rank beyond it.
-func (e *estimate) toAll(each int64, senders func(w way) int64) func(way) int64 {
-	return func(w way) int64 { return senders(w) * (e.ranks - w.ranks) * each }
+func inTurn(bytes int64) func(bottleneck) int64 {
+	return func(w bottleneck) int64 { return w.leaving * bytes }
 }
 
-func sharing(w way) int64 { return w.ranks }
+// toAll is for what that many of the ranks that share a way send to each rank beyond it.
+func (e *estimate) toAll(each int64, senders func(w bottleneck) int64) func(bottleneck) int64 {
+	return func(w bottleneck) int64 { return senders(w) * (e.ranks - w.ranks) * each }
+}
+
+func sharing(w bottleneck) int64 { return w.ranks }
 
 // outermost is for rounds in which every rank sends bytes, of which those with the farthest partners pass the way.
-func outermost(bytes int64) func(way) int64 {
-	return func(w way) int64 { return w.rounds * w.ranks * bytes }
+func outermost(bytes int64) func(bottleneck) int64 {
+	return func(w bottleneck) int64 { return w.rounds * w.ranks * bytes }
 }
 
 func (e *estimate) add(bytes int64) int64 { return e.busy(psToNS(bytes, e.p.ReducePSPerByte)) }
@@ -181,12 +183,15 @@ func (e *estimate) halving() int64 {
 	return 2*rounds(e.ranks)*e.hop(1) + max(e.move(2*e.part(), e.halves), e.queued()) + e.add(e.part()) + e.extras()
 }
 
-// halves is what halving sends over a way: the nearer the partner, the longer the message.
-func (e *estimate) halves(w way) int64 {
-	if w.card {
-		return w.ranks * e.n
+// halves returns the bytes that halving-doubling sends through w. The largest messages go to the
+// nearest partners, so they stay inside a domain whose size is a power of two. The boundary of any
+// other domain can separate partners in every round.
+func (e *estimate) halves(w bottleneck) int64 {
+	bytes := 2 * e.n / e.ranks * (e.ranks - w.ranks)
+	if w.ranks&(w.ranks-1) != 0 {
+		bytes += rounds(w.ranks) * e.n
 	}
-	return 2 * e.n / e.ranks * (e.ranks - w.ranks)
+	return bytes
 }
 
 // queued is how long halving's messages wait for those before them: one for each rank's part, of which a
@@ -212,8 +217,8 @@ func (e *estimate) extras() int64 {
 }
 
 // handed is what extras hand over: to a neighbour, so that at most one of a domain's does it over an uplink.
-func (e *estimate) handed(w way) int64 {
-	if w.card {
+func (e *estimate) handed(w bottleneck) int64 {
+	if w.nic {
 		return w.ranks * e.n
 	}
 	return e.n

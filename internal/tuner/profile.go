@@ -44,27 +44,34 @@ type Profile struct {
 	Topology *placement.Topology `json:"topology,omitempty"`
 }
 
-// way is a card or an uplink on the way between hosts.
-type way struct {
+// bottleneck is a card or an uplink on the way between hosts.
+type bottleneck struct {
 	ranks     int64 // that share it: of the largest domain below it
 	leaving   int64 // how many of them come before one on the other side, in rank order
 	psPerByte int64
 	rounds    int64 // in which ranks that double their distance have partners beyond it
-	card      bool
+	nic       bool
 }
 
 // network is what the messages between ranks on these nodes of the topology pass, and the link that they see. nodes is nil if they are
 // not in it; then a host's card is all there is, which local ranks share.
-func (p *Profile) network(nodes placement.Placement, hosts, local int64) (Link, []way) {
-	link, card := p.Network, []way{{ranks: local, leaving: 1, rounds: rounds(hosts), psPerByte: p.Network.PSPerByte, card: true}}
+func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
+	link, card := p.Network, []bottleneck{{ranks: local, leaving: 1, rounds: rounds(hosts), psPerByte: p.Network.PSPerByte, nic: true}}
+	nodes := q.Nodes
 	if p.Topology == nil || nodes == nil {
+		// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
+		// spares it loses little; if it is oversubscribed, any other loses a lot.
+		for _, u := range q.Uplinks {
+			card = append(card, bottleneck{ranks: int64(u.Ranks), leaving: int64(u.Exits),
+				rounds: rounds(int64((q.Ranks + u.Ranks - 1) / u.Ranks)), psPerByte: link.PSPerByte})
+		}
 		return link, card
 	}
-	var ways []way
+	var ways []bottleneck
 	link.LatencyNS = 1
 	for level := range p.Topology.CommonLevel(nodes) {
 		l := p.Topology.Levels()[level+1]
-		w := way{psPerByte: max(int64(1000/l.GBPerS), 1), card: level == 0}
+		w := bottleneck{psPerByte: max(int64(1000/l.GBPerS), 1), nic: level == 0}
 		ranks, leaving := p.Topology.DomainLoad(nodes, level)
 		w.ranks, w.leaving, w.rounds = int64(ranks), int64(leaving), rounds(int64((len(nodes)+ranks-1)/ranks))
 		ways = append(ways, w)

@@ -12,9 +12,15 @@ const (
 	// FingerprintSize is the length of an encoded Fingerprint in bytes.
 	FingerprintSize = 64
 	// MaxOpName is the size of the operator name field in bytes. See OpName.
-	MaxOpName = 24
+	MaxOpName = 20
 
 	fingerprintMagic = 0x70466e52 // "RnFp"
+)
+
+// Values of Fingerprint.Collective that are not a schedule.Collective.
+const (
+	P2P     = 254
+	Barrier = 255
 )
 
 // Fingerprint describes the arguments of a collective call. It is the first message of every
@@ -22,12 +28,12 @@ const (
 // before any data is reduced.
 type Fingerprint struct {
 	Seq        uint64 // operation number within the group, starting at 1
-	Count      uint64 // element count, as defined by the collective
-	Plan       uint64 // hash of the plan's text form
+	Bytes      uint64 // size of the buffer, or of one block if all blocks are equal
+	Type       uint64 // a reduce.Type
+	Plan       uint32 // hash of the algorithm, its version and the group's shape
 	Root       uint32 // root rank, for rooted collectives
 	CountsHash uint32 // hash of the per-rank counts, for variable-count collectives
 	Collective uint8
-	Type       uint8
 	Ordered    bool            // the operator does not commute
 	Op         [MaxOpName]byte // operator name, zero padded
 }
@@ -55,14 +61,15 @@ func (f Fingerprint) Put(b []byte) {
 	_ = b[FingerprintSize-1]
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], fingerprintMagic)
-	b[4], b[5], b[6], b[7] = Version, f.Collective, f.Type, 0
+	b[4], b[5], b[6], b[7] = Version, f.Collective, 0, 0
 	if f.Ordered {
 		b[7] = 1
 	}
 	le.PutUint64(b[8:], f.Seq)
-	le.PutUint64(b[16:], f.Count)
-	le.PutUint64(b[24:], f.Plan)
+	le.PutUint64(b[16:], f.Bytes)
+	le.PutUint64(b[24:], f.Type)
 	copy(b[32:], f.Op[:])
+	le.PutUint32(b[52:], f.Plan)
 	le.PutUint32(b[56:], f.Root)
 	le.PutUint32(b[60:], f.CountsHash)
 }
@@ -70,10 +77,10 @@ func (f Fingerprint) Put(b []byte) {
 // SetSeq changes the operation number of an encoded fingerprint.
 func SetSeq(b []byte, seq uint64) { binary.LittleEndian.PutUint64(b[8:], seq) }
 
-// SetBlock makes an encoded fingerprint describe one block of an AllToAllV: count elements sent by
+// SetBlock makes an encoded fingerprint describe one block of an AllToAllV: n bytes sent by
 // rank from.
-func SetBlock(b []byte, from, count int) {
-	binary.LittleEndian.PutUint64(b[16:], uint64(count))
+func SetBlock(b []byte, from, n int) {
+	binary.LittleEndian.PutUint64(b[16:], uint64(n))
 	binary.LittleEndian.PutUint32(b[56:], uint32(from))
 }
 
@@ -89,12 +96,12 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 	}
 	f := Fingerprint{
 		Seq:        le.Uint64(b[8:]),
-		Count:      le.Uint64(b[16:]),
-		Plan:       le.Uint64(b[24:]),
+		Bytes:      le.Uint64(b[16:]),
+		Plan:       le.Uint32(b[52:]),
 		Root:       le.Uint32(b[56:]),
 		CountsHash: le.Uint32(b[60:]),
 		Collective: b[5],
-		Type:       b[6],
+		Type:       le.Uint64(b[24:]),
 		Ordered:    b[7]&1 != 0,
 	}
 	copy(f.Op[:], b[32:])

@@ -113,7 +113,7 @@ func TestHintBenefit(t *testing.T) {
 	}
 
 	r, draws := testenv.Rand(t), 1
-	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "1M", "-e", "4M", "-f", "4",
+	args := []string{"-t", "tcp", "-a", "ring", "-b", "1M", "-e", "4M", "-f", "4",
 		"-n", "3", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 	if *report != "" {
 		draws, args[9] = 5, "16M"
@@ -177,7 +177,7 @@ func TestUplinkContention(t *testing.T) {
 		{Name: "cluster", GBPerS: 0.025},
 	}, nodes)
 	require.NoError(t, err)
-	args := []string{"-t", "tcp", "-a", "ring", "--reproducible", "off", "-b", "4M", "-e", "4M",
+	args := []string{"-t", "tcp", "-a", "ring", "-b", "4M", "-e", "4M",
 		"-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
 	on := placement.Placement{0, 4}
 	for _, other := range []placement.Placement{{1, 5}, {1, 2}} {

@@ -51,7 +51,7 @@ type Job struct {
 func (j *Job) PutFingerprint(b []byte, from, to int) {
 	copy(b, j.Fingerprint[:])
 	if l := &j.Layout; l.RecvBlockEnds != nil {
-		wire.SetBlock(b, from, l.Len(from*l.Ranks+to)/l.Elem)
+		wire.SetBlock(b, from, l.Len(from*l.Ranks+to))
 	}
 }
 

@@ -186,7 +186,7 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 			return 0, err
 		}
 		start := time.Now()
-		pending, err := g.Start(ctx, allreduce.RequestOf(x, x, reduce.Sum))
+		pending, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 		if err != nil {
 			return 0, err
 		}

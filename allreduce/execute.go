@@ -1,0 +1,237 @@
+package allreduce
+
+import (
+	"context"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// A request takes three steps in this package: do orders it after earlier requests, dispatch finds
+// its plan and binds its buffers, and runCollective hands it to the pipeline.
+
+// Do runs r after all previously started requests and waits for it to complete. If ctx is done
+// first, Do aborts the group, because the other ranks cannot complete the operation.
+func (g *Group) Do(ctx context.Context, r Request) error { return g.do(ctx, &r) }
+
+// doAs runs a collective that is a step of the API call named caller.
+func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
+	r.caller = caller
+	return g.do(ctx, &r)
+}
+
+// do runs r on the calling goroutine if the group is idle, and through the queue otherwise.
+func (g *Group) do(ctx context.Context, r *Request) error {
+	if g.mu.TryLock() {
+		if !g.queue.busy.Load() {
+			defer g.mu.Unlock()
+			return g.dispatch(ctx, r)
+		}
+		g.mu.Unlock()
+	}
+	if g.inOperator() {
+		return errInOperator
+	}
+	w := g.enqueue(ctx, r)
+	select {
+	case <-w.done:
+	case <-ctx.Done():
+		select {
+		case <-w.done:
+		default:
+			err := g.publishError(g.attribute(ctx.Err()))
+			if g.queue.cancel(w) {
+				return err
+			}
+			<-w.done
+		}
+	}
+	return w.err
+}
+
+// A boundPlan is a plan and the buffers it last ran on.
+type boundPlan struct {
+	plan     *planner.Plan
+	binding  buffers.Binding
+	dst, src uintptr
+}
+
+// dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
+func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
+	if err := g.err(); err != nil {
+		return err
+	}
+	switch {
+	case r.err != nil:
+		return r.err
+	case r.persistent != nil && r.persistent.closed.Load():
+		return r.persistent.checkOpen()
+	case r.kind == barrierRequest:
+		if g.barrier == nil {
+			if g.barrier, err = g.prepare(barrierAllReduce()); err != nil {
+				return err
+			}
+		}
+		r = &g.barrier.request
+	case r.kind != collectiveRequest:
+		return g.runP2P(ctx, r)
+	}
+
+	b := &g.last
+	if r.persistent != nil {
+		b = &r.persistent.bound
+	} else if err := g.selectPlan(b, r); err != nil {
+		return err
+	}
+	j := &b.plan.Job
+	if !g.buffers.Valid(&b.binding) {
+		dst, src, err := r.checkBuffers(&j.Layout)
+		if err != nil {
+			return err
+		}
+		if err := g.buffers.Bind(&b.binding, j, dst, src); err != nil {
+			return err
+		}
+		j.WaitEvent, j.DoneEvent = r.WaitEvent, r.DoneEvent
+	}
+	err = g.runCollective(ctx, r, b)
+	// A binding keeps the caller's memory reachable, so keep it only where binding again would be a
+	// measurable part of the next call.
+	if b.binding.Temporary() || r.persistent == nil && (j.Eager == nil || r.usesDevice()) {
+		b.binding.Release()
+	}
+	return err
+}
+
+// selectPlan sets b.plan to the plan for r. It keeps the binding only if r repeats the last call.
+func (g *Group) selectPlan(b *boundPlan, r *Request) (err error) {
+	var call planner.Call
+	r.setCall(&call)
+	samePlan := b.plan != nil && b.plan.Call.Equal(&call)
+	if dst, src := r.Dst.Address(), r.Src.Address(); !samePlan || dst != b.dst || src != b.src || r.usesDevice() {
+		b.binding.Release()
+		b.dst, b.src = dst, src
+	}
+	if !samePlan {
+		b.plan, err = g.planner.Plan(&call)
+	}
+	return err
+}
+
+// barrierAllReduce returns the collective that implements a barrier.
+func barrierAllReduce() Request {
+	x := make([]byte, 1)
+	r := AllReduceRequest(x, x, reduce.Max)
+	r.caller = planner.Barrier
+	return r
+}
+
+// runCollective assigns the next sequence number to a bound plan and runs it. Any error aborts the
+// group.
+func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (err error) {
+	if err := ctx.Err(); err != nil {
+		return g.fail(err)
+	}
+	plan, j := b.plan, &b.plan.Job
+	if g.currentCall.Load() != &plan.Fingerprint {
+		g.currentCall.Store(&plan.Fingerprint)
+	}
+	seq := g.progress.begin(plan.Fingerprint.Collective)
+	wire.SetSeq(j.Fingerprint[:], seq)
+	j.Seq = uint32(seq)
+	if plan.UserOp {
+		g.operatorGoroutine.Store(goroutineID())
+		defer g.operatorGoroutine.Store(0)
+	}
+
+	g.buffers.Begin(&b.binding)
+	old := debug.SetPanicOnFault(true) // turn an access to unmapped memory into an error
+	if size := segmentSize(j); size > 0 {
+		err = runSegments(ctx, g.runner.Load(), j, size)
+	} else {
+		err = g.runner.Load().Run(ctx, j)
+	}
+	debug.SetPanicOnFault(old)
+	if err == nil {
+		err = g.buffers.CheckBinding(&b.binding)
+	}
+	if err != nil {
+		err = g.fail(g.attributeFault(r, err))
+	}
+	g.buffers.End(&b.binding)
+	g.progress.end()
+	return err
+}
+
+// segmentSize returns the number of bytes of j to process at a time, or 0 for all of them. Segments
+// limit the staging buffers of plans that may copy the whole message: for non-shared memory in
+// hierarchical plans, for GPU memory, and for conversion to the wire datatype.
+func segmentSize(j *pipeline.Job) int {
+	const hierarchical, other = 16 << 20, 64 << 20
+	switch bytes := j.Layout.Count * j.Layout.Elem; {
+	case bytes <= hierarchical:
+	case j.Program.Mixed():
+		return hierarchical
+	case bytes > other && (j.Program.UsesSharedMemory() || j.Wire != nil) && !j.Layout.Collective.HasBlocks():
+		return other
+	}
+	return 0
+}
+
+// runSegments runs j in nearly equal segments of at most size bytes. The boundaries depend only on
+// the count, so they are the same on all ranks.
+func runSegments(ctx context.Context, runner *pipeline.Runner, j *pipeline.Job, size int) error {
+	whole, total, elem := *j, j.Layout.Count, j.Layout.Elem
+	defer func() { *j = whole }()
+	segments := (total + size/elem - 1) / (size / elem)
+	step := (total + segments - 1) / segments
+	for first := 0; first < total; first += step {
+		if count := min(step, total-first); count != j.Layout.Count {
+			j.Layout.Count = count
+			j.Prepare(pipeline.MaxEagerSize)
+		}
+		if j.DoneEvent, j.Continues = nil, first+step < total; !j.Continues {
+			j.DoneEvent = whole.DoneEvent
+		}
+		j.Source.Off, j.Result.Off = whole.Source.Off+first*elem, whole.Result.Off+first*elem
+		if err := runner.Run(ctx, j); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+var errInOperator = errs.Invalidf("a reduction operator called the group that is running it, which would deadlock; " +
+	"make the call after the collective returns")
+
+// lock acquires g.mu, unless that would deadlock because the caller is a user-defined operator.
+func (g *Group) lock() error {
+	if !g.mu.TryLock() {
+		if g.inOperator() {
+			return errInOperator
+		}
+		g.mu.Lock()
+	}
+	return nil
+}
+
+// inOperator reports whether the caller is a user-defined operator invoked by a collective of g.
+func (g *Group) inOperator() bool {
+	id := g.operatorGoroutine.Load()
+	return id != 0 && id == goroutineID()
+}
+
+// goroutineID parses the caller's ID from its stack trace. If the format ever changes it returns 0,
+// which disables the deadlock check.
+func goroutineID() (id uint64) {
+	var buf [40]byte
+	_, _ = fmt.Sscanf(string(buf[:runtime.Stack(buf[:], false)]), "goroutine %d", &id)
+	return id
+}

@@ -1,0 +1,180 @@
+package buffers
+
+import (
+	"errors"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// minExposed is the message size in bytes below which the ranks of a host always copy through their
+// control segments, so that exposing a buffer to them has no benefit.
+const minExposed = 1 << 10
+
+// errRevoked fails an operation whose NIC may have accessed pages that are no longer mapped.
+var errRevoked = errors.New("buffer was remapped during the operation because a collective of another group failed on it")
+
+// An Operand is a buffer resolved to a memory region. It must not be copied while it is bound.
+type Operand struct {
+	view         *view                  // nil unless the buffer is part of the heap
+	temporary    transport.MemoryRegion // registered for this binding only, or nil
+	unregistered staging.Unregistered
+}
+
+// BindMessage resolves buf for a point-to-point operation. The caller releases o afterward.
+func (m *Manager) BindMessage(o *Operand, buf mem.Memory) (job.Buffer, error) {
+	return m.bindOperand(o, buf, onDevice(buf))
+}
+
+// bindOperand resolves buf. If staged is set, the transport never accesses host memory in buf.
+func (m *Manager) bindOperand(o *Operand, buf mem.Memory, staged bool) (b job.Buffer, err error) {
+	if buf.Len() == 0 {
+		return b, nil
+	}
+	if o.view, b.Off, err = m.viewOf(buf); err != nil {
+		return b, err
+	}
+	if o.view != nil {
+		b.Region = o.view.region
+		return b, nil
+	}
+	switch r, off := m.registrationOf(buf); {
+	case r != nil && (!staged || onDevice(buf)):
+		b.Region, b.Off = r.region, off
+	case staged || m.caps.PinsMemory: // the pipeline registers or copies it piece by piece
+		o.unregistered.M = buf
+		b.Region = &o.unregistered
+	default:
+		if b.Region, err = m.cfg.Transport.Register(buf); err != nil {
+			return b, err
+		}
+		o.temporary = b.Region
+	}
+	if m.oneTransport && m.caps.InProcess && !staged { // peers can address any registered memory
+		b.Shared = b.Region
+	}
+	return b, nil
+}
+
+// Check returns an error if the operation that just ran on o cannot be trusted.
+func (m *Manager) Check(o *Operand) error {
+	if m.caps.PinsMemory && o.view.stale() {
+		return errRevoked
+	}
+	return nil
+}
+
+// Release drops the references to the caller's memory.
+func (o *Operand) Release() {
+	if o.temporary != nil {
+		_ = o.temporary.Close() // fails only after the transport has reported an error
+	}
+	*o = Operand{}
+}
+
+// A Binding connects a job to the caller's buffers. The zero value is unbound. It must not be copied
+// while it is bound.
+type Binding struct {
+	job      *job.Job // nil if unbound
+	dst, src Operand
+	epoch    uint64
+	// large is set if Begin and End have work to do.
+	large bool
+}
+
+// Bind sets the buffers of j, releasing whatever b was bound to.
+func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) (err error) {
+	b.Release()
+	if err := m.Sweep(); err != nil {
+		return err
+	}
+	b.job, b.epoch = j, m.epoch
+	b.large = m.cfg.Local != nil && (j.MaxSourceLen >= minExposed || j.Program.Mixed())
+	j.OnDevice = onDevice(dst) || onDevice(src)
+	staged := j.OnDevice || m.oneTransport && !m.caps.InProcess && j.Program.UsesSharedMemory()
+	j.Source, err = m.bindOperand(&b.src, src, staged)
+	if sameRange(dst, src) {
+		j.Result, b.dst.view = j.Source, b.src.view
+	} else if err == nil {
+		j.Result, err = m.bindOperand(&b.dst, dst, staged)
+	}
+	if err != nil {
+		b.Release()
+	}
+	return err
+}
+
+// Valid reports whether b is bound and no registration has changed since.
+func (m *Manager) Valid(b *Binding) bool {
+	return b.job != nil && b.epoch == m.epoch && m.frees == m.cfg.Heap.frees.Load() &&
+		(!b.large && !m.caps.PinsMemory || !b.src.view.stale() && !b.dst.view.stale())
+}
+
+// Temporary reports whether b holds registrations that must be released after one run.
+func (b *Binding) Temporary() bool { return b.src.temporary != nil || b.dst.temporary != nil }
+
+// Release unbinds b and drops the references to the caller's memory.
+func (b *Binding) Release() {
+	if b.job != nil {
+		b.job.ClearBuffers()
+		b.src.Release()
+		b.dst.Release()
+		b.job = nil
+	}
+}
+
+// Begin prepares b for one run by exposing its heap buffers to the local ranks. The caller calls End
+// after the run and after any cleanup that a failure requires.
+//
+// A slab is exposed to one group at a time, and other groups copy it like non-shared memory
+// meanwhile. This is necessary because a failed collective may revoke peer access to whole pages,
+// which would corrupt another group's collective on a neighboring buffer.
+func (m *Manager) Begin(b *Binding) {
+	if b.large {
+		m.begin(b)
+	}
+}
+
+func (m *Manager) begin(b *Binding) {
+	j := b.job
+	m.expose(b.src.view, &j.Source)
+	m.expose(b.dst.view, &j.Result)
+	if m.cfg.Local.MayUseCMA(j.Layout.Collective.Reduces()) {
+		m.hugePages.record(b.src.unregistered.M)
+		m.hugePages.record(b.dst.unregistered.M)
+	}
+}
+
+func (m *Manager) expose(v *view, b *job.Buffer) {
+	if v == nil {
+		return
+	}
+	b.Shared = nil
+	if by := &v.slab.exposedBy; (by.Load() == m || by.CompareAndSwap(nil, m)) && !v.stale() {
+		b.Shared = v.shared
+	}
+}
+
+// CheckBinding is Check for both buffers of b.
+func (m *Manager) CheckBinding(b *Binding) error {
+	if err := m.Check(&b.src); err != nil {
+		return err
+	}
+	return m.Check(&b.dst)
+}
+
+// End undoes Begin.
+func (m *Manager) End(b *Binding) {
+	if b.large {
+		m.unexpose(b.src.view)
+		m.unexpose(b.dst.view)
+	}
+}
+
+func (m *Manager) unexpose(v *view) {
+	if v != nil && v.slab.exposedBy.Load() == m {
+		v.slab.exposedBy.Store(nil)
+	}
+}

@@ -1,0 +1,217 @@
+// Package planner turns the arguments of a collective into a plan that the pipeline can execute. It
+// validates the arguments, asks the tuner for an algorithm, compiles this rank's steps and caches
+// the result. It performs no I/O.
+package planner
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Config describes a group. All fields except Rank and Check are the same on all ranks, so all ranks
+// select the same algorithm.
+type Config struct {
+	Rank int
+	// Query holds the fields of a tuner query that describe the group rather than the call.
+	Query      tuner.Query
+	Profile    *tuner.Profile
+	Algorithms tuner.Selection
+	// Hosts lists the sets of ranks that share memory.
+	Hosts [][]int
+	// RingOrder is the order of the ranks around the ring, or nil for rank order.
+	RingOrder []int
+	// Check compares a peer's fingerprint with this rank's.
+	Check func(peer int, own, theirs []byte) error
+}
+
+// A Planner creates and caches the plans of one rank. Only Layout is safe for concurrent use.
+type Planner struct {
+	cfg      Config
+	programs map[programKey]programs
+	plans    map[uint64][]*Plan // by Call.hash
+	numPlans int
+}
+
+// A Plan is everything that calls with the same arguments have in common.
+type Plan struct {
+	Call   Call
+	Choice tuner.Choice
+	// Job is ready to run once it has buffers and a sequence number.
+	Job job.Job
+	// Fingerprint has no sequence number. It is immutable, so other goroutines may read it.
+	Fingerprint wire.Fingerprint
+	// UserOp reports whether the job calls a user-defined operator.
+	UserOp bool
+}
+
+// New returns a Planner with empty caches.
+func New(cfg Config) *Planner {
+	cfg.Hosts = sortHosts(cfg.Hosts, cfg.RingOrder)
+	return &Planner{cfg: cfg, programs: map[programKey]programs{}, plans: map[uint64][]*Plan{}}
+}
+
+// sortHosts orders hosts by the position of their first rank on the ring.
+func sortHosts(hosts [][]int, ring []int) [][]int {
+	if ring == nil {
+		return hosts
+	}
+	position := make([]int, len(ring))
+	for i, rank := range ring {
+		position[rank] = i
+	}
+	return slices.SortedFunc(slices.Values(hosts), func(a, b []int) int { return position[a[0]] - position[b[0]] })
+}
+
+// maxBucket limits the cached plans per hash value, such as calls that differ only in the operator.
+const maxBucket = 8
+
+// capacity returns the number of plans to cache. The size of a plan grows with the world size.
+func (p *Planner) capacity() int { return min(max(32768/p.cfg.Query.Ranks, 64), 1024) }
+
+// Plan returns the cached plan for c, creating it if necessary. It does not retain c.
+func (p *Planner) Plan(c *Call) (*Plan, error) {
+	h := c.hash()
+	for _, plan := range p.plans[h] {
+		if plan.Call.Equal(c) {
+			return plan, nil
+		}
+	}
+	plan, err := p.NewPlan(c)
+	if err != nil {
+		return nil, err
+	}
+	if p.numPlans >= p.capacity() {
+		for victim, bucket := range p.plans { // random eviction, which tolerates cyclic access
+			p.numPlans -= len(bucket)
+			delete(p.plans, victim)
+			break
+		}
+	}
+	bucket := p.plans[h]
+	if len(bucket) == maxBucket {
+		bucket = slices.Delete(bucket, 0, 1)
+		p.numPlans--
+	}
+	p.plans[h] = append(bucket, plan)
+	p.numPlans++
+	return plan, nil
+}
+
+// NewPlan returns a plan for c that belongs to the caller and is not cached.
+func (p *Planner) NewPlan(c *Call) (*Plan, error) {
+	layout, err := p.Layout(c)
+	if err != nil {
+		return nil, err
+	}
+	choice, err := p.cfg.Profile.Choose(p.query(c, &layout))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+	progs, err := p.compile(programKey{c.Collective, choice.Algorithm, layout.Root})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+	layout.Chunks = progs.push.Schedule.Chunks
+	plan := &Plan{Call: *c, Choice: choice}
+	plan.Call.Counts, plan.Call.RecvCounts = slices.Clone(c.Counts), slices.Clone(c.RecvCounts)
+	j := &plan.Job
+	*j = job.Job{Program: progs.push, Pull: progs.pull, Layout: layout, Check: p.cfg.Check}
+	if c.Collective.Reduces() {
+		plan.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
+		if err := setReducer(j, c.Op, c.Type); err != nil {
+			return nil, c.invalidf("%w", err)
+		}
+	}
+	j.Prepare(pipeline.MaxEagerSize)
+	plan.Fingerprint = c.fingerprint(j)
+	plan.Fingerprint.Put(j.Fingerprint[:])
+	return plan, nil
+}
+
+// query returns the tuner query for c. It must not depend on anything that differs between ranks.
+func (p *Planner) query(c *Call, l *schedule.Layout) tuner.Query {
+	q := p.cfg.Query
+	q.Collective, q.Bytes, q.Commutative, q.Uneven = c.Collective, l.TotalLen(), true, c.Counts != nil
+	if c.Caller == "" {
+		q.Algorithm = p.cfg.Algorithms[c.Collective]
+	}
+	if c.Collective.Reduces() {
+		q.Commutative = c.Op.Commutative()
+		if wide := c.Op.Accumulator(c.Type).Size(); wide != c.Type.Size() {
+			q.SumBytes = q.Bytes / c.Type.Size() * wide
+			if _, prescaled := c.Op.Factor(); prescaled { // the inputs are sent in the wide type too
+				q.Bytes = q.SumBytes
+			}
+		}
+	}
+	if c.RecvCounts != nil { // the total of an AllToAllV differs between ranks
+		q.Bytes = 0
+	}
+	return q
+}
+
+// setReducer sets the reducer and the wire datatype of j. Partial results and prescaled inputs are
+// sent in the accumulator type, so that the result is rounded only once.
+func setReducer(j *job.Job, op reduce.Op, t reduce.Type) (err error) {
+	if j.Reducer, err = op.Reducer(t); err != nil {
+		return err
+	}
+	accumulator := op.Accumulator(t)
+	factor, prescaled := op.Factor()
+	if !prescaled {
+		if accumulator == t || !j.Program.Schedule.SendsPartialResults() {
+			return nil
+		}
+		factor = 1
+	}
+	wide := &job.Job{Program: j.Program, Pull: j.Pull}
+	wide.Reducer, err = op.Unscaled().Narrow().Reducer(accumulator)
+	j.Wire = &job.Wire{From: t, To: accumulator, Prescale: factor, Job: wide}
+	return err
+}
+
+// programKey identifies a compiled program. Programs do not depend on the message size.
+type programKey struct {
+	collective schedule.Collective
+	algorithm  string
+	root       int
+}
+
+// programs holds this rank's compiled steps. pull, if not nil, is the variant for non-shared
+// buffers, in which ranks read their peers' results instead of writing to them.
+type programs struct{ push, pull *program.Program }
+
+// compile returns the programs for key, compiling them on first use.
+func (p *Planner) compile(key programKey) (progs programs, err error) {
+	if progs, ok := p.programs[key]; ok {
+		return progs, nil
+	}
+	shape := schedule.Shape{Ranks: p.cfg.Query.Ranks, Root: key.root, Hosts: p.cfg.Hosts}
+	if key.algorithm == tuner.Ring || key.algorithm == tuner.HalvingDoubling {
+		shape.Order = p.cfg.RingOrder // these send their largest messages to neighbors
+	}
+	compile := func(name string) (*program.Program, error) {
+		s, err := schedule.Lookup(key.collective, name, shape)
+		if err != nil {
+			return nil, err
+		}
+		return program.Compile(s, p.cfg.Rank)
+	}
+	progs.push, err = compile(key.algorithm)
+	if pull := key.algorithm + "-pull"; err == nil && slices.Contains(schedule.Names(key.collective), pull) {
+		progs.pull, err = compile(pull)
+	}
+	if err == nil {
+		p.programs[key] = progs
+	}
+	return progs, err
+}

@@ -1,0 +1,166 @@
+package allreduce
+
+import (
+	"errors"
+	"math"
+	"sync/atomic"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// heap holds the buffers of all groups in the process.
+var heap buffers.Heap
+
+// Alloc returns n zero elements in the memory that is fastest for collectives. Ranks on the same
+// host access it directly instead of copying it, and it is registered with the NIC. It is aligned
+// to 64 bytes. Small allocations are cheap, because they share mappings and registrations.
+//
+// The memory belongs to the process. It can be used with any group and stays valid until [Free],
+// even after g is closed; the garbage collector does not free it. g determines the kind of memory:
+// it is shareable only if g has other ranks on this host.
+//
+// Alloc does not communicate, but it waits for a running operation of g. It returns [ErrInvalid] if
+// T contains pointers.
+func Alloc[T any](g *Group, n int) ([]T, error) {
+	size := reduce.TypeOf[T]().Size()
+	if size == 0 {
+		return nil, errs.Invalidf("alloc: %w", reduce.CheckType[T]())
+	}
+	if n < 0 || n > maxAlloc/size {
+		return nil, errs.Invalidf("alloc: length is %d, want 0 to %d", n, maxAlloc/size)
+	}
+	b, err := g.Alloc(n * size)
+	if err != nil {
+		return nil, err
+	}
+	return mem.SliceOf[T](b.memory.Bytes()), nil
+}
+
+const maxAlloc = math.MaxInt / 2
+
+// Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
+// returns [ErrInvalid] if a started or persistent request of any group uses x.
+//
+// g may be any group, open or closed; pass the one that used x last. Free waits for a running
+// operation of g and deregisters the memory from it. Other open groups that used x keep its pages
+// until their next collective or Close.
+func Free[T any](g *Group, x []T) error {
+	if cap(x) == 0 {
+		return nil
+	}
+	return g.free(mem.Of(x))
+}
+
+func (g *Group) free(m mem.Memory) error {
+	if err := heap.CheckFree(m); err != nil { // before waiting for the operation that uses m
+		return err
+	}
+	if err := g.lock(); err != nil {
+		return err
+	}
+	defer g.mu.Unlock()
+	if err := heap.Free(m); err != nil || g.buffers == nil { // nil if a peer failed during bootstrap
+		return err
+	}
+	return g.buffers.Sweep()
+}
+
+// A Buffer is untyped memory with the properties described for [Alloc].
+type Buffer struct {
+	g      *Group
+	memory mem.Memory
+	closed atomic.Bool
+}
+
+// Alloc is the untyped form of the function [Alloc]. It returns a buffer of n zero bytes.
+func (g *Group) Alloc(n int) (_ *Buffer, err error) {
+	if n < 0 || n > maxAlloc {
+		return nil, errs.Invalidf("alloc: size is %d bytes, want 0 to %d", n, maxAlloc)
+	}
+	if err := g.lock(); err != nil {
+		return nil, err
+	}
+	defer g.mu.Unlock()
+	b := &Buffer{g: g}
+	if err = g.err(); err == nil && n > 0 {
+		b.memory, err = g.buffers.Alloc(n)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
+}
+
+// Memory returns the contents of the buffer. It is empty after Close.
+func (b *Buffer) Memory() mem.Memory {
+	if b.closed.Load() {
+		return mem.Memory{}
+	}
+	return b.memory
+}
+
+// Close frees the buffer, like [Free] with the group that allocated it.
+func (b *Buffer) Close() (err error) {
+	if b.closed.Swap(true) {
+		return errs.Invalidf("buffer is already closed")
+	}
+	if b.memory.Len() > 0 {
+		err = b.g.free(b.memory)
+	}
+	b.closed.Store(!errors.Is(err, ErrInvalid))
+	return err
+}
+
+// A Registration keeps the caller's memory registered with the transport of one group.
+type Registration struct {
+	g      *Group
+	entry  *buffers.Registration
+	closed bool // guarded by g.mu
+}
+
+// Register registers m with the group's transport, so that operations on any part of m need no
+// setup and no allocation. Registration is optional, and unnecessary for memory from [Alloc]. m must
+// stay valid until the Registration or the group is closed. Registrations of the same range are
+// reference-counted. Register waits for a running operation.
+//
+// With RDMA, registered memory is pinned and counts against RLIMIT_MEMLOCK. Registered GPU memory
+// is accessed with GPUDirect RDMA if the NIC supports it.
+func (g *Group) Register(m mem.Memory) (*Registration, error) {
+	if err := g.lock(); err != nil {
+		return nil, err
+	}
+	defer g.mu.Unlock()
+	if err := g.err(); err != nil {
+		return nil, err
+	}
+	entry, err := g.buffers.Register(m)
+	if err != nil {
+		return nil, err
+	}
+	return &Registration{g: g, entry: entry}, nil
+}
+
+// RegisterSlice is [Group.Register] for a slice.
+func RegisterSlice[T any](g *Group, x []T) (*Registration, error) {
+	if err := reduce.CheckType[T](); err != nil {
+		return nil, errs.Invalidf("register: %w", err)
+	}
+	return g.Register(mem.Of(x))
+}
+
+// Close deregisters the memory. It waits for a running operation, and has no effect once the group
+// is closed.
+func (r *Registration) Close() error {
+	if err := r.g.lock(); err != nil {
+		return err
+	}
+	defer r.g.mu.Unlock()
+	if r.closed && !r.g.closed {
+		return errs.Invalidf("registration is already closed")
+	}
+	r.closed = true
+	return r.g.buffers.Deregister(r.entry)
+}

@@ -1,0 +1,213 @@
+package allreduce
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Send sends src to rank peer, which must call [Recv] with the same type and length (MPI_Send).
+// Messages between two ranks arrive in order; there are no tags. src may be reused when Send
+// returns, which can be before or after peer has called Recv.
+//
+// Point-to-point operations run in call order with the group's other operations, even if they were
+// started with [Group.Start]. Ranks that send to each other must therefore use [Batch], or they can
+// deadlock.
+func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
+	return g.Do(ctx, SendRequest(src, peer))
+}
+
+// SendRequest returns the request that [Send] runs.
+func SendRequest[T any](src []T, peer int) Request {
+	r := Request{kind: sendRequest, peer: peer}
+	setBuffers(&r, nil, src)
+	return r
+}
+
+// Recv receives the next message from rank peer into dst (MPI_Recv). It returns [ErrMismatch] if the
+// message has a different type or length.
+func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
+	return g.Do(ctx, RecvRequest(dst, peer))
+}
+
+// RecvRequest returns the request that [Recv] runs.
+func RecvRequest[T any](dst []T, peer int) Request {
+	r := Request{kind: recvRequest, peer: peer}
+	setBuffers(&r, dst, nil)
+	return r
+}
+
+// Batch returns a request that runs sends and receives concurrently and completes when all have
+// completed, like ncclGroupStart and ncclGroupEnd. The peers need not batch their operations in the
+// same way. A batch may contain other batches, but no collectives, and a receive buffer must not
+// overlap any other buffer in it.
+func Batch(requests ...Request) Request {
+	r := Request{kind: batchRequest, batch: make([]Request, 0, len(requests))}
+	for i := range requests {
+		r.batch = append(r.batch, requests[i].flatten()...)
+	}
+	return r
+}
+
+// checkP2P validates a send, a receive or a batch.
+func (g *Group) checkP2P(r *Request) error {
+	ops := r.flatten()
+	for i := range ops {
+		op := &ops[i]
+		data := op.message()
+		switch size := op.Type.Size(); {
+		case op.err != nil:
+			return op.err
+		case op.kind != sendRequest && op.kind != recvRequest:
+			return errs.Invalidf("batch: request %d is %s, want a send or a receive", i, op.name())
+		case op.peer < 0 || op.peer >= g.Size() || op.peer == g.Rank():
+			return errs.Invalidf("%s: peer is %d, want 0 to %d except this rank (%d)", op.name(), op.peer, g.Size()-1, g.Rank())
+		case size == 0 || data.Len()%size != 0:
+			return errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", op.name(), data.Len(), op.Type)
+		case cmp.Or(op.WaitEvent, op.DoneEvent, r.WaitEvent, r.DoneEvent) != nil:
+			return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", op.name())
+		}
+		for k := range i {
+			if (op.kind == recvRequest || ops[k].kind == recvRequest) && mem.Overlap(data, ops[k].message()) {
+				return errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", k, i)
+			}
+		}
+	}
+	return nil
+}
+
+// runP2P runs a send, a receive or a batch. The caller holds g.mu.
+func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
+	if err := cmp.Or(g.checkP2P(r), g.buffers.Sweep()); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return g.fail(err)
+	}
+	requests := r.flatten()
+	ops, operands := make([]pipeline.P2POp, len(requests)), make([]buffers.Operand, len(requests))
+	defer func() {
+		for i := range operands {
+			operands[i].Release()
+		}
+	}()
+	for i := range requests {
+		r := &requests[i]
+		ops[i] = pipeline.P2POp{Peer: r.peer, Send: r.kind == sendRequest, Len: r.message().Len()}
+		if ops[i].Buffer, err = g.buffers.BindMessage(&operands[i], r.message()); err != nil {
+			return err
+		}
+	}
+	for i := range ops { // only now, so that an invalid batch consumes no sequence numbers
+		g.setP2PFingerprint(&ops[i], requests[i].Type)
+	}
+
+	g.progress.batches.Add(1)
+	defer g.progress.batches.Add(1)
+	err = g.runner.Load().RunBatch(ctx, ops, pipeline.BatchHooks{
+		WaitForPeer: g.awaitPeer,
+		Connect:     g.connectP2P,
+		Check: func(op *pipeline.P2POp, theirs []byte) error {
+			return g.checkStamp(op.Peer, op.Fingerprint[:], theirs)
+		},
+	})
+	for i := range operands {
+		err = cmp.Or(err, g.buffers.Check(&operands[i]))
+	}
+	if err != nil {
+		return g.fail(err)
+	}
+	return nil
+}
+
+// setP2PFingerprint numbers op among the messages from its sender to its receiver.
+func (g *Group) setP2PFingerprint(op *pipeline.P2POp, t reduce.Type) {
+	pair := [2]int{op.Peer, g.Rank()}
+	if op.Send {
+		pair = [2]int{g.Rank(), op.Peer}
+	}
+	g.p2pSeq[pair]++
+	f := wire.Fingerprint{Collective: wire.P2P, Type: uint64(t), Bytes: uint64(op.Len), Root: uint32(pair[0]), Seq: g.p2pSeq[pair]}
+	f.Put(op.Fingerprint[:])
+}
+
+// Two ranks that a transfer is to connect agree over the store when they do. The lower one invites the other and goes on. When the other has
+// seen that, it waits for the lower one, who dials it at the next turn of its loop. So a rank never waits for a higher one that may wait
+// for somebody else, and there are no circles. Where the store is lost, both connect at once.
+
+// awaitPeer returns when peer is ready to connect: a lower one when it has invited this rank, and a higher one when it waits.
+func (g *Group) awaitPeer(ctx context.Context, peer int) error {
+	awaited, coming := g.invitation(peer)
+	if peer > g.cfg.Rank {
+		if _, err := g.world.Store().PutEphemeral(ctx, awaited, nil); err != nil {
+			return unlessLost(err)
+		}
+		awaited = coming
+	}
+	_, err := g.world.Store().Get(ctx, awaited)
+	return unlessLost(err)
+}
+
+// connectP2P connects with peers for whom awaitPeer has returned. What is in flight with others would be in the way of a greeting.
+func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+	own := make([]string, len(peers)) // keys, which nobody needs any more afterwards
+	for i, peer := range peers {
+		invitation, coming := g.invitation(peer)
+		if own[i] = invitation; peer < g.cfg.Rank {
+			own[i] = coming
+			if _, err := g.world.Store().PutEphemeral(ctx, coming, nil); unlessLost(err) != nil {
+				return nil, err
+			}
+		}
+	}
+	conns, err := g.openConns(ctx, peers)
+	for _, key := range own {
+		if err == nil {
+			err = unlessLost(g.world.Store().Release(ctx, key))
+		}
+	}
+	return conns, err
+}
+
+// unlessLost is err, but nil where the store is lost.
+func unlessLost(err error) error {
+	if errors.Is(err, rendezvous.ErrLost) {
+		return nil
+	}
+	return err
+}
+
+// invitation names the keys by which two ranks agree.
+func (g *Group) invitation(peer int) (invitation, coming string) {
+	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.cfg.Rank), max(peer, g.cfg.Rank))
+	return key, key + "/coming"
+}
+
+// reportSlowBatch has people told for whom a transfer has waited so long, or ends the group.
+func (g *Group) reportSlowBatch(number uint64, waited time.Duration, expired bool) {
+	rank := g.waitingFor()
+	if g.progress.runningBatch() != number || g.err() != nil || rank < 0 && !expired {
+		return
+	}
+	if rank < 0 {
+		g.publishError(g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.cfg.OpTimeout)))
+		return
+	}
+	const why = "it has not called Exchange, Send or Recv for it, or waits for another rank"
+	if expired {
+		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, why)))
+		return
+	}
+	g.cfg.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), why), "rank", g.cfg.Rank)
+}
