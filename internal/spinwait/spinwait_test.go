@@ -9,11 +9,11 @@ import (
 
 // simulateWaits runs n waits with up to three yields of the given duration, and returns how many of
 // the waits spun.
-func simulateWaits(t *Spinner, n int, took time.Duration) (spun int) {
+func simulateWaits(t *Spinner, n int, yieldTime time.Duration) (spun int) {
 	for range n {
 		if t.Begin() {
 			spun++
-			for i := 0; i < 3 && t.recordYield(took, false); i++ {
+			for i := 0; i < 3 && t.recordYield(yieldTime, false); i++ {
 			}
 		}
 		t.End()

@@ -19,8 +19,8 @@ type Conn struct {
 
 func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
 	c := &Conn{t: t, peer: peer, accepted: accepted}
-	for h, name := range opNames {
-		c.errFull[h] = opError(name, peer.Rank, transport.ErrQueueFull)
+	for kind, name := range opNames {
+		c.errFull[kind] = opError(name, peer.Rank, transport.ErrQueueFull)
 	}
 	return c
 }
@@ -34,23 +34,24 @@ func (c *Conn) PostSend(q transport.Request) error { return c.post(opSend, q) }
 // PostRecv posts a receive. It copies the data if the matching send has already arrived.
 func (c *Conn) PostRecv(q transport.Request) error { return c.post(opRecv, q) }
 
-func (c *Conn) post(h opKind, q transport.Request) error {
-	buf, reg, err := requestBytes(c.t, opNames[h], c.peer.Rank, q)
+func (c *Conn) post(kind opKind, q transport.Request) error {
+	buf, reg, err := requestBytes(c.t, opNames[kind], c.peer.Rank, q)
 	if err != nil {
 		return err
 	}
-	if c.outstanding[h] == c.t.job.net.cfg.QueueDepth {
-		return c.errFull[h]
+	if c.outstanding[kind] == c.t.job.net.cfg.QueueDepth {
+		return c.errFull[kind]
 	}
 	var now time.Time
 	if c.t.job.net.modeled() {
 		now = time.Now()
 	}
-	delayed, ok, err := c.link.direction(c.side, h).post(h, request{buf: buf, region: reg, id: q.ID, seq: q.Seq, tag: q.Tag}, now)
+	req := request{buf: buf, region: reg, id: q.ID, seq: q.Seq, tag: q.Tag}
+	delayed, ok, err := c.link.direction(c.side, kind).post(kind, req, now)
 	if err != nil {
-		return opError(opNames[h], c.peer.Rank, err)
+		return opError(opNames[kind], c.peer.Rank, err)
 	}
-	c.outstanding[h]++
+	c.outstanding[kind]++
 	if !ok {
 		c.link.truncated()
 	}

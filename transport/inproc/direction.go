@@ -31,19 +31,19 @@ type direction struct {
 
 // post queues q and matches requests. delayed reports whether a matched pair is waiting for its
 // modeled arrival time. ok is the result of match.
-func (d *direction) post(h opKind, q request, now time.Time) (delayed, ok bool, err error) {
+func (d *direction) post(kind opKind, q request, now time.Time) (delayed, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.errs[h] != nil {
-		return false, true, d.errs[h]
+	if d.errs[kind] != nil {
+		return false, true, d.errs[kind]
 	}
-	if h == opSend && !now.IsZero() {
+	if kind == opSend && !now.IsZero() {
 		q.arrival = d.transmit(len(q.buf), now)
 	}
 	if q.region != nil {
 		q.region.users.Add(1)
 	}
-	d.queues[h].push(q)
+	d.queues[kind].push(q)
 	ok = d.match(now)
 	return d.paired(), ok, nil
 }
@@ -115,16 +115,16 @@ func (d *direction) paired() bool {
 }
 
 // finish queues the completion of q on the transport that posted it.
-func (d *direction) finish(h opKind, q request, c transport.Completion, err error) {
+func (d *direction) finish(kind opKind, q request, c transport.Completion, err error) {
 	if q.region != nil {
 		q.region.users.Add(-1)
 	}
-	conn := d.ends[h]
+	conn := d.ends[kind]
 	c.ID, c.Peer = q.id, conn.peer
 	if err != nil {
-		c.Err = opError(opNames[h], conn.peer.Rank, err)
+		c.Err = opError(opNames[kind], conn.peer.Rank, err)
 	}
-	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: h})
+	conn.t.completions.push(completion{Completion: c, conn: conn, opKind: kind})
 }
 
 // fail fails the direction with the given errors, unless it has already failed.
@@ -139,10 +139,10 @@ func (d *direction) fail(sender, receiver error) {
 
 // drain completes all queued requests with the direction's errors.
 func (d *direction) drain() {
-	for _, h := range []opKind{opSend, opRecv} {
-		for d.queues[h].len() > 0 {
-			q := d.queues[h].pop()
-			d.finish(h, q, transport.Completion{Seq: q.seq, Tag: q.tag}, d.errs[h])
+	for _, kind := range []opKind{opSend, opRecv} {
+		for d.queues[kind].len() > 0 {
+			q := d.queues[kind].pop()
+			d.finish(kind, q, transport.Completion{Seq: q.seq, Tag: q.tag}, d.errs[kind])
 		}
 	}
 }
@@ -157,8 +157,8 @@ func (d *direction) nextArrival() (at time.Time, ok bool) {
 	return d.queues[opSend].front().arrival, true
 }
 
-func (d *direction) err(h opKind) error {
+func (d *direction) err(kind opKind) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.errs[h]
+	return d.errs[kind]
 }

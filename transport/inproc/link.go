@@ -33,8 +33,8 @@ func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 }
 
 // direction returns the direction that carries requests of kind h from ends[side].
-func (l *link) direction(side int, h opKind) *direction {
-	if h == opRecv {
+func (l *link) direction(side int, kind opKind) *direction {
+	if kind == opRecv {
 		side = 1 - side
 	}
 	return &l.dirs[side]
@@ -65,7 +65,7 @@ func (l *link) truncated() { l.fail(0, transport.ErrTruncated, transport.ErrTrun
 // nextArrival returns the earliest time at which progress can deliver a message.
 func (l *link) nextArrival() (at time.Time, ok bool) {
 	for i := range l.dirs {
-		if d, some := l.dirs[i].nextArrival(); some && (!ok || d.Before(at)) {
+		if d, found := l.dirs[i].nextArrival(); found && (!ok || d.Before(at)) {
 			at, ok = d, true
 		}
 	}

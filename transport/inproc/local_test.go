@@ -15,7 +15,7 @@ func TestLocalConformance(t *testing.T) {
 	transporttest.Run(t, transporttest.ForDriver(inproc.Local{}))
 }
 
-// TestLocalJobs: the ranks of all jobs of a process can share memory.
+// TestLocalJobs checks that all jobs of a process have the same locality.
 func TestLocalJobs(t *testing.T) {
 	locality := func(job uint64) string {
 		tr, err := inproc.Local{}.Open(t.Context(), transport.Identity{Job: job, WorldSize: 2})

@@ -20,19 +20,19 @@ var _ transport.SharedMemory = (*Transport)(nil)
 
 // sharedState holds the control segments and regions of all ranks in a job.
 type sharedState struct {
-	mu       sync.Mutex
-	controls map[int][]byte
-	members  map[int]*Transport
-	regions  map[transport.Address]*region // keyed by regionKey
-	changed  chan struct{}                 // closed and replaced when a rank calls Map
+	mu         sync.Mutex
+	controls   map[int][]byte
+	transports map[int]*Transport
+	regions    map[transport.Address]*region // keyed by regionKey
+	changed    chan struct{}                 // closed and replaced when a rank calls Map
 }
 
 func newSharedState() sharedState {
 	return sharedState{
-		controls: map[int][]byte{},
-		members:  map[int]*Transport{},
-		regions:  map[transport.Address]*region{},
-		changed:  make(chan struct{}),
+		controls:   map[int][]byte{},
+		transports: map[int]*Transport{},
+		regions:    map[transport.Address]*region{},
+		changed:    make(chan struct{}),
 	}
 }
 
@@ -55,7 +55,7 @@ func (t *Transport) Locality(addr string) string {
 func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
 	c := &t.job.sharedState
 	c.mu.Lock()
-	c.controls[t.id.Rank], c.members[t.id.Rank] = alignedBytes(controlSize), t
+	c.controls[t.id.Rank], c.transports[t.id.Rank] = alignedBytes(controlSize), t
 	close(c.changed)
 	c.changed = make(chan struct{})
 	c.mu.Unlock()
@@ -92,7 +92,7 @@ func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, mi
 		}
 		controls[rank] = c.controls[rank]
 		if rank != t.id.Rank {
-			others = append(others, c.members[rank])
+			others = append(others, c.transports[rank])
 		}
 	}
 	t.localGroup.controls, t.localGroup.peers = controls, others
@@ -181,9 +181,9 @@ func (t *Transport) notifyClosed(remote error) {
 	c := &t.job.sharedState
 	t.localGroup.closeErr.CompareAndSwap(nil, &remote)
 	c.mu.Lock()
-	others := c.members
-	if c.members[t.id.Rank] == t {
-		delete(c.members, t.id.Rank)
+	others := c.transports
+	if c.transports[t.id.Rank] == t {
+		delete(c.transports, t.id.Rank)
 		delete(c.controls, t.id.Rank)
 	}
 	for _, o := range others {

@@ -104,7 +104,7 @@ func (t *Transport) nextArrival() (at time.Time, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		if d, some := c.link.nextArrival(); some && (!ok || d.Before(at)) {
+		if d, found := c.link.nextArrival(); found && (!ok || d.Before(at)) {
 			at, ok = d, true
 		}
 	}

@@ -31,7 +31,7 @@ func TestNoLostWakeups(t *testing.T) {
 		for rank, tr := range trs {
 			wg.Go(func() {
 				for round := uint64(1); round <= 3000; round++ {
-					atomic.StoreUint64(word(tr, rank, 0), round)
+					atomic.StoreUint64(flagPtr(tr, rank, 0), round)
 					tr.Notify()
 					ranks := []int{0, 1, 2}
 					if round%3 == 0 { // wait for a subset
@@ -54,16 +54,16 @@ func TestStoreRacesWithSleep(t *testing.T) {
 	t.Run("some", func(t *testing.T) { testStoreRacesWithSleep(t, 4, []int{1, 2}) })
 }
 
-func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
+func testStoreRacesWithSleep(t *testing.T, ranks int, others []int) {
 	leak.Check(t)
-	trs := mapRanks(t, Config{}, members, 4096)
+	trs := mapRanks(t, Config{}, ranks, 4096)
 	disableSpinning(trs)
 	const last = math.MaxUint64
 	mustFinish(t, "waiting for a wakeup", func() {
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			for round := uint64(1); atomic.LoadUint64(word(trs[0], 1, 0)) != last; round++ {
-				atomic.StoreUint64(word(trs[0], 0, 0), round)
+			for round := uint64(1); atomic.LoadUint64(flagPtr(trs[0], 1, 0)) != last; round++ {
+				atomic.StoreUint64(flagPtr(trs[0], 0, 0), round)
 				if ok, err := trs[0].Await(t.Context(), others, 0, round); err != nil || !ok {
 					t.Errorf("round %d: %t, %v", round, ok, err)
 					return
@@ -72,7 +72,7 @@ func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
 		})
 		start := time.Now()
 		for round := uint64(1); round < last; round++ {
-			for begun := word(trs[1], 0, 0); atomic.LoadUint64(begun) < round; {
+			for begun := flagPtr(trs[1], 0, 0); atomic.LoadUint64(begun) < round; {
 				runtime.Gosched()
 			}
 			delay := round % 500                                      // sweep the race window
@@ -83,7 +83,7 @@ func testStoreRacesWithSleep(t *testing.T, members int, others []int) {
 				for range delay {
 					pause()
 				}
-				atomic.StoreUint64(word(trs[rank], rank, 0), round)
+				atomic.StoreUint64(flagPtr(trs[rank], rank, 0), round)
 				trs[rank].Notify()
 			}
 			if round == last {
@@ -103,7 +103,7 @@ func TestLastArrivalWakes(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		atomic.StoreUint64(word(trs[0], 0, 0), 1)
+		atomic.StoreUint64(flagPtr(trs[0], 0, 0), 1)
 		ok, err := trs[0].Await(t.Context(), []int{0, 1, 2, 3}, 0, 1)
 		assert.True(t, ok)
 		assert.NoError(t, err)
@@ -113,7 +113,7 @@ func TestLastArrivalWakes(t *testing.T) {
 	}
 	for _, rank := range []int{2, 1, 3} {
 		assert.Zero(t, atomic.LoadUint32(&h.futex), "woken before rank %d arrived", rank)
-		atomic.StoreUint64(word(trs[rank], rank, 0), 1)
+		atomic.StoreUint64(flagPtr(trs[rank], rank, 0), 1)
 		trs[rank].Notify()
 	}
 	mustFinish(t, "waiting for a wakeup", func() { <-done })

@@ -77,19 +77,19 @@ func TestWakeBeforeMap(t *testing.T) {
 	leak.Check(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	members := map[int]string{}
+	addrs := map[int]string{}
 	trs := config(Config{}).Open(t, 2)
 	for rank, tr := range trs {
 		defer tr.Close()
 		l, err := tr.Listen(ctx)
 		require.NoError(t, err)
-		members[rank] = l.Addr()
+		addrs[rank] = l.Addr()
 	}
 	trs[0].Wake()
 	var all sync.WaitGroup
 	for rank, tr := range trs {
 		all.Go(func() {
-			assert.NoError(t, tr.(*Transport).Map(ctx, members, 4096), "rank %d", rank)
+			assert.NoError(t, tr.(*Transport).Map(ctx, addrs, 4096), "rank %d", rank)
 		})
 	}
 	all.Wait()

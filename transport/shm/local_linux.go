@@ -35,20 +35,17 @@ type localGroup struct {
 	file    *controlFile // nil before Map and after Unmap
 	header  *header      // of this rank
 	spareFD int          // held until Map, so that a rank out of descriptors can accept a status query
-	setupState
 
-	closed atomic.Bool
-	woken  atomic.Bool
-	asleep atomic.Bool
-}
-
-// setupState passes connections from the listener to Map.
-type setupState struct {
+	// These fields pass connections from the listener to Map. They are also guarded by mu.
 	conns     []setupConn
 	handled   int           // number of conns that newConns has returned
 	connReady chan struct{} // capacity 1; signaled when conns grows
 	result    setupMsg      // outcome of Map; zero until it finishes
 	cancel    context.CancelCauseFunc
+
+	closed atomic.Bool
+	woken  atomic.Bool
+	asleep atomic.Bool
 }
 
 // localPeer is another local rank and this rank's mappings of its memory.

@@ -171,24 +171,24 @@ func TestPeerDiesDuringMap(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
-			members := map[int]string{}
+			addrs := map[int]string{}
 			trs := config(Config{}).Open(t, 4)
 			for rank, tr := range trs {
 				l, err := tr.Listen(ctx)
 				require.NoError(t, err)
-				members[rank] = l.Addr()
+				addrs[rank] = l.Addr()
 			}
 			var all sync.WaitGroup
 			for _, rank := range []int{0, 1, 3} {
 				all.Go(func() {
 					var op *transport.OpError
-					err := trs[rank].(*Transport).Map(ctx, members, 4096)
+					err := trs[rank].(*Transport).Map(ctx, addrs, 4096)
 					if !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
 						t.Errorf("rank %d: %v", rank, err)
 					}
 				})
 			}
-			die(trs[2].(*Transport), members[0])
+			die(trs[2].(*Transport), addrs[0])
 			all.Wait()
 			for _, tr := range trs {
 				assert.NoError(t, errors.Join(tr.Close(), tr.(*Transport).Unmap()))

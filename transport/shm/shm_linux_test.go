@@ -58,7 +58,7 @@ func mapRanks(t testing.TB, cfg Config, ranks, controlSize int) []*Transport {
 	return trs
 }
 
-func word(tr *Transport, rank, i int) *uint64 { return wordOf(tr.ControlSegment(rank)[8*i:]) }
+func flagPtr(tr *Transport, rank, i int) *uint64 { return wordOf(tr.ControlSegment(rank)[8*i:]) }
 
 // TestControlSegments checks that data written before a flag is visible after Await, whether the
 // waiter spun or slept.
@@ -76,7 +76,7 @@ func TestControlSegments(t *testing.T) {
 					if round%100 == 0 && rank == 1 { // let the other ranks fall asleep
 						<-asleep(t, trs[0], trs[2])
 					}
-					atomic.StoreUint64(word(tr, rank, 0), round)
+					atomic.StoreUint64(flagPtr(tr, rank, 0), round)
 					tr.Notify()
 					for peer := range trs {
 						ok, err := tr.Await(ctx, []int{peer}, 0, round)

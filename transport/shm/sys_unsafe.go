@@ -80,7 +80,8 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 		local := unix.Iovec{Base: &dst[0]}
 		local.SetLen(len(dst))
 		remote := unix.RemoteIovec{Base: from, Len: len(dst)}
-		n, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid), uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
+		n, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid),
+			uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
 		switch {
 		case errno == unix.EINTR:
 			continue
@@ -106,7 +107,8 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 func (t *Transport) classifyFault(p *localPeer, from uintptr) error {
 	var b byte
 	local, remote := unix.Iovec{Base: &b, Len: 1}, unix.RemoteIovec{Base: from, Len: 1}
-	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid), uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
+	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid),
+		uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
 	if errno == 0 {
 		return transport.ErrFault
 	}

@@ -6,6 +6,30 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// Faults selects the faults that [Faulty] injects. The zero value injects none.
+//
+// HoldPolls, OneAtATime and SpuriousWaitEvery stay within the transport contract.
+type Faults struct {
+	// HoldPolls delays every completion by this many calls to Poll.
+	HoldPolls int
+	// OneAtATime makes Poll return no more than one completion.
+	OneAtATime bool
+	// SpuriousWaitEvery, if positive, makes every nth Wait return immediately.
+	SpuriousWaitEvery int
+	// QueueFullEvery, if positive, rejects every nth post with ErrQueueFull, counting sends and
+	// receives together. The next Wait returns immediately, since no request may be outstanding.
+	QueueFullEvery int
+	// LosePeerAt, if positive, makes the nth completion and all later ones on its connection fail
+	// with ErrPeerLost. The peer sees a graceful close.
+	LosePeerAt int
+}
+
+// Faulty returns a transport that wraps tr and injects faults. It takes ownership of tr and has a
+// method Unwrap() transport.Transport that returns it.
+func Faulty(tr transport.Transport, faults Faults) transport.Transport {
+	return &faulty{Transport: tr, faults: faults, depth: tr.Caps().QueueDepth}
+}
+
 // faulty replaces request IDs with slot indexes and buffers completions before returning them.
 type faulty struct {
 	transport.Transport
@@ -120,4 +144,69 @@ func (f *faulty) allocSlot(s slot) uint64 {
 	f.free = f.free[:len(f.free)-1]
 	f.slots[id] = s
 	return id
+}
+
+// faultyConn is a connection of a faulty transport.
+type faultyConn struct {
+	transport.Conn
+	f           *faulty
+	lost        bool
+	outstanding [2]int // indexed by sends and recvs
+}
+
+// The two queues of a faultyConn.
+const (
+	sends = iota
+	recvs
+)
+
+func (c *faultyConn) PostSend(q transport.Request) error {
+	return c.post(sends, c.Conn.PostSend, q)
+}
+
+func (c *faultyConn) PostRecv(q transport.Request) error {
+	return c.post(recvs, c.Conn.PostRecv, q)
+}
+
+func (c *faultyConn) post(queue int, post func(transport.Request) error, q transport.Request) error {
+	f := c.f
+	f.posts++
+	if every := f.faults.QueueFullEvery; every > 0 && f.posts%every == 0 {
+		f.skipWait = true
+		return c.error(queue, transport.ErrQueueFull)
+	}
+	if c.lost {
+		return c.error(queue, transport.ErrPeerLost)
+	}
+	// The wrapped transport no longer counts held requests, so enforce the queue depth here.
+	if c.outstanding[queue] == f.depth {
+		return c.error(queue, transport.ErrQueueFull)
+	}
+	id := f.allocSlot(slot{c, queue, q.ID})
+	q.ID = id
+	if err := post(q); err != nil {
+		f.free = append(f.free, id)
+		return err
+	}
+	c.outstanding[queue]++
+	return nil
+}
+
+func (c *faultyConn) error(queue int, cause error) error {
+	op := [2]string{sends: "send", recvs: "recv"}[queue]
+	return &transport.OpError{Transport: c.f.Caps().Name, Op: op, Peer: c.Peer().Rank, Err: cause}
+}
+
+// faultyListener accepts faultyConns.
+type faultyListener struct {
+	transport.Listener
+	f *faulty
+}
+
+func (l *faultyListener) Accept(ctx context.Context) (transport.Conn, error) {
+	c, err := l.Listener.Accept(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &faultyConn{Conn: c, f: l.f}, nil
 }
