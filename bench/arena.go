@@ -105,7 +105,8 @@ func (a *arena) call(p *point, rank int, inPlace bool) *call {
 			c.input = c.output.Slice(to, c.input.Len())
 		}
 	}
-	c.request = allreduce.Request{Collective: p.Collective, Type: p.typ, Op: p.op, Root: p.Root, Dst: c.output.Memory, Src: c.input.Memory}
+	c.request = allreduce.Request{Collective: p.Collective, Type: p.typ, Op: p.op, Root: p.Root,
+		Dst: c.output.Memory, Src: c.input.Memory}
 	return c
 }
 

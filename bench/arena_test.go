@@ -23,7 +23,8 @@ func TestCallLayout(t *testing.T) {
 			separate, shared := a.call(p, g.Rank(), false).request, a.call(p, g.Rank(), true)
 			r := shared.request
 			if mem.Overlap(separate.Src, separate.Dst) || r.Src.Len() != separate.Src.Len() || r.Dst.Len() != separate.Dst.Len() {
-				t.Errorf("%v out of place: %d bytes to %d, in place %d to %d", c, separate.Src.Len(), separate.Dst.Len(), r.Src.Len(), r.Dst.Len())
+				t.Errorf("%v out of place: %d bytes to %d, in place %d to %d",
+					c, separate.Src.Len(), separate.Dst.Len(), r.Src.Len(), r.Dst.Len())
 			}
 			noAlias := r.Src.Len() == 0 || r.Dst.Len() == 0 || c.HasPairBlocks()
 			if shared.inPlace == noAlias || mem.Overlap(r.Src, r.Dst) == noAlias || shared.separate != c.HasPairBlocks() {
@@ -41,7 +42,8 @@ func TestCallLayout(t *testing.T) {
 				long, short = short, long
 			}
 			if off, ok := mem.Contains(long, short); !ok || off != want {
-				t.Errorf("%v rank %d: block of %d bytes at %d of %d; want it at %d", c, g.Rank(), short.Len(), off, long.Len(), want)
+				t.Errorf("%v rank %d: block of %d bytes at %d of %d; want it at %d",
+					c, g.Rank(), short.Len(), off, long.Len(), want)
 			}
 		}
 		return a.Close()

@@ -59,7 +59,8 @@ func TestCheckerCopied(t *testing.T) {
 	if f := c.checkCopied(got, 2, 0); f.wrong != 0 || f.checked != 5000 {
 		t.Errorf("own data: %+v", f)
 	}
-	for collectiveName, f := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0), "a shifted block": c.checkCopied(got, 2, 77)} {
+	for collectiveName, f := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
+		"a shifted block": c.checkCopied(got, 2, 77)} {
 		if f.wrong < 4500 {
 			t.Errorf("%s has %d wrong elements", collectiveName, f.wrong)
 		}

@@ -27,7 +27,8 @@ func TestParseCollective(t *testing.T) {
 // TestBusFactors checks the factors documented by nccl-tests, and the factor of Scan.
 func TestBusFactors(t *testing.T) {
 	for name, want := range map[string]float64{
-		"allreduce": 1.5, "reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75, "gather": 0.75, "scatter": 0.75, "broadcast": 1, "reduce": 1, "scan": 1,
+		"allreduce": 1.5, "reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75,
+		"gather": 0.75, "scatter": 0.75, "broadcast": 1, "reduce": 1, "scan": 1,
 	} {
 		c, err := ParseCollective(name)
 		require.NoError(t, err)

@@ -34,15 +34,18 @@ func (quiet) Row(bench.Result)       {}
 // This example benchmarks AllReduce on two ranks in one process.
 func Example() {
 	config := bench.Config{
-		Collectives: []bench.Collective{bench.Collective(schedule.AllReduce)}, Types: []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},
-		Sizes: bench.Sizes{First: 1 << 10, Last: 64 << 10, Factor: 8}, Iterations: 5, WarmUp: 1, Check: true, Mode: bench.Throughput, Seed: 1,
+		Collectives: []bench.Collective{bench.Collective(schedule.AllReduce)},
+		Types:       []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},
+		Sizes: bench.Sizes{First: 1 << 10, Last: 64 << 10, Factor: 8}, Iterations: 5,
+		WarmUp: 1, Check: true, Mode: bench.Throughput, Seed: 1,
 	}
 	store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
 	var ranks sync.WaitGroup
 	for rank, reporter := range []bench.Reporter{printer{}, quiet{}} {
 		ranks.Go(func() {
 			ctx := context.Background()
-			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
+			g, err := allreduce.Join(ctx,
+				allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Drivers: []transport.Driver{network}})
 			if err == nil {
 				defer g.Close()
 				_, err = bench.Run(ctx, bench.FromGroup(g), config, reporter, slog.Default())

@@ -130,7 +130,8 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 	for _, c := range l.ResultChunks(rank) {
 		var parts [][]byte
 		for from, request := range w.waiting {
-			if r.Collective.Reduces() && from < r.Collective.NumInputs(rank, w.ranks) || !r.Collective.Reduces() && from == l.Origin(c) {
+			if r.Collective.Reduces() && from < r.Collective.NumInputs(rank, w.ranks) ||
+				!r.Collective.Reduces() && from == l.Origin(c) {
 				off, _ := l.Source(from, c)
 				parts = append(parts, request.Src.Bytes()[off:][:l.Len(c)])
 			}

@@ -32,9 +32,11 @@ type pattern struct {
 func (p pattern) fill(dst []byte, rank, first int) {
 	switch p.typ {
 	case reduce.F16:
-		fillFloats(p, mem.SliceOf[reduce.Float16](dst), rank, first, func(v float64) reduce.Float16 { return reduce.NewFloat16(float32(v)) })
+		fillFloats(p, mem.SliceOf[reduce.Float16](dst), rank, first,
+			func(v float64) reduce.Float16 { return reduce.NewFloat16(float32(v)) })
 	case reduce.BF16:
-		fillFloats(p, mem.SliceOf[reduce.BFloat16](dst), rank, first, func(v float64) reduce.BFloat16 { return reduce.NewBFloat16(float32(v)) })
+		fillFloats(p, mem.SliceOf[reduce.BFloat16](dst), rank, first,
+			func(v float64) reduce.BFloat16 { return reduce.NewBFloat16(float32(v)) })
 	case reduce.Float32:
 		fillFloats(p, mem.SliceOf[float32](dst), rank, first, func(v float64) float32 { return float32(v) })
 	case reduce.Float64:

@@ -23,14 +23,16 @@ func curves(ops ...string) *Report {
 				return Measurement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
 			}
 			micros := 40 + float64(size)/float64(2200-300*i)
-			r.Add(Result{Size: size, Type: "float32", Op: op, Collective: "allreduce", OutOfPlace: at(micros), InPlace: at(micros * 0.9)})
+			r.Add(Result{Size: size, Type: "float32", Op: op, Collective: "allreduce",
+				OutOfPlace: at(micros), InPlace: at(micros * 0.9)})
 		}
 	}
 	return r
 }
 
 func TestPlot(t *testing.T) {
-	for name, r := range map[string]*Report{"one": curves("sum"), "three": curves("sum", "max", "avg"), "no curve": sampleReport(1), "sparse": sampleReport(4)} {
+	for name, r := range map[string]*Report{"one": curves("sum"), "three": curves("sum", "max", "avg"),
+		"no curve": sampleReport(1), "sparse": sampleReport(4)} {
 		var svg, image bytes.Buffer
 		require.NoError(t, Plot(&svg, r, "svg"), name)
 		for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {

@@ -58,7 +58,8 @@ func sampleReport(ranks int) *Report {
 		r.Add(Result{
 			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: place(micros), InPlace: place(micros / 2),
 			Iterations: 20, Collective: collective.String(), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
-			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros}, Checked: int64(size) / 2,
+			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros},
+			Checked:   int64(size) / 2,
 		})
 	}
 	none, some := int64(0), int64(7)
@@ -107,7 +108,8 @@ func TestNarrowTable(t *testing.T) {
 	golden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
 	full := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
 	for width := 60; width < 200; width++ {
-		for name, r := range map[string]*Report{"plain": sampleReport(4), "percentiles": withPercentiles(sampleReport(4), "p50", "max")} {
+		for name, r := range map[string]*Report{"plain": sampleReport(4),
+			"percentiles": withPercentiles(sampleReport(4), "p50", "max")} {
 			text := string(formatTable(r, width))
 			for line := range strings.Lines(text) {
 				if n := len(strings.TrimSuffix(line, "\n")); n > width {
@@ -169,9 +171,11 @@ func TestJSONNames(t *testing.T) {
 	require.NoError(t, WriteJSON(&out, sampleReport(2)))
 	var doc map[string]any
 	require.NoError(t, json.Unmarshal(out.Bytes(), &doc))
-	assert.Subset(t, doc, []string{"schema_version", "start_time", "end_time", "args", "env", "config", "results", "average_bus_bandwidth", "out_of_bounds", "errors"})
+	assert.Subset(t, doc, []string{"schema_version", "start_time", "end_time", "args", "env",
+		"config", "results", "average_bus_bandwidth", "out_of_bounds", "errors"})
 	config := doc["config"].(map[string]any)
-	assert.Subset(t, config, []string{"minimum_bytes", "maximum_bytes", "step_factor", "iterations", "warmup_iters", "validation", "devices"})
+	assert.Subset(t, config,
+		[]string{"minimum_bytes", "maximum_bytes", "step_factor", "iterations", "warmup_iters", "validation", "devices"})
 	assert.Subset(t, config["devices"].([]any)[0], []string{"rank", "pid", "hostname", "device", "device_hex", "device_info"})
 	row := doc["results"].([]any)[1].(map[string]any)
 	assert.Subset(t, row, []string{"size", "count", "type", "redop", "root", "out_of_place", "in_place", "actual_iterations",
@@ -186,7 +190,8 @@ func TestCSV(t *testing.T) {
 	golden(t, "report.csv", out.Bytes())
 	out.Reset()
 	require.NoError(t, WriteCSV(&out, withPercentiles(sampleReport(4), "p99.9", "max")))
-	if first, _, _ := strings.Cut(out.String(), "\n"); !strings.HasSuffix(first, ",max_us,p99.9_us") || strings.Count(out.String(), ",12345.6\n") != 5 {
+	if first, _, _ := strings.Cut(out.String(), "\n"); !strings.HasSuffix(first, ",max_us,p99.9_us") ||
+		strings.Count(out.String(), ",12345.6\n") != 5 {
 		t.Errorf("with percentiles:\n%s", out.String())
 	}
 }
@@ -208,7 +213,8 @@ func TestReportTotals(t *testing.T) {
 }
 
 func TestFormatNumber(t *testing.T) {
-	for v, want := range map[float64]string{0: "0.00", 1.006: "1.01", 123.456: "123.46", 1234.56: "1234.6", 123456: "123456", 1234567: "1.2e+06"} {
+	for v, want := range map[float64]string{0: "0.00", 1.006: "1.01", 123.456: "123.46",
+		1234.56: "1234.6", 123456: "123456", 1234567: "1.2e+06"} {
 		assert.Equal(t, want, formatNumber(v, 6), v)
 	}
 }
@@ -219,7 +225,8 @@ func TestLargestPerSeries(t *testing.T) {
 	row := func(collective string, size int, bw Bandwidth) Result {
 		return Result{Collective: collective, Size: size, OutOfPlace: Measurement{BusBW: bw}, InPlace: Measurement{BusBW: bw}}
 	}
-	r := Report{Results: []Result{row("allreduce", 10, 1), row("allreduce", 64, 9), row("reducescatter", 10, 1), row("reducescatter", 60, 2), row("barrier", 0, 0)}}
+	r := Report{Results: []Result{row("allreduce", 10, 1), row("allreduce", 64, 9),
+		row("reducescatter", 10, 1), row("reducescatter", 60, 2), row("barrier", 0, 0)}}
 	assert.EqualValues(t, 2, r.LargestBusBW())
 	if r.Require(5) || !r.Require(2) {
 		t.Error("Require is inconsistent with LargestBusBW")

@@ -76,7 +76,8 @@ func TestRepeats(t *testing.T) {
 	seen, _ := measure(t, newFakeWorld(2), c)
 	assert.Equal(t, c.Work(2), seen.work)
 	for _, row := range seen.rows {
-		if r := row.Repeats; r == nil || len(r.InPlace) != 3 || len(r.OutOfPlace) != 3 || r.InPlace[0] != row.P50 || row.Percentiles["p50"] != row.P50 {
+		if r := row.Repeats; r == nil || len(r.InPlace) != 3 || len(r.OutOfPlace) != 3 ||
+			r.InPlace[0] != row.P50 || row.Percentiles["p50"] != row.P50 {
 			t.Errorf("%s of %d bytes: %+v, p50 %v", row.Collective, row.Size, r, row.P50)
 		}
 	}
@@ -206,7 +207,8 @@ func TestPointsRoundDown(t *testing.T) {
 	}
 	var got []string
 	for _, p := range c.points(3) {
-		got = append(got, strings.Join([]string{Collective(p.Collective).String(), p.opName(), FormatSize(p.TotalLen()), FormatSize(p.Count)}, " "))
+		got = append(got, strings.Join([]string{Collective(p.Collective).String(), p.opName(),
+			FormatSize(p.TotalLen()), FormatSize(p.Count)}, " "))
 	}
 	var want []string
 	for _, c := range Collectives() {
@@ -232,8 +234,9 @@ func TestPointsRoundDown(t *testing.T) {
 // TestUndefinedOperators checks that operators not defined for a type are skipped.
 func TestUndefinedOperators(t *testing.T) {
 	last := reduce.Func("last", false, func(in, inout []int32) {})
-	c := Config{Collectives: []Collective{allReduce, Collective(schedule.Broadcast)}, Types: []reduce.Type{reduce.Int32, reduce.Float32},
-		Ops: []reduce.Op{reduce.Min, last}, Sizes: ListSizes([]int{4})}
+	c := Config{Collectives: []Collective{allReduce, Collective(schedule.Broadcast)},
+		Types: []reduce.Type{reduce.Int32, reduce.Float32},
+		Ops:   []reduce.Op{reduce.Min, last}, Sizes: ListSizes([]int{4})}
 	var got []string
 	for _, p := range c.points(2) {
 		got = append(got, p.typeName()+" "+p.opName())

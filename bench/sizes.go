@@ -43,7 +43,8 @@ func (s Sizes) Validate() error {
 	case s.Step < 0:
 		return fmt.Errorf("step size must not be negative")
 	case s.Step > 0 && (s.Last-s.First)/s.Step >= maxSizes:
-		return fmt.Errorf("step %s from %s to %s produces more than %d sizes", FormatSize(s.Step), FormatSize(s.First), FormatSize(s.Last), maxSizes)
+		return fmt.Errorf("step %s from %s to %s produces more than %d sizes",
+			FormatSize(s.Step), FormatSize(s.First), FormatSize(s.Last), maxSizes)
 	case s.Step == 0 && s.Factor < 2:
 		return fmt.Errorf("step factor is %d, want at least 2", s.Factor)
 	}

@@ -17,7 +17,8 @@ func TestParseSize(t *testing.T) {
 			t.Errorf("ParseSize(%q) = %d, %v; want %d", text, got, err, want)
 		}
 	}
-	bad := []string{"", "K", "10X", "-1", "+1", "1e3", "0x10", "1_000", "1 K", "1KK", "NaN", "Inf", "99999999999G", "9e99", "1K1", "-b"}
+	bad := []string{"", "K", "10X", "-1", "+1", "1e3", "0x10", "1_000", "1 K", "1KK", "NaN",
+		"Inf", "99999999999G", "9e99", "1K1", "-b"}
 	for _, text := range bad {
 		if got, err := ParseSize(text); err == nil {
 			t.Errorf("ParseSize(%q) = %d; want an error", text, got)
@@ -53,7 +54,8 @@ func TestSizesList(t *testing.T) {
 
 func TestSizesValidate(t *testing.T) {
 	assert.NoError(t, (Sizes{First: 1, Last: 2, Factor: 2}).Validate())
-	for _, s := range []Sizes{{First: 2, Last: 1, Factor: 2}, {First: 1, Last: 2, Factor: 1}, {First: -1, Last: 1, Factor: 2}, {First: 1, Last: 2, Step: -1}} {
+	for _, s := range []Sizes{{First: 2, Last: 1, Factor: 2}, {First: 1, Last: 2, Factor: 1},
+		{First: -1, Last: 1, Factor: 2}, {First: 1, Last: 2, Step: -1}} {
 		assert.Error(t, s.Validate(), "%+v is accepted", s)
 	}
 }

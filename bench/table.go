@@ -207,13 +207,18 @@ func columnsFor(s Setup) []column {
 		{inPlace, func(r *Result) Measurement { return r.InPlace }},
 	} {
 		list = append(list,
-			column{name: "time", unit: "(us)", group: half.group, width: 9, cell: func(r *Result) string { return formatNumber(half.of(r).Time, 7) }},
-			column{name: "algbw", unit: "(GB/s)", group: half.group, width: 8, cell: func(r *Result) string { return half.of(r).AlgBW.String() }},
-			column{name: "busbw", unit: "(GB/s)", group: half.group, width: 8, cell: func(r *Result) string { return half.of(r).BusBW.String() }},
+			column{name: "time", unit: "(us)", group: half.group, width: 9,
+				cell: func(r *Result) string { return formatNumber(half.of(r).Time, 7) }},
+			column{name: "algbw", unit: "(GB/s)", group: half.group, width: 8,
+				cell: func(r *Result) string { return half.of(r).AlgBW.String() }},
+			column{name: "busbw", unit: "(GB/s)", group: half.group, width: 8,
+				cell: func(r *Result) string { return half.of(r).BusBW.String() }},
 			column{name: "#wrong", group: half.group, width: 8, cell: func(r *Result) string { return half.of(r).wrongText() }})
 	}
 	for _, p := range s.Percentiles {
-		list = append(list, column{name: string(p), unit: "(us)", group: inPlace, width: 9, cell: func(r *Result) string { return formatNumber(r.Percentiles[p], 7) }})
+		list = append(list,
+			column{name: string(p), unit: "(us)", group: inPlace, width: 9,
+				cell: func(r *Result) string { return formatNumber(r.Percentiles[p], 7) }})
 	}
 	return list
 }

@@ -43,7 +43,8 @@ func WriteTimeline(w io.Writer, r *Report, format string) error {
 		if format == "json" {
 			return writeTrace(w, lanes)
 		}
-		title := fmt.Sprintf("Sub-chunks on rank 0 during one %s of %s\n%s over %s; algorithm %s", row.Collective, FormatSize(row.Size), plural(r.Config.Ranks, "rank"), r.Config.Transport, row.Algorithm)
+		title := fmt.Sprintf("Sub-chunks on rank 0 during one %s of %s\n%s over %s; algorithm %s",
+			row.Collective, FormatSize(row.Size), plural(r.Config.Ranks, "rank"), r.Config.Transport, row.Algorithm)
 		return drawTimeline(w, lanes, title, format)
 	}
 	return ErrNoTimeline
@@ -87,7 +88,9 @@ func writeTrace(w io.Writer, lanes []lane) error {
 	for i, l := range lanes {
 		events = append(events, event{Name: "thread_name", Phase: "M", Thread: i, Args: map[string]any{"name": l.stage.String()}})
 		for _, s := range l.spans {
-			events = append(events, event{Name: l.stage.String(), Phase: "X", Time: microseconds(s.Start), Duration: microseconds(s.End - s.Start), Thread: i, Args: map[string]any{"bytes": s.Bytes}})
+			events = append(events,
+				event{Name: l.stage.String(), Phase: "X", Time: microseconds(s.Start),
+					Duration: microseconds(s.End - s.Start), Thread: i, Args: map[string]any{"bytes": s.Bytes}})
 		}
 	}
 	return json.NewEncoder(w).Encode(map[string]any{"traceEvents": events, "displayTimeUnit": "ms"})
@@ -131,7 +134,8 @@ func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 		for _, s := range l.spans {
 			left, right := x(microseconds(s.Start)), x(microseconds(s.End))
 			right = max(right-vg.Points(0.4), left+vg.Points(0.4)) // Leave a gap between adjacent bars.
-			c.FillPolygon(Palette[int(l.stage)%len(Palette)], []vg.Point{{X: left, Y: low}, {X: left, Y: high}, {X: right, Y: high}, {X: right, Y: low}})
+			c.FillPolygon(Palette[int(l.stage)%len(Palette)],
+				[]vg.Point{{X: left, Y: low}, {X: left, Y: high}, {X: right, Y: high}, {X: right, Y: low}})
 		}
 	}
 }

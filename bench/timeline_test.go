@@ -19,7 +19,9 @@ func withTimeline() *Report {
 	var spans []allreduce.Span
 	for i := range 200 {
 		start := time.Duration(rand.IntN(1000)) * time.Microsecond
-		spans = append(spans, allreduce.Span{Stage: allreduce.Stage(2 + i%3), Bytes: i, Start: start, End: start + time.Duration(1+rand.IntN(50))*time.Microsecond})
+		spans = append(spans,
+			allreduce.Span{Stage: allreduce.Stage(2 + i%3), Bytes: i, Start: start,
+				End: start + time.Duration(1+rand.IntN(50))*time.Microsecond})
 	}
 	r := curves("sum")
 	r.Results[len(r.Results)-2].Pipeline = &Pipeline{Timeline: spans}

@@ -89,7 +89,8 @@ func usage() ([]float64, error) {
 		return nil, err
 	}
 	descriptors, err := os.ReadDir("/proc/self/fd")
-	return []float64{seconds(startTime.UnixNano()), seconds(time.Now().UnixNano()), seconds(used.Utime.Nano() + used.Stime.Nano()),
+	return []float64{seconds(startTime.UnixNano()), seconds(time.Now().UnixNano()),
+		seconds(used.Utime.Nano() + used.Stime.Nano()),
 		memory, float64(len(descriptors) - 1)}, err // exclude the descriptor of ReadDir
 }
 

@@ -53,13 +53,15 @@ func TestCostModel(t *testing.T) {
 		ranks     int // maximum
 		tolerance float64
 	}{
-		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.RecursiveDoubling, 4 << 10, *maxRanks, 0.1}, {tuner.HalvingDoubling, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
+		{tuner.Flat, 4, *maxRanks / 16, 0.1}, {tuner.RecursiveDoubling, 4 << 10, *maxRanks, 0.1},
+		{tuner.HalvingDoubling, 1 << 20, min(*maxRanks, 1024), 0.25}, {tuner.Ring, 1 << 20, *maxRanks / 16, 0.2},
 	} {
 		for ranks := 4; ranks <= c.ranks; ranks *= 4 {
 			elapsed := allReduce(t, c.algorithm, ranks, c.bytes)
 			want := predict(t, c.algorithm, ranks, c.bytes)
 			name := fmt.Sprintf("%s, %s", c.algorithm, size(c.bytes))
-			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n", name, ranks, elapsed.Seconds(), name, predictedSuffix, ranks, want.Seconds())
+			fmt.Fprintf(out, "\"%s\",%d,%g\n\"%s%s\",%d,%g\n",
+				name, ranks, elapsed.Seconds(), name, predictedSuffix, ranks, want.Seconds())
 			assert.InEpsilon(t, want, elapsed, c.tolerance, "%s, %d ranks: took %v, predicted %v", name, ranks, elapsed, want)
 		}
 	}
@@ -83,7 +85,8 @@ func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 	for i := range hosts {
 		hosts[i] = 1
 	}
-	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks, Hosts: hosts, HostsConsecutive: true, Commutative: true, Algorithm: algorithm})
+	c, err := p.Choose(tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks,
+		Hosts: hosts, HostsConsecutive: true, Commutative: true, Algorithm: algorithm})
 	require.NoError(t, err)
 	return time.Duration(c.CostNS)
 }

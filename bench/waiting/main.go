@@ -79,8 +79,10 @@ func parse(s string) (g scenario, err error) {
 			g.busy, err = strconv.Atoi(f[2])
 		}
 	}
-	if err != nil || g.ranks < 1 || g.busy < 0 || !slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, g.kind) {
-		return g, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; GROUP is one, session, cgroup, load, process or halves", s)
+	if err != nil || g.ranks < 1 || g.busy < 0 ||
+		!slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, g.kind) {
+		return g, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; "+
+			"GROUP is one, session, cgroup, load, process or halves", s)
 	}
 	return g, nil
 }
@@ -136,7 +138,8 @@ func (g scenario) run(ctx context.Context, program string) (median, mean float64
 	defer os.RemoveAll(dir)
 	start := func(processRole string, session bool, env ...string) (*exec.Cmd, error) {
 		c := exec.CommandContext(ctx, program)
-		c.Env = append(os.Environ(), append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(g.ranks))...)
+		c.Env = append(os.Environ(),
+			append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(g.ranks))...)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: session}
 		c.Stdout, c.Stderr = &bytes.Buffer{}, os.Stderr
 		return c, c.Start()
@@ -215,7 +218,8 @@ func measure(ctx context.Context) error {
 		return rank(ctx, c)
 	}
 	var first, local, ranks int
-	if _, err := fmt.Sscan(os.Getenv("RINGO_RANK")+" "+os.Getenv("WAITING_RANKS")+" "+os.Getenv("RINGO_WORLD_SIZE"), &first, &local, &ranks); err != nil {
+	if _, err := fmt.Sscan(os.Getenv("RINGO_RANK")+" "+os.Getenv("WAITING_RANKS")+" "+os.Getenv("RINGO_WORLD_SIZE"),
+		&first, &local, &ranks); err != nil {
 		return err
 	}
 	errs := make([]error, local)

@@ -48,9 +48,12 @@ Exit status: 0 no regression, 1 regression, 2 the reports are not comparable.`, 
 		}
 		return nil
 	}
-	f.Add("", "threshold", "PERCENT", "10", "ignore changes smaller than this", cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
-	f.Add("", "alpha", "P", "0.001", "significance level for the comparison as a whole", cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr", cli.Into(&json, cli.String), cli.Files)
+	f.Add("", "threshold", "PERCENT", "10", "ignore changes smaller than this",
+		cli.Into(&o.Threshold, parsePercent), cli.NoCompletion)
+	f.Add("", "alpha", "P", "0.001", "significance level for the comparison as a whole",
+		cli.Into(&o.Alpha, parseProbability), cli.NoCompletion)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr",
+		cli.Into(&json, cli.String), cli.Files)
 	return c
 }
 

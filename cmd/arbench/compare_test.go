@@ -46,7 +46,8 @@ func TestCompare(t *testing.T) {
 	} {
 		r := arbench(t, "compare", name(c.old), name(c.new), "-J", name("c.json"))
 		if r.status != c.status || !strings.Contains(r.stdout+r.stderr, c.message) {
-			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s", c.old, c.new, r.status, c.status, c.message, r.stdout, r.stderr)
+			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s",
+				c.old, c.new, r.status, c.status, c.message, r.stdout, r.stderr)
 		}
 	}
 	if text, err := os.ReadFile(name("c.json")); err != nil || !strings.Contains(string(text), `"faster": 2`) {

@@ -34,31 +34,40 @@ func (o *options) declareCompat(f *cli.Flags) {
 	x := &o.compat
 	f.Add("g", "ngpus", "N", "1", "launch ngpus x nthreads local ranks", cli.Into(&x.gpus, cli.Int), cli.NoCompletion)
 	f.Add("", "nthreads", "N", "1", "see --ngpus; same as -t N", o.number(o.setThreads), cli.NoCompletion)
-	f.Add("m", "agg-iters", "N", "1", "multiply the iteration count by N; MIN:MAX instead sets the size range as in OSU, and makes -i and -x the timed and warmup iteration counts", o.setAggregated, cli.NoCompletion)
+	f.Add("m", "agg-iters", "N", "1",
+		"multiply the iteration count by N; "+
+			"MIN:MAX instead sets the size range as in OSU, and makes -i and -x the timed and warmup iteration counts",
+		o.setAggregated, cli.NoCompletion)
 	f.Add("z", "blocking", "0|1", "0", "1 selects --mode latency", o.number(func(n int) error {
 		if n != 0 {
 			o.bench.Mode = bench.Latency
 		}
 		return nil
 	}), bits.Complete)
-	f.Add("R", "local-register", "0|1|2", "1", "0 selects --memory unregistered; 1 and 2 select --memory registered", o.number(func(n int) error {
-		o.bench.Memory = bench.Registered
-		if n == 0 {
-			o.bench.Memory = bench.Unregistered
-		}
-		return nil
-	}), cli.NoCompletion)
-	f.Add("", "average", "0|1|2|3", "3", "ignored: the maximum across ranks is always reported; same as -a N", o.number(o.setAverage), cli.NoCompletion)
-	f.Add("", "report-cputime", "0|1", "0", "ignored: -J always includes CPU time as cpu_us; same as -C N", o.number(o.setCPUTime), bits.Complete)
-	f.Add("p", "parallel-init", "0|1", "1", "ignored: ranks always join in parallel", o.number(func(int) error { return nil }), bits.Complete)
+	f.Add("R", "local-register", "0|1|2", "1", "0 selects --memory unregistered; 1 and 2 select --memory registered",
+		o.number(func(n int) error {
+			o.bench.Memory = bench.Registered
+			if n == 0 {
+				o.bench.Memory = bench.Unregistered
+			}
+			return nil
+		}), cli.NoCompletion)
+	f.Add("", "average", "0|1|2|3", "3", "ignored: the maximum across ranks is always reported; same as -a N",
+		o.number(o.setAverage), cli.NoCompletion)
+	f.Add("", "report-cputime", "0|1", "0", "ignored: -J always includes CPU time as cpu_us; same as -C N",
+		o.number(o.setCPUTime), bits.Complete)
+	f.Add("p", "parallel-init", "0|1", "1", "ignored: ranks always join in parallel",
+		o.number(func(int) error { return nil }), bits.Complete)
 	f.Add("y", "stream-null", "0", "0", "unsupported", o.unsupported("the null stream is not supported"), cli.NoCompletion)
 	f.Add("G", "cudagraph", "0", "0", "unsupported", o.unsupported("CUDA graph capture is not supported"), cli.NoCompletion)
 	f.Add("x", "cta-policy", "0", "0", "unsupported; see -m for the OSU meaning of -x", func(text string) error {
 		return cli.Into(&x.warmUp, cli.Int)(text)
 	}, cli.NoCompletion)
-	f.Add("D", "device-implementation", "0", "0", "unsupported", o.unsupported("the device API is not supported"), cli.NoCompletion)
+	f.Add("D", "device-implementation", "0", "0", "unsupported",
+		o.unsupported("the device API is not supported"), cli.NoCompletion)
 	f.Add("V", "device-cta-count", "N", "", "unsupported", o.unsupported("the device API is not supported"), cli.NoCompletion)
-	f.Add("S", "report-timestamps", "0", "0", "unsupported; -J records the start and end time", o.unsupported("per-row timestamps are not supported (-J records the start and end time)"), cli.NoCompletion)
+	f.Add("S", "report-timestamps", "0", "0", "unsupported; -J records the start and end time",
+		o.unsupported("per-row timestamps are not supported (-J records the start and end time)"), cli.NoCompletion)
 	f.Add("M", "memory-report", "0", "0", "unsupported", o.unsupported("memory reports are not supported"), cli.NoCompletion)
 }
 
@@ -160,7 +169,8 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 	}
 	if !x.osu {
 		if x.warmUp != 0 {
-			return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations", x.warmUp)
+			return cli.Usagef("-x %d: CTA policies are not supported; remove this flag, or use -w for warmup iterations",
+				x.warmUp)
 		}
 		return nil
 	}

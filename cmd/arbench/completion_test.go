@@ -64,7 +64,8 @@ func TestCompletion(t *testing.T) {
 				require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, "picture.svg"), nil, 0o644))
 				cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
 				r := finished(t, cmd)
-				completions := strings.FieldsFunc(strings.ReplaceAll(r.stdout, `\,`, ","), func(c rune) bool { return c == '\n' || c == '\t' || c == '=' || c == ':' || c == ' ' })
+				completions := strings.FieldsFunc(strings.ReplaceAll(r.stdout, `\,`, ","),
+					func(c rune) bool { return c == '\n' || c == '\t' || c == '=' || c == ':' || c == ' ' })
 				if !slices.Contains(completions, want) {
 					t.Errorf("%q: want completion %s, got %q %s", line, want, r.stdout, r.stderr)
 				}
@@ -91,7 +92,8 @@ func mustFind(t *testing.T, program string) string {
 // TestManPage checks the contents of the man page and lints it with mandoc.
 func TestManPage(t *testing.T) {
 	r := arbench(t, "man")
-	for _, want := range []string{`.TH "ARBENCH" "1"`, ".SH BENCHMARK OPTIONS", "explain-choice", `\fB-np\fP \fIN\fP`, ".SH EXIT STATUS"} {
+	for _, want := range []string{`.TH "ARBENCH" "1"`, ".SH BENCHMARK OPTIONS", "explain-choice",
+		`\fB-np\fP \fIN\fP`, ".SH EXIT STATUS"} {
 		if r.status != 0 || !strings.Contains(r.stdout, want) {
 			t.Errorf("status %d, %s; the page lacks %q", r.status, r.stderr, want)
 		}

@@ -38,7 +38,8 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 		Ranks: g.Size(), Transport: i.Transport, Reason: i.Reason, Interface: i.Network, Algorithm: o.algorithm,
 		SubChunk: i.SubChunk, Depth: i.Depth, Conns: i.Conns, Mode: b.Mode,
 		MinBytes: b.Sizes.First, MaxBytes: b.Sizes.Last, Factor: b.Sizes.Factor, StepBytes: b.Sizes.Step,
-		Iterations: b.Iterations, WarmUp: b.WarmUp, Exact: b.Exact, Check: b.Check, Seed: b.Seed, Percentiles: b.Percentiles, Units: bench.ReportUnits,
+		Iterations: b.Iterations, WarmUp: b.WarmUp, Exact: b.Exact, Check: b.Check,
+		Seed: b.Seed, Percentiles: b.Percentiles, Units: bench.ReportUnits,
 	}
 }
 
@@ -59,7 +60,9 @@ func (c *console) Row(r bench.Result) {
 	if asked := c.options.algorithm; asked != "auto" && r.Algorithm != "" && r.Algorithm != asked && r.Collective != c.warned {
 		c.warned = r.Collective
 		c.progress.Suspend(func() {
-			fmt.Fprintf(os.Stderr, "arbench: -a %s is not applicable to this %s; using %s (see arbench explain-choice -a %s)\n", asked, r.Collective, r.Algorithm, asked)
+			fmt.Fprintf(os.Stderr,
+				"arbench: -a %s is not applicable to this %s; using %s (see arbench explain-choice -a %s)\n",
+				asked, r.Collective, r.Algorithm, asked)
 		})
 	}
 	c.report.Add(r)

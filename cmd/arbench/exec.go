@@ -70,10 +70,15 @@ func execCommand(args []string) *cobra.Command {
 	c.Flags().SetInterspersed(false)
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
-	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total", cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
-	f.Add("", "keep-going", "", "", "keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds", cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
-	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal", cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
-	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false", cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total",
+		cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
+	f.Add("", "keep-going", "", "",
+		"keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds",
+		cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
+	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
+		cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
+	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false",
+		cli.Into(&e.label, strconv.ParseBool), cli.NoCompletion)
 	return c
 }
 
@@ -119,7 +124,8 @@ func (e *execOptions) run(program []string) int {
 		return cli.Finish("arbench", err)
 	}
 	t := execReporter{execOptions: e, writers: make([]*ranks.LineWriter, e.ranks)}
-	supervisor := ranks.Supervisor{Ranks: e.ranks, Restarts: e.restarts, KeepGoing: e.keepGoing, FailureGrace: e.grace, SignalGrace: e.grace, Watchdog: watchdog,
+	supervisor := ranks.Supervisor{Ranks: e.ranks, Restarts: e.restarts, KeepGoing: e.keepGoing,
+		FailureGrace: e.grace, SignalGrace: e.grace, Watchdog: watchdog,
 		Command: func(rank int) (*exec.Cmd, error) {
 			cmd := exec.Command(program[0], program[1:]...)
 			cmd.Env = append(append(os.Environ(), m.environment(rank)...), torch(rank, e.ranks)...)
@@ -131,7 +137,8 @@ func (e *execOptions) run(program []string) int {
 		},
 		OnExit: t.onExit,
 	}
-	outcomes, err := supervisor.Run(context.Background(), ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2))
+	outcomes, err := supervisor.Run(context.Background(),
+		ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2))
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
@@ -160,7 +167,8 @@ func torchrunVariables() (func(rank, ranks int) []string, error) {
 	_, port, _ := net.SplitHostPort(l.Addr().String()) // cannot fail for a TCP address
 	l.Close()
 	return func(rank, ranks int) []string {
-		return strings.Fields(fmt.Sprintf("RANK=%d WORLD_SIZE=%d LOCAL_RANK=%d LOCAL_WORLD_SIZE=%d MASTER_ADDR=127.0.0.1 MASTER_PORT=%s", rank, ranks, rank, ranks, port))
+		return strings.Fields(fmt.Sprintf("RANK=%d WORLD_SIZE=%d LOCAL_RANK=%d LOCAL_WORLD_SIZE=%d "+
+			"MASTER_ADDR=127.0.0.1 MASTER_PORT=%s", rank, ranks, rank, ranks, port))
 	}, nil
 }
 
@@ -176,7 +184,8 @@ type execReporter struct {
 
 // output returns the writers for a new process of rank.
 func (t *execReporter) output(rank int) (stdout, stderr io.Writer) {
-	out, err := t.printer.Rank(ranks.Destination{To: os.Stdout, Label: t.labelFor(rank, os.Stdout)}, ranks.Destination{To: os.Stderr, Label: t.labelFor(rank, os.Stderr)})
+	out, err := t.printer.Rank(ranks.Destination{To: os.Stdout, Label: t.labelFor(rank, os.Stdout)},
+		ranks.Destination{To: os.Stderr, Label: t.labelFor(rank, os.Stderr)})
 	t.writers[rank] = out
 	return out, err
 }

@@ -190,7 +190,8 @@ func TestExecFailure(t *testing.T) {
 	}{"fail": {7, "exited with status 7"}, "die": {137, "was killed by signal 9 (killed)"}} {
 		r := finished(t, execute(t, scenario, "-np", "3", "--grace", "100ms"))
 		assert.Equal(t, want.status, r.status)
-		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.message)+` after \S+; waiting 100ms for the other ranks to exit\n`, r.stderr)
+		assert.Regexp(t, `^arbench: rank 1 \(pid \d+\) `+regexpQuote(want.message)+
+			` after \S+; waiting 100ms for the other ranks to exit\n`, r.stderr)
 		assert.Contains(t, r.stderr, "; last output:\n  something is wrong\n")
 		assert.Equal(t, 2, strings.Count(r.stdout, "got terminated"), r.stdout)
 	}
@@ -201,7 +202,8 @@ func regexpQuote(s string) string { return strings.NewReplacer("(", `\(`, ")", `
 func TestExecUsageErrors(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "text")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
-	for line, want := range map[string]int{"": cli.Usage, "-np 0 x": cli.Usage, "--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
+	for line, want := range map[string]int{"": cli.Usage, "-np 0 x": cli.Usage,
+		"--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
 		r := arbench(t, append([]string{"exec"}, strings.Fields(line)...)...)
 		assert.Equal(t, want, r.status, line)
 		assert.Equal(t, 1, strings.Count(r.stderr, "\n"), r.stderr)
@@ -250,7 +252,8 @@ func ready(t *testing.T, scenario string, flags ...string) *running {
 
 // TestExecSignals checks that signals are forwarded and that ranks can then exit cleanly.
 func TestExecSignals(t *testing.T) {
-	for s, name := range map[syscall.Signal]string{syscall.SIGINT: "interrupt", syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
+	for s, name := range map[syscall.Signal]string{syscall.SIGINT: "interrupt",
+		syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
 		r := ready(t, "graceful")
 		require.NoError(t, r.cmd.Process.Signal(s))
 		assert.Equal(t, 2, strings.Count(r.rest(), "got "+name))

@@ -43,18 +43,24 @@ estimated time and the runner-up. No ranks are launched.`,
 			}
 			return e.print(c.OutOrStdout())
 		})
-	f.Add("b", "minbytes", "SIZE", "4", "minimum size in bytes; K, M and G are binary", cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "4", "minimum size in bytes; K, M and G are binary",
+		cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "8", "multiplication factor between sizes", cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "8", "multiplication factor between sizes",
+		cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
 	f.Add("", "np", "N", "4", "number of ranks, all on one host", cli.Into(&q.Ranks, cli.Int), cli.NoCompletion)
-	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np", cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
+	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np",
+		cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
-	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp", cli.Into(&e.transport, transports.Find), transports.Complete)
-	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
+	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp",
+		cli.Into(&e.transport, transports.Find), transports.Complete)
+	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(),
+		cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
 	f.Add("a", "algorithm", "NAME", "auto", "force this algorithm", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&e.reductionOrder, parseReductionOrder), orders.Complete)
-	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)", cli.Into(&e.profile, loadProfile), cli.Files)
+	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)",
+		cli.Into(&e.profile, loadProfile), cli.Files)
 	return c
 }
 
@@ -97,7 +103,8 @@ func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
 	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
-	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n", bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
+	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n",
+		bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 	for _, size := range e.sizes.List() {
 		e.query.Bytes = size
 		c, chooseErr := e.profile.Choose(e.query)
@@ -105,7 +112,8 @@ func (e *explainOptions) print(out io.Writer) error {
 			return cli.Usagef("%w", chooseErr)
 		}
 		if err == nil {
-			_, err = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n", bench.FormatSize(size), c.Algorithm, e.subChunk(c.Algorithm), threeDigits(c.CostNS), runnerUp(c.Others))
+			_, err = fmt.Fprintf(out, "%6s  %-20s  %9s  %8v  %s\n",
+				bench.FormatSize(size), c.Algorithm, e.subChunk(c.Algorithm), threeDigits(c.CostNS), runnerUp(c.Others))
 		}
 	}
 	return err

@@ -205,7 +205,8 @@ func TestUntilInterrupt(t *testing.T) {
 		r.heading(t) // of the second cycle
 		require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT))
 		rest := r.rest()
-		if status := r.wait(t, 10*time.Second); status != cli.OK || r.stderr.String() != "" || !strings.Contains(rest, "# Avg bus bandwidth") {
+		if status := r.wait(t, 10*time.Second); status != cli.OK || r.stderr.String() != "" ||
+			!strings.Contains(rest, "# Avg bus bandwidth") {
 			t.Errorf("%s: status %d, %s\n%s", transport, status, r.stderr, rest)
 		}
 		if results := readJSON(t, report).Results; len(results) != 2 {

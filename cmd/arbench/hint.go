@@ -55,18 +55,32 @@ Targets:`+about,
 	c.Example = `kubectl get nodes -o json | arbench hint --job job.json --topology - --for kueue
 arbench hint --job job.json --topology topology.conf --for slurm | sbatch
 arbench hint --job job.json --topology nodes.json --score node1:8,node7:8`
-	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for", cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
+	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
+		cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
 	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&a.job, cli.String), cli.Files)
-	f.Add("", "topology", "FILE", "", "cluster topology: output of kubectl get nodes -o json, Slurm topology.conf, or JSON (see docs/PLACEMENT.md); - reads stdin", cli.Into(&a.topology, cli.String), cli.Files)
+	f.Add("", "topology", "FILE", "",
+		"cluster topology: output of kubectl get nodes -o json, Slurm topology.conf, "+
+			"or JSON (see docs/PLACEMENT.md); - reads stdin",
+		cli.Into(&a.topology, cli.String), cli.Files)
 	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&a.profile, loadProfile), cli.Files)
-	f.Add("", "slots", "N", "", "ranks per node (default based on its GPUs or CPUs)", cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
-	f.Add("", "labels", "LIST", "", "custom Kubernetes topology labels, innermost first, as in rack=example.com/rack,hall=example.com/hall", cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
-	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in node1:8,node2:4", cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
-	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints", cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
-	f.Add("", "score", "LIST", "", "predict the performance of this placement (nodes in rank order) instead of generating a hint", cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
-	f.Add("", "verify", "", "", "check with a dry run that the cluster honors the hint (requires kubectl)", cli.Into(&a.verify, cli.True), cli.NoCompletion)
-	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time", cli.Into(&a.submit, cli.True), cli.NoCompletion)
-	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"", cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
+	f.Add("", "slots", "N", "", "ranks per node (default based on its GPUs or CPUs)",
+		cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
+	f.Add("", "labels", "LIST", "",
+		"custom Kubernetes topology labels, innermost first, as in rack=example.com/rack,hall=example.com/hall",
+		cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
+	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in node1:8,node2:4",
+		cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints",
+		cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
+	f.Add("", "score", "LIST", "",
+		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
+		cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "verify", "", "", "check with a dry run that the cluster honors the hint (requires kubectl)",
+		cli.Into(&a.verify, cli.True), cli.NoCompletion)
+	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time",
+		cli.Into(&a.submit, cli.True), cli.NoCompletion)
+	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
+		cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
 	return c
 }
 
@@ -192,7 +206,8 @@ func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 		return t, err
 	}
 	if a.profile.Topology == nil {
-		return nil, fmt.Errorf("profile %s was measured on a single host; run arbench tune on several hosts under a launcher", a.profile.Name)
+		return nil, fmt.Errorf("profile %s was measured on a single host; run arbench tune on several hosts under a launcher",
+			a.profile.Name)
 	}
 	return t.WithCosts(a.profile.Topology.Levels())
 }

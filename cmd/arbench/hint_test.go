@@ -17,8 +17,10 @@ import (
 // hintFiles writes a job and a topology file and returns their paths.
 func hintFiles(t *testing.T) (job, topology string) {
 	job, topology = filepath.Join(t.TempDir(), "job.json"), filepath.Join(t.TempDir(), "topology.conf")
-	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`), 0o600))
-	require.NoError(t, os.WriteFile(topology, []byte("SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"), 0o600))
+	require.NoError(t, os.WriteFile(job,
+		[]byte(`{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`), 0o600))
+	require.NoError(t, os.WriteFile(topology,
+		[]byte("SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"), 0o600))
 	return job, topology
 }
 
@@ -75,7 +77,8 @@ func TestHintUsageErrors(t *testing.T) {
 		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
 		"FILES --for mpich --nodes n1:1": "nobody knows their hosts",
 	} {
-		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4", "JOB", job, "TOPOLOGY", topology).Replace(args)
+		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4",
+			"JOB", job, "TOPOLOGY", topology).Replace(args)
 		_, err := hintOutput(strings.Fields(args)...)
 		require.Error(t, err, args)
 		assert.ErrorContains(t, err, message, args)

@@ -19,7 +19,8 @@ func runGoroutines(ctx context.Context, o *options) int {
 	store := rendezvous.NewMemory()
 	defer store.Close()
 	network := inproc.NewNetwork(inproc.Config{})
-	v := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0, interrupted: func() bool { return ctx.Err() != nil }}
+	v := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0,
+		interrupted: func() bool { return ctx.Err() != nil }}
 	var all sync.WaitGroup
 	for rank := range o.ranks {
 		all.Go(func() {

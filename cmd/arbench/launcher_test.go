@@ -36,7 +36,8 @@ func freePort(t *testing.T) int {
 func TestUnderLauncher(t *testing.T) {
 	port := freePort(t)
 	torchrun := func(rank int) []string {
-		return []string{fmt.Sprint("RANK=", rank), "WORLD_SIZE=2", fmt.Sprint("LOCAL_RANK=", rank), "MASTER_ADDR=127.0.0.1", fmt.Sprint("MASTER_PORT=", port)}
+		return []string{fmt.Sprint("RANK=", rank), "WORLD_SIZE=2", fmt.Sprint("LOCAL_RANK=", rank),
+			"MASTER_ADDR=127.0.0.1", fmt.Sprint("MASTER_PORT=", port)}
 	}
 	r := underLauncher(t, torchrun, "-np", "7", "-e", "1K", "-n", "2")
 	if r[0].status != 0 || len(rows(r[0].stdout)) != 1 || !strings.Contains(r[0].stdout, "# ranks: 2 ") {
@@ -52,9 +53,11 @@ func TestUnderLauncher(t *testing.T) {
 
 func TestLaunchersDisagree(t *testing.T) {
 	cmd := command(t)
-	cmd.Env = append(cmd.Env, "RANK=0", "WORLD_SIZE=2", "MASTER_ADDR=127.0.0.1", "MASTER_PORT=1", "OMPI_COMM_WORLD_RANK=1", "OMPI_COMM_WORLD_SIZE=3")
+	cmd.Env = append(cmd.Env, "RANK=0", "WORLD_SIZE=2", "MASTER_ADDR=127.0.0.1", "MASTER_PORT=1",
+		"OMPI_COMM_WORLD_RANK=1", "OMPI_COMM_WORLD_SIZE=3")
 	r := finished(t, cmd)
-	if r.status != cli.Usage || !strings.Contains(r.stderr, "WORLD_SIZE=2") || !strings.Contains(r.stderr, "OMPI_COMM_WORLD_SIZE=3") {
+	if r.status != cli.Usage || !strings.Contains(r.stderr, "WORLD_SIZE=2") ||
+		!strings.Contains(r.stderr, "OMPI_COMM_WORLD_SIZE=3") {
 		t.Errorf("status %d, %s", r.status, r.stderr)
 	}
 }

@@ -69,13 +69,22 @@ func (o *options) declare(f *cli.Flags) {
 	o.declareMeasurement(f)
 	o.declareCommunication(f)
 	f.Group = outputGroup
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr", cli.Into(&o.json, cli.String), cli.Files)
-	f.Add("", "repeats", "N", "", "number of extra short passes that collect samples for arbench compare (default 9 with -J, otherwise 0)", cli.Into(&o.bench.Repeats, cli.Int), cli.NoCompletion)
-	f.Add("", "percentiles", "LIST", "", "print percentiles of the in-place time, as in p50,p99.9,max; all selects p50,p95,p99,max", cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
-	f.Add("", "csv", "FILE", "", "write CSV to FILE; - writes it to stdout and the table to stderr", cli.Into(&o.csv, cli.String), cli.Files)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE; - writes it to stdout and the table to stderr",
+		cli.Into(&o.json, cli.String), cli.Files)
+	f.Add("", "repeats", "N", "",
+		"number of extra short passes that collect samples for arbench compare (default 9 with -J, otherwise 0)",
+		cli.Into(&o.bench.Repeats, cli.Int), cli.NoCompletion)
+	f.Add("", "percentiles", "LIST", "",
+		"print percentiles of the in-place time, as in p50,p99.9,max; all selects p50,p95,p99,max",
+		cli.Into(&o.bench.Percentiles, bench.ParsePercentiles), percentiles.CompleteList)
+	f.Add("", "csv", "FILE", "", "write CSV to FILE; - writes it to stdout and the table to stderr",
+		cli.Into(&o.csv, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "plot bus bandwidth against size (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
-	f.Add("", "timeline", "FILE", "", "write the sub-chunk timeline of one operation as an image (.svg, .png) or a Perfetto trace (.json)", cli.Into(&o.timeline, cli.String), cli.Images)
-	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s", cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
+	f.Add("", "timeline", "FILE", "",
+		"write the sub-chunk timeline of one operation as an image (.svg, .png) or a Perfetto trace (.json)",
+		cli.Into(&o.timeline, cli.String), cli.Images)
+	f.Add("", "min-busbw", "X", "", "exit with status 1 if bus bandwidth at the largest size is below X GB/s",
+		cli.Into(&o.minBusBW, cli.Float), cli.NoCompletion)
 	o.declareCompat(f)
 }
 
@@ -83,45 +92,81 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Group = benchmarkGroup
 	b := &o.bench
 	f.Add("", "np", "N", "4", "number of local ranks; ignored under a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
-	f.Add("C", "collective", "LIST", "allreduce", "collectives: "+collectives.Help()+", or all", o.orNumber(cli.Into(&b.Collectives, cli.ListOf(collectives, bench.ParseCollective)), "-C", o.setCPUTime), collectives.CompleteList)
+	f.Add("C", "collective", "LIST", "allreduce", "collectives: "+collectives.Help()+", or all",
+		o.orNumber(cli.Into(&b.Collectives, cli.ListOf(collectives, bench.ParseCollective)), "-C", o.setCPUTime),
+		collectives.CompleteList)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
-	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary", cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary",
+		cli.Into(&b.Sizes.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&b.Sizes.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes", cli.Into(&b.Sizes.Factor, cli.Int), cli.NoCompletion)
-	f.Add("i", "stepbytes", "SIZE", "", "fixed increment between sizes, instead of -f", cli.Into(&b.Sizes.Step, bench.ParseSize), cli.NoCompletion)
-	f.Add("", "sizes", "LIST", "", "comma-separated sizes, instead of -b, -e, -f and -i", cli.Into(&o.listed, parseSizes), cli.NoCompletion)
-	f.Add("d", "datatype", "LIST", "float32", "datatypes: "+types.Help()+", or all", cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
-	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+", or all", cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
-	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given", cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
-	f.Add("w", "warmup-iters", "N", "5", "number of warmup iterations (not timed)", cli.Into(&b.WarmUp, cli.Int), cli.NoCompletion)
-	f.Add("N", "run-cycles", "N", "1", "number of times to run the benchmark; 0 runs until Ctrl-C", cli.Into(&o.cycles, cli.Int), cli.NoCompletion)
-	f.Add("", "budget", "TIME", "", "approximate time limit per measurement; reduces -n and -w to fit", cli.Into(&b.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes",
+		cli.Into(&b.Sizes.Factor, cli.Int), cli.NoCompletion)
+	f.Add("i", "stepbytes", "SIZE", "", "fixed increment between sizes, instead of -f",
+		cli.Into(&b.Sizes.Step, bench.ParseSize), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "", "comma-separated sizes, instead of -b, -e, -f and -i",
+		cli.Into(&o.listed, parseSizes), cli.NoCompletion)
+	f.Add("d", "datatype", "LIST", "float32", "datatypes: "+types.Help()+", or all",
+		cli.Into(&b.Types, cli.ListOf(types, reduce.ParseType)), types.CompleteList)
+	f.Add("o", "op", "LIST", "sum", "reduction operators: "+operators.Help()+"; all selects every operator",
+		cli.Into(&b.Ops, cli.ListOf(operators, reduce.ParseOp)), operators.CompleteList)
+	f.Add("n", "iters", "N", "20", "number of timed iterations; scaled down above 64M unless -n or -w is given",
+		cli.Into(&b.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("w", "warmup-iters", "N", "5", "number of warmup iterations (not timed)",
+		cli.Into(&b.WarmUp, cli.Int), cli.NoCompletion)
+	f.Add("N", "run-cycles", "N", "1", "number of times to run the benchmark; 0 runs until Ctrl-C",
+		cli.Into(&o.cycles, cli.Int), cli.NoCompletion)
+	f.Add("", "budget", "TIME", "", "approximate time limit per measurement; reduces -n and -w to fit",
+		cli.Into(&b.Budget, cli.Duration), cli.NoCompletion)
 	f.Add("c", "check", "0|1", "1", "validate every element of the result", o.setCheck, bits.Complete)
-	f.Add("", "mode", "MODE", "throughput", "throughput (back-to-back iterations, like nccl-tests) or latency (barrier before each, like OSU)", cli.Into(&b.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "KIND", "registered", "buffer allocation: registered, unregistered, or huge (unregistered huge pages, host only)", cli.Into(&b.Memory, cli.OneOf[bench.MemoryKind](memoryKinds)), memoryKinds.Complete)
-	f.Add("", "rewrite", "", "", "rewrite the input before each iteration (untimed) and read the result after it (timed)", cli.Into(&b.Rewrite, cli.True), cli.NoCompletion)
+	f.Add("", "mode", "MODE", "throughput",
+		"throughput (back-to-back iterations, like nccl-tests) or latency (barrier before each, like OSU)",
+		cli.Into(&b.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "KIND", "registered",
+		"buffer allocation: registered, unregistered, or huge (unregistered huge pages, host only)",
+		cli.Into(&b.Memory, cli.OneOf[bench.MemoryKind](memoryKinds)), memoryKinds.Complete)
+	f.Add("", "rewrite", "", "",
+		"rewrite the input before each iteration (untimed) and read the result after it (timed)",
+		cli.Into(&b.Rewrite, cli.True), cli.NoCompletion)
 	f.Add("", "seed", "N", "1", "random seed for the input data", cli.Into(&b.Seed, cli.Seed), cli.NoCompletion)
-	f.Add("", "stages", "", "", "print the time per pipeline stage: register, copy, send, receive, reduce", cli.Into(&b.Stages, cli.True), cli.NoCompletion)
+	f.Add("", "stages", "", "", "print the time per pipeline stage: register, copy, send, receive, reduce",
+		cli.Into(&b.Stages, cli.True), cli.NoCompletion)
 }
 
 func (o *options) declareCommunication(f *cli.Flags) {
 	f.Group = communicationGroup
-	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs", o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
-	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(), o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
-	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N; cuda requires a build with -tags cuda", deviceInto(&o.gpu, &o.gpuNumber), devices.Complete)
-	f.Add("", "gpu-path", "NAME", "", "data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) or hosted (reduce on the host) (default direct if available, otherwise hosted)", cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
-	f.Add("", "rdma", "LIST", "", "RDMA devices, as in mlx5_0,mlx5_1:2; connections use them round-robin (default first usable port)", cli.Into(&o.rdma, cli.Strings), completeRDMA)
-	f.Add("", "register-threshold", "SIZE", "512K", "minimum size at which RDMA registers an unregistered buffer instead of copying it, or never", cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
+	f.Add("t", "transport", "NAME", "auto", "transport: auto, inproc, shm, tcp, verbs",
+		o.orNumber(cli.Into(&o.transport, transports.Find), "-t", o.setThreads), transports.Complete)
+	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(),
+		o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
+	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N; cuda requires a build with -tags cuda",
+		deviceInto(&o.gpu, &o.gpuNumber), devices.Complete)
+	f.Add("", "gpu-path", "NAME", "",
+		"data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) "+
+			"or hosted (reduce on the host) (default direct if available, otherwise hosted)",
+		cli.Into(&o.gpuPath, parseGPUPath), gpuPaths.Complete)
+	f.Add("", "rdma", "LIST", "",
+		"RDMA devices, as in mlx5_0,mlx5_1:2; connections use them round-robin (default first usable port)",
+		cli.Into(&o.rdma, cli.Strings), completeRDMA)
+	f.Add("", "register-threshold", "SIZE", "512K",
+		"minimum size at which RDMA registers an unregistered buffer instead of copying it, or never",
+		cli.Into(&o.registerThreshold, parseRegisterThreshold), cli.NoCompletion)
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&o.reductionOrder, parseReductionOrder), orders.Complete)
-	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune", cli.Into(&o.profile, loadProfile), cli.Files)
-	f.Add("", "subchunk", "SIZE", "256K", "maximum size of a pipelined message", cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
-	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)", cli.Into(&o.depth, cli.Int), cli.NoCompletion)
+	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune",
+		cli.Into(&o.profile, loadProfile), cli.Files)
+	f.Add("", "subchunk", "SIZE", "256K", "maximum size of a pipelined message",
+		cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
+	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)",
+		cli.Into(&o.depth, cli.Int), cli.NoCompletion)
 	f.Add("", "conns", "N", "1", "number of connections per peer", cli.Into(&o.conns, cli.Int), cli.NoCompletion)
-	f.Add("", "listen", "ADDR", "", "IP address to listen on (default all)", cli.Into(&o.tcp.Listen, cli.String), cli.NoCompletion)
-	f.Add("", "advertise", "ADDR", "", "host or host:port advertised to other ranks (default listen address)", cli.Into(&o.tcp.Advertise, cli.String), cli.NoCompletion)
-	f.Add("", "port-range", "A-B", "", "ports to listen on (default any)", cli.Into(&o.tcp.Ports, tcp.ParsePortRange), cli.NoCompletion)
-	f.Add("", "join-timeout", "TIME", "2m", "timeout for all ranks to join", cli.Into(&o.joinTimeout, cli.Duration), cli.NoCompletion)
+	f.Add("", "listen", "ADDR", "", "IP address to listen on (default all)",
+		cli.Into(&o.tcp.Listen, cli.String), cli.NoCompletion)
+	f.Add("", "advertise", "ADDR", "", "host or host:port advertised to other ranks (default listen address)",
+		cli.Into(&o.tcp.Advertise, cli.String), cli.NoCompletion)
+	f.Add("", "port-range", "A-B", "", "ports to listen on (default any)",
+		cli.Into(&o.tcp.Ports, tcp.ParsePortRange), cli.NoCompletion)
+	f.Add("", "join-timeout", "TIME", "2m", "timeout for all ranks to join",
+		cli.Into(&o.joinTimeout, cli.Duration), cli.NoCompletion)
 	f.Add("T", "timeout", "TIME", "5m", "timeout for each collective", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
 }
 

@@ -41,12 +41,15 @@ func planCommand() *cobra.Command {
 			}
 			return cli.WriteErr(io.WriteString(c.OutOrStdout(), p.String()))
 		})
-	f.Add("a", "algorithm", "NAME", "", "algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat)", cli.Into(&algorithm, cli.String),
+	f.Add("a", "algorithm", "NAME", "",
+		"algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat)",
+		cli.Into(&algorithm, cli.String),
 		func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return schedule.Names(collective), cobra.ShellCompDirectiveNoFileComp
 		})
 	f.Add("", "np", "N", "4", "number of ranks", cli.Into(&s.Ranks, cli.Int), cli.NoCompletion)
-	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(), cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
+	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(),
+		cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
 	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
 	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&check, cli.True), cli.NoCompletion)
@@ -113,7 +116,8 @@ func checkPlan(p schedule.Plan, out io.Writer) error {
 	for _, s := range p.Steps {
 		steps += len(s)
 	}
-	return cli.WriteErr(fmt.Fprintf(out, "%v %s: %d ranks, %d chunks, %d steps: verified; %s\n", p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
+	return cli.WriteErr(fmt.Fprintf(out, "%v %s: %d ranks, %d chunks, %d steps: verified; %s\n",
+		p.Collective, p.Name, p.Ranks, p.Chunks, steps, orderOf(p)))
 }
 
 // orderOf describes the reduction order of p.

@@ -83,7 +83,8 @@ func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer
 	if rank == 0 {
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	} else {
-		_, cmd.Stderr = printer.Rank(ranks.Destination{}, ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
+		_, cmd.Stderr = printer.Rank(ranks.Destination{},
+			ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
 	}
 	return cmd, from, nil
 }

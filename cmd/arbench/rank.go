@@ -31,7 +31,8 @@ func (o *options) config() allreduce.Config {
 		ReductionOrder: o.reductionOrder,
 		Tuning: allreduce.Tuning{
 			Algorithm: o.algorithmSelection(), Profile: o.profile, SubChunk: o.subChunk, Depth: o.depth, Conns: o.conns,
-			RegisterThreshold: o.registerThreshold, GPUPath: o.gpuPath, CollectStats: o.bench.Stages,
+			RegisterThreshold: o.registerThreshold,
+			GPUPath:           o.gpuPath, CollectStats: o.bench.Stages,
 		},
 		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
 	}
@@ -97,7 +98,8 @@ func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) erro
 		}
 		defer out.close()
 	}
-	if i := g.Info(); o.timeline != "" && len(i.LocalRanks) == g.Size() && (o.algorithm == "auto" || o.algorithm == tuner.Direct) {
+	if i := g.Info(); o.timeline != "" && len(i.LocalRanks) == g.Size() &&
+		(o.algorithm == "auto" || o.algorithm == tuner.Direct) {
 		err = cli.Usagef("--timeline is not available with shared memory; add -t tcp")
 	} else {
 		err = measure(ctx, o, g, out, watchNetwork(g, c.Drivers))

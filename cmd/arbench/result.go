@@ -124,7 +124,8 @@ func (v *jobResult) unexplained() (lines []string) {
 		case o.Stopped && o.Status != 0:
 			lines = append(lines, fmt.Sprintf("rank %d (pid %d) did not exit and was terminated", o.Rank, o.PID))
 		case o.Status > 0:
-			lines = append(lines, fmt.Sprintf("rank %d (pid %d) exited with status %d without reporting an error", o.Rank, o.PID, o.Status))
+			lines = append(lines,
+				fmt.Sprintf("rank %d (pid %d) exited with status %d without reporting an error", o.Rank, o.PID, o.Status))
 		}
 	}
 	return lines

@@ -21,9 +21,10 @@ func TestJobResult(t *testing.T) {
 		lines    []string
 	}{
 		"success": {make([]outcome, 2), 0, nil},
-		"broken pipe": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, rankReport{}}, survivor(1)}, 1, []string{
-			"standard output was closed (broken pipe)",
-		}},
+		"broken pipe": {[]outcome{{ranks.Outcome{PID: 5, Status: -1, Signal: syscall.SIGPIPE}, rankReport{}}, survivor(1)},
+			1, []string{
+				"standard output was closed (broken pipe)",
+			}},
 		"killed": {[]outcome{survivor(0), survivor(1), crashed, survivor(3)}, 1, []string{
 			"rank 2 (pid 9) was killed by signal 11 (segmentation fault) during allreduce #7",
 			"ranks 0, 1 and 3: rank 2 (a): peer lost"}},

@@ -31,7 +31,8 @@ func TestSmallRun(t *testing.T) {
 				t.Errorf("%s: row %v", transport, row)
 			}
 		}
-		for _, text := range []string{"# ranks: 2 ", "# transport: ", "# algorithm: auto", "# Checked elements     : 87380", "# Out of bounds values : 0 OK", "# Avg bus bandwidth"} {
+		for _, text := range []string{"# ranks: 2 ", "# transport: ", "# algorithm: auto",
+			"# Checked elements     : 87380", "# Out of bounds values : 0 OK", "# Avg bus bandwidth"} {
 			assert.Contains(t, r.stdout, text, transport)
 		}
 	}
@@ -46,7 +47,8 @@ func TestListedSizes(t *testing.T) {
 		t.Fatalf("status %d\n%s", r.status, r.stderr)
 	}
 	results := readJSON(t, path).Results
-	if len(results) != 3 || results[0].Size != 4 || results[1].Size != 96 || results[2].Size != 8192 || results[2].Iterations != 3 {
+	if len(results) != 3 || results[0].Size != 4 || results[1].Size != 96 || results[2].Size != 8192 ||
+		results[2].Iterations != 3 {
 		t.Errorf("results %+v", results)
 	}
 }
@@ -54,7 +56,8 @@ func TestListedSizes(t *testing.T) {
 // TestAllCollectives checks each type and operator of each collective.
 func TestAllCollectives(t *testing.T) {
 	for _, transport := range []string{"tcp", "shm", "inproc"} {
-		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1", "-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
+		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1",
+			"-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
 		if r.status != 0 || !strings.Contains(r.stdout, "# Out of bounds values : 0 OK") {
 			t.Errorf("%s: status %d\n%s%s", transport, r.status, r.stdout, r.stderr)
 		}
@@ -77,15 +80,18 @@ func TestFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
-	r := arbench(t, "-np", "2", "-e", "4K", "-n", "3", "-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"), "--mode", "latency", "--seed", "7", "--percentiles", "p90")
+	r := arbench(t, "-np", "2", "-e", "4K", "-n", "3", "-J", name("r.json"), "--csv",
+		name("r.csv"), "--plot", name("r.svg"), "--mode", "latency", "--seed", "7", "--percentiles", "p90")
 	if r.status != 0 {
 		t.Fatalf("status %d\n%s", r.status, r.stderr)
 	}
 	report := readJSON(t, name("r.json"))
-	if len(report.Results) != 2 || report.Config.Mode != bench.Latency || report.Config.Seed != 7 || report.Results[0].Transport != "shm" || report.Results[0].Algorithm != "direct" {
+	if len(report.Results) != 2 || report.Config.Mode != bench.Latency || report.Config.Seed != 7 ||
+		report.Results[0].Transport != "shm" || report.Results[0].Algorithm != "direct" {
 		t.Errorf("report %+v", report)
 	}
-	if row := rows(r.stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 || len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
+	if row := rows(r.stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 ||
+		len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
 		t.Errorf("row %v, report %+v", row, report)
 	}
 	require.Equal(t, []bench.NetworkCounter{}, report.Network, "shared memory has no network counters")
@@ -130,7 +136,8 @@ func TestFullDisk(t *testing.T) {
 	defer full.Close()
 	for _, flag := range []string{"-J", "--csv"} {
 		r := arbench(t, "-np", "2", "-e", "1K", flag, "/dev/full")
-		if r.status != cli.Failed || !strings.Contains(r.stderr, "cannot write /dev/full: ") || strings.Count(r.stderr, "\n") != 1 {
+		if r.status != cli.Failed || !strings.Contains(r.stderr, "cannot write /dev/full: ") ||
+			strings.Count(r.stderr, "\n") != 1 {
 			t.Errorf("%s: status %d, %s", flag, r.status, r.stderr)
 		}
 	}
@@ -145,7 +152,8 @@ func TestMinBusBW(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)
-	if r.status != cli.Failed || !strings.Contains(r.stderr, "below --min-busbw 1e+09") || readJSON(t, path).AverageBusBandwidth.Okay {
+	if r.status != cli.Failed || !strings.Contains(r.stderr, "below --min-busbw 1e+09") ||
+		readJSON(t, path).AverageBusBandwidth.Okay {
 		t.Errorf("status %d, %s", r.status, r.stderr)
 	}
 	if r := arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9"); r.status != 0 {

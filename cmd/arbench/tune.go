@@ -57,8 +57,12 @@ slow hosts and links. These costs are used by arbench hint and to order rings.`,
 			}
 			return saveProfile(p, path, c.OutOrStdout())
 		})
-	f.Add("o", "output", "FILE", "", "output file, or - for stdout (default ringo/profile.json in the user configuration directory)", cli.Into(&path, cli.String), cli.Files)
-	f.Add("", "network", "FILE", "", "read network costs from the report of a two-host run of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE", cli.Into(&network, cli.String), cli.Files)
+	f.Add("o", "output", "FILE", "",
+		"output file, or - for stdout (default ringo/profile.json in the user configuration directory)",
+		cli.Into(&path, cli.String), cli.Files)
+	f.Add("", "network", "FILE", "",
+		"read network costs from the report of a two-host run of arbench -np 2 -a flat -b 4 -e 4M -f 1024 -J FILE",
+		cli.Into(&network, cli.String), cli.Files)
 	return c
 }
 
@@ -125,13 +129,15 @@ func measureLocal(args []string) (report bench.Report, err error) {
 	if err != nil {
 		return report, err
 	}
-	args = append([]string{"-np", "2", "-b", "4", "-e", "4M", "-f", "1048576", "-n", "200", "-c", "0", "--mode", "latency", "-J", "-"}, args...)
+	args = append([]string{"-np", "2", "-b", "4", "-e", "4M", "-f", "1048576", "-n", "200",
+		"-c", "0", "--mode", "latency", "-J", "-"}, args...)
 	cmd := exec.Command(self, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	cmd.SysProcAttr = ranks.SysProcAttr()
 	// Omit the launcher's variables so that the child launches its own ranks.
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"),
+		"TMPDIR=" + os.Getenv("TMPDIR"), "LD_LIBRARY_PATH=" + os.Getenv("LD_LIBRARY_PATH")}
 	text, err := cmd.Output()
 	if err != nil {
 		return report, fmt.Errorf("%w: %s", err, lastLine(stderr.Bytes()))

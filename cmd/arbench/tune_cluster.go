@@ -82,7 +82,8 @@ func printCluster(r *links.Report, log io.Writer) error {
 	}
 	fmt.Fprintln(w, "\nAllReduce\tpredicted\tmeasured\tdifference")
 	for _, p := range r.Predictions {
-		fmt.Fprintf(w, "%s\t%v\t%v\t%+.0f %%\n", bench.FormatSize(p.Bytes), seconds(p.Predicted), seconds(p.Measured), 100*(p.Predicted/p.Measured-1))
+		fmt.Fprintf(w, "%s\t%v\t%v\t%+.0f %%\n",
+			bench.FormatSize(p.Bytes), seconds(p.Predicted), seconds(p.Measured), 100*(p.Predicted/p.Measured-1))
 	}
 	fmt.Fprintf(w, "\nCommunication/computation overlap: %.0f %%\n", 100*r.Overlap)
 	for _, s := range r.Slow {

@@ -122,8 +122,10 @@ func TestUsageErrors(t *testing.T) {
 		t.Run(args, func(t *testing.T) {
 			t.Parallel()
 			r := arbench(t, strings.Fields(args)...)
-			if r.status != cli.Usage || strings.Count(r.stderr, "\n") != 1 || !strings.Contains(r.stderr, message) || r.stdout != "" {
-				t.Errorf("status %d, want 2 and one line with %q; standard error: %s standard output: %s", r.status, message, r.stderr, r.stdout)
+			if r.status != cli.Usage || strings.Count(r.stderr, "\n") != 1 ||
+				!strings.Contains(r.stderr, message) || r.stdout != "" {
+				t.Errorf("status %d, want 2 and one line with %q; standard error: %s standard output: %s",
+					r.status, message, r.stderr, r.stdout)
 			}
 		})
 	}
@@ -133,7 +135,8 @@ func TestUsageErrors(t *testing.T) {
 // rejected, while "all" skips such combinations.
 func TestUndefinedOperators(t *testing.T) {
 	for line, message := range map[string]string{
-		"-d float32 -o and":                  "-o and is not defined for -d float32; operators for float32: sum, prod, min, max, avg; types for and: int8, ",
+		"-d float32 -o and": "-o and is not defined for -d float32; " +
+			"operators for float32: sum, prod, min, max, avg; types for and: int8, ",
 		"-o xor":                             "for -d float32",
 		"-d bool":                            "operators for bool: min, max, and, or, xor; types for sum: int8, ",
 		"-d int32,float64 -o min,or -C scan": "-o or is not defined for -d float64",
@@ -204,14 +207,16 @@ func TestExplainChoice(t *testing.T) {
 }
 
 func TestVersion(t *testing.T) {
-	if r := arbench(t, "--version"); r.status != 0 || !strings.HasPrefix(r.stdout, "arbench ") || !strings.Contains(r.stdout, "ringo ") {
+	if r := arbench(t, "--version"); r.status != 0 || !strings.HasPrefix(r.stdout, "arbench ") ||
+		!strings.Contains(r.stdout, "ringo ") {
 		t.Errorf("status %d, %q", r.status, r.stdout)
 	}
 }
 
 // TestFlagSyntax checks that mpirun-style, getopt-style and Go-style flags are all accepted.
 func TestFlagSyntax(t *testing.T) {
-	for _, line := range []string{"-np 2 -b 8 -e 8", "--np 2 --minbytes 8 --maxbytes 8", "-np=2 -b8 -e8", "--np=2 -minbytes=8 -maxbytes 8"} {
+	for _, line := range []string{"-np 2 -b 8 -e 8", "--np 2 --minbytes 8 --maxbytes 8",
+		"-np=2 -b8 -e8", "--np=2 -minbytes=8 -maxbytes 8"} {
 		o, err := parsed(line)
 		require.NoError(t, err, line)
 		if s := o.bench.Sizes; o.ranks != 2 || s.First != 8 || s.Last != 8 {
@@ -222,7 +227,8 @@ func TestFlagSyntax(t *testing.T) {
 
 // TestSizeRangeDefaults checks that setting only -b or -e adjusts the other bound if necessary.
 func TestSizeRangeDefaults(t *testing.T) {
-	for line, want := range map[string][2]int{"-e 512": {512, 512}, "-b 128M": {128 << 20, 128 << 20}, "-e 2K": {1 << 10, 2 << 10}, "-b 0": {0, 64 << 20}} {
+	for line, want := range map[string][2]int{"-e 512": {512, 512}, "-b 128M": {128 << 20, 128 << 20},
+		"-e 2K": {1 << 10, 2 << 10}, "-b 0": {0, 64 << 20}} {
 		o, err := parsed(line)
 		require.NoError(t, err)
 		assert.Equal(t, want, [2]int{o.bench.Sizes.First, o.bench.Sizes.Last}, line)

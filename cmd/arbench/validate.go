@@ -72,7 +72,8 @@ func (o *options) validate() error {
 func (o *options) validateOperators() error {
 	b := &o.bench
 	reduces := func(c bench.Collective) bool { return schedule.Collective(c).Reduces() }
-	if len(b.Types) == len(types.Available) || len(b.Ops) == len(operators.Available) || !slices.ContainsFunc(b.Collectives, reduces) {
+	if len(b.Types) == len(types.Available) || len(b.Ops) == len(operators.Available) ||
+		!slices.ContainsFunc(b.Collectives, reduces) {
 		return nil
 	}
 	for _, t := range b.Types {
@@ -123,7 +124,8 @@ func (o *options) validateEnvironment(l launcher) error {
 	if l.found {
 		ranks = l.ranks
 		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.builtin {
-			return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; launch %d processes instead", n*l.ranks)
+			return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; "+
+				"launch %d processes instead", n*l.ranks)
 		}
 		if o.transport == "inproc" {
 			return cli.Usagef("-t inproc runs all ranks in one process and cannot be used under a launcher; use -t tcp")

@@ -22,7 +22,8 @@ var (
 	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
 	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),
 		Aliases: map[string]string{"half": "float16", "float": "float32", "double": "float64"}}
-	memoryKinds = cli.Choice{Noun: "memory kind", Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
+	memoryKinds = cli.Choice{Noun: "memory kind",
+		Available: []string{string(bench.Registered), string(bench.Unregistered), string(bench.HugePages)}}
 	modes       = cli.Choice{Noun: "mode", Available: []string{string(bench.Throughput), string(bench.Latency)}}
 	orders      = cli.Choice{Noun: "reduction order", Available: []string{"algorithm", "rank"}}
 	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}

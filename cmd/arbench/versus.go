@@ -78,20 +78,32 @@ func (v *versusOptions) declare(f *cli.Flags) {
 	f.Add("t", "transport", "NAME", "shm", "shm or tcp", cli.Into(&j.Transport, transports.Find), transports.Complete)
 	f.Add("C", "collective", "NAME", "allreduce", shared.Help(), cli.Into(&j.Collective, shared.Find), shared.Complete)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default 4, 64, 1K, 8K, 64K, 512K, 1M, 4M, 16M, 64M, 256M)", cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
-	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes", cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
-	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes", cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
-	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes", cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default 4, 64, 1K, 8K, 64K, 512K, 1M, 4M, 16M, 64M, 256M)",
+		cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
+	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
+		cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
+	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes",
+		cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
+	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes",
+		cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
 	f.Add("n", "iters", "N", "20000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
 	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
-	f.Add("", "budget", "TIME", "300ms", "approximate time limit per size, applied equally to all libraries", cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
+	f.Add("", "budget", "TIME", "300ms", "approximate time limit per size, applied equally to all libraries",
+		cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
 	f.Add("", "rounds", "N", "5", "number of rounds", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
-	f.Add("", "quick", "", "", "run at most 3 rounds and skip peer configurations that rarely win", cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
-	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)", cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "LIST", "registered,unregistered", "buffer allocation for Ringo: registered, unregistered, huge", cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
-	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration", cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
+	f.Add("", "quick", "", "", "run at most 3 rounds and skip peer configurations that rarely win",
+		cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
+	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
+		cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "LIST", "registered,unregistered",
+		"buffer allocation for Ringo: registered, unregistered, huge",
+		cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
+	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
+		cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
 	f.Add("", "limit", "TIME", "3m", "timeout for each benchmark command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
-	f.Add("", "peers", "DIR", "", "directory of the programs built by bench/peers (default peers next to the arbench executable)", cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
+	f.Add("", "peers", "DIR", "",
+		"directory of the programs built by bench/peers (default peers next to the arbench executable)",
+		cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
 	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&v.json, cli.String), cli.Files)
 	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&v.csv, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&v.plot, cli.String), cli.Images)
@@ -103,7 +115,8 @@ func (c *versusOptions) validate() error {
 	case c.rounds < 1:
 		return cli.Usagef("--rounds %d: want at least 1", c.rounds)
 	case c.job.Iterations < 1 || c.job.WarmUp < 0 || c.job.Budget <= 0:
-		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget", c.job.Iterations, c.job.WarmUp, c.job.Budget)
+		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget",
+			c.job.Iterations, c.job.WarmUp, c.job.Budget)
 	case c.limit <= 0:
 		return cli.Usagef("--limit %v: want a positive duration", c.limit)
 	case c.plot != "":
@@ -153,7 +166,8 @@ func (c *versusOptions) checkPeers() error {
 		alone := c.suite
 		alone.Peers = []string{peer}
 		if !slices.ContainsFunc(alone.Commands(c.job), func(x versus.Command) bool { return x.Library == peer }) {
-			return cli.Usagef("%s has no benchmark for -t %s -C %s -d %s at these sizes; change the options or omit this peer", peer, c.job.Transport, c.job.Collective, c.job.Type)
+			return cli.Usagef("%s has no benchmark for -t %s -C %s -d %s at these sizes; "+
+				"change the options or omit this peer", peer, c.job.Transport, c.job.Collective, c.job.Type)
 		}
 	}
 	return nil

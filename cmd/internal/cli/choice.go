@@ -25,7 +25,8 @@ func (c Choice) Find(name string) (string, error) {
 		return name, nil
 	}
 	known := slices.Concat(c.Available, slices.Sorted(maps.Keys(c.Aliases)))
-	return "", fmt.Errorf("unknown %s %q%s; available: %s", c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
+	return "", fmt.Errorf("unknown %s %q%s; available: %s",
+		c.Noun, name, DidYouMean(Suggestions(name, known)), strings.Join(c.Available, ", "))
 }
 
 // List parses a comma-separated list of names. "all" selects every name.

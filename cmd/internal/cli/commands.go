@@ -28,7 +28,8 @@ func NoArguments(c *cobra.Command, args []string) error {
 	if !c.HasParent() {
 		guess = DidYouMean(Suggestions(args[0], commandNames(c)))
 	}
-	return Usagef("unexpected argument %q%s; flags begin with a dash and lists are comma-separated (see %s -h)", args[0], guess, c.CommandPath())
+	return Usagef("unexpected argument %q%s; flags begin with a dash and lists are comma-separated (see %s -h)",
+		args[0], guess, c.CommandPath())
 }
 
 // commandNames returns the names of c's visible subcommands.
@@ -102,7 +103,8 @@ func helpCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, args []string) error {
 			target, rest, err := c.Root().Find(args)
 			if err != nil || len(rest) > 0 {
-				return Usagef("unknown command %q%s; see %s help", strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
+				return Usagef("unknown command %q%s; see %s help",
+					strings.Join(args, " "), DidYouMean(Suggestions(args[0], commandNames(c.Root()))), c.Root().Name())
 			}
 			return WriteErr(fmt.Fprint(c.OutOrStdout(), HelpText(target)))
 		},

@@ -81,7 +81,8 @@ func Compare(old, new ResultSet, o Options) (*Comparison, error) {
 	for _, k := range keys {
 		b, a := before[k], after[k]
 		if p := minPValue(len(b.inPlace), len(a.inPlace)); p >= o.Alpha {
-			return nil, fmt.Errorf("%v has %d and %d samples, too few for a significance test; increase --repeats or compare directories of several runs", k, len(b.inPlace), len(a.inPlace))
+			return nil, fmt.Errorf("%v has %d and %d samples, too few for a significance test; "+
+				"increase --repeats or compare directories of several runs", k, len(b.inPlace), len(a.inPlace))
 		}
 		c.Rows = append(c.Rows, Row{k, c.count(o.change(b.outOfPlace, a.outOfPlace)), c.count(o.change(b.inPlace, a.inPlace))})
 	}

@@ -42,7 +42,8 @@ func (m machine) run(slower float64) *bench.Report {
 			times.OutOfPlace = append(times.OutOfPlace, micros*(1+m.noise*m.ExpFloat64()))
 			times.InPlace = append(times.InPlace, micros*(1+m.noise*m.ExpFloat64()))
 		}
-		r.Add(bench.Result{Size: size, Type: "float32", Op: "sum", Collective: "allreduce", Ranks: 4, Mode: bench.Throughput, Algorithm: "direct", Repeats: &times})
+		r.Add(bench.Result{Size: size, Type: "float32", Op: "sum", Collective: "allreduce",
+			Ranks: 4, Mode: bench.Throughput, Algorithm: "direct", Repeats: &times})
 	}
 	return r
 }
@@ -80,7 +81,8 @@ func TestSlowerAndFaster(t *testing.T) {
 	m := newMachine(0.1)
 	for _, runs := range []int{1, 2, 5, 20} {
 		slow := compared(t, m.resultSet("old", runs, 1), m.resultSet("new", runs, 1.5), Default)
-		if slow.Slower != 2 || slow.Faster != 0 || slow.Rows[2].InPlace.Verdict != Slower || slow.Rows[2].OutOfPlace.Verdict != Slower {
+		if slow.Slower != 2 || slow.Faster != 0 || slow.Rows[2].InPlace.Verdict != Slower ||
+			slow.Rows[2].OutOfPlace.Verdict != Slower {
 			t.Errorf("%d runs, slower by half: %+v", runs, slow.Rows)
 		}
 		fast := compared(t, m.resultSet("old", runs, 1.5), m.resultSet("new", runs, 1), Default)
@@ -123,7 +125,9 @@ func TestIncomparable(t *testing.T) {
 		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
 		"too few for a significance test":     func(r *bench.Report) { each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] }) },
 		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) {
-			r.Results = append(r.Results[:2], bench.Result{Size: 64 << 20, Collective: "allreduce", Type: "float32", Op: "max", Ranks: 4, Mode: bench.Throughput, Repeats: r.Results[2].Repeats})
+			r.Results = append(r.Results[:2],
+				bench.Result{Size: 64 << 20, Collective: "allreduce", Type: "float32",
+					Op: "max", Ranks: 4, Mode: bench.Throughput, Repeats: r.Results[2].Repeats})
 		},
 	} {
 		m := newMachine(0.1)

@@ -86,7 +86,8 @@ func checkComparable(old, new ResultSet, before, after []Key) error {
 	for _, p := range properties {
 		had, has := distinct(before, p.of), distinct(after, p.of)
 		if slices.ContainsFunc(had, func(v string) bool { return !slices.Contains(has, v) }) {
-			return fmt.Errorf("%s and %s differ in %s: %s vs. %s", old.Name, new.Name, p.name, strings.Join(had, " "), strings.Join(has, " "))
+			return fmt.Errorf("%s and %s differ in %s: %s vs. %s",
+				old.Name, new.Name, p.name, strings.Join(had, " "), strings.Join(has, " "))
 		}
 	}
 	for _, k := range before {

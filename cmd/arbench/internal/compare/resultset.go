@@ -67,7 +67,8 @@ func validate(r *bench.Report) error {
 	case r.SchemaVersion == 0: // valid JSON from another program
 		return errors.New("not a report from arbench -J")
 	case r.SchemaVersion != bench.SchemaVersion:
-		return fmt.Errorf("schema_version is %d, want %d; rerun the benchmark with this version of arbench", r.SchemaVersion, bench.SchemaVersion)
+		return fmt.Errorf("schema_version is %d, want %d; rerun the benchmark with this version of arbench",
+			r.SchemaVersion, bench.SchemaVersion)
 	case len(r.Errors) > 0:
 		return fmt.Errorf("the run failed: %s", r.Errors[0])
 	case len(r.Results) == 0:

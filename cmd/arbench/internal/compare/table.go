@@ -50,7 +50,8 @@ func (c *Comparison) WriteTable(w io.Writer) error {
 	note("slower: %d of %d measurements; faster: %d", c.Slower, 2*len(c.Rows), c.Faster)
 	note("Changes below %g %% are ignored. False positive rate: 1 in %.0f comparisons.", 100*c.Threshold, 1/c.Alpha)
 	if c.Slower+c.Faster > 0 && len(c.Old.Runs)+len(c.New.Runs) < 6 {
-		note("Sustained background load can look like a change. To rule it out, compare directories of three or more interleaved runs each.")
+		note("Sustained background load can look like a change. " +
+			"To rule it out, compare directories of three or more interleaved runs each.")
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

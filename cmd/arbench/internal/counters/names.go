@@ -33,12 +33,14 @@ var kinds = []struct {
 		"send_rnr_err"}},
 	{"congestion notifications (CNPs) received", []string{
 		"rp_cnp_handled", "cnpHandled", "rx_cnp_pkts", "rx_cnp_pkt", "received_cnps", "rx_rdma_cnp_pkts"}},
-	{"congestion notifications (CNPs) sent", []string{"np_cnp_sent", "cnpSent", "np_cnp_pkts", "tx_cnp_pkts", "tx_cnp_pkt", "tx_rdma_cnp_pkts"}},
+	{"congestion notifications (CNPs) sent",
+		[]string{"np_cnp_sent", "cnpSent", "np_cnp_pkts", "tx_cnp_pkts", "tx_cnp_pkt", "tx_rdma_cnp_pkts"}},
 	{"ECN-marked packets", []string{
 		"np_ecn_marked_roce_packets", "RxECNMrkd", "rx_ecn_marked_pkts", "rx_rdma_ecn_pkts", "InCEPkts"}},
 	{"transmit wait ticks", []string{"port_xmit_wait"}},
 	{"packets dropped", []string{
-		"port_xmit_discards", "excessive_buffer_overrun_errors", "rx_roce_discards", "rx_drops", "ip4InDiscards", "ip6InDiscards"}},
+		"port_xmit_discards", "excessive_buffer_overrun_errors", "rx_roce_discards",
+		"rx_drops", "ip4InDiscards", "ip6InDiscards"}},
 	{"corrupted packets; check cables and transceivers", []string{
 		"symbol_error", "port_rcv_errors", "port_rcv_remote_physical_errors", "local_link_integrity_errors",
 		"rx_icrc_encapsulated", "rx_roce_errors", "CRC errors", "rx_err_pkt", "InErrs"}},

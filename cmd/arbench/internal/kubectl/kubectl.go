@@ -72,8 +72,10 @@ func explain(message string, err error) error {
 		return err
 	}
 	if strings.Contains(message, `no matches for kind "PodGroup"`) {
-		return fmt.Errorf("%s\nThe cluster does not support this PodGroup API. For native gang scheduling (Kubernetes 1.37 or later), start kube-apiserver with "+
-			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; or use --for kueue or volcano if one is installed", message, featureGates)
+		return fmt.Errorf("%s\nThe cluster does not support this PodGroup API. "+
+			"For native gang scheduling (Kubernetes 1.37 or later), start kube-apiserver with "+
+			"--runtime-config=scheduling.k8s.io/v1beta1=true and --feature-gates=%s; "+
+			"or use --for kueue or volcano if one is installed", message, featureGates)
 	}
 	return errors.New(message)
 }

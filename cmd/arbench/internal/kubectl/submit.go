@@ -72,7 +72,8 @@ func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.
 		case len(nodes) >= h.Ranks && (kind == "" || status == "True"):
 			return nodes, nil
 		case kind != "" && time.Since(lastExpected) > grace:
-			return nil, fmt.Errorf("%d of %d pods are bound but the PodGroup has no status: gang scheduling is disabled; start kube-scheduler with --feature-gates=%s", len(nodes), h.Ranks, featureGates)
+			return nil, fmt.Errorf("%d of %d pods are bound but the PodGroup has no status: "+
+				"gang scheduling is disabled; start kube-scheduler with --feature-gates=%s", len(nodes), h.Ranks, featureGates)
 		case status == "False" && reason != logged:
 			c.logf("pending: %s", reason)
 			logged = reason
@@ -82,7 +83,8 @@ func (c *Client) waitScheduled(ctx context.Context, h *placement.Hint, s render.
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%s is still pending in the cluster, waiting for one %s: %w", h.Name, s.Level, context.Cause(ctx))
+			return nil, fmt.Errorf("%s is still pending in the cluster, waiting for one %s: %w",
+				h.Name, s.Level, context.Cause(ctx))
 		case <-time.After(pollInterval):
 		}
 	}

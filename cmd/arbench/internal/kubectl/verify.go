@@ -42,7 +42,9 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 	}
 	for _, key := range labelKeys(sent) {
 		if _, known := labels[key]; !known {
-			problems = append(problems, fmt.Sprintf("no node has the label %s, so the job would never be scheduled; available labels: %s", key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
+			problems = append(problems,
+				fmt.Sprintf("no node has the label %s, so the job would never be scheduled; available labels: %s",
+					key, strings.Join(slices.Sorted(maps.Keys(labels)), ", ")))
 		}
 	}
 	if len(problems) > 0 {
@@ -85,7 +87,8 @@ func remedy(path string) string {
 	case strings.Contains(path, "schedulingGroup"):
 		return ", which disables gang scheduling; start kube-apiserver and kube-scheduler with --feature-gates=" + featureGates
 	case strings.Contains(path, "schedulingConstraints"):
-		return ", which disables topology constraints; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true"
+		return ", which disables topology constraints; " +
+			"start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true"
 	}
 	return ""
 }
@@ -106,7 +109,8 @@ func labelKeys(objects []object) (keys []string) {
 		}
 		annotations, _ := valueAt(o, "spec", "template", "metadata", "annotations").(object)
 		for name, value := range annotations {
-			if key, ok := value.(string); ok && strings.HasPrefix(name, "kueue.x-k8s.io/podset-") && strings.HasSuffix(name, "-topology") && strings.Contains(key, "/") {
+			if key, ok := value.(string); ok && strings.HasPrefix(name, "kueue.x-k8s.io/podset-") &&
+				strings.HasSuffix(name, "-topology") && strings.Contains(key, "/") {
 				keys = append(keys, key)
 			}
 		}

@@ -41,12 +41,14 @@ func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compar
 			return nil, 0, err
 		}
 		if isSlow[host] = again.gbPerS < slowRatio*usual; isSlow[host] {
-			found = append(found, fmt.Sprintf("host %s: %s (typical: %s)", s.hosts[host], formatRate(again.gbPerS), formatRate(usual)))
+			found = append(found,
+				fmt.Sprintf("host %s: %s (typical: %s)", s.hosts[host], formatRate(again.gbPerS), formatRate(usual)))
 		}
 	}
 	for a := range m {
 		for b := a + 1; b < len(m); b++ {
-			if l := m[a][b].gbPerS; l == 0 || s.locations[a] != s.locations[b] || isSlow[a] || isSlow[b] || l >= slowRatio*min(typical[a], typical[b]) {
+			if l := m[a][b].gbPerS; l == 0 || s.locations[a] != s.locations[b] || isSlow[a] ||
+				isSlow[b] || l >= slowRatio*min(typical[a], typical[b]) {
 				continue
 			}
 			again, err := s.measurePair(ctx, a, b)
@@ -54,7 +56,9 @@ func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compar
 				return nil, 0, err
 			}
 			if again.gbPerS < slowRatio*min(typical[a], typical[b]) {
-				found = append(found, fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)", s.hosts[a], s.hosts[b], formatRate(again.gbPerS), formatRate(min(typical[a], typical[b]))))
+				found = append(found,
+					fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)",
+						s.hosts[a], s.hosts[b], formatRate(again.gbPerS), formatRate(min(typical[a], typical[b]))))
 			}
 		}
 	}

@@ -101,7 +101,8 @@ func (p *process) wait() Outcome {
 	p.mu.Lock()
 	p.signal(syscall.SIGKILL)
 	p.reaped = true
-	o := Outcome{Rank: p.rank, PID: p.cmd.Process.Pid, Status: p.cmd.ProcessState.ExitCode(), Stopped: p.stopped, Elapsed: time.Since(p.began)}
+	o := Outcome{Rank: p.rank, PID: p.cmd.Process.Pid, Status: p.cmd.ProcessState.ExitCode(),
+		Stopped: p.stopped, Elapsed: time.Since(p.began)}
 	p.mu.Unlock()
 	if s, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
 		o.Signal = s.Signal()

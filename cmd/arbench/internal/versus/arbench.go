@@ -49,7 +49,8 @@ func convertArbench(in io.Reader, out io.Writer, template row) error {
 		if o.Median <= 0 {
 			return fmt.Errorf("arbench JSON: size %d: no p50_us", r.Size)
 		}
-		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,%.2f\n", o.Library, o.Config, o.Ranks, o.Bytes, o.Iters, o.Min, o.Median, o.P99, o.Wrong, r.InPlace.Time, r.CPU)
+		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,%.2f\n",
+			o.Library, o.Config, o.Ranks, o.Bytes, o.Iters, o.Min, o.Median, o.P99, o.Wrong, r.InPlace.Time, r.CPU)
 	}
 	if len(file.Errors) > 0 {
 		return fmt.Errorf("arbench reported: %s", file.Errors[0])

@@ -23,7 +23,8 @@ type Job struct {
 
 // String describes j for report headings.
 func (j Job) String() string {
-	s := fmt.Sprintf("%s %s, in place, %s", j.Collective, j.Type, map[string]string{"shm": "shared memory", "tcp": "TCP over loopback"}[j.Transport])
+	s := fmt.Sprintf("%s %s, in place, %s",
+		j.Collective, j.Type, map[string]string{"shm": "shared memory", "tcp": "TCP over loopback"}[j.Transport])
 	if j.Throughput {
 		s += ", no barrier between iterations"
 	} else {

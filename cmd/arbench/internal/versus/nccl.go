@@ -16,7 +16,8 @@ func nccl(s *Suite, j Job, label string) Command {
 	const program = "all_reduce_perf"
 	types := map[string]string{"float32": "float", "bfloat16": "bfloat16"}
 	c := Command{Format: NCCLTests, Args: []string{program, "-g", strconv.Itoa(j.Ranks), "-b", strconv.Itoa(slices.Min(j.Sizes)),
-		"-e", strconv.Itoa(slices.Max(j.Sizes)), "-f", "2", "-d", types[j.Type], "-o", "sum", "-c", "1", "-n", strconv.Itoa(ncclIterations)}}
+		"-e", strconv.Itoa(slices.Max(j.Sizes)), "-f", "2", "-d", types[j.Type],
+		"-o", "sum", "-c", "1", "-n", strconv.Itoa(ncclIterations)}}
 	if _, err := exec.LookPath(program); err != nil {
 		c.Missing = "build nccl-tests and put " + program + " on PATH; it needs an NVIDIA GPU for each rank"
 	}
@@ -48,7 +49,8 @@ func convertNCCL(in io.Reader, out io.Writer, template row) error {
 		if err != nil {
 			return fmt.Errorf("nccl-tests: size %d: not checked (#wrong is %q)", bytes, f[12])
 		}
-		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,0\n", template.Library, template.Config, template.Ranks, bytes, ncclIterations, micros, micros, micros, wrong, micros)
+		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,0\n",
+			template.Library, template.Config, template.Ranks, bytes, ncclIterations, micros, micros, micros, wrong, micros)
 		rows++
 	}
 	if rows == 0 {

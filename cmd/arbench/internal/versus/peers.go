@@ -37,8 +37,9 @@ func (s *Suite) Commands(j Job) []Command {
 }
 
 func (s *Suite) ringoCommand(j Job, memory string) Command {
-	args := []string{s.Arbench, "-np", strconv.Itoa(j.Ranks), "-t", j.Transport, "-C", j.Collective, "-d", j.Type, "--mode", j.mode(),
-		"--sizes", strings.Join(j.sizes(), ","), "-n", strconv.Itoa(j.Iterations), "-w", strconv.Itoa(j.WarmUp), "--budget", j.Budget.String(), "--repeats", "0",
+	args := []string{s.Arbench, "-np", strconv.Itoa(j.Ranks), "-t", j.Transport, "-C", j.Collective,
+		"-d", j.Type, "--mode", j.mode(), "--sizes", strings.Join(j.sizes(), ","),
+		"-n", strconv.Itoa(j.Iterations), "-w", strconv.Itoa(j.WarmUp), "--budget", j.Budget.String(), "--repeats", "0",
 		"--memory", memory, "-J", "-"}
 	if j.Rewrite {
 		args = append(args, "--rewrite")

@@ -48,8 +48,10 @@ func TestRun(t *testing.T) {
 	var report bytes.Buffer
 	require.NoError(t, r.WriteMarkdown(&report))
 	for _, want := range []string{
-		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]", "8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
-		"openmpi crashes: exit status 3: no luck", `baidu talks: unexpected output "hello`, `baidu others: unexpected output "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
+		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]",
+		"8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
+		"openmpi crashes: exit status 3: no luck", `baidu talks: unexpected output "hello`,
+		`baidu others: unexpected output "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
 	} {
 		assert.Contains(t, report.String(), want)
 	}
@@ -112,12 +114,15 @@ func TestSettings(t *testing.T) {
 	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "unregistered"}}
 	for _, transport := range []string{"shm", "tcp"} {
 		for _, collective := range Collectives() {
-			j := Job{Ranks: 4, Transport: transport, Collective: collective, Type: "float32", Sizes: []int{4, 1 << 20}, Rewrite: true}
+			j := Job{Ranks: 4, Transport: transport, Collective: collective, Type: "float32",
+				Sizes: []int{4, 1 << 20}, Rewrite: true}
 			libraries := map[string]bool{}
 			for _, c := range s.Commands(j) {
 				libraries[c.Library] = true
 				line := strings.Join(c.Args, " ")
-				if c.Library != "nccl" && (!strings.Contains(line, collective) || !strings.Contains(line, " 4") && !strings.Contains(line, "1048576") || !strings.Contains(line, "--rewrite")) {
+				if c.Library != "nccl" &&
+					(!strings.Contains(line, collective) ||
+						!strings.Contains(line, " 4") && !strings.Contains(line, "1048576") || !strings.Contains(line, "--rewrite")) {
 					t.Errorf("%v: %s", c, line)
 				}
 				if c.Library != Subject && c.Missing == "" {

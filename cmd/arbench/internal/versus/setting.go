@@ -42,28 +42,42 @@ var (
 // settings lists each peer's default configuration and the tuned ones known to win at some size.
 var settings = []setting{
 	{library: "openmpi", name: "default", transport: "shm", command: openmpi(openmpiShm)},
-	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: allReduceOnly, from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
+	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: allReduceOnly,
+		from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
 	{library: "openmpi", name: "ucx", transport: "shm", to: medium, command: openmpi(ucx("posix,cma,self"))},
-	{library: "openmpi", name: "doubling", transport: "shm", collectives: allReduceOnly, to: small, fullOnly: true, command: openmpi(tuned(openmpiShm, 3, 0))},
-	{library: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true, command: openmpi(append([]string{"--mca", "coll", "sm,basic,self,libnbc,inter"}, openmpiShm...))},
+	{library: "openmpi", name: "doubling", transport: "shm", collectives: allReduceOnly,
+		to: small, fullOnly: true, command: openmpi(tuned(openmpiShm, 3, 0))},
+	{library: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true,
+		command: openmpi(append([]string{"--mca", "coll", "sm,basic,self,libnbc,inter"}, openmpiShm...))},
 	{library: "mpich", name: "default+huge", transport: "shm", command: mpich(nil, "--huge")},
-	{library: "mpich", name: "doubling", transport: "shm", collectives: allReduceOnly, to: small, command: mpich([]string{mpichDoubling})},
-	{library: "mpich", name: "release_gather", transport: "shm", collectives: allReduceOnly, to: small, fullOnly: true, command: mpich([]string{mpichReleaseGather})},
+	{library: "mpich", name: "doubling", transport: "shm", collectives: allReduceOnly,
+		to: small, command: mpich([]string{mpichDoubling})},
+	{library: "mpich", name: "release_gather", transport: "shm", collectives: allReduceOnly,
+		to: small, fullOnly: true, command: mpich([]string{mpichReleaseGather})},
 
 	{library: "openmpi", name: "default", transport: "tcp", command: openmpi(openmpiTCP)},
-	{library: "openmpi", name: "segmented1m+huge", transport: "tcp", collectives: allReduceOnly, from: small + 1, command: openmpi(tuned(openmpiTCP, 5, 1<<20), "--huge")},
+	{library: "openmpi", name: "segmented1m+huge", transport: "tcp", collectives: allReduceOnly,
+		from: small + 1, command: openmpi(tuned(openmpiTCP, 5, 1<<20), "--huge")},
 	{library: "openmpi", name: "ucx", transport: "tcp", to: small, command: openmpi(ucx("tcp,self"))},
-	{library: "openmpi", name: "doubling", transport: "tcp", collectives: allReduceOnly, to: small, fullOnly: true, command: openmpi(tuned(openmpiTCP, 3, 0))},
+	{library: "openmpi", name: "doubling", transport: "tcp", collectives: allReduceOnly,
+		to: small, fullOnly: true, command: openmpi(tuned(openmpiTCP, 3, 0))},
 	{library: "mpich", name: "default", transport: "tcp", to: large, command: mpich(mpichTCP)},
-	{library: "mpich", name: "doubling", transport: "tcp", collectives: allReduceOnly, to: small, command: mpich(append([]string{mpichDoubling}, mpichTCP...))},
-	{library: "mpich", name: "segments64k", transport: "tcp", to: large, fullOnly: true, command: mpich(append(seg64k, mpichTCP...))},
+	{library: "mpich", name: "doubling", transport: "tcp", collectives: allReduceOnly,
+		to: small, command: mpich(append([]string{mpichDoubling}, mpichTCP...))},
+	{library: "mpich", name: "segments64k", transport: "tcp", to: large, fullOnly: true,
+		command: mpich(append(seg64k, mpichTCP...))},
 	{library: "gloo", name: "new_ring", transport: "tcp", collectives: allReduceOnly, command: gloo("new_ring")},
-	{library: "gloo", name: "halving_doubling", transport: "tcp", collectives: allReduceOnly, types: float32Only, fullOnly: true, command: gloo("halving_doubling")},
-	{library: "gloo", name: "new_bcube", transport: "tcp", collectives: allReduceOnly, from: small, to: large, fullOnly: true, command: gloo("new_bcube")},
-	{library: "gloo", name: "ring", transport: "tcp", collectives: allReduceOnly, types: float32Only, to: small, fullOnly: true, command: gloo("ring")},
-	{library: "gloo", name: "default", transport: "tcp", collectives: []string{"allgather", "broadcast"}, command: gloo("new_ring")},
+	{library: "gloo", name: "halving_doubling", transport: "tcp", collectives: allReduceOnly,
+		types: float32Only, fullOnly: true, command: gloo("halving_doubling")},
+	{library: "gloo", name: "new_bcube", transport: "tcp", collectives: allReduceOnly,
+		from: small, to: large, fullOnly: true, command: gloo("new_bcube")},
+	{library: "gloo", name: "ring", transport: "tcp", collectives: allReduceOnly,
+		types: float32Only, to: small, fullOnly: true, command: gloo("ring")},
+	{library: "gloo", name: "default", transport: "tcp", collectives: []string{"allgather", "broadcast"},
+		command: gloo("new_ring")},
 
-	{library: "baidu", name: "original", collectives: allReduceOnly, types: float32Only, to: large, fullOnly: true, command: baidu()},
+	{library: "baidu", name: "original", collectives: allReduceOnly, types: float32Only,
+		to: large, fullOnly: true, command: baidu()},
 	{library: "baidu", name: "in-place", collectives: allReduceOnly, types: float32Only, to: large, command: baidu("--in-place")},
 	{library: "nccl", name: "nccl-tests", collectives: allReduceOnly, command: nccl},
 
@@ -78,7 +92,8 @@ func machine(s *Suite, j Job, label string) Command {
 	if j.Ranks > 16 {
 		missing = "supports at most 16 ranks"
 	}
-	return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--transport", j.Transport}, j.arguments(label)...), Missing: missing}
+	return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--transport", j.Transport},
+		j.arguments(label)...), Missing: missing}
 }
 
 // restrict returns j with only the sizes that x applies to, which may be none.
@@ -106,12 +121,14 @@ var (
 // tuned returns the flags that force an Open MPI algorithm: 3 is recursive doubling and 5 is the
 // segmented ring.
 func tuned(transport []string, algorithm, segment int) []string {
-	return append([]string{"--mca", "coll_tuned_use_dynamic_rules", "1", "--mca", "coll_tuned_allreduce_algorithm", strconv.Itoa(algorithm),
+	return append([]string{"--mca", "coll_tuned_use_dynamic_rules", "1",
+		"--mca", "coll_tuned_allreduce_algorithm", strconv.Itoa(algorithm),
 		"--mca", "coll_tuned_allreduce_algorithm_segmentsize", strconv.Itoa(segment)}, transport...)
 }
 
 func ucx(tls string) []string {
-	return []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any", "--mca", "pml_ucx_devices", "any", "-x", "UCX_TLS=" + tls}
+	return []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any",
+		"--mca", "pml_ucx_devices", "any", "-x", "UCX_TLS=" + tls}
 }
 
 // program returns the path of a program from bench/peers. If it or its launcher is not installed,
@@ -175,6 +192,7 @@ func mpich(env []string, more ...string) func(*Suite, Job, string) Command {
 func gloo(algorithm string) func(*Suite, Job, string) Command {
 	return func(s *Suite, j Job, label string) Command {
 		path, missing := s.program("gloo", "")
-		return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--alg", algorithm}, j.arguments(label)...), Missing: missing}
+		return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--alg", algorithm}, j.arguments(label)...),
+			Missing: missing}
 	}
 }

@@ -20,10 +20,12 @@ func TestSameParameters(t *testing.T) {
 	s := Suite{Arbench: "arbench", Peers: []string{"openmpi"}, Memory: []string{"unregistered"}}
 	list := s.Commands(jobOf("shm", "allreduce", "float32", 2))
 	own, peer := strings.Join(list[0].Args, " "), strings.Join(list[1].Args, " ")
-	for _, want := range []string{"--sizes 4,1048576,268435456", "-n 100", "-w 10", "--budget 250ms", "--mode latency", "-d float32"} {
+	for _, want := range []string{"--sizes 4,1048576,268435456", "-n 100", "-w 10",
+		"--budget 250ms", "--mode latency", "-d float32"} {
 		assert.Contains(t, own, want)
 	}
-	for _, want := range []string{" 4 1048576 268435456", "--iters 100", "--warmup 10", "--budget 0.25 ", "--mode latency", "--type float32"} {
+	for _, want := range []string{" 4 1048576 268435456", "--iters 100", "--warmup 10",
+		"--budget 0.25 ", "--mode latency", "--type float32"} {
 		assert.Contains(t, peer, want)
 	}
 }

@@ -18,12 +18,14 @@ func write(out io.Writer, s samples, subject, description string) error {
 		iteration = "mean iteration (slowest rank)"
 	}
 	fmt.Fprintf(out, "%s; rounds: %d. Times are medians over rounds of the %s, in µs.\n", description, len(s.rounds), iteration)
-	fmt.Fprintf(out, "Each peer uses its best configuration per size. Ratios are peer/%s within a round, as median [min–max]; above 1 means %s is faster.\n", subject, subject)
+	fmt.Fprintf(out, "Each peer uses its best configuration per size. "+
+		"Ratios are peer/%s within a round, as median [min–max]; above 1 means %s is faster.\n", subject, subject)
 	all := func(cell) bool { return true }
 	var behind []string
 	cells := 0
 	for _, ranks := range keys(&s, all, func(c cell) int { return c.Ranks }) {
-		configs := keys(&s, func(c cell) bool { return c.Library == subject && c.Ranks == ranks }, func(c cell) string { return c.Config })
+		configs := keys(&s,
+			func(c cell) bool { return c.Library == subject && c.Ranks == ranks }, func(c cell) string { return c.Config })
 		if len(configs) == 0 {
 			configs = []string{""} // no results for the subject
 		}
@@ -35,7 +37,8 @@ func write(out io.Writer, s samples, subject, description string) error {
 	}
 	switch {
 	case len(behind) > 0:
-		fmt.Fprintf(out, "\n%s is behind the best peer in %d of %d cells: %s.\n", subject, len(behind), cells, strings.Join(behind, "; "))
+		fmt.Fprintf(out, "\n%s is behind the best peer in %d of %d cells: %s.\n",
+			subject, len(behind), cells, strings.Join(behind, "; "))
 	case cells > 0:
 		fmt.Fprintf(out, "\n%s is behind in none of %d cells.\n", subject, cells)
 	}
@@ -56,7 +59,8 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 	for _, p := range peers {
 		fmt.Fprintf(out, " %s | %s/%s |", p, p, subject)
 	}
-	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | lower bound, efficiency |\n|---|---|%s---|---|---|---|\n", subject, strings.Repeat("---|---|", len(peers)))
+	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | lower bound, efficiency |\n|---|---|%s---|---|---|---|\n",
+		subject, strings.Repeat("---|---|", len(peers)))
 	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {
 		own := cell{subject, config, ranks, bytes}
 		fmt.Fprintf(out, "| %s | %s |", bench.FormatSize(int(bytes)), timing(s, own))
@@ -69,12 +73,14 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 			fmt.Fprintf(out, " %s %s | %s |", timing(s, c), c.Config, spread(s.ratios(c, own), len(s.rounds)))
 		}
 		best, b := s.bestPeer(subject, own)
-		fmt.Fprintf(out, " %s | %s | %s, %s | %s |\n", spread(b, len(s.rounds)), verdict(b), s.cpuPerGB(own), s.cpuPerGB(best), s.efficiency(own))
+		fmt.Fprintf(out, " %s | %s | %s, %s | %s |\n",
+			spread(b, len(s.rounds)), verdict(b), s.cpuPerGB(own), s.cpuPerGB(best), s.efficiency(own))
 		if len(b) > 0 {
 			cells++
 		}
 		if verdict(b) == "behind" {
-			behind = append(behind, fmt.Sprintf("%s on %d ranks, %s (x%.2f)", bench.FormatSize(int(bytes)), ranks, config, bench.Median(b)))
+			behind = append(behind,
+				fmt.Sprintf("%s on %d ranks, %s (x%.2f)", bench.FormatSize(int(bytes)), ranks, config, bench.Median(b)))
 		}
 	}
 	return cells, behind
@@ -104,7 +110,8 @@ func (s *samples) cpuPerGB(c cell) string {
 // per-round ratios of its time to that of own.
 func (s *samples) bestPeer(subject string, own cell) (best cell, ratios []float64) {
 	lowest := -1.0
-	for _, lib := range keys(s, func(c cell) bool { return c.Ranks == own.Ranks && c.Bytes == own.Bytes && isPeer(c.Library, subject) },
+	for _, lib := range keys(s,
+		func(c cell) bool { return c.Ranks == own.Ranks && c.Bytes == own.Bytes && isPeer(c.Library, subject) },
 		func(c cell) string { return c.Library }) {
 		if c, ok := s.best(lib, own.Ranks, own.Bytes); ok && (lowest < 0 || s.overall(c) < lowest) {
 			best, lowest = c, s.overall(c)
@@ -156,7 +163,8 @@ func writeExcluded(out io.Writer, s *samples) {
 	}
 	fmt.Fprint(out, "\nExcluded results:\n\n")
 	for _, r := range s.wrong {
-		fmt.Fprintf(out, "- %s %s, P = %d, %s, round %s: %d wrong elements\n", r.Library, r.Config, r.Ranks, bench.FormatSize(int(r.Bytes)), r.Round, r.Wrong)
+		fmt.Fprintf(out, "- %s %s, P = %d, %s, round %s: %d wrong elements\n",
+			r.Library, r.Config, r.Ranks, bench.FormatSize(int(r.Bytes)), r.Round, r.Wrong)
 	}
 	for _, f := range s.failed {
 		fmt.Fprintf(out, "- failed: %s\n", f)

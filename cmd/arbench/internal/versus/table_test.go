@@ -78,7 +78,8 @@ func TestConvertErrors(t *testing.T) {
 }
 
 func TestReadErrors(t *testing.T) {
-	for _, line := range []string{"A.0,0,gloo,ring,2,4", "A.0,0,gloo,ring,2,4,1,1,x,1,0,1,1", "A.0,0,gloo,ring,2,4,1,1,0,1,0,1,1"} {
+	for _, line := range []string{"A.0,0,gloo,ring,2,4", "A.0,0,gloo,ring,2,4,1,1,x,1,0,1,1",
+		"A.0,0,gloo,ring,2,4,1,1,0,1,0,1,1"} {
 		var s samples
 		assert.Error(t, s.read(strings.NewReader(line)), "accepted %q", line)
 	}
