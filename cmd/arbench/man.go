@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -24,8 +25,10 @@ func manCommand() *cobra.Command {
 // manPage generates the man page in Markdown from the help text of root and its subcommands.
 func manPage(root *cobra.Command) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%% \"ARBENCH\" \"1\" %q %q \"User Commands\"\n", time.Now().Format(time.DateOnly), cli.ProgramName("arbench"))
-	fmt.Fprintf(&b, "# NAME\n%s - %s\n# SYNOPSIS\n**arbench** [*flags*]\n\n**arbench** *command* [*flags*]\n# DESCRIPTION\n%s\n", root.Name(), root.Short, escaped(root.Long))
+	fmt.Fprintf(&b, "%% \"ARBENCH\" \"1\" %q %q \"User Commands\"\n",
+		time.Now().Format(time.DateOnly), cli.ProgramName("arbench"))
+	fmt.Fprintf(&b, "# NAME\n%s - %s\n# SYNOPSIS\n**arbench** [*flags*]\n\n**arbench** *command* [*flags*]\n# "+
+		"DESCRIPTION\n%s\n", root.Name(), root.Short, escaped(root.Long))
 	for _, g := range cli.GroupsOf(root) {
 		if g.Title != compatGroup {
 			manFlags(&b, strings.ToUpper(g.Title), g)
@@ -36,7 +39,7 @@ func manPage(root *cobra.Command) string {
 		if c.Name() == "completion" || c.Name() == "help" || c.Name() == "nccl-tests" {
 			continue
 		}
-		fmt.Fprintf(&b, "## %s\n%s\n\n", escaped(strings.TrimPrefix(c.UseLine(), "arbench ")), escaped(c.Long))
+		fmt.Fprintf(&b, "## %s\n%s\n\n", escaped(strings.TrimPrefix(c.UseLine(), "arbench ")), manText(c.Long))
 		for _, g := range cli.GroupsOf(c) {
 			manFlags(&b, "", g)
 		}
@@ -74,4 +77,16 @@ func manFlags(b *strings.Builder, title string, g cli.FlagGroup) {
 // escaped escapes Markdown metacharacters in text.
 func escaped(text string) string {
 	return strings.NewReplacer("*", `\*`, "_", `\_`, "[", `\[`, "<", `\<`, "`", "\\`", "|", `\|`).Replace(text)
+}
+
+// indentedBlock matches consecutive indented lines, such as a table in a help text.
+var indentedBlock = regexp.MustCompile(`(\n  .*)+`)
+
+// manText converts a help text to Markdown, preserving the layout of indented blocks.
+func manText(text string) string {
+	block := indentedBlock.FindStringIndex(text)
+	if block == nil {
+		return escaped(text)
+	}
+	return escaped(text[:block[0]]) + "\n\n```" + text[block[0]:block[1]] + "\n```\n" + manText(text[block[1]:])
 }
