@@ -180,7 +180,11 @@ func (e *estimate) doubling() int64 {
 }
 
 func (e *estimate) halving() int64 {
-	return 2*rounds(e.ranks)*e.hop(1) + max(e.move(2*e.part(), e.halves), e.queued()) + e.add(e.part()) + e.extras()
+	transfer := e.move(2*e.part(), e.halves)
+	if e.between { // the NIC is idle during the rounds within a host
+		transfer += e.busy(psToNS(2*e.n/e.local*(e.local-1), e.p.Loopback.PSPerByte))
+	}
+	return 2*rounds(e.ranks)*e.hop(1) + max(transfer, e.queued()) + e.add(e.part()) + e.extras()
 }
 
 // halves returns the bytes that halving-doubling sends through w. The largest messages go to the
