@@ -66,7 +66,7 @@ func TestHintUsageErrors(t *testing.T) {
 		"--job TOPOLOGY --topology JOB":  "parse job",
 		"FILES --for nomad":              "unknown target",
 		"FILES --for kubernets":          "did you mean kubernetes?",
-		"FILES --for kueue":              "give one, as in",
+		"FILES --for kueue":              "set one, for example",
 		"FILES --for slurm --attempt 2":  "--attempt 2: want 1 to 1",
 		"FILES --nodes n9":               "the topology has no node n9",
 		"FILES --nodes n1:x":             "want a list such as node1:8,node2:4",
@@ -75,7 +75,7 @@ func TestHintUsageErrors(t *testing.T) {
 		"FILES --submit":                 "add --for kubernetes",
 		"FILES --verify --for slurm":     "add --for kubernetes",
 		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
-		"FILES --for mpich --nodes n1:1": "nobody knows their hosts",
+		"FILES --for mpich --nodes n1:1": "cannot assign hosts",
 	} {
 		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4",
 			"JOB", job, "TOPOLOGY", topology).Replace(args)
