@@ -10,7 +10,6 @@ import (
 	"reflect"
 	"strings"
 	"sync"
-	"unsafe"
 )
 
 // An opaque Type holds the element size in its high 32 bits and a layout hash in its low 32 bits.
@@ -42,48 +41,42 @@ const (
 //
 // TypeOf does not allocate, except the first time it sees a struct, array or invalid type.
 func TypeOf[T any]() Type {
-	// Every collective call runs this fast path. The compiler resolves the switch on the size, which
-	// leaves a few comparisons; a single type switch would need a slower indirect jump.
-	var p *T
-	switch unsafe.Sizeof(*p) {
-	case 1:
-		switch any(p).(type) {
-		case *int8:
-			return Int8
-		case *uint8:
-			return Uint8
-		case *bool:
-			return Bool
-		}
-	case 2:
-		switch any(p).(type) {
-		case *int16:
-			return Int16
-		case *uint16:
-			return Uint16
-		case *Float16:
-			return F16
-		case *BFloat16:
-			return BF16
-		}
-	case 4:
-		switch any(p).(type) {
-		case *int32:
-			return Int32
-		case *uint32:
-			return Uint32
-		case *float32:
-			return Float32
-		}
-	case 8:
-		switch any(p).(type) {
-		case *int64:
-			return Int64
-		case *uint64:
-			return Uint64
-		case *float64:
-			return Float64
-		}
+	// Every collective call runs this switch, which is faster than reflection.
+	switch any((*T)(nil)).(type) {
+	case *int8:
+		return Int8
+	case *uint8:
+		return Uint8
+	case *int16:
+		return Int16
+	case *uint16:
+		return Uint16
+	case *int32:
+		return Int32
+	case *uint32:
+		return Uint32
+	case *int64:
+		return Int64
+	case *uint64:
+		return Uint64
+	case *int:
+		return intType
+	case *uint:
+		return uintType
+	case *Float16:
+		return F16
+	case *BFloat16:
+		return BF16
+	case *float32:
+		return Float32
+	case *float64:
+		return Float64
+	case *complex64:
+		return Complex64
+	case *complex128:
+		return Complex128
+	case *bool:
+		return Bool
 	}
 	t := reflect.TypeFor[T]()
 	if scalar := scalarTypes[t.Kind()]; scalar != 0 {
