@@ -35,7 +35,7 @@ func lowerMemlock(t *testing.T, n uint64) {
 func TestPoolFallsBackToUnpinned(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{})
-	s, err := p.Get(100)
+	s, err := p.Get(mem.MaxSlot)
 	require.NoError(t, err)
 	assert.Equal(t, mem.Host, s.Memory().Kind())
 	st := p.Stats()
@@ -52,7 +52,7 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 func TestPinAlwaysFails(t *testing.T) {
 	lowerMemlock(t, 64<<10)
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinAlways})
-	if _, err := p.Get(100); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
+	if _, err := p.Get(mem.MaxSlot); !errors.Is(err, unix.ENOMEM) && !errors.Is(err, unix.EAGAIN) {
 		t.Errorf("Get: %v, want ENOMEM or EAGAIN", err)
 	}
 	if st := p.Stats(); st.Mapped != 0 || st.Slots != 0 {

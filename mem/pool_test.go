@@ -24,7 +24,9 @@ func get(t testing.TB, p *mem.Pool, n int) *mem.Slot {
 func TestSlotSize(t *testing.T) {
 	p := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 	page := os.Getpagesize()
-	for n, rounded := range map[int]int{0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot} {
+	for n, rounded := range map[int]int{
+		0: page, 1: page, page: page, page + 1: 2 * page, 5 * page: 8 * page, mem.MaxSlot: mem.MaxSlot,
+	} {
 		s := get(t, p, n)
 		if s.Memory().Len() != n || cap(s.Bytes()) != n {
 			t.Errorf("slot of %d: %d bytes, capacity %d", n, s.Memory().Len(), cap(s.Bytes()))

@@ -73,7 +73,8 @@ var genericConversions = [numTypes][numTypes]converter{
 	Uint32: {Int64: convertInt[int64, uint32]},
 	Uint64: {Int128: toInt128[uint64]},
 	Int64: {
-		Int8: convertInt[int8, int64], Uint8: convertInt[uint8, int64], Int16: convertInt[int16, int64], Uint16: convertInt[uint16, int64],
+		Int8: convertInt[int8, int64], Uint8: convertInt[uint8, int64],
+		Int16: convertInt[int16, int64], Uint16: convertInt[uint16, int64],
 		Int32: convertInt[int32, int64], Uint32: convertInt[uint32, int64],
 		Int128: toInt128[int64],
 	},
