@@ -40,9 +40,12 @@ const (
 //	halves := mem.SliceOf[reduce.Float16](mem.Of(x).Bytes())
 //
 // TypeOf does not allocate, except the first time it sees a struct, array or invalid type.
-func TypeOf[T any]() Type {
-	// Every collective call runs this switch, which is faster than reflection.
-	switch any((*T)(nil)).(type) {
+func TypeOf[T any]() Type { return typeOf((*T)(nil), reflectTypeOf) }
+
+// typeOf returns the Type of *pointer. Every collective call runs it, so it should stay inlinable.
+// The fallback is a parameter because a direct call would exceed the compiler's inlining budget.
+func typeOf(pointer any, fallback func(any) Type) Type {
+	switch pointer.(type) {
 	case *int8:
 		return Int8
 	case *uint8:
@@ -71,14 +74,15 @@ func TypeOf[T any]() Type {
 		return Float32
 	case *float64:
 		return Float64
-	case *complex64:
-		return Complex64
-	case *complex128:
-		return Complex128
 	case *bool:
 		return Bool
 	}
-	t := reflect.TypeFor[T]()
+	return fallback(pointer)
+}
+
+// reflectTypeOf returns the Type of *pointer for the types that typeOf does not list.
+func reflectTypeOf(pointer any) Type {
+	t := reflect.TypeOf(pointer).Elem()
 	if scalar := scalarTypes[t.Kind()]; scalar != 0 {
 		return scalar
 	}
