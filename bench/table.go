@@ -109,8 +109,12 @@ func (t *Table) Row(r Result) {
 		t.series = series
 		t.printf("# %s\n", series)
 	}
-	for _, c := range t.columns {
-		t.printf("%*s", c.width, c.cell(&r))
+	for i, c := range t.columns {
+		cell := c.cell(&r)
+		if i > 0 {
+			cell = " " + cell // separates a cell that fills its column, such as complex128
+		}
+		t.printf("%*s", c.width, cell)
 	}
 	t.printf("\n")
 }
