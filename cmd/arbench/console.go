@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -16,8 +15,7 @@ type console struct {
 	table    *bench.Table
 	report   *bench.Report
 	progress *cli.Progress
-	warned   string // last collective for which an algorithm fallback was reported
-	complete int    // number of leading report rows that belong to a completed cycle
+	complete int // number of leading report rows that belong to a completed cycle
 }
 
 // newConsole prints the table header and starts the progress bar.
@@ -56,14 +54,6 @@ func (c *console) Row(r bench.Result) {
 	r.Transport = c.report.Config.Transport
 	if c.options.transport == "inproc" {
 		r.CPU /= float64(r.Ranks) // each rank reported the CPU time of the whole process
-	}
-	if asked := c.options.algorithm; asked != "auto" && r.Algorithm != "" && r.Algorithm != asked && r.Collective != c.warned {
-		c.warned = r.Collective
-		c.progress.Suspend(func() {
-			fmt.Fprintf(os.Stderr,
-				"arbench: -a %s is not applicable to this %s; using %s (see arbench explain-choice -a %s)\n",
-				asked, r.Collective, r.Algorithm, asked)
-		})
 	}
 	c.report.Add(r)
 	c.progress.Suspend(func() { c.table.Row(r) })

@@ -74,7 +74,7 @@ func execCommand(args []string) *cobra.Command {
 		cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
 	f.Add("", "keep-going", "", "",
 		"keep the other ranks running after a failure (see Group.Shrink); exit with 0 if any rank succeeds",
-		cli.Into(&e.keepGoing, cli.True), cli.NoCompletion)
+		cli.Into(&e.keepGoing, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "grace", "TIME", "10s", "time allowed for ranks to exit after a failure or signal",
 		cli.Into(&e.grace, cli.Duration), cli.NoCompletion)
 	f.Add("", "label", "", "true", "prefix output lines with the rank; disable with --label=false",

@@ -76,9 +76,9 @@ arbench hint --job job.json --topology nodes.json --score node1:8,node7:8`
 		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
 		cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
 	f.Add("", "verify", "", "", "check with a dry run that the cluster honors the hint (requires kubectl)",
-		cli.Into(&a.verify, cli.True), cli.NoCompletion)
+		cli.Into(&a.verify, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time",
-		cli.Into(&a.submit, cli.True), cli.NoCompletion)
+		cli.Into(&a.submit, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
 		cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
 	return c

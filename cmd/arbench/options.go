@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"strconv"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -126,10 +127,10 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 		cli.Into(&b.Memory, cli.OneOf[bench.MemoryKind](memoryKinds)), memoryKinds.Complete)
 	f.Add("", "rewrite", "", "",
 		"rewrite the input before each iteration (untimed) and read the result after it (timed)",
-		cli.Into(&b.Rewrite, cli.True), cli.NoCompletion)
+		cli.Into(&b.Rewrite, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "seed", "N", "1", "random seed for the input data", cli.Into(&b.Seed, cli.Seed), cli.NoCompletion)
 	f.Add("", "stages", "", "", "print the time per pipeline stage: register, copy, send, receive, reduce",
-		cli.Into(&b.Stages, cli.True), cli.NoCompletion)
+		cli.Into(&b.Stages, strconv.ParseBool), cli.NoCompletion)
 }
 
 func (o *options) declareCommunication(f *cli.Flags) {

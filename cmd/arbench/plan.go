@@ -52,7 +52,7 @@ func planCommand() *cobra.Command {
 		cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
 	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
-	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&check, cli.True), cli.NoCompletion)
+	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&check, strconv.ParseBool), cli.NoCompletion)
 	return c
 }
 

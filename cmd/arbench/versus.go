@@ -39,7 +39,7 @@ func versusCommand() *cobra.Command {
 		job: versus.Job{Transport: "shm", Collective: "allreduce", Type: "float32",
 			Iterations: 20000, WarmUp: 5000, Budget: 300 * time.Millisecond,
 			Sizes: []int{4, 64, 1 << 10, 8 << 10, 64 << 10, 512 << 10, 1 << 20, 4 << 20, 16 << 20, 64 << 20, 256 << 20}},
-		series: bench.Sizes{Factor: 4},
+		series: bench.Sizes{First: 4, Factor: 4},
 		suite:  versus.Suite{Peers: versus.Peers(), Memory: []string{"registered", "unregistered"}}}
 	peers := cli.Choice{Noun: "peer", Available: versus.Peers()}
 	c, f := cli.Subcommand("vs", "compare Ringo with other libraries",
@@ -92,14 +92,14 @@ func (v *versusOptions) declare(f *cli.Flags) {
 		cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
 	f.Add("", "rounds", "N", "5", "number of rounds", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
 	f.Add("", "quick", "", "", "run at most 3 rounds and skip peer configurations that rarely win",
-		cli.Into(&v.suite.Quick, cli.True), cli.NoCompletion)
+		cli.Into(&v.suite.Quick, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
 		cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
 	f.Add("", "memory", "LIST", "registered,unregistered",
 		"buffer allocation for Ringo: registered, unregistered, huge",
 		cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
 	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
-		cli.Into(&j.Rewrite, cli.True), cli.NoCompletion)
+		cli.Into(&j.Rewrite, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "limit", "TIME", "3m", "timeout for each benchmark command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
 	f.Add("", "peers", "DIR", "",
 		"directory of the programs built by bench/peers (default peers next to the arbench executable)",

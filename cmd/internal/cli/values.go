@@ -22,9 +22,6 @@ func Into[T any](to *T, parse func(string) (T, error)) func(string) error {
 // String accepts any value.
 func String(s string) (string, error) { return s, nil }
 
-// True is the parser for boolean flags that take no value.
-func True(string) (bool, error) { return true, nil }
-
 // Int parses a decimal integer.
 func Int(text string) (int, error) {
 	n, err := strconv.Atoi(text)
