@@ -11,36 +11,36 @@ import (
 // resolveLocations says where each rank runs: as the best informed of the ranks on its node says, or the profile's topology.
 func (g *Group) resolveLocations() []string {
 	known := map[string]string{} // by node, and by machine for ranks that do not know their nodes
-	learn := func(where, place string) {
-		if place != "" && (known[where] == "" || told(place) > told(known[where])) {
-			known[where] = place
+	record := func(key, location string) {
+		if location != "" && (known[key] == "" || specificity(location) > specificity(known[key])) {
+			known[key] = location
 		}
 	}
 	for _, m := range g.members {
-		learn(path.Base(m.Location), m.Location)
-		learn(m.machine(), m.Location)
+		record(path.Base(m.Location), m.Location)
+		record(m.machine(), m.Location)
 	}
 	if t := g.cfg.Tuning.Profile.Topology; t != nil {
 		for _, n := range t.Nodes() {
-			learn("node="+n.Name, t.Location(n))
+			record("node="+n.Name, t.Location(n))
 		}
 	}
-	places := make([]string, len(g.members))
+	locations := make([]string, len(g.members))
 	for rank, m := range g.members {
-		where := path.Base(m.Location)
+		key := path.Base(m.Location)
 		if m.Location == "" {
-			if where = m.machine(); known[where] == "" {
-				where = "node=" + m.Host
+			if key = m.machine(); known[key] == "" {
+				key = "node=" + m.Host
 			}
 		}
-		places[rank] = known[where]
+		locations[rank] = known[key]
 	}
-	return places
+	return locations
 }
 
-// told is how much a place tells. Pods always know their region and zone, which say little about the network.
-func told(place string) (n int) {
-	for part := range strings.SplitSeq(place, "/") {
+// specificity is how much a place tells. Pods always know their region and zone, which say little about the network.
+func specificity(location string) (n int) {
+	for part := range strings.SplitSeq(location, "/") {
 		switch level, domain, _ := strings.Cut(part, "="); {
 		case domain == "":
 		case level == "region" || level == "zone":
@@ -58,31 +58,31 @@ func (g *Group) orderRing() {
 	if g.cfg.Tuning.RingOrder != nil {
 		return
 	}
-	places := slices.Clone(g.locations)
-	for rank := range places { // ranks of one machine follow one another, whatever else is known
-		places[rank] += "/" + g.members[rank].machine()
+	locations := slices.Clone(g.locations)
+	for rank := range locations { // ranks of one machine follow one another, whatever else is known
+		locations[rank] += "/" + g.members[rank].machine()
 	}
-	if order := placement.OrderLocations(places); !slices.IsSorted(order) {
+	if order := placement.OrderLocations(locations); !slices.IsSorted(order) {
 		g.cfg.Tuning.RingOrder = order
 	}
 }
 
 // measuredNodes is where the ranks are in the topology that was measured, or nil if that lacks one of them.
-func measuredNodes(t *placement.Topology, members []member, places []string) placement.Placement {
+func measuredNodes(t *placement.Topology, members []member, locations []string) placement.Placement {
 	if t == nil {
 		return nil
 	}
-	at := map[string]int{}
+	index := map[string]int{}
 	for i, n := range t.Nodes() {
-		at[n.Name] = i
+		index[n.Name] = i
 	}
 	p := make(placement.Placement, len(members))
 	for rank, m := range members {
 		name := m.Host
-		if node := placement.Domain(places[rank], "node"); node != "" { // pods have names of their own
+		if node := placement.Domain(locations[rank], "node"); node != "" { // pods have names of their own
 			name = node[strings.LastIndexByte(node, '=')+1:]
 		}
-		node, ok := at[name]
+		node, ok := index[name]
 		if !ok {
 			return nil
 		}

@@ -31,15 +31,15 @@ func (g *Group) fail(err error) error {
 
 // attribute turns an error of the pipeline into a RankError.
 func (g *Group) attribute(err error) *RankError {
-	var known *RankError
-	if errors.As(err, &known) {
-		return known
+	var rankErr *RankError
+	if errors.As(err, &rankErr) {
+		return rankErr
 	}
 	var op *transport.OpError
-	var absent *rendezvous.MissingError
+	var missing *rendezvous.MissingError
 	switch {
-	case errors.As(err, &absent) && len(absent.Missing) > 0 && !errors.Is(err, context.Canceled):
-		return g.rankError(absent.Missing[0], g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
+	case errors.As(err, &missing) && len(missing.Missing) > 0 && !errors.Is(err, context.Canceled):
+		return g.rankError(missing.Missing[0], g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 	case isExhausted(err):
 		return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 	case errors.Is(err, intranode.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):

@@ -14,7 +14,7 @@ func TestWatchdogLooks(t *testing.T) {
 	w := watchdog{timeout: 10 * time.Hour, warnAfter: time.Hour}
 	look := func(seq uint64, later time.Duration) (warn, expired bool) {
 		w.since = w.since.Add(-later)
-		_, warn, expired = w.look(seq)
+		_, warn, expired = w.poll(seq)
 		return warn, expired
 	}
 	for _, step := range []struct {

@@ -64,9 +64,9 @@ func (e *RankError) Error() string {
 
 func (e *RankError) Unwrap() error { return e.Err }
 
-// kinds are the sentinels that survive the way to other ranks, by name. An error
+// errorKinds are the sentinels that survive the way to other ranks, by name. An error
 // that wraps several is of the first kind; what wraps none is aborted.
-var kinds = []struct {
+var errorKinds = []struct {
 	name string
 	err  error
 }{
@@ -84,8 +84,8 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
 
-// cause is the form of a RankError in the Store.
-type cause struct {
+// encodedError is the form of a RankError in the Store.
+type encodedError struct {
 	Rank              int
 	Host, Op          string
 	Seq               uint64
@@ -93,8 +93,8 @@ type cause struct {
 }
 
 func encodeCause(e *RankError) []byte {
-	c := cause{Rank: e.Rank, Host: e.Host, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Kind: "aborted", Text: e.Err.Error()}
-	for _, k := range kinds {
+	c := encodedError{Rank: e.Rank, Host: e.Host, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Kind: "aborted", Text: e.Err.Error()}
+	for _, k := range errorKinds {
 		if errors.Is(e.Err, k.err) {
 			c.Kind = k.name
 			break
@@ -106,12 +106,12 @@ func encodeCause(e *RankError) []byte {
 
 // decodeCause never fails: what it cannot read becomes the error's text.
 func decodeCause(b []byte) *RankError {
-	var c cause
+	var c encodedError
 	if err := json.Unmarshal(b, &c); err != nil {
 		return &RankError{Rank: -1, Err: &remoteError{fmt.Sprintf("aborted with an unreadable cause (%v)", err), ErrAborted}}
 	}
 	kind := ErrAborted
-	for _, k := range kinds {
+	for _, k := range errorKinds {
 		if k.name == c.Kind {
 			kind = k.err
 		}

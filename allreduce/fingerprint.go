@@ -9,9 +9,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// checkStamp compares a fingerprint that came from peer with this rank's.
-func (g *Group) checkStamp(peer int, own, stamp []byte) error {
-	theirs, err := wire.ParseFingerprint(stamp)
+// checkFingerprint compares a fingerprint that came from peer with this rank's.
+func (g *Group) checkFingerprint(peer int, own, received []byte) error {
+	theirs, err := wire.ParseFingerprint(received)
 	if err != nil {
 		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: fmt.Errorf("%w: %w", transport.ErrProtocol, err)}
 	}
@@ -19,16 +19,16 @@ func (g *Group) checkStamp(peer int, own, stamp []byte) error {
 	if err != nil || mine == theirs {
 		return err
 	}
-	return mismatch(g.cfg.Rank, mine, peer, theirs)
+	return mismatchError(g.cfg.Rank, mine, peer, theirs)
 }
 
-// mismatch is the error of ranks that call different things.
-func mismatch(rank int, its wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+// mismatchError is the error of ranks that call different things.
+func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		ErrMismatch, rank, describe(its), peer, describe(theirs), difference(its, theirs))
+		ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
 }
 
-func describe(f wire.Fingerprint) string {
+func describeCall(f wire.Fingerprint) string {
 	if c := schedule.Collective(f.Collective); c.Valid() && !c.Reduces() && f.OpString() != "" {
 		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, c, f.Root) // a step of Split, Sub and the like
 	}
@@ -63,8 +63,8 @@ func collectiveName(c uint8) string {
 	return schedule.Collective(c).String()
 }
 
-// difference names the first field that differs, the most telling first.
-func difference(a, b wire.Fingerprint) string {
+// firstDifference names the first field that differs, the most telling first.
+func firstDifference(a, b wire.Fingerprint) string {
 	switch {
 	case a.Collective != b.Collective:
 		return "the collective"

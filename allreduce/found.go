@@ -22,42 +22,42 @@ type bootstrap struct {
 	world      *membership.World
 	id         uint64
 	allGather  allGatherFunc
-	launchRank int               // see member
-	excluded   []exclusion       // transports that do not join these ranks, as is known already
-	tried      bool              // the ranks have tried their connections, in another group
-	profile    *tuner.Profile    // which all ranks have already; nil: rank 0 tells its own
-	open       map[string]opened // by transport name
+	launchRank int                      // see member
+	excluded   []exclusion              // transports that do not join these ranks, as is known already
+	probed     bool                     // the ranks have tried their connections, in another group
+	profile    *tuner.Profile           // which all ranks have already; nil: rank 0 tells its own
+	open       map[string]openTransport // by transport name
 	self       member
 }
 
-type opened struct {
+type openTransport struct {
 	tr       transport.Transport
 	listener transport.Listener
 }
 
 // run makes the group, together with its other ranks. It stays in the world, unless this fails.
-func (f *bootstrap) run(ctx context.Context) (*Group, error) {
-	f.open = map[string]opened{}
-	members, l, err := f.exchangeMembers(ctx)
+func (b *bootstrap) run(ctx context.Context) (*Group, error) {
+	b.open = map[string]openTransport{}
+	members, l, err := b.exchangeMembers(ctx)
 	if err != nil { // the others find it out for themselves, or wait until this rank is started again
-		f.keepOnly()
-		return nil, errors.Join(err, f.world.Release())
+		b.closeUnused()
+		return nil, errors.Join(err, b.world.Release())
 	}
-	g := newGroup(f, members, l)
-	g.watch()
-	if err = g.establish(ctx, f, l); err != nil {
+	g := newGroup(b, members, l)
+	g.startMonitoring()
+	if err = g.establish(ctx, b, l); err != nil {
 		err = g.publishError(g.attribute(err)) // before this rank hangs up: the others' founding ends with this cause
 	}
 	if g.tr == nil {
-		f.keepOnly()
+		b.closeUnused()
 	} else {
-		f.keepOnly(g.links.messages, g.links.memory)
+		b.closeUnused(g.links.messages, g.links.memory)
 	}
 	switch e := (*RankError)(nil); {
 	case err == nil:
 		g.setLocalRank()
 		return g, nil
-	case errors.Is(err, ErrPeerLost) && errors.As(err, &e) && e.Rank >= 0 && e.Rank != f.cfg.Rank:
+	case errors.Is(err, ErrPeerLost) && errors.As(err, &e) && e.Rank >= 0 && e.Rank != b.cfg.Rank:
 		g.closeTransports()
 		return g, nil // as if it had died a moment later: the first collective says so, and Shrink goes on without it
 	}
@@ -65,99 +65,99 @@ func (f *bootstrap) run(ctx context.Context) (*Group, error) {
 }
 
 // exchangeMembers exchanges records with all others. What comes of them is the same everywhere.
-func (f *bootstrap) exchangeMembers(ctx context.Context) (ms []member, l connectivity, err error) {
-	if err := f.openTransports(ctx); err != nil {
+func (b *bootstrap) exchangeMembers(ctx context.Context) (members []member, l connectivity, err error) {
+	if err := b.openTransports(ctx); err != nil {
 		return nil, l, err
 	}
-	raw, err := f.allGather(ctx, "members", f.self.encode())
+	raw, err := b.allGather(ctx, "members", b.self.encode())
 	if err != nil {
 		return nil, l, err
 	}
-	if ms, err = decodeMembers(raw, f.profile); err == nil {
-		err = compare(ms)
+	if members, err = decodeMembers(raw, b.profile); err == nil {
+		err = checkSettings(members)
 	}
 	if err == nil {
-		l, err = newLayout(ms, f.excluded...)
+		l, err = selectTransports(members, b.excluded...)
 	}
-	return ms, l, err
+	return members, l, err
 }
 
 // openTransports opens and listens on every driver that works here.
-func (f *bootstrap) openTransports(ctx context.Context) error {
-	f.self = thisMember(&f.cfg, f.world, f.launchRank)
-	if f.profile != nil {
-		f.self.Profile = nil
+func (b *bootstrap) openTransports(ctx context.Context) error {
+	b.self = newMember(&b.cfg, b.world, b.launchRank)
+	if b.profile != nil {
+		b.self.Profile = nil
 	}
-	id := transport.Identity{Job: f.id, Token: f.world.Token(f.cfg.Token), Rank: f.cfg.Rank, WorldSize: f.cfg.WorldSize, Logger: f.cfg.Logger, PeerTimeout: f.cfg.PeerTimeout,
-		RendezvousIP: rendezvous.LocalAddr(f.world.Store())}
+	id := transport.Identity{Job: b.id, Token: b.world.Token(b.cfg.Token), Rank: b.cfg.Rank, WorldSize: b.cfg.WorldSize, Logger: b.cfg.Logger, PeerTimeout: b.cfg.PeerTimeout,
+		RendezvousIP: rendezvous.LocalAddr(b.world.Store())}
 	var failures []error
-	for _, d := range f.cfg.Drivers {
+	for _, d := range b.cfg.Drivers {
 		o, err := openDriver(ctx, d, id)
 		switch {
 		case err == nil:
 		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // the caller's fault, or nobody's
 			return err
 		default: // whatever it is, the next may work
-			f.self.Unavailable = append(f.self.Unavailable, newOpenFailure(d, err))
+			b.self.Unavailable = append(b.self.Unavailable, newOpenFailure(d, err))
 			failures = append(failures, err)
 			continue
 		}
-		f.open[d.Name()] = o
-		mine := endpoint{Name: d.Name(), Addr: o.listener.Addr()}
-		if direct, ok := o.tr.(transport.SharedMemory); ok {
-			mine.Locality = direct.Locality(mine.Addr)
-			if f.self.Machine == "" && !o.tr.Caps().InProcess {
-				f.self.Machine = mine.Locality
+		b.open[d.Name()] = o
+		e := endpoint{Name: d.Name(), Addr: o.listener.Addr()}
+		if shared, ok := o.tr.(transport.SharedMemory); ok {
+			e.Locality = shared.Locality(e.Addr)
+			if b.self.Machine == "" && !o.tr.Caps().InProcess {
+				b.self.Machine = e.Locality
 			}
 		}
-		f.self.Transports = append(f.self.Transports, mine)
+		b.self.Transports = append(b.self.Transports, e)
 	}
-	if len(f.self.Transports) == 0 {
+	if len(b.self.Transports) == 0 {
 		return fmt.Errorf("no transport works here: %w", errors.Join(failures...))
 	}
 	return nil
 }
 
-func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (opened, error) {
+func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (openTransport, error) {
 	tr, err := d.Open(ctx, id)
 	if err != nil {
-		return opened{}, err
+		return openTransport{}, err
 	}
 	l, err := tr.Listen(ctx)
 	if err != nil {
 		tr.Close()
-		return opened{}, err
+		return openTransport{}, err
 	}
-	return opened{tr, l}, nil
+	return openTransport{tr, l}, nil
 }
 
-// keepOnly closes the transports that are not in use.
-func (f *bootstrap) keepOnly(names ...string) {
-	for n, o := range f.open {
+// closeUnused closes the transports that are not in use.
+func (b *bootstrap) closeUnused(names ...string) {
+	for n, o := range b.open {
 		if len(names) == 0 || n != names[0] { // only messages have connections that come later
 			o.listener.Close()
 		}
 		if !slices.Contains(names, n) {
 			o.tr.Close()
-			if direct, ok := o.tr.(transport.SharedMemory); ok {
-				_ = direct.Unmap() // of a team that is not used
+			if shared, ok := o.tr.(transport.SharedMemory); ok {
+				_ = shared.Unmap() // of a team that is not used
 			}
 		}
 	}
 }
 
 // newGroup returns a group whose members are known but not yet connected.
-func newGroup(f *bootstrap, members []member, l connectivity) *Group {
-	f.cfg.Tuning.Profile = members[0].Profile
+func newGroup(b *bootstrap, members []member, l connectivity) *Group {
+	b.cfg.Tuning.Profile = members[0].Profile
 	g := &Group{
-		cfg: f.cfg, requestedCfg: f.cfg, id: f.id, world: f.world, members: members, links: l,
+		cfg: b.cfg, requestedCfg: b.cfg, id: b.id, world: b.world, members: members, links: l,
 		pool:       mem.NewPool(mem.PoolConfig{Limit: PoolLimit}),
 		aborted:    make(chan struct{}),
 		persistent: map[*Persistent]bool{},
 		p2pSeq:     map[[2]int]uint64{},
 	}
 	for rank := range members {
-		if members[rank].machine() == members[f.cfg.Rank].machine() {
+		if members[rank].machine() == members[b.cfg.Rank].machine() {
 			g.hostRanks = append(g.hostRanks, rank)
 		}
 	}
@@ -173,7 +173,7 @@ func (g *Group) newPlanner() *planner.Planner {
 		Rank: g.Rank(),
 		Query: tuner.Query{
 			Ranks:            g.Size(),
-			Hosts:            g.links.perHost(),
+			Hosts:            g.links.ranksPerHost(),
 			HostsConsecutive: !slices.ContainsFunc(hosts, func(h []int) bool { return h[len(h)-1]-h[0] != len(h)-1 }),
 			Nodes:            measuredNodes(t.Profile.Topology, g.members, g.locations),
 			Uplinks:          tuner.Uplinks(g.locations),
@@ -184,13 +184,13 @@ func (g *Group) newPlanner() *planner.Planner {
 		Algorithms: g.cfg.algorithms,
 		Hosts:      hosts,
 		RingOrder:  t.RingOrder,
-		Check:      g.checkStamp,
+		Check:      g.checkFingerprint,
 	})
 }
 
 // establish makes the teams that share memory, and a Runner that can connect all ranks. It ends at once when the
 // group does, because another rank has failed.
-func (g *Group) establish(ctx context.Context, f *bootstrap, l connectivity) error {
+func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	g.watchers.Go(func() {
@@ -200,31 +200,31 @@ func (g *Group) establish(ctx context.Context, f *bootstrap, l connectivity) err
 		case <-ctx.Done():
 		}
 	})
-	share, why, err := f.mapSharedMemory(ctx, l, g.members)
+	local, reason, err := b.mapSharedMemory(ctx, l, g.members)
 	if errors.As(err, new(*rendezvous.MissingError)) {
 		g.awaitPeerError(ctx, publishTimeout) // those who are missing may be making a team with who is late
 	}
 	if op := (*transport.OpError)(nil); errors.As(err, &op) && op.Peer >= 0 {
-		err = g.waitedFor(ctx, []int{op.Peer}, err)
+		err = g.attributeTimeout(ctx, []int{op.Peer}, err)
 	}
 	if err != nil {
 		return err
 	}
-	if why != "" {
-		g.cfg.Logger.Warn("ranks cannot share memory; messages take its place", "transport", l.memory, "cause", why)
-		if l, err = l.without(g.members, l.memory, why); err != nil {
+	if reason != "" {
+		g.cfg.Logger.Warn("ranks cannot share memory; messages take its place", "transport", l.memory, "cause", reason)
+		if l, err = l.without(g.members, l.memory, reason); err != nil {
 			return err
 		}
 	}
-	g.local = share
-	g.useLayout(f, l)
+	g.local = local
+	g.setConnectivity(b, l)
 	if g.cfg.Tuning.Depth == 0 {
 		g.cfg.Tuning.Depth = pipeline.DefaultDepth
 		if g.cfg.Tuning.SubChunk <= pipeline.DefaultSubChunk { // longer ones may need all the memory there is
-			g.cfg.Tuning.Depth = g.cfg.Tuning.Profile.Depth(l.perHost())
+			g.cfg.Tuning.Depth = g.cfg.Tuning.Profile.Depth(l.ranksPerHost())
 		}
 	}
-	if err := g.connect(ctx, f); err != nil {
+	if err := g.connect(ctx, b); err != nil {
 		return err
 	}
 	g.planner = g.newPlanner()
@@ -234,11 +234,11 @@ func (g *Group) establish(ctx context.Context, f *bootstrap, l connectivity) err
 	return g.err() // a death that came before there was a runner to abort
 }
 
-// useLayout makes l's transports the group's.
-func (g *Group) useLayout(f *bootstrap, l connectivity) {
-	g.links, g.tr, g.sharedTr = l, f.open[l.messages].tr, nil
-	g.listener, g.accepted = f.open[l.messages].listener, map[transport.Peer]transport.Conn{}
+// setConnectivity makes l's transports the group's.
+func (g *Group) setConnectivity(b *bootstrap, l connectivity) {
+	g.links, g.tr, g.sharedTr = l, b.open[l.messages].tr, nil
+	g.listener, g.accepted = b.open[l.messages].listener, map[transport.Peer]transport.Conn{}
 	if l.memory != "" && l.memory != l.messages {
-		g.sharedTr = f.open[l.memory].tr
+		g.sharedTr = b.open[l.memory].tr
 	}
 }

@@ -65,18 +65,18 @@ func (c *Config) joinContext(ctx context.Context) (context.Context, context.Canc
 // join enters the world and meets the others there. A store that ends meanwhile was an earlier
 // group's, or its rank will be started again: the ranks then meet in the next.
 func join(ctx context.Context, c Config) (*Group, error) {
-	var first error
+	var firstErr error
 	for {
-		g, err := enter(ctx, c)
+		g, err := tryJoin(ctx, c)
 		if err == nil {
 			return g, nil
 		}
-		ended := errors.Is(err, rendezvous.ErrClosed) || errors.Is(err, rendezvous.ErrLost)
-		if !ended || c.Store != nil || errors.As(err, new(*RankError)) || ctx.Err() != nil {
-			return nil, errors.Join(err, first)
+		storeGone := errors.Is(err, rendezvous.ErrClosed) || errors.Is(err, rendezvous.ErrLost)
+		if !storeGone || c.Store != nil || errors.As(err, new(*RankError)) || ctx.Err() != nil {
+			return nil, errors.Join(err, firstErr)
 		}
-		if first == nil {
-			first = err
+		if firstErr == nil {
+			firstErr = err
 			c.Logger.Info("the store ended while ranks were meeting; this rank waits for the next", "rank", c.Rank, "cause", err)
 		}
 		select {
@@ -86,37 +86,37 @@ func join(ctx context.Context, c Config) (*Group, error) {
 	}
 }
 
-// enter enters the world that there is now, and meets the others there.
-func enter(ctx context.Context, c Config) (*Group, error) {
+// tryJoin enters the world that there is now, and meets the others there.
+func tryJoin(ctx context.Context, c Config) (*Group, error) {
 	w, err := membership.Acquire(ctx, membership.Config{Store: c.Store, Launch: c.launch, Log: c.Logger})
 	if err != nil {
 		return nil, err
 	}
-	g, err := meet(ctx, w, c)
-	if left := w.Release(); err != nil { // else the group stays
-		return nil, errors.Join(err, left)
+	g, err := joinNextGeneration(ctx, w, c)
+	if releaseErr := w.Release(); err != nil { // else the group stays
+		return nil, errors.Join(err, releaseErr)
 	}
 	return g, nil
 }
 
-// meet makes the group with the ranks that come to the same meeting. Meetings of one name are
+// joinNextGeneration makes the group with the ranks that come to the same meeting. Meetings of one name are
 // numbered: the first that has not been held yet is this one.
-func meet(ctx context.Context, w *membership.World, c Config) (*Group, error) {
-	held, err := w.Store().List(ctx, membership.ResultKey("members/"+c.Name+"/"))
+func joinNextGeneration(ctx context.Context, w *membership.World, c Config) (*Group, error) {
+	completed, err := w.Store().List(ctx, membership.ResultKey("members/"+c.Name+"/"))
 	if err != nil {
 		return nil, err
 	}
-	if len(held) > 0 && c.WorldSize > 1 {
-		return meetLate(ctx, w, c, len(held)+1)
+	if len(completed) > 0 && c.WorldSize > 1 {
+		return joinOrAwaitAdmission(ctx, w, c, len(completed)+1)
 	}
-	return meetAt(ctx, w, c, len(held)+1)
+	return joinGeneration(ctx, w, c, len(completed)+1)
 }
 
-// meetAt makes the group of the first meeting from turn on in which this process does not take part yet.
-func meetAt(ctx context.Context, w *membership.World, c Config, turn int) (*Group, error) {
-	for ; ; turn++ {
-		name := fmt.Sprintf("%s/%d", c.Name, turn)
-		id, err := identify(ctx, w, name)
+// joinGeneration makes the group of the first meeting from turn on in which this process does not take part yet.
+func joinGeneration(ctx context.Context, w *membership.World, c Config, generation int) (*Group, error) {
+	for ; ; generation++ {
+		name := fmt.Sprintf("%s/%d", c.Name, generation)
+		id, err := agreeOnGroupID(ctx, w, name)
 		if err != nil {
 			return nil, err
 		}
@@ -128,15 +128,15 @@ func meetAt(ctx context.Context, w *membership.World, c Config, turn int) (*Grou
 	}
 }
 
-// identify agrees on a group's number: the first rank to come chooses it.
-func identify(ctx context.Context, w *membership.World, name string) (uint64, error) {
-	var mine [8]byte
-	rand.Read(mine[:])
-	id, err := w.Store().Put(ctx, "group/"+name, mine[:])
+// agreeOnGroupID agrees on a group's number: the first rank to come chooses it.
+func agreeOnGroupID(ctx context.Context, w *membership.World, name string) (uint64, error) {
+	var value [8]byte
+	rand.Read(value[:])
+	id, err := w.Store().Put(ctx, "group/"+name, value[:])
 	if err != nil {
 		return 0, err
 	}
-	if len(id) != len(mine) {
+	if len(id) != len(value) {
 		return 0, fmt.Errorf("the store's key group/%s holds %d bytes; it is in use by something else", name, len(id))
 	}
 	return binary.LittleEndian.Uint64(id), nil
@@ -144,17 +144,17 @@ func identify(ctx context.Context, w *membership.World, name string) (uint64, er
 
 // allGatherFunc has the ranks of a group that is being founded tell each other something. It returns what
 // each said, by rank.
-type allGatherFunc func(ctx context.Context, about string, mine []byte) ([][]byte, error)
+type allGatherFunc func(ctx context.Context, phase string, value []byte) ([][]byte, error)
 
 // storeAllGather is the consult of ranks that have only the store in common.
 func storeAllGather(w *membership.World, c *Config, name string) allGatherFunc {
 	rank, ranks := c.Rank, c.WorldSize
-	return func(ctx context.Context, about string, mine []byte) ([][]byte, error) {
+	return func(ctx context.Context, phase string, value []byte) ([][]byte, error) {
 		start := time.Now()
-		return w.Exchange(ctx, membership.Exchange{Name: about + "/" + name, Rank: rank, WorldSize: ranks, Value: mine,
+		return w.Exchange(ctx, membership.Exchange{Name: phase + "/" + name, Rank: rank, WorldSize: ranks, Value: value,
 			OnWait: func(missing []int) {
 				if rank == 0 || missing[0] == 0 && rank == 1 {
-					c.Logger.Info(about+": "+rendezvous.FormatMissing(ranks, missing), "for", time.Since(start).Round(time.Second))
+					c.Logger.Info(phase+": "+rendezvous.FormatMissing(ranks, missing), "for", time.Since(start).Round(time.Second))
 				}
 			}})
 	}

@@ -15,65 +15,65 @@ import (
 
 // findStraggler asks every rank what it is doing. It returns who holds up the others in collective seq, or -1
 // if no single rank does, and why, in a clause. If ranks call different things there, it ends the group.
-func (g *Group) findStraggler(seq uint64) (rank int, why string) {
+func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	if g.cfg.WorldSize == 1 {
 		return -1, "it waits for nobody"
 	}
-	answers := g.queryStatus(lateness, seq)
-	g.compareCalls(seq, answers)
-	if len(answers) == 0 {
+	statuses := g.queryStatus(stragglerQuery, seq)
+	g.compareCalls(seq, statuses)
+	if len(statuses) == 0 {
 		return -1, "no rank answers over the store"
 	}
-	var silent, absent, behind, held []int
+	var unresponsive, notEntered, behind, blocked []int
 	for rank := range g.members {
-		s, ok := answers[rank]
+		s, ok := statuses[rank]
 		switch {
 		case !ok:
-			silent = append(silent, rank)
+			unresponsive = append(unresponsive, rank)
 		case s.Running == 0 && s.Begun < seq:
-			absent = append(absent, rank)
+			notEntered = append(notEntered, rank)
 		case s.Running != 0 && s.Running < seq:
 			behind = append(behind, rank)
 		case s.Running == seq && s.Waiting == rank:
-			held = append(held, rank)
+			blocked = append(blocked, rank)
 		}
 	}
 	switch {
-	case len(silent) > 0:
-		return silent[0], fmt.Sprintf("no answer from %s (stopped, overloaded or unreachable)", rankList(silent))
-	case len(absent) > 0:
-		s := answers[absent[0]]
-		why = fmt.Sprintf("not entered by %s; the last collective there was #%d", rankList(absent), s.Begun)
+	case len(unresponsive) > 0:
+		return unresponsive[0], fmt.Sprintf("no answer from %s (stopped, overloaded or unreachable)", rankList(unresponsive))
+	case len(notEntered) > 0:
+		s := statuses[notEntered[0]]
+		reason = fmt.Sprintf("not entered by %s; the last collective there was #%d", rankList(notEntered), s.Begun)
 		if s.Op != "" && s.Waiting >= 0 {
-			why += fmt.Sprintf(", and a %s waits for rank %d", s.Op, s.Waiting)
+			reason += fmt.Sprintf(", and a %s waits for rank %d", s.Op, s.Waiting)
 		}
-		return absent[0], why
+		return notEntered[0], reason
 	case len(behind) > 0:
-		s := answers[behind[0]]
-		why = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, rankList(behind))
+		s := statuses[behind[0]]
+		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, rankList(behind))
 		if s.Waiting >= 0 {
-			why += fmt.Sprintf(", waiting for rank %d", s.Waiting)
+			reason += fmt.Sprintf(", waiting for rank %d", s.Waiting)
 		}
-		return behind[0], why
-	case len(held) > 0:
-		return held[0], fmt.Sprintf("the event that Request.After names has not come to pass on %s", rankList(held))
+		return behind[0], reason
+	case len(blocked) > 0:
+		return blocked[0], fmt.Sprintf("the event that Request.After names has not come to pass on %s", rankList(blocked))
 	}
 	return -1, "all ranks are in it and answer; the network or the machine is slow"
 }
 
 // compareCalls ends the group if ranks call different things in collective seq.
-func (g *Group) compareCalls(seq uint64, answers map[int]status) {
+func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
 	first := -1
 	for rank := range g.members {
-		s, ok := answers[rank]
+		s, ok := statuses[rank]
 		switch {
 		case !ok || s.Running != seq || s.Call == nil:
 		case first < 0:
 			first = rank
-		case *s.Call != *answers[first].Call:
-			a, b := *answers[first].Call, *s.Call
+		case *s.Call != *statuses[first].Call:
+			a, b := *statuses[first].Call, *s.Call
 			a.Seq, b.Seq = seq, seq
-			g.publishError(g.attribute(mismatch(first, a, rank, b)))
+			g.publishError(g.attribute(mismatchError(first, a, rank, b)))
 			return
 		}
 	}
@@ -81,27 +81,27 @@ func (g *Group) compareCalls(seq uint64, answers map[int]status) {
 
 // abortOnTimeout ends the group when a collective takes longer than Config.OpTimeout.
 func (g *Group) abortOnTimeout(seq uint64) {
-	if rank, why := g.findStraggler(seq); g.progress.running() == seq { // else it ended meanwhile
+	if rank, reason := g.findStraggler(seq); g.progress.running() == seq { // else it ended meanwhile
 		stage := ""
 		if rank < 0 {
 			stage = g.stage()
 		}
-		g.publishError(g.rankError(rank, stage, fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, why)))
+		g.publishError(g.rankError(rank, stage, fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, reason)))
 	}
 }
 
 // warnStraggler has all ranks log who holds up collective seq, which has waited for so long.
 func (g *Group) warnStraggler(seq uint64, waited time.Duration) {
 	op := g.progress.name()
-	rank, why := g.findStraggler(seq)
+	rank, reason := g.findStraggler(seq)
 	if g.progress.running() != seq || g.err() != nil {
 		return
 	}
-	whom := "the other ranks"
+	straggler := "the other ranks"
 	if rank >= 0 {
-		whom = fmt.Sprintf("rank %d (%s)", rank, g.members[rank].label())
+		straggler = fmt.Sprintf("rank %d (%s)", rank, g.members[rank].label())
 	}
-	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, whom, waited.Round(time.Second), why)
+	text := fmt.Sprintf("%s #%d has been waiting for %s for %v: %s", op, seq, straggler, waited.Round(time.Second), reason)
 	ctx, cancel := context.WithTimeout(g.ctx, publishTimeout)
 	defer cancel()
 	if g.cfg.WorldSize == 1 || g.world.Publish(ctx, membership.Event{Kind: membership.Warning, Group: g.id, Text: text}) != nil {
@@ -123,72 +123,72 @@ type status struct {
 
 // statusQueries are those that this rank has heard, by where they are answered.
 type statusQueries struct {
-	mu    sync.Mutex
-	heard map[string]bool
+	mu   sync.Mutex
+	seen map[string]bool
 }
 
 // What a question is about begins the place for its answers.
 const (
-	lateness = "late" // who is late, which people will be told
-	calls    = "calls"
+	stragglerQuery = "late" // who is late, which people will be told
+	mismatchQuery  = "calls"
 )
 
-// next is where a question is to be answered. Ranks that ask at the same time share the answers.
-func (q *statusQueries) next(about string, group, seq uint64) string {
-	return fmt.Sprintf("%s/%x/%d.%d", about, group, seq, q.count())
+// nextPrefix is where a question is to be answered. Ranks that ask at the same time share the answers.
+func (q *statusQueries) nextPrefix(kind string, group, seq uint64) string {
+	return fmt.Sprintf("%s/%x/%d.%d", kind, group, seq, q.count())
 }
 
 // count is how many questions there were.
 func (q *statusQueries) count() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return len(q.heard)
+	return len(q.seen)
 }
 
-// hear says whether the question is new.
-func (q *statusQueries) hear(where string) bool {
+// add says whether the question is new.
+func (q *statusQueries) add(prefix string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.heard[where] {
+	if q.seen[prefix] {
 		return false
 	}
-	if q.heard == nil {
-		q.heard = map[string]bool{}
+	if q.seen == nil {
+		q.seen = map[string]bool{}
 	}
-	q.heard[where] = true
+	q.seen[prefix] = true
 	return true
 }
 
 // queryStatus asks all ranks what they are doing, and gives them censusTime. The answers are by rank.
-func (g *Group) queryStatus(about string, seq uint64) map[int]status {
+func (g *Group) queryStatus(kind string, seq uint64) map[int]status {
 	ctx, cancel := context.WithTimeout(g.ctx, statusTimeout)
 	defer cancel()
-	where := g.queries.next(about, g.id, seq)
-	answers := map[int]status{}
-	if g.world.Publish(ctx, membership.Event{Kind: membership.StatusQuery, Group: g.id, Text: where}) != nil {
-		return answers
+	prefix := g.queries.nextPrefix(kind, g.id, seq)
+	statuses := map[int]status{}
+	if g.world.Publish(ctx, membership.Event{Kind: membership.StatusQuery, Group: g.id, Text: prefix}) != nil {
+		return statuses
 	}
 	store := g.world.Store()
-	all, err := store.Collect(ctx, where+"/", g.cfg.WorldSize)
+	all, err := store.Collect(ctx, prefix+"/", g.cfg.WorldSize)
 	if err == nil {
 		for rank, b := range all {
-			answers[rank] = decodeStatus(b)
+			statuses[rank] = decodeStatus(b)
 		}
-		return answers
+		return statuses
 	}
-	late, cancelLate := context.WithTimeout(g.ctx, statusTimeout)
-	defer cancelLate()
-	keys, _ := store.List(late, where+"/") // those who are silent have used up the time
+	listCtx, cancelList := context.WithTimeout(g.ctx, statusTimeout)
+	defer cancelList()
+	keys, _ := store.List(listCtx, prefix+"/") // those who are silent have used up the time
 	for _, key := range keys {
-		rank, err := strconv.Atoi(key[len(where)+1:])
+		rank, err := strconv.Atoi(key[len(prefix)+1:])
 		if err != nil {
 			continue
 		}
-		if b, err := store.Get(late, key); err == nil {
-			answers[rank] = decodeStatus(b)
+		if b, err := store.Get(listCtx, key); err == nil {
+			statuses[rank] = decodeStatus(b)
 		}
 	}
-	return answers
+	return statuses
 }
 
 func decodeStatus(b []byte) (s status) {
@@ -196,8 +196,8 @@ func decodeStatus(b []byte) (s status) {
 	return s
 }
 
-// answer says what this rank is doing, where it is asked to, for as long as somebody may read it.
-func (g *Group) answer(where string) {
+// publishStatus says what this rank is doing, where it is asked to, for as long as somebody may read it.
+func (g *Group) publishStatus(prefix string) {
 	ctx, cancel := context.WithTimeout(g.ctx, 2*statusTimeout)
 	defer cancel()
 	s := status{Running: g.progress.running(), Begun: g.progress.begun(), Waiting: g.waitingFor()}
@@ -206,14 +206,14 @@ func (g *Group) answer(where string) {
 		s.Call = call
 	}
 	b, _ := json.Marshal(s) // cannot fail: strings and numbers only
-	key := fmt.Sprintf("%s/%d", where, g.cfg.Rank)
+	key := fmt.Sprintf("%s/%d", prefix, g.cfg.Rank)
 	if _, err := g.world.Store().PutEphemeral(ctx, key, b); err != nil {
 		return // who asks finds out that there is no answer
 	}
 	<-ctx.Done()
-	last, cancelLast := context.WithTimeout(context.Background(), publishTimeout)
-	defer cancelLast()
-	_ = g.world.Store().Release(last, key) // else it ends with this process
+	releaseCtx, cancelRelease := context.WithTimeout(context.Background(), publishTimeout)
+	defer cancelRelease()
+	_ = g.world.Store().Release(releaseCtx, key) // else it ends with this process
 }
 
 func rankList(ranks []int) string {

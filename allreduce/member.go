@@ -16,7 +16,7 @@ import (
 type member struct {
 	Process     string         // its World's ID
 	LaunchRank  int            // the rank as which it was started
-	Wire        int            // protocol version
+	WireVersion int            // protocol version
 	Settings    string         // what must be the same: lines of "name=value"
 	Host        string         // its name
 	Machine     string         // the same for ranks that could share memory, if a transport knows
@@ -35,9 +35,9 @@ type endpoint struct {
 
 // endpoint is what the rank offers of the transport of that name.
 func (m *member) endpoint(name string) endpoint {
-	for _, o := range m.Transports {
-		if o.Name == name {
-			return o
+	for _, e := range m.Transports {
+		if e.Name == name {
+			return e
 		}
 	}
 	return endpoint{}
@@ -63,9 +63,9 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-func thisMember(c *Config, w *membership.World, launchRank int) member {
+func newMember(c *Config, w *membership.World, launchRank int) member {
 	host, _ := os.Hostname()
-	m := member{Process: w.ID(), LaunchRank: launchRank, Wire: wire.Version, Settings: c.settings(), Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), Location: c.location}
+	m := member{Process: w.ID(), LaunchRank: launchRank, WireVersion: wire.Version, Settings: c.settings(), Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), Location: c.location}
 	if c.Rank == 0 {
 		m.Profile = c.Tuning.Profile
 	}
@@ -74,48 +74,48 @@ func thisMember(c *Config, w *membership.World, launchRank int) member {
 
 // decodeMembers reads what all ranks say. profile is the one that they have in common already, or nil.
 func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
-	ms := make([]member, len(raw))
+	members := make([]member, len(raw))
 	for rank, b := range raw {
-		if err := ms[rank].decode(b); err != nil {
+		if err := members[rank].decode(b); err != nil {
 			return nil, fmt.Errorf("rank %d published something that is no member record: %w", rank, err)
 		}
 	}
 	if profile != nil {
-		ms[0].Profile = profile
-		return ms, nil
+		members[0].Profile = profile
+		return members, nil
 	}
-	if ms[0].Profile == nil {
+	if members[0].Profile == nil {
 		return nil, errors.New("rank 0 published no cost model")
 	}
-	if err := ms[0].Profile.Validate(); err != nil {
+	if err := members[0].Profile.Validate(); err != nil {
 		return nil, fmt.Errorf("rank 0's cost model: %w", err)
 	}
-	return ms, nil
+	return members, nil
 }
 
-// compare finds the first setting in which a rank differs from rank 0.
-func compare(ms []member) error {
-	for rank := 1; rank < len(ms); rank++ {
-		if a, b := ms[0].Wire, ms[rank].Wire; a != b {
-			return differ("protocol version", rank, fmt.Sprint(a), fmt.Sprint(b), ms)
+// checkSettings finds the first setting in which a rank differs from rank 0.
+func checkSettings(members []member) error {
+	for rank := 1; rank < len(members); rank++ {
+		if a, b := members[0].WireVersion, members[rank].WireVersion; a != b {
+			return settingMismatch("protocol version", rank, fmt.Sprint(a), fmt.Sprint(b), members)
 		}
-		if ms[0].Settings == ms[rank].Settings {
+		if members[0].Settings == members[rank].Settings {
 			continue
 		}
-		theirs := strings.Split(ms[rank].Settings, "\n")
-		for i, s := range strings.Split(ms[0].Settings, "\n") {
+		theirs := strings.Split(members[rank].Settings, "\n")
+		for i, s := range strings.Split(members[0].Settings, "\n") {
 			name, value, _ := strings.Cut(s, "=")
 			if i >= len(theirs) {
-				return differ(name, rank, value, "nothing", ms)
+				return settingMismatch(name, rank, value, "nothing", members)
 			}
 			if _, other, _ := strings.Cut(theirs[i], "="); other != value {
-				return differ(name, rank, value, other, ms)
+				return settingMismatch(name, rank, value, other, members)
 			}
 		}
 	}
 	return nil
 }
 
-func differ(field string, rank int, a, b string, ms []member) error {
-	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, ms[0].label(), a, rank, ms[rank].label(), b)
+func settingMismatch(field string, rank int, a, b string, members []member) error {
+	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, members[0].label(), a, rank, members[rank].label(), b)
 }

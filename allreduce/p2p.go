@@ -119,7 +119,7 @@ func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
 		WaitForPeer: g.awaitPeer,
 		Connect:     g.connectP2P,
 		Check: func(op *pipeline.P2POp, theirs []byte) error {
-			return g.checkStamp(op.Peer, op.Fingerprint[:], theirs)
+			return g.checkFingerprint(op.Peer, op.Fingerprint[:], theirs)
 		},
 	})
 	for i := range operands {
@@ -148,66 +148,66 @@ func (g *Group) setP2PFingerprint(op *pipeline.P2POp, t reduce.Type) {
 
 // awaitPeer returns when peer is ready to connect: a lower one when it has invited this rank, and a higher one when it waits.
 func (g *Group) awaitPeer(ctx context.Context, peer int) error {
-	awaited, coming := g.invitation(peer)
+	key, acceptKey := g.p2pKeys(peer)
 	if peer > g.cfg.Rank {
-		if _, err := g.world.Store().PutEphemeral(ctx, awaited, nil); err != nil {
-			return unlessLost(err)
+		if _, err := g.world.Store().PutEphemeral(ctx, key, nil); err != nil {
+			return ignoreStoreLost(err)
 		}
-		awaited = coming
+		key = acceptKey
 	}
-	_, err := g.world.Store().Get(ctx, awaited)
-	return unlessLost(err)
+	_, err := g.world.Store().Get(ctx, key)
+	return ignoreStoreLost(err)
 }
 
 // connectP2P connects with peers for whom awaitPeer has returned. What is in flight with others would be in the way of a greeting.
 func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
-	own := make([]string, len(peers)) // keys, which nobody needs any more afterwards
+	keys := make([]string, len(peers)) // keys, which nobody needs any more afterwards
 	for i, peer := range peers {
-		invitation, coming := g.invitation(peer)
-		if own[i] = invitation; peer < g.cfg.Rank {
-			own[i] = coming
-			if _, err := g.world.Store().PutEphemeral(ctx, coming, nil); unlessLost(err) != nil {
+		requestKey, acceptKey := g.p2pKeys(peer)
+		if keys[i] = requestKey; peer < g.cfg.Rank {
+			keys[i] = acceptKey
+			if _, err := g.world.Store().PutEphemeral(ctx, acceptKey, nil); ignoreStoreLost(err) != nil {
 				return nil, err
 			}
 		}
 	}
 	conns, err := g.openConns(ctx, peers)
-	for _, key := range own {
+	for _, key := range keys {
 		if err == nil {
-			err = unlessLost(g.world.Store().Release(ctx, key))
+			err = ignoreStoreLost(g.world.Store().Release(ctx, key))
 		}
 	}
 	return conns, err
 }
 
-// unlessLost is err, but nil where the store is lost.
-func unlessLost(err error) error {
+// ignoreStoreLost is err, but nil where the store is lost.
+func ignoreStoreLost(err error) error {
 	if errors.Is(err, rendezvous.ErrLost) {
 		return nil
 	}
 	return err
 }
 
-// invitation names the keys by which two ranks agree.
-func (g *Group) invitation(peer int) (invitation, coming string) {
+// requestKey names the keys by which two ranks agree.
+func (g *Group) p2pKeys(peer int) (requestKey, acceptKey string) {
 	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.cfg.Rank), max(peer, g.cfg.Rank))
 	return key, key + "/coming"
 }
 
 // reportSlowBatch has people told for whom a transfer has waited so long, or ends the group.
-func (g *Group) reportSlowBatch(number uint64, waited time.Duration, expired bool) {
+func (g *Group) reportSlowBatch(seq uint64, waited time.Duration, expired bool) {
 	rank := g.waitingFor()
-	if g.progress.runningBatch() != number || g.err() != nil || rank < 0 && !expired {
+	if g.progress.runningBatch() != seq || g.err() != nil || rank < 0 && !expired {
 		return
 	}
 	if rank < 0 {
 		g.publishError(g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.cfg.OpTimeout)))
 		return
 	}
-	const why = "it has not called Exchange, Send or Recv for it, or waits for another rank"
+	const reason = "it has not called Exchange, Send or Recv for it, or waits for another rank"
 	if expired {
-		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, why)))
+		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, reason)))
 		return
 	}
-	g.cfg.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), why), "rank", g.cfg.Rank)
+	g.cfg.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), reason), "rank", g.cfg.Rank)
 }

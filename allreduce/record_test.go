@@ -11,7 +11,7 @@ import (
 )
 
 func someMember() member {
-	return member{Process: "p", LaunchRank: 3, Wire: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Location: "r/n",
+	return member{Process: "p", LaunchRank: 3, WireVersion: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Location: "r/n",
 		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
 }
 

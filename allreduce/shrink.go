@@ -24,19 +24,19 @@ import (
 func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
-	era := -1
+	epoch := -1
 	for attempt := 1; ; attempt++ {
-		store, now := g.world.Epoch()
-		if now != era { // all ranks begin to count anew
-			era, attempt = now, 1
+		store, current := g.world.Epoch()
+		if current != epoch { // all ranks begin to count anew
+			epoch, attempt = current, 1
 		}
-		child, err := g.shrink(ctx, store, era, attempt)
+		child, err := g.tryShrink(ctx, store, epoch, attempt)
 		switch {
 		case err == nil:
 			return child, nil
 		case ctx.Err() != nil:
 		case errors.Is(err, rendezvous.ErrLost):
-			if g.world.WaitFailover(ctx, era) == nil {
+			if g.world.WaitFailover(ctx, epoch) == nil {
 				continue
 			}
 		case errors.Is(err, ErrPeerLost): // another died
@@ -46,142 +46,142 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 	}
 }
 
-// shrink is one attempt, which all ranks count alike in each era of the World.
-func (g *Group) shrink(ctx context.Context, store rendezvous.Store, era, attempt int) (*Group, error) {
-	id := g.childID("shrink", uint64(era)<<32|uint64(attempt))
-	left, err := g.agreeOnLeft(ctx, store, era, fmt.Sprintf("shrink/%x", id))
+// tryShrink is one attempt, which all ranks count alike in each era of the World.
+func (g *Group) tryShrink(ctx context.Context, store rendezvous.Store, epoch, attempt int) (*Group, error) {
+	id := g.childID("shrink", uint64(epoch)<<32|uint64(attempt))
+	survivors, err := g.agreeOnSurvivors(ctx, store, epoch, fmt.Sprintf("shrink/%x", id))
 	if err != nil {
 		return nil, err
 	}
-	if !slices.Contains(left, g.cfg.Rank) {
-		return nil, fmt.Errorf("%w: %s went on without this one", ErrAborted, rankList(left))
+	if !slices.Contains(survivors, g.cfg.Rank) {
+		return nil, fmt.Errorf("%w: %s went on without this one", ErrAborted, rankList(survivors))
 	}
-	f := g.childBootstrap(left, id)
-	f.allGather = storeAllGather(g.world, &f.cfg, fmt.Sprintf("%x", id))
-	var ms []member
-	for _, rank := range left {
-		ms = append(ms, g.members[rank])
+	b := g.childBootstrap(survivors, id)
+	b.allGather = storeAllGather(g.world, &b.cfg, fmt.Sprintf("%x", id))
+	var members []member
+	for _, rank := range survivors {
+		members = append(members, g.members[rank])
 	}
-	ctx, stop := g.cancelOnFailure(ctx, ms, era)
+	ctx, stop := g.cancelOnFailure(ctx, members, epoch)
 	defer stop()
-	return f.run(ctx)
+	return b.run(ctx)
 }
 
-// agreeOnLeft returns the ranks that are left: those that say so here, once all others are gone. The first
+// agreeOnSurvivors returns the ranks that are left: those that say so here, once all others are gone. The first
 // to see that decides for all.
-func (g *Group) agreeOnLeft(ctx context.Context, store rendezvous.Store, era int, where string) (left []int, err error) {
-	decision := where + "/left"
+func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, epoch int, prefix string) (survivors []int, err error) {
+	decision := prefix + "/left"
 	var processes []string
 	for _, m := range g.members {
 		processes = append(processes, m.Process)
 	}
-	if _, err := store.PutEphemeral(ctx, fmt.Sprintf("%s/%d", where, g.cfg.Rank), nil); err != nil {
+	if _, err := store.PutEphemeral(ctx, fmt.Sprintf("%s/%d", prefix, g.cfg.Rank), nil); err != nil {
 		return nil, err
 	}
-	begun, told := time.Now(), 2*time.Second
-	for pause := time.Millisecond; ; pause = min(2*pause, 50*time.Millisecond) {
-		there, err := g.world.Present(ctx, processes) // before the list of who is here: who comes to it meanwhile counts
+	start, warnAfter := time.Now(), 2*time.Second
+	for backoff := time.Millisecond; ; backoff = min(2*backoff, 50*time.Millisecond) {
+		alive, err := g.world.Present(ctx, processes) // before the list of who is here: who comes to it meanwhile counts
 		if err != nil {
 			return nil, err
 		}
-		keys, err := store.List(ctx, where+"/")
+		keys, err := store.List(ctx, prefix+"/")
 		if err != nil {
 			return nil, err
 		}
-		here, awaited := g.whoIsLeft(there, keys, where)
-		if len(awaited) == 0 && !slices.Contains(keys, decision) {
-			if err := g.enough(ctx, here, era == 0); err != nil {
+		arrived, pending := g.classifyRanks(alive, keys, prefix)
+		if len(pending) == 0 && !slices.Contains(keys, decision) {
+			if err := g.checkQuorum(ctx, arrived, epoch == 0); err != nil {
 				return nil, err
 			}
-			mine, _ := json.Marshal(here) // cannot fail: numbers only
-			if _, err := store.Put(ctx, decision, mine); err != nil {
+			proposal, _ := json.Marshal(arrived) // cannot fail: numbers only
+			if _, err := store.Put(ctx, decision, proposal); err != nil {
 				return nil, err
 			}
 		}
-		if len(awaited) == 0 || slices.Contains(keys, decision) {
+		if len(pending) == 0 || slices.Contains(keys, decision) {
 			decided, err := store.Get(ctx, decision)
 			if err != nil {
 				return nil, err
 			}
-			return left, json.Unmarshal(decided, &left)
+			return survivors, json.Unmarshal(decided, &survivors)
 		}
-		if waited := time.Since(begun); waited > told {
-			told *= 2
-			g.cfg.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(awaited), "for", waited.Round(time.Second), "here", rankList(here))
+		if waited := time.Since(start); waited > warnAfter {
+			warnAfter *= 2
+			g.cfg.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(pending), "for", waited.Round(time.Second), "here", rankList(arrived))
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: no call of Shrink on %s", context.Cause(ctx), rankList(awaited))
+			return nil, fmt.Errorf("%w: no call of Shrink on %s", context.Cause(ctx), rankList(pending))
 		}
 	}
 }
 
-// whoIsLeft lists the ranks that are here, and those that are not although their processes are there.
-func (g *Group) whoIsLeft(there map[string]bool, keys []string, where string) (here, awaited []int) {
+// classifyRanks lists the ranks that are here, and those that are not although their processes are there.
+func (g *Group) classifyRanks(alive map[string]bool, keys []string, prefix string) (arrived, pending []int) {
 	for rank, m := range g.members {
 		switch {
-		case slices.Contains(keys, where+"/"+strconv.Itoa(rank)):
-			here = append(here, rank)
-		case there[m.Process]:
-			awaited = append(awaited, rank)
+		case slices.Contains(keys, prefix+"/"+strconv.Itoa(rank)):
+			arrived = append(arrived, rank)
+		case alive[m.Process]:
+			pending = append(pending, rank)
 		}
 	}
-	return here, awaited
+	return arrived, pending
 }
 
-// enough returns an error if those that are here may be cut off from others that go on as well. Who fell silent
+// checkQuorum returns an error if those that are here may be cut off from others that go on as well. Who fell silent
 // may live; whose process ended does not, and who left goes on alone.
-func (g *Group) enough(ctx context.Context, here []int, first bool) error {
+func (g *Group) checkQuorum(ctx context.Context, arrived []int, originalStore bool) error {
 	if !g.world.HasStandbys() {
 		return nil // the store decides who goes on: there is one only
 	}
 	if err := g.world.Publish(ctx, membership.Event{}); err != nil { // all deaths so far are known then
 		return err
 	}
-	deaths := g.world.LostProcesses()
-	var silent []int
+	lost := g.world.LostProcesses()
+	var unreachable []int
 	for rank, m := range g.members {
-		death, died := deaths[m.Process]
-		if !slices.Contains(here, rank) && !death.Exited && (died || !first) { // a new store does not know who left
-			silent = append(silent, rank)
+		event, isLost := lost[m.Process]
+		if !slices.Contains(arrived, rank) && !event.Exited && (isLost || !originalStore) { // a new store does not know who left
+			unreachable = append(unreachable, rank)
 		}
 	}
-	if len(silent) < len(here) || len(silent) == len(here) && first {
+	if len(unreachable) < len(arrived) || len(unreachable) == len(arrived) && originalStore {
 		return nil
 	}
-	return fmt.Errorf("%w: nothing is heard from %s, who may have gone on without %s: is this host's network down?", ErrAborted, rankList(silent), rankList(here))
+	return fmt.Errorf("%w: nothing is heard from %s, who may have gone on without %s: is this host's network down?", ErrAborted, rankList(unreachable), rankList(arrived))
 }
 
 // failureWatcher ends a context when one of some processes dies.
 type failureWatcher struct {
 	processes map[string]string // who they are
-	end       context.CancelCauseFunc
+	cancel    context.CancelCauseFunc
 }
 
 // HandleEvent is what the mourner does about news.
-func (m *failureWatcher) HandleEvent(n membership.Event) {
-	if who, ok := m.processes[n.Process]; ok && n.Kind == membership.ProcessLost {
-		m.end(fmt.Errorf("%w: %s: %s", ErrPeerLost, who, n.Text))
+func (w *failureWatcher) HandleEvent(event membership.Event) {
+	if label, ok := w.processes[event.Process]; ok && event.Kind == membership.ProcessLost {
+		w.cancel(fmt.Errorf("%w: %s: %s", ErrPeerLost, label, event.Text))
 	}
 }
 
 // cancelOnFailure bounds ctx by the lives of ms: a group with them does not come about when one dies, nor when the
 // World's era ends.
-func (g *Group) cancelOnFailure(ctx context.Context, ms []member, era int) (context.Context, func()) {
+func (g *Group) cancelOnFailure(ctx context.Context, members []member, epoch int) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	m := &failureWatcher{processes: map[string]string{}, end: cancel}
-	for i := range ms {
-		m.processes[ms[i].Process] = ms[i].label()
+	w := &failureWatcher{processes: map[string]string{}, cancel: cancel}
+	for i := range members {
+		w.processes[members[i].Process] = members[i].label()
 	}
-	g.world.Subscribe(m)
+	g.world.Subscribe(w)
 	go func() {
-		if _ = g.world.WaitFailover(ctx, era); ctx.Err() == nil {
+		if _ = g.world.WaitFailover(ctx, epoch); ctx.Err() == nil {
 			cancel(rendezvous.ErrLost)
 		}
 	}()
 	return ctx, func() {
-		g.world.Unsubscribe(m)
+		g.world.Unsubscribe(w)
 		cancel(nil)
 	}
 }

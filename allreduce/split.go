@@ -41,24 +41,24 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 		seen[rank] = true
 	}
 	caller := fmt.Sprint("Sub", ranks)
-	if at := slices.Index(ranks, g.cfg.Rank); at >= 0 {
-		return g.split(ctx, caller, 0, at)
+	if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
+		return g.split(ctx, caller, 0, i)
 	}
 	return g.split(ctx, caller, NoColor, 0)
 }
 
-// choice is what a rank passes to Split.
-type choice struct{ rank, color, key int }
+// splitArgs is what a rank passes to Split.
+type splitArgs struct{ rank, color, key int }
 
 func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
 	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
-	mine := binary.AppendVarint(binary.AppendVarint(nil, int64(color)), int64(key))
-	all, err := g.allGatherBytes(ctx, caller, mine)
+	value := binary.AppendVarint(binary.AppendVarint(nil, int64(color)), int64(key))
+	all, err := g.allGatherBytes(ctx, caller, value)
 	if err != nil {
 		return nil, err
 	}
-	var chosen []choice
+	var sameColor []splitArgs
 	for rank, b := range all {
 		c, n := binary.Varint(b)
 		k, m := binary.Varint(b[max(n, 0):])
@@ -66,22 +66,22 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 			return nil, fmt.Errorf("rank %d passed %x, which is no colour and key", rank, b)
 		}
 		if int(c) == color {
-			chosen = append(chosen, choice{rank, int(c), int(k)})
+			sameColor = append(sameColor, splitArgs{rank, int(c), int(k)})
 		}
 	}
-	slices.SortStableFunc(chosen, func(a, b choice) int { return cmp.Compare(a.key, b.key) })
-	talk := &splitExchange{g: g}
+	slices.SortStableFunc(sameColor, func(a, b splitArgs) int { return cmp.Compare(a.key, b.key) })
+	exchange := &splitExchange{g: g}
 	var child *Group
 	if g.splits++; color != NoColor {
-		for _, c := range chosen {
-			talk.ranks = append(talk.ranks, c.rank)
+		for _, c := range sameColor {
+			exchange.ranks = append(exchange.ranks, c.rank)
 		}
-		f := g.childBootstrap(talk.ranks, g.childID("split", g.splits, uint64(color)))
-		f.tried, f.profile, f.cfg.Name, f.allGather = true, g.cfg.Tuning.Profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), talk.allGather
-		child, err = f.run(ctx)
+		boot := g.childBootstrap(exchange.ranks, g.childID("split", g.splits, uint64(color)))
+		boot.probed, boot.profile, boot.cfg.Name, boot.allGather = true, g.cfg.Tuning.Profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), exchange.allGather
+		child, err = boot.run(ctx)
 	}
-	if failed := talk.end(ctx); err == nil && failed != nil {
-		err = failed
+	if finishErr := exchange.finish(ctx); err == nil && finishErr != nil {
+		err = finishErr
 	}
 	if err != nil && child != nil {
 		_ = child.Close() // the reason is told already
@@ -91,9 +91,9 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 }
 
 // childID makes a number for a group that comes of g, the same on all its ranks.
-func (g *Group) childID(how string, numbers ...uint64) uint64 {
+func (g *Group) childID(kind string, numbers ...uint64) uint64 {
 	h := fnv.New64a()
-	fmt.Fprint(h, g.id, how, numbers)
+	fmt.Fprint(h, g.id, kind, numbers)
 	return h.Sum64()
 }
 
@@ -104,8 +104,8 @@ func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
 	c.Rank, c.WorldSize = slices.Index(ranks, g.cfg.Rank), len(ranks)
 	c.Tuning.RingOrder = nil
 	for _, rank := range g.requestedCfg.Tuning.RingOrder {
-		if at := slices.Index(ranks, rank); at >= 0 {
-			c.Tuning.RingOrder = append(c.Tuning.RingOrder, at)
+		if i := slices.Index(ranks, rank); i >= 0 {
+			c.Tuning.RingOrder = append(c.Tuning.RingOrder, i)
 		}
 	}
 	return &bootstrap{cfg: c, world: g.world, id: id, excluded: g.links.excluded, launchRank: g.members[g.cfg.Rank].LaunchRank}
@@ -119,25 +119,25 @@ type splitExchange struct {
 }
 
 // allGather is a round for the ranks that have something to say.
-func (t *splitExchange) allGather(ctx context.Context, _ string, mine []byte) ([][]byte, error) {
-	all, err := t.g.allGatherBytes(ctx, "Split", append([]byte{1}, mine...))
+func (x *splitExchange) allGather(ctx context.Context, _ string, value []byte) ([][]byte, error) {
+	all, err := x.g.allGatherBytes(ctx, "Split", append([]byte{1}, value...))
 	if err != nil {
 		return nil, err
 	}
-	said := make([][]byte, len(t.ranks))
-	for i, rank := range t.ranks {
+	values := make([][]byte, len(x.ranks))
+	for i, rank := range x.ranks {
 		if len(all[rank]) == 0 {
 			return nil, fmt.Errorf("%w: rank %d could not take part", ErrAborted, rank)
 		}
-		said[i] = all[rank][1:]
+		values[i] = all[rank][1:]
 	}
-	return said, nil
+	return values, nil
 }
 
-// end listens until nobody has anything to say.
-func (t *splitExchange) end(ctx context.Context) error {
+// finish listens until nobody has anything to say.
+func (x *splitExchange) finish(ctx context.Context) error {
 	for {
-		all, err := t.g.allGatherBytes(ctx, "Split", nil)
+		all, err := x.g.allGatherBytes(ctx, "Split", nil)
 		if err != nil || !slices.ContainsFunc(all, func(b []byte) bool { return len(b) > 0 }) {
 			return err
 		}
@@ -145,9 +145,9 @@ func (t *splitExchange) end(ctx context.Context) error {
 }
 
 // allGatherBytes is an AllGather of values that differ in length.
-func (g *Group) allGatherBytes(ctx context.Context, caller string, mine []byte) ([][]byte, error) {
+func (g *Group) allGatherBytes(ctx context.Context, caller string, value []byte) ([][]byte, error) {
 	lengths := make([]int32, g.cfg.WorldSize)
-	if err := g.doAs(ctx, caller, AllGatherRequest(lengths, []int32{int32(len(mine))})); err != nil {
+	if err := g.doAs(ctx, caller, AllGatherRequest(lengths, []int32{int32(len(value))})); err != nil {
 		return nil, err
 	}
 	longest := int(slices.Max(lengths))
@@ -155,12 +155,12 @@ func (g *Group) allGatherBytes(ctx context.Context, caller string, mine []byte) 
 	if longest == 0 {
 		return all, nil
 	}
-	room := make([]byte, longest*g.cfg.WorldSize)
-	own := room[longest*g.cfg.Rank:][:longest]
-	copy(own, mine)
-	err := g.doAs(ctx, caller, AllGatherRequest(room, own))
+	buf := make([]byte, longest*g.cfg.WorldSize)
+	own := buf[longest*g.cfg.Rank:][:longest]
+	copy(own, value)
+	err := g.doAs(ctx, caller, AllGatherRequest(buf, own))
 	for rank, n := range lengths {
-		all[rank] = room[longest*rank:][:n]
+		all[rank] = buf[longest*rank:][:n]
 	}
 	return all, err
 }

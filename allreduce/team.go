@@ -27,45 +27,45 @@ type connectivity struct {
 }
 
 // exclusion is a transport that all ranks have, and that does not join them.
-type exclusion struct{ transport, why string }
+type exclusion struct{ transport, reason string }
 
-// newLayout picks transports: the one over which most ranks share memory, if there is one, and one
+// selectTransports picks transports: the one over which most ranks share memory, if there is one, and one
 // that joins all ranks.
-func newLayout(ms []member, excluded ...exclusion) (connectivity, error) {
-	l := connectivity{excluded: excluded, machines: groupRanks(ms, (*member).machine)}
+func selectTransports(members []member, excluded ...exclusion) (connectivity, error) {
+	l := connectivity{excluded: excluded, machines: groupRanks(members, (*member).machine)}
 	var reasons []string
 	for _, r := range excluded {
-		reasons = append(reasons, r.transport+": "+r.why)
+		reasons = append(reasons, r.transport+": "+r.reason)
 	}
-	apart := "" // why the last transport that could share memory does not
-	for _, o := range ms[0].Transports {
+	unshared := "" // why the last transport that could share memory does not
+	for _, o := range members[0].Transports {
 		name := o.Name
 		if slices.ContainsFunc(excluded, func(r exclusion) bool { return r.transport == name }) {
 			continue
 		}
-		hosts, missing := places(ms, name)
+		hosts, missing := sharedMemorySets(members, name)
 		if missing >= 0 {
-			f, _ := ms[missing].failure(name)
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cmp.Or(f.Cause, "not configured")))
+			b, _ := members[missing].failure(name)
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cmp.Or(b.Cause, "not configured")))
 			continue
 		}
 		if len(hosts) <= 1 && l.messages == "" {
 			l.messages = name
 		}
-		hosts = cut(hosts, maxSharedRanks)
+		hosts = partition(hosts, maxSharedRanks)
 		switch {
-		case len(hosts) == len(ms) && len(ms) > 1:
-			apart = fmt.Sprintf("%s: every rank is on a host of its own", name)
+		case len(hosts) == len(members) && len(members) > 1:
+			unshared = fmt.Sprintf("%s: every rank is on a host of its own", name)
 		case hosts != nil && (l.hosts == nil || len(hosts) < len(l.hosts)):
 			l.memory, l.hosts = name, hosts
 		}
 	}
-	if l.memory == "" && apart != "" {
-		reasons = append(reasons, apart)
+	if l.memory == "" && unshared != "" {
+		reasons = append(reasons, unshared)
 	}
 	if l.messages == "" {
-		for _, f := range ms[0].Unavailable {
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
+		for _, b := range members[0].Unavailable {
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", b.Transport, b.Cause))
 		}
 		if l.memory != "" {
 			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
@@ -75,11 +75,11 @@ func newLayout(ms []member, excluded ...exclusion) (connectivity, error) {
 	if l.memory != "" { // the plans for several hosts work on what each shares
 		l.machines = l.hosts
 	} else {
-		for rank := range ms {
+		for rank := range members {
 			l.hosts = append(l.hosts, []int{rank})
 		}
 	}
-	l.reason = strings.Join(append(reasons, l.describe(ms)), "; ")
+	l.reason = strings.Join(append(reasons, l.describe(members)), "; ")
 	return l, nil
 }
 
@@ -91,14 +91,14 @@ func (l *connectivity) name() string {
 	return l.memory + "+" + l.messages
 }
 
-func (l *connectivity) describe(ms []member) string {
+func (l *connectivity) describe(members []member) string {
 	switch {
 	case l.memory == "":
 		return "best that all ranks offer"
-	case len(l.hosts) == 1 && len(groupRanks(ms, (*member).label)) == 1:
-		return fmt.Sprintf("all %d ranks are in one process", len(ms))
+	case len(l.hosts) == 1 && len(groupRanks(members, (*member).label)) == 1:
+		return fmt.Sprintf("all %d ranks are in one process", len(members))
 	case len(l.hosts) == 1:
-		return fmt.Sprintf("all %d ranks are on one host", len(ms))
+		return fmt.Sprintf("all %d ranks are on one host", len(members))
 	}
 	var sizes []string
 	for _, h := range l.hosts {
@@ -107,15 +107,15 @@ func (l *connectivity) describe(ms []member) string {
 	return fmt.Sprintf("ranks are on %d hosts (%s): %s within a host, %s between", len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
 }
 
-// places groups the ranks by where they can share memory over a transport, nil
+// sharedMemorySets groups the ranks by where they can share memory over a transport, nil
 // when it shares none. missing is a rank that does not offer it, or -1.
-func places(ms []member, name string) (hosts [][]int, missing int) {
-	for rank := range ms {
-		if ms[rank].endpoint(name).Addr == "" {
+func sharedMemorySets(members []member, name string) (hosts [][]int, missing int) {
+	for rank := range members {
+		if members[rank].endpoint(name).Addr == "" {
 			return nil, rank
 		}
 	}
-	return groupRanks(ms, func(m *member) string { return m.endpoint(name).Locality }), -1
+	return groupRanks(members, func(m *member) string { return m.endpoint(name).Locality }), -1
 }
 
 // maxSharedRanks is the most ranks that share memory with each other. On machines with more there are several
@@ -123,29 +123,29 @@ func places(ms []member, name string) (hosts [][]int, missing int) {
 // would grow with the square.
 const maxSharedRanks = 64
 
-// cut divides groups of ranks evenly into such that have no more than most.
-func cut(groups [][]int, most int) (small [][]int) {
+// partition divides groups of ranks evenly into such that have no more than most.
+func partition(groups [][]int, limit int) (sets [][]int) {
 	for _, g := range groups {
-		parts := (len(g) + most - 1) / most
+		parts := (len(g) + limit - 1) / limit
 		for i := range parts {
-			small = append(small, g[len(g)*i/parts:len(g)*(i+1)/parts])
+			sets = append(sets, g[len(g)*i/parts:len(g)*(i+1)/parts])
 		}
 	}
-	return small
+	return sets
 }
 
 // groupRanks puts ranks with the same place together and leaves out those without any.
-func groupRanks(ms []member, place func(*member) string) (groups [][]int) {
-	at := map[string]int{}
-	for rank := range ms {
-		p := place(&ms[rank])
-		if p == "" {
+func groupRanks(members []member, key func(*member) string) (groups [][]int) {
+	index := map[string]int{}
+	for rank := range members {
+		k := key(&members[rank])
+		if k == "" {
 			continue
 		}
-		i, ok := at[p]
+		i, ok := index[k]
 		if !ok {
 			i = len(groups)
-			at[p] = i
+			index[k] = i
 			groups = append(groups, nil)
 		}
 		groups[i] = append(groups[i], rank)
@@ -153,8 +153,8 @@ func groupRanks(ms []member, place func(*member) string) (groups [][]int) {
 	return groups
 }
 
-// perHost is how many ranks each machine has.
-func (l *connectivity) perHost() (n []int) {
+// ranksPerHost is how many ranks each machine has.
+func (l *connectivity) ranksPerHost() (n []int) {
 	for _, ranks := range l.machines {
 		n = append(n, len(ranks))
 	}
@@ -175,8 +175,8 @@ func (g *Group) setLocalRank() {
 	}
 }
 
-// host is the ranks that share memory with rank, itself included.
-func (l *connectivity) host(rank int) []int {
+// localRanks is the ranks that share memory with rank, itself included.
+func (l *connectivity) localRanks(rank int) []int {
 	for _, h := range l.hosts {
 		if slices.Contains(h, rank) {
 			return h
@@ -186,8 +186,8 @@ func (l *connectivity) host(rank int) []int {
 }
 
 // without is the layout that takes l's place if a transport does not join the ranks after all.
-func (l *connectivity) without(ms []member, transport, why string) (connectivity, error) {
-	return newLayout(ms, append(slices.Clone(l.excluded), exclusion{transport, why})...)
+func (l *connectivity) without(members []member, transport, reason string) (connectivity, error) {
+	return selectTransports(members, append(slices.Clone(l.excluded), exclusion{transport, reason})...)
 }
 
 // mapResult is what a rank says about its part in a team.
@@ -198,38 +198,38 @@ type mapResult struct {
 
 // mapSharedMemory makes the teams of all hosts. When any of them fails, for lack of
 // memory or of permission, none is used: every rank learns of it and why.
-func (f *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, ms []member) (share *intranode.LocalGroup, why string, err error) {
+func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members []member) (local *intranode.LocalGroup, reason string, err error) {
 	if l.memory == "" {
 		return nil, "", nil
 	}
 	var probe intranode.Probe
-	var mine mapResult
-	ranks := l.host(f.cfg.Rank)
+	var result mapResult
+	ranks := l.localRanks(b.cfg.Rank)
 	if len(ranks) > 1 || len(l.hosts) == 1 {
-		direct := f.open[l.memory].tr.(transport.SharedMemory)
-		share = &intranode.LocalGroup{SharedMemory: direct, Ranks: ranks, Rank: f.cfg.Rank}
-		team := map[int]string{}
+		shared := b.open[l.memory].tr.(transport.SharedMemory)
+		local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: b.cfg.Rank}
+		addrs := map[int]string{}
 		for _, rank := range ranks {
-			team[rank] = ms[rank].endpoint(l.memory).Addr
+			addrs[rank] = members[rank].endpoint(l.memory).Addr
 		}
-		err := direct.Map(ctx, team, f.cfg.pipeline(len(ranks)).SegmentSize())
+		err := shared.Map(ctx, addrs, b.cfg.pipeline(len(ranks)).SegmentSize())
 		if errors.Is(err, transport.ErrNotSupported) {
-			mine.Failed = err.Error()
+			result.Failed = err.Error()
 		} else if err != nil {
 			return nil, "", fmt.Errorf("share memory with ranks %v: %w", ranks, err)
 		} else {
-			mine.Fetch = canFetch(ctx, share, &probe)
+			result.Fetch = supportsCMA(ctx, local, &probe)
 		}
 	} else {
-		mine.Fetch = true
+		result.Fetch = true
 	}
-	record, _ := json.Marshal(mine) // cannot fail: a string and a bool
-	all, err := f.allGather(ctx, "teams", record)
+	record, _ := json.Marshal(result) // cannot fail: a string and a bool
+	all, err := b.allGather(ctx, "teams", record)
 	runtime.KeepAlive(&probe) // others may have read it until here
 	if err != nil {
 		return nil, "", err
 	}
-	fetch := true
+	cma := true
 	for rank, b := range all {
 		var a mapResult
 		if err := json.Unmarshal(b, &a); err != nil {
@@ -238,19 +238,19 @@ func (f *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, ms []me
 		if a.Failed != "" {
 			return nil, fmt.Sprintf("rank %d: %s", rank, a.Failed), nil
 		}
-		fetch = fetch && a.Fetch
+		cma = cma && a.Fetch
 	}
-	if share != nil {
-		share.CMA = fetch
+	if local != nil {
+		local.CMA = cma
 	}
-	return share, "", nil
+	return local, "", nil
 }
 
-// probeTime bounds how long a rank tries to read the others' memory.
-const probeTime = 5 * time.Second
+// cmaProbeTimeout bounds how long a rank tries to read the others' memory.
+const cmaProbeTimeout = 5 * time.Second
 
-func canFetch(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+func supportsCMA(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {
+	ctx, cancel := context.WithTimeout(ctx, cmaProbeTimeout)
 	defer cancel()
 	return p.CheckCMA(ctx, s) == nil
 }

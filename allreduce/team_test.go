@@ -30,8 +30,8 @@ func TestLayout(t *testing.T) {
 		"none, by name":   {ranks([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
 		"each on its own": {ranks([]string{"one", "net"}, x, y), "", []int{1, 1}},
 	} {
-		l, err := newLayout(c.ms)
-		if err != nil || l.memory != c.memory || !reflect.DeepEqual(l.perHost(), c.perHost) {
+		l, err := selectTransports(c.ms)
+		if err != nil || l.memory != c.memory || !reflect.DeepEqual(l.ranksPerHost(), c.perHost) {
 			t.Errorf("%s: %+v, %v; want %q and %v", name, l, err, c.memory, c.perHost)
 		}
 	}

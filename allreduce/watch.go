@@ -20,8 +20,8 @@ const publishTimeout = 500 * time.Millisecond
 // storeFailureTimeout is the time after which all ranks know that the process that serves the store has fallen silent.
 const storeFailureTimeout = 12 * time.Second
 
-// watch begins to hear the news, and to look for late ranks.
-func (g *Group) watch() {
+// startMonitoring begins to hear the news, and to look for late ranks.
+func (g *Group) startMonitoring() {
 	g.watchdog.start(g)
 	if g.cfg.WorldSize > 1 {
 		g.world.Subscribe(eventListener{g})
@@ -32,30 +32,30 @@ func (g *Group) watch() {
 type eventListener struct{ g *Group }
 
 // HandleEvent is what the group does about news of its World.
-func (l eventListener) HandleEvent(n membership.Event) {
+func (l eventListener) HandleEvent(event membership.Event) {
 	g := l.g
 	switch {
-	case n.Kind == membership.StoreLost:
-		g.storeLost(n)
-	case n.Kind == membership.JoinRequest:
-		g.arrived(n)
-	case n.Kind == membership.ProcessLost:
-		g.gone(n.Process)
-		if rank := g.rankOf(n.Process); rank >= 0 {
-			g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
+	case event.Kind == membership.StoreLost:
+		g.handleStoreLost(event)
+	case event.Kind == membership.JoinRequest:
+		g.addJoinRequest(event)
+	case event.Kind == membership.ProcessLost:
+		g.removeJoinRequest(event.Process)
+		if rank := g.rankOf(event.Process); rank >= 0 {
+			g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, event.Text)))
 		}
-	case n.Group != g.id:
-	case n.Kind == membership.Abort:
-		g.setError(decodeCause([]byte(n.Text)))
-	case n.Kind == membership.StatusQuery:
-		if strings.HasPrefix(n.Text, lateness) {
-			g.watchdog.asked()
+	case event.Group != g.id:
+	case event.Kind == membership.Abort:
+		g.setError(decodeCause([]byte(event.Text)))
+	case event.Kind == membership.StatusQuery:
+		if strings.HasPrefix(event.Text, stragglerQuery) {
+			g.watchdog.postponeWarning()
 		}
-		if g.queries.hear(n.Text) {
-			g.watchers.Go(func() { g.answer(n.Text) })
+		if g.queries.add(event.Text) {
+			g.watchers.Go(func() { g.publishStatus(event.Text) })
 		}
-	case n.Kind == membership.Warning:
-		g.cfg.Logger.Warn(n.Text, "rank", g.cfg.Rank)
+	case event.Kind == membership.Warning:
+		g.cfg.Logger.Warn(event.Text, "rank", g.cfg.Rank)
 	}
 }
 
@@ -69,14 +69,14 @@ func (g *Group) rankOf(process string) int {
 	return -1
 }
 
-// storeLost ends the group if one of its ranks served the store, or if that goes on without this rank.
+// handleStoreLost ends the group if one of its ranks served the store, or if that goes on without this rank.
 // Others go on without news: their neighbours notice the death of a rank, too.
-func (g *Group) storeLost(n membership.Event) {
-	if rank := g.rankOf(n.Process); rank >= 0 {
-		g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, n.Text)))
+func (g *Group) handleStoreLost(event membership.Event) {
+	if rank := g.rankOf(event.Process); rank >= 0 {
+		g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, event.Text)))
 		return
 	}
-	g.cfg.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.cfg.Rank, "cause", n.Text)
+	g.cfg.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.cfg.Rank, "cause", event.Text)
 }
 
 // setError makes e the group's cause of death, unless it has one, and ends the
@@ -91,11 +91,11 @@ func (g *Group) setError(e *RankError) error {
 	if g.cause.CompareAndSwap(nil, &err) {
 		close(g.aborted)
 	}
-	settled := *g.cause.Load()
+	first := *g.cause.Load()
 	if r := g.runner.Load(); r != nil {
-		r.Abort(settled)
+		r.Abort(first)
 	}
-	return settled
+	return first
 }
 
 // publishError reports e to all ranks. The first report of any rank wins; settle
@@ -104,11 +104,11 @@ func (g *Group) publishError(e *RankError) error {
 	if g.cause.Load() != nil || g.cfg.WorldSize == 1 || g.ctx.Err() != nil {
 		return g.setError(e)
 	}
-	patience := publishTimeout
+	timeout := publishTimeout
 	if errors.Is(e, ErrClosed) && e.Rank != g.cfg.Rank {
-		patience = storeFailureTimeout // who closed the group had a reason, and could not tell it if the store is silent as well
+		timeout = storeFailureTimeout // who closed the group had a reason, and could not tell it if the store is silent as well
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	go func() {
 		select {

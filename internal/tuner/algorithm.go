@@ -27,38 +27,38 @@ const (
 type algorithm struct {
 	name string
 	// for these collectives
-	collectives []schedule.Collective
-	rankOrder   bool // reduces left to right in rank order
-	memory      bool // needs ranks of one host to share memory
-	hosts       bool // is for several hosts
-	mesh        bool // needs every rank connected with every other
-	cost        func(e *estimate) int64
+	collectives  []schedule.Collective
+	rankOrder    bool // reduces left to right in rank order
+	sharedMemory bool // needs ranks of one host to share memory
+	multiHost    bool // is for several hosts
+	mesh         bool // needs every rank connected with every other
+	cost         func(e *estimate) int64
 }
 
 var (
-	addAll = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce}
-	only   = []schedule.Collective{schedule.AllReduce}
-	spread = []schedule.Collective{schedule.Broadcast}
-	pairs  = []schedule.Collective{schedule.AllToAll}
-	scan   = []schedule.Collective{schedule.Scan}
-	gather = []schedule.Collective{schedule.AllGather}
-	rooted = []schedule.Collective{schedule.Gather, schedule.Scatter}
+	reductions    = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce}
+	allReduce     = []schedule.Collective{schedule.AllReduce}
+	broadcast     = []schedule.Collective{schedule.Broadcast}
+	allToAll      = []schedule.Collective{schedule.AllToAll}
+	scan          = []schedule.Collective{schedule.Scan}
+	allGather     = []schedule.Collective{schedule.AllGather}
+	gatherScatter = []schedule.Collective{schedule.Gather, schedule.Scatter}
 )
 
 // algorithms is ordered by preference where estimates are equal.
 var algorithms = []algorithm{
-	{name: Direct, collectives: slices.Concat(addAll, gather, spread, rooted, pairs), rankOrder: true, memory: true, cost: (*estimate).direct},
+	{name: Direct, collectives: slices.Concat(reductions, allGather, broadcast, gatherScatter, allToAll), rankOrder: true, sharedMemory: true, cost: (*estimate).direct},
 	{name: Flat, collectives: schedule.Collectives(), rankOrder: true, mesh: true, cost: (*estimate).flat},
-	{name: Pairwise, collectives: slices.Concat(addAll, gather, pairs), rankOrder: true, mesh: true, cost: (*estimate).exchange},
-	{name: HierarchicalOrdered, collectives: only, rankOrder: true, memory: true, hosts: true, cost: (*estimate).hierarchicalOrdered},
-	{name: RecursiveDoubling, collectives: only, cost: (*estimate).doubling},
-	{name: HalvingDoubling, collectives: only, cost: (*estimate).halving},
-	{name: Hierarchical, collectives: only, memory: true, hosts: true, cost: (*estimate).hierarchical},
-	{name: Ring, collectives: slices.Concat(addAll, gather), cost: (*estimate).ring},
-	{name: DoubleTree, collectives: slices.Concat(only, spread), cost: (*estimate).trees},
-	{name: Binomial, collectives: slices.Concat(spread, rooted, []schedule.Collective{schedule.Reduce}), cost: (*estimate).binomial},
-	{name: ScatterAllGather, collectives: spread, mesh: true, cost: (*estimate).scatter},
-	{name: Chain, collectives: slices.Concat(addAll, scan), rankOrder: true, cost: (*estimate).chain},
+	{name: Pairwise, collectives: slices.Concat(reductions, allGather, allToAll), rankOrder: true, mesh: true, cost: (*estimate).pairwise},
+	{name: HierarchicalOrdered, collectives: allReduce, rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchicalOrdered},
+	{name: RecursiveDoubling, collectives: allReduce, cost: (*estimate).recursiveDoubling},
+	{name: HalvingDoubling, collectives: allReduce, cost: (*estimate).halvingDoubling},
+	{name: Hierarchical, collectives: allReduce, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchical},
+	{name: Ring, collectives: slices.Concat(reductions, allGather), cost: (*estimate).ring},
+	{name: DoubleTree, collectives: slices.Concat(allReduce, broadcast), cost: (*estimate).doubleTree},
+	{name: Binomial, collectives: slices.Concat(broadcast, gatherScatter, []schedule.Collective{schedule.Reduce}), cost: (*estimate).binomial},
+	{name: ScatterAllGather, collectives: broadcast, mesh: true, cost: (*estimate).scatterAllGather},
+	{name: Chain, collectives: slices.Concat(reductions, scan), rankOrder: true, cost: (*estimate).chain},
 }
 
 // Algorithms returns the sorted names of all algorithms.
@@ -75,22 +75,22 @@ func namesFor(collectives ...schedule.Collective) (names []string) {
 	return names
 }
 
-// excluded says in a clause why a cannot be used for q, or "".
-func (a *algorithm) excluded(q *Query) string {
-	several := len(q.Hosts) > 1
+// exclusionReason says in a clause why a cannot be used for q, or "".
+func (a *algorithm) exclusionReason(q *Query) string {
+	multiHost := len(q.Hosts) > 1
 	switch {
 	case !slices.Contains(a.collectives, q.Collective):
 		return "does not exist for " + q.Collective.String()
-	case a.memory && !q.Shared:
+	case a.sharedMemory && !q.Shared:
 		return "needs ranks that share memory"
-	case a.memory && a.hosts != several:
-		if several {
+	case a.sharedMemory && a.multiHost != multiHost:
+		if multiHost {
 			return "is for ranks of one host"
 		}
 		return "is for several hosts"
 	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
 		return "needs all ranks to know how long all blocks are"
-	case a.mesh && !q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks && !(a.name == Flat && q.passesOn()):
+	case a.mesh && !q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks && !(a.name == Flat && q.usesBruck()):
 		return "connects every rank with every other, which is done up to 32 ranks"
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "needs the ranks of each host to follow one another"

@@ -15,9 +15,9 @@ type Query struct {
 	// Bytes is the size of the whole array: of ReduceScatter and AllGather, of all
 	// ranks' blocks.
 	Bytes int
-	// SumBytes is the size where sums of some contributions travel, if these are of a wider type than the elements; 0 if not.
-	SumBytes int
-	Ranks    int
+	// PartialBytes is the size where sums of some contributions travel, if these are of a wider type than the elements; 0 if not.
+	PartialBytes int
+	Ranks        int
 	// Hosts is how many ranks each host has; one entry for a single host.
 	Hosts []int
 	// HostsConsecutive says that every host's ranks follow one another.
@@ -61,16 +61,16 @@ type Choice struct {
 func (p *Profile) Choose(q Query) (Choice, error) {
 	e := newEstimate(p, &q)
 	wide := *e
-	wide.n = int64(q.SumBytes)
+	wide.n = int64(q.PartialBytes)
 	best := -1
 	candidates := make([]Candidate, len(algorithms))
 	for i := range algorithms {
 		a, c := &algorithms[i], &candidates[i]
-		*c = Candidate{Algorithm: a.name, Excluded: a.excluded(&q)}
+		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(&q)}
 		if c.Excluded == "" {
 			c.CostNS = a.cost(e)
-			if q.SumBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-				c.CostNS = a.cost(&wide) + e.add(e.n) + e.add(wide.n) // elements are converted, and back
+			if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
+				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n) // elements are converted, and back
 			}
 		}
 		switch {
@@ -80,20 +80,20 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 					q.Collective, a.name, c.Excluded, a.name, q.Collective)
 			}
 			best = i
-		case q.wantsOther() || c.Excluded != "":
+		case q.explicit() || c.Excluded != "":
 		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct: // nothing beats memory
 			best = i
 		}
 	}
 	if best < 0 {
-		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, reasons(candidates))
+		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
 	}
-	if !q.wantsOther() && q.Ranks > 2 && !algorithms[best].memory {
+	if !q.explicit() && q.Ranks > 2 && !algorithms[best].sharedMemory {
 		best = preferRing(candidates, best)
 	}
 	c := Choice{Algorithm: candidates[best].Algorithm, CostNS: candidates[best].CostNS}
 	c.Others = append(candidates[:best:best], candidates[best+1:]...)
-	c.Reason = c.why(&q)
+	c.Reason = c.explain(&q)
 	return c, nil
 }
 
@@ -114,9 +114,9 @@ func preferRing(candidates []Candidate, best int) int {
 // wants says that q names this algorithm, and wantsOther that it names any.
 func (q *Query) wants(name string) bool { return q.Algorithm == name }
 
-func (q *Query) wantsOther() bool { return q.Algorithm != "" && q.Algorithm != Auto }
+func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
-func reasons(cs []Candidate) string {
+func exclusionReasons(cs []Candidate) string {
 	var all []string
 	for _, c := range cs {
 		all = append(all, c.Algorithm+" "+c.Excluded)
@@ -124,9 +124,9 @@ func reasons(cs []Candidate) string {
 	return strings.Join(all, "; ")
 }
 
-func (c *Choice) why(q *Query) string {
+func (c *Choice) explain(q *Query) string {
 	cost := func(ns int64) string { return time.Duration(ns).Round(100 * time.Nanosecond).String() }
-	if q.wantsOther() {
+	if q.explicit() {
 		return fmt.Sprintf("%s was asked for; about %s", c.Algorithm, cost(c.CostNS))
 	}
 	next := Candidate{}

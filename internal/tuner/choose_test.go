@@ -21,7 +21,7 @@ func profile() *tuner.Profile {
 	return p
 }
 
-func ask(bytes, ranks int) tuner.Query {
+func allReduceQuery(bytes, ranks int) tuner.Query {
 	return tuner.Query{Collective: schedule.AllReduce, Bytes: bytes, Ranks: ranks, Hosts: []int{ranks}, HostsConsecutive: true,
 		Commutative: true, RankOrder: true, Algorithm: "auto"}
 }
@@ -35,7 +35,7 @@ func Example() {
 	// Output: pairwise <nil>
 }
 
-func TestDecisions(t *testing.T) {
+func TestChoose(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		edit func(q *tuner.Query)
@@ -63,12 +63,12 @@ func TestDecisions(t *testing.T) {
 			q.Shared, q.Hosts, q.HostsConsecutive, q.Bytes = true, []int{2, 2}, false, 64<<20
 		}, tuner.Pairwise},
 		{"two hosts, large, sums of half types", func(q *tuner.Query) {
-			q.Shared, q.Hosts, q.Bytes, q.SumBytes = true, []int{2, 2}, 64<<20, 128<<20
+			q.Shared, q.Hosts, q.Bytes, q.PartialBytes = true, []int{2, 2}, 64<<20, 128<<20
 		}, tuner.Pairwise},
 		{"broadcast, small", func(q *tuner.Query) { q.Collective = schedule.Broadcast }, tuner.Binomial},
 		{"gather", func(q *tuner.Query) { q.Collective = schedule.AllGather }, tuner.Flat},
 	} {
-		q := ask(64, 4)
+		q := allReduceQuery(64, 4)
 		c.edit(&q)
 		got, err := profile().Choose(q)
 		if err != nil || got.Algorithm != c.want {
@@ -80,13 +80,13 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
-// TestNeverOutOfOrder: what must be in rank order is.
-func TestNeverOutOfOrder(t *testing.T) {
+// TestRankOrder: what must be in rank order is.
+func TestRankOrder(t *testing.T) {
 	rankOrder := map[string]bool{tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true}
 	for ranks := 3; ranks <= 64; ranks++ {
 		for bytes := 1; bytes <= 1<<30; bytes *= 8 {
 			for _, hosts := range [][]int{{ranks}, {1, ranks - 1}} {
-				q := ask(bytes, ranks)
+				q := allReduceQuery(bytes, ranks)
 				q.Hosts, q.Shared = hosts, len(hosts) > 1
 				c, err := profile().Choose(q)
 				if err != nil || !rankOrder[c.Algorithm] {
@@ -101,24 +101,24 @@ func TestNeverOutOfOrder(t *testing.T) {
 	}
 }
 
-// TestWishes: a named algorithm is taken if it can be, and else the error says why
+// TestExplicitAlgorithm: a named algorithm is taken if it can be, and else the error says why
 // not.
-func TestWishes(t *testing.T) {
-	q := ask(64, 4)
+func TestExplicitAlgorithm(t *testing.T) {
+	q := allReduceQuery(64, 4)
 	q.Algorithm = tuner.Pairwise
 	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "asked for") {
 		t.Errorf("%+v, %v", c, err)
 	}
-	for wish, reason := range map[string]string{tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory"} {
-		q.Algorithm = wish
+	for name, reason := range map[string]string{tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory"} {
+		q.Algorithm = name
 		_, err := profile().Choose(q)
-		assert.ErrorContains(t, err, reason, wish)
+		assert.ErrorContains(t, err, reason, name)
 	}
 }
 
-// TestSameAfterJSON: a rank that got the profile as JSON decides as the one that
+// TestProfileJSONRoundTrip: a rank that got the profile as JSON decides as the one that
 // sent it.
-func TestSameAfterJSON(t *testing.T) {
+func TestProfileJSONRoundTrip(t *testing.T) {
 	p := profile()
 	b, err := json.Marshal(p)
 	require.NoError(t, err)
@@ -126,8 +126,8 @@ func TestSameAfterJSON(t *testing.T) {
 	require.NoError(t, err)
 	for ranks := 1; ranks <= 40; ranks++ {
 		for bytes := 0; bytes <= 1<<30; bytes = bytes*3 + 1 {
-			a, _ := p.Choose(ask(bytes, ranks))
-			b, _ := r.Choose(ask(bytes, ranks))
+			a, _ := p.Choose(allReduceQuery(bytes, ranks))
+			b, _ := r.Choose(allReduceQuery(bytes, ranks))
 			require.Equal(t, b, a, "%d bytes, %d ranks", bytes, ranks)
 		}
 	}
@@ -141,15 +141,15 @@ func FuzzParse(f *testing.F) {
 		if err != nil || bytes < 0 || bytes > 1<<46 || ranks < 1 || ranks > 1024 {
 			return
 		}
-		c, err := p.Choose(ask(bytes, ranks))
+		c, err := p.Choose(allReduceQuery(bytes, ranks))
 		if err != nil || c.CostNS < 0 {
 			t.Fatalf("%+v, %v", c, err)
 		}
 	})
 }
 
-// TestUplinks: in racks whose uplinks are narrow, what sends little over them is chosen.
-func TestUplinks(t *testing.T) {
+// TestMeasuredTopology: in racks whose uplinks are narrow, what sends little over them is chosen.
+func TestMeasuredTopology(t *testing.T) {
 	p := profile()
 	var nodes []placement.Node
 	for i := range 8 {
@@ -158,7 +158,7 @@ func TestUplinks(t *testing.T) {
 	var err error
 	p.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", LatencyUS: 50, GBPerS: 1.25}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.6}}, nodes)
 	require.NoError(t, err)
-	q := ask(64<<20, 8)
+	q := allReduceQuery(64<<20, 8)
 	q.Hosts, q.RankOrder = slices.Repeat([]int{1}, 8), false
 	cost := func(algorithm string, nodes placement.Placement) float64 {
 		q.Algorithm, q.Nodes = algorithm, nodes

@@ -47,7 +47,7 @@ type Profile struct {
 // bottleneck is a card or an uplink on the way between hosts.
 type bottleneck struct {
 	ranks     int64 // that share it: of the largest domain below it
-	leaving   int64 // how many of them come before one on the other side, in rank order
+	exits     int64 // how many of them come before one on the other side, in rank order
 	psPerByte int64
 	rounds    int64 // in which ranks that double their distance have partners beyond it
 	nic       bool
@@ -56,32 +56,32 @@ type bottleneck struct {
 // network is what the messages between ranks on these nodes of the topology pass, and the link that they see. nodes is nil if they are
 // not in it; then a host's card is all there is, which local ranks share.
 func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
-	link, card := p.Network, []bottleneck{{ranks: local, leaving: 1, rounds: rounds(hosts), psPerByte: p.Network.PSPerByte, nic: true}}
+	link, assumed := p.Network, []bottleneck{{ranks: local, exits: 1, rounds: rounds(hosts), psPerByte: p.Network.PSPerByte, nic: true}}
 	nodes := q.Nodes
 	if p.Topology == nil || nodes == nil {
 		// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
 		// spares it loses little; if it is oversubscribed, any other loses a lot.
 		for _, u := range q.Uplinks {
-			card = append(card, bottleneck{ranks: int64(u.Ranks), leaving: int64(u.Exits),
+			assumed = append(assumed, bottleneck{ranks: int64(u.Ranks), exits: int64(u.Exits),
 				rounds: rounds(int64((q.Ranks + u.Ranks - 1) / u.Ranks)), psPerByte: link.PSPerByte})
 		}
-		return link, card
+		return link, assumed
 	}
-	var ways []bottleneck
+	var measured []bottleneck
 	link.LatencyNS = 1
 	for level := range p.Topology.CommonLevel(nodes) {
 		l := p.Topology.Levels()[level+1]
-		w := bottleneck{psPerByte: max(int64(1000/l.GBPerS), 1), nic: level == 0}
-		ranks, leaving := p.Topology.DomainLoad(nodes, level)
-		w.ranks, w.leaving, w.rounds = int64(ranks), int64(leaving), rounds(int64((len(nodes)+ranks-1)/ranks))
-		ways = append(ways, w)
+		b := bottleneck{psPerByte: max(int64(1000/l.GBPerS), 1), nic: level == 0}
+		ranks, exits := p.Topology.DomainLoad(nodes, level)
+		b.ranks, b.exits, b.rounds = int64(ranks), int64(exits), rounds(int64((len(nodes)+ranks-1)/ranks))
+		measured = append(measured, b)
 		link.LatencyNS = max(link.LatencyNS, int64(l.LatencyUS*1000)-2*link.MessageNS)
 	}
-	if ways == nil {
-		return p.Network, card
+	if measured == nil {
+		return p.Network, assumed
 	}
-	link.PSPerByte = ways[0].psPerByte
-	return link, ways
+	link.PSPerByte = measured[0].psPerByte
+	return link, measured
 }
 
 // Default is the model of an ordinary server with a 10 Gbit/s network, and as many

@@ -147,9 +147,9 @@ func (p *Planner) query(c *Call, l *schedule.Layout) tuner.Query {
 	if c.Collective.Reduces() {
 		q.Commutative = c.Op.Commutative()
 		if wide := c.Op.Accumulator(c.Type).Size(); wide != c.Type.Size() {
-			q.SumBytes = q.Bytes / c.Type.Size() * wide
+			q.PartialBytes = q.Bytes / c.Type.Size() * wide
 			if _, prescaled := c.Op.Factor(); prescaled { // the inputs are sent in the wide type too
-				q.Bytes = q.SumBytes
+				q.Bytes = q.PartialBytes
 			}
 		}
 	}
