@@ -18,17 +18,17 @@ if [ "$mode" != --gpu ]; then
     -o "$work/libcuda.so.1" cuda/fakedriver/driver.cpp -ldl -lpthread
   export LD_LIBRARY_PATH=$work
 fi
-export RINGO_STANDIN_LEDGER=$work/ledger
-mkdir "$RINGO_STANDIN_LEDGER"
+export RINGO_TEST_CUDA_LEDGER=$work/ledger
+mkdir "$RINGO_TEST_CUDA_LEDGER"
 
 check_leaks() { # fails if any process's ledger has a nonzero count
   local f
-  for f in "$RINGO_STANDIN_LEDGER"/*; do
+  for f in "$RINGO_TEST_CUDA_LEDGER"/*; do
     [ -e "$f" ] || continue
     [ -z "$(od -An -v -i "$f" | tr -d ' 0\n')" ] ||
       { echo "leaked (memory streams events contexts registrations mappings modules):$(od -An -i "$f")"; exit 1; }
   done
-  rm -f "$RINGO_STANDIN_LEDGER"/*
+  rm -f "$RINGO_TEST_CUDA_LEDGER"/*
 }
 
 echo "== package cuda"
@@ -54,8 +54,8 @@ gcc -O2 -Wall -Werror -shared -fPIC -o "$work/dmabuf.so" verbs/guest/dmabuf.c -l
 verbs/guest/run.sh --limit 300 bin/arbench-cuda "$work/libcuda.so.1" "$work/dmabuf.so" -- '
 set -e
 echo
-export LD_LIBRARY_PATH=/bin RINGO_STANDIN_LEDGER=/tmp/ledger
-mkdir $RINGO_STANDIN_LEDGER
+export LD_LIBRARY_PATH=/bin RINGO_TEST_CUDA_LEDGER=/tmp/ledger
+mkdir $RINGO_TEST_CUDA_LEDGER
 measure() {
   arbench-cuda --device cuda -t verbs -n 1 -w 0 "$@" >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
 }
@@ -72,9 +72,9 @@ done
 measure -np 2 -b 1M -e 1M --stages
 echo "stages, in us: $(grep -A1 "#  *size  *register" /tmp/out)"
 grep -qE "^# +1048576 +0.00 +0 +0.00 +0 " /tmp/out # nothing was copied
-[ -z "$(cat $RINGO_STANDIN_LEDGER/* | tr -d "\\000")" ]
+[ -z "$(cat $RINGO_TEST_CUDA_LEDGER/* | tr -d "\\000")" ]
 [ -z "$(rdma resource show mr)" ]
-if RINGO_STANDIN_FAIL=cuFlushGPUDirectRDMAWrites:9:719 \
+if RINGO_TEST_CUDA_FAIL=cuFlushGPUDirectRDMAWrites:9:719 \
   arbench-cuda --device cuda -t verbs -np 2 -b 1M -e 1M >/tmp/out 2>&1; then exit 1; fi
 grep "cuda:[01]: cuFlushGPUDirectRDMAWrites" /tmp/out | head -1' >"$work/out" || { cat "$work/out"; exit 1; }
 grep -vE "BIOS|Booting|reboot" "$work/out"
@@ -100,17 +100,17 @@ grep -E "^# (ranks|transport|Algorithms)|^ +[0-9]" "$work/out"
 grep -qE "^# +2097152 +0.00 +0 +0.00 +0 " "$work/out" # no copies between host and GPU
 
 echo "== intra-node collectives stay on the GPUs"
-if RINGO_STANDIN_FAIL=cuLaunchKernel:1:719 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 >"$work/out" 2>&1; then
+if RINGO_TEST_CUDA_FAIL=cuLaunchKernel:1:719 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 >"$work/out" 2>&1; then
   echo "no kernel was launched"; exit 1
 fi
 grep "cuLaunchKernel of sum_float32" "$work/out" | head -1
 # If CUDA IPC fails, they fall back to host memory.
-RINGO_STANDIN_FAIL=cuIpcOpenMemHandle:1:1 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 | grep "Out of"
+RINGO_TEST_CUDA_FAIL=cuIpcOpenMemHandle:1:1 bin/arbench-cuda --device cuda -t shm -np 2 -b 4M -e 4M -n 1 | grep "Out of"
 
 echo "== failures name the device, the call and the rank"
 # Each line has a fault (CALL:N:CODE) and the expected error text.
 while read -r fail text; do
-  if RINGO_STANDIN_FAIL=$fail timeout 60 bin/arbench-cuda --device cuda -t tcp -np 2 -b 4M -e 4M -n 5 >"$work/out" 2>&1; then
+  if RINGO_TEST_CUDA_FAIL=$fail timeout 60 bin/arbench-cuda --device cuda -t tcp -np 2 -b 4M -e 4M -n 5 >"$work/out" 2>&1; then
     echo "$fail: the injected fault was not reported"; exit 1
   fi
   grep "cuda:[01]: $text" "$work/out" | grep "rank [01]" | head -1 || { cat "$work/out"; exit 1; }
@@ -122,4 +122,4 @@ cuMemcpyDtoHAsync:9:719 cuMemcpyDtoHAsync
 cuMemcpyHtoDAsync:9:719 cuMemcpyHtoDAsync
 cuEventQuery:50:700 cuEventQuery
 END
-rm -f "$RINGO_STANDIN_LEDGER"/* # failed runs may leak
+rm -f "$RINGO_TEST_CUDA_LEDGER"/* # failed runs may leak

@@ -3,9 +3,9 @@
 //
 //   - Each stream is a thread that adds random delays.
 //   - Device memory starts out poisoned, and host access to it faults.
-//   - RINGO_STANDIN_FAIL=CALL:N:CODE makes the N-th call to CALL fail with the CUresult CODE. Codes
+//   - RINGO_TEST_CUDA_FAIL=CALL:N:CODE makes the N-th call to CALL fail with the CUresult CODE. Codes
 //     of 700 and above mean a lost device and make later calls fail too.
-//   - RINGO_STANDIN_LEDGER=DIR makes each process count its unreleased resources in a file in DIR.
+//   - RINGO_TEST_CUDA_LEDGER=DIR makes each process count its unreleased resources in a file in DIR.
 //
 // cuda/test.sh builds it and selects it with LD_LIBRARY_PATH.
 #include <cuda.h>
@@ -39,7 +39,7 @@ enum kind { MEMORY, STREAMS, EVENTS, CONTEXTS, REGISTRATIONS, MAPPINGS, MODULES,
 
 std::atomic<int> *ledger() {
 	static std::atomic<int> *counts = [] {
-		const char *dir = getenv("RINGO_STANDIN_LEDGER");
+		const char *dir = getenv("RINGO_TEST_CUDA_LEDGER");
 		std::string path = dir ? std::string(dir) + "/" + std::to_string(getpid()) : "/dev/null";
 		int fd = dir ? open(path.c_str(), O_RDWR | O_CREAT, 0600) : -1;
 		if (fd >= 0 && ftruncate(fd, KINDS * sizeof(int)) != 0) abort();
@@ -55,7 +55,7 @@ void count(kind k, int n) { ledger()[k] += n; }
 std::atomic<int> lost{0};
 
 CUresult injected_error(const char *call) {
-	static const std::string wanted = getenv("RINGO_STANDIN_FAIL") ? getenv("RINGO_STANDIN_FAIL") : "";
+	static const std::string wanted = getenv("RINGO_TEST_CUDA_FAIL") ? getenv("RINGO_TEST_CUDA_FAIL") : "";
 	static std::atomic<int> calls{0};
 	if (lost) return (CUresult)lost.load();
 	size_t colon = wanted.find(':');
