@@ -96,7 +96,7 @@ func (g *Group) logHintOutcome() {
 	o, err := g.cfg.Hint.Outcome(g.locations)
 	switch {
 	case err != nil:
-		g.cfg.Logger.Warn("nobody knows whether the scheduler has followed the placement hint", "cause", err)
+		g.cfg.Logger.Warn("cannot determine whether the placement satisfies the hint", "cause", err)
 	case o.Actual == o.Preferred && o.Violated == "":
 		g.cfg.Logger.Info("placement: " + o.String())
 	default:

@@ -47,11 +47,11 @@ func (g *Group) attribute(err error) *RankError {
 	case errors.Is(err, ErrMismatch):
 		return g.rankError(-1, "", err)
 	case errors.Is(err, transport.ErrPeerClosed) && errors.As(err, &op):
-		return g.rankError(op.Peer, g.stage(), fmt.Errorf("%w while others still ran a collective", ErrClosed))
+		return g.rankError(op.Peer, g.stage(), fmt.Errorf("%w while other ranks were still communicating", ErrClosed))
 	case errors.Is(err, transport.ErrPeerLost) && errors.As(err, &op):
 		return g.rankError(op.Peer, g.stage(), err)
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: the caller's context ended: %w", ErrAborted, err))
+		return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w by the caller's context: %w", ErrAborted, err))
 	case errors.As(err, &op) && op.Peer >= 0:
 		return g.rankError(op.Peer, g.stage(), err)
 	}
@@ -83,11 +83,11 @@ func (g *Group) stage() string {
 	}
 	switch peer := g.waitingFor(); {
 	case peer == g.cfg.Rank:
-		return fmt.Sprintf("rank %d was waiting for the event that Request.After names", peer)
+		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
 	case peer >= 0:
 		return fmt.Sprintf("rank %d was waiting for rank %d", g.cfg.Rank, peer)
 	}
-	return fmt.Sprintf("rank %d was moving data", g.cfg.Rank)
+	return fmt.Sprintf("rank %d was transferring data", g.cfg.Rank)
 }
 
 // waitingFor is the rank whose data the running collective waits for, or -1.

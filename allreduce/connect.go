@@ -199,7 +199,7 @@ func (cn *connector) dialAll(ctx context.Context, peers []int) error {
 			conn, err := g.tr.Dial(ctx, addr, transport.Peer{Rank: peer, Lane: lane})
 			if err != nil {
 				if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-					return g.rankError(peer, g.stage(), fmt.Errorf("%w: nothing comes from rank %d: %w", context.Cause(ctx), peer, err))
+					return g.rankError(peer, g.stage(), fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
 				}
 				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].label(), err) // which says where that is
 			}
@@ -228,7 +228,7 @@ func (cn *connector) acceptAll(ctx context.Context) error {
 		}
 		switch p := conn.Peer(); {
 		case p.Lane >= g.cfg.Tuning.Conns || p.Rank > g.cfg.Rank:
-			return fmt.Errorf("rank %d (%s) opened lane %d, which no plan has", p.Rank, g.members[p.Rank].label(), p.Lane)
+			return fmt.Errorf("unexpected connection from rank %d (%s) on lane %d", p.Rank, g.members[p.Rank].label(), p.Lane)
 		case slices.Contains(ranks, p.Rank):
 			cn.add(p.Rank, p.Lane, conn)
 		default:
@@ -304,7 +304,7 @@ func (g *Group) attributeTimeout(ctx context.Context, ranks []int, err error) er
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
-	return g.rankError(ranks[0], g.stage(), fmt.Errorf("%w: nothing comes from %s", context.Cause(ctx), rankList(ranks)))
+	return g.rankError(ranks[0], g.stage(), fmt.Errorf("%w: no response from %s", context.Cause(ctx), rankList(ranks)))
 }
 
 // initialPeers are those with whom this rank is connected in Join; all others are when a program

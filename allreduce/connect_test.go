@@ -123,10 +123,10 @@ func TestAnotherTransport(t *testing.T) {
 		why     []string
 	}{
 		"none is needed":         {withFlaws(flawed{}), time.Minute, "flawed0", nil},
-		"nothing arrives":        {withFlaws(lossy), short, "tcp", []string{"flawed0: rank ", "timed out after 300ms: nothing comes from rank"}},
+		"nothing arrives":        {withFlaws(lossy), short, "tcp", []string{"flawed0: rank ", "timed out after 300ms: no response from rank"}},
 		"nor over the next":      {withFlaws(lossy, lossy), short, "tcp", []string{"flawed0: rank ", "flawed1: rank "}},
 		"one pair is apart":      {withFlaws(walled), time.Minute, "tcp", []string{"flawed0: rank 0 ", "connect to rank 2 ", "no route"}},
-		"long messages are lost": {withFlaws(narrow), short, "tcp", []string{"nothing comes from rank"}},
+		"long messages are lost": {withFlaws(narrow), short, "tcp", []string{"no response from rank"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			noErrors(t, world(t, 4, allreduce.Config{Drivers: c.drivers, PeerTimeout: c.silence}, func(ctx context.Context, g *allreduce.Group) error {
@@ -185,7 +185,7 @@ func TestJoinFailures(t *testing.T) {
 					<-over
 				}
 			}})[:1]
-		}, 500 * time.Millisecond, "timed out after 500ms: nothing comes from rank 1"},
+		}, 500 * time.Millisecond, "timed out after 500ms: no response from rank 1"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			meet := rendezvous.NewMemory()

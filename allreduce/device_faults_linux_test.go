@@ -343,7 +343,7 @@ func TestDeviceLateEvent(t *testing.T) {
 			return g.Do(ctx, r)
 		}) {
 			var e *allreduce.RankError
-			if !errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), "Request.After") {
+			if !errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), "Request.WaitEvent") {
 				t.Errorf("%s: rank %d: %v", name, rank, err)
 			}
 		}

@@ -18,7 +18,7 @@ var (
 	ErrAborted = errors.New("group aborted")
 	// ErrMismatch says that ranks called different things: another collective,
 	// count, type, operator, or another order of calls.
-	ErrMismatch = errors.New("ranks called different things")
+	ErrMismatch = errors.New("mismatched calls between ranks")
 	// ErrTimeout says that a collective did not end within Config.OpTimeout.
 	ErrTimeout = errors.New("timed out")
 	// ErrPeerLost says that a rank's process or host died.
@@ -108,7 +108,7 @@ func encodeCause(e *RankError) []byte {
 func decodeCause(b []byte) *RankError {
 	var c encodedError
 	if err := json.Unmarshal(b, &c); err != nil {
-		return &RankError{Rank: -1, Err: &remoteError{fmt.Sprintf("aborted with an unreadable cause (%v)", err), ErrAborted}}
+		return &RankError{Rank: -1, Err: &remoteError{fmt.Sprintf("group aborted, but the cause cannot be decoded: %v", err), ErrAborted}}
 	}
 	kind := ErrAborted
 	for _, k := range errorKinds {
@@ -122,5 +122,5 @@ func decodeCause(b []byte) *RankError {
 // abortedError is what a dead Group answers to new calls.
 type abortedError struct{ cause error }
 
-func (e *abortedError) Error() string   { return "group is dead: " + e.cause.Error() }
+func (e *abortedError) Error() string   { return "group is no longer usable: " + e.cause.Error() }
 func (e *abortedError) Unwrap() []error { return []error{ErrAborted, e.cause} }

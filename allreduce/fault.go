@@ -28,7 +28,7 @@ func (g *Group) attributeFault(r *Request, err error) error {
 	if owner < 0 {
 		return err
 	}
-	return g.rankError(owner, "", fmt.Errorf("%w: its source or result cannot be read or written: the memory was freed or unmapped, or is read-only", ErrAborted))
+	return g.rankError(owner, "", fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted))
 }
 
 func containsAddress(m mem.Memory, address uintptr) bool {

@@ -58,7 +58,7 @@ func collectiveName(c uint8) string {
 	case wire.Barrier:
 		return "barrier"
 	case wire.P2P:
-		return "transfer"
+		return "send/recv"
 	}
 	return schedule.Collective(c).String()
 }
@@ -81,9 +81,9 @@ func firstDifference(a, b wire.Fingerprint) string {
 	case a.Bytes != b.Bytes:
 		return "the count"
 	case a.CountsHash != b.CountsHash:
-		return "the lengths of the blocks"
+		return "the per-rank counts"
 	case a.Seq != b.Seq:
-		return "the number of calls before"
+		return "the number of preceding calls"
 	}
-	return fmt.Sprintf("the plan that the library makes of it (%08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
+	return fmt.Sprintf("the plan (hashes %08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
 }

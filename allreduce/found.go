@@ -113,7 +113,7 @@ func (b *bootstrap) openTransports(ctx context.Context) error {
 		b.self.Transports = append(b.self.Transports, e)
 	}
 	if len(b.self.Transports) == 0 {
-		return fmt.Errorf("no transport works here: %w", errors.Join(failures...))
+		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) err
 		return err
 	}
 	if reason != "" {
-		g.cfg.Logger.Warn("ranks cannot share memory; messages take its place", "transport", l.memory, "cause", reason)
+		g.cfg.Logger.Warn("ranks cannot share memory, falling back to message passing", "transport", l.memory, "cause", reason)
 		if l, err = l.without(g.members, l.memory, reason); err != nil {
 			return err
 		}

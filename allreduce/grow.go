@@ -53,7 +53,7 @@ func joinOrAwaitAdmission(ctx context.Context, w *membership.World, c Config, ge
 	}
 	var a admission
 	if err := json.Unmarshal(<-admitted, &a); err != nil {
-		return nil, fmt.Errorf("what lets this process in: %w", err)
+		return nil, fmt.Errorf("malformed admission record: %w", err)
 	}
 	launchRank := c.Rank
 	c.Rank, c.WorldSize, c.Tuning.RingOrder = a.Rank, a.Ranks, nil
@@ -69,7 +69,7 @@ func requestAdmission(ctx context.Context, w *membership.World, c *Config) []byt
 	case <-ctx.Done():
 		return nil
 	}
-	c.Logger.Info("a group has formed before this process came; it waits for the next one, or for Group.Grow on the ranks of the first", "rank", c.Rank, "name", c.Name)
+	c.Logger.Info("group has already formed, waiting for its ranks to call Grow or to join again", "rank", c.Rank, "name", c.Name)
 	request, _ := json.Marshal(joinRequest{Process: w.ID(), Who: w.Label(), Name: c.Name, LaunchRank: c.Rank}) // cannot fail: strings and numbers only
 	if w.Publish(ctx, membership.Event{Kind: membership.JoinRequest, Process: w.ID(), Text: string(request)}) != nil {
 		return nil // who meets the others finds out
@@ -81,7 +81,7 @@ func requestAdmission(ctx context.Context, w *membership.World, c *Config) []byt
 	return b
 }
 
-var errAdmitted = errors.New("let into a running group")
+var errAdmitted = errors.New("admitted to a running group")
 
 // addJoinRequest remembers a newcomer. The group's World calls it.
 func (g *Group) addJoinRequest(event membership.Event) {

@@ -32,7 +32,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	ctx, cancel := c.joinContext(ctx)
 	defer cancel()
 	if c.location, err = locality.Detect(ctx, os.Getenv, c.Hint); err != nil {
-		c.Logger.Warn("this rank does not know its place in the cluster, or less of it than it could", "rank", c.Rank, "cause", err)
+		c.Logger.Warn("cannot fully determine this rank's location in the cluster", "rank", c.Rank, "cause", err)
 	}
 	g, err := join(ctx, c)
 	if err != nil {
@@ -40,7 +40,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	hosts := len(groupRanks(g.members, (*member).machine))
 	if i := g.Info(); hosts > 1 && c.Rank == 0 {
-		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "why", i.Reason)
+		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "reason", i.Reason)
 	}
 	if c.Rank == 0 {
 		g.warnOfFallbacks()
@@ -49,7 +49,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		g.logHintOutcome()
 	}
 	if hosts > 1 && len(g.world.Token(c.Token)) == 0 {
-		c.Logger.Warn("the job has no token: whoever reaches one of its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
+		c.Logger.Warn("job has no token, so any process that can reach its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
 	}
 	return g, nil
 }
@@ -77,7 +77,7 @@ func join(ctx context.Context, c Config) (*Group, error) {
 		}
 		if firstErr == nil {
 			firstErr = err
-			c.Logger.Info("the store ended while ranks were meeting; this rank waits for the next", "rank", c.Rank, "cause", err)
+			c.Logger.Info("rendezvous store shut down during bootstrap, waiting for it to restart", "rank", c.Rank, "cause", err)
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
@@ -137,7 +137,7 @@ func agreeOnGroupID(ctx context.Context, w *membership.World, name string) (uint
 		return 0, err
 	}
 	if len(id) != len(value) {
-		return 0, fmt.Errorf("the store's key group/%s holds %d bytes; it is in use by something else", name, len(id))
+		return 0, fmt.Errorf("store key group/%s holds %d bytes, want 8; is another application using the store?", name, len(id))
 	}
 	return binary.LittleEndian.Uint64(id), nil
 }
@@ -154,7 +154,7 @@ func storeAllGather(w *membership.World, c *Config, name string) allGatherFunc {
 		return w.Exchange(ctx, membership.Exchange{Name: phase + "/" + name, Rank: rank, WorldSize: ranks, Value: value,
 			OnWait: func(missing []int) {
 				if rank == 0 || missing[0] == 0 && rank == 1 {
-					c.Logger.Info(phase+": "+rendezvous.FormatMissing(ranks, missing), "for", time.Since(start).Round(time.Second))
+					c.Logger.Info(phase+": "+rendezvous.FormatMissing(ranks, missing), "elapsed", time.Since(start).Round(time.Second))
 				}
 			}})
 	}

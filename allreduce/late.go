@@ -17,12 +17,12 @@ import (
 // if no single rank does, and why, in a clause. If ranks call different things there, it ends the group.
 func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	if g.cfg.WorldSize == 1 {
-		return -1, "it waits for nobody"
+		return -1, "the group has no other ranks"
 	}
 	statuses := g.queryStatus(stragglerQuery, seq)
 	g.compareCalls(seq, statuses)
 	if len(statuses) == 0 {
-		return -1, "no rank answers over the store"
+		return -1, "no rank responded to a status query through the store"
 	}
 	var unresponsive, notEntered, behind, blocked []int
 	for rank := range g.members {
@@ -40,12 +40,12 @@ func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	}
 	switch {
 	case len(unresponsive) > 0:
-		return unresponsive[0], fmt.Sprintf("no answer from %s (stopped, overloaded or unreachable)", rankList(unresponsive))
+		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", rankList(unresponsive))
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
-		reason = fmt.Sprintf("not entered by %s; the last collective there was #%d", rankList(notEntered), s.Begun)
+		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", rankList(notEntered), s.Begun)
 		if s.Op != "" && s.Waiting >= 0 {
-			reason += fmt.Sprintf(", and a %s waits for rank %d", s.Op, s.Waiting)
+			reason += fmt.Sprintf(", and its %s is waiting for rank %d", s.Op, s.Waiting)
 		}
 		return notEntered[0], reason
 	case len(behind) > 0:
@@ -56,9 +56,9 @@ func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 		}
 		return behind[0], reason
 	case len(blocked) > 0:
-		return blocked[0], fmt.Sprintf("the event that Request.After names has not come to pass on %s", rankList(blocked))
+		return blocked[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", rankList(blocked))
 	}
-	return -1, "all ranks are in it and answer; the network or the machine is slow"
+	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
 
 // compareCalls ends the group if ranks call different things in collective seq.

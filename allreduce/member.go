@@ -77,7 +77,7 @@ func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
 	members := make([]member, len(raw))
 	for rank, b := range raw {
 		if err := members[rank].decode(b); err != nil {
-			return nil, fmt.Errorf("rank %d published something that is no member record: %w", rank, err)
+			return nil, fmt.Errorf("malformed member record from rank %d: %w", rank, err)
 		}
 	}
 	if profile != nil {
@@ -85,10 +85,10 @@ func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
 		return members, nil
 	}
 	if members[0].Profile == nil {
-		return nil, errors.New("rank 0 published no cost model")
+		return nil, errors.New("member record from rank 0 has no tuning profile")
 	}
 	if err := members[0].Profile.Validate(); err != nil {
-		return nil, fmt.Errorf("rank 0's cost model: %w", err)
+		return nil, fmt.Errorf("tuning profile from rank 0: %w", err)
 	}
 	return members, nil
 }
@@ -106,7 +106,7 @@ func checkSettings(members []member) error {
 		for i, s := range strings.Split(members[0].Settings, "\n") {
 			name, value, _ := strings.Cut(s, "=")
 			if i >= len(theirs) {
-				return settingMismatch(name, rank, value, "nothing", members)
+				return settingMismatch(name, rank, value, "no value", members)
 			}
 			if _, other, _ := strings.Cut(theirs[i], "="); other != value {
 				return settingMismatch(name, rank, value, other, members)

@@ -204,10 +204,10 @@ func (g *Group) reportSlowBatch(seq uint64, waited time.Duration, expired bool) 
 		g.publishError(g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.cfg.OpTimeout)))
 		return
 	}
-	const reason = "it has not called Exchange, Send or Recv for it, or waits for another rank"
+	const reason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
 	if expired {
 		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, reason)))
 		return
 	}
-	g.cfg.Logger.Warn(fmt.Sprintf("a transfer has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), reason), "rank", g.cfg.Rank)
+	g.cfg.Logger.Warn(fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), reason), "rank", g.cfg.Rank)
 }

@@ -51,7 +51,7 @@ func (m *member) decode(b []byte) error {
 	}
 	switch {
 	case r.failed:
-		return errors.New("it is cut short")
+		return errors.New("record is truncated")
 	case profile == "null":
 		return nil
 	}

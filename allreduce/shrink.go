@@ -54,7 +54,7 @@ func (g *Group) tryShrink(ctx context.Context, store rendezvous.Store, epoch, at
 		return nil, err
 	}
 	if !slices.Contains(survivors, g.cfg.Rank) {
-		return nil, fmt.Errorf("%w: %s went on without this one", ErrAborted, rankList(survivors))
+		return nil, fmt.Errorf("%w: this rank was considered failed, and %s formed a group without it", ErrAborted, rankList(survivors))
 	}
 	b := g.childBootstrap(survivors, id)
 	b.allGather = storeAllGather(g.world, &b.cfg, fmt.Sprintf("%x", id))
@@ -107,12 +107,12 @@ func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, ep
 		}
 		if waited := time.Since(start); waited > warnAfter {
 			warnAfter *= 2
-			g.cfg.Logger.Warn("ranks that live have not called Shrink", "waiting for", rankList(pending), "for", waited.Round(time.Second), "here", rankList(arrived))
+			g.cfg.Logger.Warn("waiting for surviving ranks to call Shrink", "missing", rankList(pending), "arrived", rankList(arrived), "elapsed", waited.Round(time.Second))
 		}
 		select {
 		case <-time.After(backoff):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: no call of Shrink on %s", context.Cause(ctx), rankList(pending))
+			return nil, fmt.Errorf("%w: %s did not call Shrink", context.Cause(ctx), rankList(pending))
 		}
 	}
 }
@@ -150,7 +150,7 @@ func (g *Group) checkQuorum(ctx context.Context, arrived []int, originalStore bo
 	if len(unreachable) < len(arrived) || len(unreachable) == len(arrived) && originalStore {
 		return nil
 	}
-	return fmt.Errorf("%w: nothing is heard from %s, who may have gone on without %s: is this host's network down?", ErrAborted, rankList(unreachable), rankList(arrived))
+	return fmt.Errorf("%w: no quorum: cannot reach %s from %s (possible network partition)", ErrAborted, rankList(unreachable), rankList(arrived))
 }
 
 // failureWatcher ends a context when one of some processes dies.

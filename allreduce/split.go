@@ -21,11 +21,11 @@ const NoColor = -1
 // ranks. When a rank dies, the groups end that it is in, and no others.
 func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	if color < NoColor {
-		return nil, fmt.Errorf("%w: colour %d; want one from 0, or NoColour", ErrInvalid, color)
+		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
 	}
 	child, err := g.split(ctx, "Split", color, key)
 	if err != nil {
-		return nil, fmt.Errorf("split rank %d of %d with colour %d: %w", g.cfg.Rank, g.cfg.WorldSize, color, err)
+		return nil, fmt.Errorf("split rank %d of %d with color %d: %w", g.cfg.Rank, g.cfg.WorldSize, color, err)
 	}
 	return child, nil
 }
@@ -36,7 +36,7 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
 		if rank < 0 || rank >= g.cfg.WorldSize || seen[rank] {
-			return nil, fmt.Errorf("%w: ranks %v of a group of %d; want each once, from 0 to %d", ErrInvalid, ranks, g.cfg.WorldSize, g.cfg.WorldSize-1)
+			return nil, fmt.Errorf("%w: sub: ranks are %v, want distinct values from 0 to %d", ErrInvalid, ranks, g.Size()-1)
 		}
 		seen[rank] = true
 	}
@@ -63,7 +63,7 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 		c, n := binary.Varint(b)
 		k, m := binary.Varint(b[max(n, 0):])
 		if n <= 0 || m <= 0 {
-			return nil, fmt.Errorf("rank %d passed %x, which is no colour and key", rank, b)
+			return nil, fmt.Errorf("malformed color and key from rank %d: %x", rank, b)
 		}
 		if int(c) == color {
 			sameColor = append(sameColor, splitArgs{rank, int(c), int(k)})
@@ -127,7 +127,7 @@ func (x *splitExchange) allGather(ctx context.Context, _ string, value []byte) (
 	values := make([][]byte, len(x.ranks))
 	for i, rank := range x.ranks {
 		if len(all[rank]) == 0 {
-			return nil, fmt.Errorf("%w: rank %d could not take part", ErrAborted, rank)
+			return nil, fmt.Errorf("%w: bootstrap of the subgroup failed on rank %d", ErrAborted, rank)
 		}
 		values[i] = all[rank][1:]
 	}

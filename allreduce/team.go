@@ -55,7 +55,7 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		hosts = partition(hosts, maxSharedRanks)
 		switch {
 		case len(hosts) == len(members) && len(members) > 1:
-			unshared = fmt.Sprintf("%s: every rank is on a host of its own", name)
+			unshared = fmt.Sprintf("%s: no two ranks share a host", name)
 		case hosts != nil && (l.hosts == nil || len(hosts) < len(l.hosts)):
 			l.memory, l.hosts = name, hosts
 		}
@@ -70,7 +70,7 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		if l.memory != "" {
 			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
 		}
-		return l, fmt.Errorf("%w: no transport that joins all ranks (%s)", ErrConfigMismatch, strings.Join(reasons, "; "))
+		return l, fmt.Errorf("%w: no transport connects all ranks (%s)", ErrConfigMismatch, strings.Join(reasons, "; "))
 	}
 	if l.memory != "" { // the plans for several hosts work on what each shares
 		l.machines = l.hosts
@@ -94,7 +94,7 @@ func (l *connectivity) name() string {
 func (l *connectivity) describe(members []member) string {
 	switch {
 	case l.memory == "":
-		return "best that all ranks offer"
+		return "first transport available on all ranks"
 	case len(l.hosts) == 1 && len(groupRanks(members, (*member).label)) == 1:
 		return fmt.Sprintf("all %d ranks are in one process", len(members))
 	case len(l.hosts) == 1:
@@ -104,7 +104,7 @@ func (l *connectivity) describe(members []member) string {
 	for _, h := range l.hosts {
 		sizes = append(sizes, fmt.Sprint(len(h)))
 	}
-	return fmt.Sprintf("ranks are on %d hosts (%s): %s within a host, %s between", len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
+	return fmt.Sprintf("ranks are on %d hosts (%s): %s within hosts, %s between hosts", len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
 }
 
 // sharedMemorySets groups the ranks by where they can share memory over a transport, nil
@@ -233,7 +233,7 @@ func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members
 	for rank, b := range all {
 		var a mapResult
 		if err := json.Unmarshal(b, &a); err != nil {
-			return nil, "", fmt.Errorf("what rank %d says about its team: %w", rank, err)
+			return nil, "", fmt.Errorf("malformed shared-memory status from rank %d: %w", rank, err)
 		}
 		if a.Failed != "" {
 			return nil, fmt.Sprintf("rank %d: %s", rank, a.Failed), nil

@@ -101,7 +101,7 @@ func TestSendAndRecv(t *testing.T) {
 		}
 		return allreduce.Recv(ctx, g, make([]float32, 8), 0)
 	}) {
-		assert.ErrorContains(t, err, "transfer #1 of 7 float32 from rank 0")
+		assert.ErrorContains(t, err, "send/recv #1 of 7 float32 from rank 0")
 		assert.ErrorContains(t, err, "they differ in the count")
 	}
 }

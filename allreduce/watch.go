@@ -76,7 +76,7 @@ func (g *Group) handleStoreLost(event membership.Event) {
 		g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, event.Text)))
 		return
 	}
-	g.cfg.Logger.Warn("the store is lost; from now on only a rank's neighbours notice its death", "rank", g.cfg.Rank, "cause", event.Text)
+	g.cfg.Logger.Warn("rendezvous store lost; from now on a failed rank is detected only by the peers connected to it", "rank", g.cfg.Rank, "cause", event.Text)
 }
 
 // setError makes e the group's cause of death, unless it has one, and ends the
@@ -130,5 +130,5 @@ func (g *Group) noteStoreUnreachable(e *RankError) *RankError {
 	if e.Rank == g.cfg.Rank || e.Rank < 0 || !errors.Is(e, ErrPeerLost) {
 		return e
 	}
-	return g.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store does not answer either: if others name this host, its network is down", e.Err))
+	return g.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's own network may be down", e.Err))
 }

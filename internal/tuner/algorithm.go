@@ -1,6 +1,7 @@
 package tuner
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/program"
@@ -80,20 +81,20 @@ func (a *algorithm) exclusionReason(q *Query) string {
 	multiHost := len(q.Hosts) > 1
 	switch {
 	case !slices.Contains(a.collectives, q.Collective):
-		return "does not exist for " + q.Collective.String()
+		return "is not implemented for " + q.Collective.String()
 	case a.sharedMemory && !q.Shared:
-		return "needs ranks that share memory"
+		return "requires ranks that share memory"
 	case a.sharedMemory && a.multiHost != multiHost:
 		if multiHost {
-			return "is for ranks of one host"
+			return "requires all ranks to be on one host"
 		}
-		return "is for several hosts"
+		return "requires more than one host"
 	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
-		return "needs all ranks to know how long all blocks are"
+		return "does not support per-rank counts"
 	case a.mesh && !q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks && !(a.name == Flat && q.usesBruck()):
-		return "connects every rank with every other, which is done up to 32 ranks"
+		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
-		return "needs the ranks of each host to follow one another"
+		return "requires consecutive ranks on each host"
 	case a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1:
 	case !q.Commutative:
 		return "cannot reduce in rank order, which a non-commutative operator requires"

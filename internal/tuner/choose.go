@@ -86,7 +86,7 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 		}
 	}
 	if best < 0 {
-		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
+		return Choice{}, fmt.Errorf("tuner: no algorithm for %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
 	}
 	if !q.explicit() && q.Ranks > 2 && !algorithms[best].sharedMemory {
 		best = preferRing(candidates, best)
@@ -127,7 +127,7 @@ func exclusionReasons(cs []Candidate) string {
 func (c *Choice) explain(q *Query) string {
 	cost := func(ns int64) string { return time.Duration(ns).Round(100 * time.Nanosecond).String() }
 	if q.explicit() {
-		return fmt.Sprintf("%s was asked for; about %s", c.Algorithm, cost(c.CostNS))
+		return fmt.Sprintf("%s was requested; estimated %s", c.Algorithm, cost(c.CostNS))
 	}
 	next := Candidate{}
 	for _, o := range c.Others {
@@ -136,7 +136,7 @@ func (c *Choice) explain(q *Query) string {
 		}
 	}
 	if next.Algorithm == "" {
-		return fmt.Sprintf("%s is all there is; about %s", c.Algorithm, cost(c.CostNS))
+		return fmt.Sprintf("%s is the only eligible algorithm; estimated %s", c.Algorithm, cost(c.CostNS))
 	}
-	return fmt.Sprintf("%s: about %s; next best %s, %s", c.Algorithm, cost(c.CostNS), next.Algorithm, cost(next.CostNS))
+	return fmt.Sprintf("%s: estimated %s; best alternative %s, %s", c.Algorithm, cost(c.CostNS), next.Algorithm, cost(next.CostNS))
 }

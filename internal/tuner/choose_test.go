@@ -106,7 +106,7 @@ func TestRankOrder(t *testing.T) {
 func TestExplicitAlgorithm(t *testing.T) {
 	q := allReduceQuery(64, 4)
 	q.Algorithm = tuner.Pairwise
-	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "asked for") {
+	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "was requested") {
 		t.Errorf("%+v, %v", c, err)
 	}
 	for name, reason := range map[string]string{tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory"} {

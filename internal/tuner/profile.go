@@ -107,24 +107,24 @@ const (
 // Validate says what makes no sense in p, if anything.
 func (p *Profile) Validate() error {
 	if p.Version != ProfileVersion {
-		return fmt.Errorf("choose: profile %q has version %d, this is version %d; measure again", p.Name, p.Version, ProfileVersion)
+		return fmt.Errorf("tuner: profile %q has version %d, want %d; run arbench tune again", p.Name, p.Version, ProfileVersion)
 	}
 	if p.Cores < 1 || p.Cores > maxCores {
-		return fmt.Errorf("choose: profile %q has %d cores", p.Name, p.Cores)
+		return fmt.Errorf("tuner: profile %q has %d cores, want 1 to %d", p.Name, p.Cores, maxCores)
 	}
 	for _, l := range []struct {
 		name string
 		Link
 	}{{"shared", p.Shared}, {"loopback", p.Loopback}, {"network", p.Network}} {
 		if l.LatencyNS < 0 || l.LatencyNS > maxNS || l.MessageNS < 0 || l.MessageNS > maxNS || l.PSPerByte < 0 || l.PSPerByte > maxPS {
-			return fmt.Errorf("choose: profile %q: %s link %+v is out of range", p.Name, l.name, l.Link)
+			return fmt.Errorf("tuner: profile %q: %s link is %+v, want 0 to %g ns and 0 to %g ps per byte", p.Name, l.name, l.Link, maxNS, maxPS)
 		}
 	}
 	if !(p.Overlap >= 0 && p.Overlap <= 1) {
-		return fmt.Errorf("choose: profile %q: an overlap of %v is out of range", p.Name, p.Overlap)
+		return fmt.Errorf("tuner: profile %q: overlap is %v, want 0 to 1", p.Name, p.Overlap)
 	}
 	if p.ReducePSPerByte < 0 || p.ReducePSPerByte > maxPS {
-		return fmt.Errorf("choose: profile %q: %d ps to reduce a byte are out of range", p.Name, p.ReducePSPerByte)
+		return fmt.Errorf("tuner: profile %q: reduce_ps_per_byte is %d, want 0 to %g", p.Name, p.ReducePSPerByte, maxPS)
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (p *Profile) Validate() error {
 func Parse(b []byte) (*Profile, error) {
 	var p Profile
 	if err := json.Unmarshal(b, &p); err != nil {
-		return nil, fmt.Errorf("choose: no profile: %w", err)
+		return nil, fmt.Errorf("tuner: parse profile: %w", err)
 	}
 	return &p, p.Validate()
 }
