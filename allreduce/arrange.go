@@ -8,9 +8,10 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// resolveLocations says where each rank runs: as the best informed of the ranks on its node says, or the profile's topology.
+// resolveLocations returns the location of each rank. It uses the most specific one reported by any
+// rank on the same node or by the profile's topology.
 func (g *Group) resolveLocations() []string {
-	known := map[string]string{} // by node, and by machine for ranks that do not know their nodes
+	known := map[string]string{} // by node, and by machine for ranks without a location
 	record := func(key, location string) {
 		if location != "" && (known[key] == "" || specificity(location) > specificity(known[key])) {
 			known[key] = location
@@ -38,7 +39,8 @@ func (g *Group) resolveLocations() []string {
 	return locations
 }
 
-// specificity is how much a place tells. Pods always know their region and zone, which say little about the network.
+// specificity scores how much a location reveals about the network. Region and zone count little,
+// because Kubernetes pods know them even if they know nothing else.
 func specificity(location string) (n int) {
 	for part := range strings.SplitSeq(location, "/") {
 		switch level, domain, _ := strings.Cut(part, "="); {
@@ -52,14 +54,15 @@ func specificity(location string) (n int) {
 	return n
 }
 
-// orderRing orders the ring by where the ranks run, unless the program has given an order. All ranks come to the same.
+// orderRing sets g.locations and, unless the user has configured a ring order, derives one from
+// them. The result is the same on all ranks.
 func (g *Group) orderRing() {
 	g.locations = g.resolveLocations()
 	if g.cfg.Tuning.RingOrder != nil {
 		return
 	}
 	locations := slices.Clone(g.locations)
-	for rank := range locations { // ranks of one machine follow one another, whatever else is known
+	for rank := range locations { // keep the ranks of a host adjacent even without locations
 		locations[rank] += "/" + g.members[rank].machine()
 	}
 	if order := placement.OrderLocations(locations); !slices.IsSorted(order) {
@@ -67,7 +70,7 @@ func (g *Group) orderRing() {
 	}
 }
 
-// measuredNodes is where the ranks are in the topology that was measured, or nil if that lacks one of them.
+// measuredNodes returns the index of each rank's node in t, or nil if t lacks any of them.
 func measuredNodes(t *placement.Topology, members []member, locations []string) placement.Placement {
 	if t == nil {
 		return nil
@@ -79,7 +82,8 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 	p := make(placement.Placement, len(members))
 	for rank, m := range members {
 		name := m.Host
-		if node := placement.Domain(locations[rank], "node"); node != "" { // pods have names of their own
+		// a pod's host name differs from its node's
+		if node := placement.Domain(locations[rank], "node"); node != "" {
 			name = node[strings.LastIndexByte(node, '=')+1:]
 		}
 		node, ok := index[name]
@@ -91,7 +95,8 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 	return p
 }
 
-// logHintOutcome says in the log whether the scheduler has followed the hint. Clusters drop hints without a word.
+// logHintOutcome logs whether the placement satisfies the hint, since schedulers can silently
+// ignore it.
 func (g *Group) logHintOutcome() {
 	o, err := g.cfg.Hint.Outcome(g.locations)
 	switch {

@@ -12,12 +12,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// fail settles why the current operation failed, on all ranks, and returns the
-// cause. No request is outstanding afterwards.
+// fail aborts the group on all ranks because the running operation failed with err, and returns the
+// group's first error. No transport request is outstanding afterward.
 func (g *Group) fail(err error) error {
 	if errors.Is(err, transport.ErrTruncated) {
-		// The peer expected something else. It has this rank's fingerprint and
-		// can say what; what this rank knows is only the consequence.
+		// Truncation is a symptom of mismatched calls. The peer has this rank's fingerprint, so
+		// give it time to publish the more precise error.
 		select {
 		case <-g.aborted:
 		case <-time.After(publishTimeout):
@@ -29,7 +29,7 @@ func (g *Group) fail(err error) error {
 	return e
 }
 
-// attribute turns an error of the pipeline into a RankError.
+// attribute converts err to a RankError that names the rank most likely responsible.
 func (g *Group) attribute(err error) *RankError {
 	var rankErr *RankError
 	if errors.As(err, &rankErr) {
@@ -58,12 +58,14 @@ func (g *Group) attribute(err error) *RankError {
 	return g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w: %w", ErrAborted, err))
 }
 
-// isExhausted says that this process cannot have more of something: descriptors or memory. No peer can help that.
+// isExhausted reports whether this process ran out of file descriptors or memory, which is never a
+// peer's fault.
 func isExhausted(err error) bool {
-	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS)
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
+		errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS)
 }
 
-// rankError makes a RankError about rank in the current operation.
+// rankError returns an error that attributes a failure of the running operation to rank.
 func (g *Group) rankError(rank int, stage string, err error) *RankError {
 	if rank != g.cfg.Rank && g.runner.Load() == nil {
 		stage = fmt.Sprintf("rank %d was connecting", g.cfg.Rank)
@@ -76,7 +78,7 @@ func (g *Group) rankError(rank int, stage string, err error) *RankError {
 	return e
 }
 
-// stage says what this rank is doing.
+// stage describes the state of the running operation for RankError.Stage.
 func (g *Group) stage() string {
 	if name, _ := g.progress.operation(); name == "" {
 		return ""
@@ -90,7 +92,7 @@ func (g *Group) stage() string {
 	return fmt.Sprintf("rank %d was transferring data", g.cfg.Rank)
 }
 
-// waitingFor is the rank whose data the running collective waits for, or -1.
+// waitingFor returns the rank that the running operation is waiting for, or -1.
 func (g *Group) waitingFor() int {
 	if r := g.runner.Load(); r != nil {
 		return r.WaitingFor()

@@ -196,7 +196,8 @@ func (c *Config) readLauncher() (err error) {
 	case c.WorldSize < 0:
 		return fmt.Errorf("Config.WorldSize is %d, want at least 1", c.WorldSize)
 	case c.WorldSize == 0 && c.Rank != 0:
-		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; set both, or neither to use the launcher's values", c.Rank)
+		return fmt.Errorf("Config.Rank is %d but Config.WorldSize is not set; "+
+			"set both, or neither to use the launcher's values", c.Rank)
 	case c.WorldSize == 0:
 		c.launch, found, err = rendezvous.FromEnv(os.Getenv)
 	case c.Rank < 0 || c.Rank >= c.WorldSize:

@@ -16,9 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// connect makes the Runner over the first transport that carries messages on each connection that
-// is opened early. One may open and then carry none: RoCE behind a switch or a firewall that drops
-// it, ports on networks that are not joined, frames too long for the path.
+// connect creates the runner on the first transport whose initial connections all pass a probe. A
+// transport can open and still deliver nothing, for example if a firewall drops RoCE traffic, the
+// ports are on separate fabrics or the MTU is too large for the path.
 func (g *Group) connect(ctx context.Context, b *bootstrap) error {
 	for {
 		runner, failure, err := g.tryTransport(ctx, b)
@@ -34,15 +34,16 @@ func (g *Group) connect(ctx context.Context, b *bootstrap) error {
 			return err
 		}
 		if g.cfg.Rank == 0 {
-			g.cfg.Logger.Warn(fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", g.links.messages, next.messages), "cause", failure)
+			g.cfg.Logger.Warn(fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s",
+				g.links.messages, next.messages), "cause", failure)
 		}
 		g.setConnectivity(b, next)
 	}
 }
 
-// tryTransport makes a Runner over the transport of messages. If that fails on any rank, and another
-// transport could take its place, down says why, the same on all ranks: the first to fail
-// tells the others, who stop trying.
+// tryTransport creates a runner on the current message transport and probes it. If the probe fails
+// on any rank and a fallback exists, all ranks return the same failure. The first rank to fail
+// writes it to the store, which cancels the other ranks' probes.
 func (g *Group) tryTransport(ctx context.Context, b *bootstrap) (runner *pipeline.Runner, failure *RankError, err error) {
 	runner, err = pipeline.New(g.tr, g.connectPeers, g.local, g.pool, g.cfg.pipeline(len(g.links.localRanks(g.cfg.Rank))))
 	if err != nil {
@@ -52,7 +53,7 @@ func (g *Group) tryTransport(ctx context.Context, b *bootstrap) (runner *pipelin
 	_, fallbackErr := g.links.without(g.members, name, "")
 	hasFallback := fallbackErr == nil && name != g.links.memory
 	peers := g.initialPeers(hasFallback)
-	if len(peers) == 0 || b.probed { // ranks that share memory, or one alone, or whose connections were tried
+	if len(peers) == 0 || b.probed {
 		return runner, nil, nil
 	}
 	key := fmt.Sprintf("down/%x/%s", g.id, name)
@@ -77,13 +78,14 @@ func (g *Group) tryTransport(ctx context.Context, b *bootstrap) (runner *pipelin
 	if err != nil {
 		err = g.publishError(g.attribute(err))
 	}
-	g.tr.Close() // not before all know: they would take that for the reason
+	g.tr.Close() // only after all ranks know the cause, or they would report the closed connection
 	runner.Drain()
 	return nil, failure, errors.Join(err, runner.Close(), g.closeProbeRegion())
 }
 
-// probeTimeout is how long a transport may take where another could take its place: longer than it
-// needs to find out why nothing comes, if there is time for that and for what follows.
+// probeTimeout returns the time limit for probing a transport that has a fallback. It exceeds
+// PeerTimeout so that the transport can report its own error, but leaves half of the remaining time
+// for the fallback.
 func (g *Group) probeTimeout(ctx context.Context) time.Duration {
 	limit := 3 * g.cfg.PeerTimeout / 2
 	if end, ok := ctx.Deadline(); ok {
@@ -92,7 +94,7 @@ func (g *Group) probeTimeout(ctx context.Context) time.Duration {
 	return limit
 }
 
-// agreeOnFailure tells all ranks whether this one has failed, and returns the first failure of any.
+// agreeOnFailure exchanges the ranks' probe results and returns the first failure, or nil.
 func (g *Group) agreeOnFailure(ctx context.Context, b *bootstrap, key string, localErr error) (first *RankError, err error) {
 	var cause []byte
 	if localErr != nil {
@@ -112,7 +114,7 @@ func (g *Group) agreeOnFailure(ctx context.Context, b *bootstrap, key string, lo
 	return nil, nil
 }
 
-// connectPeers connects this rank with peers and sees that messages pass.
+// connectPeers opens and probes connections to peers.
 func (g *Group) connectPeers(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	conns, err := g.openConns(ctx, peers)
 	if err != nil {
@@ -121,7 +123,7 @@ func (g *Group) connectPeers(ctx context.Context, peers []int) (map[int][]transp
 	return conns, g.probe(ctx, conns)
 }
 
-// openConns connects this rank with peers. Of two ranks the lower one dials.
+// openConns opens connections to peers. In each pair, the lower rank dials.
 func (g *Group) openConns(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
 	openCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -147,23 +149,23 @@ func (g *Group) openConns(ctx context.Context, peers []int) (map[int][]transport
 	}
 	if err == nil {
 		err = acceptErr
-		g.awaitPeerError(ctx, publishTimeout/2) // who has not dialed this rank may wait for another to accept
+		g.awaitPeerError(ctx, publishTimeout/2) // the missing dialer may be blocked on a third rank
 	}
-	if ctx.Err() == nil { // the first to fail has ended the other
+	if ctx.Err() == nil { // report the first failure, not the cancellation it caused
 		err = context.Cause(openCtx)
 	}
 	return nil, err
 }
 
-// connector are connections that are being opened. mu guards what follows it.
+// A connector collects the connections of one openConns call.
 type connector struct {
 	g       *Group
-	mu      sync.Mutex
-	conns   map[int][]transport.Conn // by peer, each by lane
-	pending []int                    // peers that are not connected
+	mu      sync.Mutex               // guards the fields below
+	conns   map[int][]transport.Conn // by peer and lane
+	pending []int                    // peers with missing lanes
 }
 
-// add keeps a connection, and has people told for whom the others wait.
+// add records a connection and updates the peer named in straggler reports.
 func (cn *connector) add(peer, lane int, c transport.Conn) {
 	cn.mu.Lock()
 	defer cn.mu.Unlock()
@@ -176,7 +178,7 @@ func (cn *connector) add(peer, lane int, c transport.Conn) {
 	}
 }
 
-// pendingDialers lists the peers of lower ranks that have not dialed this one.
+// pendingDialers returns the lower ranks that have not yet connected.
 func (cn *connector) pendingDialers() (ranks []int) {
 	cn.mu.Lock()
 	defer cn.mu.Unlock()
@@ -199,9 +201,11 @@ func (cn *connector) dialAll(ctx context.Context, peers []int) error {
 			conn, err := g.tr.Dial(ctx, addr, transport.Peer{Rank: peer, Lane: lane})
 			if err != nil {
 				if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-					return g.rankError(peer, g.stage(), fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
+					return g.rankError(peer, g.stage(),
+						fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
 				}
-				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].label(), err) // which says where that is
+				// err includes the address
+				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].label(), err)
 			}
 			cn.add(peer, lane, conn)
 		}
@@ -209,8 +213,8 @@ func (cn *connector) dialAll(ctx context.Context, peers []int) error {
 	return nil
 }
 
-// acceptAll waits for the connections from lower ranks. Those of ranks that are ahead, in a later
-// collective, stay for that.
+// acceptAll accepts the connections from lower ranks. Connections from ranks that are already in a
+// later operation are saved in g.accepted.
 func (cn *connector) acceptAll(ctx context.Context) error {
 	g := cn.g
 	for peer := range cn.conns {
@@ -238,16 +242,16 @@ func (cn *connector) acceptAll(ctx context.Context) error {
 	return nil
 }
 
-// probeSize is the length in bytes of the first message on each connection: as long as the
-// longest frames of RDMA networks, which a path may drop although short ones pass.
+// probeSize is the size in bytes of the first message on a connection. It equals the largest RDMA
+// MTU, to detect paths that drop only large frames.
 const probeSize = 4096
 
-// probe sends a message over every connection, and receives one.
+// probe sends and receives one message on every connection.
 func (g *Group) probe(ctx context.Context, conns map[int][]transport.Conn) (err error) {
 	if g.probeRegion, err = g.tr.Register(mem.Bytes(make([]byte, (1+g.cfg.Tuning.Conns*len(conns))*probeSize))); err != nil {
 		return err
 	}
-	outstanding := map[int]int{} // by rank: what has not ended
+	outstanding := map[int]int{} // number of requests by peer
 	recv := transport.Request{Region: g.probeRegion, Len: probeSize}
 	send := recv
 	for peer, lanes := range conns {
@@ -261,7 +265,7 @@ func (g *Group) probe(ctx context.Context, conns map[int][]transport.Conn) (err 
 		n, pollErr := g.tr.Poll(done)
 		if err = pollErr; n == 0 && err == nil {
 			if err = g.tr.Wait(ctx); err != nil {
-				g.awaitPeerError(ctx, publishTimeout) // they may be silent because others do not connect to them
+				g.awaitPeerError(ctx, publishTimeout) // the peers may be blocked on a third rank
 				err = g.attributeTimeout(ctx, slices.Sorted(maps.Keys(outstanding)), err)
 			}
 		}
@@ -273,7 +277,7 @@ func (g *Group) probe(ctx context.Context, conns map[int][]transport.Conn) (err 
 		}
 	}
 	if err != nil {
-		return err // the memory is in use until the transport is closed
+		return err // the region stays in use until the transport is closed
 	}
 	return g.closeProbeRegion()
 }
@@ -287,8 +291,8 @@ func (g *Group) closeProbeRegion() error {
 	return r.Close()
 }
 
-// awaitPeerError lets ranks speak first that know better who is late when ctx's time is up: this one has
-// waited for some that may themselves have waited for another.
+// awaitPeerError waits up to timeout for another rank to abort the group, if ctx's deadline has
+// passed. This lets a rank that was waiting directly for the straggler report it first.
 func (g *Group) awaitPeerError(ctx context.Context, timeout time.Duration) {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		select {
@@ -298,8 +302,8 @@ func (g *Group) awaitPeerError(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// attributeTimeout is err, or blames the first of ranks if this one has waited for them until ctx's time
-// was up.
+// attributeTimeout returns a timeout error that names ranks if ctx's deadline has passed, and err
+// otherwise.
 func (g *Group) attributeTimeout(ctx context.Context, ranks []int, err error) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
@@ -307,11 +311,12 @@ func (g *Group) attributeTimeout(ctx context.Context, ranks []int, err error) er
 	return g.rankError(ranks[0], g.stage(), fmt.Errorf("%w: no response from %s", context.Cause(ctx), rankList(ranks)))
 }
 
-// initialPeers are those with whom this rank is connected in Join; all others are when a program
-// first needs them. Ranks that all share memory need none.
-// The neighbours show a network that is down. Where another transport could take the place of
-// messages' one, for all or none, Join tries all connections, or those at distances that
-// are powers of two where there are too many.
+// initialPeers returns the ranks to connect to during bootstrap. Other connections are opened on
+// demand, and none are needed if all ranks share memory.
+//
+// The two neighbors are enough to detect that the network is down. A fallback is possible only
+// during bootstrap, so if one exists, the result includes all peers or, in large groups, those at
+// power-of-two distances.
 func (g *Group) initialPeers(hasFallback bool) (peers []int) {
 	n, self := g.cfg.WorldSize, g.cfg.Rank
 	if g.local != nil && len(g.local.Ranks) == n {

@@ -11,39 +11,40 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// The sentinels that a Group's errors wrap. Test with errors.Is.
+// Errors returned by this package wrap these values. Test for them with [errors.Is].
 var (
-	// ErrAborted says that the group is dead: an earlier error, on this or
-	// another rank, ended it. The error around it carries the cause.
+	// ErrAborted means that an error on this or another rank has made the group unusable. The
+	// returned error includes the cause.
 	ErrAborted = errors.New("group aborted")
-	// ErrMismatch says that ranks called different things: another collective,
-	// count, type, operator, or another order of calls.
+	// ErrMismatch means that the ranks' calls differ in the collective, count, element type,
+	// operator or root, or were made in a different order.
 	ErrMismatch = errors.New("mismatched calls between ranks")
-	// ErrTimeout says that a collective did not end within Config.OpTimeout.
+	// ErrTimeout means that Config.OpTimeout or Config.JoinTimeout expired.
 	ErrTimeout = errors.New("timed out")
-	// ErrPeerLost says that a rank's process or host died.
+	// ErrPeerLost means that a rank's process exited or its host became unreachable.
 	ErrPeerLost = transport.ErrPeerLost
-	// ErrClosed says that the Group was closed.
+	// ErrClosed means that this or another rank has closed the group.
 	ErrClosed = errors.New("group closed")
-	// ErrInvalid says that a call or a Config makes no sense. The group lives on.
+	// ErrInvalid means that an argument or the Config is invalid. The group remains usable.
 	ErrInvalid = errs.ErrInvalid
-	// ErrConfigMismatch says that ranks joined with different settings.
+	// ErrConfigMismatch means that the ranks joined with incompatible versions or settings.
 	ErrConfigMismatch = errors.New("ranks have different settings")
-	// ErrNotSupported says that this version cannot do what was asked for.
+	// ErrNotSupported means that the requested algorithm, transport or feature is unavailable.
 	ErrNotSupported = transport.ErrNotSupported
 )
 
-// RankError says which rank ended a group, and how. Every rank gets the same
-// one: the first that was reported.
+// A RankError describes the failure that aborted a group. All ranks return the first failure that
+// any of them published.
 type RankError struct {
-	Rank  int    // the culprit; -1 when no single rank is
-	Host  string // its host
-	Op    string // the collective, as in "allreduce"; empty between collectives
-	Seq   uint64 // its number in the group, from 1
-	Stage string // what was being done
-	Err   error  // wraps one of the sentinels
+	Rank  int    // the rank responsible, or -1 if there is no single one
+	Host  string // host name and process ID of that rank
+	Op    string // the operation, such as "allreduce", or "" if none was running
+	Seq   uint64 // sequence number of the operation, starting at 1
+	Stage string // what the reporting rank was doing
+	Err   error  // the underlying error
 }
 
+// Error returns the rank, the operation, the stage and the cause.
 func (e *RankError) Error() string {
 	var b strings.Builder
 	if e.Rank >= 0 {
@@ -62,20 +63,26 @@ func (e *RankError) Error() string {
 	return b.String() + e.Err.Error()
 }
 
+// Unwrap returns e.Err.
 func (e *RankError) Unwrap() error { return e.Err }
 
-// errorKinds are the sentinels that survive the way to other ranks, by name. An error
-// that wraps several is of the first kind; what wraps none is aborted.
+// errorKinds lists the sentinel errors that are preserved when an error is sent to other ranks. The
+// first match applies, and the default is ErrAborted.
 var errorKinds = []struct {
 	name string
 	err  error
 }{
-	{"lost", ErrPeerLost}, {"mismatch", ErrMismatch}, {"timeout", ErrTimeout}, {"closed", ErrClosed},
-	{"protocol", transport.ErrProtocol}, {"truncated", transport.ErrTruncated}, {"store", rendezvous.ErrLost}, {"aborted", ErrAborted},
+	{"lost", ErrPeerLost},
+	{"mismatch", ErrMismatch},
+	{"timeout", ErrTimeout},
+	{"closed", ErrClosed},
+	{"protocol", transport.ErrProtocol},
+	{"truncated", transport.ErrTruncated},
+	{"store", rendezvous.ErrLost},
+	{"aborted", ErrAborted},
 }
 
-// remoteError is an error that another rank reported: its text, and which
-// sentinel it wraps.
+// A remoteError is an error decoded from the store. It keeps the text and one sentinel error.
 type remoteError struct {
 	text string
 	kind error
@@ -84,7 +91,7 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
 
-// encodedError is the form of a RankError in the Store.
+// encodedError is the JSON form of a RankError.
 type encodedError struct {
 	Rank              int
 	Host, Op          string
@@ -104,11 +111,12 @@ func encodeCause(e *RankError) []byte {
 	return b
 }
 
-// decodeCause never fails: what it cannot read becomes the error's text.
+// decodeCause is the inverse of encodeCause. Malformed input yields an error that wraps ErrAborted.
 func decodeCause(b []byte) *RankError {
 	var c encodedError
 	if err := json.Unmarshal(b, &c); err != nil {
-		return &RankError{Rank: -1, Err: &remoteError{fmt.Sprintf("group aborted, but the cause cannot be decoded: %v", err), ErrAborted}}
+		text := fmt.Sprintf("group aborted, but the cause cannot be decoded: %v", err)
+		return &RankError{Rank: -1, Err: &remoteError{text, ErrAborted}}
 	}
 	kind := ErrAborted
 	for _, k := range errorKinds {
@@ -119,7 +127,7 @@ func decodeCause(b []byte) *RankError {
 	return &RankError{Rank: c.Rank, Host: c.Host, Op: c.Op, Seq: c.Seq, Stage: c.Stage, Err: &remoteError{c.Text, kind}}
 }
 
-// abortedError is what a dead Group answers to new calls.
+// abortedError is returned by calls on an aborted or closed group.
 type abortedError struct{ cause error }
 
 func (e *abortedError) Error() string   { return "group is no longer usable: " + e.cause.Error() }

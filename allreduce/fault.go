@@ -8,10 +8,10 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// attributeFault finds out whether err is about memory of a collective's that cannot be read or written.
-// That is the fault of the rank that passed it, whoever notices.
+// attributeFault attributes a memory fault to the rank that owns the buffer, which may not be the
+// rank that accessed it. It returns other errors unchanged.
 func (g *Group) attributeFault(r *Request, err error) error {
-	var fault interface{ Addr() uintptr } // what the runtime says about a fault
+	var fault interface{ Addr() uintptr } // see debug.SetPanicOnFault
 	var op *transport.OpError
 	owner := -1
 	switch {
@@ -28,7 +28,8 @@ func (g *Group) attributeFault(r *Request, err error) error {
 	if owner < 0 {
 		return err
 	}
-	return g.rankError(owner, "", fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted))
+	return g.rankError(owner, "",
+		fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted))
 }
 
 func containsAddress(m mem.Memory, address uintptr) bool {

@@ -9,11 +9,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// checkFingerprint compares a fingerprint that came from peer with this rank's.
+// checkFingerprint returns an error if the fingerprint received from peer differs from this rank's.
 func (g *Group) checkFingerprint(peer int, own, received []byte) error {
 	theirs, err := wire.ParseFingerprint(received)
 	if err != nil {
-		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: fmt.Errorf("%w: %w", transport.ErrProtocol, err)}
+		err = fmt.Errorf("%w: %w", transport.ErrProtocol, err)
+		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: err}
 	}
 	mine, err := wire.ParseFingerprint(own)
 	if err != nil || mine == theirs {
@@ -22,7 +23,7 @@ func (g *Group) checkFingerprint(peer int, own, received []byte) error {
 	return mismatchError(g.cfg.Rank, mine, peer, theirs)
 }
 
-// mismatchError is the error of ranks that call different things.
+// mismatchError returns an ErrMismatch that describes the calls of both ranks.
 func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
 		ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
@@ -63,7 +64,7 @@ func collectiveName(c uint8) string {
 	return schedule.Collective(c).String()
 }
 
-// firstDifference names the first field that differs, the most telling first.
+// firstDifference names the most significant field in which a and b differ.
 func firstDifference(a, b wire.Fingerprint) string {
 	switch {
 	case a.Collective != b.Collective:

@@ -16,37 +16,39 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// bootstrap is a Group under construction: what its ranks bring, and what must be undone if it fails.
+// A bootstrap holds the state needed to create a Group.
 type bootstrap struct {
 	cfg        Config
 	world      *membership.World
 	id         uint64
 	allGather  allGatherFunc
-	launchRank int                      // see member
-	excluded   []exclusion              // transports that do not join these ranks, as is known already
-	probed     bool                     // the ranks have tried their connections, in another group
-	profile    *tuner.Profile           // which all ranks have already; nil: rank 0 tells its own
+	launchRank int                      // see member.LaunchRank
+	excluded   []exclusion              // transports already known not to connect all ranks
+	probed     bool                     // the parent group has already probed the connections
+	profile    *tuner.Profile           // known to all ranks, or nil if rank 0 distributes its own
 	open       map[string]openTransport // by transport name
 	self       member
 }
 
+// An openTransport is a candidate transport and its listener.
 type openTransport struct {
 	tr       transport.Transport
 	listener transport.Listener
 }
 
-// run makes the group, together with its other ranks. It stays in the world, unless this fails.
+// run creates the group together with the other ranks. It takes over one reference to b.world,
+// which passes to the group or is released on error.
 func (b *bootstrap) run(ctx context.Context) (*Group, error) {
 	b.open = map[string]openTransport{}
 	members, l, err := b.exchangeMembers(ctx)
-	if err != nil { // the others find it out for themselves, or wait until this rank is started again
+	if err != nil { // the other ranks detect the same error, or wait for this rank to restart
 		b.closeUnused()
 		return nil, errors.Join(err, b.world.Release())
 	}
 	g := newGroup(b, members, l)
 	g.startMonitoring()
 	if err = g.establish(ctx, b, l); err != nil {
-		err = g.publishError(g.attribute(err)) // before this rank hangs up: the others' founding ends with this cause
+		err = g.publishError(g.attribute(err)) // before disconnecting, so that peers see the real cause
 	}
 	if g.tr == nil {
 		b.closeUnused()
@@ -59,12 +61,15 @@ func (b *bootstrap) run(ctx context.Context) (*Group, error) {
 		return g, nil
 	case errors.Is(err, ErrPeerLost) && errors.As(err, &e) && e.Rank >= 0 && e.Rank != b.cfg.Rank:
 		g.closeTransports()
-		return g, nil // as if it had died a moment later: the first collective says so, and Shrink goes on without it
+		// Treat the peer as having failed just after bootstrap: the first operation reports it, and
+		// the caller can recover with Shrink.
+		return g, nil
 	}
 	return nil, errors.Join(err, g.release())
 }
 
-// exchangeMembers exchanges records with all others. What comes of them is the same everywhere.
+// exchangeMembers exchanges member records and selects the transports. The result is the same on
+// all ranks.
 func (b *bootstrap) exchangeMembers(ctx context.Context) (members []member, l connectivity, err error) {
 	if err := b.openTransports(ctx); err != nil {
 		return nil, l, err
@@ -82,22 +87,30 @@ func (b *bootstrap) exchangeMembers(ctx context.Context) (members []member, l co
 	return members, l, err
 }
 
-// openTransports opens and listens on every driver that works here.
+// openTransports opens every driver that is available on this host and records the outcome in
+// b.self.
 func (b *bootstrap) openTransports(ctx context.Context) error {
 	b.self = newMember(&b.cfg, b.world, b.launchRank)
 	if b.profile != nil {
 		b.self.Profile = nil
 	}
-	id := transport.Identity{Job: b.id, Token: b.world.Token(b.cfg.Token), Rank: b.cfg.Rank, WorldSize: b.cfg.WorldSize, Logger: b.cfg.Logger, PeerTimeout: b.cfg.PeerTimeout,
-		RendezvousIP: rendezvous.LocalAddr(b.world.Store())}
+	id := transport.Identity{
+		Job:          b.id,
+		Token:        b.world.Token(b.cfg.Token),
+		Rank:         b.cfg.Rank,
+		WorldSize:    b.cfg.WorldSize,
+		Logger:       b.cfg.Logger,
+		PeerTimeout:  b.cfg.PeerTimeout,
+		RendezvousIP: rendezvous.LocalAddr(b.world.Store()),
+	}
 	var failures []error
 	for _, d := range b.cfg.Drivers {
 		o, err := openDriver(ctx, d, id)
 		switch {
 		case err == nil:
-		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // the caller's fault, or nobody's
+		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // a fallback would hide the error
 			return err
-		default: // whatever it is, the next may work
+		default: // try the next driver
 			b.self.Unavailable = append(b.self.Unavailable, newOpenFailure(d, err))
 			failures = append(failures, err)
 			continue
@@ -131,16 +144,16 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 	return openTransport{tr, l}, nil
 }
 
-// closeUnused closes the transports that are not in use.
+// closeUnused closes all transports except the named ones, of which the first carries messages.
 func (b *bootstrap) closeUnused(names ...string) {
 	for n, o := range b.open {
-		if len(names) == 0 || n != names[0] { // only messages have connections that come later
+		if len(names) == 0 || n != names[0] { // only the message transport accepts connections later
 			o.listener.Close()
 		}
 		if !slices.Contains(names, n) {
 			o.tr.Close()
 			if shared, ok := o.tr.(transport.SharedMemory); ok {
-				_ = shared.Unmap() // of a team that is not used
+				_ = shared.Unmap() // the mapping was never used
 			}
 		}
 	}
@@ -188,8 +201,8 @@ func (g *Group) newPlanner() *planner.Planner {
 	})
 }
 
-// establish makes the teams that share memory, and a Runner that can connect all ranks. It ends at once when the
-// group does, because another rank has failed.
+// establish maps shared memory, connects the ranks, and creates the planner and the buffer manager.
+// It returns early if another rank aborts the group.
 func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -202,7 +215,7 @@ func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) err
 	})
 	local, reason, err := b.mapSharedMemory(ctx, l, g.members)
 	if errors.As(err, new(*rendezvous.MissingError)) {
-		g.awaitPeerError(ctx, publishTimeout) // those who are missing may be making a team with who is late
+		g.awaitPeerError(ctx, publishTimeout) // the missing ranks may be waiting for a local straggler
 	}
 	if op := (*transport.OpError)(nil); errors.As(err, &op) && op.Peer >= 0 {
 		err = g.attributeTimeout(ctx, []int{op.Peer}, err)
@@ -220,7 +233,7 @@ func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) err
 	g.setConnectivity(b, l)
 	if g.cfg.Tuning.Depth == 0 {
 		g.cfg.Tuning.Depth = pipeline.DefaultDepth
-		if g.cfg.Tuning.SubChunk <= pipeline.DefaultSubChunk { // longer ones may need all the memory there is
+		if g.cfg.Tuning.SubChunk <= pipeline.DefaultSubChunk { // larger sub-chunks may need the whole pool
 			g.cfg.Tuning.Depth = g.cfg.Tuning.Profile.Depth(l.ranksPerHost())
 		}
 	}
@@ -231,10 +244,10 @@ func (g *Group) establish(ctx context.Context, b *bootstrap, l connectivity) err
 	g.buffers = buffers.NewManager(buffers.Config{
 		Heap: &heap, Transport: g.tr, Local: g.local, GPUDirect: g.cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: g.cfg.Logger,
 	})
-	return g.err() // a death that came before there was a runner to abort
+	return g.err() // a peer may have failed before there was a runner to abort
 }
 
-// setConnectivity makes l's transports the group's.
+// setConnectivity switches the group to the transports that l selects.
 func (g *Group) setConnectivity(b *bootstrap, l connectivity) {
 	g.links, g.tr, g.sharedTr = l, b.open[l.messages].tr, nil
 	g.listener, g.accepted = b.open[l.messages].listener, map[transport.Peer]transport.Conn{}

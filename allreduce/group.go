@@ -121,9 +121,19 @@ type Info struct {
 
 // Info describes the group.
 func (g *Group) Info() Info {
-	i := Info{Version: Version, Transport: g.links.name(), Reason: g.links.reason, Algorithm: g.cfg.Tuning.Algorithm,
+	t := &g.cfg.Tuning
+	i := Info{
+		Version:        Version,
+		Transport:      g.links.name(),
+		Reason:         g.links.reason,
+		Algorithm:      t.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,
-		Profile:        g.cfg.Tuning.Profile.Name, SubChunk: g.cfg.Tuning.SubChunk, Depth: g.cfg.Tuning.Depth, Conns: g.cfg.Tuning.Conns, PoolLimit: PoolLimit}
+		Profile:        t.Profile.Name,
+		SubChunk:       t.SubChunk,
+		Depth:          t.Depth,
+		Conns:          t.Conns,
+		PoolLimit:      PoolLimit,
+	}
 	if n, ok := g.tr.(interface{ Network() string }); ok {
 		i.Network = n.Network()
 	}
@@ -137,19 +147,19 @@ func (g *Group) Info() Info {
 	return i
 }
 
-// Stats says how the messages of a rank spent their time.
+// Stats holds the time that a rank's messages spent in each pipeline stage.
 type Stats = trace.Stats
 
-// Span is a sub-chunk in a Stage.
+// A Span is the time that one sub-chunk spent in one [Stage].
 type Span = trace.Span
 
-// Stage is something that happens to a sub-chunk, such as being registered or sent.
+// A Stage is a step in the processing of a sub-chunk, such as registration or sending.
 type Stage = trace.Stage
 
-// Stats returns what was measured since the last call, if Config.Stages is set. It waits
-// for a running collective.
+// Stats returns the measurements collected since the previous call. They are empty unless
+// Tuning.CollectStats is set. Stats waits for a running operation.
 func (g *Group) Stats() Stats {
-	if g.lock() != nil { // an operator asks
+	if g.lock() != nil { // called from a user-defined operator
 		return Stats{}
 	}
 	defer g.mu.Unlock()
@@ -159,7 +169,7 @@ func (g *Group) Stats() Stats {
 	return Stats{}
 }
 
-// err is the error of a group that ended, or nil.
+// err returns the error for new calls if the group is aborted or closed, and nil otherwise.
 func (g *Group) err() error {
 	if p := g.cause.Load(); p != nil {
 		return &abortedError{*p}
@@ -167,8 +177,9 @@ func (g *Group) err() error {
 	return nil
 }
 
-// Abort ends the group on all ranks: their running and later collectives return
-// cause. It does not wait for them. Use it when this rank cannot go on.
+// Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
+// operations return an error that wraps [ErrAborted] and includes the text of cause. Abort does not
+// wait for them to return.
 func (g *Group) Abort(cause error) {
 	if cause == nil {
 		cause = errors.New("no cause given")
@@ -176,10 +187,12 @@ func (g *Group) Abort(cause error) {
 	g.publishError(g.rankError(g.cfg.Rank, "", fmt.Errorf("%w: %w", ErrAborted, cause)))
 }
 
-// Close leaves the group. A collective that is still running fails on all
-// ranks; end collectives on all ranks first. After Close no goroutine, descriptor
-// or staging memory of the group is left; memory from [Alloc] stays valid. The rank that serves the Store, or removes its files, gives the
-// others 2 s to close theirs.
+// Close releases the group's goroutines, file descriptors and staging memory. Memory from [Alloc]
+// stays valid. If an operation is still running on this rank, Close aborts the group on all ranks.
+// A second call returns [ErrClosed].
+//
+// The rank that serves the rendezvous store, or removes its files, waits up to 2 seconds for the
+// other ranks to disconnect when it closes its last group.
 func (g *Group) Close() error {
 	if g.inOperator() {
 		return errInOperator
@@ -187,7 +200,7 @@ func (g *Group) Close() error {
 	if name, _ := g.progress.operation(); name != "" {
 		g.publishError(g.rankError(g.cfg.Rank, "", ErrClosed))
 	} else if r := g.runner.Load(); r != nil {
-		r.Abort(g.rankError(g.cfg.Rank, "", ErrClosed)) // for one that is about to begin
+		r.Abort(g.rankError(g.cfg.Rank, "", ErrClosed)) // in case an operation is about to start
 	}
 	g.mu.Lock()
 	if g.closed {
@@ -203,7 +216,7 @@ func (g *Group) Close() error {
 	return err
 }
 
-// closeTransports ends all connections, and everybody's waiting on them.
+// closeTransports closes all connections, which unblocks the ranks that are waiting on them.
 func (g *Group) closeTransports() {
 	for _, tr := range []transport.Transport{g.sharedTr, g.tr} {
 		if tr != nil {
@@ -212,12 +225,12 @@ func (g *Group) closeTransports() {
 	}
 }
 
-// release gives back everything that the group holds.
+// release frees all resources of the group.
 func (g *Group) release() error {
 	g.world.Unsubscribe(eventListener{g})
 	g.cancel()
 	g.watchdog.stop()
-	g.closeTransports() // once more, if an abort has closed them
+	g.closeTransports() // harmless if an abort has already closed them
 	var errs []error
 	if r := g.runner.Load(); r != nil {
 		r.Drain()

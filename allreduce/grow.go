@@ -13,27 +13,28 @@ import (
 	"github.com/ringo-ccl/ringo/internal/membership"
 )
 
-// joinRequest is a process that came when the group was there already, to take the place of one that died.
+// A joinRequest is published by a restarted process that wants to join a running group.
 type joinRequest struct {
-	Process, Who string
-	Name         string // of the group that it asked for
-	LaunchRank   int    // the rank that it was started as
+	Process    string // see member.Process
+	Label      string `json:"Who"` // host name and process ID
+	Name       string // Config.Name of the group
+	LaunchRank int    // see member.LaunchRank
 }
 
-// admission lets a newcomer in.
+// An admission is rank 0's reply to a joinRequest.
 type admission struct {
 	Group       uint64
-	Rank, Ranks int // its place there
+	Rank, Ranks int // the process's rank in the new group, and that group's size
 }
 
 func admissionKey(process string) string { return "admission/" + process }
 
-// admissionDelay is how long a process waits for the next meeting before it asks to be let into the group of
-// the last.
+// admissionDelay is how long a process waits for a new rendezvous before it also asks to join the
+// running group.
 const admissionDelay = 300 * time.Millisecond
 
-// joinOrAwaitAdmission waits for the next meeting, as after the others have closed a group, or until they let this process into
-// the one that they have, whichever comes first.
+// joinOrAwaitAdmission joins when a group of the same name has already formed. The other ranks may
+// either call Join again or admit this process with Grow, so it waits for both.
 func joinOrAwaitAdmission(ctx context.Context, w *membership.World, c Config, generation int) (*Group, error) {
 	joinCtx, stop := context.WithCancelCause(ctx)
 	admitted := make(chan []byte, 1)
@@ -58,11 +59,13 @@ func joinOrAwaitAdmission(ctx context.Context, w *membership.World, c Config, ge
 	launchRank := c.Rank
 	c.Rank, c.WorldSize, c.Tuning.RingOrder = a.Rank, a.Ranks, nil
 	w.Retain()
-	boot := &bootstrap{cfg: c, world: w, id: a.Group, allGather: storeAllGather(w, &c, fmt.Sprintf("%x", a.Group)), launchRank: launchRank}
+	boot := &bootstrap{cfg: c, world: w, id: a.Group, launchRank: launchRank}
+	boot.allGather = storeAllGather(w, &c, fmt.Sprintf("%x", a.Group))
 	return boot.run(ctx)
 }
 
-// requestAdmission returns the admission, or nil when ctx ends before.
+// requestAdmission publishes a joinRequest and returns the encoded admission. It returns nil if ctx
+// is done or the store fails.
 func requestAdmission(ctx context.Context, w *membership.World, c *Config) []byte {
 	select {
 	case <-time.After(admissionDelay):
@@ -70,9 +73,9 @@ func requestAdmission(ctx context.Context, w *membership.World, c *Config) []byt
 		return nil
 	}
 	c.Logger.Info("group has already formed, waiting for its ranks to call Grow or to join again", "rank", c.Rank, "name", c.Name)
-	request, _ := json.Marshal(joinRequest{Process: w.ID(), Who: w.Label(), Name: c.Name, LaunchRank: c.Rank}) // cannot fail: strings and numbers only
+	request, _ := json.Marshal(joinRequest{Process: w.ID(), Label: w.Label(), Name: c.Name, LaunchRank: c.Rank}) // cannot fail
 	if w.Publish(ctx, membership.Event{Kind: membership.JoinRequest, Process: w.ID(), Text: string(request)}) != nil {
-		return nil // who meets the others finds out
+		return nil // the concurrent rendezvous reports store errors
 	}
 	b, err := w.Store().Get(ctx, admissionKey(w.ID()))
 	if err != nil {
@@ -83,7 +86,7 @@ func requestAdmission(ctx context.Context, w *membership.World, c *Config) []byt
 
 var errAdmitted = errors.New("admitted to a running group")
 
-// addJoinRequest remembers a newcomer. The group's World calls it.
+// addJoinRequest records the request in event if it is for this group.
 func (g *Group) addJoinRequest(event membership.Event) {
 	var r joinRequest
 	if json.Unmarshal([]byte(event.Text), &r) != nil || r.Name != g.cfg.Name {
@@ -94,18 +97,18 @@ func (g *Group) addJoinRequest(event membership.Event) {
 	g.joinRequests.waiting = append(g.joinRequests.waiting, r)
 }
 
-// removeJoinRequest forgets a newcomer that died.
+// removeJoinRequest drops the request of a process that has failed or been admitted.
 func (g *Group) removeJoinRequest(process string) {
 	g.joinRequests.Lock()
 	defer g.joinRequests.Unlock()
 	g.joinRequests.waiting = slices.DeleteFunc(g.joinRequests.waiting, func(r joinRequest) bool { return r.Process == process })
 }
 
-// admissible are the newcomers whose seats are free, one for each.
+// admissible returns the oldest request for each launch rank that is missing from the group.
 func (g *Group) admissible() (joining []joinRequest) {
 	taken := map[int]bool{}
 	for _, m := range g.members {
-		taken[m.LaunchRank] = true // also by newcomers that are in already
+		taken[m.LaunchRank] = true
 	}
 	g.joinRequests.Lock()
 	defer g.joinRequests.Unlock()
@@ -118,12 +121,13 @@ func (g *Group) admissible() (joining []joinRequest) {
 	return joining
 }
 
-// Grow lets in the processes that have joined since the group was made, in the place of ranks that
-// died, and returns the group of all: everybody has its old place in the order. If nobody waits it returns g itself,
-// for the price of a small Broadcast. All ranks of g must call it, like a collective; between two
-// steps of a training, for example. Newcomers get the group from Join. Close g when it returned another.
+// Grow admits restarted ranks that are waiting in [Join], and returns a new group that includes
+// them. Ranks are ordered by the rank they were launched with. If none is waiting, Grow returns g
+// itself at the cost of a small broadcast.
 //
-// If it fails, g lives on.
+// Grow is collective: all ranks of g must call it, for example between training steps. If it
+// returns a new group, the caller should close g. If the new group cannot be formed, g remains
+// usable.
 func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	joining, err := g.agreeOnJoinRequests(ctx)
 	if err != nil || len(joining) == 0 {
@@ -133,7 +137,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	defer cancel()
 	g.grows++
 	id := g.childID("grow", g.grows)
-	type entry struct{ launchRank, rank int } // rank: in g, or -1
+	type entry struct{ launchRank, rank int } // rank in g, or -1 for a joining process
 	var all []entry
 	members := slices.Clone(g.members)
 	for rank, m := range g.members {
@@ -141,7 +145,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	}
 	for _, r := range joining {
 		all = append(all, entry{r.LaunchRank, -1})
-		members = append(members, member{Process: r.Process, Host: r.Who})
+		members = append(members, member{Process: r.Process, Host: r.Label})
 	}
 	slices.SortStableFunc(all, func(a, b entry) int { return cmp.Compare(a.launchRank, b.launchRank) })
 	if g.cfg.Rank == 0 {
@@ -157,7 +161,8 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 		g.removeJoinRequest(r.Process)
 	}
 	boot := g.childBootstrap([]int{g.cfg.Rank}, id)
-	boot.cfg.Rank, boot.cfg.WorldSize, boot.cfg.Tuning.RingOrder = slices.Index(all, entry{g.members[g.cfg.Rank].LaunchRank, g.cfg.Rank}), len(all), nil
+	boot.cfg.Rank = slices.Index(all, entry{g.members[g.cfg.Rank].LaunchRank, g.cfg.Rank})
+	boot.cfg.WorldSize, boot.cfg.Tuning.RingOrder = len(all), nil
 	boot.allGather = storeAllGather(g.world, &boot.cfg, fmt.Sprintf("%x", id))
 	_, epoch := g.world.Epoch()
 	ctx, stop := g.cancelOnFailure(ctx, members, epoch)
@@ -169,7 +174,7 @@ func (g *Group) Grow(ctx context.Context) (*Group, error) {
 	return child, nil
 }
 
-// agreeOnJoinRequests returns those that rank 0 knows of.
+// agreeOnJoinRequests broadcasts the admissible requests known to rank 0.
 func (g *Group) agreeOnJoinRequests(ctx context.Context) (joining []joinRequest, err error) {
 	var list []byte
 	if g.cfg.Rank == 0 {

@@ -14,16 +14,16 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Join meets the other ranks and returns the group of all. All ranks must call it. It ends when all have
-// joined, at ctx's end or after Config.JoinTimeout, whichever comes first; while it waits it logs who is
-// missing. Ranks whose version or settings differ all get an error that names
-// the setting and both values. If one fails once all have met, each gets a
-// *RankError that names it.
+// Join returns a group of all ranks of the job. Every rank must call it. It blocks until all ranks
+// have joined, ctx is done or Config.JoinTimeout expires, and periodically logs the missing ranks.
 //
-// A process may join any number of times, one after the other or at once; groups that are joined at
-// once need Names of their own. A rank that dies before all have come may be started again. One that is
-// started again later, while the others go on without it, is let in by them with [Group.Grow]; its Join
-// waits for that.
+// If the ranks' versions or settings differ, all ranks get an error that names the setting and both
+// values. If a rank fails after the rendezvous, the others get a [*RankError] that identifies it,
+// from Join or from their first operation.
+//
+// A process may call Join any number of times; concurrent calls need distinct values of
+// Config.Name. A rank that fails before the rendezvous is complete can simply be restarted. If it
+// is restarted later, its Join blocks until the surviving ranks admit it with [Group.Grow].
 func Join(ctx context.Context, c Config) (*Group, error) {
 	c, err := c.complete()
 	if err != nil {
@@ -40,7 +40,8 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	hosts := len(groupRanks(g.members, (*member).machine))
 	if i := g.Info(); hosts > 1 && c.Rank == 0 {
-		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts, "transport", i.Transport, "network", i.Network, "reason", i.Reason)
+		c.Logger.Info("joined", "ranks", c.WorldSize, "hosts", hosts,
+			"transport", i.Transport, "network", i.Network, "reason", i.Reason)
 	}
 	if c.Rank == 0 {
 		g.warnOfFallbacks()
@@ -49,12 +50,13 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 		g.logHintOutcome()
 	}
 	if hosts > 1 && len(g.world.Token(c.Token)) == 0 {
-		c.Logger.Warn("job has no token, so any process that can reach its ports can join; set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
+		c.Logger.Warn("job has no token, so any process that can reach its ports can join; "+
+			"set RINGO_TOKEN to the same secret on all ranks", "rank", c.Rank, "hosts", hosts)
 	}
 	return g, nil
 }
 
-// joinContext bounds ctx by Config.JoinTimeout.
+// joinContext returns ctx limited by Config.JoinTimeout.
 func (c *Config) joinContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if c.JoinTimeout <= 0 {
 		return context.WithCancel(ctx)
@@ -62,8 +64,8 @@ func (c *Config) joinContext(ctx context.Context) (context.Context, context.Canc
 	return context.WithTimeoutCause(ctx, c.JoinTimeout, fmt.Errorf("%w after %v", ErrTimeout, c.JoinTimeout))
 }
 
-// join enters the world and meets the others there. A store that ends meanwhile was an earlier
-// group's, or its rank will be started again: the ranks then meet in the next.
+// join calls tryJoin, and retries if the store shuts down during the rendezvous. That happens if
+// the store belonged to an earlier group, or if the rank that serves it is being restarted.
 func join(ctx context.Context, c Config) (*Group, error) {
 	var firstErr error
 	for {
@@ -86,21 +88,21 @@ func join(ctx context.Context, c Config) (*Group, error) {
 	}
 }
 
-// tryJoin enters the world that there is now, and meets the others there.
+// tryJoin connects to the store and bootstraps a group through it.
 func tryJoin(ctx context.Context, c Config) (*Group, error) {
 	w, err := membership.Acquire(ctx, membership.Config{Store: c.Store, Launch: c.launch, Log: c.Logger})
 	if err != nil {
 		return nil, err
 	}
 	g, err := joinNextGeneration(ctx, w, c)
-	if releaseErr := w.Release(); err != nil { // else the group stays
+	if releaseErr := w.Release(); err != nil { // on success, the group holds its own reference
 		return nil, errors.Join(err, releaseErr)
 	}
 	return g, nil
 }
 
-// joinNextGeneration makes the group with the ranks that come to the same meeting. Meetings of one name are
-// numbered: the first that has not been held yet is this one.
+// joinNextGeneration joins the first rendezvous for c.Name that has not completed. Successive
+// groups with the same name have generation numbers starting at 1.
 func joinNextGeneration(ctx context.Context, w *membership.World, c Config) (*Group, error) {
 	completed, err := w.Store().List(ctx, membership.ResultKey("members/"+c.Name+"/"))
 	if err != nil {
@@ -112,7 +114,8 @@ func joinNextGeneration(ctx context.Context, w *membership.World, c Config) (*Gr
 	return joinGeneration(ctx, w, c, len(completed)+1)
 }
 
-// joinGeneration makes the group of the first meeting from turn on in which this process does not take part yet.
+// joinGeneration bootstraps the group of the given generation, or of the first later one that this
+// process has not already joined.
 func joinGeneration(ctx context.Context, w *membership.World, c Config, generation int) (*Group, error) {
 	for ; ; generation++ {
 		name := fmt.Sprintf("%s/%d", c.Name, generation)
@@ -122,13 +125,14 @@ func joinGeneration(ctx context.Context, w *membership.World, c Config, generati
 		}
 		w.Retain()
 		f := &bootstrap{cfg: c, world: w, id: id, allGather: storeAllGather(w, &c, name), launchRank: c.Rank}
-		if g, err := f.run(ctx); !errors.Is(err, membership.ErrAlreadyJoined) { // as when this process joins twice at once
+		// otherwise a concurrent Join came first
+		if g, err := f.run(ctx); !errors.Is(err, membership.ErrAlreadyJoined) {
 			return g, err
 		}
 	}
 }
 
-// agreeOnGroupID agrees on a group's number: the first rank to come chooses it.
+// agreeOnGroupID returns the random ID of the named group. The first rank to arrive chooses it.
 func agreeOnGroupID(ctx context.Context, w *membership.World, name string) (uint64, error) {
 	var value [8]byte
 	rand.Read(value[:])
@@ -142,11 +146,11 @@ func agreeOnGroupID(ctx context.Context, w *membership.World, name string) (uint
 	return binary.LittleEndian.Uint64(id), nil
 }
 
-// allGatherFunc has the ranks of a group that is being founded tell each other something. It returns what
-// each said, by rank.
+// An allGatherFunc is an out-of-band allgather for use during bootstrap. It returns the value of
+// each rank. phase distinguishes the exchanges of one bootstrap.
 type allGatherFunc func(ctx context.Context, phase string, value []byte) ([][]byte, error)
 
-// storeAllGather is the consult of ranks that have only the store in common.
+// storeAllGather returns an allGatherFunc that communicates through the store.
 func storeAllGather(w *membership.World, c *Config, name string) allGatherFunc {
 	rank, ranks := c.Rank, c.WorldSize
 	return func(ctx context.Context, phase string, value []byte) ([][]byte, error) {
@@ -154,7 +158,8 @@ func storeAllGather(w *membership.World, c *Config, name string) allGatherFunc {
 		return w.Exchange(ctx, membership.Exchange{Name: phase + "/" + name, Rank: rank, WorldSize: ranks, Value: value,
 			OnWait: func(missing []int) {
 				if rank == 0 || missing[0] == 0 && rank == 1 {
-					c.Logger.Info(phase+": "+rendezvous.FormatMissing(ranks, missing), "elapsed", time.Since(start).Round(time.Second))
+					c.Logger.Info(phase+": "+rendezvous.FormatMissing(ranks, missing),
+						"elapsed", time.Since(start).Round(time.Second))
 				}
 			}})
 	}

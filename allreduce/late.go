@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/wire"
 )
 
-// findStraggler asks every rank what it is doing. It returns who holds up the others in collective seq, or -1
-// if no single rank does, and why, in a clause. If ranks call different things there, it ends the group.
+// findStraggler queries all ranks and returns the one that is delaying collective seq, or -1 if
+// there is none, with an explanation. It aborts the group if the ranks' calls do not match.
 func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	if g.cfg.WorldSize == 1 {
 		return -1, "the group has no other ranks"
@@ -61,7 +61,7 @@ func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
 
-// compareCalls ends the group if ranks call different things in collective seq.
+// compareCalls aborts the group if the ranks running collective seq have different fingerprints.
 func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
 	first := -1
 	for rank := range g.members {
@@ -79,9 +79,10 @@ func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
 	}
 }
 
-// abortOnTimeout ends the group when a collective takes longer than Config.OpTimeout.
+// abortOnTimeout aborts the group because collective seq has exceeded Config.OpTimeout.
 func (g *Group) abortOnTimeout(seq uint64) {
-	if rank, reason := g.findStraggler(seq); g.progress.running() == seq { // else it ended meanwhile
+	// it may have completed during the query
+	if rank, reason := g.findStraggler(seq); g.progress.running() == seq {
 		stage := ""
 		if rank < 0 {
 			stage = g.stage()
@@ -90,7 +91,7 @@ func (g *Group) abortOnTimeout(seq uint64) {
 	}
 }
 
-// warnStraggler has all ranks log who holds up collective seq, which has waited for so long.
+// warnStraggler makes all ranks log the rank that is delaying collective seq.
 func (g *Group) warnStraggler(seq uint64, waited time.Duration) {
 	op := g.progress.name()
 	rank, reason := g.findStraggler(seq)
@@ -105,47 +106,49 @@ func (g *Group) warnStraggler(seq uint64, waited time.Duration) {
 	ctx, cancel := context.WithTimeout(g.ctx, publishTimeout)
 	defer cancel()
 	if g.cfg.WorldSize == 1 || g.world.Publish(ctx, membership.Event{Kind: membership.Warning, Group: g.id, Text: text}) != nil {
-		g.cfg.Logger.Warn(text, "rank", g.cfg.Rank) // nobody else will
+		g.cfg.Logger.Warn(text, "rank", g.cfg.Rank) // not published, so log it locally
 	}
 }
 
-// statusTimeout is how long a rank has to say what it is doing.
+// statusTimeout is how long ranks have to respond to a status query.
 const statusTimeout = 2 * time.Second
 
-// status is what a rank says it is doing.
+// A status is a rank's response to a status query.
 type status struct {
-	Running uint64            // number of the running collective, 0 between collectives
-	Begun   uint64            // collectives begun
-	Op      string            // also of a transfer
-	Waiting int               // for which rank, or -1
-	Call    *wire.Fingerprint // of the running collective, without its number
+	Running uint64            // sequence number of the running collective, or 0
+	Begun   uint64            // number of collectives started
+	Op      string            // name of the running collective or point-to-point operation
+	Waiting int               // the rank that it is waiting for, or -1
+	Call    *wire.Fingerprint // of the running collective, without the sequence number
 }
 
-// statusQueries are those that this rank has heard, by where they are answered.
+// statusQueries is the set of queries that this rank has seen. A query is identified by the store
+// key prefix under which the ranks respond.
 type statusQueries struct {
 	mu   sync.Mutex
 	seen map[string]bool
 }
 
-// What a question is about begins the place for its answers.
+// The kinds of status query. The kind is the first element of the key prefix.
 const (
-	stragglerQuery = "late" // who is late, which people will be told
-	mismatchQuery  = "calls"
+	stragglerQuery = "late"  // precedes a warning or a timeout
+	mismatchQuery  = "calls" // only compares fingerprints
 )
 
-// nextPrefix is where a question is to be answered. Ranks that ask at the same time share the answers.
+// nextPrefix returns the key prefix for a new query. Ranks that query at the same time get the same
+// prefix and share the responses.
 func (q *statusQueries) nextPrefix(kind string, group, seq uint64) string {
 	return fmt.Sprintf("%s/%x/%d.%d", kind, group, seq, q.count())
 }
 
-// count is how many questions there were.
+// count returns the number of queries seen.
 func (q *statusQueries) count() int {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.seen)
 }
 
-// add says whether the question is new.
+// add records a query and reports whether it is new.
 func (q *statusQueries) add(prefix string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -159,7 +162,7 @@ func (q *statusQueries) add(prefix string) bool {
 	return true
 }
 
-// queryStatus asks all ranks what they are doing, and gives them censusTime. The answers are by rank.
+// queryStatus returns the status of each rank that responds within statusTimeout.
 func (g *Group) queryStatus(kind string, seq uint64) map[int]status {
 	ctx, cancel := context.WithTimeout(g.ctx, statusTimeout)
 	defer cancel()
@@ -178,7 +181,7 @@ func (g *Group) queryStatus(kind string, seq uint64) map[int]status {
 	}
 	listCtx, cancelList := context.WithTimeout(g.ctx, statusTimeout)
 	defer cancelList()
-	keys, _ := store.List(listCtx, prefix+"/") // those who are silent have used up the time
+	keys, _ := store.List(listCtx, prefix+"/") // some ranks did not respond; read the rest
 	for _, key := range keys {
 		rank, err := strconv.Atoi(key[len(prefix)+1:])
 		if err != nil {
@@ -192,11 +195,11 @@ func (g *Group) queryStatus(kind string, seq uint64) map[int]status {
 }
 
 func decodeStatus(b []byte) (s status) {
-	_ = json.Unmarshal(b, &s) // what is no status says nothing
+	_ = json.Unmarshal(b, &s) // a malformed response yields the zero status
 	return s
 }
 
-// publishStatus says what this rank is doing, where it is asked to, for as long as somebody may read it.
+// publishStatus responds to a status query, and deletes the response once the query has expired.
 func (g *Group) publishStatus(prefix string) {
 	ctx, cancel := context.WithTimeout(g.ctx, 2*statusTimeout)
 	defer cancel()
@@ -208,14 +211,15 @@ func (g *Group) publishStatus(prefix string) {
 	b, _ := json.Marshal(s) // cannot fail: strings and numbers only
 	key := fmt.Sprintf("%s/%d", prefix, g.cfg.Rank)
 	if _, err := g.world.Store().PutEphemeral(ctx, key, b); err != nil {
-		return // who asks finds out that there is no answer
+		return // this rank will be reported as unresponsive
 	}
 	<-ctx.Done()
 	releaseCtx, cancelRelease := context.WithTimeout(context.Background(), publishTimeout)
 	defer cancelRelease()
-	_ = g.world.Store().Release(releaseCtx, key) // else it ends with this process
+	_ = g.world.Store().Release(releaseCtx, key) // on failure, the key expires with this process
 }
 
+// rankList formats ranks as "rank 1" or "ranks 1, 2".
 func rankList(ranks []int) string {
 	if len(ranks) == 1 {
 		return fmt.Sprintf("rank %d", ranks[0])

@@ -12,28 +12,28 @@ import (
 	"github.com/ringo-ccl/ringo/internal/wire"
 )
 
-// member is what a rank tells all others when it joins.
+// A member is the record that a rank publishes to all other ranks during bootstrap.
 type member struct {
-	Process     string         // its World's ID
-	LaunchRank  int            // the rank as which it was started
+	Process     string         // ID of the process's membership.World
+	LaunchRank  int            // rank assigned by the launcher; unchanged by Split, Shrink and Grow
 	WireVersion int            // protocol version
-	Settings    string         // what must be the same: lines of "name=value"
-	Host        string         // its name
-	Machine     string         // the same for ranks that could share memory, if a transport knows
-	PID         int            //
-	Location    string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
-	Transports  []endpoint     // that work here, best first
-	Profile     *tuner.Profile // rank 0's cost model
-	Unavailable []openFailure  // transports that did not open, and why
+	Settings    string         // see Config.settings
+	Host        string         // host name
+	Machine     string         // equal for ranks that can share memory; "" if unknown
+	PID         int            // process ID
+	Location    string         // such as "block=b1/rack=r7/node=n3"; "" if unknown
+	Transports  []endpoint     // available transports in order of preference
+	Profile     *tuner.Profile // set only for rank 0
+	Unavailable []openFailure  // transports that failed to open
 }
 
-// endpoint is a transport that works for a rank.
+// An endpoint is a rank's address on one transport.
 type endpoint struct {
 	Name, Addr string
-	Locality   string // the same for ranks that can share memory over it
+	Locality   string // equal for ranks that can share memory through this transport
 }
 
-// endpoint is what the rank offers of the transport of that name.
+// endpoint returns the rank's endpoint on the named transport, or the zero value.
 func (m *member) endpoint(name string) endpoint {
 	for _, e := range m.Transports {
 		if e.Name == name {
@@ -55,7 +55,7 @@ func (m *member) failure(name string) (openFailure, bool) {
 
 func (m *member) label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
-// machine is what ranks of one machine have in common.
+// machine returns a key that is equal for ranks on the same host.
 func (m *member) machine() string {
 	if m.Machine != "" {
 		return m.Machine
@@ -65,14 +65,22 @@ func (m *member) machine() string {
 
 func newMember(c *Config, w *membership.World, launchRank int) member {
 	host, _ := os.Hostname()
-	m := member{Process: w.ID(), LaunchRank: launchRank, WireVersion: wire.Version, Settings: c.settings(), Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), Location: c.location}
+	m := member{
+		Process:     w.ID(),
+		LaunchRank:  launchRank,
+		WireVersion: wire.Version,
+		Settings:    c.settings(),
+		Host:        cmp.Or(host, "unknown host"),
+		PID:         os.Getpid(),
+		Location:    c.location,
+	}
 	if c.Rank == 0 {
 		m.Profile = c.Tuning.Profile
 	}
 	return m
 }
 
-// decodeMembers reads what all ranks say. profile is the one that they have in common already, or nil.
+// decodeMembers decodes the records of all ranks. If profile is not nil, it is used as rank 0's.
 func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
 	members := make([]member, len(raw))
 	for rank, b := range raw {
@@ -93,7 +101,7 @@ func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
 	return members, nil
 }
 
-// checkSettings finds the first setting in which a rank differs from rank 0.
+// checkSettings returns an error for the first setting in which a rank differs from rank 0.
 func checkSettings(members []member) error {
 	for rank := 1; rank < len(members); rank++ {
 		if a, b := members[0].WireVersion, members[rank].WireVersion; a != b {
@@ -117,5 +125,6 @@ func checkSettings(members []member) error {
 }
 
 func settingMismatch(field string, rank int, a, b string, members []member) error {
-	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, members[0].label(), a, rank, members[rank].label(), b)
+	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
+		ErrConfigMismatch, field, members[0].label(), a, rank, members[rank].label(), b)
 }

@@ -142,11 +142,13 @@ func (g *Group) setP2PFingerprint(op *pipeline.P2POp, t reduce.Type) {
 	f.Put(op.Fingerprint[:])
 }
 
-// Two ranks that a transfer is to connect agree over the store when they do. The lower one invites the other and goes on. When the other has
-// seen that, it waits for the lower one, who dials it at the next turn of its loop. So a rank never waits for a higher one that may wait
-// for somebody else, and there are no circles. Where the store is lost, both connect at once.
+// Point-to-point connections are negotiated through the store. The lower rank writes a request key
+// and continues with its batch. When the higher rank sees the request, it writes an accept key and
+// blocks until the lower rank dials, which happens in the next iteration of that rank's progress
+// loop. A rank thus never blocks on a higher rank that is waiting for a third one, so there is no
+// cycle. If the store is lost, both ranks connect immediately.
 
-// awaitPeer returns when peer is ready to connect: a lower one when it has invited this rank, and a higher one when it waits.
+// awaitPeer waits until peer is ready to connect, that is, until it has written its key.
 func (g *Group) awaitPeer(ctx context.Context, peer int) error {
 	key, acceptKey := g.p2pKeys(peer)
 	if peer > g.cfg.Rank {
@@ -159,9 +161,10 @@ func (g *Group) awaitPeer(ctx context.Context, peer int) error {
 	return ignoreStoreLost(err)
 }
 
-// connectP2P connects with peers for whom awaitPeer has returned. What is in flight with others would be in the way of a greeting.
+// connectP2P connects to peers for which awaitPeer has returned. It skips the probe, which would
+// consume the completions of messages in flight to other peers.
 func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
-	keys := make([]string, len(peers)) // keys, which nobody needs any more afterwards
+	keys := make([]string, len(peers)) // written by this rank; deleted once connected
 	for i, peer := range peers {
 		requestKey, acceptKey := g.p2pKeys(peer)
 		if keys[i] = requestKey; peer < g.cfg.Rank {
@@ -180,7 +183,7 @@ func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transpor
 	return conns, err
 }
 
-// ignoreStoreLost is err, but nil where the store is lost.
+// ignoreStoreLost returns nil if err reports the loss of the store, and err otherwise.
 func ignoreStoreLost(err error) error {
 	if errors.Is(err, rendezvous.ErrLost) {
 		return nil
@@ -188,13 +191,14 @@ func ignoreStoreLost(err error) error {
 	return err
 }
 
-// requestKey names the keys by which two ranks agree.
+// p2pKeys returns the store keys with which this rank and peer negotiate a connection.
 func (g *Group) p2pKeys(peer int) (requestKey, acceptKey string) {
 	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.cfg.Rank), max(peer, g.cfg.Rank))
 	return key, key + "/coming"
 }
 
-// reportSlowBatch has people told for whom a transfer has waited so long, or ends the group.
+// reportSlowBatch logs the peer that batch seq is waiting for or, if expired is set, aborts the
+// group.
 func (g *Group) reportSlowBatch(seq uint64, waited time.Duration, expired bool) {
 	rank := g.waitingFor()
 	if g.progress.runningBatch() != seq || g.err() != nil || rank < 0 && !expired {
@@ -209,5 +213,7 @@ func (g *Group) reportSlowBatch(seq uint64, waited time.Duration, expired bool) 
 		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, reason)))
 		return
 	}
-	g.cfg.Logger.Warn(fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s", rank, g.members[rank].label(), waited.Round(time.Second), reason), "rank", g.cfg.Rank)
+	text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
+		rank, g.members[rank].label(), waited.Round(time.Second), reason)
+	g.cfg.Logger.Warn(text, "rank", g.cfg.Rank)
 }

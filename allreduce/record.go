@@ -7,8 +7,8 @@ import (
 	"strconv"
 )
 
-// encode is how a member tells all others about itself: texts and numbers, one after the other. Every
-// rank reads those of all, so reading one has to take little time.
+// encode serializes m as varints and length-prefixed strings. Every rank decodes the records of all
+// ranks, so the format must be cheap to parse.
 func (m *member) encode() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
 	b := appendStrings(nil, m.Process, m.Settings, m.Host, m.Machine, m.Location, string(profile))
@@ -58,11 +58,11 @@ func (m *member) decode(b []byte) error {
 	return json.Unmarshal([]byte(profile), &m.Profile)
 }
 
-// recordReader reads what appendTexts and binary.AppendUvarint wrote. Its strings are parts of text.
+// A recordReader reads the output of appendStrings and binary.AppendUvarint.
 type recordReader struct {
 	rest   []byte
-	text   string
-	failed bool // something was missing
+	text   string // the whole record; results are substrings of it, to avoid allocations
+	failed bool   // the record is truncated or malformed
 }
 
 func (r *recordReader) number() int {

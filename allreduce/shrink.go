@@ -13,21 +13,22 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// Shrink makes a group of the ranks that are left when others have died: they keep their order, and are
-// numbered from 0. All that are left must call it, after a collective has returned an error. It waits for
-// those that live and have not called it yet, up to Config.JoinTimeout, and starts again when another dies
-// meanwhile. Close g afterwards.
+// Shrink returns a new group of the ranks that have survived a failure, like MPI_Comm_shrink in
+// ULFM. The ranks keep their relative order and are renumbered from 0. Every surviving rank must
+// call Shrink after an operation has failed, and should close g afterward. Shrink waits up to
+// Config.JoinTimeout for the other survivors, and retries if another rank fails in the meantime.
 //
-// All come to the same result. Ranks that are cut off from the others are left behind: their Shrink
-// fails. Where a rank serves the store, these are the smaller part of those that live; of two halves the one without
-// that rank. Where the store is elsewhere, they are those that do not reach it.
+// All ranks on which Shrink succeeds agree on the members. In a network partition, it succeeds on
+// at most one side. If a rank serves the store, that is the side with the majority of the surviving
+// ranks or, in a tie, the side with the store. With an external store, it is the side that can
+// reach the store.
 func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 	ctx, cancel := g.cfg.joinContext(ctx)
 	defer cancel()
 	epoch := -1
 	for attempt := 1; ; attempt++ {
 		store, current := g.world.Epoch()
-		if current != epoch { // all ranks begin to count anew
+		if current != epoch { // after a store failover, all ranks restart the count
 			epoch, attempt = current, 1
 		}
 		child, err := g.tryShrink(ctx, store, epoch, attempt)
@@ -39,14 +40,15 @@ func (g *Group) Shrink(ctx context.Context) (*Group, error) {
 			if g.world.WaitFailover(ctx, epoch) == nil {
 				continue
 			}
-		case errors.Is(err, ErrPeerLost): // another died
+		case errors.Is(err, ErrPeerLost): // another rank failed
 			continue
 		}
 		return nil, fmt.Errorf("shrink the group of %d ranks: %w", g.cfg.WorldSize, err)
 	}
 }
 
-// tryShrink is one attempt, which all ranks count alike in each era of the World.
+// tryShrink makes one attempt to form the group of survivors. epoch and attempt determine the
+// group's ID and are the same on all ranks.
 func (g *Group) tryShrink(ctx context.Context, store rendezvous.Store, epoch, attempt int) (*Group, error) {
 	id := g.childID("shrink", uint64(epoch)<<32|uint64(attempt))
 	survivors, err := g.agreeOnSurvivors(ctx, store, epoch, fmt.Sprintf("shrink/%x", id))
@@ -54,7 +56,8 @@ func (g *Group) tryShrink(ctx context.Context, store rendezvous.Store, epoch, at
 		return nil, err
 	}
 	if !slices.Contains(survivors, g.cfg.Rank) {
-		return nil, fmt.Errorf("%w: this rank was considered failed, and %s formed a group without it", ErrAborted, rankList(survivors))
+		return nil, fmt.Errorf("%w: this rank was considered failed, and %s formed a group without it",
+			ErrAborted, rankList(survivors))
 	}
 	b := g.childBootstrap(survivors, id)
 	b.allGather = storeAllGather(g.world, &b.cfg, fmt.Sprintf("%x", id))
@@ -67,9 +70,12 @@ func (g *Group) tryShrink(ctx context.Context, store rendezvous.Store, epoch, at
 	return b.run(ctx)
 }
 
-// agreeOnSurvivors returns the ranks that are left: those that say so here, once all others are gone. The first
-// to see that decides for all.
-func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, epoch int, prefix string) (survivors []int, err error) {
+// agreeOnSurvivors announces this rank under prefix, and waits until every other rank has done so
+// or has disconnected from the store. The first rank to observe that writes the list that all ranks
+// return.
+func (g *Group) agreeOnSurvivors(
+	ctx context.Context, store rendezvous.Store, epoch int, prefix string,
+) (survivors []int, err error) {
 	decision := prefix + "/left"
 	var processes []string
 	for _, m := range g.members {
@@ -80,7 +86,7 @@ func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, ep
 	}
 	start, warnAfter := time.Now(), 2*time.Second
 	for backoff := time.Millisecond; ; backoff = min(2*backoff, 50*time.Millisecond) {
-		alive, err := g.world.Present(ctx, processes) // before the list of who is here: who comes to it meanwhile counts
+		alive, err := g.world.Present(ctx, processes) // before List, so that no arriving rank is missed
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +113,8 @@ func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, ep
 		}
 		if waited := time.Since(start); waited > warnAfter {
 			warnAfter *= 2
-			g.cfg.Logger.Warn("waiting for surviving ranks to call Shrink", "missing", rankList(pending), "arrived", rankList(arrived), "elapsed", waited.Round(time.Second))
+			g.cfg.Logger.Warn("waiting for surviving ranks to call Shrink",
+				"missing", rankList(pending), "arrived", rankList(arrived), "elapsed", waited.Round(time.Second))
 		}
 		select {
 		case <-time.After(backoff):
@@ -117,7 +124,7 @@ func (g *Group) agreeOnSurvivors(ctx context.Context, store rendezvous.Store, ep
 	}
 }
 
-// classifyRanks lists the ranks that are here, and those that are not although their processes are there.
+// classifyRanks returns the ranks that have called Shrink, and the live ranks that have not.
 func (g *Group) classifyRanks(alive map[string]bool, keys []string, prefix string) (arrived, pending []int) {
 	for rank, m := range g.members {
 		switch {
@@ -130,44 +137,46 @@ func (g *Group) classifyRanks(alive map[string]bool, keys []string, prefix strin
 	return arrived, pending
 }
 
-// checkQuorum returns an error if those that are here may be cut off from others that go on as well. Who fell silent
-// may live; whose process ended does not, and who left goes on alone.
+// checkQuorum returns an error if the unreachable ranks could form a group of their own. Ranks that
+// are known to have exited or left do not count. The side with the original store wins a tie.
 func (g *Group) checkQuorum(ctx context.Context, arrived []int, originalStore bool) error {
 	if !g.world.HasStandbys() {
-		return nil // the store decides who goes on: there is one only
+		return nil // without failover, only one side can reach a store
 	}
-	if err := g.world.Publish(ctx, membership.Event{}); err != nil { // all deaths so far are known then
+	if err := g.world.Publish(ctx, membership.Event{}); err != nil { // catch up with the event log
 		return err
 	}
 	lost := g.world.LostProcesses()
 	var unreachable []int
 	for rank, m := range g.members {
 		event, isLost := lost[m.Process]
-		if !slices.Contains(arrived, rank) && !event.Exited && (isLost || !originalStore) { // a new store does not know who left
+		// After a failover, the store has no record of the ranks that left gracefully.
+		if !slices.Contains(arrived, rank) && !event.Exited && (isLost || !originalStore) {
 			unreachable = append(unreachable, rank)
 		}
 	}
 	if len(unreachable) < len(arrived) || len(unreachable) == len(arrived) && originalStore {
 		return nil
 	}
-	return fmt.Errorf("%w: no quorum: cannot reach %s from %s (possible network partition)", ErrAborted, rankList(unreachable), rankList(arrived))
+	return fmt.Errorf("%w: no quorum: cannot reach %s from %s (possible network partition)",
+		ErrAborted, rankList(unreachable), rankList(arrived))
 }
 
-// failureWatcher ends a context when one of some processes dies.
+// A failureWatcher cancels a context when any of a set of processes fails.
 type failureWatcher struct {
-	processes map[string]string // who they are
+	processes map[string]string // labels by process ID
 	cancel    context.CancelCauseFunc
 }
 
-// HandleEvent is what the mourner does about news.
+// HandleEvent implements membership.Listener.
 func (w *failureWatcher) HandleEvent(event membership.Event) {
 	if label, ok := w.processes[event.Process]; ok && event.Kind == membership.ProcessLost {
 		w.cancel(fmt.Errorf("%w: %s: %s", ErrPeerLost, label, event.Text))
 	}
 }
 
-// cancelOnFailure bounds ctx by the lives of ms: a group with them does not come about when one dies, nor when the
-// World's era ends.
+// cancelOnFailure returns a context that is canceled when any of members fails or the store of the
+// given epoch is lost, and a function that releases it.
 func (g *Group) cancelOnFailure(ctx context.Context, members []member, epoch int) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := &failureWatcher{processes: map[string]string{}, cancel: cancel}

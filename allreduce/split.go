@@ -9,16 +9,16 @@ import (
 	"slices"
 )
 
-// NoColor is the colour of ranks that Split puts into no group.
+// NoColor is the color with which a rank opts out of [Group.Split] (MPI_UNDEFINED).
 const NoColor = -1
 
-// Split makes a group of each set of ranks that pass the same colour, from 0, and returns this rank's:
-// nil for those that pass NoColour. Within a group ranks follow their keys; equal keys keep their order.
-// All ranks of g must call it, like a collective. (MPI calls it MPI_Comm_split.)
+// Split partitions g into one subgroup per color and returns this rank's subgroup (MPI_Comm_split).
+// color must be non-negative or [NoColor], for which Split returns nil. Ranks in a subgroup are
+// ordered by key, and then by their rank in g. Split is collective: all ranks of g must call it.
 //
-// The groups live on when g is closed. Each has connections of its own, opened when they are first needed, so
-// collectives of different groups never wait for each other, whatever their order on different
-// ranks. When a rank dies, the groups end that it is in, and no others.
+// A subgroup stays usable after g is closed, and must be closed separately. It opens its own
+// connections on demand, so operations of different groups never block each other. The failure of a
+// rank aborts only the groups that contain it.
 func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
@@ -30,8 +30,9 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	return child, nil
 }
 
-// Sub makes a group of some of g's ranks, in the order of the list. All ranks of g must call it with the
-// same list, like a collective; those that are not in it get nil.
+// Sub returns a subgroup of the listed ranks in the listed order, or nil if this rank is not listed
+// (MPI_Comm_create). All ranks of g must call it with the same list. See [Group.Split] for the
+// properties of subgroups.
 func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
@@ -47,7 +48,7 @@ func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	return g.split(ctx, caller, NoColor, 0)
 }
 
-// splitArgs is what a rank passes to Split.
+// splitArgs holds one rank's arguments to Split.
 type splitArgs struct{ rank, color, key int }
 
 func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
@@ -77,27 +78,29 @@ func (g *Group) split(ctx context.Context, caller string, color, key int) (*Grou
 			exchange.ranks = append(exchange.ranks, c.rank)
 		}
 		boot := g.childBootstrap(exchange.ranks, g.childID("split", g.splits, uint64(color)))
-		boot.probed, boot.profile, boot.cfg.Name, boot.allGather = true, g.cfg.Tuning.Profile, fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color), exchange.allGather
+		boot.probed, boot.profile, boot.allGather = true, g.cfg.Tuning.Profile, exchange.allGather
+		boot.cfg.Name = fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color)
 		child, err = boot.run(ctx)
 	}
 	if finishErr := exchange.finish(ctx); err == nil && finishErr != nil {
 		err = finishErr
 	}
 	if err != nil && child != nil {
-		_ = child.Close() // the reason is told already
+		_ = child.Close() // err is the more relevant error
 		child = nil
 	}
 	return child, err
 }
 
-// childID makes a number for a group that comes of g, the same on all its ranks.
+// childID returns the ID of a group derived from g. It is the same on all ranks.
 func (g *Group) childID(kind string, numbers ...uint64) uint64 {
 	h := fnv.New64a()
 	fmt.Fprint(h, g.id, kind, numbers)
 	return h.Sum64()
 }
 
-// childBootstrap begins a group of some of g's ranks, in their order, this one among them.
+// childBootstrap returns the bootstrap for a group of the listed ranks of g, which must include
+// this rank.
 func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
 	g.world.Retain()
 	c := g.requestedCfg
@@ -111,14 +114,15 @@ func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
 	return &bootstrap{cfg: c, world: g.world, id: id, excluded: g.links.excluded, launchRank: g.members[g.cfg.Rank].LaunchRank}
 }
 
-// splitExchange is what ranks tell each other while groups are made of theirs. It is held by all of
-// g's ranks in rounds, until the last group has been made.
+// A splitExchange runs the out-of-band allgathers of subgroups as collectives of the parent group.
+// All ranks of the parent take part in every round until the last subgroup has finished its
+// bootstrap.
 type splitExchange struct {
 	g     *Group
-	ranks []int // of g, in the order of the group to which this rank will belong
+	ranks []int // the members of this rank's subgroup, as ranks of g
 }
 
-// allGather is a round for the ranks that have something to say.
+// allGather is an allGatherFunc. A leading byte distinguishes its values from those of finish.
 func (x *splitExchange) allGather(ctx context.Context, _ string, value []byte) ([][]byte, error) {
 	all, err := x.g.allGatherBytes(ctx, "Split", append([]byte{1}, value...))
 	if err != nil {
@@ -134,7 +138,7 @@ func (x *splitExchange) allGather(ctx context.Context, _ string, value []byte) (
 	return values, nil
 }
 
-// finish listens until nobody has anything to say.
+// finish contributes empty values to further rounds until all ranks do so.
 func (x *splitExchange) finish(ctx context.Context) error {
 	for {
 		all, err := x.g.allGatherBytes(ctx, "Split", nil)
@@ -144,7 +148,7 @@ func (x *splitExchange) finish(ctx context.Context) error {
 	}
 }
 
-// allGatherBytes is an AllGather of values that differ in length.
+// allGatherBytes gathers a byte slice of any length from every rank.
 func (g *Group) allGatherBytes(ctx context.Context, caller string, value []byte) ([][]byte, error) {
 	lengths := make([]int32, g.cfg.WorldSize)
 	if err := g.doAs(ctx, caller, AllGatherRequest(lengths, []int32{int32(len(value))})); err != nil {

@@ -15,29 +15,29 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// connectivity is what the members' records say about who reaches whom, and how. All
-// ranks read the same records, so all come to the same layout.
+// connectivity describes the transports selected for a group. It is derived from the member
+// records, so it is the same on all ranks.
 type connectivity struct {
-	messages string  // the transport of messages
-	memory   string  // the transport over which ranks share memory; empty: none do
-	hosts    [][]int // the ranks that share memory, or stand alone: ascending, by first rank
-	machines [][]int // the ranks of each machine, sharing memory or not
-	reason   string
+	messages string  // name of the message transport
+	memory   string  // name of the shared-memory transport, or ""
+	hosts    [][]int // sorted sets of ranks that share memory, including single ranks
+	machines [][]int // like hosts, but by machine if no memory is shared
+	reason   string  // see Info.Reason
 	excluded []exclusion
 }
 
-// exclusion is a transport that all ranks have, and that does not join them.
+// An exclusion records a transport that opened on all ranks but failed to connect them.
 type exclusion struct{ transport, reason string }
 
-// selectTransports picks transports: the one over which most ranks share memory, if there is one, and one
-// that joins all ranks.
+// selectTransports selects the first transport that connects all ranks for messages, and the one
+// that divides the ranks into the fewest sets, if any, for shared memory.
 func selectTransports(members []member, excluded ...exclusion) (connectivity, error) {
 	l := connectivity{excluded: excluded, machines: groupRanks(members, (*member).machine)}
 	var reasons []string
 	for _, r := range excluded {
 		reasons = append(reasons, r.transport+": "+r.reason)
 	}
-	unshared := "" // why the last transport that could share memory does not
+	unshared := "" // why the last shared-memory transport was rejected
 	for _, o := range members[0].Transports {
 		name := o.Name
 		if slices.ContainsFunc(excluded, func(r exclusion) bool { return r.transport == name }) {
@@ -45,8 +45,9 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		}
 		hosts, missing := sharedMemorySets(members, name)
 		if missing >= 0 {
-			b, _ := members[missing].failure(name)
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cmp.Or(b.Cause, "not configured")))
+			f, _ := members[missing].failure(name)
+			cause := cmp.Or(f.Cause, "not configured")
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank %d: %s", name, missing, cause))
 			continue
 		}
 		if len(hosts) <= 1 && l.messages == "" {
@@ -64,15 +65,15 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		reasons = append(reasons, unshared)
 	}
 	if l.messages == "" {
-		for _, b := range members[0].Unavailable {
-			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", b.Transport, b.Cause))
+		for _, f := range members[0].Unavailable {
+			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
 		}
 		if l.memory != "" {
 			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
 		}
 		return l, fmt.Errorf("%w: no transport connects all ranks (%s)", ErrConfigMismatch, strings.Join(reasons, "; "))
 	}
-	if l.memory != "" { // the plans for several hosts work on what each shares
+	if l.memory != "" { // hierarchical plans treat each shared-memory set as a host
 		l.machines = l.hosts
 	} else {
 		for rank := range members {
@@ -83,7 +84,7 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 	return l, nil
 }
 
-// name is what people call the transports in use.
+// name returns the value of Info.Transport.
 func (l *connectivity) name() string {
 	if l.memory == "" || l.memory == l.messages {
 		return l.messages
@@ -104,11 +105,12 @@ func (l *connectivity) describe(members []member) string {
 	for _, h := range l.hosts {
 		sizes = append(sizes, fmt.Sprint(len(h)))
 	}
-	return fmt.Sprintf("ranks are on %d hosts (%s): %s within hosts, %s between hosts", len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
+	return fmt.Sprintf("ranks are on %d hosts (%s): %s within hosts, %s between hosts",
+		len(l.hosts), strings.Join(sizes, "+"), l.memory, l.messages)
 }
 
-// sharedMemorySets groups the ranks by where they can share memory over a transport, nil
-// when it shares none. missing is a rank that does not offer it, or -1.
+// sharedMemorySets returns the sets of ranks that can share memory through the named transport, or
+// nil if it does not support that. missing is a rank that lacks the transport, or -1.
 func sharedMemorySets(members []member, name string) (hosts [][]int, missing int) {
 	for rank := range members {
 		if members[rank].endpoint(name).Addr == "" {
@@ -118,12 +120,11 @@ func sharedMemorySets(members []member, name string) (hosts [][]int, missing int
 	return groupRanks(members, func(m *member) string { return m.endpoint(name).Locality }), -1
 }
 
-// maxSharedRanks is the most ranks that share memory with each other. On machines with more there are several
-// teams, between which messages pass as between hosts: what each member has to do with all others
-// would grow with the square.
+// maxSharedRanks limits the ranks that share memory with each other, because the cost grows
+// quadratically. A larger host is divided into sets that communicate like separate hosts.
 const maxSharedRanks = 64
 
-// partition divides groups of ranks evenly into such that have no more than most.
+// partition divides each group evenly into sets of at most limit ranks.
 func partition(groups [][]int, limit int) (sets [][]int) {
 	for _, g := range groups {
 		parts := (len(g) + limit - 1) / limit
@@ -134,7 +135,7 @@ func partition(groups [][]int, limit int) (sets [][]int) {
 	return sets
 }
 
-// groupRanks puts ranks with the same place together and leaves out those without any.
+// groupRanks groups the ranks by key, omitting those with an empty key.
 func groupRanks(members []member, key func(*member) string) (groups [][]int) {
 	index := map[string]int{}
 	for rank := range members {
@@ -153,7 +154,7 @@ func groupRanks(members []member, key func(*member) string) (groups [][]int) {
 	return groups
 }
 
-// ranksPerHost is how many ranks each machine has.
+// ranksPerHost returns the number of ranks on each host.
 func (l *connectivity) ranksPerHost() (n []int) {
 	for _, ranks := range l.machines {
 		n = append(n, len(ranks))
@@ -161,8 +162,8 @@ func (l *connectivity) ranksPerHost() (n []int) {
 	return n
 }
 
-// setLocalRank tells the transports which of its machine's ranks this one is. Those that
-// wait for the processor care.
+// setLocalRank passes this rank's index on its host and the host's rank count to the transports,
+// which use them to adapt spin-waiting to the available CPUs.
 func (g *Group) setLocalRank() {
 	for _, ranks := range g.links.machines {
 		if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
@@ -175,7 +176,7 @@ func (g *Group) setLocalRank() {
 	}
 }
 
-// localRanks is the ranks that share memory with rank, itself included.
+// localRanks returns the ranks that share memory with rank, including itself.
 func (l *connectivity) localRanks(rank int) []int {
 	for _, h := range l.hosts {
 		if slices.Contains(h, rank) {
@@ -185,20 +186,23 @@ func (l *connectivity) localRanks(rank int) []int {
 	return []int{rank}
 }
 
-// without is the layout that takes l's place if a transport does not join the ranks after all.
+// without repeats the selection with the given transport excluded.
 func (l *connectivity) without(members []member, transport, reason string) (connectivity, error) {
 	return selectTransports(members, append(slices.Clone(l.excluded), exclusion{transport, reason})...)
 }
 
-// mapResult is what a rank says about its part in a team.
+// A mapResult is a rank's outcome of mapping shared memory.
 type mapResult struct {
-	Failed string // why it has none
-	Fetch  bool   // see intranode.Share
+	Failed string // the cause of the failure, or ""
+	CMA    bool   `json:"Fetch"` // cross-memory attach works
 }
 
-// mapSharedMemory makes the teams of all hosts. When any of them fails, for lack of
-// memory or of permission, none is used: every rank learns of it and why.
-func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members []member) (local *intranode.LocalGroup, reason string, err error) {
+// mapSharedMemory maps the memory of the local ranks. If that is unsupported on any host, for
+// example for lack of space or permission, no host uses shared memory and all ranks return the same
+// reason.
+func (b *bootstrap) mapSharedMemory(
+	ctx context.Context, l connectivity, members []member,
+) (local *intranode.LocalGroup, reason string, err error) {
 	if l.memory == "" {
 		return nil, "", nil
 	}
@@ -218,14 +222,14 @@ func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members
 		} else if err != nil {
 			return nil, "", fmt.Errorf("share memory with ranks %v: %w", ranks, err)
 		} else {
-			result.Fetch = supportsCMA(ctx, local, &probe)
+			result.CMA = supportsCMA(ctx, local, &probe)
 		}
 	} else {
-		result.Fetch = true
+		result.CMA = true
 	}
 	record, _ := json.Marshal(result) // cannot fail: a string and a bool
 	all, err := b.allGather(ctx, "teams", record)
-	runtime.KeepAlive(&probe) // others may have read it until here
+	runtime.KeepAlive(&probe) // peers may read it until the allgather completes
 	if err != nil {
 		return nil, "", err
 	}
@@ -238,7 +242,7 @@ func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members
 		if a.Failed != "" {
 			return nil, fmt.Sprintf("rank %d: %s", rank, a.Failed), nil
 		}
-		cma = cma && a.Fetch
+		cma = cma && a.CMA
 	}
 	if local != nil {
 		local.CMA = cma
@@ -246,7 +250,7 @@ func (b *bootstrap) mapSharedMemory(ctx context.Context, l connectivity, members
 	return local, "", nil
 }
 
-// cmaProbeTimeout bounds how long a rank tries to read the others' memory.
+// cmaProbeTimeout limits the test of cross-memory attach (CMA).
 const cmaProbeTimeout = 5 * time.Second
 
 func supportsCMA(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {

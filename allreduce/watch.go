@@ -10,17 +10,17 @@ import (
 	"github.com/ringo-ccl/ringo/internal/membership"
 )
 
-// The control plane is the World's news, which all processes hear in the same order. Whoever fails
-// first tells the cause, and it is the cause everywhere, since it comes first everywhere. The store
-// tells who died.
+// Failures propagate through the event log of membership.World, which all processes read in the
+// same order. A rank that detects an error appends it to the log, and the store appends an event
+// when a process disconnects. All ranks adopt the first such event as the group's error.
 
-// publishTimeout bounds how long a failing rank takes to tell the others why.
+// publishTimeout limits how long a rank tries to publish an error.
 const publishTimeout = 500 * time.Millisecond
 
-// storeFailureTimeout is the time after which all ranks know that the process that serves the store has fallen silent.
+// storeFailureTimeout is the time within which all ranks detect an unresponsive store server.
 const storeFailureTimeout = 12 * time.Second
 
-// startMonitoring begins to hear the news, and to look for late ranks.
+// startMonitoring starts the watchdog and subscribes to the event log.
 func (g *Group) startMonitoring() {
 	g.watchdog.start(g)
 	if g.cfg.WorldSize > 1 {
@@ -31,7 +31,7 @@ func (g *Group) startMonitoring() {
 // eventListener subscribes a Group to the event log without adding to its exported methods.
 type eventListener struct{ g *Group }
 
-// HandleEvent is what the group does about news of its World.
+// HandleEvent implements membership.Listener.
 func (l eventListener) HandleEvent(event membership.Event) {
 	g := l.g
 	switch {
@@ -59,7 +59,7 @@ func (l eventListener) HandleEvent(event membership.Event) {
 	}
 }
 
-// rankOf is the rank of a process, or -1.
+// rankOf returns the rank of a process, or -1 if it is not a member.
 func (g *Group) rankOf(process string) int {
 	for rank := range g.members {
 		if g.members[rank].Process == process {
@@ -69,20 +69,23 @@ func (g *Group) rankOf(process string) int {
 	return -1
 }
 
-// handleStoreLost ends the group if one of its ranks served the store, or if that goes on without this rank.
-// Others go on without news: their neighbours notice the death of a rank, too.
+// handleStoreLost aborts the group if the event names one of its ranks: either the store's server,
+// or this rank if the store has dropped it. Otherwise the group continues without the event log,
+// and relies on the transports to detect failures.
 func (g *Group) handleStoreLost(event membership.Event) {
 	if rank := g.rankOf(event.Process); rank >= 0 {
 		g.setError(g.rankError(rank, "", fmt.Errorf("%w: %s", ErrPeerLost, event.Text)))
 		return
 	}
-	g.cfg.Logger.Warn("rendezvous store lost; from now on a failed rank is detected only by the peers connected to it", "rank", g.cfg.Rank, "cause", event.Text)
+	g.cfg.Logger.Warn("rendezvous store lost; from now on a failed rank is detected only by the peers connected to it",
+		"rank", g.cfg.Rank, "cause", event.Text)
 }
 
-// setError makes e the group's cause of death, unless it has one, and ends the
-// running collective.
+// setError aborts the group on this rank and returns its first error, which is e unless one was
+// already set.
 func (g *Group) setError(e *RankError) error {
-	if name, seq := g.progress.operation(); e.Op == "" && name != "" { // who was told of a death does not know what the others were doing
+	// events from the store name no operation
+	if name, seq := g.progress.operation(); e.Op == "" && name != "" {
 		c := *e
 		c.Op, c.Seq, c.Stage = name, seq, g.stage()
 		e = &c
@@ -98,21 +101,21 @@ func (g *Group) setError(e *RankError) error {
 	return first
 }
 
-// publishError reports e to all ranks. The first report of any rank wins; settle
-// returns it.
+// publishError aborts the group on all ranks. It returns the first error that any rank published.
 func (g *Group) publishError(e *RankError) error {
 	if g.cause.Load() != nil || g.cfg.WorldSize == 1 || g.ctx.Err() != nil {
 		return g.setError(e)
 	}
 	timeout := publishTimeout
 	if errors.Is(e, ErrClosed) && e.Rank != g.cfg.Rank {
-		timeout = storeFailureTimeout // who closed the group had a reason, and could not tell it if the store is silent as well
+		// The peer may have closed the group because the store failed. Wait long enough to detect that.
+		timeout = storeFailureTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	go func() {
 		select {
-		case <-g.aborted: // the cause is known
+		case <-g.aborted: // the first error has arrived
 			cancel()
 		case <-ctx.Done():
 		}
@@ -124,11 +127,12 @@ func (g *Group) publishError(e *RankError) error {
 	return g.setError(e)
 }
 
-// noteStoreUnreachable is e where the store does not answer either: then it may well be this host that hears nothing, and not
-// the accused that is silent.
+// noteStoreUnreachable extends an ErrPeerLost to say that the store is unreachable too, which
+// suggests a problem with this host rather than with the peer.
 func (g *Group) noteStoreUnreachable(e *RankError) *RankError {
 	if e.Rank == g.cfg.Rank || e.Rank < 0 || !errors.Is(e, ErrPeerLost) {
 		return e
 	}
-	return g.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's own network may be down", e.Err))
+	return g.rankError(e.Rank, e.Stage,
+		fmt.Errorf("%w; the store is also unreachable, so this host's own network may be down", e.Err))
 }

@@ -5,26 +5,26 @@ import (
 	"time"
 )
 
-// watchdog notices a collective that takes long. It looks now and then at which one is running, so that
-// collectives themselves need no timer: setting one takes as long as a small collective does.
+// A watchdog detects slow operations by polling the group's progress. A timer per operation would
+// cost as much as a small collective.
 type watchdog struct {
-	warnAfter, timeout time.Duration // 0: never
+	warnAfter, timeout time.Duration // 0 means disabled
 
 	mu          sync.Mutex
 	timer       *time.Timer
 	stopped     bool
-	seq         uint64        // what was seen last, 0 for nothing
-	since       time.Time     // when it was seen first
-	nextWarning time.Duration // how long it may take until people are told, again
+	seq         uint64        // the operation seen at the last poll, or 0
+	since       time.Time     // when that operation was first seen
+	nextWarning time.Duration // running time at which to warn next
 
 	compareAfter time.Duration // how long a collective runs before the ranks compare their calls
 	queries      int           // status queries seen at the last comparison
 }
 
-// pollsPerTimeout is how often it looks within the shorter of its times.
+// pollsPerTimeout is the minimum number of polls within WarnAfter or OpTimeout.
 const pollsPerTimeout = 16
 
-// start begins to watch g.
+// start starts polling g.
 func (w *watchdog) start(g *Group) {
 	w.warnAfter, w.timeout = max(0, g.cfg.WarnAfter), max(0, g.cfg.OpTimeout)
 	// Stagger the ranks so that one status query usually serves all of them.
@@ -53,8 +53,8 @@ func (w *watchdog) start(g *Group) {
 	})
 }
 
-// poll says for how long operation seq, which runs now, has been seen, and whether that is too long:
-// for people not to be told, or for the group to go on.
+// poll records that operation seq is running. It returns the time since seq was first seen, and
+// whether a warning is due or the timeout has expired.
 func (w *watchdog) poll(seq uint64) (waited time.Duration, warn, expired bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -90,7 +90,8 @@ func (w *watchdog) compareIfStalled(g *Group, seq uint64, waited time.Duration) 
 	}
 }
 
-// postponeWarning says that another rank is finding out who is late: one complaint is enough for all.
+// postponeWarning is called when any rank starts looking for a straggler, to avoid duplicate
+// warnings.
 func (w *watchdog) postponeWarning() {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
-// The algorithms, by the names of their plans in package schedule.
+// Algorithm names. They match the plan names in package schedule.
 const (
 	Ring                = "ring"
 	Chain               = "chain"
@@ -24,16 +24,15 @@ const (
 	DoubleTree          = "double-tree"
 )
 
-// algorithm is what there is to know about one besides its cost.
+// An algorithm describes the requirements and the cost of one algorithm.
 type algorithm struct {
-	name string
-	// for these collectives
+	name         string
 	collectives  []schedule.Collective
-	rankOrder    bool // reduces left to right in rank order
-	sharedMemory bool // needs ranks of one host to share memory
-	multiHost    bool // is for several hosts
-	mesh         bool // needs every rank connected with every other
-	cost         func(e *estimate) int64
+	rankOrder    bool                    // reduces left to right in rank order
+	sharedMemory bool                    // requires shared memory within each host
+	multiHost    bool                    // uses shared memory and requires more than one host
+	mesh         bool                    // requires a connection between every pair of ranks
+	cost         func(e *estimate) int64 // nanoseconds
 }
 
 var (
@@ -46,18 +45,22 @@ var (
 	gatherScatter = []schedule.Collective{schedule.Gather, schedule.Scatter}
 )
 
-// algorithms is ordered by preference where estimates are equal.
+// algorithms lists all algorithms. If estimates are equal, the earlier entry wins.
 var algorithms = []algorithm{
-	{name: Direct, collectives: slices.Concat(reductions, allGather, broadcast, gatherScatter, allToAll), rankOrder: true, sharedMemory: true, cost: (*estimate).direct},
+	{name: Direct, collectives: slices.Concat(reductions, allGather, broadcast, gatherScatter, allToAll),
+		rankOrder: true, sharedMemory: true, cost: (*estimate).direct},
 	{name: Flat, collectives: schedule.Collectives(), rankOrder: true, mesh: true, cost: (*estimate).flat},
-	{name: Pairwise, collectives: slices.Concat(reductions, allGather, allToAll), rankOrder: true, mesh: true, cost: (*estimate).pairwise},
-	{name: HierarchicalOrdered, collectives: allReduce, rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchicalOrdered},
+	{name: Pairwise, collectives: slices.Concat(reductions, allGather, allToAll),
+		rankOrder: true, mesh: true, cost: (*estimate).pairwise},
+	{name: HierarchicalOrdered, collectives: allReduce,
+		rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchicalOrdered},
 	{name: RecursiveDoubling, collectives: allReduce, cost: (*estimate).recursiveDoubling},
 	{name: HalvingDoubling, collectives: allReduce, cost: (*estimate).halvingDoubling},
 	{name: Hierarchical, collectives: allReduce, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchical},
 	{name: Ring, collectives: slices.Concat(reductions, allGather), cost: (*estimate).ring},
 	{name: DoubleTree, collectives: slices.Concat(allReduce, broadcast), cost: (*estimate).doubleTree},
-	{name: Binomial, collectives: slices.Concat(broadcast, gatherScatter, []schedule.Collective{schedule.Reduce}), cost: (*estimate).binomial},
+	{name: Binomial, collectives: slices.Concat(broadcast, gatherScatter, []schedule.Collective{schedule.Reduce}),
+		cost: (*estimate).binomial},
 	{name: ScatterAllGather, collectives: broadcast, mesh: true, cost: (*estimate).scatterAllGather},
 	{name: Chain, collectives: slices.Concat(reductions, scan), rankOrder: true, cost: (*estimate).chain},
 }
@@ -76,7 +79,7 @@ func namesFor(collectives ...schedule.Collective) (names []string) {
 	return names
 }
 
-// exclusionReason says in a clause why a cannot be used for q, or "".
+// exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(q *Query) string {
 	multiHost := len(q.Hosts) > 1
 	switch {

@@ -9,55 +9,56 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Query says what is to be done and by whom: all that a choice depends on.
+// A Query describes a collective and the group that runs it.
 type Query struct {
 	Collective schedule.Collective
-	// Bytes is the size of the whole array: of ReduceScatter and AllGather, of all
-	// ranks' blocks.
+	// Bytes is the total size of the data. For collectives with per-rank blocks, it includes all
+	// blocks.
 	Bytes int
-	// PartialBytes is the size where sums of some contributions travel, if these are of a wider type than the elements; 0 if not.
+	// PartialBytes is the total size in the accumulator type if that is wider than the element
+	// type, and otherwise 0. It applies to algorithms that send partial results.
 	PartialBytes int
-	Ranks        int
-	// Hosts is how many ranks each host has; one entry for a single host.
+	// Ranks is the world size.
+	Ranks int
+	// Hosts holds the number of ranks on each host.
 	Hosts []int
-	// HostsConsecutive says that every host's ranks follow one another.
+	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
-	// Nodes is where the ranks are in the Profile's topology; nil if that is not known.
+	// Nodes holds each rank's node in the profile's topology, or is nil if unknown.
 	Nodes placement.Placement
 	// Uplinks describes the racks and higher levels. It is used if Nodes is nil.
 	Uplinks []Uplink
-	// Shared says that the ranks of a host share memory.
+	// Shared reports whether the ranks of a host share memory.
 	Shared bool
-	// Uneven says that blocks have different lengths. Where there is one for each pair, no rank knows all of them.
+	// Uneven reports whether the collective has per-rank counts.
 	Uneven bool
 	// Commutative is false for an operator whose operands must stay in rank order.
 	Commutative bool
-	// RankOrder asks for sums in rank order, from left to right.
+	// RankOrder requires the reduction to run from left to right in rank order.
 	RankOrder bool
-	// Algorithm is "auto", or the name of the algorithm to take if it can be used.
+	// Algorithm is the required algorithm, or Auto or "" for automatic selection.
 	Algorithm string
 }
 
-// Candidate is an algorithm and what it is estimated to take, or why it cannot be
-// used.
+// A Candidate is an algorithm that the tuner considered.
 type Candidate struct {
 	Algorithm string
-	CostNS    int64
-	Excluded  string
+	CostNS    int64  // estimated time in nanoseconds, or 0 if excluded
+	Excluded  string // why the algorithm cannot be used, or ""
 }
 
-// Choice is the answer to a Question.
+// A Choice is the algorithm selected for a [Query].
 type Choice struct {
 	Algorithm string
-	CostNS    int64
-	// Reason is one sentence for people.
+	CostNS    int64 // estimated time in nanoseconds
+	// Reason is a human-readable explanation.
 	Reason string
-	// Others are all algorithms but the one chosen, in a fixed order.
+	// Others lists the remaining algorithms in a fixed order.
 	Others []Candidate
 }
 
-// Choose answers q. It fails when the wanted algorithm cannot be used, with the
-// reason, or when none can.
+// Choose selects the algorithm for q. It returns an error with the reason if the required algorithm
+// cannot be used, or if no algorithm can.
 func (p *Profile) Choose(q Query) (Choice, error) {
 	e := newEstimate(p, &q)
 	wide := *e
@@ -70,23 +71,26 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 		if c.Excluded == "" {
 			c.CostNS = a.cost(e)
 			if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n) // elements are converted, and back
+				// conversion in both directions
+				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n)
 			}
 		}
 		switch {
-		case q.wants(a.name):
+		case q.Algorithm == a.name:
 			if c.Excluded != "" {
 				return Choice{}, fmt.Errorf("%v: algorithm %q %s; select another one for this collective, as in \"%s,%v:auto\"",
 					q.Collective, a.name, c.Excluded, a.name, q.Collective)
 			}
 			best = i
 		case q.explicit() || c.Excluded != "":
-		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct: // nothing beats memory
+		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct:
+			// Direct always wins
 			best = i
 		}
 	}
 	if best < 0 {
-		return Choice{}, fmt.Errorf("tuner: no algorithm for %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
+		return Choice{}, fmt.Errorf("tuner: no algorithm for %v of %d bytes on %d ranks: %s",
+			q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
 	}
 	if !q.explicit() && q.Ranks > 2 && !algorithms[best].sharedMemory {
 		best = preferRing(candidates, best)
@@ -111,9 +115,7 @@ func preferRing(candidates []Candidate, best int) int {
 	return best
 }
 
-// wants says that q names this algorithm, and wantsOther that it names any.
-func (q *Query) wants(name string) bool { return q.Algorithm == name }
-
+// explicit reports whether q requires a specific algorithm.
 func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
 func exclusionReasons(cs []Candidate) string {

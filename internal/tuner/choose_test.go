@@ -41,32 +41,36 @@ func TestChoose(t *testing.T) {
 		edit func(q *tuner.Query)
 		want string
 	}{
-		{"one host, memory", func(q *tuner.Query) { q.Shared = true }, tuner.Direct},
-		{"one host, memory, large", func(q *tuner.Query) { q.Shared, q.Bytes = true, 1<<30 }, tuner.Direct},
+		{"shared memory, small", func(q *tuner.Query) { q.Shared = true }, tuner.Direct},
+		{"shared memory, large", func(q *tuner.Query) { q.Shared, q.Bytes = true, 1<<30 }, tuner.Direct},
 		{"messages, small", func(q *tuner.Query) {}, tuner.Flat},
-		{"messages, large, ranks share cores", func(q *tuner.Query) { q.Bytes = 64 << 20 }, tuner.Chain},
+		{"messages, large, oversubscribed", func(q *tuner.Query) { q.Bytes = 64 << 20 }, tuner.Chain},
 		{"messages, large", func(q *tuner.Query) { q.Bytes, q.Ranks, q.Hosts = 64<<20, 2, []int{2} }, tuner.Pairwise},
-		{"too many for a mesh, small", func(q *tuner.Query) { q.Ranks, q.Hosts = 100, []int{100} }, tuner.Flat},
-		{"too many for a mesh", func(q *tuner.Query) { q.Ranks, q.Hosts, q.Bytes = 100, []int{100}, 1<<20 }, tuner.Chain},
-		{"too many to scatter over a mesh", func(q *tuner.Query) {
+		{"above the mesh limit, small", func(q *tuner.Query) { q.Ranks, q.Hosts = 100, []int{100} }, tuner.Flat},
+		{"above the mesh limit, large", func(q *tuner.Query) { q.Ranks, q.Hosts, q.Bytes = 100, []int{100}, 1<<20 }, tuner.Chain},
+		{"above the mesh limit, reduce-scatter", func(q *tuner.Query) {
 			q.Collective, q.Ranks, q.Hosts, q.Bytes = schedule.ReduceScatter, 100, []int{100}, 1<<20
 		}, tuner.Chain},
-		{"too many, any order", func(q *tuner.Query) {
+		{"above the mesh limit, any order", func(q *tuner.Query) {
 			q.Ranks, q.Hosts, q.RankOrder, q.Bytes = 100, slices.Repeat([]int{1}, 100), false, 256<<20
 		}, tuner.Ring},
-		{"two hosts, large", func(q *tuner.Query) { q.Shared, q.Hosts, q.Bytes = true, []int{2, 2}, 64<<20 }, tuner.HierarchicalOrdered},
-		{"uneven hosts", func(q *tuner.Query) { q.Shared, q.Hosts, q.Bytes = true, []int{1, 3}, 64<<20 }, tuner.HierarchicalOrdered},
+		{"two hosts, large", func(q *tuner.Query) {
+			q.Shared, q.Hosts, q.Bytes = true, []int{2, 2}, 64<<20
+		}, tuner.HierarchicalOrdered},
+		{"uneven hosts", func(q *tuner.Query) {
+			q.Shared, q.Hosts, q.Bytes = true, []int{1, 3}, 64<<20
+		}, tuner.HierarchicalOrdered},
 		{"four hosts, any order", func(q *tuner.Query) {
 			q.Shared, q.Ranks, q.Hosts, q.Bytes, q.RankOrder = true, 16, []int{4, 4, 4, 4}, 64<<20, false
 		}, tuner.Hierarchical},
-		{"ranks scattered over hosts", func(q *tuner.Query) {
+		{"non-consecutive ranks on each host", func(q *tuner.Query) {
 			q.Shared, q.Hosts, q.HostsConsecutive, q.Bytes = true, []int{2, 2}, false, 64<<20
 		}, tuner.Pairwise},
-		{"two hosts, large, sums of half types", func(q *tuner.Query) {
+		{"two hosts, large, wider accumulator", func(q *tuner.Query) {
 			q.Shared, q.Hosts, q.Bytes, q.PartialBytes = true, []int{2, 2}, 64<<20, 128<<20
 		}, tuner.Pairwise},
 		{"broadcast, small", func(q *tuner.Query) { q.Collective = schedule.Broadcast }, tuner.Binomial},
-		{"gather", func(q *tuner.Query) { q.Collective = schedule.AllGather }, tuner.Flat},
+		{"allgather", func(q *tuner.Query) { q.Collective = schedule.AllGather }, tuner.Flat},
 	} {
 		q := allReduceQuery(64, 4)
 		c.edit(&q)
@@ -75,14 +79,17 @@ func TestChoose(t *testing.T) {
 			t.Errorf("%s: %s, %v; want %s", c.name, got.Algorithm, err, c.want)
 		}
 		if !strings.Contains(got.Reason, c.want) || len(got.Others) != len(tuner.Algorithms())-1 {
-			t.Errorf("%s: %q, and %d others", c.name, got.Reason, len(got.Others))
+			t.Errorf("%s: got reason %q and %d alternatives; want the algorithm's name and all other algorithms",
+				c.name, got.Reason, len(got.Others))
 		}
 	}
 }
 
-// TestRankOrder: what must be in rank order is.
+// RankOrder and non-commutative operators exclude algorithms that reorder the operands.
 func TestRankOrder(t *testing.T) {
-	rankOrder := map[string]bool{tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true}
+	rankOrder := map[string]bool{
+		tuner.Direct: true, tuner.Flat: true, tuner.Pairwise: true, tuner.Chain: true, tuner.HierarchicalOrdered: true,
+	}
 	for ranks := 3; ranks <= 64; ranks++ {
 		for bytes := 1; bytes <= 1<<30; bytes *= 8 {
 			for _, hosts := range [][]int{{ranks}, {1, ranks - 1}} {
@@ -101,23 +108,23 @@ func TestRankOrder(t *testing.T) {
 	}
 }
 
-// TestExplicitAlgorithm: a named algorithm is taken if it can be, and else the error says why
-// not.
+// A required algorithm is either selected or rejected with the reason.
 func TestExplicitAlgorithm(t *testing.T) {
 	q := allReduceQuery(64, 4)
 	q.Algorithm = tuner.Pairwise
 	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "was requested") {
 		t.Errorf("%+v, %v", c, err)
 	}
-	for name, reason := range map[string]string{tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory"} {
+	for name, reason := range map[string]string{
+		tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory",
+	} {
 		q.Algorithm = name
 		_, err := profile().Choose(q)
 		assert.ErrorContains(t, err, reason, name)
 	}
 }
 
-// TestProfileJSONRoundTrip: a rank that got the profile as JSON decides as the one that
-// sent it.
+// Ranks that receive the profile as JSON must select the same algorithms as rank 0.
 func TestProfileJSONRoundTrip(t *testing.T) {
 	p := profile()
 	b, err := json.Marshal(p)
@@ -148,7 +155,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// TestMeasuredTopology: in racks whose uplinks are narrow, what sends little over them is chosen.
+// Estimates account for the traffic on a slow rack uplink.
 func TestMeasuredTopology(t *testing.T) {
 	p := profile()
 	var nodes []placement.Node
@@ -156,7 +163,11 @@ func TestMeasuredTopology(t *testing.T) {
 		nodes = append(nodes, placement.Node{Name: fmt.Sprint(i), Location: fmt.Sprint("r", i/4), Slots: 1})
 	}
 	var err error
-	p.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", LatencyUS: 50, GBPerS: 1.25}, {Name: "cluster", LatencyUS: 50, GBPerS: 0.6}}, nodes)
+	p.Topology, err = placement.NewTopology([]placement.Level{
+		{Name: "node", GBPerS: 10},
+		{Name: "rack", LatencyUS: 50, GBPerS: 1.25},
+		{Name: "cluster", LatencyUS: 50, GBPerS: 0.6},
+	}, nodes)
 	require.NoError(t, err)
 	q := allReduceQuery(64<<20, 8)
 	q.Hosts, q.RankOrder = slices.Repeat([]int{1}, 8), false
@@ -167,8 +178,10 @@ func TestMeasuredTopology(t *testing.T) {
 		return float64(c.CostNS)
 	}
 	inOrder, alternating := placement.Placement{0, 1, 2, 3, 4, 5, 6, 7}, placement.Placement{0, 4, 1, 5, 2, 6, 3, 7}
-	assert.Greater(t, cost(tuner.Pairwise, inOrder), 3*cost(tuner.HalvingDoubling, inOrder), "all send to all")
-	assert.InEpsilon(t, cost(tuner.Ring, inOrder), cost(tuner.Ring, alternating), 0.01, "a ring finds its way")
-	assert.Greater(t, cost(tuner.Chain, alternating), 3*cost(tuner.Chain, inOrder), "a chain goes by rank")
-	assert.InEpsilon(t, p.Topology.AllReduce(inOrder, nil, 64<<20)*1e9, cost(tuner.Ring, inOrder), 0.15, "hints have the same cost model")
+	assert.Greater(t, cost(tuner.Pairwise, inOrder), 3*cost(tuner.HalvingDoubling, inOrder),
+		"pairwise sends half of its messages over the uplink")
+	assert.InEpsilon(t, cost(tuner.Ring, inOrder), cost(tuner.Ring, alternating), 0.01, "the ring follows the topology")
+	assert.Greater(t, cost(tuner.Chain, alternating), 3*cost(tuner.Chain, inOrder), "the chain follows rank order")
+	assert.InEpsilon(t, p.Topology.AllReduce(inOrder, nil, 64<<20)*1e9, cost(tuner.Ring, inOrder), 0.15,
+		"placement hints use the same cost model")
 }

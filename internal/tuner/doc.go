@@ -1,17 +1,12 @@
-// Package tuner picks an algorithm for a collective from a cost model: as data
-// and arithmetic, without any I/O.
+// Package tuner selects the algorithm for a collective from a cost model. It performs no I/O.
 //
-// A [Profile] says what a message, a byte and an addition cost, per kind of link;
-// a [Question] says what is to be done and by whom; [Profile.Choose] estimates
-// every algorithm that may be used and takes the cheapest. The estimates are the
-// usual ones: a latency and a time per byte for each message (Hockney), summed
-// along the longest path of messages as in Thakur, Rabenseifner and Gropp
-// ("Optimization of collective communication operations in MPICH", 2005), plus
-// what is peculiar to one machine: ranks that share processors take turns, and
-// ranks that share a network card share its bandwidth.
+// A [Profile] holds the latency and bandwidth of each kind of link, and a [Query] describes the
+// collective and the group. [Profile.Choose] estimates the time of every eligible algorithm and
+// selects the fastest. The estimates apply the Hockney model to the critical path, as in Thakur,
+// Rabenseifner and Gropp, "Optimization of Collective Communication Operations in MPICH" (2005).
+// They also account for oversubscribed CPUs and for ranks that share a NIC or an uplink.
 //
-// All ranks must pick the same. They ask the same question of the same profile,
-// which one of them distributes, and the arithmetic is in integers: nanoseconds,
-// bytes, picoseconds per byte. Where buffers lie is not part of a question, since
-// it may differ between ranks.
+// All ranks must select the same algorithm. They therefore use rank 0's profile, estimates use
+// integer arithmetic, and a query excludes anything that can differ between ranks, such as the kind
+// of memory.
 package tuner

@@ -7,19 +7,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/program"
 )
 
-// estimate is a question with the profile's answers to its parts, in nanoseconds.
-// n is the whole array and P the ranks throughout.
+// An estimate computes the time of each algorithm for one query. All times are in nanoseconds.
 type estimate struct {
 	p           *Profile
 	q           *Query
-	n           int64
+	n           int64 // total size in bytes
 	ranks       int64
 	hosts       int64
-	local       int64        // ranks of the largest host
-	link        Link         // of a hop between ranks
-	bottlenecks []bottleneck // that messages between hosts share
-	load        int64        // how many ranks take turns on a processor, times 16
-	multiHost   bool         // there are several hosts
+	local       int64        // ranks on the largest host
+	link        Link         // between two ranks
+	bottlenecks []bottleneck // empty on a single host
+	load        int64        // ranks per CPU in sixteenths, at least 16
+	multiHost   bool
 }
 
 func newEstimate(p *Profile, q *Query) *estimate {
@@ -33,10 +32,9 @@ func newEstimate(p *Profile, q *Query) *estimate {
 	return e
 }
 
-// Depth is how many sub-chunks are best in flight to each neighbour, for that many
-// ranks on each host: four, so that a rank which is held up for a moment holds up
-// nobody else, but two where ranks take turns on processors, and more in flight is
-// more that falls out of the caches.
+// Depth returns the number of sub-chunks to keep in flight per connection, given the number of
+// ranks on each host. Four absorb brief delays of a rank. If CPUs are oversubscribed, two are
+// faster because they cause fewer cache misses.
 func (p *Profile) Depth(hosts []int) int {
 	if slices.Max(hosts) > p.Cores {
 		return 2
@@ -44,13 +42,12 @@ func (p *Profile) Depth(hosts []int) int {
 	return 4
 }
 
-// cpuTime is processor time that ranks spend in turns where they outnumber
-// processors.
+// cpuTime scales ns of CPU work by the oversubscription factor.
 func (e *estimate) cpuTime(ns int64) int64 { return ns * e.load / 16 }
 
-// roundLatency is a round in which every rank sends and receives that many messages. Where
-// ranks take turns, a message also waits for its receiver's, and several at once cost
-// twice as much each, since a rank looks for them more than once.
+// roundLatency returns the fixed cost of a round in which every rank sends and receives the given
+// number of messages. With oversubscription, a message also waits for its receiver to be scheduled,
+// and concurrent messages cost twice as much because the receiver polls for them repeatedly.
 func (e *estimate) roundLatency(messages int64) int64 {
 	if e.oversubscribed() && messages > 1 {
 		messages *= 2
@@ -58,21 +55,22 @@ func (e *estimate) roundLatency(messages int64) int64 {
 	return e.cpuTime(e.link.LatencyNS + 2*messages*e.link.MessageNS)
 }
 
-// hopLatency is a message from one rank to the next while most others wait. Where they
-// take turns, it waits for a little more than one of them.
+// hopLatency returns the fixed cost of one message while most other ranks are idle, which limits
+// the effect of oversubscription.
 func (e *estimate) hopLatency() int64 {
 	return (e.link.LatencyNS + 2*e.link.MessageNS) * min(e.load, 40) / 16
 }
 
-// oversubscribed says that ranks take turns on processors.
+// oversubscribed reports whether a host has more ranks than CPUs.
 func (e *estimate) oversubscribed() bool { return e.load > 16 }
 
-// transferTime is the time for each rank to send that many bytes, of which out pass a card or an uplink.
+// transferTime returns the time for every rank to send the given bytes. traffic returns the total
+// bytes that cross a bottleneck.
 func (e *estimate) transferTime(bytes int64, traffic func(b bottleneck) int64) int64 {
 	return max(e.cpuTime(psToNS(bytes, e.p.Loopback.PSPerByte)), e.bottleneckTime(traffic))
 }
 
-// bottleneckTime is the time that bytes take on the slowest card or uplink on the way.
+// bottleneckTime returns the transfer time of the slowest bottleneck.
 func (e *estimate) bottleneckTime(bytes func(b bottleneck) int64) (ns int64) {
 	for _, b := range e.bottlenecks {
 		ns = max(ns, psToNS(bytes(b), b.psPerByte))
@@ -80,22 +78,24 @@ func (e *estimate) bottleneckTime(bytes func(b bottleneck) int64) (ns int64) {
 	return ns
 }
 
-// constant is for what each card and uplink passes once: rings that follow the places of the ranks.
+// constant returns traffic that is equal at all bottlenecks, like that of a topology-aware ring.
 func constant(bytes int64) func(bottleneck) int64 { return func(bottleneck) int64 { return bytes } }
 
-// perExit is for what goes from rank to rank, in their order.
+// perExit returns the traffic of data that visits the ranks in rank order.
 func perExit(bytes int64) func(bottleneck) int64 {
 	return func(b bottleneck) int64 { return b.exits * bytes }
 }
 
-// meshTraffic is for what that many of the ranks that share a way send to each rank beyond it.
+// meshTraffic returns the traffic when each sender in a domain sends perPeer bytes to every rank
+// outside it.
 func (e *estimate) meshTraffic(perPeer int64, senders func(b bottleneck) int64) func(bottleneck) int64 {
 	return func(b bottleneck) int64 { return senders(b) * (e.ranks - b.ranks) * perPeer }
 }
 
 func allRanks(b bottleneck) int64 { return b.ranks }
 
-// perRound is for rounds in which every rank sends bytes, of which those with the farthest partners pass the way.
+// perRound returns the traffic when every rank sends the given bytes in each round that leaves its
+// domain.
 func perRound(bytes int64) func(bottleneck) int64 {
 	return func(b bottleneck) int64 { return b.rounds * b.ranks * bytes }
 }
@@ -104,13 +104,13 @@ func (e *estimate) reduceTime(bytes int64) int64 {
 	return e.cpuTime(psToNS(bytes, e.p.ReducePSPerByte))
 }
 
-// psToNS multiplies bytes by picoseconds per byte, in nanoseconds.
+// psToNS returns bytes × ps in nanoseconds, without overflow in the intermediate product.
 func psToNS(bytes, ps int64) int64 { return bytes/1000*ps + bytes%1000*ps/1000 }
 
-// rounds is log2 of the ranks, rounded up.
+// rounds returns ceil(log2(ranks)).
 func rounds(ranks int64) int64 { return int64(bits.Len64(uint64(ranks - 1))) }
 
-// remoteBytes is n·(P-1)/P: what is left of an array without a rank's own part.
+// remoteBytes returns n × (ranks-1) / ranks, the size of the other ranks' blocks.
 func (e *estimate) remoteBytes() int64 { return e.n / e.ranks * (e.ranks - 1) }
 
 func (e *estimate) direct() int64 {
@@ -120,25 +120,29 @@ func (e *estimate) direct() int64 {
 
 func (e *estimate) flat() int64 {
 	others := e.ranks - 1
-	perPeer := e.n // what a rank sends each other
+	perPeer := e.n
 	if e.q.Collective.HasBlocks() {
 		perPeer = e.n / e.ranks
 	}
 	if e.q.usesBruck() {
-		return rounds(e.ranks)*e.roundLatency(1) + e.transferTime(forwardingCost*others*perPeer, e.meshTraffic(perPeer, allRanks)) + e.reduceTimeIfAny(others*perPeer)
+		return rounds(e.ranks)*e.roundLatency(1) +
+			e.transferTime(forwardingCost*others*perPeer, e.meshTraffic(perPeer, allRanks)) +
+			e.reduceTimeIfAny(others*perPeer)
 	}
 	senders := allRanks
 	if e.q.Collective.Rooted() {
 		senders = constant(1)
 	}
-	return e.roundLatency(others) + e.transferTime(e.withCachePenalty(others*perPeer), e.meshTraffic(perPeer, senders)) + e.reduceTimeIfAny(others*perPeer)
+	return e.roundLatency(others) +
+		e.transferTime(e.withCachePenalty(others*perPeer), e.meshTraffic(perPeer, senders)) +
+		e.reduceTimeIfAny(others*perPeer)
 }
 
-// cacheLimit is how many bytes ranks that take turns exchange with all others at the
-// same time before the buffers of their connections outgrow the caches.
+// cacheLimit is the number of bytes that an oversubscribed rank can exchange with all peers at once
+// before the socket buffers exceed the CPU caches.
 const cacheLimit = 64 << 10
 
-// withCachePenalty is what bytes cost that a rank exchanges with all others at the same time.
+// withCachePenalty returns the effective size of an exchange with all peers at once.
 func (e *estimate) withCachePenalty(bytes int64) int64 {
 	if e.oversubscribed() && bytes > cacheLimit {
 		return bytes + bytes*(e.ranks-2)/2
@@ -146,7 +150,7 @@ func (e *estimate) withCachePenalty(bytes int64) int64 {
 	return bytes
 }
 
-// reduceTimeIfAny is add for collectives that reduce.
+// reduceTimeIfAny is like reduceTime, but returns 0 for collectives that only move data.
 func (e *estimate) reduceTimeIfAny(bytes int64) int64 {
 	if !e.q.Collective.Reduces() {
 		return 0
@@ -154,10 +158,10 @@ func (e *estimate) reduceTimeIfAny(bytes int64) int64 {
 	return e.reduceTime(bytes)
 }
 
-// forwardingCost is how much more work each byte of a short message is that flat plans pass on.
+// forwardingCost is the relative cost per byte of data that intermediate ranks forward.
 const forwardingCost = 3
 
-// usesBruck says that flat plans for q pass contributions on.
+// usesBruck reports whether the flat algorithm runs q as a Bruck allgather.
 func (q *Query) usesBruck() bool {
 	perPeer := q.Bytes
 	if q.Collective.HasBlocks() && !q.Collective.Reduces() {
@@ -166,14 +170,16 @@ func (q *Query) usesBruck() bool {
 	return program.UsesBruck(q.Collective, q.Ranks, perPeer, q.Uneven)
 }
 
-// twoPhase says that the ranks' parts are added first and then brought to where the whole result is.
+// twoPhase reports whether the collective consists of a reduce-scatter and a gather or allgather.
 func (e *estimate) twoPhase() bool { return e.q.Collective.Reduces() && !e.q.Collective.HasBlocks() }
 
 func (e *estimate) pairwise() int64 {
 	if !e.twoPhase() {
 		return e.flat()
 	}
-	return 2*e.roundLatency(e.ranks-1) + e.transferTime(e.withCachePenalty(2*e.remoteBytes()), e.meshTraffic(2*(e.n/e.ranks), allRanks)) + e.reduceTime(e.remoteBytes())
+	return 2*e.roundLatency(e.ranks-1) +
+		e.transferTime(e.withCachePenalty(2*e.remoteBytes()), e.meshTraffic(2*(e.n/e.ranks), allRanks)) +
+		e.reduceTime(e.remoteBytes())
 }
 
 func (e *estimate) recursiveDoubling() int64 {
@@ -186,10 +192,11 @@ func (e *estimate) halvingDoubling() int64 {
 	if e.multiHost { // the NIC is idle during the rounds within a host
 		transfer += e.cpuTime(psToNS(2*e.n/e.local*(e.local-1), e.p.Loopback.PSPerByte))
 	}
-	return 2*rounds(e.ranks)*e.roundLatency(1) + max(transfer, e.queuingDelay()) + e.reduceTime(e.remoteBytes()) + e.remainderTime()
+	return 2*rounds(e.ranks)*e.roundLatency(1) + max(transfer, e.queuingDelay()) +
+		e.reduceTime(e.remoteBytes()) + e.remainderTime()
 }
 
-// halvingTraffic returns the bytes that halving-doubling sends through w. The largest messages go to the
+// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go to the
 // nearest partners, so they stay inside a domain whose size is a power of two. The boundary of any
 // other domain can separate partners in every round.
 func (e *estimate) halvingTraffic(b bottleneck) int64 {
@@ -200,8 +207,8 @@ func (e *estimate) halvingTraffic(b bottleneck) int64 {
 	return bytes
 }
 
-// queuingDelay is how long halving's messages wait for those before them: one for each rank's part, of which a
-// neighbour takes so many at a time.
+// queuingDelay returns the time that halving-doubling waits for flow control. It sends one message
+// per block, and only Depth of them are in flight at a time.
 func (e *estimate) queuingDelay() (ns int64) {
 	if !e.multiHost {
 		return 0
@@ -213,8 +220,8 @@ func (e *estimate) queuingDelay() (ns int64) {
 	return ns
 }
 
-// remainderTime is what ranks beyond a power of two add: they hand over all they have and
-// get the result back.
+// remainderTime returns the extra time if the world size is not a power of two. Each excess rank
+// sends its whole input to a neighbor and receives the result from it.
 func (e *estimate) remainderTime() int64 {
 	if e.ranks&(e.ranks-1) == 0 {
 		return 0
@@ -222,7 +229,8 @@ func (e *estimate) remainderTime() int64 {
 	return 2*e.roundLatency(1) + e.transferTime(2*e.n, e.remainderTraffic) + e.reduceTime(e.n)
 }
 
-// remainderTraffic is what extras hand over: to a neighbour, so that at most one of a domain's does it over an uplink.
+// remainderTraffic returns the bytes that excess ranks send through b. At most one pair of
+// neighbors spans an uplink.
 func (e *estimate) remainderTraffic(b bottleneck) int64 {
 	if b.nic {
 		return b.ranks * e.n
@@ -231,36 +239,41 @@ func (e *estimate) remainderTraffic(b bottleneck) int64 {
 }
 
 func (e *estimate) ring() int64 {
-	if e.q.Collective.Rooted() { // the second half is one hop, to root
-		return e.ranks*e.roundLatency(1) + e.roundLatency(e.ranks-1) + e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) + e.reduceTime(e.remoteBytes())
+	if e.q.Collective.Rooted() { // the second phase is a single hop to the root
+		return e.ranks*e.roundLatency(1) + e.roundLatency(e.ranks-1) +
+			e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) +
+			e.reduceTime(e.remoteBytes())
 	}
 	if !e.twoPhase() {
-		return (e.ranks-1)*e.roundLatency(1) + e.transferTime(e.remoteBytes(), constant(e.remoteBytes())) + e.reduceTimeIfAny(e.remoteBytes())
+		return (e.ranks-1)*e.roundLatency(1) +
+			e.transferTime(e.remoteBytes(), constant(e.remoteBytes())) +
+			e.reduceTimeIfAny(e.remoteBytes())
 	}
-	return 2*(e.ranks-1)*e.roundLatency(1) + e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) + e.reduceTime(e.remoteBytes())
+	return 2*(e.ranks-1)*e.roundLatency(1) +
+		e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) +
+		e.reduceTime(e.remoteBytes())
 }
 
 func (e *estimate) chain() int64 {
 	c := e.q.Collective
-	if c.Reduces() && c.HasBlocks() { // the last rank sends every other its block
-		return e.ranks*e.roundLatency(1) + e.transferTime(e.n+e.remoteBytes(), perExit(e.n+e.remoteBytes())) + e.reduceTime(e.remoteBytes())
+	if c.Reduces() && c.HasBlocks() { // the last rank scatters the result
+		return e.ranks*e.roundLatency(1) +
+			e.transferTime(e.n+e.remoteBytes(), perExit(e.n+e.remoteBytes())) +
+			e.reduceTime(e.remoteBytes())
 	}
-	if c.Rooted() || c.NumInputs(0, e.q.Ranks) < e.q.Ranks { // the result does not go round
+	if c.Rooted() || c.NumInputs(0, e.q.Ranks) < e.q.Ranks { // a single pass along the chain
 		return e.ranks*e.hopLatency() + e.transferTime(e.n, perExit(e.n)) + e.reduceTime(e.remoteBytes())
 	}
 	moved := 2 * e.n        // over the busiest links
-	if e.oversubscribed() { // what all ranks move together counts, and the ends of the chain move less
+	if e.oversubscribed() { // total work matters, and the ends of the chain send less
 		moved = 2 * e.remoteBytes()
 	}
 	return 2*(e.ranks-1)*e.hopLatency() + e.transferTime(moved, perExit(2*e.n)) + e.reduceTime(e.remoteBytes())
 }
 
-// within is what happens in the memory of each host in hierarchical algorithms.
-func (e *estimate) within() int64 { return e.direct() }
-
 func (e *estimate) hierarchical() int64 {
 	b := e.n / e.hosts * (e.hosts - 1)
-	return e.within() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(constant(2*b))
+	return e.direct() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(constant(2*b))
 }
 
 func (e *estimate) hierarchicalOrdered() int64 {
@@ -268,30 +281,34 @@ func (e *estimate) hierarchicalOrdered() int64 {
 	if e.hosts == 2 {
 		bytes = e.n
 	}
-	return e.within() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(perExit(bytes))
+	return e.direct() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(perExit(bytes))
 }
 
 func (e *estimate) binomial() int64 {
 	k := rounds(e.ranks)
-	if e.q.Collective.HasBlocks() { // each round has half as much as the one before
+	if e.q.Collective.HasBlocks() { // the message size halves in each round
 		return k*e.roundLatency(1) + e.transferTime(e.remoteBytes()*forwardingCost, constant(e.remoteBytes()))
 	}
 	return k*e.roundLatency(1) + e.transferTime(k*e.n, perRound(e.n)) + e.reduceTimeIfAny(k*e.n)
 }
 
-// treeChunk is about how long the pieces are in which two trees pass a message on.
+// treeChunk is the approximate size in bytes of a pipelined message in the double binary tree.
 const treeChunk = 128 << 10
 
-// doubleTree go up and down, or down only. Ranks pass on one piece while the next comes.
+// doubleTree estimates a pipelined broadcast down both trees, preceded for AllReduce by a reduction
+// up them.
 func (e *estimate) doubleTree() int64 {
 	phases, k := int64(1), rounds(e.ranks)
 	if e.q.Collective.Reduces() {
 		phases = 2
 	}
 	chunk := min(e.n/2, treeChunk)
-	return phases*k*(e.roundLatency(2)+e.transferTime(chunk, constant(chunk))) + e.transferTime(phases*e.n, perRound(e.n)) + e.reduceTimeIfAny(e.n)
+	return phases*k*(e.roundLatency(2)+e.transferTime(chunk, constant(chunk))) +
+		e.transferTime(phases*e.n, perRound(e.n)) +
+		e.reduceTimeIfAny(e.n)
 }
 
 func (e *estimate) scatterAllGather() int64 {
-	return e.roundLatency(e.ranks-1) + (e.ranks-1)*e.roundLatency(1) + e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes()))
+	return e.roundLatency(e.ranks-1) + (e.ranks-1)*e.roundLatency(1) +
+		e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes()))
 }

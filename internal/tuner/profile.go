@@ -11,52 +11,52 @@ import (
 // ProfileVersion is the version of a Profile's JSON form.
 const ProfileVersion = 1
 
-// Link is what it costs to use one kind of connection.
+// A Link holds the costs of one kind of connection.
 type Link struct {
-	// LatencyNS is the time in nanoseconds from a rank's decision to send a few
-	// bytes to their arrival at a rank that waits for them.
+	// LatencyNS is the one-way latency of a small message in nanoseconds.
 	LatencyNS int64 `json:"latency_ns"`
-	// MessageNS is how long in nanoseconds a processor is busy with a message, at
-	// each end, beside its bytes.
+	// MessageNS is the fixed CPU time per message at each end, in nanoseconds.
 	MessageNS int64 `json:"message_ns"`
-	// PSPerByte is the time in picoseconds that each byte of a long message adds.
+	// PSPerByte is the inverse bandwidth in picoseconds per byte.
 	PSPerByte int64 `json:"ps_per_byte"`
 }
 
-// Profile is a cost model.
+// A Profile is a cost model.
 type Profile struct {
 	Version int    `json:"version"`
-	Name    string `json:"name"` // where it comes from: "default", or the host that was measured
-	// Cores is how many processors the ranks of one host share.
+	Name    string `json:"name"` // "default", or the host that was measured
+	// Cores is the number of CPUs available to the ranks of one host.
 	Cores int `json:"cores"`
-	// Shared is memory that ranks share, Loopback messages within a host, Network
-	// messages between hosts.
+	// Shared describes shared memory, Loopback messages within a host, and Network messages between
+	// hosts.
 	Shared   Link `json:"shared"`
 	Loopback Link `json:"loopback"`
 	Network  Link `json:"network"`
-	// ReducePSPerByte is the time in picoseconds to add a byte of one buffer to
-	// another.
+	// ReducePSPerByte is the time to reduce two buffers, in picoseconds per byte.
 	ReducePSPerByte int64 `json:"reduce_ps_per_byte"`
-	// Overlap is the share of an AllReduce, from 0 to 1, that ran while the ranks computed.
+	// Overlap is the measured fraction of an AllReduce, from 0 to 1, that overlaps with
+	// computation.
 	Overlap float64 `json:"overlap,omitempty"`
-	// Topology is the cluster that was measured: what messages cost at each of its levels, and where its hosts are. Nil:
-	// all hosts are joined by Network. Placement hints and simulations are made with the same figures.
+	// Topology holds the measured latency and bandwidth of each level of the cluster, and the
+	// locations of its hosts. If it is nil, Network applies to all pairs of hosts. Placement hints
+	// and the simulator use the same data.
 	Topology *placement.Topology `json:"topology,omitempty"`
 }
 
-// bottleneck is a card or an uplink on the way between hosts.
+// A bottleneck is a NIC or an uplink that the ranks of a domain, such as a host or a rack, share.
 type bottleneck struct {
-	ranks     int64 // that share it: of the largest domain below it
-	exits     int64 // how many of them come before one on the other side, in rank order
+	ranks     int64 // size of the largest domain
+	exits     int64 // see Uplink.Exits
 	psPerByte int64
-	rounds    int64 // in which ranks that double their distance have partners beyond it
+	rounds    int64 // rounds of recursive doubling that leave the domain
 	nic       bool
 }
 
-// network is what the messages between ranks on these nodes of the topology pass, and the link that they see. nodes is nil if they are
-// not in it; then a host's card is all there is, which local ranks share.
+// network returns the link between hosts and the bottlenecks on it. It uses the measured topology
+// if that covers all ranks. local is the number of ranks on the largest host.
 func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
-	link, assumed := p.Network, []bottleneck{{ranks: local, exits: 1, rounds: rounds(hosts), psPerByte: p.Network.PSPerByte, nic: true}}
+	link := p.Network
+	assumed := []bottleneck{{ranks: local, exits: 1, rounds: rounds(hosts), psPerByte: link.PSPerByte, nic: true}}
 	nodes := q.Nodes
 	if p.Topology == nil || nodes == nil {
 		// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
@@ -84,9 +84,8 @@ func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
 	return link, measured
 }
 
-// Default is the model of an ordinary server with a 10 Gbit/s network, and as many
-// processors as this machine has. The figures within a host were measured, see
-// docs/PERFORMANCE.md.
+// Default returns the profile of a typical server with a 10 Gbit/s network and this machine's CPU
+// count. The intra-host values were measured; see docs/PERFORMANCE.md.
 func Default() *Profile {
 	return &Profile{Version: ProfileVersion, Name: "default", Cores: runtime.NumCPU(),
 		Shared:          Link{LatencyNS: 150, MessageNS: 50, PSPerByte: 40},
@@ -96,15 +95,14 @@ func Default() *Profile {
 	}
 }
 
-// The largest figures that a Profile may hold: with them no estimate of a message
-// of 2^46 bytes overflows.
+// Upper limits of a Profile's values, which keep estimates for realistic sizes from overflowing.
 const (
 	maxNS    = 1e12
 	maxPS    = 1e5
 	maxCores = 1 << 16
 )
 
-// Validate says what makes no sense in p, if anything.
+// Validate returns an error if p has the wrong version or a value is out of range.
 func (p *Profile) Validate() error {
 	if p.Version != ProfileVersion {
 		return fmt.Errorf("tuner: profile %q has version %d, want %d; run arbench tune again", p.Name, p.Version, ProfileVersion)
@@ -116,8 +114,10 @@ func (p *Profile) Validate() error {
 		name string
 		Link
 	}{{"shared", p.Shared}, {"loopback", p.Loopback}, {"network", p.Network}} {
-		if l.LatencyNS < 0 || l.LatencyNS > maxNS || l.MessageNS < 0 || l.MessageNS > maxNS || l.PSPerByte < 0 || l.PSPerByte > maxPS {
-			return fmt.Errorf("tuner: profile %q: %s link is %+v, want 0 to %g ns and 0 to %g ps per byte", p.Name, l.name, l.Link, maxNS, maxPS)
+		if l.LatencyNS < 0 || l.LatencyNS > maxNS || l.MessageNS < 0 || l.MessageNS > maxNS ||
+			l.PSPerByte < 0 || l.PSPerByte > maxPS {
+			return fmt.Errorf("tuner: profile %q: %s link is %+v, want 0 to %g ns and 0 to %g ps per byte",
+				p.Name, l.name, l.Link, maxNS, maxPS)
 		}
 	}
 	if !(p.Overlap >= 0 && p.Overlap <= 1) {
@@ -129,7 +129,7 @@ func (p *Profile) Validate() error {
 	return nil
 }
 
-// Parse reads the JSON form of a Profile and validates it.
+// Parse decodes and validates the JSON form of a Profile.
 func Parse(b []byte) (*Profile, error) {
 	var p Profile
 	if err := json.Unmarshal(b, &p); err != nil {

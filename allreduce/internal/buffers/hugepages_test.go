@@ -8,8 +8,8 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 )
 
-// TestHugePageCandidates: a buffer that keeps coming is collapsed in the end, one that came a
-// few times is not touched, and no more are remembered than there is room for.
+// Only frequently used buffers are moved to huge pages, and the number of tracked buffers is
+// bounded.
 func TestHugePageCandidates(t *testing.T) {
 	rs := hugePageCandidates{}
 	often, seldom := mem.Bytes(make([]byte, 3*minCandidate)), mem.Bytes(make([]byte, 4*minCandidate))
@@ -29,6 +29,6 @@ func TestHugePageCandidates(t *testing.T) {
 		rs.record(seldom.Slice(i, minCandidate))
 	}
 	if len(rs) > maxCandidates {
-		t.Errorf("%d buffers are remembered, want at most %d", len(rs), maxCandidates)
+		t.Errorf("tracking %d buffers, want at most %d", len(rs), maxCandidates)
 	}
 }
