@@ -2,17 +2,12 @@ package allreduce
 
 import (
 	"cmp"
-	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"runtime"
+	"path"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/placement"
 )
 
 // connectivity describes the transports selected for a group. It is derived from the member
@@ -162,20 +157,6 @@ func (l *connectivity) ranksPerHost() (n []int) {
 	return n
 }
 
-// setLocalRank passes this rank's index on its host and the host's rank count to the transports,
-// which use them to adapt spin-waiting to the available CPUs.
-func (g *Group) setLocalRank() {
-	for _, ranks := range g.links.machines {
-		if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
-			for _, tr := range []transport.Transport{g.tr, g.sharedTr} {
-				if s, ok := tr.(interface{ SetLocalRank(i, n int) }); ok {
-					s.SetLocalRank(i, len(ranks))
-				}
-			}
-		}
-	}
-}
-
 // localRanks returns the ranks that share memory with rank, including itself.
 func (l *connectivity) localRanks(rank int) []int {
 	for _, h := range l.hosts {
@@ -191,70 +172,103 @@ func (l *connectivity) without(members []member, transport, reason string) (conn
 	return selectTransports(members, append(slices.Clone(l.excluded), exclusion{transport, reason})...)
 }
 
-// A mapResult is a rank's outcome of mapping shared memory.
-type mapResult struct {
-	Failed string // the cause of the failure, or ""
-	CMA    bool   `json:"Fetch"` // cross-memory attach works
+// resolveLocations returns the location of each rank. It uses the most specific one reported by any
+// rank on the same node or by the profile's topology.
+func (g *Group) resolveLocations() []string {
+	known := map[string]string{} // by node, and by machine for ranks without a location
+	record := func(key, location string) {
+		if location != "" && (known[key] == "" || specificity(location) > specificity(known[key])) {
+			known[key] = location
+		}
+	}
+	for _, m := range g.members {
+		record(path.Base(m.Location), m.Location)
+		record(m.machine(), m.Location)
+	}
+	if t := g.cfg.Tuning.Profile.Topology; t != nil {
+		for _, n := range t.Nodes() {
+			record("node="+n.Name, t.Location(n))
+		}
+	}
+	locations := make([]string, len(g.members))
+	for rank, m := range g.members {
+		key := path.Base(m.Location)
+		if m.Location == "" {
+			if key = m.machine(); known[key] == "" {
+				key = "node=" + m.Host
+			}
+		}
+		locations[rank] = known[key]
+	}
+	return locations
 }
 
-// mapSharedMemory maps the memory of the local ranks. If that is unsupported on any host, for
-// example for lack of space or permission, no host uses shared memory and all ranks return the same
-// reason.
-func (b *bootstrap) mapSharedMemory(
-	ctx context.Context, l connectivity, members []member,
-) (local *intranode.LocalGroup, reason string, err error) {
-	if l.memory == "" {
-		return nil, "", nil
-	}
-	var probe intranode.Probe
-	var result mapResult
-	ranks := l.localRanks(b.cfg.Rank)
-	if len(ranks) > 1 || len(l.hosts) == 1 {
-		shared := b.open[l.memory].tr.(transport.SharedMemory)
-		local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: b.cfg.Rank}
-		addrs := map[int]string{}
-		for _, rank := range ranks {
-			addrs[rank] = members[rank].endpoint(l.memory).Addr
+// specificity scores how much a location reveals about the network. Region and zone count little,
+// because Kubernetes pods know them even if they know nothing else.
+func specificity(location string) (n int) {
+	for part := range strings.SplitSeq(location, "/") {
+		switch level, domain, _ := strings.Cut(part, "="); {
+		case domain == "":
+		case level == "region" || level == "zone":
+			n++
+		default:
+			n += 10
 		}
-		err := shared.Map(ctx, addrs, b.cfg.pipeline(len(ranks)).SegmentSize())
-		if errors.Is(err, transport.ErrNotSupported) {
-			result.Failed = err.Error()
-		} else if err != nil {
-			return nil, "", fmt.Errorf("share memory with ranks %v: %w", ranks, err)
-		} else {
-			result.CMA = supportsCMA(ctx, local, &probe)
-		}
-	} else {
-		result.CMA = true
 	}
-	record, _ := json.Marshal(result) // cannot fail: a string and a bool
-	all, err := b.allGather(ctx, "teams", record)
-	runtime.KeepAlive(&probe) // peers may read it until the allgather completes
-	if err != nil {
-		return nil, "", err
-	}
-	cma := true
-	for rank, b := range all {
-		var a mapResult
-		if err := json.Unmarshal(b, &a); err != nil {
-			return nil, "", fmt.Errorf("malformed shared-memory status from rank %d: %w", rank, err)
-		}
-		if a.Failed != "" {
-			return nil, fmt.Sprintf("rank %d: %s", rank, a.Failed), nil
-		}
-		cma = cma && a.CMA
-	}
-	if local != nil {
-		local.CMA = cma
-	}
-	return local, "", nil
+	return n
 }
 
-// cmaProbeTimeout limits the test of cross-memory attach (CMA).
-const cmaProbeTimeout = 5 * time.Second
+// orderRing sets g.locations and, unless the user has configured a ring order, derives one from
+// them. The result is the same on all ranks.
+func (g *Group) orderRing() {
+	g.locations = g.resolveLocations()
+	if g.cfg.Tuning.RingOrder != nil {
+		return
+	}
+	locations := slices.Clone(g.locations)
+	for rank := range locations { // keep the ranks of a host adjacent even without locations
+		locations[rank] += "/" + g.members[rank].machine()
+	}
+	if order := placement.OrderLocations(locations); !slices.IsSorted(order) {
+		g.cfg.Tuning.RingOrder = order
+	}
+}
 
-func supportsCMA(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {
-	ctx, cancel := context.WithTimeout(ctx, cmaProbeTimeout)
-	defer cancel()
-	return p.CheckCMA(ctx, s) == nil
+// measuredNodes returns the index of each rank's node in t, or nil if t lacks any of them.
+func measuredNodes(t *placement.Topology, members []member, locations []string) placement.Placement {
+	if t == nil {
+		return nil
+	}
+	index := map[string]int{}
+	for i, n := range t.Nodes() {
+		index[n.Name] = i
+	}
+	p := make(placement.Placement, len(members))
+	for rank, m := range members {
+		name := m.Host
+		// a pod's host name differs from its node's
+		if node := placement.Domain(locations[rank], "node"); node != "" {
+			name = node[strings.LastIndexByte(node, '=')+1:]
+		}
+		node, ok := index[name]
+		if !ok {
+			return nil
+		}
+		p[rank] = node
+	}
+	return p
+}
+
+// logHintOutcome logs whether the placement satisfies the hint, since schedulers can silently
+// ignore it.
+func (g *Group) logHintOutcome() {
+	o, err := g.cfg.Hint.Outcome(g.locations)
+	switch {
+	case err != nil:
+		g.cfg.Logger.Warn("cannot determine whether the placement satisfies the hint", "cause", err)
+	case o.Actual == o.Preferred && o.Violated == "":
+		g.cfg.Logger.Info("placement: " + o.String())
+	default:
+		g.cfg.Logger.Warn("placement: " + o.String())
+	}
 }

@@ -2,12 +2,16 @@ package allreduce
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/mem"
@@ -254,4 +258,86 @@ func (g *Group) setConnectivity(b *bootstrap, l connectivity) {
 	if l.memory != "" && l.memory != l.messages {
 		g.sharedTr = b.open[l.memory].tr
 	}
+}
+
+// setLocalRank passes this rank's index on its host and the host's rank count to the transports,
+// which use them to adapt spin-waiting to the available CPUs.
+func (g *Group) setLocalRank() {
+	for _, ranks := range g.links.machines {
+		if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
+			for _, tr := range []transport.Transport{g.tr, g.sharedTr} {
+				if s, ok := tr.(interface{ SetLocalRank(i, n int) }); ok {
+					s.SetLocalRank(i, len(ranks))
+				}
+			}
+		}
+	}
+}
+
+// A mapResult is a rank's outcome of mapping shared memory.
+type mapResult struct {
+	Failed string // the cause of the failure, or ""
+	CMA    bool   `json:"Fetch"` // cross-memory attach works
+}
+
+// mapSharedMemory maps the memory of the local ranks. If that is unsupported on any host, for
+// example for lack of space or permission, no host uses shared memory and all ranks return the same
+// reason.
+func (b *bootstrap) mapSharedMemory(
+	ctx context.Context, l connectivity, members []member,
+) (local *intranode.LocalGroup, reason string, err error) {
+	if l.memory == "" {
+		return nil, "", nil
+	}
+	var probe intranode.Probe
+	var result mapResult
+	ranks := l.localRanks(b.cfg.Rank)
+	if len(ranks) > 1 || len(l.hosts) == 1 {
+		shared := b.open[l.memory].tr.(transport.SharedMemory)
+		local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: b.cfg.Rank}
+		addrs := map[int]string{}
+		for _, rank := range ranks {
+			addrs[rank] = members[rank].endpoint(l.memory).Addr
+		}
+		err := shared.Map(ctx, addrs, b.cfg.pipeline(len(ranks)).SegmentSize())
+		if errors.Is(err, transport.ErrNotSupported) {
+			result.Failed = err.Error()
+		} else if err != nil {
+			return nil, "", fmt.Errorf("share memory with ranks %v: %w", ranks, err)
+		} else {
+			result.CMA = supportsCMA(ctx, local, &probe)
+		}
+	} else {
+		result.CMA = true
+	}
+	record, _ := json.Marshal(result) // cannot fail: a string and a bool
+	all, err := b.allGather(ctx, "teams", record)
+	runtime.KeepAlive(&probe) // peers may read it until the allgather completes
+	if err != nil {
+		return nil, "", err
+	}
+	cma := true
+	for rank, b := range all {
+		var a mapResult
+		if err := json.Unmarshal(b, &a); err != nil {
+			return nil, "", fmt.Errorf("malformed shared-memory status from rank %d: %w", rank, err)
+		}
+		if a.Failed != "" {
+			return nil, fmt.Sprintf("rank %d: %s", rank, a.Failed), nil
+		}
+		cma = cma && a.CMA
+	}
+	if local != nil {
+		local.CMA = cma
+	}
+	return local, "", nil
+}
+
+// cmaProbeTimeout limits the test of cross-memory attach (CMA).
+const cmaProbeTimeout = 5 * time.Second
+
+func supportsCMA(ctx context.Context, s *intranode.LocalGroup, p *intranode.Probe) bool {
+	ctx, cancel := context.WithTimeout(ctx, cmaProbeTimeout)
+	defer cancel()
+	return p.CheckCMA(ctx, s) == nil
 }
