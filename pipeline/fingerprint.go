@@ -96,14 +96,17 @@ func (l *loop) completeFingerprint(t requestID, c *transport.Completion) error {
 		return nil
 	}
 	i := int(t.index())
+	// The eager message of an empty collective is just a fingerprint, which explains the mismatch.
+	if c.N == job.FingerprintSize && (c.Tag == fingerprintTag || c.Tag == eagerTag) && l.job.Check != nil {
+		l.job.PutFingerprint(s.want[:], s.peers[i], l.job.Rank())
+		if err := l.job.Check(s.peers[i], s.want[:], s.bytes(i)); err != nil {
+			return err
+		}
+	}
 	if c.N != job.FingerprintSize || c.Tag != fingerprintTag {
 		return unexpectedMessage(l.tr, c, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
-	if l.job.Check == nil {
-		return nil
-	}
-	l.job.PutFingerprint(s.want[:], s.peers[i], l.job.Rank())
-	return l.job.Check(s.peers[i], s.want[:], s.bytes(i))
+	return nil
 }
 
 // rootCause returns the mismatch in a fingerprint that has already arrived, or else err. A message
