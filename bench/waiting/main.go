@@ -257,6 +257,7 @@ func rank(ctx context.Context, c allreduce.Config) error {
 	if err != nil {
 		return err
 	}
+	defer allreduce.Free(g, x)
 	var times []time.Duration
 	begin := time.Now()
 	for last := begin; x[0] == 0; {

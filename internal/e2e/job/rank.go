@@ -145,6 +145,14 @@ func (r *rank) runSteps(g *allreduce.Group, step *int) (next *allreduce.Group, e
 		r.reportError(err, *step, time.Now())
 		return nil, errReported
 	}
+	if r.Shared {
+		defer func() {
+			if freeErr := allreduce.Free(g, x); freeErr != nil && err == nil {
+				r.reportError(freeErr, *step, time.Now())
+				err = errReported
+			}
+		}()
+	}
 	start := time.Now()
 	if err := r.syncStep(g, step); err != nil {
 		return r.recoverFrom(g, x, *step, start, err)
