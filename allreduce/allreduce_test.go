@@ -33,9 +33,9 @@ func drivers() map[string]func() transport.Driver {
 	}
 }
 
-// world runs f on every rank of a new group, each in its own goroutine, closes
+// runGroup runs f on every rank of a new group, each in its own goroutine, closes
 // the groups and returns the errors by rank. base configures all ranks alike.
-func world(t testing.TB, ranks int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
+func runGroup(t testing.TB, ranks int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -66,7 +66,7 @@ func world(t testing.TB, ranks int, base allreduce.Config, f func(ctx context.Co
 	return errs
 }
 
-func noErrors(t *testing.T, errs []error) {
+func requireNoErrors(t *testing.T, errs []error) {
 	t.Helper()
 	for rank, err := range errs {
 		assert.NoError(t, err, "rank %d", rank)
@@ -76,9 +76,9 @@ func noErrors(t *testing.T, errs []error) {
 	}
 }
 
-// TestSameBitsEverywhere is the promise of the package comment, on data for
+// TestRankOrderIgnoresTransportAndTuning is the promise of the package comment, on data for
 // which the order of additions matters.
-func TestSameBitsEverywhere(t *testing.T) {
+func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
 	leak.Check(t)
 	const n = 30011
 	for _, ranks := range []int{2, 3, 5} {
@@ -87,7 +87,7 @@ func TestSameBitsEverywhere(t *testing.T) {
 			for _, c := range []allreduce.Config{{}, {Tuning: allreduce.Tuning{SubChunk: 1000, Depth: 1}}, {Tuning: allreduce.Tuning{SubChunk: 64 << 10, Depth: 2, Conns: 3}}} {
 				c.Drivers = []transport.Driver{driver()}
 				results := make([][]float32, ranks)
-				noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+				requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 					for range 2 {
 						x := reducetest.Noise(g.Rank(), n)
 						if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
@@ -115,15 +115,15 @@ func TestCollectives(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, ranks := range []int{1, 2, 3, 4} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
-				noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-					return everyCollective(ctx, g)
+				requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+					return checkBasicCollectives(ctx, g)
 				}))
 			})
 		}
 	}
 }
 
-func everyCollective(ctx context.Context, g *allreduce.Group) error {
+func checkBasicCollectives(ctx context.Context, g *allreduce.Group) error {
 	p, r := int64(g.Size()), int64(g.Rank())
 	for _, n := range []int{0, 1, 5, 1000} {
 		src, dst := make([]int64, n), make([]int64, n)
@@ -179,7 +179,7 @@ func TestBarrierWaits(t *testing.T) {
 	leak.Check(t)
 	var mu sync.Mutex
 	entered := 0
-	noErrors(t, world(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		for round := 1; round <= 20; round++ {
 			mu.Lock()
 			entered++
@@ -199,7 +199,7 @@ func TestBarrierWaits(t *testing.T) {
 
 func TestStart(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		var started []*allreduce.Work
 		var xs [][]float64
 		for i := range 5 {
@@ -225,10 +225,10 @@ func TestStart(t *testing.T) {
 	}))
 }
 
-// TestMismatch: ranks that call different things all learn what differs.
-func TestMismatch(t *testing.T) {
+// TestMismatchMessages: ranks that call different things all learn what differs.
+func TestMismatchMessages(t *testing.T) {
 	type call = func(ctx context.Context, g *allreduce.Group) error
-	ar := func(n int, op reduce.Op) call {
+	allReduce := func(n int, op reduce.Op) call {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]float32, n), op)
 		}
@@ -236,29 +236,29 @@ func TestMismatch(t *testing.T) {
 	named := func(name string, commutes bool) reduce.Op {
 		return reduce.Func(name, commutes, func(in, inout []float32) {})
 	}
-	from := func(root int) call {
+	broadcastFrom := func(root int) call {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return errors.Join(allreduce.Broadcast(ctx, g, make([]float32, 1000), root), g.Barrier(ctx))
 		}
 	}
 	for _, c := range []struct {
-		name        string
-		all, other  call
-		wants, word string
+		name                     string
+		all, other               call
+		wantCall, wantDifference string
 	}{
-		{"count", ar(1000, reduce.Sum), ar(1001, reduce.Sum), "of 1001 float32", "they differ in the count"},
-		{"count 0", ar(1000, reduce.Sum), ar(0, reduce.Sum), "of 0 float32", "they differ in the count"},
-		{"large", ar(1<<20, reduce.Sum), ar(1<<20+1, reduce.Sum), "of 1048577 float32", "they differ in the count"},
-		{"short and long", ar(1000, reduce.Sum), ar(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
-		{"long and short", ar(1<<20, reduce.Sum), ar(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
-		{"operator", ar(1000, reduce.Sum), ar(1000, reduce.Max), "with max", "they differ in the operator"},
-		{"type", ar(1000, reduce.Sum), func(ctx context.Context, g *allreduce.Group) error {
+		{"count", allReduce(1000, reduce.Sum), allReduce(1001, reduce.Sum), "of 1001 float32", "they differ in the count"},
+		{"count 0", allReduce(1000, reduce.Sum), allReduce(0, reduce.Sum), "of 0 float32", "they differ in the count"},
+		{"large", allReduce(1<<20, reduce.Sum), allReduce(1<<20+1, reduce.Sum), "of 1048577 float32", "they differ in the count"},
+		{"short and long", allReduce(1000, reduce.Sum), allReduce(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
+		{"long and short", allReduce(1<<20, reduce.Sum), allReduce(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
+		{"operator", allReduce(1000, reduce.Sum), allReduce(1000, reduce.Max), "with max", "they differ in the operator"},
+		{"type", allReduce(1000, reduce.Sum), func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]int32, 1000), reduce.Sum)
 		}, "of 1000 int32", "they differ in the type"},
-		{"long operator", ar(1000, named("the larger of both by its magnitude", true)), ar(1000, named("the larger of both by its sign", true)), "with the larger of b", "they differ in the operator"},
-		{"commuting", ar(1000, named("f", true)), ar(1000, named("f", false)), "with f (which does not commute)", "they differ in whether the operator commutes"},
-		{"root", from(0), from(1), "of 1000 float32 with root 1", "they differ in the root"},
-		{"order", ar(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) }, "barrier #1", "they differ in the collective"},
+		{"long operator", allReduce(1000, named("the larger of both by its magnitude", true)), allReduce(1000, named("the larger of both by its sign", true)), "with the larger of b", "they differ in the operator"},
+		{"commuting", allReduce(1000, named("f", true)), allReduce(1000, named("f", false)), "with f (which does not commute)", "they differ in whether the operator commutes"},
+		{"root", broadcastFrom(0), broadcastFrom(1), "of 1000 float32 with root 1", "they differ in the root"},
+		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) }, "barrier #1", "they differ in the collective"},
 	} {
 		for name, driver := range drivers() {
 			if c.name == "root" && name == "tcp" { // TestRootsOverMessages
@@ -266,7 +266,7 @@ func TestMismatch(t *testing.T) {
 			}
 			t.Run(c.name+"/"+name, func(t *testing.T) {
 				leak.Check(t)
-				errs := world(t, 4, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				errs := runGroup(t, 4, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					call := c.all
 					if g.Rank() == 2 {
 						call = c.other
@@ -278,8 +278,8 @@ func TestMismatch(t *testing.T) {
 					return err
 				})
 				for rank, err := range errs {
-					if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), c.wants) ||
-						!strings.Contains(err.Error(), "rank 2 called") || !strings.Contains(err.Error(), c.word) {
+					if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), c.wantCall) ||
+						!strings.Contains(err.Error(), "rank 2 called") || !strings.Contains(err.Error(), c.wantDifference) {
 						t.Errorf("rank %d: %v", rank, err)
 					}
 				}
@@ -288,9 +288,9 @@ func TestMismatch(t *testing.T) {
 	}
 }
 
-func TestInvalidArgumentsHarmNothing(t *testing.T) {
+func TestInvalidArguments(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		for range 2 { // nothing of a refused call is remembered
 			if err := allreduce.AllReduce(ctx, g, x, reduce.And); !errors.Is(err, allreduce.ErrInvalid) {
@@ -315,7 +315,7 @@ func TestInvalidArgumentsHarmNothing(t *testing.T) {
 
 func TestAbort(t *testing.T) {
 	leak.Check(t)
-	errs := world(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
 			g.Abort(errors.New("out of cheese"))
 			return g.Barrier(ctx)

@@ -10,23 +10,23 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// arranged is a group of ranks on these hosts, in these places.
-func arranged(hosts, places []string, p *tuner.Profile) *Group {
+// groupAt is a group of ranks on these hosts, in these places.
+func groupAt(hosts, locations []string, p *tuner.Profile) *Group {
 	g := &Group{cfg: Config{Tuning: Tuning{Profile: p}}}
 	for rank, host := range hosts {
-		g.members = append(g.members, member{Host: host, Location: places[rank]})
+		g.members = append(g.members, member{Host: host, Location: locations[rank]})
 	}
 	g.orderRing()
 	return g
 }
 
-// TestRingFollowsPlaces: the ring leaves each rack and each host once, whatever the ranks' numbers.
-func TestRingFollowsPlaces(t *testing.T) {
+// TestRingOrderFollowsTopology: the ring leaves each rack and each host once, whatever the ranks' numbers.
+func TestRingOrderFollowsTopology(t *testing.T) {
 	hosts := []string{"a", "b", "c", "d", "a", "b", "c", "d"}
 	none := make([]string, len(hosts))
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, arranged(hosts, none, tuner.Default()).cfg.Tuning.RingOrder, "hosts are always known")
-	places := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a", "rack=r2/node=b", "", "node=d"}
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, arranged(hosts, places, tuner.Default()).cfg.Tuning.RingOrder)
+	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, groupAt(hosts, none, tuner.Default()).cfg.Tuning.RingOrder, "hosts are always known")
+	locations := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a", "rack=r2/node=b", "", "node=d"}
+	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, groupAt(hosts, locations, tuner.Default()).cfg.Tuning.RingOrder)
 
 	measured := tuner.Default()
 	var err error
@@ -34,14 +34,14 @@ func TestRingFollowsPlaces(t *testing.T) {
 		[]placement.Node{{Name: "a", Location: "r1"}, {Name: "b", Location: "r2"}, {Name: "c", Location: "r1"}, {Name: "d", Location: "r2"}})
 	require.NoError(t, err)
 	nodes := func(g *Group) placement.Placement { return measuredNodes(measured.Topology, g.members, g.locations) }
-	g := arranged(hosts, none, measured)
+	g := groupAt(hosts, none, measured)
 	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.cfg.Tuning.RingOrder, "the profile knows the hosts")
 	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, nodes(g))
-	assert.Equal(t, placement.Placement{0, 2}, nodes(arranged([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"}, measured)), "pods have names of their own")
-	assert.Nil(t, nodes(arranged([]string{"a", "z"}, none[:2], measured)))
+	assert.Equal(t, placement.Placement{0, 2}, nodes(groupAt([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"}, measured)), "pods have names of their own")
+	assert.Nil(t, nodes(groupAt([]string{"a", "z"}, none[:2], measured)))
 	pods := []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}
-	assert.Equal(t, []int{0, 2, 1, 3}, arranged([]string{"p0", "p1", "p2", "p3"}, pods, measured).cfg.Tuning.RingOrder, "the profile knows more than the pods")
-	assert.Nil(t, arranged([]string{"a", "a", "b"}, none[:3], measured).cfg.Tuning.RingOrder, "by rank is good enough")
+	assert.Equal(t, []int{0, 2, 1, 3}, groupAt([]string{"p0", "p1", "p2", "p3"}, pods, measured).cfg.Tuning.RingOrder, "the profile knows more than the pods")
+	assert.Nil(t, groupAt([]string{"a", "a", "b"}, none[:3], measured).cfg.Tuning.RingOrder, "by rank is good enough")
 
 	given := &Group{cfg: Config{Tuning: Tuning{Profile: tuner.Default(), RingOrder: []int{1, 0}}}}
 	given.orderRing()

@@ -21,7 +21,7 @@ func BenchmarkAllReduce(b *testing.B) {
 			b.Run(fmt.Sprintf("%s/%dB", name, 4*n), func(b *testing.B) {
 				b.SetBytes(int64(4 * n))
 				b.ReportAllocs()
-				for rank, err := range world(b, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				for rank, err := range runGroup(b, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					reg, err := allreduce.RegisterSlice(g, x)
 					if err != nil {
@@ -74,21 +74,21 @@ func BenchmarkAlloc(b *testing.B) {
 func BenchmarkSplit(b *testing.B) {
 	for name, driver := range drivers() {
 		b.Run(name, func(b *testing.B) {
-			for rank, err := range world(b, 4, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-				var took time.Duration
+			for rank, err := range runGroup(b, 4, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				var elapsed time.Duration
 				defer func() {
 					if g.Rank() == 0 {
-						b.ReportMetric(float64(took.Nanoseconds())/float64(b.N), "split-ns")
+						b.ReportMetric(float64(elapsed.Nanoseconds())/float64(b.N), "split-ns")
 					}
 				}()
 				for range b.N {
 					start := time.Now()
-					part, err := g.Split(ctx, 0, 0)
-					took += time.Since(start)
+					sub, err := g.Split(ctx, 0, 0)
+					elapsed += time.Since(start)
 					if err != nil {
 						return err
 					}
-					if err := errors.Join(allreduce.AllReduce(ctx, part, []int64{1}, reduce.Sum), part.Close()); err != nil {
+					if err := errors.Join(allreduce.AllReduce(ctx, sub, []int64{1}, reduce.Sum), sub.Close()); err != nil {
 						return err
 					}
 				}

@@ -22,7 +22,7 @@ func TestBroadcast(t *testing.T) {
 	const ranks = 3
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
-			noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				for _, n := range []int{0, 1, 300, 70_000} {
 					for root := range ranks {
 						want := reducetest.Noise(root, n)
@@ -47,35 +47,35 @@ func TestBroadcast(t *testing.T) {
 
 // TestExplain: all ranks are told the same, and what Config names is what is run.
 func TestExplain(t *testing.T) {
-	for _, wanted := range []string{"auto", "recursive-doubling"} {
-		var picked [2]string
-		base := allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{Algorithm: wanted}}
-		noErrors(t, world(t, len(picked), base, func(ctx context.Context, g *allreduce.Group) error {
+	for _, requested := range []string{"auto", "recursive-doubling"} {
+		var selected [2]string
+		base := allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{Algorithm: requested}}
+		requireNoErrors(t, runGroup(t, len(selected), base, func(ctx context.Context, g *allreduce.Group) error {
 			m := mem.Of(make([]float32, 1<<16))
 			c, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: m, Src: m})
 			if c.Reason == "" || c.CostNS <= 0 {
 				return fmt.Errorf("%+v says nothing", c)
 			}
-			picked[g.Rank()] = c.Algorithm
+			selected[g.Rank()] = c.Algorithm
 			return err
 		}))
-		if picked[0] == "" || picked[0] != picked[1] || wanted != "auto" && picked[0] != wanted {
-			t.Errorf("asked for %s, picked %q", wanted, picked)
+		if selected[0] == "" || selected[0] != selected[1] || requested != "auto" && selected[0] != requested {
+			t.Errorf("asked for %s, picked %q", requested, selected)
 		}
 	}
 }
 
-// TestBroadcastLeaves: where ranks share memory, the root of a short Broadcast is
+// TestBroadcastRootReturnsEarly: where ranks share memory, the root of a short Broadcast is
 // done before the others have come, and what it does to its buffer then does not
 // matter to them.
-func TestBroadcastLeaves(t *testing.T) {
+func TestBroadcastRootReturnsEarly(t *testing.T) {
 	for _, name := range []string{"shm", "inproc"} {
 		t.Run(name, func(t *testing.T) {
-			left := make(chan struct{})
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
+			rootDone := make(chan struct{})
+			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
 				if g.Rank() != 1 {
 					select {
-					case <-left:
+					case <-rootDone:
 					case <-ctx.Done():
 						return ctx.Err()
 					}
@@ -89,7 +89,7 @@ func TestBroadcastLeaves(t *testing.T) {
 				}
 				if g.Rank() == 1 {
 					clear(x)
-					close(left)
+					close(rootDone)
 				}
 				return g.Barrier(ctx)
 			}))
@@ -97,16 +97,16 @@ func TestBroadcastLeaves(t *testing.T) {
 	}
 }
 
-// TestTwoRoots: when ranks each thought to be the root of a Broadcast, one of them
+// TestBroadcastWithTwoRoots: when ranks each thought to be the root of a Broadcast, one of them
 // learns of it at the next collective, at the latest.
-func TestTwoRoots(t *testing.T) {
+func TestBroadcastWithTwoRoots(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, next := range []string{"barrier", "broadcast"} {
 			if name == "tcp" && next == "broadcast" {
 				continue // who only sends hears nothing
 			}
 			t.Run(name+"/"+next, func(t *testing.T) {
-				errs := world(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				errs := runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					if err := allreduce.Broadcast(ctx, g, []float32{1}, g.Rank()); err != nil {
 						return err
 					}

@@ -43,7 +43,7 @@ func TestManyBuffers(t *testing.T) {
 	const tensors, n = 10_000, 1000
 	for _, name := range []string{"shm", "tcp"} {
 		ready, measured := make(chan struct{}), make(chan struct{})
-		noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
 			if g.Rank() == 1 {
 				<-ready // rank 0 alone makes buffers, and measures
 			}
@@ -55,8 +55,8 @@ func TestManyBuffers(t *testing.T) {
 					return fmt.Errorf("tensor %d: %w", i, err)
 				}
 			}
-			if took := sharedBytes(t) - before; g.Rank() == 0 && took > 4*n*tensors*5/4 {
-				t.Errorf("%s: %d buffers of %d bytes took %d bytes", name, tensors, 4*n, took)
+			if mapped := sharedBytes(t) - before; g.Rank() == 0 && mapped > 4*n*tensors*5/4 {
+				t.Errorf("%s: %d buffers of %d bytes took %d bytes", name, tensors, 4*n, mapped)
 			}
 			if g.Rank() == 0 {
 				close(ready)
@@ -86,8 +86,8 @@ func TestManyBuffers(t *testing.T) {
 					return err
 				}
 			}
-			if gave := before - sharedBytes(t); name == "shm" && gave < 4*n*tensors {
-				t.Errorf("buffers of %d bytes gave %d bytes back", 4*n*tensors, gave)
+			if unmapped := before - sharedBytes(t); name == "shm" && unmapped < 4*n*tensors {
+				t.Errorf("buffers of %d bytes gave %d bytes back", 4*n*tensors, unmapped)
 			}
 			return nil
 		}))

@@ -73,13 +73,13 @@ type launcher func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []er
 func launchers() map[string]launcher {
 	all := map[string]launcher{
 		"two hosts": func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-			return onHosts(t, []int{(ranks + 1) / 2, ranks / 2}, c, f)
+			return runOnHosts(t, []int{(ranks + 1) / 2, ranks / 2}, c, f)
 		},
 	}
 	for name, driver := range drivers() {
 		all[name] = func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
 			c.Drivers = []transport.Driver{driver()}
-			return world(t, ranks, c, f)
+			return runGroup(t, ranks, c, f)
 		}
 	}
 	return all
@@ -95,7 +95,7 @@ func TestCloseAfterCollective(t *testing.T) {
 				t.Parallel()
 				for _, count := range []int{1, 50_000} {
 					for straggler := range ranks {
-						noErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+						requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 							if g.Rank() == straggler {
 								//nolint:forbidigo // the delay creates the straggler under test
 								time.Sleep(10 * time.Millisecond) // longer than the peers spin

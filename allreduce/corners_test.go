@@ -23,13 +23,13 @@ func spin(d time.Duration) {
 	}
 }
 
-// TestHalfShared: one buffer is Alloc's and the other an ordinary slice, of a size at which the
+// TestMixedSharedAndOrdinaryBuffers: one buffer is Alloc's and the other an ordinary slice, of a size at which the
 // kernel copies between ranks.
-func TestHalfShared(t *testing.T) {
+func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 	leak.Check(t)
 	const n = 1 << 19
 	for _, allocated := range []string{"source", "result"} {
-		noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()["shm"]()}}, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()["shm"]()}}, func(ctx context.Context, g *allreduce.Group) error {
 			arena, err := allreduce.Alloc[uint32](g, 8<<20)
 			if err != nil {
 				return err
@@ -56,7 +56,7 @@ func TestHalfShared(t *testing.T) {
 func TestUnevenHosts(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
-	noErrors(t, onHosts(t, []int{2, 12}, allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical-ordered", SubChunk: 64 << 10}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runOnHosts(t, []int{2, 12}, allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical-ordered", SubChunk: 64 << 10}}, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 4<<20), reduce.Sum)
 	}))
 }
@@ -65,7 +65,7 @@ func TestUnevenHosts(t *testing.T) {
 func TestBuffersAfterError(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"shm", "inproc"} {
-		world(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
+		runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
 			op := reduce.Func("more than sum", true, func(in, inout []float32) {
 				if g.Rank() == 0 { // has done its share at once, and waits
 					return
@@ -99,20 +99,20 @@ func TestBuffersAfterError(t *testing.T) {
 	}
 }
 
-// TestDepthFits: what Config accepts, Join does, too.
-func TestDepthFits(t *testing.T) {
+// TestLargeDepthFitsPool: what Config accepts, Join does, too.
+func TestLargeDepthFitsPool(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 16, allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 16, allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))
 }
 
-// TestManyRanksOrdered: ReduceScatter with an operator that does not commute, on more ranks than
+// TestNonCommutativeWithoutMesh: ReduceScatter with an operator that does not commute, on more ranks than
 // are all connected.
-func TestManyRanksOrdered(t *testing.T) {
+func TestNonCommutativeWithoutMesh(t *testing.T) {
 	leak.Check(t)
 	first := reduce.Func("first", false, func(in, inout []int32) { copy(inout, in) })
-	noErrors(t, world(t, 33, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 33, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]int32, 33*10)
 		return allreduce.ReduceScatter(ctx, g, x[g.Rank()*10:][:10], x, first)
 	}))
@@ -121,7 +121,7 @@ func TestManyRanksOrdered(t *testing.T) {
 // TestAllocArguments: lengths that no buffer has are refused.
 func TestAllocArguments(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if x, err := allreduce.Alloc[float64](g, 1<<61+1); !errors.Is(err, allreduce.ErrInvalid) {
 			t.Errorf("2^61+1 elements: %d came, %v", len(x), err)
 		}

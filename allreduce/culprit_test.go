@@ -17,102 +17,102 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// still is shared memory that its rank does not get to assemble before over.
-type still struct {
+// stallingDriver is shared memory that its rank does not get to assemble before over.
+type stallingDriver struct {
 	transport.Driver
-	over <-chan struct{}
+	resume <-chan struct{}
 }
 
-func (s still) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+func (s stallingDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := s.Driver.Open(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	return stillTransport{tr.(direct), s.over}, nil
+	return stallingTransport{tr.(sharedTransport), s.resume}, nil
 }
 
-type direct interface {
+type sharedTransport interface {
 	transport.Transport
 	transport.SharedMemory
 }
 
-type stillTransport struct {
-	direct
-	over <-chan struct{}
+type stallingTransport struct {
+	sharedTransport
+	resume <-chan struct{}
 }
 
-func (s stillTransport) Map(ctx context.Context, members map[int]string, n int) error {
-	<-s.over
-	return s.direct.Map(ctx, members, n)
+func (s stallingTransport) Map(ctx context.Context, members map[int]string, n int) error {
+	<-s.resume
+	return s.sharedTransport.Map(ctx, members, n)
 }
 
-// namesTheLate has ranks join, of which late stands still until over, when the others have given up,
+// checkJoinStraggler has ranks join, of which late stands still until over, when the others have given up,
 // and checks that these name it.
-func namesTheLate(t *testing.T, ranks, late int, within time.Duration, drivers func(rank int) []transport.Driver, over chan struct{}) {
+func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duration, drivers func(rank int) []transport.Driver, resume chan struct{}) {
 	t.Helper()
-	meet := rendezvous.NewMemory()
+	store := rendezvous.NewMemory()
 	var others, all sync.WaitGroup
 	others.Add(ranks - 1)
 	for rank := range ranks {
 		all.Go(func() {
-			own := meet.Client()
-			defer own.Close()
-			if rank != late {
+			client := store.Client()
+			defer client.Close()
+			if rank != straggler {
 				defer others.Done()
 			}
-			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: own, Logger: slog.New(slog.DiscardHandler),
-				Drivers: drivers(rank), JoinTimeout: within})
+			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Logger: slog.New(slog.DiscardHandler),
+				Drivers: drivers(rank), JoinTimeout: timeout})
 			var e *allreduce.RankError
-			if rank != late && (!errors.As(err, &e) || e.Rank != late || !strings.Contains(err.Error(), "timed out after "+within.String())) {
+			if rank != straggler && (!errors.As(err, &e) || e.Rank != straggler || !strings.Contains(err.Error(), "timed out after "+timeout.String())) {
 				t.Errorf("rank %d: %v", rank, err)
 			}
 		})
 	}
 	others.Wait()
-	close(over)
+	close(resume)
 	all.Wait()
 }
 
-// TestStandsStill: the rank that stands still while teams are made is named.
-func TestStandsStill(t *testing.T) {
+// TestJoinStragglerInMap: the rank that stands still while teams are made is named.
+func TestJoinStragglerInMap(t *testing.T) {
 	leak.Check(t)
-	over := make(chan struct{})
-	namesTheLate(t, 3, 1, time.Second, func(rank int) []transport.Driver {
+	resume := make(chan struct{})
+	checkJoinStraggler(t, 3, 1, time.Second, func(rank int) []transport.Driver {
 		if rank == 1 {
-			return []transport.Driver{still{drivers()["shm"](), over}}
+			return []transport.Driver{stallingDriver{drivers()["shm"](), resume}}
 		}
 		return []transport.Driver{drivers()["shm"]()}
-	}, over)
+	}, resume)
 }
 
-// TestStandsStillElsewhere: also to the ranks of another host, which do not wait for it themselves.
-func TestStandsStillElsewhere(t *testing.T) {
+// TestJoinStragglerOnOtherHost: also to the ranks of another host, which do not wait for it themselves.
+func TestJoinStragglerOnOtherHost(t *testing.T) {
 	leak.Check(t)
 	for range 2 {
-		over := make(chan struct{})
+		resume := make(chan struct{})
 		hosts := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
-		namesTheLate(t, 4, 3, time.Second/2, func(rank int) []transport.Driver {
+		checkJoinStraggler(t, 4, 3, time.Second/2, func(rank int) []transport.Driver {
 			memory := hosts[rank/2]
 			if rank == 3 {
-				memory = still{memory, over}
+				memory = stallingDriver{memory, resume}
 			}
 			return []transport.Driver{memory, drivers()["tcp"]()}
-		}, over)
+		}, resume)
 	}
 }
 
-// TestStandsStillInBetween: a rank that stands still when it has accepted some connections is named,
+// TestJoinStragglerInAccept: a rank that stands still when it has accepted some connections is named,
 // and not those that are kept from going on by it.
-func TestStandsStillInBetween(t *testing.T) {
+func TestJoinStragglerInAccept(t *testing.T) {
 	leak.Check(t)
 	for range 3 {
-		over := make(chan struct{})
+		resume := make(chan struct{})
 		var calls atomic.Int32
-		ds := withFlaws(flawed{accept: func(rank int) {
+		ds := withFaults(faultyDriver{accept: func(rank int) {
 			if rank == 2 && calls.Add(1) == 2 {
-				<-over
+				<-resume
 			}
 		}})[:1]
-		namesTheLate(t, 3, 2, time.Second/2, func(int) []transport.Driver { return ds }, over)
+		checkJoinStraggler(t, 3, 2, time.Second/2, func(int) []transport.Driver { return ds }, resume)
 	}
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// sumOn is an AllReduce on x.
-func sumOn(x mem.Memory) allreduce.Request {
+// sumRequest is an AllReduce on x.
+func sumRequest(x mem.Memory) allreduce.Request {
 	return allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
 }
 
@@ -32,11 +32,11 @@ func TestDeviceLost(t *testing.T) {
 	leak.Check(t)
 	for _, tasks := range []int64{1, 5, 40} {
 		for _, name := range []string{"tcp", "shm", "direct", "staged"} {
-			c := by(name)
+			c := gpuConfig(name)
 			c.Tuning.SubChunk = 8 << 10
 			devices := newDevices(t, 2)
 			devices[1].FailAfter = tasks
-			for rank, err := range world(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+			for rank, err := range runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
 				d := devices[g.Rank()]
 				x, err := d.Alloc(1 << 20)
 				if err != nil {
@@ -55,22 +55,22 @@ func TestDeviceLost(t *testing.T) {
 	}
 }
 
-// TestDeviceLostLate: what fails on a device when the collective has returned is reported by
+// TestDeviceLostAfterReturn: what fails on a device when the collective has returned is reported by
 // the next one, wherever that works, or by Close; and the event does not come.
-func TestDeviceLostLate(t *testing.T) {
+func TestDeviceLostAfterReturn(t *testing.T) {
 	leak.Check(t)
 	for _, next := range []string{"close", "host", "device"} {
 		devices := newDevices(t, 2)
 		var returned sync.WaitGroup // the first collective, on both ranks
 		returned.Add(2)
-		for rank, err := range world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		for rank, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			d.BlockUploads = make(chan struct{})
 			x, err := d.Alloc(4 * 300_000)
 			if err != nil {
 				return err
 			}
-			r := sumOn(x)
+			r := sumRequest(x)
 			complete := make(chan struct{})
 			r.DoneEvent = complete
 			err = g.Do(ctx, r)
@@ -83,9 +83,9 @@ func TestDeviceLostLate(t *testing.T) {
 			close(d.BlockUploads)
 			switch next {
 			case "host":
-				err = g.Do(ctx, sumOn(mem.Of(make([]float32, 1000))))
+				err = g.Do(ctx, sumRequest(mem.Of(make([]float32, 1000))))
 			case "device":
-				err = g.Do(ctx, sumOn(x))
+				err = g.Do(ctx, sumRequest(x))
 			}
 			err = errors.Join(err, g.Close())
 			select {
@@ -100,41 +100,41 @@ func TestDeviceLostLate(t *testing.T) {
 	}
 }
 
-// TestDeviceFull: while a device has no memory for slots, messages go by way of the host, and
+// TestDeviceOutOfMemory: while a device has no memory for slots, messages go by way of the host, and
 // later as before.
-func TestDeviceFull(t *testing.T) {
+func TestDeviceOutOfMemory(t *testing.T) {
 	leak.Check(t)
 	for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 		devices := newDevices(t, 4)
-		noErrors(t, onHosts(t, hosts, by("direct"), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runOnHosts(t, hosts, gpuConfig("direct"), func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
-			known, err := d.Alloc(1 << 20)
+			registered, err := d.Alloc(1 << 20)
 			if err != nil {
 				return err
 			}
-			other, err := d.Alloc(1 << 20)
+			unregistered, err := d.Alloc(1 << 20)
 			if err != nil {
 				return err
 			}
-			if _, err := g.Register(known); err != nil {
+			if _, err := g.Register(registered); err != nil {
 				return err
 			}
 			for _, step := range []struct {
 				x       mem.Memory
 				full    bool
-				crosses bool
-			}{{known, false, false}, {other, true, true}, {known, true, false}, {other, false, false}} {
+				viaHost bool
+			}{{registered, false, false}, {unregistered, true, true}, {registered, true, false}, {unregistered, false, false}} {
 				d.OutOfMemory = step.full
 				copy(d.Host(step.x), mem.Of(reducetest.Noise(g.Rank(), 1<<18)).Bytes())
 				before := d.HostTransferBytes.Load()
-				if err := g.Do(ctx, sumOn(step.x)); err != nil {
+				if err := g.Do(ctx, sumRequest(step.x)); err != nil {
 					return err
 				}
 				if string(d.Host(step.x)) != string(mem.Of(reducetest.SumOfNoise(g.Size(), 1<<18)).Bytes()) {
 					return fmt.Errorf("%v, %+v: another sum", hosts, step)
 				}
-				if crossed := d.HostTransferBytes.Load() > before; crossed != step.crosses {
-					return fmt.Errorf("%v, full %v: bytes passed through the host: %v", hosts, step.full, crossed)
+				if viaHost := d.HostTransferBytes.Load() > before; viaHost != step.viaHost {
+					return fmt.Errorf("%v, full %v: bytes passed through the host: %v", hosts, step.full, viaHost)
 				}
 			}
 			return nil
@@ -142,41 +142,41 @@ func TestDeviceFull(t *testing.T) {
 	}
 }
 
-// few is a driver that registers so many pieces of devices' memory on all ranks together.
-type few struct {
+// limitedDriver is a driver that registers so many pieces of devices' memory on all ranks together.
+type limitedDriver struct {
 	transport.Driver
-	left *atomic.Int64
+	remaining *atomic.Int64
 }
 
-func (d few) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+func (d limitedDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := d.Driver.Open(ctx, id)
-	return &fewer{tr, d.left}, err
+	return &limitedTransport{tr, d.remaining}, err
 }
 
-type fewer struct {
+type limitedTransport struct {
 	transport.Transport
-	left *atomic.Int64
+	remaining *atomic.Int64
 }
 
-func (t *fewer) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if m.Kind() == mem.OnDevice && t.left.Add(-1) < 0 {
+func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
+	if m.Kind() == mem.OnDevice && t.remaining.Add(-1) < 0 {
 		return nil, fmt.Errorf("%w: no room for more", transport.ErrNotSupported)
 	}
 	return t.Transport.Register(m)
 }
 
-// TestDeviceHalfReached: a card that can reach some of a GPU's memory, but not all that is
+// TestDeviceRegistrationLimit: a card that can reach some of a GPU's memory, but not all that is
 // needed, is no worse than one that reaches none.
-func TestDeviceHalfReached(t *testing.T) {
+func TestDeviceRegistrationLimit(t *testing.T) {
 	leak.Check(t)
 	for _, n := range []int64{0, 4, 10, 100} {
 		devices := newDevices(t, 4)
-		left := &atomic.Int64{}
-		left.Store(n)
-		c := allreduce.Config{Drivers: []transport.Driver{few{reaching{drivers()["tcp"]()}, left}}}
-		noErrors(t, onHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
+		remaining := &atomic.Int64{}
+		remaining.Store(n)
+		c := allreduce.Config{Drivers: []transport.Driver{limitedDriver{gpuDirectDriver{drivers()["tcp"]()}, remaining}}}
+		requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
 			for _, registered := range []bool{true, false} {
-				x := exchange{collective: schedule.AllReduce, n: 300_000, registered: registered}
+				x := deviceCase{collective: schedule.AllReduce, n: 300_000, registered: registered}
 				if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
 					return fmt.Errorf("after %d pieces: %+v: %w", n, x, err)
 				}
@@ -186,21 +186,21 @@ func TestDeviceHalfReached(t *testing.T) {
 	}
 }
 
-// TestDevicesOfARank: a rank may use one device after another.
-func TestDevicesOfARank(t *testing.T) {
+// TestMultipleDevicesPerRank: a rank may use one device after another.
+func TestMultipleDevicesPerRank(t *testing.T) {
 	leak.Check(t)
-	for _, route := range []string{"direct", "staged", "tcp"} {
+	for _, path := range []string{"direct", "staged", "tcp"} {
 		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 			a, b := newDevices(t, 4), newDevices(t, 4)
-			noErrors(t, onHosts(t, hosts, by(route), func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {
 				for _, d := range []*reducetest.Device{a[g.Rank()], b[g.Rank()], a[g.Rank()]} {
-					x := exchange{collective: schedule.AllReduce, n: 300_000}
+					x := deviceCase{collective: schedule.AllReduce, n: 300_000}
 					if err := x.compare(ctx, g, d); err != nil {
-						return fmt.Errorf("%s, %v: %w", route, hosts, err)
+						return fmt.Errorf("%s, %v: %w", path, hosts, err)
 					}
 				}
-				if n := b[g.Rank()].Reductions.Load(); n == 0 && (route != "tcp" || len(hosts) < g.Size()) {
-					return fmt.Errorf("%s, %v: the second device added nothing", route, hosts)
+				if n := b[g.Rank()].Reductions.Load(); n == 0 && (path != "tcp" || len(hosts) < g.Size()) {
+					return fmt.Errorf("%s, %v: the second device added nothing", path, hosts)
 				}
 				return nil
 			}))
@@ -212,14 +212,14 @@ func TestDevicesOfARank(t *testing.T) {
 func TestDeviceArguments(t *testing.T) {
 	leak.Check(t)
 	devices := newDevices(t, 4)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x, err := devices[g.Rank()].Alloc(4000)
 		if err != nil {
 			return err
 		}
 		for _, m := range []mem.Memory{x, mem.Of(make([]float32, 1000))} {
 			for _, events := range [][2]reduce.Event{{5, nil}, {nil, 5}} {
-				r := sumOn(m)
+				r := sumRequest(m)
 				r.WaitEvent, r.DoneEvent = events[0], events[1]
 				if err := g.Do(ctx, r); !errors.Is(err, allreduce.ErrInvalid) {
 					return fmt.Errorf("events %v: %w", events, err)
@@ -230,7 +230,7 @@ func TestDeviceArguments(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		two := sumOn(x)
+		two := sumRequest(x)
 		if two.Dst = y; !errors.Is(g.Do(ctx, two), allreduce.ErrInvalid) {
 			return errors.New("source and result on two devices were taken")
 		}
@@ -239,7 +239,7 @@ func TestDeviceArguments(t *testing.T) {
 		} else if err := r.Close(); err != nil {
 			return err
 		}
-		return g.Do(ctx, sumOn(x))
+		return g.Do(ctx, sumRequest(x))
 	}))
 }
 
@@ -258,20 +258,20 @@ func TestDeviceAbort(t *testing.T) {
 		for _, n := range hosts {
 			ranks += n
 		}
-		devices, victim, how := newDevices(t, ranks), rnd.IntN(ranks), rnd.IntN(4)
-		if how == 1 {
+		devices, victim, fault := newDevices(t, ranks), rnd.IntN(ranks), rnd.IntN(4)
+		if fault == 1 {
 			devices[victim].FailAfter = 1 + rnd.Int64N(300)
 		}
 		delay := time.Duration(rnd.IntN(20_000)) * time.Microsecond
 		size := []int{1 << 20, 2 << 20, 40 << 20}[rnd.IntN(3)]
-		onHosts(t, hosts, by([]string{"tcp", "direct", "staged"}[rnd.IntN(3)]), func(ctx context.Context, g *allreduce.Group) error {
+		runOnHosts(t, hosts, gpuConfig([]string{"tcp", "direct", "staged"}[rnd.IntN(3)]), func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			x, err := d.Alloc(size)
 			if err != nil {
 				return err
 			}
 			if g.Rank() == victim {
-				switch how {
+				switch fault {
 				case 0:
 					var cancel context.CancelFunc
 					ctx, cancel = context.WithTimeout(ctx, delay)
@@ -283,7 +283,7 @@ func TestDeviceAbort(t *testing.T) {
 				}
 			}
 			for err == nil {
-				err = g.Do(ctx, sumOn(x))
+				err = g.Do(ctx, sumRequest(x))
 			}
 			assert.NoError(t, d.Free(x))
 			return err
@@ -291,17 +291,17 @@ func TestDeviceAbort(t *testing.T) {
 	}
 }
 
-// TestDeviceForeignOperation: where one rank's operation is built in and another's a function of
+// TestDeviceUserOperator: where one rank's operation is built in and another's a function of
 // the same name, none adds on its device alone.
-func TestDeviceForeignOperation(t *testing.T) {
+func TestDeviceUserOperator(t *testing.T) {
 	leak.Check(t)
-	own := reduce.Func("sum", true, func(in, inout []int32) {
+	userSum := reduce.Func("sum", true, func(in, inout []int32) {
 		for i := range in {
 			inout[i] += in[i]
 		}
 	})
 	devices := newDevices(t, 2)
-	noErrors(t, world(t, 2, by("inproc"), func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(4 << 20)
 		if err != nil {
@@ -311,8 +311,8 @@ func TestDeviceForeignOperation(t *testing.T) {
 		for i := range v {
 			v[i] = int32(i)
 		}
-		r := sumOn(x)
-		r.Type, r.Op = reduce.Int32, []reduce.Op{reduce.Sum, own}[g.Rank()]
+		r := sumRequest(x)
+		r.Type, r.Op = reduce.Int32, []reduce.Op{reduce.Sum, userSum}[g.Rank()]
 		if err := g.Do(ctx, r); err != nil {
 			return err
 		}
@@ -325,18 +325,18 @@ func TestDeviceForeignOperation(t *testing.T) {
 	}))
 }
 
-// TestDeviceLateEvent: a rank whose program never gets to the event of Request.After is named.
-func TestDeviceLateEvent(t *testing.T) {
+// TestDeviceWaitEventTimeout: a rank whose program never gets to the event of Request.After is named.
+func TestDeviceWaitEventTimeout(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"tcp", "inproc"} {
-		devices, c := newDevices(t, 2), by(name)
+		devices, c := newDevices(t, 2), gpuConfig(name)
 		c.OpTimeout = 300 * time.Millisecond
-		for rank, err := range world(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
+		for rank, err := range runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := devices[g.Rank()].Alloc(1 << 20)
 			if err != nil {
 				return err
 			}
-			r := sumOn(x)
+			r := sumRequest(x)
 			if g.Rank() == 1 {
 				r.WaitEvent = make(chan struct{})
 			}

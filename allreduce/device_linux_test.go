@@ -36,17 +36,17 @@ func TestDeviceBuffers(t *testing.T) {
 			if testing.Short() && ranks != map[string]int{"tcp": 2, "inproc": 3}[name] {
 				continue
 			}
-			for _, odd := range []string{"none", "host", "private", "split"} { // rank 0's memory is the host's, or kept from others; all ranks' results are the host's
-				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, odd), func(t *testing.T) {
+			for _, variant := range []string{"none", "host", "private", "split"} { // rank 0's memory is the host's, or kept from others; all ranks' results are the host's
+				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, variant), func(t *testing.T) {
 					c := allreduce.Config{Drivers: []transport.Driver{driver()}, Tuning: allreduce.Tuning{SubChunk: 8 << 10}}
 					devices := newDevices(t, ranks)
-					devices[0].NoExport = odd == "private"
-					noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+					devices[0].NoExport = variant == "private"
+					requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 						d := devices[g.Rank()]
 						for _, n := range sizes {
 							for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 								for _, inPlace := range []bool{false, true} {
-									x := exchange{collective: collective, n: n, inPlace: inPlace, host: [2]bool{g.Rank() == 0 && odd == "host", odd == "split" || g.Rank() == 0 && odd == "host"}}
+									x := deviceCase{collective: collective, n: n, inPlace: inPlace, host: [2]bool{g.Rank() == 0 && variant == "host", variant == "split" || g.Rank() == 0 && variant == "host"}}
 									if err := x.compare(ctx, g, d); err != nil {
 										return fmt.Errorf("%+v: %w", x, err)
 									}
@@ -55,9 +55,9 @@ func TestDeviceBuffers(t *testing.T) {
 						}
 						return nil
 					}))
-					stays := ranks > 1 && odd == "none" && name != "tcp"
-					if n := devices[ranks-1].Reductions.Load(); (n > 0) != stays && odd != "split" {
-						t.Errorf("%d sums were made on the device; the buffers stay there: %v", n, stays)
+					onDevice := ranks > 1 && variant == "none" && name != "tcp"
+					if n := devices[ranks-1].Reductions.Load(); (n > 0) != onDevice && variant != "split" {
+						t.Errorf("%d sums were made on the device; the buffers stay there: %v", n, onDevice)
 					}
 				})
 			}
@@ -65,11 +65,11 @@ func TestDeviceBuffers(t *testing.T) {
 	}
 }
 
-// by configures one of drivers, or tcp with the way that messages of devices take.
-func by(name string) allreduce.Config {
+// gpuConfig configures one of drivers, or tcp with the way that messages of devices take.
+func gpuConfig(name string) allreduce.Config {
 	switch name {
 	case "direct":
-		return allreduce.Config{Drivers: []transport.Driver{reaching{drivers()["tcp"]()}}}
+		return allreduce.Config{Drivers: []transport.Driver{gpuDirectDriver{drivers()["tcp"]()}}}
 	case "hosted":
 		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostReduction}}
 	case "staged":
@@ -90,8 +90,8 @@ func newDevices(t *testing.T, ranks int) (list []*reducetest.Device) {
 	return list
 }
 
-// exchange is a collective on n elements, of a block if there are any.
-type exchange struct {
+// deviceCase is a collective on n elements, of a block if there are any.
+type deviceCase struct {
 	collective schedule.Collective
 	typ        reduce.Type // of the zero value, float32
 	n          int
@@ -102,9 +102,9 @@ type exchange struct {
 }
 
 // compare runs the collective on host memory, and on a device's, and compares.
-func (x exchange) compare(ctx context.Context, g *allreduce.Group, d *reducetest.Device) (err error) {
+func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducetest.Device) (err error) {
 	typ := cmp.Or(x.typ, reduce.Float32)
-	w := row{collective: x.collective, typ: typ, root: g.Size() - 1, count: x.n}
+	w := matrixCase{collective: x.collective, typ: typ, root: g.Size() - 1, count: x.n}
 	l := w.layout(g.Rank(), g.Size())
 	source, result := l.SourceLen(g.Rank()), l.ResultLen(g.Rank())
 	srcAt, dstAt := 0, 0
@@ -183,26 +183,26 @@ func TestDeviceRandom(t *testing.T) {
 	if testing.Short() {
 		rounds = 3
 	}
-	one := func(of ...int) int { return of[rnd.IntN(len(of))] }
+	oneOf := func(of ...int) int { return of[rnd.IntN(len(of))] }
 	collectives, types := schedule.Collectives(), []reduce.Type{reduce.Float32, reduce.BF16, reduce.F16}
 	for range rounds {
 		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
-		way := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
-		c := by(way)
-		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns, c.Tuning.RegisterThreshold, c.Tuning.CollectStats = one(1000, 4<<10, 64<<10, 0), rnd.IntN(4), one(1, 2, 3), one(0, 1, -1), rnd.IntN(4) == 0
+		path := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
+		c := gpuConfig(path)
+		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns, c.Tuning.RegisterThreshold, c.Tuning.CollectStats = oneOf(1000, 4<<10, 64<<10, 0), rnd.IntN(4), oneOf(1, 2, 3), oneOf(0, 1, -1), rnd.IntN(4) == 0
 		c.Tuning.Algorithm = []string{"auto", "chain", "ring"}[rnd.IntN(3)]
-		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, way, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
-		var plan []exchange
+		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, path, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
+		var plan []deviceCase
 		for range 10 {
-			plan = append(plan, exchange{collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))], n: one(0, 1, 100, 5000, 20_000, 100_003, 400_000)})
+			plan = append(plan, deviceCase{collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))], n: oneOf(0, 1, 100, 5000, 20_000, 100_003, 400_000)})
 		}
 		a, b := newDevices(t, 4), newDevices(t, 4)
 		seed := rnd.Uint64()
-		noErrors(t, onHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
 			rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank()))) // the rest is every rank's own business
 			for _, x := range plan {
-				in := func(n int) bool { return rnd.IntN(n) == 0 }
-				x.inPlace, x.registered, x.event, x.host = in(2) && !x.collective.HasPairBlocks(), in(2), in(2), [2]bool{in(4), in(4)}
+				oneIn := func(n int) bool { return rnd.IntN(n) == 0 }
+				x.inPlace, x.registered, x.event, x.host = oneIn(2) && !x.collective.HasPairBlocks(), oneIn(2), oneIn(2), [2]bool{oneIn(4), oneIn(4)}
 				if err := x.compare(ctx, g, [2]*reducetest.Device{a[g.Rank()], b[g.Rank()]}[rnd.IntN(2)]); err != nil {
 					return fmt.Errorf("%s: %+v: %w", label, x, err)
 				}
@@ -220,7 +220,7 @@ func TestDeviceEvents(t *testing.T) {
 	for _, name := range []string{"tcp", "inproc", "direct", "staged"} {
 		for _, n := range []int{100, 10_000, 400_000} {
 			devices := newDevices(t, 2)
-			noErrors(t, world(t, 2, by(name), func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 2, gpuConfig(name), func(ctx context.Context, g *allreduce.Group) error {
 				d := devices[g.Rank()]
 				x, err := d.Alloc(4 * n)
 				if err != nil {
@@ -249,13 +249,13 @@ func TestDeviceEvents(t *testing.T) {
 	}
 }
 
-// TestDeviceLeavesEarly: a collective with an event to record returns while the device still
+// TestDeviceReturnsEarly: a collective with an event to record returns while the device still
 // copies its result, and the next one spoils nothing of that.
-func TestDeviceLeavesEarly(t *testing.T) {
+func TestDeviceReturnsEarly(t *testing.T) {
 	leak.Check(t)
 	for _, n := range []int{1000, 300_000} { // as a whole, and in windows
 		devices := newDevices(t, 2)
-		noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			d.BlockUploads = make(chan struct{})
 			var results []mem.Memory
@@ -294,19 +294,19 @@ func TestDeviceLeavesEarly(t *testing.T) {
 	}
 }
 
-// TestDeviceLate: what has come from all others before a device's own part is there is
+// TestSlowDevice: what has come from all others before a device's own part is there is
 // added when it is, however much it is.
-func TestDeviceLate(t *testing.T) {
+func TestSlowDevice(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 20, 20 * 4 << 10 // a window in which 76 sub-chunks come from the neighbour
 	d := newDevices(t, 1)[0]
 	d.DelayPolls = 200_000 // turns of the loop: enough for all to arrive
 	for _, name := range []string{"tcp", "direct", "staged"} {
-		c := by(name)
+		c := gpuConfig(name)
 		c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth = "ring", 4<<10, 4
 		var sums [ranks][]float32
-		noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 			x := mem.Of(reducetest.Noise(g.Rank(), n))
 			if g.Rank() == 0 {
 				host := x.Bytes()
@@ -328,13 +328,13 @@ func TestDeviceLate(t *testing.T) {
 	}
 }
 
-// TestDeviceTransfers: what is sent from a device arrives on another, by every route.
-func TestDeviceTransfers(t *testing.T) {
+// TestDeviceSendRecv: what is sent from a device arrives on another, by every route.
+func TestDeviceSendRecv(t *testing.T) {
 	leak.Check(t)
 	const n = 300_000
 	for _, name := range []string{"tcp", "direct", "staged"} {
 		devices := newDevices(t, 2)
-		noErrors(t, world(t, 2, by(name), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, gpuConfig(name), func(ctx context.Context, g *allreduce.Group) error {
 			d, peer := devices[g.Rank()], 1-g.Rank()
 			out, err1 := d.Alloc(4 * n)
 			in, err2 := d.Alloc(4 * n)
@@ -353,13 +353,13 @@ func TestDeviceTransfers(t *testing.T) {
 	}
 }
 
-// TestDeviceCopiesNothing: where all ranks have devices that reach each other and the transport, no byte crosses a bus but in messages.
-func TestDeviceCopiesNothing(t *testing.T) {
+// TestGPUDirectIsZeroCopy: where all ranks have devices that reach each other and the transport, no byte crosses a bus but in messages.
+func TestGPUDirectIsZeroCopy(t *testing.T) {
 	leak.Check(t)
-	c := by("direct")
+	c := gpuConfig("direct")
 	c.Tuning.CollectStats = true
 	devices := newDevices(t, 4)
-	noErrors(t, onHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runOnHosts(t, []int{2, 2}, c, func(ctx context.Context, g *allreduce.Group) error {
 		d := devices[g.Rank()]
 		x, err := d.Alloc(2 << 20)
 		if err != nil {

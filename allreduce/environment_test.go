@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestVariables holds that the environment fills in what the program leaves open,
+// TestEnvironmentDefaults holds that the environment fills in what the program leaves open,
 // and nothing else.
-func TestVariables(t *testing.T) {
+func TestEnvironmentDefaults(t *testing.T) {
 	t.Setenv("RINGO_JOIN_TIMEOUT", "7s")
 	t.Setenv("RINGO_OP_TIMEOUT", "none")
 	t.Setenv("RINGO_PEER_TIMEOUT", "3s")
@@ -23,10 +23,10 @@ func TestVariables(t *testing.T) {
 	assert.Equal(t, time.Second, c.PeerTimeout)
 	assert.False(t, c.Logger.Enabled(t.Context(), slog.LevelWarn))
 
-	own := slog.New(slog.DiscardHandler)
-	c, err = Config{Logger: own}.complete()
+	logger := slog.New(slog.DiscardHandler)
+	c, err = Config{Logger: logger}.complete()
 	require.NoError(t, err)
-	assert.Same(t, own, c.Logger)
+	assert.Same(t, logger, c.Logger)
 
 	for name, value := range map[string]string{"RINGO_PEER_TIMEOUT": "none", "RINGO_JOIN_TIMEOUT": "30", "RINGO_LOG": "x"} {
 		t.Run(name, func(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// protected is memory of n elements that may be used as prot says.
-func protected(t *testing.T, n, prot int) []float32 {
+// mapProtected is memory of n elements that may be used as prot says.
+func mapProtected(t *testing.T, n, prot int) []float32 {
 	t.Helper()
 	b, err := unix.Mmap(-1, 0, 4*n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err == nil {
@@ -29,21 +29,21 @@ func protected(t *testing.T, n, prot int) []float32 {
 	return mem.SliceOf[float32](b)
 }
 
-// TestOwnMemoryThatCannotBeUsed: a buffer that was unmapped, or is read-only, is the fault of the
+// TestInaccessibleBuffer: a buffer that was unmapped, or is read-only, is the fault of the
 // rank that passed it, on all ranks, and ends no process.
-func TestOwnMemoryThatCannotBeUsed(t *testing.T) {
+func TestInaccessibleBuffer(t *testing.T) {
 	configs := map[string]allreduce.Config{"inproc, messages": {Tuning: allreduce.Tuning{Algorithm: "ring"}, Drivers: []transport.Driver{drivers()["inproc"]()}}}
 	for name, driver := range drivers() {
 		configs[name] = allreduce.Config{Drivers: []transport.Driver{driver()}}
 	}
 	for name, c := range configs {
-		for what, prot := range map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ} {
+		for access, prot := range map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ} {
 			for _, ranks := range []int{2, 3} {
 				for _, n := range []int{1, 500, 5000, 100_000, 1 << 20} {
-					t.Run(fmt.Sprintf("%s/%s/P=%d/n=%d", name, what, ranks, n), func(t *testing.T) {
+					t.Run(fmt.Sprintf("%s/%s/P=%d/n=%d", name, access, ranks, n), func(t *testing.T) {
 						leak.Check(t)
-						bad := protected(t, n, prot)
-						errs := world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+						bad := mapProtected(t, n, prot)
+						errs := runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 							x := make([]float32, n)
 							if g.Rank() == 1 {
 								x = bad

@@ -21,9 +21,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// onHosts runs f on every rank of a group whose ranks are spread over hosts: those
+// runOnHosts runs f on every rank of a group whose ranks are spread over hosts: those
 // of one host share memory, and all have TCP or, if base says so, another driver.
-func onHosts(t *testing.T, sizes []int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
+func runOnHosts(t *testing.T, sizes []int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
@@ -61,10 +61,10 @@ func onHosts(t *testing.T, sizes []int, base allreduce.Config, f func(ctx contex
 	return errs
 }
 
-// TestHosts: several ranks on several hosts, uneven ones included, in memory of
+// TestMultipleHosts: several ranks on several hosts, uneven ones included, in memory of
 // the group and of the caller: every collective is right, and AllReduce has the
 // bits of a loop in rank order.
-func TestHosts(t *testing.T) {
+func TestMultipleHosts(t *testing.T) {
 	leak.Check(t)
 	for _, sizes := range [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}} {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
@@ -74,32 +74,32 @@ func TestHosts(t *testing.T) {
 				if exact {
 					c.ReductionOrder = allreduce.RankOrder
 				}
-				noErrors(t, onHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
+				requireNoErrors(t, runOnHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
 					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
 						return fmt.Errorf("%+v", info)
 					}
-					if err := everyCollective(ctx, g); err != nil {
+					if err := checkBasicCollectives(ctx, g); err != nil {
 						return err
 					}
-					return sumsOnHosts(ctx, g, exact)
+					return checkLargeSums(ctx, g, exact)
 				}))
 			})
 		}
 	}
 }
 
-func sumsOnHosts(ctx context.Context, g *allreduce.Group, exact bool) error {
+func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
 	sizes := []int{1, 1000, 300_000, 5_000_000} // the last is more than one segment
 	if testing.Short() && (testenv.Race || g.Size() > 3) {
 		sizes = sizes[:3]
 	}
 	for _, n := range sizes {
 		want := reducetest.SumOfNoise(g.Size(), n)
-		own, err := allreduce.Alloc[float32](g, n)
+		shared, err := allreduce.Alloc[float32](g, n)
 		if err != nil {
 			return err
 		}
-		for _, x := range [][]float32{make([]float32, n), own} {
+		for _, x := range [][]float32{make([]float32, n), shared} {
 			copy(x, reducetest.Noise(g.Rank(), n))
 			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 				return err
@@ -108,7 +108,7 @@ func sumsOnHosts(ctx context.Context, g *allreduce.Group, exact bool) error {
 				return fmt.Errorf("%d elements: the sum is not that of a loop in rank order", n)
 			}
 		}
-		if err := allreduce.Free(g, own); err != nil {
+		if err := allreduce.Free(g, shared); err != nil {
 			return err
 		}
 	}
@@ -121,7 +121,7 @@ func TestTimeoutOnHosts(t *testing.T) {
 	leak.Check(t)
 	var others sync.WaitGroup
 	others.Add(3)
-	for rank, err := range onHosts(t, []int{2, 2}, allreduce.Config{OpTimeout: 300 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
+	for rank, err := range runOnHosts(t, []int{2, 2}, allreduce.Config{OpTimeout: 300 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 { // has something else to do
 			others.Wait()
 			return nil
@@ -135,10 +135,10 @@ func TestTimeoutOnHosts(t *testing.T) {
 	}
 }
 
-// TestGoroutines: ranks of one process use its memory, without being told.
-func TestGoroutines(t *testing.T) {
+// TestDefaultDriversInProcess: ranks of one process use its memory, without being told.
+func TestDefaultDriversInProcess(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 3, allreduce.Config{Drivers: allreduce.DefaultDrivers()}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: allreduce.DefaultDrivers()}, func(ctx context.Context, g *allreduce.Group) error {
 		if i := g.Info(); i.Transport != "inproc" || i.Reason != "all 3 ranks are in one process" {
 			return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
 		}

@@ -30,12 +30,12 @@ import (
 // works, and returns the errors by rank.
 func joinAll(t *testing.T, configs ...allreduce.Config) []error {
 	t.Helper()
-	meet := rendezvous.NewMemory()
+	store := rendezvous.NewMemory()
 	errs := make([]error, len(configs))
 	var wg sync.WaitGroup
 	for rank, c := range configs {
 		wg.Go(func() {
-			c.Rank, c.WorldSize, c.Store = rank, len(configs), meet.Client()
+			c.Rank, c.WorldSize, c.Store = rank, len(configs), store.Client()
 			if c.Logger == nil {
 				c.Logger = slog.New(slog.DiscardHandler)
 			}
@@ -55,7 +55,7 @@ func joinAll(t *testing.T, configs ...allreduce.Config) []error {
 func TestTransportOrder(t *testing.T) {
 	leak.Check(t)
 	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	noErrors(t, joinAll(t, allreduce.Config{Drivers: []transport.Driver{s, n}}, allreduce.Config{Drivers: []transport.Driver{n, s}}))
+	requireNoErrors(t, joinAll(t, allreduce.Config{Drivers: []transport.Driver{s, n}}, allreduce.Config{Drivers: []transport.Driver{n, s}}))
 }
 
 func TestNoTransportInCommon(t *testing.T) {
@@ -68,23 +68,23 @@ func TestNoTransportInCommon(t *testing.T) {
 	}
 }
 
-// walled is a driver whose Dial fails on one rank.
-type walled struct {
+// noRouteDriver is a driver whose Dial fails on one rank.
+type noRouteDriver struct {
 	transport.Driver
 	rank int
 }
 
-type walledTransport struct{ transport.Transport }
+type noRouteTransport struct{ transport.Transport }
 
-func (w walled) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+func (w noRouteDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := w.Driver.Open(ctx, id)
 	if err == nil && id.Rank == w.rank {
-		tr = walledTransport{tr}
+		tr = noRouteTransport{tr}
 	}
 	return tr, err
 }
 
-func (walledTransport) Dial(context.Context, string, transport.Peer) (transport.Conn, error) {
+func (noRouteTransport) Dial(context.Context, string, transport.Peer) (transport.Conn, error) {
 	return nil, errors.New("no route through the wall")
 }
 
@@ -97,20 +97,20 @@ func (sandboxed) Open(context.Context, transport.Identity) (transport.Transport,
 	return nil, errors.New("the sandbox has no shared memory")
 }
 
-// TestRefusedTransport: where a transport does not open, the next one takes its place, and the log says why.
-func TestRefusedTransport(t *testing.T) {
+// TestOpenFallback: where a transport does not open, the next one takes its place, and the log says why.
+func TestOpenFallback(t *testing.T) {
 	leak.Check(t)
 	var log bytes.Buffer
-	over := drivers()["tcp"]()
-	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{over}, over}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	noErrors(t, joinAll(t, c, c))
+	done := drivers()["tcp"]()
+	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{done}, done}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	requireNoErrors(t, joinAll(t, c, c))
 	assert.Contains(t, log.String(), "the sandbox has no shared memory")
 }
 
 // TestJoinFailureReachesAll: all ranks learn why the Join of one failed, at once.
 func TestJoinFailureReachesAll(t *testing.T) {
 	leak.Check(t)
-	c := allreduce.Config{Drivers: []transport.Driver{walled{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}}, JoinTimeout: time.Hour}
+	c := allreduce.Config{Drivers: []transport.Driver{noRouteDriver{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}}, JoinTimeout: time.Hour}
 	for rank, err := range joinAll(t, c, c, c, c, c) {
 		if err == nil || !strings.Contains(err.Error(), "no route through the wall") || !strings.Contains(err.Error(), "rank 1 (") {
 			t.Errorf("rank %d: %v", rank, err)
@@ -118,16 +118,16 @@ func TestJoinFailureReachesAll(t *testing.T) {
 	}
 }
 
-// TestOrder: a ring order changes who talks to whom, not what is computed, and
+// TestRingOrder: a ring order changes who talks to whom, not what is computed, and
 // operators that do not commute still go by rank.
-func TestOrder(t *testing.T) {
+func TestRingOrder(t *testing.T) {
 	leak.Check(t)
 	shift := reduce.Func("shift", false, func(in, inout []int64) {
 		for i := range inout {
 			inout[i] += 10 * in[i]
 		}
 	})
-	noErrors(t, world(t, 4, allreduce.Config{Tuning: allreduce.Tuning{RingOrder: []int{2, 0, 3, 1}}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{Tuning: allreduce.Tuning{RingOrder: []int{2, 0, 3, 1}}}, func(ctx context.Context, g *allreduce.Group) error {
 		x := []int64{int64(g.Rank()), 1, 1, 1, 1}
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 			return err
@@ -160,23 +160,23 @@ func TestTokenFromEnvironment(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("secret\n"), 0o600))
 	t.Setenv("RINGO_TOKEN_FILE", file)
 	errs := joinAll(t, allreduce.Config{}, allreduce.Config{Token: []byte("secret")})
-	noErrors(t, errs)
+	requireNoErrors(t, errs)
 	for rank, err := range joinAll(t, allreduce.Config{JoinTimeout: 2 * time.Second}, allreduce.Config{Token: []byte("other"), JoinTimeout: 2 * time.Second}) {
 		assert.ErrorContains(t, err, "token", "rank %d", rank)
 	}
 }
 
-// TestCloseLeavesNoWill: a rank that leaves in peace and exits without closing
+// TestExitAfterClose: a rank that leaves in peace and exits without closing
 // its store does not end the group of those who stay.
-func TestCloseLeavesNoWill(t *testing.T) {
+func TestExitAfterClose(t *testing.T) {
 	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	gone := make(chan struct{})
+	store := rendezvous.NewMemory()
+	exited := make(chan struct{})
 	errs := make([]error, 2)
 	var wg sync.WaitGroup
 	for rank := range errs {
 		wg.Go(func() {
-			client := meet.Client()
+			client := store.Client()
 			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 2, Store: client, Logger: slog.New(slog.DiscardHandler)})
 			if err != nil {
 				errs[rank] = err
@@ -186,11 +186,11 @@ func TestCloseLeavesNoWill(t *testing.T) {
 			if rank == 0 {
 				g.Close()
 				client.Drop() // as the end of its process
-				close(gone)
+				close(exited)
 				return
 			}
-			<-gone
-			if keys, err := meet.List(t.Context(), "world/abort"); len(keys) > 0 {
+			<-exited
+			if keys, err := store.List(t.Context(), "world/abort"); len(keys) > 0 {
 				errs[rank] = fmt.Errorf("the group was aborted: %v, %v", keys, err)
 			}
 			g.Close()
@@ -198,20 +198,20 @@ func TestCloseLeavesNoWill(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	noErrors(t, errs)
+	requireNoErrors(t, errs)
 }
 
-// listContext cannot be compared with ==.
-type listContext struct {
+// incomparableContext cannot be compared with ==.
+type incomparableContext struct {
 	context.Context
 	_ []string
 }
 
-func TestAnyContext(t *testing.T) {
+func TestIncomparableContext(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		for range 20 {
-			if err := g.Barrier(listContext{Context: ctx}); err != nil {
+			if err := g.Barrier(incomparableContext{Context: ctx}); err != nil {
 				return err
 			}
 		}
@@ -219,17 +219,17 @@ func TestAnyContext(t *testing.T) {
 	}))
 }
 
-// TestQueuedCallHonoursContext: a call that waits for its turn ends with its
+// TestQueuedCallHonorsContext: a call that waits for its turn ends with its
 // context, and the group with it.
-func TestQueuedCallHonoursContext(t *testing.T) {
+func TestQueuedCallHonorsContext(t *testing.T) {
 	leak.Check(t)
-	over := make(chan struct{})
-	errs := world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	done := make(chan struct{})
+	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 { // never joins in
-			<-over
+			<-done
 			return nil
 		}
-		defer close(over)
+		defer close(done)
 		x := []float32{1}
 		if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 			return err
@@ -243,15 +243,15 @@ func TestQueuedCallHonoursContext(t *testing.T) {
 	}
 }
 
-// TestStoreAloneIsNoGroup: who says where ranks meet, and not which one this is, has forgotten it.
-func TestStoreAloneIsNoGroup(t *testing.T) {
+// TestStoreWithoutRank: who says where ranks meet, and not which one this is, has forgotten it.
+func TestStoreWithoutRank(t *testing.T) {
 	t.Setenv("RINGO_STORE", "file://"+t.TempDir())
 	if _, err := allreduce.Join(t.Context(), allreduce.Config{}); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "RINGO_RANK") {
 		t.Error(err)
 	}
 }
 
-func TestConfigSaysWhatIsWrong(t *testing.T) {
+func TestInvalidConfig(t *testing.T) {
 	for want, c := range map[string]allreduce.Config{
 		"Rank is 3, want 0 to 2":      {Rank: 3, WorldSize: 3},
 		"Rank is -1, want 0 to 2":     {Rank: -1, WorldSize: 3},
@@ -280,21 +280,21 @@ func TestConfigSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestJoinNamesTheMissing(t *testing.T) {
+func TestJoinNamesMissingRanks(t *testing.T) {
 	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: 1, WorldSize: 4, Store: meet.Client(), JoinTimeout: 50 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)})
+	store := rendezvous.NewMemory()
+	_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: 1, WorldSize: 4, Store: store.Client(), JoinTimeout: 50 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)})
 	require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
 }
 
 func TestJoinComparesSettings(t *testing.T) {
 	leak.Check(t)
-	meet := rendezvous.NewMemory()
+	store := rendezvous.NewMemory()
 	errs := make([]error, 2)
 	var wg sync.WaitGroup
 	for rank := range errs {
 		wg.Go(func() {
-			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client(), Tuning: allreduce.Tuning{Depth: 2 + rank}, Logger: slog.New(slog.DiscardHandler)}
+			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Tuning: allreduce.Tuning{Depth: 2 + rank}, Logger: slog.New(slog.DiscardHandler)}
 			g, err := allreduce.Join(t.Context(), c)
 			if err == nil {
 				g.Close()

@@ -19,36 +19,36 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// hesitant is a store whose first census ends only when the collective that it is about has.
-type hesitant struct {
+// slowQueryStore is a store whose first census ends only when the collective that it is about has.
+type slowQueryStore struct {
 	rendezvous.Store
-	asked func()
-	ended <-chan struct{}
+	onQuery func()
+	resume  <-chan struct{}
 }
 
-func (s hesitant) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
+func (s slowQueryStore) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
 	if strings.HasPrefix(prefix, "late/") {
-		s.asked()
-		<-s.ended
+		s.onQuery()
+		<-s.resume
 	}
 	return s.Store.Collect(ctx, prefix, n)
 }
 
-// TestLateTwice: who was late for a collective, but in time, is not blamed for the next.
-func TestLateTwice(t *testing.T) {
+// TestConsecutiveStragglers: who was late for a collective, but in time, is not blamed for the next.
+func TestConsecutiveStragglers(t *testing.T) {
 	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	enter, ended, over := make(chan struct{}), make(chan struct{}), make(chan struct{})
-	var asked sync.Once
+	store := rendezvous.NewMemory()
+	enter, resume, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	var onQuery sync.Once
 	var ranks, first, second sync.WaitGroup
 	first.Add(3)
 	second.Add(2)
 	for rank := range 3 {
 		ranks.Go(func() {
-			client := meet.Client()
+			client := store.Client()
 			defer client.Close()
 			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 3, OpTimeout: 200 * time.Millisecond, Logger: slog.New(slog.DiscardHandler),
-				Store: hesitant{client, func() { asked.Do(func() { close(enter) }) }, ended}})
+				Store: slowQueryStore{client, func() { onQuery.Do(func() { close(enter) }) }, resume}})
 			if err != nil {
 				t.Error(err)
 				return
@@ -60,44 +60,44 @@ func TestLateTwice(t *testing.T) {
 			assert.NoError(t, g.Barrier(t.Context()), "rank %d", rank)
 			if first.Done(); rank == 1 {
 				first.Wait()
-				close(ended)
+				close(resume)
 				second.Wait()
-				close(over)
+				close(done)
 			} else if err := g.Barrier(t.Context()); !strings.Contains(fmt.Sprint(err), "not entered by rank 1;") {
 				t.Errorf("rank %d: %v", rank, err)
 				second.Done()
 			} else {
 				second.Done()
 			}
-			<-over
+			<-done
 		})
 	}
 	ranks.Wait()
 }
 
-// punctual is a context that ends when its Done is asked for.
-type punctual struct {
+// hookContext is a context that ends when its Done is asked for.
+type hookContext struct {
 	context.Context
-	end func()
+	onDone func()
 }
 
-func (p punctual) Done() <-chan struct{} {
-	p.end()
+func (p hookContext) Done() <-chan struct{} {
+	p.onDone()
 	return p.Context.Done()
 }
 
-// TestEndsAtOnce: a queued call that has ended well does not end the group because its context
+// TestCompletionWinsOverCancel: a queued call that has ended well does not end the group because its context
 // ends too.
-func TestEndsAtOnce(t *testing.T) {
+func TestCompletionWinsOverCancel(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1<<20)
 		for range 20 { // a select takes either way
 			if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 				return err
 			}
-			after, cancel := context.WithCancel(ctx)
-			if err := g.Barrier(punctual{after, func() {
+			callCtx, cancel := context.WithCancel(ctx)
+			if err := g.Barrier(hookContext{callCtx, func() {
 				if next, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err == nil {
 					<-next.Done()
 				}
@@ -110,25 +110,25 @@ func TestEndsAtOnce(t *testing.T) {
 	}))
 }
 
-// TestWaitsForTheLast: an error names who is still missing, and not who came while this rank waited.
-func TestWaitsForTheLast(t *testing.T) {
+// TestErrorNamesCurrentStraggler: an error names who is still missing, and not who came while this rank waited.
+func TestErrorNamesCurrentStraggler(t *testing.T) {
 	for _, name := range []string{"shm", "inproc"} {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			entered, followed, over := make(chan struct{}), make(chan struct{}), make(chan struct{})
-			errs := world(t, 3, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
+			entered, followed, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
+			errs := runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
 				x := make([]float32, 10)
 				switch g.Rank() {
 				case 0:
-					defer close(over)
-					ended, cancel := context.WithCancel(ctx)
+					defer close(done)
+					callCtx, cancel := context.WithCancel(ctx)
 					defer cancel()
 					go func() {
 						<-followed
 						time.AfterFunc(200*time.Millisecond, cancel) // nobody can see that rank 1 has signalled
 					}()
 					close(entered)
-					return allreduce.AllReduce(ended, g, x, reduce.Sum)
+					return allreduce.AllReduce(callCtx, g, x, reduce.Sum)
 				case 1:
 					<-entered
 					p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
@@ -138,7 +138,7 @@ func TestWaitsForTheLast(t *testing.T) {
 					}
 					return p.Wait(ctx)
 				}
-				<-over
+				<-done
 				return nil
 			})
 			assert.ErrorContains(t, errs[0], "rank 0 was waiting for rank 2")
@@ -146,12 +146,12 @@ func TestWaitsForTheLast(t *testing.T) {
 	}
 }
 
-// TestTimeoutNamesTheLate: the error of a collective that takes too long says
+// TestTimeoutNamesStraggler: the error of a collective that takes too long says
 // who has not come.
-func TestTimeoutNamesTheLate(t *testing.T) {
+func TestTimeoutNamesStraggler(t *testing.T) {
 	leak.Check(t)
 	others := make(chan struct{}, 3)
-	errs := world(t, 4, allreduce.Config{OpTimeout: time.Second}, func(ctx context.Context, g *allreduce.Group) error {
+	errs := runGroup(t, 4, allreduce.Config{OpTimeout: time.Second}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() != 2 {
 			defer func() { others <- struct{}{} }()
 		}

@@ -19,8 +19,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// calls are all that a program can do with a group, but to end it. b and r were made before.
-func calls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
+// groupCalls are all that a program can do with a group, but to end it. b and r were made before.
+func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
 	x, y := make([]float32, 100), make([]float32, 100)
 	request := allreduce.AllReduceRequest(x, x, reduce.Sum)
 	return map[string]func() error{
@@ -62,8 +62,8 @@ func calls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allr
 	}
 }
 
-// alone is a group of one rank.
-func alone(t *testing.T, d transport.Driver) *allreduce.Group {
+// joinSingle is a group of one rank.
+func joinSingle(t *testing.T, d transport.Driver) *allreduce.Group {
 	t.Helper()
 	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1, Drivers: []transport.Driver{d}, Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
@@ -77,42 +77,42 @@ func TestCallsAroundClose(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			for range 10 {
-				g := alone(t, driver())
+				g := joinSingle(t, driver())
 				b, err := g.Alloc(100)
 				require.NoError(t, err)
 				r, err := allreduce.RegisterSlice(g, make([]float32, 100))
 				require.NoError(t, err)
-				var wg, begun sync.WaitGroup
-				for what, call := range calls(t.Context(), g, b, r) {
-					begun.Add(1)
+				var wg, started sync.WaitGroup
+				for method, call := range groupCalls(t.Context(), g, b, r) {
+					started.Add(1)
 					wg.Go(func() {
 						for i := 0; ; i++ {
 							err := call()
 							if i == 0 {
-								begun.Done()
+								started.Done()
 							}
-							once := strings.HasSuffix(what, ".Close")
+							once := strings.HasSuffix(method, ".Close")
 							switch {
 							case errors.Is(err, allreduce.ErrClosed), once && i > 0:
 								return
 							case err != nil:
-								t.Errorf("%s: %v", what, err)
+								t.Errorf("%s: %v", method, err)
 								return
-							case g.Info().Version != allreduce.Version, what == "descriptions" && i > 100, what == "Explain" && i > 100:
+							case g.Info().Version != allreduce.Version, method == "descriptions" && i > 100, method == "Explain" && i > 100:
 								return
 							}
 						}
 					})
 				}
-				begun.Wait()
+				started.Wait()
 				wg.Go(func() { _ = g.Close() }) // two at once
 				if err := g.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
 					t.Error(err)
 				}
 				wg.Wait()
-				for what, call := range calls(t.Context(), g, b, r) {
+				for method, call := range groupCalls(t.Context(), g, b, r) {
 					if err := call(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
-						t.Errorf("%s after Close: %v", what, err)
+						t.Errorf("%s after Close: %v", method, err)
 					}
 				}
 				g.Abort(nil)
@@ -122,14 +122,14 @@ func TestCallsAroundClose(t *testing.T) {
 	}
 }
 
-// TestFreeWhatIsInUse: a buffer of a collective that was started is not freed before that has ended.
-func TestFreeWhatIsInUse(t *testing.T) {
+// TestFreeInUse: a buffer of a collective that was started is not freed before that has ended.
+func TestFreeInUse(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, n := range []int{10, 1 << 20} {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
 				leak.Check(t)
 				tried := make(chan struct{})
-				noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					x, err := allreduce.Alloc[float32](g, n)
 					if err != nil {
 						return err
@@ -157,16 +157,16 @@ func TestFreeWhatIsInUse(t *testing.T) {
 	}
 }
 
-// TestFreedMemory: a collective on memory that was freed says so.
-func TestFreedMemory(t *testing.T) {
+// TestUseAfterFree: a collective on memory that was freed says so.
+func TestUseAfterFree(t *testing.T) {
 	leak.Check(t)
-	g := alone(t, drivers()["shm"]())
+	g := joinSingle(t, drivers()["shm"]())
 	defer g.Close()
 	x, err := allreduce.Alloc[float32](g, 100)
 	require.NoError(t, err)
-	keeps, err := g.Alloc(100) // the memory of both
+	neighbor, err := g.Alloc(100) // the memory of both
 	require.NoError(t, err)
-	defer keeps.Close()
+	defer neighbor.Close()
 	require.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum), "whose buffers are remembered")
 	require.NoError(t, allreduce.Free(g, x))
 	if err := allreduce.AllReduce(t.Context(), g, x, reduce.Sum); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "has been freed") {
@@ -180,7 +180,7 @@ func TestAllocTooMuch(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			g := alone(t, driver())
+			g := joinSingle(t, driver())
 			defer g.Close()
 			for _, n := range []int{math.MaxInt / 1024, math.MaxInt / 2, math.MaxInt} {
 				_, err := g.Alloc(n)
@@ -193,10 +193,10 @@ func TestAllocTooMuch(t *testing.T) {
 	}
 }
 
-// TestAllocNothing: a buffer of no elements is one all the same.
-func TestAllocNothing(t *testing.T) {
+// TestAllocEmpty: a buffer of no elements is one all the same.
+func TestAllocEmpty(t *testing.T) {
 	leak.Check(t)
-	g := alone(t, drivers()["shm"]())
+	g := joinSingle(t, drivers()["shm"]())
 	defer g.Close()
 	x, err := allreduce.Alloc[float32](g, 0)
 	require.NoError(t, err)
@@ -213,7 +213,7 @@ func TestOperatorCallsGroup(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				b, err := g.Alloc(100)
 				if err != nil {
 					return err
@@ -224,9 +224,9 @@ func TestOperatorCallsGroup(t *testing.T) {
 				}
 				called := false
 				op := reduce.Func("curious", true, func(in, inout []float32) {
-					for what, call := range calls(context.Background(), g, b, r) {
-						if err := call(); !errors.Is(err, allreduce.ErrInvalid) && what != "descriptions" {
-							t.Errorf("%s: %v", what, err)
+					for method, call := range groupCalls(context.Background(), g, b, r) {
+						if err := call(); !errors.Is(err, allreduce.ErrInvalid) && method != "descriptions" {
+							t.Errorf("%s: %v", method, err)
 						}
 					}
 					if err := g.Close(); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "operator") {
@@ -248,12 +248,12 @@ func TestOperatorCallsGroup(t *testing.T) {
 	}
 }
 
-// TestQueuedCallEnds: a call whose context ends before its turn has come does not wait for the one
+// TestCancelQueuedCall: a call whose context ends before its turn has come does not wait for the one
 // before it, which cannot be ended while its operator runs.
-func TestQueuedCallEnds(t *testing.T) {
+func TestCancelQueuedCall(t *testing.T) {
 	leak.Check(t)
-	inside, over := make(chan struct{}), make(chan struct{})
-	errs := world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	inside, resume := make(chan struct{}), make(chan struct{})
+	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		if g.Rank() == 1 {
 			return allreduce.AllReduce(ctx, g, x, reduce.Func("slow", true, func(in, inout []float32) {}))
@@ -261,7 +261,7 @@ func TestQueuedCallEnds(t *testing.T) {
 		slow := reduce.Func("slow", true, func(in, inout []float32) {
 			close(inside)
 			select {
-			case <-over:
+			case <-resume:
 			case <-ctx.Done():
 				t.Error("the second call waits for the first")
 			}
@@ -271,10 +271,10 @@ func TestQueuedCallEnds(t *testing.T) {
 			return err
 		}
 		<-inside
-		ended, cancel := context.WithCancel(ctx)
+		canceled, cancel := context.WithCancel(ctx)
 		cancel()
-		err = g.Barrier(ended)
-		close(over)
+		err = g.Barrier(canceled)
+		close(resume)
 		_ = first.Wait(ctx) // it may have had all it needed
 		return err
 	})
@@ -285,7 +285,7 @@ func TestQueuedCallEnds(t *testing.T) {
 
 func TestCancel(t *testing.T) {
 	leak.Check(t)
-	errs := world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
 			ctx, cancel := context.WithCancel(ctx)
 			cancel()

@@ -46,10 +46,10 @@ func TestArgumentMismatch(t *testing.T) {
 			for _, argument := range arguments {
 				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
 					t.Parallel()
-					for odd := range 2 { // the root, and another rank
+					for badRank := range 2 { // the root, and another rank
 						wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {
 							a := callArgs{count: 4, op: reduce.Sum}
-							if g.Rank() == odd {
+							if g.Rank() == badRank {
 								switch argument {
 								case "collective":
 									return allreduce.AllGather(ctx, g, make([]byte, 3), []byte{0})

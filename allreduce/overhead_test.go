@@ -19,21 +19,21 @@ func BenchmarkOverhead(b *testing.B) {
 	type group = allreduce.Group
 	for _, c := range []struct {
 		name string
-		run  func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error
+		run  func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error
 	}{
-		{"anew", func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error {
+		{"anew", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error {
 			return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 		}},
-		{"prepared", func(ctx context.Context, g *group, x []float32, o *allreduce.Persistent) error { return o.Run(ctx) }},
+		{"prepared", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error { return p.Run(ctx) }},
 	} {
 		for ranks := 1; ranks <= 2; ranks++ {
 			b.Run(fmt.Sprintf("%s/P=%d", c.name, ranks), func(b *testing.B) {
 				b.ReportAllocs()
 				var wg sync.WaitGroup
-				meet, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
+				store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
 				for rank := range ranks {
 					wg.Go(func() {
-						g, err := allreduce.Join(b.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: meet.Client(),
+						g, err := allreduce.Join(b.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(),
 							Drivers: []transport.Driver{network}, Logger: slog.New(slog.DiscardHandler)})
 						if err != nil {
 							b.Error(err)
@@ -45,17 +45,17 @@ func BenchmarkOverhead(b *testing.B) {
 							b.Error(err)
 							return
 						}
-						o, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
+						p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
 						if err != nil {
 							b.Error(err)
 							return
 						}
-						defer o.Close()
+						defer p.Close()
 						if rank == 0 {
 							b.ResetTimer()
 						}
 						for range b.N {
-							if err := c.run(b.Context(), g, x, o); err != nil {
+							if err := c.run(b.Context(), g, x, p); err != nil {
 								b.Error(err)
 								return
 							}

@@ -21,21 +21,21 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// pinning opens transports that register memory as RDMA devices do: at a cost, and not
+// pinningDriver opens transports that register memory as RDMA devices do: at a cost, and not
 // any.
-type pinning struct {
+type pinningDriver struct {
 	transport.Driver
-	longest    int // bytes that may be registered in one piece
+	maxRegion  int // bytes that may be registered in one piece
 	registered atomic.Int64
 	full       atomic.Bool // nothing more may be
 }
 
 type pinningTransport struct {
 	transport.Transport
-	d *pinning
+	d *pinningDriver
 }
 
-func (d *pinning) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+func (d *pinningDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := d.Driver.Open(ctx, id)
 	return &pinningTransport{tr, d}, err
 }
@@ -47,7 +47,7 @@ func (t *pinningTransport) Caps() transport.Caps {
 }
 
 func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	if m.Len() > t.d.longest || t.d.full.Load() {
+	if m.Len() > t.d.maxRegion || t.d.full.Load() {
 		return nil, errors.New("too long")
 	}
 	t.d.registered.Add(1)
@@ -58,8 +58,8 @@ func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 // by itself, since they may end at different times.
 func TestRegister(t *testing.T) {
 	leak.Check(t)
-	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, 1, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1000)
 		before := d.registered.Load()
 		count := func(want int64, err error) {
@@ -88,15 +88,15 @@ func TestRegister(t *testing.T) {
 func TestUnregisteredBuffer(t *testing.T) {
 	leak.Check(t)
 	const n, ranks = 200_000, 3
-	for _, from := range []int{1, -1} {
-		d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 256 << 10}
+	for _, threshold := range []int{1, -1} {
+		d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 256 << 10}
 		want := make([]float32, n)
 		for rank := range ranks {
 			for i, v := range reducetest.Noise(rank, n) {
 				want[i] += v
 			}
 		}
-		noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{RegisterThreshold: from}}, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{RegisterThreshold: threshold}}, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 2*n)
 			if err != nil {
 				return err
@@ -105,7 +105,7 @@ func TestUnregisteredBuffer(t *testing.T) {
 			copy(src, reducetest.Noise(g.Rank(), n))
 			err = g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: mem.Of(dst), Src: mem.Of(src)})
 			if !reducetest.SameBits(dst, want) || !reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
-				t.Errorf("register from %d: rank %d has another sum, or its source was written", from, g.Rank())
+				t.Errorf("register from %d: rank %d has another sum, or its source was written", threshold, g.Rank())
 			}
 			return err
 		}))
@@ -117,8 +117,8 @@ func TestUnregisteredBuffer(t *testing.T) {
 func TestUnregisteredOnHosts(t *testing.T) {
 	leak.Check(t)
 	const n = 200_000
-	d := &pinning{Driver: tcp.New(tcp.Config{Listen: "127.0.0.1"}), longest: 256 << 10}
-	noErrors(t, onHosts(t, []int{2, 2}, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: tcp.New(tcp.Config{Listen: "127.0.0.1"}), maxRegion: 256 << 10}
+	requireNoErrors(t, runOnHosts(t, []int{2, 2}, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
 		x := reducetest.Noise(g.Rank(), n)
 		err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
 		if !reducetest.SameBits(x, reducetest.SumOfNoise(4, n)) {
@@ -128,11 +128,11 @@ func TestUnregisteredOnHosts(t *testing.T) {
 	}))
 }
 
-// TestStages counts what goes through the stages: half of a message is added on each of
+// TestStats counts what goes through the stages: half of a message is added on each of
 // two ranks.
-func TestStages(t *testing.T) {
+func TestStats(t *testing.T) {
 	const n = 1 << 18
-	noErrors(t, world(t, 2, allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}, func(ctx context.Context, g *allreduce.Group) error {
 		g.Stats()
 		x := reducetest.Noise(g.Rank(), n)
 		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
@@ -164,11 +164,11 @@ func TestStages(t *testing.T) {
 	}))
 }
 
-// TestHalfSumsUnregistered: sums that travel in a wider type do so also when no more memory may be registered.
-func TestHalfSumsUnregistered(t *testing.T) {
+// TestWireTypeWithoutRegistration: sums that travel in a wider type do so also when no more memory may be registered.
+func TestWireTypeWithoutRegistration(t *testing.T) {
 	leak.Check(t)
-	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{Algorithm: tuner.Chain}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{Algorithm: tuner.Chain}}, func(ctx context.Context, g *allreduce.Group) error {
 		if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum), g.Barrier(ctx)); err != nil {
 			return err
 		}

@@ -34,16 +34,16 @@ func together(t *testing.T, ranks int, f func(ctx context.Context, g *Group)) {
 	wg.Wait()
 }
 
-// TestKeepsNothing: a group does not keep the memory of short calls that are over, but for the last one's.
-func TestKeepsNothing(t *testing.T) {
+// TestBuffersAreNotRetained: a group does not keep the memory of short calls that are over, but for the last one's.
+func TestBuffersAreNotRetained(t *testing.T) {
 	const calls = 40
 	together(t, 2, func(ctx context.Context, g *Group) {
-		var gone atomic.Int32
+		var collected atomic.Int32
 		for n := 1; n <= calls; n++ {
 			x := make([]float32, 1<<16) // of which a few elements travel
-			runtime.AddCleanup(&x[0], func(int) { gone.Add(1) }, 0)
+			runtime.AddCleanup(&x[0], func(int) { collected.Add(1) }, 0)
 			assert.NoError(t, AllGather(ctx, g, make([]float32, 2*n), x[:n]))
 		}
-		assert.Eventually(t, func() bool { runtime.GC(); return gone.Load() >= calls-2 }, 10*time.Second, time.Millisecond, "it keeps them")
+		assert.Eventually(t, func() bool { runtime.GC(); return collected.Load() >= calls-2 }, 10*time.Second, time.Millisecond, "it keeps them")
 	})
 }

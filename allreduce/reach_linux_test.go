@@ -15,24 +15,24 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// reaching is a driver whose transports read and write the memory of devices, as RDMA may.
-type reaching struct{ transport.Driver }
+// gpuDirectDriver is a driver whose transports read and write the memory of devices, as RDMA may.
+type gpuDirectDriver struct{ transport.Driver }
 
-func (d reaching) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+func (d gpuDirectDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	tr, err := d.Driver.Open(ctx, id)
-	return &reach{tr}, err
+	return &gpuDirectTransport{tr}, err
 }
 
-type reach struct{ transport.Transport }
+type gpuDirectTransport struct{ transport.Transport }
 
-func (t *reach) Caps() transport.Caps {
+func (t *gpuDirectTransport) Caps() transport.Caps {
 	c := t.Transport.Caps()
 	c.Kinds = append(c.Kinds, mem.OnDevice)
 	return c
 }
 
 // Register has the transport below work on what the device's memory is to the device.
-func (t *reach) Register(m mem.Memory) (transport.MemoryRegion, error) {
+func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	d, ok := m.Device().(*reducetest.Device)
 	if !ok {
 		return t.Transport.Register(m)
@@ -40,81 +40,81 @@ func (t *reach) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if d.NoExport {
 		return nil, fmt.Errorf("%w: %v keeps its memory to itself", transport.ErrNotSupported, d)
 	}
-	below, err := t.Transport.Register(mem.Bytes(d.Host(m)))
-	return &reached{below, m}, err
+	inner, err := t.Transport.Register(mem.Bytes(d.Host(m)))
+	return &gpuDirectRegion{inner, m}, err
 }
 
-type reached struct {
+type gpuDirectRegion struct {
 	transport.MemoryRegion
 	m mem.Memory
 }
 
-func (r *reached) Memory() mem.Memory { return r.m }
+func (r *gpuDirectRegion) Memory() mem.Memory { return r.m }
 
-func (t *reach) Listen(ctx context.Context) (transport.Listener, error) {
+func (t *gpuDirectTransport) Listen(ctx context.Context) (transport.Listener, error) {
 	l, err := t.Transport.Listen(ctx)
-	return reachListener{l}, err
+	return gpuDirectListener{l}, err
 }
 
-func (t *reach) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
+func (t *gpuDirectTransport) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	c, err := t.Transport.Dial(ctx, addr, peer)
-	return reachConn{c}, err
+	return gpuDirectConn{c}, err
 }
 
-type reachListener struct{ transport.Listener }
+type gpuDirectListener struct{ transport.Listener }
 
-func (l reachListener) Accept(ctx context.Context) (transport.Conn, error) {
+func (l gpuDirectListener) Accept(ctx context.Context) (transport.Conn, error) {
 	c, err := l.Listener.Accept(ctx)
-	return reachConn{c}, err
+	return gpuDirectConn{c}, err
 }
 
-type reachConn struct{ transport.Conn }
+type gpuDirectConn struct{ transport.Conn }
 
-func (c reachConn) PostSend(r transport.Request) error { return c.Conn.PostSend(below(r)) }
-func (c reachConn) PostRecv(r transport.Request) error { return c.Conn.PostRecv(below(r)) }
+func (c gpuDirectConn) PostSend(r transport.Request) error { return c.Conn.PostSend(unwrapRegion(r)) }
+func (c gpuDirectConn) PostRecv(r transport.Request) error { return c.Conn.PostRecv(unwrapRegion(r)) }
 
-func below(r transport.Request) transport.Request {
-	if on, ok := r.Region.(*reached); ok {
-		r.Region = on.MemoryRegion
+func unwrapRegion(r transport.Request) transport.Request {
+	if region, ok := r.Region.(*gpuDirectRegion); ok {
+		r.Region = region.MemoryRegion
 	}
 	return r
 }
 
-// TestDeviceRoutes: messages of devices are added where they should be, by every way, and the
+// TestGPUPaths: messages of devices are added where they should be, by every way, and the
 // bits are the same; also where the transport reaches some ranks' devices only. Where it
 // reaches them, nothing passes through the host.
-func TestDeviceRoutes(t *testing.T) {
+func TestGPUPaths(t *testing.T) {
 	leak.Check(t)
 	for _, ranks := range []int{2, 3} {
-		for _, route := range []string{"direct", "staged", "tcp"} {
-			for _, odd := range []string{"none", "private", "host", "split"} {
+		for _, path := range []string{"direct", "staged", "tcp"} {
+			for _, variant := range []string{"none", "private", "host", "split"} {
 				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
-					if (ranks == 2) != (algorithm == "auto") || route == "tcp" && odd != "none" {
+					if (ranks == 2) != (algorithm == "auto") || path == "tcp" && variant != "none" {
 						continue // the others take long, and add little
 					}
-					if testing.Short() && odd != "none" && algorithm == "halving-doubling" {
+					if testing.Short() && variant != "none" && algorithm == "halving-doubling" {
 						continue
 					}
-					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, route, odd, algorithm), func(t *testing.T) {
-						c := by(route)
+					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, path, variant, algorithm), func(t *testing.T) {
+						c := gpuConfig(path)
 						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, algorithm
 						if algorithm != "auto" {
 							c.ReductionOrder = allreduce.AlgorithmOrder
 						}
 						devices := newDevices(t, ranks)
-						devices[0].NoExport = odd == "private"
-						noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-							return compareAll(ctx, g, devices[g.Rank()], [2]bool{odd == "host" && g.Rank() == 0, odd == "split" || odd == "host" && g.Rank() == 0})
+						devices[0].NoExport = variant == "private"
+						requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+							return compareAll(ctx, g, devices[g.Rank()], [2]bool{variant == "host" && g.Rank() == 0, variant == "split" || variant == "host" && g.Rank() == 0})
 						}))
 						for rank, d := range devices {
-							if odd == "host" && rank == 0 || odd == "split" {
+							if variant == "host" && rank == 0 || variant == "split" {
 								continue
 							}
-							adds := route == "staged" || route == "direct" && (odd != "private" || rank > 0)
-							if n := d.Reductions.Load(); (n > 0) != adds {
-								t.Errorf("rank %d: %d sums on the device, which is to add: %v", rank, n, adds)
+							onDevice := path == "staged" || path == "direct" && (variant != "private" || rank > 0)
+							if n := d.Reductions.Load(); (n > 0) != onDevice {
+								t.Errorf("rank %d: %d sums on the device, which is to add: %v", rank, n, onDevice)
 							}
-							if n := d.HostTransferBytes.Load(); (n == 0) != (route == "direct" && adds) {
+							if n := d.HostTransferBytes.Load(); (n == 0) != (path == "direct" && onDevice) {
 								t.Errorf("rank %d: %d bytes went from or to the host", rank, n)
 							}
 						}
@@ -134,7 +134,7 @@ func compareAll(ctx context.Context, g *allreduce.Group, d *reducetest.Device, h
 	for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 		for _, inPlace := range []bool{false, true} {
 			for _, registered := range []bool{false, true} {
-				x := exchange{collective: collective, n: n, inPlace: inPlace, registered: registered, host: host}
+				x := deviceCase{collective: collective, n: n, inPlace: inPlace, registered: registered, host: host}
 				if err := x.compare(ctx, g, d); err != nil {
 					return fmt.Errorf("%+v: %w", x, err)
 				}
@@ -150,8 +150,8 @@ func TestDeviceSegments(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	devices := newDevices(t, 2)
-	noErrors(t, world(t, 2, by("inproc"), func(ctx context.Context, g *allreduce.Group) error {
-		return exchange{collective: schedule.AllReduce, n: (64<<20 + 4096) / 4, inPlace: true}.compare(ctx, g, devices[g.Rank()])
+	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
+		return deviceCase{collective: schedule.AllReduce, n: (64<<20 + 4096) / 4, inPlace: true}.compare(ctx, g, devices[g.Rank()])
 	}))
 }
 
@@ -164,26 +164,26 @@ func TestDeviceHosts(t *testing.T) {
 		sizes = sizes[:2]
 	}
 	for _, hosts := range [][]int{{2, 2}, {3, 1}} {
-		for _, route := range []string{"direct", "tcp", "hosted"} {
-			for _, odd := range []string{"none", "private", "host"} {
-				if testing.Short() && odd != "none" && hosts[1] == 1 {
+		for _, path := range []string{"direct", "tcp", "hosted"} {
+			for _, variant := range []string{"none", "private", "host"} {
+				if testing.Short() && variant != "none" && hosts[1] == 1 {
 					continue
 				}
-				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, route, odd), func(t *testing.T) {
-					c := by(route)
+				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, variant), func(t *testing.T) {
+					c := gpuConfig(path)
 					devices := newDevices(t, 4)
-					devices[0].NoExport = odd == "private"
-					noErrors(t, onHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
+					devices[0].NoExport = variant == "private"
+					requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
 						if a, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: mem.Of(make([]float32, 1<<20)), Dst: mem.Of(make([]float32, 1<<20))}); err != nil || a.Algorithm != "hierarchical-ordered" {
 							return fmt.Errorf("algorithm %q: %w", a.Algorithm, err)
 						}
 						for _, n := range sizes {
 							for _, inPlace := range []bool{true, false} {
-								if n > 1<<20 && (odd != "none" || inPlace) {
+								if n > 1<<20 && (variant != "none" || inPlace) {
 									continue
 								}
-								x := exchange{collective: schedule.AllReduce, n: n, inPlace: inPlace, registered: inPlace}
-								if odd == "host" && g.Rank() == 0 {
+								x := deviceCase{collective: schedule.AllReduce, n: n, inPlace: inPlace, registered: inPlace}
+								if variant == "host" && g.Rank() == 0 {
 									x.host = [2]bool{true, true}
 								}
 								if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
@@ -194,9 +194,9 @@ func TestDeviceHosts(t *testing.T) {
 						return nil
 					}))
 					for rank, d := range devices {
-						stays := route != "hosted" && (odd == "none" || rank >= hosts[0]) && (hosts[1] > 1 || rank < hosts[0] || route == "direct")
-						if n := d.Reductions.Load(); (n > 0) != stays {
-							t.Errorf("rank %d: %d sums on the device; the buffers stay there: %v", rank, n, stays)
+						onDevice := path != "hosted" && (variant == "none" || rank >= hosts[0]) && (hosts[1] > 1 || rank < hosts[0] || path == "direct")
+						if n := d.Reductions.Load(); (n > 0) != onDevice {
+							t.Errorf("rank %d: %d sums on the device; the buffers stay there: %v", rank, n, onDevice)
 						}
 					}
 				})

@@ -10,14 +10,14 @@ import (
 	"github.com/ringo-ccl/ringo/internal/tuner"
 )
 
-func someMember() member {
+func sampleMember() member {
 	return member{Process: "p", LaunchRank: 3, WireVersion: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Location: "r/n",
 		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
 }
 
 // TestMemberRecord: all that a member says arrives.
 func TestMemberRecord(t *testing.T) {
-	m, got := someMember(), member{}
+	m, got := sampleMember(), member{}
 	for i := range reflect.TypeFor[member]().NumField() {
 		require.False(t, reflect.ValueOf(m).Field(i).IsZero(), "field %d is not in this test", i)
 	}
@@ -29,7 +29,7 @@ func TestMemberRecord(t *testing.T) {
 }
 
 func FuzzMemberRecord(f *testing.F) {
-	m := someMember()
+	m := sampleMember()
 	f.Add(m.encode())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, b []byte) {

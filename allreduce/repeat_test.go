@@ -25,35 +25,35 @@ func TestPrepare(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, n := range []int{1, 3000, 300_000} {
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				x, y := make([]float32, n), make([]float32, n)
 				request := allreduce.AllReduceRequest(y, x, reduce.Sum)
 				run := func(ctx context.Context) error { return g.Do(ctx, request) }
 				if g.Rank() != 1 {
-					o, err := g.Prepare(request)
+					p, err := g.Prepare(request)
 					if err != nil {
 						return err
 					}
-					defer o.Close()
-					run = o.Run
+					defer p.Close()
+					run = p.Run
 				}
-				for turn := range 4 {
-					copy(x, reducetest.Noise(g.Rank()+turn, n))
-					pending, err := g.Start(ctx, allreduce.AllReduceRequest(slices.Clone(x), x, reduce.Max))
+				for round := range 4 {
+					copy(x, reducetest.Noise(g.Rank()+round, n))
+					work, err := g.Start(ctx, allreduce.AllReduceRequest(slices.Clone(x), x, reduce.Max))
 					if err != nil {
 						return err
 					}
-					if err := errors.Join(run(ctx), pending.Wait(ctx)); err != nil {
+					if err := errors.Join(run(ctx), work.Wait(ctx)); err != nil {
 						return err
 					}
 					want := make([]float32, n)
 					for rank := range 3 {
-						for i, v := range reducetest.Noise(rank+turn, n) {
+						for i, v := range reducetest.Noise(rank+round, n) {
 							want[i] += v
 						}
 					}
 					if !reducetest.SameBits(want, y) {
-						return fmt.Errorf("%s: %d elements, turn %d: rank %d has another sum", name, n, turn, g.Rank())
+						return fmt.Errorf("%s: %d elements, turn %d: rank %d has another sum", name, n, round, g.Rank())
 					}
 				}
 				return g.Barrier(ctx)
@@ -65,8 +65,8 @@ func TestPrepare(t *testing.T) {
 // TestPreparedMemory: memory stays registered, and cannot be given back, from Prepare to Close.
 func TestPreparedMemory(t *testing.T) {
 	leak.Check(t)
-	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
 		_, err := g.Prepare(allreduce.Request{Collective: schedule.AllReduce})
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
 		b, err := g.Alloc(4 << 20)
@@ -74,23 +74,23 @@ func TestPreparedMemory(t *testing.T) {
 			return err
 		}
 		x := mem.Bytes(make([]byte, 4<<20))
-		o, err := g.Prepare(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: b.Memory()})
+		p, err := g.Prepare(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: b.Memory()})
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(o.Run(ctx), g.Barrier(ctx)); err != nil {
+		if err := errors.Join(p.Run(ctx), g.Barrier(ctx)); err != nil {
 			return err
 		}
 		before := d.registered.Load()
-		if err := errors.Join(o.Run(ctx), o.Run(ctx), g.Barrier(ctx)); err != nil {
+		if err := errors.Join(p.Run(ctx), p.Run(ctx), g.Barrier(ctx)); err != nil {
 			return err
 		}
 		assert.Equal(t, before, d.registered.Load(), "registrations")
 		assert.ErrorIs(t, b.Close(), allreduce.ErrInvalid)
-		if err := errors.Join(o.Close(), o.Close(), b.Close()); err != nil {
+		if err := errors.Join(p.Close(), p.Close(), b.Close()); err != nil {
 			return err
 		}
-		assert.ErrorIs(t, o.Run(ctx), allreduce.ErrInvalid)
+		assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid)
 		return g.Barrier(ctx)
 	}))
 }

@@ -16,27 +16,27 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// mortal is a rank of a training that goes on when others die.
-type mortal struct {
-	meet       *rendezvous.Memory
+// elasticRank is a rank of a training that goes on when others die.
+type elasticRank struct {
+	server     *rendezvous.Memory
 	launchRank int
-	die        int // the step at which it dies; -1: never
+	crashStep  int // the step at which it dies; -1: never
 }
 
 const trainingSteps = 30
 
 // train runs trainingSteps steps and returns how many ranks took part in the last. It goes on without
 // ranks that die, and lets in those that come in their place, until all are there.
-func (m mortal) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
-	store := m.meet.Client()
+func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
+	store := r.server.Client()
 	defer store.Close()
-	g, err := allreduce.Join(ctx, allreduce.Config{Rank: m.launchRank, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(ctx, allreduce.Config{Rank: r.launchRank, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	for step := int64(0); step < trainingSteps || grow && last < ranks; {
-		if step == int64(m.die) {
+		if step == int64(r.crashStep) {
 			store.Drop() // as the end of its process
 			return 0, nil
 		}
@@ -74,15 +74,15 @@ func TestShrink(t *testing.T) {
 	for range 25 {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		meet, victim := rendezvous.NewMemory(), rnd.IntN(4)
+		server, victim := rendezvous.NewMemory(), rnd.IntN(4)
 		var all sync.WaitGroup
 		for launchRank := range 4 {
-			m := mortal{meet, launchRank, -1}
+			r := elasticRank{server, launchRank, -1}
 			if launchRank == victim {
-				m.die = rnd.IntN(trainingSteps)
+				r.crashStep = rnd.IntN(trainingSteps)
 			}
 			all.Go(func() {
-				last, err := m.train(ctx, 4, false)
+				last, err := r.train(ctx, 4, false)
 				if want := map[bool]int{true: 0, false: 3}[launchRank == victim]; err != nil || last != want {
 					t.Errorf("rank %d, while %d died: %d ranks at the end, want %d; %v", launchRank, victim, last, want, err)
 				}
@@ -99,19 +99,19 @@ func TestGrow(t *testing.T) {
 	for range 5 {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		meet, victim := rendezvous.NewMemory(), rnd.IntN(4)
+		server, victim := rendezvous.NewMemory(), rnd.IntN(4)
 		var all sync.WaitGroup
 		for launchRank := range 4 {
 			all.Go(func() {
-				m := mortal{meet, launchRank, -1}
+				r := elasticRank{server, launchRank, -1}
 				if launchRank == victim {
-					m.die = rnd.IntN(trainingSteps)
-					if _, err := m.train(ctx, 4, true); err != nil {
+					r.crashStep = rnd.IntN(trainingSteps)
+					if _, err := r.train(ctx, 4, true); err != nil {
 						t.Errorf("rank %d, before its death: %v", launchRank, err)
 					}
-					m.die = -1
+					r.crashStep = -1
 				}
-				if last, err := m.train(ctx, 4, true); err != nil || last != 4 {
+				if last, err := r.train(ctx, 4, true); err != nil || last != 4 {
 					t.Errorf("rank %d, while %d died: %d ranks at the end; %v", launchRank, victim, last, err)
 				}
 			})

@@ -14,32 +14,32 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestSplitIsSmall: a group costs two descriptors at most for each neighbour that a rank has in it.
-func TestSplitIsSmall(t *testing.T) {
+// TestSplitDescriptorCount: a group costs two descriptors at most for each neighbour that a rank has in it.
+func TestSplitDescriptorCount(t *testing.T) {
 	leak.Check(t)
-	const ranks, neighbours = 4, 3
+	const ranks, neighbors = 4, 3
 	c := allreduce.Config{Drivers: []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}}
-	noErrors(t, world(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-		before, err := descriptors(ctx, g)
+	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		before, err := countDescriptors(ctx, g)
 		if err != nil {
 			return err
 		}
-		part, err := g.Split(ctx, 0, 0)
+		sub, err := g.Split(ctx, 0, 0)
 		if err != nil {
 			return err
 		}
-		defer part.Close()
-		if err := allreduce.AllReduce(ctx, part, make([]float32, 100_000), reduce.Sum); err != nil {
+		defer sub.Close()
+		if err := allreduce.AllReduce(ctx, sub, make([]float32, 100_000), reduce.Sum); err != nil {
 			return err
 		}
-		after, err := descriptors(ctx, g)
-		assert.LessOrEqual(t, after-before, 2*ranks*neighbours)
+		after, err := countDescriptors(ctx, g)
+		assert.LessOrEqual(t, after-before, 2*ranks*neighbors)
 		return err
 	}))
 }
 
-// descriptors counts what this process has open while no rank of g does anything.
-func descriptors(ctx context.Context, g *allreduce.Group) (int, error) {
+// countDescriptors counts what this process has open while no rank of g does anything.
+func countDescriptors(ctx context.Context, g *allreduce.Group) (int, error) {
 	if err := g.Barrier(ctx); err != nil {
 		return 0, err
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// members returns who is in g, as the ranks of another group, in g's order.
-func members(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
+// gatherRanks returns who is in g, as the ranks of another group, in g's order.
+func gatherRanks(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
 	all := make([]int64, g.Size())
 	return all, allreduce.AllGather(ctx, g, all, []int64{int64(rank)})
 }
@@ -28,7 +28,7 @@ func TestSplit(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			noErrors(t, world(t, 5, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 5, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				color := g.Rank() % 2
 				if g.Rank() == 4 {
 					color = allreduce.NoColor
@@ -42,10 +42,10 @@ func TestSplit(t *testing.T) {
 				}
 				defer half.Close()
 				want := [][]int64{{2, 0}, {3, 1}}[color]
-				if got, err := members(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
+				if got, err := gatherRanks(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
 					return fmt.Errorf("the group of colour %d is %v, want %v: %w", color, got, want, err)
 				}
-				return everyCollective(ctx, half)
+				return checkBasicCollectives(ctx, half)
 			}))
 		})
 	}
@@ -54,7 +54,7 @@ func TestSplit(t *testing.T) {
 // TestSub: a group of listed ranks has their order, and outlives the one that it came from.
 func TestSub(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		sub, err := g.Sub(ctx, []int{3, 0, 2})
 		if err != nil {
 			return err
@@ -63,9 +63,9 @@ func TestSub(t *testing.T) {
 			return err
 		}
 		if err := g.Close(); err != nil || g.Rank() == 1 {
-			return errors.Join(err, notNil(sub))
+			return errors.Join(err, checkNoGroup(sub))
 		}
-		got, err := members(ctx, sub, g.Rank())
+		got, err := gatherRanks(ctx, sub, g.Rank())
 		if want := []int64{3, 0, 2}; err == nil && !slices.Equal(got, want) {
 			err = fmt.Errorf("the group is %v, want %v", got, want)
 		}
@@ -73,16 +73,16 @@ func TestSub(t *testing.T) {
 	}))
 }
 
-func notNil(g *allreduce.Group) error {
+func checkNoGroup(g *allreduce.Group) error {
 	if g != nil {
 		return errors.New("a rank that is not in the list has a group")
 	}
 	return nil
 }
 
-func TestSplitRefuses(t *testing.T) {
+func TestSplitInvalidArguments(t *testing.T) {
 	leak.Check(t)
-	g := alone(t, drivers()["tcp"]())
+	g := joinSingle(t, drivers()["tcp"]())
 	defer g.Close()
 	_, err := g.Split(t.Context(), -2, 0)
 	require.ErrorIs(t, err, allreduce.ErrInvalid)
@@ -92,12 +92,12 @@ func TestSplitRefuses(t *testing.T) {
 	}
 }
 
-// TestGroupsDoNotWait: collectives of two groups run in any order on different ranks.
-func TestGroupsDoNotWait(t *testing.T) {
+// TestGroupsAreIndependent: collectives of two groups run in any order on different ranks.
+func TestGroupsAreIndependent(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				var gs [3]*allreduce.Group
 				for i := range gs {
 					var err error
@@ -127,27 +127,27 @@ func TestGroupsDoNotWait(t *testing.T) {
 	}
 }
 
-// TestManyGroupsAtOnce: groups with several goroutines each, all at the same time.
-func TestManyGroupsAtOnce(t *testing.T) {
+// TestConcurrentGroups: groups with several goroutines each, all at the same time.
+func TestConcurrentGroups(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		errs := make(chan error, 8)
 		var all sync.WaitGroup
 		for i := range cap(errs) {
-			part, err := g.Split(ctx, (g.Rank()+i)%2, 0)
+			sub, err := g.Split(ctx, (g.Rank()+i)%2, 0)
 			if err != nil {
 				return err
 			}
 			all.Go(func() {
-				defer part.Close()
+				defer sub.Close()
 				for range 50 {
 					x := []int64{1}
-					if err := allreduce.AllReduce(ctx, part, x, reduce.Sum); err != nil || x[0] != 2 {
+					if err := allreduce.AllReduce(ctx, sub, x, reduce.Sum); err != nil || x[0] != 2 {
 						errs <- fmt.Errorf("group %d: %v, %w", i, x, err)
 						return
 					}
 				}
-				errs <- part.Barrier(ctx)
+				errs <- sub.Barrier(ctx)
 			})
 		}
 		all.Wait()
@@ -164,7 +164,7 @@ func TestManyGroupsAtOnce(t *testing.T) {
 // TestOperatorCallsAnotherGroup: only its own group refuses an operator's calls.
 func TestOperatorCallsAnotherGroup(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		other, err := g.Split(ctx, 0, 0)
 		if err != nil {
 			return err
@@ -182,9 +182,9 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 		<-busy
 		err = allreduce.AllReduce(ctx, g, y, reduce.Func("curious", true, func(in, inout []float32) {
 			later, err := other.Start(ctx, allreduce.AllReduceRequest(y[:0], y[:0], reduce.Sum))
-			ended, cancel := context.WithCancel(ctx)
+			canceled, cancel := context.WithCancel(ctx)
 			cancel()
-			if err = errors.Join(err, later.Wait(ended)); !errors.Is(err, context.Canceled) {
+			if err = errors.Join(err, later.Wait(canceled)); !errors.Is(err, context.Canceled) {
 				t.Errorf("the operator is refused: %v", err)
 			}
 			close(called)

@@ -23,7 +23,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, n := range []int{1, 1 << 20} {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
-				noErrors(t, world(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					reg, err := allreduce.RegisterSlice(g, x)
 					if err != nil {
@@ -58,27 +58,27 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestGoroutinesDoNotGrow: the operator, which runs in the middle of a
+// TestGoroutineCountIsConstant: the operator, which runs in the middle of a
 // collective, counts them.
-func TestGoroutinesDoNotGrow(t *testing.T) {
+func TestGoroutineCountIsConstant(t *testing.T) {
 	leak.Check(t)
-	var most atomic.Int64
+	var peak atomic.Int64
 	count := reduce.Func("count", true, func(in, inout []float32) {
-		if n := int64(runtime.NumGoroutine()); n > most.Load() {
-			most.Store(n)
+		if n := int64(runtime.NumGoroutine()); n > peak.Load() {
+			peak.Store(n)
 		}
 	})
-	noErrors(t, world(t, 2, allreduce.Config{Tuning: allreduce.Tuning{Conns: 2}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{Tuning: allreduce.Tuning{Conns: 2}}, func(ctx context.Context, g *allreduce.Group) error {
 		var first int64
 		for _, n := range []int{2, 1 << 22} {
 			if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, n), count), g.Barrier(ctx)); err != nil {
 				return err
 			}
 			if first == 0 {
-				first = most.Load()
+				first = peak.Load()
 			}
 		}
-		if last := most.Load(); last > first {
+		if last := peak.Load(); last > first {
 			return fmt.Errorf("%d goroutines at 16 MiB, %d at 8 bytes", last, first)
 		}
 		return g.Barrier(ctx)

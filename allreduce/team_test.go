@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// TestLayout: the ranks of a host are counted as they share memory, over the transport
+// TestSelectTransports: the ranks of a host are counted as they share memory, over the transport
 // that is used for that; else by where transports place them, else by name.
-func TestLayout(t *testing.T) {
-	ranks := func(names []string, places ...map[string]string) (ms []member) {
-		for i, p := range places {
+func TestSelectTransports(t *testing.T) {
+	ranks := func(names []string, localities ...map[string]string) (ms []member) {
+		for i, p := range localities {
 			m := member{Host: []string{"a", "a", "b", "b"}[i], Machine: p["one"]}
 			for _, n := range names {
 				m.Transports = append(m.Transports, endpoint{n, "somewhere", p[n]})

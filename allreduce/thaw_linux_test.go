@@ -16,20 +16,20 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestFrozenRankThaws: while a rank stands still in a collective, the others have their error within a
+// TestStalledRankResumes: while a rank stands still in a collective, the others have their error within a
 // second, and use their buffers. When it goes on, it changes none of them, and does not take
 // what it reads there for a sum.
-func TestFrozenRankThaws(t *testing.T) {
+func TestStalledRankResumes(t *testing.T) {
 	leak.Check(t)
 	const n, mark = 1 << 18, float32(-5)
 	for _, ranks := range []int{2, 3} {
 		for _, buffer := range []string{"shared", "private"} {
 			t.Run(fmt.Sprintf("P=%d/%s", ranks, buffer), func(t *testing.T) {
-				frozen, thaw, thawed := make(chan struct{}), make(chan struct{}), make(chan struct{})
+				stalled, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})
 				var since time.Time
 				var inUse sync.WaitGroup
 				inUse.Add(ranks - 1)
-				errs := world(t, ranks, allreduce.Config{Drivers: []transport.Driver{drivers()["shm"]()}}, func(ctx context.Context, g *allreduce.Group) error {
+				errs := runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{drivers()["shm"]()}}, func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					if buffer == "shared" {
 						var err error
@@ -41,8 +41,8 @@ func TestFrozenRankThaws(t *testing.T) {
 					op := reduce.Func("sum", true, func(in, inout []float32) {
 						if g.Rank() == 1 && first {
 							since = time.Now()
-							close(frozen)
-							<-thaw
+							close(stalled)
+							<-resume
 						}
 						first = false
 						for i := range in {
@@ -50,17 +50,17 @@ func TestFrozenRankThaws(t *testing.T) {
 						}
 					})
 					if g.Rank() == 1 {
-						defer close(thawed)
+						defer close(finished)
 						return allreduce.AllReduce(ctx, g, x, op)
 					}
 					inCall, cancel := context.WithCancel(ctx)
 					defer cancel()
 					go func() {
-						<-frozen
+						<-stalled
 						cancel()
 					}()
 					err := allreduce.AllReduce(inCall, g, x, op)
-					<-frozen
+					<-stalled
 					if took := time.Since(since); took > time.Second {
 						t.Errorf("rank %d has its error after %v", g.Rank(), took)
 					}
@@ -69,9 +69,9 @@ func TestFrozenRankThaws(t *testing.T) {
 					}
 					inUse.Done()
 					if inUse.Wait(); g.Rank() == 0 {
-						close(thaw)
+						close(resume)
 					}
-					<-thawed
+					<-finished
 					for i := range x {
 						if x[i] != mark {
 							return fmt.Errorf("element %d of rank %d was overwritten with %v", i, g.Rank(), x[i])

@@ -19,8 +19,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// TestExchange: whatever ranks send each other at once arrives, however each groups it, between collectives.
-func TestExchange(t *testing.T) {
+// TestBatch: whatever ranks send each other at once arrives, however each groups it, between collectives.
+func TestBatch(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	const ranks = 4
@@ -35,28 +35,28 @@ func TestExchange(t *testing.T) {
 				}
 			}
 			seed := rnd.Uint64()
-			noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-				me, own := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-				var ts []allreduce.Request
+			requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				me, rankRand := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
+				var requests []allreduce.Request
 				type arrival struct {
 					x    []float32
 					from int
 					k    int
 				}
-				var came []arrival
+				var received []arrival
 				for k := range 3 {
-					for _, peer := range own.Perm(ranks) {
+					for _, peer := range rankRand.Perm(ranks) {
 						if peer != me {
 							in := make([]float32, lengths[peer][me][k])
-							came = append(came, arrival{in, peer, k})
-							ts = append(ts, allreduce.SendRequest(reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k]), peer), allreduce.RecvRequest(in, peer))
+							received = append(received, arrival{in, peer, k})
+							requests = append(requests, allreduce.SendRequest(reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k]), peer), allreduce.RecvRequest(in, peer))
 						}
 					}
 				}
-				if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
+				if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
 					return err
 				}
-				for _, a := range came {
+				for _, a := range received {
 					if !reducetest.SameBits(a.x, reducetest.Noise(100*a.from+10*me+a.k, len(a.x))) {
 						return fmt.Errorf("%s: rank %d has something else from rank %d", name, me, a.from)
 					}
@@ -70,7 +70,7 @@ func TestExchange(t *testing.T) {
 // TestSendAndRecv: two ranks of three pass messages on, started or not, and the third takes no part; what does not fit together names both.
 func TestSendAndRecv(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]int64, 5)
 		switch g.Rank() {
 		case 0:
@@ -94,7 +94,7 @@ func TestSendAndRecv(t *testing.T) {
 		assert.ErrorIs(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, (g.Rank()+1)%3), allreduce.RecvRequest(x, (g.Rank()+1)%3))), allreduce.ErrInvalid)
 		return g.Barrier(ctx)
 	}))
-	for _, err := range world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	for _, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 0 {
 			_ = allreduce.Send(ctx, g, make([]float32, 7), 1) // which need not hear of it
 			return g.Barrier(ctx)
@@ -106,12 +106,12 @@ func TestSendAndRecv(t *testing.T) {
 	}
 }
 
-// TestExchangeWithWhoWaits: transfers with one rank go on while another that they are for waits for a third, also the first time.
-func TestExchangeWithWhoWaits(t *testing.T) {
+// TestBatchWithBlockedPeer: transfers with one rank go on while another that they are for waits for a third, also the first time.
+func TestBatchWithBlockedPeer(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, first := range []int{1, 2} {
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 				ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Second, errors.New(name))
 				defer cancel()
 				x, y := make([]float32, 100_000), make([]float32, 10)
@@ -127,22 +127,22 @@ func TestExchangeWithWhoWaits(t *testing.T) {
 	}
 }
 
-// TestExchangeOfMany: scratch memory suffices where many ranks exchange memory that is not registered, and for what follows.
-func TestExchangeOfMany(t *testing.T) {
+// TestLargeBatch: scratch memory suffices where many ranks exchange memory that is not registered, and for what follows.
+func TestLargeBatch(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 40, 50_000
-	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
 		x, in := reducetest.Noise(g.Rank(), n), make([][]float32, ranks)
-		var ts []allreduce.Request
+		var requests []allreduce.Request
 		for peer := range ranks {
 			if peer != g.Rank() {
 				in[peer] = make([]float32, n)
-				ts = append(ts, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
+				requests = append(requests, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
 			}
 		}
-		if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
+		if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
 			return err
 		}
 		for peer, y := range in {
@@ -154,10 +154,10 @@ func TestExchangeOfMany(t *testing.T) {
 	}))
 }
 
-// TestTransfersThatAreNone: none at all, and those of memory that was freed, end nothing.
-func TestTransfersThatAreNone(t *testing.T) {
+// TestEmptyBatchAndFreedBuffer: none at all, and those of memory that was freed, end nothing.
+func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		if err := g.Do(ctx, allreduce.Batch()); err != nil || g.Rank() == 1 {
 			return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
@@ -180,16 +180,16 @@ func TestTransfersThatAreNone(t *testing.T) {
 	}))
 }
 
-// TestLateTransfer: people are told for whom a transfer waits, and when it has waited too long, that rank is to blame.
-func TestLateTransfer(t *testing.T) {
+// TestRecvTimeout: people are told for whom a transfer waits, and when it has waited too long, that rank is to blame.
+func TestRecvTimeout(t *testing.T) {
 	leak.Check(t)
-	over := make(chan struct{})
-	for _, err := range world(t, 2, allreduce.Config{OpTimeout: 200 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
+	done := make(chan struct{})
+	for _, err := range runGroup(t, 2, allreduce.Config{OpTimeout: 200 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
-			<-over
+			<-done
 			return nil
 		}
-		defer close(over)
+		defer close(done)
 		err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assert.ErrorContains(t, err, "rank 1")
