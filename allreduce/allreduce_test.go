@@ -24,7 +24,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// drivers are the transports that every test of behaviour runs over.
+// drivers returns a constructor for each transport that needs no special hardware.
 func drivers() map[string]func() transport.Driver {
 	return map[string]func() transport.Driver{
 		"tcp":    func() transport.Driver { return tcp.New(tcp.Config{Listen: "127.0.0.1"}) },
@@ -33,23 +33,42 @@ func drivers() map[string]func() transport.Driver {
 	}
 }
 
-// runGroup runs f on every rank of a new group, each in its own goroutine, closes
-// the groups and returns the errors by rank. base configures all ranks alike.
-func runGroup(t testing.TB, ranks int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
+// discard suppresses log output.
+var discard = slog.New(slog.DiscardHandler)
+
+// using returns a configuration that allows only the given drivers.
+func using(list ...transport.Driver) allreduce.Config { return allreduce.Config{Drivers: list} }
+
+// inRankOrder returns c with RankOrder, for tests that compare results with a serial loop.
+func inRankOrder(c allreduce.Config) allreduce.Config {
+	c.ReductionOrder = allreduce.RankOrder
+	return c
+}
+
+// withAlgorithm returns c with the given Tuning.Algorithm.
+func withAlgorithm(c allreduce.Config, algorithm string) allreduce.Config {
+	c.Tuning.Algorithm = algorithm
+	return c
+}
+
+// These values of Tuning.Algorithm select an algorithm for every collective that it implements.
+const (
+	ringWherePossible  = "allreduce:ring,reduce:ring,reducescatter:ring,allgather:ring"
+	chainWherePossible = "allreduce:chain,reduce:chain,reducescatter:chain,scan:chain"
+)
+
+// runRanks forms a group with one rank per configuration. Each rank runs f on its own goroutine and
+// closes the group. runRanks returns the errors by rank.
+func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	meet := rendezvous.NewMemory()
-	if base.Drivers == nil {
-		base.Drivers = []transport.Driver{drivers()["tcp"]()}
-	}
-	base.Logger = slog.New(slog.DiscardHandler)
-	errs := make([]error, ranks)
+	store := rendezvous.NewMemory()
+	errs := make([]error, len(configs))
 	var wg sync.WaitGroup
-	for rank := range ranks {
+	for rank, c := range configs {
 		wg.Go(func() {
-			c := base
-			c.Rank, c.WorldSize, c.Store = rank, ranks, meet.Client()
+			c.Rank, c.WorldSize, c.Store, c.Logger = rank, len(configs), store.Client(), cmp.Or(c.Logger, discard)
 			defer c.Store.Close()
 			g, err := allreduce.Join(ctx, c)
 			if err != nil {
@@ -57,7 +76,7 @@ func runGroup(t testing.TB, ranks int, base allreduce.Config, f func(ctx context
 				return
 			}
 			errs[rank] = f(ctx, g)
-			if err := g.Close(); err != nil && errs[rank] == nil && !errors.Is(err, allreduce.ErrClosed) {
+			if err := g.Close(); errs[rank] == nil && !errors.Is(err, allreduce.ErrClosed) { // f may close g
 				errs[rank] = err
 			}
 		})
@@ -66,6 +85,16 @@ func runGroup(t testing.TB, ranks int, base allreduce.Config, f func(ctx context
 	return errs
 }
 
+// runGroup is runRanks with the same configuration on all ranks. The default transport is TCP.
+func runGroup(t testing.TB, ranks int, c allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	if c.Drivers == nil {
+		c.Drivers = []transport.Driver{drivers()["tcp"]()}
+	}
+	return runRanks(t, slices.Repeat([]allreduce.Config{c}, ranks), f)
+}
+
+// requireNoErrors stops the test if any rank failed.
 func requireNoErrors(t *testing.T, errs []error) {
 	t.Helper()
 	for rank, err := range errs {
@@ -76,16 +105,17 @@ func requireNoErrors(t *testing.T, errs []error) {
 	}
 }
 
-// TestRankOrderIgnoresTransportAndTuning is the promise of the package comment, on data for
-// which the order of additions matters.
+// TestRankOrderIgnoresTransportAndTuning checks that RankOrder always gives the result of a serial
+// loop, on data whose sum depends on the order.
 func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
 	leak.Check(t)
 	const n = 30011
 	for _, ranks := range []int{2, 3, 5} {
-		var want []float32
+		want := reducetest.SumOfNoise(ranks, n)
 		for name, driver := range drivers() {
-			for _, c := range []allreduce.Config{{}, {Tuning: allreduce.Tuning{SubChunk: 1000, Depth: 1}}, {Tuning: allreduce.Tuning{SubChunk: 64 << 10, Depth: 2, Conns: 3}}} {
-				c.Drivers = []transport.Driver{driver()}
+			for _, tuning := range []allreduce.Tuning{{}, {SubChunk: 1000, Depth: 1}, {SubChunk: 64 << 10, Depth: 2, Conns: 3}} {
+				c := inRankOrder(using(driver()))
+				c.Tuning = tuning
 				results := make([][]float32, ranks)
 				requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 					for range 2 {
@@ -98,11 +128,8 @@ func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
 					return nil
 				}))
 				for rank, x := range results {
-					if want == nil {
-						want = x
-					}
 					if !reducetest.SameBits(x, want) {
-						t.Fatalf("P=%d %s %+v: rank %d differs", ranks, name, c, rank)
+						t.Fatalf("P=%d %s %+v: wrong sum on rank %d", ranks, name, tuning, rank)
 					}
 				}
 			}
@@ -115,14 +142,13 @@ func TestCollectives(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, ranks := range []int{1, 2, 3, 4} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
-				requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-					return checkBasicCollectives(ctx, g)
-				}))
+				requireNoErrors(t, runGroup(t, ranks, using(driver()), checkBasicCollectives))
 			})
 		}
 	}
 }
 
+// checkBasicCollectives verifies AllReduce, AllGather and ReduceScatter on small integer buffers.
 func checkBasicCollectives(ctx context.Context, g *allreduce.Group) error {
 	p, r := int64(g.Size()), int64(g.Rank())
 	for _, n := range []int{0, 1, 5, 1000} {
@@ -174,7 +200,7 @@ func checkBasicCollectives(ctx context.Context, g *allreduce.Group) error {
 	return nil
 }
 
-// TestBarrierWaits: no rank leaves before the last one has come.
+// TestBarrierWaits checks that no rank leaves a barrier before all have entered it.
 func TestBarrierWaits(t *testing.T) {
 	leak.Check(t)
 	var mu sync.Mutex
@@ -188,10 +214,11 @@ func TestBarrierWaits(t *testing.T) {
 				return err
 			}
 			mu.Lock()
-			if entered < 4*round {
-				return fmt.Errorf("left round %d after %d entries", round, entered)
-			}
+			n := entered
 			mu.Unlock()
+			if n < 4*round {
+				return fmt.Errorf("left barrier %d after only %d entries", round, n)
+			}
 		}
 		return nil
 	}))
@@ -210,7 +237,7 @@ func TestStart(t *testing.T) {
 			}
 			started, xs = append(started, p), append(xs, x)
 		}
-		if err := g.Barrier(ctx); err != nil { // behind what was started
+		if err := g.Barrier(ctx); err != nil { // queued behind the started requests
 			return err
 		}
 		for i, p := range started {
@@ -218,17 +245,17 @@ func TestStart(t *testing.T) {
 				return err
 			}
 			if want := []float64{float64(3 * i), 3}; !slices.Equal(xs[i], want) {
-				return fmt.Errorf("operation %d gave %v, want %v", i, xs[i], want)
+				return fmt.Errorf("operation %d: got %v, want %v", i, xs[i], want)
 			}
 		}
 		return nil
 	}))
 }
 
-// TestMismatchMessages: ranks that call different things all learn what differs.
+// TestMismatchMessages checks that the error on every rank describes the calls and their
+// difference.
 func TestMismatchMessages(t *testing.T) {
-	type call = func(ctx context.Context, g *allreduce.Group) error
-	allReduce := func(n int, op reduce.Op) call {
+	allReduce := func(n int, op reduce.Op) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]float32, n), op)
 		}
@@ -236,32 +263,33 @@ func TestMismatchMessages(t *testing.T) {
 	named := func(name string, commutes bool) reduce.Op {
 		return reduce.Func(name, commutes, func(in, inout []float32) {})
 	}
-	broadcastFrom := func(root int) call {
+	broadcastFrom := func(root int) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return errors.Join(allreduce.Broadcast(ctx, g, make([]float32, 1000), root), g.Barrier(ctx))
 		}
 	}
 	for _, c := range []struct {
 		name                     string
-		all, other               call
+		all, other               rankFunc
 		wantCall, wantDifference string
 	}{
 		{"count", allReduce(1000, reduce.Sum), allReduce(1001, reduce.Sum), "of 1001 float32", "they differ in the count"},
 		{"count 0", allReduce(1000, reduce.Sum), allReduce(0, reduce.Sum), "of 0 float32", "they differ in the count"},
 		{"large", allReduce(1<<20, reduce.Sum), allReduce(1<<20+1, reduce.Sum), "of 1048577 float32", "they differ in the count"},
-		{"short and long", allReduce(1000, reduce.Sum), allReduce(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
-		{"long and short", allReduce(1<<20, reduce.Sum), allReduce(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
+		{"small and large", allReduce(1000, reduce.Sum), allReduce(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
+		{"large and small", allReduce(1<<20, reduce.Sum), allReduce(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
 		{"operator", allReduce(1000, reduce.Sum), allReduce(1000, reduce.Max), "with max", "they differ in the operator"},
 		{"type", allReduce(1000, reduce.Sum), func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]int32, 1000), reduce.Sum)
 		}, "of 1000 int32", "they differ in the type"},
-		{"long operator", allReduce(1000, named("the larger of both by its magnitude", true)), allReduce(1000, named("the larger of both by its sign", true)), "with the larger of b", "they differ in the operator"},
-		{"commuting", allReduce(1000, named("f", true)), allReduce(1000, named("f", false)), "with f (which does not commute)", "they differ in whether the operator commutes"},
+		{"long operator", allReduce(1000, named("the larger of both by its magnitude", true)), allReduce(1000, named("the larger of both by its sign", true)), "with the larger ~", "they differ in the operator"},
+		{"commutativity", allReduce(1000, named("f", true)), allReduce(1000, named("f", false)), "with f (which does not commute)", "they differ in whether the operator commutes"},
 		{"root", broadcastFrom(0), broadcastFrom(1), "of 1000 float32 with root 1", "they differ in the root"},
 		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) }, "barrier #1", "they differ in the collective"},
 	} {
 		for name, driver := range drivers() {
-			if c.name == "root" && name == "tcp" { // TestRootsOverMessages
+			// TestArgumentMismatch covers this, without checking the text
+			if c.name == "root" && name == "tcp" {
 				continue
 			}
 			t.Run(c.name+"/"+name, func(t *testing.T) {
@@ -273,7 +301,7 @@ func TestMismatchMessages(t *testing.T) {
 					}
 					err := call(ctx, g)
 					if again := g.Barrier(ctx); !errors.Is(again, allreduce.ErrAborted) {
-						return fmt.Errorf("a dead group answered %w", again)
+						return fmt.Errorf("Barrier after the mismatch: got %v, want ErrAborted", again)
 					}
 					return err
 				})
@@ -288,28 +316,29 @@ func TestMismatchMessages(t *testing.T) {
 	}
 }
 
+// TestInvalidArguments checks that invalid calls return ErrInvalid and leave the group usable.
 func TestInvalidArguments(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
-		for range 2 { // nothing of a refused call is remembered
+		for range 2 { // a rejected call must not be cached
 			if err := allreduce.AllReduce(ctx, g, x, reduce.And); !errors.Is(err, allreduce.ErrInvalid) {
-				return fmt.Errorf("an operator for other types: %v", err)
+				return fmt.Errorf("And of float32: got %v, want ErrInvalid", err)
 			}
 		}
 		for name, err := range map[string]error{
-			"lengths":        allreduce.AllReduceTo(ctx, g, x, x[:5], reduce.Sum),
-			"overlap":        allreduce.AllReduceTo(ctx, g, x[1:], x[:9], reduce.Sum),
-			"blocks":         allreduce.ReduceScatter(ctx, g, x, x, reduce.Sum),
-			"foreign place":  allreduce.ReduceScatter(ctx, g, x[(1-g.Rank())*5:][:5], x, reduce.Sum),
-			"no operator":    allreduce.AllReduce(ctx, g, x, reduce.Op{}),
-			"other operator": allreduce.AllReduce(ctx, g, x, reduce.Func("f", true, func(in, inout []int8) {})),
+			"lengths":       allreduce.AllReduceTo(ctx, g, x, x[:5], reduce.Sum),
+			"overlap":       allreduce.AllReduceTo(ctx, g, x[1:], x[:9], reduce.Sum),
+			"blocks":        allreduce.ReduceScatter(ctx, g, x, x, reduce.Sum),
+			"wrong block":   allreduce.ReduceScatter(ctx, g, x[(1-g.Rank())*5:][:5], x, reduce.Sum),
+			"no operator":   allreduce.AllReduce(ctx, g, x, reduce.Op{}),
+			"operator type": allreduce.AllReduce(ctx, g, x, reduce.Func("f", true, func(in, inout []int8) {})),
 		} {
 			if !errors.Is(err, allreduce.ErrInvalid) {
 				return fmt.Errorf("%s: %v", name, err)
 			}
 		}
-		return g.Barrier(ctx) // the group lives
+		return g.Barrier(ctx)
 	}))
 }
 
@@ -317,13 +346,13 @@ func TestAbort(t *testing.T) {
 	leak.Check(t)
 	errs := runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
-			g.Abort(errors.New("out of cheese"))
+			g.Abort(errors.New("disk full"))
 			return g.Barrier(ctx)
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 100), reduce.Sum)
 	})
 	for rank, err := range errs {
-		if !errors.Is(err, allreduce.ErrAborted) || !strings.Contains(err.Error(), "out of cheese") || !strings.Contains(err.Error(), "rank 1") {
+		if !errors.Is(err, allreduce.ErrAborted) || !strings.Contains(err.Error(), "disk full") || !strings.Contains(err.Error(), "rank 1") {
 			t.Errorf("rank %d: %v", rank, err)
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// BenchmarkAllReduce is two ranks in one process, on registered memory; bytes are
-// those of one rank's buffer.
+// BenchmarkAllReduce measures two ranks in one process on registered memory. The throughput refers
+// to one rank's buffer.
 func BenchmarkAllReduce(b *testing.B) {
 	for name, driver := range drivers() {
 		for _, n := range []int{1, 1 << 14, 1 << 18, 1 << 22} {
@@ -50,7 +50,7 @@ func BenchmarkAllReduce(b *testing.B) {
 	}
 }
 
-// BenchmarkAlloc makes a small buffer, beside up to 400 others.
+// BenchmarkAlloc measures a small allocation while up to 400 others are live.
 func BenchmarkAlloc(b *testing.B) {
 	g, err := allreduce.Join(b.Context(), allreduce.Config{WorldSize: 1, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -58,6 +58,13 @@ func BenchmarkAlloc(b *testing.B) {
 	}
 	defer g.Close()
 	var held [400]*allreduce.Buffer
+	defer func() {
+		for _, buf := range held {
+			if buf != nil {
+				buf.Close()
+			}
+		}
+	}()
 	for i := 0; b.Loop(); i++ {
 		if old := held[i%len(held)]; old != nil {
 			if err := old.Close(); err != nil {
@@ -70,7 +77,8 @@ func BenchmarkAlloc(b *testing.B) {
 	}
 }
 
-// BenchmarkSplit is 4 ranks that make a group of all, sum a number in it and close it; split-ns is the first of it alone.
+// BenchmarkSplit measures a Split, a one-element AllReduce and a Close on 4 ranks. The split-ns
+// metric covers only the Split.
 func BenchmarkSplit(b *testing.B) {
 	for name, driver := range drivers() {
 		b.Run(name, func(b *testing.B) {

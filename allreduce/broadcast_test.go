@@ -16,8 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestBroadcast: every rank ends with root's elements, whoever is root, whatever
-// the length, in place and not; and root's source stays as it was.
+// TestBroadcast checks every root, in place and out of place, and that src is not modified.
 func TestBroadcast(t *testing.T) {
 	const ranks = 3
 	for name, driver := range drivers() {
@@ -35,7 +34,7 @@ func TestBroadcast(t *testing.T) {
 							return err
 						}
 						if !reducetest.SameBits(x, want) || !reducetest.SameBits(dst, want) || !reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
-							return fmt.Errorf("%d elements from rank %d: wrong", n, root)
+							return fmt.Errorf("%d elements from rank %d: wrong result or modified src", n, root)
 						}
 					}
 				}
@@ -45,7 +44,8 @@ func TestBroadcast(t *testing.T) {
 	}
 }
 
-// TestExplain: all ranks are told the same, and what Config names is what is run.
+// TestExplain checks that all ranks report the same algorithm, and the requested one if there is
+// one.
 func TestExplain(t *testing.T) {
 	for _, requested := range []string{"auto", "recursive-doubling"} {
 		var selected [2]string
@@ -54,20 +54,19 @@ func TestExplain(t *testing.T) {
 			m := mem.Of(make([]float32, 1<<16))
 			c, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: m, Src: m})
 			if c.Reason == "" || c.CostNS <= 0 {
-				return fmt.Errorf("%+v says nothing", c)
+				return fmt.Errorf("%+v has no reason or no cost", c)
 			}
 			selected[g.Rank()] = c.Algorithm
 			return err
 		}))
 		if selected[0] == "" || selected[0] != selected[1] || requested != "auto" && selected[0] != requested {
-			t.Errorf("asked for %s, picked %q", requested, selected)
+			t.Errorf("requested %s, selected %q", requested, selected)
 		}
 	}
 }
 
-// TestBroadcastRootReturnsEarly: where ranks share memory, the root of a short Broadcast is
-// done before the others have come, and what it does to its buffer then does not
-// matter to them.
+// TestBroadcastRootReturnsEarly checks that, with shared memory, the root of a small Broadcast can
+// return and overwrite its buffer before the other ranks enter.
 func TestBroadcastRootReturnsEarly(t *testing.T) {
 	for _, name := range []string{"shm", "inproc"} {
 		t.Run(name, func(t *testing.T) {
@@ -97,25 +96,25 @@ func TestBroadcastRootReturnsEarly(t *testing.T) {
 	}
 }
 
-// TestBroadcastWithTwoRoots: when ranks each thought to be the root of a Broadcast, one of them
-// learns of it at the next collective, at the latest.
+// TestBroadcastWithTwoRoots checks that if both ranks act as the root, at least one detects the
+// mismatch by the next collective.
 func TestBroadcastWithTwoRoots(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, next := range []string{"barrier", "broadcast"} {
 			if name == "tcp" && next == "broadcast" {
-				continue // who only sends hears nothing
+				continue // a rank that only sends cannot detect it
 			}
 			t.Run(name+"/"+next, func(t *testing.T) {
 				errs := runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
 					if err := allreduce.Broadcast(ctx, g, []float32{1}, g.Rank()); err != nil {
 						return err
 					}
-					if next == "broadcast" { // in which nobody waits for anybody
+					if next == "broadcast" { // neither rank waits for the other
 						return allreduce.Broadcast(ctx, g, []float32{1}, g.Rank())
 					}
 					return g.Barrier(ctx)
 				})
-				assert.ErrorIs(t, errors.Join(errs...), allreduce.ErrMismatch, "%v, want ErrMismatch of one", errs)
+				assert.ErrorIs(t, errors.Join(errs...), allreduce.ErrMismatch)
 			})
 		}
 	}

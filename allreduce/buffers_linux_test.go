@@ -16,7 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// sharedBytes is how much shared memory this process has mapped.
+// sharedBytes returns the amount of shared memory that this process has mapped.
 func sharedBytes(t *testing.T) (n int) {
 	t.Helper()
 	maps, err := os.ReadFile("/proc/self/maps")
@@ -30,8 +30,8 @@ func sharedBytes(t *testing.T) (n int) {
 	return n
 }
 
-// TestManyBuffers: a model has thousands of tensors, and a process some hundred descriptors. They take
-// little more memory than was asked for, and give it back.
+// TestManyBuffers checks that thousands of allocations need few file descriptors and little extra
+// memory, and that Free unmaps them.
 func TestManyBuffers(t *testing.T) {
 	leak.Check(t)
 	var old unix.Rlimit
@@ -45,7 +45,7 @@ func TestManyBuffers(t *testing.T) {
 		ready, measured := make(chan struct{}), make(chan struct{})
 		requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
 			if g.Rank() == 1 {
-				<-ready // rank 0 alone makes buffers, and measures
+				<-ready // so that rank 0 measures only its own allocations
 			}
 			before := sharedBytes(t)
 			xs := make([][]float32, tensors)
@@ -56,7 +56,7 @@ func TestManyBuffers(t *testing.T) {
 				}
 			}
 			if mapped := sharedBytes(t) - before; g.Rank() == 0 && mapped > 4*n*tensors*5/4 {
-				t.Errorf("%s: %d buffers of %d bytes took %d bytes", name, tensors, 4*n, mapped)
+				t.Errorf("%s: %d buffers of %d bytes mapped %d bytes", name, tensors, 4*n, mapped)
 			}
 			if g.Rank() == 0 {
 				close(ready)
@@ -69,7 +69,7 @@ func TestManyBuffers(t *testing.T) {
 					return err
 				}
 				if xs[i][0] != float32(2*i) || xs[i][n-1] != float32(2*i) {
-					return fmt.Errorf("tensor %d has the sum %v", i, xs[i][0])
+					return fmt.Errorf("tensor %d: wrong sum %v", i, xs[i][0])
 				}
 			}
 			if err := g.Barrier(ctx); err != nil {
@@ -77,17 +77,17 @@ func TestManyBuffers(t *testing.T) {
 			}
 			if g.Rank() == 1 {
 				<-measured
-				return nil
+			} else {
+				defer close(measured)
 			}
-			defer close(measured)
 			before = sharedBytes(t)
 			for _, x := range xs {
 				if err := allreduce.Free(g, x); err != nil {
 					return err
 				}
 			}
-			if unmapped := before - sharedBytes(t); name == "shm" && unmapped < 4*n*tensors {
-				t.Errorf("buffers of %d bytes gave %d bytes back", 4*n*tensors, unmapped)
+			if unmapped := before - sharedBytes(t); g.Rank() == 0 && name == "shm" && unmapped < 4*n*tensors {
+				t.Errorf("freeing %d bytes unmapped only %d", 4*n*tensors, unmapped)
 			}
 			return nil
 		}))

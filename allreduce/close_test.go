@@ -85,17 +85,56 @@ func launchers() map[string]launcher {
 	return all
 }
 
+// launchOverVerbs is a launcher that uses only RDMA. It skips the test if there is no device.
+func launchOverVerbs(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
+	c.Drivers = []transport.Driver{needVerbs(t)}
+	return runGroup(t, ranks, c, f)
+}
+
+// needVerbs returns the RDMA driver, or skips the test if there is no usable device.
+func needVerbs(t *testing.T) transport.Driver {
+	t.Helper()
+	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
+	testenv.Need(t, "rdma", d.Check)
+	return d
+}
+
+// sample returns all values or, in -short mode, n random ones.
+func sample[T any](rnd *rand.Rand, n int, values ...T) []T {
+	if !testing.Short() || n >= len(values) {
+		return values
+	}
+	chosen := make([]T, n)
+	for i, k := range rnd.Perm(len(values))[:n] {
+		chosen[i] = values[k]
+	}
+	return chosen
+}
+
+// sorted iterates over m in key order, so that a seed reproduces the random choices made in the loop.
+func sorted[V any](m map[string]V) iter.Seq2[string, V] {
+	return func(yield func(string, V) bool) {
+		for _, key := range slices.Sorted(maps.Keys(m)) {
+			if !yield(key, m[key]) {
+				return
+			}
+		}
+	}
+}
+
 // TestCloseAfterCollective checks that a rank that finishes its last collective and closes the
 // group does not fail the ranks that are still waiting for a straggler.
 func TestCloseAfterCollective(t *testing.T) {
-	const ranks = 3
-	for transportName, launch := range launchers() {
+	rnd, all := testenv.Rand(t), launchers()
+	all["verbs"] = launchOverVerbs
+	for transportName, launch := range sorted(all) {
 		for _, name := range collectiveNames {
+			counts, stragglers := sample(rnd, 1, 1, 50_000), sample(rnd, 2, 0, 1, 2)
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				for _, count := range []int{1, 50_000} {
-					for straggler := range ranks {
-						requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+				for _, count := range counts {
+					for _, straggler := range stragglers {
+						requireNoErrors(t, launch(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 							if g.Rank() == straggler {
 								//nolint:forbidigo // the delay creates the straggler under test
 								time.Sleep(10 * time.Millisecond) // longer than the peers spin

@@ -23,17 +23,18 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// faultyDriver is TCP by another name, with faults. Each may be nil.
+// faultyDriver wraps a driver with hooks that inject faults. Any hook may be nil.
 type faultyDriver struct {
 	transport.Driver
 	name     string
-	dial     func(rank, peer int) error // refuses a connection
-	accept   func(rank int)             // delays one
-	register func(rank int) error       // refuses memory
-	drop     func(rank, bytes int) bool // says which messages never arrive
+	dial     func(rank, peer int) error // fails Dial
+	accept   func(rank int)             // delays Accept
+	register func(rank int) error       // fails Register
+	drop     func(rank, bytes int) bool // reports whether to drop a message on a dialed connection
 }
 
-// withFaults are drivers of which all but the last, plain TCP, have flaws.
+// withFaults returns the faulty drivers on top of TCP, named faulty0, faulty1 and so on, followed
+// by plain TCP.
 func withFaults(faults ...faultyDriver) (ds []transport.Driver) {
 	for i, f := range faults {
 		f.Driver, f.name = drivers()["tcp"](), fmt.Sprintf("flawed%d", i)
@@ -103,13 +104,13 @@ func (c faultyConn) PostSend(r transport.Request) error {
 	return c.Conn.PostSend(r)
 }
 
-// TestConnectFallback: where the best transport does not join all ranks, each of them takes the
-// next that does, and says why.
+// TestConnectFallback checks that if a transport cannot connect all ranks, they all fall back to
+// the next one and report the cause.
 func TestConnectFallback(t *testing.T) {
 	leak.Check(t)
 	const short = 200 * time.Millisecond
 	lossy := faultyDriver{drop: func(int, int) bool { return true }}
-	unroutable := faultyDriver{dial: func(rank, peer int) error { // not between neighbours
+	unroutable := faultyDriver{dial: func(rank, peer int) error { // ranks 0 and 2 are not ring neighbors
 		if rank == 0 && peer == 2 {
 			return errors.New("no route")
 		}
@@ -118,26 +119,26 @@ func TestConnectFallback(t *testing.T) {
 	smallMTU := faultyDriver{drop: func(rank, bytes int) bool { return rank == 1 && bytes > 1500 }}
 	for name, c := range map[string]struct {
 		drivers     []transport.Driver
-		peerTimeout time.Duration // after which a peer is lost: short where none speaks
+		peerTimeout time.Duration // short if the test waits for it
 		want        string
 		reason      []string
 	}{
-		"none is needed":         {withFaults(faultyDriver{}), time.Minute, "flawed0", nil},
-		"nothing arrives":        {withFaults(lossy), short, "tcp", []string{"flawed0: rank ", "timed out after 300ms: no response from rank"}},
-		"nor over the next":      {withFaults(lossy, lossy), short, "tcp", []string{"flawed0: rank ", "flawed1: rank "}},
-		"one pair is apart":      {withFaults(unroutable), time.Minute, "tcp", []string{"flawed0: rank 0 ", "connect to rank 2 ", "no route"}},
-		"long messages are lost": {withFaults(smallMTU), short, "tcp", []string{"no response from rank"}},
+		"no fault":             {withFaults(faultyDriver{}), time.Minute, "flawed0", nil},
+		"all messages lost":    {withFaults(lossy), short, "tcp", []string{"flawed0: rank ", "timed out after 300ms: no response from rank"}},
+		"two fallbacks":        {withFaults(lossy, lossy), short, "tcp", []string{"flawed0: rank ", "flawed1: rank "}},
+		"one pair unreachable": {withFaults(unroutable), time.Minute, "tcp", []string{"flawed0: rank 0 ", "connect to rank 2 ", "no route"}},
+		"large messages lost":  {withFaults(smallMTU), short, "tcp", []string{"no response from rank"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			requireNoErrors(t, runGroup(t, 4, allreduce.Config{Drivers: c.drivers, PeerTimeout: c.peerTimeout}, func(ctx context.Context, g *allreduce.Group) error {
 				i := g.Info()
 				for _, reason := range c.reason {
 					if !strings.Contains(i.Reason, reason) {
-						return fmt.Errorf("%q does not say %q", i.Reason, reason)
+						return fmt.Errorf("reason %q does not contain %q", i.Reason, reason)
 					}
 				}
 				if i.Transport != c.want {
-					return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
+					return fmt.Errorf("unexpected transport %s (%s)", i.Transport, i.Reason)
 				}
 				return allreduce.AllReduce(ctx, g, reducetest.Noise(g.Rank(), 100_000), reduce.Sum)
 			}))
@@ -145,8 +146,8 @@ func TestConnectFallback(t *testing.T) {
 	}
 }
 
-// TestJoinFailures: whatever happens to a rank after it has met the others, all learn of it at
-// once, with the same culprit, also when there is another transport.
+// TestJoinFailures checks that when a rank fails after the rendezvous, the others promptly return
+// an error that identifies it, even if a fallback transport exists.
 func TestJoinFailures(t *testing.T) {
 	leak.Check(t)
 	for name, c := range map[string]struct {
@@ -154,7 +155,7 @@ func TestJoinFailures(t *testing.T) {
 		joinTimeout time.Duration
 		want        string
 	}{
-		"it dies": {func(crash, _ func(), _ <-chan struct{}) []transport.Driver {
+		"crash": {func(crash, _ func(), _ <-chan struct{}) []transport.Driver {
 			return withFaults(faultyDriver{dial: func(rank, _ int) error {
 				if rank == 1 {
 					crash()
@@ -163,7 +164,7 @@ func TestJoinFailures(t *testing.T) {
 				return nil
 			}})
 		}, time.Hour, "its process ended"},
-		"its caller gives up": {func(_, cancel func(), _ <-chan struct{}) []transport.Driver {
+		"canceled": {func(_, cancel func(), _ <-chan struct{}) []transport.Driver {
 			return withFaults(faultyDriver{drop: func(rank, _ int) bool {
 				if rank == 1 {
 					cancel()
@@ -171,7 +172,7 @@ func TestJoinFailures(t *testing.T) {
 				return true
 			}})
 		}, time.Hour, "context canceled"},
-		"it has no memory": {func(_, _ func(), _ <-chan struct{}) []transport.Driver {
+		"out of memory": {func(_, _ func(), _ <-chan struct{}) []transport.Driver {
 			return withFaults(faultyDriver{register: func(rank int) error {
 				if rank == 1 {
 					return errors.New("out of lockable memory")
@@ -179,7 +180,7 @@ func TestJoinFailures(t *testing.T) {
 				return nil
 			}})[:1]
 		}, time.Hour, "out of lockable memory"},
-		"it stands still": {func(_, _ func(), resume <-chan struct{}) []transport.Driver {
+		"stall": {func(_, _ func(), resume <-chan struct{}) []transport.Driver {
 			return withFaults(faultyDriver{accept: func(rank int) {
 				if rank == 1 {
 					<-resume
@@ -205,7 +206,7 @@ func TestJoinFailures(t *testing.T) {
 					}
 					defer rankClient.Close()
 					g, err := allreduce.Join(rankCtx, allreduce.Config{Rank: rank, WorldSize: 3, Store: rankClient, Logger: slog.New(slog.DiscardHandler), Drivers: ds, JoinTimeout: c.joinTimeout})
-					if err == nil { // as if the rank had died later
+					if err == nil { // the failure may be detected only after Join
 						err = g.Barrier(rankCtx)
 						g.Close()
 					}
@@ -222,8 +223,8 @@ func TestJoinFailures(t *testing.T) {
 	}
 }
 
-// TestStoreOutlivesJoin: the rank with which the store ends leaves it to the others until they know
-// what they need: why Join failed, or that it did not.
+// TestStoreOutlivesJoin checks that the rank that hosts the store keeps it available until all
+// other ranks know the outcome of Join.
 func TestStoreOutlivesJoin(t *testing.T) {
 	leak.Check(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -17,14 +17,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// spin passes time as work does.
+// spin busy-waits for d.
 func spin(d time.Duration) {
 	for start := time.Now(); time.Since(start) < d; {
 	}
 }
 
-// TestMixedSharedAndOrdinaryBuffers: one buffer is Alloc's and the other an ordinary slice, of a size at which the
-// kernel copies between ranks.
+// TestMixedSharedAndOrdinaryBuffers combines a buffer from Alloc with an ordinary slice that is
+// large enough for cross-memory attach.
 func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 	leak.Check(t)
 	const n = 1 << 19
@@ -34,7 +34,9 @@ func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			src, dst := arena[1<<20+1<<18:][:n], make([]uint32, n) // 5 MiB from its beginning: where programs have their code
+			defer allreduce.Free(g, arena)
+			// If the offset of 5 MiB were mistaken for an address, it would point into the executable.
+			src, dst := arena[1<<20+1<<18:][:n], make([]uint32, n)
 			if allocated == "result" {
 				src, dst = dst, src
 			}
@@ -45,14 +47,14 @@ func TestMixedSharedAndOrdinaryBuffers(t *testing.T) {
 				return err
 			}
 			if i := slices.IndexFunc(dst, func(v uint32) bool { return v != 2 }); i >= 0 {
-				return fmt.Errorf("%s from Alloc: element %d is %d, not 2", allocated, i, dst[i])
+				return fmt.Errorf("%s from Alloc: element %d is %d, want 2", allocated, i, dst[i])
 			}
 			return nil
 		}))
 	}
 }
 
-// TestUnevenHosts: two ranks have the shares of twelve.
+// TestUnevenHosts runs a hierarchical AllReduce in which 2 ranks handle the chunks of 12.
 func TestUnevenHosts(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
@@ -61,13 +63,14 @@ func TestUnevenHosts(t *testing.T) {
 	}))
 }
 
-// TestBuffersAfterError: after an error the buffer is the caller's again, so nobody writes there.
+// TestBuffersAfterError checks that no peer writes to a buffer after a failed collective has
+// returned.
 func TestBuffersAfterError(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"shm", "inproc"} {
 		runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
-			op := reduce.Func("more than sum", true, func(in, inout []float32) {
-				if g.Rank() == 0 { // has done its share at once, and waits
+			op := reduce.Func("slow sum", true, func(in, inout []float32) {
+				if g.Rank() == 0 { // finishes its chunk immediately and waits for rank 1
 					return
 				}
 				spin(200 * time.Microsecond)
@@ -79,18 +82,19 @@ func TestBuffersAfterError(t *testing.T) {
 			if err != nil {
 				return err
 			}
+			defer allreduce.Free(g, x)
 			if err := g.Barrier(ctx); err != nil || g.Rank() == 1 {
 				return errors.Join(err, allreduce.AllReduce(ctx, g, x, op))
 			}
 			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			defer cancel()
 			if err = allreduce.AllReduce(ctx, g, x, op); err == nil {
-				t.Errorf("%s: rank 1 was fast", name)
+				t.Errorf("%s: AllReduce completed before the timeout", name)
 			}
 			for i := range x {
 				x[i] = 42
 			}
-			<-time.After(100 * time.Millisecond) // in which rank 1 would have gone on
+			<-time.After(100 * time.Millisecond) // give rank 1 time to write
 			if i := slices.IndexFunc(x, func(v float32) bool { return v != 42 }); i >= 0 {
 				t.Errorf("%s: element %d was written after the call had returned", name, i)
 			}
@@ -99,7 +103,7 @@ func TestBuffersAfterError(t *testing.T) {
 	}
 }
 
-// TestLargeDepthFitsPool: what Config accepts, Join does, too.
+// TestLargeDepthFitsPool checks that a Depth that passes validation also fits in the staging pool.
 func TestLargeDepthFitsPool(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 16, allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}, func(ctx context.Context, g *allreduce.Group) error {
@@ -107,8 +111,8 @@ func TestLargeDepthFitsPool(t *testing.T) {
 	}))
 }
 
-// TestNonCommutativeWithoutMesh: ReduceScatter with an operator that does not commute, on more ranks than
-// are all connected.
+// TestNonCommutativeWithoutMesh runs a non-commutative ReduceScatter on more ranks than are fully
+// connected.
 func TestNonCommutativeWithoutMesh(t *testing.T) {
 	leak.Check(t)
 	first := reduce.Func("first", false, func(in, inout []int32) { copy(inout, in) })
@@ -118,18 +122,17 @@ func TestNonCommutativeWithoutMesh(t *testing.T) {
 	}))
 }
 
-// TestAllocArguments: lengths that no buffer has are refused.
 func TestAllocArguments(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if x, err := allreduce.Alloc[float64](g, 1<<61+1); !errors.Is(err, allreduce.ErrInvalid) {
-			t.Errorf("2^61+1 elements: %d came, %v", len(x), err)
+			t.Errorf("Alloc of 2^61+1 elements returned %d elements, %v; want ErrInvalid", len(x), err)
 		}
 		x, err := allreduce.Alloc[float64](g, 100)
 		if err != nil {
 			return err
 		}
-		assert.ErrorIs(t, allreduce.Free(g, x[:10]), allreduce.ErrInvalid, "free a tenth of a slice")
+		assert.ErrorIs(t, allreduce.Free(g, x[:10]), allreduce.ErrInvalid, "Free of part of a buffer")
 		return allreduce.Free(g, x)
 	}))
 }

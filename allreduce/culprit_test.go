@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// stallingDriver is shared memory that its rank does not get to assemble before over.
+// stallingDriver is a shared-memory driver whose Map blocks until resume is closed.
 type stallingDriver struct {
 	transport.Driver
 	resume <-chan struct{}
@@ -46,9 +46,10 @@ func (s stallingTransport) Map(ctx context.Context, members map[int]string, n in
 	return s.sharedTransport.Map(ctx, members, n)
 }
 
-// checkJoinStraggler has ranks join, of which late stands still until over, when the others have given up,
-// and checks that these name it.
-func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duration, drivers func(rank int) []transport.Driver, resume chan struct{}) {
+// checkJoinStraggler checks that Join times out on all other ranks with an error that identifies
+// the straggler. It then closes resume, which the straggler's driver waits for.
+func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duration,
+	drivers func(rank int) []transport.Driver, resume chan struct{}) {
 	t.Helper()
 	store := rendezvous.NewMemory()
 	var others, all sync.WaitGroup
@@ -73,7 +74,7 @@ func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duratio
 	all.Wait()
 }
 
-// TestJoinStragglerInMap: the rank that stands still while teams are made is named.
+// TestJoinStragglerInMap stalls a rank while shared memory is being mapped.
 func TestJoinStragglerInMap(t *testing.T) {
 	leak.Check(t)
 	resume := make(chan struct{})
@@ -85,7 +86,7 @@ func TestJoinStragglerInMap(t *testing.T) {
 	}, resume)
 }
 
-// TestJoinStragglerOnOtherHost: also to the ranks of another host, which do not wait for it themselves.
+// TestJoinStragglerOnOtherHost checks ranks that wait for the straggler only indirectly.
 func TestJoinStragglerOnOtherHost(t *testing.T) {
 	leak.Check(t)
 	for range 2 {
@@ -101,8 +102,8 @@ func TestJoinStragglerOnOtherHost(t *testing.T) {
 	}
 }
 
-// TestJoinStragglerInAccept: a rank that stands still when it has accepted some connections is named,
-// and not those that are kept from going on by it.
+// TestJoinStragglerInAccept stalls a rank after its first connection. The error must not blame the
+// ranks that it blocks.
 func TestJoinStragglerInAccept(t *testing.T) {
 	leak.Check(t)
 	for range 3 {

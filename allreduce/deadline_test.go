@@ -7,9 +7,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestWatchdogPoll: only a collective that has been seen for the whole timeout
-// is late; one that began since the last look, or none, is not. People are told earlier, and again after twice
-// the time.
+// TestWatchdogPoll checks that a collective expires only after the watchdog has observed it for the
+// whole timeout, and that the warning repeats when the time doubles.
 func TestWatchdogPoll(t *testing.T) {
 	w := watchdog{timeout: 10 * time.Hour, warnAfter: time.Hour}
 	poll := func(seq uint64, elapsed time.Duration) (warn, expired bool) {
@@ -23,7 +22,7 @@ func TestWatchdogPoll(t *testing.T) {
 		warn, expired bool
 	}{
 		{seq: 0}, {seq: 0}, {seq: 5}, {seq: 5}, {seq: 6}, {seq: 0}, {seq: 6},
-		{seq: 7, elapsed: 20 * time.Hour}, // it began meanwhile
+		{seq: 7, elapsed: 20 * time.Hour}, // started since the previous poll
 		{seq: 7, elapsed: 2 * time.Hour, warn: true},
 		{seq: 7, elapsed: time.Hour},
 		{seq: 7, elapsed: 2 * time.Hour, warn: true},

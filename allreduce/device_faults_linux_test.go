@@ -22,12 +22,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// sumRequest is an AllReduce on x.
+// sumRequest returns an in-place float32 AllReduce of x.
 func sumRequest(x mem.Memory) allreduce.Request {
 	return allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
 }
 
-// TestDeviceLost: a device that fails ends the collective on all ranks, and is named.
+// TestDeviceLost checks that a GPU failure aborts the collective on all ranks and is named in the
+// error.
 func TestDeviceLost(t *testing.T) {
 	leak.Check(t)
 	for _, tasks := range []int64{1, 5, 40} {
@@ -55,13 +56,13 @@ func TestDeviceLost(t *testing.T) {
 	}
 }
 
-// TestDeviceLostAfterReturn: what fails on a device when the collective has returned is reported by
-// the next one, wherever that works, or by Close; and the event does not come.
+// TestDeviceLostAfterReturn checks that a GPU failure after a collective has returned is reported
+// by the next collective or by Close, and that DoneEvent does not complete.
 func TestDeviceLostAfterReturn(t *testing.T) {
 	leak.Check(t)
 	for _, next := range []string{"close", "host", "device"} {
 		devices := newDevices(t, 2)
-		var returned sync.WaitGroup // the first collective, on both ranks
+		var returned sync.WaitGroup // counts the ranks that are still in the first collective
 		returned.Add(2)
 		for rank, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
@@ -76,7 +77,7 @@ func TestDeviceLostAfterReturn(t *testing.T) {
 			err = g.Do(ctx, r)
 			returned.Done()
 			if err != nil {
-				return fmt.Errorf("too early: %w", err)
+				return fmt.Errorf("first collective: %w", err)
 			}
 			returned.Wait()
 			d.Fail()
@@ -90,7 +91,7 @@ func TestDeviceLostAfterReturn(t *testing.T) {
 			err = errors.Join(err, g.Close())
 			select {
 			case <-complete:
-				t.Errorf("%s: the result was called complete", next)
+				t.Errorf("%s: DoneEvent completed despite the failure", next)
 			default:
 			}
 			return err
@@ -100,13 +101,13 @@ func TestDeviceLostAfterReturn(t *testing.T) {
 	}
 }
 
-// TestDeviceOutOfMemory: while a device has no memory for slots, messages go by way of the host, and
-// later as before.
+// TestDeviceOutOfMemory checks that messages go through the host only while the GPU cannot allocate
+// staging buffers.
 func TestDeviceOutOfMemory(t *testing.T) {
 	leak.Check(t)
 	for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 		devices := newDevices(t, 4)
-		requireNoErrors(t, runOnHosts(t, hosts, gpuConfig("direct"), func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runOnHosts(t, hosts, inRankOrder(gpuConfig("direct")), func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			registered, err := d.Alloc(1 << 20)
 			if err != nil {
@@ -131,7 +132,7 @@ func TestDeviceOutOfMemory(t *testing.T) {
 					return err
 				}
 				if string(d.Host(step.x)) != string(mem.Of(reducetest.SumOfNoise(g.Size(), 1<<18)).Bytes()) {
-					return fmt.Errorf("%v, %+v: another sum", hosts, step)
+					return fmt.Errorf("%v, %+v: wrong sum", hosts, step)
 				}
 				if viaHost := d.HostTransferBytes.Load() > before; viaHost != step.viaHost {
 					return fmt.Errorf("%v, full %v: bytes passed through the host: %v", hosts, step.full, viaHost)
@@ -142,7 +143,7 @@ func TestDeviceOutOfMemory(t *testing.T) {
 	}
 }
 
-// limitedDriver is a driver that registers so many pieces of devices' memory on all ranks together.
+// limitedDriver limits the total number of GPU memory registrations of all ranks.
 type limitedDriver struct {
 	transport.Driver
 	remaining *atomic.Int64
@@ -160,13 +161,12 @@ type limitedTransport struct {
 
 func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if m.Kind() == mem.OnDevice && t.remaining.Add(-1) < 0 {
-		return nil, fmt.Errorf("%w: no room for more", transport.ErrNotSupported)
+		return nil, fmt.Errorf("%w: too many registrations", transport.ErrNotSupported)
 	}
 	return t.Transport.Register(m)
 }
 
-// TestDeviceRegistrationLimit: a card that can reach some of a GPU's memory, but not all that is
-// needed, is no worse than one that reaches none.
+// TestDeviceRegistrationLimit checks results when the NIC can register only some of the GPU memory.
 func TestDeviceRegistrationLimit(t *testing.T) {
 	leak.Check(t)
 	for _, n := range []int64{0, 4, 10, 100} {
@@ -178,7 +178,7 @@ func TestDeviceRegistrationLimit(t *testing.T) {
 			for _, registered := range []bool{true, false} {
 				x := deviceCase{collective: schedule.AllReduce, n: 300_000, registered: registered}
 				if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
-					return fmt.Errorf("after %d pieces: %+v: %w", n, x, err)
+					return fmt.Errorf("limit of %d registrations: %+v: %w", n, x, err)
 				}
 			}
 			return nil
@@ -186,7 +186,7 @@ func TestDeviceRegistrationLimit(t *testing.T) {
 	}
 }
 
-// TestMultipleDevicesPerRank: a rank may use one device after another.
+// TestMultipleDevicesPerRank alternates between two GPUs on each rank.
 func TestMultipleDevicesPerRank(t *testing.T) {
 	leak.Check(t)
 	for _, path := range []string{"direct", "staged", "tcp"} {
@@ -200,7 +200,7 @@ func TestMultipleDevicesPerRank(t *testing.T) {
 					}
 				}
 				if n := b[g.Rank()].Reductions.Load(); n == 0 && (path != "tcp" || len(hosts) < g.Size()) {
-					return fmt.Errorf("%s, %v: the second device added nothing", path, hosts)
+					return fmt.Errorf("%s, %v: the second device ran no reductions", path, hosts)
 				}
 				return nil
 			}))
@@ -208,7 +208,8 @@ func TestMultipleDevicesPerRank(t *testing.T) {
 	}
 }
 
-// TestDeviceArguments: what makes no sense is refused, and ends nothing.
+// TestDeviceArguments checks that invalid events and buffers are rejected and leave the group
+// usable.
 func TestDeviceArguments(t *testing.T) {
 	leak.Check(t)
 	devices := newDevices(t, 4)
@@ -232,7 +233,7 @@ func TestDeviceArguments(t *testing.T) {
 		}
 		two := sumRequest(x)
 		if two.Dst = y; !errors.Is(g.Do(ctx, two), allreduce.ErrInvalid) {
-			return errors.New("source and result on two devices were taken")
+			return errors.New("Src and Dst on different devices were accepted")
 		}
 		if r, err := g.Register(x.Slice(0, 0)); err != nil {
 			return err
@@ -243,9 +244,8 @@ func TestDeviceArguments(t *testing.T) {
 	}))
 }
 
-// TestDeviceAbort: when a collective returns because its context has ended, the device is
-// lost or the group is, the buffers are the caller's, who may free them: no other rank's
-// device uses them any more.
+// TestDeviceAbort checks that a GPU buffer can be freed as soon as a collective fails because of a
+// timeout, a GPU failure, Abort or Close. No peer may still have it imported.
 func TestDeviceAbort(t *testing.T) {
 	leak.Check(t)
 	rnd, rounds := testenv.Rand(t), 60
@@ -277,7 +277,7 @@ func TestDeviceAbort(t *testing.T) {
 					ctx, cancel = context.WithTimeout(ctx, delay)
 					defer cancel()
 				case 2:
-					time.AfterFunc(delay, func() { g.Abort(errors.New("enough")) })
+					time.AfterFunc(delay, func() { g.Abort(errors.New("test abort")) })
 				case 3:
 					time.AfterFunc(delay, func() { g.Close() })
 				}
@@ -291,8 +291,8 @@ func TestDeviceAbort(t *testing.T) {
 	}
 }
 
-// TestDeviceUserOperator: where one rank's operation is built in and another's a function of
-// the same name, none adds on its device alone.
+// TestDeviceUserOperator uses the built-in sum on one rank and a user-defined operator of the same
+// name on the other. The ranks must agree not to reduce on the GPU.
 func TestDeviceUserOperator(t *testing.T) {
 	leak.Check(t)
 	userSum := reduce.Func("sum", true, func(in, inout []int32) {
@@ -325,7 +325,8 @@ func TestDeviceUserOperator(t *testing.T) {
 	}))
 }
 
-// TestDeviceWaitEventTimeout: a rank whose program never gets to the event of Request.After is named.
+// TestDeviceWaitEventTimeout checks that the timeout identifies a rank whose WaitEvent never
+// completes.
 func TestDeviceWaitEventTimeout(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"tcp", "inproc"} {

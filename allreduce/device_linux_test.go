@@ -23,8 +23,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestDeviceBuffers: buffers of a device give the same bits as the host's, for every
-// collective, over every transport, in place and not, also when only some ranks have them.
+// TestDeviceBuffers checks that GPU and host buffers give the same bits on every transport,
+// including when only some buffers are on a GPU.
 func TestDeviceBuffers(t *testing.T) {
 	leak.Check(t)
 	sizes := []int{0, 1, 50_003, 300_001}
@@ -36,7 +36,7 @@ func TestDeviceBuffers(t *testing.T) {
 			if testing.Short() && ranks != map[string]int{"tcp": 2, "inproc": 3}[name] {
 				continue
 			}
-			for _, variant := range []string{"none", "host", "private", "split"} { // rank 0's memory is the host's, or kept from others; all ranks' results are the host's
+			for _, variant := range []string{"none", "host", "private", "split"} {
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, variant), func(t *testing.T) {
 					c := allreduce.Config{Drivers: []transport.Driver{driver()}, Tuning: allreduce.Tuning{SubChunk: 8 << 10}}
 					devices := newDevices(t, ranks)
@@ -46,7 +46,7 @@ func TestDeviceBuffers(t *testing.T) {
 						for _, n := range sizes {
 							for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
 								for _, inPlace := range []bool{false, true} {
-									x := deviceCase{collective: collective, n: n, inPlace: inPlace, host: [2]bool{g.Rank() == 0 && variant == "host", variant == "split" || g.Rank() == 0 && variant == "host"}}
+									x := deviceCase{collective: collective, n: n, inPlace: inPlace, host: hostBuffers(variant, g.Rank())}
 									if err := x.compare(ctx, g, d); err != nil {
 										return fmt.Errorf("%+v: %w", x, err)
 									}
@@ -57,7 +57,7 @@ func TestDeviceBuffers(t *testing.T) {
 					}))
 					onDevice := ranks > 1 && variant == "none" && name != "tcp"
 					if n := devices[ranks-1].Reductions.Load(); (n > 0) != onDevice && variant != "split" {
-						t.Errorf("%d sums were made on the device; the buffers stay there: %v", n, onDevice)
+						t.Errorf("%d reductions ran on the device; want any: %v", n, onDevice)
 					}
 				})
 			}
@@ -65,7 +65,19 @@ func TestDeviceBuffers(t *testing.T) {
 	}
 }
 
-// gpuConfig configures one of drivers, or tcp with the way that messages of devices take.
+// hostBuffers reports whether a rank's src and dst are in host memory. The variants are:
+//
+//   - "none": all buffers are on GPUs.
+//   - "private": the same, but the test disables exports from rank 0's GPU.
+//   - "host": rank 0 uses host memory.
+//   - "split": dst is in host memory on all ranks.
+func hostBuffers(variant string, rank int) [2]bool {
+	both := variant == "host" && rank == 0
+	return [2]bool{both, both || variant == "split"}
+}
+
+// gpuConfig returns the configuration for a key of drivers, or for TCP with a GPU path: "direct"
+// (emulated GPUDirect RDMA), "staged" (HostStaging) or "host-reduce" (HostReduction).
 func gpuConfig(name string) allreduce.Config {
 	switch name {
 	case "direct":
@@ -78,7 +90,7 @@ func gpuConfig(name string) allreduce.Config {
 	return allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}
 }
 
-// newDevices makes a device for each rank, which must have nothing left at the end.
+// newDevices returns a fake GPU for each rank, and checks them for leaks when the test ends.
 func newDevices(t *testing.T, ranks int) (list []*reducetest.Device) {
 	for rank := range ranks {
 		d := reducetest.NewDevice(fmt.Sprintf("test:%d", rank))
@@ -90,18 +102,18 @@ func newDevices(t *testing.T, ranks int) (list []*reducetest.Device) {
 	return list
 }
 
-// deviceCase is a collective on n elements, of a block if there are any.
+// A deviceCase is a collective on n elements, or on blocks of n elements.
 type deviceCase struct {
 	collective schedule.Collective
-	typ        reduce.Type // of the zero value, float32
+	typ        reduce.Type // the default is float32
 	n          int
 	inPlace    bool
-	host       [2]bool // source and result are the host's all the same
+	host       [2]bool // whether src and dst are in host memory
 	registered bool
-	event      bool // the result is awaited on the device
+	event      bool // use a DoneEvent
 }
 
-// compare runs the collective on host memory, and on a device's, and compares.
+// compare runs the collective on host memory and then on d, and compares the results.
 func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducetest.Device) (err error) {
 	typ := cmp.Or(x.typ, reduce.Float32)
 	w := matrixCase{collective: x.collective, typ: typ, root: g.Size() - 1, count: x.n}
@@ -139,7 +151,7 @@ func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducete
 			return err
 		}
 	}
-	defer func() { // when nobody may use them any more
+	defer func() { // Free fails if a peer still has the memory imported
 		for i, m := range []mem.Memory{src, dst} {
 			if m.Kind() == mem.OnDevice && (i == 0 || !x.inPlace) {
 				err = errors.Join(err, d.Free(m))
@@ -168,15 +180,15 @@ func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducete
 	}
 	<-complete
 	if !bytes.Equal(d.Host(request.Dst), want.Bytes()[dstAt:][:result]) {
-		return errors.New("another result")
+		return errors.New("GPU and host results differ")
 	}
 	if !x.inPlace && !bytes.Equal(d.Host(src), input) {
-		return errors.New("the source was written")
+		return errors.New("src was modified")
 	}
 	return nil
 }
 
-// TestDeviceRandom: any mixture of settings, collectives and buffers is right.
+// TestDeviceRandom checks random combinations of settings, collectives and buffers.
 func TestDeviceRandom(t *testing.T) {
 	leak.Check(t)
 	rnd, rounds := testenv.Rand(t), 12
@@ -189,9 +201,13 @@ func TestDeviceRandom(t *testing.T) {
 		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
 		path := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
 		c := gpuConfig(path)
-		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns, c.Tuning.RegisterThreshold, c.Tuning.CollectStats = oneOf(1000, 4<<10, 64<<10, 0), rnd.IntN(4), oneOf(1, 2, 3), oneOf(0, 1, -1), rnd.IntN(4) == 0
-		c.Tuning.Algorithm = []string{"auto", "chain", "ring"}[rnd.IntN(3)]
-		label := fmt.Sprintf("%v %s %s, %d bytes, depth %d, %d connections", hosts, path, c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns)
+		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns = oneOf(1000, 4<<10, 64<<10, 0), rnd.IntN(4), oneOf(1, 2, 3)
+		c.Tuning.RegisterThreshold, c.Tuning.CollectStats = oneOf(0, 1, -1), rnd.IntN(4) == 0
+		c.Tuning.Algorithm = []string{"auto", chainWherePossible, ringWherePossible}[rnd.IntN(3)]
+		if c.Tuning.Algorithm != ringWherePossible && rnd.IntN(2) == 0 {
+			c = inRankOrder(c)
+		}
+		label := fmt.Sprintf("%v %s, %v order, %+v", hosts, path, c.ReductionOrder, c.Tuning)
 		var plan []deviceCase
 		for range 10 {
 			plan = append(plan, deviceCase{collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))], n: oneOf(0, 1, 100, 5000, 20_000, 100_003, 400_000)})
@@ -199,10 +215,12 @@ func TestDeviceRandom(t *testing.T) {
 		a, b := newDevices(t, 4), newDevices(t, 4)
 		seed := rnd.Uint64()
 		requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
-			rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank()))) // the rest is every rank's own business
+			// the remaining choices differ between ranks
+			rnd := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
 			for _, x := range plan {
 				oneIn := func(n int) bool { return rnd.IntN(n) == 0 }
-				x.inPlace, x.registered, x.event, x.host = oneIn(2) && !x.collective.HasPairBlocks(), oneIn(2), oneIn(2), [2]bool{oneIn(4), oneIn(4)}
+				x.inPlace, x.registered, x.event = oneIn(2) && !x.collective.HasPairBlocks(), oneIn(2), oneIn(2)
+				x.host = [2]bool{oneIn(4), oneIn(4)}
 				if err := x.compare(ctx, g, [2]*reducetest.Device{a[g.Rank()], b[g.Rank()]}[rnd.IntN(2)]); err != nil {
 					return fmt.Errorf("%s: %+v: %w", label, x, err)
 				}
@@ -212,9 +230,8 @@ func TestDeviceRandom(t *testing.T) {
 	}
 }
 
-// TestDeviceEvents: a collective reads its source when the event has come to pass that it
-// was told to wait for, and not before; and its result is complete when the event has that it
-// was told to record.
+// TestDeviceEvents checks that Src is not read before WaitEvent completes, and that Dst is ready
+// when DoneEvent completes.
 func TestDeviceEvents(t *testing.T) {
 	leak.Check(t)
 	for _, name := range []string{"tcp", "inproc", "direct", "staged"} {
@@ -227,7 +244,9 @@ func TestDeviceEvents(t *testing.T) {
 					return err
 				}
 				written, complete := make(chan struct{}), make(chan struct{})
-				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, WaitEvent: written, DoneEvent: complete})
+				r := sumRequest(x)
+				r.WaitEvent, r.DoneEvent = written, complete
+				p, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -241,7 +260,7 @@ func TestDeviceEvents(t *testing.T) {
 				}
 				<-complete
 				if !bytes.Equal(d.Host(x), mem.Of(reducetest.SumOfNoise(2, n)).Bytes()) {
-					t.Errorf("%s, %d elements: rank %d has another sum", name, n, g.Rank())
+					t.Errorf("%s, %d elements: wrong sum on rank %d", name, n, g.Rank())
 				}
 				return nil
 			}))
@@ -249,11 +268,11 @@ func TestDeviceEvents(t *testing.T) {
 	}
 }
 
-// TestDeviceReturnsEarly: a collective with an event to record returns while the device still
-// copies its result, and the next one spoils nothing of that.
+// TestDeviceReturnsEarly checks that a collective with a DoneEvent returns while the result is
+// still being uploaded, and that the next collective does not corrupt the upload.
 func TestDeviceReturnsEarly(t *testing.T) {
 	leak.Check(t)
-	for _, n := range []int{1000, 300_000} { // as a whole, and in windows
+	for _, n := range []int{1000, 300_000} { // one window and several
 		devices := newDevices(t, 2)
 		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
@@ -267,11 +286,13 @@ func TestDeviceReturnsEarly(t *testing.T) {
 				}
 				copy(d.Host(x), mem.Of(reducetest.Noise(g.Rank()+2*round, n)).Bytes())
 				results, complete = append(results, x), append(complete, make(chan struct{}))
-				p, err := g.Start(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x, DoneEvent: complete[round]})
+				r := sumRequest(x)
+				r.DoneEvent = complete[round]
+				p, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
-				if round == 1 { // it waits for what the first has left to the device
+				if round == 1 { // the second collective waits for the first one's upload
 					close(d.BlockUploads)
 				}
 				if err := p.Wait(ctx); err != nil {
@@ -286,7 +307,7 @@ func TestDeviceReturnsEarly(t *testing.T) {
 					want[i] = a[i] + b[i]
 				}
 				if !bytes.Equal(d.Host(x), mem.Of(want).Bytes()) {
-					t.Errorf("%d elements, round %d: rank %d has another sum", n, round, g.Rank())
+					t.Errorf("%d elements, round %d: wrong sum on rank %d", n, round, g.Rank())
 				}
 			}
 			return nil
@@ -294,14 +315,14 @@ func TestDeviceReturnsEarly(t *testing.T) {
 	}
 }
 
-// TestSlowDevice: what has come from all others before a device's own part is there is
-// added when it is, however much it is.
+// TestSlowDevice checks that any number of sub-chunks may arrive before the GPU has provided the
+// rank's own input.
 func TestSlowDevice(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
-	const ranks, n = 20, 20 * 4 << 10 // a window in which 76 sub-chunks come from the neighbour
+	const ranks, n = 20, 20 * 4 << 10 // one window, with 76 sub-chunks from the ring neighbor
 	d := newDevices(t, 1)[0]
-	d.DelayPolls = 200_000 // turns of the loop: enough for all to arrive
+	d.DelayPolls = 200_000 // long enough for all of them to arrive
 	for _, name := range []string{"tcp", "direct", "staged"} {
 		c := gpuConfig(name)
 		c.Tuning.Algorithm, c.Tuning.SubChunk, c.Tuning.Depth = "ring", 4<<10, 4
@@ -316,19 +337,18 @@ func TestSlowDevice(t *testing.T) {
 				}
 				copy(d.Host(x), host)
 			}
-			err := g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x})
+			err := g.Do(ctx, sumRequest(x))
 			sums[g.Rank()] = slices.Clone(mem.SliceOf[float32](d.Host(x)))
 			return err
 		}))
 		for rank := range sums {
 			if !reducetest.SameBits(sums[rank], sums[0]) {
-				t.Errorf("%s: rank %d has another sum than rank 0", name, rank)
+				t.Errorf("%s: rank %d and rank 0 have different sums", name, rank)
 			}
 		}
 	}
 }
 
-// TestDeviceSendRecv: what is sent from a device arrives on another, by every route.
 func TestDeviceSendRecv(t *testing.T) {
 	leak.Check(t)
 	const n = 300_000
@@ -346,14 +366,15 @@ func TestDeviceSendRecv(t *testing.T) {
 			send.Src, recv.Dst = out, in
 			err := g.Do(ctx, allreduce.Batch(send, recv))
 			if err == nil && !bytes.Equal(d.Host(in), mem.Of(reducetest.Noise(peer, n)).Bytes()) {
-				err = fmt.Errorf("%s: something else arrived", name)
+				err = fmt.Errorf("%s: received wrong data", name)
 			}
 			return err
 		}))
 	}
 }
 
-// TestGPUDirectIsZeroCopy: where all ranks have devices that reach each other and the transport, no byte crosses a bus but in messages.
+// TestGPUDirectIsZeroCopy checks that nothing is staged when the NIC and the local ranks can access
+// registered GPU memory.
 func TestGPUDirectIsZeroCopy(t *testing.T) {
 	leak.Check(t)
 	c := gpuConfig("direct")
@@ -371,7 +392,7 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 			return err
 		}
 		defer region.Close()
-		if err := g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}); err != nil {
+		if err := g.Do(ctx, sumRequest(x)); err != nil {
 			return err
 		}
 		for i, n := range g.Stats().Bytes {

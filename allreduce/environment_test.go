@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEnvironmentDefaults holds that the environment fills in what the program leaves open,
-// and nothing else.
+// TestEnvironmentDefaults checks that environment variables apply only to unset fields.
 func TestEnvironmentDefaults(t *testing.T) {
 	t.Setenv("RINGO_JOIN_TIMEOUT", "7s")
 	t.Setenv("RINGO_OP_TIMEOUT", "none")
@@ -33,7 +32,7 @@ func TestEnvironmentDefaults(t *testing.T) {
 			t.Setenv(name, value)
 			_, err := Config{}.complete()
 			assert.ErrorIs(t, err, ErrInvalid)
-			assert.ErrorContains(t, err, value)
+			assert.ErrorContains(t, err, name+"="+value)
 		})
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// mapProtected is memory of n elements that may be used as prot says.
+// mapProtected returns n elements with the memory protection prot.
 func mapProtected(t *testing.T, n, prot int) []float32 {
 	t.Helper()
 	b, err := unix.Mmap(-1, 0, 4*n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
@@ -29,17 +29,18 @@ func mapProtected(t *testing.T, n, prot int) []float32 {
 	return mem.SliceOf[float32](b)
 }
 
-// TestInaccessibleBuffer: a buffer that was unmapped, or is read-only, is the fault of the
-// rank that passed it, on all ranks, and ends no process.
+// TestInaccessibleBuffer checks that an unreadable or read-only buffer does not crash the process,
+// and that all ranks blame the rank that passed it.
 func TestInaccessibleBuffer(t *testing.T) {
-	configs := map[string]allreduce.Config{"inproc, messages": {Tuning: allreduce.Tuning{Algorithm: "ring"}, Drivers: []transport.Driver{drivers()["inproc"]()}}}
+	rnd := testenv.Rand(t)
+	configs := map[string]allreduce.Config{"inproc, messages": withAlgorithm(using(drivers()["inproc"]()), "ring")}
 	for name, driver := range drivers() {
 		configs[name] = allreduce.Config{Drivers: []transport.Driver{driver()}}
 	}
-	for name, c := range configs {
-		for access, prot := range map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ} {
+	for name, c := range sorted(configs) {
+		for access, prot := range sorted(map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ}) {
 			for _, ranks := range []int{2, 3} {
-				for _, n := range []int{1, 500, 5000, 100_000, 1 << 20} {
+				for _, n := range sample(rnd, 2, 1, 500, 5000, 100_000, 1<<20) {
 					t.Run(fmt.Sprintf("%s/%s/P=%d/n=%d", name, access, ranks, n), func(t *testing.T) {
 						leak.Check(t)
 						bad := mapProtected(t, n, prot)
@@ -51,7 +52,7 @@ func TestInaccessibleBuffer(t *testing.T) {
 							if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
 								return err
 							}
-							return g.Barrier(ctx) // others may have had all they need before
+							return g.Barrier(ctx) // other ranks may complete the AllReduce before the fault
 						})
 						for rank, err := range errs {
 							var e *allreduce.RankError

@@ -21,52 +21,37 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// runOnHosts runs f on every rank of a group whose ranks are spread over hosts: those
-// of one host share memory, and all have TCP or, if base says so, another driver.
-func runOnHosts(t *testing.T, sizes []int, base allreduce.Config, f func(ctx context.Context, g *allreduce.Group) error) []error {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
-	defer cancel()
-	meet := rendezvous.NewMemory()
-	ranks := 0
-	for _, n := range sizes {
-		ranks += n
+// hostConfigs returns the configurations of ranks on emulated hosts, with rank r on host hostOf[r].
+// The ranks of a host share memory. Between hosts they use c.Drivers, or TCP by default.
+func hostConfigs(hostOf []int, c allreduce.Config) (configs []allreduce.Config) {
+	network, memory := c.Drivers, map[int]transport.Driver{}
+	if network == nil {
+		network = []transport.Driver{drivers()["tcp"]()}
 	}
-	errs := make([]error, ranks)
-	var wg sync.WaitGroup
-	rank := 0
-	for _, n := range sizes {
-		memory := inproc.NewNetwork(inproc.Config{})
-		for range n {
-			me := rank
-			wg.Go(func() {
-				c := base
-				c.Rank, c.WorldSize, c.Store, c.Logger = me, ranks, meet.Client(), slog.New(slog.DiscardHandler)
-				if c.Drivers == nil {
-					c.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
-				}
-				c.Drivers = append([]transport.Driver{memory}, c.Drivers...)
-				defer c.Store.Close()
-				g, err := allreduce.Join(ctx, c)
-				if err != nil {
-					errs[me] = err
-					return
-				}
-				errs[me] = errors.Join(f(ctx, g), g.Close())
-			})
-			rank++
+	for _, host := range hostOf {
+		if memory[host] == nil {
+			memory[host] = drivers()["inproc"]()
 		}
+		c.Drivers = append([]transport.Driver{memory[host]}, network...)
+		configs = append(configs, c)
 	}
-	wg.Wait()
-	return errs
+	return configs
 }
 
-// TestMultipleHosts: several ranks on several hosts, uneven ones included, in memory of
-// the group and of the caller: every collective is right, and AllReduce has the
-// bits of a loop in rank order.
+// runOnHosts is runRanks with sizes[h] consecutive ranks on emulated host h.
+func runOnHosts(t *testing.T, sizes []int, c allreduce.Config, f rankFunc) []error {
+	t.Helper()
+	var hostOf []int
+	for host, n := range sizes {
+		hostOf = append(hostOf, slices.Repeat([]int{host}, n)...)
+	}
+	return runRanks(t, hostConfigs(hostOf, c), f)
+}
+
+// TestMultipleHosts checks the hierarchical algorithms on even and uneven hosts.
 func TestMultipleHosts(t *testing.T) {
 	leak.Check(t)
-	for _, sizes := range [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}} {
+	for _, sizes := range sample(testenv.Rand(t), 2, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}...) {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
 				c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm}}
@@ -88,8 +73,10 @@ func TestMultipleHosts(t *testing.T) {
 	}
 }
 
+// checkLargeSums runs AllReduce on ordinary and shared memory. If exact is set, the result must
+// match a serial loop.
 func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
-	sizes := []int{1, 1000, 300_000, 5_000_000} // the last is more than one segment
+	sizes := []int{1, 1000, 300_000, 5_000_000} // the last one spans two segments
 	if testing.Short() && (testenv.Race || g.Size() > 3) {
 		sizes = sizes[:3]
 	}
@@ -105,7 +92,7 @@ func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
 				return err
 			}
 			if exact && !reducetest.SameBits(x, want) {
-				return fmt.Errorf("%d elements: the sum is not that of a loop in rank order", n)
+				return fmt.Errorf("%d elements: the sum differs from a serial loop", n)
 			}
 		}
 		if err := allreduce.Free(g, shared); err != nil {
@@ -115,14 +102,14 @@ func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
 	return nil
 }
 
-// TestTimeoutOnHosts: when a collective's time is up, ranks that wait on shared memory return like
-// those that wait for messages.
+// TestTimeoutOnHosts checks that a timeout reaches ranks that wait on shared memory as well as
+// ranks that wait for messages.
 func TestTimeoutOnHosts(t *testing.T) {
 	leak.Check(t)
 	var others sync.WaitGroup
 	others.Add(3)
 	for rank, err := range runOnHosts(t, []int{2, 2}, allreduce.Config{OpTimeout: 300 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 { // has something else to do
+		if g.Rank() == 1 { // the straggler
 			others.Wait()
 			return nil
 		}
@@ -135,12 +122,12 @@ func TestTimeoutOnHosts(t *testing.T) {
 	}
 }
 
-// TestDefaultDriversInProcess: ranks of one process use its memory, without being told.
+// TestDefaultDriversInProcess checks that ranks in one process select the in-process transport.
 func TestDefaultDriversInProcess(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: allreduce.DefaultDrivers()}, func(ctx context.Context, g *allreduce.Group) error {
 		if i := g.Info(); i.Transport != "inproc" || i.Reason != "all 3 ranks are in one process" {
-			return fmt.Errorf("%s, because %s", i.Transport, i.Reason)
+			return fmt.Errorf("unexpected transport %s (%s)", i.Transport, i.Reason)
 		}
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))

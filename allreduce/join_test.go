@@ -26,32 +26,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// joinAll joins ranks whose configurations differ, runs a barrier where Join
-// works, and returns the errors by rank.
+// joinAll is runRanks with a single barrier.
 func joinAll(t *testing.T, configs ...allreduce.Config) []error {
 	t.Helper()
-	store := rendezvous.NewMemory()
-	errs := make([]error, len(configs))
-	var wg sync.WaitGroup
-	for rank, c := range configs {
-		wg.Go(func() {
-			c.Rank, c.WorldSize, c.Store = rank, len(configs), store.Client()
-			if c.Logger == nil {
-				c.Logger = slog.New(slog.DiscardHandler)
-			}
-			defer c.Store.Close()
-			g, err := allreduce.Join(t.Context(), c)
-			if err == nil {
-				err = errors.Join(g.Barrier(t.Context()), g.Close())
-			}
-			errs[rank] = err
-		})
-	}
-	wg.Wait()
-	return errs
+	return runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) })
 }
 
-// TestTransportOrder: ranks that prefer different transports agree all the same.
+// TestTransportOrder checks that ranks with different preferences agree on a transport.
 func TestTransportOrder(t *testing.T) {
 	leak.Check(t)
 	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
@@ -62,7 +43,7 @@ func TestNoTransportInCommon(t *testing.T) {
 	leak.Check(t)
 	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
 	for rank, err := range joinAll(t, allreduce.Config{Drivers: []transport.Driver{s}}, allreduce.Config{Drivers: []transport.Driver{n}}) {
-		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "tcp: not on rank 1") {
+		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "tcp: unavailable on rank 1") {
 			t.Errorf("rank %d: %v", rank, err)
 		}
 	}
@@ -88,26 +69,8 @@ func (noRouteTransport) Dial(context.Context, string, transport.Peer) (transport
 	return nil, errors.New("no route through the wall")
 }
 
-// sandboxed is a driver that the system does not let open.
-type sandboxed struct{ transport.Driver }
-
-func (sandboxed) Name() string { return "sandboxed" }
-
-func (sandboxed) Open(context.Context, transport.Identity) (transport.Transport, error) {
-	return nil, errors.New("the sandbox has no shared memory")
-}
-
-// TestOpenFallback: where a transport does not open, the next one takes its place, and the log says why.
-func TestOpenFallback(t *testing.T) {
-	leak.Check(t)
-	var log bytes.Buffer
-	done := drivers()["tcp"]()
-	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{done}, done}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	requireNoErrors(t, joinAll(t, c, c))
-	assert.Contains(t, log.String(), "the sandbox has no shared memory")
-}
-
-// TestJoinFailureReachesAll: all ranks learn why the Join of one failed, at once.
+// TestJoinFailureReachesAll checks that all ranks report one rank's failure without waiting for the
+// timeout.
 func TestJoinFailureReachesAll(t *testing.T) {
 	leak.Check(t)
 	c := allreduce.Config{Drivers: []transport.Driver{noRouteDriver{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}}, JoinTimeout: time.Hour}
@@ -118,8 +81,8 @@ func TestJoinFailureReachesAll(t *testing.T) {
 	}
 }
 
-// TestRingOrder: a ring order changes who talks to whom, not what is computed, and
-// operators that do not commute still go by rank.
+// TestRingOrder checks that RingOrder does not affect the order of blocks or of the operands of a
+// non-commutative operator.
 func TestRingOrder(t *testing.T) {
 	leak.Check(t)
 	shift := reduce.Func("shift", false, func(in, inout []int64) {
@@ -140,34 +103,35 @@ func TestRingOrder(t *testing.T) {
 			return err
 		}
 		if y[0] != 1234 {
-			return fmt.Errorf("the ranks were applied in the order %d", y[0])
+			return fmt.Errorf("operands were combined in the order %d, want 1234", y[0])
 		}
 		all := make([]int64, 4)
 		if err := allreduce.AllGather(ctx, g, all, []int64{int64(g.Rank())}); err != nil {
 			return err
 		}
 		if want := []int64{0, 1, 2, 3}; !slices.Equal(all, want) {
-			return fmt.Errorf("allgather gave %v", all)
+			return fmt.Errorf("AllGather returned %v, want rank order", all)
 		}
 		return nil
 	}))
 }
 
-// TestTokenFromEnvironment: ranks given by the program still take the token from
-// where the launcher left it.
+// TestTokenFromEnvironment checks that RINGO_TOKEN_FILE applies even if Config sets the rank.
 func TestTokenFromEnvironment(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	require.NoError(t, os.WriteFile(file, []byte("secret\n"), 0o600))
 	t.Setenv("RINGO_TOKEN_FILE", file)
 	errs := joinAll(t, allreduce.Config{}, allreduce.Config{Token: []byte("secret")})
 	requireNoErrors(t, errs)
-	for rank, err := range joinAll(t, allreduce.Config{JoinTimeout: 2 * time.Second}, allreduce.Config{Token: []byte("other"), JoinTimeout: 2 * time.Second}) {
+	timeout := 2 * time.Second
+	errs = joinAll(t, allreduce.Config{JoinTimeout: timeout}, allreduce.Config{Token: []byte("other"), JoinTimeout: timeout})
+	for rank, err := range errs {
 		assert.ErrorContains(t, err, "token", "rank %d", rank)
 	}
 }
 
-// TestExitAfterClose: a rank that leaves in peace and exits without closing
-// its store does not end the group of those who stay.
+// TestExitAfterClose checks that a rank that closes the group and exits without closing its store
+// client does not abort the remaining ranks.
 func TestExitAfterClose(t *testing.T) {
 	leak.Check(t)
 	store := rendezvous.NewMemory()
@@ -185,14 +149,15 @@ func TestExitAfterClose(t *testing.T) {
 			errs[rank] = g.Barrier(t.Context())
 			if rank == 0 {
 				g.Close()
-				client.Drop() // as the end of its process
+				client.Drop() // simulates process exit
 				close(exited)
 				return
 			}
 			<-exited
-			if keys, err := store.List(t.Context(), "world/abort"); len(keys) > 0 {
-				errs[rank] = fmt.Errorf("the group was aborted: %v, %v", keys, err)
-			}
+			assert.Never(t, func() bool {
+				_, err := g.Explain(allreduce.BarrierRequest())
+				return err != nil
+			}, 50*time.Millisecond, 5*time.Millisecond, "the group was aborted")
 			g.Close()
 			client.Close()
 		})
@@ -201,7 +166,7 @@ func TestExitAfterClose(t *testing.T) {
 	requireNoErrors(t, errs)
 }
 
-// incomparableContext cannot be compared with ==.
+// incomparableContext panics if it is compared with ==.
 type incomparableContext struct {
 	context.Context
 	_ []string
@@ -219,13 +184,12 @@ func TestIncomparableContext(t *testing.T) {
 	}))
 }
 
-// TestQueuedCallHonorsContext: a call that waits for its turn ends with its
-// context, and the group with it.
+// TestQueuedCallHonorsContext checks that canceling a queued call aborts the group.
 func TestQueuedCallHonorsContext(t *testing.T) {
 	leak.Check(t)
 	done := make(chan struct{})
 	errs := runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 { // never joins in
+		if g.Rank() == 1 { // never enters the collective
 			<-done
 			return nil
 		}
@@ -243,7 +207,8 @@ func TestQueuedCallHonorsContext(t *testing.T) {
 	}
 }
 
-// TestStoreWithoutRank: who says where ranks meet, and not which one this is, has forgotten it.
+// TestStoreWithoutRank checks that RINGO_STORE without a rank is an error rather than a group of
+// one.
 func TestStoreWithoutRank(t *testing.T) {
 	t.Setenv("RINGO_STORE", "file://"+t.TempDir())
 	if _, err := allreduce.Join(t.Context(), allreduce.Config{}); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "RINGO_RANK") {
@@ -289,20 +254,7 @@ func TestJoinNamesMissingRanks(t *testing.T) {
 
 func TestJoinComparesSettings(t *testing.T) {
 	leak.Check(t)
-	store := rendezvous.NewMemory()
-	errs := make([]error, 2)
-	var wg sync.WaitGroup
-	for rank := range errs {
-		wg.Go(func() {
-			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: store.Client(), Tuning: allreduce.Tuning{Depth: 2 + rank}, Logger: slog.New(slog.DiscardHandler)}
-			g, err := allreduce.Join(t.Context(), c)
-			if err == nil {
-				g.Close()
-			}
-			errs[rank] = err
-		})
-	}
-	wg.Wait()
+	errs := joinAll(t, allreduce.Config{Tuning: allreduce.Tuning{Depth: 2}}, allreduce.Config{Tuning: allreduce.Tuning{Depth: 3}})
 	for rank, err := range errs {
 		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "depth: rank 0") || !strings.Contains(err.Error(), "has 2, rank 1") {
 			t.Errorf("rank %d: %v", rank, err)

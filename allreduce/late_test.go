@@ -19,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// slowQueryStore is a store whose first census ends only when the collective that it is about has.
+// slowQueryStore delays the results of status queries until resume is closed.
 type slowQueryStore struct {
 	rendezvous.Store
 	onQuery func()
@@ -34,7 +34,8 @@ func (s slowQueryStore) Collect(ctx context.Context, prefix string, n int) ([][]
 	return s.Store.Collect(ctx, prefix, n)
 }
 
-// TestConsecutiveStragglers: who was late for a collective, but in time, is not blamed for the next.
+// TestConsecutiveStragglers checks that a stale status query does not blame the straggler of one
+// collective for the timeout of the next.
 func TestConsecutiveStragglers(t *testing.T) {
 	leak.Check(t)
 	store := rendezvous.NewMemory()
@@ -75,7 +76,7 @@ func TestConsecutiveStragglers(t *testing.T) {
 	ranks.Wait()
 }
 
-// hookContext is a context that ends when its Done is asked for.
+// hookContext calls onDone whenever its Done method is called.
 type hookContext struct {
 	context.Context
 	onDone func()
@@ -86,13 +87,13 @@ func (p hookContext) Done() <-chan struct{} {
 	return p.Context.Done()
 }
 
-// TestCompletionWinsOverCancel: a queued call that has ended well does not end the group because its context
-// ends too.
+// TestCompletionWinsOverCancel checks that a queued call that has completed does not abort the
+// group if its context is canceled at the same time.
 func TestCompletionWinsOverCancel(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 1<<20)
-		for range 20 { // a select takes either way
+		for range 20 { // select chooses at random
 			if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
 				return err
 			}
@@ -110,7 +111,8 @@ func TestCompletionWinsOverCancel(t *testing.T) {
 	}))
 }
 
-// TestErrorNamesCurrentStraggler: an error names who is still missing, and not who came while this rank waited.
+// TestErrorNamesCurrentStraggler checks that an error names the rank that is still missing, not one
+// that arrived during the wait.
 func TestErrorNamesCurrentStraggler(t *testing.T) {
 	for _, name := range []string{"shm", "inproc"} {
 		t.Run(name, func(t *testing.T) {
@@ -125,7 +127,8 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 					defer cancel()
 					go func() {
 						<-followed
-						time.AfterFunc(200*time.Millisecond, cancel) // nobody can see that rank 1 has signalled
+						// there is no event for rank 1's arrival
+						time.AfterFunc(200*time.Millisecond, cancel)
 					}()
 					close(entered)
 					return allreduce.AllReduce(callCtx, g, x, reduce.Sum)
@@ -146,8 +149,6 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 	}
 }
 
-// TestTimeoutNamesStraggler: the error of a collective that takes too long says
-// who has not come.
 func TestTimeoutNamesStraggler(t *testing.T) {
 	leak.Check(t)
 	others := make(chan struct{}, 3)
@@ -158,7 +159,7 @@ func TestTimeoutNamesStraggler(t *testing.T) {
 		if err := g.Barrier(ctx); err != nil {
 			return err
 		}
-		if g.Rank() == 2 { // stays away until the others have given up
+		if g.Rank() == 2 { // waits until the other ranks have timed out
 			for range 3 {
 				<-others
 			}

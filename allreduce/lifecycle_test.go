@@ -19,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// groupCalls are all that a program can do with a group, but to end it. b and r were made before.
+// groupCalls returns calls of g, b and r that leave the group open, by name.
 func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
 	x, y := make([]float32, 100), make([]float32, 100)
 	request := allreduce.AllReduceRequest(x, x, reduce.Sum)
@@ -62,7 +62,7 @@ func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r 
 	}
 }
 
-// joinSingle is a group of one rank.
+// joinSingle returns a group of one rank.
 func joinSingle(t *testing.T, d transport.Driver) *allreduce.Group {
 	t.Helper()
 	g, err := allreduce.Join(t.Context(), allreduce.Config{WorldSize: 1, Drivers: []transport.Driver{d}, Logger: slog.New(slog.DiscardHandler)})
@@ -70,8 +70,8 @@ func joinSingle(t *testing.T, d transport.Driver) *allreduce.Group {
 	return g
 }
 
-// TestCallsAroundClose: every call may come before, while and after the group is closed, from any
-// goroutine. It works, or says that the group is closed.
+// TestCallsAroundClose checks that calls before, during and after Close, from any goroutine, either
+// succeed or return ErrClosed.
 func TestCallsAroundClose(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
@@ -105,24 +105,28 @@ func TestCallsAroundClose(t *testing.T) {
 					})
 				}
 				started.Wait()
-				wg.Go(func() { _ = g.Close() }) // two at once
+				wg.Go(func() { _ = g.Close() }) // races with the next Close
 				if err := g.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
 					t.Error(err)
 				}
 				wg.Wait()
 				for method, call := range groupCalls(t.Context(), g, b, r) {
-					if err := call(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
+					want := allreduce.ErrClosed
+					if method == "Buffer.Close" { // independent of the group, and already closed
+						want = allreduce.ErrInvalid
+					}
+					if err := call(); err != nil && !errors.Is(err, want) {
 						t.Errorf("%s after Close: %v", method, err)
 					}
 				}
 				g.Abort(nil)
-				assert.ErrorIs(t, g.Close(), allreduce.ErrClosed, "closed again")
+				assert.ErrorIs(t, g.Close(), allreduce.ErrClosed, "second Close")
 			}
 		})
 	}
 }
 
-// TestFreeInUse: a buffer of a collective that was started is not freed before that has ended.
+// TestFreeInUse checks that the buffer of a started collective cannot be freed until it completes.
 func TestFreeInUse(t *testing.T) {
 	for name, driver := range drivers() {
 		for _, n := range []int{10, 1 << 20} {
@@ -134,9 +138,9 @@ func TestFreeInUse(t *testing.T) {
 					if err != nil {
 						return err
 					}
-					if g.Rank() == 1 { // without whom nothing ends
+					if g.Rank() == 1 { // delays the collective
 						<-tried
-						return errors.Join(allreduce.AllReduce(ctx, g, x, reduce.Sum), g.Barrier(ctx))
+						return errors.Join(allreduce.AllReduce(ctx, g, x, reduce.Sum), g.Barrier(ctx), allreduce.Free(g, x))
 					}
 					defer close(tried)
 					first, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
@@ -144,7 +148,7 @@ func TestFreeInUse(t *testing.T) {
 						return err
 					}
 					if err := allreduce.Free(g, x); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "in use by allreduce") {
-						t.Errorf("the buffer was freed, with error %v", err)
+						t.Errorf("Free of a buffer in use: got %v, want ErrInvalid", err)
 					}
 					tried <- struct{}{}
 					if err := errors.Join(first.Wait(ctx), allreduce.Free(g, x)); err != nil {
@@ -157,17 +161,16 @@ func TestFreeInUse(t *testing.T) {
 	}
 }
 
-// TestUseAfterFree: a collective on memory that was freed says so.
 func TestUseAfterFree(t *testing.T) {
 	leak.Check(t)
 	g := joinSingle(t, drivers()["shm"]())
 	defer g.Close()
 	x, err := allreduce.Alloc[float32](g, 100)
 	require.NoError(t, err)
-	neighbor, err := g.Alloc(100) // the memory of both
+	neighbor, err := g.Alloc(100) // keeps the slab mapped
 	require.NoError(t, err)
 	defer neighbor.Close()
-	require.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum), "whose buffers are remembered")
+	require.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum), "first call, which caches the binding")
 	require.NoError(t, allreduce.Free(g, x))
 	if err := allreduce.AllReduce(t.Context(), g, x, reduce.Sum); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "has been freed") {
 		t.Error(err)
@@ -175,7 +178,7 @@ func TestUseAfterFree(t *testing.T) {
 	assert.ErrorIs(t, allreduce.Free(g, x), allreduce.ErrInvalid, "freed twice")
 }
 
-// TestAllocTooMuch: more memory than there is gets an error, and does not end the process.
+// TestAllocTooMuch checks that an impossible allocation returns an error instead of crashing.
 func TestAllocTooMuch(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
@@ -189,11 +192,11 @@ func TestAllocTooMuch(t *testing.T) {
 			x, err := allreduce.Alloc[float32](g, 100)
 			require.NoError(t, err)
 			assert.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum))
+			assert.NoError(t, allreduce.Free(g, x))
 		})
 	}
 }
 
-// TestAllocEmpty: a buffer of no elements is one all the same.
 func TestAllocEmpty(t *testing.T) {
 	leak.Check(t)
 	g := joinSingle(t, drivers()["shm"]())
@@ -204,11 +207,11 @@ func TestAllocEmpty(t *testing.T) {
 	b, err := g.Alloc(0)
 	require.NoError(t, err)
 	assert.NoError(t, b.Close())
-	assert.ErrorIs(t, allreduce.Free(g, make([]float32, 3)), allreduce.ErrInvalid, "freed somebody else's slice")
+	assert.ErrorIs(t, allreduce.Free(g, make([]float32, 3)), allreduce.ErrInvalid, "Free of an ordinary slice")
 }
 
-// TestOperatorCallsGroup: an operator that calls the group that waits for it gets an error, and the
-// collective goes on.
+// TestOperatorCallsGroup checks that an operator that calls its own group gets an error instead of
+// deadlocking, and that the collective completes.
 func TestOperatorCallsGroup(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
@@ -241,15 +244,15 @@ func TestOperatorCallsGroup(t *testing.T) {
 				if !called && g.Rank() == 0 {
 					return errors.New("the operator was not called")
 				}
-				// What Start has taken in the operator runs now, on both ranks.
+				// The request that the operator started runs now, on both ranks.
 				return errors.Join(g.Barrier(ctx), b.Close(), r.Close())
 			}))
 		})
 	}
 }
 
-// TestCancelQueuedCall: a call whose context ends before its turn has come does not wait for the one
-// before it, which cannot be ended while its operator runs.
+// TestCancelQueuedCall checks that a canceled call returns even though the call ahead of it is
+// blocked in an operator.
 func TestCancelQueuedCall(t *testing.T) {
 	leak.Check(t)
 	inside, resume := make(chan struct{}), make(chan struct{})
@@ -263,7 +266,7 @@ func TestCancelQueuedCall(t *testing.T) {
 			select {
 			case <-resume:
 			case <-ctx.Done():
-				t.Error("the second call waits for the first")
+				t.Error("the canceled call waited for the running one")
 			}
 		})
 		first, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, slow))
@@ -275,7 +278,7 @@ func TestCancelQueuedCall(t *testing.T) {
 		cancel()
 		err = g.Barrier(canceled)
 		close(resume)
-		_ = first.Wait(ctx) // it may have had all it needed
+		_ = first.Wait(ctx) // may succeed or fail
 		return err
 	})
 	if !errors.Is(errs[0], allreduce.ErrAborted) || !strings.Contains(errs[0].Error(), "context canceled") {

@@ -17,23 +17,23 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// matrixCase is one collective of the matrix, the same for all ranks but for where their buffers are.
+// A matrixCase holds the arguments of a collective that all ranks have in common.
 type matrixCase struct {
 	collective schedule.Collective
 	typ        reduce.Type
 	op         reduce.Op
-	prescaled  bool // rank r's contribution counts 1/(r+1) times
+	prescaled  bool // rank r multiplies its input by 1/(r+1)
 	root       int
-	count      int     // elements of the array, or of a block
-	sendCounts [][]int // by rank: what it sends to each, of an AllToAll; of others the first list counts. nil: all have count
+	count      int     // elements per buffer or per block
+	sendCounts [][]int // by sender and receiver; only AllToAll uses more than row 0; nil for equal blocks
 	seed       uint64
 }
 
 func (m matrixCase) String() string {
-	return fmt.Sprintf("%v of %d %v with %v, scaled %v, root %d, blocks %v", m.collective, m.count, m.typ, m.op, m.prescaled, m.root, m.sendCounts)
+	return fmt.Sprintf("%v of %d %v with %v, prescaled %v, root %d, counts %v", m.collective, m.count, m.typ, m.op, m.prescaled, m.root, m.sendCounts)
 }
 
-// randomMatrixCase makes a row for so many ranks, of one of the collectives.
+// randomMatrixCase returns a random case for one of the given collectives.
 func randomMatrixCase(rnd *rand.Rand, ranks int, all []schedule.Collective) matrixCase {
 	m := matrixCase{collective: all[rnd.IntN(len(all))], root: rnd.IntN(ranks), seed: rnd.Uint64()}
 	for ok := false; !ok; {
@@ -55,7 +55,7 @@ func randomMatrixCase(rnd *rand.Rand, ranks int, all []schedule.Collective) matr
 	return m
 }
 
-// countsOf are those of a rank's blocks, and of the blocks that it gets in an AllToAll.
+// countsOf returns Request.Counts and Request.RecvCounts for a rank.
 func (m *matrixCase) countsOf(rank int) (sendCounts, recvCounts []int) {
 	if m.sendCounts == nil {
 		return nil, nil
@@ -69,7 +69,7 @@ func (m *matrixCase) countsOf(rank int) (sendCounts, recvCounts []int) {
 	return m.sendCounts[rank], recvCounts
 }
 
-// layout is where a rank's elements are, one chunk for each block.
+// layout returns the layout of a rank's buffers, with one chunk per block.
 func (m *matrixCase) layout(rank, ranks int) schedule.Layout {
 	l := schedule.Layout{Collective: m.collective, Ranks: ranks, Rank: rank, Root: m.root, Chunks: 1, Elem: m.typ.Size(), Count: m.count}
 	if m.collective.HasBlocks() {
@@ -87,7 +87,7 @@ func (m *matrixCase) layout(rank, ranks int) schedule.Layout {
 	return l
 }
 
-// source is what a rank contributes.
+// source returns a rank's input.
 func (m *matrixCase) source(rank, ranks int) []byte {
 	l := m.layout(rank, ranks)
 	rnd := rand.New(rand.NewPCG(m.seed, uint64(rank)))
@@ -117,7 +117,7 @@ func generateBytes[T reduce.Number](bytes int, next func() T) []byte {
 	return mem.Of(x).Bytes()
 }
 
-// want is what a rank ends with: every chunk by the definition of the collective, computed in one go.
+// want computes a rank's result serially from the definition of the collective.
 func (m *matrixCase) want(rank, ranks int) ([]byte, error) {
 	l := m.layout(rank, ranks)
 	dst := make([]byte, l.ResultLen(rank))
@@ -147,7 +147,7 @@ func (m *matrixCase) want(rank, ranks int) ([]byte, error) {
 	return dst, nil
 }
 
-// reduceInputs is the sum in rank order, rounded once.
+// reduceInputs reduces parts in rank order and rounds once.
 func (m *matrixCase) reduceInputs(dst []byte, parts [][]byte) error {
 	if !m.prescaled {
 		reducer, err := reduce.ReferenceReducer(m.op, m.typ)
@@ -172,7 +172,8 @@ func (m *matrixCase) reduceInputs(dst []byte, parts [][]byte) error {
 	return nil
 }
 
-// run compares the collective's result on this rank. Where the rank has its buffers is its own business.
+// run runs the collective and checks this rank's result. rankRand selects the kind of memory and
+// whether the call is in place.
 func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rankRand *rand.Rand) error {
 	rank, ranks := g.Rank(), g.Size()
 	l, input := m.layout(rank, ranks), m.source(rank, ranks)
@@ -207,23 +208,21 @@ func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rankRand *rand
 		return fmt.Errorf("%v, in place %v: %w", m, inPlace, err)
 	}
 	if !bytes.Equal(dst, want) {
-		at := slices.IndexFunc(want, func(byte) bool { return false })
-		for i := range want {
-			if dst[i] != want[i] {
-				at = i
-				break
-			}
+		at := 0
+		for dst[at] == want[at] {
+			at++
 		}
-		return fmt.Errorf("%v, in place %v: rank %d has another result from byte %d on", m, inPlace, rank, at)
+		return fmt.Errorf("%v, in place %v: wrong result on rank %d at byte %d", m, inPlace, rank, at)
 	}
 	if !inPlace && !bytes.Equal(src, input) {
-		return fmt.Errorf("%v: the source was written", m)
+		return fmt.Errorf("%v: src was modified", m)
 	}
 	return nil
 }
 
-// TestMatrix: any collective of any type and operator, with any lengths, roots and buffers, on 1 to 9 ranks, wherever they are, gives
-// the bits of a loop over the ranks.
+// TestMatrix checks that RankOrder matches a serial loop for random collectives, datatypes,
+// built-in operators, counts, roots and buffers on 1 to 9 ranks. It uses untyped requests and
+// derives the expected results from package schedule, so it covers new collectives automatically.
 func TestMatrix(t *testing.T) {
 	leak.Check(t)
 	rnd, cases, all := testenv.Rand(t), 30, schedule.Collectives()
@@ -233,33 +232,33 @@ func TestMatrix(t *testing.T) {
 	only := 1 + rnd.IntN(9)
 	for ranks := 1; ranks <= 9; ranks++ {
 		if testing.Short() && ranks != only {
-			continue // groups take longer to form than their rows take
+			continue // forming the groups dominates the run time
 		}
-		for name, driver := range drivers() {
+		for name, driver := range sorted(drivers()) {
 			runMatrix(t, rnd, ranks, cases, all, name, func(f func(ctx context.Context, g *allreduce.Group) error) []error {
-				return runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, f)
+				return runGroup(t, ranks, inRankOrder(using(driver())), f)
 			})
 		}
-		if ranks > 2 { // where sums travel
+		if ranks > 2 { // these configurations send partial results
 			runMatrix(t, rnd, ranks, cases, all, "chain", func(f func(ctx context.Context, g *allreduce.Group) error) []error {
-				return runGroup(t, ranks, allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "chain"}}, f)
+				return runGroup(t, ranks, inRankOrder(withAlgorithm(allreduce.Config{}, chainWherePossible)), f)
 			})
 			hosts := []int{1 + rnd.IntN(ranks-2)}
 			hosts = append(hosts, 1, ranks-1-hosts[0])
 			runMatrix(t, rnd, ranks, cases, all, fmt.Sprint("hosts ", hosts), func(f func(ctx context.Context, g *allreduce.Group) error) []error {
-				return runOnHosts(t, hosts, allreduce.Config{}, f)
+				return runOnHosts(t, hosts, inRankOrder(allreduce.Config{}), f)
 			})
 		}
 	}
 }
 
-// TestLastCollective is the matrix for the last row of the table of collectives, which is the newest.
+// TestLastCollective is TestMatrix for the most recently added collective.
 func TestLastCollective(t *testing.T) {
 	rnd, all := testenv.Rand(t), schedule.Collectives()
 	for ranks := 2; ranks <= 4; ranks++ {
-		for name, driver := range drivers() {
+		for name, driver := range sorted(drivers()) {
 			runMatrix(t, rnd, ranks, 10, all[len(all)-1:], name, func(f func(ctx context.Context, g *allreduce.Group) error) []error {
-				return runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, f)
+				return runGroup(t, ranks, inRankOrder(using(driver())), f)
 			})
 		}
 	}
@@ -276,10 +275,10 @@ func runMatrix(t *testing.T, rnd *rand.Rand, ranks, cases int, collectives []sch
 			rankRand := rand.New(rand.NewPCG(seed, uint64(g.Rank())))
 			for i, m := range all {
 				if err := m.run(ctx, g, rankRand); err != nil {
-					return fmt.Errorf("row %d: %w", i, err)
+					return fmt.Errorf("case %d: %w", i, err)
 				}
 			}
-			return g.Barrier(ctx) // who has no result may be ahead of the others
+			return g.Barrier(ctx) // ranks without a result may finish early
 		}))
 	})
 }

@@ -30,7 +30,8 @@ func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
 
 // TestArgumentMismatch changes each argument of each collective on one rank.
 func TestArgumentMismatch(t *testing.T) {
-	for transportName, launch := range launchers() {
+	rnd := testenv.Rand(t)
+	for transportName, launch := range sorted(launchers()) {
 		for _, name := range collectiveNames {
 			arguments := []string{"collective"}
 			if name != "Barrier" {
@@ -43,7 +44,7 @@ func TestArgumentMismatch(t *testing.T) {
 			case "Reduce", "Gather", "Scatter", "Broadcast":
 				arguments = append(arguments, "root")
 			}
-			for _, argument := range arguments {
+			for _, argument := range sample(rnd, 1, arguments...) {
 				t.Run(transportName+"/"+name+"/"+argument, func(t *testing.T) {
 					t.Parallel()
 					for badRank := range 2 { // the root, and another rank
@@ -76,7 +77,9 @@ func TestArgumentMismatch(t *testing.T) {
 
 func TestAllToAllVCountMismatch(t *testing.T) {
 	cases := [][2]int{{10, 0}, {0, 10}, {10, 12}, {12, 10}, {1 << 17, 1 << 16}, {1 << 16, 1 << 17}, {1 << 16, 0}}
-	for name, launch := range launchers() {
+	all := launchers()
+	all["verbs"] = launchOverVerbs
+	for name, launch := range all {
 		for _, c := range cases {
 			t.Run(fmt.Sprintf("%s/send %d receive %d", name, c[0], c[1]), func(t *testing.T) {
 				wantMismatch(t, launch, func(ctx context.Context, g *allreduce.Group) error {

@@ -14,14 +14,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// BenchmarkOverhead is what a collective of one element costs: on one rank, which shares memory with itself, all but communication.
+// BenchmarkOverhead measures a one-element AllReduce. With one rank, it includes everything except
+// communication.
 func BenchmarkOverhead(b *testing.B) {
 	type group = allreduce.Group
 	for _, c := range []struct {
 		name string
 		run  func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error
 	}{
-		{"anew", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error {
+		{"blocking", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error {
 			return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 		}},
 		{"prepared", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error { return p.Run(ctx) }},
@@ -45,6 +46,7 @@ func BenchmarkOverhead(b *testing.B) {
 							b.Error(err)
 							return
 						}
+						defer allreduce.Free(g, x)
 						p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
 						if err != nil {
 							b.Error(err)

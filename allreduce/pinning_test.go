@@ -21,13 +21,12 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// pinningDriver opens transports that register memory as RDMA devices do: at a cost, and not
-// any.
+// pinningDriver emulates RDMA memory registration. It counts registrations and can reject them.
 type pinningDriver struct {
 	transport.Driver
-	maxRegion  int // bytes that may be registered in one piece
+	maxRegion  int // size limit of a registration in bytes
 	registered atomic.Int64
-	full       atomic.Bool // nothing more may be
+	full       atomic.Bool // rejects all registrations
 }
 
 type pinningTransport struct {
@@ -48,14 +47,14 @@ func (t *pinningTransport) Caps() transport.Caps {
 
 func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if m.Len() > t.d.maxRegion || t.d.full.Load() {
-		return nil, errors.New("too long")
+		return nil, errors.New("registration limit exceeded")
 	}
 	t.d.registered.Add(1)
 	return t.Transport.Register(m)
 }
 
-// TestRegister: a range is registered once, until its last owner is gone, and each range
-// by itself, since they may end at different times.
+// TestRegister checks that registrations of the same range are reference-counted, and that a
+// subrange gets its own because it may outlive the others.
 func TestRegister(t *testing.T) {
 	leak.Check(t)
 	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
@@ -83,53 +82,51 @@ func TestRegister(t *testing.T) {
 	}))
 }
 
-// TestUnregisteredBuffer: a buffer that may not be registered is used like any other
-// memory, also when it holds both the source and the result.
+// TestUnregisteredBuffer uses memory from Alloc that the transport refuses to register, with src
+// and dst in one allocation.
 func TestUnregisteredBuffer(t *testing.T) {
 	leak.Check(t)
 	const n, ranks = 200_000, 3
 	for _, threshold := range []int{1, -1} {
 		d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 256 << 10}
-		want := make([]float32, n)
-		for rank := range ranks {
-			for i, v := range reducetest.Noise(rank, n) {
-				want[i] += v
-			}
-		}
-		requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{RegisterThreshold: threshold}}, func(ctx context.Context, g *allreduce.Group) error {
+		want := reducetest.SumOfNoise(ranks, n)
+		c := inRankOrder(using(d))
+		c.Tuning.RegisterThreshold = threshold
+		requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 			x, err := allreduce.Alloc[float32](g, 2*n)
 			if err != nil {
 				return err
 			}
+			defer allreduce.Free(g, x)
 			src, dst := x[:n], x[n:]
 			copy(src, reducetest.Noise(g.Rank(), n))
-			err = g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Dst: mem.Of(dst), Src: mem.Of(src)})
+			err = allreduce.AllReduceTo(ctx, g, dst, src, reduce.Sum)
 			if !reducetest.SameBits(dst, want) || !reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
-				t.Errorf("register from %d: rank %d has another sum, or its source was written", threshold, g.Rank())
+				t.Errorf("threshold %d: wrong sum or modified src on rank %d", threshold, g.Rank())
 			}
 			return err
 		}))
 	}
 }
 
-// TestUnregisteredOnHosts: the shared memory that stands in for ordinary buffers between
-// hosts may not be registered either.
+// TestUnregisteredOnHosts runs a hierarchical AllReduce whose shared staging buffers cannot be
+// registered.
 func TestUnregisteredOnHosts(t *testing.T) {
 	leak.Check(t)
 	const n = 200_000
 	d := &pinningDriver{Driver: tcp.New(tcp.Config{Listen: "127.0.0.1"}), maxRegion: 256 << 10}
-	requireNoErrors(t, runOnHosts(t, []int{2, 2}, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runOnHosts(t, []int{2, 2}, inRankOrder(using(d)), func(ctx context.Context, g *allreduce.Group) error {
 		x := reducetest.Noise(g.Rank(), n)
 		err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
 		if !reducetest.SameBits(x, reducetest.SumOfNoise(4, n)) {
-			t.Errorf("rank %d has another sum", g.Rank())
+			t.Errorf("wrong sum on rank %d", g.Rank())
 		}
 		return err
 	}))
 }
 
-// TestStats counts what goes through the stages: half of a message is added on each of
-// two ranks.
+// TestStats checks the bytes and times of each pipeline stage. Each of the two ranks reduces half
+// of the buffer.
 func TestStats(t *testing.T) {
 	const n = 1 << 18
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{Tuning: allreduce.Tuning{CollectStats: true}}, func(ctx context.Context, g *allreduce.Group) error {
@@ -139,7 +136,8 @@ func TestStats(t *testing.T) {
 			return err
 		}
 		s := g.Stats()
-		for stage, want := range map[string]int64{"register": 0, "copy": 0, "send": 4 * n, "receive": 4 * n, "reduce": 2 * n, "deregister": 0} {
+		wantBytes := map[string]int64{"register": 0, "copy": 0, "send": 4 * n, "receive": 4 * n, "reduce": 2 * n, "deregister": 0}
+		for stage, want := range wantBytes {
 			for i, bytes := range s.Bytes {
 				if allreduce.Stage(i).String() == stage && (bytes != want || (s.Time[i] > 0) != (want > 0) || s.Time[i] > s.Busy) {
 					t.Errorf("%s: %d bytes in %v of %v, want %d", stage, bytes, s.Time[i], s.Busy, want)
@@ -158,17 +156,18 @@ func TestStats(t *testing.T) {
 			t.Errorf("overlap %v", o)
 		}
 		if again := g.Stats(); again.Busy != 0 || again.Timeline != nil {
-			t.Errorf("%+v after a second call", again)
+			t.Errorf("second call returned %+v, want no measurements", again)
 		}
 		return nil
 	}))
 }
 
-// TestWireTypeWithoutRegistration: sums that travel in a wider type do so also when no more memory may be registered.
+// TestWireTypeWithoutRegistration checks that bfloat16 partial results can be sent as float32 when
+// the conversion buffer cannot be registered.
 func TestWireTypeWithoutRegistration(t *testing.T) {
 	leak.Check(t)
 	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
-	requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{d}, Tuning: allreduce.Tuning{Algorithm: tuner.Chain}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 3, withAlgorithm(using(d), "chain"), func(ctx context.Context, g *allreduce.Group) error {
 		if err := errors.Join(allreduce.AllReduce(ctx, g, make([]float32, 200_000), reduce.Sum), g.Barrier(ctx)); err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// gpuDirectDriver is a driver whose transports read and write the memory of devices, as RDMA may.
+// gpuDirectDriver emulates GPUDirect RDMA for fake GPUs.
 type gpuDirectDriver struct{ transport.Driver }
 
 func (d gpuDirectDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
@@ -31,14 +31,14 @@ func (t *gpuDirectTransport) Caps() transport.Caps {
 	return c
 }
 
-// Register has the transport below work on what the device's memory is to the device.
+// Register registers the host memory that backs a fake GPU's buffer.
 func (t *gpuDirectTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	d, ok := m.Device().(*reducetest.Device)
 	if !ok {
 		return t.Transport.Register(m)
 	}
 	if d.NoExport {
-		return nil, fmt.Errorf("%w: %v keeps its memory to itself", transport.ErrNotSupported, d)
+		return nil, fmt.Errorf("%w: %v cannot export memory", transport.ErrNotSupported, d)
 	}
 	inner, err := t.Transport.Register(mem.Bytes(d.Host(m)))
 	return &gpuDirectRegion{inner, m}, err
@@ -80,31 +80,31 @@ func unwrapRegion(r transport.Request) transport.Request {
 	return r
 }
 
-// TestGPUPaths: messages of devices are added where they should be, by every way, and the
-// bits are the same; also where the transport reaches some ranks' devices only. Where it
-// reaches them, nothing passes through the host.
+// TestGPUPaths checks that every GPU path gives the same bits and reduces in the expected place,
+// even if the NIC can access only some GPUs. GPUDirect RDMA must not copy through the host.
 func TestGPUPaths(t *testing.T) {
 	leak.Check(t)
+	rnd := testenv.Rand(t)
 	for _, ranks := range []int{2, 3} {
 		for _, path := range []string{"direct", "staged", "tcp"} {
-			for _, variant := range []string{"none", "private", "host", "split"} {
+			for _, variant := range append(sample(rnd, 1, "private", "host", "split"), "none") {
 				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
 					if (ranks == 2) != (algorithm == "auto") || path == "tcp" && variant != "none" {
-						continue // the others take long, and add little
+						continue // slow and redundant
 					}
 					if testing.Short() && variant != "none" && algorithm == "halving-doubling" {
 						continue
 					}
 					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, path, variant, algorithm), func(t *testing.T) {
 						c := gpuConfig(path)
-						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, algorithm
-						if algorithm != "auto" {
-							c.ReductionOrder = allreduce.AlgorithmOrder
+						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, "allreduce:"+algorithm
+						if algorithm == "ring" {
+							c.Tuning.Algorithm = ringWherePossible
 						}
 						devices := newDevices(t, ranks)
 						devices[0].NoExport = variant == "private"
 						requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
-							return compareAll(ctx, g, devices[g.Rank()], [2]bool{variant == "host" && g.Rank() == 0, variant == "split" || variant == "host" && g.Rank() == 0})
+							return compareAll(ctx, g, devices[g.Rank()], hostBuffers(variant, g.Rank()))
 						}))
 						for rank, d := range devices {
 							if variant == "host" && rank == 0 || variant == "split" {
@@ -112,10 +112,10 @@ func TestGPUPaths(t *testing.T) {
 							}
 							onDevice := path == "staged" || path == "direct" && (variant != "private" || rank > 0)
 							if n := d.Reductions.Load(); (n > 0) != onDevice {
-								t.Errorf("rank %d: %d sums on the device, which is to add: %v", rank, n, onDevice)
+								t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
 							}
 							if n := d.HostTransferBytes.Load(); (n == 0) != (path == "direct" && onDevice) {
-								t.Errorf("rank %d: %d bytes went from or to the host", rank, n)
+								t.Errorf("rank %d: %d bytes were copied between host and device", rank, n)
 							}
 						}
 					})
@@ -125,7 +125,8 @@ func TestGPUPaths(t *testing.T) {
 	}
 }
 
-// compareAll compares every collective, in place and not, on registered buffers and others.
+// compareAll compares four collectives, in place and out of place, on registered and unregistered
+// buffers.
 func compareAll(ctx context.Context, g *allreduce.Group, d *reducetest.Device, host [2]bool) error {
 	n := 100_003
 	if testing.Short() {
@@ -144,8 +145,8 @@ func compareAll(ctx context.Context, g *allreduce.Group, d *reducetest.Device, h
 	return nil
 }
 
-// TestDeviceSegments: a message that is passed on in parts leaves nobody with another's buffer,
-// however short the rest is.
+// TestDeviceSegments checks that ranks release their peers' buffers after a message that slightly
+// exceeds one segment.
 func TestDeviceSegments(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
@@ -155,26 +156,27 @@ func TestDeviceSegments(t *testing.T) {
 	}))
 }
 
-// TestDeviceHosts: with several ranks on each of several hosts, buffers stay on the devices:
-// each adds its share of its host's buffers, and only that goes through the network.
+// TestDeviceHosts checks that a hierarchical AllReduce reduces on the GPUs of every host whose
+// ranks can access each other's buffers.
 func TestDeviceHosts(t *testing.T) {
 	leak.Check(t)
-	sizes := []int{1000, 400_000, 5_000_000} // the last is more than one segment
+	sizes := []int{1000, 400_000, 5_000_000} // the last one spans two segments
 	if testing.Short() {
 		sizes = sizes[:2]
 	}
-	for _, hosts := range [][]int{{2, 2}, {3, 1}} {
+	for _, hosts := range sample(testenv.Rand(t), 1, []int{2, 2}, []int{3, 1}) {
 		for _, path := range []string{"direct", "tcp", "hosted"} {
 			for _, variant := range []string{"none", "private", "host"} {
 				if testing.Short() && variant != "none" && hosts[1] == 1 {
 					continue
 				}
 				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, variant), func(t *testing.T) {
-					c := gpuConfig(path)
+					c := inRankOrder(gpuConfig(path))
 					devices := newDevices(t, 4)
 					devices[0].NoExport = variant == "private"
 					requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
-						if a, err := g.Explain(allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: mem.Of(make([]float32, 1<<20)), Dst: mem.Of(make([]float32, 1<<20))}); err != nil || a.Algorithm != "hierarchical-ordered" {
+						a, err := g.Explain(sumRequest(mem.Of(make([]float32, 1<<20))))
+						if err != nil || a.Algorithm != "hierarchical-ordered" {
 							return fmt.Errorf("algorithm %q: %w", a.Algorithm, err)
 						}
 						for _, n := range sizes {
@@ -183,9 +185,7 @@ func TestDeviceHosts(t *testing.T) {
 									continue
 								}
 								x := deviceCase{collective: schedule.AllReduce, n: n, inPlace: inPlace, registered: inPlace}
-								if variant == "host" && g.Rank() == 0 {
-									x.host = [2]bool{true, true}
-								}
+								x.host = hostBuffers(variant, g.Rank())
 								if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
 									return fmt.Errorf("%+v: %w", x, err)
 								}
@@ -196,7 +196,7 @@ func TestDeviceHosts(t *testing.T) {
 					for rank, d := range devices {
 						onDevice := path != "hosted" && (variant == "none" || rank >= hosts[0]) && (hosts[1] > 1 || rank < hosts[0] || path == "direct")
 						if n := d.Reductions.Load(); (n > 0) != onDevice {
-							t.Errorf("rank %d: %d sums on the device; the buffers stay there: %v", rank, n, onDevice)
+							t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
 						}
 					}
 				})

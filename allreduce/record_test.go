@@ -15,11 +15,11 @@ func sampleMember() member {
 		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(), Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
 }
 
-// TestMemberRecord: all that a member says arrives.
+// TestMemberRecord checks that every field survives encoding and decoding.
 func TestMemberRecord(t *testing.T) {
 	m, got := sampleMember(), member{}
 	for i := range reflect.TypeFor[member]().NumField() {
-		require.False(t, reflect.ValueOf(m).Field(i).IsZero(), "field %d is not in this test", i)
+		require.False(t, reflect.ValueOf(m).Field(i).IsZero(), "sampleMember does not set field %d", i)
 	}
 	require.NoError(t, got.decode(m.encode()))
 	assert.Equal(t, m, got)

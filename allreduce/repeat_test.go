@@ -19,13 +19,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// TestPrepare: a prepared collective sums what its buffers hold at each run, between others of any kind, on ranks that have prepared
-// theirs and on those that have not.
+// TestPrepare checks that each run of a persistent collective uses the current contents of its
+// buffers, when it is interleaved with other collectives and one rank has not prepared it.
 func TestPrepare(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, n := range []int{1, 3000, 300_000} {
-			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, inRankOrder(using(driver())), func(ctx context.Context, g *allreduce.Group) error {
 				x, y := make([]float32, n), make([]float32, n)
 				request := allreduce.AllReduceRequest(y, x, reduce.Sum)
 				run := func(ctx context.Context) error { return g.Do(ctx, request) }
@@ -53,7 +53,7 @@ func TestPrepare(t *testing.T) {
 						}
 					}
 					if !reducetest.SameBits(want, y) {
-						return fmt.Errorf("%s: %d elements, turn %d: rank %d has another sum", name, n, round, g.Rank())
+						return fmt.Errorf("%s: %d elements, round %d: wrong sum on rank %d", name, n, round, g.Rank())
 					}
 				}
 				return g.Barrier(ctx)
@@ -62,7 +62,8 @@ func TestPrepare(t *testing.T) {
 	}
 }
 
-// TestPreparedMemory: memory stays registered, and cannot be given back, from Prepare to Close.
+// TestPreparedMemory checks that buffers stay registered and cannot be freed between Prepare and
+// Close.
 func TestPreparedMemory(t *testing.T) {
 	leak.Check(t)
 	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}

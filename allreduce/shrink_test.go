@@ -16,17 +16,18 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-// elasticRank is a rank of a training that goes on when others die.
+// An elasticRank is a rank of a training job that recovers from failures.
 type elasticRank struct {
 	server     *rendezvous.Memory
 	launchRank int
-	crashStep  int // the step at which it dies; -1: never
+	crashStep  int // the step at which the rank crashes, or -1
 }
 
 const trainingSteps = 30
 
-// train runs trainingSteps steps and returns how many ranks took part in the last. It goes on without
-// ranks that die, and lets in those that come in their place, until all are there.
+// train runs trainingSteps steps, shrinking the group after failures, and returns the world size of
+// the last step. If grow is set, it also admits joining ranks and continues until the group is
+// complete.
 func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
 	store := r.server.Client()
 	defer store.Close()
@@ -37,13 +38,14 @@ func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int,
 	defer func() { err = errors.Join(err, g.Close()) }()
 	for step := int64(0); step < trainingSteps || grow && last < ranks; {
 		if step == int64(r.crashStep) {
-			store.Drop() // as the end of its process
+			store.Drop() // simulates a crash
 			return 0, nil
 		}
 		state := []int64{1, step}
 		err := allreduce.AllReduce(ctx, g, state[:1], reduce.Sum)
 		if err == nil {
-			err = allreduce.AllReduce(ctx, g, state[1:], reduce.Max) // a newcomer learns where the others are
+			// gives a joining rank the current step
+			err = allreduce.AllReduce(ctx, g, state[1:], reduce.Max)
 		}
 		next := g
 		if err == nil {
@@ -68,7 +70,7 @@ func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int,
 	return last, nil
 }
 
-// TestShrink: when a rank dies at any step, the others agree on who is left, and go on.
+// TestShrink checks that the survivors continue after a rank crashes at a random step.
 func TestShrink(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for range 25 {
@@ -84,7 +86,7 @@ func TestShrink(t *testing.T) {
 			all.Go(func() {
 				last, err := r.train(ctx, 4, false)
 				if want := map[bool]int{true: 0, false: 3}[launchRank == victim]; err != nil || last != want {
-					t.Errorf("rank %d, while %d died: %d ranks at the end, want %d; %v", launchRank, victim, last, want, err)
+					t.Errorf("rank %d (victim %d): final world size is %d, want %d; error: %v", launchRank, victim, last, want, err)
 				}
 			})
 		}
@@ -93,7 +95,7 @@ func TestShrink(t *testing.T) {
 	}
 }
 
-// TestGrow: a process that is started in the place of one that died is let in, in its old place.
+// TestGrow checks that a restarted rank rejoins the group.
 func TestGrow(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for range 5 {
@@ -107,12 +109,12 @@ func TestGrow(t *testing.T) {
 				if launchRank == victim {
 					r.crashStep = rnd.IntN(trainingSteps)
 					if _, err := r.train(ctx, 4, true); err != nil {
-						t.Errorf("rank %d, before its death: %v", launchRank, err)
+						t.Errorf("rank %d before its crash: %v", launchRank, err)
 					}
 					r.crashStep = -1
 				}
 				if last, err := r.train(ctx, 4, true); err != nil || last != 4 {
-					t.Errorf("rank %d, while %d died: %d ranks at the end; %v", launchRank, victim, last, err)
+					t.Errorf("rank %d (victim %d): final world size is %d, want 4; error: %v", launchRank, victim, last, err)
 				}
 			})
 		}

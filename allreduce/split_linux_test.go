@@ -14,7 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// TestSplitDescriptorCount: a group costs two descriptors at most for each neighbour that a rank has in it.
+// TestSplitDescriptorCount checks that a subgroup uses at most two file descriptors per rank and
+// peer.
 func TestSplitDescriptorCount(t *testing.T) {
 	leak.Check(t)
 	const ranks, neighbors = 4, 3
@@ -38,7 +39,7 @@ func TestSplitDescriptorCount(t *testing.T) {
 	}))
 }
 
-// countDescriptors counts what this process has open while no rank of g does anything.
+// countDescriptors counts the open file descriptors of the process while all ranks of g are idle.
 func countDescriptors(ctx context.Context, g *allreduce.Group) (int, error) {
 	if err := g.Barrier(ctx); err != nil {
 		return 0, err

@@ -17,13 +17,13 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// gatherRanks returns who is in g, as the ranks of another group, in g's order.
+// gatherRanks returns the parent-group rank of each member of g. rank is the caller's.
 func gatherRanks(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
 	all := make([]int64, g.Size())
 	return all, allreduce.AllGather(ctx, g, all, []int64{int64(rank)})
 }
 
-// TestSplit: ranks of one colour make a group, ordered by key, that computes.
+// TestSplit checks that ranks with the same color form a working group, ordered by key.
 func TestSplit(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestSplit(t *testing.T) {
 				defer half.Close()
 				want := [][]int64{{2, 0}, {3, 1}}[color]
 				if got, err := gatherRanks(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
-					return fmt.Errorf("the group of colour %d is %v, want %v: %w", color, got, want, err)
+					return fmt.Errorf("the group of color %d is %v, want %v: %w", color, got, want, err)
 				}
 				return checkBasicCollectives(ctx, half)
 			}))
@@ -51,7 +51,7 @@ func TestSplit(t *testing.T) {
 	}
 }
 
-// TestSub: a group of listed ranks has their order, and outlives the one that it came from.
+// TestSub checks that a subgroup has the listed order and outlives its parent.
 func TestSub(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -75,7 +75,7 @@ func TestSub(t *testing.T) {
 
 func checkNoGroup(g *allreduce.Group) error {
 	if g != nil {
-		return errors.New("a rank that is not in the list has a group")
+		return errors.New("Sub returned a group on an unlisted rank")
 	}
 	return nil
 }
@@ -92,7 +92,8 @@ func TestSplitInvalidArguments(t *testing.T) {
 	}
 }
 
-// TestGroupsAreIndependent: collectives of two groups run in any order on different ranks.
+// TestGroupsAreIndependent checks that ranks may order the collectives of different groups
+// differently.
 func TestGroupsAreIndependent(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
@@ -108,7 +109,7 @@ func TestGroupsAreIndependent(t *testing.T) {
 				}
 				var running [3]*allreduce.Work
 				x := make([][]float32, 3)
-				for k := range gs { // started in another order on each rank
+				for k := range gs { // each rank starts with a different group
 					i := (k + g.Rank()) % 3
 					x[i] = []float32{float32(i + 1)}
 					var err error
@@ -127,7 +128,7 @@ func TestGroupsAreIndependent(t *testing.T) {
 	}
 }
 
-// TestConcurrentGroups: groups with several goroutines each, all at the same time.
+// TestConcurrentGroups uses eight subgroups per rank concurrently.
 func TestConcurrentGroups(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -161,7 +162,8 @@ func TestConcurrentGroups(t *testing.T) {
 	}))
 }
 
-// TestOperatorCallsAnotherGroup: only its own group refuses an operator's calls.
+// TestOperatorCallsAnotherGroup checks that the deadlock check applies only to the operator's own
+// group.
 func TestOperatorCallsAnotherGroup(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -185,7 +187,7 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 			canceled, cancel := context.WithCancel(ctx)
 			cancel()
 			if err = errors.Join(err, later.Wait(canceled)); !errors.Is(err, context.Canceled) {
-				t.Errorf("the operator is refused: %v", err)
+				t.Errorf("Wait in the operator: got %v, want context.Canceled", err)
 			}
 			close(called)
 		}))

@@ -15,8 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestSteadyStateAllocatesNothing: collectives on registered memory, over both
-// transports.
+// TestSteadyStateAllocatesNothing checks repeated collectives on registered memory.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	leak.Check(t)
 	const rounds = 50
@@ -35,11 +34,11 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 						if err == nil {
 							err = allreduce.AllReduce(ctx, g, x, reduce.Max)
 						}
-						if err == nil { // plans take turns
+						if err == nil { // alternate between two plans
 							err = allreduce.ReduceScatter(ctx, g, block, x[:n/2*2], reduce.Max)
 						}
 					}
-					for range 20 { // until the ways of private buffers were tried
+					for range 20 { // warm up until the copy strategy is tuned
 						once()
 					}
 					if g.Rank() == 1 {
@@ -49,7 +48,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 						return err
 					}
 					if a := testing.AllocsPerRun(rounds, once); a != 0 && !testenv.Race {
-						return fmt.Errorf("%v allocations per AllReduce, on both ranks together", a)
+						return fmt.Errorf("%v allocations per round on both ranks together, want 0", a)
 					}
 					return err
 				}))
@@ -58,8 +57,8 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 	}
 }
 
-// TestGoroutineCountIsConstant: the operator, which runs in the middle of a
-// collective, counts them.
+// TestGoroutineCountIsConstant checks that the number of goroutines during a collective does not
+// depend on the message size.
 func TestGoroutineCountIsConstant(t *testing.T) {
 	leak.Check(t)
 	var peak atomic.Int64

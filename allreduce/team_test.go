@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestSelectTransports: the ranks of a host are counted as they share memory, over the transport
-// that is used for that; else by where transports place them, else by name.
+// TestSelectTransports checks which transport provides shared memory and how ranks are grouped into
+// hosts: by shared memory, then by machine, then by host name.
 func TestSelectTransports(t *testing.T) {
 	ranks := func(names []string, localities ...map[string]string) (ms []member) {
 		for i, p := range localities {
@@ -24,11 +24,11 @@ func TestSelectTransports(t *testing.T) {
 		memory  string
 		perHost []int
 	}{
-		"two that share memory, the first in pairs": {ranks([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
-		"both join all":   {ranks([]string{"one", "two", "net"}, x, x), "one", []int{2}},
-		"the other first": {ranks([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
-		"none, by name":   {ranks([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
-		"each on its own": {ranks([]string{"one", "net"}, x, y), "", []int{1, 1}},
+		"second connects more": {ranks([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
+		"both connect all":     {ranks([]string{"one", "two", "net"}, x, x), "one", []int{2}},
+		"first connects more":  {ranks([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
+		"no shared memory":     {ranks([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
+		"one rank per host":    {ranks([]string{"one", "net"}, x, y), "", []int{1, 1}},
 	} {
 		l, err := selectTransports(c.ms)
 		if err != nil || l.memory != c.memory || !reflect.DeepEqual(l.ranksPerHost(), c.perHost) {

@@ -16,9 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// TestStalledRankResumes: while a rank stands still in a collective, the others have their error within a
-// second, and use their buffers. When it goes on, it changes none of them, and does not take
-// what it reads there for a sum.
+// TestStalledRankResumes stalls a rank in a collective. The other ranks must return within a second
+// of being canceled, and then reuse their buffers. When the rank resumes, it must fail without
+// modifying those buffers.
 func TestStalledRankResumes(t *testing.T) {
 	leak.Check(t)
 	const n, mark = 1 << 18, float32(-5)
@@ -36,6 +36,7 @@ func TestStalledRankResumes(t *testing.T) {
 						if x, err = allreduce.Alloc[float32](g, n); err != nil {
 							return err
 						}
+						defer allreduce.Free(g, x)
 					}
 					first := true
 					op := reduce.Func("sum", true, func(in, inout []float32) {
@@ -62,7 +63,7 @@ func TestStalledRankResumes(t *testing.T) {
 					err := allreduce.AllReduce(inCall, g, x, op)
 					<-stalled
 					if took := time.Since(since); took > time.Second {
-						t.Errorf("rank %d has its error after %v", g.Rank(), took)
+						t.Errorf("rank %d returned after %v, want at most 1s", g.Rank(), took)
 					}
 					for i := range x {
 						x[i] = mark

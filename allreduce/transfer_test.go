@@ -19,14 +19,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// TestBatch: whatever ranks send each other at once arrives, however each groups it, between collectives.
+// TestBatch sends three messages between every pair of ranks, with each rank ordering its batch
+// differently.
 func TestBatch(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	const ranks = 4
-	for name, driver := range drivers() {
+	for name, driver := range sorted(drivers()) {
 		for range 3 {
-			var lengths [ranks][ranks][3]int // of what a rank sends another
+			var lengths [ranks][ranks][3]int // by sender, receiver and message
 			for i := range lengths {
 				for j := range lengths[i] {
 					for k := range lengths[i][j] {
@@ -49,7 +50,8 @@ func TestBatch(t *testing.T) {
 						if peer != me {
 							in := make([]float32, lengths[peer][me][k])
 							received = append(received, arrival{in, peer, k})
-							requests = append(requests, allreduce.SendRequest(reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k]), peer), allreduce.RecvRequest(in, peer))
+							out := reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k])
+							requests = append(requests, allreduce.SendRequest(out, peer), allreduce.RecvRequest(in, peer))
 						}
 					}
 				}
@@ -58,7 +60,7 @@ func TestBatch(t *testing.T) {
 				}
 				for _, a := range received {
 					if !reducetest.SameBits(a.x, reducetest.Noise(100*a.from+10*me+a.k, len(a.x))) {
-						return fmt.Errorf("%s: rank %d has something else from rank %d", name, me, a.from)
+						return fmt.Errorf("%s: rank %d received wrong data from rank %d", name, me, a.from)
 					}
 				}
 				return allreduce.AllReduce(ctx, g, make([]float32, 10), reduce.Sum)
@@ -67,7 +69,8 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// TestSendAndRecv: two ranks of three pass messages on, started or not, and the third takes no part; what does not fit together names both.
+// TestSendAndRecv checks a message between two of three ranks, invalid arguments and a length
+// mismatch.
 func TestSendAndRecv(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -91,12 +94,15 @@ func TestSendAndRecv(t *testing.T) {
 		}
 		assert.ErrorIs(t, allreduce.Send(ctx, g, x, g.Rank()), allreduce.ErrInvalid)
 		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid)
-		assert.ErrorIs(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, (g.Rank()+1)%3), allreduce.RecvRequest(x, (g.Rank()+1)%3))), allreduce.ErrInvalid)
+		next := (g.Rank() + 1) % 3
+		overlapping := allreduce.Batch(allreduce.SendRequest(x, next), allreduce.RecvRequest(x, next))
+		assert.ErrorIs(t, g.Do(ctx, overlapping), allreduce.ErrInvalid)
 		return g.Barrier(ctx)
 	}))
 	for _, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 0 {
-			_ = allreduce.Send(ctx, g, make([]float32, 7), 1) // which need not hear of it
+			// may complete before the mismatch is detected
+			_ = allreduce.Send(ctx, g, make([]float32, 7), 1)
 			return g.Barrier(ctx)
 		}
 		return allreduce.Recv(ctx, g, make([]float32, 8), 0)
@@ -106,7 +112,8 @@ func TestSendAndRecv(t *testing.T) {
 	}
 }
 
-// TestBatchWithBlockedPeer: transfers with one rank go on while another that they are for waits for a third, also the first time.
+// TestBatchWithBlockedPeer checks that a batch makes progress with one peer while another is
+// blocked, even if the connections do not exist yet.
 func TestBatchWithBlockedPeer(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
@@ -127,7 +134,8 @@ func TestBatchWithBlockedPeer(t *testing.T) {
 	}
 }
 
-// TestLargeBatch: scratch memory suffices where many ranks exchange memory that is not registered, and for what follows.
+// TestLargeBatch checks that the staging pool suffices for an exchange of unregistered buffers
+// between 40 ranks, and for a collective afterward.
 func TestLargeBatch(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
@@ -147,14 +155,15 @@ func TestLargeBatch(t *testing.T) {
 		}
 		for peer, y := range in {
 			if y != nil && !reducetest.SameBits(y, reducetest.Noise(peer, n)) {
-				return fmt.Errorf("rank %d has something else from rank %d", g.Rank(), peer)
+				return fmt.Errorf("rank %d received wrong data from rank %d", g.Rank(), peer)
 			}
 		}
 		return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 	}))
 }
 
-// TestEmptyBatchAndFreedBuffer: none at all, and those of memory that was freed, end nothing.
+// TestEmptyBatchAndFreedBuffer checks that neither an empty batch nor a send from freed memory
+// aborts the group.
 func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 	leak.Check(t)
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
@@ -180,7 +189,7 @@ func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 	}))
 }
 
-// TestRecvTimeout: people are told for whom a transfer waits, and when it has waited too long, that rank is to blame.
+// TestRecvTimeout checks that the timeout of a receive identifies the missing sender.
 func TestRecvTimeout(t *testing.T) {
 	leak.Check(t)
 	done := make(chan struct{})
