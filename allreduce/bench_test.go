@@ -4,13 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
 // BenchmarkAllReduce measures two ranks in one process on registered memory. The throughput refers
@@ -21,7 +23,7 @@ func BenchmarkAllReduce(b *testing.B) {
 			b.Run(fmt.Sprintf("%s/%dB", name, 4*n), func(b *testing.B) {
 				b.SetBytes(int64(4 * n))
 				b.ReportAllocs()
-				for rank, err := range runGroup(b, 2, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+				for rank, err := range runGroup(b, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					reg, err := allreduce.RegisterSlice(g, x)
 					if err != nil {
@@ -52,7 +54,7 @@ func BenchmarkAllReduce(b *testing.B) {
 
 // BenchmarkAlloc measures a small allocation while up to 400 others are live.
 func BenchmarkAlloc(b *testing.B) {
-	g, err := allreduce.Join(b.Context(), allreduce.Config{WorldSize: 1, Logger: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(b.Context(), allreduce.Config{WorldSize: 1, Logger: discard})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -82,7 +84,7 @@ func BenchmarkAlloc(b *testing.B) {
 func BenchmarkSplit(b *testing.B) {
 	for name, driver := range drivers() {
 		b.Run(name, func(b *testing.B) {
-			for rank, err := range runGroup(b, 4, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			for rank, err := range runGroup(b, 4, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				var elapsed time.Duration
 				defer func() {
 					if g.Rank() == 0 {
@@ -107,5 +109,61 @@ func BenchmarkSplit(b *testing.B) {
 				}
 			}
 		})
+	}
+}
+
+// BenchmarkOverhead measures a one-element AllReduce. With one rank, it includes everything except
+// communication.
+func BenchmarkOverhead(b *testing.B) {
+	type group = allreduce.Group
+	for _, c := range []struct {
+		name string
+		run  func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error
+	}{
+		{"blocking", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error {
+			return allreduce.AllReduce(ctx, g, x, reduce.Sum)
+		}},
+		{"prepared", func(ctx context.Context, g *group, x []float32, p *allreduce.Persistent) error { return p.Run(ctx) }},
+	} {
+		for ranks := 1; ranks <= 2; ranks++ {
+			b.Run(fmt.Sprintf("%s/P=%d", c.name, ranks), func(b *testing.B) {
+				b.ReportAllocs()
+				var wg sync.WaitGroup
+				store, network := rendezvous.NewMemory(), inproc.NewNetwork(inproc.Config{})
+				for rank := range ranks {
+					wg.Go(func() {
+						g, err := allreduce.Join(b.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: store.Client(),
+							Drivers: []transport.Driver{network}, Logger: discard})
+						if err != nil {
+							b.Error(err)
+							return
+						}
+						defer g.Close()
+						x, err := allreduce.Alloc[float32](g, 1)
+						if err != nil {
+							b.Error(err)
+							return
+						}
+						defer allreduce.Free(g, x)
+						p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
+						if err != nil {
+							b.Error(err)
+							return
+						}
+						defer p.Close()
+						if rank == 0 {
+							b.ResetTimer()
+						}
+						for range b.N {
+							if err := c.run(b.Context(), g, x, p); err != nil {
+								b.Error(err)
+								return
+							}
+						}
+					})
+				}
+				wg.Wait()
+			})
+		}
 	}
 }

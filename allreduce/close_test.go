@@ -2,125 +2,21 @@ package allreduce_test
 
 import (
 	"context"
-	"fmt"
-	"slices"
+	"errors"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/rendezvous"
 )
-
-// callArgs are the arguments of a collective. A collective ignores those it does not take.
-type callArgs struct {
-	count, root int
-	op          reduce.Op
-}
-
-// collectiveNames lists the collectives that callCollective can run.
-var collectiveNames = []string{
-	"AllReduce", "Reduce", "ReduceScatter", "ReduceScatterV", "Scan", "AllGather", "AllGatherV",
-	"Gather", "GatherV", "Scatter", "ScatterV", "AllToAll", "AllToAllV", "Broadcast", "Barrier",
-}
-
-// callCollective runs the named collective on zeroed buffers of the right size.
-func callCollective[T int32 | float32](ctx context.Context, g *allreduce.Group, name string, a callArgs) error {
-	block, all := make([]T, a.count), make([]T, a.count*g.Size())
-	counts := slices.Repeat([]int{a.count}, g.Size())
-	switch name {
-	case "AllReduce":
-		return allreduce.AllReduce(ctx, g, block, a.op)
-	case "Reduce":
-		return allreduce.Reduce(ctx, g, block, block, a.op, a.root)
-	case "ReduceScatter":
-		return allreduce.ReduceScatter(ctx, g, block, all, a.op)
-	case "ReduceScatterV":
-		return allreduce.ReduceScatterV(ctx, g, block, all, counts, a.op)
-	case "Scan":
-		return allreduce.Scan(ctx, g, block, block, a.op)
-	case "AllGather":
-		return allreduce.AllGather(ctx, g, all, block)
-	case "AllGatherV":
-		return allreduce.AllGatherV(ctx, g, all, block, counts)
-	case "Gather":
-		return allreduce.Gather(ctx, g, all, block, a.root)
-	case "GatherV":
-		return allreduce.GatherV(ctx, g, all, block, counts, a.root)
-	case "Scatter":
-		return allreduce.Scatter(ctx, g, block, all, a.root)
-	case "ScatterV":
-		return allreduce.ScatterV(ctx, g, block, all, counts, a.root)
-	case "AllToAll":
-		return allreduce.AllToAll(ctx, g, slices.Clone(all), all)
-	case "AllToAllV":
-		return allreduce.AllToAllV(ctx, g, slices.Clone(all), all, counts, counts)
-	case "Broadcast":
-		return allreduce.Broadcast(ctx, g, block, a.root)
-	case "Barrier":
-		return g.Barrier(ctx)
-	}
-	return fmt.Errorf("unknown collective %q", name)
-}
-
-// rankFunc is the body of one rank.
-type rankFunc = func(ctx context.Context, g *allreduce.Group) error
-
-// launcher runs f on every rank of a new group and returns the errors by rank.
-type launcher func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error
-
-// launchers returns a launcher for each transport, and one that spreads the ranks over two hosts.
-func launchers() map[string]launcher {
-	all := map[string]launcher{
-		"two hosts": func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-			return runOnHosts(t, []int{(ranks + 1) / 2, ranks / 2}, c, f)
-		},
-	}
-	for name, driver := range drivers() {
-		all[name] = func(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-			c.Drivers = []transport.Driver{driver()}
-			return runGroup(t, ranks, c, f)
-		}
-	}
-	return all
-}
-
-// launchOverVerbs is a launcher that uses only RDMA. It skips the test if there is no device.
-func launchOverVerbs(t *testing.T, ranks int, c allreduce.Config, f rankFunc) []error {
-	c.Drivers = []transport.Driver{needVerbs(t)}
-	return runGroup(t, ranks, c, f)
-}
-
-// needVerbs returns the RDMA driver, or skips the test if there is no usable device.
-func needVerbs(t *testing.T) transport.Driver {
-	t.Helper()
-	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
-	testenv.Need(t, "rdma", d.Check)
-	return d
-}
-
-// sample returns all values or, in -short mode, n random ones.
-func sample[T any](rnd *rand.Rand, n int, values ...T) []T {
-	if !testing.Short() || n >= len(values) {
-		return values
-	}
-	chosen := make([]T, n)
-	for i, k := range rnd.Perm(len(values))[:n] {
-		chosen[i] = values[k]
-	}
-	return chosen
-}
-
-// sorted iterates over m in key order, so that a seed reproduces the random choices made in the loop.
-func sorted[V any](m map[string]V) iter.Seq2[string, V] {
-	return func(yield func(string, V) bool) {
-		for _, key := range slices.Sorted(maps.Keys(m)) {
-			if !yield(key, m[key]) {
-				return
-			}
-		}
-	}
-}
 
 // TestCloseAfterCollective checks that a rank that finishes its last collective and closes the
 // group does not fail the ranks that are still waiting for a straggler.
@@ -145,5 +41,140 @@ func TestCloseAfterCollective(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// TestExitAfterClose checks that a rank that closes the group and exits without closing its store
+// client does not abort the remaining ranks.
+func TestExitAfterClose(t *testing.T) {
+	leak.Check(t)
+	store := rendezvous.NewMemory()
+	exited := make(chan struct{})
+	errs := make([]error, 2)
+	var wg sync.WaitGroup
+	for rank := range errs {
+		wg.Go(func() {
+			client := store.Client()
+			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 2, Store: client, Logger: discard})
+			if err != nil {
+				errs[rank] = err
+				return
+			}
+			errs[rank] = g.Barrier(t.Context())
+			if rank == 0 {
+				g.Close()
+				client.Drop() // simulates process exit
+				close(exited)
+				return
+			}
+			<-exited
+			assert.Never(t, func() bool {
+				_, err := g.Explain(allreduce.BarrierRequest())
+				return err != nil
+			}, 50*time.Millisecond, 5*time.Millisecond, "the group was aborted")
+			g.Close()
+			client.Close()
+		})
+	}
+	wg.Wait()
+	requireNoErrors(t, errs)
+}
+
+// groupCalls returns calls of g, b and r that leave the group open, by name.
+func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r *allreduce.Registration) map[string]func() error {
+	x, y := make([]float32, 100), make([]float32, 100)
+	request := allreduce.AllReduceRequest(x, x, reduce.Sum)
+	return map[string]func() error{
+		"AllReduce":     func() error { return allreduce.AllReduce(ctx, g, x, reduce.Sum) },
+		"ReduceScatter": func() error { return allreduce.ReduceScatter(ctx, g, y[:100/g.Size()], x, reduce.Sum) },
+		"AllGather":     func() error { return allreduce.AllGather(ctx, g, y, x[:100/g.Size()]) },
+		"Broadcast":     func() error { return allreduce.Broadcast(ctx, g, x, 0) },
+		"Barrier":       func() error { return g.Barrier(ctx) },
+		"Do":            func() error { return g.Do(ctx, request) },
+		"Start": func() error {
+			p, err := g.Start(ctx, request)
+			if err != nil {
+				return err
+			}
+			return p.Wait(ctx)
+		},
+		"Alloc": func() error {
+			x, err := allreduce.Alloc[int8](g, 1000)
+			if err != nil {
+				return err
+			}
+			return allreduce.Free(g, x)
+		},
+		"Register": func() error {
+			r, err := allreduce.RegisterSlice(g, x)
+			if err != nil {
+				return err
+			}
+			return r.Close()
+		},
+		"Explain":            func() error { _, err := g.Explain(request); return err },
+		"Buffer.Close":       b.Close,
+		"Registration.Close": r.Close,
+		"accessors": func() error {
+			_, _, _, _ = g.Rank(), g.Size(), g.Info(), b.Memory()
+			g.Stats()
+			return nil
+		},
+	}
+}
+
+// TestCallsAroundClose checks that calls before, during and after Close, from any goroutine, either
+// succeed or return ErrClosed.
+func TestCallsAroundClose(t *testing.T) {
+	for name, driver := range drivers() {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			for range 10 {
+				g := joinSingle(t, driver())
+				b, err := g.Alloc(100)
+				require.NoError(t, err)
+				r, err := allreduce.RegisterSlice(g, make([]float32, 100))
+				require.NoError(t, err)
+				var wg, started sync.WaitGroup
+				for method, call := range groupCalls(t.Context(), g, b, r) {
+					started.Add(1)
+					wg.Go(func() {
+						for i := 0; ; i++ {
+							err := call()
+							if i == 0 {
+								started.Done()
+							}
+							once := strings.HasSuffix(method, ".Close")
+							switch {
+							case errors.Is(err, allreduce.ErrClosed), once && i > 0:
+								return
+							case err != nil:
+								t.Errorf("%s: %v", method, err)
+								return
+							case g.Info().Version != allreduce.Version, method == "accessors" && i > 100, method == "Explain" && i > 100:
+								return
+							}
+						}
+					})
+				}
+				started.Wait()
+				wg.Go(func() { _ = g.Close() }) // races with the next Close
+				if err := g.Close(); err != nil && !errors.Is(err, allreduce.ErrClosed) {
+					t.Error(err)
+				}
+				wg.Wait()
+				for method, call := range groupCalls(t.Context(), g, b, r) {
+					want := allreduce.ErrClosed
+					if method == "Buffer.Close" { // independent of the group, and already closed
+						want = allreduce.ErrInvalid
+					}
+					if err := call(); err != nil && !errors.Is(err, want) {
+						t.Errorf("%s after Close: %v", method, err)
+					}
+				}
+				g.Abort(nil)
+				assert.ErrorIs(t, g.Close(), allreduce.ErrClosed, "second Close")
+			}
+		})
 	}
 }

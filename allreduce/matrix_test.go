@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -14,7 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A matrixCase holds the arguments of a collective that all ranks have in common.
@@ -30,7 +28,8 @@ type matrixCase struct {
 }
 
 func (m matrixCase) String() string {
-	return fmt.Sprintf("%v of %d %v with %v, prescaled %v, root %d, counts %v", m.collective, m.count, m.typ, m.op, m.prescaled, m.root, m.sendCounts)
+	return fmt.Sprintf("%v of %d %v with %v, prescaled %v, root %d, counts %v", m.collective, m.count, m.typ, m.op,
+		m.prescaled, m.root, m.sendCounts)
 }
 
 // randomMatrixCase returns a random case for one of the given collectives.
@@ -235,17 +234,17 @@ func TestMatrix(t *testing.T) {
 			continue // forming the groups dominates the run time
 		}
 		for name, driver := range sorted(drivers()) {
-			runMatrix(t, rnd, ranks, cases, all, name, func(f func(ctx context.Context, g *allreduce.Group) error) []error {
+			runMatrix(t, rnd, ranks, cases, all, name, func(f rankFunc) []error {
 				return runGroup(t, ranks, inRankOrder(using(driver())), f)
 			})
 		}
 		if ranks > 2 { // these configurations send partial results
-			runMatrix(t, rnd, ranks, cases, all, "chain", func(f func(ctx context.Context, g *allreduce.Group) error) []error {
+			runMatrix(t, rnd, ranks, cases, all, "chain", func(f rankFunc) []error {
 				return runGroup(t, ranks, inRankOrder(withAlgorithm(allreduce.Config{}, chainWherePossible)), f)
 			})
 			hosts := []int{1 + rnd.IntN(ranks-2)}
 			hosts = append(hosts, 1, ranks-1-hosts[0])
-			runMatrix(t, rnd, ranks, cases, all, fmt.Sprint("hosts ", hosts), func(f func(ctx context.Context, g *allreduce.Group) error) []error {
+			runMatrix(t, rnd, ranks, cases, all, fmt.Sprint("hosts ", hosts), func(f rankFunc) []error {
 				return runOnHosts(t, hosts, inRankOrder(allreduce.Config{}), f)
 			})
 		}
@@ -257,14 +256,15 @@ func TestLastCollective(t *testing.T) {
 	rnd, all := testenv.Rand(t), schedule.Collectives()
 	for ranks := 2; ranks <= 4; ranks++ {
 		for name, driver := range sorted(drivers()) {
-			runMatrix(t, rnd, ranks, 10, all[len(all)-1:], name, func(f func(ctx context.Context, g *allreduce.Group) error) []error {
+			runMatrix(t, rnd, ranks, 10, all[len(all)-1:], name, func(f rankFunc) []error {
 				return runGroup(t, ranks, inRankOrder(using(driver())), f)
 			})
 		}
 	}
 }
 
-func runMatrix(t *testing.T, rnd *rand.Rand, ranks, cases int, collectives []schedule.Collective, name string, launch func(f func(ctx context.Context, g *allreduce.Group) error) []error) {
+func runMatrix(t *testing.T, rnd *rand.Rand, ranks, cases int, collectives []schedule.Collective, name string,
+	launch func(f rankFunc) []error) {
 	t.Run(fmt.Sprintf("%d/%s", ranks, name), func(t *testing.T) {
 		var all []matrixCase
 		for range cases {

@@ -3,6 +3,7 @@ package allreduce_test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,8 +11,101 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
+
+// TestMismatchMessages checks that the error on every rank describes the calls and their
+// difference.
+func TestMismatchMessages(t *testing.T) {
+	allReduce := func(n int, op reduce.Op) rankFunc {
+		return func(ctx context.Context, g *allreduce.Group) error {
+			return allreduce.AllReduce(ctx, g, make([]float32, n), op)
+		}
+	}
+	named := func(name string, commutes bool) reduce.Op {
+		return reduce.Func(name, commutes, func(in, inout []float32) {})
+	}
+	broadcastFrom := func(root int) rankFunc {
+		return func(ctx context.Context, g *allreduce.Group) error {
+			return errors.Join(allreduce.Broadcast(ctx, g, make([]float32, 1000), root), g.Barrier(ctx))
+		}
+	}
+	for _, c := range []struct {
+		name                     string
+		all, other               rankFunc
+		wantCall, wantDifference string
+	}{
+		{"count", allReduce(1000, reduce.Sum), allReduce(1001, reduce.Sum), "of 1001 float32", "they differ in the count"},
+		{"count 0", allReduce(1000, reduce.Sum), allReduce(0, reduce.Sum), "of 0 float32", "they differ in the count"},
+		{"large", allReduce(1<<20, reduce.Sum), allReduce(1<<20+1, reduce.Sum), "of 1048577 float32", "they differ in the count"},
+		{"small and large", allReduce(1000, reduce.Sum), allReduce(1<<20, reduce.Sum), "of 1048576 float32", "they differ in the count"},
+		{"large and small", allReduce(1<<20, reduce.Sum), allReduce(1000, reduce.Sum), "of 1000 float32", "they differ in the count"},
+		{"operator", allReduce(1000, reduce.Sum), allReduce(1000, reduce.Max), "with max", "they differ in the operator"},
+		{"type", allReduce(1000, reduce.Sum), func(ctx context.Context, g *allreduce.Group) error {
+			return allreduce.AllReduce(ctx, g, make([]int32, 1000), reduce.Sum)
+		}, "of 1000 int32", "they differ in the type"},
+		{"long operator", allReduce(1000, named("largest value by absolute magnitude", true)),
+			allReduce(1000, named("largest value by signed magnitude", true)), "with largest val~", "they differ in the operator"},
+		{"commutativity", allReduce(1000, named("f", true)), allReduce(1000, named("f", false)),
+			"with f (which does not commute)", "they differ in whether the operator commutes"},
+		{"root", broadcastFrom(0), broadcastFrom(1), "of 1000 float32 with root 1", "they differ in the root"},
+		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) },
+			"barrier #1", "they differ in the collective"},
+	} {
+		for name, driver := range drivers() {
+			// TestArgumentMismatch covers this, without checking the text
+			if c.name == "root" && name == "tcp" {
+				continue
+			}
+			t.Run(c.name+"/"+name, func(t *testing.T) {
+				leak.Check(t)
+				errs := runGroup(t, 4, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+					call := c.all
+					if g.Rank() == 2 {
+						call = c.other
+					}
+					err := call(ctx, g)
+					if again := g.Barrier(ctx); !errors.Is(again, allreduce.ErrAborted) {
+						return fmt.Errorf("Barrier after the mismatch: got %v, want ErrAborted", again)
+					}
+					return err
+				})
+				for rank, err := range errs {
+					if !errors.Is(err, allreduce.ErrMismatch) || !strings.Contains(err.Error(), c.wantCall) ||
+						!strings.Contains(err.Error(), "rank 2 called") || !strings.Contains(err.Error(), c.wantDifference) {
+						t.Errorf("rank %d: %v", rank, err)
+					}
+				}
+			})
+		}
+	}
+}
+
+// TestBroadcastWithTwoRoots checks that if both ranks act as the root, at least one detects the
+// mismatch by the next collective.
+func TestBroadcastWithTwoRoots(t *testing.T) {
+	for name, driver := range drivers() {
+		for _, next := range []string{"barrier", "broadcast"} {
+			if name == "tcp" && next == "broadcast" {
+				continue // a rank that only sends cannot detect it
+			}
+			t.Run(name+"/"+next, func(t *testing.T) {
+				errs := runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+					if err := allreduce.Broadcast(ctx, g, []float32{1}, g.Rank()); err != nil {
+						return err
+					}
+					if next == "broadcast" { // neither rank waits for the other
+						return allreduce.Broadcast(ctx, g, []float32{1}, g.Rank())
+					}
+					return g.Barrier(ctx)
+				})
+				assert.ErrorIs(t, errors.Join(errs...), allreduce.ErrMismatch)
+			})
+		}
+	}
+}
 
 // wantMismatch checks that all of 3 ranks get ErrMismatch from f or, if a rank needs nothing from
 // the peer that disagrees, from a later collective.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -31,7 +30,7 @@ const trainingSteps = 30
 func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int, err error) {
 	store := r.server.Client()
 	defer store.Close()
-	g, err := allreduce.Join(ctx, allreduce.Config{Rank: r.launchRank, WorldSize: ranks, Store: store, Logger: slog.New(slog.DiscardHandler)})
+	g, err := allreduce.Join(ctx, allreduce.Config{Rank: r.launchRank, WorldSize: ranks, Store: store, Logger: discard})
 	if err != nil {
 		return 0, err
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // gatherRanks returns the parent-group rank of each member of g. rank is the caller's.
@@ -28,7 +27,7 @@ func TestSplit(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			requireNoErrors(t, runGroup(t, 5, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 5, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				color := g.Rank() % 2
 				if g.Rank() == 4 {
 					color = allreduce.NoColor
@@ -98,7 +97,7 @@ func TestGroupsAreIndependent(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				var gs [3]*allreduce.Group
 				for i := range gs {
 					var err error
@@ -159,38 +158,5 @@ func TestConcurrentGroups(t *testing.T) {
 			}
 		}
 		return nil
-	}))
-}
-
-// TestOperatorCallsAnotherGroup checks that the deadlock check applies only to the operator's own
-// group.
-func TestOperatorCallsAnotherGroup(t *testing.T) {
-	leak.Check(t)
-	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		other, err := g.Split(ctx, 0, 0)
-		if err != nil {
-			return err
-		}
-		defer other.Close()
-		busy, called := make(chan struct{}), make(chan struct{})
-		x, y := make([]float32, 10), make([]float32, 10)
-		running, err := other.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Func("slow", true, func(in, inout []float32) {
-			close(busy)
-			<-called
-		})))
-		if err != nil {
-			return err
-		}
-		<-busy
-		err = allreduce.AllReduce(ctx, g, y, reduce.Func("curious", true, func(in, inout []float32) {
-			later, err := other.Start(ctx, allreduce.AllReduceRequest(y[:0], y[:0], reduce.Sum))
-			canceled, cancel := context.WithCancel(ctx)
-			cancel()
-			if err = errors.Join(err, later.Wait(canceled)); !errors.Is(err, context.Canceled) {
-				t.Errorf("Wait in the operator: got %v, want context.Canceled", err)
-			}
-			close(called)
-		}))
-		return errors.Join(err, running.Wait(ctx), other.Barrier(ctx))
 	}))
 }

@@ -2,7 +2,6 @@ package allreduce_test
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -44,7 +43,7 @@ func TestDeviceBuffers(t *testing.T) {
 					requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
 						d := devices[g.Rank()]
 						for _, n := range sizes {
-							for _, collective := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
+							for _, collective := range gpuCollectives {
 								for _, inPlace := range []bool{false, true} {
 									x := deviceCase{collective: collective, n: n, inPlace: inPlace, host: hostBuffers(variant, g.Rank())}
 									if err := x.compare(ctx, g, d); err != nil {
@@ -65,129 +64,6 @@ func TestDeviceBuffers(t *testing.T) {
 	}
 }
 
-// hostBuffers reports whether a rank's src and dst are in host memory. The variants are:
-//
-//   - "none": all buffers are on GPUs.
-//   - "private": the same, but the test disables exports from rank 0's GPU.
-//   - "host": rank 0 uses host memory.
-//   - "split": dst is in host memory on all ranks.
-func hostBuffers(variant string, rank int) [2]bool {
-	both := variant == "host" && rank == 0
-	return [2]bool{both, both || variant == "split"}
-}
-
-// gpuConfig returns the configuration for a key of drivers, or for TCP with a GPU path: "direct"
-// (emulated GPUDirect RDMA), "staged" (HostStaging) or "host-reduce" (HostReduction).
-func gpuConfig(name string) allreduce.Config {
-	switch name {
-	case "direct":
-		return allreduce.Config{Drivers: []transport.Driver{gpuDirectDriver{drivers()["tcp"]()}}}
-	case "hosted":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostReduction}}
-	case "staged":
-		return allreduce.Config{Drivers: []transport.Driver{drivers()["tcp"]()}, Tuning: allreduce.Tuning{GPUPath: allreduce.HostStaging}}
-	}
-	return allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}
-}
-
-// newDevices returns a fake GPU for each rank, and checks them for leaks when the test ends.
-func newDevices(t *testing.T, ranks int) (list []*reducetest.Device) {
-	for rank := range ranks {
-		d := reducetest.NewDevice(fmt.Sprintf("test:%d", rank))
-		t.Cleanup(func() {
-			assert.NoError(t, d.Close())
-		})
-		list = append(list, d)
-	}
-	return list
-}
-
-// A deviceCase is a collective on n elements, or on blocks of n elements.
-type deviceCase struct {
-	collective schedule.Collective
-	typ        reduce.Type // the default is float32
-	n          int
-	inPlace    bool
-	host       [2]bool // whether src and dst are in host memory
-	registered bool
-	event      bool // use a DoneEvent
-}
-
-// compare runs the collective on host memory and then on d, and compares the results.
-func (x deviceCase) compare(ctx context.Context, g *allreduce.Group, d *reducetest.Device) (err error) {
-	typ := cmp.Or(x.typ, reduce.Float32)
-	w := matrixCase{collective: x.collective, typ: typ, root: g.Size() - 1, count: x.n}
-	l := w.layout(g.Rank(), g.Size())
-	source, result := l.SourceLen(g.Rank()), l.ResultLen(g.Rank())
-	srcAt, dstAt := 0, 0
-	switch {
-	case x.collective.HasPairBlocks():
-		dstAt = source
-	case x.collective.HasBlocks():
-		from, _ := l.Source(g.Rank(), g.Rank())
-		to, _ := l.Result(g.Rank(), g.Rank())
-		srcAt, dstAt = max(0, to-from), max(0, from-to)
-	}
-	want := mem.Bytes(make([]byte, max(srcAt+source, dstAt+result)))
-	reduce.Convert(want.Bytes()[srcAt:][:source], typ, mem.Of(reducetest.Noise(g.Rank(), source/typ.Size())).Bytes(), reduce.Float32, 1)
-	input := bytes.Clone(want.Bytes())
-	request := allreduce.Request{Collective: x.collective, Type: typ, Op: reduce.Avg, Src: want.Slice(srcAt, source), Dst: want.Slice(dstAt, result), Root: g.Size() - 1}
-	if err := g.Do(ctx, request); err != nil {
-		return err
-	}
-	alloc := func(host bool) (mem.Memory, error) {
-		if host {
-			return mem.Bytes(make([]byte, len(input))), nil
-		}
-		return d.Alloc(len(input))
-	}
-	src, err := alloc(x.host[0])
-	if err != nil {
-		return err
-	}
-	dst := src
-	if !x.inPlace {
-		if dst, err = alloc(x.host[1]); err != nil {
-			return err
-		}
-	}
-	defer func() { // Free fails if a peer still has the memory imported
-		for i, m := range []mem.Memory{src, dst} {
-			if m.Kind() == mem.OnDevice && (i == 0 || !x.inPlace) {
-				err = errors.Join(err, d.Free(m))
-			}
-		}
-	}()
-	if x.registered {
-		for _, m := range []mem.Memory{src, dst} {
-			r, err := g.Register(m)
-			if err != nil {
-				return err
-			}
-			defer r.Close()
-		}
-	}
-	copy(d.Host(src), input)
-	request.Src, request.Dst = src.Slice(srcAt, source), dst.Slice(dstAt, result)
-	complete := make(chan struct{})
-	if x.event && result > 0 && dst.Kind() == mem.OnDevice {
-		request.DoneEvent = complete
-	} else {
-		close(complete)
-	}
-	if err := g.Do(ctx, request); err != nil {
-		return err
-	}
-	<-complete
-	if !bytes.Equal(d.Host(request.Dst), want.Bytes()[dstAt:][:result]) {
-		return errors.New("GPU and host results differ")
-	}
-	if !x.inPlace && !bytes.Equal(d.Host(src), input) {
-		return errors.New("src was modified")
-	}
-	return nil
-}
-
 // TestDeviceRandom checks random combinations of settings, collectives and buffers.
 func TestDeviceRandom(t *testing.T) {
 	leak.Check(t)
@@ -199,7 +75,7 @@ func TestDeviceRandom(t *testing.T) {
 	collectives, types := schedule.Collectives(), []reduce.Type{reduce.Float32, reduce.BF16, reduce.F16}
 	for range rounds {
 		hosts := [][]int{{1}, {1, 1}, {3}, {2, 1}, {2, 2}}[rnd.IntN(5)]
-		path := []string{"tcp", "direct", "staged", "hosted"}[rnd.IntN(4)]
+		path := []string{"tcp", "direct", "staged", "host-reduce"}[rnd.IntN(4)]
 		c := gpuConfig(path)
 		c.Tuning.SubChunk, c.Tuning.Depth, c.Tuning.Conns = oneOf(1000, 4<<10, 64<<10, 0), rnd.IntN(4), oneOf(1, 2, 3)
 		c.Tuning.RegisterThreshold, c.Tuning.CollectStats = oneOf(0, 1, -1), rnd.IntN(4) == 0
@@ -210,7 +86,10 @@ func TestDeviceRandom(t *testing.T) {
 		label := fmt.Sprintf("%v %s, %v order, %+v", hosts, path, c.ReductionOrder, c.Tuning)
 		var plan []deviceCase
 		for range 10 {
-			plan = append(plan, deviceCase{collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))], n: oneOf(0, 1, 100, 5000, 20_000, 100_003, 400_000)})
+			plan = append(plan, deviceCase{
+				collective: collectives[rnd.IntN(len(collectives))], typ: types[rnd.IntN(len(types))],
+				n: oneOf(0, 1, 100, 5000, 20_000, 100_003, 400_000),
+			})
 		}
 		a, b := newDevices(t, 4), newDevices(t, 4)
 		seed := rnd.Uint64()
@@ -401,5 +280,167 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 			}
 		}
 		return g.Barrier(ctx)
+	}))
+}
+
+// TestGPUPaths checks that every GPU path gives the same bits and reduces in the expected place,
+// even if the NIC can access only some GPUs. GPUDirect RDMA must not copy through the host.
+func TestGPUPaths(t *testing.T) {
+	leak.Check(t)
+	rnd := testenv.Rand(t)
+	for _, ranks := range []int{2, 3} {
+		for _, path := range []string{"direct", "staged", "tcp"} {
+			for _, variant := range append(sample(rnd, 1, "private", "host", "split"), "none") {
+				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
+					if (ranks == 2) != (algorithm == "auto") || path == "tcp" && variant != "none" {
+						continue // slow and redundant
+					}
+					if testing.Short() && variant != "none" && algorithm == "halving-doubling" {
+						continue
+					}
+					t.Run(fmt.Sprintf("P=%d/%s/odd=%s/%s", ranks, path, variant, algorithm), func(t *testing.T) {
+						c := gpuConfig(path)
+						c.Tuning.SubChunk, c.Tuning.Algorithm = 8<<10, "allreduce:"+algorithm
+						if algorithm == "ring" {
+							c.Tuning.Algorithm = ringWherePossible
+						}
+						devices := newDevices(t, ranks)
+						devices[0].NoExport = variant == "private"
+						requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+							return compareAll(ctx, g, devices[g.Rank()], hostBuffers(variant, g.Rank()))
+						}))
+						for rank, d := range devices {
+							if variant == "host" && rank == 0 || variant == "split" {
+								continue
+							}
+							onDevice := path == "staged" || path == "direct" && (variant != "private" || rank > 0)
+							if n := d.Reductions.Load(); (n > 0) != onDevice {
+								t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
+							}
+							if n := d.HostTransferBytes.Load(); (n == 0) != (path == "direct" && onDevice) {
+								t.Errorf("rank %d: %d bytes were copied between host and device", rank, n)
+							}
+						}
+					})
+				}
+			}
+		}
+	}
+}
+
+// TestDeviceSegments checks that ranks release their peers' buffers after a message that slightly
+// exceeds one segment.
+func TestDeviceSegments(t *testing.T) {
+	testenv.Long(t)
+	leak.Check(t)
+	devices := newDevices(t, 2)
+	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
+		return deviceCase{collective: schedule.AllReduce, n: (64<<20 + 4096) / 4, inPlace: true}.compare(ctx, g, devices[g.Rank()])
+	}))
+}
+
+// TestDeviceHosts checks that a hierarchical AllReduce reduces on the GPUs of every host whose
+// ranks can access each other's buffers.
+func TestDeviceHosts(t *testing.T) {
+	leak.Check(t)
+	sizes := []int{1000, 400_000, 5_000_000} // the last one spans two segments
+	if testing.Short() {
+		sizes = sizes[:2]
+	}
+	for _, hosts := range sample(testenv.Rand(t), 1, []int{2, 2}, []int{3, 1}) {
+		for _, path := range []string{"direct", "tcp", "host-reduce"} {
+			for _, variant := range []string{"none", "private", "host"} {
+				if testing.Short() && variant != "none" && hosts[1] == 1 {
+					continue
+				}
+				t.Run(fmt.Sprintf("%v/%s/odd=%s", hosts, path, variant), func(t *testing.T) {
+					c := inRankOrder(gpuConfig(path))
+					devices := newDevices(t, 4)
+					devices[0].NoExport = variant == "private"
+					requireNoErrors(t, runOnHosts(t, hosts, c, func(ctx context.Context, g *allreduce.Group) error {
+						a, err := g.Explain(sumRequest(mem.Of(make([]float32, 1<<20))))
+						if err != nil || a.Algorithm != "hierarchical-ordered" {
+							return fmt.Errorf("algorithm %q: %w", a.Algorithm, err)
+						}
+						for _, n := range sizes {
+							for _, inPlace := range []bool{true, false} {
+								if n > 1<<20 && (variant != "none" || inPlace) {
+									continue
+								}
+								x := deviceCase{collective: schedule.AllReduce, n: n, inPlace: inPlace, registered: inPlace}
+								x.host = hostBuffers(variant, g.Rank())
+								if err := x.compare(ctx, g, devices[g.Rank()]); err != nil {
+									return fmt.Errorf("%+v: %w", x, err)
+								}
+							}
+						}
+						return nil
+					}))
+					for rank, d := range devices {
+						onDevice := path != "host-reduce" && (variant == "none" || rank >= hosts[0]) &&
+							(hosts[1] > 1 || rank < hosts[0] || path == "direct")
+						if n := d.Reductions.Load(); (n > 0) != onDevice {
+							t.Errorf("rank %d: %d reductions ran on the device; want any: %v", rank, n, onDevice)
+						}
+					}
+				})
+			}
+		}
+	}
+}
+
+// TestMultipleDevicesPerRank alternates between two GPUs on each rank.
+func TestMultipleDevicesPerRank(t *testing.T) {
+	leak.Check(t)
+	for _, path := range []string{"direct", "staged", "tcp"} {
+		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
+			a, b := newDevices(t, 4), newDevices(t, 4)
+			requireNoErrors(t, runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {
+				for _, d := range []*reducetest.Device{a[g.Rank()], b[g.Rank()], a[g.Rank()]} {
+					x := deviceCase{collective: schedule.AllReduce, n: 300_000}
+					if err := x.compare(ctx, g, d); err != nil {
+						return fmt.Errorf("%s, %v: %w", path, hosts, err)
+					}
+				}
+				if n := b[g.Rank()].Reductions.Load(); n == 0 && (path != "tcp" || len(hosts) < g.Size()) {
+					return fmt.Errorf("%s, %v: the second device ran no reductions", path, hosts)
+				}
+				return nil
+			}))
+		}
+	}
+}
+
+// TestDeviceUserOperator uses the built-in sum on one rank and a user-defined operator of the same
+// name on the other. The ranks must agree not to reduce on the GPU.
+func TestDeviceUserOperator(t *testing.T) {
+	leak.Check(t)
+	userSum := reduce.Func("sum", true, func(in, inout []int32) {
+		for i := range in {
+			inout[i] += in[i]
+		}
+	})
+	devices := newDevices(t, 2)
+	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
+		d := devices[g.Rank()]
+		x, err := d.Alloc(4 << 20)
+		if err != nil {
+			return err
+		}
+		v := mem.SliceOf[int32](d.Host(x))
+		for i := range v {
+			v[i] = int32(i)
+		}
+		r := sumRequest(x)
+		r.Type, r.Op = reduce.Int32, []reduce.Op{reduce.Sum, userSum}[g.Rank()]
+		if err := g.Do(ctx, r); err != nil {
+			return err
+		}
+		for i := range v {
+			if v[i] != int32(2*i) {
+				return fmt.Errorf("element %d is %d", i, v[i])
+			}
+		}
+		return nil
 	}))
 }

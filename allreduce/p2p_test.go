@@ -15,7 +15,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
@@ -36,7 +35,7 @@ func TestBatch(t *testing.T) {
 				}
 			}
 			seed := rnd.Uint64()
-			requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				me, rankRand := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
 				var requests []allreduce.Request
 				type arrival struct {
@@ -118,7 +117,7 @@ func TestBatchWithBlockedPeer(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, first := range []int{1, 2} {
-			requireNoErrors(t, runGroup(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Second, errors.New(name))
 				defer cancel()
 				x, y := make([]float32, 100_000), make([]float32, 10)
@@ -141,7 +140,7 @@ func TestLargeBatch(t *testing.T) {
 	leak.Check(t)
 	const ranks, n = 40, 50_000
 	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
-	requireNoErrors(t, runGroup(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, ranks, using(d), func(ctx context.Context, g *allreduce.Group) error {
 		x, in := reducetest.Noise(g.Rank(), n), make([][]float32, ranks)
 		var requests []allreduce.Request
 		for peer := range ranks {
@@ -193,7 +192,8 @@ func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 func TestRecvTimeout(t *testing.T) {
 	leak.Check(t)
 	done := make(chan struct{})
-	for _, err := range runGroup(t, 2, allreduce.Config{OpTimeout: 200 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
+	cfg := allreduce.Config{OpTimeout: 200 * time.Millisecond}
+	for _, err := range runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
 			<-done
 			return nil

@@ -22,11 +22,6 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// sumRequest returns an in-place float32 AllReduce of x.
-func sumRequest(x mem.Memory) allreduce.Request {
-	return allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float32, Op: reduce.Sum, Src: x, Dst: x}
-}
-
 // TestDeviceLost checks that a GPU failure aborts the collective on all ranks and is named in the
 // error.
 func TestDeviceLost(t *testing.T) {
@@ -48,7 +43,9 @@ func TestDeviceLost(t *testing.T) {
 				}
 				return err
 			}) {
-				if err == nil || !strings.Contains(err.Error(), "rank 1") || !errors.Is(err, reducetest.ErrLost) && !strings.Contains(err.Error(), "test:1: ") || !strings.Contains(err.Error(), "the device is lost") {
+				if err == nil || !strings.Contains(err.Error(), "rank 1") ||
+					!errors.Is(err, reducetest.ErrLost) && !strings.Contains(err.Error(), "test:1: ") ||
+					!strings.Contains(err.Error(), "the device is lost") {
 					t.Errorf("%s after %d tasks: rank %d: %v", name, tasks, rank, err)
 				}
 			}
@@ -186,28 +183,6 @@ func TestDeviceRegistrationLimit(t *testing.T) {
 	}
 }
 
-// TestMultipleDevicesPerRank alternates between two GPUs on each rank.
-func TestMultipleDevicesPerRank(t *testing.T) {
-	leak.Check(t)
-	for _, path := range []string{"direct", "staged", "tcp"} {
-		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
-			a, b := newDevices(t, 4), newDevices(t, 4)
-			requireNoErrors(t, runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {
-				for _, d := range []*reducetest.Device{a[g.Rank()], b[g.Rank()], a[g.Rank()]} {
-					x := deviceCase{collective: schedule.AllReduce, n: 300_000}
-					if err := x.compare(ctx, g, d); err != nil {
-						return fmt.Errorf("%s, %v: %w", path, hosts, err)
-					}
-				}
-				if n := b[g.Rank()].Reductions.Load(); n == 0 && (path != "tcp" || len(hosts) < g.Size()) {
-					return fmt.Errorf("%s, %v: the second device ran no reductions", path, hosts)
-				}
-				return nil
-			}))
-		}
-	}
-}
-
 // TestDeviceArguments checks that invalid events and buffers are rejected and leave the group
 // usable.
 func TestDeviceArguments(t *testing.T) {
@@ -264,7 +239,8 @@ func TestDeviceAbort(t *testing.T) {
 		}
 		delay := time.Duration(rnd.IntN(20_000)) * time.Microsecond
 		size := []int{1 << 20, 2 << 20, 40 << 20}[rnd.IntN(3)]
-		runOnHosts(t, hosts, gpuConfig([]string{"tcp", "direct", "staged"}[rnd.IntN(3)]), func(ctx context.Context, g *allreduce.Group) error {
+		cfg := gpuConfig([]string{"tcp", "direct", "staged"}[rnd.IntN(3)])
+		runOnHosts(t, hosts, cfg, func(ctx context.Context, g *allreduce.Group) error {
 			d := devices[g.Rank()]
 			x, err := d.Alloc(size)
 			if err != nil {
@@ -289,40 +265,6 @@ func TestDeviceAbort(t *testing.T) {
 			return err
 		})
 	}
-}
-
-// TestDeviceUserOperator uses the built-in sum on one rank and a user-defined operator of the same
-// name on the other. The ranks must agree not to reduce on the GPU.
-func TestDeviceUserOperator(t *testing.T) {
-	leak.Check(t)
-	userSum := reduce.Func("sum", true, func(in, inout []int32) {
-		for i := range in {
-			inout[i] += in[i]
-		}
-	})
-	devices := newDevices(t, 2)
-	requireNoErrors(t, runGroup(t, 2, gpuConfig("inproc"), func(ctx context.Context, g *allreduce.Group) error {
-		d := devices[g.Rank()]
-		x, err := d.Alloc(4 << 20)
-		if err != nil {
-			return err
-		}
-		v := mem.SliceOf[int32](d.Host(x))
-		for i := range v {
-			v[i] = int32(i)
-		}
-		r := sumRequest(x)
-		r.Type, r.Op = reduce.Int32, []reduce.Op{reduce.Sum, userSum}[g.Rank()]
-		if err := g.Do(ctx, r); err != nil {
-			return err
-		}
-		for i := range v {
-			if v[i] != int32(2*i) {
-				return fmt.Errorf("element %d is %d", i, v[i])
-			}
-		}
-		return nil
-	}))
 }
 
 // TestDeviceWaitEventTimeout checks that the timeout identifies a rank whose WaitEvent never

@@ -7,13 +7,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // sharedBytes returns the amount of shared memory that this process has mapped.
@@ -43,7 +44,7 @@ func TestManyBuffers(t *testing.T) {
 	const tensors, n = 10_000, 1000
 	for _, name := range []string{"shm", "tcp"} {
 		ready, measured := make(chan struct{}), make(chan struct{})
-		requireNoErrors(t, runGroup(t, 2, allreduce.Config{Drivers: []transport.Driver{drivers()[name]()}}, func(ctx context.Context, g *allreduce.Group) error {
+		requireNoErrors(t, runGroup(t, 2, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
 			if g.Rank() == 1 {
 				<-ready // so that rank 0 measures only its own allocations
 			}
@@ -92,4 +93,41 @@ func TestManyBuffers(t *testing.T) {
 			return nil
 		}))
 	}
+}
+
+// TestSplitDescriptorCount checks that a subgroup uses at most two file descriptors per rank and
+// peer.
+func TestSplitDescriptorCount(t *testing.T) {
+	leak.Check(t)
+	const ranks, neighbors = 4, 3
+	c := using(tcp.New(tcp.Config{Listen: "127.0.0.1"}))
+	requireNoErrors(t, runGroup(t, ranks, c, func(ctx context.Context, g *allreduce.Group) error {
+		before, err := countDescriptors(ctx, g)
+		if err != nil {
+			return err
+		}
+		sub, err := g.Split(ctx, 0, 0)
+		if err != nil {
+			return err
+		}
+		defer sub.Close()
+		if err := allreduce.AllReduce(ctx, sub, make([]float32, 100_000), reduce.Sum); err != nil {
+			return err
+		}
+		after, err := countDescriptors(ctx, g)
+		assert.LessOrEqual(t, after-before, 2*ranks*neighbors)
+		return err
+	}))
+}
+
+// countDescriptors counts the open file descriptors of the process while all ranks of g are idle.
+func countDescriptors(ctx context.Context, g *allreduce.Group) (int, error) {
+	if err := g.Barrier(ctx); err != nil {
+		return 0, err
+	}
+	open, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		return 0, err
+	}
+	return len(open), g.Barrier(ctx)
 }

@@ -1,0 +1,201 @@
+package allreduce_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+func TestCollectives(t *testing.T) {
+	leak.Check(t)
+	for name, driver := range drivers() {
+		for _, ranks := range []int{1, 2, 3, 4} {
+			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
+				requireNoErrors(t, runGroup(t, ranks, using(driver()), checkBasicCollectives))
+			})
+		}
+	}
+}
+
+// TestBarrierWaits checks that no rank leaves a barrier before all have entered it.
+func TestBarrierWaits(t *testing.T) {
+	leak.Check(t)
+	var mu sync.Mutex
+	entered := 0
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		for round := 1; round <= 20; round++ {
+			mu.Lock()
+			entered++
+			mu.Unlock()
+			if err := g.Barrier(ctx); err != nil {
+				return err
+			}
+			mu.Lock()
+			n := entered
+			mu.Unlock()
+			if n < 4*round {
+				return fmt.Errorf("left barrier %d after only %d entries", round, n)
+			}
+		}
+		return nil
+	}))
+}
+
+// TestBroadcast checks every root, in place and out of place, and that src is not modified.
+func TestBroadcast(t *testing.T) {
+	const ranks = 3
+	for name, driver := range drivers() {
+		t.Run(name, func(t *testing.T) {
+			requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+				for _, n := range []int{0, 1, 300, 70_000} {
+					for root := range ranks {
+						want := reducetest.Noise(root, n)
+						x := reducetest.Noise(g.Rank(), n)
+						if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
+							return err
+						}
+						src, dst := reducetest.Noise(g.Rank(), n), make([]float32, n)
+						if err := allreduce.BroadcastTo(ctx, g, dst, src, root); err != nil {
+							return err
+						}
+						if !reducetest.SameBits(x, want) || !reducetest.SameBits(dst, want) ||
+							!reducetest.SameBits(src, reducetest.Noise(g.Rank(), n)) {
+							return fmt.Errorf("%d elements from rank %d: wrong result or modified src", n, root)
+						}
+					}
+				}
+				return nil
+			}))
+		})
+	}
+}
+
+// TestBroadcastRootReturnsEarly checks that, with shared memory, the root of a small Broadcast can
+// return and overwrite its buffer before the other ranks enter.
+func TestBroadcastRootReturnsEarly(t *testing.T) {
+	for _, name := range []string{"shm", "inproc"} {
+		t.Run(name, func(t *testing.T) {
+			rootDone := make(chan struct{})
+			requireNoErrors(t, runGroup(t, 3, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
+				if g.Rank() != 1 {
+					select {
+					case <-rootDone:
+					case <-ctx.Done():
+						return ctx.Err()
+					}
+				}
+				x := reducetest.Noise(g.Rank(), 100)
+				if err := allreduce.Broadcast(ctx, g, x, 1); err != nil {
+					return err
+				}
+				if !reducetest.SameBits(x, reducetest.Noise(1, 100)) {
+					return fmt.Errorf("wrong elements")
+				}
+				if g.Rank() == 1 {
+					clear(x)
+					close(rootDone)
+				}
+				return g.Barrier(ctx)
+			}))
+		})
+	}
+}
+
+// TestMultipleHosts checks the hierarchical algorithms on even and uneven hosts.
+func TestMultipleHosts(t *testing.T) {
+	leak.Check(t)
+	for _, sizes := range sample(testenv.Rand(t), 2, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}...) {
+		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
+			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
+				c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm}}
+				exact := algorithm != "hierarchical"
+				if exact {
+					c.ReductionOrder = allreduce.RankOrder
+				}
+				requireNoErrors(t, runOnHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
+					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
+						return fmt.Errorf("%+v", info)
+					}
+					if err := checkBasicCollectives(ctx, g); err != nil {
+						return err
+					}
+					return checkLargeSums(ctx, g, exact)
+				}))
+			})
+		}
+	}
+}
+
+// checkLargeSums runs AllReduce on ordinary and shared memory. If exact is set, the result must
+// match a serial loop.
+func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
+	sizes := []int{1, 1000, 300_000, 5_000_000} // the last one spans two segments
+	if testing.Short() && (testenv.Race || g.Size() > 3) {
+		sizes = sizes[:3]
+	}
+	for _, n := range sizes {
+		want := reducetest.SumOfNoise(g.Size(), n)
+		shared, err := allreduce.Alloc[float32](g, n)
+		if err != nil {
+			return err
+		}
+		for _, x := range [][]float32{make([]float32, n), shared} {
+			copy(x, reducetest.Noise(g.Rank(), n))
+			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+				return err
+			}
+			if exact && !reducetest.SameBits(x, want) {
+				return fmt.Errorf("%d elements: the sum differs from a serial loop", n)
+			}
+		}
+		if err := allreduce.Free(g, shared); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// TestUnevenHosts runs a hierarchical AllReduce in which 2 ranks handle the chunks of 12.
+func TestUnevenHosts(t *testing.T) {
+	testenv.Long(t)
+	leak.Check(t)
+	cfg := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "hierarchical-ordered", SubChunk: 64 << 10}}
+	requireNoErrors(t, runOnHosts(t, []int{2, 12}, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.AllReduce(ctx, g, make([]float32, 4<<20), reduce.Sum)
+	}))
+}
+
+// TestInvalidArguments checks that invalid calls return ErrInvalid and leave the group usable.
+func TestInvalidArguments(t *testing.T) {
+	leak.Check(t)
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		x := make([]float32, 10)
+		for range 2 { // a rejected call must not be cached
+			if err := allreduce.AllReduce(ctx, g, x, reduce.And); !errors.Is(err, allreduce.ErrInvalid) {
+				return fmt.Errorf("And of float32: got %v, want ErrInvalid", err)
+			}
+		}
+		for name, err := range map[string]error{
+			"lengths":       allreduce.AllReduceTo(ctx, g, x, x[:5], reduce.Sum),
+			"overlap":       allreduce.AllReduceTo(ctx, g, x[1:], x[:9], reduce.Sum),
+			"blocks":        allreduce.ReduceScatter(ctx, g, x, x, reduce.Sum),
+			"wrong block":   allreduce.ReduceScatter(ctx, g, x[(1-g.Rank())*5:][:5], x, reduce.Sum),
+			"no operator":   allreduce.AllReduce(ctx, g, x, reduce.Op{}),
+			"operator type": allreduce.AllReduce(ctx, g, x, reduce.Func("f", true, func(in, inout []int8) {})),
+		} {
+			if !errors.Is(err, allreduce.ErrInvalid) {
+				return fmt.Errorf("%s: %v", name, err)
+			}
+		}
+		return g.Barrier(ctx)
+	}))
+}

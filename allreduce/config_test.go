@@ -1,0 +1,96 @@
+package allreduce_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+func TestInvalidConfig(t *testing.T) {
+	for want, c := range map[string]allreduce.Config{
+		"Rank is 3, want 0 to 2":   {Rank: 3, WorldSize: 3},
+		"Rank is -1, want 0 to 2":  {Rank: -1, WorldSize: 3},
+		"WorldSize is -2":          {WorldSize: -2},
+		"no rendezvous store":      {WorldSize: 2},
+		"Conns is 100":             {WorldSize: 1, Tuning: allreduce.Tuning{Conns: 100}},
+		"depth 33":                 {WorldSize: 1, Tuning: allreduce.Tuning{Depth: 33}},
+		"sub-chunk of 1 bytes":     {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1}},
+		"of scratch memory":        {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1 << 30}},
+		`algorithm "tree"`:         {WorldSize: 1, Tuning: allreduce.Tuning{Algorithm: "tree"}},
+		"the order lists 2 ranks":  {WorldSize: 1, Tuning: allreduce.Tuning{RingOrder: []int{0, 1}}},
+		"WorldSize is not set":     {Rank: 1},
+		"no launcher was detected": {Store: rendezvous.NewMemory().Client()},
+		"Config.Drivers is empty":  {WorldSize: 1, Drivers: []transport.Driver{}},
+		"Config.Drivers[0] is nil": {WorldSize: 1, Drivers: []transport.Driver{nil}},
+		"two drivers named":        {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
+		"cannot reduce in rank order": {
+			WorldSize: 3, Store: rendezvous.NewMemory().Client(),
+			Tuning: allreduce.Tuning{Algorithm: "ring"}, ReductionOrder: allreduce.RankOrder,
+		},
+	} {
+		g, err := allreduce.Join(t.Context(), c)
+		if err == nil {
+			g.Close()
+		}
+		if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v, want %q", c, err, want)
+		}
+	}
+}
+
+// TestStoreWithoutRank checks that RINGO_STORE without a rank is an error rather than a group of
+// one.
+func TestStoreWithoutRank(t *testing.T) {
+	t.Setenv("RINGO_STORE", "file://"+t.TempDir())
+	_, err := allreduce.Join(t.Context(), allreduce.Config{})
+	if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "RINGO_RANK") {
+		t.Error(err)
+	}
+}
+
+// TestTokenFromEnvironment checks that RINGO_TOKEN_FILE applies even if Config sets the rank.
+func TestTokenFromEnvironment(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "token")
+	require.NoError(t, os.WriteFile(file, []byte("secret\n"), 0o600))
+	t.Setenv("RINGO_TOKEN_FILE", file)
+	errs := joinAll(t, allreduce.Config{}, allreduce.Config{Token: []byte("secret")})
+	requireNoErrors(t, errs)
+	timeout := 2 * time.Second
+	errs = joinAll(t, allreduce.Config{JoinTimeout: timeout}, allreduce.Config{Token: []byte("other"), JoinTimeout: timeout})
+	for rank, err := range errs {
+		assert.ErrorContains(t, err, "token", "rank %d", rank)
+	}
+}
+
+func TestJoinComparesSettings(t *testing.T) {
+	leak.Check(t)
+	errs := joinAll(t, allreduce.Config{Tuning: allreduce.Tuning{Depth: 2}}, allreduce.Config{Tuning: allreduce.Tuning{Depth: 3}})
+	for rank, err := range errs {
+		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "depth: rank 0") ||
+			!strings.Contains(err.Error(), "has 2, rank 1") {
+			t.Errorf("rank %d: %v", rank, err)
+		}
+	}
+}
+
+// TestLargeDepthFitsPool checks that a Depth that passes validation also fits in the staging pool.
+func TestLargeDepthFitsPool(t *testing.T) {
+	leak.Check(t)
+	cfg := allreduce.Config{Tuning: allreduce.Tuning{Depth: 16}}
+	requireNoErrors(t, runGroup(t, 16, cfg, func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
+	}))
+}
