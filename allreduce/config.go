@@ -299,7 +299,8 @@ func (c *Config) validate() error {
 	case c.Store == nil && c.WorldSize > 1 && c.launch.Store == "":
 		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
 	case c.PeerTimeout < 0:
-		return errors.New("the peer timeout cannot be disabled; set PeerTimeout or RINGO_PEER_TIMEOUT to a duration such as 10s")
+		return errors.New("the peer timeout cannot be disabled with a negative PeerTimeout or RINGO_PEER_TIMEOUT=none; " +
+			"use a duration such as 10s")
 	}
 	if c.Tuning.RingOrder != nil {
 		if err := schedule.CheckOrder(c.Tuning.RingOrder, c.WorldSize); err != nil {
