@@ -113,7 +113,7 @@ func TestUseAfterFree(t *testing.T) {
 	defer neighbor.Close()
 	require.NoError(t, allreduce.AllReduce(t.Context(), g, x, reduce.Sum), "first call, which caches the binding")
 	require.NoError(t, allreduce.Free(g, x))
-	err := allreduce.AllReduce(t.Context(), g, x, reduce.Sum)
+	err = allreduce.AllReduce(t.Context(), g, x, reduce.Sum)
 	if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "has been freed") {
 		t.Error(err)
 	}
