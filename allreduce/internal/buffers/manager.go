@@ -63,6 +63,7 @@ func (m *Manager) Close() (err error) {
 		err = errors.Join(err, v.close())
 	}
 	m.registrations, m.views = nil, nil
+	m.epoch++
 	return err
 }
 
@@ -74,7 +75,7 @@ func (m *Manager) Alloc(n int) (mem.Memory, error) {
 	}
 	heap, total := m.cfg.Heap, 0
 	for _, v := range m.views {
-		if !v.own {
+		if !v.own || v.stale() { // a revoked slab can no longer be shared
 			continue
 		}
 		if buf, ok := heap.carve(v.slab, n); ok {

@@ -1,0 +1,171 @@
+package buffers
+
+import (
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/mem"
+)
+
+// newJob returns rank 0's job for an AllReduce of n bytes between two ranks.
+func newJob(t *testing.T, n int) *job.Job {
+	s, err := schedule.Lookup(schedule.AllReduce, "ring", schedule.Shape{Ranks: 2})
+	require.NoError(t, err)
+	p, err := program.Compile(s, 0)
+	require.NoError(t, err)
+	j := &job.Job{Program: p, Layout: s.Layout(1, n)}
+	j.Prepare(0)
+	return j
+}
+
+// bind binds buf to an in-place collective until the test ends.
+func (f *fixture) bind(buf mem.Memory) *Binding {
+	f.t.Helper()
+	b := new(Binding)
+	require.NoError(f.t, f.Bind(b, newJob(f.t, buf.Len()), buf, buf))
+	f.t.Cleanup(b.Release)
+	return b
+}
+
+// exposes reports whether a run of b lets the local ranks access its buffers.
+func (f *fixture) exposes(b *Binding) bool {
+	f.Begin(b)
+	defer f.End(b)
+	return b.job.Source.Shared != nil || b.job.Result.Shared != nil
+}
+
+func TestSlabIsExposedToOneManager(t *testing.T) {
+	h := new(Heap)
+	first, second := newFixture(t, h, shmOnly), newFixture(t, h, shmTCP)
+	a, neighbor := first.bind(first.alloc(minExposed)), second.bind(first.alloc(minExposed))
+	assert.True(t, second.exposes(neighbor))
+
+	first.Begin(a)
+	assert.NotNil(t, a.job.Result.Shared)
+	assert.False(t, second.exposes(neighbor))
+	assert.False(t, second.exposes(neighbor), "End must not release another Manager's exposure")
+	assert.True(t, second.exposes(second.bind(second.alloc(minExposed))), "other slabs are unaffected")
+	first.End(a)
+
+	assert.True(t, second.exposes(neighbor))
+	assert.False(t, first.exposes(first.bind(first.alloc(minExposed-1))), "small messages are copied")
+}
+
+func TestConcurrentManagers(t *testing.T) {
+	h := new(Heap)
+	owner := newFixture(t, h, shmOnly)
+	var exposed atomic.Int32
+	var wg sync.WaitGroup
+	for range 4 {
+		f, src, j := newFixture(t, h, shmRDMA), owner.alloc(minExposed), newJob(t, minExposed)
+		wg.Go(func() {
+			var b Binding
+			for range 50 {
+				dst, err := f.Alloc(minExposed)
+				if !assert.NoError(t, err) || !assert.NoError(t, f.Bind(&b, j, dst, src)) {
+					return
+				}
+				f.Begin(&b)
+				if j.Source.Shared != nil {
+					assert.EqualValues(t, 1, exposed.Add(1), "Managers that expose the slab")
+					runtime.Gosched()
+					exposed.Add(-1)
+				}
+				f.End(&b)
+				assert.NoError(t, h.Free(dst))
+			}
+			assert.NoError(t, h.Free(src))
+		})
+	}
+	wg.Wait()
+	assert.Empty(t, h.list())
+}
+
+func TestRevocation(t *testing.T) {
+	for _, m := range []mode{shmOnly, shmTCP, shmRDMA} {
+		t.Run(string(m), func(t *testing.T) {
+			f := newFixture(t, new(Heap), m)
+			buf := f.alloc(minExposed)
+			large, small := f.bind(buf), f.bind(buf.Slice(0, 4))
+			require.NoError(t, f.CheckBinding(large))
+
+			f.shm.allocations[0].revoked.Store(true)
+			assert.False(t, f.Valid(large))
+			assert.False(t, f.exposes(large))
+			if m == shmRDMA { // the NIC still uses the old pages
+				assert.False(t, f.Valid(small))
+				assert.ErrorIs(t, f.CheckBinding(large), errRevoked)
+			} else {
+				assert.NoError(t, f.CheckBinding(large))
+			}
+
+			rebound := f.bind(buf)
+			assert.NotSame(t, large.job.Source.Region, rebound.job.Source.Region)
+			assert.True(t, f.Valid(rebound))
+			assert.False(t, f.exposes(rebound))
+			assert.NoError(t, f.CheckBinding(rebound))
+			f.bind(buf)
+			assert.Equal(t, 1, strings.Count(f.log.String(), "cannot share a buffer"))
+		})
+	}
+}
+
+func TestBindingInvalidation(t *testing.T) {
+	h := new(Heap)
+	f := newFixture(t, h, shmRDMA)
+	buf, other := f.alloc(64), mem.Bytes(make([]byte, 64))
+	assert.False(t, f.Valid(new(Binding)))
+	var r *Registration
+	var b *Binding
+	for _, c := range []struct {
+		name   string
+		action func()
+		valid  bool
+	}{
+		{"Alloc", func() { f.alloc(minSlab) }, true},
+		{"idle Sweep", func() { require.NoError(t, f.Sweep()) }, true},
+		{"first Register", func() { r = f.register(other) }, false},
+		{"second Register", func() { f.register(other) }, true},
+		{"first Deregister", func() { require.NoError(t, f.Deregister(r)) }, true},
+		{"last Deregister", func() { require.NoError(t, f.Deregister(r)) }, false},
+		{"Free", func() { require.NoError(t, h.Free(f.alloc(64))) }, false},
+		{"Release", func() { b.Release() }, false},
+		{"Close", func() { require.NoError(t, f.Close()) }, false},
+	} {
+		b = f.bind(buf)
+		require.True(t, f.Valid(b))
+		c.action()
+		assert.Equal(t, c.valid, f.Valid(b), "after %s", c.name)
+		require.NoError(t, f.Sweep())
+		assert.Equal(t, c.valid, f.Valid(b), "after %s and Sweep", c.name)
+	}
+}
+
+func TestTemporaryRegistration(t *testing.T) {
+	h := new(Heap)
+	f := newFixture(t, h, shmTCP)
+	buf := mem.Bytes(make([]byte, 64))
+	b := f.bind(buf)
+	j := b.job
+	assert.True(t, b.Temporary())
+	assert.Equal(t, 1, f.net.regions, "an in-place buffer is registered once")
+	b.Release()
+	assert.Zero(t, f.net.regions)
+	assert.Zero(t, j.Source)
+
+	freed, _ := f.alloc(64), f.alloc(64)
+	require.NoError(t, h.Free(freed))
+	assert.ErrorIs(t, f.Bind(b, j, freed, buf), errs.ErrInvalid)
+	assert.False(t, f.Valid(b))
+	assert.Equal(t, 1, f.net.regions, "only the slab stays registered after a failed Bind")
+}
