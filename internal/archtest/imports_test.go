@@ -116,7 +116,8 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce/internal/buffers": {"transport/inproc", "transport/shm", "internal/program", "internal/schedule"},
+	"allreduce/internal/buffers": {"internal/program", "internal/schedule"},
+	"allreduce/internal/planner": {"placement"},
 	"cuda":                       {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
 	"pipeline":                   {"transport/inproc"},

@@ -185,3 +185,15 @@ func TestMeasuredTopology(t *testing.T) {
 	assert.InEpsilon(t, p.Topology.AllReduce(inOrder, nil, 64<<20)*1e9, cost(tuner.Ring, inOrder), 0.15,
 		"placement hints use the same cost model")
 }
+
+func TestRingIsDefaultForLargeAllReduce(t *testing.T) {
+	for _, hosts := range []int{3, 4, 6, 8, 16} {
+		for _, mib := range []int{16, 64, 256, 1024} {
+			q := allReduceQuery(mib<<20, hosts)
+			q.Hosts, q.RankOrder = slices.Repeat([]int{1}, hosts), false
+			c, err := profile().Choose(q)
+			require.NoError(t, err)
+			assert.Equal(t, tuner.Ring, c.Algorithm, "%d hosts, %d MiB: %s", hosts, mib, c.Reason)
+		}
+	}
+}

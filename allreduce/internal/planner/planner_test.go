@@ -1,0 +1,268 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+var f32, f16 = reduce.TypeOf[float32](), reduce.TypeOf[reduce.Float16]()
+
+// cluster returns rank 0's configuration for hosts with localSize consecutive ranks each.
+func cluster(hosts, localSize int) Config {
+	cfg := Config{Profile: tuner.Default(), Hosts: make([][]int, hosts), Query: tuner.Query{
+		Ranks:            hosts * localSize,
+		Hosts:            slices.Repeat([]int{localSize}, hosts),
+		HostsConsecutive: true,
+		Shared:           localSize > 1,
+	}}
+	cfg.Profile.Cores = 8
+	for rank := range cfg.Query.Ranks {
+		cfg.Hosts[rank/localSize] = append(cfg.Hosts[rank/localSize], rank)
+	}
+	return cfg
+}
+
+// twoRacks is like cluster, with the hosts divided between two racks. It also returns each rank's rack.
+func twoRacks(hosts, localSize int, alternating bool) (cfg Config, racks []int) {
+	cfg = cluster(hosts, localSize)
+	var locations []string
+	for rank := range cfg.Query.Ranks {
+		host := rank / localSize
+		rack := 2 * host / hosts
+		if alternating {
+			rack = host % 2
+		}
+		racks, locations = append(racks, rack), append(locations, fmt.Sprintf("rack=r%d/node=n%02d", rack, host))
+	}
+	cfg.Query.Uplinks, cfg.RingOrder = tuner.Uplinks(locations), placement.OrderLocations(locations)
+	return cfg, racks
+}
+
+// newCall returns a valid call with count elements per block, or in total if c has no blocks.
+func newCall(c schedule.Collective, typ reduce.Type, ranks, count int) Call {
+	l := schedule.Layout{Collective: c, Ranks: ranks, Chunks: 1, Elem: typ.Size(), Count: count}
+	return Call{Collective: c, Type: typ, Op: reduce.Sum, DstLen: l.ResultLen(0), SrcLen: l.SourceLen(0)}
+}
+
+func mustPlan(t *testing.T, p *Planner, c Call) *Plan {
+	t.Helper()
+	plan, err := p.Plan(&c)
+	require.NoError(t, err, "%+v", c)
+	return plan
+}
+
+func TestCacheKey(t *testing.T) {
+	p := New(cluster(2, 1))
+	calls := slices.Repeat([]Call{newCall(schedule.Reduce, f32, 2, 4)}, 7)
+	calls[1].Collective = schedule.AllReduce
+	calls[2].Type = reduce.TypeOf[int32]()
+	calls[3].Op = reduce.Max
+	calls[4].Root = 1
+	calls[5].Caller = Barrier
+	calls[6].DstLen, calls[6].SrcLen = 8, 8
+	for _, counts := range [][]int{nil, {4, 4}} {
+		c := newCall(schedule.AllGather, f32, 2, 4)
+		c.Counts = counts
+		calls = append(calls, c)
+	}
+	var plans []*Plan
+	for i, c := range calls {
+		plan := mustPlan(t, p, c)
+		for k, other := range plans {
+			assert.NotEqual(t, other.Fingerprint, plan.Fingerprint, "calls %d and %d", k, i)
+		}
+		plans = append(plans, plan)
+	}
+	for i, c := range calls {
+		assert.Same(t, plans[i], mustPlan(t, p, c), "call %d", i)
+		assert.Zero(t, testing.AllocsPerRun(10, func() { _, _ = p.Plan(&c) }), "allocations per cache hit")
+	}
+	assert.Same(t, plans[0].Job.Program, plans[6].Job.Program, "programs do not depend on the size")
+
+	private, err := p.NewPlan(&calls[0])
+	require.NoError(t, err)
+	assert.NotSame(t, private, mustPlan(t, p, calls[0]))
+}
+
+func TestCacheCopiesCounts(t *testing.T) {
+	p, c := New(cluster(3, 1)), newCall(schedule.AllToAll, f32, 3, 2)
+	c.Counts, c.RecvCounts = []int{2, 1, 3}, []int{2, 1, 3}
+	first := mustPlan(t, p, c)
+	for _, counts := range [][]int{c.Counts, c.RecvCounts} {
+		slices.Reverse(counts[1:])
+		assert.False(t, first.Call.Equal(&c))
+		assert.NotSame(t, first, mustPlan(t, p, c))
+		slices.Reverse(counts[1:])
+		assert.Same(t, first, mustPlan(t, p, c))
+	}
+}
+
+func TestCacheEviction(t *testing.T) {
+	p := New(cluster(2, 1))
+	size := func() (n int) {
+		for _, bucket := range p.plans {
+			n += len(bucket)
+		}
+		require.Equal(t, n, p.numPlans)
+		return n
+	}
+	c := newCall(schedule.AllReduce, f32, 2, 1)
+	for i := range 3 * maxBucket { // these calls have the same hash
+		c.Op = reduce.Sum.Prescale(float64(i + 2))
+		require.Same(t, mustPlan(t, p, c), mustPlan(t, p, c))
+		require.Equal(t, min(i+1, maxBucket), size())
+	}
+
+	// A cycle slightly longer than the cache would never hit with LRU eviction.
+	plans, hits := make([]*Plan, p.capacity()*11/10), 0
+	for range 2 {
+		for count := range plans {
+			plan := mustPlan(t, p, newCall(schedule.AllReduce, f32, 2, count))
+			if plan == plans[count] {
+				hits++
+			}
+			plans[count] = plan
+			require.Equal(t, count, plan.Job.Layout.Count)
+			require.LessOrEqual(t, size(), p.capacity())
+		}
+	}
+	assert.Greater(t, hits, len(plans)/2)
+	assert.Equal(t, 64, New(cluster(4096, 1)).capacity())
+}
+
+func TestRequiredAlgorithm(t *testing.T) {
+	cfg := cluster(4, 1)
+	cfg.Algorithms = tuner.Selection{schedule.AllReduce: tuner.Ring, schedule.Broadcast: tuner.Ring}
+	p := New(cfg)
+	assert.Equal(t, tuner.Ring, mustPlan(t, p, newCall(schedule.AllReduce, f32, 4, 1)).Job.Program.Schedule.Name)
+
+	c := newCall(schedule.Broadcast, f32, 4, 1)
+	_, err := p.Plan(&c)
+	assert.ErrorIs(t, err, transport.ErrNotSupported)
+	assert.ErrorContains(t, err, `algorithm "ring" is not implemented for broadcast`)
+	c.Caller = "Split" // internal collectives select automatically
+	mustPlan(t, p, c)
+}
+
+func TestSortHosts(t *testing.T) {
+	hosts := [][]int{{0, 1}, {2}, {3, 4}}
+	assert.Equal(t, hosts, sortHosts(hosts, nil))
+	assert.Equal(t, [][]int{{3, 4}, {0, 1}, {2}}, sortHosts(hosts, []int{4, 3, 0, 1, 2}))
+	assert.Equal(t, [][]int{{0, 1}, {2}, {3, 4}}, hosts, "the argument must not be modified")
+}
+
+// withCounts converts c to rank's part of a call whose blocks have 0, 1 or 2 times count elements.
+func withCounts(c Call, rank, ranks, count int) Call {
+	l := schedule.Layout{Collective: c.Collective, Ranks: ranks, Rank: rank, Root: c.Root, Elem: c.Type.Size()}
+	for peer := range ranks {
+		if c.Collective.HasPairBlocks() {
+			c.Counts = append(c.Counts, rank*(peer+1)%3*count)
+			c.RecvCounts = append(c.RecvCounts, peer*(rank+1)%3*count)
+		} else {
+			c.Counts = append(c.Counts, peer%3*count)
+		}
+	}
+	l.BlockEnds = schedule.BlockEnds(c.Counts, l.Elem)
+	if c.RecvCounts != nil {
+		l.RecvBlockEnds = schedule.BlockEnds(c.RecvCounts, l.Elem)
+	}
+	c.DstLen, c.SrcLen = l.ResultLen(rank), l.SourceLen(rank)
+	return c
+}
+
+// checkAgreement plans a call on every rank, and verifies that the ranks' steps form one valid plan.
+func checkAgreement(t *testing.T, planners []*Planner, call func(rank int) Call) {
+	t.Helper()
+	first, name := mustPlan(t, planners[0], call(0)), fmt.Sprintf("%+v", call(0))
+	combined := first.Job.Program.Schedule.Plan()
+	for rank, p := range planners {
+		plan := mustPlan(t, p, call(rank))
+		require.Equal(t, first.Choice, plan.Choice, name)
+		require.Equal(t, first.Fingerprint, plan.Fingerprint, name)
+		require.Equal(t, first.Job.Eager == nil, plan.Job.Eager == nil, name)
+		combined.Steps[rank] = plan.Job.Program.Schedule.Steps(rank)
+	}
+	require.NoError(t, schedule.Check(combined), name)
+	if planners[0].cfg.Query.RankOrder {
+		require.True(t, schedule.LeftToRight(combined), "%s does not reduce in rank order: %s", combined.Name, name)
+	}
+}
+
+func TestPlansAgreeAcrossRanks(t *testing.T) {
+	for _, shape := range [][2]int{{1, 1}, {1, 4}, {2, 1}, {5, 1}, {8, 1}, {2, 3}, {4, 2}} {
+		for _, rankOrder := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%dx%d/rankOrder=%v", shape[0], shape[1], rankOrder), func(t *testing.T) {
+				cfg, _ := twoRacks(shape[0], shape[1], true)
+				cfg.Query.RankOrder = rankOrder
+				ranks := cfg.Query.Ranks
+				var planners []*Planner
+				for cfg.Rank = range ranks {
+					planners = append(planners, New(cfg))
+				}
+				for _, collective := range schedule.Collectives() {
+					for _, typ := range []reduce.Type{f32, f16} {
+						for _, count := range []int{0, 1, 1000, 1 << 16, 1 << 22} {
+							c := newCall(collective, typ, ranks, count)
+							c.Root = ranks / 2
+							checkAgreement(t, planners, func(int) Call { return c })
+							if collective.HasBlocks() {
+								checkAgreement(t, planners, func(rank int) Call { return withCounts(c, rank, ranks, count) })
+							}
+						}
+					}
+				}
+			})
+		}
+	}
+}
+
+// uplinkBytes returns the bytes that plan sends between two racks in the busier direction.
+func uplinkBytes(plan *Plan, racks []int) int {
+	layout := plan.Job.Layout
+	if w := plan.Job.Wire; w != nil {
+		layout = layout.WithElem(w.To.Size())
+	}
+	var sent [2]int
+	for rank, rack := range racks {
+		for _, s := range plan.Job.Program.Schedule.Steps(rank) {
+			if s.Op == schedule.Send && racks[s.Peer] != rack {
+				for chunk := s.Lo; chunk < s.Hi; chunk++ {
+					sent[rack] += layout.Len(chunk)
+				}
+			}
+		}
+	}
+	return max(sent[0], sent[1])
+}
+
+// Known racks are enough for the tuner to spare the uplink, without a measured profile. The test counts
+// the bytes in the compiled schedule, so it also detects estimates that misjudge an algorithm.
+func TestUplinkTraffic(t *testing.T) {
+	for _, shape := range [][2]int{{8, 1}, {12, 1}, {16, 1}, {8, 4}, {12, 4}, {16, 4}} {
+		for _, alternating := range []bool{false, true} {
+			cfg, racks := twoRacks(shape[0], shape[1], alternating)
+			p, ranks := New(cfg), len(racks)
+			for _, typ := range []reduce.Type{f32, f16} {
+				for _, mib := range []int{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 256} {
+					count := mib << 20 / typ.Size()
+					plan := mustPlan(t, p, newCall(schedule.AllReduce, typ, ranks, count))
+					ring := 2 * float64(count*f32.Size()) * float64(ranks-1) / float64(ranks)
+					if ratio := float64(uplinkBytes(plan, racks)) / ring; ratio < 0.25 || ratio > 1.3 {
+						t.Errorf("%dx%d ranks, alternating=%v, %d MiB of %v: %s sends %.2f times a ring's bytes",
+							shape[0], shape[1], alternating, mib, typ, plan.Choice.Algorithm, ratio)
+					}
+				}
+			}
+		}
+	}
+}
