@@ -94,8 +94,9 @@ type Allocation interface {
 	// Memory returns the allocated memory, which is valid until Close.
 	Memory() mem.Memory
 	// Revoked reports whether SharedMemory.Revoke has replaced any of the pages with private
-	// copies. It becomes true before the first page is replaced. A revoked allocation remains
-	// usable as non-shared memory, but other processes can never address it again.
+	// copies. If Revoke has begun to replace pages, Revoked waits for it to finish, so that the
+	// caller can safely pin the memory again. A revoked allocation remains usable as non-shared
+	// memory, but other processes can never address it again.
 	Revoked() bool
 	// Close frees the memory. Close its regions first: an open region may keep the memory
 	// allocated until it is closed too. A second Close returns ErrClosed.

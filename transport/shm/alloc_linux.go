@@ -30,7 +30,14 @@ type allocation struct {
 
 func (a *allocation) Memory() mem.Memory { return a.memory }
 
-func (a *allocation) Revoked() bool { return a.revoked.Load() }
+func (a *allocation) Revoked() bool {
+	if !a.revoked.Load() {
+		return false
+	}
+	a.mu.Lock() // wait until revoke has replaced the pages
+	defer a.mu.Unlock()
+	return true
+}
 
 func (a *allocation) Close() error {
 	a.mu.Lock()
@@ -49,7 +56,7 @@ func (a *allocation) addRegion(accessible *arena) error {
 	switch {
 	case a.closed:
 		return fmt.Errorf("the allocation is %w", transport.ErrClosed)
-	case a.Revoked():
+	case a.revoked.Load():
 		return fmt.Errorf("%w: the allocation is revoked", transport.ErrNotSupported)
 	case a.arena != accessible:
 		return fmt.Errorf("%w: the allocation was made with Config.Dir %q, want %q",

@@ -7,7 +7,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -257,4 +259,18 @@ func TestConcurrentShare(t *testing.T) {
 	wg.Wait()
 	require.NoError(t, a.Close())
 	assert.Zero(t, currentUsage(t))
+}
+
+// A caller that registered the memory with a NIC during a revocation would pin the old pages.
+func TestRevokedWaitsForRevoke(t *testing.T) {
+	var a allocation
+	var finished atomic.Bool
+	a.mu.Lock() // the state in the middle of revoke
+	a.revoked.Store(true)
+	time.AfterFunc(10*time.Millisecond, func() {
+		finished.Store(true)
+		a.mu.Unlock()
+	})
+	assert.True(t, a.Revoked())
+	assert.True(t, finished.Load())
 }
