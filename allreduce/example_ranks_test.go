@@ -1,0 +1,41 @@
+package allreduce_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"sync"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// onRanks replaces the launcher in the examples. It runs f on n ranks, each a goroutine, and prints
+// their results in rank order.
+func onRanks(n int, f func(ctx context.Context, g *allreduce.Group) (any, error)) {
+	ctx := context.Background()
+	store := rendezvous.NewMemory()
+	results := make([]any, n)
+	var ranks, joined sync.WaitGroup
+	joined.Add(n)
+	for rank := range n {
+		ranks.Go(func() {
+			client := store.Client()
+			defer client.Close()
+			g, err := allreduce.Join(ctx, allreduce.Config{Rank: rank, WorldSize: n, Store: client})
+			if err != nil {
+				log.Fatal(err)
+			}
+			defer g.Close()
+			joined.Done()
+			joined.Wait() // an example that aborts the group must not fail another rank's Join
+			if results[rank], err = f(ctx, g); err != nil {
+				results[rank] = err
+			}
+		})
+	}
+	ranks.Wait()
+	for rank, result := range results {
+		fmt.Printf("rank %d: %v\n", rank, result)
+	}
+}
