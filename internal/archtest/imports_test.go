@@ -74,8 +74,9 @@ var allowedImports = map[string][]string{
 	"cmd/arbench/internal/links":   {"allreduce", "bench", "placement", "reduce"},
 	"bench/scale": {"allreduce", "reduce", "bench", "internal/tuner", "mem", "pipeline", "internal/engine/job",
 		"internal/program", "internal/schedule", "transport", "transport/inproc"},
-	"cmd/arbench":    {anything},
-	"examples/train": {"allreduce", "reduce"},
+	"cmd/arbench":         {anything},
+	"examples/quickstart": {"allreduce", "reduce"},
+	"examples/train":      {"allreduce", "reduce"},
 
 	"cmd/internal/cli":              {"allreduce", "bench"},
 	"cmd/arbench/internal/counters": {"bench", "verbs"},
