@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,7 +58,7 @@ func copyModule(t *testing.T, to, from string) {
 			return os.MkdirAll(filepath.Join(to, name), 0o755)
 		}
 		if !strings.Contains(name, "testdata") && !strings.HasPrefix(name, "go.") &&
-			!strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, ".s") {
+			!slices.Contains([]string{".go", ".s", ".c", ".h"}, filepath.Ext(name)) {
 			return nil
 		}
 		data, err := os.ReadFile(path)
