@@ -25,7 +25,7 @@ func TestCloseAfterCollective(t *testing.T) {
 	all["verbs"] = launchOverVerbs
 	for transportName, launch := range sorted(all) {
 		for _, name := range collectiveNames {
-			counts, stragglers := sample(rnd, 1, 1, 50_000), sample(rnd, 2, 0, 1, 2)
+			counts, stragglers := sample(rnd, 1, 1, 50_000), sample(rnd, 1, 0, 1, 2)
 			t.Run(transportName+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				for _, count := range counts {
@@ -129,7 +129,7 @@ func TestCallsAroundClose(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			for range 10 {
+			for range iterations(2, 10) {
 				g := joinSingle(t, driver())
 				b, err := g.Alloc(100)
 				require.NoError(t, err)

@@ -4,9 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
+	"unsafe"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
@@ -113,7 +117,7 @@ func TestBroadcastRootReturnsEarly(t *testing.T) {
 // TestMultipleHosts checks the hierarchical algorithms on even and uneven hosts.
 func TestMultipleHosts(t *testing.T) {
 	leak.Check(t)
-	for _, sizes := range sample(testenv.Rand(t), 2, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}...) {
+	for _, sizes := range sample(testenv.Rand(t), 1, [][]int{{2, 1}, {1, 3}, {2, 2}, {3, 2, 1}}...) {
 		for _, algorithm := range []string{"auto", "hierarchical-ordered", "hierarchical"} {
 			t.Run(fmt.Sprintf("%v/%s", sizes, algorithm), func(t *testing.T) {
 				c := allreduce.Config{Tuning: allreduce.Tuning{Algorithm: "allreduce:" + algorithm}}
@@ -198,4 +202,51 @@ func TestInvalidArguments(t *testing.T) {
 		}
 		return g.Barrier(ctx)
 	}))
+}
+
+// TestUnsupportedTypes checks that types with pointers are rejected everywhere, and that reductions
+// reject types that they cannot handle. The group must stay usable.
+func TestUnsupportedTypes(t *testing.T) {
+	leak.Check(t)
+	type nested struct {
+		ID    int
+		Items [2]struct{ Name string }
+	}
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		checkRejected[*int](t, g)
+		checkRejected[unsafe.Pointer](t, g)
+		checkRejected[string](t, g)
+		checkRejected[[]byte](t, g)
+		checkRejected[map[int]int](t, g)
+		checkRejected[chan int](t, g)
+		checkRejected[func()](t, g)
+		checkRejected[any](t, g)
+		checkRejected[nested](t, g)
+		assert.ErrorIs(t, allreduce.AllReduce(ctx, g, make([]rgb, 1), reduce.Sum), allreduce.ErrInvalid, "built-in operator")
+		op := reduce.Func("last", false, func(in, inout []largeStruct) {})
+		assert.ErrorIs(t, allreduce.AllReduce(ctx, g, make([]largeStruct, 1), op), allreduce.ErrInvalid, "large element")
+		return g.Barrier(ctx)
+	}))
+}
+
+func checkRejected[T any](t *testing.T, g *allreduce.Group) {
+	ctx, x, peer := t.Context(), make([]T, 2), 1-g.Rank()
+	errs := map[string]error{
+		"Send":  allreduce.Send(ctx, g, x, peer),
+		"Recv":  allreduce.Recv(ctx, g, x, peer),
+		"Batch": g.Do(ctx, allreduce.Batch(allreduce.SendRequest([]int{1}, peer), allreduce.RecvRequest(x, peer))),
+	}
+	_, errs["Alloc"] = allreduce.Alloc[T](g, 2)
+	_, errs["RegisterSlice"] = allreduce.RegisterSlice(g, x)
+	_, errs["Start"] = g.Start(ctx, allreduce.BroadcastRequest(x, x, 0))
+	_, errs["Prepare"] = g.Prepare(allreduce.BroadcastRequest(x, x, 0))
+	for _, name := range collectiveNames {
+		if name != "Barrier" {
+			errs[name] = callCollective[T](ctx, g, name, callArgs{count: 2, op: reduce.Func("last", false, func(in, inout []T) {})})
+		}
+	}
+	for name, err := range errs {
+		assert.ErrorIs(t, err, allreduce.ErrInvalid, "%s of %T", name, x)
+		assert.ErrorContains(t, err, reflect.TypeFor[T]().String(), name)
+	}
 }

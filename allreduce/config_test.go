@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -93,4 +94,45 @@ func TestLargeDepthFitsPool(t *testing.T) {
 	requireNoErrors(t, runGroup(t, 16, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		return allreduce.AllReduce(ctx, g, make([]float32, 100_000), reduce.Sum)
 	}))
+}
+
+func TestReductionOrderVariable(t *testing.T) {
+	leak.Check(t)
+	for _, c := range []struct {
+		value       string
+		field, want allreduce.ReductionOrder
+	}{
+		{value: "", want: allreduce.AlgorithmOrder},
+		{value: "algorithm", want: allreduce.AlgorithmOrder},
+		{value: "rank", want: allreduce.RankOrder},
+		{value: "algorithm", field: allreduce.RankOrder, want: allreduce.RankOrder},
+	} {
+		t.Setenv("RINGO_REDUCTION_ORDER", c.value)
+		requireNoErrors(t, runGroup(t, 3, allreduce.Config{ReductionOrder: c.field}, func(ctx context.Context, g *allreduce.Group) error {
+			assert.Equal(t, c.want, g.Info().ReductionOrder, "%+v", c)
+			if c.want != allreduce.RankOrder {
+				return nil
+			}
+			x := reducetest.Noise(g.Rank(), 300_000)
+			err := allreduce.AllReduce(ctx, g, x, reduce.Sum)
+			assert.True(t, reducetest.SameBits(x, reducetest.SumOfNoise(3, len(x))), "%+v: the sum differs from a serial loop", c)
+			return err
+		}))
+	}
+	ring := withAlgorithm(allreduce.Config{}, "ring")
+	for value, want := range map[string]string{"rank": "cannot reduce in rank order", "fast": "RINGO_REDUCTION_ORDER=fast"} {
+		t.Setenv("RINGO_REDUCTION_ORDER", value)
+		for _, err := range joinAll(t, ring, ring, ring) {
+			assert.ErrorIs(t, err, allreduce.ErrInvalid)
+			assert.ErrorContains(t, err, want)
+		}
+	}
+}
+
+func TestReductionOrderMismatch(t *testing.T) {
+	leak.Check(t)
+	for _, err := range joinAll(t, allreduce.Config{}, inRankOrder(allreduce.Config{})) {
+		assert.ErrorIs(t, err, allreduce.ErrConfigMismatch)
+		assert.ErrorContains(t, err, "reduction order")
+	}
 }

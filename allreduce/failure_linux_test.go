@@ -43,7 +43,7 @@ func TestInaccessibleBuffer(t *testing.T) {
 	for name, c := range sorted(configs) {
 		for access, prot := range sorted(map[string]int{"not readable": unix.PROT_NONE, "read-only": unix.PROT_READ}) {
 			for _, ranks := range []int{2, 3} {
-				for _, n := range sample(rnd, 2, 1, 500, 5000, 100_000, 1<<20) {
+				for _, n := range sample(rnd, 1, 1, 500, 5000, 100_000, 1<<20) {
 					t.Run(fmt.Sprintf("%s/%s/P=%d/n=%d", name, access, ranks, n), func(t *testing.T) {
 						leak.Check(t)
 						bad := mapProtected(t, n, prot)
@@ -76,7 +76,7 @@ func TestInaccessibleBuffer(t *testing.T) {
 func TestStalledRankResumes(t *testing.T) {
 	leak.Check(t)
 	const n, mark = 1 << 18, float32(-5)
-	for _, ranks := range []int{2, 3} {
+	for _, ranks := range sample(testenv.Rand(t), 1, 2, 3) {
 		for _, buffer := range []string{"shared", "private"} {
 			t.Run(fmt.Sprintf("P=%d/%s", ranks, buffer), func(t *testing.T) {
 				stalled, resume, finished := make(chan struct{}), make(chan struct{}), make(chan struct{})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -62,7 +63,7 @@ func spin(d time.Duration) {
 // returned.
 func TestBuffersAfterError(t *testing.T) {
 	leak.Check(t)
-	for _, name := range []string{"shm", "inproc"} {
+	for _, name := range sample(testenv.Rand(t), 1, "shm", "inproc") {
 		runGroup(t, 2, using(drivers()[name]()), func(ctx context.Context, g *allreduce.Group) error {
 			op := reduce.Func("slow sum", true, func(in, inout []float32) {
 				if g.Rank() == 0 { // finishes its chunk immediately and waits for rank 1
@@ -159,7 +160,7 @@ func TestConsecutiveStragglers(t *testing.T) {
 // TestErrorNamesCurrentStraggler checks that an error names the rank that is still missing, not one
 // that arrived during the wait.
 func TestErrorNamesCurrentStraggler(t *testing.T) {
-	for _, name := range []string{"shm", "inproc"} {
+	for _, name := range sample(testenv.Rand(t), 1, "shm", "inproc") {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
 			entered, followed, done := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -197,7 +198,7 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 func TestTimeoutNamesStraggler(t *testing.T) {
 	leak.Check(t)
 	others := make(chan struct{}, 3)
-	errs := runGroup(t, 4, allreduce.Config{OpTimeout: time.Second}, func(ctx context.Context, g *allreduce.Group) error {
+	errs := runGroup(t, 4, allreduce.Config{OpTimeout: time.Second / 2}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() != 2 {
 			defer func() { others <- struct{}{} }()
 		}

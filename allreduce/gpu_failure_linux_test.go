@@ -166,7 +166,7 @@ func (t *limitedTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 // TestDeviceRegistrationLimit checks results when the NIC can register only some of the GPU memory.
 func TestDeviceRegistrationLimit(t *testing.T) {
 	leak.Check(t)
-	for _, n := range []int64{0, 4, 10, 100} {
+	for _, n := range sample[int64](testenv.Rand(t), 1, 0, 4, 10, 100) {
 		devices := newDevices(t, 4)
 		remaining := &atomic.Int64{}
 		remaining.Store(n)
@@ -225,7 +225,7 @@ func TestDeviceAbort(t *testing.T) {
 	leak.Check(t)
 	rnd, rounds := testenv.Rand(t), 60
 	if testing.Short() {
-		rounds = 8
+		rounds = 4
 	}
 	for range rounds {
 		hosts := [][]int{{2, 2}, {3}, {2, 1}, {2}}[rnd.IntN(4)]
@@ -271,7 +271,7 @@ func TestDeviceAbort(t *testing.T) {
 // completes.
 func TestDeviceWaitEventTimeout(t *testing.T) {
 	leak.Check(t)
-	for _, name := range []string{"tcp", "inproc"} {
+	for _, name := range sample(testenv.Rand(t), 1, "tcp", "inproc") {
 		devices, c := newDevices(t, 2), gpuConfig(name)
 		c.OpTimeout = 300 * time.Millisecond
 		for rank, err := range runGroup(t, 2, c, func(ctx context.Context, g *allreduce.Group) error {

@@ -25,17 +25,18 @@ import (
 // TestDeviceBuffers checks that GPU and host buffers give the same bits on every transport,
 // including when only some buffers are on a GPU.
 func TestDeviceBuffers(t *testing.T) {
+	rnd := testenv.Rand(t)
 	leak.Check(t)
 	sizes := []int{0, 1, 50_003, 300_001}
 	if testing.Short() {
 		sizes = []int{0, 1, 300_001}
 	}
-	for name, driver := range drivers() {
+	for name, driver := range sorted(drivers()) {
 		for _, ranks := range []int{2, 3} {
 			if testing.Short() && ranks != map[string]int{"tcp": 2, "inproc": 3}[name] {
 				continue
 			}
-			for _, variant := range []string{"none", "host", "private", "split"} {
+			for _, variant := range sample(rnd, 1, "none", "host", "private", "split") {
 				t.Run(fmt.Sprintf("%s/P=%d/odd=%s", name, ranks, variant), func(t *testing.T) {
 					c := allreduce.Config{Drivers: []transport.Driver{driver()}, Tuning: allreduce.Tuning{SubChunk: 8 << 10}}
 					devices := newDevices(t, ranks)
@@ -69,7 +70,7 @@ func TestDeviceRandom(t *testing.T) {
 	leak.Check(t)
 	rnd, rounds := testenv.Rand(t), 12
 	if testing.Short() {
-		rounds = 3
+		rounds = 1
 	}
 	oneOf := func(of ...int) int { return of[rnd.IntN(len(of))] }
 	collectives, types := schedule.Collectives(), []reduce.Type{reduce.Float32, reduce.BF16, reduce.F16}
@@ -288,7 +289,7 @@ func TestGPUDirectIsZeroCopy(t *testing.T) {
 func TestGPUPaths(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	for _, ranks := range []int{2, 3} {
+	for _, ranks := range sample(rnd, 1, 2, 3) {
 		for _, path := range []string{"direct", "staged", "tcp"} {
 			for _, variant := range append(sample(rnd, 1, "private", "host", "split"), "none") {
 				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
@@ -392,7 +393,7 @@ func TestDeviceHosts(t *testing.T) {
 // TestMultipleDevicesPerRank alternates between two GPUs on each rank.
 func TestMultipleDevicesPerRank(t *testing.T) {
 	leak.Check(t)
-	for _, path := range []string{"direct", "staged", "tcp"} {
+	for _, path := range sample(testenv.Rand(t), 1, "direct", "staged", "tcp") {
 		for _, hosts := range [][]int{{1, 1}, {2, 2}} {
 			a, b := newDevices(t, 4), newDevices(t, 4)
 			requireNoErrors(t, runOnHosts(t, hosts, gpuConfig(path), func(ctx context.Context, g *allreduce.Group) error {

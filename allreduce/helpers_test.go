@@ -48,9 +48,13 @@ func drivers() map[string]func() transport.Driver {
 // needVerbs returns the RDMA driver, or skips the test if there is no usable device.
 func needVerbs(t *testing.T) transport.Driver {
 	t.Helper()
-	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
+	d := verbsDriver()
 	testenv.Need(t, "rdma", d.Check)
 	return d
+}
+
+func verbsDriver() *verbs.Driver {
+	return verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 }
 
 // using returns a configuration that allows only the given drivers.
@@ -85,7 +89,10 @@ func runRanks(t testing.TB, configs []allreduce.Config, f rankFunc) []error {
 	var wg sync.WaitGroup
 	for rank, c := range configs {
 		wg.Go(func() {
-			c.Rank, c.WorldSize, c.Store, c.Logger = rank, len(configs), store.Client(), cmp.Or(c.Logger, discard)
+			c.Rank, c.WorldSize, c.Logger = rank, len(configs), cmp.Or(c.Logger, discard)
+			if c.Store == nil {
+				c.Store = store.Client()
+			}
 			defer c.Store.Close()
 			g, err := allreduce.Join(ctx, c)
 			if err != nil {
@@ -200,6 +207,23 @@ func sample[T any](rnd *rand.Rand, n int, values ...T) []T {
 	return chosen
 }
 
+// sampleMap is sample for the entries of a map.
+func sampleMap[V any](rnd *rand.Rand, n int, m map[string]V) iter.Seq2[string, V] {
+	chosen := map[string]V{}
+	for _, key := range sample(rnd, n, slices.Sorted(maps.Keys(m))...) {
+		chosen[key] = m[key]
+	}
+	return sorted(chosen)
+}
+
+// iterations returns short in -short mode, and long otherwise.
+func iterations(short, long int) int {
+	if testing.Short() {
+		return short
+	}
+	return long
+}
+
 // sorted iterates over m in key order, so that a seed reproduces the random choices made in the loop.
 func sorted[V any](m map[string]V) iter.Seq2[string, V] {
 	return func(yield func(string, V) bool) {
@@ -224,7 +248,7 @@ var collectiveNames = []string{
 }
 
 // callCollective runs the named collective on zeroed buffers of the right size.
-func callCollective[T int32 | float32](ctx context.Context, g *allreduce.Group, name string, a callArgs) error {
+func callCollective[T any](ctx context.Context, g *allreduce.Group, name string, a callArgs) error {
 	block, all := make([]T, a.count), make([]T, a.count*g.Size())
 	counts := slices.Repeat([]int{a.count}, g.Size())
 	switch name {
@@ -445,4 +469,82 @@ func (t *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 	}
 	t.d.registered.Add(1)
 	return t.Transport.Register(m)
+}
+
+// hostDriver restricts a shared-memory driver to the ranks of one emulated host.
+type hostDriver struct {
+	transport.Driver
+	host int
+}
+
+type hostTransport struct {
+	sharedTransport
+	host int
+}
+
+type sharedTransport interface {
+	transport.Transport
+	transport.SharedMemory
+}
+
+func (d hostDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return hostTransport{tr.(sharedTransport), d.host}, nil
+}
+
+func (t hostTransport) Locality(string) string { return fmt.Sprint("host", t.host) }
+
+// shmHostConfigs is hostConfigs with the shm transport within hosts and TCP between them.
+func shmHostConfigs(hostOf []int, c allreduce.Config) (configs []allreduce.Config) {
+	for _, host := range hostOf {
+		c.Drivers = []transport.Driver{hostDriver{drivers()["shm"](), host}, drivers()["tcp"]()}
+		configs = append(configs, c)
+	}
+	return configs
+}
+
+// A topology derives the configurations of up to 8 ranks from c.
+type topology func(ranks int, c allreduce.Config) []allreduce.Config
+
+// topologies returns a topology for each transport and for several multi-host layouts.
+func topologies() map[string]topology {
+	all := map[string]topology{
+		"even hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
+			return shmHostConfigs([]int{0, 0, 1, 1, 2, 2, 3, 3}[:ranks], c)
+		},
+		"interleaved hosts": func(ranks int, c allreduce.Config) []allreduce.Config {
+			return shmHostConfigs([]int{0, 1, 0, 1, 2, 0, 1, 2}[:ranks], c)
+		},
+		"uneven hosts with pinning": func(ranks int, c allreduce.Config) []allreduce.Config {
+			c.Drivers = []transport.Driver{&pinningDriver{Driver: drivers()["tcp"](), maxRegion: 1 << 30}}
+			return hostConfigs([]int{0, 1, 1, 1, 2, 2, 2, 2}[:ranks], c)
+		},
+	}
+	for name, driver := range drivers() {
+		all[name] = func(ranks int, c allreduce.Config) []allreduce.Config {
+			c.Drivers = []transport.Driver{driver()}
+			return slices.Repeat([]allreduce.Config{c}, ranks)
+		}
+	}
+	return all
+}
+
+// checkSum fills x with values that depend on salt, sums it over g and verifies the result.
+func checkSum(ctx context.Context, g *allreduce.Group, x []int, salt int) error {
+	for i := range x {
+		x[i] = g.Rank() + salt*i
+	}
+	if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+		return err
+	}
+	p := g.Size()
+	for i, got := range x {
+		if want := p*(p-1)/2 + p*salt*i; got != want {
+			return fmt.Errorf("sum with salt %d on %d ranks: element %d is %d, want %d", salt, p, i, got, want)
+		}
+	}
+	return nil
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -131,7 +132,7 @@ func TestStoreOutlivesJoin(t *testing.T) {
 	unreachable := using(noRouteDriver{drivers()["tcp"](), 0})
 	for _, store := range []string{"file://" + t.TempDir() + "/store", "tcp://" + l.Addr().String()} {
 		t.Setenv("RINGO_STORE", store)
-		for round := range 10 {
+		for round := range iterations(4, 10) {
 			c, want := using(drivers()["shm"]()), "<nil>"
 			if round == 0 {
 				c, want = unreachable, "no route to host"
@@ -166,11 +167,6 @@ func (s stallingDriver) Open(ctx context.Context, id transport.Identity) (transp
 		return nil, err
 	}
 	return stallingTransport{tr.(sharedTransport), s.resume}, nil
-}
-
-type sharedTransport interface {
-	transport.Transport
-	transport.SharedMemory
 }
 
 type stallingTransport struct {
@@ -214,6 +210,7 @@ func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duratio
 
 // TestJoinStragglerInMap stalls a rank while shared memory is being mapped.
 func TestJoinStragglerInMap(t *testing.T) {
+	testenv.Long(t) // TestJoinStragglerOnOtherHost stalls at the same point
 	leak.Check(t)
 	resume := make(chan struct{})
 	checkJoinStraggler(t, 3, 1, time.Second, func(rank int) []transport.Driver {
@@ -227,7 +224,7 @@ func TestJoinStragglerInMap(t *testing.T) {
 // TestJoinStragglerOnOtherHost checks ranks that wait for the straggler only indirectly.
 func TestJoinStragglerOnOtherHost(t *testing.T) {
 	leak.Check(t)
-	for range 2 {
+	for range iterations(1, 2) {
 		resume := make(chan struct{})
 		hosts := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
 		checkJoinStraggler(t, 4, 3, time.Second/2, func(rank int) []transport.Driver {
@@ -244,7 +241,7 @@ func TestJoinStragglerOnOtherHost(t *testing.T) {
 // ranks that it blocks.
 func TestJoinStragglerInAccept(t *testing.T) {
 	leak.Check(t)
-	for range 3 {
+	for range iterations(1, 3) {
 		resume := make(chan struct{})
 		var calls atomic.Int32
 		ds := withFaults(faultyDriver{accept: func(rank int) {

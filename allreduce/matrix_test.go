@@ -253,6 +253,7 @@ func TestMatrix(t *testing.T) {
 
 // TestLastCollective is TestMatrix for the most recently added collective.
 func TestLastCollective(t *testing.T) {
+	testenv.Long(t)
 	rnd, all := testenv.Rand(t), schedule.Collectives()
 	for ranks := 2; ranks <= 4; ranks++ {
 		for name, driver := range sorted(drivers()) {

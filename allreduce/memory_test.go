@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -15,7 +16,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/internal/reducetest"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -240,4 +243,114 @@ func TestWireTypeWithoutRegistration(t *testing.T) {
 		assert.Equal(t, float32(3), x[99_999].Float32())
 		return nil
 	}))
+}
+
+// TestAllocOutlivesGroup uses memory in a subgroup after the allocating group is closed, and frees it
+// after all groups are closed.
+func TestAllocOutlivesGroup(t *testing.T) {
+	for name, configure := range sampleMap(testenv.Rand(t), 3, topologies()) {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			requireNoErrors(t, runRanks(t, configure(4, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
+				x, err := allreduce.Alloc[int](g, 50_000)
+				if err != nil {
+					return err
+				}
+				sub, err := g.Split(ctx, g.Rank()/3, -g.Rank())
+				if err != nil {
+					return err
+				}
+				for i, group := range []*allreduce.Group{g, sub} {
+					assert.NoError(t, checkSum(ctx, group, x, i+1))
+					want := slices.Clone(x)
+					assert.NoError(t, group.Close())
+					assert.True(t, slices.Equal(x, want), "Close modified the buffer")
+				}
+				clear(x)
+				return allreduce.Free(g, x)
+			}))
+		})
+	}
+}
+
+// TestAllocSurvivesShrink checks that after a rank crashes, both the buffer of the failed collective
+// and a neighboring buffer work in the new group, and that the neighbor keeps its contents.
+func TestAllocSurvivesShrink(t *testing.T) {
+	const ranks, n = 4, 10_000
+	rnd := testenv.Rand(t)
+	for name, configure := range sampleMap(rnd, 3, topologies()) {
+		victim := rnd.IntN(ranks)
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			store, configs := rendezvous.NewMemory(), configure(ranks, allreduce.Config{})
+			var crash func()
+			for rank := range configs {
+				client := store.Client()
+				if configs[rank].Store = client; rank == victim {
+					crash = client.Drop
+				}
+			}
+			var ready sync.WaitGroup
+			ready.Add(ranks)
+			requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+				weights, err1 := allreduce.Alloc[int](g, n)
+				gradients, err2 := allreduce.Alloc[int](g, n)
+				defer func() { assert.NoError(t, errors.Join(allreduce.Free(g, weights), allreduce.Free(g, gradients))) }()
+				assert.NoError(t, errors.Join(err1, err2, checkSum(ctx, g, weights, 1)))
+				want := slices.Clone(weights)
+				if ready.Done(); g.Rank() == victim {
+					ready.Wait()
+					crash()
+					return nil
+				}
+				assert.ErrorAs(t, checkSum(ctx, g, gradients, 2), new(*allreduce.RankError))
+				next, err := g.Shrink(ctx)
+				if err != nil {
+					return err
+				}
+				assert.NoError(t, g.Close())
+				assert.Equal(t, ranks-1, next.Size())
+				assert.True(t, slices.Equal(weights, want), "the failure modified an unrelated buffer")
+				return errors.Join(checkSum(ctx, next, gradients, 3), checkSum(ctx, next, weights, 4), next.Close())
+			}))
+		})
+	}
+}
+
+// TestAllocInConcurrentGroups runs collectives of two groups on the halves of one allocation, while
+// both groups also allocate and free other memory.
+func TestAllocInConcurrentGroups(t *testing.T) {
+	const n = 20_000
+	for name, configure := range sampleMap(testenv.Rand(t), 3, topologies()) {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			requireNoErrors(t, runRanks(t, configure(3, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
+				x, err := allreduce.Alloc[int](g, 2*n)
+				if err != nil {
+					return err
+				}
+				other, err := g.Split(ctx, 0, -g.Rank())
+				if err != nil {
+					return err
+				}
+				var wg sync.WaitGroup
+				for i, group := range []*allreduce.Group{g, other} {
+					wg.Go(func() {
+						for round := range iterations(5, 50) {
+							y, err := allreduce.Alloc[int](group, 1000)
+							assert.NoError(t, err)
+							assert.NoError(t, checkSum(ctx, group, x[i*n:][:n], 2*round+i))
+							assert.NoError(t, errors.Join(checkSum(ctx, group, y, round), allreduce.Free(group, y)))
+						}
+					})
+				}
+				wg.Wait()
+				if _, err := other.Prepare(allreduce.BroadcastRequest(x, x, 0)); err != nil {
+					return err
+				}
+				assert.ErrorIs(t, allreduce.Free(g, x), allreduce.ErrInvalid, "Free of a buffer that another group holds")
+				return errors.Join(other.Close(), allreduce.Free(g, x))
+			}))
+		})
+	}
 }

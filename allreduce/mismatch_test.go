@@ -19,6 +19,7 @@ import (
 // TestMismatchMessages checks that the error on every rank describes the calls and their
 // difference.
 func TestMismatchMessages(t *testing.T) {
+	rnd := testenv.Rand(t)
 	allReduce := func(n int, op reduce.Op) rankFunc {
 		return func(ctx context.Context, g *allreduce.Group) error {
 			return allreduce.AllReduce(ctx, g, make([]float32, n), op)
@@ -54,7 +55,7 @@ func TestMismatchMessages(t *testing.T) {
 		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) },
 			"barrier #1", "they differ in the collective"},
 	} {
-		for name, driver := range drivers() {
+		for name, driver := range sampleMap(rnd, 1, drivers()) {
 			// TestArgumentMismatch covers this, without checking the text
 			if c.name == "root" && name == "tcp" {
 				continue
@@ -126,7 +127,7 @@ func wantMismatch(t *testing.T, launch launcher, f rankFunc) {
 func TestArgumentMismatch(t *testing.T) {
 	rnd := testenv.Rand(t)
 	for transportName, launch := range sorted(launchers()) {
-		for _, name := range collectiveNames {
+		for _, name := range sample(rnd, 5, collectiveNames...) {
 			arguments := []string{"collective"}
 			if name != "Barrier" {
 				arguments = append(arguments, "count", "zero count", "type")

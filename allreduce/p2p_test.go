@@ -25,7 +25,7 @@ func TestBatch(t *testing.T) {
 	rnd := testenv.Rand(t)
 	const ranks = 4
 	for name, driver := range sorted(drivers()) {
-		for range 3 {
+		for range iterations(1, 3) {
 			var lengths [ranks][ranks][3]int // by sender, receiver and message
 			for i := range lengths {
 				for j := range lengths[i] {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -14,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/inproc"
@@ -51,7 +53,7 @@ func TestStart(t *testing.T) {
 // buffers, when it is interleaved with other collectives and one rank has not prepared it.
 func TestPrepare(t *testing.T) {
 	leak.Check(t)
-	for name, driver := range drivers() {
+	for name, driver := range sampleMap(testenv.Rand(t), 1, drivers()) {
 		for _, n := range []int{1, 3000, 300_000} {
 			requireNoErrors(t, runGroup(t, 3, inRankOrder(using(driver())), func(ctx context.Context, g *allreduce.Group) error {
 				x, y := make([]float32, n), make([]float32, n)
@@ -309,4 +311,87 @@ func TestOperatorCallsAnotherGroup(t *testing.T) {
 		}))
 		return errors.Join(err, running.Wait(ctx), other.Barrier(ctx))
 	}))
+}
+
+// runOrStart runs p with Run if i is even, and with Start and Wait otherwise.
+func runOrStart(ctx context.Context, p *allreduce.Persistent, i int) error {
+	if i%2 == 0 {
+		return p.Run(ctx)
+	}
+	work, err := p.Start(ctx)
+	if err != nil {
+		return err
+	}
+	return work.Wait(ctx)
+}
+
+func TestPersistentBarrier(t *testing.T) {
+	const ranks = 3
+	for name, launch := range launchers() {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			var entered atomic.Int64
+			tried := make(chan struct{})
+			requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+				p, err := g.Prepare(allreduce.BarrierRequest())
+				if err != nil {
+					return err
+				}
+				for round := 1; round <= 10; round++ {
+					entered.Add(1)
+					assert.NoError(t, runOrStart(ctx, p, round+g.Rank()))
+					assert.GreaterOrEqual(t, entered.Load(), int64(ranks*round), "left barrier %d early", round)
+				}
+				if g.Rank() == 0 {
+					work, err := p.Start(ctx)
+					assert.ErrorIs(t, p.Close(), allreduce.ErrInvalid, "Close before the run has completed")
+					if close(tried); err != nil {
+						return err
+					}
+					assert.NoError(t, work.Wait(ctx))
+				} else {
+					<-tried
+					assert.NoError(t, g.Barrier(ctx))
+				}
+				assert.NoError(t, p.Close())
+				for i := range 2 {
+					assert.ErrorIs(t, runOrStart(ctx, p, i), allreduce.ErrInvalid, "run after Close")
+				}
+				return g.Barrier(ctx)
+			}))
+		})
+	}
+}
+
+// TestPersistentBatch passes data around a ring, one hop per run.
+func TestPersistentBatch(t *testing.T) {
+	const ranks, n = 3, 70_000
+	for name, launch := range launchers() {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			requireNoErrors(t, launch(t, ranks, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+				behind := func(hops int) int { return (g.Rank() + ranks - hops) % ranks }
+				out := reducetest.Noise(g.Rank(), n)
+				in, err := allreduce.Alloc[float32](g, n)
+				if err != nil {
+					return err
+				}
+				_, err = g.Prepare(allreduce.Batch(allreduce.BarrierRequest()))
+				assert.ErrorIs(t, err, allreduce.ErrInvalid, "collective in a batch")
+				p, err := g.Prepare(allreduce.Batch(allreduce.SendRequest(out, behind(-1)), allreduce.RecvRequest(in, behind(1))))
+				if err != nil {
+					return err
+				}
+				for hop := 1; hop <= ranks; hop++ {
+					assert.NoError(t, runOrStart(ctx, p, hop+g.Rank()))
+					assert.True(t, reducetest.SameBits(in, reducetest.Noise(behind(hop), n)), "rank %d, hop %d", g.Rank(), hop)
+					copy(out, in)
+				}
+				assert.ErrorIs(t, allreduce.Free(g, in), allreduce.ErrInvalid, "Free before Close")
+				assert.NoError(t, p.Close())
+				assert.ErrorIs(t, p.Run(ctx), allreduce.ErrInvalid, "Run after Close")
+				return allreduce.Free(g, in)
+			}))
+		})
+	}
 }

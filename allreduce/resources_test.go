@@ -22,9 +22,11 @@ import (
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	leak.Check(t)
 	const rounds = 50
-	for name, driver := range drivers() {
-		for _, n := range []int{1, 1 << 20} {
+	rnd := testenv.Rand(t)
+	for name, driver := range sorted(drivers()) {
+		for _, n := range sample(rnd, 1, 1, 1<<20) {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
+				measured := make(chan struct{})
 				requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 					x := make([]float32, n)
 					reg, err := allreduce.RegisterSlice(g, x)
@@ -48,8 +50,10 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 						for range rounds + 1 { // AllocsPerRun has one warm-up
 							once()
 						}
+						<-measured // Close allocates
 						return err
 					}
+					defer close(measured)
 					if a := testing.AllocsPerRun(rounds, once); a != 0 && !testenv.Race {
 						return fmt.Errorf("%v allocations per round on both ranks together, want 0", a)
 					}

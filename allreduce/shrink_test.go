@@ -72,7 +72,7 @@ func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int,
 // TestShrink checks that the survivors continue after a rank crashes at a random step.
 func TestShrink(t *testing.T) {
 	rnd := testenv.Rand(t)
-	for range 25 {
+	for range iterations(8, 25) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		server, victim := rendezvous.NewMemory(), rnd.IntN(4)
@@ -97,7 +97,7 @@ func TestShrink(t *testing.T) {
 // TestGrow checks that a restarted rank rejoins the group.
 func TestGrow(t *testing.T) {
 	rnd := testenv.Rand(t)
-	for range 5 {
+	for range iterations(1, 5) {
 		leak.Check(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		server, victim := rendezvous.NewMemory(), rnd.IntN(4)

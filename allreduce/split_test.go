@@ -160,3 +160,48 @@ func TestConcurrentGroups(t *testing.T) {
 		return nil
 	}))
 }
+
+// TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank order.
+func TestLocalRank(t *testing.T) {
+	leak.Check(t)
+	colors := []int{0, 0, 0, 1, 1}
+	type local struct{ rank, size int }
+	for name, c := range map[string]struct {
+		configs     []allreduce.Config
+		parent, sub []local // by rank in the parent
+	}{
+		"two hosts": {
+			shmHostConfigs([]int{0, 1, 0, 0, 1}, allreduce.Config{}),
+			[]local{{0, 3}, {0, 2}, {1, 3}, {2, 3}, {1, 2}},
+			[]local{{1, 2}, {0, 1}, {0, 2}, {0, 1}, {0, 1}},
+		},
+		"one rank per host": {
+			shmHostConfigs([]int{0, 1, 2}, allreduce.Config{}),
+			[]local{{0, 1}, {0, 1}, {0, 1}},
+			[]local{{0, 1}, {0, 1}, {0, 1}},
+		},
+		"default drivers": {
+			defaultsOnHosts(0, 0, 1),
+			[]local{{0, 2}, {1, 2}, {0, 1}},
+			[]local{{1, 2}, {0, 2}, {0, 1}},
+		},
+		"one host over TCP": {
+			topologies()["tcp"](4, allreduce.Config{}),
+			[]local{{0, 4}, {1, 4}, {2, 4}, {3, 4}},
+			[]local{{2, 3}, {1, 3}, {0, 3}, {0, 1}},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			requireNoErrors(t, runRanks(t, c.configs, func(ctx context.Context, g *allreduce.Group) error {
+				rank := g.Rank()
+				assert.Equal(t, c.parent[rank], local{g.LocalRank(), g.LocalSize()}, "rank %d", rank)
+				sub, err := g.Split(ctx, colors[rank], -rank)
+				if err != nil {
+					return err
+				}
+				assert.Equal(t, c.sub[rank], local{sub.LocalRank(), sub.LocalSize()}, "rank %d after Split", rank)
+				return errors.Join(g.Barrier(ctx), sub.Close())
+			}))
+		})
+	}
+}

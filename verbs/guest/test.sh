@@ -5,11 +5,12 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 mkdir -p out bin
 CGO_ENABLED=1 go test -c -o out/verbs.test ./verbs
+CGO_ENABLED=1 go test -c -o out/allreduce.test ./allreduce
 gcc -O2 -Wall -Werror -shared -fPIC -o out/dmabuf.so verbs/guest/dmabuf.c -ldl
 (cd cmd/arbench && CGO_ENABLED=1 go build -buildvcs=false -o ../../bin/arbench .)
 
 echo "== one guest with two devices"
-verbs/guest/run.sh --limit 1200 out/verbs.test out/dmabuf.so bin/arbench -- '
+verbs/guest/run.sh --limit 1200 out/verbs.test out/allreduce.test out/dmabuf.so bin/arbench -- '
 set -e
 measure() { # arbench verifies every element
   echo "-- arbench $*"
@@ -28,6 +29,8 @@ expect_failure() { # PID PATTERN: arbench must fail, print PATTERN and leave no 
 }
 arbench devices
 AR_REQUIRE=rdma,dmabuf LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
+AR_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
+  -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts)/verbs"
 for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
 echo "-- every collective, type and operator"
 for ranks in "1 float32 sum" "2 all sum" "2 float32 all" "3 bfloat16 avg" "4 int8 prod" \
