@@ -204,7 +204,7 @@ func (cn *connector) dialAll(ctx context.Context, peers []int) error {
 					return g.rankError(peer, g.stage(),
 						fmt.Errorf("%w: no response from rank %d: %w", context.Cause(ctx), peer, err))
 				}
-				// err includes the address
+				// err includes the address.
 				return fmt.Errorf("connect to rank %d (%s): %w", peer, g.members[peer].label(), err)
 			}
 			cn.add(peer, lane, conn)

@@ -89,7 +89,7 @@ func (g *Group) handleStoreLost(event membership.Event) {
 // setError aborts the group on this rank and returns its first error, which is e unless one was
 // already set.
 func (g *Group) setError(e *RankError) error {
-	// events from the store name no operation
+	// Events from the store name no operation.
 	if name, seq := g.progress.operation(); e.Op == "" && name != "" {
 		c := *e
 		c.Op, c.Seq, c.Stage = name, seq, g.stage()

@@ -125,7 +125,7 @@ func joinGeneration(ctx context.Context, w *membership.World, c Config, generati
 		}
 		w.Retain()
 		f := &bootstrap{cfg: c, world: w, id: id, allGather: storeAllGather(w, &c, name), launchRank: c.Rank}
-		// otherwise a concurrent Join came first
+		// ErrAlreadyJoined means that a concurrent Join in this process came first.
 		if g, err := f.run(ctx); !errors.Is(err, membership.ErrAlreadyJoined) {
 			return g, err
 		}

@@ -81,7 +81,7 @@ func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
 
 // abortOnTimeout aborts the group because collective seq has exceeded Config.OpTimeout.
 func (g *Group) abortOnTimeout(seq uint64) {
-	// it may have completed during the query
+	// It may have completed during the query.
 	if rank, reason := g.findStraggler(seq); g.progress.running() == seq {
 		stage := ""
 		if rank < 0 {

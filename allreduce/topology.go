@@ -246,7 +246,7 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 	p := make(placement.Placement, len(members))
 	for rank, m := range members {
 		name := m.Host
-		// a pod's host name differs from its node's
+		// A pod's host name differs from its node's.
 		if node := placement.Domain(locations[rank], "node"); node != "" {
 			name = node[strings.LastIndexByte(node, '=')+1:]
 		}

@@ -71,7 +71,7 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 		if c.Excluded == "" {
 			c.CostNS = a.cost(e)
 			if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-				// conversion in both directions
+				// Conversion in both directions.
 				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n)
 			}
 		}
