@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"unsafe"
 
 	"github.com/stretchr/testify/assert"
 
@@ -214,7 +213,7 @@ func TestUnsupportedTypes(t *testing.T) {
 	}
 	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		checkRejected[*int](t, g)
-		checkRejected[unsafe.Pointer](t, g)
+		checkRejected[unsafePointer](t, g)
 		checkRejected[string](t, g)
 		checkRejected[[]byte](t, g)
 		checkRejected[map[int]int](t, g)

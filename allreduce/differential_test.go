@@ -9,9 +9,9 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"testing"
-	"unsafe"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/testenv"
@@ -258,7 +258,7 @@ func stepsOf[T comparable](gen *generator, next func() T, operators ...operator[
 		if slices.Contains(reductions, name) {
 			o.operator = pick(gen.Rand, operators...)
 		}
-		size, largest := int(unsafe.Sizeof(o.filler)), 1<<20
+		size, largest := int(reflect.TypeOf(o.filler).Size()), 1<<20
 		if testing.Short() {
 			largest = 200_000
 		}
