@@ -44,7 +44,7 @@ type Launch = launcher.Launch
 // These variables take precedence over the launcher:
 //
 //   - RINGO_RANK and RINGO_WORLD_SIZE. If only one is set, it must agree with the launcher.
-//   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE, if both of the above are also set.
+//   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE, which must be set together.
 //   - RINGO_STORE: tcp://HOST:PORT on rank 0's host, or file:///DIR for a directory that is shared
 //     by all hosts and unique to the run.
 //   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
@@ -55,7 +55,7 @@ type Launch = launcher.Launch
 // The job ID comes from the first of these variables that is set:
 //
 //	RINGO_JOB
-//	TORCHELASTIC_RUN_ID       with TORCHELASTIC_RESTART_COUNT; the default "none" is ignored
+//	TORCHELASTIC_RUN_ID       the default "none" is ignored
 //	PMIX_NAMESPACE            with Open MPI's random transport key
 //	I_MPI_HYDRA_UUID, PMI_JOBID
 //	SLURM_JOB_ID              with SLURM_STEP_ID if the step's tasks are the ranks

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -124,7 +125,11 @@ func (e environment) detect() (*detection, []detection, error) {
 			return nil, nil, conflictError(first, c)
 		}
 	}
-	return &first, detections, checkConflict(explicit, first)
+	if explicit.localSize.name != "" {
+		first.localRank, first.localSize = explicit.localRank, explicit.localSize
+		detections[0] = first
+	}
+	return &first, detections, cmp.Or(checkConflict(explicit, first), first.check())
 }
 
 // explicitRank reads the rank assignment from the RINGO_* variables.

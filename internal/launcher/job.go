@@ -43,12 +43,14 @@ func (e environment) joinVars(names ...string) string {
 	return id
 }
 
-// torchrunJob returns the run ID and the restart count, so that each restart is a new job.
+// torchrunJob returns the run ID. TORCHELASTIC_RESTART_COUNT cannot be part of it, because each agent
+// counts only the failures of its own workers. Workers of an earlier attempt are fenced by the store's
+// incarnation and the membership record instead.
 func torchrunJob(e environment, _ detection) string {
 	if e.get("TORCHELASTIC_RUN_ID") == "none" { // torchrun's default
 		return ""
 	}
-	return e.joinVars("TORCHELASTIC_RUN_ID", "TORCHELASTIC_RESTART_COUNT")
+	return e.get("TORCHELASTIC_RUN_ID")
 }
 
 // pmixJob returns the PMIx namespace and Open MPI's random transport key. The namespace alone

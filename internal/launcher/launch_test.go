@@ -209,7 +209,7 @@ func TestJob(t *testing.T) {
 	for _, test := range []struct{ env, want string }{
 		{torchrun, ""},
 		{elastic + "0", "torchrun a"},
-		{elastic + "2", "torchrun a.2"},
+		{elastic + "2", "torchrun a"}, // agents of one job have different restart counts
 		{elastic + "2 TORCHELASTIC_RUN_ID=none", ""},
 		{elastic + "2 TORCHELASTIC_RUN_ID=none SLURM_JOB_ID=7", "slurm 7"},
 		{elastic + "2 TORCHELASTIC_RUN_ID=none SLURM_JOB_ID=7 SLURM_HET_SIZE=2", ""},
@@ -305,4 +305,14 @@ func FuzzParseAddress(f *testing.F) {
 			t.Fatalf("%q parsed as %+v", text, a)
 		}
 	})
+}
+
+func TestLocalRankOverridesLauncher(t *testing.T) {
+	for _, vars := range []string{torchrun, step, pod, openmpi + "RINGO_STORE=tcp://h:1 "} {
+		l, _, err := fromEnv(environ(vars + "RINGO_LOCAL_RANK=0 RINGO_LOCAL_WORLD_SIZE=2"))
+		require.NoError(t, err, vars)
+		assert.Equal(t, [2]int{0, 2}, [2]int{l.LocalRank, l.LocalSize}, vars)
+		_, _, err = fromEnv(environ(vars + "RINGO_LOCAL_RANK=2 RINGO_LOCAL_WORLD_SIZE=2"))
+		assert.ErrorContains(t, err, "RINGO_LOCAL_RANK=2", vars)
+	}
 }
