@@ -4,6 +4,8 @@ package mem_test
 
 import (
 	"errors"
+	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -34,7 +36,8 @@ func lowerMemlock(t *testing.T, n uint64) {
 
 func TestPoolFallsBackToUnpinned(t *testing.T) {
 	lowerMemlock(t, 64<<10)
-	p := mem.NewPool(mem.PoolConfig{})
+	var log strings.Builder
+	p := mem.NewPool(mem.PoolConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	s, err := p.Get(mem.MaxSlot)
 	require.NoError(t, err)
 	assert.Equal(t, mem.Host, s.Memory().Kind())
@@ -44,6 +47,7 @@ func TestPoolFallsBackToUnpinned(t *testing.T) {
 	}
 	for _, want := range []string{"4 MiB", "RLIMIT_MEMLOCK is 64 KiB", "limits.conf", "LimitMEMLOCK", "--ulimit memlock"} {
 		assert.ErrorContains(t, st.PinError, want, "PinError")
+		assert.Contains(t, log.String(), want)
 	}
 	s.Release()
 	assert.NoError(t, p.Close())

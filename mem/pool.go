@@ -3,6 +3,7 @@ package mem
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/bits"
 	"os"
 	"slices"
@@ -42,6 +43,8 @@ type PoolConfig struct {
 	Limit int
 	// Pin is the pinning policy. The default is PinIfAllowed.
 	Pin Pinning
+	// Logger, if not nil, is told the cause of the first fallback to pageable memory.
+	Logger *slog.Logger
 }
 
 // Pool allocates page-aligned slots outside the Go heap. Sizes are rounded up to a power of two
@@ -147,6 +150,9 @@ func (p *Pool) pin(b *Block) error {
 		return nil
 	}
 	if err := b.Pin(); err != nil {
+		if p.config.Pin == PinIfAllowed && p.config.Logger != nil && p.stats.PinError == nil {
+			p.config.Logger.Info("cannot pin scratch memory, falling back to pageable memory", "cause", err)
+		}
 		p.stats.PinError = err
 		if p.config.Pin == PinAlways {
 			return err

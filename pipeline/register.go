@@ -39,6 +39,7 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 			return true
 		}
 	}
+	l.warnOfFallback(u.Cause)
 	slot, ok := c.bounces.Take()
 	if !ok {
 		return false
@@ -79,12 +80,19 @@ func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32,
 		return region, at
 	case must:
 		l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
-	case !l.registrations.warned:
-		l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)
-		l.registrations.warned = true
+	default:
+		l.warnOfFallback(err)
 	}
 	l.registrations.budget = 0
 	return nil, 0
+}
+
+// warnOfFallback logs the first registration error that forces a copy. It ignores nil.
+func (l *loop) warnOfFallback(err error) {
+	if err != nil && !l.registrations.warned {
+		l.registrations.warned = true
+		l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)
+	}
 }
 
 // deregister releases the registrations of a completed window.

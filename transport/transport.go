@@ -36,7 +36,9 @@ type Identity struct {
 	// Logger receives diagnostics such as rejected connections. If nil, they are discarded.
 	Logger *slog.Logger
 	// PeerTimeout is how long a peer may be unreachable before its outstanding
-	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout.
+	// requests fail with ErrPeerLost. Zero means DefaultPeerTimeout. A peer that is
+	// stopped or not receiving is still reachable, and time in which the caller was
+	// suspended does not count.
 	PeerTimeout time.Duration
 }
 
@@ -175,8 +177,8 @@ func (c Caps) Supports(k mem.Kind) bool {
 	return slices.Contains(c.Kinds, k)
 }
 
-// A HardwareDriver is a Driver that depends on a device. If Open fails although a host of the job has
-// the device, the fallback to another transport is logged as a warning.
+// A HardwareDriver is a Driver that depends on a device or an operating system feature. If Open fails
+// although a host of the job has it, the fallback to another transport is logged as a warning.
 type HardwareDriver interface {
 	Driver
 	// HasHardware reports whether this host has the device, usable or not.

@@ -184,16 +184,19 @@ func networkOf(device string, a netip.Addr) string {
 	return ""
 }
 
-// scoreGID parses a GID table entry and scores it: 2 for IPv4, 1 for IPv6 and 0 if unusable.
+// scoreGID parses a GID table entry and scores it: 3 for IPv4, 2 for IPv6, 1 for link-local IPv4 and
+// 0 if unusable. Every port has a link-local IPv6 GID, even if its network is not configured.
 func scoreGID(gid, kind string) (int, netip.Addr) {
 	a, err := netip.ParseAddr(gid)
 	switch {
-	case err != nil || kind != "RoCE v2" || a.IsUnspecified() || a.IsLinkLocalUnicast():
+	case err != nil || kind != "RoCE v2" || a.IsUnspecified() || a.IsLinkLocalUnicast() && !a.Is4In6():
 		return 0, a
+	case a.IsLinkLocalUnicast():
+		return 1, a.Unmap()
 	case a.Is4In6():
-		return 2, a.Unmap()
+		return 3, a.Unmap()
 	}
-	return 1, a
+	return 2, a
 }
 
 // readAttr returns the trimmed contents of a sysfs file, or "" on error. Reading an unused table

@@ -132,3 +132,10 @@ func TestNoDevices(t *testing.T) {
 	_, err = selectPorts(ports, nil)
 	assert.Error(t, err, "selectPorts succeeded without any ports")
 }
+
+func TestGIDPreference(t *testing.T) {
+	for want, gid := range []string{"fe80::1", "::ffff:169.254.0.1", "fd00::1", "::ffff:10.0.0.1"} {
+		score, _ := scoreGID(gid, "RoCE v2")
+		assert.Equal(t, want, score, gid)
+	}
+}

@@ -25,6 +25,8 @@ type rail struct {
 	cq           *ibv.CQ
 	cqWatcher    *fdWatcher // completion events
 	eventWatcher *fdWatcher // asynchronous device events
+
+	loggedFallback bool // from DMA-BUF
 }
 
 // maxCQSize is the CQ size, if the device supports it. It is enough for 81 connections with full

@@ -5,6 +5,7 @@ package verbs
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -41,7 +42,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 		return r, nil
 	}
 	for _, rail := range t.rails {
-		mr, err := rail.register(m)
+		mr, err := rail.register(m, t.id.Logger)
 		if err != nil {
 			r.deregister()
 			t.regions--
@@ -58,7 +59,7 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 
 // register creates an MR for m. For GPU memory, it tries DMA-BUF first and falls back to
 // registration by address.
-func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
+func (r *rail) register(m mem.Memory, log *slog.Logger) (*ibv.MR, error) {
 	if m.Kind() != mem.OnDevice {
 		return r.pd.Register(m.Address(), m.Len())
 	}
@@ -83,6 +84,9 @@ func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	if err != nil {
 		err = fmt.Errorf("%w: %s cannot access the memory of %v: %w; registration by address: %w",
 			transport.ErrNotSupported, r.port.Device, m.Device(), cause, err)
+	} else if log != nil && !r.loggedFallback {
+		r.loggedFallback = true
+		log.Info("verbs: cannot use DMA-BUF, falling back to registration by address", "device", r.port.Device, "cause", cause)
 	}
 	return mr, err
 }

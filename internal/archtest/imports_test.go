@@ -20,6 +20,7 @@ var allowedImports = map[string][]string{
 	"internal/leak":      {},
 	"internal/testenv":   {},
 	"internal/testhosts": {"internal/testenv"},
+	"internal/runclock":  {},
 	"internal/spinwait":  {},
 	"internal/wire":      {},
 
@@ -38,12 +39,14 @@ var allowedImports = map[string][]string{
 	"transport":                 {"mem"},
 	"transport/transporttest":   {"mem", "transport", "internal/leak", "internal/testenv"},
 	"transport/inproc":          {"mem", "transport", "internal/wire", "internal/leak", "internal/auth"},
-	"transport/internal/stream": {"mem", "transport", "internal/wire", "internal/auth", "internal/connlimit", "internal/spinwait"},
-	"transport/tcp":             {"transport", "transport/internal/stream", "internal/auth", "internal/connlimit", "internal/env"},
-	"transport/shm":             {"mem", "transport", "transport/internal/stream", "internal/spinwait"},
-	"verbs":                     {"mem", "transport", "verbs/internal/ibv", "internal/spinwait"},
-	"verbs/internal/ibv":        {},
-	"cuda":                      {"mem", "reduce", "transport"},
+	"transport/internal/stream": {"mem", "transport", "internal/wire", "internal/auth", "internal/connlimit",
+		"internal/runclock", "internal/spinwait"},
+	"transport/tcp": {"transport", "transport/internal/stream", "internal/auth", "internal/connlimit", "internal/env",
+		"internal/runclock"},
+	"transport/shm":      {"mem", "transport", "transport/internal/stream", "internal/spinwait"},
+	"verbs":              {"mem", "transport", "verbs/internal/ibv", "internal/spinwait"},
+	"verbs/internal/ibv": {},
+	"cuda":               {"mem", "reduce", "transport"},
 
 	// Execution engine and main API.
 	"internal/membership":       {"rendezvous"},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -257,4 +258,23 @@ func TestConcurrentShare(t *testing.T) {
 	wg.Wait()
 	require.NoError(t, a.Close())
 	assert.Zero(t, currentUsage(t))
+}
+
+func TestFileSizeLimit(t *testing.T) {
+	if os.Getenv("SHM_TEST_LIMITED") == "" { // the limit and the arena belong to the process
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "SHM_TEST_LIMITED=1")
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		return
+	}
+	const limit = 8<<20 + 512
+	require.NoError(t, unix.Setrlimit(unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: limit, Max: limit}))
+	trs := mapRanks(t, Config{}, 2, 4096)
+	a, err := trs[0].Alloc(1 << 20)
+	require.NoError(t, err)
+	require.NoError(t, a.Close())
+	_, err = trs[0].Alloc(limit)
+	require.ErrorIs(t, err, unix.EFBIG)
+	require.ErrorContains(t, err, "ulimit -f")
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// arenaSize is the size of an arena file in bytes, if the file system allows it.
+	// arenaSize is the size of an arena file in bytes, if the file system and RLIMIT_FSIZE allow it.
 	arenaSize = 1 << 60
 	// hugePage is the size of a transparent huge page. The file offset must be aligned to it.
 	hugePage = 2 << 20
@@ -55,7 +55,7 @@ func processArena(cfg Config) (*arena, error) {
 		a.refs++
 		return a, nil
 	}
-	f, err := createFile(cfg, arenaSize)
+	f, err := createFile(cfg, min(arenaSize, maxFileSize()))
 	if err != nil {
 		return nil, err
 	}
@@ -145,8 +145,8 @@ func (a *arena) alloc(n int) (*segment, error) {
 	defer a.mu.Unlock()
 	off := (a.next + page + align - 1) / align * align
 	if int64(n) > a.size-off {
-		return nil, fmt.Errorf("%w: cannot allocate %d bytes: the shared-memory file has %d bytes left",
-			transport.ErrNotSupported, n, max(0, a.size-off))
+		return nil, fmt.Errorf("%w: cannot allocate %d bytes: the shared-memory file has %d bytes left: %w; raise ulimit -f",
+			transport.ErrNotSupported, n, max(0, a.size-off), unix.EFBIG)
 	}
 	var s *segment
 	err := a.reserve(off-page, n+pageSize)

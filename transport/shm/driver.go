@@ -2,6 +2,7 @@ package shm
 
 import (
 	"context"
+	"runtime"
 
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -20,13 +21,16 @@ type Config struct {
 // Driver implements [transport.Driver] for shared memory.
 type Driver struct{ cfg Config }
 
-var _ transport.Driver = (*Driver)(nil)
+var _ transport.HardwareDriver = (*Driver)(nil)
 
 // New returns a driver with the given configuration.
 func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 
 // Name returns "shm".
 func (d *Driver) Name() string { return Name }
+
+// HasHardware reports whether the operating system is Linux, where Open is expected to succeed.
+func (d *Driver) HasHardware() bool { return runtime.GOOS == "linux" }
 
 // Open creates a transport. It returns ErrNotSupported with the cause if shared memory is
 // unavailable.

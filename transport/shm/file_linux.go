@@ -3,6 +3,8 @@ package shm
 import (
 	"errors"
 	"fmt"
+	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -58,14 +60,19 @@ func createFile(cfg Config, size int64) (file, error) {
 	return file{cfg, fd}, nil
 }
 
+// maxFileSize returns RLIMIT_FSIZE in bytes. It applies to sparse and memory-backed files too.
+func maxFileSize() int64 {
+	var limit unix.Rlimit
+	if unix.Getrlimit(unix.RLIMIT_FSIZE, &limit) != nil {
+		return math.MaxInt64
+	}
+	return int64(min(limit.Cur, math.MaxInt64))
+}
+
 // resize sets the size of a file. A size above 1 GiB is halved until the file system accepts it.
 func resize(fd int, size int64) error {
-	var limit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
-		return err
-	}
-	if limit.Cur < uint64(size) { // ftruncate would raise SIGXFSZ
-		return fmt.Errorf("file size is limited to %d bytes; raise ulimit -f", limit.Cur)
+	if limit := maxFileSize(); limit < size { // ftruncate would raise SIGXFSZ
+		return fmt.Errorf("need %d bytes, but file size is limited to %d; raise ulimit -f", size, limit)
 	}
 	err := unix.Ftruncate(fd, size)
 	for ; err == unix.EFBIG && size > 1<<30; err = unix.Ftruncate(fd, size) {
@@ -139,7 +146,7 @@ func (cfg Config) describe() string {
 }
 
 // withFallbackDir returns cfg with Dir set to /dev/shm if it is empty and memfd is unavailable.
-func (cfg Config) withFallbackDir() Config {
+func (cfg Config) withFallbackDir(log *slog.Logger) Config {
 	if cfg.Dir != "" {
 		return cfg
 	}
@@ -148,6 +155,7 @@ func (cfg Config) withFallbackDir() Config {
 		unix.Close(fd)
 	} else if errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
 		cfg.Dir = "/dev/shm"
+		log.Info("shm: memfd_create is unavailable, falling back to /dev/shm", "cause", err)
 	}
 	return cfg
 }

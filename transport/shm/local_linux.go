@@ -152,13 +152,10 @@ func (m *localGroup) finishSetup(result setupMsg) {
 	m.conns, m.handled = nil, 0
 }
 
-// resultTimeout is the write deadline for the result, which normally fits in the socket buffer.
-const resultTimeout = 3 * time.Second
-
-// sendResult sends the outcome of Map, if known, and closes nc.
+// sendResult sends the outcome of Map, if known, and closes nc. It does not block, since all setup
+// messages together fit in the socket buffer.
 func (m *localGroup) sendResult(nc *net.UnixConn) {
 	if m.result.kind != 0 {
-		nc.SetDeadline(time.Now().Add(resultTimeout))
 		_ = m.result.send(nc) // Await detects a peer that has died
 	}
 	nc.Close()

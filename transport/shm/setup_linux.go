@@ -402,7 +402,7 @@ func (t *Transport) dialSetup(ctx context.Context, rank int, addr string, lane i
 	switch {
 	case err == nil:
 		return nc, nil
-	case errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, transport.ErrPeerClosed):
+	case errors.Is(err, transport.ErrPeerClosed):
 		return nil, fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
 	case errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE):
 		return nil, fmt.Errorf("%w: %w; raise ulimit -n", transport.ErrNotSupported, err)

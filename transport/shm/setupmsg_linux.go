@@ -36,8 +36,8 @@ const (
 	maxText       = 2000 // bytes
 	maxFDs        = 253  // per message; the kernel's SCM_MAX_FD
 
-	// inFlightTimeout is how long send retries while too many descriptors are in flight.
-	inFlightTimeout = 3 * time.Second
+	// inFlightRetries is how often send retries, 1 ms apart, while too many descriptors are in flight.
+	inFlightRetries = 3000
 )
 
 func (m setupMsg) encode() []byte {
@@ -58,12 +58,12 @@ func (m setupMsg) send(nc *net.UnixConn, fds ...int) error {
 	}
 	// RLIMIT_NOFILE also limits the descriptors that all processes of a user have sent but not yet
 	// received; see unix(7). The leader sends ranks² of them, so it may have to wait for receivers.
-	for start := time.Now(); ; time.Sleep(time.Millisecond) {
+	for retries := 0; ; time.Sleep(time.Millisecond) {
 		_, _, err := nc.WriteMsgUnix(m.encode(), oob, nil)
 		if !errors.Is(err, unix.ETOOMANYREFS) {
 			return wrapDisconnect(err)
 		}
-		if time.Since(start) > inFlightTimeout {
+		if retries++; retries > inFlightRetries {
 			return fmt.Errorf("%w: send file descriptors: %w; raise ulimit -n", transport.ErrNotSupported, err)
 		}
 	}

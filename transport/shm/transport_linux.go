@@ -33,8 +33,9 @@ var (
 )
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
-	t := &Transport{cfg: cfg.withFallbackDir()}
+	t := &Transport{}
 	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, CheckPeer: t.authorize, Divert: t.divert}, id)
+	t.cfg = cfg.withFallbackDir(t.Identity().Logger)
 	err := t.cfg.probe()
 	if err == nil {
 		err = t.local.open(t)
@@ -98,6 +99,9 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, here)
 	}
 	nc, err := t.dialer.DialContext(ctx, "unix", socket)
+	if stream.IsPeerGone(err) {
+		return nil, fmt.Errorf("%w: the process exited or stopped listening: %w", transport.ErrPeerLost, err)
+	}
 	if err != nil {
 		return nil, err
 	}

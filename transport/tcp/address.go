@@ -112,16 +112,18 @@ func advertisedEndpoint(cfg Config, via netip.Addr, port int) (endpoint, error) 
 // service addresses, which are listed after its own.
 const maxAddrs = 16
 
-// orderAddrs returns "host:port" strings in order of preference: loopback, via, IPv4, IPv6.
+// orderAddrs returns "host:port" strings in order of preference: loopback, via, IPv4, IPv6. Link-local
+// addresses other than via are included only if no address is routable.
 func orderAddrs(addrs []netip.Addr, via netip.Addr, port string) []string {
 	list := []string{net.JoinHostPort("127.0.0.1", port)}
-	if slices.Contains(addrs, via) {
+	routable := slices.ContainsFunc(addrs, netip.Addr.IsGlobalUnicast)
+	if via = via.WithZone(""); slices.Contains(addrs, via) {
 		list = append(list, net.JoinHostPort(via.String(), port))
 	}
 	for _, v4 := range []bool{true, false} {
 		n := 0
 		for _, a := range addrs {
-			if a.Is4() == v4 && a != via && !a.IsLoopback() && n < maxAddrs {
+			if a.Is4() == v4 && a != via && !a.IsLoopback() && a.IsGlobalUnicast() == routable && n < maxAddrs {
 				list = append(list, net.JoinHostPort(a.String(), port))
 				n++
 			}

@@ -40,13 +40,15 @@ func TestAdvertised(t *testing.T) {
 // TestAddressOrder checks that the address used for rendezvous comes right after loopback.
 func TestAddressOrder(t *testing.T) {
 	var own []netip.Addr
-	for _, a := range []string{"127.0.0.1", "10.1.0.1", "fd00::1", "10.2.0.1", "::1"} {
+	for _, a := range []string{"127.0.0.1", "10.1.0.1", "fd00::1", "10.2.0.1", "::1", "169.254.0.1", "fe80::1"} {
 		own = append(own, netip.MustParseAddr(a))
 	}
 	for via, want := range map[netip.Addr]string{
-		{}:     "127.0.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
-		own[3]: "127.0.0.1:9 10.2.0.1:9 10.1.0.1:9 [fd00::1]:9",
-		own[2]: "127.0.0.1:9 [fd00::1]:9 10.1.0.1:9 10.2.0.1:9",
+		{}:                      "127.0.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		own[5]:                  "127.0.0.1:9 169.254.0.1:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		own[6].WithZone("eth0"): "127.0.0.1:9 [fe80::1]:9 10.1.0.1:9 10.2.0.1:9 [fd00::1]:9",
+		own[3]:                  "127.0.0.1:9 10.2.0.1:9 10.1.0.1:9 [fd00::1]:9",
+		own[2]:                  "127.0.0.1:9 [fd00::1]:9 10.1.0.1:9 10.2.0.1:9",
 	} {
 		assert.Equal(t, want, strings.Join(orderAddrs(own, via, "9"), " "), via)
 	}

@@ -8,8 +8,11 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/runclock"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
@@ -21,7 +24,7 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	if err != nil {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%w: %w", transport.ErrInvalid, err))
 	}
-	candidates := ep.dialable(stream.HostID())
+	candidates := withZones(ep.dialable(stream.HostID()), t.Identity().RendezvousIP.Zone())
 	if len(candidates) == 0 {
 		return nil, t.OpError("dial", peer.Rank, fmt.Errorf(
 			"%w: peer is on another host but listens on loopback only (%s); "+
@@ -99,7 +102,10 @@ func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID u
 		}
 	}
 	if result.nc == nil {
-		return nil, failed.withContextErr(ctx)
+		return nil, failed.classify(ctx)
+	}
+	if result.addr != addrs[0] && !t.loggedFallback.Swap(true) {
+		t.Identity().Logger.Info("tcp: cannot use a peer's preferred address, falling back to "+result.addr, "cause", failed)
 	}
 	recordDialOutcome(result.addr, failed.unresponsive())
 	return result.nc, nil
@@ -107,12 +113,18 @@ func (t *Transport) dialParallel(ctx context.Context, addrs []string, socketID u
 
 // dialOne connects to addr and authenticates. It signals connected between the two steps.
 func (t *Transport) dialOne(ctx context.Context, addr string, socketID uint64, connected chan<- struct{}) dialResult {
-	d := net.Dialer{Timeout: t.Identity().PeerTimeout}
-	nc, err := d.DialContext(ctx, "tcp", addr)
+	timeout := t.Identity().PeerTimeout
+	dialCtx, cancel := runclock.WithTimeout(ctx, timeout, errNoResponse)
+	defer cancel()
+	d := net.Dialer{KeepAliveConfig: keepAlive(timeout)} // detects a host that fails during the handshake
+	nc, err := d.DialContext(dialCtx, "tcp", addr)
+	for errors.Is(err, syscall.ETIMEDOUT) { // the kernel gives up after about two minutes
+		nc, err = d.DialContext(dialCtx, "tcp", addr)
+	}
 	var op *net.OpError
 	if err != nil {
 		switch {
-		case ctx.Err() != nil || errors.As(err, &op) && op.Timeout():
+		case dialCtx.Err() != nil || errors.As(err, &op) && op.Timeout():
 			err = errNoResponse
 		case op != nil:
 			err = op.Err // dialErrors adds the address
@@ -142,13 +154,19 @@ func (fs dialErrors) unresponsive() (addrs []string) {
 	return addrs
 }
 
-// withContextErr returns fs, wrapped together with the context's cause if ctx is done.
-func (fs dialErrors) withContextErr(ctx context.Context) error {
+// classify wraps fs together with the context's cause if ctx is done, or with ErrPeerLost if the peer
+// has exited or is unreachable.
+func (fs dialErrors) classify(ctx context.Context) error {
 	if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) {
 		<-ctx.Done() // the dialer's own timer can fire just before the context's
 	}
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", context.Cause(ctx), fs)
+	}
+	// An unreachable address is irrelevant if the peer rejected this rank at another one.
+	rejected := errors.Is(fs, auth.ErrToken) || errors.As(fs, new(*auth.VersionError))
+	if !rejected && !errors.Is(fs, transport.ErrPeerLost) && (stream.IsPeerGone(fs) || errors.Is(fs, errNoResponse)) {
+		return fmt.Errorf("%w: %w", transport.ErrPeerLost, fs)
 	}
 	return fs
 }

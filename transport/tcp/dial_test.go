@@ -35,3 +35,12 @@ func TestDialDeadline(t *testing.T) {
 	trs[0].Close()
 	trs[1].Close()
 }
+
+func TestKeepAlive(t *testing.T) {
+	for _, timeout := range []time.Duration{4 * time.Second, 10 * time.Second, 5 * time.Minute, time.Hour, 1000 * time.Hour} {
+		k := keepAlive(timeout)
+		total := k.Idle + time.Duration(k.Count)*k.Interval
+		require.True(t, timeout*3/4 <= total && total <= timeout, "%v: %+v", timeout, k)
+		require.LessOrEqual(t, k.Idle, 5*time.Second)
+	}
+}

@@ -3,7 +3,7 @@ package tcp
 import (
 	"context"
 	"fmt"
-	"net"
+	"net/netip"
 	"os"
 
 	"github.com/ringo-ccl/ringo/internal/env"
@@ -48,7 +48,7 @@ func (c Config) withEnvDefaults() (Config, error) {
 	if c.Ports.Max < c.Ports.Min {
 		return c, fmt.Errorf("%w: port range %d-%d: Max is less than Min", transport.ErrInvalid, c.Ports.Min, c.Ports.Max)
 	}
-	if c.Listen != "" && net.ParseIP(c.Listen) == nil {
+	if _, err := netip.ParseAddr(c.Listen); c.Listen != "" && err != nil {
 		return c, fmt.Errorf("%w: Listen is %q, want a local IP address without a port", transport.ErrInvalid, c.Listen)
 	}
 	if c.Network != "" {

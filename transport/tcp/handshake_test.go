@@ -17,6 +17,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // logBuffer collects log lines and lets a test wait for one.
@@ -164,4 +165,50 @@ func TestOtherHostsLoopbackIsNotDialed(t *testing.T) {
 	remote := endpoint{host: "elsewhere", addrs: []string{"127.0.0.1:1"}}
 	_, err = tr.Dial(context.Background(), remote.String(), transport.Peer{Rank: 1})
 	require.ErrorContains(t, err, "loopback only")
+}
+
+func TestPeerDiesDuringHandshake(t *testing.T) {
+	for name, serve := range map[string]func(net.Conn){
+		"before accepting":      nil,
+		"before authenticating": func(net.Conn) {},
+		"after authenticating":  func(nc net.Conn) { _ = auth.Server(nc, authPurpose, nil) },
+		"before the status": func(nc net.Conn) {
+			_ = auth.Server(nc, authPurpose, nil)
+			nc.Write(make([]byte, 8))
+			nc.Read(make([]byte, wire.HelloSize))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			l, err := net.Listen("tcp", "127.0.0.1:0")
+			require.NoError(t, err)
+			defer l.Close()
+			if serve == nil {
+				l.Close()
+			}
+			go func() {
+				if nc, err := l.Accept(); err == nil {
+					serve(nc)
+					nc.Close()
+				}
+			}()
+			tr := open(Config{}, transport.Identity{WorldSize: 2})
+			defer tr.Close()
+			peer := endpoint{host: stream.HostID(), addrs: []string{l.Addr().String()}}
+			_, err = tr.Dial(t.Context(), peer.String(), transport.Peer{Rank: 1})
+			require.ErrorIs(t, err, transport.ErrPeerLost)
+		})
+	}
+}
+
+func TestAddressFallbackIsLogged(t *testing.T) {
+	leak.Check(t)
+	_, addr, _ := startListener(t)
+	var log bytes.Buffer
+	tr := open(Config{}, transport.Identity{Token: []byte("token"), Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	defer tr.Close()
+	nc, err := tr.dialParallel(t.Context(), []string{"127.0.0.1:1", addr}, 0)
+	require.NoError(t, err)
+	nc.Close()
+	require.Regexp(t, `INFO.*falling back.*cause="127.0.0.1:1: `, log.String())
 }

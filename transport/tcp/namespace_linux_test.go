@@ -117,3 +117,27 @@ func TestManyAddresses(t *testing.T) {
 	_, err = parseEndpoint(listenIn(t, name, tr).Addr())
 	assert.NoError(t, err)
 }
+
+// TestLinkLocal connects to a host that has only a link-local address.
+func TestLinkLocal(t *testing.T) {
+	for family, addr := range map[string]string{
+		"IPv4": fmt.Sprintf("169.254.%d.%%d/24", unix.Getpid()%160),
+		"IPv6": "fe80::7:%d/64 nodad",
+	} {
+		t.Run(family, func(t *testing.T) {
+			leak.Check(t)
+			name := newNetns(t)
+			require.NoError(t, shell(fmt.Sprintf(
+				`ip -n %[1]s addr flush dev %[1]sb; ip addr add %[2]s dev %[1]sa; ip -n %[1]s addr add %[3]s dev %[1]sb`,
+				name, fmt.Sprintf(addr, 1), fmt.Sprintf(addr, 2))))
+			trs := config(Config{}).Open(t, 2)
+			defer trs[0].Close()
+			defer trs[1].Close()
+			l := listenIn(t, name, trs[1])
+			go func() { _, _ = l.Accept(t.Context()) }() // Dial fails if this does
+			_, err := trs[0].Dial(t.Context(), l.Addr(), transport.Peer{Rank: 1})
+			require.NoError(t, err)
+			assert.Contains(t, trs[0].(*Transport).Network(), name+"a")
+		})
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -32,13 +33,42 @@ func interfaceAddrs() (all []interfaceAddr, err error) {
 	return all, err
 }
 
-// usablePrefixes returns the global unicast and loopback addresses in addrs. Link-local addresses
-// need a zone, which is meaningless on other hosts.
+// usablePrefixes returns the unicast addresses in addrs.
 func usablePrefixes(addrs []net.Addr) (all []netip.Prefix) {
 	for _, a := range addrs {
 		p, err := netip.ParsePrefix(a.String())
-		if err == nil && (p.Addr().IsGlobalUnicast() || p.Addr().IsLoopback()) {
+		if err == nil && (p.Addr().IsGlobalUnicast() || p.Addr().IsLinkLocalUnicast() || p.Addr().IsLoopback()) {
 			all = append(all, p)
+		}
+	}
+	return all
+}
+
+// withZones replaces each IPv6 link-local address in addrs with one copy per local interface that
+// could reach it, starting with the preferred one. The peer cannot supply the zone, which names an
+// interface of the dialing host.
+func withZones(addrs []string, preferred string) (all []string) {
+	needsZone := func(a netip.Addr) bool { return a.Is6() && a.IsLinkLocalUnicast() }
+	for _, addr := range addrs {
+		ap, err := netip.ParseAddrPort(addr)
+		if err != nil || !needsZone(ap.Addr()) {
+			all = append(all, addr)
+			continue
+		}
+		first := len(all)
+		own, _ := interfaceAddrs() // without any, the dial reports the error
+		for _, a := range own {
+			zoned := netip.AddrPortFrom(ap.Addr().WithZone(a.device), ap.Port()).String()
+			switch {
+			case !needsZone(a.Addr()) || slices.Contains(all, zoned):
+			case a.device == preferred:
+				all = slices.Insert(all, first, zoned)
+			default:
+				all = append(all, zoned)
+			}
+		}
+		if len(all) == first {
+			all = append(all, addr)
 		}
 	}
 	return all
@@ -82,7 +112,7 @@ func (t *Transport) Network() string {
 // precedence.
 func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
 	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
-	if addr := local.Addr().Unmap(); !isSameHost(nc) || !t.local.Load().IsValid() {
+	if addr := local.Addr().Unmap().WithZone(""); !isSameHost(nc) || !t.local.Load().IsValid() {
 		t.local.Store(&addr)
 	}
 }

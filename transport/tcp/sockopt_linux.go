@@ -22,7 +22,17 @@ func ackState(fd int) (acknowledged uint64, unacked bool) {
 		return 0, false
 	}
 	last := time.Duration(i.Last_ack_recv) * time.Millisecond
-	return i.Bytes_acked, i.Unacked > 0 || i.Probes > 0 && last >= probeGracePeriod
+	// A receiver whose buffer is full may drop data that it had room for earlier. It then answers each
+	// retransmission with a zero window.
+	refused := i.Snd_wnd == 0 && i.Last_ack_recv <= i.Last_data_sent
+	return i.Bytes_acked, i.Unacked > 0 && !refused || i.Probes > 0 && last >= probeGracePeriod
+}
+
+// limitBackoff caps the interval between retransmissions and between zero-window probes at about d.
+// Before Linux 6.15 it has no effect, and the interval grows to two minutes.
+func limitBackoff(fd int, d time.Duration) {
+	const tcpRTOMaxMS = 44 // TCP_RTO_MAX_MS
+	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, tcpRTOMaxMS, int(min(max(d, time.Second), 2*time.Minute).Milliseconds()))
 }
 
 // useReno selects Reno congestion control, which every kernel has, for a same-host connection.

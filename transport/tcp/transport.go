@@ -3,6 +3,7 @@ package tcp
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync/atomic"
@@ -24,6 +25,8 @@ type Transport struct {
 	*stream.Transport
 	cfg   Config
 	local atomic.Pointer[netip.Addr] // local address reported by Network
+
+	loggedFallback atomic.Bool
 }
 
 var _ transport.Transport = (*Transport)(nil)
@@ -44,14 +47,24 @@ func open(cfg Config, id transport.Identity) *Transport {
 // setOptions enables keepalive, disables Nagle's algorithm and selects the congestion control.
 func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc := nc.(*net.TCPConn)
-	// The kernel's keepalive timers have a resolution of one second.
-	interval := max(time.Second, (peerTimeout / 4).Truncate(time.Second))
-	tc.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: interval, Interval: interval, Count: 3})
+	tc.SetKeepAliveConfig(keepAlive(peerTimeout))
+	limitBackoff(fd, peerTimeout/4)
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	if isSameHost(tc) {
 		useReno(fd)
 	}
 	t.recordLocalAddr(tc)
+}
+
+// keepAlive returns settings that fail an idle connection to an unreachable host within peerTimeout,
+// or 4 s if that is longer. A healthy connection is probed at least every 5 s, whatever the timeout,
+// because firewalls and NAT gateways forget idle connections.
+func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
+	const maxCount, maxInterval = 127, 32767 * time.Second // Linux's limits; the resolution is one second
+	idle := min(max(time.Second, (peerTimeout/4).Truncate(time.Second)), 5*time.Second)
+	interval := min(max(idle, (peerTimeout/maxCount).Truncate(time.Second)), maxInterval)
+	count := min(max(3, int((peerTimeout-idle-1)/interval)), maxCount)
+	return net.KeepAliveConfig{Enable: true, Idle: idle, Interval: interval, Count: count}
 }
 
 // isSameHost reports whether both ends of tc have the same IP address.
@@ -94,7 +107,7 @@ func probeHost(fd int, timeout time.Duration) *atomic.Bool {
 	case *unix.SockaddrInet4:
 		addr = netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
 	case *unix.SockaddrInet6:
-		addr = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
+		addr = netip.AddrPortFrom(netip.AddrFrom16(a.Addr).WithZone(fmt.Sprint(a.ZoneId)).Unmap(), uint16(a.Port))
 	}
 	go func() {
 		nc, err := net.DialTimeout("tcp", addr.String(), timeout)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"syscall"
 
 	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -101,7 +102,11 @@ func (m *Manager) Alloc(n int) (mem.Memory, error) {
 
 func (m *Manager) allocSlab(n int) (transport.Allocation, error) {
 	if m.cfg.Local != nil {
-		return m.cfg.Local.SharedMemory.Alloc(n)
+		a, err := m.cfg.Local.SharedMemory.Alloc(n)
+		if !errors.Is(err, syscall.EFBIG) {
+			return a, err
+		}
+		m.cfg.Logger.Warn("cannot allocate shared memory, falling back to private memory", "cause", err)
 	}
 	block, err := mem.AllocWith(n, mem.AllocOptions{HugePages: true})
 	return privateAllocation{block}, err

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
@@ -22,6 +23,9 @@ type LocalGroup struct {
 	// CMA is true if every rank can read every other with cross-memory attach. All ranks must agree
 	// on it.
 	CMA bool
+	// PeerTimeout limits the wait for an in-process peer to release buffers after a failure. Zero
+	// means transport.DefaultPeerTimeout.
+	PeerTimeout time.Duration
 }
 
 // MayUseCMA reports whether CMA is a candidate strategy for a collective. For reductions it pays

@@ -1,6 +1,7 @@
 package intranode
 
 import (
+	"cmp"
 	"errors"
 	"sync/atomic"
 	"time"
@@ -73,7 +74,7 @@ func (n *Node) detach(straggler int) {
 	err := n.SharedMemory.Revoke(n.peerAccess.writable.region, n.peerAccess.writable.off, n.peerAccess.writable.n)
 	switch {
 	case errors.Is(err, transport.ErrNotSupported): // an in-process peer can be slow, but not stopped
-		straggler = n.waitRelease(transport.DefaultPeerTimeout)
+		straggler = n.waitRelease(cmp.Or(n.PeerTimeout, transport.DefaultPeerTimeout))
 	case n.peerAccess.exposed && err == nil:
 		return
 	case !n.peerAccess.exposed:

@@ -63,7 +63,7 @@ func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) All
 		if err != nil {
 			return Block{}, err
 		}
-		b := Block{&Unregistered{m}, func() error { return d.Free(m) }}
+		b := Block{&Unregistered{M: m}, func() error { return d.Free(m) }}
 		if register {
 			if b.Region, err = tr.Register(m); err != nil {
 				return Block{}, errors.Join(err, d.Free(m))

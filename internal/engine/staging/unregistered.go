@@ -8,7 +8,11 @@ import (
 // Unregistered is a transport.MemoryRegion for memory that is not registered. The engine either
 // registers it on demand, one window at a time while other windows are in flight, or copies it
 // through bounce buffers, depending on pipeline.Config.RegisterThreshold.
-type Unregistered struct{ M mem.Memory }
+type Unregistered struct {
+	M mem.Memory
+	// Cause is the error of a failed registration, or nil if none was attempted.
+	Cause error
+}
 
 // Memory returns u.M.
 func (u *Unregistered) Memory() mem.Memory { return u.M }
@@ -22,7 +26,7 @@ func (u *Unregistered) Close() error { return nil }
 func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, pinErr, err error) {
 	region, err = tr.Register(m)
 	if err != nil && tr.Caps().PinsMemory {
-		return &Unregistered{m}, err, nil
+		return &Unregistered{m, err}, err, nil
 	}
 	return region, nil, err
 }

@@ -26,9 +26,10 @@ type conn struct {
 	sent         int // bytes of the oldest send already written, including its header
 	rx           receiver
 
-	acked        uint64       // last count returned by Config.AckState
-	stalledSince time.Time    // start of the current stall, or zero
-	reachable    *atomic.Bool // result of Config.Probe, or nil if not probed
+	acked      uint64        // last count returned by Config.AckState
+	stalled    bool          // an acknowledgment is overdue
+	stalledFor time.Duration // running time since the stall was first observed
+	reachable  *atomic.Bool  // result of Config.Probe, or nil if not probed
 }
 
 // pending is a queued request. hdr is a send's encoded frame header.

@@ -3,9 +3,12 @@ package stream
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/auth"
@@ -82,11 +85,22 @@ func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 	err := do()
 	if !stop() {
 		err = context.Cause(ctx)
+	} else if IsPeerGone(err) {
+		err = fmt.Errorf("%w: %w", transport.ErrPeerLost, err)
 	}
 	if err != nil {
 		nc.Close()
 	}
 	return err
+}
+
+// IsPeerGone reports whether err, from dialing or a handshake, means that the peer has exited or is
+// unreachable.
+func IsPeerGone(err error) bool {
+	return slices.ContainsFunc([]error{
+		io.EOF, io.ErrUnexpectedEOF, syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE,
+		syscall.ETIMEDOUT, syscall.EHOSTUNREACH, syscall.ENETUNREACH,
+	}, func(target error) bool { return errors.Is(err, target) })
 }
 
 func readFull(r io.Reader, b []byte) error {

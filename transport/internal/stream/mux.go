@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/auth"
 	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/runclock"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -22,9 +23,9 @@ import (
 const (
 	// maxHandshakes limits the number of unauthenticated connections.
 	maxHandshakes = 256
-	// handshakeTimeout is generous because ranks may be starved of CPU. Package connlimit prevents
+	// minHandshakeTimeout is generous because ranks may be starved of CPU. Package connlimit prevents
 	// idle connections from locking ranks out in the meantime.
-	handshakeTimeout = 30 * time.Second
+	minHandshakeTimeout = 30 * time.Second
 	// maxWaitingConns limits the connections whose target rank is not listening yet.
 	maxWaitingConns = 4096
 	// maxClosedRoutes limits the number of closed listeners that a mux remembers.
@@ -61,6 +62,7 @@ type mux struct {
 	rejections connlimit.RejectionLog
 
 	mu          sync.Mutex
+	peerTimeout time.Duration     // the longest of any listener
 	handshaking map[net.Conn]bool // owned by handleConn; closed with the mux
 	listeners   map[route]*listener
 	waiting     map[net.Conn]route
@@ -152,6 +154,7 @@ func (m *mux) register(l *listener) bool {
 		return false
 	}
 	m.listeners[r] = l
+	m.peerTimeout = max(m.peerTimeout, l.t.id.PeerTimeout)
 	delete(m.closed, r)
 	for nc, to := range m.waiting {
 		if to == r {
@@ -208,7 +211,13 @@ func (m *mux) handleConn(pc *connlimit.PendingConn) {
 		nc.Close()
 		return
 	}
-	hello, err := m.handshake(pc)
+	ctx, cancel := runclock.WithTimeout(context.Background(), m.handshakeTimeout(), os.ErrDeadlineExceeded)
+	var hello wire.Hello
+	err := withContext(ctx, nc, func() (err error) {
+		hello, err = m.handshake(pc)
+		return err
+	})
+	cancel()
 	notEvicted := m.limiter.Done(pc, err == nil)
 	if err == nil {
 		err = m.dispatch(nc, hello)
@@ -251,7 +260,6 @@ func isDisconnect(err error) bool {
 // handshake authenticates the dialer, sends the socket ID and reads the hello. It reads only
 // fixed-size messages.
 func (m *mux) handshake(pc *connlimit.PendingConn) (hello wire.Hello, err error) {
-	pc.SetDeadline(time.Now().Add(handshakeTimeout))
 	if err := auth.Server(pc, m.cfg.Purpose, []byte(m.key.token)); err != nil {
 		return hello, err
 	}
@@ -262,10 +270,15 @@ func (m *mux) handshake(pc *connlimit.PendingConn) (hello wire.Hello, err error)
 	if err := readFull(pc, b[:]); err != nil {
 		return hello, err
 	}
-	if hello, err = wire.ParseHello(b[:]); err != nil {
-		return hello, err
-	}
-	return hello, pc.SetDeadline(time.Time{})
+	return wire.ParseHello(b[:])
+}
+
+// handshakeTimeout returns the time that a dialer has to authenticate. It covers the peer timeout of
+// every listener.
+func (m *mux) handshakeTimeout() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return max(minHandshakeTimeout, m.peerTimeout)
 }
 
 // dispatch hands an authenticated connection to its listener, or sends the dialer a rejection.
@@ -280,6 +293,9 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 	}
 	if err == nil && pc != wire.Accepted {
 		nc.Write([]byte{byte(pc)})
+		if pc == wire.ListenerClosed { // routine when a group closes, so it is not logged
+			return net.ErrClosed
+		}
 		err = fmt.Errorf("connection from rank %d of job %#x to rank %d: %v", hello.From, hello.Job, hello.To, pc)
 	}
 	return err

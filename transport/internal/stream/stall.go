@@ -30,20 +30,23 @@ func (t *Transport) failStalledPeers() {
 	if t.cfg.AckState == nil || now.Sub(t.lastStallCheck) < t.id.PeerTimeout/stallChecks {
 		return
 	}
+	// A longer gap means that this process or its host was suspended, which is not the peer's fault.
+	elapsed := min(now.Sub(t.lastStallCheck), 2*(t.id.PeerTimeout/stallChecks))
 	t.lastStallCheck = now
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
+		c.stalledFor += elapsed
 		switch {
 		case c.fd < 0 || !t.hasOutstanding(c.peer.Rank) || !c.checkStalled():
-			c.stalledSince, c.reachable = time.Time{}, nil
-		case c.stalledSince.IsZero():
-			c.stalledSince = now
-		case c.reachable == nil && t.cfg.Probe != nil && now.Sub(c.stalledSince) >= t.id.PeerTimeout/2:
+			c.stalled, c.reachable = false, nil
+		case !c.stalled:
+			c.stalled, c.stalledFor = true, 0
+		case c.reachable == nil && t.cfg.Probe != nil && c.stalledFor >= t.id.PeerTimeout/2:
 			c.reachable = t.cfg.Probe(c.fd, t.id.PeerTimeout/4)
-		case now.Sub(c.stalledSince) >= t.id.PeerTimeout*(stallChecks-2)/stallChecks:
+		case c.stalledFor >= t.id.PeerTimeout/stallChecks*(stallChecks-2):
 			// The margin allows for the stall starting before it was first observed.
-			err := c.stallError(now.Sub(c.stalledSince).Round(time.Millisecond))
+			err := c.stallError(c.stalledFor.Round(time.Millisecond))
 			for _, o := range t.conns {
 				if o.peer.Rank == c.peer.Rank {
 					o.fail("send", err)

@@ -79,6 +79,7 @@ func Open(cfg Config, id transport.Identity) *Transport {
 	}
 	if t.log == nil {
 		t.log = slog.New(slog.DiscardHandler)
+		t.id.Logger = t.log
 	}
 	if t.id.PeerTimeout == 0 {
 		t.id.PeerTimeout = transport.DefaultPeerTimeout
@@ -241,5 +242,5 @@ func (t *Transport) OpError(op string, peer int, err error) error {
 	return &transport.OpError{Transport: t.cfg.Name, Op: op, Peer: peer, Err: err}
 }
 
-// Identity returns the identity passed to Open, with the default PeerTimeout applied.
+// Identity returns the identity passed to Open, with defaults for PeerTimeout and Logger.
 func (t *Transport) Identity() transport.Identity { return t.id }
