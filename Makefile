@@ -182,14 +182,15 @@ scale: build ## plot scaling from 2 to 1,024 local processes and up to 16,384 si
 	out/scale -plot docs/img/law.svg -y seconds <out/law.csv
 
 .PHONY: peers
-peers: ## install Open MPI, MPICH and Gloo and build their benchmarks
+peers: ## install Open MPI, MPICH and Gloo and build their benchmarks; MPI="PREFIX ..." uses other MPI installations
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs
-bench-vs: build peers ## compare with Open MPI, MPICH and Gloo (about 1 h; VSFLAGS=--quick is shorter)
+bench-vs: build peers ## compare every operation with the peers (under 5 min; VSFLAGS adds flags); writes out/vs.md
 	@mkdir -p out
-	bin/arbench vs -np 2,4,8 -t shm --csv out/vs-shm.csv -J out/vs-shm.json --plot out/vs-shm.svg $(VSFLAGS) | tee out/vs-shm.md
-	bin/arbench vs -np 2,4,8 -t tcp --memory registered,unregistered --csv out/vs-tcp.csv -J out/vs-tcp.json --plot out/vs-tcp.svg $(VSFLAGS) | tee out/vs-tcp.md
+	bin/arbench vs --quick -t shm,tcp -C all,startwait:1K,inflight:1K,varying:4K --budget 6ms --rounds 15 --duration 270s \
+		--csv out/vs.csv -J out/vs.json $(VSFLAGS) >out/vs.md
+	@sed '/^## Details/,$$d' out/vs.md
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module

@@ -25,7 +25,7 @@ type Config struct {
 	Exact              bool
 	// Budget, if nonzero, is the approximate time limit for the timed iterations of one
 	// measurement. Warm-up gets an additional quarter of it. The budget never reduces either count
-	// below 3. The programs in bench/peers use the same rule.
+	// below 3.
 	Budget time.Duration
 	// Check validates every element of one extra call after each timed loop.
 	Check bool

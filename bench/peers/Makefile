@@ -1,11 +1,13 @@
 # Builds the benchmark programs for `arbench vs` into bin/peers at the repository root, installing
 # missing Debian/Ubuntu packages first.
 #
-#   make            install dependencies and build
-#   make build      build only
+#   make                      install dependencies and build
+#   make build                build only, for the system's Open MPI, Gloo and (if found) MPICH
+#   make MPI="PREFIX ..."     install nothing and build for the MPI installations in these prefixes
 #   make clean
 #
-# MPICH is optional: its programs are skipped if mpicc.mpich is not found.
+# Each MPI installation yields a program mpi.NAME and a launcher mpiexec.NAME, where NAME is the
+# last element of its prefix.
 
 BIN      ?= ../../bin/peers
 OPT      ?= -O3 -march=native
@@ -15,11 +17,10 @@ CXXFLAGS ?= $(OPT) -std=gnu++17
 
 PACKAGES := make g++ openmpi-bin libopenmpi-dev mpich libmpich-dev libgloo-dev
 
-PROGRAMS  = $(BIN)/machine $(BIN)/mpi.openmpi $(BIN)/baidu.openmpi $(BIN)/gloo
-PROGRAMS += $(if $(shell command -v mpicc.mpich),$(BIN)/mpi.mpich $(BIN)/yield.so)
+PROGRAMS = $(BIN)/machine $(BIN)/yield.so $(BIN)/reno.so $(if $(MPI),,$(BIN)/gloo)
 
 .PHONY: all deps build clean
-all: deps
+all: $(if $(MPI),,deps)
 	@$(MAKE) --no-print-directory build
 
 deps:
@@ -41,16 +42,27 @@ deps:
 	$$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $$missing >/dev/null || \
 	  { echo "bench/peers: could not install. As root: apt-get install -y$$missing" >&2; exit 1; }
 
+# $(call mpi,NAME,MPICC,MPIEXEC) builds for one installation. The variables override the compiler
+# recorded in mpicc, which a binary distribution may not include.
+define mpi
+	for p in mpi baidu; do \
+	  OMPI_CC="$(CC)" MPICH_CC="$(CC)" $2 $(CFLAGS) -o $(BIN)/$$p.$1 $$p.c -lm || exit 1; \
+	done
+	printf '#!/bin/sh\nPATH="%s:$$PATH" exec "%s" "$$@"\n' $(dir $3) $3 >$(BIN)/mpiexec.$1
+	chmod +x $(BIN)/mpiexec.$1
+
+endef
+RPATH = -Wl,--allow-shlib-undefined,-rpath,
+
 build: $(PROGRAMS)
+ifdef MPI
+	$(foreach p,$(abspath $(MPI)),$(call mpi,$(notdir $p),$p/bin/mpicc $(RPATH)$p/lib,$p/bin/mpiexec))
+else
+	$(foreach n,openmpi $(if $(shell command -v mpicc.mpich),mpich),$(call mpi,$n,mpicc.$n,$(shell command -v mpiexec.$n)))
+endif
 
 $(BIN):
 	mkdir -p $@
-
-$(BIN)/%.openmpi: %.c mpi_peer.h protocol.h | $(BIN)
-	mpicc.openmpi $(CFLAGS) -o $@ $< -lm
-
-$(BIN)/%.mpich: %.c mpi_peer.h protocol.h | $(BIN)
-	mpicc.mpich $(CFLAGS) -o $@ $< -lm
 
 $(BIN)/machine: machine.c protocol.h | $(BIN)
 	$(CC) $(CFLAGS) -o $@ $< -lm -lpthread
@@ -62,4 +74,4 @@ $(BIN)/%.so: %.c | $(BIN)
 	$(CC) $(CFLAGS) -shared -fPIC -o $@ $< -ldl
 
 clean:
-	rm -f $(PROGRAMS)
+	rm -f $(PROGRAMS) $(BIN)/mpi.* $(BIN)/baidu.* $(BIN)/mpiexec.*

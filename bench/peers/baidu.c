@@ -97,7 +97,7 @@ static void after_run(struct peer *p) {
 }
 
 static void begin(struct peer *p, const struct job *j) {
-  if (j->collective != ALLREDUCE || j->element != FLOAT32) fail("only float32 allreduce is supported", NULL);
+  if (j->operation != ALLREDUCE || j->element != FLOAT32) fail("only float32 allreduce is supported", NULL);
   if (j->count > INT_MAX) fail("element count exceeds INT_MAX", NULL);
   if (in_place) cached_scratch = alloc_bytes(chunk_of(j->count, p->size, 0).len * sizeof *cached_scratch, 0);
 }
@@ -117,7 +117,7 @@ int main(int argc, char **argv) {
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
   p.config = in_place ? "in-place" : "original";
-  measure(&p, &o);
+  serve(&p, &o, measure);
   mpi_finish();
   return 0;
 }

@@ -1,5 +1,5 @@
 /*
- * Benchmarks Gloo's in-place AllReduce, AllGather and Broadcast over TCP; see protocol.h.
+ * Benchmarks Gloo's AllReduce, AllGather and Broadcast over TCP; see protocol.h.
  *
  * Additional options:
  *   --alg NAME     new_ring, new_bcube            gloo::allreduce (used by PyTorch)
@@ -39,6 +39,7 @@
 #include <gloo/allreduce_ring_chunked.h>
 #include <gloo/barrier.h>
 #include <gloo/broadcast.h>
+#include <gloo/config.h>
 #include <gloo/math.h>
 #include <gloo/rendezvous/context.h>
 #include <gloo/rendezvous/file_store.h>
@@ -93,7 +94,8 @@ std::function<void()> allreduce(const job &j) {
 
 std::function<void()> allgather(const job &j) {
   auto options = std::make_shared<gloo::AllgatherOptions>(context);
-  options->setOutput(static_cast<char *>(j.out), j.count * j.width); // in place
+  options->setInput(static_cast<char *>(j.in), j.block * j.width);
+  options->setOutput(static_cast<char *>(j.out), j.block * j.width * context->size);
   options->setTag(kCollective);
   return [options] { gloo::allgather(*options); };
 }
@@ -107,11 +109,11 @@ std::function<void()> broadcast(const job &j) {
 }
 
 void begin(peer *, const job *j) {
-  switch (j->collective) {
+  switch (j->operation) {
   case ALLREDUCE: run = allreduce(*j); break;
   case ALLGATHER: run = allgather(*j); break;
   case BROADCAST: run = broadcast(*j); break;
-  case REDUCESCATTER: fail("reducescatter is not supported for Gloo", nullptr);
+  default: fail("operation is not supported for Gloo", operation_names[j->operation]);
   }
 }
 
@@ -153,7 +155,10 @@ int run_rank(int rank, int size, const std::string &store_dir, bool own_store, c
       std::filesystem::remove_all(store_dir, ignored);
     }
 
+    char version[32];
+    snprintf(version, sizeof version, "Gloo %d.%d.%d", GLOO_VERSION_MAJOR, GLOO_VERSION_MINOR, GLOO_VERSION_PATCH);
     peer p{};
+    p.version = version;
     p.library = "gloo";
     p.config = algorithm.c_str();
     p.rank = rank;
@@ -163,7 +168,7 @@ int run_rank(int rank, int size, const std::string &store_dir, bool own_store, c
     p.end = end;
     p.barrier = barrier;
     p.combine = combine;
-    measure(&p, &o);
+    serve(&p, &o, measure);
     barrier(&p);
   } catch (const std::exception &e) {
     fprintf(stderr, "gloo rank %d of %d: %s\n", rank, size, e.what());
@@ -236,7 +241,6 @@ int main(int argc, char **argv) {
     else if (a == "--address") address = next, i++;
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
-  if (o.out_of_place) fail("--out-of-place is not supported", nullptr);
   if (rank < 0) {
     if (np < 1) fail("--np must be positive", nullptr);
     return run_launcher(np, o);

@@ -48,7 +48,7 @@ gloo() {
   wait
 }
 mpich() {
-  MPIR_CVAR_NOLOCAL=1 UCX_TLS=tcp,self UCX_NET_DEVICES=eth0 ip netns exec "$a" mpirun.mpich -launcher ssh -launcher-exec "$work/enter" \
+  MPIR_CVAR_NOLOCAL=1 UCX_TLS=tcp,self UCX_NET_DEVICES=eth0 ip netns exec "$a" bin/peers/mpiexec.mpich -launcher ssh -launcher-exec "$work/enter" \
     -localhost 10.77.0.1 -hosts 10.77.0.1,10.77.0.2 -np 2 "$PWD/bin/peers/mpi.mpich" --budget 1 $sizes | awk -F, '{print "mpich", $4, $7}'
 }
 ringo() {

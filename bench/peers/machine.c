@@ -27,7 +27,7 @@ struct line {
   _Alignas(128) volatile uint64_t word;
 };
 
-static int cores, ranks = 2;
+static int cores, tcp, ranks = 2;
 
 static void pin_to_cpu(int cpu) {
   cpu_set_t set;
@@ -230,9 +230,16 @@ static double over_tcp(size_t bytes, double budget, int *n) {
   return ranks > cores ? best * ranks / cores : best;
 }
 
+static struct result lower_bound(struct peer *p, const struct options *o, enum operation op, size_t bytes) {
+  (void)p;
+  if (op != ALLREDUCE || o->element != FLOAT32) fail("only float32 allreduce is supported", NULL);
+  int n = 0;
+  double us = tcp ? over_tcp(bytes, o->budget, &n) : in_memory(bytes, o->budget, &n);
+  return (struct result){.iters = n, .min = us, .median = us, .p99 = us, .mean = us};
+}
+
 int main(int argc, char **argv) {
   struct options o = default_options();
-  int tcp = 0;
   for (int i = 1; i < argc; i++) {
     const char *next = i + 1 < argc ? argv[i + 1] : "";
     if (!strcmp(argv[i], "--np")) ranks = atoi(next), i++;
@@ -240,14 +247,9 @@ int main(int argc, char **argv) {
     else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
   }
   if (ranks < 2 || ranks > MAX_RANKS) fail("--np must be between 2 and 16", NULL);
-  if (o.collective != ALLREDUCE || o.element != FLOAT32) fail("only float32 allreduce is supported", NULL);
   cores = (int)sysconf(_SC_NPROCESSORS_ONLN);
   if (cores > MAX_RANKS) cores = MAX_RANKS;
-  for (int i = 0; i < o.nsizes; i++) {
-    int n = 0;
-    double us = tcp ? over_tcp(o.sizes[i], o.budget, &n) : in_memory(o.sizes[i], o.budget, &n);
-    printf("machine,%s,%d,%zu,%d,%.3f,%.3f,%.3f,0,%.3f,0\n", o.label ? o.label : "limit", ranks, o.sizes[i], n, us, us, us, us);
-    fflush(stdout);
-  }
+  struct peer p = {.library = "machine", .config = "limit", .version = "", .size = ranks};
+  serve(&p, &o, lower_bound);
   return 0;
 }

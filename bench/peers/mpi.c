@@ -1,32 +1,54 @@
 /*
- * Benchmarks MPI collectives with MPI_SUM; see protocol.h. Select the transport and algorithm with
- * the MPI implementation's own settings.
+ * Benchmarks MPI; see protocol.h. Select the transport and algorithm with the MPI implementation's
+ * own settings.
+ *
+ * Additional options:
+ *   --alloc-mem   allocate the buffers with MPI_Alloc_mem
+ *   --version     print the implementation's version; needs no launcher
  *
  * If the implementation lacks bfloat16, the sum is a user-defined operator (an auto-vectorized
  * loop), which bypasses the implementation's own reduction kernels.
  */
 #include "mpi_peer.h"
 
-static MPI_Datatype type;
-static MPI_Op op;
-static int user_op;
+#define WORLD MPI_COMM_WORLD
 
-static void add(void *in, void *to, int *n, MPI_Datatype *t) {
+static MPI_Datatype type;
+static MPI_Op sum, user_sum;
+
+static void add_vectorized(void *in, void *to, int *n, MPI_Datatype *t) {
   (void)t;
   add_bf16(to, to, in, (size_t)*n);
 }
 
+/* The operator of USEROP. It is scalar like its Go counterpart, so that the benchmark compares
+   libraries rather than compilers. The empty asm statement prevents vectorization. */
+static void add_scalar(void *in, void *to, int *n, MPI_Datatype *t) {
+  int count = *n, single = *t == MPI_FLOAT;
+  for (int i = 0; i < count; i++) {
+    if (single) ((float *)to)[i] += ((float *)in)[i];
+    else add_bf16((uint16_t *)to + i, (uint16_t *)to + i, (uint16_t *)in + i, 1);
+    __asm__ volatile("" ::: "memory");
+  }
+}
+
 static void choose(enum element e) {
   type = MPI_FLOAT;
-  op = MPI_SUM;
+  sum = MPI_SUM;
+  MPI_Op_create(add_scalar, 1, &user_sum);
   if (e != BFLOAT16) return;
 #ifdef MPIX_BFLOAT16
   type = MPIX_BFLOAT16;
-#else
-  type = MPI_UINT16_T;
-  user_op = 1;
-  MPI_Op_create(add, 1, &op);
+  if (type != MPI_DATATYPE_NULL) return;
 #endif
+  type = MPI_UINT16_T;
+  MPI_Op_create(add_vectorized, 1, &sum);
+}
+
+static void *alloc_mem(size_t bytes) {
+  void *p;
+  MPI_Alloc_mem((MPI_Aint)bytes, MPI_INFO_NULL, &p);
+  return p;
 }
 
 static void begin(struct peer *p, const struct job *j) {
@@ -36,27 +58,80 @@ static void begin(struct peer *p, const struct job *j) {
 
 static void end(struct peer *p) { (void)p; }
 
+/* Sends n elements within each pair of ranks, from the rank whose parity is sender. */
+static void transfer(const struct peer *p, const struct job *j, int sender, int n) {
+  int partner = p->rank ^ 1;
+  if (partner == p->size) return;
+  if (p->rank % 2 == sender) MPI_Send(j->in, n, type, partner, 0, WORLD);
+  else MPI_Recv(j->out, n, type, partner, 0, WORLD, MPI_STATUS_IGNORE);
+}
+
+static void scale(const struct job *j) {
+  float *single = j->in;
+  uint16_t *half = j->in;
+  if (j->element == FLOAT32) for (size_t i = 0; i < j->count; i++) single[i] *= SCALE;
+  else for (size_t i = 0; i < j->count; i++) half[i] = to_bf16(from_bf16(half[i]) * SCALE);
+}
+
 static void *run(struct peer *p, const struct job *j) {
-  const void *in = j->in_place ? MPI_IN_PLACE : j->in;
-  (void)p;
-  switch (j->collective) {
-  case ALLREDUCE: MPI_Allreduce(in, j->out, (int)j->count, type, op, MPI_COMM_WORLD); break;
-  case REDUCESCATTER: MPI_Reduce_scatter_block(in, j->out, (int)j->block, type, op, MPI_COMM_WORLD); break;
-  case ALLGATHER: MPI_Allgather(in, (int)j->block, type, j->out, (int)j->block, type, MPI_COMM_WORLD); break;
-  case BROADCAST: MPI_Bcast(j->in, (int)j->count, type, 0, MPI_COMM_WORLD); return j->in; /* always in place */
+  MPI_Request requests[MAX_TENSORS];
+  char *in = j->in, *out = j->out;
+  int n = (int)j->count, own = j->counts[p->rank];
+  switch (j->operation) {
+  case ALLREDUCE: MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD); break;
+  case REDUCE: MPI_Reduce(in, out, n, type, sum, 0, WORLD); break;
+  case BROADCAST: MPI_Bcast(out, n, type, 0, WORLD); break;
+  case ALLGATHER: MPI_Allgather(in, own, type, out, own, type, WORLD); break;
+  case ALLGATHERV: MPI_Allgatherv(in, own, type, out, j->counts, j->offsets, type, WORLD); break;
+  case REDUCESCATTER: MPI_Reduce_scatter_block(in, out, own, type, sum, WORLD); break;
+  case REDUCESCATTERV: MPI_Reduce_scatter(in, out, j->counts, type, sum, WORLD); break;
+  case ALLTOALL: MPI_Alltoall(in, own, type, out, own, type, WORLD); break;
+  case ALLTOALLV: MPI_Alltoallv(in, j->counts, j->offsets, type, out, j->recv_counts, j->recv_offsets, type, WORLD); break;
+  case GATHER: MPI_Gather(in, own, type, out, own, type, 0, WORLD); break;
+  case GATHERV: MPI_Gatherv(in, own, type, out, j->counts, j->offsets, type, 0, WORLD); break;
+  case SCATTER: MPI_Scatter(in, own, type, out, own, type, 0, WORLD); break;
+  case SCATTERV: MPI_Scatterv(in, j->counts, j->offsets, type, out, own, type, 0, WORLD); break;
+  case SCAN: MPI_Scan(in, out, n, type, sum, WORLD); break;
+  case BARRIER: MPI_Barrier(WORLD); break;
+  case PINGPONG:
+    transfer(p, j, 0, n);
+    transfer(p, j, 1, n);
+    break;
+  case STREAM:
+    for (int i = 0; i < STREAM_LENGTH; i++) transfer(p, j, 0, n);
+    transfer(p, j, 1, 1);
+    break;
+  case STARTWAIT: case INFLIGHT:
+    for (int i = 0; i < j->ntensors; out += j->tensors[i++] * j->width)
+      MPI_Iallreduce(MPI_IN_PLACE, out, j->tensors[i], type, sum, WORLD, &requests[i]);
+    for (int i = 0; i < j->ntensors; i++) MPI_Wait(&requests[i], MPI_STATUS_IGNORE);
+    break;
+  case VARYING: MPI_Allreduce(MPI_IN_PLACE, out, (int)varying_length(j), type, sum, WORLD); break;
+  case USEROP: MPI_Allreduce(MPI_IN_PLACE, out, n, type, user_sum, WORLD); break;
+  case PRESCALED:
+    scale(j);
+    MPI_Allreduce(MPI_IN_PLACE, out, n, type, sum, WORLD);
+    break;
+  case TRAINING:
+    for (int i = 0; i < j->ntensors; out += j->tensors[i++] * j->width)
+      MPI_Allreduce(MPI_IN_PLACE, out, j->tensors[i], type, sum, WORLD);
+    break;
   }
   return j->out;
 }
 
 int main(int argc, char **argv) {
+  if (argc == 2 && !strcmp(argv[1], "--version")) return puts(mpi_version()) < 0;
   struct peer p = {.library = MPI_LIBRARY, .begin = begin, .run = run, .end = end};
   mpi_start(&p, &argc, &argv);
   struct options o = default_options();
-  for (int i = 1; i < argc; i++)
-    if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
+  for (int i = 1; i < argc; i++) {
+    if (!strcmp(argv[i], "--alloc-mem")) p.alloc = alloc_mem, p.free = MPI_Free_mem;
+    else if (!common_option(&o, argc, argv, &i)) fail("unknown option", argv[i]);
+  }
   choose(o.element);
-  p.config = user_op ? "user-op" : "default";
-  measure(&p, &o);
+  p.config = sum == MPI_SUM ? "default" : "user-op";
+  serve(&p, &o, measure);
   mpi_finish();
   return 0;
 }

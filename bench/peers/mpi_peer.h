@@ -31,14 +31,23 @@ static void on_timeout(int signal) {
 }
 
 /*
- * Finalizes MPI with a 3-second timeout. MPICH over TCP sometimes hangs in MPI_Finalize, with one
+ * Finalizes MPI with a 1-second timeout. MPICH over TCP sometimes hangs in MPI_Finalize, with one
  * rank waiting for others that have stopped polling. All results are printed by then.
  */
 static void mpi_finish(void) {
   fflush(NULL);
   signal(SIGALRM, on_timeout);
-  alarm(3);
+  alarm(1);
   MPI_Finalize();
+}
+
+/* Returns the implementation's name and version. It may be called before MPI_Init. */
+static const char *mpi_version(void) {
+  static char text[MPI_MAX_LIBRARY_VERSION_STRING];
+  int n;
+  MPI_Get_library_version(text, &n);
+  text[strcspn(text, ",\n")] = 0;
+  return text;
 }
 
 /* Initializes MPI. The default error handler aborts all ranks on any error. */
@@ -47,6 +56,7 @@ static void mpi_start(struct peer *p, int *argc, char ***argv) {
   die_with_parent();
   MPI_Comm_rank(MPI_COMM_WORLD, &p->rank);
   MPI_Comm_size(MPI_COMM_WORLD, &p->size);
+  p->version = mpi_version();
   p->barrier = mpi_barrier;
   p->combine = mpi_combine;
 }

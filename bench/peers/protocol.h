@@ -1,34 +1,19 @@
 /*
  * The benchmark harness shared by all programs in this directory, so that they differ only in the
- * call being measured. arbench uses the same method (bench/loop.go).
- *
- * For each size:
- *   1. Each rank fills its input with small integers, whose sum is exact, runs the collective once
- *      and validates every element.
- *   2. Up to --warmup untimed and --iters timed iterations follow. The timed iterations are limited
- *      to --budget and the warm-up to a quarter of it, but the budget allows at least 3 of each.
- *   3. In latency mode a barrier precedes each iteration, whose time is the maximum across ranks.
- *      In throughput mode there is no barrier (except with --rewrite), the time of an iteration is
- *      the mean across ranks, and mean_us is the slowest rank's total divided by iters.
- *
- * Rank 0 prints one line per size:
- *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us
- *
- *   bytes   size of the full array, also for ReduceScatter and AllGather
- *   p99_us  nearest-rank percentile (the maximum for fewer than 100 iterations)
- *   wrong   incorrect elements, summed over ranks
- *   cpu_us  CPU time per timed iteration, summed over ranks, including spin-waiting
+ * call being measured. README.md specifies the operations, the method and the control protocol.
+ * Ringo's side, cmd/arbench/internal/workload, must be kept equivalent to this file.
  *
  * Arguments: [options] SIZE ...     SIZE takes K, M, G (binary)
- *   --collective NAME  allreduce, reducescatter, allgather, broadcast
+ *   --collective NAME  the operation to measure at each SIZE (default allreduce)
  *   --type NAME        float32 or bfloat16
  *   --mode NAME        latency or throughput
- *   --out-of-place     use separate input and output buffers
  *   --rewrite          rewrite the input before each iteration (untimed) and read the output
  *                      after it (timed)
  *   --huge             request huge pages for the buffers
- *   --label TEXT       value of the config column
  *   --warmup N, --iters N, --budget SECONDS
+ *
+ * If ARBENCH_CONTROL is set, requests come from that Unix socket. For each SIZE, rank 0 prints:
+ *   library,config,ranks,bytes,iters,min_us,median_us,p99_us,wrong,mean_us,cpu_us
  */
 #ifndef PEERS_PROTOCOL_H
 #define PEERS_PROTOCOL_H
@@ -45,41 +30,58 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
+#include <sys/un.h>
 #include <time.h>
 
-enum { MAX_SIZES = 64, MIN_ITERS = 3, MODULUS = 101 };
+enum { MAX_SIZES = 64, MIN_ITERS = 3, PERIOD = 1009, STREAM_LENGTH = 16, MAX_TENSORS = 161, SCALE = 2 };
 
-enum collective { ALLREDUCE, REDUCESCATTER, ALLGATHER, BROADCAST };
+enum operation {
+  ALLREDUCE, REDUCE, BROADCAST, ALLGATHER, ALLGATHERV, REDUCESCATTER, REDUCESCATTERV, ALLTOALL,
+  ALLTOALLV, GATHER, GATHERV, SCATTER, SCATTERV, SCAN, BARRIER, PINGPONG, STREAM, STARTWAIT,
+  INFLIGHT, VARYING, USEROP, PRESCALED, TRAINING
+};
+static const char *const operation_names[] = {
+  "allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv", "alltoall",
+  "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream", "startwait",
+  "inflight", "varying", "userop", "prescaled", "training", NULL};
+
 enum element { FLOAT32, BFLOAT16 };
 enum combine { COMBINE_MAX, COMBINE_SUM };
 
 struct options {
-  const char *label;
-  enum collective collective;
+  const char *control;
+  enum operation operation;
   enum element element;
-  int throughput, out_of_place, rewrite, huge;
+  int throughput, rewrite, huge;
   int warmup, iters;
   double budget; /* seconds */
   int nsizes;
   size_t sizes[MAX_SIZES];
 };
 
-/* One size of one collective on one rank. */
+/* One size of one operation on one rank. Counts and offsets are in elements. */
 struct job {
-  enum collective collective;
+  enum operation operation;
   enum element element;
-  size_t width;    /* bytes per element */
-  size_t count;    /* elements in the full array */
-  size_t block;    /* elements per rank */
-  void *in, *out;  /* overlap if in_place is set */
-  int in_place;
+  size_t width;     /* bytes per element */
+  size_t count;     /* length of in and out */
+  size_t block;     /* count divided by the number of ranks */
+  size_t out_count; /* length of this rank's result */
+  void *in, *out;   /* equal for in-place operations */
+  /* Blocks by rank. The receive side differs from the send side only in ALLTOALLV. */
+  int *counts, *offsets, *recv_counts, *recv_offsets;
+  int ntensors, tensors[MAX_TENSORS]; /* consecutive slices for STARTWAIT, INFLIGHT and TRAINING */
+  size_t calls;                       /* completed runs */
 };
 
 /* The interface that each library implements. */
 struct peer {
-  const char *library;
-  const char *config; /* used when no --label is given */
+  const char *library, *config, *version;
   int rank, size;
+  /* the library's own buffer allocator; may be NULL */
+  void *(*alloc)(size_t bytes);
+  int (*free)(void *);
   /* untimed: per-buffer setup */
   void (*begin)(struct peer *, const struct job *);
   /* timed; returns a pointer to the result */
@@ -117,6 +119,7 @@ static inline void die_with_parent(void) { prctl(PR_SET_PDEATHSIG, SIGKILL); }
 static inline struct options default_options(void) {
   struct options o;
   memset(&o, 0, sizeof o);
+  o.control = getenv("ARBENCH_CONTROL");
   o.warmup = 50;
   o.iters = 1000;
   o.budget = 1;
@@ -146,21 +149,18 @@ static inline int one_of(const char *const *names, const char *text) {
 
 /* Parses the common option at argv[*i]. Returns 0 if it is not recognized. */
 static inline int common_option(struct options *o, int argc, char **argv, int *i) {
-  static const char *const collectives[] = {"allreduce", "reducescatter", "allgather", "broadcast", NULL};
   static const char *const types[] = {"float32", "bfloat16", NULL};
   static const char *const modes[] = {"latency", "throughput", NULL};
   const char *a = argv[*i];
   const char *next = *i + 1 < argc ? argv[*i + 1] : NULL;
   if (a[0] != '-') { add_size(o, a); return 1; }
-  if (!strcmp(a, "--out-of-place")) { o->out_of_place = 1; return 1; }
   if (!strcmp(a, "--rewrite")) { o->rewrite = 1; return 1; }
   if (!strcmp(a, "--huge")) { o->huge = 1; return 1; }
   if (!next) return 0;
   ++*i;
-  if (!strcmp(a, "--collective")) { o->collective = (enum collective)one_of(collectives, next); return 1; }
+  if (!strcmp(a, "--collective")) { o->operation = (enum operation)one_of(operation_names, next); return 1; }
   if (!strcmp(a, "--type")) { o->element = (enum element)one_of(types, next); return 1; }
   if (!strcmp(a, "--mode")) { o->throughput = one_of(modes, next); return 1; }
-  if (!strcmp(a, "--label")) { o->label = next; return 1; }
   if (!strcmp(a, "--warmup")) { o->warmup = atoi(next); return 1; }
   if (!strcmp(a, "--iters")) { o->iters = atoi(next); return 1; }
   if (!strcmp(a, "--budget")) { o->budget = atof(next); return 1; }
@@ -200,78 +200,151 @@ static inline void add_bf16(uint16_t *to, const uint16_t *a, const uint16_t *b, 
   for (size_t i = 0; i < n; i++) to[i] = to_bf16(from_bf16(a[i]) + from_bf16(b[i]));
 }
 
-/* Returns an exclusive bound on the inputs that keeps their sum exact. */
-static inline int input_limit(const struct peer *p, enum element e) {
-  int fits = 256 / p->size;
-  return e == FLOAT32 || fits > MODULUS ? MODULUS : fits < 2 ? 2 : fits;
-}
+static inline size_t smaller(size_t a, size_t b) { return a < b ? a : b; }
 
-static inline int input(int rank, size_t i, int limit) {
-  return (int)((i * 31 + i / 1024 + (size_t)rank * 7) % MODULUS) % limit;
-}
-
-static inline void store(const struct job *j, void *at, size_t i, float v) {
-  if (j->element == FLOAT32) ((float *)at)[i] = v;
-  else ((uint16_t *)at)[i] = to_bf16(v);
-}
-
-static inline float load(const struct job *j, const void *at, size_t i) {
-  return j->element == FLOAT32 ? ((const float *)at)[i] : from_bf16(((const uint16_t *)at)[i]);
-}
-
-/* The ranges of the full array that form a rank's input and output. */
-static inline size_t in_first(const struct job *j, int rank) { return j->collective == ALLGATHER ? (size_t)rank * j->block : 0; }
-static inline size_t in_count(const struct job *j) { return j->collective == ALLGATHER ? j->block : j->count; }
-static inline size_t out_first(const struct job *j, int rank) { return j->collective == REDUCESCATTER ? (size_t)rank * j->block : 0; }
-static inline size_t out_count(const struct job *j) { return j->collective == REDUCESCATTER ? j->block : j->count; }
-
-static inline void fill(const struct peer *p, const struct job *j, void *to) {
-  int limit = input_limit(p, j->element);
-  size_t first = in_first(j, p->rank), n = in_count(j);
-  for (size_t i = 0; i < n; i++) store(j, to, i, (float)input(p->rank, first + i, limit));
-}
-
-static inline size_t count_wrong(const struct peer *p, const struct job *j, const void *got) {
-  int limit = input_limit(p, j->element);
-  float sums[MODULUS]; /* indexed by rank 0's input before the limit is applied */
-  for (int v = 0; v < MODULUS; v++) {
-    int sum = 0;
-    for (int r = 0; r < p->size; r++) sum += (v + r * 7) % MODULUS % limit;
-    sums[v] = (float)sum;
+/* Writes one period of scale times the sum of the inputs of ranks first to last, starting at
+   element from. The inputs are integers small enough for every sum to be exact. */
+static inline void pattern(const struct peer *p, const struct job *j, char *to, int first, int last, size_t from, int scale) {
+  size_t limit = j->element == FLOAT32 ? PERIOD : p->size > 128 ? 2 : 256 / p->size;
+  for (size_t i = 0; i < PERIOD; i++) {
+    float v = 0;
+    for (int r = first; r <= last; r++) v += (float)(((from + i) * 31 + (size_t)r * 7) % PERIOD % limit * scale);
+    uint16_t half = to_bf16(v);
+    if (j->element == FLOAT32) memcpy(to + 4 * i, &v, 4);
+    else memcpy(to + 2 * i, &half, 2);
   }
-  size_t wrong = 0, first = out_first(j, p->rank), n = out_count(j);
-  for (size_t i = 0; i < n; i++) {
-    size_t at = first + i;
-    float want;
-    if (j->collective == ALLGATHER) want = (float)input((int)(at / j->block), at, limit);
-    else if (j->collective == BROADCAST) want = (float)input(0, at, limit);
-    else want = sums[(at * 31 + at / 1024) % MODULUS];
-    wrong += !(load(j, got, i) == want);
+}
+
+/* Writes this rank's input. */
+static inline void fill(const struct peer *p, const struct job *j) {
+  static char period[PERIOD * 4];
+  if (j->calls == 0) pattern(p, j, period, p->rank, p->rank, 0, 1);
+  for (size_t i = 0; i < j->count; i += PERIOD)
+    memcpy((char *)j->in + i * j->width, period, smaller(PERIOD, j->count - i) * j->width);
+}
+
+/* Returns the number of elements in block `to` of rank from's input. */
+static inline int block_length(const struct job *j, int from, int to) {
+  enum operation op = j->operation;
+  if (op == ALLGATHERV || op == REDUCESCATTERV || op == GATHERV || op == SCATTERV) from = 0;
+  else if (op != ALLTOALLV) return (int)j->block;
+  return (int)(j->block - (size_t)(from * 131 + to * 977) % (j->block / 2 + 1));
+}
+
+static inline int block_offset(const struct job *j, int from, int to) {
+  int offset = 0;
+  for (int r = 0; r < to; r++) offset += block_length(j, from, r);
+  return offset;
+}
+
+/* Returns the length of the next VARYING call. The stride spreads even a few calls over the range. */
+static inline size_t varying_length(const struct job *j) {
+  return j->count - j->calls * 5063 % smaller((j->count + 1) / 2, 8192);
+}
+
+/* Compares the next n elements of the result with a pattern and returns how many differ. */
+static inline size_t expect(const struct peer *p, struct job *j, const void *result, size_t n, int first, int last, size_t from) {
+  char want[PERIOD * 4];
+  size_t wrong = 0, w = j->width;
+  pattern(p, j, want, first, last, from, j->operation == PRESCALED ? SCALE : 1);
+  for (size_t i = 0; i < n; i += PERIOD) {
+    const char *got = (const char *)result + (j->out_count + i) * w;
+    size_t bytes = smaller(PERIOD, n - i) * w;
+    if (!memcmp(got, want, bytes)) continue;
+    for (size_t k = 0; k < bytes; k += w) wrong += memcmp(got + k, want + k, w) != 0;
   }
+  j->out_count += n;
   return wrong;
 }
 
-/* Allocates the buffers for one size. count is 0 if the size is too small for the collective. */
-static inline struct job layout(const struct peer *p, const struct options *o, size_t bytes) {
-  struct job j;
-  memset(&j, 0, sizeof j);
-  j.collective = o->collective;
-  j.element = o->element;
-  j.width = o->element == FLOAT32 ? 4 : 2;
-  j.in_place = !o->out_of_place;
-  j.count = bytes / j.width;
-  j.block = j.count / (size_t)p->size;
-  if (o->collective == REDUCESCATTER || o->collective == ALLGATHER) j.count = j.block * (size_t)p->size;
-  if (j.count == 0) return j;
-  j.in = j.out = alloc_bytes(j.count * j.width, o->huge);
-  if (o->out_of_place) j.out = alloc_bytes(j.count * j.width, o->huge);
-  else if (o->collective == ALLGATHER) j.in = (char *)j.out + (size_t)p->rank * j.block * j.width;
-  return j;
+/* Validates the result of the first run and sets out_count. */
+static inline size_t count_wrong(const struct peer *p, struct job *j, const void *got) {
+  int me = p->rank, last = p->size - 1, partner = me ^ 1;
+  enum operation op = j->operation;
+  size_t wrong = 0;
+  if (me != 0 && (op == REDUCE || op == GATHER || op == GATHERV)) return 0;
+  switch (op) {
+  case BROADCAST: return expect(p, j, got, j->count, 0, 0, 0);
+  case SCAN: return expect(p, j, got, j->count, 0, me, 0);
+  case REDUCESCATTER: case REDUCESCATTERV: return expect(p, j, got, j->counts[me], 0, last, j->offsets[me]);
+  case SCATTER: case SCATTERV: return expect(p, j, got, j->counts[me], 0, 0, j->offsets[me]);
+  case ALLGATHER: case ALLGATHERV: case GATHER: case GATHERV:
+    for (int r = 0; r <= last; r++) wrong += expect(p, j, got, j->counts[r], r, r, 0);
+    return wrong;
+  case ALLTOALL: case ALLTOALLV:
+    for (int r = 0; r <= last; r++) wrong += expect(p, j, got, j->recv_counts[r], r, r, block_offset(j, r, me));
+    return wrong;
+  case PINGPONG: case STREAM:
+    return partner > last ? 0 : expect(p, j, got, op == STREAM && me < partner ? 1 : j->count, partner, partner, 0);
+  default: return expect(p, j, got, j->count, 0, last, 0);
+  }
 }
 
-static inline void release(struct job *j) {
-  if (!j->in_place) free(j->in);
-  free(j->out);
+static inline void add_tensor(struct job *j, size_t n) {
+  j->tensors[j->ntensors++] = (int)n;
+  j->count += n;
+}
+
+/* Adds a convolution's weights and the scale and bias of its batch normalization. */
+static inline void add_convolution(struct job *j, size_t in, size_t out, size_t kernel) {
+  add_tensor(j, in * out * kernel * kernel);
+  add_tensor(j, out);
+  add_tensor(j, out);
+}
+
+static inline void add_resnet50(struct job *j) {
+  static const int depths[] = {3, 4, 6, 3};
+  size_t in = 64;
+  add_convolution(j, 3, in, 7);
+  for (int stage = 0; stage < 4; stage++)
+    for (int block = 0; block < depths[stage]; block++) {
+      size_t width = 64 << stage;
+      add_convolution(j, in, width, 1);
+      add_convolution(j, width, width, 3);
+      add_convolution(j, width, 4 * width, 1);
+      if (block == 0) add_convolution(j, in, 4 * width, 1);
+      in = 4 * width;
+    }
+  add_tensor(j, in * 1000);
+  add_tensor(j, 1000);
+}
+
+/* Returns buffer 0 or 1 with at least the given size. Successive jobs reuse the buffers. */
+static inline void *buffer(const struct peer *p, const struct options *o, int index, size_t bytes) {
+  static void *data[2];
+  static size_t capacity[2];
+  if (data[index] && bytes <= capacity[index]) return data[index];
+  if (data[index] && p->free) p->free(data[index]);
+  else free(data[index]);
+  capacity[index] = bytes;
+  return data[index] = p->alloc ? p->alloc(bytes ? bytes : 1) : alloc_bytes(bytes, o->huge);
+}
+
+/* Sets up a job. The caller frees its counts. */
+static inline struct job layout(const struct peer *p, const struct options *o, enum operation op, size_t bytes) {
+  struct job j;
+  memset(&j, 0, sizeof j);
+  j.operation = op;
+  j.element = o->element;
+  j.width = o->element == FLOAT32 ? 4 : 2;
+  if (op == TRAINING) add_resnet50(&j);
+  else if (op != BARRIER) add_tensor(&j, bytes / j.width);
+  while (op == INFLIGHT && j.ntensors < 64 && (j.ntensors < 2 || j.count * j.width < 16 << 20)) add_tensor(&j, bytes / j.width);
+  j.block = j.count / (size_t)p->size;
+  j.counts = (int *)alloc_bytes(4 * sizeof(int) * p->size, 0);
+  j.offsets = j.counts + p->size;
+  j.recv_counts = j.offsets + p->size;
+  j.recv_offsets = j.recv_counts + p->size;
+  for (int r = 0; r < p->size; r++) {
+    j.counts[r] = block_length(&j, p->rank, r);
+    j.offsets[r] = block_offset(&j, p->rank, r);
+    j.recv_counts[r] = block_length(&j, r, p->rank);
+    j.recv_offsets[r] = r ? j.recv_offsets[r - 1] + j.recv_counts[r - 1] : 0;
+  }
+  j.in = j.out = buffer(p, o, 0, j.count * j.width);
+  int in_place = op == ALLREDUCE || op == BROADCAST || op >= STARTWAIT;
+  if (!in_place) j.out = memset(buffer(p, o, 1, j.count * j.width), 0, j.count * j.width);
+  return j;
 }
 
 /* ---- timing ---- */
@@ -285,23 +358,27 @@ static inline void read_all(const void *from, size_t n) {
   sink += sum;
 }
 
-/* Mean wall and CPU time per iteration in microseconds, identical on all ranks. */
+/* Microseconds per iteration, identical on all ranks. elapsed includes the untimed parts. */
 struct timing {
-  double mean, cpu;
+  double mean, cpu, elapsed;
 };
 
-static inline struct timing iterate(struct peer *p, const struct options *o, const struct job *j, const void *fresh, int n, double *us) {
-  double total = 0, cpu = 0;
+static inline int rewrites(const struct options *o, const struct job *j) { return o->rewrite || j->operation == TRAINING; }
+
+static inline struct timing iterate(struct peer *p, const struct options *o, struct job *j, int n, double *us) {
+  double total = 0;
+  int rewrite = rewrites(o, j);
   p->barrier(p);
-  double used = cpu_us(), begin = now_us();
+  double used = cpu_us(), start = now_us(), begin = start;
   for (int i = 0; i < n; i++) {
-    if (fresh) memcpy(j->in, fresh, in_count(j) * j->width);
-    if (fresh || !o->throughput) {
+    if (rewrite) fill(p, j);
+    if (rewrite || !o->throughput) {
       p->barrier(p);
       begin = now_us();
     }
     void *result = p->run(p, j);
-    if (fresh) read_all(result, out_count(j) * j->width);
+    j->calls++;
+    if (o->rewrite) read_all(result, j->out_count * j->width);
     double end = now_us();
     us[i] = end - begin;
     total += us[i];
@@ -311,13 +388,13 @@ static inline struct timing iterate(struct peer *p, const struct options *o, con
       begin = now_us();
     }
   }
-  cpu = (cpu_us() - used) / n;
+  double slowest[] = {total / n, (now_us() - start) / n}, cpu = (cpu_us() - used) / n;
   /* Without barriers ranks drift apart, so use the mean across ranks instead of the maximum. */
   p->combine(p, us, n, o->throughput ? COMBINE_SUM : COMBINE_MAX);
   for (int i = 0; o->throughput && i < n; i++) us[i] /= p->size;
-  p->combine(p, &total, 1, COMBINE_MAX);
+  p->combine(p, slowest, 2, COMBINE_MAX);
   p->combine(p, &cpu, 1, COMBINE_SUM);
-  struct timing t = {total / n, cpu};
+  struct timing t = {slowest[0], cpu, slowest[1]};
   if (!o->throughput) {
     t.mean = 0;
     for (int i = 0; i < n; i++) t.mean += us[i] / n;
@@ -343,69 +420,81 @@ static inline int fit(double seconds, double us, int limit) {
   return n > limit ? limit : (int)n;
 }
 
-static inline void report(const struct peer *p, const struct options *o, const struct job *j, int n, double *us, struct timing t, double wrong) {
-  if (p->rank != 0) return;
-  double middle = median(us, n); /* sorts */
-  double p99 = us[(int)ceil(0.99 * n) - 1];
-  printf("%s,%s,%d,%zu,%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f\n", p->library, o->label ? o->label : p->config, p->size,
-         j->count * j->width, n, us[0], middle, p99, wrong, t.mean, t.cpu);
-  fflush(stdout);
-}
-
 /* Runs once and returns the number of wrong elements on all ranks. */
-static inline double verify(struct peer *p, const struct job *j) {
+static inline double verify(struct peer *p, struct job *j) {
+  fill(p, j);
   p->barrier(p);
   double wrong = (double)count_wrong(p, j, p->run(p, j));
+  j->calls++;
   if (p->after_run) p->after_run(p);
   p->combine(p, &wrong, 1, COMBINE_SUM);
   return wrong;
 }
 
-/* Warms up and returns the time per iteration. The first iterations can be much slower than later
-   ones, so the estimate is updated after each batch. */
-static inline double warm_up(struct peer *p, const struct options *o, const struct job *j, const void *fresh, double *us) {
-  double left = o->budget / 4, each;
-  struct timing t = iterate(p, o, j, fresh, 1, us);
-  each = us[0];
-  for (int done = 0; done < o->warmup && left > 0;) {
-    int n = fit(left, each, o->warmup - done);
-    t = iterate(p, o, j, fresh, n, us);
-    each = median(us, n);
-    left -= t.mean * n * 1e-6 + 1e-9;
-    done += n;
+/* Warms up in batches of doubling length and returns the lowest elapsed time per iteration. */
+static inline double warm_up(struct peer *p, const struct options *o, struct job *j, double *us) {
+  double left = o->budget * 1e6 / 3, each = INFINITY;
+  for (int n = 1; n == 1 || (left > 0 && 2 * n - 1 <= o->warmup); n *= 2) {
+    double elapsed = iterate(p, o, j, n, us).elapsed;
+    each = fmin(each, elapsed);
+    left -= elapsed * n;
   }
   return each;
 }
 
-static inline void measure_size(struct peer *p, const struct options *o, size_t bytes) {
-  struct job j = layout(p, o, bytes);
-  if (j.count == 0) return;
-  p->begin(p, &j);
-  fill(p, &j, j.in);
-  double wrong = verify(p, &j);
+struct result {
+  int iters;
+  double min, median, p99, wrong, mean, cpu;
+};
 
-  /* Use zeros so that repeated in-place sums stay finite. --rewrite restores the input instead. */
-  void *fresh = NULL;
-  memset(j.in, 0, in_count(&j) * j.width);
-  if (o->rewrite) {
-    fresh = alloc_bytes(in_count(&j) * j.width, o->huge);
-    fill(p, &j, fresh);
-  }
-  int limit = o->iters > o->warmup ? o->iters : o->warmup;
-  double *us = (double *)malloc(sizeof *us * (size_t)limit);
+static inline struct result measure(struct peer *p, const struct options *o, enum operation op, size_t bytes) {
+  struct job j = layout(p, o, op, bytes);
+  p->begin(p, &j);
+  double wrong = verify(p, &j);
+  if (j.in == j.out && !rewrites(o, &j)) memset(j.in, 0, j.count * j.width); /* keeps repeated sums finite */
+  double *us = (double *)malloc(sizeof *us * (size_t)(o->iters > o->warmup ? o->iters : o->warmup));
   if (!us) fail("out of memory", NULL);
-  int iters = fit(o->budget, warm_up(p, o, &j, fresh, us), o->iters);
-  struct timing t = iterate(p, o, &j, fresh, iters, us);
-  report(p, o, &j, iters, us, t, wrong);
+  int n = fit(o->budget, warm_up(p, o, &j, us), o->iters);
+  struct timing t = iterate(p, o, &j, n, us);
+  double middle = median(us, n); /* sorts */
+  struct result r = {n, us[0], middle, us[(99 * n + 99) / 100 - 1], wrong, t.mean, t.cpu};
   free(us);
-  free(fresh);
   p->end(p);
-  release(&j);
+  free(j.counts);
+  return r;
 }
 
-static inline void measure(struct peer *p, const struct options *o) {
-  if (o->iters < 1 || o->warmup < 0 || o->nsizes == 0) fail("want --iters of 1 or more, --warmup of 0 or more, and a SIZE", NULL);
-  for (int i = 0; i < o->nsizes; i++) measure_size(p, o, o->sizes[i]);
+/* ---- requests ---- */
+
+typedef struct result measure_function(struct peer *, const struct options *, enum operation, size_t bytes);
+
+static inline void reply(int fd, struct result r) {
+  dprintf(fd, "%d,%.3f,%.3f,%.3f,%.0f,%.3f,%.3f\n", r.iters, r.min, r.median, r.p99, r.wrong, r.mean, r.cpu);
+}
+
+/* Measures the sizes on the command line, then answers requests until the control socket closes. */
+static inline void serve(struct peer *p, const struct options *o, measure_function *f) {
+  if (o->iters < 1 || o->warmup < 0) fail("want --iters of 1 or more and --warmup of 0 or more", NULL);
+  if (!o->nsizes && !o->control) fail("missing SIZE", NULL);
+  for (int i = 0; i < o->nsizes; i++) {
+    struct result r = f(p, o, o->operation, o->sizes[i]);
+    if (p->rank != 0) continue;
+    dprintf(1, "%s,%s,%d,%zu,", p->library, p->config, p->size, o->sizes[i]);
+    reply(1, r);
+  }
+  if (!o->control) return;
+  struct sockaddr_un address;
+  memset(&address, 0, sizeof address);
+  address.sun_family = AF_UNIX;
+  snprintf(address.sun_path, sizeof address.sun_path, "%s", o->control);
+  int fd = socket(AF_UNIX, SOCK_STREAM, 0);
+  if (fd < 0 || connect(fd, (struct sockaddr *)&address, sizeof address)) fail("cannot connect", o->control);
+  dprintf(fd, "%s\n", p->version);
+  FILE *requests = fdopen(fd, "r");
+  char name[32];
+  for (size_t bytes; fscanf(requests, "%31s %zu", name, &bytes) == 2;)
+    reply(fd, f(p, o, (enum operation)one_of(operation_names, name), bytes));
+  fclose(requests);
 }
 
 #endif

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -16,39 +19,45 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
 // versusOptions holds the flags of "arbench vs".
 type versusOptions struct {
-	job             versus.Job
+	transports      []string
+	operations      []workload.Case // a size of 0 stands for all sizes
+	sizes           []int
 	ranks           []int
 	suite           versus.Suite
 	rounds          int
-	limit           time.Duration
+	limit, duration time.Duration
 	json, csv, plot string
 	series          bench.Sizes // set by -b, -e and -f
-	mode            bench.Mode
 }
 
 // versusCommand returns the "vs" subcommand.
 func versusCommand() *cobra.Command {
-	v := &versusOptions{ranks: []int{2}, rounds: 5, limit: 3 * time.Minute, mode: bench.Latency,
-		job: versus.Job{Transport: "shm", Collective: "allreduce", Type: "float32",
-			Iterations: 20000, WarmUp: 5000, Budget: 300 * time.Millisecond,
-			Sizes: []int{4, 64, 1 << 10, 8 << 10, 64 << 10, 512 << 10, 1 << 20, 4 << 20, 16 << 20, 64 << 20, 256 << 20}},
+	v := &versusOptions{ranks: []int{2}, transports: []string{"shm"}, rounds: 9, limit: time.Minute,
+		operations: []workload.Case{{Operation: "allreduce"}}, sizes: []int{64, 64 << 10, 4 << 20},
 		series: bench.Sizes{First: 4, Factor: 4},
-		suite:  versus.Suite{Peers: versus.Peers(), Memory: []string{"registered", "unregistered"}}}
+		suite: versus.Suite{Peers: versus.Peers(), Options: workload.Options{
+			Type: "float32", Iterations: 5000, WarmUp: 5000, Budget: 20 * time.Millisecond, Mode: bench.Latency}}}
 	peers := cli.Choice{Noun: "peer", Available: versus.Peers()}
 	c, f := cli.Subcommand("vs", "compare Ringo with other libraries",
 		`Benchmark Ringo and other libraries in interleaved rounds, and report times in
-microseconds and per-round ratios.
+microseconds and ratios with confidence intervals.
 
-PEERS is a comma-separated list of `+peers.Help()+`.
-The default is all of them. Missing libraries are skipped and listed with
-installation instructions.`, nil)
+PEERS is a comma-separated list of:
+  `+peers.Help()+`
+The default is all that are installed. "make peers" builds their benchmarks, and
+"make peers MPI=PREFIX" adds any MPI installation. bench/peers/README.md
+describes the operations and the method.`, nil)
 	c.Use, c.ValidArgsFunction = "vs [PEERS] [flags]", peers.CompleteList
 	c.Args = func(_ *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -60,6 +69,9 @@ installation instructions.`, nil)
 		return nil
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
+		if config := os.Getenv(versus.RankVariable); config != "" {
+			return runVersusRank(context.Background(), config)
+		}
 		if err := v.complete(c.Flags().Changed); err != nil {
 			return err
 		}
@@ -70,37 +82,38 @@ installation instructions.`, nil)
 }
 
 func (v *versusOptions) declare(f *cli.Flags) {
-	j := &v.job
+	j := &v.suite.Options
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp"}}
-	shared := cli.Choice{Noun: "collective", Available: versus.Collectives()}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
 	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&v.ranks, parseRankCounts), cli.NoCompletion)
-	f.Add("t", "transport", "NAME", "shm", "shm or tcp", cli.Into(&j.Transport, transports.Find), transports.Complete)
-	f.Add("C", "collective", "NAME", "allreduce", shared.Help(), cli.Into(&j.Collective, shared.Find), shared.Complete)
+	f.Add("t", "transport", "LIST", "shm", transports.Help(), cli.Into(&v.transports, transports.List), transports.CompleteList)
+	f.Add("C", "collective", "LIST", "allreduce", "operations, as NAME or NAME:SIZE: all, "+versusOperations.Help(),
+		cli.Into(&v.operations, parseOperations), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "", "comma-separated sizes (default 4, 64, 1K, 8K, 64K, 512K, 1M, 4M, 16M, 64M, 256M)",
-		cli.Into(&j.Sizes, parseSizes), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&v.sizes, parseSizes), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
 		cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes",
 		cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
 	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes",
 		cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
-	f.Add("n", "iters", "N", "20000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
+	f.Add("n", "iters", "N", "5000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
 	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
-	f.Add("", "budget", "TIME", "300ms", "approximate time limit per size, applied equally to all libraries",
+	f.Add("", "budget", "TIME", "20ms", "approximate time limit per size, applied equally to all libraries",
 		cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
-	f.Add("", "rounds", "N", "5", "number of rounds", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
-	f.Add("", "quick", "", "", "run at most 3 rounds and skip peer configurations that rarely win",
+	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
+	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
+		cli.Into(&v.duration, cli.Duration), cli.NoCompletion)
+	f.Add("", "quick", "", "", "skip the lower bound and peer configurations that rarely win",
 		cli.Into(&v.suite.Quick, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
-		cli.Into(&v.mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
-	f.Add("", "memory", "LIST", "registered,unregistered",
-		"buffer allocation for Ringo: registered, unregistered, huge",
+		cli.Into(&j.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
+	f.Add("", "memory", "LIST", "",
+		"buffer allocation for Ringo: registered, unregistered, huge (default unregistered, and registered for shm)",
 		cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
 	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
 		cli.Into(&j.Rewrite, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "limit", "TIME", "3m", "timeout for each benchmark command", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
+	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
 	f.Add("", "peers", "DIR", "",
 		"directory of the programs built by bench/peers (default peers next to the arbench executable)",
 		cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
@@ -111,12 +124,13 @@ func (v *versusOptions) declare(f *cli.Flags) {
 
 // validate returns an error for the first invalid option.
 func (c *versusOptions) validate() error {
+	o := c.suite.Options
 	switch {
 	case c.rounds < 1:
 		return cli.Usagef("--rounds %d: want at least 1", c.rounds)
-	case c.job.Iterations < 1 || c.job.WarmUp < 0 || c.job.Budget <= 0:
+	case o.Iterations < 1 || o.WarmUp < 0 || o.Budget <= 0:
 		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget",
-			c.job.Iterations, c.job.WarmUp, c.job.Budget)
+			o.Iterations, o.WarmUp, o.Budget)
 	case c.limit <= 0:
 		return cli.Usagef("--limit %v: want a positive duration", c.limit)
 	case c.plot != "":
@@ -140,21 +154,59 @@ func (c *versusOptions) complete(isSet func(name string) bool) error {
 	if c.suite.Bin == "" {
 		c.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
 	}
-	if c.suite.Quick {
-		c.rounds = min(c.rounds, 3)
+	if c.suite.Bin, err = filepath.Abs(c.suite.Bin); err != nil {
+		return err
 	}
-	c.job.Throughput = c.mode == bench.Throughput
 	if isSet("minbytes") || isSet("maxbytes") {
 		fitSizes(&c.series, isSet)
 		if err := c.series.Validate(); err != nil {
 			return cli.Usagef("%w; see -b, -e and -f", err)
 		}
-		c.job.Sizes = c.series.List()
+		c.sizes = c.series.List()
 	}
-	if err := checkElementSizes(c.job.Sizes); err != nil {
+	if err := c.expandCases(); err != nil {
 		return err
 	}
 	return c.checkPeers()
+}
+
+// expandCases combines the operations with the sizes.
+func (c *versusOptions) expandCases() error {
+	var cases []workload.Case
+	for _, k := range c.operations {
+		if c.plot != "" && (!k.Sized() || k.Operation != c.operations[0].Operation) {
+			return cli.Usagef("--plot: want a single operation that takes a size; see -C")
+		}
+		if !k.Sized() {
+			cases = append(cases, k)
+			continue
+		}
+		sizes := c.sizes
+		if k.Bytes != 0 {
+			sizes = []int{k.Bytes}
+		}
+		if err := checkElementSizes(sizes); err != nil {
+			return err
+		}
+		for _, k.Bytes = range sizes {
+			cases = append(cases, k)
+		}
+	}
+	order := workload.Operations()
+	slices.SortFunc(cases, func(a, b workload.Case) int {
+		return cmp.Or(slices.Index(order, a.Operation)-slices.Index(order, b.Operation), a.Bytes-b.Bytes)
+	})
+	c.suite.Cases = slices.Compact(cases)
+	return nil
+}
+
+func (c *versusOptions) jobs() (jobs []versus.Job) {
+	for _, name := range c.transports {
+		for _, ranks := range c.ranks {
+			jobs = append(jobs, versus.Job{Transport: name, Ranks: ranks})
+		}
+	}
+	return jobs
 }
 
 // checkPeers rejects an explicitly named peer that has no configuration for the job.
@@ -163,11 +215,9 @@ func (c *versusOptions) checkPeers() error {
 		return nil // with all peers selected, unsupported ones are skipped
 	}
 	for _, peer := range c.suite.Peers {
-		alone := c.suite
-		alone.Peers = []string{peer}
-		if !slices.ContainsFunc(alone.Commands(c.job), func(x versus.Command) bool { return x.Library == peer }) {
-			return cli.Usagef("%s has no benchmark for -t %s -C %s -d %s at these sizes; "+
-				"change the options or omit this peer", peer, c.job.Transport, c.job.Collective, c.job.Type)
+		if !slices.ContainsFunc(c.jobs(), func(j versus.Job) bool { return c.suite.Supports(peer, j) }) {
+			return cli.Usagef("%s has no benchmark for -t %s -d %s with these operations and sizes; "+
+				"change the options or omit this peer", peer, strings.Join(c.transports, ","), c.suite.Options.Type)
 		}
 	}
 	return nil
@@ -192,21 +242,68 @@ func (c *versusOptions) run(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Commands: c.suite.Commands,
+	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Duration: c.duration, Options: c.suite.Options, Cases: c.suite.Cases,
 		Log: func(line string) { fmt.Fprintln(os.Stderr, line) }}
-	for _, ranks := range c.ranks {
-		j := c.job
-		j.Ranks = ranks
-		config.Jobs = append(config.Jobs, j)
-	}
-	r, err = versus.Run(ctx, config)
-	if err != nil && (r == nil || ctx.Err() == nil) {
+	if config.Missing, err = c.suite.Discover(ctx); err != nil {
 		return err
 	}
+	for _, j := range c.jobs() {
+		config.Commands = append(config.Commands, c.suite.Commands(j))
+	}
+	r, err = versus.Run(ctx, config)
 	if n := r.Failed(); n > 0 && err == nil {
 		err = fmt.Errorf("%d Ringo benchmark runs failed; see the report", n)
 	}
 	return errors.Join(err, r.WriteMarkdown(out), files.Finish())
+}
+
+// runVersusRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
+func runVersusRank(ctx context.Context, encoded string) (err error) {
+	var c versus.RankConfig
+	if err := json.Unmarshal([]byte(encoded), &c); err != nil {
+		return fmt.Errorf("%s: %w", versus.RankVariable, err)
+	}
+	var config allreduce.Config
+	if c.Transport == "tcp" {
+		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
+	}
+	g, err := allreduce.Join(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, g.Close()) }()
+	if info := g.Info(); info.Transport != c.Transport {
+		return fmt.Errorf("transport is %s, want %s: %s", info.Transport, c.Transport, info.Reason)
+	}
+	control, err := net.Dial("unix", os.Getenv(workload.ControlVariable))
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	return workload.Serve(ctx, g, c.Options, c.Memory, control)
+}
+
+var versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
+
+// parseOperations parses a comma-separated list of NAME or NAME:SIZE.
+func parseOperations(text string) (cases []workload.Case, err error) {
+	for word := range strings.SplitSeq(text, ",") {
+		name, size, hasSize := strings.Cut(word, ":")
+		names, err := versusOperations.List(name)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			k := workload.Case{Operation: name}
+			if hasSize && k.Sized() {
+				if k.Bytes, err = bench.ParseSize(size); err != nil || k.Bytes == 0 {
+					return nil, fmt.Errorf("%s: want a positive size, as in %s:64K", word, name)
+				}
+			}
+			cases = append(cases, k)
+		}
+	}
+	return cases, nil
 }
 
 // parseRankCounts parses a comma-separated list of world sizes.

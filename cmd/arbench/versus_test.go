@@ -3,33 +3,35 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// TestVersus runs against one fake peer and one that is not installed.
+// TestVersus runs against a fake MPI, which is Ringo itself, and a peer that is not installed.
 func TestVersus(t *testing.T) {
 	dir := t.TempDir()
-	script := "#!/bin/sh\nfor size in 4 1024; do echo gloo,new_ring,$2,$size,9,1e6,2e6,3e6,0,2e6,1e6; done\n"
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "gloo"), []byte(script), 0o755))
 	name := func(n string) string { return filepath.Join(dir, n) }
-	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "--sizes",
-		"4,1K", "--quick", "--rounds", "2", "--memory", "unregistered",
-		"-n", "5", "-w", "1", "-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
-	if r.status != 0 {
-		t.Fatalf("status %d\n%s%s", r.status, r.stdout, r.stderr)
+	for file, script := range map[string]string{
+		"mpi.fake": "echo MPICH Version: 9",
+		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"Transport": "tcp", "Options": {"Iterations": 3}}' ` +
+			"exec " + binary + " exec -np $2 " + binary + " vs",
+	} {
+		require.NoError(t, os.WriteFile(name(file), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
-	for _, want := range []string{"**P = 2**", "not installed: mpich: make -C bench/peers",
-		"2000000 new_ring", "| ahead |", "| 1K |"} {
+	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
+		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
+		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
+	require.Zero(t, r.status, "%s%s", r.stdout, r.stderr)
+	for _, want := range []string{"- mpich/fake: Ringo ", "README.md): gloo", "| allgather | 8 / 1K |",
+		"| tcp, 2 ranks, unregistered | 2 of 2 |", "| tcp, 3 ranks, unregistered | 1 of 1 |"} {
 		assert.Contains(t, r.stdout, want)
 	}
-	for file, want := range map[string]string{"r.json": `"best_peer": "gloo new_ring"`,
-		"r.csv": "ringo,unregistered,3,1024,5,", "r.svg": "P = 2"} {
-		if text, err := os.ReadFile(name(file)); err != nil || !strings.Contains(string(text), want) {
-			t.Errorf("%s lacks %q: %v\n%s", file, want, err, text)
-		}
+	for file, want := range map[string]string{"r.json": `"peer": "mpich/fake ucx128k+huge"`,
+		"r.csv": "2,tcp,3,ringo,unregistered,allgather,1024,3,", "r.svg": "2 ranks"} {
+		text, err := os.ReadFile(name(file))
+		require.NoError(t, err)
+		assert.Contains(t, string(text), want, file)
 	}
 }

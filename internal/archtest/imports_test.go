@@ -72,9 +72,12 @@ var allowedImports = map[string][]string{
 	// Benchmarks and commands.
 	"bench":                        {"internal/schedule", "rendezvous", "reduce", "mem", "allreduce"},
 	"cmd/arbench/internal/compare": {"bench"},
-	"cmd/arbench/internal/versus":  {"bench"},
-	"bench/waiting":                {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
-	"cmd/arbench/internal/links":   {"allreduce", "bench", "placement", "reduce"},
+	"cmd/arbench/internal/versus":  {"bench", "cmd/arbench/internal/workload"},
+
+	"cmd/arbench/internal/workload": {"allreduce", "bench", "mem", "reduce"},
+
+	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
+	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},
 	"bench/scale": {"allreduce", "reduce", "bench", "internal/tuner", "mem", "pipeline", "internal/engine/job",
 		"internal/program", "internal/schedule", "transport", "transport/inproc"},
 	"cmd/arbench":         {anything},

@@ -1,7 +1,7 @@
-// Package versus compares Ringo with other libraries, called peers. Each round runs every benchmark
-// once, and ratios are computed within a round. The order rotates and reverses between rounds so
-// that drift in machine performance affects all libraries equally.
+// Package versus compares Ringo with other libraries, called peers.
 //
-// The table in setting.go defines the peer configurations. Their programs are built by
-// bench/peers/Makefile and print one CSV row per size; see bench/peers/protocol.h.
+// Each round starts every library once and keeps its ranks blocked on a control socket. The
+// libraries then take turns at each case, so that the two times in a ratio are measured moments
+// apart even if the machine's performance drifts. bench/peers/README.md describes the method, and
+// setting.go lists the peer configurations.
 package versus

@@ -1,60 +1,63 @@
 package versus
 
 import (
-	"bufio"
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
-	"io"
 	"os/exec"
-	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
-// nccl returns the nccl-tests command. It uses GPU memory and no barrier between iterations, so its
-// results are a reference point and not directly comparable.
-func nccl(s *Suite, j Job, label string) Command {
-	const program = "all_reduce_perf"
-	types := map[string]string{"float32": "float", "bfloat16": "bfloat16"}
-	c := Command{Format: NCCLTests, Args: []string{program, "-g", strconv.Itoa(j.Ranks), "-b", strconv.Itoa(slices.Min(j.Sizes)),
-		"-e", strconv.Itoa(slices.Max(j.Sizes)), "-f", "2", "-d", types[j.Type],
-		"-o", "sum", "-c", "1", "-n", strconv.Itoa(ncclIterations)}}
-	if _, err := exec.LookPath(program); err != nil {
-		c.Missing = "build nccl-tests and put " + program + " on PATH; it needs an NVIDIA GPU for each rank"
-	}
-	return c
+const (
+	ncclProgram    = "all_reduce_perf"
+	ncclIterations = 20
+)
+
+// ncclTests is a session that runs nccl-tests once per case. It uses GPU memory and no barrier
+// between iterations, so its results are a reference point and not directly comparable.
+type ncclTests struct {
+	ranks    int
+	datatype string
 }
 
-// ncclIterations is how many iterations nccl-tests averages.
-const ncclIterations = 20
+func (n ncclTests) measure(ctx context.Context, c workload.Case) (workload.Result, error) {
+	size := strconv.Itoa(c.Bytes)
+	cmd := exec.CommandContext(ctx, ncclProgram, "-g", strconv.Itoa(n.ranks), "-b", size, "-e", size,
+		"-d", strings.TrimSuffix(n.datatype, "32"), "-o", "sum", "-c", "1", "-n", strconv.Itoa(ncclIterations))
+	cmd.WaitDelay = exitGrace
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		return workload.Result{}, fmt.Errorf("%w: %.300s", cmp.Or(context.Cause(ctx), err), oneLine(string(out)))
+	}
+	return parseNCCL(string(out))
+}
 
-// convertNCCL converts the in-place columns of an nccl-tests table to raw rows. nccl-tests reports
-// only the mean, which is used for all time columns. template supplies the remaining fields.
-func convertNCCL(in io.Reader, out io.Writer, template row) error {
-	scan := bufio.NewScanner(in)
-	rows := 0
-	for scan.Scan() {
-		f := strings.Fields(scan.Text())
-		if len(f) < 13 || strings.HasPrefix(f[0], "#") {
+func (ncclTests) close() {}
+
+// parseNCCL returns the in-place columns of the first row of an nccl-tests table. nccl-tests
+// reports only the mean, which is used for all times.
+func parseNCCL(table string) (workload.Result, error) {
+	for line := range strings.Lines(table) {
+		f := strings.Fields(line)
+		if len(f) < 13 {
 			continue
 		}
-		bytes, err := strconv.ParseInt(f[0], 10, 64)
-		if err != nil {
+		if _, err := strconv.Atoi(f[0]); err != nil {
 			continue
 		}
-		micros, err := strconv.ParseFloat(f[9], 64)
-		if err != nil {
-			return fmt.Errorf("nccl-tests: size %d: invalid time %q", bytes, f[9])
+		t, err := strconv.ParseFloat(f[9], 64)
+		if err != nil || !(t > 0) {
+			return workload.Result{}, fmt.Errorf("nccl-tests: invalid time %q", f[9])
 		}
-		wrong, err := strconv.ParseInt(f[12], 10, 64)
+		wrong, err := strconv.Atoi(f[12])
 		if err != nil {
-			return fmt.Errorf("nccl-tests: size %d: not checked (#wrong is %q)", bytes, f[12])
+			return workload.Result{}, fmt.Errorf("nccl-tests: not checked (#wrong is %q)", f[12])
 		}
-		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,0\n",
-			template.Library, template.Config, template.Ranks, bytes, ncclIterations, micros, micros, micros, wrong, micros)
-		rows++
+		return workload.Result{Iterations: ncclIterations, Min: t, Median: t, P99: t, Mean: t, Wrong: wrong}, nil
 	}
-	if rows == 0 {
-		return fmt.Errorf("nccl-tests: no rows")
-	}
-	return scan.Err()
+	return workload.Result{}, errors.New("nccl-tests: no rows")
 }

@@ -1,68 +1,132 @@
 package versus
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
-	"os/exec"
 	"slices"
-	"strings"
-	"syscall"
+	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
+
+// Libraries that are not peers.
+const (
+	ringo   = "ringo"
+	machine = "machine" // the lower bound; see bench/peers/machine.c
+)
+
+// Job is a transport and a number of ranks.
+type Job struct {
+	Transport string `json:"transport"` // "shm" or "tcp"
+	Ranks     int    `json:"ranks"`
+}
+
+func (j Job) String() string { return fmt.Sprintf("%s, %d ranks", j.Transport, j.Ranks) }
+
+// Command runs a Job with one configuration of one library.
+type Command struct {
+	job             Job
+	library, config string
+	cases           []workload.Case
+	args, env       []string
+	connections     int     // to the control socket
+	session         session // if set, it is used instead of launching args
+}
+
+func (c Command) String() string { return c.library + " " + c.config }
+
+// Config configures [Run].
+type Config struct {
+	Options  workload.Options
+	Cases    []workload.Case
+	Commands [][]Command // by job
+	Missing  []string    // peers that are not installed
+	Rounds   int
+	Duration time.Duration     // if positive, no round starts that is expected to end later
+	Limit    time.Duration     // timeout for starting a command and for each case
+	Log      func(line string) // may be called concurrently
+}
+
+// maxAttempts is the number of failures after which a command or one of its cases is abandoned.
+const maxAttempts = 2
+
+// A contender holds the state and the samples of a Command.
+type contender struct {
+	Command
+	running       session
+	version       string
+	samples       map[workload.Case]map[int]workload.Result // by round
+	startFailures int
+	caseFailures  map[workload.Case]int
+	failures      []string
+}
+
+func (c *contender) isPeer() bool { return c.library != ringo && c.library != machine }
 
 // Results holds the samples and failures of a comparison.
 type Results struct {
-	description   string
-	raw           bytes.Buffer
-	samples       samples
-	missing       []string
-	ringoFailures int
+	config Config
+	jobs   [][]*contender
+	rounds int // started
 }
 
-// Failed returns the number of failed Ringo commands.
-func (r *Results) Failed() int { return r.ringoFailures }
-
-// Run runs all rounds of all jobs. Commands that fail, time out or produce wrong results are
-// recorded and do not stop the comparison. If ctx is canceled, Run returns partial results together
-// with the error.
-func Run(ctx context.Context, c Config) (*Results, error) {
-	r := &Results{description: c.Jobs[0].String()}
-	r.samples.mean = c.Jobs[0].Throughput
-	fmt.Fprintln(&r.raw, columns)
-	err := r.rounds(ctx, c)
-	return r, errors.Join(err, r.samples.read(bytes.NewReader(r.raw.Bytes())))
-}
-
-// rounds runs every command of every job once per round.
-func (r *Results) rounds(ctx context.Context, c Config) error {
-	noted := map[string]bool{}
-	for round := range c.Rounds {
-		for _, j := range c.Jobs {
-			cmds := c.Commands(j)
-			for k := range cmds {
-				cmd := cmds[position(k, round, len(cmds))]
-				if cmd.Missing != "" {
-					if !noted[cmd.Library] {
-						noted[cmd.Library] = true
-						r.missing = append(r.missing, cmd.Library+": "+cmd.Missing)
-					}
-					continue
-				}
-				if err := r.measure(ctx, c, j, round, k, cmd); err != nil {
-					return err
-				}
-			}
+// Failed returns the number of Ringo's measurements that failed or had wrong results.
+func (r *Results) Failed() (n int) {
+	for _, c := range slices.Concat(r.jobs...) {
+		if c.library == ringo {
+			n += len(c.failures)
 		}
 	}
-	return nil
+	return n
 }
 
-// converters translate other output formats to raw rows.
-var converters = map[Format]func(in io.Reader, out io.Writer, template row) error{Arbench: convertArbench, NCCLTests: convertNCCL}
+// Run runs the comparison. Commands that fail, time out or produce wrong results are recorded and
+// do not stop it. If ctx is canceled, Run returns partial results together with the error.
+func Run(ctx context.Context, config Config) (*Results, error) {
+	r := &Results{config: config}
+	for _, commands := range config.Commands {
+		var job []*contender
+		for _, c := range commands {
+			job = append(job, &contender{Command: c,
+				samples: map[workload.Case]map[int]workload.Result{}, caseFailures: map[workload.Case]int{}})
+		}
+		r.jobs = append(r.jobs, job)
+	}
+	start := time.Now()
+	for r.rounds < config.Rounds && ctx.Err() == nil {
+		r.rounds++
+		for _, job := range r.jobs {
+			r.round(ctx, job)
+		}
+		elapsed := time.Since(start)
+		config.Log(fmt.Sprintf("round %d of %d ended at %.1f s", r.rounds, config.Rounds, elapsed.Seconds()))
+		if config.Duration > 0 && elapsed+elapsed/time.Duration(r.rounds) > config.Duration {
+			break
+		}
+	}
+	return r, ctx.Err()
+}
+
+// round measures every case of a job once. It uses new processes, so that the rounds are
+// independent samples of effects such as memory placement.
+func (r *Results) round(ctx context.Context, job []*contender) {
+	var wg sync.WaitGroup
+	for _, c := range job {
+		wg.Go(func() { r.start(ctx, c) })
+	}
+	wg.Wait()
+	for _, k := range r.config.Cases {
+		for i := range job {
+			r.measure(ctx, job[position(i, r.rounds-1, len(job))], k)
+		}
+	}
+	for _, c := range job {
+		wg.Go(c.stop)
+	}
+	wg.Wait()
+}
 
 // position returns the index of the k-th of n commands to run in round. The order rotates every
 // round and is reversed in odd rounds.
@@ -73,97 +137,64 @@ func position(k, round, n int) int {
 	return (k + round) % n
 }
 
-// measure runs one command and records its rows.
-func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, cmd Command) error {
-	start := time.Now()
-	out, err := runWithTimeout(ctx, c.Limit, cmd)
-	if ctx.Err() != nil {
-		return ctx.Err()
-	}
-	rows := out
-	if convert := converters[cmd.Format]; convert != nil {
-		var b bytes.Buffer
-		convertErr := convert(bytes.NewReader(out), &b, row{Library: cmd.Library, Config: cmd.Config, Ranks: j.Ranks})
-		rows, err = b.Bytes(), errors.Join(err, convertErr)
-	}
-	taken, parseErr := r.addRows(rows, j, round, at, cmd)
-	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, cmd, time.Since(start).Seconds())
-	switch {
-	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
-		note += " failed after its last row: " + oneLine(err)
-	case err != nil || parseErr != nil:
-		why := oneLine(errors.Join(err, parseErr))
-		if cmd.Library == Subject {
-			r.ringoFailures++
-		}
-		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, why)
-		note += " FAILED: " + why
-	}
-	c.Log(note)
-	return nil
+func (r *Results) withLimit(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, r.config.Limit, fmt.Errorf("timed out after %v", r.config.Limit))
 }
 
-func oneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
-
-// addRows records the rows that match j and cmd. It returns their count and an error for the first
-// unexpected line.
-func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken int, parseErr error) {
-	for line := range strings.Lines(string(rows)) {
-		full := fmt.Sprintf("%d,%d,%s", round, at, strings.TrimSpace(line))
-		got, err := parse(full)
-		switch {
-		case err != nil || got.Ranks != j.Ranks || got.Library != cmd.Library:
-			if parseErr == nil {
-				parseErr = fmt.Errorf("unexpected output %.60q", line)
-			}
-		case got.Bytes == 0 || cmd.Format == NCCLTests && !slices.Contains(j.Sizes, int(got.Bytes)):
-			// Skip sizes that were rounded down to zero or that only nccl-tests measured.
-		default:
-			fmt.Fprintln(&r.raw, full)
-			taken++
-		}
+// start starts c if necessary and reports whether it is ready to measure.
+func (r *Results) start(ctx context.Context, c *contender) bool {
+	if ctx.Err() != nil || c.startFailures == maxAttempts {
+		return false
 	}
-	return taken, parseErr
-}
-
-// runWithTimeout runs c in its own process group and returns its standard output. It kills the
-// group before returning.
-func runWithTimeout(ctx context.Context, limit time.Duration, c Command) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	if c.running = cmp.Or(c.running, c.session); c.running != nil {
+		return true
+	}
+	limited, cancel := r.withLimit(ctx)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, c.Args[0], c.Args[1:]...)
-	cmd.Env = append(os.Environ(), c.Env...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 5 * time.Second
-	var out, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errs
-	err := cmd.Run()
-	if cmd.Process != nil {
-		syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // kill leftover children
+	s, version, err := launch(limited, c.Command)
+	if err != nil {
+		c.startFailures++
+		r.fail(ctx, c, "start", err)
+		return false
 	}
-	if ctx.Err() == context.DeadlineExceeded {
-		return out.Bytes(), fmt.Errorf("timed out after %v", limit)
+	c.running, c.version = s, version
+	return true
+}
+
+func (c *contender) stop() {
+	if c.running != nil {
+		c.running.close()
+		c.running = nil
+	}
+}
+
+func (r *Results) measure(ctx context.Context, c *contender, k workload.Case) {
+	if !slices.Contains(c.cases, k) || c.caseFailures[k] == maxAttempts || !r.start(ctx, c) {
+		return
+	}
+	limited, cancel := r.withLimit(ctx)
+	defer cancel()
+	result, err := c.running.measure(limited, k)
+	if err == nil && result.Wrong != 0 {
+		err = fmt.Errorf("%d wrong elements", result.Wrong)
 	}
 	if err != nil {
-		err = fmt.Errorf("%w: %.200s", err, bytes.TrimSpace(errs.Bytes()))
+		c.stop()
+		c.caseFailures[k]++
+		r.fail(ctx, c, k.String(), err)
+		return
 	}
-	return out.Bytes(), err
-}
-
-// WriteCSV writes the raw rows, with failed commands as comment lines.
-func (r *Results) WriteCSV(w io.Writer) error {
-	_, err := w.Write(r.raw.Bytes())
-	return err
-}
-
-// WriteMarkdown writes the comparison tables.
-func (r *Results) WriteMarkdown(w io.Writer) error {
-	for _, m := range r.missing {
-		fmt.Fprintf(w, "not installed: %s\n", m)
+	if c.samples[k] == nil {
+		c.samples[k] = map[int]workload.Result{}
 	}
-	return write(w, r.samples, Subject, r.description)
+	c.samples[k][r.rounds] = result
 }
 
-// Subject is the library that all others are compared with.
-const Subject = "ringo"
+// fail records a failure unless the comparison was interrupted.
+func (r *Results) fail(ctx context.Context, c *contender, step string, err error) {
+	if ctx.Err() == nil {
+		line := fmt.Sprintf("round %d, %v, %v, %s: %v", r.rounds, c.job, c.Command, step, err)
+		c.failures = append(c.failures, line)
+		r.config.Log("failed: " + line)
+	}
+}

@@ -1,83 +1,118 @@
 package versus
 
 import (
-	"bytes"
+	"bufio"
 	"context"
+	"fmt"
+	"io"
+	"net"
 	"os"
-	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
-// shell returns a Command that runs a shell script.
-func shell(library, config, script string) Command {
-	return Command{Library: library, Config: config, Args: []string{"sh", "-c", script}}
+// replyVariable makes the test binary act as a rank. Its value is the reply to allreduce requests,
+// or "crash" or "hang". Other operations always succeed.
+const replyVariable = "VERSUS_TEST_REPLY"
+
+const goodReply = "9,1,2,3,0,2,4"
+
+func TestMain(m *testing.M) {
+	reply := os.Getenv(replyVariable)
+	if reply == "" {
+		m.Run()
+		return
+	}
+	conn, err := net.Dial("unix", os.Getenv(workload.ControlVariable))
+	if err != nil {
+		panic(err)
+	}
+	fmt.Fprintln(conn, "Fake 1.0")
+	for requests := bufio.NewScanner(conn); requests.Scan(); {
+		switch {
+		case !strings.HasPrefix(requests.Text(), "allreduce "):
+			fmt.Fprintln(conn, goodReply)
+		case reply == "crash":
+			panic("crashed")
+		case reply != "hang":
+			fmt.Fprintln(conn, reply)
+		}
+	}
 }
 
-const ringoJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
+func fake(library, reply string) Command {
+	return Command{library: library, config: "x", cases: []workload.Case{reduceCase, scanCase}, connections: 1,
+		args: os.Args[:1], env: []string{replyVariable + "=" + reply, "GORACE=atexit_sleep_ms=0"}}
+}
 
-// TestRun checks that failed, malformed and missing peers are reported and the rest are compared.
+func shell(script string) Command {
+	c := fake("shell", "")
+	c.args = []string{"sh", "-c", script}
+	return c
+}
+
+func configOf(commands ...Command) Config {
+	return Config{Cases: commands[0].cases, Commands: [][]Command{commands}, Rounds: 3, Limit: time.Minute, Log: func(string) {}}
+}
+
+// TestRun checks that failures are reported and affect no other peer or case.
 func TestRun(t *testing.T) {
-	own := shell(Subject, "registered", ringoJSON)
-	own.Format = Arbench
-	late := shell("gloo", "late", "echo gloo,late,2,4,9,5,60,70,0,60,60; exit 1")
-	late.Rows = 1
-	missing := shell("nccl", "nccl-tests", "")
-	missing.Missing = "buy a GPU"
-	var notes []string
-	r, err := Run(context.Background(), Config{
-		Jobs: []Job{{Ranks: 2, Transport: "tcp", Collective: "allreduce", Type: "float32"}}, Rounds: 3, Limit: time.Minute,
-		Commands: func(Job) []Command {
-			return []Command{own,
-				shell("gloo", "new_ring", "echo gloo,new_ring,2,4,9,5,6,7,0,6,6"),
-				shell("openmpi", "crashes", "echo openmpi,crashes,2,4,9,5,8,9,0,8,8; echo no luck >&2; exit 3"),
-				shell("baidu", "talks", "echo hello"),
-				shell("baidu", "others", "echo baidu,others,3,4,9,5,6,7,0,6,6"),
-				late,
-				shell("gloo", "wrong", "echo gloo,wrong,2,4,9,1,1,1,5,1,1"),
-				missing}
-		},
-		Log: func(line string) { notes = append(notes, line) },
-	})
+	r, err := Run(t.Context(), configOf(fake(ringo, goodReply), fake("good", "9,5,6,7,0,6,6"), fake("crashes", "crash"),
+		fake("malformed", "hello"), fake("wrong", "9,1,1,1,5,1,1"), shell("echo no license >&2; exit 3")))
 	require.NoError(t, err)
-	var report bytes.Buffer
-	require.NoError(t, r.WriteMarkdown(&report))
-	for _, want := range []string{
-		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]",
-		"8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
-		"openmpi crashes: exit status 3: no luck", `baidu talks: unexpected output "hello`,
-		`baidu others: unexpected output "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
-	} {
-		assert.Contains(t, report.String(), want)
+	for _, want := range []string{"- good: Fake 1.0", "| allreduce:1M | 2 | 6 | good x | 3.00 |",
+		"crashes x, allreduce:1M: exit status 2: panic: crashed", `malformed x, allreduce:1M: invalid reply "hello"`,
+		"wrong x, allreduce:1M: 5 wrong elements", "shell x, start: exit status 3: no license"} {
+		assert.Contains(t, markdown(t, r), want)
 	}
-	assert.Len(t, notes, 21)
-	if strings.Contains(report.String(), "failed: round 1 ranks 2 gloo late") {
-		t.Errorf("peer that printed all its rows was reported as failed:\n%s", report.String())
-	}
-	for name, write := range map[string]func() error{
-		"json": func() error { return r.WriteJSON(&report) }, "csv": func() error { return r.WriteCSV(&report) },
-		"svg": func() error { return r.Plot(&report, "svg") },
-	} {
-		assert.NoError(t, write(), name)
-	}
+	assert.Len(t, r.failures(), 4*maxAttempts)
+	assert.Len(t, r.jobs[0][2].samples[scanCase], 3)
+	assert.Zero(t, r.Failed())
+	assert.NoError(t, r.WriteJSON(io.Discard))
 }
 
-// TestHang checks that a hung peer is killed and reported.
-func TestHang(t *testing.T) {
-	r, err := Run(context.Background(), Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Second, Log: func(string) {},
-		Commands: func(Job) []Command {
-			return []Command{shell("mpich", "hangs", "sleep 600 & sleep 600")}
-		}})
+func TestStartTimeout(t *testing.T) {
+	c := shell("sleep 600 & sleep 600")
+	c.library = ringo
+	config := configOf(c)
+	config.Limit = 10 * time.Millisecond
+	r, err := Run(t.Context(), config)
 	require.NoError(t, err)
-	var report bytes.Buffer
-	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: timed out after 1s") {
-		t.Errorf("%v\n%s", err, report.String())
-	}
+	assert.Contains(t, markdown(t, r), "start: timed out after 10ms")
+	assert.Equal(t, maxAttempts, r.Failed())
+	assert.Error(t, r.Plot(io.Discard, "svg"))
+}
+
+func TestMeasureTimeout(t *testing.T) {
+	s, _, err := launch(t.Context(), fake("a", "hang"))
+	require.NoError(t, err)
+	defer s.close()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancel()
+	_, err = s.measure(ctx, reduceCase)
+	assert.ErrorIs(t, err, context.DeadlineExceeded)
+}
+
+func TestStopEarly(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	config := configOf(fake(ringo, goodReply))
+	config.Log = func(string) { cancel() }
+	r, err := Run(ctx, config)
+	assert.ErrorIs(t, err, context.Canceled)
+	assert.Len(t, r.jobs[0][0].samples[scanCase], 1)
+
+	config.Duration = time.Nanosecond
+	r, err = Run(t.Context(), config)
+	assert.NoError(t, err)
+	assert.Equal(t, 1, r.rounds)
 }
 
 // TestOrderRotates checks that each round runs every command and that each command gets to be
@@ -96,83 +131,29 @@ func TestOrderRotates(t *testing.T) {
 	assert.Len(t, first, n)
 }
 
-func TestCanceled(t *testing.T) {
-	ctx, cancel := context.WithCancel(context.Background())
-	first := shell("gloo", "x", "echo gloo,x,2,4,9,5,6,7,0,6,6")
-	r, err := Run(ctx, Config{Jobs: []Job{{Ranks: 2}}, Rounds: 1, Limit: time.Minute,
-		Commands: func(Job) []Command { return []Command{first, shell("gloo", "y", "sleep 600")} },
-		Log:      func(string) { cancel() }})
-	assert.ErrorIs(t, err, context.Canceled)
-	var report bytes.Buffer
-	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "6 x") {
-		t.Errorf("partial results are missing: %v\n%s", err, report.String())
-	}
-}
-
-// TestSettings checks that the generated commands carry the job's parameters.
-func TestSettings(t *testing.T) {
-	s := Suite{Arbench: "arbench", Bin: t.TempDir(), Peers: Peers(), Memory: []string{"registered", "unregistered"}}
-	for _, transport := range []string{"shm", "tcp"} {
-		for _, collective := range Collectives() {
-			j := Job{Ranks: 4, Transport: transport, Collective: collective, Type: "float32",
-				Sizes: []int{4, 1 << 20}, Rewrite: true}
-			libraries := map[string]bool{}
-			for _, c := range s.Commands(j) {
-				libraries[c.Library] = true
-				line := strings.Join(c.Args, " ")
-				if c.Library != "nccl" &&
-					(!strings.Contains(line, collective) ||
-						!strings.Contains(line, " 4") && !strings.Contains(line, "1048576") || !strings.Contains(line, "--rewrite")) {
-					t.Errorf("%v: %s", c, line)
-				}
-				if c.Library != Subject && c.Missing == "" {
-					t.Errorf("%v is not reported as missing from an empty directory", c)
-				}
-			}
-			if !libraries["openmpi"] || !libraries["mpich"] || !libraries[Subject] {
-				t.Errorf("%s over %s is compared with %v", collective, transport, libraries)
-			}
-		}
-	}
-}
-
-// TestNoLeakedProcesses checks that a command's children are killed when it times out or exits
+// TestNoLeakedProcesses checks that a command's children are killed when it is canceled or exits
 // without waiting for them. EOF on a FIFO shows that the child is gone.
 func TestNoLeakedProcesses(t *testing.T) {
-	for name, script := range map[string]string{
-		"hangs":  "(sleep 600 >pipe) & sleep 600",
-		"leaves": "(sleep 600 >pipe 2>&1) >/dev/null 2>&1 & read line <ready",
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, last := range []string{"wait", "exit"} {
+		t.Run(last, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			for _, fifo := range []string{"pipe", "ready"} {
-				if err := syscall.Mkfifo(fifo, 0o600); err != nil {
-					t.Skip(err)
-				}
+			require.NoError(t, syscall.Mkfifo("pipe", 0o600))
+			ctx, cancel := context.WithCancel(t.Context())
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			defer cancel()
+			wg.Go(func() { _, _, _ = launch(ctx, shell("exec >pipe 2>&1; sleep 600 & echo; "+last)) })
+			pipe, err := os.Open("pipe")
+			require.NoError(t, err)
+			defer pipe.Close()
+			_ = pipe.SetReadDeadline(time.Now().Add(time.Minute)) // not supported on every system
+			_, err = pipe.Read(make([]byte, 1))
+			require.NoError(t, err)
+			if last == "wait" {
+				cancel()
 			}
-			ended := make(chan error, 1)
-			go func() {
-				pipe, err := os.Open("pipe") // blocks until the child opens the FIFO
-				if err != nil {
-					ended <- err
-					return
-				}
-				defer pipe.Close()
-				if name == "leaves" {
-					err = os.WriteFile(filepath.Join(".", "ready"), []byte("go\n"), 0)
-				}
-				if err == nil {
-					err = pipe.SetReadDeadline(time.Now().Add(time.Minute))
-				}
-				if err == nil {
-					_, err = pipe.Read(make([]byte, 1))
-				}
-				ended <- err
-			}()
-			_, _ = runWithTimeout(context.Background(), 2*time.Second, shell("gloo", name, script))
-			if err := <-ended; err == nil || os.IsTimeout(err) {
-				t.Errorf("child process is still running: %v", err)
-			}
+			_, err = io.ReadAll(pipe)
+			assert.NoError(t, err, "child process is still running")
 		})
 	}
 }

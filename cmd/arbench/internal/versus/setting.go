@@ -1,198 +1,137 @@
 package versus
 
 import (
-	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strconv"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 )
 
-// Collectives returns the collectives that the programs in bench/peers support.
-func Collectives() []string { return []string{"allreduce", "reducescatter", "allgather", "broadcast"} }
-
-// setting is one configuration of a peer. To save time it is limited to the jobs and sizes at which
-// it is competitive.
+// setting is one configuration of a peer. To save time it is limited to the cases in which it is
+// competitive.
 type setting struct {
-	library, name string
-	transport     string   // empty: any
-	collectives   []string // empty: any
-	types         []string // empty: any
-	from, to      int      // sizes in bytes; 0: any
-	fullOnly      bool     // skipped with --quick
-	command       func(s *Suite, j Job, label string) Command
+	peer, name  string
+	transport   string   // empty: any
+	operations  []string // empty: any
+	from, to    int      // sizes in bytes; 0: any
+	float32Only bool
+	fullOnly    bool // skipped with --quick
+	// env and flags are space-separated. They add to those of the peer and the transport.
+	env, flags string
 }
 
 // Size boundaries used in settings.
 const (
-	small  = 64 << 10
-	medium = 1 << 20
-	large  = 16 << 20
+	small = 64 << 10
+	large = 16 << 20
+)
+
+const (
+	openMPIAlgorithm = "OMPI_MCA_coll_tuned_use_dynamic_rules=1 OMPI_MCA_coll_tuned_allreduce_algorithm="
+	openMPIDoubling  = openMPIAlgorithm + "3"
+	openMPISegments  = openMPIAlgorithm + "5 OMPI_MCA_coll_tuned_allreduce_algorithm_segmentsize="
+	openMPIUCX       = "OMPI_MCA_pml=ucx OMPI_MCA_pml_ucx_tls=any OMPI_MCA_pml_ucx_devices=any " +
+		"OMPI_MCA_opal_common_ucx_tls=any OMPI_MCA_opal_common_ucx_devices=any"
+	openMPIUCC   = openMPIUCX + " OMPI_MCA_coll_ucc_enable=1 OMPI_MCA_coll_ucc_priority=100"
+	openMPIEager = "OMPI_MCA_btl_tcp_eager_limit=1048576 OMPI_MCA_btl_tcp_rndv_eager_limit=1048576 " +
+		"OMPI_MCA_btl_tcp_max_send_size=1048576"
+	ucxSegments = "UCX_TCP_TX_SEG_SIZE=128k UCX_TCP_RX_SEG_SIZE=128k"
 )
 
 var (
-	allReduceOnly      = []string{"allreduce"}
-	float32Only        = []string{"float32"}
-	mpichDoubling      = "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=recursive_doubling"
-	mpichReleaseGather = "MPIR_CVAR_ALLREDUCE_POSIX_INTRA_ALGORITHM=release_gather"
-	seg64k             = []string{"UCX_TCP_TX_SEG_SIZE=64k", "UCX_TCP_RX_SEG_SIZE=64k"}
+	allReduceOnly = []string{"allreduce"}
+	// blockingAllReduce lists the operations that call MPI_Allreduce.
+	blockingAllReduce = []string{"allreduce", "varying", "userop", "prescaled", "training"}
 )
 
-// settings lists each peer's default configuration and the tuned ones known to win at some size.
+// settings lists each peer's default configuration and the tuned ones known to win some case.
 var settings = []setting{
-	{library: "openmpi", name: "default", transport: "shm", command: openmpi(openmpiShm)},
-	{library: "openmpi", name: "segmented64k+huge", transport: "shm", collectives: allReduceOnly,
-		from: small + 1, command: openmpi(tuned(openmpiShm, 5, 64<<10), "--huge")},
-	{library: "openmpi", name: "ucx", transport: "shm", to: medium, command: openmpi(ucx("posix,cma,self"))},
-	{library: "openmpi", name: "doubling", transport: "shm", collectives: allReduceOnly,
-		to: small, fullOnly: true, command: openmpi(tuned(openmpiShm, 3, 0))},
-	{library: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true,
-		command: openmpi(append([]string{"--mca", "coll", "sm,basic,self,libnbc,inter"}, openmpiShm...))},
-	{library: "mpich", name: "default+huge", transport: "shm", command: mpich(nil, "--huge")},
-	{library: "mpich", name: "doubling", transport: "shm", collectives: allReduceOnly,
-		to: small, command: mpich([]string{mpichDoubling})},
-	{library: "mpich", name: "release_gather", transport: "shm", collectives: allReduceOnly,
-		to: small, fullOnly: true, command: mpich([]string{mpichReleaseGather})},
+	{peer: "openmpi", name: "default"},
+	{peer: "openmpi", name: "ucx+huge", transport: "shm", env: openMPIUCX, flags: "--huge"},
+	{peer: "openmpi", name: "ucc+huge", transport: "shm", env: openMPIUCC, flags: "--huge"},
+	{peer: "openmpi", name: "segmented256k+huge", transport: "shm", operations: blockingAllReduce, from: small,
+		env: openMPISegments + "262144", flags: "--huge"},
+	{peer: "openmpi", name: "segmented64k+huge", transport: "shm", operations: blockingAllReduce, from: small, fullOnly: true,
+		env: openMPISegments + "65536", flags: "--huge"},
+	{peer: "openmpi", name: "sm", transport: "shm", to: small, fullOnly: true, env: "OMPI_MCA_coll_sm_priority=100"},
+	{peer: "openmpi", name: "eager1m+huge", transport: "tcp", env: openMPIEager, flags: "--huge"},
+	{peer: "openmpi", name: "ucx128k+huge", transport: "tcp", env: openMPIUCX + " " + ucxSegments, flags: "--huge"},
+	{peer: "openmpi", name: "segmented1m+huge", transport: "tcp", operations: blockingAllReduce, from: small,
+		env: openMPISegments + "1048576", flags: "--huge"},
+	{peer: "openmpi", name: "doubling", operations: blockingAllReduce, to: small, fullOnly: true, env: openMPIDoubling},
 
-	{library: "openmpi", name: "default", transport: "tcp", command: openmpi(openmpiTCP)},
-	{library: "openmpi", name: "segmented1m+huge", transport: "tcp", collectives: allReduceOnly,
-		from: small + 1, command: openmpi(tuned(openmpiTCP, 5, 1<<20), "--huge")},
-	{library: "openmpi", name: "ucx", transport: "tcp", to: small, command: openmpi(ucx("tcp,self"))},
-	{library: "openmpi", name: "doubling", transport: "tcp", collectives: allReduceOnly,
-		to: small, fullOnly: true, command: openmpi(tuned(openmpiTCP, 3, 0))},
-	{library: "mpich", name: "default", transport: "tcp", to: large, command: mpich(mpichTCP)},
-	{library: "mpich", name: "doubling", transport: "tcp", collectives: allReduceOnly,
-		to: small, command: mpich(append([]string{mpichDoubling}, mpichTCP...))},
-	{library: "mpich", name: "segments64k", transport: "tcp", to: large, fullOnly: true,
-		command: mpich(append(seg64k, mpichTCP...))},
-	{library: "gloo", name: "new_ring", transport: "tcp", collectives: allReduceOnly, command: gloo("new_ring")},
-	{library: "gloo", name: "halving_doubling", transport: "tcp", collectives: allReduceOnly,
-		types: float32Only, fullOnly: true, command: gloo("halving_doubling")},
-	{library: "gloo", name: "new_bcube", transport: "tcp", collectives: allReduceOnly,
-		from: small, to: large, fullOnly: true, command: gloo("new_bcube")},
-	{library: "gloo", name: "ring", transport: "tcp", collectives: allReduceOnly,
-		types: float32Only, to: small, fullOnly: true, command: gloo("ring")},
-	{library: "gloo", name: "default", transport: "tcp", collectives: []string{"allgather", "broadcast"},
-		command: gloo("new_ring")},
+	{peer: "mpich", name: "default+huge", transport: "shm", flags: "--huge"},
+	{peer: "mpich", name: "release_gather", transport: "shm", operations: blockingAllReduce, to: small, fullOnly: true,
+		env: "MPIR_CVAR_ALLREDUCE_POSIX_INTRA_ALGORITHM=release_gather"},
+	{peer: "mpich", name: "ucx128k+huge", transport: "tcp", env: ucxSegments, flags: "--huge"},
+	{peer: "mpich", name: "default", transport: "tcp", to: large, fullOnly: true},
+	{peer: "mpich", name: "doubling", operations: blockingAllReduce, to: small, fullOnly: true,
+		env: "MPIR_CVAR_ALLREDUCE_INTRA_ALGORITHM=recursive_doubling"},
 
-	{library: "baidu", name: "original", collectives: allReduceOnly, types: float32Only,
-		to: large, fullOnly: true, command: baidu()},
-	{library: "baidu", name: "in-place", collectives: allReduceOnly, types: float32Only, to: large, command: baidu("--in-place")},
-	{library: "nccl", name: "nccl-tests", collectives: allReduceOnly, command: nccl},
+	// Intel MPI uses shared memory for short collectives with any fabric, and there is no portable
+	// way to make an unknown implementation use TCP.
+	{peer: "intelmpi", name: "default+huge", transport: "shm", flags: "--huge"},
+	{peer: "intelmpi", name: "heap", transport: "shm", env: "I_MPI_SHM_HEAP=1", flags: "--alloc-mem"},
+	{peer: "othermpi", name: "default+huge", transport: "shm", flags: "--huge"},
 
-	{library: Machine, name: "limit", collectives: allReduceOnly, types: float32Only, command: machine},
+	{peer: "gloo", name: "default", transport: "tcp", operations: []string{"allreduce", "allgather", "broadcast"}},
+	{peer: "gloo", name: "halving_doubling", transport: "tcp", operations: allReduceOnly, float32Only: true, fullOnly: true,
+		flags: "--alg halving_doubling"},
+	{peer: "gloo", name: "new_bcube", transport: "tcp", operations: allReduceOnly, from: small, to: large, fullOnly: true,
+		flags: "--alg new_bcube"},
+	{peer: "gloo", name: "ring", transport: "tcp", operations: allReduceOnly, to: small, float32Only: true, fullOnly: true,
+		flags: "--alg ring"},
+
+	{peer: "baidu", name: "original", operations: allReduceOnly, to: large, float32Only: true, fullOnly: true},
+	{peer: "baidu", name: "in-place", operations: allReduceOnly, to: large, float32Only: true, flags: "--in-place"},
+	{peer: "nccl", name: "nccl-tests", operations: allReduceOnly},
+	{peer: machine, name: "limit", operations: allReduceOnly, float32Only: true, fullOnly: true},
 }
 
-// Machine is the pseudo-library that measures the lower bound; see bench/peers/machine.c.
-const Machine = "machine"
-
-func machine(s *Suite, j Job, label string) Command {
-	path, missing := s.program("machine", "")
-	if j.Ranks > 16 {
-		missing = "supports at most 16 ranks"
+func (x *setting) covers(c workload.Case) bool {
+	size := c.Bytes
+	if c.Operation == "training" {
+		size = large
 	}
-	return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--transport", j.Transport},
-		j.arguments(label)...), Missing: missing}
+	return (len(x.operations) == 0 || slices.Contains(x.operations, c.Operation)) && size >= x.from && (x.to == 0 || size <= x.to)
 }
 
-// restrict returns j with only the sizes that x applies to, which may be none.
-func (x *setting) restrict(j Job) Job {
-	matches := func(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
-	sizes := j.Sizes
-	j.Sizes = nil
-	if x.transport != "" && x.transport != j.Transport || !matches(x.collectives, j.Collective) || !matches(x.types, j.Type) {
-		return j
+// environment returns the variables that make a peer use the job's transport, bind its ranks to
+// cores if there are enough, and yield the CPU otherwise.
+func (s *Suite) environment(peer string, j Job) []string {
+	tcp, oversubscribed := j.Transport == "tcp", j.Ranks > runtime.NumCPU()
+	env, btl := "UCX_TLS=sm,self", "vader"
+	var preload []string
+	if tcp {
+		env, btl = "UCX_TLS=tcp,self UCX_NET_DEVICES=lo", "tcp"
+		preload = append(preload, filepath.Join(s.Bin, "reno.so"))
 	}
-	for _, bytes := range sizes {
-		if bytes >= x.from && (x.to == 0 || bytes <= x.to) {
-			j.Sizes = append(j.Sizes, bytes)
+	switch peer {
+	case "openmpi", "baidu":
+		env += " OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1" +
+			" OMPI_MCA_pml=ob1 OMPI_MCA_btl_tcp_if_include=lo OMPI_MCA_btl=self," + btl
+		if oversubscribed {
+			env += " OMPI_MCA_mpi_yield_when_idle=1"
+		}
+	case "mpich":
+		if tcp {
+			env += " MPIR_CVAR_NOLOCAL=1 FI_PROVIDER=tcp FI_TCP_IFACE=lo"
+		}
+		if oversubscribed {
+			preload = append(preload, filepath.Join(s.Bin, "yield.so"))
+		} else {
+			env += " HYDRA_BINDING=core"
+		}
+	case "intelmpi":
+		env += " I_MPI_FABRICS=shm"
+		if oversubscribed {
+			env += " I_MPI_THREAD_YIELD=2 I_MPI_SPIN_COUNT=1"
 		}
 	}
-	return j
-}
-
-var (
-	openmpiShm = []string{"--mca", "pml", "ob1", "--mca", "btl", "vader,self"}
-	openmpiTCP = []string{"--mca", "pml", "ob1", "--mca", "btl", "tcp,self", "--mca", "btl_tcp_if_include", "lo"}
-	mpichTCP   = []string{"MPIR_CVAR_NOLOCAL=1", "UCX_TLS=tcp,self", "UCX_NET_DEVICES=lo"}
-)
-
-// tuned returns the flags that force an Open MPI algorithm: 3 is recursive doubling and 5 is the
-// segmented ring.
-func tuned(transport []string, algorithm, segment int) []string {
-	return append([]string{"--mca", "coll_tuned_use_dynamic_rules", "1",
-		"--mca", "coll_tuned_allreduce_algorithm", strconv.Itoa(algorithm),
-		"--mca", "coll_tuned_allreduce_algorithm_segmentsize", strconv.Itoa(segment)}, transport...)
-}
-
-func ucx(tls string) []string {
-	return []string{"--mca", "pml", "ucx", "--mca", "pml_ucx_tls", "any",
-		"--mca", "pml_ucx_devices", "any", "-x", "UCX_TLS=" + tls}
-}
-
-// program returns the path of a program from bench/peers. If it or its launcher is not installed,
-// missing holds installation instructions.
-func (s *Suite) program(name, launcher string) (path, missing string) {
-	path = filepath.Join(s.Bin, name)
-	if _, err := os.Stat(path); err != nil {
-		return path, "make -C bench/peers installs it and builds " + path
+	if len(preload) == 0 {
+		return strings.Fields(env)
 	}
-	if launcher != "" {
-		if _, err := exec.LookPath(launcher); err != nil {
-			return path, launcher + " is not on PATH; make -C bench/peers installs it"
-		}
-	}
-	return path, ""
-}
-
-func openmpi(mca []string, more ...string) func(*Suite, Job, string) Command {
-	return onOpenMPI("mpi.openmpi", func(string) []string { return mca }, more)
-}
-
-func baidu(more ...string) func(*Suite, Job, string) Command {
-	return onOpenMPI("baidu.openmpi", func(transport string) []string {
-		if transport == "tcp" {
-			return openmpiTCP
-		}
-		return openmpiShm
-	}, more)
-}
-
-// onOpenMPI builds a command for Open MPI's mpirun, which needs explicit permission to run as root
-// or to oversubscribe.
-func onOpenMPI(program string, mca func(transport string) []string, more []string) func(*Suite, Job, string) Command {
-	return func(s *Suite, j Job, label string) Command {
-		path, missing := s.program(program, "mpirun.openmpi")
-		args := []string{"mpirun.openmpi", "-np", strconv.Itoa(j.Ranks)}
-		if j.Ranks > 2 {
-			args = append(args, "--oversubscribe", "--mca", "mpi_yield_when_idle", "1")
-		}
-		args = append(append(args, mca(j.Transport)...), path)
-		c := Command{Args: append(args, j.arguments(label, more...)...), Missing: missing}
-		if os.Geteuid() == 0 {
-			c.Env = []string{"OMPI_ALLOW_RUN_AS_ROOT=1", "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1"}
-		}
-		return c
-	}
-}
-
-func mpich(env []string, more ...string) func(*Suite, Job, string) Command {
-	return func(s *Suite, j Job, label string) Command {
-		path, missing := s.program("mpi.mpich", "mpirun.mpich")
-		c := Command{Env: slices.Clone(env), Missing: missing,
-			Args: append([]string{"mpirun.mpich", "-np", strconv.Itoa(j.Ranks), path}, j.arguments(label, more...)...)}
-		if j.Ranks > runtime.NumCPU() { // MPICH polls without yielding; see bench/peers/yield.c
-			c.Env = append(c.Env, "LD_PRELOAD="+filepath.Join(s.Bin, "yield.so"))
-		}
-		return c
-	}
-}
-
-func gloo(algorithm string) func(*Suite, Job, string) Command {
-	return func(s *Suite, j Job, label string) Command {
-		path, missing := s.program("gloo", "")
-		return Command{Args: append([]string{path, "--np", strconv.Itoa(j.Ranks), "--alg", algorithm}, j.arguments(label)...),
-			Missing: missing}
-	}
+	return append(strings.Fields(env), "LD_PRELOAD="+strings.Join(preload, ":"))
 }

@@ -1,0 +1,165 @@
+package versus
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+)
+
+// Peers returns the names of the supported libraries. "mpich" includes derivatives such as MVAPICH,
+// and "othermpi" stands for every unrecognized MPI implementation.
+func Peers() []string {
+	return []string{"openmpi", "mpich", "intelmpi", "othermpi", "gloo", "baidu", "nccl"}
+}
+
+// RankVariable is the environment variable that makes "arbench vs" run as one of Ringo's ranks. It
+// holds a [RankConfig] as JSON.
+const RankVariable = "ARBENCH_VS_RANK"
+
+// RankConfig configures one of Ringo's ranks.
+type RankConfig struct {
+	Options   workload.Options
+	Transport string
+	Memory    bench.MemoryKind
+}
+
+// maxMachineRanks is the limit of bench/peers/machine.c.
+const maxMachineRanks = 16
+
+// Suite builds the benchmark commands for Ringo and the selected peers.
+type Suite struct {
+	Arbench string   // path of the arbench executable
+	Bin     string   // absolute path of the programs built from bench/peers
+	Peers   []string // a subset of Peers()
+	Memory  []string // Ringo's memory kinds; the default is unregistered, and also registered for shm
+	Quick   bool     // skip configurations that rarely win
+	Options workload.Options
+	Cases   []workload.Case
+
+	installed map[string][]installation // by peer
+}
+
+// installation is one build of a peer.
+type installation struct{ name, program, launcher string }
+
+// Discover finds the installed peers and returns the selected ones that are missing.
+func (s *Suite) Discover(ctx context.Context) (missing []string, err error) {
+	s.installed = map[string][]installation{}
+	entries, err := os.ReadDir(s.Bin)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	for _, e := range entries {
+		program := filepath.Join(s.Bin, e.Name())
+		switch kind, name, _ := strings.Cut(e.Name(), "."); kind {
+		case "gloo", machine:
+			s.installed[kind] = []installation{{name: kind, program: program}}
+		case "mpi":
+			version, err := exec.CommandContext(ctx, program, "--version").CombinedOutput()
+			if err != nil {
+				return nil, fmt.Errorf("%s --version: %w: %.200s; rebuild or remove it", program, err, oneLine(string(version)))
+			}
+			peer, launcher := mpiFamily(string(version)), filepath.Join(s.Bin, "mpiexec."+name)
+			if peer == "openmpi" {
+				s.installed["baidu"] = []installation{{"baidu", filepath.Join(s.Bin, "baidu."+name), launcher}}
+			}
+			if !strings.HasPrefix(name, peer) {
+				name = peer + "/" + name
+			}
+			s.installed[peer] = append(s.installed[peer], installation{name, program, launcher})
+		}
+	}
+	if _, err := exec.LookPath(ncclProgram); err == nil {
+		s.installed["nccl"] = []installation{{name: "nccl"}}
+	}
+	return slices.DeleteFunc(slices.Clone(s.Peers), func(peer string) bool { return s.installed[peer] != nil }), nil
+}
+
+// mpiFamily returns the peer that a result of MPI_Get_library_version belongs to.
+func mpiFamily(version string) string {
+	switch {
+	case strings.Contains(version, "Open MPI"):
+		return "openmpi"
+	case strings.Contains(version, "Intel"):
+		return "intelmpi"
+	case strings.Contains(version, "MPICH"), strings.Contains(version, "MVAPICH"):
+		return "mpich"
+	}
+	return "othermpi"
+}
+
+// cases returns the cases of j that x applies to. It omits those with fewer elements than blocks.
+func (s *Suite) cases(x setting, j Job) []workload.Case {
+	if x.transport != "" && x.transport != j.Transport || x.fullOnly && s.Quick || x.float32Only && s.Options.Type != "float32" {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(s.Cases), func(c workload.Case) bool {
+		return !x.covers(c) || c.Partitioned() && c.Bytes < 4*j.Ranks
+	})
+}
+
+// Supports reports whether peer has a benchmark for any case of j.
+func (s *Suite) Supports(peer string, j Job) bool {
+	return slices.ContainsFunc(settings, func(x setting) bool { return x.peer == peer && len(s.cases(x, j)) > 0 })
+}
+
+// Commands returns the commands for j, starting with Ringo's. Call [Suite.Discover] first.
+func (s *Suite) Commands(j Job) (list []Command) {
+	kinds := s.Memory
+	if kinds == nil {
+		kinds = []string{string(bench.Unregistered)}
+		if j.Transport == "shm" {
+			kinds = append(kinds, string(bench.Registered))
+		}
+	}
+	for _, memory := range kinds {
+		config, _ := json.Marshal(RankConfig{s.Options, j.Transport, bench.MemoryKind(memory)}) // cannot fail
+		list = append(list, Command{job: j, library: ringo, config: memory, cases: s.cases(setting{}, j), connections: j.Ranks,
+			args: []string{s.Arbench, "exec", "-np", strconv.Itoa(j.Ranks), "--", s.Arbench, "vs"},
+			env:  []string{RankVariable + "=" + string(config)}})
+	}
+	for _, x := range settings {
+		selected := slices.Contains(s.Peers, x.peer) || x.peer == machine && j.Ranks <= maxMachineRanks
+		for _, in := range s.installed[x.peer] {
+			if c := s.peerCommand(x, in, j); selected && len(c.cases) > 0 {
+				list = append(list, c)
+			}
+		}
+	}
+	return list
+}
+
+func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
+	o, ranks := s.Options, strconv.Itoa(j.Ranks)
+	c := Command{job: j, library: in.name, config: x.name, cases: s.cases(x, j), connections: j.Ranks,
+		env: append(s.environment(x.peer, j), strings.Fields(x.env)...)}
+	switch x.peer {
+	case "nccl":
+		c.session = ncclTests{j.Ranks, o.Type}
+		return c
+	case machine:
+		c.args, c.connections = []string{in.program, "--np", ranks, "--transport", j.Transport}, 1
+	case "gloo":
+		c.args = []string{in.program, "--np", ranks}
+	case "openmpi", "baidu":
+		c.args = []string{in.launcher, "--oversubscribe", "-n", ranks, in.program}
+	default:
+		c.args = []string{in.launcher, "-n", ranks, in.program}
+	}
+	c.args = append(c.args, strings.Fields(fmt.Sprintf("%s --type %s --mode %s --iters %d --warmup %d --budget %g",
+		x.flags, o.Type, o.Mode, o.Iterations, o.WarmUp, o.Budget.Seconds()))...)
+	if o.Rewrite {
+		c.args = append(c.args, "--rewrite")
+	}
+	return c
+}

@@ -1,0 +1,98 @@
+package versus
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
+)
+
+var (
+	reduceCase = workload.Case{Operation: "allreduce", Bytes: 1 << 20}
+	scanCase   = workload.Case{Operation: "scan", Bytes: 64}
+)
+
+// timed returns a contender with one sample of reduceCase per round. A time of 0 is a failed round.
+func timed(library string, times ...float64) *contender {
+	samples := map[int]workload.Result{}
+	for round, t := range times {
+		if t > 0 {
+			samples[round] = workload.Result{Median: t}
+		}
+	}
+	return &contender{Command: Command{job: Job{"shm", 2}, library: library, config: "x", cases: []workload.Case{reduceCase}},
+		samples: map[workload.Case]map[int]workload.Result{reduceCase: samples}}
+}
+
+func steady(library string, t float64) *contender {
+	return timed(library, slices.Repeat([]float64{t}, 9)...)
+}
+
+func judge(job ...*contender) cell { return new(Results).compare(job, job[0], reduceCase) }
+
+// TestBimodalMachine uses samples constructed to match a run that was reported as "x1.44 ahead":
+// Ringo took 497.4 µs, MPICH 262.1 µs with ratios of 1.44 [0.42–2.06], and Open MPI 410.4 µs with
+// 0.85 [0.24–4.72]. No number of such rounds may show a lead.
+func TestBimodalMachine(t *testing.T) {
+	for _, n := range []int{1, 2, 20} {
+		own := timed(ringo, slices.Repeat([]float64{127, 100, 497.4, 520, 560}, n)...)
+		mpich := timed("mpich", slices.Repeat([]float64{262.1, 190, 716, 218.4, 700}, n)...)
+		openmpi := timed("openmpi", slices.Repeat([]float64{120, 472, 423, 410.4, 134}, n)...)
+		c := judge(own, mpich, openmpi)
+		assert.NotEqual(t, ahead, c.Verdict)
+		assert.Equal(t, []float64{497.4, 410.4, 262.1}, []float64{c.Time, c.Ratios[0].Time, c.Ratios[1].Time})
+		assert.InDelta(t, 0.85, c.Ratios[0].Median, 0.005)
+		assert.InDelta(t, 1.44, c.Ratios[1].Median, 0.005)
+		assert.Equal(t, undecided, judge(own, mpich).Verdict)
+	}
+}
+
+func TestVerdict(t *testing.T) {
+	own, slow := steady(ringo, 10), steady("a", 20)
+	for name, test := range map[string]struct {
+		other *contender
+		want  string
+	}{
+		"slower peer":       {steady("b", 11), ahead},
+		"equal peer":        {steady("b", 10), undecided},
+		"faster peer":       {steady("b", 9), behind},
+		"lower bound":       {steady(machine, 1), ahead},
+		"other memory kind": {steady(ringo, 1), ahead},
+		"five rounds":       {timed("b", 20, 20, 20, 20, 20), undecided},
+		"six rounds":        {timed("b", 20, 20, 20, 20, 20, 20), ahead},
+		"one outlier":       {timed("b", 5, 20, 20, 20, 20, 20, 20, 20, 20), ahead},
+		"two outliers":      {timed("b", 5, 5, 20, 20, 20, 20, 20, 20, 20), undecided},
+		"failed library":    {timed("b"), undecided},
+		"unusable setting":  {timed("a"), ahead},
+	} {
+		assert.Equal(t, test.want, judge(own, slow, test.other).Verdict, name)
+	}
+	assert.Equal(t, undecided, judge(own).Verdict, "no peers")
+}
+
+func TestPairing(t *testing.T) {
+	c := judge(timed(ringo, 1, 0, 100, 7), timed("a", 2, 50, 200, 0))
+	assert.Equal(t, []ratio{{Peer: "a x", Time: 50, Median: 2, Rounds: 2}}, c.Ratios)
+}
+
+func TestSummary(t *testing.T) {
+	own, peer := steady(ringo, 10), steady("a", 80)
+	cases := []workload.Case{reduceCase, scanCase, {Operation: "barrier"}}
+	own.cases, own.samples[scanCase] = cases, own.samples[reduceCase]
+	peer.cases, peer.samples[scanCase] = cases, steady("a", 5).samples[reduceCase]
+	report := markdown(t, &Results{config: Config{Cases: cases}, jobs: [][]*contender{{own, peer}}})
+	for _, want := range []string{"| shm, 2 ranks, x | 2 of 3 | 0.50 (scan:64) | 2.00 | 1 | 0 | 1 |",
+		"| allreduce | 1M | 8.00▲ |", "| barrier | - | - |", "| scan:64 | 10 | 5 | a x | 0.50 | 0.50–0.50 | behind |"} {
+		assert.Contains(t, report, want)
+	}
+}
+
+func markdown(t *testing.T, r *Results) string {
+	var b strings.Builder
+	require.NoError(t, r.WriteMarkdown(&b))
+	return b.String()
+}
