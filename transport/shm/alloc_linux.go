@@ -79,6 +79,7 @@ func (a *allocation) freeIfUnused() error {
 		return nil
 	}
 	defer a.arena.release()
+	a.arena.untrack(a)
 	return a.arena.free(a.segment)
 }
 
@@ -107,6 +108,7 @@ func (a *allocation) revoke(off, n int) error {
 				return fmt.Errorf("copy shared memory: %w", err)
 			}
 			a.revoked.Store(true)
+			a.arena.notify()
 			if err := mapPrivate(b, a.arena.fd, fileOff); err != nil {
 				return fmt.Errorf("remap %d bytes of shared memory: %w", len(b), err)
 			}
@@ -169,7 +171,9 @@ func (t *Transport) Alloc(n int) (transport.Allocation, error) {
 	if err != nil {
 		return nil, t.OpError("alloc", -1, err)
 	}
-	return &allocation{arena: m.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}, nil
+	a := &allocation{arena: m.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}
+	m.arena.track(a)
+	return a, nil
 }
 
 // Share implements [transport.SharedMemory]. It accepts the allocations of every shm transport

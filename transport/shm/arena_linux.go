@@ -4,11 +4,13 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"sort"
 	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -30,8 +32,9 @@ type arena struct {
 	size int64
 
 	// Guarded by arenas.mu.
-	refs        int       // held by transports and allocations
-	subscribers []*header // headers of the mapped transports that allocate from this arena
+	refs        int           // held by transports, links and allocations
+	subscribers []*uint64     // see subscribe
+	allocations []*allocation // sorted by address
 
 	mu   sync.Mutex
 	next int64 // end of the last segment
@@ -120,18 +123,18 @@ func (a *arena) release() {
 	}
 }
 
-// subscribe makes free increment h.freed, which tells peers to check their views.
-func (a *arena) subscribe(h *header) {
+// subscribe makes notify increment a counter in shared memory.
+func (a *arena) subscribe(counter *uint64) {
 	arenas.mu.Lock()
 	defer arenas.mu.Unlock()
-	a.subscribers = append(a.subscribers, h)
+	a.subscribers = append(a.subscribers, counter)
 }
 
-// unsubscribe undoes subscribe. It must be called before h is unmapped.
-func (a *arena) unsubscribe(h *header) {
+// unsubscribe undoes subscribe. It must be called before counter is unmapped.
+func (a *arena) unsubscribe(counter *uint64) {
 	arenas.mu.Lock()
 	defer arenas.mu.Unlock()
-	a.subscribers = slices.DeleteFunc(a.subscribers, func(s *header) bool { return s == h })
+	a.subscribers = slices.DeleteFunc(a.subscribers, func(s *uint64) bool { return s == counter })
 }
 
 // alloc reserves and maps a zeroed segment of at least n bytes.
@@ -170,12 +173,51 @@ func (a *arena) free(s *segment) error {
 	err := s.unmap()
 	_ = a.writeLabel(s.off, 0) // in case the file system cannot punch holes
 	a.punchHole(s.off-int64(pageSize), n+pageSize)
+	a.notify()
+	return err
+}
+
+// notify tells peers that a segment has been freed or is being revoked.
+func (a *arena) notify() {
 	arenas.mu.Lock()
 	defer arenas.mu.Unlock()
-	for _, h := range a.subscribers {
-		atomic.AddUint64(&h.freed, 1)
+	for _, counter := range a.subscribers {
+		atomic.AddUint64(counter, 1)
 	}
-	return err
+}
+
+// track makes alloc visible to findAllocation.
+func (a *arena) track(alloc *allocation) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	a.allocations = slices.Insert(a.allocations, a.firstAfter(alloc.memory), alloc)
+}
+
+// untrack undoes track. It must be called before alloc is unmapped.
+func (a *arena) untrack(alloc *allocation) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	a.allocations = slices.DeleteFunc(a.allocations, func(other *allocation) bool { return other == alloc })
+}
+
+// firstAfter returns the index of the first allocation at a higher address than m.
+func (a *arena) firstAfter(m mem.Memory) int {
+	return sort.Search(len(a.allocations), func(i int) bool { return a.allocations[i].memory.Address() > m.Address() })
+}
+
+// findAllocation returns the allocation of this process that contains m and the offset of m in it,
+// or nil.
+func findAllocation(cfg Config, m mem.Memory) (*allocation, int) {
+	arenas.mu.Lock()
+	defer arenas.mu.Unlock()
+	if a := arenas.own[cfg]; a != nil {
+		if i := a.firstAfter(m) - 1; i >= 0 {
+			if off, ok := mem.Contains(a.allocations[i].memory, m); ok {
+				return a.allocations[i], off
+			}
+		}
+	}
+	return nil, 0
 }
 
 // view maps the segment that a peer allocated at off.

@@ -1,10 +1,18 @@
-// Package shm implements a transport between processes on one Linux host. Messages use Unix domain
-// sockets. In addition, ranks access each other's buffers through [transport.SharedMemory], on
+// Package shm implements a transport between processes on one Linux host. Messages travel through
+// shared memory. In addition, ranks access each other's buffers through [transport.SharedMemory], on
 // which the intra-node collectives are built.
+//
+// # Messages
+//
+// Each connection has an unnamed file with one queue per direction; it does not require Map. Small
+// messages are copied through the queue without system calls. The receiver copies a large message
+// straight from the send buffer, through a mapping if the buffer lies in any allocation of the
+// sending process, and with cross-memory attach otherwise. If neither is possible, the message is
+// pipelined through the queue. A Unix socket wakes a sleeping peer and signals its death.
 //
 // # Memory
 //
-// Shared memory is backed by two kinds of unnamed file. The local ranks of a job share one control
+// Map and Alloc use two more kinds of unnamed file. The local ranks of a job share one control
 // file with their headers and control segments. Each process has one sparse arena file with all its
 // allocations. A process therefore holds one descriptor per mapped transport and one per process
 // that it shares memory with, regardless of the number of buffers. The kernel frees the files when

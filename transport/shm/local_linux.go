@@ -72,7 +72,7 @@ type header struct {
 	peerExited uint32 // 1 if a peer has closed since the rank last checked
 	_          [30]uint32
 
-	freed   uint64 // incremented whenever the rank's process frees a segment
+	freed   uint64 // incremented whenever the rank's process frees or revokes a segment
 	closing uint64 // 1 if the rank closed gracefully
 	dead    uint64 // 1 if a peer found that the process has exited
 	stage   uint64 // progress of Map: 0, stageControl or stageArenas
@@ -170,7 +170,7 @@ func (m *localGroup) attach(s *setup, controlSize int) error {
 	}
 	file := s.file
 	m.file, m.header, m.arena = file, file.header(file.me), s.arenas[file.me]
-	m.arena.subscribe(m.header)
+	m.arena.subscribe(&m.header.freed)
 	for i, rank := range s.ranks {
 		m.controls[rank] = file.control(i)[:controlSize:controlSize]
 		if i == file.me {
@@ -264,7 +264,7 @@ func (t *Transport) Unmap() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.file != nil {
-		m.arena.unsubscribe(m.header)
+		m.arena.unsubscribe(&m.header.freed)
 		m.arena.release()
 		errs = append(errs, m.file.close())
 	}

@@ -24,7 +24,7 @@ type setupMsg struct {
 type msgKind uint8
 
 const (
-	msgOffer       msgKind = iota + 1 // carries the control file's descriptor
+	msgOffer       msgKind = iota + 1 // carries the descriptor of the control file or of a link's file
 	msgReady                          // success
 	msgUnsupported                    // rank cannot share memory
 	msgLost                           // rank died or is unreachable

@@ -21,6 +21,37 @@ func wordOf(b []byte) *uint64 { return (*uint64)(unsafe.Pointer(&b[0])) }
 // headerOf returns the header at the start of b.
 func headerOf(b []byte) *header { return (*header)(unsafe.Pointer(&b[:headerSize][0])) }
 
+const endpointSize = int(unsafe.Sizeof(endpoint{}))
+
+// endpointOf returns the endpoint at the start of b.
+func endpointOf(b []byte) *endpoint { return (*endpoint)(unsafe.Pointer(&b[:endpointSize][0])) }
+
+// offerOf returns the offer stored in s.
+func offerOf(s *slot) *offer { return (*offer)(unsafe.Pointer(&s.data)) }
+
+// socketInput holds the buffers for reading a link's socket without allocating.
+type socketInput struct {
+	_             [0]uint64 // aligns control
+	control, data [64]byte
+}
+
+// read discards bytes from a non-blocking socket. It returns their number and the descriptors that
+// were passed with them.
+func (in *socketInput) read(fd int) (n int, fds []int, errno syscall.Errno) {
+	iov := unix.Iovec{Base: &in.data[0]}
+	iov.SetLen(len(in.data))
+	msg := unix.Msghdr{Iov: &iov, Iovlen: 1, Control: &in.control[0]}
+	msg.SetControllen(len(in.control))
+	r, _, errno := syscall.RawSyscall(unix.SYS_RECVMSG, uintptr(fd), uintptr(unsafe.Pointer(&msg)), unix.MSG_CMSG_CLOEXEC)
+	if errno != 0 {
+		return 0, nil, errno
+	}
+	if cmsgs, _ := unix.ParseSocketControlMessage(in.control[:msg.Controllen]); len(cmsgs) > 0 {
+		fds, _ = unix.ParseUnixRights(&cmsgs[0])
+	}
+	return int(r), fds, 0
+}
+
 // mapPrivate atomically replaces b, a shared mapping of fd at off, with a copy-on-write mapping.
 func mapPrivate(b []byte, fd int, off int64) error {
 	_, err := unix.MmapPtr(fd, off, unsafe.Pointer(unsafe.SliceData(b)), uintptr(len(b)),
@@ -69,33 +100,41 @@ const (
 // ReadCMA implements [transport.SharedMemory].
 func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 	p := t.local.peer(peer)
-	switch {
-	case p == nil:
+	if p == nil {
 		return t.OpError("CMA read", peer, errNotLocal)
-	case p.pid <= 0:
-		return t.OpError("CMA read", peer, fmt.Errorf("%w: the peer is in another PID namespace; use docker run --pid=host",
-			transport.ErrNotSupported))
+	}
+	if err := readCMA(dst, p.pid, from); err != nil {
+		return t.OpError("CMA read", peer, err)
+	}
+	return nil
+}
+
+// readCMA fills dst from the virtual address from in process pid, which is 0 if it is not visible.
+func readCMA(dst []byte, pid int, from uintptr) error {
+	if pid <= 0 {
+		return fmt.Errorf("%w: the peer is in another PID namespace; use docker run --pid=host",
+			transport.ErrNotSupported)
 	}
 	for len(dst) > 0 {
 		local := unix.Iovec{Base: &dst[0]}
 		local.SetLen(len(dst))
 		remote := unix.RemoteIovec{Base: from, Len: len(dst)}
-		n, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid),
+		n, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
 			uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
 		switch {
 		case errno == unix.EINTR:
 			continue
 		case errno == unix.EPERM || errno == unix.ENOSYS:
-			return t.OpError("CMA read", peer, fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
-				"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno))
+			return fmt.Errorf("%w: process_vm_readv: %w; set kernel.yama.ptrace_scope=0, "+
+				"or grant CAP_SYS_PTRACE in a container", transport.ErrNotSupported, errno)
 		case errno == unix.ESRCH:
-			return t.OpError("CMA read", peer, fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, p.pid))
+			return fmt.Errorf("%w: process %d has exited", transport.ErrPeerLost, pid)
 		case errno == unix.EFAULT:
-			return t.OpError("CMA read", peer, t.classifyFault(p, from))
+			return classifyFault(pid, from)
 		case errno != 0:
-			return t.OpError("CMA read", peer, fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno))
+			return fmt.Errorf("process_vm_readv of %d bytes: %w", len(dst), errno)
 		case n == 0:
-			return t.OpError("CMA read", peer, fmt.Errorf("%w: process_vm_readv copied nothing", transport.ErrProtocol))
+			return fmt.Errorf("%w: process_vm_readv copied nothing", transport.ErrProtocol)
 		}
 		dst, from = dst[n:], from+n
 	}
@@ -104,10 +143,10 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 }
 
 // classifyFault attributes an EFAULT to the local or the remote buffer by reading one remote byte.
-func (t *Transport) classifyFault(p *localPeer, from uintptr) error {
+func classifyFault(pid int, from uintptr) error {
 	var b byte
 	local, remote := unix.Iovec{Base: &b, Len: 1}, unix.RemoteIovec{Base: from, Len: 1}
-	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(p.pid),
+	_, _, errno := syscall.Syscall6(unix.SYS_PROCESS_VM_READV, uintptr(pid),
 		uintptr(unsafe.Pointer(&local)), 1, uintptr(unsafe.Pointer(&remote)), 1, 0)
 	if errno == 0 {
 		return transport.ErrFault

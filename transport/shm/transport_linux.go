@@ -25,6 +25,8 @@ type Transport struct {
 	cfg    Config
 	dialer net.Dialer
 	local  localGroup
+
+	loggedTwoCopies bool // a link has logged that it cannot read send buffers
 }
 
 var (
@@ -34,7 +36,9 @@ var (
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	t := &Transport{}
-	t.Transport = stream.Open(stream.Config{Name: Name, Purpose: authPurpose, CheckPeer: t.authorize, Divert: t.divert}, id)
+	t.Transport = stream.Open(stream.Config{
+		Name: Name, Purpose: authPurpose, CheckPeer: t.authorize, Divert: t.divert, OpenLink: t.openLink,
+	}, id)
 	t.cfg = cfg.withFallbackDir(t.Identity().Logger)
 	err := t.cfg.probe()
 	if err == nil {

@@ -26,6 +26,9 @@ type conn struct {
 	sent         int // bytes of the oldest send already written, including its header
 	rx           receiver
 
+	link      Link // nil if the socket carries the messages or is closed
+	idlePolls uint // since the link last advanced
+
 	acked      uint64        // last count returned by Config.AckState
 	stalled    bool          // an acknowledgment is overdue
 	stalledFor time.Duration // running time since the stall was first observed
@@ -54,10 +57,9 @@ type queue struct {
 
 func (q *queue) at(i int) *pending { return &q.ring[(q.head+i)%queueDepth] }
 
-// newConn duplicates nc's descriptor and closes nc. The connection uses raw system calls because
+// newConn duplicates nc's descriptor. The connection uses raw system calls because
 // package net costs ten times as much for small messages.
 func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
-	defer nc.Close()
 	fd, err := dupFD(nc)
 	if err != nil {
 		return nil, err
@@ -90,8 +92,16 @@ func dupFD(nc net.Conn) (int, error) {
 	return fd, nil
 }
 
-// abandon closes a connection that has not been added to the transport.
-func (c *conn) abandon() { unix.Close(c.fd) }
+// openLink calls Config.OpenLink, if it is set.
+func (c *conn) openLink(nc net.Conn, dialer bool) (err error) {
+	if open := c.t.cfg.OpenLink; open != nil {
+		c.link, err = open(nc, c.fd, dialer)
+	}
+	return err
+}
+
+// busy reports whether c has an incomplete request.
+func (c *conn) busy() bool { return c.sends.n+c.recvs.n > 0 }
 
 func (c *conn) Peer() transport.Peer { return c.peer }
 
@@ -117,7 +127,7 @@ func (c *conn) post(q *queue, op string, r transport.Request) error {
 	if reg != nil {
 		reg.inUse++
 	}
-	if q == &c.sends {
+	if q == &c.sends && c.link == nil {
 		wire.Frame{Kind: wire.Data, Job: c.t.id.Job, Seq: r.Seq, Tag: r.Tag, Len: r.Len}.Put(p.hdr[:])
 	}
 	q.n++
@@ -155,6 +165,14 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 
 // fail closes the socket and completes all outstanding requests with the connection's first error.
 func (c *conn) fail(op string, err error) {
+	c.failRequests(op, err)
+	c.release(err)
+}
+
+func (c *conn) failRequests(op string, err error) {
+	if c.link != nil {
+		c.link.CancelSend()
+	}
 	if c.err == nil {
 		c.err = c.t.OpError(op, c.peer.Rank, err)
 	}
@@ -164,6 +182,14 @@ func (c *conn) fail(op string, err error) {
 	for c.recvs.n > 0 {
 		c.complete(&c.recvs, transport.Completion{Err: c.err})
 	}
+}
+
+// release closes the link, passing it cause, and the socket.
+func (c *conn) release(cause error) {
+	if c.link != nil {
+		c.link.Close(cause)
+		c.link = nil
+	}
 	if c.fd >= 0 {
 		unix.Close(c.fd)
 		c.fd = -1
@@ -172,12 +198,7 @@ func (c *conn) fail(op string, err error) {
 
 // failMemoryFault fails the connection after EFAULT on a local buffer. The socket stays open until
 // Close so that the peer can learn the real cause before it sees a lost connection.
-func (c *conn) failMemoryFault(op string) {
-	fd := c.fd
-	c.fd = -1
-	c.fail(op, transport.ErrFault)
-	c.fd = fd
-}
+func (c *conn) failMemoryFault(op string) { c.failRequests(op, transport.ErrFault) }
 
 func (c *conn) Close() error {
 	c.t.mu.Lock()
@@ -192,7 +213,7 @@ func (c *conn) Close() error {
 // stream is at a frame boundary and the socket buffer has space; otherwise the peer sees
 // ErrPeerLost. The caller must hold t.mu.
 func (c *conn) closeLocked() {
-	if c.fd >= 0 && c.err == nil {
+	if c.fd >= 0 && c.err == nil && c.link == nil {
 		c.sendControlFrame(wire.Bye)
 		c.drainInput()
 	}

@@ -43,9 +43,16 @@ func (t *Transport) Connect(ctx context.Context, nc net.Conn, peer transport.Pee
 	if err := t.SendHello(ctx, nc, peer); err != nil {
 		return nil, err
 	}
+	defer nc.Close()
 	c, err := newConn(t, nc, peer)
 	if err != nil {
 		return nil, err
+	}
+	if t.cfg.OpenLink != nil {
+		if err := withContext(ctx, nc, func() error { return c.openLink(nc, true) }); err != nil {
+			c.release(nil)
+			return nil, err
+		}
 	}
 	return c, t.addConn(c)
 }

@@ -7,4 +7,6 @@
 // oldest posted receive (recv.go). Small messages are copied through an internal buffer instead,
 // which is cheaper. All sockets are non-blocking: Wait spins for a bounded time and then blocks in
 // poll(2) (wait.go).
+//
+// A [Link] replaces the frames with another data path, which for shm is shared memory (link.go).
 package stream

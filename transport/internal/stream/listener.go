@@ -2,6 +2,7 @@ package stream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync"
@@ -73,16 +74,14 @@ func (l *listener) Addr() string { return l.addr }
 func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	for {
 		if a, ok := l.next(); ok {
-			c, err := newConn(l.t, a.Conn, a.peer)
-			if err != nil {
-				l.unclaim(a.peer)
-				return nil, l.t.OpError("accept", a.peer.Rank, err)
-			}
-			if c.sendHelloStatus(wire.Accepted) {
+			c, err := l.establish(a)
+			if err == nil {
 				return c, l.t.addConn(c)
 			}
-			c.abandon()
 			l.unclaim(a.peer)
+			if !errors.Is(err, transport.ErrPeerLost) {
+				return nil, l.t.OpError("accept", a.peer.Rank, err)
+			}
 			continue
 		}
 		select {
@@ -93,6 +92,24 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 			return nil, l.t.OpError("accept", -1, transport.ErrClosed)
 		}
 	}
+}
+
+// establish completes the handshake. It returns ErrPeerLost if the dialer has disconnected.
+func (l *listener) establish(a incomingConn) (*conn, error) {
+	defer a.Close()
+	c, err := newConn(l.t, a.Conn, a.peer)
+	if err != nil {
+		return nil, err
+	}
+	err = transport.ErrPeerLost
+	if c.sendHelloStatus(wire.Accepted) {
+		err = c.openLink(a.Conn, false)
+	}
+	if err != nil {
+		c.release(nil)
+		return nil, err
+	}
+	return c, nil
 }
 
 // next dequeues the oldest connection.

@@ -58,7 +58,7 @@ func (t *Transport) failStalledPeers() {
 
 // hasOutstanding reports whether any connection to rank has an incomplete request.
 func (t *Transport) hasOutstanding(rank int) bool {
-	return slices.ContainsFunc(t.conns, func(c *conn) bool { return c.peer.Rank == rank && c.sends.n+c.recvs.n > 0 })
+	return slices.ContainsFunc(t.conns, func(c *conn) bool { return c.peer.Rank == rank && c.busy() })
 }
 
 // checkStalled reports whether an acknowledgment is due and none has arrived since the last call.

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/ringo-ccl/ringo/internal/spinwait"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
@@ -40,6 +38,9 @@ type Config struct {
 	// Divert receives authenticated connections on lanes from FirstDivertedLane up, which bypass
 	// Accept. It returns true to take ownership of nc and false to reject it.
 	Divert func(nc net.Conn, peer transport.Peer) (ok bool)
+	// OpenLink returns the Link of a new connection. fd and nc refer to the same socket; the link may
+	// use fd until it is closed. Only the dialer may wait for its peer.
+	OpenLink func(nc net.Conn, fd int, dialer bool) (Link, error)
 }
 
 // FirstDivertedLane is the lowest lane whose connections go to Config.Divert.
@@ -109,9 +110,14 @@ func (t *Transport) Poll(done []transport.Completion) (int, error) {
 	return t.done.Take(done), nil
 }
 
-// progress performs non-blocking I/O on all connections. The caller must hold t.mu.
-func (t *Transport) progress() {
+// progress performs non-blocking I/O on all connections and reports whether a link advanced. The
+// caller must hold t.mu.
+func (t *Transport) progress() (advanced bool) {
 	for _, c := range t.conns {
+		if c.link != nil {
+			advanced = c.busy() && c.progressLink() || advanced
+			continue
+		}
 		if c.sends.n > 0 {
 			c.progressSends()
 		}
@@ -119,6 +125,7 @@ func (t *Transport) progress() {
 			c.progressRecvs()
 		}
 	}
+	return advanced
 }
 
 // Wake makes the current or next Wait return.
@@ -162,8 +169,7 @@ func (t *Transport) Kill() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.conns {
-		unix.Close(c.fd)
-		c.fd = -1
+		c.release(nil)
 		c.err = t.OpError("use", c.peer.Rank, transport.ErrClosed)
 	}
 }

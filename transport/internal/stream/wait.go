@@ -112,15 +112,28 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// pollOnce makes progress and reports whether completions are ready and whether t is closed.
+// pollOnce makes progress. It reports whether completions are ready or a link advanced, and whether
+// t is closed.
 func (t *Transport) pollOnce() (ready, closed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.closed {
-		t.progress()
+	if t.closed {
+		return t.done.Ready(), true
 	}
-	return t.done.Ready(), t.closed
+	polls := 1
+	if t.cfg.OpenLink != nil && !t.spinner.Oversubscribed {
+		polls += linkPolls / max(1, len(t.conns))
+	}
+	for range polls {
+		if t.progress() || t.done.Ready() {
+			return true, false
+		}
+	}
+	return false, false
 }
+
+// linkPolls is the number of polls of a link that take about as long as one poll of a socket.
+const linkPolls = 32
 
 // Sleep is like Wait but does not spin. It is for callers that have their own spin loop and have
 // just polled.
@@ -136,6 +149,12 @@ func (t *Transport) Sleep(ctx context.Context) error {
 	}
 	w.ctxWatcher.Watch(ctx)
 	t.buildPollSet()
+	if t.cfg.OpenLink != nil {
+		defer t.cancelWakeups()
+		if !t.requestWakeups() {
+			return ctx.Err()
+		}
+	}
 	w.asleep.Store(true)
 	defer w.asleep.Store(false)
 	if ctx.Err() != nil || t.woken.Load() {
@@ -195,6 +214,9 @@ func (t *Transport) buildPollSet() {
 		}
 		if c.sends.n > 0 {
 			events |= unix.POLLOUT
+		}
+		if events != 0 && c.link != nil {
+			events = unix.POLLIN
 		}
 		if events != 0 && c.fd >= 0 {
 			w.fds = append(w.fds, unix.PollFd{Fd: int32(c.fd), Events: events})

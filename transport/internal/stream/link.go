@@ -1,0 +1,126 @@
+package stream
+
+import (
+	"errors"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A Link carries the messages of one connection in place of its socket, which then serves only to
+// wake the peer and to detect its death. The Transport serializes all calls, and none may block.
+type Link interface {
+	// Send advances the transfer of b. It is called with the same arguments until it returns Done.
+	Send(b []byte, seq, tag uint32) (Progress, error)
+	// Recv advances the transfer of the next message into b. It is called with the same buffer
+	// until it returns Done.
+	Recv(b []byte) (Envelope, Progress, error)
+	// RequestWakeup asks the peer to make the socket readable when Send or Recv, respectively, can
+	// advance. It replaces the previous request.
+	RequestWakeup(send, recv bool)
+	// ReadSocket consumes the socket's input.
+	ReadSocket()
+	// CancelSend ensures that the peer does not deliver later contents of the current send buffer.
+	CancelSend()
+	// Close reports cause to the peer and releases the link. A nil cause simulates a crash.
+	Close(cause error)
+}
+
+// An Envelope describes a received message.
+type Envelope struct {
+	Seq, Tag uint32
+	Len      int
+}
+
+// Progress is the outcome of one attempt to advance a transfer.
+type Progress uint8
+
+// Values of Progress.
+const (
+	Blocked  Progress = iota // the peer must act first
+	Advanced                 // some work was done
+	Done                     // the transfer is complete
+)
+
+// pollsPerLivenessCheck is the number of consecutive idle polls after which a link's socket is
+// read, so that a caller that never sleeps also notices a dead peer.
+const pollsPerLivenessCheck = 1 << 12
+
+// progressLink advances the requests of a connection that has a link and reports whether any did.
+func (c *conn) progressLink() (advanced bool) {
+	if c.idlePolls++; c.idlePolls%pollsPerLivenessCheck == 0 {
+		c.link.ReadSocket()
+	}
+	sent, sendErr := c.sendOnLink()
+	received, recvErr := c.recvOnLink()
+	switch {
+	case errors.Is(sendErr, transport.ErrFault):
+		c.failMemoryFault("send")
+	case errors.Is(recvErr, transport.ErrFault):
+		c.failMemoryFault("recv")
+	case recvErr != nil:
+		c.fail("recv", recvErr)
+	case sendErr != nil && !received: // deliver the messages that have arrived first
+		c.fail("send", sendErr)
+	case !sent && !received:
+		return false
+	}
+	c.idlePolls = 0
+	return true
+}
+
+func (c *conn) sendOnLink() (advanced bool, err error) {
+	for c.sends.n > 0 {
+		p := c.sends.at(0)
+		progress, err := c.link.Send(p.bytes(), p.Seq, p.Tag)
+		if progress != Done {
+			return advanced || progress == Advanced, err
+		}
+		advanced = true
+		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
+	}
+	return advanced, nil
+}
+
+func (c *conn) recvOnLink() (advanced bool, err error) {
+	for c.recvs.n > 0 {
+		e, progress, err := c.link.Recv(c.recvs.at(0).bytes())
+		if progress != Done {
+			return advanced || progress == Advanced, err
+		}
+		advanced = true
+		c.complete(&c.recvs, transport.Completion{Seq: e.Seq, Tag: e.Tag, N: e.Len})
+	}
+	return advanced, nil
+}
+
+// requestWakeups prepares the links for a sleep and reports whether they are still idle. It polls
+// after making the requests, and a peer checks for a request after it acts, so no wakeup is lost.
+func (t *Transport) requestWakeups() (idle bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, c := range t.conns {
+		if c.link != nil && c.busy() {
+			c.link.RequestWakeup(c.sends.n > 0, c.recvs.n > 0)
+		}
+	}
+	return !t.progress() && !t.done.Ready()
+}
+
+// cancelWakeups undoes requestWakeups and reads the sockets that poll(2) has reported.
+func (t *Transport) cancelWakeups() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	polled := t.waiter.fds[1:] // in the order of t.conns
+	for _, c := range t.conns {
+		if c.link == nil {
+			continue
+		}
+		c.link.RequestWakeup(false, false)
+		if len(polled) > 0 && int(polled[0].Fd) == c.fd {
+			if polled[0].Revents != 0 {
+				c.link.ReadSocket()
+			}
+			polled = polled[1:]
+		}
+	}
+}
