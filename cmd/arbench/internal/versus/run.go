@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -24,6 +25,8 @@ type Job struct {
 }
 
 func (j Job) String() string { return fmt.Sprintf("%s, %d ranks", j.Transport, j.Ranks) }
+
+func (j Job) oversubscribed() bool { return j.Ranks > runtime.NumCPU() }
 
 // Command runs a Job with one configuration of one library.
 type Command struct {

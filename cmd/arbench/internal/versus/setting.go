@@ -2,7 +2,6 @@ package versus
 
 import (
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 
@@ -101,7 +100,7 @@ func (x *setting) covers(c workload.Case) bool {
 // environment returns the variables that make a peer use the job's transport, bind its ranks to
 // cores if there are enough, and yield the CPU otherwise.
 func (s *Suite) environment(peer string, j Job) []string {
-	tcp, oversubscribed := j.Transport == "tcp", j.Ranks > runtime.NumCPU()
+	tcp, oversubscribed := j.Transport == "tcp", j.oversubscribed()
 	env, btl := "UCX_TLS=sm,self", "vader"
 	var preload []string
 	if tcp {

@@ -152,7 +152,12 @@ func (s *Suite) peerCommand(x setting, in installation, j Job) Command {
 	case "gloo":
 		c.args = []string{in.program, "--np", ranks}
 	case "openmpi", "baidu":
-		c.args = []string{in.launcher, "--oversubscribe", "-n", ranks, in.program}
+		// --oversubscribe allows more ranks than physical cores, but disables the default binding.
+		binding := "core:overload-allowed"
+		if j.oversubscribed() {
+			binding = "none"
+		}
+		c.args = []string{in.launcher, "--oversubscribe", "--bind-to", binding, "-n", ranks, in.program}
 	default:
 		c.args = []string{in.launcher, "-n", ranks, in.program}
 	}
