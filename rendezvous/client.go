@@ -3,312 +3,381 @@ package rendezvous
 import (
 	"bufio"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"net"
+	"slices"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/auth"
 )
 
-// maxWaits limits the Get and Collect requests that one client has blocked on the server.
-const maxWaits = 1024
+const (
+	// ticksPerTTL is the minimum number of checks of a lease per TTL. Time is counted in ticks, so
+	// that a suspension of this process counts as a single one.
+	ticksPerTTL = 8
+	// maxRenewInterval keeps firewalls from forgetting a connection whose leases are long.
+	maxRenewInterval = 15 * time.Second
+	// idleTTL takes the role of the TTL in monitoring the connection of a client without leases.
+	idleTTL = 16 * time.Second
+)
 
-// client implements Store over TCP. Calls queue a request and wait for the reader goroutine to
-// deliver the response.
+var errSilent = errors.New("the server does not respond")
+
+// client implements Store over a succession of TCP connections to one server.
 type client struct {
-	conn     net.Conn
-	addr     string // for error messages
-	detector *failureDetector
-	out      *sendQueue
-	waits    chan struct{} // semaphore that enforces maxWaits
-	done     chan struct{} // closed after err is set
-	err      error
+	addr      string // for error messages
+	localAddr net.Addr
+	server    hello
+	ctx       context.Context // its cause is ErrClosed or ErrLost
+	stop      context.CancelCauseFunc
+	received  atomic.Uint64 // number of successful reads
+	watches   atomic.Int32
+	wg        sync.WaitGroup
 
-	reader sync.WaitGroup
-
-	mu      sync.Mutex
-	closed  bool
-	nextID  uint32
-	pending map[uint32]*call // by request ID
+	mu        sync.Mutex
+	link      *link         // nil while disconnected
+	connected chan struct{} // closed when link is set
+	lastErr   error         // why link is nil
+	leases    map[LeaseID]clientLease
 }
 
-// call is a request awaiting its response.
-type call struct {
-	parts    []byte // accumulated opMore fragments
-	response chan frame
+type clientLease struct {
+	ttl time.Duration
+	end context.CancelFunc
 }
 
-// newClient takes ownership of conn, which has completed the handshake, and applies the given
-// heartbeat timeout.
-func newClient(conn net.Conn, addr string, server hello, timeout time.Duration) *client {
+// newClient takes ownership of the connection of a successful attempt.
+func newClient(d storeDialer, a attempt) *client {
 	c := &client{
-		conn:     conn,
-		addr:     addr,
-		detector: &failureDetector{conn: conn, server: server, timeout: timeout},
-		out:      newSendQueue(conn, func() {}),
-		waits:    make(chan struct{}, maxWaits),
-		done:     make(chan struct{}),
-		pending:  make(map[uint32]*call),
+		addr: a.endpoint.addr, localAddr: a.conn.LocalAddr(), server: a.server,
+		connected: make(chan struct{}), leases: make(map[LeaseID]clientLease),
 	}
-	c.reader.Go(c.readLoop)
+	c.ctx, c.stop = context.WithCancelCause(context.Background())
+	a.endpoint.server = a.server.Server
+	first := c.attach(a.conn)
+	c.wg.Go(func() {
+		for l := first; l != nil; l = c.reconnect(&d, a.endpoint) {
+			c.serve(l)
+		}
+	})
+	c.wg.Go(func() { c.keepAlive(c.ctx, 0, idleTTL) })
 	return c
 }
 
-// roundTrip sends f with a new request ID and waits for the response.
-func (c *client) roundTrip(ctx context.Context, f frame) (value []byte, id uint32, err error) {
-	req := &call{response: make(chan frame, 1)}
-	if f.id, err = c.addPending(ctx, req); err != nil {
+// attach makes conn the current connection and resumes the leases on it.
+func (c *client) attach(conn net.Conn) *link {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.link = newLink(conn, &c.received)
+	for id := range c.leases {
+		c.link.send(frame{op: opRenew, lease: id})
+	}
+	close(c.connected)
+	return c.link
+}
+
+// serve runs a connection until it ends.
+func (c *client) serve(l *link) {
+	c.wg.Go(l.writeLoop)
+	defer context.AfterFunc(c.ctx, func() {
+		l.conn.SetDeadline(time.Now().Add(closeTimeout))
+		l.send(frame{op: opClose})
+	})()
+	err := c.readLoop(l)
+	if errors.Is(err, ErrLost) {
+		c.stop(err)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	l.fail(err)
+	c.link, c.connected, c.lastErr = nil, make(chan struct{}), context.Cause(l.ctx)
+	close(l.done)
+}
+
+func (c *client) readLoop(l *link) error {
+	for r := bufio.NewReaderSize(l, 16<<10); ; {
+		switch f, err := readFrame(r); {
+		case err != nil:
+			return err
+		case f.op == opClosed:
+			return errShutdown
+		case f.op == opDrop:
+			return fmt.Errorf("%w: server dropped this client: %s", ErrLost, sanitize(string(f.value)))
+		case f.op == opExpired && f.id == 0:
+			c.endLease(f.lease)
+		default:
+			l.deliver(f)
+		}
+	}
+}
+
+// reconnect dials p until it succeeds. It returns nil if the client is closed or the store is lost.
+func (c *client) reconnect(d *storeDialer, p endpoint) *link {
+	for tries, backoff := 0, time.Millisecond; ; tries, backoff = tries+1, min(2*backoff, maxBackoff) {
+		ttl := c.shortestTTL()
+		sleep(c.ctx.Done(), min(backoff, ttl/ticksPerTTL))
+		if c.server.exited() {
+			c.stop(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
+		}
+		if c.ctx.Err() != nil {
+			return nil
+		}
+		// Give up on the first attempts early enough to try again before the lease expires.
+		ctx, cancel := context.WithTimeout(c.ctx, max(ttl/4, maxBackoff)*time.Duration(1+tries%4/2))
+		target := p
+		if d.resolves && tries%3 == 2 { // a restarted container may have a new address
+			all, _ := d.endpoints(ctx)
+			if len(all) > 0 && !slices.ContainsFunc(all, func(e endpoint) bool { return e.addr == p.addr }) {
+				target.addr = all[tries/3%len(all)].addr
+			}
+		}
+		d.attempt++
+		a := d.try(ctx, target)
+		cancel()
+		switch {
+		case a.err == nil:
+			return c.attach(a.conn)
+		case errors.Is(a.err, ErrLost):
+			c.stop(errShutdown)
+		case a.server.Server != "":
+			c.stop(fmt.Errorf("%w: another store answers at its address, served by %s", ErrLost, a.server.label()))
+		case isConflict(a.err) && !errors.Is(a.err, auth.ErrProtocol): // a proxy may send an error page
+			c.stop(fmt.Errorf("%w: another store answers at its address: %w", ErrLost, a.err))
+		case errors.Is(a.err, net.ErrClosed):
+			a.err = errSilent
+		}
+		c.mu.Lock()
+		c.lastErr = a.err
+		c.mu.Unlock()
+	}
+}
+
+func (c *client) shortestTTL() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ttl := idleTTL
+	for _, l := range c.leases {
+		ttl = min(ttl, l.ttl)
+	}
+	return ttl
+}
+
+// keepAlive renews a lease every second tick and replaces a connection that leaves a renewal
+// unanswered for two more. It returns when ctx is done or the server has been silent for ttl. For ID
+// 0 it only monitors the connection while the client has no leases.
+func (c *client) keepAlive(ctx context.Context, id LeaseID, ttl time.Duration) {
+	tick := min(ttl/ticksPerTTL, maxRenewInterval/2)
+	var (
+		received = c.received.Load()
+		silent   time.Duration // since the server last sent anything
+		awaited  *link         // has been silent since the last renewal
+		age      int           // ticks since the last renewal
+	)
+	for {
+		start := time.Now()
+		if sleep(ctx.Done(), tick); ctx.Err() != nil {
+			return
+		}
+		late := time.Since(start) > 2*tick // responses may be waiting to be read
+		c.mu.Lock()
+		l, leases := c.link, len(c.leases)
+		c.mu.Unlock()
+		if n := c.received.Load(); n != received {
+			received, silent, awaited = n, 0, nil
+		}
+		silent += tick
+		age++
+		switch {
+		case l == nil || id == 0 && leases > 0:
+		case l != awaited && (age >= 2 || late):
+			// Renewals wait for a response, so a client that cannot receive loses its lease.
+			l.send(frame{op: opRenew, lease: id})
+			awaited, age = l, 0
+		case age < 2:
+		case late || c.server.starved():
+			silent, age = 0, 0
+		default:
+			l.fail(errSilent)
+		}
+		if id != 0 && silent > ttl {
+			if l != nil {
+				l.fail(errSilent) // the server must not extend the lease for a starved client
+			}
+			return
+		}
+	}
+}
+
+func (c *client) endLease(id LeaseID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if l, ok := c.leases[id]; ok {
+		l.end()
+		delete(c.leases, id)
+	}
+}
+
+// Connected reports whether the client has a connection to the server.
+func (c *client) Connected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.link != nil && c.ctx.Err() == nil
+}
+
+// retry calls do with the current connection until it returns something other than errRetry.
+func (c *client) retry(ctx context.Context, action, key string, do func(*link) error) error {
+	err := errRetry
+	for err == errRetry {
+		c.mu.Lock()
+		l, connected, lastErr := c.link, c.connected, c.lastErr
+		c.mu.Unlock()
+		switch {
+		case c.ctx.Err() != nil:
+			err = context.Cause(c.ctx)
+		case ctx.Err() != nil && l == nil:
+			err = fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, contextError(ctx))
+		case ctx.Err() != nil:
+			err = contextError(ctx)
+		case l != nil:
+			err = do(l)
+		default:
+			select {
+			case <-connected:
+			case <-ctx.Done():
+			case <-c.ctx.Done():
+			}
+		}
+	}
+	if err == nil {
+		return nil
+	}
+	if key != "" {
+		action += " " + strconv.Quote(key)
+	}
+	return fmt.Errorf("rendezvous store at %s: %s: %w", c.addr, action, err)
+}
+
+// call sends a request until it gets a response.
+func (c *client) call(ctx context.Context, action string, request ...frame) (r response, err error) {
+	err = c.retry(ctx, action, request[0].key, func(l *link) error {
+		// A client that can send but not receive must not report its healthy peers as failed.
+		if op := request[len(request)-1].op; (op == opCommit || op == opRevoke) && !l.receivedRecently() {
+			if _, err := l.roundTrip(ctx, frame{op: opPing}); err != nil {
+				return err
+			}
+		}
+		r, err = l.roundTrip(ctx, request...)
+		return err
+	})
+	return r, err
+}
+
+// Get implements [Store].
+func (c *client) Get(ctx context.Context, key string) (KeyValue, error) {
+	if err := CheckKey(key); err != nil {
+		return KeyValue{}, err
+	}
+	r, err := c.call(ctx, "get", frame{op: opGet, key: key})
+	return r.batch().value(key), err
+}
+
+// List implements [Store].
+func (c *client) List(ctx context.Context, prefix string) ([]KeyValue, int64, error) {
+	if err := CheckPrefix(prefix); err != nil {
 		return nil, 0, err
 	}
-	defer c.removePending(f.id)
-	c.out.send(f)
-	var resp frame
-	select {
-	case resp = <-req.response:
-	case <-ctx.Done():
-		return nil, f.id, ctx.Err()
-	case <-c.done:
-		select {
-		case resp = <-req.response: // arrived before the connection closed
-		default:
-			return nil, f.id, c.err
+	r, err := c.call(ctx, "list", frame{op: opList, key: prefix})
+	return r.batch().update().Put, r.number, err
+}
+
+// Txn implements [Store].
+func (c *client) Txn(ctx context.Context, conds []Cond, ops ...Op) (bool, error) {
+	if err := CheckTxn(conds, ops); err != nil {
+		return false, err
+	}
+	var request []frame
+	for _, o := range ops {
+		request = append(request, frame{op: opPut + op(o.Kind), key: o.Key, value: o.Value, lease: o.Lease})
+	}
+	for _, cond := range conds {
+		request = append(request, frame{op: opCond, key: cond.Key, number: cond.Revision})
+	}
+	r, err := c.call(ctx, "write", append(request, frame{op: opCommit})...)
+	return r.number == 1, err
+}
+
+// Watch implements [Store].
+func (c *client) Watch(ctx context.Context, prefix string) iter.Seq2[Update, error] {
+	return func(yield func(Update, error) bool) {
+		err := CheckPrefix(prefix)
+		defer c.watches.Add(-1)
+		if c.watches.Add(1) > maxWatches {
+			err = fmt.Errorf("%w: more than %d concurrent watches", ErrTooLarge, maxWatches)
 		}
-	}
-	if resp.op == opFail {
-		return nil, f.id, fmt.Errorf("%w: %s", ErrTooLarge, sanitize(string(resp.value)))
-	}
-	return resp.value, f.id, nil
-}
-
-// addPending registers a call and returns its request ID.
-func (c *client) addPending(ctx context.Context, req *call) (uint32, error) {
-	if err := ctx.Err(); err != nil {
-		return 0, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return 0, c.err
-	}
-	c.nextID++
-	c.pending[c.nextID] = req
-	return c.nextID, nil
-}
-
-// removePending unregisters a call. A late response is discarded.
-func (c *client) removePending(id uint32) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.pending, id)
-}
-
-// readLoop delivers responses and echoes heartbeats until the connection closes.
-func (c *client) readLoop() {
-	defer c.conn.Close()
-	r := bufio.NewReader(c.detector)
-	for {
-		f, err := readFrame(r)
-		switch {
-		case err != nil:
-			c.connectionLost(err)
+		if err != nil {
+			yield(Update{}, err)
 			return
-		case f.op == opHeartbeat && len(f.value) == 4:
-			c.detector.lag = time.Duration(binary.BigEndian.Uint32(f.value)) * time.Millisecond
-			c.out.send(f)
-		case f.op == opClosed:
-			c.stop(fmt.Errorf("%w by its server", ErrClosed))
-			return
-		case f.op == opDrop:
-			c.stop(&LostError{Dropped: true, Reason: "server dropped this client: " + sanitize(string(f.value))})
-			return
-		case f.op == opAbort:
-			c.stop(&LostError{Reason: "server aborted: " + sanitize(string(f.value))})
-			return
-		default:
-			c.deliver(f)
+		}
+		var after int64
+		err = c.retry(ctx, "watch", prefix, func(l *link) error {
+			s := l.open(frame{op: opWatch, key: prefix, number: after})
+			defer l.send(frame{id: s.id, op: opCancel})
+			defer l.release(s)
+			for ctx.Err() == nil {
+				r, err := l.receive(ctx, s)
+				if err != nil || !r.batch().deliver(yield) {
+					return err
+				}
+				after = r.number
+			}
+			return errRetry
+		})
+		if err != nil {
+			yield(Update{}, err)
 		}
 	}
 }
 
-// deliver passes a response or a fragment to its pending call.
-func (c *client) deliver(f frame) {
+// Grant implements [Store].
+func (c *client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
+	if err := checkTTL(ttl); err != nil {
+		return Lease{}, err
+	}
+	id, ttl := newLeaseID(), max(ttl, minTTL) // choosing the ID here makes retries idempotent
+	if _, err := c.call(ctx, "grant a lease", frame{op: opGrant, lease: id, number: int64(ttl)}); err != nil {
+		return Lease{}, err
+	}
+	alive, end := context.WithCancel(c.ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	req := c.pending[f.id]
-	switch {
-	case req == nil: // canceled
-	case f.op == opMore:
-		req.parts = append(req.parts, f.value...)
-	default:
-		delete(c.pending, f.id)
-		if req.parts != nil {
-			f.value = append(req.parts, f.value...)
-		}
-		req.response <- f
+	c.leases[id] = clientLease{ttl, end}
+	if c.link != nil {
+		c.link.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}
+	go func() {
+		c.keepAlive(alive, id, ttl)
+		c.endLease(id)
+	}()
+	return Lease{id, alive.Done()}, nil
 }
 
-// connectionLost stops the client after a read error.
-func (c *client) connectionLost(err error) {
-	lost := &LostError{Exited: isPeerClosed(err), Reason: err.Error()}
-	switch {
-	case c.detector.recentlyStalled():
-		lost.Exited, lost.Dropped = false, true
-		lost.Reason = fmt.Sprintf("this process was declared failed after stalling for about %v",
-			(c.detector.timeout + c.detector.stall).Round(time.Second))
-	case lost.Exited:
-		lost.Reason = "the store server process exited"
+// Revoke implements [Store].
+func (c *client) Revoke(ctx context.Context, id LeaseID) error {
+	_, err := c.call(ctx, "revoke a lease", frame{op: opRevoke, lease: id})
+	if err == nil {
+		c.endLease(id)
 	}
-	if c.stop(lost) && errors.Is(err, errHeartbeatTimeout) {
-		timer := time.AfterFunc(closeTimeout, func() { c.conn.Close() })
-		defer timer.Stop()
-		c.out.sendLast(frame{op: opTimeout})
-		c.out.wait()
-	}
-}
-
-// stop fails all current and future calls with err. It reports whether the client was still open.
-func (c *client) stop(err error) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return false
-	}
-	c.closed, c.err = true, err
-	close(c.done)
-	return true
-}
-
-// closeError returns the error that stopped the client, or nil.
-func (c *client) closeError() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.err
+	return err
 }
 
 // Close implements [Store]. It blocks for at most closeTimeout.
 func (c *client) Close() error {
-	if c.stop(ErrClosed) {
-		timer := time.AfterFunc(closeTimeout, func() { c.conn.Close() }) // in case the server hangs
-		defer timer.Stop()
-		c.out.sendLast(frame{op: opClose}) // best effort
-	}
-	c.reader.Wait()
-	c.out.wait()
+	c.stop(ErrClosed)
+	c.wg.Wait()
 	return nil
-}
-
-// Put implements [Store].
-func (c *client) Put(ctx context.Context, key string, value []byte) ([]byte, error) {
-	return c.write(ctx, opPut, "put", key, value, checkPut)
-}
-
-// PutEphemeral implements [Store].
-func (c *client) PutEphemeral(ctx context.Context, key string, value []byte) ([]byte, error) {
-	return c.write(ctx, opPutEphemeral, "put ephemeral", key, value, checkPut)
-}
-
-// write validates key and value with check and sends them to the server.
-func (c *client) write(ctx context.Context, op op, action, key string, value []byte,
-	check func(string, []byte) error) ([]byte, error) {
-	if err := check(key, value); err != nil {
-		return nil, err
-	}
-	// Copy the value: if ctx is canceled, the frame may be sent after the call returns.
-	resp, _, err := c.roundTrip(ctx, frame{op: op, key: key, value: clone(value)})
-	return resp, c.wrapError(action, key, err)
-}
-
-// Release implements [Store].
-func (c *client) Release(ctx context.Context, key string) error {
-	if checkKey(key) != nil {
-		return nil // an invalid key cannot exist
-	}
-	_, _, err := c.roundTrip(ctx, frame{op: opRelease, key: key})
-	return c.wrapError("release", key, err)
-}
-
-// Get implements [Store].
-func (c *client) Get(ctx context.Context, key string) ([]byte, error) {
-	if err := checkKey(key); err != nil {
-		return nil, err
-	}
-	return c.await(ctx, frame{op: opGet, key: key})
-}
-
-// Collect implements [Store].
-func (c *client) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
-	if err := checkCollect(prefix, n); err != nil {
-		return nil, err
-	}
-	packed, err := c.await(ctx, frame{op: opCollect, key: prefix, value: binary.BigEndian.AppendUint32(nil, uint32(n))})
-	if err != nil {
-		return nil, err
-	}
-	return unpack(packed, n)
-}
-
-// await sends a request that blocks on the server until its keys exist. Calls beyond maxWaits queue
-// locally.
-func (c *client) await(ctx context.Context, f frame) ([]byte, error) {
-	select {
-	case c.waits <- struct{}{}:
-	case <-ctx.Done():
-		return nil, c.wrapError("waiting for", f.key, ctx.Err())
-	case <-c.done:
-		return nil, c.wrapError("waiting for", f.key, c.err)
-	}
-	defer func() { <-c.waits }()
-	resp, id, err := c.roundTrip(ctx, f)
-	if err != nil && id != 0 && ctx.Err() != nil {
-		c.out.send(frame{id: id, op: opCancel}) // must precede releasing the semaphore
-	}
-	return resp, c.wrapError("waiting for", f.key, err)
-}
-
-// Append implements [Store].
-func (c *client) Append(ctx context.Context, log string, value []byte) (int, error) {
-	if err := checkAppend(log, value); err != nil {
-		return 0, err
-	}
-	// Require a round trip first. Otherwise a client that can send but not receive could report its
-	// healthy peers as failed.
-	if _, _, err := c.roundTrip(ctx, frame{op: opPing}); err != nil {
-		return 0, c.wrapError("append to", log, err)
-	}
-	resp, err := c.write(ctx, opAppend, "append to", log, value, checkAppend)
-	switch {
-	case err != nil:
-		return 0, err
-	case len(resp) != 4:
-		return 0, c.wrapError("append to", log, fmt.Errorf("%w: index has %d bytes, want 4", errFrame, len(resp)))
-	}
-	return int(binary.BigEndian.Uint32(resp)), nil
-}
-
-// OnDisconnect implements [Store].
-func (c *client) OnDisconnect(ctx context.Context, log string, value []byte) error {
-	_, err := c.write(ctx, opOnDisconnect, "register disconnect event for", log, value, checkDisconnect)
-	return err
-}
-
-// List implements [Store].
-func (c *client) List(ctx context.Context, prefix string) ([]string, error) {
-	if err := checkPrefix(prefix); err != nil {
-		return nil, err
-	}
-	packed, _, err := c.roundTrip(ctx, frame{op: opList, key: prefix})
-	if err != nil {
-		return nil, c.wrapError("list", prefix, err)
-	}
-	return unpackKeys(packed)
-}
-
-// wrapError adds the store address, the operation and the key to err.
-func (c *client) wrapError(action, key string, err error) error {
-	if err == nil || errors.Is(err, ErrTooLarge) {
-		return err
-	}
-	return fmt.Errorf("rendezvous store at %s: %s %q: %w", c.addr, action, key, err)
 }

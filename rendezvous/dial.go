@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -21,8 +22,7 @@ import (
 // address is occupied for 5 s by another job ([InUseError]), by a server with a different token or
 // version, or by an unrelated service.
 //
-// Client and server detect a stalled or unreachable peer within about 10 s, and a process exit
-// immediately. Calls then return a [LostError].
+// The client reconnects by itself, and only ever to the same server; see [ErrLost].
 func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err == nil {
@@ -34,7 +34,7 @@ func Dial(ctx context.Context, addr string, config ClientConfig) (Store, error) 
 		return nil, fmt.Errorf("rendezvous: dial the store at %q: %w", addr, err)
 	}
 	names := resolver{host: host}
-	s := storeDialer{ClientConfig: config, name: addr, endpoints: func(ctx context.Context) ([]endpoint, error) {
+	s := storeDialer{ClientConfig: config, name: addr, resolves: true, endpoints: func(ctx context.Context) ([]endpoint, error) {
 		all, err := names.addresses(ctx)
 		endpoints := make([]endpoint, len(all))
 		for i, a := range all {
@@ -109,7 +109,7 @@ func LocalAddr(s Store) netip.Addr {
 		}
 		return LocalAddr(s.Store)
 	case *client:
-		if a := connlimit.AddrOf(s.conn.LocalAddr()); !a.IsLoopback() {
+		if a := connlimit.AddrOf(s.localAddr); !a.IsLoopback() {
 			return a
 		}
 	}
@@ -131,13 +131,13 @@ const (
 type ClientConfig struct {
 	// Token is the job's shared secret; see ServerConfig.
 	Token []byte
-	// Job is the job ID. It must match the server's.
+	// Job is the job ID. It must match the server's, unless that has AnyJob set.
 	Job string
 	// Name identifies this process in errors and logs, for example "rank 3".
 	Name string
 
-	conflictTimeout  time.Duration // 0 means defaultConflictTimeout
-	heartbeatTimeout time.Duration // 0 means defaultHeartbeatTimeout
+	conflictTimeout time.Duration                           // 0 means defaultConflictTimeout
+	dial            func(context.Context) (net.Conn, error) // replaces the network in tests
 }
 
 // endpoint is a candidate address of a store.
@@ -154,6 +154,9 @@ type storeDialer struct {
 	name      string                                    // store address, for errors
 	endpoints func(context.Context) ([]endpoint, error) // called before every retry
 	probe     bool                                      // only request the server's hello
+	id        string                                    // see hello.Client
+	attempt   int
+	resolves  bool // endpoints looks up a host name
 }
 
 // attempt is the result of one connection attempt.
@@ -170,6 +173,7 @@ func (s *storeDialer) run(ctx context.Context) (*client, error) {
 	var tries sync.WaitGroup
 	defer tries.Wait()
 	defer cancel()
+	s.id = nonce()
 	h := dialHistory{start: time.Now(), lastErr: make(map[string]error)}
 	results := make(chan attempt)
 	busy := make(map[string]bool)
@@ -198,9 +202,9 @@ func (s *storeDialer) run(ctx context.Context) (*client, error) {
 			case a := <-results:
 				delete(busy, a.endpoint.addr)
 				if a.err == nil {
-					return newClient(a.conn, a.endpoint.addr, a.server, cmp.Or(s.heartbeatTimeout, defaultHeartbeatTimeout)), nil
+					return newClient(*s, a), nil
 				}
-				if errors.Is(a.err, ErrClosed) {
+				if errors.Is(a.err, errShutdown) {
 					backoff = minBackoff // a new server may start immediately
 				}
 				if end, ok := ctx.Deadline(); ok && !time.Now().Before(end) && h.lastErr[a.endpoint.addr] != nil {
@@ -232,19 +236,10 @@ type dialHistory struct {
 func (h *dialHistory) setEndpoints(endpoints []endpoint, err error) {
 	h.lookupErr = err
 	for addr := range h.lastErr {
-		if !containsEndpoint(endpoints, addr) {
+		if !slices.ContainsFunc(endpoints, func(p endpoint) bool { return p.addr == addr }) {
 			delete(h.lastErr, addr)
 		}
 	}
-}
-
-func containsEndpoint(endpoints []endpoint, addr string) bool {
-	for _, p := range endpoints {
-		if p.addr == addr {
-			return true
-		}
-	}
-	return false
 }
 
 // add records a failed attempt. It returns an error once all endpoints have been occupied for
@@ -305,8 +300,7 @@ func isUnusedLoopback(addr string, err error) bool {
 
 // try connects to p once and runs the handshake.
 func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
-	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
-	conn, err := dialer.DialContext(ctx, "tcp", p.addr)
+	conn, err := s.connect(ctx, p.addr)
 	if err != nil {
 		return attempt{endpoint: p, err: err}
 	}
@@ -324,6 +318,14 @@ func (s *storeDialer) try(ctx context.Context, p endpoint) attempt {
 	return attempt{endpoint: p, conn: conn, server: server}
 }
 
+func (s *storeDialer) connect(ctx context.Context, addr string) (net.Conn, error) {
+	if s.dial != nil {
+		return s.dial(ctx)
+	}
+	dialer := net.Dialer{Timeout: connectTimeout, KeepAlive: -1}
+	return dialer.DialContext(ctx, "tcp", addr)
+}
+
 // handshake authenticates and exchanges hellos. It returns the server's hello, if one was received,
 // even when the server rejects the client.
 func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
@@ -331,23 +333,20 @@ func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
 		return hello{}, err
 	}
 	local := newHello(s.Job, s.Name)
-	local.Probe = s.probe
-	if _, err := conn.Write(frame{op: opHello, value: local.encode()}.bytes()); err != nil {
+	local.Probe, local.Client, local.Attempt, local.Server = s.probe, s.id, s.attempt, p.server
+	if _, err := conn.Write(frame{op: opHello, value: local.encode(conn)}.bytes()); err != nil {
 		return hello{}, err
 	}
 	g, f, err := readHello(conn)
 	switch {
 	case err != nil:
 		return g, fmt.Errorf("reading the server's hello: %w", err)
-	case f.op == opHello && (p.server == "" || p.server == g.Server):
-		return g, nil
 	case f.op == opHello:
-		conn.Write(frame{op: opClose}.bytes())
-		return g, g.inUseError(s.name, s.Job)
+		return g, nil
 	case f.op == opInUse:
 		return g, g.inUseError(s.name, s.Job)
 	case f.op == opClosed:
-		return g, fmt.Errorf("%w by its server", ErrClosed)
+		return g, errShutdown
 	}
 	return g, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
 }

@@ -10,69 +10,60 @@ import (
 
 // protocol identifies the store protocol in the handshake. Increment the version whenever the frame
 // format changes.
-const protocol = "ringo store v2"
+const protocol = "ringo store v3"
 
-// op is the frame type. In the list below, "→" introduces the response to a request.
+// op is the frame type. docs/WIRE.md specifies the fields and responses of each.
 type op byte
 
 const (
-	opHello        op = 1 + iota // first frame in each direction; value is a hello
-	opPut                        // key, value → opOK with the stored value
-	opPutEphemeral               // like opPut
-	opRelease                    // key → opOK
-	opGet                        // key → opOK with the value, once it exists
-	opCollect                    // prefix, count(4) → opMore..., opOK with packed values
-	opCancel                     // cancels the opGet or opCollect with this ID
-	opPing                       // → opOK
-	opAppend                     // log, value → opOK with the entry's index(4)
-	opOnDisconnect               // log, value → opOK
-	opList                       // prefix → opOK with packed keys
-	opHeartbeat                  // server's lag(4) in ms; echoed by the client
-	opClose                      // graceful close by the client
-	opTimeout                    // the client disconnects after a heartbeat timeout
-	opOK                         // final response to the request with this ID
-	opMore                       // fragment of a response
-	opFail                       // the request exceeded a size limit; value is the error
-	opInUse                      // replaces opHello for a probe or another job's client
-	opClosed                     // graceful close by the server
-	opDrop                       // the server drops this client; value is the reason
-	opAbort                      // the server aborts; value is the reason
+	opHello op = 1 + iota
+	opPut      // opPut + OpKind encodes an Op
+	opDelete
+	opDeletePrefix
+	opCond
+	opCommit
+	opGet
+	opList
+	opWatch
+	opCancel
+	opGrant
+	opRenew
+	opRevoke
+	opPing
+	opClose
+	opOK
+	opSnapshot
+	opTooLarge
+	opExpired
+	opInUse
+	opClosed
+	opDrop
 	opEnd
 )
 
 // frame is one message in either direction. Its encoding is big-endian, with sizes in bytes:
 //
-//	id(4) op(1) reserved(1) keyLength(2) valueLength(4) key value
+//	id(4) op(1) reserved(1) keyLength(2) valueLength(4) number(8) lease(8) key value
 type frame struct {
-	id    uint32
-	op    op
-	key   string
-	value []byte
+	id     uint32
+	op     op
+	number int64 // a revision, a TTL or the result of a transaction
+	lease  LeaseID
+	key    string
+	value  []byte
 }
 
-const headerSize = 12
+const headerSize = 28
 
 // errFrame indicates a protocol violation.
 var errFrame = errors.New("malformed frame")
 
-// writeFrame writes f, which must be within the size limits. It writes large values in parts and
-// calls progress between them.
-func writeFrame(w *bufio.Writer, f frame, progress func()) error {
-	w.Write(f.appendHeader(w.AvailableBuffer())) // bufio.Writer errors are sticky
+// writeFrame writes f, which must be within the size limits. Flush reports any error.
+func writeFrame(w *bufio.Writer, f frame) {
+	w.Write(f.appendHeader(w.AvailableBuffer()))
 	w.WriteString(f.key)
-	rest := f.value
-	for ; len(rest) > partSize; rest = rest[partSize:] {
-		if _, err := w.Write(rest[:partSize]); err != nil {
-			return err
-		}
-		progress()
-	}
-	_, err := w.Write(rest)
-	return err
+	w.Write(f.value)
 }
-
-// partSize is the number of bytes written between progress callbacks.
-const partSize = 64 << 10
 
 // bytes returns the wire encoding of f.
 func (f frame) bytes() []byte {
@@ -83,13 +74,14 @@ func (f frame) appendHeader(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, f.id)
 	b = append(b, byte(f.op), 0)
 	b = binary.BigEndian.AppendUint16(b, uint16(len(f.key)))
-	return binary.BigEndian.AppendUint32(b, uint32(len(f.value)))
+	b = binary.BigEndian.AppendUint32(b, uint32(len(f.value)))
+	b = binary.BigEndian.AppendUint64(b, uint64(f.number))
+	return binary.BigEndian.AppendUint64(b, uint64(f.lease))
 }
 
 // header is a validated frame header. key and value are lengths in bytes.
 type header struct {
-	id         uint32
-	op         op
+	fields     frame // without key and value
 	key, value int
 }
 
@@ -122,7 +114,9 @@ func readHeader(r io.Reader) (header, error) {
 	case value > MaxValue:
 		return header{}, fmt.Errorf("%w: value of %d bytes, want at most %d", errFrame, value, MaxValue)
 	}
-	return header{id: binary.BigEndian.Uint32(b[0:]), op: op(b[4]), key: int(key), value: int(value)}, nil
+	f := frame{id: binary.BigEndian.Uint32(b[0:]), op: op(b[4])}
+	f.number, f.lease = int64(binary.BigEndian.Uint64(b[12:])), LeaseID(binary.BigEndian.Uint64(b[20:]))
+	return header{f, int(key), int(value)}, nil
 }
 
 // readBody reads the key and value, calling progress between reads. The buffer grows as data
@@ -143,38 +137,7 @@ func (h header) readBody(r io.Reader, progress func()) (frame, error) {
 		copy(more, body)
 		body = more
 	}
-	return frame{id: h.id, op: h.op, key: string(body[:h.key]), value: body[h.key:]}, nil
-}
-
-// packKeys encodes an opList response as a sequence of length(2) and key. It returns ErrTooLarge if
-// the result exceeds MaxValue.
-func packKeys(keys []string) ([]byte, error) {
-	var b []byte
-	for _, key := range keys {
-		b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
-		b = append(b, key...)
-	}
-	if len(b) > MaxValue {
-		return nil, fmt.Errorf("%w: list of %d keys has %d bytes, want at most %d; use a longer prefix",
-			ErrTooLarge, len(keys), len(b), MaxValue)
-	}
-	return b, nil
-}
-
-// unpackKeys is the inverse of packKeys.
-func unpackKeys(b []byte) ([]string, error) {
-	keys := []string{}
-	for len(b) > 0 {
-		if len(b) < 2 {
-			return nil, fmt.Errorf("%w: truncated key list", errFrame)
-		}
-		n := int(binary.BigEndian.Uint16(b))
-		b = b[2:]
-		if n == 0 || n > MaxKey || n > len(b) {
-			return nil, fmt.Errorf("%w: invalid key length %d with %d bytes remaining", errFrame, n, len(b))
-		}
-		keys = append(keys, string(b[:n]))
-		b = b[n:]
-	}
-	return keys, nil
+	f := h.fields
+	f.key, f.value = string(body[:h.key]), body[h.key:]
+	return f, nil
 }

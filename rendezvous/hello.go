@@ -14,25 +14,33 @@ import (
 
 // hello is the JSON message with which client and server identify themselves after authentication.
 type hello struct {
-	Job     string `json:"job"`
-	Name    string `json:"name"` // for example "rank 3"
-	Host    string `json:"host"`
-	PID     int    `json:"pid"`
-	Process string `json:"process"`          // random process ID
-	Probe   bool   `json:"asks,omitempty"`   // the client only wants the server's hello
-	Server  string `json:"server,omitempty"` // random server ID
-	Since   int64  `json:"since,omitempty"`  // server start time in Unix seconds
+	Job  string `json:"job"`
+	Name string `json:"name"` // for example "rank 3"
+	Host string `json:"host"`
+	PID  int    `json:"pid"`
 	// PIDNamespace identifies the namespace of PID. It is empty if unknown.
-	PIDNamespace string `json:"numbering,omitempty"`
+	PIDNamespace string `json:"pid_namespace,omitempty"`
+	Addr         string `json:"addr,omitempty"` // the sender's end of the connection
+
+	Client  string `json:"client,omitempty"`  // random client ID
+	Attempt int    `json:"attempt,omitempty"` // counts the client's attempts to reconnect
+	Probe   bool   `json:"probe,omitempty"`   // the client only wants the server's hello
+
+	Server   string `json:"server,omitempty"`   // random server ID; a client sends the one it requires
+	Since    int64  `json:"since,omitempty"`    // server start time in Unix seconds
+	Embedded bool   `json:"embedded,omitempty"` // the server runs inside a rank
+
+	// Set by the receiver:
+	local  bool // PID refers to a process on this host
+	direct bool // the connection stays within this host and passes no proxy
 }
 
 // maxHello is the maximum size of an encoded hello, in bytes.
 const maxHello = 4 << 10
 
-// thisProcess returns a random ID for this process and the host name.
-var thisProcess = sync.OnceValues(func() (process, host string) {
-	host, _ = os.Hostname()
-	return nonce(), host
+var hostname = sync.OnceValue(func() string {
+	host, _ := os.Hostname()
+	return host
 })
 
 // nonce returns 64 random bits in hexadecimal.
@@ -44,11 +52,12 @@ func nonce() string {
 
 // newHello returns the hello of this process.
 func newHello(job, name string) hello {
-	process, host := thisProcess()
-	return hello{Job: job, Name: name, Host: host, PID: os.Getpid(), Process: process, PIDNamespace: pidNamespace()}
+	return hello{Job: job, Name: name, Host: hostname(), PID: os.Getpid(), PIDNamespace: pidNamespace()}
 }
 
-func (g hello) encode() []byte {
+// encode returns the hello to send on conn.
+func (g hello) encode(conn net.Conn) []byte {
+	g.Addr = conn.LocalAddr().String()
 	b, _ := json.Marshal(g) // cannot fail: strings and numbers only
 	return b
 }
@@ -76,6 +85,7 @@ func readHello(conn net.Conn) (g hello, f frame, err error) {
 			err = fmt.Errorf("%w: hello is not valid JSON", errFrame)
 		}
 	}
+	g.locate(conn)
 	return g, f, err
 }
 

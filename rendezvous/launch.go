@@ -46,7 +46,8 @@ type Launch = launcher.Launch
 //   - RINGO_RANK and RINGO_WORLD_SIZE. If only one is set, it must agree with the launcher.
 //   - RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE, which must be set together.
 //   - RINGO_STORE: tcp://HOST:PORT on rank 0's host, or file:///DIR for a directory that is shared
-//     by all hosts and unique to the run.
+//     by all hosts and unique to the run. ringo://HOST:PORT selects a standalone store, and other
+//     schemes a store added with [RegisterScheme].
 //   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
 //   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it.
 //

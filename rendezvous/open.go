@@ -28,6 +28,8 @@ type Handle struct {
 	Token []byte
 	// IsServer reports whether closing the Handle shuts down the store.
 	IsServer bool
+	// Embedded reports whether the store runs inside a rank and therefore ends with it.
+	Embedded bool
 
 	localAddr netip.Addr     // see LocalAddr
 	server    *Server        // nil unless this process runs a TCP server
@@ -61,8 +63,7 @@ func (h *Handle) Close() error {
 	if !remote {
 		return h.Store.Close()
 	}
-	var lost *LostError
-	orphaned := h.file != nil && errors.As(c.closeError(), &lost) && lost.Exited
+	orphaned := c.server.exited()
 	errs := []error{c.Close()}
 	if h.file != nil && (h.server != nil || orphaned) {
 		// Clients remove the file on behalf of a server that has exited.
@@ -72,6 +73,13 @@ func (h *Handle) Close() error {
 		errs = append(errs, h.server.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// Connected reports whether the client currently has a connection to the store. It returns true for
+// a store that has no Connected method.
+func (h *Handle) Connected() bool {
+	c, ok := h.Store.(interface{ Connected() bool })
+	return !ok || c.Connected()
 }
 
 // AcceptError returns the error of the server's latest accept call, such as EMFILE. It returns nil
@@ -84,7 +92,7 @@ func (h *Handle) AcceptError() error {
 }
 
 // StopAccepting frees the store's port or directory for the next job while existing clients stay
-// connected. It has no effect unless this rank is the server.
+// connected; they cannot reconnect. It has no effect unless this rank is the server.
 func (h *Handle) StopAccepting() {
 	if h.server != nil {
 		h.server.StopAccepting()
@@ -114,11 +122,14 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		if o.WorldSize > 1 {
 			return nil, fmt.Errorf("rendezvous: %d ranks require a store address; set RINGO_STORE", o.WorldSize)
 		}
-		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true}, nil
+		return &Handle{Store: NewMemory(), Token: o.Token, IsServer: true, Embedded: true}, nil
 	}
 	a, err := launcher.ParseAddress(o.Store)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: store %q: %w", o.Store, err)
+	}
+	if a.URL != nil {
+		return openScheme(ctx, a.URL, o.Launch)
 	}
 	if a.Dir == "" && len(o.Token) == 0 && !o.SingleHost() {
 		o.log.Warn("rendezvous store has no token, so any process that can connect may join; set RINGO_TOKEN", "store", o.Store)
@@ -128,21 +139,21 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 		return o.serveInDirectory(ctx, directory{a.Dir})
 	case a.Dir != "":
 		return o.dialDirectory(ctx, directory{a.Dir})
-	case o.Serve:
+	case o.OwnsStore():
 		return o.serveAt(ctx, a.HostPort)
 	}
 	s, err := Dial(ctx, a.HostPort, o.client)
 	if err != nil {
 		return nil, err
 	}
-	return &Handle{Store: s, Token: o.Token}, nil
+	return &Handle{Store: s, Token: o.Token, Embedded: s.(*client).server.Embedded}, nil
 }
 
 // probeTimeout limits the wait for a server to identify itself.
 const probeTimeout = 2 * time.Second
 
 func (o *opener) config(token []byte) ServerConfig {
-	return ServerConfig{Token: token, Job: o.Job, Name: o.client.Name, Log: o.log}
+	return ServerConfig{Token: token, Job: o.Job, Name: o.client.Name, Log: o.log, embedded: true}
 }
 
 // serveAt serves a store on the port of hostPort. Except for a single-host job on loopback, it
@@ -160,7 +171,7 @@ func (o *opener) serveAt(ctx context.Context, hostPort string) (*Handle, error) 
 	if err != nil {
 		return nil, err
 	}
-	h := &Handle{Token: o.Token, IsServer: true, server: server}
+	h := &Handle{Token: o.Token, IsServer: true, Embedded: true, server: server}
 	if h.localAddr, err = o.checkAddress(ctx, host, port, server); err == nil {
 		h.Store, err = Dial(ctx, server.Addr(), o.client) // a wildcard address dials this host
 	}
@@ -201,7 +212,7 @@ func (o *opener) portConflict(ctx context.Context, listen string, err error) err
 		endpoints = append(endpoints, endpoint{addr: a, token: o.Token})
 	}
 	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
-		_, host := thisProcess()
+		host := hostname()
 		return fmt.Errorf("rendezvous: %w", peer.inUseError(fmt.Sprintf("port %s of host %s", port, host), o.Job))
 	}
 	return err
@@ -275,7 +286,7 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 		}
 		status = peer.label() + " serves a store there"
 	}
-	_, name := thisProcess()
+	name := hostname()
 	addrs := localAddrs(port)
 	return netip.Addr{}, fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
 		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
@@ -295,7 +306,7 @@ func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, er
 		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
 	}
 	server := ServeListener(l, o.config(token))
-	h := &Handle{Token: token, IsServer: true, server: server, file: &publishedFile{d, server.hello.Server}}
+	h := &Handle{Token: token, IsServer: true, Embedded: true, server: server, file: &publishedFile{d, server.hello.Server}}
 	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: secret}
 	if !o.SingleHost() {
 		_, port, _ := net.SplitHostPort(server.Addr())
@@ -370,7 +381,7 @@ func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error
 	if len(token) == 0 {
 		token = []byte(last.Secret)
 	}
-	return &Handle{Store: c, Token: token, file: &publishedFile{d, last.Server}}, nil
+	return &Handle{Store: c, Token: token, Embedded: true, file: &publishedFile{d, last.Server}}, nil
 }
 
 // listen opens a store listener on a free port, on loopback for a single-host job. It searches

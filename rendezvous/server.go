@@ -22,9 +22,12 @@ type ServerConfig struct {
 	Token []byte
 	// Job is the job ID. Clients with a different ID get an InUseError.
 	Job string
+	// AnyJob admits the clients of all jobs and gives each job ID its own keys and leases. The jobs
+	// share the token and the size limits.
+	AnyJob bool
 	// Name identifies this process in errors and logs, for example "rank 0".
 	Name string
-	// Log receives a warning for each lost client and rate-limited warnings for rejected
+	// Log receives a warning for each expired lease and rate-limited warnings for rejected
 	// connections. If Log is nil, nothing is logged.
 	Log *slog.Logger
 	// HandshakeTimeout limits the time a new connection has to authenticate. The default is 15 s.
@@ -35,8 +38,8 @@ type ServerConfig struct {
 	// MaxClients limits the number of connected clients. The default is 16384.
 	MaxClients int
 
-	heartbeatTimeout time.Duration
-	logInterval      time.Duration // between warnings about rejected connections
+	embedded    bool
+	logInterval time.Duration // between warnings about rejected connections
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
@@ -55,9 +58,6 @@ func (c ServerConfig) withDefaults() ServerConfig {
 	if c.logInterval == 0 {
 		c.logInterval = 10 * time.Second
 	}
-	if c.heartbeatTimeout == 0 {
-		c.heartbeatTimeout = defaultHeartbeatTimeout
-	}
 	return c
 }
 
@@ -69,9 +69,7 @@ type Server struct {
 	table      *table
 	limiter    *connlimit.Limiter
 	rejections connlimit.RejectionLog
-	lag        *lagMeter             // measures heartbeatLoop
 	acceptErr  atomic.Pointer[error] // result of the latest Accept
-	closing    chan struct{}         // closed by Close
 	wg         sync.WaitGroup
 
 	mu       sync.Mutex
@@ -102,26 +100,42 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 		config:   config.withDefaults(),
 		listener: l,
 		table:    newTable(),
-		closing:  make(chan struct{}),
 		sessions: make(map[net.Conn]*session),
 	}
 	s.hello = newHello(config.Job, config.Name)
-	s.hello.Server, s.hello.Since = nonce(), time.Now().Unix()
+	s.hello.Server, s.hello.Since, s.hello.Embedded = nonce(), time.Now().Unix(), config.embedded
 	s.limiter = connlimit.New(s.config.MaxHandshakes)
 	s.rejections = connlimit.RejectionLog{Interval: s.config.logInterval}
-	s.lag = newLagMeter(s.config.heartbeatTimeout / ticksPerTimeout)
 	s.wg.Go(s.acceptLoop)
-	s.wg.Go(s.heartbeatLoop)
 	return s
 }
 
 // Addr returns the listening address as "host:port".
 func (s *Server) Addr() string { return s.listener.Addr().String() }
 
-// Close shuts down the store. Blocked calls return [ErrClosed], and no disconnect events are
-// generated. Close waits up to about one second for clients to disconnect.
+// Stats returns the current size of the store, summed over all jobs.
+func (s *Server) Stats() Stats {
+	stats := s.table.stats()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	stats.Clients = s.clients
+	return stats
+}
+
+// ProcessExited ends the leases of a process on the server's host. A supervisor calls it when a
+// child has exited.
+func (s *Server) ProcessExited(pid int) {
+	s.table.eachLease(func(id LeaseID, l *lease) {
+		if peer := &l.holder.(*session).client; peer.local && peer.PID == pid {
+			s.table.revoke(id, l)
+		}
+	})
+}
+
+// Close shuts down the store. Clients receive the changes that they watch and then [ErrLost]. Close
+// waits up to about one second for them to disconnect.
 func (s *Server) Close() error {
-	err := s.shutdown(frame{op: opClosed})
+	err := s.shutdown()
 	s.wg.Wait()
 	return err
 }
@@ -135,20 +149,19 @@ func (s *Server) fail(err error) error {
 	return errors.Join(err, s.Close())
 }
 
-// shutdown starts closing the server and sends f to every client as the final frame.
-func (s *Server) shutdown(f frame) error {
+// shutdown starts closing the server and its sessions.
+func (s *Server) shutdown() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isClosing() {
 		return nil
 	}
-	close(s.closing)
 	s.table.close()
 	for conn, session := range s.sessions {
 		if session == nil {
 			conn.Close()
 		} else {
-			session.beginClose(f)
+			s.wg.Go(session.shutdown)
 		}
 	}
 	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) { // see StopAccepting
@@ -166,14 +179,7 @@ func (s *Server) StopAccepting() {
 	s.listener.Close()
 }
 
-func (s *Server) isClosing() bool {
-	select {
-	case <-s.closing:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Server) isClosing() bool { return isDone(s.table.closed) }
 
 // acceptLoop accepts connections until Close or StopAccepting.
 func (s *Server) acceptLoop() {
@@ -192,7 +198,7 @@ func (s *Server) acceptLoop() {
 			"addr", s.Addr(), "reason", err, "backoff", backoff)
 		select {
 		case <-time.After(backoff): // usually out of file descriptors
-		case <-s.closing:
+		case <-s.table.closed:
 			return
 		}
 		backoff = min(2*backoff, time.Second)
@@ -242,7 +248,8 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 	conn.SetDeadline(time.Time{})
 	session := newSession(s, conn, peer)
 	if last, err := s.admit(session); err != nil {
-		session.closeAndDrain(last)
+		conn.SetDeadline(time.Now().Add(closeTimeout))
+		conn.Write(last.bytes())
 		if !errors.Is(err, ErrClosed) {
 			s.reject(conn, err)
 		}
@@ -259,26 +266,35 @@ func (s *Server) readClientHello(conn net.Conn) (hello, error) {
 	return peer, err
 }
 
-// admit registers a session and sends the server's hello. If the client is rejected, admit returns
+// admit registers a session. If the client is rejected, admit returns
 // the final frame to send to it.
 func (s *Server) admit(sess *session) (last frame, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if sess.client.Attempt > 0 {
+		for _, old := range s.sessions {
+			if old != nil && old.client.Client == sess.client.Client && old.client.Attempt < sess.client.Attempt {
+				old.conn.Close()
+				sess.replaces = append(sess.replaces, old.done)
+			}
+		}
+	}
 	switch peer := sess.client; {
-	case s.isClosing() || s.draining:
+	case s.isClosing() || s.draining && peer.Attempt == 0:
 		return frame{op: opClosed}, ErrClosed
 	case peer.Probe:
-		return frame{op: opInUse, value: s.hello.encode()}, fmt.Errorf("identity probe from %s", peer.label())
-	case peer.Job != s.config.Job:
+		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, fmt.Errorf("identity probe from %s", peer.label())
+	case peer.Server != "" && peer.Server != s.hello.Server:
+		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, ErrClosed // a client of an earlier server
+	case peer.Job != s.config.Job && !s.config.AnyJob:
 		err := fmt.Errorf("%s belongs to %s, want %s", peer.label(), describeJob(peer.Job), describeJob(s.config.Job))
-		return frame{op: opInUse, value: s.hello.encode()}, err
+		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, err
 	case s.clients >= s.config.MaxClients:
 		err := fmt.Errorf("client limit of %d reached", s.clients)
 		return frame{op: opDrop, value: []byte(err.Error())}, err
 	}
 	s.sessions[sess.conn] = sess
 	s.clients++
-	sess.out.send(frame{op: opHello, value: s.hello.encode()})
 	return frame{}, nil
 }
 

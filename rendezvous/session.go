@@ -2,235 +2,317 @@ package rendezvous
 
 import (
 	"bufio"
-	"encoding/binary"
+	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net"
-	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
-// session is the server side of a client connection. Its goroutine reads requests and applies them
-// to the table. Responses go through the send queue.
+const (
+	// maxUnsent is the number of queued responses at which the server stops reading requests.
+	maxUnsent = 64
+	// maxWatches limits the concurrent watches of a client.
+	maxWatches = 1024
+	// closeTimeout limits how long a graceful close waits for the peer.
+	closeTimeout = time.Second
+	// watchPace times the number of watchers of a prefix is the pause between two batches to each of
+	// them. It turns a burst of P writes into a few messages per watcher instead of P.
+	watchPace = 100 * time.Microsecond
+	// idleTimeout is the time after which the server closes a silent connection, but not its leases.
+	idleTimeout = 20 * maxRenewInterval
+)
+
+// session is the server side of a connection. One goroutine executes requests, one writes responses,
+// and one serves each watch.
 type session struct {
-	server *Server
-	client hello
-	conn   net.Conn
-	out    *sendQueue
-	owner  owner // guarded by the table's lock
+	server    *Server
+	client    hello
+	conn      net.Conn
+	namespace string          // prepended to all keys
+	replaces  []chan struct{} // done channels of the client's earlier sessions
+	out       chan response
+	done      chan struct{} // closed when no more requests will be executed
 
-	lastSeen atomic.Int64 // time of the last markAlive, relative to the server's start
-	timedOut atomic.Bool
-	lastPing time.Duration // accessed only by Server.heartbeatLoop
+	conds   []Cond // of the transaction being received
+	ops     []Op
+	txnSize int
+	watches map[uint32]context.CancelFunc
 
-	mu      sync.Mutex
-	waiting map[uint32]*waiter // blocked requests by ID
+	mu       sync.Mutex // held to execute a request, so that shutdown follows its response
+	watchers sync.WaitGroup
 }
 
+// response is a frame, preceded by one frame for each entry.
+type response struct {
+	entries []*entry
+	frame
+}
+
+func (b batch) response(id uint32) response {
+	r := response{b.entries, frame{id: id, op: opOK, number: b.revision}}
+	if b.snapshot {
+		r.op = opSnapshot
+	}
+	return r
+}
+
+func (r response) batch() batch { return batch{r.entries, r.number, r.op == opSnapshot} }
+
 func newSession(s *Server, conn net.Conn, client hello) *session {
-	sess := &session{server: s, client: client, conn: conn, waiting: make(map[uint32]*waiter)}
-	sess.out = newSendQueue(conn, sess.markAlive)
-	sess.markAlive()
+	sess := &session{
+		server: s, client: client, conn: conn,
+		out: make(chan response, maxUnsent), done: make(chan struct{}), watches: make(map[uint32]context.CancelFunc),
+	}
+	if s.config.AnyJob {
+		sum := sha256.Sum256([]byte(client.Job))
+		sess.namespace = string(sum[:16])
+	}
+	sess.send(frame{op: opHello, value: s.hello.encode(conn)})
 	return sess
 }
 
-// Errors that end a session at the client's request.
-var (
-	errClientClosed  = errors.New("client closed the session")
-	errClientTimeout = errors.New("client timed out waiting for heartbeats")
-)
-
-// run serves requests until the connection ends. It then deletes the client's ephemeral keys and,
-// unless the close was graceful, appends its disconnect event.
+// run serves the connection until it ends.
 func (s *session) run() {
-	err := s.readLoop()
-	reason := s.disconnectReason(err)
-	if lag := s.server.lag.local(); err == errClientTimeout && lag > s.server.config.heartbeatTimeout/2 {
-		s.server.abortAfterStall(lag)
+	for _, done := range s.replaces {
+		<-done // a request delayed on an old connection must not overtake newer ones
 	}
-	if reason == reasonProtocol {
-		s.closeAndDrain(frame{op: opDrop, value: []byte(err.Error())})
+	s.server.wg.Go(s.writeLoop)
+	ctx, cancel := context.WithCancel(context.Background())
+	err := s.readLoop(ctx)
+	cancel()
+	if errors.Is(err, errFrame) {
+		s.server.rejections.Record(s.server.config.Log, "rendezvous store dropped a client", s.conn.RemoteAddr(), err)
+		s.conn.SetDeadline(time.Now().Add(closeTimeout))
+		s.send(frame{op: opDrop, value: []byte(err.Error())})
+		io.Copy(io.Discard, s.conn) // closing with unread input could destroy the frame
 	}
-	s.server.table.disconnect(&s.owner, reason)
-	s.conn.Close()
+	close(s.done)
+	if s.client.local && err != ErrClosed {
+		s.server.wg.Go(s.awaitExit)
+	}
+}
+
+// awaitExit ends the leases of a disconnected local client as soon as its process is gone.
+func (s *session) awaitExit() {
+	for backoff := time.Millisecond; s.eachLease(func(LeaseID, *lease) {}); backoff = min(2*backoff, maxBackoff) {
+		if s.client.exited() {
+			s.eachLease(s.server.table.revoke)
+			return
+		}
+		sleep(s.server.table.closed, backoff)
+	}
+}
+
+// sleep waits for d to pass or done to be closed.
+func sleep(done <-chan struct{}, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-done:
+	}
+}
+
+// eachLease calls do for the leases last renewed on this session and reports whether there are any.
+func (s *session) eachLease(do func(LeaseID, *lease)) (found bool) {
+	s.server.table.eachLease(func(id LeaseID, l *lease) {
+		if l.holder == s {
+			found = true
+			do(id, l)
+		}
+	})
+	return found
+}
+
+func (s *session) renew(_ LeaseID, l *lease) {
+	l.holder = s
+	l.schedule(0)
+}
+
+func (s *session) overdue(ttl time.Duration) bool {
+	if !isDone(s.done) && s.client.starved() {
+		return false
+	}
+	s.server.wg.Go(func() { // a blocked log must not block the table
+		s.server.config.Log.Warn("rendezvous lease expired", "client", s.client.label(), "remote", s.conn.RemoteAddr(), "ttl", ttl)
+	})
+	return true
+}
+
+func (s *session) leaseEnded(id LeaseID) {
+	if !s.server.isClosing() {
+		s.trySend(frame{op: opExpired, lease: id}) // otherwise the next renewal reports it
+	}
+}
+
+// shutdown announces that the server is closing, once the watches have sent their last changes.
+func (s *session) shutdown() {
+	defer time.AfterFunc(closeTimeout, func() { s.conn.Close() }).Stop()
 	s.mu.Lock()
-	waiting := slices.Collect(maps.Values(s.waiting))
+	s.watchers.Wait()
 	s.mu.Unlock()
-	for _, w := range waiting {
-		s.server.table.cancel(w)
-	}
-	s.out.wait()
-	// Do not log connections that a client abandons, such as the losers of a parallel dial.
-	transient := reason == reasonExited && s.owner.log == ""
-	if reason != "" && !transient && !s.server.isClosing() {
-		s.server.config.Log.Warn("rendezvous store lost a client", "client", s.client.label(),
-			"remote", s.conn.RemoteAddr(), "reason", reason, "err", err, "disconnect_event", s.owner.log != "")
+	s.send(frame{op: opClosed})
+	<-s.done
+}
+
+func (s *session) send(f frame, entries ...*entry) {
+	select {
+	case s.out <- response{entries, f}:
+	case <-s.done:
 	}
 }
 
-// disconnectReason classifies the error that ended the session. It returns "" for a graceful close.
-func (s *session) disconnectReason(err error) disconnectReason {
-	switch {
-	case err == errClientClosed:
-		return ""
-	case errors.Is(err, errFrame):
-		return reasonProtocol
-	case isPeerClosed(err) && !s.timedOut.Load():
-		return reasonExited
+// trySend drops f if the queue is full.
+func (s *session) trySend(f frame) {
+	select {
+	case s.out <- response{frame: f}:
+	default:
 	}
-	return reasonTimeout
 }
 
-// closeAndDrain sends a final frame and discards input until the client closes, so that a TCP reset
-// cannot destroy the frame.
-func (s *session) closeAndDrain(f frame) {
-	s.beginClose(f)
-	io.Copy(io.Discard, s.conn)
-	s.conn.Close()
-	s.out.wait()
-}
-
-// readLoop handles requests until the connection ends.
-func (s *session) readLoop() error {
-	r := bufio.NewReader(s.conn)
+// writeLoop writes responses. After an error it discards them, so that senders do not block.
+func (s *session) writeLoop() {
+	w := bufio.NewWriterSize(s.conn, 16<<10)
 	for {
+		select {
+		case <-s.done:
+			return
+		case r := <-s.out:
+			for _, e := range r.entries {
+				f := frame{r.id, opPut, e.Revision, e.Lease, e.Key[len(s.namespace):], e.Value}
+				if e.deleted {
+					f.op = opDelete
+				}
+				writeFrame(w, f)
+			}
+			writeFrame(w, r.frame)
+			if len(s.out) == 0 && w.Flush() != nil {
+				s.conn.Close()
+			}
+		}
+	}
+}
+
+func (s *session) readLoop(ctx context.Context) error {
+	r := bufio.NewReader(s.conn)
+	progress := func() { // renewals may be queued behind a large value
+		s.eachLease(s.renew)
+		s.trySend(frame{op: opRenew})
+	}
+	for {
+		s.conn.SetDeadline(time.Now().Add(idleTimeout))
 		h, err := readHeader(r)
 		if err != nil {
 			return err
 		}
-		f, err := h.readBody(r, s.markAlive)
+		f, err := h.readBody(r, progress)
+		if err == nil {
+			err = s.handle(ctx, f)
+		}
 		if err != nil {
 			return err
 		}
-		if err := s.handle(f); err != nil {
-			return err
-		}
-		s.out.waitForCapacity()
 	}
 }
 
 // handle executes one request. An error ends the session.
-func (s *session) handle(f frame) error {
-	table := s.server.table
-	switch f.op {
-	case opHeartbeat:
-		s.markAlive()
-		s.server.lag.recordReply(f.id)
-		return nil
-	case opPing:
-		return s.reply(f.id, nil, nil)
-	case opPut:
-		stored, err := table.put(f.key, f.value, nil)
-		return s.reply(f.id, stored, err)
-	case opPutEphemeral:
-		stored, err := table.put(f.key, f.value, &s.owner)
-		return s.reply(f.id, stored, err)
-	case opRelease:
-		table.release(f.key, &s.owner)
-		return s.reply(f.id, nil, nil)
-	case opAppend:
-		number, err := table.append(f.key, f.value)
-		return s.reply(f.id, binary.BigEndian.AppendUint32(nil, uint32(number)), err)
-	case opOnDisconnect:
-		return s.reply(f.id, nil, table.onDisconnect(&s.owner, f.key, f.value))
-	case opList:
-		keys, err := table.list(f.key)
-		if err != nil {
-			return s.reply(f.id, nil, err)
-		}
-		packed, err := packKeys(keys)
-		return s.reply(f.id, packed, err)
-	case opGet, opCollect:
-		return s.await(f)
-	case opCancel:
-		w, _ := s.removeWaiter(f.id)
-		table.cancel(w)
-		return nil
-	case opClose:
-		return errClientClosed
-	case opTimeout:
-		return errClientTimeout
-	}
-	return fmt.Errorf("%w: op %d from a client", errFrame, f.op)
-}
-
-// await registers a watch for an opGet or opCollect request.
-func (s *session) await(f frame) error {
-	n, err := 0, checkKey(f.key)
-	if f.op == opCollect {
-		if len(f.value) != 4 {
-			return fmt.Errorf("%w: count has %d bytes, want 4", errFrame, len(f.value))
-		}
-		n = int(binary.BigEndian.Uint32(f.value))
-		err = checkCollect(f.key, n)
-	}
-	if err != nil {
-		return s.reply(f.id, nil, err)
-	}
-	s.mu.Lock()
-	_, duplicate := s.waiting[f.id]
-	waiting := len(s.waiting)
-	s.waiting[f.id] = nil
-	s.mu.Unlock()
-	if duplicate || waiting >= maxWaits {
-		return fmt.Errorf("%w: request %d with %d outstanding, want a unique ID and at most %d", errFrame, f.id, waiting, maxWaits)
-	}
-	w := s.server.table.wait(f.key, n, func(found *watchResult, err error) { s.completeWait(f, found, err) })
+func (s *session) handle(ctx context.Context, f frame) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, waits := s.waiting[f.id]; waits {
-		s.waiting[f.id] = w
+	if s.server.isClosing() {
+		return nil
+	}
+	table, ok := s.server.table, frame{id: f.id, op: opOK}
+	switch f.op {
+	case opPing:
+		s.send(ok)
+	case opGet, opList:
+		r := table.read(s.namespace+f.key, f.op == opList).response(f.id)
+		s.send(r.frame, r.entries...)
+	case opCond, opPut, opDelete, opDeletePrefix:
+		if f.op == opCond {
+			s.conds = append(s.conds, Cond{f.key, f.number})
+		} else {
+			s.ops = append(s.ops, Op{OpKind(f.op - opPut), f.key, f.value, f.lease})
+		}
+		if s.txnSize += len(f.value); s.txnSize > MaxTxnBytes || max(len(s.conds), len(s.ops)) > MaxTxnOps {
+			return fmt.Errorf("%w: oversized transaction", errFrame)
+		}
+	case opCommit:
+		if err := CheckTxn(s.conds, s.ops); err != nil {
+			return fmt.Errorf("%w: %w", errFrame, err)
+		}
+		applied, err := table.txn(s.namespace, s.conds, s.ops)
+		s.conds, s.ops, s.txnSize = nil, nil, 0
+		if applied {
+			ok.number = 1
+		}
+		s.reply(ok, err)
+	case opWatch:
+		return s.watch(ctx, f)
+	case opCancel:
+		if cancel := s.watches[f.id]; cancel != nil {
+			cancel()
+			delete(s.watches, f.id)
+		}
+	case opGrant:
+		if f.lease == 0 {
+			return fmt.Errorf("%w: lease ID is 0", errFrame)
+		}
+		err := table.grant(s.namespace, f.lease, time.Duration(f.number), s)
+		table.withLease(s.namespace, f.lease, s.renew) // in case of a retry
+		s.reply(ok, err)
+	case opRenew:
+		if f.lease != 0 && !table.withLease(s.namespace, f.lease, s.renew) {
+			s.leaseEnded(f.lease)
+		} else {
+			s.trySend(frame{op: opRenew})
+		}
+	case opRevoke:
+		table.withLease(s.namespace, f.lease, table.revoke)
+		s.send(ok)
+	case opClose:
+		s.eachLease(table.revoke)
+		return ErrClosed
+	default:
+		return fmt.Errorf("%w: op %d from a client", errFrame, f.op)
 	}
 	return nil
 }
 
-// completeWait sends the response to a blocked request. It runs with the table locked.
-func (s *session) completeWait(f frame, found *watchResult, err error) {
-	if _, waits := s.removeWaiter(f.id); !waits || err != nil {
-		return // canceled, or the final frame will report the shutdown
-	}
-	if f.op == opGet {
-		s.out.send(frame{id: f.id, op: opOK, value: found.values[0]})
-		return
-	}
-	packed := found.pack()
-	var parts []frame
-	for len(packed) > MaxValue {
-		parts = append(parts, frame{id: f.id, op: opMore, value: packed[:MaxValue]})
-		packed = packed[MaxValue:]
-	}
-	s.out.send(append(parts, frame{id: f.id, op: opOK, value: packed})...)
-}
-
-// removeWaiter unregisters a blocked request and reports whether it existed.
-func (s *session) removeWaiter(id uint32) (w *waiter, waits bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	w, waits = s.waiting[id]
-	delete(s.waiting, id)
-	return w, waits
-}
-
-// reply sends the response to request id. Exceeding a size limit fails only the request; other
-// invalid requests return an error that ends the session.
-func (s *session) reply(id uint32, value []byte, err error) error {
+// reply sends ok or an error from the table. The final frame reports a shutdown.
+func (s *session) reply(ok frame, err error) {
 	switch {
 	case err == nil:
-		s.out.send(frame{id: id, op: opOK, value: value})
+		s.send(ok)
+	case errors.Is(err, ErrLeaseExpired):
+		s.send(frame{id: ok.id, op: opExpired})
 	case errors.Is(err, ErrTooLarge):
-		s.out.send(frame{id: id, op: opFail, value: []byte(err.Error())})
-	case !errors.Is(err, ErrClosed): // the final frame reports ErrClosed
-		return fmt.Errorf("%w: %w", errFrame, err)
+		s.send(frame{id: ok.id, op: opTooLarge, value: []byte(strings.TrimPrefix(err.Error(), ErrTooLarge.Error()+": "))})
 	}
-	return nil
 }
 
-// beginClose sends a final frame and closes the connection after closeTimeout.
-func (s *session) beginClose(f frame) {
-	s.out.sendLast(f)
-	time.AfterFunc(closeTimeout, func() { s.conn.Close() })
+// watch starts a goroutine that serves the request f.
+func (s *session) watch(ctx context.Context, f frame) error {
+	if s.watches[f.id] != nil || len(s.watches) >= maxWatches {
+		return fmt.Errorf("%w: watch %d with %d active, want a unique ID and at most %d", errFrame, f.id, len(s.watches), maxWatches)
+	}
+	ctx, s.watches[f.id] = context.WithCancel(ctx)
+	id, prefix, after := f.id, s.namespace+f.key, f.number
+	s.watchers.Go(func() {
+		s.server.table.watch(ctx, prefix, after, func(b batch, watchers int) bool {
+			select {
+			case s.out <- b.response(id):
+			case <-ctx.Done():
+			}
+			if watchers > 16 && !b.snapshot {
+				sleep(ctx.Done(), min(time.Duration(watchers)*watchPace, closeTimeout/4))
+			}
+			return true
+		})
+	})
+	return nil
 }

@@ -4,41 +4,105 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"strings"
+	"time"
 )
 
-// Store is a client of a key-value store with write-once keys, blocking reads and append-only logs.
-// Implementations must be safe for concurrent use and must not retain or share value slices.
+// Store is a client of a linearizable key-value store with transactions, watches and leases,
+// modeled on etcd. Implementations must be safe for concurrent use and must not retain or share
+// value slices.
 //
-// Keys have 1 to [MaxKey] arbitrary bytes and values 0 to [MaxValue]; larger ones fail with
-// [ErrTooLarge]. If a call's context is done, its error wraps the context's error, and a write may
-// or may not have taken effect.
+// Calls reconnect and retry until their context is done. Their error then wraps the context's error,
+// and a write may or may not take effect.
 type Store interface {
-	// Put stores value permanently unless key already exists. It returns the key's current value.
-	Put(ctx context.Context, key string, value []byte) (stored []byte, err error)
-	// PutEphemeral is like Put, but the key is deleted when this client closes, fails or releases
-	// it.
-	PutEphemeral(ctx context.Context, key string, value []byte) (stored []byte, err error)
-	// Release deletes an ephemeral key owned by this client. It ignores all other keys.
-	Release(ctx context.Context, key string) error
-	// Get waits until key exists and returns its value.
-	Get(ctx context.Context, key string) ([]byte, error)
-	// Collect waits until the keys prefix+"0" through prefix+strconv.Itoa(n-1) all exist
-	// simultaneously and returns their values in order. Their total size may exceed MaxValue. n
-	// must be from 1 to MaxCollect.
-	Collect(ctx context.Context, prefix string, n int) ([][]byte, error)
-	// Append adds an entry to log and returns its zero-based index. Entry i is stored permanently
-	// under the key "<log>/<i>". A client that cannot receive from the store must not be able to
-	// append.
-	Append(ctx context.Context, log string, value []byte) (int, error)
-	// OnDisconnect registers a disconnect event: if this client disconnects without Close, the
-	// store appends value and the reason to log (see ParseDisconnect). Each call replaces the
-	// previous event. An empty log name clears it.
-	OnDisconnect(ctx context.Context, log string, value []byte) error
-	// List returns the keys that begin with prefix, sorted. It does not wait.
-	List(ctx context.Context, prefix string) ([]string, error)
-	// Close disconnects the client and discards its disconnect event. Blocked and subsequent calls
-	// return ErrClosed. Close is idempotent.
+	// Get returns the current value of key. Its Revision is 0 if the key does not exist.
+	Get(ctx context.Context, key string) (KeyValue, error)
+	// List returns the keys that begin with prefix, sorted, and the revision of this snapshot.
+	List(ctx context.Context, prefix string) ([]KeyValue, int64, error)
+	// Txn applies ops atomically if all conds hold, and reports whether they did. See CheckTxn for
+	// the limits. If an op refers to a lease that has ended, Txn returns ErrLeaseExpired.
+	//
+	// Because of retries, a transaction may be applied twice, or report failure after taking effect.
+	// Callers should use conditions and read the result back.
+	Txn(ctx context.Context, conds []Cond, ops ...Op) (ok bool, err error)
+	// Watch yields a snapshot of the keys that begin with prefix and then their changes, in order.
+	// It resumes after an outage, with a new snapshot if the missed changes are no longer available.
+	// Unless the caller stops early, the sequence ends with an error.
+	Watch(ctx context.Context, prefix string) iter.Seq2[Update, error]
+	// Grant creates a lease and renews it in the background. ctx bounds only the call. ttl must be
+	// positive and may be rounded up. Losing the connection does not end a lease.
+	Grant(ctx context.Context, ttl time.Duration) (Lease, error)
+	// Revoke ends a lease of any client and deletes its keys. It ignores unknown leases.
+	Revoke(ctx context.Context, id LeaseID) error
+	// Close revokes this client's leases if the store is reachable, and disconnects. Blocked and
+	// subsequent calls return ErrClosed. Close is idempotent.
 	Close() error
+}
+
+// KeyValue is the state of a key.
+type KeyValue struct {
+	Key      string
+	Value    []byte
+	Revision int64   // store revision of the last write; 0 if the key does not exist
+	Lease    LeaseID // 0 for a permanent key
+}
+
+// Cond holds if Key was last written at Revision or, for Revision 0, does not exist.
+type Cond struct {
+	Key      string
+	Revision int64
+}
+
+// OpKind is the type of an [Op].
+type OpKind uint8
+
+// The kinds of operations.
+const (
+	OpPut OpKind = iota
+	OpDelete
+	OpDeletePrefix
+)
+
+// Op is a write in a transaction. Create one with [Put], [Delete] or [DeletePrefix].
+type Op struct {
+	Kind  OpKind
+	Key   string // or prefix
+	Value []byte
+	Lease LeaseID
+}
+
+// Put creates or replaces key. Unless lease is 0, the key is deleted when the lease ends.
+func Put(key string, value []byte, lease LeaseID) Op { return Op{OpPut, key, value, lease} }
+
+// Delete deletes key if it exists.
+func Delete(key string) Op { return Op{Kind: OpDelete, Key: key} }
+
+// DeletePrefix deletes all keys that begin with prefix.
+func DeletePrefix(prefix string) Op { return Op{Kind: OpDeletePrefix, Key: prefix} }
+
+// covers reports whether o writes key.
+func (o Op) covers(key string) bool {
+	return o.Key == key || o.Kind == OpDeletePrefix && strings.HasPrefix(key, o.Key)
+}
+
+// Update holds the changes of one or more whole transactions. It mentions each key at most once.
+type Update struct {
+	Snapshot bool // Put lists all keys and replaces the watcher's state
+	Put      []KeyValue
+	Deleted  []string
+}
+
+// LeaseID identifies a lease. The zero value means no lease.
+type LeaseID int64
+
+// Lease ties the lifetime of keys to that of a client.
+type Lease struct {
+	ID LeaseID
+	// Expired is closed when the client stops renewing the lease: it expired or was revoked, the
+	// client was closed, or the store was lost or unreachable for the TTL. In the last case the keys
+	// may outlive the signal.
+	Expired <-chan struct{}
 }
 
 // Size limits common to all stores.
@@ -47,78 +111,84 @@ const (
 	MaxKey = 256
 	// MaxValue is the maximum value length in bytes (1 MiB).
 	MaxValue = 1 << 20
-	// MaxCollect is the maximum number of keys in one Collect call.
-	MaxCollect = 1 << 20
-	// MaxStored is the maximum total size of all keys and values in bytes (64 MiB).
+	// MaxTxnOps is the maximum number of conditions, and of operations, in a transaction.
+	MaxTxnOps = 64
+	// MaxTxnBytes is the maximum total length of the values in a transaction (1.25 MiB).
+	MaxTxnBytes = MaxValue + MaxValue/4
+	// MaxStored is the capacity of a Memory store or a Server for keys and values (64 MiB).
 	MaxStored = 64 << 20
 )
 
 // Errors returned by stores, usually wrapped. Test for them with errors.Is.
 var (
-	// ErrClosed indicates that the client or the server was closed gracefully.
+	// ErrClosed indicates that this client was closed.
 	ErrClosed = errors.New("rendezvous store closed")
-	// ErrLost indicates that the server failed, became unreachable or dropped this client.
+	// ErrLost is permanent: the store shut down, its process exited, another store answers at its
+	// address, or it dropped this client for violating the protocol.
 	ErrLost = errors.New("rendezvous store lost")
-	// ErrTooLarge indicates that a key, a value or the whole store would exceed its size limit.
+	// ErrUnreachable indicates that a call's context was done while the client was disconnected.
+	ErrUnreachable = errors.New("rendezvous store unreachable")
+	// ErrLeaseExpired indicates that a transaction refers to a lease that has ended.
+	ErrLeaseExpired = errors.New("rendezvous lease expired")
+	// ErrTooLarge indicates that a request or the whole store would exceed a size limit.
 	ErrTooLarge = errors.New("too large for the rendezvous store")
 )
 
-func checkKey(key string) error {
-	switch {
-	case key == "":
+// CheckKey verifies that key has 1 to [MaxKey] bytes. It is for implementations of [Store].
+func CheckKey(key string) error {
+	if key == "" {
 		return errors.New("rendezvous: key must not be empty")
-	case len(key) > MaxKey:
-		return fmt.Errorf("%w: key of %d bytes, want at most %d", ErrTooLarge, len(key), MaxKey)
 	}
-	return nil
+	return CheckPrefix(key)
 }
 
-func checkPut(key string, value []byte) error {
-	if err := checkKey(key); err != nil {
-		return err
-	}
-	if len(value) > MaxValue {
-		return fmt.Errorf("%w: value of %d bytes for %q, want at most %d", ErrTooLarge, len(value), key, MaxValue)
-	}
-	return nil
-}
-
-// numberSize is the number of key bytes reserved for "/" and a decimal index.
-const numberSize = 11
-
-// checkAppend validates a log entry, reserving space for a disconnect reason.
-func checkAppend(log string, value []byte) error {
-	switch {
-	case log == "":
-		return errors.New("rendezvous: log name must not be empty")
-	case len(log) > MaxKey-numberSize:
-		return fmt.Errorf("%w: log name of %d bytes, want at most %d", ErrTooLarge, len(log), MaxKey-numberSize)
-	case len(value) > MaxValue-maxReason:
-		return fmt.Errorf("%w: entry of %d bytes for %q, want at most %d", ErrTooLarge, len(value), log, MaxValue-maxReason)
-	}
-	return nil
-}
-
-func checkDisconnect(log string, value []byte) error {
-	if log == "" {
-		return nil
-	}
-	return checkAppend(log, value)
-}
-
-func checkCollect(prefix string, n int) error {
-	switch {
-	case n < 1 || n > MaxCollect:
-		return fmt.Errorf("rendezvous: collect %d keys %q: want 1 to %d", n, prefix, MaxCollect)
-	case len(prefix) > MaxKey-numberSize:
-		return fmt.Errorf("%w: prefix of %d bytes, want at most %d", ErrTooLarge, len(prefix), MaxKey-numberSize)
-	}
-	return nil
-}
-
-func checkPrefix(prefix string) error {
+// CheckPrefix is like [CheckKey] but accepts the empty string.
+func CheckPrefix(prefix string) error {
 	if len(prefix) > MaxKey {
-		return fmt.Errorf("%w: prefix of %d bytes, want at most %d", ErrTooLarge, len(prefix), MaxKey)
+		return fmt.Errorf("%w: key of %d bytes, want at most %d", ErrTooLarge, len(prefix), MaxKey)
+	}
+	return nil
+}
+
+// CheckTxn verifies that a transaction is within the size limits and that no key it puts is written
+// by another of its operations. It is for implementations of [Store].
+func CheckTxn(conds []Cond, ops []Op) error {
+	if max(len(conds), len(ops)) > MaxTxnOps {
+		return fmt.Errorf("%w: %d conditions and %d operations, want at most %d of each", ErrTooLarge, len(conds), len(ops), MaxTxnOps)
+	}
+	for _, c := range conds {
+		if err := CheckKey(c.Key); err != nil {
+			return err
+		}
+	}
+	size := 0
+	for i, o := range ops {
+		size += len(o.Value)
+		switch err := CheckKey(o.Key); {
+		case err != nil && (o.Key != "" || o.Kind != OpDeletePrefix):
+			return err
+		case o.Kind > OpDeletePrefix:
+			return fmt.Errorf("rendezvous: unknown operation %d on %q", o.Kind, o.Key)
+		case len(o.Value) > MaxValue:
+			return fmt.Errorf("%w: value of %d bytes for %q, want at most %d", ErrTooLarge, len(o.Value), o.Key, MaxValue)
+		case size > MaxTxnBytes:
+			return fmt.Errorf("%w: transaction of at least %d bytes, want at most %d", ErrTooLarge, size, MaxTxnBytes)
+		}
+		for j, other := range ops {
+			if o.Kind == OpPut && i != j && other.covers(o.Key) {
+				return fmt.Errorf("rendezvous: transaction writes %q twice", o.Key)
+			}
+		}
+	}
+	return nil
+}
+
+// minTTL is the shortest lease. It bounds the frequency of timers and renewals.
+const minTTL = 10 * time.Millisecond
+
+func checkTTL(ttl time.Duration) error {
+	if ttl <= 0 {
+		return fmt.Errorf("rendezvous: lease TTL is %v, want a positive duration", ttl)
 	}
 	return nil
 }

@@ -9,32 +9,38 @@ import (
 	"strconv"
 )
 
-// Address is a parsed store URL. Exactly one field is set.
+// Address is a parsed store URL. Exactly one of HostPort, Dir and URL is set.
 type Address struct {
-	HostPort string
-	Dir      string
+	HostPort   string
+	Standalone bool // ringo://, which no rank serves
+	Dir        string
+	URL        *url.URL // any other scheme; Host may be a comma-separated list
 }
 
-// ParseAddress parses "tcp://host:port" or "file:///dir".
+// ParseAddress parses "tcp://host:port", "ringo://host:port", "file:///dir" or the URL of an
+// external store.
 func ParseAddress(text string) (Address, error) {
 	u, err := url.Parse(text)
 	if err != nil {
 		return Address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
 	}
 	switch u.Scheme {
-	case "tcp":
+	case "tcp", "ringo":
 		port, err := strconv.ParseUint(u.Port(), 10, 16)
 		if err != nil || port == 0 || u.Hostname() == "" || u.Path != "" || u.RawQuery != "" || u.User != nil {
-			return Address{}, errors.New("want tcp://HOST:PORT, with a port from 1 to 65535")
+			return Address{}, fmt.Errorf("want %s://HOST:PORT, with a port from 1 to 65535", u.Scheme)
 		}
-		return Address{HostPort: net.JoinHostPort(u.Hostname(), u.Port())}, nil
+		return Address{HostPort: net.JoinHostPort(u.Hostname(), u.Port()), Standalone: u.Scheme == "ringo"}, nil
 	case "file":
 		if u.Host != "" || !filepath.IsAbs(u.Path) || u.RawQuery != "" {
 			return Address{}, errors.New("want file:///DIR, with three slashes")
 		}
 		return Address{Dir: filepath.Clean(u.Path)}, nil
 	}
-	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR")
+	if u.Scheme != "" && u.Host != "" {
+		return Address{URL: u}, nil
+	}
+	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR, or ringo://HOST:PORT or etcd://HOST:PORT for an external store")
 }
 
 // tcpAddress returns the URL of a TCP store.

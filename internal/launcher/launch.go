@@ -26,7 +26,7 @@ type Launch struct {
 	LocalRank, LocalSize int
 	// Job is the job ID, which is identical on all ranks and unique to the run, or "" if unknown.
 	Job string
-	// Store is the rendezvous address: "tcp://host:port", "file:///dir", or "" for a single rank.
+	// Store is the rendezvous address (see ParseAddress), or "" for a single rank.
 	Store string
 	// Serve reports whether this rank runs the server for a tcp:// address.
 	Serve bool
@@ -45,7 +45,7 @@ func (l Launch) SingleHost() bool {
 // OwnsStore reports whether this rank runs the store server, for either kind of address.
 func (l Launch) OwnsStore() bool {
 	a, err := ParseAddress(l.Store)
-	return err == nil && (a.Dir != "" && l.Rank == 0 || a.Dir == "" && l.Serve)
+	return err == nil && (a.Dir != "" && l.Rank == 0 || a.HostPort != "" && !a.Standalone && l.Serve)
 }
 
 // FromEnv detects the launcher and reports whether there is one. See rendezvous.FromEnv.
@@ -159,8 +159,8 @@ func (e environment) explicitStore() (string, error) {
 // serve reports whether this rank serves a TCP store.
 func (e environment) serve(l Launch) (bool, error) {
 	a, err := ParseAddress(l.Store)
-	if err != nil || a.HostPort == "" {
-		return false, nil // no store, or a directory
+	if err != nil || a.HostPort == "" || a.Standalone {
+		return false, nil // not a tcp:// address
 	}
 	text := e.get("RINGO_SERVE")
 	if text == "" {

@@ -4,6 +4,9 @@ package rendezvoustest
 import (
 	"context"
 	"errors"
+	"fmt"
+	"iter"
+	"reflect"
 	"runtime"
 	"strings"
 	"testing"
@@ -15,36 +18,32 @@ import (
 // Open creates an empty store for one test and returns a function that creates clients for it. The
 // suite closes the clients; release other resources with t.Cleanup.
 //
-// Disconnect events are tested only if the clients have a Drop() method that simulates a crash.
+// Lease expiry is tested only if the clients have a Crash() method that stops them without notifying
+// the store.
 type Open func(t *testing.T) (newClient func() rendezvous.Store)
 
 // testTimeout limits the duration of each test.
-const testTimeout = 10 * time.Second
+const testTimeout = 30 * time.Second
 
 var tests = []struct {
 	name string
 	run  func(*suite)
 }{
-	{"FirstPutWins", firstPutWins},
-	{"ConcurrentPutsHaveOneWinner", concurrentPuts},
+	{"PutGetDelete", putGetDelete},
+	{"Conditions", conditions},
+	{"ConcurrentSwaps", concurrentSwaps},
 	{"ValuesAreCopies", valuesAreCopies},
-	{"GetWaits", getWaits},
-	{"GetHonorsContext", getHonorsContext},
-	{"ManyGetsWait", manyGetsWait},
+	{"ListAndDeletePrefix", listAndDeletePrefix},
+	{"Limits", limits},
 	{"CallsHonorContext", callsHonorContext},
-	{"List", list},
-	{"BinaryKeys", binaryKeys},
-	{"LargestValue", largestValue},
-	{"TooLargeIsRefused", tooLarge},
 	{"CloseFailsCalls", closeFailsCalls},
-	{"EphemeralKeysExpire", ephemeralKeysExpire},
-	{"ReleaseRequiresOwnership", release},
-	{"CollectWaitsForAll", collectWaits},
-	{"CollectIsAtomic", collectIsAtomic},
-	{"CollectLargeValues", collectLargeValues},
-	{"LogsAreNumbered", logsAreNumbered},
-	{"DisconnectEventAfterDrop", disconnectEventAfterDrop},
-	{"NoDisconnectEventAfterClose", noDisconnectEventAfterClose},
+	{"WatchInOrder", watchInOrder},
+	{"WatchIsAtomic", watchIsAtomic},
+	{"SlowWatcher", slowWatcher},
+	{"Revoke", revoke},
+	{"CloseRevokes", closeRevokes},
+	{"LeaseOutlivesTTL", leaseOutlivesTTL},
+	{"CrashEndsLease", crashEndsLease},
 }
 
 // Run runs each conformance test against a new store from open, and checks for goroutines leaked by
@@ -91,22 +90,96 @@ func (s *suite) closeAll() {
 	}
 }
 
-// put calls Put and checks that the stored value is want.
-func (s *suite) put(c rendezvous.Store, key, value, want string) {
+func (s *suite) check(err error) {
 	s.Helper()
-	stored, err := c.Put(s.ctx, key, []byte(value))
-	if err != nil || string(stored) != want {
-		s.Fatalf("Put(%.20q, %.20q) = %.20q, %v; want %.20q", key, value, stored, err, want)
+	if err != nil {
+		s.Fatal(err)
 	}
 }
 
-// get calls Get and checks that it returns want.
-func (s *suite) get(c rendezvous.Store, key, want string) {
+func (s *suite) equal(what string, got, want any) {
 	s.Helper()
-	value, err := c.Get(s.ctx, key)
-	if err != nil || string(value) != want {
-		s.Fatalf("Get(%.20q) = %.20q, %v; want %.20q", key, value, err, want)
+	if !reflect.DeepEqual(got, want) {
+		s.Fatalf("%s: got %.100v, want %.100v", what, fmt.Sprint(got), fmt.Sprint(want))
 	}
+}
+
+func put(key, value string) rendezvous.Op { return rendezvous.Put(key, []byte(value), 0) }
+
+// write applies ops unconditionally.
+func (s *suite) write(c rendezvous.Store, ops ...rendezvous.Op) {
+	s.Helper()
+	ok, err := c.Txn(s.ctx, nil, ops...)
+	s.check(err)
+	s.equal("unconditional Txn", ok, true)
+}
+
+func (s *suite) get(c rendezvous.Store, key string) rendezvous.KeyValue {
+	s.Helper()
+	kv, err := c.Get(s.ctx, key)
+	s.check(err)
+	return kv
+}
+
+// wantKeys checks the result of List.
+func (s *suite) wantKeys(c rendezvous.Store, prefix string, want ...string) {
+	s.Helper()
+	all, revision, err := c.List(s.ctx, prefix)
+	s.check(err)
+	var keys []string
+	for _, kv := range all {
+		keys = append(keys, kv.Key)
+		s.equal("key revision is within the snapshot", 0 < kv.Revision && kv.Revision <= revision, true)
+	}
+	s.equal("List "+prefix, keys, want)
+}
+
+// leased creates keys under a new lease.
+func (s *suite) leased(c rendezvous.Store, ttl time.Duration, keys ...string) rendezvous.Lease {
+	s.Helper()
+	lease, err := c.Grant(s.ctx, ttl)
+	s.check(err)
+	for _, key := range keys {
+		s.write(c, rendezvous.Put(key, nil, lease.ID))
+	}
+	return lease
+}
+
+func (s *suite) awaitExpired(lease rendezvous.Lease) {
+	s.Helper()
+	select {
+	case <-lease.Expired:
+	case <-s.ctx.Done():
+		s.Fatal("Lease.Expired was not closed")
+	}
+}
+
+// watch starts a watch and returns its snapshot. Each call of next applies one update to state.
+func (s *suite) watch(c rendezvous.Store, prefix string) (state map[string]string, next func() rendezvous.Update) {
+	pull, stop := iter.Pull2(c.Watch(s.ctx, prefix))
+	s.Cleanup(stop)
+	state = make(map[string]string)
+	next = func() rendezvous.Update {
+		s.Helper()
+		u, err, ok := pull()
+		s.check(err)
+		s.equal("watch continues", ok, true)
+		if u.Snapshot {
+			clear(state)
+		}
+		mentioned := make(map[string]bool)
+		for _, kv := range u.Put {
+			state[kv.Key], mentioned[kv.Key] = string(kv.Value), true
+		}
+		for _, key := range u.Deleted {
+			delete(state, key)
+			mentioned[key] = true
+		}
+		s.equal("distinct keys in an update", len(mentioned), len(u.Put)+len(u.Deleted))
+		return u
+	}
+	s.equal("first update is a snapshot", next().Snapshot, true)
+	return state, next
 }
 
 // wantError checks that err matches want.
