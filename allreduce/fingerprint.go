@@ -9,26 +9,27 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// checkStamp compares a fingerprint that came from peer with this rank's.
-func (g *Group) checkStamp(peer int, own, stamp []byte) error {
-	theirs, err := wire.ParseFingerprint(stamp)
+// checkFingerprint returns an error if the fingerprint received from peer differs from this rank's.
+func (g *Group) checkFingerprint(peer int, own, received []byte) error {
+	theirs, err := wire.ParseFingerprint(received)
 	if err != nil {
-		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: fmt.Errorf("%w: %w", transport.ErrProtocol, err)}
+		err = fmt.Errorf("%w: %w", transport.ErrProtocol, err)
+		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: err}
 	}
 	mine, err := wire.ParseFingerprint(own)
 	if err != nil || mine == theirs {
 		return err
 	}
-	return mismatch(g.cfg.Rank, mine, peer, theirs)
+	return mismatchError(g.cfg.Rank, mine, peer, theirs)
 }
 
-// mismatch is the error of ranks that call different things.
-func mismatch(rank int, its wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+// mismatchError returns an ErrMismatch that describes the calls of both ranks.
+func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		ErrMismatch, rank, describe(its), peer, describe(theirs), difference(its, theirs))
+		ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
 }
 
-func describe(f wire.Fingerprint) string {
+func describeCall(f wire.Fingerprint) string {
 	if c := schedule.Collective(f.Collective); c.Valid() && !c.Reduces() && f.OpString() != "" {
 		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, c, f.Root) // a step of Split, Sub and the like
 	}
@@ -58,13 +59,13 @@ func collectiveName(c uint8) string {
 	case wire.Barrier:
 		return "barrier"
 	case wire.P2P:
-		return "transfer"
+		return "send/recv"
 	}
 	return schedule.Collective(c).String()
 }
 
-// difference names the first field that differs, the most telling first.
-func difference(a, b wire.Fingerprint) string {
+// firstDifference names the most significant field in which a and b differ.
+func firstDifference(a, b wire.Fingerprint) string {
 	switch {
 	case a.Collective != b.Collective:
 		return "the collective"
@@ -81,9 +82,9 @@ func difference(a, b wire.Fingerprint) string {
 	case a.Bytes != b.Bytes:
 		return "the count"
 	case a.CountsHash != b.CountsHash:
-		return "the lengths of the blocks"
+		return "the per-rank counts"
 	case a.Seq != b.Seq:
-		return "the number of calls before"
+		return "the number of preceding calls"
 	}
-	return fmt.Sprintf("the plan that the library makes of it (%08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
+	return fmt.Sprintf("the plan (hashes %08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
 }

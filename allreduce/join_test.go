@@ -1,16 +1,13 @@
 package allreduce_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"os"
-	"path/filepath"
-	"slices"
+	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,293 +16,242 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
-	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
-// joinAll joins ranks whose configurations differ, runs a barrier where Join
-// works, and returns the errors by rank.
-func joinAll(t *testing.T, configs ...allreduce.Config) []error {
-	t.Helper()
-	meet := rendezvous.NewMemory()
-	errs := make([]error, len(configs))
-	var wg sync.WaitGroup
-	for rank, c := range configs {
-		wg.Go(func() {
-			c.Rank, c.WorldSize, c.Store = rank, len(configs), meet.Client()
-			if c.Logger == nil {
-				c.Logger = slog.New(slog.DiscardHandler)
-			}
-			defer c.Store.Close()
-			g, err := allreduce.Join(t.Context(), c)
-			if err == nil {
-				err = errors.Join(g.Barrier(t.Context()), g.Close())
-			}
-			errs[rank] = err
-		})
-	}
-	wg.Wait()
-	return errs
-}
-
-// TestTransportOrder: ranks that prefer different transports agree all the same.
-func TestTransportOrder(t *testing.T) {
-	leak.Check(t)
-	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	noErrors(t, joinAll(t, allreduce.Config{Drivers: []transport.Driver{s, n}}, allreduce.Config{Drivers: []transport.Driver{n, s}}))
-}
-
-func TestNoTransportInCommon(t *testing.T) {
-	leak.Check(t)
-	n, s := inproc.NewNetwork(inproc.Config{}), tcp.New(tcp.Config{Listen: "127.0.0.1"})
-	for rank, err := range joinAll(t, allreduce.Config{Drivers: []transport.Driver{s}}, allreduce.Config{Drivers: []transport.Driver{n}}) {
-		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "tcp: not on rank 1") {
-			t.Errorf("rank %d: %v", rank, err)
-		}
-	}
-}
-
-// walled is a driver whose Dial fails on one rank.
-type walled struct {
-	transport.Driver
-	rank int
-}
-
-type walledTransport struct{ transport.Transport }
-
-func (w walled) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := w.Driver.Open(ctx, id)
-	if err == nil && id.Rank == w.rank {
-		tr = walledTransport{tr}
-	}
-	return tr, err
-}
-
-func (walledTransport) Dial(context.Context, string, transport.Peer) (transport.Conn, error) {
-	return nil, errors.New("no route through the wall")
-}
-
-// sandboxed is a driver that the system does not let open.
-type sandboxed struct{ transport.Driver }
-
-func (sandboxed) Name() string { return "sandboxed" }
-
-func (sandboxed) Open(context.Context, transport.Identity) (transport.Transport, error) {
-	return nil, errors.New("the sandbox has no shared memory")
-}
-
-// TestRefusedTransport: where a transport does not open, the next one takes its place, and the log says why.
-func TestRefusedTransport(t *testing.T) {
-	leak.Check(t)
-	var log bytes.Buffer
-	over := drivers()["tcp"]()
-	c := allreduce.Config{Drivers: []transport.Driver{sandboxed{over}, over}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
-	noErrors(t, joinAll(t, c, c))
-	assert.Contains(t, log.String(), "the sandbox has no shared memory")
-}
-
-// TestJoinFailureReachesAll: all ranks learn why the Join of one failed, at once.
+// TestJoinFailureReachesAll checks that all ranks report one rank's failure without waiting for the
+// timeout.
 func TestJoinFailureReachesAll(t *testing.T) {
 	leak.Check(t)
-	c := allreduce.Config{Drivers: []transport.Driver{walled{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}}, JoinTimeout: time.Hour}
+	c := allreduce.Config{Drivers: []transport.Driver{noRouteDriver{tcp.New(tcp.Config{Listen: "127.0.0.1"}), 1}},
+		JoinTimeout: time.Hour}
 	for rank, err := range joinAll(t, c, c, c, c, c) {
-		if err == nil || !strings.Contains(err.Error(), "no route through the wall") || !strings.Contains(err.Error(), "rank 1 (") {
+		if err == nil || !strings.Contains(err.Error(), "no route to host") || !strings.Contains(err.Error(), "rank 1 (") {
 			t.Errorf("rank %d: %v", rank, err)
 		}
 	}
 }
 
-// TestOrder: a ring order changes who talks to whom, not what is computed, and
-// operators that do not commute still go by rank.
-func TestOrder(t *testing.T) {
+func TestJoinNamesMissingRanks(t *testing.T) {
 	leak.Check(t)
-	shift := reduce.Func("shift", false, func(in, inout []int64) {
-		for i := range inout {
-			inout[i] += 10 * in[i]
-		}
-	})
-	noErrors(t, world(t, 4, allreduce.Config{Tuning: allreduce.Tuning{RingOrder: []int{2, 0, 3, 1}}}, func(ctx context.Context, g *allreduce.Group) error {
-		x := []int64{int64(g.Rank()), 1, 1, 1, 1}
-		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
-			return err
-		}
-		if want := []int64{6, 4, 4, 4, 4}; !slices.Equal(x, want) {
-			return fmt.Errorf("sum is %v, want %v", x, want)
-		}
-		y := []int64{int64(g.Rank() + 1)}
-		if err := allreduce.AllReduce(ctx, g, y, shift); err != nil {
-			return err
-		}
-		if y[0] != 1234 {
-			return fmt.Errorf("the ranks were applied in the order %d", y[0])
-		}
-		all := make([]int64, 4)
-		if err := allreduce.AllGather(ctx, g, all, []int64{int64(g.Rank())}); err != nil {
-			return err
-		}
-		if want := []int64{0, 1, 2, 3}; !slices.Equal(all, want) {
-			return fmt.Errorf("allgather gave %v", all)
-		}
-		return nil
-	}))
-}
-
-// TestTokenFromEnvironment: ranks given by the program still take the token from
-// where the launcher left it.
-func TestTokenFromEnvironment(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "token")
-	require.NoError(t, os.WriteFile(file, []byte("secret\n"), 0o600))
-	t.Setenv("RINGO_TOKEN_FILE", file)
-	errs := joinAll(t, allreduce.Config{}, allreduce.Config{Token: []byte("secret")})
-	noErrors(t, errs)
-	for rank, err := range joinAll(t, allreduce.Config{JoinTimeout: 2 * time.Second}, allreduce.Config{Token: []byte("other"), JoinTimeout: 2 * time.Second}) {
-		assert.ErrorContains(t, err, "token", "rank %d", rank)
-	}
-}
-
-// TestCloseLeavesNoWill: a rank that leaves in peace and exits without closing
-// its store does not end the group of those who stay.
-func TestCloseLeavesNoWill(t *testing.T) {
-	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	gone := make(chan struct{})
-	errs := make([]error, 2)
-	var wg sync.WaitGroup
-	for rank := range errs {
-		wg.Go(func() {
-			client := meet.Client()
-			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: 2, Store: client, Logger: slog.New(slog.DiscardHandler)})
-			if err != nil {
-				errs[rank] = err
-				return
-			}
-			errs[rank] = g.Barrier(t.Context())
-			if rank == 0 {
-				g.Close()
-				client.Drop() // as the end of its process
-				close(gone)
-				return
-			}
-			<-gone
-			if keys, err := meet.List(t.Context(), "world/abort"); len(keys) > 0 {
-				errs[rank] = fmt.Errorf("the group was aborted: %v, %v", keys, err)
-			}
-			g.Close()
-			client.Close()
-		})
-	}
-	wg.Wait()
-	noErrors(t, errs)
-}
-
-// listContext cannot be compared with ==.
-type listContext struct {
-	context.Context
-	_ []string
-}
-
-func TestAnyContext(t *testing.T) {
-	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		for range 20 {
-			if err := g.Barrier(listContext{Context: ctx}); err != nil {
-				return err
-			}
-		}
-		return nil
-	}))
-}
-
-// TestQueuedCallHonoursContext: a call that waits for its turn ends with its
-// context, and the group with it.
-func TestQueuedCallHonoursContext(t *testing.T) {
-	leak.Check(t)
-	over := make(chan struct{})
-	errs := world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		if g.Rank() == 1 { // never joins in
-			<-over
-			return nil
-		}
-		defer close(over)
-		x := []float32{1}
-		if _, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum)); err != nil {
-			return err
-		}
-		ctx, cancel := context.WithCancel(ctx)
-		cancel()
-		return g.Barrier(ctx)
-	})
-	if !errors.Is(errs[0], allreduce.ErrAborted) || !strings.Contains(errs[0].Error(), "context canceled") {
-		t.Fatal(errs[0])
-	}
-}
-
-// TestStoreAloneIsNoGroup: who says where ranks meet, and not which one this is, has forgotten it.
-func TestStoreAloneIsNoGroup(t *testing.T) {
-	t.Setenv("RINGO_STORE", "file://"+t.TempDir())
-	if _, err := allreduce.Join(t.Context(), allreduce.Config{}); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "RINGO_RANK") {
-		t.Error(err)
-	}
-}
-
-func TestConfigSaysWhatIsWrong(t *testing.T) {
-	for want, c := range map[string]allreduce.Config{
-		"Rank is 3, want 0 to 2":      {Rank: 3, WorldSize: 3},
-		"Rank is -1, want 0 to 2":     {Rank: -1, WorldSize: 3},
-		"WorldSize is -2":             {WorldSize: -2},
-		"no rendezvous store":         {WorldSize: 2},
-		"Conns is 100":                {WorldSize: 1, Tuning: allreduce.Tuning{Conns: 100}},
-		"depth 33":                    {WorldSize: 1, Tuning: allreduce.Tuning{Depth: 33}},
-		"sub-chunk of 1 bytes":        {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1}},
-		"of scratch memory":           {WorldSize: 1, Tuning: allreduce.Tuning{SubChunk: 1 << 30}},
-		`algorithm "tree"`:            {WorldSize: 1, Tuning: allreduce.Tuning{Algorithm: "tree"}},
-		"the order lists 2 ranks":     {WorldSize: 1, Tuning: allreduce.Tuning{RingOrder: []int{0, 1}}},
-		"WorldSize is not set":        {Rank: 1},
-		"no launcher was detected":    {Store: rendezvous.NewMemory().Client()},
-		"Config.Drivers is empty":     {WorldSize: 1, Drivers: []transport.Driver{}},
-		"Config.Drivers[0] is nil":    {WorldSize: 1, Drivers: []transport.Driver{nil}},
-		"two drivers named":           {WorldSize: 1, Drivers: []transport.Driver{drivers()["tcp"](), drivers()["tcp"]()}},
-		"cannot reduce in rank order": {WorldSize: 3, Store: rendezvous.NewMemory().Client(), Tuning: allreduce.Tuning{Algorithm: "ring"}, ReductionOrder: allreduce.RankOrder},
-	} {
-		g, err := allreduce.Join(t.Context(), c)
-		if err == nil {
-			g.Close()
-		}
-		if !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), want) {
-			t.Errorf("%+v: %v, want %q", c, err, want)
-		}
-	}
-}
-
-func TestJoinNamesTheMissing(t *testing.T) {
-	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: 1, WorldSize: 4, Store: meet.Client(), JoinTimeout: 50 * time.Millisecond, Logger: slog.New(slog.DiscardHandler)})
+	store := rendezvous.NewMemory()
+	cfg := allreduce.Config{Rank: 1, WorldSize: 4, Store: store.Client(), JoinTimeout: 50 * time.Millisecond, Logger: discard}
+	_, err := allreduce.Join(t.Context(), cfg)
 	require.ErrorContains(t, err, "1 of 4 joined; missing 0, 2, 3")
 }
 
-func TestJoinComparesSettings(t *testing.T) {
+// TestJoinFailures checks that when a rank fails after the rendezvous, the others promptly return
+// an error that identifies it, even if a fallback transport exists.
+func TestJoinFailures(t *testing.T) {
 	leak.Check(t)
-	meet := rendezvous.NewMemory()
-	errs := make([]error, 2)
-	var wg sync.WaitGroup
-	for rank := range errs {
-		wg.Go(func() {
-			c := allreduce.Config{Rank: rank, WorldSize: 2, Store: meet.Client(), Tuning: allreduce.Tuning{Depth: 2 + rank}, Logger: slog.New(slog.DiscardHandler)}
-			g, err := allreduce.Join(t.Context(), c)
-			if err == nil {
-				g.Close()
+	for name, c := range map[string]struct {
+		drivers     func(crash, cancel func(), resume <-chan struct{}) []transport.Driver
+		joinTimeout time.Duration
+		want        string
+	}{
+		"crash": {func(crash, _ func(), _ <-chan struct{}) []transport.Driver {
+			return withFaults(faultyDriver{dial: func(rank, _ int) error {
+				if rank == 1 {
+					crash()
+					return errors.New("dead")
+				}
+				return nil
+			}})
+		}, time.Hour, "its process ended"},
+		"canceled": {func(_, cancel func(), _ <-chan struct{}) []transport.Driver {
+			return withFaults(faultyDriver{drop: func(rank, _ int) bool {
+				if rank == 1 {
+					cancel()
+				}
+				return true
+			}})
+		}, time.Hour, "context canceled"},
+		"out of memory": {func(_, _ func(), _ <-chan struct{}) []transport.Driver {
+			return withFaults(faultyDriver{register: func(rank int) error {
+				if rank == 1 {
+					return errors.New("out of lockable memory")
+				}
+				return nil
+			}})[:1]
+		}, time.Hour, "out of lockable memory"},
+		"stall": {func(_, _ func(), resume <-chan struct{}) []transport.Driver {
+			return withFaults(faultyDriver{accept: func(rank int) {
+				if rank == 1 {
+					<-resume
+				}
+			}})[:1]
+		}, 500 * time.Millisecond, "timed out after 500ms: no response from rank 1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			store := rendezvous.NewMemory()
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			client, resume := store.Client(), make(chan struct{})
+			ds := c.drivers(client.Drop, cancel, resume)
+			var others, all sync.WaitGroup
+			others.Add(2)
+			for rank := range 3 {
+				all.Go(func() {
+					rankClient, rankCtx := store.Client(), t.Context()
+					if rank == 1 {
+						rankClient, rankCtx = client, ctx
+					} else {
+						defer others.Done()
+					}
+					defer rankClient.Close()
+					cfg := allreduce.Config{Rank: rank, WorldSize: 3, Store: rankClient, Logger: discard, Drivers: ds, JoinTimeout: c.joinTimeout}
+					g, err := allreduce.Join(rankCtx, cfg)
+					if err == nil { // the failure may be detected only after Join
+						err = g.Barrier(rankCtx)
+						g.Close()
+					}
+					var e *allreduce.RankError
+					if rank != 1 && (!errors.As(err, &e) || e.Rank != 1 || !strings.Contains(err.Error(), c.want)) {
+						t.Errorf("rank %d: %v", rank, err)
+					}
+				})
 			}
-			errs[rank] = err
+			others.Wait()
+			close(resume)
+			all.Wait()
 		})
 	}
-	wg.Wait()
-	for rank, err := range errs {
-		if !errors.Is(err, allreduce.ErrConfigMismatch) || !strings.Contains(err.Error(), "depth: rank 0") || !strings.Contains(err.Error(), "has 2, rank 1") {
-			t.Errorf("rank %d: %v", rank, err)
+}
+
+// TestStoreOutlivesJoin checks that the rank that hosts the store keeps it available until all
+// other ranks know the outcome of Join.
+func TestStoreOutlivesJoin(t *testing.T) {
+	leak.Check(t)
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	l.Close()
+	unreachable := using(noRouteDriver{drivers()["tcp"](), 0})
+	for _, store := range []string{"file://" + t.TempDir() + "/store", "tcp://" + l.Addr().String()} {
+		t.Setenv("RINGO_STORE", store)
+		for round := range 10 {
+			c, want := using(drivers()["shm"]()), "<nil>"
+			if round == 0 {
+				c, want = unreachable, "no route to host"
+			}
+			c.WorldSize, c.Name, c.Logger = 4, fmt.Sprint("round", round), discard
+			var all sync.WaitGroup
+			for rank := range c.WorldSize {
+				c := c
+				c.Rank = rank
+				all.Go(func() {
+					g, err := allreduce.Join(t.Context(), c)
+					if err == nil {
+						err = g.Close()
+					}
+					assert.Contains(t, fmt.Sprint(err), want, "%s, rank %d", store, rank)
+				})
+			}
+			all.Wait()
 		}
+	}
+}
+
+// stallingDriver is a shared-memory driver whose Map blocks until resume is closed.
+type stallingDriver struct {
+	transport.Driver
+	resume <-chan struct{}
+}
+
+func (s stallingDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := s.Driver.Open(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return stallingTransport{tr.(sharedTransport), s.resume}, nil
+}
+
+type sharedTransport interface {
+	transport.Transport
+	transport.SharedMemory
+}
+
+type stallingTransport struct {
+	sharedTransport
+	resume <-chan struct{}
+}
+
+func (s stallingTransport) Map(ctx context.Context, members map[int]string, n int) error {
+	<-s.resume
+	return s.sharedTransport.Map(ctx, members, n)
+}
+
+// checkJoinStraggler checks that Join times out on all other ranks with an error that identifies
+// the straggler. It then closes resume, which the straggler's driver waits for.
+func checkJoinStraggler(t *testing.T, ranks, straggler int, timeout time.Duration,
+	drivers func(rank int) []transport.Driver, resume chan struct{}) {
+	t.Helper()
+	store := rendezvous.NewMemory()
+	var others, all sync.WaitGroup
+	others.Add(ranks - 1)
+	for rank := range ranks {
+		all.Go(func() {
+			client := store.Client()
+			defer client.Close()
+			if rank != straggler {
+				defer others.Done()
+			}
+			_, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Logger: discard,
+				Drivers: drivers(rank), JoinTimeout: timeout})
+			var e *allreduce.RankError
+			if rank != straggler && (!errors.As(err, &e) || e.Rank != straggler ||
+				!strings.Contains(err.Error(), "timed out after "+timeout.String())) {
+				t.Errorf("rank %d: %v", rank, err)
+			}
+		})
+	}
+	others.Wait()
+	close(resume)
+	all.Wait()
+}
+
+// TestJoinStragglerInMap stalls a rank while shared memory is being mapped.
+func TestJoinStragglerInMap(t *testing.T) {
+	leak.Check(t)
+	resume := make(chan struct{})
+	checkJoinStraggler(t, 3, 1, time.Second, func(rank int) []transport.Driver {
+		if rank == 1 {
+			return []transport.Driver{stallingDriver{drivers()["shm"](), resume}}
+		}
+		return []transport.Driver{drivers()["shm"]()}
+	}, resume)
+}
+
+// TestJoinStragglerOnOtherHost checks ranks that wait for the straggler only indirectly.
+func TestJoinStragglerOnOtherHost(t *testing.T) {
+	leak.Check(t)
+	for range 2 {
+		resume := make(chan struct{})
+		hosts := []transport.Driver{inproc.NewNetwork(inproc.Config{}), inproc.NewNetwork(inproc.Config{})}
+		checkJoinStraggler(t, 4, 3, time.Second/2, func(rank int) []transport.Driver {
+			memory := hosts[rank/2]
+			if rank == 3 {
+				memory = stallingDriver{memory, resume}
+			}
+			return []transport.Driver{memory, drivers()["tcp"]()}
+		}, resume)
+	}
+}
+
+// TestJoinStragglerInAccept stalls a rank after its first connection. The error must not blame the
+// ranks that it blocks.
+func TestJoinStragglerInAccept(t *testing.T) {
+	leak.Check(t)
+	for range 3 {
+		resume := make(chan struct{})
+		var calls atomic.Int32
+		ds := withFaults(faultyDriver{accept: func(rank int) {
+			if rank == 2 && calls.Add(1) == 2 {
+				<-resume
+			}
+		}})[:1]
+		checkJoinStraggler(t, 3, 2, time.Second/2, func(int) []transport.Driver { return ds }, resume)
 	}
 }

@@ -2,9 +2,12 @@ package allreduce
 
 import (
 	"cmp"
+	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/membership"
@@ -12,32 +15,32 @@ import (
 	"github.com/ringo-ccl/ringo/internal/wire"
 )
 
-// member is what a rank tells all others when it joins.
+// A member is the record that a rank publishes to all other ranks during bootstrap.
 type member struct {
-	Process     string         // its World's ID
-	LaunchRank  int            // the rank as which it was started
-	Wire        int            // protocol version
-	Settings    string         // what must be the same: lines of "name=value"
-	Host        string         // its name
-	Machine     string         // the same for ranks that could share memory, if a transport knows
-	PID         int            //
-	Location    string         // in the cluster, as in "block=b1/rack=r7/node=n3"; "" if nothing says it
-	Transports  []endpoint     // that work here, best first
-	Profile     *tuner.Profile // rank 0's cost model
-	Unavailable []openFailure  // transports that did not open, and why
+	Process     string         // ID of the process's membership.World
+	LaunchRank  int            // rank assigned by the launcher; unchanged by Split, Shrink and Grow
+	WireVersion int            // protocol version
+	Settings    string         // see Config.settings
+	Host        string         // host name
+	Machine     string         // equal for ranks that can share memory; "" if unknown
+	PID         int            // process ID
+	Location    string         // such as "block=b1/rack=r7/node=n3"; "" if unknown
+	Transports  []endpoint     // available transports in order of preference
+	Profile     *tuner.Profile // set only for rank 0
+	Unavailable []openFailure  // transports that failed to open
 }
 
-// endpoint is a transport that works for a rank.
+// An endpoint is a rank's address on one transport.
 type endpoint struct {
 	Name, Addr string
-	Locality   string // the same for ranks that can share memory over it
+	Locality   string // equal for ranks that can share memory through this transport
 }
 
-// endpoint is what the rank offers of the transport of that name.
+// endpoint returns the rank's endpoint on the named transport, or the zero value.
 func (m *member) endpoint(name string) endpoint {
-	for _, o := range m.Transports {
-		if o.Name == name {
-			return o
+	for _, e := range m.Transports {
+		if e.Name == name {
+			return e
 		}
 	}
 	return endpoint{}
@@ -55,7 +58,7 @@ func (m *member) failure(name string) (openFailure, bool) {
 
 func (m *member) label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
-// machine is what ranks of one machine have in common.
+// machine returns a key that is equal for ranks on the same host.
 func (m *member) machine() string {
 	if m.Machine != "" {
 		return m.Machine
@@ -63,59 +66,147 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-func thisMember(c *Config, w *membership.World, launchRank int) member {
+func newMember(c *Config, w *membership.World, launchRank int) member {
 	host, _ := os.Hostname()
-	m := member{Process: w.ID(), LaunchRank: launchRank, Wire: wire.Version, Settings: c.settings(), Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), Location: c.location}
+	m := member{
+		Process:     w.ID(),
+		LaunchRank:  launchRank,
+		WireVersion: wire.Version,
+		Settings:    c.settings(),
+		Host:        cmp.Or(host, "unknown host"),
+		PID:         os.Getpid(),
+		Location:    c.location,
+	}
 	if c.Rank == 0 {
 		m.Profile = c.Tuning.Profile
 	}
 	return m
 }
 
-// decodeMembers reads what all ranks say. profile is the one that they have in common already, or nil.
+// decodeMembers decodes the records of all ranks. If profile is not nil, it is used as rank 0's.
 func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
-	ms := make([]member, len(raw))
+	members := make([]member, len(raw))
 	for rank, b := range raw {
-		if err := ms[rank].decode(b); err != nil {
-			return nil, fmt.Errorf("rank %d published something that is no member record: %w", rank, err)
+		if err := members[rank].decode(b); err != nil {
+			return nil, fmt.Errorf("malformed member record from rank %d: %w", rank, err)
 		}
 	}
 	if profile != nil {
-		ms[0].Profile = profile
-		return ms, nil
+		members[0].Profile = profile
+		return members, nil
 	}
-	if ms[0].Profile == nil {
-		return nil, errors.New("rank 0 published no cost model")
+	if members[0].Profile == nil {
+		return nil, errors.New("member record from rank 0 has no tuning profile")
 	}
-	if err := ms[0].Profile.Validate(); err != nil {
-		return nil, fmt.Errorf("rank 0's cost model: %w", err)
+	if err := members[0].Profile.Validate(); err != nil {
+		return nil, fmt.Errorf("tuning profile from rank 0: %w", err)
 	}
-	return ms, nil
+	return members, nil
 }
 
-// compare finds the first setting in which a rank differs from rank 0.
-func compare(ms []member) error {
-	for rank := 1; rank < len(ms); rank++ {
-		if a, b := ms[0].Wire, ms[rank].Wire; a != b {
-			return differ("protocol version", rank, fmt.Sprint(a), fmt.Sprint(b), ms)
+// checkSettings returns an error for the first setting in which a rank differs from rank 0.
+func checkSettings(members []member) error {
+	for rank := 1; rank < len(members); rank++ {
+		if a, b := members[0].WireVersion, members[rank].WireVersion; a != b {
+			return settingMismatch("protocol version", rank, fmt.Sprint(a), fmt.Sprint(b), members)
 		}
-		if ms[0].Settings == ms[rank].Settings {
+		if members[0].Settings == members[rank].Settings {
 			continue
 		}
-		theirs := strings.Split(ms[rank].Settings, "\n")
-		for i, s := range strings.Split(ms[0].Settings, "\n") {
+		theirs := strings.Split(members[rank].Settings, "\n")
+		for i, s := range strings.Split(members[0].Settings, "\n") {
 			name, value, _ := strings.Cut(s, "=")
 			if i >= len(theirs) {
-				return differ(name, rank, value, "nothing", ms)
+				return settingMismatch(name, rank, value, "no value", members)
 			}
 			if _, other, _ := strings.Cut(theirs[i], "="); other != value {
-				return differ(name, rank, value, other, ms)
+				return settingMismatch(name, rank, value, other, members)
 			}
 		}
 	}
 	return nil
 }
 
-func differ(field string, rank int, a, b string, ms []member) error {
-	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s", ErrConfigMismatch, field, ms[0].label(), a, rank, ms[rank].label(), b)
+func settingMismatch(field string, rank int, a, b string, members []member) error {
+	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
+		ErrConfigMismatch, field, members[0].label(), a, rank, members[rank].label(), b)
+}
+
+// encode serializes m as varints and length-prefixed strings. Every rank decodes the records of all
+// ranks, so the format must be cheap to parse.
+func (m *member) encode() []byte {
+	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
+	b := appendStrings(nil, m.Process, m.Settings, m.Host, m.Machine, m.Location, string(profile))
+	for _, n := range []int{m.LaunchRank, m.WireVersion, m.PID, len(m.Transports), len(m.Unavailable)} {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	for _, e := range m.Transports {
+		b = appendStrings(b, e.Name, e.Addr, e.Locality)
+	}
+	for _, f := range m.Unavailable {
+		b = appendStrings(b, f.Transport, f.Cause, strconv.FormatBool(f.Absent))
+	}
+	return b
+}
+
+func appendStrings(b []byte, values ...string) []byte {
+	for _, s := range values {
+		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
+	}
+	return b
+}
+
+// decode is the inverse of encode.
+func (m *member) decode(b []byte) error {
+	r := recordReader{rest: b, text: string(b)}
+	*m = member{Process: r.string(), Settings: r.string(), Host: r.string(), Machine: r.string(), Location: r.string()}
+	profile := r.string()
+	m.LaunchRank, m.WireVersion, m.PID = r.number(), r.number(), r.number()
+	transports, failures := r.number(), r.number()
+	for range transports {
+		m.Transports = append(m.Transports, endpoint{r.string(), r.string(), r.string()})
+		if r.failed {
+			break
+		}
+	}
+	for range failures {
+		if m.Unavailable = append(m.Unavailable, openFailure{r.string(), r.string(), r.string() == "true"}); r.failed {
+			break
+		}
+	}
+	switch {
+	case r.failed:
+		return errors.New("record is truncated")
+	case profile == "null":
+		return nil
+	}
+	return json.Unmarshal([]byte(profile), &m.Profile)
+}
+
+// A recordReader reads the output of appendStrings and binary.AppendUvarint.
+type recordReader struct {
+	rest   []byte
+	text   string // the whole record; results are substrings of it, to avoid allocations
+	failed bool   // the record is truncated or malformed
+}
+
+func (r *recordReader) number() int {
+	n, size := binary.Uvarint(r.rest)
+	if size <= 0 || n > 1<<31 {
+		r.failed, r.rest = true, nil
+		return 0
+	}
+	r.rest = r.rest[size:]
+	return int(n)
+}
+
+func (r *recordReader) string() string {
+	n := r.number()
+	if n > len(r.rest) {
+		r.failed, r.rest = true, nil
+		return ""
+	}
+	off := len(r.text) - len(r.rest)
+	r.rest = r.rest[n:]
+	return r.text[off : off+n]
 }

@@ -14,21 +14,20 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
-// members returns who is in g, as the ranks of another group, in g's order.
-func members(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
+// gatherRanks returns the parent-group rank of each member of g. rank is the caller's.
+func gatherRanks(ctx context.Context, g *allreduce.Group, rank int) ([]int64, error) {
 	all := make([]int64, g.Size())
 	return all, allreduce.AllGather(ctx, g, all, []int64{int64(rank)})
 }
 
-// TestSplit: ranks of one colour make a group, ordered by key, that computes.
+// TestSplit checks that ranks with the same color form a working group, ordered by key.
 func TestSplit(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			noErrors(t, world(t, 5, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 5, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				color := g.Rank() % 2
 				if g.Rank() == 4 {
 					color = allreduce.NoColor
@@ -42,19 +41,19 @@ func TestSplit(t *testing.T) {
 				}
 				defer half.Close()
 				want := [][]int64{{2, 0}, {3, 1}}[color]
-				if got, err := members(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
-					return fmt.Errorf("the group of colour %d is %v, want %v: %w", color, got, want, err)
+				if got, err := gatherRanks(ctx, half, g.Rank()); err != nil || !slices.Equal(got, want) {
+					return fmt.Errorf("the group of color %d is %v, want %v: %w", color, got, want, err)
 				}
-				return everyCollective(ctx, half)
+				return checkBasicCollectives(ctx, half)
 			}))
 		})
 	}
 }
 
-// TestSub: a group of listed ranks has their order, and outlives the one that it came from.
+// TestSub checks that a subgroup has the listed order and outlives its parent.
 func TestSub(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		sub, err := g.Sub(ctx, []int{3, 0, 2})
 		if err != nil {
 			return err
@@ -63,9 +62,9 @@ func TestSub(t *testing.T) {
 			return err
 		}
 		if err := g.Close(); err != nil || g.Rank() == 1 {
-			return errors.Join(err, notNil(sub))
+			return errors.Join(err, checkNoGroup(sub))
 		}
-		got, err := members(ctx, sub, g.Rank())
+		got, err := gatherRanks(ctx, sub, g.Rank())
 		if want := []int64{3, 0, 2}; err == nil && !slices.Equal(got, want) {
 			err = fmt.Errorf("the group is %v, want %v", got, want)
 		}
@@ -73,16 +72,16 @@ func TestSub(t *testing.T) {
 	}))
 }
 
-func notNil(g *allreduce.Group) error {
+func checkNoGroup(g *allreduce.Group) error {
 	if g != nil {
-		return errors.New("a rank that is not in the list has a group")
+		return errors.New("Sub returned a group on an unlisted rank")
 	}
 	return nil
 }
 
-func TestSplitRefuses(t *testing.T) {
+func TestSplitInvalidArguments(t *testing.T) {
 	leak.Check(t)
-	g := alone(t, drivers()["tcp"]())
+	g := joinSingle(t, drivers()["tcp"]())
 	defer g.Close()
 	_, err := g.Split(t.Context(), -2, 0)
 	require.ErrorIs(t, err, allreduce.ErrInvalid)
@@ -92,12 +91,13 @@ func TestSplitRefuses(t *testing.T) {
 	}
 }
 
-// TestGroupsDoNotWait: collectives of two groups run in any order on different ranks.
-func TestGroupsDoNotWait(t *testing.T) {
+// TestGroupsAreIndependent checks that ranks may order the collectives of different groups
+// differently.
+func TestGroupsAreIndependent(t *testing.T) {
 	for name, driver := range drivers() {
 		t.Run(name, func(t *testing.T) {
 			leak.Check(t)
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				var gs [3]*allreduce.Group
 				for i := range gs {
 					var err error
@@ -108,7 +108,7 @@ func TestGroupsDoNotWait(t *testing.T) {
 				}
 				var running [3]*allreduce.Work
 				x := make([][]float32, 3)
-				for k := range gs { // started in another order on each rank
+				for k := range gs { // each rank starts with a different group
 					i := (k + g.Rank()) % 3
 					x[i] = []float32{float32(i + 1)}
 					var err error
@@ -127,27 +127,27 @@ func TestGroupsDoNotWait(t *testing.T) {
 	}
 }
 
-// TestManyGroupsAtOnce: groups with several goroutines each, all at the same time.
-func TestManyGroupsAtOnce(t *testing.T) {
+// TestConcurrentGroups uses eight subgroups per rank concurrently.
+func TestConcurrentGroups(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 4, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		errs := make(chan error, 8)
 		var all sync.WaitGroup
 		for i := range cap(errs) {
-			part, err := g.Split(ctx, (g.Rank()+i)%2, 0)
+			sub, err := g.Split(ctx, (g.Rank()+i)%2, 0)
 			if err != nil {
 				return err
 			}
 			all.Go(func() {
-				defer part.Close()
+				defer sub.Close()
 				for range 50 {
 					x := []int64{1}
-					if err := allreduce.AllReduce(ctx, part, x, reduce.Sum); err != nil || x[0] != 2 {
+					if err := allreduce.AllReduce(ctx, sub, x, reduce.Sum); err != nil || x[0] != 2 {
 						errs <- fmt.Errorf("group %d: %v, %w", i, x, err)
 						return
 					}
 				}
-				errs <- part.Barrier(ctx)
+				errs <- sub.Barrier(ctx)
 			})
 		}
 		all.Wait()
@@ -158,37 +158,5 @@ func TestManyGroupsAtOnce(t *testing.T) {
 			}
 		}
 		return nil
-	}))
-}
-
-// TestOperatorCallsAnotherGroup: only its own group refuses an operator's calls.
-func TestOperatorCallsAnotherGroup(t *testing.T) {
-	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
-		other, err := g.Split(ctx, 0, 0)
-		if err != nil {
-			return err
-		}
-		defer other.Close()
-		busy, called := make(chan struct{}), make(chan struct{})
-		x, y := make([]float32, 10), make([]float32, 10)
-		running, err := other.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Func("slow", true, func(in, inout []float32) {
-			close(busy)
-			<-called
-		})))
-		if err != nil {
-			return err
-		}
-		<-busy
-		err = allreduce.AllReduce(ctx, g, y, reduce.Func("curious", true, func(in, inout []float32) {
-			later, err := other.Start(ctx, allreduce.AllReduceRequest(y[:0], y[:0], reduce.Sum))
-			ended, cancel := context.WithCancel(ctx)
-			cancel()
-			if err = errors.Join(err, later.Wait(ended)); !errors.Is(err, context.Canceled) {
-				t.Errorf("the operator is refused: %v", err)
-			}
-			close(called)
-		}))
-		return errors.Join(err, running.Wait(ctx), other.Barrier(ctx))
 	}))
 }

@@ -9,91 +9,95 @@ import (
 	"github.com/ringo-ccl/ringo/placement"
 )
 
-// Query says what is to be done and by whom: all that a choice depends on.
+// A Query describes a collective and the group that runs it.
 type Query struct {
 	Collective schedule.Collective
-	// Bytes is the size of the whole array: of ReduceScatter and AllGather, of all
-	// ranks' blocks.
+	// Bytes is the total size of the data. For collectives with per-rank blocks, it includes all
+	// blocks.
 	Bytes int
-	// SumBytes is the size where sums of some contributions travel, if these are of a wider type than the elements; 0 if not.
-	SumBytes int
-	Ranks    int
-	// Hosts is how many ranks each host has; one entry for a single host.
+	// PartialBytes is the total size in the accumulator type if that is wider than the element
+	// type, and otherwise 0. It applies to algorithms that send partial results.
+	PartialBytes int
+	// Ranks is the world size.
+	Ranks int
+	// Hosts holds the number of ranks on each host.
 	Hosts []int
-	// HostsConsecutive says that every host's ranks follow one another.
+	// HostsConsecutive reports whether the ranks of every host are consecutive.
 	HostsConsecutive bool
-	// Nodes is where the ranks are in the Profile's topology; nil if that is not known.
+	// Nodes holds each rank's node in the profile's topology, or is nil if unknown.
 	Nodes placement.Placement
 	// Uplinks describes the racks and higher levels. It is used if Nodes is nil.
 	Uplinks []Uplink
-	// Shared says that the ranks of a host share memory.
+	// Shared reports whether the ranks of a host share memory.
 	Shared bool
-	// Uneven says that blocks have different lengths. Where there is one for each pair, no rank knows all of them.
+	// Uneven reports whether the collective has per-rank counts.
 	Uneven bool
 	// Commutative is false for an operator whose operands must stay in rank order.
 	Commutative bool
-	// RankOrder asks for sums in rank order, from left to right.
+	// RankOrder requires the reduction to run from left to right in rank order.
 	RankOrder bool
-	// Algorithm is "auto", or the name of the algorithm to take if it can be used.
+	// Algorithm is the required algorithm, or Auto or "" for automatic selection.
 	Algorithm string
 }
 
-// Candidate is an algorithm and what it is estimated to take, or why it cannot be
-// used.
+// A Candidate is an algorithm that the tuner considered.
 type Candidate struct {
 	Algorithm string
-	CostNS    int64
-	Excluded  string
+	CostNS    int64  // estimated time in nanoseconds, or 0 if excluded
+	Excluded  string // why the algorithm cannot be used, or ""
 }
 
-// Choice is the answer to a Question.
+// A Choice is the algorithm selected for a [Query].
 type Choice struct {
 	Algorithm string
-	CostNS    int64
-	// Reason is one sentence for people.
+	CostNS    int64 // estimated time in nanoseconds
+	// Reason is a human-readable explanation.
 	Reason string
-	// Others are all algorithms but the one chosen, in a fixed order.
+	// Others lists the remaining algorithms in a fixed order.
 	Others []Candidate
 }
 
-// Choose answers q. It fails when the wanted algorithm cannot be used, with the
-// reason, or when none can.
+// Choose selects the algorithm for q. It returns an error with the reason if the required algorithm
+// cannot be used, or if no algorithm can.
 func (p *Profile) Choose(q Query) (Choice, error) {
 	e := newEstimate(p, &q)
 	wide := *e
-	wide.n = int64(q.SumBytes)
+	wide.n = int64(q.PartialBytes)
 	best := -1
 	candidates := make([]Candidate, len(algorithms))
 	for i := range algorithms {
 		a, c := &algorithms[i], &candidates[i]
-		*c = Candidate{Algorithm: a.name, Excluded: a.excluded(&q)}
+		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(&q)}
 		if c.Excluded == "" {
 			c.CostNS = a.cost(e)
-			if q.SumBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-				c.CostNS = a.cost(&wide) + e.add(e.n) + e.add(wide.n) // elements are converted, and back
+			if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
+				// conversion in both directions
+				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n)
 			}
 		}
 		switch {
-		case q.wants(a.name):
+		case q.Algorithm == a.name:
 			if c.Excluded != "" {
 				return Choice{}, fmt.Errorf("%v: algorithm %q %s; select another one for this collective, as in \"%s,%v:auto\"",
 					q.Collective, a.name, c.Excluded, a.name, q.Collective)
 			}
 			best = i
-		case q.wantsOther() || c.Excluded != "":
-		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct: // nothing beats memory
+		case q.explicit() || c.Excluded != "":
+		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct:
+			// Direct always wins
 			best = i
 		}
 	}
 	if best < 0 {
-		return Choice{}, fmt.Errorf("choose: nothing does %v of %d bytes on %d ranks: %s", q.Collective, q.Bytes, q.Ranks, reasons(candidates))
+		return Choice{}, fmt.Errorf("tuner: no algorithm for %v of %d bytes on %d ranks: %s",
+			q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
 	}
-	if !q.wantsOther() && q.Ranks > 2 && !algorithms[best].memory {
+	if !q.explicit() && q.Ranks > 2 && !algorithms[best].sharedMemory {
 		best = preferRing(candidates, best)
 	}
 	c := Choice{Algorithm: candidates[best].Algorithm, CostNS: candidates[best].CostNS}
 	c.Others = append(candidates[:best:best], candidates[best+1:]...)
-	c.Reason = c.why(&q)
+	c.Reason = c.explain(&q)
 	return c, nil
 }
 
@@ -111,12 +115,10 @@ func preferRing(candidates []Candidate, best int) int {
 	return best
 }
 
-// wants says that q names this algorithm, and wantsOther that it names any.
-func (q *Query) wants(name string) bool { return q.Algorithm == name }
+// explicit reports whether q requires a specific algorithm.
+func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
 
-func (q *Query) wantsOther() bool { return q.Algorithm != "" && q.Algorithm != Auto }
-
-func reasons(cs []Candidate) string {
+func exclusionReasons(cs []Candidate) string {
 	var all []string
 	for _, c := range cs {
 		all = append(all, c.Algorithm+" "+c.Excluded)
@@ -124,10 +126,10 @@ func reasons(cs []Candidate) string {
 	return strings.Join(all, "; ")
 }
 
-func (c *Choice) why(q *Query) string {
+func (c *Choice) explain(q *Query) string {
 	cost := func(ns int64) string { return time.Duration(ns).Round(100 * time.Nanosecond).String() }
-	if q.wantsOther() {
-		return fmt.Sprintf("%s was asked for; about %s", c.Algorithm, cost(c.CostNS))
+	if q.explicit() {
+		return fmt.Sprintf("%s was requested; estimated %s", c.Algorithm, cost(c.CostNS))
 	}
 	next := Candidate{}
 	for _, o := range c.Others {
@@ -136,7 +138,7 @@ func (c *Choice) why(q *Query) string {
 		}
 	}
 	if next.Algorithm == "" {
-		return fmt.Sprintf("%s is all there is; about %s", c.Algorithm, cost(c.CostNS))
+		return fmt.Sprintf("%s is the only eligible algorithm; estimated %s", c.Algorithm, cost(c.CostNS))
 	}
-	return fmt.Sprintf("%s: about %s; next best %s, %s", c.Algorithm, cost(c.CostNS), next.Algorithm, cost(next.CostNS))
+	return fmt.Sprintf("%s: estimated %s; best alternative %s, %s", c.Algorithm, cost(c.CostNS), next.Algorithm, cost(next.CostNS))
 }

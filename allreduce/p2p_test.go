@@ -15,18 +15,18 @@ import (
 	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// TestExchange: whatever ranks send each other at once arrives, however each groups it, between collectives.
-func TestExchange(t *testing.T) {
+// TestBatch sends three messages between every pair of ranks, with each rank ordering its batch
+// differently.
+func TestBatch(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	const ranks = 4
-	for name, driver := range drivers() {
+	for name, driver := range sorted(drivers()) {
 		for range 3 {
-			var lengths [ranks][ranks][3]int // of what a rank sends another
+			var lengths [ranks][ranks][3]int // by sender, receiver and message
 			for i := range lengths {
 				for j := range lengths[i] {
 					for k := range lengths[i][j] {
@@ -35,30 +35,31 @@ func TestExchange(t *testing.T) {
 				}
 			}
 			seed := rnd.Uint64()
-			noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
-				me, own := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
-				var ts []allreduce.Request
+			requireNoErrors(t, runGroup(t, ranks, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+				me, rankRand := g.Rank(), rand.New(rand.NewPCG(seed, uint64(g.Rank())))
+				var requests []allreduce.Request
 				type arrival struct {
 					x    []float32
 					from int
 					k    int
 				}
-				var came []arrival
+				var received []arrival
 				for k := range 3 {
-					for _, peer := range own.Perm(ranks) {
+					for _, peer := range rankRand.Perm(ranks) {
 						if peer != me {
 							in := make([]float32, lengths[peer][me][k])
-							came = append(came, arrival{in, peer, k})
-							ts = append(ts, allreduce.SendRequest(reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k]), peer), allreduce.RecvRequest(in, peer))
+							received = append(received, arrival{in, peer, k})
+							out := reducetest.Noise(100*me+10*peer+k, lengths[me][peer][k])
+							requests = append(requests, allreduce.SendRequest(out, peer), allreduce.RecvRequest(in, peer))
 						}
 					}
 				}
-				if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
+				if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
 					return err
 				}
-				for _, a := range came {
+				for _, a := range received {
 					if !reducetest.SameBits(a.x, reducetest.Noise(100*a.from+10*me+a.k, len(a.x))) {
-						return fmt.Errorf("%s: rank %d has something else from rank %d", name, me, a.from)
+						return fmt.Errorf("%s: rank %d received wrong data from rank %d", name, me, a.from)
 					}
 				}
 				return allreduce.AllReduce(ctx, g, make([]float32, 10), reduce.Sum)
@@ -67,10 +68,11 @@ func TestExchange(t *testing.T) {
 	}
 }
 
-// TestSendAndRecv: two ranks of three pass messages on, started or not, and the third takes no part; what does not fit together names both.
+// TestSendAndRecv checks a message between two of three ranks, invalid arguments and a length
+// mismatch.
 func TestSendAndRecv(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 3, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]int64, 5)
 		switch g.Rank() {
 		case 0:
@@ -91,27 +93,31 @@ func TestSendAndRecv(t *testing.T) {
 		}
 		assert.ErrorIs(t, allreduce.Send(ctx, g, x, g.Rank()), allreduce.ErrInvalid)
 		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid)
-		assert.ErrorIs(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x, (g.Rank()+1)%3), allreduce.RecvRequest(x, (g.Rank()+1)%3))), allreduce.ErrInvalid)
+		next := (g.Rank() + 1) % 3
+		overlapping := allreduce.Batch(allreduce.SendRequest(x, next), allreduce.RecvRequest(x, next))
+		assert.ErrorIs(t, g.Do(ctx, overlapping), allreduce.ErrInvalid)
 		return g.Barrier(ctx)
 	}))
-	for _, err := range world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	for _, err := range runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 0 {
-			_ = allreduce.Send(ctx, g, make([]float32, 7), 1) // which need not hear of it
+			// may complete before the mismatch is detected
+			_ = allreduce.Send(ctx, g, make([]float32, 7), 1)
 			return g.Barrier(ctx)
 		}
 		return allreduce.Recv(ctx, g, make([]float32, 8), 0)
 	}) {
-		assert.ErrorContains(t, err, "transfer #1 of 7 float32 from rank 0")
+		assert.ErrorContains(t, err, "send/recv #1 of 7 float32 from rank 0")
 		assert.ErrorContains(t, err, "they differ in the count")
 	}
 }
 
-// TestExchangeWithWhoWaits: transfers with one rank go on while another that they are for waits for a third, also the first time.
-func TestExchangeWithWhoWaits(t *testing.T) {
+// TestBatchWithBlockedPeer checks that a batch makes progress with one peer while another is
+// blocked, even if the connections do not exist yet.
+func TestBatchWithBlockedPeer(t *testing.T) {
 	leak.Check(t)
 	for name, driver := range drivers() {
 		for _, first := range []int{1, 2} {
-			noErrors(t, world(t, 3, allreduce.Config{Drivers: []transport.Driver{driver()}}, func(ctx context.Context, g *allreduce.Group) error {
+			requireNoErrors(t, runGroup(t, 3, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
 				ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Second, errors.New(name))
 				defer cancel()
 				x, y := make([]float32, 100_000), make([]float32, 10)
@@ -127,37 +133,39 @@ func TestExchangeWithWhoWaits(t *testing.T) {
 	}
 }
 
-// TestExchangeOfMany: scratch memory suffices where many ranks exchange memory that is not registered, and for what follows.
-func TestExchangeOfMany(t *testing.T) {
+// TestLargeBatch checks that the staging pool suffices for an exchange of unregistered buffers
+// between 40 ranks, and for a collective afterward.
+func TestLargeBatch(t *testing.T) {
 	testenv.Long(t)
 	leak.Check(t)
 	const ranks, n = 40, 50_000
-	d := &pinning{Driver: inproc.NewNetwork(inproc.Config{}), longest: 1 << 30}
-	noErrors(t, world(t, ranks, allreduce.Config{Drivers: []transport.Driver{d}}, func(ctx context.Context, g *allreduce.Group) error {
+	d := &pinningDriver{Driver: inproc.NewNetwork(inproc.Config{}), maxRegion: 1 << 30}
+	requireNoErrors(t, runGroup(t, ranks, using(d), func(ctx context.Context, g *allreduce.Group) error {
 		x, in := reducetest.Noise(g.Rank(), n), make([][]float32, ranks)
-		var ts []allreduce.Request
+		var requests []allreduce.Request
 		for peer := range ranks {
 			if peer != g.Rank() {
 				in[peer] = make([]float32, n)
-				ts = append(ts, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
+				requests = append(requests, allreduce.SendRequest(x, peer), allreduce.RecvRequest(in[peer], peer))
 			}
 		}
-		if err := g.Do(ctx, allreduce.Batch(ts...)); err != nil {
+		if err := g.Do(ctx, allreduce.Batch(requests...)); err != nil {
 			return err
 		}
 		for peer, y := range in {
 			if y != nil && !reducetest.SameBits(y, reducetest.Noise(peer, n)) {
-				return fmt.Errorf("rank %d has something else from rank %d", g.Rank(), peer)
+				return fmt.Errorf("rank %d received wrong data from rank %d", g.Rank(), peer)
 			}
 		}
 		return allreduce.AllReduce(ctx, g, x, reduce.Sum)
 	}))
 }
 
-// TestTransfersThatAreNone: none at all, and those of memory that was freed, end nothing.
-func TestTransfersThatAreNone(t *testing.T) {
+// TestEmptyBatchAndFreedBuffer checks that neither an empty batch nor a send from freed memory
+// aborts the group.
+func TestEmptyBatchAndFreedBuffer(t *testing.T) {
 	leak.Check(t)
-	noErrors(t, world(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
 		x := make([]float32, 10)
 		if err := g.Do(ctx, allreduce.Batch()); err != nil || g.Rank() == 1 {
 			return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
@@ -180,16 +188,17 @@ func TestTransfersThatAreNone(t *testing.T) {
 	}))
 }
 
-// TestLateTransfer: people are told for whom a transfer waits, and when it has waited too long, that rank is to blame.
-func TestLateTransfer(t *testing.T) {
+// TestRecvTimeout checks that the timeout of a receive identifies the missing sender.
+func TestRecvTimeout(t *testing.T) {
 	leak.Check(t)
-	over := make(chan struct{})
-	for _, err := range world(t, 2, allreduce.Config{OpTimeout: 200 * time.Millisecond}, func(ctx context.Context, g *allreduce.Group) error {
+	done := make(chan struct{})
+	cfg := allreduce.Config{OpTimeout: 200 * time.Millisecond}
+	for _, err := range runGroup(t, 2, cfg, func(ctx context.Context, g *allreduce.Group) error {
 		if g.Rank() == 1 {
-			<-over
+			<-done
 			return nil
 		}
-		defer close(over)
+		defer close(done)
 		err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assert.ErrorContains(t, err, "rank 1")
