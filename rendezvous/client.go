@@ -35,7 +35,7 @@ type client struct {
 	server    hello
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
-	received  atomic.Uint64 // number of successful reads
+	received  atomic.Uint64 // counts responses to renewals, and progress on what may delay them
 	watches   atomic.Int32
 	wg        sync.WaitGroup
 
@@ -43,19 +43,15 @@ type client struct {
 	link      *link         // nil while disconnected
 	connected chan struct{} // closed when link is set
 	lastErr   error         // why link is nil
-	leases    map[LeaseID]clientLease
-}
-
-type clientLease struct {
-	ttl time.Duration
-	end context.CancelFunc
+	leases    map[LeaseID]context.CancelFunc
+	ttl       time.Duration // shortest so far; paces reconnection
 }
 
 // newClient takes ownership of the connection of a successful attempt.
 func newClient(d storeDialer, a attempt) *client {
 	c := &client{
 		addr: a.endpoint.addr, localAddr: a.conn.LocalAddr(), server: a.server,
-		connected: make(chan struct{}), leases: make(map[LeaseID]clientLease),
+		connected: make(chan struct{}), leases: make(map[LeaseID]context.CancelFunc), ttl: idleTTL,
 	}
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	a.endpoint.server = a.server.Server
@@ -101,13 +97,21 @@ func (c *client) serve(l *link) {
 
 func (c *client) readLoop(l *link) error {
 	for r := bufio.NewReaderSize(l, 16<<10); ; {
-		switch f, err := readFrame(r); {
+		if _, err := r.Peek(1); err != nil {
+			return err
+		}
+		l.inResponse = true
+		f, err := readFrame(r)
+		l.inResponse = f.op == opPut || f.op == opDelete
+		switch {
 		case err != nil:
 			return err
 		case f.op == opClosed:
 			return errShutdown
 		case f.op == opDrop:
 			return fmt.Errorf("%w: server dropped this client: %s", ErrLost, sanitize(string(f.value)))
+		case f.op == opRenew:
+			c.received.Add(1)
 		case f.op == opExpired && f.id == 0:
 			c.endLease(f.lease)
 		default:
@@ -119,7 +123,9 @@ func (c *client) readLoop(l *link) error {
 // reconnect dials p until it succeeds. It returns nil if the client is closed or the store is lost.
 func (c *client) reconnect(d *storeDialer, p endpoint) *link {
 	for tries, backoff := 0, time.Millisecond; ; tries, backoff = tries+1, min(2*backoff, maxBackoff) {
-		ttl := c.shortestTTL()
+		c.mu.Lock()
+		ttl := c.ttl
+		c.mu.Unlock()
 		sleep(c.ctx.Done(), min(backoff, ttl/ticksPerTTL))
 		if c.server.exited() {
 			c.stop(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
@@ -157,16 +163,6 @@ func (c *client) reconnect(d *storeDialer, p endpoint) *link {
 	}
 }
 
-func (c *client) shortestTTL() time.Duration {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	ttl := idleTTL
-	for _, l := range c.leases {
-		ttl = min(ttl, l.ttl)
-	}
-	return ttl
-}
-
 // keepAlive renews a lease every second tick and replaces a connection that leaves a renewal
 // unanswered for two more. It returns when ctx is done or the server has been silent for ttl. For ID
 // 0 it only monitors the connection while the client has no leases.
@@ -174,7 +170,7 @@ func (c *client) keepAlive(ctx context.Context, id LeaseID, ttl time.Duration) {
 	tick := min(ttl/ticksPerTTL, maxRenewInterval/2)
 	var (
 		received = c.received.Load()
-		silent   time.Duration // since the server last sent anything
+		silent   time.Duration // since c.received last changed
 		awaited  *link         // has been silent since the last renewal
 		age      int           // ticks since the last renewal
 	)
@@ -216,8 +212,8 @@ func (c *client) keepAlive(ctx context.Context, id LeaseID, ttl time.Duration) {
 func (c *client) endLease(id LeaseID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if l, ok := c.leases[id]; ok {
-		l.end()
+	if end, ok := c.leases[id]; ok {
+		end()
 		delete(c.leases, id)
 	}
 }
@@ -355,7 +351,7 @@ func (c *client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
 	alive, end := context.WithCancel(c.ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leases[id] = clientLease{ttl, end}
+	c.leases[id], c.ttl = end, min(c.ttl, ttl)
 	if c.link != nil {
 		c.link.send(frame{op: opRenew, lease: id}) // the connection may have changed since the grant
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -16,30 +15,30 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Close must deliver the responses of Get calls whose key has been written.
-func TestCloseFlushesCompletedGets(t *testing.T) {
-	const clients, gets = 4, 4
-	for range 50 {
+// Watchers must see the last writes of the rank that closes the server.
+func TestCloseFlushesWatches(t *testing.T) {
+	for range 10 {
 		s, _ := serveTest(t, ServerConfig{})
-		var all sync.WaitGroup
-		for range clients {
+		var started, all sync.WaitGroup
+		for range 20 {
 			c := dialTest(t, s.Addr(), "")
-			for range gets {
-				all.Go(func() {
-					if value, err := c.Get(t.Context(), "key"); err != nil || string(value) != "value" {
-						t.Errorf("got %q, %v", value, err)
+			started.Add(1)
+			all.Go(func() {
+				keys := 0
+				for u, err := range c.Watch(t.Context(), "") {
+					if keys += len(u.Put); u.Snapshot {
+						started.Done()
+					} else if err != nil {
+						assert.ErrorIs(t, err, ErrLost)
 					}
-				})
-			}
+				}
+				assert.Equal(t, 2, keys)
+			})
 		}
-		waiting := func() bool { return s.table.waits("key") == clients*gets }
-		for deadline := time.Now().Add(10 * time.Second); !waiting(); runtime.Gosched() {
-			if time.Now().After(deadline) {
-				t.Fatal("timed out waiting for the Get requests to reach the server")
-			}
-		}
-		_, err := s.table.put("key", []byte("value"), nil)
-		require.NoError(t, err)
+		started.Wait()
+		c := dialTest(t, s.Addr(), "")
+		put(t, c, "a")
+		put(t, c, "b")
 		s.Close()
 		all.Wait()
 	}
@@ -49,34 +48,30 @@ func TestCloseFlushesCompletedGets(t *testing.T) {
 func TestResponseBeforeCloseIsDelivered(t *testing.T) {
 	for range 100 {
 		local, remote := net.Pipe()
-		c := newClient(local, "pipe", hello{}, defaultHeartbeatTimeout)
+		c := newClient(storeDialer{}, attempt{conn: local})
 		go func() {
 			f, _ := readFrame(remote)
-			remote.Write(frameBytes(frame{id: f.id, op: opOK, value: []byte("value")}))
-			remote.Write(frameBytes(frame{op: opClosed}))
+			remote.Write(frame{id: f.id, op: opPut, value: []byte("value")}.bytes())
+			remote.Write(frame{id: f.id, op: opSnapshot}.bytes())
+			remote.Write(frame{op: opClosed}.bytes())
 			remote.Close()
 		}()
-		if value, err := c.Get(t.Context(), "key"); err != nil || string(value) != "value" {
-			t.Fatalf("got %q, %v", value, err)
+		if value, err := c.Get(t.Context(), "key"); err != nil || string(value.Value) != "value" {
+			t.Fatalf("got %q, %v", value.Value, err)
 		}
 		c.Close()
 	}
 }
-
-// halfPipe imitates TCP half-close: CloseWrite leaves the pipe open for reading.
-type halfPipe struct{ net.Conn }
-
-func (halfPipe) CloseWrite() error { return nil }
 
 func TestClientCloseTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		local, remote := net.Pipe() // the server reads late and never closes
 		defer remote.Close()
 		time.AfterFunc(closeTimeout*9/10, func() { io.Copy(io.Discard, remote) })
-		c := newClient(halfPipe{local}, "pipe", hello{}, defaultHeartbeatTimeout)
+		c := newClient(storeDialer{}, attempt{conn: local})
 		put := make(chan error, 1)
 		go func() {
-			_, err := c.Put(context.Background(), "key", nil)
+			_, err := c.Txn(context.Background(), nil, Put("key", nil, 0))
 			put <- err
 		}()
 		synctest.Wait()
@@ -92,7 +87,7 @@ func TestClientCloseTimeout(t *testing.T) {
 func TestTooManyClientsAreRefused(t *testing.T) {
 	s, lines := serveTest(t, ServerConfig{MaxClients: 1})
 	first := dialTest(t, s.Addr(), "")
-	_, err := first.Put(t.Context(), "key", nil)
+	_, err := first.Txn(t.Context(), nil, Put("key", nil, 0))
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
@@ -100,17 +95,8 @@ func TestTooManyClientsAreRefused(t *testing.T) {
 	assert.ErrorContains(t, err, "client limit of 1 reached")
 	lines.next(t, "refused", "client limit of 1 reached")
 	first.Close()
-	admitted := func() bool {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.clients > 0
-	}
-	for deadline := time.Now().Add(10 * time.Second); admitted(); runtime.Gosched() {
-		if time.Now().After(deadline) {
-			t.Fatal("a closed client still counts toward the limit")
-		}
-	}
-	_, err = dialTest(t, s.Addr(), "").Put(t.Context(), "key", nil)
+	eventually(t, func() bool { return s.Stats().Clients == 0 })
+	_, err = dialTest(t, s.Addr(), "").Txn(t.Context(), nil, Put("key", nil, 0))
 	assert.NoError(t, err, "the next client")
 }
 
@@ -131,7 +117,7 @@ func (a *recordingReader) Read(p []byte) (int, error) {
 }
 
 func TestFrameAllocatesIncrementally(t *testing.T) {
-	whole := frameBytes(frame{op: opPut, key: "key", value: make([]byte, MaxValue)})
+	whole := frame{op: opPut, key: "key", value: make([]byte, MaxValue)}.bytes()
 	for _, received := range []int{headerSize, headerSize + 5000, headerSize + 100000} {
 		r := &recordingReader{text: slices.Clone(whole[:received])}
 		_, err := readFrame(r)

@@ -4,10 +4,18 @@
 // Most programs do not use this package directly: allreduce.Join calls [FromEnv] to read the rank
 // and the store address from the launcher's environment, and [Open] to connect.
 //
-// [Store] has two implementations. [Memory] is for ranks within one process. [Serve] and [Dial]
-// provide a TCP store, which detects failed clients with heartbeats. Ranks locate it by a known
-// address (tcp://HOST:PORT) or through an address file in a shared directory (file:///DIR). Package
-// rendezvoustest verifies custom implementations.
+// [Memory] is a [Store] for ranks within one process. [Serve] and [Dial] provide a TCP store, which
+// is either embedded in a rank or standalone. Ranks locate an embedded store by its address
+// (tcp://HOST:PORT) or through a file in a shared directory (file:///DIR), and a standalone one with
+// ringo://HOST:PORT. [RegisterScheme] adds others, such as etcd, and package rendezvoustest verifies
+// them.
+//
+// # Failure detection
+//
+// A TCP client reconnects and resumes its leases and watches. A lease that is not revoked ends when
+// it goes unrenewed for its TTL, or at once if its process is gone from the server's host. Neither
+// side counts time during which it was itself suspended. On Linux, a directly connected process on
+// the same host does not time out while it is runnable.
 //
 // # Security
 //

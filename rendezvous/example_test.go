@@ -22,7 +22,7 @@ func ExampleFromEnv() {
 	// torchrun 3 of 8 with store tcp://node-0:29500
 }
 
-// This example starts a server and connects to it. The first write to a key wins.
+// This example starts a server and connects to it. The condition lets only the first write succeed.
 func ExampleServe() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -40,8 +40,10 @@ func ExampleServe() {
 		return
 	}
 	defer store.Close()
-	store.Put(ctx, "color", []byte("red"))
-	stored, err := store.Put(ctx, "color", []byte("blue"))
-	fmt.Printf("%s %v\n", stored, err)
+	absent := []rendezvous.Cond{{Key: "color", Revision: 0}}
+	store.Txn(ctx, absent, rendezvous.Put("color", []byte("red"), 0))
+	store.Txn(ctx, absent, rendezvous.Put("color", []byte("blue"), 0))
+	stored, err := store.Get(ctx, "color")
+	fmt.Printf("%s %v\n", stored.Value, err)
 	// Output: red <nil>
 }

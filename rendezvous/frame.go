@@ -88,6 +88,9 @@ type header struct {
 // firstRead is the largest initial allocation for a frame body, in bytes.
 const firstRead = 4 << 10
 
+// partSize is the maximum number of bytes read between progress callbacks.
+const partSize = 64 << 10
+
 // readFrame reads one frame. It returns an unwrapped io.EOF only at a frame boundary.
 func readFrame(r io.Reader) (frame, error) {
 	h, err := readHeader(r)
@@ -123,19 +126,18 @@ func readHeader(r io.Reader) (header, error) {
 // arrives, so a peer cannot force a large allocation with a header alone.
 func (h header) readBody(r io.Reader, progress func()) (frame, error) {
 	size := h.key + h.value
-	body := make([]byte, min(size, firstRead))
-	for have := 0; ; {
+	body := []byte{}
+	for have := 0; have < size; have = len(body) {
+		if have > 0 {
+			progress()
+		}
+		if have == cap(body) {
+			body = append(make([]byte, 0, min(size, max(firstRead, 2*have))), body...)
+		}
+		body = body[:min(cap(body), have+partSize)]
 		if _, err := io.ReadFull(r, body[have:]); err != nil {
 			return frame{}, fmt.Errorf("truncated frame: %w", err)
 		}
-		if len(body) == size {
-			break
-		}
-		progress()
-		have = len(body)
-		more := make([]byte, min(size, 2*have))
-		copy(more, body)
-		body = more
 	}
 	f := h.fields
 	f.key, f.value = string(body[:h.key]), body[h.key:]

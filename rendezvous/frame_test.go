@@ -5,9 +5,9 @@ import (
 	"io"
 	"net"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"unicode"
 
 	"github.com/stretchr/testify/assert"
@@ -17,9 +17,9 @@ func TestFrameRoundTrip(t *testing.T) {
 	for _, f := range []frame{
 		{id: 1, op: opPut, key: "k", value: []byte("v")},
 		{id: 1<<32 - 1, op: opClosed, value: []byte{}},
-		{op: opOnDisconnect, key: strings.Repeat("k", MaxKey), value: make([]byte, MaxValue)},
+		{op: opPut, number: -1, lease: 1 << 62, key: strings.Repeat("k", MaxKey), value: make([]byte, MaxValue)},
 	} {
-		got, err := readFrame(bytes.NewReader(frameBytes(f)))
+		got, err := readFrame(bytes.NewReader(f.bytes()))
 		if err != nil || !reflect.DeepEqual(got, f) {
 			t.Errorf("op %d: %v", f.op, err)
 		}
@@ -28,7 +28,7 @@ func TestFrameRoundTrip(t *testing.T) {
 
 func TestFrameLimits(t *testing.T) {
 	header := func(op, reserved, keyHi, keyLo, v3, v2 byte) []byte {
-		return []byte{0, 0, 0, 1, op, reserved, keyHi, keyLo, v3, v2, 0, 0}
+		return []byte{0, 0, 0, 1, op, reserved, keyHi, keyLo, v3, v2, headerSize - 1: 0}
 	}
 	for name, b := range map[string][]byte{
 		"op 0":        header(0, 0, 0, 0, 0, 0),
@@ -43,7 +43,7 @@ func TestFrameLimits(t *testing.T) {
 }
 
 func TestTruncatedFrame(t *testing.T) {
-	whole := frameBytes(frame{op: opPut, key: "key", value: []byte("value")})
+	whole := frame{op: opPut, key: "key", value: []byte("value")}.bytes()
 	for n := range whole {
 		_, err := readFrame(bytes.NewReader(whole[:n]))
 		if err == nil || n > 0 && err == io.EOF {
@@ -52,41 +52,22 @@ func TestTruncatedFrame(t *testing.T) {
 	}
 }
 
-func TestLongListIsRefused(t *testing.T) {
-	keys := slices.Repeat([]string{strings.Repeat("k", MaxKey)}, MaxValue/MaxKey)
-	_, err := packKeys(keys)
-	assert.ErrorIs(t, err, ErrTooLarge)
-}
-
 func FuzzFrame(f *testing.F) {
-	f.Add(frameBytes(frame{id: 7, op: opPut, key: "k", value: []byte("v")}))
-	f.Add([]byte{0, 0, 0, 1, 1, 0, 1, 1, 0xff, 0xff, 0xff, 0xff})
+	f.Add(frame{id: 7, op: opPut, key: "k", value: []byte("v")}.bytes())
+	f.Add([]byte{0, 0, 0, 1, 1, 0, 1, 1, 0xff, 0xff, 0xff, 0xff, headerSize: 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := readFrame(bytes.NewReader(b))
 		if err != nil {
 			return
 		}
-		if again := frameBytes(got); !bytes.Equal(again, b[:len(again)]) {
+		if again := got.bytes(); !bytes.Equal(again, b[:len(again)]) {
 			t.Fatalf("%x re-encoded as %x", b, again)
 		}
 	})
 }
 
-func FuzzKeys(f *testing.F) {
-	f.Add([]byte("\x00\x01a\x00\x02bc"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		keys, err := unpackKeys(b)
-		if err != nil {
-			return
-		}
-		if again, err := packKeys(keys); err != nil || !bytes.Equal(again, b) {
-			t.Fatalf("%x decoded as %q, %v", b, keys, err)
-		}
-	})
-}
-
 func FuzzHello(f *testing.F) {
-	f.Add(frame{op: opHello, value: newHello("job", "rank 3").encode()}.bytes())
+	f.Add(frame{op: opHello, value: []byte(`{"job":"job","name":"rank 3","pid":1}`)}.bytes())
 	f.Add(frame{op: opInUse, value: []byte(`{"job":"\n","since":1e99}`)}.bytes())
 	f.Add(frame{op: opDrop, value: []byte("\x1b[31m")}.bytes())
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -107,29 +88,24 @@ func FuzzHello(f *testing.F) {
 	})
 }
 
-func FuzzUnpack(f *testing.F) {
-	f.Add([]byte("\x00\x00\x00\x01a\x00\x00\x00\x00"), 2)
-	f.Fuzz(func(t *testing.T, b []byte, n int) {
-		values, err := unpack(b, n)
-		if err != nil {
-			return
-		}
-		if again := (&watchResult{values: values}).pack(); !bytes.Equal(again, b) || len(values) != n {
-			t.Fatalf("%x decoded as %x", b, values)
-		}
+// Arbitrary requests must not crash or block the server.
+func FuzzSession(f *testing.F) {
+	var seed []byte
+	for _, o := range []op{opGrant, opWatch, opPut, opCommit, opList, opRenew, opCond, opDeletePrefix, opCommit, opRevoke, opCancel} {
+		seed = append(seed, frame{id: 1, op: o, key: "k", lease: 1, number: 2}.bytes()...)
+	}
+	f.Add(seed)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNetwork(t)
+			conn, _ := n.connect(t.Context())
+			defer conn.Close()
+			_, err := new(storeDialer).handshake(conn, endpoint{})
+			assert.NoError(t, err)
+			go io.Copy(io.Discard, conn)
+			conn.Write(b)
+			synctest.Wait()
+			held(t, n.dial())
+		})
 	})
-}
-
-func TestParseDisconnect(t *testing.T) {
-	for _, reason := range []disconnectReason{reasonExited, reasonTimeout, reasonProtocol} {
-		value, exited, text := ParseDisconnect(disconnectEntry([]byte("a\nb"), reason))
-		if string(value) != "a\nb" || exited != (reason == reasonExited) || text != string(reason) || len(reason) >= maxReason {
-			t.Errorf("%s: got %q, %v, %q", reason, value, exited, text)
-		}
-	}
-	for _, entry := range []string{"", "a", "a\nits process ended.", string(reasonExited)} {
-		if value, exited, reason := ParseDisconnect([]byte(entry)); string(value) != entry || exited || reason != "" {
-			t.Errorf("%q: got %q, %v, %q", entry, value, exited, reason)
-		}
-	}
 }

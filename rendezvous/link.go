@@ -18,9 +18,11 @@ type link struct {
 	conn     net.Conn
 	ctx      context.Context // its cause is the first failure
 	cancel   context.CancelCauseFunc
-	done     chan struct{} // closed once the client has detached the link
-	wake     chan struct{} // signals the writer
-	received *atomic.Uint64
+	done     chan struct{}  // closed once the client has detached the link
+	wake     chan struct{}  // signals the writer
+	received *atomic.Uint64 // see client
+
+	inResponse bool // the reader is in the middle of a response
 
 	mu       sync.Mutex
 	lastRead time.Time
@@ -62,7 +64,9 @@ func (l *link) fail(err error) {
 func (l *link) Read(p []byte) (int, error) {
 	n, err := l.conn.Read(p)
 	if n > 0 {
-		l.received.Add(1)
+		if l.inResponse {
+			l.received.Add(1)
+		}
 		l.mu.Lock()
 		l.lastRead = time.Now()
 		l.mu.Unlock()

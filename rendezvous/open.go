@@ -126,7 +126,7 @@ func (o *opener) open(ctx context.Context) (*Handle, error) {
 	}
 	a, err := launcher.ParseAddress(o.Store)
 	if err != nil {
-		return nil, fmt.Errorf("rendezvous: store %q: %w", o.Store, err)
+		return nil, fmt.Errorf("rendezvous: store %q: %w", launcher.Redact(o.Store), err)
 	}
 	if a.URL != nil {
 		return openScheme(ctx, a.URL, o.Launch)

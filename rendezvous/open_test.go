@@ -51,21 +51,10 @@ func TestOpen(t *testing.T) {
 						}
 						assert.Equal(t, rank == 0, m.IsServer, "rank %d", rank)
 						assert.Equal(t, kind == "file", len(m.Token) > 0, "a token")
-						_, err = m.PutEphemeral(t.Context(), fmt.Sprint("rank/", rank), m.Token)
-						assert.NoError(t, err)
-						tokens, err := m.Collect(t.Context(), "rank/", 3)
-						if assert.NoError(t, err) {
-							assert.Equal(t, tokens[0], tokens[rank])
-						}
-						// Two barriers: Close deletes the rank's key and, on rank 0, stops the
-						// server.
-						for _, all := range []string{"joined/", "left/"} {
-							_, err = m.Put(t.Context(), fmt.Sprint(all, rank), nil)
-							assert.NoError(t, err)
-							if all == "joined/" || rank == 0 {
-								_, err = m.Collect(t.Context(), all, 3)
-								assert.NoError(t, err)
-							}
+						assert.True(t, m.Embedded && m.Connected())
+						put(t, m, fmt.Sprintf("%s/%d", m.Token, rank))
+						if rank == 0 {
+							assert.NoError(t, awaitKeys(t.Context(), m, string(m.Token)+"/", 3))
 						}
 						assert.NoError(t, m.Close())
 					})
@@ -82,13 +71,13 @@ func TestStopAccepting(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			first, err := Open(t.Context(), launch(store, 0), nil)
 			require.NoError(t, err)
-			_, err = first.Put(t.Context(), "job", []byte("first"))
+			_, err = first.Txn(t.Context(), nil, Put("job", []byte("first"), 0))
 			require.NoError(t, err)
 			first.StopAccepting()
 			second, err := Open(t.Context(), launch(store, 0), nil)
 			require.NoError(t, err)
 			defer second.Close()
-			_, err = second.Put(t.Context(), "job", []byte("second"))
+			_, err = second.Txn(t.Context(), nil, Put("job", []byte("second"), 0))
 			require.NoError(t, err)
 			late, err := Open(t.Context(), launch(store, 1), nil)
 			require.NoError(t, err)
@@ -96,7 +85,7 @@ func TestStopAccepting(t *testing.T) {
 			for want, m := range map[string]*Handle{"first": first, "second": late} {
 				stored, err := m.Get(t.Context(), "job")
 				assert.NoError(t, err)
-				assert.Equal(t, want, string(stored))
+				assert.Equal(t, want, string(stored.Value))
 			}
 			assert.NoError(t, first.Close())
 		})
@@ -127,7 +116,7 @@ func TestStoreInUse(t *testing.T) {
 			}
 			m1, err := Open(t.Context(), launch(store, 1), nil)
 			require.NoError(t, err)
-			_, err = m1.Put(t.Context(), "key", nil)
+			_, err = m1.Txn(t.Context(), nil, Put("key", nil, 0))
 			assert.NoError(t, err)
 			m1.Close()
 		})
@@ -147,16 +136,16 @@ func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 					m, err := Open(t.Context(), l, nil)
 					if err == nil {
 						if rank == 0 {
-							m.Get(t.Context(), "joined")
+							awaitKeys(t.Context(), m, "joined", 1)
 						} else {
-							m.Put(t.Context(), "joined", nil)
+							m.Txn(t.Context(), nil, Put("joined", nil, 0))
 						}
 						err = m.Close()
 					}
 					opened <- err
 				}()
 			}
-			_, err = first.Put(t.Context(), "key", nil)
+			_, err = first.Txn(t.Context(), nil, Put("key", nil, 0))
 			require.NoError(t, err)
 			first.Close()
 			assert.NoError(t, <-opened)
@@ -168,7 +157,7 @@ func TestOpenWaitsForAnEarlierRun(t *testing.T) {
 func TestOpenSingleRank(t *testing.T) {
 	s, err := Open(t.Context(), Launch{WorldSize: 1}, nil)
 	require.NoError(t, err)
-	_, err = s.Put(t.Context(), "key", nil)
+	_, err = s.Txn(t.Context(), nil, Put("key", nil, 0))
 	assert.NoError(t, err)
 	assert.NoError(t, s.Close())
 }
@@ -183,6 +172,9 @@ func TestOpenErrors(t *testing.T) {
 	}{
 		"no store":     {Launch{WorldSize: 2}, "2 ranks"},
 		"bad store":    {Launch{WorldSize: 2, Store: "x"}, "tcp://HOST:PORT"},
+		"no etcd":      {Launch{Store: "etcd://a:1,b:2"}, `import _ "github.com/ringo-ccl/ringo/rendezvous/etcd"`},
+		"no scheme":    {Launch{Store: "redis://a"}, "RegisterScheme"},
+		"credentials":  {Launch{Store: "tcp://user:secret@a:1"}, `"tcp://a:1"`},
 		"port taken":   {Launch{WorldSize: 2, Store: "tcp://" + taken.Addr(), Serve: true}, "is in use"},
 		"wrong token":  {Launch{Rank: 1, WorldSize: 2, Store: "tcp://" + taken.Addr()}, auth.ErrToken.Error()},
 		"no directory": {Launch{WorldSize: 2, Store: "file:///dev/null/x"}, "/dev/null"},
@@ -223,4 +215,36 @@ func TestServeOnTheWrongHost(t *testing.T) {
 	m, err := Open(t.Context(), l, nil)
 	require.NoError(t, err)
 	assert.NoError(t, m.Close())
+}
+
+func TestStandaloneSeparatesJobs(t *testing.T) {
+	s, _ := serveTest(t, ServerConfig{AnyJob: true})
+	open := func(job string) *Handle {
+		h, err := Open(t.Context(), Launch{WorldSize: 2, Store: "ringo://" + s.Addr(), Serve: true, Job: job}, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { h.Close() })
+		assert.False(t, h.IsServer || h.Embedded)
+		return h
+	}
+	a, b := open("a"), open("")
+	lease := hold(t, a, time.Minute)
+	require.NoError(t, b.Revoke(t.Context(), lease.ID))
+	_, err := b.Txn(t.Context(), nil, DeletePrefix(""))
+	require.NoError(t, err)
+	assert.False(t, held(t, b))
+	assert.True(t, held(t, open("a")))
+	assert.Equal(t, Stats{Keys: 1, Bytes: 16 + len("held"), Leases: 1, Clients: 3}, s.Stats())
+	a.Close()
+	eventually(t, func() bool { return s.Stats() == Stats{Clients: 2} })
+}
+
+func TestRegisterScheme(t *testing.T) {
+	RegisterScheme("test", func(_ context.Context, u *url.URL, l Launch) (Store, error) {
+		assert.Equal(t, "a:1,b:2 job", u.Host+" "+l.Job)
+		return NewMemory(), nil
+	})
+	h, err := Open(t.Context(), Launch{Store: "test://a:1,b:2", Job: "job"}, nil)
+	require.NoError(t, err)
+	assert.True(t, h.Connected() && !h.Embedded)
+	assert.NoError(t, h.Close())
 }

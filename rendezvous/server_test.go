@@ -1,13 +1,14 @@
 package rendezvous
 
 import (
-	"context"
 	"errors"
 	"io"
 	"log/slog"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -131,7 +132,7 @@ func TestIdleHandshakesAreEvicted(t *testing.T) {
 		lines.next(t, "refused", held[i].LocalAddr().String(), "too many pending handshakes")
 		if i%5 == 0 {
 			c := dialTest(t, s.Addr(), "")
-			_, err := c.Put(t.Context(), "key", nil)
+			_, err := c.Txn(t.Context(), nil, Put("key", nil, 0))
 			require.NoError(t, err)
 			lines.next(t, "refused", "too many pending handshakes") // evicted by the client
 			held = slices.Delete(held, i+1, i+2)
@@ -141,59 +142,69 @@ func TestIdleHandshakesAreEvicted(t *testing.T) {
 }
 
 func TestBadFramesDropTheClient(t *testing.T) {
-	for name, text := range map[string]string{
-		"oversized":   "\x00\x00\x00\x01\x01\x00\x00\x01\xff\xff\xff\xff",
-		"unknown op":  "\x00\x00\x00\x01\x63\x00\x00\x00\x00\x00\x00\x00",
-		"empty key":   "\x00\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x00",
-		"response op": "\x00\x00\x00\x01\x0f\x00\x00\x00\x00\x00\x00\x00",
+	var watches []frame
+	for id := range uint32(maxWatches + 1) {
+		watches = append(watches, frame{id: 1000 + id, op: opWatch})
+	}
+	for name, frames := range map[string][]frame{
+		"oversized":    {{op: opPut, value: make([]byte, MaxValue+1)}},
+		"unknown op":   {{op: opEnd}},
+		"empty key":    {{op: opPut}, {op: opCommit}},
+		"response op":  {{op: opOK}},
+		"endless txn":  slices.Repeat([]frame{{op: opCond}}, MaxTxnOps+1),
+		"many watches": watches,
 	} {
 		s, lines := serveTest(t, ServerConfig{})
 		c := dialTest(t, s.Addr(), "")
-		c.conn.Write([]byte(text))
-		_, err := c.Get(t.Context(), "never")
-		if !errors.Is(err, ErrLost) || !strings.Contains(err.Error(), "dropped this client") {
-			t.Errorf("%s: got %v, want the client dropped", name, err)
-		}
-		lines.next(t, "lost a client", "malformed frame")
+		c.link.send(frames...)
+		_, err := c.Get(t.Context(), "key")
+		assert.ErrorIs(t, err, ErrLost, name)
+		assert.ErrorContains(t, err, "dropped this client", name)
+		lines.next(t, "dropped a client", "malformed frame")
 	}
 }
 
-func TestTooManyGetsDropTheClient(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{})
-	c := dialTest(t, s.Addr(), "")
-	for id := range uint32(maxWaits + 1) {
-		c.conn.Write(frameBytes(frame{id: 1000 + id, op: opGet, key: "never"}))
-	}
-	<-c.done
-	assert.ErrorIs(t, c.err, ErrLost, "the client")
-	lines.next(t, "lost a client", "at most 1024")
-}
-
-func TestCanceledGetsLeaveNoWatch(t *testing.T) {
+func TestEndedWatchesAreReleased(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	c := dialTest(t, s.Addr(), "")
-	for range 10 {
-		ctx, cancel := context.WithCancel(t.Context())
-		got := make(chan error, 1)
-		go func() {
-			_, err := c.Get(ctx, "never")
-			got <- err
-		}()
-		c.Put(t.Context(), "early", nil)
-		cancel()
-		<-got
+	for range maxWatches + 1 {
+		require.NoError(t, awaitKeys(t.Context(), c, "key", 0))
 	}
-	c.Put(t.Context(), "early", nil) // ordered after the cancellations
-	assert.Zero(t, s.table.waits("never"), "canceled calls are still registered")
+	eventually(t, func() bool {
+		s.table.mu.Lock()
+		defer s.table.mu.Unlock()
+		return len(s.table.feeds) == 0
+	})
+}
+
+// BenchmarkFanOut measures a barrier in which each of 1,024 clients watches the keys of all.
+func BenchmarkFanOut(b *testing.B) {
+	const clients = 1024
+	for b.Loop() {
+		s, err := Serve(b.Context(), "127.0.0.1:0", ServerConfig{})
+		require.NoError(b, err)
+		var all sync.WaitGroup
+		for i := range clients {
+			all.Go(func() {
+				if c, err := Dial(b.Context(), s.Addr(), ClientConfig{}); assert.NoError(b, err) {
+					defer c.Close()
+					put(b, c, strconv.Itoa(i))
+					assert.NoError(b, awaitKeys(b.Context(), c, "", clients))
+				}
+			})
+		}
+		all.Wait()
+		s.Close()
+	}
 }
 
 func TestStoreHasALimit(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	s.table.size = MaxStored - 10
 	c := dialTest(t, s.Addr(), "")
-	_, err := c.Put(t.Context(), "key", make([]byte, 8))
+	_, err := c.Txn(t.Context(), nil, Put("key", make([]byte, 8), 0))
 	assert.ErrorIs(t, err, ErrTooLarge)
-	_, err = c.Put(t.Context(), "key", make([]byte, 7))
+	_, err = c.Txn(t.Context(), nil, Put("key", make([]byte, 7), 0))
 	assert.NoError(t, err)
 }
 
@@ -208,11 +219,10 @@ func TestPortTaken(t *testing.T) {
 func TestServerClosesGracefully(t *testing.T) {
 	s, _ := serveTest(t, ServerConfig{})
 	waits, idle := dialTest(t, s.Addr(), ""), dialTest(t, s.Addr(), "")
-	require.NoError(t, idle.OnDisconnect(t.Context(), "events", nil))
+	lease := hold(t, idle, time.Hour)
 	got := make(chan error, 1)
 	go func() {
-		_, err := waits.Get(context.Background(), "never")
-		got <- err
+		got <- awaitKeys(t.Context(), waits, "never", 1)
 	}()
 	waits.List(t.Context(), "")
 	dialRaw(t, s) // a pending handshake must not delay Close
@@ -222,12 +232,11 @@ func TestServerClosesGracefully(t *testing.T) {
 	if took := time.Since(start); took > 5*time.Second {
 		t.Errorf("Close took %v", took)
 	}
-	if err := <-got; !errors.Is(err, ErrClosed) || errors.Is(err, ErrLost) {
-		t.Errorf("blocked Get returned %v, want ErrClosed", err)
-	}
-	_, err := idle.Put(t.Context(), "key", nil)
-	assert.ErrorIs(t, err, ErrClosed, "Put")
-	assert.Empty(t, s.table.entries, "a graceful close must not generate disconnect events")
+	assert.ErrorIs(t, <-got, ErrLost)
+	<-lease.Expired
+	_, err := idle.Txn(t.Context(), nil, Put("key", nil, 0))
+	assert.ErrorIs(t, err, ErrLost)
+	assert.Equal(t, 1, s.Stats().Keys, "a shutdown must not look like the failure of a client")
 }
 
 // exhaustedListener simulates running out of file descriptors.

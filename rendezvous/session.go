@@ -269,7 +269,7 @@ func (s *session) handle(ctx context.Context, f frame) error {
 		if f.lease != 0 && !table.withLease(s.namespace, f.lease, s.renew) {
 			s.leaseEnded(f.lease)
 		} else {
-			s.trySend(frame{op: opRenew})
+			s.send(frame{op: opRenew})
 		}
 	case opRevoke:
 		table.withLease(s.namespace, f.lease, table.revoke)

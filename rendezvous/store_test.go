@@ -27,15 +27,15 @@ func TestTCP(t *testing.T) {
 				t.Skipf("this machine has no %s: %v", name, err)
 			}
 			l.Close()
-			rendezvoustest.Run(t, tcpStore(addr))
+			rendezvoustest.Run(t, tcpStore(addr, name == "IPv6"))
 		})
 	}
 }
 
-func tcpStore(addr string) rendezvoustest.Open {
+func tcpStore(addr string, anyJob bool) rendezvoustest.Open {
 	return func(t *testing.T) func() rendezvous.Store {
 		token := []byte("token")
-		config := rendezvous.ServerConfig{Token: token, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+		config := rendezvous.ServerConfig{Token: token, AnyJob: anyJob, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 		server, err := rendezvous.Serve(t.Context(), addr, config)
 		require.NoError(t, err)
 		t.Cleanup(func() { server.Close() })

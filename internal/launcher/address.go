@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"path/filepath"
 	"strconv"
+	"strings"
 )
 
 // Address is a parsed store URL. Exactly one of HostPort, Dir and URL is set.
@@ -41,6 +42,15 @@ func ParseAddress(text string) (Address, error) {
 		return Address{URL: u}, nil
 	}
 	return Address{}, errors.New("want tcp://HOST:PORT or file:///DIR, or ringo://HOST:PORT or etcd://HOST:PORT for an external store")
+}
+
+// Redact removes the credentials from a store address, which need not be valid.
+func Redact(address string) string {
+	scheme, rest, _ := strings.Cut(address, "://")
+	if i := strings.LastIndexByte(rest, '@'); i >= 0 && scheme != "file" {
+		return scheme + "://" + rest[i+1:]
+	}
+	return address
 }
 
 // tcpAddress returns the URL of a TCP store.

@@ -151,7 +151,7 @@ func (e environment) explicitStore() (string, error) {
 		return "", nil
 	}
 	if _, err := ParseAddress(address); err != nil {
-		return "", fmt.Errorf("RINGO_STORE=%s: %w", address, err)
+		return "", fmt.Errorf("RINGO_STORE=%s: %w", Redact(address), err)
 	}
 	return address, nil
 }
