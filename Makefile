@@ -14,24 +14,29 @@ GOVULNCHECK   ?= $(TOOLS)/v1.10.0/govulncheck
 
 # The modules in go.work. The kernel generator (reduce/_asm) and the modules that link Kubernetes
 # have their own targets.
-MODULES   := cmd bench sim cuda .
+ETCD      := rendezvous/etcd
+MODULES   := cmd bench sim cuda $(ETCD) .
 PLATFORMS := linux/arm64 darwin/arm64
 TESTFLAGS := -timeout $(TIMEOUT)
 
 # go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
 ROOT     := github.com/ringo-ccl/ringo
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
 
+# ALL:       all packages except the etcd store.
 # RACE:      packages that `make test` runs with the race detector.
 # RACE_ONLY: the subset of RACE that `make test` does not run again without it.
 # NO_RACE:   packages that `make test-race` skips: they are sequential or run ranks as processes.
-ALL       := $(MODULES:%=./%/...)
-RACE      := ./allreduce/... ./mem ./pipeline ./rendezvous/... ./transport/... ./verbs
+ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
+RACE      := ./allreduce/... ./mem ./pipeline ./rendezvous ./rendezvous/rendezvoustest ./transport/... ./verbs
 RACE_ONLY := ^$(ROOT)/(rendezvous|transport|verbs)(/|$$)
 NO_RACE   := ^$(ROOT)/internal/(tuner|schedule|program|archtest|wire|e2e/.*)$$
 
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
+
+# The etcd client and gRPC take long to compile, so these targets build arbench without them.
+test vet test-race test-field test-cuda test-rdma: export GOFLAGS += -tags=noetcd
 
 # Some tests are timing-sensitive, so targets run one at a time.
 .NOTPARALLEL:
@@ -58,7 +63,7 @@ build: ## build bin/arbench and bin/ringsim; TAGS=cuda adds GPU support (docs/CU
 
 .PHONY: test
 test: vet ## run vet and the short tests; use before every commit
-	@echo "== short tests only; .ci/run also runs lint, long tests, other build modes, RDMA and CUDA"
+	@echo "== short tests only; .ci/run also runs lint, long tests, other build modes, etcd, RDMA and CUDA"
 	CGO_ENABLED=1 $(GO) test -short -race $(TESTFLAGS) $(RACE)
 	$(GO) test -short $(TESTFLAGS) $$($(GO) list $(ALL) | grep -Ev '$(RACE_ONLY)')
 
@@ -70,6 +75,17 @@ test-race: ## run all tests with the race detector (needs gcc)
 test-field: ## run multi-host and Slurm tests in network namespaces (root; installs Debian packages; 4 min)
 	@internal/testhosts/tools.sh
 	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./internal/e2e/field ./internal/e2e/slurm ./internal/e2e/racks
+
+.PHONY: etcd
+etcd: # installs etcd for package etcdtest
+	@internal/etcdtest/install.sh $(TOOLS)/etcd
+
+test-etcd test-faults: export PATH := $(PATH):$(TOOLS)/etcd/bin
+
+.PHONY: test-etcd
+test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
+	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
+	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/arbench
 
 .PHONY: placement
 placement: ## measure the effect of placement hints for docs/PLACEMENT.md (needs the same as test-field; 12 min)
@@ -84,7 +100,7 @@ hint-study: build ## simulate each policy with and without hints; writes out/hin
 	$(GO) run ./sim/internal/hintstudy out/hint-study
 
 .PHONY: test-faults
-test-faults: ## inject FAULTS=300 random faults into running jobs, with SEED= (needs the same as test-field; 20 min)
+test-faults: etcd ## inject FAULTS=300 random faults into running jobs, with SEED= (needs the same as test-field; 20 min)
 	@internal/testhosts/tools.sh
 	$(GO) run ./internal/e2e/faults -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 
@@ -143,7 +159,7 @@ vet: ## run gofmt and go vet
 
 .PHONY: lint
 lint: $(filter $(TOOLS)/%,$(GOLANGCI_LINT) $(ACTIONLINT)) ## run golangci-lint and actionlint (built on first use)
-	$(GOLANGCI_LINT) run $(ALL)
+	$(GOLANGCI_LINT) run $(ALL) ./$(ETCD)/...
 	$(ACTIONLINT) .github/workflows/*.yml
 
 .PHONY: vuln

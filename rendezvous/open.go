@@ -245,7 +245,7 @@ func probeServer(ctx context.Context, c ClientConfig, endpoints []endpoint) (hel
 func localAddrs(port string) (all []string) {
 	ips := []netip.Addr{netip.MustParseAddr("127.0.0.1")}
 	for _, p := range hostinfo.Networks() {
-		if a := p.Addr(); !a.IsLoopback() && !a.IsLinkLocalUnicast() {
+		if a := p.Addr(); !a.IsLoopback() && (a.Is4() || !a.IsLinkLocalUnicast()) { // zones are host-specific
 			ips = slices.Insert(ips, len(ips)-1, a)
 		}
 	}

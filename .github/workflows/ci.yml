@@ -26,6 +26,7 @@ jobs:
           - lint
           - generate-check
           - cross
+          - test-etcd
           - test-install
           - test-cuda
           - test-rdma

@@ -17,6 +17,7 @@ var allowedImports = map[string][]string{
 	"internal/hostinfo":  {},
 	"internal/hostlist":  {},
 	"internal/env":       {},
+	"internal/etcdtest":  {},
 	"internal/leak":      {},
 	"internal/testenv":   {},
 	"internal/testhosts": {"internal/testenv"},
@@ -35,6 +36,7 @@ var allowedImports = map[string][]string{
 	"internal/reducetest":       {"mem", "reduce", "internal/testenv"},
 	"internal/launcher":         {"internal/hostinfo", "internal/hostlist"},
 	"rendezvous":                {"internal/auth", "internal/connlimit", "internal/env", "internal/hostinfo", "internal/launcher"},
+	"rendezvous/etcd":           {"rendezvous", "internal/runclock"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/leak"},
 	"transport":                 {"mem"},
 	"transport/transporttest":   {"mem", "transport", "internal/leak", "internal/testenv"},
@@ -137,6 +139,7 @@ var allowedTestImports = map[string][]string{
 
 // testSupport lists the packages that any test may import.
 var testSupport = []string{
+	"internal/etcdtest",
 	"internal/leak",
 	"internal/testenv",
 	"internal/testhosts",

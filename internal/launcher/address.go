@@ -22,6 +22,9 @@ type Address struct {
 // external store.
 func ParseAddress(text string) (Address, error) {
 	u, err := url.Parse(text)
+	if err != nil && text != Redact(text) { // err may quote a part of the password
+		return Address{}, errors.New("invalid store address: check the ports and percent-encode the password")
+	}
 	if err != nil {
 		return Address{}, fmt.Errorf("invalid store address: %w", errors.Unwrap(err))
 	}

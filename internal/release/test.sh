@@ -33,7 +33,7 @@ try make release VERSION=$version DRYRUN=1
 grep -q "^+## \[0.999.0\]" "$work/output" || fail "the dry run does not show the changelog: $(cat "$work/output")"
 unchanged
 try make release VERSION=$version
-[ "$(git tag --points-at HEAD | xargs)" = "bench/$version cmd/$version cuda/$version sim/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
+[ "$(git tag --points-at HEAD | xargs)" = "bench/$version cmd/$version cuda/$version rendezvous/etcd/$version sim/$version $version" ] || fail "tags: $(git tag --points-at HEAD)"
 [ -z "$(git status --porcelain)" ] || fail "uncommitted changes after release: $(git status --porcelain)"
 refuses $version-rc.1 "not newer"
 refuses v0.1000.0 "no entry"
@@ -44,7 +44,7 @@ export GOWORK=off GOFLAGS="-modcacherw -trimpath" GONOSUMDB=$module GOPRIVATE=
 (
   cd "$work"
   export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.file://$work/repo.insteadOf GIT_CONFIG_VALUE_0=https://$module
-  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/bench,/sim,/cuda,/cmd}@$version
+  GOMODCACHE=$work/published GOPROXY=direct try go mod download $module{,/bench,/sim,/cuda,/rendezvous/etcd,/cmd}@$version
 )
 GOPROXY=file://$work/published/cache/download,file://$cache,$(go env GOPROXY)
 export GOPROXY GOMODCACHE=$work/mod GOBIN=$work/bin
@@ -59,7 +59,7 @@ try "$work/bin/arbench" -np 2 -b 4 -e 4
 
 echo "== go get"
 try go mod init example.com/user
-try go get $module/allreduce@$version $module/cuda@$version $module/bench@$version
+try go get $module/allreduce@$version $module/cuda@$version $module/bench@$version $module/rendezvous/etcd@$version
 cat >main.go <<'END'
 package main
 
@@ -72,6 +72,7 @@ import (
 	_ "github.com/ringo-ccl/ringo/bench"
 	_ "github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/reduce"
+	_ "github.com/ringo-ccl/ringo/rendezvous/etcd"
 )
 
 func main() {
@@ -91,5 +92,5 @@ go run . | tee "$work/output"
 grep -q "42 from ringo ${version#v}" "$work/output" || fail "unexpected output from the test program"
 
 echo "== the released commit builds without go.work"
-for m in bench sim cuda cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
+for m in bench sim cuda rendezvous/etcd cmd; do (cd "$work/repo/$m" && try go build -o /dev/null ./...); done
 echo PASS

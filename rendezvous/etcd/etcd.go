@@ -1,0 +1,195 @@
+// Package etcd implements [rendezvous.Store] on etcd 3.4 or later. With a replicated cluster, a job
+// can recover from the loss of any host, including one that runs the store.
+//
+// Import the package to enable etcd:// addresses:
+//
+//	import _ "github.com/ringo-ccl/ringo/rendezvous/etcd"
+//
+// Then set RINGO_STORE on all ranks:
+//
+//	etcd://[USER[:PASSWORD]@]HOST:PORT[,HOST:PORT...][/PREFIX][?OPTION=VALUE&...]
+//
+// A job's keys are under /PREFIX/JOB/, where JOB is its escaped ID and PREFIX defaults to "ringo".
+// A list of several IPv6 endpoints must use host names. The options are:
+//
+//	cacert=FILE         use TLS and trust the CA certificates in this PEM file
+//	cert=FILE&key=FILE  use TLS and present this client certificate
+//	tls=true            use TLS and trust the system's CA certificates
+//	password-file=FILE  read USER's password from a file
+//
+// etcd retains deleted keys until compaction, so run it with --auto-compaction-retention. It rounds
+// leases up to whole seconds and to a minimum, 2 s by default, and restarts them when it elects a
+// leader.
+package etcd
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+func init() {
+	rendezvous.RegisterScheme("etcd", func(ctx context.Context, u *url.URL, l rendezvous.Launch) (rendezvous.Store, error) {
+		cfg, err := parseURL(u)
+		if err != nil {
+			return nil, fmt.Errorf("etcd: invalid store address: %w", err)
+		}
+		cfg.Prefix += url.PathEscape(l.Job) + "/"
+		return Dial(ctx, cfg)
+	})
+}
+
+// Config configures a connection to an etcd cluster.
+type Config struct {
+	// Endpoints lists the cluster's members as "host:port".
+	Endpoints []string
+	// Prefix is prepended to all keys. It must not be empty or overlap with that of another job.
+	Prefix string
+	// TLS enables TLS if it is not nil.
+	TLS *tls.Config
+	// Username and Password identify an etcd user with read and write access to Prefix. Set both or
+	// neither.
+	Username, Password string
+}
+
+// parseURL reads the settings in u and the files that it names. Its errors never contain the password.
+func parseURL(u *url.URL) (cfg Config, err error) {
+	if strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") { // the other parts may hold pieces of the password
+		return cfg, errors.New("unexpected @ after the host; percent-encode the password or use password-file")
+	}
+	cfg.Prefix = "/" + cmp.Or(strings.Trim(u.Path, "/"), "ringo") + "/"
+	cfg.Endpoints = strings.Split(u.Host, ",")
+	for _, e := range cfg.Endpoints {
+		if host, port, _ := net.SplitHostPort(e); host == "" || port == "" {
+			return cfg, fmt.Errorf("endpoint %q: want HOST:PORT, as in etcd://host1:2379,host2:2379/prefix", e)
+		}
+	}
+	options, err := url.ParseQuery(u.RawQuery)
+	if err != nil {
+		return cfg, err
+	}
+	cfg.Username = u.User.Username()
+	cfg.Password, _ = u.User.Password()
+	useTLS := false
+	for name := range options {
+		switch name {
+		case "tls", "cacert", "cert", "key":
+			useTLS = true
+		case "password-file":
+			text, err := os.ReadFile(options.Get(name))
+			if err != nil {
+				return cfg, fmt.Errorf("password-file: %w", err)
+			}
+			cfg.Password = strings.TrimRight(string(text), "\r\n")
+		default:
+			return cfg, fmt.Errorf("unknown option %q; want cacert, cert, key, tls or password-file", name)
+		}
+	}
+	if useTLS {
+		cfg.TLS, err = loadTLS(options)
+	}
+	return cfg, err
+}
+
+func loadTLS(options url.Values) (*tls.Config, error) {
+	if options.Has("tls") && options.Get("tls") != "true" {
+		return nil, errors.New("want tls=true; omit the option to disable TLS")
+	}
+	cfg := &tls.Config{}
+	if options.Has("cacert") {
+		pem, err := os.ReadFile(options.Get("cacert"))
+		if err != nil {
+			return nil, fmt.Errorf("cacert: %w", err)
+		}
+		if cfg.RootCAs = x509.NewCertPool(); !cfg.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("cacert: %s contains no PEM certificate", options.Get("cacert"))
+		}
+	}
+	if options.Has("cert") || options.Has("key") {
+		// Load the files for each connection, since a job may outlive its certificate.
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			cert, err := tls.LoadX509KeyPair(options.Get("cert"), options.Get("key"))
+			return &cert, err
+		}
+		if _, err := cfg.GetClientCertificate(nil); err != nil {
+			return nil, fmt.Errorf("cert and key must name a PEM certificate and its private key: %w", err)
+		}
+	}
+	return cfg, nil
+}
+
+// Dial connects to an etcd cluster and verifies access to cfg.Prefix. It retries until ctx is done,
+// unless a certificate or the password is rejected.
+func Dial(ctx context.Context, cfg Config) (rendezvous.Store, error) {
+	switch {
+	case len(cfg.Endpoints) == 0 || cfg.Prefix == "":
+		return nil, errors.New("etcd: Config.Endpoints and Config.Prefix must not be empty")
+	case (cfg.Username == "") != (cfg.Password == ""):
+		return nil, errors.New("etcd: only one of user name and password is set; set both or neither")
+	}
+	s := &store{
+		name:   "etcd at " + strings.Join(cfg.Endpoints, ","),
+		prefix: cfg.Prefix,
+		login:  login{username: cfg.Username, password: cfg.Password},
+		leases: map[rendezvous.LeaseID]context.CancelFunc{},
+	}
+	var err error
+	if s.client, err = newClient(cfg, &s.login); err != nil {
+		return nil, s.translate(err)
+	}
+	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+	err = s.retry(ctx, func(ctx context.Context) error {
+		_, err := s.client.Get(ctx, s.prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+		return err
+	})
+	if err != nil {
+		s.Close()
+		return nil, err
+	}
+	s.dialed = true
+	return s, nil
+}
+
+// newClient returns a client that connects on first use.
+func newClient(cfg Config, l *login) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{
+		Endpoints: cfg.Endpoints,
+		TLS:       cfg.TLS,
+		Logger:    zap.NewNop(),
+		// Pings move watches off a silent member and keep firewalls open. 10 s is gRPC's minimum.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+		MaxUnaryRetries:      1, // store.retry repeats requests
+		DialOptions: []grpc.DialOption{
+			grpc.WithPerRPCCredentials(l),
+			grpc.WithChainUnaryInterceptor(failFast),
+			grpc.WithConnectParams(grpc.ConnectParams{
+				Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+				MinConnectTimeout: 10 * time.Second,
+			}),
+		},
+	})
+}
+
+// failFast makes a call return the dial error if no member is reachable. By default the call would
+// wait and report only that its context is done.
+func failFast(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	return invoke(ctx, method, req, reply, cc, append(opts, grpc.WaitForReady(false))...)
+}
