@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,12 +28,14 @@ const execHelp = `Launch PROGRAM as -np ranks on this host and supervise them.
 
 Each rank receives RINGO_RANK, RINGO_WORLD_SIZE and the other variables that
 allreduce.Join reads, as well as those set by torchrun. arbench hosts the
-rendezvous store, so the store survives the failure of any rank.
+rendezvous store, so any rank can be replaced, including rank 0. If RINGO_STORE
+is a ringo:// or etcd:// address, the ranks use that store instead.
 
 Signals are forwarded to the ranks; a second termination signal kills them. If a
 rank fails, the others have the --grace period to exit. With --restarts they
 keep running and the failed rank is restarted: it calls allreduce.Join, and the
-others admit it with Group.Grow.
+others admit it with Group.Grow. With --max-np, each SIGTTIN sent to arbench
+adds a rank to the running group in the same way.
 
 Rank 0 inherits standard input unless it is a terminal. The exit status is that
 of the first rank to fail, or 128+N if that rank was killed by signal N.`
@@ -40,6 +43,7 @@ of the first rank to fail, or 128+N if that rank was killed by signal N.`
 // execOptions holds the flags of "arbench exec".
 type execOptions struct {
 	ranks, restarts int
+	maxRanks        int // 0 if ranks cannot be added
 	grace           time.Duration
 	keepGoing       bool
 	label           bool
@@ -70,6 +74,7 @@ func execCommand(args []string) *cobra.Command {
 	c.Flags().SetInterspersed(false)
 	f := &cli.Flags{Command: c, Group: "Flags"}
 	f.Add("", "np", "N", "4", "number of ranks to launch", cli.Into(&e.ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "max-np", "N", "", "add a rank on each SIGTTIN, up to N ranks", cli.Into(&e.maxRanks, cli.Int), cli.NoCompletion)
 	f.Add("", "restarts", "N", "", "restart failed ranks, at most N times in total",
 		cli.Into(&e.restarts, cli.Int), cli.NoCompletion)
 	f.Add("", "keep-going", "", "",
@@ -86,6 +91,8 @@ func (e *execOptions) validate() error {
 	switch {
 	case e.ranks < 1 || e.ranks > maxRanks:
 		return cli.Usagef("-np %d: want 1 to %d ranks", e.ranks, maxRanks)
+	case e.maxRanks != 0 && (e.maxRanks < e.ranks || e.maxRanks > maxRanks):
+		return cli.Usagef("--max-np %d: want %d (-np) to %d ranks", e.maxRanks, e.ranks, maxRanks)
 	case e.restarts < 0:
 		return cli.Usagef("--restarts %d: want 0 or more", e.restarts)
 	case e.grace < 0:
@@ -109,7 +116,7 @@ func (e *execOptions) run(program []string) int {
 		}
 		return exitNotFound
 	}
-	m, err := startStoreServer(e.ranks)
+	m, err := openJobStore()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
@@ -123,26 +130,42 @@ func (e *execOptions) run(program []string) int {
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	t := execReporter{execOptions: e, writers: make([]*ranks.LineWriter, e.ranks)}
-	supervisor := ranks.Supervisor{Ranks: e.ranks, Restarts: e.restarts, KeepGoing: e.keepGoing,
+	t := execReporter{execOptions: e, writers: make([]*ranks.LineWriter, max(e.ranks, e.maxRanks))}
+	supervisor := ranks.Supervisor{Ranks: e.ranks, MaxRanks: e.maxRanks, Restarts: e.restarts, KeepGoing: e.keepGoing,
 		FailureGrace: e.grace, SignalGrace: e.grace, Watchdog: watchdog,
 		Command: func(rank int) (*exec.Cmd, error) {
 			cmd := exec.Command(program[0], program[1:]...)
-			cmd.Env = append(append(os.Environ(), m.environment(rank)...), torch(rank, e.ranks)...)
+			size := max(e.ranks, rank+1)
+			cmd.Env = slices.Concat(os.Environ(), m.environment(rank, size), torch(rank, size))
 			if rank == 0 && !term.IsTerminal(int(os.Stdin.Fd())) {
 				cmd.Stdin = os.Stdin
 			}
 			cmd.Stdout, cmd.Stderr = t.output(rank)
 			return cmd, nil
 		},
-		OnExit: t.onExit,
+		OnAdd: t.onAdd, OnReaped: m.processExited, OnExit: t.onExit,
 	}
-	outcomes, err := supervisor.Run(context.Background(),
-		ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2))
-	if err != nil {
-		return cli.Finish("arbench", err)
+	return t.supervise(&supervisor)
+}
+
+// supervise runs the job, writes all its output and returns the exit status.
+func (t *execReporter) supervise(supervisor *ranks.Supervisor) int {
+	signals := ranks.Notify(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2)
+	if t.maxRanks > 0 {
+		signal.Notify(signals, ranks.AddSignal) // even if the shell left it ignored
 	}
-	s := t.finish(outcomes)
+	s := cli.Failed
+	if outcomes, err := supervisor.Run(context.Background(), signals); err != nil {
+		t.logf("%v", err)
+	} else {
+		s = t.finish(outcomes)
+	}
+	if err := supervisor.Flush(&t.printer, signals); err != nil {
+		var p ranks.Printer // standard error may be blocked too
+		p.Print(os.Stderr, fmt.Appendf(nil, "arbench: output is incomplete: %v\n", err))
+		_ = supervisor.Flush(&p, signals)
+		s = cmp.Or(s, cli.Failed)
+	}
 	if s == 128+int(syscall.SIGINT) && t.first == nil { // arbench itself was interrupted
 		reraiseInterrupt()
 	}
@@ -195,12 +218,20 @@ func (t *execReporter) labelFor(rank int, to *os.File) string {
 	if !t.label {
 		return ""
 	}
-	label := fmt.Sprintf("[rank %*d]", len(fmt.Sprint(t.ranks-1)), rank)
+	label := fmt.Sprintf("[rank %*d]", len(fmt.Sprint(len(t.writers)-1)), rank)
 	if term.IsTerminal(int(to.Fd())) && os.Getenv("NO_COLOR") == "" && os.Getenv("TERM") != "dumb" {
 		colors := []int{36, 33, 32, 35, 34, 96, 93, 92, 95, 94} // ANSI colors except red
 		label = fmt.Sprintf("\x1b[%dm%s\x1b[0m", colors[rank%len(colors)], label)
 	}
 	return label + " "
+}
+
+func (t *execReporter) onAdd(rank int, err error) {
+	if err != nil {
+		t.logf("cannot add rank %d: %v", rank, err)
+		return
+	}
+	t.logf("added rank %d", rank)
 }
 
 // onExit immediately reports the first failure and every failure that the job survives.
@@ -221,7 +252,7 @@ func (t *execReporter) onExit(o ranks.Outcome, again bool) bool {
 	case again:
 		t.restarted++
 		then = fmt.Sprintf("; restarting (%d of %d)", t.restarted, t.restarts)
-	case t.ranks == 1:
+	case len(t.writers) == 1:
 	case t.keepGoing:
 		then = "; the other ranks keep running"
 	default:
@@ -250,7 +281,7 @@ func (t *execReporter) finish(outcomes []ranks.Outcome) int {
 	}
 	t.reportOtherFailures(outcomes)
 	switch {
-	case t.ranks == 1: // already reported by onExit
+	case len(t.writers) == 1: // already reported by onExit
 	case len(t.last) == 0:
 		t.logf("root cause: %s", describeExit(*t.first))
 	default:

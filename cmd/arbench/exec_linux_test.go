@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -58,6 +59,13 @@ func runScenario(scenario string) int {
 		}
 		fmt.Println("ready", os.Getpid(), child.Process.Pid)
 		_ = child.Wait()
+	case "checkpoint": // exits only on SIGUSR1 after SIGTERM
+		saved := make(chan os.Signal, 1)
+		signal.Notify(saved, syscall.SIGUSR1)
+		await(syscall.SIGTERM)
+		<-saved
+	case "grow":
+		return exitCode(grow())
 	case "train":
 		return exitCode(train())
 	case "recover": // rank 1 fails once; rank 0 waits for its restart
@@ -160,6 +168,26 @@ func train() error {
 	}
 }
 
+// grow admits joining ranks until the group has four.
+func grow() error {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{})
+	fmt.Println("ready", os.Getpid())
+	for err == nil && g.Size() < 4 {
+		old := g
+		if g, err = old.Grow(ctx); err == nil && g != old {
+			err = old.Close()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	x := []int64{1}
+	err = allreduce.AllReduce(ctx, g, x, reduce.Sum)
+	fmt.Println("grew to", x[0])
+	return errors.Join(err, g.Close())
+}
+
 // execute returns an "arbench exec" command whose ranks run scenario.
 func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
 	signals := make(chan os.Signal, 1) // handle the signals: children inherit ignored ones (nohup)
@@ -173,7 +201,8 @@ func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
 // TestExec checks that the ranks can join a group and that their output is labeled.
 func TestExec(t *testing.T) {
 	r := finished(t, execute(t, "sum", "-np", "3"))
-	assert.Zero(t, r.status, r.stderr)
+	assert.Zero(t, r.status)
+	assert.Empty(t, r.stderr, "a healthy job logs no warning")
 	for rank := range 3 {
 		assert.Contains(t, r.stdout, fmt.Sprintf("[rank %d] the sum is 6\n", rank))
 		assert.Contains(t, r.stdout, fmt.Sprintf("[rank %d] torchrun's: %d 3 %d 127.0.0.1\n", rank, rank, rank))
@@ -203,7 +232,7 @@ func TestExecUsageErrors(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "text")
 	require.NoError(t, os.WriteFile(file, nil, 0o644))
 	for line, want := range map[string]int{"": cli.Usage, "-np 0 x": cli.Usage,
-		"--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
+		"--max-np 3 x": cli.Usage, "--restarts -1 x": cli.Usage, "nosuchprogram": exitNotFound, file: exitNotExecutable} {
 		r := arbench(t, append([]string{"exec"}, strings.Fields(line)...)...)
 		assert.Equal(t, want, r.status, line)
 		assert.Equal(t, 1, strings.Count(r.stderr, "\n"), r.stderr)
@@ -218,7 +247,7 @@ func TestExecRestarts(t *testing.T) {
 	assert.Contains(t, r.stderr, "restarting (1 of 1)")
 }
 
-// TestExecTraining kills a random rank, possibly rank 0, at a random step. The others must recover
+// TestExecTraining kills each rank, including rank 0, at a random step. The others must recover
 // and admit its replacement.
 func TestExecTraining(t *testing.T) {
 	rnd, runs := testenv.Rand(t), 25
@@ -226,7 +255,7 @@ func TestExecTraining(t *testing.T) {
 		runs = 4
 	}
 	for i := range runs {
-		victim := rnd.IntN(4)
+		victim := i % 4
 		cmd := execute(t, "train", "-np", "4", "--restarts", "1")
 		cmd.Env = append(cmd.Env, fmt.Sprintf("ARBENCH_TEST_VICTIM=%d %d", victim, rnd.IntN(200)))
 		r := finished(t, cmd)
@@ -310,4 +339,73 @@ func awaitStates(t *testing.T, pids []int, states string) {
 		}
 		return true
 	}, 10*time.Second, time.Millisecond)
+}
+
+func TestExecAddsRanks(t *testing.T) {
+	r := ready(t, "grow", "--max-np", "4")
+	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTTIN))
+	r.line(t, "[rank 2] ready")
+	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTTIN))
+	assert.Equal(t, 4, strings.Count(r.rest(), "grew to 4"))
+	assert.Zero(t, r.wait(t, 5*time.Second))
+	assert.Equal(t, "arbench: added rank 2\narbench: added rank 3\n", r.stderr.String())
+}
+
+// TestExecRepeatedSignal sends SIGTERM twice, as timeout(1) does. The ranks keep their grace period.
+func TestExecRepeatedSignal(t *testing.T) {
+	r := ready(t, "checkpoint", "--grace", "1h")
+	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
+	r.line(t, "got terminated")
+	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
+	time.AfterFunc(100*time.Millisecond, func() { _ = r.cmd.Process.Signal(syscall.SIGUSR1) })
+	assert.Zero(t, r.wait(t, 5*time.Second))
+}
+
+// TestExecSlowReader checks that ranks are restarted while nobody reads, and that no line is lost.
+func TestExecSlowReader(t *testing.T) {
+	cmd := command(t, "exec", "-np", "1", "--restarts", "2", "sh", "-c", "seq 10000; : >ran-$$; exit 1")
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	awaitFiles(filepath.Join(cmd.Dir, "ran-*"), 3)
+	text, err := io.ReadAll(out)
+	require.NoError(t, err)
+	assert.Equal(t, 30000, bytes.Count(text, []byte("\n")))
+	assert.EqualError(t, cmd.Wait(), "exit status 1")
+}
+
+func TestExecWriteError(t *testing.T) {
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	require.NoError(t, err)
+	defer full.Close()
+	var stderr strings.Builder
+	cmd := command(t, "exec", "-np", "1", "echo")
+	cmd.Stdout, cmd.Stderr = full, &stderr
+	assert.EqualError(t, cmd.Run(), "exit status 1")
+	assert.Contains(t, stderr.String(), "output is incomplete")
+}
+
+// replaceRank0 runs a job with the given variables whose rank 0 is killed and replaced.
+func replaceRank0(t *testing.T, variables ...string) {
+	cmd := execute(t, "train", "-np", "3", "--restarts", "1")
+	cmd.Env = append(append(cmd.Env, variables...), "ARBENCH_TEST_VICTIM=0 5")
+	r := finished(t, cmd)
+	assert.Zero(t, r.status, r.stderr)
+	assert.Equal(t, 3, strings.Count(r.stdout, "trained on 3"), r.stdout)
+}
+
+func TestStore(t *testing.T) {
+	const token = "RINGO_TOKEN=secret"
+	cmd := command(t, "store", "--listen", "127.0.0.1:0")
+	cmd.Env = append(cmd.Env, token)
+	store := begin(t, cmd)
+	address := strings.TrimSpace(store.line(t, "RINGO_STORE=ringo://127.0.0.1:"))
+	for range 2 {
+		replaceRank0(t, address, token, "RINGO_JOB=reused")
+	}
+	stranger := execute(t, "sum", "-np", "2")
+	stranger.Env = append(stranger.Env, address, "RINGO_JOIN_TIMEOUT=500ms")
+	assert.Contains(t, finished(t, stranger).stdout, "different job token")
+	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
+	assert.Zero(t, store.wait(t, 5*time.Second))
 }

@@ -2,12 +2,10 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"strconv"
@@ -17,8 +15,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
 // Grace periods before the remaining ranks are terminated.
@@ -33,7 +29,7 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 	if err := o.checkOutputs(); err != nil { // before any rank starts
 		return cli.Finish("arbench", err)
 	}
-	m, err := startStoreServer(o.ranks)
+	m, err := openJobStore()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
@@ -42,9 +38,10 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 	reports, from := make([]rankReport, o.ranks), make([]*os.File, o.ranks)
 	supervisor := ranks.Supervisor{Ranks: o.ranks, FailureGrace: reportGrace, SignalGrace: interruptGrace,
 		Command: func(rank int) (cmd *exec.Cmd, err error) {
-			cmd, from[rank], err = rankCommand(args, rank, m, &printer)
+			cmd, from[rank], err = rankCommand(args, rank, m.environment(rank, o.ranks), &printer)
 			return cmd, err
 		},
+		OnReaped: m.processExited,
 		OnExit: func(o ranks.Outcome, _ bool) bool {
 			reports[o.Rank] = readReport(from[o.Rank])
 			from[o.Rank].Close()
@@ -55,6 +52,7 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 		supervisor.SignalGrace = summaryGrace
 	}
 	ended, err := supervisor.Run(ctx, ranks.Notify())
+	_ = printer.Flush() // an error on standard error cannot be reported
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
@@ -68,7 +66,7 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 
 // rankCommand returns the command that runs this executable as a rank, and the read end of its
 // report pipe. Only rank 0 inherits standard output.
-func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
+func rankCommand(args []string, rank int, env []string, printer *ranks.Printer) (*exec.Cmd, *os.File, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -78,7 +76,7 @@ func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer
 		return nil, nil, err
 	}
 	cmd := exec.Command(self, args...)
-	cmd.Env = append(append(os.Environ(), m.environment(rank)...), reportVariable+"=3")
+	cmd.Env = append(append(os.Environ(), env...), reportVariable+"=3")
 	cmd.ExtraFiles = []*os.File{to}
 	if rank == 0 {
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
@@ -87,42 +85,6 @@ func rankCommand(args []string, rank int, m *storeServer, printer *ranks.Printer
 			ranks.Destination{To: os.Stderr, Label: fmt.Sprintf("[rank %d] ", rank)})
 	}
 	return cmd, from, nil
-}
-
-// storeServer is the rendezvous store for the ranks that arbench launches. It runs in the parent
-// process, so it survives the failure of any rank.
-type storeServer struct {
-	*rendezvous.Server
-	ranks      int
-	token, job string
-}
-
-func startStoreServer(ranks int) (*storeServer, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, fmt.Errorf("start rendezvous store: %w", err)
-	}
-	m := &storeServer{ranks: ranks, token: auth.NewToken(), job: os.Getenv("RINGO_JOB")}
-	if m.job == "" {
-		m.job = "arbench " + rand.Text()[:8]
-	}
-	m.Server = rendezvous.ServeListener(l, rendezvous.ServerConfig{Token: []byte(m.token), Job: m.job, Name: "arbench"})
-	return m, nil
-}
-
-// environment returns the variables that rank needs to join the job.
-func (m *storeServer) environment(rank int) []string {
-	return []string{
-		fmt.Sprintf("RINGO_RANK=%d", rank),
-		fmt.Sprintf("RINGO_WORLD_SIZE=%d", m.ranks),
-		fmt.Sprintf("RINGO_LOCAL_RANK=%d", rank),
-		fmt.Sprintf("RINGO_LOCAL_WORLD_SIZE=%d", m.ranks),
-		"RINGO_JOB=" + m.job,
-		"RINGO_STORE=tcp://" + m.Addr(),
-		"RINGO_SERVE=false",
-		"RINGO_TOKEN=" + m.token,
-		"RINGO_TOKEN_FILE=",
-	}
 }
 
 // reportVariable holds the file descriptor on which a rank launched by arbench reports its error.

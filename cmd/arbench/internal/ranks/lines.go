@@ -23,9 +23,6 @@ type LineWriter struct {
 	shown   time.Time
 }
 
-// Printer serializes the output of all ranks.
-type Printer struct{ mu sync.Mutex }
-
 // Destination is a writer and a prefix for each line. If Label is empty, output is unmodified.
 type Destination struct {
 	To    io.Writer
@@ -38,14 +35,7 @@ func (p *Printer) Rank(out, err Destination) (stdout, stderr *LineWriter) {
 	return &LineWriter{printer: p, to: out, tail: both}, &LineWriter{printer: p, to: err, tail: both}
 }
 
-// Print writes text without interleaving it with rank output. Write errors are ignored.
-func (p *Printer) Print(to io.Writer, text []byte) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	_, _ = to.Write(text)
-}
-
-// Write implements io.Writer. It never fails; lines that cannot be written are dropped.
+// Write implements io.Writer. It neither blocks nor fails; see Printer.Flush.
 func (l *LineWriter) Write(b []byte) (int, error) {
 	l.partial = append(l.partial, b...)
 	ends := "\n"

@@ -18,6 +18,7 @@ func printed(label string, pieces ...string) (string, []string) {
 	}
 	l.flush()
 	l.flush()
+	_ = p.Flush() // a bytes.Buffer does not fail
 	return out.String(), l.Last()
 }
 
@@ -51,6 +52,7 @@ func TestLongLine(t *testing.T) {
 		assert.Less(t, len(l.partial), maxLineLen)
 	}
 	l.flush()
+	assert.NoError(t, p.Flush())
 	assert.Equal(t, 100*len(piece), strings.Count(out.String(), "\xff"))
 	assert.LessOrEqual(t, len(l.tail.text), tailBytes)
 	for line := range strings.Lines(out.String()) {

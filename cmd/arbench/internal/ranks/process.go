@@ -1,6 +1,8 @@
 package ranks
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -46,6 +48,9 @@ type process struct {
 	output []*os.File // read ends of the output pipes
 	copied sync.WaitGroup
 
+	exited     context.Context
+	markExited context.CancelFunc
+
 	mu      sync.Mutex
 	reaped  bool // the PID may have been reused
 	stopped bool
@@ -55,6 +60,7 @@ type process struct {
 // outlive the process; see SysProcAttr.
 func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 	p := &process{rank: rank, cmd: cmd, began: time.Now()}
+	p.exited, p.markExited = context.WithCancel(context.Background())
 	childFiles := cmd.ExtraFiles
 	defer func() {
 		for _, f := range childFiles {
@@ -72,10 +78,7 @@ func startProcess(cmd *exec.Cmd, rank int) (*process, error) {
 			return nil, err
 		}
 		*to, childFiles, p.output = childEnd, append(childFiles, childEnd), append(p.output, from)
-		p.copied.Go(func() {
-			_, _ = io.Copy(lines, from) // until EOF or closeOutput
-			lines.flush()
-		})
+		p.copied.Go(func() { p.copyOutput(lines, from) })
 	}
 	cmd.SysProcAttr = SysProcAttr()
 	if err := cmd.Start(); err != nil {
@@ -91,12 +94,47 @@ func (p *process) closeOutput() {
 	}
 }
 
-// outputGrace is how long to keep reading after a process exits. A child that left the process
-// group can hold the pipes open.
-const outputGrace = time.Second
+// After a process exits, its pipes are read for outputGrace or up to maxOutputAfterExit bytes, which
+// exceeds their capacity. A child that left the process group can hold them open and keep writing.
+const (
+	outputGrace        = 250 * time.Millisecond
+	maxOutputAfterExit = 4 << 20
+)
+
+// copyOutput copies from a pipe. It waits for a slow reader only while the process is running.
+func (p *process) copyOutput(to *LineWriter, from *os.File) {
+	defer to.flush()
+	buf := make([]byte, 32<<10)
+	for left := maxOutputAfterExit; left > 0; {
+		select {
+		case <-to.printer.drained(maxQueued):
+		case <-p.exited.Done():
+		}
+		n, err := from.Read(buf)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			n, err = readBuffered(from, buf)
+		}
+		if n <= 0 || err != nil {
+			return
+		}
+		_, _ = to.Write(buf[:n])
+		if p.exited.Err() != nil {
+			left -= n
+		}
+	}
+}
+
+// readBuffered reads what a non-blocking pipe holds, even if its deadline has passed.
+func readBuffered(pipe *os.File, buf []byte) (n int, err error) {
+	raw, err := pipe.SyscallConn()
+	if err == nil {
+		err = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), buf) })
+	}
+	return n, err
+}
 
 // wait waits for the process to exit, kills the rest of its group and drains its output.
-func (p *process) wait() Outcome {
+func (p *process) wait(onReaped func(pid int)) Outcome {
 	_ = p.cmd.Wait() // the status is read from ProcessState
 	p.mu.Lock()
 	p.signal(syscall.SIGKILL)
@@ -107,11 +145,15 @@ func (p *process) wait() Outcome {
 	if s, ok := p.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && s.Signaled() {
 		o.Signal = s.Signal()
 	}
-	timer := time.AfterFunc(outputGrace, p.closeOutput)
-	p.copied.Wait()
-	if timer.Stop() {
-		p.closeOutput()
+	if onReaped != nil {
+		onReaped(o.PID)
 	}
+	p.markExited()
+	for _, f := range p.output {
+		_ = f.SetReadDeadline(time.Now().Add(outputGrace)) // pipes support deadlines
+	}
+	p.copied.Wait()
+	p.closeOutput()
 	return o
 }
 

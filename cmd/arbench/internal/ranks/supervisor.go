@@ -4,6 +4,7 @@ package ranks
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,8 +17,12 @@ import (
 
 // Supervisor starts, restarts and terminates the processes of a job.
 type Supervisor struct {
-	// Ranks is the number of ranks.
+	// Ranks is the initial number of ranks.
 	Ranks int
+	// MaxRanks is the number up to which AddSignal adds ranks.
+	MaxRanks int
+	// OnAdd is called with the result of each AddSignal. It is required if Run receives that signal.
+	OnAdd func(rank int, err error)
 	// Command returns the command for each start or restart of a rank. Stdout and Stderr may be
 	// LineWriters. The Supervisor closes ExtraFiles after starting the process.
 	Command func(rank int) (*exec.Cmd, error)
@@ -29,6 +34,8 @@ type Supervisor struct {
 	// FailureGrace and SignalGrace are the times allowed for ranks to exit after a failure and
 	// after a signal, respectively.
 	FailureGrace, SignalGrace time.Duration
+	// OnReaped, if non-nil, is called from another goroutine as soon as a process has exited.
+	OnReaped func(pid int)
 	// OnExit, if non-nil, is called for each process that exits. Returning false kills all ranks.
 	OnExit func(o Outcome, restarted bool) bool
 	// Watchdog, if non-nil, kills the ranks if this process is killed.
@@ -40,11 +47,22 @@ type Supervisor struct {
 	succeeded bool      // some rank has exited with status 0
 	stopping  bool      // a termination signal was sent to the ranks
 	deadline  time.Time // end of the grace period, or zero if none is running
+
+	outcomes []Outcome      // by rank
+	signal   syscall.Signal // the first termination signal that this process received, or 0
+	signaled time.Time      // its arrival
 }
+
+// AddSignal makes a Supervisor start another rank. Gunicorn and Unicorn use the same signal.
+const AddSignal = syscall.SIGTTIN
+
+// repeatInterval is the time in which a repeated signal counts as one. timeout(1), for example,
+// signals both its child and its process group.
+const repeatInterval = time.Second
 
 // Notify returns a channel that receives signals, SIGTSTP and SIGCONT. Ignored signals, such as
 // SIGHUP under nohup, stay ignored.
-func Notify(signals ...os.Signal) <-chan os.Signal {
+func Notify(signals ...os.Signal) chan os.Signal {
 	caught := make(chan os.Signal, 8)
 	for _, s := range append(signals, syscall.SIGTSTP, syscall.SIGCONT) {
 		if !signal.Ignored(s) {
@@ -64,7 +82,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 	// Pdeathsig fires when the thread that started a rank exits, so keep this thread alive.
 	runtime.LockOSThread()
 	c.running, c.exits = make([]*process, c.Ranks), make(chan Outcome, c.Ranks)
-	outcomes := make([]Outcome, c.Ranks)
+	c.outcomes = make([]Outcome, c.Ranks)
 	interrupt := ctx.Done()
 	for rank := range c.Ranks {
 		throttleStart()
@@ -77,7 +95,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 		default:
 		}
 		if c.stopping {
-			outcomes[rank] = Outcome{Rank: rank, Stopped: true}
+			c.outcomes[rank] = Outcome{Rank: rank, Stopped: true}
 			continue
 		}
 		if err := c.start(rank); err != nil {
@@ -97,7 +115,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 		select {
 		case o := <-c.exits:
 			c.alive--
-			c.running[o.Rank], outcomes[o.Rank] = nil, o
+			c.running[o.Rank], c.outcomes[o.Rank] = nil, o
 			c.handleExit(o)
 		case s := <-signals:
 			c.forward(s.(syscall.Signal))
@@ -108,7 +126,7 @@ func (c *Supervisor) Run(ctx context.Context, signals <-chan os.Signal) ([]Outco
 			c.expire()
 		}
 	}
-	return outcomes, nil
+	return c.outcomes, nil
 }
 
 func (c *Supervisor) start(rank int) error {
@@ -125,11 +143,47 @@ func (c *Supervisor) start(rank int) error {
 	c.lowerPriority(cmd.Process.Pid)
 	c.Watchdog.add(cmd.Process.Pid)
 	go func() {
-		o := p.wait()
+		o := p.wait(c.OnReaped)
 		c.Watchdog.remove(o.PID)
 		c.exits <- o
 	}()
 	return nil
+}
+
+// add starts rank, which is the next unused one.
+func (c *Supervisor) add(rank int) error {
+	switch {
+	case rank >= c.MaxRanks:
+		return fmt.Errorf("the limit is %d ranks", c.MaxRanks)
+	case c.succeeded || c.stopping || !c.deadline.IsZero() || c.alive == 0:
+		return errors.New("the job is ending")
+	}
+	c.running = append(c.running, nil)
+	if err := c.start(rank); err != nil {
+		c.running = c.running[:rank]
+		return err
+	}
+	c.outcomes = append(c.outcomes, Outcome{})
+	return nil
+}
+
+// Flush waits after Run until p has written all output. It gives up only after a termination signal,
+// when SignalGrace expires or a second signal arrives.
+func (c *Supervisor) Flush(p *Printer, signals <-chan os.Signal) error {
+	for {
+		var expired <-chan time.Time
+		if c.signal != 0 {
+			expired = time.After(max(time.Until(c.deadline), time.Second))
+		}
+		select {
+		case <-p.drained(0):
+			return p.Flush()
+		case s := <-signals:
+			c.forward(s.(syscall.Signal))
+		case <-expired:
+			return errors.New("stopped by a signal before the reader took all of it")
+		}
+	}
 }
 
 // handleExit restarts a failed rank or starts the grace period, as configured.
@@ -154,12 +208,17 @@ func (c *Supervisor) forward(s syscall.Signal) {
 	case syscall.SIGTSTP: // Ctrl-Z: suspend the ranks, then this process
 		c.each(func(p *process) { p.forward(syscall.SIGSTOP) })
 		_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
+	case AddSignal:
+		rank := len(c.running)
+		c.OnAdd(rank, c.add(rank))
 	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP:
-		if c.stopping {
+		switch {
+		case c.signal == 0:
+			c.signal, c.signaled = s, time.Now()
+			c.terminate(s, c.SignalGrace)
+		case s != c.signal || time.Since(c.signaled) > repeatInterval:
 			c.kill()
-			return
 		}
-		c.terminate(s, c.SignalGrace)
 	default:
 		c.each(func(p *process) { p.forward(s) })
 	}

@@ -1,0 +1,36 @@
+//go:build !noetcd
+
+package main
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/etcdtest"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+)
+
+func TestEtcd(t *testing.T) {
+	testenv.Need(t, "etcd", etcdtest.Available)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	c, err := etcdtest.Start(ctx, etcdtest.Config{})
+	require.NoError(t, err)
+	defer c.Close()
+	address := "RINGO_STORE=" + c.URL()
+
+	cmd := command(t, "-np", "2", "-b", "4", "-e", "4")
+	cmd.Env = append(cmd.Env, address)
+	r := finished(t, cmd)
+	assert.Zero(t, r.status, r.stderr)
+	assert.NotContains(t, r.stderr, "WARN")
+
+	leader, err := c.Leader(ctx)
+	require.NoError(t, err)
+	c.Kill(leader)
+	replaceRank0(t, address)
+}
