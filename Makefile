@@ -87,6 +87,12 @@ test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd
 	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
 	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/arbench
 
+.PHONY: test-torchrun
+test-torchrun: export PATH := $(PATH):$(TOOLS)/pytorch/bin
+test-torchrun: ## test worker restarts under torchrun (if it is missing, installs PyTorch with micromamba)
+	command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
+	AR_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/e2e/torchrun
+
 .PHONY: placement
 placement: ## measure the effect of placement hints for docs/PLACEMENT.md (needs the same as test-field; 12 min)
 	@internal/testhosts/tools.sh

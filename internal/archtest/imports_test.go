@@ -109,11 +109,12 @@ var allowedImports = map[string][]string{
 	"deploy/ringsched/test":         {"deploy/ringsched/controlplane", "placement", "placement/render"},
 
 	// End-to-end tests.
-	"internal/e2e/job":    {"allreduce", "reduce", "internal/testhosts"},
-	"internal/e2e/field":  {},
-	"internal/e2e/racks":  {},
-	"internal/e2e/slurm":  {},
-	"internal/e2e/faults": {"internal/testhosts", "internal/e2e/job"},
+	"internal/e2e/job":      {"allreduce", "reduce", "internal/testhosts"},
+	"internal/e2e/field":    {},
+	"internal/e2e/racks":    {},
+	"internal/e2e/slurm":    {},
+	"internal/e2e/torchrun": {},
+	"internal/e2e/faults":   {"internal/testhosts", "internal/e2e/job"},
 }
 
 // anything is a wildcard that allows every import.
@@ -132,6 +133,7 @@ var allowedTestImports = map[string][]string{
 	"internal/e2e/field":         {"internal/e2e/job"},
 	"internal/e2e/racks":         {"internal/tuner", "placement"},
 	"internal/e2e/slurm":         {"allreduce", "placement", "placement/render"},
+	"internal/e2e/torchrun":      {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":              {"mem", "internal/auth", "internal/wire"},
 	"transport/transporttest":    {"transport/inproc"},
 	"verbs":                      {"transport/tcp"},

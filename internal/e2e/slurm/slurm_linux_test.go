@@ -257,3 +257,23 @@ func TestHostsForOpenMPI(t *testing.T) {
 	assert.Zero(t, status, lines)
 	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
 }
+
+// TestExampleScript runs deploy/slurm/train.sh and kills rank 0 once during training.
+func TestExampleScript(t *testing.T) {
+	c := start(t)
+	train, err := testenv.Build(c.dir, "../../../examples/train")
+	require.NoError(t, err)
+	const rank = `if [ $SLURM_PROCID = 0 ] && mkfifo first; then "$@" >first & read line <first; kill -9 $!; exit 1; fi; exec "$@"`
+	batch := c.command("sbatch", "--wait", "--nodes=3", "--chdir="+c.dir, "--output=train.out", "../../../deploy/slurm/train.sh",
+		"sh", "-c", rank, "sh", train, "-steps", "300", "-pause", "10ms")
+	batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
+	p, err := c.host.Launch("sbatch", batch)
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	status, err := p.Wait(ctx)
+	out, _ := os.ReadFile(filepath.Join(c.dir, "train.out")) // missing if sbatch failed
+	require.NoError(t, err, "%s", out)
+	assert.Zero(t, status, "%s", out)
+	assert.Equal(t, 3, strings.Count(string(out), "3 ranks"), "%s", out)
+}

@@ -1,0 +1,51 @@
+# A job with a standalone store, in which any rank can fail and be replaced. Create the token first:
+#
+#   kubectl create secret generic ringo --from-literal=token="$(openssl rand -hex 32)"
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: ringo-store}
+spec:
+  replicas: 1 # the store is not replicated; use etcd for that
+  strategy: {type: Recreate}
+  selector: {matchLabels: {app: ringo-store}}
+  template:
+    metadata: {labels: {app: ringo-store}}
+    spec:
+      containers:
+        - name: store
+          image: registry.example/arbench # built from deploy/Dockerfile
+          args: [store, --listen, ":29000"]
+          env:
+            - name: RINGO_TOKEN
+              valueFrom: {secretKeyRef: {name: ringo, key: token}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: ringo-store}
+spec:
+  clusterIP: None
+  selector: {app: ringo-store}
+  ports: [{port: 29000}]
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: train}
+spec:
+  completionMode: Indexed
+  completions: 4
+  parallelism: 4
+  backoffLimitPerIndex: 3 # replacements per rank
+  podReplacementPolicy: Failed # start a replacement only after its predecessor has exited
+  template:
+    spec:
+      restartPolicy: Never
+      containers:
+        - name: rank
+          image: registry.example/train
+          env:
+            - {name: RINGO_WORLD_SIZE, value: "4"}
+            - {name: RINGO_STORE, value: "ringo://ringo-store:29000"}
+            - name: RINGO_JOB
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['batch.kubernetes.io/controller-uid']"}}
+            - name: RINGO_TOKEN
+              valueFrom: {secretKeyRef: {name: ringo, key: token}}
