@@ -79,8 +79,9 @@ var allowedImports = map[string][]string{
 	"cmd/arbench/internal/links":   {"allreduce", "bench", "placement", "reduce"},
 	"bench/scale": {"allreduce", "reduce", "bench", "internal/tuner", "mem", "pipeline", "internal/engine/job",
 		"internal/program", "internal/schedule", "transport", "transport/inproc"},
-	"cmd/arbench":    {anything},
-	"examples/train": {"allreduce", "reduce"},
+	"cmd/arbench":         {anything},
+	"examples/quickstart": {"allreduce", "reduce"},
+	"examples/train":      {"allreduce", "reduce"},
 
 	"cmd/internal/cli":              {"allreduce", "bench"},
 	"cmd/arbench/internal/counters": {"bench", "verbs"},
@@ -122,7 +123,8 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce/internal/buffers": {"transport/inproc", "transport/shm", "internal/program", "internal/schedule"},
+	"allreduce/internal/buffers": {"internal/program", "internal/schedule"},
+	"allreduce/internal/planner": {"placement"},
 	"cuda":                       {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
 	"bench":                      {"transport", "transport/inproc"},
 	"pipeline":                   {"transport/inproc"},
