@@ -1,77 +1,194 @@
 package membership
 
 import (
-	"bytes"
-	"compress/flate"
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"io"
+	"slices"
 )
 
-// record is one rank's input to an exchange. Its encoding is big-endian, with sizes in bytes:
-//
-//	idLength(1) id labelLength(1) label worldSize(4) value
-type record struct {
-	id, label string // see World.ID and World.Label
-	worldSize int    // as configured on this rank
-	value     []byte
+// A Member is one participant of a lineage.
+type Member struct {
+	ID string // random, and constant across generations
+	// Slot is the rank that the member requested. It is unique in a record and orders its members.
+	Slot       int
+	WorldSize  int // the size that the member requested
+	LaunchRank int // Slot in the root lineage
+	Host       string
+	PID        int
+	Process    string // identifies the process to others on its host; may be empty
+	HostsStore bool   // the process runs the embedded store
 }
 
-func (r record) encode() []byte {
-	b := []byte{byte(len(r.id))}
-	b = append(b, r.id...)
-	label := r.label[:min(len(r.label), 255)]
-	b = append(append(b, byte(len(label))), label...)
-	b = binary.BigEndian.AppendUint32(b, uint32(r.worldSize))
-	return append(b, r.value...)
+// Label returns the host name and PID, for messages.
+func (m *Member) Label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
+
+func (m *Member) code(c *codec) {
+	c.string(&m.ID, &m.Host, &m.Process)
+	c.int(&m.Slot, &m.WorldSize, &m.LaunchRank, &m.PID)
+	c.bool(&m.HostsStore)
 }
 
-var errRecord = errors.New("malformed rendezvous record")
+// A Record is the committed membership of one generation. It is immutable.
+type Record struct {
+	ID         uint64   // unique among all generations of all lineages
+	Generation int      // from 1
+	Members    []Member // by rank
+	// SuspectLink holds the two ranks whose connection failed in the previous generation, or is empty.
+	SuspectLink []int
+}
 
-func decodeRecord(b []byte) (r record, err error) {
-	for _, text := range []*string{&r.id, &r.label} {
-		if len(b) == 0 || len(b) <= int(b[0]) {
-			return r, errRecord
+// Rank returns the rank of the member with the given ID, or -1.
+func (r *Record) Rank(id string) int {
+	for rank := range r.Members {
+		if r.Members[rank].ID == id {
+			return rank
 		}
-		end := 1 + int(b[0])
-		*text, b = string(b[1:end]), b[end:]
 	}
-	if len(b) < 4 {
-		return r, errRecord
-	}
-	r.worldSize, r.value = int(binary.BigEndian.Uint32(b)), b[4:]
-	return r, nil
+	return -1
 }
 
-// maxUnpacked limits the decompressed size of an exchange result, in bytes.
-const maxUnpacked = 64 << 20
-
-// pack concatenates length-prefixed values and compresses them.
-func pack(values [][]byte) []byte {
-	var b bytes.Buffer
-	w, _ := flate.NewWriter(&b, flate.BestSpeed) // fails only for an invalid level
-	for _, v := range values {                   // writing to memory cannot fail
-		_, _ = w.Write(binary.AppendUvarint(nil, uint64(len(v))))
-		_, _ = w.Write(v)
-	}
-	_ = w.Close()
-	return b.Bytes()
+// StoreHost returns the lowest rank whose process runs the embedded store, or -1.
+func (r *Record) StoreHost() int {
+	return slices.IndexFunc(r.Members, func(m Member) bool { return m.HostsStore })
 }
 
-// unpack is the inverse of pack.
-func unpack(b []byte) (values [][]byte, err error) {
-	all, err := io.ReadAll(io.LimitReader(flate.NewReader(bytes.NewReader(b)), maxUnpacked+1))
-	if err != nil || len(all) > maxUnpacked {
-		return nil, fmt.Errorf("%w: decompress %d bytes: %w", errRecord, len(b), err)
+func (r *Record) has(rank int) bool { return rank >= 0 && rank < len(r.Members) }
+
+func (r *Record) code(c *codec) {
+	c.uint(&r.ID)
+	c.int(&r.Generation)
+	codeList(c, &r.Members, (*Member).code)
+	c.ints(&r.SuspectLink)
+}
+
+// AbortKind classifies an [Abort].
+type AbortKind int
+
+// The reasons for aborting a generation.
+const (
+	Reported    AbortKind = iota // Reporter encountered the error in Detail
+	LinkFailure                  // likewise, on its connection to Rank
+	LeaseEnded                   // Rank's process exited or stopped renewing its lease
+	LeftEarly                    // Rank left while the generation was connecting
+)
+
+// An Abort is the first failure of a generation.
+type Abort struct {
+	Kind           AbortKind
+	Rank, Reporter int
+	Detail         string // opaque
+}
+
+func (a *Abort) code(c *codec) {
+	c.int((*int)(&a.Kind), &a.Rank, &a.Reporter)
+	c.string(&a.Detail)
+}
+
+// A Vote requests the next generation.
+type Vote struct {
+	Grow        bool   // admit joining ranks, provided that all voters agree
+	Exclude     []int  // ranks to evict without waiting for them
+	Collectives uint64 // the number that the voter has started in this generation
+}
+
+// A Departure reports that a rank will start no more operations in this generation.
+type Departure struct {
+	Rank        int
+	Collectives uint64 // the number that it has started
+	Shrinking   bool   // it is waiting in Shrink, as opposed to having left
+}
+
+func (d *Departure) code(c *codec) {
+	c.int(&d.Rank)
+	c.uint(&d.Collectives)
+	c.bool(&d.Shrinking)
+}
+
+// presence is the value of a participant's key: everything that it currently requests.
+type presence struct {
+	version int // incremented by every change
+
+	record uint64 // the ID of the generation that the fields below refer to; 0 for a join request
+	self   Member // encoded only in a join request
+
+	voted       bool
+	vote        Vote
+	gatherRound int
+	value       string
+	agreeRound  int
+	flags       uint64
+}
+
+func (p *presence) code(c *codec) {
+	c.int(&p.version)
+	if c.uint(&p.record); p.record == 0 {
+		p.self.code(c)
+		return
 	}
-	for len(all) > 0 {
-		n, head := binary.Uvarint(all)
-		if head <= 0 || n > uint64(len(all)-head) {
-			return nil, fmt.Errorf("%w: truncated value", errRecord)
-		}
-		values = append(values, all[head:][:n:n])
-		all = all[head+int(n):]
-	}
-	return values, nil
+	c.bool(&p.voted, &p.vote.Grow)
+	c.ints(&p.vote.Exclude)
+	c.uint(&p.vote.Collectives, &p.flags)
+	c.int(&p.gatherRound, &p.agreeRound)
+	c.string(&p.value)
+}
+
+// summary is what the members need to know about each other's keys.
+type summary struct {
+	joining    bool // Grow would admit a rank
+	departures []Departure
+}
+
+func (s *summary) code(c *codec) {
+	c.bool(&s.joining)
+	codeList(c, &s.departures, (*Departure).code)
+}
+
+// gathered is the result of the latest all-gather.
+type gathered struct {
+	round  int
+	values []string // by rank
+}
+
+func (g *gathered) code(c *codec) {
+	c.int(&g.round)
+	codeList(c, &g.values, func(s *string, c *codec) { c.string(s) })
+}
+
+// agreement is the result of the latest round of Agree.
+type agreement struct {
+	round   int
+	flags   uint64
+	failed  []int // ranks without a lease in this or an earlier round; the next record evicts them
+	skipped []int // ranks that voted instead of taking part
+}
+
+func (a *agreement) code(c *codec) {
+	c.int(&a.round)
+	c.uint(&a.flags)
+	c.ints(&a.failed)
+	c.ints(&a.skipped)
+}
+
+// duplicate describes two join requests for the same slot, in order of arrival.
+type duplicate struct{ first, second Member }
+
+type duplicates []duplicate
+
+func (d *duplicates) code(c *codec) {
+	codeList(c, (*[]duplicate)(d), func(d *duplicate, c *codec) {
+		d.first.code(c)
+		d.second.code(c)
+	})
+}
+
+// reply is a member's answer to the status query that was written at the given revision.
+type reply struct {
+	rank   int
+	query  uint64
+	status string
+}
+
+func (r *reply) code(c *codec) {
+	c.int(&r.rank)
+	c.uint(&r.query)
+	c.string(&r.status)
 }

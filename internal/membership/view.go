@@ -1,0 +1,148 @@
+package membership
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+// The keys of a lineage, relative to its prefix. Those under a "gen/" belong to the current generation:
+// they are written only on condition that the record is unchanged, and deleted when it is replaced.
+const (
+	publicPrefix    = "pub/" // watched by every participant
+	recordKey       = "pub/record"
+	coordinatorKey  = "pub/coordinator" // lease-bound
+	duplicatesKey   = "pub/duplicates"  // lease-bound
+	publicGenPrefix = "pub/gen/"
+	abortKey        = "pub/gen/abort"
+	summaryKey      = "pub/gen/summary"
+	gatheredKey     = "pub/gen/gathered"
+	agreementKey    = "pub/gen/agreement"
+	queryKey        = "pub/gen/query"
+	warningKey      = "pub/gen/warning"
+
+	presencePrefix = "member/" // + member ID; lease-bound
+	genPrefix      = "gen/"
+	leftPrefix     = "gen/left/"  // + member ID
+	replyPrefix    = "gen/reply/" // + rank
+)
+
+// An entry is a decoded key. It is zero if the key does not exist.
+type entry[T any] struct {
+	value    T
+	revision int64
+}
+
+func (e *entry[T]) exists() bool { return e.revision != 0 }
+
+func load[T any, P interface {
+	*T
+	message
+}](e *entry[T], kv rendezvous.KeyValue) error {
+	if *e = (entry[T]{revision: kv.Revision}); !e.exists() {
+		return nil
+	}
+	return decode(kv.Value, P(&e.value))
+}
+
+// A view is the state of the watched keys of a lineage at some past revision.
+type view struct {
+	record                      entry[Record]
+	abort                       entry[Abort]
+	summary                     entry[summary]
+	gathered                    entry[gathered]
+	agreement                   entry[agreement]
+	duplicates                  entry[duplicates]
+	coordinator, query, warning entry[string]
+	present                     map[string]*entry[presence]  // by member ID
+	left                        map[string]*entry[Departure] // by member ID
+	loaded                      bool                         // the first snapshot has arrived
+}
+
+// apply advances v by an update whose keys start with the lineage's prefix.
+func (v *view) apply(prefix string, u rendezvous.Update) error {
+	if u.Snapshot {
+		*v = view{loaded: true}
+	}
+	for _, key := range u.Deleted {
+		_ = v.set(strings.TrimPrefix(key, prefix), rendezvous.KeyValue{}) // nothing to decode
+	}
+	for _, kv := range u.Put {
+		if err := v.set(strings.TrimPrefix(kv.Key, prefix), kv); err != nil {
+			return fmt.Errorf("membership: store key %q: %w", kv.Key, err)
+		}
+	}
+	return nil
+}
+
+func (v *view) set(key string, kv rendezvous.KeyValue) error {
+	switch key {
+	case recordKey:
+		return load(&v.record, kv)
+	case abortKey:
+		return load(&v.abort, kv)
+	case summaryKey:
+		return load(&v.summary, kv)
+	case gatheredKey:
+		return load(&v.gathered, kv)
+	case agreementKey:
+		return load(&v.agreement, kv)
+	case duplicatesKey:
+		return load(&v.duplicates, kv)
+	case coordinatorKey:
+		v.coordinator = entry[string]{string(kv.Value), kv.Revision}
+	case queryKey:
+		v.query = entry[string]{string(kv.Value), kv.Revision}
+	case warningKey:
+		v.warning = entry[string]{string(kv.Value), kv.Revision}
+	}
+	if id, ok := strings.CutPrefix(key, presencePrefix); ok {
+		return load(replace(&v.present, id, kv), kv)
+	}
+	if id, ok := strings.CutPrefix(key, leftPrefix); ok {
+		return load(replace(&v.left, id, kv), kv)
+	}
+	return nil
+}
+
+// replace returns a new entry for kv, which it adds to m only if kv exists.
+func replace[T any](m *map[string]*entry[T], id string, kv rendezvous.KeyValue) *entry[T] {
+	e := new(entry[T])
+	switch {
+	case kv.Revision == 0:
+		delete(*m, id)
+	case *m == nil:
+		*m = map[string]*entry[T]{id: e}
+	default:
+		(*m)[id] = e
+	}
+	return e
+}
+
+// A txn is a transaction on keys relative to the lineage's prefix.
+type txn struct {
+	conds []rendezvous.Cond
+	ops   []rendezvous.Op
+}
+
+func write(ops ...rendezvous.Op) *txn { return &txn{ops: ops} }
+
+// when adds the condition that key has the given revision.
+func (t *txn) when(key string, revision int64) *txn {
+	t.conds = append(t.conds, rendezvous.Cond{Key: key, Revision: revision})
+	return t
+}
+
+// key returns the first key that t writes, which identifies its purpose.
+func (t *txn) key() string { return t.ops[0].Key }
+
+// publish returns a compare-and-swap on a key of the generation in v.
+func (v *view) publish(key string, revision int64, m message) *txn {
+	return write(rendezvous.Put(key, encode(m), 0)).when(recordKey, v.record.revision).when(key, revision)
+}
+
+// endGeneration returns a transaction that applies op to the record and deletes the generation's keys.
+func (v *view) endGeneration(op rendezvous.Op) *txn {
+	return write(op, rendezvous.DeletePrefix(publicGenPrefix), rendezvous.DeletePrefix(genPrefix)).when(recordKey, v.record.revision)
+}
