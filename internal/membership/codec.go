@@ -14,7 +14,7 @@ const (
 	formatPlain = iota + 1
 	formatDeflate
 
-	deflateAbove = 128 << 10 // bytes
+	deflateAbove = 32 << 10 // bytes
 	maxInflated  = 64 << 20
 )
 

@@ -8,7 +8,7 @@ import (
 )
 
 func TestLargeRecord(t *testing.T) {
-	m := Member{ID: "id", Slot: 1, WorldSize: 2, LaunchRank: 3, Host: "host", PID: 4, Process: "process", HostsStore: true}
+	m := Member{ID: "id", Slot: 1, WorldSize: 2, LaunchRank: 3, Host: "host", PID: 4, PIDNamespace: "ns", HostsStore: true}
 	want := Record{ID: 1 << 63, Generation: 5, Members: slices.Repeat([]Member{m}, 10_000), SuspectLink: []int{1, 2}}
 	b := encode(&want)
 	require.Less(t, len(b), deflateAbove)

@@ -70,7 +70,12 @@ func (m *machine) step(t timers) *txn {
 	case m.failure != nil && m.upToDate() && !v.abort.exists():
 		return v.publish(abortKey, 0, m.failure)
 	case m.leaving != nil:
-		return write(rendezvous.Put(leftPrefix+m.self.ID, encode(m.leaving), 0)).when(recordKey, v.record.revision)
+		departure := encode(&Departure{Rank: m.rank(), Collectives: m.leaving.Collectives})
+		tx := write(rendezvous.Put(leftPrefix+m.self.ID, departure, 0))
+		if m.self.HostsStore {
+			tx.ops = append(tx.ops, rendezvous.Put(hostLeftKey, departure, 0))
+		}
+		return tx.when(recordKey, v.record.revision)
 	case m.lease == 0:
 		return nil
 	}

@@ -9,20 +9,20 @@ import (
 type Member struct {
 	ID string // random, and constant across generations
 	// Slot is the rank that the member requested. It is unique in a record and orders its members.
-	Slot       int
-	WorldSize  int // the size that the member requested
-	LaunchRank int // Slot in the root lineage
-	Host       string
-	PID        int
-	Process    string // identifies the process to others on its host; may be empty
-	HostsStore bool   // the process runs the embedded store
+	Slot         int
+	WorldSize    int // the size that the member requested
+	LaunchRank   int // Slot in the root lineage
+	Host         string
+	PID          int
+	PIDNamespace string // see hostinfo.PIDNamespace
+	HostsStore   bool   // the process runs the embedded store
 }
 
 // Label returns the host name and PID, for messages.
 func (m *Member) Label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
 
 func (m *Member) code(c *codec) {
-	c.string(&m.ID, &m.Host, &m.Process)
+	c.string(&m.ID, &m.Host, &m.PIDNamespace)
 	c.int(&m.Slot, &m.WorldSize, &m.LaunchRank, &m.PID)
 	c.bool(&m.HostsStore)
 }

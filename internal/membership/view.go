@@ -2,6 +2,7 @@ package membership
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -19,14 +20,15 @@ const (
 	summaryKey      = "pub/gen/summary"
 	gatheredKey     = "pub/gen/gathered"
 	agreementKey    = "pub/gen/agreement"
-	queryKey        = "pub/gen/query"
-	warningKey      = "pub/gen/warning"
+	hostLeftKey     = "pub/gen/host-left" // an embedded store may end before the next summary
 
 	presencePrefix = "member/" // + member ID; lease-bound
 	genPrefix      = "gen/"
 	leftPrefix     = "gen/left/"  // + member ID
 	replyPrefix    = "gen/reply/" // + rank
 )
+
+var topicKeys = [numTopics]string{Query: "pub/gen/query", Warning: "pub/gen/warning", Fallback: "pub/gen/fallback"}
 
 // An entry is a decoded key. It is zero if the key does not exist.
 type entry[T any] struct {
@@ -48,16 +50,18 @@ func load[T any, P interface {
 
 // A view is the state of the watched keys of a lineage at some past revision.
 type view struct {
-	record                      entry[Record]
-	abort                       entry[Abort]
-	summary                     entry[summary]
-	gathered                    entry[gathered]
-	agreement                   entry[agreement]
-	duplicates                  entry[duplicates]
-	coordinator, query, warning entry[string]
-	present                     map[string]*entry[presence]  // by member ID
-	left                        map[string]*entry[Departure] // by member ID
-	loaded                      bool                         // the first snapshot has arrived
+	record      entry[Record]
+	abort       entry[Abort]
+	summary     entry[summary]
+	gathered    entry[gathered]
+	agreement   entry[agreement]
+	duplicates  entry[duplicates]
+	hostLeft    entry[Departure]
+	coordinator entry[string]
+	notices     [numTopics]Notice
+	present     map[string]*entry[presence]  // by member ID
+	left        map[string]*entry[Departure] // by member ID
+	loaded      bool                         // the first snapshot has arrived
 }
 
 // apply advances v by an update whose keys start with the lineage's prefix.
@@ -92,10 +96,11 @@ func (v *view) set(key string, kv rendezvous.KeyValue) error {
 		return load(&v.duplicates, kv)
 	case coordinatorKey:
 		v.coordinator = entry[string]{string(kv.Value), kv.Revision}
-	case queryKey:
-		v.query = entry[string]{string(kv.Value), kv.Revision}
-	case warningKey:
-		v.warning = entry[string]{string(kv.Value), kv.Revision}
+	case hostLeftKey:
+		return load(&v.hostLeft, kv)
+	}
+	if topic := slices.Index(topicKeys[:], key); topic >= 0 {
+		v.notices[topic] = Notice{string(kv.Value), kv.Revision}
 	}
 	if id, ok := strings.CutPrefix(key, presencePrefix); ok {
 		return load(replace(&v.present, id, kv), kv)
