@@ -24,10 +24,10 @@ type P2POp struct {
 
 // BatchHooks lets [Runner.RunBatch] connect to new peers and validate messages.
 type BatchHooks struct {
-	// WaitForPeer blocks until peer is also ready to connect. It runs in its own goroutine while
+	// WaitForPeer blocks until the connections to peer are ready. It runs in its own goroutine while
 	// other operations make progress.
 	WaitForPeer func(ctx context.Context, peer int) error
-	// Connect connects to a peer after WaitForPeer has returned. It must not disturb requests in
+	// Connect returns those connections after WaitForPeer. It must not disturb requests in
 	// flight on other connections.
 	Connect Connector
 	// Check validates the fingerprint received for an operation.

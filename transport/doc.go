@@ -74,7 +74,7 @@
 // General:
 //
 //  29. OneOwner: one goroutine at a time uses a Transport, and ownership may move between
-//     goroutines. Wake and Close may be called from any goroutine.
+//     goroutines. Wake, Close, Dial and Accept may be called from any goroutine.
 //  30. NoLeak: Close releases all goroutines, file descriptors and child processes.
 //  31. SteadyStateAllocs: in steady state, posting and polling do not allocate.
 //  32. Memory: rules 1 to 5 hold for every kind of memory in Caps.Kinds. Register returns

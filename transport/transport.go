@@ -53,7 +53,7 @@ const SpinDuration = time.Millisecond
 // comment defines its contract, which transporttest.Run verifies.
 //
 // One goroutine at a time, the owner, may use a Transport and the objects created from it. Only
-// Wake and Close may be called concurrently.
+// Wake, Close, Dial and Listener.Accept may be called concurrently with the owner.
 //
 // A Transport may also have a method Network() string, safe for concurrent use, that describes its
 // NIC and link speed, for example "eth0 10.0.0.5/24, 100 Gbit/s".
@@ -63,7 +63,7 @@ type Transport interface {
 	// Listen starts listening for connections. A Transport has at most one Listener.
 	Listen(ctx context.Context) (Listener, error)
 	// Dial connects to addr, the Listener.Addr of peer.Rank, and returns when the handshake is
-	// complete. It may run concurrently with Accept, but not with Poll or Wait.
+	// complete. Several calls may be in progress at once.
 	Dial(ctx context.Context, addr string, peer Peer) (Conn, error)
 	// Register makes m usable in requests. The caller must close the region and keep m valid until
 	// then.
@@ -183,4 +183,12 @@ type HardwareDriver interface {
 	Driver
 	// HasHardware reports whether this host has the device, usable or not.
 	HasHardware() bool
+}
+
+// A Pinger is a Transport that can check a peer without the help of that peer's owner. Groups use it
+// to detect frozen and departed ranks while the rendezvous store is unavailable.
+type Pinger interface {
+	// Ping returns nil if rank's process is running and still listens at addr, and an error that wraps
+	// ErrPeerClosed if it no longer listens. It is safe for concurrent use.
+	Ping(ctx context.Context, addr string, rank int) error
 }

@@ -39,3 +39,11 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	}
 	return t.newConn(c)
 }
+
+// Ping implements [transport.Pinger] through the control transport.
+func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
+	if p, ok := t.control.(transport.Pinger); ok {
+		return p.Ping(ctx, addr, rank)
+	}
+	return t.opError("ping", rank, transport.ErrNotSupported)
+}

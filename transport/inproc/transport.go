@@ -13,7 +13,7 @@ import (
 )
 
 // Transport implements [transport.Transport] and [transport.SharedMemory] for one rank of a
-// Network. Only Wake, Close and Kill may be called concurrently with other methods.
+// Network. Only Wake, Close, Kill, Dial and Ping may be called concurrently with other methods.
 type Transport struct {
 	job *job
 	id  transport.Identity
@@ -104,6 +104,14 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 		return nil, fail(a.err)
 	}
 	return a.conn, nil
+}
+
+// Ping implements [transport.Pinger].
+func (t *Transport) Ping(_ context.Context, _ string, rank int) error {
+	if l, _ := t.job.listener(rank); l != nil && l.t.isClosed() {
+		return opError("ping", rank, transport.ErrPeerClosed)
+	}
+	return nil
 }
 
 // Wake makes the current or the next Wait return.

@@ -89,6 +89,12 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	return c, nil
 }
 
+// Ping implements [transport.Pinger].
+func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
+	nc, err := t.dial(ctx, addr)
+	return t.SendPing(ctx, rank, nc, err)
+}
+
 func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error) {
 	host, socket, ok := strings.Cut(addr, "|")
 	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > 100 {

@@ -40,6 +40,17 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 	return nil, t.OpError("dial", peer.Rank, fmt.Errorf("%s: %w", addr, err))
 }
 
+// Ping implements [transport.Pinger].
+func (t *Transport) Ping(ctx context.Context, addr string, rank int) error {
+	ep, err := parseEndpoint(addr)
+	candidates := withZones(ep.dialable(stream.HostID()), t.Identity().RendezvousIP.Zone())
+	if err != nil || len(candidates) == 0 {
+		return t.OpError("ping", rank, fmt.Errorf("%w: this host cannot dial %s", transport.ErrNotSupported, addr))
+	}
+	nc, err := t.dialParallel(ctx, preferResponsive(candidates), ep.socketID)
+	return t.SendPing(ctx, rank, nc, err)
+}
+
 const (
 	// fallbackDelay is how long to wait for a connection before also dialing the next address.
 	fallbackDelay = 50 * time.Millisecond

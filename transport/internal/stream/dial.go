@@ -79,6 +79,24 @@ func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.P
 	})
 }
 
+// pingLane marks a hello that the mux answers by itself.
+const pingLane = FirstDivertedLane - 1
+
+// SendPing implements transport.Pinger, given the result of dialing and authenticating to rank.
+func (t *Transport) SendPing(ctx context.Context, rank int, nc net.Conn, err error) error {
+	if err == nil {
+		defer nc.Close()
+		err = t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: pingLane})
+	}
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() == nil && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)):
+		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
+	}
+	return t.OpError("ping", rank, err)
+}
+
 // withContext calls do and interrupts its I/O on nc when ctx is done. On error, nc is closed.
 func withContext(ctx context.Context, nc net.Conn, do func() error) error {
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })

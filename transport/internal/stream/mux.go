@@ -288,6 +288,13 @@ func (m *mux) dispatch(nc net.Conn, hello wire.Hello) error {
 		return err
 	}
 	pc := wire.ListenerClosed
+	if hello.Lane == pingLane {
+		if l != nil {
+			pc = wire.Accepted
+		}
+		nc.Write([]byte{byte(pc)})
+		return nc.Close()
+	}
 	if l != nil {
 		pc, err = l.admit(nc, hello)
 	}

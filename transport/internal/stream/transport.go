@@ -46,7 +46,7 @@ type Config struct {
 const FirstDivertedLane = 1 << 30
 
 // Transport holds the connections of one rank. It implements transport.Transport except for Listen
-// and Dial. One goroutine, the owner, drives it; others may call only Close and Wake.
+// and Dial. One goroutine, the owner, drives it; others may only connect, Close and Wake.
 type Transport struct {
 	cfg Config
 	id  transport.Identity
