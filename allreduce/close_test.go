@@ -63,7 +63,7 @@ func TestExitAfterClose(t *testing.T) {
 			errs[rank] = g.Barrier(t.Context())
 			if rank == 0 {
 				g.Close()
-				client.Drop() // simulates process exit
+				client.Crash() // simulates process exit
 				close(exited)
 				return
 			}

@@ -7,10 +7,13 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/env"
 	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/tuner"
@@ -36,7 +39,13 @@ type Config struct {
 	Name string
 	// Rank is the index of this process, from 0 to WorldSize-1. If both are 0, they come from the
 	// environment; see [rendezvous.FromEnv].
+	//
+	// A WorldSize of 1 without a Store yields a private group, even in a process that has inherited the
+	// environment of a job.
 	Rank, WorldSize int
+	// MinSize is the smallest group that Shrink and Grow may return; see [ErrTooFewRanks]. It must be the
+	// same on all ranks and does not apply to subgroups. The default is RINGO_MIN_SIZE or 1.
+	MinSize int
 	// Store is this rank's client of the rendezvous store. The caller closes it after the last
 	// group that uses it. If it is nil, Join opens the store that the environment specifies.
 	Store rendezvous.Store
@@ -63,14 +72,15 @@ type Config struct {
 	// is slog.Default at the level in RINGO_LOG.
 	Logger *slog.Logger
 
-	// JoinTimeout limits Join, Split, Sub, Shrink and Grow. The default is RINGO_JOIN_TIMEOUT or 2
-	// minutes. A negative value means no limit.
+	// JoinTimeout limits Join, Split, Sub, Shrink, Grow and Agree. The default is RINGO_JOIN_TIMEOUT
+	// or 2 minutes. A negative value means no limit.
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
 	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
 	// or no limit. A negative value means no limit.
 	OpTimeout time.Duration
-	// PeerTimeout is how long a transport waits for an unreachable host. The default is
+	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
+	// failure-detection intervals derive from it, so raise it to use a debugger. The default is
 	// RINGO_PEER_TIMEOUT or 10 seconds.
 	PeerTimeout time.Duration
 	// WarnAfter is how long an operation runs before the ranks log the straggler. The warning is
@@ -161,14 +171,14 @@ const (
 	HostReduction = pipeline.HostReduction
 )
 
-// pipeline returns the pipeline configuration for a host on which localSize ranks share memory.
-func (c *Config) pipeline(localSize int) pipeline.Config {
+// pipeline returns the pipeline configuration.
+func (c *Config) pipeline() pipeline.Config {
 	return pipeline.Config{
 		Rank:              c.Rank,
 		WorldSize:         c.WorldSize,
 		SubChunk:          c.Tuning.SubChunk,
 		Depth:             c.Tuning.Depth,
-		StagingBlock:      pipeline.DefaultStagingBlock(localSize),
+		StagingBlock:      pipeline.DefaultStagingBlock(0),
 		RegisterThreshold: c.Tuning.RegisterThreshold,
 		GPUPath:           c.Tuning.GPUPath,
 		CollectStats:      c.Tuning.CollectStats,
@@ -202,6 +212,8 @@ func (c *Config) readLauncher() (err error) {
 		c.launch, found, err = rendezvous.FromEnv(os.Getenv)
 	case c.Rank < 0 || c.Rank >= c.WorldSize:
 		return fmt.Errorf("Config.Rank is %d, want 0 to %d", c.Rank, c.WorldSize-1)
+	case c.WorldSize == 1 && c.Store == nil:
+		c.launch, c.MinSize = rendezvous.Launch{WorldSize: 1}, cmp.Or(c.MinSize, 1)
 	default:
 		c.launch, err = rendezvous.StoreFromEnv(os.Getenv, c.Rank, c.WorldSize)
 	}
@@ -241,6 +253,11 @@ func (c *Config) readVariables() (err error) {
 			}
 		}
 	}
+	if text := os.Getenv("RINGO_MIN_SIZE"); text != "" && c.MinSize == 0 {
+		if c.MinSize, err = strconv.Atoi(text); err != nil || c.MinSize < 1 {
+			return fmt.Errorf("RINGO_MIN_SIZE=%s: want a positive integer", text)
+		}
+	}
 	switch order := os.Getenv("RINGO_REDUCTION_ORDER"); order {
 	case "", AlgorithmOrder.String():
 	case RankOrder.String():
@@ -275,6 +292,7 @@ func (c *Config) readVariables() (err error) {
 
 func (c *Config) setDefaults() (err error) {
 	c.Name = cmp.Or(c.Name, "world")
+	c.MinSize = cmp.Or(c.MinSize, 1)
 	c.JoinTimeout = cmp.Or(c.JoinTimeout, 2*time.Minute)
 	c.WarnAfter = cmp.Or(c.WarnAfter, 30*time.Second)
 	c.PeerTimeout = cmp.Or(c.PeerTimeout, transport.DefaultPeerTimeout)
@@ -298,6 +316,8 @@ func (c *Config) validate() error {
 		return fmt.Errorf("algorithm %q cannot reduce in rank order; set ReductionOrder to AlgorithmOrder", reordering)
 	case c.Store == nil && c.WorldSize > 1 && c.launch.Store == "":
 		return fmt.Errorf("world size is %d but no rendezvous store is configured; set Config.Store or RINGO_STORE", c.WorldSize)
+	case c.MinSize < 1 || c.MinSize > c.WorldSize:
+		return fmt.Errorf("MinSize (RINGO_MIN_SIZE) is %d, want 1 to the world size of %d", c.MinSize, c.WorldSize)
 	case c.PeerTimeout < 0:
 		return errors.New("the peer timeout cannot be disabled with a negative PeerTimeout or RINGO_PEER_TIMEOUT=none; " +
 			"use a duration such as 10s")
@@ -307,14 +327,18 @@ func (c *Config) validate() error {
 			return fmt.Errorf("ring order: %w", err)
 		}
 	}
-	_, err := c.pipeline(0).Validate(PoolLimit)
+	_, err := c.pipeline().Validate(PoolLimit)
 	return err
 }
 
-// settings returns the settings that must agree between ranks, as lines of "name=value".
-func (c *Config) settings() string {
+// bootstrap returns the part of c that is needed to connect the ranks.
+func (c *Config) bootstrap() bootstrap.Config {
 	t := &c.Tuning
-	return fmt.Sprintf("library version=%s\nworld size=%d\nalgorithm=%s\nreduction order=%v\nring order=%v\n"+
-		"sub-chunk size=%d\ndepth=%d\nconnections per peer=%d",
-		Version, c.WorldSize, t.Algorithm, c.ReductionOrder, t.RingOrder, t.SubChunk, t.Depth, t.Conns)
+	return bootstrap.Config{
+		Config:  health.Config{PeerTimeout: c.PeerTimeout, OpTimeout: c.OpTimeout, WarnAfter: c.WarnAfter, Logger: c.Logger},
+		Drivers: c.Drivers, Token: c.Token, Location: c.location, Pipeline: c.pipeline(),
+		Profile: t.Profile, RingOrder: t.RingOrder, Conns: t.Conns, MinSize: c.MinSize, PoolLimit: PoolLimit,
+		Settings: fmt.Sprintf("library version=%s\nalgorithm=%s\nreduction order=%v\nsub-chunk size=%d\ndepth=%d\nconnections per peer=%d",
+			Version, t.Algorithm, c.ReductionOrder, t.SubChunk, t.Depth, t.Conns),
+	}
 }

@@ -51,7 +51,8 @@
 //
 // Invalid arguments result in [ErrInvalid] and leave the group usable. Any failure during an
 // operation, including a canceled context, aborts the group, and all ranks return a [*RankError] with
-// the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with.
+// the same cause. [Group.Shrink] and [Group.Grow] create a group to continue with, and
+// [Group.Agree] lets the survivors decide where to resume; see docs/FAULT_TOLERANCE.md.
 //
 // Ranks compare the collective, count, element type, operator and root of every call before they use
 // each other's data, and return [ErrMismatch] if these differ. A rank that receives nothing from the

@@ -1,8 +1,6 @@
 package allreduce
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -63,43 +61,4 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 		}
 	}
 	return selected, nil
-}
-
-// An openFailure records why a transport did not open on a rank.
-type openFailure struct {
-	Transport, Cause string
-	// Absent is set if the host lacks the hardware or the operating system support, so that a
-	// fallback is expected.
-	Absent bool
-}
-
-func newOpenFailure(d transport.Driver, err error) openFailure {
-	f := openFailure{Transport: d.Name(), Cause: err.Error(), Absent: errors.Is(err, transport.ErrNotSupported)}
-	if h, ok := d.(transport.HardwareDriver); ok {
-		f.Absent = !h.HasHardware()
-	}
-	return f
-}
-
-// warnOfFallbacks logs one warning for each transport that is preferred to the one in use, failed to
-// open on some rank, and is not simply absent from all hosts.
-func (g *Group) warnOfFallbacks() {
-	for _, d := range g.cfg.Drivers {
-		if d.Name() == g.links.messages {
-			return
-		}
-		failed, present := -1, false
-		var cause openFailure
-		for rank := range g.members {
-			f, ok := g.members[rank].failure(d.Name())
-			present = present || !f.Absent
-			if ok && (failed < 0 || cause.Absent && !f.Absent) {
-				failed, cause = rank, f
-			}
-		}
-		if failed >= 0 && present {
-			g.cfg.Logger.Warn(fmt.Sprintf("transport %s is unavailable, falling back to %s", d.Name(), g.links.messages),
-				"rank", failed, "host", g.members[failed].Host, "cause", cause.Cause)
-		}
-	}
 }

@@ -2,6 +2,7 @@ package allreduce
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"runtime/debug"
@@ -10,8 +11,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A request takes three steps in this package: do orders it after earlier requests, dispatch finds
@@ -46,7 +49,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		select {
 		case <-w.done:
 		default:
-			err := g.publishError(g.attribute(ctx.Err()))
+			err := g.health.Publish(g.health.Attribute(ctx.Err()))
 			if g.queue.cancel(w) {
 				return err
 			}
@@ -65,7 +68,7 @@ type boundPlan struct {
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
 func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
-	if err := g.err(); err != nil {
+	if err := g.health.Err(); err != nil {
 		return err
 	}
 	switch {
@@ -137,13 +140,10 @@ func barrierAllReduce() Request {
 // group.
 func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (err error) {
 	if err := ctx.Err(); err != nil {
-		return g.fail(err)
+		return g.fail(ctx, err)
 	}
 	plan, j := b.plan, &b.plan.Job
-	if g.currentCall.Load() != &plan.Fingerprint {
-		g.currentCall.Store(&plan.Fingerprint)
-	}
-	seq := g.progress.begin(plan.Fingerprint.Collective)
+	seq := g.health.Progress.Begin(&plan.Fingerprint)
 	wire.SetSeq(j.Fingerprint[:], seq)
 	j.Seq = uint32(seq)
 	if plan.UserOp {
@@ -154,20 +154,57 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 	g.buffers.Begin(&b.binding)
 	old := debug.SetPanicOnFault(true) // turn an access to unmapped memory into an error
 	if size := segmentSize(j); size > 0 {
-		err = runSegments(ctx, g.runner.Load(), j, size)
+		err = runSegments(ctx, g.mesh.Runner, j, size)
 	} else {
-		err = g.runner.Load().Run(ctx, j)
+		err = g.mesh.Runner.Run(ctx, j)
 	}
 	debug.SetPanicOnFault(old)
 	if err == nil {
 		err = g.buffers.CheckBinding(&b.binding)
 	}
 	if err != nil {
-		err = g.fail(g.attributeFault(r, err))
+		err = g.fail(ctx, g.attributeFault(r, err))
 	}
 	g.buffers.End(&b.binding)
-	g.progress.end()
+	g.health.Progress.End()
 	return err
+}
+
+// fail aborts the group on all ranks because the running operation failed with err, and returns the
+// group's first error. No transport request is outstanding afterward.
+func (g *Group) fail(ctx context.Context, err error) error {
+	err = g.health.Fail(ctx, err)
+	g.mesh.Disconnect()
+	g.mesh.Runner.Drain()
+	return err
+}
+
+// attributeFault attributes a memory fault to the rank that owns the buffer, which may not be the
+// rank that accessed it. It returns other errors unchanged.
+func (g *Group) attributeFault(r *Request, err error) error {
+	var fault interface{ Addr() uintptr } // see debug.SetPanicOnFault
+	var op *transport.OpError
+	owner := -1
+	switch {
+	case errors.Is(err, transport.ErrFault):
+		owner = g.rank
+	case errors.Is(err, transport.ErrPeerFault) && errors.As(err, &op):
+		owner = op.Peer
+	case !errors.As(err, &fault):
+	case containsAddress(r.Src, fault.Addr()) || containsAddress(r.Dst, fault.Addr()):
+		owner = g.rank
+	default:
+		owner = g.mesh.Runner.OwnerOf(fault.Addr())
+	}
+	if owner < 0 {
+		return err
+	}
+	return g.health.Blame(owner,
+		fmt.Errorf("%w: src or dst cannot be read or written: the memory is freed, unmapped or read-only", ErrAborted))
+}
+
+func containsAddress(m mem.Memory, address uintptr) bool {
+	return address-m.Address() < uintptr(m.Len())
 }
 
 // segmentSize returns the number of bytes of j to process at a time, or 0 for all of them. Segments

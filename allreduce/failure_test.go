@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync"
@@ -106,12 +107,12 @@ type slowQueryStore struct {
 	resume  <-chan struct{}
 }
 
-func (s slowQueryStore) Collect(ctx context.Context, prefix string, n int) ([][]byte, error) {
-	if strings.HasPrefix(prefix, "late/") {
+func (s slowQueryStore) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
+	if strings.HasSuffix(prefix, "/reply/") {
 		s.onQuery()
 		<-s.resume
 	}
-	return s.Store.Collect(ctx, prefix, n)
+	return s.Store.Watch(ctx, prefix)
 }
 
 // TestConsecutiveStragglers checks that a stale status query does not blame the straggler of one

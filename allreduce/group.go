@@ -1,22 +1,17 @@
 package allreduce
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/wire"
-	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A Group is a set of ranks that communicate with each other, like a communicator in MPI or NCCL.
@@ -27,69 +22,60 @@ import (
 // The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
 // same cause, and later calls return that error wrapped in [ErrAborted].
 type Group struct {
-	// Set during bootstrap and constant afterward.
-	cfg          Config
-	requestedCfg Config // cfg without the values that depend on the members; inherited by subgroups
-	id           uint64 // unique, and the same on all ranks
-	world        *membership.World
-	members      []member
-	links        connectivity
-	locations    []string              // by rank; see Info.Locations
-	hostRanks    []int                 // the ranks on this host
-	tr           transport.Transport   // carries messages
-	sharedTr     transport.Transport   // provides shared memory, if that is not tr
-	local        *intranode.LocalGroup // ranks that share memory with this one, or nil
-	listener     transport.Listener    // of tr
-	pool         *mem.Pool
-	runner       atomic.Pointer[pipeline.Runner] // nil during bootstrap
+	// Constant.
+	cfg        *Config // as passed to Join, with defaults
+	rank, size int
+	mesh       *bootstrap.Mesh
+	health     *health.Monitor // of mesh
+	lost       []Member
 
-	// Failure detection.
-	ctx         context.Context // canceled by Close
-	cancel      context.CancelFunc
-	watchers    sync.WaitGroup
-	cause       atomic.Pointer[error] // the first error
-	aborted     chan struct{}         // closed by setError
-	progress    progress
-	currentCall atomic.Pointer[wire.Fingerprint] // of the latest collective, for status queries
-	queries     statusQueries
-	watchdog    watchdog
-
-	// Creation of other groups.
-	joinRequests struct {
-		sync.Mutex
-		waiting []joinRequest
-	}
-	splits, grows uint64 // number of calls
-
+	splits            atomic.Uint64 // number of calls of Split and Sub
 	queue             queue
 	operatorGoroutine atomic.Uint64 // the goroutine that runs a user-defined operator, or 0
 
 	// mu is held while an operation runs. It guards the transports and the fields below.
-	mu          sync.Mutex
-	closed      bool
-	planner     *planner.Planner
-	buffers     *buffers.Manager
-	last        boundPlan                         // of the latest non-persistent collective
-	barrier     *Persistent                       // created on first use
-	persistent  map[*Persistent]bool              // the open ones
-	accepted    map[transport.Peer]transport.Conn // connections for operations not yet started here
-	probeRegion transport.MemoryRegion            // test messages on new connections
-	p2pSeq      map[[2]int]uint64                 // messages so far, by sender and receiver
+	mu         sync.Mutex
+	closed     bool
+	planner    *planner.Planner
+	buffers    *buffers.Manager
+	last       boundPlan            // of the latest non-persistent collective
+	barrier    *Persistent          // created on first use
+	persistent map[*Persistent]bool // the open ones
+	p2pSeq     map[[2]int]uint64    // messages so far, by sender and receiver
+}
+
+func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
+	g := &Group{
+		cfg: cfg, rank: mesh.Generation.Self, size: len(mesh.Generation.Members), mesh: mesh, health: mesh.Health,
+		persistent: map[*Persistent]bool{}, p2pSeq: map[[2]int]uint64{},
+	}
+	query, hosts := mesh.Topology()
+	query.RankOrder = cfg.ReductionOrder == RankOrder
+	g.planner = planner.New(planner.Config{
+		Rank: g.rank, Query: query, Profile: mesh.Profile, Algorithms: cfg.algorithms,
+		Hosts: hosts, RingOrder: mesh.RingOrder, Check: g.health.CheckFingerprint,
+	})
+	if mesh.Runner != nil { // otherwise the group is already aborted
+		g.buffers = buffers.NewManager(buffers.Config{
+			Heap: &heap, Transport: mesh.Transport, Local: mesh.Local, GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: cfg.Logger,
+		})
+	}
+	return g
 }
 
 // Rank returns the index of this rank in the group, from 0 to Size()-1.
-func (g *Group) Rank() int { return g.cfg.Rank }
+func (g *Group) Rank() int { return g.rank }
 
 // Size returns the number of ranks in the group.
-func (g *Group) Size() int { return g.cfg.WorldSize }
+func (g *Group) Size() int { return g.size }
 
 // LocalRank returns the index of this rank among the group's ranks on this host, from 0 to
 // LocalSize()-1. It is typically used to select a GPU.
-func (g *Group) LocalRank() int { return slices.Index(g.hostRanks, g.cfg.Rank) }
+func (g *Group) LocalRank() int { return slices.Index(g.mesh.HostRanks, g.rank) }
 
 // LocalSize returns the number of the group's ranks on this host. Containers that cannot share memory
 // count as separate hosts.
-func (g *Group) LocalSize() int { return len(g.hostRanks) }
+func (g *Group) LocalSize() int { return len(g.mesh.HostRanks) }
 
 // Info describes a group for logs and reports.
 type Info struct {
@@ -124,8 +110,6 @@ func (g *Group) Info() Info {
 	t := &g.cfg.Tuning
 	i := Info{
 		Version:        Version,
-		Transport:      g.links.name(),
-		Reason:         g.links.reason,
 		Algorithm:      t.Algorithm,
 		ReductionOrder: g.cfg.ReductionOrder,
 		Profile:        t.Profile.Name,
@@ -134,16 +118,17 @@ func (g *Group) Info() Info {
 		Conns:          t.Conns,
 		PoolLimit:      PoolLimit,
 	}
-	if n, ok := g.tr.(interface{ Network() string }); ok {
+	i.Transport, i.Reason = g.mesh.Transports()
+	if n, ok := g.mesh.Transport.(interface{ Network() string }); ok {
 		i.Network = n.Network()
 	}
-	if g.local != nil {
-		i.LocalRanks = slices.Clone(g.local.Ranks)
+	if g.mesh.Local != nil {
+		i.LocalRanks = slices.Clone(g.mesh.Local.Ranks)
 	}
-	for _, m := range g.members {
+	for _, m := range g.mesh.Generation.Members {
 		i.Hosts = append(i.Hosts, m.Host)
 	}
-	i.Locations, i.RingOrder = slices.Clone(g.locations), slices.Clone(g.cfg.Tuning.RingOrder)
+	i.Locations, i.RingOrder = slices.Clone(g.mesh.Locations), slices.Clone(g.mesh.RingOrder)
 	return i
 }
 
@@ -163,18 +148,10 @@ func (g *Group) Stats() Stats {
 		return Stats{}
 	}
 	defer g.mu.Unlock()
-	if r := g.runner.Load(); r != nil {
+	if r := g.mesh.Runner; r != nil {
 		return r.TakeStats()
 	}
 	return Stats{}
-}
-
-// err returns the error for new calls if the group is aborted or closed, and nil otherwise.
-func (g *Group) err() error {
-	if p := g.cause.Load(); p != nil {
-		return &abortedError{*p}
-	}
-	return nil
 }
 
 // Abort aborts the group on all ranks, for use when this rank cannot continue. Running and later
@@ -184,23 +161,26 @@ func (g *Group) Abort(cause error) {
 	if cause == nil {
 		cause = errors.New("no cause given")
 	}
-	g.publishError(g.rankError(g.cfg.Rank, "", fmt.Errorf("%w: %w", ErrAborted, cause)))
+	g.health.Publish(g.health.Blame(g.rank, fmt.Errorf("%w: %w", ErrAborted, cause)))
+	if g.mesh.Generation.State().Abort == nil { // without the store, peers learn of it from their connections
+		g.mesh.Disconnect()
+	}
 }
 
-// Close releases the group's goroutines, file descriptors and staging memory. Memory from [Alloc]
-// stays valid. If an operation is still running on this rank, Close aborts the group on all ranks.
-// A second call returns [ErrClosed].
+// Close leaves the group and releases its goroutines, file descriptors and staging memory. Memory from
+// [Alloc] stays valid. A second call returns [ErrClosed].
 //
-// The rank that serves the rendezvous store, or removes its files, waits up to 2 seconds for the
-// other ranks to disconnect when it closes its last group.
+// Operations that this rank has completed still succeed on its peers; those that need it fail with
+// [ErrPeerLeft]. If an operation is still running on this rank, Close aborts the group on all ranks. An
+// embedded store ends when its process closes its last group.
 func (g *Group) Close() error {
 	if g.inOperator() {
 		return errInOperator
 	}
-	if name, _ := g.progress.operation(); name != "" {
-		g.publishError(g.rankError(g.cfg.Rank, "", ErrClosed))
-	} else if r := g.runner.Load(); r != nil {
-		r.Abort(g.rankError(g.cfg.Rank, "", ErrClosed)) // in case an operation is about to start
+	if e := g.health.Blame(g.rank, ErrClosed); e.Op != "" {
+		g.health.Publish(e)
+	} else {
+		g.mesh.Interrupt(e) // in case an operation is about to start
 	}
 	g.mu.Lock()
 	if g.closed {
@@ -208,45 +188,19 @@ func (g *Group) Close() error {
 		return ErrClosed
 	}
 	g.closed = true
-	closed := error(ErrClosed)
-	g.cause.CompareAndSwap(nil, &closed)
-	err := g.release()
+	err := g.mesh.Close(g.releaseBuffers)
 	g.mu.Unlock()
 	g.queue.close()
 	return err
 }
 
-// closeTransports closes all connections, which unblocks the ranks that are waiting on them.
-func (g *Group) closeTransports() {
-	for _, tr := range []transport.Transport{g.sharedTr, g.tr} {
-		if tr != nil {
-			tr.Close()
-		}
-	}
-}
-
-// release frees all resources of the group.
-func (g *Group) release() error {
-	g.world.Unsubscribe(eventListener{g})
-	g.cancel()
-	g.watchdog.stop()
-	g.closeTransports() // harmless if an abort has already closed them
-	var errs []error
-	if r := g.runner.Load(); r != nil {
-		r.Drain()
-		errs = append(errs, r.Close(), g.closeProbeRegion())
-	}
+func (g *Group) releaseBuffers() (err error) {
 	g.last.binding.Release()
 	for p := range g.persistent {
-		errs = append(errs, p.release())
+		err = errors.Join(err, p.release())
 	}
 	if g.buffers != nil {
-		errs = append(errs, g.buffers.Close())
+		err = errors.Join(err, g.buffers.Close())
 	}
-	if g.local != nil {
-		errs = append(errs, g.local.SharedMemory.Unmap())
-	}
-	g.watchers.Wait()
-	errs = append(errs, g.pool.Close(), g.world.Release())
-	return errors.Join(errs...)
+	return err
 }

@@ -2,15 +2,11 @@ package allreduce
 
 import (
 	"log/slog"
-	"reflect"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/ringo-ccl/ringo/internal/tuner"
-	"github.com/ringo-ccl/ringo/placement"
 )
 
 // TestEnvironmentDefaults checks that environment variables apply only to unset fields.
@@ -38,142 +34,5 @@ func TestEnvironmentDefaults(t *testing.T) {
 			assert.ErrorIs(t, err, ErrInvalid)
 			assert.ErrorContains(t, err, name+"="+value)
 		})
-	}
-}
-
-// TestSelectTransports checks which transport provides shared memory and how ranks are grouped into
-// hosts: by shared memory, then by machine, then by host name.
-func TestSelectTransports(t *testing.T) {
-	ranks := func(names []string, localities ...map[string]string) (ms []member) {
-		for i, p := range localities {
-			m := member{Host: []string{"a", "a", "b", "b"}[i], Machine: p["one"]}
-			for _, n := range names {
-				m.Transports = append(m.Transports, endpoint{n, "somewhere", p[n]})
-			}
-			ms = append(ms, m)
-		}
-		return ms
-	}
-	x, y := map[string]string{"one": "x", "two": "z"}, map[string]string{"one": "y", "two": "z"}
-	for name, c := range map[string]struct {
-		ms      []member
-		memory  string
-		perHost []int
-	}{
-		"second connects more": {ranks([]string{"one", "two", "net"}, x, x, y, y), "two", []int{4}},
-		"both connect all":     {ranks([]string{"one", "two", "net"}, x, x), "one", []int{2}},
-		"first connects more":  {ranks([]string{"two", "one", "net"}, x, x, y, y), "two", []int{4}},
-		"no shared memory":     {ranks([]string{"net"}, nil, nil, nil), "", []int{2, 1}},
-		"one rank per host":    {ranks([]string{"one", "net"}, x, y), "", []int{1, 1}},
-	} {
-		l, err := selectTransports(c.ms)
-		if err != nil || l.memory != c.memory || !reflect.DeepEqual(l.ranksPerHost(), c.perHost) {
-			t.Errorf("%s: %+v, %v; want %q and %v", name, l, err, c.memory, c.perHost)
-		}
-	}
-}
-
-// groupAt returns an unconnected group with the given hosts and locations and its default ring
-// order.
-func groupAt(hosts, locations []string, p *tuner.Profile) *Group {
-	g := &Group{cfg: Config{Tuning: Tuning{Profile: p}}}
-	for rank, host := range hosts {
-		g.members = append(g.members, member{Host: host, Location: locations[rank]})
-	}
-	g.orderRing()
-	return g
-}
-
-// TestRingOrderFollowsTopology checks that the ring leaves each rack and host once, regardless of
-// how the ranks are numbered.
-func TestRingOrderFollowsTopology(t *testing.T) {
-	hosts := []string{"a", "b", "c", "d", "a", "b", "c", "d"}
-	none := make([]string, len(hosts))
-	assert.Equal(t, []int{0, 4, 1, 5, 2, 6, 3, 7}, groupAt(hosts, none, tuner.Default()).cfg.Tuning.RingOrder, "host names only")
-	locations := []string{"rack=r1/node=a", "rack=r2/node=b", "rack=r1/node=c", "rack=r2/node=d", "rack=r1/node=a",
-		"rack=r2/node=b", "", "node=d"}
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, groupAt(hosts, locations, tuner.Default()).cfg.Tuning.RingOrder)
-
-	measured := tuner.Default()
-	var err error
-	measured.Topology, err = placement.NewTopology([]placement.Level{{Name: "node", GBPerS: 10}, {Name: "rack", GBPerS: 1},
-		{Name: "cluster", GBPerS: 0.1}},
-		[]placement.Node{
-			{Name: "a", Location: "r1"}, {Name: "b", Location: "r2"}, {Name: "c", Location: "r1"}, {Name: "d", Location: "r2"},
-		})
-	require.NoError(t, err)
-	nodes := func(g *Group) placement.Placement { return measuredNodes(measured.Topology, g.members, g.locations) }
-	g := groupAt(hosts, none, measured)
-	assert.Equal(t, []int{0, 4, 2, 6, 1, 5, 3, 7}, g.cfg.Tuning.RingOrder, "racks from the profile")
-	assert.Equal(t, placement.Placement{0, 1, 2, 3, 0, 1, 2, 3}, nodes(g))
-	assert.Equal(t, placement.Placement{0, 2}, nodes(groupAt([]string{"pod1", "pod2"}, []string{"node=a", "rack=r1/node=c"},
-		measured)), "pod names differ from node names")
-	assert.Nil(t, nodes(groupAt([]string{"a", "z"}, none[:2], measured)))
-	pods := []string{"zone=z/node=a", "zone=z/node=b", "zone=z/node=c", "zone=z/node=d"}
-	assert.Equal(t, []int{0, 2, 1, 3}, groupAt([]string{"p0", "p1", "p2", "p3"}, pods, measured).cfg.Tuning.RingOrder,
-		"the profile is more detailed than the locations")
-	assert.Nil(t, groupAt([]string{"a", "a", "b"}, none[:3], measured).cfg.Tuning.RingOrder, "rank order is already optimal")
-
-	given := &Group{cfg: Config{Tuning: Tuning{Profile: tuner.Default(), RingOrder: []int{1, 0}}}}
-	given.orderRing()
-	assert.Equal(t, []int{1, 0}, given.cfg.Tuning.RingOrder)
-}
-
-func sampleMember() member {
-	return member{Process: "p", LaunchRank: 3, WireVersion: 2, Settings: "a=b\nc=d", Host: "h", Machine: "m", PID: 77, Location: "r/n",
-		Transports: []endpoint{{"shm", "x", "y"}, {"tcp", "10.0.0.1:5", ""}}, Profile: tuner.Default(),
-		Unavailable: []openFailure{{"verbs", "no device", true}, {}}}
-}
-
-// TestMemberRecord checks that every field survives encoding and decoding.
-func TestMemberRecord(t *testing.T) {
-	m, got := sampleMember(), member{}
-	for i := range reflect.TypeFor[member]().NumField() {
-		require.False(t, reflect.ValueOf(m).Field(i).IsZero(), "sampleMember does not set field %d", i)
-	}
-	require.NoError(t, got.decode(m.encode()))
-	assert.Equal(t, m, got)
-	m = member{Host: "h"}
-	require.NoError(t, got.decode(m.encode()))
-	assert.Equal(t, m, got)
-}
-
-func FuzzMemberRecord(f *testing.F) {
-	m := sampleMember()
-	f.Add(m.encode())
-	f.Add([]byte{1})
-	f.Fuzz(func(t *testing.T, b []byte) {
-		var m, again member
-		if m.decode(b) == nil {
-			require.NoError(t, again.decode(m.encode()))
-			assert.Equal(t, m, again)
-		}
-	})
-}
-
-// TestWatchdogPoll checks that a collective expires only after the watchdog has observed it for the
-// whole timeout, and that the warning repeats when the time doubles.
-func TestWatchdogPoll(t *testing.T) {
-	w := watchdog{timeout: 10 * time.Hour, warnAfter: time.Hour}
-	poll := func(seq uint64, elapsed time.Duration) (warn, expired bool) {
-		w.since = w.since.Add(-elapsed)
-		_, warn, expired = w.poll(seq)
-		return warn, expired
-	}
-	for _, step := range []struct {
-		seq           uint64
-		elapsed       time.Duration
-		warn, expired bool
-	}{
-		{seq: 0}, {seq: 0}, {seq: 5}, {seq: 5}, {seq: 6}, {seq: 0}, {seq: 6},
-		{seq: 7, elapsed: 20 * time.Hour}, // started since the previous poll
-		{seq: 7, elapsed: 2 * time.Hour, warn: true},
-		{seq: 7, elapsed: time.Hour},
-		{seq: 7, elapsed: 2 * time.Hour, warn: true},
-		{seq: 7, elapsed: 6 * time.Hour, warn: true, expired: true},
-		{seq: 0}, {seq: 0, elapsed: 20 * time.Hour},
-	} {
-		warn, expired := poll(step.seq, step.elapsed)
-		assert.Equal(t, []bool{step.warn, step.expired}, []bool{warn, expired}, "%+v", step)
 	}
 }

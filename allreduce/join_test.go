@@ -61,7 +61,7 @@ func TestJoinFailures(t *testing.T) {
 				}
 				return nil
 			}})
-		}, time.Hour, "its process ended"},
+		}, time.Hour, "its process exited"},
 		"canceled": {func(_, cancel func(), _ <-chan struct{}) []transport.Driver {
 			return withFaults(faultyDriver{drop: func(rank, _ int) bool {
 				if rank == 1 {
@@ -91,7 +91,7 @@ func TestJoinFailures(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			client, resume := store.Client(), make(chan struct{})
-			ds := c.drivers(client.Drop, cancel, resume)
+			ds := c.drivers(client.Crash, cancel, resume)
 			var others, all sync.WaitGroup
 			others.Add(2)
 			for rank := range 3 {

@@ -85,7 +85,7 @@ func (g *Group) Alloc(n int) (_ *Buffer, err error) {
 	}
 	defer g.mu.Unlock()
 	b := &Buffer{g: g}
-	if err = g.err(); err == nil && n > 0 {
+	if err = g.health.Err(); err == nil && n > 0 {
 		b.memory, err = g.buffers.Alloc(n)
 	}
 	if err != nil {
@@ -133,7 +133,7 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 		return nil, err
 	}
 	defer g.mu.Unlock()
-	if err := g.err(); err != nil {
+	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
 	entry, err := g.buffers.Register(m)

@@ -287,7 +287,7 @@ func TestAllocSurvivesShrink(t *testing.T) {
 			for rank := range configs {
 				client := store.Client()
 				if configs[rank].Store = client; rank == victim {
-					crash = client.Drop
+					crash = client.Crash
 				}
 			}
 			var ready sync.WaitGroup

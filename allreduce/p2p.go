@@ -3,9 +3,6 @@ package allreduce
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
@@ -13,8 +10,6 @@ import (
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
-	"github.com/ringo-ccl/ringo/rendezvous"
-	"github.com/ringo-ccl/ringo/transport"
 )
 
 // Send sends src to rank peer, which must call [Recv] with the same type and length (MPI_Send).
@@ -93,7 +88,7 @@ func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
-		return g.fail(err)
+		return g.fail(ctx, err)
 	}
 	requests := r.flatten()
 	ops, operands := make([]pipeline.P2POp, len(requests)), make([]buffers.Operand, len(requests))
@@ -113,20 +108,18 @@ func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
 		g.setP2PFingerprint(&ops[i], requests[i].Type)
 	}
 
-	g.progress.batches.Add(1)
-	defer g.progress.batches.Add(1)
-	err = g.runner.Load().RunBatch(ctx, ops, pipeline.BatchHooks{
-		WaitForPeer: g.awaitPeer,
-		Connect:     g.connectP2P,
-		Check: func(op *pipeline.P2POp, theirs []byte) error {
-			return g.checkFingerprint(op.Peer, op.Fingerprint[:], theirs)
-		},
-	})
+	g.health.Progress.BeginBatch()
+	defer g.health.Progress.EndBatch()
+	hooks := g.mesh.BatchHooks()
+	hooks.Check = func(op *pipeline.P2POp, theirs []byte) error {
+		return g.health.CheckFingerprint(op.Peer, op.Fingerprint[:], theirs)
+	}
+	err = g.mesh.Runner.RunBatch(ctx, ops, hooks)
 	for i := range operands {
 		err = cmp.Or(err, g.buffers.Check(&operands[i]))
 	}
 	if err != nil {
-		return g.fail(err)
+		return g.fail(ctx, err)
 	}
 	return nil
 }
@@ -140,80 +133,4 @@ func (g *Group) setP2PFingerprint(op *pipeline.P2POp, t reduce.Type) {
 	g.p2pSeq[pair]++
 	f := wire.Fingerprint{Collective: wire.P2P, Type: uint64(t), Bytes: uint64(op.Len), Root: uint32(pair[0]), Seq: g.p2pSeq[pair]}
 	f.Put(op.Fingerprint[:])
-}
-
-// Point-to-point connections are negotiated through the store. The lower rank writes a request key
-// and continues with its batch. When the higher rank sees the request, it writes an accept key and
-// blocks until the lower rank dials, which happens in the next iteration of that rank's progress
-// loop. A rank thus never blocks on a higher rank that is waiting for a third one, so there is no
-// cycle. If the store is lost, both ranks connect immediately.
-
-// awaitPeer waits until peer is ready to connect, that is, until it has written its key.
-func (g *Group) awaitPeer(ctx context.Context, peer int) error {
-	key, acceptKey := g.p2pKeys(peer)
-	if peer > g.cfg.Rank {
-		if _, err := g.world.Store().PutEphemeral(ctx, key, nil); err != nil {
-			return ignoreStoreLost(err)
-		}
-		key = acceptKey
-	}
-	_, err := g.world.Store().Get(ctx, key)
-	return ignoreStoreLost(err)
-}
-
-// connectP2P connects to peers for which awaitPeer has returned. It skips the probe, which would
-// consume the completions of messages in flight to other peers.
-func (g *Group) connectP2P(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
-	keys := make([]string, len(peers)) // written by this rank; deleted once connected
-	for i, peer := range peers {
-		requestKey, acceptKey := g.p2pKeys(peer)
-		if keys[i] = requestKey; peer < g.cfg.Rank {
-			keys[i] = acceptKey
-			if _, err := g.world.Store().PutEphemeral(ctx, acceptKey, nil); ignoreStoreLost(err) != nil {
-				return nil, err
-			}
-		}
-	}
-	conns, err := g.openConns(ctx, peers)
-	for _, key := range keys {
-		if err == nil {
-			err = ignoreStoreLost(g.world.Store().Release(ctx, key))
-		}
-	}
-	return conns, err
-}
-
-// ignoreStoreLost returns nil if err reports the loss of the store, and err otherwise.
-func ignoreStoreLost(err error) error {
-	if errors.Is(err, rendezvous.ErrLost) {
-		return nil
-	}
-	return err
-}
-
-// p2pKeys returns the store keys with which this rank and peer negotiate a connection.
-func (g *Group) p2pKeys(peer int) (requestKey, acceptKey string) {
-	key := fmt.Sprintf("meet/%x/%d.%d", g.id, min(peer, g.cfg.Rank), max(peer, g.cfg.Rank))
-	return key, key + "/coming"
-}
-
-// reportSlowBatch logs the peer that batch seq is waiting for or, if expired is set, aborts the
-// group.
-func (g *Group) reportSlowBatch(seq uint64, waited time.Duration, expired bool) {
-	rank := g.waitingFor()
-	if g.progress.runningBatch() != seq || g.err() != nil || rank < 0 && !expired {
-		return
-	}
-	if rank < 0 {
-		g.publishError(g.rankError(g.cfg.Rank, g.stage(), fmt.Errorf("%w after %v", ErrTimeout, g.cfg.OpTimeout)))
-		return
-	}
-	const reason = "the peer has not called the matching Send or Recv, or is waiting for another rank"
-	if expired {
-		g.publishError(g.rankError(rank, g.stage(), fmt.Errorf("%w after %v: %s", ErrTimeout, g.cfg.OpTimeout, reason)))
-		return
-	}
-	text := fmt.Sprintf("send/recv has been waiting for rank %d (%s) for %v: %s",
-		rank, g.members[rank].label(), waited.Round(time.Second), reason)
-	g.cfg.Logger.Warn(text, "rank", g.cfg.Rank)
 }

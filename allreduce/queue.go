@@ -59,7 +59,7 @@ func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		w.err = g.err()
+		w.err = g.health.Err()
 		close(w.done)
 		return w
 	}

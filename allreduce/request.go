@@ -156,7 +156,7 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 
 // accept validates a request that will run later, and copies its counts. It does not need g.mu.
 func (g *Group) accept(r *Request) error {
-	if err := cmp.Or(g.err(), r.err); err != nil || r.kind == barrierRequest {
+	if err := cmp.Or(g.health.Err(), r.err); err != nil || r.kind == barrierRequest {
 		return err
 	}
 	if r.kind != collectiveRequest {
@@ -254,7 +254,7 @@ func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.requ
 
 // Start queues the request and returns immediately, like [Group.Start].
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
-	if err := cmp.Or(p.g.err(), p.checkOpen()); err != nil {
+	if err := cmp.Or(p.g.health.Err(), p.checkOpen()); err != nil {
 		return nil, err
 	}
 	return p.g.enqueue(ctx, &p.request), nil

@@ -37,7 +37,7 @@ func (r elasticRank) train(ctx context.Context, ranks int, grow bool) (last int,
 	defer func() { err = errors.Join(err, g.Close()) }()
 	for step := int64(0); step < trainingSteps || grow && last < ranks; {
 		if step == int64(r.crashStep) {
-			store.Drop() // simulates a crash
+			store.Crash() // simulates a crash
 			return 0, nil
 		}
 		state := []int64{1, step}

@@ -3,9 +3,7 @@ package allreduce
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"hash/fnv"
 	"slices"
 )
 
@@ -18,14 +16,16 @@ const NoColor = -1
 //
 // A subgroup stays usable after g is closed, and must be closed separately. It opens its own
 // connections on demand, so operations of different groups never block each other. The failure of a
-// rank aborts only the groups that contain it.
+// rank aborts only the groups that contain it, and each can Shrink on its own.
+//
+// If a rank does not call Split within Config.JoinTimeout, g is aborted with an error that names it.
 func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 	if color < NoColor {
 		return nil, fmt.Errorf("%w: split: color is %d, want a non-negative value or NoColor", ErrInvalid, color)
 	}
 	child, err := g.split(ctx, "Split", color, key)
 	if err != nil {
-		return nil, fmt.Errorf("split rank %d of %d with color %d: %w", g.cfg.Rank, g.cfg.WorldSize, color, err)
+		return nil, fmt.Errorf("split rank %d of %d with color %d: %w", g.rank, g.size, color, err)
 	}
 	return child, nil
 }
@@ -36,135 +36,52 @@ func (g *Group) Split(ctx context.Context, color, key int) (*Group, error) {
 func (g *Group) Sub(ctx context.Context, ranks []int) (*Group, error) {
 	seen := map[int]bool{}
 	for _, rank := range ranks {
-		if rank < 0 || rank >= g.cfg.WorldSize || seen[rank] {
+		if rank < 0 || rank >= g.size || seen[rank] {
 			return nil, fmt.Errorf("%w: sub: ranks are %v, want distinct values from 0 to %d", ErrInvalid, ranks, g.Size()-1)
 		}
 		seen[rank] = true
 	}
 	caller := fmt.Sprint("Sub", ranks)
-	if i := slices.Index(ranks, g.cfg.Rank); i >= 0 {
+	if i := slices.Index(ranks, g.rank); i >= 0 {
 		return g.split(ctx, caller, 0, i)
 	}
 	return g.split(ctx, caller, NoColor, 0)
 }
 
-// splitArgs holds one rank's arguments to Split.
-type splitArgs struct{ rank, color, key int }
-
-func (g *Group) split(ctx context.Context, caller string, color, key int) (*Group, error) {
-	ctx, cancel := g.cfg.joinContext(ctx)
-	defer cancel()
-	value := binary.AppendVarint(binary.AppendVarint(nil, int64(color)), int64(key))
-	all, err := g.allGatherBytes(ctx, caller, value)
-	if err != nil {
+func (g *Group) split(ctx context.Context, caller string, color, key int) (child *Group, err error) {
+	g.health.Limit(g.cfg.JoinTimeout)
+	defer g.health.Limit(0)
+	type arguments struct{ Color, Key int64 }
+	all := make([]arguments, g.size)
+	if err := g.doAs(ctx, caller, AllGatherRequest(all, []arguments{{int64(color), int64(key)}})); err != nil {
 		return nil, err
 	}
-	var sameColor []splitArgs
-	for rank, b := range all {
-		c, n := binary.Varint(b)
-		k, m := binary.Varint(b[max(n, 0):])
-		if n <= 0 || m <= 0 {
-			return nil, fmt.Errorf("malformed color and key from rank %d: %x", rank, b)
+	if name := fmt.Sprintf("%d.%d", g.splits.Add(1), color); color != NoColor {
+		var ranks []int
+		for rank, a := range all {
+			if a.Color == int64(color) {
+				ranks = append(ranks, rank)
+			}
 		}
-		if int(c) == color {
-			sameColor = append(sameColor, splitArgs{rank, int(c), int(k)})
+		slices.SortStableFunc(ranks, func(a, b int) int { return cmp.Compare(all[a].Key, all[b].Key) })
+		child, err = g.subgroup(ctx, name, ranks)
+	}
+	// No rank may return before all subgroups have formed, because it might take the store with it.
+	if barrierErr := g.Barrier(ctx); barrierErr != nil {
+		if child != nil {
+			_ = child.Close() // barrierErr is more informative
 		}
-	}
-	slices.SortStableFunc(sameColor, func(a, b splitArgs) int { return cmp.Compare(a.key, b.key) })
-	exchange := &splitExchange{g: g}
-	var child *Group
-	if g.splits++; color != NoColor {
-		for _, c := range sameColor {
-			exchange.ranks = append(exchange.ranks, c.rank)
-		}
-		boot := g.childBootstrap(exchange.ranks, g.childID("split", g.splits, uint64(color)))
-		boot.probed, boot.profile, boot.allGather = true, g.cfg.Tuning.Profile, exchange.allGather
-		boot.cfg.Name = fmt.Sprintf("%s/%d.%d", g.cfg.Name, g.splits, color)
-		child, err = boot.run(ctx)
-	}
-	if finishErr := exchange.finish(ctx); err == nil && finishErr != nil {
-		err = finishErr
-	}
-	if err != nil && child != nil {
-		_ = child.Close() // err is the more relevant error
-		child = nil
+		return nil, barrierErr
 	}
 	return child, err
 }
 
-// childID returns the ID of a group derived from g. It is the same on all ranks.
-func (g *Group) childID(kind string, numbers ...uint64) uint64 {
-	h := fnv.New64a()
-	fmt.Fprint(h, g.id, kind, numbers)
-	return h.Sum64()
-}
-
-// childBootstrap returns the bootstrap for a group of the listed ranks of g, which must include
-// this rank.
-func (g *Group) childBootstrap(ranks []int, id uint64) *bootstrap {
-	g.world.Retain()
-	c := g.requestedCfg
-	c.Rank, c.WorldSize = slices.Index(ranks, g.cfg.Rank), len(ranks)
-	c.Tuning.RingOrder = nil
-	for _, rank := range g.requestedCfg.Tuning.RingOrder {
-		if i := slices.Index(ranks, rank); i >= 0 {
-			c.Tuning.RingOrder = append(c.Tuning.RingOrder, i)
-		}
-	}
-	return &bootstrap{cfg: c, world: g.world, id: id, excluded: g.links.excluded, launchRank: g.members[g.cfg.Rank].LaunchRank}
-}
-
-// A splitExchange runs the out-of-band allgathers of subgroups as collectives of the parent group.
-// All ranks of the parent take part in every round until the last subgroup has finished its
-// bootstrap.
-type splitExchange struct {
-	g     *Group
-	ranks []int // the members of this rank's subgroup, as ranks of g
-}
-
-// allGather is an allGatherFunc. A leading byte distinguishes its values from those of finish.
-func (x *splitExchange) allGather(ctx context.Context, _ string, value []byte) ([][]byte, error) {
-	all, err := x.g.allGatherBytes(ctx, "Split", append([]byte{1}, value...))
+func (g *Group) subgroup(ctx context.Context, name string, ranks []int) (*Group, error) {
+	ctx, cancel := g.cfg.joinContext(ctx)
+	defer cancel()
+	mesh, err := g.mesh.Split(ctx, name, ranks)
 	if err != nil {
 		return nil, err
 	}
-	values := make([][]byte, len(x.ranks))
-	for i, rank := range x.ranks {
-		if len(all[rank]) == 0 {
-			return nil, fmt.Errorf("%w: bootstrap of the subgroup failed on rank %d", ErrAborted, rank)
-		}
-		values[i] = all[rank][1:]
-	}
-	return values, nil
-}
-
-// finish contributes empty values to further rounds until all ranks do so.
-func (x *splitExchange) finish(ctx context.Context) error {
-	for {
-		all, err := x.g.allGatherBytes(ctx, "Split", nil)
-		if err != nil || !slices.ContainsFunc(all, func(b []byte) bool { return len(b) > 0 }) {
-			return err
-		}
-	}
-}
-
-// allGatherBytes gathers a byte slice of any length from every rank.
-func (g *Group) allGatherBytes(ctx context.Context, caller string, value []byte) ([][]byte, error) {
-	lengths := make([]int32, g.cfg.WorldSize)
-	if err := g.doAs(ctx, caller, AllGatherRequest(lengths, []int32{int32(len(value))})); err != nil {
-		return nil, err
-	}
-	longest := int(slices.Max(lengths))
-	all := make([][]byte, g.cfg.WorldSize)
-	if longest == 0 {
-		return all, nil
-	}
-	buf := make([]byte, longest*g.cfg.WorldSize)
-	own := buf[longest*g.cfg.Rank:][:longest]
-	copy(own, value)
-	err := g.doAs(ctx, caller, AllGatherRequest(buf, own))
-	for rank, n := range lengths {
-		all[rank] = buf[longest*rank:][:n]
-	}
-	return all, err
+	return newGroup(g.cfg, mesh), nil
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/hostinfo"
 )
 
 // hello is the JSON message with which client and server identify themselves after authentication.
@@ -52,7 +54,7 @@ func nonce() string {
 
 // newHello returns the hello of this process.
 func newHello(job, name string) hello {
-	return hello{Job: job, Name: name, Host: hostname(), PID: os.Getpid(), PIDNamespace: pidNamespace()}
+	return hello{Job: job, Name: name, Host: hostname(), PID: os.Getpid(), PIDNamespace: hostinfo.PIDNamespace()}
 }
 
 // encode returns the hello to send on conn.

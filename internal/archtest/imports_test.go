@@ -51,7 +51,7 @@ var allowedImports = map[string][]string{
 	"cuda":               {"mem", "reduce", "transport"},
 
 	// Execution engine and main API.
-	"internal/membership":       {"rendezvous"},
+	"internal/membership":       {"rendezvous", "internal/hostinfo"},
 	"internal/engine/trace":     {},
 	"internal/engine/job":       {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
 	"internal/engine/staging":   {"mem", "reduce", "transport", "internal/engine/job", "internal/engine/trace"},
@@ -60,6 +60,10 @@ var allowedImports = map[string][]string{
 		"internal/engine/trace", "internal/engine/staging",
 		"internal/engine/intranode"},
 	"allreduce/internal/errs": {},
+	"allreduce/internal/health": {"allreduce/internal/errs", "internal/membership", "rendezvous", "transport", "reduce",
+		"internal/engine/intranode", "internal/schedule", "internal/wire"},
+	"allreduce/internal/bootstrap": {"allreduce/internal/errs", "allreduce/internal/health", "internal/membership", "rendezvous",
+		"transport", "mem", "pipeline", "placement", "internal/engine/intranode", "internal/program", "internal/tuner", "internal/wire"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "transport",
 		"internal/engine/intranode", "internal/engine/job", "internal/engine/staging"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
@@ -69,6 +73,7 @@ var allowedImports = map[string][]string{
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",
 
 		"allreduce/internal/errs", "allreduce/internal/buffers", "allreduce/internal/planner",
+		"allreduce/internal/bootstrap", "allreduce/internal/health",
 		"transport/inproc", "transport/shm", "transport/tcp", "verbs", "internal/env", "internal/locality", "internal/wire"},
 
 	// Benchmarks and commands.

@@ -42,7 +42,8 @@ var Variables = []Variable{
 	{"RINGO_HINT", "{…}", "placement hint given to the scheduler; the ranks log whether it was satisfied"},
 	{"RINGO_JOIN_TIMEOUT", "2m", "time limit for all ranks to join; `none` disables it"},
 	{"RINGO_OP_TIMEOUT", "5m", "time limit for one collective; `none` disables it"},
-	{"RINGO_PEER_TIMEOUT", "10s", "time after which an unreachable host is considered failed"},
+	{"RINGO_PEER_TIMEOUT", "10s", "time after which a frozen or unreachable rank is considered failed"},
+	{"RINGO_MIN_SIZE", "1", "smallest group that Shrink and Grow may return"},
 	{"RINGO_LOG", "info", "minimum log level: debug, info, warn or error"},
 }
 

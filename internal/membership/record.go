@@ -46,6 +46,16 @@ func (r *Record) Rank(id string) int {
 	return -1
 }
 
+// Without returns the ranks of the members of r that are not in other, a record of the same lineage.
+func (r *Record) Without(other *Record) (ranks []int) {
+	for rank, m := range r.Members {
+		if i, found := findSlot(other.Members, m.Slot); !found || other.Members[i].ID != m.ID {
+			ranks = append(ranks, rank)
+		}
+	}
+	return ranks
+}
+
 // StoreHost returns the lowest rank whose process runs the embedded store, or -1.
 func (r *Record) StoreHost() int {
 	return slices.IndexFunc(r.Members, func(m Member) bool { return m.HostsStore })

@@ -4,12 +4,63 @@ package errs
 import (
 	"errors"
 	"fmt"
+	"strings"
 )
 
-// ErrInvalid is exported as allreduce.ErrInvalid.
-var ErrInvalid = errors.New("invalid argument")
+// Package allreduce exports and documents these errors.
+var (
+	ErrInvalid        = errors.New("invalid argument")
+	ErrAborted        = errors.New("group aborted")
+	ErrMismatch       = errors.New("mismatched calls between ranks")
+	ErrTimeout        = errors.New("timed out")
+	ErrClosed         = errors.New("group closed")
+	ErrConfigMismatch = errors.New("ranks have different settings")
+	ErrPeerLeft       = errors.New("peer left")
+	ErrTooFewRanks    = errors.New("too few ranks")
+)
 
 // Invalidf is like fmt.Errorf, but the result wraps ErrInvalid.
 func Invalidf(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))
+}
+
+// A RankError describes the failure that aborted a group. All ranks return the first failure that
+// any of them published.
+type RankError struct {
+	Rank  int    // the rank responsible, or -1 if there is no single one
+	Host  string // host name and process ID of that rank
+	Op    string // the operation, such as "allreduce", or "" if none was running
+	Seq   uint64 // sequence number of the operation, starting at 1
+	Stage string // what the reporting rank was doing
+	Err   error  // the underlying error
+}
+
+// Error returns the rank, the operation, the stage and the cause.
+func (e *RankError) Error() string {
+	var b strings.Builder
+	if e.Rank >= 0 {
+		fmt.Fprintf(&b, "rank %d", e.Rank)
+		if e.Host != "" {
+			fmt.Fprintf(&b, " (%s)", e.Host)
+		}
+		b.WriteString(": ")
+	}
+	if e.Op != "" {
+		fmt.Fprintf(&b, "%s #%d: ", e.Op, e.Seq)
+	}
+	if e.Stage != "" {
+		fmt.Fprintf(&b, "%s: ", e.Stage)
+	}
+	return b.String() + e.Err.Error()
+}
+
+// Unwrap returns e.Err.
+func (e *RankError) Unwrap() error { return e.Err }
+
+// RankList formats ranks as "rank 1" or "ranks 1, 2".
+func RankList(ranks []int) string {
+	if len(ranks) == 1 {
+		return fmt.Sprintf("rank %d", ranks[0])
+	}
+	return "ranks " + strings.Trim(strings.Join(strings.Fields(fmt.Sprint(ranks)), ", "), "[]")
 }

@@ -198,7 +198,9 @@ func (r *rank) syncStep(g *allreduce.Group, step *int) error {
 	}
 	at := []int64{int64(*step)}
 	err := allreduce.AllReduce(context.Background(), g, at, reduce.Max)
-	*step = int(at[0])
+	if err == nil { // otherwise the buffer is undefined
+		*step = int(at[0])
+	}
 	return err
 }
 

@@ -1,4 +1,4 @@
-package allreduce
+package bootstrap
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -66,7 +67,7 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		if l.memory != "" {
 			reasons = append(reasons, fmt.Sprintf("%s: ranks are on %d hosts", l.memory, len(l.hosts)))
 		}
-		return l, fmt.Errorf("%w: no transport connects all ranks (%s)", ErrConfigMismatch, strings.Join(reasons, "; "))
+		return l, fmt.Errorf("%w: no transport connects all ranks (%s)", errs.ErrConfigMismatch, strings.Join(reasons, "; "))
 	}
 	if l.memory != "" { // hierarchical plans treat each shared-memory set as a host
 		l.machines = l.hosts
@@ -91,7 +92,7 @@ func (l *connectivity) describe(members []member) string {
 	switch {
 	case l.memory == "":
 		return "first transport available on all ranks"
-	case len(l.hosts) == 1 && len(groupRanks(members, (*member).label)) == 1:
+	case len(l.hosts) == 1 && len(groupRanks(members, (*member).Label)) == 1:
 		return fmt.Sprintf("all %d ranks are in one process", len(members))
 	case len(l.hosts) == 1:
 		return fmt.Sprintf("all %d ranks are on one host", len(members))
@@ -174,28 +175,28 @@ func (l *connectivity) without(members []member, transport, reason string) (conn
 
 // resolveLocations returns the location of each rank. It uses the most specific one reported by any
 // rank on the same node or by the profile's topology.
-func (g *Group) resolveLocations() []string {
+func (m *Mesh) resolveLocations() []string {
 	known := map[string]string{} // by node, and by machine for ranks without a location
 	record := func(key, location string) {
 		if location != "" && (known[key] == "" || specificity(location) > specificity(known[key])) {
 			known[key] = location
 		}
 	}
-	for _, m := range g.members {
-		record(path.Base(m.Location), m.Location)
-		record(m.machine(), m.Location)
+	for _, r := range m.members {
+		record(path.Base(r.Location), r.Location)
+		record(r.machine(), r.Location)
 	}
-	if t := g.cfg.Tuning.Profile.Topology; t != nil {
+	if t := m.Profile.Topology; t != nil {
 		for _, n := range t.Nodes() {
 			record("node="+n.Name, t.Location(n))
 		}
 	}
-	locations := make([]string, len(g.members))
-	for rank, m := range g.members {
-		key := path.Base(m.Location)
-		if m.Location == "" {
-			if key = m.machine(); known[key] == "" {
-				key = "node=" + m.Host
+	locations := make([]string, len(m.members))
+	for rank, r := range m.members {
+		key := path.Base(r.Location)
+		if r.Location == "" {
+			if key = r.machine(); known[key] == "" {
+				key = "node=" + r.Host
 			}
 		}
 		locations[rank] = known[key]
@@ -218,19 +219,19 @@ func specificity(location string) (n int) {
 	return n
 }
 
-// orderRing sets g.locations and, unless the user has configured a ring order, derives one from
+// orderRing sets m.Locations and, unless the user has configured a ring order, derives one from
 // them. The result is the same on all ranks.
-func (g *Group) orderRing() {
-	g.locations = g.resolveLocations()
-	if g.cfg.Tuning.RingOrder != nil {
+func (m *Mesh) orderRing() {
+	m.Locations = m.resolveLocations()
+	if m.RingOrder = m.cfg.RingOrder; m.RingOrder != nil {
 		return
 	}
-	locations := slices.Clone(g.locations)
+	locations := slices.Clone(m.Locations)
 	for rank := range locations { // keep the ranks of a host adjacent even without locations
-		locations[rank] += "/" + g.members[rank].machine()
+		locations[rank] += "/" + m.members[rank].machine()
 	}
 	if order := placement.OrderLocations(locations); !slices.IsSorted(order) {
-		g.cfg.Tuning.RingOrder = order
+		m.RingOrder = order
 	}
 }
 
@@ -257,18 +258,4 @@ func measuredNodes(t *placement.Topology, members []member, locations []string) 
 		p[rank] = node
 	}
 	return p
-}
-
-// logHintOutcome logs whether the placement satisfies the hint, since schedulers can silently
-// ignore it.
-func (g *Group) logHintOutcome() {
-	o, err := g.cfg.Hint.Outcome(g.locations)
-	switch {
-	case err != nil:
-		g.cfg.Logger.Warn("cannot determine whether the placement satisfies the hint", "cause", err)
-	case o.Actual == o.Preferred && o.Violated == "":
-		g.cfg.Logger.Info("placement: " + o.String())
-	default:
-		g.cfg.Logger.Warn("placement: " + o.String())
-	}
 }

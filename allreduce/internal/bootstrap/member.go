@@ -1,29 +1,25 @@
-package allreduce
+package bootstrap
 
 import (
-	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/internal/tuner"
-	"github.com/ringo-ccl/ringo/internal/wire"
 )
 
 // A member is the record that a rank publishes to all other ranks during bootstrap.
 type member struct {
-	Process     string         // ID of the process's membership.World
-	LaunchRank  int            // rank assigned by the launcher; unchanged by Split, Shrink and Grow
+	*membership.Member // from the membership record; not encoded
+
 	WireVersion int            // protocol version
-	Settings    string         // see Config.settings
-	Host        string         // host name
+	Settings    string         // see Mesh.settings
 	Machine     string         // equal for ranks that can share memory; "" if unknown
-	PID         int            // process ID
 	Location    string         // such as "block=b1/rack=r7/node=n3"; "" if unknown
 	Transports  []endpoint     // available transports in order of preference
 	Profile     *tuner.Profile // set only for rank 0
@@ -56,8 +52,6 @@ func (m *member) failure(name string) (openFailure, bool) {
 	return openFailure{}, false
 }
 
-func (m *member) label() string { return fmt.Sprintf("%s, pid %d", m.Host, m.PID) }
-
 // machine returns a key that is equal for ranks on the same host.
 func (m *member) machine() string {
 	if m.Machine != "" {
@@ -66,25 +60,8 @@ func (m *member) machine() string {
 	return m.Host
 }
 
-func newMember(c *Config, w *membership.World, launchRank int) member {
-	host, _ := os.Hostname()
-	m := member{
-		Process:     w.ID(),
-		LaunchRank:  launchRank,
-		WireVersion: wire.Version,
-		Settings:    c.settings(),
-		Host:        cmp.Or(host, "unknown host"),
-		PID:         os.Getpid(),
-		Location:    c.location,
-	}
-	if c.Rank == 0 {
-		m.Profile = c.Tuning.Profile
-	}
-	return m
-}
-
 // decodeMembers decodes the records of all ranks. If profile is not nil, it is used as rank 0's.
-func decodeMembers(raw [][]byte, profile *tuner.Profile) ([]member, error) {
+func decodeMembers(raw []string, profile *tuner.Profile) ([]member, error) {
 	members := make([]member, len(raw))
 	for rank, b := range raw {
 		if err := members[rank].decode(b); err != nil {
@@ -129,15 +106,15 @@ func checkSettings(members []member) error {
 
 func settingMismatch(field string, rank int, a, b string, members []member) error {
 	return fmt.Errorf("%w: %s: rank 0 (%s) has %s, rank %d (%s) has %s",
-		ErrConfigMismatch, field, members[0].label(), a, rank, members[rank].label(), b)
+		errs.ErrConfigMismatch, field, members[0].Label(), a, rank, members[rank].Label(), b)
 }
 
 // encode serializes m as varints and length-prefixed strings. Every rank decodes the records of all
 // ranks, so the format must be cheap to parse.
 func (m *member) encode() []byte {
 	profile, _ := json.Marshal(m.Profile) // cannot fail: strings and numbers only
-	b := appendStrings(nil, m.Process, m.Settings, m.Host, m.Machine, m.Location, string(profile))
-	for _, n := range []int{m.LaunchRank, m.WireVersion, m.PID, len(m.Transports), len(m.Unavailable)} {
+	b := appendStrings(nil, m.Settings, m.Machine, m.Location, string(profile))
+	for _, n := range []int{m.WireVersion, len(m.Transports), len(m.Unavailable)} {
 		b = binary.AppendUvarint(b, uint64(n))
 	}
 	for _, e := range m.Transports {
@@ -157,11 +134,11 @@ func appendStrings(b []byte, values ...string) []byte {
 }
 
 // decode is the inverse of encode.
-func (m *member) decode(b []byte) error {
-	r := recordReader{rest: b, text: string(b)}
-	*m = member{Process: r.string(), Settings: r.string(), Host: r.string(), Machine: r.string(), Location: r.string()}
+func (m *member) decode(s string) error {
+	r := recordReader{rest: s}
+	*m = member{Settings: r.string(), Machine: r.string(), Location: r.string()}
 	profile := r.string()
-	m.LaunchRank, m.WireVersion, m.PID = r.number(), r.number(), r.number()
+	m.WireVersion = r.number()
 	transports, failures := r.number(), r.number()
 	for range transports {
 		m.Transports = append(m.Transports, endpoint{r.string(), r.string(), r.string()})
@@ -185,15 +162,14 @@ func (m *member) decode(b []byte) error {
 
 // A recordReader reads the output of appendStrings and binary.AppendUvarint.
 type recordReader struct {
-	rest   []byte
-	text   string // the whole record; results are substrings of it, to avoid allocations
+	rest   string // results are substrings of it, to avoid allocations
 	failed bool   // the record is truncated or malformed
 }
 
 func (r *recordReader) number() int {
-	n, size := binary.Uvarint(r.rest)
+	n, size := binary.Uvarint([]byte(r.rest[:min(len(r.rest), binary.MaxVarintLen64)]))
 	if size <= 0 || n > 1<<31 {
-		r.failed, r.rest = true, nil
+		r.failed, r.rest = true, ""
 		return 0
 	}
 	r.rest = r.rest[size:]
@@ -203,10 +179,10 @@ func (r *recordReader) number() int {
 func (r *recordReader) string() string {
 	n := r.number()
 	if n > len(r.rest) {
-		r.failed, r.rest = true, nil
+		r.failed, r.rest = true, ""
 		return ""
 	}
-	off := len(r.text) - len(r.rest)
+	s := r.rest[:n]
 	r.rest = r.rest[n:]
-	return r.text[off : off+n]
+	return s
 }

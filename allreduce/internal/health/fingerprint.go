@@ -1,32 +1,33 @@
-package allreduce
+package health
 
 import (
 	"fmt"
 
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// checkFingerprint returns an error if the fingerprint received from peer differs from this rank's.
-func (g *Group) checkFingerprint(peer int, own, received []byte) error {
+// CheckFingerprint returns an error if the fingerprint received from peer differs from this rank's.
+func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
 	theirs, err := wire.ParseFingerprint(received)
 	if err != nil {
 		err = fmt.Errorf("%w: %w", transport.ErrProtocol, err)
-		return &transport.OpError{Transport: g.links.messages, Op: "recv", Peer: peer, Err: err}
+		return m.Blame(peer, fmt.Errorf("%w: %w", transport.ErrProtocol, err))
 	}
 	mine, err := wire.ParseFingerprint(own)
 	if err != nil || mine == theirs {
 		return err
 	}
-	return mismatchError(g.cfg.Rank, mine, peer, theirs)
+	return mismatchError(m.gen.Self, mine, peer, theirs)
 }
 
-// mismatchError returns an ErrMismatch that describes the calls of both ranks.
+// mismatchError returns an errs.ErrMismatch that describes the calls of both ranks.
 func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
 	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
-		ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
+		errs.ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
 }
 
 func describeCall(f wire.Fingerprint) string {

@@ -1,0 +1,117 @@
+package bootstrap
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// openTransports opens every driver that is available on this host and records the outcome in
+// self.
+func (m *Mesh) openTransports(ctx context.Context, self *member) error {
+	id := transport.Identity{
+		Job:          m.Generation.ID,
+		Token:        m.Token(),
+		Rank:         m.rank(),
+		WorldSize:    m.size(),
+		Logger:       m.cfg.Logger,
+		PeerTimeout:  m.cfg.PeerTimeout,
+		RendezvousIP: rendezvous.LocalAddr(m.Generation.Store()),
+	}
+	var failures []error
+	for _, d := range m.cfg.Drivers {
+		o, err := openDriver(ctx, d, id)
+		switch {
+		case err == nil:
+		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // a fallback would hide the error
+			return err
+		default: // try the next driver
+			self.Unavailable = append(self.Unavailable, newOpenFailure(d, err))
+			failures = append(failures, err)
+			continue
+		}
+		m.open[d.Name()] = o
+		e := endpoint{Name: d.Name(), Addr: o.listener.Addr()}
+		if shared, ok := o.tr.(transport.SharedMemory); ok {
+			e.Locality = shared.Locality(e.Addr)
+			if self.Machine == "" && !o.tr.Caps().InProcess {
+				self.Machine = e.Locality
+			}
+		}
+		self.Transports = append(self.Transports, e)
+	}
+	if len(self.Transports) == 0 {
+		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
+	}
+	return nil
+}
+
+func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) (openTransport, error) {
+	tr, err := d.Open(ctx, id)
+	if err != nil {
+		return openTransport{}, err
+	}
+	l, err := tr.Listen(ctx)
+	if err != nil {
+		tr.Close()
+		return openTransport{}, err
+	}
+	return openTransport{tr, l}, nil
+}
+
+// setLocalRank passes this rank's index on its host and the host's rank count to the transports,
+// which use them to adapt spin-waiting to the available CPUs.
+func (m *Mesh) setLocalRank() {
+	for _, ranks := range m.links.machines {
+		if i := slices.Index(ranks, m.rank()); i >= 0 {
+			for _, o := range m.open {
+				if s, ok := o.tr.(interface{ SetLocalRank(i, n int) }); ok {
+					s.SetLocalRank(i, len(ranks))
+				}
+			}
+		}
+	}
+}
+
+// An openFailure records why a transport did not open on a rank.
+type openFailure struct {
+	Transport, Cause string
+	// Absent is set if the host lacks the hardware or the operating system support, so that a
+	// fallback is expected.
+	Absent bool
+}
+
+func newOpenFailure(d transport.Driver, err error) openFailure {
+	f := openFailure{Transport: d.Name(), Cause: err.Error(), Absent: errors.Is(err, transport.ErrNotSupported)}
+	if h, ok := d.(transport.HardwareDriver); ok {
+		f.Absent = !h.HasHardware()
+	}
+	return f
+}
+
+// WarnOfFallbacks logs one warning for each transport that is preferred to the one in use, failed to
+// open on some rank, and is not simply absent from all hosts.
+func (m *Mesh) WarnOfFallbacks() {
+	for _, d := range m.cfg.Drivers {
+		if d.Name() == m.links.messages {
+			return
+		}
+		failed, present := -1, false
+		var cause openFailure
+		for rank := range m.members {
+			f, ok := m.members[rank].failure(d.Name())
+			present = present || !f.Absent
+			if ok && (failed < 0 || cause.Absent && !f.Absent) {
+				failed, cause = rank, f
+			}
+		}
+		if failed >= 0 && present {
+			m.cfg.Logger.Warn(fmt.Sprintf("transport %s is unavailable, falling back to %s", d.Name(), m.links.messages),
+				"rank", failed, "host", m.members[failed].Host, "cause", cause.Cause)
+		}
+	}
+}

@@ -1,0 +1,155 @@
+// Package bootstrap turns a store and a list of drivers into a connected group of ranks.
+//
+// It obtains a generation from package membership, exchanges addresses, selects the transports, maps
+// shared memory and opens connections. If a member fails meanwhile, it moves on to the next generation.
+package bootstrap
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Config holds validated settings; see allreduce.Config.
+type Config struct {
+	health.Config
+	Drivers  []transport.Driver
+	Token    []byte
+	Location string // of this process in the cluster, or ""
+	// Settings holds "name=value" lines that must be the same on all ranks.
+	Settings string
+	// Pipeline is completed with the rank, the size, the staging block and the default depth.
+	Pipeline                  pipeline.Config
+	Profile                   *tuner.Profile
+	RingOrder                 []int
+	Conns, MinSize, PoolLimit int
+}
+
+// A Mesh is one rank's connections to the other members of a generation. Its exported fields are
+// constant. Transport and Runner may be nil if Health reports an error.
+type Mesh struct {
+	Generation *membership.Generation
+	Health     *health.Monitor
+	Runner     *pipeline.Runner
+	Transport  transport.Transport   // carries messages
+	Local      *intranode.LocalGroup // ranks that share memory with this one, or nil
+	HostRanks  []int                 // the ranks on this host
+	Locations  []string              // by rank
+	RingOrder  []int                 // nil for rank order
+	Profile    *tuner.Profile        // rank 0's
+	Depth      int
+
+	cfg       Config
+	members   []member
+	links     connectivity
+	open      map[string]openTransport // by name
+	connector *connector
+	pool      *mem.Pool
+
+	closing context.Context // canceled by Close
+	cancel  context.CancelFunc
+	mu      sync.Mutex             // held during Change, Agree and Split; guards the following
+	node    *membership.Node       // nil once it has passed to a successor
+	latest  *membership.Generation // newer than Generation after a failed Change
+}
+
+func (m *Mesh) rank() int { return m.Generation.Self }
+func (m *Mesh) size() int { return len(m.Generation.Members) }
+
+// Transports returns the names of the transports in use and why they were selected.
+func (m *Mesh) Transports() (name, reason string) { return m.links.name(), m.links.reason }
+
+// NumHosts returns the number of hosts.
+func (m *Mesh) NumHosts() int { return len(groupRanks(m.members, (*member).machine)) }
+
+// Topology returns the input for algorithm selection, and the sets of ranks that share memory.
+func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
+	return tuner.Query{
+		Ranks:            m.size(),
+		Hosts:            m.links.ranksPerHost(),
+		HostsConsecutive: !slices.ContainsFunc(m.links.hosts, func(h []int) bool { return h[len(h)-1]-h[0] != len(h)-1 }),
+		Nodes:            measuredNodes(m.Profile.Topology, m.members, m.Locations),
+		Uplinks:          tuner.Uplinks(m.Locations),
+		Shared:           m.links.memory != "",
+	}, m.links.hosts
+}
+
+// Token returns the configured token, or else the one obtained during rendezvous, which may be nil.
+func (m *Mesh) Token() []byte {
+	if len(m.cfg.Token) > 0 {
+		return m.cfg.Token
+	}
+	return m.Generation.Store().Token
+}
+
+// BatchHooks returns the hooks that open the connections of point-to-point operations.
+func (m *Mesh) BatchHooks() pipeline.BatchHooks { return m.connector.hooks }
+
+// Interrupt implements [health.DataPlane].
+func (m *Mesh) Interrupt(err error) {
+	if m.Runner != nil {
+		m.Runner.Abort(err)
+	}
+}
+
+// WaitingFor implements [health.DataPlane].
+func (m *Mesh) WaitingFor() int { return m.Runner.WaitingFor() }
+
+// Ping implements [health.DataPlane].
+func (m *Mesh) Ping(ctx context.Context, rank int) error {
+	if p, ok := m.Transport.(transport.Pinger); ok {
+		return p.Ping(ctx, m.connector.addr(rank), rank)
+	}
+	return transport.ErrNotSupported
+}
+
+// Disconnect closes all connections, which unblocks the peers that are waiting on them.
+func (m *Mesh) Disconnect() {
+	for _, o := range m.open {
+		o.tr.Close()
+	}
+}
+
+// Close leaves the lineage, unless m has a successor, and frees all resources. No operation may be
+// running. release, if not nil, is called once the transports no longer access the caller's buffers.
+func (m *Mesh) Close(release func() error) error {
+	m.cancel()
+	m.mu.Lock()
+	node := m.node
+	m.node = nil
+	m.mu.Unlock()
+	m.Health.Close()
+	if node != nil { // first, so that a peer whose connection closes can find out why
+		node.Leave(m.Health.Progress.Begun())
+	}
+	m.Disconnect()
+	err := m.closeRunner()
+	if release != nil {
+		err = errors.Join(err, release())
+	}
+	for _, o := range m.open {
+		err = errors.Join(err, o.close())
+	}
+	if err = errors.Join(err, m.pool.Close()); node != nil {
+		err = errors.Join(err, node.Close())
+	}
+	return err
+}
+
+// closeRunner frees the runner of a closed transport.
+func (m *Mesh) closeRunner() error {
+	if m.Runner == nil {
+		return nil
+	}
+	m.Runner.Drain()
+	return errors.Join(m.Runner.Close(), m.connector.closeProbeRegion())
+}

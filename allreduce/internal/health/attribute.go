@@ -1,0 +1,89 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Attribute converts err to a errs.RankError that names the rank most likely responsible.
+func (m *Monitor) Attribute(err error) *errs.RankError {
+	var rankErr *errs.RankError
+	if errors.As(err, &rankErr) {
+		return rankErr
+	}
+	var op *transport.OpError
+	var missing *rendezvous.MissingError
+	switch {
+	case errors.As(err, &missing) && len(missing.Missing) > 0 && !errors.Is(err, context.Canceled):
+		return m.Blame(missing.Missing[0], fmt.Errorf("%w: %w", errs.ErrAborted, err))
+	case isExhausted(err):
+		return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
+	case errors.Is(err, intranode.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
+		return m.rankError(-1, "", fmt.Errorf("%w: %w", errs.ErrMismatch, err))
+	case errors.Is(err, errs.ErrMismatch), errors.Is(err, errs.ErrConfigMismatch):
+		return m.rankError(-1, "", err)
+	case errors.Is(err, transport.ErrPeerClosed) && errors.As(err, &op):
+		return m.Blame(op.Peer, fmt.Errorf("%w: it closed or aborted the group, but this operation needs it", errs.ErrPeerLeft))
+	case errors.Is(err, transport.ErrPeerLost) && errors.As(err, &op):
+		return m.Blame(op.Peer, err)
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return m.Blame(m.gen.Self, fmt.Errorf("%w by the caller's context: %w", errs.ErrAborted, err))
+	case errors.As(err, &op) && op.Peer >= 0:
+		return m.Blame(op.Peer, err)
+	}
+	return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
+}
+
+// isExhausted reports whether this process ran out of file descriptors or memory, which is never a
+// peer's fault.
+func isExhausted(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
+		errors.Is(err, syscall.ENOMEM) || errors.Is(err, syscall.ENOBUFS)
+}
+
+// Blame returns an error that attributes a failure of the running operation to rank.
+func (m *Monitor) Blame(rank int, err error) *errs.RankError {
+	return m.rankError(rank, m.stage(), err)
+}
+
+// rankError is like Blame with an explicit stage.
+func (m *Monitor) rankError(rank int, stage string, err error) *errs.RankError {
+	if rank != m.gen.Self && m.plane.Load() == nil {
+		stage = fmt.Sprintf("rank %d was connecting", m.gen.Self)
+	}
+	e := &errs.RankError{Rank: rank, Stage: stage, Err: err}
+	e.Op, e.Seq = m.Progress.Operation()
+	if rank >= 0 && rank < len(m.gen.Members) {
+		e.Host = m.gen.Members[rank].Label()
+	}
+	return e
+}
+
+// stage describes the state of the running operation for errs.RankError.Stage.
+func (m *Monitor) stage() string {
+	if name, _ := m.Progress.Operation(); name == "" {
+		return ""
+	}
+	switch peer := m.waitingFor(); {
+	case peer == m.gen.Self:
+		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
+	case peer >= 0:
+		return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
+	}
+	return fmt.Sprintf("rank %d was transferring data", m.gen.Self)
+}
+
+// waitingFor returns the rank that the running operation is waiting for, or -1.
+func (m *Monitor) waitingFor() int {
+	if plane := m.plane.Load(); plane != nil {
+		return (*plane).WaitingFor()
+	}
+	return -1
+}

@@ -1,0 +1,135 @@
+package allreduce
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/membership"
+)
+
+// A Member describes one rank of a group.
+type Member struct {
+	// ID identifies the member in all groups that derive from its call of Join. A restarted process
+	// has a new ID.
+	ID string
+	// Rank is the member's rank in the group, and LaunchRank the rank with which it called Join.
+	Rank, LaunchRank int
+	// Host is the host name.
+	Host string
+}
+
+// Generation returns the number of the group's membership record. It is 1 for a newly formed group or
+// subgroup, and increases by at least 1 whenever Shrink or Grow returns a new group.
+func (g *Group) Generation() int { return g.mesh.Generation.Generation }
+
+// MemberID returns this rank's [Member.ID].
+func (g *Group) MemberID() string { return g.member(g.rank).ID }
+
+// Members returns the members of the group by rank.
+func (g *Group) Members() []Member {
+	members := make([]Member, g.size)
+	for rank := range members {
+		members[rank] = g.member(rank)
+	}
+	return members
+}
+
+func (g *Group) member(rank int) Member {
+	m := &g.mesh.Generation.Members[rank]
+	return Member{ID: m.ID, Rank: rank, LaunchRank: m.LaunchRank, Host: m.Host}
+}
+
+// Lost returns the members that failed, left or were excluded when Shrink or Grow created g, with their
+// ranks in the previous group. It is empty for a group returned by Join, Split or Sub.
+func (g *Group) Lost() []Member { return slices.Clone(g.lost) }
+
+// Shrink returns a group of the ranks that have neither failed nor left, in their previous order
+// (ncclCommShrink, MPIX_Comm_shrink). All of them must call it, typically after an operation has failed,
+// and all get the same group even if more ranks fail meanwhile. The new group replaces g, which the caller
+// must still close.
+//
+// Shrink also evicts, without waiting for them, the ranks that any caller lists in exclude. Use this for
+// a rank that is alive but stuck, as named by an [ErrTimeout]. If two live ranks cannot connect to each
+// other for Config.PeerTimeout, Shrink evicts one of them.
+//
+// Shrink returns [ErrEvicted] on a rank that is not in the new group, [ErrTooFewRanks] below
+// Config.MinSize, and [ErrStoreLost] without the store. If a live rank does not call it within
+// Config.JoinTimeout, it returns a [*RankError] that names the rank, and may be called again.
+func (g *Group) Shrink(ctx context.Context, exclude ...int) (*Group, error) {
+	for _, rank := range exclude {
+		if rank < 0 || rank >= g.size {
+			return nil, errs.Invalidf("shrink: excluded rank is %d, want 0 to %d", rank, g.size-1)
+		}
+	}
+	return g.change(ctx, "shrink", membership.Vote{Exclude: exclude})
+}
+
+// Grow admits the processes that are waiting in [Join] with a launch rank that no member has, even beyond
+// the initial size. It is collective, and is typically called between training steps. If no process is
+// waiting, it returns g at the cost of a small Broadcast.
+//
+// Otherwise it returns a new group, ordered by launch rank, that replaces g; the caller must still close
+// g. Ranks that fail meanwhile are omitted as in [Group.Shrink]. After [ErrStoreLost], g may remain
+// usable. After other errors, call Shrink.
+func (g *Group) Grow(ctx context.Context) (*Group, error) {
+	const idle, joining, storeLost = 0, 1, 2
+	state := []byte{idle}
+	if g.rank == 0 {
+		if s := g.mesh.Generation.State(); s.Lost != nil {
+			state[0] = storeLost
+		} else if s.Joining && s.StoreErr == nil {
+			state[0] = joining
+		}
+	}
+	if err := g.doAs(ctx, "Grow", BroadcastRequest(state, state, 0)); err != nil {
+		return nil, err
+	}
+	switch state[0] {
+	case joining:
+		return g.change(ctx, "grow", membership.Vote{Grow: true})
+	case storeLost:
+		return nil, fmt.Errorf("grow: %w", cmp.Or(g.mesh.Generation.State().Lost, ErrStoreLost))
+	}
+	return g, nil
+}
+
+func (g *Group) change(ctx context.Context, op string, vote membership.Vote) (*Group, error) {
+	if g.inOperator() {
+		return nil, errInOperator
+	}
+	ctx, cancel := g.cfg.joinContext(ctx)
+	defer cancel()
+	mesh, err := g.mesh.Change(ctx, vote)
+	if err != nil {
+		return nil, fmt.Errorf("%s group of %d ranks: %w", op, g.size, err)
+	}
+	next := newGroup(g.cfg, mesh)
+	for _, rank := range g.mesh.Generation.Without(&mesh.Generation.Record) {
+		next.lost = append(next.lost, g.member(rank))
+	}
+	return next, nil
+}
+
+// Agree returns the bitwise AND of the flags of all surviving ranks (MPIX_Comm_agree). Every rank on which
+// it succeeds gets the same result, even if the group is aborted or ranks fail during the call. The flags
+// of a failed rank may or may not be included. A typical use is to decide whether all survivors completed
+// a step.
+//
+// All ranks must call Agree, except those that have failed, left or called Shrink. It goes through the
+// store, so it is much slower than AllReduce and is not ordered with other operations. Its errors are
+// those of [Group.Shrink]. After a timeout, the next call resumes the agreement with the original flags.
+func (g *Group) Agree(ctx context.Context, flags uint64) (uint64, error) {
+	if g.inOperator() {
+		return 0, errInOperator
+	}
+	ctx, cancel := g.cfg.joinContext(ctx)
+	defer cancel()
+	flags, err := g.mesh.Agree(ctx, flags)
+	if err != nil {
+		return 0, fmt.Errorf("agree: %w", err)
+	}
+	return flags, nil
+}
