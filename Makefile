@@ -36,7 +36,7 @@ NO_RACE   := ^$(ROOT)/internal/(tuner|schedule|program|archtest|wire|e2e/.*)$$
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
 
 # The etcd client and gRPC take long to compile, so these targets build arbench without them.
-test vet test-race test-field test-cuda test-rdma: export GOFLAGS += -tags=noetcd
+test vet test-race test-field test-rdma: export GOFLAGS += -tags=noetcd
 
 # Some tests are timing-sensitive, so targets run one at a time.
 .NOTPARALLEL:

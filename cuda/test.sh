@@ -33,7 +33,7 @@ check_leaks() { # fails if any process's ledger has a nonzero count
 
 echo "== package cuda"
 (cd cuda && go vet -tags cuda ./... && go test -tags cuda ./...)
-(cd cmd/arbench && go build -buildvcs=false -tags cuda -o ../../bin/arbench-cuda .)
+(cd cmd/arbench && go build -buildvcs=false -tags cuda,noetcd -o ../../bin/arbench-cuda .)
 check_leaks
 
 for transport in tcp "tcp --gpu-path staged" shm; do # split into words below

@@ -63,7 +63,7 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/health": {"allreduce/internal/errs", "internal/membership", "rendezvous", "transport", "reduce",
 		"internal/engine/intranode", "internal/schedule", "internal/wire"},
 	"allreduce/internal/bootstrap": {"allreduce/internal/errs", "allreduce/internal/health", "internal/membership", "rendezvous",
-		"transport", "mem", "pipeline", "placement", "internal/engine/intranode", "internal/program", "internal/tuner", "internal/wire"},
+		"transport", "mem", "pipeline", "placement", "internal/engine/intranode", "internal/program", "internal/tuner", "internal/wire", "internal/runclock"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "transport",
 		"internal/engine/intranode", "internal/engine/job", "internal/engine/staging"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",

@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/membership"
 	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/runclock"
 	"github.com/ringo-ccl/ringo/internal/tuner"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
@@ -42,7 +43,7 @@ func (o openTransport) close() error {
 func newMesh(gen *membership.Generation, cfg Config) *Mesh {
 	m := &Mesh{
 		Generation: gen, latest: gen, Health: health.New(gen, cfg.Config), cfg: cfg,
-		open: map[string]openTransport{}, pool: mem.NewPool(mem.PoolConfig{Limit: cfg.PoolLimit}),
+		open: map[string]openTransport{}, pool: mem.NewPool(mem.PoolConfig{Limit: cfg.PoolLimit, Logger: cfg.Logger}),
 	}
 	m.closing, m.cancel = context.WithCancel(context.Background())
 	return m
@@ -182,9 +183,6 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	return err
 }
 
-// cmaProbeTimeout limits the test of cross-memory attach (CMA).
-const cmaProbeTimeout = 5 * time.Second
-
 func (m *Mesh) mapLocal(ctx context.Context, probe *intranode.Probe) (outcome string, err error) {
 	ranks := m.links.localRanks(m.rank())
 	if len(ranks) == 1 && len(m.links.hosts) > 1 {
@@ -203,11 +201,11 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *intranode.Probe) (outcome st
 		}
 		return "", err
 	}
-	m.Local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: m.rank()}
-	ctx, cancel := context.WithTimeout(ctx, cmaProbeTimeout)
+	m.Local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: m.rank(), PeerTimeout: m.cfg.PeerTimeout}
+	ctx, cancel := runclock.WithTimeout(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
 	defer cancel()
 	if err := probe.CheckCMA(ctx, m.Local); err != nil {
-		m.cfg.Logger.Debug("cross-memory attach is unavailable; staging through shared memory", "rank", m.rank(), "cause", err)
+		m.cfg.Logger.Info("cross-memory attach is unavailable; staging through shared memory", "rank", m.rank(), "cause", err)
 		return mapped, nil
 	}
 	return mappedWithCMA, nil
