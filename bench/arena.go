@@ -117,26 +117,26 @@ type deviceBuffer struct {
 	registration io.Closer // nil if the buffer is not registered
 }
 
-func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (a *deviceBuffer, err error) {
-	a = &deviceBuffer{d: d}
-	if a.m, err = d.Alloc(n); err != nil || !register {
-		return a, err
+func newDeviceBuffer(g Group, d reduce.Device, n int, register bool) (buf *deviceBuffer, err error) {
+	buf = &deviceBuffer{d: d}
+	if buf.m, err = d.Alloc(n); err != nil || !register {
+		return buf, err
 	}
-	if a.registration, err = g.Register(a.m); err != nil {
-		return nil, errors.Join(err, d.Free(a.m))
+	if buf.registration, err = g.Register(buf.m); err != nil {
+		return nil, errors.Join(err, d.Free(buf.m))
 	}
-	return a, nil
+	return buf, nil
 }
 
-func (a *deviceBuffer) Memory() mem.Memory { return a.m }
+func (d *deviceBuffer) Memory() mem.Memory { return d.m }
 
-func (a *deviceBuffer) Close() error {
-	if a.registration != nil {
-		if err := a.registration.Close(); err != nil {
+func (d *deviceBuffer) Close() error {
+	if d.registration != nil {
+		if err := d.registration.Close(); err != nil {
 			return err
 		}
 	}
-	return a.d.Free(a.m)
+	return d.d.Free(d.m)
 }
 
 // view is a slice of a buffer. A view of device memory has a host copy, in which inputs are written

@@ -25,12 +25,12 @@ type checkResult struct {
 	first          string // describes the first wrong element
 }
 
-// add merges g into f, prepending prefix to the description of g's first mismatch.
-func (f *checkResult) add(g checkResult, prefix string) {
-	f.checked += g.checked
-	f.wrong += g.wrong
-	if f.first == "" && g.first != "" {
-		f.first = prefix + g.first
+// add merges other into res, prepending prefix to the description of other's first mismatch.
+func (res *checkResult) add(other checkResult, prefix string) {
+	res.checked += other.checked
+	res.wrong += other.wrong
+	if res.first == "" && other.first != "" {
+		res.first = prefix + other.first
 	}
 }
 
@@ -51,7 +51,7 @@ const referenceBlock = 4 << 10
 // checkReduced compares got with the reduction of the inputs of ranks 0 to n-1, starting at element
 // first. The reference reduces all inputs in one step, independently of the algorithm.
 func (c *checker) checkReduced(got []byte, first, n int) checkResult {
-	fold, err := c.op.Reducer(c.typ)
+	reducer, err := c.op.Reducer(c.typ)
 	if err != nil {
 		return checkResult{wrong: int64(len(got)), first: err.Error()}
 	}
@@ -65,7 +65,7 @@ func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 			inputs[rank] = inputs[rank][:len(want)]
 			c.fill(inputs[rank], rank, at/c.typ.Size())
 		}
-		fold.Reduce(want, n, inputs...)
+		reducer.Reduce(want, n, inputs...)
 	}
 	return c.diff(got, first)
 }
@@ -79,21 +79,21 @@ func (c *checker) checkCopied(got []byte, rank, first int) checkResult {
 // diff compares got with the period in c.want.
 func (c *checker) diff(got []byte, first int) checkResult {
 	size := c.typ.Size()
-	f := checkResult{checked: int64(len(got) / size)}
+	res := checkResult{checked: int64(len(got) / size)}
 	c.tile(got, first, func(part, want []byte, index int) {
 		if bytes.Equal(part, want) {
 			return
 		}
 		for i := 0; i < len(part); i += size {
 			if g, w := part[i:i+size], want[i:i+size]; !bytes.Equal(g, w) {
-				f.wrong++
-				if f.first == "" {
-					f.first = fmt.Sprintf("element %d is %s, want %s", index+i/size, c.format(g), c.format(w))
+				res.wrong++
+				if res.first == "" {
+					res.first = fmt.Sprintf("element %d is %s, want %s", index+i/size, c.format(g), c.format(w))
 				}
 			}
 		}
 	})
-	return f
+	return res
 }
 
 // tile splits buf, which starts at element first, at period boundaries. It calls do with each part,
@@ -117,12 +117,12 @@ func (r *run) checker(p *point) *checker {
 // verifies that the input is unchanged. The returned counts are summed over all ranks.
 func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error) {
 	r.checks++
-	k := r.checker(p)
+	ck := r.checker(p)
 	poison(c.output.Bytes())
 	if err := c.output.upload(); err != nil {
 		return checkResult{}, err
 	}
-	k.fillInput(c.input.Bytes(), r.group.Rank())
+	ck.fillInput(c.input.Bytes(), r.group.Rank())
 	if err := c.input.upload(); err != nil {
 		return checkResult{}, err
 	}
@@ -132,42 +132,42 @@ func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error)
 	if err := errors.Join(c.output.download(), c.input.download()); err != nil {
 		return checkResult{}, err
 	}
-	f := k.compare(p, r.group.Rank(), c)
-	r.wrong += f.wrong
-	if f.wrong > 0 {
+	res := ck.compare(p, r.group.Rank(), c)
+	r.wrong += res.wrong
+	if res.wrong > 0 {
 		r.log.Error("wrong result", "rank", r.group.Rank(), "collective", p.Collective, "type", p.typeName(), "redop", p.opName(),
-			"size", p.TotalLen(), "in_place", c.inPlace, "wrong", f.wrong, "first", f.first)
+			"size", p.TotalLen(), "in_place", c.inPlace, "wrong", res.wrong, "first", res.first)
 	}
-	return r.sumOverRanks(ctx, f)
+	return r.sumOverRanks(ctx, res)
 }
 
 // compare validates each chunk of rank's output and, for an out-of-place call, its input.
-func (k *checker) compare(p *point, rank int, c *call) (f checkResult) {
+func (ck *checker) compare(p *point, rank int, c *call) (res checkResult) {
 	for _, chunk := range p.ResultChunks(rank) {
 		at, _ := p.Result(rank, chunk)
 		from := p.Origin(chunk)
 		off, _ := p.Source(from, chunk) // for reductions, the same offset on every rank
 		got, first := c.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
 		if p.Collective.Reduces() {
-			f.add(k.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
+			res.add(ck.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
 		} else {
-			f.add(k.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
+			res.add(ck.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
 		}
 	}
 	if !c.inPlace {
-		input := k.checkCopied(c.input.Bytes(), rank, 0)
+		input := ck.checkCopied(c.input.Bytes(), rank, 0)
 		input.checked = 0 // only output elements are counted
-		f.add(input, "input was modified: ")
+		res.add(input, "input was modified: ")
 	}
-	return f
+	return res
 }
 
-func (r *run) sumOverRanks(ctx context.Context, f checkResult) (checkResult, error) {
-	sums := []int64{f.checked, f.wrong}
+func (r *run) sumOverRanks(ctx context.Context, res checkResult) (checkResult, error) {
+	sums := []int64{res.checked, res.wrong}
 	m := mem.Of(sums)
 	err := r.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Sum, Dst: m, Src: m})
 	if err != nil {
-		return f, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
+		return res, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
 	}
 	return checkResult{checked: sums[0], wrong: sums[1]}, nil
 }

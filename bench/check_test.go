@@ -20,21 +20,21 @@ func TestCheckerFindsEveryWrongElement(t *testing.T) {
 	const total = 2*period + 17
 	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: 3, seed: 1}, total)
 	got := reduction(c, total)
-	if f := c.checkReduced(got, 0, 3); f.wrong != 0 || f.checked != total {
-		t.Fatalf("correct result: %+v", f)
+	if res := c.checkReduced(got, 0, 3); res.wrong != 0 || res.checked != total {
+		t.Fatalf("correct result: %+v", res)
 	}
 	for _, i := range []int{0, 1, period - 1, period, 2 * period, total - 1} {
 		got[2*i] ^= 1
-		if f := c.checkReduced(got, 0, 3); f.wrong != 1 {
-			t.Errorf("element %d is wrong: %+v", i, f)
+		if res := c.checkReduced(got, 0, 3); res.wrong != 1 {
+			t.Errorf("element %d is wrong: %+v", i, res)
 		}
 		got[2*i] ^= 1
 	}
 	for i := range got {
 		got[i] ^= 0x40
 	}
-	if f := c.checkReduced(got, 0, 3); f.wrong != total {
-		t.Errorf("found %d wrong elements, want %d", f.wrong, total)
+	if res := c.checkReduced(got, 0, 3); res.wrong != total {
+		t.Errorf("found %d wrong elements, want %d", res.wrong, total)
 	}
 }
 
@@ -43,11 +43,11 @@ func TestCheckerAtAnOffset(t *testing.T) {
 	const total, first = 3 * period, period - 5
 	c := newChecker(pattern{typ: reduce.Int32, op: reduce.Max, ranks: 2, seed: 1}, total)
 	block := reduction(c, total)[first*4 : first*4+40000]
-	if f := c.checkReduced(block, first, 2); f.wrong != 0 || f.checked != 10000 {
-		t.Errorf("correct block: %+v", f)
+	if res := c.checkReduced(block, first, 2); res.wrong != 0 || res.checked != 10000 {
+		t.Errorf("correct block: %+v", res)
 	}
-	if f := c.checkReduced(block, first+1, 2); f.wrong < 9000 {
-		t.Errorf("a block that is off by one has %d wrong elements", f.wrong)
+	if res := c.checkReduced(block, first+1, 2); res.wrong < 9000 {
+		t.Errorf("a block that is off by one has %d wrong elements", res.wrong)
 	}
 }
 
@@ -56,13 +56,13 @@ func TestCheckerCopied(t *testing.T) {
 	c := newChecker(pattern{typ: reduce.Uint8, ranks: 4, seed: 9}, total)
 	got := make([]byte, 5000)
 	c.fillInput(got, 2)
-	if f := c.checkCopied(got, 2, 0); f.wrong != 0 || f.checked != 5000 {
-		t.Errorf("own data: %+v", f)
+	if res := c.checkCopied(got, 2, 0); res.wrong != 0 || res.checked != 5000 {
+		t.Errorf("own data: %+v", res)
 	}
-	for collectiveName, f := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
+	for collectiveName, res := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
 		"a shifted block": c.checkCopied(got, 2, 77)} {
-		if f.wrong < 4500 {
-			t.Errorf("%s has %d wrong elements", collectiveName, f.wrong)
+		if res.wrong < 4500 {
+			t.Errorf("%s has %d wrong elements", collectiveName, res.wrong)
 		}
 	}
 }

@@ -56,12 +56,12 @@ func csvRow(r Result) []string {
 		r.Collective, strconv.Itoa(r.Ranks), r.Transport, r.Algorithm, string(r.Mode),
 		strconv.Itoa(r.Size), strconv.Itoa(r.Count), r.Type, r.Op, strconv.Itoa(r.Root), strconv.Itoa(r.Iterations),
 	}
-	for _, p := range []Measurement{r.OutOfPlace, r.InPlace} {
-		cells = append(cells, csvNumber(p.Time), csvNumber(float64(p.AlgBW)), csvNumber(float64(p.BusBW)))
-		if p.NWrong == nil {
+	for _, m := range []Measurement{r.OutOfPlace, r.InPlace} {
+		cells = append(cells, csvNumber(m.Time), csvNumber(float64(m.AlgBW)), csvNumber(float64(m.BusBW)))
+		if m.NWrong == nil {
 			cells = append(cells, "")
 		} else {
-			cells = append(cells, strconv.FormatInt(*p.NWrong, 10))
+			cells = append(cells, strconv.FormatInt(*m.NWrong, 10))
 		}
 	}
 	for _, v := range []float64{r.Min, r.P50, r.P95, r.P99, r.Max} {

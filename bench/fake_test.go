@@ -141,11 +141,11 @@ func (w *fakeWorld) result(rank int) ([]byte, error) {
 			copy(result[at:], parts[0])
 			continue
 		}
-		fold, err := r.Op.Reducer(r.Type)
+		reducer, err := r.Op.Reducer(r.Type)
 		if err != nil {
 			return nil, err
 		}
-		fold.Reduce(result[at:][:l.Len(c)], len(parts), parts...)
+		reducer.Reduce(result[at:][:l.Len(c)], len(parts), parts...)
 	}
 	return result, nil
 }

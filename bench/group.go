@@ -47,14 +47,14 @@ func FromGroup(g *allreduce.Group) Group { return groupAdapter{g} }
 
 type groupAdapter struct{ *allreduce.Group }
 
-func (m groupAdapter) Alloc(n int) (Buffer, error) { return m.Group.Alloc(n) }
+func (a groupAdapter) Alloc(n int) (Buffer, error) { return a.Group.Alloc(n) }
 
-func (m groupAdapter) Register(x mem.Memory) (io.Closer, error) { return m.Group.Register(x) }
+func (a groupAdapter) Register(x mem.Memory) (io.Closer, error) { return a.Group.Register(x) }
 
-func (m groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return m.Group.Prepare(r) }
+func (a groupAdapter) Prepare(r allreduce.Request) (Persistent, error) { return a.Group.Prepare(r) }
 
-func (m groupAdapter) Algorithm(r allreduce.Request) string {
-	c, err := m.Group.Explain(r)
+func (a groupAdapter) Algorithm(r allreduce.Request) string {
+	c, err := a.Group.Explain(r)
 	if err != nil {
 		return "-" // running the request reports the error
 	}

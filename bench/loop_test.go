@@ -53,13 +53,13 @@ type recordingGroup struct {
 	calls []string
 }
 
-func (l *recordingGroup) Barrier(context.Context) error {
-	l.calls = append(l.calls, "barrier")
+func (g *recordingGroup) Barrier(context.Context) error {
+	g.calls = append(g.calls, "barrier")
 	return nil
 }
 
-func (l *recordingGroup) Do(context.Context, allreduce.Request) error {
-	l.calls = append(l.calls, "do")
+func (g *recordingGroup) Do(context.Context, allreduce.Request) error {
+	g.calls = append(g.calls, "do")
 	return nil
 }
 

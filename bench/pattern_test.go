@@ -142,9 +142,9 @@ func TestExpected(t *testing.T) {
 				p.fill(b, rank, 0)
 				inputs[rank] = values(typ.Component(), b)
 			}
-			k := newChecker(p, n)
-			k.checkReduced(nil, 0, ranks)
-			for i, got := range values(typ.Component(), k.want) {
+			ck := newChecker(p, n)
+			ck.checkReduced(nil, 0, ranks)
+			for i, got := range values(typ.Component(), ck.want) {
 				var in []*big.Rat
 				for rank := range ranks {
 					in = append(in, inputs[rank][i])
@@ -166,7 +166,7 @@ func TestExpected(t *testing.T) {
 func TestExactInAnyOrder(t *testing.T) {
 	const n, ranks = 500, 64
 	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Reducer(typ)
+		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		p := pattern{typ: typ, op: op, ranks: ranks, seed: 5}
 		var in [][]byte
@@ -175,12 +175,12 @@ func TestExactInAnyOrder(t *testing.T) {
 			p.fill(in[rank], rank, 0)
 		}
 		forwards, backwards := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Reduce(forwards, 0, in...)
+		reducer.Reduce(forwards, 0, in...)
 		slices.Reverse(in)
-		fold.Reduce(backwards, 0, in...)
+		reducer.Reduce(backwards, 0, in...)
 		for step := 1; step < ranks; step *= 2 {
 			for i := 0; i < ranks; i += 2 * step {
-				fold.Reduce(in[i], 0, in[i], in[i+step])
+				reducer.Reduce(in[i], 0, in[i], in[i+step])
 			}
 		}
 		if string(forwards) != string(backwards) || string(forwards) != string(in[0]) {
@@ -193,7 +193,7 @@ func TestExactInAnyOrder(t *testing.T) {
 func TestEveryInputAffectsResult(t *testing.T) {
 	const n, ranks = 1000, 16
 	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Reducer(typ)
+		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		var in [][]byte
 		for rank := range ranks {
@@ -201,8 +201,8 @@ func TestEveryInputAffectsResult(t *testing.T) {
 			pattern{typ: typ, op: op, ranks: ranks, seed: 3}.fill(in[rank], rank, 0)
 		}
 		all, most := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Reduce(all, ranks, in...)
-		fold.Reduce(most, ranks, in[1:]...)
+		reducer.Reduce(all, ranks, in...)
+		reducer.Reduce(most, ranks, in[1:]...)
 		assert.NotEqual(t, all, most, "%v %v", typ, op)
 	})
 }
@@ -215,11 +215,11 @@ func TestPatternVaries(t *testing.T) {
 			for rank := range 5 {
 				b := make([]byte, 64*typ.Size())
 				pattern{typ: typ, op: op, ranks: 5, seed: seed}.fill(b, rank, 0)
-				who := fmt.Sprintf("seed %d rank %d", seed, rank)
+				label := fmt.Sprintf("seed %d rank %d", seed, rank)
 				if other, ok := seen[string(b)]; ok {
-					t.Errorf("%v %v: %s and %s have the same input", typ, op, who, other)
+					t.Errorf("%v %v: %s and %s have the same input", typ, op, label, other)
 				}
-				seen[string(b)] = who
+				seen[string(b)] = label
 			}
 		}
 	})

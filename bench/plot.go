@@ -83,19 +83,19 @@ func newPlot(r *Report, lines []line) *plot.Plot {
 // titles returns the title and subtitle. Attributes common to all lines appear here instead of in
 // the legend.
 func titles(r *Report, lines []line) (title, subtitle string) {
-	c := r.Config
+	setup := r.Config
 	var shared []string
 	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
 		if all := distinct(lines, part); len(all) == 1 && all[0] != "none" {
 			shared = append(shared, all[0])
 		}
 	}
-	title = strings.Join(append(shared, plural(c.Ranks, "rank")+" over "+c.Transport), ", ")
-	algorithm := "algorithm " + c.Algorithm
-	if ran := r.algorithms(); c.Algorithm != "auto" && ran != "" {
+	title = strings.Join(append(shared, plural(setup.Ranks, "rank")+" over "+setup.Transport), ", ")
+	algorithm := "algorithm " + setup.Algorithm
+	if ran := r.algorithms(); setup.Algorithm != "auto" && ran != "" {
 		algorithm = ran // the algorithms that actually ran
 	}
-	subtitle = fmt.Sprintf("%s; %s; %s mode", ranksPerHost(c.Devices), algorithm, c.Mode)
+	subtitle = fmt.Sprintf("%s; %s; %s mode", ranksPerHost(setup.Devices), algorithm, setup.Mode)
 	return title, subtitle
 }
 
@@ -165,9 +165,9 @@ func linesOf(results []Result) []line {
 		}
 		for _, half := range []struct {
 			name string
-			p    Measurement
+			m    Measurement
 		}{{"out of place", r.OutOfPlace}, {"in place", r.InPlace}} {
-			if math.IsNaN(float64(half.p.BusBW)) || half.p.Separate {
+			if math.IsNaN(float64(half.m.BusBW)) || half.m.Separate {
 				continue
 			}
 			key := [4]string{r.Collective, r.Type, r.Op, half.name}
@@ -176,7 +176,7 @@ func linesOf(results []Result) []line {
 				lines = append(lines, line{collective: r.Collective, typ: r.Type, op: r.Op, placement: half.name})
 			}
 			l := &lines[at[key]]
-			l.points = append(l.points, plotter.XY{X: float64(r.Size), Y: float64(half.p.BusBW)})
+			l.points = append(l.points, plotter.XY{X: float64(r.Size), Y: float64(half.m.BusBW)})
 		}
 	}
 	return lines

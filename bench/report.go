@@ -111,11 +111,11 @@ type Measurement struct {
 }
 
 // Wrong returns the number of incorrect elements, or 0 if the result was not validated.
-func (p Measurement) Wrong() int64 {
-	if p.NWrong == nil {
+func (m Measurement) Wrong() int64 {
+	if m.NWrong == nil {
 		return 0
 	}
-	return *p.NWrong
+	return *m.NWrong
 }
 
 // OutOfBounds counts the wrong elements of all results.

@@ -22,7 +22,7 @@ type Reporter interface {
 //
 // It returns the number of incorrect elements on this rank. Unlike the totals in each Result, this
 // count does not depend on g reducing correctly. The first mismatch of each call is logged to log.
-func Run(ctx context.Context, g Group, c Config, w Reporter, log *slog.Logger) (wrong int64, err error) {
+func Run(ctx context.Context, g Group, c Config, reporter Reporter, log *slog.Logger) (wrong int64, err error) {
 	a, err := newArena(g, &c, c.largest(g.Size()))
 	if err != nil {
 		return 0, err
@@ -32,19 +32,19 @@ func Run(ctx context.Context, g Group, c Config, w Reporter, log *slog.Logger) (
 			err = closeErr
 		}
 	}()
-	r := &run{config: c, group: g, arena: a, reporter: w, log: log}
+	r := &run{config: c, group: g, arena: a, reporter: reporter, log: log}
 	points := c.points(g.Size())
 	repeats := make([]*Repeats, len(points))
 	for i, p := range points {
 		if i == 0 || p.Collective != points[i-1].Collective {
-			w.Begin(Collective(p.Collective))
+			reporter.Begin(Collective(p.Collective))
 		}
 		row, err := r.row(ctx, p)
 		if err != nil {
 			return r.wrong, err
 		}
 		repeats[i] = row.Repeats
-		w.Row(row)
+		reporter.Row(row)
 	}
 	return r.wrong, r.runRepeats(ctx, points, repeats)
 }
@@ -101,12 +101,12 @@ func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) 
 	}
 	row.Algorithm, out.Separate = c.algorithm, c.separate
 	if r.config.Check && !c.separate {
-		f, err := r.check(ctx, p, c)
+		res, err := r.check(ctx, p, c)
 		if err != nil {
 			return out, t, err
 		}
-		row.Checked += f.checked
-		out.NWrong = &f.wrong
+		row.Checked += res.checked
+		out.NWrong = &res.wrong
 	}
 	return out, t, nil
 }
@@ -124,11 +124,11 @@ func (r *run) prepare(p *point, inPlace bool) (*loop, *call, error) {
 	c.algorithm = r.group.Algorithm(c.request)
 	l.do = func(ctx context.Context) error { return r.group.Do(ctx, c.request) }
 	if r.config.Memory.registered() { // registered buffers use a persistent request
-		o, err := r.group.Prepare(c.request)
+		persistent, err := r.group.Prepare(c.request)
 		if err != nil {
 			return nil, c, err
 		}
-		l.do, l.cleanup = o.Run, o.Close
+		l.do, l.cleanup = persistent.Run, persistent.Close
 	}
 	r.checker(p).fillInput(c.input.Bytes(), r.group.Rank())
 	if err := c.input.upload(); err != nil {

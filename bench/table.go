@@ -227,11 +227,11 @@ func columnsFor(s Setup) []column {
 	return list
 }
 
-func (p Measurement) wrongText() string {
-	if p.NWrong == nil {
+func (m Measurement) wrongText() string {
+	if m.NWrong == nil {
 		return "N/A"
 	}
-	return fmt.Sprint(*p.NWrong)
+	return fmt.Sprint(*m.NWrong)
 }
 
 // optionalColumns lists the columns to drop on a narrow terminal, in order. If the operator column

@@ -96,12 +96,12 @@ func BenchmarkKernels(b *testing.B) {
 	x, y, z := allocate(b, d), allocate(b, d), allocate(b, d)
 	for _, typ := range reduce.Types() {
 		for _, op := range []reduce.Op{reduce.Sum, reduce.Max} {
-			f, err := op.Reducer(typ)
+			r, err := op.Reducer(typ)
 			if err != nil {
 				continue // op does not support typ
 			}
 			b.Run(typ.String()+"/"+op.String(), func(b *testing.B) {
-				onStreams(b, d, 3*benchSize, func(s reduce.Stream) error { return s.Reduce(f, z, 0, x, y) })
+				onStreams(b, d, 3*benchSize, func(s reduce.Stream) error { return s.Reduce(r, z, 0, x, y) })
 			})
 		}
 	}

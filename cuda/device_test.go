@@ -25,7 +25,7 @@ func onGPU(t *testing.T, d Device, op reduce.Op, typ reduce.Type) func(dst []byt
 	s, err := d.NewStream()
 	require.NoError(t, err)
 	t.Cleanup(func() { s.Close() })
-	f, err := op.Reducer(typ)
+	r, err := op.Reducer(typ)
 	require.NoError(t, err)
 	all, err := d.Alloc((reduce.MaxOperands + 1) << 16)
 	require.NoError(t, err)
@@ -43,7 +43,7 @@ func onGPU(t *testing.T, d Device, op reduce.Op, typ reduce.Type) func(dst []byt
 			require.NoError(t, s.Copy(onDevice, mem.Bytes(x)))
 			operands = append(operands, onDevice)
 		}
-		require.NoError(t, s.Reduce(f, result, ranks, operands...))
+		require.NoError(t, s.Reduce(r, result, ranks, operands...))
 		require.NoError(t, s.Copy(mem.Bytes(dst), result))
 		require.NoError(t, reduce.Synchronize(s))
 	}
@@ -81,12 +81,12 @@ func TestReduceOnHost(t *testing.T) {
 	all, err := d.Alloc(2 * size)
 	require.NoError(t, err)
 	defer d.Free(all)
-	f, err := reduce.Prod.Reducer(reduce.Complex64)
+	r, err := reduce.Prod.Reducer(reduce.Complex64)
 	require.NoError(t, err)
 	in, got, want := mem.Of(reducetest.Noise(0, 2*size/4)), make([]byte, size), make([]byte, size)
 	a, b := all.Slice(0, size), all.Slice(size, size)
-	require.NoError(t, errors.Join(s.Copy(all, in), s.Reduce(f, b, 2, a, b), copySync(s, mem.Bytes(got), b)))
-	f.Reduce(want, 2, in.Bytes()[:size], in.Bytes()[size:])
+	require.NoError(t, errors.Join(s.Copy(all, in), s.Reduce(r, b, 2, a, b), copySync(s, mem.Bytes(got), b)))
+	r.Reduce(want, 2, in.Bytes()[:size], in.Bytes()[size:])
 	assert.True(t, bytes.Equal(want, got), "GPU and host results differ")
 }
 

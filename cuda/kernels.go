@@ -91,8 +91,8 @@ func (d *device) loadKernels() error {
 }
 
 // Reduce implements reduce.Stream for the built-in operators.
-func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	op, t, acc := f.Op().Base(), f.Type(), f.Op().Accumulator(f.Type())
+func (s *stream) Reduce(r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	op, t, acc := r.Op().Base(), r.Type(), r.Op().Accumulator(r.Type())
 	if op == reduce.Avg {
 		op = reduce.Sum
 	} else {
@@ -100,20 +100,20 @@ func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 	}
 	code := slices.Index(operations, op)
 	if code < 0 || len(xs) > reduce.MaxOperands {
-		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
+		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, r, len(xs), errors.ErrUnsupported)
 	}
-	k := foldParams{dst: uint64(dst.Address()), op: uint32(code), ranks: uint32(ranks), count: uint32(len(xs))}
+	p := foldParams{dst: uint64(dst.Address()), op: uint32(code), ranks: uint32(ranks), count: uint32(len(xs))}
 	for i, x := range xs {
 		if x.Len() != dst.Len() {
 			return fmt.Errorf("%v: reduce: operand lengths differ: %d and %d bytes", s.d, dst.Len(), x.Len())
 		}
-		k.xs[i] = uint64(x.Address())
+		p.xs[i] = uint64(x.Address())
 	}
 	if len(xs) == 1 && ranks == 0 {
 		return s.Copy(dst, xs[0])
 	}
 	if op == reduce.Prod && t != t.Component() {
-		return s.reduceOnHost(f, dst, xs)
+		return s.reduceOnHost(r, dst, xs)
 	}
 	t, acc = t.Component(), acc.Component() // complex sums use the floating-point kernels
 	name, size := kernelName(t, acc), t.Size()
@@ -121,13 +121,13 @@ func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.
 		name, size = "fold_bits", 1
 	}
 	if i := slices.Index(types, t); i%2 == 0 && i < slices.Index(types, reduce.Int128) {
-		k.sign = 1 << (8*size - 1)
+		p.sign = 1 << (8*size - 1)
 	}
 	if acc == t {
-		k.narrow = 1
+		p.narrow = 1
 	}
-	k.align(dst.Len(), size)
-	s.launch(fmt.Sprintf("%v_%v", f.Op(), t), name, dst.Len(), unsafe.Pointer(&k))
+	p.align(dst.Len(), size)
+	s.launch(fmt.Sprintf("%v_%v", r.Op(), t), name, dst.Len(), unsafe.Pointer(&p))
 	return nil
 }
 
@@ -136,14 +136,14 @@ const hostChunkSize = 256 << 10
 
 // reduceOnHost is the fallback for complex products, which have no kernel. It copies the operands
 // to the host, reduces them there and copies the result back, blocking the device thread meanwhile.
-func (s *stream) reduceOnHost(f *reduce.Reducer, dst mem.Memory, xs []mem.Memory) error {
-	// The caller may reuse f and xs before the task runs.
-	f, err := f.Op().Reducer(f.Type())
+func (s *stream) reduceOnHost(r *reduce.Reducer, dst mem.Memory, xs []mem.Memory) error {
+	// The caller may reuse r and xs before the task runs.
+	r, err := r.Op().Reducer(r.Type())
 	if err != nil {
 		return err
 	}
 	xs = slices.Clone(xs)
-	s.post(f.String()+" on the host", func() (err error) {
+	s.post(r.String()+" on the host", func() (err error) {
 		staging, operands := make([]byte, len(xs)*min(hostChunkSize, dst.Len())), make([][]byte, len(xs))
 		defer runtime.KeepAlive(staging)
 		for off := 0; off < dst.Len() && err == nil; off += hostChunkSize {
@@ -156,7 +156,7 @@ func (s *stream) reduceOnHost(f *reduce.Reducer, dst mem.Memory, xs []mem.Memory
 			if err = cmp.Or(err, s.s.Synchronize()); err != nil {
 				break
 			}
-			f.Reduce(operands[0], 0, operands...)
+			r.Reduce(operands[0], 0, operands...)
 			err = cu.MemcpyHtoDAsync(address(dst), unsafe.Pointer(&operands[0][0]), int64(n), s.s)
 			err = cmp.Or(err, s.s.Synchronize())
 		}
@@ -167,16 +167,16 @@ func (s *stream) reduceOnHost(f *reduce.Reducer, dst mem.Memory, xs []mem.Memory
 
 // align splits n bytes of elements of the given size into a scalar head and a vectorized body. The
 // body is empty unless all operands have the same offset from a vector boundary.
-func (k *foldParams) align(n, size int) {
-	k.n = uint64(n / size)
-	k.head = k.n
-	for _, x := range k.xs[:k.count] {
-		if (x-k.dst)%vectorSize != 0 || x%uint64(size) != 0 {
+func (p *foldParams) align(n, size int) {
+	p.n = uint64(n / size)
+	p.head = p.n
+	for _, x := range p.xs[:p.count] {
+		if (x-p.dst)%vectorSize != 0 || x%uint64(size) != 0 {
 			return
 		}
 	}
-	k.head = min(k.n, (vectorSize-k.dst%vectorSize)%vectorSize/uint64(size))
-	k.body = (k.n - k.head) * uint64(size) / vectorSize
+	p.head = min(p.n, (vectorSize-p.dst%vectorSize)%vectorSize/uint64(size))
+	p.body = (p.n - p.head) * uint64(size) / vectorSize
 }
 
 // Convert implements reduce.Stream. A single kernel handles all types.
@@ -187,16 +187,16 @@ func (s *stream) Convert(dst mem.Memory, to reduce.Type, src mem.Memory, from re
 	if to != to.Component() && from != from.Component() {
 		to, from = to.Component(), from.Component()
 	}
-	k := convertParams{
+	p := convertParams{
 		dst: uint64(dst.Address()), src: uint64(src.Address()), factor: factor,
 		to: uint32(slices.Index(types, to)), from: uint32(slices.Index(types, from)),
 	}
-	if max(k.to, k.from) >= uint32(len(types)) || dst.Len()/to.Size() != src.Len()/from.Size() {
+	if max(p.to, p.from) >= uint32(len(types)) || dst.Len()/to.Size() != src.Len()/from.Size() {
 		return fmt.Errorf("%v: cannot convert %d bytes of %v to %d bytes of %v: %w",
 			s.d, src.Len(), from, dst.Len(), to, errors.ErrUnsupported)
 	}
-	k.n = uint64(dst.Len() / to.Size())
-	s.launch(fmt.Sprintf("convert_%v_%v", from, to), "convert", dst.Len(), unsafe.Pointer(&k))
+	p.n = uint64(dst.Len() / to.Size())
+	s.launch(fmt.Sprintf("convert_%v_%v", from, to), "convert", dst.Len(), unsafe.Pointer(&p))
 	return nil
 }
 

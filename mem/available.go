@@ -25,20 +25,20 @@ type availableCache struct {
 var lastAvailable availableCache
 
 // reserve deducts n bytes and returns true if the cached value is recent and much larger than n.
-func (s *availableCache) reserve(n int) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if n > s.left/64 || time.Since(s.when) > 100*time.Millisecond {
+func (c *availableCache) reserve(n int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n > c.left/64 || time.Since(c.when) > 100*time.Millisecond {
 		return false
 	}
-	s.left -= n
+	c.left -= n
 	return true
 }
 
-func (s *availableCache) update(left int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.left, s.when = left, time.Now()
+func (c *availableCache) update(left int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.left, c.when = left, time.Now()
 }
 
 // CheckAvailable returns an error that wraps ENOMEM and names the limit if the host or one of the
@@ -50,12 +50,12 @@ func CheckAvailable(n int) error {
 	if lastAvailable.reserve(n) {
 		return nil
 	}
-	r, known := available()
-	if !known || n <= r.left {
-		lastAvailable.update(r.left - n)
+	a, known := available()
+	if !known || n <= a.left {
+		lastAvailable.update(a.left - n)
 		return nil
 	}
-	left := byteSize(r.left >> 20 << 20) // whole MiB
+	left := byteSize(a.left >> 20 << 20) // whole MiB
 	return fmt.Errorf("%w: requested %v, but only %v is left of %s; allocate less, or %s",
-		syscall.ENOMEM, byteSize(n), left, r.limit, r.fix)
+		syscall.ENOMEM, byteSize(n), left, a.limit, a.fix)
 }

@@ -10,22 +10,22 @@ import (
 )
 
 // available returns the minimum of the memory available on the host and in the process's cgroups.
-func available() (r availability, known bool) { return availableUnder("/") }
+func available() (a availability, known bool) { return availableUnder("/") }
 
 // availableUnder is like available but reads /proc and /sys under root.
-func availableUnder(root string) (r availability, known bool) {
-	r.left = math.MaxInt
+func availableUnder(root string) (a availability, known bool) {
+	a.left = math.MaxInt
 	if kib, ok := readNumber(filepath.Join(root, "proc/meminfo"), "MemAvailable:"); ok {
-		r = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "stop other processes"}
+		a = availability{min(kib, math.MaxInt>>10) << 10, "this machine's memory (MemAvailable)", "stop other processes"}
 	}
 	for _, h := range hierarchies(root) {
 		for dir := h.dir; len(dir) >= len(h.top); dir = filepath.Dir(dir) {
-			if level, ok := h.available(dir); ok && level.left < r.left {
-				r = level
+			if level, ok := h.available(dir); ok && level.left < a.left {
+				a = level
 			}
 		}
 	}
-	return r, r.limit != ""
+	return a, a.limit != ""
 }
 
 // hierarchy is a mounted cgroup hierarchy. The limits of the process's cgroup and of all its
@@ -89,12 +89,12 @@ func (l *layout) cgroupPath(groups string) string {
 }
 
 // available returns the memory available in the cgroup at dir. ok is false if it has no limit.
-func (h *hierarchy) available(dir string) (r availability, ok bool) {
+func (h *hierarchy) available(dir string) (a availability, ok bool) {
 	file := filepath.Join(dir, h.limit)
 	limit, limited := readNumber(file, "")
 	used, known := readNumber(filepath.Join(dir, h.used), "")
 	if !limited || !known || uint64(limit) > 1<<60 { // cgroup v1 reports no limit as a huge value
-		return r, false
+		return a, false
 	}
 	for _, name := range h.cached {
 		n, _ := readNumber(filepath.Join(dir, "memory.stat"), name+" ")

@@ -74,10 +74,10 @@ func TestAvailable(t *testing.T) {
 				require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
 				require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 			}
-			r, known := availableUnder(root)
-			if known != (c.limit != "") || known && r.left != c.left ||
-				!strings.Contains(r.limit, c.limit) || strings.Contains(r.limit, root) {
-				t.Errorf("%d bytes left of %q (known: %t), want %d of %q", r.left, r.limit, known, c.left, c.limit)
+			a, known := availableUnder(root)
+			if known != (c.limit != "") || known && a.left != c.left ||
+				!strings.Contains(a.limit, c.limit) || strings.Contains(a.limit, root) {
+				t.Errorf("%d bytes left of %q (known: %t), want %d of %q", a.left, a.limit, known, c.left, c.limit)
 			}
 		})
 	}
@@ -86,11 +86,11 @@ func TestAvailable(t *testing.T) {
 // TestAllocExceedsAvailable checks that an oversized allocation returns an error that names the
 // limit instead of triggering the OOM killer.
 func TestAllocExceedsAvailable(t *testing.T) {
-	r, known := available()
+	a, known := available()
 	if !known {
 		t.Skip("available memory is unknown on this host")
 	}
-	b, err := Alloc(r.left + 1<<40)
+	b, err := Alloc(a.left + 1<<40)
 	if err == nil {
 		b.Close()
 	}

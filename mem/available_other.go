@@ -3,4 +3,4 @@
 package mem
 
 // available reports that the limits are unknown on this system.
-func available() (r availability, known bool) { return availability{}, false }
+func available() (a availability, known bool) { return availability{}, false }

@@ -34,11 +34,11 @@ func (b *bruck) plan(j *job.Job) ([]int, error) {
 	if b.rounds != nil {
 		return b.peers, nil
 	}
-	rule, err := schedule.Lookup(schedule.AllGather, "bruck", schedule.Shape{Ranks: j.Layout.Ranks})
+	sched, err := schedule.Lookup(schedule.AllGather, "bruck", schedule.Shape{Ranks: j.Layout.Ranks})
 	if err != nil {
 		return nil, err
 	}
-	steps := rule.Steps(j.Rank())
+	steps := sched.Steps(j.Rank())
 	next := func(op schedule.Op) (peer int, same []schedule.Step) {
 		n := 1
 		for n < len(steps) && steps[n].Op == op {

@@ -19,20 +19,20 @@ import (
 func TestEagerBruck(t *testing.T) {
 	leak.Check(t)
 	for _, ranks := range []int{33, 50, 64} {
-		r := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: ranks}, 1, nil)
+		g := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: ranks}, 1, nil)
 		for _, count := range []int{1, 0, 1000, 4000, 3} {
 			src := sources(ranks, count)
 			sum := rankSum(src, count)
 			dst := buffers(ranks, count)
-			noErrors(t, r.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, dst, src, false))
+			noErrors(t, g.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, dst, src, false))
 			for rank := range dst {
 				assert.True(t, reducetest.SameBits(sum, dst[rank]), "rank %d of %d: wrong sum, count %d", rank, ranks, count)
 			}
-			noErrors(t, r.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, src, src, true))
+			noErrors(t, g.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, src, src, true))
 			assert.True(t, reducetest.SameBits(sum, src[ranks-1]), "%d ranks: wrong in-place sum, count %d", ranks, count)
 
 			src, dst = sources(ranks, count), buffers(ranks, count*ranks)
-			noErrors(t, r.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src, false))
+			noErrors(t, g.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src, false))
 			for rank := range dst {
 				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]),
 					"rank %d of %d: wrong AllGather result", rank, ranks)
@@ -40,11 +40,11 @@ func TestEagerBruck(t *testing.T) {
 
 			each := count / ranks
 			src, dst = sources(ranks, each*ranks), buffers(ranks, each)
-			noErrors(t, r.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, each, dst, src, false))
+			noErrors(t, g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, each, dst, src, false))
 			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)),
 				"%d ranks: wrong ReduceScatter result, count %d", ranks, each)
 		}
-		for rank, c := range r.connectors {
+		for rank, c := range g.connectors {
 			assert.LessOrEqual(t, len(c.peers), 2*bits.Len(uint(ranks-1)), "rank %d of %d", rank, ranks)
 		}
 	}

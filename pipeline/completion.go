@@ -15,11 +15,11 @@ func (l *loop) complete(c *transport.Completion) error {
 	if c.Err != nil {
 		return c.Err
 	}
-	t := requestID(c.ID)
-	if t.kind() != subChunkDone {
-		return l.completeFingerprint(t, c)
+	id := requestID(c.ID)
+	if id.kind() != subChunkDone {
+		return l.completeFingerprint(id, c)
 	}
-	w, i, u := l.windows[t.window()], t.index(), t.subChunk()
+	w, i, u := l.windows[id.window()], id.index(), id.subChunk()
 	o, bounce := &l.flow.Ops[i], w.bounceOf(i, u)
 	if o.Kind == program.Send {
 		l.tracer.End(trace.Sending, c.ID)
@@ -77,9 +77,9 @@ func (l *loop) pollQueues() (n int) {
 					continue
 				}
 				again = true
-				t := requestID(id)
-				w, i, u := l.windows[t.window()], t.index(), t.subChunk()
-				if t.kind() == subChunkDone {
+				id := requestID(id)
+				w, i, u := l.windows[id.window()], id.index(), id.subChunk()
+				if id.kind() == subChunkDone {
 					l.markDone(w, i, u)
 					continue
 				}

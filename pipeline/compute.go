@@ -27,9 +27,9 @@ func (l *loop) startIfReady(w *window, i int32, u int) {
 // retryStarved retries work that was waiting for a free slot.
 func (l *loop) retryStarved() (retried int) {
 	for n := len(l.starved); n > 0 && l.executor.slots.Available() > 0; n-- {
-		t := requestID(l.starved[0])
+		id := requestID(l.starved[0])
 		l.starved = append(l.starved[:0], l.starved[1:]...)
-		l.startIfReady(l.windows[t.window()], t.index(), t.subChunk())
+		l.startIfReady(l.windows[id.window()], id.index(), id.subChunk())
 		retried++
 	}
 	return retried
@@ -49,8 +49,8 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 	}
 	if o.Kind == program.Reduce {
 		l.operands = l.operands[:0]
-		for _, p := range o.From {
-			l.operands = append(l.operands, l.memoryAt(w, o, p, off, n, u))
+		for _, loc := range o.From {
+			l.operands = append(l.operands, l.memoryAt(w, o, loc, off, n, u))
 		}
 		ranks := 0
 		if o.Finish {
@@ -65,12 +65,12 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 		l.markDone(w, i, u)
 		return nil
 	}
-	for k, also := range o.CopyTo {
+	for k, target := range o.CopyTo {
 		if k == len(o.CopyTo)-1 {
 			last = id
 		}
 		if err == nil {
-			err = q.Copy(last, l.memoryAt(w, o, also, off, n, u), dst)
+			err = q.Copy(last, l.memoryAt(w, o, target, off, n, u), dst)
 		}
 	}
 	return err

@@ -88,8 +88,8 @@ const (
 )
 
 // String returns "direct", "staged" or "hosted".
-func (r GPUPath) String() string {
-	return [...]string{"direct", "staged", "hosted"}[min(r, HostReduction)]
+func (p GPUPath) String() string {
+	return [...]string{"direct", "staged", "hosted"}[min(p, HostReduction)]
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch

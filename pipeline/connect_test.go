@@ -67,7 +67,7 @@ func TestConnectsOnDemand(t *testing.T) {
 	leak.Check(t)
 	const ranks, lanes = 8, 2
 	for _, worldSize := range []int{0, ranks} { // without and with the eager protocol
-		r := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: worldSize}, lanes, nil)
+		g := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: worldSize}, lanes, nil)
 		for _, step := range []struct {
 			plan  schedule.Plan
 			count int
@@ -85,11 +85,11 @@ func TestConnectsOnDemand(t *testing.T) {
 			if step.plan.Name == "ring" {
 				want = ringSum(src, step.count)
 			}
-			noErrors(t, r.run(step.plan, reduce.Sum, step.count, src, src, true))
+			noErrors(t, g.run(step.plan, reduce.Sum, step.count, src, src, true))
 			for rank := range src {
 				assert.True(t, reducetest.SameBits(want, src[rank]), "rank %d: wrong sum with %s", rank, step.plan.Name)
 			}
-			assert.Len(t, r.connectors[0].peers, step.want, "%s", step.plan.Name)
+			assert.Len(t, g.connectors[0].peers, step.want, "%s", step.plan.Name)
 		}
 	}
 }
@@ -100,21 +100,21 @@ func TestConnectIsAborted(t *testing.T) {
 	leak.Check(t)
 	cause := errors.New("injected failure")
 	for _, abort := range []bool{true, false} {
-		r := newUnconnectedGroup(t, 3, pipeline.Config{}, 1, nil)
+		g := newUnconnectedGroup(t, 3, pipeline.Config{}, 1, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
-			for r.runners[1].WaitingFor() != 2 {
+			for g.runners[1].WaitingFor() != 2 {
 				runtime.Gosched()
 			}
 			if abort {
-				r.runners[1].Abort(cause)
+				g.runners[1].Abort(cause)
 			} else {
 				cancel()
 			}
 		}()
-		err := r.runners[1].Connect(ctx, []int{2})
+		err := g.runners[1].Connect(ctx, []int{2})
 		cancel()
 		assert.ErrorIs(t, err, map[bool]error{true: cause, false: context.Canceled}[abort])
-		assert.Equal(t, -1, r.runners[1].WaitingFor())
+		assert.Equal(t, -1, g.runners[1].WaitingFor())
 	}
 }

@@ -38,8 +38,8 @@ type executorKey struct {
 // and intra-node work, which is not traced.
 type deviceQueues struct{ out, in, intranode *staging.Queue }
 
-func (c *deviceQueues) stop() error {
-	return errors.Join(c.out.Stop(), c.in.Stop(), c.intranode.Stop())
+func (dq *deviceQueues) stop() error {
+	return errors.Join(dq.out.Stop(), dq.in.Stop(), dq.intranode.Stop())
 }
 
 // DeviceOf returns the device that holds j's buffers, and its queue for intra-node work. The
@@ -55,11 +55,11 @@ func (d *devices) DeviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	c, err := d.queuesFor(dev)
+	dq, err := d.queuesFor(dev)
 	if err != nil {
 		return nil, nil, err
 	}
-	return dev, c.intranode, nil
+	return dev, dq.intranode, nil
 }
 
 func asReduceDevice(on mem.Device) (reduce.Device, error) {
@@ -70,22 +70,22 @@ func asReduceDevice(on mem.Device) (reduce.Device, error) {
 	return dev, nil
 }
 
-func (d *devices) queuesFor(dev reduce.Device) (c *deviceQueues, err error) {
-	if c = d.queues[dev]; c != nil {
-		return c, nil
+func (d *devices) queuesFor(dev reduce.Device) (dq *deviceQueues, err error) {
+	if dq = d.queues[dev]; dq != nil {
+		return dq, nil
 	}
-	c = &deviceQueues{}
-	if c.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
+	dq = &deviceQueues{}
+	if dq.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
 		return nil, err
 	}
-	if c.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
-		return nil, errors.Join(err, c.stop())
+	if dq.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
+		return nil, errors.Join(err, dq.stop())
 	}
-	if c.intranode, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
-		return nil, errors.Join(err, c.stop())
+	if dq.intranode, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
+		return nil, errors.Join(err, dq.stop())
 	}
-	d.queues[dev] = c
-	return c, nil
+	d.queues[dev] = dq
+	return dq, nil
 }
 
 // run executes a job with device buffers, honoring its wait and done events. Small messages are
@@ -138,23 +138,23 @@ func (d *devices) runOnHost(ctx context.Context, j *Job) error {
 	if err != nil {
 		return err
 	}
-	c, err := d.queuesFor(dev)
+	dq, err := d.queuesFor(dev)
 	if err != nil {
 		return err
 	}
 	k, err := d.r.staging.Stage(j, dev)
 	if err == nil {
-		err = staging.CopyIn(c.out, j, k)
+		err = staging.CopyIn(dq.out, j, k)
 	}
 	if err == nil {
-		err = c.out.Sync(ctx, &d.r.control)
+		err = dq.out.Sync(ctx, &d.r.control)
 	}
 	if err == nil {
 		err = d.r.dispatch(ctx, k)
 	}
 	if err == nil {
-		d.pending = c.in
-		err = staging.CopyOut(c.in, j, k)
+		d.pending = dq.in
+		err = staging.CopyOut(dq.in, j, k)
 	}
 	return d.finish(ctx, j, err)
 }
@@ -201,14 +201,14 @@ func (d *devices) runFlow(ctx context.Context, j *Job, p *program.Program, f *pr
 		return err
 	}
 	if j.Source.OnDeviceOrNil() && j.Result.OnDeviceOrNil() && deviceCanReduce(j) {
-		if s := d.deviceExecutor(dev); s != nil {
-			err := d.r.loop.run(ctx, j, p, f, s)
+		if exec := d.deviceExecutor(dev); exec != nil {
+			err := d.r.loop.run(ctx, j, p, f, exec)
 			if errors.Is(err, errNoDeviceMemory) {
-				d.logFallback(s, err)
+				d.logFallback(exec, err)
 			} else {
 				if err == nil { // make the NIC's writes to the caller's buffers visible
-					d.pending = s.work
-					err = s.work.Flush(staging.NoID)
+					d.pending = exec.work
+					err = exec.work.Flush(staging.NoID)
 				}
 				return d.finish(ctx, j, err)
 			}
@@ -220,12 +220,12 @@ func (d *devices) runFlow(ctx context.Context, j *Job, p *program.Program, f *pr
 	case j.Wire != nil: // the CPU converts to the wire datatype
 		return d.runOnHost(ctx, j)
 	}
-	s, err := d.hostExecutor(dev)
+	exec, err := d.hostExecutor(dev)
 	if err != nil {
 		return err
 	}
-	d.pending = s.in
-	return d.finish(ctx, j, d.r.loop.run(ctx, j, p, f, s))
+	d.pending = exec.in
+	return d.finish(ctx, j, d.r.loop.run(ctx, j, p, f, exec))
 }
 
 // deviceCanReduce reports whether devices support j's operator and wire datatype.
@@ -237,66 +237,66 @@ func deviceCanReduce(j *Job) bool {
 }
 
 // logFallback logs, once per executor, that err forces messages through host memory.
-func (d *devices) logFallback(s *executor, err error) {
-	if !s.loggedFallback {
-		s.loggedFallback = true
-		d.r.cfg.Logger.Info("device messages are staged through host memory", "device", s.device, "err", err)
+func (d *devices) logFallback(exec *executor, err error) {
+	if !exec.loggedFallback {
+		exec.loggedFallback = true
+		d.r.cfg.Logger.Info("device messages are staged through host memory", "device", exec.device, "err", err)
 	}
 }
 
 // deviceExecutor returns the executor that reduces on dev, or nil if the host must reduce.
-func (d *devices) deviceExecutor(dev reduce.Device) (s *executor) {
+func (d *devices) deviceExecutor(dev reduce.Device) (exec *executor) {
 	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Supports(mem.OnDevice) {
-		s = d.executorFor(executorKey{dev, GPUDirectRDMA})
+		exec = d.executorFor(executorKey{dev, GPUDirectRDMA})
 	}
-	if s == nil && (d.r.cfg.GPUPath == HostStaging || d.r.cfg.GPUPath == GPUDirectRDMA && d.r.node.OnDevices()) {
-		s = d.executorFor(executorKey{dev, HostStaging})
+	if exec == nil && (d.r.cfg.GPUPath == HostStaging || d.r.cfg.GPUPath == GPUDirectRDMA && d.r.node.OnDevices()) {
+		exec = d.executorFor(executorKey{dev, HostStaging})
 	}
-	return s
+	return exec
 }
 
 // executorFor returns the on-device executor for k, creating it on first use. It returns nil if
 // creation fails.
 func (d *devices) executorFor(k executorKey) *executor {
-	s, tried := d.executors[k]
+	exec, tried := d.executors[k]
 	if tried {
-		return s
+		return exec
 	}
 	gpuDirect := k.path == GPUDirectRDMA
-	s = &executor{device: k.device, bounces: map[*channel]*staging.Slots{}, capacity: d.r.host.capacity}
-	s.slots.Alloc = staging.DeviceAllocator(d.r.tr, k.device, gpuDirect)
-	if s.allocBounce = s.slots.Alloc; !gpuDirect {
-		s.allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), k.device)
+	exec = &executor{device: k.device, bounces: map[*channel]*staging.Slots{}, capacity: d.r.host.capacity}
+	exec.slots.Alloc = staging.DeviceAllocator(d.r.tr, k.device, gpuDirect)
+	if exec.allocBounce = exec.slots.Alloc; !gpuDirect {
+		exec.allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), k.device)
 	}
-	err := s.openQueues(k.device, d.r.tracer)
+	err := exec.openQueues(k.device, d.r.tracer)
 	if err == nil && gpuDirect { // check that the transport can register device memory
-		err = s.slots.Reset(d.r.cfg.SubChunk, 1)
+		err = exec.slots.Reset(d.r.cfg.SubChunk, 1)
 	}
 	if err != nil {
-		d.logFallback(s, err)
-		_ = s.close() // the cause has been logged
-		s = nil
+		d.logFallback(exec, err)
+		_ = exec.close() // the cause has been logged
+		exec = nil
 	}
-	d.executors[k] = s
-	return s
+	d.executors[k] = exec
+	return exec
 }
 
 // hostExecutor returns the executor that reduces dev's buffers on the host.
 func (d *devices) hostExecutor(dev reduce.Device) (*executor, error) {
 	k := executorKey{dev, HostReduction}
-	if s := d.executors[k]; s != nil {
-		return s, nil
+	if exec := d.executors[k]; exec != nil {
+		return exec, nil
 	}
-	c, err := d.queuesFor(dev)
+	dq, err := d.queuesFor(dev)
 	if err != nil {
 		return nil, err
 	}
-	s := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
-	s.hostReduction, s.capacity, s.out, s.in, s.bounces = true, maxStagingBytes, c.out, c.in, d.r.host.bounces
-	s.slots.Alloc = staging.PinnedAllocator(staging.HeapAllocator(d.r.tr), dev)
-	s.queues = []*staging.Queue{s.work, s.in, s.out}
-	d.executors[k] = s
-	return s, nil
+	exec := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
+	exec.hostReduction, exec.capacity, exec.out, exec.in, exec.bounces = true, maxStagingBytes, dq.out, dq.in, d.r.host.bounces
+	exec.slots.Alloc = staging.PinnedAllocator(staging.HeapAllocator(d.r.tr), dev)
+	exec.queues = []*staging.Queue{exec.work, exec.in, exec.out}
+	d.executors[k] = exec
+	return exec, nil
 }
 
 // Prepare allocates everything that j's flows need to run on dev.
@@ -313,14 +313,14 @@ func (d *devices) Prepare(j *Job, dev reduce.Device) error {
 		if f == nil {
 			continue
 		}
-		s := d.deviceExecutor(dev)
-		if s == nil && d.r.cfg.GPUPath == GPUDirectRDMA {
-			s = d.executorFor(executorKey{dev, HostStaging})
+		exec := d.deviceExecutor(dev)
+		if exec == nil && d.r.cfg.GPUPath == GPUDirectRDMA {
+			exec = d.executorFor(executorKey{dev, HostStaging})
 		}
-		if s == nil {
+		if exec == nil {
 			return errors.ErrUnsupported
 		}
-		if err := d.r.loop.prepare(j, p, f, s); err != nil {
+		if err := d.r.loop.prepare(j, p, f, exec); err != nil {
 			return err
 		}
 	}
@@ -333,25 +333,25 @@ func (d *devices) drain() {
 		_, d.asyncErr = d.pending.Poll(nil)
 		runtime.Gosched()
 	}
-	for _, s := range d.executors {
-		if s != nil {
-			_ = s.stop() // the failure has already been reported
+	for _, exec := range d.executors {
+		if exec != nil {
+			_ = exec.stop() // the failure has already been reported
 		}
 	}
-	for _, c := range d.queues {
-		_ = c.stop()
+	for _, dq := range d.queues {
+		_ = dq.stop()
 	}
 }
 
 func (d *devices) close() error {
 	errs := []error{d.asyncErr}
-	for _, s := range d.executors {
-		if s != nil {
-			errs = append(errs, s.close())
+	for _, exec := range d.executors {
+		if exec != nil {
+			errs = append(errs, exec.close())
 		}
 	}
-	for _, c := range d.queues {
-		errs = append(errs, c.stop())
+	for _, dq := range d.queues {
+		errs = append(errs, dq.stop())
 	}
 	return errors.Join(errs...)
 }
@@ -370,12 +370,12 @@ func (d *devices) copy(ctx context.Context, dst, src mem.Memory) error {
 	if err != nil {
 		return err
 	}
-	c, err := d.queuesFor(dev)
+	dq, err := d.queuesFor(dev)
 	if err != nil {
 		return err
 	}
-	if err := c.in.Copy(staging.NoID, dst, src); err != nil {
+	if err := dq.in.Copy(staging.NoID, dst, src); err != nil {
 		return err
 	}
-	return c.in.Sync(ctx, &d.r.control)
+	return dq.in.Sync(ctx, &d.r.control)
 }

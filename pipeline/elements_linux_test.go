@@ -218,7 +218,7 @@ func TestElementSizesInSharedMemory(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			device := newFakeDevice(t)
 			r := newLocalGroup(t, len(c.memory), func(int) bool { return false }, true, c.cfg)
-			g := &elementGroup{runners: r.runners, trs: r.trs, memory: c.memory, device: device, cma: r.k}
+			g := &elementGroup{runners: r.runners, trs: r.trs, memory: c.memory, device: device, cma: r.kernel}
 			g.checkReductions(t, "direct", c.chunkSize)
 		})
 	}

@@ -36,24 +36,24 @@ const maxStagingBytes = 32 << 20
 var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
 // openQueues creates the queues of an on-device executor.
-func (e *executor) openQueues(d reduce.Device, m *trace.Tracer) (err error) {
-	if e.work, err = staging.NewQueue(d, m, trace.Reducing, false); err != nil {
+func (e *executor) openQueues(d reduce.Device, tracer *trace.Tracer) (err error) {
+	if e.work, err = staging.NewQueue(d, tracer, trace.Reducing, false); err != nil {
 		return err
 	}
-	if e.out, err = staging.NewQueue(d, m, trace.Copying, false); err != nil {
+	if e.out, err = staging.NewQueue(d, tracer, trace.Copying, false); err != nil {
 		return err
 	}
-	e.in, err = staging.NewQueue(d, m, trace.Copying, true)
+	e.in, err = staging.NewQueue(d, tracer, trace.Copying, true)
 	e.queues = []*staging.Queue{e.work, e.in, e.out}
 	return err
 }
 
 // newHostExecutor returns an executor that works on the CPU.
-func newHostExecutor(tr transport.Transport, pool *mem.Pool, m *trace.Tracer) *executor {
+func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Tracer) *executor {
 	e := &executor{
 		allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{},
-		capacity: pool.Stats().Limit / 4 * 3, work: staging.NewCPUQueue(m, trace.Reducing),
-		out: staging.NewCPUQueue(m, trace.Copying), in: staging.NewCPUQueue(m, trace.Copying),
+		capacity: pool.Stats().Limit / 4 * 3, work: staging.NewCPUQueue(tracer, trace.Reducing),
+		out: staging.NewCPUQueue(tracer, trace.Copying), in: staging.NewCPUQueue(tracer, trace.Copying),
 	}
 	e.slots.Alloc = e.allocBounce
 	e.queues = []*staging.Queue{e.work, e.in, e.out}
@@ -114,17 +114,17 @@ func (e *executor) allocSlots(l *loop) error {
 // needed is set, because it can register the job's buffers instead.
 func (e *executor) allocBounces(l *loop, channels []*channel, needed bool) error {
 	for _, c := range channels {
-		p := e.bounces[c]
-		if p == nil {
-			p = &staging.Slots{Alloc: e.allocBounce}
-			e.bounces[c] = p
+		slots := e.bounces[c]
+		if slots == nil {
+			slots = &staging.Slots{Alloc: e.allocBounce}
+			e.bounces[c] = slots
 		}
-		c.bounces = p
+		c.bounces = slots
 		want := l.depth * len(c.conns)
 		if e.device == nil {
 			want = min(want, max(1, e.capacity/4/l.partition.slotSize/len(channels)))
 		}
-		if err := p.Reset(l.partition.slotSize, want); err != nil && (e.device != nil || needed && p.Count() == 0) {
+		if err := slots.Reset(l.partition.slotSize, want); err != nil && (e.device != nil || needed && slots.Count() == 0) {
 			return e.allocError(err)
 		}
 	}
@@ -142,8 +142,8 @@ func (e *executor) allocError(err error) error {
 // reserveBounces gives each channel one bounce buffer, as far as memory allows.
 func (e *executor) reserveBounces(size int, channels ...*channel) {
 	for _, c := range channels {
-		p := &staging.Slots{Alloc: e.allocBounce}
-		if e.bounces[c] = p; p.Reset(size, 1) != nil {
+		slots := &staging.Slots{Alloc: e.allocBounce}
+		if e.bounces[c] = slots; slots.Reset(size, 1) != nil {
 			return // the remaining channels register on demand
 		}
 	}
@@ -154,8 +154,8 @@ func (e *executor) stop() error { return errors.Join(e.work.Stop(), e.out.Stop()
 
 func (e *executor) close() error {
 	errs := []error{e.stop()}
-	for _, p := range e.bounces {
-		errs = append(errs, p.Close())
+	for _, slots := range e.bounces {
+		errs = append(errs, slots.Close())
 	}
 	return errors.Join(append(errs, e.slots.Close())...)
 }

@@ -29,16 +29,16 @@ func TestScratchSuffices(t *testing.T) {
 		{schedule.Scatter, "binomial", 512, 256, 4, 256 << 10, 4 << 20},
 		{schedule.AllReduce, "pairwise", 10, 1, 400 << 20, 2200 << 10, 64 << 20},
 	} {
-		rule, err := schedule.Lookup(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
+		sched, err := schedule.Lookup(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
 		require.NoError(t, err)
-		p, err := program.Compile(rule, c.rank)
+		p, err := program.Compile(sched, c.rank)
 		require.NoError(t, err)
 		tr, err := inproc.NewNetwork(inproc.Config{}).Open(t.Context(), transport.Identity{Job: 1, Rank: 0, WorldSize: 1})
 		require.NoError(t, err)
 		pool := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
 		cfg, err := Config{SubChunk: c.subChunk}.Validate(pool.Stats().Limit)
 		require.NoError(t, err)
-		f, layout := p.Parts[0].Flow, rule.Layout(4, c.bytes/4)
+		f, layout := p.Parts[0].Flow, sched.Layout(4, c.bytes/4)
 		l := &loop{
 			cfg: &cfg,
 			flowState: flowState{
@@ -46,10 +46,10 @@ func TestScratchSuffices(t *testing.T) {
 				partition: newPartition(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In)),
 			},
 		}
-		s := newHostExecutor(tr, pool, nil)
-		assert.NoError(t, s.allocSlots(l), "%v %s of %d ranks", c.collective, c.name, c.ranks)
+		exec := newHostExecutor(tr, pool, nil)
+		assert.NoError(t, exec.allocSlots(l), "%v %s of %d ranks", c.collective, c.name, c.ranks)
 		assert.LessOrEqual(t, pool.Stats().Mapped, c.maxMapped, "%v %s of %d ranks", c.collective, c.name, c.ranks)
-		require.NoError(t, s.close())
+		require.NoError(t, exec.close())
 		require.NoError(t, pool.Close())
 		require.NoError(t, tr.Close())
 	}

@@ -26,38 +26,38 @@ const (
 )
 
 // add allocates the buffers for peer and returns the index of the first.
-func (s *fingerprints) add(peer, lanes int) (first int, err error) {
-	first = len(s.peers)
+func (f *fingerprints) add(peer, lanes int) (first int, err error) {
+	first = len(f.peers)
 	for range 1 + lanes {
-		s.peers = append(s.peers, peer)
+		f.peers = append(f.peers, peer)
 	}
-	for len(s.pages)*fingerprintsPerPage < len(s.peers) {
-		page, err := s.alloc(fingerprintPageSize)
+	for len(f.pages)*fingerprintsPerPage < len(f.peers) {
+		page, err := f.alloc(fingerprintPageSize)
 		if err != nil {
 			return 0, err
 		}
-		s.pages = append(s.pages, page)
+		f.pages = append(f.pages, page)
 	}
 	return first, nil
 }
 
 // at returns the location of a buffer.
-func (s *fingerprints) at(number int) (region transport.MemoryRegion, off int) {
-	return s.pages[number/fingerprintsPerPage].Region, number % fingerprintsPerPage * job.FingerprintSize
+func (f *fingerprints) at(number int) (region transport.MemoryRegion, off int) {
+	return f.pages[number/fingerprintsPerPage].Region, number % fingerprintsPerPage * job.FingerprintSize
 }
 
-func (s *fingerprints) bytes(number int) []byte {
-	region, off := s.at(number)
+func (f *fingerprints) bytes(number int) []byte {
+	region, off := f.at(number)
 	return region.Memory().Bytes()[off:][:job.FingerprintSize]
 }
 
 // postFingerprints starts the fingerprint exchange on every connection of the flow.
 func (l *loop) postFingerprints() error {
-	s := &l.connections.fingerprints
-	s.pending = 0
+	f := &l.connections.fingerprints
+	f.pending = 0
 	for _, c := range l.recvs {
 		for lane, conn := range c.conns {
-			region, off := s.at(c.fingerprint + lane)
+			region, off := f.at(c.fingerprint + lane)
 			err := conn.PostRecv(transport.Request{
 				Region: region, Off: off, Len: job.FingerprintSize,
 				ID: fingerprintID(fingerprintReceived, c.fingerprint+lane),
@@ -65,12 +65,12 @@ func (l *loop) postFingerprints() error {
 			if err != nil {
 				return err
 			}
-			s.pending++
+			f.pending++
 		}
 	}
 	for _, c := range l.sends {
-		l.job.PutFingerprint(s.bytes(c.fingerprint), l.job.Rank(), c.peer)
-		own, off := s.at(c.fingerprint)
+		l.job.PutFingerprint(f.bytes(c.fingerprint), l.job.Rank(), c.peer)
+		own, off := f.at(c.fingerprint)
 		for _, conn := range c.conns {
 			err := conn.PostSend(transport.Request{
 				Region: own, Off: off, Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag,
@@ -79,7 +79,7 @@ func (l *loop) postFingerprints() error {
 			if err != nil {
 				return err
 			}
-			s.pending++
+			f.pending++
 		}
 	}
 	return nil
@@ -89,17 +89,17 @@ func (l *loop) postFingerprints() error {
 const fingerprintTag = 1
 
 // completeFingerprint handles the completion of a fingerprint message and validates a received one.
-func (l *loop) completeFingerprint(t requestID, c *transport.Completion) error {
-	s := &l.connections.fingerprints
-	s.pending--
-	if t.kind() == fingerprintSent {
+func (l *loop) completeFingerprint(id requestID, c *transport.Completion) error {
+	f := &l.connections.fingerprints
+	f.pending--
+	if id.kind() == fingerprintSent {
 		return nil
 	}
-	i := int(t.index())
+	i := int(id.index())
 	// The eager message of an empty collective is just a fingerprint, which explains the mismatch.
 	if c.N == job.FingerprintSize && (c.Tag == fingerprintTag || c.Tag == eagerTag) && l.job.Check != nil {
-		l.job.PutFingerprint(s.want[:], s.peers[i], l.job.Rank())
-		if err := l.job.Check(s.peers[i], s.want[:], s.bytes(i)); err != nil {
+		l.job.PutFingerprint(f.want[:], f.peers[i], l.job.Rank())
+		if err := l.job.Check(f.peers[i], f.want[:], f.bytes(i)); err != nil {
 			return err
 		}
 	}

@@ -60,10 +60,10 @@ type flowState struct {
 	err           error
 }
 
-// run executes f, a part of p, on executor s. The peers must be connected. If s cannot access j's
+// run executes f, a part of p, on executor exec. The peers must be connected. If exec cannot access j's
 // buffers or they need conversion to a wire datatype, it runs the staged form of p instead.
-func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.Flow, s *executor) error {
-	if s.hostReduction || j.Wire != nil {
+func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.Flow, exec *executor) error {
+	if exec.hostReduction || j.Wire != nil {
 		staged := l.stagedPrograms[p]
 		if staged == nil {
 			var err error
@@ -74,7 +74,7 @@ func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.F
 		}
 		p, f = staged, staged.Parts[0].Flow
 	}
-	if err := l.prepare(j, p, f, s); err != nil {
+	if err := l.prepare(j, p, f, exec); err != nil {
 		return err
 	}
 	if err := l.postFingerprints(); err != nil {
@@ -111,7 +111,7 @@ func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.F
 }
 
 // prepare resets the loop for f and allocates its scratch memory. It sends nothing.
-func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *executor) error {
+func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, exec *executor) error {
 	ws := l.windowCache[f]
 	if ws == nil {
 		ws = new(windows)
@@ -128,14 +128,14 @@ func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *execu
 		job:           j,
 		program:       p,
 		flow:          f,
-		executor:      s,
+		executor:      exec,
 		partition:     newPartition(layout, l.cfg.SubChunk),
 		windows:       ws,
 		sends:         channelsOf(l.sends[:0], l.connections.out, f.Out),
 		recvs:         channelsOf(l.recvs[:0], l.connections.in, f.In),
 		starved:       l.starved[:0],
-		staged:        s.hostReduction || j.Wire != nil,
-		asyncResult:   j.DoneEvent != nil && l.tracer == nil && s.hostReduction,
+		staged:        exec.hostReduction || j.Wire != nil,
+		asyncResult:   j.DoneEvent != nil && l.tracer == nil && exec.hostReduction,
 		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
 	}
 	for i, c := range l.sends {
@@ -144,7 +144,7 @@ func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, s *execu
 	for i, c := range l.recvs {
 		c.reset(f.In[i].Ops)
 	}
-	return s.allocSlots(l)
+	return exec.allocSlots(l)
 }
 
 // finished reports whether the flow is complete.
@@ -222,13 +222,13 @@ func (l *loop) blockedOn() int {
 	return -1
 }
 
-// locate returns the region and offset of sub-chunk u of o's chunk at the local location p. off is
+// locate returns the region and offset of sub-chunk u of o's chunk at the local location loc. off is
 // the offset of the sub-chunk within the chunk.
-func (l *loop) locate(w *window, o *program.Op, p program.Location, off, u int) (transport.MemoryRegion, int) {
+func (l *loop) locate(w *window, o *program.Op, loc program.Location, off, u int) (transport.MemoryRegion, int) {
 	chunk := l.program.Chunks[o.Chunk]
-	switch p.In {
+	switch loc.In {
 	case program.Slot:
-		return l.executor.slots.At(*w.slotOf(p.N, u))
+		return l.executor.slots.At(*w.slotOf(loc.N, u))
 	case program.Source:
 		at, _ := l.job.Layout.Source(l.program.Rank, chunk)
 		return l.job.Source.Region, l.job.Source.Off + at + l.bufferBytes(off)
@@ -245,19 +245,19 @@ func (l *loop) bufferBytes(bytes int) int {
 	return bytes / l.partition.Elem * l.job.Layout.Elem
 }
 
-// memoryAt returns n bytes at offset off of o's chunk at location p, which may be on a local peer.
-func (l *loop) memoryAt(w *window, o *program.Op, p program.Location, off, n, u int) mem.Memory {
+// memoryAt returns n bytes at offset off of o's chunk at location loc, which may be on a local peer.
+func (l *loop) memoryAt(w *window, o *program.Op, loc program.Location, off, n, u int) mem.Memory {
 	chunk := l.program.Chunks[o.Chunk]
-	switch p.In {
+	switch loc.In {
 	case program.PeerSource:
-		at, _ := l.partition.Source(int(p.N), chunk)
-		return l.node.Source(int(p.N), at+off, n)
+		at, _ := l.partition.Source(int(loc.N), chunk)
+		return l.node.Source(int(loc.N), at+off, n)
 	case program.PeerResult:
-		at, _ := l.partition.Result(int(p.N), chunk)
-		return l.node.Result(int(p.N), at+off, n)
+		at, _ := l.partition.Result(int(loc.N), chunk)
+		return l.node.Result(int(loc.N), at+off, n)
 	}
-	region, at := l.locate(w, o, p, off, u)
-	if p.In != program.Slot {
+	region, at := l.locate(w, o, loc, off, u)
+	if loc.In != program.Slot {
 		n = l.bufferBytes(n)
 	}
 	return region.Memory().Slice(at, n)

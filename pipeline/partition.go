@@ -27,11 +27,11 @@ type partition struct {
 }
 
 func newPartition(l *schedule.Layout, maxSub int) partition {
-	u := partition{Layout: l, subChunkSize: subChunkSize(l, maxSub)}
-	n := (l.MaxChunkLen() + u.subChunkSize - 1) / u.subChunkSize
-	u.windows, u.perWindow = (n+subChunksPerWindow-1)/subChunksPerWindow, min(n, subChunksPerWindow)
-	u.slotSize = slotSize(l.MaxChunkLen(), u.subChunkSize)
-	return u
+	p := partition{Layout: l, subChunkSize: subChunkSize(l, maxSub)}
+	n := (l.MaxChunkLen() + p.subChunkSize - 1) / p.subChunkSize
+	p.windows, p.perWindow = (n+subChunksPerWindow-1)/subChunksPerWindow, min(n, subChunksPerWindow)
+	p.slotSize = slotSize(l.MaxChunkLen(), p.subChunkSize)
+	return p
 }
 
 // slotSize returns a slot size of at most limit for messages of up to longest bytes. It rounds up
@@ -63,13 +63,13 @@ func (p *partition) subChunk(chunk, w, u int) (off, n int) {
 	return off, max(0, min(p.subChunkSize, p.Len(chunk)-off))
 }
 
-// MaxMessageSize returns the size of the largest message that r sends for a buffer of the given
+// MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given
 // size, with element size elem and sub-chunk limit maxSub. All sizes are in bytes.
-func MaxMessageSize(r *schedule.Schedule, bytes, elem, maxSub int) int {
+func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 	count := bytes / elem
-	if r.Collective.HasBlocks() {
-		count /= r.Ranks
+	if sched.Collective.HasBlocks() {
+		count /= sched.Ranks
 	}
-	l := r.Layout(elem, count)
+	l := sched.Layout(elem, count)
 	return min(l.MaxChunkLen(), subChunkSize(&l, maxSub))
 }

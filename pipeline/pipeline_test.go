@@ -43,18 +43,18 @@ func newTestGroup(
 	wrap func(transport.Transport) transport.Transport,
 ) *testGroup {
 	t.Helper()
-	r := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
+	g := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
 	var all sync.WaitGroup
 	for rank := range plan.Ranks {
 		all.Go(func() {
 			p, err := program.Compile(plan.Schedule(), rank)
 			if assert.NoError(t, err) {
-				assert.NoError(t, r.runners[rank].Connect(t.Context(), p.Peers))
+				assert.NoError(t, g.runners[rank].Connect(t.Context(), p.Peers))
 			}
 		})
 	}
 	all.Wait()
-	return r
+	return g
 }
 
 // newUnconnectedGroup returns a group that connects on demand.
@@ -64,7 +64,7 @@ func newUnconnectedGroup(
 ) *testGroup {
 	t.Helper()
 	n := inproc.NewNetwork(inproc.Config{})
-	r := &testGroup{t: t}
+	g := &testGroup{t: t}
 	var addrs []string
 	for rank := range ranks {
 		tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
@@ -75,30 +75,30 @@ func newUnconnectedGroup(
 		l, err := tr.Listen(t.Context())
 		require.NoError(t, err)
 		addrs = append(addrs, l.Addr())
-		r.trs, r.pools = append(r.trs, tr), append(r.pools, mem.NewPool(mem.PoolConfig{}))
+		g.trs, g.pools = append(g.trs, tr), append(g.pools, mem.NewPool(mem.PoolConfig{}))
 		c := &connector{tr: tr, l: l, rank: rank, lanes: lanes, addrs: &addrs, accepted: map[transport.Peer]transport.Conn{}}
-		r.connectors = append(r.connectors, c)
+		g.connectors = append(g.connectors, c)
 		cfg.Rank = rank
-		run, err := pipeline.New(tr, c.connect, nil, r.pools[rank], cfg)
+		run, err := pipeline.New(tr, c.connect, nil, g.pools[rank], cfg)
 		require.NoError(t, err)
-		r.runners = append(r.runners, run)
+		g.runners = append(g.runners, run)
 	}
 	t.Cleanup(func() {
-		for rank := range r.trs {
-			r.trs[rank].Close()
-			r.runners[rank].Drain()
-			assert.NoError(t, r.runners[rank].Close())
-			assert.NoError(t, r.pools[rank].Close())
+		for rank := range g.trs {
+			g.trs[rank].Close()
+			g.runners[rank].Drain()
+			assert.NoError(t, g.runners[rank].Close())
+			assert.NoError(t, g.pools[rank].Close())
 		}
 	})
-	return r
+	return g
 }
 
 // run executes one float32 collective on all ranks; src[r] and dst[r] are rank
 // r's buffers.
-func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32, inPlace bool) []error {
-	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 20*time.Second)
+func (g *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32, inPlace bool) []error {
+	g.t.Helper()
+	ctx, cancel := context.WithTimeout(g.t.Context(), 20*time.Second)
 	defer cancel()
 	errs := make([]error, plan.Ranks)
 	var wg sync.WaitGroup
@@ -110,13 +110,13 @@ func (r *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src []
 				errs[rank] = err
 				return
 			}
-			s, err1 := r.region(rank, src[rank])
-			d, err2 := r.region(rank, dst[rank])
+			s, err1 := g.region(rank, src[rank])
+			d, err2 := g.region(rank, dst[rank])
 			if err := errors.Join(err1, err2); err != nil {
 				errs[rank] = err
 				return
 			}
-			errs[rank] = r.runners[rank].Run(ctx, newJob(p, reducer, count, s, d))
+			errs[rank] = g.runners[rank].Run(ctx, newJob(p, reducer, count, s, d))
 			if errs[rank] == nil {
 				errs[rank] = errors.Join(s.Close(), d.Close())
 			}
@@ -139,11 +139,11 @@ func newJob(p *program.Program, reducer *reduce.Reducer, count int, src, dst tra
 	return j
 }
 
-func (r *testGroup) region(rank int, x []float32) (transport.MemoryRegion, error) {
-	if r.unregistered {
+func (g *testGroup) region(rank int, x []float32) (transport.MemoryRegion, error) {
+	if g.unregistered {
 		return &staging.Unregistered{M: mem.Of(x)}, nil
 	}
-	return r.trs[rank].Register(mem.Of(x))
+	return g.trs[rank].Register(mem.Of(x))
 }
 
 // chunkBounds computes the bounds of AllReduce chunk c independently of the code under test.
@@ -231,13 +231,13 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 		for lanes := 1; lanes <= 3; lanes += 2 {
 			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes)
 			t.Run(name, func(t *testing.T) {
-				r := newTestGroup(t, plan, cfg, lanes, nil)
+				g := newTestGroup(t, plan, cfg, lanes, nil)
 				for count, want := range wants {
 					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
 						continue // two ranks suffice to cover thousands of sub-chunks
 					}
 					src, dst := sources(p, count), buffers(p, count)
-					noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+					noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
 					for rank := range dst {
 						if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
 							t.Fatalf("count %d: rank %d: source was modified", count, rank)
@@ -246,7 +246,7 @@ func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count 
 							t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
 						}
 					}
-					noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
+					noErrors(t, g.run(plan, reduce.Sum, count, src, src, true))
 					for rank := range src {
 						if !reducetest.SameBits(src[rank], want) {
 							t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
@@ -270,11 +270,11 @@ func TestReduceScatter(t *testing.T) {
 func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count int) []float32) {
 	t.Helper()
 	p := plan.Ranks
-	r := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
+	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 	for _, count := range []int{0, 1, 33, 5000} {
 		src, dst := sources(p, p*count), buffers(p, count)
 		want := sum(src, p*count)
-		noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+		noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
 		for rank := range dst {
 			if !reducetest.SameBits(dst[rank], want[rank*count:][:count]) {
 				t.Fatalf("%s P=%d count %d: rank %d: wrong block of the sum", plan.Name, p, count, rank)
@@ -290,10 +290,10 @@ func TestAllGather(t *testing.T) {
 	leak.Check(t)
 	for _, p := range []int{1, 2, 3, 4, 7} {
 		plan := planOf(schedule.AllGather, "ring", p)
-		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
+		g := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 		for _, count := range []int{0, 1, 33, 5000} {
 			src, dst := sources(p, count), buffers(p, p*count)
-			noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+			noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
 			for rank := range dst {
 				if !reducetest.SameBits(dst[rank], slices.Concat(src...)) {
 					t.Fatalf("P=%d count %d: rank %d: wrong result", p, count, rank)
@@ -313,7 +313,7 @@ func TestChain(t *testing.T) {
 	})
 	for _, p := range []int{1, 2, 3, 5} {
 		plan := planOf(schedule.AllReduce, "chain", p)
-		r := newTestGroup(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
+		g := newTestGroup(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
 		for _, count := range []int{1, 7, 3000} {
 			src, dst := sources(p, count), buffers(p, count)
 			want := slices.Clone(src[0])
@@ -322,7 +322,7 @@ func TestChain(t *testing.T) {
 					want[i] = want[i]*2 + src[rank][i]
 				}
 			}
-			noErrors(t, r.run(plan, op, count, dst, src, false))
+			noErrors(t, g.run(plan, op, count, dst, src, false))
 			for rank := range dst {
 				if !reducetest.SameBits(dst[rank], want) {
 					t.Fatalf("P=%d count %d: rank %d is not in rank order", p, count, rank)
@@ -345,15 +345,15 @@ func TestFaultyTransport(t *testing.T) {
 		for _, depth := range []int{1, 4} {
 			const count = 3000
 			for _, plan := range []schedule.Plan{planOf(schedule.AllReduce, "ring", p), planOf(schedule.ReduceScatter, "ring", p)} {
-				r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
-				r.unregistered = depth > 1 // the short last piece is copied, not registered
+				g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
+				g.unregistered = depth > 1 // the short last piece is copied, not registered
 				n, out := count, count
 				if plan.Collective == schedule.ReduceScatter {
 					n = p * count
 				}
 				src, dst := sources(p, n), buffers(p, out)
 				want := ringSum(src, n)
-				noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+				noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
 				for rank := range dst {
 					mine := want
 					if plan.Collective == schedule.ReduceScatter {
@@ -370,13 +370,13 @@ func TestFaultyTransport(t *testing.T) {
 
 func TestAvgDividesOnce(t *testing.T) {
 	plan := planOf(schedule.AllReduce, "ring", 3)
-	r := newTestGroup(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
+	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
 	src := sources(3, 1000)
 	want := ringSum(src, 1000)
 	for i := range want {
 		want[i] /= 3
 	}
-	noErrors(t, r.run(plan, reduce.Avg, 1000, src, src, true))
+	noErrors(t, g.run(plan, reduce.Avg, 1000, src, src, true))
 	for rank := range src {
 		if !reducetest.SameBits(src[rank], want) {
 			t.Fatalf("rank %d: avg is not the ring's sum divided by 3", rank)
@@ -387,25 +387,25 @@ func TestAvgDividesOnce(t *testing.T) {
 func TestAbortEndsRun(t *testing.T) {
 	leak.Check(t)
 	plan := planOf(schedule.AllReduce, "ring", 2)
-	r := newTestGroup(t, plan, pipeline.Config{}, 1, nil)
+	g := newTestGroup(t, plan, pipeline.Config{}, 1, nil)
 	cause := errors.New("the cause")
 	p, err := program.Compile(plan.Schedule(), 0)
 	require.NoError(t, err)
-	x, err := r.trs[0].Register(mem.Of(make([]float32, 10)))
+	x, err := g.trs[0].Register(mem.Of(make([]float32, 10)))
 	require.NoError(t, err)
 	reducer, _ := reduce.Sum.Reducer(reduce.Float32)
 	failed := make(chan error, 1)
 	go func() { // rank 1 never calls Run
-		failed <- r.runners[0].Run(t.Context(), newJob(p, reducer, 10, x, x))
+		failed <- g.runners[0].Run(t.Context(), newJob(p, reducer, 10, x, x))
 	}()
-	for r.runners[0].WaitingFor() != 1 {
+	for g.runners[0].WaitingFor() != 1 {
 		select {
 		case err := <-failed:
 			t.Fatalf("Run returned early: %v", err)
 		default:
 		}
 	}
-	r.runners[0].Abort(cause)
+	g.runners[0].Abort(cause)
 	require.ErrorIs(t, <-failed, cause, "Run")
 }
 
@@ -431,7 +431,7 @@ func TestSlotsReservedForStraggler(t *testing.T) {
 		depth, lanes int
 	}{{planOf(schedule.AllReduce, "pairwise", 7), 2, 7}, {planOf(schedule.AllReduce, "halving-doubling", 16), 1, 1}} {
 		t.Run(fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", c.plan.Name, c.plan.Ranks, c.depth, c.lanes), func(t *testing.T) {
-			r := newTestGroup(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
+			g := newTestGroup(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
 			count := c.plan.Chunks * 16 * 40
 			uneven := reduce.Func("sum", true, func(in, inout []float32) {
 				if rand.IntN(500) == 0 {
@@ -444,7 +444,7 @@ func TestSlotsReservedForStraggler(t *testing.T) {
 			})
 			for range 8 {
 				x := buffers(c.plan.Ranks, count)
-				noErrors(t, r.run(c.plan, uneven, count, x, x, true))
+				noErrors(t, g.run(c.plan, uneven, count, x, x, true))
 			}
 		})
 	}

@@ -87,37 +87,37 @@ func newScenario(t *testing.T, what string) *scenario {
 	require.NoError(t, err, "%q", what)
 	kind, err := schedule.ParseCollective(collective)
 	require.NoError(t, err)
-	rule, err := schedule.Lookup(kind, algorithm, schedule.Shape{Ranks: ranks})
+	sched, err := schedule.Lookup(kind, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
 	s := &scenario{t: t, wires: map[[2]int]*wire{}}
 	for rank := range ranks {
-		s.ranks = append(s.ranks, newFakeRank(t, s, rule, rank, count, c))
+		s.ranks = append(s.ranks, newFakeRank(t, s, sched, rank, count, c))
 	}
-	for _, a := range s.ranks {
-		require.NoError(t, a.loop.prepare(a.job, a.job.Program, a.job.Program.Parts[0].Flow, a.loop.executor))
-		require.NoError(t, a.loop.postFingerprints())
-		a.log.Reset()
+	for _, fr := range s.ranks {
+		require.NoError(t, fr.loop.prepare(fr.job, fr.job.Program, fr.job.Program.Parts[0].Flow, fr.loop.executor))
+		require.NoError(t, fr.loop.postFingerprints())
+		fr.log.Reset()
 	}
 	return s
 }
 
 // progress advances rank's loop once and returns its log.
 func (s *scenario) progress(rank int) string {
-	a := s.ranks[rank]
-	a.log.Reset()
-	if a.loop.finished() {
+	fr := s.ranks[rank]
+	fr.log.Reset()
+	if fr.loop.finished() {
 		return "  already finished\n"
 	}
-	_, err := a.loop.progress()
+	_, err := fr.loop.progress()
 	require.NoError(s.t, err)
-	a.loop.advanceWindows() // retire completed windows
-	if a.loop.finished() {
-		fmt.Fprintf(&a.log, "  finishes with %v\n", a.result())
+	fr.loop.advanceWindows() // retire completed windows
+	if fr.loop.finished() {
+		fmt.Fprintf(&fr.log, "  finishes with %v\n", fr.result())
 	}
-	if a.log.Len() == 0 {
-		return "  waits for rank " + fmt.Sprint(a.loop.blockedOn()) + "\n"
+	if fr.log.Len() == 0 {
+		return "  waits for rank " + fmt.Sprint(fr.loop.blockedOn()) + "\n"
 	}
-	return a.log.String()
+	return fr.log.String()
 }
 
 // A fakeRank is the transport and stream of one rank's loop.
@@ -133,38 +133,38 @@ type fakeRank struct {
 	completions []transport.Completion
 }
 
-func newFakeRank(t *testing.T, s *scenario, rule *schedule.Schedule, rank, count int, c Config) *fakeRank {
-	a := &fakeRank{scenario: s, rank: rank, data: make([]float32, count)}
-	for i := range a.data {
-		a.data[i] = float32(int(1) << rank)
+func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, count int, c Config) *fakeRank {
+	fr := &fakeRank{scenario: s, rank: rank, data: make([]float32, count)}
+	for i := range fr.data {
+		fr.data[i] = float32(int(1) << rank)
 	}
-	p, err := program.Compile(rule, rank)
+	p, err := program.Compile(sched, rank)
 	require.NoError(t, err)
 	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
-	buffer := job.Buffer{Region: &region{"result", mem.Of(a.data)}}
-	a.job = &Job{Program: p, Layout: rule.Layout(4, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
-	a.job.Prepare(0)
-	r, err := New(a, func(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
+	buffer := job.Buffer{Region: &region{"result", mem.Of(fr.data)}}
+	fr.job = &Job{Program: p, Layout: sched.Layout(4, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
+	fr.job.Prepare(0)
+	r, err := New(fr, func(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
 		conns := map[int][]transport.Conn{}
 		for _, peer := range peers {
-			conns[peer] = []transport.Conn{&fakeConn{a: a, peer: peer}}
+			conns[peer] = []transport.Conn{&fakeConn{fr: fr, peer: peer}}
 		}
 		return conns, nil
 	}, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), c)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Connect(t.Context(), p.Peers))
-	a.loop = &r.loop
-	r.host.work.Stream = a
-	a.loop.executor = r.host
-	return a
+	fr.loop = &r.loop
+	r.host.work.Stream = fr
+	fr.loop.executor = r.host
+	return fr
 }
 
 // result returns the buffer with consecutive duplicates removed.
-func (a *fakeRank) result() (parts []float32) {
-	for i, v := range a.data {
-		if i == 0 || v != a.data[i-1] {
+func (fr *fakeRank) result() (parts []float32) {
+	for i, v := range fr.data {
+		if i == 0 || v != fr.data[i-1] {
 			parts = append(parts, v)
 		}
 	}
@@ -180,28 +180,28 @@ type region struct {
 func (r *region) Memory() mem.Memory { return r.m }
 func (r *region) Close() error       { return nil }
 
-func (a *fakeRank) Caps() transport.Caps {
+func (fr *fakeRank) Caps() transport.Caps {
 	return transport.Caps{Name: "fake", MaxMessage: 1 << 20, QueueDepth: 64}
 }
-func (a *fakeRank) Register(m mem.Memory) (transport.MemoryRegion, error) {
+func (fr *fakeRank) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	return &region{"slot", m}, nil
 }
-func (a *fakeRank) Wake()        {}
-func (a *fakeRank) Close() error { return nil }
+func (fr *fakeRank) Wake()        {}
+func (fr *fakeRank) Close() error { return nil }
 
-func (a *fakeRank) Poll(done []transport.Completion) (int, error) {
-	n := copy(done, a.completions)
-	a.completions = a.completions[n:]
+func (fr *fakeRank) Poll(done []transport.Completion) (int, error) {
+	n := copy(done, fr.completions)
+	fr.completions = fr.completions[n:]
 	return n, nil
 }
 
 // describe names m as a range of buffer elements or as a slot.
-func (a *fakeRank) describe(m mem.Memory) string {
-	if at := m.Address() - mem.Of(a.data).Address(); at < uintptr(4*len(a.data)) {
+func (fr *fakeRank) describe(m mem.Memory) string {
+	if at := m.Address() - mem.Of(fr.data).Address(); at < uintptr(4*len(fr.data)) {
 		return fmt.Sprintf("elements %d to %d", at/4, int(at)/4+m.Len()/4-1)
 	}
-	for i := range a.loop.executor.slots.Count() {
-		if a.loop.executor.slots.Memory(int16(i), 1).Address() == m.Address() {
+	for i := range fr.loop.executor.slots.Count() {
+		if fr.loop.executor.slots.Memory(int16(i), 1).Address() == m.Address() {
 			return fmt.Sprintf("slot %d", i)
 		}
 	}
@@ -209,46 +209,46 @@ func (a *fakeRank) describe(m mem.Memory) string {
 }
 
 // Reduce logs and performs a reduction.
-func (a *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+func (fr *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	var names []string
 	for _, x := range xs {
-		names = append(names, a.describe(x))
+		names = append(names, fr.describe(x))
 	}
 	end := ""
 	if ranks > 0 {
 		end = fmt.Sprintf(", completing the result of %d ranks", ranks)
 	}
-	fmt.Fprintf(&a.log, "  reduces %s into %s%s\n", strings.Join(names, " and "), a.describe(dst), end)
-	return a.HostStream.Reduce(f, dst, ranks, xs...)
+	fmt.Fprintf(&fr.log, "  reduces %s into %s%s\n", strings.Join(names, " and "), fr.describe(dst), end)
+	return fr.HostStream.Reduce(f, dst, ranks, xs...)
 }
 
 // A fakeConn is one end of a connection.
 type fakeConn struct {
-	a    *fakeRank
+	fr   *fakeRank
 	peer int
 }
 
-func (e *fakeConn) Peer() transport.Peer { return transport.Peer{Rank: e.peer} }
-func (e *fakeConn) Close() error         { return nil }
+func (c *fakeConn) Peer() transport.Peer { return transport.Peer{Rank: c.peer} }
+func (c *fakeConn) Close() error         { return nil }
 
-func (e *fakeConn) PostSend(r transport.Request) error {
+func (c *fakeConn) PostSend(r transport.Request) error {
 	if r.Tag != fingerprintTag {
-		fmt.Fprintf(&e.a.log, "  sends %s to rank %d\n", e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+		fmt.Fprintf(&c.fr.log, "  sends %s to rank %d\n", c.fr.describe(r.Region.Memory().Slice(r.Off, r.Len)), c.peer)
 	}
-	w := e.a.scenario.wire(e.a.rank, e.peer)
+	w := c.fr.scenario.wire(c.fr.rank, c.peer)
 	w.sends = append(w.sends, r)
-	e.a.scenario.deliver(e.a.rank, e.peer)
+	c.fr.scenario.deliver(c.fr.rank, c.peer)
 	return nil
 }
 
-func (e *fakeConn) PostRecv(r transport.Request) error {
+func (c *fakeConn) PostRecv(r transport.Request) error {
 	if requestID(r.ID).kind() == subChunkDone {
-		fmt.Fprintf(&e.a.log, "  posts a receive into %s from rank %d\n",
-			e.a.describe(r.Region.Memory().Slice(r.Off, r.Len)), e.peer)
+		fmt.Fprintf(&c.fr.log, "  posts a receive into %s from rank %d\n",
+			c.fr.describe(r.Region.Memory().Slice(r.Off, r.Len)), c.peer)
 	}
-	w := e.a.scenario.wire(e.peer, e.a.rank)
+	w := c.fr.scenario.wire(c.peer, c.fr.rank)
 	w.recvs = append(w.recvs, r)
-	e.a.scenario.deliver(e.peer, e.a.rank)
+	c.fr.scenario.deliver(c.peer, c.fr.rank)
 	return nil
 }
 

@@ -33,8 +33,8 @@ type fakeCMA struct {
 // hidingSharedMemory can make its rank's buffers appear non-shared.
 type hidingSharedMemory struct {
 	transport.SharedMemory
-	hide bool
-	k    *fakeCMA
+	hide   bool
+	kernel *fakeCMA
 }
 
 func (s hidingSharedMemory) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
@@ -45,11 +45,11 @@ func (s hidingSharedMemory) Address(r transport.MemoryRegion, off int) (transpor
 }
 
 func (s hidingSharedMemory) ReadCMA(dst []byte, peer int, from uintptr) error {
-	s.k.mu.Lock()
-	defer s.k.mu.Unlock()
-	for at, b := range s.k.private {
+	s.kernel.mu.Lock()
+	defer s.kernel.mu.Unlock()
+	for at, b := range s.kernel.private {
 		if from >= at && from+uintptr(len(dst)) <= at+uintptr(len(b)) {
-			s.k.copied += copy(dst, b[from-at:])
+			s.kernel.copied += copy(dst, b[from-at:])
 			return nil
 		}
 	}
@@ -62,7 +62,7 @@ type localGroup struct {
 	ranks   int
 	trs     []transport.Transport
 	runners []*pipeline.Runner
-	k       *fakeCMA
+	kernel  *fakeCMA
 	cma     bool
 }
 
@@ -71,8 +71,8 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, 
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	n := inproc.NewNetwork(inproc.Config{})
-	r := &localGroup{t: t, ranks: ranks, trs: make([]transport.Transport, ranks), runners: make([]*pipeline.Runner, ranks),
-		k: &fakeCMA{private: map[uintptr][]byte{}}, cma: cma}
+	g := &localGroup{t: t, ranks: ranks, trs: make([]transport.Transport, ranks), runners: make([]*pipeline.Runner, ranks),
+		kernel: &fakeCMA{private: map[uintptr][]byte{}}, cma: cma}
 	local, all := map[int]string{}, []int{}
 	for rank := range ranks {
 		local[rank], all = "", append(all, rank)
@@ -82,15 +82,15 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, 
 	for rank := range ranks {
 		tr, err := n.Open(ctx, transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
-		r.trs[rank], pools[rank] = tr, mem.NewPool(mem.PoolConfig{})
+		g.trs[rank], pools[rank] = tr, mem.NewPool(mem.PoolConfig{})
 		wg.Go(func() {
-			d := tr.(transport.SharedMemory)
-			if err := d.Map(ctx, local, cfg.SegmentSize()); err != nil {
+			shm := tr.(transport.SharedMemory)
+			if err := shm.Map(ctx, local, cfg.SegmentSize()); err != nil {
 				t.Error(err)
 				return
 			}
-			share := &intranode.LocalGroup{SharedMemory: hidingSharedMemory{d, hide(rank), r.k}, Ranks: all, Rank: rank, CMA: cma}
-			r.runners[rank], err = pipeline.New(tr, nil, share, pools[rank], cfg)
+			local := &intranode.LocalGroup{SharedMemory: hidingSharedMemory{shm, hide(rank), g.kernel}, Ranks: all, Rank: rank, CMA: cma}
+			g.runners[rank], err = pipeline.New(tr, nil, local, pools[rank], cfg)
 			assert.NoError(t, err)
 		})
 	}
@@ -99,12 +99,12 @@ func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, 
 		t.FailNow()
 	}
 	t.Cleanup(func() {
-		for rank := range r.trs {
-			r.trs[rank].Close()
-			assert.NoError(t, errors.Join(r.runners[rank].Close(), pools[rank].Close()))
+		for rank := range g.trs {
+			g.trs[rank].Close()
+			assert.NoError(t, errors.Join(g.runners[rank].Close(), pools[rank].Close()))
 		}
 	})
-	return r
+	return g
 }
 
 // directPlans returns the shared-memory plan for c and its variant that never writes to peers.
@@ -135,28 +135,28 @@ func bufferLengths(c schedule.Collective, ranks, count int) (src, dst int) {
 
 // run executes a collective repeatedly on fresh data and compares each result with a sequential
 // reference.
-func (r *localGroup) run(c schedule.Collective, root, count, times int, inPlace bool) {
-	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 30*time.Second)
+func (g *localGroup) run(c schedule.Collective, root, count, times int, inPlace bool) {
+	g.t.Helper()
+	ctx, cancel := context.WithTimeout(g.t.Context(), 30*time.Second)
 	defer cancel()
-	push, pull := directPlans(c, r.ranks, root)
-	nsrc, ndst := bufferLengths(c, r.ranks, count)
+	push, pull := directPlans(c, g.ranks, root)
+	nsrc, ndst := bufferLengths(c, g.ranks, count)
 	var wg sync.WaitGroup
-	for rank := range r.ranks {
+	for rank := range g.ranks {
 		wg.Go(func() {
-			if err := r.runRank(ctx, rank, push, pull, nsrc, ndst, count, times, inPlace); err != nil {
-				r.t.Errorf("P=%d %v count %d in place %t rank %d: %v", r.ranks, c, count, inPlace, rank, err)
+			if err := g.runRank(ctx, rank, push, pull, nsrc, ndst, count, times, inPlace); err != nil {
+				g.t.Errorf("P=%d %v count %d in place %t rank %d: %v", g.ranks, c, count, inPlace, rank, err)
 				cancel()
 			}
 		})
 	}
 	wg.Wait()
-	if r.t.Failed() {
-		r.t.FailNow()
+	if g.t.Failed() {
+		g.t.FailNow()
 	}
 }
 
-func (r *localGroup) runRank(
+func (g *localGroup) runRank(
 	ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int,
 	inPlace bool,
 ) error {
@@ -177,9 +177,9 @@ func (r *localGroup) runRank(
 			src = dst
 		}
 	}
-	r.expose(src, dst)
-	s, err1 := r.trs[rank].Register(mem.Of(src))
-	d, err2 := r.trs[rank].Register(mem.Of(dst))
+	g.expose(src, dst)
+	s, err1 := g.trs[rank].Register(mem.Of(src))
+	d, err2 := g.trs[rank].Register(mem.Of(dst))
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
@@ -192,10 +192,10 @@ func (r *localGroup) runRank(
 		j.Pull, j.Seq, j.Source.Shared, j.Result.Shared = p2, uint32(i), s, d
 		j.Prepare(pipeline.MaxEagerSize)
 		j.Fingerprint[0] = byte(i)
-		if err := r.runners[rank].Run(ctx, j); err != nil {
+		if err := g.runners[rank].Run(ctx, j); err != nil {
 			return fmt.Errorf("run %d: %w", i, err)
 		}
-		if want := expected(c, r.ranks, rank, push.Root, count, i); !reducetest.SameBits(dst, want) {
+		if want := expected(c, g.ranks, rank, push.Root, count, i); !reducetest.SameBits(dst, want) {
 			for k := range want {
 				if dst[k] != want[k] {
 					return fmt.Errorf("run %d: element %d is %g, want %g", i, k, dst[k], want[k])
@@ -207,12 +207,12 @@ func (r *localGroup) runRank(
 }
 
 // expose makes buffers readable through the fake CMA.
-func (r *localGroup) expose(buffers ...[]float32) {
-	r.k.mu.Lock()
-	defer r.k.mu.Unlock()
+func (g *localGroup) expose(buffers ...[]float32) {
+	g.kernel.mu.Lock()
+	defer g.kernel.mu.Unlock()
 	for _, b := range buffers {
-		if m := mem.Of(b); m.Len() > len(r.k.private[m.Address()]) {
-			r.k.private[m.Address()] = m.Bytes()
+		if m := mem.Of(b); m.Len() > len(g.kernel.private[m.Address()]) {
+			g.kernel.private[m.Address()] = m.Bytes()
 		}
 	}
 }
@@ -266,7 +266,7 @@ func TestShared(t *testing.T) {
 		for _, ranks := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
 				cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: mix.strategy}
-				r := newLocalGroup(t, ranks, mix.hide, mix.strategy == intranode.CMA || mix.strategy == intranode.Auto, cfg)
+				g := newLocalGroup(t, ranks, mix.hide, mix.strategy == intranode.CMA || mix.strategy == intranode.Auto, cfg)
 				for _, c := range []schedule.Collective{
 					schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast,
 				} {
@@ -274,11 +274,11 @@ func TestShared(t *testing.T) {
 						if testing.Short() && count > 5000 && ranks != 2 {
 							continue
 						}
-						r.run(c, ranks-1, count, 3, true)
-						r.run(c, 0, count, 3, false)
+						g.run(c, ranks-1, count, 3, true)
+						g.run(c, 0, count, 3, false)
 					}
 				}
-				if mix.strategy == intranode.CMA && ranks > 2 && r.k.copied == 0 {
+				if mix.strategy == intranode.CMA && ranks > 2 && g.kernel.copied == 0 {
 					t.Error("CMA was not used")
 				}
 			})

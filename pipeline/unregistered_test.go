@@ -43,10 +43,10 @@ func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error
 
 // registered returns the number of bytes currently registered.
 func (p *pinningTransport) registered() (n int) {
-	direct := p.Transport.(transport.SharedMemory)
+	shm := p.Transport.(transport.SharedMemory)
 	for _, r := range p.regions {
-		a, _ := direct.Address(r, 0)
-		if _, err := direct.View(p.rank, a, 0); err == nil {
+		a, _ := shm.Address(r, 0)
+		if _, err := shm.View(p.rank, a, 0); err == nil {
 			n += r.Memory().Len()
 		}
 	}
@@ -77,7 +77,7 @@ func TestUnregistered(t *testing.T) {
 			t.Run(c.name+"/"+plan.Name, func(t *testing.T) {
 				var trs []*pinningTransport
 				var log bytes.Buffer
-				r := newTestGroup(t, plan, pipeline.Config{
+				g := newTestGroup(t, plan, pipeline.Config{
 					SubChunk: sub, RegisterThreshold: c.threshold,
 					Logger: slog.New(slog.NewTextHandler(&log, nil)),
 				}, 2,
@@ -85,13 +85,13 @@ func TestUnregistered(t *testing.T) {
 						trs = append(trs, &pinningTransport{Transport: tr, rank: len(trs), limit: 1 << 30})
 						return trs[len(trs)-1]
 					})
-				r.unregistered = true
+				g.unregistered = true
 				own := len(trs[0].regions)
 				for _, tr := range trs {
 					tr.limit = tr.registered() + c.capacity
 				}
 				src, dst := sources(ranks, count), buffers(ranks, count)
-				noErrors(t, r.run(plan, reduce.Sum, count, dst, src, false))
+				noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
 				want := slices.Clone(dst[0])
 				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) ||
 					plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
@@ -99,7 +99,7 @@ func TestUnregistered(t *testing.T) {
 				}
 				idle := trs[0].registered() // includes at most one bounce buffer per sub-chunk in flight
 				pieces := len(trs[0].regions) - own - 2*len(plan.Steps)*pipeline.DefaultDepth*2
-				noErrors(t, r.run(plan, reduce.Sum, count, src, src, true))
+				noErrors(t, g.run(plan, reduce.Sum, count, src, src, true))
 				for rank := range ranks {
 					if !reducetest.SameBits(dst[rank], want) || !reducetest.SameBits(src[rank], want) {
 						t.Errorf("rank %d: wrong sum", rank)
@@ -121,17 +121,17 @@ func TestUnregistered(t *testing.T) {
 func TestUnregisteredWithoutSlots(t *testing.T) {
 	leak.Check(t)
 	plan := planOf(schedule.AllReduce, "pairwise", 5)
-	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20},
+	g := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20},
 		1, func(tr transport.Transport) transport.Transport {
 			return &pinningTransport{Transport: tr, limit: 1 << 30}
 		})
-	if s := r.pools[0].Stats(); s.Slots > 25+8 {
+	if s := g.pools[0].Stats(); s.Slots > 25+8 {
 		t.Fatalf("all 8 channels have a bounce buffer, want some without: %+v", s)
 	}
-	r.unregistered = true
+	g.unregistered = true
 	src := sources(5, 100_000)
 	want := rankSum(src, 100_000)
-	noErrors(t, r.run(plan, reduce.Sum, 100_000, src, src, true))
+	noErrors(t, g.run(plan, reduce.Sum, 100_000, src, src, true))
 	for rank := range src {
 		if !reducetest.SameBits(src[rank], want) {
 			t.Errorf("rank %d: wrong sum", rank)
@@ -143,25 +143,25 @@ func TestUnregisteredWithoutSlots(t *testing.T) {
 func TestUnregisteredAfterFailure(t *testing.T) {
 	leak.Check(t)
 	plan := planOf(schedule.AllReduce, "ring", 2)
-	r := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10},
+	g := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10},
 		1, func(tr transport.Transport) transport.Transport {
 			return &pinningTransport{Transport: tr, limit: 1 << 30}
 		})
-	r.unregistered = true
+	g.unregistered = true
 	x := buffers(2, 100_000)
 	go func() {
-		for r.runners[0].WaitingFor() != 1 {
+		for g.runners[0].WaitingFor() != 1 {
 		}
-		r.runners[0].Abort(errors.New("injected failure"))
+		g.runners[0].Abort(errors.New("injected failure"))
 	}()
-	r.runners[1].Abort(errors.New("aborted before the run"))
-	for rank, err := range r.run(plan, reduce.Sum, len(x[0]), x, x, true) {
+	g.runners[1].Abort(errors.New("aborted before the run"))
+	for rank, err := range g.run(plan, reduce.Sum, len(x[0]), x, x, true) {
 		assert.Error(t, err, "rank %d", rank)
 	}
-	tr := r.trs[0].(*pinningTransport)
+	tr := g.trs[0].(*pinningTransport)
 	during := tr.registered()
 	tr.Close()
-	r.runners[0].Drain()
+	g.runners[0].Drain()
 	if after := tr.registered(); after >= during || during-after > 16*4<<10*2 {
 		t.Errorf("%d bytes registered after Drain, %d during the run", after, during)
 	}

@@ -82,10 +82,10 @@ func subChunkID(kind requestKind, w int, i int32, u int) uint64 {
 
 func fingerprintID(kind requestKind, channel int) uint64 { return uint64(kind) | uint64(channel)<<32 }
 
-func (t requestID) kind() requestKind { return requestKind(t) }
-func (t requestID) subChunk() int     { return int(t >> 8 & 0xff) }
-func (t requestID) window() int       { return int(t >> 16 & 0xff) }
-func (t requestID) index() int32      { return int32(t >> 32) }
+func (id requestID) kind() requestKind { return requestKind(id) }
+func (id requestID) subChunk() int     { return int(id >> 8 & 0xff) }
+func (id requestID) window() int       { return int(id >> 16 & 0xff) }
+func (id requestID) index() int32      { return int32(id >> 32) }
 
 // regionOf returns the cache entry for the registration of part. Each chunk has two entries,
 // because its source and result may be different memory.

@@ -29,8 +29,8 @@ type edgeCounts [2][][]int64
 
 // NewTraffic returns a Traffic for t with no jobs.
 func (t *Topology) NewTraffic() *Traffic {
-	x := &Traffic{t: t}
-	for _, e := range []*edgeCounts{&x.all, &x.own} {
+	tr := &Traffic{t: t}
+	for _, e := range []*edgeCounts{&tr.all, &tr.own} {
 		for direction := range e {
 			e[direction] = make([][]int64, len(t.levels))
 			for level := 1; level < len(t.levels); level++ {
@@ -38,24 +38,24 @@ func (t *Topology) NewTraffic() *Traffic {
 			}
 		}
 	}
-	return x
+	return tr
 }
 
 // Add adds a job's ring. share is the fraction of time, from 0 to 1, that the job spends
 // communicating. Call Add with the negated share to remove the ring.
-func (x *Traffic) Add(p Placement, order []int, share float64) {
-	x.count(&x.all, p, order, int64(math.Round(share*1e6)))
+func (tr *Traffic) Add(p Placement, order []int, share float64) {
+	tr.count(&tr.all, p, order, int64(math.Round(share*1e6)))
 }
 
-func (x *Traffic) count(e *edgeCounts, p Placement, order []int, weight int64) {
+func (tr *Traffic) count(e *edgeCounts, p Placement, order []int, weight int64) {
 	if len(p) < 2 {
 		return
 	}
 	for i := range p {
 		u, v := p.at(order, i), p.at(order, i+1)
-		for level := x.t.sharedLevel(u, v); level > 0; level-- {
-			e[0][level][x.t.domains[level-1][u]] += weight
-			e[1][level][x.t.domains[level-1][v]] += weight
+		for level := tr.t.sharedLevel(u, v); level > 0; level-- {
+			e[0][level][tr.t.domains[level-1][u]] += weight
+			e[1][level][tr.t.domains[level-1][v]] += weight
 		}
 	}
 }
@@ -70,37 +70,37 @@ func (p Placement) at(order []int, position int) int {
 
 // AllReduce is like [Topology.AllReduce] but includes contention from other rings. share is the
 // value that was passed to Add for this ring, or 0 if the ring was not added.
-func (x *Traffic) AllReduce(p Placement, order []int, bytes, share float64) float64 {
+func (tr *Traffic) AllReduce(p Placement, order []int, bytes, share float64) float64 {
 	ranks := len(p)
 	if ranks < 2 {
 		return 0
 	}
-	x.count(&x.own, p, order, 1)
+	tr.count(&tr.own, p, order, 1)
 	ownWeight := int64(math.Round(share * 1e6))
 	chunk, slowest := bytes/float64(ranks), 0.0
 	for i := range ranks {
 		u, v := p.at(order, i), p.at(order, i+1)
-		level := x.t.sharedLevel(u, v)
+		level := tr.t.sharedLevel(u, v)
 		if level == 0 {
-			slowest = max(slowest, x.t.levels[0].seconds(chunk))
+			slowest = max(slowest, tr.t.levels[0].seconds(chunk))
 		}
 		for ; level > 0; level-- {
 			sharing := 0.0
 			for direction, node := range [2]int{u, v} {
-				domain := x.t.domains[level-1][node]
-				own := x.own[direction][level][domain]
-				others := float64(x.all[direction][level][domain]-own*ownWeight) / 1e6
+				domain := tr.t.domains[level-1][node]
+				own := tr.own[direction][level][domain]
+				others := float64(tr.all[direction][level][domain]-own*ownWeight) / 1e6
 				if level == 1 {
-					nics := x.t.nics(node)
+					nics := tr.t.nics(node)
 					sharing = max(sharing, math.Ceil(float64(own)/nics)+others/nics)
 				} else {
 					sharing = max(sharing, float64(own)+others)
 				}
 			}
-			slowest = max(slowest, x.t.levels[level].seconds(sharing*chunk))
+			slowest = max(slowest, tr.t.levels[level].seconds(sharing*chunk))
 		}
 	}
-	x.count(&x.own, p, order, -1)
+	tr.count(&tr.own, p, order, -1)
 	return float64(2*(ranks-1)) * slowest
 }
 
@@ -117,7 +117,7 @@ func (t *Topology) sharedLevel(u, v int) int {
 
 // DomainLoad returns two maxima over the domains of level: the number of ranks in a domain, and the
 // number of edges of a rank-order ring that leave a domain and therefore share its uplink.
-func (t *Topology) DomainLoad(p Placement, level int) (ranks, leaving int) {
+func (t *Topology) DomainLoad(p Placement, level int) (ranks, exits int) {
 	in, out := map[int32]int{}, map[int32]int{}
 	for i, n := range p {
 		d := t.domains[level][n]
@@ -125,10 +125,10 @@ func (t *Topology) DomainLoad(p Placement, level int) (ranks, leaving int) {
 		ranks = max(ranks, in[d])
 		if t.domains[level][p[(i+1)%len(p)]] != d {
 			out[d]++
-			leaving = max(leaving, out[d])
+			exits = max(exits, out[d])
 		}
 	}
-	return ranks, leaving
+	return ranks, exits
 }
 
 // CommonLevel returns the index of the innermost level at which all ranks share a domain.

@@ -60,19 +60,19 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	}
 	fastest := 0.0 // step time at the innermost level that fits
 	for i, l := range t.levels {
-		w := Preference{Level: l, Required: l.Name == j.Require, AllReduceS: t.idealAllReduce(i, j.Ranks, j.Bytes)}
+		pref := Preference{Level: l, Required: l.Name == j.Require, AllReduceS: t.idealAllReduce(i, j.Ranks, j.Bytes)}
 		for _, capacity := range empty.capacity[i] {
-			w.Capacity = max(w.Capacity, capacity)
+			pref.Capacity = max(pref.Capacity, capacity)
 		}
-		step := j.StepTime(w.AllReduceS)
-		if fastest == 0 && w.Capacity >= j.Ranks {
+		step := j.StepTime(pref.AllReduceS)
+		if fastest == 0 && pref.Capacity >= j.Ranks {
 			fastest = step
 		}
-		w.Slowdown = 1
+		pref.Slowdown = 1
 		if fastest > 0 {
-			w.Slowdown = step / fastest
+			pref.Slowdown = step / fastest
 		}
-		h.Levels = append(h.Levels, w)
+		h.Levels = append(h.Levels, pref)
 	}
 	if last := h.Levels[empty.outermost]; last.Capacity < h.Min {
 		return nil, fmt.Errorf("%w, even when the cluster is empty",
@@ -94,8 +94,8 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	}
 	h.Reasons = append(h.Reasons, h.explain(j)...)
 	for i := range h.Levels { // keep annotations short
-		w := &h.Levels[i]
-		w.AllReduceS, w.Slowdown, w.WaitS = round4(w.AllReduceS), round4(w.Slowdown), round4(w.WaitS)
+		pref := &h.Levels[i]
+		pref.AllReduceS, pref.Slowdown, pref.WaitS = round4(pref.AllReduceS), round4(pref.Slowdown), round4(pref.WaitS)
 	}
 	return h, nil
 }
@@ -129,17 +129,17 @@ func (h *Hint) FeasibleLevels() (feasible []Preference) {
 func (h *Hint) explain(j *Job) (reasons []string) {
 	assumed := false
 	levels := h.FeasibleLevels()
-	for i, w := range levels {
+	for i, pref := range levels {
 		text := fmt.Sprintf("In one %s, an AllReduce of %s among %d ranks takes %s",
-			w.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(w.AllReduceS))
+			pref.Name, formatBytes(h.Bytes), h.Ranks, formatSeconds(pref.AllReduceS))
 		if i > 0 {
-			text += fmt.Sprintf(", and a step takes %.2f times as long as in one %s", w.Slowdown, levels[0].Name)
+			text += fmt.Sprintf(", and a step takes %.2f times as long as in one %s", pref.Slowdown, levels[0].Name)
 		}
-		if w.WaitS >= 1 && i < len(levels)-1 {
-			text += fmt.Sprintf("; this placement is worth waiting up to %s", formatSeconds(w.WaitS))
+		if pref.WaitS >= 1 && i < len(levels)-1 {
+			text += fmt.Sprintf("; this placement is worth waiting up to %s", formatSeconds(pref.WaitS))
 		}
 		reasons = append(reasons, text+".")
-		assumed = assumed || w.Assumed
+		assumed = assumed || pref.Assumed
 	}
 	if assumed {
 		reasons = append(reasons, "Some link costs are defaults. Measure them with arbench tune and pass the result to --profile.")
@@ -170,8 +170,8 @@ func ParseHint(b []byte) (*Hint, error) {
 }
 
 func (h *Hint) levels() (levels []Level) {
-	for _, w := range h.Levels {
-		levels = append(levels, w.Level)
+	for _, pref := range h.Levels {
+		levels = append(levels, pref.Level)
 	}
 	return levels
 }

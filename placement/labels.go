@@ -70,7 +70,7 @@ func knownLevels(nodes []map[string]string) (levels []Level) {
 // missing are omitted.
 func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	var levels []Level
-	if h != nil && slices.ContainsFunc(h.Levels[1:], func(w Preference) bool { return w.Label != "" }) {
+	if h != nil && slices.ContainsFunc(h.Levels[1:], func(pref Preference) bool { return pref.Label != "" }) {
 		levels = h.levels()[1 : len(h.Levels)-1]
 	} else {
 		levels = knownLevels([]map[string]string{labels})

@@ -39,16 +39,16 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 		}
 	}
 	o = Outcome{Actual: h.Levels[actual].Name, Preferred: h.Levels[actual].Name, Factor: 1}
-	for _, w := range h.Levels[:actual] {
-		if w.Required {
-			o.Violated = w.Name
+	for _, pref := range h.Levels[:actual] {
+		if pref.Required {
+			o.Violated = pref.Name
 		}
 	}
-	for _, w := range h.Levels[:actual] {
-		if w.Capacity >= len(locations) {
-			o.Preferred = w.Name
-			if w.AllReduceS > 0 {
-				o.Factor = h.Levels[actual].AllReduceS / w.AllReduceS
+	for _, pref := range h.Levels[:actual] {
+		if pref.Capacity >= len(locations) {
+			o.Preferred = pref.Name
+			if pref.AllReduceS > 0 {
+				o.Factor = h.Levels[actual].AllReduceS / pref.AllReduceS
 			}
 			break
 		}

@@ -160,9 +160,9 @@ func TestBestIsOptimal(t *testing.T) {
 
 // rate returns the throughput of a placement in ranks × steps per second.
 func rate(t testing.TB, topology *placement.Topology, j *placement.Job, p placement.Placement) float64 {
-	s, err := placement.Score(topology, p, j)
+	pred, err := placement.Score(topology, p, j)
 	require.NoError(t, err)
-	return float64(len(p)) / max(s.StepS, 1e-12)
+	return float64(len(p)) / max(pred.StepS, 1e-12)
 }
 
 // bruteForce returns the highest rate of any allowed placement, or 0 if the job does not fit.
@@ -261,14 +261,14 @@ func largeTopology(t testing.TB) *placement.Topology {
 func TestTraffic(t *testing.T) {
 	c := flatTopology(t, 4, 4)
 	alone := placement.Placement{0, 0, 1, 1}
-	x := c.NewTraffic()
-	x.Add(alone, nil, 0.5)
+	tr := c.NewTraffic()
+	tr.Add(alone, nil, 0.5)
 	want := c.AllReduce(alone, nil, 1e8)
-	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5), "a ring must not contend with itself")
-	x.Add(placement.Placement{2, 2, 2}, nil, 1)
-	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5))
-	x.Add(placement.Placement{0, 3}, nil, 1)
-	assert.InEpsilon(t, 2*want, x.AllReduce(alone, nil, 1e8, 0.5), 0.01)
-	x.Add(placement.Placement{0, 3}, nil, -1)
-	assert.Equal(t, want, x.AllReduce(alone, nil, 1e8, 0.5))
+	assert.Equal(t, want, tr.AllReduce(alone, nil, 1e8, 0.5), "a ring must not contend with itself")
+	tr.Add(placement.Placement{2, 2, 2}, nil, 1)
+	assert.Equal(t, want, tr.AllReduce(alone, nil, 1e8, 0.5))
+	tr.Add(placement.Placement{0, 3}, nil, 1)
+	assert.InEpsilon(t, 2*want, tr.AllReduce(alone, nil, 1e8, 0.5), 0.01)
+	tr.Add(placement.Placement{0, 3}, nil, -1)
+	assert.Equal(t, want, tr.AllReduce(alone, nil, 1e8, 0.5))
 }

@@ -37,29 +37,29 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 		}
 	}
 	order := Order(t, p)
-	s := Prediction{
+	pred := Prediction{
 		Level:      t.levels[t.CommonLevel(p)].Name,
 		AllReduceS: t.AllReduce(p, order, j.Bytes),
 		ByRankS:    t.AllReduce(p, nil, j.Bytes),
 		Order:      order,
 	}
-	s.StepS, s.Slowdown = j.StepTime(s.AllReduceS), 1
+	pred.StepS, pred.Slowdown = j.StepTime(pred.AllReduceS), 1
 	for level, capacity := range empty.capacity {
 		for _, r := range capacity {
 			if r >= len(p) {
 				if best := j.StepTime(t.idealAllReduce(level, len(p), j.Bytes)); best > 0 {
-					s.Slowdown = max(1, s.StepS/best)
+					pred.Slowdown = max(1, pred.StepS/best)
 				}
-				return s, nil
+				return pred, nil
 			}
 		}
 	}
-	return s, nil
+	return pred, nil
 }
 
 // Explain returns the result of [Score] as human-readable text.
 func Explain(t *Topology, p Placement, j *Job) (string, error) {
-	s, err := Score(t, p, j)
+	pred, err := Score(t, p, j)
 	if err != nil {
 		return "", err
 	}
@@ -69,12 +69,12 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.",
-		len(p), len(nodes), s.Level, formatBytes(j.Bytes), formatSeconds(s.AllReduceS))
-	if s.ByRankS > 1.001*s.AllReduceS {
-		fmt.Fprintf(&b, " A ring in rank order would take %s because it crosses more domain boundaries.", formatSeconds(s.ByRankS))
+		len(p), len(nodes), pred.Level, formatBytes(j.Bytes), formatSeconds(pred.AllReduceS))
+	if pred.ByRankS > 1.001*pred.AllReduceS {
+		fmt.Fprintf(&b, " A ring in rank order would take %s because it crosses more domain boundaries.", formatSeconds(pred.ByRankS))
 	}
-	if s.Slowdown > 1.001 {
-		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", s.Slowdown)
+	if pred.Slowdown > 1.001 {
+		fmt.Fprintf(&b, " A step takes %.2f times as long as in the smallest domain that could hold the job.", pred.Slowdown)
 	}
 	return b.String(), nil
 }

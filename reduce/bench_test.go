@@ -49,7 +49,7 @@ func BenchmarkSumFloat32(b *testing.B) {
 // result.
 func BenchmarkReducer(b *testing.B) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Float32} {
-		f, _ := reduce.Sum.Reducer(typ)
+		r, _ := reduce.Sum.Reducer(typ)
 		k, _ := reduce.Sum.Kernel(typ)
 		for _, size := range []int{16 << 10, 1 << 20} {
 			for _, count := range []int{2, 4} {
@@ -66,7 +66,7 @@ func BenchmarkReducer(b *testing.B) {
 						}
 					})
 				}
-				run("reducer", func() { f.Reduce(dst, 0, xs...) })
+				run("reducer", func() { r.Reduce(dst, 0, xs...) })
 				run("pairs", func() {
 					k(dst, xs[0], xs[1])
 					for _, x := range xs[2:] {

@@ -47,10 +47,10 @@ type Stream interface {
 	// Copy enqueues a copy from src to dst, which must have the same length. Each may be memory of
 	// this device, imported memory or host memory.
 	Copy(dst, src mem.Memory) error
-	// Reduce enqueues the equivalent of f.Reduce on at most MaxOperands inputs that the device can
-	// address. It does not retain f or xs. A device returns errors.ErrUnsupported for user-defined
+	// Reduce enqueues the equivalent of r.Reduce on at most MaxOperands inputs that the device can
+	// address. It does not retain r or xs. A device returns errors.ErrUnsupported for user-defined
 	// operators and for types that it does not implement.
-	Reduce(f *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error
+	Reduce(r *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error
 	// Convert enqueues the equivalent of the function Convert, on memory that the device can
 	// address.
 	Convert(dst mem.Memory, to Type, src mem.Memory, from Type, factor float64) error
@@ -88,13 +88,13 @@ func (s *HostStream) Copy(dst, src mem.Memory) error {
 	return nil
 }
 
-// Reduce calls f.Reduce.
-func (s *HostStream) Reduce(f *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+// Reduce calls r.Reduce.
+func (s *HostStream) Reduce(r *Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	s.operands = s.operands[:0]
 	for _, x := range xs {
 		s.operands = append(s.operands, x.Bytes())
 	}
-	f.Reduce(dst.Bytes(), ranks, s.operands...)
+	r.Reduce(dst.Bytes(), ranks, s.operands...)
 	return nil
 }
 

@@ -128,24 +128,24 @@ var instructionSets = []*instructionSet{
 // vectorKernels returns the assembly variants of o for t that this CPU supports.
 func vectorKernels(o opcode, t Type) (found []Variant) {
 	for _, set := range instructionSets {
-		f := set.kernels[o][t]
+		k := set.kernels[o][t]
 		if o >= opAnd {
-			f = set.bitwise[o]
+			k = set.bitwise[o]
 		}
-		if f != nil && set.supported {
-			found = append(found, Variant{set.name, f.kernel(genericKernel(o, t))})
+		if k != nil && set.supported {
+			found = append(found, Variant{set.name, k.kernel(genericKernel(o, t))})
 		}
 	}
 	return found
 }
 
-// kernel returns a Kernel that runs f on whole blocks and tail on the remainder.
-func (f asmKernel) kernel(tail Kernel) Kernel {
+// kernel returns a Kernel that runs k on whole blocks and tail on the remainder.
+func (k asmKernel) kernel(tail Kernel) Kernel {
 	return func(dst, a, b []byte) {
 		checkLengths(dst, a, b)
 		n := len(dst) &^ (blockSize - 1)
 		if n > 0 {
-			f(&dst[0], &a[0], &b[0], n)
+			k(&dst[0], &a[0], &b[0], n)
 		}
 		if n < len(dst) {
 			tail(dst[n:], a[n:], b[n:])

@@ -8,16 +8,16 @@ func Reducers(op Op, t Type) map[string]*Reducer {
 	all := map[string]*Reducer{}
 	sums := vectorSums(t.Component(), op.Accumulator(t).Component())
 	for i := range 1 + len(sums) {
-		f, err := op.Reducer(t)
+		r, err := op.Reducer(t)
 		if err != nil {
 			return nil
 		}
-		if f.simd != nil && i > 0 {
-			f.simd.sum = sums[i-1]
+		if r.simd != nil && i > 0 {
+			r.simd.sum = sums[i-1]
 		} else {
-			f.simd = nil
+			r.simd = nil
 		}
-		all[fmt.Sprint(i)] = f
+		all[fmt.Sprint(i)] = r
 	}
 	return all
 }

@@ -37,29 +37,29 @@ func (op Op) Reducer(t Type) (*Reducer, error) {
 	}
 	acc := op.Accumulator(t)
 	steps := op.variantsFor(acc)
-	f := &Reducer{
+	r := &Reducer{
 		op: op, t: t, acc: acc, tile: tileElements(acc) * t.Size(),
 		step: steps[len(steps)-1].Kernel, finish: op.Finish(acc),
 	}
 	if acc != t {
-		f.widen, f.narrow = converterFor(acc, t), converterFor(t, acc)
+		r.widen, r.narrow = converterFor(acc, t), converterFor(t, acc)
 	}
 	// A single arithmetic operation gives the same bits with or without a wider accumulator, but a
 	// complex product consists of several.
 	if acc == t || op.code != opProd || !t.isComplex() {
-		f.pair = v[len(v)-1].Kernel
+		r.pair = v[len(v)-1].Kernel
 	}
 	if all := vectorSums(t.Component(), acc.Component()); op.code == opSum && len(all) > 0 {
-		f.simd = &simdSum{sum: all[len(all)-1]}
+		r.simd = &simdSum{sum: all[len(all)-1]}
 	}
-	return f, nil
+	return r, nil
 }
 
 // Op returns the operator.
-func (f *Reducer) Op() Op { return f.op }
+func (r *Reducer) Op() Op { return r.op }
 
 // Type returns the element type.
-func (f *Reducer) Type() Type { return f.t }
+func (r *Reducer) Type() Type { return r.t }
 
 // Reduce sets dst to the elementwise reduction of one or more inputs. All slices must have the same
 // length, a multiple of the element size, and may have any alignment. dst must either be identical
@@ -70,12 +70,12 @@ func (f *Reducer) Type() Type { return f.t }
 //
 // Reduce allocates only to grow its scratch memory. It panics with a [*PanicError] if a
 // user-defined operator panics.
-func (f *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
-	if f.finish == nil {
+func (r *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
+	if r.finish == nil {
 		ranks = 0
 	}
-	if ranks == 0 && len(xs) == 2 && f.pair != nil && (f.simd == nil || len(dst)%blockSize <= maxScalarTail) {
-		f.pair(dst, xs[0], xs[1])
+	if ranks == 0 && len(xs) == 2 && r.pair != nil && (r.simd == nil || len(dst)%blockSize <= maxScalarTail) {
+		r.pair(dst, xs[0], xs[1])
 		return
 	}
 	for _, x := range xs {
@@ -84,64 +84,64 @@ func (f *Reducer) Reduce(dst []byte, ranks int, xs ...[]byte) {
 	switch {
 	case ranks == 0 && len(xs) == 1:
 		copy(dst, xs[0])
-	case f.simd != nil:
-		f.simd.run(dst, ranks, xs)
-	case f.acc == f.t:
-		for off := 0; off < len(dst); off += f.tile {
-			f.reduceTile(off, dst[off:min(off+f.tile, len(dst))], ranks, xs)
+	case r.simd != nil:
+		r.simd.run(dst, ranks, xs)
+	case r.acc == r.t:
+		for off := 0; off < len(dst); off += r.tile {
+			r.reduceTile(off, dst[off:min(off+r.tile, len(dst))], ranks, xs)
 		}
 	default:
-		for off := 0; off < len(dst); off += f.tile {
-			f.reduceTileWide(off, dst[off:min(off+f.tile, len(dst))], ranks, xs)
+		for off := 0; off < len(dst); off += r.tile {
+			r.reduceTileWide(off, dst[off:min(off+r.tile, len(dst))], ranks, xs)
 		}
 	}
 }
 
 // reduceTile reduces the tile at byte offset off of xs into dst, accumulating in the element type.
 // Intermediate results go to scratch memory because dst may alias an input.
-func (f *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
+func (r *Reducer) reduceTile(off int, dst []byte, ranks int, xs [][]byte) {
 	end, last := off+len(dst), len(xs)-1
 	sum := xs[0][off:end]
 	for i := 1; i < last; i++ {
-		out := f.buffer(0)[:len(dst)]
-		f.step(out, sum, xs[i][off:end])
+		out := r.buffer(0)[:len(dst)]
+		r.step(out, sum, xs[i][off:end])
 		sum = out
 	}
 	if last > 0 {
-		f.step(dst, sum, xs[last][off:end])
+		r.step(dst, sum, xs[last][off:end])
 	} else {
 		copy(dst, sum)
 	}
 	if ranks > 0 {
-		f.finish(dst, ranks)
+		r.finish(dst, ranks)
 	}
 }
 
 // reduceTileWide is like reduceTile for an accumulator that is wider than the element type.
-func (f *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
-	end, n := off+len(dst), len(dst)/f.t.Size()*f.acc.Size()
-	sum, next := f.buffer(0)[:n], f.buffer(1)[:n]
-	f.widen(sum, xs[0][off:end], 1)
+func (r *Reducer) reduceTileWide(off int, dst []byte, ranks int, xs [][]byte) {
+	end, n := off+len(dst), len(dst)/r.t.Size()*r.acc.Size()
+	sum, next := r.buffer(0)[:n], r.buffer(1)[:n]
+	r.widen(sum, xs[0][off:end], 1)
 	for _, x := range xs[1:] {
-		f.widen(next, x[off:end], 1)
-		f.step(sum, sum, next)
+		r.widen(next, x[off:end], 1)
+		r.step(sum, sum, next)
 	}
 	if ranks > 0 {
-		f.finish(sum, ranks)
+		r.finish(sum, ranks)
 	}
-	f.narrow(dst, sum, 1)
+	r.narrow(dst, sum, 1)
 }
 
 // buffer returns scratch buffer i, which holds one tile of accumulators.
-func (f *Reducer) buffer(i int) []byte {
-	if f.scratch[i] == nil {
-		f.scratch[i] = make([]byte, max(tileSize, f.acc.Size()))
+func (r *Reducer) buffer(i int) []byte {
+	if r.scratch[i] == nil {
+		r.scratch[i] = make([]byte, max(tileSize, r.acc.Size()))
 	}
-	return f.scratch[i]
+	return r.scratch[i]
 }
 
 // String returns the operator and the type, as in "sum of float32".
-func (f *Reducer) String() string { return fmt.Sprintf("%v of %v", f.op, f.t) }
+func (r *Reducer) String() string { return fmt.Sprintf("%v of %v", r.op, r.t) }
 
 const (
 	// blockSize is the granularity of the assembly kernels, in bytes.
@@ -163,32 +163,32 @@ type simdSum struct {
 type sumFunc func(dst *byte, operands **byte, count, n, ranks int)
 
 // run implements Reducer.Reduce.
-func (a *simdSum) run(dst []byte, ranks int, xs [][]byte) {
+func (s *simdSum) run(dst []byte, ranks int, xs [][]byte) {
 	n := len(dst) &^ (blockSize - 1)
 	if n > 0 {
-		a.operands = a.operands[:0]
+		s.operands = s.operands[:0]
 		for _, x := range xs {
-			a.operands = append(a.operands, &x[0])
+			s.operands = append(s.operands, &x[0])
 		}
-		a.sum(&dst[0], &a.operands[0], len(xs), n, ranks)
+		s.sum(&dst[0], &s.operands[0], len(xs), n, ranks)
 	}
 	if n < len(dst) {
-		a.tail(dst[n:], n, ranks, xs)
+		s.tail(dst[n:], n, ranks, xs)
 	}
-	clear(a.operands) // do not retain the caller's buffers
+	clear(s.operands) // do not retain the caller's buffers
 }
 
 // tail sums the partial block at byte offset off. It copies the inputs to full blocks so that the
 // assembly stays in bounds.
-func (a *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
-	for len(a.tails) < len(xs) {
-		a.tails = append(a.tails, [blockSize]byte{})
+func (s *simdSum) tail(dst []byte, off, ranks int, xs [][]byte) {
+	for len(s.tails) < len(xs) {
+		s.tails = append(s.tails, [blockSize]byte{})
 	}
-	a.operands = a.operands[:0]
+	s.operands = s.operands[:0]
 	for i, x := range xs {
-		copy(a.tails[i][:], x[off:])
-		a.operands = append(a.operands, &a.tails[i][0])
+		copy(s.tails[i][:], x[off:])
+		s.operands = append(s.operands, &s.tails[i][0])
 	}
-	a.sum(&a.tails[0][0], &a.operands[0], len(xs), blockSize, ranks)
-	copy(dst, a.tails[0][:])
+	s.sum(&s.tails[0][0], &s.operands[0], len(xs), blockSize, ranks)
+	copy(dst, s.tails[0][:])
 }

@@ -18,8 +18,8 @@ import (
 func TestReducers(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			for name, f := range reduce.Reducers(op, typ) {
-				reducetest.RunReducer(t, op.String()+"/"+typ.String()+"/"+name, op, typ, f.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
+			for name, r := range reduce.Reducers(op, typ) {
+				reducetest.RunReducer(t, op.String()+"/"+typ.String()+"/"+name, op, typ, r.Reduce, 1, 2, 3, 4, 5, 6, 7, 8, 9)
 			}
 		}
 	}
@@ -28,14 +28,14 @@ func TestReducers(t *testing.T) {
 // reduceValues reduces one element per rank.
 func reduceValues[T reduce.Number](t *testing.T, op reduce.Op, xs ...T) T {
 	t.Helper()
-	f, err := op.Reducer(reduce.TypeOf[T]())
+	r, err := op.Reducer(reduce.TypeOf[T]())
 	require.NoError(t, err)
 	var operands [][]byte
 	for i := range xs {
 		operands = append(operands, mem.Of(xs[i:i+1]).Bytes())
 	}
 	var result [1]T
-	f.Reduce(mem.Of(result[:]).Bytes(), len(xs), operands...)
+	r.Reduce(mem.Of(result[:]).Bytes(), len(xs), operands...)
 	return result[0]
 }
 
@@ -110,7 +110,7 @@ func TestForwardedPartialResults(t *testing.T) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
 			acc := op.Accumulator(typ)
-			f, err := op.Narrow().Reducer(acc)
+			r, err := op.Narrow().Reducer(acc)
 			require.NoError(t, err)
 			reducetest.RunReducer(t, op.String()+"/"+typ.String(), op, typ, func(dst []byte, ranks int, xs ...[]byte) {
 				size := len(dst) / typ.Size() * acc.Size()
@@ -118,9 +118,9 @@ func TestForwardedPartialResults(t *testing.T) {
 				reduce.Convert(sum, acc, xs[0], typ, 1)
 				for _, x := range xs[1:] {
 					reduce.Convert(own, acc, x, typ, 1)
-					f.Reduce(sum, 0, sum, own)
+					r.Reduce(sum, 0, sum, own)
 				}
-				f.Reduce(sum, ranks, sum)
+				r.Reduce(sum, ranks, sum)
 				reduce.Convert(dst, typ, sum, acc, 1)
 			}, 1, 2, 3)
 		}
@@ -128,36 +128,36 @@ func TestForwardedPartialResults(t *testing.T) {
 }
 
 func TestReducerWithFunc(t *testing.T) {
-	f, err := appendDigit.Reducer(reduce.Int64)
+	r, err := appendDigit.Reducer(reduce.Int64)
 	require.NoError(t, err)
-	reducetest.RunReducer(t, "aliases", appendDigit, reduce.Int64, f.Reduce, 1, 2, 3)
+	reducetest.RunReducer(t, "aliases", appendDigit, reduce.Int64, r.Reduce, 1, 2, 3)
 	assert.Equal(t, int64(1234), reduceValues(t, appendDigit, int64(1), 2, 3, 4))
-	assert.True(t, f.Op() == appendDigit && f.Type() == reduce.Int64 && f.String() == "appendDigit of int64", "%v", f)
+	assert.True(t, r.Op() == appendDigit && r.Type() == reduce.Int64 && r.String() == "appendDigit of int64", "%v", r)
 }
 
 func TestReducerDoesNotAllocate(t *testing.T) {
 	a, b, c := make([]byte, 1008), make([]byte, 1008), make([]byte, 1008)
 	for _, typ := range reduce.Types() {
 		for _, op := range reducetest.Ops(typ) {
-			f, err := op.Reducer(typ)
+			r, err := op.Reducer(typ)
 			require.NoError(t, err)
 			assert.Zero(t, testing.AllocsPerRun(10, func() {
-				f.Reduce(b, 0, a, b)
-				f.Reduce(b, 3, a, b, c)
-				f.Reduce(b[:16], 3, a[:16])
-			}), f)
+				r.Reduce(b, 0, a, b)
+				r.Reduce(b, 3, a, b, c)
+				r.Reduce(b[:16], 3, a[:16])
+			}), r)
 		}
 	}
 }
 
 func TestReducerRejectsLengthMismatch(t *testing.T) {
 	for _, typ := range []reduce.Type{reduce.Int32, reduce.F16, reduce.Float32} {
-		f, err := reduce.Sum.Reducer(typ)
+		r, err := reduce.Sum.Reducer(typ)
 		require.NoError(t, err)
 		for short := range 4 {
 			x := [4][]byte{make([]byte, 64), make([]byte, 64), make([]byte, 64), make([]byte, 64)}
 			x[short] = x[short][:60]
-			assert.Panics(t, func() { f.Reduce(x[0], 0, x[1], x[2], x[3]) }, "%v, operand %d", f, short)
+			assert.Panics(t, func() { r.Reduce(x[0], 0, x[1], x[2], x[3]) }, "%v, operand %d", r, short)
 		}
 	}
 }

@@ -96,17 +96,17 @@ func (c *Cluster) FirstGPU(node int) GPU { return c.first[node] }
 type NodeCount struct{ Node, GPUs int }
 
 // CountByNode counts the GPUs of an allocation per node, in order of first appearance.
-func (c *Cluster) CountByNode(alloc []GPU) (spots []NodeCount) {
+func (c *Cluster) CountByNode(alloc []GPU) (counts []NodeCount) {
 	for _, g := range alloc {
 		n := c.NodeOf(g)
-		i := slices.IndexFunc(spots, func(s NodeCount) bool { return s.Node == n })
+		i := slices.IndexFunc(counts, func(nc NodeCount) bool { return nc.Node == n })
 		if i < 0 {
-			i = len(spots)
-			spots = append(spots, NodeCount{Node: n})
+			i = len(counts)
+			counts = append(counts, NodeCount{Node: n})
 		}
-		spots[i].GPUs++
+		counts[i].GPUs++
 	}
-	return spots
+	return counts
 }
 
 // placementOf appends the node index of each GPU to p.
@@ -125,65 +125,65 @@ type Pool struct {
 }
 
 func newPool(c *Cluster) *Pool {
-	r := &Pool{c: c, free: make([]uint64, len(c.Nodes))}
+	p := &Pool{c: c, free: make([]uint64, len(c.Nodes))}
 	for n := range c.Nodes {
-		r.free[n] = 1<<c.Nodes[n].GPUs - 1
-		r.total += c.Nodes[n].GPUs
+		p.free[n] = 1<<c.Nodes[n].GPUs - 1
+		p.total += c.Nodes[n].GPUs
 	}
-	return r
+	return p
 }
 
-// set makes r a copy of from.
-func (r *Pool) set(from *Pool) {
-	r.c, r.total = from.c, from.total
-	r.free = append(r.free[:0], from.free...)
+// set makes p a copy of from.
+func (p *Pool) set(from *Pool) {
+	p.c, p.total = from.c, from.total
+	p.free = append(p.free[:0], from.free...)
 }
 
-// Clone returns an independent copy of r.
-func (r *Pool) Clone() *Pool {
+// Clone returns an independent copy of p.
+func (p *Pool) Clone() *Pool {
 	c := &Pool{}
-	c.set(r)
+	c.set(p)
 	return c
 }
 
 // Total returns the number of free GPUs.
-func (r *Pool) Total() int { return r.total }
+func (p *Pool) Total() int { return p.total }
 
 // OnNode returns the number of free GPUs on a node.
-func (r *Pool) OnNode(node int) int { return bits.OnesCount64(r.free[node]) }
+func (p *Pool) OnNode(node int) int { return bits.OnesCount64(p.free[node]) }
 
 // Contains reports whether g is free.
-func (r *Pool) Contains(g GPU) bool {
-	n := r.c.node[g]
-	return r.free[n]>>(g-r.c.first[n])&1 == 1
+func (p *Pool) Contains(g GPU) bool {
+	n := p.c.node[g]
+	return p.free[n]>>(g-p.c.first[n])&1 == 1
 }
 
 // Pick removes a node's n lowest-numbered free GPUs from the pool and appends them to gpus. The
 // node must have at least n free GPUs.
-func (r *Pool) Pick(gpus []GPU, node, n int) []GPU {
+func (p *Pool) Pick(gpus []GPU, node, n int) []GPU {
 	for range n {
-		i := bits.TrailingZeros64(r.free[node])
-		r.free[node] &= r.free[node] - 1
-		gpus = append(gpus, r.c.first[node]+GPU(i))
+		i := bits.TrailingZeros64(p.free[node])
+		p.free[node] &= p.free[node] - 1
+		gpus = append(gpus, p.c.first[node]+GPU(i))
 	}
-	r.total -= n
+	p.total -= n
 	return gpus
 }
 
 // Take removes gpus from the pool. All of them must be free.
-func (r *Pool) Take(gpus []GPU) {
+func (p *Pool) Take(gpus []GPU) {
 	for _, g := range gpus {
-		n := r.c.node[g]
-		r.free[n] &^= 1 << (g - r.c.first[n])
+		n := p.c.node[g]
+		p.free[n] &^= 1 << (g - p.c.first[n])
 	}
-	r.total -= len(gpus)
+	p.total -= len(gpus)
 }
 
 // Release returns gpus to the pool. None of them may already be free.
-func (r *Pool) Release(gpus []GPU) {
+func (p *Pool) Release(gpus []GPU) {
 	for _, g := range gpus {
-		n := r.c.node[g]
-		r.free[n] |= 1 << (g - r.c.first[n])
+		n := p.c.node[g]
+		p.free[n] |= 1 << (g - p.c.first[n])
 	}
-	r.total += len(gpus)
+	p.total += len(gpus)
 }

@@ -6,7 +6,7 @@ type CostModel interface {
 	// must be recomputed. The result is valid until the next call.
 	Update(jobs []*JobState) []*JobState
 	// Rate returns the rate of a running job.
-	Rate(a *JobState) Rate
+	Rate(j *JobState) Rate
 	// Speedup returns j's throughput on the given number of GPUs relative to its throughput on
 	// j.GPUs, assuming ideal placements.
 	Speedup(j *Job, gpus int) float64
@@ -31,15 +31,15 @@ func (c *Constant) Speedup(j *Job, gpus int) float64 { return float64(gpus) / fl
 func (c *Constant) Update(jobs []*JobState) []*JobState { return jobs }
 
 // Rate implements [CostModel].
-func (c *Constant) Rate(a *JobState) Rate {
-	p := Rate{int64(len(a.Alloc)), int64(a.GPUs)}
+func (c *Constant) Rate(j *JobState) Rate {
+	r := Rate{int64(len(j.Alloc)), int64(j.GPUs)}
 	if c.Factor <= 1 {
-		return p
+		return r
 	}
-	for _, g := range a.Alloc {
-		if c.Cluster.node[g] != c.Cluster.node[a.Alloc[0]] {
-			return Rate{p.Work * 1e6, p.Time * int64(c.Factor*1e6)}
+	for _, g := range j.Alloc {
+		if c.Cluster.node[g] != c.Cluster.node[j.Alloc[0]] {
+			return Rate{r.Work * 1e6, r.Time * int64(c.Factor*1e6)}
 		}
 	}
-	return p
+	return r
 }

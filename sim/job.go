@@ -84,11 +84,11 @@ type JobState struct {
 // [Job.Duration].
 type Rate struct{ Work, Time int64 }
 
-// scaled returns p multiplied by share, which must be at most 1. It first expands the fraction to
+// scaled returns r multiplied by share, which must be at most 1. It first expands the fraction to
 // minimize rounding error.
-func (p Rate) scaled(share float64) Rate {
-	k := (1 << 62) / max(p.Work, p.Time)
-	return Rate{int64(float64(p.Work*k) * share), p.Time * k}
+func (r Rate) scaled(share float64) Rate {
+	k := (1 << 62) / max(r.Work, r.Time)
+	return Rate{int64(float64(r.Work*k) * share), r.Time * k}
 }
 
 // Progress is a progress model for a job whose speed varies during training.
@@ -104,60 +104,60 @@ type Progress interface {
 }
 
 // Waiting reports whether the job has no GPUs.
-func (a *JobState) Waiting() bool { return a.Alloc == nil }
+func (j *JobState) Waiting() bool { return j.Alloc == nil }
 
 // RunTime returns the total time for which the job has held GPUs.
-func (a *JobState) RunTime() Time {
-	if a.Waiting() {
-		return a.runTime
+func (j *JobState) RunTime() Time {
+	if j.Waiting() {
+		return j.runTime
 	}
-	return a.runTime + *a.now - a.Since
+	return j.runTime + *j.now - j.Since
 }
 
 // GPUTime returns the job's attained service: its run time weighted by its GPU count.
-func (a *JobState) GPUTime() Time {
-	if a.Waiting() {
-		return a.gpuTime
+func (j *JobState) GPUTime() Time {
+	if j.Waiting() {
+		return j.gpuTime
 	}
-	return a.gpuTime + (*a.now-a.Since)*Time(len(a.Alloc))
+	return j.gpuTime + (*j.now-j.Since)*Time(len(j.Alloc))
 }
 
 // WaitTime returns the total time the job has spent queued.
-func (a *JobState) WaitTime() Time { return *a.now - a.Submit - a.RunTime() }
+func (j *JobState) WaitTime() Time { return *j.now - j.Submit - j.RunTime() }
 
 // Done returns the completed portion of Duration.
-func (a *JobState) Done() Time {
-	if a.Waiting() || *a.now <= a.rateSince {
-		return a.done
+func (j *JobState) Done() Time {
+	if j.Waiting() || *j.now <= j.rateSince {
+		return j.done
 	}
-	return min(a.target, a.done+scale(*a.now-a.rateSince, a.rate.Work, a.rate.Time, false))
+	return min(j.target, j.done+scale(*j.now-j.rateSince, j.rate.Work, j.rate.Time, false))
 }
 
 // Remaining returns the remaining run time with the ideal placement.
-func (a *JobState) Remaining() Time {
-	if a.progress != nil {
-		return a.progress.Remaining()
+func (j *JobState) Remaining() Time {
+	if j.progress != nil {
+		return j.progress.Remaining()
 	}
-	return a.Duration - a.Done()
+	return j.Duration - j.Done()
 }
 
 // Progress returns the job's progress model, or nil if it has none.
-func (a *JobState) Progress() Progress { return a.progress }
+func (j *JobState) Progress() Progress { return j.progress }
 
 // Slowdown returns the inverse of the job's current rate, or 1 if the job is waiting.
-func (a *JobState) Slowdown() float64 {
-	if a.Waiting() || a.rate.Work == 0 {
+func (j *JobState) Slowdown() float64 {
+	if j.Waiting() || j.rate.Work == 0 {
 		return 1
 	}
-	return float64(a.rate.Time) / float64(a.rate.Work)
+	return float64(j.rate.Time) / float64(j.rate.Work)
 }
 
 // endTime returns the time at which the job completes at its current rate.
-func (a *JobState) endTime() Time {
-	if a.rate.Work <= 0 {
+func (j *JobState) endTime() Time {
+	if j.rate.Work <= 0 {
 		return Never
 	}
-	return a.rateSince + scale(a.target-a.done, a.rate.Time, a.rate.Work, true)
+	return j.rateSince + scale(j.target-j.done, j.rate.Time, j.rate.Work, true)
 }
 
 // scale returns t*num/den, rounded down or up. It uses a 128-bit product and saturates at Never/2.
@@ -176,13 +176,13 @@ func scale(t Time, num, den int64, up bool) Time {
 	return Time(min(q, uint64(Never/2)))
 }
 
-// useEstimate replaces a's progress model with a fixed amount of remaining work.
-func (a *JobState) useEstimate(work Time, costs CostModel) {
-	j := *a.Job
-	j.Duration = work
-	a.Job, a.progress, a.done, a.target, a.rateSince = &j, nil, 0, work, max(a.rateSince, *a.now)
-	if !a.Waiting() {
-		a.baseRate = costs.Rate(a)
-		a.rate = a.baseRate
+// useEstimate replaces j's progress model with a fixed amount of remaining work.
+func (j *JobState) useEstimate(work Time, costs CostModel) {
+	job := *j.Job
+	job.Duration = work
+	j.Job, j.progress, j.done, j.target, j.rateSince = &job, nil, 0, work, max(j.rateSince, *j.now)
+	if !j.Waiting() {
+		j.baseRate = costs.Rate(j)
+		j.rate = j.baseRate
 	}
 }

@@ -18,7 +18,7 @@ type JobResult struct {
 }
 
 // JCT returns the job completion time: the time from submission to completion.
-func (o *JobResult) JCT() Time { return o.End - o.Submit }
+func (jr *JobResult) JCT() Time { return jr.End - jr.Submit }
 
 // Result is the output of a simulation.
 type Result struct {
@@ -42,22 +42,22 @@ func (r *Result) accumulate(s *simulation, at Time) {
 	}
 }
 
-func (r *Result) add(s *simulation, a *JobState, end Time) {
-	s.updateProgress(a)
-	o := JobResult{
-		Job:         a.Job,
-		Start:       a.Started,
+func (r *Result) add(s *simulation, j *JobState, end Time) {
+	s.updateProgress(j)
+	jr := JobResult{
+		Job:         j.Job,
+		Start:       j.Started,
 		End:         end,
-		GPUTime:     a.GPUTime(),
-		Preemptions: a.Preemptions,
-		Nodes:       len(s.c.Cluster.CountByNode(a.Alloc)),
+		GPUTime:     j.GPUTime(),
+		Preemptions: j.Preemptions,
+		Nodes:       len(s.c.Cluster.CountByNode(j.Alloc)),
 		Slowdown:    1,
 	}
-	if useful := o.GPUTime - a.networkOverhead; useful > 0 {
-		o.Slowdown = float64(o.GPUTime) / float64(useful)
+	if useful := jr.GPUTime - j.networkOverhead; useful > 0 {
+		jr.Slowdown = float64(jr.GPUTime) / float64(useful)
 	}
-	r.LostGPUSeconds += a.networkOverhead.Seconds()
-	r.Jobs = append(r.Jobs, o)
+	r.LostGPUSeconds += j.networkOverhead.Seconds()
+	r.Jobs = append(r.Jobs, jr)
 }
 
 func (r *Result) finish(s *simulation) {
@@ -87,9 +87,9 @@ func (r *Result) Summary() Summary {
 	}
 	times := make([]float64, len(r.Jobs))
 	for i := range r.Jobs {
-		o := &r.Jobs[i]
-		times[i] = o.JCT().Seconds()
-		s.AvgWait += (o.Start - o.Submit).Seconds() / float64(len(r.Jobs))
+		jr := &r.Jobs[i]
+		times[i] = jr.JCT().Seconds()
+		s.AvgWait += (jr.Start - jr.Submit).Seconds() / float64(len(r.Jobs))
 	}
 	s.AvgJCT = stat.Mean(times, nil)
 	slices.Sort(times)

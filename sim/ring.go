@@ -45,31 +45,31 @@ func (r *Ring) Speedup(j *Job, gpus int) float64 {
 // Update implements [CostModel].
 func (r *Ring) Update(jobs []*JobState) []*JobState {
 	r.changed = append(r.changed[:0], jobs...)
-	for _, a := range jobs {
-		if old := r.rings[a]; old != nil {
-			delete(r.rings, a)
+	for _, j := range jobs {
+		if old := r.rings[j]; old != nil {
+			delete(r.rings, j)
 			r.traffic.Add(old.nodes, nil, -old.dutyCycle)
 			for _, uplink := range old.uplinks {
-				r.jobsByUplink[uplink] = slices.DeleteFunc(r.jobsByUplink[uplink], func(b *JobState) bool { return b == a })
+				r.jobsByUplink[uplink] = slices.DeleteFunc(r.jobsByUplink[uplink], func(b *JobState) bool { return b == j })
 				r.changed = append(r.changed, r.jobsByUplink[uplink]...)
 			}
 		}
-		if len(a.Alloc) < 2 || a.Bytes == 0 {
+		if len(j.Alloc) < 2 || j.Bytes == 0 {
 			continue
 		}
-		added := &ring{nodes: r.c.placementOf(nil, a.Alloc)}
-		alone := r.c.Topology.AllReduce(added.nodes, nil, a.Bytes)
-		added.idealStep = stepTime(a.Job, r.c.Topology.MinAllReduce(a.GPUs, a.Bytes))
-		added.dutyCycle = min(1, alone/stepTime(a.Job, alone))
+		added := &ring{nodes: r.c.placementOf(nil, j.Alloc)}
+		alone := r.c.Topology.AllReduce(added.nodes, nil, j.Bytes)
+		added.idealStep = stepTime(j.Job, r.c.Topology.MinAllReduce(j.GPUs, j.Bytes))
+		added.dutyCycle = min(1, alone/stepTime(j.Job, alone))
 		added.uplinks = r.c.Topology.Uplinks(added.nodes, nil)
-		r.rings[a] = added
+		r.rings[j] = added
 		r.traffic.Add(added.nodes, nil, added.dutyCycle)
 		for _, uplink := range added.uplinks {
 			r.changed = append(r.changed, r.jobsByUplink[uplink]...)
-			r.jobsByUplink[uplink] = append(r.jobsByUplink[uplink], a)
+			r.jobsByUplink[uplink] = append(r.jobsByUplink[uplink], j)
 		}
 	}
-	slices.SortFunc(r.changed, func(a, b *JobState) int { return a.seq - b.seq })
+	slices.SortFunc(r.changed, func(js, b *JobState) int { return js.seq - b.seq })
 	r.changed = slices.Compact(r.changed)
 	return r.changed
 }
@@ -81,13 +81,13 @@ func stepTime(j *Job, allReduce float64) float64 {
 }
 
 // Rate implements [CostModel].
-func (r *Ring) Rate(a *JobState) Rate {
-	work, time := int64(len(a.Alloc)), int64(a.GPUs)
-	n := r.rings[a]
+func (r *Ring) Rate(j *JobState) Rate {
+	work, time := int64(len(j.Alloc)), int64(j.GPUs)
+	n := r.rings[j]
 	if n == nil {
 		return Rate{work, time}
 	}
-	step := stepTime(a.Job, r.traffic.AllReduce(n.nodes, nil, a.Bytes, n.dutyCycle))
+	step := stepTime(j.Job, r.traffic.AllReduce(n.nodes, nil, j.Bytes, n.dutyCycle))
 	if work >= time {
 		step = max(step, n.idealStep)
 	}

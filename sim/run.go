@@ -209,58 +209,58 @@ func (s *simulation) handle(e event) bool {
 }
 
 func (s *simulation) submit(j *Job) {
-	a := &JobState{Job: j, Since: s.now, Started: -1, Speed: 1, now: &s.now, seq: s.submitted, progress: s.c.Costs.Progress(j)}
+	js := &JobState{Job: j, Since: s.now, Started: -1, Speed: 1, now: &s.now, seq: s.submitted, progress: s.c.Costs.Progress(j)}
 	s.submitted++
-	a.target = j.Duration
+	js.target = j.Duration
 	if t, ok := s.c.Scheduler.(Terminator); ok {
 		if part := t.StopFraction(j); part < 1 {
-			a.target = Time(float64(j.Duration) * part)
+			js.target = Time(float64(j.Duration) * part)
 		}
 	}
-	s.jobs[j.ID] = a
-	s.waiting, s.arrived = append(s.waiting, a), append(s.arrived, a)
-	s.emit("submit", a, nil)
+	s.jobs[j.ID] = js
+	s.waiting, s.arrived = append(s.waiting, js), append(s.arrived, js)
+	s.emit("submit", js, nil)
 }
 
 // advance handles a job event. It completes the job or queues the job's next event.
-func (s *simulation) advance(a *JobState) (ended bool) {
+func (s *simulation) advance(j *JobState) (ended bool) {
 	end := s.now
-	if a.progress != nil {
-		if end, ended = a.progress.Advance(s.now); !ended {
-			s.scheduleEvent(a)
+	if j.progress != nil {
+		if end, ended = j.progress.Advance(s.now); !ended {
+			s.scheduleEvent(j)
 			return false
 		}
 	}
-	s.emit("end", a, a.Alloc)
-	s.result.add(s, a, end)
-	s.totalJCT += end - a.Submit
-	s.release(a)
-	a.Ended = true
-	s.running = remove(s.running, a)
-	delete(s.jobs, a.ID)
-	s.updateRates([]*JobState{a})
+	s.emit("end", j, j.Alloc)
+	s.result.add(s, j, end)
+	s.totalJCT += end - j.Submit
+	s.release(j)
+	j.Ended = true
+	s.running = remove(s.running, j)
+	delete(s.jobs, j.ID)
+	s.updateRates([]*JobState{j})
 	return true
 }
 
-// release frees a's GPUs and invalidates its queued event.
-func (s *simulation) release(a *JobState) {
-	s.updateProgress(a)
-	a.runTime, a.gpuTime = a.RunTime(), a.GPUTime()
-	s.free.Release(a.Alloc)
-	a.Alloc, a.Since = nil, s.now
-	a.version++
+// release frees j's GPUs and invalidates its queued event.
+func (s *simulation) release(j *JobState) {
+	s.updateProgress(j)
+	j.runTime, j.gpuTime = j.RunTime(), j.GPUTime()
+	s.free.Release(j.Alloc)
+	j.Alloc, j.Since = nil, s.now
+	j.version++
 }
 
-// updateProgress credits a with the work done since a.rateSince.
-func (s *simulation) updateProgress(a *JobState) {
-	if a.Waiting() || s.now <= a.rateSince {
+// updateProgress credits j with the work done since j.rateSince.
+func (s *simulation) updateProgress(j *JobState) {
+	if j.Waiting() || s.now <= j.rateSince {
 		return
 	}
-	done := a.Done()
-	if slower := a.baseRate.Time*int64(len(a.Alloc)) - a.baseRate.Work*int64(a.GPUs); slower > 0 {
-		a.networkOverhead += scale(s.now-a.rateSince, slower, a.baseRate.Time, false)
+	done := j.Done()
+	if slower := j.baseRate.Time*int64(len(j.Alloc)) - j.baseRate.Work*int64(j.GPUs); slower > 0 {
+		j.networkOverhead += scale(s.now-j.rateSince, slower, j.baseRate.Time, false)
 	}
-	a.done, a.rateSince = done, s.now
+	j.done, j.rateSince = done, s.now
 }
 
 // apply executes decisions. All GPUs are released before any are allocated, so one job can take
@@ -268,54 +268,54 @@ func (s *simulation) updateProgress(a *JobState) {
 func (s *simulation) apply(decisions []Decision) error {
 	s.moved = s.moved[:0]
 	for _, d := range decisions {
-		a := d.Job
-		if a.Waiting() || slices.Equal(a.Alloc, d.Alloc) {
+		j := d.Job
+		if j.Waiting() || slices.Equal(j.Alloc, d.Alloc) {
 			continue
 		}
-		old := a.Alloc
-		s.release(a)
-		s.running = remove(s.running, a)
-		s.waiting = insert(s.waiting, a)
-		s.moved = append(s.moved, a)
+		old := j.Alloc
+		s.release(j)
+		s.running = remove(s.running, j)
+		s.waiting = insert(s.waiting, j)
+		s.moved = append(s.moved, j)
 		if d.Alloc == nil {
-			a.Preemptions++
+			j.Preemptions++
 			s.result.Preemptions++
-			s.emit("stop", a, old)
+			s.emit("stop", j, old)
 		} else {
-			a.Migrations++
+			j.Migrations++
 		}
 	}
 	for _, d := range decisions {
-		a := d.Job
-		if d.Alloc == nil || !a.Waiting() {
-			if !a.Waiting() && d.Speed > 0 && d.Speed != a.Speed {
-				s.updateProgress(a)
-				a.Speed = d.Speed
-				s.moved = append(s.moved, a)
+		j := d.Job
+		if d.Alloc == nil || !j.Waiting() {
+			if !j.Waiting() && d.Speed > 0 && d.Speed != j.Speed {
+				s.updateProgress(j)
+				j.Speed = d.Speed
+				s.moved = append(s.moved, j)
 			}
 			continue
 		}
 		for _, g := range d.Alloc {
 			if !s.free.Contains(g) {
-				return fmt.Errorf("sim: scheduler assigned GPU %d to job %d, but the GPU is not free", g, a.ID)
+				return fmt.Errorf("sim: scheduler assigned GPU %d to job %d, but the GPU is not free", g, j.ID)
 			}
 			s.free.Take([]GPU{g})
 		}
-		a.Alloc, a.Since, a.rateSince, a.Speed = d.Alloc, s.now, s.now+d.Delay, 1
+		j.Alloc, j.Since, j.rateSince, j.Speed = d.Alloc, s.now, s.now+d.Delay, 1
 		if d.Speed > 0 {
-			a.Speed = d.Speed
+			j.Speed = d.Speed
 		}
-		if a.Started < 0 {
-			a.Started = s.now
+		if j.Started < 0 {
+			j.Started = s.now
 		}
-		s.waiting = remove(s.waiting, a)
-		s.running = insert(s.running, a)
-		s.moved = append(s.moved, a)
-		s.emit("start", a, d.Alloc)
+		s.waiting = remove(s.waiting, j)
+		s.running = insert(s.running, j)
+		s.moved = append(s.moved, j)
+		s.emit("start", j, d.Alloc)
 	}
-	for _, a := range s.moved {
-		if a.progress != nil {
-			a.progress.Place(s.now, a.Alloc, max(0, a.rateSince-s.now))
+	for _, j := range s.moved {
+		if j.progress != nil {
+			j.progress.Place(s.now, j.Alloc, max(0, j.rateSince-s.now))
 		}
 	}
 	s.updateRates(s.moved)
@@ -328,48 +328,48 @@ func (s *simulation) updateRates(jobs []*JobState) {
 	if len(jobs) == 0 {
 		return
 	}
-	for _, a := range s.c.Costs.Update(jobs) {
-		if a.Waiting() {
+	for _, j := range s.c.Costs.Update(jobs) {
+		if j.Waiting() {
 			continue
 		}
-		s.updateProgress(a)
-		if a.progress == nil {
-			a.baseRate = s.c.Costs.Rate(a)
-			a.rate = a.baseRate
-			if a.Speed != 1 {
-				a.rate = a.baseRate.scaled(a.Speed)
+		s.updateProgress(j)
+		if j.progress == nil {
+			j.baseRate = s.c.Costs.Rate(j)
+			j.rate = j.baseRate
+			if j.Speed != 1 {
+				j.rate = j.baseRate.scaled(j.Speed)
 			}
 		}
-		s.scheduleEvent(a)
+		s.scheduleEvent(j)
 	}
 }
 
-// scheduleEvent queues a's next event and invalidates the previous one.
-func (s *simulation) scheduleEvent(a *JobState) {
-	a.version++
+// scheduleEvent queues j's next event and invalidates the previous one.
+func (s *simulation) scheduleEvent(j *JobState) {
+	j.version++
 	at := Never
-	if a.progress != nil {
-		at = a.progress.Next(s.now)
-	} else if at = a.endTime(); s.c.Quantum > 0 && at < Never {
+	if j.progress != nil {
+		at = j.progress.Next(s.now)
+	} else if at = j.endTime(); s.c.Quantum > 0 && at < Never {
 		at = (at + s.c.Quantum - 1) / s.c.Quantum * s.c.Quantum
 	}
-	s.events.add(event{at: at, kind: jobEvent, seq: a.seq, version: a.version, job: a})
+	s.events.add(event{at: at, kind: jobEvent, seq: j.seq, version: j.version, job: j})
 }
 
-func (s *simulation) emit(eventType string, a *JobState, alloc []GPU) {
+func (s *simulation) emit(eventType string, j *JobState, alloc []GPU) {
 	if s.c.Observe != nil {
-		s.c.Observe(Event{At: s.now, Type: eventType, Job: a, GPUs: alloc})
+		s.c.Observe(Event{At: s.now, Type: eventType, Job: j, GPUs: alloc})
 	}
 }
 
-// insert adds a to jobs, which is sorted in submission order.
-func insert(jobs []*JobState, a *JobState) []*JobState {
-	i, _ := slices.BinarySearchFunc(jobs, a.seq, func(b *JobState, n int) int { return b.seq - n })
-	return slices.Insert(jobs, i, a)
+// insert adds j to jobs, which is sorted in submission order.
+func insert(jobs []*JobState, j *JobState) []*JobState {
+	i, _ := slices.BinarySearchFunc(jobs, j.seq, func(b *JobState, n int) int { return b.seq - n })
+	return slices.Insert(jobs, i, j)
 }
 
-func remove(jobs []*JobState, a *JobState) []*JobState {
-	i, ok := slices.BinarySearchFunc(jobs, a.seq, func(b *JobState, n int) int { return b.seq - n })
+func remove(jobs []*JobState, j *JobState) []*JobState {
+	i, ok := slices.BinarySearchFunc(jobs, j.seq, func(b *JobState, n int) int { return b.seq - n })
 	if !ok {
 		return jobs
 	}
@@ -403,8 +403,8 @@ func (s *simulation) takeOffline(gpus []GPU) {
 // applyChange applies a node or GPU failure or recovery, or a rank failure.
 func (s *simulation) applyChange(ch *Change) {
 	if ch.Node == "" {
-		if a := s.jobs[ch.Job]; a != nil && !a.Waiting() {
-			s.fail(a)
+		if j := s.jobs[ch.Job]; j != nil && !j.Waiting() {
+			s.fail(j)
 		}
 		return
 	}
@@ -419,9 +419,9 @@ func (s *simulation) applyChange(ch *Change) {
 			}
 		}
 	} else {
-		for _, a := range slices.Clone(s.running) {
-			if slices.ContainsFunc(a.Alloc, func(g GPU) bool { return slices.Contains(gpus, g) }) {
-				s.fail(a)
+		for _, j := range slices.Clone(s.running) {
+			if slices.ContainsFunc(j.Alloc, func(g GPU) bool { return slices.Contains(gpus, g) }) {
+				s.fail(j)
 			}
 		}
 		s.takeOffline(gpus)
@@ -432,14 +432,14 @@ func (s *simulation) applyChange(ch *Change) {
 }
 
 // fail requeues a job that lost a rank. Checkpointing is modeled as free, so no progress is lost.
-func (s *simulation) fail(a *JobState) {
-	s.emit("fail", a, a.Alloc)
-	s.release(a)
-	a.Preemptions++
-	s.running = remove(s.running, a)
-	s.waiting = insert(s.waiting, a)
-	if a.progress != nil {
-		a.progress.Place(s.now, nil, 0)
+func (s *simulation) fail(j *JobState) {
+	s.emit("fail", j, j.Alloc)
+	s.release(j)
+	j.Preemptions++
+	s.running = remove(s.running, j)
+	s.waiting = insert(s.waiting, j)
+	if j.progress != nil {
+		j.progress.Place(s.now, nil, 0)
 	}
-	s.updateRates([]*JobState{a})
+	s.updateRates([]*JobState{j})
 }

@@ -87,13 +87,13 @@ func (v *View) Ended() (jobs int, mean Time) {
 // Rand returns the simulation's random number generator, seeded with [Config.Seed].
 func (v *View) Rand() *rand.Rand { return v.s.rand }
 
-// Explaining reports whether explanations were requested for a. Use it to avoid formatting reasons
+// Explaining reports whether explanations were requested for j. Use it to avoid formatting reasons
 // that would be discarded.
-func (v *View) Explaining(a *JobState) bool { return v.s.c.Explain != nil && a.ID == v.s.c.ExplainID }
+func (v *View) Explaining(j *JobState) bool { return v.s.c.Explain != nil && j.ID == v.s.c.ExplainID }
 
-// Explain reports why a is still queued. It does nothing unless [View.Explaining] is true.
-func (v *View) Explain(a *JobState, reason string) {
-	if v.Explaining(a) {
+// Explain reports why j is still queued. It does nothing unless [View.Explaining] is true.
+func (v *View) Explain(j *JobState, reason string) {
+	if v.Explaining(j) {
 		v.s.c.Explain(v.Now(), reason)
 	}
 }
@@ -117,11 +117,11 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	}
 	f.view.s = f
 	clone := func(jobs []*JobState) (copies []*JobState) {
-		for _, a := range jobs {
-			b := *a
+		for _, j := range jobs {
+			b := *j
 			b.now = &f.now
 			if b.progress != nil {
-				b.useEstimate(a.Remaining(), c.Costs)
+				b.useEstimate(j.Remaining(), c.Costs)
 			}
 			f.jobs[b.ID] = &b
 			copies = append(copies, &b)
@@ -130,9 +130,9 @@ func (v *View) PredictJCT(ctx context.Context, s Scheduler) (Time, error) {
 	}
 	f.waiting, f.running = clone(from.waiting), clone(from.running)
 	f.arrived = append(f.arrived, f.waiting...)
-	for _, a := range f.running {
-		f.arrived = insert(f.arrived, a)
-		f.scheduleEvent(a)
+	for _, j := range f.running {
+		f.arrived = insert(f.arrived, j)
+		f.scheduleEvent(j)
 	}
 	err := f.run(ctx)
 	return f.totalJCT / Time(max(1, len(f.result.Jobs))), err

@@ -17,14 +17,14 @@ type staticScheduler map[int][]sim.GPU
 
 func (s staticScheduler) Schedule(v *sim.View) (decisions []sim.Decision, _ sim.Time) {
 	pool := v.Free()
-	for _, a := range v.Waiting() {
+	for _, j := range v.Waiting() {
 		free := true
-		for _, g := range s[a.ID] {
+		for _, g := range s[j.ID] {
 			free = free && pool.Contains(g)
 		}
 		if free {
-			pool.Take(s[a.ID])
-			decisions = append(decisions, sim.Decision{Job: a, Alloc: s[a.ID]})
+			pool.Take(s[j.ID])
+			decisions = append(decisions, sim.Decision{Job: j, Alloc: s[j.ID]})
 		}
 	}
 	return decisions, sim.Never
@@ -37,8 +37,8 @@ func run(t *testing.T, c sim.Config) map[int]sim.JobResult {
 	result, err := sim.Run(t.Context(), c)
 	require.NoError(t, err)
 	jobs := map[int]sim.JobResult{}
-	for _, o := range result.Jobs {
-		jobs[o.ID] = o
+	for _, jr := range result.Jobs {
+		jobs[jr.ID] = jr
 	}
 	return jobs
 }
@@ -130,8 +130,8 @@ func TestErrors(t *testing.T) {
 type doubleBookingScheduler struct{}
 
 func (doubleBookingScheduler) Schedule(v *sim.View) (d []sim.Decision, _ sim.Time) {
-	for _, a := range v.Waiting() {
-		d = append(d, sim.Decision{Job: a, Alloc: []sim.GPU{0}})
+	for _, j := range v.Waiting() {
+		d = append(d, sim.Decision{Job: j, Alloc: []sim.GPU{0}})
 	}
 	return d, sim.Never
 }
@@ -166,20 +166,20 @@ type predictingScheduler struct {
 	err  error
 }
 
-func (f *predictingScheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
-	if len(v.Running()) > 0 && f.mean == 0 {
-		f.mean, f.err = v.PredictJCT(context.Background(), f.staticScheduler)
+func (p *predictingScheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
+	if len(v.Running()) > 0 && p.mean == 0 {
+		p.mean, p.err = v.PredictJCT(context.Background(), p.staticScheduler)
 	}
-	return f.staticScheduler.Schedule(v)
+	return p.staticScheduler.Schedule(v)
 }
 
 // TestPredictJCT checks that jobs with a progress model complete in a forked simulation.
 func TestPredictJCT(t *testing.T) {
 	c, err := sim.Uniform(1, 1, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	f := &predictingScheduler{staticScheduler: staticScheduler{1: {0}, 2: {0}}}
-	run(t, sim.Config{Cluster: c, Scheduler: f, Costs: &oneHourCosts{sim.Constant{Cluster: c}},
+	p := &predictingScheduler{staticScheduler: staticScheduler{1: {0}, 2: {0}}}
+	run(t, sim.Config{Cluster: c, Scheduler: p, Costs: &oneHourCosts{sim.Constant{Cluster: c}},
 		Submitters: []sim.Submitter{submit(&sim.Job{ID: 1, GPUs: 1}, &sim.Job{ID: 2, GPUs: 1, Submit: time.Second})}})
-	require.NoError(t, f.err)
-	assert.InDelta(t, 1.5, f.mean.Hours(), 0.01)
+	require.NoError(t, p.err)
+	assert.InDelta(t, 1.5, p.mean.Hours(), 0.01)
 }

@@ -8,24 +8,24 @@ type CompletionQueue struct {
 }
 
 // Reserve grows the capacity to n completions so that Add does not allocate.
-func (f *CompletionQueue) Reserve(n int) {
-	if cap(f.list) < n {
-		f.list = append(make([]Completion, 0, n), f.list...)
+func (q *CompletionQueue) Reserve(n int) {
+	if cap(q.list) < n {
+		q.list = append(make([]Completion, 0, n), q.list...)
 	}
 }
 
 // Add appends c to the queue.
-func (f *CompletionQueue) Add(c Completion) { f.list = append(f.list, c) }
+func (q *CompletionQueue) Add(c Completion) { q.list = append(q.list, c) }
 
 // Ready reports whether the queue holds any completions.
-func (f *CompletionQueue) Ready() bool { return f.head < len(f.list) }
+func (q *CompletionQueue) Ready() bool { return q.head < len(q.list) }
 
 // Take moves up to len(done) of the oldest completions into done and returns their number.
-func (f *CompletionQueue) Take(done []Completion) int {
-	n := copy(done, f.list[f.head:])
-	f.head += n
-	if f.head == len(f.list) {
-		f.list, f.head = f.list[:0], 0
+func (q *CompletionQueue) Take(done []Completion) int {
+	n := copy(done, q.list[q.head:])
+	q.head += n
+	if q.head == len(q.list) {
+		q.list, q.head = q.list[:0], 0
 	}
 	return n
 }

@@ -69,8 +69,8 @@ const (
 
 // requestID packs the connection index (bits 32-63), the request kind (16-31) and the receive
 // buffer slot (0-15).
-func (c *conn) requestID(p requestKind, slot int) uint64 {
-	return uint64(c.index)<<32 | uint64(p)<<16 | uint64(slot)
+func (c *conn) requestID(kind requestKind, slot int) uint64 {
+	return uint64(c.index)<<32 | uint64(kind)<<16 | uint64(slot)
 }
 
 func connIndex(id uint64) int { return int(id >> 32) }
@@ -161,17 +161,17 @@ func (c *conn) appendSends(n int) int {
 
 // setMessageWR makes c.wrs[n] an inline send of m. Payload notifications are always signaled.
 // Credits are signaled periodically, because only completions free send queue entries.
-func (c *conn) setMessageWR(n int, m message, p requestKind) {
+func (c *conn) setMessageWR(n int, m message, kind requestKind) {
 	m.put(&c.inlineData[n])
 	c.unsignaled++
 	w := &c.wrs[n]
 	*w = ibv.WR{
-		ID:       c.requestID(p, 0),
+		ID:       c.requestID(kind, 0),
 		Local:    uint64(mem.Bytes(c.inlineData[n][:]).Address()),
 		Length:   messageSize,
 		Send:     true,
 		Inline:   true,
-		Signaled: p == wrPayload || c.unsignaled >= maxBatch/2,
+		Signaled: kind == wrPayload || c.unsignaled >= maxBatch/2,
 	}
 	if w.Signaled {
 		c.unsignaled = 0
@@ -179,15 +179,15 @@ func (c *conn) setMessageWR(n int, m message, p requestKind) {
 }
 
 // handleWC processes a work completion of the connection's QP.
-func (c *conn) handleWC(d *ibv.WC) {
+func (c *conn) handleWC(wc *ibv.WC) {
 	if c.err != nil {
 		return // stale completion of a closed connection
 	}
-	if d.Status != 0 {
-		c.handleErrorWC(d)
+	if wc.Status != 0 {
+		c.handleErrorWC(wc)
 		return
 	}
-	switch requestKind(d.ID >> 16 & 0xffff) {
+	switch requestKind(wc.ID >> 16 & 0xffff) {
 	case wrPayload:
 		p := c.sends.at(0)
 		if p.truncated {
@@ -197,7 +197,7 @@ func (c *conn) handleWC(d *ibv.WC) {
 		c.posted--
 		c.complete(&c.sends, transport.Completion{Seq: p.Seq, Tag: p.Tag, N: p.Len})
 	case wrRecv:
-		m, err := parseMessage(c.recvBufs.take(int(d.ID&0xffff), int(d.Bytes)))
+		m, err := parseMessage(c.recvBufs.take(int(wc.ID&0xffff), int(wc.Bytes)))
 		if err == nil {
 			err = c.recvBufs.repost(c)
 		}
@@ -308,11 +308,11 @@ var statusHints = map[uint32]string{
 }
 
 // handleErrorWC fails the connection after a work completion with an error status.
-func (c *conn) handleErrorWC(d *ibv.WC) {
+func (c *conn) handleErrorWC(wc *ibv.WC) {
 	r := c.t.rails[c.rail]
 	text := fmt.Sprintf("%s (status %d, vendor error %#x) on QP %d of %v",
-		ibv.StatusText(d.Status), d.Status, d.VendorErr, d.QPNum, r.port)
-	if cause := statusHints[d.Status]; cause != "" {
+		ibv.StatusText(wc.Status), wc.Status, wc.VendorErr, wc.QPNum, r.port)
+	if cause := statusHints[wc.Status]; cause != "" {
 		text += ": " + cause
 	}
 	if state, err := r.device.QueryPort(r.port.Number); err == nil && !state.Active {

@@ -97,8 +97,8 @@ func (c *conn) open() (err error) {
 
 // request returns a control request for qpInfo slot i. Slots 0 and 1 are for sending, 2 and 3 for
 // receiving.
-func (g *handshakeState) request(c *conn, i int, id requestKind) transport.Request {
-	return transport.Request{Region: g.region, Off: i * qpInfoSize, Len: qpInfoSize, ID: c.requestID(id, 0)}
+func (h *handshakeState) request(c *conn, i int, id requestKind) transport.Request {
+	return transport.Request{Region: h.region, Off: i * qpInfoSize, Len: qpInfoSize, ID: c.requestID(id, 0)}
 }
 
 func (c *conn) sendQPInfo(i int, info qpInfo) error {
@@ -182,7 +182,7 @@ func (c *conn) receivedQPInfo(i, n int) (qpInfo, error) {
 // connect connects the QP to the peer's and sends the ready notification.
 func (c *conn) connect(info *qpInfo) error {
 	r := c.t.rails[c.rail]
-	l := ibv.ConnectParams{
+	params := ibv.ConnectParams{
 		GID:          info.gid,
 		LID:          info.lid,
 		DestQPNum:    info.qpn,
@@ -196,10 +196,10 @@ func (c *conn) connect(info *qpInfo) error {
 		Timeout:      ackTimeout(c.t.id.PeerTimeout),
 		Retries:      retryCount,
 	}
-	if err := c.qp.Connect(&l); err != nil {
+	if err := c.qp.Connect(&params); err != nil {
 		return fmt.Errorf("%w (from %v, GID %x, to QP %d at GID %x)", err, r.port, r.port.GID, info.qpn, info.gid)
 	}
-	return c.sendQPInfo(1, qpInfo{qpn: c.qp.Number, psn: c.handshake.psn, mtu: uint8(l.MTU), ready: true})
+	return c.sendQPInfo(1, qpInfo{qpn: c.qp.Number, psn: c.handshake.psn, mtu: uint8(params.MTU), ready: true})
 }
 
 // retryCount is the QP's retransmission limit. Soft-RoCE treats the maximum, 7, as infinite.
@@ -228,9 +228,9 @@ func unwrapOpError(err error) error {
 }
 
 // close deregisters the handshake buffer. The control connection must be closed first.
-func (g *handshakeState) close() {
-	if g.region != nil {
-		g.region.Close()
-		g.region = nil
+func (h *handshakeState) close() {
+	if h.region != nil {
+		h.region.Close()
+		h.region = nil
 	}
 }

@@ -75,16 +75,16 @@ const qpInfoSize = 40
 
 const qpInfoMagic = 0x476e5201 // version 1, "RnG"
 
-func (g *qpInfo) put(b []byte) {
+func (info *qpInfo) put(b []byte) {
 	le := binary.LittleEndian
 	clear(b[:qpInfoSize])
 	le.PutUint32(b[0:], qpInfoMagic)
-	le.PutUint32(b[4:], g.qpn)
-	le.PutUint32(b[8:], g.psn)
-	copy(b[12:28], g.gid[:])
-	le.PutUint16(b[28:], g.lid)
-	b[30] = g.mtu
-	if g.ready {
+	le.PutUint32(b[4:], info.qpn)
+	le.PutUint32(b[8:], info.psn)
+	copy(b[12:28], info.gid[:])
+	le.PutUint16(b[28:], info.lid)
+	b[30] = info.mtu
+	if info.ready {
 		b[31] = 1
 	}
 }
@@ -94,7 +94,7 @@ func parseQPInfo(b []byte) (qpInfo, error) {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake has %d bytes, want %d", transport.ErrProtocol, len(b), qpInfoSize)
 	}
 	le := binary.LittleEndian
-	g := qpInfo{
+	info := qpInfo{
 		qpn:   le.Uint32(b[4:]),
 		psn:   le.Uint32(b[8:]),
 		gid:   [16]byte(b[12:28]),
@@ -102,8 +102,8 @@ func parseQPInfo(b []byte) (qpInfo, error) {
 		mtu:   b[30],
 		ready: b[31] == 1,
 	}
-	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || g.mtu < 1 || g.mtu > 5 || g.psn >= 1<<24 || g.qpn >= 1<<24 {
+	if le.Uint32(b) != qpInfoMagic || b[31] > 1 || info.mtu < 1 || info.mtu > 5 || info.psn >= 1<<24 || info.qpn >= 1<<24 {
 		return qpInfo{}, fmt.Errorf("%w: QP handshake %x is malformed or from another version", transport.ErrProtocol, b)
 	}
-	return g, nil
+	return info, nil
 }

@@ -23,18 +23,18 @@ func FuzzMessage(f *testing.F) {
 
 func FuzzQPInfo(f *testing.F) {
 	b := make([]byte, qpInfoSize)
-	g := qpInfo{qpn: 17, psn: 99, gid: [16]byte{1, 2}, lid: 3, mtu: 3, ready: true}
-	g.put(b)
+	info := qpInfo{qpn: 17, psn: 99, gid: [16]byte{1, 2}, lid: 3, mtu: 3, ready: true}
+	info.put(b)
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, in []byte) {
-		g, err := parseQPInfo(in)
+		info, err := parseQPInfo(in)
 		if err != nil {
 			return
 		}
 		out := make([]byte, qpInfoSize)
-		g.put(out)
-		if again, err := parseQPInfo(out); err != nil || again != g {
-			t.Errorf("round trip of %+v gave %+v, %v", g, again, err)
+		info.put(out)
+		if again, err := parseQPInfo(out); err != nil || again != info {
+			t.Errorf("round trip of %+v gave %+v, %v", info, again, err)
 		}
 	})
 }

@@ -25,43 +25,43 @@ const (
 	repostBatch = 16
 )
 
-func (p *recvBuffers) open(c *conn, pd *ibv.PD) (err error) {
-	if p.block, err = mem.Alloc(numRecvBuffers * messageSize); err != nil {
+func (rb *recvBuffers) open(c *conn, pd *ibv.PD) (err error) {
+	if rb.block, err = mem.Alloc(numRecvBuffers * messageSize); err != nil {
 		return err
 	}
-	if p.mr, err = pd.Register(p.block.Memory().Address(), numRecvBuffers*messageSize); err != nil {
+	if rb.mr, err = pd.Register(rb.block.Memory().Address(), numRecvBuffers*messageSize); err != nil {
 		return fmt.Errorf("receive buffers: %w", c.t.addMemlockHint(err, numRecvBuffers*messageSize))
 	}
-	return p.post(c, 0, numRecvBuffers)
+	return rb.post(c, 0, numRecvBuffers)
 }
 
 // post posts n buffers to the QP, starting at slot i.
-func (p *recvBuffers) post(c *conn, i, n int) error {
-	return c.qp.PostRecv(c.requestID(wrRecv, i), p.block.Memory().Address()+uintptr(i*messageSize), messageSize, p.mr.LKey, n)
+func (rb *recvBuffers) post(c *conn, i, n int) error {
+	return c.qp.PostRecv(c.requestID(wrRecv, i), rb.block.Memory().Address()+uintptr(i*messageSize), messageSize, rb.mr.LKey, n)
 }
 
 // take returns the n-byte message in slot i. It is valid until the slot is reposted.
-func (p *recvBuffers) take(i, n int) []byte {
-	p.consumed++
-	return p.block.Bytes()[i*messageSize:][:min(n, messageSize)]
+func (rb *recvBuffers) take(i, n int) []byte {
+	rb.consumed++
+	return rb.block.Bytes()[i*messageSize:][:min(n, messageSize)]
 }
 
 // repost posts consumed buffers again once a full batch has accumulated.
-func (p *recvBuffers) repost(c *conn) error {
-	if p.consumed < repostBatch {
+func (rb *recvBuffers) repost(c *conn) error {
+	if rb.consumed < repostBatch {
 		return nil
 	}
-	at := p.first
-	p.first, p.consumed = (p.first+repostBatch)%numRecvBuffers, p.consumed-repostBatch
-	return p.post(c, at, repostBatch) // never wraps: repostBatch divides numRecvBuffers
+	at := rb.first
+	rb.first, rb.consumed = (rb.first+repostBatch)%numRecvBuffers, rb.consumed-repostBatch
+	return rb.post(c, at, repostBatch) // never wraps: repostBatch divides numRecvBuffers
 }
 
-func (p *recvBuffers) close() {
-	if p.mr != nil {
-		p.mr.Close()
+func (rb *recvBuffers) close() {
+	if rb.mr != nil {
+		rb.mr.Close()
 	}
-	if p.block != nil {
-		p.block.Close()
+	if rb.block != nil {
+		rb.block.Close()
 	}
-	p.mr, p.block = nil, nil
+	rb.mr, rb.block = nil, nil
 }

@@ -93,20 +93,20 @@ func predict(t *testing.T, algorithm string, ranks, bytes int) time.Duration {
 
 // allReduce runs an AllReduce in virtual time and returns its duration.
 func allReduce(t *testing.T, algorithm string, ranks, bytes int) (elapsed time.Duration) {
-	rule, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
+	sched, err := schedule.Lookup(schedule.AllReduce, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
 	synctest.Test(t, func(t *testing.T) {
 		n := inproc.NewNetwork(inproc.Config{Latency: latency, Bandwidth: bandwidth})
 		job := make([]*rank, ranks)
 		for i := range job {
-			job[i] = newRank(t, n, pipeline.Config{Rank: i, WorldSize: ranks, Depth: 4, SubChunk: max(64, bytes/rule.Chunks)})
+			job[i] = newRank(t, n, pipeline.Config{Rank: i, WorldSize: ranks, Depth: 4, SubChunk: max(64, bytes/sched.Chunks)})
 		}
 		defer func() {
 			for _, r := range job {
 				r.close(t)
 			}
 		}()
-		runAll(job, func(r *rank) { r.prepare(t, rule, bytes/4) })
+		runAll(job, func(r *rank) { r.prepare(t, sched, bytes/4) })
 		if t.Failed() {
 			return
 		}
@@ -178,12 +178,12 @@ func (r *rank) connect(ctx context.Context, peers []int) (map[int][]transport.Co
 }
 
 // prepare builds the task and runs it once, so that the timed run excludes connection setup.
-func (r *rank) prepare(t *testing.T, rule *schedule.Schedule, count int) {
-	p, err := program.Compile(rule, r.number)
+func (r *rank) prepare(t *testing.T, sched *schedule.Schedule, count int) {
+	p, err := program.Compile(sched, r.number)
 	if !assert.NoError(t, err) {
 		return
 	}
-	fold, err := reduce.Sum.Reducer(reduce.Float32)
+	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	if !assert.NoError(t, err) {
 		return
 	}
@@ -196,7 +196,7 @@ func (r *rank) prepare(t *testing.T, rule *schedule.Schedule, count int) {
 		return
 	}
 	buffer := job.Buffer{Region: region}
-	r.work = &pipeline.Job{Program: p, Layout: rule.Layout(4, count), Seq: 1, Reducer: fold, Source: buffer, Result: buffer}
+	r.work = &pipeline.Job{Program: p, Layout: sched.Layout(4, count), Seq: 1, Reducer: reducer, Source: buffer, Result: buffer}
 	r.work.Prepare(pipeline.MaxEagerSize)
 	assert.NoError(t, r.runner.Run(t.Context(), r.work))
 	r.work.Seq++

@@ -70,21 +70,21 @@ type scenario struct {
 	busy  int
 }
 
-func parse(s string) (g scenario, err error) {
+func parse(s string) (sc scenario, err error) {
 	f := strings.Split(s, ":")
 	if len(f) == 3 {
-		g.kind = f[1]
-		g.ranks, err = strconv.Atoi(f[0])
+		sc.kind = f[1]
+		sc.ranks, err = strconv.Atoi(f[0])
 		if err == nil {
-			g.busy, err = strconv.Atoi(f[2])
+			sc.busy, err = strconv.Atoi(f[2])
 		}
 	}
-	if err != nil || g.ranks < 1 || g.busy < 0 ||
-		!slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, g.kind) {
-		return g, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; "+
+	if err != nil || sc.ranks < 1 || sc.busy < 0 ||
+		!slices.Contains([]string{"one", "session", "cgroup", "load", "process", "halves"}, sc.kind) {
+		return sc, fmt.Errorf("invalid scenario %q: want RANKS:GROUP:BUSY, such as 4:session:2; "+
 			"GROUP is one, session, cgroup, load, process or halves", s)
 	}
-	return g, nil
+	return sc, nil
 }
 
 // compare prints one row per scenario with each program's median and mean latency in microseconds.
@@ -98,7 +98,7 @@ func compare(ctx context.Context) error {
 	programs := flag.String("programs", self, "comma-separated builds of this command to compare")
 	flag.Parse()
 	for _, arg := range flag.Args() {
-		g, err := parse(arg)
+		sc, err := parse(arg)
 		if err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func compare(ctx context.Context) error {
 		times := make([][2][]float64, len(list))
 		for range *rounds {
 			for i, p := range list {
-				median, mean, err := g.run(ctx, p)
+				median, mean, err := sc.run(ctx, p)
 				if err != nil {
 					return fmt.Errorf("%s of %s: %w", arg, p, err)
 				}
@@ -128,7 +128,7 @@ func summarize(x []float64) string {
 }
 
 // run starts the scenario's processes and returns the latencies measured by rank 0.
-func (g scenario) run(ctx context.Context, program string) (median, mean float64, err error) {
+func (sc scenario) run(ctx context.Context, program string) (median, mean float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	dir, err := os.MkdirTemp("", "waiting")
@@ -139,29 +139,29 @@ func (g scenario) run(ctx context.Context, program string) (median, mean float64
 	start := func(processRole string, session bool, env ...string) (*exec.Cmd, error) {
 		c := exec.CommandContext(ctx, program)
 		c.Env = append(os.Environ(),
-			append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(g.ranks))...)
+			append(env, roleVar+"="+processRole, "RINGO_STORE=file://"+dir, "RINGO_WORLD_SIZE="+strconv.Itoa(sc.ranks))...)
 		c.SysProcAttr = &syscall.SysProcAttr{Setsid: session}
 		c.Stdout, c.Stderr = &bytes.Buffer{}, os.Stderr
 		return c, c.Start()
 	}
-	for range g.busy {
-		c, err := start("busy", g.kind != "load")
+	for range sc.busy {
+		c, err := start("busy", sc.kind != "load")
 		if err != nil {
 			return 0, 0, err
 		}
 		defer func() { c.Process.Kill(); c.Wait() }()
 	}
 	processRole, step := "rank", 1 // ranks per process
-	switch g.kind {
+	switch sc.kind {
 	case "process":
-		processRole, step = "goroutines", g.ranks
+		processRole, step = "goroutines", sc.ranks
 	case "halves":
-		processRole, step = "goroutines", (g.ranks+1)/2
+		processRole, step = "goroutines", (sc.ranks+1)/2
 	}
 	var ranks []*exec.Cmd
-	for r := 0; r < g.ranks; r += step {
-		env := []string{"RINGO_RANK=" + strconv.Itoa(r), "WAITING_RANKS=" + strconv.Itoa(min(step, g.ranks-r))}
-		if g.kind == "cgroup" {
+	for r := 0; r < sc.ranks; r += step {
+		env := []string{"RINGO_RANK=" + strconv.Itoa(r), "WAITING_RANKS=" + strconv.Itoa(min(step, sc.ranks-r))}
+		if sc.kind == "cgroup" {
 			cg, err := os.MkdirTemp(cpuCgroupRoot(), "waiting")
 			if err != nil {
 				return 0, 0, err
@@ -169,7 +169,7 @@ func (g scenario) run(ctx context.Context, program string) (median, mean float64
 			defer removeCgroup(cg)
 			env = append(env, "WAITING_CGROUP="+cg)
 		}
-		c, err := start(processRole, g.kind == "session", env...)
+		c, err := start(processRole, sc.kind == "session", env...)
 		if err != nil {
 			return 0, 0, err
 		}

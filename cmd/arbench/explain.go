@@ -151,9 +151,9 @@ func (e *explainOptions) subChunk(algorithm string) string {
 		}
 		hosts = append(hosts, ranks)
 	}
-	rule, err := schedule.Lookup(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
+	sched, err := schedule.Lookup(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
 	if err != nil || algorithm == tuner.Direct {
 		return "-" // nothing is sent
 	}
-	return bench.FormatSize(pipeline.MaxMessageSize(rule, q.Bytes, 4, pipeline.DefaultSubChunk))
+	return bench.FormatSize(pipeline.MaxMessageSize(sched, q.Bytes, 4, pipeline.DefaultSubChunk))
 }

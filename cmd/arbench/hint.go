@@ -38,7 +38,7 @@ type nodeSlots struct {
 
 // hintCommand returns the "hint" subcommand.
 func hintCommand() *cobra.Command {
-	a := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
+	o := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
 	var names []string
 	about := ""
 	for _, t := range render.Targets() {
@@ -51,36 +51,36 @@ it. With --for, print the hint in that scheduler's format, with comments for
 anything the scheduler cannot express. Otherwise print it as JSON.
 
 Targets:`+about,
-		func(c *cobra.Command) error { return a.run(c) })
+		func(c *cobra.Command) error { return o.run(c) })
 	c.Example = `kubectl get nodes -o json | arbench hint --job job.json --topology - --for kueue
 arbench hint --job job.json --topology topology.conf --for slurm | sbatch
 arbench hint --job job.json --topology nodes.json --score node1:8,node7:8`
 	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
-		cli.Into(&a.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
-	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&a.job, cli.String), cli.Files)
+		cli.Into(&o.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
+	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
 	f.Add("", "topology", "FILE", "",
 		"cluster topology: output of kubectl get nodes -o json, Slurm topology.conf, "+
 			"or JSON (see docs/PLACEMENT.md); - reads stdin",
-		cli.Into(&a.topology, cli.String), cli.Files)
-	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&a.profile, loadProfile), cli.Files)
+		cli.Into(&o.topology, cli.String), cli.Files)
+	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&o.profile, loadProfile), cli.Files)
 	f.Add("", "slots", "N", "", "ranks per node (default based on its GPUs or CPUs)",
-		cli.Into(&a.parseOptions.Slots, cli.Int), cli.NoCompletion)
+		cli.Into(&o.parseOptions.Slots, cli.Int), cli.NoCompletion)
 	f.Add("", "labels", "LIST", "",
 		"custom Kubernetes topology labels, innermost first, as in rack=example.com/rack,hall=example.com/hall",
-		cli.Into(&a.parseOptions.Levels, parseLabels), cli.NoCompletion)
+		cli.Into(&o.parseOptions.Levels, parseLabels), cli.NoCompletion)
 	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in node1:8,node2:4",
-		cli.Into(&a.nodes, parseNodeSlots), cli.NoCompletion)
+		cli.Into(&o.nodes, parseNodeSlots), cli.NoCompletion)
 	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints",
-		cli.Into(&a.attempt, cli.Int), cli.NoCompletion)
+		cli.Into(&o.attempt, cli.Int), cli.NoCompletion)
 	f.Add("", "score", "LIST", "",
 		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
-		cli.Into(&a.score, parseNodeSlots), cli.NoCompletion)
+		cli.Into(&o.score, parseNodeSlots), cli.NoCompletion)
 	f.Add("", "verify", "", "", "check with a dry run that the cluster honors the hint (requires kubectl)",
-		cli.Into(&a.verify, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.verify, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time",
-		cli.Into(&a.submit, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.submit, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
-		cli.Into(&a.kubectl, parseCommand), cli.NoCompletion)
+		cli.Into(&o.kubectl, parseCommand), cli.NoCompletion)
 	return c
 }
 
@@ -124,34 +124,34 @@ func parseNodeSlots(text string) (list []nodeSlots, err error) {
 	return list, nil
 }
 
-func (a *hintOptions) run(c *cobra.Command) error {
-	if a.job == "" || a.topology == "" {
+func (o *hintOptions) run(c *cobra.Command) error {
+	if o.job == "" || o.topology == "" {
 		return cli.Usagef("--job and --topology are required; see docs/PLACEMENT.md for examples")
 	}
-	jobJSON, err := os.ReadFile(a.job)
+	jobJSON, err := os.ReadFile(o.job)
 	if err != nil {
 		return cli.Usagef("--job: %w", err)
 	}
 	j, err := placement.ParseJob(jobJSON)
 	if err != nil {
-		return cli.Usagef("--job %s: %w", a.job, err)
+		return cli.Usagef("--job %s: %w", o.job, err)
 	}
 	program, err := render.ParseProgram(jobJSON)
 	if err != nil {
-		return cli.Usagef("--job %s: %w", a.job, err)
+		return cli.Usagef("--job %s: %w", o.job, err)
 	}
-	a.parseOptions.GPUs = program.GPUs()
-	t, err := a.cluster(c.InOrStdin())
+	o.parseOptions.GPUs = program.GPUs()
+	t, err := o.cluster(c.InOrStdin())
 	if err != nil {
-		return cli.Usagef("--topology %s: %w", a.topology, err)
+		return cli.Usagef("--topology %s: %w", o.topology, err)
 	}
-	if a.profile != nil && j.Overlap == 0 {
-		j.Overlap = a.profile.Overlap
+	if o.profile != nil && j.Overlap == 0 {
+		j.Overlap = o.profile.Overlap
 	}
-	if a.score != nil {
-		return a.predict(t, j, c.OutOrStdout())
+	if o.score != nil {
+		return o.predict(t, j, c.OutOrStdout())
 	}
-	free, err := freeSlots(t, a.nodes)
+	free, err := freeSlots(t, o.nodes)
 	if err != nil {
 		return cli.Usagef("--nodes: %w", err)
 	}
@@ -159,26 +159,26 @@ func (a *hintOptions) run(c *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	forKubernetes := func(t render.Target) bool { return t.Kubernetes && t.Name == a.target }
-	if (a.submit || a.verify) && !slices.ContainsFunc(render.Targets(), forKubernetes) {
+	forKubernetes := func(t render.Target) bool { return t.Kubernetes && t.Name == o.target }
+	if (o.submit || o.verify) && !slices.ContainsFunc(render.Targets(), forKubernetes) {
 		return cli.Usagef("--submit and --verify require a Kubernetes target; add --for kubernetes, ringsched, kueue or volcano")
 	}
-	if a.target == "" {
+	if o.target == "" {
 		return printJSON(c.OutOrStdout(), h)
 	}
-	r, err := render.Render(a.target, h, program)
+	r, err := render.Render(o.target, h, program)
 	if err != nil {
 		return cli.Usagef("%w", err)
 	}
-	if a.attempt < 1 || a.attempt > len(r.Submissions) {
-		return cli.Usagef("--attempt %d: want 1 to %d", a.attempt, len(r.Submissions))
+	if o.attempt < 1 || o.attempt > len(r.Submissions) {
+		return cli.Usagef("--attempt %d: want 1 to %d", o.attempt, len(r.Submissions))
 	}
-	r.Submissions = r.Submissions[a.attempt-1:]
-	client := &kubectl.Client{Command: a.kubectl, Namespace: program.Namespace, Log: c.ErrOrStderr()}
-	if a.submit {
+	r.Submissions = r.Submissions[o.attempt-1:]
+	client := &kubectl.Client{Command: o.kubectl, Namespace: program.Namespace, Log: c.ErrOrStderr()}
+	if o.submit {
 		return client.Submit(c.Context(), h, r)
 	}
-	if a.verify {
+	if o.verify {
 		if err := client.Verify(c.Context(), r.Submissions[0].Text); err != nil {
 			return err
 		}
@@ -187,10 +187,10 @@ func (a *hintOptions) run(c *cobra.Command) error {
 }
 
 // cluster loads the topology and applies the link costs from --profile, if given.
-func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
+func (o *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 	in := stdin
-	if a.topology != "-" {
-		f, err := os.Open(a.topology)
+	if o.topology != "-" {
+		f, err := os.Open(o.topology)
 		if err != nil {
 			return nil, err
 		}
@@ -201,15 +201,15 @@ func (a *hintOptions) cluster(stdin io.Reader) (*placement.Topology, error) {
 	if err != nil {
 		return nil, err
 	}
-	t, err := placement.Parse(text, a.parseOptions)
-	if err != nil || a.profile == nil {
+	t, err := placement.Parse(text, o.parseOptions)
+	if err != nil || o.profile == nil {
 		return t, err
 	}
-	if a.profile.Topology == nil {
+	if o.profile.Topology == nil {
 		return nil, fmt.Errorf("profile %s was measured on a single host; run arbench tune on several hosts under a launcher",
-			a.profile.Name)
+			o.profile.Name)
 	}
-	return t.WithCosts(a.profile.Topology.Levels())
+	return t.WithCosts(o.profile.Topology.Levels())
 }
 
 // freeSlots returns the free slots of each node in t, where nodes not in only have none. It returns
@@ -241,9 +241,9 @@ func nodeIndex(t *placement.Topology, name string) (int, error) {
 }
 
 // predict prints the predicted performance of the placement given by --score.
-func (a *hintOptions) predict(t *placement.Topology, j *placement.Job, out io.Writer) error {
+func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, out io.Writer) error {
 	var p placement.Placement
-	for _, s := range a.score {
+	for _, s := range o.score {
 		n, err := nodeIndex(t, s.node)
 		if err != nil {
 			return cli.Usagef("--score: %w", err)

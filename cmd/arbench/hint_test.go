@@ -49,10 +49,10 @@ func TestHint(t *testing.T) {
 
 	text, err = hintOutput(append(files, "--score", "n1:4,n2:4")...)
 	require.NoError(t, err)
-	var s placement.Prediction
-	require.NoError(t, json.Unmarshal([]byte(text), &s))
-	assert.Equal(t, "cluster", s.Level)
-	assert.Greater(t, s.Slowdown, 1.5)
+	var pred placement.Prediction
+	require.NoError(t, json.Unmarshal([]byte(text), &pred))
+	assert.Equal(t, "cluster", pred.Level)
+	assert.Greater(t, pred.Slowdown, 1.5)
 }
 
 // TestHintUsageErrors checks the message and exit status for invalid arguments.

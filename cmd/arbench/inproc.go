@@ -19,7 +19,7 @@ func runGoroutines(ctx context.Context, o *options) int {
 	store := rendezvous.NewMemory()
 	defer store.Close()
 	network := inproc.NewNetwork(inproc.Config{})
-	v := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0,
+	j := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0,
 		interrupted: func() bool { return ctx.Err() != nil }}
 	var all sync.WaitGroup
 	for rank := range o.ranks {
@@ -36,10 +36,10 @@ func runGoroutines(ctx context.Context, o *options) int {
 			if cli.StatusOf(err) == cli.Usage {
 				stop() // this rank did not join, and the others would wait for it
 			}
-			v.outcomes[rank] = outcome{ranks.Outcome{Rank: rank, Status: cli.StatusOf(err)}, newRankReport(err)}
+			j.outcomes[rank] = outcome{ranks.Outcome{Rank: rank, Status: cli.StatusOf(err)}, newRankReport(err)}
 		})
 	}
 	all.Wait()
-	v.print(os.Stderr)
-	return v.status()
+	j.print(os.Stderr)
+	return j.status()
 }

@@ -88,11 +88,11 @@ func makePlan(c schedule.Collective, algorithm string, s schedule.Shape) (schedu
 		}
 	}
 	s.Hosts = twoRanksPerHost(s.Ranks)
-	r, err := schedule.Lookup(c, algorithm, s)
+	sched, err := schedule.Lookup(c, algorithm, s)
 	if err != nil {
 		return schedule.Plan{}, err
 	}
-	return r.Plan(), nil
+	return sched.Plan(), nil
 }
 
 // parseRanks parses a comma-separated list of ranks.

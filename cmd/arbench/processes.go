@@ -58,12 +58,12 @@ func runProcesses(ctx context.Context, o *options, args []string) int {
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
-	v := jobResult{endless: o.cycles == 0, interrupted: func() bool { return ctx.Err() != nil }}
+	j := jobResult{endless: o.cycles == 0, interrupted: func() bool { return ctx.Err() != nil }}
 	for rank, o := range ended {
-		v.outcomes = append(v.outcomes, outcome{o, reports[rank]})
+		j.outcomes = append(j.outcomes, outcome{o, reports[rank]})
 	}
-	v.print(os.Stderr)
-	return v.status()
+	j.print(os.Stderr)
+	return j.status()
 }
 
 // rankCommand returns the command that runs this executable as a rank, and the read end of its

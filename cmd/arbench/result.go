@@ -26,14 +26,14 @@ type jobResult struct {
 
 // stoppedCleanly reports whether an unbounded run was interrupted and all ranks exited with status
 // 0.
-func (v *jobResult) stoppedCleanly() bool {
-	return v.endless && v.interrupted() && !slices.ContainsFunc(v.outcomes, func(o outcome) bool { return o.Status != cli.OK })
+func (j *jobResult) stoppedCleanly() bool {
+	return j.endless && j.interrupted() && !slices.ContainsFunc(j.outcomes, func(o outcome) bool { return o.Status != cli.OK })
 }
 
 // status returns arbench's exit status.
-func (v *jobResult) status() int {
+func (j *jobResult) status() int {
 	worst := cli.OK
-	for _, o := range v.outcomes {
+	for _, o := range j.outcomes {
 		switch {
 		case o.report.Usage:
 			return cli.Usage
@@ -41,7 +41,7 @@ func (v *jobResult) status() int {
 			worst = cli.Failed
 		}
 	}
-	if v.interrupted() && !v.stoppedCleanly() {
+	if j.interrupted() && !j.stoppedCleanly() {
 		worst = cli.Failed
 	}
 	return worst
@@ -49,20 +49,20 @@ func (v *jobResult) status() int {
 
 // print writes one line per failure. Ranks killed by a signal come first, as the likely root cause,
 // followed by the distinct reported errors and then any unexplained exits.
-func (v *jobResult) print(w io.Writer) {
-	for _, line := range v.lines() {
+func (j *jobResult) print(w io.Writer) {
+	for _, line := range j.lines() {
 		fmt.Fprintf(w, "arbench: %s\n", line)
 	}
 }
 
-func (v *jobResult) lines() []string {
-	if v.stoppedCleanly() {
+func (j *jobResult) lines() []string {
+	if j.stoppedCleanly() {
 		return nil
 	}
-	if v.interrupted() {
+	if j.interrupted() {
 		return []string{"interrupted"}
 	}
-	for _, o := range v.outcomes {
+	for _, o := range j.outcomes {
 		if o.report.Usage {
 			return []string{o.report.Error}
 		}
@@ -70,17 +70,17 @@ func (v *jobResult) lines() []string {
 			return []string{"standard output was closed (broken pipe)"}
 		}
 	}
-	return slices.Concat(v.killed(), v.reported(), v.unexplained())
+	return slices.Concat(j.killed(), j.reported(), j.unexplained())
 }
 
 // killed describes the ranks killed by a signal that arbench did not send.
-func (v *jobResult) killed() (lines []string) {
-	for _, o := range v.outcomes {
+func (j *jobResult) killed() (lines []string) {
+	for _, o := range j.outcomes {
 		if o.Signal == 0 || o.Stopped {
 			continue
 		}
 		line := fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
-		if during := v.during(); during != "" {
+		if during := j.during(); during != "" {
 			line += " during " + during
 		}
 		lines = append(lines, line)
@@ -89,8 +89,8 @@ func (v *jobResult) killed() (lines []string) {
 }
 
 // during returns the first failed collective that any rank reported, or "".
-func (v *jobResult) during() string {
-	for _, o := range v.outcomes {
+func (j *jobResult) during() string {
+	for _, o := range j.outcomes {
 		if o.report.During != "" {
 			return o.report.During
 		}
@@ -99,10 +99,10 @@ func (v *jobResult) during() string {
 }
 
 // reported returns one line per distinct reported error.
-func (v *jobResult) reported() (lines []string) {
+func (j *jobResult) reported() (lines []string) {
 	var texts []string
 	of := map[string][]int{}
-	for _, o := range v.outcomes {
+	for _, o := range j.outcomes {
 		if text := o.report.Error; text != "" {
 			if of[text] == nil {
 				texts = append(texts, text)
@@ -117,8 +117,8 @@ func (v *jobResult) reported() (lines []string) {
 }
 
 // unexplained describes the ranks that failed without reporting an error.
-func (v *jobResult) unexplained() (lines []string) {
-	for _, o := range v.outcomes {
+func (j *jobResult) unexplained() (lines []string) {
+	for _, o := range j.outcomes {
 		switch {
 		case o.report.Error != "":
 		case o.Stopped && o.Status != 0:

@@ -36,13 +36,13 @@ func TestJobResult(t *testing.T) {
 			"rank 1 (pid 5) exited with status 2 without reporting an error"}},
 	}
 	for name, c := range cases {
-		v := jobResult{outcomes: c.outcomes, interrupted: func() bool { return false }}
-		if got := v.lines(); !slices.Equal(got, c.lines) || v.status() != c.status {
-			t.Errorf("%s: status %d, %q\nwant %d, %q", name, v.status(), got, c.status, c.lines)
+		j := jobResult{outcomes: c.outcomes, interrupted: func() bool { return false }}
+		if got := j.lines(); !slices.Equal(got, c.lines) || j.status() != c.status {
+			t.Errorf("%s: status %d, %q\nwant %d, %q", name, j.status(), got, c.status, c.lines)
 		}
 	}
-	v := jobResult{outcomes: []outcome{survivor(0)}, interrupted: func() bool { return true }}
-	if got := v.lines(); len(got) != 1 || got[0] != "interrupted" || v.status() != cli.Failed {
-		t.Errorf("interrupted: status %d, %q", v.status(), got)
+	j := jobResult{outcomes: []outcome{survivor(0)}, interrupted: func() bool { return true }}
+	if got := j.lines(); len(got) != 1 || got[0] != "interrupted" || j.status() != cli.Failed {
+		t.Errorf("interrupted: status %d, %q", j.status(), got)
 	}
 }

@@ -110,17 +110,17 @@ func (v *versusOptions) declare(f *cli.Flags) {
 }
 
 // validate returns an error for the first invalid option.
-func (c *versusOptions) validate() error {
+func (v *versusOptions) validate() error {
 	switch {
-	case c.rounds < 1:
-		return cli.Usagef("--rounds %d: want at least 1", c.rounds)
-	case c.job.Iterations < 1 || c.job.WarmUp < 0 || c.job.Budget <= 0:
+	case v.rounds < 1:
+		return cli.Usagef("--rounds %d: want at least 1", v.rounds)
+	case v.job.Iterations < 1 || v.job.WarmUp < 0 || v.job.Budget <= 0:
 		return cli.Usagef("-n %d -w %d --budget %v: want -n of at least 1, non-negative -w and a positive budget",
-			c.job.Iterations, c.job.WarmUp, c.job.Budget)
-	case c.limit <= 0:
-		return cli.Usagef("--limit %v: want a positive duration", c.limit)
-	case c.plot != "":
-		if _, err := bench.PlotFormat(c.plot); err != nil {
+			v.job.Iterations, v.job.WarmUp, v.job.Budget)
+	case v.limit <= 0:
+		return cli.Usagef("--limit %v: want a positive duration", v.limit)
+	case v.plot != "":
+		if _, err := bench.PlotFormat(v.plot); err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}
 	}
@@ -128,53 +128,53 @@ func (c *versusOptions) validate() error {
 }
 
 // complete validates the flags and derives the remaining options.
-func (c *versusOptions) complete(isSet func(name string) bool) error {
-	if err := c.validate(); err != nil {
+func (v *versusOptions) complete(isSet func(name string) bool) error {
+	if err := v.validate(); err != nil {
 		return err
 	}
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	c.suite.Arbench = self
-	if c.suite.Bin == "" {
-		c.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
+	v.suite.Arbench = self
+	if v.suite.Bin == "" {
+		v.suite.Bin = filepath.Join(filepath.Dir(self), "peers")
 	}
-	if c.suite.Quick {
-		c.rounds = min(c.rounds, 3)
+	if v.suite.Quick {
+		v.rounds = min(v.rounds, 3)
 	}
-	c.job.Throughput = c.mode == bench.Throughput
+	v.job.Throughput = v.mode == bench.Throughput
 	if isSet("minbytes") || isSet("maxbytes") {
-		fitSizes(&c.series, isSet)
-		if err := c.series.Validate(); err != nil {
+		fitSizes(&v.series, isSet)
+		if err := v.series.Validate(); err != nil {
 			return cli.Usagef("%w; see -b, -e and -f", err)
 		}
-		c.job.Sizes = c.series.List()
+		v.job.Sizes = v.series.List()
 	}
-	if err := checkElementSizes(c.job.Sizes); err != nil {
+	if err := checkElementSizes(v.job.Sizes); err != nil {
 		return err
 	}
-	return c.checkPeers()
+	return v.checkPeers()
 }
 
 // checkPeers rejects an explicitly named peer that has no configuration for the job.
-func (c *versusOptions) checkPeers() error {
-	if len(c.suite.Peers) == len(versus.Peers()) {
+func (v *versusOptions) checkPeers() error {
+	if len(v.suite.Peers) == len(versus.Peers()) {
 		return nil // with all peers selected, unsupported ones are skipped
 	}
-	for _, peer := range c.suite.Peers {
-		alone := c.suite
-		alone.Peers = []string{peer}
-		if !slices.ContainsFunc(alone.Commands(c.job), func(x versus.Command) bool { return x.Library == peer }) {
+	for _, peer := range v.suite.Peers {
+		single := v.suite
+		single.Peers = []string{peer}
+		if !slices.ContainsFunc(single.Commands(v.job), func(x versus.Command) bool { return x.Library == peer }) {
 			return cli.Usagef("%s has no benchmark for -t %s -C %s -d %s at these sizes; "+
-				"change the options or omit this peer", peer, c.job.Transport, c.job.Collective, c.job.Type)
+				"change the options or omit this peer", peer, v.job.Transport, v.job.Collective, v.job.Type)
 		}
 	}
 	return nil
 }
 
 // run checks the output paths and runs the comparison. If interrupted, it reports partial results.
-func (c *versusOptions) run(out io.Writer) error {
+func (v *versusOptions) run(out io.Writer) error {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) { // respect nohup
 		signals = append(signals, syscall.SIGHUP) // children are in other process groups and miss it
@@ -184,18 +184,18 @@ func (c *versusOptions) run(out io.Writer) error {
 	var r *versus.Results
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(c.json, func(w io.Writer) error { return r.WriteJSON(w) })
-	files.Add(c.csv, func(w io.Writer) error { return r.WriteCSV(w) })
-	format, _ := bench.PlotFormat(c.plot) // checked by validate
-	files.Add(c.plot, func(w io.Writer) error { return r.Plot(w, format) })
+	files.Add(v.json, func(w io.Writer) error { return r.WriteJSON(w) })
+	files.Add(v.csv, func(w io.Writer) error { return r.WriteCSV(w) })
+	format, _ := bench.PlotFormat(v.plot) // checked by validate
+	files.Add(v.plot, func(w io.Writer) error { return r.Plot(w, format) })
 	err := files.Err()
 	if err != nil {
 		return err
 	}
-	config := versus.Config{Rounds: c.rounds, Limit: c.limit, Commands: c.suite.Commands,
+	config := versus.Config{Rounds: v.rounds, Limit: v.limit, Commands: v.suite.Commands,
 		Log: func(line string) { fmt.Fprintln(os.Stderr, line) }}
-	for _, ranks := range c.ranks {
-		j := c.job
+	for _, ranks := range v.ranks {
+		j := v.job
 		j.Ranks = ranks
 		config.Jobs = append(config.Jobs, j)
 	}

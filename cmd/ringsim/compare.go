@@ -35,18 +35,18 @@ Overload is not detected: check that results hold with more jobs. No built-in
 placement waits to consolidate a job, so "none" is a weak baseline.`
 
 func compareCommand() *cobra.Command {
-	m := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
+	o := &compareOptions{policies: []string{"fifo", "las", "tiresias"}, hints: []string{"none", "order"}, seeds: 5}
 	c, f := cli.Subcommand("compare", "compare scheduling policies and hint levels", compareHelp,
-		func(c *cobra.Command) error { return m.run(c.OutOrStdout()) })
+		func(c *cobra.Command) error { return o.run(c.OutOrStdout()) })
 	f.Add("", "policy", "LIST", "fifo,las,tiresias", "comma-separated scheduling policies",
-		cli.Into(&m.policies, parsePolicies), policies.CompleteList)
+		cli.Into(&o.policies, parsePolicies), policies.CompleteList)
 	f.Add("", "hints", "LIST", "none,order",
-		"comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&m.hints, hintLevels.List), hintLevels.CompleteList)
+		"comma-separated placement hint levels: "+hintLevels.Help(), cli.Into(&o.hints, hintLevels.List), hintLevels.CompleteList)
 	f.Add("", "seeds", "N", "5", "number of seeds per combination (1 with --trace)",
-		cli.Into(&m.seeds, cli.Int), cli.NoCompletion)
-	f.Add("", "summary", "FILE", "", "write the summary of every run as JSON", cli.Into(&m.summary, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "write a chart of mean JCT (.svg or .png)", cli.Into(&m.plot, cli.String), cli.Images)
-	m.addFlags(f)
+		cli.Into(&o.seeds, cli.Int), cli.NoCompletion)
+	f.Add("", "summary", "FILE", "", "write the summary of every run as JSON", cli.Into(&o.summary, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "write a chart of mean JCT (.svg or .png)", cli.Into(&o.plot, cli.String), cli.Images)
+	o.addFlags(f)
 	return c
 }
 
@@ -63,64 +63,64 @@ func parsePolicies(text string) (list []string, err error) {
 	return list, nil
 }
 
-func (m *compareOptions) run(out io.Writer) error {
+func (o *compareOptions) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if m.seeds < 1 || m.seeds > 1000 {
-		return cli.Usagef("--seeds %d: want 1 to 1000", m.seeds)
+	if o.seeds < 1 || o.seeds > 1000 {
+		return cli.Usagef("--seeds %d: want 1 to 1000", o.seeds)
 	}
-	if m.trace != "" {
-		m.seeds = 1 // a trace has the same jobs for every seed
+	if o.trace != "" {
+		o.seeds = 1 // a trace has the same jobs for every seed
 	}
 	var all []report.Series
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(m.summary, func(w io.Writer) error {
+	files.Add(o.summary, func(w io.Writer) error {
 		var runs []report.Run
 		for _, s := range all {
 			runs = append(runs, s.Runs...)
 		}
 		return report.WriteSummary(w, runs...)
 	})
-	if m.plot != "" {
-		format, err := bench.PlotFormat(m.plot)
+	if o.plot != "" {
+		format, err := bench.PlotFormat(o.plot)
 		if err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}
-		files.Add(m.plot, func(w io.Writer) error { return report.Plot(w, all, format) })
+		files.Add(o.plot, func(w io.Writer) error { return report.Plot(w, all, format) })
 	}
 	err := files.Err()
 	if err != nil {
 		return err
 	}
-	if all, err = m.simulate(ctx); err != nil {
+	if all, err = o.simulate(ctx); err != nil {
 		return err
 	}
 	return errors.Join(report.WriteTable(out, all), files.Finish())
 }
 
 // simulate runs all combinations, up to GOMAXPROCS at a time.
-func (m *compareOptions) simulate(ctx context.Context) ([]report.Series, error) {
+func (o *compareOptions) simulate(ctx context.Context) ([]report.Series, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	all := make([]report.Series, 0, len(m.policies)*len(m.hints))
-	for _, p := range m.policies {
-		for _, h := range m.hints {
-			all = append(all, report.Series{Policy: p, Hints: h, Runs: make([]report.Run, m.seeds)})
+	all := make([]report.Series, 0, len(o.policies)*len(o.hints))
+	for _, p := range o.policies {
+		for _, h := range o.hints {
+			all = append(all, report.Series{Policy: p, Hints: h, Runs: make([]report.Run, o.seeds)})
 		}
 	}
-	progress := cli.StartProgress(os.Stderr, "simulating", len(all)*m.seeds)
+	progress := cli.StartProgress(os.Stderr, "simulating", len(all)*o.seeds)
 	defer progress.Stop()
 	var running sync.WaitGroup
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0))
 	for i := range all {
-		for seed := range m.seeds {
-			w := m.scenario
-			w.seed, w.overrides.Hints = m.seed+uint64(seed), all[i].Hints
+		for seed := range o.seeds {
+			sc := o.scenario
+			sc.seed, sc.overrides.Hints = o.seed+uint64(seed), all[i].Hints
 			slots <- struct{}{}
 			running.Go(func() {
 				defer func() { <-slots }()
-				run, err := w.simulate(ctx, all[i].Policy)
+				run, err := sc.simulate(ctx, all[i].Policy)
 				if err != nil {
 					cancel(err)
 					return
@@ -135,11 +135,11 @@ func (m *compareOptions) simulate(ctx context.Context) ([]report.Series, error) 
 }
 
 // simulate runs the scenario under one policy.
-func (w *scenario) simulate(ctx context.Context, spec string) (*report.Run, error) {
+func (sc *scenario) simulate(ctx context.Context, spec string) (*report.Run, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	s, err := w.prepare(spec)
+	s, err := sc.prepare(spec)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}

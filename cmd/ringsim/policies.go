@@ -27,10 +27,10 @@ func list(w io.Writer) error {
 	if err != nil {
 		return err
 	}
-	for _, r := range policy.Definitions() {
-		fmt.Fprintf(w, "%s: %s\n", r.Name, r.Description)
-		if r.New != nil {
-			s, err := policy.New(r.Name, &policy.Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}})
+	for _, def := range policy.Definitions() {
+		fmt.Fprintf(w, "%s: %s\n", def.Name, def.Description)
+		if def.New != nil {
+			s, err := policy.New(def.Name, &policy.Setup{Cluster: cluster, Costs: &sim.Constant{Cluster: cluster}})
 			if err != nil {
 				return err
 			}
@@ -38,10 +38,10 @@ func list(w io.Writer) error {
 				fmt.Fprintf(w, "  components  %s\n", strings.Join(components, " · "))
 			}
 		}
-		if r.Source != "" {
-			fmt.Fprintf(w, "  source  %s\n", r.Source)
+		if def.Source != "" {
+			fmt.Fprintf(w, "  source  %s\n", def.Source)
 		}
-		for _, o := range r.Options {
+		for _, o := range def.Options {
 			fmt.Fprintf(w, "  %s=%s  %s\n", o.Name, o.Default, o.Description)
 		}
 		fmt.Fprintln(w)

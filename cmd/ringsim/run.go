@@ -33,55 +33,55 @@ Policy options follow the name, as in --policy tiresias,limits=325/720.
 Run "ringsim policies" to list the policies and their options.`
 
 func runCommand() *cobra.Command {
-	s := &runOptions{policy: "fifo", why: -1}
+	o := &runOptions{policy: "fifo", why: -1}
 	c, f := cli.Subcommand("run", "simulate one scheduling policy", runHelp,
-		func(c *cobra.Command) error { return s.run(c.OutOrStdout()) })
-	f.Add("", "policy", "NAME,K=V", s.policy, "scheduling policy and its options",
-		cli.Into(&s.policy, cli.String), policies.Complete)
+		func(c *cobra.Command) error { return o.run(c.OutOrStdout()) })
+	f.Add("", "policy", "NAME,K=V", o.policy, "scheduling policy and its options",
+		cli.Into(&o.policy, cli.String), policies.Complete)
 	f.Add("", "hints", "NAME", "none",
 		"placement hint level; each includes the previous ones: "+hintLevels.Help(),
-		cli.Into(&s.overrides.Hints, hintLevels.Find), hintLevels.Complete)
+		cli.Into(&o.overrides.Hints, hintLevels.Find), hintLevels.Complete)
 	f.Add("", "why", "JOB", "", "print this job's events and the reasons it is queued",
-		cli.Into(&s.why, cli.Int), cli.NoCompletion)
-	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&s.jobs, cli.String), cli.Files)
-	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&s.summary, cli.String), cli.Files)
+		cli.Into(&o.why, cli.Int), cli.NoCompletion)
+	f.Add("", "jobs", "FILE", "", "write per-job results as CSV", cli.Into(&o.jobs, cli.String), cli.Files)
+	f.Add("", "summary", "FILE", "", "write the summary as JSON", cli.Into(&o.summary, cli.String), cli.Files)
 	f.Add("", "plot", "FILE", "", "write a chart of allocated and requested GPUs (.svg or .png)",
-		cli.Into(&s.plot, cli.String), cli.Images)
-	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&s.events, cli.String), cli.Files)
-	s.addFlags(f)
+		cli.Into(&o.plot, cli.String), cli.Images)
+	f.Add("", "events", "FILE", "", "write the event log as JSON Lines", cli.Into(&o.events, cli.String), cli.Files)
+	o.addFlags(f)
 	return c
 }
 
-func (s *runOptions) run(out io.Writer) error {
+func (o *runOptions) run(out io.Writer) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	prepared, err := s.prepare(s.policy)
+	prepared, err := o.prepare(o.policy)
 	if err != nil {
 		return cli.Usagef("%w", err)
 	}
-	if s.why >= 0 && !slices.ContainsFunc(prepared.jobs, func(a workload.Arrival) bool { return a.ID == s.why }) {
-		return cli.Usagef("--why %d: no job with that ID", s.why)
+	if o.why >= 0 && !slices.ContainsFunc(prepared.jobs, func(a workload.Arrival) bool { return a.ID == o.why }) {
+		return cli.Usagef("--why %d: no job with that ID", o.why)
 	}
 	var result *sim.Result
 	var files cli.OutputFiles
 	defer files.Close()
-	files.Add(s.jobs, func(w io.Writer) error { return report.WriteJobs(w, result) })
-	files.Add(s.summary, func(w io.Writer) error { return report.WriteSummary(w, prepared.report) })
-	if s.plot != "" {
-		format, err := bench.PlotFormat(s.plot)
+	files.Add(o.jobs, func(w io.Writer) error { return report.WriteJobs(w, result) })
+	files.Add(o.summary, func(w io.Writer) error { return report.WriteSummary(w, prepared.report) })
+	if o.plot != "" {
+		format, err := bench.PlotFormat(o.plot)
 		if err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}
 		var usage report.Usage
 		prepared.observe(usage.Observe)
-		files.Add(s.plot, func(w io.Writer) error { return usage.Plot(w, format) })
+		files.Add(o.plot, func(w io.Writer) error { return usage.Plot(w, format) })
 	}
 	if err := files.Err(); err != nil {
 		return err
 	}
 	flushEvents := func() error { return nil }
-	if s.events != "" {
-		f, err := os.Create(s.events)
+	if o.events != "" {
+		f, err := os.Create(o.events)
 		if err != nil {
 			return cli.Usagef("%w", err)
 		}
@@ -90,7 +90,7 @@ func (s *runOptions) run(out io.Writer) error {
 		observe, flushEvents = report.EventWriter(f)
 		prepared.observe(observe)
 	}
-	s.explain(out, prepared)
+	o.explain(out, prepared)
 	progress := cli.StartProgress(os.Stderr, "simulating", len(prepared.jobs))
 	prepared.observe(func(e sim.Event) {
 		if e.Type == "end" {
@@ -107,20 +107,20 @@ func (s *runOptions) run(out io.Writer) error {
 }
 
 // explain installs callbacks that print status changes of the job selected by --why.
-func (s *runOptions) explain(out io.Writer, prepared *simulation) {
-	if s.why < 0 {
+func (o *runOptions) explain(out io.Writer, prepared *simulation) {
+	if o.why < 0 {
 		return
 	}
 	last := ""
 	printStatus := func(at time.Duration, status string) {
 		if status != last {
 			last = status
-			fmt.Fprintf(out, "%v: job %d: %s\n", at.Round(time.Second), s.why, status)
+			fmt.Fprintf(out, "%v: job %d: %s\n", at.Round(time.Second), o.why, status)
 		}
 	}
-	prepared.ExplainID, prepared.Explain = s.why, printStatus
+	prepared.ExplainID, prepared.Explain = o.why, printStatus
 	prepared.observe(func(e sim.Event) {
-		if e.Job == nil || e.Job.ID != s.why {
+		if e.Job == nil || e.Job.ID != o.why {
 			return
 		}
 		status := map[string]string{

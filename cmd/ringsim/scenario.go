@@ -56,52 +56,52 @@ func placementNames() (names []string) {
 }
 
 // addFlags registers the shared flags and sets their defaults.
-func (w *scenario) addFlags(f *cli.Flags) {
-	w.cluster, w.cost, w.seed, w.model = "32x4", "ring", 1, "none"
-	w.warnNoTraffic = sync.OnceFunc(func() {
+func (sc *scenario) addFlags(f *cli.Flags) {
+	sc.cluster, sc.cost, sc.seed, sc.model = "32x4", "ring", 1, "none"
+	sc.warnNoTraffic = sync.OnceFunc(func() {
 		fmt.Fprintln(os.Stderr, "ringsim: no multi-GPU job in the trace has a message size (column bytes), "+
 			"so communication is free and hints have no effect; use --model mixed to assign common models")
 	})
 	f.Group = "Cluster and workload"
-	f.Add("", "cluster", "NxG|FILE", w.cluster,
-		"N nodes with G GPUs each, or a YAML cluster description", cli.Into(&w.cluster, cli.String), cli.Files)
-	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&w.gbits, positive), cli.NoCompletion)
+	f.Add("", "cluster", "NxG|FILE", sc.cluster,
+		"N nodes with G GPUs each, or a YAML cluster description", cli.Into(&sc.cluster, cli.String), cli.Files)
+	f.Add("", "gbit", "X", "10", "NIC bandwidth per node in Gbit/s", cli.Into(&sc.gbits, positive), cli.NoCompletion)
 	f.Add("", "trace", "FILE", "",
-		"job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&w.trace, cli.String), cli.Files)
+		"job trace, optionally gzipped, to use instead of a synthetic workload", cli.Into(&sc.trace, cli.String), cli.Files)
 	f.Add("", "format", "NAME", "", "trace format, detected by default: "+formats.Help(),
-		cli.Into(&w.format, formats.Find), formats.Complete)
-	f.Add("", "model", "NAME", w.model,
+		cli.Into(&sc.format, formats.Find), formats.Complete)
+	f.Add("", "model", "NAME", sc.model,
 		"model to assume for trace jobs without a message size: a model name, mixed or none",
-		cli.Into(&w.model, cli.String), cli.NoCompletion)
+		cli.Into(&sc.model, cli.String), cli.NoCompletion)
 	f.Add("", "generate", "KIND,K=V", "philly",
 		"synthetic workload: a job mix (philly, multi, blox) or an arrival process (poisson, uniform, "+
 			"binomial, bursty, diurnal), with the options load, jobs, users, elastic, model, mix and arrivals",
-		cli.Into(&w.generate, cli.String), cli.NoCompletion)
-	f.Add("", "cost", "KIND", w.cost,
+		cli.Into(&sc.generate, cli.String), cli.NoCompletion)
+	f.Add("", "cost", "KIND", sc.cost,
 		"communication cost model: ring, table=DIR (measured step times), constant=X (multi-node slowdown) or none",
-		cli.Into(&w.cost, cli.String), cli.NoCompletion)
-	f.Add("", "seed", "N", "1", "random seed", cli.Into(&w.seed, cli.Seed), cli.NoCompletion)
+		cli.Into(&sc.cost, cli.String), cli.NoCompletion)
+	f.Add("", "seed", "N", "1", "random seed", cli.Into(&sc.seed, cli.Seed), cli.NoCompletion)
 	f.Add("", "until", "D", "", "stop at this simulated time even if jobs remain",
-		cli.Into(&w.until, cli.Duration), cli.NoCompletion)
+		cli.Into(&sc.until, cli.Duration), cli.NoCompletion)
 	f.Group = "Policy overrides"
 	f.Add("", "admission", "all|load=X", "",
 		"admit all jobs, or admit while GPU demand is at most X times the cluster size",
-		cli.Into(&w.overrides.Admission, cli.String), cli.NoCompletion)
+		cli.Into(&sc.overrides.Admission, cli.String), cli.NoCompletion)
 	f.Add("", "placement", "NAME", "", "placement policy: "+placements.Help(),
-		cli.Into(&w.overrides.Placement, placements.Find), placements.Complete)
+		cli.Into(&sc.overrides.Placement, placements.Find), placements.Complete)
 	f.Add("", "termination", "epochs|loss=X", "",
 		"run jobs in full, or stop 75% of them after 40% of their work to model convergence",
-		cli.Into(&w.overrides.Termination, cli.String), cli.NoCompletion)
+		cli.Into(&sc.overrides.Termination, cli.String), cli.NoCompletion)
 	f.Add("", "lease", "NAME", "", "lease overhead model: "+leases.Help(),
-		cli.Into(&w.overrides.Lease, leases.Find), leases.Complete)
+		cli.Into(&sc.overrides.Lease, leases.Find), leases.Complete)
 	f.Add("", "restart", "D", "",
 		"overhead of resuming a job after a preemption, failure or migration",
-		cli.Into(&w.overrides.Restart, cli.Duration), cli.NoCompletion)
+		cli.Into(&sc.overrides.Restart, cli.Duration), cli.NoCompletion)
 	f.Add("", "round", "D", "", "schedule in rounds of this length instead of on every event",
-		cli.Into(&w.round, cli.Duration), cli.NoCompletion)
+		cli.Into(&sc.round, cli.Duration), cli.NoCompletion)
 	f.Add("", "as", "NAME", "",
 		"emulate a published simulator, including its rounding and bugs: "+emulations.Help(),
-		cli.Into(&w.emulate, emulations.Find), emulations.Complete)
+		cli.Into(&sc.emulate, emulations.Find), emulations.Complete)
 }
 
 // positive parses a positive number.
@@ -114,37 +114,37 @@ func positive(text string) (float64, error) {
 }
 
 // loadCluster builds the cluster specified by --cluster.
-func (w *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
-	if nodes, gpus, ok := describe.ParseSize(w.cluster); ok {
-		c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(cmp.Or(w.gbits, describe.DefaultGbits)))
+func (sc *scenario) loadCluster() (*sim.Cluster, []sim.Change, error) {
+	if nodes, gpus, ok := describe.ParseSize(sc.cluster); ok {
+		c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(cmp.Or(sc.gbits, describe.DefaultGbits)))
 		return c, nil, err
 	}
-	text, err := os.ReadFile(w.cluster)
+	text, err := os.ReadFile(sc.cluster)
 	if err != nil {
-		return nil, nil, fmt.Errorf("--cluster %s: want a size such as 32x4 or a readable file: %w", w.cluster, err)
+		return nil, nil, fmt.Errorf("--cluster %s: want a size such as 32x4 or a readable file: %w", sc.cluster, err)
 	}
-	return describe.Parse(text, w.gbits)
+	return describe.Parse(text, sc.gbits)
 }
 
 // loadJobs reads the trace or generates a synthetic workload.
-func (w *scenario) loadJobs(gpus int) (*workload.Trace, error) {
-	if w.trace == "" {
-		m, err := workload.ParseSpec(cmp.Or(w.generate, "philly"))
+func (sc *scenario) loadJobs(gpus int) (*workload.Trace, error) {
+	if sc.trace == "" {
+		spec, err := workload.ParseSpec(cmp.Or(sc.generate, "philly"))
 		if err != nil {
 			return nil, err
 		}
-		m.Seed = w.seed
-		return workload.Generate(m, gpus)
+		spec.Seed = sc.seed
+		return workload.Generate(spec, gpus)
 	}
-	if w.generate != "" {
+	if sc.generate != "" {
 		return nil, errors.New("--trace and --generate are mutually exclusive")
 	}
-	f, err := os.Open(w.trace)
+	f, err := os.Open(sc.trace)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	return workload.Read(f, w.format)
+	return workload.Read(f, sc.format)
 }
 
 // simulation is a fully configured run.
@@ -179,19 +179,19 @@ func (s *simulation) run(ctx context.Context) (*sim.Result, error) {
 }
 
 // prepare configures a simulation of one policy. All of its errors are usage errors.
-func (w *scenario) prepare(spec string) (*simulation, error) {
-	if min(w.until, w.round, w.overrides.Restart) < 0 {
+func (sc *scenario) prepare(spec string) (*simulation, error) {
+	if min(sc.until, sc.round, sc.overrides.Restart) < 0 {
 		return nil, errors.New("--until, --round and --restart must not be negative")
 	}
 	def, options, err := policy.Find(spec)
 	if err != nil {
 		return nil, err
 	}
-	c, changes, err := w.loadCluster()
+	c, changes, err := sc.loadCluster()
 	if err != nil {
 		return nil, err
 	}
-	trace, err := w.loadJobs(c.GPUs())
+	trace, err := sc.loadJobs(c.GPUs())
 	if err != nil {
 		return nil, err
 	}
@@ -200,15 +200,15 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 		return nil, fmt.Errorf("job %d needs %d GPUs, but the cluster has %d; use a larger --cluster",
 			largest.ID, largest.MinGPUs(), c.GPUs())
 	}
-	if w.trace != "" {
-		if err := trace.AssignModels(w.model, w.seed); err != nil {
+	if sc.trace != "" {
+		if err := trace.AssignModels(sc.model, sc.seed); err != nil {
 			return nil, fmt.Errorf("--model: %w", err)
 		}
-		if !trace.Communicates() && w.cost == "ring" && w.emulate == "" {
-			w.warnNoTraffic()
+		if !trace.Communicates() && sc.cost == "ring" && sc.emulate == "" {
+			sc.warnNoTraffic()
 		}
 	}
-	costs, err := remote.ParseCostModel(w.cost, c)
+	costs, err := remote.ParseCostModel(sc.cost, c)
 	if err != nil {
 		return nil, fmt.Errorf("--cost: %w", err)
 	}
@@ -219,31 +219,31 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 			Changes:    changes,
 			Costs:      costs,
 			Submitters: []sim.Submitter{trace.Submitter()},
-			Seed:       w.seed,
-			Until:      w.until,
+			Seed:       sc.seed,
+			Until:      sc.until,
 		},
 		report: report.Run{
 			Policy:   spec,
-			Hints:    cmp.Or(w.overrides.Hints, "none"),
-			Cluster:  w.cluster,
-			Gbits:    cmp.Or(w.gbits, describe.DefaultGbits),
-			Workload: cmp.Or(w.trace, w.generate, "philly"),
-			Cost:     w.cost,
-			Seed:     w.seed,
+			Hints:    cmp.Or(sc.overrides.Hints, "none"),
+			Cluster:  sc.cluster,
+			Gbits:    cmp.Or(sc.gbits, describe.DefaultGbits),
+			Workload: cmp.Or(sc.trace, sc.generate, "philly"),
+			Cost:     sc.cost,
+			Seed:     sc.seed,
 		},
 	}
-	if w.emulate == "blox" || w.emulate == "synergy" {
+	if sc.emulate == "blox" || sc.emulate == "synergy" {
 		s.Quantum = 300 * time.Second
 	}
 	if def.Program != "" {
-		return s, w.prepareRemote(s, def, options, trace)
+		return s, sc.prepareRemote(s, def, options, trace)
 	}
-	setup := &policy.Setup{Cluster: c, Costs: costs, Seed: w.seed, Emulate: w.emulate, Customize: func(p *policy.Policy) error {
-		w.overrides.Seed = w.seed
-		if w.round > 0 {
-			p.Trigger = p.Trigger.InRounds(w.round)
+	setup := &policy.Setup{Cluster: c, Costs: costs, Seed: sc.seed, Emulate: sc.emulate, Customize: func(p *policy.Policy) error {
+		sc.overrides.Seed = sc.seed
+		if sc.round > 0 {
+			p.Trigger = p.Trigger.InRounds(sc.round)
 		}
-		err := w.overrides.Apply(p)
+		err := sc.overrides.Apply(p)
 		s.report.Placement = p.Placement.Name
 		return err
 	}}
@@ -253,8 +253,8 @@ func (w *scenario) prepare(spec string) (*simulation, error) {
 
 // prepareRemote configures s to run in a subprocess. It looks for the executable in ringsim's
 // directory and then in PATH.
-func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options map[string]string, trace *workload.Trace) error {
-	if own := (policy.Overrides{Hints: w.overrides.Hints}); w.overrides != own || w.round > 0 || w.emulate != "" {
+func (sc *scenario) prepareRemote(s *simulation, def *policy.Definition, options map[string]string, trace *workload.Trace) error {
+	if own := (policy.Overrides{Hints: sc.overrides.Hints}); sc.overrides != own || sc.round > 0 || sc.emulate != "" {
 		return fmt.Errorf("policy %s does not support --admission, --placement, --termination, "+
 			"--lease, --restart, --round or --as", def.Name)
 	}
@@ -272,7 +272,7 @@ func (w *scenario) prepareRemote(s *simulation, def *policy.Definition, options 
 		Nodes:   s.Cluster.Nodes,
 		Jobs:    trace.Jobs,
 		Changes: s.Changes,
-		Cost:    w.cost,
+		Cost:    sc.cost,
 		Quantum: s.Quantum,
 		Until:   s.Until,
 		Seed:    s.Seed,

@@ -19,12 +19,12 @@ type fakeConn struct {
 	from string
 }
 
-func (g fakeConn) RemoteAddr() net.Addr {
-	a, _ := net.ResolveTCPAddr("tcp", g.from+":9")
+func (c fakeConn) RemoteAddr() net.Addr {
+	a, _ := net.ResolveTCPAddr("tcp", c.from+":9")
 	return a
 }
 
-func (g fakeConn) Read(p []byte) (int, error) { return 1, nil }
+func (c fakeConn) Read(p []byte) (int, error) { return 1, nil }
 
 func TestEvictionOrder(t *testing.T) {
 	l := connlimit.New(4)

@@ -23,7 +23,7 @@ type intVar struct {
 	value int
 }
 
-func (n intVar) String() string { return n.name + "=" + strconv.Itoa(n.value) }
+func (v intVar) String() string { return v.name + "=" + strconv.Itoa(v.value) }
 
 // lookupInt parses the first of the named variables that is set.
 func (e environment) lookupInt(names ...string) (intVar, error) {
@@ -64,11 +64,11 @@ func (l launcher) read(e environment) (*detection, error) {
 		to    *intVar
 		names []string
 	}{{&c.rank, l.rank}, {&c.worldSize, l.worldSize}, {&c.localRank, l.localRank}, {&c.localSize, l.localSize}} {
-		n, err := e.lookupInt(v.names...)
+		parsed, err := e.lookupInt(v.names...)
 		if err != nil {
 			return nil, err
 		}
-		*v.to = n
+		*v.to = parsed
 	}
 	if c.rank.name == "" {
 		return nil, nil

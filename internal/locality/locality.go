@@ -60,15 +60,15 @@ type labelCache struct {
 
 var cachedLabels labelCache
 
-func (a *labelCache) get(ctx context.Context, getenv func(string) string, node string) (map[string]string, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.labels != nil {
-		return a.labels, nil
+func (c *labelCache) get(ctx context.Context, getenv func(string) string, node string) (map[string]string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.labels != nil {
+		return c.labels, nil
 	}
 	labels, err := nodeLabels(ctx, getenv, serviceAccountDir, node)
 	if err == nil {
-		a.labels = labels
+		c.labels = labels
 	}
 	return labels, err
 }

@@ -158,7 +158,7 @@ func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v 
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk, int32(len(c.ops)))
 	if to.In == Slot {
-		if i := slices.IndexFunc(from, func(p Location) bool { return p.In == Slot }); i >= 0 {
+		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Slot }); i >= 0 {
 			to = from[i] // reuse an operand's slot
 		}
 	}
@@ -202,14 +202,14 @@ func (c *compiler) push(o Op) int32 {
 
 // localChunks returns the chunks that move unchanged from this rank's source to its result.
 func (c *compiler) localChunks() (chunks []int) {
-	r := c.p.Schedule
-	if r.Collective.Reduces() {
+	sched := c.p.Schedule
+	if sched.Collective.Reduces() {
 		return nil
 	}
-	if r.Collective.HasPairBlocks() { // avoid scanning all n² chunks
-		return []int{c.p.Rank*r.Ranks + c.p.Rank}
+	if sched.Collective.HasPairBlocks() { // avoid scanning all n² chunks
+		return []int{c.p.Rank*sched.Ranks + c.p.Rank}
 	}
-	for chunk := range r.Chunks {
+	for chunk := range sched.Chunks {
 		if _, ok := c.layout.Source(c.p.Rank, chunk); ok && c.inResult(chunk) {
 			chunks = append(chunks, chunk)
 		}

@@ -137,9 +137,9 @@ func addToRoute(routes []Route, peer, op int32) []Route {
 func (f *Flow) freeSlots() {
 	users := make([][]int32, len(f.Ops))
 	for i, o := range f.Ops {
-		for _, p := range append(slices.Clone(o.From), o.To) {
-			if p.In == Slot {
-				users[p.N] = append(users[p.N], int32(i))
+		for _, loc := range append(slices.Clone(o.From), o.To) {
+			if loc.In == Slot {
+				users[loc.N] = append(users[loc.N], int32(i))
 			}
 		}
 	}

@@ -19,7 +19,7 @@ type interpreter struct {
 	programs []*Program
 	inPlace  bool
 	ranks    []*state
-	wires    map[[2]int][]string
+	inFlight map[[2]int][]string
 	signals  []int
 }
 
@@ -32,7 +32,7 @@ type state struct {
 }
 
 func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace, staged bool) *interpreter {
-	j := &interpreter{inPlace: inPlace, wires: map[[2]int][]string{}, signals: make([]int, sched.Ranks)}
+	it := &interpreter{inPlace: inPlace, inFlight: map[[2]int][]string{}, signals: make([]int, sched.Ranks)}
 	l := sched.Layout(1, 1)
 	for r := range sched.Ranks {
 		p, err := compile(sched, r, staged)
@@ -46,18 +46,18 @@ func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace, staged bool
 				s.source[c] = string(rune('A' + r))
 			}
 		}
-		j.programs, j.ranks = append(j.programs, p), append(j.ranks, s)
+		it.programs, it.ranks = append(it.programs, p), append(it.ranks, s)
 	}
-	return j
+	return it
 }
 
 // run executes operations until all programs finish or deadlock.
-func (j *interpreter) run(rng *rand.Rand) error {
+func (it *interpreter) run(rng *rand.Rand) error {
 	for {
 		var runnable []func() error
 		ended := true
-		for r := range j.ranks {
-			more, left := j.runnable(r)
+		for r := range it.ranks {
+			more, left := it.runnable(r)
 			runnable, ended = append(runnable, more...), ended && !left
 		}
 		switch {
@@ -73,8 +73,8 @@ func (j *interpreter) run(rng *rand.Rand) error {
 }
 
 // runnable returns the operations that rank r can run now, and whether it has any left.
-func (j *interpreter) runnable(r int) (runnable []func() error, left bool) {
-	p, s := j.programs[r], j.ranks[r]
+func (it *interpreter) runnable(r int) (runnable []func() error, left bool) {
+	p, s := it.programs[r], it.ranks[r]
 	if s.part == len(p.Parts) {
 		return nil, false
 	}
@@ -82,32 +82,32 @@ func (j *interpreter) runnable(r int) (runnable []func() error, left bool) {
 	if part.Flow == nil {
 		if s.at == len(part.SharedOps) {
 			s.part, s.at = s.part+1, 0
-			return j.runnable(r)
+			return it.runnable(r)
 		}
 		o := &part.SharedOps[s.at]
-		if o.Kind == Await && slices.ContainsFunc(o.From, func(p Location) bool { return j.signals[p.N] <= int(o.Chunk) }) {
+		if o.Kind == Await && slices.ContainsFunc(o.From, func(loc Location) bool { return it.signals[loc.N] <= int(o.Chunk) }) {
 			return nil, true
 		}
-		return []func() error{func() error { s.at++; return j.do(r, int32(s.at-1), o) }}, true
+		return []func() error{func() error { s.at++; return it.do(r, int32(s.at-1), o) }}, true
 	}
 	if s.done == nil {
 		s.done, s.slots = make([]bool, len(part.Flow.Ops)), map[int32]string{}
 	}
 	if !slices.Contains(s.done, false) {
 		s.part, s.done = s.part+1, nil
-		return j.runnable(r)
+		return it.runnable(r)
 	}
 	for i := range part.Flow.Ops {
-		if j.ready(r, part.Flow, int32(i)) {
-			runnable = append(runnable, func() error { s.done[i] = true; return j.do(r, int32(i), &part.Flow.Ops[i]) })
+		if it.ready(r, part.Flow, int32(i)) {
+			runnable = append(runnable, func() error { s.done[i] = true; return it.do(r, int32(i), &part.Flow.Ops[i]) })
 		}
 	}
 	return runnable, true
 }
 
 // ready reports whether operation i can run, given its dependencies and the order of its route.
-func (j *interpreter) ready(r int, f *Flow, i int32) bool {
-	s, o := j.ranks[r], &f.Ops[i]
+func (it *interpreter) ready(r int, f *Flow, i int32) bool {
+	s, o := it.ranks[r], &f.Ops[i]
 	if s.done[i] || slices.ContainsFunc(o.Deps, func(d int32) bool { return !s.done[d] }) {
 		return false
 	}
@@ -116,25 +116,25 @@ func (j *interpreter) ready(r int, f *Flow, i int32) bool {
 			return false
 		}
 	}
-	return o.Kind != Receive || len(j.wires[[2]int{int(o.Peer), r}]) > 0
+	return o.Kind != Receive || len(it.inFlight[[2]int{int(o.Peer), r}]) > 0
 }
 
-func (j *interpreter) do(r int, i int32, o *Op) error {
-	s := j.ranks[r]
+func (it *interpreter) do(r int, i int32, o *Op) error {
+	s := it.ranks[r]
 	if o.Kind == Signal {
-		if j.signals[r]++; j.signals[r] != int(o.Chunk)+1 {
-			return fmt.Errorf("rank %d publishes signal %d, want %d", r, o.Chunk, j.signals[r]-1)
+		if it.signals[r]++; it.signals[r] != int(o.Chunk)+1 {
+			return fmt.Errorf("rank %d publishes signal %d, want %d", r, o.Chunk, it.signals[r]-1)
 		}
 	}
 	if o.Kind == Signal || o.Kind == Await {
 		return nil
 	}
-	chunk := j.programs[r].Chunks[o.Chunk]
+	chunk := it.programs[r].Chunks[o.Chunk]
 	var operands []string
-	for _, p := range o.From {
-		v := *j.at(r, chunk, p)
+	for _, loc := range o.From {
+		v := *it.at(r, chunk, loc)
 		if v == "" {
-			return fmt.Errorf("rank %d operation %d (%+v) reads uninitialized location %+v", r, i, *o, p)
+			return fmt.Errorf("rank %d operation %d (%+v) reads uninitialized location %+v", r, i, *o, loc)
 		}
 		operands = append(operands, v)
 	}
@@ -142,10 +142,10 @@ func (j *interpreter) do(r int, i int32, o *Op) error {
 	switch o.Kind {
 	case Send:
 		link := [2]int{r, int(o.Peer)}
-		j.wires[link] = append(j.wires[link], v)
+		it.inFlight[link] = append(it.inFlight[link], v)
 	case Receive:
 		link := [2]int{int(o.Peer), r}
-		v, j.wires[link] = j.wires[link][0], j.wires[link][1:]
+		v, it.inFlight[link] = it.inFlight[link][0], it.inFlight[link][1:]
 	case Reduce:
 		if len(operands) > 1 {
 			v = "(" + v + ")"
@@ -154,9 +154,9 @@ func (j *interpreter) do(r int, i int32, o *Op) error {
 			v = "=" + v
 		}
 	}
-	for _, p := range append([]Location{o.To}, o.CopyTo...) {
-		if p.In != Nowhere {
-			j.put(r, chunk, p, v)
+	for _, loc := range append([]Location{o.To}, o.CopyTo...) {
+		if loc.In != Nowhere {
+			it.put(r, chunk, loc, v)
 		}
 	}
 	for _, slot := range o.Frees {
@@ -165,36 +165,36 @@ func (j *interpreter) do(r int, i int32, o *Op) error {
 	return nil
 }
 
-func (j *interpreter) at(r, chunk int, p Location) *string {
+func (it *interpreter) at(r, chunk int, loc Location) *string {
 	var v string
-	switch s := j.ranks[r]; p.In {
+	switch s := it.ranks[r]; loc.In {
 	case Source:
 		v = s.source[chunk]
 	case Result:
 		v = s.result[chunk]
 	case Slot:
-		v = s.slots[p.N]
+		v = s.slots[loc.N]
 	case PeerSource:
-		v = j.ranks[p.N].source[chunk]
+		v = it.ranks[loc.N].source[chunk]
 	case PeerResult:
-		if v = j.ranks[p.N].result[-1-chunk]; v == "" {
-			v = j.ranks[p.N].result[chunk]
+		if v = it.ranks[loc.N].result[-1-chunk]; v == "" {
+			v = it.ranks[loc.N].result[chunk]
 		}
 	}
 	return &v
 }
 
-func (j *interpreter) put(r, chunk int, p Location, v string) {
-	s := j.ranks[r]
+func (it *interpreter) put(r, chunk int, loc Location, v string) {
+	s := it.ranks[r]
 	switch {
-	case p.In == PeerResult:
-		j.ranks[p.N].result[chunk] = v
-	case p.In == Result:
+	case loc.In == PeerResult:
+		it.ranks[loc.N].result[chunk] = v
+	case loc.In == Result:
 		s.result[chunk] = v
 	case s.done == nil: // a chunk staged for the root to read
 		s.result[-1-chunk] = v
 	default:
-		s.slots[p.N] = v
+		s.slots[loc.N] = v
 	}
 }
 
@@ -229,9 +229,9 @@ func TestPrograms(t *testing.T) {
 						continue
 					}
 					for range 5 {
-						j := newInterpreter(t, sched, mode == 1, mode == 2)
-						require.NoError(t, j.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
-						j.verify(t, sched, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
+						it := newInterpreter(t, sched, mode == 1, mode == 2)
+						require.NoError(t, it.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
+						it.verify(t, sched, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
 					}
 				}
 			}
@@ -239,9 +239,9 @@ func TestPrograms(t *testing.T) {
 	}
 }
 
-func (j *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string) {
+func (it *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string) {
 	l := sched.Layout(1, 1)
-	for r, s := range j.ranks {
+	for r, s := range it.ranks {
 		for chunk := range sched.Chunks {
 			if _, ok := l.Result(r, chunk); !ok {
 				continue

@@ -291,12 +291,12 @@ func (s *stream) Copy(dst, src mem.Memory) error {
 	})
 }
 
-// Reduce creates its own Reducer because the caller may reuse f before the task runs.
-func (s *stream) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	if !slices.Contains(reduce.Ops(), f.Op().Base()) || len(xs) > reduce.MaxOperands {
-		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, f, len(xs), errors.ErrUnsupported)
+// Reduce creates its own Reducer because the caller may reuse reducer before the task runs.
+func (s *stream) Reduce(reducer *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	if !slices.Contains(reduce.Ops(), reducer.Op().Base()) || len(xs) > reduce.MaxOperands {
+		return fmt.Errorf("%v: cannot run %v with %d operands: %w", s.d, reducer, len(xs), errors.ErrUnsupported)
 	}
-	own, err := f.Op().Reducer(f.Type())
+	own, err := reducer.Op().Reducer(reducer.Type())
 	if err != nil {
 		return err
 	}

@@ -17,16 +17,16 @@ type guardedBuffer struct {
 
 // newGuardedBuffer returns a guarded copy of b that is misaligned by start bytes.
 func newGuardedBuffer(b []byte, start int) guardedBuffer {
-	p := guardedBuffer{all: make([]byte, 2*guardSize+start+len(b)), start: guardSize + start, n: len(b)}
-	copy(p.all[start:], guard)
-	copy(p.bytes(), b)
-	copy(p.all[p.start+p.n:], guard)
-	return p
+	g := guardedBuffer{all: make([]byte, 2*guardSize+start+len(b)), start: guardSize + start, n: len(b)}
+	copy(g.all[start:], guard)
+	copy(g.bytes(), b)
+	copy(g.all[g.start+g.n:], guard)
+	return g
 }
 
-func (p guardedBuffer) bytes() []byte { return p.all[p.start : p.start+p.n] }
+func (g guardedBuffer) bytes() []byte { return g.all[g.start : g.start+g.n] }
 
 // intact reports whether the guard bytes are unmodified.
-func (p guardedBuffer) intact() bool {
-	return bytes.Equal(p.all[p.start-guardSize:p.start], guard) && bytes.Equal(p.all[p.start+p.n:], guard)
+func (g guardedBuffer) intact() bool {
+	return bytes.Equal(g.all[g.start-guardSize:g.start], guard) && bytes.Equal(g.all[g.start+g.n:], guard)
 }

@@ -38,16 +38,16 @@ func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type,
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := reducerCheck{comparison: comparison{op: op, typ: typ}, got: got, want: want, values: newValues(typ, testenv.Rand(t))}
+		c := reducerCheck{comparison: comparison{op: op, typ: typ}, got: got, want: want, values: newValues(typ, testenv.Rand(t))}
 		for _, count := range counts {
-			f.generate(count)
+			c.generate(count)
 			for n := range maxLength + 1 {
-				if err := f.checkRandom(n); err != nil {
+				if err := c.checkRandom(n); err != nil {
 					t.Fatalf("%v on %v: %v", op, typ, err)
 				}
 			}
 		}
-		if err := f.checkRandom(f.repeat(17_001)); err != nil {
+		if err := c.checkRandom(c.repeat(17_001)); err != nil {
 			t.Errorf("%v on %v: %v", op, typ, err)
 		}
 	})
@@ -64,37 +64,37 @@ type reducerCheck struct {
 
 // generate creates count operands of maxLength elements and the expected results. Shorter tests use
 // prefixes of them.
-func (f *reducerCheck) generate(count int) {
-	f.operands, f.results = nil, map[int][]byte{}
+func (c *reducerCheck) generate(count int) {
+	c.operands, c.results = nil, map[int][]byte{}
 	for range count {
-		f.operands = append(f.operands, f.values.summands(maxLength))
+		c.operands = append(c.operands, c.values.summands(maxLength))
 	}
 	for _, ranks := range []int{0, count + 2} {
-		f.results[ranks] = make([]byte, len(f.operands[0]))
-		f.want(f.results[ranks], ranks, f.operands...)
+		c.results[ranks] = make([]byte, len(c.operands[0]))
+		c.want(c.results[ranks], ranks, c.operands...)
 	}
 }
 
 // repeat extends the operands and results to at least n bytes by repeating them, and returns the
 // new number of elements.
-func (f *reducerCheck) repeat(n int) int {
-	times := 1 + n/len(f.operands[0])
-	for i, x := range f.operands {
-		f.operands[i] = bytes.Repeat(x, times)
+func (c *reducerCheck) repeat(n int) int {
+	times := 1 + n/len(c.operands[0])
+	for i, x := range c.operands {
+		c.operands[i] = bytes.Repeat(x, times)
 	}
-	for ranks, x := range f.results {
-		f.results[ranks] = bytes.Repeat(x, times)
+	for ranks, x := range c.results {
+		c.results[ranks] = bytes.Repeat(x, times)
 	}
 	return maxLength * times
 }
 
 // checkRandom checks the first n elements with random alignment and aliasing.
-func (f *reducerCheck) checkRandom(n int) error {
-	count := len(f.operands)
-	ranks := (count + 2) * f.values.rand.IntN(2)
-	start := []int{0, f.typ.Size(), 1}[f.values.rand.IntN(3)]
-	alias := f.values.rand.IntN(count + 1)
-	if err := f.check(n*f.typ.Size(), start, alias, ranks); err != nil {
+func (c *reducerCheck) checkRandom(n int) error {
+	count := len(c.operands)
+	ranks := (count + 2) * c.values.rand.IntN(2)
+	start := []int{0, c.typ.Size(), 1}[c.values.rand.IntN(3)]
+	alias := c.values.rand.IntN(count + 1)
+	if err := c.check(n*c.typ.Size(), start, alias, ranks); err != nil {
 		return fmt.Errorf("%d elements of %d operands, start +%d bytes, dst is operand %d, %d ranks: %w",
 			n, count, start, alias, ranks, err)
 	}
@@ -103,25 +103,25 @@ func (f *reducerCheck) checkRandom(n int) error {
 
 // check reduces the first n bytes. dst is the operand with index alias, or a separate buffer if
 // alias is out of range.
-func (f *reducerCheck) check(n, start, alias, ranks int) error {
+func (c *reducerCheck) check(n, start, alias, ranks int) error {
 	dst := newGuardedBuffer(make([]byte, n), start)
 	var all []guardedBuffer
 	var xs [][]byte
-	for i, x := range f.operands {
-		p := newGuardedBuffer(x[:n], start)
+	for i, x := range c.operands {
+		g := newGuardedBuffer(x[:n], start)
 		if i == alias {
-			dst = p
+			dst = g
 		}
-		all, xs = append(all, p), append(xs, p.bytes())
+		all, xs = append(all, g), append(xs, g.bytes())
 	}
-	f.got(dst.bytes(), ranks, xs...)
+	c.got(dst.bytes(), ranks, xs...)
 	if !dst.intact() {
 		return fmt.Errorf("wrote outside dst")
 	}
-	for i, p := range all {
-		if !p.intact() || i != alias && !bytes.Equal(p.bytes(), f.operands[i][:n]) {
+	for i, g := range all {
+		if !g.intact() || i != alias && !bytes.Equal(g.bytes(), c.operands[i][:n]) {
 			return fmt.Errorf("wrote to operand %d", i)
 		}
 	}
-	return f.diff(dst.bytes(), f.results[ranks][:n], f.operands...)
+	return c.diff(dst.bytes(), c.results[ranks][:n], c.operands...)
 }

@@ -122,31 +122,31 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	if !ok {
 		return nil, fmt.Errorf("schedule: unknown %v algorithm %q, want one of %v", c, name, Names(c))
 	}
-	r := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
+	sch := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
 	if a.prepare == nil {
-		r.Hosts = nil
-	} else if err := a.prepare(&r.Shape); err != nil {
+		sch.Hosts = nil
+	} else if err := a.prepare(&sch.Shape); err != nil {
 		return nil, err
 	}
-	if r.Ranks < 1 || c.Rooted() && (r.Root < 0 || r.Root >= r.Ranks) {
-		return nil, fmt.Errorf("schedule: invalid shape with %d ranks and root %d, want 0 <= root < ranks", r.Ranks, r.Root)
+	if sch.Ranks < 1 || c.Rooted() && (sch.Root < 0 || sch.Root >= sch.Ranks) {
+		return nil, fmt.Errorf("schedule: invalid shape with %d ranks and root %d, want 0 <= root < ranks", sch.Ranks, sch.Root)
 	}
 	if !c.Rooted() {
-		r.Root = 0
+		sch.Root = 0
 	}
 	if c.traits().prefix {
-		r.Order = nil // a prefix reduction depends on rank order
+		sch.Order = nil // a prefix reduction depends on rank order
 	}
-	if r.Order != nil {
-		if err := CheckOrder(r.Order, r.Ranks); err != nil {
+	if sch.Order != nil {
+		if err := CheckOrder(sch.Order, sch.Ranks); err != nil {
 			return nil, err
 		}
 	}
 	if a.chunks != nil {
-		r.Chunks = a.chunks(&r.Shape)
+		sch.Chunks = a.chunks(&sch.Shape)
 	}
-	r.mixed = len(r.Hosts) > 1 && len(r.Hosts) < r.Ranks
-	return r, nil
+	sch.mixed = len(sch.Hosts) > 1 && len(sch.Hosts) < sch.Ranks
+	return sch, nil
 }
 
 // Names returns the sorted names of the algorithms for c.

@@ -19,17 +19,17 @@ func TestLookup(t *testing.T) {
 	for _, c := range Collectives() {
 		assert.NotEmpty(t, Names(c), "the algorithms of %v", c)
 		for _, name := range Names(c) {
-			r, err := Lookup(c, name, s)
+			sch, err := Lookup(c, name, s)
 			require.NoError(t, err, "%v %s", c, name)
-			p := r.Plan()
+			p := sch.Plan()
 			if err := Check(p); err != nil || p.Collective != c || p.Name != name {
 				t.Errorf("%v %s: got %v %s, error %v", c, name, p.Collective, p.Name, err)
 			}
-			assert.Equal(t, p.Schedule().Mixed(), r.Mixed(), "%v %s", c, name)
+			assert.Equal(t, p.Schedule().Mixed(), sch.Mixed(), "%v %s", c, name)
 		}
 	}
-	if r, err := Lookup(Broadcast, "scatter-allgather", Shape{Ranks: 4, Root: 3}); err != nil || r.Plan().Root != 3 {
-		t.Errorf("%v, %v", r, err)
+	if sch, err := Lookup(Broadcast, "scatter-allgather", Shape{Ranks: 4, Root: 3}); err != nil || sch.Plan().Root != 3 {
+		t.Errorf("%v, %v", sch, err)
 	}
 	for _, c := range []Collective{0, AllGather} {
 		_, err := Lookup(c, "halving-doubling", s)
@@ -47,20 +47,20 @@ func TestOrder(t *testing.T) {
 	for _, c := range Collectives() {
 		for _, name := range Names(c) {
 			s := Shape{Ranks: 6, Hosts: hostsOf(6, 2, 3, 1)}
-			r, err := Lookup(c, name, s)
+			sch, err := Lookup(c, name, s)
 			require.NoError(t, err)
 			s.Order = rng.Perm(s.Ranks)
 			if c.traits().prefix {
-				_, err := permute(r.Plan(), s.Order)
+				_, err := permute(sch.Plan(), s.Order)
 				assert.Error(t, err, "%v cannot be permuted", c)
 				continue
 			}
-			want, err := permute(r.Plan(), s.Order)
+			want, err := permute(sch.Plan(), s.Order)
 			require.NoError(t, err)
 			s.Root = want.Root
-			r, err = Lookup(c, name, s)
+			sch, err = Lookup(c, name, s)
 			require.NoError(t, err)
-			assert.Equal(t, want, r.Plan(), "%v %s in the order %v", c, name, s.Order)
+			assert.Equal(t, want, sch.Plan(), "%v %s in the order %v", c, name, s.Order)
 		}
 	}
 }
@@ -76,9 +76,9 @@ func TestVersions(t *testing.T) {
 		for _, name := range Names(c) {
 			steps := fnv.New64a()
 			for n := 1; n <= 33; n++ {
-				r, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				sch, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
-				steps.Write([]byte(r.Plan().String()))
+				steps.Write([]byte(sch.Plan().String()))
 			}
 			version := fmt.Sprintf("%v %s %d ", c, name, algorithms[c][name].version)
 			line := fmt.Sprintf("%s%016x\n", version, steps.Sum64())
@@ -101,13 +101,13 @@ func TestSendsPartialResults(t *testing.T) {
 	for _, c := range Collectives() {
 		for _, name := range Names(c) {
 			for n := 1; n <= 9; n++ {
-				r, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				sch, err := Lookup(c, name, Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
-				w, partial := newInterleaver(r.Plan()), false
-				w.sent = func(v string) { partial = partial || v[0] == '(' }
-				_, err = w.run(testenv.Rand(t))
+				il, partial := newInterleaver(sch.Plan()), false
+				il.sent = func(v string) { partial = partial || v[0] == '(' }
+				_, err = il.run(testenv.Rand(t))
 				require.NoError(t, err)
-				assert.False(t, partial && !r.SendsPartialResults(), "%v %s with %d ranks sends partial results", c, name, n)
+				assert.False(t, partial && !sch.SendsPartialResults(), "%v %s with %d ranks sends partial results", c, name, n)
 			}
 		}
 	}
@@ -121,19 +121,19 @@ func TestHash(t *testing.T) {
 		{Ranks: 4, Order: []int{0, 1, 3, 2}},
 	} {
 		for _, name := range []string{"binomial", "scatter-allgather"} {
-			r, err := Lookup(Broadcast, name, s)
+			sch, err := Lookup(Broadcast, name, s)
 			require.NoError(t, err)
 			what := fmt.Sprintf("%s %+v", name, s)
-			assert.Empty(t, seen[r.Hash()], "hash collision for %s", what)
-			seen[r.Hash()] = what
-			assert.Equal(t, r.Plan().Schedule().Hash(), r.Plan().Schedule().Hash())
+			assert.Empty(t, seen[sch.Hash()], "hash collision for %s", what)
+			seen[sch.Hash()] = what
+			assert.Equal(t, sch.Plan().Schedule().Hash(), sch.Plan().Schedule().Hash())
 		}
 	}
 	for _, hosts := range [][][]int{{{0, 1}, {2, 3}}, {{0}, {1, 2, 3}}, {{0, 2}, {1, 3}}, {{0, 1, 2}, {3}}} {
-		r, err := Lookup(AllReduce, "hierarchical", Shape{Hosts: hosts})
+		sch, err := Lookup(AllReduce, "hierarchical", Shape{Hosts: hosts})
 		require.NoError(t, err)
-		assert.Empty(t, seen[r.Hash()], "hash collision for %v", hosts)
-		seen[r.Hash()] = fmt.Sprint(hosts)
+		assert.Empty(t, seen[sch.Hash()], "hash collision for %v", hosts)
+		seen[sch.Hash()] = fmt.Sprint(hosts)
 	}
 	broken := planOf(AllReduce, "ring", 4)
 	broken.Steps[3] = broken.Steps[3][1:]
@@ -145,11 +145,11 @@ func TestStepsScaleToManyRanks(t *testing.T) {
 	const ranks = 1 << 14
 	for c, names := range map[Collective][]string{AllReduce: {"recursive-doubling", "chain"}, Broadcast: {"binomial"}} {
 		for _, name := range names {
-			r, err := Lookup(c, name, Shape{Ranks: ranks})
+			sch, err := Lookup(c, name, Shape{Ranks: ranks})
 			require.NoError(t, err)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			steps := r.Steps(ranks / 3)
+			steps := sch.Steps(ranks / 3)
 			runtime.ReadMemStats(&after)
 			assert.Less(t, len(steps), 100, name)
 			assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(32<<10), name)

@@ -33,11 +33,11 @@ func Check(p Plan) error {
 // order, with any parenthesization. Such a plan supports associative, non-commutative operators.
 // Collectives without a reduction are trivially ordered.
 func RankOrdered(p Plan) bool {
-	m, err := simulate(&p)
+	sim, err := simulate(&p)
 	if err != nil {
 		return false
 	}
-	return m.allResults(m.forest.ranked)
+	return sim.allResults(sim.forest.ranked)
 }
 
 // LeftToRight reports whether p passes [Check] and reduces every chunk as ((0 ∘ 1) ∘ 2) ∘ …,
@@ -45,16 +45,16 @@ func RankOrdered(p Plan) bool {
 // the same bits as a sequential loop over the ranks. Collectives without a reduction trivially
 // qualify.
 func LeftToRight(p Plan) bool {
-	m, err := simulate(&p)
+	sim, err := simulate(&p)
 	if err != nil {
 		return false
 	}
-	return m.allResults(m.forest.leftToRight)
+	return sim.allResults(sim.forest.leftToRight)
 }
 
 // allResults reports whether the reduction tree of every result chunk satisfies wanted.
-func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
-	p := m.plan
+func (sim *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
+	p := sim.plan
 	if !p.Collective.Reduces() {
 		return true
 	}
@@ -64,7 +64,7 @@ func (m *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 			break // all ranks have the same trees
 		}
 		for c := range p.Chunks {
-			if traits.result.holds(c, r, p.Root, p.Ranks) && !wanted(*m.at(r, c), p.Collective.NumInputs(r, p.Ranks)) {
+			if traits.result.holds(c, r, p.Root, p.Ranks) && !wanted(*sim.at(r, c), p.Collective.NumInputs(r, p.Ranks)) {
 				return false
 			}
 		}
@@ -80,19 +80,19 @@ func simulate(p *Plan) (*simulator, error) {
 	if err := p.checkSize(); err != nil {
 		return nil, err
 	}
-	w, err := newMessageGraph(p)
+	mg, err := newMessageGraph(p)
 	if err != nil {
 		return nil, err
 	}
-	order, err := newWaitGraph(w).order()
+	order, err := newWaitGraph(mg).order()
 	if err != nil {
 		return nil, err
 	}
-	m := newSimulator(w)
-	if err := m.run(order); err != nil {
+	sim := newSimulator(mg)
+	if err := sim.run(order); err != nil {
 		return nil, err
 	}
-	return m, m.result()
+	return sim, sim.result()
 }
 
 // checkSize fails if simulating p would take too much memory.

@@ -62,8 +62,8 @@ const (
 )
 
 // holds reports whether the set contains chunk on the given rank.
-func (p chunkSet) holds(chunk, rank, root, ranks int) bool {
-	switch p {
+func (s chunkSet) holds(chunk, rank, root, ranks int) bool {
+	switch s {
 	case ownChunk:
 		return chunk == rank
 	case atRoot:
@@ -118,8 +118,8 @@ func (c Collective) Rooted() bool { return c.traits().source == atRoot || c.trai
 
 // HasBlocks reports whether the data consists of per-rank blocks. If so, each block is one chunk.
 func (c Collective) HasBlocks() bool {
-	r := c.traits()
-	return r.source == ownChunk || r.result == ownChunk || c.HasPairBlocks()
+	t := c.traits()
+	return t.source == ownChunk || t.result == ownChunk || c.HasPairBlocks()
 }
 
 // HasPairBlocks reports whether there is a block for each pair of ranks, as in AllToAll.

@@ -10,23 +10,23 @@ func doubleTreeSteps(r int, s *Shape) (steps []Step) {
 	n := s.Ranks
 	var nodes [2]node
 	for t := range nodes { // the second tree is the first shifted by one rank
-		p := &nodes[t]
-		*p = nodeOf((r+t)%n+1, n)
+		nd := &nodes[t]
+		*nd = nodeOf((r+t)%n+1, n)
 		rank := func(v int) int { return (v - 1 - t + n) % n }
-		for i := range p.children {
-			p.children[i] = rank(p.children[i])
-			steps = append(steps, Step{RecvReduce, p.children[i], t, t + 1})
+		for i := range nd.children {
+			nd.children[i] = rank(nd.children[i])
+			steps = append(steps, Step{RecvReduce, nd.children[i], t, t + 1})
 		}
-		if p.parent == 0 {
-			p.parent = -1
+		if nd.parent == 0 {
+			nd.parent = -1
 			steps = append(steps, Step{Finish, -1, t, t + 1})
 		} else {
-			p.parent = rank(p.parent)
-			steps = append(steps, Step{Send, p.parent, t, t + 1})
+			nd.parent = rank(nd.parent)
+			steps = append(steps, Step{Send, nd.parent, t, t + 1})
 		}
 	}
-	for t, p := range nodes {
-		steps = p.appendDown(steps, t)
+	for t, nd := range nodes {
+		steps = nd.appendDown(steps, t)
 	}
 	return steps
 }
@@ -41,14 +41,14 @@ func doubleTreeBroadcastSteps(r int, s *Shape) (steps []Step) {
 			steps = append(steps, Step{Send, rank(subtreeRoot(1, n)), t, t + 1})
 			continue
 		}
-		p := nodeOf(((r-s.Root+s.Ranks)%s.Ranks-1+t)%n+1, n)
-		if p.parent = rank(p.parent); p.isRoot {
-			p.parent = s.Root
+		nd := nodeOf(((r-s.Root+s.Ranks)%s.Ranks-1+t)%n+1, n)
+		if nd.parent = rank(nd.parent); nd.isRoot {
+			nd.parent = s.Root
 		}
-		for i := range p.children {
-			p.children[i] = rank(p.children[i])
+		for i := range nd.children {
+			nd.children[i] = rank(nd.children[i])
 		}
-		steps = p.appendDown(steps, t)
+		steps = nd.appendDown(steps, t)
 	}
 	return steps
 }
@@ -63,34 +63,34 @@ type node struct {
 }
 
 // appendDown appends steps that forward chunk from the parent to the children.
-func (p *node) appendDown(steps []Step, chunk int) []Step {
-	if p.parent >= 0 {
-		steps = append(steps, Step{Recv, p.parent, chunk, chunk + 1})
+func (nd *node) appendDown(steps []Step, chunk int) []Step {
+	if nd.parent >= 0 {
+		steps = append(steps, Step{Recv, nd.parent, chunk, chunk + 1})
 	}
-	for _, c := range p.children {
+	for _, c := range nd.children {
 		steps = append(steps, Step{Send, c, chunk, chunk + 1})
 	}
 	return steps
 }
 
 // nodeOf returns the node at position v in a tree of n nodes.
-func nodeOf(v, n int) (p node) {
+func nodeOf(v, n int) (nd node) {
 	lo, hi := 1, n
 	for at := subtreeRoot(lo, hi); at != v; at = subtreeRoot(lo, hi) {
-		if p.parent = at; v < at {
+		if nd.parent = at; v < at {
 			hi = at - 1
 		} else {
 			lo = at + 1
 		}
 	}
-	p.isRoot = p.parent == 0
+	nd.isRoot = nd.parent == 0
 	if lo < v {
-		p.children = append(p.children, subtreeRoot(lo, v-1))
+		nd.children = append(nd.children, subtreeRoot(lo, v-1))
 	}
 	if v < hi {
-		p.children = append(p.children, subtreeRoot(v+1, hi))
+		nd.children = append(nd.children, subtreeRoot(v+1, hi))
 	}
-	return p
+	return nd
 }
 
 // subtreeRoot returns the root of positions lo to hi, which has the most trailing zero bits.

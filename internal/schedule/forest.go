@@ -12,8 +12,8 @@ type tree uint32
 const (
 	// finished marks a tree to which the operator's final step has been applied.
 	finished tree = 1 << 31
-	// nothing is the tree of a chunk that holds no data yet.
-	nothing tree = 1<<31 - 1
+	// emptyTree is the tree of a chunk that holds no data yet.
+	emptyTree tree = 1<<31 - 1
 )
 
 // A sum is an inner node: in ∘ local.
@@ -97,7 +97,7 @@ func (f *forest) ranked(t tree, ranks int) bool {
 func (f *forest) leftToRight(t tree, ranks int) bool {
 	t &^= finished
 	for rank := ranks - 1; rank > 0; rank-- {
-		if int(t) < f.ranks || t == nothing {
+		if int(t) < f.ranks || t == emptyTree {
 			return false
 		}
 		s := f.sums[int(t)-f.ranks]

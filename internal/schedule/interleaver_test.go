@@ -12,102 +12,102 @@ import (
 // reference.
 type interleaver struct {
 	Plan
-	next    []int                 // by rank: index of the next step
-	held    [][]string            // by rank and chunk
-	acc     [][]string            // accumulators, by rank and chunk
-	wires   map[[2]int][][]string // messages in flight
-	signals []int                 // by rank: number published
-	sent    func(value string)    // if non-nil, called for each value sent
+	next     []int                 // by rank: index of the next step
+	held     [][]string            // by rank and chunk
+	acc      [][]string            // accumulators, by rank and chunk
+	inFlight map[[2]int][][]string // messages in flight
+	signals  []int                 // by rank: number published
+	sent     func(value string)    // if non-nil, called for each value sent
 }
 
 var errStuck = errors.New("deadlock")
 
 func newInterleaver(p Plan) *interleaver {
-	w := &interleaver{Plan: p, next: make([]int, p.Ranks), wires: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
+	il := &interleaver{Plan: p, next: make([]int, p.Ranks), inFlight: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
 	l := p.layout()
 	for r := range p.Ranks {
-		w.held = append(w.held, make([]string, p.Chunks))
-		w.acc = append(w.acc, make([]string, p.Chunks))
+		il.held = append(il.held, make([]string, p.Chunks))
+		il.acc = append(il.acc, make([]string, p.Chunks))
 		for c := range p.Chunks {
 			if _, has := l.Source(r, c); !has {
 				continue
 			}
-			w.held[r][c] = letter(r)
+			il.held[r][c] = letter(r)
 		}
 	}
-	return w
+	return il
 }
 
 // run executes the plan and returns the results of all ranks.
-func (w *interleaver) run(rng *rand.Rand) (string, error) {
+func (il *interleaver) run(rng *rand.Rand) (string, error) {
 	for {
 		var runnable []int
 		ended := true
-		for r := range w.Ranks {
-			if w.next[r] < len(w.Steps[r]) {
+		for r := range il.Ranks {
+			if il.next[r] < len(il.Steps[r]) {
 				ended = false
-				if w.runnable(r) {
+				if il.runnable(r) {
 					runnable = append(runnable, r)
 				}
 			}
 		}
 		switch {
 		case ended:
-			return w.result()
+			return il.result()
 		case len(runnable) == 0:
 			return "", errStuck
 		}
 		r := runnable[rng.IntN(len(runnable))]
-		if err := w.step(r, w.Steps[r][w.next[r]]); err != nil {
-			return "", fmt.Errorf("rank %d %v: %w", r, w.Steps[r][w.next[r]], err)
+		if err := il.step(r, il.Steps[r][il.next[r]]); err != nil {
+			return "", fmt.Errorf("rank %d %v: %w", r, il.Steps[r][il.next[r]], err)
 		}
-		w.next[r]++
+		il.next[r]++
 	}
 }
 
-func (w *interleaver) runnable(r int) bool {
-	s := w.Steps[r][w.next[r]]
+func (il *interleaver) runnable(r int) bool {
+	s := il.Steps[r][il.next[r]]
 	switch s.Op {
 	case Recv, RecvReduce, RecvLoad, RecvFold:
-		return len(w.wires[[2]int{s.Peer, r}]) > 0
+		return len(il.inFlight[[2]int{s.Peer, r}]) > 0
 	case Await:
-		return w.signals[s.Peer] > s.Lo
+		return il.signals[s.Peer] > s.Lo
 	}
 	return true
 }
 
-func (w *interleaver) step(r int, s Step) error {
+func (il *interleaver) step(r int, s Step) error {
 	switch s.Op {
 	case Signal:
-		w.signals[r]++
+		il.signals[r]++
 		return nil
 	case Await:
 		return nil
 	case Send:
-		for _, v := range w.held[r][s.Lo:s.Hi] {
-			if w.sent != nil {
-				w.sent(v)
+		for _, v := range il.held[r][s.Lo:s.Hi] {
+			if il.sent != nil {
+				il.sent(v)
 			}
 		}
 		link := [2]int{r, s.Peer}
-		w.wires[link] = append(w.wires[link], append([]string(nil), w.held[r][s.Lo:s.Hi]...))
+		il.inFlight[link] = append(il.inFlight[link], append([]string(nil), il.held[r][s.Lo:s.Hi]...))
 		return nil
 	}
 	var received []string
 	if s.Op == Recv || s.Op == RecvReduce || s.Op == RecvLoad || s.Op == RecvFold {
 		link := [2]int{s.Peer, r}
-		received, w.wires[link] = w.wires[link][0], w.wires[link][1:]
+		received, il.inFlight[link] = il.inFlight[link][0], il.inFlight[link][1:]
 		if len(received) != s.Hi-s.Lo {
 			return errors.New("message length mismatch")
 		}
 	}
 	for c := s.Lo; c < s.Hi; c++ {
-		own, acc := &w.held[r][c], &w.acc[r][c]
+		own, acc := &il.held[r][c], &il.acc[r][c]
 		in := ""
 		if received != nil {
 			in = received[c-s.Lo]
 		} else if s.Op == Load || s.Op == Fold || s.Op == Copy {
-			in = w.held[s.Peer][c]
+			in = il.held[s.Peer][c]
 		}
 		switch s.Op {
 		case Recv, Copy:
@@ -123,31 +123,31 @@ func (w *interleaver) step(r int, s Step) error {
 		case Finish:
 			*own = "[" + *own + "]"
 		case Put:
-			w.held[s.Peer][c] = *own
+			il.held[s.Peer][c] = *own
 		}
 	}
 	return nil
 }
 
 // result verifies the final buffers and formats them as a string.
-func (w *interleaver) result() (string, error) {
-	l := w.layout()
-	for r := range w.Ranks {
-		for c, v := range w.held[r] {
+func (il *interleaver) result() (string, error) {
+	l := il.layout()
+	for r := range il.Ranks {
+		for c, v := range il.held[r] {
 			_, ends := l.Result(r, c)
 			switch {
 			case !ends:
-				w.held[r][c] = "" // scratch space
+				il.held[r][c] = "" // scratch space
 				continue
-			case w.Collective.Reduces() && reduced(v, w.Collective.NumInputs(r, w.Ranks)) &&
-				(w.Collective != AllReduce || v == w.held[0][c]):
-			case !w.Collective.Reduces() && v == letter(l.Origin(c)):
+			case il.Collective.Reduces() && reduced(v, il.Collective.NumInputs(r, il.Ranks)) &&
+				(il.Collective != AllReduce || v == il.held[0][c]):
+			case !il.Collective.Reduces() && v == letter(l.Origin(c)):
 			default:
 				return "", fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)
 			}
 		}
 	}
-	return fmt.Sprint(w.held), nil
+	return fmt.Sprint(il.held), nil
 }
 
 // layout returns a layout that describes only chunk ownership.

@@ -21,8 +21,8 @@ type Layout struct {
 }
 
 // Layout returns the layout for count elements of elem bytes each.
-func (r *Schedule) Layout(elem, count int) Layout {
-	return Layout{Collective: r.Collective, Ranks: r.Ranks, Root: r.Root, Chunks: r.Chunks, Elem: elem, Count: count}
+func (sch *Schedule) Layout(elem, count int) Layout {
+	return Layout{Collective: sch.Collective, Ranks: sch.Ranks, Root: sch.Root, Chunks: sch.Chunks, Elem: elem, Count: count}
 }
 
 // WithElem returns a copy of l with the element size changed to elem bytes.
@@ -59,11 +59,11 @@ func (l *Layout) Result(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().result, rank, c)
 }
 
-func (l *Layout) at(p chunkSet, rank, c int) (off int, ok bool) {
-	if !p.holds(c, rank, l.Root, l.Ranks) {
+func (l *Layout) at(s chunkSet, rank, c int) (off int, ok bool) {
+	if !s.holds(c, rank, l.Root, l.Ranks) {
 		return 0, false
 	}
-	switch p {
+	switch s {
 	case ownChunk:
 		return 0, true
 	case outbound:
@@ -186,13 +186,13 @@ func (l *Layout) ResultLen(rank int) int {
 	return l.length(l.Collective.traits().result, rank, l.RecvBlockEnds)
 }
 
-func (l *Layout) length(p chunkSet, rank int, ends []int) int {
+func (l *Layout) length(s chunkSet, rank int, ends []int) int {
 	switch {
-	case p == atRoot && rank != l.Root:
+	case s == atRoot && rank != l.Root:
 		return 0
 	case !l.Collective.HasBlocks():
 		return l.Count * l.Elem
-	case p == ownChunk:
+	case s == ownChunk:
 		return l.Len(rank)
 	case ends == nil && l.BlockEnds == nil:
 		return l.Ranks * l.Count * l.Elem
@@ -221,8 +221,8 @@ func (l *Layout) TotalLen() int { return l.length(allChunks, 0, nil) }
 // MaxSourceLen returns the size of the largest source on any rank. For an AllToAll with varying
 // block sizes, where that is unknown, it returns math.MaxInt. All ranks get the same value.
 func (l *Layout) MaxSourceLen() int {
-	switch r := l.Collective.traits(); {
-	case r.source == ownChunk:
+	switch t := l.Collective.traits(); {
+	case t.source == ownChunk:
 		return l.MaxChunkLen()
 	case l.BlockEnds == nil:
 		return l.TotalLen()

@@ -20,63 +20,63 @@ type messageGraph struct {
 // newMessageGraph matches the kth send from one rank to another with the kth receive. It fails if
 // their chunks differ or either is missing. p must be well-formed.
 func newMessageGraph(p *Plan) (*messageGraph, error) {
-	w := numberSteps(p)
-	if err := w.findSignals(); err != nil {
+	mg := numberSteps(p)
+	if err := mg.findSignals(); err != nil {
 		return nil, err
 	}
-	links := w.links()
+	links := mg.links()
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			if !s.Op.receives() {
 				continue
 			}
-			if problem := w.pair(w.first[r]+int32(i), links[route{s.Peer, r}]); problem != "" {
+			if problem := mg.pair(mg.first[r]+int32(i), links[route{s.Peer, r}]); problem != "" {
 				return nil, p.errorAt(r, i, problem)
 			}
 		}
 	}
-	return w, w.unreceived()
+	return mg, mg.unreceived()
 }
 
 // numberSteps returns a graph for p with no messages matched yet.
 func numberSteps(p *Plan) *messageGraph {
-	w := &messageGraph{plan: p, first: make([]int32, p.Ranks)}
+	mg := &messageGraph{plan: p, first: make([]int32, p.Ranks)}
 	total := int32(0)
 	for r, steps := range p.Steps {
-		w.first[r] = total
+		mg.first[r] = total
 		total += int32(len(steps))
 	}
-	w.rank = make([]int32, total)
-	w.match = slices.Repeat([]int32{-1}, int(total))
-	w.prev = slices.Repeat([]int32{-1}, int(total))
+	mg.rank = make([]int32, total)
+	mg.match = slices.Repeat([]int32{-1}, int(total))
+	mg.prev = slices.Repeat([]int32{-1}, int(total))
 	for r, steps := range p.Steps {
 		for i := range steps {
-			w.rank[w.first[r]+int32(i)] = int32(r)
+			mg.rank[mg.first[r]+int32(i)] = int32(r)
 		}
 	}
-	return w
+	return mg
 }
 
 // findSignals indexes the signals. It fails unless they are numbered consecutively from 0 and every
 // Await has a matching Signal.
-func (w *messageGraph) findSignals() error {
-	p := w.plan
-	w.signals = make([][]int32, p.Ranks)
+func (mg *messageGraph) findSignals() error {
+	p := mg.plan
+	mg.signals = make([][]int32, p.Ranks)
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			if s.Op != Signal {
 				continue
 			}
-			if s.Lo != len(w.signals[r]) {
-				return p.errorAt(r, i, fmt.Sprintf("signal is out of sequence, want signal %d", len(w.signals[r])))
+			if s.Lo != len(mg.signals[r]) {
+				return p.errorAt(r, i, fmt.Sprintf("signal is out of sequence, want signal %d", len(mg.signals[r])))
 			}
-			w.signals[r] = append(w.signals[r], w.first[r]+int32(i))
+			mg.signals[r] = append(mg.signals[r], mg.first[r]+int32(i))
 		}
 	}
 	for r, steps := range p.Steps {
 		for i, s := range steps {
-			if s.Op == Await && s.Lo >= len(w.signals[s.Peer]) {
-				return p.errorAt(r, i, fmt.Sprintf("rank %d has only %d signals", s.Peer, len(w.signals[s.Peer])))
+			if s.Op == Await && s.Lo >= len(mg.signals[s.Peer]) {
+				return p.errorAt(r, i, fmt.Sprintf("rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer])))
 			}
 		}
 	}
@@ -94,9 +94,9 @@ type link struct {
 }
 
 // links collects the sends of every route.
-func (w *messageGraph) links() map[route]*link {
+func (mg *messageGraph) links() map[route]*link {
 	links := make(map[route]*link)
-	for r, steps := range w.plan.Steps {
+	for r, steps := range mg.plan.Steps {
 		for i, s := range steps {
 			if s.Op != Send {
 				continue
@@ -106,7 +106,7 @@ func (w *messageGraph) links() map[route]*link {
 				l = new(link)
 				links[route{r, s.Peer}] = l
 			}
-			l.sends = append(l.sends, w.first[r]+int32(i))
+			l.sends = append(l.sends, mg.first[r]+int32(i))
 		}
 	}
 	return links
@@ -114,28 +114,28 @@ func (w *messageGraph) links() map[route]*link {
 
 // pair matches receive g with the next send on l, which may be nil. It describes a mismatch or
 // returns "".
-func (w *messageGraph) pair(g int32, l *link) (problem string) {
+func (mg *messageGraph) pair(g int32, l *link) (problem string) {
 	if l == nil || l.paired == len(l.sends) {
-		return fmt.Sprintf("rank %d has no matching send", w.step(g).Peer)
+		return fmt.Sprintf("rank %d has no matching send", mg.step(g).Peer)
 	}
 	send := l.sends[l.paired]
-	if in, out := w.step(g), w.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
-		return "chunks differ from the matching send, " + w.describe(send)
+	if in, out := mg.step(g), mg.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
+		return "chunks differ from the matching send, " + mg.describe(send)
 	}
-	w.match[g], w.match[send] = send, g
+	mg.match[g], mg.match[send] = send, g
 	if l.paired > 0 {
-		w.prev[send] = l.sends[l.paired-1]
+		mg.prev[send] = l.sends[l.paired-1]
 	}
 	l.paired++
 	return ""
 }
 
 // unreceived fails when a send has no receive.
-func (w *messageGraph) unreceived() error {
-	for r, steps := range w.plan.Steps {
+func (mg *messageGraph) unreceived() error {
+	for r, steps := range mg.plan.Steps {
 		for i, s := range steps {
-			if s.Op == Send && w.match[w.first[r]+int32(i)] < 0 {
-				return w.plan.errorAt(r, i, fmt.Sprintf("rank %d has no matching receive", s.Peer))
+			if s.Op == Send && mg.match[mg.first[r]+int32(i)] < 0 {
+				return mg.plan.errorAt(r, i, fmt.Sprintf("rank %d has no matching receive", s.Peer))
 			}
 		}
 	}
@@ -143,21 +143,21 @@ func (w *messageGraph) unreceived() error {
 }
 
 // step returns step number g.
-func (w *messageGraph) step(g int32) Step {
-	r := w.rank[g]
-	return w.plan.Steps[r][g-w.first[r]]
+func (mg *messageGraph) step(g int32) Step {
+	r := mg.rank[g]
+	return mg.plan.Steps[r][g-mg.first[r]]
 }
 
 // describe names step g in an error.
-func (w *messageGraph) describe(g int32) string {
-	r := w.rank[g]
-	return fmt.Sprintf("rank %d step %d (%v)", r, g-w.first[r], w.step(g))
+func (mg *messageGraph) describe(g int32) string {
+	r := mg.rank[g]
+	return fmt.Sprintf("rank %d step %d (%v)", r, g-mg.first[r], mg.step(g))
 }
 
 // event returns the event that step g belongs to. A send and its receive form one event, identified
 // by the lower step number.
-func (w *messageGraph) event(g int32) int32 {
-	if m := w.match[g]; m >= 0 && m < g {
+func (mg *messageGraph) event(g int32) int32 {
+	if m := mg.match[g]; m >= 0 && m < g {
 		return m
 	}
 	return g

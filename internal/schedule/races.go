@@ -27,10 +27,10 @@ type access struct {
 	epoch int32
 }
 
-func newRaceDetector(w *messageGraph) *raceDetector {
-	p := w.plan
+func newRaceDetector(mg *messageGraph) *raceDetector {
+	p := mg.plan
 	r := &raceDetector{
-		messageGraph: w, epoch: make([]int32, p.Ranks), clock: make([][]int32, p.Ranks),
+		messageGraph: mg, epoch: make([]int32, p.Ranks), clock: make([][]int32, p.Ranks),
 		signalClocks: make([][][]int32, p.Ranks),
 		writes:       slices.Repeat([]access{{step: -1}}, p.Ranks*p.Chunks),
 		reads:        make([][]access, p.Ranks*p.Chunks),

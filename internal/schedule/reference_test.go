@@ -19,45 +19,45 @@ type reference struct {
 // interpret runs p in a random valid order. It returns the final buffers, or an error if p is
 // incorrect.
 func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
-	t := reference{Plan: p}
-	if err := t.start(); err != nil {
+	ref := reference{Plan: p}
+	if err := ref.start(); err != nil {
 		return nil, err
 	}
-	for left := t.count(); left > 0; {
-		ready := t.ready()
+	for left := ref.count(); left > 0; {
+		ready := ref.ready()
 		if len(ready) == 0 {
 			return nil, errors.New("deadlock")
 		}
 		pick := ready[rng.IntN(len(ready))]
-		if err := t.perform(pick[0], pick[1]); err != nil {
+		if err := ref.perform(pick[0], pick[1]); err != nil {
 			return nil, err
 		}
-		left = t.count()
+		left = ref.count()
 	}
-	return t.held, t.verify()
+	return ref.held, ref.verify()
 }
 
 // start initializes the buffers and rejects malformed steps.
-func (t *reference) start() error {
-	if len(t.Steps) != t.Ranks || t.Ranks < 1 || t.Chunks < 1 {
+func (ref *reference) start() error {
+	if len(ref.Steps) != ref.Ranks || ref.Ranks < 1 || ref.Chunks < 1 {
 		return errors.New("invalid plan size")
 	}
-	for r, steps := range t.Steps {
-		t.done = append(t.done, make([]bool, len(steps)))
-		t.held = append(t.held, make([]string, t.Chunks))
-		for c := range t.Chunks {
-			if t.Collective != AllGather || r == c {
-				t.held[r][c] = letter(r)
+	for r, steps := range ref.Steps {
+		ref.done = append(ref.done, make([]bool, len(steps)))
+		ref.held = append(ref.held, make([]string, ref.Chunks))
+		for c := range ref.Chunks {
+			if ref.Collective != AllGather || r == c {
+				ref.held[r][c] = letter(r)
 			}
 		}
 		for _, s := range steps {
 			reduces := s.Op == RecvReduce || s.Op == Finish
-			badPeer := s.Peer < 0 || s.Peer >= t.Ranks || s.Peer == r
+			badPeer := s.Peer < 0 || s.Peer >= ref.Ranks || s.Peer == r
 			if s.Op == Finish {
 				badPeer = s.Peer != -1
 			}
 			if s.Op < Send || s.Op > Finish || badPeer || s.Lo < 0 || s.Lo >= s.Hi ||
-				s.Hi > t.Chunks || reduces && t.Collective == AllGather {
+				s.Hi > ref.Chunks || reduces && ref.Collective == AllGather {
 				return errors.New("malformed step")
 			}
 		}
@@ -68,8 +68,8 @@ func (t *reference) start() error {
 func letter(rank int) string { return string(rune('A' + rank)) }
 
 // count returns the number of remaining steps.
-func (t *reference) count() (left int) {
-	for _, done := range t.done {
+func (ref *reference) count() (left int) {
+	for _, done := range ref.done {
 		for _, d := range done {
 			if !d {
 				left++
@@ -80,16 +80,16 @@ func (t *reference) count() (left int) {
 }
 
 // ready lists the sends and finishes that can be performed, as rank and index.
-func (t *reference) ready() (list [][2]int) {
-	for r, steps := range t.Steps {
+func (ref *reference) ready() (list [][2]int) {
+	for r, steps := range ref.Steps {
 		for i, s := range steps {
-			if t.done[r][i] || t.blocked(r, i) {
+			if ref.done[r][i] || ref.blocked(r, i) {
 				continue
 			}
 			if s.Op == Finish {
 				list = append(list, [2]int{r, i})
 			} else if s.Op == Send {
-				if j := t.receive(s.Peer, r); j >= 0 && !t.blocked(s.Peer, j) {
+				if j := ref.receive(s.Peer, r); j >= 0 && !ref.blocked(s.Peer, j) {
 					list = append(list, [2]int{r, i})
 				}
 			}
@@ -99,12 +99,12 @@ func (t *reference) ready() (list [][2]int) {
 }
 
 // blocked reports whether step i of rank r must wait for an earlier step.
-func (t *reference) blocked(r, i int) bool {
-	s := t.Steps[r][i]
-	for j, e := range t.Steps[r][:i] {
+func (ref *reference) blocked(r, i int) bool {
+	s := ref.Steps[r][i]
+	for j, e := range ref.Steps[r][:i] {
 		overlap := e.Lo < s.Hi && s.Lo < e.Hi && (e.Op != Send || s.Op != Send)
 		sameRoute := s.Op != Finish && e.Peer == s.Peer && (e.Op == Send) == (s.Op == Send)
-		if !t.done[r][j] && (overlap || sameRoute) {
+		if !ref.done[r][j] && (overlap || sameRoute) {
 			return true
 		}
 	}
@@ -112,9 +112,9 @@ func (t *reference) blocked(r, i int) bool {
 }
 
 // receive returns the index of rank's first pending receive from peer, or -1.
-func (t *reference) receive(rank, peer int) int {
-	for j, s := range t.Steps[rank] {
-		if !t.done[rank][j] && (s.Op == Recv || s.Op == RecvReduce) && s.Peer == peer {
+func (ref *reference) receive(rank, peer int) int {
+	for j, s := range ref.Steps[rank] {
+		if !ref.done[rank][j] && (s.Op == Recv || s.Op == RecvReduce) && s.Peer == peer {
 			return j
 		}
 	}
@@ -122,26 +122,26 @@ func (t *reference) receive(rank, peer int) int {
 }
 
 // perform does a finish, or a send together with its receive.
-func (t *reference) perform(r, i int) error {
-	s := t.Steps[r][i]
+func (ref *reference) perform(r, i int) error {
+	s := ref.Steps[r][i]
 	if s.Op == Finish {
-		t.done[r][i] = true
+		ref.done[r][i] = true
 		for c := s.Lo; c < s.Hi; c++ {
-			if !complete(t.held[r][c], t.Ranks) {
+			if !complete(ref.held[r][c], ref.Ranks) {
 				return errors.New("finished too early or twice")
 			}
-			t.held[r][c] = "[" + t.held[r][c] + "]"
+			ref.held[r][c] = "[" + ref.held[r][c] + "]"
 		}
 		return nil
 	}
-	j := t.receive(s.Peer, r)
-	d := t.Steps[s.Peer][j]
+	j := ref.receive(s.Peer, r)
+	d := ref.Steps[s.Peer][j]
 	if s.Lo != d.Lo || s.Hi != d.Hi {
 		return errors.New("chunks differ")
 	}
-	t.done[r][i], t.done[s.Peer][j] = true, true
+	ref.done[r][i], ref.done[s.Peer][j] = true, true
 	for c := s.Lo; c < s.Hi; c++ {
-		in, to := t.held[r][c], &t.held[s.Peer][c]
+		in, to := ref.held[r][c], &ref.held[s.Peer][c]
 		switch {
 		case in == "":
 			return errors.New("sent nothing")
@@ -167,15 +167,15 @@ func complete(v string, ranks int) bool {
 }
 
 // verify checks the final buffers.
-func (t *reference) verify() error {
-	for r := range t.Ranks {
-		for c, v := range t.held[r] {
+func (ref *reference) verify() error {
+	for r := range ref.Ranks {
+		for c, v := range ref.held[r] {
 			inner, ended := strings.CutSuffix(strings.TrimPrefix(v, "["), "]")
-			reduced := ended && complete(inner, t.Ranks)
+			reduced := ended && complete(inner, ref.Ranks)
 			ok := true
-			switch t.Collective {
+			switch ref.Collective {
 			case AllReduce:
-				ok = reduced && v == t.held[0][c]
+				ok = reduced && v == ref.held[0][c]
 			case ReduceScatter:
 				ok = reduced || r != c
 			case AllGather:

@@ -20,42 +20,42 @@ type Schedule struct {
 }
 
 // Steps returns the steps of rank without generating those of other ranks.
-func (r *Schedule) Steps(rank int) []Step {
-	if r.Order == nil {
-		return r.steps(rank, &r.Shape)
+func (sch *Schedule) Steps(rank int) []Step {
+	if sch.Order == nil {
+		return sch.steps(rank, &sch.Shape)
 	}
-	s := r.Shape // the algorithm works on positions in Order
-	s.Root = max(0, slices.Index(r.Order, r.Root))
-	return reordered(r.Collective, r.steps(slices.Index(r.Order, rank), &s), r.Order)
+	s := sch.Shape // the algorithm works on positions in Order
+	s.Root = max(0, slices.Index(sch.Order, sch.Root))
+	return reordered(sch.Collective, sch.steps(slices.Index(sch.Order, rank), &s), sch.Order)
 }
 
 // Plan returns the steps of all ranks.
-func (r *Schedule) Plan() Plan {
+func (sch *Schedule) Plan() Plan {
 	p := Plan{
-		Collective: r.Collective, Name: r.Name, Ranks: r.Ranks, Chunks: r.Chunks,
-		Root: r.Root, Steps: make([][]Step, r.Ranks),
+		Collective: sch.Collective, Name: sch.Name, Ranks: sch.Ranks, Chunks: sch.Chunks,
+		Root: sch.Root, Steps: make([][]Step, sch.Ranks),
 	}
 	for rank := range p.Steps {
-		p.Steps[rank] = r.Steps(rank)
+		p.Steps[rank] = sch.Steps(rank)
 	}
 	return p
 }
 
 // Mixed reports whether the schedule uses both messages and shared memory.
-func (r *Schedule) Mixed() bool { return r.mixed }
+func (sch *Schedule) Mixed() bool { return sch.mixed }
 
 // SendsPartialResults reports whether ranks may send partially reduced values, as opposed to only
 // inputs and final results.
-func (r *Schedule) SendsPartialResults() bool {
-	return SendsPartialResults(r.Collective, r.Name, r.Ranks)
+func (sch *Schedule) SendsPartialResults() bool {
+	return SendsPartialResults(sch.Collective, sch.Name, sch.Ranks)
 }
 
 // Hash returns a hash of the algorithm, its version and all parameters that determine the plan.
-func (r *Schedule) Hash() uint64 {
+func (sch *Schedule) Hash() uint64 {
 	h := fnv.New64a()
-	fmt.Fprintf(h, "%v %s %d %d %d %d\n", r.Collective, r.Name, r.version, r.Ranks, r.Chunks, r.Root)
-	hashRanks(h, r.Order)
-	for _, ranks := range r.Hosts {
+	fmt.Fprintf(h, "%v %s %d %d %d %d\n", sch.Collective, sch.Name, sch.version, sch.Ranks, sch.Chunks, sch.Root)
+	hashRanks(h, sch.Order)
+	for _, ranks := range sch.Hosts {
 		hashRanks(h, ranks)
 	}
 	return h.Sum64()

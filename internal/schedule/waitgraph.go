@@ -13,13 +13,13 @@ type waitGraph struct {
 	flat []int32 // the concatenated lists
 }
 
-func newWaitGraph(w *messageGraph) *waitGraph {
-	ws := &waitGraph{messageGraph: w, ends: make([]int, 0, len(w.rank)), flat: make([]int32, 0, 2*len(w.rank))}
-	h := newHistory(w.plan.Chunks)
-	direct := w.plan.usesSharedMemory()
-	for r, steps := range w.plan.Steps {
+func newWaitGraph(mg *messageGraph) *waitGraph {
+	ws := &waitGraph{messageGraph: mg, ends: make([]int, 0, len(mg.rank)), flat: make([]int32, 0, 2*len(mg.rank))}
+	h := newHistory(mg.plan.Chunks)
+	direct := mg.plan.usesSharedMemory()
+	for r, steps := range mg.plan.Steps {
 		h.reset()
-		first := w.first[r]
+		first := mg.first[r]
 		phase := phases{last: -1}
 		for i, s := range steps {
 			start := len(ws.flat)
@@ -30,11 +30,11 @@ func newWaitGraph(w *messageGraph) *waitGraph {
 			for k := range ws.flat[start:] {
 				ws.flat[start+k] += first
 			}
-			if prev := w.prev[first+int32(i)]; prev >= 0 {
+			if prev := mg.prev[first+int32(i)]; prev >= 0 {
 				ws.flat = append(ws.flat, prev)
 			}
 			if s.Op == Await {
-				ws.flat = append(ws.flat, w.signals[s.Peer][s.Lo])
+				ws.flat = append(ws.flat, mg.signals[s.Peer][s.Lo])
 			}
 			ws.ends = append(ws.ends, len(ws.flat))
 		}
@@ -51,19 +51,19 @@ type phases struct {
 }
 
 // appendDeps appends the dependencies that phase ordering imposes on step i.
-func (t *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
+func (p *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
 	if !s.Op.isCompute() {
-		t.flow = !s.Op.IsSharedMemory()
+		p.flow = !s.Op.IsSharedMemory()
 	}
-	if t.last >= 0 {
-		deps = append(deps, t.last)
+	if p.last >= 0 {
+		deps = append(deps, p.last)
 	}
-	if t.flow {
-		t.messages = append(t.messages, i)
+	if p.flow {
+		p.messages = append(p.messages, i)
 		return deps
 	}
-	deps = append(deps, t.messages...)
-	t.messages, t.last = t.messages[:0], i
+	deps = append(deps, p.messages...)
+	p.messages, p.last = p.messages[:0], i
 	return deps
 }
 

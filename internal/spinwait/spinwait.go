@@ -60,70 +60,70 @@ var spinning atomic.Int32
 
 // Begin starts a wait and reports whether the caller should spin before sleeping. The caller must
 // call End in either case.
-func (t *Spinner) Begin() (spin bool) {
+func (s *Spinner) Begin() (spin bool) {
 	spinning.Add(1)
-	if t.skip > 0 {
-		t.skip--
+	if s.skip > 0 {
+		s.skip--
 		return false
 	}
-	t.waits++
-	t.untimed = !t.yieldsUseless && t.backoff <= skipMin && t.waits%sampleInterval != 0
-	t.idleYields, t.backoff, t.start = 0, max(t.backoff-1, skipMin), 0
+	s.waits++
+	s.untimed = !s.yieldsUseless && s.backoff <= skipMin && s.waits%sampleInterval != 0
+	s.idleYields, s.backoff, s.start = 0, max(s.backoff-1, skipMin), 0
 	return true
 }
 
 // End marks the end of spinning.
-func (t *Spinner) End() { spinning.Add(-1) }
+func (s *Spinner) End() { spinning.Add(-1) }
 
 // Yield yields the CPU and reports whether to keep spinning. If it returns false, the caller should
 // poll once more and then sleep.
-func (t *Spinner) Yield() (again bool) {
-	if !t.untimed && t.start == 0 {
-		t.start = now()
-		t.last = t.start
+func (s *Spinner) Yield() (again bool) {
+	if !s.untimed && s.start == 0 {
+		s.start = now()
+		s.last = s.start
 	}
 	inProcess := spinning.Load() > 1 // other ranks are goroutines of this process
 	if inProcess {
 		runtime.Gosched()
 	}
 	yield()
-	if t.untimed {
-		t.untimed = false
+	if s.untimed {
+		s.untimed = false
 		return true
 	}
-	then := t.last
-	t.last = now()
-	return t.recordYield(t.last-then, inProcess)
+	then := s.last
+	s.last = now()
+	return s.recordYield(s.last-then, inProcess)
 }
 
 // recordYield updates the policy with the duration of a yield and reports whether to keep spinning.
-func (t *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
+func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	switch {
 	case inProcess: // other goroutines used the time, and sleeping in the kernel would delay them
 	case took > timeSlice:
-		t.skip, t.backoff = t.backoff, min(2*t.backoff, skipMax)
+		s.skip, s.backoff = s.backoff, min(2*s.backoff, skipMax)
 		return false
-	case !t.Oversubscribed:
-		if t.OnContention != nil && took > switchThreshold() {
-			t.OnContention()
-			t.last = now()
+	case !s.Oversubscribed:
+		if s.OnContention != nil && took > switchThreshold() {
+			s.OnContention()
+			s.last = now()
 		}
 	case took > switchThreshold():
-		t.yieldsUseless = false
+		s.yieldsUseless = false
 	default:
-		if t.idleYields++; t.yieldsUseless || t.idleYields >= t.MaxIdleYields {
-			t.yieldsUseless = true
+		if s.idleYields++; s.yieldsUseless || s.idleYields >= s.MaxIdleYields {
+			s.yieldsUseless = true
 			return false
 		}
 	}
-	return t.last-t.start < t.MaxSpin
+	return s.last-s.start < s.MaxSpin
 }
 
 // ExcludeWork excludes the time since the last yield from the measured duration of the next one.
 // Call it after doing useful work during a wait.
-func (t *Spinner) ExcludeWork() {
-	if t.start != 0 {
-		t.last = now()
+func (s *Spinner) ExcludeWork() {
+	if s.start != 0 {
+		s.last = now()
 	}
 }
 

@@ -16,9 +16,9 @@ type fakeTB struct {
 	outcome string
 }
 
-func (v *fakeTB) Helper()                   {}
-func (v *fakeTB) Fatalf(f string, a ...any) { v.outcome = "fail: " + fmt.Sprintf(f, a...) }
-func (v *fakeTB) Skipf(f string, a ...any)  { v.outcome = "skip: " + fmt.Sprintf(f, a...) }
+func (tb *fakeTB) Helper()                   {}
+func (tb *fakeTB) Fatalf(f string, a ...any) { tb.outcome = "fail: " + fmt.Sprintf(f, a...) }
+func (tb *fakeTB) Skipf(f string, a ...any)  { tb.outcome = "skip: " + fmt.Sprintf(f, a...) }
 
 func TestNeed(t *testing.T) {
 	missing := errors.New("no such device")
@@ -34,8 +34,8 @@ func TestNeed(t *testing.T) {
 		{"cuda, rdma", missing, "fail: rdma is required by AR_REQUIRE: no such device"},
 	} {
 		t.Setenv("AR_REQUIRE", c.require)
-		v := &fakeTB{TB: t}
-		testenv.Need(v, "rdma", func() error { return c.probe })
-		assert.Equal(t, c.want, v.outcome, "AR_REQUIRE=%q, probe %v", c.require, c.probe)
+		tb := &fakeTB{TB: t}
+		testenv.Need(tb, "rdma", func() error { return c.probe })
+		assert.Equal(t, c.want, tb.outcome, "AR_REQUIRE=%q, probe %v", c.require, c.probe)
 	}
 }

@@ -80,8 +80,8 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 		return err
 	}
 	var commands strings.Builder
-	for _, w := range lans {
-		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", w.Name)
+	for _, lan := range lans {
+		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", lan.Name)
 	}
 	for i := range hosts {
 		h, err := boot(fmt.Sprint("host", i+1), hostNamespaces)
@@ -89,11 +89,11 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 			return err
 		}
 		n.Hosts = append(n.Hosts, h)
-		for _, w := range lans {
-			port := h.Name + "-" + w.Name
-			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, w.Name, h.init.Process.Pid)
-			if !w.Disconnected {
-				fmt.Fprintf(&commands, "link set %s master %s\n", port, w.Name)
+		for _, lan := range lans {
+			port := h.Name + "-" + lan.Name
+			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.init.Process.Pid)
+			if !lan.Disconnected {
+				fmt.Fprintf(&commands, "link set %s master %s\n", port, lan.Name)
 			}
 			fmt.Fprintf(&commands, "link set %s up\n", port)
 		}
@@ -103,10 +103,10 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 	}
 	for i, h := range n.Hosts {
 		script := "link set lo up\n"
-		for _, w := range lans {
-			addr := fmt.Sprintf("%s.%d", w.Subnet, i+1)
+		for _, lan := range lans {
+			addr := fmt.Sprintf("%s.%d", lan.Subnet, i+1)
 			h.Addresses = append(h.Addresses, addr)
-			script += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, w.Name)
+			script += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, lan.Name)
 		}
 		if err := h.Run(script, "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
 			return err

@@ -34,8 +34,8 @@ const (
 	ListenerClosed
 )
 
-func (v HelloStatus) String() string {
-	switch v {
+func (s HelloStatus) String() string {
+	switch s {
 	case Accepted:
 		return "accepted"
 	case WrongWorldSize:
@@ -45,7 +45,7 @@ func (v HelloStatus) String() string {
 	case ListenerClosed:
 		return "listener is closed"
 	}
-	return fmt.Sprintf("unknown status %d", uint8(v))
+	return fmt.Sprintf("unknown status %d", uint8(s))
 }
 
 // Put encodes h into b[:HelloSize].

@@ -78,28 +78,28 @@ func kubeScheduler(r *request) error {
 	r.unsupportedMinAndSegments()
 	r.unsupportedOrder()
 	var labeled []placement.Preference
-	for i, w := range levels {
-		if w.Label == "" && i < len(levels)-1 {
-			r.unsupported("Preference for one %s, because that level has no node label.", w.Name)
+	for i, pref := range levels {
+		if pref.Label == "" && i < len(levels)-1 {
+			r.unsupported("Preference for one %s, because that level has no node label.", pref.Name)
 			continue
 		}
-		labeled = append(labeled, w)
+		labeled = append(labeled, pref)
 	}
 	if last := levels[len(levels)-1]; last.Required && last.Label == "" && !r.isCluster(last) {
 		return errNoLabel(last.Name, "kube-scheduler")
 	}
-	for i, w := range labeled {
-		attempt := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(labeled), w.Name)
-		s := Submission{Level: w.Name}
+	for i, pref := range labeled {
+		attempt := fmt.Sprintf("# Attempt %d of %d: all ranks in one %s.", i+1, len(labeled), pref.Name)
+		s := Submission{Level: pref.Name}
 		if i < len(labeled)-1 {
-			s.Wait = time.Duration(w.WaitS * float64(time.Second)).Round(time.Second)
+			s.Wait = time.Duration(pref.WaitS * float64(time.Second)).Round(time.Second)
 			attempt += " If it is not scheduled"
 			if s.Wait > 0 {
 				attempt += fmt.Sprintf(" after %v", s.Wait)
 			}
 			attempt += fmt.Sprintf(", delete it and try the next (arbench hint --attempt %d, or --submit).", i+2)
 		}
-		m := &manifest{request: r, Comments: attempt + "\n" + r.comments("# "), Gang: r.podGroup(w.Label), Grouped: true}
+		m := &manifest{request: r, Comments: attempt + "\n" + r.comments("# "), Gang: r.podGroup(pref.Label), Grouped: true}
 		var err error
 		if s.Text, err = m.String(); err != nil {
 			return err
@@ -115,9 +115,9 @@ func errNoLabel(level, scheduler string) error {
 
 // ringsched renders an unconstrained PodGroup. The plugin reads the levels from the hint annotation.
 func ringsched(r *request) error {
-	for _, w := range r.Levels[1:] {
-		if w.Label == "" && !r.isCluster(w) {
-			return errNoLabel(w.Name, "ringsched")
+	for _, pref := range r.Levels[1:] {
+		if pref.Label == "" && !r.isCluster(pref) {
+			return errNoLabel(pref.Name, "ringsched")
 		}
 	}
 	r.unsupportedMinAndSegments()
@@ -153,12 +153,12 @@ func kueue(r *request) error {
 	default:
 		annotate("podset-unconstrained-topology", "true")
 	}
-	for _, w := range r.Levels {
-		if r.Segment > 1 && w.Name == r.SegmentIn && w.Label == "" {
-			return errNoLabel(w.Name, "Kueue")
+	for _, pref := range r.Levels {
+		if r.Segment > 1 && pref.Name == r.SegmentIn && pref.Label == "" {
+			return errNoLabel(pref.Name, "Kueue")
 		}
-		if r.Segment > 1 && w.Name == r.SegmentIn {
-			annotate("podset-slice-required-topology", w.Label)
+		if r.Segment > 1 && pref.Name == r.SegmentIn {
+			annotate("podset-slice-required-topology", pref.Label)
 			annotate("podset-slice-size", fmt.Sprint(r.Segment))
 		}
 	}
@@ -177,8 +177,8 @@ func volcano(r *request) error {
 	}
 	fmt.Fprintf(b, "spec:\n  minMember: %d\n  queue: %s\n  networkTopology:", r.Ranks, yamlQuote(queue))
 	tier := 0
-	for i, w := range r.Levels {
-		if w.Required {
+	for i, pref := range r.Levels {
+		if pref.Required {
 			tier = max(i, 1)
 		}
 	}
@@ -199,9 +199,9 @@ func volcano(r *request) error {
 	return r.single(&manifest{Gang: b.String(), Scheduler: "volcano", Annotations: annotations})
 }
 
-// isCluster reports whether w is the outermost level.
-func (r *request) isCluster(w placement.Preference) bool {
-	return w.Name == r.Levels[len(r.Levels)-1].Name
+// isCluster reports whether pref is the outermost level.
+func (r *request) isCluster(pref placement.Preference) bool {
+	return pref.Name == r.Levels[len(r.Levels)-1].Name
 }
 
 // single renders m as the only submission.

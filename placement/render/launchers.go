@@ -37,9 +37,9 @@ func slurm(r *request) error {
 	case switches > 1 || next.Slowdown > leaf.Slowdown: // no wait time is known
 		option("--switches=%d", switches)
 	}
-	for _, w := range r.Levels {
-		if w.Required && !r.isCluster(w) {
-			r.unsupported("Requiring all ranks in one %s.", w.Name)
+	for _, pref := range r.Levels {
+		if pref.Required && !r.isCluster(pref) {
+			r.unsupported("Requiring all ranks in one %s.", pref.Name)
 		}
 	}
 	r.unsupported("Waiting longer than Slurm's max_switch_wait (default 5 minutes), after which the job runs on any nodes.")

@@ -192,9 +192,9 @@ func validateKubernetes(h *placement.Hint, p *Program) error {
 				"want a name such as nvidia.com/gpu and a quantity such as 1, 500m or 16Gi", name, q)
 		}
 	}
-	for _, w := range h.Levels {
-		if w.Label != "" && !labelKey.MatchString(w.Label) {
-			return fmt.Errorf("render: level %s has invalid label key %q", w.Name, w.Label)
+	for _, pref := range h.Levels {
+		if pref.Label != "" && !labelKey.MatchString(pref.Label) {
+			return fmt.Errorf("render: level %s has invalid label key %q", pref.Name, pref.Label)
 		}
 	}
 	return nil

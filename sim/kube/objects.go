@@ -75,9 +75,9 @@ type gang struct {
 	deadline sim.Time               // time to fall back to the next level
 }
 
-func newGang(a *sim.JobState) *gang {
+func newGang(j *sim.JobState) *gang {
 	// Kubernetes limits user-defined priorities to 1e9.
-	return &gang{JobState: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))}
+	return &gang{JobState: j, priority: int32(max(math.MinInt32, min(math.Round(j.Priority), 1e9)))}
 }
 
 // buildObjects builds the pod group and pods for a new submission.

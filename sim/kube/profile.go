@@ -42,9 +42,9 @@ func configure(ringsched bool, seed uint64) (*config.KubeSchedulerProfile, frame
 		p.Weight = max(1, p.Weight) * scoreBase * scoreBase
 	}
 	for _, unit := range []int{scoreBase, 1} {
-		d := &tieBreaker{name: fmt.Sprintf("SimulatedDraw%d", unit), unit: unit, seed: seed}
-		registry[d.name] = func(context.Context, runtime.Object, fwk.Handle) (fwk.Plugin, error) { return d, nil }
-		plugins.MultiPoint.Enabled = append(plugins.MultiPoint.Enabled, config.Plugin{Name: d.name, Weight: int32(unit)})
+		tb := &tieBreaker{name: fmt.Sprintf("SimulatedDraw%d", unit), unit: unit, seed: seed}
+		registry[tb.name] = func(context.Context, runtime.Object, fwk.Handle) (fwk.Plugin, error) { return tb, nil }
+		plugins.MultiPoint.Enabled = append(plugins.MultiPoint.Enabled, config.Plugin{Name: tb.name, Weight: int32(unit)})
 	}
 	if ringsched {
 		registry[plugin.Name] = plugin.New
@@ -77,7 +77,7 @@ type tieBreaker struct {
 }
 
 // Name implements fwk.Plugin.
-func (d *tieBreaker) Name() string { return d.name }
+func (tb *tieBreaker) Name() string { return tb.name }
 
 // Score implements fwk.ScorePlugin.
 func (*tieBreaker) Score(context.Context, fwk.CycleState, *v1.Pod, fwk.NodeInfo) (int64, *fwk.Status) {
@@ -85,11 +85,11 @@ func (*tieBreaker) Score(context.Context, fwk.CycleState, *v1.Pod, fwk.NodeInfo)
 }
 
 // ScoreExtensions implements fwk.ScorePlugin.
-func (d *tieBreaker) ScoreExtensions() fwk.ScoreExtensions { return d }
+func (tb *tieBreaker) ScoreExtensions() fwk.ScoreExtensions { return tb }
 
 // NormalizeScore implements fwk.ScoreExtensions.
-func (d *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1.Pod, nodes fwk.NodeScoreList) *fwk.Status {
-	d.rank(pod.Name, len(nodes), func(i int) string { return nodes[i].Name }, func(i int, score int64) { nodes[i].Score = score })
+func (tb *tieBreaker) NormalizeScore(_ context.Context, _ fwk.CycleState, pod *v1.Pod, nodes fwk.NodeScoreList) *fwk.Status {
+	tb.rank(pod.Name, len(nodes), func(i int) string { return nodes[i].Name }, func(i int, score int64) { nodes[i].Score = score })
 	return nil
 }
 
@@ -104,16 +104,16 @@ func (*tieBreaker) ScorePlacement(
 }
 
 // PlacementScoreExtensions implements fwk.PlacementScorePlugin.
-func (d *tieBreaker) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return d }
+func (tb *tieBreaker) PlacementScoreExtensions() fwk.PlacementScoreExtensions { return tb }
 
 // NormalizePlacementScore implements fwk.PlacementScoreExtensions.
-func (d *tieBreaker) NormalizePlacementScore(
+func (tb *tieBreaker) NormalizePlacementScore(
 	_ context.Context,
 	_ fwk.PodGroupCycleState,
 	g fwk.PodGroupInfo,
 	all []fwk.PlacementScore,
 ) *fwk.Status {
-	d.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name },
+	tb.rank(g.GetName(), len(all), func(i int) string { return all[i].Placement.Name },
 		func(i int, score int64) { all[i].Score = score })
 	return nil
 }
@@ -125,7 +125,7 @@ func (*tieBreaker) SignPod(context.Context, *v1.Pod) ([]fwk.SignFragment, *fwk.S
 
 // rank shuffles n candidates and scores each with one digit of its position. The result depends on
 // the seed, the subject and the candidates' names, but not on their input order.
-func (d *tieBreaker) rank(subject string, n int, name func(i int) string, set func(i int, score int64)) {
+func (tb *tieBreaker) rank(subject string, n int, name func(i int) string, set func(i int, score int64)) {
 	order := make([]int, n)
 	for i := range order {
 		order[i] = i
@@ -133,8 +133,8 @@ func (d *tieBreaker) rank(subject string, n int, name func(i int) string, set fu
 	slices.SortFunc(order, func(a, b int) int { return cmp.Or(strings.Compare(name(a), name(b)), a-b) })
 	h := fnv.New64a()
 	_, _ = io.WriteString(h, subject)
-	rand.New(rand.NewPCG(d.seed, h.Sum64())).Shuffle(n, func(a, b int) { order[a], order[b] = order[b], order[a] })
+	rand.New(rand.NewPCG(tb.seed, h.Sum64())).Shuffle(n, func(a, b int) { order[a], order[b] = order[b], order[a] })
 	for position, i := range order {
-		set(i, int64(position/d.unit%scoreBase))
+		set(i, int64(position/tb.unit%scoreBase))
 	}
 }

@@ -92,8 +92,8 @@ func (s *scheduler) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	if s.sync(v) {
 		s.retry(v.Now())
 	}
-	for _, a := range v.Arrived() {
-		g := newGang(a)
+	for _, j := range v.Arrived() {
+		g := newGang(j)
 		s.gangs = append(s.gangs, g)
 		s.submit(g, v.Now())
 	}

@@ -63,7 +63,7 @@ type autoSelector struct {
 	candidates   []func() (*Policy, error)
 	current      *Policy
 	chosen       int
-	compared     sim.Time
+	lastCompared sim.Time
 	stopFraction func(*sim.Job) float64 // the same for all candidates
 }
 
@@ -72,11 +72,11 @@ func (a *autoSelector) StopFraction(j *sim.Job) float64 { return a.stopFraction(
 
 // Schedule implements [sim.Scheduler].
 func (a *autoSelector) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
-	if a.current == nil || v.Now() >= a.compared+a.interval {
+	if a.current == nil || v.Now() >= a.lastCompared+a.interval {
 		a.compare(v)
 	}
 	decisions, next := a.current.Schedule(v)
-	return decisions, min(next, a.compared+a.interval)
+	return decisions, min(next, a.lastCompared+a.interval)
 }
 
 // compare simulates every candidate and switches to the best one.
@@ -91,7 +91,7 @@ func (a *autoSelector) compare(v *sim.View) {
 			best, least = i, mean
 		}
 	}
-	if a.compared = v.Now(); a.current != nil && best == a.chosen {
+	if a.lastCompared = v.Now(); a.current != nil && best == a.chosen {
 		return
 	}
 	p, err := a.candidates[best]()
@@ -99,15 +99,15 @@ func (a *autoSelector) compare(v *sim.View) {
 		return
 	}
 	if a.current != nil {
-		p.adopt(v)
+		p.takeOver(v)
 	}
 	a.current, a.chosen = p, best
 }
 
-// adopt takes over from another policy. Queued jobs must pass admission again.
-func (p *Policy) adopt(v *sim.View) {
-	for _, a := range v.Running() {
-		p.jobs, p.demand = append(p.jobs, a), p.demand+a.GPUs
+// takeOver takes over from another policy. Queued jobs must pass admission again.
+func (p *Policy) takeOver(v *sim.View) {
+	for _, j := range v.Running() {
+		p.jobs, p.demand = append(p.jobs, j), p.demand+j.GPUs
 	}
 	p.pending = append(p.pending, v.Waiting()...)
 	v.Arrived() // discard: new arrivals are included in Waiting

@@ -76,24 +76,24 @@ func (s *Setup) emulateBlox(p *Policy) *Policy {
 	}
 	// idle holds the time at which each job started waiting.
 	idle, starving := map[*sim.JobState]sim.Time{}, map[*sim.JobState]bool{}
-	sorted := By(p.Order.Name, func(v *sim.View, a *sim.JobState) float64 {
-		since, known := idle[a]
+	sorted := By(p.Order.Name, func(v *sim.View, j *sim.JobState) float64 {
+		since, known := idle[j]
 		switch {
-		case !a.Waiting():
-			idle[a] = v.Now() + round // if preempted now, the job's wait starts next round
+		case !j.Waiting():
+			idle[j] = v.Now() + round // if preempted now, the job's wait starts next round
 		case !known:
-			idle[a] = v.Now()
+			idle[j] = v.Now()
 		case v.Now()-since >= starvationLimit:
-			starving[a] = true
+			starving[j] = true
 		}
-		if starving[a] {
-			return key(v, a) - 1e18
+		if starving[j] {
+			return key(v, j) - 1e18
 		}
-		return key(v, a)
+		return key(v, j)
 	})
 	p.Order = Order{sorted.Name, func(v *sim.View, jobs []*sim.JobState) []Claim {
-		maps.DeleteFunc(idle, func(a *sim.JobState, _ sim.Time) bool { return a.Ended })
-		maps.DeleteFunc(starving, func(a *sim.JobState, _ bool) bool { return a.Ended })
+		maps.DeleteFunc(idle, func(j *sim.JobState, _ sim.Time) bool { return j.Ended })
+		maps.DeleteFunc(starving, func(j *sim.JobState, _ bool) bool { return j.Ended })
 		slices.SortFunc(jobs, func(a, b *sim.JobState) int { return a.ID - b.ID }) // Break ties by job ID.
 		return sorted.Sort(v, jobs)
 	}}

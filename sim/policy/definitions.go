@@ -42,8 +42,8 @@ func Definitions() []Definition {
 
 // Names returns the names of the built-in policies.
 func Names() (names []string) {
-	for _, r := range Definitions() {
-		names = append(names, r.Name)
+	for _, def := range Definitions() {
+		names = append(names, def.Name)
 	}
 	return names
 }
@@ -70,7 +70,7 @@ type Setup struct {
 func Find(spec string) (*Definition, map[string]string, error) {
 	name, rest, _ := strings.Cut(spec, ",")
 	table := Definitions()
-	i := slices.IndexFunc(table, func(r Definition) bool { return r.Name == name })
+	i := slices.IndexFunc(table, func(def Definition) bool { return def.Name == name })
 	if i < 0 {
 		return nil, nil, fmt.Errorf("unknown policy %q; available: %s", name, strings.Join(Names(), ", "))
 	}
@@ -110,12 +110,12 @@ func New(spec string, s *Setup) (sim.Scheduler, error) {
 }
 
 // options lists the policy's options for an error message.
-func (r *Definition) options() string {
-	if len(r.Options) == 0 {
+func (def *Definition) options() string {
+	if len(def.Options) == 0 {
 		return "it takes no options"
 	}
 	var list []string
-	for _, o := range r.Options {
+	for _, o := range def.Options {
 		list = append(list, o.Name+"="+o.Default)
 	}
 	return "available: " + strings.Join(list, ", ")

@@ -95,8 +95,8 @@ func (s *scalingPlan) shrink(later []Claim, c Claim) {
 		}
 	}
 	s.pool = pool
-	for a, alloc := range before {
-		s.alloc[a] = alloc
+	for j, alloc := range before {
+		s.alloc[j] = alloc
 	}
 }
 

@@ -18,8 +18,8 @@ func Example() {
 		panic(err)
 	}
 	scheduler, err := policy.New("srtf", &policy.Setup{Cluster: cluster, Customize: func(p *policy.Policy) error {
-		p.Order = policy.By("highest response ratio", func(_ *sim.View, a *sim.JobState) float64 {
-			return -float64(a.WaitTime()) / float64(a.Duration)
+		p.Order = policy.By("highest response ratio", func(_ *sim.View, j *sim.JobState) float64 {
+			return -float64(j.WaitTime()) / float64(j.Duration)
 		})
 		p.Preemption = policy.NoPreemption
 		return nil

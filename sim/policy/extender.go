@@ -29,25 +29,25 @@ var extender = Definition{
 		if err != nil {
 			s.invalid("names", "true or false")
 		}
-		x := &extenderClient{
+		ec := &extenderClient{
 			url:        strings.TrimRight(s.Text("url"), "/"),
 			filter:     s.Text("filter"),
 			prioritize: s.Text("prioritize"),
 			names:      names,
 			client:     &http.Client{Timeout: 30 * time.Second},
 		}
-		return &extenderPolicy{&Policy{Placement: Placement{Name: "extender", Find: x.find}}, x}
+		return &extenderPolicy{&Policy{Placement: Placement{Name: "extender", Find: ec.find}}, ec}
 	},
 }
 
 // extenderPolicy is a Policy that aborts the simulation if the extender fails.
 type extenderPolicy struct {
 	*Policy
-	x *extenderClient
+	ec *extenderClient
 }
 
 // Err implements [sim.Failer].
-func (p *extenderPolicy) Err() error { return p.x.err }
+func (p *extenderPolicy) Err() error { return p.ec.err }
 
 // extenderClient calls a scheduler extender over HTTP.
 type extenderClient struct {
@@ -110,12 +110,12 @@ type (
 const gpuResource = "nvidia.com/gpu"
 
 // find places each rank on the node chosen by the extender.
-func (x *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+func (ec *extenderClient) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 	alloc := make([]sim.GPU, 0, c.GPUs)
 	for rank := range c.GPUs {
-		node, err := x.pick(v, pool, c, rank)
+		node, err := ec.pick(v, pool, c, rank)
 		if err != nil {
-			x.err = fmt.Errorf("extender %s: %w", x.url, err)
+			ec.err = fmt.Errorf("extender %s: %w", ec.url, err)
 		}
 		if node < 0 {
 			pool.Release(alloc)
@@ -151,11 +151,11 @@ func nodeOf(spec sim.Node, free int) (o nodeObject) {
 }
 
 // pick returns the first highest-scoring node for a rank, or -1 if no node is feasible.
-func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (node int, err error) {
+func (ec *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (node int, err error) {
 	var names []string
 	nodes := nodeObjects{}
 	for n, spec := range v.Cluster().Nodes {
-		if pool.OnNode(n) == 0 || x.err != nil {
+		if pool.OnNode(n) == 0 || ec.err != nil {
 			continue
 		}
 		names = append(names, spec.Name)
@@ -165,12 +165,12 @@ func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (n
 		return -1, nil
 	}
 	args := extenderArgs{Pod: podOf(c, rank), Nodes: &nodes}
-	if x.names {
+	if ec.names {
 		args.Nodes, args.NodeNames = nil, &names
 	}
-	if x.filter != "" {
+	if ec.filter != "" {
 		var response filterResult
-		if err := x.post(x.filter, args, &response); err != nil {
+		if err := ec.post(ec.filter, args, &response); err != nil {
 			return -1, err
 		}
 		if response.Error != "" {
@@ -186,9 +186,9 @@ func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (n
 		return -1, nil
 	}
 	best := names[0]
-	if x.prioritize != "" {
+	if ec.prioritize != "" {
 		var scores []hostPriority
-		if err := x.post(x.prioritize, args, &scores); err != nil {
+		if err := ec.post(ec.prioritize, args, &scores); err != nil {
 			return -1, err
 		}
 		most := int64(-1)
@@ -206,12 +206,12 @@ func (x *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (n
 }
 
 // names returns the nodes that passed the filter.
-func (a *filterResult) names() (names []string) {
-	if a.NodeNames != nil {
-		return *a.NodeNames
+func (r *filterResult) names() (names []string) {
+	if r.NodeNames != nil {
+		return *r.NodeNames
 	}
-	if a.Nodes != nil {
-		for _, n := range a.Nodes.Items {
+	if r.Nodes != nil {
+		for _, n := range r.Nodes.Items {
 			names = append(names, n.Metadata.Name)
 		}
 	}
@@ -224,12 +224,12 @@ func (o *nodeObjects) keep(names []string) {
 	}
 }
 
-func (x *extenderClient) post(path string, args, response any) error {
+func (ec *extenderClient) post(path string, args, response any) error {
 	body, err := json.Marshal(args)
 	if err != nil {
 		return err
 	}
-	r, err := x.client.Post(x.url+"/"+path, "application/json", bytes.NewReader(body))
+	r, err := ec.client.Post(ec.url+"/"+path, "application/json", bytes.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -96,13 +96,13 @@ type gavelJob struct {
 
 func (g *gavelState) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	slices.SortFunc(jobs, bySubmission)
-	maps.DeleteFunc(g.jobs, func(a *sim.JobState, _ *gavelJob) bool { return a.Ended })
+	maps.DeleteFunc(g.jobs, func(j *sim.JobState, _ *gavelJob) bool { return j.Ended })
 	stale := len(jobs) != g.numJobs
-	for _, a := range jobs {
-		if g.jobs[a] == nil {
-			g.jobs[a] = g.newJob(a)
+	for _, j := range jobs {
+		if g.jobs[j] == nil {
+			g.jobs[j] = g.newJob(j)
 		}
-		stale = stale || g.jobs[a].share == nil
+		stale = stale || g.jobs[j].share == nil
 	}
 	gpus := g.account(v, jobs)
 	if stale = stale || !slices.Equal(gpus, g.gpus); stale && (g.gpus == nil || v.Now()-g.since >= minSolveInterval) {
@@ -118,9 +118,9 @@ func (g *gavelState) account(v *sim.View, jobs []*sim.JobState) []float64 {
 	for n := range v.Cluster().Nodes {
 		gpus[g.typeOf(v, n)] += float64(v.NodeGPUs(n))
 	}
-	for _, a := range jobs {
-		if !a.Waiting() {
-			g.jobs[a].ran[g.typeOf(v, v.Cluster().NodeOf(a.Alloc[0]))] += (v.Now() - max(g.last, a.Since)).Seconds()
+	for _, j := range jobs {
+		if !j.Waiting() {
+			g.jobs[j].ran[g.typeOf(v, v.Cluster().NodeOf(j.Alloc[0]))] += (v.Now() - max(g.last, j.Since)).Seconds()
 		}
 	}
 	g.last = v.Now()
@@ -131,26 +131,26 @@ func (g *gavelState) typeOf(v *sim.View, node int) int {
 	return slices.Index(g.types, v.Cluster().Nodes[node].Type)
 }
 
-// newJob returns the initial state for a. Unknown models run equally fast on all GPU types.
-func (g *gavelState) newJob(a *sim.JobState) *gavelJob {
+// newJob returns the initial state for j. Unknown models run equally fast on all GPU types.
+func (g *gavelState) newJob(j *sim.JobState) *gavelJob {
 	n := len(g.types)
-	e := &gavelJob{
+	gj := &gavelJob{
 		speeds:  make([]float64, n),
 		ran:     slices.Repeat([]float64{g.round.Seconds() / 2}, n),
 		deficit: make([]float64, n),
 	}
 	for t, name := range g.types {
-		e.speeds[t] = g.rates[name][allocate.RateKey(a.Model, a.GPUs)]
+		gj.speeds[t] = g.rates[name][allocate.RateKey(j.Model, j.GPUs)]
 	}
-	fastest := slices.Max(e.speeds)
-	for t := range e.speeds {
+	fastest := slices.Max(gj.speeds)
+	for t := range gj.speeds {
 		if fastest == 0 {
-			e.speeds[t] = 1
+			gj.speeds[t] = 1
 		} else {
-			e.speeds[t] /= fastest
+			gj.speeds[t] /= fastest
 		}
 	}
-	return e
+	return gj
 }
 
 // reallocate recomputes the target shares. A job that is too large for every GPU type gets a zero
@@ -158,14 +158,14 @@ func (g *gavelState) newJob(a *sim.JobState) *gavelJob {
 func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float64) {
 	problem, included := allocate.Problem{GPUs: gpus}, []*gavelJob{}
 	for _, a := range jobs {
-		e := g.jobs[a]
-		g.closeInterval(e, (v.Now() - g.since).Seconds(), a.Remaining().Seconds())
+		gj := g.jobs[a]
+		g.closeInterval(gj, (v.Now() - g.since).Seconds(), a.Remaining().Seconds())
 		j := allocate.Job{
 			GPUs:     float64(a.GPUs),
-			Rates:    slices.Clone(e.speeds),
+			Rates:    slices.Clone(gj.speeds),
 			Weight:   1,
-			Steps:    max(1, e.left),
-			Isolated: e.isolatedTime,
+			Steps:    max(1, gj.left),
+			Isolated: gj.isolatedTime,
 			Elapsed:  (v.Now() - a.Submit).Seconds(),
 		}
 		if a.Priority > 0 {
@@ -177,7 +177,7 @@ func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float6
 			}
 		}
 		if slices.Max(j.Rates) > 0 {
-			problem.Jobs, included = append(problem.Jobs, j), append(included, e)
+			problem.Jobs, included = append(problem.Jobs, j), append(included, gj)
 		}
 	}
 	g.since, g.gpus, g.numJobs = v.Now(), gpus, len(jobs)
@@ -185,25 +185,25 @@ func (g *gavelState) reallocate(v *sim.View, jobs []*sim.JobState, gpus []float6
 		return
 	}
 	shares, _, err := g.solve(&problem)
-	for i, e := range included {
-		e.equalRate = problem.EqualRate(&problem.Jobs[i])
+	for i, gj := range included {
+		gj.equalRate = problem.EqualRate(&problem.Jobs[i])
 		if err == nil {
-			e.share = shares[i]
+			gj.share = shares[i]
 		}
 	}
 }
 
 // closeInterval updates a job's deficit and isolated time, and clears its share. elapsed is the
 // time since the last solve and left is the job's remaining work.
-func (g *gavelState) closeInterval(e *gavelJob, elapsed, left float64) {
-	if e.equalRate > 0 {
-		e.isolatedTime += (e.left - left) / e.equalRate
+func (g *gavelState) closeInterval(gj *gavelJob, elapsed, left float64) {
+	if gj.equalRate > 0 {
+		gj.isolatedTime += (gj.left - left) / gj.equalRate
 	}
-	for t := range e.share {
-		e.deficit[t] += e.share[t]*elapsed + g.round.Seconds()/2 - e.ran[t]
-		e.ran[t] = g.round.Seconds() / 2
+	for t := range gj.share {
+		gj.deficit[t] += gj.share[t]*elapsed + g.round.Seconds()/2 - gj.ran[t]
+		gj.ran[t] = g.round.Seconds() / 2
 	}
-	e.left, e.share = left, make([]float64, len(g.types))
+	gj.left, gj.share = left, make([]float64, len(g.types))
 }
 
 // claims assigns each GPU type, fastest first, to the jobs furthest below their target shares.
@@ -216,37 +216,37 @@ func (g *gavelState) claims(jobs []*sim.JobState, gpus []float64) (claims []Clai
 		}
 		order := slices.Clone(jobs)
 		slices.SortStableFunc(order, func(a, b *sim.JobState) int { return g.jobs[b].compare(g.jobs[a], t) })
-		for _, a := range order {
-			if !chosen[a] && a.GPUs <= left && g.jobs[a].speeds[t] > 0 {
-				left -= a.GPUs
-				chosen[a] = true
-				claims = append(claims, Claim{a, a.GPUs, name})
+		for _, j := range order {
+			if !chosen[j] && j.GPUs <= left && g.jobs[j].speeds[t] > 0 {
+				left -= j.GPUs
+				chosen[j] = true
+				claims = append(claims, Claim{j, j.GPUs, name})
 			}
 		}
 	}
 	slices.SortStableFunc(claims, func(a, b Claim) int { return b.GPUs - a.GPUs })
-	for _, a := range jobs {
-		if !chosen[a] {
-			claims = append(claims, Claim{JobState: a})
+	for _, j := range jobs {
+		if !chosen[j] {
+			claims = append(claims, Claim{JobState: j})
 		}
 	}
 	return claims
 }
 
-// compare returns a positive number if e has priority over f for GPU type t.
-func (e *gavelJob) compare(f *gavelJob, t int) int {
-	if e.share == nil || f.share == nil {
-		return boolToInt(e.share != nil) - boolToInt(f.share != nil)
+// compare returns a positive number if gj has priority over other for GPU type t.
+func (gj *gavelJob) compare(other *gavelJob, t int) int {
+	if gj.share == nil || other.share == nil {
+		return boolToInt(gj.share != nil) - boolToInt(other.share != nil)
 	}
-	return cmp.Or(cmp.Compare(e.share[t]/e.ran[t], f.share[t]/f.ran[t]),
-		cmp.Compare(e.deficit[t], f.deficit[t]), cmp.Compare(e.share[t], f.share[t]))
+	return cmp.Or(cmp.Compare(gj.share[t]/gj.ran[t], other.share[t]/other.ran[t]),
+		cmp.Compare(gj.deficit[t], other.deficit[t]), cmp.Compare(gj.share[t], other.share[t]))
 }
 
 // fastest returns the GPU types sorted by descending total speed of jobs.
 func (g *gavelState) fastest(jobs []*sim.JobState) (types []int) {
 	speeds := make([]float64, len(g.types))
-	for _, a := range jobs {
-		floats.Add(speeds, g.jobs[a].speeds)
+	for _, j := range jobs {
+		floats.Add(speeds, g.jobs[j].speeds)
 	}
 	for t := range speeds {
 		types = append(types, t)

@@ -23,9 +23,9 @@ func endTimes(t *testing.T, spec string, nodes []sim.Node, jobs ...*sim.Job) map
 	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(jobs...)}})
 	require.NoError(t, err)
 	ends, last := map[int]time.Duration{}, time.Duration(0)
-	for _, o := range result.Jobs {
-		ends[o.ID] = o.End.Round(time.Second)
-		last = max(last, o.End)
+	for _, jr := range result.Jobs {
+		ends[jr.ID] = jr.End.Round(time.Second)
+		last = max(last, jr.End)
 	}
 	assert.Equal(t, last, result.End, "the simulation should end with its last job")
 	return ends

@@ -85,18 +85,18 @@ func (h *hintPlacer) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
 // shouldWait reports whether c should decline nodes, which it does until it has been queued for as
 // long as that placement would delay its completion. If so, shouldWait schedules a retry.
 func (h *hintPlacer) shouldWait(v *sim.View, c Claim, nodes placement.Placement, job *placement.Job) bool {
-	s, err := placement.Score(v.Cluster().Topology, nodes, job)
-	if err != nil || s.Slowdown <= 1.01 {
+	pred, err := placement.Score(v.Cluster().Topology, nodes, job)
+	if err != nil || pred.Slowdown <= 1.01 {
 		return false
 	}
-	until := c.Since + sim.Time(float64(c.Remaining())*(s.Slowdown-1))
+	until := c.Since + sim.Time(float64(c.Remaining())*(pred.Slowdown-1))
 	if until <= v.Now() {
 		return false
 	}
 	h.p.retryAt = min(h.p.retryAt, until)
 	if v.Explaining(c.JobState) {
 		v.Explain(c.JobState,
-			fmt.Sprintf("waiting until %v for a better placement; the available one is %.2fx slower", until, s.Slowdown))
+			fmt.Sprintf("waiting until %v for a better placement; the available one is %.2fx slower", until, pred.Slowdown))
 	}
 	return true
 }
@@ -152,13 +152,13 @@ func (h *hintPlacer) evacuate(v *sim.View, c Claim, n int) (decisions []sim.Deci
 	pool := v.Free()
 	pool.Release(c.Alloc)
 	var evicted []*sim.JobState
-	for _, a := range v.Running() {
+	for _, j := range v.Running() {
 		if pool.OnNode(n) >= c.GPUs {
 			break
 		}
-		if len(a.Alloc) == 1 && v.Cluster().NodeOf(a.Alloc[0]) == n && a.Since < v.Now() {
-			evicted = append(evicted, a)
-			pool.Release(a.Alloc)
+		if len(j.Alloc) == 1 && v.Cluster().NodeOf(j.Alloc[0]) == n && j.Since < v.Now() {
+			evicted = append(evicted, j)
+			pool.Release(j.Alloc)
 		}
 	}
 	if pool.OnNode(n) < c.GPUs {
@@ -166,13 +166,13 @@ func (h *hintPlacer) evacuate(v *sim.View, c Claim, n int) (decisions []sim.Deci
 	}
 	launch := max(h.p.Launch.Restart, minMigrationDelay)
 	decisions = append(decisions, sim.Decision{Job: c.JobState, Alloc: pool.Pick(nil, n, c.GPUs), Delay: launch})
-	for _, a := range evicted {
-		alloc := BestFit.Find(v, pool, Claim{JobState: a, GPUs: 1})
+	for _, j := range evicted {
+		alloc := BestFit.Find(v, pool, Claim{JobState: j, GPUs: 1})
 		if alloc == nil {
 			return nil
 		}
-		if alloc[0] != a.Alloc[0] {
-			decisions = append(decisions, sim.Decision{Job: a, Alloc: alloc, Delay: launch})
+		if alloc[0] != j.Alloc[0] {
+			decisions = append(decisions, sim.Decision{Job: j, Alloc: alloc, Delay: launch})
 		}
 	}
 	return decisions

@@ -63,18 +63,18 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
 	server := httptest.NewServer(http.HandlerFunc(firstNode))
 	defer server.Close()
-	for _, r := range policy.Definitions() {
-		if r.New == nil {
+	for _, def := range policy.Definitions() {
+		if def.New == nil {
 			continue // runs in a subprocess
 		}
-		spec := r.Name
+		spec := def.Name
 		switch spec {
 		case "extender":
 			spec += ",url=" + server.URL
 		case "auto":
 			spec += ",candidates=fifo-backfill/srtf,loads=0/1.2,every=12h"
 		}
-		t.Run(r.Name, func(t *testing.T) { test(t, spec) })
+		t.Run(def.Name, func(t *testing.T) { test(t, spec) })
 	}
 }
 
@@ -131,10 +131,10 @@ func TestInvariants(t *testing.T) {
 			}}
 			result, log := s.run(t)
 			served := sim.Time(0)
-			for _, o := range result.Jobs {
-				served += o.GPUTime
-				if o.JCT() < o.Duration && o.MaxGPUs() == o.GPUs {
-					t.Errorf("job %d: ideal run time %v exceeds JCT %v", o.ID, o.Duration, o.JCT())
+			for _, jr := range result.Jobs {
+				served += jr.GPUTime
+				if jr.JCT() < jr.Duration && jr.MaxGPUs() == jr.GPUs {
+					t.Errorf("job %d: ideal run time %v exceeds JCT %v", jr.ID, jr.Duration, jr.JCT())
 				}
 			}
 			assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
@@ -174,7 +174,7 @@ func TestFIFO(t *testing.T) {
 func TestTermination(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	ends := func(spec string) (parts []float64) {
+	stopFractions := func(spec string) (fractions []float64) {
 		p, err := policy.New(spec, &policy.Setup{
 			Cluster:   c,
 			Costs:     ring(c),
@@ -182,12 +182,12 @@ func TestTermination(t *testing.T) {
 		})
 		require.NoError(t, err)
 		for id := range 20 {
-			parts = append(parts, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
+			fractions = append(fractions, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
 		}
-		return parts
+		return fractions
 	}
-	assert.Contains(t, ends("fifo"), 0.4)
-	assert.Equal(t, ends("fifo"), ends("auto"))
+	assert.Contains(t, stopFractions("fifo"), 0.4)
+	assert.Equal(t, stopFractions("fifo"), stopFractions("auto"))
 }
 
 // TestBandwidthPlacementOnLargeNode checks that the GPU subset search is bounded.
@@ -247,10 +247,10 @@ func TestBlox(t *testing.T) {
 			Quantum:    300 * time.Second,
 		})
 		require.NoError(t, err)
-		tracked := slices.DeleteFunc(result.Jobs, func(o sim.JobResult) bool { return o.ID < 1000 || o.ID > 2000 })
+		tracked := slices.DeleteFunc(result.Jobs, func(jr sim.JobResult) bool { return jr.ID < 1000 || jr.ID > 2000 })
 		sum := 0.0
-		for _, o := range tracked {
-			sum += o.JCT().Seconds()
+		for _, jr := range tracked {
+			sum += jr.JCT().Seconds()
 		}
 		assert.InDelta(t, want, sum/float64(len(tracked)), 0.0001, spec)
 	}

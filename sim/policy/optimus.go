@@ -46,11 +46,11 @@ type elasticClaim struct {
 }
 
 // planStep finds the growth step with the highest gain, adding at most the given number of GPUs.
-func (g *elasticClaim) planStep(more int) {
-	g.gain = 0
-	for k := g.GPUs + 1; k < min(len(g.cost), g.GPUs+more+1); k++ {
-		if gain := (g.cost[g.GPUs] - g.cost[k]) / float64(k-g.GPUs); gain > g.gain {
-			g.to, g.gain = k, gain
+func (ec *elasticClaim) planStep(more int) {
+	ec.gain = 0
+	for k := ec.GPUs + 1; k < min(len(ec.cost), ec.GPUs+more+1); k++ {
+		if gain := (ec.cost[ec.GPUs] - ec.cost[k]) / float64(k-ec.GPUs); gain > ec.gain {
+			ec.to, ec.gain = k, gain
 		}
 	}
 }
@@ -64,12 +64,12 @@ func grow(jobs []elasticClaim, left, maxStep int) {
 	for left > 0 && len(jobs) > 0 {
 		best := &jobs[0]
 		for i := range jobs {
-			g := &jobs[i]
-			if g.gain > 0 && g.to > g.GPUs+left {
-				g.planStep(left)
+			ec := &jobs[i]
+			if ec.gain > 0 && ec.to > ec.GPUs+left {
+				ec.planStep(left)
 			}
-			if g.gain > best.gain {
-				best = g
+			if ec.gain > best.gain {
+				best = ec
 			}
 		}
 		if best.gain == 0 {
@@ -106,33 +106,33 @@ type predictor interface {
 }
 
 // sort grants minimum sizes while GPUs remain, then distributes the rest by marginal gain.
-func (s *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+func (o *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
-	for i, a := range jobs {
-		all[i] = s.job(a, left)
+	for i, j := range jobs {
+		all[i] = o.job(j, left)
 	}
 	slices.SortStableFunc(all, func(a, b elasticClaim) int { return cmp.Compare(a.GPUs, b.GPUs) })
 	for i := range all {
-		if g := &all[i]; g.GPUs <= left {
-			left -= g.GPUs
+		if ec := &all[i]; ec.GPUs <= left {
+			left -= ec.GPUs
 		} else {
-			g.GPUs, g.cost = 0, nil
+			ec.GPUs, ec.cost = 0, nil
 		}
 	}
-	grow(all, left, s.maxStep)
+	grow(all, left, o.maxStep)
 	return bySize(all, 1)
 }
 
-// job returns a minimum-size claim for a whose cost is the remaining run time.
-func (s *optimusOrder) job(a *sim.JobState, gpus int) elasticClaim {
-	minGPUs, maxGPUs, left := a.MinGPUs(), a.MaxGPUs(), a.Remaining().Seconds()
-	runTime := func(gpus int) float64 { return left / s.costs.Speedup(a.Job, gpus) }
-	if c, ok := a.Progress().(predictor); ok {
+// job returns a minimum-size claim for j whose cost is the remaining run time.
+func (o *optimusOrder) job(j *sim.JobState, gpus int) elasticClaim {
+	minGPUs, maxGPUs, left := j.MinGPUs(), j.MaxGPUs(), j.Remaining().Seconds()
+	runTime := func(gpus int) float64 { return left / o.costs.Speedup(j.Job, gpus) }
+	if c, ok := j.Progress().(predictor); ok {
 		minGPUs, maxGPUs, runTime = 1, c.MaxGPUs(), c.RemainingSeconds
 	}
-	g := elasticClaim{Claim: Claim{JobState: a, GPUs: minGPUs}, cost: make([]float64, min(maxGPUs, gpus)+1)}
-	for k := minGPUs; k < len(g.cost); k++ {
-		g.cost[k] = runTime(k)
+	ec := elasticClaim{Claim: Claim{JobState: j, GPUs: minGPUs}, cost: make([]float64, min(maxGPUs, gpus)+1)}
+	for k := minGPUs; k < len(ec.cost); k++ {
+		ec.cost[k] = runTime(k)
 	}
-	return g
+	return ec
 }

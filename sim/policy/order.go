@@ -11,7 +11,7 @@ import (
 var FIFO = Order{"fifo", func(*sim.View, []*sim.JobState) []Claim { return nil }}
 
 // By returns an Order that stably sorts jobs by ascending key.
-func By(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
+func By(name string, key func(v *sim.View, j *sim.JobState) float64) Order {
 	type keyed struct {
 		key float64
 		*sim.JobState
@@ -19,8 +19,8 @@ func By(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	var all []keyed
 	return Order{name, func(v *sim.View, jobs []*sim.JobState) []Claim {
 		all = all[:0]
-		for _, a := range jobs {
-			all = append(all, keyed{key(v, a), a})
+		for _, j := range jobs {
+			all = append(all, keyed{key(v, j), j})
 		}
 		slices.SortStableFunc(all, func(a, b keyed) int { return cmp.Compare(a.key, b.key) })
 		for i := range all {
@@ -32,17 +32,17 @@ func By(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 
 // Common sort keys.
 var (
-	remaining = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.Remaining()) }
-	service   = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.Remaining()) * float64(a.GPUs) }
-	attained  = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.RunTime()) }
-	size      = func(_ *sim.View, a *sim.JobState) float64 { return float64(a.GPUs) }
+	remaining = func(_ *sim.View, j *sim.JobState) float64 { return float64(j.Remaining()) }
+	service   = func(_ *sim.View, j *sim.JobState) float64 { return float64(j.Remaining()) * float64(j.GPUs) }
+	attained  = func(_ *sim.View, j *sim.JobState) float64 { return float64(j.RunTime()) }
+	size      = func(_ *sim.View, j *sim.JobState) float64 { return float64(j.GPUs) }
 )
 
 // bySubmission compares jobs by submission time, then by ID.
 func bySubmission(a, b *sim.JobState) int { return cmp.Or(cmp.Compare(a.Submit, b.Submit), a.ID-b.ID) }
 
 // ranked is like [By] but breaks ties with bySubmission.
-func ranked(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
+func ranked(name string, key func(v *sim.View, j *sim.JobState) float64) Order {
 	by := By(name, key)
 	return Order{name, func(v *sim.View, jobs []*sim.JobState) []Claim {
 		slices.SortFunc(jobs, bySubmission)
@@ -50,13 +50,13 @@ func ranked(name string, key func(v *sim.View, a *sim.JobState) float64) Order {
 	}}
 }
 
-// idealRunTime returns a's run time on an idle cluster in nanoseconds, or an estimate if the job
+// idealRunTime returns j's run time on an idle cluster in nanoseconds, or an estimate if the job
 // has no Duration.
-func idealRunTime(a *sim.JobState) float64 {
-	if a.Duration > 0 {
-		return float64(a.Duration)
+func idealRunTime(j *sim.JobState) float64 {
+	if j.Duration > 0 {
+		return float64(j.Duration)
 	}
-	return float64(a.RunTime() + a.Remaining())
+	return float64(j.RunTime() + j.Remaining())
 }
 
 func boolToInt(b bool) int {

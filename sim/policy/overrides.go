@@ -31,44 +31,44 @@ var Leases = []string{
 }
 
 // Apply applies the overrides to p. It can be used as [Setup.Customize].
-func (c *Overrides) Apply(p *Policy) error {
-	if c.Admission != "" && c.Admission != "all" {
-		factor, err := parseValue(c.Admission, "load")
+func (o *Overrides) Apply(p *Policy) error {
+	if o.Admission != "" && o.Admission != "all" {
+		factor, err := parseValue(o.Admission, "load")
 		if err != nil {
-			return fmt.Errorf("invalid admission policy %q: want all or load=X with X > 0", c.Admission)
+			return fmt.Errorf("invalid admission policy %q: want all or load=X with X > 0", o.Admission)
 		}
 		p.Admission = ByLoad(factor)
 	}
-	if c.Termination != "" && c.Termination != "epochs" {
-		threshold, err := parseValue(c.Termination, "loss")
+	if o.Termination != "" && o.Termination != "epochs" {
+		threshold, err := parseValue(o.Termination, "loss")
 		if err != nil {
-			return fmt.Errorf("invalid termination policy %q: want epochs or loss=X with X > 0", c.Termination)
+			return fmt.Errorf("invalid termination policy %q: want epochs or loss=X with X > 0", o.Termination)
 		}
-		p.Termination = ByLoss(c.Seed, threshold)
+		p.Termination = ByLoss(o.Seed, threshold)
 	}
-	if c.Placement != "" {
+	if o.Placement != "" {
 		found := false
 		var names []string
 		for _, x := range Placements {
-			if x.Name == c.Placement {
+			if x.Name == o.Placement {
 				p.Placement, found = x, true
 			}
 			names = append(names, x.Name)
 		}
 		if !found {
-			return fmt.Errorf("unknown placement %q; available: %s", c.Placement, strings.Join(names, ", "))
+			return fmt.Errorf("unknown placement %q; available: %s", o.Placement, strings.Join(names, ", "))
 		}
 	}
-	if c.Restart > 0 {
-		p.Launch.Restart = c.Restart
+	if o.Restart > 0 {
+		p.Launch.Restart = o.Restart
 	}
-	if err := p.applyLease(c.Lease); err != nil {
+	if err := p.applyLease(o.Lease); err != nil {
 		return err
 	}
-	if c.Hints == "" {
+	if o.Hints == "" {
 		return nil
 	}
-	return p.applyHints(c.Hints)
+	return p.applyHints(o.Hints)
 }
 
 // parseValue parses "name=X", where X is a positive number.
@@ -91,7 +91,7 @@ func (p *Policy) applyLease(name string) error {
 		}
 	case "optimistic":
 		// Ranks finish the current step and one more.
-		p.Launch.Exit = func(a *sim.JobState) time.Duration { return 2 * a.Step }
+		p.Launch.Exit = func(j *sim.JobState) time.Duration { return 2 * j.Step }
 	default:
 		return fmt.Errorf("unknown lease model %q; available: %s", name, strings.Join(Leases, ", "))
 	}

@@ -70,9 +70,9 @@ type Launch struct {
 	// preemption, failure or migration.
 	Start, Restart sim.Time
 	// Exit, if non-nil, returns the time a preempted job needs to vacate its GPUs.
-	Exit func(a *sim.JobState) time.Duration
+	Exit func(j *sim.JobState) time.Duration
 	// Speed, if non-nil, returns a job's relative speed after scheduling overhead.
-	Speed func(v *sim.View, a *sim.JobState) float64
+	Speed func(v *sim.View, j *sim.JobState) float64
 }
 
 // delayedLaunch returns a Launch with the same overhead for starts and restarts.
@@ -80,9 +80,9 @@ func delayedLaunch(delay sim.Time) Launch {
 	return Launch{Name: "after " + delay.String(), Start: delay, Restart: delay}
 }
 
-// delay returns the overhead of starting or resuming a.
-func (l *Launch) delay(a *sim.JobState) sim.Time {
-	if a.Started >= 0 {
+// delay returns the overhead of starting or resuming j.
+func (l *Launch) delay(j *sim.JobState) sim.Time {
+	if j.Started >= 0 {
 		return l.Restart
 	}
 	return l.Start
@@ -120,19 +120,19 @@ func (p *Policy) Schedule(v *sim.View) ([]sim.Decision, sim.Time) {
 	claims := p.Order.Sort(v, p.jobs)
 	if claims == nil {
 		claims = make([]Claim, len(p.jobs))
-		for i, a := range p.jobs {
-			claims[i] = Claim{JobState: a, GPUs: a.GPUs}
+		for i, j := range p.jobs {
+			claims[i] = Claim{JobState: j, GPUs: j.GPUs}
 		}
 	}
 	p.retryAt = sim.Never
 	decisions := p.Preemption.Run(p, v, claims)
-	return decisions, min(p.retryAt, p.Trigger.Next(v, func(a *sim.JobState) bool {
+	return decisions, min(p.retryAt, p.Trigger.Next(v, func(j *sim.JobState) bool {
 		for i := range decisions {
-			if decisions[i].Job == a {
+			if decisions[i].Job == j {
 				return decisions[i].Alloc != nil
 			}
 		}
-		return !a.Waiting()
+		return !j.Waiting()
 	}))
 }
 
@@ -141,11 +141,11 @@ func (p *Policy) StopFraction(j *sim.Job) float64 { return p.Termination.Fractio
 
 // admit drops completed jobs and admits pending jobs in submission order.
 func (p *Policy) admit(v *sim.View) {
-	p.jobs = slices.DeleteFunc(p.jobs, func(a *sim.JobState) bool {
-		if a.Ended {
-			p.demand -= a.GPUs
+	p.jobs = slices.DeleteFunc(p.jobs, func(j *sim.JobState) bool {
+		if j.Ended {
+			p.demand -= j.GPUs
 		}
-		return a.Ended
+		return j.Ended
 	})
 	p.pending = append(p.pending, v.Arrived()...)
 	n := 0
@@ -153,8 +153,8 @@ func (p *Policy) admit(v *sim.View) {
 		p.demand += p.pending[n].GPUs
 		n++
 	}
-	for _, a := range p.pending[n:] {
-		v.Explain(a, "held by admission control")
+	for _, j := range p.pending[n:] {
+		v.Explain(j, "held by admission control")
 	}
 	p.jobs = append(p.jobs, p.pending[:n]...)
 	p.pending = slices.Delete(p.pending, 0, n)
@@ -193,9 +193,9 @@ func (p *Policy) place(v *sim.View, pool *sim.Pool, c Claim) (sim.Decision, plac
 
 // exitDelay returns the longest exit time among the jobs still running on alloc.
 func (p *Policy) exitDelay(v *sim.View, alloc []sim.GPU) (longest time.Duration) {
-	for _, a := range v.Running() {
-		if slices.ContainsFunc(a.Alloc, func(g sim.GPU) bool { return slices.Contains(alloc, g) }) {
-			longest = max(longest, p.Launch.Exit(a))
+	for _, j := range v.Running() {
+		if slices.ContainsFunc(j.Alloc, func(g sim.GPU) bool { return slices.Contains(alloc, g) }) {
+			longest = max(longest, p.Launch.Exit(j))
 		}
 	}
 	return longest

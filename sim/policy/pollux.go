@@ -36,33 +36,33 @@ type adaptive interface {
 
 // sort grows all claims from zero GPUs. It returns large claims first because they are the hardest
 // to place.
-func (g *polluxOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+func (o *polluxOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
-	for i, a := range jobs {
-		all[i] = elasticClaim{Claim: Claim{JobState: a}, cost: g.cost(v, a, left, len(jobs))}
+	for i, j := range jobs {
+		all[i] = elasticClaim{Claim: Claim{JobState: j}, cost: o.cost(v, j, left, len(jobs))}
 	}
 	grow(all, left, left)
 	return bySize(all, -1)
 }
 
-// cost returns a's inverse speedup for each GPU count. Speedup is goodput relative to a fair share
+// cost returns j's inverse speedup for each GPU count. Speedup is goodput relative to a fair share
 // of the cluster. Resizing incurs a penalty that grows with the job's past restarts.
-func (g *polluxOrder) cost(v *sim.View, a *sim.JobState, gpus, jobs int) []float64 {
-	minGPUs, maxGPUs, rate := a.MinGPUs(), a.MaxGPUs(), func(gpus int) float64 { return g.costs.Speedup(a.Job, gpus) }
-	if c, ok := a.Progress().(adaptive); ok {
+func (o *polluxOrder) cost(v *sim.View, j *sim.JobState, gpus, jobs int) []float64 {
+	minGPUs, maxGPUs, rate := j.MinGPUs(), j.MaxGPUs(), func(gpus int) float64 { return o.costs.Speedup(j.Job, gpus) }
+	if c, ok := j.Progress().(adaptive); ok {
 		c.Adapt()
 		minGPUs, maxGPUs, rate = 1, c.ScaleLimit(), c.Goodput
 	}
 	fair := rate(max(1, (gpus+jobs-1)/jobs))
-	age, lost := v.Now()-a.Submit, sim.Time(a.Preemptions+a.Migrations)*g.restart
-	restartFactor := float64(max(0, age-lost)) / float64(age+g.restart)
+	age, lost := v.Now()-j.Submit, sim.Time(j.Preemptions+j.Migrations)*o.restart
+	restartFactor := float64(max(0, age-lost)) / float64(age+o.restart)
 	cost := make([]float64, min(maxGPUs, gpus)+1)
 	for k := range cost {
 		speedup := 0.0
 		if k >= minGPUs {
 			speedup = rate(k) / fair
 		}
-		if k != len(a.Alloc) {
+		if k != len(j.Alloc) {
 			speedup *= restartFactor
 		}
 		cost[k] = 1 / (speedup + 0.004)
@@ -77,32 +77,32 @@ type interferenceAvoider struct {
 	nodes []bool   // whether each node hosts a multi-node job
 }
 
-func (p *interferenceAvoider) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
-	if v.Now() != p.at {
-		p.at, p.nodes = v.Now(), make([]bool, len(v.Cluster().Nodes))
-		for _, a := range v.Running() {
-			if !pool.Contains(a.Alloc[0]) { // the job keeps its allocation
-				p.mark(v, a.Alloc)
+func (ia *interferenceAvoider) find(v *sim.View, pool *sim.Pool, c Claim) []sim.GPU {
+	if v.Now() != ia.at {
+		ia.at, ia.nodes = v.Now(), make([]bool, len(v.Cluster().Nodes))
+		for _, j := range v.Running() {
+			if !pool.Contains(j.Alloc[0]) { // the job keeps its allocation
+				ia.mark(v, j.Alloc)
 			}
 		}
 	}
 	nodes := nodesByFree(v, pool, -1)
 	if c.GPUs > pool.OnNode(nodes[0]) {
-		nodes = slices.DeleteFunc(nodes, func(n int) bool { return p.nodes[n] })
+		nodes = slices.DeleteFunc(nodes, func(n int) bool { return ia.nodes[n] })
 	}
 	alloc := takeFrom(v, pool, c, nodes, unlimited)
 	if alloc == nil {
 		alloc = Pack.Find(v, pool, c)
 	}
-	p.mark(v, alloc)
+	ia.mark(v, alloc)
 	return alloc
 }
 
 // mark records the nodes of alloc if it spans more than one.
-func (p *interferenceAvoider) mark(v *sim.View, alloc []sim.GPU) {
+func (ia *interferenceAvoider) mark(v *sim.View, alloc []sim.GPU) {
 	for _, g := range alloc {
 		if n, first := v.Cluster().NodeOf(g), v.Cluster().NodeOf(alloc[0]); n != first {
-			p.nodes[n], p.nodes[first] = true, true
+			ia.nodes[n], ia.nodes[first] = true, true
 		}
 	}
 }

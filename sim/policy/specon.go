@@ -20,17 +20,17 @@ var specon = Definition{
 		{"curve", "5.25", "loss decay rate: after a fraction p of the work, the loss is exp(-curve*p)"},
 	},
 	New: func(s *Setup) sim.Scheduler {
-		w := &speconState{
+		state := &speconState{
 			interval: s.Duration("every"),
 			alpha:    s.Number("alpha"),
 			migrate:  s.Duration("migrate"),
 			curve:    s.Number("curve"),
 			jobs:     map[*sim.JobState]*speconJob{},
 		}
-		rounds := Rounds(w.interval)
+		rounds := Rounds(state.interval)
 		return &Policy{
 			Placement:  roundRobin(),
-			Preemption: Preemption{"migrate converged jobs", w.run},
+			Preemption: Preemption{"migrate converged jobs", state.run},
 			Trigger:    Trigger{rounds.Name, OnChange.Due, rounds.Next},
 		}
 	},
@@ -81,12 +81,12 @@ type speconState struct {
 
 // run starts queued jobs. At sampling times when no job starts, it migrates converged jobs and
 // rebalances the nodes.
-func (w *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
+func (s *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision {
 	decisions := NoPreemption.Run(p, v, claims)
-	if v.Now()%w.interval != 0 || len(decisions) > 0 {
+	if v.Now()%s.interval != 0 || len(decisions) > 0 {
 		return decisions
 	}
-	maps.DeleteFunc(w.jobs, func(a *sim.JobState, _ *speconJob) bool { return a.Ended })
+	maps.DeleteFunc(s.jobs, func(j *sim.JobState, _ *speconJob) bool { return j.Ended })
 	pool := v.Free()
 	jobNode := map[*sim.JobState]int{}
 	for _, c := range claims {
@@ -95,34 +95,34 @@ func (w *speconState) run(p *Policy, v *sim.View, claims []Claim) []sim.Decision
 		}
 	}
 	for _, c := range claims {
-		if c.Waiting() || !w.sample(c.JobState, w.contended(claims, jobNode, jobNode[c.JobState])) {
+		if c.Waiting() || !s.sample(c.JobState, s.contended(claims, jobNode, jobNode[c.JobState])) {
 			continue
 		}
-		w.jobs[c.JobState].migrated, w.jobs[c.JobState].moved = true, v.Now()
-		if to := w.best(v, pool, claims, jobNode, c); to != jobNode[c.JobState] {
-			decisions = append(decisions, w.move(pool, c, to, jobNode))
+		s.jobs[c.JobState].migrated, s.jobs[c.JobState].moved = true, v.Now()
+		if to := s.best(v, pool, claims, jobNode, c); to != jobNode[c.JobState] {
+			decisions = append(decisions, s.move(pool, c, to, jobNode))
 		}
 	}
-	return append(decisions, w.rebalance(v, pool, claims, jobNode)...)
+	return append(decisions, s.rebalance(v, pool, claims, jobNode)...)
 }
 
 // sample updates a's loss and class, and reports whether the job should migrate.
-func (w *speconState) sample(a *sim.JobState, contended bool) bool {
-	j := w.jobs[a]
+func (s *speconState) sample(a *sim.JobState, contended bool) bool {
+	j := s.jobs[a]
 	if j == nil {
 		j = &speconJob{}
-		w.jobs[a] = j
+		s.jobs[a] = j
 	}
-	loss := math.Exp(-w.curve * float64(a.Done()) / float64(a.Duration))
+	loss := math.Exp(-s.curve * float64(a.Done()) / float64(a.Duration))
 	delta, before := math.Abs(loss-j.loss), j.delta
 	j.loss, j.delta = loss, delta
 	if j.samples++; j.samples == 1 || j.migrated {
 		return false
 	}
 	switch {
-	case delta > w.alpha:
+	case delta > s.alpha:
 		j.class = progressing
-	case delta == w.alpha || j.samples > 2 && delta >= before:
+	case delta == s.alpha || j.samples > 2 && delta >= before:
 	case j.class < converged:
 		j.class++
 	default:
@@ -132,10 +132,10 @@ func (w *speconState) sample(a *sim.JobState, contended bool) bool {
 }
 
 // contended reports whether node n runs more than one unconverged job.
-func (w *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n int) bool {
+func (s *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n int) bool {
 	learning := 0
 	for _, c := range claims {
-		if at, ok := jobNode[c.JobState]; ok && at == n && (w.jobs[c.JobState] == nil || w.jobs[c.JobState].class < converged) {
+		if at, ok := jobNode[c.JobState]; ok && at == n && (s.jobs[c.JobState] == nil || s.jobs[c.JobState].class < converged) {
 			learning++
 		}
 	}
@@ -144,12 +144,12 @@ func (w *speconState) contended(claims []Claim, jobNode map[*sim.JobState]int, n
 
 // best returns the feasible node with the lowest load score. Ties favor the job's current node,
 // then the node with the fewest jobs.
-func (w *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int, mover Claim) int {
+func (s *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode map[*sim.JobState]int, mover Claim) int {
 	weights, jobs := make([]float64, len(v.Cluster().Nodes)), make([]int, len(v.Cluster().Nodes))
 	for _, c := range claims {
 		if n, ok := jobNode[c.JobState]; ok {
 			jobs[n]++
-			weights[n] += class.weight(w.classOf(c.JobState))
+			weights[n] += class.weight(s.classOf(c.JobState))
 		}
 	}
 	own := jobNode[mover.JobState]
@@ -163,23 +163,23 @@ func (w *speconState) best(v *sim.View, pool *sim.Pool, claims []Claim, jobNode 
 	return best
 }
 
-func (w *speconState) classOf(a *sim.JobState) class {
-	if j := w.jobs[a]; j != nil {
+func (s *speconState) classOf(j *sim.JobState) class {
+	if j := s.jobs[j]; j != nil {
 		return j.class
 	}
 	return progressing
 }
 
-func (w *speconState) move(pool *sim.Pool, c Claim, to int, jobNode map[*sim.JobState]int) sim.Decision {
+func (s *speconState) move(pool *sim.Pool, c Claim, to int, jobNode map[*sim.JobState]int) sim.Decision {
 	alloc := pool.Pick(nil, to, c.GPUs)
 	pool.Release(c.Alloc)
 	jobNode[c.JobState] = to
-	return sim.Decision{Job: c.JobState, Alloc: alloc, Delay: w.migrate}
+	return sim.Decision{Job: c.JobState, Alloc: alloc, Delay: s.migrate}
 }
 
 // rebalance moves jobs to idle nodes or, if there are none, to nodes well below the mean job count.
 // Each job is rebalanced at most once.
-func (w *speconState) rebalance(
+func (s *speconState) rebalance(
 	v *sim.View,
 	pool *sim.Pool,
 	claims []Claim,
@@ -196,29 +196,29 @@ func (w *speconState) rebalance(
 	}
 	for n := range jobs {
 		for jobs[n] < low {
-			i := slices.IndexFunc(w.movable(claims), func(c Claim) bool {
+			i := slices.IndexFunc(s.movable(claims), func(c Claim) bool {
 				return jobs[jobNode[c.JobState]] > max(even, 1) && jobNode[c.JobState] != n && pool.OnNode(n) >= c.GPUs
 			})
 			if i < 0 {
 				break
 			}
-			c := w.movable(claims)[i]
-			w.jobs[c.JobState].rebalanced = true
+			c := s.movable(claims)[i]
+			s.jobs[c.JobState].rebalanced = true
 			jobs[jobNode[c.JobState]]--
 			jobs[n]++
-			decisions = append(decisions, w.move(pool, c, n, jobNode))
+			decisions = append(decisions, s.move(pool, c, n, jobNode))
 		}
 	}
 	return decisions
 }
 
 // movable returns the running jobs eligible for rebalancing, most recently migrated first.
-func (w *speconState) movable(claims []Claim) []Claim {
+func (s *speconState) movable(claims []Claim) []Claim {
 	candidates := slices.DeleteFunc(slices.Clone(claims), func(c Claim) bool {
-		return c.Waiting() || w.jobs[c.JobState] == nil || w.jobs[c.JobState].rebalanced
+		return c.Waiting() || s.jobs[c.JobState] == nil || s.jobs[c.JobState].rebalanced
 	})
 	slices.SortStableFunc(candidates, func(a, b Claim) int {
-		return cmp.Compare(w.jobs[b.JobState].moved, w.jobs[a.JobState].moved)
+		return cmp.Compare(s.jobs[b.JobState].moved, s.jobs[a.JobState].moved)
 	})
 	return candidates
 }

@@ -17,26 +17,26 @@ var themis = Definition{
 		{"fairness", "0.8", "fairness knob f in [0, 1]: GPUs are offered first to the worst-off fraction 1-f of jobs"},
 	},
 	New: func(s *Setup) sim.Scheduler {
-		l := &themisOrder{
+		o := &themisOrder{
 			length:   s.Duration("lease"),
 			fairness: s.Number("fairness"),
 			byRho:    ranked("finish-time fairness", negativeRho),
 		}
-		if l.fairness > 1 {
+		if o.fairness > 1 {
 			s.invalid("fairness", "a number from 0 to 1")
 		}
 		return &Policy{
-			Order:      Order{l.byRho.Name, l.sort},
+			Order:      Order{o.byRho.Name, o.sort},
 			Preemption: Reallocate,
-			Trigger:    Trigger{"on change or lease expiry", OnChange.Due, Rounds(l.length).Next},
+			Trigger:    Trigger{"on change or lease expiry", OnChange.Due, Rounds(o.length).Next},
 		}
 	},
 }
 
 // negativeRho returns the finish-time fairness metric rho (projected JCT divided by ideal run
 // time), negated so that the worst-off job sorts first.
-func negativeRho(v *sim.View, a *sim.JobState) float64 {
-	return -float64(v.Now()-a.Submit+a.Remaining()) / idealRunTime(a)
+func negativeRho(v *sim.View, j *sim.JobState) float64 {
+	return -float64(v.Now()-j.Submit+j.Remaining()) / idealRunTime(j)
 }
 
 // themisOrder orders jobs by lease state and finish-time fairness.
@@ -48,16 +48,16 @@ type themisOrder struct {
 
 // sort puts jobs with unexpired leases first, followed by the worst-off jobs. Among the rest,
 // running jobs precede queued ones to avoid preemptions.
-func (l *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	l.byRho.Sort(v, jobs)
+func (o *themisOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+	o.byRho.Sort(v, jobs)
 	waits := func(a, b *sim.JobState) int { return cmp.Compare(boolToInt(a.Waiting()), boolToInt(b.Waiting())) }
-	if v.Now()%l.length != 0 {
+	if v.Now()%o.length != 0 {
 		slices.SortStableFunc(jobs, waits)
 		for len(jobs) > 0 && !jobs[0].Waiting() {
 			jobs = jobs[1:]
 		}
 	}
-	offered := math.Ceil((1-l.fairness)*float64(len(jobs)) - 1e-9)
+	offered := math.Ceil((1-o.fairness)*float64(len(jobs)) - 1e-9)
 	slices.SortStableFunc(jobs[min(len(jobs), max(1, int(offered))):], waits)
 	return nil
 }

@@ -92,38 +92,38 @@ func newQueues(limits []time.Duration) *queues {
 }
 
 // service returns the attained service that determines a's queue.
-func (t *queues) service(a *sim.JobState, j *tiresiasJob) time.Duration {
-	if t.byTime {
+func (qs *queues) service(a *sim.JobState, j *tiresiasJob) time.Duration {
+	if qs.byTime {
 		return j.ran
 	}
 	return j.ran * time.Duration(a.GPUs)
 }
 
-func (t *queues) sort(v *sim.View, jobs []*sim.JobState) []Claim {
-	for _, a := range jobs {
-		if t.state[a] == nil {
-			t.state[a] = &tiresiasJob{since: a.Submit}
-			t.jobs, t.queues[0] = append(t.jobs, a), append(t.queues[0], a)
+func (qs *queues) sort(v *sim.View, jobs []*sim.JobState) []Claim {
+	for _, j := range jobs {
+		if qs.state[j] == nil {
+			qs.state[j] = &tiresiasJob{since: j.Submit}
+			qs.jobs, qs.queues[0] = append(qs.jobs, j), append(qs.queues[0], j)
 		}
 	}
-	gone := func(a *sim.JobState) bool { return a.Ended }
-	for i := range t.queues {
-		t.queues[i] = slices.DeleteFunc(t.queues[i], gone)
+	gone := func(j *sim.JobState) bool { return j.Ended }
+	for i := range qs.queues {
+		qs.queues[i] = slices.DeleteFunc(qs.queues[i], gone)
 	}
-	t.jobs = slices.DeleteFunc(t.jobs, func(a *sim.JobState) bool {
-		if a.Ended {
-			delete(t.state, a)
+	qs.jobs = slices.DeleteFunc(qs.jobs, func(j *sim.JobState) bool {
+		if j.Ended {
+			delete(qs.state, j)
 		}
-		return a.Ended
+		return j.Ended
 	})
-	for _, a := range t.jobs {
-		t.account(v.Now(), a, t.state[a])
+	for _, j := range qs.jobs {
+		qs.account(v.Now(), j, qs.state[j])
 	}
 	jobs = jobs[:0]
-	for _, queue := range t.queues {
-		if t.rank != nil {
+	for _, queue := range qs.queues {
+		if qs.rank != nil {
 			slices.SortStableFunc(queue, func(a, b *sim.JobState) int {
-				return cmp.Or(cmp.Compare(t.state[b].rank, t.state[a].rank), cmp.Compare(a.Submit, b.Submit))
+				return cmp.Or(cmp.Compare(qs.state[b].rank, qs.state[a].rank), cmp.Compare(a.Submit, b.Submit))
 			})
 		}
 		jobs = append(jobs, queue...)
@@ -132,74 +132,74 @@ func (t *queues) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 }
 
 // account adds the time since the previous pass to j and demotes or promotes the job if due.
-func (t *queues) account(now sim.Time, a *sim.JobState, j *tiresiasJob) {
+func (qs *queues) account(now sim.Time, a *sim.JobState, j *tiresiasJob) {
 	elapsed := now - j.since
 	j.since = now
 	switch {
 	case j.runs:
 		j.ran += elapsed
-		if j.queue < len(t.limits) && t.service(a, j) >= t.limits[j.queue] {
-			t.move(a, j, j.queue+1)
+		if j.queue < len(qs.limits) && qs.service(a, j) >= qs.limits[j.queue] {
+			qs.move(a, j, j.queue+1)
 		}
 	case j.ran > 0:
 		j.waited += elapsed
-		if t.promote > 0 && j.queue > 0 && j.waited >= t.promoteAfter(j) {
+		if qs.promote > 0 && j.queue > 0 && j.waited >= qs.promoteAfter(j) {
 			j.ran, j.waited = 0, 0
-			t.move(a, j, 0)
+			qs.move(a, j, 0)
 		}
 	}
-	if t.rank != nil {
-		j.rank = t.rank(t.service(a, j))
+	if qs.rank != nil {
+		j.rank = qs.rank(qs.service(a, j))
 	}
 }
 
 // promoteAfter returns the waiting time after which j returns to the first queue.
-func (t *queues) promoteAfter(j *tiresiasJob) time.Duration {
-	return time.Duration(float64(j.ran) * t.promote).Truncate(time.Second)
+func (qs *queues) promoteAfter(j *tiresiasJob) time.Duration {
+	return time.Duration(float64(j.ran) * qs.promote).Truncate(time.Second)
 }
 
-func (t *queues) move(a *sim.JobState, j *tiresiasJob, to int) {
-	t.queues[to] = append(t.queues[to], a)
-	t.queues[j.queue] = slices.DeleteFunc(t.queues[j.queue], func(b *sim.JobState) bool { return b == a })
+func (qs *queues) move(a *sim.JobState, j *tiresiasJob, to int) {
+	qs.queues[to] = append(qs.queues[to], a)
+	qs.queues[j.queue] = slices.DeleteFunc(qs.queues[j.queue], func(b *sim.JobState) bool { return b == a })
 	j.queue = to
 }
 
 // next records which jobs are running, reorders the queues accordingly, and returns the time of the
 // next demotion or promotion.
-func (t *queues) next(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
+func (qs *queues) next(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
 	next := sim.Never
-	for _, a := range t.jobs {
-		j := t.state[a]
+	for _, a := range qs.jobs {
+		j := qs.state[a]
 		j.runs = runs(a)
 		switch {
-		case j.runs && j.queue < len(t.limits):
-			next = min(next, v.Now()+t.untilLimit(a, j))
-		case !j.runs && j.ran > 0 && j.queue > 0 && t.promote > 0:
-			if left := t.promoteAfter(j) - j.waited; left > 0 {
+		case j.runs && j.queue < len(qs.limits):
+			next = min(next, v.Now()+qs.untilLimit(a, j))
+		case !j.runs && j.ran > 0 && j.queue > 0 && qs.promote > 0:
+			if left := qs.promoteAfter(j) - j.waited; left > 0 {
 				next = min(next, v.Now()+left)
 			}
 		}
 	}
-	if t.fixedOrder {
+	if qs.fixedOrder {
 		return next
 	}
-	for i, queue := range t.queues {
+	for i, queue := range qs.queues {
 		slices.SortStableFunc(queue, func(a, b *sim.JobState) int {
-			return cmp.Compare(boolToInt(t.state[b].runs), boolToInt(t.state[a].runs))
+			return cmp.Compare(boolToInt(qs.state[b].runs), boolToInt(qs.state[a].runs))
 		})
-		t.queues[i] = queue
+		qs.queues[i] = queue
 	}
 	return next
 }
 
 // untilLimit returns the run time, in whole seconds, until a reaches its queue's limit.
-func (t *queues) untilLimit(a *sim.JobState, j *tiresiasJob) time.Duration {
-	left, gpus := t.limits[j.queue]-t.service(a, j), time.Duration(a.GPUs)
+func (qs *queues) untilLimit(a *sim.JobState, j *tiresiasJob) time.Duration {
+	left, gpus := qs.limits[j.queue]-qs.service(a, j), time.Duration(a.GPUs)
 	switch {
-	case t.byTime:
+	case qs.byTime:
 		gpus = 1
-	case t.emulateTimer:
-		return max(time.Second, ((t.limits[j.queue] - j.ran) / gpus).Truncate(time.Second))
+	case qs.emulateTimer:
+		return max(time.Second, ((qs.limits[j.queue] - j.ran) / gpus).Truncate(time.Second))
 	}
 	return max(time.Second, time.Duration(math.Ceil((left/gpus).Seconds()))*time.Second)
 }

@@ -8,12 +8,12 @@ var OnChange = Trigger{"on change",
 	func(*sim.View, func(*sim.JobState) bool) sim.Time { return sim.Never },
 }
 
-// InRounds is like [Rounds] but still calls w.Next after each pass, because some components use
+// InRounds is like [Rounds] but still calls t.Next after each pass, because some components use
 // that call to track running jobs.
-func (w Trigger) InRounds(length sim.Time) Trigger {
+func (t Trigger) InRounds(length sim.Time) Trigger {
 	rounds := Rounds(length)
 	return Trigger{rounds.Name, rounds.Due, func(v *sim.View, runs func(*sim.JobState) bool) sim.Time {
-		w.Next(v, runs)
+		t.Next(v, runs)
 		return rounds.Next(v, runs)
 	}}
 }

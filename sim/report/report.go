@@ -23,19 +23,19 @@ func WriteJobs(w io.Writer, r *sim.Result) error {
 		{"job", "user", "gpus", "submit_s", "start_s", "end_s", "jct_s", "gpu_s", "preemptions", "nodes", "slowdown"},
 	}
 	for i := range r.Jobs {
-		o := &r.Jobs[i]
+		jr := &r.Jobs[i]
 		lines = append(lines, []string{
-			strconv.Itoa(o.ID),
-			o.User,
-			strconv.Itoa(o.GPUs),
-			seconds(o.Submit),
-			seconds(o.Start),
-			seconds(o.End),
-			seconds(o.JCT()),
-			seconds(o.GPUTime),
-			strconv.Itoa(o.Preemptions),
-			strconv.Itoa(o.Nodes),
-			strconv.FormatFloat(o.Slowdown, 'f', 4, 64),
+			strconv.Itoa(jr.ID),
+			jr.User,
+			strconv.Itoa(jr.GPUs),
+			seconds(jr.Submit),
+			seconds(jr.Start),
+			seconds(jr.End),
+			seconds(jr.JCT()),
+			seconds(jr.GPUTime),
+			strconv.Itoa(jr.Preemptions),
+			strconv.Itoa(jr.Nodes),
+			strconv.FormatFloat(jr.Slowdown, 'f', 4, 64),
 		})
 	}
 	return c.WriteAll(lines)

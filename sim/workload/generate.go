@@ -80,32 +80,32 @@ var models = []model{
 
 // Generate returns a synthetic workload for a cluster with the given number of GPUs. Job sizes are
 // capped at that number.
-func Generate(m Spec, gpus int) (*Trace, error) {
-	m.Arrivals, m.Mix, m.Models = cmp.Or(m.Arrivals, "poisson"), cmp.Or(m.Mix, "philly"), cmp.Or(m.Models, "mixed")
-	m.Load, m.Jobs, m.Users = cmp.Or(m.Load, 0.8), cmp.Or(m.Jobs, 5000), cmp.Or(m.Users, 10)
-	mix, gap := mixes[m.Mix], arrivals[m.Arrivals]
+func Generate(spec Spec, gpus int) (*Trace, error) {
+	spec.Arrivals, spec.Mix, spec.Models = cmp.Or(spec.Arrivals, "poisson"), cmp.Or(spec.Mix, "philly"), cmp.Or(spec.Models, "mixed")
+	spec.Load, spec.Jobs, spec.Users = cmp.Or(spec.Load, 0.8), cmp.Or(spec.Jobs, 5000), cmp.Or(spec.Users, 10)
+	mix, gap := mixes[spec.Mix], arrivals[spec.Arrivals]
 	switch {
-	case mix == nil && m.Mix != "blox":
-		return nil, fmt.Errorf("workload: unknown job mix %q; available: blox, multi, philly", m.Mix)
+	case mix == nil && spec.Mix != "blox":
+		return nil, fmt.Errorf("workload: unknown job mix %q; available: blox, multi, philly", spec.Mix)
 	case gap == nil:
 		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
-			m.Arrivals)
-	case !(m.Load > 0 && m.Load <= 100) || m.Jobs < 1 || m.Jobs > 1e7 || m.Users < 1 || !(m.Elastic >= 0 && m.Elastic <= 1):
+			spec.Arrivals)
+	case !(spec.Load > 0 && spec.Load <= 100) || spec.Jobs < 1 || spec.Jobs > 1e7 || spec.Users < 1 || !(spec.Elastic >= 0 && spec.Elastic <= 1):
 		return nil, fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
 			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",
-			m.Load, m.Jobs, m.Users, m.Elastic)
-	case m.Mix == "blox":
-		return blox(m), nil
+			spec.Load, spec.Jobs, spec.Users, spec.Elastic)
+	case spec.Mix == "blox":
+		return blox(spec), nil
 	}
-	candidates, err := selectModels(m.Models)
+	candidates, err := selectModels(spec.Models)
 	if err != nil {
 		return nil, err
 	}
-	r := rand.New(rand.NewPCG(m.Seed, 1))
+	r := rand.New(rand.NewPCG(spec.Seed, 1))
 	t := &Trace{Format: "synthetic"}
 	work := 0.0 // GPU seconds
-	for i := range m.Jobs {
-		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(m.Users)), Duration: time.Second}
+	for i := range spec.Jobs {
+		j := &sim.Job{ID: i, User: fmt.Sprintf("user%d", r.IntN(spec.Users)), Duration: time.Second}
 		pick := r.Float64()
 		for _, s := range mix {
 			j.GPUs = min(s.gpus, gpus)
@@ -115,13 +115,13 @@ func Generate(m Spec, gpus int) (*Trace, error) {
 			}
 		}
 		assignModel(j, candidates, r)
-		if elastic := r.Float64() < m.Elastic; elastic && j.GPUs > 1 {
+		if elastic := r.Float64() < spec.Elastic; elastic && j.GPUs > 1 {
 			j.Min, j.Max = max(1, j.GPUs/4), min(4*j.GPUs, gpus)
 		}
 		work += j.Duration.Seconds() * float64(j.GPUs)
 		t.Jobs = append(t.Jobs, Arrival{Job: j})
 	}
-	mean, at := work/float64(m.Jobs)/(m.Load*float64(gpus)), 0.0
+	mean, at := work/float64(spec.Jobs)/(spec.Load*float64(gpus)), 0.0
 	for i := range t.Jobs {
 		at += mean * gap(r, at)
 		t.Jobs[i].At = sim.Time(at) * time.Second
@@ -202,15 +202,15 @@ var arrivals = map[string]func(r *rand.Rand, at float64) float64{
 
 // ParseSpec parses a job mix or arrival process followed by options, such as
 // "philly,load=0.8,jobs=2000" or "bursty,mix=multi".
-func ParseSpec(text string) (m Spec, err error) {
+func ParseSpec(text string) (spec Spec, err error) {
 	kind, rest, _ := strings.Cut(text, ",")
 	switch {
 	case kind == "blox" || mixes[kind] != nil:
-		m.Mix = kind
+		spec.Mix = kind
 	case arrivals[kind] != nil:
-		m.Arrivals = kind
+		spec.Arrivals = kind
 	default:
-		return m, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, blox) "+
+		return spec, fmt.Errorf("workload: unknown kind %q; want a job mix (philly, multi, blox) "+
 			"or an arrival process (poisson, uniform, binomial, bursty, diurnal)", kind)
 	}
 	for word := range strings.SplitSeq(rest, ",") {
@@ -221,34 +221,34 @@ func ParseSpec(text string) (m Spec, err error) {
 		number, parseErr := strconv.ParseFloat(value, 64)
 		switch key {
 		case "arrivals":
-			m.Arrivals, parseErr = value, nil
+			spec.Arrivals, parseErr = value, nil
 		case "mix":
-			m.Mix, parseErr = value, nil
+			spec.Mix, parseErr = value, nil
 		case "model":
-			m.Models, parseErr = value, nil
+			spec.Models, parseErr = value, nil
 		case "load":
-			m.Load = number
+			spec.Load = number
 		case "jobs":
-			m.Jobs = int(number)
+			spec.Jobs = int(number)
 		case "users":
-			m.Users = int(number)
+			spec.Users = int(number)
 		case "elastic":
-			m.Elastic = number
+			spec.Elastic = number
 		default:
-			return m, fmt.Errorf("workload: unknown option %q; available: load, jobs, users, elastic, model, mix, arrivals", key)
+			return spec, fmt.Errorf("workload: unknown option %q; available: load, jobs, users, elastic, model, mix, arrivals", key)
 		}
 		if parseErr != nil || number == 0 && (key == "load" || key == "jobs" || key == "users") {
-			return m, fmt.Errorf("workload: invalid option %s=%s: want a positive number", key, value)
+			return spec, fmt.Errorf("workload: invalid option %s=%s: want a positive number", key, value)
 		}
 	}
-	return m, nil
+	return spec, nil
 }
 
 // blox generates the workload of S. Agarwal et al., "Blox: A Modular Toolkit for Deep Learning
-// Schedulers", 2024. Single-GPU jobs of 10 to 24 hours arrive at m.Load jobs per hour, and a burst
+// Schedulers", 2024. Single-GPU jobs of 10 to 24 hours arrive at spec.Load jobs per hour, and a burst
 // of 4*m.Load jobs of up to one hour arrives every four hours. The random sequence matches Python's
 // random module with seed 1.
-func blox(m Spec) *Trace {
+func blox(spec Spec) *Trace {
 	source := prng.NewMT19937()
 	source.SeedFromKeys([]uint32{1})
 	uniform := func() float64 {
@@ -270,22 +270,22 @@ func blox(m Spec) *Trace {
 	}
 	at, seconds := 0, 0
 	next := func() {
-		at += int(math.Ceil(-math.Log(1-uniform()) / m.Load * 60 * 60))
+		at += int(math.Ceil(-math.Log(1-uniform()) / spec.Load * 60 * 60))
 		randInt(0, 8) // Blox draws a model here
 		seconds = randInt(36000, 86400)
 	}
 	next()
-	for round := 0; len(t.Jobs) < m.Jobs; round += 300 {
+	for round := 0; len(t.Jobs) < spec.Jobs; round += 300 {
 		for at <= round {
 			add(round, at, seconds)
 			next()
 		}
 		if round%14400 == 0 {
-			for range int(4 * m.Load) {
+			for range int(4 * spec.Load) {
 				add(round, at, randInt(600, 3600))
 			}
 		}
 	}
-	t.Jobs = t.Jobs[:m.Jobs]
+	t.Jobs = t.Jobs[:spec.Jobs]
 	return t
 }

@@ -32,7 +32,7 @@ func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 	return l
 }
 
-// direction returns the direction that carries requests of kind h from ends[side].
+// direction returns the direction that carries requests of the given kind from ends[side].
 func (l *link) direction(side int, kind opKind) *direction {
 	if kind == opRecv {
 		side = 1 - side

@@ -42,13 +42,13 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 			return nil, opError("accept", -1, err)
 		}
 		select {
-		case o := <-l.dials:
-			local, remote, err := l.admit(o)
-			o.result <- dialResult{remote, err}
+		case req := <-l.dials:
+			local, remote, err := l.admit(req)
+			req.result <- dialResult{remote, err}
 			if err == nil {
 				return local, nil
 			}
-			l.t.id.Logger.Warn("refused a connection", "transport", driverName, "from", o.from.id.Rank, "cause", err)
+			l.t.id.Logger.Warn("refused a connection", "transport", driverName, "from", req.from.id.Rank, "cause", err)
 		case <-ctx.Done():
 		case <-l.closed:
 			return nil, opError("accept", -1, transport.ErrClosed)
@@ -57,17 +57,17 @@ func (l *Listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // admit authenticates the dialer and creates both ends of the connection.
-func (l *Listener) admit(o dialRequest) (local, remote *Conn, err error) {
-	if !sameJob(l.t.id, o.from.id) {
+func (l *Listener) admit(req dialRequest) (local, remote *Conn, err error) {
+	if !sameJob(l.t.id, req.from.id) {
 		return nil, nil, fmt.Errorf("%w: the peer has a different token or world size", transport.ErrProtocol)
 	}
-	local = newConn(l.t, transport.Peer{Rank: o.from.id.Rank, Lane: o.lane}, true)
-	remote = newConn(o.from, transport.Peer{Rank: l.t.id.Rank, Lane: o.lane}, false)
+	local = newConn(l.t, transport.Peer{Rank: req.from.id.Rank, Lane: req.lane}, true)
+	remote = newConn(req.from, transport.Peer{Rank: l.t.id.Rank, Lane: req.lane}, false)
 	link := newLink(&l.t.job.net.cfg, remote, local)
 	if err := l.t.addConn(local); err != nil {
 		return nil, nil, err
 	}
-	if err := o.from.addConn(remote); err != nil {
+	if err := req.from.addConn(remote); err != nil {
 		l.t.removeConn(local)
 		link.fail(remote.side, transport.ErrClosed, transport.ErrPeerClosed)
 		return nil, nil, err

@@ -53,12 +53,12 @@ func (t *Transport) Locality(addr string) string {
 
 // Map publishes this rank's control segment and waits for those of the other local ranks.
 func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
-	c := &t.job.sharedState
-	c.mu.Lock()
-	c.controls[t.id.Rank], c.transports[t.id.Rank] = alignedBytes(controlSize), t
-	close(c.changed)
-	c.changed = make(chan struct{})
-	c.mu.Unlock()
+	s := &t.job.sharedState
+	s.mu.Lock()
+	s.controls[t.id.Rank], s.transports[t.id.Rank] = alignedBytes(controlSize), t
+	close(s.changed)
+	s.changed = make(chan struct{})
+	s.mu.Unlock()
 	for {
 		changed, missing := t.tryMap(localRanks)
 		if missing < 0 {
@@ -81,18 +81,18 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 // tryMap completes Map and returns missing == -1 if all control segments are published. Otherwise
 // it returns a missing rank and a channel that is closed on the next change.
 func (t *Transport) tryMap(localRanks map[int]string) (changed chan struct{}, missing int) {
-	c := &t.job.sharedState
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	s := &t.job.sharedState
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	controls := map[int][]byte{}
 	var others []*Transport
 	for rank := range localRanks {
-		if c.controls[rank] == nil {
-			return c.changed, rank
+		if s.controls[rank] == nil {
+			return s.changed, rank
 		}
-		controls[rank] = c.controls[rank]
+		controls[rank] = s.controls[rank]
 		if rank != t.id.Rank {
-			others = append(others, c.transports[rank])
+			others = append(others, s.transports[rank])
 		}
 	}
 	t.localGroup.controls, t.localGroup.peers = controls, others
@@ -114,9 +114,9 @@ func (t *Transport) Notify() {
 	}
 }
 
-func (s *localGroup) signal() {
+func (g *localGroup) signal() {
 	select {
-	case s.wake <- struct{}{}:
+	case g.wake <- struct{}{}:
 	default:
 	}
 }
@@ -178,18 +178,18 @@ func (t *Transport) peerError(ranks []int, arrived func(rank int) bool) error {
 
 // notifyClosed records the error that peers get for this rank and wakes them.
 func (t *Transport) notifyClosed(remote error) {
-	c := &t.job.sharedState
+	s := &t.job.sharedState
 	t.localGroup.closeErr.CompareAndSwap(nil, &remote)
-	c.mu.Lock()
-	others := c.transports
-	if c.transports[t.id.Rank] == t {
-		delete(c.transports, t.id.Rank)
-		delete(c.controls, t.id.Rank)
+	s.mu.Lock()
+	others := s.transports
+	if s.transports[t.id.Rank] == t {
+		delete(s.transports, t.id.Rank)
+		delete(s.controls, t.id.Rank)
 	}
 	for _, o := range others {
 		o.localGroup.signal()
 	}
-	c.mu.Unlock()
+	s.mu.Unlock()
 	t.localGroup.signal()
 }
 
@@ -260,10 +260,10 @@ func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 
 // View returns a range of a region that peer has registered.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
-	c := &t.job.sharedState
-	c.mu.Lock()
-	r := c.regions[regionKey(peer, a.Segment)]
-	c.mu.Unlock()
+	s := &t.job.sharedState
+	s.mu.Lock()
+	r := s.regions[regionKey(peer, a.Segment)]
+	s.mu.Unlock()
 	if r == nil || n < 0 || a.Offset > uint64(r.m.Len()) || n > r.m.Len()-int(a.Offset) {
 		return mem.Memory{}, invalid("view", peer, "%d bytes at offset %d of segment %d are not registered", n, a.Offset, a.Segment)
 	}
@@ -276,16 +276,16 @@ func (t *Transport) ReadCMA(dst []byte, peer int, from uintptr) error {
 }
 
 // add makes r available to View.
-func (c *sharedState) add(r *region) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.regions[regionKey(r.t.id.Rank, r.segment)] = r
+func (s *sharedState) add(r *region) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.regions[regionKey(r.t.id.Rank, r.segment)] = r
 }
 
-func (c *sharedState) remove(r *region) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.regions, regionKey(r.t.id.Rank, r.segment))
+func (s *sharedState) remove(r *region) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.regions, regionKey(r.t.id.Rank, r.segment))
 }
 
 // Unmap drops the references to the control segments.

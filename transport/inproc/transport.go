@@ -91,19 +91,19 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 			return nil, fail(ctx.Err())
 		}
 	}
-	o := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
+	req := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
 	select {
-	case l.dials <- o:
+	case l.dials <- req:
 	case <-l.closed:
 		return nil, fail(fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost))
 	case <-ctx.Done():
 		return nil, fail(ctx.Err())
 	}
-	a := <-o.result
-	if a.err != nil {
-		return nil, fail(a.err)
+	res := <-req.result
+	if res.err != nil {
+		return nil, fail(res.err)
 	}
-	return a.conn, nil
+	return res.conn, nil
 }
 
 // Wake makes the current or the next Wait return.

@@ -155,35 +155,35 @@ var (
 
 // Alloc implements [transport.SharedMemory]. The memory is page-aligned.
 func (t *Transport) Alloc(n int) (transport.Allocation, error) {
-	m := &t.local
-	if m.arena == nil {
+	g := &t.local
+	if g.arena == nil {
 		return nil, t.OpError("alloc", -1, errNotMapped)
 	}
 	if n < 0 || n > math.MaxInt/2 {
 		return nil, t.OpError("alloc", -1, fmt.Errorf("%w: size %d is out of range", transport.ErrInvalid, n))
 	}
-	if err := m.unmapStale(); err != nil {
+	if err := g.unmapStale(); err != nil {
 		return nil, err
 	}
-	s, err := m.arena.alloc(n)
+	s, err := g.arena.alloc(n)
 	if err != nil {
 		return nil, t.OpError("alloc", -1, err)
 	}
-	return &allocation{arena: m.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}, nil
+	return &allocation{arena: g.arena.retain(), segment: s, memory: mem.Bytes(s.bytes[:n:n])}, nil
 }
 
 // Share implements [transport.SharedMemory]. It accepts the allocations of every shm transport
 // with the same Config.Dir.
 func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error) {
-	m := &t.local
-	if m.arena == nil {
+	g := &t.local
+	if g.arena == nil {
 		return nil, t.OpError("share", -1, errNotMapped)
 	}
 	alloc, ok := a.(*allocation)
 	if !ok {
 		return nil, t.OpError("share", -1, fmt.Errorf("%w: %T is not an shm allocation", transport.ErrNotSupported, a))
 	}
-	if err := alloc.addRegion(m.arena); err != nil {
+	if err := alloc.addRegion(g.arena); err != nil {
 		return nil, t.OpError("share", -1, err)
 	}
 	inner, err := t.Register(alloc.memory)
@@ -191,7 +191,7 @@ func (t *Transport) Share(a transport.Allocation) (transport.MemoryRegion, error
 		return nil, errors.Join(err, alloc.removeRegion())
 	}
 	r, key := &region{MemoryRegion: inner, t: t, alloc: alloc}, uint64(alloc.segment.off)
-	m.regions[key] = append(m.regions[key], r)
+	g.regions[key] = append(g.regions[key], r)
 	return r, nil
 }
 
@@ -230,20 +230,20 @@ func (t *Transport) Revoke(r transport.MemoryRegion, off, n int) error {
 
 // View implements [transport.SharedMemory]. It caches the mapping until peer frees the allocation.
 func (t *Transport) View(peer int, a transport.Address, n int) (mem.Memory, error) {
-	m := &t.local
+	g := &t.local
 	if peer == t.Identity().Rank {
-		if regions := m.regions[a.Segment]; len(regions) > 0 {
+		if regions := g.regions[a.Segment]; len(regions) > 0 {
 			return t.subrange(peer, regions[0].alloc.segment.bytes, a, n)
 		}
 	}
-	p := m.peer(peer)
+	p := g.peer(peer)
 	if p == nil {
 		return mem.Memory{}, t.OpError("view", peer, errNotLocal)
 	}
-	m.dropStaleViews(p)
+	g.dropStaleViews(p)
 	s := p.views[a.Segment]
 	if s == nil {
-		err := m.unmapStale()
+		err := g.unmapStale()
 		if err == nil {
 			s, err = p.arena.view(int64(a.Segment))
 		}

@@ -33,11 +33,11 @@ const (
 // Notify implements [transport.SharedMemory].
 func (t *Transport) Notify() {
 	fence()
-	var l arrivals
+	var a arrivals
 	for _, p := range t.local.peers {
 		h := p.header
 		b := atomic.LoadUint64(&h.waitingFor)
-		if b != 2+uint64(t.Identity().Rank) && (b != allPeers || !l.complete(&t.local, p)) {
+		if b != 2+uint64(t.Identity().Rank) && (b != allPeers || !a.complete(&t.local, p)) {
 			continue
 		}
 		if atomic.CompareAndSwapUint64(&h.waitingFor, b, awake) {
@@ -55,43 +55,43 @@ type arrivals struct {
 }
 
 // complete reports whether all ranks other than p have set the flag that p waits for.
-func (l *arrivals) complete(m *localGroup, p *localPeer) bool {
+func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
 	off, value := atomic.LoadUint64(&p.header.off), atomic.LoadUint64(&p.header.value)
-	if off%8 != 0 || off > uint64(len(m.controls[p.rank])-8) {
+	if off%8 != 0 || off > uint64(len(g.controls[p.rank])-8) {
 		return true // invalid offset; a spurious wakeup is harmless
 	}
-	if l.value != value || l.off != off {
-		*l = arrivals{off: off, value: value}
-		for rank, controlSize := range m.controls {
+	if a.value != value || a.off != off {
+		*a = arrivals{off: off, value: value}
+		for rank, controlSize := range g.controls {
 			if controlSize == nil || atomic.LoadUint64(wordOf(controlSize[off:])) >= value {
 				continue
 			}
-			if l.missing++; l.missing == 2 {
+			if a.missing++; a.missing == 2 {
 				break
 			}
-			l.rank = rank
+			a.rank = rank
 		}
 	}
-	return l.missing == 0 || l.missing == 1 && l.rank == p.rank
+	return a.missing == 0 || a.missing == 1 && a.rank == p.rank
 }
 
 // Await implements [transport.SharedMemory].
 func (t *Transport) Await(ctx context.Context, ranks []int, off int, value uint64) (bool, error) {
-	m := &t.local
-	w := condition{m: m, all: ranks, pending: ranks, off: off, value: value}
-	if w.satisfied() {
+	g := &t.local
+	c := condition{g: g, all: ranks, pending: ranks, off: off, value: value}
+	if c.satisfied() {
 		return true, nil
 	}
-	missing := len(w.pending)
-	if m.spin(&w) {
+	missing := len(c.pending)
+	if g.spin(&c) {
 		return true, nil
 	}
-	return m.sleep(ctx, &w, missing)
+	return g.sleep(ctx, &c, missing)
 }
 
 // condition is satisfied once the flag at off is at least value on all of the given ranks.
 type condition struct {
-	m       *localGroup
+	g       *localGroup
 	all     []int
 	pending []int   // suffix of all, starting at the first rank not yet seen to arrive
 	next    *uint64 // flag of pending[0], or nil
@@ -99,54 +99,54 @@ type condition struct {
 	value   uint64
 }
 
-func (w *condition) satisfied() bool {
+func (c *condition) satisfied() bool {
 	for {
-		if w.next != nil {
-			if atomic.LoadUint64(w.next) < w.value {
+		if c.next != nil {
+			if atomic.LoadUint64(c.next) < c.value {
 				return false
 			}
-			w.pending, w.next = w.pending[1:], nil
+			c.pending, c.next = c.pending[1:], nil
 		}
-		if len(w.pending) == 0 {
+		if len(c.pending) == 0 {
 			return true
 		}
-		w.next = wordOf(w.m.controls[w.pending[0]][w.off:])
+		c.next = wordOf(c.g.controls[c.pending[0]][c.off:])
 	}
 }
 
 // missing reports whether the waiter still needs the flag of rank. A rank may close its transport
 // as soon as it has set the flag.
-func (w *condition) missing(rank int) bool {
-	return slices.Contains(w.pending, rank) && atomic.LoadUint64(wordOf(w.m.controls[rank][w.off:])) < w.value
+func (c *condition) missing(rank int) bool {
+	return slices.Contains(c.pending, rank) && atomic.LoadUint64(wordOf(c.g.controls[rank][c.off:])) < c.value
 }
 
 // waitingFor returns the value to publish in header.waitingFor.
-func (w *condition) waitingFor() uint64 {
-	others := len(w.all)
-	if slices.Contains(w.all, w.m.t.Identity().Rank) {
+func (c *condition) waitingFor() uint64 {
+	others := len(c.all)
+	if slices.Contains(c.all, c.g.t.Identity().Rank) {
 		others--
 	}
-	if others == len(w.m.peers) {
+	if others == len(c.g.peers) {
 		return allPeers
 	}
-	return 2 + uint64(w.pending[0])
+	return 2 + uint64(c.pending[0])
 }
 
-// spin polls w for a bounded time and reports whether it was satisfied.
-func (m *localGroup) spin(w *condition) bool {
+// spin polls c for a bounded time and reports whether it was satisfied.
+func (g *localGroup) spin(c *condition) bool {
 	polls := 1
-	if !m.spinner.Oversubscribed {
+	if !g.spinner.Oversubscribed {
 		polls = pollsPerYield
 		for range busyPolls {
-			if w.satisfied() {
+			if c.satisfied() {
 				return true
 			}
 		}
 	}
-	defer m.spinner.End()
-	for again := m.spinner.Begin(); again; again = m.spinner.Yield() {
+	defer g.spinner.End()
+	for again := g.spinner.Begin(); again; again = g.spinner.Yield() {
 		for range polls {
-			if w.satisfied() {
+			if c.satisfied() {
 				return true
 			}
 			pause()
@@ -155,32 +155,32 @@ func (m *localGroup) spin(w *condition) bool {
 	return false
 }
 
-// sleep blocks until w is satisfied, ctx is done, Wake or Close is called, or a peer fails. It also
+// sleep blocks until c is satisfied, ctx is done, Wake or Close is called, or a peer fails. It also
 // returns if fewer than missing ranks are pending after a timeout, so that the caller can report
 // the current straggler.
-func (m *localGroup) sleep(ctx context.Context, w *condition, missing int) (bool, error) {
-	for timeout := m.firstSleep; ; timeout = min(4*timeout, maxSleepFactor*m.firstSleep) {
-		if m.sleepOnce(w, timeout) {
+func (g *localGroup) sleep(ctx context.Context, c *condition, missing int) (bool, error) {
+	for timeout := g.firstSleep; ; timeout = min(4*timeout, maxSleepFactor*g.firstSleep) {
+		if g.sleepOnce(c, timeout) {
 			return true, nil
 		}
-		m.ctxWatcher.Watch(ctx)
-		peer := w.pending[0]
+		g.ctxWatcher.Watch(ctx)
+		peer := c.pending[0]
 		switch {
 		case ctx.Err() != nil:
 			return false, ctx.Err()
-		case m.closed.Load():
-			return false, m.t.OpError("await", peer, transport.ErrClosed)
-		case m.woken.Swap(false) || len(w.pending) < missing:
+		case g.closed.Load():
+			return false, g.t.OpError("await", peer, transport.ErrClosed)
+		case g.woken.Swap(false) || len(c.pending) < missing:
 			return false, nil
 		}
-		if p, err := m.failedPeer(w); err != nil && !w.satisfied() {
-			return false, m.t.OpError("await", p, fmt.Errorf("%w (while waiting for rank %d)", err, w.pending[0]))
+		if p, err := g.failedPeer(c); err != nil && !c.satisfied() {
+			return false, g.t.OpError("await", p, fmt.Errorf("%w (while waiting for rank %d)", err, c.pending[0]))
 		}
-		m.t.MoveToHomeCPU()
+		g.t.MoveToHomeCPU()
 	}
 }
 
-// sleepOnce waits on this rank's futex for at most timeout and reports whether w is satisfied. It
+// sleepOnce waits on this rank's futex for at most timeout and reports whether c is satisfied. It
 // returns early after Wake or Close, or when a peer closes.
 //
 // No wakeup is lost. The waiter publishes waitingFor and then rechecks the flags, while a writer
@@ -190,29 +190,29 @@ func (m *localGroup) sleep(ctx context.Context, w *condition, missing int) (bool
 // A rank that waits for a subset of its peers publishes the first pending one, and moves on to the
 // next if that one arrives in the meantime. A rank that waits for all peers is woken by the last
 // writer, which sees all flags set because it checks them after storing its own.
-func (m *localGroup) sleepOnce(w *condition, timeout time.Duration) (ok bool) {
-	h := m.header
-	m.asleep.Store(true)
-	defer m.asleep.Store(false)
+func (g *localGroup) sleepOnce(c *condition, timeout time.Duration) (ok bool) {
+	h := g.header
+	g.asleep.Store(true)
+	defer g.asleep.Store(false)
 	defer atomic.StoreUint64(&h.waitingFor, awake)
 	for start := time.Now(); ; {
 		futex := atomic.LoadUint32(&h.futex)
-		if w.satisfied() {
+		if c.satisfied() {
 			return true
 		}
-		atomic.StoreUint64(&h.off, uint64(w.off))
-		atomic.StoreUint64(&h.value, w.value)
-		waitingFor := w.waitingFor()
+		atomic.StoreUint64(&h.off, uint64(c.off))
+		atomic.StoreUint64(&h.value, c.value)
+		waitingFor := c.waitingFor()
 		atomic.StoreUint64(&h.waitingFor, waitingFor)
 		fence()
 		left := timeout - time.Since(start)
-		if w.satisfied() {
+		if c.satisfied() {
 			return true
 		}
-		if w.waitingFor() != waitingFor {
+		if c.waitingFor() != waitingFor {
 			continue
 		}
-		if left <= 0 || m.woken.Load() || m.closed.Load() || atomic.SwapUint32(&h.peerExited, 0) != 0 {
+		if left <= 0 || g.woken.Load() || g.closed.Load() || atomic.SwapUint32(&h.peerExited, 0) != 0 {
 			return false
 		}
 		futexWait(&h.futex, futex, left)
@@ -222,14 +222,14 @@ func (m *localGroup) sleepOnce(w *condition, timeout time.Duration) (ok bool) {
 // failedPeer returns a peer that has died, or that has closed without setting the flag. To avoid a
 // system call per peer, it tests the liveness locks of only the first pending rank and its
 // neighbor, and records a death in the peer's header for the other ranks.
-func (m *localGroup) failedPeer(w *condition) (rank int, cause error) {
-	for i, p := range m.peers {
+func (g *localGroup) failedPeer(c *condition) (rank int, cause error) {
+	for i, p := range g.peers {
 		dead := atomic.LoadUint64(&p.header.dead) != 0
-		if !dead && (p.rank == w.pending[0] || i == m.neighbor) {
-			dead = !m.file.alive(p.index)
+		if !dead && (p.rank == c.pending[0] || i == g.neighbor) {
+			dead = !g.file.alive(p.index)
 		}
 		switch left := atomic.LoadUint64(&p.header.closing) != 0; { // set before the lock is released
-		case left && w.missing(p.rank):
+		case left && c.missing(p.rank):
 			return p.rank, transport.ErrPeerClosed
 		case !left && dead:
 			atomic.StoreUint64(&p.header.dead, 1)

@@ -84,12 +84,12 @@ type header struct {
 // headerSize is the space per header, a multiple of the 128 bytes that CPUs prefetch together.
 const headerSize = 512
 
-func (m *localGroup) open(t *Transport) (err error) {
-	m.t = t
-	m.ctxWatcher.Wake = m.wake
-	m.connReady = make(chan struct{}, 1)
-	m.regions = map[uint64][]*region{}
-	m.spareFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
+func (g *localGroup) open(t *Transport) (err error) {
+	g.t = t
+	g.ctxWatcher.Wake = g.wake
+	g.connReady = make(chan struct{}, 1)
+	g.regions = map[uint64][]*region{}
+	g.spareFD, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
 	return err
 }
 
@@ -106,86 +106,86 @@ func (t *Transport) divert(nc net.Conn, peer transport.Peer) bool {
 		return false
 	}
 	stream.AcceptDiverted(nc)
-	m := &t.local
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.result.kind != 0 || m.closed.Load() {
-		m.sendResult(u)
+	g := &t.local
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.result.kind != 0 || g.closed.Load() {
+		g.sendResult(u)
 		return true
 	}
-	m.conns = append(m.conns, setupConn{u, peer.Rank})
+	g.conns = append(g.conns, setupConn{u, peer.Rank})
 	select {
-	case m.connReady <- struct{}{}:
+	case g.connReady <- struct{}{}:
 	default:
 	}
 	return true
 }
 
 // newConns returns the connections accepted since the last call.
-func (m *localGroup) newConns() []setupConn {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	js := m.conns[m.handled:]
-	m.handled = len(m.conns)
+func (g *localGroup) newConns() []setupConn {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	js := g.conns[g.handled:]
+	g.handled = len(g.conns)
 	return js
 }
 
 // beginSetup releases the spare descriptor and arranges for Close to call cancel. It reports
 // whether the transport is still open.
-func (m *localGroup) beginSetup(cancel context.CancelCauseFunc) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.cancel = cancel
-	closeFD(m.spareFD)
-	m.spareFD = -1
-	return !m.closed.Load()
+func (g *localGroup) beginSetup(cancel context.CancelCauseFunc) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.cancel = cancel
+	closeFD(g.spareFD)
+	g.spareFD = -1
+	return !g.closed.Load()
 }
 
 // finishSetup sends the outcome of Map on all current and future setup connections.
-func (m *localGroup) finishSetup(result setupMsg) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.result = result
-	for _, j := range m.conns {
-		m.sendResult(j.nc)
+func (g *localGroup) finishSetup(result setupMsg) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.result = result
+	for _, j := range g.conns {
+		g.sendResult(j.nc)
 	}
-	m.conns, m.handled = nil, 0
+	g.conns, g.handled = nil, 0
 }
 
 // resultTimeout is the write deadline for the result, which normally fits in the socket buffer.
 const resultTimeout = 3 * time.Second
 
 // sendResult sends the outcome of Map, if known, and closes nc.
-func (m *localGroup) sendResult(nc *net.UnixConn) {
-	if m.result.kind != 0 {
+func (g *localGroup) sendResult(nc *net.UnixConn) {
+	if g.result.kind != 0 {
 		nc.SetDeadline(time.Now().Add(resultTimeout))
-		_ = m.result.send(nc) // Await detects a peer that has died
+		_ = g.result.send(nc) // Await detects a peer that has died
 	}
 	nc.Close()
 }
 
 // attach installs the result of s. On success it takes ownership of the control file and arenas.
-func (m *localGroup) attach(s *setup, controlSize int) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.closed.Load() {
-		return m.t.OpError("map", -1, transport.ErrClosed)
+func (g *localGroup) attach(s *setup, controlSize int) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.closed.Load() {
+		return g.t.OpError("map", -1, transport.ErrClosed)
 	}
 	file := s.file
-	m.file, m.header, m.arena = file, file.header(file.me), s.arenas[file.me]
-	m.arena.subscribe(m.header)
+	g.file, g.header, g.arena = file, file.header(file.me), s.arenas[file.me]
+	g.arena.subscribe(g.header)
 	for i, rank := range s.ranks {
-		m.controls[rank] = file.control(i)[:controlSize:controlSize]
+		g.controls[rank] = file.control(i)[:controlSize:controlSize]
 		if i == file.me {
 			continue
 		}
 		p := &localPeer{rank: rank, index: i, header: file.header(i), arena: s.arenas[i], views: map[uint64]*segment{}}
-		if p.header.pidNS == m.header.pidNS && p.header.pidNS != 0 {
+		if p.header.pidNS == g.header.pidNS && p.header.pidNS != 0 {
 			p.pid = int(p.header.pid)
 		}
-		m.peers = append(m.peers, p)
+		g.peers = append(g.peers, p)
 	}
-	m.neighbor = file.me % max(1, len(m.peers)) // the next local rank, cyclically
+	g.neighbor = file.me % max(1, len(g.peers)) // the next local rank, cyclically
 	return nil
 }
 
@@ -193,8 +193,8 @@ func (m *localGroup) attach(s *setup, controlSize int) error {
 func (t *Transport) ControlSegment(rank int) []byte { return t.local.controls[rank] }
 
 // peer returns the local peer with the given rank, or nil.
-func (m *localGroup) peer(rank int) *localPeer {
-	for _, p := range m.peers {
+func (g *localGroup) peer(rank int) *localPeer {
+	for _, p := range g.peers {
 		if p.rank == rank {
 			return p
 		}
@@ -203,13 +203,13 @@ func (m *localGroup) peer(rank int) *localPeer {
 }
 
 // wake makes the current or next Await return.
-func (m *localGroup) wake() {
-	m.woken.Store(true)
-	if m.asleep.Load() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		if m.header != nil {
-			m.header.wake()
+func (g *localGroup) wake() {
+	g.woken.Store(true)
+	if g.asleep.Load() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if g.header != nil {
+			g.header.wake()
 		}
 	}
 }
@@ -222,30 +222,30 @@ func (h *header) wake() {
 
 // close cancels a running Map, releases the liveness lock and wakes all sleeping peers. Unless
 // graceful is set, they treat the rank as dead.
-func (m *localGroup) close(graceful bool) {
-	if m.closed.Swap(true) {
+func (g *localGroup) close(graceful bool) {
+	if g.closed.Swap(true) {
 		return
 	}
-	m.wake()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, j := range m.conns {
+	g.wake()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, j := range g.conns {
 		j.nc.Close()
 	}
-	m.conns, m.handled = nil, 0
-	closeFD(m.spareFD)
-	m.spareFD = -1
-	if m.cancel != nil {
-		m.cancel(transport.ErrClosed)
+	g.conns, g.handled = nil, 0
+	closeFD(g.spareFD)
+	g.spareFD = -1
+	if g.cancel != nil {
+		g.cancel(transport.ErrClosed)
 	}
-	if m.file == nil {
+	if g.file == nil {
 		return
 	}
 	if graceful {
-		atomic.StoreUint64(&m.header.closing, 1)
+		atomic.StoreUint64(&g.header.closing, 1)
 	}
-	_ = m.file.lock(unix.F_UNLCK)
-	for _, p := range m.peers {
+	_ = g.file.lock(unix.F_UNLCK)
+	for _, p := range g.peers {
 		atomic.StoreUint32(&p.header.peerExited, 1)
 		if atomic.LoadUint64(&p.header.waitingFor) != awake {
 			p.header.wake()
@@ -255,24 +255,24 @@ func (m *localGroup) close(graceful bool) {
 
 // Unmap implements [transport.SharedMemory].
 func (t *Transport) Unmap() error {
-	m := &t.local
-	m.ctxWatcher.Stop()
-	errs := []error{m.unmapStale()}
-	for _, p := range m.peers {
+	g := &t.local
+	g.ctxWatcher.Stop()
+	errs := []error{g.unmapStale()}
+	for _, p := range g.peers {
 		for _, v := range p.views {
 			errs = append(errs, v.unmap())
 		}
 		p.arena.release()
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.file != nil {
-		m.arena.unsubscribe(m.header)
-		m.arena.release()
-		errs = append(errs, m.file.close())
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.file != nil {
+		g.arena.unsubscribe(g.header)
+		g.arena.release()
+		errs = append(errs, g.file.close())
 	}
-	m.file, m.header, m.arena, m.peers = nil, nil, nil, nil
-	clear(m.controls)
+	g.file, g.header, g.arena, g.peers = nil, nil, nil, nil
+	clear(g.controls)
 	return errors.Join(errs...)
 }
 
@@ -291,9 +291,9 @@ func (h *header) setPID() {
 	atomic.StoreUint64(&h.pid, uint64(os.Getpid()))
 }
 
-// dropStaleViews moves the views of segments that p has freed to m.stale. They stay mapped until
+// dropStaleViews moves the views of segments that p has freed to g.stale. They stay mapped until
 // unmapStale.
-func (m *localGroup) dropStaleViews(p *localPeer) {
+func (g *localGroup) dropStaleViews(p *localPeer) {
 	freed := atomic.LoadUint64(&p.header.freed)
 	if freed == p.freed {
 		return
@@ -302,17 +302,17 @@ func (m *localGroup) dropStaleViews(p *localPeer) {
 	for off, v := range p.views {
 		if p.arena.segmentLen(v.off) == 0 {
 			delete(p.views, off)
-			m.stale = append(m.stale, v)
+			g.stale = append(g.stale, v)
 		}
 	}
 }
 
 // unmapStale unmaps the views of freed segments, which must no longer be in use.
-func (m *localGroup) unmapStale() error {
+func (g *localGroup) unmapStale() error {
 	var errs []error
-	for _, s := range m.stale {
+	for _, s := range g.stale {
 		errs = append(errs, s.unmap())
 	}
-	m.stale = m.stale[:0]
+	g.stale = g.stale[:0]
 	return errors.Join(errs...)
 }

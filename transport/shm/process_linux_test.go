@@ -29,18 +29,18 @@ type childConfig struct {
 	Token   string
 }
 
-// mapWithChild runs Map on p and on two ranks in this process, and returns the results of the two.
-func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
+// mapWithChild runs Map on cfg and on two ranks in this process, and returns the results of the two.
+func mapWithChild(t *testing.T, cfg childConfig) (errs [2]error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	// other users may not have access to os.Args[0]
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestChildProcess$")
-	what, err := json.Marshal(p)
+	what, err := json.Marshal(cfg)
 	require.NoError(t, err)
 	cmd.Env = append(os.Environ(), "RINGO_TEST_PROCESS="+string(what))
-	if p.User != 0 {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: p.User, Gid: p.User}}
+	if cfg.User != 0 {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: cfg.User, Gid: cfg.User}}
 	}
 	in, err := cmd.StdinPipe()
 	require.NoError(t, err)
@@ -51,11 +51,11 @@ func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
 	defer in.Close()
 	address, err := bufio.NewReader(out).ReadString('\n')
 	require.NoError(t, err)
-	addrs := map[int]string{p.Rank: strings.TrimSpace(address)}
+	addrs := map[int]string{cfg.Rank: strings.TrimSpace(address)}
 	var trs []*Transport
 	for rank := range 3 {
-		if rank != p.Rank {
-			tr, addr := p.listen(t, rank)
+		if rank != cfg.Rank {
+			tr, addr := cfg.listen(t, rank)
 			trs, addrs[rank] = append(trs, tr), addr
 		}
 	}
@@ -71,10 +71,10 @@ func mapWithChild(t *testing.T, p childConfig) (errs [2]error) {
 	return errs
 }
 
-// listen opens a rank of p's job.
-func (p childConfig) listen(t *testing.T, rank int) (*Transport, string) {
+// listen opens a rank of cfg's job.
+func (cfg childConfig) listen(t *testing.T, rank int) (*Transport, string) {
 	t.Helper()
-	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Rank: rank, WorldSize: 3, Token: []byte(p.Token)})
+	tr, err := New(Config{}).Open(t.Context(), transport.Identity{Job: 7, Rank: rank, WorldSize: 3, Token: []byte(cfg.Token)})
 	require.NoError(t, err)
 	l, err := tr.Listen(t.Context())
 	require.NoError(t, err)
@@ -87,17 +87,17 @@ func TestChildProcess(t *testing.T) {
 	if what == "" {
 		t.Skip("helper process for other tests")
 	}
-	var p childConfig
-	require.NoError(t, json.Unmarshal([]byte(what), &p))
-	tr, addr := p.listen(t, p.Rank)
+	var cfg childConfig
+	require.NoError(t, json.Unmarshal([]byte(what), &cfg))
+	tr, addr := cfg.listen(t, cfg.Rank)
 	os.Stdout.WriteString(addr + "\n")
 	addrs := map[int]string{}
 	require.NoError(t, json.NewDecoder(os.Stdin).Decode(&addrs))
-	if p.FreeFDs > 0 {
+	if cfg.FreeFDs > 0 {
 		next, err := unix.Dup(0)
 		require.NoError(t, err)
 		unix.Close(next)
-		limit := uint64(next + p.FreeFDs)
+		limit := uint64(next + cfg.FreeFDs)
 		require.NoError(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}))
 	}
 	_ = tr.Map(t.Context(), addrs, 4096) // the parent checks the outcome

@@ -58,8 +58,8 @@ type setup struct {
 
 // Map implements [transport.SharedMemory].
 func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlSize int) error {
-	m, id := &t.local, t.Identity()
-	if m.controls != nil {
+	g, id := &t.local, t.Identity()
+	if g.controls != nil {
 		return t.OpError("map", -1, fmt.Errorf("%w: Map was already called", transport.ErrInvalid))
 	}
 	ranks := slices.Sorted(maps.Keys(localRanks))
@@ -67,17 +67,17 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 	if me < 0 {
 		return t.OpError("map", -1, fmt.Errorf("%w: local ranks %v do not include rank %d", transport.ErrInvalid, ranks, id.Rank))
 	}
-	m.controls = make([][]byte, id.WorldSize)
-	m.spinner = spinwait.Spinner{
+	g.controls = make([][]byte, id.WorldSize)
+	g.spinner = spinwait.Spinner{
 		MaxSpin:        transport.SpinDuration,
 		Oversubscribed: len(ranks) > runtime.NumCPU(),
 		MaxIdleYields:  4,
 		OnContention:   t.MoveToHomeCPU,
 	}
-	m.firstSleep = minSleep * time.Duration(max(1, id.WorldSize/(sleepersPerCPU*runtime.NumCPU())))
+	g.firstSleep = minSleep * time.Duration(max(1, id.WorldSize/(sleepersPerCPU*runtime.NumCPU())))
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if !m.beginSetup(cancel) {
+	if !g.beginSetup(cancel) {
 		return t.OpError("map", -1, transport.ErrClosed)
 	}
 	s := &setup{
@@ -86,10 +86,10 @@ func (t *Transport) Map(ctx context.Context, localRanks map[int]string, controlS
 	}
 	err := s.run(ctx)
 	if err == nil {
-		err = m.attach(s, controlSize)
+		err = g.attach(s, controlSize)
 	}
 	if ctx.Err() == nil { // otherwise each peer times out too and identifies the straggler itself
-		m.finishSetup(s.resultOf(err))
+		g.finishSetup(s.resultOf(err))
 	}
 	if err != nil {
 		if s.file != nil {

@@ -27,15 +27,15 @@ type setupTest struct {
 }
 
 // run returns each rank's result of Map.
-func (g setupTest) run(t *testing.T, ctx context.Context) []error {
+func (st setupTest) run(t *testing.T, ctx context.Context) []error {
 	t.Helper()
-	errs, trs, addrs := make([]error, g.ranks), make([]*Transport, g.ranks), map[int]string{}
+	errs, trs, addrs := make([]error, st.ranks), make([]*Transport, st.ranks), map[int]string{}
 	var mu sync.Mutex
 	var listening, all sync.WaitGroup
-	listening.Add(g.ranks)
-	for rank := range g.ranks {
+	listening.Add(st.ranks)
+	for rank := range st.ranks {
 		all.Go(func() {
-			tr, err := New(g.cfg).Open(ctx, transport.Identity{Job: 7, Rank: rank, WorldSize: g.ranks})
+			tr, err := New(st.cfg).Open(ctx, transport.Identity{Job: 7, Rank: rank, WorldSize: st.ranks})
 			if !assert.NoError(t, err) {
 				listening.Done()
 				return
@@ -48,8 +48,8 @@ func (g setupTest) run(t *testing.T, ctx context.Context) []error {
 			mu.Unlock()
 			listening.Done()
 			listening.Wait()
-			if g.before != nil {
-				g.before(rank, trs[rank])
+			if st.before != nil {
+				st.before(rank, trs[rank])
 			}
 			errs[rank] = trs[rank].Map(ctx, addrs, 400_000)
 		})
@@ -64,12 +64,12 @@ func (g setupTest) run(t *testing.T, ctx context.Context) []error {
 }
 
 // requireUnsupported checks that Map fails promptly on all ranks with ErrNotSupported and reason.
-func requireUnsupported(t *testing.T, g setupTest, reason string) {
+func requireUnsupported(t *testing.T, st setupTest, reason string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	start := time.Now()
-	for rank, err := range g.run(t, ctx) {
+	for rank, err := range st.run(t, ctx) {
 		if !errors.Is(err, transport.ErrNotSupported) || !strings.Contains(err.Error(), reason) {
 			t.Errorf("rank %d: got %v, want ErrNotSupported containing %q", rank, err, reason)
 		}
@@ -205,10 +205,10 @@ func FuzzSetupMsg(f *testing.F) {
 		if len(b) < msgHeaderSize {
 			return
 		}
-		n, text, err := parseSetupMsg((*[msgHeaderSize]byte)(b))
+		msg, text, err := parseSetupMsg((*[msgHeaderSize]byte)(b))
 		if err == nil && len(b) >= msgHeaderSize+text {
-			n.text = string(b[msgHeaderSize:][:text])
-			assert.Equal(t, b[:msgHeaderSize+text], n.encode())
+			msg.text = string(b[msgHeaderSize:][:text])
+			assert.Equal(t, b[:msgHeaderSize+text], msg.encode())
 		}
 	})
 }

@@ -38,7 +38,7 @@ func bytesName(n int) string {
 type benchEndpoint struct {
 	*endpoint
 	ctx        context.Context
-	m          *region
+	reg        *region
 	sent, rcvd int
 	batch      [window]transport.Completion
 }
@@ -49,25 +49,25 @@ const (
 	idRecv
 )
 
-// until makes progress until count, which points to x.sent or x.rcvd, reaches n.
-func (x *benchEndpoint) until(count *int, n int) error {
+// until makes progress until count, which points to e.sent or e.rcvd, reaches n.
+func (e *benchEndpoint) until(count *int, n int) error {
 	for *count < n {
-		k, err := x.tr.Poll(x.batch[:])
+		k, err := e.tr.Poll(e.batch[:])
 		if err != nil {
 			return err
 		}
-		for _, c := range x.batch[:k] {
+		for _, c := range e.batch[:k] {
 			if c.Err != nil {
 				return c.Err
 			}
 			if c.ID == idSend {
-				x.sent++
+				e.sent++
 			} else {
-				x.rcvd++
+				e.rcvd++
 			}
 		}
 		if k == 0 {
-			if err := x.tr.Wait(x.ctx); err != nil {
+			if err := e.tr.Wait(e.ctx); err != nil {
 				return err
 			}
 		}
@@ -76,33 +76,33 @@ func (x *benchEndpoint) until(count *int, n int) error {
 }
 
 // post posts a send or a receive of n bytes.
-func (x *benchEndpoint) post(id uint64, off, n int) error {
-	q := transport.Request{Region: x.m.MemoryRegion, Off: off, Len: n, ID: id}
+func (e *benchEndpoint) post(id uint64, off, n int) error {
+	req := transport.Request{Region: e.reg.MemoryRegion, Off: off, Len: n, ID: id}
 	if id == idSend {
-		return x.conn.PostSend(q)
+		return e.conn.PostSend(req)
 	}
-	return x.conn.PostRecv(q)
+	return e.conn.PostRecv(req)
 }
 
 // runBench runs client and server concurrently and times them.
 func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEndpoint) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	r := &fixture{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
-	out, in := r.pair()
-	x := &benchEndpoint{endpoint: out, ctx: ctx, m: out.filled(bytes, 1)}
-	y := &benchEndpoint{endpoint: in, ctx: ctx, m: in.region(bytes)}
+	f := &fixture{TB: b, cfg: cfg, kind: mem.Host, ctx: ctx}
+	out, in := f.pair()
+	e := &benchEndpoint{endpoint: out, ctx: ctx, reg: out.filled(bytes, 1)}
+	peer := &benchEndpoint{endpoint: in, ctx: ctx, reg: in.region(bytes)}
 	ended := make(chan error, 1)
 	b.ReportAllocs()
 	b.ResetTimer()
 	go func() {
-		err := server(y)
+		err := server(peer)
 		if err != nil {
 			cancel()
 		}
 		ended <- err
 	}()
-	err := client(x)
+	err := client(e)
 	if err != nil {
 		cancel()
 	}
@@ -115,23 +115,23 @@ func runBench(b *testing.B, cfg Config, bytes int, client, server func(*benchEnd
 func benchPingPong(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
 	runBench(b, cfg, 2*n,
-		func(x *benchEndpoint) error { return x.pingPong(b.N, n, true) },
-		func(x *benchEndpoint) error { return x.pingPong(b.N, n, false) })
+		func(e *benchEndpoint) error { return e.pingPong(b.N, n, true) },
+		func(e *benchEndpoint) error { return e.pingPong(b.N, n, false) })
 }
 
 // pingPong runs the given number of round trips. Each side posts the receive for the reply before
 // it sends.
-func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
+func (e *benchEndpoint) pingPong(rounds, n int, first bool) error {
 	sends := 0
 	send := func() error {
-		if err := x.until(&x.sent, sends); err != nil {
+		if err := e.until(&e.sent, sends); err != nil {
 			return err
 		}
 		sends++
-		return x.post(idSend, 0, n)
+		return e.post(idSend, 0, n)
 	}
 	for i := range rounds {
-		if err := x.post(idRecv, n, n); err != nil {
+		if err := e.post(idRecv, n, n); err != nil {
 			return err
 		}
 		if first || i > 0 { // the server replies to the previous round
@@ -139,7 +139,7 @@ func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
 				return err
 			}
 		}
-		if err := x.until(&x.rcvd, i+1); err != nil {
+		if err := e.until(&e.rcvd, i+1); err != nil {
 			return err
 		}
 	}
@@ -148,26 +148,26 @@ func (x *benchEndpoint) pingPong(rounds, n int, first bool) error {
 			return err
 		}
 	}
-	return x.until(&x.sent, rounds)
+	return e.until(&e.sent, rounds)
 }
 
 func benchStream(b *testing.B, cfg Config, n int) {
 	b.SetBytes(int64(n))
 	runBench(b, cfg, window*n,
-		func(x *benchEndpoint) error { return x.stream(idSend, &x.sent, b.N, n) },
-		func(x *benchEndpoint) error { return x.stream(idRecv, &x.rcvd, b.N, n) })
+		func(e *benchEndpoint) error { return e.stream(idSend, &e.sent, b.N, n) },
+		func(e *benchEndpoint) error { return e.stream(idRecv, &e.rcvd, b.N, n) })
 }
 
 // stream keeps a window of sends or receives in flight.
-func (x *benchEndpoint) stream(id uint64, done *int, messages, n int) error {
-	slots := min(window, x.tr.Caps().QueueDepth)
+func (e *benchEndpoint) stream(id uint64, done *int, messages, n int) error {
+	slots := min(window, e.tr.Caps().QueueDepth)
 	for i := range messages {
-		if err := x.until(done, i-slots+1); err != nil {
+		if err := e.until(done, i-slots+1); err != nil {
 			return err
 		}
-		if err := x.post(id, i%slots*n, n); err != nil {
+		if err := e.post(id, i%slots*n, n); err != nil {
 			return err
 		}
 	}
-	return x.until(done, messages)
+	return e.until(done, messages)
 }

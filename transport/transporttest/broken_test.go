@@ -16,27 +16,27 @@ import (
 // broken is a transport that violates the contract rule named by how.
 type broken struct {
 	transport.Transport
-	how   string
-	waste []*int
-	again *transport.Completion // a completion to deliver twice
+	defect string
+	waste  []*int
+	again  *transport.Completion // a completion to deliver twice
 }
 
 func (b *broken) Unwrap() transport.Transport { return b.Transport }
 
 func (b *broken) Caps() transport.Caps {
 	c := b.Transport.Caps()
-	if b.how == "QueueFull" {
+	if b.defect == "QueueFull" {
 		c.QueueDepth++
 	}
 	return c
 }
 
 func (b *broken) Poll(done []transport.Completion) (int, error) {
-	if b.how == "PollNeverBlocks" {
+	if b.defect == "PollNeverBlocks" {
 		//nolint:forbidigo // simulates a transport that blocks
 		time.Sleep(50 * time.Millisecond)
 	}
-	if b.how == "SteadyStateAllocs" {
+	if b.defect == "SteadyStateAllocs" {
 		b.waste = append(b.waste[:0:0], new(int))
 	}
 	if b.again != nil && len(done) > 0 {
@@ -52,28 +52,28 @@ func (b *broken) Poll(done []transport.Completion) (int, error) {
 
 func (b *broken) corrupt(c *transport.Completion) {
 	switch {
-	case b.how == "TagEcho":
+	case b.defect == "TagEcho":
 		c.Tag &= 1<<31 - 1
-	case b.how == "ShorterSend":
+	case b.defect == "ShorterSend":
 		c.N++
-	case b.how == "CloseUnblocks" && c.Err != nil:
+	case b.defect == "CloseUnblocks" && c.Err != nil:
 		again := *c
 		b.again = &again
-	case b.how == "CloseDelivers" && c.N == 10000:
+	case b.defect == "CloseDelivers" && c.N == 10000:
 		c.Err = errors.New("injected failure")
-	case b.how == "PeerDeath" && c.Err != nil, b.how == "Truncated" && c.Err != nil:
+	case b.defect == "PeerDeath" && c.Err != nil, b.defect == "Truncated" && c.Err != nil:
 		c.Err = &transport.OpError{Err: transport.ErrProtocol}
-	case b.how == "ZeroLength":
+	case b.defect == "ZeroLength":
 		c.Seq = 0
 	}
 }
 
 func (b *broken) Wait(ctx context.Context) error {
-	if b.how == "WaitSleeps" {
+	if b.defect == "WaitSleeps" {
 		return ctx.Err()
 	}
 	err := b.Transport.Wait(ctx)
-	if b.how == "WaitCancel" && err != nil {
+	if b.defect == "WaitCancel" && err != nil {
 		return errors.New("something else")
 	}
 	return err
@@ -82,7 +82,7 @@ func (b *broken) Wait(ctx context.Context) error {
 func (b *broken) Dial(ctx context.Context, addr string, peer transport.Peer) (transport.Conn, error) {
 	c, err := b.Transport.Dial(ctx, addr, peer)
 	if err != nil {
-		if b.how == "DialRefused" {
+		if b.defect == "DialRefused" {
 			err = &transport.OpError{Peer: peer.Rank, Err: transport.ErrPeerLost}
 		}
 		return nil, err
@@ -98,64 +98,64 @@ type brokenConn struct {
 
 func (c *brokenConn) Peer() transport.Peer {
 	p := c.Conn.Peer()
-	if c.b.how == "Lanes" {
+	if c.b.defect == "Lanes" {
 		p.Lane = 0
 	}
 	return p
 }
 
-func (c *brokenConn) PostSend(q transport.Request) error {
-	switch c.b.how {
+func (c *brokenConn) PostSend(req transport.Request) error {
+	switch c.b.defect {
 	case "Order": // swap consecutive sends
 		if c.stash == nil {
-			c.stash = &q
+			c.stash = &req
 			return nil
 		}
 		first := *c.stash
 		c.stash = nil
-		return errors.Join(c.Conn.PostSend(q), c.Conn.PostSend(first))
+		return errors.Join(c.Conn.PostSend(req), c.Conn.PostSend(first))
 	case "SubRange":
-		q.Off = 0
+		req.Off = 0
 	case "MaxMessage":
-		q.Len = min(q.Len, 1<<20)
+		req.Len = min(req.Len, 1<<20)
 	case "InvalidRange":
-		if err := c.Conn.PostSend(q); !errors.Is(err, transport.ErrInvalid) {
+		if err := c.Conn.PostSend(req); !errors.Is(err, transport.ErrInvalid) {
 			return err
 		}
 		return nil
 	}
-	return c.Conn.PostSend(q)
+	return c.Conn.PostSend(req)
 }
 
 const breakEnv = "RINGO_TEST_BREAK"
 
 // TestBrokenTransport runs in a child process of TestSuiteDetectsViolations.
 func TestBrokenTransport(t *testing.T) {
-	how := os.Getenv(breakEnv)
-	if how == "" {
+	defect := os.Getenv(breakEnv)
+	if defect == "" {
 		t.Skip(breakEnv + " is not set")
 	}
 	transporttest.Run(t, wrappedConfig(func(tr transport.Transport) transport.Transport {
-		return &broken{Transport: tr, how: how}
+		return &broken{Transport: tr, defect: defect}
 	}))
 }
 
 // TestSuiteDetectsViolations checks that violating a rule fails the corresponding subtest.
 func TestSuiteDetectsViolations(t *testing.T) {
-	for _, how := range []string{
+	for _, defect := range []string{
 		"Order", "TagEcho", "ZeroLength", "MaxMessage", "SubRange", "ShorterSend", "Truncated",
 		"QueueFull", "InvalidRange", "PollNeverBlocks", "WaitSleeps", "WaitCancel",
 		"CloseUnblocks", "CloseDelivers", "PeerDeath", "Lanes", "DialRefused", "SteadyStateAllocs",
 	} {
-		t.Run(how, func(t *testing.T) {
+		t.Run(defect, func(t *testing.T) {
 			t.Parallel()
-			cmd := exec.Command(os.Args[0], "-test.run=^TestBrokenTransport$/^"+how+"$", "-test.v")
-			cmd.Env = append(os.Environ(), breakEnv+"="+how)
+			cmd := exec.Command(os.Args[0], "-test.run=^TestBrokenTransport$/^"+defect+"$", "-test.v")
+			cmd.Env = append(os.Environ(), breakEnv+"="+defect)
 			out, err := cmd.CombinedOutput()
-			if how == "SteadyStateAllocs" && strings.Contains(string(out), "race detector") {
+			if defect == "SteadyStateAllocs" && strings.Contains(string(out), "race detector") {
 				t.Skip("the race detector allocates")
 			}
-			if err == nil || !strings.Contains(string(out), "--- FAIL: TestBrokenTransport/"+how) {
+			if err == nil || !strings.Contains(string(out), "--- FAIL: TestBrokenTransport/"+defect) {
 				t.Errorf("the suite did not detect the violation: %v\n%s", err, out)
 			}
 		})

@@ -36,104 +36,104 @@ func newStream(from, to *endpoint, n int, rnd *rand.Rand, seed uint64) *stream {
 }
 
 // post posts the next send or receive, if any, unless the queue is full.
-func (s *stream) post(r *fixture, send bool) {
-	l, posted, m := s.to, &s.rcvd, s.dst
-	try := l.tryRecv
+func (s *stream) post(f *fixture, send bool) {
+	e, posted, reg := s.to, &s.rcvd, s.dst
+	try := e.tryRecv
 	if send {
-		l, posted, m = s.from, &s.sent, s.src
-		try = l.trySend
+		e, posted, reg = s.from, &s.sent, s.src
+		try = e.trySend
 	}
 	i := len(*posted)
 	if i == len(s.sizes) {
 		return
 	}
-	t, err := try(request(m, s.offs[i], s.sizes[i], uint32(i), ^uint32(i)))
+	op, err := try(request(reg, s.offs[i], s.sizes[i], uint32(i), ^uint32(i)))
 	if err != nil {
-		r.wantError(err, transport.ErrQueueFull)
+		f.wantError(err, transport.ErrQueueFull)
 		return
 	}
-	*posted = append(*posted, t)
+	*posted = append(*posted, op)
 }
 
 func (s *stream) done() bool {
 	return s.from.idle() && s.to.idle() && len(s.sent) == len(s.sizes) && len(s.rcvd) == len(s.sizes)
 }
 
-func (s *stream) check(r *fixture) {
+func (s *stream) check(f *fixture) {
 	for i, n := range s.sizes {
 		s.from.wantSuccess(s.sent[i], n)
 		s.to.wantSuccess(s.rcvd[i], n)
-		equal(r, "Seq", s.rcvd[i].got.Seq, uint32(i))
-		equal(r, "Tag", s.rcvd[i].got.Tag, ^uint32(i))
+		equal(f, "Seq", s.rcvd[i].got.Seq, uint32(i))
+		equal(f, "Tag", s.rcvd[i].got.Tag, ^uint32(i))
 	}
 	s.dst.wantBytes("a stream", 0, s.src.b)
 }
 
-func checkManyInFlight(r *fixture) {
+func checkManyInFlight(f *fixture) {
 	const n = 150
-	rnd := testenv.Rand(r)
-	a, b := r.pair()
+	rnd := testenv.Rand(f)
+	a, b := f.pair()
 	both := []*stream{newStream(a, b, n, rnd, 1), newStream(b, a, n, rnd, 2)}
-	r.mustPollUntil(testTimeout, func() bool {
+	f.mustPollUntil(testTimeout, func() bool {
 		for range rnd.IntN(40) {
-			both[rnd.IntN(2)].post(r, rnd.IntN(2) == 0)
+			both[rnd.IntN(2)].post(f, rnd.IntN(2) == 0)
 		}
-		return r.Failed() || both[0].done() && both[1].done()
+		return f.Failed() || both[0].done() && both[1].done()
 	})
-	if !r.Failed() {
-		both[0].check(r)
-		both[1].check(r)
+	if !f.Failed() {
+		both[0].check(f)
+		both[1].check(f)
 	}
 }
 
-func checkBufferOwnership(r *fixture) {
-	a, b := r.pair()
+func checkBufferOwnership(f *fixture) {
+	a, b := f.pair()
 	for _, n := range []int{1, 4096, 256 << 10} {
 		src, dst := a.filled(n, 1), b.filled(2*n, 2)
-		t, s := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
+		op, s := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
 		for i := 0; i < 1000 && !s.done; i++ {
 			a.poll() // try to complete the send without polling the receiver
 		}
-		r.mustPollUntil(testTimeout, func() bool { return s.done })
+		f.mustPollUntil(testTimeout, func() bool { return s.done })
 		fill(src.b, 3)
-		r.await(t)
+		f.await(op)
 		dst.wantBytes("a message whose source was overwritten after its send", 0, pattern(n, 1))
 
 		fill(dst.b[:n], 4)
-		t, s = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
-		r.await(t, s)
+		op, s = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
+		f.await(op, s)
 		dst.wantBytes("a later message", n, pattern(n, 3))
 		dst.wantBytes("memory of a completed receive", 0, pattern(n, 4))
 		src.wantBytes("memory of a completed send", 0, pattern(n, 3))
 	}
 }
 
-func checkSteadyStateAllocs(r *fixture) {
+func checkSteadyStateAllocs(f *fixture) {
 	if testenv.Race {
-		r.Skip("the race detector allocates")
+		f.Skip("the race detector allocates")
 	}
-	a, b := r.pair()
+	a, b := f.pair()
 	const n = 4096
 	src, dst := a.filled(n, 1), b.region(n)
 	send, recv := request(src, 0, n, 0, 0), request(dst, 0, n, 0, 0)
 	var done [4]transport.Completion
 	exchange := func() {
 		if err := b.conn.PostRecv(recv); err != nil {
-			r.Fatal(err)
+			f.Fatal(err)
 		}
 		if err := a.conn.PostSend(send); err != nil {
-			r.Fatal(err)
+			f.Fatal(err)
 		}
 		for left := 2; left > 0; {
 			i, errA := a.tr.Poll(done[:])
 			j, errB := b.tr.Poll(done[i:])
 			for _, c := range done[:i+j] {
 				if c.Err != nil {
-					r.Fatal(c.Err)
+					f.Fatal(c.Err)
 				}
 			}
 			if errA != nil || errB != nil {
-				r.Fatal(errA, errB)
+				f.Fatal(errA, errB)
 			}
 			if i+j == 0 {
 				runtime.Gosched()
@@ -148,6 +148,6 @@ func checkSteadyStateAllocs(r *fixture) {
 	}
 	many()
 	if got := testing.AllocsPerRun(5, many); got > 0 {
-		r.Errorf("50 messages made %v allocations", got)
+		f.Errorf("50 messages made %v allocations", got)
 	}
 }

@@ -15,8 +15,8 @@ const (
 	maxShortMessage = 1 << 20
 )
 
-func checkOrder(r *fixture) {
-	a, b := r.pair()
+func checkOrder(f *fixture) {
+	a, b := f.pair()
 	const size = 100
 	n := min(16, a.tr.Caps().QueueDepth)
 	for _, dir := range [][2]*endpoint{{a, b}, {b, a}} {
@@ -27,33 +27,33 @@ func checkOrder(r *fixture) {
 			all = append(all, to.recv(dst, i*size, size))
 			all = append(all, from.send(src, i*size, size-i, uint32(i), 0))
 		}
-		r.await(all...)
+		f.await(all...)
 		for i := range n {
 			to.wantSuccess(all[2*i], size-i)
 			from.wantSuccess(all[2*i+1], size-i)
-			equal(r, "Seq", all[2*i].got.Seq, uint32(i))
+			equal(f, "Seq", all[2*i].got.Seq, uint32(i))
 			dst.wantBytes("message contents", i*size, src.b[i*size:i*size+size-i])
 		}
 	}
 }
 
-func checkTagEcho(r *fixture) {
-	a, b := r.pair()
+func checkTagEcho(f *fixture) {
+	a, b := f.pair()
 	src, dst := a.filled(8, 1), b.region(8)
 	for _, v := range [][2]uint32{{0, 0}, {1, 2}, {1<<32 - 1, 1 << 31}} {
 		s := a.send(src, 0, 8, v[0], v[1])
-		q := request(dst, 0, 8, 12345, 54321) // a receive's Seq and Tag are ignored
-		t := b.must(b.tryRecv(q))
-		r.await(s, t)
-		for _, done := range []*operation{s, t} {
-			equal(r, done.op+"'s Seq", done.got.Seq, v[0])
-			equal(r, done.op+"'s Tag", done.got.Tag, v[1])
+		req := request(dst, 0, 8, 12345, 54321) // a receive's Seq and Tag are ignored
+		op := b.must(b.tryRecv(req))
+		f.await(s, op)
+		for _, done := range []*operation{s, op} {
+			equal(f, done.op+"'s Seq", done.got.Seq, v[0])
+			equal(f, done.op+"'s Tag", done.got.Tag, v[1])
 		}
 	}
 }
 
-func checkZeroLength(r *fixture) {
-	a, b := r.pair()
+func checkZeroLength(f *fixture) {
+	a, b := f.pair()
 	src, dst := a.filled(8, 1), b.region(24)
 	all := []*operation{
 		b.recv(nil, 0, 0), a.send(nil, 0, 0, 1, 10),
@@ -61,23 +61,23 @@ func checkZeroLength(r *fixture) {
 		b.recv(dst, 8, 8), a.send(nil, 0, 0, 3, 30),
 		b.recv(dst, 16, 0), a.send(src, 8, 0, 4, 40),
 	}
-	r.await(all...)
+	f.await(all...)
 	for i, n := range []int{0, 8, 0, 0} {
 		recv, send := all[2*i], all[2*i+1]
 		b.wantSuccess(recv, n)
 		a.wantSuccess(send, n)
-		equal(r, "Seq", recv.got.Seq, uint32(i+1))
-		equal(r, "Tag", recv.got.Tag, uint32(10*(i+1)))
+		equal(f, "Seq", recv.got.Seq, uint32(i+1))
+		equal(f, "Tag", recv.got.Tag, uint32(10*(i+1)))
 	}
 	dst.wantBytes("the message between empty ones", 0, src.b)
 	dst.wantBytes("memory of an empty receive", 16, make([]byte, 8))
 }
 
-func checkMaxMessage(r *fixture) {
-	a, b := r.pair()
+func checkMaxMessage(f *fixture) {
+	a, b := f.pair()
 	limit := a.tr.Caps().MaxMessage
 	n := min(limit, maxTestMessage)
-	if testing.Short() || r.kind != mem.Host {
+	if testing.Short() || f.kind != mem.Host {
 		n = min(n, maxShortMessage)
 	}
 	extra := 0
@@ -87,19 +87,19 @@ func checkMaxMessage(r *fixture) {
 	src, dst := a.filled(n+extra, 1), b.region(n+extra)
 	if extra > 0 {
 		_, err := a.trySend(request(src, 0, n+1, 0, 0))
-		r.wantError(err, transport.ErrInvalid)
+		f.wantError(err, transport.ErrInvalid)
 		_, err = b.tryRecv(request(dst, 0, n+1, 0, 0))
-		r.wantError(err, transport.ErrInvalid)
+		f.wantError(err, transport.ErrInvalid)
 	}
-	s, t := a.send(src, 0, n, 0, 0), b.recv(dst, 0, n)
-	r.await(s, t)
+	s, op := a.send(src, 0, n, 0, 0), b.recv(dst, 0, n)
+	f.await(s, op)
 	a.wantSuccess(s, n)
-	b.wantSuccess(t, n)
+	b.wantSuccess(op, n)
 	dst.wantBytes("a message of the largest size", 0, src.b[:n])
 }
 
-func checkSubRange(r *fixture) {
-	a, b := r.pair()
+func checkSubRange(f *fixture) {
+	a, b := f.pair()
 	const size = 9000
 	src := a.filled(size, 1)
 	for i, v := range []struct{ from, to, n int }{
@@ -108,24 +108,24 @@ func checkSubRange(r *fixture) {
 		dst := b.filled(size, uint64(i+2))
 		want := bytes.Clone(dst.b)
 		copy(want[v.to:], src.b[v.from:v.from+v.n])
-		s, t := a.send(src, v.from, v.n, 0, 0), b.recv(dst, v.to, v.n)
-		r.await(s, t)
+		s, op := a.send(src, v.from, v.n, 0, 0), b.recv(dst, v.to, v.n)
+		f.await(s, op)
 		a.wantSuccess(s, v.n)
-		b.wantSuccess(t, v.n)
+		b.wantSuccess(op, v.n)
 		dst.wantBytes("a region around a message", 0, want)
 	}
 	src.wantBytes("the sender's region", 0, pattern(size, 1))
 }
 
-func checkShorterSend(r *fixture) {
-	a, b := r.pair()
+func checkShorterSend(f *fixture) {
+	a, b := f.pair()
 	const size, capacity = 8192, 5000
 	for _, n := range []int{0, 1, 4095, capacity - 1} {
 		src, dst := a.filled(n+1, 1), b.filled(size, 2)
-		s, t := a.send(src, 0, n, 0, 0), b.recv(dst, 0, capacity)
-		r.await(s, t)
+		s, op := a.send(src, 0, n, 0, 0), b.recv(dst, 0, capacity)
+		f.await(s, op)
 		a.wantSuccess(s, n)
-		b.wantSuccess(t, n)
+		b.wantSuccess(op, n)
 		dst.wantBytes("a message shorter than its receive", 0, src.b[:n])
 		dst.wantBytes("memory past the receive", capacity, pattern(size, 2)[capacity:])
 	}
@@ -137,18 +137,18 @@ var connErrors = []error{
 	transport.ErrTruncated, transport.ErrPeerLost, transport.ErrPeerClosed, transport.ErrClosed,
 }
 
-func checkTruncated(r *fixture) {
+func checkTruncated(f *fixture) {
 	for _, n := range []int{51, 100 << 10} {
-		a, b := r.pair()
+		a, b := f.pair()
 		src, dst := a.filled(n, 1), b.filled(n+100, 2)
 		first, behind := b.recv(dst, 50, 50), b.recv(dst, 0, 10)
 		reverse, long := a.recv(a.region(10), 0, 10), a.send(src, 0, n, 0, 0)
-		r.await(first, behind, reverse, long)
-		r.wantError(first.got.Err, transport.ErrTruncated)
-		r.wantError(behind.got.Err, connErrors...)
-		r.wantError(reverse.got.Err, connErrors...)
+		f.await(first, behind, reverse, long)
+		f.wantError(first.got.Err, transport.ErrTruncated)
+		f.wantError(behind.got.Err, connErrors...)
+		f.wantError(reverse.got.Err, connErrors...)
 		if long.got.Err != nil { // the send may complete before the truncation is detected
-			r.wantError(long.got.Err, connErrors...)
+			f.wantError(long.got.Err, connErrors...)
 		}
 		dst.wantBytes("memory before the receive", 0, pattern(50, 2))
 		dst.wantBytes("memory past the receive", 100, pattern(n+100, 2)[100:])
@@ -157,8 +157,8 @@ func checkTruncated(r *fixture) {
 	}
 }
 
-func checkSendFirst(r *fixture) {
-	a, b := r.pair()
+func checkSendFirst(f *fixture) {
+	a, b := f.pair()
 	for _, n := range []int{1, 4096, 1 << 20} {
 		src, dst := a.filled(n, 1), b.region(n)
 		s := a.send(src, 0, n, 5, 6)
@@ -166,45 +166,45 @@ func checkSendFirst(r *fixture) {
 			a.poll()
 			b.poll()
 		}
-		t := b.recv(dst, 0, n)
-		r.await(s, t)
+		op := b.recv(dst, 0, n)
+		f.await(s, op)
 		a.wantSuccess(s, n)
-		b.wantSuccess(t, n)
+		b.wantSuccess(op, n)
 		dst.wantBytes("a message sent before its receive was posted", 0, src.b)
 	}
 }
 
-func checkRecvFirst(r *fixture) {
-	a, b := r.pair()
+func checkRecvFirst(f *fixture) {
+	a, b := f.pair()
 	for _, n := range []int{1, 4096, 1 << 20} {
 		src, dst := a.filled(n, 1), b.region(n)
-		t := b.recv(dst, 0, n)
+		op := b.recv(dst, 0, n)
 		for range 100 {
 			a.poll()
 			b.poll()
 		}
-		if t.done {
-			r.Fatalf("%v completed before its send was posted: %+v", t, t.got)
+		if op.done {
+			f.Fatalf("%v completed before its send was posted: %+v", op, op.got)
 		}
 		dst.wantBytes("receive buffer before the send", 0, make([]byte, n))
 		s := a.send(src, 0, n, 5, 6)
-		r.await(s, t)
+		f.await(s, op)
 		a.wantSuccess(s, n)
-		b.wantSuccess(t, n)
+		b.wantSuccess(op, n)
 		dst.wantBytes("a message sent after its receive was posted", 0, src.b)
 	}
 }
 
-func checkDuplex(r *fixture) {
+func checkDuplex(f *fixture) {
 	const size = 8 << 20 // larger than a socket buffer
-	a, b := r.pair()
+	a, b := f.pair()
 	src, dst := a.filled(size, 1), b.region(size)
 	stuck := a.send(src, 0, size, 0, 0)
 	for range 10 {
 		b.exchange(a)
 	}
-	t := b.recv(dst, 0, size)
-	r.await(stuck, t)
-	b.wantSuccess(t, size)
+	op := b.recv(dst, 0, size)
+	f.await(stuck, op)
+	b.wantSuccess(op, size)
 	dst.wantBytes("a message that waited for its receive", 0, src.b)
 }

@@ -8,11 +8,11 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-func checkQueueFull(r *fixture) {
-	a, b := r.pair()
+func checkQueueFull(f *fixture) {
+	a, b := f.pair()
 	depth := a.tr.Caps().QueueDepth
 	if depth < 4 {
-		r.Fatalf("Caps.QueueDepth is %d, want at least 4", depth)
+		f.Fatalf("Caps.QueueDepth is %d, want at least 4", depth)
 	}
 	src, dst := a.filled(depth+1, 1), b.region(depth+1)
 	var sent, rcvd []*operation
@@ -22,32 +22,32 @@ func checkQueueFull(r *fixture) {
 	}
 	for range 3 {
 		_, err := a.trySend(request(src, depth, 1, 99, 99))
-		r.wantError(err, transport.ErrQueueFull)
+		f.wantError(err, transport.ErrQueueFull)
 		_, err = b.tryRecv(request(dst, depth, 1, 0, 0))
-		r.wantError(err, transport.ErrQueueFull)
+		f.wantError(err, transport.ErrQueueFull)
 	}
 	a.recv(a.region(1), 0, 1) // the receive queue is independent of the full send queue
-	r.await(sent...)
-	r.await(rcvd...)
-	for i, t := range rcvd {
-		b.wantSuccess(t, 1)
-		equal(r, "Seq", t.got.Seq, uint32(i))
+	f.await(sent...)
+	f.await(rcvd...)
+	for i, op := range rcvd {
+		b.wantSuccess(op, 1)
+		equal(f, "Seq", op.got.Seq, uint32(i))
 	}
-	s, t := a.send(src, depth, 1, 7, 0), b.recv(dst, depth, 1)
-	r.await(s, t)
-	equal(r, "Seq after the queue was full", t.got.Seq, 7)
+	s, op := a.send(src, depth, 1, 7, 0), b.recv(dst, depth, 1)
+	f.await(s, op)
+	equal(f, "Seq after the queue was full", op.got.Seq, 7)
 	dst.wantBytes("all messages", 0, src.b)
 }
 
-func checkInvalidRange(r *fixture) {
-	a, b := r.pair()
+func checkInvalidRange(f *fixture) {
+	a, b := f.pair()
 	const size = 100
 	mine, others := a.filled(size, 1), b.filled(size, 2)
 	gone := a.region(size)
 	if err := gone.release(); err != nil {
-		r.Fatal(err)
+		f.Fatal(err)
 	}
-	for what, q := range map[string]transport.Request{
+	for what, req := range map[string]transport.Request{
 		"negative length":        request(mine, 0, -1, 0, 0),
 		"negative offset":        request(mine, -1, 1, 0, 0),
 		"past the end":           request(mine, 1, size, 0, 0),
@@ -59,11 +59,11 @@ func checkInvalidRange(r *fixture) {
 		"closed region":          request(gone, 0, 1, 0, 0),
 	} {
 		for _, try := range []func(transport.Request) (*operation, error){a.trySend, a.tryRecv} {
-			if t, err := try(q); err == nil {
-				r.Errorf("%s: %v was accepted", what, t)
-				delete(t.rank.pending, t.q.ID)
+			if op, err := try(req); err == nil {
+				f.Errorf("%s: %v was accepted", what, op)
+				delete(op.rank.pending, op.req.ID)
 			} else {
-				r.wantError(err, transport.ErrInvalid)
+				f.wantError(err, transport.ErrInvalid)
 			}
 		}
 	}
@@ -71,39 +71,39 @@ func checkInvalidRange(r *fixture) {
 	b.exchange(a)
 }
 
-func checkRegionInUse(r *fixture) {
-	a, b := r.pair()
+func checkRegionInUse(f *fixture) {
+	a, b := f.pair()
 	src, dst := a.filled(10, 1), b.region(10)
 	if !bytes.Equal(dst.Memory().Bytes(), dst.b) {
-		r.Errorf("Memory differs from the registered memory")
+		f.Errorf("Memory differs from the registered memory")
 	}
 	first, second := b.recv(dst, 0, 5), b.recv(dst, 5, 5)
-	r.wantError(dst.Close(), transport.ErrRegionInUse)
+	f.wantError(dst.Close(), transport.ErrRegionInUse)
 	s := a.send(src, 0, 5, 0, 0)
-	r.await(s, first)
-	r.wantError(dst.Close(), transport.ErrRegionInUse)
+	f.await(s, first)
+	f.wantError(dst.Close(), transport.ErrRegionInUse)
 	s = a.send(src, 5, 5, 0, 0)
-	r.await(s, second)
+	f.await(s, second)
 	b.wantSuccess(second, 5)
 	dst.wantBytes("region after a rejected Close", 0, src.b)
-	for _, m := range []*region{src, dst} {
-		if err := m.release(); err != nil {
-			r.Errorf("close region after all its requests: %v", err)
+	for _, reg := range []*region{src, dst} {
+		if err := reg.release(); err != nil {
+			f.Errorf("close region after all its requests: %v", err)
 		}
 	}
 }
 
-func checkPollNeverBlocks(r *fixture) {
-	a, b := r.pair()
+func checkPollNeverBlocks(f *fixture) {
+	a, b := f.pair()
 	src, dst := a.filled(4, 1), b.region(4)
 	recvs := []*operation{b.recv(dst, 0, 1), b.recv(dst, 1, 1), b.recv(dst, 2, 1)}
 	start := time.Now()
 	for i := range 1000 {
 		if n := b.poll(); n != 0 {
-			r.Fatalf("Poll returned %d completions, want 0", n)
+			f.Fatalf("Poll returned %d completions, want 0", n)
 		}
 		if took := time.Since(start); took > time.Second {
-			r.Fatalf("%d idle calls to Poll took %v", i+1, took)
+			f.Fatalf("%d idle calls to Poll took %v", i+1, took)
 		}
 	}
 	sends := []*operation{a.send(src, 0, 1, 0, 0), a.send(src, 1, 1, 1, 0), a.send(src, 2, 1, 2, 0)}
@@ -113,17 +113,17 @@ func checkPollNeverBlocks(r *fixture) {
 	for i := 0; i < len(recvs) && time.Now().Before(end); {
 		a.poll()
 		if n, err := b.tr.Poll(none[:0]); n != 0 || err != nil {
-			r.Fatalf("Poll with an empty slice returned %d, %v; want 0, nil", n, err)
+			f.Fatalf("Poll with an empty slice returned %d, %v; want 0, nil", n, err)
 		}
 		n, err := b.tr.Poll(one[:])
 		if err != nil {
-			r.Fatal(err)
+			f.Fatal(err)
 		}
 		if n == 1 {
 			b.complete(one[0])
-			equal(r, "Seq when polling one completion at a time", one[0].Seq, uint32(i))
+			equal(f, "Seq when polling one completion at a time", one[0].Seq, uint32(i))
 			i++
 		}
 	}
-	r.await(append(sends, recvs...)...)
+	f.await(append(sends, recvs...)...)
 }

@@ -12,67 +12,67 @@ import (
 const pause = 30 * time.Millisecond
 
 // waitFor alternates Poll and Wait until done returns true.
-func (k *rank) waitFor(ctx context.Context, done func() bool) error {
+func (r *rank) waitFor(ctx context.Context, done func() bool) error {
 	for {
-		if k.poll(); done() {
+		if r.poll(); done() {
 			return nil
 		}
-		if err := k.tr.Wait(ctx); err != nil {
+		if err := r.tr.Wait(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// waitAsync runs waitFor with a timeout in a new goroutine, which owns k until it sends the result.
-func (k *rank) waitAsync(limit time.Duration, done func() bool) <-chan error {
+// waitAsync runs waitFor with a timeout in a new goroutine, which owns r until it sends the result.
+func (r *rank) waitAsync(limit time.Duration, done func() bool) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
 		defer close(ended) // poll may fail the test and end the goroutine
-		ctx, cancel := context.WithTimeout(k.ctx, limit)
+		ctx, cancel := context.WithTimeout(r.ctx, limit)
 		defer cancel()
-		ended <- k.waitFor(ctx, done)
+		ended <- r.waitFor(ctx, done)
 	}()
 	return ended
 }
 
-func checkWaitWakes(r *fixture) {
-	a, b := r.pair()
+func checkWaitWakes(f *fixture) {
+	a, b := f.pair()
 	src, dst := a.filled(100, 1), b.region(100)
 
-	t := b.recv(dst, 0, 100)
-	asleep := b.waitAsync(testTimeout, func() bool { return t.done })
+	op := b.recv(dst, 0, 100)
+	asleep := b.waitAsync(testTimeout, func() bool { return op.done })
 	time.Sleep(pause)
 	s := a.send(src, 0, 100, 0, 0)
-	if err := a.waitFor(r.ctx, func() bool { return s.done }); err != nil {
-		r.Fatalf("the sender's Wait: %v", err)
+	if err := a.waitFor(f.ctx, func() bool { return s.done }); err != nil {
+		f.Fatalf("the sender's Wait: %v", err)
 	}
 	if err := <-asleep; err != nil {
-		r.Fatalf("the receiver's Wait did not return for a message: %v", err)
+		f.Fatalf("the receiver's Wait did not return for a message: %v", err)
 	}
-	b.wantSuccess(t, 100)
+	b.wantSuccess(op, 100)
 
 	// The message arrives before Wait is called.
-	t = b.recv(dst, 0, 100)
+	op = b.recv(dst, 0, 100)
 	s = a.send(src, 0, 100, 0, 0)
 	for i := 0; i < 1000 && !s.done; i++ {
 		a.poll()
 	}
 	time.Sleep(pause)
 	sender := a.waitAsync(testTimeout, func() bool { return s.done })
-	if err := b.waitFor(r.ctx, func() bool { return t.done }); err != nil {
-		r.Fatalf("a Wait after the message arrived: %v", err)
+	if err := b.waitFor(f.ctx, func() bool { return op.done }); err != nil {
+		f.Fatalf("a Wait after the message arrived: %v", err)
 	}
 	if err := <-sender; err != nil {
-		r.Fatalf("the sender's Wait: %v", err)
+		f.Fatalf("the sender's Wait: %v", err)
 	}
 }
 
-func checkWaitSleeps(r *fixture) {
-	a, b := r.pair()
+func checkWaitSleeps(f *fixture) {
+	a, b := f.pair()
 	a.recv(a.region(1), 0, 1)
 	b.poll()
 	const idle = 300 * time.Millisecond
-	ctx, cancel := context.WithTimeout(r.ctx, idle)
+	ctx, cancel := context.WithTimeout(f.ctx, idle)
 	defer cancel()
 	before, ok := cpuTime()
 	wakeups := 0
@@ -80,34 +80,34 @@ func checkWaitSleeps(r *fixture) {
 	}
 	after, _ := cpuTime()
 	if wakeups > 1000 {
-		r.Errorf("idle Wait returned %d times in %v", wakeups, idle)
+		f.Errorf("idle Wait returned %d times in %v", wakeups, idle)
 	}
 	if used := after - before; ok && used > idle/4 {
-		r.Errorf("idle Wait of %v used %v of CPU time", idle, used)
+		f.Errorf("idle Wait of %v used %v of CPU time", idle, used)
 	}
 }
 
-func checkWaitCancel(r *fixture) {
-	a, _ := r.pair()
+func checkWaitCancel(f *fixture) {
+	a, _ := f.pair()
 	a.recv(a.region(1), 0, 1)
-	ctx, cancel := context.WithCancel(r.ctx)
+	ctx, cancel := context.WithCancel(f.ctx)
 	asleep := a.waitUntilError(ctx)
 	time.Sleep(pause)
 	cancel()
-	r.wantReturn(asleep, "Wait after its context was canceled", context.Canceled)
-	r.wantReturn(a.waitUntilError(ctx), "Wait on a canceled context", context.Canceled)
+	f.wantReturn(asleep, "Wait after its context was canceled", context.Canceled)
+	f.wantReturn(a.waitUntilError(ctx), "Wait on a canceled context", context.Canceled)
 
-	ctx, cancel = context.WithTimeout(r.ctx, pause)
+	ctx, cancel = context.WithTimeout(f.ctx, pause)
 	defer cancel()
-	r.wantReturn(a.waitUntilError(ctx), "Wait with a deadline", context.DeadlineExceeded)
+	f.wantReturn(a.waitUntilError(ctx), "Wait with a deadline", context.DeadlineExceeded)
 }
 
 // waitUntilError calls Wait in a new goroutine until it fails, and sends the error.
-func (k *rank) waitUntilError(ctx context.Context) <-chan error {
+func (r *rank) waitUntilError(ctx context.Context) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
 		for {
-			if err := k.tr.Wait(ctx); err != nil {
+			if err := r.tr.Wait(ctx); err != nil {
 				ended <- err
 				return
 			}
@@ -117,40 +117,40 @@ func (k *rank) waitUntilError(ctx context.Context) <-chan error {
 }
 
 // wantReturn checks that err delivers an error matching want within testTimeout.
-func (r *fixture) wantReturn(err <-chan error, what string, want error) {
-	r.Helper()
+func (f *fixture) wantReturn(err <-chan error, what string, want error) {
+	f.Helper()
 	select {
 	case got := <-err:
 		if !errors.Is(got, want) {
-			r.Errorf("%s: got %v, want %v", what, got, want)
+			f.Errorf("%s: got %v, want %v", what, got, want)
 		}
 	case <-time.After(testTimeout):
-		r.Fatalf("%s: did not return", what)
+		f.Fatalf("%s: did not return", what)
 	}
 }
 
-func checkWake(r *fixture) {
-	a, _ := r.pair()
+func checkWake(f *fixture) {
+	a, _ := f.pair()
 	a.recv(a.region(1), 0, 1)
 	wait := func() <-chan error {
 		ended := make(chan error, 1)
-		go func() { ended <- a.tr.Wait(r.ctx) }()
+		go func() { ended <- a.tr.Wait(f.ctx) }()
 		return ended
 	}
 	for range 3 {
 		asleep := wait()
 		time.Sleep(pause)
 		go a.tr.Wake()
-		r.wantReturn(asleep, "Wait that was woken", nil)
+		f.wantReturn(asleep, "Wait that was woken", nil)
 
 		a.tr.Wake()
 		a.tr.Wake() // must not block
-		r.wantReturn(wait(), "Wait after Wake", nil)
+		f.wantReturn(wait(), "Wait after Wake", nil)
 	}
 }
 
-func checkOneOwner(r *fixture) {
-	a, b := r.pair()
+func checkOneOwner(f *fixture) {
+	a, b := f.pair()
 	stop := make(chan struct{})
 	noise := make(chan struct{})
 	go func() {
@@ -170,9 +170,9 @@ func checkOneOwner(r *fixture) {
 		go func() { // a new owner
 			defer close(done)
 			src, dst := a.filled(1000, 1), b.region(1000)
-			s, t := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
-			if !r.pollUntil(testTimeout, func() bool { return s.done && t.done }) {
-				r.Errorf("message did not arrive after a change of owner")
+			s, op := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
+			if !f.pollUntil(testTimeout, func() bool { return s.done && op.done }) {
+				f.Errorf("message did not arrive after a change of owner")
 			}
 		}()
 		<-done
@@ -181,14 +181,14 @@ func checkOneOwner(r *fixture) {
 	<-noise
 
 	// Close while the owner is in Wait.
-	t := a.recv(a.region(1), 0, 1)
-	asleep := a.waitAsync(testTimeout, func() bool { return t.done })
+	op := a.recv(a.region(1), 0, 1)
+	asleep := a.waitAsync(testTimeout, func() bool { return op.done })
 	time.Sleep(pause)
 	a.closed = true
 	if err := a.tr.Close(); err != nil {
-		r.Errorf("Close: %v", err)
+		f.Errorf("Close: %v", err)
 	}
 	if err := <-asleep; err != nil && !errors.Is(err, transport.ErrClosed) {
-		r.Errorf("Wait during Close: %v", err)
+		f.Errorf("Wait during Close: %v", err)
 	}
 }

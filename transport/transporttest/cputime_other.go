@@ -5,4 +5,4 @@ package transporttest
 import "time"
 
 // cpuTime is not implemented on this platform.
-func processorTime() (time.Duration, bool) { return 0, false }
+func cpuTime() (time.Duration, bool) { return 0, false }

@@ -160,15 +160,15 @@ const (
 	recvs
 )
 
-func (c *faultyConn) PostSend(q transport.Request) error {
-	return c.post(sends, c.Conn.PostSend, q)
+func (c *faultyConn) PostSend(req transport.Request) error {
+	return c.post(sends, c.Conn.PostSend, req)
 }
 
-func (c *faultyConn) PostRecv(q transport.Request) error {
-	return c.post(recvs, c.Conn.PostRecv, q)
+func (c *faultyConn) PostRecv(req transport.Request) error {
+	return c.post(recvs, c.Conn.PostRecv, req)
 }
 
-func (c *faultyConn) post(queue int, post func(transport.Request) error, q transport.Request) error {
+func (c *faultyConn) post(queue int, post func(transport.Request) error, req transport.Request) error {
 	f := c.f
 	f.posts++
 	if every := f.faults.QueueFullEvery; every > 0 && f.posts%every == 0 {
@@ -182,9 +182,9 @@ func (c *faultyConn) post(queue int, post func(transport.Request) error, q trans
 	if c.outstanding[queue] == f.depth {
 		return c.error(queue, transport.ErrQueueFull)
 	}
-	id := f.allocSlot(slot{c, queue, q.ID})
-	q.ID = id
-	if err := post(q); err != nil {
+	id := f.allocSlot(slot{c, queue, req.ID})
+	req.ID = id
+	if err := post(req); err != nil {
 		f.free = append(f.free, id)
 		return err
 	}

@@ -33,34 +33,34 @@ func newFixture(t testing.TB, cfg Config, kind mem.Kind) *fixture {
 }
 
 // open opens a new job of n ranks. They are closed and drained when the subtest ends.
-func (r *fixture) open(n int) []*rank {
-	r.Helper()
-	trs := r.cfg.Open(r, n)
+func (f *fixture) open(n int) []*rank {
+	f.Helper()
+	trs := f.cfg.Open(f, n)
 	if len(trs) != n {
-		r.Fatalf("Config.Open returned %d transports, want %d", len(trs), n)
+		f.Fatalf("Config.Open returned %d transports, want %d", len(trs), n)
 	}
 	var opened []*rank
 	for i, tr := range trs {
-		k := &rank{fixture: r, n: i, tr: tr, pending: map[uint64]*operation{}}
-		opened = append(opened, k)
-		r.Cleanup(k.finish)
+		r := &rank{fixture: f, n: i, tr: tr, pending: map[uint64]*operation{}}
+		opened = append(opened, r)
+		f.Cleanup(r.finish)
 	}
-	r.ranks = append(r.ranks, opened...)
+	f.ranks = append(f.ranks, opened...)
 	return opened
 }
 
 // pair opens a job of two ranks and connects them.
-func (r *fixture) pair() (a, b *endpoint) {
-	r.Helper()
-	ranks := r.open(2)
-	return r.connect(ranks[0], ranks[1], 0)
+func (f *fixture) pair() (a, b *endpoint) {
+	f.Helper()
+	ranks := f.open(2)
+	return f.connect(ranks[0], ranks[1], 0)
 }
 
 // connect dials from one rank to another and returns both ends.
-func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
-	r.Helper()
+func (f *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint) {
+	f.Helper()
 	l := to.listen()
-	ctx, cancel := context.WithTimeout(r.ctx, testTimeout)
+	ctx, cancel := context.WithTimeout(f.ctx, testTimeout)
 	defer cancel()
 	type result struct {
 		conn transport.Conn
@@ -80,17 +80,17 @@ func (r *fixture) connect(from, to *rank, lane int) (dialed, accepted *endpoint)
 	}
 	out := <-dial
 	if err != nil || out.err != nil {
-		r.Fatalf("connect: dial: %v; accept: %v", out.err, err)
+		f.Fatalf("connect: dial: %v; accept: %v", out.err, err)
 	}
 	return &endpoint{from, out.conn}, &endpoint{to, in}
 }
 
 // await polls all ranks until the operations complete. It fails the test after testTimeout.
-func (r *fixture) await(pending ...*operation) {
-	r.Helper()
-	r.mustPollUntil(testTimeout, func() bool {
-		for _, t := range pending {
-			if !t.done {
+func (f *fixture) await(pending ...*operation) {
+	f.Helper()
+	f.mustPollUntil(testTimeout, func() bool {
+		for _, op := range pending {
+			if !op.done {
 				return false
 			}
 		}
@@ -99,21 +99,21 @@ func (r *fixture) await(pending ...*operation) {
 }
 
 // mustPollUntil is like pollUntil but fails the test on timeout.
-func (r *fixture) mustPollUntil(limit time.Duration, done func() bool) {
-	r.Helper()
-	if !r.pollUntil(limit, done) {
-		r.Fatalf("timed out%s", r.outstanding())
+func (f *fixture) mustPollUntil(limit time.Duration, done func() bool) {
+	f.Helper()
+	if !f.pollUntil(limit, done) {
+		f.Fatalf("timed out%s", f.outstanding())
 	}
 }
 
 // pollUntil polls all ranks until done returns true or limit elapses, and returns done's last
 // result.
-func (r *fixture) pollUntil(limit time.Duration, done func() bool) bool {
-	r.Helper()
+func (f *fixture) pollUntil(limit time.Duration, done func() bool) bool {
+	f.Helper()
 	end := time.Now().Add(limit)
 	for idle := 0; !done(); idle++ {
-		for _, k := range r.ranks {
-			if k.poll() > 0 {
+		for _, r := range f.ranks {
+			if r.poll() > 0 {
 				idle = 0
 			}
 		}
@@ -128,22 +128,22 @@ func (r *fixture) pollUntil(limit time.Duration, done func() bool) bool {
 }
 
 // outstanding lists the outstanding requests of all ranks for a failure message.
-func (r *fixture) outstanding() string {
+func (f *fixture) outstanding() string {
 	s := "; outstanding:"
-	for _, k := range r.ranks {
-		for _, t := range k.pending {
-			s += "\n\t" + t.String()
+	for _, r := range f.ranks {
+		for _, op := range r.pending {
+			s += "\n\t" + op.String()
 		}
 	}
 	return s
 }
 
 // wantError fails the test unless err is an OpError that wraps one of the causes.
-func (r *fixture) wantError(err error, causes ...error) {
-	r.Helper()
+func (f *fixture) wantError(err error, causes ...error) {
+	f.Helper()
 	var op *transport.OpError
 	if !errors.As(err, &op) {
-		r.Errorf("got error %v (%T), want an *OpError of %v", err, err, causes)
+		f.Errorf("got error %v (%T), want an *OpError of %v", err, err, causes)
 		return
 	}
 	for _, cause := range causes {
@@ -151,14 +151,14 @@ func (r *fixture) wantError(err error, causes ...error) {
 			return
 		}
 	}
-	r.Errorf("got error %q, want one of %v", err, causes)
+	f.Errorf("got error %q, want one of %v", err, causes)
 }
 
 // equal checks that got == want.
-func equal[T comparable](r *fixture, what string, got, want T) {
-	r.Helper()
+func equal[T comparable](f *fixture, what string, got, want T) {
+	f.Helper()
 	if got != want {
-		r.Errorf("%s is %v, want %v", what, truncate(got), truncate(want))
+		f.Errorf("%s is %v, want %v", what, truncate(got), truncate(want))
 	}
 }
 

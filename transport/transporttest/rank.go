@@ -22,90 +22,90 @@ type rank struct {
 }
 
 // listen returns the rank's listener.
-func (k *rank) listen() transport.Listener {
-	k.Helper()
-	if k.listener == nil {
-		l, err := k.tr.Listen(k.ctx)
+func (r *rank) listen() transport.Listener {
+	r.Helper()
+	if r.listener == nil {
+		l, err := r.tr.Listen(r.ctx)
 		if err != nil {
-			k.Fatalf("rank %d: Listen: %v", k.n, err)
+			r.Fatalf("rank %d: Listen: %v", r.n, err)
 		}
-		k.listener = l
+		r.listener = l
 	}
-	return k.listener
+	return r.listener
 }
 
 // idle reports whether nothing is outstanding.
-func (k *rank) idle() bool { return len(k.pending) == 0 }
+func (r *rank) idle() bool { return len(r.pending) == 0 }
 
 // poll calls Poll once, records the completions and returns their number.
-func (k *rank) poll() int {
-	k.Helper()
-	if k.killed {
+func (r *rank) poll() int {
+	r.Helper()
+	if r.killed {
 		return 0
 	}
-	n, err := k.tr.Poll(k.scratch[:])
-	if err != nil && !(k.closed && errors.Is(err, transport.ErrClosed)) {
-		k.Fatalf("rank %d: Poll: %v%s", k.n, err, k.outstanding())
+	n, err := r.tr.Poll(r.scratch[:])
+	if err != nil && !(r.closed && errors.Is(err, transport.ErrClosed)) {
+		r.Fatalf("rank %d: Poll: %v%s", r.n, err, r.outstanding())
 	}
-	for _, c := range k.scratch[:n] {
-		k.complete(c)
+	for _, c := range r.scratch[:n] {
+		r.complete(c)
 	}
 	return n
 }
 
 // complete validates c and records it in its operation.
-func (k *rank) complete(c transport.Completion) {
-	k.Helper()
-	t := k.pending[c.ID]
-	if t == nil {
-		k.Errorf("rank %d: completion for an unknown or completed request: %+v", k.n, c)
+func (r *rank) complete(c transport.Completion) {
+	r.Helper()
+	op := r.pending[c.ID]
+	if op == nil {
+		r.Errorf("rank %d: completion for an unknown or completed request: %+v", r.n, c)
 		return
 	}
-	delete(k.pending, c.ID)
-	t.done, t.got = true, c
-	if c.Peer != t.conn.Peer() {
-		k.Errorf("%v: completed with peer %+v", t, c.Peer)
+	delete(r.pending, c.ID)
+	op.done, op.got = true, c
+	if c.Peer != op.conn.Peer() {
+		r.Errorf("%v: completed with peer %+v", op, c.Peer)
 	}
 }
 
 // close closes the transport and its listener.
-func (k *rank) close() {
-	k.Helper()
-	k.closed = true
-	if k.listener != nil {
-		if err := k.listener.Close(); err != nil {
-			k.Errorf("rank %d: close listener: %v", k.n, err)
+func (r *rank) close() {
+	r.Helper()
+	r.closed = true
+	if r.listener != nil {
+		if err := r.listener.Close(); err != nil {
+			r.Errorf("rank %d: close listener: %v", r.n, err)
 		}
 	}
-	if err := k.tr.Close(); err != nil && !k.killed {
-		k.Errorf("rank %d: Close: %v", k.n, err)
+	if err := r.tr.Close(); err != nil && !r.killed {
+		r.Errorf("rank %d: Close: %v", r.n, err)
 	}
 }
 
 // finish closes the rank, checks that every request completes, and closes the regions.
-func (k *rank) finish() {
-	k.Helper()
-	k.close()
+func (r *rank) finish() {
+	r.Helper()
+	r.close()
 	end := time.Now().Add(testTimeout)
-	for k.poll() > 0 || !k.idle() && !k.killed {
+	for r.poll() > 0 || !r.idle() && !r.killed {
 		if time.Now().After(end) {
-			k.Errorf("rank %d: requests did not complete after Close%s", k.n, k.outstanding())
+			r.Errorf("rank %d: requests did not complete after Close%s", r.n, r.outstanding())
 			break
 		}
 		time.Sleep(20 * time.Microsecond)
 	}
-	for _, m := range k.regions {
-		if err := m.release(); err != nil && !k.killed {
-			k.Errorf("rank %d: close region: %v", k.n, err)
+	for _, reg := range r.regions {
+		if err := reg.release(); err != nil && !r.killed {
+			r.Errorf("rank %d: close region: %v", r.n, err)
 		}
 	}
 }
 
 // kill simulates a crash of the rank.
-func (k *rank) kill() {
-	k.Helper()
-	k.closed, k.killed = true, true
-	if err := k.cfg.Kill(k.tr); err != nil {
-		k.Fatalf("rank %d: Kill: %v", k.n, err)
+func (r *rank) kill() {
+	r.Helper()
+	r.closed, r.killed = true, true
+	if err := r.cfg.Kill(r.tr); err != nil {
+		r.Fatalf("rank %d: Kill: %v", r.n, err)
 	}
 }

@@ -16,54 +16,54 @@ type region struct {
 }
 
 // region allocates and registers n zeroed bytes.
-func (k *rank) region(n int) *region {
-	k.Helper()
-	m, free, err := k.cfg.Alloc(k.kind, n)
+func (r *rank) region(n int) *region {
+	r.Helper()
+	m, free, err := r.cfg.Alloc(r.kind, n)
 	if err != nil {
-		k.Skipf("cannot allocate %v memory: %v", k.kind, err)
+		r.Skipf("cannot allocate %v memory: %v", r.kind, err)
 	}
-	mr, err := k.tr.Register(m)
+	mr, err := r.tr.Register(m)
 	if err != nil {
 		free()
-		k.Fatalf("rank %d: Register: %v", k.n, err)
+		r.Fatalf("rank %d: Register: %v", r.n, err)
 	}
-	reg := &region{MemoryRegion: mr, rank: k, b: k.cfg.Bytes(m), free: free}
+	reg := &region{MemoryRegion: mr, rank: r, b: r.cfg.Bytes(m), free: free}
 	clear(reg.b) // device memory is uninitialized
-	k.regions = append(k.regions, reg)
+	r.regions = append(r.regions, reg)
 	return reg
 }
 
 // release closes the region and frees its memory. It is idempotent.
-func (m *region) release() error {
-	if m.free == nil {
+func (reg *region) release() error {
+	if reg.free == nil {
 		return nil
 	}
-	if err := m.Close(); err != nil {
+	if err := reg.Close(); err != nil {
 		return err
 	}
-	free := m.free
-	m.free = nil
+	free := reg.free
+	reg.free = nil
 	return free()
 }
 
 // filled returns a region that holds pattern(n, seed).
-func (k *rank) filled(n int, seed uint64) *region {
-	k.Helper()
-	reg := k.region(n)
+func (r *rank) filled(n int, seed uint64) *region {
+	r.Helper()
+	reg := r.region(n)
 	fill(reg.b, seed)
 	return reg
 }
 
 // wantBytes checks that the bytes at off equal want.
-func (m *region) wantBytes(what string, off int, want []byte) {
-	m.rank.Helper()
-	got := m.b[off : off+len(want)]
+func (reg *region) wantBytes(what string, off int, want []byte) {
+	reg.rank.Helper()
+	got := reg.b[off : off+len(want)]
 	if bytes.Equal(got, want) {
 		return
 	}
 	for i := range want {
 		if got[i] != want[i] {
-			m.rank.Errorf("%s: byte %d of %d is %#x, want %#x", what, i, len(want), got[i], want[i])
+			reg.rank.Errorf("%s: byte %d of %d is %#x, want %#x", what, i, len(want), got[i], want[i])
 			return
 		}
 	}

@@ -140,8 +140,8 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		t.Skipf("cannot allocate %v memory: %v", kind, err)
 	}
 	defer free()
-	r := newFixture(t, cfg, kind)
-	tr := r.open(1)[0].tr
+	f := newFixture(t, cfg, kind)
+	tr := f.open(1)[0].tr
 	if tr.Caps().Supports(kind) {
 		if kind != mem.Host { // Run has already covered host memory
 			runAll(t, cfg, kind, memoryTests)
@@ -153,5 +153,5 @@ func runMemory(t *testing.T, cfg Config, kind mem.Kind) {
 		reg.Close()
 		t.Fatalf("Register accepted %v memory, which is not in Caps.Kinds", kind)
 	}
-	r.wantError(err, transport.ErrNotSupported)
+	f.wantError(err, transport.ErrNotSupported)
 }

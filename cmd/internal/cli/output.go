@@ -25,35 +25,35 @@ type outputFile struct {
 
 // Add registers write as the producer of path. "-" is standard output, and an empty path is
 // ignored. Errors are reported by Err.
-func (r *OutputFiles) Add(path string, write func(io.Writer) error) {
-	if path == "" || r.err != nil {
+func (o *OutputFiles) Add(path string, write func(io.Writer) error) {
+	if path == "" || o.err != nil {
 		return
 	}
 	f := outputFile{path: path, write: write}
 	if path != "-" {
-		if slices.ContainsFunc(r.files, func(other outputFile) bool { return other.path == path }) {
-			r.err = fmt.Errorf("%s is used for two outputs; use different files", path)
+		if slices.ContainsFunc(o.files, func(other outputFile) bool { return other.path == path }) {
+			o.err = fmt.Errorf("%s is used for two outputs; use different files", path)
 			return
 		}
-		if f.file, r.err = bench.CreateOutFile(path); r.err != nil {
+		if f.file, o.err = bench.CreateOutFile(path); o.err != nil {
 			return
 		}
 	}
-	r.files = append(r.files, f)
+	o.files = append(o.files, f)
 }
 
 // Err returns the first error from Add as a UsageError.
-func (r *OutputFiles) Err() error {
-	if r.err != nil {
-		return Usagef("%w", r.err)
+func (o *OutputFiles) Err() error {
+	if o.err != nil {
+		return Usagef("%w", o.err)
 	}
 	return nil
 }
 
 // Finish writes all files.
-func (r *OutputFiles) Finish() error {
+func (o *OutputFiles) Finish() error {
 	var errs []error
-	for _, f := range r.files {
+	for _, f := range o.files {
 		if f.file == nil {
 			errs = append(errs, f.write(os.Stdout))
 		} else {
@@ -64,8 +64,8 @@ func (r *OutputFiles) Finish() error {
 }
 
 // Close discards any files that Finish has not written.
-func (r *OutputFiles) Close() {
-	for _, f := range r.files {
+func (o *OutputFiles) Close() {
+	for _, f := range o.files {
 		if f.file != nil {
 			_ = f.file.Close() // usually already closed by Finish
 		}

@@ -113,7 +113,7 @@ func candidates(h *placement.Hint, within *fwk.Placement, running map[string]boo
 		locations[i], free[n] = placement.LocationFromLabels(n.Node().Name, n.Node().Labels, h), podCapacity(n, requests)
 	}
 	var outermost []*fwk.Placement
-	for level, w := range h.Levels {
+	for level, pref := range h.Levels {
 		outermost = domains(h, level, within, locations, running)
 		capacity, fitting := map[*fwk.Placement]int{}, []*fwk.Placement(nil)
 		for _, d := range outermost {
@@ -125,10 +125,10 @@ func candidates(h *placement.Hint, within *fwk.Placement, running map[string]boo
 			}
 		}
 		slices.SortStableFunc(fitting, func(a, b *fwk.Placement) int { return cmp.Compare(capacity[a], capacity[b]) })
-		if !w.Required && len(fitting) > maxCandidates {
+		if !pref.Required && len(fitting) > maxCandidates {
 			fitting = fitting[:maxCandidates]
 		}
-		if all = append(all, fitting...); w.Required {
+		if all = append(all, fitting...); pref.Required {
 			break
 		}
 	}
@@ -141,7 +141,7 @@ func candidates(h *placement.Hint, within *fwk.Placement, running map[string]boo
 // domains returns the domains of level that contain all nodes in running. locations[i] is the
 // location of within.Nodes[i]. An unlabeled node belongs to no intermediate domain.
 func domains(h *placement.Hint, level int, within *fwk.Placement, locations []string, running map[string]bool) (all []*fwk.Placement) {
-	byName, has := map[string]*fwk.Placement{}, map[string]int{}
+	byName, numRunning := map[string]*fwk.Placement{}, map[string]int{}
 	for i, n := range within.Nodes {
 		name := "all"
 		if level < len(h.Levels)-1 {
@@ -158,14 +158,14 @@ func domains(h *placement.Hint, level int, within *fwk.Placement, locations []st
 		}
 		d.Nodes = append(d.Nodes, n)
 		if running[n.Node().Name] {
-			has[name]++
+			numRunning[name]++
 		}
 	}
 	if len(running) == 0 {
 		return all
 	}
 	for name, d := range byName {
-		if has[name] == len(running) {
+		if numRunning[name] == len(running) {
 			return []*fwk.Placement{d}
 		}
 	}
@@ -174,22 +174,22 @@ func domains(h *placement.Hint, level int, within *fwk.Placement, locations []st
 
 // podCapacity returns how many more pods with the given requests fit on n.
 func podCapacity(n fwk.NodeInfo, requests v1.ResourceList) int {
-	has, requested := n.GetAllocatable(), n.GetRequested()
-	fits := int64(has.GetAllowedPodNumber() - len(n.GetPods()))
+	allocatable, requested := n.GetAllocatable(), n.GetRequested()
+	fits := int64(allocatable.GetAllowedPodNumber() - len(n.GetPods()))
 	for name, q := range requests {
-		var free, each int64
+		var free, perPod int64
 		switch name {
 		case v1.ResourceCPU:
-			free, each = has.GetMilliCPU()-requested.GetMilliCPU(), q.MilliValue()
+			free, perPod = allocatable.GetMilliCPU()-requested.GetMilliCPU(), q.MilliValue()
 		case v1.ResourceMemory:
-			free, each = has.GetMemory()-requested.GetMemory(), q.Value()
+			free, perPod = allocatable.GetMemory()-requested.GetMemory(), q.Value()
 		case v1.ResourceEphemeralStorage:
-			free, each = has.GetEphemeralStorage()-requested.GetEphemeralStorage(), q.Value()
+			free, perPod = allocatable.GetEphemeralStorage()-requested.GetEphemeralStorage(), q.Value()
 		default:
-			free, each = has.GetScalarResources()[name]-requested.GetScalarResources()[name], q.Value()
+			free, perPod = allocatable.GetScalarResources()[name]-requested.GetScalarResources()[name], q.Value()
 		}
-		if each > 0 {
-			fits = min(fits, free/each)
+		if perPod > 0 {
+			fits = min(fits, free/perPod)
 		}
 	}
 	return int(max(fits, 0))
@@ -225,25 +225,25 @@ func (p *Plugin) ScorePlacement(
 
 // topology builds a topology and a placement from the node name of each rank.
 func (p *Plugin) topology(h *placement.Hint, names []string) (*placement.Topology, placement.Placement, error) {
-	at, nodes := map[string]int{}, []placement.Node(nil)
+	index, nodes := map[string]int{}, []placement.Node(nil)
 	var ranks placement.Placement
 	for _, name := range names {
-		if _, ok := at[name]; !ok {
+		if _, ok := index[name]; !ok {
 			info, err := p.handle.SnapshotSharedLister().NodeInfos().Get(name)
 			if err != nil {
 				return nil, nil, err
 			}
 			location := placement.LocationFromLabels(name, info.Node().Labels, h)
 			var domains []string
-			for _, w := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
-				_, domain, _ := strings.Cut(path.Base(placement.Domain(location, w.Name)), "=")
+			for _, pref := range slices.Backward(h.Levels[1 : len(h.Levels)-1]) {
+				_, domain, _ := strings.Cut(path.Base(placement.Domain(location, pref.Name)), "=")
 				// An unlabeled node gets a domain of its own.
 				domains = append(domains, cmp.Or(domain, "none-"+name))
 			}
-			at[name] = len(nodes)
+			index[name] = len(nodes)
 			nodes = append(nodes, placement.Node{Name: name, Location: strings.Join(domains, "/")})
 		}
-		ranks = append(ranks, at[name])
+		ranks = append(ranks, index[name])
 	}
 	t, err := h.Topology(nodes)
 	return t, ranks, err

@@ -24,14 +24,14 @@ func TestMain(m *testing.M) {
 }
 
 // hosts marks t as slow and parallel, and creates n hosts for it.
-func hosts(t *testing.T, n int, wires ...testhosts.LAN) []*testhosts.Host {
-	return network(t, n, wires...).Hosts
+func hosts(t *testing.T, n int, lans ...testhosts.LAN) []*testhosts.Host {
+	return network(t, n, lans...).Hosts
 }
 
-func network(t *testing.T, n int, wires ...testhosts.LAN) *testhosts.Network {
+func network(t *testing.T, n int, lans ...testhosts.LAN) *testhosts.Network {
 	testenv.Long(t)
 	t.Parallel()
-	return testhosts.New(t, n, wires...)
+	return testhosts.New(t, n, lans...)
 }
 
 // start starts all ranks of jobs. Their output is logged if t fails.

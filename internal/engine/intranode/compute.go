@@ -33,8 +33,8 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 		n.signal(signal)
 		return nil
 	case program.Await:
-		for _, p := range o.From {
-			if err := n.waitSignal(ctx, int(n.index[p.N]), n.awaited(o), signal); err != nil {
+		for _, loc := range o.From {
+			if err := n.waitSignal(ctx, int(n.index[loc.N]), n.awaited(o), signal); err != nil {
 				return err
 			}
 		}
@@ -69,8 +69,8 @@ func (n *Node) awaited(o *program.Op) []int {
 		return n.Ranks
 	}
 	n.op.awaited = n.op.awaited[:0]
-	for _, p := range o.From {
-		n.op.awaited = append(n.op.awaited, int(p.N))
+	for _, loc := range o.From {
+		n.op.awaited = append(n.op.awaited, int(loc.N))
 	}
 	return n.op.awaited
 }
@@ -99,38 +99,38 @@ func (n *Node) resultOffset(rank int, c *job.Chunk) int {
 	return at
 }
 
-// runTile runs a Reduce or Copy on p.
-func (n *Node) runTile(o *program.Op, p chunkRange) (err error) {
-	r := &n.op
-	dst := n.target(o.To, p)
-	if o.Kind == program.Copy && r.mode == crossMemory && o.From[0].In != program.Source {
-		return n.readPeer(dst.Bytes(), o.From[0], p)
+// runTile runs a Reduce or Copy on cr.
+func (n *Node) runTile(o *program.Op, cr chunkRange) (err error) {
+	op := &n.op
+	dst := n.target(o.To, cr)
+	if o.Kind == program.Copy && op.mode == crossMemory && o.From[0].In != program.Source {
+		return n.readPeer(dst.Bytes(), o.From[0], cr)
 	}
-	r.operands = r.operands[:0]
+	op.operands = op.operands[:0]
 	for i, from := range o.From {
-		x, err := n.operand(from, p, i)
+		x, err := n.operand(from, cr, i)
 		if err != nil {
 			return err
 		}
-		r.operands = append(r.operands, x)
+		op.operands = append(op.operands, x)
 	}
 	switch {
 	case o.Kind == program.Reduce:
 		ranks := 0
 		if o.Finish {
-			ranks = r.NumInputs()
+			ranks = op.NumInputs()
 		}
-		err = r.queue.Stream.Reduce(r.Job.Reducer, dst, ranks, r.operands...)
-	case dst.Address() != r.operands[0].Address():
-		err = r.queue.Stream.Copy(dst, r.operands[0])
+		err = op.queue.Stream.Reduce(op.Job.Reducer, dst, ranks, op.operands...)
+	case dst.Address() != op.operands[0].Address():
+		err = op.queue.Stream.Copy(dst, op.operands[0])
 	}
-	for _, also := range o.CopyTo {
+	for _, target := range o.CopyTo {
 		if err == nil {
-			err = r.queue.Stream.Copy(n.target(also, p), dst)
+			err = op.queue.Stream.Copy(n.target(target, cr), dst)
 		}
 	}
 	if err == nil && o.Kind == program.Reduce && n.stagesResult(o) {
-		err = r.queue.Stream.Copy(n.block(n.localRank, p), dst)
+		err = op.queue.Stream.Copy(n.block(n.localRank, cr), dst)
 	}
 	return err
 }
@@ -141,57 +141,57 @@ func (n *Node) stagesResult(o *program.Op) bool {
 	return n.op.mode == staged && o.To.In == program.Result && n.needsResult(n.Rank) && n.members[n.localRank].dst.Len() == 0
 }
 
-// target returns the memory for p at the destination to. A slot maps to this rank's staging block.
-func (n *Node) target(to program.Location, p chunkRange) mem.Memory {
+// target returns the memory for cr at the destination to. A slot maps to this rank's staging block.
+func (n *Node) target(to program.Location, cr chunkRange) mem.Memory {
 	rank := n.Rank
 	switch to.In {
 	case program.Slot:
-		return n.block(n.localRank, p)
+		return n.block(n.localRank, cr)
 	case program.PeerResult:
 		rank = int(to.N)
 	}
-	at := n.resultOffset(rank, p.Chunk) + p.off
+	at := n.resultOffset(rank, cr.Chunk) + cr.off
 	if rank == n.Rank {
-		return n.op.Result.Memory(at, p.bytes)
+		return n.op.Result.Memory(at, cr.bytes)
 	}
-	return n.Result(rank, at, p.bytes)
+	return n.Result(rank, at, cr.bytes)
 }
 
-// operand returns the memory for p at from, which is the kth operand of an operation.
-func (n *Node) operand(from program.Location, p chunkRange, k int) (mem.Memory, error) {
+// operand returns the memory for cr at from, which is the kth operand of an operation.
+func (n *Node) operand(from program.Location, cr chunkRange, k int) (mem.Memory, error) {
 	switch from.In {
 	case program.Source:
-		return n.op.Source.Memory(n.sourceOffset(n.Rank, p.Chunk)+p.off, p.bytes), nil
+		return n.op.Source.Memory(n.sourceOffset(n.Rank, cr.Chunk)+cr.off, cr.bytes), nil
 	case program.Result:
-		return n.target(from, p), nil
+		return n.target(from, cr), nil
 	}
 	i := int(n.index[from.N])
 	m := &n.members[i]
-	switch buffer, at := n.buffer(m, from, p); {
+	switch buffer, at := n.buffer(m, from, cr); {
 	case buffer.Len() > 0:
-		return buffer.Slice(at, p.bytes), nil
+		return buffer.Slice(at, cr.bytes), nil
 	case n.op.mode == crossMemory:
-		scratch, err := n.scratch(k, p.bytes)
+		scratch, err := n.scratch(k, cr.bytes)
 		if err != nil {
 			return mem.Memory{}, err
 		}
-		return mem.Bytes(scratch), n.readPeer(scratch, from, p)
+		return mem.Bytes(scratch), n.readPeer(scratch, from, cr)
 	}
-	return n.block(i, p), nil
+	return n.block(i, cr), nil
 }
 
-// buffer returns m's mapped source or result, and the offset of p in it.
-func (n *Node) buffer(m *member, from program.Location, p chunkRange) (buffer mem.Memory, at int) {
+// buffer returns m's mapped source or result, and the offset of cr in it.
+func (n *Node) buffer(m *member, from program.Location, cr chunkRange) (buffer mem.Memory, at int) {
 	if from.In == program.PeerSource {
-		return m.src, n.sourceOffset(int(from.N), p.Chunk) + p.off
+		return m.src, n.sourceOffset(int(from.N), cr.Chunk) + cr.off
 	}
-	return m.dst, n.resultOffset(int(from.N), p.Chunk) + p.off
+	return m.dst, n.resultOffset(int(from.N), cr.Chunk) + cr.off
 }
 
-// readPeer copies p from a peer's buffer to dst, using CMA unless the buffer is shared.
-func (n *Node) readPeer(dst []byte, from program.Location, p chunkRange) error {
+// readPeer copies cr from a peer's buffer to dst, using CMA unless the buffer is shared.
+func (n *Node) readPeer(dst []byte, from program.Location, cr chunkRange) error {
 	m := &n.members[n.index[from.N]]
-	buffer, at := n.buffer(m, from, p)
+	buffer, at := n.buffer(m, from, cr)
 	if buffer.Len() > 0 {
 		copy(dst, buffer.Bytes()[at:])
 		return nil

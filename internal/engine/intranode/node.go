@@ -26,7 +26,7 @@ type LocalGroup struct {
 
 // MayUseCMA reports whether CMA is a candidate strategy for a collective. For reductions it pays
 // off only with two ranks.
-func (s *LocalGroup) MayUseCMA(reduces bool) bool { return s.CMA && (len(s.Ranks) == 2 || !reduces) }
+func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && (len(g.Ranks) == 2 || !reduces) }
 
 // Config configures a Node. It must be the same on all local ranks.
 type Config struct {
@@ -76,28 +76,28 @@ type member struct {
 	src, dst mem.Memory // mapped buffers; empty if non-shared or absent
 }
 
-// New returns a Node for the group s. It submits CPU work to queue.
-func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
-	ranks := len(s.Ranks)
+// New returns a Node for the group g. It submits CPU work to queue.
+func New(g LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *staging.Queue, d Devices) (*Node, error) {
+	ranks := len(g.Ranks)
 	n := &Node{
-		LocalGroup: s, Config: c, control: control, pool: pool, localRank: -1,
+		LocalGroup: g, Config: c, control: control, pool: pool, localRank: -1,
 		spins: spinsOversubscribed, segments: make([]segment, ranks),
 		members: make([]member, ranks), selectors: selectors{},
 		devices: devices{Devices: d, host: queue, imports: map[string]imported{}},
 	}
 	n.op.queue = queue
-	for i, rank := range s.Ranks {
+	for i, rank := range g.Ranks {
 		for len(n.index) <= rank {
 			n.index = append(n.index, -1)
 		}
 		n.index[rank] = int16(i)
-		b := s.SharedMemory.ControlSegment(rank)
+		b := g.SharedMemory.ControlSegment(rank)
 		if len(b) < blocksOffset {
 			return nil, fmt.Errorf("intranode: control segment of rank %d has %d bytes, want at least %d",
 				rank, len(b), blocksOffset)
 		}
 		n.segments[i] = newSegment(b)
-		if rank == s.Rank {
+		if rank == g.Rank {
 			n.localRank = i
 		}
 	}
@@ -105,7 +105,7 @@ func New(s LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 		n.spins = spins
 	}
 	if n.localRank < 0 {
-		return nil, fmt.Errorf("intranode: rank %d is not among the local ranks %v", s.Rank, s.Ranks)
+		return nil, fmt.Errorf("intranode: rank %d is not among the local ranks %v", g.Rank, g.Ranks)
 	}
 	return n, nil
 }

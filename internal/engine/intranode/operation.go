@@ -68,16 +68,16 @@ func newPartition(j *job.Job, capacity int) partition {
 	if capacity == 0 || j.MaxChunkLen*j.SourceChunks <= capacity {
 		return partition{j.MaxChunkLen, 1}
 	}
-	c := partition{size: max(capacity/j.SourceChunks&^63, 64)}
+	p := partition{size: max(capacity/j.SourceChunks&^63, 64)}
 	if j.Reducer != nil {
-		c.size = j.Layout.WholeElements(c.size)
+		p.size = j.Layout.WholeElements(p.size)
 	}
-	c.count = (j.MaxChunkLen + c.size - 1) / c.size
-	return c
+	p.count = (j.MaxChunkLen + p.size - 1) / p.size
+	return p
 }
 
 // piece returns the offset and size of window w within a chunk of the given length.
-func (c *partition) piece(w, length int) (off, bytes int) {
-	off = w * c.size
-	return off, max(0, min(c.size, length-off))
+func (p *partition) piece(w, length int) (off, bytes int) {
+	off = w * p.size
+	return off, max(0, min(p.size, length-off))
 }

@@ -16,27 +16,27 @@ const probeValue = 0x52696e676f204343
 // A Probe is a word of non-shared memory used to test cross-memory attach.
 type Probe struct{ word [8]byte }
 
-// CheckCMA returns nil if this rank can read every peer in s with cross-memory attach. All ranks of
-// s must call it, and each must keep p alive until all calls have returned.
-func (p *Probe) CheckCMA(ctx context.Context, s *LocalGroup) error {
+// CheckCMA returns nil if this rank can read every peer in g with cross-memory attach. All ranks of
+// g must call it, and each must keep p alive until all calls have returned.
+func (p *Probe) CheckCMA(ctx context.Context, g *LocalGroup) error {
 	binary.LittleEndian.PutUint64(p.word[:], probeValue)
-	own := newSegment(s.SharedMemory.ControlSegment(s.Rank))
+	own := newSegment(g.SharedMemory.ControlSegment(g.Rank))
 	*own.probe = uint64(mem.Bytes(p.word[:]).Address())
 	atomic.StoreUint64(own.probed, 1)
-	s.SharedMemory.Notify()
+	g.SharedMemory.Notify()
 	for reached := false; !reached; {
 		var err error
-		if reached, err = s.SharedMemory.Await(ctx, s.Ranks, probedOffset, 1); err != nil {
+		if reached, err = g.SharedMemory.Await(ctx, g.Ranks, probedOffset, 1); err != nil {
 			return err
 		}
 	}
-	for _, rank := range s.Ranks {
-		if rank == s.Rank {
+	for _, rank := range g.Ranks {
+		if rank == g.Rank {
 			continue
 		}
-		b := newSegment(s.SharedMemory.ControlSegment(rank))
+		seg := newSegment(g.SharedMemory.ControlSegment(rank))
 		var got [8]byte
-		if err := s.SharedMemory.ReadCMA(got[:], rank, uintptr(*b.probe)); err != nil {
+		if err := g.SharedMemory.ReadCMA(got[:], rank, uintptr(*seg.probe)); err != nil {
 			return err
 		}
 		if got != p.word {

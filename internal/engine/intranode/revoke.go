@@ -42,10 +42,10 @@ func (n *Node) HandleFailure(err *error) {
 	if *err == nil {
 		return
 	}
-	access, r := &n.peerAccess, &n.op
-	access.failed, access.writable = access.exposed || r.OnDevice, extent{}
-	if r.Result.Shared != nil && n.needsResult(n.Rank) { // otherwise peers never write the result
-		access.writable = extent{r.Result.Shared, r.Result.Off, r.ResultLen}
+	access, op := &n.peerAccess, &n.op
+	access.failed, access.writable = access.exposed || op.OnDevice, extent{}
+	if op.Result.Shared != nil && n.needsResult(n.Rank) { // otherwise peers never write the result
+		access.writable = extent{op.Result.Shared, op.Result.Off, op.ResultLen}
 	}
 }
 
@@ -103,9 +103,9 @@ func (n *Node) waitRelease(timeout time.Duration) int {
 // mayAccess reports whether local rank i may still access this rank's buffers. A peer that has not
 // started an operation since they were exposed has not seen their handles.
 func (n *Node) mayAccess(i int) bool {
-	b, hdr := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
-	released := atomic.LoadUint64(b.released)
-	start := max(atomic.LoadUint64(&b.headers[0].seq), atomic.LoadUint64(&b.headers[1].seq))
+	seg, hdr := &n.segments[i], n.segments[i].headers[n.counters.headers&1]
+	released := atomic.LoadUint64(seg.released)
+	start := max(atomic.LoadUint64(&seg.headers[0].seq), atomic.LoadUint64(&seg.headers[1].seq))
 	return start >= n.peerAccess.since && released < n.peerAccess.since || // device buffers
 		n.peerAccess.exposed && atomic.LoadUint64(&hdr.seq) == n.counters.headers &&
 			hdr.digest == n.counters.digest && released < n.counters.headers

@@ -34,8 +34,8 @@ func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	s := j.Eager
-	if s == nil || j.MaxSourceLen >= minZeroCopySize {
+	eager := j.Eager
+	if eager == nil || j.MaxSourceLen >= minZeroCopySize {
 		return n.runLarge(ctx, hdr)
 	}
 	buffered := j.MaxSourceLen > inlineSize
@@ -139,14 +139,14 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 		n.op.mode = staged
 		err = n.runWindows(ctx, pullProgram(j))
 	}
-	switch c := n.op.selector; {
+	switch sel := n.op.selector; {
 	case n.op.eager || n.localRank != n.tuningRank():
-	case !c.active: // start timing with the next call
-		c.active = true
+	case !sel.active: // start timing with the next call
+		sel.active = true
 	case n.MayUseCMA(j.Layout.Collective.Reduces()):
-		c.record(strategy, CMA, time.Since(n.op.start))
+		sel.record(strategy, CMA, time.Since(n.op.start))
 	default:
-		c.record(strategy, SmallBlocks, time.Since(n.op.start))
+		sel.record(strategy, SmallBlocks, time.Since(n.op.start))
 	}
 	return err
 }
@@ -219,23 +219,23 @@ func (n *Node) End() {
 // inputs. They are in the eager buffers if buffered is set, and inline in the headers otherwise.
 // Double buffering makes the plan's final barrier unnecessary.
 func (n *Node) computeEager(ctx context.Context, buffered bool) error {
-	s := n.op.Eager
-	for _, rank := range s.From {
+	eager := n.op.Eager
+	for _, rank := range eager.From {
 		i := int(n.index[rank])
-		hdr, err := n.waitHeader(ctx, i, s.From)
+		hdr, err := n.waitHeader(ctx, i, eager.From)
 		if err != nil {
 			return err
 		}
 		if buffered {
-			s.Inputs[rank] = n.eagerBuffer(i)
+			eager.Inputs[rank] = n.eagerBuffer(i)
 		} else {
-			s.Inputs[rank] = hdr.payload()
+			eager.Inputs[rank] = hdr.payload()
 		}
 	}
-	if len(s.From) == len(n.Ranks)-1 {
+	if len(eager.From) == len(n.Ranks)-1 {
 		n.counters.read = n.counters.headers
 	}
-	s.Inputs[n.Rank] = n.op.source
+	eager.Inputs[n.Rank] = n.op.source
 	n.op.ComputeEager()
 	return nil
 }

@@ -53,46 +53,46 @@ const (
 )
 
 // get returns the selector for k, creating it on first use.
-func (w selectors) get(k job.SizeClass) *selector {
-	c := w[k]
-	if c == nil {
-		c = &selector{current: LargeBlocks, next: LargeBlocks, best: LargeBlocks}
-		w[k] = c
+func (s selectors) get(k job.SizeClass) *selector {
+	sel := s[k]
+	if sel == nil {
+		sel = &selector{current: LargeBlocks, next: LargeBlocks, best: LargeBlocks}
+		s[k] = sel
 	}
-	return c
+	return sel
 }
 
 // record notes that strategy took d and picks the next one from LargeBlocks through highest. A
 // trial is compared only with the latest run of the best strategy, because timings drift during
 // warm-up and as buffers move to huge pages.
-func (c *selector) record(strategy, highest CopyStrategy, d time.Duration) {
+func (sel *selector) record(strategy, highest CopyStrategy, d time.Duration) {
 	switch {
-	case strategy == c.best:
-		c.baseline = d
-	case d < c.baseline-c.baseline/minGainDivisor:
-		if c.wins[strategy]++; c.wins[strategy] == winsToSwitch {
-			c.best, c.wins = strategy, [numStrategies]int{}
+	case strategy == sel.best:
+		sel.baseline = d
+	case d < sel.baseline-sel.baseline/minGainDivisor:
+		if sel.wins[strategy]++; sel.wins[strategy] == winsToSwitch {
+			sel.best, sel.wins = strategy, [numStrategies]int{}
 		}
 	default:
-		c.wins[strategy] = max(c.wins[strategy]-1, 0)
+		sel.wins[strategy] = max(sel.wins[strategy]-1, 0)
 	}
-	c.calls++
-	c.next = c.best
-	if every := c.trialInterval(); c.calls%every == 0 {
-		other := LargeBlocks + CopyStrategy(c.calls/every)%(highest-1)
-		if other >= c.best {
+	sel.calls++
+	sel.next = sel.best
+	if every := sel.trialInterval(); sel.calls%every == 0 {
+		other := LargeBlocks + CopyStrategy(sel.calls/every)%(highest-1)
+		if other >= sel.best {
 			other++
 		}
-		c.next = other
+		sel.next = other
 	}
 }
 
 // trialInterval returns the number of calls per trial of an alternative strategy.
-func (c *selector) trialInterval() int {
+func (sel *selector) trialInterval() int {
 	switch {
-	case c.calls < 16:
+	case sel.calls < 16:
 		return 2
-	case c.calls < 1024:
+	case sel.calls < 1024:
 		return 16
 	}
 	return 256

@@ -16,13 +16,13 @@ func (n *Node) CanStage(j *job.Job) bool {
 	return j.MaxSourceLen <= EagerBufferSize || j.Reducer == nil || j.SourceChunks*j.Layout.Elem <= n.BlockSize
 }
 
-// block returns the staging memory for p in the segment of local rank i.
-func (n *Node) block(i int, p chunkRange) mem.Memory {
+// block returns the staging memory for cr in the segment of local rank i.
+func (n *Node) block(i int, cr chunkRange) mem.Memory {
 	if n.op.eager {
-		return mem.Bytes(n.eagerBuffer(i)[n.sourceOffset(n.Ranks[i], p.Chunk)+p.off:][:p.bytes])
+		return mem.Bytes(n.eagerBuffer(i)[n.sourceOffset(n.Ranks[i], cr.Chunk)+cr.off:][:cr.bytes])
 	}
-	at := p.Number%n.op.SourceChunks*n.op.partition.size + p.off - p.w*n.op.partition.size
-	return mem.Bytes(n.segments[i].block(n.counters.windows + p.w)[at:][:p.bytes])
+	at := cr.Number%n.op.SourceChunks*n.op.partition.size + cr.off - cr.w*n.op.partition.size
+	return mem.Bytes(n.segments[i].block(n.counters.windows + cr.w)[at:][:cr.bytes])
 }
 
 // stageIn copies the parts of window w that peers read from this rank's source to its staging

@@ -20,16 +20,16 @@ type piece struct{ dstOff, n, from, srcOff int }
 
 // newEager returns the eager computation for rank me.
 func newEager(l *schedule.Layout, me int) *Eager {
-	s := &Eager{Inputs: make([][]byte, l.Ranks)}
+	e := &Eager{Inputs: make([][]byte, l.Ranks)}
 	contributes := func(from, to int) bool {
 		return from != to && l.HasSource(from) && l.HasResult(to) && from < l.Collective.NumInputs(to, l.Ranks)
 	}
 	for rank := range l.Ranks {
 		if contributes(rank, me) {
-			s.From = append(s.From, rank)
+			e.From = append(e.From, rank)
 		}
 		if contributes(me, rank) {
-			s.To = append(s.To, rank)
+			e.To = append(e.To, rank)
 		}
 	}
 	switch {
@@ -39,42 +39,42 @@ func newEager(l *schedule.Layout, me int) *Eager {
 			at, _ := l.Result(me, c)
 			from := l.Origin(c)
 			off, _ := l.Source(from, c)
-			s.pieces = append(s.pieces, piece{at, l.Len(c), from, off})
+			e.pieces = append(e.pieces, piece{at, l.Len(c), from, off})
 		}
 	case l.Collective.HasBlocks():
 		off, _ := l.Source(me, me)
-		s.pieces = []piece{{0, l.ResultLen(me), 0, off}}
+		e.pieces = []piece{{0, l.ResultLen(me), 0, off}}
 	default:
-		s.pieces = []piece{{0, l.ResultLen(me), 0, 0}}
+		e.pieces = []piece{{0, l.ResultLen(me), 0, 0}}
 	}
-	return s
+	return e
 }
 
 // ComputeEager computes the result from j.Eager.Inputs.
 func (j *Job) ComputeEager() {
-	s := j.Eager
-	for _, p := range s.pieces {
+	e := j.Eager
+	for _, p := range e.pieces {
 		if p.n == 0 {
 			continue
 		}
 		dst := j.Result.Bytes(p.dstOff, p.n)
 		if j.Reducer == nil {
-			copy(dst, s.Inputs[p.from][p.srcOff:])
+			copy(dst, e.Inputs[p.from][p.srcOff:])
 			continue
 		}
-		s.operands = s.operands[:0]
-		for _, x := range s.Inputs[:j.NumInputs()] {
-			s.operands = append(s.operands, x[p.srcOff:][:p.n:p.n])
+		e.operands = e.operands[:0]
+		for _, x := range e.Inputs[:j.NumInputs()] {
+			e.operands = append(e.operands, x[p.srcOff:][:p.n:p.n])
 		}
-		j.Reducer.Reduce(dst, len(s.operands), s.operands...)
+		j.Reducer.Reduce(dst, len(e.operands), e.operands...)
 	}
 }
 
 // ClearBuffers drops all references to the caller's memory and events.
 func (j *Job) ClearBuffers() {
 	j.Source, j.Result, j.WaitEvent, j.DoneEvent = Buffer{}, Buffer{}, nil, nil
-	if s := j.Eager; s != nil {
-		clear(s.Inputs)
-		clear(s.operands)
+	if e := j.Eager; e != nil {
+		clear(e.Inputs)
+		clear(e.operands)
 	}
 }

@@ -25,17 +25,17 @@ type Queue struct {
 
 // NewQueue returns a queue on a new stream of d, traced as stage s. If two queues share a stage,
 // one must set second to keep their spans distinct.
-func NewQueue(d reduce.Device, m *trace.Tracer, s trace.Stage, second bool) (*Queue, error) {
+func NewQueue(d reduce.Device, tracer *trace.Tracer, s trace.Stage, second bool) (*Queue, error) {
 	stream, err := d.NewStream()
 	if err != nil {
 		return nil, err
 	}
-	return &Queue{Stream: stream, tracer: m, stage: s, second: second}, nil
+	return &Queue{Stream: stream, tracer: tracer, stage: s, second: second}, nil
 }
 
 // NewCPUQueue returns a queue that works synchronously on the calling goroutine, traced as stage s.
-func NewCPUQueue(m *trace.Tracer, s trace.Stage) *Queue {
-	return &Queue{Stream: new(reduce.HostStream), tracer: m, stage: s}
+func NewCPUQueue(tracer *trace.Tracer, s trace.Stage) *Queue {
+	return &Queue{Stream: new(reduce.HostStream), tracer: tracer, stage: s}
 }
 
 // spanID returns a trace ID that is unique within the stage.
@@ -62,9 +62,9 @@ func (q *Queue) Convert(id uint64, dst mem.Memory, to reduce.Type, src mem.Memor
 }
 
 // Reduce enqueues a reduction of xs into dst. See reduce.Reducer.
-func (q *Queue) Reduce(id uint64, f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+func (q *Queue) Reduce(id uint64, r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	q.begin(id, dst.Len())
-	return q.end(q.Stream.Reduce(f, dst, ranks, xs...))
+	return q.end(q.Stream.Reduce(r, dst, ranks, xs...))
 }
 
 // Flush enqueues a marker that completes after all earlier work.

@@ -28,8 +28,8 @@ func readCorners(model string, means map[point]step) (map[point]step, error) {
 	}
 	times := map[point]step{}
 	err := readCSV(cornerFiles, "corners/"+model+".csv", columns, func(v []float64) {
-		if t, ok := barycentric(v[:3], v[3:], means); ok {
-			times[pointOf(v)] = t
+		if st, ok := barycentric(v[:3], v[3:], means); ok {
+			times[pointOf(v)] = st
 		}
 	})
 	if errors.Is(err, fs.ErrNotExist) {
@@ -55,12 +55,12 @@ func barycentric(p, corners []float64, means map[point]step) (sum step, ok bool)
 		return sum, false
 	}
 	for i := range n {
-		t, measured := means[pointOf(corners[3*i:])]
+		st, measured := means[pointOf(corners[3*i:])]
 		if !measured {
 			return sum, false
 		}
-		sum.time += weights.AtVec(i) * t.time
-		sum.sync += weights.AtVec(i) * t.sync
+		sum.time += weights.AtVec(i) * st.time
+		sum.sync += weights.AtVec(i) * st.sync
 	}
 	return sum, true
 }

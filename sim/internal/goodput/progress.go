@@ -37,59 +37,59 @@ type state struct {
 }
 
 // Place implements [sim.Progress].
-func (c *jobProgress) Place(now sim.Time, alloc []sim.GPU, launch sim.Time) {
-	if c.gpus > 0 {
-		c.current = c.after(now - c.at)
+func (jp *jobProgress) Place(now sim.Time, alloc []sim.GPU, launch sim.Time) {
+	if jp.gpus > 0 {
+		jp.current = jp.after(now - jp.at)
 	}
-	c.at, c.layout, c.gpus = now, nil, len(alloc)
-	for _, s := range c.cluster.CountByNode(alloc) {
-		c.layout = append(c.layout, s.GPUs)
+	jp.at, jp.layout, jp.gpus = now, nil, len(alloc)
+	for _, nc := range jp.cluster.CountByNode(alloc) {
+		jp.layout = append(jp.layout, nc.GPUs)
 	}
-	if c.gpus > 0 {
-		c.current.launch = math.Ceil(launch.Seconds())
-		c.chooseBatch(&c.current)
-		c.project()
+	if jp.gpus > 0 {
+		jp.current.launch = math.Ceil(launch.Seconds())
+		jp.chooseBatch(&jp.current)
+		jp.project()
 	}
 }
 
 // project computes the state at the end of the current round.
-func (c *jobProgress) project() {
-	c.until = (c.at/round + 1) * round
-	c.projected = c.after(c.until - c.at)
+func (jp *jobProgress) project() {
+	jp.until = (jp.at/round + 1) * round
+	jp.projected = jp.after(jp.until - jp.at)
 }
 
 // Advance implements [sim.Progress].
-func (c *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
-	if c.projected.end > 0 && now >= c.Next(now) {
-		return c.projected.end, true
+func (jp *jobProgress) Advance(now sim.Time) (end sim.Time, ended bool) {
+	if jp.projected.end > 0 && now >= jp.Next(now) {
+		return jp.projected.end, true
 	}
-	if now >= c.until {
-		c.current, c.at = c.projected, c.until
-		c.project()
+	if now >= jp.until {
+		jp.current, jp.at = jp.projected, jp.until
+		jp.project()
 	}
 	return 0, false
 }
 
 // Next implements [sim.Progress]. A completion time can round down to the current instant. The
 // event is then delayed by 1 ns so that a scheduling pass at this instant still sees the job.
-func (c *jobProgress) Next(sim.Time) sim.Time {
+func (jp *jobProgress) Next(sim.Time) sim.Time {
 	switch {
-	case c.gpus == 0:
+	case jp.gpus == 0:
 		return sim.Never
-	case c.projected.end > 0:
-		return max(c.projected.end, c.at+1)
+	case jp.projected.end > 0:
+		return max(jp.projected.end, jp.at+1)
 	}
-	return c.until
+	return jp.until
 }
 
 // after returns the state after running for t, truncated to whole seconds.
-func (c *jobProgress) after(t time.Duration) state {
-	s, seconds := c.current, math.Floor(t.Seconds())
+func (jp *jobProgress) after(t time.Duration) state {
+	s, seconds := jp.current, math.Floor(t.Seconds())
 	elapsed := min(s.launch, seconds)
 	s.launch -= elapsed
 	seconds -= elapsed
 	for seconds > 0 && s.end == 0 {
-		rate, next := c.rate(&s), c.progress(s.epoch+1)
+		rate, next := jp.rate(&s), jp.progress(s.epoch+1)
 		if more := rate * seconds; s.progress+more < next {
 			s.progress += more
 			seconds = 0
@@ -98,80 +98,80 @@ func (c *jobProgress) after(t time.Duration) state {
 			elapsed += part
 			seconds -= part
 			s.progress = next
-			if s.epoch++; s.epoch == c.epochs {
-				s.end = c.at + time.Duration(elapsed)*time.Second
+			if s.epoch++; s.epoch == jp.epochs {
+				s.end = jp.at + time.Duration(elapsed)*time.Second
 			}
 		}
-		c.chooseBatch(&s)
+		jp.chooseBatch(&s)
 	}
 	return s
 }
 
 // rate returns the job's progress per second and updates s.observed and s.peakGPUs.
-func (c *jobProgress) rate(s *state) float64 {
-	batch := c.gpus * s.split.local * s.split.accum
-	s.observed, s.peakGPUs = c.noise(batch, s.epoch), max(s.peakGPUs, c.gpus)
-	return s.observed.gain(float64(batch)/float64(c.minBatch())) / c.steps.forLayout(c.layout, s.split.local).accumulated(s.split)
+func (jp *jobProgress) rate(s *state) float64 {
+	batch := jp.gpus * s.split.local * s.split.accum
+	s.observed, s.peakGPUs = jp.noise(batch, s.epoch), max(s.peakGPUs, jp.gpus)
+	return s.observed.gain(float64(batch)/float64(jp.minBatch())) / jp.steps.forLayout(jp.layout, s.split.local).accumulated(s.split)
 }
 
 // chooseBatch sets s.split for the fixed batch size or, for an adaptive job, the best one.
-func (c *jobProgress) chooseBatch(s *state) {
-	batch := c.batch
+func (jp *jobProgress) chooseBatch(s *state) {
+	batch := jp.batch
 	if batch == 0 {
 		if s.peakGPUs > 0 {
-			s.split, _ = c.best(size{len(c.layout), c.gpus}, s.observed)
+			s.split, _ = jp.best(size{len(jp.layout), jp.gpus}, s.observed)
 			return
 		}
-		batch = max(c.minBatch(), c.minLocal*c.gpus)
+		batch = max(jp.minBatch(), jp.minLocal*jp.gpus)
 	}
-	s.split = c.splitBatch(float64(batch), c.gpus, batch > c.minBatch())
+	s.split = jp.splitBatch(float64(batch), jp.gpus, batch > jp.minBatch())
 }
 
 // Remaining implements [sim.Progress].
-func (c *jobProgress) Remaining() sim.Time {
-	return sim.Time(c.RemainingSeconds(c.job.GPUs) * float64(time.Second))
+func (jp *jobProgress) Remaining() sim.Time {
+	return sim.Time(jp.RemainingSeconds(jp.job.GPUs) * float64(time.Second))
 }
 
 // RemainingSeconds estimates the remaining run time on the given number of packed GPUs, using the
 // submitted batch size.
-func (c *jobProgress) RemainingSeconds(gpus int) float64 {
-	return c.packedStepTime(c.job.Batch, gpus) * c.stepsLeft(c.job.Batch, c.current.epoch)
+func (jp *jobProgress) RemainingSeconds(gpus int) float64 {
+	return jp.packedStepTime(jp.job.Batch, gpus) * jp.stepsLeft(jp.job.Batch, jp.current.epoch)
 }
 
 // MaxGPUs returns the largest number of GPUs the job can use at its submitted batch size.
-func (c *jobProgress) MaxGPUs() int {
-	if c.singleGPU {
+func (jp *jobProgress) MaxGPUs() int {
+	if jp.singleGPU {
 		return 1
 	}
-	return max(1, c.job.Batch/c.minLocal)
+	return max(1, jp.job.Batch/jp.minLocal)
 }
 
 // Adapt enables batch size tuning.
-func (c *jobProgress) Adapt() {
-	if c.batch = 0; c.singleGPU {
-		c.batch = c.maxBatch()
+func (jp *jobProgress) Adapt() {
+	if jp.batch = 0; jp.singleGPU {
+		jp.batch = jp.maxBatch()
 	}
 }
 
 // ScaleLimit returns the largest GPU count the job may scale to, at most twice its peak so far.
-func (c *jobProgress) ScaleLimit() int {
-	if c.singleGPU {
+func (jp *jobProgress) ScaleLimit() int {
+	if jp.singleGPU {
 		return 1
 	}
-	return max(1, min(2*c.current.peakGPUs, c.maxBatch()/c.minLocal))
+	return max(1, min(2*jp.current.peakGPUs, jp.maxBatch()/jp.minLocal))
 }
 
 // Goodput estimates the progress per second on the given number of packed GPUs. The estimate is
 // optimistic: it assumes linear scaling until the job has run, and no inter-node overhead until the
 // job has outgrown one node.
-func (c *jobProgress) Goodput(gpus int) float64 {
-	if c.current.peakGPUs == 0 {
+func (jp *jobProgress) Goodput(gpus int) float64 {
+	if jp.current.peakGPUs == 0 {
 		return float64(gpus)
 	}
-	on := size{1, min(gpus, c.maxBatch()/c.minLocal)}
-	if c.current.peakGPUs > c.gpusPerNode {
-		on.nodes = len(pack(on.gpus, c.gpusPerNode))
+	on := size{1, min(gpus, jp.maxBatch()/jp.minLocal)}
+	if jp.current.peakGPUs > jp.gpusPerNode {
+		on.nodes = len(pack(on.gpus, jp.gpusPerNode))
 	}
-	_, rate := c.best(on, c.current.observed)
+	_, rate := jp.best(on, jp.current.observed)
 	return rate
 }

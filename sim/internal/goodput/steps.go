@@ -12,7 +12,7 @@ import (
 type step struct{ time, sync float64 }
 
 // accumulated returns the step time with gradient accumulation.
-func (t step) accumulated(s split) float64 { return t.time + (t.time-t.sync)*float64(s.accum-1) }
+func (st step) accumulated(s split) float64 { return st.time + (st.time-st.sync)*float64(s.accum-1) }
 
 // size is a job's node count and total GPU count.
 type size struct{ nodes, gpus int }
@@ -54,9 +54,9 @@ func readSteps(model string, files fs.FS) (*steps, error) {
 			layout[i] -= '0'
 			on.gpus += int(layout[i])
 		}
-		t := step{v[2], v[3]}
-		s.layouts[string(layout)] = append(s.layouts[string(layout)], sample{at: v[1], step: t})
-		all[point{on, int(v[1])}] = append(all[point{on, int(v[1])}], t)
+		st := step{v[2], v[3]}
+		s.layouts[string(layout)] = append(s.layouts[string(layout)], sample{at: v[1], step: st})
+		all[point{on, int(v[1])}] = append(all[point{on, int(v[1])}], st)
 	}); err != nil {
 		return nil, err
 	}
@@ -70,9 +70,9 @@ func readSteps(model string, files fs.FS) (*steps, error) {
 	means := map[point]step{}
 	for p, times := range all {
 		sum := step{}
-		for _, t := range times {
-			sum.time += t.time
-			sum.sync += t.sync
+		for _, st := range times {
+			sum.time += st.time
+			sum.sync += st.sync
 		}
 		means[p] = step{sum.time / float64(len(times)), sum.sync / float64(len(times))}
 	}
@@ -116,21 +116,21 @@ func (s *steps) localBatches() (least, most int) {
 // forLayout returns the step time for the given per-node GPU counts in ring order.
 func (s *steps) forLayout(layout []int, local int) step {
 	q := cacheKey{layoutKey(layout), local}
-	if t, known := s.cache[q]; known {
-		return t
+	if st, known := s.cache[q]; known {
+		return st
 	}
-	var t step
+	var st step
 	if measured, ok := s.layouts[q.layout]; ok {
-		t = linear(measured, float64(local))
+		st = linear(measured, float64(local))
 	} else {
 		on := size{nodes: len(layout)}
 		for _, n := range layout {
 			on.gpus += n
 		}
-		t = s.forSize(on, local)
+		st = s.forSize(on, local)
 	}
-	s.cache[q] = t
-	return t
+	s.cache[q] = st
+	return st
 }
 
 // layoutKey returns the lexicographically smallest rotation of layout, since all rotations of a
@@ -151,8 +151,8 @@ func layoutKey(layout []int) string {
 
 // forSize returns the step time for a job size regardless of layout, interpolating if necessary.
 func (s *steps) forSize(on size, local int) step {
-	if t, ok := s.corners[point{on, local}]; ok {
-		return t
+	if st, ok := s.corners[point{on, local}]; ok {
+		return st
 	}
 	return linear(s.sizes, float64(on.nodes), float64(on.gpus), float64(local))
 }

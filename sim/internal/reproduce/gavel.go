@@ -39,10 +39,10 @@ func (d dataDir) gavel() error {
 		return err
 	}
 	var errs []error
-	for i, p := range fixtures {
-		mismatches, makespan, err := p.compare()
+	for i, f := range fixtures {
+		mismatches, makespan, err := f.compare()
 		name := fmt.Sprintf("gavel program %d, makespan", i+1)
-		fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, len(p.Rates), mismatches, p.Makespan, makespan)
+		fmt.Printf("%-44s %6d %6d %14.4f %14.4f\n", name, len(f.Rates), mismatches, f.Makespan, makespan)
 		if err == nil && mismatches > 0 {
 			err = fmt.Errorf("%d objective values differ from the reference", mismatches)
 		}
@@ -54,16 +54,16 @@ func (d dataDir) gavel() error {
 }
 
 // compare counts the objectives with a relative error above 1e-6.
-func (p *gavelFixture) compare() (mismatches int, makespan float64, err error) {
-	homogeneous, heterogeneous := allocate.Problem{GPUs: p.GPUs}, allocate.Problem{GPUs: p.GPUs}
-	for i, rates := range p.Rates {
+func (f *gavelFixture) compare() (mismatches int, makespan float64, err error) {
+	homogeneous, heterogeneous := allocate.Problem{GPUs: f.GPUs}, allocate.Problem{GPUs: f.GPUs}
+	for i, rates := range f.Rates {
 		j := allocate.Job{
-			GPUs:     p.JobGPUs[i],
+			GPUs:     f.JobGPUs[i],
 			Rates:    rates,
-			Weight:   p.Weights[i],
-			Steps:    p.Steps[i],
-			Elapsed:  p.Elapsed[i],
-			Isolated: p.Isolated[i],
+			Weight:   f.Weights[i],
+			Steps:    f.Steps[i],
+			Elapsed:  f.Elapsed[i],
+			Isolated: f.Isolated[i],
 		}
 		heterogeneous.Jobs = append(heterogeneous.Jobs, j)
 		j.Rates = slices.Repeat([]float64{1}, len(rates))
@@ -77,9 +77,9 @@ func (p *gavelFixture) compare() (mismatches int, makespan float64, err error) {
 		}
 		return got
 	}
-	check(p.Homogeneous, homogeneous.Fairness)
-	check(p.Fairness, heterogeneous.Fairness)
-	check(p.FinishTime, heterogeneous.FinishTime)
-	check(p.Throughput, heterogeneous.Throughput)
-	return mismatches, check(p.Makespan, heterogeneous.Makespan), err
+	check(f.Homogeneous, homogeneous.Fairness)
+	check(f.Fairness, heterogeneous.Fairness)
+	check(f.FinishTime, heterogeneous.FinishTime)
+	check(f.Throughput, heterogeneous.Throughput)
+	return mismatches, check(f.Makespan, heterogeneous.Makespan), err
 }

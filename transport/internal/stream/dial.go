@@ -65,13 +65,13 @@ func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.P
 		if err := readFull(nc, b[:1]); err != nil {
 			return err
 		}
-		switch v := wire.HelloStatus(b[0]); v {
+		switch status := wire.HelloStatus(b[0]); status {
 		case wire.Accepted:
 			return nil
 		case wire.ListenerClosed:
-			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, v)
+			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
 		default:
-			return fmt.Errorf("handshake rejected: %v", v)
+			return fmt.Errorf("handshake rejected: %v", status)
 		}
 	})
 }

@@ -32,10 +32,10 @@ type incomingConn struct {
 	peer transport.Peer
 }
 
-// reject sends status v to the dialer and closes the connection.
-func (a incomingConn) reject(v wire.HelloStatus) {
-	a.Write([]byte{byte(v)})
-	a.Close()
+// reject sends status status to the dialer and closes the connection.
+func (in incomingConn) reject(status wire.HelloStatus) {
+	in.Write([]byte{byte(status)})
+	in.Close()
 }
 
 // Serve starts accepting connections. Transports in one process share a listening socket if their
@@ -72,17 +72,17 @@ func (l *listener) Addr() string { return l.addr }
 
 func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 	for {
-		if a, ok := l.next(); ok {
-			c, err := newConn(l.t, a.Conn, a.peer)
+		if in, ok := l.next(); ok {
+			c, err := newConn(l.t, in.Conn, in.peer)
 			if err != nil {
-				l.unclaim(a.peer)
-				return nil, l.t.OpError("accept", a.peer.Rank, err)
+				l.unclaim(in.peer)
+				return nil, l.t.OpError("accept", in.peer.Rank, err)
 			}
 			if c.sendHelloStatus(wire.Accepted) {
 				return c, l.t.addConn(c)
 			}
 			c.abandon()
-			l.unclaim(a.peer)
+			l.unclaim(in.peer)
 			continue
 		}
 		select {
@@ -96,17 +96,17 @@ func (l *listener) Accept(ctx context.Context) (transport.Conn, error) {
 }
 
 // next dequeues the oldest connection.
-func (l *listener) next() (a incomingConn, ok bool) {
+func (l *listener) next() (in incomingConn, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.ready) == 0 {
-		return a, false
+		return in, false
 	}
-	a = l.ready[0]
+	in = l.ready[0]
 	if l.ready = l.ready[1:]; len(l.ready) > 0 {
 		l.signalReady() // another Accept call may be waiting
 	}
-	return a, true
+	return in, true
 }
 
 func (l *listener) signalReady() {
@@ -118,7 +118,7 @@ func (l *listener) signalReady() {
 
 // Close stops listening and rejects the connections that are still queued.
 func (l *listener) Close() error {
-	return l.shutdown(func(a incomingConn) { a.reject(wire.ListenerClosed) })
+	return l.shutdown(func(in incomingConn) { in.reject(wire.ListenerClosed) })
 }
 
 // shutdown closes the listener and calls drop for each queued connection.
@@ -134,8 +134,8 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 	l.mu.Unlock()
 	close(l.quit)
 	l.mux.unregister(l)
-	for _, a := range ready {
-		drop(a)
+	for _, in := range ready {
+		drop(in)
 	}
 	l.t.clearListener(l)
 	return l.mux.release()
@@ -144,50 +144,50 @@ func (l *listener) shutdown(drop func(incomingConn)) error {
 // admit validates an authenticated connection, then queues it for Accept or passes it to
 // Config.Divert.
 func (l *listener) admit(nc net.Conn, h wire.Hello) (wire.HelloStatus, error) {
-	a := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
+	in := incomingConn{nc, transport.Peer{Rank: int(h.From), Lane: int(h.Lane)}}
 	if int(h.WorldSize) != l.t.id.WorldSize {
 		return wire.WrongWorldSize, nil
 	}
 	if l.t.cfg.CheckPeer != nil {
-		if err := l.t.cfg.CheckPeer(nc, a.peer); err != nil {
+		if err := l.t.cfg.CheckPeer(nc, in.peer); err != nil {
 			return 0, err
 		}
 	}
-	if a.peer.Lane >= FirstDivertedLane {
-		if !l.claim(a.peer) {
+	if in.peer.Lane >= FirstDivertedLane {
+		if !l.claim(in.peer) {
 			return wire.Duplicate, nil
 		}
-		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, a.peer) {
-			l.unclaim(a.peer)
-			return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, a.peer.Lane)
+		if l.t.cfg.Divert == nil || !l.t.cfg.Divert(nc, in.peer) {
+			l.unclaim(in.peer)
+			return 0, fmt.Errorf("%w: no handler for lane %d", transport.ErrInvalid, in.peer.Lane)
 		}
 		return wire.Accepted, nil
 	}
-	return l.enqueue(a), nil
+	return l.enqueue(in), nil
 }
 
 // AcceptDiverted completes the handshake of a connection that was passed to Config.Divert.
 func AcceptDiverted(nc net.Conn) { nc.Write([]byte{byte(wire.Accepted)}) }
 
 // enqueue queues a connection for Accept.
-func (l *listener) enqueue(a incomingConn) wire.HelloStatus {
+func (l *listener) enqueue(in incomingConn) wire.HelloStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
 		return wire.ListenerClosed
 	}
 	for i, other := range l.ready {
-		if other.peer == a.peer { // the dialer is retrying, so the queued connection is stale
+		if other.peer == in.peer { // the dialer is retrying, so the queued connection is stale
 			other.Close()
-			l.ready[i] = a
+			l.ready[i] = in
 			return wire.Accepted
 		}
 	}
-	if l.claimed[a.peer] {
+	if l.claimed[in.peer] {
 		return wire.Duplicate
 	}
-	l.claimed[a.peer] = true
-	l.ready = append(l.ready, a)
+	l.claimed[in.peer] = true
+	l.ready = append(l.ready, in)
 	l.signalReady()
 	return wire.Accepted
 }
@@ -209,11 +209,11 @@ func (l *listener) unclaim(p transport.Peer) {
 }
 
 // sendHelloStatus replies to the dialer's hello. It returns false if the dialer has disconnected.
-func (c *conn) sendHelloStatus(v wire.HelloStatus) bool {
+func (c *conn) sendHelloStatus(status wire.HelloStatus) bool {
 	var b [1]byte
 	if _, _, err := unix.Recvfrom(c.fd, b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT); err != unix.EAGAIN {
 		return false
 	}
-	unix.Write(c.fd, []byte{byte(v)})
+	unix.Write(c.fd, []byte{byte(status)})
 	return true
 }

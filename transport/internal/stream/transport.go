@@ -156,7 +156,7 @@ func (t *Transport) Kill() {
 	l := t.listener
 	t.mu.Unlock()
 	if l != nil {
-		l.shutdown(func(a incomingConn) { a.Close() })
+		l.shutdown(func(in incomingConn) { in.Close() })
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

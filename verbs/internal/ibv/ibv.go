@@ -244,21 +244,21 @@ func (p *QP) Init(port int) error {
 }
 
 // Connect moves the QP from INIT through RTR to RTS.
-func (p *QP) Connect(l *ConnectParams) error {
+func (p *QP) Connect(params *ConnectParams) error {
 	c := C.struct_connect_params{
-		gid:           *(*C.union_gid)(unsafe.Pointer(&l.GID)),
-		dest_qp_num:   C.uint32_t(l.DestQPNum),
-		sq_psn:        C.uint32_t(l.SendPSN),
-		rq_psn:        C.uint32_t(l.ReceivePSN),
-		mtu:           C.uint32_t(l.MTU),
-		lid:           C.uint16_t(l.LID),
-		port:          C.uint8_t(l.Port),
-		gid_index:     C.uint8_t(l.GIDIndex),
-		traffic_class: C.uint8_t(l.TrafficClass),
-		timeout:       C.uint8_t(l.Timeout),
-		retry_cnt:     C.uint8_t(l.Retries),
+		gid:           *(*C.union_gid)(unsafe.Pointer(&params.GID)),
+		dest_qp_num:   C.uint32_t(params.DestQPNum),
+		sq_psn:        C.uint32_t(params.SendPSN),
+		rq_psn:        C.uint32_t(params.ReceivePSN),
+		mtu:           C.uint32_t(params.MTU),
+		lid:           C.uint16_t(params.LID),
+		port:          C.uint8_t(params.Port),
+		gid_index:     C.uint8_t(params.GIDIndex),
+		traffic_class: C.uint8_t(params.TrafficClass),
+		timeout:       C.uint8_t(params.Timeout),
+		retry_cnt:     C.uint8_t(params.Retries),
 	}
-	if l.Global {
+	if params.Global {
 		c.global = 1
 	}
 	return checkErrno("connect queue pair", C.ringo_connect_qp(p.q, &c))

@@ -35,8 +35,8 @@ var setupFields = []struct {
 		return listOf(r.Results, func(x bench.Result) string { return x.Algorithm })
 	}},
 	{"pipeline", func(r *bench.Report) string {
-		c := r.Config
-		return fmt.Sprintf("sub-chunk %s, depth %d, connections %d", bench.FormatSize(c.SubChunk), c.Depth, c.Conns)
+		setup := r.Config
+		return fmt.Sprintf("sub-chunk %s, depth %d, connections %d", bench.FormatSize(setup.SubChunk), setup.Depth, setup.Conns)
 	}},
 }
 

@@ -10,7 +10,7 @@ import (
 
 // RDMA reads the counters of ports.
 func RDMA(ports []verbs.Port) Snapshot {
-	r := Snapshot{}
+	s := Snapshot{}
 	for _, p := range ports {
 		values := map[string]uint64{}
 		// Either directory may be missing: Soft-RoCE has only hw_counters, and old drivers have
@@ -21,9 +21,9 @@ func RDMA(ports []verbs.Port) Snapshot {
 				values[e.Name] = e.Value
 			}
 		}
-		r[p.String()] = values
+		s[p.String()] = values
 	}
-	return r
+	return s
 }
 
 // Interface returns the network interface of p, such as "ens1f0" or "ib0", or "" if none is visible

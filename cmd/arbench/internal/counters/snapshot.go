@@ -14,8 +14,8 @@ type Snapshot map[string]map[string]uint64
 
 // Since returns the counters that increased since before, most severe first. If before is nil, it
 // returns all nonzero counters. The caller sets Host and Interface.
-func (r Snapshot) Since(before Snapshot) (changed []bench.NetworkCounter) {
-	devices := slices.Sorted(maps.Keys(r))
+func (s Snapshot) Since(before Snapshot) (changed []bench.NetworkCounter) {
+	devices := slices.Sorted(maps.Keys(s))
 	for _, kind := range kinds {
 		for _, name := range kind.names {
 			for _, device := range devices {
@@ -23,7 +23,7 @@ func (r Snapshot) Since(before Snapshot) (changed []bench.NetworkCounter) {
 				if !known && before != nil { // no baseline
 					continue
 				}
-				if n := delta(prev, r[device][name]); n > 0 {
+				if n := delta(prev, s[device][name]); n > 0 {
 					changed = append(changed, bench.NetworkCounter{Device: device, Name: name, Meaning: kind.meaning, Count: n})
 				}
 			}

@@ -97,8 +97,8 @@ func remedy(path string) string {
 func labelKeys(objects []object) (keys []string) {
 	for _, o := range objects {
 		if hint, err := placement.ParseHint([]byte(stringAt(o, "metadata", "annotations", render.HintAnnotation))); err == nil {
-			for _, w := range hint.Levels {
-				keys = append(keys, w.Label)
+			for _, pref := range hint.Levels {
+				keys = append(keys, pref.Label)
 			}
 		}
 		levels, _ := valueAt(o, "spec", "schedulingConstraints", "topology").([]any)

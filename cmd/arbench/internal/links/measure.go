@@ -42,7 +42,7 @@ var sizes = []int{64 << 10, 256 << 10, 1 << 20, 4 << 20, 16 << 20}
 // flat algorithm. ring must have the same ranks and use the ring algorithm. All ranks must call
 // Measure. It takes a few seconds per doubling of the host count, and longer on slow links.
 func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
-	s := &prober{g: g, minDuration: 100 * time.Millisecond}
+	p := &prober{g: g, minDuration: 100 * time.Millisecond}
 	info := g.Info()
 	sameLevels := true // all locations have the same topology levels
 	for rank, host := range info.Hosts {
@@ -51,50 +51,50 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 			host = node
 		}
 		if rank == 0 {
-			s.names = names
+			p.names = names
 		}
-		sameLevels = sameLevels && slices.Equal(names, s.names)
-		at := slices.Index(s.hosts, host)
+		sameLevels = sameLevels && slices.Equal(names, p.names)
+		at := slices.Index(p.hosts, host)
 		if at < 0 {
-			at = len(s.hosts)
-			s.hosts, s.locations, s.leader = append(s.hosts, host), append(s.locations, location), append(s.leader, rank)
+			at = len(p.hosts)
+			p.hosts, p.locations, p.leader = append(p.hosts, host), append(p.locations, location), append(p.leader, rank)
 		}
-		s.hostOf = append(s.hostOf, at)
+		p.hostOf = append(p.hostOf, at)
 	}
-	m, err := s.measureAll(ctx)
+	m, err := p.measureAll(ctx)
 	if err != nil {
 		return nil, err
 	}
 	r := &Report{}
-	if !sameLevels || len(s.names) == 0 {
-		if s.locations, err = s.broadcastRacks(ctx, m); err != nil {
+	if !sameLevels || len(p.names) == 0 {
+		if p.locations, err = p.broadcastRacks(ctx, m); err != nil {
 			return nil, err
 		}
-		if s.names, r.Inferred = nil, s.locations[0] != ""; r.Inferred {
-			s.names = []string{"rack"}
+		if p.names, r.Inferred = nil, p.locations[0] != ""; r.Inferred {
+			p.names = []string{"rack"}
 		}
 	}
-	levels, err := s.levels(ctx, m)
+	levels, err := p.levels(ctx, m)
 	if err != nil {
 		return nil, err
 	}
 	var nodes []placement.Node
-	for host, name := range s.hosts {
+	for host, name := range p.hosts {
 		slots := 0
-		for _, h := range s.hostOf {
+		for _, h := range p.hostOf {
 			if h == host {
 				slots++
 			}
 		}
-		nodes = append(nodes, placement.Node{Name: name, Location: s.locations[host], Slots: slots})
+		nodes = append(nodes, placement.Node{Name: name, Location: p.locations[host], Slots: slots})
 	}
 	if r.Topology, err = placement.NewTopology(levels, nodes); err != nil {
 		return nil, err
 	}
-	if r.Slow, r.Compared, err = s.findSlow(ctx, m); err != nil {
+	if r.Slow, r.Compared, err = p.findSlow(ctx, m); err != nil {
 		return nil, err
 	}
-	if r.Predictions, err = predictions(ctx, ring, r.Topology, s.hostOf); err != nil {
+	if r.Predictions, err = predictions(ctx, ring, r.Topology, p.hostOf); err != nil {
 		return nil, err
 	}
 	r.Overlap, err = overlap(ctx, ring)
@@ -119,16 +119,16 @@ func parseLocation(location string) (names []string, domains, node string) {
 }
 
 // broadcastRacks returns rank 0's inferred rack assignment on all ranks.
-func (s *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error) {
+func (p *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error) {
 	racks := m.racks()
 	if racks == nil {
-		racks = make([]string, len(s.hosts))
+		racks = make([]string, len(p.hosts))
 	}
 	text := make([]byte, 16*len(racks))
 	for i, name := range racks {
 		copy(text[16*i:], name)
 	}
-	if err := allreduce.Broadcast(ctx, s.g, text, 0); err != nil {
+	if err := allreduce.Broadcast(ctx, p.g, text, 0); err != nil {
 		return nil, err
 	}
 	for i := range racks {

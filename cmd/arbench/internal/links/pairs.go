@@ -51,18 +51,18 @@ func rounds(n int) (all [][]int) {
 
 // measurePairs measures host pairs concurrently and returns the samples by host. partner[h] is the
 // partner of host h, or -1. All ranks must call it with the same partners.
-func (s *prober) measurePairs(ctx context.Context, partner []int) ([]sample, error) {
-	me, color := s.hostOf[s.g.Rank()], allreduce.NoColor
-	if partner[me] >= 0 && s.leader[me] == s.g.Rank() {
+func (p *prober) measurePairs(ctx context.Context, partner []int) ([]sample, error) {
+	me, color := p.hostOf[p.g.Rank()], allreduce.NoColor
+	if partner[me] >= 0 && p.leader[me] == p.g.Rank() {
 		color = min(me, partner[me])
 	}
-	return s.measure(ctx, color)
+	return p.measure(ctx, color)
 }
 
 // measure measures each pair of ranks with the same color: first the latency, then the bandwidth
 // while all pairs are active.
-func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
-	pair, err := s.g.Split(ctx, color, 0)
+func (p *prober) measure(ctx context.Context, color int) ([]sample, error) {
+	pair, err := p.g.Split(ctx, color, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 			return nil, err
 		}
 	}
-	if err := s.g.Barrier(ctx); err != nil { // keep bulk traffic out of the latency test
+	if err := p.g.Barrier(ctx); err != nil { // keep bulk traffic out of the latency test
 		return nil, err
 	}
 	if pair != nil {
@@ -84,19 +84,19 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 			if once, err = timeAllReduce(ctx, pair, size, 2); err != nil {
 				return nil, err
 			}
-			if once >= s.minDuration/8 || size >= lastSize {
+			if once >= p.minDuration/8 || size >= lastSize {
 				break
 			}
 		}
 	}
 	// Run all pairs for the same duration, so that they contend for shared links throughout.
 	slowest := []float64{once.Seconds()}
-	if err := allreduce.AllReduce(ctx, s.g, slowest, reduce.Max); err != nil {
+	if err := allreduce.AllReduce(ctx, p.g, slowest, reduce.Max); err != nil {
 		return nil, err
 	}
 	local := make([]float64, 4)
 	if pair != nil {
-		duration := max(s.minDuration, time.Duration(4*slowest[0]*1e9))
+		duration := max(p.minDuration, time.Duration(4*slowest[0]*1e9))
 		times := int(duration/max(once, 1)) + 1
 		start := time.Now()
 		if _, err = timeAllReduce(ctx, pair, size, times); err != nil {
@@ -107,12 +107,12 @@ func (s *prober) measure(ctx context.Context, color int) ([]sample, error) {
 		local[0], local[1] = latency.Seconds()*1e6, float64(4*size)/max(mean-latency, 1).Seconds()/1e9
 		local[2], local[3] = float64(4*size*times)/1e9, mean.Seconds()*float64(times)
 	}
-	all := make([]float64, 4*s.g.Size())
-	if err := allreduce.AllGather(ctx, s.g, all, local); err != nil {
+	all := make([]float64, 4*p.g.Size())
+	if err := allreduce.AllGather(ctx, p.g, all, local); err != nil {
 		return nil, err
 	}
-	samples := make([]sample, len(s.hosts))
-	for rank, host := range s.hostOf {
+	samples := make([]sample, len(p.hosts))
+	for rank, host := range p.hostOf {
 		if of := all[4*rank:][:4]; of[0] > 0 {
 			samples[host] = sample{of[0], of[1], of[2], of[3]}
 		}
@@ -150,8 +150,8 @@ type matrix [][]sample
 const maxRounds = 63
 
 // measureAll measures all host pairs, or a subset if that would exceed maxRounds.
-func (s *prober) measureAll(ctx context.Context) (matrix, error) {
-	n := len(s.hosts)
+func (p *prober) measureAll(ctx context.Context) (matrix, error) {
+	n := len(p.hosts)
 	m := make(matrix, n)
 	for i := range m {
 		m[i] = make([]sample, n)
@@ -162,7 +162,7 @@ func (s *prober) measureAll(ctx context.Context) (matrix, error) {
 	plan := rounds(n)
 	step := (len(plan) + maxRounds - 1) / maxRounds
 	for r := 0; r < len(plan); r += step {
-		samples, err := s.measurePairs(ctx, plan[r])
+		samples, err := p.measurePairs(ctx, plan[r])
 		if err != nil {
 			return nil, err
 		}

@@ -45,17 +45,17 @@ func (m matrix) racks() []string {
 }
 
 // levels measures the cost of each topology level.
-func (s *prober) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
-	within, err := s.withinHosts(ctx)
+func (p *prober) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
+	within, err := p.withinHosts(ctx)
 	if err != nil {
 		return nil, err
 	}
 	levels = append(levels, placement.Level{Name: "node", LatencyUS: within.us, GBPerS: within.gbPerS})
-	for i, name := range append(s.names, "cluster") {
+	for i, name := range append(p.names, "cluster") {
 		level, l := i+1, placement.Level{Name: name}
-		costs := m.nicCost(s.locations)
+		costs := m.nicCost(p.locations)
 		if level > 1 {
-			if costs, err = s.uplink(ctx, level); err != nil {
+			if costs, err = p.uplink(ctx, level); err != nil {
 				return nil, err
 			}
 		}
@@ -101,19 +101,19 @@ func (m matrix) nicCost(locations []string) sample {
 }
 
 // withinHosts returns the median cost between the first two ranks of each multi-rank host.
-func (s *prober) withinHosts(ctx context.Context) (sample, error) {
+func (p *prober) withinHosts(ctx context.Context) (sample, error) {
 	color := -1
-	for host, first := range s.leader {
-		for rank := first + 1; rank < len(s.hostOf); rank++ {
-			if s.hostOf[rank] == host {
-				if me := s.g.Rank(); me == first || me == rank {
+	for host, first := range p.leader {
+		for rank := first + 1; rank < len(p.hostOf); rank++ {
+			if p.hostOf[rank] == host {
+				if me := p.g.Rank(); me == first || me == rank {
 					color = host
 				}
 				break
 			}
 		}
 	}
-	samples, err := s.measure(ctx, color)
+	samples, err := p.measure(ctx, color)
 	var us, gbPerS []float64
 	for _, m := range samples {
 		if m.gbPerS > 0 {
@@ -125,21 +125,21 @@ func (s *prober) withinHosts(ctx context.Context) (sample, error) {
 
 // uplink measures the aggregate bandwidth out of the domains below level while all their hosts send
 // concurrently.
-func (s *prober) uplink(ctx context.Context, level int) (sample, error) {
+func (p *prober) uplink(ctx context.Context, level int) (sample, error) {
 	// domain returns the path of host's domain, up levels above its innermost one.
 	domain := func(host, up int) string {
-		parts := strings.Split(s.locations[host], "/")
+		parts := strings.Split(p.locations[host], "/")
 		return strings.Join(parts[:max(len(parts)-up, 0)], "/")
 	}
 	members, order := map[string][]int{}, map[string][]string{}
-	for host := range s.hosts {
+	for host := range p.hosts {
 		inner, outer := domain(host, level-2), domain(host, level-1)
 		if members[inner] == nil {
 			order[outer] = append(order[outer], inner)
 		}
 		members[inner] = append(members[inner], host)
 	}
-	partner := slices.Repeat([]int{-1}, len(s.hosts))
+	partner := slices.Repeat([]int{-1}, len(p.hosts))
 	for _, inner := range order {
 		for i := 0; i+1 < len(inner); i += 2 {
 			a, b := members[inner[i]], members[inner[i+1]]
@@ -148,7 +148,7 @@ func (s *prober) uplink(ctx context.Context, level int) (sample, error) {
 			}
 		}
 	}
-	samples, err := s.measurePairs(ctx, partner)
+	samples, err := p.measurePairs(ctx, partner)
 	if err != nil {
 		return sample{}, err
 	}

@@ -13,52 +13,52 @@ const slowRatio = 0.7
 
 // findSlow describes unusually slow hosts and links, confirming each by measuring it again in
 // isolation. It also returns the number of hosts checked; hosts alone in their rack are skipped.
-func (s *prober) findSlow(ctx context.Context, m matrix) (found []string, compared int, err error) {
+func (p *prober) findSlow(ctx context.Context, m matrix) (found []string, compared int, err error) {
 	typical := make([]float64, len(m)) // median intra-rack bandwidth by host
 	var all []float64
 	for a := range m {
-		if typical[a] = bench.Median(m.intraRack(a, s.locations)); typical[a] > 0 {
+		if typical[a] = bench.Median(m.intraRack(a, p.locations)); typical[a] > 0 {
 			all = append(all, typical[a])
 		}
 	}
-	usual := bench.Median(all)
+	median := bench.Median(all)
 	isSlow := make([]bool, len(m))
 	for host, t := range typical {
-		if t == 0 || t >= slowRatio*usual {
+		if t == 0 || t >= slowRatio*median {
 			continue
 		}
 		healthy := -1
 		for other, o := range typical {
-			if other != host && s.locations[other] == s.locations[host] && o >= slowRatio*usual {
+			if other != host && p.locations[other] == p.locations[host] && o >= slowRatio*median {
 				healthy = other
 			}
 		}
 		if healthy < 0 {
 			continue
 		}
-		again, err := s.measurePair(ctx, host, healthy)
+		retry, err := p.measurePair(ctx, host, healthy)
 		if err != nil {
 			return nil, 0, err
 		}
-		if isSlow[host] = again.gbPerS < slowRatio*usual; isSlow[host] {
+		if isSlow[host] = retry.gbPerS < slowRatio*median; isSlow[host] {
 			found = append(found,
-				fmt.Sprintf("host %s: %s (typical: %s)", s.hosts[host], formatRate(again.gbPerS), formatRate(usual)))
+				fmt.Sprintf("host %s: %s (typical: %s)", p.hosts[host], formatRate(retry.gbPerS), formatRate(median)))
 		}
 	}
 	for a := range m {
 		for b := a + 1; b < len(m); b++ {
-			if l := m[a][b].gbPerS; l == 0 || s.locations[a] != s.locations[b] || isSlow[a] ||
+			if l := m[a][b].gbPerS; l == 0 || p.locations[a] != p.locations[b] || isSlow[a] ||
 				isSlow[b] || l >= slowRatio*min(typical[a], typical[b]) {
 				continue
 			}
-			again, err := s.measurePair(ctx, a, b)
+			retry, err := p.measurePair(ctx, a, b)
 			if err != nil {
 				return nil, 0, err
 			}
-			if again.gbPerS < slowRatio*min(typical[a], typical[b]) {
+			if retry.gbPerS < slowRatio*min(typical[a], typical[b]) {
 				found = append(found,
 					fmt.Sprintf("link between %s and %s: %s (typical for these hosts: %s)",
-						s.hosts[a], s.hosts[b], formatRate(again.gbPerS), formatRate(min(typical[a], typical[b]))))
+						p.hosts[a], p.hosts[b], formatRate(retry.gbPerS), formatRate(min(typical[a], typical[b]))))
 			}
 		}
 	}
@@ -76,10 +76,10 @@ func (m matrix) intraRack(host int, locations []string) (gbPerS []float64) {
 }
 
 // measurePair measures hosts a and b while all others are idle.
-func (s *prober) measurePair(ctx context.Context, a, b int) (sample, error) {
-	partner := slices.Repeat([]int{-1}, len(s.hosts))
+func (p *prober) measurePair(ctx context.Context, a, b int) (sample, error) {
+	partner := slices.Repeat([]int{-1}, len(p.hosts))
 	partner[a], partner[b] = b, a
-	samples, err := s.measurePairs(ctx, partner)
+	samples, err := p.measurePairs(ctx, partner)
 	if err != nil {
 		return sample{}, err
 	}

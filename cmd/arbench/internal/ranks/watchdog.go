@@ -33,33 +33,33 @@ func StartWatchdog() (*Watchdog, error) {
 		return nil, err
 	}
 	defer from.Close()
-	g := &Watchdog{cmd: exec.Command(self), to: to}
-	g.cmd.Env, g.cmd.Stdin = []string{watchdogVariable + "=1"}, from
-	g.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := g.cmd.Start(); err != nil {
+	w := &Watchdog{cmd: exec.Command(self), to: to}
+	w.cmd.Env, w.cmd.Stdin = []string{watchdogVariable + "=1"}, from
+	w.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if err := w.cmd.Start(); err != nil {
 		to.Close()
 		return nil, fmt.Errorf("start watchdog process: %w", err)
 	}
-	return g, nil
+	return w, nil
 }
 
 // Close makes the watchdog kill any remaining ranks and waits for it to exit.
-func (g *Watchdog) Close() error {
-	g.to.Close()
-	return g.cmd.Wait()
+func (w *Watchdog) Close() error {
+	w.to.Close()
+	return w.cmd.Wait()
 }
 
 // add and remove update the watchdog's set of process groups. Write errors mean that the watchdog
 // is gone and are ignored.
-func (g *Watchdog) add(group int) {
-	if g != nil {
-		_, _ = fmt.Fprintf(g.to, "+%d\n", group)
+func (w *Watchdog) add(group int) {
+	if w != nil {
+		_, _ = fmt.Fprintf(w.to, "+%d\n", group)
 	}
 }
 
-func (g *Watchdog) remove(group int) {
-	if g != nil {
-		_, _ = fmt.Fprintf(g.to, "-%d\n", group)
+func (w *Watchdog) remove(group int) {
+	if w != nil {
+		_, _ = fmt.Fprintf(w.to, "-%d\n", group)
 	}
 }
 
