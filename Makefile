@@ -6,7 +6,8 @@ FUZZTIME    ?= 60s
 BENCHTIME   ?= 1s
 TIMEOUT     ?= 20m
 
-# Pinned tools, installed on first use. Set GOLANGCI_LINT, ACTIONLINT or GOVULNCHECK to use another binary.
+# Pinned tools, installed on first use. Set GOLANGCI_LINT, ACTIONLINT or GOVULNCHECK to use another
+# binary.
 TOOLS         := $(CURDIR)/.cache/tools
 GOLANGCI_LINT ?= $(TOOLS)/v2.15.0/golangci-lint
 ACTIONLINT    ?= $(TOOLS)/v1.7.12/actionlint

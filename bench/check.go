@@ -16,7 +16,7 @@ import (
 // period of scratch memory regardless of the buffer size.
 type checker struct {
 	pattern
-	want []byte // scratch: a period of elements
+	want []byte // scratch space for one period of the pattern
 }
 
 // checkResult counts the checked and the incorrect elements.

@@ -184,7 +184,7 @@ func TestExactInAnyOrder(t *testing.T) {
 			}
 		}
 		if string(forwards) != string(backwards) || string(forwards) != string(in[0]) {
-			t.Errorf("%v %v depends on the order", typ, op)
+			t.Errorf("%v %v depends on the reduction order", typ, op)
 		}
 	})
 }

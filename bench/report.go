@@ -66,7 +66,7 @@ type Units struct {
 	Bandwidth string `json:"bandwidth"`
 }
 
-// ReportUnits are the units that every Report uses.
+// ReportUnits holds the units of every Report.
 var ReportUnits = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes per second)"}
 
 // Result is one row: one collective, type, operator and size.

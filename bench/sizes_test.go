@@ -56,7 +56,7 @@ func TestSizesValidate(t *testing.T) {
 	assert.NoError(t, (Sizes{First: 1, Last: 2, Factor: 2}).Validate())
 	for _, s := range []Sizes{{First: 2, Last: 1, Factor: 2}, {First: 1, Last: 2, Factor: 1},
 		{First: -1, Last: 1, Factor: 2}, {First: 1, Last: 2, Step: -1}} {
-		assert.Error(t, s.Validate(), "%+v is accepted", s)
+		assert.Error(t, s.Validate(), "%+v was accepted, want an error", s)
 	}
 }
 

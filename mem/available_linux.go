@@ -101,7 +101,7 @@ func (h *hierarchy) available(dir string) (a availability, ok bool) {
 		used -= n
 	}
 	file = "/" + strings.TrimPrefix(strings.TrimPrefix(file, h.root), "/")
-	return availability{max(0, limit-used), fmt.Sprintf("the %v that %s allows", byteSize(limit), file),
+	return availability{max(0, limit-used), fmt.Sprintf("the %v allowed by %s", byteSize(limit), file),
 		"raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)"}, true
 }
 

@@ -22,7 +22,7 @@ func unmapPages([]byte) error { return nil }
 
 // pinPages returns an error because the Go heap is never pinned.
 func pinPages([]byte) error {
-	return errors.New("mem: this build keeps blocks in the Go heap, where they cannot be pinned")
+	return errors.New("mem: blocks cannot be pinned in this build, which allocates them on the Go heap")
 }
 
 // adviseHuge does nothing because the Go runtime manages huge pages for its heap.

@@ -188,7 +188,7 @@ func (h *Hint) Compact() string {
 	for i := range short.Levels {
 		short.Levels[i].Times = nil
 	}
-	b, _ := json.Marshal(short) // cannot fail: strings and finite numbers
+	b, _ := json.Marshal(short) // cannot fail: all values are strings or finite numbers
 	return string(b)
 }
 

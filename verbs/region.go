@@ -64,7 +64,7 @@ func (r *rail) register(m mem.Memory) (*ibv.MR, error) {
 	}
 	e, ok := m.Device().(mem.DMABufExporter)
 	if !ok {
-		return nil, fmt.Errorf("%w: memory of %v", transport.ErrNotSupported, m.Device())
+		return nil, fmt.Errorf("%w: device %v cannot export its memory for RDMA", transport.ErrNotSupported, m.Device())
 	}
 	fd, off, err := e.ExportDMABuf(m)
 	if err != nil {

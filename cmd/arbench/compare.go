@@ -76,7 +76,7 @@ func writeComparison(c *compare.Comparison, path string) error {
 		out = os.Stderr
 	}
 	if err := c.WriteTable(out); err != nil {
-		return fmt.Errorf("print the table: %w", err)
+		return fmt.Errorf("print table: %w", err)
 	}
 	switch path {
 	case "":

@@ -6,7 +6,7 @@
 // elements otherwise. It reads all operands before it writes, so dst may alias an operand.
 
 #ifdef __CUDACC__
-// One rounded operation each: the compiler must not fuse them.
+// Each of these operations rounds once. The compiler must not fuse them.
 #define ADD(a, b) __fadd_rn(a, b)
 #define MUL(a, b) __fmul_rn(a, b)
 #define DIV(a, b) __fdiv_rn(a, b)

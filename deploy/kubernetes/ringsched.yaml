@@ -1,5 +1,6 @@
 # Deploys ringsched as a second scheduler. The API server must run with:
-#   --runtime-config=scheduling.k8s.io/v1beta1=true --feature-gates=GenericWorkload=true,TopologyAwareWorkloadScheduling=true
+#   --runtime-config=scheduling.k8s.io/v1beta1=true
+#   --feature-gates=GenericWorkload=true,TopologyAwareWorkloadScheduling=true
 # Replace registry.example with your registry, and create the configuration with:
 #   kubectl -n kube-system create configmap ringsched --from-file=deploy/ringsched/config.yaml
 apiVersion: v1

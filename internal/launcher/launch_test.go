@@ -80,10 +80,10 @@ func TestFromEnv(t *testing.T) {
 			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 8, LocalRank: 2, LocalSize: 4, Store: "tcp://h:1"}},
 		{"openmpi in a batch script", openmpi + batch,
 			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
-		{"openmpi by daemons of a step", openmpi + agents,
+		{"openmpi daemons in a Slurm step", openmpi + agents,
 			Launch{Launcher: "openmpi", Rank: 2, WorldSize: 4, LocalRank: 2, LocalSize: 4, Store: openmpiDir}},
 		{"mpich", mpich, Launch{Launcher: "mpich", Rank: 1, WorldSize: 2, LocalRank: 1, LocalSize: 2, Store: mpichDir}},
-		{"mpich by srun", step + "PMI_RANK=5 PMI_SIZE=8",
+		{"mpich under srun", step + "PMI_RANK=5 PMI_SIZE=8",
 			Launch{Launcher: "mpich", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
 		{"slurm", step,
 			Launch{Launcher: "slurm", Rank: 5, WorldSize: 8, LocalRank: 1, LocalSize: 4, Store: "tcp://n09:28043"}},
@@ -124,10 +124,10 @@ func TestFromEnvNoLauncher(t *testing.T) {
 		"a named batch step":    batch + "SLURM_STEP_ID=batch",
 		"a numbered batch step": batch + "SLURM_STEP_ID=4294967291",
 		"an interactive step":   batch + "SLURM_STEP_ID=4294967290",
-		"a shell of one task": step + "SLURM_PROCID=0 " +
+		"single-task shell": step + "SLURM_PROCID=0 " +
 			"SLURM_LOCALID=0 SLURM_NODEID=0 SLURM_STEP_TASKS_PER_NODE=1 SLURM_STEP_NUM_TASKS=1",
-		"a store and a token":     "RINGO_STORE=tcp://h:1 RINGO_TOKEN=t",
-		"a world size of torch's": "WORLD_SIZE without RANK",
+		"a store and a token":   "RINGO_STORE=tcp://h:1 RINGO_TOKEN=t",
+		"torch world size only": "WORLD_SIZE without RANK",
 	} {
 		if got, found, err := fromEnv(environ(text)); found || err != nil {
 			t.Errorf("%s: %+v, %v, %v", name, got, found, err)
@@ -149,7 +149,7 @@ func TestFromEnvErrors(t *testing.T) {
 		{"no size", "RANK=3", []string{"RANK=3", "WORLD_SIZE"}},
 		{"no master", torchrun + "MASTER_ADDR=", []string{"torchrun", "MASTER_ADDR", "RINGO_STORE"}},
 		{"bad master port", torchrun + "MASTER_PORT=65536", []string{"MASTER_PORT=65536"}},
-		{"last port is the agent's", torchrun + "MASTER_PORT=65535 TORCHELASTIC_USE_AGENT_STORE=True",
+		{"agent uses the highest port", torchrun + "MASTER_PORT=65535 TORCHELASTIC_USE_AGENT_STORE=True",
 			[]string{"MASTER_PORT=65535"}},
 		{"bad master host", torchrun + "MASTER_ADDR=a/b", []string{"torchrun", "RINGO_STORE"}},
 		{"several hosts", openmpi + "PMIX_NAMESPACE=77 OMPI_COMM_WORLD_SIZE=8",

@@ -69,6 +69,6 @@ func slurmStore(e environment, _ detection) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("SLURM_JOB_ID=%s: want a number", e.get("SLURM_JOB_ID"))
 	}
-	step, _ := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32) // noSlurmStep checked it
+	step, _ := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32) // validated by noSlurmStep
 	return tcpAddress(host, 28000+int((job*31+step)%1000)), nil
 }

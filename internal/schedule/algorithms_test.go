@@ -92,7 +92,7 @@ func TestVersions(t *testing.T) {
 	if *update && !t.Failed() {
 		require.NoError(t, os.WriteFile(file, []byte(now.String()), 0o644))
 	} else if !t.Failed() {
-		assert.Equal(t, string(old), now.String(), "run this with -update")
+		assert.Equal(t, string(old), now.String(), "rerun with -update to accept the change")
 	}
 }
 

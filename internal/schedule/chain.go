@@ -52,8 +52,8 @@ func appendChainReturn(steps []Step, r, n, chunks int) []Step {
 	return steps
 }
 
-// chainEnd returns the steps of the last rank, which completes every chunk c,
-// finishes it and sends it to rank to(c) unless that is itself.
+// chainEnd returns the steps of the last rank, which finishes the reduction of each chunk c and
+// sends it to rank to(c), if that is another rank.
 func chainEnd(n, chunks int, to func(c int) int) []Step {
 	steps := make([]Step, 0, 3*chunks)
 	for c := range chunks {

@@ -80,7 +80,7 @@ func TestRankOrdered(t *testing.T) {
 	}
 }
 
-// TestRingFollowsThePaper compares the ring with its formulas.
+// TestRingFollowsThePaper checks the ring's steps against the published formulas.
 func TestRingFollowsThePaper(t *testing.T) {
 	const n = 7
 	mod := func(i int) int { return (i%n + n) % n }
@@ -198,7 +198,7 @@ func TestLongDeadlock(t *testing.T) {
 
 func TestMalformedPlans(t *testing.T) {
 	for want, change := range map[string]func(p *Plan){
-		"collective 0 is unknown":                   func(p *Plan) { p.Collective = 0 },
+		"unknown collective 0":                      func(p *Plan) { p.Collective = 0 },
 		`name "a b" is not one word`:                func(p *Plan) { p.Name = "a b" },
 		`name "" is not one word`:                   func(p *Plan) { p.Name = "" },
 		"rank count 0 is not in":                    func(p *Plan) { p.Ranks = 0 },
@@ -206,7 +206,7 @@ func TestMalformedPlans(t *testing.T) {
 		"chunk count -1 is not in":                  func(p *Plan) { p.Chunks = -1 },
 		"needs 3 chunks, got 4":                     func(p *Plan) { p.Collective, p.Chunks = ReduceScatter, 4 },
 		"lists the steps of 2":                      func(p *Plan) { p.Steps = p.Steps[:2] },
-		"operation 99 is unknown":                   func(p *Plan) { p.Steps[0][0].Op = 99 },
+		"unknown operation 99":                      func(p *Plan) { p.Steps[0][0].Op = 99 },
 		"rank 1 step 0 (send 0:1 to 3): peer 3":     func(p *Plan) { p.Steps[1][0].Peer = 3 },
 		"the peer is the rank itself":               func(p *Plan) { p.Steps[1][0].Peer = 1 },
 		"chunk range 0:0 is empty":                  func(p *Plan) { p.Steps[1][0].Hi = 0 },

@@ -31,7 +31,7 @@ func (p Plan) Deps(rank int) [][]int32 {
 type history struct {
 	writer []int32 // by chunk: the latest step that wrote it, or -1
 	acc    []int32 // by chunk: the latest step on its accumulator, or -1
-	reader []int32 // by chunk: the index in reads of its latest reader since, or -1
+	reader []int32 // by chunk: index in reads of the latest read since the last write, or -1
 	reads  []read
 }
 

@@ -83,7 +83,7 @@ func (mg *messageGraph) findSignals() error {
 	return nil
 }
 
-// route is a pair of ranks, one of which sends to the other.
+// A route identifies a sender and a receiver.
 type route struct{ from, to int }
 
 // link is the traffic on a route: its sends in program order, and how many of
@@ -130,7 +130,7 @@ func (mg *messageGraph) pair(g int32, l *link) (problem string) {
 	return ""
 }
 
-// unreceived fails when a send has no receive.
+// unreceived returns an error if a send has no matching receive.
 func (mg *messageGraph) unreceived() error {
 	for r, steps := range mg.plan.Steps {
 		for i, s := range steps {
@@ -148,7 +148,7 @@ func (mg *messageGraph) step(g int32) Step {
 	return mg.plan.Steps[r][g-mg.first[r]]
 }
 
-// describe names step g in an error.
+// describe formats step g for error messages.
 func (mg *messageGraph) describe(g int32) string {
 	r := mg.rank[g]
 	return fmt.Sprintf("rank %d step %d (%v)", r, g-mg.first[r], mg.step(g))

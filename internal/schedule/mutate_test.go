@@ -44,7 +44,7 @@ func TestMutants(t *testing.T) {
 	}
 }
 
-// tally counts the verdicts on mutants.
+// tally counts the results of checking mutated plans.
 type tally struct{ right, wrong int }
 
 // compare checks Check and RankOrdered against the reference interpreter.

@@ -105,7 +105,7 @@ func (ps *parser) rank(line []byte) error {
 	case f.bad:
 		return fmt.Errorf(`%.40q is neither "rank N" nor an indented step`, line)
 	case r >= p.Ranks:
-		return fmt.Errorf("rank %d is not one of the %d ranks", r, p.Ranks)
+		return fmt.Errorf("rank %d is out of range for %d ranks", r, p.Ranks)
 	case r != len(p.Steps):
 		return fmt.Errorf("got rank %d, want rank %d", r, len(p.Steps))
 	}

@@ -48,15 +48,15 @@ func appendRenumbered(steps []Step, s Step, c Collective, order []int) []Step {
 // CheckOrder returns an error unless order is a permutation of 0 to n-1.
 func CheckOrder(order []int, n int) error {
 	if len(order) != n {
-		return fmt.Errorf("schedule: the order lists %d ranks, the plan has %d", len(order), n)
+		return fmt.Errorf("schedule: the order lists %d ranks, want %d", len(order), n)
 	}
 	at := make([]int, n) // 1 + the position of each rank seen
 	for i, r := range order {
 		if r < 0 || r >= n {
-			return fmt.Errorf("schedule: the order's position %d holds rank %d, which is not in 0..%d", i, r, n-1)
+			return fmt.Errorf("schedule: order[%d] is %d, want 0 to %d", i, r, n-1)
 		}
 		if at[r] != 0 {
-			return fmt.Errorf("schedule: the order holds rank %d twice, at positions %d and %d", r, at[r]-1, i)
+			return fmt.Errorf("schedule: the order lists rank %d twice, at positions %d and %d", r, at[r]-1, i)
 		}
 		at[r] = i + 1
 	}

@@ -69,11 +69,11 @@ func TestPermuteErrors(t *testing.T) {
 		order []int
 		want  string
 	}{
-		{nil, "the order lists 0 ranks, the plan has 3"},
-		{[]int{0, 1, 2, 3}, "the order lists 4 ranks, the plan has 3"},
-		{[]int{0, 1, 3}, "position 2 holds rank 3, which is not in 0..2"},
-		{[]int{0, -1, 2}, "position 1 holds rank -1, which is not in 0..2"},
-		{[]int{2, 1, 2}, "holds rank 2 twice, at positions 0 and 2"},
+		{nil, "the order lists 0 ranks, want 3"},
+		{[]int{0, 1, 2, 3}, "the order lists 4 ranks, want 3"},
+		{[]int{0, 1, 3}, "order[2] is 3, want 0 to 2"},
+		{[]int{0, -1, 2}, "order[1] is -1, want 0 to 2"},
+		{[]int{2, 1, 2}, "lists rank 2 twice, at positions 0 and 2"},
 	} {
 		_, err := permute(planOf(AllReduce, "ring", 3), tt.order)
 		assert.ErrorContains(t, err, tt.want, tt.order)

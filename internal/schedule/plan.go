@@ -51,7 +51,7 @@ func (p *Plan) validate() error {
 func (p *Plan) headerProblem() string {
 	switch {
 	case !p.Collective.Valid():
-		return fmt.Sprintf("collective %d is unknown", uint8(p.Collective))
+		return fmt.Sprintf("unknown collective %d", uint8(p.Collective))
 	case !isWord(p.Name):
 		return fmt.Sprintf("name %.80q is not one word of up to %d letters, digits and -_.", p.Name, maxName)
 	case p.Ranks < 1 || p.Ranks > MaxRanks:

@@ -18,7 +18,7 @@ type raceDetector struct {
 	clock        [][]int32 // by rank: number of signals observed from each rank
 	signalClocks [][][]int32
 	writes       []access   // by rank and chunk: the latest write
-	reads        [][]access // by rank and chunk: the reads since
+	reads        [][]access // by rank and chunk: the reads since the latest write
 }
 
 // An access records a step and the epoch in which it ran.

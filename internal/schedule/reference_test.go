@@ -121,7 +121,7 @@ func (ref *reference) receive(rank, peer int) int {
 	return -1
 }
 
-// perform does a finish, or a send together with its receive.
+// perform executes a Finish, or a Send together with its receive.
 func (ref *reference) perform(r, i int) error {
 	s := ref.Steps[r][i]
 	if s.Op == Finish {

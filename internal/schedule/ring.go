@@ -22,8 +22,7 @@ func ringAllGatherSteps(r int, s *Shape) []Step {
 	return appendRingGather(make([]Step, 0, 2*s.Ranks-2), r, s.Ranks)
 }
 
-// appendRingReduce appends the steps after which rank r of n holds the finished
-// chunk r.
+// appendRingReduce appends the ReduceScatter phase for rank r of n, which ends up with chunk r.
 func appendRingReduce(steps []Step, r, n int) []Step {
 	next, prev := (r+1)%n, (r+n-1)%n
 	for s := range n - 1 {
@@ -35,8 +34,7 @@ func appendRingReduce(steps []Step, r, n int) []Step {
 	return append(steps, Step{Finish, -1, r, r + 1})
 }
 
-// appendRingGather appends the steps that take rank r of n from holding chunk r
-// to holding all.
+// appendRingGather appends the AllGather phase for rank r of n, which starts with chunk r.
 func appendRingGather(steps []Step, r, n int) []Step {
 	next, prev := (r+1)%n, (r+n-1)%n
 	for s := range n - 1 {

@@ -114,13 +114,13 @@ func (s Step) problem(p *Plan, rank int) string {
 	case Signal, Await:
 		return s.signalProblem(p, rank)
 	default:
-		return fmt.Sprintf("operation %d is unknown", uint8(s.Op))
+		return fmt.Sprintf("unknown operation %d", uint8(s.Op))
 	}
 	switch {
 	case s.Op.peerless() && s.Peer != -1:
 		return fmt.Sprintf("%v takes no peer: got %d, want -1", s.Op, s.Peer)
 	case !s.Op.peerless() && (s.Peer < 0 || s.Peer >= p.Ranks):
-		return fmt.Sprintf("peer %d is not one of the %d ranks", s.Peer, p.Ranks)
+		return fmt.Sprintf("peer %d is out of range for %d ranks", s.Peer, p.Ranks)
 	case s.Peer == rank && s.Op != Load && s.Op != Fold:
 		return "the peer is the rank itself"
 	case s.Lo < 0 || s.Hi > p.Chunks:

@@ -151,7 +151,7 @@ func TestParseErrors(t *testing.T) {
 		{header, "line 2: the text ends after 0 of 2 ranks"},
 		{header + "rank 0\n", "line 3: the text ends after 1 of 2 ranks"},
 		{header + "rank 1\n", "line 3: got rank 1, want rank 0"},
-		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is not one of the 2 ranks"},
+		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is out of range for 2 ranks"},
 		{header + "rank x\n", `line 3: "rank x" is neither "rank N" nor an indented step`},
 		{header + "\n", `line 3: "" is neither`},
 		{header + "  finish 0:1\n", "line 3: step before the first rank"},

@@ -39,7 +39,7 @@ func TestParseFrameRejectsMalformed(t *testing.T) {
 	b := good
 	b[5] = byte(Bye)
 	_, err = ParseFrame(b[:], 7)
-	assert.Error(t, err, "a bye with a payload was parsed")
+	assert.Error(t, err, "a Bye frame with a payload was accepted")
 }
 
 func TestHello(t *testing.T) {

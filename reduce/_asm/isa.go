@@ -5,7 +5,7 @@ import (
 	"github.com/mmcloughlin/avo/reg"
 )
 
-// isa is an instruction set with the size of its vector registers in bytes.
+// isa describes an instruction set and the size of its vector registers in bytes.
 type isa struct {
 	name  string
 	width int

@@ -72,7 +72,7 @@ func (l *link) nextArrival() (at time.Time, ok bool) {
 	return at, ok
 }
 
-// alive reports whether both directions still work.
+// alive reports whether neither direction has failed.
 func (l *link) alive() bool {
 	return l.dirs[0].err(opSend) == nil && l.dirs[1].err(opSend) == nil
 }

@@ -3,7 +3,7 @@ package inproc
 // ring is a growable FIFO ring buffer that does not allocate in steady state. The zero value is
 // empty.
 type ring[T any] struct {
-	slots []T // its length is zero or a power of two
+	slots []T // the length is zero or a power of two
 	head  int
 	n     int
 }

@@ -24,7 +24,7 @@ func postBacklog(e *endpoint) backlog {
 	return bl
 }
 
-// done reports whether everything has completed.
+// done reports whether all operations have completed.
 func (bl backlog) done() bool {
 	for _, op := range slices.Concat(bl.recvs, bl.sends) {
 		if !op.done {

@@ -197,7 +197,7 @@ func (c *faultyConn) error(queue int, cause error) error {
 	return &transport.OpError{Transport: c.f.Caps().Name, Op: op, Peer: c.Peer().Rank, Err: cause}
 }
 
-// faultyListener accepts faultyConns.
+// faultyListener wraps each accepted connection in a faultyConn.
 type faultyListener struct {
 	transport.Listener
 	f *faulty

@@ -34,7 +34,7 @@ func (r *rank) listen() transport.Listener {
 	return r.listener
 }
 
-// idle reports whether nothing is outstanding.
+// idle reports whether the rank has no outstanding requests.
 func (r *rank) idle() bool { return len(r.pending) == 0 }
 
 // poll calls Poll once, records the completions and returns their number.

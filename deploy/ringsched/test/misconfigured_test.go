@@ -16,7 +16,7 @@ func TestDroppedTopology(t *testing.T) {
 	c := withConfig(t, controlplane.Config{Gates: gate, SchedulerGates: gate})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--verify")
 	assert.Error(t, err)
-	assert.Contains(t, stderr, "the cluster drops PodGroup.spec.schedulingConstraints, which disables topology constraints; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true")
+	assert.Contains(t, stderr, "the API server dropped PodGroup.spec.schedulingConstraints, which disables topology constraints; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true")
 }
 
 // With gang scheduling disabled, the API server does not serve PodGroups.

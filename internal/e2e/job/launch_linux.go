@@ -39,7 +39,7 @@ type Job struct {
 	Ranks []*Rank
 }
 
-// Rank is a process of a Job.
+// A Rank is one process of a Job.
 type Rank struct {
 	*testhosts.Process
 	Number int

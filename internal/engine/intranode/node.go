@@ -17,7 +17,7 @@ type LocalGroup struct {
 	SharedMemory transport.SharedMemory
 	// Ranks lists the local ranks in ascending order, including this one.
 	Ranks []int
-	// Rank is this rank.
+	// Rank is the element of Ranks that identifies this rank.
 	Rank int
 	// CMA is true if every rank can read every other with cross-memory attach. All ranks must agree
 	// on it.

@@ -49,7 +49,7 @@ type Change struct {
 	Verdict Verdict `json:"verdict"`
 }
 
-// Row compares one row of the results.
+// A Row is the comparison of one result row.
 type Row struct {
 	Key
 	OutOfPlace Change `json:"out_of_place"`

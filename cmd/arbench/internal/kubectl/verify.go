@@ -29,7 +29,7 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 			return fmt.Errorf("dry run returned %d objects, want %d", len(got), len(sent))
 		}
 		for _, path := range dropped("", o, got[i]) {
-			problems = append(problems, fmt.Sprintf("the cluster drops %s%s%s", stringAt(o, "kind"), path, remedy(path)))
+			problems = append(problems, fmt.Sprintf("the API server dropped %s%s%s", stringAt(o, "kind"), path, remedy(path)))
 		}
 	}
 	nodes, err := c.run(ctx, "", "get", "nodes", "-o", "json")

@@ -192,7 +192,7 @@ func overlap(ctx context.Context, g *allreduce.Group) (float64, error) {
 		}
 		compute(work)
 		if err := pending.Wait(ctx); err != nil {
-			return 0, fmt.Errorf("measure the overlap: %w", err)
+			return 0, fmt.Errorf("measure overlap: %w", err)
 		}
 		fractions = append(fractions, float64(computing+alone-time.Since(start))/float64(alone))
 	}

@@ -24,7 +24,7 @@ func nccl(s *Suite, j Job, label string) Command {
 	return c
 }
 
-// ncclIterations is how many iterations nccl-tests averages.
+// ncclIterations is the number of iterations over which nccl-tests averages.
 const ncclIterations = 20
 
 // convertNCCL converts the in-place columns of an nccl-tests table to raw rows. nccl-tests reports

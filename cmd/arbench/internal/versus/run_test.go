@@ -36,7 +36,7 @@ func TestRun(t *testing.T) {
 			return []Command{own,
 				shell("gloo", "new_ring", "echo gloo,new_ring,2,4,9,5,6,7,0,6,6"),
 				shell("openmpi", "crashes", "echo openmpi,crashes,2,4,9,5,8,9,0,8,8; echo no luck >&2; exit 3"),
-				shell("baidu", "talks", "echo hello"),
+				shell("baidu", "noisy", "echo hello"),
 				shell("baidu", "others", "echo baidu,others,3,4,9,5,6,7,0,6,6"),
 				late,
 				shell("gloo", "wrong", "echo gloo,wrong,2,4,9,1,1,1,5,1,1"),
@@ -50,7 +50,7 @@ func TestRun(t *testing.T) {
 	for _, want := range []string{
 		"not installed: nccl: buy a GPU", "| 4 | 2 |", "6 new_ring | x3.00 [3.00–3.00]",
 		"8 crashes | x4.00", "x3.00 [3.00–3.00] | ahead",
-		"openmpi crashes: exit status 3: no luck", `baidu talks: unexpected output "hello`,
+		"openmpi crashes: exit status 3: no luck", `baidu noisy: unexpected output "hello`,
 		`baidu others: unexpected output "baidu,others,3`, "gloo wrong, P = 2, 4, round 0: 5 wrong elements",
 	} {
 		assert.Contains(t, report.String(), want)

@@ -92,7 +92,7 @@ const columns = "round,position,library,config,ranks,bytes,iters,min_us,median_u
 func parse(line string) (row, error) {
 	f := strings.Split(line, ",")
 	if len(f) != 13 {
-		return row{}, fmt.Errorf("want 13 fields, have %d", len(f))
+		return row{}, fmt.Errorf("got %d fields, want 13", len(f))
 	}
 	r := row{Round: f[0], Library: f[2], Config: f[3]}
 	var first error

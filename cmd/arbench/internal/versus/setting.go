@@ -19,7 +19,7 @@ type setting struct {
 	transport     string   // empty: any
 	collectives   []string // empty: any
 	types         []string // empty: any
-	from, to      int      // sizes in bytes; 0: any
+	from, to      int      // sizes in bytes; 0 means no limit
 	fullOnly      bool     // skipped with --quick
 	command       func(s *Suite, j Job, label string) Command
 }
@@ -136,11 +136,11 @@ func ucx(tls string) []string {
 func (s *Suite) program(name, launcher string) (path, missing string) {
 	path = filepath.Join(s.Bin, name)
 	if _, err := os.Stat(path); err != nil {
-		return path, "make -C bench/peers installs it and builds " + path
+		return path, "run make -C bench/peers to install it and build " + path
 	}
 	if launcher != "" {
 		if _, err := exec.LookPath(launcher); err != nil {
-			return path, launcher + " is not on PATH; make -C bench/peers installs it"
+			return path, launcher + " is not on PATH; run make -C bench/peers to install it"
 		}
 	}
 	return path, ""

@@ -37,10 +37,10 @@ func write(out io.Writer, s samples, subject, description string) error {
 	}
 	switch {
 	case len(behind) > 0:
-		fmt.Fprintf(out, "\n%s is behind the best peer in %d of %d cells: %s.\n",
+		fmt.Fprintf(out, "\n%s is slower than the best peer in %d of %d cells: %s.\n",
 			subject, len(behind), cells, strings.Join(behind, "; "))
 	case cells > 0:
-		fmt.Fprintf(out, "\n%s is behind in none of %d cells.\n", subject, cells)
+		fmt.Fprintf(out, "\n%s is not slower than the best peer in any of %d cells.\n", subject, cells)
 	}
 	writeExcluded(out, &s)
 	return nil
