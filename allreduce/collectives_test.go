@@ -126,7 +126,7 @@ func TestMultipleHosts(t *testing.T) {
 				}
 				requireNoErrors(t, runOnHosts(t, sizes, c, func(ctx context.Context, g *allreduce.Group) error {
 					if info := g.Info(); info.Transport != "inproc+tcp" || !strings.Contains(info.Reason, "hosts") {
-						return fmt.Errorf("%+v", info)
+						return fmt.Errorf("got %+v, want inproc+tcp between hosts", info)
 					}
 					if err := checkBasicCollectives(ctx, g); err != nil {
 						return err

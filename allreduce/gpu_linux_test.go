@@ -126,7 +126,7 @@ func TestDeviceEvents(t *testing.T) {
 				written, complete := make(chan struct{}), make(chan struct{})
 				r := sumRequest(x)
 				r.WaitEvent, r.DoneEvent = written, complete
-				p, err := g.Start(ctx, r)
+				work, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
@@ -135,7 +135,7 @@ func TestDeviceEvents(t *testing.T) {
 				}
 				copy(d.Host(x), mem.Of(reducetest.Noise(g.Rank(), n)).Bytes())
 				close(written)
-				if err := p.Wait(ctx); err != nil {
+				if err := work.Wait(ctx); err != nil {
 					return err
 				}
 				<-complete
@@ -168,14 +168,14 @@ func TestDeviceReturnsEarly(t *testing.T) {
 				results, complete = append(results, x), append(complete, make(chan struct{}))
 				r := sumRequest(x)
 				r.DoneEvent = complete[round]
-				p, err := g.Start(ctx, r)
+				work, err := g.Start(ctx, r)
 				if err != nil {
 					return err
 				}
 				if round == 1 { // the second collective waits for the first one's upload
 					close(d.BlockUploads)
 				}
-				if err := p.Wait(ctx); err != nil {
+				if err := work.Wait(ctx); err != nil {
 					return err
 				}
 			}

@@ -83,11 +83,11 @@ func TestSendAndRecv(t *testing.T) {
 				return err
 			}
 		case 2:
-			p, err := g.Start(ctx, allreduce.RecvRequest(x, 0))
+			work, err := g.Start(ctx, allreduce.RecvRequest(x, 0))
 			if err != nil {
 				return err
 			}
-			if err := p.Wait(ctx); err != nil || x[4] != 4 {
+			if err := work.Wait(ctx); err != nil || x[4] != 4 {
 				return fmt.Errorf("%v, %w", x, err)
 			}
 		}

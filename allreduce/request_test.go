@@ -28,17 +28,17 @@ func TestStart(t *testing.T) {
 		var xs [][]float64
 		for i := range 5 {
 			x := []float64{float64(i), 1}
-			p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+			work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 			if err != nil {
 				return err
 			}
-			started, xs = append(started, p), append(xs, x)
+			started, xs = append(started, work), append(xs, x)
 		}
 		if err := g.Barrier(ctx); err != nil { // queued behind the started requests
 			return err
 		}
-		for i, p := range started {
-			if err := p.Wait(ctx); err != nil {
+		for i, work := range started {
+			if err := work.Wait(ctx); err != nil {
 				return err
 			}
 			if want := []float64{float64(3 * i), 3}; !slices.Equal(xs[i], want) {

@@ -116,8 +116,8 @@ func TestGroupsAreIndependent(t *testing.T) {
 						return err
 					}
 				}
-				for i, p := range running {
-					if err := p.Wait(ctx); err != nil || x[i][0] != float32(3*(i+1)) {
+				for i, work := range running {
+					if err := work.Wait(ctx); err != nil || x[i][0] != float32(3*(i+1)) {
 						return fmt.Errorf("group %d: %v, %w", i, x[i], err)
 					}
 				}

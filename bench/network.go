@@ -48,7 +48,7 @@ func (t *Table) Network(counters []NetworkCounter) {
 	if len(counters) == 0 {
 		return
 	}
-	t.comment("Network error counters that increased during the run (system-wide):")
+	t.printComment("Network error counters that increased during the run (system-wide):")
 	var names []string
 	byName := map[string][]NetworkCounter{}
 	for _, c := range counters {
@@ -58,7 +58,7 @@ func (t *Table) Network(counters []NetworkCounter) {
 		byName[c.Name] = append(byName[c.Name], c)
 	}
 	for _, name := range names {
-		t.comment("  %s (%s): %s", byName[name][0].Meaning, name, formatTopCounters(byName[name]))
+		t.printComment("  %s (%s): %s", byName[name][0].Meaning, name, formatTopCounters(byName[name]))
 	}
 }
 

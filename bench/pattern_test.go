@@ -20,8 +20,8 @@ func floating(t reduce.Type) bool {
 	return slices.Contains([]reduce.Type{reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64}, t)
 }
 
-// pairs calls do with each type and each operator that is defined for it.
-func pairs(do func(typ reduce.Type, op reduce.Op)) {
+// forEachTypeAndOp calls do with each type and each operator that is defined for it.
+func forEachTypeAndOp(do func(typ reduce.Type, op reduce.Op)) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reduce.Ops() {
 			if op.Supports(typ) {
@@ -133,7 +133,7 @@ func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 // TestExpected compares the checker's reference with exact arithmetic.
 func TestExpected(t *testing.T) {
 	const n = 97
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		for ranks := 1; ranks <= 8; ranks++ {
 			p := pattern{typ: typ, op: op, ranks: ranks, seed: uint64(ranks)}
 			inputs := make([][]*big.Rat, ranks)
@@ -165,7 +165,7 @@ func TestExpected(t *testing.T) {
 // bits.
 func TestExactInAnyOrder(t *testing.T) {
 	const n, ranks = 500, 64
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		p := pattern{typ: typ, op: op, ranks: ranks, seed: 5}
@@ -192,7 +192,7 @@ func TestExactInAnyOrder(t *testing.T) {
 // TestEveryInputAffectsResult checks that omitting one of 16 inputs changes the result.
 func TestEveryInputAffectsResult(t *testing.T) {
 	const n, ranks = 1000, 16
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		var in [][]byte
@@ -209,7 +209,7 @@ func TestEveryInputAffectsResult(t *testing.T) {
 
 // TestPatternVaries checks that inputs differ between ranks and seeds.
 func TestPatternVaries(t *testing.T) {
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		seen := map[string]string{}
 		for seed := range uint64(3) {
 			for rank := range 5 {

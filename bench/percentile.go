@@ -84,8 +84,8 @@ func quantilesOf(times []float64) Quantiles {
 		return Quantiles{}
 	}
 	sorted := slices.Sorted(slices.Values(times))
-	at := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, sorted, nil) }
-	return Quantiles{Min: sorted[0], P50: at(0.50), P95: at(0.95), P99: at(0.99), Max: sorted[len(sorted)-1]}
+	quantile := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, sorted, nil) }
+	return Quantiles{Min: sorted[0], P50: quantile(0.50), P95: quantile(0.95), P99: quantile(0.99), Max: sorted[len(sorted)-1]}
 }
 
 // Median returns the median of x, or 0 if x is empty. For an even length it averages the two middle

@@ -158,7 +158,7 @@ type line struct {
 // linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
 func linesOf(results []Result) []line {
 	var lines []line
-	at := map[[4]string]int{}
+	index := map[[4]string]int{}
 	for _, r := range results {
 		if r.Size == 0 {
 			continue // cannot be shown on a logarithmic axis
@@ -171,11 +171,11 @@ func linesOf(results []Result) []line {
 				continue
 			}
 			key := [4]string{r.Collective, r.Type, r.Op, half.name}
-			if _, ok := at[key]; !ok {
-				at[key] = len(lines)
+			if _, ok := index[key]; !ok {
+				index[key] = len(lines)
 				lines = append(lines, line{collective: r.Collective, typ: r.Type, op: r.Op, placement: half.name})
 			}
-			l := &lines[at[key]]
+			l := &lines[index[key]]
 			l.points = append(l.points, plotter.XY{X: float64(r.Size), Y: float64(half.m.BusBW)})
 		}
 	}

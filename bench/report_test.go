@@ -18,8 +18,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")
 
-// golden compares got with testdata/name.
-func golden(t *testing.T, name string, got []byte) {
+// checkGolden compares got with testdata/name.
+func checkGolden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
 	if *update {
@@ -89,8 +89,8 @@ func formatTable(r *Report, width int) []byte {
 }
 
 func TestTable(t *testing.T) {
-	golden(t, "table.txt", formatTable(sampleReport(4), 0))
-	golden(t, "table1.txt", formatTable(sampleReport(1), 0))
+	checkGolden(t, "table.txt", formatTable(sampleReport(4), 0))
+	checkGolden(t, "table1.txt", formatTable(sampleReport(1), 0))
 }
 
 // withPercentiles adds the listed percentiles to r.
@@ -104,8 +104,8 @@ func withPercentiles(r *Report, list ...Percentile) *Report {
 
 // TestNarrowTable checks that lines fit the terminal and that the essential columns remain.
 func TestNarrowTable(t *testing.T) {
-	golden(t, "table80.txt", formatTable(sampleReport(4), 80))
-	golden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
+	checkGolden(t, "table80.txt", formatTable(sampleReport(4), 80))
+	checkGolden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
 	full := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
 	for width := 60; width < 200; width++ {
 		for name, r := range map[string]*Report{"plain": sampleReport(4),
@@ -155,7 +155,7 @@ func TestJSON(t *testing.T) {
 	for name, ranks := range map[string]int{"report.json": 4, "report1.json": 1} {
 		var out bytes.Buffer
 		require.NoError(t, WriteJSON(&out, sampleReport(ranks)))
-		golden(t, name, out.Bytes())
+		checkGolden(t, name, out.Bytes())
 		var back Report
 		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
 		var again bytes.Buffer
@@ -187,7 +187,7 @@ func TestJSONNames(t *testing.T) {
 func TestCSV(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, WriteCSV(&out, sampleReport(4)))
-	golden(t, "report.csv", out.Bytes())
+	checkGolden(t, "report.csv", out.Bytes())
 	out.Reset()
 	require.NoError(t, WriteCSV(&out, withPercentiles(sampleReport(4), "p99.9", "max")))
 	if first, _, _ := strings.Cut(out.String(), "\n"); !strings.HasSuffix(first, ",max_us,p99.9_us") ||

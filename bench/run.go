@@ -39,7 +39,7 @@ func Run(ctx context.Context, g Group, c Config, reporter Reporter, log *slog.Lo
 		if i == 0 || p.Collective != points[i-1].Collective {
 			reporter.Begin(Collective(p.Collective))
 		}
-		row, err := r.row(ctx, p)
+		row, err := r.measureRow(ctx, p)
 		if err != nil {
 			return r.wrong, err
 		}
@@ -60,8 +60,8 @@ type run struct {
 	wrong    int64  // incorrect elements on this rank
 }
 
-// row measures p out of place, then in place.
-func (r *run) row(ctx context.Context, p *point) (Result, error) {
+// measureRow measures p out of place, then in place.
+func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
 	row := Result{
 		Size: p.TotalLen(), Count: p.Count, Type: p.typeName(), Op: p.opName(), Root: p.root(),
 		Collective: Collective(p.Collective).String(), Ranks: p.Ranks, Mode: r.config.Mode,

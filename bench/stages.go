@@ -60,8 +60,8 @@ func (p *Pipeline) empty() bool {
 // stagesWidth is the minimum terminal width for showing the byte columns.
 const stagesWidth = 140
 
-// stages prints the time per stage for each size.
-func (t *Table) stages(r *Report) {
+// printStages prints the time per stage for each size.
+func (t *Table) printStages(r *Report) {
 	var text bytes.Buffer
 	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', tabwriter.AlignRight)
 	none := true
@@ -92,13 +92,13 @@ func (t *Table) stages(r *Report) {
 		fmt.Fprintf(w, "%.0f%%\t\n", 100*p.Overlap)
 	}
 	if none {
-		t.comment("Stages               : none (ranks use shared memory and send no messages)")
+		t.printComment("Stages               : none (ranks use shared memory and send no messages)")
 		return
 	}
 	_ = w.Flush() // writes to a bytes.Buffer cannot fail
-	t.comment("Time (us)%s per pipeline stage: in-place, mean across ranks, including waits for peers",
+	t.printComment("Time (us)%s per pipeline stage: in-place, mean across ranks, including waits for peers",
 		ifElse(wide, " and bytes", ""))
-	t.comment("overlap: fraction of the time with at least two stages active")
+	t.printComment("overlap: fraction of the time with at least two stages active")
 	for line := range strings.Lines(text.String()) {
 		t.printf("# %s", line)
 	}

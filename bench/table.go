@@ -32,27 +32,27 @@ func (t *Table) printf(format string, args ...any) {
 	}
 }
 
-// comment prints a "#" line, wrapped to the table width.
-func (t *Table) comment(format string, args ...any) {
+// printComment prints a "#" line, wrapped to the table width.
+func (t *Table) printComment(format string, args ...any) {
 	t.printf("%s\n", WrapLine("# "+fmt.Sprintf(format, args...), "#   ", t.width))
 }
 
 // Header prints the configuration. It must be called before Title and Row.
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
-	t.comment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
-	t.comment("ranks: %d (%s)", s.Ranks, ranksPerHost(s.Devices))
-	t.comment("transport: %s (%s)", s.Transport, s.Reason)
+	t.printComment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
+	t.printComment("ranks: %d (%s)", s.Ranks, ranksPerHost(s.Devices))
+	t.printComment("transport: %s (%s)", s.Transport, s.Reason)
 	if s.Interface != "" {
-		t.comment("network: %s", s.Interface)
+		t.printComment("network: %s", s.Interface)
 	}
-	t.comment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
+	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
 		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural(s.Conns, "connection"))
-	t.comment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
-	t.comment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
+	t.printComment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
+	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
 		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
-	t.comment("units: size in bytes (K, M, G are binary), time in us, 1 GB/s = 10^9 bytes/s")
-	t.comment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce and scan, else x (P-1)/P")
+	t.printComment("units: size in bytes (K, M, G are binary), time in us, 1 GB/s = 10^9 bytes/s")
+	t.printComment("busbw = algbw x 2(P-1)/P for allreduce, x 1 for broadcast, reduce and scan, else x (P-1)/P")
 }
 
 // scalingNote returns a remark for the header if iteration counts are scaled down in this run.
@@ -68,16 +68,16 @@ func (t *Table) Title(c Collective) {
 	t.series = ""
 	t.printf("#\n# Collective test starting: %s\n", c)
 	if schedule.Collective(c).HasPairBlocks() {
-		t.comment("This collective has no in-place variant; both runs use separate buffers.")
+		t.printComment("This collective has no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")
-	t.heading(t.groups())
-	t.heading(func(c column) string { return c.name })
-	t.heading(func(c column) string { return c.unit })
+	t.printHeading(t.groups())
+	t.printHeading(func(c column) string { return c.name })
+	t.printHeading(func(c column) string { return c.unit })
 }
 
-// heading prints a line above the columns.
-func (t *Table) heading(text func(column) string) {
+// printHeading prints a line above the columns.
+func (t *Table) printHeading(text func(column) string) {
 	var line strings.Builder
 	for _, c := range t.columns {
 		fmt.Fprintf(&line, "%*s", c.width, text(c))
@@ -122,12 +122,12 @@ func (t *Table) Row(r Result) {
 // Footer prints the summary.
 func (t *Table) Footer(r *Report) {
 	if a := r.algorithms(); a != "" {
-		t.comment("Algorithms           : %s", a)
+		t.printComment("Algorithms           : %s", a)
 	}
-	t.comment("Checked elements     : %d", r.Checked())
-	t.comment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
-	t.comment("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
-	t.stages(r)
+	t.printComment("Checked elements     : %d", r.Checked())
+	t.printComment("Out of bounds values : %d %s", r.OutOfBounds.Count, ifElse(r.OutOfBounds.Okay, "OK", "FAILED"))
+	t.printComment("Avg bus bandwidth    : %s", r.AverageBusBandwidth.Bandwidth)
+	t.printStages(r)
 }
 
 // algorithms summarizes the algorithms used for each collective and the sizes at which they change.

@@ -230,11 +230,11 @@ func (l *loop) locate(w *window, o *program.Op, loc program.Location, off, u int
 	case program.Slot:
 		return l.executor.slots.At(*w.slotOf(loc.N, u))
 	case program.Source:
-		at, _ := l.job.Layout.Source(l.program.Rank, chunk)
-		return l.job.Source.Region, l.job.Source.Off + at + l.bufferBytes(off)
+		regionOff, _ := l.job.Layout.Source(l.program.Rank, chunk)
+		return l.job.Source.Region, l.job.Source.Off + regionOff + l.bufferBytes(off)
 	}
-	at, _ := l.job.Layout.Result(l.program.Rank, chunk)
-	return l.job.Result.Region, l.job.Result.Off + at + l.bufferBytes(off)
+	regionOff, _ := l.job.Layout.Result(l.program.Rank, chunk)
+	return l.job.Result.Region, l.job.Result.Off + regionOff + l.bufferBytes(off)
 }
 
 // bufferBytes converts a size in the wire datatype to a size in the job's buffers.
@@ -250,17 +250,17 @@ func (l *loop) memoryAt(w *window, o *program.Op, loc program.Location, off, n, 
 	chunk := l.program.Chunks[o.Chunk]
 	switch loc.In {
 	case program.PeerSource:
-		at, _ := l.partition.Source(int(loc.N), chunk)
-		return l.node.Source(int(loc.N), at+off, n)
+		regionOff, _ := l.partition.Source(int(loc.N), chunk)
+		return l.node.Source(int(loc.N), regionOff+off, n)
 	case program.PeerResult:
-		at, _ := l.partition.Result(int(loc.N), chunk)
-		return l.node.Result(int(loc.N), at+off, n)
+		regionOff, _ := l.partition.Result(int(loc.N), chunk)
+		return l.node.Result(int(loc.N), regionOff+off, n)
 	}
-	region, at := l.locate(w, o, loc, off, u)
+	region, regionOff := l.locate(w, o, loc, off, u)
 	if loc.In != program.Slot {
 		n = l.bufferBytes(n)
 	}
-	return region.Memory().Slice(at, n)
+	return region.Memory().Slice(regionOff, n)
 }
 
 // subChunkTag hashes the position of a sub-chunk into a message tag that the receiver verifies.

@@ -25,8 +25,8 @@ type registrations struct {
 }
 
 // ensureRegistered points req at registered memory, by registering its buffer or substituting a
-// bounce buffer. out is true for a send. It returns false if no bounce buffer is available.
-func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.Request, out bool) bool {
+// bounce buffer. send is false for a receive. It returns false if no bounce buffer is available.
+func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.Request, send bool) bool {
 	u, unregistered := req.Region.(*staging.Unregistered)
 	if !unregistered || req.Len == 0 {
 		return true
@@ -34,8 +34,8 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 	bounce := w.bounceOf(i, c.subChunk)
 	*bounce = -1
 	if l.executor.device == nil && (req.Region == l.job.Source.Region || req.Region == l.job.Result.Region) {
-		if region, at := l.register(c, w, u, i, req.Off); region != nil {
-			req.Region, req.Off = region, at
+		if region, regionOff := l.register(c, w, u, i, req.Off); region != nil {
+			req.Region, req.Off = region, regionOff
 			return true
 		}
 	}
@@ -44,7 +44,7 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 		return false
 	}
 	*bounce = slot
-	if out {
+	if send {
 		l.fail(l.executor.out.Copy(staging.NoID, c.bounces.Memory(slot, req.Len), u.M.Slice(req.Off, req.Len)))
 	}
 	req.Region, req.Off = c.bounces.At(slot)
@@ -54,18 +54,18 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 // register registers w's part of the chunk of operation i. It returns the region and the offset in
 // it of c's current sub-chunk, which is at offset off in u. It returns nil if the sub-chunk should
 // be copied instead. A channel without bounce buffers always tries to register.
-func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32, off int) (region transport.MemoryRegion, at int) {
+func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32, off int) (region transport.MemoryRegion, regionOff int) {
 	o := &l.flow.Ops[i]
-	at = c.subChunk * l.partition.subChunkSize
+	regionOff = c.subChunk * l.partition.subChunkSize
 	windowSize := subChunksPerWindow * l.partition.subChunkSize
 	n := min(windowSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*windowSize)
-	part := u.M.Slice(off-at, n)
+	part := u.M.Slice(off-regionOff, n)
 	cached := w.regionOf(o.Chunk, part)
 	if *cached != nil {
-		return *cached, at
+		return *cached, regionOff
 	}
-	must := c.bounces.Count() == 0
-	if !must && (n < l.cfg.RegisterThreshold || n > l.registrations.budget) {
+	required := c.bounces.Count() == 0
+	if !required && (n < l.cfg.RegisterThreshold || n > l.registrations.budget) {
 		return nil, 0
 	}
 	l.tracer.Begin(trace.Registering, 0, n)
@@ -76,8 +76,8 @@ func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32,
 		*cached = region
 		l.registrations.bytes += n
 		l.registrations.budget -= n
-		return region, at
-	case must:
+		return region, regionOff
+	case required:
 		l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
 	case !l.registrations.warned:
 		l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)

@@ -42,7 +42,7 @@ var wellKnownLabels = []struct{ key, level string }{
 // must be set on a majority of nodes. If two labels map to the same level, the more common one
 // wins.
 func knownLevels(nodes []map[string]string) (levels []Level) {
-	has := func(key string) (n int) {
+	countLabeled := func(key string) (n int) {
 		for _, l := range nodes {
 			if l[key] != "" {
 				n++
@@ -51,15 +51,15 @@ func knownLevels(nodes []map[string]string) (levels []Level) {
 		return n
 	}
 	for _, l := range wellKnownLabels {
-		if 2*has(l.key) <= len(nodes) {
+		if 2*countLabeled(l.key) <= len(nodes) {
 			continue
 		}
-		at := slices.IndexFunc(levels, func(o Level) bool { return o.Name == l.level })
+		index := slices.IndexFunc(levels, func(o Level) bool { return o.Name == l.level })
 		switch {
-		case at < 0:
+		case index < 0:
 			levels = append(levels, Level{Name: l.level, Label: l.key})
-		case has(l.key) > has(levels[at].Label):
-			levels[at].Label = l.key
+		case countLabeled(l.key) > countLabeled(levels[index].Label):
+			levels[index].Label = l.key
 		}
 	}
 	return levels

@@ -223,15 +223,15 @@ func (t *Topology) Location(n Node) string {
 
 // Level returns the index of the named level, or an error if there is no such level.
 func (t *Topology) Level(name string) (int, error) {
-	at := slices.IndexFunc(t.levels, func(l Level) bool { return l.Name == name })
-	if at < 0 {
+	index := slices.IndexFunc(t.levels, func(l Level) bool { return l.Name == name })
+	if index < 0 {
 		var names []string
 		for _, l := range t.levels {
 			names = append(names, l.Name)
 		}
 		return 0, fmt.Errorf("placement: unknown level %q; want one of %s", name, strings.Join(names, ", "))
 	}
-	return at, nil
+	return index, nil
 }
 
 // WithCosts returns a copy of t that uses the costs in links, which is ordered innermost first. The
@@ -247,8 +247,8 @@ func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 		if i > 1 {
 			costs = levels[i-1]
 			costs.Assumed = true
-			if at := slices.IndexFunc(links, func(o Level) bool { return o.Name == levels[i].Name }); at > 1 {
-				costs = links[at]
+			if index := slices.IndexFunc(links, func(o Level) bool { return o.Name == levels[i].Name }); index > 1 {
+				costs = links[index]
 			}
 		}
 		costs.Name, costs.Label = levels[i].Name, levels[i].Label

@@ -35,10 +35,10 @@ type Result struct {
 }
 
 // accumulate adds the GPU time allocated between s.now and at.
-func (r *Result) accumulate(s *simulation, at Time) {
+func (r *Result) accumulate(s *simulation, quantile Time) {
 	if len(s.running) > 0 {
 		busy := s.online.total - s.free.total
-		r.GPUSeconds += (at - s.now).Seconds() * float64(busy)
+		r.GPUSeconds += (quantile - s.now).Seconds() * float64(busy)
 	}
 }
 
@@ -93,8 +93,8 @@ func (r *Result) Summary() Summary {
 	}
 	s.AvgJCT = stat.Mean(times, nil)
 	slices.Sort(times)
-	at := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, times, nil) }
-	s.MedianJCT, s.P95JCT, s.P99JCT = at(0.5), at(0.95), at(0.99)
+	quantile := func(p float64) float64 { return stat.Quantile(p, stat.Empirical, times, nil) }
+	s.MedianJCT, s.P95JCT, s.P99JCT = quantile(0.5), quantile(0.95), quantile(0.99)
 	if r.End > 0 {
 		s.Utilization = r.GPUSeconds / (r.End.Seconds() * float64(r.GPUs))
 	}

@@ -51,9 +51,9 @@ func (rb *recvBuffers) repost(c *conn) error {
 	if rb.consumed < repostBatch {
 		return nil
 	}
-	at := rb.first
+	slot := rb.first
 	rb.first, rb.consumed = (rb.first+repostBatch)%numRecvBuffers, rb.consumed-repostBatch
-	return rb.post(c, at, repostBatch) // never wraps: repostBatch divides numRecvBuffers
+	return rb.post(c, slot, repostBatch) // never wraps: repostBatch divides numRecvBuffers
 }
 
 func (rb *recvBuffers) close() {

@@ -236,11 +236,11 @@ func TestExecTraining(t *testing.T) {
 }
 
 // ready launches two ranks, waits until both are ready and records the PIDs they print.
-func ready(t *testing.T, scenario string, flags ...string) *running {
+func ready(t *testing.T, scenario string, flags ...string) *arbenchProcess {
 	t.Helper()
-	r := begin(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
+	r := startCommand(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
 	for range 2 {
-		_, pids, _ := strings.Cut(r.line(t, "ready"), "ready ")
+		_, pids, _ := strings.Cut(r.awaitLine(t, "ready"), "ready ")
 		for _, text := range strings.Fields(pids) {
 			pid, err := strconv.Atoi(text)
 			require.NoError(t, err)
@@ -256,7 +256,7 @@ func TestExecSignals(t *testing.T) {
 		syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
 		r := ready(t, "graceful")
 		require.NoError(t, r.cmd.Process.Signal(s))
-		assert.Equal(t, 2, strings.Count(r.rest(), "got "+name))
+		assert.Equal(t, 2, strings.Count(r.readRest(), "got "+name))
 		assert.Zero(t, r.wait(t, 5*time.Second))
 		assert.Empty(t, r.stderr.String())
 	}

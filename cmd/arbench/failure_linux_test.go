@@ -23,8 +23,8 @@ import (
 // longRun holds the arguments of a run that outlasts any test.
 var longRun = []string{"-np", "3", "-b", "1M", "-e", "1M", "-n", "1000000", "-w", "1", "-c", "0"}
 
-// running is a running arbench process.
-type running struct {
+// arbenchProcess is a running arbench process.
+type arbenchProcess struct {
 	cmd    *exec.Cmd
 	ranks  []int // PIDs by rank; empty with -t inproc
 	stderr *bytes.Buffer
@@ -32,18 +32,18 @@ type running struct {
 }
 
 // start starts arbench and waits for the table header, which implies that all ranks have joined.
-func start(t *testing.T, args ...string) *running {
+func start(t *testing.T, args ...string) *arbenchProcess {
 	t.Helper()
-	r := begin(t, command(t, args...))
-	r.heading(t)
+	r := startCommand(t, command(t, args...))
+	r.skipHeading(t)
 	r.ranks = children(t, r.cmd.Process.Pid)
 	return r
 }
 
-// begin starts cmd and captures its output.
-func begin(t *testing.T, cmd *exec.Cmd) *running {
+// startCommand starts cmd and captures its output.
+func startCommand(t *testing.T, cmd *exec.Cmd) *arbenchProcess {
 	t.Helper()
-	r := &running{cmd: cmd, stderr: &bytes.Buffer{}}
+	r := &arbenchProcess{cmd: cmd, stderr: &bytes.Buffer{}}
 	r.cmd.Stderr = r.stderr
 	r.cmd.WaitDelay = 10 * time.Second
 	stdout, err := r.cmd.StdoutPipe()
@@ -53,14 +53,14 @@ func begin(t *testing.T, cmd *exec.Cmd) *running {
 	return r
 }
 
-// heading consumes output through the next table heading.
-func (r *running) heading(t *testing.T) {
+// skipHeading consumes output through the next table heading.
+func (r *arbenchProcess) skipHeading(t *testing.T) {
 	t.Helper()
-	r.line(t, "(elements)")
+	r.awaitLine(t, "(elements)")
 }
 
-// line returns the next output line that contains text.
-func (r *running) line(t *testing.T, text string) string {
+// awaitLine returns the next output line that contains text.
+func (r *arbenchProcess) awaitLine(t *testing.T, text string) string {
 	t.Helper()
 	for r.stdout.Scan() {
 		if strings.Contains(r.stdout.Text(), text) {
@@ -71,8 +71,8 @@ func (r *running) line(t *testing.T, text string) string {
 	return ""
 }
 
-// rest returns the remaining output.
-func (r *running) rest() string {
+// readRest returns the remaining output.
+func (r *arbenchProcess) readRest() string {
 	var text strings.Builder
 	for r.stdout.Scan() {
 		text.WriteString(r.stdout.Text() + "\n")
@@ -102,10 +102,10 @@ func children(t *testing.T, parent int) (pids []int) {
 
 // wait returns arbench's exit status. It fails the test if arbench takes longer than limit to exit
 // or leaves a rank running.
-func (r *running) wait(t *testing.T, limit time.Duration) int {
+func (r *arbenchProcess) wait(t *testing.T, limit time.Duration) int {
 	t.Helper()
 	begin := time.Now()
-	r.rest()
+	r.readRest()
 	_ = r.cmd.Wait() // the status is read from ProcessState
 	if took := time.Since(begin); took > limit {
 		t.Errorf("arbench took %v to exit", took)
@@ -114,7 +114,7 @@ func (r *running) wait(t *testing.T, limit time.Duration) int {
 	return r.cmd.ProcessState.ExitCode()
 }
 
-func (r *running) checkRanksExited(t *testing.T) {
+func (r *arbenchProcess) checkRanksExited(t *testing.T) {
 	t.Helper()
 	//nolint:forbidigo // there is no event for the exit of an orphaned process
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(10 * time.Millisecond) {
@@ -142,7 +142,7 @@ func TestKilledRank(t *testing.T) {
 		require.Len(t, r.ranks, 3)
 		require.NoError(t, syscall.Kill(r.ranks[victim], syscall.SIGKILL))
 		if status := r.wait(t, 15*time.Second); status != cli.Failed {
-			t.Errorf("status %d", status)
+			t.Errorf("exit status is %d, want %d", status, cli.Failed)
 		}
 		text := r.stderr.String()
 		want := fmt.Sprintf("arbench: rank %d (pid %d) was killed by signal 9 (killed)", victim, r.ranks[victim])
@@ -164,9 +164,9 @@ func TestParentDeathSignal(t *testing.T) {
 	require.NoError(t, cmd.Start())
 	_, err = bufio.NewReader(stdout).ReadString('\n')
 	require.NoError(t, err)
-	r := &running{ranks: children(t, cmd.Process.Pid)}
+	r := &arbenchProcess{ranks: children(t, cmd.Process.Pid)}
 	if err := cmd.Process.Kill(); err != nil || len(r.ranks) != 1 {
-		t.Fatalf("%v, children %v", err, r.ranks)
+		t.Fatalf("kill: %v; children are %v, want one", err, r.ranks)
 	}
 	_ = cmd.Wait()
 	r.checkRanksExited(t)
@@ -176,7 +176,7 @@ func TestKilledArbench(t *testing.T) {
 	r := start(t, longRun...)
 	require.NoError(t, r.cmd.Process.Kill())
 	if status := r.wait(t, 5*time.Second); status != -1 {
-		t.Errorf("status %d", status)
+		t.Errorf("exit status is %d, want -1 (killed)", status)
 	}
 }
 
@@ -202,9 +202,9 @@ func TestUntilInterrupt(t *testing.T) {
 	for _, transport := range []string{"shm", "tcp", "inproc"} {
 		report := filepath.Join(t.TempDir(), "r.json")
 		r := start(t, "-np", "2", "-b", "1K", "-e", "4K", "-N", "0", "-t", transport, "-J", report)
-		r.heading(t) // of the second cycle
+		r.skipHeading(t) // of the second cycle
 		require.NoError(t, r.cmd.Process.Signal(syscall.SIGINT))
-		rest := r.rest()
+		rest := r.readRest()
 		if status := r.wait(t, 10*time.Second); status != cli.OK || r.stderr.String() != "" ||
 			!strings.Contains(rest, "# Avg bus bandwidth") {
 			t.Errorf("%s: status %d, %s\n%s", transport, status, r.stderr, rest)
@@ -222,7 +222,7 @@ func TestStalledRank(t *testing.T) {
 	r := start(t, append(longRun, "--timeout", "1s")...)
 	require.NoError(t, syscall.Kill(r.ranks[1], syscall.SIGSTOP))
 	if status := r.wait(t, 30*time.Second); status != cli.Failed {
-		t.Errorf("status %d", status)
+		t.Errorf("exit status is %d, want %d", status, cli.Failed)
 	}
 	if text := r.stderr.String(); !strings.Contains(text, "timed out") || !strings.Contains(text, "rank 1 (pid") {
 		t.Errorf("stderr:\n%s", text)

@@ -70,11 +70,11 @@ func (j *jobResult) lines() []string {
 			return []string{"standard output was closed (broken pipe)"}
 		}
 	}
-	return slices.Concat(j.killed(), j.reported(), j.unexplained())
+	return slices.Concat(j.describeKilled(), j.reported(), j.describeUnexplained())
 }
 
-// killed describes the ranks killed by a signal that arbench did not send.
-func (j *jobResult) killed() (lines []string) {
+// describeKilled describes the ranks killed by a signal that arbench did not send.
+func (j *jobResult) describeKilled() (lines []string) {
 	for _, o := range j.outcomes {
 		if o.Signal == 0 || o.Stopped {
 			continue
@@ -116,8 +116,8 @@ func (j *jobResult) reported() (lines []string) {
 	return lines
 }
 
-// unexplained describes the ranks that failed without reporting an error.
-func (j *jobResult) unexplained() (lines []string) {
+// describeUnexplained describes the ranks that failed without reporting an error.
+func (j *jobResult) describeUnexplained() (lines []string) {
 	for _, o := range j.outcomes {
 		switch {
 		case o.report.Error != "":

@@ -124,12 +124,12 @@ func (f *Flow) link() {
 }
 
 func addToRoute(routes []Route, peer, op int32) []Route {
-	at := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
-	if at < 0 {
-		at = len(routes)
+	index := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
+	if index < 0 {
+		index = len(routes)
 		routes = append(routes, Route{Peer: int(peer)})
 	}
-	routes[at].Ops = append(routes[at].Ops, op)
+	routes[index].Ops = append(routes[index].Ops, op)
 	return routes
 }
 

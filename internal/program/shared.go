@@ -75,8 +75,8 @@ func (c *compiler) copyLocalChunks() {
 			rest = append(rest, Op{Kind: Copy, Chunk: i, From: []Location{{In: Source}}, To: Location{In: Result}})
 		}
 	}
-	at := 1 + slices.IndexFunc(part.SharedOps, func(o Op) bool { return o.Kind == Signal })
-	part.SharedOps = slices.Insert(part.SharedOps, at, rest...)
+	index := 1 + slices.IndexFunc(part.SharedOps, func(o Op) bool { return o.Kind == Signal })
+	part.SharedOps = slices.Insert(part.SharedOps, index, rest...)
 }
 
 // splitAtSignals splits ops after each Signal.

@@ -92,7 +92,7 @@ func simulate(p *Plan) (*simulator, error) {
 	if err := sim.run(order); err != nil {
 		return nil, err
 	}
-	return sim, sim.result()
+	return sim, sim.checkResult()
 }
 
 // checkSize fails if simulating p would take too much memory.

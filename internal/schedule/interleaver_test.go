@@ -53,7 +53,7 @@ func (il *interleaver) run(rng *rand.Rand) (string, error) {
 		}
 		switch {
 		case ended:
-			return il.result()
+			return il.checkResult()
 		case len(runnable) == 0:
 			return "", errStuck
 		}
@@ -129,8 +129,8 @@ func (il *interleaver) step(r int, s Step) error {
 	return nil
 }
 
-// result verifies the final buffers and formats them as a string.
-func (il *interleaver) result() (string, error) {
+// checkResult verifies the final buffers and formats them as a string.
+func (il *interleaver) checkResult() (string, error) {
 	l := il.layout()
 	for r := range il.Ranks {
 		for c, v := range il.held[r] {

@@ -41,10 +41,10 @@ func (l Layout) WithElem(elem int) Layout {
 
 // BlockEnds converts per-block element counts to the form used by [Layout.BlockEnds].
 func BlockEnds(counts []int, elem int) []int {
-	ends, at := make([]int, len(counts)), 0
+	ends, end := make([]int, len(counts)), 0
 	for i, n := range counts {
-		at += n * elem
-		ends[i] = at
+		end += n * elem
+		ends[i] = end
 	}
 	return ends
 }

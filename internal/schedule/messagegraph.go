@@ -35,7 +35,7 @@ func newMessageGraph(p *Plan) (*messageGraph, error) {
 			}
 		}
 	}
-	return mg, mg.unreceived()
+	return mg, mg.checkAllReceived()
 }
 
 // numberSteps returns a graph for p with no messages matched yet.
@@ -130,8 +130,8 @@ func (mg *messageGraph) pair(g int32, l *link) (problem string) {
 	return ""
 }
 
-// unreceived returns an error if a send has no matching receive.
-func (mg *messageGraph) unreceived() error {
+// checkAllReceived returns an error if a send has no matching receive.
+func (mg *messageGraph) checkAllReceived() error {
 	for r, steps := range mg.plan.Steps {
 		for i, s := range steps {
 			if s.Op == Send && mg.match[mg.first[r]+int32(i)] < 0 {

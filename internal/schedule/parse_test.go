@@ -46,7 +46,7 @@ func (ps *parser) parse() error {
 	} else if string(line) != version {
 		return fmt.Errorf("%.40q is not %q", line, version)
 	}
-	if err := ps.header(); err != nil {
+	if err := ps.parseHeader(); err != nil {
 		return err
 	}
 	for len(ps.rest) > 0 {
@@ -55,9 +55,9 @@ func (ps *parser) parse() error {
 			return err
 		}
 		if step, ok := bytes.CutPrefix(line, []byte("  ")); ok {
-			err = ps.step(step)
+			err = ps.parseStepLine(step)
 		} else {
-			err = ps.rank(line)
+			err = ps.parseRankLine(line)
 		}
 		if err != nil {
 			return err
@@ -69,8 +69,8 @@ func (ps *parser) parse() error {
 	return nil
 }
 
-// header reads the second line.
-func (ps *parser) header() error {
+// parseHeader reads the second line.
+func (ps *parser) parseHeader() error {
 	line, err := ps.next()
 	if err != nil {
 		return err
@@ -95,8 +95,8 @@ func (ps *parser) header() error {
 	return nil
 }
 
-// rank reads the line before a rank's steps.
-func (ps *parser) rank(line []byte) error {
+// parseRankLine reads the line before a rank's steps.
+func (ps *parser) parseRankLine(line []byte) error {
 	p := &ps.plan
 	f := fields{line: line}
 	f.word("rank ")
@@ -113,8 +113,8 @@ func (ps *parser) rank(line []byte) error {
 	return nil
 }
 
-// step reads the line of a step, without its indent.
-func (ps *parser) step(line []byte) error {
+// parseStepLine reads the line of a step, without its indent.
+func (ps *parser) parseStepLine(line []byte) error {
 	p := &ps.plan
 	rank := len(p.Steps) - 1
 	if rank < 0 {

@@ -50,15 +50,15 @@ func CheckOrder(order []int, n int) error {
 	if len(order) != n {
 		return fmt.Errorf("schedule: the order lists %d ranks, want %d", len(order), n)
 	}
-	at := make([]int, n) // 1 + the position of each rank seen
+	position := make([]int, n) // 1 + the position of each rank seen
 	for i, r := range order {
 		if r < 0 || r >= n {
 			return fmt.Errorf("schedule: order[%d] is %d, want 0 to %d", i, r, n-1)
 		}
-		if at[r] != 0 {
-			return fmt.Errorf("schedule: the order lists rank %d twice, at positions %d and %d", r, at[r]-1, i)
+		if position[r] != 0 {
+			return fmt.Errorf("schedule: the order lists rank %d twice, at positions %d and %d", r, position[r]-1, i)
 		}
-		at[r] = i + 1
+		position[r] = i + 1
 	}
 	return nil
 }

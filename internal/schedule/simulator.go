@@ -178,8 +178,8 @@ func (sim *simulator) errorf(g int32, format string, args ...any) error {
 	return sim.plan.errorAt(int(r), int(g-sim.first[r]), fmt.Sprintf(format, args...))
 }
 
-// result verifies the final state.
-func (sim *simulator) result() error {
+// checkResult verifies the final state.
+func (sim *simulator) checkResult() error {
 	if sim.raceDetector != nil {
 		if err := sim.raceDetector.end(); err != nil {
 			return err

@@ -106,7 +106,7 @@ func TestMarshalRejectsMalformedPlan(t *testing.T) {
 	p := planOf(AllReduce, "ring", 2)
 	p.Name = "x\nrank 0"
 	if text, err := p.MarshalText(); err == nil {
-		t.Errorf("%q", text)
+		t.Errorf("MarshalText returned %q, want an error", text)
 	}
 }
 

@@ -140,15 +140,15 @@ func Targets() []Target {
 // unknown, or if information that the target requires is missing or invalid.
 func Render(target string, h *placement.Hint, p *Program) (*Result, error) {
 	targets := Targets()
-	at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == target })
-	if at < 0 {
+	i := slices.IndexFunc(targets, func(t Target) bool { return t.Name == target })
+	if i < 0 {
 		var names []string
 		for _, t := range targets {
 			names = append(names, t.Name)
 		}
 		return nil, fmt.Errorf("render: unknown target %q; want one of %s", target, strings.Join(names, ", "))
 	}
-	t := targets[at]
+	t := targets[i]
 	if t.Kubernetes {
 		if err := validateKubernetes(h, p); err != nil {
 			return nil, err

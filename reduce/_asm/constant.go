@@ -14,8 +14,8 @@ type constants map[operand.Constant]reg.VecVirtual
 var constantData = map[operand.Constant]operand.Mem{}
 
 // broadcast emits code that loads c into every lane of a register. Call it before the loop.
-func (k constants) broadcast(s isa, c operand.Constant) {
-	if k[c] != nil {
+func (consts constants) broadcast(s isa, c operand.Constant) {
+	if consts[c] != nil {
 		return
 	}
 	m, ok := constantData[c]
@@ -29,5 +29,5 @@ func (k constants) broadcast(s isa, c operand.Constant) {
 	} else {
 		build.VBROADCASTSS(m, v)
 	}
-	k[c] = v
+	consts[c] = v
 }

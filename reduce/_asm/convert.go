@@ -23,12 +23,12 @@ func (s isa) emitConvert(from, to format) {
 	TEXT(name, NOSPLIT, "func(dst, src *byte, n int, factor float32)")
 	Doc(fmt.Sprintf("%s scales and converts n elements, a multiple of %d.", name, stride))
 	Pragma("noescape")
-	k := constants{}
+	consts := constants{}
 	for _, c := range to.constants {
-		k.broadcast(s, c)
+		consts.broadcast(s, c)
 	}
 	if to.name == "BF16" {
-		k.broadcast(s, nan32)
+		consts.broadcast(s, nan32)
 	}
 	dst, src, n := Load(Param("dst"), GP64()), Load(Param("src"), GP64()), Load(Param("n"), GP64())
 	factor, scalar, first := s.vector(), Load(Param("factor"), XMM()), GP64()
@@ -46,9 +46,9 @@ func (s isa) emitConvert(from, to format) {
 			v := from.load(s, address(from, src, i))
 			VMULPS(factor, v, v)
 			if to.name == "BF16" {
-				s.canonicalizeNaN(k, v)
+				s.canonicalizeNaN(consts, v)
 			}
-			to.store(s, k, v, address(to, dst, i), false)
+			to.store(s, consts, v, address(to, dst, i), false)
 		}
 	}, stride*4/s.width, first)
 	VZEROUPPER()
@@ -57,14 +57,14 @@ func (s isa) emitConvert(from, to format) {
 
 // canonicalizeNaN replaces every NaN in v with the canonical one, whose low 16 bits are zero.
 // Rounding any other NaN to bfloat16 could turn it into a number.
-func (s isa) canonicalizeNaN(k constants, v reg.VecVirtual) {
+func (s isa) canonicalizeNaN(consts constants, v reg.VecVirtual) {
 	if s == avx512 {
 		nan := K()
 		VCMPPS(unordered, v, v, nan)
-		VMOVAPS(k[nan32], nan, v)
+		VMOVAPS(consts[nan32], nan, v)
 		return
 	}
 	nan := s.vector()
 	VCMPPS(unordered, v, v, nan)
-	VBLENDVPS(nan, k[nan32], v, v)
+	VBLENDVPS(nan, consts[nan32], v, v)
 }

@@ -12,7 +12,7 @@ type format struct {
 	narrow    bool       // half as wide in memory as in a register
 	constants []Constant // needed to store rounded results
 	load      func(s isa, m Mem) reg.VecVirtual
-	store     func(s isa, k constants, v reg.VecVirtual, m Mem, exact bool)
+	store     func(s isa, consts constants, v reg.VecVirtual, m Mem, exact bool)
 	sum       func(ops ...Op) // lane-wise addition for emitSum, nil for integers
 	quotient  func(ops ...Op) // lane-wise division, nil for integers
 	divisor   string          // Go type of the divisor of quotient
@@ -114,9 +114,9 @@ func loadBF16(s isa, m Mem) reg.VecVirtual {
 // storeBF16 rounds v to nearest even and stores it. If exact is set, it only truncates. NaNs need
 // no special case: arithmetic on widened bfloat16 values yields quiet NaNs whose low 16 bits are
 // zero, so rounding does not carry.
-func storeBF16(s isa, k constants, v reg.VecVirtual, m Mem, exact bool) {
+func storeBF16(s isa, consts constants, v reg.VecVirtual, m Mem, exact bool) {
 	if !exact {
-		v = roundBF16(s, k, v)
+		v = roundBF16(s, consts, v)
 	}
 	VPSRLD(U8(16), v, v)
 	if s == avx512 {
@@ -129,15 +129,15 @@ func storeBF16(s isa, k constants, v reg.VecVirtual, m Mem, exact bool) {
 }
 
 // roundBF16 adds the bias that makes truncating v to 16 bits round to nearest even.
-func roundBF16(s isa, k constants, v reg.VecVirtual) reg.VecVirtual {
+func roundBF16(s isa, consts constants, v reg.VecVirtual) reg.VecVirtual {
 	r := s.vector()
 	VPSRLD(U8(16), v, r)
 	if s == avx512 {
-		VPANDD(k[lowBit], r, r)
+		VPANDD(consts[lowBit], r, r)
 	} else {
-		VPAND(k[lowBit], r, r)
+		VPAND(consts[lowBit], r, r)
 	}
-	VPADDD(k[halfway], r, r)
+	VPADDD(consts[halfway], r, r)
 	VPADDD(v, r, r)
 	return r
 }

@@ -22,13 +22,13 @@ func (s isa) emitPairwise(p step, f format) {
 	TEXT(name, NOSPLIT, "func(dst, a, b *byte, n int)")
 	Doc(fmt.Sprintf("%s reduces n bytes, a multiple of %d.", name, block))
 	Pragma("noescape")
-	k := constants{}
+	consts := constants{}
 	for _, c := range p.constants {
-		k.broadcast(s, c)
+		consts.broadcast(s, c)
 	}
 	if !p.exact {
 		for _, c := range f.constants {
-			k.broadcast(s, c)
+			consts.broadcast(s, c)
 		}
 	}
 	dst, a, b := Load(Param("dst"), GP64()), Load(Param("a"), GP64()), Load(Param("b"), GP64())
@@ -39,10 +39,10 @@ func (s isa) emitPairwise(p step, f format) {
 			results[i] = f.load(s, at(a, i*f.bytes(s)))
 		}
 		for i := range results {
-			results[i] = p.emit(s, k, results[i], f.operand(s, at(b, i*f.bytes(s))))
+			results[i] = p.emit(s, consts, results[i], f.operand(s, at(b, i*f.bytes(s))))
 		}
 		for i, v := range results {
-			f.store(s, k, v, at(dst, i*f.bytes(s)), p.exact)
+			f.store(s, consts, v, at(dst, i*f.bytes(s)), p.exact)
 		}
 	}
 	loop("main", unroll*f.bytes(s), n, body, unroll, a, b, dst)
@@ -59,9 +59,9 @@ func (s isa) emitQuotient(f format) {
 	TEXT(name, NOSPLIT, "func(x *byte, n int, by "+f.divisor+")")
 	Doc(fmt.Sprintf("%s divides n bytes, a multiple of %d.", name, block))
 	Pragma("noescape")
-	k := constants{}
+	consts := constants{}
 	for _, c := range f.constants {
-		k.broadcast(s, c)
+		consts.broadcast(s, c)
 	}
 	x, n := Load(Param("x"), GP64()), Load(Param("n"), GP64())
 	by, scalar := s.vector(), Load(Param("by"), XMM())
@@ -75,7 +75,7 @@ func (s isa) emitQuotient(f format) {
 			m := at(x, i*f.bytes(s))
 			v := f.load(s, m)
 			f.quotient(by, v, v)
-			f.store(s, k, v, m, false)
+			f.store(s, consts, v, m, false)
 		}
 	}
 	loop("main", block, n, body, block/f.bytes(s), x)

@@ -14,7 +14,7 @@ type step struct {
 	exact      bool       // the result is one of the operands: no rounding
 	constants  []Constant // broadcast before the loop
 	// emit emits x ∘ y, where y is a register or a memory operand.
-	emit func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual
+	emit func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual
 }
 
 var (
@@ -88,13 +88,13 @@ const (
 // second operand when both are zero, so the AVX2 code computes both operand orders and merges the
 // sign bits with join, which leaves other results unchanged. NaNs are blended in last.
 func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
-	return func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual {
+	return func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		y = register(s, y)
 		if s == avx512 {
 			nan := K()
 			VCMPPS(unordered, y, x, nan)
 			VRANGEPS(choice, y, x, x)
-			VMOVAPS(k[nan32], nan, x)
+			VMOVAPS(consts[nan32], nan, x)
 			return x
 		}
 		r, nan := s.vector(), s.vector()
@@ -102,20 +102,20 @@ func extreme32(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 		pick(y, x, r)
 		pick(x, y, x)
 		join(x, r, r)
-		VBLENDVPS(nan, k[nan32], r, r)
+		VBLENDVPS(nan, consts[nan32], r, r)
 		return r
 	}
 }
 
 // extreme64 is extreme32 for float64 lanes.
 func extreme64(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.VecVirtual, Op) reg.VecVirtual {
-	return func(s isa, k constants, x reg.VecVirtual, y Op) reg.VecVirtual {
+	return func(s isa, consts constants, x reg.VecVirtual, y Op) reg.VecVirtual {
 		y = register(s, y)
 		if s == avx512 {
 			nan := K()
 			VCMPPD(unordered, y, x, nan)
 			VRANGEPD(choice, y, x, x)
-			VMOVAPD(k[nan64], nan, x)
+			VMOVAPD(consts[nan64], nan, x)
 			return x
 		}
 		r, nan := s.vector(), s.vector()
@@ -123,7 +123,7 @@ func extreme64(pick, join func(ops ...Op), choice U8) func(isa, constants, reg.V
 		pick(y, x, r)
 		pick(x, y, x)
 		join(x, r, r)
-		VBLENDVPD(nan, k[nan64], r, r)
+		VBLENDVPD(nan, consts[nan64], r, r)
 		return r
 	}
 }

@@ -17,9 +17,9 @@ func (s isa) emitSum(f format) {
 	Doc(fmt.Sprintf("%s sums count operands of n bytes, a multiple of %d.", name, block),
 		"It divides the sums by ranks unless ranks is 0.")
 	Pragma("noescape")
-	k := constants{}
+	consts := constants{}
 	for _, c := range f.constants {
-		k.broadcast(s, c)
+		consts.broadcast(s, c)
 	}
 	dst, xs, count := Load(Param("dst"), GP64()), Load(Param("xs"), GP64()), Load(Param("count"), GP64())
 	n, ranks, offset := Load(Param("n"), GP64()), Load(Param("ranks"), GP64()), GP64()
@@ -35,7 +35,7 @@ func (s isa) emitSum(f format) {
 			}
 			Label(label + "Store")
 			for i, v := range sums {
-				f.store(s, k, v, Mem{Base: dst, Index: offset, Scale: 1, Disp: i * f.bytes(s)}, false)
+				f.store(s, consts, v, Mem{Base: dst, Index: offset, Scale: 1, Disp: i * f.bytes(s)}, false)
 			}
 		}
 	}

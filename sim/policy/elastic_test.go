@@ -43,10 +43,10 @@ func TestPollux(t *testing.T) {
 func TestPolluxAvoidsInterference(t *testing.T) {
 	c, err := sim.Uniform(4, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	p, err := policy.New("pollux", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
+	scheduler, err := policy.New("pollux", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
 	nodes := map[int][]int{}
-	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(
+	_, err = sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{submit(
 		&sim.Job{ID: 5, GPUs: 5, Duration: time.Hour}, &sim.Job{ID: 2, GPUs: 2, Duration: time.Hour},
 		&sim.Job{ID: 6, GPUs: 6, Duration: time.Hour, Submit: time.Minute},
 	)}, Observe: func(e sim.Event) {
@@ -66,9 +66,9 @@ func TestTiresiasAsPollux(t *testing.T) {
 	for as, stops := range map[string]int{"": 0, "pollux": 1} {
 		c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 		require.NoError(t, err)
-		p, err := policy.New("tiresias", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: as})
+		scheduler, err := policy.New("tiresias", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: as})
 		require.NoError(t, err)
-		r, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(
+		r, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{submit(
 			&sim.Job{ID: 0, GPUs: 2, Duration: 10 * time.Minute}, &sim.Job{ID: 1, GPUs: 4, Duration: 10 * time.Minute},
 			&sim.Job{ID: 2, GPUs: 2, Duration: 15 * time.Minute},
 		)}})

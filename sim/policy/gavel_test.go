@@ -18,9 +18,9 @@ func endTimes(t *testing.T, spec string, nodes []sim.Node, jobs ...*sim.Job) map
 	t.Helper()
 	c, err := sim.New(sim.FlatNetwork(10), nodes)
 	require.NoError(t, err)
-	p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
+	scheduler, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{submit(jobs...)}})
+	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{submit(jobs...)}})
 	require.NoError(t, err)
 	ends, last := map[int]time.Duration{}, time.Duration(0)
 	for _, jr := range result.Jobs {

@@ -38,12 +38,12 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	trace, err := workload.Generate(s.workload, c.GPUs())
 	require.NoError(t, err)
 	setup := &policy.Setup{Cluster: c, Costs: s.costs(c), Seed: 5, Customize: (&policy.Overrides{Hints: s.hints}).Apply}
-	p, err := policy.New(s.policy, setup)
+	scheduler, err := policy.New(s.policy, setup)
 	require.NoError(t, err)
 	digest := sha256.New()
 	result, err := sim.Run(t.Context(), sim.Config{
 		Cluster:    c,
-		Scheduler:  p,
+		Scheduler:  scheduler,
 		Costs:      setup.Costs,
 		Submitters: []sim.Submitter{trace.Submitter()},
 		Seed:       5,
@@ -175,14 +175,14 @@ func TestTermination(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
 	stopFractions := func(spec string) (fractions []float64) {
-		p, err := policy.New(spec, &policy.Setup{
+		scheduler, err := policy.New(spec, &policy.Setup{
 			Cluster:   c,
 			Costs:     ring(c),
 			Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply,
 		})
 		require.NoError(t, err)
 		for id := range 20 {
-			fractions = append(fractions, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
+			fractions = append(fractions, scheduler.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
 		}
 		return fractions
 	}
@@ -195,13 +195,13 @@ func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
 	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
 	require.NoError(t, err)
-	p, err := policy.New("fifo", &policy.Setup{
+	scheduler, err := policy.New("fifo", &policy.Setup{
 		Cluster:   c,
 		Costs:     ring(c),
 		Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply,
 	})
 	require.NoError(t, err)
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{
+	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{
 		submit(&sim.Job{GPUs: 8, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Duration: time.Hour})}})
 	require.NoError(t, err)
 	assert.Equal(t, time.Hour, result.End)
@@ -233,7 +233,7 @@ func TestBlox(t *testing.T) {
 		require.NoError(t, err)
 		trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
 		require.NoError(t, err)
-		p, err := policy.New(name, &policy.Setup{
+		scheduler, err := policy.New(name, &policy.Setup{
 			Cluster:   c,
 			Costs:     &sim.Constant{Cluster: c},
 			Emulate:   "blox",
@@ -242,7 +242,7 @@ func TestBlox(t *testing.T) {
 		require.NoError(t, err)
 		result, err := sim.Run(t.Context(), sim.Config{
 			Cluster:    c,
-			Scheduler:  p,
+			Scheduler:  scheduler,
 			Submitters: []sim.Submitter{trace.Submitter()},
 			Quantum:    300 * time.Second,
 		})

@@ -26,12 +26,12 @@ func simulate(
 	t.Helper()
 	c, err := sim.Uniform(nodes, gpus, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	p, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
+	scheduler, err := policy.New(spec, &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}})
 	require.NoError(t, err)
 	users, byJob = map[string]int{}, map[int]int{}
 	_, err = sim.Run(t.Context(), sim.Config{
 		Cluster:    c,
-		Scheduler:  p,
+		Scheduler:  scheduler,
 		Submitters: []sim.Submitter{submit(jobs...)},
 		Until:      until,
 		Observe: func(e sim.Event) {

@@ -190,9 +190,9 @@ func (sp *synergyPlanner) tryPlace(c Claim, proportional bool) *plannedJob {
 
 // supportedGPUs returns how many of j's ranks the unassigned CPUs and memory of node n can support.
 func (sp *synergyPlanner) supportedGPUs(j *sim.Job, n int, proportional bool) int {
-	want, has := sp.perGPU(j, n, proportional), sp.nodes[n]
+	want, node := sp.perGPU(j, n, proportional), sp.nodes[n]
 	gpus := sp.v.Cluster().Nodes[n].GPUs
-	for gpus > 0 && (has.cpus < want.cpus*float64(gpus)-1e-9 || has.memory < want.memory*float64(gpus)-1e-9) {
+	for gpus > 0 && (node.cpus < want.cpus*float64(gpus)-1e-9 || node.memory < want.memory*float64(gpus)-1e-9) {
 		gpus--
 	}
 	return gpus
@@ -210,9 +210,9 @@ func (sp *synergyPlanner) perGPU(j *sim.Job, n int, proportional bool) hostResou
 // charge subtracts (sign -1) or restores (sign 1) pj's resources on its nodes.
 func (sp *synergyPlanner) charge(pj *plannedJob, sign float64) {
 	for _, nc := range sp.v.Cluster().CountByNode(pj.Alloc) {
-		has, gpus := sp.perGPU(pj.Job.Job, nc.Node, pj.proportional), sign*float64(nc.GPUs)
-		sp.nodes[nc.Node].cpus += gpus * has.cpus
-		sp.nodes[nc.Node].memory += gpus * has.memory
+		granted, gpus := sp.perGPU(pj.Job.Job, nc.Node, pj.proportional), sign*float64(nc.GPUs)
+		sp.nodes[nc.Node].cpus += gpus * granted.cpus
+		sp.nodes[nc.Node].memory += gpus * granted.memory
 	}
 }
 
@@ -272,12 +272,12 @@ func (sp *synergyPlanner) speed(pj *plannedJob) float64 {
 // speedOn returns j's relative speed on node n, interpolated linearly between its speed with a
 // proportional share and 1 at full demand.
 func (sp *synergyPlanner) speedOn(j *sim.Job, n int, proportional bool) float64 {
-	least, has := sp.perGPU(j, n, true), sp.perGPU(j, n, proportional)
+	least, granted := sp.perGPU(j, n, true), sp.perGPU(j, n, proportional)
 	slowest := j.ProportionalSpeed
 	if slowest == 0 {
 		slowest = min(1-shortfall(0, least.cpus, j.CPUs), 1-shortfall(0, least.memory, j.MemoryGB))
 	}
-	return 1 - (1-slowest)*max(shortfall(least.cpus, has.cpus, j.CPUs), shortfall(least.memory, has.memory, j.MemoryGB))
+	return 1 - (1-slowest)*max(shortfall(least.cpus, granted.cpus, j.CPUs), shortfall(least.memory, granted.memory, j.MemoryGB))
 }
 
 // shortfall returns 1 if has equals least and 0 if it equals want, and is linear in between.

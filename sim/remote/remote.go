@@ -113,21 +113,21 @@ func (r *Request) readResponse(response io.Reader, observe func(sim.Event), expl
 		jobs[j.ID] = &sim.JobState{Job: j.Job}
 	}
 	for lines := json.NewDecoder(response); ; {
-		var l Message
-		if err := lines.Decode(&l); err != nil {
+		var m Message
+		if err := lines.Decode(&m); err != nil {
 			return nil, fmt.Errorf("%w: %w", errTruncated, err)
 		}
 		switch {
-		case l.Error != "":
-			return l.Result, errors.New(l.Error)
-		case l.Result != nil:
-			return l.Result, nil
-		case l.Reason != "" && explain != nil:
-			explain(l.At, l.Reason)
-		case l.Type != "" && observe != nil:
-			e := sim.Event{At: l.At, Type: l.Type, GPUs: l.GPUs, Node: l.Node}
-			if l.Job != nil {
-				e.Job = jobs[*l.Job]
+		case m.Error != "":
+			return m.Result, errors.New(m.Error)
+		case m.Result != nil:
+			return m.Result, nil
+		case m.Reason != "" && explain != nil:
+			explain(m.At, m.Reason)
+		case m.Type != "" && observe != nil:
+			e := sim.Event{At: m.At, Type: m.Type, GPUs: m.GPUs, Node: m.Node}
+			if m.Job != nil {
+				e.Job = jobs[*m.Job]
 			}
 			observe(e)
 		}

@@ -70,11 +70,11 @@ func TestRun(t *testing.T) {
 		var localReasons, remoteReasons []string
 		record := func(to *[]recordedEvent) func(sim.Event) {
 			return func(e sim.Event) {
-				h := recordedEvent{Event: e}
+				event := recordedEvent{Event: e}
 				if e.Job != nil {
-					h.job, h.Job = e.Job.Job, nil
+					event.job, event.Job = e.Job.Job, nil
 				}
-				*to = append(*to, h)
+				*to = append(*to, event)
 			}
 		}
 		cluster, err := sim.New(r.Levels, r.Nodes)

@@ -20,9 +20,9 @@ import (
 func Serve(in io.Reader, out io.Writer, run func(context.Context, sim.Config, Options) (*sim.Result, error)) error {
 	response := json.NewEncoder(out)
 	var writeErr error // first write error
-	write := func(l Message) {
+	write := func(m Message) {
 		if writeErr == nil {
-			writeErr = response.Encode(l)
+			writeErr = response.Encode(m)
 		}
 	}
 	var r Request
@@ -61,11 +61,11 @@ func (r *Request) config(write func(Message)) (*sim.Config, error) {
 		return nil, err
 	}
 	c.Observe = func(e sim.Event) {
-		l := Message{At: e.At, Type: e.Type, GPUs: e.GPUs, Node: e.Node}
+		m := Message{At: e.At, Type: e.Type, GPUs: e.GPUs, Node: e.Node}
 		if e.Job != nil {
-			l.Job = &e.Job.ID
+			m.Job = &e.Job.ID
 		}
-		write(l)
+		write(m)
 	}
 	if r.ExplainID != nil {
 		c.ExplainID, c.Explain = *r.ExplainID, func(at sim.Time, reason string) { write(Message{At: at, Reason: reason}) }

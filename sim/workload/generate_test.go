@@ -20,9 +20,9 @@ func TestBlox(t *testing.T) {
 		{33, 900, 648, 50528},
 		{14998, 3340800, 3340832, 2926},
 	} {
-		j := trace.Jobs[want[0]]
+		job := trace.Jobs[want[0]]
 		assert.Equal(t, []time.Duration{time.Duration(want[1]), time.Duration(want[2]), time.Duration(want[3])},
-			[]time.Duration{j.At / time.Second, j.Submit / time.Second, j.Duration / time.Second}, "job %d", want[0])
+			[]time.Duration{job.At / time.Second, job.Submit / time.Second, job.Duration / time.Second}, "job %d", want[0])
 	}
 }
 
@@ -32,8 +32,8 @@ func TestLoad(t *testing.T) {
 		trace, err := Generate(Spec{Arrivals: name, Load: 0.7, Jobs: 20000, Seed: 3}, 100)
 		require.NoError(t, err)
 		requested := 0.0
-		for _, j := range trace.Jobs {
-			requested += j.Duration.Seconds() * float64(j.GPUs)
+		for _, job := range trace.Jobs {
+			requested += job.Duration.Seconds() * float64(job.GPUs)
 		}
 		assert.InEpsilon(t, 0.7, requested/(trace.Jobs[len(trace.Jobs)-1].At.Seconds()*100), 0.05, name)
 	}

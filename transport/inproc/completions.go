@@ -22,9 +22,9 @@ type completions struct {
 	wake  chan struct{} // capacity 1; wakes Wait
 }
 
-func (c *completions) push(f completion) {
+func (c *completions) push(done completion) {
 	c.mu.Lock()
-	c.queue.push(f)
+	c.queue.push(done)
 	c.ready.Store(int64(c.queue.len()))
 	c.mu.Unlock()
 	c.signal()

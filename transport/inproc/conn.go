@@ -29,10 +29,10 @@ func newConn(t *Transport, peer transport.Peer, accepted bool) *Conn {
 func (c *Conn) Peer() transport.Peer { return c.peer }
 
 // PostSend posts a send. It copies the data if the matching receive is already posted.
-func (c *Conn) PostSend(q transport.Request) error { return c.post(opSend, q) }
+func (c *Conn) PostSend(req transport.Request) error { return c.post(opSend, req) }
 
 // PostRecv posts a receive. It copies the data if the matching send has already arrived.
-func (c *Conn) PostRecv(q transport.Request) error { return c.post(opRecv, q) }
+func (c *Conn) PostRecv(req transport.Request) error { return c.post(opRecv, req) }
 
 func (c *Conn) post(kind opKind, q transport.Request) error {
 	buf, reg, err := requestBytes(c.t, opNames[kind], c.peer.Rank, q)
@@ -53,7 +53,7 @@ func (c *Conn) post(kind opKind, q transport.Request) error {
 	}
 	c.outstanding[kind]++
 	if !ok {
-		c.link.truncated()
+		c.link.failTruncated()
 	}
 	if delayed { // a sleeping peer must set its timer for this arrival
 		c.link.ends[1-c.side].t.completions.signal()

@@ -29,21 +29,21 @@ type direction struct {
 	errs      [2]error         // by opKind; set once the direction has failed
 }
 
-// post queues q and matches requests. delayed reports whether a matched pair is waiting for its
+// post queues req and matches requests. delayed reports whether a matched pair is waiting for its
 // modeled arrival time. ok is the result of match.
-func (d *direction) post(kind opKind, q request, now time.Time) (delayed, ok bool, err error) {
+func (d *direction) post(kind opKind, req request, now time.Time) (delayed, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.errs[kind] != nil {
 		return false, true, d.errs[kind]
 	}
 	if kind == opSend && !now.IsZero() {
-		q.arrival = d.transmit(len(q.buf), now)
+		req.arrival = d.transmit(len(req.buf), now)
 	}
-	if q.region != nil {
-		q.region.users.Add(1)
+	if req.region != nil {
+		req.region.users.Add(1)
 	}
-	d.queues[kind].push(q)
+	d.queues[kind].push(req)
 	ok = d.match(now)
 	return d.paired(), ok, nil
 }
@@ -114,13 +114,13 @@ func (d *direction) paired() bool {
 	return d.queues[opSend].len() > 0 && d.queues[opRecv].len() > 0
 }
 
-// finish queues the completion of q on the transport that posted it.
-func (d *direction) finish(kind opKind, q request, c transport.Completion, err error) {
-	if q.region != nil {
-		q.region.users.Add(-1)
+// finish queues the completion of req on the transport that posted it.
+func (d *direction) finish(kind opKind, req request, c transport.Completion, err error) {
+	if req.region != nil {
+		req.region.users.Add(-1)
 	}
 	conn := d.ends[kind]
-	c.ID, c.Peer = q.id, conn.peer
+	c.ID, c.Peer = req.id, conn.peer
 	if err != nil {
 		c.Err = opError(opNames[kind], conn.peer.Rank, err)
 	}
@@ -141,8 +141,8 @@ func (d *direction) fail(sender, receiver error) {
 func (d *direction) drain() {
 	for _, kind := range []opKind{opSend, opRecv} {
 		for d.queues[kind].len() > 0 {
-			q := d.queues[kind].pop()
-			d.finish(kind, q, transport.Completion{Seq: q.seq, Tag: q.tag}, d.errs[kind])
+			req := d.queues[kind].pop()
+			d.finish(kind, req, transport.Completion{Seq: req.seq, Tag: req.tag}, d.errs[kind])
 		}
 	}
 }

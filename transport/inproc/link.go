@@ -54,13 +54,13 @@ func (l *link) fail(side int, local, remote error) {
 func (l *link) progress(now time.Time) {
 	for i := range l.dirs {
 		if !l.dirs[i].advance(now) {
-			l.truncated()
+			l.failTruncated()
 		}
 	}
 }
 
-// truncated fails the link with ErrTruncated.
-func (l *link) truncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
+// failTruncated fails the link with ErrTruncated.
+func (l *link) failTruncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
 
 // nextArrival returns the earliest time at which progress can deliver a message.
 func (l *link) nextArrival() (at time.Time, ok bool) {

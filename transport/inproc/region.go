@@ -31,26 +31,26 @@ func (r *region) Close() error {
 	return nil
 }
 
-// requestBytes validates q and returns its buffer and region.
-func requestBytes(t *Transport, op string, peer int, q transport.Request) ([]byte, *region, error) {
-	if q.Off < 0 || q.Len < 0 || q.Len > maxMessage {
-		return nil, nil, invalid(op, peer, "length %d at offset %d, want length 0 to %d and offset >= 0", q.Len, q.Off, maxMessage)
+// requestBytes validates req and returns its buffer and region.
+func requestBytes(t *Transport, op string, peer int, req transport.Request) ([]byte, *region, error) {
+	if req.Off < 0 || req.Len < 0 || req.Len > maxMessage {
+		return nil, nil, invalid(op, peer, "length %d at offset %d, want length 0 to %d and offset >= 0", req.Len, req.Off, maxMessage)
 	}
-	if q.Region == nil {
-		if q.Len > 0 {
-			return nil, nil, invalid(op, peer, "%d bytes without a region", q.Len)
+	if req.Region == nil {
+		if req.Len > 0 {
+			return nil, nil, invalid(op, peer, "%d bytes without a region", req.Len)
 		}
 		return nil, nil, nil
 	}
-	r, ok := q.Region.(*region)
+	r, ok := req.Region.(*region)
 	if !ok || r.t != t {
 		return nil, nil, invalid(op, peer, "region belongs to another transport")
 	}
 	if r.closed {
 		return nil, nil, invalid(op, peer, "region is closed")
 	}
-	if n := r.m.Len(); q.Off > n || q.Len > n-q.Off {
-		return nil, nil, invalid(op, peer, "%d bytes at offset %d exceed the region size %d", q.Len, q.Off, n)
+	if n := r.m.Len(); req.Off > n || req.Len > n-req.Off {
+		return nil, nil, invalid(op, peer, "%d bytes at offset %d exceed the region size %d", req.Len, req.Off, n)
 	}
-	return r.m.Bytes()[q.Off : q.Off+q.Len : q.Off+q.Len], r, nil
+	return r.m.Bytes()[req.Off : req.Off+req.Len : req.Off+req.Len], r, nil
 }

@@ -146,8 +146,8 @@ func (g *localGroup) finishSetup(result setupMsg) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.result = result
-	for _, j := range g.conns {
-		g.sendResult(j.nc)
+	for _, conn := range g.conns {
+		g.sendResult(conn.nc)
 	}
 	g.conns, g.handled = nil, 0
 }
@@ -229,8 +229,8 @@ func (g *localGroup) close(graceful bool) {
 	g.wake()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, j := range g.conns {
-		j.nc.Close()
+	for _, conn := range g.conns {
+		conn.nc.Close()
 	}
 	g.conns, g.handled = nil, 0
 	closeFD(g.spareFD)

@@ -266,10 +266,10 @@ func TestShrinkableMemoryIsRefused(t *testing.T) {
 	leak.Check(t)
 	const size = 1 << 40
 	for name, seals := range map[string]int{"not sealed": 0, "sealed": sizeSeals} {
-		m, err := openControlFile(Config{}, memoryFile(t, size, seals), 1, 2, 8192)
+		control, err := openControlFile(Config{}, memoryFile(t, size, seals), 1, 2, 8192)
 		assert.Equal(t, seals != 0, err == nil, "%s: %v", name, err)
 		if err == nil {
-			assert.NoError(t, m.close())
+			assert.NoError(t, control.close())
 		}
 		a, err := importArena(file{fd: memoryFile(t, size, seals)})
 		assert.Equal(t, seals != 0, err == nil, "arena, %s: %v", name, err)

@@ -133,7 +133,7 @@ func TestDeliveredBeforeFailedSend(t *testing.T) {
 	require.NoError(t, b.PostSend(transport.Request{ID: 2}))
 	for range 2 {
 		if c := nextCompletion(t, trs[1]); c.ID == 1 && (c.Err != nil || c.Seq != 5) {
-			t.Errorf("%+v", c)
+			t.Errorf("got %+v, want a successful completion with Seq 5", c)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func TestUnreachableHost(t *testing.T) {
 			watchdog := time.AfterFunc(30*time.Second, func() { tr.Close() })
 			defer watchdog.Stop()
 			if done := nextCompletion(t, tr); !errors.Is(done.Err, transport.ErrPeerLost) {
-				t.Errorf("%+v", done)
+				t.Errorf("got %+v, want ErrPeerLost", done)
 			}
 		})
 	}

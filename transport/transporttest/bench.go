@@ -49,8 +49,8 @@ const (
 	idRecv
 )
 
-// until makes progress until count, which points to e.sent or e.rcvd, reaches n.
-func (e *benchEndpoint) until(count *int, n int) error {
+// progressUntil makes progress until count, which points to e.sent or e.rcvd, reaches n.
+func (e *benchEndpoint) progressUntil(count *int, n int) error {
 	for *count < n {
 		k, err := e.tr.Poll(e.batch[:])
 		if err != nil {
@@ -124,7 +124,7 @@ func benchPingPong(b *testing.B, cfg Config, n int) {
 func (e *benchEndpoint) pingPong(rounds, n int, first bool) error {
 	sends := 0
 	send := func() error {
-		if err := e.until(&e.sent, sends); err != nil {
+		if err := e.progressUntil(&e.sent, sends); err != nil {
 			return err
 		}
 		sends++
@@ -139,7 +139,7 @@ func (e *benchEndpoint) pingPong(rounds, n int, first bool) error {
 				return err
 			}
 		}
-		if err := e.until(&e.rcvd, i+1); err != nil {
+		if err := e.progressUntil(&e.rcvd, i+1); err != nil {
 			return err
 		}
 	}
@@ -148,7 +148,7 @@ func (e *benchEndpoint) pingPong(rounds, n int, first bool) error {
 			return err
 		}
 	}
-	return e.until(&e.sent, rounds)
+	return e.progressUntil(&e.sent, rounds)
 }
 
 func benchStream(b *testing.B, cfg Config, n int) {
@@ -162,12 +162,12 @@ func benchStream(b *testing.B, cfg Config, n int) {
 func (e *benchEndpoint) stream(id uint64, done *int, messages, n int) error {
 	slots := min(window, e.tr.Caps().QueueDepth)
 	for i := range messages {
-		if err := e.until(done, i-slots+1); err != nil {
+		if err := e.progressUntil(done, i-slots+1); err != nil {
 			return err
 		}
 		if err := e.post(id, i%slots*n, n); err != nil {
 			return err
 		}
 	}
-	return e.until(done, messages)
+	return e.progressUntil(done, messages)
 }

@@ -86,8 +86,8 @@ func (n *Node) sourceOffset(rank int, c *job.Chunk) int {
 	if !n.op.blocks {
 		return c.Offset
 	}
-	at, _ := n.op.Layout.Source(rank, c.Number)
-	return at
+	offset, _ := n.op.Layout.Source(rank, c.Number)
+	return offset
 }
 
 // resultOffset returns the offset of c in rank's result.
@@ -95,8 +95,8 @@ func (n *Node) resultOffset(rank int, c *job.Chunk) int {
 	if !n.op.blocks {
 		return c.Offset
 	}
-	at, _ := n.op.Layout.Result(rank, c.Number)
-	return at
+	offset, _ := n.op.Layout.Result(rank, c.Number)
+	return offset
 }
 
 // runTile runs a Reduce or Copy on cr.
@@ -150,11 +150,11 @@ func (n *Node) target(to program.Location, cr chunkRange) mem.Memory {
 	case program.PeerResult:
 		rank = int(to.N)
 	}
-	at := n.resultOffset(rank, cr.Chunk) + cr.off
+	offset := n.resultOffset(rank, cr.Chunk) + cr.off
 	if rank == n.Rank {
-		return n.op.Result.Memory(at, cr.bytes)
+		return n.op.Result.Memory(offset, cr.bytes)
 	}
-	return n.Result(rank, at, cr.bytes)
+	return n.Result(rank, offset, cr.bytes)
 }
 
 // operand returns the memory for cr at from, which is the kth operand of an operation.
@@ -167,9 +167,9 @@ func (n *Node) operand(from program.Location, cr chunkRange, k int) (mem.Memory,
 	}
 	i := int(n.index[from.N])
 	m := &n.members[i]
-	switch buffer, at := n.buffer(m, from, cr); {
+	switch buffer, offset := n.buffer(m, from, cr); {
 	case buffer.Len() > 0:
-		return buffer.Slice(at, cr.bytes), nil
+		return buffer.Slice(offset, cr.bytes), nil
 	case n.op.mode == crossMemory:
 		scratch, err := n.scratch(k, cr.bytes)
 		if err != nil {
@@ -181,7 +181,7 @@ func (n *Node) operand(from program.Location, cr chunkRange, k int) (mem.Memory,
 }
 
 // buffer returns m's mapped source or result, and the offset of cr in it.
-func (n *Node) buffer(m *member, from program.Location, cr chunkRange) (buffer mem.Memory, at int) {
+func (n *Node) buffer(m *member, from program.Location, cr chunkRange) (buffer mem.Memory, offset int) {
 	if from.In == program.PeerSource {
 		return m.src, n.sourceOffset(int(from.N), cr.Chunk) + cr.off
 	}
@@ -191,16 +191,16 @@ func (n *Node) buffer(m *member, from program.Location, cr chunkRange) (buffer m
 // readPeer copies cr from a peer's buffer to dst, using CMA unless the buffer is shared.
 func (n *Node) readPeer(dst []byte, from program.Location, cr chunkRange) error {
 	m := &n.members[n.index[from.N]]
-	buffer, at := n.buffer(m, from, cr)
+	buffer, offset := n.buffer(m, from, cr)
 	if buffer.Len() > 0 {
-		copy(dst, buffer.Bytes()[at:])
+		copy(dst, buffer.Bytes()[offset:])
 		return nil
 	}
 	h := m.source
 	if from.In == program.PeerResult {
 		h = m.result
 	}
-	return n.SharedMemory.ReadCMA(dst, int(from.N), uintptr(h.offset)+uintptr(at))
+	return n.SharedMemory.ReadCMA(dst, int(from.N), uintptr(h.offset)+uintptr(offset))
 }
 
 // scratch returns a buffer of at most cmaTile bytes for the kth operand.

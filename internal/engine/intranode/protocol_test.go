@@ -124,13 +124,13 @@ func broadcasts(ranks int, roots []int, waitForReaders bool) *explorer {
 	return e
 }
 
-// blocks models runWindows with per signals per window and count staging blocks. Each rank fills
+// blocks models runWindows with the given signals per window and count staging blocks. Each rank fills
 // its block one window ahead.
-func blocks(ranks, windows, per, count int) *explorer {
+func blocks(ranks, windows, signalsPerWindow, count int) *explorer {
 	e := &explorer{words: ranks * (count + 1)}
 	stage := func(r int) int { return r * (count + 1) }
 	block := func(r, w int) int { return stage(r) + 1 + w%count }
-	value := func(w, k int) int8 { return int8(w*per + k + 1) }
+	value := func(w, k int) int8 { return int8(w*signalsPerWindow + k + 1) }
 	for r := range ranks {
 		others := func(do func(q int)) {
 			for q := range ranks {
@@ -141,15 +141,15 @@ func blocks(ranks, windows, per, count int) *explorer {
 		}
 		p := []instruction{{'w', block(r, 0), 0}, {'w', stage(r), value(0, 0)}}
 		for w := range windows {
-			for s := 1; s <= per; s++ {
-				if s == per && w+1 < windows {
+			for s := 1; s <= signalsPerWindow; s++ {
+				if s == signalsPerWindow && w+1 < windows {
 					others(func(q int) { p = append(p, instruction{'a', stage(q), value(w, 0)}) })
 					p = append(p, instruction{'w', block(r, w+1), int8(w + 1)}, instruction{'w', stage(r), value(w+1, 0)})
 				}
 				others(func(q int) {
 					p = append(p, instruction{'a', stage(q), value(w, s-1)}, instruction{'r', block(q, w), int8(w)})
 				})
-				if s < per {
+				if s < signalsPerWindow {
 					p = append(p, instruction{'w', stage(r), value(w, s)})
 				}
 			}

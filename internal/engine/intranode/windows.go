@@ -21,8 +21,8 @@ func (n *Node) block(i int, cr chunkRange) mem.Memory {
 	if n.op.eager {
 		return mem.Bytes(n.eagerBuffer(i)[n.sourceOffset(n.Ranks[i], cr.Chunk)+cr.off:][:cr.bytes])
 	}
-	at := cr.Number%n.op.SourceChunks*n.op.partition.size + cr.off - cr.w*n.op.partition.size
-	return mem.Bytes(n.segments[i].block(n.counters.windows + cr.w)[at:][:cr.bytes])
+	offset := cr.Number%n.op.SourceChunks*n.op.partition.size + cr.off - cr.w*n.op.partition.size
+	return mem.Bytes(n.segments[i].block(n.counters.windows + cr.w)[offset:][:cr.bytes])
 }
 
 // stageIn copies the parts of window w that peers read from this rank's source to its staging
@@ -70,34 +70,34 @@ func (n *Node) readByPeers(chunk int) bool {
 func (n *Node) runWindows(ctx context.Context, p *program.Program) error {
 	n.setProgram(p)
 	spans := p.Parts[0].Spans
-	per := len(spans) - 2 // signals per window, excluding the final barrier
-	if per < 1 {
+	signalsPerWindow := len(spans) - 2 // signals per window, excluding the final barrier
+	if signalsPerWindow < 1 {
 		return fmt.Errorf("intranode: staging requires a program with at least 2 signals, got %d", len(spans)-1)
 	}
 	windows, nonShared := n.op.partition.count, !n.isShared(n.Rank, n.members[n.localRank].handles)
 	for w := range windows {
-		for s := 1; s <= per; s++ {
-			if s == per && w+1 < windows {
-				if err := n.waitAllSignals(ctx, w*per); err != nil {
+		for s := 1; s <= signalsPerWindow; s++ {
+			if s == signalsPerWindow && w+1 < windows {
+				if err := n.waitAllSignals(ctx, w*signalsPerWindow); err != nil {
 					return err
 				}
 				if nonShared {
 					n.stageIn(w + 1)
 				}
-				n.signal((w + 1) * per)
+				n.signal((w + 1) * signalsPerWindow)
 			}
 			ops := spans[s]
-			if s == per {
+			if s == signalsPerWindow {
 				ops = ops[:len(ops)-1] // skip the signal of the final barrier
 			}
 			for i := range ops {
-				if err := n.runOp(ctx, &ops[i], w, w*per+int(ops[i].Chunk)); err != nil {
+				if err := n.runOp(ctx, &ops[i], w, w*signalsPerWindow+int(ops[i].Chunk)); err != nil {
 					return err
 				}
 			}
 		}
 	}
-	last := windows * per
+	last := windows * signalsPerWindow
 	// Peers may still be reading a buffer in place.
 	if slices.ContainsFunc(n.members, func(m member) bool { return m.src.Len() > 0 }) {
 		n.signal(last)

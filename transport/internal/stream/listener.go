@@ -32,7 +32,7 @@ type incomingConn struct {
 	peer transport.Peer
 }
 
-// reject sends status status to the dialer and closes the connection.
+// reject sends status to the dialer and closes the connection.
 func (in incomingConn) reject(status wire.HelloStatus) {
 	in.Write([]byte{byte(status)})
 	in.Close()

@@ -84,10 +84,10 @@ func downsample(times []float64, runs int) (samples []float64) {
 // checkComparable returns an error that describes the mismatch if new lacks a row of old.
 func checkComparable(old, new ResultSet, before, after []Key) error {
 	for _, p := range properties {
-		had, has := distinct(before, p.of), distinct(after, p.of)
-		if slices.ContainsFunc(had, func(v string) bool { return !slices.Contains(has, v) }) {
+		oldValues, newValues := distinct(before, p.of), distinct(after, p.of)
+		if slices.ContainsFunc(oldValues, func(v string) bool { return !slices.Contains(newValues, v) }) {
 			return fmt.Errorf("%s and %s differ in %s: %s vs. %s",
-				old.Name, new.Name, p.name, strings.Join(had, " "), strings.Join(has, " "))
+				old.Name, new.Name, p.name, strings.Join(oldValues, " "), strings.Join(newValues, " "))
 		}
 	}
 	for _, k := range before {

@@ -74,7 +74,7 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 			p.names = []string{"rack"}
 		}
 	}
-	levels, err := p.levels(ctx, m)
+	levels, err := p.measureLevels(ctx, m)
 	if err != nil {
 		return nil, err
 	}

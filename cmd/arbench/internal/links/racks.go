@@ -44,8 +44,8 @@ func (m matrix) racks() []string {
 	return names
 }
 
-// levels measures the cost of each topology level.
-func (p *prober) levels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
+// measureLevels measures the cost of each topology level.
+func (p *prober) measureLevels(ctx context.Context, m matrix) (levels []placement.Level, err error) {
 	within, err := p.withinHosts(ctx)
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func (p *prober) levels(ctx context.Context, m matrix) (levels []placement.Level
 		level, l := i+1, placement.Level{Name: name}
 		costs := m.nicCost(p.locations)
 		if level > 1 {
-			if costs, err = p.uplink(ctx, level); err != nil {
+			if costs, err = p.measureUplink(ctx, level); err != nil {
 				return nil, err
 			}
 		}
@@ -123,9 +123,9 @@ func (p *prober) withinHosts(ctx context.Context) (sample, error) {
 	return sample{us: bench.Median(us), gbPerS: bench.Median(gbPerS)}, err
 }
 
-// uplink measures the aggregate bandwidth out of the domains below level while all their hosts send
+// measureUplink measures the aggregate bandwidth out of the domains below level while all their hosts send
 // concurrently.
-func (p *prober) uplink(ctx context.Context, level int) (sample, error) {
+func (p *prober) measureUplink(ctx context.Context, level int) (sample, error) {
 	// domain returns the path of host's domain, up levels above its innermost one.
 	domain := func(host, up int) string {
 		parts := strings.Split(p.locations[host], "/")

@@ -30,7 +30,7 @@ func write(out io.Writer, s samples, subject, description string) error {
 			configs = []string{""} // no results for the subject
 		}
 		for _, config := range configs {
-			compared, slower := table(out, &s, subject, config, ranks)
+			compared, slower := writeTable(out, &s, subject, config, ranks)
 			cells += compared
 			behind = append(behind, slower...)
 		}
@@ -46,9 +46,9 @@ func write(out io.Writer, s samples, subject, description string) error {
 	return nil
 }
 
-// table prints one table. It returns the number of cells that have a peer result and describes
+// writeTable prints one table. It returns the number of cells that have a peer result and describes
 // those in which the subject is slower.
-func table(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
+func writeTable(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
 	here := func(c cell) bool { return c.Ranks == ranks }
 	peers := keys(s, func(c cell) bool { return here(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
 	title := subject
