@@ -68,7 +68,7 @@ func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts [
 
 // ReduceScatterVRequest returns the request that [ReduceScatterV] runs.
 func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r Request) {
-	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, required(counts), op
+	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, requireCounts(counts), op
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -112,7 +112,7 @@ func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int
 
 // AllGatherVRequest returns the request that [AllGatherV] runs.
 func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
-	r.Collective, r.Counts = CollectiveAllGather, required(counts)
+	r.Collective, r.Counts = CollectiveAllGather, requireCounts(counts)
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -141,7 +141,7 @@ func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, r
 
 // GatherVRequest returns the request that [GatherV] runs.
 func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
-	r.Collective, r.Counts, r.Root = CollectiveGather, required(counts), root
+	r.Collective, r.Counts, r.Root = CollectiveGather, requireCounts(counts), root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -169,7 +169,7 @@ func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, 
 
 // ScatterVRequest returns the request that [ScatterV] runs.
 func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
-	r.Collective, r.Counts, r.Root = CollectiveScatter, required(counts), root
+	r.Collective, r.Counts, r.Root = CollectiveScatter, requireCounts(counts), root
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -199,7 +199,7 @@ func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, r
 
 // AllToAllVRequest returns the request that [AllToAllV] runs.
 func AllToAllVRequest[T any](dst, src []T, sendCounts, recvCounts []int) (r Request) {
-	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, required(sendCounts), required(recvCounts)
+	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, requireCounts(sendCounts), requireCounts(recvCounts)
 	setBuffers(&r, dst, src)
 	return r
 }
@@ -263,8 +263,9 @@ func setBuffers[T any](r *Request, dst, src []T) {
 	r.Dst, r.Src = mem.Of(dst), mem.Of(src)
 }
 
-// required replaces nil counts, which would select equal blocks, with counts that fail validation.
-func required(counts []int) []int {
+// requireCounts replaces nil counts, which would select equal blocks, with counts that fail
+// validation.
+func requireCounts(counts []int) []int {
 	if counts == nil {
 		return []int{}
 	}

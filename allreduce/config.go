@@ -222,8 +222,8 @@ func (c *Config) readLauncher() (err error) {
 	return nil
 }
 
-// warnOfUnknown limits the warnings about misspelled variables to once per process.
-var warnOfUnknown sync.Once
+// warnUnknownOnce limits the warnings about misspelled variables to once per process.
+var warnUnknownOnce sync.Once
 
 // readVariables fills in unset fields from the RINGO_* environment variables.
 func (c *Config) readVariables() (err error) {
@@ -256,7 +256,7 @@ func (c *Config) readVariables() (err error) {
 	if c.Rank != 0 {
 		return nil
 	}
-	warnOfUnknown.Do(func() {
+	warnUnknownOnce.Do(func() {
 		for _, warning := range env.Unknown(os.Environ()) {
 			c.Logger.Warn(warning)
 		}

@@ -59,7 +59,8 @@ func selectDrivers(drivers []transport.Driver, list string) ([]transport.Driver,
 				list, name, strings.Join(names, ", "))
 		}
 		if !seen[i] {
-			seen[i], selected = true, append(selected, drivers[i])
+			seen[i] = true
+			selected = append(selected, drivers[i])
 		}
 	}
 	return selected, nil

@@ -60,7 +60,7 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 type boundPlan struct {
 	plan     *planner.Plan
 	binding  buffers.Binding
-	dst, src uintptr
+	dst, src uintptr // addresses of the buffers
 }
 
 // dispatch plans r, binds its buffers and runs it. The caller holds g.mu.
@@ -129,7 +129,7 @@ func (g *Group) selectPlan(b *boundPlan, r *Request) (err error) {
 func barrierAllReduce() Request {
 	x := make([]byte, 1)
 	r := AllReduceRequest(x, x, reduce.Max)
-	r.caller = planner.Barrier
+	r.caller = planner.BarrierCaller
 	return r
 }
 
@@ -174,13 +174,14 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 // limit the staging buffers of plans that may copy the whole message: for non-shared memory in
 // hierarchical plans, for GPU memory, and for conversion to the wire datatype.
 func segmentSize(j *pipeline.Job) int {
-	const hierarchical, other = 16 << 20, 64 << 20
+	const hierarchicalLimit, stagingLimit = 16 << 20, 64 << 20
 	switch bytes := j.Layout.Count * j.Layout.Elem; {
-	case bytes <= hierarchical:
+	case bytes <= hierarchicalLimit:
+		return 0
 	case j.Program.Mixed():
-		return hierarchical
-	case bytes > other && (j.Program.UsesSharedMemory() || j.Wire != nil) && !j.Layout.Collective.HasBlocks():
-		return other
+		return hierarchicalLimit
+	case bytes > stagingLimit && (j.Program.UsesSharedMemory() || j.Wire != nil) && !j.Layout.Collective.HasBlocks():
+		return stagingLimit
 	}
 	return 0
 }
@@ -190,15 +191,18 @@ func segmentSize(j *pipeline.Job) int {
 func runSegments(ctx context.Context, runner *pipeline.Runner, j *pipeline.Job, size int) error {
 	whole, total, elem := *j, j.Layout.Count, j.Layout.Elem
 	defer func() { *j = whole }()
-	segments := (total + size/elem - 1) / (size / elem)
+	maxCount := size / elem
+	segments := (total + maxCount - 1) / maxCount
 	step := (total + segments - 1) / segments
 	for first := 0; first < total; first += step {
 		if count := min(step, total-first); count != j.Layout.Count {
 			j.Layout.Count = count
 			j.Prepare(pipeline.MaxEagerSize)
 		}
-		if j.DoneEvent, j.Continues = nil, first+step < total; !j.Continues {
-			j.DoneEvent = whole.DoneEvent
+		j.Continues = first+step < total
+		j.DoneEvent = whole.DoneEvent
+		if j.Continues {
+			j.DoneEvent = nil // only the last segment records it
 		}
 		j.Source.Off, j.Result.Off = whole.Source.Off+first*elem, whole.Result.Off+first*elem
 		if err := runner.Run(ctx, j); err != nil {

@@ -110,7 +110,9 @@ func (b *Buffer) Close() (err error) {
 	if b.memory.Len() > 0 {
 		err = b.g.free(b.memory)
 	}
-	b.closed.Store(!errors.Is(err, ErrInvalid))
+	if errors.Is(err, ErrInvalid) { // not freed, for example because it is in use
+		b.closed.Store(false)
+	}
 	return err
 }
 

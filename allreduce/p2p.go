@@ -103,9 +103,9 @@ func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
 		}
 	}()
 	for i := range requests {
-		r := &requests[i]
-		ops[i] = pipeline.P2POp{Peer: r.peer, Send: r.kind == sendRequest, Len: r.message().Len()}
-		if ops[i].Buffer, err = g.buffers.BindMessage(&operands[i], r.message()); err != nil {
+		req := &requests[i]
+		ops[i] = pipeline.P2POp{Peer: req.peer, Send: req.kind == sendRequest, Len: req.message().Len()}
+		if ops[i].Buffer, err = g.buffers.BindMessage(&operands[i], req.message()); err != nil {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
 		},
 	})
 	for i := range operands {
-		err = cmp.Or(err, g.buffers.Check(&operands[i]))
+		err = cmp.Or(err, g.buffers.CheckOperand(&operands[i]))
 	}
 	if err != nil {
 		return g.fail(err)

@@ -24,7 +24,7 @@ type Work struct {
 // in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
 // [Group.Do]. The caller must not access the buffers until the work has completed.
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
-	if err := g.accept(&r); err != nil {
+	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
 	return g.enqueue(ctx, &r), nil

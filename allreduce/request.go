@@ -116,7 +116,7 @@ func (r *Request) usesDevice() bool {
 	return r.Dst.Device() != nil || r.Src.Device() != nil || r.WaitEvent != nil || r.DoneEvent != nil
 }
 
-// hold prevents the buffers of r from being freed.
+// hold prevents the buffers of r from being freed, and returns list extended by them.
 func (r *Request) hold(list *buffers.Hold) *buffers.Hold {
 	for i := range r.batch {
 		list = r.batch[i].hold(list)
@@ -154,8 +154,9 @@ func (r *Request) checkBuffers(l *schedule.Layout) (dst, src mem.Memory, err err
 	return dst, src, planner.CheckOverlap(l, dst, src)
 }
 
-// accept validates a request that will run later, and copies its counts. It does not need g.mu.
-func (g *Group) accept(r *Request) error {
+// validateRequest validates a request that will run later. It also copies the counts and clears a
+// buffer that this rank ignores. It does not need g.mu.
+func (g *Group) validateRequest(r *Request) error {
 	if err := cmp.Or(g.err(), r.err); err != nil || r.kind == barrierRequest {
 		return err
 	}
@@ -186,7 +187,7 @@ func (g *Group) Explain(r Request) (Choice, error) {
 		return Choice{}, err
 	}
 	defer g.mu.Unlock()
-	if err := g.accept(&r); err != nil {
+	if err := g.validateRequest(&r); err != nil {
 		return Choice{}, err
 	}
 	if r.kind == barrierRequest {
@@ -229,7 +230,7 @@ func (g *Group) Prepare(r Request) (*Persistent, error) {
 }
 
 func (g *Group) prepare(r Request) (_ *Persistent, err error) {
-	if err := g.accept(&r); err != nil {
+	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
 	p := &Persistent{g: g, request: r}

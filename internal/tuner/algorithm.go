@@ -87,10 +87,9 @@ func (a *algorithm) exclusionReason(q *Query) string {
 		return "is not implemented for " + q.Collective.String()
 	case a.sharedMemory && !q.Shared:
 		return "requires ranks that share memory"
-	case a.sharedMemory && a.multiHost != multiHost:
-		if multiHost {
-			return "requires all ranks to be on one host"
-		}
+	case a.sharedMemory && !a.multiHost && multiHost:
+		return "requires all ranks to be on one host"
+	case a.multiHost && !multiHost:
 		return "requires more than one host"
 	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
 		return "does not support per-rank counts"
@@ -99,6 +98,7 @@ func (a *algorithm) exclusionReason(q *Query) string {
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "requires consecutive ranks on each host"
 	case a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1:
+		return "" // the remaining cases concern the reduction order
 	case !q.Commutative:
 		return "cannot reduce in rank order, which a non-commutative operator requires"
 	case q.RankOrder && q.Ranks > 2:

@@ -2,6 +2,7 @@ package tuner
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -60,45 +61,67 @@ type Choice struct {
 // Choose selects the algorithm for q. It returns an error with the reason if the required algorithm
 // cannot be used, or if no algorithm can.
 func (p *Profile) Choose(q Query) (Choice, error) {
-	e := newEstimate(p, &q)
-	wide := *e
-	wide.n = int64(q.PartialBytes)
-	best := -1
-	candidates := make([]Candidate, len(algorithms))
-	for i := range algorithms {
-		a, c := &algorithms[i], &candidates[i]
-		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(&q)}
-		if c.Excluded == "" {
-			c.CostNS = a.cost(e)
-			if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-				// Conversion in both directions.
-				c.CostNS = a.cost(&wide) + e.reduceTime(e.n) + e.reduceTime(wide.n)
-			}
-		}
-		switch {
-		case q.Algorithm == a.name:
-			if c.Excluded != "" {
-				return Choice{}, fmt.Errorf("%v: algorithm %q %s; select another one for this collective, as in \"%s,%v:auto\"",
-					q.Collective, a.name, c.Excluded, a.name, q.Collective)
-			}
-			best = i
-		case q.explicit() || c.Excluded != "":
-		case best < 0, c.CostNS < candidates[best].CostNS && candidates[best].Algorithm != Direct:
-			// Direct always wins
-			best = i
-		}
+	candidates := p.candidates(&q)
+	var best int
+	if q.explicit() {
+		best = slices.IndexFunc(candidates, func(c Candidate) bool { return c.Algorithm == q.Algorithm })
+	} else {
+		best = selectAuto(candidates, q.Ranks)
 	}
 	if best < 0 {
 		return Choice{}, fmt.Errorf("tuner: no algorithm for %v of %d bytes on %d ranks: %s",
 			q.Collective, q.Bytes, q.Ranks, exclusionReasons(candidates))
 	}
-	if !q.explicit() && q.Ranks > 2 && !algorithms[best].sharedMemory {
-		best = preferRing(candidates, best)
+	if reason := candidates[best].Excluded; reason != "" {
+		return Choice{}, fmt.Errorf("%v: algorithm %q %s; select another one for this collective, as in \"%s,%v:auto\"",
+			q.Collective, q.Algorithm, reason, q.Algorithm, q.Collective)
 	}
 	c := Choice{Algorithm: candidates[best].Algorithm, CostNS: candidates[best].CostNS}
-	c.Others = append(candidates[:best:best], candidates[best+1:]...)
+	c.Others = slices.Delete(candidates, best, best+1)
 	c.Reason = c.explain(&q)
 	return c, nil
+}
+
+// candidates returns the estimate or the reason for exclusion of each entry of algorithms.
+func (p *Profile) candidates(q *Query) []Candidate {
+	e := newEstimate(p, q)
+	wide := *e
+	wide.n = int64(q.PartialBytes)
+	candidates := make([]Candidate, len(algorithms))
+	for i := range algorithms {
+		a, c := &algorithms[i], &candidates[i]
+		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(q)}
+		if c.Excluded != "" {
+			continue
+		}
+		if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
+			conversion := e.reduceTime(e.n) + e.reduceTime(wide.n) // to the accumulator type and back
+			c.CostNS = a.cost(&wide) + conversion
+		} else {
+			c.CostNS = a.cost(e)
+		}
+	}
+	return candidates
+}
+
+// selectAuto returns the index of the best eligible candidate, or -1 if all are excluded. Direct is
+// selected whenever it is eligible, regardless of the estimates.
+func selectAuto(candidates []Candidate, ranks int) int {
+	best := -1
+	for i, c := range candidates {
+		switch {
+		case c.Excluded != "":
+			continue
+		case c.Algorithm == Direct:
+			return i
+		case best < 0 || c.CostNS < candidates[best].CostNS:
+			best = i
+		}
+	}
+	if best >= 0 && ranks > 2 && !algorithms[best].sharedMemory {
+		return preferRing(candidates, best)
+	}
+	return best
 }
 
 // preferRing returns the index of the ring if its estimate is within 5% of candidates[best], and best

@@ -33,8 +33,8 @@ func newEstimate(p *Profile, q *Query) *estimate {
 }
 
 // Depth returns the number of sub-chunks to keep in flight per connection, given the number of
-// ranks on each host. Four absorb brief delays of a rank. If CPUs are oversubscribed, two are
-// faster because they cause fewer cache misses.
+// ranks on each host. A depth of 4 absorbs brief delays of a rank. If CPUs are oversubscribed, a
+// depth of 2 is faster because it causes fewer cache misses.
 func (p *Profile) Depth(hosts []int) int {
 	if slices.Max(hosts) > p.Cores {
 		return 2

@@ -59,8 +59,8 @@ func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
 	assumed := []bottleneck{{ranks: local, exits: 1, rounds: rounds(hosts), psPerByte: link.PSPerByte, nic: true}}
 	nodes := q.Nodes
 	if p.Topology == nil || nodes == nil {
-		// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
-		// spares it loses little; if it is oversubscribed, any other loses a lot.
+		// Assume that an unmeasured uplink is as fast as one NIC. Underestimating its bandwidth
+		// costs little, whereas overestimating it selects algorithms that congest the uplink.
 		for _, u := range q.Uplinks {
 			assumed = append(assumed, bottleneck{ranks: int64(u.Ranks), exits: int64(u.Exits),
 				rounds: rounds(int64((q.Ranks + u.Ranks - 1) / u.Ranks)), psPerByte: link.PSPerByte})

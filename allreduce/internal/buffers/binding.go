@@ -58,8 +58,8 @@ func (m *Manager) bindOperand(o *Operand, buf mem.Memory, staged bool) (b job.Bu
 	return b, nil
 }
 
-// Check returns an error if the operation that just ran on o cannot be trusted.
-func (m *Manager) Check(o *Operand) error {
+// CheckOperand returns an error if the pages of o were replaced while the NIC could access them.
+func (m *Manager) CheckOperand(o *Operand) error {
 	if m.caps.PinsMemory && o.view.stale() {
 		return errRevoked
 	}
@@ -80,8 +80,8 @@ type Binding struct {
 	job      *job.Job // nil if unbound
 	dst, src Operand
 	epoch    uint64
-	// large is set if Begin and End have work to do.
-	large bool
+	// exposable is set if local ranks may access the buffers directly; see Manager.Begin.
+	exposable bool
 }
 
 // Bind sets the buffers of j, releasing whatever b was bound to.
@@ -91,7 +91,7 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) (err error) 
 		return err
 	}
 	b.job, b.epoch = j, m.epoch
-	b.large = m.cfg.Local != nil && (j.MaxSourceLen >= minExposed || j.Program.Mixed())
+	b.exposable = m.cfg.Local != nil && (j.MaxSourceLen >= minExposed || j.Program.Mixed())
 	j.OnDevice = onDevice(dst) || onDevice(src)
 	staged := j.OnDevice || m.oneTransport && !m.caps.InProcess && j.Program.UsesSharedMemory()
 	j.Source, err = m.bindOperand(&b.src, src, staged)
@@ -108,8 +108,13 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) (err error) 
 
 // Valid reports whether b is bound and no registration has changed since.
 func (m *Manager) Valid(b *Binding) bool {
-	return b.job != nil && b.epoch == m.epoch && m.frees == m.cfg.Heap.frees.Load() &&
-		(!b.large && !m.caps.PinsMemory || !b.src.view.stale() && !b.dst.view.stale())
+	if b.job == nil || b.epoch != m.epoch || m.frees != m.cfg.Heap.frees.Load() {
+		return false
+	}
+	if b.exposable || m.caps.PinsMemory { // peers and NICs would still access replaced pages
+		return !b.src.view.stale() && !b.dst.view.stale()
+	}
+	return true
 }
 
 // Temporary reports whether b holds registrations that must be released after one run.
@@ -132,11 +137,12 @@ func (b *Binding) Release() {
 // meanwhile. This is necessary because a failed collective may revoke peer access to whole pages,
 // which would corrupt another group's collective on a neighboring buffer.
 func (m *Manager) Begin(b *Binding) {
-	if b.large {
+	if b.exposable {
 		m.begin(b)
 	}
 }
 
+// begin is the slow path of Begin, which must stay small enough to be inlined.
 func (m *Manager) begin(b *Binding) {
 	j := b.job
 	m.expose(b.src.view, &j.Source)
@@ -157,17 +163,17 @@ func (m *Manager) expose(v *view, b *job.Buffer) {
 	}
 }
 
-// CheckBinding is Check for both buffers of b.
+// CheckBinding is CheckOperand for both buffers of b.
 func (m *Manager) CheckBinding(b *Binding) error {
-	if err := m.Check(&b.src); err != nil {
+	if err := m.CheckOperand(&b.src); err != nil {
 		return err
 	}
-	return m.Check(&b.dst)
+	return m.CheckOperand(&b.dst)
 }
 
 // End undoes Begin.
 func (m *Manager) End(b *Binding) {
-	if b.large {
+	if b.exposable {
 		m.unexpose(b.src.view)
 		m.unexpose(b.dst.view)
 	}

@@ -113,6 +113,7 @@ func (h *Heap) CheckFree(m mem.Memory) error {
 	return err
 }
 
+// findUnused is like find, but fails unless m is a whole buffer without holds. The caller holds h.mu.
 func (h *Heap) findUnused(m mem.Memory) (*slab, int, error) {
 	s, off := h.find(m)
 	if s == nil || s.buffers[off] != m.Len() {
@@ -154,15 +155,15 @@ func (h *Heap) Free(m mem.Memory) error {
 	return s.unref()
 }
 
-// use returns an error unless n bytes at off in s are allocated. If ref is set, it also adds a
-// reference to s.
-func (h *Heap) use(s *slab, off, n int, ref bool) error {
+// checkAllocated returns an error unless n bytes at off in s are allocated. If addRef is set, it also
+// adds a reference to s, under the same lock so that s cannot be retired in between.
+func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if i := s.nextFree(off); i < len(s.free) && s.free[i].off < off+n {
 		return errs.Invalidf("buffer has been freed")
 	}
-	if ref {
+	if addRef {
 		s.refs.Add(1)
 	}
 	return nil
@@ -189,7 +190,8 @@ type Hold struct {
 	next   *Hold
 }
 
-// Hold returns list extended by m, if m is part of the heap. The error of Free names user.
+// Hold returns list extended by m, if m is part of the heap. user names the operation, for the
+// error that Free returns meanwhile.
 func (h *Heap) Hold(list *Hold, m mem.Memory, user string) *Hold {
 	s, _ := h.find(m)
 	if s == nil {

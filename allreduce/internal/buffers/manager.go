@@ -121,7 +121,7 @@ func (m *Manager) viewOf(buf mem.Memory) (v *view, off int, err error) {
 		return nil, 0, nil
 	}
 	i := slices.IndexFunc(m.views, func(v *view) bool { return v.slab == s && !v.stale() })
-	if err := m.cfg.Heap.use(s, off, buf.Len(), i < 0); err != nil {
+	if err := m.cfg.Heap.checkAllocated(s, off, buf.Len(), i < 0); err != nil {
 		return nil, 0, err
 	}
 	if i >= 0 {

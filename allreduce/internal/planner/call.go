@@ -16,8 +16,8 @@ import (
 // MaxReduceElem is the size in bytes of the largest element that a user-defined operator can reduce.
 const MaxReduceElem = 16 << 10
 
-// Barrier is the Caller of the one-byte AllReduce that implements a barrier.
-const Barrier = "Barrier"
+// BarrierCaller is the Caller of the one-byte AllReduce that implements a barrier.
+const BarrierCaller = "Barrier"
 
 // A Call holds the arguments that a plan depends on. It is the key of the plan cache, and excludes
 // buffer addresses.
@@ -68,7 +68,7 @@ func (c *Call) fingerprint(j *job.Job) wire.Fingerprint {
 		Op:         wire.OpName(c.Caller),
 	}
 	switch {
-	case c.Caller == Barrier:
+	case c.Caller == BarrierCaller:
 		f.Collective = wire.Barrier
 	case c.Collective.Reduces():
 		f.Op, f.Ordered = wire.OpName(c.Op.String()), !c.Op.Commutative()
@@ -107,9 +107,9 @@ func (p *Planner) Layout(c *Call) (schedule.Layout, error) {
 	case c.RecvCounts != nil && (c.Counts == nil || !c.Collective.HasPairBlocks()):
 		return l, c.invalidf("RecvCounts is valid only for alltoall, together with Counts")
 	}
-	setLengths := c.setCount
+	setLengths := c.setUniformCount
 	if c.Counts != nil {
-		setLengths = c.setCounts
+		setLengths = c.setVariableCounts
 	}
 	if err := setLengths(&l); err != nil {
 		return l, err
@@ -137,8 +137,8 @@ func (c *Call) lengthError(l *schedule.Layout, buffer string, have, want int) er
 	return c.invalidf("%s has %d elements, want %d (%s)", buffer, have, want, reason)
 }
 
-// setCount derives l.Count from the buffer that holds a single block, or from src.
-func (c *Call) setCount(l *schedule.Layout) error {
+// setUniformCount derives l.Count from the buffer that holds a single block, or from src.
+func (c *Call) setUniformCount(l *schedule.Layout) error {
 	l.Count = 1 // to compare the shapes of the two buffers
 	bytes := c.SrcLen
 	if !l.HasSource(l.Rank) || l.HasResult(l.Rank) && l.ResultLen(l.Rank) < l.SourceLen(l.Rank) {
@@ -154,8 +154,8 @@ func (c *Call) setCount(l *schedule.Layout) error {
 	return nil
 }
 
-// setCounts sets the block boundaries of a variable-count collective.
-func (c *Call) setCounts(l *schedule.Layout) (err error) {
+// setVariableCounts sets the block boundaries of a variable-count collective.
+func (c *Call) setVariableCounts(l *schedule.Layout) (err error) {
 	if !c.Collective.HasBlocks() {
 		return c.invalidf("this collective takes no counts")
 	}

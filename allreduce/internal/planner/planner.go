@@ -90,11 +90,7 @@ func (p *Planner) Plan(c *Call) (*Plan, error) {
 		return nil, err
 	}
 	if p.numPlans >= p.capacity() {
-		for victim, bucket := range p.plans { // random eviction, which tolerates cyclic access
-			p.numPlans -= len(bucket)
-			delete(p.plans, victim)
-			break
-		}
+		p.evict()
 	}
 	bucket := p.plans[h]
 	if len(bucket) == maxBucket {
@@ -104,6 +100,15 @@ func (p *Planner) Plan(c *Call) (*Plan, error) {
 	p.plans[h] = append(bucket, plan)
 	p.numPlans++
 	return plan, nil
+}
+
+// evict removes a random bucket. Unlike LRU eviction, this tolerates cyclic access.
+func (p *Planner) evict() {
+	for h, bucket := range p.plans {
+		p.numPlans -= len(bucket)
+		delete(p.plans, h)
+		return
+	}
 }
 
 // NewPlan returns a plan for c that belongs to the caller and is not cached.

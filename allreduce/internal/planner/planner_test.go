@@ -68,7 +68,7 @@ func TestCacheKey(t *testing.T) {
 	calls[2].Type = reduce.TypeOf[int32]()
 	calls[3].Op = reduce.Max
 	calls[4].Root = 1
-	calls[5].Caller = Barrier
+	calls[5].Caller = BarrierCaller
 	calls[6].DstLen, calls[6].SrcLen = 8, 8
 	for _, counts := range [][]int{nil, {4, 4}} {
 		c := newCall(schedule.AllGather, f32, 2, 4)
