@@ -92,11 +92,11 @@ func groupCalls(ctx context.Context, g *allreduce.Group, b *allreduce.Buffer, r 
 		"Barrier":       func() error { return g.Barrier(ctx) },
 		"Do":            func() error { return g.Do(ctx, request) },
 		"Start": func() error {
-			work, err := g.Start(ctx, request)
+			p, err := g.Start(ctx, request)
 			if err != nil {
 				return err
 			}
-			return work.Wait(ctx)
+			return p.Wait(ctx)
 		},
 		"Alloc": func() error {
 			x, err := allreduce.Alloc[int8](g, 1000)

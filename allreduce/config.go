@@ -139,7 +139,8 @@ type Tuning struct {
 }
 
 // A Profile is the cost model from which algorithms are selected: latency and bandwidth of shared
-// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures one.
+// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures
+// one.
 type Profile = tuner.Profile
 
 // DefaultProfile returns the built-in profile, which assumes a 10 Gbit/s network.

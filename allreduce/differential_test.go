@@ -183,8 +183,8 @@ func (gen *generator) largeStruct() (s largeStruct) {
 	return s
 }
 
-// float returns a value whose sums depend on the order if the order is specified. Otherwise it returns
-// an integer whose sums are exact in float32, but not in the half types.
+// float returns a value whose sums depend on the order if the order is specified. Otherwise it
+// returns an integer whose sums are exact in float32, but not in the half types.
 func (gen *generator) float() float64 {
 	if gen.order == allreduce.RankOrder {
 		return math.Ldexp(gen.Float64()-0.5, gen.IntN(20)-8)

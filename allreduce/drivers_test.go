@@ -106,7 +106,8 @@ func wantTransport(name string) rankFunc {
 	}
 }
 
-// defaultsOnHosts returns configurations with the default drivers and rank r on emulated host hostOf[r].
+// defaultsOnHosts returns configurations with the default drivers and rank r on emulated host
+// hostOf[r].
 func defaultsOnHosts(hostOf ...int) (configs []allreduce.Config) {
 	for _, host := range hostOf {
 		list := allreduce.DefaultDrivers()

@@ -180,12 +180,12 @@ func TestErrorNamesCurrentStraggler(t *testing.T) {
 					return allreduce.AllReduce(callCtx, g, x, reduce.Sum)
 				case 1:
 					<-entered
-					work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+					p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 					close(followed)
 					if err != nil {
 						return err
 					}
-					return work.Wait(ctx)
+					return p.Wait(ctx)
 				}
 				<-done
 				return nil

@@ -111,7 +111,8 @@ func (q *queue) next() *Work {
 	return q.pending[0]
 }
 
-// finish removes the running work w and reports whether there is more. If not, the queue becomes idle.
+// finish removes the running work w and reports whether there is more. If not, the queue becomes
+// idle.
 func (q *queue) finish(w *Work) (more bool) {
 	heap.Release(w.hold)
 	q.mu.Lock()

@@ -258,11 +258,11 @@ func TestOperatorCallsGroup(t *testing.T) {
 				op := reduce.Func("reentrant", true, func(in, inout []float32) {
 					for method, call := range groupCalls(context.Background(), g, b, r) {
 						if err := call(); !errors.Is(err, allreduce.ErrInvalid) && method != "accessors" {
-							t.Errorf("%s: %v", method, err)
+							t.Errorf("%s: %v, want ErrInvalid", method, err)
 						}
 					}
 					if err := g.Close(); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "operator") {
-						t.Errorf("Close: %v", err)
+						t.Errorf("Close: %v, want ErrInvalid about the operator", err)
 					}
 					called = true
 				})

@@ -136,7 +136,7 @@ func TestStats(t *testing.T) {
 		}
 		assert.Equal(t, s.Bytes, seen, "bytes in the timeline")
 		if o := s.Overlap(); o <= 0 || o > 1 {
-			t.Errorf("overlap %v", o)
+			t.Errorf("overlap is %v, want a value in (0, 1]", o)
 		}
 		if again := g.Stats(); again.Busy != 0 || again.Timeline != nil {
 			t.Errorf("second call returned %+v, want no measurements", again)

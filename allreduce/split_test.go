@@ -161,7 +161,8 @@ func TestConcurrentGroups(t *testing.T) {
 	}))
 }
 
-// TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank order.
+// TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank
+// order.
 func TestLocalRank(t *testing.T) {
 	leak.Check(t)
 	colors := []int{0, 0, 0, 1, 1}

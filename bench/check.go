@@ -142,20 +142,20 @@ func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error)
 }
 
 // compare validates each chunk of rank's output and, for an out-of-place call, its input.
-func (ck *checker) compare(p *point, rank int, c *call) (res checkResult) {
+func (c *checker) compare(p *point, rank int, call *call) (res checkResult) {
 	for _, chunk := range p.ResultChunks(rank) {
 		at, _ := p.Result(rank, chunk)
 		from := p.Origin(chunk)
 		off, _ := p.Source(from, chunk) // for reductions, the same offset on every rank
-		got, first := c.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
+		got, first := call.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
 		if p.Collective.Reduces() {
-			res.add(ck.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
+			res.add(c.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
 		} else {
-			res.add(ck.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
+			res.add(c.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
 		}
 	}
-	if !c.inPlace {
-		input := ck.checkCopied(c.input.Bytes(), rank, 0)
+	if !call.inPlace {
+		input := c.checkCopied(call.input.Bytes(), rank, 0)
 		input.checked = 0 // only output elements are counted
 		res.add(input, "input was modified: ")
 	}

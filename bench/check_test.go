@@ -21,7 +21,7 @@ func TestCheckerFindsEveryWrongElement(t *testing.T) {
 	c := newChecker(pattern{typ: reduce.F16, op: reduce.Sum, ranks: 3, seed: 1}, total)
 	got := reduction(c, total)
 	if res := c.checkReduced(got, 0, 3); res.wrong != 0 || res.checked != total {
-		t.Fatalf("correct result: %+v", res)
+		t.Fatalf("correct result: %+v, want all elements checked and none wrong", res)
 	}
 	for _, i := range []int{0, 1, period - 1, period, 2 * period, total - 1} {
 		got[2*i] ^= 1
@@ -44,7 +44,7 @@ func TestCheckerAtAnOffset(t *testing.T) {
 	c := newChecker(pattern{typ: reduce.Int32, op: reduce.Max, ranks: 2, seed: 1}, total)
 	block := reduction(c, total)[first*4 : first*4+40000]
 	if res := c.checkReduced(block, first, 2); res.wrong != 0 || res.checked != 10000 {
-		t.Errorf("correct block: %+v", res)
+		t.Errorf("correct block: %+v, want 10000 checked and none wrong", res)
 	}
 	if res := c.checkReduced(block, first+1, 2); res.wrong < 9000 {
 		t.Errorf("a block that is off by one has %d wrong elements", res.wrong)
@@ -57,12 +57,12 @@ func TestCheckerCopied(t *testing.T) {
 	got := make([]byte, 5000)
 	c.fillInput(got, 2)
 	if res := c.checkCopied(got, 2, 0); res.wrong != 0 || res.checked != 5000 {
-		t.Errorf("own data: %+v", res)
+		t.Errorf("own data: %+v, want 5000 checked and none wrong", res)
 	}
-	for collectiveName, res := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
+	for name, res := range map[string]checkResult{"another rank's data": c.checkCopied(got, 3, 0),
 		"a shifted block": c.checkCopied(got, 2, 77)} {
 		if res.wrong < 4500 {
-			t.Errorf("%s has %d wrong elements", collectiveName, res.wrong)
+			t.Errorf("%s has %d wrong elements", name, res.wrong)
 		}
 	}
 }

@@ -15,7 +15,7 @@ func TestDevices(t *testing.T) {
 		all, err := Devices(context.Background(), g, local)
 		for rank, d := range all {
 			if d.Rank != rank || d.Host != host(rank) || d.PID == 0 || d.Info == "" || d.Number != -1 {
-				t.Errorf("rank %d sees %+v at %d", g.Rank(), d, rank)
+				t.Errorf("rank %d: unexpected device %+v for rank %d", g.Rank(), d, rank)
 			}
 		}
 		if err == nil && len(all) != map[bool]int{true: 3}[g.Rank() == 0] {

@@ -51,12 +51,12 @@ func sampleReport(ranks int) *Report {
 	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
 	r.Args, r.Env = []string{"arbench", "-J", "r.json"}, []string{"GOMAXPROCS=2"}
 	add := func(collective Collective, size int, typ, op string, micros float64, wrong *int64) {
-		place := func(micros float64) Measurement {
+		measurement := func(micros float64) Measurement {
 			alg := algorithmBandwidth(size, micros)
 			return Measurement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
 		}
 		r.Add(Result{
-			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: place(micros), InPlace: place(micros / 2),
+			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: measurement(micros), InPlace: measurement(micros / 2),
 			Iterations: 20, Collective: collective.String(), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
 			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros},
 			Checked:   int64(size) / 2,
@@ -135,7 +135,7 @@ func TestTableColumns(t *testing.T) {
 			continue
 		}
 		if n := len(strings.Fields(line)); n != 13 {
-			t.Errorf("%d columns in %q", n, line)
+			t.Errorf("%d columns in %q, want 13", n, line)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestCSV(t *testing.T) {
 func TestReportTotals(t *testing.T) {
 	r := sampleReport(4)
 	if r.OutOfBounds.Count != 14 || r.OutOfBounds.Okay {
-		t.Errorf("out of bounds: %+v", r.OutOfBounds)
+		t.Errorf("out of bounds: %+v, want a count of 14", r.OutOfBounds)
 	}
 	assert.EqualValues(t, (4096+1<<20+128<<20)/2, r.Checked())
 	low := r.Results[3].OutOfPlace.BusBW
@@ -241,6 +241,6 @@ func TestExactIterations(t *testing.T) {
 	}
 	c.Exact = false
 	if timed, _ := c.iterations(big); timed >= 7 {
-		t.Errorf("%d iterations at 1 GiB", timed)
+		t.Errorf("%d iterations at 1 GiB, want fewer than 7", timed)
 	}
 }

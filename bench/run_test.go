@@ -86,7 +86,7 @@ func TestRepeats(t *testing.T) {
 func checkRow(t *testing.T, row Result, ranks int) {
 	t.Helper()
 	if row.InPlace.Time <= 0 || row.OutOfPlace.Time <= 0 || row.Min > row.P50 || row.P50 > row.P99 || row.P99 > row.Max {
-		t.Errorf("times of %+v", row)
+		t.Errorf("inconsistent times in %+v", row)
 	}
 	if row.Collective == "barrier" {
 		if row.InPlace.NWrong != nil || row.Checked != 0 {
@@ -135,7 +135,7 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 			t.Errorf("%v: %d and %d wrong; want 1 and %d", collective, row.OutOfPlace.Wrong(), row.InPlace.Wrong(), want-1)
 		}
 		if wrong[0] != 0 || wrong[1] != want {
-			t.Errorf("%v: by rank %v", collective, wrong)
+			t.Errorf("%v: unexpected counts of wrong elements by rank: %v", collective, wrong)
 		}
 	}
 }
@@ -196,7 +196,7 @@ func TestRunFindsChangedInput(t *testing.T) {
 		return err
 	})
 	if !strings.Contains(out.String(), "input was modified: element 1 ") || strings.Count(out.String(), "\n") != 1 {
-		t.Errorf("log: %s", out.String())
+		t.Errorf("want one log line about the modified input, got: %s", out.String())
 	}
 }
 

@@ -64,7 +64,7 @@ func TestSizesValidate(t *testing.T) {
 func TestListedSizes(t *testing.T) {
 	s := ListSizes([]int{4096, 4, 64, 4})
 	if got := s.List(); !slices.Equal(got, []int{4, 64, 4096}) || s.First != 4 || s.Last != 4096 {
-		t.Errorf("%v from %d to %d", got, s.First, s.Last)
+		t.Errorf("got %v from %d to %d, want [4 64 4096]", got, s.First, s.Last)
 	}
 	assert.NoError(t, s.Validate())
 }

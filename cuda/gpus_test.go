@@ -33,7 +33,7 @@ func TestGPUs(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(at, "numa_node"), []byte("3\n"), 0o644))
 	list, err := describeAll(server, root)
 	if err != nil || len(list) != 8 {
-		t.Fatalf("%d GPUs, %v", len(list), err)
+		t.Fatalf("got %d GPUs, %v; want 8", len(list), err)
 	}
 	want := GPU{Index: 1, Name: "Mock NVIDIA A100-SXM4-40GB", Memory: list[1].Memory, PCI: "0000:08:00.0", NUMA: 3, NVLinks: 12}
 	if list[1] != want || want.Memory < 39<<30 || list[0].NUMA != -1 {

@@ -60,7 +60,7 @@ type flowState struct {
 	err           error
 }
 
-// run executes f, a part of p, on executor exec. The peers must be connected. If exec cannot access j's
+// run executes f, a part of p, on exec. The peers must be connected. If exec cannot access j's
 // buffers or they need conversion to a wire datatype, it runs the staged form of p instead.
 func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.Flow, exec *executor) error {
 	if exec.hostReduction || j.Wire != nil {

@@ -106,9 +106,9 @@ func (r *Runner) RunBatch(ctx context.Context, ops []P2POp, hooks BatchHooks) er
 			return err
 		}
 	}
-	end := b.waitForPeers(ctx)
+	stop := b.waitForPeers(ctx)
 	defer func() {
-		end()
+		stop()
 		clear(b.streams) // drop references to the caller's memory
 	}()
 	if err := b.run(ctx); err != nil {
@@ -141,7 +141,7 @@ func (b *batch) add(op *P2POp) error {
 
 // waitForPeers waits for each unconnected peer in a separate goroutine, because one peer may become
 // ready only after communicating with another. The returned function stops the goroutines.
-func (b *batch) waitForPeers(ctx context.Context) (end func()) {
+func (b *batch) waitForPeers(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	b.ready = make(chan peerReady, len(b.streams))
@@ -161,18 +161,18 @@ func (b *batch) waitForPeers(ctx context.Context) (end func()) {
 func (b *batch) connect(ctx context.Context) error {
 	for {
 		select {
-		case a := <-b.ready:
-			if a.err != nil {
-				return b.r.control.CauseOr(ctx, a.err)
+		case ready := <-b.ready:
+			if ready.err != nil {
+				return b.r.control.CauseOr(ctx, ready.err)
 			}
-			newPeers, err := b.r.connections.open(ctx, &b.r.control, []int{a.peer}, b.hooks.Connect)
+			newPeers, err := b.r.connections.open(ctx, &b.r.control, []int{ready.peer}, b.hooks.Connect)
 			if err != nil {
 				return err
 			}
 			b.newPeers = append(b.newPeers, newPeers...)
 			for _, s := range b.streams {
-				if s.peer == a.peer {
-					s.conn = b.r.connections.in[a.peer].conns[0]
+				if s.peer == ready.peer {
+					s.conn = b.r.connections.in[ready.peer].conns[0]
 				}
 			}
 		default:
@@ -244,51 +244,51 @@ func (b *batch) post(ctx context.Context, i int, s *stream) error {
 	slots := &b.r.host.slots
 	for len(s.queue) > 0 && len(s.inFlight) < b.r.cfg.Depth {
 		op := s.queue[0]
-		p := p2pMessage{P2POp: op, off: s.off, slot: -1}
+		msg := p2pMessage{P2POp: op, off: s.off, slot: -1}
 		req := transport.Request{ID: uint64(i), Tag: fingerprintTag}
 		if s.off < 0 {
 			at := s.posted % fingerprintsPerPage * job.FingerprintSize
-			p.n, p.fingerprint = job.FingerprintSize, b.pages[i].Bytes()[at:][:job.FingerprintSize]
+			msg.n, msg.fingerprint = job.FingerprintSize, b.pages[i].Bytes()[at:][:job.FingerprintSize]
 			if op.Send {
-				copy(p.fingerprint, op.Fingerprint[:])
+				copy(msg.fingerprint, op.Fingerprint[:])
 			}
 			req.Region, req.Off = b.pages[i].Region, at
 		} else {
-			p.n, req.Tag = min(b.messageSize, op.Len-s.off), subChunkTag(0, 0, s.off/b.messageSize)
+			msg.n, req.Tag = min(b.messageSize, op.Len-s.off), subChunkTag(0, 0, s.off/b.messageSize)
 			req.Region, req.Off = op.Buffer.Region, op.Buffer.Off+s.off
 			if staging.IsUnregistered(op.Buffer.Region) {
 				if s.slots == b.slotsPerStream {
 					return nil
 				}
-				p.slot, _ = slots.Take()
-				req.Region, req.Off = slots.At(p.slot)
+				msg.slot, _ = slots.Take()
+				req.Region, req.Off = slots.At(msg.slot)
 				if op.Send {
-					if err := b.r.devices.copy(ctx, slots.Memory(p.slot, p.n), op.Buffer.Memory(p.off, p.n)); err != nil {
+					if err := b.r.devices.copy(ctx, slots.Memory(msg.slot, msg.n), op.Buffer.Memory(msg.off, msg.n)); err != nil {
 						return err
 					}
 				}
 			}
 		}
-		req.Len = p.n
+		req.Len = msg.n
 		post := s.conn.PostRecv
 		if op.Send {
 			post = s.conn.PostSend
 		}
 		if err := post(req); err != nil {
-			if p.slot >= 0 {
-				slots.Put(p.slot)
+			if msg.slot >= 0 {
+				slots.Put(msg.slot)
 			}
 			if errors.Is(err, transport.ErrQueueFull) {
 				return nil
 			}
 			return err
 		}
-		if p.slot >= 0 {
+		if msg.slot >= 0 {
 			s.slots++
 		}
-		s.inFlight = append(s.inFlight, p)
+		s.inFlight = append(s.inFlight, msg)
 		s.posted++
-		if s.off = max(0, s.off) + p.n; p.off < 0 {
+		if s.off = max(0, s.off) + msg.n; msg.off < 0 {
 			s.off = 0
 		}
 		if s.off >= op.Len {
@@ -304,24 +304,24 @@ func (b *batch) complete(ctx context.Context, c *transport.Completion) error {
 		return c.Err
 	}
 	s := b.streams[c.ID]
-	p := s.inFlight[0]
+	msg := s.inFlight[0]
 	s.inFlight = append(s.inFlight[:0], s.inFlight[1:]...)
-	if !p.Send {
-		if p.off < 0 && c.N == job.FingerprintSize && c.Tag == fingerprintTag {
-			return b.hooks.Check(p.P2POp, p.fingerprint)
+	if !msg.Send {
+		if msg.off < 0 && c.N == job.FingerprintSize && c.Tag == fingerprintTag {
+			return b.hooks.Check(msg.P2POp, msg.fingerprint)
 		}
-		if tag := subChunkTag(0, 0, p.off/b.messageSize); p.off < 0 || c.N != p.n || c.Tag != tag {
-			return unexpectedMessage(b.r.tr, c, fmt.Sprintf("%d bytes at offset %d of a point-to-point operation", p.n, p.off))
+		if tag := subChunkTag(0, 0, msg.off/b.messageSize); msg.off < 0 || c.N != msg.n || c.Tag != tag {
+			return unexpectedMessage(b.r.tr, c, fmt.Sprintf("%d bytes at offset %d of a point-to-point operation", msg.n, msg.off))
 		}
-		if p.slot >= 0 {
-			if err := b.r.devices.copy(ctx, p.Buffer.Memory(p.off, p.n), b.r.host.slots.Memory(p.slot, p.n)); err != nil {
+		if msg.slot >= 0 {
+			if err := b.r.devices.copy(ctx, msg.Buffer.Memory(msg.off, msg.n), b.r.host.slots.Memory(msg.slot, msg.n)); err != nil {
 				return err
 			}
 		}
 	}
-	if p.slot >= 0 {
+	if msg.slot >= 0 {
 		s.slots--
-		b.r.host.slots.Put(p.slot)
+		b.r.host.slots.Put(msg.slot)
 	}
 	return nil
 }

@@ -54,7 +54,9 @@ func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.R
 // register registers w's part of the chunk of operation i. It returns the region and the offset in
 // it of c's current sub-chunk, which is at offset off in u. It returns nil if the sub-chunk should
 // be copied instead. A channel without bounce buffers always tries to register.
-func (l *loop) register(c *channel, w *window, u *staging.Unregistered, i int32, off int) (region transport.MemoryRegion, regionOff int) {
+func (l *loop) register(
+	c *channel, w *window, u *staging.Unregistered, i int32, off int,
+) (region transport.MemoryRegion, regionOff int) {
 	o := &l.flow.Ops[i]
 	regionOff = c.subChunk * l.partition.subChunkSize
 	windowSize := subChunksPerWindow * l.partition.subChunkSize

@@ -347,7 +347,7 @@ func (s *simulation) updateRates(jobs []*JobState) {
 // scheduleEvent queues j's next event and invalidates the previous one.
 func (s *simulation) scheduleEvent(j *JobState) {
 	j.version++
-	at := Never
+	var at Time
 	if j.progress != nil {
 		at = j.progress.Next(s.now)
 	} else if at = j.endTime(); s.c.Quantum > 0 && at < Never {

@@ -52,14 +52,14 @@ func TestFind(t *testing.T) {
 	roce(files, "mlx5_10/ports/1", "4: ACTIVE", [2]string{local, "RoCE v2"})
 	ports, err := find(sysfs(t, files), allCPUs)
 	if err != nil || len(ports) != 4 {
-		t.Fatalf("%+v, %v", ports, err)
+		t.Fatalf("got %+v, %v; want 4 ports", ports, err)
 	}
 	if p := ports[0]; p.String() != "mlx5_1:1" || p.GIDIndex != 3 || p.GID.String() != "10.9.0.1" ||
 		p.NetDevice != "eth0" || p.NUMA != -1 {
-		t.Errorf("first %+v", p)
+		t.Errorf("unexpected first port %+v", p)
 	}
 	if p := ports[1]; p.String() != "mlx5_2:1" || p.Ethernet || p.NUMA != 1 || p.Unusable != "" {
-		t.Errorf("second %+v", p)
+		t.Errorf("unexpected second port %+v", p)
 	}
 	for _, c := range []struct {
 		wanted []string
@@ -127,7 +127,7 @@ func TestFindPrefersLocalNUMANode(t *testing.T) {
 func TestNoDevices(t *testing.T) {
 	ports, err := find(t.TempDir(), allCPUs)
 	if err != nil || len(ports) != 0 {
-		t.Fatalf("%v, %v", ports, err)
+		t.Fatalf("got %v, %v; want no ports", ports, err)
 	}
 	_, err = selectPorts(ports, nil)
 	assert.Error(t, err, "selectPorts succeeded without any ports")

@@ -52,8 +52,9 @@ func main() {
 	run := compare
 	switch os.Getenv(roleVar) {
 	case "busy":
-		for {
+		for ctx.Err() == nil { // occupy a CPU
 		}
+		return
 	case "rank", "goroutines":
 		run = measure
 	}

@@ -51,6 +51,6 @@ func TestCompare(t *testing.T) {
 		}
 	}
 	if text, err := os.ReadFile(name("c.json")); err != nil || !strings.Contains(string(text), `"faster": 2`) {
-		t.Errorf("%v\n%s", err, text)
+		t.Errorf("want a JSON report with 2 faster results, got: %v\n%s", err, text)
 	}
 }

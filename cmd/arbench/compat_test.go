@@ -21,7 +21,8 @@ func TestCompatCommandLines(t *testing.T) {
 			"--run_cycles 1 " +
 			"--check 1 --op prod --datatype double --root 0 --blocking 0 --timeout 0 --stream_null 0": "",
 		"--stepbytes 4M --datatype float,double --average 3 --report_cputime 0 --parallel_init 0 " +
-			"--local_register 2 --cudagraph 0 --cta_policy 0 --device_implementation 0 --output_file x.json": "np 4, 1024 to 67108864 by 4+4194304, 20 after 5, check true, " +
+			"--local_register 2 --cudagraph 0 --cta_policy 0 --device_implementation 0 " +
+			"--output_file x.json": "np 4, 1024 to 67108864 by 4+4194304, 20 after 5, check true, " +
 			"throughput, registered, [float32 float64] [sum], 5m0s, 1 cycles",
 		"-m 4:1M -i 100 -x 10": "np 4, 4 to 1048576 by 2+0, 100 after 10, check true, " +
 			"throughput, registered, [float32] [sum], 5m0s, 1 cycles",

@@ -225,6 +225,6 @@ func TestStalledRank(t *testing.T) {
 		t.Errorf("exit status is %d, want %d", status, cli.Failed)
 	}
 	if text := r.stderr.String(); !strings.Contains(text, "timed out") || !strings.Contains(text, "rank 1 (pid") {
-		t.Errorf("stderr:\n%s", text)
+		t.Errorf("want a timeout that names rank 1, got:\n%s", text)
 	}
 }

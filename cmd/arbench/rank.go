@@ -139,7 +139,9 @@ func measure(ctx context.Context, o *options, g *allreduce.Group, out *outputs, 
 
 // measureCycles runs the benchmark o.cycles times, calling ended after each cycle, and returns the
 // number of wrong elements. For an unbounded run, cancellation of ctx is not an error.
-func (o *options) measureCycles(ctx context.Context, g *allreduce.Group, reporter bench.Reporter, ended func()) (wrong int64, err error) {
+func (o *options) measureCycles(
+	ctx context.Context, g *allreduce.Group, reporter bench.Reporter, ended func(),
+) (wrong int64, err error) {
 	for n := 1; ; n++ {
 		more, err := bench.Run(ctx, bench.FromGroup(g), o.bench, reporter, slog.Default())
 		wrong += more

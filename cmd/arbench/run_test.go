@@ -24,11 +24,11 @@ func TestSmallRun(t *testing.T) {
 		}
 		table := rows(r.stdout)
 		if len(table) != 9 || table[0][0] != "0" || table[8][0] != "65536" {
-			t.Errorf("%s: rows\n%s", transport, r.stdout)
+			t.Errorf("%s: want 9 rows from 0 to 65536 bytes, got:\n%s", transport, r.stdout)
 		}
 		for _, row := range table {
 			if len(row) != 13 || row[2] != "float32" || row[3] != "sum" || row[4] != "-1" || row[8] != "0" || row[12] != "0" {
-				t.Errorf("%s: row %v", transport, row)
+				t.Errorf("%s: unexpected row %v", transport, row)
 			}
 		}
 		for _, text := range []string{"# ranks: 2 ", "# transport: ", "# algorithm: auto",
@@ -49,7 +49,7 @@ func TestListedSizes(t *testing.T) {
 	results := readJSON(t, path).Results
 	if len(results) != 3 || results[0].Size != 4 || results[1].Size != 96 || results[2].Size != 8192 ||
 		results[2].Iterations != 3 {
-		t.Errorf("results %+v", results)
+		t.Errorf("unexpected results %+v", results)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestFiles(t *testing.T) {
 	report := readJSON(t, name("r.json"))
 	if len(report.Results) != 2 || report.Config.Mode != bench.Latency || report.Config.Seed != 7 ||
 		report.Results[0].Transport != "shm" || report.Results[0].Algorithm != "direct" {
-		t.Errorf("report %+v", report)
+		t.Errorf("unexpected report %+v", report)
 	}
 	if row := rows(r.stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 ||
 		len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
@@ -99,13 +99,13 @@ func TestFiles(t *testing.T) {
 	require.NoError(t, err)
 	defer f.Close()
 	if lines, err := csv.NewReader(f).ReadAll(); err != nil || len(lines) != 3 {
-		t.Errorf("csv: %v, %v", lines, err)
+		t.Errorf("csv: %v, %v; want 3 lines", lines, err)
 	}
 	if svg, err := os.ReadFile(name("r.svg")); err != nil || !strings.Contains(string(svg), "bus bandwidth") {
 		t.Errorf("svg: %v", err)
 	}
 	if left, _ := os.ReadDir(dir); len(left) != 3 {
-		t.Errorf("files: %v", left)
+		t.Errorf("files: %v, want 3", left)
 	}
 }
 

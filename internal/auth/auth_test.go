@@ -39,7 +39,7 @@ func TestWrongTokenFailsBothSides(t *testing.T) {
 	for _, pair := range [][2]string{{"a", "b"}, {"", "b"}, {"a", ""}} {
 		client, server := handshake(protocol, protocol, pair[0], pair[1])
 		if !errors.Is(client, ErrToken) || !errors.Is(server, ErrToken) {
-			t.Errorf("%q: client %v, server %v", pair, client, server)
+			t.Errorf("%q: client %v, server %v; want ErrToken", pair, client, server)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestReflectedMACIsRejected(t *testing.T) {
 
 func TestNewToken(t *testing.T) {
 	if a, b := NewToken(), NewToken(); a == b || len(a) != 64 {
-		t.Errorf("%q, %q", a, b)
+		t.Errorf("got tokens %q, %q; want distinct tokens of 64 characters", a, b)
 	}
 }
 

@@ -41,9 +41,9 @@ func TestLogger(t *testing.T) {
 		log, err := Logger(slog.New(slog.NewTextHandler(&out, nil)))
 		assert.NoError(t, err)
 		log = log.With("rank", 3).WithGroup("g")
-		log.Debug("fine")
-		log.Info("well")
-		log.Error("bad")
+		log.Debug("debug")
+		log.Info("info")
+		log.Error("error")
 		var words []string
 		for line := range strings.Lines(out.String()) {
 			assert.Contains(t, line, "rank=3")
@@ -52,9 +52,9 @@ func TestLogger(t *testing.T) {
 		}
 		return strings.Join(words, " ")
 	}
-	assert.Equal(t, "well bad", logged(""))
-	assert.Equal(t, "fine well bad", logged("debug"))
-	assert.Equal(t, "bad", logged("WARN"))
+	assert.Equal(t, "info error", logged(""))
+	assert.Equal(t, "debug info error", logged("debug"))
+	assert.Equal(t, "error", logged("WARN"))
 	t.Setenv("RINGO_LOG", "loud")
 	_, err := Logger(slog.Default())
 	assert.ErrorContains(t, err, "RINGO_LOG=loud")

@@ -45,7 +45,7 @@ func TestFirst(t *testing.T) {
 	}
 	for _, list := range []string{"", ",a", "n[", "n[]", "n[a-b]", "n[1-]", "n[-1]", "n[1[2]]", "n]", "a b", "(null)", "n[,1]"} {
 		if got, err := First(list); err == nil {
-			t.Errorf("%q: got %q", list, got)
+			t.Errorf("First(%q) = %q, want an error", list, got)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func FuzzFirst(f *testing.F) {
 			return
 		}
 		if host == "" || strings.ContainsAny(host, "[], ") || len(host) > len(list) {
-			t.Fatalf("%q begins with %q", list, host)
+			t.Fatalf("First(%q) = %q, want a single host name", list, host)
 		}
 		if again, err := First(host); err != nil || again != host {
 			t.Fatalf("%q begins with %q, which begins with %q, %v", list, host, again, err)

@@ -29,7 +29,7 @@ func TestLookup(t *testing.T) {
 		}
 	}
 	if sch, err := Lookup(Broadcast, "scatter-allgather", Shape{Ranks: 4, Root: 3}); err != nil || sch.Plan().Root != 3 {
-		t.Errorf("%v, %v", sch, err)
+		t.Errorf("got %v, %v; want a schedule with root 3", sch, err)
 	}
 	for _, c := range []Collective{0, AllGather} {
 		_, err := Lookup(c, "halving-doubling", s)

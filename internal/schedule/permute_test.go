@@ -15,7 +15,7 @@ func TestPermuteByIdentity(t *testing.T) {
 	for _, build := range basicPlans {
 		p := build(6)
 		if q, err := permute(p, []int{0, 1, 2, 3, 4, 5}); err != nil || !reflect.DeepEqual(p, q) {
-			t.Errorf("%v %s: %v\n%v", p.Collective, p.Name, err, q)
+			t.Errorf("%v %s: the identity permutation changed the plan: %v\n%v", p.Collective, p.Name, err, q)
 		}
 	}
 }
@@ -37,7 +37,7 @@ func TestPermuteRoundTrip(t *testing.T) {
 			t.Errorf("%v %s: nothing changed", p.Collective, p.Name)
 		}
 		if r, err := permute(q, back); err != nil || !reflect.DeepEqual(p, r) {
-			t.Errorf("%v %s: %v\n%v", p.Collective, p.Name, err, r)
+			t.Errorf("%v %s: the inverse permutation did not restore the plan: %v\n%v", p.Collective, p.Name, err, r)
 		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 // value is enclosed in square brackets.
 type reference struct {
 	Plan
-	done [][]bool
-	held [][]string
+	done    [][]bool
+	buffers [][]string
 }
 
 // interpret runs p in a random valid order. It returns the final buffers, or an error if p is
@@ -34,7 +34,7 @@ func interpret(p Plan, rng *rand.Rand) ([][]string, error) {
 		}
 		left = ref.count()
 	}
-	return ref.held, ref.verify()
+	return ref.buffers, ref.verify()
 }
 
 // start initializes the buffers and rejects malformed steps.
@@ -44,10 +44,10 @@ func (ref *reference) start() error {
 	}
 	for r, steps := range ref.Steps {
 		ref.done = append(ref.done, make([]bool, len(steps)))
-		ref.held = append(ref.held, make([]string, ref.Chunks))
+		ref.buffers = append(ref.buffers, make([]string, ref.Chunks))
 		for c := range ref.Chunks {
 			if ref.Collective != AllGather || r == c {
-				ref.held[r][c] = letter(r)
+				ref.buffers[r][c] = letter(r)
 			}
 		}
 		for _, s := range steps {
@@ -127,10 +127,10 @@ func (ref *reference) perform(r, i int) error {
 	if s.Op == Finish {
 		ref.done[r][i] = true
 		for c := s.Lo; c < s.Hi; c++ {
-			if !complete(ref.held[r][c], ref.Ranks) {
+			if !complete(ref.buffers[r][c], ref.Ranks) {
 				return errors.New("finished too early or twice")
 			}
-			ref.held[r][c] = "[" + ref.held[r][c] + "]"
+			ref.buffers[r][c] = "[" + ref.buffers[r][c] + "]"
 		}
 		return nil
 	}
@@ -141,7 +141,7 @@ func (ref *reference) perform(r, i int) error {
 	}
 	ref.done[r][i], ref.done[s.Peer][j] = true, true
 	for c := s.Lo; c < s.Hi; c++ {
-		in, to := ref.held[r][c], &ref.held[s.Peer][c]
+		in, to := ref.buffers[r][c], &ref.buffers[s.Peer][c]
 		switch {
 		case in == "":
 			return errors.New("sent nothing")
@@ -169,13 +169,13 @@ func complete(v string, ranks int) bool {
 // verify checks the final buffers.
 func (ref *reference) verify() error {
 	for r := range ref.Ranks {
-		for c, v := range ref.held[r] {
+		for c, v := range ref.buffers[r] {
 			inner, ended := strings.CutSuffix(strings.TrimPrefix(v, "["), "]")
 			reduced := ended && complete(inner, ref.Ranks)
 			ok := true
 			switch ref.Collective {
 			case AllReduce:
-				ok = reduced && v == ref.held[0][c]
+				ok = reduced && v == ref.buffers[0][c]
 			case ReduceScatter:
 				ok = reduced || r != c
 			case AllGather:
@@ -190,9 +190,9 @@ func (ref *reference) verify() error {
 }
 
 // inOrder reports whether p's results hold the letters in alphabetical order.
-func inOrder(p Plan, held [][]string) bool {
-	for r := range held {
-		for c, v := range held[r] {
+func inOrder(p Plan, buffers [][]string) bool {
+	for r := range buffers {
+		for c, v := range buffers[r] {
 			if p.Collective == AllGather || p.Collective == ReduceScatter && r != c {
 				continue
 			}

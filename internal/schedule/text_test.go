@@ -79,7 +79,7 @@ func TestGolden(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, p.String(), string(text), "%s differs; run with -update if the change is intended:\n%v", file, p)
 		if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-			t.Errorf("%s: %v\n%v", file, err, q)
+			t.Errorf("%s: parsed plan differs: %v\n%v", file, err, q)
 		}
 		assert.NoError(t, Check(p), file)
 	}
@@ -93,10 +93,10 @@ func TestTextRoundTrip(t *testing.T) {
 			require.NoError(t, err)
 			text, err := p.MarshalText()
 			if err != nil || string(text) != p.String() {
-				t.Fatalf("%v\n%s\n%v", err, text, p)
+				t.Fatalf("MarshalText differs from String: %v\n%s\n%v", err, text, p)
 			}
 			if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-				t.Fatalf("%v\n%v", err, q)
+				t.Fatalf("plan does not round-trip: %v\n%v", err, q)
 			}
 		}
 	}

@@ -97,11 +97,11 @@ func TestRankOrder(t *testing.T) {
 				q.Hosts, q.Shared = hosts, len(hosts) > 1
 				c, err := profile().Choose(q)
 				if err != nil || !rankOrder[c.Algorithm] {
-					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
+					t.Fatalf("%+v: %s, %v; want a rank-order algorithm", q, c.Algorithm, err)
 				}
 				q.RankOrder, q.Commutative = false, false
 				if c, err = profile().Choose(q); err != nil || !rankOrder[c.Algorithm] {
-					t.Fatalf("%+v: %s, %v", q, c.Algorithm, err)
+					t.Fatalf("%+v: %s, %v; want a rank-order algorithm", q, c.Algorithm, err)
 				}
 			}
 		}
@@ -113,7 +113,7 @@ func TestExplicitAlgorithm(t *testing.T) {
 	q := allReduceQuery(64, 4)
 	q.Algorithm = tuner.Pairwise
 	if c, err := profile().Choose(q); err != nil || c.Algorithm != tuner.Pairwise || !strings.Contains(c.Reason, "was requested") {
-		t.Errorf("%+v, %v", c, err)
+		t.Errorf("got %+v, %v; want the requested algorithm", c, err)
 	}
 	for name, reason := range map[string]string{
 		tuner.Ring: "rank order", tuner.Direct: "share memory", tuner.Binomial: "allreduce", tuner.Hierarchical: "share memory",
@@ -150,7 +150,7 @@ func FuzzParse(f *testing.F) {
 		}
 		c, err := p.Choose(allReduceQuery(bytes, ranks))
 		if err != nil || c.CostNS < 0 {
-			t.Fatalf("%+v, %v", c, err)
+			t.Fatalf("got %+v, %v; want a non-negative cost", c, err)
 		}
 	})
 }

@@ -196,9 +196,9 @@ func (e *estimate) halvingDoubling() int64 {
 		e.reduceTime(e.remoteBytes()) + e.remainderTime()
 }
 
-// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go to the
-// nearest partners, so they stay inside a domain whose size is a power of two. The boundary of any
-// other domain can separate partners in every round.
+// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go
+// to the nearest partners, so they stay inside a domain whose size is a power of two. The boundary
+// of any other domain can separate partners in every round.
 func (e *estimate) halvingTraffic(b bottleneck) int64 {
 	bytes := 2 * e.n / e.ranks * (e.ranks - b.ranks)
 	if b.ranks&(b.ranks-1) != 0 {

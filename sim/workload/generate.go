@@ -90,7 +90,8 @@ func Generate(spec Spec, gpus int) (*Trace, error) {
 	case gap == nil:
 		return nil, fmt.Errorf("workload: unknown arrival process %q; available: binomial, bursty, diurnal, poisson, uniform",
 			spec.Arrivals)
-	case !(spec.Load > 0 && spec.Load <= 100) || spec.Jobs < 1 || spec.Jobs > 1e7 || spec.Users < 1 || !(spec.Elastic >= 0 && spec.Elastic <= 1):
+	case !(spec.Load > 0 && spec.Load <= 100) || spec.Jobs < 1 || spec.Jobs > 1e7 || spec.Users < 1 ||
+		!(spec.Elastic >= 0 && spec.Elastic <= 1):
 		return nil, fmt.Errorf("workload: got load=%g, jobs=%d, users=%d, elastic=%g; "+
 			"want load in (0, 100], jobs in [1, 1e7], users >= 1 and elastic in [0, 1]",
 			spec.Load, spec.Jobs, spec.Users, spec.Elastic)

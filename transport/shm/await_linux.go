@@ -62,8 +62,8 @@ func (a *arrivals) complete(g *localGroup, p *localPeer) bool {
 	}
 	if a.value != value || a.off != off {
 		*a = arrivals{off: off, value: value}
-		for rank, controlSize := range g.controls {
-			if controlSize == nil || atomic.LoadUint64(wordOf(controlSize[off:])) >= value {
+		for rank, control := range g.controls {
+			if control == nil || atomic.LoadUint64(wordOf(control[off:])) >= value {
 				continue
 			}
 			if a.missing++; a.missing == 2 {

@@ -184,7 +184,7 @@ func TestPeerDiesDuringMap(t *testing.T) {
 					var op *transport.OpError
 					err := trs[rank].(*Transport).Map(ctx, addrs, 4096)
 					if !errors.Is(err, transport.ErrPeerLost) || !errors.As(err, &op) || op.Peer != 2 {
-						t.Errorf("rank %d: %v", rank, err)
+						t.Errorf("rank %d: %v, want ErrPeerLost for rank 2", rank, err)
 					}
 				})
 			}

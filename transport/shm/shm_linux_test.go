@@ -186,7 +186,7 @@ func TestAllocAndView(t *testing.T) {
 	}
 	v, err := trs[1].View(0, a, 12)
 	if err != nil || string(v.Bytes()) != "seen by both" {
-		t.Fatalf("%q, %v", v.Bytes(), err)
+		t.Fatalf("got %q, %v; want the peer's data", v.Bytes(), err)
 	}
 	copy(v.Bytes(), "SEEN")
 	assert.Equal(t, "SEEN", string(r.Memory().Bytes()[5000:5004]), "contents seen by the owner")
@@ -223,7 +223,7 @@ func TestReadCMA(t *testing.T) {
 		t.Skip(err)
 	}
 	if err != nil || string(got) != string(secret) {
-		t.Fatalf("%q, %v", got, err)
+		t.Fatalf("got %q, %v; want the peer's data", got, err)
 	}
 }
 

@@ -29,7 +29,7 @@ func parseEndpoint(s string) (endpoint, error) {
 	hex, list, ok := strings.Cut(rest, "|")
 	socketID, _ := strconv.ParseUint(hex, 16, 64)
 	if !ok || len(s) > 4096 || strconv.FormatUint(socketID, 16) != hex {
-		return endpoint{}, fmt.Errorf("address %.64q is not of the form hostID|socketID|addr:port,...", s)
+		return endpoint{}, fmt.Errorf("address %.64q is not of the form hostID|socketID|addr:port[,addr:port]", s)
 	}
 	e := endpoint{host: host, socketID: socketID, addrs: strings.Split(list, ",")}
 	for _, a := range e.addrs {

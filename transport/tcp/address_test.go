@@ -55,12 +55,12 @@ func TestAddressOrder(t *testing.T) {
 func TestParsePortRange(t *testing.T) {
 	for s, want := range map[string]PortRange{"5000-5010": {5000, 5010}, "80": {80, 80}} {
 		if got, err := ParsePortRange(s); err != nil || got != want {
-			t.Errorf("%q: %v, %v", s, got, err)
+			t.Errorf("ParsePortRange(%q) = %v, %v", s, got, err)
 		}
 	}
 	for _, s := range []string{"", "0", "9-3", "1-65536", "a-b", "1-2-3", "-5"} {
 		if got, err := ParsePortRange(s); err == nil {
-			t.Errorf("%q: %v", s, got)
+			t.Errorf("ParsePortRange(%q) = %v, want an error", s, got)
 		}
 	}
 }

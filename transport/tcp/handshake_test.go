@@ -152,7 +152,7 @@ func TestPortRangeExhausted(t *testing.T) {
 	defer tr.Close()
 	_, err = tr.Listen(t.Context())
 	if err == nil || !strings.Contains(err.Error(), strconv.Itoa(port)) || !strings.Contains(err.Error(), "widen the port range") {
-		t.Fatalf("got %v", err)
+		t.Fatalf("got %v, want an error with the port and the fix", err)
 	}
 }
 

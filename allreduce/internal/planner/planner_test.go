@@ -32,7 +32,8 @@ func cluster(hosts, localSize int) Config {
 	return cfg
 }
 
-// twoRacks is like cluster, with the hosts divided between two racks. It also returns each rank's rack.
+// twoRacks is like cluster, with the hosts divided between two racks. It also returns each rank's
+// rack.
 func twoRacks(hosts, localSize int, alternating bool) (cfg Config, racks []int) {
 	cfg = cluster(hosts, localSize)
 	var locations []string
@@ -245,8 +246,9 @@ func uplinkBytes(plan *Plan, racks []int) int {
 	return max(sent[0], sent[1])
 }
 
-// Known racks are enough for the tuner to spare the uplink, without a measured profile. The test counts
-// the bytes in the compiled schedule, so it also detects estimates that misjudge an algorithm.
+// TestUplinkTraffic checks that the tuner limits uplink traffic if it knows the racks but has no
+// measured profile. It counts the bytes in the compiled schedule, so it also detects estimates that
+// misjudge an algorithm.
 func TestUplinkTraffic(t *testing.T) {
 	for _, shape := range [][2]int{{8, 1}, {12, 1}, {16, 1}, {8, 4}, {12, 4}, {16, 4}} {
 		for _, alternating := range []bool{false, true} {

@@ -16,7 +16,8 @@ func TestDroppedTopology(t *testing.T) {
 	c := withConfig(t, controlplane.Config{Gates: gate, SchedulerGates: gate})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--verify")
 	assert.Error(t, err)
-	assert.Contains(t, stderr, "the API server dropped PodGroup.spec.schedulingConstraints, which disables topology constraints; start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true")
+	assert.Contains(t, stderr, "the API server dropped PodGroup.spec.schedulingConstraints, which disables topology constraints; "+
+		"start kube-apiserver and kube-scheduler with --feature-gates=TopologyAwareWorkloadScheduling=true")
 }
 
 // With gang scheduling disabled, the API server does not serve PodGroups.
@@ -39,7 +40,8 @@ func TestSchedulerWithoutGangs(t *testing.T) {
 	c := withConfig(t, controlplane.Config{Gates: controlplane.AllGates})
 	_, stderr, err := c.hint(job(t, "ring", 16, nil), "--for", "kubernetes", "--submit")
 	assert.Error(t, err)
-	assert.Contains(t, stderr, "the PodGroup has no status: gang scheduling is disabled; start kube-scheduler with --feature-gates=GenericWorkload=true")
+	assert.Contains(t, stderr, "the PodGroup has no status: gang scheduling is disabled; "+
+		"start kube-scheduler with --feature-gates=GenericWorkload=true")
 }
 
 // The API server accepts a topology label that no node has, and the gang stays pending forever.
@@ -54,5 +56,6 @@ func TestUnknownLabel(t *testing.T) {
 	other := strings.ReplaceAll(list, accelerator, "nvidia.com/gpu.clique")
 	_, stderr, err := c.hintFor(other, job(t, "ring", 16, nil), "--for", "kubernetes", "--verify")
 	assert.Error(t, err)
-	assert.Contains(t, stderr, "no node has the label nvidia.com/gpu.clique, so the job would never be scheduled; available labels: kubernetes.io/hostname, "+accelerator)
+	assert.Contains(t, stderr, "no node has the label nvidia.com/gpu.clique, so the job would never be scheduled; "+
+		"available labels: kubernetes.io/hostname, "+accelerator)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -67,6 +68,7 @@ func (r *rank) handleSignals() {
 					b[i] = 1
 				}
 				ballast = append(ballast, b)
+				runtime.KeepAlive(ballast)
 			}
 		}
 	}()

@@ -124,8 +124,8 @@ func broadcasts(ranks int, roots []int, waitForReaders bool) *explorer {
 	return e
 }
 
-// blocks models runWindows with the given signals per window and count staging blocks. Each rank fills
-// its block one window ahead.
+// blocks models runWindows with the given signals per window and count staging blocks. Each rank
+// fills its block one window ahead.
 func blocks(ranks, windows, signalsPerWindow, count int) *explorer {
 	e := &explorer{words: ranks * (count + 1)}
 	stage := func(r int) int { return r * (count + 1) }

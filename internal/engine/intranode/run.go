@@ -68,7 +68,7 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	}
 	n.op.partition = newPartition(j, capacity)
 	n.op.signals = 0
-	h := handles{}
+	var h handles
 	if j.OnDevice {
 		h, err = n.deviceHandles()
 	} else if h = n.handlesOf(j); !n.isShared(n.Rank, h) {

@@ -70,7 +70,7 @@ func (n *Node) readByPeers(chunk int) bool {
 func (n *Node) runWindows(ctx context.Context, p *program.Program) error {
 	n.setProgram(p)
 	spans := p.Parts[0].Spans
-	signalsPerWindow := len(spans) - 2 // signals per window, excluding the final barrier
+	signalsPerWindow := len(spans) - 2 // excluding the final barrier
 	if signalsPerWindow < 1 {
 		return fmt.Errorf("intranode: staging requires a program with at least 2 signals, got %d", len(spans)-1)
 	}

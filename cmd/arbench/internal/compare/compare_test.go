@@ -123,7 +123,9 @@ func TestIncomparable(t *testing.T) {
 		"operator: sum vs. max":               func(r *bench.Report) { each(r, func(x *bench.Result) { x.Op = "max" }) },
 		"mode: throughput vs. latency":        func(r *bench.Report) { each(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
 		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
-		"too few for a significance test":     func(r *bench.Report) { each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] }) },
+		"too few for a significance test": func(r *bench.Report) {
+			each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] })
+		},
 		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) {
 			r.Results = append(r.Results[:2],
 				bench.Result{Size: 64 << 20, Collective: "allreduce", Type: "float32",
@@ -151,7 +153,7 @@ func TestMoreSizes(t *testing.T) {
 	old, new := m.resultSet("old", 1, 1), m.resultSet("new", 1, 1)
 	old.Runs[0].Results = old.Runs[0].Results[1:]
 	if c := compared(t, old, new, Default); len(c.Rows) != 2 {
-		t.Errorf("rows %+v", c.Rows)
+		t.Errorf("got rows %+v, want 2", c.Rows)
 	}
 }
 
@@ -199,7 +201,7 @@ func TestUnusable(t *testing.T) {
 	require.NoError(t, os.WriteFile(text, []byte("# arbench"), 0o644))
 	for _, path := range []string{text, t.TempDir(), filepath.Join(t.TempDir(), "none.json")} {
 		if _, err := Read(path); err == nil || !strings.Contains(err.Error(), path) {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("%s: %v, want an error that names the file", path, err)
 		}
 	}
 }
@@ -239,6 +241,6 @@ func TestJSON(t *testing.T) {
 	}
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &doc))
 	if doc.New.Name != "new" || doc.Slower != 2 || doc.Rows[2].Size != 64<<20 || doc.Rows[2].InPlace.Verdict != Slower {
-		t.Errorf("%+v in\n%s", doc, out.String())
+		t.Errorf("unexpected comparison %+v in\n%s", doc, out.String())
 	}
 }

@@ -94,7 +94,7 @@ func Measure(ctx context.Context, g, ring *allreduce.Group) (*Report, error) {
 	if r.Slow, r.Compared, err = p.findSlow(ctx, m); err != nil {
 		return nil, err
 	}
-	if r.Predictions, err = predictions(ctx, ring, r.Topology, p.hostOf); err != nil {
+	if r.Predictions, err = measurePredictions(ctx, ring, r.Topology, p.hostOf); err != nil {
 		return nil, err
 	}
 	r.Overlap, err = overlap(ctx, ring)
@@ -120,7 +120,7 @@ func parseLocation(location string) (names []string, domains, node string) {
 
 // broadcastRacks returns rank 0's inferred rack assignment on all ranks.
 func (p *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error) {
-	racks := m.racks()
+	racks := m.inferRacks()
 	if racks == nil {
 		racks = make([]string, len(p.hosts))
 	}
@@ -137,8 +137,8 @@ func (p *prober) broadcastRacks(ctx context.Context, m matrix) ([]string, error)
 	return racks, nil
 }
 
-// predictions measures ring AllReduce at each size and evaluates the cost model for it.
-func predictions(ctx context.Context, ring *allreduce.Group, t *placement.Topology, hostOf []int) (all []Prediction, err error) {
+// measurePredictions measures ring AllReduce at each size and evaluates the cost model for it.
+func measurePredictions(ctx context.Context, ring *allreduce.Group, t *placement.Topology, hostOf []int) (all []Prediction, err error) {
 	if ring.Size() < 2 {
 		return nil, nil
 	}

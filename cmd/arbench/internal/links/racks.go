@@ -13,10 +13,10 @@ import (
 // sameRackRatio is the fraction of a host's best bandwidth above which a link counts as intra-rack.
 const sameRackRatio = 0.6
 
-// racks infers the rack of each host from bandwidth: inter-rack pairs are slower because they
+// inferRacks infers the rack of each host from bandwidth: inter-rack pairs are slower because they
 // contend for the uplinks. Uplinks as fast as several NICs go undetected. It returns nil if it
 // finds a single rack, or one rack per host.
-func (m matrix) racks() []string {
+func (m matrix) inferRacks() []string {
 	rack := make([]int, len(m))
 	for i := range rack {
 		rack[i] = i
@@ -123,8 +123,8 @@ func (p *prober) withinHosts(ctx context.Context) (sample, error) {
 	return sample{us: bench.Median(us), gbPerS: bench.Median(gbPerS)}, err
 }
 
-// measureUplink measures the aggregate bandwidth out of the domains below level while all their hosts send
-// concurrently.
+// measureUplink measures the aggregate bandwidth out of the domains below level while all their
+// hosts send concurrently.
 func (p *prober) measureUplink(ctx context.Context, level int) (sample, error) {
 	// domain returns the path of host's domain, up levels above its innermost one.
 	domain := func(host, up int) string {

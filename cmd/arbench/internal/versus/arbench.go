@@ -40,17 +40,17 @@ func convertArbench(in io.Reader, out io.Writer, template row) error {
 		if r.Ranks != 0 && r.Ranks != template.Ranks {
 			return fmt.Errorf("arbench JSON: size %d: %d ranks, want %d", r.Size, r.Ranks, template.Ranks)
 		}
-		o := template
-		o.Bytes, o.Wrong = r.Size, wrong
-		o.Min, o.Median, o.P99 = r.Min, r.P50, r.P99
+		result := template
+		result.Bytes, result.Wrong = r.Size, wrong
+		result.Min, result.Median, result.P99 = r.Min, r.P50, r.P99
 		if r.Iters > 0 {
-			o.Iters = r.Iters
+			result.Iters = r.Iters
 		}
-		if o.Median <= 0 {
+		if result.Median <= 0 {
 			return fmt.Errorf("arbench JSON: size %d: no p50_us", r.Size)
 		}
 		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,%.2f\n",
-			o.Library, o.Config, o.Ranks, o.Bytes, o.Iters, o.Min, o.Median, o.P99, o.Wrong, r.InPlace.Time, r.CPU)
+			result.Library, result.Config, result.Ranks, result.Bytes, result.Iters, result.Min, result.Median, result.P99, result.Wrong, r.InPlace.Time, r.CPU)
 	}
 	if len(file.Errors) > 0 {
 		return fmt.Errorf("arbench reported: %s", file.Errors[0])

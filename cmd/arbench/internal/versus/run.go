@@ -74,7 +74,7 @@ func position(k, round, n int) int {
 }
 
 // measure runs one command and records its rows.
-func (r *Results) measure(ctx context.Context, c Config, j Job, round, position int, cmd Command) error {
+func (r *Results) measure(ctx context.Context, c Config, j Job, round, index int, cmd Command) error {
 	start := time.Now()
 	out, err := runWithTimeout(ctx, c.Limit, cmd)
 	if ctx.Err() != nil {
@@ -86,7 +86,7 @@ func (r *Results) measure(ctx context.Context, c Config, j Job, round, position 
 		convertErr := convert(bytes.NewReader(out), &b, row{Library: cmd.Library, Config: cmd.Config, Ranks: j.Ranks})
 		rows, err = b.Bytes(), errors.Join(err, convertErr)
 	}
-	taken, parseErr := r.addRows(rows, j, round, position, cmd)
+	taken, parseErr := r.addRows(rows, j, round, index, cmd)
 	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, cmd, time.Since(start).Seconds())
 	switch {
 	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
@@ -107,9 +107,9 @@ func oneLine(err error) string { return strings.Join(strings.Fields(err.Error())
 
 // addRows records the rows that match j and cmd. It returns their count and an error for the first
 // unexpected line.
-func (r *Results) addRows(rows []byte, j Job, round, position int, cmd Command) (taken int, parseErr error) {
+func (r *Results) addRows(rows []byte, j Job, round, index int, cmd Command) (taken int, parseErr error) {
 	for line := range strings.Lines(string(rows)) {
-		full := fmt.Sprintf("%d,%d,%s", round, position, strings.TrimSpace(line))
+		full := fmt.Sprintf("%d,%d,%s", round, index, strings.TrimSpace(line))
 		got, err := parse(full)
 		switch {
 		case err != nil || got.Ranks != j.Ranks || got.Library != cmd.Library:

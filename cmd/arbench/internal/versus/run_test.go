@@ -19,7 +19,8 @@ func shell(library, config, script string) Command {
 	return Command{Library: library, Config: config, Args: []string{"sh", "-c", script}}
 }
 
-const ringoJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
+const ringoJSON = `echo '{"results":[{"size":4,"actual_iterations":9,"ranks":2,"in_place":{"time":2,"nwrong":0},` +
+	`"min_us":1,"p50_us":2,"p99_us":3,"cpu_us":4}]}'`
 
 // TestRun checks that failed, malformed and missing peers are reported and the rest are compared.
 func TestRun(t *testing.T) {
@@ -76,7 +77,7 @@ func TestHang(t *testing.T) {
 	require.NoError(t, err)
 	var report bytes.Buffer
 	if err := r.WriteMarkdown(&report); err != nil || !strings.Contains(report.String(), "mpich hangs: timed out after 1s") {
-		t.Errorf("%v\n%s", err, report.String())
+		t.Errorf("want a report of the timeout, got: %v\n%s", err, report.String())
 	}
 }
 
@@ -123,7 +124,7 @@ func TestSettings(t *testing.T) {
 				if c.Library != "nccl" &&
 					(!strings.Contains(line, collective) ||
 						!strings.Contains(line, " 4") && !strings.Contains(line, "1048576") || !strings.Contains(line, "--rewrite")) {
-					t.Errorf("%v: %s", c, line)
+					t.Errorf("%v: unexpected command: %s", c, line)
 				}
 				if c.Library != Subject && c.Missing == "" {
 					t.Errorf("%v is not reported as missing from an empty directory", c)

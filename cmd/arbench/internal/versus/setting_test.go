@@ -39,7 +39,7 @@ func TestSettingSizeRanges(t *testing.T) {
 		for _, x := range settings {
 			for _, bytes := range x.restrict(j).Sizes {
 				if bytes < x.from || x.to > 0 && bytes > x.to {
-					t.Errorf("%s %s measures %d", x.library, x.name, bytes)
+					t.Errorf("%s %s measures %d bytes, which is outside its range", x.library, x.name, bytes)
 				}
 				if covered[x.library] == nil {
 					covered[x.library] = map[int]bool{}

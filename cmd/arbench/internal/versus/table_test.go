@@ -41,10 +41,10 @@ func TestPairing(t *testing.T) {
 	assert.EqualValues(t, 110, s.overall(own), "ringo 1M: median")
 	c, ok := s.best("gloo", 2, 1<<20)
 	if !ok || c.Config != "halving_doubling" {
-		t.Errorf("best gloo at 1M: %+v", c)
+		t.Errorf("best gloo at 1M: %+v, want halving_doubling", c)
 	}
 	if c, _ := s.best("gloo", 2, 4<<20); c.Config != "new_ring" {
-		t.Errorf("best gloo at 4M: %+v", c)
+		t.Errorf("best gloo at 4M: %+v, want new_ring", c)
 	}
 	assert.Equal(t, "x2.18 [1.30–2.50]", spread(s.ratios(c, own), 3), "gloo/ringo 1M")
 	ompi := cell{"openmpi", "tcp", 2, 1 << 20}
@@ -55,7 +55,8 @@ func TestPairing(t *testing.T) {
 }
 
 func TestConvert(t *testing.T) {
-	const text = `{"results":[{"size":1048576,"actual_iterations":17,"ranks":2,"in_place":{"time":101,"nwrong":0},"min_us":90.25,"p50_us":100.5,"p99_us":130,"cpu_us":7},
+	const text = `{"results":[{"size":1048576,"actual_iterations":17,"ranks":2,"in_place":{"time":101,"nwrong":0},
+		"min_us":90.25,"p50_us":100.5,"p99_us":130,"cpu_us":7},
 		{"size":4194304,"in_place":{"time":1,"nwrong":"3"},"min_us":900,"p50_us":950,"p99_us":1100}]}`
 	var out bytes.Buffer
 	require.NoError(t, convertArbench(strings.NewReader(text), &out, row{Library: "ringo", Config: "x", Ranks: 2, Iters: 20}))
