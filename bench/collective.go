@@ -66,14 +66,14 @@ func (c Collective) layout(ranks, root int) schedule.Layout {
 // nccl-tests has no Scan; its factor is 1 because a rank's entire result depends on other ranks.
 // BusFactor returns NaN for a single rank and for Barrier.
 func (c Collective) BusFactor(ranks int) float64 {
-	of := schedule.Collective(c)
+	collective := schedule.Collective(c)
 	others := float64(ranks-1) / float64(ranks)
 	switch {
 	case ranks < 2 || c == Barrier:
 		return math.NaN()
-	case of.HasBlocks():
+	case collective.HasBlocks():
 		return others
-	case of.Rooted() || of.NumInputs(0, ranks) < ranks:
+	case collective.Rooted() || collective.NumInputs(0, ranks) < ranks:
 		return 1
 	}
 	return 2 * others

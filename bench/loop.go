@@ -133,19 +133,19 @@ func (l *loop) timeIterations(ctx context.Context, times []float64) (total float
 // Throughput mode ranks drift apart and per-iteration maxima would overstate the time, so it takes
 // the mean of each iteration and the maximum of the totals.
 func (l *loop) reduceTimes(ctx context.Context, times []float64, total float64) (timing, error) {
-	over := func(op reduce.Op, values []float64) error {
+	reduceOverRanks := func(op reduce.Op, values []float64) error {
 		m := mem.Of(values)
 		return l.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Float64, Op: op, Dst: m, Src: m})
 	}
 	if l.mode == Latency {
-		err := over(reduce.Max, times)
+		err := reduceOverRanks(reduce.Max, times)
 		return timing{mean: mean(times), times: times}, err
 	}
 	longest := []float64{total}
-	if err := over(reduce.Max, longest); err != nil {
+	if err := reduceOverRanks(reduce.Max, longest); err != nil {
 		return timing{}, err
 	}
-	err := over(reduce.Avg, times)
+	err := reduceOverRanks(reduce.Avg, times)
 	return timing{mean: longest[0] / float64(len(times)), times: times}, err
 }
 

@@ -200,10 +200,10 @@ func TestEveryInputAffectsResult(t *testing.T) {
 			in = append(in, make([]byte, n*typ.Size()))
 			pattern{typ: typ, op: op, ranks: ranks, seed: 3}.fill(in[rank], rank, 0)
 		}
-		all, most := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
+		all, allButFirst := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
 		reducer.Reduce(all, ranks, in...)
-		reducer.Reduce(most, ranks, in[1:]...)
-		assert.NotEqual(t, all, most, "%v %v", typ, op)
+		reducer.Reduce(allButFirst, ranks, in[1:]...)
+		assert.NotEqual(t, all, allButFirst, "%v %v", typ, op)
 	})
 }
 

@@ -205,19 +205,19 @@ func columnsFor(s Setup) []column {
 	}
 	for _, half := range []struct {
 		group string
-		of    func(r *Result) Measurement
+		get   func(r *Result) Measurement
 	}{
 		{outOfPlace, func(r *Result) Measurement { return r.OutOfPlace }},
 		{inPlace, func(r *Result) Measurement { return r.InPlace }},
 	} {
 		list = append(list,
 			column{name: "time", unit: "(us)", group: half.group, width: 9,
-				cell: func(r *Result) string { return formatNumber(half.of(r).Time, 7) }},
+				cell: func(r *Result) string { return formatNumber(half.get(r).Time, 7) }},
 			column{name: "algbw", unit: "(GB/s)", group: half.group, width: 8,
-				cell: func(r *Result) string { return half.of(r).AlgBW.String() }},
+				cell: func(r *Result) string { return half.get(r).AlgBW.String() }},
 			column{name: "busbw", unit: "(GB/s)", group: half.group, width: 8,
-				cell: func(r *Result) string { return half.of(r).BusBW.String() }},
-			column{name: "#wrong", group: half.group, width: 8, cell: func(r *Result) string { return half.of(r).wrongText() }})
+				cell: func(r *Result) string { return half.get(r).BusBW.String() }},
+			column{name: "#wrong", group: half.group, width: 8, cell: func(r *Result) string { return half.get(r).wrongText() }})
 	}
 	for _, p := range s.Percentiles {
 		list = append(list,

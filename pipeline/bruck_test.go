@@ -38,11 +38,11 @@ func TestEagerBruck(t *testing.T) {
 					"rank %d of %d: wrong AllGather result", rank, ranks)
 			}
 
-			each := count / ranks
-			src, dst = sources(ranks, each*ranks), buffers(ranks, each)
-			noErrors(t, g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, each, dst, src, false))
-			assert.True(t, reducetest.SameBits(rankSum(src, each*ranks), slices.Concat(dst...)),
-				"%d ranks: wrong ReduceScatter result, count %d", ranks, each)
+			perRank := count / ranks
+			src, dst = sources(ranks, perRank*ranks), buffers(ranks, perRank)
+			noErrors(t, g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, perRank, dst, src, false))
+			assert.True(t, reducetest.SameBits(rankSum(src, perRank*ranks), slices.Concat(dst...)),
+				"%d ranks: wrong ReduceScatter result, count %d", ranks, perRank)
 		}
 		for rank, c := range g.connectors {
 			assert.LessOrEqual(t, len(c.peers), 2*bits.Len(uint(ranks-1)), "rank %d of %d", rank, ranks)

@@ -145,9 +145,9 @@ func (s *search) fill(p Placement, nodes []int, level, ranks int) Placement {
 				next = i
 			}
 		}
-		here := min(s.capacity[level][domains[next]], ranks)
-		p = s.fill(p, within[domains[next]], level, here)
-		ranks -= here
+		assigned := min(s.capacity[level][domains[next]], ranks)
+		p = s.fill(p, within[domains[next]], level, assigned)
+		ranks -= assigned
 		domains = slices.Delete(domains, next, next+1)
 	}
 	return p

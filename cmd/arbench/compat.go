@@ -83,10 +83,10 @@ func (o *options) number(set func(n int) error) func(string) error {
 }
 
 // unsupported returns a setter that rejects nonzero values with the given reason.
-func (o *options) unsupported(why string) func(string) error {
+func (o *options) unsupported(reason string) func(string) error {
 	return o.number(func(n int) error {
 		if n != 0 {
-			return fmt.Errorf("%s; remove this flag", why)
+			return fmt.Errorf("%s; remove this flag", reason)
 		}
 		return nil
 	})

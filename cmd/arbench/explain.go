@@ -101,10 +101,10 @@ func parseHosts(text string) (hosts []int, err error) {
 
 func (e *explainOptions) print(out io.Writer) error {
 	q := &e.query
-	about := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
+	header := fmt.Sprintf("# %v on %d ranks, per host %v; profile %q; rank order %t; depth %d, 1 connection per peer",
 		q.Collective, q.Ranks, q.Hosts, e.profile.Name, q.RankOrder, e.profile.Depth(q.Hosts))
 	_, err := fmt.Fprintf(out, "%s\n#%5s  %-20s  %9s  %8s  %s\n",
-		bench.WrapLine(about, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
+		bench.WrapLine(header, "#   ", cli.Columns), "size", "algorithm", "sub-chunk", "estimate", "runner-up")
 	for _, size := range e.sizes.List() {
 		e.query.Bytes = size
 		c, chooseErr := e.profile.Choose(e.query)

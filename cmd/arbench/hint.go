@@ -40,17 +40,17 @@ type nodeSlots struct {
 func hintCommand() *cobra.Command {
 	o := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
 	var names []string
-	about := ""
+	description := ""
 	for _, t := range render.Targets() {
 		names = append(names, t.Name)
-		about += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
+		description += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
 	}
 	c, f := cli.Subcommand("hint", "generate a placement hint for a cluster scheduler",
 		`Compute the preferred placement of a job's ranks and the cost of deviating from
 it. With --for, print the hint in that scheduler's format, with comments for
 anything the scheduler cannot express. Otherwise print it as JSON.
 
-Targets:`+about,
+Targets:`+description,
 		func(c *cobra.Command) error { return o.run(c) })
 	c.Example = `kubectl get nodes -o json | arbench hint --job job.json --topology - --for kueue
 arbench hint --job job.json --topology topology.conf --for slurm | sbatch

@@ -70,7 +70,7 @@ func (j *jobResult) lines() []string {
 			return []string{"standard output was closed (broken pipe)"}
 		}
 	}
-	return slices.Concat(j.describeKilled(), j.reported(), j.describeUnexplained())
+	return slices.Concat(j.describeKilled(), j.describeReported(), j.describeUnexplained())
 }
 
 // describeKilled describes the ranks killed by a signal that arbench did not send.
@@ -80,16 +80,16 @@ func (j *jobResult) describeKilled() (lines []string) {
 			continue
 		}
 		line := fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
-		if during := j.during(); during != "" {
-			line += " during " + during
+		if op := j.failedOperation(); op != "" {
+			line += " during " + op
 		}
 		lines = append(lines, line)
 	}
 	return lines
 }
 
-// during returns the first failed collective that any rank reported, or "".
-func (j *jobResult) during() string {
+// failedOperation returns the first failed collective that any rank reported, or "".
+func (j *jobResult) failedOperation() string {
 	for _, o := range j.outcomes {
 		if o.report.During != "" {
 			return o.report.During
@@ -98,20 +98,20 @@ func (j *jobResult) during() string {
 	return ""
 }
 
-// reported returns one line per distinct reported error.
-func (j *jobResult) reported() (lines []string) {
+// describeReported returns one line per distinct reported error.
+func (j *jobResult) describeReported() (lines []string) {
 	var texts []string
-	of := map[string][]int{}
+	ranksByError := map[string][]int{}
 	for _, o := range j.outcomes {
 		if text := o.report.Error; text != "" {
-			if of[text] == nil {
+			if ranksByError[text] == nil {
 				texts = append(texts, text)
 			}
-			of[text] = append(of[text], o.Rank)
+			ranksByError[text] = append(ranksByError[text], o.Rank)
 		}
 	}
 	for _, text := range texts {
-		lines = append(lines, fmt.Sprintf("%s: %s", formatRanks(of[text]), text))
+		lines = append(lines, fmt.Sprintf("%s: %s", formatRanks(ranksByError[text]), text))
 	}
 	return lines
 }

@@ -82,9 +82,9 @@ func (o *options) validateOperators() error {
 				continue
 			}
 			ops := slices.DeleteFunc(reduce.Ops(), func(op reduce.Op) bool { return !op.Supports(t) })
-			of := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.Supports(t) })
+			supported := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.Supports(t) })
 			return fmt.Errorf("-o %v is not defined for -d %v; operators for %v: %s; types for %v: %s", op, t,
-				t, strings.Join(namesOf(ops), ", "), op, strings.Join(namesOf(of), ", "))
+				t, strings.Join(namesOf(ops), ", "), op, strings.Join(namesOf(supported), ", "))
 		}
 	}
 	return nil

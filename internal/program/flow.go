@@ -116,8 +116,8 @@ func (f *Flow) link() {
 	}
 	for i := range f.Ops {
 		if f.FeedsReduce(int32(i)) {
-			by := &f.Ops[f.Ops[i].Next[0]]
-			by.Consumes = append(by.Consumes, int32(i))
+			consumer := &f.Ops[f.Ops[i].Next[0]]
+			consumer.Consumes = append(consumer.Consumes, int32(i))
 		}
 	}
 	f.countSlots()
@@ -143,12 +143,12 @@ func (f *Flow) freeSlots() {
 			}
 		}
 	}
-	for slot, by := range users {
-		if len(by) == 0 {
+	for slot, consumer := range users {
+		if len(consumer) == 0 {
 			continue
 		}
-		last := by[len(by)-1]
-		for _, i := range by {
+		last := consumer[len(consumer)-1]
+		for _, i := range consumer {
 			if i != last {
 				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
 			}

@@ -80,8 +80,8 @@ func (l *Layout) Offset(c int) int { return l.offset(l.BlockEnds, c) }
 func (l *Layout) offset(ends []int, c int) int {
 	switch {
 	case !l.Collective.HasBlocks():
-		each, extra := l.Count/l.Chunks, l.Count%l.Chunks
-		return (c*each + min(c, extra)) * l.Elem
+		perChunk, extra := l.Count/l.Chunks, l.Count%l.Chunks
+		return (c*perChunk + min(c, extra)) * l.Elem
 	case ends == nil:
 		return c * l.Count * l.Elem
 	case c == 0:

@@ -99,7 +99,7 @@ func (ps *parser) parseHeader() error {
 func (ps *parser) parseRankLine(line []byte) error {
 	p := &ps.plan
 	f := fields{line: line}
-	f.word("rank ")
+	f.expect("rank ")
 	r := f.number("")
 	switch {
 	case f.bad:
@@ -179,8 +179,8 @@ type fields struct {
 	bad  bool
 }
 
-// word skips w.
-func (f *fields) word(w string) {
+// expect skips w.
+func (f *fields) expect(w string) {
 	rest, ok := bytes.CutPrefix(f.line, []byte(w))
 	f.line, f.bad = rest, f.bad || !ok
 }

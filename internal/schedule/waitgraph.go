@@ -67,8 +67,8 @@ func (p *phases) appendDeps(deps []int32, i int32, s Step) []int32 {
 	return deps
 }
 
-// of returns the steps that step g waits for.
-func (ws *waitGraph) of(g int32) []int32 {
+// waitsOf returns the steps that step g waits for.
+func (ws *waitGraph) waitsOf(g int32) []int32 {
 	if g == 0 {
 		return ws.flat[:ws.ends[0]]
 	}
@@ -78,13 +78,13 @@ func (ws *waitGraph) of(g int32) []int32 {
 // at returns the k-th step that event e waits for at either end, or -1 past the
 // last.
 func (ws *waitGraph) at(e int32, k int) int32 {
-	list := ws.of(e)
+	list := ws.waitsOf(e)
 	if k < len(list) {
 		return list[k]
 	}
 	k -= len(list)
 	if m := ws.match[e]; m >= 0 {
-		if list = ws.of(m); k < len(list) {
+		if list = ws.waitsOf(m); k < len(list) {
 			return list[k]
 		}
 	}

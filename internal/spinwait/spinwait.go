@@ -91,9 +91,9 @@ func (s *Spinner) Yield() (again bool) {
 		s.untimed = false
 		return true
 	}
-	then := s.last
+	prev := s.last
 	s.last = now()
-	return s.recordYield(s.last-then, inProcess)
+	return s.recordYield(s.last-prev, inProcess)
 }
 
 // recordYield updates the policy with the duration of a yield and reports whether to keep spinning.

@@ -92,14 +92,14 @@ func (g *gang) buildObjects() {
 	g.group.Spec.DisruptionMode = &schedulingv1beta1.DisruptionMode{All: &schedulingv1beta1.AllDisruptionMode{}}
 	g.group.Spec.Priority = &g.priority
 	g.pods = make([]*v1.Pod, g.GPUs)
-	each := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
+	perPod := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
 	for i := range g.pods {
 		p := &v1.Pod{ObjectMeta: meta(fmt.Sprintf("%s-%d", name, i))}
 		p.Spec = v1.PodSpec{
 			SchedulerName:   v1.DefaultSchedulerName,
 			Priority:        &g.priority,
 			SchedulingGroup: &v1.PodSchedulingGroup{PodGroupName: &name},
-			Containers:      []v1.Container{{Name: "rank", Resources: each}},
+			Containers:      []v1.Container{{Name: "rank", Resources: perPod}},
 		}
 		g.pods[i] = p
 	}

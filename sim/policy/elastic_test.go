@@ -63,16 +63,16 @@ func TestPolluxAvoidsInterference(t *testing.T) {
 // TestTiresiasAsPollux checks that an earlier job preempts a running job in the same queue only
 // when emulating the Pollux simulator.
 func TestTiresiasAsPollux(t *testing.T) {
-	for as, stops := range map[string]int{"": 0, "pollux": 1} {
+	for emulate, stops := range map[string]int{"": 0, "pollux": 1} {
 		c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 		require.NoError(t, err)
-		scheduler, err := policy.New("tiresias", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: as})
+		scheduler, err := policy.New("tiresias", &policy.Setup{Cluster: c, Costs: &sim.Constant{Cluster: c}, Emulate: emulate})
 		require.NoError(t, err)
 		r, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{submit(
 			&sim.Job{ID: 0, GPUs: 2, Duration: 10 * time.Minute}, &sim.Job{ID: 1, GPUs: 4, Duration: 10 * time.Minute},
 			&sim.Job{ID: 2, GPUs: 2, Duration: 15 * time.Minute},
 		)}})
 		require.NoError(t, err)
-		assert.Equal(t, stops, r.Preemptions, as)
+		assert.Equal(t, stops, r.Preemptions, emulate)
 	}
 }

@@ -191,10 +191,10 @@ func (ec *extenderClient) pick(v *sim.View, pool *sim.Pool, c Claim, rank int) (
 		if err := ec.post(ec.prioritize, args, &scores); err != nil {
 			return -1, err
 		}
-		most := int64(-1)
+		bestScore := int64(-1)
 		for _, s := range scores {
-			if s.Score > most && slices.Contains(names, s.Host) {
-				best, most = s.Host, s.Score
+			if s.Score > bestScore && slices.Contains(names, s.Host) {
+				best, bestScore = s.Host, s.Score
 			}
 		}
 	}

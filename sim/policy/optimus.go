@@ -40,17 +40,17 @@ func (s *Setup) elastic(o Order) *Policy {
 // elasticClaim is a claim that can grow. cost[k] is its cost with k GPUs.
 type elasticClaim struct {
 	Claim
-	cost []float64
-	to   int     // GPU count after the next growth step
-	gain float64 // cost reduction per GPU added by that step
+	cost     []float64
+	nextGPUs int     // GPU count after the next growth step
+	gain     float64 // cost reduction per GPU added by that step
 }
 
 // planStep finds the growth step with the highest gain, adding at most the given number of GPUs.
-func (ec *elasticClaim) planStep(more int) {
+func (ec *elasticClaim) planStep(maxStep int) {
 	ec.gain = 0
-	for k := ec.GPUs + 1; k < min(len(ec.cost), ec.GPUs+more+1); k++ {
+	for k := ec.GPUs + 1; k < min(len(ec.cost), ec.GPUs+maxStep+1); k++ {
 		if gain := (ec.cost[ec.GPUs] - ec.cost[k]) / float64(k-ec.GPUs); gain > ec.gain {
-			ec.to, ec.gain = k, gain
+			ec.nextGPUs, ec.gain = k, gain
 		}
 	}
 }
@@ -65,7 +65,7 @@ func grow(jobs []elasticClaim, left, maxStep int) {
 		best := &jobs[0]
 		for i := range jobs {
 			ec := &jobs[i]
-			if ec.gain > 0 && ec.to > ec.GPUs+left {
+			if ec.gain > 0 && ec.nextGPUs > ec.GPUs+left {
 				ec.planStep(left)
 			}
 			if ec.gain > best.gain {
@@ -75,8 +75,8 @@ func grow(jobs []elasticClaim, left, maxStep int) {
 		if best.gain == 0 {
 			return
 		}
-		left -= best.to - best.GPUs
-		best.GPUs = best.to
+		left -= best.nextGPUs - best.GPUs
+		best.GPUs = best.nextGPUs
 		best.planStep(min(left, maxStep))
 	}
 }
@@ -109,7 +109,7 @@ type predictor interface {
 func (o *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	left, all := v.GPUs(), make([]elasticClaim, len(jobs))
 	for i, j := range jobs {
-		all[i] = o.job(j, left)
+		all[i] = o.minClaim(j, left)
 	}
 	slices.SortStableFunc(all, func(a, b elasticClaim) int { return cmp.Compare(a.GPUs, b.GPUs) })
 	for i := range all {
@@ -123,8 +123,8 @@ func (o *optimusOrder) sort(v *sim.View, jobs []*sim.JobState) []Claim {
 	return bySize(all, 1)
 }
 
-// job returns a minimum-size claim for j whose cost is the remaining run time.
-func (o *optimusOrder) job(j *sim.JobState, gpus int) elasticClaim {
+// minClaim returns a minimum-size claim for j whose cost is the remaining run time.
+func (o *optimusOrder) minClaim(j *sim.JobState, gpus int) elasticClaim {
 	minGPUs, maxGPUs, left := j.MinGPUs(), j.MaxGPUs(), j.Remaining().Seconds()
 	runTime := func(gpus int) float64 { return left / o.costs.Speedup(j.Job, gpus) }
 	if c, ok := j.Progress().(predictor); ok {

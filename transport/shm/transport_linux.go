@@ -93,9 +93,9 @@ func (t *Transport) dial(ctx context.Context, addr string) (*net.UnixConn, error
 	if !ok || !strings.HasPrefix(socket, "@") || len(socket) > 100 {
 		return nil, fmt.Errorf("%w: address %.64q is not of the form host|@socket", transport.ErrInvalid, addr)
 	}
-	if here := stream.HostID(); host != here {
+	if localHost := stream.HostID(); host != localHost {
 		return nil, fmt.Errorf("%w: the peer is on host %s, this rank on %s; "+
-			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, here)
+			"shared memory requires the same host and network namespace", transport.ErrNotSupported, host, localHost)
 	}
 	nc, err := t.dialer.DialContext(ctx, "unix", socket)
 	if err != nil {

@@ -120,11 +120,11 @@ func checkCloseDelivers(f *fixture) {
 	a, b := f.pair()
 	src, dst := a.filled(size, 1), b.region(2*size)
 	op := b.recv(dst, 0, size)
-	s, late := a.send(src, 0, size, 0, 0), a.send(src, 0, size, 0, 0)
+	send, late := a.send(src, 0, size, 0, 0), a.send(src, 0, size, 0, 0)
 	for i := 0; i < 1000 && !late.done; i++ {
 		a.poll()
 	}
-	f.mustPollUntil(testTimeout, func() bool { return s.done })
+	f.mustPollUntil(testTimeout, func() bool { return send.done })
 	if err := a.conn.Close(); err != nil {
 		f.Errorf("close: %v", err)
 	}

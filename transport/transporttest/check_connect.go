@@ -46,8 +46,8 @@ func checkLanes(f *fixture) {
 	if f.pollBriefly(); recvs[last].done {
 		f.Errorf("receive completed without a send: %+v", recvs[last].got)
 	}
-	s := out[last].send(nil, 0, 0, 9, 0)
-	f.await(s, recvs[last])
+	send := out[last].send(nil, 0, 0, 9, 0)
+	f.await(send, recvs[last])
 	in[last].wantSuccess(recvs[last], 0)
 	out[0].exchange(in[0])
 	in[2].exchange(out[2])

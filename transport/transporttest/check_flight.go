@@ -90,18 +90,18 @@ func checkBufferOwnership(f *fixture) {
 	a, b := f.pair()
 	for _, n := range []int{1, 4096, 256 << 10} {
 		src, dst := a.filled(n, 1), b.filled(2*n, 2)
-		op, s := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
-		for i := 0; i < 1000 && !s.done; i++ {
+		op, send := b.recv(dst, 0, n), a.send(src, 0, n, 0, 0)
+		for i := 0; i < 1000 && !send.done; i++ {
 			a.poll() // try to complete the send without polling the receiver
 		}
-		f.mustPollUntil(testTimeout, func() bool { return s.done })
+		f.mustPollUntil(testTimeout, func() bool { return send.done })
 		fill(src.b, 3)
 		f.await(op)
 		dst.wantBytes("a message whose source was overwritten after its send", 0, pattern(n, 1))
 
 		fill(dst.b[:n], 4)
-		op, s = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
-		f.await(op, s)
+		op, send = b.recv(dst, n, n), a.send(src, 0, n, 0, 0)
+		f.await(op, send)
 		dst.wantBytes("a later message", n, pattern(n, 3))
 		dst.wantBytes("memory of a completed receive", 0, pattern(n, 4))
 		src.wantBytes("memory of a completed send", 0, pattern(n, 3))

@@ -41,13 +41,13 @@ func checkTagEcho(f *fixture) {
 	a, b := f.pair()
 	src, dst := a.filled(8, 1), b.region(8)
 	for _, v := range [][2]uint32{{0, 0}, {1, 2}, {1<<32 - 1, 1 << 31}} {
-		s := a.send(src, 0, 8, v[0], v[1])
+		send := a.send(src, 0, 8, v[0], v[1])
 		req := request(dst, 0, 8, 12345, 54321) // a receive's Seq and Tag are ignored
-		op := b.must(b.tryRecv(req))
-		f.await(s, op)
-		for _, done := range []*operation{s, op} {
-			equal(f, done.op+"'s Seq", done.got.Seq, v[0])
-			equal(f, done.op+"'s Tag", done.got.Tag, v[1])
+		recv := b.must(b.tryRecv(req))
+		f.await(send, recv)
+		for _, done := range []*operation{send, recv} {
+			equal(f, done.kind+"'s Seq", done.got.Seq, v[0])
+			equal(f, done.kind+"'s Tag", done.got.Tag, v[1])
 		}
 	}
 }
@@ -91,10 +91,10 @@ func checkMaxMessage(f *fixture) {
 		_, err = b.tryRecv(request(dst, 0, n+1, 0, 0))
 		f.wantError(err, transport.ErrInvalid)
 	}
-	s, op := a.send(src, 0, n, 0, 0), b.recv(dst, 0, n)
-	f.await(s, op)
-	a.wantSuccess(s, n)
-	b.wantSuccess(op, n)
+	send, recv := a.send(src, 0, n, 0, 0), b.recv(dst, 0, n)
+	f.await(send, recv)
+	a.wantSuccess(send, n)
+	b.wantSuccess(recv, n)
 	dst.wantBytes("a message of the largest size", 0, src.b[:n])
 }
 
@@ -108,10 +108,10 @@ func checkSubRange(f *fixture) {
 		dst := b.filled(size, uint64(i+2))
 		want := bytes.Clone(dst.b)
 		copy(want[v.to:], src.b[v.from:v.from+v.n])
-		s, op := a.send(src, v.from, v.n, 0, 0), b.recv(dst, v.to, v.n)
-		f.await(s, op)
-		a.wantSuccess(s, v.n)
-		b.wantSuccess(op, v.n)
+		send, recv := a.send(src, v.from, v.n, 0, 0), b.recv(dst, v.to, v.n)
+		f.await(send, recv)
+		a.wantSuccess(send, v.n)
+		b.wantSuccess(recv, v.n)
 		dst.wantBytes("a region around a message", 0, want)
 	}
 	src.wantBytes("the sender's region", 0, pattern(size, 1))
@@ -122,10 +122,10 @@ func checkShorterSend(f *fixture) {
 	const size, capacity = 8192, 5000
 	for _, n := range []int{0, 1, 4095, capacity - 1} {
 		src, dst := a.filled(n+1, 1), b.filled(size, 2)
-		s, op := a.send(src, 0, n, 0, 0), b.recv(dst, 0, capacity)
-		f.await(s, op)
-		a.wantSuccess(s, n)
-		b.wantSuccess(op, n)
+		send, recv := a.send(src, 0, n, 0, 0), b.recv(dst, 0, capacity)
+		f.await(send, recv)
+		a.wantSuccess(send, n)
+		b.wantSuccess(recv, n)
 		dst.wantBytes("a message shorter than its receive", 0, src.b[:n])
 		dst.wantBytes("memory past the receive", capacity, pattern(size, 2)[capacity:])
 	}
@@ -161,15 +161,15 @@ func checkSendFirst(f *fixture) {
 	a, b := f.pair()
 	for _, n := range []int{1, 4096, 1 << 20} {
 		src, dst := a.filled(n, 1), b.region(n)
-		s := a.send(src, 0, n, 5, 6)
+		send := a.send(src, 0, n, 5, 6)
 		for range 100 {
 			a.poll()
 			b.poll()
 		}
-		op := b.recv(dst, 0, n)
-		f.await(s, op)
-		a.wantSuccess(s, n)
-		b.wantSuccess(op, n)
+		recv := b.recv(dst, 0, n)
+		f.await(send, recv)
+		a.wantSuccess(send, n)
+		b.wantSuccess(recv, n)
 		dst.wantBytes("a message sent before its receive was posted", 0, src.b)
 	}
 }
@@ -178,19 +178,19 @@ func checkRecvFirst(f *fixture) {
 	a, b := f.pair()
 	for _, n := range []int{1, 4096, 1 << 20} {
 		src, dst := a.filled(n, 1), b.region(n)
-		op := b.recv(dst, 0, n)
+		recv := b.recv(dst, 0, n)
 		for range 100 {
 			a.poll()
 			b.poll()
 		}
-		if op.done {
-			f.Fatalf("%v completed before its send was posted: %+v", op, op.got)
+		if recv.done {
+			f.Fatalf("%v completed before its send was posted: %+v", recv, recv.got)
 		}
 		dst.wantBytes("receive buffer before the send", 0, make([]byte, n))
-		s := a.send(src, 0, n, 5, 6)
-		f.await(s, op)
-		a.wantSuccess(s, n)
-		b.wantSuccess(op, n)
+		send := a.send(src, 0, n, 5, 6)
+		f.await(send, recv)
+		a.wantSuccess(send, n)
+		b.wantSuccess(recv, n)
 		dst.wantBytes("a message sent after its receive was posted", 0, src.b)
 	}
 }
@@ -203,8 +203,8 @@ func checkDuplex(f *fixture) {
 	for range 10 {
 		b.exchange(a)
 	}
-	op := b.recv(dst, 0, size)
-	f.await(stuck, op)
-	b.wantSuccess(op, size)
+	recv := b.recv(dst, 0, size)
+	f.await(stuck, recv)
+	b.wantSuccess(recv, size)
 	dst.wantBytes("a message that waited for its receive", 0, src.b)
 }

@@ -33,8 +33,8 @@ func checkQueueFull(f *fixture) {
 		b.wantSuccess(op, 1)
 		equal(f, "Seq", op.got.Seq, uint32(i))
 	}
-	s, op := a.send(src, depth, 1, 7, 0), b.recv(dst, depth, 1)
-	f.await(s, op)
+	send, op := a.send(src, depth, 1, 7, 0), b.recv(dst, depth, 1)
+	f.await(send, op)
 	equal(f, "Seq after the queue was full", op.got.Seq, 7)
 	dst.wantBytes("all messages", 0, src.b)
 }
@@ -79,11 +79,11 @@ func checkRegionInUse(f *fixture) {
 	}
 	first, second := b.recv(dst, 0, 5), b.recv(dst, 5, 5)
 	f.wantError(dst.Close(), transport.ErrRegionInUse)
-	s := a.send(src, 0, 5, 0, 0)
-	f.await(s, first)
+	send := a.send(src, 0, 5, 0, 0)
+	f.await(send, first)
 	f.wantError(dst.Close(), transport.ErrRegionInUse)
-	s = a.send(src, 5, 5, 0, 0)
-	f.await(s, second)
+	send = a.send(src, 5, 5, 0, 0)
+	f.await(send, second)
 	b.wantSuccess(second, 5)
 	dst.wantBytes("region after a rejected Close", 0, src.b)
 	for _, reg := range []*region{src, dst} {

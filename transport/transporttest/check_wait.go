@@ -42,8 +42,8 @@ func checkWaitWakes(f *fixture) {
 	op := b.recv(dst, 0, 100)
 	asleep := b.waitAsync(testTimeout, func() bool { return op.done })
 	time.Sleep(pause)
-	s := a.send(src, 0, 100, 0, 0)
-	if err := a.waitFor(f.ctx, func() bool { return s.done }); err != nil {
+	send := a.send(src, 0, 100, 0, 0)
+	if err := a.waitFor(f.ctx, func() bool { return send.done }); err != nil {
 		f.Fatalf("the sender's Wait: %v", err)
 	}
 	if err := <-asleep; err != nil {
@@ -53,12 +53,12 @@ func checkWaitWakes(f *fixture) {
 
 	// The message arrives before Wait is called.
 	op = b.recv(dst, 0, 100)
-	s = a.send(src, 0, 100, 0, 0)
-	for i := 0; i < 1000 && !s.done; i++ {
+	send = a.send(src, 0, 100, 0, 0)
+	for i := 0; i < 1000 && !send.done; i++ {
 		a.poll()
 	}
 	time.Sleep(pause)
-	sender := a.waitAsync(testTimeout, func() bool { return s.done })
+	sender := a.waitAsync(testTimeout, func() bool { return send.done })
 	if err := b.waitFor(f.ctx, func() bool { return op.done }); err != nil {
 		f.Fatalf("a Wait after the message arrived: %v", err)
 	}
@@ -170,8 +170,8 @@ func checkOneOwner(f *fixture) {
 		go func() { // a new owner
 			defer close(done)
 			src, dst := a.filled(1000, 1), b.region(1000)
-			s, op := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
-			if !f.pollUntil(testTimeout, func() bool { return s.done && op.done }) {
+			send, op := a.send(src, 0, 1000, 0, 0), b.recv(dst, 0, 1000)
+			if !f.pollUntil(testTimeout, func() bool { return send.done && op.done }) {
 				f.Errorf("message did not arrive after a change of owner")
 			}
 		}()

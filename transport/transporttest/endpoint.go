@@ -16,7 +16,7 @@ type endpoint struct {
 type operation struct {
 	conn transport.Conn
 	rank *rank
-	op   string
+	kind string
 	req  transport.Request
 	done bool
 	got  transport.Completion
@@ -24,7 +24,7 @@ type operation struct {
 
 func (op *operation) String() string {
 	p := op.conn.Peer()
-	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d lane %d", op.rank.n, op.op, op.req.Len, op.req.ID, p.Rank, p.Lane)
+	return fmt.Sprintf("rank %d: %s of %d bytes, id %d, rank %d lane %d", op.rank.n, op.kind, op.req.Len, op.req.ID, p.Rank, p.Lane)
 }
 
 // send posts a send of n bytes at off and fails the test on error.
@@ -55,10 +55,10 @@ func (e *endpoint) tryRecv(req transport.Request) (*operation, error) {
 	return e.try("recv", e.conn.PostRecv, req)
 }
 
-func (e *endpoint) try(op string, post func(transport.Request) error, req transport.Request) (*operation, error) {
+func (e *endpoint) try(kind string, post func(transport.Request) error, req transport.Request) (*operation, error) {
 	e.lastID++
 	req.ID = e.lastID<<16 | 0xabcd // catches transports that treat the ID as an index
-	o := &operation{conn: e.conn, rank: e.rank, op: op, req: req}
+	o := &operation{conn: e.conn, rank: e.rank, kind: kind, req: req}
 	err := post(req)
 	if err == nil {
 		e.pending[req.ID] = o
@@ -91,9 +91,9 @@ func (e *endpoint) wantSuccess(op *operation, n int) {
 func (e *endpoint) exchange(peer *endpoint) {
 	e.Helper()
 	from, to := e.filled(1, 77), peer.region(1)
-	s, r := e.send(from, 0, 1, 0, 0), peer.recv(to, 0, 1)
-	e.await(s, r)
-	e.wantSuccess(s, 1)
+	send, r := e.send(from, 0, 1, 0, 0), peer.recv(to, 0, 1)
+	e.await(send, r)
+	e.wantSuccess(send, 1)
 	peer.wantSuccess(r, 1)
 	to.wantBytes("one-byte message", 0, from.b)
 }

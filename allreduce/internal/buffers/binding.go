@@ -158,7 +158,7 @@ func (m *Manager) expose(v *view, b *job.Buffer) {
 		return
 	}
 	b.Shared = nil
-	if by := &v.slab.exposedBy; (by.Load() == m || by.CompareAndSwap(nil, m)) && !v.stale() {
+	if owner := &v.slab.exposedBy; (owner.Load() == m || owner.CompareAndSwap(nil, m)) && !v.stale() {
 		b.Shared = v.shared
 	}
 }

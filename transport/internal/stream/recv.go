@@ -98,7 +98,7 @@ func (c *conn) readHeader() (n int, full bool) {
 		return n, false
 	}
 	rx.payloadRead = n - h
-	if over := rx.payloadRead - rx.frame.Len; over > 0 {
+	if excess := rx.payloadRead - rx.frame.Len; excess > 0 {
 		rx.buffered = append([]byte(nil), p.bytes()[rx.frame.Len:rx.payloadRead]...)
 		rx.payloadRead = rx.frame.Len
 	}

@@ -106,7 +106,7 @@ func TestThreshold(t *testing.T) {
 // TestFewSamples checks that a large alpha permits few samples and that the result encodes as JSON.
 func TestFewSamples(t *testing.T) {
 	few := newMachine(0.1).resultSet("few", 1, 1)
-	each(few.Runs[0], func(x *bench.Result) {
+	forEachResult(few.Runs[0], func(x *bench.Result) {
 		x.Repeats.OutOfPlace, x.Repeats.InPlace = x.Repeats.OutOfPlace[:4], x.Repeats.InPlace[:4]
 	})
 	c := compared(t, few, few, Options{Threshold: 0.1, Alpha: 0.5})
@@ -117,14 +117,14 @@ func TestFewSamples(t *testing.T) {
 // TestIncomparable changes one property of the new report at a time.
 func TestIncomparable(t *testing.T) {
 	for want, change := range map[string]func(r *bench.Report){
-		"collective: allreduce vs. broadcast": func(r *bench.Report) { each(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
-		"number of ranks: 4 vs. 8":            func(r *bench.Report) { each(r, func(x *bench.Result) { x.Ranks = 8 }) },
-		"type: float32 vs. int8":              func(r *bench.Report) { each(r, func(x *bench.Result) { x.Type = "int8" }) },
-		"operator: sum vs. max":               func(r *bench.Report) { each(r, func(x *bench.Result) { x.Op = "max" }) },
-		"mode: throughput vs. latency":        func(r *bench.Report) { each(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
+		"collective: allreduce vs. broadcast": func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Collective = "broadcast" }) },
+		"number of ranks: 4 vs. 8":            func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Ranks = 8 }) },
+		"type: float32 vs. int8":              func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Type = "int8" }) },
+		"operator: sum vs. max":               func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Op = "max" }) },
+		"mode: throughput vs. latency":        func(r *bench.Report) { forEachResult(r, func(x *bench.Result) { x.Mode = bench.Latency }) },
 		"sizes: 1K 1M 64M vs. 1K 1M":          func(r *bench.Report) { r.Results = r.Results[:2] },
 		"too few for a significance test": func(r *bench.Report) {
-			each(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] })
+			forEachResult(r, func(x *bench.Result) { x.Repeats.InPlace = x.Repeats.InPlace[:3] })
 		},
 		"new has no row for allreduce float32 sum 64M": func(r *bench.Report) {
 			r.Results = append(r.Results[:2],
@@ -141,7 +141,7 @@ func TestIncomparable(t *testing.T) {
 	}
 }
 
-func each(r *bench.Report, f func(*bench.Result)) {
+func forEachResult(r *bench.Report, f func(*bench.Result)) {
 	for i := range r.Results {
 		f(&r.Results[i])
 	}

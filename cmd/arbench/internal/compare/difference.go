@@ -18,8 +18,8 @@ type Difference struct {
 
 // setupFields lists the fields checked for differences.
 var setupFields = []struct {
-	what string
-	of   func(*bench.Report) string
+	name string
+	get  func(*bench.Report) string
 }{
 	{"program", func(r *bench.Report) string { return r.Config.Program }},
 	{"library", func(r *bench.Report) string { return "ringo " + r.Config.Library }},
@@ -72,8 +72,8 @@ func listOf[T any](items []T, text func(T) string) string {
 func differences(old, new ResultSet) []Difference {
 	list := []Difference{}
 	for _, c := range setupFields {
-		if oldValue, newValue := c.of(old.Runs[0]), c.of(new.Runs[0]); oldValue != newValue {
-			list = append(list, Difference{c.what, oldValue, newValue})
+		if oldValue, newValue := c.get(old.Runs[0]), c.get(new.Runs[0]); oldValue != newValue {
+			list = append(list, Difference{c.name, oldValue, newValue})
 		}
 	}
 	before, after := old.Runs[0].Env, new.Runs[0].Env

@@ -26,7 +26,7 @@ func keyOf(r *bench.Result) Key {
 // properties lists the fields of a Key in the order in which mismatches are reported.
 var properties = []struct {
 	name string
-	of   func(Key) string
+	get  func(Key) string
 }{
 	{"collective", func(k Key) string { return k.Collective }},
 	{"number of ranks", func(k Key) string { return fmt.Sprint(k.Ranks) }},
@@ -72,9 +72,9 @@ const targetSamples = 10
 // downsample replaces groups of adjacent times from one of several runs with their medians. Times
 // within a run are correlated and must not be weighted like independent runs.
 func downsample(times []float64, runs int) (samples []float64) {
-	each := max(1, len(times)*runs/max(targetSamples, runs))
-	for part := range slices.Chunk(times, each) {
-		if len(part) == each {
+	groupSize := max(1, len(times)*runs/max(targetSamples, runs))
+	for part := range slices.Chunk(times, groupSize) {
+		if len(part) == groupSize {
 			samples = append(samples, bench.Median(part))
 		}
 	}
@@ -84,7 +84,7 @@ func downsample(times []float64, runs int) (samples []float64) {
 // checkComparable returns an error that describes the mismatch if new lacks a row of old.
 func checkComparable(old, new ResultSet, before, after []Key) error {
 	for _, p := range properties {
-		oldValues, newValues := distinct(before, p.of), distinct(after, p.of)
+		oldValues, newValues := distinct(before, p.get), distinct(after, p.get)
 		if slices.ContainsFunc(oldValues, func(v string) bool { return !slices.Contains(newValues, v) }) {
 			return fmt.Errorf("%s and %s differ in %s: %s vs. %s",
 				old.Name, new.Name, p.name, strings.Join(oldValues, " "), strings.Join(newValues, " "))
@@ -104,9 +104,9 @@ func (k Key) String() string {
 }
 
 // distinct returns the distinct values of a property among keys.
-func distinct(keys []Key, of func(Key) string) (values []string) {
+func distinct(keys []Key, get func(Key) string) (values []string) {
 	for _, k := range keys {
-		if v := of(k); !slices.Contains(values, v) {
+		if v := get(k); !slices.Contains(values, v) {
 			values = append(values, v)
 		}
 	}

@@ -113,8 +113,8 @@ func (p *prober) measure(ctx context.Context, color int) ([]sample, error) {
 	}
 	samples := make([]sample, len(p.hosts))
 	for rank, host := range p.hostOf {
-		if of := all[4*rank:][:4]; of[0] > 0 {
-			samples[host] = sample{of[0], of[1], of[2], of[3]}
+		if values := all[4*rank:][:4]; values[0] > 0 {
+			samples[host] = sample{values[0], values[1], values[2], values[3]}
 		}
 	}
 	return samples, nil

@@ -58,8 +58,8 @@ func (r *Results) Plot(w io.Writer, format string) error {
 
 // curve returns the time of the library's best configuration at each size.
 func (s *samples) curve(lib string, ranks int) (points plotter.XYs) {
-	here := func(c cell) bool { return c.Ranks == ranks && c.Library == lib }
-	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {
+	selected := func(c cell) bool { return c.Ranks == ranks && c.Library == lib }
+	for _, bytes := range keys(s, selected, func(c cell) int64 { return c.Bytes }) {
 		if c, ok := s.best(lib, ranks, bytes); ok {
 			points = append(points, plotter.XY{X: float64(bytes), Y: s.overall(c)})
 		}

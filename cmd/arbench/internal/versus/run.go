@@ -92,12 +92,12 @@ func (r *Results) measure(ctx context.Context, c Config, j Job, round, index int
 	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
 		note += " failed after its last row: " + oneLine(err)
 	case err != nil || parseErr != nil:
-		why := oneLine(errors.Join(err, parseErr))
+		reason := oneLine(errors.Join(err, parseErr))
 		if cmd.Library == Subject {
 			r.ringoFailures++
 		}
-		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, why)
-		note += " FAILED: " + why
+		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, reason)
+		note += " FAILED: " + reason
 	}
 	c.Log(note)
 	return nil

@@ -49,8 +49,8 @@ func write(out io.Writer, s samples, subject, description string) error {
 // writeTable prints one table. It returns the number of cells that have a peer result and describes
 // those in which the subject is slower.
 func writeTable(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
-	here := func(c cell) bool { return c.Ranks == ranks }
-	peers := keys(s, func(c cell) bool { return here(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
+	selected := func(c cell) bool { return c.Ranks == ranks }
+	peers := keys(s, func(c cell) bool { return selected(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
 	title := subject
 	if config != "" {
 		title += " (" + config + ")"
@@ -61,7 +61,7 @@ func writeTable(out io.Writer, s *samples, subject, config string, ranks int) (c
 	}
 	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | lower bound, efficiency |\n|---|---|%s---|---|---|---|\n",
 		subject, strings.Repeat("---|---|", len(peers)))
-	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {
+	for _, bytes := range keys(s, selected, func(c cell) int64 { return c.Bytes }) {
 		own := cell{subject, config, ranks, bytes}
 		fmt.Fprintf(out, "| %s | %s |", bench.FormatSize(int(bytes)), timing(s, own))
 		for _, p := range peers {
