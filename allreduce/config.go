@@ -149,7 +149,8 @@ type Tuning struct {
 }
 
 // A Profile is the cost model from which algorithms are selected: latency and bandwidth of shared
-// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures one.
+// memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures
+// one.
 type Profile = tuner.Profile
 
 // DefaultProfile returns the built-in profile, which assumes a 10 Gbit/s network.
@@ -234,8 +235,8 @@ func (c *Config) readLauncher() (err error) {
 	return nil
 }
 
-// warnOfUnknown limits the warnings about misspelled variables to once per process.
-var warnOfUnknown sync.Once
+// warnUnknownOnce limits the warnings about misspelled variables to once per process.
+var warnUnknownOnce sync.Once
 
 // readVariables fills in unset fields from the RINGO_* environment variables.
 func (c *Config) readVariables() (err error) {
@@ -273,7 +274,7 @@ func (c *Config) readVariables() (err error) {
 	if c.Rank != 0 {
 		return nil
 	}
-	warnOfUnknown.Do(func() {
+	warnUnknownOnce.Do(func() {
 		for _, warning := range env.Unknown(os.Environ()) {
 			c.Logger.Warn(warning)
 		}

@@ -28,17 +28,17 @@ func TestStart(t *testing.T) {
 		var xs [][]float64
 		for i := range 5 {
 			x := []float64{float64(i), 1}
-			p, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+			work, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
 			if err != nil {
 				return err
 			}
-			started, xs = append(started, p), append(xs, x)
+			started, xs = append(started, work), append(xs, x)
 		}
 		if err := g.Barrier(ctx); err != nil { // queued behind the started requests
 			return err
 		}
-		for i, p := range started {
-			if err := p.Wait(ctx); err != nil {
+		for i, work := range started {
+			if err := work.Wait(ctx); err != nil {
 				return err
 			}
 			if want := []float64{float64(3 * i), 3}; !slices.Equal(xs[i], want) {
@@ -258,11 +258,11 @@ func TestOperatorCallsGroup(t *testing.T) {
 				op := reduce.Func("reentrant", true, func(in, inout []float32) {
 					for method, call := range groupCalls(context.Background(), g, b, r) {
 						if err := call(); !errors.Is(err, allreduce.ErrInvalid) && method != "accessors" {
-							t.Errorf("%s: %v", method, err)
+							t.Errorf("%s: %v, want ErrInvalid", method, err)
 						}
 					}
 					if err := g.Close(); !errors.Is(err, allreduce.ErrInvalid) || !strings.Contains(err.Error(), "operator") {
-						t.Errorf("Close: %v", err)
+						t.Errorf("Close: %v, want ErrInvalid about the operator", err)
 					}
 					called = true
 				})

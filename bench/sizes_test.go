@@ -56,7 +56,7 @@ func TestSizesValidate(t *testing.T) {
 	assert.NoError(t, (Sizes{First: 1, Last: 2, Factor: 2}).Validate())
 	for _, s := range []Sizes{{First: 2, Last: 1, Factor: 2}, {First: 1, Last: 2, Factor: 1},
 		{First: -1, Last: 1, Factor: 2}, {First: 1, Last: 2, Step: -1}} {
-		assert.Error(t, s.Validate(), "%+v is accepted", s)
+		assert.Error(t, s.Validate(), "%+v was accepted, want an error", s)
 	}
 }
 
@@ -64,7 +64,7 @@ func TestSizesValidate(t *testing.T) {
 func TestListedSizes(t *testing.T) {
 	s := ListSizes([]int{4096, 4, 64, 4})
 	if got := s.List(); !slices.Equal(got, []int{4, 64, 4096}) || s.First != 4 || s.Last != 4096 {
-		t.Errorf("%v from %d to %d", got, s.First, s.Last)
+		t.Errorf("got %v from %d to %d, want [4 64 4096]", got, s.First, s.Last)
 	}
 	assert.NoError(t, s.Validate())
 }

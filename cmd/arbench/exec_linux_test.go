@@ -265,11 +265,11 @@ func TestExecTraining(t *testing.T) {
 }
 
 // ready launches two ranks, waits until both are ready and records the PIDs they print.
-func ready(t *testing.T, scenario string, flags ...string) *running {
+func ready(t *testing.T, scenario string, flags ...string) *arbenchProcess {
 	t.Helper()
-	r := begin(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
+	r := startCommand(t, execute(t, scenario, append([]string{"-np", "2"}, flags...)...))
 	for range 2 {
-		_, pids, _ := strings.Cut(r.line(t, "ready"), "ready ")
+		_, pids, _ := strings.Cut(r.awaitLine(t, "ready"), "ready ")
 		for _, text := range strings.Fields(pids) {
 			pid, err := strconv.Atoi(text)
 			require.NoError(t, err)
@@ -285,7 +285,7 @@ func TestExecSignals(t *testing.T) {
 		syscall.SIGTERM: "terminated", syscall.SIGHUP: "hangup"} {
 		r := ready(t, "graceful")
 		require.NoError(t, r.cmd.Process.Signal(s))
-		assert.Equal(t, 2, strings.Count(r.rest(), "got "+name))
+		assert.Equal(t, 2, strings.Count(r.readRest(), "got "+name))
 		assert.Zero(t, r.wait(t, 5*time.Second))
 		assert.Empty(t, r.stderr.String())
 	}
@@ -344,9 +344,9 @@ func awaitStates(t *testing.T, pids []int, states string) {
 func TestExecAddsRanks(t *testing.T) {
 	r := ready(t, "grow", "--max-np", "4")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTTIN))
-	r.line(t, "[rank 2] ready")
+	r.awaitLine(t, "[rank 2] ready")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTTIN))
-	assert.Equal(t, 4, strings.Count(r.rest(), "grew to 4"))
+	assert.Equal(t, 4, strings.Count(r.readRest(), "grew to 4"))
 	assert.Zero(t, r.wait(t, 5*time.Second))
 	assert.Equal(t, "arbench: added rank 2\narbench: added rank 3\n", r.stderr.String())
 }
@@ -355,7 +355,7 @@ func TestExecAddsRanks(t *testing.T) {
 func TestExecRepeatedSignal(t *testing.T) {
 	r := ready(t, "checkpoint", "--grace", "1h")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
-	r.line(t, "got terminated")
+	r.awaitLine(t, "got terminated")
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTERM))
 	time.AfterFunc(100*time.Millisecond, func() { _ = r.cmd.Process.Signal(syscall.SIGUSR1) })
 	assert.Zero(t, r.wait(t, 5*time.Second))
@@ -398,8 +398,8 @@ func TestStore(t *testing.T) {
 	const token = "RINGO_TOKEN=secret"
 	cmd := command(t, "store", "--listen", "127.0.0.1:0")
 	cmd.Env = append(cmd.Env, token)
-	store := begin(t, cmd)
-	address := strings.TrimSpace(store.line(t, "RINGO_STORE=ringo://127.0.0.1:"))
+	store := startCommand(t, cmd)
+	address := strings.TrimSpace(store.awaitLine(t, "RINGO_STORE=ringo://127.0.0.1:"))
 	for range 2 {
 		replaceRank0(t, address, token, "RINGO_JOB=reused")
 	}

@@ -116,20 +116,20 @@ func (f *Flow) link() {
 	}
 	for i := range f.Ops {
 		if f.FeedsReduce(int32(i)) {
-			by := &f.Ops[f.Ops[i].Next[0]]
-			by.Consumes = append(by.Consumes, int32(i))
+			consumer := &f.Ops[f.Ops[i].Next[0]]
+			consumer.Consumes = append(consumer.Consumes, int32(i))
 		}
 	}
 	f.countSlots()
 }
 
 func addToRoute(routes []Route, peer, op int32) []Route {
-	at := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
-	if at < 0 {
-		at = len(routes)
+	index := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == int(peer) })
+	if index < 0 {
+		index = len(routes)
 		routes = append(routes, Route{Peer: int(peer)})
 	}
-	routes[at].Ops = append(routes[at].Ops, op)
+	routes[index].Ops = append(routes[index].Ops, op)
 	return routes
 }
 
@@ -137,18 +137,18 @@ func addToRoute(routes []Route, peer, op int32) []Route {
 func (f *Flow) freeSlots() {
 	users := make([][]int32, len(f.Ops))
 	for i, o := range f.Ops {
-		for _, p := range append(slices.Clone(o.From), o.To) {
-			if p.In == Slot {
-				users[p.N] = append(users[p.N], int32(i))
+		for _, loc := range append(slices.Clone(o.From), o.To) {
+			if loc.In == Slot {
+				users[loc.N] = append(users[loc.N], int32(i))
 			}
 		}
 	}
-	for slot, by := range users {
-		if len(by) == 0 {
+	for slot, consumer := range users {
+		if len(consumer) == 0 {
 			continue
 		}
-		last := by[len(by)-1]
-		for _, i := range by {
+		last := consumer[len(consumer)-1]
+		for _, i := range consumer {
 			if i != last {
 				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
 			}

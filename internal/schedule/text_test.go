@@ -79,7 +79,7 @@ func TestGolden(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, p.String(), string(text), "%s differs; run with -update if the change is intended:\n%v", file, p)
 		if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-			t.Errorf("%s: %v\n%v", file, err, q)
+			t.Errorf("%s: parsed plan differs: %v\n%v", file, err, q)
 		}
 		assert.NoError(t, Check(p), file)
 	}
@@ -93,10 +93,10 @@ func TestTextRoundTrip(t *testing.T) {
 			require.NoError(t, err)
 			text, err := p.MarshalText()
 			if err != nil || string(text) != p.String() {
-				t.Fatalf("%v\n%s\n%v", err, text, p)
+				t.Fatalf("MarshalText differs from String: %v\n%s\n%v", err, text, p)
 			}
 			if q, err := parsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-				t.Fatalf("%v\n%v", err, q)
+				t.Fatalf("plan does not round-trip: %v\n%v", err, q)
 			}
 		}
 	}
@@ -106,7 +106,7 @@ func TestMarshalRejectsMalformedPlan(t *testing.T) {
 	p := planOf(AllReduce, "ring", 2)
 	p.Name = "x\nrank 0"
 	if text, err := p.MarshalText(); err == nil {
-		t.Errorf("%q", text)
+		t.Errorf("MarshalText returned %q, want an error", text)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestParseErrors(t *testing.T) {
 		{header, "line 2: the text ends after 0 of 2 ranks"},
 		{header + "rank 0\n", "line 3: the text ends after 1 of 2 ranks"},
 		{header + "rank 1\n", "line 3: got rank 1, want rank 0"},
-		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is not one of the 2 ranks"},
+		{header + "rank 0\nrank 1\nrank 2\n", "line 5: rank 2 is out of range for 2 ranks"},
 		{header + "rank x\n", `line 3: "rank x" is neither "rank N" nor an indented step`},
 		{header + "\n", `line 3: "" is neither`},
 		{header + "  finish 0:1\n", "line 3: step before the first rank"},

@@ -29,7 +29,7 @@ func (c *Client) Verify(ctx context.Context, submission string) error {
 			return fmt.Errorf("dry run returned %d objects, want %d", len(got), len(sent))
 		}
 		for _, path := range dropped("", o, got[i]) {
-			problems = append(problems, fmt.Sprintf("the cluster drops %s%s%s", stringAt(o, "kind"), path, remedy(path)))
+			problems = append(problems, fmt.Sprintf("the API server dropped %s%s%s", stringAt(o, "kind"), path, remedy(path)))
 		}
 	}
 	nodes, err := c.run(ctx, "", "get", "nodes", "-o", "json")
@@ -97,8 +97,8 @@ func remedy(path string) string {
 func labelKeys(objects []object) (keys []string) {
 	for _, o := range objects {
 		if hint, err := placement.ParseHint([]byte(stringAt(o, "metadata", "annotations", render.HintAnnotation))); err == nil {
-			for _, w := range hint.Levels {
-				keys = append(keys, w.Label)
+			for _, pref := range hint.Levels {
+				keys = append(keys, pref.Label)
 			}
 		}
 		levels, _ := valueAt(o, "spec", "schedulingConstraints", "topology").([]any)

@@ -33,12 +33,12 @@ func Run(ctx context.Context, c Config) (*Results, error) {
 	r := &Results{description: c.Jobs[0].String()}
 	r.samples.mean = c.Jobs[0].Throughput
 	fmt.Fprintln(&r.raw, columns)
-	err := r.rounds(ctx, c)
+	err := r.runRounds(ctx, c)
 	return r, errors.Join(err, r.samples.read(bytes.NewReader(r.raw.Bytes())))
 }
 
-// rounds runs every command of every job once per round.
-func (r *Results) rounds(ctx context.Context, c Config) error {
+// runRounds runs every command of every job once per round.
+func (r *Results) runRounds(ctx context.Context, c Config) error {
 	noted := map[string]bool{}
 	for round := range c.Rounds {
 		for _, j := range c.Jobs {
@@ -74,7 +74,7 @@ func position(k, round, n int) int {
 }
 
 // measure runs one command and records its rows.
-func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, cmd Command) error {
+func (r *Results) measure(ctx context.Context, c Config, j Job, round, index int, cmd Command) error {
 	start := time.Now()
 	out, err := runWithTimeout(ctx, c.Limit, cmd)
 	if ctx.Err() != nil {
@@ -86,18 +86,18 @@ func (r *Results) measure(ctx context.Context, c Config, j Job, round, at int, c
 		convertErr := convert(bytes.NewReader(out), &b, row{Library: cmd.Library, Config: cmd.Config, Ranks: j.Ranks})
 		rows, err = b.Bytes(), errors.Join(err, convertErr)
 	}
-	taken, parseErr := r.addRows(rows, j, round, at, cmd)
+	taken, parseErr := r.addRows(rows, j, round, index, cmd)
 	note := fmt.Sprintf("round %d P=%d %-28s %5.1f s", round+1, j.Ranks, cmd, time.Since(start).Seconds())
 	switch {
 	case err != nil && cmd.Rows > 0 && taken == cmd.Rows:
 		note += " failed after its last row: " + oneLine(err)
 	case err != nil || parseErr != nil:
-		why := oneLine(errors.Join(err, parseErr))
+		reason := oneLine(errors.Join(err, parseErr))
 		if cmd.Library == Subject {
 			r.ringoFailures++
 		}
-		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, why)
-		note += " FAILED: " + why
+		fmt.Fprintf(&r.raw, "%sround %d ranks %d %s: %s\n", failedMark, round+1, j.Ranks, cmd, reason)
+		note += " FAILED: " + reason
 	}
 	c.Log(note)
 	return nil
@@ -107,9 +107,9 @@ func oneLine(err error) string { return strings.Join(strings.Fields(err.Error())
 
 // addRows records the rows that match j and cmd. It returns their count and an error for the first
 // unexpected line.
-func (r *Results) addRows(rows []byte, j Job, round, at int, cmd Command) (taken int, parseErr error) {
+func (r *Results) addRows(rows []byte, j Job, round, index int, cmd Command) (taken int, parseErr error) {
 	for line := range strings.Lines(string(rows)) {
-		full := fmt.Sprintf("%d,%d,%s", round, at, strings.TrimSpace(line))
+		full := fmt.Sprintf("%d,%d,%s", round, index, strings.TrimSpace(line))
 		got, err := parse(full)
 		switch {
 		case err != nil || got.Ranks != j.Ranks || got.Library != cmd.Library:

@@ -30,27 +30,27 @@ func write(out io.Writer, s samples, subject, description string) error {
 			configs = []string{""} // no results for the subject
 		}
 		for _, config := range configs {
-			compared, slower := table(out, &s, subject, config, ranks)
+			compared, slower := writeTable(out, &s, subject, config, ranks)
 			cells += compared
 			behind = append(behind, slower...)
 		}
 	}
 	switch {
 	case len(behind) > 0:
-		fmt.Fprintf(out, "\n%s is behind the best peer in %d of %d cells: %s.\n",
+		fmt.Fprintf(out, "\n%s is slower than the best peer in %d of %d cells: %s.\n",
 			subject, len(behind), cells, strings.Join(behind, "; "))
 	case cells > 0:
-		fmt.Fprintf(out, "\n%s is behind in none of %d cells.\n", subject, cells)
+		fmt.Fprintf(out, "\n%s is not slower than the best peer in any of %d cells.\n", subject, cells)
 	}
 	writeExcluded(out, &s)
 	return nil
 }
 
-// table prints one table. It returns the number of cells that have a peer result and describes
+// writeTable prints one table. It returns the number of cells that have a peer result and describes
 // those in which the subject is slower.
-func table(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
-	here := func(c cell) bool { return c.Ranks == ranks }
-	peers := keys(s, func(c cell) bool { return here(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
+func writeTable(out io.Writer, s *samples, subject, config string, ranks int) (cells int, behind []string) {
+	selected := func(c cell) bool { return c.Ranks == ranks }
+	peers := keys(s, func(c cell) bool { return selected(c) && isPeer(c.Library, subject) }, func(c cell) string { return c.Library })
 	title := subject
 	if config != "" {
 		title += " (" + config + ")"
@@ -61,7 +61,7 @@ func table(out io.Writer, s *samples, subject, config string, ranks int) (cells 
 	}
 	fmt.Fprintf(out, " best peer/%s | | CPU s/GB, best peer | lower bound, efficiency |\n|---|---|%s---|---|---|---|\n",
 		subject, strings.Repeat("---|---|", len(peers)))
-	for _, bytes := range keys(s, here, func(c cell) int64 { return c.Bytes }) {
+	for _, bytes := range keys(s, selected, func(c cell) int64 { return c.Bytes }) {
 		own := cell{subject, config, ranks, bytes}
 		fmt.Fprintf(out, "| %s | %s |", bench.FormatSize(int(bytes)), timing(s, own))
 		for _, p := range peers {
