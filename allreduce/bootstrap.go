@@ -63,10 +63,11 @@ func (b *bootstrap) run(ctx context.Context) (*Group, error) {
 	case err == nil:
 		g.setLocalRank()
 		return g, nil
-	case errors.Is(err, ErrPeerLost) && errors.As(err, &e) && e.Rank >= 0 && e.Rank != b.cfg.Rank:
+	case errors.As(err, &e) && (e.Op != "" || errors.Is(err, ErrPeerLost) && e.Rank >= 0 && e.Rank != b.cfg.Rank):
 		g.closeTransports()
-		// Treat the peer as having failed just after bootstrap: the first operation reports it, and
-		// the caller can recover with Shrink.
+		// A peer was lost, or an operation failed on a peer that finished earlier. Treat that as a
+		// failure just after bootstrap: the first operation reports it, and the caller can recover
+		// with Shrink.
 		return g, nil
 	}
 	return nil, errors.Join(err, g.release())

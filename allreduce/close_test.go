@@ -178,3 +178,26 @@ func TestCallsAroundClose(t *testing.T) {
 		})
 	}
 }
+
+// TestCloseWithQueuedRequest checks that Close aborts the group on all ranks if it discards a started
+// request, even one that has not begun to run.
+func TestCloseWithQueuedRequest(t *testing.T) {
+	leak.Check(t)
+	for range 5 {
+		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+			sub, err := g.Split(ctx, 0, 0) // has no connections whose loss rank 1 could detect
+			if err != nil {
+				return err
+			}
+			if g.Rank() == 0 {
+				_, err := sub.Start(ctx, allreduce.BarrierRequest())
+				return errors.Join(err, sub.Close(), g.Barrier(ctx))
+			}
+			assert.NoError(t, g.Barrier(ctx))
+			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+			defer cancel()
+			assert.ErrorIs(t, sub.Barrier(ctx), allreduce.ErrClosed)
+			return sub.Close()
+		}))
+	}
+}

@@ -140,10 +140,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 		return g.fail(err)
 	}
 	plan, j := b.plan, &b.plan.Job
-	if g.currentCall.Load() != &plan.Fingerprint {
-		g.currentCall.Store(&plan.Fingerprint)
-	}
-	seq := g.progress.begin(plan.Fingerprint.Collective)
+	seq := g.progress.begin(&plan.Fingerprint)
 	wire.SetSeq(j.Fingerprint[:], seq)
 	j.Seq = uint32(seq)
 	if plan.UserOp {

@@ -13,7 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -44,15 +43,14 @@ type Group struct {
 	runner       atomic.Pointer[pipeline.Runner] // nil during bootstrap
 
 	// Failure detection.
-	ctx         context.Context // canceled by Close
-	cancel      context.CancelFunc
-	watchers    sync.WaitGroup
-	cause       atomic.Pointer[error] // the first error
-	aborted     chan struct{}         // closed by setError
-	progress    progress
-	currentCall atomic.Pointer[wire.Fingerprint] // of the latest collective, for status queries
-	queries     statusQueries
-	watchdog    watchdog
+	ctx      context.Context // canceled by Close
+	cancel   context.CancelFunc
+	watchers sync.WaitGroup
+	cause    atomic.Pointer[error] // the first error
+	aborted  chan struct{}         // closed by setError
+	progress progress
+	queries  statusQueries
+	watchdog watchdog
 
 	// Creation of other groups.
 	joinRequests struct {
@@ -188,8 +186,8 @@ func (g *Group) Abort(cause error) {
 }
 
 // Close releases the group's goroutines, file descriptors and staging memory. Memory from [Alloc]
-// stays valid. If an operation is still running on this rank, Close aborts the group on all ranks.
-// A second call returns [ErrClosed].
+// stays valid. If an operation is queued or running on this rank, Close aborts the group on all
+// ranks. A second call returns [ErrClosed].
 //
 // The rank that serves the rendezvous store, or removes its files, waits up to 2 seconds for the
 // other ranks to disconnect when it closes its last group.
@@ -197,7 +195,7 @@ func (g *Group) Close() error {
 	if g.inOperator() {
 		return errInOperator
 	}
-	if name, _ := g.progress.operation(); name != "" {
+	if name, _ := g.progress.operation(); name != "" || g.queue.busy.Load() {
 		g.publishError(g.rankError(g.cfg.Rank, "", ErrClosed))
 	} else if r := g.runner.Load(); r != nil {
 		r.Abort(g.rankError(g.cfg.Rank, "", ErrClosed)) // in case an operation is about to start

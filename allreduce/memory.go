@@ -42,7 +42,8 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 const maxAlloc = math.MaxInt / 2
 
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
-// returns [ErrInvalid] if a started or persistent request of any group uses x.
+// returns [ErrInvalid] if a started or persistent request of any group uses x. A blocking call on a
+// group other than g is not detected, and must have returned.
 //
 // g may be any group, open or closed; pass the one that used x last. Free waits for a running
 // operation of g and deregisters the memory from it. Other open groups that used x keep its pages

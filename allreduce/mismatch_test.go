@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/leak"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // TestMismatchMessages checks that the error on every rank describes the calls and their
@@ -223,5 +225,57 @@ func TestGroupCreationMismatch(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// slowDriver delays every stage of a rank's bootstrap, including those after the last exchange.
+type slowDriver struct{ transport.Driver }
+
+func (d slowDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	return slowTransport{tr}, err
+}
+
+type slowTransport struct{ transport.Transport }
+
+func (t slowTransport) Caps() transport.Caps {
+	time.Sleep(50 * time.Millisecond) //nolint:forbidigo // the delay creates the straggler under test
+	return t.Transport.Caps()
+}
+
+// TestMismatchDuringJoin checks that a rank that is still in Join when its peers' first collective
+// fails gets a group, and the error from its own first collective.
+func TestMismatchDuringJoin(t *testing.T) {
+	leak.Check(t)
+	driver := drivers()["tcp"]()
+	configs := []allreduce.Config{using(driver), using(driver), using(slowDriver{driver})}
+	requireNoErrors(t, runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		err := allreduce.Broadcast(ctx, g, make([]int, 1+g.Rank()), 0)
+		assert.ErrorIs(t, cmp.Or(err, g.Barrier(ctx)), allreduce.ErrMismatch)
+		return nil
+	}))
+}
+
+// TestMismatchAfterPeersMovedOn checks that a mismatch is detected when the only rank that disagrees
+// receives nothing, and the others are already waiting in the next collective.
+func TestMismatchAfterPeersMovedOn(t *testing.T) {
+	t.Parallel()
+	c := withAlgorithm(allreduce.Config{}, "broadcast:flat")
+	errs := runGroup(t, 3, c, func(ctx context.Context, g *allreduce.Group) error {
+		ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+		defer cancel()
+		x := make([]int, 1)
+		for root := range g.Size() { // opens all connections, so that small sends do not block
+			if err := allreduce.Broadcast(ctx, g, x, root); err != nil {
+				return err
+			}
+		}
+		if err := allreduce.Broadcast(ctx, g, x, []int{0, 0, 1}[g.Rank()]); err != nil {
+			return err
+		}
+		return allreduce.Broadcast(ctx, g, x, 2)
+	})
+	for rank, err := range errs {
+		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
 	}
 }

@@ -23,6 +23,8 @@ type Work struct {
 // Start validates r, queues it and returns immediately. The requests of a group run one at a time,
 // in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
 // [Group.Do]. The caller must not access the buffers until the work has completed.
+//
+// The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 	if err := g.validateRequest(&r); err != nil {
 		return nil, err

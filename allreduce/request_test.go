@@ -395,3 +395,16 @@ func TestPersistentBatch(t *testing.T) {
 		})
 	}
 }
+
+// TestStartRejectsInvalidOperator checks that Start, rather than Wait, reports an operator that is
+// not defined for the element type.
+func TestStartRejectsInvalidOperator(t *testing.T) {
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		x := make([]complex64, 1)
+		for _, op := range []reduce.Op{{}, reduce.Max, reduce.Func("ints", true, func(_, _ []int) {})} {
+			_, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, op))
+			assert.ErrorIs(t, err, allreduce.ErrInvalid, "operator %v", op)
+		}
+		return g.Barrier(ctx)
+	}))
+}

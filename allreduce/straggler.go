@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"path"
 	"strconv"
 	"strings"
 	"sync"
@@ -61,13 +62,18 @@ func (g *Group) findStraggler(seq uint64) (rank int, reason string) {
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
 
-// compareCalls aborts the group if the ranks running collective seq have different fingerprints.
+// compareCalls aborts the group if the ranks' fingerprints of collective seq differ. If a rank is
+// still in an earlier collective, it compares that one too, because the other ranks may have
+// completed it without noticing a mismatch.
 func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
-	first := -1
+	first, oldest := -1, seq
 	for rank := range g.members {
-		s, ok := statuses[rank]
+		s := statuses[rank]
+		if s.Running != 0 {
+			oldest = min(oldest, s.Running)
+		}
 		switch {
-		case !ok || s.Running != seq || s.Call == nil:
+		case s.Call == nil:
 		case first < 0:
 			first = rank
 		case *s.Call != *statuses[first].Call:
@@ -76,6 +82,9 @@ func (g *Group) compareCalls(seq uint64, statuses map[int]status) {
 			g.publishError(g.attribute(mismatchError(first, a, rank, b)))
 			return
 		}
+	}
+	if oldest < seq {
+		g.compareCalls(oldest, g.queryStatus(mismatchQuery, oldest))
 	}
 }
 
@@ -119,7 +128,7 @@ type status struct {
 	Begun   uint64            // number of collectives started
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
-	Call    *wire.Fingerprint // of the running collective, without the sequence number
+	Call    *wire.Fingerprint // of the queried collective, without the sequence number
 }
 
 // statusQueries is the set of queries that this rank has seen. A query is identified by the store
@@ -139,6 +148,13 @@ const (
 // prefix and share the responses.
 func (q *statusQueries) nextPrefix(kind string, group, seq uint64) string {
 	return fmt.Sprintf("%s/%x/%d.%d", kind, group, seq, q.count())
+}
+
+// queriedSeq returns the sequence number in a prefix from nextPrefix, or 0 if it is malformed.
+func queriedSeq(prefix string) uint64 {
+	digits, _, _ := strings.Cut(path.Base(prefix), ".")
+	seq, _ := strconv.ParseUint(digits, 10, 64)
+	return seq
 }
 
 // count returns the number of queries seen.
@@ -205,9 +221,7 @@ func (g *Group) publishStatus(prefix string) {
 	defer cancel()
 	s := status{Running: g.progress.running(), Begun: g.progress.begun(), Waiting: g.waitingFor()}
 	s.Op, _ = g.progress.operation()
-	if call := g.currentCall.Load(); g.progress.running() == s.Running {
-		s.Call = call
-	}
+	s.Call = g.progress.call(queriedSeq(prefix))
 	b, _ := json.Marshal(s) // cannot fail: strings and numbers only
 	key := fmt.Sprintf("%s/%d", prefix, g.cfg.Rank)
 	if _, err := g.world.Store().PutEphemeral(ctx, key, b); err != nil {

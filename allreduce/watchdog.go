@@ -129,15 +129,36 @@ type progress struct {
 	// batches is twice the number of completed point-to-point batches, plus 1 while one is running.
 	// Batches are counted separately because not all ranks take part in them.
 	batches atomic.Uint64
+	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
+	calls [callHistory]atomic.Pointer[wire.Fingerprint]
 }
+
+// callHistory limits how many collectives a rank can be ahead of a stalled peer for their calls to
+// be compared.
+const callHistory = 64
 
 const isRunning = 1
 
 // begin marks a collective as running and returns its sequence number, starting at 1.
-func (p *progress) begin(collective uint8) (seq uint64) {
+func (p *progress) begin(call *wire.Fingerprint) (seq uint64) {
 	seq = p.begun() + 1
-	p.word.Store(seq<<9 | uint64(collective)<<1 | isRunning)
+	if slot := &p.calls[seq%callHistory]; slot.Load() != call { // a load is cheaper than a store
+		slot.Store(call)
+	}
+	p.word.Store(seq<<9 | uint64(call.Collective)<<1 | isRunning)
 	return seq
+}
+
+// call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
+func (p *progress) call(seq uint64) *wire.Fingerprint {
+	if seq == 0 || seq > p.begun() {
+		return nil
+	}
+	call := p.calls[seq%callHistory].Load()
+	if p.begun()+1 >= seq+callHistory { // begin overwrites a slot before it increments the count
+		return nil
+	}
+	return call
 }
 
 func (p *progress) end() { p.word.Store(p.word.Load() &^ isRunning) }

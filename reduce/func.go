@@ -10,7 +10,8 @@ import (
 
 // Func returns a user-defined operator on elements of type T, like MPI_Op_create. f must compute
 // inout[i] = in[i] ∘ inout[i], where in comes from the lower ranks. name appears in errors and must
-// be the same on all ranks. Each call returns a distinct Op.
+// be the same on all ranks. Ranks compare operators by name, so a commutative one named "sum"
+// matches [Sum] on another rank. Each call returns a distinct Op.
 //
 // T may be any type that [CheckType] accepts, including a struct or an array. For other types,
 // using the operator returns an error.

@@ -120,6 +120,10 @@ func (p *Planner) Layout(c *Call) (schedule.Layout, error) {
 	if want := l.ResultLen(rank); l.HasResult(rank) && c.DstLen != want {
 		return l, c.lengthError(&l, "dst", c.DstLen/size, want/size)
 	}
+	if c.Collective.Reduces() && !c.Op.Supports(c.Type) {
+		_, err := c.Op.Reducer(c.Type) // gives the reason
+		return l, c.invalidf("%w", err)
+	}
 	if c.Type.Opaque() && !c.Collective.Reduces() { // moved as bytes, so elements can have any size
 		l.Count, l.Elem = l.Count*size, 1
 	}
