@@ -1,7 +1,9 @@
 package stream
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 
 	"golang.org/x/sys/unix"
 
@@ -104,23 +106,39 @@ func (c *conn) sendFailed(err error) {
 	c.fail("send", c.closeReason(fmt.Errorf("%w: %w", transport.ErrPeerLost, err)))
 }
 
-// closeReason returns the error for a pending Bye or Truncated frame, or err if there is none.
+// closeReason returns the error for a pending Bye or Truncated frame, or err if there is none. It
+// discards the messages that precede the frame, for which no receive was posted.
 func (c *conn) closeReason(err error) error {
-	if c.rx.hdrRead > 0 || len(c.rx.buffered) > 0 {
+	if c.rx.hdrRead > 0 {
 		return err // not at a frame boundary
 	}
-	var b [wire.FrameSize]byte
-	if n, _ := unix.Read(c.fd, b[:]); n != wire.FrameSize {
-		return err
+	unread := io.MultiReader(bytes.NewReader(c.rx.buffered), socketReader(c.fd))
+	for {
+		var b [wire.FrameSize]byte
+		if _, readErr := io.ReadFull(unread, b[:]); readErr != nil {
+			return err
+		}
+		f, parseErr := wire.ParseFrame(b[:], c.t.id.Job)
+		switch {
+		case parseErr != nil:
+			return err
+		case f.Kind == wire.Bye:
+			return transport.ErrPeerClosed
+		case f.Kind == wire.Truncated:
+			return transport.ErrTruncated
+		}
+		if _, readErr := io.CopyN(io.Discard, unread, int64(f.Len)); readErr != nil {
+			return err
+		}
 	}
-	f, parseErr := wire.ParseFrame(b[:], c.t.id.Job)
-	switch {
-	case parseErr != nil:
-		return err
-	case f.Kind == wire.Bye:
-		return transport.ErrPeerClosed
-	case f.Kind == wire.Truncated:
-		return transport.ErrTruncated
+}
+
+// A socketReader reads the bytes that have already arrived on a non-blocking socket.
+type socketReader int
+
+func (fd socketReader) Read(b []byte) (int, error) {
+	if n, _ := unix.Read(int(fd), b); n > 0 {
+		return n, nil
 	}
-	return err
+	return 0, io.EOF
 }

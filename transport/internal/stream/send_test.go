@@ -1,0 +1,33 @@
+//go:build unix
+
+package stream
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// TestCloseReasonAfterUnreadMessage checks that a message without a matching receive does not hide
+// the peer's reason for closing, wherever the read-ahead buffer ends.
+func TestCloseReasonAfterUnreadMessage(t *testing.T) {
+	const payload = 10
+	stream := make([]byte, 2*wire.FrameSize+payload)
+	wire.Frame{Kind: wire.Data, Len: payload}.Put(stream)
+	wire.Frame{Kind: wire.Truncated}.Put(stream[wire.FrameSize+payload:])
+	for buffered := range stream {
+		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+		require.NoError(t, err)
+		_, err = unix.Write(fds[1], stream[buffered:])
+		require.NoError(t, err)
+		require.NoError(t, unix.Close(fds[1]))
+		c := &conn{t: &Transport{}, fd: fds[0], rx: receiver{buffered: stream[:buffered]}}
+		err = c.closeReason(transport.ErrPeerLost)
+		require.NoError(t, unix.Close(fds[0]))
+		require.ErrorIs(t, err, transport.ErrTruncated, "%d bytes buffered", buffered)
+	}
+}
