@@ -171,13 +171,13 @@ func (g *Group) Abort(cause error) {
 // [Alloc] stays valid. A second call returns [ErrClosed].
 //
 // Operations that this rank has completed still succeed on its peers; those that need it fail with
-// [ErrPeerLeft]. If an operation is still running on this rank, Close aborts the group on all ranks. An
+// [ErrPeerLeft]. If an operation is queued or running here, Close aborts the group on all ranks. An
 // embedded store ends when its process closes its last group.
 func (g *Group) Close() error {
 	if g.inOperator() {
 		return errInOperator
 	}
-	if e := g.health.Blame(g.rank, ErrClosed); e.Op != "" {
+	if e := g.health.Blame(g.rank, ErrClosed); e.Op != "" || g.queue.busy.Load() {
 		g.health.Publish(e)
 	} else {
 		g.mesh.Interrupt(e) // in case an operation is about to start

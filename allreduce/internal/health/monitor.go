@@ -110,7 +110,6 @@ func (m *Monitor) follow() {
 		m.checkDepartures(&s)
 		if q := s.Notices[membership.Query]; q != query {
 			query = q
-			m.watchdog.sawQuery(q.Text)
 			m.tasks.Go(func() { m.reply(q) })
 		}
 		if w := s.Notices[membership.Warning]; w != warning {

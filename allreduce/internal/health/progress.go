@@ -9,25 +9,42 @@ import (
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
 // goroutine may read it.
 type Progress struct {
-	call atomic.Pointer[wire.Fingerprint] // of the latest collective
 	// word packs the number of collectives started (bits 9 and up), the kind of the latest one (bits
 	// 1 to 8) and isRunning, so that starting or ending a collective takes one atomic store.
 	word atomic.Uint64
 	// batches is twice the number of completed point-to-point batches, plus 1 while one is running.
 	// Batches are counted separately because not all ranks take part in them.
 	batches atomic.Uint64
+	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
+	calls [callHistory]atomic.Pointer[wire.Fingerprint]
 }
+
+// callHistory limits how many collectives a rank can be ahead of a stalled peer for their calls to
+// be compared.
+const callHistory = 64
 
 const isRunning = 1
 
 // Begin marks a collective as running and returns its sequence number, starting at 1.
 func (p *Progress) Begin(call *wire.Fingerprint) (seq uint64) {
-	if p.call.Load() != call {
-		p.call.Store(call)
-	}
 	seq = p.Begun() + 1
+	if slot := &p.calls[seq%callHistory]; slot.Load() != call { // a load is cheaper than a store
+		slot.Store(call)
+	}
 	p.word.Store(seq<<9 | uint64(call.Collective)<<1 | isRunning)
 	return seq
+}
+
+// call returns the fingerprint of collective seq, or nil if it has not begun or is too old.
+func (p *Progress) call(seq uint64) *wire.Fingerprint {
+	if seq == 0 || seq > p.Begun() {
+		return nil
+	}
+	call := p.calls[seq%callHistory].Load()
+	if p.Begun()+1 >= seq+callHistory { // Begin overwrites a slot before it increments the count
+		return nil
+	}
+	return call
 }
 
 // End marks the end of the running collective.

@@ -21,7 +21,7 @@ func (m *Monitor) reportSlow(operation uint64, v verdict) {
 	case v.warn:
 		m.warnStraggler(operation, v.waited)
 	case len(m.gen.Members) > 1:
-		m.compareCalls(operation, m.queryStatus(callQuery))
+		m.compareCalls(operation, m.queryStatus(callQuery, operation))
 	}
 }
 
@@ -31,7 +31,7 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 	if len(m.gen.Members) == 1 {
 		return -1, "the group has no other ranks"
 	}
-	statuses := m.queryStatus(stragglerQuery)
+	statuses := m.queryStatus(stragglerQuery, seq)
 	m.compareCalls(seq, statuses)
 	if len(statuses) == 0 {
 		return -1, "no rank responded to a status query through the store"
@@ -73,13 +73,18 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }
 
-// compareCalls aborts the group if the ranks running collective seq have different fingerprints.
+// compareCalls aborts the group if the ranks' fingerprints of collective seq differ. If a rank is
+// still in an earlier collective, it compares that one too, because the other ranks may have
+// completed it without noticing a mismatch.
 func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
-	first := -1
+	first, oldest := -1, seq
 	for rank := range m.gen.Members {
-		s, ok := statuses[rank]
+		s := statuses[rank]
+		if s.Running != 0 {
+			oldest = min(oldest, s.Running)
+		}
 		switch {
-		case !ok || s.Running != seq || s.Call == nil:
+		case s.Call == nil || s.CallSeq != seq: // the reply may be to a concurrent query
 		case first < 0:
 			first = rank
 		case *s.Call != *statuses[first].Call:
@@ -88,6 +93,9 @@ func (m *Monitor) compareCalls(seq uint64, statuses map[int]status) {
 			m.Publish(m.Attribute(mismatchError(first, a, rank, b)))
 			return
 		}
+	}
+	if oldest < seq {
+		m.compareCalls(oldest, m.queryStatus(callQuery, oldest))
 	}
 }
 
@@ -131,7 +139,8 @@ type status struct {
 	Begun   uint64            // number of collectives started
 	Op      string            // name of the running collective or point-to-point operation
 	Waiting int               // the rank that it is waiting for, or -1
-	Call    *wire.Fingerprint // of the running collective, without the sequence number
+	Call    *wire.Fingerprint // of collective CallSeq, or nil
+	CallSeq uint64
 }
 
 // reportSlowBatch logs the peer that batch seq is waiting for or, if it has exceeded timeout, aborts the
@@ -163,11 +172,11 @@ const (
 )
 
 // queryStatus returns the statuses of the ranks that respond in time.
-func (m *Monitor) queryStatus(kind string) map[int]status {
+func (m *Monitor) queryStatus(kind string, seq uint64) map[int]status {
 	ctx, cancel := context.WithTimeout(m.ctx, statusTimeout)
 	defer cancel()
 	statuses := map[int]status{}
-	for rank, reply := range m.gen.Ask(ctx, kind) {
+	for rank, reply := range m.gen.Ask(ctx, fmt.Sprint(kind, " ", seq)) {
 		if s := (status{}); json.Unmarshal([]byte(reply), &s) == nil {
 			statuses[rank] = s
 		}
@@ -178,9 +187,10 @@ func (m *Monitor) queryStatus(kind string) map[int]status {
 func (m *Monitor) reply(query membership.Notice) {
 	s := status{Running: m.Progress.running(), Begun: m.Progress.Begun(), Waiting: m.waitingFor()}
 	s.Op, _ = m.Progress.Operation()
-	if call := m.Progress.call.Load(); m.Progress.running() == s.Running {
-		s.Call = call
-	}
+	var kind string
+	_, _ = fmt.Sscan(query.Text, &kind, &s.CallSeq) // a malformed query gets no fingerprint
+	m.watchdog.sawQuery(kind)
+	s.Call = m.Progress.call(s.CallSeq)
 	b, _ := json.Marshal(s)                  // cannot fail: strings and numbers only
 	_ = m.gen.Reply(m.ctx, query, string(b)) // the querying rank reports a missing reply
 }
