@@ -91,17 +91,6 @@ func (h *Handle) AcceptError() error {
 	return *h.server.acceptErr.Load()
 }
 
-// StopAccepting frees the store's port or directory for the next job while existing clients stay
-// connected; they cannot reconnect. It has no effect unless this rank is the server.
-func (h *Handle) StopAccepting() {
-	if h.server != nil {
-		h.server.StopAccepting()
-	}
-	if h.server != nil && h.file != nil {
-		_ = h.file.directory.remove(h.file.server) // Close retries and reports the error
-	}
-}
-
 // opener holds the state of one Open call.
 type opener struct {
 	Launch

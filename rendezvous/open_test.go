@@ -65,33 +65,6 @@ func TestOpen(t *testing.T) {
 	}
 }
 
-// After StopAccepting, existing clients stay connected and new ones reach the next server.
-func TestStopAccepting(t *testing.T) {
-	for kind, store := range stores(t) {
-		t.Run(kind, func(t *testing.T) {
-			first, err := Open(t.Context(), launch(store, 0), nil)
-			require.NoError(t, err)
-			_, err = first.Txn(t.Context(), nil, Put("job", []byte("first"), 0))
-			require.NoError(t, err)
-			first.StopAccepting()
-			second, err := Open(t.Context(), launch(store, 0), nil)
-			require.NoError(t, err)
-			defer second.Close()
-			_, err = second.Txn(t.Context(), nil, Put("job", []byte("second"), 0))
-			require.NoError(t, err)
-			late, err := Open(t.Context(), launch(store, 1), nil)
-			require.NoError(t, err)
-			defer late.Close()
-			for want, m := range map[string]*Handle{"first": first, "second": late} {
-				stored, err := m.Get(t.Context(), "job")
-				assert.NoError(t, err)
-				assert.Equal(t, want, string(stored.Value))
-			}
-			assert.NoError(t, first.Close())
-		})
-	}
-}
-
 // A second job at the same address gets an InUseError and does not disturb the first.
 func TestStoreInUse(t *testing.T) {
 	for kind, store := range stores(t) {

@@ -75,7 +75,6 @@ type Server struct {
 	mu       sync.Mutex
 	sessions map[net.Conn]*session // nil values for connections in the handshake
 	clients  int                   // number of non-nil sessions
-	draining bool
 }
 
 // Serve listens on addr ("host:port"; an empty host means all interfaces, port
@@ -164,24 +163,12 @@ func (s *Server) shutdown() error {
 			s.wg.Go(session.shutdown)
 		}
 	}
-	if err := s.listener.Close(); !errors.Is(err, net.ErrClosed) { // see StopAccepting
-		return err
-	}
-	return nil
-}
-
-// StopAccepting closes the listener so that another server can use the port. Existing clients stay
-// connected.
-func (s *Server) StopAccepting() {
-	s.mu.Lock()
-	s.draining = true
-	s.mu.Unlock()
-	s.listener.Close()
+	return s.listener.Close()
 }
 
 func (s *Server) isClosing() bool { return isDone(s.table.closed) }
 
-// acceptLoop accepts connections until Close or StopAccepting.
+// acceptLoop accepts connections until Close.
 func (s *Server) acceptLoop() {
 	for backoff := time.Millisecond; ; {
 		conn, err := s.listener.Accept()
@@ -280,7 +267,7 @@ func (s *Server) admit(sess *session) (last frame, err error) {
 		}
 	}
 	switch peer := sess.client; {
-	case s.isClosing() || s.draining && peer.Attempt == 0:
+	case s.isClosing():
 		return frame{op: opClosed}, ErrClosed
 	case peer.Probe:
 		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, fmt.Errorf("identity probe from %s", peer.label())
