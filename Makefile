@@ -83,6 +83,11 @@ etcd: # installs etcd for package etcdtest
 
 test-etcd test-faults: export PATH := $(PATH):$(TOOLS)/etcd/bin
 
+.PHONY: test-membership
+test-membership: ## simulate 100,000 fault schedules of the membership protocol, and replace 1,000 ranks
+	$(GO) test -count 1 -v -run Simulation ./internal/membership -schedules 100000
+	$(GO) test -count 1 -v -run StoreSizeIsConstant ./allreduce
+
 .PHONY: test-etcd
 test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
 	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...

@@ -26,6 +26,7 @@ jobs:
           - lint
           - generate-check
           - cross
+          - test-membership
           - test-etcd
           - test-install
           - test-cuda

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	schedules = flag.Int("schedules", 1500, "number of simulated schedules")
+	schedules = flag.Int("schedules", 1000, "number of simulated schedules")
 	firstSeed = flag.Int("first-seed", 0, "seed of the first simulated schedule")
 )
 

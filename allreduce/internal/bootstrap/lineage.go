@@ -117,7 +117,7 @@ func (m *Mesh) Split(ctx context.Context, name string, ranks []int) (*Mesh, erro
 	child := newMesh(gen, m.inherit(gen))
 	child.node, child.cfg.MinSize, child.links.excluded = node, 0, m.links.excluded
 	if err := child.establish(ctx, m); err != nil {
-		return nil, errors.Join(err, child.Close(nil))
+		return nil, errors.Join(&attemptError{"subgroup", err}, child.Close(nil))
 	}
 	return child, nil
 }
@@ -230,7 +230,7 @@ func (r *recovery) run(ctx context.Context) (*Mesh, error) {
 		_ = m.Close(nil) // err is more informative
 		abort := r.gen.State().Abort
 		if ctx.Err() != nil || r.isOwnFault(err, abort) {
-			return nil, &attemptError{r.gen.Generation, err}
+			return nil, &attemptError{fmt.Sprint("generation ", r.gen.Generation), err}
 		}
 		r.failures++
 		vote := membership.Vote{Exclude: r.resolveLinkFailure(abort)}
@@ -249,12 +249,12 @@ func (r *recovery) run(ctx context.Context) (*Mesh, error) {
 // An attemptError is the failure of a generation that the caller never sees. It matches the sentinel
 // errors of its cause but hides its RankError, whose rank the caller would misinterpret.
 type attemptError struct {
-	generation int
-	cause      error
+	group string
+	cause error
 }
 
 func (e *attemptError) Error() string {
-	return fmt.Sprintf("connect generation %d: %v", e.generation, e.cause)
+	return fmt.Sprintf("connect %s: %v", e.group, e.cause)
 }
 func (e *attemptError) Is(target error) bool { return errors.Is(e.cause, target) }
 

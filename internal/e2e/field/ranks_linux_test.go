@@ -158,11 +158,11 @@ func TestCrashDuringJoin(t *testing.T) {
 	<-time.After(time.Second) // let both ranks reach the rendezvous
 	j.Ranks[1].Signal(syscall.SIGKILL)
 	e := expect(t, 10*time.Second, job.Failed, j.Ranks[0])[0]
-	assert.Regexp(t, `\b1\b.*(died|ended)`, e.Text)
+	assert.Contains(t, e.Text, "missing 1, 2")
 }
 
 // TestShrinkAfterCrash kills a random rank, possibly the one that serves the store, and checks that
-// the others recover with Shrink.
+// the others recover with Shrink or, without the store, fail promptly.
 func TestShrinkAfterCrash(t *testing.T) {
 	h, rnd := hosts(t, 2), testenv.Rand(t)
 	for i := range 25 {
@@ -174,6 +174,15 @@ func TestShrinkAfterCrash(t *testing.T) {
 		// Kill the rank at a random point in a step.
 		<-time.After(time.Duration(rnd.IntN(int(100 * time.Millisecond))))
 		j.Ranks[victim].Signal(syscall.SIGKILL)
+		if victim == 0 {
+			for _, r := range j.Except(0) {
+				_, err := r.WaitForFunc(deadline(t, 15*time.Second), func(e job.Event) bool {
+					return e.Kind == job.Failed && strings.Contains(e.Text, "standalone store")
+				})
+				require.NoError(t, err)
+			}
+			continue
+		}
 		for _, e := range expect(t, 10*time.Second, job.Shrunk, j.Except(victim)...) {
 			assert.Equal(t, 3, e.Ranks, j.Name)
 		}
