@@ -425,9 +425,9 @@ type noRouteDriver struct {
 	rank int
 }
 
-func (w noRouteDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
-	tr, err := w.Driver.Open(ctx, id)
-	if err == nil && id.Rank == w.rank {
+func (d noRouteDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if err == nil && id.Rank == d.rank {
 		tr = noRouteTransport{tr}
 	}
 	return tr, err

@@ -36,7 +36,7 @@ func TestAvailable(t *testing.T) {
 			"sys/fs/cgroup/a/memory.stat":      "anon 5\nfile 1610612736\nactive_file 536870912\ninactive_file 536870912\nslab_reclaimable 0\n",
 			"sys/fs/cgroup/a/b/memory.max":     "max\n",
 			"sys/fs/cgroup/a/b/memory.current": "7\n",
-		}, 2 * gib, "4 GiB that /sys/fs/cgroup/a/memory.max"},
+		}, 2 * gib, "4 GiB allowed by /sys/fs/cgroup/a/memory.max"},
 		{"cgroup v1", map[string]string{
 			"proc/meminfo":        meminfo,
 			"proc/self/mountinfo": v1,

@@ -143,12 +143,12 @@ func (f *Flow) freeSlots() {
 			}
 		}
 	}
-	for slot, consumer := range users {
-		if len(consumer) == 0 {
+	for slot, consumers := range users {
+		if len(consumers) == 0 {
 			continue
 		}
-		last := consumer[len(consumer)-1]
-		for _, i := range consumer {
+		last := consumers[len(consumers)-1]
+		for _, i := range consumers {
 			if i != last {
 				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
 			}

@@ -101,11 +101,11 @@ func (c comparison) diff(got, want []byte, operands ...[]byte) error {
 		if g == w || !exact && isNaN(part, g) && isNaN(part, w) {
 			continue
 		}
-		var of []uint64
+		var inputs []uint64
 		for _, x := range operands {
-			of = append(of, bitsAt(part, x, i))
+			inputs = append(inputs, bitsAt(part, x, i))
 		}
-		return fmt.Errorf("element %d: %#x gave %#x, want %#x", i*part.Size()/c.typ.Size(), of, g, w)
+		return fmt.Errorf("element %d: %#x gave %#x, want %#x", i*part.Size()/c.typ.Size(), inputs, g, w)
 	}
 	return nil
 }

@@ -50,7 +50,8 @@ func convertArbench(in io.Reader, out io.Writer, template row) error {
 			return fmt.Errorf("arbench JSON: size %d: no p50_us", r.Size)
 		}
 		fmt.Fprintf(out, "%s,%s,%d,%d,%d,%.2f,%.2f,%.2f,%d,%.2f,%.2f\n",
-			result.Library, result.Config, result.Ranks, result.Bytes, result.Iters, result.Min, result.Median, result.P99, result.Wrong, r.InPlace.Time, r.CPU)
+			result.Library, result.Config, result.Ranks, result.Bytes, result.Iters,
+			result.Min, result.Median, result.P99, result.Wrong, r.InPlace.Time, r.CPU)
 	}
 	if len(file.Errors) > 0 {
 		return fmt.Errorf("arbench reported: %s", file.Errors[0])
