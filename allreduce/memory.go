@@ -42,7 +42,8 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 const maxAlloc = math.MaxInt / 2
 
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
-// returns [ErrInvalid] if a started or persistent request of any group uses x.
+// returns [ErrInvalid] if a started or persistent request of any group uses x. A blocking call on a
+// group other than g is not detected, and must have returned.
 //
 // g may be any group, open or closed; pass the one that used x last. Free waits for a running
 // operation of g and deregisters the memory from it. Other open groups that used x keep its pages
@@ -85,7 +86,7 @@ func (g *Group) Alloc(n int) (_ *Buffer, err error) {
 	}
 	defer g.mu.Unlock()
 	b := &Buffer{g: g}
-	if err = g.err(); err == nil && n > 0 {
+	if err = g.health.Err(); err == nil && n > 0 {
 		b.memory, err = g.buffers.Alloc(n)
 	}
 	if err != nil {
@@ -110,7 +111,9 @@ func (b *Buffer) Close() (err error) {
 	if b.memory.Len() > 0 {
 		err = b.g.free(b.memory)
 	}
-	b.closed.Store(!errors.Is(err, ErrInvalid))
+	if errors.Is(err, ErrInvalid) { // not freed, for example because it is in use
+		b.closed.Store(false)
+	}
 	return err
 }
 
@@ -133,7 +136,7 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 		return nil, err
 	}
 	defer g.mu.Unlock()
-	if err := g.err(); err != nil {
+	if err := g.health.Err(); err != nil {
 		return nil, err
 	}
 	entry, err := g.buffers.Register(m)

@@ -23,8 +23,10 @@ type Work struct {
 // Start validates r, queues it and returns immediately. The requests of a group run one at a time,
 // in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
 // [Group.Do]. The caller must not access the buffers until the work has completed.
+//
+// The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
-	if err := g.accept(&r); err != nil {
+	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
 	return g.enqueue(ctx, &r), nil
@@ -59,7 +61,7 @@ func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		w.err = g.err()
+		w.err = g.health.Err()
 		close(w.done)
 		return w
 	}
@@ -111,7 +113,8 @@ func (q *queue) next() *Work {
 	return q.pending[0]
 }
 
-// finish removes the running work w and reports whether there is more. If not, the queue becomes idle.
+// finish removes the running work w and reports whether there is more. If not, the queue becomes
+// idle.
 func (q *queue) finish(w *Work) (more bool) {
 	heap.Release(w.hold)
 	q.mu.Lock()

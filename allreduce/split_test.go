@@ -116,8 +116,8 @@ func TestGroupsAreIndependent(t *testing.T) {
 						return err
 					}
 				}
-				for i, p := range running {
-					if err := p.Wait(ctx); err != nil || x[i][0] != float32(3*(i+1)) {
+				for i, work := range running {
+					if err := work.Wait(ctx); err != nil || x[i][0] != float32(3*(i+1)) {
 						return fmt.Errorf("group %d: %v, %w", i, x[i], err)
 					}
 				}
@@ -161,7 +161,8 @@ func TestConcurrentGroups(t *testing.T) {
 	}))
 }
 
-// TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank order.
+// TestLocalRank checks LocalRank and LocalSize in a group and in subgroups that reverse the rank
+// order.
 func TestLocalRank(t *testing.T) {
 	leak.Check(t)
 	colors := []int{0, 0, 0, 1, 1}

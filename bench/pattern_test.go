@@ -20,8 +20,8 @@ func floating(t reduce.Type) bool {
 	return slices.Contains([]reduce.Type{reduce.F16, reduce.BF16, reduce.Float32, reduce.Float64}, t)
 }
 
-// pairs calls do with each type and each operator that is defined for it.
-func pairs(do func(typ reduce.Type, op reduce.Op)) {
+// forEachTypeAndOp calls do with each type and each operator that is defined for it.
+func forEachTypeAndOp(do func(typ reduce.Type, op reduce.Op)) {
 	for _, typ := range reduce.Types() {
 		for _, op := range reduce.Ops() {
 			if op.Supports(typ) {
@@ -133,7 +133,7 @@ func rounded(t reduce.Type, v *big.Rat) *big.Rat {
 // TestExpected compares the checker's reference with exact arithmetic.
 func TestExpected(t *testing.T) {
 	const n = 97
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		for ranks := 1; ranks <= 8; ranks++ {
 			p := pattern{typ: typ, op: op, ranks: ranks, seed: uint64(ranks)}
 			inputs := make([][]*big.Rat, ranks)
@@ -142,9 +142,9 @@ func TestExpected(t *testing.T) {
 				p.fill(b, rank, 0)
 				inputs[rank] = values(typ.Component(), b)
 			}
-			k := newChecker(p, n)
-			k.checkReduced(nil, 0, ranks)
-			for i, got := range values(typ.Component(), k.want) {
+			ck := newChecker(p, n)
+			ck.checkReduced(nil, 0, ranks)
+			for i, got := range values(typ.Component(), ck.want) {
 				var in []*big.Rat
 				for rank := range ranks {
 					in = append(in, inputs[rank][i])
@@ -165,8 +165,8 @@ func TestExpected(t *testing.T) {
 // bits.
 func TestExactInAnyOrder(t *testing.T) {
 	const n, ranks = 500, 64
-	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Reducer(typ)
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
+		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		p := pattern{typ: typ, op: op, ranks: ranks, seed: 5}
 		var in [][]byte
@@ -175,16 +175,16 @@ func TestExactInAnyOrder(t *testing.T) {
 			p.fill(in[rank], rank, 0)
 		}
 		forwards, backwards := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Reduce(forwards, 0, in...)
+		reducer.Reduce(forwards, 0, in...)
 		slices.Reverse(in)
-		fold.Reduce(backwards, 0, in...)
+		reducer.Reduce(backwards, 0, in...)
 		for step := 1; step < ranks; step *= 2 {
 			for i := 0; i < ranks; i += 2 * step {
-				fold.Reduce(in[i], 0, in[i], in[i+step])
+				reducer.Reduce(in[i], 0, in[i], in[i+step])
 			}
 		}
 		if string(forwards) != string(backwards) || string(forwards) != string(in[0]) {
-			t.Errorf("%v %v depends on the order", typ, op)
+			t.Errorf("%v %v depends on the reduction order", typ, op)
 		}
 	})
 }
@@ -192,34 +192,34 @@ func TestExactInAnyOrder(t *testing.T) {
 // TestEveryInputAffectsResult checks that omitting one of 16 inputs changes the result.
 func TestEveryInputAffectsResult(t *testing.T) {
 	const n, ranks = 1000, 16
-	pairs(func(typ reduce.Type, op reduce.Op) {
-		fold, err := op.Reducer(typ)
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
+		reducer, err := op.Reducer(typ)
 		require.NoError(t, err)
 		var in [][]byte
 		for rank := range ranks {
 			in = append(in, make([]byte, n*typ.Size()))
 			pattern{typ: typ, op: op, ranks: ranks, seed: 3}.fill(in[rank], rank, 0)
 		}
-		all, most := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
-		fold.Reduce(all, ranks, in...)
-		fold.Reduce(most, ranks, in[1:]...)
-		assert.NotEqual(t, all, most, "%v %v", typ, op)
+		all, allButFirst := make([]byte, n*typ.Size()), make([]byte, n*typ.Size())
+		reducer.Reduce(all, ranks, in...)
+		reducer.Reduce(allButFirst, ranks, in[1:]...)
+		assert.NotEqual(t, all, allButFirst, "%v %v", typ, op)
 	})
 }
 
 // TestPatternVaries checks that inputs differ between ranks and seeds.
 func TestPatternVaries(t *testing.T) {
-	pairs(func(typ reduce.Type, op reduce.Op) {
+	forEachTypeAndOp(func(typ reduce.Type, op reduce.Op) {
 		seen := map[string]string{}
 		for seed := range uint64(3) {
 			for rank := range 5 {
 				b := make([]byte, 64*typ.Size())
 				pattern{typ: typ, op: op, ranks: 5, seed: seed}.fill(b, rank, 0)
-				who := fmt.Sprintf("seed %d rank %d", seed, rank)
+				label := fmt.Sprintf("seed %d rank %d", seed, rank)
 				if other, ok := seen[string(b)]; ok {
-					t.Errorf("%v %v: %s and %s have the same input", typ, op, who, other)
+					t.Errorf("%v %v: %s and %s have the same input", typ, op, label, other)
 				}
-				seen[string(b)] = who
+				seen[string(b)] = label
 			}
 		}
 	})

@@ -18,8 +18,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")
 
-// golden compares got with testdata/name.
-func golden(t *testing.T, name string, got []byte) {
+// checkGolden compares got with testdata/name.
+func checkGolden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
 	if *update {
@@ -51,12 +51,12 @@ func sampleReport(ranks int) *Report {
 	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
 	r.Args, r.Env = []string{"arbench", "-J", "r.json"}, []string{"GOMAXPROCS=2"}
 	add := func(collective Collective, size int, typ, op string, micros float64, wrong *int64) {
-		place := func(micros float64) Measurement {
+		measurement := func(micros float64) Measurement {
 			alg := algorithmBandwidth(size, micros)
 			return Measurement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
 		}
 		r.Add(Result{
-			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: place(micros), InPlace: place(micros / 2),
+			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: measurement(micros), InPlace: measurement(micros / 2),
 			Iterations: 20, Collective: collective.String(), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
 			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros},
 			Checked:   int64(size) / 2,
@@ -89,8 +89,8 @@ func formatTable(r *Report, width int) []byte {
 }
 
 func TestTable(t *testing.T) {
-	golden(t, "table.txt", formatTable(sampleReport(4), 0))
-	golden(t, "table1.txt", formatTable(sampleReport(1), 0))
+	checkGolden(t, "table.txt", formatTable(sampleReport(4), 0))
+	checkGolden(t, "table1.txt", formatTable(sampleReport(1), 0))
 }
 
 // withPercentiles adds the listed percentiles to r.
@@ -104,8 +104,8 @@ func withPercentiles(r *Report, list ...Percentile) *Report {
 
 // TestNarrowTable checks that lines fit the terminal and that the essential columns remain.
 func TestNarrowTable(t *testing.T) {
-	golden(t, "table80.txt", formatTable(sampleReport(4), 80))
-	golden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
+	checkGolden(t, "table80.txt", formatTable(sampleReport(4), 80))
+	checkGolden(t, "percentiles80.txt", formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 80))
 	full := formatTable(withPercentiles(sampleReport(4), DefaultPercentiles()...), 0)
 	for width := 60; width < 200; width++ {
 		for name, r := range map[string]*Report{"plain": sampleReport(4),
@@ -135,7 +135,7 @@ func TestTableColumns(t *testing.T) {
 			continue
 		}
 		if n := len(strings.Fields(line)); n != 13 {
-			t.Errorf("%d columns in %q", n, line)
+			t.Errorf("%d columns in %q, want 13", n, line)
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestJSON(t *testing.T) {
 	for name, ranks := range map[string]int{"report.json": 4, "report1.json": 1} {
 		var out bytes.Buffer
 		require.NoError(t, WriteJSON(&out, sampleReport(ranks)))
-		golden(t, name, out.Bytes())
+		checkGolden(t, name, out.Bytes())
 		var back Report
 		require.NoError(t, json.Unmarshal(out.Bytes(), &back))
 		var again bytes.Buffer
@@ -187,7 +187,7 @@ func TestJSONNames(t *testing.T) {
 func TestCSV(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, WriteCSV(&out, sampleReport(4)))
-	golden(t, "report.csv", out.Bytes())
+	checkGolden(t, "report.csv", out.Bytes())
 	out.Reset()
 	require.NoError(t, WriteCSV(&out, withPercentiles(sampleReport(4), "p99.9", "max")))
 	if first, _, _ := strings.Cut(out.String(), "\n"); !strings.HasSuffix(first, ",max_us,p99.9_us") ||
@@ -199,7 +199,7 @@ func TestCSV(t *testing.T) {
 func TestReportTotals(t *testing.T) {
 	r := sampleReport(4)
 	if r.OutOfBounds.Count != 14 || r.OutOfBounds.Okay {
-		t.Errorf("out of bounds: %+v", r.OutOfBounds)
+		t.Errorf("out of bounds: %+v, want a count of 14", r.OutOfBounds)
 	}
 	assert.EqualValues(t, (4096+1<<20+128<<20)/2, r.Checked())
 	low := r.Results[3].OutOfPlace.BusBW
@@ -241,6 +241,6 @@ func TestExactIterations(t *testing.T) {
 	}
 	c.Exact = false
 	if timed, _ := c.iterations(big); timed >= 7 {
-		t.Errorf("%d iterations at 1 GiB", timed)
+		t.Errorf("%d iterations at 1 GiB, want fewer than 7", timed)
 	}
 }

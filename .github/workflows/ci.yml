@@ -26,6 +26,8 @@ jobs:
           - lint
           - generate-check
           - cross
+          - test-membership
+          - test-etcd
           - test-install
           - test-cuda
           - test-rdma

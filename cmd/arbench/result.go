@@ -26,14 +26,14 @@ type jobResult struct {
 
 // stoppedCleanly reports whether an unbounded run was interrupted and all ranks exited with status
 // 0.
-func (v *jobResult) stoppedCleanly() bool {
-	return v.endless && v.interrupted() && !slices.ContainsFunc(v.outcomes, func(o outcome) bool { return o.Status != cli.OK })
+func (j *jobResult) stoppedCleanly() bool {
+	return j.endless && j.interrupted() && !slices.ContainsFunc(j.outcomes, func(o outcome) bool { return o.Status != cli.OK })
 }
 
 // status returns arbench's exit status.
-func (v *jobResult) status() int {
+func (j *jobResult) status() int {
 	worst := cli.OK
-	for _, o := range v.outcomes {
+	for _, o := range j.outcomes {
 		switch {
 		case o.report.Usage:
 			return cli.Usage
@@ -41,7 +41,7 @@ func (v *jobResult) status() int {
 			worst = cli.Failed
 		}
 	}
-	if v.interrupted() && !v.stoppedCleanly() {
+	if j.interrupted() && !j.stoppedCleanly() {
 		worst = cli.Failed
 	}
 	return worst
@@ -49,20 +49,20 @@ func (v *jobResult) status() int {
 
 // print writes one line per failure. Ranks killed by a signal come first, as the likely root cause,
 // followed by the distinct reported errors and then any unexplained exits.
-func (v *jobResult) print(w io.Writer) {
-	for _, line := range v.lines() {
+func (j *jobResult) print(w io.Writer) {
+	for _, line := range j.lines() {
 		fmt.Fprintf(w, "arbench: %s\n", line)
 	}
 }
 
-func (v *jobResult) lines() []string {
-	if v.stoppedCleanly() {
+func (j *jobResult) lines() []string {
+	if j.stoppedCleanly() {
 		return nil
 	}
-	if v.interrupted() {
+	if j.interrupted() {
 		return []string{"interrupted"}
 	}
-	for _, o := range v.outcomes {
+	for _, o := range j.outcomes {
 		if o.report.Usage {
 			return []string{o.report.Error}
 		}
@@ -70,27 +70,27 @@ func (v *jobResult) lines() []string {
 			return []string{"standard output was closed (broken pipe)"}
 		}
 	}
-	return slices.Concat(v.killed(), v.reported(), v.unexplained())
+	return slices.Concat(j.describeKilled(), j.describeReported(), j.describeUnexplained())
 }
 
-// killed describes the ranks killed by a signal that arbench did not send.
-func (v *jobResult) killed() (lines []string) {
-	for _, o := range v.outcomes {
+// describeKilled describes the ranks killed by a signal that arbench did not send.
+func (j *jobResult) describeKilled() (lines []string) {
+	for _, o := range j.outcomes {
 		if o.Signal == 0 || o.Stopped {
 			continue
 		}
 		line := fmt.Sprintf("rank %d (pid %d) %s", o.Rank, o.PID, o.Describe())
-		if during := v.during(); during != "" {
-			line += " during " + during
+		if op := j.failedOperation(); op != "" {
+			line += " during " + op
 		}
 		lines = append(lines, line)
 	}
 	return lines
 }
 
-// during returns the first failed collective that any rank reported, or "".
-func (v *jobResult) during() string {
-	for _, o := range v.outcomes {
+// failedOperation returns the first failed collective that any rank reported, or "".
+func (j *jobResult) failedOperation() string {
+	for _, o := range j.outcomes {
 		if o.report.During != "" {
 			return o.report.During
 		}
@@ -98,27 +98,27 @@ func (v *jobResult) during() string {
 	return ""
 }
 
-// reported returns one line per distinct reported error.
-func (v *jobResult) reported() (lines []string) {
+// describeReported returns one line per distinct reported error.
+func (j *jobResult) describeReported() (lines []string) {
 	var texts []string
-	of := map[string][]int{}
-	for _, o := range v.outcomes {
+	ranksByError := map[string][]int{}
+	for _, o := range j.outcomes {
 		if text := o.report.Error; text != "" {
-			if of[text] == nil {
+			if ranksByError[text] == nil {
 				texts = append(texts, text)
 			}
-			of[text] = append(of[text], o.Rank)
+			ranksByError[text] = append(ranksByError[text], o.Rank)
 		}
 	}
 	for _, text := range texts {
-		lines = append(lines, fmt.Sprintf("%s: %s", formatRanks(of[text]), text))
+		lines = append(lines, fmt.Sprintf("%s: %s", formatRanks(ranksByError[text]), text))
 	}
 	return lines
 }
 
-// unexplained describes the ranks that failed without reporting an error.
-func (v *jobResult) unexplained() (lines []string) {
-	for _, o := range v.outcomes {
+// describeUnexplained describes the ranks that failed without reporting an error.
+func (j *jobResult) describeUnexplained() (lines []string) {
+	for _, o := range j.outcomes {
 		switch {
 		case o.report.Error != "":
 		case o.Stopped && o.Status != 0:

@@ -17,6 +17,7 @@ var allowedImports = map[string][]string{
 	"internal/hostinfo":  {},
 	"internal/hostlist":  {},
 	"internal/env":       {},
+	"internal/etcdtest":  {},
 	"internal/leak":      {},
 	"internal/testenv":   {},
 	"internal/testhosts": {"internal/testenv"},
@@ -35,6 +36,7 @@ var allowedImports = map[string][]string{
 	"internal/reducetest":       {"mem", "reduce", "internal/testenv"},
 	"internal/launcher":         {"internal/hostinfo", "internal/hostlist"},
 	"rendezvous":                {"internal/auth", "internal/connlimit", "internal/env", "internal/hostinfo", "internal/launcher"},
+	"rendezvous/etcd":           {"rendezvous", "internal/runclock"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/leak"},
 	"transport":                 {"mem"},
 	"transport/transporttest":   {"mem", "transport", "internal/leak", "internal/testenv"},
@@ -49,7 +51,7 @@ var allowedImports = map[string][]string{
 	"cuda":               {"mem", "reduce", "transport"},
 
 	// Execution engine and main API.
-	"internal/membership":       {"rendezvous"},
+	"internal/membership":       {"rendezvous", "internal/hostinfo"},
 	"internal/engine/trace":     {},
 	"internal/engine/job":       {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
 	"internal/engine/staging":   {"mem", "reduce", "transport", "internal/engine/job", "internal/engine/trace"},
@@ -58,6 +60,10 @@ var allowedImports = map[string][]string{
 		"internal/engine/trace", "internal/engine/staging",
 		"internal/engine/intranode"},
 	"allreduce/internal/errs": {},
+	"allreduce/internal/health": {"allreduce/internal/errs", "internal/membership", "rendezvous", "transport", "reduce",
+		"internal/engine/intranode", "internal/schedule", "internal/wire"},
+	"allreduce/internal/bootstrap": {"allreduce/internal/errs", "allreduce/internal/health", "internal/membership", "rendezvous",
+		"transport", "mem", "pipeline", "placement", "internal/engine/intranode", "internal/program", "internal/tuner", "internal/wire", "internal/runclock"},
 	"allreduce/internal/buffers": {"allreduce/internal/errs", "mem", "transport",
 		"internal/engine/intranode", "internal/engine/job", "internal/engine/staging"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
@@ -67,6 +73,7 @@ var allowedImports = map[string][]string{
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",
 
 		"allreduce/internal/errs", "allreduce/internal/buffers", "allreduce/internal/planner",
+		"allreduce/internal/bootstrap", "allreduce/internal/health",
 		"transport/inproc", "transport/shm", "transport/tcp", "verbs", "internal/env", "internal/locality", "internal/wire"},
 
 	// Benchmarks and commands.
@@ -111,11 +118,12 @@ var allowedImports = map[string][]string{
 	"deploy/ringsched/test":         {"deploy/ringsched/controlplane", "placement", "placement/render"},
 
 	// End-to-end tests.
-	"internal/e2e/job":    {"allreduce", "reduce", "internal/testhosts"},
-	"internal/e2e/field":  {},
-	"internal/e2e/racks":  {},
-	"internal/e2e/slurm":  {},
-	"internal/e2e/faults": {"internal/testhosts", "internal/e2e/job"},
+	"internal/e2e/job":      {"allreduce", "reduce", "internal/testhosts"},
+	"internal/e2e/field":    {},
+	"internal/e2e/racks":    {},
+	"internal/e2e/slurm":    {},
+	"internal/e2e/torchrun": {},
+	"internal/e2e/faults":   {"internal/testhosts", "internal/e2e/job"},
 }
 
 // anything is a wildcard that allows every import.
@@ -123,25 +131,28 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
-	"allreduce/internal/buffers": {"internal/program", "internal/schedule"},
-	"allreduce/internal/planner": {"placement"},
-	"cuda":                       {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
-	"bench":                      {"transport", "transport/inproc"},
-	"pipeline":                   {"transport/inproc"},
-	"sim":                        {"sim/workload"},
-	"sim/kube":                   {"sim/workload"},
-	"sim/policy":                 {"sim/workload"},
-	"sim/remote":                 {"sim/policy"},
-	"internal/e2e/field":         {"internal/e2e/job"},
-	"internal/e2e/racks":         {"internal/tuner", "placement"},
-	"internal/e2e/slurm":         {"allreduce", "placement", "placement/render"},
-	"transport/tcp":              {"mem", "internal/auth", "internal/wire"},
-	"transport/transporttest":    {"transport/inproc"},
-	"verbs":                      {"transport/tcp"},
+	"allreduce/internal/buffers":   {"internal/program", "internal/schedule"},
+	"allreduce/internal/bootstrap": {"transport/tcp"},
+	"allreduce/internal/planner":   {"placement"},
+	"cuda":                         {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
+	"bench":                        {"transport", "transport/inproc"},
+	"pipeline":                     {"transport/inproc"},
+	"sim":                          {"sim/workload"},
+	"sim/kube":                     {"sim/workload"},
+	"sim/policy":                   {"sim/workload"},
+	"sim/remote":                   {"sim/policy"},
+	"internal/e2e/field":           {"internal/e2e/job"},
+	"internal/e2e/racks":           {"internal/tuner", "placement"},
+	"internal/e2e/slurm":           {"allreduce", "placement", "placement/render"},
+	"internal/e2e/torchrun":        {"allreduce", "reduce", "rendezvous"},
+	"transport/tcp":                {"mem", "internal/auth", "internal/wire"},
+	"transport/transporttest":      {"transport/inproc"},
+	"verbs":                        {"transport/tcp"},
 }
 
 // testSupport lists the packages that any test may import.
 var testSupport = []string{
+	"internal/etcdtest",
 	"internal/leak",
 	"internal/testenv",
 	"internal/testhosts",

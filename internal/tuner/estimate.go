@@ -33,8 +33,8 @@ func newEstimate(p *Profile, q *Query) *estimate {
 }
 
 // Depth returns the number of sub-chunks to keep in flight per connection, given the number of
-// ranks on each host. Four absorb brief delays of a rank. If CPUs are oversubscribed, two are
-// faster because they cause fewer cache misses.
+// ranks on each host. A depth of 4 absorbs brief delays of a rank. If CPUs are oversubscribed, a
+// depth of 2 is faster because it causes fewer cache misses.
 func (p *Profile) Depth(hosts []int) int {
 	if slices.Max(hosts) > p.Cores {
 		return 2
@@ -196,9 +196,9 @@ func (e *estimate) halvingDoubling() int64 {
 		e.reduceTime(e.remoteBytes()) + e.remainderTime()
 }
 
-// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go to the
-// nearest partners, so they stay inside a domain whose size is a power of two. The boundary of any
-// other domain can separate partners in every round.
+// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go
+// to the nearest partners, so they stay inside a domain whose size is a power of two. The boundary
+// of any other domain can separate partners in every round.
 func (e *estimate) halvingTraffic(b bottleneck) int64 {
 	bytes := 2 * e.n / e.ranks * (e.ranks - b.ranks)
 	if b.ranks&(b.ranks-1) != 0 {

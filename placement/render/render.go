@@ -140,15 +140,15 @@ func Targets() []Target {
 // unknown, or if information that the target requires is missing or invalid.
 func Render(target string, h *placement.Hint, p *Program) (*Result, error) {
 	targets := Targets()
-	at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == target })
-	if at < 0 {
+	i := slices.IndexFunc(targets, func(t Target) bool { return t.Name == target })
+	if i < 0 {
 		var names []string
 		for _, t := range targets {
 			names = append(names, t.Name)
 		}
 		return nil, fmt.Errorf("render: unknown target %q; want one of %s", target, strings.Join(names, ", "))
 	}
-	t := targets[at]
+	t := targets[i]
 	if t.Kubernetes {
 		if err := validateKubernetes(h, p); err != nil {
 			return nil, err
@@ -192,9 +192,9 @@ func validateKubernetes(h *placement.Hint, p *Program) error {
 				"want a name such as nvidia.com/gpu and a quantity such as 1, 500m or 16Gi", name, q)
 		}
 	}
-	for _, w := range h.Levels {
-		if w.Label != "" && !labelKey.MatchString(w.Label) {
-			return fmt.Errorf("render: level %s has invalid label key %q", w.Name, w.Label)
+	for _, pref := range h.Levels {
+		if pref.Label != "" && !labelKey.MatchString(pref.Label) {
+			return fmt.Errorf("render: level %s has invalid label key %q", pref.Name, pref.Label)
 		}
 	}
 	return nil

@@ -75,9 +75,9 @@ type gang struct {
 	deadline sim.Time               // time to fall back to the next level
 }
 
-func newGang(a *sim.JobState) *gang {
+func newGang(j *sim.JobState) *gang {
 	// Kubernetes limits user-defined priorities to 1e9.
-	return &gang{JobState: a, priority: int32(max(math.MinInt32, min(math.Round(a.Priority), 1e9)))}
+	return &gang{JobState: j, priority: int32(max(math.MinInt32, min(math.Round(j.Priority), 1e9)))}
 }
 
 // buildObjects builds the pod group and pods for a new submission.
@@ -92,14 +92,14 @@ func (g *gang) buildObjects() {
 	g.group.Spec.DisruptionMode = &schedulingv1beta1.DisruptionMode{All: &schedulingv1beta1.AllDisruptionMode{}}
 	g.group.Spec.Priority = &g.priority
 	g.pods = make([]*v1.Pod, g.GPUs)
-	each := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
+	perPod := v1.ResourceRequirements{Requests: resources(1, g.CPUs, g.MemoryGB)}
 	for i := range g.pods {
 		p := &v1.Pod{ObjectMeta: meta(fmt.Sprintf("%s-%d", name, i))}
 		p.Spec = v1.PodSpec{
 			SchedulerName:   v1.DefaultSchedulerName,
 			Priority:        &g.priority,
 			SchedulingGroup: &v1.PodSchedulingGroup{PodGroupName: &name},
-			Containers:      []v1.Container{{Name: "rank", Resources: each}},
+			Containers:      []v1.Container{{Name: "rank", Resources: perPod}},
 		}
 		g.pods[i] = p
 	}

@@ -38,12 +38,12 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 	trace, err := workload.Generate(s.workload, c.GPUs())
 	require.NoError(t, err)
 	setup := &policy.Setup{Cluster: c, Costs: s.costs(c), Seed: 5, Customize: (&policy.Overrides{Hints: s.hints}).Apply}
-	p, err := policy.New(s.policy, setup)
+	scheduler, err := policy.New(s.policy, setup)
 	require.NoError(t, err)
 	digest := sha256.New()
 	result, err := sim.Run(t.Context(), sim.Config{
 		Cluster:    c,
-		Scheduler:  p,
+		Scheduler:  scheduler,
 		Costs:      setup.Costs,
 		Submitters: []sim.Submitter{trace.Submitter()},
 		Seed:       5,
@@ -63,18 +63,18 @@ func (s simulation) run(t *testing.T) (*sim.Result, [32]byte) {
 func forEachPolicy(t *testing.T, test func(t *testing.T, spec string)) {
 	server := httptest.NewServer(http.HandlerFunc(firstNode))
 	defer server.Close()
-	for _, r := range policy.Definitions() {
-		if r.New == nil {
+	for _, def := range policy.Definitions() {
+		if def.New == nil {
 			continue // runs in a subprocess
 		}
-		spec := r.Name
+		spec := def.Name
 		switch spec {
 		case "extender":
 			spec += ",url=" + server.URL
 		case "auto":
 			spec += ",candidates=fifo-backfill/srtf,loads=0/1.2,every=12h"
 		}
-		t.Run(r.Name, func(t *testing.T) { test(t, spec) })
+		t.Run(def.Name, func(t *testing.T) { test(t, spec) })
 	}
 }
 
@@ -131,10 +131,10 @@ func TestInvariants(t *testing.T) {
 			}}
 			result, log := s.run(t)
 			served := sim.Time(0)
-			for _, o := range result.Jobs {
-				served += o.GPUTime
-				if o.JCT() < o.Duration && o.MaxGPUs() == o.GPUs {
-					t.Errorf("job %d: ideal run time %v exceeds JCT %v", o.ID, o.Duration, o.JCT())
+			for _, jr := range result.Jobs {
+				served += jr.GPUTime
+				if jr.JCT() < jr.Duration && jr.MaxGPUs() == jr.GPUs {
+					t.Errorf("job %d: ideal run time %v exceeds JCT %v", jr.ID, jr.Duration, jr.JCT())
 				}
 			}
 			assert.LessOrEqual(t, served, result.End*sim.Time(result.GPUs))
@@ -174,20 +174,20 @@ func TestFIFO(t *testing.T) {
 func TestTermination(t *testing.T) {
 	c, err := sim.Uniform(1, 4, sim.FlatNetwork(10))
 	require.NoError(t, err)
-	ends := func(spec string) (parts []float64) {
-		p, err := policy.New(spec, &policy.Setup{
+	stopFractions := func(spec string) (fractions []float64) {
+		scheduler, err := policy.New(spec, &policy.Setup{
 			Cluster:   c,
 			Costs:     ring(c),
 			Customize: (&policy.Overrides{Termination: "loss=0.002"}).Apply,
 		})
 		require.NoError(t, err)
 		for id := range 20 {
-			parts = append(parts, p.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
+			fractions = append(fractions, scheduler.(sim.Terminator).StopFraction(&sim.Job{ID: id}))
 		}
-		return parts
+		return fractions
 	}
-	assert.Contains(t, ends("fifo"), 0.4)
-	assert.Equal(t, ends("fifo"), ends("auto"))
+	assert.Contains(t, stopFractions("fifo"), 0.4)
+	assert.Equal(t, stopFractions("fifo"), stopFractions("auto"))
 }
 
 // TestBandwidthPlacementOnLargeNode checks that the GPU subset search is bounded.
@@ -195,13 +195,13 @@ func TestBandwidthPlacementOnLargeNode(t *testing.T) {
 	links := slices.Repeat([][]float64{slices.Repeat([]float64{1}, 40)}, 40)
 	c, err := sim.New(sim.FlatNetwork(10), []sim.Node{{Name: "n", GPUs: 40, Links: links}})
 	require.NoError(t, err)
-	p, err := policy.New("fifo", &policy.Setup{
+	scheduler, err := policy.New("fifo", &policy.Setup{
 		Cluster:   c,
 		Costs:     ring(c),
 		Customize: (&policy.Overrides{Placement: "bandwidth"}).Apply,
 	})
 	require.NoError(t, err)
-	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: p, Submitters: []sim.Submitter{
+	result, err := sim.Run(t.Context(), sim.Config{Cluster: c, Scheduler: scheduler, Submitters: []sim.Submitter{
 		submit(&sim.Job{GPUs: 8, Duration: time.Hour}, &sim.Job{ID: 1, GPUs: 20, Duration: time.Hour})}})
 	require.NoError(t, err)
 	assert.Equal(t, time.Hour, result.End)
@@ -233,7 +233,7 @@ func TestBlox(t *testing.T) {
 		require.NoError(t, err)
 		trace, err := workload.Generate(workload.Spec{Mix: "blox", Load: 8, Jobs: 22356}, c.GPUs())
 		require.NoError(t, err)
-		p, err := policy.New(name, &policy.Setup{
+		scheduler, err := policy.New(name, &policy.Setup{
 			Cluster:   c,
 			Costs:     &sim.Constant{Cluster: c},
 			Emulate:   "blox",
@@ -242,15 +242,15 @@ func TestBlox(t *testing.T) {
 		require.NoError(t, err)
 		result, err := sim.Run(t.Context(), sim.Config{
 			Cluster:    c,
-			Scheduler:  p,
+			Scheduler:  scheduler,
 			Submitters: []sim.Submitter{trace.Submitter()},
 			Quantum:    300 * time.Second,
 		})
 		require.NoError(t, err)
-		tracked := slices.DeleteFunc(result.Jobs, func(o sim.JobResult) bool { return o.ID < 1000 || o.ID > 2000 })
+		tracked := slices.DeleteFunc(result.Jobs, func(jr sim.JobResult) bool { return jr.ID < 1000 || jr.ID > 2000 })
 		sum := 0.0
-		for _, o := range tracked {
-			sum += o.JCT().Seconds()
+		for _, jr := range tracked {
+			sum += jr.JCT().Seconds()
 		}
 		assert.InDelta(t, want, sum/float64(len(tracked)), 0.0001, spec)
 	}

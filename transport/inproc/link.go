@@ -32,7 +32,7 @@ func newLink(cfg *Config, dialer, acceptor *Conn) *link {
 	return l
 }
 
-// direction returns the direction that carries requests of kind h from ends[side].
+// direction returns the direction that carries requests of the given kind from ends[side].
 func (l *link) direction(side int, kind opKind) *direction {
 	if kind == opRecv {
 		side = 1 - side
@@ -54,13 +54,13 @@ func (l *link) fail(side int, local, remote error) {
 func (l *link) progress(now time.Time) {
 	for i := range l.dirs {
 		if !l.dirs[i].advance(now) {
-			l.truncated()
+			l.failTruncated()
 		}
 	}
 }
 
-// truncated fails the link with ErrTruncated.
-func (l *link) truncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
+// failTruncated fails the link with ErrTruncated.
+func (l *link) failTruncated() { l.fail(0, transport.ErrTruncated, transport.ErrTruncated) }
 
 // nextArrival returns the earliest time at which progress can deliver a message.
 func (l *link) nextArrival() (at time.Time, ok bool) {
@@ -72,7 +72,7 @@ func (l *link) nextArrival() (at time.Time, ok bool) {
 	return at, ok
 }
 
-// alive reports whether both directions still work.
+// alive reports whether neither direction has failed.
 func (l *link) alive() bool {
 	return l.dirs[0].err(opSend) == nil && l.dirs[1].err(opSend) == nil
 }

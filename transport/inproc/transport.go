@@ -13,7 +13,7 @@ import (
 )
 
 // Transport implements [transport.Transport] and [transport.SharedMemory] for one rank of a
-// Network. Only Wake, Close and Kill may be called concurrently with other methods.
+// Network. Only Wake, Close, Kill, Dial and Ping may be called concurrently with other methods.
 type Transport struct {
 	job *job
 	id  transport.Identity
@@ -91,19 +91,27 @@ func (t *Transport) Dial(ctx context.Context, addr string, peer transport.Peer) 
 			return nil, fail(ctx.Err())
 		}
 	}
-	o := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
+	req := dialRequest{from: t, lane: peer.Lane, result: make(chan dialResult, 1)}
 	select {
-	case l.dials <- o:
+	case l.dials <- req:
 	case <-l.closed:
 		return nil, fail(fmt.Errorf("%w: the listener is closed", transport.ErrPeerLost))
 	case <-ctx.Done():
 		return nil, fail(ctx.Err())
 	}
-	a := <-o.result
-	if a.err != nil {
-		return nil, fail(a.err)
+	res := <-req.result
+	if res.err != nil {
+		return nil, fail(res.err)
 	}
-	return a.conn, nil
+	return res.conn, nil
+}
+
+// Ping implements [transport.Pinger].
+func (t *Transport) Ping(_ context.Context, _ string, rank int) error {
+	if l, _ := t.job.listener(rank); l != nil && l.t.isClosed() {
+		return opError("ping", rank, transport.ErrPeerClosed)
+	}
+	return nil
 }
 
 // Wake makes the current or the next Wait return.

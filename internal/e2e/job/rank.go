@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -67,6 +68,7 @@ func (r *rank) handleSignals() {
 					b[i] = 1
 				}
 				ballast = append(ballast, b)
+				runtime.KeepAlive(ballast)
 			}
 		}
 	}()
@@ -198,7 +200,9 @@ func (r *rank) syncStep(g *allreduce.Group, step *int) error {
 	}
 	at := []int64{int64(*step)}
 	err := allreduce.AllReduce(context.Background(), g, at, reduce.Max)
-	*step = int(at[0])
+	if err == nil { // otherwise the buffer is undefined
+		*step = int(at[0])
+	}
 	return err
 }
 

@@ -75,15 +75,33 @@ func (t *Transport) SendHello(ctx context.Context, nc net.Conn, peer transport.P
 		if err := readFull(nc, b[:1]); err != nil {
 			return err
 		}
-		switch v := wire.HelloStatus(b[0]); v {
+		switch status := wire.HelloStatus(b[0]); status {
 		case wire.Accepted:
 			return nil
 		case wire.ListenerClosed:
-			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, v)
+			return fmt.Errorf("%w: %v", transport.ErrPeerClosed, status)
 		default:
-			return fmt.Errorf("handshake rejected: %v", v)
+			return fmt.Errorf("handshake rejected: %v", status)
 		}
 	})
+}
+
+// pingLane marks a hello that the mux answers by itself.
+const pingLane = FirstDivertedLane - 1
+
+// SendPing implements transport.Pinger, given the result of dialing and authenticating to rank.
+func (t *Transport) SendPing(ctx context.Context, rank int, nc net.Conn, err error) error {
+	if err == nil {
+		defer nc.Close()
+		err = t.SendHello(ctx, nc, transport.Peer{Rank: rank, Lane: pingLane})
+	}
+	switch {
+	case err == nil:
+		return nil
+	case ctx.Err() == nil && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, transport.ErrPeerLost)):
+		err = fmt.Errorf("%w: %w", transport.ErrPeerClosed, err)
+	}
+	return t.OpError("ping", rank, err)
 }
 
 // withContext calls do and interrupts its I/O on nc when ctx is done. On error, nc is closed.

@@ -47,7 +47,7 @@ type Config struct {
 const FirstDivertedLane = 1 << 30
 
 // Transport holds the connections of one rank. It implements transport.Transport except for Listen
-// and Dial. One goroutine, the owner, drives it; others may call only Close and Wake.
+// and Dial. One goroutine, the owner, drives it; others may only connect, Close and Wake.
 type Transport struct {
 	cfg Config
 	id  transport.Identity
@@ -164,7 +164,7 @@ func (t *Transport) Kill() {
 	l := t.listener
 	t.mu.Unlock()
 	if l != nil {
-		l.shutdown(func(a incomingConn) { a.Close() })
+		l.shutdown(func(in incomingConn) { in.Close() })
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

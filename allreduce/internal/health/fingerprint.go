@@ -1,0 +1,91 @@
+package health
+
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// CheckFingerprint returns an error if the fingerprint received from peer differs from this rank's.
+func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
+	theirs, err := wire.ParseFingerprint(received)
+	if err != nil {
+		err = fmt.Errorf("%w: %w", transport.ErrProtocol, err)
+		return m.Blame(peer, fmt.Errorf("%w: %w", transport.ErrProtocol, err))
+	}
+	mine, err := wire.ParseFingerprint(own)
+	if err != nil || mine == theirs {
+		return err
+	}
+	return mismatchError(m.gen.Self, mine, peer, theirs)
+}
+
+// mismatchError returns an errs.ErrMismatch that describes the calls of both ranks.
+func mismatchError(rank int, own wire.Fingerprint, peer int, theirs wire.Fingerprint) error {
+	return fmt.Errorf("%w: rank %d called %s, rank %d called %s; they differ in %s",
+		errs.ErrMismatch, rank, describeCall(own), peer, describeCall(theirs), firstDifference(own, theirs))
+}
+
+func describeCall(f wire.Fingerprint) string {
+	if c := schedule.Collective(f.Collective); c.Valid() && !c.Reduces() && f.OpString() != "" {
+		return fmt.Sprintf("%s #%d (%v with root %d)", f.OpString(), f.Seq, c, f.Root) // a step of Split, Sub and the like
+	}
+	s := fmt.Sprintf("%s #%d", collectiveName(f.Collective), f.Seq)
+	if f.Collective == wire.Barrier {
+		return s
+	}
+	t := reduce.Type(f.Type)
+	s += fmt.Sprintf(" of %d %v", f.Bytes/uint64(max(t.Size(), 1)), t)
+	if f.Collective == wire.P2P || f.Collective == uint8(schedule.AllToAll) && f.CountsHash != 0 {
+		return s + fmt.Sprintf(" from rank %d", f.Root)
+	}
+	if op := f.OpString(); op != "" {
+		s += " with " + op
+	}
+	if f.Ordered {
+		s += " (which does not commute)"
+	}
+	if schedule.Collective(f.Collective).Rooted() {
+		s += fmt.Sprintf(" with root %d", f.Root)
+	}
+	return s
+}
+
+func collectiveName(c uint8) string {
+	switch c {
+	case wire.Barrier:
+		return "barrier"
+	case wire.P2P:
+		return "send/recv"
+	}
+	return schedule.Collective(c).String()
+}
+
+// firstDifference names the most significant field in which a and b differ.
+func firstDifference(a, b wire.Fingerprint) string {
+	switch {
+	case a.Collective != b.Collective:
+		return "the collective"
+	case a.Type != b.Type:
+		return "the type"
+	case a.Op != b.Op && !schedule.Collective(a.Collective).Reduces():
+		return "the call or its arguments"
+	case a.Op != b.Op:
+		return "the operator"
+	case a.Ordered != b.Ordered:
+		return "whether the operator commutes"
+	case a.Root != b.Root:
+		return "the root"
+	case a.Bytes != b.Bytes:
+		return "the count"
+	case a.CountsHash != b.CountsHash:
+		return "the per-rank counts"
+	case a.Seq != b.Seq:
+		return "the number of preceding calls"
+	}
+	return fmt.Sprintf("the plan (hashes %08x and %08x); run the same build on all ranks", a.Plan, b.Plan)
+}
