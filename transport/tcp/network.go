@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // interfaceAddr is an address of a local network interface.
@@ -112,7 +113,7 @@ func (t *Transport) Network() string {
 // precedence.
 func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
 	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
-	if addr := local.Addr().Unmap().WithZone(""); !isSameHost(nc) || !t.local.Load().IsValid() {
+	if addr := local.Addr().Unmap().WithZone(""); !stream.IsSameHost(nc) || !t.local.Load().IsValid() {
 		t.local.Store(&addr)
 	}
 }

@@ -50,7 +50,7 @@ func (t *Transport) setOptions(fd int, nc net.Conn, peerTimeout time.Duration) {
 	tc.SetKeepAliveConfig(keepAlive(peerTimeout))
 	limitBackoff(fd, peerTimeout/4)
 	unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
-	if isSameHost(tc) {
+	if stream.IsSameHost(tc) {
 		useReno(fd)
 	}
 	t.recordLocalAddr(tc)
@@ -65,13 +65,6 @@ func keepAlive(peerTimeout time.Duration) net.KeepAliveConfig {
 	interval := min(max(idle, (peerTimeout/maxCount).Truncate(time.Second)), maxInterval)
 	count := min(max(3, int((peerTimeout-idle-1)/interval)), maxCount)
 	return net.KeepAliveConfig{Enable: true, Idle: idle, Interval: interval, Count: count}
-}
-
-// isSameHost reports whether both ends of tc have the same IP address.
-func isSameHost(tc *net.TCPConn) bool {
-	local, ok1 := tc.LocalAddr().(*net.TCPAddr)
-	remote, ok2 := tc.RemoteAddr().(*net.TCPAddr)
-	return ok1 && ok2 && local.IP.Equal(remote.IP)
 }
 
 // socketKey identifies a listening socket. Transports with the same key and token share it.

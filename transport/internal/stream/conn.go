@@ -67,6 +67,9 @@ func newConn(t *Transport, nc net.Conn, peer transport.Peer) (*conn, error) {
 	if t.cfg.SetOptions != nil {
 		t.cfg.SetOptions(fd, nc, t.id.PeerTimeout)
 	}
+	if !IsSameHost(nc) {
+		t.remote.Store(true)
+	}
 	return &conn{t: t, fd: fd, peer: peer, errQueueFull: t.OpError("post", peer.Rank, transport.ErrQueueFull)}, nil
 }
 
@@ -160,6 +163,7 @@ func (c *conn) complete(q *queue, done transport.Completion) {
 	p.Region, p.region = nil, nil
 	q.head = (q.head + 1) % queueDepth
 	q.n--
+	c.t.budget.earn(done.N)
 	c.t.done.Add(done)
 }
 

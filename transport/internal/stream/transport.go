@@ -62,7 +62,9 @@ type Transport struct {
 	sendBuf  [wire.FrameSize + maxCoalescedSend]byte
 
 	spinner        spinwait.Spinner
-	localRank      int // see SetLocalRank
+	budget         spinBudget  // guarded by mu; applies only if remote is set
+	remote         atomic.Bool // some connection leaves this host
+	localRank      int         // see SetLocalRank
 	localSize      int
 	waiter         waiter
 	lastStallCheck time.Time

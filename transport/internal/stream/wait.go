@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -86,8 +87,12 @@ func (t *Transport) Wait(ctx context.Context) error {
 // spin polls until the spin budget is used up. done reports whether Wait should return err instead
 // of sleeping.
 func (t *Transport) spin(ctx context.Context) (done bool, err error) {
+	if t.remote.Load() {
+		t.spinner.MaxSpin = t.reserveSpin()
+		defer t.refundSpin(time.Now())
+	}
 	defer t.spinner.End()
-	again := t.spinner.Begin()
+	again := t.spinner.Begin() && t.spinner.MaxSpin > 0
 	if again && t.spinner.Oversubscribed { // the caller has just polled, so yield first
 		again = t.spinner.Yield()
 	}
@@ -110,6 +115,22 @@ func (t *Transport) spin(ctx context.Context) (done bool, err error) {
 			again = t.spinner.Yield()
 		}
 	}
+}
+
+// reserveSpin spends the remaining spin budget and returns it.
+func (t *Transport) reserveSpin() time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := t.budget.left()
+	t.budget.spend(d)
+	return d
+}
+
+// refundSpin returns the unused part of the reservation made at start.
+func (t *Transport) refundSpin(start time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.budget.refund(max(0, t.spinner.MaxSpin-time.Since(start)))
 }
 
 // pollOnce makes progress. It reports whether completions are ready or a link advanced, and whether

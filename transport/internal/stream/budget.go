@@ -1,0 +1,51 @@
+package stream
+
+import (
+	"net"
+	"time"
+
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A spinBudget limits spinning on network links. Spinning saves the latency of a wakeup, which
+// matters for small messages and on fast links. In a bulk transfer on a slow link, the socket buffers
+// hide that latency, and spinning would occupy a CPU for nothing. A small message therefore restores
+// the full budget, while bulk data earns spin time in proportion to its size. The zero value is a
+// full budget.
+type spinBudget struct{ spent time.Duration }
+
+const (
+	// maxSmallMessage is the size in bytes of the largest message that restores the budget.
+	maxSmallMessage = 20 << 10
+	// bytesPerSpinNanosecond lets a rank spin all the time at 16 Gbit/s in each direction, and for
+	// 6% of the time at 1 Gbit/s.
+	bytesPerSpinNanosecond = 4
+	// minSpin is the smallest budget that is worth using.
+	minSpin = 10 * time.Microsecond
+)
+
+// left returns how long the next wait may spin.
+func (b *spinBudget) left() time.Duration {
+	if left := transport.SpinDuration - b.spent; left >= minSpin {
+		return left
+	}
+	return 0
+}
+
+func (b *spinBudget) spend(d time.Duration) { b.spent += d }
+
+func (b *spinBudget) refund(d time.Duration) { b.spent = max(b.spent-d, 0) }
+
+// earn accounts for a completed message of n bytes.
+func (b *spinBudget) earn(n int) {
+	if b.refund(time.Duration(n / bytesPerSpinNanosecond)); n <= maxSmallMessage {
+		b.spent = 0
+	}
+}
+
+// IsSameHost reports whether nc is a Unix socket or has the same IP address at both ends.
+func IsSameHost(nc net.Conn) bool {
+	local, ok1 := nc.LocalAddr().(*net.TCPAddr)
+	remote, ok2 := nc.RemoteAddr().(*net.TCPAddr)
+	return !ok1 || !ok2 || local.IP.Equal(remote.IP)
+}
