@@ -32,8 +32,8 @@ type Config struct {
 	// non-shared buffers. It must be a multiple of 4096, at most 16 MiB. Zero means
 	// DefaultStagingBlock(2).
 	StagingBlock int
-	// CopyStrategy selects how local ranks read each other's non-shared buffers. By default they
-	// time the strategies and use the fastest.
+	// CopyStrategy selects how local ranks read each other's non-shared buffers. The default
+	// depends on the collective and its size.
 	CopyStrategy intranode.CopyStrategy
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
 	// instead of being copied through bounce buffers. Zero means [DefaultRegisterThreshold]. A

@@ -166,6 +166,11 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 		return r.runConverted(ctx, j)
 	case r.eager != nil && r.eager.accepts(j):
 		return r.runEager(ctx, j)
+	case r.node != nil && r.node.MayBypass(j):
+		if done, err := r.node.TryBypass(ctx, j); done || err != nil {
+			return err
+		}
+		fallthrough
 	case !p.UsesSharedMemory():
 		return r.runFlow(ctx, j, p, p.Parts[0].Flow)
 	case r.node == nil:
@@ -182,6 +187,9 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 
 // runEager connects j's peers on first use and runs the eager protocol.
 func (r *Runner) runEager(ctx context.Context, j *Job) error {
+	if r.node != nil && r.node.RunsEager(j) {
+		return r.node.RunEager(ctx, j)
+	}
 	if !j.Eager.Connected {
 		peers, err := r.eager.peers(j)
 		if err == nil {

@@ -51,11 +51,12 @@ var allowedImports = map[string][]string{
 	"cuda":               {"mem", "reduce", "transport"},
 
 	// Execution engine and main API.
-	"internal/membership":       {"rendezvous", "internal/hostinfo"},
-	"internal/engine/trace":     {},
-	"internal/engine/job":       {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
-	"internal/engine/staging":   {"mem", "reduce", "transport", "internal/engine/job", "internal/engine/trace"},
-	"internal/engine/intranode": {"mem", "internal/program", "reduce", "transport", "internal/engine/job", "internal/engine/staging"},
+	"internal/membership":     {"rendezvous", "internal/hostinfo"},
+	"internal/engine/trace":   {},
+	"internal/engine/job":     {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
+	"internal/engine/staging": {"mem", "reduce", "transport", "internal/engine/job", "internal/engine/trace"},
+	"internal/engine/intranode": {"mem", "internal/program", "internal/wire", "reduce", "transport",
+		"internal/engine/job", "internal/engine/staging"},
 	"pipeline": {"mem", "internal/schedule", "internal/program", "reduce", "transport", "internal/engine/job",
 		"internal/engine/trace", "internal/engine/staging",
 		"internal/engine/intranode"},

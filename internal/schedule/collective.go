@@ -134,3 +134,12 @@ func ParseCollective(name string) (Collective, error) {
 	}
 	return 0, fmt.Errorf("schedule: unknown collective %q", name)
 }
+
+// Prefix reports whether a rank's result depends only on the ranks up to it.
+func (c Collective) Prefix() bool { return c.traits().prefix }
+
+// CollectsBlocks reports whether the root, and no other rank, receives a block from every rank.
+func (c Collective) CollectsBlocks() bool { return c.traits().result == atRoot && c.HasBlocks() }
+
+// Replicates reports whether the result of every rank contains every chunk.
+func (c Collective) Replicates() bool { return c.traits().result == allChunks }

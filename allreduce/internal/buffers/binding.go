@@ -93,7 +93,7 @@ func (m *Manager) Bind(b *Binding, j *job.Job, dst, src mem.Memory) (err error) 
 	b.job, b.epoch = j, m.epoch
 	b.exposable = m.cfg.Local != nil && (j.MaxSourceLen >= minExposed || j.Program.Mixed())
 	j.OnDevice = onDevice(dst) || onDevice(src)
-	staged := j.OnDevice || m.oneTransport && !m.caps.InProcess && j.Program.UsesSharedMemory()
+	staged := j.OnDevice || m.oneTransport && !m.caps.InProcess && m.cfg.Local.Runs(j)
 	j.Source, err = m.bindOperand(&b.src, src, staged)
 	if sameRange(dst, src) {
 		j.Result, b.dst.view = j.Source, b.src.view

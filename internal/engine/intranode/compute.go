@@ -40,6 +40,9 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 		}
 		return nil
 	}
+	if n.op.skipOwnBlock && o.From[0].In == program.Source {
+		return nil
+	}
 	c := &n.op.chunks[o.Chunk]
 	off, bytes := n.op.partition.piece(w, c.Len)
 	tile := bytes
@@ -49,7 +52,7 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 		tile = cmaTile
 	case o.Kind == program.Reduce:
 		tile = reduceTile
-	case n.op.mode != crossMemory && 2*len(n.Ranks)*n.op.Layout.TotalLen() <= mem.LastLevelCacheSize():
+	case (n.op.mode != crossMemory || o.From[0].In == program.Source) && bytes > copyTile && n.fitsInCache():
 		tile = copyTile
 	}
 	if o.Kind == program.Reduce && bytes > tile {
@@ -61,6 +64,11 @@ func (n *Node) runOp(ctx context.Context, o *program.Op, w, signal int) error {
 		}
 	}
 	return nil
+}
+
+// fitsInCache reports whether the results of all ranks fit in half of the last-level cache.
+func (n *Node) fitsInCache() bool {
+	return 2*len(n.Ranks)*n.op.Layout.TotalLen() <= mem.LastLevelCacheSize()
 }
 
 // awaited returns the ranks to sleep on for the Await o.
@@ -213,4 +221,13 @@ func (n *Node) scratch(k, bytes int) ([]byte, error) {
 		n.cmaScratch = append(n.cmaScratch, s)
 	}
 	return n.cmaScratch[k].Bytes()[:bytes], nil
+}
+
+// copyBlock copies host memory, through the cache if the results fit.
+func (n *Node) copyBlock(dst, src []byte) {
+	if len(src) > copyTile && n.fitsInCache() {
+		copyCached(dst, src)
+	} else {
+		copy(dst, src)
+	}
 }

@@ -14,5 +14,8 @@
 // synchronize with signal counters. They all run the same sequence of operations, so their counters
 // agree.
 //
+// AllToAllV and Scan have no shared-memory programs. [Node.TryBypass] runs them with protocols of
+// their own (alltoallv.go, scan.go).
+//
 // After a failure, [Node.Revoke] ends the peers' access to the caller's buffers.
 package intranode

@@ -63,14 +63,10 @@ func (n *Node) needsResult(rank int) bool {
 // readHandles waits for all headers, maps the shared buffers and returns the number of ranks whose
 // buffers are shared.
 func (n *Node) readHandles(ctx context.Context) (numShared int, err error) {
-	tuningRank := n.tuningRank()
 	for i, rank := range n.Ranks {
 		header, err := n.waitHeader(ctx, i, n.Ranks)
 		if err != nil {
 			return 0, err
-		}
-		if i == tuningRank {
-			n.op.selector.current = CopyStrategy(header.data[4])
 		}
 		m := &n.members[i]
 		*m = member{handles: header.handles()}

@@ -32,6 +32,26 @@ type LocalGroup struct {
 // off only with two ranks.
 func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && (len(g.Ranks) == 2 || !reduces) }
 
+// Runs reports whether j normally runs in shared memory instead of sending its host buffers in
+// messages. s may be nil.
+func (s *LocalGroup) Runs(j *job.Job) bool {
+	return j.Program.UsesSharedMemory() || s.RunsEager(j) || j.Layout.RecvBlockEnds != nil && s.spans(j) && s.CMA
+}
+
+// RunsEager reports whether [Node.RunEager] replaces j's program. That is the case for a small
+// Scan, which has no shared-memory program. s may be nil.
+func (s *LocalGroup) RunsEager(j *job.Job) bool {
+	return j.Layout.Collective.Prefix() && j.Program.Flat && j.MaxSourceLen <= EagerBufferSize && s.spans(j)
+}
+
+// MayBypass reports whether j is an AllToAllV or a chain Scan for [Node.TryBypass].
+func (s *LocalGroup) MayBypass(j *job.Job) bool {
+	l := &j.Layout
+	return (l.RecvBlockEnds != nil || l.Collective.Prefix() && !j.Program.Flat && j.Wire == nil && l.Ranks > 1) && s.spans(j)
+}
+
+func (s *LocalGroup) spans(j *job.Job) bool { return s != nil && len(s.Ranks) == j.Layout.Ranks }
+
 // Config configures a Node. It must be the same on all local ranks.
 type Config struct {
 	// BlockSize is the size in bytes of a staging block.
@@ -57,7 +77,6 @@ type Node struct {
 	segments   []segment
 	counters   counters
 	members    []member // by local rank
-	selectors  selectors
 	op         operation
 	peerAccess peerAccess
 	devices    devices
@@ -86,7 +105,7 @@ func New(g LocalGroup, c Config, control *job.Control, pool *mem.Pool, queue *st
 	n := &Node{
 		LocalGroup: g, Config: c, control: control, pool: pool, localRank: -1,
 		spins: spinsOversubscribed, segments: make([]segment, ranks),
-		members: make([]member, ranks), selectors: selectors{},
+		members: make([]member, ranks),
 		devices: devices{Devices: d, host: queue, imports: map[string]imported{}},
 	}
 	n.op.queue = queue

@@ -1,8 +1,6 @@
 package intranode
 
 import (
-	"time"
-
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/program"
@@ -12,21 +10,22 @@ import (
 // operation is the state of the current operation.
 type operation struct {
 	*job.Job
-	source      []byte // this rank's input; nil if it is on a device
-	program     *program.Program
-	chunks      []job.Chunk // the chunks of program
-	blocks      bool        // chunk offsets differ between ranks
-	reduces     bool        // several ranks reduce into each result
-	signals     int         // number of signals in this operation
-	mode        mode
-	selector    *selector // chooses the copy strategy
-	start       time.Time // set only if the selector is active
-	partition   partition
-	eager       bool           // stage through eager buffers instead of blocks
-	queue       *staging.Queue // executes reductions and copies
-	operands    []mem.Memory
-	awaited     []int
-	prefetchLen int // bytes written to the eager buffer, until published
+	source       []byte // this rank's input; nil if it is on a device
+	program      *program.Program
+	chunks       []job.Chunk // the chunks of program
+	blocks       bool        // chunk offsets differ between ranks
+	reduces      bool        // several ranks reduce into each result
+	signals      int         // number of signals in this operation
+	mode         mode
+	partition    partition
+	eager        bool           // stage through eager buffers instead of blocks
+	queue        *staging.Queue // executes reductions and copies
+	operands     []mem.Memory
+	scanOperands [2][]byte
+	awaited      []int
+	prefetchLen  int // bytes written to the eager buffer, until published
+
+	skipOwnBlock bool // copyOwnBlock replaces the copy in the program
 }
 
 // pullProgram returns the variant of j's program that never writes to peers.
@@ -52,7 +51,7 @@ func (n *Node) setJob(j *job.Job) {
 		n.op.source = j.SourceBytes()
 	}
 	n.op.Job, n.op.queue, n.op.blocks = j, n.devices.host, c.HasBlocks()
-	n.op.reduces = c.Reduces() && !n.op.blocks
+	n.op.reduces, n.op.skipOwnBlock = c.Reduces() && !n.op.blocks, false
 }
 
 // A partition divides the buffers into count windows, each with up to size bytes of every chunk.

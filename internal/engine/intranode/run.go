@@ -3,7 +3,6 @@ package intranode
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/program"
@@ -30,13 +29,22 @@ const minZeroCopySize = 2 << 10
 // EagerBufferSize. If some rank has device buffers that cannot be used in place, Run returns false
 // and a nil error on all ranks, which must then run the job again with host buffers.
 func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
+	if j.Eager != nil && j.MaxSourceLen < minZeroCopySize {
+		return true, n.RunEager(ctx, j)
+	}
 	hdr, err := n.nextHeader(ctx, j)
 	if err != nil {
 		return false, err
 	}
-	eager := j.Eager
-	if eager == nil || j.MaxSourceLen >= minZeroCopySize {
-		return n.runLarge(ctx, hdr)
+	return n.runLarge(ctx, hdr)
+}
+
+// RunEager executes a job among the local ranks in one step, regardless of its program. The inputs
+// must be in host memory and no larger than EagerBufferSize.
+func (n *Node) RunEager(ctx context.Context, j *job.Job) error {
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return err
 	}
 	buffered := j.MaxSourceLen > inlineSize
 	if buffered {
@@ -46,7 +54,28 @@ func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 		copy(hdr.payload(), n.op.source)
 	}
 	n.publish()
-	return true, n.computeEager(ctx, buffered)
+	return n.computeEager(ctx, buffered)
+}
+
+// TryBypass executes a job for which MayBypass is true without sending the messages of its program.
+// If some rank's buffers do not allow that, it returns false and a nil error on all ranks, which must
+// then run the program.
+func (n *Node) TryBypass(ctx context.Context, j *job.Job) (done bool, err error) {
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return false, err
+	}
+	defer n.HandleFailure(&err)
+	n.op.signals = 0
+	if j.Layout.Collective.Prefix() {
+		done, err = n.runScan(ctx, hdr)
+	} else {
+		done, err = n.runAllToAllV(ctx, hdr)
+	}
+	if err == nil {
+		n.End()
+	}
+	return done, err
 }
 
 // runLarge runs an operation whose header carries buffer handles.
@@ -55,10 +84,6 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	j := n.op.Job
 	n.counters.eagerBuffers++
 	n.op.eager = j.MaxSourceLen <= EagerBufferSize
-	n.op.selector = n.selectors.get(j.SizeClass())
-	if n.op.selector.active {
-		n.op.start = time.Now()
-	}
 	strategy, capacity := n.strategy(), n.BlockSize
 	switch {
 	case n.op.eager || strategy == CMA:
@@ -81,9 +106,17 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	if err != nil {
 		return false, err
 	}
-	hdr.setHandles(h, n.op.selector.next)
+	hdr.setHandles(h)
 	n.peerAccess.exposed = !j.OnDevice
 	n.publish()
+	// The root of a Gather copies its own block when that delays no peer: while they stage theirs,
+	// or else after it has released them.
+	gathers := j.Layout.Collective.CollectsBlocks() && n.Rank == j.Layout.Root &&
+		!j.OnDevice && !n.op.eager && (n.op.partition.count == 1 || h.source.segment != 0)
+	early := strategy != CMA && h.source.segment == 0
+	if n.op.skipOwnBlock = gathers; gathers && early {
+		n.copyOwnBlock()
+	}
 	numShared, err := n.readHandles(ctx)
 	if err != nil {
 		return false, err
@@ -96,34 +129,26 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	} else {
 		err = n.runOnHost(ctx, numShared, strategy)
 	}
-	if err == nil {
-		n.End()
+	if err != nil {
+		return true, err
 	}
-	return true, err
+	n.End()
+	if gathers && !early {
+		n.copyOwnBlock()
+	}
+	return true, nil
 }
 
-// strategy returns the copy strategy for the current operation.
-func (n *Node) strategy() CopyStrategy {
-	strategy := n.CopyStrategy
-	if strategy == Auto {
-		strategy = n.op.selector.current
+// copyOwnBlock copies this rank's source to its block of the result, unless it is already there.
+func (n *Node) copyOwnBlock() {
+	j := n.op.Job
+	if dst := j.Result.Bytes(j.Layout.Offset(n.Rank), j.SourceLen); len(dst) > 0 && &dst[0] != &n.op.source[0] {
+		n.copyBlock(dst, n.op.source)
 	}
-	if strategy == CMA && (!n.CMA || n.hasPartialResults()) {
-		return LargeBlocks
-	}
-	return strategy
 }
 
-// hasPartialResults reports whether ranks without a result buffer reduce chunks for the root. Those
-// chunks exist only in staging blocks, which rules out CMA.
-func (n *Node) hasPartialResults() bool {
-	l := &n.op.Layout
-	return l.Collective.Reduces() && l.Collective.Rooted()
-}
-
-// runOnHost selects the mode for host buffers and runs the program. The tuning rank also records
-// the elapsed time.
-func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrategy) (err error) {
+// runOnHost selects the mode for host buffers and runs the program.
+func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrategy) error {
 	j := n.op.Job
 	switch {
 	case n.op.eager && numShared == 0:
@@ -134,21 +159,10 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 	}
 	if strategy == CMA {
 		n.op.mode = crossMemory
-		err = n.runWhole(ctx, pullProgram(j))
-	} else {
-		n.op.mode = staged
-		err = n.runWindows(ctx, pullProgram(j))
+		return n.runWhole(ctx, pullProgram(j))
 	}
-	switch sel := n.op.selector; {
-	case n.op.eager || n.localRank != n.tuningRank():
-	case !sel.active: // start timing with the next call
-		sel.active = true
-	case n.MayUseCMA(j.Layout.Collective.Reduces()):
-		sel.record(strategy, CMA, time.Since(n.op.start))
-	default:
-		sel.record(strategy, SmallBlocks, time.Since(n.op.start))
-	}
-	return err
+	n.op.mode = staged
+	return n.runWindows(ctx, pullProgram(j))
 }
 
 // Begin starts an operation that Run cannot handle, because its program also sends messages or
@@ -168,8 +182,7 @@ func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
 			return false, err
 		}
 	}
-	n.op.selector = n.selectors.get(j.SizeClass())
-	hdr.setHandles(h, n.op.selector.next)
+	hdr.setHandles(h)
 	n.peerAccess.exposed = !j.OnDevice
 	n.publish()
 	n.op.partition, n.op.mode, n.op.eager = newPartition(j, 0), zeroCopy, false

@@ -56,9 +56,7 @@ func (hdr *header) handles() handles {
 	return handles{handle{hdr.data[0], hdr.data[1]}, handle{hdr.data[2], hdr.data[3]}}
 }
 
-// setHandles stores h and the copy strategy proposed for the next operation (see selectors).
-func (hdr *header) setHandles(h handles, next CopyStrategy) {
-	hdr.data[4] = uint64(next)
+func (hdr *header) setHandles(h handles) {
 	hdr.data[0], hdr.data[1], hdr.data[2], hdr.data[3] = h.source.segment, h.source.offset, h.result.segment, h.result.offset
 }
 

@@ -1,18 +1,11 @@
 package intranode
 
-import (
-	"time"
-
-	"github.com/ringo-ccl/ringo/internal/engine/job"
-)
-
 // A CopyStrategy is a method of making non-shared buffers available to peers. All give the same
-// result. The fastest depends on cache sizes, page sizes and the kernel, so by default it is found
-// by measurement (see ADR 24).
+// result. See ADR 24.
 type CopyStrategy uint8
 
 const (
-	// Auto times the other strategies and uses the fastest for each size class.
+	// Auto chooses by collective, size and number of ranks.
 	Auto CopyStrategy = iota
 	// LargeBlocks copies through whole staging blocks.
 	LargeBlocks
@@ -20,8 +13,6 @@ const (
 	SmallBlocks
 	// CMA reads peers' memory with cross-memory attach.
 	CMA
-
-	numStrategies = iota
 )
 
 // minSmallBlock is the smallest window in bytes that SmallBlocks aims for.
@@ -33,79 +24,62 @@ func (c *Config) smallBlockSize(bytes int) int {
 	return min(max(bytes/4, minSmallBlock), c.BlockSize/4)
 }
 
-// selectors holds one selector per size class. The tuning rank times the operations and announces
-// in its header which strategy all ranks use from the next operation on.
-type selectors map[job.SizeClass]*selector
-
-// A selector chooses a copy strategy. Ranks other than the tuning rank use only current.
-type selector struct {
-	current, next CopyStrategy
-	active        bool         // non-shared buffers have been seen
-	best          CopyStrategy // used between trials
-	baseline      time.Duration
-	wins          [numStrategies]int // net number of trials won against best
-	calls         int
+// strategy returns the copy strategy for the current operation.
+func (n *Node) strategy() CopyStrategy {
+	strategy := n.CopyStrategy
+	if strategy == Auto {
+		strategy = n.defaultStrategy()
+	}
+	if strategy == CMA && (!n.CMA || n.hasPartialResults()) {
+		return LargeBlocks
+	}
+	return strategy
 }
 
+// hasPartialResults reports whether ranks without a result buffer reduce chunks for the root. Those
+// chunks exist only in staging blocks, which rules out CMA.
+func (n *Node) hasPartialResults() bool {
+	l := &n.op.Layout
+	return l.Collective.Reduces() && l.Collective.Rooted()
+}
+
+// Chunk sizes in bytes from which CMA is faster than staging. CMA saves a copy but pins every page
+// once per reader.
 const (
-	minGainDivisor = 12 // a trial wins if it is more than 1/12 faster
-	winsToSwitch   = 3  // net wins needed to become the best strategy
+	// minCMAExchange applies if every chunk has one reader, so that staging adds the most work.
+	minCMAExchange = 32 << 10
+	// minCMAGather is larger because the senders stage while the root copies its own block.
+	minCMAGather = 256 << 10
+	// minCMAUncached applies otherwise: only a copy that misses the L2 cache is worth saving.
+	minCMAUncached = 1 << 20
 )
 
-// get returns the selector for k, creating it on first use.
-func (s selectors) get(k job.SizeClass) *selector {
-	sel := s[k]
-	if sel == nil {
-		sel = &selector{current: LargeBlocks, next: LargeBlocks, best: LargeBlocks}
-		s[k] = sel
-	}
-	return sel
-}
+// In an AllReduce, CMA wins only for sources that exceed the caches and are in huge pages. Buffers
+// above maxCMAAllReduce bytes are not moved to huge pages.
+const minCMAAllReduce, maxCMAAllReduce = 8 << 20, 32 << 20
 
-// record notes that strategy took d and picks the next one from LargeBlocks through highest. A
-// trial is compared only with the latest run of the best strategy, because timings drift during
-// warm-up and as buffers move to huge pages.
-func (sel *selector) record(strategy, highest CopyStrategy, d time.Duration) {
+// defaultStrategy implements Auto. It depends only on values that are the same on all ranks.
+func (n *Node) defaultStrategy() CopyStrategy {
+	c, pair := n.op.Layout.Collective, len(n.Ranks) == 2
+	staged, minCMA := LargeBlocks, minCMAUncached
 	switch {
-	case strategy == sel.best:
-		sel.baseline = d
-	case d < sel.baseline-sel.baseline/minGainDivisor:
-		if sel.wins[strategy]++; sel.wins[strategy] == winsToSwitch {
-			sel.best, sel.wins = strategy, [numStrategies]int{}
+	case c.Reduces():
+		if c.Replicates() && (n.op.MaxSourceLen < minCMAAllReduce || n.op.MaxSourceLen > maxCMAAllReduce) {
+			return LargeBlocks
 		}
+	case c.CollectsBlocks():
+		minCMA = minCMAGather
+	case c.HasBlocks():
+		if pair || !c.Replicates() {
+			minCMA = minCMAExchange
+		}
+	case pair: // a broadcast, whose two copies run in parallel
+		staged, minCMA = SmallBlocks, 2*minCMAUncached
 	default:
-		sel.wins[strategy] = max(sel.wins[strategy]-1, 0)
+		return LargeBlocks
 	}
-	sel.calls++
-	sel.next = sel.best
-	if every := sel.trialInterval(); sel.calls%every == 0 {
-		other := LargeBlocks + CopyStrategy(sel.calls/every)%(highest-1)
-		if other >= sel.best {
-			other++
-		}
-		sel.next = other
+	if n.op.MaxChunkLen >= minCMA && n.MayUseCMA(c.Reduces()) {
+		return CMA
 	}
-}
-
-// trialInterval returns the number of calls per trial of an alternative strategy.
-func (sel *selector) trialInterval() int {
-	switch {
-	case sel.calls < 16:
-		return 2
-	case sel.calls < 1024:
-		return 16
-	}
-	return 256
-}
-
-// tuningRank returns the local rank that times the operation: the first whose result depends on a
-// peer's input.
-func (n *Node) tuningRank() int {
-	l := &n.op.Layout
-	for i, rank := range n.Ranks {
-		if l.HasResult(rank) && (!l.HasSource(rank) || l.HasSource(n.Ranks[(i+1)%len(n.Ranks)])) {
-			return i
-		}
-	}
-	return 0
+	return staged
 }

@@ -3,8 +3,6 @@
 package job
 
 import (
-	"math/bits"
-
 	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/wire"
@@ -115,17 +113,6 @@ func (j *Job) Prepare(limit int) {
 	if j.MaxSourceLen <= limit {
 		j.Eager = newEager(l, me)
 	}
-}
-
-// A SizeClass groups calls that take a similar time.
-type SizeClass struct {
-	Collective schedule.Collective
-	Log2Size   int // bit length of MaxSourceLen
-}
-
-// SizeClass returns the size class of j.
-func (j *Job) SizeClass() SizeClass {
-	return SizeClass{j.Layout.Collective, bits.Len(uint(j.MaxSourceLen))}
 }
 
 // A Buffer locates a rank's source or result.

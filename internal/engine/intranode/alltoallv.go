@@ -1,0 +1,142 @@
+package intranode
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/wire"
+)
+
+// In an AllToAllV, a rank knows neither the sizes nor the layouts of its peers' sources. Each rank
+// therefore publishes the end offsets of its blocks and chooses for itself how peers read the source.
+// Besides a shared or virtual address, its handle can have one of these segment numbers.
+const (
+	eagerSegment      = deviceSegment - 1 - iota // the source is in the eager buffer
+	unreadableSegment                            // the source must be sent in messages
+)
+
+// blockEnds returns the memory for the block ends of rank, and the rest of its eager buffer. If they
+// fit, they follow the source handle in the header, which saves the readers a cache miss.
+func (n *Node) blockEnds(rank int) (ends, rest []byte) {
+	const handleSize = 16
+	buf, size := n.eagerBuffer(rank), 8*len(n.Ranks)
+	if handleSize+size <= inlineSize {
+		return n.segments[rank].headers[n.counters.headers&1].payload()[handleSize:], buf
+	}
+	return buf[:size], buf[size:]
+}
+
+// runAllToAllV executes an AllToAllV, unless a rank has device buffers, or a large non-shared source
+// while CMA is unavailable.
+func (n *Node) runAllToAllV(ctx context.Context, hdr *header) (done bool, err error) {
+	n.counters.eagerBuffers++
+	ends, rest := n.blockEnds(n.Rank)
+	source := n.exposeSource(rest)
+	hdr.setHandles(handles{source: source})
+	for i, end := range n.op.Layout.BlockEnds {
+		binary.LittleEndian.PutUint64(ends[8*i:], uint64(end))
+	}
+	n.peerAccess.exposed = source.segment < unreadableSegment
+	n.publish()
+
+	readable, inPlace := true, false
+	for i := range n.Ranks {
+		hdr, err := n.waitHeader(ctx, i, n.Ranks)
+		if err != nil {
+			return false, err
+		}
+		h := handles{source: hdr.handles().source}
+		n.members[i] = member{handles: h}
+		readable = readable && h.source.segment != unreadableSegment
+		inPlace = inPlace || h.source.segment != eagerSegment
+	}
+	n.counters.read = n.counters.headers
+	if !readable {
+		return false, nil
+	}
+	return true, n.readBlocks(ctx, inPlace)
+}
+
+// exposeSource returns the handle of this rank's source, after copying a small one to buf.
+func (n *Node) exposeSource(buf []byte) handle {
+	j := n.op.Job
+	if j.OnDevice {
+		return handle{segment: unreadableSegment}
+	}
+	if j.SourceLen >= minZeroCopySize {
+		if h := n.handleOf(&j.Source); h.segment != 0 {
+			return h
+		}
+	}
+	switch {
+	case j.SourceLen <= len(buf):
+		n.op.prefetchLen = EagerBufferSize - len(buf) + copy(buf, n.op.source)
+		return handle{segment: eagerSegment}
+	case n.CMA:
+		return handle{offset: uint64(j.Source.Memory(0, j.SourceLen).Address())}
+	}
+	return handle{segment: unreadableSegment}
+}
+
+// readBlocks fills the result. If any source is read in place, it also runs a barrier, which
+// overlaps with the copy of this rank's own block.
+func (n *Node) readBlocks(ctx context.Context, inPlace bool) error {
+	for d := 1; d < len(n.Ranks); d++ {
+		if err := n.readBlock((n.Rank + d) % len(n.Ranks)); err != nil {
+			return err
+		}
+	}
+	if inPlace {
+		n.op.signals = 1
+		n.signal(1)
+	}
+	if err := n.readBlock(n.Rank); err != nil {
+		return err
+	}
+	return n.waitAllSignals(ctx, n.op.signals)
+}
+
+// readBlock copies the block that rank sends to this rank. All ranks are local, so they equal their
+// local ranks.
+func (n *Node) readBlock(rank int) (err error) {
+	ends, at := n.op.Layout.RecvBlockEnds, 0
+	if rank > 0 {
+		at = ends[rank-1]
+	}
+	dst, m := n.op.Result.Bytes(at, ends[rank]-at), &n.members[rank]
+	sourceEnds, buf := n.blockEnds(rank)
+	start, end := uint64(0), binary.LittleEndian.Uint64(sourceEnds[8*n.Rank:])
+	if n.Rank > 0 {
+		start = binary.LittleEndian.Uint64(sourceEnds[8*n.Rank-8:])
+	}
+	switch h := (handle{m.source.segment, m.source.offset + start}); {
+	case int(end-start) != len(dst):
+		return n.blockMismatch(rank, int(end-start), len(dst))
+	case len(dst) == 0:
+	case rank == n.Rank:
+		n.copyBlock(dst, n.op.source[start:end])
+	case h.segment == eagerSegment:
+		copy(dst, buf[h.offset:])
+	case h.segment == 0:
+		return n.SharedMemory.ReadCMA(dst, rank, uintptr(h.offset))
+	default:
+		if m.src, err = n.view(rank, h, len(dst)); err == nil {
+			n.copyBlock(dst, m.src.Bytes())
+		}
+	}
+	return err
+}
+
+// blockMismatch returns the error for a block whose size differs between rank and this rank.
+func (n *Node) blockMismatch(rank, sent, expected int) error {
+	if n.op.Check != nil {
+		want, got := n.op.Fingerprint, n.op.Fingerprint
+		wire.SetBlock(want[:], rank, expected)
+		wire.SetBlock(got[:], rank, sent)
+		if err := n.op.Check(rank, want[:], got[:]); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("intranode: rank %d sends %d bytes to rank %d, want %d", rank, sent, n.Rank, expected)
+}
