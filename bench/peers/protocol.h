@@ -433,11 +433,12 @@ static inline double verify(struct peer *p, struct job *j) {
 
 /* Warms up in batches of doubling length and returns the lowest elapsed time per iteration. */
 static inline double warm_up(struct peer *p, const struct options *o, struct job *j, double *us) {
-  double left = o->budget * 1e6 / 3, each = INFINITY;
-  for (int n = 1; n == 1 || (left > 0 && 2 * n - 1 <= o->warmup); n *= 2) {
+  enum { COLD_BATCH = 8 }; /* caches take several passes over a large array to settle */
+  double budget = o->budget * 1e6, spent = 0, each = INFINITY;
+  for (int n = 1; n == 1 || (spent < (n <= COLD_BATCH ? 2 * budget : budget / 3) && 2 * n - 1 <= o->warmup); n *= 2) {
     double elapsed = iterate(p, o, j, n, us).elapsed;
     each = fmin(each, elapsed);
-    left -= elapsed * n;
+    spent += elapsed * n;
   }
   return each;
 }

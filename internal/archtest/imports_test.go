@@ -82,7 +82,7 @@ var allowedImports = map[string][]string{
 	"cmd/arbench/internal/compare": {"bench"},
 	"cmd/arbench/internal/versus":  {"bench", "cmd/arbench/internal/workload"},
 
-	"cmd/arbench/internal/workload": {"allreduce", "bench", "mem", "reduce"},
+	"cmd/arbench/internal/workload": {"allreduce", "bench", "mem", "reduce", "rendezvous", "transport", "transport/inproc"},
 
 	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},

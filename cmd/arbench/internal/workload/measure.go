@@ -2,12 +2,12 @@ package workload
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"math"
 	"slices"
 	"syscall"
 	"time"
-	"unsafe"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
@@ -18,12 +18,13 @@ import (
 const (
 	period        = 1009 // of the input, in elements; prime so that it aligns with no chunk size
 	minIterations = 3
+	coldBatch     = 8 // caches take several passes over a large array to settle
 	cacheLine     = 64
 )
 
 type element interface{ float32 | reduce.BFloat16 }
 
-func sizeOf[T element]() int { return int(unsafe.Sizeof(T(0))) }
+func sizeOf[T element]() int { return binary.Size(T(0)) }
 
 // runner measures cases on one rank.
 type runner[T element] struct {
@@ -124,7 +125,7 @@ func (r *runner[T]) iterate(ctx context.Context, j *job[T], n int) (timing, erro
 	if err := r.g.Barrier(ctx); err != nil {
 		return timing{}, err
 	}
-	throughput := r.Mode == bench.Throughput
+	throughput, stride := r.Mode == bench.Throughput, cacheLine/sizeOf[T]()
 	used, start := cpuTime(), time.Now()
 	var begin time.Duration
 	for i := range r.times {
@@ -141,7 +142,7 @@ func (r *runner[T]) iterate(ctx context.Context, j *job[T], n int) (timing, erro
 			return timing{}, err
 		}
 		if r.Rewrite {
-			r.sink += readLines(j.result)
+			r.sink += readStrided(j.result, stride)
 		}
 		end := time.Since(start)
 		r.times[i], begin = microseconds(end-begin), end
@@ -175,13 +176,13 @@ func (r *runner[T]) measure(ctx context.Context, c Case) (Result, error) {
 		clear(j.in) // keeps repeated sums finite
 	}
 	budget := microseconds(r.Budget)
-	left, each := budget/3, math.Inf(1)
-	for n := 1; n == 1 || left > 0 && 2*n-1 <= r.WarmUp; n *= 2 {
+	spent, each := 0.0, math.Inf(1)
+	for n := 1; n == 1 || (spent < budget/3 || n <= coldBatch && spent < 2*budget) && 2*n-1 <= r.WarmUp; n *= 2 {
 		t, err := r.iterate(ctx, j, n)
 		if err != nil {
 			return Result{}, err
 		}
-		left, each = left-t.elapsed*float64(n), min(each, t.elapsed)
+		spent, each = spent+t.elapsed*float64(n), min(each, t.elapsed)
 	}
 	n := int(min(max(budget/each, minIterations), float64(r.Iterations)))
 	t, err := r.iterate(ctx, j, n)
@@ -193,9 +194,9 @@ func (r *runner[T]) measure(ctx context.Context, c Case) (Result, error) {
 		Wrong: wrong, Mean: t.mean, CPU: t.cpu}, nil
 }
 
-// readLines reads one element from each cache line of x.
-func readLines[T element](x []T) (sum T) {
-	for i := 0; i < len(x); i += cacheLine / sizeOf[T]() {
+// readStrided reads every stride-th element of x.
+func readStrided[T element](x []T, stride int) (sum T) {
+	for i := 0; i < len(x); i += stride {
 		sum += x[i]
 	}
 	return sum
