@@ -112,9 +112,15 @@ hint-study: build ## simulate each policy with and without hints; writes out/hin
 	$(GO) run ./sim/internal/hintstudy out/hint-study
 
 .PHONY: test-faults
-test-faults: etcd ## inject FAULTS=300 random faults into running jobs, with SEED= (needs the same as test-field; 20 min)
+test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 6 min)
 	@internal/testhosts/tools.sh
-	$(GO) run ./internal/e2e/faults -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
+	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/arbench ./cmd/internal/faultworker ./internal/e2e/faults
+	nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
+
+.PHONY: test-detection
+test-detection: ## check the errors after FAULTS=300 faults with the embedded store, with SEED= (as test-field; 20 min)
+	@internal/testhosts/tools.sh
+	$(GO) run ./internal/e2e/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 
 .PHONY: test-rdma
 test-rdma: ## test the RDMA transport on software RDMA devices in a VM (Debian or Ubuntu; a few minutes)

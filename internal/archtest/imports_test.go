@@ -120,7 +120,11 @@ var allowedImports = map[string][]string{
 	"internal/e2e/racks":    {},
 	"internal/e2e/slurm":    {},
 	"internal/e2e/torchrun": {},
-	"internal/e2e/faults":   {"internal/testhosts", "internal/e2e/job"},
+
+	"internal/e2e/detection":     {"internal/testhosts", "internal/e2e/job"},
+	"internal/e2e/faults":        {"internal/testhosts", "internal/etcdtest", "internal/e2e/faults/worker"},
+	"internal/e2e/faults/worker": {"allreduce", "reduce"},
+	"cmd/internal/faultworker":   {"internal/e2e/faults/worker", "rendezvous/etcd"},
 }
 
 // anything is a wildcard that allows every import.

@@ -1,369 +1,341 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
-	"github.com/ringo-ccl/ringo/internal/e2e/job"
+	"github.com/ringo-ccl/ringo/internal/e2e/faults/worker"
+	"github.com/ringo-ccl/ringo/internal/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/testhosts"
 )
 
-// Time limits from the start of a fault until every healthy rank has returned an error.
-const (
-	crashBound     = 500 * time.Millisecond // the kernel closes a dead process's connections
-	freezeBound    = 15 * time.Second       // a stopped process is detected only by a timeout
-	partitionBound = 11 * time.Second       // likewise for an unreachable host
-	joinBound      = 10 * time.Second       // Join fails after joinTimeout
-)
-
-// joinTimeout is the JoinTimeout for faults that prevent Join from succeeding.
-const joinTimeout = 8 * time.Second
-
-// fault describes one kind of injected failure.
+// A fault is one kind of injected failure.
 type fault struct {
-	name  string
-	hosts int           // minimum number of hosts
-	bound time.Duration // detection time limit, or 0 if the job must survive
-	// maySurvive allows the job to continue, since it may not use the affected path.
-	maySurvive bool
-	// duringJoin means that inject starts the job itself.
-	duringJoin bool
-	inject     func(*trial) error
+	name string
+	// inject returns false, without any effect, if the fault does not apply to the round.
+	inject func(*round) bool
 }
 
-// faults lists all fault kinds. A healthy rank's error must identify:
-//
-//   - for killed, frozen or out-of-memory processes, any of their ranks;
-//   - for a partition, including an isolated host, any rank on the other side;
-//   - for a host that cannot send or cannot receive, any of its ranks (their own errors are not
-//     checked);
-//   - for a broken path between two hosts, any rank on either host.
 var faults = []fault{
-	{name: "killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
-		return t.signal(syscall.SIGKILL, t.randomRanks(1))
-	}},
-	{name: "two killed", hosts: 3, bound: crashBound, inject: func(t *trial) error {
-		return t.signal(syscall.SIGKILL, t.randomRanks(2))
-	}},
-	{name: "all ranks of a host killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
-		return t.signal(syscall.SIGKILL, t.ranksOn(t.randomHost()))
-	}},
-	{name: "store rank killed", hosts: 2, bound: crashBound, inject: func(t *trial) error {
-		return t.signal(syscall.SIGKILL, []int{0})
-	}},
-	{name: "out of memory", hosts: 2, bound: crashBound, inject: exhaustMemory},
-	{name: "frozen", hosts: 2, bound: freezeBound, inject: freeze(1)},
-	{name: "two frozen", hosts: 3, bound: freezeBound, inject: freeze(2)},
-	{name: "store rank frozen", hosts: 2, bound: freezeBound, inject: func(t *trial) error { return t.freeze([]int{0}) }},
-	{name: "frozen briefly", hosts: 2, inject: freezeBriefly},
-	{name: "host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
-		return t.partition(t.ranksOn(t.randomHost()))
-	}},
-	{name: "store host isolated", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
-		return t.partition(t.ranksOn(t.Hosts[0]))
-	}},
-	{name: "partition into halves", hosts: 4, bound: partitionBound, inject: func(t *trial) error {
-		return t.partition(append(t.ranksOn(t.net.Hosts[0]), t.ranksOn(t.net.Hosts[1+t.random.IntN(3)])...))
-	}},
-	{name: "host cannot receive", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
-		h := t.randomHost()
-		return t.impairHost(h, nil, h)
-	}},
-	{name: "host cannot send", hosts: 2, bound: partitionBound, inject: func(t *trial) error {
-		h := t.randomHost()
-		return t.impairHost(h, h, nil)
-	}},
-	{name: "one-way partition", hosts: 3, bound: partitionBound, maySurvive: true, inject: partitionOneWay},
-	{name: "transient packet loss", hosts: 2, inject: dropRandomPackets},
-	{name: "flapping link", hosts: 2, inject: flap},
-	{name: "firewall while running", hosts: 2, inject: func(t *trial) error {
-		return t.net.Drop(nil, nil, testhosts.SYNPackets)
-	}},
-	{name: "no descriptors while running", hosts: 2, inject: noDescriptors},
-	{name: "firewall in Join", hosts: 2, bound: joinBound, duringJoin: true, inject: firewallDuringJoin},
-	{name: "no descriptors in Join", hosts: 2, bound: joinBound, duringJoin: true, inject: fewDescriptors},
-	{name: "restarted in Join", hosts: 3, duringJoin: true, inject: restart},
-	{name: "second job on the port", hosts: 2, duringJoin: true, inject: startSecondJob},
+	{"killed", onVictim(kill)},
+	{"rank 0 killed", killRankZero},
+	{"all ranks of a host killed", onVictim(killHost)},
+	{"killed and restarted at once", onVictim(restart)},
+	{"killed in Grow", onVictim(crashInGrow)},
+	{"left", onVictim(leave)},
+	{"frozen", onVictim(freeze)},
+	{"frozen for about the peer timeout", onVictim(freezeNearTimeout)},
+	{"frozen briefly", disturbance(freezeBriefly)},
+	{"job suspended", disturbance(suspend(false))},
+	{"job and store suspended", disturbance(suspend(true))},
+	{"joiner killed", killJoiner},
+	{"joiner gives up", impatientJoiner},
+	{"store connections reset", resetStoreConnections},
+	{"store unreachable", disturbance(isolateStore)},
+	{"etcd leader killed", killLeader},
+	{"host isolated", partition(1, true, true)},
+	{"partition into halves", partition(2, true, true)},
+	{"host cannot send", partition(1, true, false)},
+	{"host cannot receive", partition(1, false, true)},
+	{"one-way partition", disturbance(breakLink)},
+	{"transient packet loss", disturbance(dropBriefly(testhosts.RandomPackets(5)))},
+	{"transient firewall", disturbance(dropBriefly(testhosts.SYNPackets))},
+	{"flapping link", disturbance(flap)},
 }
 
-// randomRanks returns n distinct random ranks.
-func (t *trial) randomRanks(n int) []int { return t.random.Perm(len(t.Hosts))[:n] }
+// openingFaults need an intact group, so they can only come first in a round.
+var openingFaults = []fault{
+	{"second kill in Shrink", crashInRecovery("Shrink")},
+	{"second kill in Agree", crashInRecovery("Agree")},
+	{"stuck", stall},
+}
 
-func (t *trial) randomHost() *testhosts.Host { return t.net.Hosts[t.random.IntN(len(t.net.Hosts))] }
+// A round is a set of overlapping faults, followed by the recovery of the full group.
+type round struct {
+	*job
+	spared    *testhosts.Host   // its ranks stay healthy, so that the job can survive
+	targets   []*testhosts.Host // the other hosts, in random order
+	injected  []string
+	restarted []*process // replacements that may not be members yet
+	etcdDown  []int      // killed members of etcd
+	joiners   []*process // beyond the job's size
+	undo      []func()   // end the faults after the survivors have recovered
+	// disturbed limits a round to one network fault or harmless delay, since several could add up to a
+	// peer timeout.
+	disturbed bool
+	closed    bool // no more faults may be added
+}
 
-// ranksOn returns the ranks that run on h.
-func (t *trial) ranksOn(h *testhosts.Host) (ranks []int) {
-	for r, where := range t.Hosts {
-		if where == h {
-			ranks = append(ranks, r)
+// runRound injects up to limit faults, waits for recovery and returns their names.
+func (j *job) runRound(limit int) []string {
+	hosts := slices.Clone(j.hosts)
+	j.random.Shuffle(len(hosts), func(a, b int) { hosts[a], hosts[b] = hosts[b], hosts[a] })
+	r := &round{job: j, spared: hosts[0], targets: hosts[1:]}
+	candidates := slices.Concat(faults, openingFaults, openingFaults)
+	for len(r.injected) < limit && !r.closed && j.ctx.Err() == nil {
+		f, start := candidates[j.random.IntN(len(candidates))], time.Now()
+		if f.inject(r) {
+			j.log.Printf("FAULT: %s, begun %v ago", f.name, time.Since(start))
+			r.injected, candidates = append(r.injected, f.name), faults
+			j.sleep(j.upTo(time.Second >> j.random.IntN(8)))
 		}
 	}
-	return ranks
-}
-
-// markFaulty records that the other ranks' errors must identify one of ranks.
-func (t *trial) markFaulty(ranks []int) {
-	t.faulty, t.validSuspects = ranks, func(int) []int { return ranks }
-	t.result.Target = fmt.Sprintf("ranks %v", ranks)
-}
-
-func (t *trial) signal(s syscall.Signal, ranks []int) error {
-	t.markFaulty(ranks)
-	for _, r := range ranks {
-		t.Ranks[r].Signal(s)
+	for _, p := range r.joiners {
+		p.send(worker.Command{Leave: true})
 	}
-	return nil
-}
-
-// freeze stops ranks with SIGSTOP. They are resumed once the others have failed and must then exit.
-func (t *trial) freeze(ranks []int) error {
-	t.resume = func() {
-		for _, r := range ranks {
-			t.Ranks[r].Signal(syscall.SIGCONT)
+	j.awaitSurvivors()
+	for _, undo := range r.undo {
+		undo()
+	}
+	for _, p := range r.joiners {
+		j.await(p.Name+" to exit", func() bool { return p.exited })
+		if p.fate == healthy && j.ctx.Err() == nil && p.last.Kind != worker.Left {
+			j.cancel(fmt.Errorf("%w: joining %s: %s", errLostRank, p.Name, p.last.Text))
 		}
 	}
-	return t.signal(syscall.SIGSTOP, ranks)
+	j.restore()
+	return r.injected
 }
 
-func freeze(n int) func(*trial) error {
-	return func(t *trial) error { return t.freeze(t.randomRanks(n)) }
+func (r *round) mark(p *process, f fate) {
+	p.fate = max(p.fate, f)
+	r.log.Print("target: ", p.Name)
 }
 
-// freezeBriefly stops a rank for less than the failure detection timeout.
-func freezeBriefly(t *trial) error {
-	v := t.randomRanks(1)
-	_ = t.freeze(v)
-	t.sleepBetween(100*time.Millisecond, 6*time.Second)
-	t.resume()
-	t.began = time.Now()
-	return nil
+// victims returns the ranks that a fault may still remove, in random order.
+func (r *round) victims() []*process {
+	v := r.filter(func(p *process) bool {
+		return p.fate == healthy && p.host != r.spared && !slices.Contains(r.restarted, p)
+	})
+	r.random.Shuffle(len(v), func(a, b int) { v[a], v[b] = v[b], v[a] })
+	return v
 }
 
-// exhaustMemory limits a rank's address space and makes it allocate until it crashes.
-func exhaustMemory(t *trial) error {
-	v := t.randomRanks(1)
-	t.markFaulty(v)
-	r := t.Ranks[v[0]]
-	var pages uint64
-	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", r.PID()))
-	if err == nil {
-		_, err = fmt.Sscan(string(statm), &pages)
+func onVictim(inject func(*round, *process)) func(*round) bool {
+	return func(r *round) bool {
+		v := r.victims()
+		if len(v) > 0 {
+			inject(r, v[0])
+		}
+		return len(v) > 0
 	}
-	if err != nil {
-		return err
-	}
-	limit := pages*uint64(os.Getpagesize()) + 64<<20
-	if err := unix.Prlimit(r.PID(), unix.RLIMIT_AS, &unix.Rlimit{Cur: limit, Max: limit}, nil); err != nil {
-		return err
-	}
-	r.Signal(syscall.SIGUSR1)
-	_, err = r.Wait(t.ctx)
-	t.began = time.Now()
-	return err
 }
 
-// partition disconnects the hosts of the ranks in side from all other hosts.
-func (t *trial) partition(side []int) error {
-	var other []int
-	var sideHosts, otherHosts []*testhosts.Host
-	for r, h := range t.Hosts {
-		if slices.Contains(side, r) {
-			sideHosts = append(sideHosts, h)
-		} else {
-			other, otherHosts = append(other, r), append(otherHosts, h)
+func disturbance(inject func(*round)) func(*round) bool {
+	return func(r *round) bool {
+		if r.disturbed {
+			return false
+		}
+		r.disturbed = true
+		inject(r)
+		return true
+	}
+}
+
+func kill(r *round, p *process) {
+	r.mark(p, doomed)
+	p.Signal(syscall.SIGKILL)
+}
+
+func killRankZero(r *round) bool {
+	ok := slices.Contains(r.victims(), r.ranks[0])
+	if ok {
+		kill(r, r.ranks[0])
+	}
+	return ok
+}
+
+func killHost(r *round, v *process) {
+	for _, p := range r.filter(func(p *process) bool { return p.host == v.host }) {
+		kill(r, p)
+	}
+}
+
+// restart starts a replacement while the killed process may still hold its lease.
+func restart(r *round, p *process) {
+	kill(r, p)
+	rank := slices.Index(r.ranks, p)
+	r.ranks[rank] = cmp.Or(r.launch(rank, len(r.ranks)), p)
+	r.restarted = append(r.restarted, r.ranks[rank])
+}
+
+// crashInRecovery kills one rank, and another during the resulting call.
+func crashInRecovery(call string) func(*round) bool {
+	return func(r *round) bool {
+		v := r.victims()
+		r.mark(v[0], doomed)
+		v[0].send(worker.Command{CrashIn: call, Delay: r.upTo(peerTimeout >> r.random.IntN(12))})
+		r.sleep(200 * time.Millisecond) // for the command to arrive
+		kill(r, v[1])
+		return true
+	}
+}
+
+func crashInGrow(r *round, p *process) {
+	r.addJoiner(healthy)
+	r.mark(p, doomed)
+	p.send(worker.Command{CrashIn: "Grow", Delay: 3*time.Millisecond + r.upTo(20*time.Millisecond)})
+	time.AfterFunc(2*peerTimeout, func() { p.Signal(syscall.SIGKILL) }) // in case the command missed the call
+}
+
+func leave(r *round, p *process) {
+	r.mark(p, doomed)
+	p.send(worker.Command{Leave: true})
+}
+
+func freeze(r *round, p *process) {
+	r.mark(p, fenced)
+	p.frozen = true
+	p.Signal(syscall.SIGSTOP)
+	r.undo = append(r.undo, func() { p.Signal(syscall.SIGCONT) })
+}
+
+func (r *round) pause(d time.Duration, processes ...*process) {
+	for _, p := range processes {
+		p.Signal(syscall.SIGSTOP)
+	}
+	r.sleep(d)
+	for _, p := range processes {
+		if !p.frozen {
+			p.Signal(syscall.SIGCONT)
 		}
 	}
-	t.result.Target = fmt.Sprintf("ranks %v from %v", side, other)
-	t.validSuspects = func(r int) []int {
-		if slices.Contains(side, r) {
-			return other
+}
+
+// freezeNearTimeout thaws a rank at about the time when the others evict it.
+func freezeNearTimeout(r *round, p *process) {
+	r.mark(p, suspect)
+	r.pause(peerTimeout*3/4+r.upTo(peerTimeout/3), p)
+}
+
+func freezeBriefly(r *round) { r.pause(r.upTo(peerTimeout/2), r.ranks[r.random.IntN(len(r.ranks))]) }
+
+// stall makes a rank stop calling collectives. No other fault may abort the group, because Shrink
+// would then wait for the rank until the join timeout.
+func stall(r *round) bool {
+	p := r.victims()[0]
+	r.mark(p, fenced)
+	p.send(worker.Command{Stall: true})
+	r.undo, r.closed = append(r.undo, func() { p.send(worker.Command{}) }), true
+	return true
+}
+
+func suspend(withStore bool) func(*round) {
+	return func(r *round) {
+		if withStore {
+			r.signalStore(syscall.SIGSTOP)
+			defer r.signalStore(syscall.SIGCONT)
 		}
-		return side
+		r.pause(peerTimeout+r.upTo(peerTimeout/2), slices.Concat(r.ranks, r.joiners)...)
 	}
-	return t.drop(sideHosts, otherHosts, otherHosts, sideHosts)
 }
 
-// drop takes (from, to) pairs of host lists and drops all packets in those directions.
-func (t *trial) drop(pairs ...[]*testhosts.Host) error {
-	for pair := range slices.Chunk(pairs, 2) {
-		if err := t.net.Drop(pair[0], pair[1], ""); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// impairHost marks the ranks on h as faulty and drops packets in one direction. A nil from or to
-// means any host.
-func (t *trial) impairHost(h, from, to *testhosts.Host) error {
-	t.markFaulty(t.ranksOn(h))
-	return t.drop(hostList(from), hostList(to))
-}
-
-func hostList(h *testhosts.Host) []*testhosts.Host {
-	if h == nil {
-		return nil
-	}
-	return []*testhosts.Host{h}
-}
-
-func partitionOneWay(t *trial) error {
-	two := t.random.Perm(len(t.net.Hosts))
-	a, b := t.net.Hosts[two[0]], t.net.Hosts[two[1]]
-	ranks := append(t.ranksOn(a), t.ranksOn(b)...)
-	t.validSuspects = func(int) []int { return ranks }
-	t.result.Target = fmt.Sprintf("from ranks %v to %v", t.ranksOn(a), t.ranksOn(b))
-	return t.drop(hostList(a), hostList(b))
-}
-
-// dropRandomPackets causes 1-5% packet loss for a few seconds.
-func dropRandomPackets(t *trial) error {
-	percent := 1 + t.random.IntN(5)
-	t.result.Target = fmt.Sprintf("%d %%", percent)
-	if err := t.net.Drop(nil, nil, testhosts.RandomPackets(percent)); err != nil {
-		return err
-	}
-	t.sleepBetween(time.Second, 5*time.Second)
-	t.began = time.Now()
-	return t.net.Heal()
-}
-
-// flap takes a host's link down and up again, up to three times.
-func flap(t *trial) error {
-	h := t.randomHost()
-	t.result.Target = h.Name
-	for range 1 + t.random.IntN(3) {
-		if err := t.net.Unplug(h); err != nil {
-			return err
-		}
-		t.sleepBetween(100*time.Millisecond, 1500*time.Millisecond)
-		if err := t.net.Plug(h); err != nil {
-			return err
-		}
-		t.sleepBetween(100*time.Millisecond, time.Second)
-	}
-	t.began = time.Now()
-	return nil
-}
-
-// noDescriptors lowers a rank's RLIMIT_NOFILE to just above its highest open descriptor.
-func noDescriptors(t *trial) error {
-	v := t.randomRanks(1)[0]
-	t.result.Target = fmt.Sprint("rank ", v)
-	pid := t.Ranks[v].PID()
-	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
-	if err != nil {
-		return err
-	}
-	limit := uint64(0)
-	for _, fd := range open {
-		n, _ := strconv.ParseUint(fd.Name(), 10, 64) // all names are numeric
-		limit = max(limit, n+1)
-	}
-	return unix.Prlimit(pid, unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: limit, Max: limit}, nil)
-}
-
-// firewallDuringJoin blocks incoming connections to one host. Errors on the other hosts must
-// include its address.
-func firewallDuringJoin(t *trial) error {
-	h := t.randomHost()
-	t.result.Target = h.Name
-	t.wantText = func(r *job.Rank) string {
-		if r.Host == h {
-			return "" // this rank sees only that its peers never connect
-		}
-		return h.Addresses[0]
-	}
-	t.JoinTimeout = joinTimeout
-	ranks := append(t.ranksOn(h), -1)
-	t.validSuspects = func(int) []int { return ranks }
-	if err := t.net.Drop(nil, hostList(h), testhosts.SYNPackets); err != nil {
-		return err
-	}
-	t.began = time.Now()
-	return t.Start()
-}
-
-// fewDescriptors starts one rank with a limit of 8 file descriptors.
-func fewDescriptors(t *trial) error {
-	v := t.randomRanks(1)[0]
-	t.result.Target = fmt.Sprint("rank ", v)
-	t.JoinTimeout = joinTimeout
-	t.validSuspects = func(int) []int { return []int{v, -1} }
-	t.wantText = func(r *job.Rank) string {
-		if r.Number == v {
-			return "too many open files"
-		}
-		return ""
-	}
-	t.began = time.Now()
-	for r := range t.Hosts {
-		t.Wrapper = nil
-		if r == v {
-			t.Wrapper = []string{"prlimit", "--nofile=8:8"}
-		}
-		if err := t.Start(r); err != nil {
-			return err
+func (r *round) signalStore(s syscall.Signal) {
+	r.server.Signal(s)
+	for i := range etcdtest.Size {
+		if r.etcd != nil && !slices.Contains(r.etcdDown, i) {
+			r.check(r.etcd.Signal(i, s))
 		}
 	}
-	return nil
 }
 
-// restart kills and restarts a rank that is waiting in Join.
-func restart(t *trial) error {
-	order := t.randomRanks(len(t.Hosts))
-	v, last := order[0], order[len(order)-1]
-	t.result.Target = fmt.Sprint("rank ", v)
-	if err := t.Start(order[:len(order)-1]...); err != nil {
-		return err
+// addJoiner starts an additional rank on the spared host. It returns nil if the job has failed.
+func (r *round) addJoiner(f fate, env ...string) *process {
+	rank := (len(r.ranks)+len(r.joiners))*len(r.hosts) + slices.Index(r.hosts, r.spared)
+	p := r.launch(rank, rank+1, env...)
+	if p != nil {
+		p.fate, r.joiners = f, append(r.joiners, p)
+		r.await(p.Name+" to start", func() bool { return p.last.Kind != "" })
 	}
-	ctx, cancel := context.WithTimeout(t.ctx, hangTimeout)
+	return p
+}
+
+func killJoiner(r *round) bool {
+	if p := r.addJoiner(doomed); p != nil {
+		r.sleep(r.upTo(150 * time.Millisecond))
+		kill(r, p)
+	}
+	return true
+}
+
+func impatientJoiner(r *round) bool {
+	r.addJoiner(doomed, fmt.Sprint("RINGO_JOIN_TIMEOUT=", 10*time.Millisecond+r.upTo(120*time.Millisecond)))
+	return true
+}
+
+// resetStoreConnections needs a kernel with CONFIG_INET_DIAG_DESTROY.
+func resetStoreConnections(r *round) bool {
+	r.check(r.storeHost.Run("", "ss", "--kill", "--tcp", "state", "established"))
+	return true
+}
+
+// isolateStore disconnects all ranks from the store for longer than their leases last.
+func isolateStore(r *round) {
+	store := []*testhosts.Host{r.storeHost}
+	r.check(errors.Join(r.net.Drop(store, nil, ""), r.net.Drop(nil, store, "")))
+	r.sleep(peerTimeout + r.upTo(peerTimeout/2))
+	r.check(r.net.Heal())
+}
+
+func killLeader(r *round) bool {
+	if r.etcd == nil || len(r.etcdDown) > 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(r.ctx, hangTimeout)
 	defer cancel()
-	if _, err := t.Ranks[v].WaitFor(ctx, job.Joining); err != nil {
-		return err
+	r.check(r.etcd.WaitHealthy(ctx))
+	if leader, err := r.etcd.Leader(ctx); r.check(err) {
+		r.etcd.Kill(leader)
+		r.etcdDown = []int{leader}
+		r.undo = append(r.undo, func() { r.check(r.etcd.Restart(leader)) })
 	}
-	t.sleepBetween(0, time.Second)
-	t.Ranks[v].Signal(syscall.SIGKILL)
-	if _, err := t.Ranks[v].Wait(ctx); err != nil {
-		return err
-	}
-	t.began = time.Now()
-	return t.Start(v, last)
+	return true
 }
 
-// startSecondJob starts another job on the same hosts and port during bootstrap. The second job may
-// fail, but must not hang or compute wrong results.
-func startSecondJob(t *trial) error {
-	other := job.New("second job", job.Plan{Factor: 100, JoinTimeout: joinTimeout}, t.Hosts...)
-	t.ID, other.ID = "first", "second"
-	order := t.randomRanks(len(t.Hosts))
-	if err := t.Start(order[0]); err != nil {
-		return err
+// impair marks the ranks on hosts, and heals the network at the end of the round.
+func (r *round) impair(hosts []*testhosts.Host, f fate) {
+	for _, p := range r.filter(func(p *process) bool { return slices.Contains(hosts, p.host) }) {
+		r.mark(p, f)
 	}
-	t.sleepBetween(0, time.Second)
-	if err := other.Start(); err != nil {
-		return err
-	}
-	t.sleepBetween(0, time.Second)
-	if err := t.Start(order[1:]...); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout+hangTimeout)
-	defer cancel()
-	for _, r := range other.Ranks {
-		if _, err := r.Wait(ctx); err != nil {
-			t.result.Hangs++
-			r.Signal(syscall.SIGKILL)
+	r.undo = append(r.undo, func() { r.check(r.net.Heal()) })
+}
+
+// partition cuts n hosts off from the other hosts and the store, in the given directions.
+func partition(n int, outbound, inbound bool) func(*round) bool {
+	return disturbance(func(r *round) {
+		side, rest := r.targets[:n], append([]*testhosts.Host{r.spared, r.storeHost}, r.targets[n:]...)
+		r.impair(side, fenced)
+		if outbound {
+			r.check(r.net.Drop(side, rest, ""))
 		}
-		t.countWrongSums(r)
+		if inbound {
+			r.check(r.net.Drop(rest, side, ""))
+		}
+	})
+}
+
+// breakLink drops the packets from one host to another. Both still reach the store.
+func breakLink(r *round) {
+	r.impair(r.targets[:2], suspect)
+	r.check(r.net.Drop(r.targets[:1], r.targets[1:2], ""))
+	r.sleep(500 * time.Millisecond) // for every message size to be used
+}
+
+func dropBriefly(match string) func(*round) {
+	return func(r *round) {
+		r.check(r.net.Drop(nil, nil, match))
+		r.sleep(r.upTo(peerTimeout / 4))
+		r.check(r.net.Heal())
 	}
-	t.began = time.Now()
-	return nil
+}
+
+func flap(r *round) {
+	r.check(r.net.Unplug(r.targets[0]))
+	r.sleep(r.upTo(peerTimeout / 5))
+	r.check(r.net.Plug(r.targets[0]))
 }
