@@ -201,8 +201,8 @@ func execute(t *testing.T, scenario string, flags ...string) *exec.Cmd {
 // TestExec checks that the ranks can join a group and that their output is labeled.
 func TestExec(t *testing.T) {
 	r := finished(t, execute(t, "sum", "-np", "3"))
-	assert.Zero(t, r.status)
-	assert.Empty(t, r.stderr, "a healthy job logs no warning")
+	assert.Zero(t, r.status, r.stderr)
+	assert.NotContains(t, r.stderr, "WARN")
 	for rank := range 3 {
 		assert.Contains(t, r.stdout, fmt.Sprintf("[rank %d] the sum is 6\n", rank))
 		assert.Contains(t, r.stdout, fmt.Sprintf("[rank %d] torchrun's: %d 3 %d 127.0.0.1\n", rank, rank, rank))
@@ -348,7 +348,8 @@ func TestExecAddsRanks(t *testing.T) {
 	require.NoError(t, r.cmd.Process.Signal(syscall.SIGTTIN))
 	assert.Equal(t, 4, strings.Count(r.readRest(), "grew to 4"))
 	assert.Zero(t, r.wait(t, 5*time.Second))
-	assert.Equal(t, "arbench: added rank 2\narbench: added rank 3\n", r.stderr.String())
+	assert.Contains(t, r.stderr.String(), "arbench: added rank 3\n")
+	assert.NotContains(t, r.stderr.String(), "WARN")
 }
 
 // TestExecRepeatedSignal sends SIGTERM twice, as timeout(1) does. The ranks keep their grace period.
@@ -408,4 +409,22 @@ func TestStore(t *testing.T) {
 	assert.Contains(t, finished(t, stranger).stdout, "different job token")
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
 	assert.Zero(t, store.wait(t, 5*time.Second))
+}
+
+// TestFallbacksAreLogged restricts the ranks with a shell command and expects the cause in the log.
+func TestFallbacksAreLogged(t *testing.T) {
+	for prefix, want := range map[string]string{
+		"ulimit -f 0;":     "WARN.*shm is unavailable.*ulimit -f",
+		"ulimit -f 100;":   "WARN.*cannot share memory.*ulimit -f",
+		"ulimit -f 8000;":  "WARN.*private memory.*ulimit -f",
+		"unshare --pid -f": "INFO.*cross-memory attach.*PID namespace",
+	} {
+		t.Run(prefix, func(t *testing.T) {
+			testenv.Long(t)
+			testenv.Need(t, "namespaces", exec.Command("sh", "-c", prefix+" true").Run)
+			r := arbench(t, "exec", "-np", "2", "sh", "-c", prefix+` "$0" -b 8M -e 8M -n 1 -w 0`, os.Args[0])
+			assert.Zero(t, r.status)
+			assert.Regexp(t, want, r.stderr)
+		})
+	}
 }

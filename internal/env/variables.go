@@ -26,7 +26,7 @@ var Variables = []Variable{
 	{"RINGO_LOCAL_RANK", "0", "rank of this process within its host"},
 	{"RINGO_LOCAL_WORLD_SIZE", "4", "number of ranks on this host"},
 	{"RINGO_JOB", "run-17", "job ID; identical on all ranks and unique to each run"},
-	{"RINGO_STORE", "tcp://node1:29000", "rendezvous address: a port on rank 0's host, or a shared directory as file:///DIR"},
+	{"RINGO_STORE", "tcp://node1:29000", "rendezvous address: tcp:// on rank 0's host, file:///DIR, ringo:// or etcd://"},
 	{"RINGO_SERVE", "true", "whether this process serves the store (default: true on rank 0)"},
 	{"RINGO_SERVICE", "train:29000", "headless service of a Kubernetes Job, with an optional port"},
 	{"RINGO_TOKEN", "SECRET", "shared secret that authenticates the ranks"},

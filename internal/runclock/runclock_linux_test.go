@@ -30,7 +30,7 @@ func TestSuspensionDoesNotCount(t *testing.T) {
 		start := time.Now()
 		ctx, cancel := WithTimeout(t.Context(), timeout, io.EOF)
 		defer cancel()
-		time.Sleep(time.Millisecond) // lets the timer start
+		time.Sleep(time.Millisecond) //nolint:forbidigo // lets the timer start
 		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGSTOP))
 		<-ctx.Done()
 		require.Greater(t, time.Since(start), timeout*3/2)
@@ -41,7 +41,7 @@ func TestSuspensionDoesNotCount(t *testing.T) {
 	require.NoError(t, cmd.Start())
 	_, err := syscall.Wait4(cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
 	require.NoError(t, err)
-	time.Sleep(timeout)
+	time.Sleep(timeout) //nolint:forbidigo // the suspension under test
 	require.NoError(t, cmd.Process.Signal(syscall.SIGCONT))
 	require.NoError(t, cmd.Wait(), "the timeout expired early")
 }

@@ -43,7 +43,7 @@ import (
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
-func init() {
+func init() { //nolint:gochecknoinits // importing the package registers it, like a database/sql driver
 	rendezvous.RegisterScheme("etcd", func(ctx context.Context, u *url.URL, l rendezvous.Launch) (rendezvous.Store, error) {
 		cfg, err := parseURL(u)
 		if err != nil {

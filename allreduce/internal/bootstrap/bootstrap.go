@@ -152,8 +152,8 @@ func (m *Mesh) pipelineConfig() pipeline.Config {
 
 // A rank's outcome of mapping shared memory is one of these values or the text of an error.
 const (
-	mapped        = "-"
-	mappedWithCMA = "+" // cross-memory attach works too
+	noCMA         = "no CMA: " // followed by the cause
+	mappedWithCMA = "+"        // cross-memory attach works too
 )
 
 // shareMemory maps the memory of the local ranks. If that is unsupported on any host, for example for
@@ -172,13 +172,19 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if rank := slices.IndexFunc(all, func(s string) bool { return s != mapped && s != mappedWithCMA }); rank >= 0 {
+	lacksCMA := func(s string) bool { return strings.HasPrefix(s, noCMA) }
+	if rank := slices.IndexFunc(all, func(s string) bool { return !lacksCMA(s) && s != mappedWithCMA }); rank >= 0 {
 		reason := fmt.Sprintf("rank %d: %s", rank, all[rank])
 		m.cfg.Logger.Warn("ranks cannot share memory, falling back to message passing", "transport", m.links.memory, "cause", reason)
 		m.Local = nil
 		m.links, err = m.links.without(m.members, m.links.memory, reason)
 	} else if m.Local != nil {
-		m.Local.CMA = !slices.Contains(all, mapped)
+		first := slices.IndexFunc(all, lacksCMA)
+		m.Local.CMA = first < 0
+		if first == m.rank() {
+			m.cfg.Logger.Info("cross-memory attach is unavailable, falling back to staging through shared memory",
+				"rank", first, "cause", strings.TrimPrefix(all[first], noCMA))
+		}
 	}
 	return err
 }
@@ -205,8 +211,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *intranode.Probe) (outcome st
 	ctx, cancel := runclock.WithTimeout(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
 	defer cancel()
 	if err := probe.CheckCMA(ctx, m.Local); err != nil {
-		m.cfg.Logger.Info("cross-memory attach is unavailable; staging through shared memory", "rank", m.rank(), "cause", err)
-		return mapped, nil
+		return noCMA + err.Error(), nil
 	}
 	return mappedWithCMA, nil
 }

@@ -17,7 +17,7 @@ func TestSuspensionIsNotAStall(t *testing.T) {
 		c.sends.n = 1
 		tr.conns = append(tr.conns, c)
 		tr.failStalledPeers()
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) //nolint:forbidigo // advances the fake clock
 		tr.failStalledPeers()
 		require.True(t, c.stalled)
 		require.Less(t, c.stalledFor, time.Minute/4)
