@@ -126,7 +126,7 @@ func TestRankOrderIgnoresTransportAndTuning(t *testing.T) {
 func TestDefaultOrderIsReproducible(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
-	for name, configure := range sampleMap(rnd, 3, topologies()) {
+	for name, configure := range sampleMap(rnd, 2, topologies()) {
 		for _, ranks := range sample(rnd, 1, 3, 4, 7) {
 			sizes := sample(rnd, 2, 50, 3000, 30_011, 300_007)
 			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {

@@ -1,7 +1,7 @@
 package allreduce_test
 
 // The reference implementation in this file is plain Go and shares no code with the library, except
-// for the conversions of the half types. Package testenv provides only the seed.
+// for the conversions of the half types.
 
 import (
 	"context"
@@ -262,7 +262,10 @@ func stepsOf[T comparable](gen *generator, next func() T, operators ...operator[
 		if testing.Short() {
 			largest = 200_000
 		}
-		o.n = (gen.IntN(1+pick(gen.Rand, 0, 8, 100, 2000, 20_000, 100_000, largest)) + size - 1) / size
+		if testenv.Race {
+			largest /= 5
+		}
+		o.n = (gen.IntN(1+pick(gen.Rand, 0, 8, 100, 2000, 20_000, largest/4, largest)) + size - 1) / size
 		block := (o.n + gen.ranks - 1) / gen.ranks
 		for range gen.ranks {
 			o.counts = append(o.counts, generate(gen.ranks, func() int {

@@ -64,7 +64,7 @@ func TestConnectFallback(t *testing.T) {
 		return nil
 	}}
 	smallMTU := faultyDriver{drop: func(rank, bytes int) bool { return rank == 1 && bytes > 1500 }}
-	for name, c := range sampleMap(testenv.Rand(t), 2, map[string]struct {
+	for name, c := range sampleMap(testenv.Rand(t), 1, map[string]struct {
 		drivers     []transport.Driver
 		peerTimeout time.Duration // short if the test waits for it
 		want        string

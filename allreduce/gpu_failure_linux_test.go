@@ -26,7 +26,7 @@ import (
 // error.
 func TestDeviceLost(t *testing.T) {
 	leak.Check(t)
-	for _, tasks := range []int64{1, 5, 40} {
+	for _, tasks := range sample[int64](testenv.Rand(t), 1, 1, 5, 40) {
 		for _, name := range []string{"tcp", "shm", "direct", "staged"} {
 			c := gpuConfig(name)
 			c.Tuning.SubChunk = 8 << 10

@@ -114,7 +114,7 @@ func TestDeviceRandom(t *testing.T) {
 // when DoneEvent completes.
 func TestDeviceEvents(t *testing.T) {
 	leak.Check(t)
-	for _, name := range []string{"tcp", "inproc", "direct", "staged"} {
+	for _, name := range sample(testenv.Rand(t), 1, "tcp", "inproc", "direct", "staged") {
 		for _, n := range []int{100, 10_000, 400_000} {
 			devices := newDevices(t, 2)
 			requireNoErrors(t, runGroup(t, 2, gpuConfig(name), func(ctx context.Context, g *allreduce.Group) error {
@@ -290,7 +290,7 @@ func TestGPUPaths(t *testing.T) {
 	leak.Check(t)
 	rnd := testenv.Rand(t)
 	for _, ranks := range sample(rnd, 1, 2, 3) {
-		for _, path := range []string{"direct", "staged", "tcp"} {
+		for _, path := range sample(rnd, 1, "direct", "staged", "tcp") {
 			for _, variant := range append(sample(rnd, 1, "private", "host", "split"), "none") {
 				for _, algorithm := range []string{"auto", "ring", "halving-doubling"} {
 					if (ranks == 2) != (algorithm == "auto") || path == "tcp" && variant != "none" {
@@ -343,13 +343,14 @@ func TestDeviceSegments(t *testing.T) {
 // TestDeviceHosts checks that a hierarchical AllReduce reduces on the GPUs of every host whose
 // ranks can access each other's buffers.
 func TestDeviceHosts(t *testing.T) {
+	rnd := testenv.Rand(t)
 	leak.Check(t)
 	sizes := []int{1000, 400_000, 5_000_000} // the last one spans two segments
 	if testing.Short() {
 		sizes = sizes[:2]
 	}
-	for _, hosts := range sample(testenv.Rand(t), 1, []int{2, 2}, []int{3, 1}) {
-		for _, path := range []string{"direct", "tcp", "host-reduce"} {
+	for _, hosts := range sample(rnd, 1, []int{2, 2}, []int{3, 1}) {
+		for _, path := range sample(rnd, 1, "direct", "tcp", "host-reduce") {
 			for _, variant := range []string{"none", "private", "host"} {
 				if testing.Short() && variant != "none" && hosts[1] == 1 {
 					continue

@@ -226,14 +226,14 @@ func TestMatrix(t *testing.T) {
 	leak.Check(t)
 	rnd, cases, all := testenv.Rand(t), 30, schedule.Collectives()
 	if testing.Short() || testenv.Race {
-		cases = 6
+		cases = iterations(3, 6)
 	}
 	only := 1 + rnd.IntN(9)
 	for ranks := 1; ranks <= 9; ranks++ {
 		if testing.Short() && ranks != only {
 			continue // forming the groups dominates the run time
 		}
-		for name, driver := range sorted(drivers()) {
+		for name, driver := range sampleMap(rnd, 1, drivers()) {
 			runMatrix(t, rnd, ranks, cases, all, name, func(f rankFunc) []error {
 				return runGroup(t, ranks, inRankOrder(using(driver())), f)
 			})

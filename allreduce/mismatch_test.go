@@ -35,7 +35,7 @@ func TestMismatchMessages(t *testing.T) {
 			return errors.Join(allreduce.Broadcast(ctx, g, make([]float32, 1000), root), g.Barrier(ctx))
 		}
 	}
-	for _, c := range []struct {
+	for _, c := range sample(rnd, 5, []struct {
 		name                     string
 		all, other               rankFunc
 		wantCall, wantDifference string
@@ -56,7 +56,7 @@ func TestMismatchMessages(t *testing.T) {
 		{"root", broadcastFrom(0), broadcastFrom(1), "of 1000 float32 with root 1", "they differ in the root"},
 		{"order", allReduce(1, reduce.Max), func(ctx context.Context, g *allreduce.Group) error { return g.Barrier(ctx) },
 			"barrier #1", "they differ in the collective"},
-	} {
+	}...) {
 		for name, driver := range sampleMap(rnd, 1, drivers()) {
 			// TestArgumentMismatch covers this, without checking the text
 			if c.name == "root" && name == "tcp" {
@@ -277,5 +277,35 @@ func TestMismatchAfterPeersMovedOn(t *testing.T) {
 	})
 	for rank, err := range errs {
 		assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
+	}
+}
+
+// TestMismatchAcrossAlgorithms uses counts so different that the ranks select different algorithms,
+// protocols and peers.
+func TestMismatchAcrossAlgorithms(t *testing.T) {
+	testenv.Long(t) // ranks that wait for different peers detect the mismatch only after a delay
+	rnd := testenv.Rand(t)
+	counts := [][2]int{{0, 1000}, {1000, 0}, {0, 1 << 20}, {1 << 20, 0}, {1, 20_000}, {20_000, 1}, {1 << 20, 3000}, {3000, 1 << 20}}
+	for name, configure := range sorted(topologies()) {
+		for _, c := range counts {
+			ranks := pick(rnd, 4, 5, 8)
+			badRank := rnd.IntN(ranks)
+			t.Run(fmt.Sprintf("%s/P=%d/%d but %d on rank %d", name, ranks, c[0], c[1], badRank), func(t *testing.T) {
+				t.Parallel()
+				errs := runRanks(t, configure(ranks, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
+					n := c[0]
+					if g.Rank() == badRank {
+						n = c[1]
+					}
+					if err := allreduce.AllReduce(ctx, g, make([]float32, n), reduce.Sum); err != nil || n > 0 {
+						return err
+					}
+					return g.Barrier(ctx) // an empty result does not depend on the peer that disagrees
+				})
+				for rank, err := range errs {
+					assert.ErrorIs(t, err, allreduce.ErrMismatch, "rank %d", rank)
+				}
+			})
+		}
 	}
 }

@@ -22,9 +22,13 @@ import (
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	leak.Check(t)
 	const rounds = 50
+	large := 1 << 20
+	if testing.Short() {
+		large /= 4
+	}
 	rnd := testenv.Rand(t)
-	for name, driver := range sorted(drivers()) {
-		for _, n := range sample(rnd, 1, 1, 1<<20) {
+	for name, driver := range sampleMap(rnd, 1, drivers()) {
+		for _, n := range []int{1, large} {
 			t.Run(fmt.Sprintf("%s/n=%d", name, n), func(t *testing.T) {
 				measured := make(chan struct{})
 				requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
