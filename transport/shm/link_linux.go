@@ -64,6 +64,7 @@ type link struct {
 	fd         int // the socket, which package stream owns
 	mapping    []byte
 	self, peer *endpoint
+	useCMA     bool // see prefersCMA
 	hungUp     bool // the peer's socket is closed
 	tx         sender
 	rx         cursor
@@ -89,7 +90,7 @@ func (t *Transport) openLink(nc net.Conn, fd int, dialer bool) (stream.Link, err
 	}
 	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE) // avoids page faults during transfers
 	ring := ringSize(ranks)
-	l := &link{t: t, fd: fd, mapping: b, views: map[uint64]*segment{}}
+	l := &link{t: t, fd: fd, mapping: b, useCMA: prefersCMA(ranks), views: map[uint64]*segment{}}
 	l.tx.ring, l.self = b[side*ring:][:ring:ring], endpointOf(b[2*ring+side*endpointSize:])
 	l.rx.ring, l.peer = b[(1-side)*ring:][:ring:ring], endpointOf(b[2*ring+(1-side)*endpointSize:])
 	l.self.pid, l.self.pidNS = uint64(os.Getpid()), pidNamespace()

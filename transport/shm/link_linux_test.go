@@ -30,6 +30,7 @@ func linkPair(t *testing.T) (a, b *link) {
 		l, err := tr.(*Transport).openLink(nc, fds[i], i == 1)
 		require.NoError(t, err)
 		links[i] = l.(*link)
+		links[i].useCMA = true
 		t.Cleanup(func() {
 			l.Close(nil)
 			assert.NoError(t, errors.Join(nc.Close(), f.Close(), tr.Close()))

@@ -3,6 +3,7 @@ package shm
 import (
 	"errors"
 	"fmt"
+	"runtime"
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
@@ -26,6 +27,13 @@ type offer struct {
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
+// prefersCMA reports whether a group reads large non-shared messages with CMA. Pinning pages makes
+// that single copy slower than two that overlap, but they overlap only if each rank has a CPU and the
+// ring holds enough fragments.
+func prefersCMA(ranks int) bool {
+	return ranks > runtime.NumCPU() || ringSize(ranks) < fragmentsPerMessage*minFragment
+}
+
 // makeOffer returns an offer for b, or false if b should be sent in fragments.
 func (l *link) makeOffer(b []byte) (o offer, ok bool) {
 	m := mem.Bytes(b)
@@ -36,7 +44,7 @@ func (l *link) makeOffer(b []byte) (o offer, ok bool) {
 		}
 	}
 	o.Address = transport.Address{Offset: uint64(m.Address())}
-	return o, len(b) >= len(l.tx.ring) && atomic.LoadUint32(&l.peer.noCMA) == 0
+	return o, l.useCMA && len(b) > len(l.tx.ring) && atomic.LoadUint32(&l.peer.noCMA) == 0
 }
 
 // sendArena passes a, the arena of this process, to the peer once and reports whether it has.
