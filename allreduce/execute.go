@@ -107,7 +107,8 @@ func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
 	err = g.runCollective(ctx, r, b)
 	// A binding keeps the caller's memory reachable, so keep it only where binding again would be a
 	// measurable part of the next call.
-	if b.binding.Temporary() || r.persistent == nil && (j.Eager == nil || r.usesDevice()) {
+	small := j.Eager != nil || max(j.SourceLen, j.ResultLen) <= pipeline.MaxEagerSize
+	if b.binding.Temporary() || r.persistent == nil && (!small || r.usesDevice()) {
 		b.binding.Release()
 	}
 	return err

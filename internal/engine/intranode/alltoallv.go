@@ -13,6 +13,7 @@ import (
 // Besides a shared or virtual address, its handle can have one of these segment numbers.
 const (
 	eagerSegment      = deviceSegment - 1 - iota // the source is in the eager buffer
+	stagedSegment                                // the source is in a staging block
 	unreadableSegment                            // the source must be sent in messages
 )
 
@@ -31,6 +32,7 @@ func (n *Node) blockEnds(rank int) (ends, rest []byte) {
 // while CMA is unavailable.
 func (n *Node) runAllToAllV(ctx context.Context, hdr *header) (done bool, err error) {
 	n.counters.eagerBuffers++
+	n.counters.windows++
 	ends, rest := n.blockEnds(n.Rank)
 	source := n.exposeSource(rest)
 	hdr.setHandles(handles{source: source})
@@ -49,7 +51,7 @@ func (n *Node) runAllToAllV(ctx context.Context, hdr *header) (done bool, err er
 		h := handles{source: hdr.handles().source}
 		n.members[i] = member{handles: h}
 		readable = readable && h.source.segment != unreadableSegment
-		inPlace = inPlace || h.source.segment != eagerSegment
+		inPlace = inPlace || h.source.segment < unreadableSegment
 	}
 	n.counters.read = n.counters.headers
 	if !readable {
@@ -58,7 +60,8 @@ func (n *Node) runAllToAllV(ctx context.Context, hdr *header) (done bool, err er
 	return true, n.readBlocks(ctx, inPlace)
 }
 
-// exposeSource returns the handle of this rank's source, after copying a small one to buf.
+// exposeSource returns the handle of this rank's source, after copying a small one to buf or a
+// staging block.
 func (n *Node) exposeSource(buf []byte) handle {
 	j := n.op.Job
 	if j.OnDevice {
@@ -73,11 +76,19 @@ func (n *Node) exposeSource(buf []byte) handle {
 	case j.SourceLen <= len(buf):
 		n.op.prefetchLen = EagerBufferSize - len(buf) + copy(buf, n.op.source)
 		return handle{segment: eagerSegment}
+	case j.SourceLen <= n.BlockSize:
+		block, start, end := n.stagedSource(n.Rank), j.Layout.Offset(n.Rank), j.Layout.BlockEnds[n.Rank]
+		copy(block, n.op.source[:start]) // no peer reads this rank's own block
+		copy(block[end:], n.op.source[end:])
+		return handle{segment: stagedSegment}
 	case n.CMA:
 		return handle{offset: uint64(j.Source.Memory(0, j.SourceLen).Address())}
 	}
 	return handle{segment: unreadableSegment}
 }
+
+// stagedSource returns rank's staging block for the current operation, which counts as one window.
+func (n *Node) stagedSource(rank int) []byte { return n.segments[rank].block(n.counters.windows - 1) }
 
 // readBlocks fills the result. If any source is read in place, it also runs a barrier, which
 // overlaps with the copy of this rank's own block.
@@ -118,6 +129,8 @@ func (n *Node) readBlock(rank int) (err error) {
 		n.copyBlock(dst, n.op.source[start:end])
 	case h.segment == eagerSegment:
 		copy(dst, buf[h.offset:])
+	case h.segment == stagedSegment:
+		copy(dst, n.stagedSource(rank)[h.offset:])
 	case h.segment == 0:
 		return n.SharedMemory.ReadCMA(dst, rank, uintptr(h.offset))
 	default:

@@ -43,43 +43,30 @@ func (n *Node) hasPartialResults() bool {
 	return l.Collective.Reduces() && l.Collective.Rooted()
 }
 
-// Chunk sizes in bytes from which CMA is faster than staging. CMA saves a copy but pins every page
-// once per reader.
+// Sizes in bytes at which CMA is faster than staging. CMA saves a copy but pins every page once per
+// reader.
 const (
-	// minCMAExchange applies if every chunk has one reader, so that staging adds the most work.
-	minCMAExchange = 32 << 10
-	// minCMAGather is larger because the senders stage while the root copies its own block.
-	minCMAGather = 256 << 10
-	// minCMAUncached applies otherwise: only a copy that misses the L2 cache is worth saving.
-	minCMAUncached = 1 << 20
+	// minCMABlock applies to a block with one reader, and minCMAReplicatedBlock to one with several.
+	minCMABlock           = 256 << 10
+	minCMAReplicatedBlock = 1 << 20
+	// In reductions and broadcasts, staging overlaps with other work. CMA then wins only for sources
+	// that exceed the caches and are in huge pages, to which larger ones are not moved.
+	minCMASource, maxCMASource = 8 << 20, 32 << 20
 )
-
-// In an AllReduce, CMA wins only for sources that exceed the caches and are in huge pages. Buffers
-// above maxCMAAllReduce bytes are not moved to huge pages.
-const minCMAAllReduce, maxCMAAllReduce = 8 << 20, 32 << 20
 
 // defaultStrategy implements Auto. It depends only on values that are the same on all ranks.
 func (n *Node) defaultStrategy() CopyStrategy {
-	c, pair := n.op.Layout.Collective, len(n.Ranks) == 2
-	staged, minCMA := LargeBlocks, minCMAUncached
+	j := n.op.Job
+	c, pair := j.Layout.Collective, len(n.Ranks) == 2
 	switch {
-	case c.Reduces():
-		if c.Replicates() && (n.op.MaxSourceLen < minCMAAllReduce || n.op.MaxSourceLen > maxCMAAllReduce) {
-			return LargeBlocks
+	case c.HasBlocks() && !c.Reduces():
+		if j.MaxChunkLen >= minCMAReplicatedBlock || j.MaxChunkLen >= minCMABlock && (pair || !c.Replicates()) {
+			return CMA
 		}
-	case c.CollectsBlocks():
-		minCMA = minCMAGather
-	case c.HasBlocks():
-		if pair || !c.Replicates() {
-			minCMA = minCMAExchange
-		}
-	case pair: // a broadcast, whose two copies run in parallel
-		staged, minCMA = SmallBlocks, 2*minCMAUncached
-	default:
-		return LargeBlocks
-	}
-	if n.op.MaxChunkLen >= minCMA && n.MayUseCMA(c.Reduces()) {
+	case pair && j.MaxSourceLen >= minCMASource && j.MaxSourceLen <= maxCMASource:
 		return CMA
+	case pair && !c.Reduces() && j.MaxSourceLen <= n.BlockSize: // pipeline a broadcast
+		return SmallBlocks
 	}
-	return staged
+	return LargeBlocks
 }
