@@ -33,24 +33,24 @@ type LocalGroup struct {
 func (g *LocalGroup) MayUseCMA(reduces bool) bool { return g.CMA && (len(g.Ranks) == 2 || !reduces) }
 
 // Runs reports whether j normally runs in shared memory instead of sending its host buffers in
-// messages. s may be nil.
-func (s *LocalGroup) Runs(j *job.Job) bool {
-	return j.Program.UsesSharedMemory() || s.RunsEager(j) || j.Layout.RecvBlockEnds != nil && s.spans(j) && s.CMA
+// messages. g may be nil.
+func (g *LocalGroup) Runs(j *job.Job) bool {
+	return j.Program.UsesSharedMemory() || g.RunsEager(j) || j.Layout.RecvBlockEnds != nil && g.spans(j) && g.CMA
 }
 
 // RunsEager reports whether [Node.RunEager] replaces j's program. That is the case for a small
-// Scan, which has no shared-memory program. s may be nil.
-func (s *LocalGroup) RunsEager(j *job.Job) bool {
-	return j.Layout.Collective.Prefix() && j.Program.Flat && j.MaxSourceLen <= EagerBufferSize && s.spans(j)
+// Scan, which has no shared-memory program. g may be nil.
+func (g *LocalGroup) RunsEager(j *job.Job) bool {
+	return j.Layout.Collective.Prefix() && j.Program.Flat && j.MaxSourceLen <= EagerBufferSize && g.spans(j)
 }
 
 // MayBypass reports whether j is an AllToAllV or a chain Scan for [Node.TryBypass].
-func (s *LocalGroup) MayBypass(j *job.Job) bool {
+func (g *LocalGroup) MayBypass(j *job.Job) bool {
 	l := &j.Layout
-	return (l.RecvBlockEnds != nil || l.Collective.Prefix() && !j.Program.Flat && j.Wire == nil && l.Ranks > 1) && s.spans(j)
+	return (l.RecvBlockEnds != nil || l.Collective.Prefix() && !j.Program.Flat && j.Wire == nil && l.Ranks > 1) && g.spans(j)
 }
 
-func (s *LocalGroup) spans(j *job.Job) bool { return s != nil && len(s.Ranks) == j.Layout.Ranks }
+func (g *LocalGroup) spans(j *job.Job) bool { return g != nil && len(g.Ranks) == j.Layout.Ranks }
 
 // Config configures a Node. It must be the same on all local ranks.
 type Config struct {
