@@ -26,9 +26,10 @@ import (
 // Version is the library version. All ranks of a job must use the same version.
 const Version = "0.1.0"
 
-// PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Shared-memory
-// segments, GPU staging and conversion to a wider datatype use additional memory.
-const PoolLimit = 64 << 20
+// PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
+// buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for calls on host
+// buffers, regardless of the message size and the world size.
+const PoolLimit = 48 << 20
 
 // Config configures [Join]. The zero value takes the rank, the world size and the store from the
 // launcher's environment; without a launcher, the group has a single rank. A field that is set takes

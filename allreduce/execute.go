@@ -12,7 +12,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/wire"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -124,9 +123,14 @@ func (g *Group) selectPlan(b *boundPlan, r *Request) (err error) {
 		b.dst, b.src = dst, src
 	}
 	if !samePlan {
-		b.plan, err = g.planner.Plan(&call)
+		if b.plan, err = g.planner.Plan(&call); err != nil {
+			return err
+		}
 	}
-	return err
+	if w := b.plan.Job.Wire; w != nil { // calls with different factors share a plan
+		w.Prescale, _ = r.Op.Factor()
+	}
+	return nil
 }
 
 // barrierAllReduce returns the collective that implements a barrier.
@@ -154,11 +158,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 
 	g.buffers.Begin(&b.binding)
 	old := debug.SetPanicOnFault(true) // turn an access to unmapped memory into an error
-	if size := segmentSize(j); size > 0 {
-		err = runSegments(ctx, g.mesh.Runner, j, size)
-	} else {
-		err = g.mesh.Runner.Run(ctx, j)
-	}
+	err = g.mesh.Runner.Run(ctx, j)
 	debug.SetPanicOnFault(old)
 	if err == nil {
 		err = g.buffers.CheckBinding(&b.binding)
@@ -206,48 +206,6 @@ func (g *Group) attributeFault(r *Request, err error) error {
 
 func containsAddress(m mem.Memory, address uintptr) bool {
 	return address-m.Address() < uintptr(m.Len())
-}
-
-// segmentSize returns the number of bytes of j to process at a time, or 0 for all of them. Segments
-// limit the staging buffers of plans that may copy the whole message: for non-shared memory in
-// hierarchical plans, for GPU memory, and for conversion to the wire datatype.
-func segmentSize(j *pipeline.Job) int {
-	const hierarchicalLimit, stagingLimit = 16 << 20, 64 << 20
-	switch bytes := j.Layout.Count * j.Layout.Elem; {
-	case bytes <= hierarchicalLimit:
-		return 0
-	case j.Program.Mixed():
-		return hierarchicalLimit
-	case bytes > stagingLimit && (j.Program.UsesSharedMemory() || j.Wire != nil) && !j.Layout.Collective.HasBlocks():
-		return stagingLimit
-	}
-	return 0
-}
-
-// runSegments runs j in nearly equal segments of at most size bytes. The boundaries depend only on
-// the count, so they are the same on all ranks.
-func runSegments(ctx context.Context, runner *pipeline.Runner, j *pipeline.Job, size int) error {
-	whole, total, elem := *j, j.Layout.Count, j.Layout.Elem
-	defer func() { *j = whole }()
-	maxCount := size / elem
-	segments := (total + maxCount - 1) / maxCount
-	step := (total + segments - 1) / segments
-	for first := 0; first < total; first += step {
-		if count := min(step, total-first); count != j.Layout.Count {
-			j.Layout.Count = count
-			j.Prepare(pipeline.MaxEagerSize)
-		}
-		j.Continues = first+step < total
-		j.DoneEvent = whole.DoneEvent
-		if j.Continues {
-			j.DoneEvent = nil // only the last segment records it
-		}
-		j.Source.Off, j.Result.Off = whole.Source.Off+first*elem, whole.Result.Off+first*elem
-		if err := runner.Run(ctx, j); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 var errInOperator = errs.Invalidf("a reduction operator called the group that is running it, which would deadlock; " +

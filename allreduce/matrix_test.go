@@ -20,7 +20,8 @@ type matrixCase struct {
 	collective schedule.Collective
 	typ        reduce.Type
 	op         reduce.Op
-	prescaled  bool // rank r multiplies its input by 1/(r+1)
+	prescaled  bool // each rank multiplies its input by its factor
+	exact      bool // floating-point sums are exact, so their order does not matter
 	root       int
 	count      int     // elements per buffer or per block
 	sendCounts [][]int // by sender and receiver; only AllToAll uses more than row 0; nil for equal blocks
@@ -86,20 +87,32 @@ func (m *matrixCase) layout(rank, ranks int) schedule.Layout {
 	return l
 }
 
+// factor returns a rank's prescale factor.
+func (m *matrixCase) factor(rank int) float64 {
+	if m.exact {
+		return float64(rank + 2)
+	}
+	return 1 / float64(rank+1)
+}
+
 // source returns a rank's input.
 func (m *matrixCase) source(rank, ranks int) []byte {
 	l := m.layout(rank, ranks)
 	rnd := rand.New(rand.NewPCG(m.seed, uint64(rank)))
 	n := l.SourceLen(rank)
+	next := rnd.NormFloat64
+	if m.exact {
+		next = func() float64 { return float64(rnd.IntN(200)) }
+	}
 	switch m.typ.Component() {
 	case reduce.F16:
-		return generateBytes(n, func() reduce.Float16 { return reduce.NewFloat16(float32(rnd.NormFloat64())) })
+		return generateBytes(n, func() reduce.Float16 { return reduce.NewFloat16(float32(next())) })
 	case reduce.BF16:
-		return generateBytes(n, func() reduce.BFloat16 { return reduce.NewBFloat16(float32(rnd.NormFloat64())) })
+		return generateBytes(n, func() reduce.BFloat16 { return reduce.NewBFloat16(float32(next())) })
 	case reduce.Float32:
-		return generateBytes(n, func() float32 { return float32(rnd.NormFloat64()) })
+		return generateBytes(n, func() float32 { return float32(next()) })
 	case reduce.Float64:
-		return generateBytes(n, rnd.NormFloat64)
+		return generateBytes(n, next)
 	}
 	if m.typ == reduce.Bool {
 		return generateBytes(n, func() uint8 { return uint8(rnd.Uint32()) & 1 })
@@ -163,7 +176,7 @@ func (m *matrixCase) reduceInputs(dst []byte, parts [][]byte) error {
 	n := len(dst) / m.typ.Size() * wide.Size()
 	for from, part := range parts {
 		parts[from] = make([]byte, n)
-		reduce.Convert(parts[from], wide, part, m.typ, 1/float64(from+1))
+		reduce.Convert(parts[from], wide, part, m.typ, m.factor(from))
 	}
 	sum := make([]byte, n)
 	reducer(sum, len(parts), parts...)
@@ -201,7 +214,7 @@ func (m *matrixCase) run(ctx context.Context, g *allreduce.Group, rankRand *rand
 	r := allreduce.Request{Collective: m.collective, Type: m.typ, Op: m.op, Root: m.root, Src: mem.Bytes(src), Dst: mem.Bytes(dst)}
 	r.Counts, r.RecvCounts = m.countsOf(rank)
 	if m.prescaled {
-		r.Op = m.op.Prescale(1 / float64(rank+1))
+		r.Op = m.op.Prescale(m.factor(rank))
 	}
 	if err := g.Do(ctx, r); err != nil {
 		return fmt.Errorf("%v, in place %v: %w", m, inPlace, err)

@@ -24,7 +24,8 @@ type channel struct {
 	deferred []deferredSend // oldest first
 }
 
-// A deferredSend is waiting for a copy into a bounce buffer, either its own or an earlier send's.
+// A deferredSend is waiting for a conversion or a copy into a bounce buffer, either its own or an
+// earlier send's.
 type deferredSend struct {
 	transport.Request
 	conn    transport.Conn

@@ -28,6 +28,9 @@ func (l *loop) complete(c *transport.Completion) error {
 		if *bounce >= 0 {
 			to.bounces.Put(*bounce)
 		}
+		if slot := *w.slotOf(i, u); slot >= 0 {
+			l.reserved = append(l.reserved, slot)
+		}
 		l.markDone(w, i, u)
 		return nil
 	}
@@ -60,8 +63,9 @@ func (l *loop) received(w *window, i int32, u int) {
 func (l *loop) copyFromBounce(w *window, i int32, u int) {
 	o := &l.flow.Ops[i]
 	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
-	from := l.connections.in[int(o.Peer)].bounces.Memory(*w.bounceOf(i, u), n)
-	l.fail(l.executor.in.Copy(subChunkID(subChunkCopied, w.number, i, u), l.memoryAt(w, o, o.To, off, n, u), from))
+	from := l.connections.in[int(o.Peer)].bounces.Memory(*w.bounceOf(i, u), l.messageBytes(o, n))
+	to := l.memoryAt(w, o, o.To, off, n, u).Slice(0, from.Len())
+	l.fail(l.executor.in.Copy(subChunkID(subChunkCopied, w.number, i, u), to, from))
 }
 
 // pollQueues handles completed reductions and copies until there are no more, and returns their
@@ -97,6 +101,7 @@ func (l *loop) pollQueues() (n int) {
 func (l *loop) checkMessage(c *transport.Completion, o *program.Op, window, u int) error {
 	chunk := l.program.Chunks[o.Chunk]
 	_, n := l.partition.subChunk(chunk, window, u)
+	n = l.messageBytes(o, n)
 	if tag := subChunkTag(chunk, window, u); c.Seq != l.job.Seq || c.Tag != tag || c.N != n {
 		return unexpectedMessage(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)",
 			l.job.Seq, tag, n, chunk, window, u))

@@ -3,7 +3,6 @@ package pipeline
 import (
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/program"
-	"github.com/ringo-ccl/ringo/mem"
 )
 
 // startIfReady starts reduction or copy i on sub-chunk u if its dependencies are complete. It is
@@ -56,10 +55,11 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 		if o.Finish {
 			ranks = l.job.NumInputs()
 		}
-		err = q.Reduce(last, l.reducer(), dst, ranks, l.operands...)
-	} else if src := l.memoryAt(w, o, o.From[0], off, n, u); l.job.Wire != nil {
-		err = l.convert(q, last, o, dst, src)
-	} else if src.Address() != dst.Address() {
+		if l.job.Wire != nil {
+			return l.reduceConverted(id, o, dst, ranks, n)
+		}
+		err = q.Reduce(last, l.job.Reducer, dst, ranks, l.operands...)
+	} else if src := l.memoryAt(w, o, o.From[0], off, n, u); src.Address() != dst.Address() {
 		err = q.Copy(last, dst, src)
 	} else if len(o.CopyTo) == 0 {
 		l.markDone(w, i, u)
@@ -74,15 +74,6 @@ func (l *loop) submit(w *window, i int32, u int) (err error) {
 		}
 	}
 	return err
-}
-
-// convert enqueues the conversion of an input to the wire datatype, or of a result from it.
-func (l *loop) convert(q *staging.Queue, id uint64, o *program.Op, dst, src mem.Memory) error {
-	wire := l.job.Wire
-	if o.To.In == program.Slot {
-		return q.Convert(id, dst, wire.To, src, wire.From, wire.Prescale)
-	}
-	return q.Convert(id, dst, wire.From, src, wire.To, 1)
 }
 
 // isAsyncCopy reports whether o is a copy to a device result that may outlast the run.

@@ -93,7 +93,7 @@ func (p GPUPath) String() string {
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch
-// slots would need more than half of poolLimit bytes.
+// slots would need more than two thirds of poolLimit bytes.
 func (c Config) Validate(poolLimit int) (Config, error) {
 	if c.SubChunk == 0 {
 		c.SubChunk = DefaultSubChunk
@@ -122,13 +122,17 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 		return c, fmt.Errorf("pipeline: staging block of %d bytes, want a multiple of 4096 up to 16 MiB", c.StagingBlock)
 	case c.SubChunk < 64:
 		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
-	case c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow) > poolLimit/2:
+	case c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow) > slotCapacity(poolLimit):
 		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory, "+
 			"limit is %d; lower SubChunk or Depth",
-			c.SubChunk, c.Depth, c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow), poolLimit/2)
+			c.SubChunk, c.Depth, c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow), slotCapacity(poolLimit))
 	}
 	return c, nil
 }
+
+// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for eager and
+// bounce buffers.
+func slotCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
 
 // slotsNeeded returns the number of scratch slots for a flow that has depth sub-chunks in flight
 // from each source and keeps up to held more until they are forwarded.

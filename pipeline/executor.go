@@ -52,7 +52,7 @@ func (e *executor) openQueues(d reduce.Device, tracer *trace.Tracer) (err error)
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Tracer) *executor {
 	e := &executor{
 		allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{},
-		capacity: pool.Stats().Limit / 4 * 3, work: staging.NewCPUQueue(tracer, trace.Reducing),
+		capacity: slotCapacity(pool.Stats().Limit), work: staging.NewCPUQueue(tracer, trace.Reducing),
 		out: staging.NewCPUQueue(tracer, trace.Copying), in: staging.NewCPUQueue(tracer, trace.Copying),
 	}
 	e.slots.Alloc = e.allocBounce
@@ -86,10 +86,10 @@ func (e *executor) allocSlots(l *loop) error {
 	l.depth, l.maxWindows = l.cfg.Depth, min(windowsInFlight, max(1, l.partition.windows))
 	need := func() int {
 		windows := l.maxWindows
-		if len(l.recvs) == 1 && !l.staged {
+		if len(l.recvs) == 1 && !e.hostReduction {
 			windows = min(windows, 2)
 		}
-		return slotsNeeded(l.depth, len(l.recvs), windows*l.partition.perWindow*l.flow.PeakSlots)
+		return slotsNeeded(l.depth, l.flow.SlotRoutes, windows*l.partition.perWindow*l.held) + l.conversionSlots()
 	}
 	capacity := staging.MaxSlots(e.capacity, l.partition.slotSize)
 	for need() > capacity && l.depth > 1 {
@@ -98,12 +98,13 @@ func (e *executor) allocSlots(l *loop) error {
 	for need() > capacity && l.maxWindows > 1 {
 		l.maxWindows--
 	}
-	want := min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows)
+	want := min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows+l.conversionSlots())
 	if err := e.slots.Reset(l.partition.slotSize, want); err != nil && want > 0 {
 		return e.allocError(err)
 	}
+	l.reserveConversionSlots()
 	unregistered := slices.ContainsFunc(e.slots.Blocks(), func(b staging.Block) bool { return staging.IsUnregistered(b.Region) })
-	if unregistered || !l.staged && (staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)) {
+	if unregistered || !e.hostReduction && (staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)) {
 		return e.allocBounces(l, slices.Concat(l.sends, l.recvs), unregistered)
 	}
 	return nil

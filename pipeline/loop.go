@@ -11,7 +11,6 @@ import (
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/internal/program"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -24,17 +23,18 @@ const cancelCheckInterval = 64
 // loop is the progress loop. It posts a flow's operations as they become ready and handles their
 // completions. It is not safe for concurrent use.
 type loop struct {
-	cfg            *Config
-	tr             transport.Transport
-	control        *job.Control
-	tracer         *trace.Tracer
-	connections    *connections
-	node           *intranode.Node // nil without local peers
-	windowCache    map[*program.Flow]*windows
-	stagedPrograms map[*program.Program]*program.Program // cache of program.CompileStaged
-	ids            []uint64                              // scratch
-	operands       []mem.Memory                          // scratch
-	completions    [pollBatch]transport.Completion
+	cfg         *Config
+	tr          transport.Transport
+	control     *job.Control
+	tracer      *trace.Tracer
+	connections *connections
+	node        *intranode.Node // nil without local peers
+	windowCache map[*program.Flow]*windows
+	variants    map[variantKey]*program.Program // cache of program.CompileFor
+	feeder      feeder
+	ids         []uint64     // scratch
+	operands    []mem.Memory // scratch
+	completions [pollBatch]transport.Completion
 	flowState
 }
 
@@ -54,25 +54,21 @@ type flowState struct {
 	depth         int        // limit on sub-chunks in flight per connection
 	sends, recvs  []*channel // one per route of the flow
 	starved       []uint64   // request IDs of work waiting for a free slot
-	staged        bool       // the job's buffers are accessed only by copies
+	reserved      []int16    // free slots for conversions; the first is for reductions
+	held          int        // chunks that a window may keep in slots
 	asyncResult   bool       // run may return while a device is still copying the result
 	registrations registrations
 	err           error
 }
 
-// run executes f, a part of p, on exec. The peers must be connected. If exec cannot access j's
-// buffers or they need conversion to a wire datatype, it runs the staged form of p instead.
+// run executes f, a part of p, on exec. The peers must be connected.
 func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.Flow, exec *executor) error {
-	if exec.hostReduction || j.Wire != nil {
-		staged := l.stagedPrograms[p]
-		if staged == nil {
-			var err error
-			if staged, err = program.CompileStaged(p.Schedule, p.Rank); err != nil {
-				return err
-			}
-			l.stagedPrograms[p] = staged
+	if exec.hostReduction || j.Widens() {
+		var err error
+		if p, err = l.variant(p, exec); err != nil {
+			return err
 		}
-		p, f = staged, staged.Parts[0].Flow
+		f = p.Parts[0].Flow
 	}
 	if err := l.prepare(j, p, f, exec); err != nil {
 		return err
@@ -97,6 +93,11 @@ func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.F
 		if n > 0 {
 			continue
 		}
+		if worked, err := l.feeder.step(ctx, l.base); err != nil {
+			return err
+		} else if worked {
+			continue
+		}
 		if l.executor.busy() { // device completions do not wake the transport
 			runtime.Gosched()
 			continue
@@ -110,6 +111,23 @@ func (l *loop) run(ctx context.Context, j *Job, p *program.Program, f *program.F
 	return nil
 }
 
+type variantKey struct {
+	program *program.Program
+	mode    program.Mode
+}
+
+// variant returns the staged form of p if exec cannot access the buffers, and otherwise the widened one.
+func (l *loop) variant(p *program.Program, exec *executor) (_ *program.Program, err error) {
+	key := variantKey{p, program.Widened}
+	if exec.hostReduction {
+		key.mode = program.Staged
+	}
+	if l.variants[key] == nil {
+		l.variants[key], err = program.CompileFor(p.Schedule, p.Rank, key.mode)
+	}
+	return l.variants[key], err
+}
+
 // prepare resets the loop for f and allocates its scratch memory. It sends nothing.
 func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, exec *executor) error {
 	ws := l.windowCache[f]
@@ -120,21 +138,18 @@ func (l *loop) prepare(j *job.Job, p *program.Program, f *program.Flow, exec *ex
 		}
 		l.windowCache[f] = ws
 	}
-	layout := &j.Layout
-	if j.Wire != nil {
-		layout = &j.Wire.Job.Layout
-	}
 	l.flowState = flowState{
 		job:           j,
 		program:       p,
 		flow:          f,
 		executor:      exec,
-		partition:     newPartition(layout, l.cfg.SubChunk),
+		partition:     partitionOf(j, l.cfg.SubChunk),
 		windows:       ws,
 		sends:         channelsOf(l.sends[:0], l.connections.out, f.Out),
 		recvs:         channelsOf(l.recvs[:0], l.connections.in, f.In),
 		starved:       l.starved[:0],
-		staged:        exec.hostReduction || j.Wire != nil,
+		reserved:      l.reserved[:0],
+		held:          max(f.PeakSlots, min(f.Slots, scratchOf(p.Schedule, j.Wire != nil).Chunks)),
 		asyncResult:   j.DoneEvent != nil && l.tracer == nil && exec.hostReduction,
 		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
 	}
@@ -184,7 +199,7 @@ func (l *loop) advanceWindows() (touched int) {
 		l.fail(l.deregister(l.windows[l.base%windowsInFlight]))
 		touched++
 	}
-	for l.started < l.partition.windows && l.started < l.base+l.maxWindows {
+	for l.started < l.partition.windows && l.started < l.base+l.maxWindows && l.feeder.admits(l.started) {
 		w := l.windows[l.started%windowsInFlight]
 		w.reset(l.program, l.flow, &l.partition, l.started)
 		l.started++
@@ -237,14 +252,6 @@ func (l *loop) locate(w *window, o *program.Op, loc program.Location, off, u int
 	return l.job.Result.Region, l.job.Result.Off + regionOff + l.bufferBytes(off)
 }
 
-// bufferBytes converts a size in the wire datatype to a size in the job's buffers.
-func (l *loop) bufferBytes(bytes int) int {
-	if l.job.Wire == nil {
-		return bytes
-	}
-	return bytes / l.partition.Elem * l.job.Layout.Elem
-}
-
 // memoryAt returns n bytes at offset off of o's chunk at location loc, which may be on a local peer.
 func (l *loop) memoryAt(w *window, o *program.Op, loc program.Location, off, n, u int) mem.Memory {
 	chunk := l.program.Chunks[o.Chunk]
@@ -266,14 +273,6 @@ func (l *loop) memoryAt(w *window, o *program.Op, loc program.Location, off, n, 
 // subChunkTag hashes the position of a sub-chunk into a message tag that the receiver verifies.
 func subChunkTag(chunk, window, u int) uint32 {
 	return uint32(chunk)*0x9e3779b1 ^ uint32(window*subChunksPerWindow+u+1)*0x85ebca6b
-}
-
-// reducer returns the reducer for the wire datatype.
-func (l *loop) reducer() *reduce.Reducer {
-	if l.job.Wire != nil {
-		return l.job.Wire.Job.Reducer
-	}
-	return l.job.Reducer
 }
 
 // fail records err unless the run has already failed. A nil err has no effect.

@@ -26,6 +26,40 @@ type partition struct {
 	perWindow    int // sub-chunks of the largest chunk in one window
 }
 
+// maxWindowScratch limits the slot memory that a reduction needs to run one window at depth 1.
+const maxWindowScratch = 24 << 20
+
+// A hierarchical flow cannot hide the local work on its first and last windows. It aims for
+// hierarchicalWindows windows, with sub-chunks of at least minHierarchicalSubChunk bytes.
+const (
+	hierarchicalWindows     = 8
+	minHierarchicalSubChunk = 64 << 10
+)
+
+// scratchOf returns the scratch space of r if it cannot work in the result buffer.
+func scratchOf(r *schedule.Schedule, converts bool) schedule.Scratch {
+	if converts || r.Collective == schedule.ReduceScatter {
+		return r.Scratch()
+	}
+	return schedule.Scratch{}
+}
+
+// partitionOf returns the partition of j in its wire datatype. It is the same on all ranks.
+func partitionOf(j *Job, maxSub int) partition {
+	l := &j.OnWire().Layout
+	return newPartition(l, min(maxSub, subChunkLimit(j.Program.Schedule, l, j.Wire != nil)))
+}
+
+// subChunkLimit returns the largest sub-chunk size that suits r, which is a power of two.
+func subChunkLimit(r *schedule.Schedule, l *schedule.Layout, converts bool) int {
+	s := scratchOf(r, converts)
+	limit := maxWindowScratch / max(1, subChunksPerWindow*s.Chunks+2*s.Peers)
+	if r.Mixed() {
+		limit = max(l.MaxChunkLen()/(hierarchicalWindows*subChunksPerWindow), minHierarchicalSubChunk)
+	}
+	return 1 << (bits.Len(uint(limit)) - 1)
+}
+
 func newPartition(l *schedule.Layout, maxSub int) partition {
 	p := partition{Layout: l, subChunkSize: subChunkSize(l, maxSub)}
 	n := (l.MaxChunkLen() + p.subChunkSize - 1) / p.subChunkSize
@@ -71,5 +105,5 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 		count /= sched.Ranks
 	}
 	l := sched.Layout(elem, count)
-	return min(l.MaxChunkLen(), subChunkSize(&l, maxSub))
+	return min(l.MaxChunkLen(), subChunkSize(&l, min(maxSub, subChunkLimit(r, &l, false))))
 }

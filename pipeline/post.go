@@ -9,14 +9,14 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// nextSubChunk returns the window, operation index, offset and length of the sub-chunk at c's
-// cursor, skipping empty sub-chunks. The window is nil if c is at its depth limit or the next
+// nextSubChunk returns the window, operation index, offset and message size of the sub-chunk at
+// c's cursor, skipping empty sub-chunks. The window is nil if c is at its depth limit or the next
 // window has not started.
 func (l *loop) nextSubChunk(c *channel) (w *window, i int32, off, n int) {
 	for c.inFlight < l.depth*len(c.conns) && c.window < l.started {
 		i = c.route[c.routeIndex]
 		if off, n = l.partition.subChunk(l.program.Chunks[l.flow.Ops[i].Chunk], c.window, c.subChunk); n > 0 {
-			return l.windows[c.window%windowsInFlight], i, off, n
+			return l.windows[c.window%windowsInFlight], i, off, l.messageBytes(&l.flow.Ops[i], n)
 		}
 		c.advance()
 	}
@@ -62,7 +62,8 @@ func (l *loop) postReceives(c *channel) (posted int) {
 // data.
 func (l *loop) takeSlot(c *channel) (int16, bool) {
 	s := &l.executor.slots
-	if n := len(l.recvs); n > 1 && c.inFlight >= max(l.depth, (s.Count()-l.maxWindows*l.partition.perWindow*l.flow.PeakSlots-1)/n) {
+	spare := s.Count() - l.conversionSlots() - l.maxWindows*l.partition.perWindow*l.held - 1
+	if n := l.flow.SlotRoutes; n > 1 && c.inFlight >= max(l.depth, spare/n) {
 		return 0, false
 	}
 	return s.Take()
@@ -85,10 +86,11 @@ func (l *loop) postSends(c *channel) (posted int) {
 			ID: subChunkID(subChunkDone, c.window, i, u),
 		}
 		req.Region, req.Off = l.locate(w, o, o.From[0], off, u)
+		converts := l.job.Wire != nil && o.From[0].In == program.Source
 		switch {
-		case !l.ensureRegistered(c, w, i, &req, true):
+		case converts && !l.convertForSend(c, w, i, &req), !l.ensureRegistered(c, w, i, &req, true):
 			return posted
-		case *w.bounceOf(i, u) >= 0 || len(c.deferred) > 0:
+		case converts || *w.bounceOf(i, u) >= 0 || len(c.deferred) > 0:
 			c.deferred = append(c.deferred, deferredSend{req, c.conn(), l.executor.out.PostedSeq()})
 		case !l.checkPost(c, -1, c.conn().PostSend(req)):
 			return posted

@@ -59,9 +59,9 @@ func (l *loop) register(
 	c *channel, w *window, u *staging.Unregistered, i int32, off int,
 ) (region transport.MemoryRegion, regionOff int) {
 	o := &l.flow.Ops[i]
-	regionOff = c.subChunk * l.partition.subChunkSize
+	regionOff = l.bufferBytes(c.subChunk * l.partition.subChunkSize)
 	windowSize := subChunksPerWindow * l.partition.subChunkSize
-	n := min(windowSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*windowSize)
+	n := l.bufferBytes(min(windowSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*windowSize))
 	part := u.M.Slice(off-regionOff, n)
 	cached := w.regionOf(o.Chunk, part)
 	if *cached != nil {

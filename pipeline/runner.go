@@ -37,9 +37,8 @@ type Runner struct {
 	node        *intranode.Node // nil without local peers
 	host        *executor
 	devices     devices
-	staging     *staging.Buffer  // host or shared-memory copy of a job's buffers
-	converted   *staging.Buffer  // copy of a job's buffers in the wire datatype
-	wire        *executor        // runs flows that convert to a wire datatype
+	staging     *staging.Buffer  // host copy of a job's device buffers
+	hostCopy    *staging.Buffer  // shared or converted copy of a job's host buffers
 	connected   *program.Program // latest program whose peers were connected
 	batch       batch
 }
@@ -71,13 +70,11 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 			return nil, err
 		}
 	}
-	r.staging, r.converted = staging.NewBuffer(tr, shared), staging.NewBuffer(tr, shared)
-	r.wire = newHostExecutor(tr, pool, r.tracer)
-	r.wire.slots.Alloc, r.wire.capacity, r.wire.bounces = staging.HeapAllocator(tr), maxStagingBytes, r.host.bounces
+	r.staging, r.hostCopy = staging.NewBuffer(tr, shared), staging.NewBuffer(tr, shared)
 	r.loop = loop{
 		cfg: &r.cfg, tr: tr, control: &r.control, tracer: r.tracer,
 		connections: &r.connections, node: r.node, windowCache: map[*program.Flow]*windows{},
-		stagedPrograms: map[*program.Program]*program.Program{},
+		variants: map[variantKey]*program.Program{},
 	}
 	if cfg.WorldSize > 1 {
 		r.eager = &eager{
@@ -91,8 +88,8 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 // Close releases the scratch memory. It must not be called during a run.
 func (r *Runner) Close() error {
 	errs := []error{
-		r.devices.close(), r.host.close(), r.wire.close(), r.staging.Close(),
-		r.converted.Close(), r.connections.close(), r.batch.close(),
+		r.devices.close(), r.host.close(), r.staging.Close(),
+		r.hostCopy.Close(), r.connections.close(), r.batch.close(),
 	}
 	if r.eager != nil {
 		errs = append(errs, r.eager.close())
@@ -147,6 +144,9 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	if err := r.control.Aborted(); err != nil {
 		return err
 	}
+	if size := segmentSize(j); size > 0 {
+		return r.runSegments(ctx, j, size)
+	}
 	r.tracer.StartRun()
 	if err := r.devices.sync(ctx); err != nil { // the previous job may have left device work pending
 		return err
@@ -162,8 +162,8 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 	p := j.Program
 	switch {
-	case j.Wire != nil && (p.UsesSharedMemory() || p.Mixed() || r.eager != nil && r.eager.accepts(j)):
-		return r.runConverted(ctx, j)
+	case j.Wire != nil && !p.UsesSharedMemory() && (p.Mixed() || r.eager != nil && r.eager.accepts(j)):
+		return r.runOnCopy(ctx, j)
 	case r.eager != nil && r.eager.accepts(j):
 		return r.runEager(ctx, j)
 	case r.node != nil && r.node.MayBypass(j):
@@ -175,8 +175,10 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 		return r.runFlow(ctx, j, p, p.Parts[0].Flow)
 	case r.node == nil:
 		return errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
-	case p.Mixed() || !r.node.CanStage(j):
-		return r.runParts(ctx, j)
+	case p.Mixed():
+		return r.runHierarchical(ctx, j)
+	case j.Wire != nil || !r.node.CanStage(j):
+		return r.runOnCopy(ctx, j)
 	}
 	done, err := r.node.Run(ctx, j)
 	if !done && err == nil {
@@ -214,72 +216,7 @@ func (r *Runner) runFlow(ctx context.Context, j *Job, p *program.Program, f *pro
 	if j.OnDevice {
 		return r.devices.runFlow(ctx, j, p, f)
 	}
-	if j.Wire != nil {
-		return r.loop.run(ctx, j, p, f, r.wire)
-	}
 	return r.loop.run(ctx, j, p, f, r.host)
-}
-
-// runConverted runs j on a copy of its buffers converted to the wire datatype.
-func (r *Runner) runConverted(ctx context.Context, j *Job) error {
-	if j.OnDevice {
-		return r.devices.runOnHost(ctx, j)
-	}
-	wire := j.Wire
-	wire.Job.Seq, wire.Job.Fingerprint, wire.Job.Check = j.Seq, j.Fingerprint, j.Check
-	k, err := r.converted.Stage(wire.Job, nil)
-	if err != nil {
-		return err
-	}
-	reduce.Convert(k.Source.Bytes(0, k.SourceLen), wire.To, j.SourceBytes(), wire.From, wire.Prescale)
-	if err = r.dispatch(ctx, k); err == nil {
-		reduce.Convert(j.Result.Bytes(0, j.ResultLen), wire.From, k.Result.Bytes(0, k.ResultLen), wire.To, 1)
-	}
-	return err
-}
-
-// runParts runs the parts of a program in sequence, each on the whole buffer. It handles
-// hierarchical programs, and intra-node reductions whose elements are too large for the staging
-// blocks. Non-shared buffers are copied to shared memory in full, so the caller should limit their
-// size.
-func (r *Runner) runParts(ctx context.Context, j *Job) (err error) {
-	if r.connected != j.Program { // connect before local ranks start to wait for this one
-		if err := r.Connect(ctx, j.Program.Peers); err != nil {
-			return err
-		}
-	}
-	k := j
-	if !j.OnDevice && !r.node.IsShared(j) {
-		if k, err = r.staging.Stage(j, nil); err != nil {
-			return err
-		}
-		copy(k.Source.Bytes(0, k.SourceLen), j.SourceBytes())
-	}
-	ready, err := r.node.Begin(ctx, k)
-	if !ready && err == nil {
-		return r.devices.runOnHost(ctx, j)
-	}
-	if err != nil {
-		return err
-	}
-	defer r.node.HandleFailure(&err)
-	p := r.node.Program()
-	for i := range p.Parts {
-		part := &p.Parts[i]
-		if part.Flow == nil {
-			err = r.node.RunOps(ctx, part.SharedOps)
-		} else if err = r.node.Sync(ctx); err == nil { // the flow sends the previous part's output
-			err = r.runFlow(ctx, k, p, part.Flow)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	r.node.End()
-	if k != j {
-		copy(j.Result.Bytes(0, j.ResultLen), k.Result.Bytes(0, k.ResultLen))
-	}
-	return nil
 }
 
 // Connect opens connections to the peers that are not connected yet. Each of them must do the same,

@@ -115,20 +115,14 @@ func (t *Topology) sharedLevel(u, v int) int {
 	return level
 }
 
-// DomainLoad returns two maxima over the domains of level: the number of ranks in a domain, and the
-// number of edges of a rank-order ring that leave a domain and therefore share its uplink.
-func (t *Topology) DomainLoad(p Placement, level int) (ranks, exits int) {
-	in, out := map[int32]int{}, map[int32]int{}
-	for i, n := range p {
-		d := t.domains[level][n]
-		in[d]++
-		ranks = max(ranks, in[d])
-		if t.domains[level][p[(i+1)%len(p)]] != d {
-			out[d]++
-			exits = max(exits, out[d])
-		}
+// Domains returns, for each rank, the index of its domain at level. Ranks with the same index share
+// that domain's uplink.
+func (t *Topology) Domains(p Placement, level int) []int {
+	domains := make([]int, len(p))
+	for rank, node := range p {
+		domains[rank] = int(t.domains[level][node])
 	}
-	return ranks, exits
+	return domains
 }
 
 // CommonLevel returns the index of the innermost level at which all ranks share a domain.

@@ -84,6 +84,7 @@ func (e *explainOptions) complete(isSet func(name string) bool) error {
 	}
 	q.Shared = e.transport != "tcp"
 	q.RankOrder = e.reductionOrder == allreduce.RankOrder
+	q.Network = e.profile.NewNetwork(q, nil, nil)
 	return nil
 }
 
@@ -141,17 +142,7 @@ func threeDigits(ns int64) time.Duration {
 // subChunk returns the size of the largest message that algorithm sends for the current query.
 func (e *explainOptions) subChunk(algorithm string) string {
 	q := &e.query
-	var hosts [][]int
-	first := 0
-	for _, n := range q.Hosts {
-		var ranks []int
-		for range n {
-			ranks = append(ranks, first)
-			first++
-		}
-		hosts = append(hosts, ranks)
-	}
-	sched, err := schedule.Lookup(q.Collective, algorithm, schedule.Shape{Ranks: q.Ranks, Hosts: hosts})
+	sched, err := schedule.Lookup(q.Collective, algorithm, q.Network.Shape(algorithm, 0))
 	if err != nil || algorithm == tuner.Direct {
 		return "-" // nothing is sent
 	}

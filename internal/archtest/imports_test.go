@@ -122,6 +122,7 @@ var allowedImports = map[string][]string{
 	"internal/e2e/job":      {"allreduce", "reduce", "internal/testhosts"},
 	"internal/e2e/field":    {},
 	"internal/e2e/racks":    {},
+	"internal/e2e/linerate": {},
 	"internal/e2e/slurm":    {},
 	"internal/e2e/torchrun": {},
 
@@ -148,6 +149,7 @@ var allowedTestImports = map[string][]string{
 	"sim/remote":                   {"sim/policy"},
 	"internal/e2e/field":           {"internal/e2e/job"},
 	"internal/e2e/racks":           {"internal/tuner", "placement"},
+	"internal/e2e/linerate":        {"allreduce", "reduce"},
 	"internal/e2e/slurm":           {"allreduce", "placement", "placement/render"},
 	"internal/e2e/torchrun":        {"allreduce", "reduce", "rendezvous"},
 	"transport/tcp":                {"mem", "internal/auth", "internal/wire"},

@@ -12,17 +12,18 @@ type compiler struct {
 	p        *Program
 	layout   schedule.Layout // chunk ownership only; lengths are zero
 	steps    []schedule.Step
-	staged   bool
+	mode     Mode
 	index    map[int]int32 // maps a chunk number to its index in Program.Chunks
 	value    []Location    // by chunk: location of the current value
 	operands [][]Location  // by chunk: operands accumulated so far
 	wrote    []bool        // by chunk: modified by this rank
+	final    []bool        // by chunk: the value is not reduced any further
 	ops      []Op          // operations of the current part
 	uses     []uses        // by chunk; nil in a shared-memory part
 }
 
-func newCompiler(p *Program, steps []schedule.Step, staged bool) *compiler {
-	c := &compiler{p: p, layout: p.Schedule.Layout(1, 0), steps: steps, staged: staged, index: map[int]int32{}}
+func newCompiler(p *Program, steps []schedule.Step, mode Mode) *compiler {
+	c := &compiler{p: p, layout: p.Schedule.Layout(1, 0), steps: steps, mode: mode, index: map[int]int32{}}
 	for _, s := range steps {
 		for chunk := s.Lo; chunk < s.Hi && !isSignal(s.Op); chunk++ {
 			c.index[chunk] = 0
@@ -44,6 +45,7 @@ func newCompiler(p *Program, steps []schedule.Step, staged bool) *compiler {
 		c.value = append(c.value, v)
 	}
 	c.operands, c.wrote = make([][]Location, len(p.Chunks)), make([]bool, len(p.Chunks))
+	c.final = make([]bool, len(p.Chunks))
 	return c
 }
 
@@ -56,15 +58,19 @@ type stepGroup struct {
 }
 
 // groupSteps splits steps wherever they switch between shared memory and messages. Compute steps
-// stay in the current group. So does Put, which lets a received sub-chunk be copied to local peers
-// while the next one is in flight.
+// before the last message join the messages, and Put stays in the current group, so that work on one
+// sub-chunk overlaps with the transfer of others.
 func groupSteps(steps []schedule.Step) (all []stepGroup) {
 	shared := slices.ContainsFunc(steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() })
-	for _, s := range steps {
+	lastMessage := len(steps) - 1
+	for lastMessage >= 0 && !steps[lastMessage].Op.IsMessage() {
+		lastMessage--
+	}
+	for i, s := range steps {
 		switch {
 		case s.Op.IsSharedMemory() && s.Op != schedule.Put:
 			shared = true
-		case s.Op.IsMessage():
+		case i <= lastMessage:
 			shared = false
 		}
 		if n := len(all); n > 0 && all[n-1].shared == shared {
@@ -82,7 +88,7 @@ func groupSteps(steps []schedule.Step) (all []stepGroup) {
 // target returns the destination for the chunk's next value: the result buffer if it contains the
 // chunk and the program is not staged, and the given slot otherwise.
 func (c *compiler) target(chunk int32, slot int32) Location {
-	if c.inResult(c.p.Chunks[chunk]) && !c.staged {
+	if c.inResult(c.p.Chunks[chunk]) && c.mode != Staged {
 		return Location{In: Result}
 	}
 	return Location{Slot, slot}
@@ -100,7 +106,7 @@ func (c *compiler) addOperand(chunk int32, peer int) {
 // local returns the location of this rank's value of a chunk. A staged program first copies it from
 // the source to a slot.
 func (c *compiler) local(chunk int32) Location {
-	if c.staged && c.value[chunk].In == Source {
+	if c.mode == Staged && c.value[chunk].In == Source {
 		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: Location{Slot, int32(len(c.ops))}})
 		c.value[chunk] = c.ops[i].To
 	}
@@ -110,12 +116,16 @@ func (c *compiler) local(chunk int32) Location {
 // finish applies the operator's final step to a chunk. It is fused into the preceding reduction
 // unless another operation reads the unfinished value.
 func (c *compiler) finish(chunk int32) {
-	if producer := c.unreadProducer(chunk); producer != nil && producer.Kind == Reduce {
-		producer.Finish = true
-		return
+	producer := c.unreadProducer(chunk)
+	if producer == nil || producer.Kind != Reduce {
+		c.reduce(chunk, []Location{c.local(chunk)})
+		producer = &c.ops[len(c.ops)-1]
 	}
-	c.reduce(chunk, []Location{c.local(chunk)})
-	c.ops[len(c.ops)-1].Finish = true
+	producer.Finish, c.final[chunk] = true, true
+	if c.mode == Widened && c.inResult(c.p.Chunks[chunk]) {
+		producer.To = Location{In: Result}
+		c.value[chunk] = producer.To
+	}
 }
 
 // unreadProducer returns the operation that produced the chunk's value, or nil if the value has
@@ -157,6 +167,9 @@ func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v 
 // reduce appends a reduction of the given operands and makes its output the chunk's value.
 func (c *compiler) reduce(chunk int32, from []Location) {
 	to := c.target(chunk, int32(len(c.ops)))
+	if c.mode == Widened {
+		to = Location{Slot, int32(len(c.ops))}
+	}
 	if to.In == Slot {
 		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Slot }); i >= 0 {
 			to = from[i] // reuse an operand's slot

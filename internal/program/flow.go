@@ -47,10 +47,10 @@ func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
 		if from.In == Nowhere {
 			return errStep(s, "sends a chunk that the rank does not hold")
 		}
-		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Location{from}})
+		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Location{from}, Final: c.final[chunk]})
 	case schedule.Recv:
-		c.value[chunk] = c.target(chunk, next)
-		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: c.value[chunk]})
+		c.value[chunk], c.final[chunk] = c.target(chunk, next), true
+		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: c.value[chunk], Final: true})
 	case schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
 		local := Location{}
 		if s.Op == schedule.RecvReduce {
@@ -118,6 +118,16 @@ func (f *Flow) link() {
 		if f.FeedsReduce(int32(i)) {
 			consumer := &f.Ops[f.Ops[i].Next[0]]
 			consumer.Consumes = append(consumer.Consumes, int32(i))
+		}
+	}
+	for _, rt := range f.Out {
+		if slices.ContainsFunc(rt.Ops, func(i int32) bool { return f.Ops[i].From[0].In == Source }) {
+			f.InputRoutes++
+		}
+	}
+	for _, rt := range f.In {
+		if slices.ContainsFunc(rt.Ops, func(i int32) bool { return f.Ops[i].To.In == Slot }) {
+			f.SlotRoutes++
 		}
 	}
 	f.countSlots()

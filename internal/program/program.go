@@ -48,6 +48,8 @@ type Op struct {
 	CopyTo []Location
 	// Finish marks a Reduce that completes the chunk and applies the operator's final step.
 	Finish bool
+	// Final marks a Send or Receive of a value that is not reduced any further.
+	Final bool
 
 	// The remaining fields are used only in flows and hold indexes into Flow.Ops.
 	Deps     []int32 // operations on the same chunk that must complete first
@@ -97,6 +99,10 @@ type Flow struct {
 	// Slots is the number of operations that allocate a slot. PeakSlots is the maximum number in
 	// use when one sub-chunk of every chunk is processed, excluding receives that await reduction.
 	Slots, PeakSlots int
+	// InputRoutes is the number of routes in Out that send from the source buffer.
+	InputRoutes int
+	// SlotRoutes is the number of routes in In that receive into slots.
+	SlotRoutes int
 }
 
 // A Route lists, in order, the sends to one peer or the receives from it.
@@ -114,22 +120,31 @@ func (p *Program) Mixed() bool { return p.mixed }
 // Compile returns the program for rank, using only that rank's steps. The plan of sched must pass
 // [schedule.Check].
 func Compile(sched *schedule.Schedule, rank int) (*Program, error) {
-	return compile(sched, rank, false)
+	return CompileFor(sched, rank, Plain)
 }
 
-// CompileStaged is like Compile for buffers that cannot be sent or reduced in place. The program
-// copies chunks from the source to slots, works only on slots and copies them to the result. The
-// schedule must not use shared memory.
-func CompileStaged(sched *schedule.Schedule, rank int) (*Program, error) {
-	return compile(sched, rank, true)
-}
+// A Mode determines where a program keeps intermediate values. Schedules that use shared memory
+// support only Plain.
+type Mode uint8
 
-func compile(sched *schedule.Schedule, rank int, staged bool) (*Program, error) {
+const (
+	// Plain works in the result buffer wherever possible.
+	Plain Mode = iota
+	// Staged is for buffers that cannot be sent or reduced in place. The program copies chunks from
+	// the source to slots, works only on slots and copies them to the result.
+	Staged
+	// Widened is for partial results that are wider than the buffers' elements. They stay in slots,
+	// and only finished values are written to the result.
+	Widened
+)
+
+// CompileFor is like Compile for the given mode.
+func CompileFor(sched *schedule.Schedule, rank int, mode Mode) (*Program, error) {
 	if rank < 0 || rank >= sched.Ranks {
 		return nil, fmt.Errorf("program: rank %d is out of range for a plan with %d ranks", rank, sched.Ranks)
 	}
 	p := &Program{Schedule: sched, Rank: rank, Hash: sched.Hash(), Flat: sched.Name == "flat", mixed: sched.Mixed()}
-	c := newCompiler(p, sched.Steps(rank), staged)
+	c := newCompiler(p, sched.Steps(rank), mode)
 	for _, group := range groupSteps(c.steps) {
 		var part Part
 		var err error

@@ -31,11 +31,11 @@ type state struct {
 	done           []bool
 }
 
-func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace, staged bool) *interpreter {
+func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace bool, mode Mode) *interpreter {
 	it := &interpreter{inPlace: inPlace, inFlight: map[[2]int][]string{}, signals: make([]int, sched.Ranks)}
 	l := sched.Layout(1, 1)
 	for r := range sched.Ranks {
-		p, err := compile(sched, r, staged)
+		p, err := CompileFor(sched, r, mode)
 		require.NoError(t, err)
 		s := &state{source: map[int]string{}, result: map[int]string{}}
 		if inPlace {
@@ -154,6 +154,9 @@ func (it *interpreter) do(r int, i int32, o *Op) error {
 			v = "=" + v
 		}
 	}
+	if (o.Kind == Send || o.Kind == Receive) && j.programs[r].Schedule.Collective.Reduces() && o.Final != (v[0] == '=') {
+		return fmt.Errorf("rank %d operation %d (%+v) transfers %q", r, i, *o, v)
+	}
 	for _, loc := range append([]Location{o.To}, o.CopyTo...) {
 		if loc.In != Nowhere {
 			it.put(r, chunk, loc, v)
@@ -210,7 +213,7 @@ func want(sched *schedule.Schedule, r, chunk int) string {
 }
 
 // TestPrograms checks that every algorithm gives the correct result in random execution orders: out
-// of place, in place and staged.
+// of place and in place, in every Mode.
 func TestPrograms(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, c := range schedule.Collectives() {
@@ -222,14 +225,14 @@ func TestPrograms(t *testing.T) {
 				}
 				sched, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hosts})
 				require.NoError(t, err)
-				for mode := range 3 {
+				for mode := range 6 {
 					p, err := Compile(sched, 0)
 					require.NoError(t, err)
-					if mode == 1 && c.HasPairBlocks() || mode == 2 && (p.UsesSharedMemory() || sched.Mixed()) {
+					if mode%2 == 1 && c.HasPairBlocks() || Mode(mode/2) != Plain && (p.UsesSharedMemory() || sched.Mixed()) {
 						continue
 					}
-					for range 5 {
-						it := newInterpreter(t, sched, mode == 1, mode == 2)
+					for range 3 {
+						it := newInterpreter(t, sched, mode%2 == 1, Mode(mode/2))
 						require.NoError(t, it.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
 						it.verify(t, sched, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
 					}

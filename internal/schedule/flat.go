@@ -55,17 +55,23 @@ func appendAllGather(steps []Step, r, n int) []Step {
 // appendRankOrderReduce appends steps in which rank r receives a chunk from its peers among the
 // first n ranks and reduces all inputs in rank order.
 func appendRankOrderReduce(steps []Step, r, n, chunk int) []Step {
-	for q := range n {
+	return append(appendRecvReduce(steps, r, allRanks(n), chunk), Step{Finish, -1, chunk, chunk + 1})
+}
+
+// appendRecvReduce appends steps in which rank r reduces the values that ranks hold of a chunk, in
+// order. It receives all but its own.
+func appendRecvReduce(steps []Step, r int, ranks []int, chunk int) []Step {
+	for i, q := range ranks {
 		op := RecvFold
 		switch {
-		case q == r && q == 0:
+		case q == r && i == 0:
 			op = Load
 		case q == r:
 			op = Fold
-		case q == 0:
+		case i == 0:
 			op = RecvLoad
 		}
 		steps = append(steps, Step{op, q, chunk, chunk + 1})
 	}
-	return append(steps, Step{Store, -1, chunk, chunk + 1}, Step{Finish, -1, chunk, chunk + 1})
+	return append(steps, Step{Store, -1, chunk, chunk + 1})
 }

@@ -64,6 +64,8 @@ func appendExchange(steps []Step, r, peer int, out, in Step) []Step {
 
 func halvingChunks(s *Shape) int { return floorPowerOfTwo(s.Ranks) }
 
+func halvingScratch(s *Shape) Scratch { return Scratch{Chunks: halvingChunks(s)} }
+
 // halvingDoublingSteps implements AllReduce as a recursive-halving ReduceScatter, at distances 1,
 // 2, 4, …, followed by a recursive-doubling AllGather (Rabenseifner, "Optimization of collective
 // reduction operations", 2004). It sends as few bytes as a ring in 2·log2(n) rounds. The plan is

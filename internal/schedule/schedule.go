@@ -50,6 +50,24 @@ func (sch *Schedule) SendsPartialResults() bool {
 	return SendsPartialResults(sch.Collective, sch.Name, sch.Ranks)
 }
 
+// Scratch bounds the scratch space that any rank needs to complete a reduction whose partial results
+// cannot be kept in the result buffer.
+type Scratch struct {
+	Chunks int // partial results held at a time
+	Peers  int // ranks whose messages are combined in one reduction, if there are many
+}
+
+// Scratch returns the scratch space of a reduction.
+func (r *Schedule) Scratch() Scratch {
+	switch {
+	case r.scratch != nil:
+		return r.scratch(&r.Shape)
+	case r.partial:
+		return Scratch{Chunks: min(r.Chunks, 2)}
+	}
+	return Scratch{Peers: r.Ranks}
+}
+
 // Hash returns a hash of the algorithm, its version and all parameters that determine the plan.
 func (sch *Schedule) Hash() uint64 {
 	h := fnv.New64a()

@@ -19,6 +19,7 @@ const (
 	Direct              = "direct"
 	Hierarchical        = "hierarchical"
 	HierarchicalOrdered = "hierarchical-ordered"
+	HostRing            = "host-ring"
 	Binomial            = "binomial"
 	ScatterAllGather    = "scatter-allgather"
 	DoubleTree          = "double-tree"
@@ -53,11 +54,13 @@ var algorithms = []algorithm{
 	{name: Pairwise, collectives: slices.Concat(reductions, allGather, allToAll),
 		rankOrder: true, mesh: true, cost: (*estimate).pairwise},
 	{name: HierarchicalOrdered, collectives: allReduce,
-		rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchicalOrdered},
+		rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchical},
 	{name: RecursiveDoubling, collectives: allReduce, cost: (*estimate).recursiveDoubling},
 	{name: HalvingDoubling, collectives: allReduce, cost: (*estimate).halvingDoubling},
 	{name: Hierarchical, collectives: allReduce, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchical},
 	{name: Ring, collectives: slices.Concat(reductions, allGather), cost: (*estimate).ring},
+	{name: HostRing, collectives: slices.Concat(allReduce, allGather, broadcast, []schedule.Collective{schedule.ReduceScatter}),
+		cost: (*estimate).hostRing},
 	{name: DoubleTree, collectives: slices.Concat(allReduce, broadcast), cost: (*estimate).doubleTree},
 	{name: Binomial, collectives: slices.Concat(broadcast, gatherScatter, []schedule.Collective{schedule.Reduce}),
 		cost: (*estimate).binomial},
@@ -97,12 +100,34 @@ func (a *algorithm) exclusionReason(q *Query) string {
 		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
 	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
 		return "requires consecutive ranks on each host"
+	case a.name == HostRing && hostRingExclusion(q) != "":
+		return hostRingExclusion(q)
 	case a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1:
 		return "" // the remaining cases concern the reduction order
 	case !q.Commutative:
 		return "cannot reduce in rank order, which a non-commutative operator requires"
 	case q.RankOrder && q.Ranks > 2:
 		return "cannot reduce in rank order"
+	}
+	return ""
+}
+
+// Limits of host-ring, which keep its connections and scratch memory bounded.
+const (
+	maxHostRingLocal  = 64
+	maxHostRingChunks = 256
+)
+
+func hostRingExclusion(q *Query) string {
+	if len(q.Hosts) <= 1 {
+		return "requires more than one host"
+	}
+	switch largest := slices.Max(q.Hosts); {
+	case q.Collective == schedule.Broadcast:
+	case largest > maxHostRingLocal:
+		return fmt.Sprintf("is limited to %d ranks per host", maxHostRingLocal)
+	case q.Collective.Reduces() && schedule.HostRingScratch(len(q.Hosts), slices.Min(q.Hosts), largest).Chunks > maxHostRingChunks:
+		return "needs too much scratch memory on this many hosts of different sizes"
 	}
 	return ""
 }

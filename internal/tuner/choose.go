@@ -19,6 +19,10 @@ type Query struct {
 	// PartialBytes is the total size in the accumulator type if that is wider than the element
 	// type, and otherwise 0. It applies to algorithms that send partial results.
 	PartialBytes int
+	// Prescaled reports whether PartialBytes also applies to the inputs, and so to all algorithms.
+	Prescaled bool
+	// Root is the root of a rooted collective.
+	Root int
 	// Ranks is the world size.
 	Ranks int
 	// Hosts holds the number of ranks on each host.
@@ -29,6 +33,8 @@ type Query struct {
 	Nodes placement.Placement
 	// Uplinks describes the racks and higher levels. It is used if Nodes is nil.
 	Uplinks []Uplink
+	// Network is the result of [Profile.NewNetwork]. If it is nil, each host has consecutive ranks.
+	Network *Network
 	// Shared reports whether the ranks of a host share memory.
 	Shared bool
 	// Uneven reports whether the collective has per-rank counts.
@@ -61,6 +67,9 @@ type Choice struct {
 // Choose selects the algorithm for q. It returns an error with the reason if the required algorithm
 // cannot be used, or if no algorithm can.
 func (p *Profile) Choose(q Query) (Choice, error) {
+	if q.Network == nil {
+		q.Network = p.NewNetwork(&q, nil, nil)
+	}
 	candidates := p.candidates(&q)
 	var best int
 	if q.explicit() {
@@ -85,20 +94,12 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 // candidates returns the estimate or the reason for exclusion of each entry of algorithms.
 func (p *Profile) candidates(q *Query) []Candidate {
 	e := newEstimate(p, q)
-	wide := *e
-	wide.n = int64(q.PartialBytes)
 	candidates := make([]Candidate, len(algorithms))
 	for i := range algorithms {
 		a, c := &algorithms[i], &candidates[i]
 		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(q)}
-		if c.Excluded != "" {
-			continue
-		}
-		if q.PartialBytes > 0 && schedule.SendsPartialResults(q.Collective, a.name, q.Ranks) {
-			conversion := e.reduceTime(e.n) + e.reduceTime(wide.n) // to the accumulator type and back
-			c.CostNS = a.cost(&wide) + conversion
-		} else {
-			c.CostNS = a.cost(e)
+		if c.Excluded == "" {
+			c.CostNS = e.cost(a)
 		}
 	}
 	return candidates
@@ -118,7 +119,7 @@ func selectAuto(candidates []Candidate, ranks int) int {
 			best = i
 		}
 	}
-	if best >= 0 && ranks > 2 && !algorithms[best].sharedMemory {
+	if best >= 0 && ranks > 2 && !algorithms[best].sharedMemory && algorithms[best].name != HostRing {
 		return preferRing(candidates, best)
 	}
 	return best
@@ -136,6 +137,11 @@ func preferRing(candidates []Candidate, best int) int {
 		}
 	}
 	return best
+}
+
+// widens reports whether the named algorithm sends elements in a wider type.
+func (q *Query) widens(algorithm string) bool {
+	return q.PartialBytes > 0 && (q.Prescaled || schedule.SendsPartialResults(q.Collective, algorithm, q.Ranks))
 }
 
 // explicit reports whether q requires a specific algorithm.

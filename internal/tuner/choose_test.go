@@ -173,6 +173,7 @@ func TestMeasuredTopology(t *testing.T) {
 	q.Hosts, q.RankOrder = slices.Repeat([]int{1}, 8), false
 	cost := func(algorithm string, nodes placement.Placement) float64 {
 		q.Algorithm, q.Nodes = algorithm, nodes
+		q.Network = p.NewNetwork(&q, nil, placement.Order(p.Topology, nodes))
 		c, err := p.Choose(q)
 		require.NoError(t, err)
 		return float64(c.CostNS)

@@ -5,20 +5,21 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // An estimate computes the time of each algorithm for one query. All times are in nanoseconds.
 type estimate struct {
-	p           *Profile
-	q           *Query
-	n           int64 // total size in bytes
-	ranks       int64
-	hosts       int64
-	local       int64        // ranks on the largest host
-	link        Link         // between two ranks
-	bottlenecks []bottleneck // empty on a single host
-	load        int64        // ranks per CPU in sixteenths, at least 16
-	multiHost   bool
+	p         *Profile
+	q         *Query
+	n         int64 // total size in bytes
+	ranks     int64
+	hosts     int64
+	local     int64 // ranks on the largest host
+	link      Link  // between two ranks
+	networkNS int64 // time that the slowest link needs for the current algorithm
+	load      int64 // ranks per CPU in sixteenths, at least 16
+	multiHost bool
 }
 
 func newEstimate(p *Profile, q *Query) *estimate {
@@ -26,10 +27,24 @@ func newEstimate(p *Profile, q *Query) *estimate {
 	e.local = e.ranks
 	if e.multiHost = len(q.Hosts) > 1; e.multiHost {
 		e.local = int64(slices.Max(q.Hosts))
-		e.link, e.bottlenecks = p.network(q, e.hosts, e.local)
+		e.link = q.Network.link
 	}
 	e.load = max(16, 16*e.local/int64(p.Cores))
 	return e
+}
+
+// cost returns the estimated time of a.
+func (e *estimate) cost(a *algorithm) int64 {
+	q := e.q
+	e.n, e.networkNS = int64(q.Bytes), q.Network.transferTime(q, a.name)
+	if !q.widens(a.name) {
+		return a.cost(e)
+	}
+	e.n = int64(q.PartialBytes)
+	if q.Collective == schedule.AllReduce && !a.sharedMemory && a.name != Flat && a.name != RecursiveDoubling {
+		e.n = int64(q.Bytes+q.PartialBytes) / 2 // half of the messages carry results
+	}
+	return a.cost(e) + e.reduceTime(int64(q.Bytes+q.PartialBytes)) // conversion in both directions
 }
 
 // Depth returns the number of sub-chunks to keep in flight per connection, given the number of
@@ -64,40 +79,17 @@ func (e *estimate) hopLatency() int64 {
 // oversubscribed reports whether a host has more ranks than CPUs.
 func (e *estimate) oversubscribed() bool { return e.load > 16 }
 
-// transferTime returns the time for every rank to send the given bytes. traffic returns the total
-// bytes that cross a bottleneck.
-func (e *estimate) transferTime(bytes int64, traffic func(b bottleneck) int64) int64 {
-	return max(e.cpuTime(psToNS(bytes, e.p.Loopback.PSPerByte)), e.bottleneckTime(traffic))
+// copyTime returns the CPU time for every rank to send the given bytes.
+func (e *estimate) copyTime(bytes int64) int64 {
+	return e.cpuTime(psToNS(bytes, e.p.Loopback.PSPerByte))
 }
 
-// bottleneckTime returns the transfer time of the slowest bottleneck.
-func (e *estimate) bottleneckTime(bytes func(b bottleneck) int64) (ns int64) {
-	for _, b := range e.bottlenecks {
-		ns = max(ns, psToNS(bytes(b), b.psPerByte))
-	}
-	return ns
-}
+// transferTime returns the time for all messages of the algorithm, if each rank sends the given bytes.
+func (e *estimate) transferTime(bytes int64) int64 { return max(e.copyTime(bytes), e.networkNS) }
 
-// constant returns traffic that is equal at all bottlenecks, like that of a topology-aware ring.
-func constant(bytes int64) func(bottleneck) int64 { return func(bottleneck) int64 { return bytes } }
-
-// perExit returns the traffic of data that visits the ranks in rank order.
-func perExit(bytes int64) func(bottleneck) int64 {
-	return func(b bottleneck) int64 { return b.exits * bytes }
-}
-
-// meshTraffic returns the traffic when each sender in a domain sends perPeer bytes to every rank
-// outside it.
-func (e *estimate) meshTraffic(perPeer int64, senders func(b bottleneck) int64) func(bottleneck) int64 {
-	return func(b bottleneck) int64 { return senders(b) * (e.ranks - b.ranks) * perPeer }
-}
-
-func allRanks(b bottleneck) int64 { return b.ranks }
-
-// perRound returns the traffic when every rank sends the given bytes in each round that leaves its
-// domain.
-func perRound(bytes int64) func(bottleneck) int64 {
-	return func(b bottleneck) int64 { return b.rounds * b.ranks * bytes }
+// hopTime returns the transfer time of a single message.
+func (e *estimate) hopTime(bytes int64) int64 {
+	return max(e.copyTime(bytes), e.q.Network.crossingTime(bytes))
 }
 
 func (e *estimate) reduceTime(bytes int64) int64 {
@@ -126,15 +118,11 @@ func (e *estimate) flat() int64 {
 	}
 	if e.q.usesBruck() {
 		return rounds(e.ranks)*e.roundLatency(1) +
-			e.transferTime(forwardingCost*others*perPeer, e.meshTraffic(perPeer, allRanks)) +
+			e.transferTime(forwardingCost*others*perPeer) +
 			e.reduceTimeIfAny(others*perPeer)
 	}
-	senders := allRanks
-	if e.q.Collective.Rooted() {
-		senders = constant(1)
-	}
 	return e.roundLatency(others) +
-		e.transferTime(e.withCachePenalty(others*perPeer), e.meshTraffic(perPeer, senders)) +
+		e.transferTime(e.withCachePenalty(others*perPeer)) +
 		e.reduceTimeIfAny(others*perPeer)
 }
 
@@ -164,7 +152,10 @@ const forwardingCost = 3
 // usesBruck reports whether the flat algorithm runs q as a Bruck allgather.
 func (q *Query) usesBruck() bool {
 	perPeer := q.Bytes
-	if q.Collective.HasBlocks() && !q.Collective.Reduces() {
+	if q.Prescaled {
+		perPeer = max(perPeer, q.PartialBytes)
+	}
+	if q.Collective == schedule.AllGather {
 		perPeer /= q.Ranks
 	}
 	return program.UsesBruck(q.Collective, q.Ranks, perPeer, q.Uneven)
@@ -178,33 +169,22 @@ func (e *estimate) pairwise() int64 {
 		return e.flat()
 	}
 	return 2*e.roundLatency(e.ranks-1) +
-		e.transferTime(e.withCachePenalty(2*e.remoteBytes()), e.meshTraffic(2*(e.n/e.ranks), allRanks)) +
+		e.transferTime(e.withCachePenalty(2*e.remoteBytes())) +
 		e.reduceTime(e.remoteBytes())
 }
 
 func (e *estimate) recursiveDoubling() int64 {
 	k := rounds(e.ranks)
-	return k*e.roundLatency(1) + e.transferTime(k*e.n, perRound(e.n)) + e.reduceTime(k*e.n) + e.remainderTime()
+	return k*e.roundLatency(1) + e.transferTime(k*e.n) + e.reduceTime(k*e.n) + e.remainderTime()
 }
 
 func (e *estimate) halvingDoubling() int64 {
-	transfer := e.transferTime(2*e.remoteBytes(), e.halvingTraffic)
+	transfer := e.transferTime(2 * e.remoteBytes())
 	if e.multiHost { // the NIC is idle during the rounds within a host
-		transfer += e.cpuTime(psToNS(2*e.n/e.local*(e.local-1), e.p.Loopback.PSPerByte))
+		transfer += e.copyTime(2 * e.n / e.local * (e.local - 1))
 	}
 	return 2*rounds(e.ranks)*e.roundLatency(1) + max(transfer, e.queuingDelay()) +
 		e.reduceTime(e.remoteBytes()) + e.remainderTime()
-}
-
-// halvingTraffic returns the bytes that halving-doubling sends through b. The largest messages go
-// to the nearest partners, so they stay inside a domain whose size is a power of two. The boundary
-// of any other domain can separate partners in every round.
-func (e *estimate) halvingTraffic(b bottleneck) int64 {
-	bytes := 2 * e.n / e.ranks * (e.ranks - b.ranks)
-	if b.ranks&(b.ranks-1) != 0 {
-		bytes += rounds(b.ranks) * e.n
-	}
-	return bytes
 }
 
 // queuingDelay returns the time that halving-doubling waits for flow control. It sends one message
@@ -226,31 +206,23 @@ func (e *estimate) remainderTime() int64 {
 	if e.ranks&(e.ranks-1) == 0 {
 		return 0
 	}
-	return 2*e.roundLatency(1) + e.transferTime(2*e.n, e.remainderTraffic) + e.reduceTime(e.n)
-}
-
-// remainderTraffic returns the bytes that excess ranks send through b. At most one pair of
-// neighbors spans an uplink.
-func (e *estimate) remainderTraffic(b bottleneck) int64 {
-	if b.nic {
-		return b.ranks * e.n
-	}
-	return e.n
+	// networkNS includes one of the two messages.
+	return 2*e.roundLatency(1) + max(e.copyTime(2*e.n), e.hopTime(e.n)) + e.reduceTime(e.n)
 }
 
 func (e *estimate) ring() int64 {
 	if e.q.Collective.Rooted() { // the second phase is a single hop to the root
 		return e.ranks*e.roundLatency(1) + e.roundLatency(e.ranks-1) +
-			e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) +
+			e.transferTime(2*e.remoteBytes()) +
 			e.reduceTime(e.remoteBytes())
 	}
 	if !e.twoPhase() {
 		return (e.ranks-1)*e.roundLatency(1) +
-			e.transferTime(e.remoteBytes(), constant(e.remoteBytes())) +
+			e.transferTime(e.remoteBytes()) +
 			e.reduceTimeIfAny(e.remoteBytes())
 	}
 	return 2*(e.ranks-1)*e.roundLatency(1) +
-		e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes())) +
+		e.transferTime(2*e.remoteBytes()) +
 		e.reduceTime(e.remoteBytes())
 }
 
@@ -258,38 +230,56 @@ func (e *estimate) chain() int64 {
 	c := e.q.Collective
 	if c.Reduces() && c.HasBlocks() { // the last rank scatters the result
 		return e.ranks*e.roundLatency(1) +
-			e.transferTime(e.n+e.remoteBytes(), perExit(e.n+e.remoteBytes())) +
+			e.transferTime(e.n+e.remoteBytes()) +
 			e.reduceTime(e.remoteBytes())
 	}
 	if c.Rooted() || c.NumInputs(0, e.q.Ranks) < e.q.Ranks { // a single pass along the chain
-		return e.ranks*e.hopLatency() + e.transferTime(e.n, perExit(e.n)) + e.reduceTime(e.remoteBytes())
+		return e.ranks*e.hopLatency() + e.transferTime(e.n) + e.reduceTime(e.remoteBytes())
 	}
 	moved := 2 * e.n        // over the busiest links
 	if e.oversubscribed() { // total work matters, and the ends of the chain send less
 		moved = 2 * e.remoteBytes()
 	}
-	return 2*(e.ranks-1)*e.hopLatency() + e.transferTime(moved, perExit(2*e.n)) + e.reduceTime(e.remoteBytes())
+	return 2*(e.ranks-1)*e.hopLatency() + e.transferTime(moved) + e.reduceTime(e.remoteBytes())
 }
 
+// hierarchicalWindow is the smallest size in bytes per rank of a window of a hierarchical flow.
+const hierarchicalWindow = 256 << 10
+
+// hierarchical estimates a ring or chain of hosts. Only one window's local work is not overlapped.
 func (e *estimate) hierarchical() int64 {
-	b := e.n / e.hosts * (e.hosts - 1)
-	return e.direct() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(constant(2*b))
+	local, windows := e.direct(), int64(1)
+	if e.local > 1 {
+		windows = min(max(e.n/e.ranks/hierarchicalWindow, 1), 8)
+	}
+	return 2*(e.hosts-1)*e.roundLatency(1) + max(local, e.networkNS) + min(local, e.networkNS)/windows
 }
 
-func (e *estimate) hierarchicalOrdered() int64 {
-	bytes := 2 * e.n
-	if e.hosts == 2 {
-		bytes = e.n
+// broadcastChunk is the size in bytes of a pipelined message in a chain of hosts.
+const broadcastChunk = 256 << 10
+
+func (e *estimate) hostRing() int64 {
+	if e.q.Collective.Rooted() {
+		chunk := min(e.n, broadcastChunk)
+		return (e.hosts+e.local-2)*e.roundLatency(1) + e.transferTime(min(e.local, 2)*e.n) +
+			(e.hosts-2)*e.hopTime(chunk) + (e.local-1)*e.copyTime(chunk)
 	}
-	return e.direct() + 2*(e.hosts-1)*e.roundLatency(1) + e.bottleneckTime(perExit(bytes))
+	phases, ns := int64(1), (e.hosts-1)*e.roundLatency(1)
+	if e.twoPhase() {
+		phases = 2
+	}
+	if e.local > 1 { // each step has a local exchange, the first of which is not overlapped
+		ns += e.roundLatency(e.hosts*(e.local-1)) + e.copyTime((e.local-1)*min(e.n/e.ranks, treeChunk))
+	}
+	return phases*ns + e.transferTime(phases*e.remoteBytes()) + e.reduceTimeIfAny(e.remoteBytes())
 }
 
 func (e *estimate) binomial() int64 {
 	k := rounds(e.ranks)
 	if e.q.Collective.HasBlocks() { // the message size halves in each round
-		return k*e.roundLatency(1) + e.transferTime(e.remoteBytes()*forwardingCost, constant(e.remoteBytes()))
+		return k*e.roundLatency(1) + e.transferTime(e.remoteBytes()*forwardingCost)
 	}
-	return k*e.roundLatency(1) + e.transferTime(k*e.n, perRound(e.n)) + e.reduceTimeIfAny(k*e.n)
+	return k*e.roundLatency(1) + e.transferTime(k*e.n) + e.reduceTimeIfAny(k*e.n)
 }
 
 // treeChunk is the approximate size in bytes of a pipelined message in the double binary tree.
@@ -303,12 +293,12 @@ func (e *estimate) doubleTree() int64 {
 		phases = 2
 	}
 	chunk := min(e.n/2, treeChunk)
-	return phases*k*(e.roundLatency(2)+e.transferTime(chunk, constant(chunk))) +
-		e.transferTime(phases*e.n, perRound(e.n)) +
+	return phases*k*(e.roundLatency(2)+e.hopTime(chunk)) +
+		e.transferTime(phases*e.n) +
 		e.reduceTimeIfAny(e.n)
 }
 
 func (e *estimate) scatterAllGather() int64 {
 	return e.roundLatency(e.ranks-1) + (e.ranks-1)*e.roundLatency(1) +
-		e.transferTime(2*e.remoteBytes(), constant(2*e.remoteBytes()))
+		e.transferTime(2*e.remoteBytes())
 }

@@ -43,47 +43,6 @@ type Profile struct {
 	Topology *placement.Topology `json:"topology,omitempty"`
 }
 
-// A bottleneck is a NIC or an uplink that the ranks of a domain, such as a host or a rack, share.
-type bottleneck struct {
-	ranks     int64 // size of the largest domain
-	exits     int64 // see Uplink.Exits
-	psPerByte int64
-	rounds    int64 // rounds of recursive doubling that leave the domain
-	nic       bool
-}
-
-// network returns the link between hosts and the bottlenecks on it. It uses the measured topology
-// if that covers all ranks. local is the number of ranks on the largest host.
-func (p *Profile) network(q *Query, hosts, local int64) (Link, []bottleneck) {
-	link := p.Network
-	assumed := []bottleneck{{ranks: local, exits: 1, rounds: rounds(hosts), psPerByte: link.PSPerByte, nic: true}}
-	nodes := q.Nodes
-	if p.Topology == nil || nodes == nil {
-		// Assume that an unmeasured uplink is as fast as one NIC. Underestimating its bandwidth
-		// costs little, whereas overestimating it selects algorithms that congest the uplink.
-		for _, u := range q.Uplinks {
-			assumed = append(assumed, bottleneck{ranks: int64(u.Ranks), exits: int64(u.Exits),
-				rounds: rounds(int64((q.Ranks + u.Ranks - 1) / u.Ranks)), psPerByte: link.PSPerByte})
-		}
-		return link, assumed
-	}
-	var measured []bottleneck
-	link.LatencyNS = 1
-	for level := range p.Topology.CommonLevel(nodes) {
-		l := p.Topology.Levels()[level+1]
-		b := bottleneck{psPerByte: max(int64(1000/l.GBPerS), 1), nic: level == 0}
-		ranks, exits := p.Topology.DomainLoad(nodes, level)
-		b.ranks, b.exits, b.rounds = int64(ranks), int64(exits), rounds(int64((len(nodes)+ranks-1)/ranks))
-		measured = append(measured, b)
-		link.LatencyNS = max(link.LatencyNS, int64(l.LatencyUS*1000)-2*link.MessageNS)
-	}
-	if measured == nil {
-		return p.Network, assumed
-	}
-	link.PSPerByte = measured[0].psPerByte
-	return link, measured
-}
-
 // Default returns the profile of a typical server with a 10 Gbit/s network and this machine's CPU
 // count. The intra-host values were measured; see docs/PERFORMANCE.md.
 func Default() *Profile {

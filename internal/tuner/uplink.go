@@ -2,14 +2,9 @@ package tuner
 
 import "strings"
 
-// An Uplink describes one level of the network above the hosts, such as the racks, by the ranks that
-// share the link out of its busiest domain.
-type Uplink struct {
-	// Ranks is the number of ranks in the largest domain.
-	Ranks int
-	// Exits is the largest number of times that a walk in rank order leaves one domain.
-	Exits int
-}
+// An Uplink describes one level of the network, such as the racks. It holds the index of each rank's
+// domain. The ranks of a domain share its link to the others.
+type Uplink []int
 
 // Uplinks returns the levels at which the ranks are in more than one domain. locations holds a path
 // such as "block=b1/rack=r7/node=n3" for each rank, or "" if it is unknown.
@@ -28,16 +23,14 @@ func Uplinks(locations []string) (uplinks []Uplink) {
 		if !found {
 			return uplinks
 		}
-		var u Uplink
-		ranks, exits := map[string]int{}, map[string]int{}
+		u, index := make(Uplink, len(domains)), map[string]int{}
 		for rank, d := range domains {
-			ranks[d]++
-			if domains[(rank+1)%len(domains)] != d {
-				exits[d]++
+			if _, ok := index[d]; !ok {
+				index[d] = len(index)
 			}
-			u.Ranks, u.Exits = max(u.Ranks, ranks[d]), max(u.Exits, exits[d])
+			u[rank] = index[d]
 		}
-		if u.Exits > 0 {
+		if len(index) > 1 {
 			uplinks = append(uplinks, u)
 		}
 	}

@@ -16,14 +16,14 @@ func TestUplinks(t *testing.T) {
 		{"unknown", ",,", nil},
 		{"nodes only", "node=a,node=b", nil},
 		{"one rack", "rack=1/node=a,rack=1/node=b", nil},
-		{"contiguous", "rack=1/node=a,rack=1/node=b,rack=2/node=c,rack=2/node=d", []Uplink{{2, 1}}},
-		{"alternating", "rack=1/node=a,rack=2/node=b,rack=1/node=c,rack=2/node=d", []Uplink{{2, 2}}},
-		{"no node names", "rack=1,rack=2,rack=2,rack=2", []Uplink{{3, 1}}},
-		{"wraparound", "rack=1,rack=2,rack=1", []Uplink{{2, 1}}},
-		{"unnamed levels", "r1/a,r1/b,r2/c", []Uplink{{2, 1}}},
-		{"common block", "block=1/rack=1,block=1/rack=2", []Uplink{{1, 1}}},
-		{"rack names repeat", "block=1/rack=1,block=1/rack=2,block=2/rack=1,block=2/rack=2", []Uplink{{2, 1}, {1, 1}}},
-		{"partly unknown", "rack=1/node=a,rack=1/node=b,", []Uplink{{2, 1}}},
+		{"contiguous", "rack=1/node=a,rack=1/node=b,rack=2/node=c,rack=2/node=d", []Uplink{{0, 0, 1, 1}}},
+		{"alternating", "rack=1/node=a,rack=2/node=b,rack=1/node=c,rack=2/node=d", []Uplink{{0, 1, 0, 1}}},
+		{"no node names", "rack=1,rack=2,rack=2,rack=2", []Uplink{{0, 1, 1, 1}}},
+		{"wraparound", "rack=1,rack=2,rack=1", []Uplink{{0, 1, 0}}},
+		{"unnamed levels", "r1/a,r1/b,r2/c", []Uplink{{0, 0, 1}}},
+		{"common block", "block=1/rack=1,block=1/rack=2", []Uplink{{0, 1}}},
+		{"rack names repeat", "block=1/rack=1,block=1/rack=2,block=2/rack=1,block=2/rack=2", []Uplink{{0, 0, 1, 1}, {0, 1, 2, 3}}},
+		{"partly unknown", "rack=1/node=a,rack=1/node=b,", []Uplink{{0, 0, 1}}},
 	} {
 		assert.Equal(t, c.want, Uplinks(strings.Split(c.locations, ",")), c.name)
 	}

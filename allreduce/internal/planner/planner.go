@@ -25,7 +25,7 @@ type Config struct {
 	Query      tuner.Query
 	Profile    *tuner.Profile
 	Algorithms tuner.Selection
-	// Hosts lists the sets of ranks that share memory.
+	// Hosts lists the ranks of each host. They share memory if Query.Shared is set.
 	Hosts [][]int
 	// RingOrder is the order of the ranks around the ring, or nil for rank order.
 	RingOrder []int
@@ -45,7 +45,8 @@ type Planner struct {
 type Plan struct {
 	Call   Call
 	Choice tuner.Choice
-	// Job is ready to run once it has buffers and a sequence number.
+	// Job is ready to run once it has buffers, a sequence number and, if the plan is cached, the
+	// call's prescale factor.
 	Job job.Job
 	// Fingerprint has no sequence number. It is immutable, so other goroutines may read it.
 	Fingerprint wire.Fingerprint
@@ -56,6 +57,7 @@ type Plan struct {
 // New returns a Planner with empty caches.
 func New(cfg Config) *Planner {
 	cfg.Hosts = sortHosts(cfg.Hosts, cfg.RingOrder)
+	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
 	return &Planner{cfg: cfg, programs: map[programKey]programs{}, plans: map[uint64][]*Plan{}}
 }
 
@@ -146,6 +148,7 @@ func (p *Planner) NewPlan(c *Call) (*Plan, error) {
 func (p *Planner) query(c *Call, l *schedule.Layout) tuner.Query {
 	q := p.cfg.Query
 	q.Collective, q.Bytes, q.Commutative, q.Uneven = c.Collective, l.TotalLen(), true, c.Counts != nil
+	q.Root = l.Root
 	if c.Caller == "" {
 		q.Algorithm = p.cfg.Algorithms[c.Collective]
 	}
@@ -153,9 +156,7 @@ func (p *Planner) query(c *Call, l *schedule.Layout) tuner.Query {
 		q.Commutative = c.Op.Commutative()
 		if wide := c.Op.Accumulator(c.Type).Size(); wide != c.Type.Size() {
 			q.PartialBytes = q.Bytes / c.Type.Size() * wide
-			if _, prescaled := c.Op.Factor(); prescaled { // the inputs are sent in the wide type too
-				q.Bytes = q.PartialBytes
-			}
+			_, q.Prescaled = c.Op.Factor()
 		}
 	}
 	if c.RecvCounts != nil { // the total of an AllToAllV differs between ranks
@@ -200,10 +201,7 @@ func (p *Planner) compile(key programKey) (progs programs, err error) {
 	if progs, ok := p.programs[key]; ok {
 		return progs, nil
 	}
-	shape := schedule.Shape{Ranks: p.cfg.Query.Ranks, Root: key.root, Hosts: p.cfg.Hosts}
-	if key.algorithm == tuner.Ring || key.algorithm == tuner.HalvingDoubling {
-		shape.Order = p.cfg.RingOrder // these send their largest messages to neighbors
-	}
+	shape := p.cfg.Query.Network.Shape(key.algorithm, key.root)
 	compile := func(name string) (*program.Program, error) {
 		s, err := schedule.Lookup(key.collective, name, shape)
 		if err != nil {

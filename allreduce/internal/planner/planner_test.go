@@ -119,7 +119,7 @@ func TestCacheEviction(t *testing.T) {
 	}
 	c := newCall(schedule.AllReduce, f32, 2, 1)
 	for i := range 3 * maxBucket { // these calls have the same hash
-		c.Op = reduce.Sum.Prescale(float64(i + 2))
+		c.Op = reduce.Func(fmt.Sprint("op", i), true, func(_, _ []float32) {})
 		require.Same(t, mustPlan(t, p, c), mustPlan(t, p, c))
 		require.Equal(t, min(i+1, maxBucket), size())
 	}
@@ -227,24 +227,6 @@ func TestPlansAgreeAcrossRanks(t *testing.T) {
 	}
 }
 
-// uplinkBytes returns the bytes that plan sends between two racks in the busier direction.
-func uplinkBytes(plan *Plan, racks []int) int {
-	layout := plan.Job.Layout
-	if w := plan.Job.Wire; w != nil {
-		layout = layout.WithElem(w.To.Size())
-	}
-	var sent [2]int
-	for rank, rack := range racks {
-		for _, s := range plan.Job.Program.Schedule.Steps(rank) {
-			if s.Op == schedule.Send && racks[s.Peer] != rack {
-				for chunk := s.Lo; chunk < s.Hi; chunk++ {
-					sent[rack] += layout.Len(chunk)
-				}
-			}
-		}
-	}
-	return max(sent[0], sent[1])
-}
 
 // TestUplinkTraffic checks that the tuner limits uplink traffic if it knows the racks but has no
 // measured profile. It counts the bytes in the compiled schedule, so it also detects estimates that
@@ -259,7 +241,8 @@ func TestUplinkTraffic(t *testing.T) {
 					count := mib << 20 / typ.Size()
 					plan := mustPlan(t, p, newCall(schedule.AllReduce, typ, ranks, count))
 					ring := 2 * float64(count*f32.Size()) * float64(ranks-1) / float64(ranks)
-					if ratio := float64(uplinkBytes(plan, racks)) / ring; ratio < 0.25 || ratio > 1.3 {
+					sent, _ := traffic(t, plan, racks)
+					if ratio := float64(sent) / ring; ratio < 0.25 || ratio > 1.3 {
 						t.Errorf("%dx%d ranks, alternating=%v, %d MiB of %v: %s sends %.2f times a ring's bytes",
 							shape[0], shape[1], alternating, mib, typ, plan.Choice.Algorithm, ratio)
 					}

@@ -53,7 +53,7 @@ func (j *Job) PutFingerprint(b []byte, from, to int) {
 	}
 }
 
-// Wire describes the datatype in which elements are sent and reduced.
+// Wire describes the datatype in which inputs and partial results are sent and reduced.
 type Wire struct {
 	From, To reduce.Type // buffer datatype and wire datatype
 	Prescale float64     // multiplies this rank's input
@@ -74,6 +74,9 @@ type Prepared struct {
 	MaxChunkLen, SourceChunks int
 	// Chunks and PullChunks describe the chunks of Program and Pull.
 	Chunks, PullChunks []Chunk
+
+	eagerLimit int
+	segments   segments
 }
 
 // A Chunk gives the size and position of one chunk of a program.
@@ -109,7 +112,7 @@ func (j *Job) Prepare(limit int) {
 	l, me := &j.Layout, j.Program.Rank
 	j.Prepared = Prepared{MaxSourceLen: l.MaxSourceLen(), SourceLen: l.SourceLen(me), ResultLen: l.ResultLen(me),
 		Uniform: !l.Collective.Rooted() && l.BlockEnds == nil, MaxChunkLen: l.MaxChunkLen(), SourceChunks: l.SourceChunks(),
-		Chunks: chunksOf(j.Program, l), PullChunks: chunksOf(j.Pull, l)}
+		Chunks: chunksOf(j.Program, l), PullChunks: chunksOf(j.Pull, l), eagerLimit: limit}
 	if j.MaxSourceLen <= limit {
 		j.Eager = newEager(l, me)
 	}

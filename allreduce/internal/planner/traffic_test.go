@@ -1,0 +1,166 @@
+package planner
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/placement"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// placed returns rank 0's configuration given each rank's host and rack.
+func placed(hostOf, rackOf []int) Config {
+	cfg := Config{Profile: tuner.Default(), Hosts: make([][]int, slices.Max(hostOf)+1)}
+	var locations []string
+	for rank, host := range hostOf {
+		cfg.Hosts[host] = append(cfg.Hosts[host], rank)
+		locations = append(locations, fmt.Sprintf("rack=r%d/node=n%02d", rackOf[rank], host))
+	}
+	cfg.RingOrder = placement.OrderLocations(locations)
+	cfg.Query = tuner.Query{
+		Ranks: len(hostOf), HostsConsecutive: slices.IsSorted(hostOf), Shared: len(cfg.Hosts) < len(hostOf),
+		Uplinks: tuner.Uplinks(locations),
+	}
+	for _, ranks := range cfg.Hosts {
+		cfg.Query.Hosts = append(cfg.Query.Hosts, len(ranks))
+	}
+	return cfg
+}
+
+// traffic returns the most bytes that the compiled programs of all ranks send out of one domain, and
+// into one.
+func traffic(t *testing.T, plan *Plan, domainOf []int) (sent, received int) {
+	j := &plan.Job
+	out, in := make([]int, len(domainOf)), make([]int, len(domainOf))
+	for rank, from := range domainOf {
+		p, err := program.Compile(j.Program.Schedule, rank)
+		require.NoError(t, err)
+		for _, part := range p.Parts {
+			if part.Flow == nil {
+				continue
+			}
+			for _, o := range part.Flow.Ops {
+				if to := domainOf[o.Peer]; o.Kind == program.Send && to != from {
+					bytes := j.OnWire().Layout.Len(p.Chunks[o.Chunk])
+					if o.Final && !p.Mixed() {
+						bytes = j.Layout.Len(p.Chunks[o.Chunk])
+					}
+					out[from], in[to] = out[from]+bytes, in[to]+bytes
+				}
+			}
+		}
+	}
+	return slices.Max(out), slices.Max(in)
+}
+
+// callOfSize returns a call on about the given number of bytes, including all blocks.
+func callOfSize(c schedule.Collective, typ reduce.Type, ranks, bytes int) Call {
+	if c.HasBlocks() {
+		bytes /= ranks
+	}
+	return newCall(c, typ, ranks, bytes/typ.Size())
+}
+
+// TestDefaultSendsMinimalBytes compares the bytes that leave the busiest host and rack with the lower
+// bound for a host.
+func TestDefaultSendsMinimalBytes(t *testing.T) {
+	for _, shape := range [][2]int{{2, 1}, {4, 1}, {8, 1}, {2, 2}, {4, 2}, {8, 2}, {2, 4}, {2, 8}, {3, 3}} {
+		hosts, ranks := shape[0], shape[0]*shape[1]
+		for _, layout := range []string{"consecutive", "round-robin", "two racks", "alternating racks"} {
+			hostOf, rackOf := make([]int, ranks), make([]int, ranks)
+			for rank := range ranks {
+				hostOf[rank] = rank / shape[1]
+				switch layout {
+				case "round-robin":
+					hostOf[rank] = rank % hosts
+				case "two racks":
+					rackOf[rank] = 2 * hostOf[rank] / hosts
+				case "alternating racks":
+					rackOf[rank] = hostOf[rank] % 2
+				}
+			}
+			for _, cores := range []int{2, 64} {
+				t.Run(fmt.Sprintf("%dx%d/%s/%d cores", hosts, shape[1], layout, cores), func(t *testing.T) {
+					cfg := placed(hostOf, rackOf)
+					cfg.Profile.Cores = cores
+					checkMinimalBytes(t, New(cfg), hostOf, rackOf)
+				})
+			}
+		}
+	}
+}
+
+func checkMinimalBytes(t *testing.T, p *Planner, hostOf, rackOf []int) {
+	remote := 1 - 1/float64(len(p.cfg.Hosts))
+	for _, c := range []struct {
+		collective     schedule.Collective
+		typ            reduce.Type
+		minimum, limit float64
+	}{
+		{schedule.AllReduce, f32, 2 * remote, 1.1},
+		{schedule.AllReduce, reduce.BF16, 2 * remote, 1.55},
+		{schedule.ReduceScatter, f32, remote, 1.1},
+		{schedule.AllGather, f32, remote, 1.1},
+		{schedule.Broadcast, f32, 1, 1.1},
+	} {
+		for _, bytes := range []int{8 << 20, 16 << 20, 1 << 30} {
+			call := callOfSize(c.collective, c.typ, len(hostOf), bytes)
+			call.Root = 1
+			plan := mustPlan(t, p, call)
+			host, _ := traffic(t, plan, hostOf)
+			rack, _ := traffic(t, plan, rackOf)
+			if ratio := float64(max(host, rack)) / float64(bytes) / c.minimum; ratio > c.limit {
+				t.Errorf("%v of %d MiB of %v sends %.2f times the minimum: %s", c.collective, bytes>>20, c.typ, ratio, plan.Choice.Reason)
+			}
+		}
+	}
+}
+
+// TestTunerCountsMatchPlans checks the tuner's byte counts for every algorithm on random placements.
+func TestTunerCountsMatchPlans(t *testing.T) {
+	rnd := testenv.Rand(t)
+	for i := range 12 {
+		hosts := 2 + rnd.IntN(5)
+		hostOf, racks := rnd.Perm(hosts), rnd.Perm(hosts)
+		for range rnd.IntN(8) {
+			hostOf = append(hostOf, rnd.IntN(hosts))
+		}
+		if i%2 == 0 {
+			slices.Sort(hostOf)
+		}
+		var rackOf []int
+		for _, host := range hostOf {
+			rackOf = append(rackOf, racks[host]%2)
+		}
+		p := New(placed(hostOf, rackOf))
+		for _, collective := range schedule.Collectives() {
+			for _, algorithm := range tuner.Algorithms() {
+				p.cfg.Algorithms = tuner.Selection{collective: algorithm}
+				for _, op := range []reduce.Op{reduce.Max, reduce.Sum, reduce.Sum.Prescale(2)} {
+					call := callOfSize(collective, f16, len(hostOf), 16<<20)
+					call.Op, call.Root = op, rnd.IntN(len(hostOf))
+					plan, err := p.NewPlan(&call)
+					if err != nil {
+						require.ErrorIs(t, err, transport.ErrNotSupported)
+						continue
+					}
+					q := p.query(&call, &plan.Job.Layout)
+					for level, domainOf := range [][]int{hostOf, rackOf} {
+						sent, received := traffic(t, plan, domainOf)
+						assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
+							"%v %s %v, root %d, domains %v", collective, algorithm, op, call.Root, domainOf)
+					}
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,147 @@
+package tuner
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/schedule"
+)
+
+// A Network maps the ranks of a group to the NICs and uplinks that they share. It caches the traffic
+// of each algorithm, so it is not safe for concurrent use.
+type Network struct {
+	ranks  int
+	hosts  [][]int
+	order  []int
+	link   Link    // between two hosts
+	levels []level // hosts first; empty on a single host
+	loads  map[loadKey]load
+}
+
+// A level divides the ranks into domains, such as hosts or racks, with one link each.
+type level struct {
+	domains   Uplink
+	psPerByte int64
+}
+
+// NewNetwork returns the network of the group that q describes. hosts lists the ranks of each host,
+// in the order of the ring of hosts; if it is nil, ranks are consecutive. order is the order of the
+// ring of ranks, or nil for rank order. The measured topology applies if it covers all ranks.
+func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
+	n := &Network{ranks: q.Ranks, hosts: hosts, order: order, link: p.Network, loads: map[loadKey]load{}}
+	if hosts == nil {
+		n.hosts = consecutiveHosts(q.Hosts)
+	}
+	if len(n.hosts) <= 1 {
+		return n
+	}
+	if t := p.Topology; t != nil && q.Nodes != nil && t.CommonLevel(q.Nodes) > 0 {
+		n.link.LatencyNS = 1
+		for i, l := range t.Levels()[1:][:t.CommonLevel(q.Nodes)] {
+			n.levels = append(n.levels, level{t.Domains(q.Nodes, i), max(int64(1000/l.GBPerS), 1)})
+			n.link.LatencyNS = max(n.link.LatencyNS, int64(l.LatencyUS*1000)-2*n.link.MessageNS)
+		}
+		n.link.PSPerByte = n.levels[0].psPerByte
+		return n
+	}
+	nics := make(Uplink, q.Ranks)
+	for host, ranks := range n.hosts {
+		for _, rank := range ranks {
+			nics[rank] = host
+		}
+	}
+	// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
+	// spares it loses little; if it is oversubscribed, any other loses a lot.
+	for _, domains := range append([]Uplink{nics}, q.Uplinks...) {
+		n.levels = append(n.levels, level{domains, n.link.PSPerByte})
+	}
+	return n
+}
+
+func consecutiveHosts(sizes []int) [][]int {
+	hosts, rank := make([][]int, len(sizes)), 0
+	for host, size := range sizes {
+		for range size {
+			hosts[host] = append(hosts[host], rank)
+			rank++
+		}
+	}
+	return hosts
+}
+
+// Shape returns the parameters with which the named algorithm runs on n.
+func (n *Network) Shape(algorithm string, root int) schedule.Shape {
+	s := schedule.Shape{Ranks: n.ranks, Root: root, Hosts: n.hosts}
+	if algorithm == Ring || algorithm == HalvingDoubling {
+		s.Order = n.order // these send their largest messages to neighbors
+	}
+	return s
+}
+
+// Traffic returns the bytes that the named algorithm moves through the busiest link of a level, in
+// the busier direction. Level 0 is the NICs. It assumes blocks of equal size.
+func (n *Network) Traffic(q *Query, algorithm string, level int) int64 {
+	return n.load(q, algorithm).bytes(q, level)
+}
+
+// transferTime returns the time in nanoseconds that the slowest link needs for the algorithm.
+func (n *Network) transferTime(q *Query, algorithm string) (ns int64) {
+	if len(n.levels) == 0 {
+		return 0
+	}
+	l := n.load(q, algorithm)
+	for i, level := range n.levels {
+		ns = max(ns, psToNS(l.bytes(q, i), level.psPerByte))
+	}
+	return ns
+}
+
+// crossingTime returns the time in nanoseconds to send bytes once through the slowest link.
+func (n *Network) crossingTime(bytes int64) (ns int64) {
+	for _, level := range n.levels {
+		ns = max(ns, psToNS(bytes, level.psPerByte))
+	}
+	return ns
+}
+
+// A loadKey holds everything that the traffic depends on, except for the size.
+type loadKey struct {
+	collective schedule.Collective
+	algorithm  string
+	root       int
+	bruck      bool
+	// Size on the wire of unfinished and of finished elements, relative to their size in the buffers.
+	partialWidth, finalWidth int64
+}
+
+// A load is the traffic of the busiest link at each level, in units of 1/chunks of the data.
+type load struct {
+	busiest []int64
+	chunks  int64
+}
+
+func (l load) bytes(q *Query, level int) int64 {
+	n, units := int64(q.Bytes), l.busiest[level]
+	return n/l.chunks*units + n%l.chunks*units/l.chunks
+}
+
+func (n *Network) load(q *Query, algorithm string) load {
+	k := loadKey{q.Collective, algorithm, q.Root, algorithm == Flat && q.usesBruck(), 1, 1}
+	if q.widens(algorithm) {
+		k.partialWidth = int64(q.PartialBytes / q.Bytes)
+		if (algorithm == Hierarchical || algorithm == HierarchicalOrdered) && len(n.hosts) < n.ranks {
+			k.finalWidth = k.partialWidth // these run on a converted copy
+		}
+	}
+	l, ok := n.loads[k]
+	if ok {
+		return l
+	}
+	for _, level := range n.levels {
+		domains := slices.Max(level.domains) + 1
+		c := counter{k, n.Shape(algorithm, k.root), level.domains, make([]int64, domains), make([]int64, domains)}
+		l.chunks = int64(c.count())
+		l.busiest = append(l.busiest, max(slices.Max(c.out), slices.Max(c.in)))
+	}
+	n.loads[k] = l
+	return l
+}
