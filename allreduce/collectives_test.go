@@ -141,7 +141,7 @@ func TestMultipleHosts(t *testing.T) {
 // checkLargeSums runs AllReduce on ordinary and shared memory. If exact is set, the result must
 // match a serial loop.
 func checkLargeSums(ctx context.Context, g *allreduce.Group, exact bool) error {
-	sizes := []int{1, 1000, 300_000, 5_000_000} // the last one spans two segments
+	sizes := []int{1, 1000, 300_000, 5_000_000} // the last one spans three segments
 	if testing.Short() && (testenv.Race || g.Size() > 3) {
 		sizes = sizes[:3]
 	}

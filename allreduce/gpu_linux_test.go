@@ -345,7 +345,7 @@ func TestDeviceSegments(t *testing.T) {
 func TestDeviceHosts(t *testing.T) {
 	rnd := testenv.Rand(t)
 	leak.Check(t)
-	sizes := []int{1000, 400_000, 5_000_000} // the last one spans two segments
+	sizes := []int{1000, 400_000, 5_000_000} // the last one spans three segments
 	if testing.Short() {
 		sizes = sizes[:2]
 	}

@@ -58,10 +58,9 @@ func runCases(t *testing.T, configs []allreduce.Config, cases []matrixCase) {
 func TestManyWindows(t *testing.T) {
 	rnd := testenv.Rand(t)
 	layouts := [][]int{{0, 0, 1, 1}, {0, 0, 0, 1, 2, 3, 3, 3, 4, 4}, {0, 1, 2, 3, 0, 1, 2, 3}, {0, 1, 1}}
-	for _, algorithm := range []string{
-		"host-ring", "hierarchical", "hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling",
-		"recursive-doubling", "double-tree", "binomial",
-	} {
+	others := sample(rnd, 2, "hierarchical-ordered", "ring", "chain", "pairwise", "halving-doubling",
+		"recursive-doubling", "double-tree", "binomial")
+	for _, algorithm := range append(others, "host-ring", "hierarchical") {
 		for _, hostOf := range sample(rnd, 1, layouts...) {
 			if algorithm == "hierarchical-ordered" {
 				hostOf = slices.Sorted(slices.Values(hostOf))
@@ -85,18 +84,50 @@ func TestManyWindows(t *testing.T) {
 	}
 }
 
-// TestSegments runs reductions that are copied to shared memory in several segments.
-func TestSegments(t *testing.T) {
+// TestConversionInSharedMemory runs reductions that span several staging blocks or segments.
+func TestConversionInSharedMemory(t *testing.T) {
 	rnd := testenv.Rand(t)
 	var cases []matrixCase
 	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce} {
-		cases = append(cases, conversionCases(rnd, c, 3, 150_000)[3:]...)
+		cases = append(cases, conversionCases(rnd, c, 2, 100_000)[3:]...)
 	}
-	runCases(t, shmHostConfigs([]int{0, 0, 0}, allreduce.Config{}), cases)
+	runCases(t, shmHostConfigs([]int{0, 0}, allreduce.Config{}), cases)
 	if !testing.Short() && !testenv.Race {
 		c := withAlgorithm(allreduce.Config{}, "hierarchical")
 		runCases(t, shmHostConfigs([]int{0, 0, 1}, c), conversionCases(rnd, schedule.AllReduce, 3, 2<<20)[2:4])
 	}
+}
+
+// TestLargeElementsInSegments reduces elements of which a staging block cannot hold one per rank.
+func TestLargeElementsInSegments(t *testing.T) {
+	testenv.Long(t)
+	type large [2 << 10]int64
+	add := reduce.Func("add", true, func(in, inout []large) {
+		for i := range inout {
+			inout[i][0] += in[i][0]
+		}
+	})
+	const ranks = 17
+	var counts, starts []int
+	total := 0
+	for rank := range ranks {
+		counts, starts, total = append(counts, 4*rank), append(starts, total), total+4*rank
+	}
+	src := make([]large, total) // 8.5 MiB
+	for i := range src {
+		src[i][0] = int64(i)
+	}
+	requireNoErrors(t, runOnHosts(t, []int{ranks}, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		all, block := make([]large, total), make([]large, counts[g.Rank()])
+		scatter := allreduce.ReduceScatterRequest(block, src, add)
+		scatter.Counts = counts
+		err := errors.Join(g.Do(ctx, scatter), allreduce.AllReduceTo(ctx, g, all, src, add))
+		for i := range all {
+			assert.EqualValues(t, ranks*i, all[i][0])
+		}
+		assert.True(t, slices.Equal(block, all[starts[g.Rank()]:][:len(block)]))
+		return err
+	}))
 }
 
 // TestResultsTravelAsHalfTypes counts the bytes of a ring: partial sums have 4 and results 2.

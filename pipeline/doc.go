@@ -20,7 +20,8 @@
 //     (post.go), handles the completion (completion.go), reduces it with the local input
 //     (compute.go) and forwards the result.
 //
-// Hierarchical programs alternate between the last two. An executor (executor.go) provides the loop
+// Hierarchical programs (hierarchical.go) run the loop on shared memory, and segment.go limits the
+// size of the copies that some jobs need. An executor (executor.go) provides the loop
 // with scratch memory and work queues on the CPU or a GPU (device.go). [Runner.RunBatch] runs
 // point-to-point operations (p2p.go).
 //

@@ -51,13 +51,25 @@ func (e *executor) openQueues(d reduce.Device, tracer *trace.Tracer) (err error)
 // newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Tracer) *executor {
 	e := &executor{
-		allocBounce: staging.PoolAllocator(tr, pool), bounces: map[*channel]*staging.Slots{},
+		allocBounce: withHeadroom(staging.PoolAllocator(tr, pool), pool), bounces: map[*channel]*staging.Slots{},
 		capacity: slotCapacity(pool.Stats().Limit), work: staging.NewCPUQueue(tracer, trace.Reducing),
 		out: staging.NewCPUQueue(tracer, trace.Copying), in: staging.NewCPUQueue(tracer, trace.Copying),
 	}
 	e.slots.Alloc = e.allocBounce
 	e.queues = []*staging.Queue{e.work, e.in, e.out}
 	return e
+}
+
+// withHeadroom makes alloc leave a twelfth of the pool for eager buffers and fingerprints. Unlike slots
+// and bounce buffers, those have no fallback.
+func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
+	return func(bytes int) (staging.Block, error) {
+		if s := pool.Stats(); s.InUse+bytes > s.Limit-s.Limit/12 {
+			return staging.Block{}, fmt.Errorf("pipeline: allocate %d bytes of scratch memory: %w; lower SubChunk",
+				bytes, mem.ErrPoolExhausted)
+		}
+		return alloc(bytes)
+	}
 }
 
 // queueFor returns the queue that executes o.
@@ -75,7 +87,8 @@ func (e *executor) queueFor(o *program.Op) *staging.Queue {
 func (e *executor) busy() bool { return slices.ContainsFunc(e.queues, (*staging.Queue).Busy) }
 
 // allocSlots allocates the slots for l's flow, lowering its depth and window count to fit the
-// capacity. Neither affects results, and both may differ between ranks.
+// capacity and the available memory. Neither affects results, and both may differ between
+// ranks.
 //
 // A flow with one source, such as a ring, needs slots for only two windows. A rank's nth send
 // matches its successor's nth receive, and its nth receive is forwarded one window later. Sends and
@@ -91,16 +104,20 @@ func (e *executor) allocSlots(l *loop) error {
 		}
 		return slotsNeeded(l.depth, l.flow.SlotRoutes, windows*l.partition.perWindow*l.held) + l.conversionSlots()
 	}
-	capacity := staging.MaxSlots(e.capacity, l.partition.slotSize)
-	for need() > capacity && l.depth > 1 {
-		l.depth--
+	fit := func(capacity int) (slots int) {
+		for need() > capacity && l.depth > 1 {
+			l.depth--
+		}
+		for need() > capacity && l.maxWindows > 1 {
+			l.maxWindows--
+		}
+		return min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows+l.conversionSlots())
 	}
-	for need() > capacity && l.maxWindows > 1 {
-		l.maxWindows--
-	}
-	want := min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows+l.conversionSlots())
+	want := fit(staging.MaxSlots(e.capacity, l.partition.slotSize))
 	if err := e.slots.Reset(l.partition.slotSize, want); err != nil && want > 0 {
-		return e.allocError(err)
+		if have := e.slots.Count(); e.device != nil || fit(have) > have {
+			return e.allocError(err)
+		}
 	}
 	l.reserveConversionSlots()
 	unregistered := slices.ContainsFunc(e.slots.Blocks(), func(b staging.Block) bool { return staging.IsUnregistered(b.Region) })

@@ -23,11 +23,11 @@ func TestScratchSuffices(t *testing.T) {
 		ranks, rank, bytes  int
 		subChunk, maxMapped int
 	}{
-		{schedule.Gather, "binomial", 64, 32, 2 << 20, 256 << 10, 64 << 20},
-		{schedule.Gather, "binomial", 128, 64, 2 << 20, 256 << 10, 64 << 20},
+		{schedule.Gather, "binomial", 64, 32, 2 << 20, 256 << 10, 48 << 20},
+		{schedule.Gather, "binomial", 128, 64, 2 << 20, 256 << 10, 48 << 20},
 		{schedule.Gather, "binomial", 256, 128, 4, 256 << 10, 4 << 20},
 		{schedule.Scatter, "binomial", 512, 256, 4, 256 << 10, 4 << 20},
-		{schedule.AllReduce, "pairwise", 10, 1, 400 << 20, 2200 << 10, 64 << 20},
+		{schedule.AllReduce, "pairwise", 10, 1, 400 << 20, 2200 << 10, 48 << 20},
 	} {
 		sched, err := schedule.Lookup(c.collective, c.name, schedule.Shape{Ranks: c.ranks})
 		require.NoError(t, err)
@@ -35,14 +35,14 @@ func TestScratchSuffices(t *testing.T) {
 		require.NoError(t, err)
 		tr, err := inproc.NewNetwork(inproc.Config{}).Open(t.Context(), transport.Identity{Job: 1, Rank: 0, WorldSize: 1})
 		require.NoError(t, err)
-		pool := mem.NewPool(mem.PoolConfig{Pin: mem.PinNever})
+		pool := mem.NewPool(mem.PoolConfig{Limit: 48 << 20, Pin: mem.PinNever})
 		cfg, err := Config{SubChunk: c.subChunk}.Validate(pool.Stats().Limit)
 		require.NoError(t, err)
 		f, layout := p.Parts[0].Flow, sched.Layout(4, c.bytes/4)
 		l := &loop{
 			cfg: &cfg,
 			flowState: flowState{
-				job: &job.Job{}, program: p, flow: f,
+				job: &job.Job{}, program: p, flow: f, held: f.PeakSlots,
 				partition: newPartition(&layout, cfg.SubChunk), recvs: make([]*channel, len(f.In)),
 			},
 		}

@@ -128,7 +128,7 @@ func (b *batch) add(op *P2POp) error {
 		}
 		b.streams = append(b.streams, s)
 		if i == len(b.pages) {
-			page, err := b.r.host.allocBounce(fingerprintPageSize)
+			page, err := b.r.connections.fingerprints.alloc(fingerprintPageSize)
 			if err != nil {
 				return err
 			}

@@ -33,13 +33,13 @@ const maxWindowScratch = 24 << 20
 // hierarchicalWindows windows, with sub-chunks of at least minHierarchicalSubChunk bytes.
 const (
 	hierarchicalWindows     = 8
-	minHierarchicalSubChunk = 64 << 10
+	minHierarchicalSubChunk = 32 << 10
 )
 
-// scratchOf returns the scratch space of r if it cannot work in the result buffer.
-func scratchOf(r *schedule.Schedule, converts bool) schedule.Scratch {
-	if converts || r.Collective == schedule.ReduceScatter {
-		return r.Scratch()
+// scratchOf returns the scratch space of sched if it cannot work in the result buffer.
+func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
+	if converts || sched.Collective == schedule.ReduceScatter {
+		return sched.Scratch()
 	}
 	return schedule.Scratch{}
 }
@@ -50,11 +50,11 @@ func partitionOf(j *Job, maxSub int) partition {
 	return newPartition(l, min(maxSub, subChunkLimit(j.Program.Schedule, l, j.Wire != nil)))
 }
 
-// subChunkLimit returns the largest sub-chunk size that suits r, which is a power of two.
-func subChunkLimit(r *schedule.Schedule, l *schedule.Layout, converts bool) int {
-	s := scratchOf(r, converts)
+// subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two.
+func subChunkLimit(sched *schedule.Schedule, l *schedule.Layout, converts bool) int {
+	s := scratchOf(sched, converts)
 	limit := maxWindowScratch / max(1, subChunksPerWindow*s.Chunks+2*s.Peers)
-	if r.Mixed() {
+	if sched.Mixed() {
 		limit = max(l.MaxChunkLen()/(hierarchicalWindows*subChunksPerWindow), minHierarchicalSubChunk)
 	}
 	return 1 << (bits.Len(uint(limit)) - 1)
@@ -105,5 +105,5 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 		count /= sched.Ranks
 	}
 	l := sched.Layout(elem, count)
-	return min(l.MaxChunkLen(), subChunkSize(&l, min(maxSub, subChunkLimit(r, &l, false))))
+	return min(l.MaxChunkLen(), subChunkSize(&l, min(maxSub, subChunkLimit(sched, &l, false))))
 }

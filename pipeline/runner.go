@@ -59,7 +59,7 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 	r.host = newHostExecutor(tr, pool, r.tracer)
 	r.connections = connections{
 		connect: connect, out: map[int]*channel{}, in: map[int]*channel{},
-		fingerprints: fingerprints{alloc: r.host.allocBounce},
+		fingerprints: fingerprints{alloc: staging.PoolAllocator(tr, pool)},
 	}
 	r.devices = devices{r: r, executors: map[executorKey]*executor{}, queues: map[reduce.Device]*deviceQueues{}}
 	var shared transport.SharedMemory
@@ -79,7 +79,7 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 	if cfg.WorldSize > 1 {
 		r.eager = &eager{
 			tr: tr, connections: &r.connections, control: &r.control, tracer: r.tracer,
-			alloc: r.host.allocBounce, in: map[int]*eagerRecv{},
+			alloc: staging.PoolAllocator(tr, pool), in: map[int]*eagerRecv{},
 		}
 	}
 	return r, nil
@@ -177,7 +177,7 @@ func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 		return errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
 	case p.Mixed():
 		return r.runHierarchical(ctx, j)
-	case j.Wire != nil || !r.node.CanStage(j):
+	case j.Wire != nil && (j.OnDevice || j.MaxSourceLen <= intranode.EagerBufferSize), !r.node.CanStage(j):
 		return r.runOnCopy(ctx, j)
 	}
 	done, err := r.node.Run(ctx, j)
@@ -242,7 +242,8 @@ func (r *Runner) reserve(peers []int) error {
 		}
 	}
 	size, want := r.cfg.SubChunk, slotsNeeded(r.cfg.Depth, len(r.connections.in), windowsInFlight*subChunksPerWindow)
-	if err := r.host.slots.Reset(size, min(want, staging.MaxSlots(r.host.capacity, size))); r.host.slots.Count() == 0 {
+	want = min(want, staging.MaxSlots(r.host.capacity/4*3, size)) // leave room for bounce buffers
+	if err := r.host.slots.Reset(size, want); r.host.slots.Count() == 0 {
 		return err
 	}
 	for _, peer := range peers {

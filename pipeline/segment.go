@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -13,8 +12,6 @@ const (
 	maxHostCopy = 8 << 20
 	// maxDeviceCopy limits the host copy of device buffers in collectives without blocks.
 	maxDeviceCopy = 64 << 20
-	// cachedCopyPerRank is the segment size per rank for copies that should stay in the cache.
-	cachedCopyPerRank = 128 << 10
 )
 
 // segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It must not
@@ -52,16 +49,17 @@ func (r *Runner) runSegments(ctx context.Context, j *Job, size int) error {
 }
 
 // runOnCopy runs a reduction on a copy of its input in the wire datatype, in shared memory if there
-// are local peers. An intra-node job is copied in segments that stay in the cache.
+// are local peers. It handles small prescaled inputs, elements that are too large for the staging
+// blocks, and conversions in a hierarchical plan on a host with one rank.
 func (r *Runner) runOnCopy(ctx context.Context, j *Job) error {
 	if j.OnDevice {
 		return r.devices.runOnHost(ctx, j)
 	}
-	whole, size := j.OnWire(), min(j.Layout.Ranks*cachedCopyPerRank, maxHostCopy)
-	if !j.Program.UsesSharedMemory() || whole.MaxSourceLen <= size {
+	whole := j.OnWire()
+	if whole.MaxSourceLen <= maxHostCopy {
 		return r.runSegmentOnCopy(ctx, j, job.Segment{Job: whole})
 	}
-	for _, s := range whole.Split(size) {
+	for _, s := range whole.Split(maxHostCopy) {
 		if err := r.runSegmentOnCopy(ctx, j, s); err != nil {
 			return err
 		}
@@ -76,16 +74,6 @@ func (r *Runner) runSegmentOnCopy(ctx context.Context, j *Job, s job.Segment) er
 	}
 	k.Inherit(j)
 	l, elem := &j.Layout, k.Layout.Elem
-	// The caller's result can replace the copy if peers can access it or do not need to.
-	inResult := j.Wire != nil && l.Collective == schedule.AllReduce && j.Result.Shared != nil
-	direct := !j.Widens() && (inResult || l.Collective.HasBlocks()) && k.ResultLen > 0
-	if direct {
-		k.Result = j.Result
-		k.Result.Off += s.First * elem
-		if inResult {
-			k.Source = k.Result
-		}
-	}
 	if l.Collective.HasBlocks() {
 		for c := range l.Chunks {
 			copyInput(k, k.Layout.Offset(c)/elem, j, l.Offset(c)/l.Elem+s.First, k.Layout.Len(c)/elem)
@@ -101,10 +89,7 @@ func (r *Runner) runSegmentOnCopy(ctx context.Context, j *Job, s job.Segment) er
 	if err != nil {
 		return err
 	}
-	if !direct {
-		copyResult(j, s.First, k, 0, k.ResultLen/elem)
-	}
-	k.ClearBuffers()
+	copyResult(j, s.First, k, 0, k.ResultLen/elem)
 	return nil
 }
 

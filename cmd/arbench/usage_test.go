@@ -202,7 +202,7 @@ func TestHelp(t *testing.T) {
 // TestExplainChoice checks that the output fits in 80 columns.
 func TestExplainChoice(t *testing.T) {
 	r := arbench(t, "explain-choice", "--hosts", "4,4", "-e", "1G")
-	assert.Regexp(t, `(?m)^   64M  hierarchical-ordered  .* hierarchical, `, r.stdout)
+	assert.Regexp(t, `(?m)^   64M  hierarchical  .* hierarchical-ordered, `, r.stdout)
 	for line := range strings.Lines(r.stdout) {
 		assert.LessOrEqual(t, utf8.RuneCountInString(line), cli.Columns+1, line)
 	}

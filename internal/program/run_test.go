@@ -154,7 +154,7 @@ func (it *interpreter) do(r int, i int32, o *Op) error {
 			v = "=" + v
 		}
 	}
-	if (o.Kind == Send || o.Kind == Receive) && j.programs[r].Schedule.Collective.Reduces() && o.Final != (v[0] == '=') {
+	if (o.Kind == Send || o.Kind == Receive) && it.programs[r].Schedule.Collective.Reduces() && o.Final != (v[0] == '=') {
 		return fmt.Errorf("rank %d operation %d (%+v) transfers %q", r, i, *o, v)
 	}
 	for _, loc := range append([]Location{o.To}, o.CopyTo...) {

@@ -240,11 +240,15 @@ func (e *estimate) chain() int64 {
 	if e.oversubscribed() { // total work matters, and the ends of the chain send less
 		moved = 2 * e.remoteBytes()
 	}
-	return 2*(e.ranks-1)*e.hopLatency() + e.transferTime(moved) + e.reduceTime(e.remoteBytes())
+	fill := int64(0)
+	if e.multiHost { // the network is idle while the first chunk passes through a host
+		fill = 2 * (e.ranks - e.hosts) * e.copyTime(min(e.n/4, treeChunk))
+	}
+	return 2*(e.ranks-1)*e.hopLatency() + fill + e.transferTime(moved) + e.reduceTime(e.remoteBytes())
 }
 
 // hierarchicalWindow is the smallest size in bytes per rank of a window of a hierarchical flow.
-const hierarchicalWindow = 256 << 10
+const hierarchicalWindow = 128 << 10
 
 // hierarchical estimates a ring or chain of hosts. Only one window's local work is not overlapped.
 func (e *estimate) hierarchical() int64 {

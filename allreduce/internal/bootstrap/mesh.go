@@ -71,7 +71,7 @@ func (m *Mesh) Transports() (name, reason string) { return m.links.name(), m.lin
 // NumHosts returns the number of hosts.
 func (m *Mesh) NumHosts() int { return len(groupRanks(m.members, (*member).machine)) }
 
-// Topology returns the input for algorithm selection, and the sets of ranks that share memory.
+// Topology returns the input for algorithm selection, and the ranks of each host.
 func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 	return tuner.Query{
 		Ranks:            m.size(),
@@ -80,7 +80,7 @@ func (m *Mesh) Topology() (q tuner.Query, hosts [][]int) {
 		Nodes:            measuredNodes(m.Profile.Topology, m.members, m.Locations),
 		Uplinks:          tuner.Uplinks(m.Locations),
 		Shared:           m.links.memory != "",
-	}, m.links.hosts
+	}, m.links.machines
 }
 
 // Token returns the configured token, or else the one obtained during rendezvous, which may be nil.

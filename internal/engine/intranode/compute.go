@@ -123,6 +123,8 @@ func (n *Node) runTile(o *program.Op, cr chunkRange) (err error) {
 		op.operands = append(op.operands, x)
 	}
 	switch {
+	case o.Kind == program.Reduce && n.op.Wire != nil:
+		n.reduceScaled(dst.Bytes())
 	case o.Kind == program.Reduce:
 		ranks := 0
 		if o.Finish {

@@ -81,6 +81,7 @@ type Node struct {
 	peerAccess peerAccess
 	devices    devices
 	cmaScratch []*mem.Slot // one tile per operand
+	scaled     [][]byte    // one tile per prescaled operand
 }
 
 // counters tracks this rank's position in the protocol.

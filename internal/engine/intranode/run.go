@@ -27,7 +27,8 @@ const minZeroCopySize = 2 << 10
 
 // Run executes a job whose program uses only shared memory. Device inputs must be larger than
 // EagerBufferSize. If some rank has device buffers that cannot be used in place, Run returns false
-// and a nil error on all ranks, which must then run the job again with host buffers.
+// and a nil error on all ranks, which must then run the job again with host buffers. Prescaled
+// inputs must be in host memory and larger than EagerBufferSize.
 func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 	if j.Eager != nil && j.MaxSourceLen < minZeroCopySize {
 		return true, n.RunEager(ctx, j)
@@ -93,6 +94,9 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	}
 	n.op.partition = newPartition(j, capacity)
 	n.op.signals = 0
+	if j.Wire != nil {
+		hdr.setFactor(j.Wire.Prescale)
+	}
 	var h handles
 	if j.OnDevice {
 		h, err = n.deviceHandles()
@@ -165,8 +169,8 @@ func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrate
 	return n.runWindows(ctx, pullProgram(j))
 }
 
-// Begin starts an operation that Run cannot handle, because its program also sends messages or
-// CanStage is false. Every rank's buffers must be in shared or device memory. A false result has
+// Begin starts an operation that Run cannot handle, because its program also sends messages.
+// Every rank's buffers must be in shared or device memory. A false result has
 // the same meaning as for Run. Otherwise the caller runs the parts of Program, using RunOps for
 // those in shared memory, and then calls End.
 func (n *Node) Begin(ctx context.Context, j *job.Job) (ready bool, err error) {
