@@ -110,13 +110,16 @@ func (e *estimate) direct() int64 {
 	return 2*(shared.LatencyNS+e.cpuTime(shared.MessageNS)) + e.cpuTime(psToNS(2*e.n, shared.PSPerByte))
 }
 
-func (e *estimate) flat() int64 {
+func (e *estimate) flat() int64 { return e.exchange(e.q.usesBruck()) }
+
+// exchange estimates one exchange among all ranks, either direct or with a Bruck allgather.
+func (e *estimate) exchange(bruck bool) int64 {
 	others := e.ranks - 1
 	perPeer := e.n
 	if e.q.Collective.HasBlocks() {
 		perPeer = e.n / e.ranks
 	}
-	if e.q.usesBruck() {
+	if bruck {
 		return rounds(e.ranks)*e.roundLatency(1) +
 			e.transferTime(forwardingCost*others*perPeer) +
 			e.reduceTimeIfAny(others*perPeer)
@@ -166,7 +169,10 @@ func (e *estimate) twoPhase() bool { return e.q.Collective.Reduces() && !e.q.Col
 
 func (e *estimate) pairwise() int64 {
 	if !e.twoPhase() {
-		return e.flat()
+		if e.multiHost {
+			return e.exchange(false)
+		}
+		return e.flat() // the tie goes to flat, which has the eager protocol
 	}
 	return 2*e.roundLatency(e.ranks-1) +
 		e.transferTime(e.withCachePenalty(2*e.remoteBytes())) +
