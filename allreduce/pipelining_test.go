@@ -29,6 +29,7 @@ func conversionCases(rnd *rand.Rand, c schedule.Collective, ranks, count int) (a
 		{typ: reduce.F16, op: reduce.Sum, prescaled: true},
 	} {
 		m.collective, m.exact, m.root, m.seed, m.count = c, true, rnd.IntN(ranks), rnd.Uint64(), count+rnd.IntN(count)
+		m.count = m.count * 4 / m.op.Accumulator(m.typ).Size()
 		if c.HasBlocks() {
 			if m.count /= ranks; rnd.IntN(2) == 0 {
 				m.sendCounts = [][]int{make([]int, ranks)}
@@ -75,7 +76,7 @@ func TestManyWindows(t *testing.T) {
 			var cases []matrixCase
 			for _, collective := range schedule.Collectives() {
 				if slices.Contains(schedule.Names(collective), algorithm) && (collective.Reduces() || algorithm == "host-ring") {
-					cases = append(cases, conversionCases(rnd, collective, len(hostOf), 1000*len(hostOf))...)
+					cases = append(cases, conversionCases(rnd, collective, len(hostOf), iterations(2500, 8000))...)
 					cases = append(cases, conversionCases(rnd, collective, len(hostOf), 3)...)
 				}
 			}
