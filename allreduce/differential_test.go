@@ -345,9 +345,7 @@ func (o *operation[T]) results(src [][]T) [][]T {
 	case "AllToAll", "AllToAllV", "Batch":
 		for to := range dst {
 			for from := range src {
-				if from != to || o.name != "Batch" { // a rank cannot send to itself
-					dst[to] = append(dst[to], blockOf(src[from], o.counts[from], to)...)
-				}
+				dst[to] = append(dst[to], blockOf(src[from], o.counts[from], to)...)
 			}
 		}
 	case "Broadcast", "BroadcastTo":
@@ -429,12 +427,9 @@ func (o *operation[T]) forms(ctx context.Context, g *allreduce.Group, dst, src [
 		return allreduce.Batch(), nil
 	case "Batch":
 		batch := allreduce.Batch()
-		recv[g.Rank()] = 0
 		for peer := range g.Size() {
-			if peer != g.Rank() {
-				out, in := blockOf(src, send, peer), blockOf(dst, recv, peer)
-				batch = allreduce.Batch(allreduce.RecvRequest(in, peer), batch, allreduce.SendRequest(out, peer))
-			}
+			out, in := blockOf(src, send, peer), blockOf(dst, recv, peer)
+			batch = allreduce.Batch(allreduce.RecvRequest(in, peer), batch, allreduce.SendRequest(out, peer))
 		}
 		return batch, nil
 	}
@@ -543,7 +538,7 @@ func (o *operation[T]) run(ctx context.Context, g *allreduce.Group, rnd *rand.Ra
 		copy(src, round.src[rank])
 		copy(in.want[1+srcOff:], round.src[rank])
 		copy(out.want[1+dstOff:], round.want[rank])
-		if err := call(); err != nil {
+		if err := aroundRing(ctx, g, rnd, 1+o.n, o.name == "SendRecv" || o.name == "Batch", call); err != nil {
 			return err
 		}
 		if err := errors.Join(out.check("dst"), in.check("src")); err != nil {
@@ -551,4 +546,33 @@ func (o *operation[T]) run(ctx context.Context, g *allreduce.Group, rnd *rand.Ra
 		}
 	}
 	return nil
+}
+
+// aroundRing passes n elements to the next rank. It starts the send and the receive before or after
+// call, at random. If call has messages of its own, both start first to keep the order per pair.
+func aroundRing(ctx context.Context, g *allreduce.Group, rnd *rand.Rand, n int, first bool, call func() error) error {
+	next, previous := (g.Rank()+1)%g.Size(), (g.Rank()+g.Size()-1)%g.Size()
+	out, in := slices.Repeat([]int32{int32(next + n)}, n), make([]int32, n)
+	var works []*allreduce.Work
+	start := func(r allreduce.Request) func() error {
+		return func() error {
+			w, err := g.Start(ctx, r)
+			works = append(works, w)
+			return err
+		}
+	}
+	steps := []func() error{start(allreduce.SendRequest(out, next)), start(allreduce.RecvRequest(in, previous)), call}
+	if !first {
+		rnd.Shuffle(len(steps), func(i, k int) { steps[i], steps[k] = steps[k], steps[i] })
+	}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	err := errors.Join(works[0].Wait(ctx), works[1].Wait(ctx))
+	if err == nil && slices.ContainsFunc(in, func(x int32) bool { return x != int32(g.Rank()+n) }) {
+		err = fmt.Errorf("wrong data in the concurrent message from rank %d", previous)
+	}
+	return err
 }

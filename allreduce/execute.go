@@ -20,7 +20,7 @@ import (
 // A request takes three steps in this package: do orders it after earlier requests, dispatch finds
 // its plan and binds its buffers, and runCollective hands it to the pipeline.
 
-// Do runs r after all previously started requests and waits for it to complete. If ctx is done
+// Do runs r and waits for it. A collective runs after those started earlier. If ctx is done
 // first, Do aborts the group, because the other ranks cannot complete the operation.
 func (g *Group) Do(ctx context.Context, r Request) error { return g.do(ctx, &r) }
 
@@ -32,6 +32,9 @@ func (g *Group) doAs(ctx context.Context, caller string, r Request) error {
 
 // do runs r on the calling goroutine if the group is idle, and through the queue otherwise.
 func (g *Group) do(ctx context.Context, r *Request) error {
+	if r.isP2P() {
+		return g.doP2P(ctx, r)
+	}
 	if g.mu.TryLock() {
 		if !g.queue.busy.Load() {
 			defer g.mu.Unlock()
@@ -83,8 +86,6 @@ func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
 			}
 		}
 		r = &g.barrier.request
-	case r.kind != collectiveRequest:
-		return g.runP2P(ctx, r)
 	}
 
 	b := &g.last

@@ -10,14 +10,16 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 )
 
 // A Group is a set of ranks that communicate with each other, like a communicator in MPI or NCCL.
 //
-// A Group is safe for concurrent use. Its operations run one at a time in the order of the calls,
-// which must be the same on all ranks. Operations of different groups are independent.
+// A Group is safe for concurrent use. Its collectives run one at a time in the order of the calls,
+// which must be the same on all ranks. Sends, receives and the operations of other groups are
+// independent of them.
 //
 // The first failed operation aborts the group on all ranks. Each rank returns a [*RankError] with the
 // same cause, and later calls return that error wrapped in [ErrAborted].
@@ -28,6 +30,7 @@ type Group struct {
 	mesh       *bootstrap.Mesh
 	health     *health.Monitor // of mesh
 	lost       []Member
+	p2p        *p2p.Engine
 
 	splits            atomic.Uint64 // number of calls of Split and Sub
 	queue             queue
@@ -41,13 +44,12 @@ type Group struct {
 	last       boundPlan            // of the latest non-persistent collective
 	barrier    *Persistent          // created on first use
 	persistent map[*Persistent]bool // the open ones
-	p2pSeq     map[[2]int]uint64    // messages so far, by sender and receiver
 }
 
 func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 	g := &Group{
 		cfg: cfg, rank: mesh.Generation.Self, size: len(mesh.Generation.Members), mesh: mesh, health: mesh.Health,
-		persistent: map[*Persistent]bool{}, p2pSeq: map[[2]int]uint64{},
+		persistent: map[*Persistent]bool{},
 	}
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
@@ -55,10 +57,11 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		Rank: g.rank, Query: query, Profile: mesh.Profile, Algorithms: cfg.algorithms,
 		Hosts: hosts, RingOrder: mesh.RingOrder, Check: g.health.CheckFingerprint,
 	})
+	memory := buffers.Config{Heap: &heap, GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: cfg.Logger}
+	g.p2p = p2p.New(p2p.Config{Rank: g.rank, Size: g.size, Network: mesh, Health: g.health, Buffers: memory})
 	if mesh.Runner != nil { // otherwise the group is already aborted
-		g.buffers = buffers.NewManager(buffers.Config{
-			Heap: &heap, Transport: mesh.Transport, Local: mesh.Local, GPUDirect: cfg.Tuning.GPUPath == GPUDirectRDMA, Logger: cfg.Logger,
-		})
+		memory.Transport, memory.Local = mesh.Transport, mesh.Local
+		g.buffers = buffers.NewManager(memory)
 	}
 	return g
 }
@@ -194,7 +197,8 @@ func (g *Group) Close() error {
 	return err
 }
 
-func (g *Group) releaseBuffers() (err error) {
+func (g *Group) releaseBuffers() error {
+	err := g.p2p.Close()
 	g.last.binding.Release()
 	for p := range g.persistent {
 		err = errors.Join(err, p.release())

@@ -42,8 +42,8 @@ func Alloc[T any](g *Group, n int) ([]T, error) {
 const maxAlloc = math.MaxInt / 2
 
 // Free frees x, which must be a whole slice returned by [Alloc] and must not be used afterward. It
-// returns [ErrInvalid] if a started or persistent request of any group uses x. A blocking call on a
-// group other than g is not detected, and must have returned.
+// returns [ErrInvalid] if a started or persistent request of any group uses x. A blocking Send or
+// Recv, or a blocking call on a group other than g, is not detected and must have returned.
 //
 // g may be any group, open or closed; pass the one that used x last. Free waits for a running
 // operation of g and deregisters the memory from it. Other open groups that used x keep its pages
@@ -66,7 +66,7 @@ func (g *Group) free(m mem.Memory) error {
 	if err := heap.Free(m); err != nil || g.buffers == nil { // nil if a peer failed during bootstrap
 		return err
 	}
-	return g.buffers.Sweep()
+	return errors.Join(g.buffers.Sweep(), g.p2p.Sweep())
 }
 
 // A Buffer is untyped memory with the properties described for [Alloc].
@@ -119,9 +119,10 @@ func (b *Buffer) Close() (err error) {
 
 // A Registration keeps the caller's memory registered with the transport of one group.
 type Registration struct {
-	g      *Group
-	entry  *buffers.Registration
-	closed bool // guarded by g.mu
+	g       *Group
+	entry   *buffers.Registration
+	release func() error // from p2p.Engine.Retain
+	closed  bool         // guarded by g.mu
 }
 
 // Register registers m with the group's transport, so that operations on any part of m need no
@@ -143,7 +144,7 @@ func (g *Group) Register(m mem.Memory) (*Registration, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Registration{g: g, entry: entry}, nil
+	return &Registration{g: g, entry: entry, release: g.p2p.Retain(m)}, nil
 }
 
 // RegisterSlice is [Group.Register] for a slice.
@@ -165,5 +166,5 @@ func (r *Registration) Close() error {
 		return errs.Invalidf("registration is already closed")
 	}
 	r.closed = true
-	return r.g.buffers.Deregister(r.entry)
+	return errors.Join(r.g.buffers.Deregister(r.entry), r.release())
 }

@@ -4,21 +4,19 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
-	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Send sends src to rank peer, which must call [Recv] with the same type and length (MPI_Send).
 // Messages between two ranks arrive in order; there are no tags. src may be reused when Send
 // returns, which can be before or after peer has called Recv.
 //
-// Point-to-point operations run in call order with the group's other operations, even if they were
-// started with [Group.Start]. Ranks that send to each other must therefore use [Batch], or they can
-// deadlock.
+// Sends and receives progress independently of each other and of collectives, including those started
+// earlier. Two ranks that both call Send before Recv can deadlock; start the receive first with
+// [Group.Start], or use [Batch]. A rank may send to itself. Send then buffers the message if the
+// receive has not been started.
 func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
 	return g.Do(ctx, SendRequest(src, peer))
 }
@@ -55,82 +53,84 @@ func Batch(requests ...Request) Request {
 	return r
 }
 
-// checkP2P validates a send, a receive or a batch.
-func (g *Group) checkP2P(r *Request) error {
-	ops := r.flatten()
-	for i := range ops {
-		op := &ops[i]
-		data := op.message()
-		switch size := op.Type.Size(); {
-		case op.err != nil:
-			return op.err
-		case op.kind != sendRequest && op.kind != recvRequest:
-			return errs.Invalidf("batch: request %d is %s, want a send or a receive", i, op.name())
-		case op.peer < 0 || op.peer >= g.Size() || op.peer == g.Rank():
-			return errs.Invalidf("%s: peer is %d, want 0 to %d except this rank (%d)", op.name(), op.peer, g.Size()-1, g.Rank())
-		case size == 0 || data.Len()%size != 0:
-			return errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", op.name(), data.Len(), op.Type)
-		case cmp.Or(op.WaitEvent, op.DoneEvent, r.WaitEvent, r.DoneEvent) != nil:
-			return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", op.name())
-		}
-		for k := range i {
-			if (op.kind == recvRequest || ops[k].kind == recvRequest) && mem.Overlap(data, ops[k].message()) {
-				return errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", k, i)
-			}
-		}
+// inlineMessages is the size of the largest batch that is validated without allocating.
+const inlineMessages = 4
+
+// messagesOf validates a send, a receive or a batch. It returns the messages, in buf if they fit.
+func (g *Group) messagesOf(r *Request, buf []p2p.Message) (_ []p2p.Message, err error) {
+	switch {
+	case r.persistent != nil:
+		return r.persistent.messages, cmp.Or(g.health.Err(), r.persistent.checkOpen())
+	case r.kind != batchRequest:
+		return g.appendMessage(buf, r)
+	}
+	err = r.checkNoEvents()
+	for i := 0; i < len(r.batch) && err == nil; i++ {
+		buf, err = g.appendMessage(buf, &r.batch[i])
+	}
+	return buf, err
+}
+
+func (r *Request) checkNoEvents() error {
+	if r.WaitEvent != nil || r.DoneEvent != nil {
+		return errs.Invalidf("%s: WaitEvent and DoneEvent are supported only for collectives", r.name())
 	}
 	return nil
 }
 
-// runP2P runs a send, a receive or a batch. The caller holds g.mu.
-func (g *Group) runP2P(ctx context.Context, r *Request) (err error) {
-	if err := cmp.Or(g.checkP2P(r), g.buffers.Sweep()); err != nil {
+// appendMessage validates r and appends it to the earlier messages of its batch.
+func (g *Group) appendMessage(batch []p2p.Message, r *Request) ([]p2p.Message, error) {
+	m := p2p.Message{Peer: r.peer, Send: r.kind == sendRequest, Type: r.Type, Data: r.message()}
+	switch size := r.Type.Size(); {
+	case r.err != nil:
+		return nil, r.err
+	case !r.isP2P():
+		return nil, errs.Invalidf("batch: request %d is %s, want a send or a receive", len(batch), r.name())
+	case r.peer < 0 || r.peer >= g.size:
+		return nil, errs.Invalidf("%s: peer is %d, want 0 to %d", r.name(), r.peer, g.size-1)
+	case size == 0 || m.Data.Len()%size != 0:
+		return nil, errs.Invalidf("%s: buffer has %d bytes, want a whole number of %v elements", r.name(), m.Data.Len(), r.Type)
+	}
+	for i := range batch {
+		if (!m.Send || !batch[i].Send) && mem.Overlap(m.Data, batch[i].Data) {
+			return nil, errs.Invalidf("batch: the buffers of requests %d and %d overlap, and one is a receive buffer", i, len(batch))
+		}
+	}
+	if err := r.checkNoEvents(); err != nil {
+		return nil, err
+	}
+	return append(batch, m), heap.CheckLive(m.Data)
+}
+
+func (r *Request) isP2P() bool { return r.kind >= sendRequest }
+
+// doP2P runs a send, a receive or a batch.
+func (g *Group) doP2P(ctx context.Context, r *Request) error {
+	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
+	if err != nil {
 		return err
 	}
-	if err := ctx.Err(); err != nil {
-		return g.fail(ctx, err)
-	}
-	requests := r.flatten()
-	ops, operands := make([]pipeline.P2POp, len(requests)), make([]buffers.Operand, len(requests))
-	defer func() {
-		for i := range operands {
-			operands[i].Release()
-		}
-	}()
-	for i := range requests {
-		req := &requests[i]
-		ops[i] = pipeline.P2POp{Peer: req.peer, Send: req.kind == sendRequest, Len: req.message().Len()}
-		if ops[i].Buffer, err = g.buffers.BindMessage(&operands[i], req.message()); err != nil {
-			return err
-		}
-	}
-	for i := range ops { // only now, so that an invalid batch consumes no sequence numbers
-		g.setP2PFingerprint(&ops[i], requests[i].Type)
-	}
-
-	g.health.Progress.BeginBatch()
-	defer g.health.Progress.EndBatch()
-	hooks := g.mesh.BatchHooks()
-	hooks.Check = func(op *pipeline.P2POp, theirs []byte) error {
-		return g.health.CheckFingerprint(op.Peer, op.Fingerprint[:], theirs)
-	}
-	err = g.mesh.Runner.RunBatch(ctx, ops, hooks)
-	for i := range operands {
-		err = cmp.Or(err, g.buffers.CheckOperand(&operands[i]))
-	}
-	if err != nil {
-		return g.fail(ctx, err)
-	}
-	return nil
+	return g.p2p.Do(ctx, messages)
 }
 
-// setP2PFingerprint numbers op among the messages from its sender to its receiver.
-func (g *Group) setP2PFingerprint(op *pipeline.P2POp, t reduce.Type) {
-	pair := [2]int{op.Peer, g.Rank()}
-	if op.Send {
-		pair = [2]int{g.Rank(), op.Peer}
+// startP2P starts a send, a receive or a batch.
+func (g *Group) startP2P(ctx context.Context, r *Request) (*Work, error) {
+	messages, err := g.messagesOf(r, make([]p2p.Message, 0, inlineMessages))
+	if err := cmp.Or(g.health.Err(), err); err != nil {
+		return nil, err
 	}
-	g.p2pSeq[pair]++
-	f := wire.Fingerprint{Collective: wire.P2P, Type: uint64(t), Bytes: uint64(op.Len), Root: uint32(pair[0]), Seq: g.p2pSeq[pair]}
-	f.Put(op.Fingerprint[:])
+	p := r.persistent
+	if p == nil {
+		return &Work{transfer: g.p2p.Start(ctx, messages, nil, nil)}, nil
+	}
+	var previous *p2p.Transfer
+	w := p.started.Load()
+	if w != nil {
+		previous = w.transfer
+	}
+	if t := g.p2p.Start(ctx, messages, &p.transfers, previous); t != previous {
+		w = &Work{transfer: t}
+		p.started.Store(w)
+	}
+	return w, nil
 }

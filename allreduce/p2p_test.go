@@ -15,6 +15,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/reducetest"
 	"github.com/ringo-ccl/ringo/internal/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
@@ -91,7 +92,7 @@ func TestSendAndRecv(t *testing.T) {
 				return fmt.Errorf("%v, %w", x, err)
 			}
 		}
-		assert.ErrorIs(t, allreduce.Send(ctx, g, x, g.Rank()), allreduce.ErrInvalid)
+		assert.ErrorIs(t, allreduce.Send(ctx, g, x, -1), allreduce.ErrInvalid)
 		assert.ErrorIs(t, allreduce.Recv(ctx, g, x, 3), allreduce.ErrInvalid)
 		next := (g.Rank() + 1) % 3
 		overlapping := allreduce.Batch(allreduce.SendRequest(x, next), allreduce.RecvRequest(x, next))
@@ -205,5 +206,149 @@ func TestRecvTimeout(t *testing.T) {
 		return nil
 	}) {
 		assert.NoError(t, err)
+	}
+}
+
+// TestP2PIsIndependent checks patterns that deadlock if sends, receives and collectives wait for each
+// other.
+func TestP2PIsIndependent(t *testing.T) {
+	leak.Check(t)
+	for name, driver := range sorted(drivers()) {
+		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+			me, peer := g.Rank(), 1-g.Rank()
+			for _, n := range []int{0, 1, 257, 1_100_000} {
+				data, in := [][]float32{reducetest.Noise(0, n), reducetest.Noise(1, n)}, make([]float32, n)
+				check := func(pattern string, from int, errs ...error) {
+					assert.NoError(t, errors.Join(errs...), "%s: %s of %d", name, pattern, n)
+					assert.True(t, reducetest.SameBits(in, data[from]), "%s: %s of %d", name, pattern, n)
+					clear(in)
+				}
+				w, err := g.Start(ctx, allreduce.RecvRequest(in, peer))
+				if err != nil {
+					return err
+				}
+				check("started receive", peer, allreduce.Send(ctx, g, data[me], peer), w.Wait(ctx))
+				if w, err = g.Start(ctx, allreduce.SendRequest(data[me], peer)); err != nil {
+					return err
+				}
+				if me == 0 { // only the background driver can send the message
+					check("started send", peer, g.Barrier(ctx), allreduce.Recv(ctx, g, in, peer))
+				} else {
+					check("started send", peer, allreduce.Recv(ctx, g, in, peer), g.Barrier(ctx))
+				}
+				<-w.Done()
+				received := make(chan error)
+				go func() { received <- allreduce.Recv(ctx, g, in, peer) }()
+				check("concurrent receive", peer, g.Barrier(ctx), allreduce.Send(ctx, g, data[me], peer), <-received)
+				check("send to self", me, allreduce.Send(ctx, g, data[me], me), allreduce.Recv(ctx, g, in, me))
+			}
+			return nil
+		}))
+	}
+}
+
+func TestP2PAllocations(t *testing.T) {
+	const runs = 50
+	for name, driver := range sorted(drivers()) {
+		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) (err error) {
+			x, y := make([]byte, 64), make([]byte, 64<<10)
+			if g.Rank() == 1 {
+				for range 1 + runs {
+					err = errors.Join(err, allreduce.Recv(ctx, g, x, 0), allreduce.Send(ctx, g, y, 0))
+				}
+				for range 1 + runs {
+					err = errors.Join(err, allreduce.Recv(ctx, g, y, 0), allreduce.Send(ctx, g, x, 0))
+				}
+				return errors.Join(err, allreduce.Recv(ctx, g, x, 0))
+			}
+			assert.Zero(t, testing.AllocsPerRun(runs, func() {
+				err = errors.Join(err, allreduce.Send(ctx, g, x, 1), allreduce.Recv(ctx, g, y, 1))
+			}), name)
+			p, prepareErr := g.Prepare(allreduce.Batch(allreduce.SendRequest(y, 1), allreduce.RecvRequest(x, 1)))
+			if prepareErr != nil {
+				return prepareErr
+			}
+			assert.Zero(t, testing.AllocsPerRun(runs, func() {
+				w, startErr := p.Start(ctx)
+				if err = errors.Join(err, startErr); err == nil {
+					err = w.Wait(ctx)
+				}
+			}), name)
+			return errors.Join(err, allreduce.Send(ctx, g, x, 1))
+		}))
+	}
+}
+
+// TestP2PPeerLeaves checks that a peer that leaves is named, whichever rank dials and whether or not
+// they are connected.
+func TestP2PPeerLeaves(t *testing.T) {
+	leak.Check(t)
+	for name, driver := range sorted(drivers()) {
+		for i := range 4 {
+			leaver, connected := i%2, i >= 2
+			requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
+				x, peer := make([]byte, 1<<20), 1-g.Rank()
+				if connected {
+					assert.NoError(t, g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x[:1], peer), allreduce.RecvRequest(x[1:2], peer))))
+				}
+				if g.Rank() == leaver {
+					return errors.Join(g.Barrier(ctx), g.Close())
+				}
+				assert.NoError(t, g.Barrier(ctx))
+				var e *allreduce.RankError
+				if err := allreduce.Recv(ctx, g, x, peer); assert.ErrorAs(t, err, &e, name) {
+					assert.ErrorIs(t, err, allreduce.ErrPeerLeft, name)
+					assert.Equal(t, leaver, e.Rank, name)
+				}
+				clear(x)
+				return nil
+			}))
+		}
+	}
+}
+
+// killableDriver records the latest transport of rank 1.
+type killableDriver struct {
+	transport.Driver
+	latest interface{ Kill() }
+}
+
+func (d *killableDriver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
+	tr, err := d.Driver.Open(ctx, id)
+	if id.Rank == 1 {
+		d.latest, _ = tr.(interface{ Kill() })
+	}
+	return tr, err
+}
+
+// TestP2PPeerDies checks that a crash in the middle of a message fails all pending operations.
+func TestP2PPeerDies(t *testing.T) {
+	leak.Check(t)
+	for _, name := range []string{"inproc", "shm", "tcp"} {
+		d, done := &killableDriver{Driver: drivers()[name]()}, make(chan struct{})
+		requireNoErrors(t, runGroup(t, 2, using(d), func(ctx context.Context, g *allreduce.Group) error {
+			if g.Rank() == 1 {
+				err := errors.Join(allreduce.Recv(ctx, g, []int{0}, 0), g.Barrier(ctx))
+				d.latest.Kill()
+				<-done
+				return err
+			}
+			defer close(done)
+			assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 1))
+			x := make([]byte, 32<<20)
+			w, err := g.Start(ctx, allreduce.SendRequest(x, 1))
+			if err != nil {
+				return err
+			}
+			_ = g.Barrier(ctx) // may already report the crash
+			for _, err := range []error{allreduce.Recv(ctx, g, []int{0}, 1), w.Wait(ctx)} {
+				if e := (*allreduce.RankError)(nil); assert.ErrorAs(t, err, &e, name) {
+					assert.ErrorIs(t, err, transport.ErrPeerLost, name)
+					assert.Equal(t, 1, e.Rank, name)
+				}
+			}
+			clear(x)
+			return nil
+		}))
 	}
 }

@@ -7,10 +7,13 @@ import (
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 )
 
 // Work is the handle of a started request. It is safe for concurrent use.
 type Work struct {
+	transfer *p2p.Transfer // of a point-to-point request, which uses no other field
+
 	g       *Group
 	ctx     context.Context
 	request Request
@@ -20,12 +23,15 @@ type Work struct {
 	err     error // valid once done is closed
 }
 
-// Start validates r, queues it and returns immediately. The requests of a group run one at a time,
+// Start validates r, queues it and returns immediately. The collectives of a group run one at a time,
 // in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
 // [Group.Do]. The caller must not access the buffers until the work has completed.
 //
 // The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
+	if r.isP2P() {
+		return g.startP2P(ctx, &r)
+	}
 	if err := g.validateRequest(&r); err != nil {
 		return nil, err
 	}
@@ -35,6 +41,9 @@ func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
 // the context's cause and the operation continues. Wait may be called more than once.
 func (w *Work) Wait(ctx context.Context) error {
+	if w.transfer != nil {
+		return w.transfer.Wait(ctx)
+	}
 	select {
 	case <-w.done:
 		return w.err
@@ -52,7 +61,12 @@ func (w *Work) Wait(ctx context.Context) error {
 }
 
 // Done returns a channel that is closed when the operation has completed.
-func (w *Work) Done() <-chan struct{} { return w.done }
+func (w *Work) Done() <-chan struct{} {
+	if w.transfer != nil {
+		return w.transfer.Done()
+	}
+	return w.done
+}
 
 // enqueue appends a copy of r to the queue.
 func (g *Group) enqueue(ctx context.Context, r *Request) *Work {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
 	"github.com/ringo-ccl/ringo/internal/schedule"
 	"github.com/ringo-ccl/ringo/internal/tuner"
@@ -161,7 +162,8 @@ func (g *Group) validateRequest(r *Request) error {
 		return err
 	}
 	if r.kind != collectiveRequest {
-		return g.checkP2P(r)
+		_, err := g.messagesOf(r, nil)
+		return err
 	}
 	r.Counts, r.RecvCounts = slices.Clone(r.Counts), slices.Clone(r.RecvCounts)
 	var call planner.Call
@@ -211,6 +213,12 @@ type Persistent struct {
 	request Request
 	closed  atomic.Bool
 
+	// For point-to-point requests.
+	messages  []p2p.Message
+	releases  []func() error       // from p2p.Engine.Retain
+	transfers atomic.Int32         // started and incomplete
+	started   atomic.Pointer[Work] // the latest
+
 	// Guarded by g.mu.
 	bound         boundPlan
 	hold          *buffers.Hold
@@ -242,10 +250,17 @@ func (g *Group) prepare(r Request) (_ *Persistent, err error) {
 			return nil, err
 		}
 	}
-	p.hold = r.hold(nil)
-	for _, op := range r.flatten() {
-		p.registrations = append(p.registrations, g.buffers.RegisterIfNeeded(op.Src), g.buffers.RegisterIfNeeded(op.Dst))
+	if r.isP2P() {
+		if p.messages, err = g.messagesOf(&r, nil); err != nil {
+			return nil, err
+		}
+		for _, m := range p.messages {
+			p.releases = append(p.releases, g.p2p.Retain(m.Data))
+		}
+	} else {
+		p.registrations = append(p.registrations, g.buffers.RegisterIfNeeded(r.Src), g.buffers.RegisterIfNeeded(r.Dst))
 	}
+	p.hold = r.hold(nil)
 	g.persistent[p] = true
 	return p, nil
 }
@@ -255,6 +270,9 @@ func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.requ
 
 // Start queues the request and returns immediately, like [Group.Start].
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
+	if p.request.isP2P() {
+		return p.g.startP2P(ctx, &p.request)
+	}
 	if err := cmp.Or(p.g.health.Err(), p.checkOpen()); err != nil {
 		return nil, err
 	}
@@ -271,7 +289,7 @@ func (p *Persistent) checkOpen() error {
 // Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
 // completed, and otherwise waits for a running operation. Closing p again has no effect.
 func (p *Persistent) Close() error {
-	if p.g.queue.contains(p) {
+	if p.transfers.Load() > 0 || p.g.queue.contains(p) {
 		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())
 	}
 	if err := p.g.lock(); err != nil {
@@ -288,6 +306,9 @@ func (p *Persistent) release() (err error) {
 	delete(p.g.persistent, p)
 	p.bound.binding.Release()
 	heap.Release(p.hold)
+	for _, release := range p.releases {
+		err = errors.Join(err, release())
+	}
 	for _, r := range p.registrations {
 		err = errors.Join(err, p.g.buffers.Deregister(r))
 	}

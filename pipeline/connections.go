@@ -34,7 +34,7 @@ func channelsOf(list []*channel, all map[int]*channel, routes []program.Route) [
 }
 
 // open connects to the peers that are not connected yet and returns them.
-func (c *connections) open(ctx context.Context, control *job.Control, peers []int, connect Connector) (missing []int, err error) {
+func (c *connections) open(ctx context.Context, control *job.Control, peers []int) (missing []int, err error) {
 	for _, peer := range peers {
 		if c.in[peer] == nil {
 			missing = append(missing, peer)
@@ -52,7 +52,7 @@ func (c *connections) open(ctx context.Context, control *job.Control, peers []in
 	}
 	control.SetWaitingFor(missing[0])
 	defer control.SetWaitingFor(-1)
-	conns, err := connect(opening, missing)
+	conns, err := c.connect(opening, missing)
 	if err != nil {
 		if cause := control.Aborted(); cause != nil {
 			return nil, cause

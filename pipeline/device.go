@@ -355,27 +355,3 @@ func (d *devices) close() error {
 	}
 	return errors.Join(errs...)
 }
-
-// copy synchronously copies src to dst. Either may be device memory.
-func (d *devices) copy(ctx context.Context, dst, src mem.Memory) error {
-	on := dst.Device()
-	if on == nil {
-		on = src.Device()
-	}
-	if on == nil {
-		copy(dst.Bytes(), src.Bytes())
-		return nil
-	}
-	dev, err := asReduceDevice(on)
-	if err != nil {
-		return err
-	}
-	dq, err := d.queuesFor(dev)
-	if err != nil {
-		return err
-	}
-	if err := dq.in.Copy(staging.NoID, dst, src); err != nil {
-		return err
-	}
-	return dq.in.Sync(ctx, &d.r.control)
-}

@@ -22,8 +22,7 @@
 //
 // Hierarchical programs (hierarchical.go) run the loop on shared memory, and segment.go limits the
 // size of the copies that some jobs need. An executor (executor.go) provides the loop
-// with scratch memory and work queues on the CPU or a GPU (device.go). [Runner.RunBatch] runs
-// point-to-point operations (p2p.go).
+// with scratch memory and work queues on the CPU or a GPU (device.go).
 //
 // The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies
 // between operations come from the compiled program, never from timing. The reduction order of a

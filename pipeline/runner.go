@@ -40,7 +40,6 @@ type Runner struct {
 	staging     *staging.Buffer  // host copy of a job's device buffers
 	hostCopy    *staging.Buffer  // shared or converted copy of a job's host buffers
 	connected   *program.Program // latest program whose peers were connected
-	batch       batch
 }
 
 // New returns a Runner that sends over tr and takes scratch memory from pool. The caller keeps
@@ -89,7 +88,7 @@ func New(tr transport.Transport, connect Connector, local *intranode.LocalGroup,
 func (r *Runner) Close() error {
 	errs := []error{
 		r.devices.close(), r.host.close(), r.staging.Close(),
-		r.hostCopy.Close(), r.connections.close(), r.batch.close(),
+		r.hostCopy.Close(), r.connections.close(),
 	}
 	if r.eager != nil {
 		errs = append(errs, r.eager.close())
@@ -222,7 +221,7 @@ func (r *Runner) runFlow(ctx context.Context, j *Job, p *program.Program, f *pro
 // Connect opens connections to the peers that are not connected yet. Each of them must do the same,
 // either by calling Connect or in a collective. It must not be called during a run.
 func (r *Runner) Connect(ctx context.Context, peers []int) error {
-	missing, err := r.connections.open(ctx, &r.control, peers, r.connections.connect)
+	missing, err := r.connections.open(ctx, &r.control, peers)
 	if err != nil {
 		return err
 	}

@@ -145,6 +145,9 @@ type Completion struct {
 }
 
 // MemoryRegion is memory that is registered with a Transport for use in requests.
+//
+// If the Transport does not pin memory, a region may also have a method Rebind(mem.Memory) that points
+// it at other host memory while no request is outstanding. That saves Send and Recv an allocation.
 type MemoryRegion interface {
 	// Memory returns the registered memory.
 	Memory() mem.Memory

@@ -69,12 +69,14 @@ var allowedImports = map[string][]string{
 		"internal/engine/intranode", "internal/engine/job", "internal/engine/staging"},
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
 		"internal/engine/job", "internal/program", "internal/schedule", "internal/tuner", "internal/wire"},
+	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport",
+		"internal/wire", "internal/engine/staging", "internal/engine/trace"},
 	"allreduce": {"mem", "internal/schedule", "reduce", "transport", "rendezvous", "internal/membership",
 		"internal/program", "pipeline", "internal/engine/job", "internal/engine/trace",
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",
 
 		"allreduce/internal/errs", "allreduce/internal/buffers", "allreduce/internal/planner",
-		"allreduce/internal/bootstrap", "allreduce/internal/health",
+		"allreduce/internal/bootstrap", "allreduce/internal/health", "allreduce/internal/p2p",
 		"transport/inproc", "transport/shm", "transport/tcp", "verbs", "internal/env", "internal/locality", "internal/wire"},
 
 	// Benchmarks and commands.

@@ -19,6 +19,9 @@ type region struct {
 // Memory returns the registered memory.
 func (r *region) Memory() mem.Memory { return r.m }
 
+// Rebind replaces the memory of an idle region.
+func (r *region) Rebind(m mem.Memory) { r.m = m }
+
 // Close deregisters the memory.
 func (r *region) Close() error {
 	if r.users.Load() > 0 {

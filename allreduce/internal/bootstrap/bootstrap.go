@@ -77,7 +77,9 @@ func (m *Mesh) establish(caller context.Context, parent *Mesh) error {
 			delete(m.open, name)
 		}
 	}
-	m.setLocalRank()
+	for _, o := range m.open {
+		m.setLocalRank(o.tr)
+	}
 	m.Health.Attach(m)
 	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/mem"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -27,7 +26,6 @@ type connector struct {
 	setWaitingFor func(rank int)
 	members       []member
 	health        *health.Monitor
-	hooks         pipeline.BatchHooks
 	probeRegion   transport.MemoryRegion
 
 	mu        sync.Mutex
@@ -42,14 +40,12 @@ type acceptCall struct {
 
 func newConnector(m *Mesh) *connector {
 	name := m.links.messages
-	c := &connector{
+	return &connector{
 		openTransport: m.open[name], rank: m.rank(), lanes: m.cfg.Conns, members: m.members, health: m.Health,
 		addr:          func(rank int) string { return m.members[rank].endpoint(name).Addr },
 		setWaitingFor: func(rank int) { m.Runner.SetWaitingFor(rank) },
 		conns:         map[int][]transport.Conn{},
 	}
-	c.hooks = pipeline.BatchHooks{WaitForPeer: c.open, Connect: c.take} // a probe would disturb other peers' messages
-	return c
 }
 
 // connect is the pipeline.Connector for collectives. It verifies that messages arrive.
@@ -84,7 +80,7 @@ func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transpo
 		}
 		return nil, err
 	}
-	conns, _ := c.take(ctx, peers)
+	conns := c.take(peers)
 	return conns, c.probe(ctx, conns)
 }
 
@@ -175,7 +171,7 @@ func (c *connector) pending(peer int) bool {
 func (c *connector) complete(peer int) bool { return !c.pending(peer) }
 
 // take hands over the connections that open has established.
-func (c *connector) take(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
+func (c *connector) take(peers []int) map[int][]transport.Conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	conns := map[int][]transport.Conn{}
@@ -183,7 +179,7 @@ func (c *connector) take(_ context.Context, peers []int) (map[int][]transport.Co
 		conns[peer] = c.conns[peer]
 		delete(c.conns, peer)
 	}
-	return conns, nil
+	return conns
 }
 
 // attributeTimeout returns err unless ctx's deadline has passed. It then blames ranks, after giving a rank

@@ -13,7 +13,7 @@ import (
 // openTransports opens every driver that is available on this host and records the outcome in
 // self.
 func (m *Mesh) openTransports(ctx context.Context, self *member) error {
-	id := transport.Identity{
+	m.identity = transport.Identity{
 		Job:          m.Generation.ID,
 		Token:        m.Token(),
 		Rank:         m.rank(),
@@ -24,7 +24,7 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 	}
 	var failures []error
 	for _, d := range m.cfg.Drivers {
-		o, err := openDriver(ctx, d, id)
+		o, err := openDriver(ctx, d, m.identity)
 		switch {
 		case err == nil:
 		case errors.Is(err, transport.ErrInvalid) || ctx.Err() != nil: // a fallback would hide the error
@@ -63,16 +63,13 @@ func openDriver(ctx context.Context, d transport.Driver, id transport.Identity) 
 	return openTransport{tr, l}, nil
 }
 
-// setLocalRank passes this rank's index on its host and the host's rank count to the transports,
-// which use them to adapt spin-waiting to the available CPUs.
-func (m *Mesh) setLocalRank() {
+// setLocalRank passes this rank's index on its host and the host's rank count to tr, which uses them
+// to adapt spin-waiting to the available CPUs.
+func (m *Mesh) setLocalRank(tr transport.Transport) {
+	s, ok := tr.(interface{ SetLocalRank(i, n int) })
 	for _, ranks := range m.links.machines {
-		if i := slices.Index(ranks, m.rank()); i >= 0 {
-			for _, o := range m.open {
-				if s, ok := o.tr.(interface{ SetLocalRank(i, n int) }); ok {
-					s.SetLocalRank(i, len(ranks))
-				}
-			}
+		if i := slices.Index(ranks, m.rank()); ok && i >= 0 {
+			s.SetLocalRank(i, len(ranks))
 		}
 	}
 }

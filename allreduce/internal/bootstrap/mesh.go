@@ -53,6 +53,8 @@ type Mesh struct {
 	links     connectivity
 	open      map[string]openTransport // by name
 	connector *connector
+	identity  transport.Identity
+	p2p       p2pTransport
 	pool      *mem.Pool
 
 	closing context.Context // canceled by Close
@@ -91,9 +93,6 @@ func (m *Mesh) Token() []byte {
 	return m.Generation.Store().Token
 }
 
-// BatchHooks returns the hooks that open the connections of point-to-point operations.
-func (m *Mesh) BatchHooks() pipeline.BatchHooks { return m.connector.hooks }
-
 // Interrupt implements [health.DataPlane].
 func (m *Mesh) Interrupt(err error) {
 	if m.Runner != nil {
@@ -114,6 +113,7 @@ func (m *Mesh) Ping(ctx context.Context, rank int) error {
 
 // Disconnect closes all connections, which unblocks the peers that are waiting on them.
 func (m *Mesh) Disconnect() {
+	m.p2p.disconnect()
 	for _, o := range m.open {
 		o.tr.Close()
 	}
@@ -138,6 +138,9 @@ func (m *Mesh) Close(release func() error) error {
 	}
 	for _, o := range m.open {
 		err = errors.Join(err, o.close())
+	}
+	if c := m.p2p.connector; c != nil {
+		err = errors.Join(err, c.close())
 	}
 	if err = errors.Join(err, m.pool.Close()); node != nil {
 		err = errors.Join(err, node.Close())

@@ -155,6 +155,14 @@ func (h *Heap) Free(m mem.Memory) error {
 	return s.unref()
 }
 
+// CheckLive returns an error if m is a part of the heap that has been freed.
+func (h *Heap) CheckLive(m mem.Memory) error {
+	if s, off := h.find(m); s != nil && m.Len() > 0 {
+		return h.checkAllocated(s, off, m.Len(), false)
+	}
+	return nil
+}
+
 // checkAllocated returns an error unless n bytes at off in s are allocated. If addRef is set, it also
 // adds a reference to s, under the same lock so that s cannot be retired in between.
 func (h *Heap) checkAllocated(s *slab, off, n int, addRef bool) error {

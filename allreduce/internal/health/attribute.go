@@ -72,7 +72,7 @@ func (m *Monitor) stage() string {
 		return ""
 	}
 	switch peer := m.waitingFor(); {
-	case peer == m.gen.Self:
+	case peer == m.gen.Self && m.Progress.running() != 0:
 		return fmt.Sprintf("rank %d was waiting for Request.WaitEvent", peer)
 	case peer >= 0:
 		return fmt.Sprintf("rank %d was waiting for rank %d", m.gen.Self, peer)
@@ -82,6 +82,9 @@ func (m *Monitor) stage() string {
 
 // waitingFor returns the rank that the running operation is waiting for, or -1.
 func (m *Monitor) waitingFor() int {
+	if v := m.Progress.batchPeer.Load(); v > 0 && m.Progress.id()&batchBit != 0 {
+		return int(v - 1)
+	}
 	if plane := m.plane.Load(); plane != nil {
 		return (*plane).WaitingFor()
 	}

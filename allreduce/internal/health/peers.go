@@ -24,30 +24,38 @@ var (
 // peers tracks the ranks that have no connection on which their failure or departure would show.
 type peers struct {
 	mu      sync.Mutex
-	awaited map[int]context.CancelCauseFunc
-	pinging map[int]chan struct{} // closed when the ping ends
-	gone    map[int]bool          // according to a ping
-	cursor  int                   // of the round-robin pings
+	awaited map[*context.CancelCauseFunc]int // the rank of each call of Await
+	pinging map[int]chan struct{}            // closed when the ping ends
+	gone    map[int]bool                     // according to a ping
+	cursor  int                              // of the round-robin pings
 }
 
-// Await returns a context that is canceled with a *errs.RankError if rank departs. There may be one
-// such context per rank at a time.
+// Await returns a context that is canceled with a *errs.RankError if rank departs.
 func (m *Monitor) Await(ctx context.Context, rank int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	p := &m.peers
 	p.mu.Lock()
 	if p.awaited == nil {
-		p.awaited = map[int]context.CancelCauseFunc{}
+		p.awaited = map[*context.CancelCauseFunc]int{}
 	}
-	p.awaited[rank] = cancel
+	p.awaited[&cancel] = rank
 	p.mu.Unlock()
 	s := m.gen.State()
 	m.checkDepartures(&s)
 	return ctx, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.awaited, rank)
+		delete(p.awaited, &cancel)
 		cancel(nil)
+	}
+}
+
+// endWaits cancels the contexts that await rank. The caller holds p.mu.
+func (p *peers) endWaits(rank int, cause func() error) {
+	for cancel, awaited := range p.awaited {
+		if awaited == rank {
+			(*cancel)(cause())
+		}
 	}
 }
 
@@ -63,9 +71,7 @@ func (m *Monitor) checkDepartures(s *membership.State) {
 	m.peers.mu.Lock()
 	defer m.peers.mu.Unlock()
 	for _, d := range s.Departures {
-		if cancel := m.peers.awaited[d.Rank]; cancel != nil {
-			cancel(m.departureError(d))
-		}
+		m.peers.endWaits(d.Rank, func() error { return m.departureError(d) })
 	}
 }
 
@@ -166,7 +172,7 @@ func (m *Monitor) pingPeers(s *membership.State, waited time.Duration) {
 		}
 		m.cfg.Logger.Log(m.ctx, level, "the store is unavailable; pinging peers to detect failures", "rank", m.gen.Self, "cause", s.StoreErr)
 	}
-	ranks := append(slices.Collect(maps.Keys(p.awaited)), m.waitingFor())
+	ranks := append(slices.Collect(maps.Values(p.awaited)), m.waitingFor())
 	for i := 0; i < pingsPerPoll && waited > m.cfg.PeerTimeout/10; i++ {
 		if p.cursor = (p.cursor + 1) % len(m.gen.Members); !p.gone[p.cursor] {
 			ranks = append(ranks, p.cursor)
@@ -192,8 +198,10 @@ func (m *Monitor) checkPeer(rank int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.gone[rank] = errors.Is(err, transport.ErrPeerClosed)
-	if cancel := p.awaited[rank]; cancel != nil && p.gone[rank] {
-		cancel(m.Blame(rank, fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost)))
+	if p.gone[rank] {
+		p.endWaits(rank, func() error {
+			return m.Blame(rank, fmt.Errorf("%w or %w: it no longer accepts connections", errs.ErrPeerLeft, transport.ErrPeerLost))
+		})
 	}
 	close(p.pinging[rank])
 	delete(p.pinging, rank)

@@ -7,7 +7,7 @@ import (
 )
 
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any
-// goroutine may read it.
+// goroutine may read it. A collective takes precedence over concurrent point-to-point batches.
 type Progress struct {
 	// word packs the number of collectives started (bits 9 and up), the kind of the latest one (bits
 	// 1 to 8) and isRunning, so that starting or ending a collective takes one atomic store.
@@ -15,6 +15,8 @@ type Progress struct {
 	// batches is twice the number of completed point-to-point batches, plus 1 while one is running.
 	// Batches are counted separately because not all ranks take part in them.
 	batches atomic.Uint64
+	// batchPeer is one more than the rank that a batch last waited for.
+	batchPeer atomic.Int64
 	// calls holds the fingerprints of the latest collectives, by sequence number modulo callHistory.
 	calls [callHistory]atomic.Pointer[wire.Fingerprint]
 }
@@ -72,7 +74,7 @@ func (p *Progress) runningBatch() uint64 {
 // Operation returns the name and sequence number of the running collective or batch, or zero
 // values.
 func (p *Progress) Operation() (name string, seq uint64) {
-	if n := p.runningBatch(); n != 0 {
+	if n := p.runningBatch(); n != 0 && p.running() == 0 {
 		return collectiveName(wire.P2P), n
 	}
 	return p.name(), p.running()
@@ -92,11 +94,18 @@ func (p *Progress) BeginBatch() { p.batches.Add(1) }
 // EndBatch marks the end of the batch.
 func (p *Progress) EndBatch() { p.batches.Add(1) }
 
+// SetBatchPeer records a rank that the running batch is waiting for.
+func (p *Progress) SetBatchPeer(rank int) {
+	if v := int64(rank) + 1; p.batchPeer.Load() != v {
+		p.batchPeer.Store(v)
+	}
+}
+
 const batchBit = 1 << 63
 
 // id returns the sequence number of the running operation, with batchBit set for a batch, or 0.
 func (p *Progress) id() uint64 {
-	if n := p.runningBatch(); n != 0 {
+	if n := p.runningBatch(); n != 0 && p.running() == 0 {
 		return n | batchBit
 	}
 	return p.running()

@@ -232,6 +232,9 @@ func (t *Transport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 
 func (r *region) Memory() mem.Memory { return r.m }
 
+// Rebind replaces the memory of an idle region.
+func (r *region) Rebind(m mem.Memory) { r.m = m }
+
 func (r *region) Close() error {
 	r.t.mu.Lock()
 	defer r.t.mu.Unlock()

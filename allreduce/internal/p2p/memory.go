@@ -1,0 +1,234 @@
+package p2p
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/bits"
+	"runtime"
+	"runtime/debug"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// bouncesPerStream lets the copy of one fragment overlap the transfer of another. Streams do not share
+// bounce buffers, because an unmatched message would then block the others.
+const bouncesPerStream = 2
+
+// fragmentSize returns the maximum length of a fragment in bytes. It cannot depend on the kind of
+// buffer, which the peer does not know, so it shrinks with the group to limit the bounce buffers.
+func fragmentSize(caps transport.Caps, ranks int) int {
+	const budget = 32 << 20
+	least, most := 512<<10, 4<<20 // shared memory copies fragments of this size only once
+	if caps.PinsMemory {
+		least, most = 32<<10, 256<<10
+	}
+	share := budget / (2 * bouncesPerStream) >> bits.Len(uint(ranks-1))
+	return min(max(share, least), most, caps.MaxMessage)
+}
+
+// A rebinder is a region that can be reused for other memory; see transport.MemoryRegion.
+type rebinder interface {
+	transport.MemoryRegion
+	Rebind(m mem.Memory)
+}
+
+// retained is long-lived memory. It is registered when a message first needs that.
+type retained struct {
+	memory mem.Memory
+	refs   int
+	tried  bool
+	region transport.MemoryRegion // may be nil
+}
+
+func (r *retained) unref() error {
+	if r.refs--; r.refs > 0 || r.region == nil {
+		return nil
+	}
+	return r.region.Close()
+}
+
+// Retain allows e to keep m registered until release is called or e is closed.
+func (e *Engine) Retain(m mem.Memory) (release func() error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	r := &retained{memory: m, refs: 1}
+	e.retained = append(e.retained, r)
+	return func() error {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if r.region != nil {
+			e.claim()
+		}
+		i := slices.Index(e.retained, r)
+		if i < 0 {
+			return nil
+		}
+		e.retained = slices.Delete(e.retained, i, i+1)
+		return r.unref()
+	}
+}
+
+// Sweep deregisters the heap memory that has been freed.
+func (e *Engine) Sweep() error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if !e.caps.PinsMemory {
+		return nil
+	}
+	e.claim()
+	return e.heap.Sweep()
+}
+
+// bind sets o.region, unless the data must pass through bounce buffers.
+func (e *Engine) bind(o *op) error {
+	switch last := len(e.regions) - 1; {
+	case o.Data.Kind() == mem.OnDevice:
+		if e.cfg.Buffers.GPUDirect && e.caps.Supports(mem.OnDevice) {
+			e.bindRetained(o)
+		}
+	case e.caps.PinsMemory:
+		if err := e.heap.Sweep(); err != nil {
+			return err
+		}
+		b, err := e.heap.BindMessage(&o.operand, o.Data)
+		if err != nil {
+			return err
+		}
+		if staging.IsUnregistered(b.Region) {
+			e.bindRetained(o)
+		} else {
+			o.region, o.off = b.Region, b.Off
+		}
+	case last >= 0:
+		e.regions[last].Rebind(o.Data)
+		o.region, o.temporary, e.regions = e.regions[last], true, e.regions[:last]
+	default:
+		region, err := e.tr.Register(o.Data)
+		o.region, o.temporary = region, err == nil
+		return err
+	}
+	return nil
+}
+
+func (e *Engine) bindRetained(o *op) {
+	for _, r := range e.retained {
+		off, ok := mem.Contains(r.memory, o.Data)
+		if !ok {
+			continue
+		}
+		if !r.tried {
+			r.tried = true
+			if region, err := e.tr.Register(r.memory); err == nil {
+				r.region = region
+			} else {
+				e.cfg.Buffers.Logger.Warn("cannot register a buffer for Send and Recv, falling back to staging copies", "cause", err)
+			}
+		}
+		r.refs++
+		o.region, o.off, o.retained = r.region, off, r
+		return
+	}
+}
+
+// unbind undoes bind. Closing a region fails only after the transport has reported an error.
+func (e *Engine) unbind(o *op) {
+	if o.retained != nil {
+		_ = o.retained.unref()
+	}
+	if !o.temporary {
+		return
+	}
+	if r, ok := o.region.(rebinder); ok {
+		r.Rebind(mem.Memory{})
+		e.regions = append(e.regions, r)
+	} else {
+		_ = o.region.Close()
+	}
+}
+
+// A bounce is registered host memory for one fragment.
+type bounce struct {
+	staging.Block
+	pinned bool // for GPU copies
+}
+
+// stage prepares b as the substitute for fragment, a part of o's data.
+func (e *Engine) stage(o *op, b *bounce, fragment mem.Memory) (_ transport.MemoryRegion, err error) {
+	n := fragment.Len()
+	device, pin := fragment.Device().(reduce.Device)
+	if b.Region == nil || len(b.Bytes()) < n || pin && !b.pinned {
+		size := 1 << bits.Len(uint(n-1))
+		if b.Region != nil {
+			size = max(size, len(b.Bytes()))
+		}
+		if err := b.Close(); err != nil {
+			return nil, err
+		}
+		alloc := staging.HeapAllocator(e.tr)
+		if b.pinned = pin; pin {
+			alloc = staging.PinnedAllocator(alloc, device)
+		}
+		if b.Block, err = alloc(size); err != nil {
+			return nil, err
+		}
+		if u, ok := b.Region.(*staging.Unregistered); ok {
+			return nil, fmt.Errorf("p2p: register a bounce buffer of %d bytes: %w", size, u.Cause)
+		}
+	}
+	if o.Send {
+		err = e.copy(o, b.Region.Memory().Slice(0, n), fragment)
+	}
+	return b.Region, err
+}
+
+// copy copies src to dst on behalf of o. Neither is accessed after it returns.
+func (e *Engine) copy(o *op, dst, src mem.Memory) (err error) {
+	if dst.Len() == 0 {
+		return nil
+	}
+	if dst.Device() == nil && src.Device() == nil {
+		return copyOnHost(dst.Bytes(), src.Bytes())
+	}
+	on := cmp.Or(dst.Device(), src.Device())
+	q := e.queues[on]
+	if q == nil {
+		device, ok := on.(reduce.Device)
+		if !ok {
+			return fmt.Errorf("%w: device %v does not implement reduce.Device", transport.ErrNotSupported, on)
+		}
+		if q, err = staging.NewQueue(device, nil, trace.Copying, false); err != nil {
+			return err
+		}
+		e.queues[on] = q
+	}
+	var ids [1]uint64
+	for err = q.Copy(staging.NoID, dst, src); err == nil && q.Busy(); {
+		if _, err = q.Poll(ids[:0]); err == nil && q.Busy() {
+			err = cmp.Or(e.cfg.Health.Err(), o.transfer.ctx.Err())
+			runtime.Gosched()
+		}
+	}
+	if err != nil {
+		delete(e.queues, on)
+		return errors.Join(err, q.Stop())
+	}
+	return nil
+}
+
+// copyOnHost is like the built-in copy, but returns an error for unmapped or read-only memory.
+func copyOnHost(dst, src []byte) (err error) {
+	old := debug.SetPanicOnFault(true)
+	defer func() {
+		if debug.SetPanicOnFault(old); recover() != nil {
+			err = transport.ErrFault
+		}
+	}()
+	copy(dst, src)
+	return nil
+}

@@ -1,0 +1,356 @@
+package p2p
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
+	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A message travels as a header with its type and length. Up to maxInline bytes of data are appended
+// to the header, and longer data follows in fragments.
+const (
+	headerSize = 16
+	maxInline  = 1 << 10
+	slotSize   = headerSize + maxInline
+	// depth is the maximum number of outstanding requests per stream.
+	depth = 16
+)
+
+// Request IDs. The first two are also indexes of peer.streams.
+const (
+	sendID = iota
+	recvID
+	greetingID
+)
+
+// An op is a message in a stream.
+type op struct {
+	Message
+	transfer *Transfer // nil for the copy of a message to this rank
+	next     *op
+
+	region    transport.MemoryRegion // contains Data at off; nil if Data is copied
+	off       int
+	temporary bool // region serves only this op
+	retained  *retained
+	operand   buffers.Operand
+}
+
+func (o *op) inlineLen() int {
+	if n := o.Data.Len(); n <= maxInline {
+		return n
+	}
+	return 0
+}
+
+// A cursor is a position in the sequence of a stream's requests.
+type cursor struct {
+	requests, bounces uint32 // numbers so far
+	inData            bool   // past the header of the current op
+	off               int    // in its data
+}
+
+// advance moves past a request with n bytes of o's data, and reports whether it was the last of o.
+func (c *cursor) advance(o *op, n int) (last bool) {
+	if c.requests++; c.inData && o.region == nil {
+		c.bounces++
+	}
+	c.off += n
+	if c.inData = c.off < o.Data.Len(); !c.inData {
+		c.off = 0
+	}
+	return !c.inData
+}
+
+// A stream is the queue of incomplete messages to or from one peer.
+type stream struct {
+	head, tail        *op
+	unposted          *op // the first op with requests to post
+	posted, completed cursor
+	retired           uint64 // number of messages
+	bounces           [bouncesPerStream]bounce
+}
+
+// A peer holds the connection to one rank and its two streams.
+type peer struct {
+	rank    int
+	streams [2]stream
+	active  bool           // in Engine.active
+	conn    transport.Conn // nil until connected
+	ready   bool           // the greeting has completed
+	slots   []byte         // for headers
+	region  transport.MemoryRegion
+}
+
+func (p *peer) busy() bool { return p.streams[sendID].head != nil || p.streams[recvID].head != nil }
+
+// slotOffset returns the offset in peer.slots of the header at c in stream id.
+func slotOffset(id uint64, c *cursor) int { return (int(id)*depth + int(c.requests%depth)) * slotSize }
+
+func (p *peer) close() (err error) {
+	if p.region != nil {
+		err = p.region.Close()
+	}
+	for i := range p.streams {
+		for k := range bouncesPerStream {
+			err = errors.Join(err, p.streams[i].bounces[k].Close())
+		}
+	}
+	return err
+}
+
+// enqueue appends o to its stream, and connects to a new peer in the background.
+func (e *Engine) enqueue(o *op) {
+	p := e.peers[o.Peer]
+	if p == nil {
+		p = e.addPeer(o.Peer)
+	}
+	if !p.active {
+		p.active, e.active = true, append(e.active, p)
+	}
+	s := &p.streams[recvID]
+	if o.Send {
+		s = &p.streams[sendID]
+	}
+	if s.head == nil {
+		s.head = o
+	} else {
+		s.tail.next = o
+	}
+	if s.tail = o; s.unposted == nil {
+		s.unposted = o
+	}
+}
+
+func (e *Engine) addPeer(rank int) *peer {
+	p := &peer{rank: rank}
+	if e.peers[rank] = p; rank != e.cfg.Rank && e.err == nil {
+		e.connecting.Go(func() {
+			conn, err := e.cfg.Network.ConnectP2P(e.ctx, rank)
+			e.mu.Lock()
+			defer e.mu.Unlock()
+			p.conn = conn
+			e.setError(err)
+			e.wakeDriver()
+		})
+	}
+	return p
+}
+
+// retire completes the oldest message of s with err.
+func (e *Engine) retire(s *stream, err error) {
+	o := s.head
+	if s.head = o.next; s.unposted == o {
+		s.unposted = o.next
+	}
+	s.retired++
+	e.unbind(o)
+	if o.transfer != nil {
+		e.finish(o.transfer, err)
+	}
+	*o = op{}
+	e.freeOps.put(o)
+}
+
+// post posts as many requests as possible.
+func (e *Engine) post() (err error) {
+	active := e.active[:0]
+	for _, p := range e.active {
+		if p.active = p.busy(); !p.active {
+			continue
+		}
+		active = append(active, p)
+		switch {
+		case err != nil:
+		case p.ready:
+			if err = e.postStream(p, sendID); err == nil {
+				err = e.postStream(p, recvID)
+			}
+		case p.rank == e.cfg.Rank:
+			err = e.deliverLocally(p)
+		case p.conn != nil && p.region == nil:
+			err = e.greet(p)
+		}
+	}
+	e.active = active
+	return err
+}
+
+// greet sets up a new connection, which starts with an empty message from the dialer. Without it the
+// acceptor could complete a send and leave, and its departure would cancel the dial.
+func (e *Engine) greet(p *peer) error {
+	p.slots = make([]byte, len(p.streams)*depth*slotSize)
+	region, err := e.tr.Register(mem.Bytes(p.slots))
+	if err != nil {
+		return err
+	}
+	if p.region = region; e.cfg.Rank < p.rank {
+		return p.conn.PostSend(transport.Request{ID: greetingID})
+	}
+	return p.conn.PostRecv(transport.Request{ID: greetingID})
+}
+
+func (e *Engine) postStream(p *peer, id uint64) (err error) {
+	s := &p.streams[id]
+	for at := &s.posted; s.unposted != nil && int(at.requests-s.completed.requests) < min(depth, e.caps.QueueDepth); {
+		o := s.unposted
+		n := e.dataLen(o, at)
+		req := transport.Request{ID: id, Seq: at.requests, Len: n}
+		switch {
+		case !at.inData:
+			req.Region, req.Off = p.region, slotOffset(id, at)
+			req.Len, err = e.begin(o, p.slots[req.Off:])
+		case o.region != nil:
+			req.Region, req.Off = o.region, o.off+at.off
+		case at.bounces-s.completed.bounces == bouncesPerStream:
+			return nil
+		default:
+			req.Region, err = e.stage(o, &s.bounces[at.bounces%bouncesPerStream], o.Data.Slice(at.off, n))
+		}
+		switch {
+		case err != nil:
+		case o.Send:
+			err = p.conn.PostSend(req)
+		default:
+			err = p.conn.PostRecv(req)
+		}
+		if err != nil {
+			return err
+		}
+		if at.advance(o, n) {
+			s.unposted = o.next
+		}
+	}
+	return nil
+}
+
+// dataLen returns the number of bytes of o's data in the request at c.
+func (e *Engine) dataLen(o *op, c *cursor) int {
+	if c.inData {
+		return min(e.fragmentSize, o.Data.Len()-c.off)
+	}
+	return o.inlineLen()
+}
+
+// begin prepares the first request of o, whose buffer is slot, and returns its length.
+func (e *Engine) begin(o *op, slot []byte) (n int, err error) {
+	if n = o.inlineLen(); n < o.Data.Len() {
+		err = e.bind(o)
+	} else if o.Send {
+		err = e.copy(o, mem.Bytes(slot[headerSize:][:n]), o.Data)
+	}
+	if !o.Send {
+		return slotSize, err
+	}
+	binary.LittleEndian.PutUint64(slot, uint64(o.Type))
+	binary.LittleEndian.PutUint64(slot[8:], uint64(o.Data.Len()))
+	return headerSize + n, err
+}
+
+func (e *Engine) complete(c *transport.Completion) error {
+	if c.Err != nil {
+		return c.Err
+	}
+	p := e.peers[c.Peer.Rank]
+	if c.ID == greetingID {
+		p.ready = true
+		return nil
+	}
+	s := &p.streams[c.ID]
+	o := s.head
+	n := e.dataLen(o, &s.completed)
+	if !o.Send {
+		if err := e.receive(p, c, n); err != nil {
+			return err
+		}
+	}
+	if s.completed.advance(o, n) {
+		if err := e.heap.CheckOperand(&o.operand); err != nil {
+			return err
+		}
+		e.retire(s, nil)
+	}
+	return nil
+}
+
+// receive validates a completed receive that should have n bytes of data, and delivers them.
+func (e *Engine) receive(p *peer, c *transport.Completion, n int) error {
+	s := &p.streams[recvID]
+	o, at, want := s.head, &s.completed, n
+	slot := p.slots[slotOffset(recvID, at):]
+	if !at.inData {
+		if want += headerSize; c.Seq == at.requests && c.N >= headerSize {
+			if err := e.match(s, binary.LittleEndian.Uint64(slot), binary.LittleEndian.Uint64(slot[8:])); err != nil {
+				return err
+			}
+		}
+	}
+	switch {
+	case c.Seq != at.requests || c.N != want:
+		return &transport.OpError{Transport: e.caps.Name, Op: "recv", Peer: p.rank, Err: fmt.Errorf(
+			"%w: received fragment %d of %d bytes, want fragment %d of %d bytes", transport.ErrProtocol, c.Seq, c.N, at.requests, want)}
+	case n == 0 || o.region != nil:
+		return nil
+	case at.inData:
+		return e.copy(o, o.Data.Slice(at.off, n), s.bounces[at.bounces%bouncesPerStream].Region.Memory().Slice(0, n))
+	}
+	return e.copy(o, o.Data, mem.Bytes(slot[headerSize:][:n]))
+}
+
+// match returns an error unless the oldest receive of s has the given type and length.
+func (e *Engine) match(s *stream, datatype, bytes uint64) error {
+	o := s.head
+	if datatype == uint64(o.Type) && bytes == uint64(o.Data.Len()) {
+		return nil
+	}
+	encode := func(datatype, bytes uint64) []byte {
+		b := make([]byte, wire.FingerprintSize)
+		f := wire.Fingerprint{Collective: wire.P2P, Type: datatype, Bytes: bytes, Root: uint32(o.Peer), Seq: s.retired + 1}
+		f.Put(b)
+		return b
+	}
+	return e.cfg.Health.CheckFingerprint(o.Peer, encode(uint64(o.Type), uint64(o.Data.Len())), encode(datatype, bytes))
+}
+
+// deliverLocally matches the messages of this rank to itself. It buffers the unmatched blocking
+// sends, whose callers could not go on to receive them.
+func (e *Engine) deliverLocally(p *peer) error {
+	sends, recvs := &p.streams[sendID], &p.streams[recvID]
+	for sends.head != nil && recvs.head != nil {
+		from, to := sends.head, recvs.head
+		err := e.match(recvs, uint64(from.Type), uint64(from.Data.Len()))
+		if a, b := from.Data.Device(), to.Data.Device(); err == nil && a != nil && b != nil && a != b {
+			err = e.buffer(from)
+		}
+		if err == nil {
+			err = e.copy(to, to.Data, from.Data)
+		}
+		if err != nil {
+			return err
+		}
+		e.retire(sends, nil)
+		e.retire(recvs, nil)
+	}
+	for ; sends.unposted != nil; sends.unposted = sends.unposted.next {
+		if o := sends.unposted; o.transfer.blocking {
+			if err := e.buffer(o); err != nil {
+				return err
+			}
+			e.finish(o.transfer, nil)
+			o.transfer = nil
+		}
+	}
+	return nil
+}
+
+// buffer replaces the data of o with a copy in host memory.
+func (e *Engine) buffer(o *op) error {
+	src := o.Data
+	o.Data = mem.Bytes(make([]byte, src.Len()))
+	return e.copy(o, o.Data, src)
+}
