@@ -46,20 +46,10 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 		return errInOperator
 	}
 	w := g.enqueue(ctx, r)
-	select {
-	case <-w.done:
-	case <-ctx.Done():
-		select {
-		case <-w.done:
-		default:
-			err := g.health.Publish(g.health.Attribute(ctx.Err()))
-			if g.queue.cancel(w) {
-				return err
-			}
-			<-w.done
-		}
+	if !w.await(ctx) {
+		g.queue.cancel(w, g.health.Publish(g.health.Attribute(ctx.Err())))
 	}
-	return w.err
+	return w.Wait(context.Background()) // complete, or about to fail
 }
 
 // A boundPlan is a plan and the buffers it last ran on.
@@ -154,7 +144,9 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 	wire.SetSeq(j.Fingerprint[:], seq)
 	j.Seq = uint32(seq)
 	if plan.UserOp {
-		g.operatorGoroutine.Store(goroutineID())
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		g.operatorGoroutine.Store(callerID())
 		defer g.operatorGoroutine.Store(0)
 	}
 
@@ -227,13 +219,5 @@ func (g *Group) lock() error {
 // inOperator reports whether the caller is a user-defined operator invoked by a collective of g.
 func (g *Group) inOperator() bool {
 	id := g.operatorGoroutine.Load()
-	return id != 0 && id == goroutineID()
-}
-
-// goroutineID parses the caller's ID from its stack trace. If the format ever changes it returns 0,
-// which disables the deadlock check.
-func goroutineID() (id uint64) {
-	var buf [40]byte
-	_, _ = fmt.Sscanf(string(buf[:runtime.Stack(buf[:], false)]), "goroutine %d", &id)
-	return id
+	return id != 0 && id == callerID()
 }

@@ -34,7 +34,7 @@ type Group struct {
 
 	splits            atomic.Uint64 // number of calls of Split and Sub
 	queue             queue
-	operatorGoroutine atomic.Uint64 // the goroutine that runs a user-defined operator, or 0
+	operatorGoroutine atomic.Uint64 // callerID of the goroutine that runs a user-defined operator, or 0
 
 	// mu is held while an operation runs. It guards the transports and the fields below.
 	mu         sync.Mutex
@@ -51,6 +51,7 @@ func newGroup(cfg *Config, mesh *bootstrap.Mesh) *Group {
 		cfg: cfg, rank: mesh.Generation.Self, size: len(mesh.Generation.Members), mesh: mesh, health: mesh.Health,
 		persistent: map[*Persistent]bool{},
 	}
+	g.queue.drain = g.drainQueue
 	query, hosts := mesh.Topology()
 	query.RankOrder = cfg.ReductionOrder == RankOrder
 	g.planner = planner.New(planner.Config{

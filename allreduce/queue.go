@@ -2,9 +2,9 @@ package allreduce
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
@@ -14,18 +14,23 @@ import (
 type Work struct {
 	transfer *p2p.Transfer // of a point-to-point request, which uses no other field
 
-	g       *Group
-	ctx     context.Context
-	request Request
-	hold    *buffers.Hold
-	running bool // guarded by queue.mu
-	done    chan struct{}
-	err     error // valid once done is closed
+	g        *Group
+	ctx      context.Context
+	request  Request
+	hold     *buffers.Hold
+	err      error // valid once complete is set
+	complete atomic.Bool
+	waited   atomic.Bool // Wait has returned err
+
+	// Guarded by queue.mu. The channels are created on demand.
+	next   *Work
+	done   chan struct{} // closed on completion
+	wakeup chan struct{} // holds a token after completion; unlike done, it can be reused
 }
 
 // Start validates r, queues it and returns immediately. The collectives of a group run one at a time,
-// in the order of the calls, on a background goroutine. ctx applies to the operation itself, as in
-// [Group.Do]. The caller must not access the buffers until the work has completed.
+// in the order of the calls, on a background goroutine or in [Work.Wait]. ctx applies to the operation
+// itself, as in [Group.Do]. The caller must not access the buffers until the work has completed.
 //
 // The algorithm is selected when r runs, so [ErrNotSupported] is returned by [Work.Wait].
 func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
@@ -44,19 +49,50 @@ func (w *Work) Wait(ctx context.Context) error {
 	if w.transfer != nil {
 		return w.transfer.Wait(ctx)
 	}
-	select {
-	case <-w.done:
-		return w.err
-	default:
-	}
-	if w.g.inOperator() {
+	if !w.complete.Load() && w.g.inOperator() {
 		return errInOperator
 	}
-	select {
-	case <-w.done:
-		return w.err
-	case <-ctx.Done():
+	if !w.await(ctx) {
 		return context.Cause(ctx)
+	}
+	err := w.err
+	w.waited.Store(true)
+	return err
+}
+
+// await reports whether w completed before ctx was done. Where possible it runs the queue on the calling
+// goroutine, because waking another one takes longer than a small collective.
+func (w *Work) await(ctx context.Context) bool {
+	g, q, ctxDone := w.g, &w.g.queue, ctx.Done()
+	for !w.complete.Load() && g.mu.TryLock() {
+		if !g.runNext(w, ctxDone) {
+			break
+		}
+	}
+	if w.complete.Load() {
+		return true
+	}
+	q.mu.Lock()
+	if w.wakeup == nil {
+		w.wakeup = make(chan struct{}, 1)
+	}
+	q.startWorker()
+	q.mu.Unlock()
+	for !w.complete.Load() {
+		select {
+		case <-w.wakeup: // possibly a token from the previous run of a persistent request
+		case <-ctxDone:
+			return w.complete.Load()
+		}
+	}
+	w.wake() // the next waiter
+	return true
+}
+
+func (w *Work) wake() {
+	select {
+	case w.wakeup <- struct{}{}:
+	default:
 	}
 }
 
@@ -65,102 +101,191 @@ func (w *Work) Done() <-chan struct{} {
 	if w.transfer != nil {
 		return w.transfer.Done()
 	}
+	q := &w.g.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if w.done == nil {
+		if w.done = make(chan struct{}); w.complete.Load() {
+			close(w.done)
+		}
+		q.startWorker()
+	}
 	return w.done
 }
 
+// finish completes w. The caller holds queue.mu.
+func (w *Work) finish(err error) {
+	heap.Release(w.hold)
+	w.err = err
+	w.complete.Store(true)
+	if w.done != nil {
+		close(w.done)
+	}
+	w.wake()
+}
+
+// newWork returns the handle for a run of r. The caller holds queue.mu.
+func (g *Group) newWork(r *Request) *Work {
+	p := r.persistent
+	switch {
+	case p == nil:
+		return &Work{g: g, request: *r, hold: r.hold(nil)}
+	case p.work != nil && p.work.waited.Swap(false):
+		p.work.done = nil
+		p.work.complete.Store(false)
+	default:
+		p.work = &Work{g: g, request: *r}
+	}
+	return p.work
+}
+
+// The worker goroutine starts at once for a request with buffers of at least largeRequest bytes. For a
+// smaller one it starts after workerDelay, unless Wait has run the request by then.
+const (
+	largeRequest = 128 << 10
+	workerDelay  = 200 * time.Microsecond
+)
+
 // enqueue appends a copy of r to the queue.
 func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
-	w := &Work{g: g, ctx: ctx, request: *r, done: make(chan struct{})}
 	q := &g.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	w := g.newWork(r)
+	w.ctx = ctx
 	if q.closed {
-		w.err = g.health.Err()
-		close(w.done)
+		w.finish(g.health.Err())
 		return w
 	}
-	w.hold = r.hold(nil)
-	q.pending = append(q.pending, w)
-	if !q.busy.Swap(true) {
-		q.worker.Go(g.drainQueue)
+	if q.head == nil {
+		q.head = w
+		q.busy.Store(true)
+	} else {
+		q.tail.next = w
+	}
+	q.tail = w
+	switch {
+	case max(r.Dst.Len(), r.Src.Len()) >= largeRequest:
+		q.startWorker()
+	case q.timerSet || q.workerActive:
+	case q.timer == nil:
+		q.timer, q.timerSet = time.AfterFunc(workerDelay, q.onTimer), true
+	default:
+		q.timer.Reset(workerDelay)
+		q.timerSet = true
 	}
 	return w
 }
 
-// drainQueue runs queued work until there is none.
+// runNext runs the oldest queued work and reports whether it did. The caller holds g.mu, which runNext
+// releases. A caller that waits for the work awaited runs nothing beyond it, and nothing that would keep
+// it from returning when ctxDone is closed. The worker passes nil.
+func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) bool {
+	q := &g.queue
+	q.mu.Lock()
+	w := q.head
+	run := w != nil && (awaited == nil || !awaited.complete.Load())
+	if run && ctxDone != nil {
+		ctx := w.ctx
+		q.mu.Unlock() // a Context is the caller's code
+		run = ctx.Done() == ctxDone
+		q.mu.Lock()
+		run = run && w == q.head
+	}
+	if run {
+		q.running = true
+		q.mu.Unlock()
+		err := g.dispatch(w.ctx, &w.request)
+		q.mu.Lock()
+		q.running = false
+		q.remove(w, err)
+	} else if awaited == nil {
+		q.workerActive = false
+	}
+	g.mu.Unlock()
+	q.mu.Unlock()
+	return run
+}
+
+// drainQueue is the worker goroutine. It runs queued work until there is none.
 func (g *Group) drainQueue() {
-	for {
+	defer g.queue.worker.Done()
+	for more := true; more; more = g.runNext(nil, nil) {
 		g.mu.Lock()
-		w := g.queue.next()
-		if w == nil {
-			g.mu.Unlock()
-			return
-		}
-		w.err = g.dispatch(w.ctx, &w.request)
-		more := g.queue.finish(w)
-		g.mu.Unlock()
-		close(w.done)
-		if !more {
-			return
-		}
 	}
 }
 
 // queue holds the work that has not completed, in order.
 type queue struct {
-	busy    atomic.Bool // the worker goroutine is active; written under mu
-	mu      sync.Mutex
-	pending []*Work
-	closed  bool
-	worker  sync.WaitGroup
+	drain  func()      // Group.drainQueue, stored so that starting it does not allocate
+	busy   atomic.Bool // head is not nil
+	worker sync.WaitGroup
+
+	mu           sync.Mutex
+	head, tail   *Work
+	running      bool // head is running
+	workerActive bool
+	timer        *time.Timer
+	timerSet     bool
+	closed       bool
 }
 
-// next marks the oldest work as running and returns it. If there is none, the queue becomes idle.
-func (q *queue) next() *Work {
+// startWorker starts the worker if there is work and it is not active. The caller holds q.mu.
+func (q *queue) startWorker() {
+	if q.head != nil && !q.workerActive {
+		q.workerActive = true
+		q.worker.Add(1)
+		go q.drain()
+	}
+}
+
+func (q *queue) onTimer() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.pending) == 0 {
+	if q.timerSet = false; !q.running || q.head.next != nil {
+		q.startWorker()
+	}
+}
+
+// remove unlinks w and completes it with err. The caller holds q.mu.
+func (q *queue) remove(w *Work, err error) {
+	var previous *Work
+	link := &q.head
+	for *link != w {
+		previous, link = *link, &(*link).next
+	}
+	if *link, w.next = w.next, nil; q.tail == w {
+		q.tail = previous
+	}
+	if q.head == nil {
 		q.busy.Store(false)
-		return nil
 	}
-	q.pending[0].running = true
-	return q.pending[0]
+	w.finish(err)
 }
 
-// finish removes the running work w and reports whether there is more. If not, the queue becomes
-// idle.
-func (q *queue) finish(w *Work) (more bool) {
-	heap.Release(w.hold)
+// cancel completes w with err, unless it has begun to run.
+func (q *queue) cancel(w *Work, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.pending[0] = nil
-	q.pending = q.pending[1:]
-	q.busy.Store(len(q.pending) > 0)
-	return len(q.pending) > 0
-}
-
-// cancel removes w unless it has begun to run, and reports whether it did.
-func (q *queue) cancel(w *Work) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if !w.running {
-		q.pending = slices.DeleteFunc(q.pending, func(other *Work) bool { return other == w })
-		heap.Release(w.hold)
+	if !w.complete.Load() && (w != q.head || !q.running) {
+		q.remove(w, err)
 	}
-	return !w.running
 }
 
 // contains reports whether a run of p is queued or running.
 func (q *queue) contains(p *Persistent) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return slices.ContainsFunc(q.pending, func(w *Work) bool { return w.request.persistent == p })
+	return p.work != nil && !p.work.complete.Load() // runs complete in order
 }
 
 // close rejects new work and waits for the worker, which fails the remaining work.
 func (q *queue) close() {
 	q.mu.Lock()
-	q.closed = true
+	if q.closed = true; q.timer != nil {
+		q.timer.Stop()
+	}
+	q.startWorker()
 	q.mu.Unlock()
 	q.worker.Wait()
 }

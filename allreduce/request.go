@@ -212,6 +212,7 @@ type Persistent struct {
 	g       *Group
 	request Request
 	closed  atomic.Bool
+	work    *Work // of the latest queued run; guarded by queue.mu
 
 	// For point-to-point requests.
 	messages  []p2p.Message
@@ -268,7 +269,8 @@ func (g *Group) prepare(r Request) (_ *Persistent, err error) {
 // Run runs the request and waits for it, like [Group.Do].
 func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.request) }
 
-// Start queues the request and returns immediately, like [Group.Start].
+// Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
+// reuses a Work whose Wait has returned the result, so do not use it after running p again.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
 	if p.request.isP2P() {
 		return p.g.startP2P(ctx, &p.request)

@@ -1,0 +1,92 @@
+package allreduce_test
+
+import (
+	"context"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// TestProgressWithoutWait checks that started work completes on the peer while this rank computes on
+// every CPU and does not call the library.
+func TestProgressWithoutWait(t *testing.T) {
+	for _, n := range []int{1, 1 << 16} {
+		var received atomic.Bool
+		requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+			x := make([]float32, n)
+			if g.Rank() == 1 {
+				defer received.Store(true)
+				return allreduce.AllReduce(ctx, g, x, reduce.Sum)
+			}
+			w, err := g.Start(ctx, allreduce.AllReduceRequest(x, x, reduce.Sum))
+			if err != nil {
+				return err
+			}
+			var busy sync.WaitGroup
+			for range runtime.GOMAXPROCS(0) {
+				busy.Go(func() {
+					for done := false; !done; {
+						done = received.Load()
+					}
+				})
+			}
+			busy.Wait()
+			return w.Wait(ctx)
+		}))
+	}
+}
+
+// TestWaitHonorsItsOwnContext checks that Wait does not get stuck running work that has another context,
+// and that all waiters see the completion.
+func TestWaitHonorsItsOwnContext(t *testing.T) {
+	gaveUp := make(chan struct{})
+	requireNoErrors(t, runGroup(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		if g.Rank() == 1 {
+			<-gaveUp
+			return g.Barrier(ctx)
+		}
+		w, err := g.Start(ctx, allreduce.BarrierRequest())
+		if err != nil {
+			return err
+		}
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		assert.ErrorIs(t, w.Wait(canceled), context.Canceled)
+		var waiters sync.WaitGroup
+		for range 3 {
+			waiters.Go(func() { assert.NoError(t, w.Wait(ctx)) })
+		}
+		close(gaveUp)
+		<-w.Done()
+		waiters.Wait()
+		return nil
+	}))
+}
+
+func TestPersistentStartDoesNotAllocate(t *testing.T) {
+	requireNoErrors(t, runGroup(t, 1, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+		for _, n := range []int{1, 1 << 16} {
+			x := make([]float32, n)
+			p, err := g.Prepare(allreduce.AllReduceRequest(x, x, reduce.Sum))
+			if err != nil {
+				return err
+			}
+			assert.Zero(t, testing.AllocsPerRun(200, func() {
+				w, err := p.Start(ctx)
+				if err == nil {
+					err = w.Wait(ctx)
+				}
+				if err != nil {
+					t.Error(err)
+				}
+			}), "%d elements", n)
+		}
+		return nil
+	}))
+}
