@@ -203,6 +203,7 @@ func (g *Group) Explain(r Request) (Choice, error) {
 	if err != nil {
 		return Choice{}, err
 	}
+	plan.Choice.Others = slices.Clone(plan.Choice.Others)
 	return plan.Choice, nil
 }
 

@@ -5,6 +5,7 @@ package planner
 
 import (
 	"fmt"
+	"math/bits"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -35,10 +36,11 @@ type Config struct {
 
 // A Planner creates and caches the plans of one rank. Only Layout is safe for concurrent use.
 type Planner struct {
-	cfg      Config
-	programs map[programKey]programs
-	plans    map[uint64][]*Plan // by Call.hash
-	numPlans int
+	cfg       Config
+	programs  map[programKey]programs
+	templates map[templateKey]*Plan
+	plans     map[uint64][]*Plan // by Call.hash
+	numPlans  int
 }
 
 // A Plan is everything that calls with the same arguments have in common.
@@ -58,7 +60,7 @@ type Plan struct {
 func New(cfg Config) *Planner {
 	cfg.Hosts = sortHosts(cfg.Hosts, cfg.RingOrder)
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
-	return &Planner{cfg: cfg, programs: map[programKey]programs{}, plans: map[uint64][]*Plan{}}
+	return &Planner{cfg: cfg, programs: map[programKey]programs{}, templates: map[templateKey]*Plan{}, plans: map[uint64][]*Plan{}}
 }
 
 // sortHosts orders hosts by the position of their first rank on the ring.
@@ -119,23 +121,21 @@ func (p *Planner) NewPlan(c *Call) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	choice, err := p.cfg.Profile.Choose(p.query(c, &layout))
+	template, err := p.template(c, &layout)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+		return nil, err
 	}
-	progs, err := p.compile(programKey{c.Collective, choice.Algorithm, layout.Root})
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
-	}
-	layout.Chunks = progs.push.Schedule.Chunks
-	plan := &Plan{Call: *c, Choice: choice}
+	plan := new(*template)
+	plan.Call = *c
 	plan.Call.Counts, plan.Call.RecvCounts = slices.Clone(c.Counts), slices.Clone(c.RecvCounts)
 	j := &plan.Job
-	*j = job.Job{Program: progs.push, Pull: progs.pull, Layout: layout, Check: p.cfg.Check}
-	if c.Collective.Reduces() {
-		plan.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
-		if err := setReducer(j, c.Op, c.Type); err != nil {
-			return nil, c.invalidf("%w", err)
+	j.Layout = layout
+	j.Layout.Chunks = j.Program.Schedule.Chunks
+	if j.Wire != nil {
+		j.Wire = new(*j.Wire)
+		j.Wire.Job = new(*j.Wire.Job)
+		if factor, prescaled := c.Op.Factor(); prescaled {
+			j.Wire.Prescale = factor
 		}
 	}
 	j.Prepare(pipeline.MaxEagerSize)
@@ -144,23 +144,69 @@ func (p *Planner) NewPlan(c *Call) (*Plan, error) {
 	return plan, nil
 }
 
-// query returns the tuner query for c. It must not depend on anything that differs between ranks.
-func (p *Planner) query(c *Call, l *schedule.Layout) tuner.Query {
-	q := p.cfg.Query
-	q.Collective, q.Bytes, q.Commutative, q.Uneven = c.Collective, l.TotalLen(), true, c.Counts != nil
-	q.Root = l.Root
-	if c.Caller == "" {
-		q.Algorithm = p.cfg.Algorithms[c.Collective]
+// templateKey identifies the calls that share an algorithm and a reducer.
+type templateKey struct {
+	typ                         reduce.Type
+	op                          reduce.Op // unscaled
+	root, bytes                 int       // bytes is a size class
+	collective                  schedule.Collective
+	prescaled, uneven, internal bool
+}
+
+// sizeClass rounds n up to four significant bits, which adds at most an eighth.
+func sizeClass(n int) int {
+	step := 1 << max(bits.Len(uint(n))-4, 0)
+	return (n + step - 1) &^ (step - 1)
+}
+
+// template returns the parts of the plan for c that do not depend on its exact length. They are cached,
+// because selecting an algorithm takes several times as long as a small collective.
+func (p *Planner) template(c *Call, l *schedule.Layout) (*Plan, error) {
+	key := templateKey{
+		typ: c.Type, op: c.Op.Unscaled(), root: l.Root, collective: c.Collective,
+		uneven: c.Counts != nil, internal: c.Caller != "",
 	}
+	_, key.prescaled = c.Op.Factor()
+	if c.RecvCounts == nil { // the total of an AllToAllV differs between ranks
+		key.bytes = sizeClass(l.TotalLen())
+	}
+	if t := p.templates[key]; t != nil {
+		return t, nil
+	}
+	choice, err := p.cfg.Profile.Choose(p.query(&key, c.Op))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+	progs, err := p.compile(programKey{c.Collective, choice.Algorithm, l.Root})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
+	}
+	t := &Plan{Choice: choice, Job: job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check}}
 	if c.Collective.Reduces() {
-		q.Commutative = c.Op.Commutative()
-		if wide := c.Op.Accumulator(c.Type).Size(); wide != c.Type.Size() {
-			q.PartialBytes = q.Bytes / c.Type.Size() * wide
-			_, q.Prescaled = c.Op.Factor()
+		t.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
+		if err := setReducer(&t.Job, c.Op, c.Type); err != nil {
+			return nil, c.invalidf("%w", err)
 		}
 	}
-	if c.RecvCounts != nil { // the total of an AllToAllV differs between ranks
-		q.Bytes = 0
+	if len(p.templates) >= p.capacity() {
+		clear(p.templates)
+	}
+	p.templates[key] = t
+	return t, nil
+}
+
+// query returns the tuner query for k. It must not depend on anything that differs between ranks.
+func (p *Planner) query(k *templateKey, op reduce.Op) tuner.Query {
+	q := p.cfg.Query
+	q.Collective, q.Root, q.Bytes, q.Commutative, q.Uneven = k.collective, k.root, k.bytes, true, k.uneven
+	if !k.internal {
+		q.Algorithm = p.cfg.Algorithms[k.collective]
+	}
+	if k.collective.Reduces() {
+		q.Commutative = op.Commutative()
+		if wide := op.Accumulator(k.typ).Size(); wide != k.typ.Size() {
+			q.PartialBytes, q.Prescaled = q.Bytes/k.typ.Size()*wide, k.prescaled
+		}
 	}
 	return q
 }

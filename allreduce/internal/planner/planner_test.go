@@ -227,7 +227,6 @@ func TestPlansAgreeAcrossRanks(t *testing.T) {
 	}
 }
 
-
 // TestUplinkTraffic checks that the tuner limits uplink traffic if it knows the racks but has no
 // measured profile. It counts the bytes in the compiled schedule, so it also detects estimates that
 // misjudge an algorithm.

@@ -153,7 +153,8 @@ func TestTunerCountsMatchPlans(t *testing.T) {
 						require.ErrorIs(t, err, transport.ErrNotSupported)
 						continue
 					}
-					q := p.query(&call, &plan.Job.Layout)
+					key := templateKey{typ: call.Type, collective: call.Collective, root: plan.Job.Layout.Root, bytes: plan.Job.Layout.TotalLen()}
+					q := p.query(&key, call.Op)
 					for level, domainOf := range [][]int{hostOf, rackOf} {
 						sent, received := traffic(t, plan, domainOf)
 						assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
