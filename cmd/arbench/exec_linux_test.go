@@ -422,7 +422,7 @@ func TestFallbacksAreLogged(t *testing.T) {
 		t.Run(prefix, func(t *testing.T) {
 			testenv.Long(t)
 			testenv.Need(t, "namespaces", exec.Command("sh", "-c", prefix+" true").Run)
-			r := arbench(t, "exec", "-np", "2", "sh", "-c", prefix+` "$0" -b 8M -e 8M -n 1 -w 0`, os.Args[0])
+			r := arbench(t, "exec", "-np", "2", "sh", "-c", prefix+` "$0" -b 8M -e 8M -n 1 -w 0`, command(t).Path)
 			assert.Zero(t, r.status)
 			assert.Regexp(t, want, r.stderr)
 		})
