@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/ringo-ccl/ringo/internal/e2e/faults/worker"
 	"github.com/ringo-ccl/ringo/internal/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/testhosts"
@@ -52,6 +54,7 @@ var faults = []fault{
 var openingFaults = []fault{
 	{"second kill in Shrink", crashInRecovery("Shrink")},
 	{"second kill in Agree", crashInRecovery("Agree")},
+	{"no descriptors in Shrink", exhaustDescriptors},
 	{"stuck", stall},
 }
 
@@ -174,6 +177,16 @@ func crashInRecovery(call string) func(*round) bool {
 		kill(r, v[1])
 		return true
 	}
+}
+
+// exhaustDescriptors kills one rank and leaves another unable to open the next group's connections.
+func exhaustDescriptors(r *round) bool {
+	v := r.victims()
+	r.mark(v[0], doomed)
+	r.check(unix.Prlimit(v[0].PID(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 3, Max: 3}, nil))
+	kill(r, v[1])
+	r.undo = append(r.undo, func() { v[0].Signal(syscall.SIGKILL) }) // it cannot reconnect to the store
+	return true
 }
 
 func crashInGrow(r *round, p *process) {
