@@ -181,8 +181,10 @@ func (m *Monitor) publish(e *errs.RankError, kind membership.AbortKind) error {
 	}
 	m.gen.Abort(membership.Abort{Kind: kind, Rank: e.Rank, Reporter: m.gen.Self, Detail: string(encodeCause(e))})
 	if s.StoreErr == nil {
-		m.AwaitAbort(PublishTimeout)
-		if kind == membership.LinkFailure { // used only if the wait timed out
+		if e.Rank < 0 || e.Rank != m.gen.StoreHost() || m.gen.Store().Connected() { // or the store failed with that rank
+			m.AwaitAbort(PublishTimeout)
+		}
+		if kind == membership.LinkFailure { // used only if the store did not answer
 			e = m.rankError(e.Rank, e.Stage, fmt.Errorf("%w; the store is also unreachable, so this host's network may be down", e.Err))
 		}
 	}

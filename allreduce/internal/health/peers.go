@@ -126,11 +126,11 @@ func (m *Monitor) explain(ctx context.Context, rank int, closed bool) *errs.Rank
 func (m *Monitor) investigate(ctx context.Context, s *membership.State, rank int, wait bool) *errs.RankError {
 	ctx, cancel := context.WithTimeout(ctx, PublishTimeout)
 	defer cancel()
-	if m.gen.Store().Connected() {
-		if left, _ := m.gen.HasLeft(ctx, rank); left { // an error leaves the question open
-			return m.Blame(rank, errLeft)
-		}
-	} else if e := m.blameStoreHost(s, rendezvous.ErrUnreachable); e != nil && errors.Is(m.ping(ctx, e.Rank), transport.ErrPeerClosed) {
+	if m.askHasLeft(ctx, rank) {
+		return m.Blame(rank, errLeft)
+	}
+	if e := m.blameStoreHost(s, rendezvous.ErrUnreachable); e != nil && !m.gen.Store().Connected() &&
+		errors.Is(m.ping(ctx, e.Rank), transport.ErrPeerClosed) {
 		return e
 	}
 	if wait {
@@ -140,6 +140,27 @@ func (m *Monitor) investigate(ctx context.Context, s *membership.State, rank int
 		}
 	}
 	return nil
+}
+
+// askHasLeft reports whether the store confirms that rank has left. It gives up if the store disconnects,
+// since a dying process may close its data connections before those of its embedded store.
+func (m *Monitor) askHasLeft(ctx context.Context, rank int) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	answer := make(chan bool, 1)
+	go func() {
+		left, _ := m.gen.HasLeft(ctx, rank) // an error leaves the question open
+		answer <- left
+	}()
+	for m.gen.Store().Connected() {
+		select {
+		case left := <-answer:
+			return left
+		case <-time.After(PublishTimeout / 50):
+		}
+	}
+	cancel()
+	return <-answer
 }
 
 func (m *Monitor) ping(ctx context.Context, rank int) error {
