@@ -133,7 +133,7 @@ const anything = "*"
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
 	"allreduce/internal/buffers":   {"internal/program", "internal/schedule"},
-	"allreduce/internal/bootstrap": {"transport/tcp"},
+	"allreduce/internal/bootstrap": {"transport/inproc", "transport/tcp"},
 	"allreduce/internal/planner":   {"placement"},
 	"cuda":                         {"allreduce", "rendezvous", "internal/schedule", "transport", "transport/inproc", "transport/tcp"},
 	"bench":                        {"transport", "transport/inproc"},

@@ -80,6 +80,9 @@ func (g *Generation) Agree(ctx context.Context, flags uint64) (result uint64, er
 		}
 	})
 	if round == 0 {
+		if g.State().Evicted {
+			return 0, ErrEvicted
+		}
 		return 0, ErrSkipped
 	}
 	err = n.wait(ctx, func() (done bool, err error) {

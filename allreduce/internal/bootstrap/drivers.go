@@ -47,6 +47,11 @@ func (m *Mesh) openTransports(ctx context.Context, self *member) error {
 	if len(self.Transports) == 0 {
 		return fmt.Errorf("no transport is available on this host: %w", errors.Join(failures...))
 	}
+	// Fail alone, because after the exchange all ranks would fail for lack of a common transport.
+	networked := slices.ContainsFunc(self.Transports, func(e endpoint) bool { return e.Locality == "" })
+	if f, failed := self.failure(m.previousTransport); failed && !networked {
+		return fmt.Errorf("transport %s is no longer available on this host: %s", f.Transport, f.Cause)
+	}
 	return nil
 }
 

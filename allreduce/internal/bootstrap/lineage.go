@@ -264,6 +264,7 @@ func (r *recovery) newMesh() *Mesh {
 		return newMesh(r.gen, r.cfg)
 	}
 	m := newMesh(r.gen, r.base.inherit(r.gen))
+	m.previousTransport = r.base.links.messages
 	if !r.hasNewMembers() { // which would not know the exclusions
 		m.links.excluded = r.base.links.excluded
 	}

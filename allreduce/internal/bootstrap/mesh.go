@@ -60,6 +60,8 @@ type Mesh struct {
 	mu      sync.Mutex             // held during Change, Agree and Split; guards the following
 	node    *membership.Node       // nil once it has passed to a successor
 	latest  *membership.Generation // newer than Generation after a failed Change
+
+	previousTransport string // for messages in the group that this one replaces, if any
 }
 
 func (m *Mesh) rank() int { return m.Generation.Self }
