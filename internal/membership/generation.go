@@ -33,7 +33,7 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 		return ok, err
 	}
 	progress := progressReporter{n: n, start: time.Now()}
-	for interval := 250 * time.Millisecond; ; interval = 2 * time.Second {
+	for interval := 250 * time.Millisecond; ; interval = 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond {
 		slice, cancel := context.WithTimeout(ctx, interval)
 		err := n.wait(slice, advance)
 		if err != nil && slice.Err() != nil && ctx.Err() == nil {

@@ -372,10 +372,10 @@ func (n *Node) noteOutage(now time.Time) {
 // patrol notices outages and revokes the leases of members whose processes have exited on this host.
 // Each member checks its local successors up to the first live one.
 func (n *Node) patrol() error {
-	ticker := time.NewTicker(min(max(n.ttl/40, time.Millisecond), 250*time.Millisecond))
+	ticker := time.NewTicker(n.patrolInterval(n.m.self.WorldSize))
 	defer ticker.Stop()
 	var record uint64
-	var successors []Member
+	var successors []*Member
 	for {
 		select {
 		case <-ticker.C:
@@ -389,6 +389,7 @@ func (n *Node) patrol() error {
 		}
 		if r := &n.m.public.record.value; r.ID != record && (n.m.rank() >= 0 || n.m.coordinating()) {
 			record, successors = r.ID, localSuccessors(r, &n.m.self)
+			ticker.Reset(n.patrolInterval(len(successors)))
 		}
 		n.mu.Unlock()
 		for ; len(successors) > 0 && hostinfo.Exited(successors[0].PID); successors = successors[1:] {
@@ -403,13 +404,19 @@ func (n *Node) patrol() error {
 	}
 }
 
-// localSuccessors returns up to 64 members after self, cyclically, whose processes self can observe.
-func localSuccessors(r *Record, self *Member) (local []Member) {
+// patrolInterval grows with the number of processes that may share this host, to limit its wakeups.
+func (n *Node) patrolInterval(processes int) time.Duration {
+	interval := max(250*time.Millisecond, time.Duration(processes)*10*time.Millisecond)
+	return max(min(interval, n.ttl/4), time.Millisecond)
+}
+
+// localSuccessors returns the members after self, cyclically, whose processes self can observe.
+func localSuccessors(r *Record, self *Member) (local []*Member) {
 	first := r.Rank(self.ID) + 1
-	for i := 0; i < len(r.Members) && len(local) < 64; i++ {
+	for i := range r.Members {
 		m := &r.Members[(first+i)%len(r.Members)]
 		if m.PIDNamespace != "" && m.PIDNamespace == self.PIDNamespace && m.Host == self.Host && m.PID != self.PID {
-			local = append(local, *m)
+			local = append(local, m)
 		}
 	}
 	return local
