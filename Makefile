@@ -112,7 +112,7 @@ hint-study: build ## simulate each policy with and without hints; writes out/hin
 	$(GO) run ./sim/internal/hintstudy out/hint-study
 
 .PHONY: test-faults
-test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 6 min)
+test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 4 min)
 	@internal/testhosts/tools.sh
 	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/arbench ./cmd/internal/faultworker ./internal/e2e/faults
 	nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)

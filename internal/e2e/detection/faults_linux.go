@@ -19,7 +19,7 @@ import (
 const (
 	crashBound     = 500 * time.Millisecond // the kernel closes a dead process's connections
 	freezeBound    = 15 * time.Second       // a stopped process is detected only by a timeout
-	partitionBound = 11 * time.Second       // likewise for an unreachable host
+	partitionBound = 13 * time.Second       // the default peer timeout, plus 3 s to give up on the store
 	joinBound      = 10 * time.Second       // Join fails after joinTimeout
 )
 
