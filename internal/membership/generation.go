@@ -33,7 +33,7 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 		return ok, err
 	}
 	progress := progressReporter{n: n, start: time.Now()}
-	for interval := 250 * time.Millisecond; ; interval = 2 * time.Second {
+	for interval := 250 * time.Millisecond; ; interval = 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond {
 		slice, cancel := context.WithTimeout(ctx, interval)
 		err := n.wait(slice, advance)
 		if err != nil && slice.Err() != nil && ctx.Err() == nil {
@@ -80,6 +80,9 @@ func (g *Generation) Agree(ctx context.Context, flags uint64) (result uint64, er
 		}
 	})
 	if round == 0 {
+		if g.State().Evicted {
+			return 0, ErrEvicted
+		}
 		return 0, ErrSkipped
 	}
 	err = n.wait(ctx, func() (done bool, err error) {
