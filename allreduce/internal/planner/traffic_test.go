@@ -145,6 +145,7 @@ func TestTunerCountsMatchPlans(t *testing.T) {
 		for _, collective := range schedule.Collectives() {
 			for _, algorithm := range tuner.Algorithms() {
 				p.cfg.Algorithms = tuner.Selection{collective: algorithm}
+				clear(p.templates)
 				for _, op := range []reduce.Op{reduce.Max, reduce.Sum, reduce.Sum.Prescale(2)} {
 					call := callOfSize(collective, f16, len(hostOf), 16<<20)
 					call.Op, call.Root = op, rnd.IntN(len(hostOf))
