@@ -155,6 +155,7 @@ func TestTunerCountsMatchPlans(t *testing.T) {
 						continue
 					}
 					key := templateKey{typ: call.Type, collective: call.Collective, root: plan.Job.Layout.Root, bytes: plan.Job.Layout.TotalLen()}
+					_, key.prescaled = call.Op.Factor()
 					q := p.query(&key, call.Op)
 					for level, domainOf := range [][]int{hostOf, rackOf} {
 						sent, received := traffic(t, plan, domainOf)
