@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 )
 
 const (
@@ -22,7 +23,7 @@ const (
 	ticksPerTTL = 8
 	// maxRenewInterval keeps firewalls from forgetting a connection whose leases are long.
 	maxRenewInterval = 15 * time.Second
-	// idleTTL takes the role of the TTL in monitoring the connection of a client without leases.
+	// idleTTL replaces the lease TTL in keepAlive while the client has no leases.
 	idleTTL = 16 * time.Second
 )
 
@@ -35,7 +36,7 @@ type client struct {
 	server    hello
 	ctx       context.Context // its cause is ErrClosed or ErrLost
 	stop      context.CancelCauseFunc
-	received  atomic.Uint64 // counts responses to renewals, and progress on what may delay them
+	received  atomic.Uint64 // counts responses to renewals, and reads of long responses that delay them
 	watches   atomic.Int32
 	wg        sync.WaitGroup
 
@@ -236,9 +237,9 @@ func (c *client) retry(ctx context.Context, action, key string, do func(*link) e
 		case c.ctx.Err() != nil:
 			err = context.Cause(c.ctx)
 		case ctx.Err() != nil && l == nil:
-			err = fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, contextError(ctx))
+			err = fmt.Errorf("%w (%w): %w", ErrUnreachable, lastErr, ctxerr.Of(ctx))
 		case ctx.Err() != nil:
-			err = contextError(ctx)
+			err = ctxerr.Of(ctx)
 		case l != nil:
 			err = do(l)
 		default:

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/auth"
 	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 )
 
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in
@@ -217,7 +218,7 @@ func (s *storeDialer) run(ctx context.Context) (*client, error) {
 				next = nil
 			case <-ctx.Done():
 				return nil, fmt.Errorf("rendezvous: no store at %s after %v (tried %d times; last error: %s): %w",
-					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), contextError(ctx))
+					s.name, time.Since(h.start).Round(time.Millisecond), h.tries, h.summary(), ctxerr.Of(ctx))
 			}
 		}
 	}
@@ -337,16 +338,16 @@ func (s *storeDialer) handshake(conn net.Conn, p endpoint) (hello, error) {
 	if _, err := conn.Write(frame{op: opHello, value: local.encode(conn)}.bytes()); err != nil {
 		return hello{}, err
 	}
-	g, f, err := readHello(conn)
+	server, f, err := readHello(conn)
 	switch {
 	case err != nil:
-		return g, fmt.Errorf("reading the server's hello: %w", err)
+		return server, fmt.Errorf("reading the server's hello: %w", err)
 	case f.op == opHello:
-		return g, nil
+		return server, nil
 	case f.op == opInUse:
-		return g, g.inUseError(s.name, s.Job)
+		return server, server.inUseError(s.name, s.Job)
 	case f.op == opClosed:
-		return g, errShutdown
+		return server, errShutdown
 	}
-	return g, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
+	return server, fmt.Errorf("server rejected this client: %s", sanitize(string(f.value)))
 }

@@ -35,14 +35,19 @@ type addressFile struct {
 	CreatedDir bool     `json:"made"`             // the server created the directory
 }
 
+// token returns the configured token or else the generated one.
+func (af addressFile) token(configured []byte) []byte {
+	if len(configured) > 0 {
+		return configured
+	}
+	return []byte(af.Secret)
+}
+
 // endpoints returns the server's addresses, each with the token to use.
 func (af addressFile) endpoints(token []byte) []endpoint {
-	if len(token) == 0 {
-		token = []byte(af.Secret)
-	}
 	all := make([]endpoint, len(af.Addrs))
 	for i, addr := range af.Addrs {
-		all[i] = endpoint{addr: addr, token: token, server: af.Server}
+		all[i] = endpoint{addr: addr, token: af.token(token), server: af.Server}
 	}
 	return all
 }

@@ -1,8 +1,6 @@
 package rendezvous
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -57,21 +55,6 @@ func (e *MissingError) Error() string {
 
 // Unwrap returns e.Err.
 func (e *MissingError) Unwrap() error { return e.Err }
-
-// causeError prints as a context's cause and wraps both the cause and the context's error.
-type causeError struct{ cause, err error }
-
-func (e *causeError) Error() string   { return e.cause.Error() }
-func (e *causeError) Unwrap() []error { return []error{e.cause, e.err} }
-
-// contextError returns an error that matches both ctx.Err() and context.Cause(ctx).
-func contextError(ctx context.Context) error {
-	err, cause := ctx.Err(), context.Cause(ctx)
-	if errors.Is(cause, err) {
-		return cause
-	}
-	return &causeError{cause, err}
-}
 
 // DuplicateRankError indicates that two processes joined with the same rank.
 type DuplicateRankError struct {

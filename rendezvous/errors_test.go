@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 )
 
 func TestMissingErrorIncludesCause(t *testing.T) {
@@ -19,7 +21,7 @@ func TestMissingErrorIncludesCause(t *testing.T) {
 		{[]int{1}, "2 of 3 joined; missing 1: interrupted"},
 		{nil, "all 3 joined, but interrupted"},
 	} {
-		err := &MissingError{WorldSize: 3, Missing: test.missing, Err: contextError(ctx)}
+		err := &MissingError{WorldSize: 3, Missing: test.missing, Err: ctxerr.Of(ctx)}
 		if err.Error() != test.want || !errors.Is(err, context.Canceled) || !errors.Is(err, cause) {
 			t.Errorf("got %q, want %q", err, test.want)
 		}

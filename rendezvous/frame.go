@@ -66,8 +66,10 @@ func writeFrame(w *bufio.Writer, f frame) {
 }
 
 // bytes returns the wire encoding of f.
-func (f frame) bytes() []byte {
-	return append(append(f.appendHeader(nil), f.key...), f.value...)
+func (f frame) bytes() []byte { return f.appendTo(nil) }
+
+func (f frame) appendTo(b []byte) []byte {
+	return append(append(f.appendHeader(b), f.key...), f.value...)
 }
 
 func (f frame) appendHeader(b []byte) []byte {

@@ -1,6 +1,7 @@
 package rendezvous
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"encoding/json"
@@ -58,37 +59,33 @@ func newHello(job, name string) hello {
 }
 
 // encode returns the hello to send on conn.
-func (g hello) encode(conn net.Conn) []byte {
-	g.Addr = conn.LocalAddr().String()
-	b, _ := json.Marshal(g) // cannot fail: strings and numbers only
+func (h hello) encode(conn net.Conn) []byte {
+	h.Addr = conn.LocalAddr().String()
+	b, _ := json.Marshal(h) // cannot fail: strings and numbers only
 	return b
 }
 
 // label describes the process in errors and logs.
-func (g hello) label() string {
-	name := g.Name
-	if name == "" {
-		name = "a process"
-	}
-	return fmt.Sprintf("%s (host %s, pid %d)", sanitize(name), sanitize(g.Host), g.PID)
+func (h hello) label() string {
+	return fmt.Sprintf("%s (host %s, pid %d)", sanitize(cmp.Or(h.Name, "a process")), sanitize(h.Host), h.PID)
 }
 
 // readHello reads the peer's first frame and decodes the hello if the frame carries one.
-func readHello(conn net.Conn) (g hello, f frame, err error) {
-	h, err := readHeader(conn)
-	if err == nil && h.key+h.value > maxHello {
-		err = fmt.Errorf("%w: oversized hello (%d bytes)", errFrame, h.key+h.value)
+func readHello(conn net.Conn) (h hello, f frame, err error) {
+	head, err := readHeader(conn)
+	if err == nil && head.key+head.value > maxHello {
+		err = fmt.Errorf("%w: oversized hello (%d bytes)", errFrame, head.key+head.value)
 	}
 	if err == nil {
-		f, err = h.readBody(conn, func() {})
+		f, err = head.readBody(conn, func() {})
 	}
 	if err == nil && (f.op == opHello || f.op == opInUse) {
-		if json.Unmarshal(f.value, &g) != nil {
+		if json.Unmarshal(f.value, &h) != nil {
 			err = fmt.Errorf("%w: hello is not valid JSON", errFrame)
 		}
 	}
-	g.locate(conn)
-	return g, f, err
+	h.locate(conn)
+	return h, f, err
 }
 
 // sanitize truncates and escapes untrusted text for use in errors and logs.
@@ -97,7 +94,7 @@ func sanitize(text string) string {
 	return quoted[1 : len(quoted)-1]
 }
 
-// inUseError returns the error for finding the server g at location.
-func (g hello) inUseError(location, localJob string) *InUseError {
-	return &InUseError{Location: location, LocalJob: localJob, Job: g.Job, Server: g.label(), Since: time.Unix(g.Since, 0)}
+// inUseError returns the error for finding the server h at location.
+func (h hello) inUseError(location, localJob string) *InUseError {
+	return &InUseError{Location: location, LocalJob: localJob, Job: h.Job, Server: h.label(), Since: time.Unix(h.Since, 0)}
 }

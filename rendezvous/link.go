@@ -86,7 +86,7 @@ func (l *link) send(frames ...frame) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, f := range frames {
-		l.unsent = append(append(f.appendHeader(l.unsent), f.key...), f.value...)
+		l.unsent = f.appendTo(l.unsent)
 	}
 	signal(l.wake)
 }

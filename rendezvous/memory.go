@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 )
 
 // Memory is an in-process [Store]. Ranks can share it directly, or each can use a [Memory.Client]
@@ -64,14 +66,14 @@ func (c *MemoryClient) ready(ctx context.Context, invalid error) error {
 		case <-c.ctx.Done():
 		case <-c.table.closed:
 		case <-ctx.Done():
-			return fmt.Errorf("%w (client is paused): %w", ErrUnreachable, contextError(ctx))
+			return fmt.Errorf("%w (client is paused): %w", ErrUnreachable, ctxerr.Of(ctx))
 		}
 	}
 	switch {
 	case c.ctx.Err() != nil:
 		return ErrClosed
 	case ctx.Err() != nil:
-		return fmt.Errorf("rendezvous: %w", contextError(ctx))
+		return fmt.Errorf("rendezvous: %w", ctxerr.Of(ctx))
 	case isDone(c.table.closed):
 		return errShutdown
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/env"
 	"github.com/ringo-ccl/ringo/internal/hostinfo"
 	"github.com/ringo-ccl/ringo/internal/launcher"
@@ -31,15 +32,9 @@ type Handle struct {
 	// Embedded reports whether the store runs inside a rank and therefore ends with it.
 	Embedded bool
 
-	localAddr netip.Addr     // see LocalAddr
-	server    *Server        // nil unless this process runs a TCP server
-	file      *publishedFile // nil except with directory rendezvous
-}
-
-// publishedFile identifies an address file by its directory and server ID.
-type publishedFile struct {
-	directory directory
-	server    string
+	localAddr netip.Addr // see LocalAddr
+	server    *Server    // nil unless this process runs a TCP server
+	directory *directory // holds the address file; nil unless the address is file://
 }
 
 // Open connects to the store at l.Store, first starting the server if this rank is to run it. Like
@@ -65,9 +60,9 @@ func (h *Handle) Close() error {
 	}
 	orphaned := c.server.exited()
 	errs := []error{c.Close()}
-	if h.file != nil && (h.server != nil || orphaned) {
+	if h.directory != nil && (h.server != nil || orphaned) {
 		// Clients remove the file on behalf of a server that has exited.
-		errs = append(errs, h.file.directory.remove(h.file.server))
+		errs = append(errs, h.directory.remove(c.server.Server))
 	}
 	if h.server != nil {
 		errs = append(errs, h.server.Close())
@@ -99,11 +94,8 @@ type opener struct {
 }
 
 func newOpener(l Launch, log *slog.Logger) *opener {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
 	client := ClientConfig{Token: l.Token, Job: l.Job, Name: fmt.Sprint("rank ", l.Rank)}
-	return &opener{Launch: l, log: log, client: client}
+	return &opener{Launch: l, log: cmp.Or(log, slog.New(slog.DiscardHandler)), client: client}
 }
 
 func (o *opener) open(ctx context.Context) (*Handle, error) {
@@ -182,10 +174,8 @@ func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) 
 		if conflict == nil || backoff == maxBackoff {
 			conflict = o.portConflict(ctx, listen, err)
 		}
-		select {
-		case <-time.After(backoff):
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w (%w)", conflict, contextError(ctx))
+		if sleep(ctx.Done(), backoff); ctx.Err() != nil {
+			return nil, fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
 		}
 		if time.Now().After(deadline) {
 			return nil, conflict
@@ -201,8 +191,7 @@ func (o *opener) portConflict(ctx context.Context, listen string, err error) err
 		endpoints = append(endpoints, endpoint{addr: a, token: o.Token})
 	}
 	if peer, err := probeServer(ctx, o.client, endpoints); err == nil {
-		host := hostname()
-		return fmt.Errorf("rendezvous: %w", peer.inUseError(fmt.Sprintf("port %s of host %s", port, host), o.Job))
+		return fmt.Errorf("rendezvous: %w", peer.inUseError(fmt.Sprintf("port %s of host %s", port, hostname()), o.Job))
 	}
 	return err
 }
@@ -275,12 +264,11 @@ func (o *opener) checkAddress(ctx context.Context, host, port string, server *Se
 		}
 		status = peer.label() + " serves a store there"
 	}
-	name := hostname()
 	addrs := localAddrs(port)
 	return netip.Addr{}, fmt.Errorf("rendezvous: %s cannot serve the store: %s is not an address of this host, %s (%s), and %s; "+
 		"start this rank on that host, set RINGO_STORE=tcp://%s on all ranks, "+
 		"or set RINGO_SERVE=true on this rank if the port is forwarded to it",
-		o.client.Name, net.JoinHostPort(host, port), name, strings.Join(addrs[:len(addrs)-1], ", "), status, addrs[0])
+		o.client.Name, net.JoinHostPort(host, port), hostname(), strings.Join(addrs[:len(addrs)-1], ", "), status, addrs[0])
 }
 
 // serveInDirectory serves a store on a free port and publishes its address in d.
@@ -290,12 +278,12 @@ func (o *opener) serveInDirectory(ctx context.Context, d directory) (*Handle, er
 		secret = nonce() + nonce()
 		token = []byte(secret)
 	}
-	l, err := listen(ctx, o.Launch, 1+cmp.Or(o.LocalSize, 1))
+	l, err := listen(ctx, o.Launch)
 	if err != nil {
 		return nil, fmt.Errorf("rendezvous: serve the store: %w", err)
 	}
 	server := ServeListener(l, o.config(token))
-	h := &Handle{Token: token, IsServer: true, Embedded: true, server: server, file: &publishedFile{d, server.hello.Server}}
+	h := &Handle{Token: token, IsServer: true, Embedded: true, server: server, directory: &d}
 	af := addressFile{hello: server.hello, Addrs: []string{server.Addr()}, Secret: secret}
 	if !o.SingleHost() {
 		_, port, _ := net.SplitHostPort(server.Addr())
@@ -329,7 +317,7 @@ func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile
 			peer, err := probeServer(ctx, o.client, existing.endpoints(o.Token))
 			if err == nil && peer.Server == old {
 				conflict = peer.inUseError("directory "+d.dir, o.Job)
-			} else if err != nil && isConflict(err) {
+			} else if isConflict(err) {
 				conflict = fmt.Errorf("directory %s is in use by another job: %w", d.dir, err)
 			}
 		}
@@ -340,10 +328,8 @@ func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile
 			}
 			conflict = err // raced with another server's publish or remove
 		}
-		select {
-		case <-time.After(backoff):
-		case <-ctx.Done():
-			return fmt.Errorf("%w (%w)", conflict, contextError(ctx))
+		if sleep(ctx.Done(), backoff); ctx.Err() != nil {
+			return fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
 		}
 		if time.Now().After(deadline) {
 			return conflict
@@ -366,17 +352,12 @@ func (o *opener) dialDirectory(ctx context.Context, d directory) (*Handle, error
 	if err != nil {
 		return nil, err
 	}
-	token := o.Token
-	if len(token) == 0 {
-		token = []byte(last.Secret)
-	}
-	return &Handle{Store: c, Token: token, Embedded: true, file: &publishedFile{d, last.Server}}, nil
+	return &Handle{Store: c, Token: last.token(o.Token), Embedded: true, directory: &d}, nil
 }
 
 // listen opens a store listener on a free port, on loopback for a single-host job. It searches
-// RINGO_PORTS from the top because transports search from the bottom. needed is the total number of
-// ports that this host requires.
-func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
+// RINGO_PORTS from the top because transports search from the bottom.
+func listen(ctx context.Context, l Launch) (net.Listener, error) {
 	if l.SingleHost() {
 		return connlimit.Listen(ctx, "127.0.0.1", 0, 0)
 	}
@@ -384,6 +365,7 @@ func listen(ctx context.Context, l Launch, needed int) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
+	needed := 1 + cmp.Or(l.LocalSize, 1) // the store and each local rank
 	if have := last - first + 1; last != 0 && have < needed {
 		return nil, fmt.Errorf("RINGO_PORTS has %d ports, but this host may need %d; "+
 			"widen the range or set RINGO_LOCAL_WORLD_SIZE", have, needed)

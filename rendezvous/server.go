@@ -1,9 +1,11 @@
 package rendezvous
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -30,34 +32,21 @@ type ServerConfig struct {
 	// Log receives a warning for each expired lease and rate-limited warnings for rejected
 	// connections. If Log is nil, nothing is logged.
 	Log *slog.Logger
-	// HandshakeTimeout limits the time a new connection has to authenticate. The default is 15 s.
-	HandshakeTimeout time.Duration
-	// MaxHandshakes limits concurrent handshakes. At the limit, the server evicts the oldest idle
-	// connection of the address with the most pending handshakes. The default is 1024.
-	MaxHandshakes int
 	// MaxClients limits the number of connected clients. The default is 16384.
 	MaxClients int
 
-	embedded    bool
-	logInterval time.Duration // between warnings about rejected connections
+	embedded         bool
+	handshakeTimeout time.Duration
+	maxHandshakes    int           // concurrent; see connlimit.Limiter
+	logInterval      time.Duration // between warnings about rejected connections
 }
 
 func (c ServerConfig) withDefaults() ServerConfig {
-	if c.Log == nil {
-		c.Log = slog.New(slog.DiscardHandler)
-	}
-	if c.HandshakeTimeout == 0 {
-		c.HandshakeTimeout = 15 * time.Second
-	}
-	if c.MaxHandshakes == 0 {
-		c.MaxHandshakes = 1024
-	}
-	if c.MaxClients == 0 {
-		c.MaxClients = 16384
-	}
-	if c.logInterval == 0 {
-		c.logInterval = 10 * time.Second
-	}
+	c.Log = cmp.Or(c.Log, slog.New(slog.DiscardHandler))
+	c.MaxClients = cmp.Or(c.MaxClients, 16384)
+	c.handshakeTimeout = cmp.Or(c.handshakeTimeout, handshakeTimeout)
+	c.maxHandshakes = cmp.Or(c.maxHandshakes, 1024)
+	c.logInterval = cmp.Or(c.logInterval, 10*time.Second)
 	return c
 }
 
@@ -103,7 +92,7 @@ func ServeListener(l net.Listener, config ServerConfig) *Server {
 	}
 	s.hello = newHello(config.Job, config.Name)
 	s.hello.Server, s.hello.Since, s.hello.Embedded = nonce(), time.Now().Unix(), config.embedded
-	s.limiter = connlimit.New(s.config.MaxHandshakes)
+	s.limiter = connlimit.New(s.config.maxHandshakes)
 	s.rejections = connlimit.RejectionLog{Interval: s.config.logInterval}
 	s.wg.Go(s.acceptLoop)
 	return s
@@ -183,11 +172,7 @@ func (s *Server) acceptLoop() {
 		}
 		s.config.Log.Warn("rendezvous store cannot accept connections; retrying",
 			"addr", s.Addr(), "reason", err, "backoff", backoff)
-		select {
-		case <-time.After(backoff): // usually out of file descriptors
-		case <-s.table.closed:
-			return
-		}
+		sleep(s.table.closed, backoff) // usually out of file descriptors
 		backoff = min(2*backoff, time.Second)
 	}
 }
@@ -220,14 +205,10 @@ func (s *Server) startConn(conn net.Conn) {
 func (s *Server) serve(pc *connlimit.PendingConn) {
 	conn := pc.Conn
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(s.config.HandshakeTimeout))
-	err := auth.Server(pc, protocol, s.config.Token)
-	var peer hello
-	if err == nil {
-		peer, err = s.readClientHello(conn)
-	}
+	conn.SetDeadline(time.Now().Add(s.config.handshakeTimeout))
+	peer, err := s.handshake(pc)
 	if pending := s.limiter.Done(pc, err == nil); err != nil {
-		if pending && !s.isClosing() {
+		if pending && !s.isClosing() && !isHangup(err) {
 			s.reject(conn, err)
 		}
 		return
@@ -245,16 +226,26 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 	session.run()
 }
 
-func (s *Server) readClientHello(conn net.Conn) (hello, error) {
-	peer, f, err := readHello(conn)
+// isHangup reports whether the peer closed the connection. That is normal during a handshake, because
+// a client dials all of the server's addresses and keeps only the first connection.
+func isHangup(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
+
+// handshake authenticates a client and returns its hello.
+func (s *Server) handshake(pc *connlimit.PendingConn) (hello, error) {
+	if err := auth.Server(pc, protocol, s.config.Token); err != nil {
+		return hello{}, err
+	}
+	peer, f, err := readHello(pc.Conn)
 	if err == nil && f.op != opHello {
 		err = fmt.Errorf("%w: got op %d, want hello", errFrame, f.op)
 	}
 	return peer, err
 }
 
-// admit registers a session. If the client is rejected, admit returns
-// the final frame to send to it.
+// admit registers a session. If the client is rejected, admit returns the final frame to send to it
+// and the reason, which is ErrClosed if it needs no warning.
 func (s *Server) admit(sess *session) (last frame, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,10 +260,8 @@ func (s *Server) admit(sess *session) (last frame, err error) {
 	switch peer := sess.client; {
 	case s.isClosing():
 		return frame{op: opClosed}, ErrClosed
-	case peer.Probe:
-		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, fmt.Errorf("identity probe from %s", peer.label())
-	case peer.Server != "" && peer.Server != s.hello.Server:
-		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, ErrClosed // a client of an earlier server
+	case peer.Probe, peer.Server != "" && peer.Server != s.hello.Server: // the latter is a client of an earlier server
+		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, ErrClosed
 	case peer.Job != s.config.Job && !s.config.AnyJob:
 		err := fmt.Errorf("%s belongs to %s, want %s", peer.label(), describeJob(peer.Job), describeJob(s.config.Job))
 		return frame{op: opInUse, value: s.hello.encode(sess.conn)}, err

@@ -89,12 +89,29 @@ func TestForeignProtocolsAreRejected(t *testing.T) {
 }
 
 func TestHandshakeTimeout(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{HandshakeTimeout: 10 * time.Millisecond})
+	s, lines := serveTest(t, ServerConfig{handshakeTimeout: 10 * time.Millisecond})
 	conn := dialRaw(t, s)
 	if answer, _ := io.ReadAll(conn); len(answer) > 0 {
 		t.Errorf("the server answered %q", answer)
 	}
 	lines.next(t, "refused", conn.LocalAddr().String(), "timeout")
+}
+
+func TestAbandonedHandshakesAndProbesAreNotLogged(t *testing.T) {
+	s, lines := serveTest(t, ServerConfig{})
+	for _, authenticate := range []bool{false, true} {
+		conn := dialRaw(t, s)
+		if authenticate {
+			require.NoError(t, auth.Client(conn, protocol, nil))
+		}
+		require.NoError(t, conn.(*net.TCPConn).CloseWrite())
+		_, err := io.ReadAll(conn)
+		require.NoError(t, err)
+	}
+	prober := storeDialer{probe: true}
+	assert.Equal(t, s.hello.Server, prober.try(t.Context(), endpoint{addr: s.Addr()}).server.Server)
+	require.NoError(t, s.Close())
+	assert.Empty(t, lines)
 }
 
 func TestWrongToken(t *testing.T) {
@@ -119,7 +136,7 @@ func TestVersionMismatch(t *testing.T) {
 
 // A client must be able to connect while idle connections saturate the handshake limit.
 func TestIdleHandshakesAreEvicted(t *testing.T) {
-	s, lines := serveTest(t, ServerConfig{MaxHandshakes: 4, HandshakeTimeout: time.Minute})
+	s, lines := serveTest(t, ServerConfig{maxHandshakes: 4, handshakeTimeout: time.Minute})
 	var held []net.Conn
 	for range 4 {
 		held = append(held, dialRaw(t, s))

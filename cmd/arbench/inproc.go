@@ -31,7 +31,7 @@ func runGoroutines(ctx context.Context, o *options) int {
 			c.Drivers = []transport.Driver{network}
 			err := runRank(running, o, rank, c)
 			if err != nil {
-				client.Crash() // the disconnect event aborts the other ranks' collectives
+				client.Crash() // ending its lease aborts the other ranks' collectives
 			}
 			if cli.StatusOf(err) == cli.Usage {
 				stop() // this rank did not join, and the others would wait for it

@@ -14,6 +14,7 @@ var allowedImports = map[string][]string{
 	"internal/archtest":  {},
 	"internal/auth":      {},
 	"internal/connlimit": {},
+	"internal/ctxerr":    {},
 	"internal/hostinfo":  {},
 	"internal/hostlist":  {},
 	"internal/env":       {},
@@ -31,11 +32,12 @@ var allowedImports = map[string][]string{
 	"internal/locality": {"placement"},
 
 	// Reduction, rendezvous and transports.
-	"reduce":                    {"mem"},
-	"reduce/_asm":               {},
-	"internal/reducetest":       {"mem", "reduce", "internal/testenv"},
-	"internal/launcher":         {"internal/hostinfo", "internal/hostlist"},
-	"rendezvous":                {"internal/auth", "internal/connlimit", "internal/env", "internal/hostinfo", "internal/launcher"},
+	"reduce":              {"mem"},
+	"reduce/_asm":         {},
+	"internal/reducetest": {"mem", "reduce", "internal/testenv"},
+	"internal/launcher":   {"internal/hostinfo", "internal/hostlist"},
+	"rendezvous": {"internal/auth", "internal/connlimit", "internal/ctxerr", "internal/env",
+		"internal/hostinfo", "internal/launcher"},
 	"rendezvous/etcd":           {"rendezvous", "internal/runclock"},
 	"rendezvous/rendezvoustest": {"rendezvous", "internal/leak"},
 	"transport":                 {"mem"},
@@ -51,7 +53,7 @@ var allowedImports = map[string][]string{
 	"cuda":               {"mem", "reduce", "transport"},
 
 	// Execution engine and main API.
-	"internal/membership":       {"rendezvous", "internal/hostinfo"},
+	"internal/membership":       {"rendezvous", "internal/ctxerr", "internal/hostinfo"},
 	"internal/engine/trace":     {},
 	"internal/engine/job":       {"internal/wire", "mem", "internal/schedule", "internal/program", "reduce", "transport"},
 	"internal/engine/staging":   {"mem", "reduce", "transport", "internal/engine/job", "internal/engine/trace"},

@@ -111,7 +111,8 @@ func (e environment) detect() (*detection, []detection, error) {
 	}
 	detections, err := e.detections()
 	if explicit.rank.name != "" && explicit.worldSize.name != "" {
-		return &explicit, agreeing(explicit, detections), explicit.check()
+		agreeing := slices.DeleteFunc(detections, func(c detection) bool { return !explicit.agrees(c) })
+		return &explicit, agreeing, explicit.check()
 	}
 	if err != nil {
 		return nil, nil, err
@@ -152,17 +153,6 @@ func (e environment) explicitRank() (explicit detection, err error) {
 		return explicit, errors.New("only one of RINGO_LOCAL_RANK and RINGO_LOCAL_WORLD_SIZE is set; set both or neither")
 	}
 	return explicit, nil
-}
-
-// agreeing returns the detections that agree with explicit.
-func agreeing(explicit detection, detections []detection) []detection {
-	var same []detection
-	for _, c := range detections {
-		if explicit.agrees(c) {
-			same = append(same, c)
-		}
-	}
-	return same
 }
 
 // checkIncomplete returns an error for a lone RINGO_RANK or RINGO_WORLD_SIZE.

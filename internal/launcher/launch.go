@@ -42,7 +42,7 @@ func (l Launch) SingleHost() bool {
 	return l.WorldSize == 1 || l.WorldSize > 0 && l.LocalSize == l.WorldSize
 }
 
-// OwnsStore reports whether this rank runs the store server, for either kind of address.
+// OwnsStore reports whether this rank runs the store server, for a tcp:// or file:// address.
 func (l Launch) OwnsStore() bool {
 	a, err := ParseAddress(l.Store)
 	return err == nil && (a.Dir != "" && l.Rank == 0 || a.HostPort != "" && !a.Standalone && l.Serve)

@@ -55,20 +55,19 @@ func (m *machine) coordinate(timers timers) *txn {
 	if m.all.coordinator.value != m.self.ID {
 		return nil
 	}
-	var tx *txn
 	switch t := m.all.tally(); {
 	case timers.patient && len(t.missing) > 0:
 	case t.abandoned():
-		tx = t.fence(t.form(m.lease))
+		return t.fence(t.form(m.lease))
 	case t.record.value.Rank(m.self.ID) >= 0:
 		for _, rule := range []func() *txn{t.completeGather, t.detectFailure, t.completeAgree, t.commit} {
-			if tx = rule(); tx != nil {
+			if tx := rule(); tx != nil {
 				return t.fence(tx)
 			}
 		}
-		tx = t.fence(t.summarize(timers.deferSummary))
+		return t.fence(t.summarize(timers.deferSummary))
 	}
-	return tx
+	return nil
 }
 
 // fence makes tx fail if the coordinator has itself lost its lease. tx may be nil.

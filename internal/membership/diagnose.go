@@ -12,20 +12,12 @@ import (
 // diagnosisTimeout limits optional store calls after an operation has already failed or finished.
 const diagnosisTimeout = time.Second
 
-// causeError prints as a context's cause and wraps both the cause and the context's error.
-type causeError struct{ cause, err error }
-
-func (e *causeError) Error() string   { return e.cause.Error() }
-func (e *causeError) Unwrap() []error { return []error{e.cause, e.err} }
-
-func contextError(ctx context.Context) error { return &causeError{context.Cause(ctx), ctx.Err()} }
-
 // diagnose adds to a timeout the ranks that this node was waiting for. It returns other errors unchanged.
 func (n *Node) diagnose(ctx context.Context, err error, arrived func(*presence) bool) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	if acceptErr := n.handle.AcceptError(); acceptErr != nil {
+	if acceptErr := n.store.AcceptError(); acceptErr != nil {
 		err = fmt.Errorf("%w: the store server in this process cannot accept connections: %w", err, acceptErr)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), diagnosisTimeout)
@@ -90,8 +82,8 @@ type progressReporter struct {
 	next  time.Duration // when to log again
 }
 
-// report returns an error if another process has held this one's slot for longer than a lease of a
-// crashed process can last.
+// report logs at doubling intervals. It returns an error if another process has held this one's slot
+// for longer than the lease of a crashed process can last.
 func (r *progressReporter) report() error {
 	n, waited := r.n, time.Since(r.start)
 	n.mu.Lock()
@@ -112,7 +104,7 @@ func (r *progressReporter) report() error {
 	case !m.all.loaded || len(missing) == 0:
 	case t.abandoned():
 		n.log.Info("waiting for ranks: "+rendezvous.FormatMissing(size, missing), "for", waited)
-	case m.current.ID != 0 && waited > 0:
+	case m.current.ID != 0:
 		n.log.Warn("waiting for ranks to call Shrink or Grow, or for their leases to expire", "ranks", missing, "for", waited)
 	}
 	return nil

@@ -33,10 +33,11 @@ func (n *Node) Next(ctx context.Context, vote *Vote) (*Generation, error) {
 		return ok, err
 	}
 	progress := progressReporter{n: n, start: time.Now()}
-	for interval := 250 * time.Millisecond; ; interval = 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond {
-		slice, cancel := context.WithTimeout(ctx, interval)
-		err := n.wait(slice, advance)
-		if err != nil && slice.Err() != nil && ctx.Err() == nil {
+	interval := 2*time.Second + time.Duration(n.m.self.WorldSize)*10*time.Millisecond // exceeds a normal start-up
+	for {
+		untilReport, cancel := context.WithTimeout(ctx, interval)
+		err := n.wait(untilReport, advance)
+		if err != nil && untilReport.Err() != nil && ctx.Err() == nil {
 			err = progress.report()
 		}
 		cancel()
@@ -160,7 +161,7 @@ func (g *Generation) State() State {
 }
 
 // Store returns the store that holds the record.
-func (g *Generation) Store() *rendezvous.Handle { return g.node.handle }
+func (g *Generation) Store() *rendezvous.Handle { return g.node.store }
 
 // Post replaces the notice last, unless another member has already done so.
 func (g *Generation) Post(ctx context.Context, topic Topic, last Notice, text string) error {

@@ -56,7 +56,7 @@ func (m *machine) upToDate() bool { return m.public.record.value.ID == m.current
 
 func (m *machine) evicted() bool { return !m.upToDate() && m.current.ID != 0 && m.rank() < 0 }
 
-// finished reports whether the participant has no more part in the lineage.
+// finished reports whether the participant has left, withdrawn its join request or been evicted.
 func (m *machine) finished() bool { return m.left || m.evicted() || m.leaving != nil && m.rank() < 0 }
 
 func (m *machine) coordinating() bool { return m.public.coordinator.value == m.self.ID }
@@ -111,7 +111,7 @@ func (m *machine) shouldClaim(t timers) bool {
 // applied records that the store has acknowledged t.
 func (m *machine) applied(t *txn) {
 	m.left = m.left || strings.HasPrefix(t.key(), leftPrefix)
-	m.tookOver = m.tookOver || t.key() == coordinatorKey // or ranks that exclude each other would never stop
+	m.tookOver = m.tookOver || t.key() == coordinatorKey // once per vote, or mutually excluding ranks would livelock
 }
 
 // setLease moves the participant's presence to a new lease.

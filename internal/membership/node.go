@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/hostinfo"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -69,7 +70,7 @@ func Open(ctx context.Context, c Config) (*Node, error) {
 	host, _ := os.Hostname()
 	n := newNode(s, c.PeerTimeout, c.Log, Member{
 		ID: rand.Text()[:16], Slot: c.Launch.Rank, WorldSize: c.Launch.WorldSize, LaunchRank: c.Launch.Rank,
-		Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), PIDNamespace: hostinfo.PIDNamespace(), HostsStore: s.handle.IsServer,
+		Host: cmp.Or(host, "unknown host"), PID: os.Getpid(), PIDNamespace: hostinfo.PIDNamespace(), HostsStore: s.store.IsServer,
 	})
 	if displaced := s.addRoot(n, c.Name); displaced != nil {
 		displaced.Leave(0)
@@ -103,7 +104,7 @@ func (n *Node) start() {
 	n.spawn(func() error { return n.watch(n.ctx, &n.m.own, presencePrefix+n.m.self.ID) })
 	n.spawn(n.keepLease)
 	n.spawn(n.drive)
-	n.spawn(n.patrol)
+	n.spawn(n.checkLiveness)
 }
 
 // spawn runs a task whose failure stops the node. The loss of the store is left to the watch of the
@@ -134,10 +135,6 @@ func (n *Node) update(f func()) {
 	f()
 	close(n.changed)
 	n.changed = make(chan struct{})
-	n.poke()
-}
-
-func (n *Node) poke() {
 	select {
 	case n.wake <- struct{}{}:
 	default:
@@ -158,7 +155,7 @@ func (n *Node) wait(ctx context.Context, done func() (bool, error)) error {
 			return err
 		}
 		if ctx.Err() != nil {
-			return contextError(ctx)
+			return ctxerr.Of(ctx)
 		}
 		select {
 		case <-changed:
@@ -167,13 +164,13 @@ func (n *Node) wait(ctx context.Context, done func() (bool, error)) error {
 	}
 }
 
-// lost returns the reason why waiting for the store is pointless, or nil. Members give up on an
-// embedded store when they would give up on the rank that runs it.
+// lost returns the error that ends all waits for the store, or nil. An embedded store counts as lost
+// after the peer timeout, like the rank that runs it.
 func (n *Node) lost() error {
 	switch {
 	case n.err != nil:
 		return fmt.Errorf("%w: %w", n.err, ErrStoreLost)
-	case n.unreachable != nil && n.handle.Embedded && n.m.current.ID != 0:
+	case n.unreachable != nil && n.store.Embedded && n.m.current.ID != 0:
 		return fmt.Errorf("%w: %w", n.unreachable, ErrStoreLost)
 	case n.m.left:
 		return errLeft
@@ -323,6 +320,7 @@ func earliest(now time.Time, times ...time.Time) <-chan time.Time {
 	return time.After(first.Sub(now))
 }
 
+// submit executes a transaction of the state machine and reports its success to it.
 func (n *Node) submit(t *txn) error {
 	if t.key() == abortKey {
 		// A host that can send but not receive would accuse its healthy peers. A read stops it here.
@@ -337,7 +335,7 @@ func (n *Node) submit(t *txn) error {
 		left := n.m.left
 		n.mu.Unlock()
 		if left {
-			n.update(func() {})
+			n.update(func() {}) // wakes Leave
 		}
 		if t.key() == recordKey {
 			n.tasks.Go(func() { n.sweepChildren(n.ctx) })
@@ -369,10 +367,10 @@ func (n *Node) noteOutage(now time.Time) {
 	}
 }
 
-// patrol notices outages and revokes the leases of members whose processes have exited on this host.
+// checkLiveness notices outages and revokes the leases of members whose processes have exited on this host.
 // Each member checks its local successors up to the first live one.
-func (n *Node) patrol() error {
-	ticker := time.NewTicker(n.patrolInterval(n.m.self.WorldSize))
+func (n *Node) checkLiveness() error {
+	ticker := time.NewTicker(n.livenessInterval(n.m.self.WorldSize))
 	defer ticker.Stop()
 	var record uint64
 	var successors []*Member
@@ -382,14 +380,14 @@ func (n *Node) patrol() error {
 		case <-n.ctx.Done():
 			return nil
 		}
-		connected := n.handle.Connected()
+		connected := n.store.Connected()
 		n.mu.Lock()
 		if n.noteOutage(time.Now()); connected {
 			n.lastAlive = time.Now()
 		}
 		if r := &n.m.public.record.value; r.ID != record && (n.m.rank() >= 0 || n.m.coordinating()) {
 			record, successors = r.ID, localSuccessors(r, &n.m.self)
-			ticker.Reset(n.patrolInterval(len(successors)))
+			ticker.Reset(n.livenessInterval(len(successors)))
 		}
 		n.mu.Unlock()
 		for ; len(successors) > 0 && hostinfo.Exited(successors[0].PID); successors = successors[1:] {
@@ -404,8 +402,8 @@ func (n *Node) patrol() error {
 	}
 }
 
-// patrolInterval grows with the number of processes that may share this host, to limit its wakeups.
-func (n *Node) patrolInterval(processes int) time.Duration {
+// livenessInterval grows with the number of processes that may share this host, to limit its wakeups.
+func (n *Node) livenessInterval(processes int) time.Duration {
 	interval := max(250*time.Millisecond, time.Duration(processes)*10*time.Millisecond)
 	return max(min(interval, n.ttl/4), time.Millisecond)
 }

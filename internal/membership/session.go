@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"sync"
 
+	"github.com/ringo-ccl/ringo/internal/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -14,9 +15,8 @@ import (
 // until the last of them closes.
 type session struct {
 	key     sessionKey
-	opening chan struct{} // a lock that guards store and handle until they are set
-	store   rendezvous.Store
-	handle  *rendezvous.Handle // store, wrapped if it is not a Handle
+	opening chan struct{} // a lock that guards store and owned until they are set
+	store   *rendezvous.Handle
 	owned   bool
 
 	// Guarded by sessions.
@@ -70,18 +70,17 @@ func (s *session) open(ctx context.Context, c *Config) (err error) {
 	case s.opening <- struct{}{}:
 		defer func() { <-s.opening }()
 	case <-ctx.Done():
-		return contextError(ctx)
+		return ctxerr.Of(ctx)
 	}
 	switch h, isHandle := c.Store.(*rendezvous.Handle); {
 	case s.store != nil:
 	case isHandle:
-		s.store, s.handle = h, h
+		s.store = h
 	case c.Store != nil:
-		s.store, s.handle = c.Store, &rendezvous.Handle{Store: c.Store}
+		s.store = &rendezvous.Handle{Store: c.Store}
 	default:
-		if s.handle, err = rendezvous.Open(ctx, c.Launch, c.Log); err == nil {
-			s.store, s.owned = s.handle, true
-		}
+		s.store, err = rendezvous.Open(ctx, c.Launch, c.Log)
+		s.owned = err == nil
 	}
 	return err
 }
@@ -101,7 +100,7 @@ func (s *session) release() error {
 	}
 	sessions.Unlock()
 	if last && s.owned {
-		return s.handle.Close()
+		return s.store.Close()
 	}
 	return nil
 }
@@ -116,7 +115,7 @@ func (s *session) retire() {
 }
 
 // addRoot assigns n the first lineage of the given name in which this process does not already hold
-// its slot. An aborted node gives up its place; addRoot returns it, and the caller makes it leave.
+// its slot. n may replace an aborted node, which addRoot returns so that the caller can call Leave.
 func (s *session) addRoot(n *Node, name string) (displaced *Node) {
 	h := fnv.New32a() // the name may be long or contain slashes
 	h.Write([]byte(name))

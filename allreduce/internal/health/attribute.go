@@ -12,7 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Attribute converts err to a errs.RankError that names the rank most likely responsible.
+// Attribute converts err to an errs.RankError that names the rank most likely responsible.
 func (m *Monitor) Attribute(err error) *errs.RankError {
 	var rankErr *errs.RankError
 	if errors.As(err, &rankErr) {

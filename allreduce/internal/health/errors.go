@@ -37,7 +37,7 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
 
-// encodedError is the JSON form of a errs.RankError.
+// encodedError is the JSON form of an errs.RankError.
 type encodedError struct {
 	Rank              int
 	Host, Op          string

@@ -14,7 +14,6 @@ import (
 func (m *Monitor) CheckFingerprint(peer int, own, received []byte) error {
 	theirs, err := wire.ParseFingerprint(received)
 	if err != nil {
-		err = fmt.Errorf("%w: %w", transport.ErrProtocol, err)
 		return m.Blame(peer, fmt.Errorf("%w: %w", transport.ErrProtocol, err))
 	}
 	mine, err := wire.ParseFingerprint(own)
