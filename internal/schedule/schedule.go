@@ -58,14 +58,14 @@ type Scratch struct {
 }
 
 // Scratch returns the scratch space of a reduction.
-func (r *Schedule) Scratch() Scratch {
+func (sch *Schedule) Scratch() Scratch {
 	switch {
-	case r.scratch != nil:
-		return r.scratch(&r.Shape)
-	case r.partial:
-		return Scratch{Chunks: min(r.Chunks, 2)}
+	case sch.scratch != nil:
+		return sch.scratch(&sch.Shape)
+	case sch.partial:
+		return Scratch{Chunks: min(sch.Chunks, 2)}
 	}
-	return Scratch{Peers: r.Ranks}
+	return Scratch{Peers: sch.Ranks}
 }
 
 // Hash returns a hash of the algorithm, its version and all parameters that determine the plan.
