@@ -95,14 +95,14 @@ test-membership: ## simulate 100,000 fault schedules of the membership protocol,
 
 .PHONY: test-etcd
 test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
-	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
-	AR_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/arbench
+	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
+	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/arbench
 
 .PHONY: test-torchrun
 test-torchrun: export PATH := $(PATH):$(TOOLS)/pytorch/bin
 test-torchrun: ## test worker restarts under torchrun (if it is missing, installs PyTorch with micromamba)
 	command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
-	AR_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/e2e/torchrun
+	RINGO_TEST_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/e2e/torchrun
 
 .PHONY: placement
 placement: ## measure the effect of placement hints for docs/PLACEMENT.md (needs the same as test-field; 12 min)
@@ -215,10 +215,10 @@ bench: ## run the microbenchmarks and compare the reduction kernels with C
 .PHONY: scale
 scale: build ## plot scaling from 2 to 1,024 local processes and up to 16,384 simulated ranks (5 min)
 	@mkdir -p out
-	cd bench && $(GO) build -o ../out/scale ./scale && $(GO) test ./scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/law.csv
+	cd bench && $(GO) build -o ../out/scale ./scale && $(GO) test ./scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/cost-model.csv
 	for n in 2 4 8 16 32 64 128 256 512 1024; do bin/arbench exec -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
 	out/scale -plot docs/img/ranks.svg <out/ranks.csv
-	out/scale -plot docs/img/law.svg -y seconds <out/law.csv
+	out/scale -plot docs/img/cost-model.svg -y seconds <out/cost-model.csv
 
 .PHONY: peers
 peers: ## install Open MPI, MPICH and Gloo and build their benchmarks; MPI="PREFIX ..." uses other MPI installations

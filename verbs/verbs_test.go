@@ -18,7 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// TestConformance is skipped without an RDMA device, unless AR_REQUIRE=rdma is set.
+// TestConformance is skipped without an RDMA device, unless RINGO_TEST_REQUIRE=rdma is set.
 func TestConformance(t *testing.T) {
 	d := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{Listen: "127.0.0.1"})})
 	testenv.Need(t, "rdma", func() error {

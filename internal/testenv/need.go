@@ -6,22 +6,22 @@ import (
 	"testing"
 )
 
-// Need skips t if probe returns an error. If AR_REQUIRE lists capability, it fails t instead.
+// Need skips t if probe returns an error. If RINGO_TEST_REQUIRE lists capability, it fails t instead.
 func Need(t testing.TB, capability string, probe func() error) {
 	t.Helper()
 	err := probe()
 	switch {
 	case err == nil:
 	case Required(capability):
-		t.Fatalf("%s is required by AR_REQUIRE: %v", capability, err)
+		t.Fatalf("%s is required by RINGO_TEST_REQUIRE: %v", capability, err)
 	default:
 		t.Skipf("needs %s: %v", capability, err)
 	}
 }
 
-// Required reports whether AR_REQUIRE lists capability.
+// Required reports whether RINGO_TEST_REQUIRE lists capability.
 func Required(capability string) bool {
-	for name := range strings.SplitSeq(os.Getenv("AR_REQUIRE"), ",") {
+	for name := range strings.SplitSeq(os.Getenv("RINGO_TEST_REQUIRE"), ",") {
 		if strings.TrimSpace(name) == capability {
 			return true
 		}

@@ -31,11 +31,11 @@ func TestNeed(t *testing.T) {
 		{"rdma", nil, ""},
 		{"", missing, "skip: needs rdma: no such device"},
 		{"cuda,rdmax", missing, "skip: needs rdma: no such device"},
-		{"cuda, rdma", missing, "fail: rdma is required by AR_REQUIRE: no such device"},
+		{"cuda, rdma", missing, "fail: rdma is required by RINGO_TEST_REQUIRE: no such device"},
 	} {
-		t.Setenv("AR_REQUIRE", c.require)
+		t.Setenv("RINGO_TEST_REQUIRE", c.require)
 		tb := &fakeTB{TB: t}
 		testenv.Need(tb, "rdma", func() error { return c.probe })
-		assert.Equal(t, c.want, tb.outcome, "AR_REQUIRE=%q, probe %v", c.require, c.probe)
+		assert.Equal(t, c.want, tb.outcome, "RINGO_TEST_REQUIRE=%q, probe %v", c.require, c.probe)
 	}
 }

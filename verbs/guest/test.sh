@@ -28,8 +28,8 @@ expect_failure() { # PID PATTERN: arbench must fail, print PATTERN and leave no 
   [ -z "$(pidof arbench)" ]
 }
 arbench devices
-AR_REQUIRE=rdma,dmabuf LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
-AR_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
+RINGO_TEST_REQUIRE=rdma,dmabuf LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
+RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
   -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts)/verbs"
 for np in 2 3 4; do measure -np $np -b 4 -e 1M -f 64; done
 echo "-- every collective, type and operator"
