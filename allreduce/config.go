@@ -27,8 +27,9 @@ import (
 const Version = "0.1.0"
 
 // PoolLimit is the size limit in bytes of a group's pool of pinned staging memory. Together with the
-// buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for calls on host
-// buffers, regardless of the message size and the world size.
+// buffers in shared memory, a rank uses at most 64 MiB of scratch memory per group for collectives on
+// host buffers, regardless of the message size and the world size. docs/ARCHITECTURE.md lists the
+// exceptions.
 const PoolLimit = 48 << 20
 
 // Config configures [Join]. The zero value takes the rank, the world size and the store from the
@@ -78,7 +79,8 @@ type Config struct {
 	JoinTimeout time.Duration
 	// OpTimeout limits each operation. When it expires, the group is aborted with an error that
 	// names the straggler. Failed ranks are detected without it. The default is RINGO_OP_TIMEOUT
-	// or no limit. A negative value means no limit.
+	// or no limit. A negative value means no limit. For sends and receives, it limits the time
+	// during which some are pending and no operation completes.
 	OpTimeout time.Duration
 	// PeerTimeout is how long a rank may be frozen or unreachable before it counts as failed. All
 	// failure-detection intervals derive from it, so raise it to use a debugger. The default is

@@ -23,6 +23,9 @@
 //	work, err := g.Start(ctx, request) // asynchronous; then work.Wait
 //	p, err := g.Prepare(request)       // persistent; then p.Run or p.Start, repeatedly
 //
+// The collectives of a group run one at a time, in call order. Sends and receives are ordered only per
+// peer and direction, so wait for a started collective before sending its result.
+//
 // # Element types
 //
 // The built-in operators accept the types in [reduce.Number], including named types such as

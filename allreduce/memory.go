@@ -46,7 +46,7 @@ const maxAlloc = math.MaxInt / 2
 // Recv, or a blocking call on a group other than g, is not detected and must have returned.
 //
 // g may be any group, open or closed; pass the one that used x last. Free waits for a running
-// operation of g and deregisters the memory from it. Other open groups that used x keep its pages
+// collective of g and deregisters the memory from it. Other open groups that used x keep its pages
 // until their next collective or Close.
 func Free[T any](g *Group, x []T) error {
 	if cap(x) == 0 {

@@ -45,6 +45,8 @@ func (g *Group) Start(ctx context.Context, r Request) (*Work, error) {
 
 // Wait waits for the operation to complete and returns its error. If ctx is done first, Wait returns
 // the context's cause and the operation continues. Wait may be called more than once.
+//
+// Wait may run the collective, and those queued before it, on the calling goroutine.
 func (w *Work) Wait(ctx context.Context) error {
 	if w.transfer != nil {
 		return w.transfer.Wait(ctx)
@@ -105,7 +107,8 @@ func (w *Work) Done() <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if w.done == nil {
-		if w.done = make(chan struct{}); w.complete.Load() {
+		w.done = make(chan struct{})
+		if w.complete.Load() {
 			close(w.done)
 		}
 		q.startWorker()
@@ -178,8 +181,8 @@ func (g *Group) enqueue(ctx context.Context, r *Request) *Work {
 }
 
 // runNext runs the oldest queued work and reports whether it did. The caller holds g.mu, which runNext
-// releases. A caller that waits for the work awaited runs nothing beyond it, and nothing that would keep
-// it from returning when ctxDone is closed. The worker passes nil.
+// releases. It runs nothing once awaited has completed. If ctxDone is not nil, it runs only work whose
+// context has that channel, so that the caller can return when it is closed. The worker passes nil for both.
 func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) bool {
 	q := &g.queue
 	q.mu.Lock()
@@ -210,8 +213,11 @@ func (g *Group) runNext(awaited *Work, ctxDone <-chan struct{}) bool {
 // drainQueue is the worker goroutine. It runs queued work until there is none.
 func (g *Group) drainQueue() {
 	defer g.queue.worker.Done()
-	for more := true; more; more = g.runNext(nil, nil) {
+	for {
 		g.mu.Lock()
+		if !g.runNext(nil, nil) {
+			return
+		}
 	}
 }
 
@@ -239,10 +245,12 @@ func (q *queue) startWorker() {
 	}
 }
 
+// onTimer starts the worker, unless the only queued work is already running.
 func (q *queue) onTimer() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.timerSet = false; !q.running || q.head.next != nil {
+	q.timerSet = false
+	if !q.running || q.head.next != nil {
 		q.startWorker()
 	}
 }
@@ -254,7 +262,8 @@ func (q *queue) remove(w *Work, err error) {
 	for *link != w {
 		previous, link = *link, &(*link).next
 	}
-	if *link, w.next = w.next, nil; q.tail == w {
+	*link, w.next = w.next, nil
+	if q.tail == w {
 		q.tail = previous
 	}
 	if q.head == nil {
@@ -282,7 +291,8 @@ func (q *queue) contains(p *Persistent) bool {
 // close rejects new work and waits for the worker, which fails the remaining work.
 func (q *queue) close() {
 	q.mu.Lock()
-	if q.closed = true; q.timer != nil {
+	q.closed = true
+	if q.timer != nil {
 		q.timer.Stop()
 	}
 	q.startWorker()

@@ -271,7 +271,7 @@ func (g *Group) prepare(r Request) (_ *Persistent, err error) {
 func (p *Persistent) Run(ctx context.Context) error { return p.g.do(ctx, &p.request) }
 
 // Start queues the request and returns immediately, like [Group.Start]. To avoid allocating, p
-// reuses a Work whose Wait has returned the result, so do not use it after running p again.
+// reuses a Work whose Wait has returned the result, so do not use that Work after running p again.
 func (p *Persistent) Start(ctx context.Context) (*Work, error) {
 	if p.request.isP2P() {
 		return p.g.startP2P(ctx, &p.request)
@@ -290,7 +290,7 @@ func (p *Persistent) checkOpen() error {
 }
 
 // Close releases the registrations of p. It returns [ErrInvalid] if p was started and has not
-// completed, and otherwise waits for a running operation. Closing p again has no effect.
+// completed, and otherwise waits for a running collective. Closing p again has no effect.
 func (p *Persistent) Close() error {
 	if p.transfers.Load() > 0 || p.g.queue.contains(p) {
 		return errs.Invalidf("close persistent %s: a started run has not completed; wait for it first", p.request.name())

@@ -108,11 +108,15 @@ func (f *feeder) drain() {
 	f.drained++
 }
 
+// copyWindow calls transfer for window w of every chunk, unless the buffers are used in place.
 func (f *feeder) copyWindow(w int, transfer func(dst *Job, to int, src *Job, from, n int), dst, src *Job) {
+	if dst == src {
+		return
+	}
 	p := &f.partition
 	size := subChunksPerWindow * p.subChunkSize
 	for c := range p.Chunks {
-		if n := min(size, p.Len(c)-w*size); n > 0 && dst != src {
+		if n := min(size, p.Len(c)-w*size); n > 0 {
 			first := (p.Offset(c) + w*size) / p.Elem
 			transfer(dst, first, src, first, n/p.Elem)
 		}

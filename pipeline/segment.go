@@ -113,6 +113,7 @@ func copyResult(j *Job, to int, k *Job, from, n int) {
 	}
 }
 
+// elements returns n elements of b, a buffer of j, starting at index first.
 func elements(j *Job, b *job.Buffer, first, n int) []byte {
 	return b.Bytes(first*j.Layout.Elem, n*j.Layout.Elem)
 }

@@ -49,8 +49,8 @@ func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
 			nics[rank] = host
 		}
 	}
-	// Assume that an unmeasured uplink is as fast as one NIC. If it is faster, an algorithm that
-	// spares it loses little; if it is oversubscribed, any other loses a lot.
+	// Assume that an unmeasured uplink is as fast as one NIC. Underestimating an uplink costs
+	// little, while overestimating an oversubscribed one selects a much slower algorithm.
 	for _, domains := range append([]Uplink{nics}, q.Uplinks...) {
 		n.levels = append(n.levels, level{domains, n.link.PSPerByte})
 	}
@@ -125,7 +125,10 @@ func (l load) bytes(q *Query, level int) int64 {
 }
 
 func (n *Network) load(q *Query, algorithm string) load {
-	k := loadKey{q.Collective, algorithm, q.Root, algorithm == Flat && q.usesBruck(), 1, 1}
+	k := loadKey{
+		collective: q.Collective, algorithm: algorithm, root: q.Root,
+		bruck: algorithm == Flat && q.usesBruck(), partialWidth: 1, finalWidth: 1,
+	}
 	if q.widens(algorithm) {
 		k.partialWidth = int64(q.PartialBytes / q.Bytes)
 		if (algorithm == Hierarchical || algorithm == HierarchicalOrdered) && len(n.hosts) < n.ranks {
@@ -138,7 +141,10 @@ func (n *Network) load(q *Query, algorithm string) load {
 	}
 	for _, level := range n.levels {
 		domains := slices.Max(level.domains) + 1
-		c := counter{k, n.Shape(algorithm, k.root), level.domains, make([]int64, domains), make([]int64, domains)}
+		c := counter{
+			loadKey: k, shape: n.Shape(algorithm, k.root), domains: level.domains,
+			out: make([]int64, domains), in: make([]int64, domains),
+		}
 		l.chunks = int64(c.count())
 		l.busiest = append(l.busiest, max(slices.Max(c.out), slices.Max(c.in)))
 	}

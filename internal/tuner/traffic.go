@@ -32,7 +32,8 @@ func (c *counter) count() (chunks int) {
 	ranks := c.shape.Ranks
 	switch {
 	case c.bruck:
-		if c.plan(schedule.AllGather, "bruck"); c.collective != schedule.AllGather {
+		c.plan(schedule.AllGather, "bruck")
+		if c.collective != schedule.AllGather {
 			return 1 // each block of the allgather is a whole input
 		}
 	case c.collective.HasPairBlocks():
@@ -115,7 +116,8 @@ func (c *counter) hostRing() (chunks int) {
 			chunks = ranks
 			c.send(host[0], next[0], 0, ranks-len(next))
 		default:
-			if chunks = 1; !slices.Contains(next, c.root) {
+			chunks = 1
+			if !slices.Contains(next, c.root) {
 				c.send(host[0], next[0], 0, 1)
 			}
 		}

@@ -63,7 +63,7 @@ func (l *link) CancelSend() {
 }
 
 // takeOffer copies the next part of the message offered in s to b. If that fails, it declines the
-// offer. The cause then either does not affect fragments or recurs on the rank that it concerns.
+// offer. The sender then uses fragments, and an invalid buffer faults again on the rank that owns it.
 func (l *link) takeOffer(s *slot, b []byte) stream.Progress {
 	rx, o := &l.rx, *offerOf(s)
 	part := b[rx.copied:min(rx.copied+offerStep, len(b))]

@@ -35,7 +35,8 @@ func (m *Mesh) OpenP2P(ctx context.Context) (transport.Transport, error) {
 	}
 	m.setLocalRank(o.tr)
 	c := newConnector(m)
-	c.openTransport, c.lanes, m.p2p.connector = o, 1, c
+	c.openTransport, c.lanes = o, 1
+	m.p2p.connector = c
 	return o.tr, nil
 }
 
@@ -55,7 +56,8 @@ func (m *Mesh) ConnectP2P(ctx context.Context, peer int) (transport.Conn, error)
 func (p *p2pTransport) disconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed = true; p.connector != nil {
+	p.closed = true
+	if p.connector != nil {
 		p.connector.tr.Close()
 	}
 }

@@ -37,12 +37,12 @@ type Call struct {
 // Equal reports whether c and d have the same plan.
 func (c *Call) Equal(d *Call) bool {
 	return c.DstLen == d.DstLen && c.SrcLen == d.SrcLen && c.Collective == d.Collective &&
-		c.Type == d.Type && (c.Op == d.Op || differInFactor(c.Op, d.Op)) && c.Root == d.Root && c.Caller == d.Caller &&
+		c.Type == d.Type && (c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) && c.Root == d.Root && c.Caller == d.Caller &&
 		sameCounts(c.Counts, d.Counts) && sameCounts(c.RecvCounts, d.RecvCounts)
 }
 
-// differInFactor reports whether a and b are prescaled forms of the same operator.
-func differInFactor(a, b reduce.Op) bool {
+// equalExceptFactor reports whether a and b are prescaled forms of the same operator.
+func equalExceptFactor(a, b reduce.Op) bool {
 	_, scaledA := a.Factor()
 	_, scaledB := b.Factor()
 	return scaledA && scaledB && a.Unscaled() == b.Unscaled()

@@ -118,7 +118,8 @@ func (n *Node) runLarge(ctx context.Context, hdr *header) (done bool, err error)
 	gathers := j.Layout.Collective.CollectsBlocks() && n.Rank == j.Layout.Root &&
 		!j.OnDevice && !n.op.eager && (n.op.partition.count == 1 || h.source.segment != 0)
 	early := strategy != CMA && h.source.segment == 0
-	if n.op.skipOwnBlock = gathers; gathers && early {
+	n.op.skipOwnBlock = gathers
+	if gathers && early {
 		n.copyOwnBlock()
 	}
 	numShared, err := n.readHandles(ctx)

@@ -1,8 +1,6 @@
 package intranode
 
-import (
-	"context"
-)
+import "context"
 
 // runScan executes a chain Scan if all buffers are shared. Each rank runs the whole chain on its own
 // part of the buffers, so the ranks work in parallel and nothing is copied.

@@ -50,7 +50,7 @@ const (
 	minCMABlock           = 256 << 10
 	minCMAReplicatedBlock = 1 << 20
 	// In reductions and broadcasts, staging overlaps with other work. CMA then wins only for sources
-	// that exceed the caches and are in huge pages, to which larger ones are not moved.
+	// that exceed the caches and are in huge pages. Sources above maxCMASource are not moved to huge pages.
 	minCMASource, maxCMASource = 8 << 20, 32 << 20
 )
 

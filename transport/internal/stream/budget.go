@@ -38,9 +38,11 @@ func (b *spinBudget) refund(d time.Duration) { b.spent = max(b.spent-d, 0) }
 
 // earn accounts for a completed message of n bytes.
 func (b *spinBudget) earn(n int) {
-	if b.refund(time.Duration(n / bytesPerSpinNanosecond)); n <= maxSmallMessage {
+	if n <= maxSmallMessage {
 		b.spent = 0
+		return
 	}
+	b.refund(time.Duration(n / bytesPerSpinNanosecond))
 }
 
 // IsSameHost reports whether nc is a Unix socket or has the same IP address at both ends.
