@@ -38,7 +38,7 @@ const (
 
 // scratchOf returns the scratch space of sched if it cannot work in the result buffer.
 func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
-	if converts || sched.Collective == schedule.ReduceScatter {
+	if converts || sched.Collective.ReducesBlocks() {
 		return sched.Scratch()
 	}
 	return schedule.Scratch{}

@@ -143,3 +143,12 @@ func (c Collective) CollectsBlocks() bool { return c.traits().result == atRoot &
 
 // Replicates reports whether the result of every rank contains every chunk.
 func (c Collective) Replicates() bool { return c.traits().result == allChunks }
+
+// ReplicatesBlocks reports whether every rank receives the block of every rank, as in AllGather.
+func (c Collective) ReplicatesBlocks() bool { return c.Replicates() && c.HasBlocks() }
+
+// ReplicatesReduction reports whether every rank receives the same reduction, as in AllReduce.
+func (c Collective) ReplicatesReduction() bool { return c.Replicates() && c.Reduces() && !c.Prefix() }
+
+// ReducesBlocks reports whether each rank receives one block of a reduction, as in ReduceScatter.
+func (c Collective) ReducesBlocks() bool { return c.Reduces() && c.HasBlocks() }

@@ -123,7 +123,7 @@ func hostRingExclusion(q *Query) string {
 		return "requires more than one host"
 	}
 	switch largest := slices.Max(q.Hosts); {
-	case q.Collective == schedule.Broadcast:
+	case q.Collective.Rooted(): // a chain has no limits
 	case largest > maxHostRingLocal:
 		return fmt.Sprintf("is limited to %d ranks per host", maxHostRingLocal)
 	case q.Collective.Reduces() && schedule.HostRingScratch(len(q.Hosts), slices.Min(q.Hosts), largest).Chunks > maxHostRingChunks:

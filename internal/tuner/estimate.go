@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/program"
-	"github.com/ringo-ccl/ringo/internal/schedule"
 )
 
 // An estimate computes the time of each algorithm for one query. All times are in nanoseconds.
@@ -41,7 +40,7 @@ func (e *estimate) cost(a *algorithm) int64 {
 		return a.cost(e)
 	}
 	e.n = int64(q.PartialBytes)
-	if q.Collective == schedule.AllReduce && !a.sharedMemory && a.name != Flat && a.name != RecursiveDoubling {
+	if q.Collective.ReplicatesReduction() && !a.sharedMemory && a.name != Flat && a.name != RecursiveDoubling {
 		e.n = int64(q.Bytes+q.PartialBytes) / 2 // half of the messages carry results
 	}
 	return a.cost(e) + e.reduceTime(int64(q.Bytes+q.PartialBytes)) // conversion in both directions
@@ -158,7 +157,7 @@ func (q *Query) usesBruck() bool {
 	if q.Prescaled {
 		perPeer = max(perPeer, q.PartialBytes)
 	}
-	if q.Collective == schedule.AllGather {
+	if q.Collective.ReplicatesBlocks() {
 		perPeer /= q.Ranks
 	}
 	return program.UsesBruck(q.Collective, q.Ranks, perPeer, q.Uneven)

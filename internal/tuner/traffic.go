@@ -33,7 +33,7 @@ func (c *counter) count() (chunks int) {
 	switch {
 	case c.bruck:
 		c.plan(schedule.AllGather, "bruck")
-		if c.collective != schedule.AllGather {
+		if !c.collective.ReplicatesBlocks() {
 			return 1 // each block of the allgather is a whole input
 		}
 	case c.collective.HasPairBlocks():
@@ -50,7 +50,7 @@ func (c *counter) count() (chunks int) {
 	case c.algorithm == HierarchicalOrdered:
 		c.hostChain()
 		return 1
-	case c.algorithm == Chain && c.collective == schedule.ReduceScatter:
+	case c.algorithm == Chain && c.collective.ReducesBlocks():
 		for r := range ranks - 1 {
 			c.send(r, r+1, ranks, 0)
 			c.send(ranks-1, r, 0, 1)
@@ -92,10 +92,10 @@ func (c *counter) ring() {
 	}
 	for i := range n {
 		c.send(i, (i+1)%n, n-1, 0)
-		switch c.collective {
-		case schedule.AllReduce:
+		switch {
+		case c.collective.ReplicatesReduction():
 			c.send(i, (i+1)%n, 0, n-1)
-		case schedule.Reduce:
+		case c.collective.Rooted():
 			c.send(i, root, 0, 1)
 		}
 	}
@@ -105,14 +105,14 @@ func (c *counter) hostRing() (chunks int) {
 	hosts, ranks := c.shape.Hosts, c.shape.Ranks
 	for i, host := range hosts {
 		next := hosts[(i+1)%len(hosts)]
-		switch c.collective {
-		case schedule.AllReduce:
+		switch {
+		case c.collective.ReplicatesReduction():
 			chunks = len(hosts)
 			c.send(host[0], next[0], chunks-1, chunks-1)
-		case schedule.ReduceScatter:
+		case c.collective.ReducesBlocks():
 			chunks = ranks
 			c.send(host[0], next[0], ranks-len(host), 0)
-		case schedule.AllGather:
+		case c.collective.ReplicatesBlocks():
 			chunks = ranks
 			c.send(host[0], next[0], 0, ranks-len(next))
 		default:
