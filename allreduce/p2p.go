@@ -7,6 +7,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Send sends src to rank peer, which must call [Recv] with the same type and length (MPI_Send).
@@ -18,7 +19,7 @@ import (
 // [Group.Start], or use [Batch]. A rank may send to itself. Send then buffers the message if the
 // receive has not been started.
 func Send[T any](ctx context.Context, g *Group, src []T, peer int) error {
-	return g.Do(ctx, SendRequest(src, peer))
+	return transferSlice(ctx, g, sendRequest, src, peer)
 }
 
 // SendRequest returns the request that [Send] runs.
@@ -31,7 +32,23 @@ func SendRequest[T any](src []T, peer int) Request {
 // Recv receives the next message from rank peer into dst (MPI_Recv). It returns [ErrMismatch] if the
 // message has a different type or length.
 func Recv[T any](ctx context.Context, g *Group, dst []T, peer int) error {
-	return g.Do(ctx, RecvRequest(dst, peer))
+	return transferSlice(ctx, g, recvRequest, dst, peer)
+}
+
+// transferSlice runs Send or Recv. It builds a Request only to report invalid arguments, because
+// that takes a large part of the time of a small message.
+func transferSlice[T any](ctx context.Context, g *Group, kind requestKind, x []T, peer int) error {
+	datatype := reduce.TypeOf[T]()
+	if datatype.Size() == 0 || peer < 0 || peer >= g.size {
+		r := Request{kind: kind, peer: peer}
+		setBuffers(&r, x, x)
+		return g.doP2P(ctx, &r)
+	}
+	messages := []p2p.Message{{Peer: peer, Send: kind == sendRequest, Type: datatype, Data: mem.Of(x)}}
+	if err := heap.CheckLive(messages[0].Data); err != nil {
+		return err
+	}
+	return g.p2p.Do(ctx, messages)
 }
 
 // RecvRequest returns the request that [Recv] runs.

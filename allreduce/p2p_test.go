@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
@@ -200,6 +201,7 @@ func TestRecvTimeout(t *testing.T) {
 			return nil
 		}
 		defer close(done)
+		assert.NoError(t, allreduce.Send(ctx, g, []int{0}, 0)) // a buffered message must not attract the blame
 		err := allreduce.Recv(ctx, g, make([]float32, 10), 1)
 		assert.ErrorIs(t, err, allreduce.ErrTimeout)
 		assert.ErrorContains(t, err, "rank 1")
@@ -304,6 +306,48 @@ func TestP2PPeerLeaves(t *testing.T) {
 				return nil
 			}))
 		}
+	}
+}
+
+// TestP2PWithinHost checks that ranks of one host do not use the network, which drops their message.
+func TestP2PWithinHost(t *testing.T) {
+	leak.Check(t)
+	const n = 5000
+	network := withFaults(faultyDriver{drop: func(_, bytes int) bool { return bytes == n }})
+	requireNoErrors(t, runOnHosts(t, []int{2, 2}, using(network...), func(ctx context.Context, g *allreduce.Group) error {
+		x, peer := make([]byte, 2*n), g.Rank()^1
+		return g.Do(ctx, allreduce.Batch(allreduce.SendRequest(x[:n], peer), allreduce.RecvRequest(x[n:], peer)))
+	}))
+}
+
+// TestP2POnTwoTransports passes a message around a ring whose ranks wait for a local and a remote peer
+// at once. A rank then leaves during such a wait.
+func TestP2POnTwoTransports(t *testing.T) {
+	leak.Check(t)
+	for _, name := range []string{"even hosts", "uneven hosts with pinning"} {
+		var finished sync.WaitGroup
+		finished.Add(4)
+		requireNoErrors(t, runRanks(t, topologies()[name](4, allreduce.Config{}), func(ctx context.Context, g *allreduce.Group) error {
+			me, next, previous := g.Rank(), (g.Rank()+1)%4, (g.Rank()+3)%4
+			unmatched, err := g.Start(ctx, allreduce.RecvRequest([]int{0}, next))
+			for _, n := range []int{1, 300, 300_000} {
+				want, x := reducetest.Noise(0, n), make([]float32, n)
+				if me == 0 {
+					time.Sleep(5 * time.Millisecond) // lets the others fall asleep
+					err = errors.Join(err, allreduce.Send(ctx, g, want, next), allreduce.Recv(ctx, g, x, previous))
+				} else {
+					err = errors.Join(err, allreduce.Recv(ctx, g, x, previous), allreduce.Send(ctx, g, x, next))
+				}
+				assert.True(t, reducetest.SameBits(x, want), name)
+			}
+			finished.Done()
+			if finished.Wait(); err != nil || me == 0 {
+				return err
+			}
+			assert.ErrorContains(t, allreduce.Recv(ctx, g, []int{0}, previous), "rank 0", name)
+			assert.ErrorContains(t, unmatched.Wait(ctx), "rank 0", name)
+			return nil
+		}))
 	}
 }
 

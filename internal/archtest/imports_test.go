@@ -73,7 +73,7 @@ var allowedImports = map[string][]string{
 	"allreduce/internal/planner": {"allreduce/internal/errs", "mem", "reduce", "transport", "pipeline",
 		"internal/engine/job", "internal/program", "internal/schedule", "internal/tuner", "internal/wire"},
 	"allreduce/internal/p2p": {"allreduce/internal/buffers", "allreduce/internal/health", "mem", "reduce", "transport",
-		"internal/wire", "internal/engine/staging", "internal/engine/trace"},
+		"internal/spinwait", "internal/wire", "internal/engine/staging", "internal/engine/trace"},
 	"allreduce": {"mem", "internal/schedule", "reduce", "transport", "rendezvous", "internal/membership",
 		"internal/program", "pipeline", "internal/engine/job", "internal/engine/trace",
 		"internal/engine/intranode", "internal/engine/staging", "internal/tuner", "placement",

@@ -68,11 +68,7 @@ func (m *Mesh) establish(caller context.Context, parent *Mesh) error {
 		return m.fail(caller, err)
 	}
 	for name, o := range m.open {
-		switch name {
-		case m.links.messages:
-		case m.links.memory:
-			o.listener.Close()
-		default:
+		if name != m.links.messages && name != m.links.memory {
 			_ = o.close() // never used
 			delete(m.open, name)
 		}

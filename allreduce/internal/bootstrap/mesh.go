@@ -141,10 +141,7 @@ func (m *Mesh) Close(release func() error) error {
 	for _, o := range m.open {
 		err = errors.Join(err, o.close())
 	}
-	if c := m.p2p.connector; c != nil {
-		err = errors.Join(err, c.close())
-	}
-	if err = errors.Join(err, m.pool.Close()); node != nil {
+	if err = errors.Join(err, m.p2p.close(), m.pool.Close()); node != nil {
 		err = errors.Join(err, node.Close())
 	}
 	return err

@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -10,17 +11,25 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// p2pTransport is a second instance of the message transport, for point-to-point operations. It has
-// a job ID of its own and the address of the first (rule Groups of package transport), so each rank
+// p2pTransport holds second instances of the group's transports, for point-to-point operations. Each
+// has a job ID of its own and the address of the first (rule Groups of package transport), so a rank
 // opens it on first use without telling the others.
 type p2pTransport struct {
-	mu        sync.Mutex
-	connector *connector // nil until opened
-	closed    bool
+	mu         sync.Mutex
+	connectors map[string]*connector // by transport name
+	closed     bool
 }
 
-// OpenP2P opens the transport for point-to-point operations. Disconnect closes it.
-func (m *Mesh) OpenP2P(ctx context.Context) (transport.Transport, error) {
+// P2PTransport returns the name of the transport for point-to-point operations with peer.
+func (m *Mesh) P2PTransport(peer int) string {
+	if m.Local != nil && slices.Contains(m.Local.Ranks, peer) {
+		return m.links.memory
+	}
+	return m.links.messages
+}
+
+// OpenP2P opens the named transport for point-to-point operations. Disconnect closes it.
+func (m *Mesh) OpenP2P(ctx context.Context, name string) (transport.Transport, error) {
 	m.p2p.mu.Lock()
 	defer m.p2p.mu.Unlock()
 	if m.p2p.closed {
@@ -28,7 +37,7 @@ func (m *Mesh) OpenP2P(ctx context.Context) (transport.Transport, error) {
 	}
 	id := m.identity
 	id.Job = ^id.Job
-	i := slices.IndexFunc(m.cfg.Drivers, func(d transport.Driver) bool { return d.Name() == m.links.messages })
+	i := slices.IndexFunc(m.cfg.Drivers, func(d transport.Driver) bool { return d.Name() == name })
 	o, err := openDriver(ctx, m.cfg.Drivers[i], id)
 	if err != nil {
 		return nil, fmt.Errorf("open a transport for Send and Recv: %w", err)
@@ -36,7 +45,11 @@ func (m *Mesh) OpenP2P(ctx context.Context) (transport.Transport, error) {
 	m.setLocalRank(o.tr)
 	c := newConnector(m)
 	c.openTransport, c.lanes = o, 1
-	m.p2p.connector = c
+	c.addr = func(rank int) string { return m.members[rank].endpoint(name).Addr }
+	if m.p2p.connectors == nil {
+		m.p2p.connectors = map[string]*connector{}
+	}
+	m.p2p.connectors[name] = c
 	return o.tr, nil
 }
 
@@ -45,19 +58,29 @@ func (m *Mesh) OpenP2P(ctx context.Context) (transport.Transport, error) {
 func (m *Mesh) ConnectP2P(ctx context.Context, peer int) (transport.Conn, error) {
 	ctx, cancel := m.Health.Await(ctx, peer) // a peer that leaves may never have listened
 	defer cancel()
-	c := m.p2p.connector
+	m.p2p.mu.Lock()
+	c := m.p2p.connectors[m.P2PTransport(peer)]
+	m.p2p.mu.Unlock()
 	if err := c.open(ctx, peer); err != nil {
 		return nil, cmp.Or(context.Cause(ctx), err)
 	}
 	return c.take([]int{peer})[peer][0], nil
 }
 
-// disconnect returns when the transport is closed, even if another goroutine is closing it.
+// disconnect returns when the transports are closed, even if another goroutine is closing them.
 func (p *p2pTransport) disconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
-	if p.connector != nil {
-		p.connector.tr.Close()
+	for _, c := range p.connectors {
+		c.tr.Close()
 	}
+}
+
+// close frees the transports after disconnect.
+func (p *p2pTransport) close() (err error) {
+	for _, c := range p.connectors {
+		err = errors.Join(err, c.close())
+	}
+	return err
 }

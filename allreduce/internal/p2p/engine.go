@@ -1,9 +1,9 @@
 // Package p2p runs the point-to-point operations of a group.
 //
-// An [Engine] has a transport of its own, so it shares no connection and no lock with collectives.
+// An [Engine] has transports of its own, so it shares no connection and no lock with collectives.
 // The messages to or from one peer form a stream, and streams never wait for each other.
 //
-// One goroutine at a time, the driver, polls the transport on behalf of all transfers. It is a caller
+// One goroutine at a time, the driver, polls the transports on behalf of all transfers. It is a caller
 // that waits for its own transfer or, if there is none, a background goroutine.
 package p2p
 
@@ -20,6 +20,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -29,10 +30,12 @@ import (
 // sooner, and taking over from a background goroutine costs more than a small message.
 const backgroundDelay = 200 * time.Microsecond
 
-// A Network provides the transport and the connections of an Engine.
+// A Network provides the transports and the connections of an Engine.
 type Network interface {
-	// OpenP2P opens the transport. It is called at most once.
-	OpenP2P(ctx context.Context) (transport.Transport, error)
+	// P2PTransport returns the name of the transport to peer. There are at most two names.
+	P2PTransport(peer int) string
+	// OpenP2P opens the named transport. It is called at most once per name.
+	OpenP2P(ctx context.Context, name string) (transport.Transport, error)
 	// ConnectP2P waits for the connection to peer, which the lower rank dials. It is called at most
 	// once per peer, and concurrently for different peers.
 	ConnectP2P(ctx context.Context, peer int) (transport.Conn, error)
@@ -45,7 +48,7 @@ type Config struct {
 	Rank, Size int
 	Network    Network
 	Health     *health.Monitor
-	// Buffers is completed with the Engine's transport.
+	// Buffers is completed with each of the Engine's transports.
 	Buffers buffers.Config
 }
 
@@ -105,13 +108,14 @@ type Engine struct {
 	cfg        Config
 	connecting sync.WaitGroup
 
-	// mu guards the fields below and all transfers. Its holder owns tr, unless blocked is set.
+	// mu guards the fields below and all transfers. Its holder owns the transports, unless blocked is set.
 	mu         sync.Mutex
 	err        error // the first error
 	pending    int   // incomplete transfers
 	driving    bool  // there is a driver
 	background bool  // the driver is not a caller
-	blocked    bool  // the driver has released mu but owns tr
+	blocked    bool  // the driver has released mu but owns the transports
+	woken      bool  // wakeDriver was called since the driver entered block
 	claims     int   // goroutines in claim
 	waiters    []*waiter
 	timer      *time.Timer // starts the background driver
@@ -119,19 +123,17 @@ type Engine struct {
 	watcher    *watcher // the latest, kept because most transfers share a context
 
 	// Set by the first transfer.
-	ctx          context.Context // done when the group is aborted or closed
-	cancel       context.CancelFunc
-	tr           transport.Transport
-	caps         transport.Caps
-	heap         *buffers.Manager
-	fragmentSize int
-	peers        []*peer // by rank; nil until used
-	completions  []transport.Completion
+	ctx         context.Context // done when the group is aborted or closed
+	cancel      context.CancelFunc
+	routes      []*route
+	spinner     spinwait.Spinner
+	dual        dualWait
+	peers       []*peer // by rank; nil until used
+	completions []transport.Completion
 
 	active   []*peer // those that may have incomplete messages
 	retained []*retained
 	queues   map[mem.Device]*staging.Queue
-	regions  []rebinder // not in use
 
 	freeOps       freeList[op]
 	freeTransfers freeList[Transfer]
@@ -141,18 +143,11 @@ type Engine struct {
 // New returns an Engine, which acquires no resources before its first transfer.
 func New(cfg Config) *Engine { return &Engine{cfg: cfg} }
 
-func (e *Engine) open() error {
+func (e *Engine) open() {
 	e.ctx, e.cancel = e.cfg.Health.Bind(context.Background())
 	e.peers, e.completions = make([]*peer, e.cfg.Size), make([]transport.Completion, 2*depth)
 	e.queues = map[mem.Device]*staging.Queue{}
-	tr, err := e.cfg.Network.OpenP2P(e.ctx)
-	if err != nil {
-		return err
-	}
-	context.AfterFunc(e.ctx, tr.Wake)
-	e.tr, e.caps, e.cfg.Buffers.Transport = tr, tr.Caps(), tr
-	e.heap, e.fragmentSize = buffers.NewManager(e.cfg.Buffers), fragmentSize(e.caps, e.cfg.Size)
-	return nil
+	e.spinner.MaxSpin = transport.SpinDuration / 4
 }
 
 // Do transfers messages and waits for them. If ctx is done first, it aborts the group.
@@ -268,7 +263,7 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 		return
 	}
 	if e.peers == nil {
-		e.setError(e.open())
+		e.open()
 	}
 	e.setError(t.ctx.Err())
 	t.remaining = len(messages)
@@ -322,8 +317,11 @@ func (e *Engine) setError(err error) {
 }
 
 func (e *Engine) wakeDriver() {
-	if e.blocked && e.tr != nil {
-		e.tr.Wake()
+	if e.blocked {
+		e.woken = true
+		for _, r := range e.routes {
+			r.tr.Wake()
+		}
 	}
 }
 
@@ -415,21 +413,30 @@ func (e *Engine) admitOthers() {
 	e.mu.Lock()
 }
 
-// block waits for the transport.
+// block waits for the transports.
 func (e *Engine) block(ctx context.Context) {
-	if i := slices.IndexFunc(e.active, (*peer).busy); i >= 0 {
+	if i := slices.IndexFunc(e.active, (*peer).awaited); i >= 0 {
 		e.cfg.Health.Progress.SetBatchPeer(e.active[i].rank)
+	}
+	first, second := e.busyRoutes()
+	if e.woken = false; second != nil && e.spin() {
+		return
 	}
 	e.blocked = true
 	e.mu.Unlock()
-	err := e.tr.Wait(ctx)
+	var err error
+	if second == nil {
+		err = first.tr.Wait(ctx)
+	} else {
+		err = e.dual.wait(ctx, first.tr, second.tr)
+	}
 	e.mu.Lock()
 	if e.blocked = false; err != nil && ctx.Err() == nil {
 		e.setError(err)
 	}
 }
 
-// claim waits until the caller, which holds e.mu, owns the transport.
+// claim waits until the caller, which holds e.mu, owns the transports.
 func (e *Engine) claim() {
 	for e.claims++; e.blocked; e.admitOthers() {
 		e.wakeDriver()
@@ -439,16 +446,22 @@ func (e *Engine) claim() {
 
 // step posts requests and handles completions without blocking. It reports whether any request or
 // transfer completed.
-func (e *Engine) step() bool {
+func (e *Engine) step() (progressed bool) {
 	pending := e.pending
 	postErr := e.post()
-	n, err := e.tr.Poll(e.completions)
-	for i := 0; i < n && err == nil; i++ {
-		err = e.complete(&e.completions[i])
+	for _, r := range e.routes {
+		if r.messages == 0 {
+			continue
+		}
+		n, err := r.tr.Poll(e.completions)
+		for i := 0; i < n && err == nil; i++ {
+			err = e.complete(&e.completions[i])
+		}
+		e.setError(err) // first, because it may explain postErr
+		progressed = progressed || n > 0
 	}
-	e.setError(err) // first, because it may explain postErr
 	e.setError(postErr)
-	return n > 0 || e.pending < pending
+	return progressed || e.pending < pending
 }
 
 // fail aborts the group because of e.err and fails all transfers.
@@ -466,11 +479,13 @@ func (e *Engine) fail(ctx context.Context) {
 	e.drain(err)
 }
 
-// drain completes all messages with err. The transport must be closed.
+// drain completes all messages with err. The transports must be closed.
 func (e *Engine) drain(err error) {
-	for e.tr != nil {
-		if n, pollErr := e.tr.Poll(e.completions); n == 0 || pollErr != nil {
-			break
+	for _, r := range e.routes {
+		for {
+			if n, pollErr := r.tr.Poll(e.completions); n == 0 || pollErr != nil {
+				break
+			}
 		}
 	}
 	for _, p := range e.active {
@@ -508,14 +523,12 @@ func (e *Engine) Close() (err error) {
 			err = errors.Join(err, p.close())
 		}
 	}
-	for _, r := range e.regions {
-		err = errors.Join(err, r.Close())
-	}
 	for _, r := range e.retained {
 		err = errors.Join(err, r.unref())
 	}
-	if e.retained = nil; e.heap != nil {
-		err = errors.Join(err, e.heap.Close())
+	for _, r := range e.routes {
+		err = errors.Join(err, r.close())
 	}
+	e.retained, e.routes = nil, nil
 	return err
 }

@@ -40,17 +40,22 @@ type rebinder interface {
 
 // retained is long-lived memory. It is registered when a message first needs that.
 type retained struct {
-	memory mem.Memory
-	refs   int
-	tried  bool
-	region transport.MemoryRegion // may be nil
+	memory  mem.Memory
+	refs    int
+	tried   [maxRoutes]bool
+	regions [maxRoutes]transport.MemoryRegion // may be nil
 }
 
-func (r *retained) unref() error {
-	if r.refs--; r.refs > 0 || r.region == nil {
+func (r *retained) unref() (err error) {
+	if r.refs--; r.refs > 0 {
 		return nil
 	}
-	return r.region.Close()
+	for _, region := range r.regions {
+		if region != nil {
+			err = errors.Join(err, region.Close())
+		}
+	}
+	return err
 }
 
 // Retain allows e to keep m registered until release is called or e is closed.
@@ -62,7 +67,7 @@ func (e *Engine) Retain(m mem.Memory) (release func() error) {
 	return func() error {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		if r.region != nil {
+		if slices.Contains(r.tried[:], true) {
 			e.claim()
 		}
 		i := slices.Index(e.retained, r)
@@ -75,28 +80,31 @@ func (e *Engine) Retain(m mem.Memory) (release func() error) {
 }
 
 // Sweep deregisters the heap memory that has been freed.
-func (e *Engine) Sweep() error {
+func (e *Engine) Sweep() (err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.caps.PinsMemory {
+	if !slices.ContainsFunc(e.routes, func(r *route) bool { return r.caps.PinsMemory }) {
 		return nil
 	}
 	e.claim()
-	return e.heap.Sweep()
+	for _, r := range e.routes {
+		err = errors.Join(err, r.heap.Sweep())
+	}
+	return err
 }
 
 // bind sets o.region, unless the data must pass through bounce buffers.
 func (e *Engine) bind(o *op) error {
-	switch last := len(e.regions) - 1; {
+	switch last := len(o.route.regions) - 1; {
 	case o.Data.Kind() == mem.OnDevice:
-		if e.cfg.Buffers.GPUDirect && e.caps.Supports(mem.OnDevice) {
+		if e.cfg.Buffers.GPUDirect && o.route.caps.Supports(mem.OnDevice) {
 			e.bindRetained(o)
 		}
-	case e.caps.PinsMemory:
-		if err := e.heap.Sweep(); err != nil {
+	case o.route.caps.PinsMemory:
+		if err := o.route.heap.Sweep(); err != nil {
 			return err
 		}
-		b, err := e.heap.BindMessage(&o.operand, o.Data)
+		b, err := o.route.heap.BindMessage(&o.operand, o.Data)
 		if err != nil {
 			return err
 		}
@@ -106,10 +114,10 @@ func (e *Engine) bind(o *op) error {
 			o.region, o.off = b.Region, b.Off
 		}
 	case last >= 0:
-		e.regions[last].Rebind(o.Data)
-		o.region, o.temporary, e.regions = e.regions[last], true, e.regions[:last]
+		o.route.regions[last].Rebind(o.Data)
+		o.region, o.temporary, o.route.regions = o.route.regions[last], true, o.route.regions[:last]
 	default:
-		region, err := e.tr.Register(o.Data)
+		region, err := o.route.tr.Register(o.Data)
 		o.region, o.temporary = region, err == nil
 		return err
 	}
@@ -122,16 +130,17 @@ func (e *Engine) bindRetained(o *op) {
 		if !ok {
 			continue
 		}
-		if !r.tried {
-			r.tried = true
-			if region, err := e.tr.Register(r.memory); err == nil {
-				r.region = region
+		i := o.route.index
+		if !r.tried[i] {
+			r.tried[i] = true
+			if region, err := o.route.tr.Register(r.memory); err == nil {
+				r.regions[i] = region
 			} else {
 				e.cfg.Buffers.Logger.Warn("cannot register a buffer for Send and Recv, falling back to staging copies", "cause", err)
 			}
 		}
 		r.refs++
-		o.region, o.off, o.retained = r.region, off, r
+		o.region, o.off, o.retained = r.regions[i], off, r
 		return
 	}
 }
@@ -146,7 +155,7 @@ func (e *Engine) unbind(o *op) {
 	}
 	if r, ok := o.region.(rebinder); ok {
 		r.Rebind(mem.Memory{})
-		e.regions = append(e.regions, r)
+		o.route.regions = append(o.route.regions, r)
 	} else {
 		_ = o.region.Close()
 	}
@@ -170,7 +179,7 @@ func (e *Engine) stage(o *op, b *bounce, fragment mem.Memory) (_ transport.Memor
 		if err := b.Close(); err != nil {
 			return nil, err
 		}
-		alloc := staging.HeapAllocator(e.tr)
+		alloc := staging.HeapAllocator(o.route.tr)
 		if b.pinned = pin; pin {
 			alloc = staging.PinnedAllocator(alloc, device)
 		}

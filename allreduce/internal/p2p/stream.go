@@ -33,6 +33,7 @@ type op struct {
 	Message
 	transfer *Transfer // nil for the copy of a message to this rank
 	next     *op
+	route    *route // of the peer
 
 	region    transport.MemoryRegion // contains Data at off; nil if Data is copied
 	off       int
@@ -79,6 +80,7 @@ type stream struct {
 // A peer holds the connection to one rank and its two streams.
 type peer struct {
 	rank    int
+	route   *route // nil only if the Engine has failed
 	streams [2]stream
 	active  bool           // in Engine.active
 	conn    transport.Conn // nil until connected
@@ -88,6 +90,12 @@ type peer struct {
 }
 
 func (p *peer) busy() bool { return p.streams[sendID].head != nil || p.streams[recvID].head != nil }
+
+// awaited is like busy but ignores the buffered messages of this rank to itself.
+func (p *peer) awaited() bool {
+	o := p.streams[sendID].head
+	return p.streams[recvID].head != nil || o != nil && o.transfer != nil
+}
 
 // slotOffset returns the offset in peer.slots of the header at c in stream id.
 func slotOffset(id uint64, c *cursor) int { return (int(id)*depth + int(c.requests%depth)) * slotSize }
@@ -110,6 +118,9 @@ func (e *Engine) enqueue(o *op) {
 	if p == nil {
 		p = e.addPeer(o.Peer)
 	}
+	if o.route = p.route; o.route != nil {
+		o.route.messages++
+	}
 	if !p.active {
 		p.active, e.active = true, append(e.active, p)
 	}
@@ -129,6 +140,11 @@ func (e *Engine) enqueue(o *op) {
 
 func (e *Engine) addPeer(rank int) *peer {
 	p := &peer{rank: rank}
+	if e.err == nil {
+		var err error
+		p.route, err = e.routeTo(rank)
+		e.setError(err)
+	}
 	if e.peers[rank] = p; rank != e.cfg.Rank && e.err == nil {
 		e.connecting.Go(func() {
 			conn, err := e.cfg.Network.ConnectP2P(e.ctx, rank)
@@ -150,11 +166,21 @@ func (e *Engine) retire(s *stream, err error) {
 	}
 	s.retired++
 	e.unbind(o)
-	if o.transfer != nil {
-		e.finish(o.transfer, err)
-	}
+	e.detach(o, err)
 	*o = op{}
 	e.freeOps.put(o)
+}
+
+// detach reports the outcome of o to its transfer, unless that has been done.
+func (e *Engine) detach(o *op, err error) {
+	if o.transfer == nil {
+		return
+	}
+	if o.route != nil {
+		o.route.messages--
+	}
+	e.finish(o.transfer, err)
+	o.transfer = nil
 }
 
 // post posts as many requests as possible.
@@ -185,7 +211,7 @@ func (e *Engine) post() (err error) {
 // acceptor could complete a send and leave, and its departure would cancel the dial.
 func (e *Engine) greet(p *peer) error {
 	p.slots = make([]byte, len(p.streams)*depth*slotSize)
-	region, err := e.tr.Register(mem.Bytes(p.slots))
+	region, err := p.route.tr.Register(mem.Bytes(p.slots))
 	if err != nil {
 		return err
 	}
@@ -197,9 +223,9 @@ func (e *Engine) greet(p *peer) error {
 
 func (e *Engine) postStream(p *peer, id uint64) (err error) {
 	s := &p.streams[id]
-	for at := &s.posted; s.unposted != nil && int(at.requests-s.completed.requests) < min(depth, e.caps.QueueDepth); {
+	for at := &s.posted; s.unposted != nil && int(at.requests-s.completed.requests) < min(depth, p.route.caps.QueueDepth); {
 		o := s.unposted
-		n := e.dataLen(o, at)
+		n := o.dataLen(at)
 		req := transport.Request{ID: id, Seq: at.requests, Len: n}
 		switch {
 		case !at.inData:
@@ -230,9 +256,9 @@ func (e *Engine) postStream(p *peer, id uint64) (err error) {
 }
 
 // dataLen returns the number of bytes of o's data in the request at c.
-func (e *Engine) dataLen(o *op, c *cursor) int {
+func (o *op) dataLen(c *cursor) int {
 	if c.inData {
-		return min(e.fragmentSize, o.Data.Len()-c.off)
+		return min(o.route.fragmentSize, o.Data.Len()-c.off)
 	}
 	return o.inlineLen()
 }
@@ -242,7 +268,7 @@ func (e *Engine) begin(o *op, slot []byte) (n int, err error) {
 	if n = o.inlineLen(); n < o.Data.Len() {
 		err = e.bind(o)
 	} else if o.Send {
-		err = e.copy(o, mem.Bytes(slot[headerSize:][:n]), o.Data)
+		err = e.copyInline(o, slot[headerSize:][:n])
 	}
 	if !o.Send {
 		return slotSize, err
@@ -263,14 +289,14 @@ func (e *Engine) complete(c *transport.Completion) error {
 	}
 	s := &p.streams[c.ID]
 	o := s.head
-	n := e.dataLen(o, &s.completed)
+	n := o.dataLen(&s.completed)
 	if !o.Send {
 		if err := e.receive(p, c, n); err != nil {
 			return err
 		}
 	}
 	if s.completed.advance(o, n) {
-		if err := e.heap.CheckOperand(&o.operand); err != nil {
+		if err := p.route.heap.CheckOperand(&o.operand); err != nil {
 			return err
 		}
 		e.retire(s, nil)
@@ -292,14 +318,27 @@ func (e *Engine) receive(p *peer, c *transport.Completion, n int) error {
 	}
 	switch {
 	case c.Seq != at.requests || c.N != want:
-		return &transport.OpError{Transport: e.caps.Name, Op: "recv", Peer: p.rank, Err: fmt.Errorf(
+		return &transport.OpError{Transport: p.route.caps.Name, Op: "recv", Peer: p.rank, Err: fmt.Errorf(
 			"%w: received fragment %d of %d bytes, want fragment %d of %d bytes", transport.ErrProtocol, c.Seq, c.N, at.requests, want)}
 	case n == 0 || o.region != nil:
 		return nil
 	case at.inData:
 		return e.copy(o, o.Data.Slice(at.off, n), s.bounces[at.bounces%bouncesPerStream].Region.Memory().Slice(0, n))
 	}
-	return e.copy(o, o.Data, mem.Bytes(slot[headerSize:][:n]))
+	return e.copyInline(o, slot[headerSize:][:n])
+}
+
+// copyInline copies the data of a send to b, or b to the data of a receive.
+func (e *Engine) copyInline(o *op, b []byte) error {
+	switch onHost := o.Data.Device() == nil; {
+	case onHost && o.Send:
+		return copyOnHost(b, o.Data.Bytes())
+	case onHost:
+		return copyOnHost(o.Data.Bytes(), b)
+	case o.Send:
+		return e.copy(o, mem.Bytes(b), o.Data)
+	}
+	return e.copy(o, o.Data, mem.Bytes(b))
 }
 
 // match returns an error unless the oldest receive of s has the given type and length.
@@ -341,8 +380,7 @@ func (e *Engine) deliverLocally(p *peer) error {
 			if err := e.buffer(o); err != nil {
 				return err
 			}
-			e.finish(o.transfer, nil)
-			o.transfer = nil
+			e.detach(o, nil)
 		}
 	}
 	return nil

@@ -53,16 +53,18 @@ func (c *conn) progressLink() (advanced bool) {
 	sent, sendErr := c.sendOnLink()
 	received, recvErr := c.recvOnLink()
 	switch {
+	case sendErr == nil && recvErr == nil:
+		if !sent && !received {
+			return false
+		}
 	case errors.Is(sendErr, transport.ErrFault):
 		c.failMemoryFault("send")
 	case errors.Is(recvErr, transport.ErrFault):
 		c.failMemoryFault("recv")
 	case recvErr != nil:
 		c.fail("recv", recvErr)
-	case sendErr != nil && !received: // deliver the messages that have arrived first
+	case !received: // deliver the messages that have arrived first
 		c.fail("send", sendErr)
-	case !sent && !received:
-		return false
 	}
 	c.idlePolls = 0
 	return true
