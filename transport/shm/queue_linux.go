@@ -22,7 +22,7 @@ const (
 )
 
 // A slot describes one fragment of a message, or an offer of the whole message. The receiver polls
-// the slot itself, so the smallest messages move a single cache line.
+// the slot itself, so the smallest messages take a single transfer between caches.
 type slot struct {
 	number   uint32 // position in the queue, counting from 1; stored last
 	state    uint32 // isFragment, or the state of an offer
@@ -31,6 +31,10 @@ type slot struct {
 	size     uint32 // bytes in the fragment; above maxInline, they are the next bytes of the ring
 	data     [maxInline]byte
 }
+
+// prefetch loads the second cache line of s, so that it arrives together with the first instead of
+// after it. The compiler does not remove an atomic load.
+func (s *slot) prefetch() { atomic.LoadUint64(wordOf(s.data[cacheLine:])) }
 
 // Values of slot.state. Both ends leave offerOpen with a compare-and-swap.
 const (
@@ -168,6 +172,7 @@ func (l *link) Recv(b []byte) (e stream.Envelope, progress stream.Progress, err 
 	peerErr := l.peerErr() // first, because the peer may send and then close
 	for range slotCount {
 		s := &l.peer.slots[rx.slots%slotCount]
+		s.prefetch()
 		if atomic.LoadUint32(&s.number) != rx.slots+1 {
 			return e, progress, peerErr
 		}
