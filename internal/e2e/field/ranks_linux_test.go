@@ -151,7 +151,7 @@ func TestRestartDuringJoin(t *testing.T) {
 // restarted.
 func TestCrashDuringJoin(t *testing.T) {
 	h := hosts(t, 2)
-	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second}, h[0], h[1], h[0])
+	j := job.New("job", job.Plan{JoinTimeout: 6 * time.Second, PeerTimeout: 2 * time.Second}, h[0], h[1], h[0])
 	t.Cleanup(func() { logOnFailure(t, j) })
 	require.NoError(t, j.Start(0, 1))
 	expect(t, 20*time.Second, job.Joining, j.Ranks[:2]...)
