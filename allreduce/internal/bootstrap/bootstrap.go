@@ -233,7 +233,7 @@ func (m *Mesh) connect(ctx context.Context, verify bool) (err error) {
 		hasFallback := noFallback == nil && name != m.links.memory
 		peers := m.initialPeers(hasFallback)
 		if len(peers) == 0 || !hasFallback {
-			return m.Runner.Connect(ctx, peers)
+			return m.connectPeers(ctx, peers)
 		}
 		failure, err := m.tryTransport(ctx, peers)
 		if failure == "" || err != nil {
@@ -250,6 +250,18 @@ func (m *Mesh) connect(ctx context.Context, verify bool) (err error) {
 			m.cfg.Logger.Warn(fmt.Sprintf("transport %s cannot connect all ranks, falling back to %s", name, m.links.messages), "cause", failure)
 		}
 	}
+}
+
+// connectPeers tests a suspect link last. If one of its ends cannot reach any rank, another link then
+// fails first, which shows which end to evict.
+func (m *Mesh) connectPeers(ctx context.Context, peers []int) error {
+	if link := m.Generation.SuspectLink; slices.Contains(link, m.rank()) {
+		others := slices.DeleteFunc(slices.Clone(peers), func(rank int) bool { return slices.Contains(link, rank) })
+		if err := m.Runner.Connect(ctx, others); err != nil {
+			return err
+		}
+	}
+	return m.Runner.Connect(ctx, peers)
 }
 
 // tryTransport connects to peers and returns the first failure of any rank, or "". That rank notifies the
@@ -269,7 +281,7 @@ func (m *Mesh) tryTransport(ctx context.Context, peers []int) (failure string, e
 		first <- m.awaitFallback(ctx, prefix)
 		endTrial()
 	}()
-	if err := m.Runner.Connect(trial, peers); err != nil {
+	if err := m.connectPeers(trial, peers); err != nil {
 		if ctx.Err() != nil {
 			return "", err
 		}

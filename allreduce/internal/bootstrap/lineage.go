@@ -56,7 +56,9 @@ func enter(ctx context.Context, node *membership.Node, cfg Config) (_ *Mesh, ret
 	if gen.Generation > 1 {
 		r := recovery{node: node, cfg: cfg, gen: gen}
 		m, err := r.run(ctx)
-		return m, errors.Is(err, membership.ErrEvicted), err
+		// A rank that cannot connect would stall the group again in every Grow.
+		unreachable := r.failures >= minLinkFailures && len(r.badLinks[gen.Members[gen.Self].ID]) > 0
+		return m, errors.Is(err, membership.ErrEvicted) && !unreachable, err
 	}
 	m := newMesh(gen, cfg)
 	err = m.establish(ctx, nil)
@@ -207,6 +209,10 @@ func (r *recovery) vote(ctx context.Context, vote membership.Vote) error {
 		if len(gen.Members) != len(r.gen.Members) {
 			r.failures = 0
 		}
+		// With a slow store, this rank may have voted before it saw the abort.
+		if link := gen.SuspectLink; len(link) == 2 && slices.Min(link) >= 0 && slices.Max(link) < len(gen.Members) {
+			r.noteBadLink(gen.Members[link[0]].ID, gen.Members[link[1]].ID)
+		}
 		r.gen = gen
 	}
 	return err
@@ -282,28 +288,40 @@ func (r *recovery) isOwnFault(err error, a *membership.Abort) bool {
 	return a != nil && a.Rank == r.gen.Self && a.Reporter == r.gen.Self
 }
 
+// minLinkFailures is the number of failed attempts that rules out a crash as the cause of a broken link.
+const minLinkFailures = 2
+
 // resolveLinkFailure returns the rank to evict if live members have been unable to connect for a peer
-// timeout. It prefers the end with more failed links, and spares the host of an embedded store.
+// timeout. It prefers a joining rank, which holds no state yet, and then the end with more failed links.
+// It spares the host of an embedded store.
 func (r *recovery) resolveLinkFailure(a *membership.Abort) []int {
 	members := r.gen.Members
 	if a == nil || a.Kind != membership.LinkFailure || min(a.Rank, a.Reporter) < 0 || max(a.Rank, a.Reporter) >= len(members) {
 		return nil
 	}
 	peer, reporter := &members[a.Rank], &members[a.Reporter]
+	r.noteBadLink(peer.ID, reporter.ID)
+	switch {
+	case a.Reporter != r.gen.Self || r.failures < minLinkFailures || time.Since(r.failingSince) < r.cfg.PeerTimeout:
+		return nil // only the reporter decides, so that the votes cannot exclude both ends
+	case r.base == nil:
+		return []int{a.Reporter}
+	case r.base.Generation.Rank(peer.ID) < 0:
+		return []int{a.Rank}
+	case peer.HostsStore || !reporter.HostsStore && len(r.badLinks[reporter.ID]) > len(r.badLinks[peer.ID]):
+		return []int{a.Reporter}
+	}
+	return []int{a.Rank}
+}
+
+func (r *recovery) noteBadLink(a, b string) {
 	if r.badLinks == nil {
 		r.badLinks = map[string]map[string]bool{}
 	}
-	for from, to := range map[string]string{peer.ID: reporter.ID, reporter.ID: peer.ID} {
+	for from, to := range map[string]string{a: b, b: a} {
 		if r.badLinks[from] == nil {
 			r.badLinks[from] = map[string]bool{}
 		}
 		r.badLinks[from][to] = true
 	}
-	switch {
-	case a.Reporter != r.gen.Self || r.failures < 2 || time.Since(r.failingSince) < r.cfg.PeerTimeout:
-		return nil // only the reporter decides, so that the votes cannot exclude both ends
-	case peer.HostsStore || !reporter.HostsStore && len(r.badLinks[reporter.ID]) > len(r.badLinks[peer.ID]):
-		return []int{a.Reporter}
-	}
-	return []int{a.Rank}
 }
