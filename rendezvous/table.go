@@ -11,9 +11,14 @@ import (
 )
 
 const (
-	maxHistory = 4 << 20 // bytes of changes retained for watchers that fall behind
-	maxLeases  = 1 << 16
-	maxKeys    = 1 << 18
+	// Bytes of changes retained for watchers that fall behind. A small job needs few, because its
+	// snapshots are cheap.
+	minHistory      = 256 << 10
+	historyPerLease = 16 << 10
+	maxHistory      = 4 << 20
+
+	maxLeases = 1 << 16
+	maxKeys   = 1 << 18
 )
 
 var errShutdown = fmt.Errorf("%w: its server shut down", ErrLost)
@@ -176,7 +181,8 @@ type wakeup struct {
 // publish records a change and wakes its watchers. The caller holds mu.
 func (t *table) publish(e *entry) {
 	t.history = append(t.history, e)
-	for t.historySize += e.footprint(); t.historySize > maxHistory; t.history = t.history[1:] {
+	limit := min(minHistory+historyPerLease*len(t.leases), maxHistory)
+	for t.historySize += e.footprint(); t.historySize > limit; t.history = t.history[1:] {
 		t.historySize -= t.history[0].footprint()
 		t.compacted, t.history[0] = t.history[0].Revision, nil
 	}
