@@ -29,15 +29,16 @@ SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsche
 # RACE_ONLY: the subset of RACE that `make test` does not run again without it.
 # NO_RACE:   packages that `make test-race` skips: they are sequential or run ranks as processes.
 ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
-RACE      := ./allreduce/... ./mem ./pipeline ./rendezvous ./rendezvous/rendezvoustest ./transport/... ./verbs
+RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) \
+             ./mem ./pipeline ./rendezvous ./rendezvous/rendezvoustest ./transport/... ./verbs
 RACE_ONLY := ^$(ROOT)/(rendezvous|transport|verbs)(/|$$)
-NO_RACE   := ^$(ROOT)/internal/(tuner|schedule|program|archtest|wire|e2e/.*)$$
+NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|tuner|schedule|program|archtest|wire|e2e/.*)$$
 
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
 
 # The etcd client and gRPC take long to compile, so these targets build arbench without them.
-test vet test-race test-field test-rdma: export GOFLAGS += -tags=noetcd
+test vet test-race test-field test-rdma cross: export GOFLAGS += -tags=noetcd
 
 # Some tests are timing-sensitive, so targets run one at a time.
 .NOTPARALLEL:
@@ -171,7 +172,7 @@ cross: $(PLATFORMS:%=cross/%) ## cross-compile for the other supported platforms
 
 .PHONY: $(PLATFORMS:%=cross/%)
 $(PLATFORMS:%=cross/%): cross/%:
-	$(call in-modules,$(MODULES),CGO_ENABLED=0 GOOS=$(*D) GOARCH=$(*F) $(GO) build -buildvcs=false -o /dev/null ./...)
+	$(call in-modules,$(filter-out $(ETCD),$(MODULES)),CGO_ENABLED=0 GOOS=$(*D) GOARCH=$(*F) $(GO) build -buildvcs=false -o /dev/null ./...)
 
 .PHONY: vet
 vet: ## run gofmt and go vet

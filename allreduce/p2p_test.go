@@ -215,37 +215,41 @@ func TestRecvTimeout(t *testing.T) {
 // other.
 func TestP2PIsIndependent(t *testing.T) {
 	leak.Check(t)
-	for name, driver := range sorted(drivers()) {
-		requireNoErrors(t, runGroup(t, 2, using(driver()), func(ctx context.Context, g *allreduce.Group) error {
-			me, peer := g.Rank(), 1-g.Rank()
-			for _, n := range []int{0, 1, 257, 1_100_000} {
-				data, in := [][]float32{reducetest.Noise(0, n), reducetest.Noise(1, n)}, make([]float32, n)
-				check := func(pattern string, from int, errs ...error) {
-					assert.NoError(t, errors.Join(errs...), "%s: %s of %d", name, pattern, n)
-					assert.True(t, reducetest.SameBits(in, data[from]), "%s: %s of %d", name, pattern, n)
-					clear(in)
+	all := launchers()
+	all["verbs"] = launchOverVerbs
+	for name, launch := range sorted(all) {
+		t.Run(name, func(t *testing.T) {
+			requireNoErrors(t, launch(t, 2, allreduce.Config{}, func(ctx context.Context, g *allreduce.Group) error {
+				me, peer := g.Rank(), 1-g.Rank()
+				for _, n := range []int{0, 1, 257, 1_100_000} {
+					data, in := [][]float32{reducetest.Noise(0, n), reducetest.Noise(1, n)}, make([]float32, n)
+					check := func(pattern string, from int, errs ...error) {
+						assert.NoError(t, errors.Join(errs...), "%s: %s of %d", name, pattern, n)
+						assert.True(t, reducetest.SameBits(in, data[from]), "%s: %s of %d", name, pattern, n)
+						clear(in)
+					}
+					w, err := g.Start(ctx, allreduce.RecvRequest(in, peer))
+					if err != nil {
+						return err
+					}
+					check("started receive", peer, allreduce.Send(ctx, g, data[me], peer), w.Wait(ctx))
+					if w, err = g.Start(ctx, allreduce.SendRequest(data[me], peer)); err != nil {
+						return err
+					}
+					if me == 0 { // only the background goroutine can send the message
+						check("started send", peer, g.Barrier(ctx), allreduce.Recv(ctx, g, in, peer))
+					} else {
+						check("started send", peer, allreduce.Recv(ctx, g, in, peer), g.Barrier(ctx))
+					}
+					<-w.Done()
+					received := make(chan error)
+					go func() { received <- allreduce.Recv(ctx, g, in, peer) }()
+					check("concurrent receive", peer, g.Barrier(ctx), allreduce.Send(ctx, g, data[me], peer), <-received)
+					check("send to self", me, allreduce.Send(ctx, g, data[me], me), allreduce.Recv(ctx, g, in, me))
 				}
-				w, err := g.Start(ctx, allreduce.RecvRequest(in, peer))
-				if err != nil {
-					return err
-				}
-				check("started receive", peer, allreduce.Send(ctx, g, data[me], peer), w.Wait(ctx))
-				if w, err = g.Start(ctx, allreduce.SendRequest(data[me], peer)); err != nil {
-					return err
-				}
-				if me == 0 { // only the background driver can send the message
-					check("started send", peer, g.Barrier(ctx), allreduce.Recv(ctx, g, in, peer))
-				} else {
-					check("started send", peer, allreduce.Recv(ctx, g, in, peer), g.Barrier(ctx))
-				}
-				<-w.Done()
-				received := make(chan error)
-				go func() { received <- allreduce.Recv(ctx, g, in, peer) }()
-				check("concurrent receive", peer, g.Barrier(ctx), allreduce.Send(ctx, g, data[me], peer), <-received)
-				check("send to self", me, allreduce.Send(ctx, g, data[me], me), allreduce.Recv(ctx, g, in, me))
-			}
-			return nil
-		}))
+				return nil
+			}))
+		})
 	}
 }
 

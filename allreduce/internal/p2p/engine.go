@@ -3,7 +3,7 @@
 // An [Engine] has transports of its own, so it shares no connection and no lock with collectives.
 // The messages to or from one peer form a stream, and streams never wait for each other.
 //
-// One goroutine at a time, the driver, polls the transports on behalf of all transfers. It is a caller
+// One goroutine at a time, the poller, polls the transports on behalf of all transfers. It is a caller
 // that waits for its own transfer or, if there is none, a background goroutine.
 package p2p
 
@@ -26,7 +26,7 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// backgroundDelay is how long started transfers are left without a driver. Callers usually wait
+// backgroundDelay is how long started transfers are left without a poller. Callers usually wait
 // sooner, and taking over from a background goroutine costs more than a small message.
 const backgroundDelay = 200 * time.Microsecond
 
@@ -74,7 +74,7 @@ type Transfer struct {
 	running   *atomic.Int32 // see Engine.Start
 }
 
-// A waiter is a caller that sleeps until its transfer completes or it can become the driver.
+// A waiter is a caller that sleeps until its transfer completes or it can become the poller.
 type waiter struct {
 	transfer *Transfer
 	wake     chan struct{}
@@ -112,13 +112,13 @@ type Engine struct {
 	mu         sync.Mutex
 	err        error // the first error
 	pending    int   // incomplete transfers
-	driving    bool  // there is a driver
-	background bool  // the driver is not a caller
-	blocked    bool  // the driver has released mu but owns the transports
-	woken      bool  // wakeDriver was called since the driver entered block
+	polling    bool  // there is a poller
+	background bool  // the poller is not a caller
+	blocked    bool  // the poller has released mu but owns the transports
+	woken      bool  // wakePoller was called since the poller entered block
 	claims     int   // goroutines in claim
 	waiters    []*waiter
-	timer      *time.Timer // starts the background driver
+	timer      *time.Timer // starts the background poller
 	armed      bool
 	watcher    *watcher // the latest, kept because most transfers share a context
 
@@ -199,7 +199,7 @@ func (e *Engine) Start(ctx context.Context, messages []Message, running *atomic.
 	if ctx.Done() != nil {
 		t.watcher = e.watch(ctx)
 	}
-	e.ensureDriver()
+	e.ensurePoller()
 	return t
 }
 
@@ -275,7 +275,7 @@ func (e *Engine) submit(t *Transfer, messages []Message) {
 		o.Message, o.transfer = messages[i], t
 		e.enqueue(o)
 	}
-	e.wakeDriver()
+	e.wakePoller()
 }
 
 // finish accounts for one message of t, which failed unless err is nil.
@@ -308,15 +308,15 @@ func (e *Engine) finish(t *Transfer, err error) {
 	}
 }
 
-// setError makes the driver abort the group, unless err is nil.
+// setError makes the poller abort the group, unless err is nil.
 func (e *Engine) setError(err error) {
 	if err != nil && e.err == nil {
 		e.err = err
-		e.wakeDriver()
+		e.wakePoller()
 	}
 }
 
-func (e *Engine) wakeDriver() {
+func (e *Engine) wakePoller() {
 	if e.blocked {
 		e.woken = true
 		for _, r := range e.routes {
@@ -328,24 +328,24 @@ func (e *Engine) wakeDriver() {
 // await waits until t has completed or ctx is done, and reports whether t has completed.
 func (e *Engine) await(ctx context.Context, t *Transfer) bool {
 	for t.remaining > 0 && ctx.Err() == nil {
-		if e.driving {
+		if e.polling {
 			e.sleep(ctx, t)
 		} else {
 			e.drive(ctx, func() bool { return t.remaining > 0 && ctx.Err() == nil })
 		}
 	}
-	e.ensureDriver()
+	e.ensurePoller()
 	return t.remaining == 0
 }
 
-// sleep waits until t has completed, the driver has quit or ctx is done. It may return early.
+// sleep waits until t has completed, the poller has quit or ctx is done. It may return early.
 func (e *Engine) sleep(ctx context.Context, t *Transfer) {
 	w := e.freeWaiters.get()
 	if w.transfer = t; w.wake == nil {
 		w.wake = make(chan struct{}, 1)
 	}
 	if e.waiters = append(e.waiters, w); e.background {
-		e.wakeDriver()
+		e.wakePoller()
 	}
 	e.mu.Unlock()
 	select {
@@ -358,10 +358,10 @@ func (e *Engine) sleep(ctx context.Context, t *Transfer) {
 	e.freeWaiters.put(w)
 }
 
-// ensureDriver arranges for a driver if transfers are incomplete.
-func (e *Engine) ensureDriver() {
+// ensurePoller arranges for a poller if transfers are incomplete.
+func (e *Engine) ensurePoller() {
 	switch {
-	case e.pending == 0 || e.driving:
+	case e.pending == 0 || e.polling:
 	case len(e.waiters) > 0:
 		e.waiters[0].signal()
 	case e.timer == nil:
@@ -375,17 +375,17 @@ func (e *Engine) ensureDriver() {
 func (e *Engine) driveInBackground() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.armed = false; !e.driving {
+	if e.armed = false; !e.polling {
 		e.background = true
 		e.drive(context.Background(), func() bool { return e.pending > 0 && len(e.waiters) == 0 })
 		e.background = false
-		e.ensureDriver()
+		e.ensurePoller()
 	}
 }
 
 // drive makes progress on all transfers while more returns true.
 func (e *Engine) drive(ctx context.Context, more func() bool) {
-	e.driving = true
+	e.polling = true
 	for more() {
 		if e.setError(e.cfg.Health.Err()); e.err != nil {
 			e.fail(ctx)
@@ -400,7 +400,7 @@ func (e *Engine) drive(ctx context.Context, more func() bool) {
 			e.block(ctx)
 		}
 	}
-	e.driving = false
+	e.polling = false
 }
 
 // admitOthers releases e.mu briefly, and yields if another goroutine depends on this one.
@@ -439,7 +439,7 @@ func (e *Engine) block(ctx context.Context) {
 // claim waits until the caller, which holds e.mu, owns the transports.
 func (e *Engine) claim() {
 	for e.claims++; e.blocked; e.admitOthers() {
-		e.wakeDriver()
+		e.wakePoller()
 	}
 	e.claims--
 }

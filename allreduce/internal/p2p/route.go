@@ -64,7 +64,7 @@ func (e *Engine) busyRoutes() (first, second *route) {
 }
 
 // spin polls all routes for a bounded time, which is much cheaper than a dualWait. It reports whether
-// the driver has to look at the Engine again instead of blocking.
+// the poller has to look at the Engine again instead of blocking.
 func (e *Engine) spin() bool {
 	defer e.spinner.End()
 	for again := e.spinner.Begin(); again; {

@@ -25,7 +25,7 @@ const (
 const (
 	sendID = iota
 	recvID
-	greetingID
+	handshakeID
 )
 
 // An op is a message in a stream.
@@ -84,7 +84,7 @@ type peer struct {
 	streams [2]stream
 	active  bool           // in Engine.active
 	conn    transport.Conn // nil until connected
-	ready   bool           // the greeting has completed
+	ready   bool           // the handshake has completed
 	slots   []byte         // for headers
 	region  transport.MemoryRegion
 }
@@ -152,7 +152,7 @@ func (e *Engine) addPeer(rank int) *peer {
 			defer e.mu.Unlock()
 			p.conn = conn
 			e.setError(err)
-			e.wakeDriver()
+			e.wakePoller()
 		})
 	}
 	return p
@@ -200,25 +200,25 @@ func (e *Engine) post() (err error) {
 		case p.rank == e.cfg.Rank:
 			err = e.deliverLocally(p)
 		case p.conn != nil && p.region == nil:
-			err = e.greet(p)
+			err = e.handshake(p)
 		}
 	}
 	e.active = active
 	return err
 }
 
-// greet sets up a new connection, which starts with an empty message from the dialer. Without it the
+// handshake sets up a new connection, which starts with an empty message from the dialer. Without it the
 // acceptor could complete a send and leave, and its departure would cancel the dial.
-func (e *Engine) greet(p *peer) error {
+func (e *Engine) handshake(p *peer) error {
 	p.slots = make([]byte, len(p.streams)*depth*slotSize)
 	region, err := p.route.tr.Register(mem.Bytes(p.slots))
 	if err != nil {
 		return err
 	}
 	if p.region = region; e.cfg.Rank < p.rank {
-		return p.conn.PostSend(transport.Request{ID: greetingID})
+		return p.conn.PostSend(transport.Request{ID: handshakeID})
 	}
-	return p.conn.PostRecv(transport.Request{ID: greetingID})
+	return p.conn.PostRecv(transport.Request{ID: handshakeID})
 }
 
 func (e *Engine) postStream(p *peer, id uint64) (err error) {
@@ -283,7 +283,7 @@ func (e *Engine) complete(c *transport.Completion) error {
 		return c.Err
 	}
 	p := e.peers[c.Peer.Rank]
-	if c.ID == greetingID {
+	if c.ID == handshakeID {
 		p.ready = true
 		return nil
 	}

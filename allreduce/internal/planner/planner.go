@@ -79,7 +79,7 @@ func sortHosts(hosts [][]int, ring []int) [][]int {
 const maxBucket = 8
 
 // capacity returns the number of plans to cache. The size of a plan grows with the world size.
-func (p *Planner) capacity() int { return min(max(32768/p.cfg.Query.Ranks, 64), 1024) }
+func (p *Planner) capacity() int { return min(max(32768/p.cfg.Query.Ranks, 64), 512) }
 
 // Plan returns the cached plan for c, creating it if necessary. It does not retain c.
 func (p *Planner) Plan(c *Call) (*Plan, error) {
