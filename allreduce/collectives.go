@@ -8,6 +8,9 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
+// The blocking functions do not call the constructors, because copying a Request is a measurable part
+// of a small collective.
+
 // AllReduce replaces x on every rank with the element-wise reduction of all ranks' x
 // (MPI_Allreduce). len(x), T and op must be the same on all ranks; x may be empty. See the package
 // documentation for the rules on element types, buffers and errors that apply to all collectives.
@@ -18,7 +21,9 @@ func AllReduce[T any](ctx context.Context, g *Group, x []T, op reduce.Op) error 
 // AllReduceTo is the out-of-place form of [AllReduce]. dst and src have the same length and are
 // either the same slice or disjoint.
 func AllReduceTo[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	r := AllReduceRequest(dst, src, op)
+	var r Request
+	r.Collective, r.Op = CollectiveAllReduce, op
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -33,7 +38,9 @@ func AllReduceRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // dst and src have the same length and are either the same slice or disjoint. Other ranks ignore
 // dst, which may be nil.
 func Reduce[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op, root int) error {
-	r := ReduceRequest(dst, src, op, root)
+	var r Request
+	r.Collective, r.Op, r.Root = CollectiveReduce, op, root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -48,7 +55,9 @@ func ReduceRequest[T any](dst, src []T, op reduce.Op, root int) (r Request) {
 // r (MPI_Reduce_scatter_block). len(src) is Size() × len(dst). To run in place, pass this rank's
 // block of src as dst; the other blocks are not modified.
 func ReduceScatter[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	r := ReduceScatterRequest(dst, src, op)
+	var r Request
+	r.Collective, r.Op = CollectiveReduceScatter, op
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -62,7 +71,9 @@ func ReduceScatterRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // ReduceScatterV is [ReduceScatter] with counts[r] elements in block r (MPI_Reduce_scatter). counts
 // is the same on all ranks, len(src) is its sum, and len(dst) is counts[Rank()].
 func ReduceScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, op reduce.Op) error {
-	r := ReduceScatterVRequest(dst, src, counts, op)
+	var r Request
+	r.Collective, r.Counts, r.Op = CollectiveReduceScatter, requireCounts(counts), op
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -77,7 +88,9 @@ func ReduceScatterVRequest[T any](dst, src []T, counts []int, op reduce.Op) (r R
 // rank order (MPI_Scan). dst and src have the same length and are either the same slice or
 // disjoint.
 func Scan[T any](ctx context.Context, g *Group, dst, src []T, op reduce.Op) error {
-	r := ScanRequest(dst, src, op)
+	var r Request
+	r.Collective, r.Op = CollectiveScan, op
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -91,7 +104,9 @@ func ScanRequest[T any](dst, src []T, op reduce.Op) (r Request) {
 // AllGather concatenates all ranks' src, in rank order, in dst on every rank (MPI_Allgather).
 // len(dst) is Size() × len(src). To run in place, pass this rank's block of dst as src.
 func AllGather[T any](ctx context.Context, g *Group, dst, src []T) error {
-	r := AllGatherRequest(dst, src)
+	var r Request
+	r.Collective = CollectiveAllGather
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -106,7 +121,9 @@ func AllGatherRequest[T any](dst, src []T) (r Request) {
 // same on all ranks, len(dst) is its sum, and len(src) is counts[Rank()]. If each rank knows only
 // its own count, AllGather the counts first.
 func AllGatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int) error {
-	r := AllGatherVRequest(dst, src, counts)
+	var r Request
+	r.Collective, r.Counts = CollectiveAllGather, requireCounts(counts)
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -121,7 +138,9 @@ func AllGatherVRequest[T any](dst, src []T, counts []int) (r Request) {
 // is Size() × len(src), and src may be root's block of dst. Other ranks ignore dst, which may be
 // nil.
 func Gather[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
-	r := GatherRequest(dst, src, root)
+	var r Request
+	r.Collective, r.Root = CollectiveGather, root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -135,7 +154,9 @@ func GatherRequest[T any](dst, src []T, root int) (r Request) {
 // GatherV is [Gather] with counts[r] elements from rank r. Unlike MPI_Gatherv, it requires the same
 // counts on all ranks.
 func GatherV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
-	r := GatherVRequest(dst, src, counts, root)
+	var r Request
+	r.Collective, r.Counts, r.Root = CollectiveGather, requireCounts(counts), root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -149,7 +170,9 @@ func GatherVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // Scatter copies block r of root's src to dst on rank r (MPI_Scatter). On root, len(src) is Size()
 // × len(dst), and dst may be root's block of src. Other ranks ignore src, which may be nil.
 func Scatter[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
-	r := ScatterRequest(dst, src, root)
+	var r Request
+	r.Collective, r.Root = CollectiveScatter, root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -163,7 +186,9 @@ func ScatterRequest[T any](dst, src []T, root int) (r Request) {
 // ScatterV is [Scatter] with counts[r] elements for rank r. Unlike MPI_Scatterv, it requires the
 // same counts on all ranks.
 func ScatterV[T any](ctx context.Context, g *Group, dst, src []T, counts []int, root int) error {
-	r := ScatterVRequest(dst, src, counts, root)
+	var r Request
+	r.Collective, r.Counts, r.Root = CollectiveScatter, requireCounts(counts), root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -177,7 +202,9 @@ func ScatterVRequest[T any](dst, src []T, counts []int, root int) (r Request) {
 // AllToAll copies block j of src on rank i to block i of dst on rank j (MPI_Alltoall). dst and src
 // are disjoint and have the same length, a multiple of Size().
 func AllToAll[T any](ctx context.Context, g *Group, dst, src []T) error {
-	r := AllToAllRequest(dst, src)
+	var r Request
+	r.Collective = CollectiveAllToAll
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -193,7 +220,9 @@ func AllToAllRequest[T any](dst, src []T) (r Request) {
 // contiguous. If a sender and a receiver disagree, the receiver returns [ErrMismatch]. To obtain
 // recvCounts, call AllToAll on sendCounts.
 func AllToAllV[T any](ctx context.Context, g *Group, dst, src []T, sendCounts, recvCounts []int) error {
-	r := AllToAllVRequest(dst, src, sendCounts, recvCounts)
+	var r Request
+	r.Collective, r.Counts, r.RecvCounts = CollectiveAllToAll, requireCounts(sendCounts), requireCounts(recvCounts)
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 
@@ -214,7 +243,9 @@ func Broadcast[T any](ctx context.Context, g *Group, x []T, root int) error {
 // including root. On root, dst and src have the same length and are either the same slice or
 // disjoint. Other ranks ignore src, which may be nil.
 func BroadcastTo[T any](ctx context.Context, g *Group, dst, src []T, root int) error {
-	r := BroadcastRequest(dst, src, root)
+	var r Request
+	r.Collective, r.Root = CollectiveBroadcast, root
+	setBuffers(&r, dst, src)
 	return g.do(ctx, &r)
 }
 

@@ -107,14 +107,14 @@ func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
 
 // selectPlan sets b.plan to the plan for r. It keeps the binding only if r repeats the last call.
 func (g *Group) selectPlan(b *boundPlan, r *Request) (err error) {
-	var call planner.Call
-	r.setCall(&call)
-	samePlan := b.plan != nil && b.plan.Call.Equal(&call)
+	samePlan := b.plan != nil && r.matches(&b.plan.Call)
 	if dst, src := r.Dst.Address(), r.Src.Address(); !samePlan || dst != b.dst || src != b.src || r.usesDevice() {
 		b.binding.Release()
 		b.dst, b.src = dst, src
 	}
 	if !samePlan {
+		var call planner.Call
+		r.setCall(&call)
 		if b.plan, err = g.planner.Plan(&call); err != nil {
 			return err
 		}

@@ -89,11 +89,17 @@ func (r *Request) name() string {
 	return [...]string{barrierRequest: "barrier", sendRequest: "send", recvRequest: "recv", batchRequest: "batch"}[r.kind]
 }
 
-// setCall stores the arguments of a collective in c. It is on the path of every call, where
-// returning the struct would cost a copy.
+// setCall stores the arguments of a collective in c.
 func (r *Request) setCall(c *planner.Call) {
 	c.Collective, c.Type, c.Op, c.Root, c.Caller = r.Collective, r.Type, r.Op, r.Root, r.caller
 	c.DstLen, c.SrcLen, c.Counts, c.RecvCounts = r.Dst.Len(), r.Src.Len(), r.Counts, r.RecvCounts
+}
+
+// matches reports whether setCall would produce c, without the cost of building a Call.
+func (r *Request) matches(c *planner.Call) bool {
+	return c.DstLen == r.Dst.Len() && c.SrcLen == r.Src.Len() && c.Collective == r.Collective &&
+		c.Type == r.Type && c.Op == r.Op && c.Root == r.Root && c.Caller == r.caller &&
+		planner.SameCounts(c.Counts, r.Counts) && planner.SameCounts(c.RecvCounts, r.RecvCounts)
 }
 
 // flatten returns the members of a batch, or else r itself.

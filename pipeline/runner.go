@@ -143,8 +143,10 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 	if err := r.control.Aborted(); err != nil {
 		return err
 	}
-	if size := segmentSize(j); size > 0 {
-		return r.runSegments(ctx, j, size)
+	if j.Eager == nil {
+		if size := segmentSize(j); size > 0 {
+			return r.runSegments(ctx, j, size)
+		}
 	}
 	r.tracer.StartRun()
 	if err := r.devices.sync(ctx); err != nil { // the previous job may have left device work pending
@@ -161,6 +163,8 @@ func (r *Runner) Run(ctx context.Context, j *Job) (err error) {
 func (r *Runner) dispatch(ctx context.Context, j *Job) error {
 	p := j.Program
 	switch {
+	case r.node != nil && intranode.IsSmall(j) && j.Wire == nil && p.UsesSharedMemory() && !p.Mixed():
+		return r.node.RunEager(ctx, j) // first, because its latency is the most sensitive to the other checks
 	case j.Wire != nil && !p.UsesSharedMemory() && (p.Mixed() || r.eager != nil && r.eager.accepts(j)):
 		return r.runOnCopy(ctx, j)
 	case r.eager != nil && r.eager.accepts(j):

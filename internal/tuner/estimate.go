@@ -69,6 +69,10 @@ func (e *estimate) roundLatency(messages int64) int64 {
 	return e.cpuTime(e.link.LatencyNS + 2*messages*e.link.MessageNS)
 }
 
+// fingerprintTime returns the cost per partner of exchanging fingerprints in separate messages: a send,
+// a receive and a poll. The flat algorithm avoids it for small messages.
+func (e *estimate) fingerprintTime() int64 { return e.cpuTime(3 * e.link.MessageNS) }
+
 // hopLatency returns the fixed cost of one message while most other ranks are idle, which limits
 // the effect of oversubscription.
 func (e *estimate) hopLatency() int64 {
@@ -180,7 +184,7 @@ func (e *estimate) pairwise() int64 {
 
 func (e *estimate) recursiveDoubling() int64 {
 	k := rounds(e.ranks)
-	return k*e.roundLatency(1) + e.transferTime(k*e.n) + e.reduceTime(k*e.n) + e.remainderTime()
+	return k*(e.roundLatency(1)+e.fingerprintTime()) + e.transferTime(k*e.n) + e.reduceTime(k*e.n) + e.remainderTime()
 }
 
 func (e *estimate) halvingDoubling() int64 {
@@ -188,7 +192,7 @@ func (e *estimate) halvingDoubling() int64 {
 	if e.multiHost { // the NIC is idle during the rounds within a host
 		transfer += e.copyTime(2 * e.n / e.local * (e.local - 1))
 	}
-	return 2*rounds(e.ranks)*e.roundLatency(1) + max(transfer, e.queuingDelay()) +
+	return rounds(e.ranks)*(2*e.roundLatency(1)+e.fingerprintTime()) + max(transfer, e.queuingDelay()) +
 		e.reduceTime(e.remoteBytes()) + e.remainderTime()
 }
 

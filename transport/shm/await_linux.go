@@ -37,7 +37,7 @@ func (t *Transport) Notify() {
 	for _, p := range t.local.peers {
 		h := p.header
 		b := atomic.LoadUint64(&h.waitingFor)
-		if b != 2+uint64(t.Identity().Rank) && (b != allPeers || !a.complete(&t.local, p)) {
+		if b == awake || b != 2+uint64(t.Identity().Rank) && (b != allPeers || !a.complete(&t.local, p)) {
 			continue
 		}
 		if atomic.CompareAndSwapUint64(&h.waitingFor, b, awake) {

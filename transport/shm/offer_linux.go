@@ -16,6 +16,9 @@ import (
 const (
 	// minOffer is the size in bytes from which saving a copy is worth waiting for the receiver.
 	minOffer = 16 << 10
+	// minCMA is the size from which any group reads non-shared memory with CMA. Two copies of such a
+	// message take over twice as long when the CPUs share no cache.
+	minCMA = 1 << 20
 	// offerStep is the number of bytes of an offer that one poll copies.
 	offerStep = 1 << 20
 )
@@ -27,7 +30,7 @@ type offer struct {
 	arenaEpoch        uint64 // the sender's, from before it checked that the segment is shared
 }
 
-// prefersCMA reports whether a group reads large non-shared messages with CMA. Pinning pages makes
+// prefersCMA reports whether a group reads medium non-shared messages with CMA. Pinning pages makes
 // that single copy slower than two that overlap, but they overlap only if each rank has a CPU and the
 // ring holds enough fragments.
 func prefersCMA(ranks int) bool {
@@ -44,7 +47,7 @@ func (l *link) makeOffer(b []byte) (o offer, ok bool) {
 		}
 	}
 	o.Address = transport.Address{Offset: uint64(m.Address())}
-	return o, l.useCMA && len(b) > len(l.tx.ring) && atomic.LoadUint32(&l.peer.noCMA) == 0
+	return o, (l.useCMA || len(b) >= minCMA) && len(b) > len(l.tx.ring) && atomic.LoadUint32(&l.peer.noCMA) == 0
 }
 
 // sendArena passes a, the arena of this process, to the peer once and reports whether it has.

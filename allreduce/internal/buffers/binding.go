@@ -112,7 +112,7 @@ func (m *Manager) Valid(b *Binding) bool {
 		return false
 	}
 	if b.exposable || m.caps.PinsMemory { // peers and NICs would still access replaced pages
-		return !b.src.view.stale() && !b.dst.view.stale()
+		return !b.stale()
 	}
 	return true
 }
@@ -165,11 +165,13 @@ func (m *Manager) expose(v *view, b *job.Buffer) {
 
 // CheckBinding is CheckOperand for both buffers of b.
 func (m *Manager) CheckBinding(b *Binding) error {
-	if err := m.CheckOperand(&b.src); err != nil {
-		return err
+	if m.caps.PinsMemory && b.stale() {
+		return errRevoked
 	}
-	return m.CheckOperand(&b.dst)
+	return nil
 }
+
+func (b *Binding) stale() bool { return b.src.view.stale() || b.dst.view.stale() }
 
 // End undoes Begin.
 func (m *Manager) End(b *Binding) {

@@ -38,7 +38,7 @@ type Call struct {
 func (c *Call) Equal(d *Call) bool {
 	return c.DstLen == d.DstLen && c.SrcLen == d.SrcLen && c.Collective == d.Collective &&
 		c.Type == d.Type && (c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) && c.Root == d.Root && c.Caller == d.Caller &&
-		sameCounts(c.Counts, d.Counts) && sameCounts(c.RecvCounts, d.RecvCounts)
+		SameCounts(c.Counts, d.Counts) && SameCounts(c.RecvCounts, d.RecvCounts)
 }
 
 // equalExceptFactor reports whether a and b are prescaled forms of the same operator.
@@ -48,7 +48,8 @@ func equalExceptFactor(a, b reduce.Op) bool {
 	return scaledA && scaledB && a.Unscaled() == b.Unscaled()
 }
 
-func sameCounts(a, b []int) bool { return (a == nil) == (b == nil) && slices.Equal(a, b) }
+// SameCounts is like slices.Equal, but distinguishes nil from empty.
+func SameCounts(a, b []int) bool { return (a == nil) == (b == nil) && slices.Equal(a, b) }
 
 func (c *Call) hash() uint64 {
 	return hashInts(c.DstLen, c.SrcLen, c.Root, int(c.Collective), int(c.Type)) + hashInts(c.Counts...)

@@ -43,7 +43,7 @@ func (n *Node) nextHeader(ctx context.Context, j *job.Job) (*header, error) {
 	c.headers++
 	c.digest = c.digest*digestFactors[0] + digest(&j.Fingerprint)
 	own := &n.segments[n.localRank]
-	copy(own.fingerprint(int(c.headers&1)), j.Fingerprint[:])
+	*(*[job.FingerprintSize]byte)(own.fingerprint(int(c.headers & 1))) = j.Fingerprint
 	return own.headers[c.headers&1], nil
 }
 

@@ -30,7 +30,7 @@ const minZeroCopySize = 2 << 10
 // and a nil error on all ranks, which must then run the job again with host buffers. Prescaled
 // inputs must be in host memory and larger than EagerBufferSize.
 func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
-	if j.Eager != nil && j.MaxSourceLen < minZeroCopySize {
+	if IsSmall(j) {
 		return true, n.RunEager(ctx, j)
 	}
 	hdr, err := n.nextHeader(ctx, j)
@@ -39,6 +39,9 @@ func (n *Node) Run(ctx context.Context, j *job.Job) (done bool, err error) {
 	}
 	return n.runLarge(ctx, hdr)
 }
+
+// IsSmall reports whether Run executes j with RunEager.
+func IsSmall(j *job.Job) bool { return j.Eager != nil && j.MaxSourceLen < minZeroCopySize }
 
 // RunEager executes a job among the local ranks in one step, regardless of its program. The inputs
 // must be in host memory and no larger than EagerBufferSize.

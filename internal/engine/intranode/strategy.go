@@ -51,19 +51,23 @@ const (
 	minCMAReplicatedBlock = 1 << 20
 	// In reductions and broadcasts, staging overlaps with other work. CMA then wins only for sources
 	// that exceed the caches and are in huge pages. Sources above maxCMASource are not moved to huge pages.
-	minCMASource, maxCMASource = 8 << 20, 32 << 20
+	minCMASource, maxCMASource = 2 << 20, 32 << 20
 )
 
 // defaultStrategy implements Auto. It depends only on values that are the same on all ranks.
 func (n *Node) defaultStrategy() CopyStrategy {
 	j := n.op.Job
 	c, pair := j.Layout.Collective, len(n.Ranks) == 2
+	minSource := minCMASource
+	if c.ReplicatesReduction() { // reads the peer twice
+		minSource *= 4
+	}
 	switch {
 	case c.HasBlocks() && !c.Reduces():
 		if j.MaxChunkLen >= minCMAReplicatedBlock || j.MaxChunkLen >= minCMABlock && (pair || !c.Replicates()) {
 			return CMA
 		}
-	case pair && j.MaxSourceLen >= minCMASource && j.MaxSourceLen <= maxCMASource:
+	case pair && j.MaxSourceLen >= minSource && j.MaxSourceLen <= maxCMASource:
 		return CMA
 	case pair && !c.Reduces() && j.MaxSourceLen <= n.BlockSize: // pipeline a broadcast
 		return SmallBlocks
