@@ -118,7 +118,7 @@ func (g *Group) Info() Info {
 		ReductionOrder: g.cfg.ReductionOrder,
 		Profile:        t.Profile.Name,
 		SubChunk:       t.SubChunk,
-		Depth:          t.Depth,
+		Depth:          g.mesh.Depth,
 		Conns:          t.Conns,
 		PoolLimit:      PoolLimit,
 	}

@@ -337,7 +337,7 @@ func TestP2POnTwoTransports(t *testing.T) {
 			for _, n := range []int{1, 300, 300_000} {
 				want, x := reducetest.Noise(0, n), make([]float32, n)
 				if me == 0 {
-					time.Sleep(5 * time.Millisecond) // lets the others fall asleep
+					time.Sleep(5 * time.Millisecond) //nolint:forbidigo // the delay lets the waiting peer go to sleep
 					err = errors.Join(err, allreduce.Send(ctx, g, want, next), allreduce.Recv(ctx, g, x, previous))
 				} else {
 					err = errors.Join(err, allreduce.Recv(ctx, g, x, previous), allreduce.Send(ctx, g, x, next))

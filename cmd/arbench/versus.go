@@ -210,14 +210,14 @@ func (c *versusOptions) jobs() (jobs []versus.Job) {
 }
 
 // checkPeers rejects an explicitly named peer that has no configuration for the job.
-func (c *versusOptions) checkPeers() error {
-	if len(c.suite.Peers) == len(versus.Peers()) {
+func (command *versusOptions) checkPeers() error {
+	if len(command.suite.Peers) == len(versus.Peers()) {
 		return nil // with all peers selected, unsupported ones are skipped
 	}
-	for _, peer := range c.suite.Peers {
-		if !slices.ContainsFunc(c.jobs(), func(j versus.Job) bool { return c.suite.Supports(peer, j) }) {
+	for _, peer := range command.suite.Peers {
+		if !slices.ContainsFunc(command.jobs(), func(j versus.Job) bool { return command.suite.Supports(peer, j) }) {
 			return cli.Usagef("%s has no benchmark for -t %s -d %s with these operations and sizes; "+
-				"change the options or omit this peer", peer, strings.Join(c.transports, ","), c.suite.Options.Type)
+				"change the options or omit this peer", peer, strings.Join(command.transports, ","), command.suite.Options.Type)
 		}
 	}
 	return nil

@@ -23,10 +23,9 @@ type direction struct {
 	cfg  *Config
 	ends [2]*Conn // by opKind
 
-	mu        sync.Mutex
-	queues    [2]ring[request] // by opKind
-	busyUntil time.Time        // when the last posted send finishes transmitting
-	errs      [2]error         // by opKind; set once the direction has failed
+	mu     sync.Mutex
+	queues [2]ring[request] // by opKind
+	errs   [2]error         // by opKind; set once the direction has failed
 }
 
 // post queues req and matches requests. delayed reports whether a matched pair is waiting for its
@@ -50,13 +49,14 @@ func (d *direction) post(kind opKind, req request, now time.Time) (delayed, ok b
 
 // transmit schedules the transmission of n bytes and returns their arrival time.
 func (d *direction) transmit(n int, now time.Time) time.Time {
-	if d.busyUntil.Before(now) {
-		d.busyUntil = now
+	sender := d.ends[opSend].t
+	if sender.busyUntil.Before(now) {
+		sender.busyUntil = now
 	}
 	if d.cfg.Bandwidth > 0 {
-		d.busyUntil = d.busyUntil.Add(time.Duration(float64(n) / d.cfg.Bandwidth * float64(time.Second)))
+		sender.busyUntil = sender.busyUntil.Add(time.Duration(float64(n) / d.cfg.Bandwidth * float64(time.Second)))
 	}
-	return d.busyUntil.Add(d.cfg.Latency)
+	return sender.busyUntil.Add(d.cfg.Latency)
 }
 
 // advance locks d and calls match.

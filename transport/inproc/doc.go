@@ -4,8 +4,8 @@
 // starts no goroutines.
 //
 // A [Network] is a [transport.Driver] that connects the ranks that open it. If [Config.Latency] or
-// [Config.Bandwidth] is set, it models transfer time: a message of n bytes, posted at time t in a
-// direction that is busy until time f, arrives at
+// [Config.Bandwidth] is set, it models transfer time: a message of n bytes, posted at time t by a
+// rank whose link is busy until time f, arrives at
 //
 //	max(t, f) + n/Bandwidth + Latency
 //

@@ -23,8 +23,8 @@ const (
 type Config struct {
 	// Latency is the time from the last byte's departure to its arrival.
 	Latency time.Duration
-	// Bandwidth is the rate in bytes per second for each direction of each connection. Zero means
-	// unlimited.
+	// Bandwidth is the rate in bytes per second at which a rank sends. Its connections share it, as
+	// they would share a NIC. Zero means unlimited.
 	Bandwidth float64
 	// QueueDepth is the maximum number of outstanding sends, and separately of receives, per Conn.
 	// The default is 64 and the minimum is 4.

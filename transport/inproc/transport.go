@@ -21,6 +21,7 @@ type Transport struct {
 	completions completions
 	woken       atomic.Bool // set by Wake; cleared by the wait that it interrupts
 	timer       *time.Timer // fires at the next modeled arrival; used only by the owner
+	busyUntil   time.Time   // when the last posted send finishes transmitting; used only by the owner
 	localGroup  localGroup
 	segments    atomic.Uint64 // regions registered so far
 

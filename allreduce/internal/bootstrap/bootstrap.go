@@ -179,7 +179,7 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	} else if m.Local != nil {
 		first := slices.IndexFunc(all, lacksCMA)
 		m.Local.CMA = first < 0
-		if first == m.rank() {
+		if first == m.rank() && !m.Local.SharedMemory.(transport.Transport).Caps().InProcess {
 			m.cfg.Logger.Info("cross-memory attach is unavailable, falling back to staging through shared memory",
 				"rank", first, "cause", strings.TrimPrefix(all[first], noCMA))
 		}

@@ -67,7 +67,7 @@ func (r *rank) handleSignals() {
 				for i := 0; i < len(b); i += 4096 {
 					b[i] = 1
 				}
-				ballast = append(ballast, b) //nolint:staticcheck // keeps the memory in use
+				ballast = append(ballast, b) // keeps the memory in use
 				runtime.KeepAlive(ballast)
 			}
 		}
