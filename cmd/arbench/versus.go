@@ -81,45 +81,45 @@ describes the operations and the method.`, nil)
 	return c
 }
 
-func (v *versusOptions) declare(f *cli.Flags) {
-	j := &v.suite.Options
+func (c *versusOptions) declare(f *cli.Flags) {
+	j := &c.suite.Options
 	transports := cli.Choice{Noun: "transport", Available: []string{"shm", "tcp"}}
 	elements := cli.Choice{Noun: "type", Available: []string{"float32", "bfloat16"}, Aliases: types.Aliases}
-	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&v.ranks, parseRankCounts), cli.NoCompletion)
-	f.Add("t", "transport", "LIST", "shm", transports.Help(), cli.Into(&v.transports, transports.List), transports.CompleteList)
+	f.Add("", "np", "N,N,...", "2", "rank counts to benchmark", cli.Into(&c.ranks, parseRankCounts), cli.NoCompletion)
+	f.Add("t", "transport", "LIST", "shm", transports.Help(), cli.Into(&c.transports, transports.List), transports.CompleteList)
 	f.Add("C", "collective", "LIST", "allreduce", "operations, as NAME or NAME:SIZE: all, "+versusOperations.Help(),
-		cli.Into(&v.operations, parseOperations), versusOperations.CompleteList)
+		cli.Into(&c.operations, parseOperations), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
-	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&v.sizes, parseSizes), cli.NoCompletion)
+	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&c.sizes, parseSizes), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
-		cli.Into(&v.series.First, bench.ParseSize), cli.NoCompletion)
+		cli.Into(&c.series.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "", "maximum size, instead of --sizes",
-		cli.Into(&v.series.Last, bench.ParseSize), cli.NoCompletion)
+		cli.Into(&c.series.Last, bench.ParseSize), cli.NoCompletion)
 	f.Add("f", "stepfactor", "K", "4", "multiplication factor between sizes",
-		cli.Into(&v.series.Factor, cli.Int), cli.NoCompletion)
+		cli.Into(&c.series.Factor, cli.Int), cli.NoCompletion)
 	f.Add("n", "iters", "N", "5000", "maximum timed iterations per size", cli.Into(&j.Iterations, cli.Int), cli.NoCompletion)
 	f.Add("w", "warmup-iters", "N", "5000", "maximum warmup iterations per size", cli.Into(&j.WarmUp, cli.Int), cli.NoCompletion)
 	f.Add("", "budget", "TIME", "20ms", "approximate time limit per size, applied equally to all libraries",
 		cli.Into(&j.Budget, cli.Duration), cli.NoCompletion)
-	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&v.rounds, cli.Int), cli.NoCompletion)
+	f.Add("", "rounds", "N", "9", "number of rounds; verdicts need at least 6", cli.Into(&c.rounds, cli.Int), cli.NoCompletion)
 	f.Add("", "duration", "TIME", "", "run fewer rounds if needed to finish in about TIME",
-		cli.Into(&v.duration, cli.Duration), cli.NoCompletion)
+		cli.Into(&c.duration, cli.Duration), cli.NoCompletion)
 	f.Add("", "quick", "", "", "skip the lower bound and peer configurations that rarely win",
-		cli.Into(&v.suite.Quick, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&c.suite.Quick, strconv.ParseBool), cli.NoCompletion)
 	f.Add("", "mode", "MODE", "latency", "latency (barrier before each iteration) or throughput (no barrier)",
 		cli.Into(&j.Mode, cli.OneOf[bench.Mode](modes)), modes.Complete)
 	f.Add("", "memory", "LIST", "",
 		"buffer allocation for Ringo: registered, unregistered, huge (default unregistered, and registered for shm)",
-		cli.Into(&v.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
+		cli.Into(&c.suite.Memory, memoryKinds.List), memoryKinds.CompleteList)
 	f.Add("", "rewrite", "", "", "rewrite the input and read the result in each iteration",
 		cli.Into(&j.Rewrite, strconv.ParseBool), cli.NoCompletion)
-	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&v.limit, cli.Duration), cli.NoCompletion)
+	f.Add("", "limit", "TIME", "1m", "timeout for each measurement", cli.Into(&c.limit, cli.Duration), cli.NoCompletion)
 	f.Add("", "peers", "DIR", "",
 		"directory of the programs built by bench/peers (default peers next to the arbench executable)",
-		cli.Into(&v.suite.Bin, cli.String), cli.Dirs)
-	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&v.json, cli.String), cli.Files)
-	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&v.csv, cli.String), cli.Files)
-	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&v.plot, cli.String), cli.Images)
+		cli.Into(&c.suite.Bin, cli.String), cli.Dirs)
+	f.Add("J", "output-file", "FILE", "", "write JSON to FILE", cli.Into(&c.json, cli.String), cli.Files)
+	f.Add("", "csv", "FILE", "", "write the raw samples to FILE as CSV", cli.Into(&c.csv, cli.String), cli.Files)
+	f.Add("", "plot", "FILE", "", "plot time against size (.svg or .png)", cli.Into(&c.plot, cli.String), cli.Images)
 }
 
 // validate returns an error for the first invalid option.
@@ -210,14 +210,14 @@ func (c *versusOptions) jobs() (jobs []versus.Job) {
 }
 
 // checkPeers rejects an explicitly named peer that has no configuration for the job.
-func (command *versusOptions) checkPeers() error {
-	if len(command.suite.Peers) == len(versus.Peers()) {
+func (c *versusOptions) checkPeers() error {
+	if len(c.suite.Peers) == len(versus.Peers()) {
 		return nil // with all peers selected, unsupported ones are skipped
 	}
-	for _, peer := range command.suite.Peers {
-		if !slices.ContainsFunc(command.jobs(), func(j versus.Job) bool { return command.suite.Supports(peer, j) }) {
+	for _, peer := range c.suite.Peers {
+		if !slices.ContainsFunc(c.jobs(), func(j versus.Job) bool { return c.suite.Supports(peer, j) }) {
 			return cli.Usagef("%s has no benchmark for -t %s -d %s with these operations and sizes; "+
-				"change the options or omit this peer", peer, strings.Join(command.transports, ","), command.suite.Options.Type)
+				"change the options or omit this peer", peer, strings.Join(c.transports, ","), c.suite.Options.Type)
 		}
 	}
 	return nil

@@ -191,6 +191,8 @@ func (e *estimate) halvingDoubling() int64 {
 	transfer := e.transferTime(2 * e.remoteBytes())
 	if e.multiHost { // the NIC is idle during the rounds within a host
 		transfer += e.copyTime(2 * e.n / e.local * (e.local - 1))
+		// It is also idle for about one message at each change of partner.
+		transfer += (rounds(e.hosts) - 1) * e.hopTime(min(e.n/e.ranks, 128<<10))
 	}
 	return rounds(e.ranks)*(2*e.roundLatency(1)+e.fingerprintTime()) + max(transfer, e.queuingDelay()) +
 		e.reduceTime(e.remoteBytes()) + e.remainderTime()
