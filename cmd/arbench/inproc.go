@@ -18,7 +18,7 @@ func runGoroutines(ctx context.Context, o *options) int {
 	defer stop()
 	store := rendezvous.NewMemory()
 	defer store.Close()
-	network := inproc.NewNetwork(inproc.Config{})
+	network := inproc.Local{}
 	j := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0,
 		interrupted: func() bool { return ctx.Err() != nil }}
 	var all sync.WaitGroup
