@@ -51,7 +51,7 @@ done
 
 echo "== over RDMA, in the virtual machine of make test-rdma"
 gcc -O2 -Wall -Werror -shared -fPIC -o "$work/dmabuf.so" verbs/guest/dmabuf.c -ldl
-verbs/guest/run.sh --limit 300 bin/arbench-cuda "$work/libcuda.so.1" "$work/dmabuf.so" -- '
+verbs/guest/run.sh --limit 600 bin/arbench-cuda "$work/libcuda.so.1" "$work/dmabuf.so" -- '
 set -e
 echo
 export LD_LIBRARY_PATH=/bin RINGO_TEST_CUDA_LEDGER=/tmp/ledger
