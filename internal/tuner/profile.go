@@ -44,7 +44,7 @@ type Profile struct {
 }
 
 // Default returns the profile of a typical server with a 10 Gbit/s network and this machine's CPU
-// count. The intra-host values were measured; see docs/PERFORMANCE.md.
+// count. The intra-host values were measured on a two-core virtual machine.
 func Default() *Profile {
 	return &Profile{Version: ProfileVersion, Name: "default", Cores: runtime.NumCPU(),
 		Shared:          Link{LatencyNS: 150, MessageNS: 50, PSPerByte: 40},
