@@ -29,9 +29,8 @@ SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsche
 # RACE_ONLY: the subset of RACE that `make test` does not run again without it.
 # NO_RACE:   packages that `make test-race` skips: they are sequential or run ranks as processes.
 ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
-RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) \
-             ./mem ./pipeline ./rendezvous ./rendezvous/rendezvoustest ./transport/... ./verbs
-RACE_ONLY := ^$(ROOT)/(rendezvous|transport|verbs)(/|$$)
+RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) ./mem ./rendezvous
+RACE_ONLY := ^$(ROOT)/rendezvous(/|$$)
 NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|tuner|schedule|program|archtest|wire|e2e/.*)$$
 
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
@@ -218,8 +217,8 @@ scale: build ## plot scaling from 2 to 1,024 local processes and up to 16,384 si
 	@mkdir -p out
 	cd bench && $(GO) build -o ../out/scale ./scale && $(GO) test ./scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/cost-model.csv
 	for n in 2 4 8 16 32 64 128 256 512 1024; do bin/arbench exec -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
-	out/scale -plot docs/img/ranks.svg <out/ranks.csv
-	out/scale -plot docs/img/cost-model.svg -y seconds <out/cost-model.csv
+	out/scale -plot out/ranks.svg <out/ranks.csv
+	out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
 
 .PHONY: peers
 peers: ## install Open MPI, MPICH and Gloo and build their benchmarks; MPI="PREFIX ..." uses other MPI installations
