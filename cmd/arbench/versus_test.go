@@ -22,7 +22,7 @@ func TestVersus(t *testing.T) {
 	if r.status != 0 {
 		t.Fatalf("status %d\n%s%s", r.status, r.stdout, r.stderr)
 	}
-	for _, want := range []string{"**P = 2**", "not installed: mpich: make -C bench/peers",
+	for _, want := range []string{"**P = 2**", "not installed: mpich: run make -C bench/peers",
 		"2000000 new_ring", "| ahead |", "| 1K |"} {
 		assert.Contains(t, r.stdout, want)
 	}
