@@ -2,6 +2,7 @@ package tuner
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -91,15 +92,26 @@ func (p *Profile) Choose(q Query) (Choice, error) {
 	return c, nil
 }
 
+// maxExhaustiveRanks is the largest group in which the estimates of all candidates are complete. In
+// larger ones, those of clear losers are lower bounds.
+const maxExhaustiveRanks = 64
+
 // candidates returns the estimate or the reason for exclusion of each entry of algorithms.
 func (p *Profile) candidates(q *Query) []Candidate {
-	e := newEstimate(p, q)
+	e, best := newEstimate(p, q), int64(math.MaxInt64)
 	candidates := make([]Candidate, len(algorithms))
 	for i := range algorithms {
 		a, c := &algorithms[i], &candidates[i]
 		*c = Candidate{Algorithm: a.name, Excluded: a.exclusionReason(q)}
-		if c.Excluded == "" {
-			c.CostNS = e.cost(a)
+		if c.Excluded != "" {
+			continue
+		}
+		// Counting the traffic takes milliseconds in a large group, so skip it for an algorithm that
+		// is more than 10% behind even on an infinitely fast network.
+		c.CostNS = e.cost(a, 0)
+		if q.Ranks <= maxExhaustiveRanks || a.name == q.Algorithm || c.CostNS-c.CostNS/10 <= best {
+			c.CostNS = e.cost(a, q.Network.transferTime(q, a.name))
+			best = min(best, c.CostNS)
 		}
 	}
 	return candidates

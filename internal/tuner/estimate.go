@@ -32,10 +32,10 @@ func newEstimate(p *Profile, q *Query) *estimate {
 	return e
 }
 
-// cost returns the estimated time of a.
-func (e *estimate) cost(a *algorithm) int64 {
+// cost returns the estimated time of a, whose slowest link is busy for networkNS.
+func (e *estimate) cost(a *algorithm, networkNS int64) int64 {
 	q := e.q
-	e.n, e.networkNS = int64(q.Bytes), q.Network.transferTime(q, a.name)
+	e.n, e.networkNS = int64(q.Bytes), networkNS
 	if !q.widens(a.name) {
 		return a.cost(e)
 	}
