@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/connlimit"
 	"github.com/ringo-ccl/ringo/internal/hostinfo"
@@ -21,10 +22,14 @@ func (h *hello) locate(conn net.Conn) {
 func (h hello) exited() bool { return h.local && hostinfo.Exited(h.PID) }
 
 // starved reports whether the peer is a directly connected process on this host with a runnable
-// thread. Such a peer is assumed to be silent for lack of CPU time.
+// thread, or one that is not stopped while the host is overloaded. Such a peer is assumed to be silent
+// for lack of CPU time.
 func (h hello) starved() bool {
 	if !h.local || !h.direct {
 		return false
+	}
+	if p, err := hostinfo.ReadProcess(fmt.Sprint(h.PID)); err == nil && p.State == "S" && overloaded() {
+		return true // its message may be waiting for a goroutine of this process to run
 	}
 	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", h.PID))
 	for _, t := range threads {
@@ -33,4 +38,14 @@ func (h hello) starved() bool {
 		}
 	}
 	return false
+}
+
+// overloaded reports whether the host has more than 32 runnable threads per CPU, now or on average
+// over the last minute.
+func overloaded() bool {
+	var average, unused float64
+	var runnable int
+	text, _ := os.ReadFile("/proc/loadavg")
+	_, _ = fmt.Sscanf(string(text), "%f %f %f %d", &average, &unused, &unused, &runnable) // zero without /proc
+	return max(int(average), runnable) > 32*runtime.NumCPU()
 }
