@@ -1,4 +1,4 @@
-# Configuration for `make lint`. Import rules are checked by internal/archtest.
+# Configuration for `make lint`. Import rules are checked by internal/test/archtest.
 # Suppress a finding with `//nolint:LINTER // reason`.
 version: "2"
 

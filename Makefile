@@ -16,7 +16,7 @@ GOVULNCHECK   ?= $(TOOLS)/v1.10.0/govulncheck
 # The modules in go.work. The kernel generator (reduce/_asm) and the modules that link Kubernetes,
 # a training runtime (ADAPTERS) or a telemetry library (EXPORTERS) have their own targets.
 ETCD      := rendezvous/etcd
-MODULES   := cmd bench sim cuda observe/view $(ETCD) .
+MODULES   := cmd bench sim cuda $(ETCD) .
 ADAPTERS  := ddp/gomlx ddp/gorgonia
 EXPORTERS := observe/otel observe/prometheus
 PLATFORMS := linux/arm64 darwin/arm64
@@ -24,7 +24,7 @@ TESTFLAGS := -timeout $(TIMEOUT)
 
 # go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
 ROOT     := github.com/ringo-ccl/ringo
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda observe/view $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
 
 # ALL:       all packages except the etcd store.
 # RACE:      packages that `make test` runs with the race detector.
@@ -33,7 +33,7 @@ SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda observe/view $(ETCD) de
 ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
 RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) ./mem ./rendezvous
 RACE_ONLY := ^$(ROOT)/rendezvous(/|$$)
-NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|tuner|schedule|program|archtest|wire|e2e/.*)$$|/(sim/policy|experiment)$$
+NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify|program)|net/wire|test/(archtest|e2e/.*))$$|/(sim/policy|experiment)$$
 
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
@@ -90,30 +90,30 @@ test-sim: ## run the long simulations, which are sequential
 
 .PHONY: test-field
 test-field: ## run multi-host and Slurm tests in network namespaces (root; installs Debian packages; 4 min)
-	@internal/testhosts/tools.sh
-	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./internal/e2e/field ./internal/e2e/slurm ./internal/e2e/racks ./internal/e2e/linerate \
-		./internal/e2e/status ./internal/e2e/soak
+	@internal/test/testhosts/tools.sh
+	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./internal/test/e2e/field ./internal/test/e2e/slurm ./internal/test/e2e/racks ./internal/test/e2e/linerate \
+		./internal/test/e2e/status ./internal/test/e2e/soak
 
 .PHONY: fidelity
 fidelity: ## compare ringsim with 24 real jobs on Slurm, with SEED= (as test-field, plus MariaDB; 5 min)
-	@internal/testhosts/tools.sh accounting
-	cd internal/e2e/slurm && RINGO_TEST_REQUIRE=hosts,slurm $(GO) test -v -timeout 15m -parallel 4 -run TestFidelity \
+	@internal/test/testhosts/tools.sh accounting
+	cd internal/test/e2e/slurm && RINGO_TEST_REQUIRE=hosts,slurm $(GO) test -v -timeout 15m -parallel 4 -run TestFidelity \
 		-fidelity $(or $(SEED),1)
 
 .PHONY: linerate
 linerate: ## measure the share of a 1 Gbit/s link that an AllReduce of MIB=8 MiB with TLS reaches on five layouts (needs the same as test-field)
-	@internal/testhosts/tools.sh
-	cd internal/e2e/linerate && $(GO) test $(TESTFLAGS) -run TestLineRate -calls 15 -mib $(or $(MIB),8)
+	@internal/test/testhosts/tools.sh
+	cd internal/test/e2e/linerate && $(GO) test $(TESTFLAGS) -run TestLineRate -calls 15 -mib $(or $(MIB),8)
 
 .PHONY: etcd
 etcd: # installs etcd for package etcdtest
-	@internal/testenv/install.sh $(TOOLS)/etcd etcd etcd-server
+	@internal/test/testenv/install.sh $(TOOLS)/etcd etcd etcd-server
 
 test-etcd test-faults: export PATH := $(PATH):$(TOOLS)/etcd/bin
 
 .PHONY: test-membership
 test-membership: ## simulate 100,000 fault schedules of the membership protocol, and replace 1,000 ranks
-	$(GO) test -count 1 -v -run Simulation ./internal/membership -schedules 100000
+	$(GO) test -count 1 -v -run Simulation ./internal/control/membership -schedules 100000
 	$(GO) test -count 1 -v -run StoreSizeIsConstant ./allreduce
 
 .PHONY: test-etcd
@@ -129,7 +129,7 @@ test-torchrun test-pytorch: export PATH := $(PATH):$(TOOLS)/pytorch/bin
 
 .PHONY: test-torchrun
 test-torchrun: pytorch ## test worker restarts under torchrun (if it is missing, installs PyTorch with micromamba)
-	RINGO_TEST_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/e2e/torchrun
+	RINGO_TEST_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/test/e2e/torchrun
 
 .PHONY: test-pytorch
 test-pytorch: pytorch ## compare training results with PyTorch DDP (needs the same as test-torchrun)
@@ -146,14 +146,14 @@ test-elastic: ## kill 100 ranks of a GoMLX job and add 25; fails if training pau
 
 .PHONY: bench-ddp
 bench-ddp: ## measure bucketing, overlap and scaling for docs/TRAINING.md (needs the same as test-field)
-	@internal/testhosts/tools.sh
-	$(GO) test -run '^$$' -bench . -benchtime 1x ./internal/e2e/training
+	@internal/test/testhosts/tools.sh
+	$(GO) test -run '^$$' -bench . -benchtime 1x ./internal/test/e2e/training
 	cd ddp/gomlx && $(GO) test -run '^$$' -bench . -benchtime 5x ./examples/charlm
 
 .PHONY: placement
 placement: ## measure the effect of placement hints for docs/PLACEMENT.md (needs the same as test-field; 12 min)
-	@internal/testhosts/tools.sh
-	$(GO) test $(TESTFLAGS) -count 1 -v ./internal/e2e/racks -largest 16M -healthy 20 -slowed 8
+	@internal/test/testhosts/tools.sh
+	$(GO) test $(TESTFLAGS) -count 1 -v ./internal/test/e2e/racks -largest 16M -healthy 20 -slowed 8
 
 .PHONY: hint-study
 hint-study: ## compare placement hints with consolidation for docs/HINT_STUDY.md (3 min)
@@ -161,18 +161,18 @@ hint-study: ## compare placement hints with consolidation for docs/HINT_STUDY.md
 
 .PHONY: test-faults
 test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 4 min)
-	@internal/testhosts/tools.sh
-	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/arbench ./cmd/internal/faultworker ./internal/e2e/faults
+	@internal/test/testhosts/tools.sh
+	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/arbench ./cmd/internal/faultworker ./internal/test/e2e/faults
 	nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
 
 .PHONY: soak
 soak: ## mix collectives, group changes and rank replacement for SOAK=10m, and check for leaks
-	$(GO) test -timeout 0 -count 1 -v ./internal/e2e/soak -duration $(or $(SOAK),10m)
+	$(GO) test -timeout 0 -count 1 -v ./internal/test/e2e/soak -duration $(or $(SOAK),10m)
 
 .PHONY: test-exporters
 test-exporters: export PATH := $(PATH):$(TOOLS)/prometheus/bin
 test-exporters: $(filter $(TOOLS)/%,$(GOLANGCI_LINT)) ## test and lint the Prometheus and OpenTelemetry modules (downloads Prometheus)
-	@internal/testenv/install.sh $(TOOLS)/prometheus prometheus prometheus
+	@internal/test/testenv/install.sh $(TOOLS)/prometheus prometheus prometheus
 	$(call in-modules,$(EXPORTERS),RINGO_TEST_REQUIRE=prometheus $(GO) test $(TESTFLAGS) ./... && $(GOLANGCI_LINT) run)
 
 WEB := observe/view/web
@@ -200,8 +200,8 @@ bench-web: web-tools ## time the viewer with 64 ranks and with a million spans
 
 .PHONY: test-detection
 test-detection: ## check the errors after FAULTS=300 faults with the embedded store, with SEED= (as test-field; 20 min)
-	@internal/testhosts/tools.sh
-	$(GO) run ./internal/e2e/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
+	@internal/test/testhosts/tools.sh
+	$(GO) run ./internal/test/e2e/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
 
 .PHONY: test-rdma
 test-rdma: ## test the RDMA transport on software RDMA devices in a VM (Debian or Ubuntu; a few minutes)
@@ -218,7 +218,7 @@ test-hint: ## test arbench hint on a prebuilt Kubernetes 1.34 control plane (ins
 	@command -v kube-apiserver >/dev/null || micromamba create -q -y -p $(TOOLS)/kubernetes -c conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 etcd || \
 	  { echo "install micromamba, or put etcd and the Kubernetes 1.34 programs in PATH"; exit 1; }
-	RINGO_TEST_REQUIRE=kubernetes $(GO) test $(TESTFLAGS) -count 1 ./internal/e2e/kubernetes
+	RINGO_TEST_REQUIRE=kubernetes $(GO) test $(TESTFLAGS) -count 1 ./internal/test/e2e/kubernetes
 
 # All Kubernetes builds use the same flags so that they share the build cache. Optimization is off
 # because it costs more build time than it saves in tests.
@@ -253,7 +253,7 @@ test-purego: ## test the reduction kernels without assembly
 
 .PHONY: test-arm64
 test-arm64: ## test the NEON kernels, under QEMU on other CPUs (downloads it on Debian or Ubuntu)
-	emulator=$$(internal/reducetest/qemu.sh $(TOOLS)/qemu) && \
+	emulator=$$(internal/test/reducetest/qemu.sh $(TOOLS)/qemu) && \
 	  CGO_ENABLED=0 GOARCH=arm64 $(GO) test $(TESTFLAGS) -vet asmdecl -exec "$$emulator" ./reduce \
 	    -run '(NEON|Conver|Quotient|Variants|Reducers|Rounds|NaN|FloatOrder|HalfSteps|Complex)/./float(16|32)'
 
@@ -324,7 +324,7 @@ bench-vs: build peers ## compare every operation with the peers (under 5 min; VS
 
 .PHONY: tidy
 tidy: ## run go mod tidy in every module
-	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm interop/gorgonia deploy/ringsched sim/kube; do echo "== $$m: go mod tidy"; (cd $$m && export GOWORK=off && \
+	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm cuda/gorgonia deploy/ringsched sim/kube; do echo "== $$m: go mod tidy"; (cd $$m && export GOWORK=off && \
 	  $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
 	  $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; done
 

@@ -2,6 +2,8 @@ module github.com/ringo-ccl/ringo
 
 go 1.26.0
 
+ignore ./observe/view/web
+
 require (
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/sys v0.51.0

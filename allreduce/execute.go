@@ -9,7 +9,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"

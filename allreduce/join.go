@@ -6,9 +6,9 @@ import (
 	"os"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/bootstrap"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
-	"github.com/ringo-ccl/ringo/internal/locality"
-	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/allreduce/internal/locality"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // Join returns a group of all ranks of the job. Every rank must call it. It blocks until all ranks

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
-	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // A Member describes one rank of a group.

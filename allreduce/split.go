@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // NoColor is the color with which a rank opts out of [Group.Split] (MPI_UNDEFINED).

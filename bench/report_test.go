@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")

@@ -9,7 +9,6 @@ require (
 	github.com/ringo-ccl/ringo v0.1.0
 	github.com/ringo-ccl/ringo/bench v0.1.0
 	github.com/ringo-ccl/ringo/cuda v0.1.0
-	github.com/ringo-ccl/ringo/observe/view v0.1.0
 	github.com/ringo-ccl/ringo/rendezvous/etcd v0.1.0
 	github.com/ringo-ccl/ringo/sim v0.1.0
 	github.com/schollz/progressbar/v3 v3.19.1

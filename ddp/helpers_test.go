@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/ddptest"
+	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 // A cluster runs the ranks of a job as goroutines.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/ringo-ccl/ringo/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
 // ReportLoss passes the training loss and [Job.Step] to the job's scheduler, such as "ringsim deploy".

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
 )
 
 // Next starts a step. Call it before selecting the step's samples, and after the previous update.

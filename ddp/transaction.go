@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // A status is what each rank sends to all others at the start of a transaction or a new group.

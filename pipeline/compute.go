@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 )
 
 // startIfReady starts reduction or copy i on sub-chunk u if its dependencies are complete. It is

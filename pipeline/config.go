@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"math"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
 const (

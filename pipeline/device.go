@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )

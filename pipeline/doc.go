@@ -15,7 +15,7 @@
 // [Runner.Run] dispatches a job to one of three protocols:
 //
 //   - The eager protocol (eager.go) sends a small input in a single message.
-//   - Package internal/engine/intranode works directly on memory shared by local ranks.
+//   - Package pipeline/internal/intranode works directly on memory shared by local ranks.
 //   - The progress loop (loop.go) handles everything else. For each sub-chunk it posts a receive
 //     (post.go), handles the completion (completion.go), reduces it with the local input
 //     (compute.go) and forwards the result.

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
-	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
 // The messages of a hierarchical plan between ranks that share memory bypass the transport (see ADR

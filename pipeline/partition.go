@@ -3,7 +3,7 @@ package pipeline
 import (
 	"math/bits"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // subChunksPerWindow is the number of sub-chunks of each chunk in a window. It is large enough to

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // TestPartitionCoversChunks checks that sub-chunks cover each chunk exactly, in whole elements.

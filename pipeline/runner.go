@@ -6,12 +6,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )

@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/spinwait"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

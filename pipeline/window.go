@@ -1,7 +1,7 @@
 package pipeline
 
 import (
-	"github.com/ringo-ccl/ringo/internal/program"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )

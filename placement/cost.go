@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 )
 
 // Placement maps each rank to its node, as an index into [Topology.Nodes].

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 )
 
 // A plan is the tuner's choice and estimate for one shape and job.

@@ -4,7 +4,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 

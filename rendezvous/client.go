@@ -13,8 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 const (

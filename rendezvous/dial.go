@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/connlimit"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
 // failFast does not wait for an occupied address to become free.

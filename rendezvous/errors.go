@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/ranklist"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 )
 
 // InUseError indicates that the store's port or directory is in use by another job, or by another

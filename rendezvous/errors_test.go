@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 func TestMissingErrorIncludesCause(t *testing.T) {

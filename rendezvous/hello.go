@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // hello is the JSON message with which client and server identify themselves after authentication.

@@ -1,7 +1,7 @@
 package rendezvous
 
 import (
-	"github.com/ringo-ccl/ringo/internal/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 )
 
 // Launch holds the settings that a launcher passed to this process: Rank, WorldSize, LocalRank,

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 )
 
 // Memory is an in-process [Store]. Ranks can share it directly, or each can use a [Memory.Client]

@@ -14,12 +14,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/connlimit"
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
-	"github.com/ringo-ccl/ringo/internal/env"
-	"github.com/ringo-ccl/ringo/internal/hostinfo"
-	"github.com/ringo-ccl/ringo/internal/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // Handle is a store client returned by [Open]. On the serving rank it also owns the server.

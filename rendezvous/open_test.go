@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
 // openFailFast is like Open but does not wait for an occupied address.

@@ -6,8 +6,8 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/ringo-ccl/ringo/internal/connlimit"
-	"github.com/ringo-ccl/ringo/internal/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 )
 
 // locate determines whether the process that sent h on conn can be observed from this one.

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 )
 
 // TLSFiles names the PEM files Cert, Key and CA; see allreduce.Config.TLS.

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 )
 
 // logLines is a log destination from which tests receive lines.

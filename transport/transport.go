@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/mem"
 )
 

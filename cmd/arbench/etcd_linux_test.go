@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/etcdtest"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestEtcd(t *testing.T) {

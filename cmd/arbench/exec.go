@@ -20,8 +20,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 )
 
 const execHelp = `Launch PROGRAM as -np ranks on this host and supervise them.

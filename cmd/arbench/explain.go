@@ -15,9 +15,9 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 

@@ -17,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // longRun holds the arguments of a run that outlasts any test.

@@ -18,8 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/render"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/hostlist"
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/placement"
 )
 

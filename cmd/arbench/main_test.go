@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // binary is the path of the arbench executable built by TestMain.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/counters"
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/verbs"
 )

@@ -10,8 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
 )
 
 // planCommand returns the "plan" subcommand.
@@ -98,7 +99,7 @@ func parseRanks(text string) (list []int, err error) {
 
 // checkPlan verifies p and prints a summary.
 func checkPlan(p schedule.Plan, out io.Writer) error {
-	if err := schedule.Check(p); err != nil {
+	if err := verify.Check(p); err != nil {
 		return err
 	}
 	steps := 0
@@ -114,7 +115,7 @@ func orderOf(p schedule.Plan) string {
 	switch {
 	case !p.Collective.Reduces():
 		return "no reduction"
-	case schedule.RankOrdered(p):
+	case verify.RankOrdered(p):
 		return "reduces in rank order"
 	}
 	return "does not reduce in rank order (requires a commutative operator)"

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 )
 
 // Grace periods before the remaining ranks are terminated.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 )
 
 // outcome combines a rank's exit state with its report.

@@ -5,8 +5,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 )
 
 func TestJobResult(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/diagnose"
-	launchenv "github.com/ringo-ccl/ringo/internal/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )

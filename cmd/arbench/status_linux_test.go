@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	launchenv "github.com/ringo-ccl/ringo/internal/launcher"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestStatusFindsJob(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/links"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )

@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/observe/view"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/hostlist"
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/deploy"
 	"github.com/ringo-ccl/ringo/sim/describe"

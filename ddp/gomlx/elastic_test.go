@@ -22,7 +22,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )

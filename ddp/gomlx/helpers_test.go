@@ -24,7 +24,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/ddptest"
+	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 const features, hidden, classes = 12, 16, 4

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestAgainstPyTorch(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gorgonia"
-	"github.com/ringo-ccl/ringo/internal/ddptest"
+	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 const batchSize = 7

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/ddptest"
+	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 func TestTrain(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/testenv"
-	"github.com/ringo-ccl/ringo/internal/testhosts"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 

@@ -4,7 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
 )
 
 // maxChunks keeps the grid within the size limit of a canvas.
@@ -22,7 +23,7 @@ func listAlgorithms() (all []algorithms) {
 	return all
 }
 
-// A plan is the JSON form of [schedule.Replay].
+// A plan is the JSON form of [verify.Replay].
 type plan struct {
 	Ranks   int     `json:"ranks"`
 	Chunks  int     `json:"chunks"`
@@ -65,14 +66,14 @@ func newPlan(collective, algorithm string, ranks int) (*plan, error) {
 	if s.Chunks > maxChunks {
 		return nil, fmt.Errorf("cannot show %d chunks, want at most %d; use fewer ranks", s.Chunks, maxChunks)
 	}
-	rounds, err := schedule.Replay(s.Plan())
+	rounds, err := verify.Replay(s.Plan())
 	if err != nil {
 		return nil, err
 	}
 	p := &plan{Ranks: ranks, Chunks: s.Chunks, Reduces: c.Reduces()}
 	for _, r := range rounds {
 		out := round{[]transfer{}, []update{}}
-		slices.SortStableFunc(r.Transfers, func(a, b schedule.Transfer) int { return a.From - b.From })
+		slices.SortStableFunc(r.Transfers, func(a, b verify.Transfer) int { return a.From - b.From })
 		for _, t := range r.Transfers {
 			out.Transfers = append(out.Transfers, transfer(t))
 		}

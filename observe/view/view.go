@@ -11,7 +11,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/ringo-ccl/ringo/internal/diagnose"
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	"github.com/ringo-ccl/ringo/observe"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/ringo-ccl/ringo/internal/etcdtest"
+	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

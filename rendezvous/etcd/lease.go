@@ -11,7 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/ringo-ccl/ringo/internal/runclock"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

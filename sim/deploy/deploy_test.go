@@ -13,13 +13,13 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/policy"
 	"github.com/ringo-ccl/ringo/sim/workload"
 )
 
-// These tests use shell scripts as jobs. Those in internal/e2e/slurm run ddp jobs with both launchers.
+// These tests use shell scripts as jobs. Those in internal/test/e2e/slurm run ddp jobs with both launchers.
 //
 // train runs until SIGUSR1, and then runs its argument or stops as a ddp job does.
 const functions = `note() { echo "$1" >>../notes; }

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/progress"
+	"github.com/ringo-ccl/ringo/internal/control/progress"
 	"github.com/ringo-ccl/ringo/sim"
 )
 

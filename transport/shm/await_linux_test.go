@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/ringo-ccl/ringo/internal/leak"
-	"github.com/ringo-ccl/ringo/internal/spinwait"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
 )
 
 // disableSpinning makes Await sleep almost immediately, with a futex timeout of an hour.

@@ -47,7 +47,7 @@
 // sees the waiter. A rank that waits for all peers is woken only by the last to arrive.
 //
 // The race detector cannot observe accesses across processes. The same engine code runs under it
-// with package inproc, and the tests of internal/engine/intranode model-check the protocol.
+// with package inproc, and the tests of pipeline/internal/intranode model-check the protocol.
 //
 // # Failure detection
 //

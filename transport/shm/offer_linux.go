@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/prefetch"
-	"github.com/ringo-ccl/ringo/internal/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/prefetch"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )

@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/runclock"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"os"
 
-	"github.com/ringo-ccl/ringo/internal/env"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

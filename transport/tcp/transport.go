@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/ringo-ccl/ringo/internal/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )

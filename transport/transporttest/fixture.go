@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/leak"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )

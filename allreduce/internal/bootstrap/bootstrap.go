@@ -12,12 +12,11 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
-	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/program"
-	"github.com/ringo-ccl/ringo/internal/runclock"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/rendezvous"
@@ -161,7 +160,7 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	if m.links.memory == "" {
 		return nil
 	}
-	var probe intranode.Probe
+	var probe pipeline.Probe
 	outcome, err := m.mapLocal(ctx, &probe)
 	if err != nil {
 		return err
@@ -188,7 +187,7 @@ func (m *Mesh) shareMemory(ctx context.Context) error {
 	return err
 }
 
-func (m *Mesh) mapLocal(ctx context.Context, probe *intranode.Probe) (outcome string, err error) {
+func (m *Mesh) mapLocal(ctx context.Context, probe *pipeline.Probe) (outcome string, err error) {
 	ranks := m.links.localRanks(m.rank())
 	if len(ranks) == 1 && len(m.links.hosts) > 1 {
 		return mappedWithCMA, nil
@@ -206,7 +205,7 @@ func (m *Mesh) mapLocal(ctx context.Context, probe *intranode.Probe) (outcome st
 		}
 		return "", err
 	}
-	m.Local = &intranode.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: m.rank(), PeerTimeout: m.cfg.PeerTimeout}
+	m.Local = &pipeline.LocalGroup{SharedMemory: shared, Ranks: ranks, Rank: m.rank(), PeerTimeout: m.cfg.PeerTimeout}
 	ctx, cancel := runclock.WithTimeout(ctx, m.cfg.PeerTimeout/2, context.DeadlineExceeded)
 	defer cancel()
 	if err := probe.CheckCMA(ctx, m.Local); err != nil {

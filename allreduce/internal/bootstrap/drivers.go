@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 )
 
 // A member is the record that a rank publishes to all other ranks during bootstrap.

@@ -11,10 +11,9 @@ import (
 	"sync"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
-	"github.com/ringo-ccl/ringo/internal/calibration"
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
-	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
@@ -46,13 +45,13 @@ type Mesh struct {
 	Generation *membership.Generation
 	Health     *health.Monitor
 	Runner     *pipeline.Runner
-	Transport  transport.Transport   // carries messages
-	Local      *intranode.LocalGroup // ranks that share memory with this one, or nil
-	HostRanks  []int                 // the ranks on this host
-	Locations  []string              // by rank
-	NICs       []transport.NIC       // by rank; nil if Transport does not assign NICs
-	RingOrder  []int                 // nil for rank order
-	Profile    *calibration.Profile  // rank 0's
+	Transport  transport.Transport  // carries messages
+	Local      *pipeline.LocalGroup // ranks that share memory with this one, or nil
+	HostRanks  []int                // the ranks on this host
+	Locations  []string             // by rank
+	NICs       []transport.NIC      // by rank; nil if Transport does not assign NICs
+	RingOrder  []int                // nil for rank order
+	Profile    *calibration.Profile // rank 0's
 	Depth      int
 
 	cfg       Config

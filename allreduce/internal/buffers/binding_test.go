@@ -12,8 +12,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/program"
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 )
 

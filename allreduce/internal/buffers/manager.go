@@ -6,9 +6,9 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -18,7 +18,7 @@ type Config struct {
 	// Transport carries messages.
 	Transport transport.Transport
 	// Local describes the ranks that share memory with this one. It is nil if there are none.
-	Local *intranode.LocalGroup
+	Local *pipeline.LocalGroup
 	// GPUDirect allows GPU memory to be registered with Transport.
 	GPUDirect bool
 	// Unexport, if not nil, ends the local ranks' access to registered GPU memory.

@@ -13,10 +13,10 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/hostinfo"
-	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/observe"
 )
 

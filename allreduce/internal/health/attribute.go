@@ -7,7 +7,7 @@ import (
 	"syscall"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/engine/intranode"
+	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -25,7 +25,7 @@ func (m *Monitor) Attribute(err error) *errs.RankError {
 		return m.Blame(missing.Missing[0], fmt.Errorf("%w: %w", errs.ErrAborted, err))
 	case isExhausted(err):
 		return m.Blame(m.gen.Self, fmt.Errorf("%w: %w", errs.ErrAborted, err))
-	case errors.Is(err, intranode.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
+	case errors.Is(err, pipeline.ErrRootMismatch), errors.Is(err, transport.ErrTruncated):
 		return m.rankError(-1, "", fmt.Errorf("%w: %w", errs.ErrMismatch, err))
 	case errors.Is(err, errs.ErrMismatch), errors.Is(err, errs.ErrConfigMismatch):
 		return m.rankError(-1, "", err)

@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/membership"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )

@@ -3,7 +3,7 @@ package health
 import (
 	"sync/atomic"
 
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
 // Progress tracks the running operation of a group. Only the goroutine that runs it writes it; any

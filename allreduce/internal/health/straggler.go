@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
-	"github.com/ringo-ccl/ringo/internal/membership"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
 // reportSlow acts on the watchdog's verdict about an operation.

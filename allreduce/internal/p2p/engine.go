@@ -21,7 +21,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/flight"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/spinwait"
+	"github.com/ringo-ccl/ringo/internal/sys/spinwait"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"

@@ -3,7 +3,7 @@ package p2p
 import (
 	"context"
 
-	"github.com/ringo-ccl/ringo/internal/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/safecopy"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"

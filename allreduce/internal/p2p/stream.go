@@ -6,8 +6,8 @@ import (
 	"fmt"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/buffers"
-	"github.com/ringo-ccl/ringo/internal/safecopy"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/safecopy"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/transport"

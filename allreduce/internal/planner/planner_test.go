@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
 	"github.com/ringo-ccl/ringo/placement"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
@@ -193,9 +194,9 @@ func checkAgreement(t *testing.T, planners []*Planner, call func(rank int) Call)
 		require.Equal(t, first.Job.Eager == nil, plan.Job.Eager == nil, name)
 		combined.Steps[rank] = plan.Job.Program.Schedule.Steps(rank)
 	}
-	require.NoError(t, schedule.Check(combined), name)
+	require.NoError(t, verify.Check(combined), name)
 	if planners[0].cfg.Query.RankOrder {
-		require.True(t, schedule.LeftToRight(combined), "%s does not reduce in rank order: %s", combined.Name, name)
+		require.True(t, verify.LeftToRight(combined), "%s does not reduce in rank order: %s", combined.Name, name)
 	}
 }
 

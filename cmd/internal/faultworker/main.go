@@ -1,13 +1,13 @@
 //go:build !noetcd
 
-// Command faultworker is a rank of the fault campaign in internal/e2e/faults. It is in this module
+// Command faultworker is a rank of the fault campaign in internal/test/e2e/faults. It is in this module
 // because the root module does not depend on etcd.
 package main
 
 import (
 	"os"
 
-	"github.com/ringo-ccl/ringo/internal/e2e/faults/worker"
+	"github.com/ringo-ccl/ringo/internal/test/e2e/faults/worker"
 	_ "github.com/ringo-ccl/ringo/rendezvous/etcd"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/internal/hostlist"
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
-	"github.com/ringo-ccl/ringo/internal/kubetest"
+	"github.com/ringo-ccl/ringo/internal/test/kubetest"
 )
 
 // Config selects the features of a control plane.

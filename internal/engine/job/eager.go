@@ -2,7 +2,7 @@ package job
 
 import (
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // Eager describes how a rank computes its result in one step from the complete inputs of its peers.

@@ -3,9 +3,9 @@
 package job
 
 import (
-	"github.com/ringo-ccl/ringo/internal/program"
-	"github.com/ringo-ccl/ringo/internal/schedule"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"

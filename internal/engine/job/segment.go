@@ -3,7 +3,7 @@ package job
 import (
 	"slices"
 
-	"github.com/ringo-ccl/ringo/internal/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 // A Segment is a job for part of another job's elements. It starts at element First of the buffers,

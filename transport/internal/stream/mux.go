@@ -13,10 +13,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/auth"
-	"github.com/ringo-ccl/ringo/internal/connlimit"
-	"github.com/ringo-ccl/ringo/internal/runclock"
-	"github.com/ringo-ccl/ringo/internal/wire"
+	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/net/wire"
+	"github.com/ringo-ccl/ringo/internal/sys/runclock"
 	"github.com/ringo-ccl/ringo/transport"
 )
 

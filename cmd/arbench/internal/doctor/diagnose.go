@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/counters"
-	"github.com/ringo-ccl/ringo/internal/env"
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
+	"github.com/ringo-ccl/ringo/internal/control/env"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/cmd/arbench/internal/counters"
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/cuda"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"

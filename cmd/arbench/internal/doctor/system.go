@@ -12,7 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/internal/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
-	"github.com/ringo-ccl/ringo/internal/hostlist"
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
 )
 
 const (

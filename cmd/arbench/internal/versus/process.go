@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
-	"github.com/ringo-ccl/ringo/internal/launcher"
+	"github.com/ringo-ccl/ringo/internal/control/launcher"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 

@@ -1,0 +1,80 @@
+package env
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestVariablesAreDocumented(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/DEPLOY.md")
+	require.NoError(t, err)
+	for _, v := range Variables {
+		assert.Contains(t, string(text), fmt.Sprintf("| `%s` | `%s` | %s |\n", v.Name, v.Example, v.Description))
+	}
+}
+
+func TestDuration(t *testing.T) {
+	for text, want := range map[string]time.Duration{"": 0, "90s": 90 * time.Second, "1h30m": 90 * time.Minute, "none": -1} {
+		t.Setenv("RINGO_OP_TIMEOUT", text)
+		got, err := Duration("RINGO_OP_TIMEOUT")
+		assert.NoError(t, err)
+		assert.Equal(t, want, got, text)
+	}
+	for _, text := range []string{"90", "0s", "-5s", "soon"} {
+		t.Setenv("RINGO_OP_TIMEOUT", text)
+		_, err := Duration("RINGO_OP_TIMEOUT")
+		assert.ErrorContains(t, err, "RINGO_OP_TIMEOUT="+text)
+	}
+}
+
+func TestLogger(t *testing.T) {
+	logged := func(level string) string {
+		t.Setenv("RINGO_LOG", level)
+		var out strings.Builder
+		log, err := Logger(slog.New(slog.NewTextHandler(&out, nil)))
+		assert.NoError(t, err)
+		log = log.With("rank", 3).WithGroup("g")
+		log.Debug("debug")
+		log.Info("info")
+		log.Error("error")
+		var words []string
+		for line := range strings.Lines(out.String()) {
+			assert.Contains(t, line, "rank=3")
+			_, word, _ := strings.Cut(line, "msg=")
+			words = append(words, strings.Fields(word)[0])
+		}
+		return strings.Join(words, " ")
+	}
+	assert.Equal(t, "info error", logged(""))
+	assert.Equal(t, "debug info error", logged("debug"))
+	assert.Equal(t, "error", logged("WARN"))
+	t.Setenv("RINGO_LOG", "loud")
+	_, err := Logger(slog.Default())
+	assert.ErrorContains(t, err, "RINGO_LOG=loud")
+}
+
+func TestUnknown(t *testing.T) {
+	for variable, want := range map[string]string{
+		"RINGO_WORLDSIZE=4":    "RINGO_WORLD_SIZE",
+		"RINGO_RNAK=1":         "RINGO_RANK",
+		"RINGO_PORT=9":         "RINGO_PORTS",
+		"RINGO_TIMEOUT=9s":     "RINGO_OP_TIMEOUT",
+		"RINGO_JOINTIMEOUT=9s": "RINGO_JOIN_TIMEOUT",
+		"RINGO_store=x":        "RINGO_STORE",
+	} {
+		warnings := Unknown([]string{"HOME=/", "RINGO_RANK=1", variable, "RINGO_TEST_SEED=3", "RINGO=1"})
+		if assert.Len(t, warnings, 1, variable) {
+			name, _, _ := strings.Cut(variable, "=")
+			assert.Contains(t, warnings[0], name+";")
+			assert.Contains(t, warnings[0], "did you mean "+want)
+		}
+	}
+	assert.Empty(t, Unknown([]string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}))
+}

@@ -1,0 +1,74 @@
+package launcher
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+)
+
+// noSlurmStep reports whether this process is outside a regular Slurm job step. Batch and
+// interactive steps have a name or a reserved ID near 2^32.
+func noSlurmStep(e environment) bool {
+	step, err := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32)
+	return err != nil || step >= 0xfffffff0
+}
+
+// startedAgents reports whether the Slurm step's tasks are torchrun agents or MPI daemons rather
+// than ranks. The ranks then merely inherit the step's variables.
+func (e environment) startedAgents(step detection, inner []detection) bool {
+	if step.worldSize.value == 1 {
+		return true // a single agent or a shell
+	}
+	tasks := e.get("SLURM_STEP_TASKS_PER_NODE") // "1(x4)" is one task on each of four nodes
+	onePerNode := tasks == "1" || strings.HasPrefix(tasks, "1(x") && strings.HasSuffix(tasks, ")")
+	if !onePerNode || len(inner) == 0 {
+		return false
+	}
+	agent := inner[0].launcher == "torchrun" && e.get("TORCHELASTIC_RUN_ID") != ""
+	return agent || inner[0].worldSize.value > step.worldSize.value
+}
+
+// slurmLocalSize returns the number of tasks on node SLURM_NODEID, or the zero intVar if unknown.
+// In SLURM_STEP_TASKS_PER_NODE, "4(x2),1" means four tasks on each of two nodes and one on the
+// third.
+func slurmLocalSize(e environment) intVar {
+	const name = "SLURM_STEP_TASKS_PER_NODE"
+	node, err := strconv.ParseUint(e.get("SLURM_NODEID"), 10, 32)
+	if err != nil {
+		return intVar{}
+	}
+	for item := range strings.SplitSeq(e.get(name), ",") {
+		text, times, repeated := strings.Cut(strings.TrimSuffix(item, ")"), "(x")
+		tasks, err := strconv.ParseUint(text, 10, 20)
+		nodes := uint64(1)
+		if repeated && err == nil {
+			nodes, err = strconv.ParseUint(times, 10, 32)
+		}
+		if err != nil || tasks == 0 {
+			return intVar{}
+		}
+		if node < nodes {
+			return intVar{name: name, value: int(tasks)}
+		}
+		node -= nodes
+	}
+	return intVar{}
+}
+
+// slurmStore returns an address on the step's first host, with a port derived from the job and step
+// IDs.
+func slurmStore(e environment, _ detection) (string, error) {
+	list := e.get("SLURM_STEP_NODELIST")
+	host, err := hostlist.First(list)
+	if err != nil {
+		return "", fmt.Errorf("SLURM_STEP_NODELIST=%s: %w", list, err)
+	}
+	job, err := strconv.ParseUint(e.get("SLURM_JOB_ID"), 10, 32)
+	if err != nil {
+		return "", fmt.Errorf("SLURM_JOB_ID=%s: want a number", e.get("SLURM_JOB_ID"))
+	}
+	step, _ := strconv.ParseUint(e.get("SLURM_STEP_ID"), 10, 32) // validated by noSlurmStep
+	return tcpAddress(host, 28000+int((job*31+step)%1000)), nil
+}

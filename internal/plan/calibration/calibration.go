@@ -1,0 +1,45 @@
+// Package calibration defines the profile that arbench tune writes and that ranks, placement hints
+// and the simulator read.
+package calibration
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// Costs holds the parameters of algorithm selection.
+type Costs = tuner.Profile
+
+// A Profile holds the measurements of a host and, optionally, of its cluster.
+type Profile struct {
+	Costs
+	// Overlap is the measured fraction of an AllReduce, from 0 to 1, that overlaps with
+	// computation.
+	Overlap float64 `json:"overlap,omitempty"`
+	// Topology holds the measured latency and bandwidth of each level of the cluster, and the
+	// locations of its hosts. If it is nil, Network applies to all pairs of hosts.
+	Topology *placement.Topology `json:"topology,omitempty"`
+}
+
+// Default returns a profile with the tuner's default costs.
+func Default() *Profile { return &Profile{Costs: *tuner.Default()} }
+
+// Validate returns an error if p has the wrong version or a value is out of range.
+func (p *Profile) Validate() error {
+	if !(p.Overlap >= 0 && p.Overlap <= 1) {
+		return fmt.Errorf("profile %q: overlap is %v, want 0 to 1", p.Name, p.Overlap)
+	}
+	return p.Costs.Validate()
+}
+
+// Parse decodes and validates the JSON form of a Profile.
+func Parse(b []byte) (*Profile, error) {
+	var p Profile
+	if err := json.Unmarshal(b, &p); err != nil {
+		return nil, fmt.Errorf("parse profile: %w", err)
+	}
+	return &p, p.Validate()
+}

@@ -1,0 +1,165 @@
+package program
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
+
+// A Program is one rank's part of a plan in executable form. It is immutable and safe for
+// concurrent use.
+//
+// It is either a message-passing flow, whose operations run as soon as their dependencies allow,
+// or a list of shared-memory operations that run in order.
+type Program struct {
+	Schedule *schedule.Schedule
+	Rank     int
+	// Hash identifies the plan. It is the same on all ranks.
+	Hash uint64
+	// Chunks lists the numbers of the plan's chunks that this rank uses. Op.Chunk indexes it.
+	Chunks []int
+	// Flow is nil if the program consists of SharedOps.
+	Flow      *Flow
+	SharedOps []Op
+	Spans     [][]Op // SharedOps split after each Signal
+	// Peers lists, in ascending order, the ranks that this rank needs connections to.
+	Peers []int
+	// Signals is the number of Signal operations.
+	Signals int
+	// Flat is true for the "flat" algorithm, which is eligible for the eager protocol.
+	Flat  bool
+	mixed bool
+}
+
+// An Op is an operation on one chunk.
+type Op struct {
+	Kind  Kind
+	Chunk int32 // index in Program.Chunks, or the signal number for Signal and Await
+	Peer  int32 // for Send and Receive
+	// From lists the operands: one for Send and Copy, and one or more in reduction order for
+	// Reduce. For Await, the N fields are the ranks to wait for.
+	From []Location
+	// To is the destination. The output is also copied to each location in CopyTo.
+	To     Location
+	CopyTo []Location
+	// Finish marks a Reduce that completes the chunk and applies the operator's final step.
+	Finish bool
+	// Final marks a Send or Receive of a value that is not reduced any further.
+	Final bool
+
+	// Route is the index in Flow.Out of a Send, or in Flow.In of a Receive.
+	Route int32
+
+	// The remaining fields are used only in flows and hold indexes into Flow.Ops.
+	Deps     []int32 // operations on the same chunk that must complete first
+	Next     []int32 // reductions and copies that depend on this operation
+	Frees    []int32 // operations whose slots are freed when this one completes
+	Consumes []int32 // receives whose data this operation is the first to reduce
+}
+
+// Kind is the type of an Op.
+type Kind uint8
+
+// The kinds of operations.
+const (
+	Send    Kind = iota // send From[0] to Peer
+	Receive             // receive from Peer into To
+	Reduce              // To = From[0] ∘ From[1] ∘ …
+	Copy                // To = From[0]
+	Signal              // publish that all earlier operations are complete
+	Await               // wait for a signal from other ranks
+)
+
+// A Location identifies the memory that holds a value of an operation's chunk.
+type Location struct {
+	In Storage
+	N  int32 // the owning operation for Slot; the rank for PeerSource and PeerResult
+}
+
+// Storage is the kind of memory that a Location refers to.
+type Storage uint8
+
+// The kinds of storage.
+const (
+	Nowhere    Storage = iota
+	Source             // this rank's source buffer
+	Result             // this rank's result buffer
+	Slot               // scratch memory for one sub-chunk
+	PeerSource         // another rank's source buffer, in shared memory
+	PeerResult         // another rank's result buffer
+)
+
+// A Flow is the dependency graph of a message-passing program.
+type Flow struct {
+	Ops   []Op
+	Out   []Route // sends, by destination
+	In    []Route // receives, by source
+	Roots []int32 // reductions and copies without dependencies
+	// Slots is the number of operations that allocate a slot. PeakSlots is the maximum number in
+	// use when one sub-chunk of every chunk is processed, excluding receives that await reduction.
+	Slots, PeakSlots int
+	// InputRoutes is the number of routes in Out that send from the source buffer over a connection.
+	InputRoutes int
+	// SlotRoutes is the number of routes in In that receive into slots.
+	SlotRoutes int
+}
+
+// A Route lists, in order, the sends to one peer or the receives from it.
+type Route struct {
+	Peer int
+	// Local is true if the messages travel through shared memory instead of a connection.
+	Local bool
+	// Inputs marks a local route for the operands of reductions. They are kept apart from results, so
+	// that they need not wait for those of an earlier window.
+	Inputs bool
+	Ops    []int32
+}
+
+// UsesSharedMemory reports whether the program consists of shared-memory operations.
+func (p *Program) UsesSharedMemory() bool { return p.Flow == nil }
+
+// Mixed reports whether the flow has local routes.
+func (p *Program) Mixed() bool { return p.mixed }
+
+// Compile returns the program for rank, using only that rank's steps. The plan of sched must pass
+// verify.Check.
+func Compile(sched *schedule.Schedule, rank int) (*Program, error) {
+	return CompileFor(sched, rank, Plain)
+}
+
+// A Mode determines where a program keeps intermediate values. Shared-memory programs
+// support only Plain.
+type Mode uint8
+
+const (
+	// Plain works in the result buffer wherever possible.
+	Plain Mode = iota
+	// Staged is for buffers that cannot be sent or reduced in place. The program copies chunks from
+	// the source to slots, works only on slots and copies them to the result.
+	Staged
+	// Widened is for partial results that are wider than the buffers' elements. They stay in slots,
+	// and only finished values are written to the result.
+	Widened
+)
+
+// CompileFor is like Compile for the given mode.
+func CompileFor(sched *schedule.Schedule, rank int, mode Mode) (*Program, error) {
+	if rank < 0 || rank >= sched.Ranks {
+		return nil, fmt.Errorf("program: rank %d is out of range for a plan with %d ranks", rank, sched.Ranks)
+	}
+	p := &Program{Schedule: sched, Rank: rank, Hash: sched.Hash(), Flat: sched.Name == "flat"}
+	local := sched.LocalRanks(rank)
+	p.mixed = len(local) > 1
+	c := newCompiler(p, sched.Steps(rank), mode)
+	var err error
+	if slices.ContainsFunc(c.steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() }) {
+		err = c.compileShared()
+	} else {
+		err = c.compileFlow(local)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("program: rank %d: %w", rank, err)
+	}
+	return p, nil
+}

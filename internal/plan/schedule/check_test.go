@@ -1,0 +1,254 @@
+package schedule_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// basicPlans lists the algorithms that the reference interpreter is run on.
+var basicPlans = []func(int) schedule.Plan{
+	builder(schedule.AllReduce, "ring"),
+	builder(schedule.ReduceScatter, "ring"),
+	builder(schedule.AllGather, "ring"),
+	builder(schedule.AllReduce, "chain"),
+	builder(schedule.ReduceScatter, "chain"),
+}
+
+func TestBasicPlansAreCorrect(t *testing.T) {
+	rng := testenv.Rand(t)
+	for n := 1; n <= 64; n++ {
+		backwards := make([]int, n)
+		for i := range backwards {
+			backwards[i] = n - 1 - i
+		}
+		for _, build := range basicPlans {
+			p := build(n)
+			require.NoError(t, verify.Check(p), "%v %s of %d", p.Collective, p.Name, n)
+			for _, order := range [][]int{backwards, rng.Perm(n)} {
+				q, err := permute(p, order)
+				if err == nil {
+					err = verify.Check(q)
+				}
+				require.NoError(t, err, "%v %s of %d in order %v", p.Collective, p.Name, n, order)
+			}
+		}
+	}
+}
+
+// TestAnyOrder checks that the result does not depend on the execution order.
+func TestAnyOrder(t *testing.T) {
+	rng := testenv.Rand(t)
+	for _, build := range basicPlans {
+		p := build(5)
+		want := ""
+		for range 20 {
+			held, err := interpret(p, rng)
+			require.NoError(t, err, "%v %s", p.Collective, p.Name)
+			if got := fmt.Sprint(held); want == "" {
+				want = got
+			} else if got != want {
+				t.Fatalf("%v %s: %s in one order, %s in another", p.Collective, p.Name, want, got)
+			}
+		}
+	}
+}
+
+func TestRankOrdered(t *testing.T) {
+	for n := 1; n <= 16; n++ {
+		for _, tt := range []struct {
+			p    schedule.Plan
+			want bool
+		}{
+			{planOf(schedule.AllReduce, "chain", n), true},
+			{planOf(schedule.ReduceScatter, "chain", n), true},
+			{planOf(schedule.AllGather, "ring", n), true},
+			{planOf(schedule.AllReduce, "ring", n), n == 1},
+			{planOf(schedule.ReduceScatter, "ring", n), n == 1},
+		} {
+			assert.Equal(t, tt.want, verify.RankOrdered(tt.p), "%v %s of %d", tt.p.Collective, tt.p.Name, n)
+		}
+	}
+	wrong := planOf(schedule.AllReduce, "chain", 3)
+	wrong.Steps[1] = wrong.Steps[1][1:]
+	if verify.RankOrdered(wrong) {
+		t.Error("RankOrdered accepted an incorrect plan")
+	}
+}
+
+// TestRingFollowsThePaper checks the ring's steps against the published formulas.
+func TestRingFollowsThePaper(t *testing.T) {
+	const n = 7
+	mod := func(i int) int { return (i%n + n) % n }
+	one := func(op schedule.Op, peer, c int) schedule.Step {
+		return schedule.Step{op, mod(peer), mod(c), mod(c) + 1}
+	}
+	for r := range n {
+		var reduce, gather []schedule.Step
+		for s := range n - 1 {
+			reduce = append(reduce, one(schedule.Send, r+1, r-s-1), one(schedule.RecvReduce, r-1, r-s-2))
+			gather = append(gather, one(schedule.Send, r+1, r-s), one(schedule.Recv, r-1, r-s-1))
+		}
+		reduce = append(reduce, schedule.Step{Op: schedule.Finish, Peer: -1, Lo: r, Hi: r + 1})
+		if got := planOf(schedule.ReduceScatter, "ring", n).Steps[r]; !slices.Equal(got, reduce) {
+			t.Errorf("reducescatter, rank %d: %v", r, got)
+		}
+		if got := planOf(schedule.AllGather, "ring", n).Steps[r]; !slices.Equal(got, gather) {
+			t.Errorf("allgather, rank %d: %v", r, got)
+		}
+		if got := planOf(schedule.AllReduce, "ring", n).Steps[r]; !slices.Equal(got, append(reduce, gather...)) {
+			t.Errorf("allreduce, rank %d: %v", r, got)
+		}
+	}
+}
+
+func TestSingleRank(t *testing.T) {
+	for _, build := range basicPlans {
+		p := build(1)
+		want := []schedule.Step{{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: 1}}
+		if p.Collective == schedule.AllGather {
+			want = nil
+		}
+		if !slices.Equal(p.Steps[0], want) {
+			t.Errorf("%v %s of 1 rank: %v", p.Collective, p.Name, p.Steps)
+		}
+	}
+}
+
+func TestZeroRanksRejected(t *testing.T) {
+	for _, c := range schedule.Collectives() {
+		for _, name := range schedule.Names(c) {
+			_, err := schedule.Lookup(c, name, schedule.Shape{})
+			assert.Error(t, err, "%v %s", c, name)
+		}
+	}
+}
+
+// TestCheckErrors checks the exact error for each kind of incorrect plan.
+func TestCheckErrors(t *testing.T) {
+	const header = "ringo schedule 1\n"
+	for _, tt := range []struct{ text, want string }{
+		{"allreduce x ranks 1 chunks 1\nrank 0\n",
+			"rank 0 ends with chunk 0 complete but not finished"},
+		{"allreduce x ranks 2 chunks 1\nrank 0\n  finish 0:1\nrank 1\n",
+			"rank 0 step 0 (finish 0:1): chunk 0 holds no input from rank 1"},
+		{"allgather x ranks 2 chunks 2\nrank 0\nrank 1\n",
+			"rank 0 ends with nothing in chunk 1"},
+		{"allgather x ranks 2 chunks 2\nrank 0\n  send 1:2 to 1\nrank 1\n  recv 1:2 from 0\n",
+			"rank 0 step 0 (send 1:2 to 1): the rank does not hold chunk 1 yet"},
+		{"allreduce x ranks 2 chunks 2\nrank 0\n  send 0:1 to 1\nrank 1\n  recv 0:2 from 0\n",
+			"rank 1 step 0 (recv 0:2 from 0): chunks differ from the matching send, rank 0 step 0 (send 0:1 to 1)"},
+		{"allreduce x ranks 2 chunks 1\nrank 0\n  send 0:1 to 1\nrank 1\n",
+			"rank 0 step 0 (send 0:1 to 1): rank 1 has no matching receive"},
+		{"allreduce x ranks 2 chunks 1\nrank 0\nrank 1\n  recv 0:1 from 0\n",
+			"rank 1 step 0 (recv 0:1 from 0): rank 0 has no matching send"},
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  recvreduce 0:1 from 1\n  send 0:1 to 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 0\n",
+			"deadlock: rank 0 step 0 (recvreduce 0:1 from 1) with rank 1 step 1 (send 0:1 to 0), which waits for " +
+				"rank 0 step 1 (send 0:1 to 1) with rank 1 step 0 (recvreduce 0:1 from 0), which waits for the first"},
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  send 0:1 to 1\n  send 0:1 to 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  recvreduce 0:1 from 0\n  finish 0:1\n",
+			"rank 1 step 2 (finish 0:1): chunk 0 holds the input from rank 0 twice"},
+		{"reducescatter x ranks 1 chunks 1\nrank 0\n  finish 0:1\n  finish 0:1\n",
+			"rank 0 step 1 (finish 0:1): chunk 0 is already finished"},
+		{"allreduce x ranks 2 chunks 1\n" +
+			"rank 0\n  send 0:1 to 1\n  recvreduce 0:1 from 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  finish 0:1\n  send 0:1 to 0\n",
+			"rank 0 step 1 (recvreduce 0:1 from 1): chunk 0 arrives finished and cannot be reduced further"},
+		{"allreduce x ranks 4 chunks 2\n" + // only the order of the messages 0→1 closes the cycle
+			"rank 0\n  recv 0:1 from 3\n  send 0:1 to 1\n  send 1:2 to 1\n" +
+			"rank 1\n  recv 0:1 from 0\n  recv 1:2 from 0\n  send 1:2 to 2\n" +
+			"rank 2\n  recv 1:2 from 1\n  send 0:2 to 3\n" +
+			"rank 3\n  recv 0:2 from 2\n  send 0:1 to 0\n",
+			"deadlock: rank 0 step 0 (recv 0:1 from 3) with rank 3 step 1 (send 0:1 to 0), which waits for " +
+				"rank 2 step 1 (send 0:2 to 3) with rank 3 step 0 (recv 0:2 from 2), which waits for " +
+				"rank 1 step 2 (send 1:2 to 2) with rank 2 step 0 (recv 1:2 from 1), which waits for " +
+				"rank 0 step 2 (send 1:2 to 1) with rank 1 step 1 (recv 1:2 from 0), which waits for " +
+				"rank 0 step 1 (send 0:1 to 1) with rank 1 step 0 (recv 0:1 from 0), which waits for the first"},
+		{"allreduce x ranks 4 chunks 1\n" +
+			"rank 0\n  send 0:1 to 1\n  recv 0:1 from 1\n" +
+			"rank 1\n  recvreduce 0:1 from 0\n  send 0:1 to 3\n  recvreduce 0:1 from 2\n  finish 0:1\n  send 0:1 to 0\n" +
+			"rank 2\n  send 0:1 to 3\n  recv 0:1 from 3\n  send 0:1 to 1\n  recv 0:1 from 3\n" +
+			"rank 3\n  recvreduce 0:1 from 2\n  send 0:1 to 2\n  recvreduce 0:1 from 1\n  finish 0:1\n  send 0:1 to 2\n",
+			"rank 2 ends with chunk 0 reduced in a different order than on rank 0"},
+	} {
+		p, err := schedule.ParsePlan([]byte(header + tt.text))
+		if err != nil {
+			t.Errorf("%q: %v", tt.text, err)
+			continue
+		}
+		if err = verify.Check(p); err == nil || err.Error() != "schedule: "+tt.want {
+			t.Errorf("Check of\n%vreturned %v, want %s", p, err, tt.want)
+		}
+	}
+}
+
+// TestLongDeadlock checks that a long cycle is abbreviated in the error.
+func TestLongDeadlock(t *testing.T) {
+	p := schedule.Plan{Collective: schedule.AllReduce, Name: "x", Ranks: 20, Chunks: 20, Steps: make([][]schedule.Step, 20)}
+	for r := range p.Steps {
+		p.Steps[r] = []schedule.Step{{Op: schedule.Recv, Peer: (r + 19) % 20, Lo: 0, Hi: 1}, {Op: schedule.Send, Peer: (r + 1) % 20, Lo: 0, Hi: 1}}
+	}
+	assert.ErrorContains(t, verify.Check(p), "12 more, the last of which waits for the first")
+}
+
+func TestMalformedPlans(t *testing.T) {
+	for want, change := range map[string]func(p *schedule.Plan){
+		"unknown collective 0":                      func(p *schedule.Plan) { p.Collective = 0 },
+		`name "a b" is not one word`:                func(p *schedule.Plan) { p.Name = "a b" },
+		`name "" is not one word`:                   func(p *schedule.Plan) { p.Name = "" },
+		"rank count 0 is not in":                    func(p *schedule.Plan) { p.Ranks = 0 },
+		"rank count 65537 is not in":                func(p *schedule.Plan) { p.Ranks = schedule.MaxRanks + 1 },
+		"chunk count -1 is not in":                  func(p *schedule.Plan) { p.Chunks = -1 },
+		"needs 3 chunks, got 4":                     func(p *schedule.Plan) { p.Collective, p.Chunks = schedule.ReduceScatter, 4 },
+		"lists the steps of 2":                      func(p *schedule.Plan) { p.Steps = p.Steps[:2] },
+		"unknown operation 99":                      func(p *schedule.Plan) { p.Steps[0][0].Op = 99 },
+		"rank 1 step 0 (send 0:1 to 3): peer 3":     func(p *schedule.Plan) { p.Steps[1][0].Peer = 3 },
+		"the peer is the rank itself":               func(p *schedule.Plan) { p.Steps[1][0].Peer = 1 },
+		"chunk range 0:0 is empty":                  func(p *schedule.Plan) { p.Steps[1][0].Hi = 0 },
+		"range 0:4 exceeds the plan's 3 chunks":     func(p *schedule.Plan) { p.Steps[1][0].Hi = 4 },
+		"(finish 1:2 from 0): finish takes no peer": func(p *schedule.Plan) { p.Steps[1][4].Peer = 0 },
+		"allgather has no operator to reduce":       func(p *schedule.Plan) { p.Collective = schedule.AllGather },
+		"3 ranks with 1048576 chunks and 268435457": nil,
+	} {
+		p := planOf(schedule.AllReduce, "ring", 3)
+		if change == nil {
+			p = hugePlan()
+		} else {
+			change(&p)
+		}
+		assert.ErrorContains(t, verify.Check(p), want)
+	}
+}
+
+// hugePlan returns a plan with few steps but 2^28+1 chunk accesses.
+func hugePlan() schedule.Plan {
+	p := schedule.Plan{Collective: schedule.AllReduce, Name: "x", Ranks: 3, Chunks: schedule.MaxChunks, Steps: make([][]schedule.Step, 3)}
+	for range 256 {
+		p.Steps[0] = append(p.Steps[0], schedule.Step{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: schedule.MaxChunks})
+	}
+	p.Steps[1] = []schedule.Step{{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: 1}}
+	return p
+}
+
+func BenchmarkCheck(b *testing.B) {
+	for _, n := range []int{64, 256, 1024} {
+		b.Run(fmt.Sprintf("Ring%d", n), func(b *testing.B) {
+			p := planOf(schedule.AllReduce, "ring", n)
+			b.ReportAllocs()
+			for b.Loop() {
+				if err := verify.Check(p); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

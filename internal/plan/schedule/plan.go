@@ -1,0 +1,158 @@
+package schedule
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Limits on the plans that [Plan.Validate] accepts.
+const (
+	MaxRanks  = 1 << 16 // ranks in a plan
+	MaxChunks = 1 << 20 // chunks in a plan
+	MaxSteps  = 1 << 26 // steps of all ranks together
+	maxName   = 64      // bytes in a plan's name
+)
+
+// A Plan lists the steps of all ranks. Steps[r] holds those of rank r in program order. See the
+// package comment for which steps may overlap.
+type Plan struct {
+	Collective Collective
+	Name       string // the algorithm: one word, such as "ring" or "chain"
+	Ranks      int
+	Chunks     int // number of chunks that the buffer is divided into
+	Root       int // 0 unless the collective is rooted
+	Steps      [][]Step
+}
+
+// Validate checks p's header, size and individual steps, but not its data flow.
+func (p *Plan) Validate() error {
+	if problem := p.headerProblem(); problem != "" {
+		return fmt.Errorf("schedule: %s", problem)
+	}
+	if len(p.Steps) != p.Ranks {
+		return fmt.Errorf("schedule: the plan has %d ranks but lists the steps of %d", p.Ranks, len(p.Steps))
+	}
+	total := 0
+	for rank, steps := range p.Steps {
+		if total += len(steps); total > MaxSteps {
+			return fmt.Errorf("schedule: the plan has more than %d steps", MaxSteps)
+		}
+		for i, s := range steps {
+			if problem := s.problem(p, rank); problem != "" {
+				return p.ErrorAt(rank, i, problem)
+			}
+		}
+	}
+	return nil
+}
+
+// headerProblem describes the first invalid field other than Steps, or returns "".
+func (p *Plan) headerProblem() string {
+	switch {
+	case !p.Collective.Valid():
+		return fmt.Sprintf("unknown collective %d", uint8(p.Collective))
+	case !isWord(p.Name):
+		return fmt.Sprintf("name %.80q is not one word of up to %d letters, digits and -_.", p.Name, maxName)
+	case p.Ranks < 1 || p.Ranks > MaxRanks:
+		return fmt.Sprintf("rank count %d is not in 1..%d", p.Ranks, MaxRanks)
+	case p.Chunks < 1 || p.Chunks > MaxChunks:
+		return fmt.Sprintf("chunk count %d is not in 1..%d", p.Chunks, MaxChunks)
+	case p.Root < 0 || p.Root >= p.Ranks || p.Root != 0 && !p.Collective.Rooted():
+		return fmt.Sprintf("%v with %d ranks cannot have root %d", p.Collective, p.Ranks, p.Root)
+	case p.Collective.HasBlocks() && p.Chunks != blocks(p.Collective, p.Ranks):
+		return fmt.Sprintf("%v with %d ranks needs %d chunks, got %d",
+			p.Collective, p.Ranks, blocks(p.Collective, p.Ranks), p.Chunks)
+	}
+	return ""
+}
+
+// blocks returns the number of blocks in a collective that has blocks.
+func blocks(c Collective, ranks int) int {
+	if c.HasPairBlocks() {
+		return ranks * ranks
+	}
+	return ranks
+}
+
+// isWord reports whether s can be a plan's name.
+func isWord(s string) bool {
+	return s != "" && len(s) <= maxName && !strings.ContainsFunc(s, func(c rune) bool {
+		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') &&
+			c != '-' && c != '_' && c != '.'
+	})
+}
+
+// ErrorAt returns an error attributed to step i of rank.
+func (p *Plan) ErrorAt(rank, i int, problem string) error {
+	return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, p.Steps[rank][i], problem)
+}
+
+// InSource reports whether chunk is part of rank's input.
+func (p *Plan) InSource(rank, chunk int) bool {
+	return p.Collective.traits().source.holds(chunk, rank, p.Root, p.Ranks)
+}
+
+// InResult reports whether chunk is part of rank's result.
+func (p *Plan) InResult(rank, chunk int) bool {
+	return p.Collective.traits().result.holds(chunk, rank, p.Root, p.Ranks)
+}
+
+// version is the first line of every plan's text.
+const version = "ringo schedule 1"
+
+// String formats p as text, even if p is malformed:
+//
+//	ringo schedule 1
+//	allreduce ring ranks 2 chunks 2
+//	rank 0
+//	  send 1:2 to 1
+//	  recvreduce 0:1 from 1
+//	  finish 0:1
+//	  ...
+//
+// The first line gives the format version. The second is the header, which ends in "root N" for a
+// rooted collective. The ranks follow in ascending order, with one step per line. Equal plans have
+// equal text.
+func (p Plan) String() string { return string(p.appendTo(nil)) }
+
+// AppendText implements [encoding.TextAppender] with the format of [Plan.String]. It fails if p is
+// malformed.
+func (p Plan) AppendText(b []byte) ([]byte, error) {
+	if err := p.Validate(); err != nil {
+		return b, err
+	}
+	return p.appendTo(b), nil
+}
+
+// MarshalText implements [encoding.TextMarshaler] like [Plan.AppendText].
+func (p Plan) MarshalText() ([]byte, error) { return p.AppendText(nil) }
+
+// appendTo appends the text of p to b.
+func (p *Plan) appendTo(b []byte) []byte {
+	b = append(b, version...)
+	b = append(b, '\n')
+	b = append(b, p.Collective.String()...)
+	b = append(b, ' ')
+	b = append(b, p.Name...)
+	b = append(b, " ranks "...)
+	b = strconv.AppendInt(b, int64(p.Ranks), 10)
+	b = append(b, " chunks "...)
+	b = strconv.AppendInt(b, int64(p.Chunks), 10)
+	if p.Collective.Rooted() {
+		b = append(b, " root "...)
+		b = strconv.AppendInt(b, int64(p.Root), 10)
+	}
+	b = append(b, '\n')
+	for r, steps := range p.Steps {
+		b = append(b, "rank "...)
+		b = strconv.AppendInt(b, int64(r), 10)
+		b = append(b, '\n')
+		for _, s := range steps {
+			b = append(b, "  "...)
+			b = s.append(b)
+			b = append(b, '\n')
+		}
+	}
+	return b
+}

@@ -1,0 +1,252 @@
+package racks
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+var (
+	largest = flag.String("largest", "4M", "largest AllReduce size")
+	healthy = flag.Int("healthy", 1, "number of runs that check healthy links for false positives")
+	slowed  = flag.Int("slowed", 1, "number of hosts to throttle, one at a time")
+)
+
+// arbench is the path of the binary built by TestMain.
+var arbench string
+
+func TestMain(m *testing.M) { os.Exit(testMain(m)) }
+
+func testMain(m *testing.M) int {
+	if flag.Parse(); testing.Short() {
+		return m.Run() // skips all tests
+	}
+	dir, err := os.MkdirTemp("", "racks")
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	defer os.RemoveAll(dir)
+	if arbench, err = testenv.Build(dir, "../../../../cmd/arbench"); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return m.Run()
+}
+
+// hosts creates 8 hosts in the given number of racks, with 50 MB/s NICs and 25 MB/s uplinks.
+func hosts(t *testing.T, racks int) *testhosts.Network {
+	testenv.Long(t)
+	n := testhosts.New(t, 8)
+	require.NoError(t, n.Racks(racks, "400mbit", "200mbit"))
+	return n
+}
+
+// run runs arbench with rank i on host on[i] and returns the output of rank 0.
+func run(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) string {
+	t.Helper()
+	text := ""
+	for rank, p := range launch(t, n, on, env, args...) {
+		status, err := p.Wait(t.Context())
+		require.NoError(t, err)
+		lines, _ := p.Lines()
+		require.Zero(t, status, "rank %d: %s", rank, strings.Join(lines, "\n"))
+		if rank == 0 {
+			text = strings.Join(lines, "\n")
+		}
+	}
+	return text
+}
+
+// launch is like run but does not wait for the ranks.
+func launch(t *testing.T, n *testhosts.Network, on []int, env func(host int) string, args ...string) (ranks []*testhosts.Process) {
+	t.Helper()
+	for rank, host := range on {
+		cmd := exec.Command(arbench, args...)
+		cmd.Env = append(cmd.Environ(), fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(on)),
+			"RINGO_STORE=tcp://"+n.Hosts[on[0]].Addresses[0]+":7000", "RINGO_JOB=racks", "RINGO_TOKEN=racks-token-for-tests", "RINGO_LOG=error")
+		if env != nil {
+			cmd.Env = append(cmd.Env, env(host))
+		}
+		p, err := n.Hosts[host].Launch(fmt.Sprint("rank ", rank), cmd)
+		require.NoError(t, err)
+		ranks = append(ranks, p)
+	}
+	return ranks
+}
+
+var allHosts = []int{0, 1, 2, 3, 4, 5, 6, 7}
+
+// locationEnv returns the location variable that a scheduler would set for a host.
+func locationEnv(host int) string {
+	return fmt.Sprintf("RINGO_PLACE=rack=rack%d/node=host%d", host/4+1, host+1)
+}
+
+// TestCalibration checks the racks that arbench tune infers and the predictions from its profile.
+func TestCalibration(t *testing.T) {
+	n := hosts(t, 2)
+	file := filepath.Join(t.TempDir(), "profile.json")
+	output := run(t, n, allHosts, nil, "tune", "-o", file)
+	t.Log(output)
+	assert.Contains(t, output, "No slow hosts or links found.")
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	profile, err := calibration.Parse(text)
+	require.NoError(t, err)
+	for host, node := range profile.Topology.Nodes() {
+		assert.Equal(t, fmt.Sprint("rack", host/4+1), node.Location, "rack inferred for %s", node.Name)
+	}
+
+	plain := measure(t, n, profile.Topology, alternating, sweep())
+	for i, m := range parseResults(t, run(t, n, alternating, locationEnv, append(sweep(), "--profile", file)...)) {
+		t.Logf("with the profile, %.0f bytes: measured %.4f s", m.bytes, m.seconds)
+		assert.Less(t, m.seconds, 1.1*plain[i].seconds)
+	}
+}
+
+// alternating puts consecutive ranks in different racks.
+var alternating = []int{0, 4, 1, 5, 2, 6, 3, 7}
+
+// sweep returns the arguments that measure AllReduce with the library's default settings.
+func sweep() []string {
+	return []string{"-b", "1M", "-e", *largest, "-f", "4", "-n", "5", "-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+}
+
+// nominal returns the topology of two racks with the configured link rates.
+func nominal(t *testing.T, n *testhosts.Network) *placement.Topology {
+	var nodes []placement.Node
+	for host := range n.Hosts {
+		nodes = append(nodes, placement.Node{Name: n.Hosts[host].Name, Location: fmt.Sprint("rack", host/4+1), Slots: 1})
+	}
+	topology, err := placement.NewTopology([]placement.Level{
+		{Name: "node", GBPerS: 1},
+		{Name: "rack", GBPerS: 0.05},
+		{Name: "cluster", GBPerS: 0.025},
+	}, nodes)
+	require.NoError(t, err)
+	return topology
+}
+
+// TestPredictions compares measured and predicted times, in one subtest per placement.
+func TestPredictions(t *testing.T) {
+	n := hosts(t, 2)
+	for name, on := range map[string][]int{
+		"one-rack": {4, 5, 6, 7}, "two-racks": alternating[:4], "all": alternating,
+		"two-per-host": {0, 0, 4, 4}, "uneven": {0, 0, 0, 1, 2, 2}, "random": testenv.Rand(t).Perm(8)[:5],
+	} {
+		t.Run(name, func(t *testing.T) { measure(t, n, nominal(t, n), on, sweep()) })
+	}
+}
+
+// TestLocationBenefit checks that ranks that know their racks avoid most of the uplink traffic.
+func TestLocationBenefit(t *testing.T) {
+	n := hosts(t, 2)
+	args := append(sweep(), "-b", "4M") // large enough for the ring
+	located := parseResults(t, run(t, n, alternating, locationEnv, args...))
+	for i, m := range parseResults(t, run(t, n, alternating, nil, args...)) {
+		t.Logf("%.0f bytes: %.4f s with locations, %.4f s without", m.bytes, located[i].seconds, m.seconds)
+		assert.Greater(t, m.seconds, 2.5*located[i].seconds)
+	}
+}
+
+// TestUplinkContention measures a job while another one saturates the network. It validates the
+// simulator's model: rings that use the same uplink share its bandwidth, and other rings do not
+// interfere.
+func TestUplinkContention(t *testing.T) {
+	n := hosts(t, 2)
+	topology := nominal(t, n)
+	args := []string{"-b", "4M", "-e", "4M",
+		"-w", "1", "-c", "0", "--repeats", "0", "-J", "-"}
+	on := placement.Placement{0, 4}
+	for _, other := range []placement.Placement{{1, 5}, {1, 2}} {
+		busy := launch(t, n, other, nil, append(args, "-n", "100000")...)
+		traffic := topology.NewTraffic()
+		job := &placement.Job{Bytes: 4 << 20}
+		cost := topology.AllReduce(on, job)
+		traffic.Add(cost, 1)
+		traffic.Add(topology.AllReduce(other, job), 1)
+		for _, a := range parseResults(t, run(t, n, on, nil, append(args, "-n", "7")...)) {
+			predicted := traffic.AllReduce(cost, 1)
+			t.Logf("ring on hosts %v, competing ring on %v, %.0f bytes: predicted %.4f s, measured %.4f s",
+				on, other, a.bytes, predicted, a.seconds)
+			assert.InEpsilon(t, a.seconds, predicted, 0.3, "the jobs should share bandwidth about equally")
+		}
+		for _, p := range busy {
+			_, ended := p.Lines()
+			assert.False(t, ended, "the competing job exited early")
+			p.Signal(syscall.SIGKILL)
+			_, err := p.Wait(t.Context())
+			require.NoError(t, err)
+		}
+	}
+}
+
+// measure times AllReduce on the given hosts and checks that the cost model is within 15%.
+func measure(t *testing.T, n *testhosts.Network, topology *placement.Topology, on []int, args []string) []measurement {
+	all := parseResults(t, run(t, n, on, locationEnv, args...))
+	for _, a := range all {
+		cost := topology.AllReduce(on, &placement.Job{Bytes: a.bytes})
+		t.Logf("%s on hosts %v, %.0f bytes: predicted %.4f s, measured %.4f s", cost.Algorithm, on, a.bytes, cost.Seconds, a.seconds)
+		assert.InEpsilon(t, a.seconds, cost.Seconds, 0.15)
+	}
+	return all
+}
+
+type measurement struct{ bytes, seconds float64 }
+
+// parseResults parses the JSON output of arbench.
+func parseResults(t *testing.T, text string) (all []measurement) {
+	var r struct {
+		Results []struct {
+			Size float64 `json:"size"`
+			P50  float64 `json:"p50_us"`
+		} `json:"results"`
+	}
+	start, end := strings.Index(text, "{\n"), strings.LastIndex(text, "}")
+	require.True(t, start >= 0 && end > start, "no results: %s", text)
+	require.NoError(t, json.Unmarshal([]byte(text[start:end+1]), &r), text)
+	for _, result := range r.Results {
+		all = append(all, measurement{bytes: result.Size, seconds: result.P50 / 1e6})
+	}
+	require.NotEmpty(t, all)
+	return all
+}
+
+// TestSlowLinkIsReported checks that arbench tune reports a host throttled to a third of its rate,
+// and no healthy host.
+func TestSlowLinkIsReported(t *testing.T) {
+	n := hosts(t, 1)
+	tune := func() (slow []string) {
+		for line := range strings.Lines(run(t, n, allHosts, nil, "tune", "-o", "-")) {
+			if strings.HasPrefix(line, "SLOW: ") {
+				slow = append(slow, strings.TrimSpace(line))
+			}
+		}
+		return slow
+	}
+	for range *healthy {
+		assert.Empty(t, tune())
+	}
+	for _, host := range testenv.Rand(t).Perm(8)[:*slowed] {
+		require.NoError(t, n.Limit(n.Hosts[host], "133mbit"))
+		slow := tune()
+		if assert.Len(t, slow, 1, "%s is slow", n.Hosts[host].Name) {
+			assert.Contains(t, slow[0], "SLOW: host "+n.Hosts[host].Name+": ")
+		}
+		require.NoError(t, n.Limit(n.Hosts[host], "400mbit"))
+	}
+}

@@ -1,0 +1,211 @@
+package slurm
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+	"github.com/ringo-ccl/ringo/internal/test/testhosts"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// rankEnv, if set, makes the test binary run as a rank.
+const rankEnv = "RINGO_TEST_SLURM_RANK"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(rankEnv) != "" {
+		os.Exit(rankMain())
+	}
+	os.Exit(m.Run())
+}
+
+// groupInfo is the JSON that rank 0 prints.
+type groupInfo struct {
+	Locations []string
+	Order     []int
+}
+
+// rankMain joins with a zero Config, which must be enough to discover the placement.
+func rankMain() int {
+	ctx := context.Background()
+	g, err := allreduce.Join(ctx, allreduce.Config{})
+	if err == nil {
+		if i := g.Info(); g.Rank() == 0 {
+			err = json.NewEncoder(os.Stdout).Encode(groupInfo{i.Locations, i.RingOrder})
+		}
+	}
+	if err == nil {
+		err = g.Barrier(ctx)
+	}
+	if err == nil {
+		err = g.Close()
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return 0
+}
+
+// Node numbers alternate between the switches, so rank order is the worst ring order.
+const topology = `SwitchName=leafA Nodes=n[1,3,5,7]
+SwitchName=leafB Nodes=n[2,4,6,8]
+SwitchName=spine Switches=leafA,leafB
+`
+
+// start returns a cluster of 8 nodes with one CPU each, under two leaf switches.
+func start(t *testing.T) *cluster {
+	c := newCluster(t)
+	c.arbench = build(t, c.dir, "cmd/arbench")
+	c.write("topology.conf", topology)
+	c.configure(8, "CPUs=1",
+		"TopologyPlugin=topology/tree\nSchedulerParameters=bf_interval=1,sched_interval=1,max_switch_wait=3600\n")
+	c.boot()
+	return c
+}
+
+// linkCosts is a profile, without which hints have no waiting times.
+const linkCosts = `{"version": 1, "cores": 1, "topology": {"version": 1, "nodes": [{"name": "n1", "location": "leafA"}],
+	"levels": [{"name": "node", "gb_per_s": 10}, {"name": "rack", "gb_per_s": 1.25}, {"name": "cluster", "gb_per_s": 0.625}]}}`
+
+// submit runs the test binary with a batch script patched by arbench hint and returns the job's output.
+func (c *cluster) submit(job placement.Job) string {
+	job.Version = placement.Version
+	spec, err := json.Marshal(job)
+	require.NoError(c.t, err)
+	base := filepath.Join(c.dir, job.Name)
+	file, script, output := base+".json", base+".sh", base+".out"
+	require.NoError(c.t, os.WriteFile(file, spec, 0o600))
+	require.NoError(c.t, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\n#SBATCH -n %d\nsrun %s\n", job.Ranks, os.Args[0]), 0o700))
+	profile := base + ".profile"
+	require.NoError(c.t, os.WriteFile(profile, []byte(linkCosts), 0o600))
+	text, err := exec.Command(c.arbench, "hint", "--script", script, "--job", file, "--profile", profile,
+		"--topology", filepath.Join(c.dir, "topology.conf"), "--topology", filepath.Join(c.dir, "slurm.conf")).Output()
+	require.NoError(c.t, err)
+	require.NoError(c.t, os.WriteFile(script, text, 0o700))
+
+	batch := c.command("sbatch", "--wait", "--output="+output, script)
+	// The node names do not resolve, so set the store address explicitly.
+	batch.Env = append(batch.Env, rankEnv+"=1", "RINGO_STORE=tcp://127.0.0.1:29000")
+	p, err := c.host.Launch("sbatch", batch)
+	require.NoError(c.t, err)
+	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute/4)
+	defer cancel()
+	status, err := p.Wait(ctx)
+	lines, _ := p.Lines()
+	out, _ := os.ReadFile(output) // missing if sbatch failed
+	require.NoError(c.t, err, "%v\n%s", lines, out)
+	require.Zero(c.t, status, "%v\n%s", lines, out)
+	return string(out)
+}
+
+// parseGroupInfo extracts the groupInfo from a job's output.
+func parseGroupInfo(t *testing.T, output string) (g groupInfo) {
+	for line := range strings.Lines(output) {
+		if strings.HasPrefix(line, "{") {
+			require.NoError(t, json.Unmarshal([]byte(line), &g))
+			return g
+		}
+	}
+	require.Fail(t, "no output from rank 0", output)
+	return g
+}
+
+// crossings counts how often a ring leaves a leaf switch.
+func crossings(locations []string, order []int) (n int) {
+	for i := range locations {
+		a, b := locations[order[i]], locations[order[(i+1)%len(order)]]
+		if placement.Domain(a, "rack") != placement.Domain(b, "rack") {
+			n++
+		}
+	}
+	return n
+}
+
+// TestHintsOnSlurm checks that a small job is placed under one switch, and that the ring of a job
+// that spans both crosses between them only twice.
+func TestHintsOnSlurm(t *testing.T) {
+	c := start(t)
+	output := c.submit(placement.Job{Name: "small", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 600})
+	small := parseGroupInfo(t, output)
+	assert.Len(t, small.Locations, 4)
+	for _, p := range small.Locations {
+		assert.Equal(t, "block=spine/rack=leafA", placement.Domain(p, "rack"), "want all ranks under one switch: %v", small.Locations)
+	}
+	assert.Contains(t, output, "placement: all ranks are in one rack, as the hint prefers")
+
+	all := parseGroupInfo(t, c.submit(placement.Job{Name: "all", Ranks: 8, Bytes: 1e8}))
+	require.Len(t, all.Order, 8, "%+v", all)
+	before, after := crossings(all.Locations, []int{0, 1, 2, 3, 4, 5, 6, 7}), crossings(all.Locations, all.Order)
+	t.Logf("switch crossings with 8 ranks: %d in rank order, %d in topology order", before, after)
+	assert.Equal(t, 8, before)
+	assert.Equal(t, 2, after)
+}
+
+// TestNoCapacityUnderOneSwitch checks that a job stops waiting for a single switch once the wait
+// outweighs the benefit, and logs the placement that it got.
+func TestNoCapacityUnderOneSwitch(t *testing.T) {
+	c := start(t)
+	for _, node := range []string{"n1", "n2"} {
+		c.run("sbatch", "--nodelist="+node, "--output=/dev/null", "--wrap=sleep 600")
+	}
+	output := c.submit(placement.Job{Name: "ring", Ranks: 4, Bytes: 1e8, StepS: 1, RemainingS: 10})
+	assert.Positive(t, crossings(parseGroupInfo(t, output).Locations, []int{0, 1, 2, 3}), "want both switches: %s", output)
+	assert.Contains(t, output, "placement: the hint prefers one rack, but the ranks span the cluster")
+}
+
+// TestHostsForOpenMPI checks that mpirun accepts the rendered hostfile and starts one rank per
+// entry.
+func TestHostsForOpenMPI(t *testing.T) {
+	testenv.Long(t)
+	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
+	host := testhosts.New(t, 1).Hosts[0]
+	dir := t.TempDir()
+	arbench, err := testenv.Build(dir, "../../../../cmd/arbench")
+	require.NoError(t, err)
+	job, file := filepath.Join(dir, "job.json"), filepath.Join(dir, "hosts")
+	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "ranks": 3}`), 0o600))
+	hint := exec.Command(arbench, "hint", "--for", "openmpi", "--job", job, "--topology", "-")
+	hint.Stdin = strings.NewReader("NodeName=" + host.Name + " CPUs=3")
+	text, err := hint.Output()
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(file, text, 0o600))
+	p, err := host.Launch("mpirun", exec.Command("mpirun", "--allow-run-as-root", "--hostfile", file, "--map-by", "seq",
+		"sh", "-c", "echo rank $OMPI_COMM_WORLD_RANK of $OMPI_COMM_WORLD_SIZE"))
+	require.NoError(t, err)
+	status, err := p.Wait(t.Context())
+	require.NoError(t, err)
+	lines, _ := p.Lines()
+	assert.Zero(t, status, lines)
+	assert.ElementsMatch(t, []string{"rank 0 of 3", "rank 1 of 3", "rank 2 of 3"}, lines)
+}
+
+// TestExampleScript runs deploy/slurm/train.sh and kills rank 0 once during training.
+func TestExampleScript(t *testing.T) {
+	c := start(t)
+	train := build(t, c.dir, "examples/recovery")
+	const rank = `if [ $SLURM_PROCID = 0 ] && mkfifo first; then "$@" >first & read line <first; kill -9 $!; exit 1; fi; exec "$@"`
+	batch := c.command("sbatch", "--wait", "--nodes=3", "--chdir="+c.dir, "--output=train.out", "../../../../deploy/slurm/train.sh",
+		"sh", "-c", rank, "sh", train, "-steps", "300", "-pause", "10ms")
+	batch.Env = append(batch.Env, "PATH="+c.dir+":"+os.Getenv("PATH"), "STORE_LISTEN=127.0.0.1:0")
+	p, err := c.host.Launch("sbatch", batch)
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	status, err := p.Wait(ctx)
+	out, _ := os.ReadFile(filepath.Join(c.dir, "train.out")) // missing if sbatch failed
+	require.NoError(t, err, "%s", out)
+	assert.Zero(t, status, "%s", out)
+	assert.Equal(t, 3, strings.Count(string(out), "3 ranks"), "%s", out)
+}

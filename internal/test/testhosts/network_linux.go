@@ -1,0 +1,125 @@
+package testhosts
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// LAN describes a subnet on which every host has an interface.
+type LAN struct {
+	// Name is the interface name, such as "eth0".
+	Name string
+	// Subnet is the /24 prefix, such as "10.99.0". The last octet is the host number, starting at
+	// 1.
+	Subnet string
+	// Disconnected leaves the interfaces up but unable to reach each other.
+	Disconnected bool
+}
+
+// Ethernet is the default LAN.
+var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
+
+// Network is a set of hosts connected by a switch.
+type Network struct {
+	// Hosts are named host1, host2, and so on.
+	Hosts []*Host
+
+	bridge *Host // the switch; test processes do not run on it
+	rules  []string
+}
+
+// New is like Open but closes the Network when t finishes. It skips t if CheckSupport fails.
+func New(t testing.TB, hosts int, lans ...LAN) *Network {
+	t.Helper()
+	testenv.Need(t, "hosts", CheckSupport)
+	n, err := Open(hosts, lans...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.Close)
+	return n
+}
+
+// CheckSupport returns an error if this machine cannot emulate hosts.
+func CheckSupport() error { return checkSupport() }
+
+var checkSupport = sync.OnceValue(func() error {
+	if os.Getuid() != 0 {
+		return errors.New("creating network namespaces requires root")
+	}
+	n, err := Open(1)
+	if err != nil {
+		return err
+	}
+	defer n.Close()
+	return n.Drop(nil, nil, LargePackets)
+})
+
+// Open creates a Network with the given number of hosts. Each gets one interface per LAN, in order;
+// the default is Ethernet. The caller must close the Network.
+func Open(hosts int, lans ...LAN) (*Network, error) {
+	if len(lans) == 0 {
+		lans = []LAN{Ethernet}
+	}
+	n := &Network{}
+	if err := n.open(hosts, lans); err != nil {
+		n.Close()
+		return nil, fmt.Errorf("testhosts: %w", err)
+	}
+	return n, nil
+}
+
+func (n *Network) open(hosts int, lans []LAN) (err error) {
+	if n.bridge, err = boot("switch", switchNamespaces); err != nil {
+		return err
+	}
+	var commands strings.Builder
+	for _, lan := range lans {
+		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", lan.Name)
+	}
+	for i := range hosts {
+		h, err := boot(fmt.Sprint("host", i+1), hostNamespaces)
+		if err != nil {
+			return err
+		}
+		n.Hosts = append(n.Hosts, h)
+		for _, lan := range lans {
+			port := h.Name + "-" + lan.Name
+			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.init.Process.Pid)
+			if !lan.Disconnected {
+				fmt.Fprintf(&commands, "link set %s master %s\n", port, lan.Name)
+			}
+			fmt.Fprintf(&commands, "link set %s up\n", port)
+		}
+	}
+	if err := n.bridge.Run(commands.String(), "ip", "-batch", "-"); err != nil {
+		return err
+	}
+	for i, h := range n.Hosts {
+		script := "link set lo up\n"
+		for _, lan := range lans {
+			addr := fmt.Sprintf("%s.%d", lan.Subnet, i+1)
+			h.Addresses = append(h.Addresses, addr)
+			script += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, lan.Name)
+		}
+		if err := h.Run(script, "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Close destroys the hosts and kills their processes.
+func (n *Network) Close() {
+	for _, h := range append(n.Hosts, n.bridge) {
+		if h != nil {
+			h.halt()
+		}
+	}
+}

@@ -1,0 +1,210 @@
+package intranode
+
+import (
+	"context"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+)
+
+// mode is the method by which an operation accesses peers' buffers. It depends only on the size and
+// the headers, so all ranks choose the same one.
+type mode uint8
+
+const (
+	// zeroCopy accesses shared or imported device memory in place, in a single window.
+	zeroCopy mode = iota
+	// staged copies non-shared buffers through staging blocks, one window at a time.
+	staged
+	// crossMemory reads non-shared buffers with CMA, in a single window.
+	crossMemory
+)
+
+// minZeroCopySize is the size in bytes from which reading shared buffers in place, at the cost of a
+// second signal, is faster than copying them to the eager buffer.
+const minZeroCopySize = 2 << 10
+
+// Run executes a job in host memory whose program uses only shared memory. Prescaled inputs must be
+// larger than EagerBufferSize.
+func (n *Node) Run(ctx context.Context, j *job.Job) error {
+	if IsSmall(j) {
+		return n.RunEager(ctx, j)
+	}
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return err
+	}
+	return n.runLarge(ctx, hdr)
+}
+
+// IsSmall reports whether Run executes j with RunEager.
+func IsSmall(j *job.Job) bool { return j.Eager != nil && j.MaxSourceLen < minZeroCopySize }
+
+// RunEager executes a job among the local ranks in one step, regardless of its program. The inputs
+// must be in host memory and no larger than EagerBufferSize. A prescaled job must satisfy IsSmall and
+// must not widen its elements.
+func (n *Node) RunEager(ctx context.Context, j *job.Job) error {
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return err
+	}
+	buffered := j.MaxSourceLen > inlineSize
+	if j.Wire != nil {
+		n.prescaleSource()
+	}
+	if buffered {
+		n.counters.eagerBuffers++
+		n.fillEagerBuffer()
+	} else {
+		copy(hdr.payload(), n.op.source)
+	}
+	n.publish()
+	return n.computeEager(ctx, buffered)
+}
+
+// TryBypass executes a job for which MayBypass is true without sending the messages of its program.
+// If some rank's buffers do not allow that, it returns false and a nil error on all ranks, which must
+// then run the program.
+func (n *Node) TryBypass(ctx context.Context, j *job.Job) (done bool, err error) {
+	hdr, err := n.nextHeader(ctx, j)
+	if err != nil {
+		return false, err
+	}
+	defer n.HandleFailure(&err)
+	n.op.signals = 0
+	if j.Layout.Collective.Prefix() {
+		done, err = n.runScan(ctx, hdr)
+	} else {
+		done, err = n.runAllToAllV(ctx, hdr)
+	}
+	if err == nil {
+		n.End()
+	}
+	return done, err
+}
+
+// runLarge runs an operation whose header carries buffer handles.
+func (n *Node) runLarge(ctx context.Context, hdr *header) (err error) {
+	defer n.HandleFailure(&err)
+	j := n.op.Job
+	n.counters.eagerBuffers++
+	n.op.eager = j.MaxSourceLen <= EagerBufferSize
+	strategy, capacity := n.strategy(), n.BlockSize
+	switch {
+	case n.op.eager || strategy == CMA:
+		capacity = 0
+	case strategy == SmallBlocks:
+		capacity = n.smallBlockSize(j.MaxSourceLen)
+	}
+	n.op.partition = newPartition(j, capacity)
+	n.op.signals = 0
+	if j.Wire != nil {
+		hdr.setFactor(j.Wire.Prescale)
+	}
+	h := n.handlesOf(j)
+	if !n.isShared(n.Rank, h) {
+		if n.op.eager {
+			n.fillEagerBuffer()
+		} else if strategy != CMA {
+			err = n.stageIn(0)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	hdr.setHandles(h)
+	n.peerAccess.exposed = true
+	n.publish()
+	// The root of a Gather copies its own block when that delays no peer: while they stage theirs,
+	// or else after it has released them.
+	gathers := j.Layout.Collective.CollectsBlocks() && n.Rank == j.Layout.Root &&
+		!n.op.eager && (n.op.partition.count == 1 || h.source.segment != 0)
+	early := strategy != CMA && h.source.segment == 0
+	n.op.skipOwnBlock = gathers
+	if gathers && early {
+		n.copyOwnBlock()
+	}
+	numShared, err := n.readHandles(ctx)
+	if err == nil {
+		err = n.runOnHost(ctx, numShared, strategy)
+	}
+	if err != nil {
+		return err
+	}
+	n.End()
+	if gathers && !early {
+		n.copyOwnBlock()
+	}
+	return nil
+}
+
+// copyOwnBlock copies this rank's source to its block of the result, unless it is already there.
+func (n *Node) copyOwnBlock() {
+	j := n.op.Job
+	if dst := j.Result.Bytes(j.Layout.Offset(n.Rank), j.SourceLen); len(dst) > 0 && &dst[0] != &n.op.source[0] {
+		n.copyBlock(dst, n.op.source)
+	}
+}
+
+// runOnHost selects the mode for host buffers and runs the program.
+func (n *Node) runOnHost(ctx context.Context, numShared int, strategy CopyStrategy) error {
+	j := n.op.Job
+	switch {
+	case n.op.eager && numShared == 0:
+		return n.computeEager(ctx, true)
+	case numShared == len(n.Ranks):
+		n.op.partition, n.op.mode = newPartition(j, 0), zeroCopy
+		return n.runWhole(ctx, j.Program)
+	}
+	if strategy == CMA {
+		n.op.mode = crossMemory
+		return n.runWhole(ctx, pullProgram(j))
+	}
+	n.op.mode = staged
+	return n.runWindows(ctx, pullProgram(j))
+}
+
+// runWhole runs a shared-memory program in a single window.
+func (n *Node) runWhole(ctx context.Context, p *program.Program) error {
+	n.setProgram(p)
+	ops := p.SharedOps
+	for i := range ops {
+		if err := n.runOp(ctx, &ops[i], 0, int(ops[i].Chunk)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// End completes the operation and releases the peers' buffers.
+func (n *Node) End() {
+	n.counters.signals += uint64(n.op.signals)
+	n.peerAccess.exposed, n.op.queue = false, n.devices.host
+	n.devices.imports.release()
+	n.release()
+}
+
+// computeEager waits for the headers it needs and computes this rank's result from the published
+// inputs. They are in the eager buffers if buffered is set, and inline in the headers otherwise.
+// Double buffering makes the plan's final barrier unnecessary.
+func (n *Node) computeEager(ctx context.Context, buffered bool) error {
+	eager := n.op.Eager
+	for _, rank := range eager.From {
+		i := int(n.index[rank])
+		hdr, err := n.waitHeader(ctx, i, eager.From)
+		if err != nil {
+			return err
+		}
+		if buffered {
+			eager.Inputs[rank] = n.eagerBuffer(i)
+		} else {
+			eager.Inputs[rank] = hdr.payload()
+		}
+	}
+	if len(eager.From) == len(n.Ranks)-1 {
+		n.counters.read = n.counters.headers
+	}
+	eager.Inputs[n.Rank] = n.op.source
+	n.op.ComputeEager(n.control.Tracer)
+	return nil
+}
