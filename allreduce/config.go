@@ -63,7 +63,7 @@ type Config struct {
 	// clients and servers, and the CA that must have issued the peers' certificates. Host names are not
 	// checked. A token, if set, must still match. The default comes from RINGO_TLS_CERT, RINGO_TLS_KEY
 	// and RINGO_TLS_CA.
-	TLS TLSFiles
+	TLS transport.TLSFiles
 	// Plaintext leaves TCP payloads unencrypted and unprotected after authentication, for trusted
 	// networks. It must be the same on all ranks. RINGO_PLAINTEXT=true also sets it.
 	Plaintext bool
@@ -117,9 +117,6 @@ type Config struct {
 	location   string          // of this process in the cluster, or ""
 	algorithms tuner.Selection // parsed Tuning.Algorithm
 }
-
-// TLSFiles names the PEM files Cert, Key and CA; see Config.TLS.
-type TLSFiles = auth.TLSFiles
 
 // ReductionOrder specifies the order in which the ranks' inputs are combined. It matters because
 // floating-point addition is not associative.

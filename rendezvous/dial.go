@@ -16,6 +16,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // Dial connects to the [Server] at addr ("host:port"), trying all addresses of the host in
@@ -136,7 +137,7 @@ type ClientConfig struct {
 	// Token is the job's shared secret; see ServerConfig.
 	Token []byte
 	// TLS names this process's certificates; see ServerConfig.
-	TLS TLSFiles
+	TLS transport.TLSFiles
 	// Job is the job ID. It must match the server's, unless that has AnyJob set.
 	Job string
 	// Name identifies this process in errors and logs, for example "rank 3".

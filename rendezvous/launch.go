@@ -2,11 +2,58 @@ package rendezvous
 
 import (
 	"github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
-// Launch holds the settings that a launcher passed to this process: Rank, WorldSize, LocalRank,
-// LocalSize, the Job ID, the Store address and the Token. See [launcher.Launch] for all fields.
-type Launch = launcher.Launch
+// Launch holds the settings that a launcher passed to this process. [FromEnv] lists their sources.
+type Launch struct {
+	// Launcher is "torchrun", "openmpi", "mpich", "slurm" or "kubernetes". It is "ringo" if both
+	// RINGO_RANK and RINGO_WORLD_SIZE are set.
+	Launcher string
+	// Rank is this process's index in [0, WorldSize).
+	Rank, WorldSize int
+	// LocalRank is this process's index among the LocalSize ranks on its host. Both are 0 if the
+	// launcher does not provide them.
+	LocalRank, LocalSize int
+	// Job is the job ID, which is identical on all ranks and unique to the run, or "" if unknown.
+	Job string
+	// Store is the address of the store in the syntax of RINGO_STORE, such as "tcp://node1:29000". A
+	// single rank needs none.
+	Store string
+	// Serve reports whether this rank runs the server for a tcp:// address. [FromEnv] sets it on rank 0
+	// unless RINGO_SERVE says otherwise.
+	Serve bool
+	// Forwarded disables the check that Store refers to this host, for use with port forwarding.
+	// RINGO_SERVE=true sets it.
+	Forwarded bool
+	// Token is the job's shared secret of at least 16 bytes, or nil.
+	Token []byte
+	// TLS names this process's certificates, or is zero.
+	TLS transport.TLSFiles
+}
+
+// HasCredentials reports whether l has a token or certificates.
+func (l Launch) HasCredentials() bool {
+	return len(l.Token) > 0 || l.TLS != transport.TLSFiles{}
+}
+
+// SingleHost reports whether all ranks are known to run on this host.
+func (l Launch) SingleHost() bool {
+	allLocal := l.WorldSize > 0 && l.LocalSize == l.WorldSize
+	return l.WorldSize == 1 || allLocal
+}
+
+// OwnsStore reports whether this rank runs the store server, for a tcp:// or file:// address.
+func (l Launch) OwnsStore() bool {
+	address, err := launcher.ParseAddress(l.Store)
+	if err != nil {
+		return false
+	}
+	if address.Dir != "" {
+		return l.Rank == 0
+	}
+	return address.HostPort != "" && !address.Standalone && l.Serve
+}
 
 // FromEnv detects the launcher that started this process and returns its settings. getenv is
 // usually os.Getenv. If there is no launcher, FromEnv returns false and a nil error. It returns an
@@ -50,7 +97,7 @@ type Launch = launcher.Launch
 //     schemes a store added with [RegisterScheme].
 //   - RINGO_SERVE (true or false): whether this process serves a TCP store. By default rank 0 does.
 //   - RINGO_TOKEN or RINGO_TOKEN_FILE: the shared secret, or a file that contains it.
-//   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [TLSFiles].
+//   - RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA: the files of [transport.TLSFiles].
 //
 // # Job ID
 //
@@ -65,12 +112,14 @@ type Launch = launcher.Launch
 // MPICH's mpiexec sets none of them, so the ID is derived from its daemon process. On Linux this
 // also works through wrappers such as shell scripts and profilers.
 func FromEnv(getenv func(string) string) (Launch, bool, error) {
-	return launcher.FromEnv(getenv)
+	l, found, err := launcher.FromEnv(getenv)
+	return Launch(l), found, err
 }
 
 // StoreFromEnv is like [FromEnv] for a program that determines its own rank and world size. It
 // reads only RINGO_JOB, RINGO_STORE, RINGO_SERVE and the credentials. The result's
 // Store is "" if RINGO_STORE is not set.
 func StoreFromEnv(getenv func(string) string, rank, worldSize int) (Launch, error) {
-	return launcher.StoreFromEnv(getenv, rank, worldSize)
+	l, err := launcher.StoreFromEnv(getenv, rank, worldSize)
+	return Launch(l), err
 }

@@ -15,10 +15,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/transport"
 )
-
-// TLSFiles names the PEM files Cert, Key and CA; see allreduce.Config.TLS.
-type TLSFiles = auth.TLSFiles
 
 // ServerConfig configures a [Server]. The zero value is valid.
 type ServerConfig struct {
@@ -26,7 +24,7 @@ type ServerConfig struct {
 	// TLS is zero, any process that can connect may join, and connections are not encrypted.
 	Token []byte
 	// TLS names certificates that both sides need, in addition to the token if there is one.
-	TLS TLSFiles
+	TLS transport.TLSFiles
 	// Job is the job ID. Clients with a different ID get an InUseError.
 	Job string
 	// AnyJob admits the clients of all jobs and gives each job ID its own keys and leases. The jobs

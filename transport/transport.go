@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -52,8 +51,18 @@ type Identity struct {
 // HasCredentials reports whether id has a token or certificates.
 func (id Identity) HasCredentials() bool { return len(id.Token) > 0 || id.TLS != TLSFiles{} }
 
-// TLSFiles names the PEM files Cert, Key and CA; see allreduce.Config.TLS.
-type TLSFiles = auth.TLSFiles
+// TLSFiles names the PEM files with which a process authenticates itself and its peers, both ranks
+// and the rendezvous store. Set all three or none. The files are read for every connection, so they
+// can be renewed while a job runs.
+type TLSFiles struct {
+	// Cert holds the certificate of this process, followed by any intermediates. It must allow both
+	// client and server authentication.
+	Cert string
+	// Key holds the private key of Cert.
+	Key string
+	// CA holds the authorities whose certificates are accepted from peers. Host names are not checked.
+	CA string
+}
 
 // DefaultPeerTimeout is the default for Identity.PeerTimeout.
 const DefaultPeerTimeout = 10 * time.Second

@@ -178,7 +178,7 @@ func findJob(pid int) (rendezvous.Launch, error) {
 		if err == nil && l.Store == "" {
 			err = fmt.Errorf("process %d is not a rank; pass the PID of a rank, not of its launcher", pid)
 		}
-		return l, err
+		return rendezvous.Launch(l), err
 	}
 	store, job := os.Getenv("RINGO_STORE"), os.Getenv("RINGO_JOB")
 	jobs, skipped := localJobs(store, job)
@@ -214,7 +214,7 @@ func localJobs(store, job string) (jobs []localJob, skipped error) {
 			skipped = fmt.Errorf("skipped process %d: %w", pid, err)
 		case l.Store == "", store != "" && l.Store != store, job != "" && l.Job != job:
 		case !slices.ContainsFunc(jobs, func(j localJob) bool { return j.Store == l.Store && j.Job == l.Job }):
-			jobs = append(jobs, localJob{l, pid})
+			jobs = append(jobs, localJob{rendezvous.Launch(l), pid})
 		}
 	}
 	return jobs, skipped

@@ -10,49 +10,24 @@ import (
 	"os"
 	"strconv"
 
-	"github.com/ringo-ccl/ringo/internal/net/auth"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // defaultPort is the store port of a Kubernetes Job unless RINGO_SERVICE specifies one.
 const defaultPort = 29000
 
-// Launch holds the settings that a launcher passed to this process.
+// Launch holds the settings that a launcher passed to this process. It is convertible to
+// rendezvous.Launch, which documents the fields.
 type Launch struct {
-	// Launcher is "torchrun", "openmpi", "mpich", "slurm" or "kubernetes". It is "ringo" if both
-	// RINGO_RANK and RINGO_WORLD_SIZE are set.
-	Launcher string
-	// Rank is this process's index in [0, WorldSize).
-	Rank, WorldSize int
-	// LocalRank is this process's index among the LocalSize ranks on its host. Both are 0 if the
-	// launcher does not provide them.
+	Launcher             string
+	Rank, WorldSize      int
 	LocalRank, LocalSize int
-	// Job is the job ID, which is identical on all ranks and unique to the run, or "" if unknown.
-	Job string
-	// Store is the rendezvous address (see ParseAddress), or "" for a single rank.
-	Store string
-	// Serve reports whether this rank runs the server for a tcp:// address.
-	Serve bool
-	// Forwarded disables the check that Store refers to this host, for use with port forwarding.
-	// RINGO_SERVE=true sets it.
-	Forwarded bool
-	// Token is the job's shared secret, or nil.
-	Token []byte
-	// TLS names this process's certificates, or is zero.
-	TLS auth.TLSFiles
-}
-
-// HasCredentials reports whether l has a token or certificates.
-func (l Launch) HasCredentials() bool { return len(l.Token) > 0 || l.TLS != auth.TLSFiles{} }
-
-// SingleHost reports whether all ranks are known to run on this host.
-func (l Launch) SingleHost() bool {
-	return l.WorldSize == 1 || l.WorldSize > 0 && l.LocalSize == l.WorldSize
-}
-
-// OwnsStore reports whether this rank runs the store server, for a tcp:// or file:// address.
-func (l Launch) OwnsStore() bool {
-	a, err := ParseAddress(l.Store)
-	return err == nil && (a.Dir != "" && l.Rank == 0 || a.HostPort != "" && !a.Standalone && l.Serve)
+	Job                  string
+	Store                string
+	Serve                bool
+	Forwarded            bool
+	Token                []byte
+	TLS                  transport.TLSFiles
 }
 
 // FromEnv detects the launcher and reports whether there is one. See rendezvous.FromEnv.
@@ -182,8 +157,8 @@ func (e environment) serve(l Launch) (bool, error) {
 }
 
 // TLSFiles returns the certificates that the environment names.
-func TLSFiles(getenv func(string) string) auth.TLSFiles {
-	return auth.TLSFiles{Cert: getenv("RINGO_TLS_CERT"), Key: getenv("RINGO_TLS_KEY"), CA: getenv("RINGO_TLS_CA")}
+func TLSFiles(getenv func(string) string) transport.TLSFiles {
+	return transport.TLSFiles{Cert: getenv("RINGO_TLS_CERT"), Key: getenv("RINGO_TLS_KEY"), CA: getenv("RINGO_TLS_CA")}
 }
 
 // token returns the job token, or nil if none is configured.

@@ -245,15 +245,6 @@ func TestJobDir(t *testing.T) {
 	assert.NotEqual(t, m.jobDir("a"), machine{tempDir: "/tmp", uid: 2}.jobDir("a"), "users must not share a directory")
 }
 
-func TestSingleHost(t *testing.T) {
-	for text, want := range map[string]bool{torchrun: false, openmpi: true, pod: false, "RINGO_RANK=0 RINGO_WORLD_SIZE=1": true,
-		"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_LOCAL_RANK=0 RINGO_LOCAL_WORLD_SIZE=2 RINGO_STORE=tcp://h:1": true} {
-		l, _, err := fromEnv(environ(text))
-		require.NoError(t, err, text)
-		assert.Equal(t, want, l.SingleHost(), text)
-	}
-}
-
 func TestFromEnvOfThisProcess(t *testing.T) {
 	get := environ(openmpi).get
 	a, found, err := FromEnv(get)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
 )
 
 // A session is a store client that the nodes of a process share, so that an embedded store lives
@@ -27,7 +28,7 @@ type session struct {
 type sessionKey struct {
 	store               rendezvous.Store
 	address, job, token string
-	tls                 rendezvous.TLSFiles
+	tls                 transport.TLSFiles
 	serve               bool
 }
 

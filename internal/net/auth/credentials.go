@@ -13,17 +13,11 @@ import (
 	"slices"
 )
 
-// TLSFiles names the PEM files of an operator's certificates. They are read for every connection, so
-// they can be renewed while a job runs.
-type TLSFiles struct {
-	// Cert holds the certificate of this process, followed by any intermediates. It must allow both
-	// client and server authentication. Key holds its private key.
-	Cert, Key string
-	// CA holds the authorities whose certificates are accepted from peers, regardless of their names.
-	CA string
-}
+// TLSFiles names the PEM files of an operator's certificates. It is an unnamed type so that the
+// public transport.TLSFiles, which documents the fields, is assignable to it without an import.
+type TLSFiles = struct{ Cert, Key, CA string }
 
-func (f TLSFiles) load() (own tls.Certificate, authorities *x509.CertPool, err error) {
+func loadFiles(f TLSFiles) (own tls.Certificate, authorities *x509.CertPool, err error) {
 	if f.Cert == "" || f.Key == "" || f.CA == "" {
 		return own, nil, errors.New("incomplete TLS settings; set all of RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA")
 	}
@@ -40,9 +34,9 @@ func (f TLSFiles) load() (own tls.Certificate, authorities *x509.CertPool, err e
 	return own, authorities, nil
 }
 
-// check verifies the certificate of this process as its peers will.
-func (f TLSFiles) check() error {
-	own, authorities, err := f.load()
+// checkFiles verifies the certificate of this process as its peers will.
+func checkFiles(f TLSFiles) error {
+	own, authorities, err := loadFiles(f)
 	if err != nil {
 		return err
 	}
@@ -87,7 +81,7 @@ func (c *Config) tlsConfig() (*tls.Config, error) {
 	if c.mode() == tokenMode {
 		return config, useToken(config, c.Token)
 	}
-	own, authorities, err := c.TLS.load()
+	own, authorities, err := loadFiles(c.TLS)
 	config.Certificates = []tls.Certificate{own}
 	config.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s.PeerCertificates, authorities) }
 	return config, err

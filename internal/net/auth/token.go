@@ -26,5 +26,5 @@ func Check(token []byte, files TLSFiles) error {
 	if files == (TLSFiles{}) {
 		return nil
 	}
-	return files.check()
+	return checkFiles(files)
 }

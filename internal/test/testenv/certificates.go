@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// TLSFiles is assignable to allreduce.TLSFiles.
+// TLSFiles is assignable to transport.TLSFiles.
 type TLSFiles = struct{ Cert, Key, CA string }
 
 // NewAuthority creates a certificate authority. The result issues a certificate that expires after
