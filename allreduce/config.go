@@ -179,7 +179,23 @@ type Tuning struct {
 
 // A Profile is the cost model from which algorithms are selected: latency and bandwidth of shared
 // memory, loopback and the network, and optionally the cluster's topology. "arbench tune" measures
-// one.
+// one. Its fields are:
+//
+//	Version         int                 // version of the JSON form
+//	Name            string              // "default", or the host that was measured
+//	Cores           int                 // CPUs available to the ranks of one host
+//	Shared          Link                // shared memory
+//	Loopback        Link                // messages within a host
+//	Network         Link                // messages between hosts
+//	ReducePSPerByte int64               // time to reduce two buffers, in picoseconds per byte
+//	Overlap         float64             // fraction of an AllReduce that overlaps with computation
+//	Topology        *placement.Topology // if nil, Network applies to all pairs of hosts
+//
+// The fields of each link are:
+//
+//	LatencyNS int64 // one-way latency of a small message, in nanoseconds
+//	MessageNS int64 // fixed CPU time per message at each end, in nanoseconds
+//	PSPerByte int64 // inverse bandwidth, in picoseconds per byte
 type Profile = calibration.Profile
 
 // DefaultProfile returns the built-in profile, which assumes a 10 Gbit/s network.
@@ -193,11 +209,13 @@ type GPUPath = pipeline.GPUPath
 
 const (
 	// GPUDirectRDMA lets the NIC access GPU memory and reduces on the GPU. If the transport cannot
-	// access GPU memory, HostReduction is used.
+	// access GPU memory, it falls back to HostStaging for a collective that combines shared memory
+	// with the network, as when hosts have several ranks, and to HostReduction otherwise.
 	GPUDirectRDMA = pipeline.GPUDirectRDMA
 	// HostStaging copies messages through host memory and reduces on the GPU.
 	HostStaging = pipeline.HostStaging
 	// HostReduction copies the buffer to the host, reduces on the CPU and copies the result back.
+	// The other paths fall back to it if the GPU cannot reduce, as with a user-defined operator.
 	HostReduction = pipeline.HostReduction
 )
 

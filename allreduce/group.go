@@ -13,7 +13,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
 	"github.com/ringo-ccl/ringo/allreduce/internal/p2p"
 	"github.com/ringo-ccl/ringo/allreduce/internal/planner"
-	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -120,7 +119,12 @@ type Info struct {
 }
 
 // GPUInfo describes how a collective moved the data of its GPU buffers.
-type GPUInfo = pipeline.GPUInfo
+type GPUInfo struct {
+	// PeerAccess reports whether the ranks of this host read each other's GPU memory.
+	PeerAccess bool
+	// Path is the name of the [GPUPath] taken, or "" if peer access moved all the data.
+	Path string
+}
 
 // Info describes the group.
 func (g *Group) Info() Info {
@@ -141,7 +145,7 @@ func (g *Group) Info() Info {
 		i.Network = n.Network()
 	}
 	if r := g.mesh.Runner; r != nil {
-		i.GPU = r.GPUInfo()
+		i.GPU = GPUInfo(r.GPUInfo())
 	}
 	if g.mesh.Local != nil {
 		i.LocalRanks = slices.Clone(g.mesh.Local.Ranks)

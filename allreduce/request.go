@@ -186,10 +186,36 @@ func (g *Group) validateRequest(r *Request) error {
 }
 
 // Choice describes the algorithm selected for a collective; see [Group.Explain].
-type Choice = tuner.Choice
+type Choice struct {
+	// Algorithm is the name of the algorithm, such as "ring", as Tuning.Algorithm accepts it.
+	Algorithm string
+	// CostNS is the time that the [Profile] predicts for the collective, in nanoseconds.
+	CostNS int64
+	// Reason explains the selection to a person. Its wording may change.
+	Reason string
+	// Others lists the remaining algorithms in a fixed order.
+	Others []Candidate
+}
 
 // Candidate describes an algorithm that was considered for a [Choice].
-type Candidate = tuner.Candidate
+type Candidate struct {
+	// Algorithm is the name of the algorithm.
+	Algorithm string
+	// CostNS is the predicted time in nanoseconds, or 0 if the algorithm is excluded. With more than 64
+	// ranks, it is only a lower bound for algorithms that are clearly slower than another.
+	CostNS int64
+	// Excluded explains why the algorithm cannot be used for this collective, or is "" if it can.
+	Excluded string
+}
+
+// newChoice returns a copy of c that shares no memory with the planner's cache.
+func newChoice(c tuner.Choice) Choice {
+	others := make([]Candidate, len(c.Others))
+	for i, candidate := range c.Others {
+		others[i] = Candidate(candidate)
+	}
+	return Choice{Algorithm: c.Algorithm, CostNS: c.CostNS, Reason: c.Reason, Others: others}
+}
 
 // Explain returns the algorithm that g uses for the collective r, its estimated time and the
 // alternatives. The result is the same on all ranks. Explain does not communicate, but it waits for
@@ -213,8 +239,7 @@ func (g *Group) Explain(r Request) (Choice, error) {
 	if err != nil {
 		return Choice{}, err
 	}
-	plan.Choice.Others = slices.Clone(plan.Choice.Others)
-	return plan.Choice, nil
+	return newChoice(plan.Choice), nil
 }
 
 // A Persistent is a request that is prepared once and run many times on the same buffers, like a

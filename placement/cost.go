@@ -3,8 +3,6 @@ package placement
 import (
 	"math"
 	"slices"
-
-	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 )
 
 // Placement maps each rank to its node, as an index into [Topology.Nodes].
@@ -97,9 +95,16 @@ func (tr *Traffic) AllReduce(c *Cost, share float64) float64 {
 
 func millionths(x float64) int64 { return int64(math.Round(x * 1e6)) }
 
-// A Tier describes the links at one level of a placement: the index of each rank's domain, and the
-// latency and bandwidth of the link that the ranks of a domain share.
-type Tier = tuner.Tier
+// A Tier describes the links at one level of a placement, such as the NICs or the racks' uplinks.
+type Tier struct {
+	// Domains holds a number for each rank that identifies its domain. The ranks of a domain share its
+	// link to the other domains.
+	Domains []int
+	// LatencyUS is the latency of a message between two domains, in microseconds.
+	LatencyUS float64
+	// GBPerS is the bandwidth of each domain's link, in 10^9 bytes per second.
+	GBPerS float64
+}
 
 // Tiers returns the links that p crosses, NICs first, in the form that algorithm selection uses. It
 // returns nil if p is empty or on a single node.

@@ -156,7 +156,7 @@ func scaledProfile(q *tuner.Query, local Tier, tiers []Tier) (p *tuner.Profile, 
 	}
 	scale = 100 * slowest // gives the slowest link the highest cost that the tuner accepts
 	for _, tier := range tiers {
-		q.Tiers = append(q.Tiers, Tier{Domains: tier.Domains, LatencyUS: tier.LatencyUS * scale, GBPerS: tier.GBPerS / scale})
+		q.Tiers = append(q.Tiers, tuner.Tier{Domains: tier.Domains, LatencyUS: tier.LatencyUS * scale, GBPerS: tier.GBPerS / scale})
 	}
 	link := tuner.Link{LatencyNS: int64(local.LatencyUS * 1000 * scale), PSPerByte: int64(math.Round(1000 * scale / local.GBPerS))}
 	p = &tuner.Profile{Cores: q.Ranks, Shared: link, Loopback: link, Network: link}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
+	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -236,12 +237,18 @@ func (m *Mesh) orderRing() {
 }
 
 // measuredTiers returns the links between the ranks, or nil if the profile does not cover them all.
-func (m *Mesh) measuredTiers() []placement.Tier {
+func (m *Mesh) measuredTiers() []tuner.Tier {
 	t := m.Profile.Topology
-	if nodes := measuredNodes(t, m.members, m.Locations); nodes != nil {
-		return t.Tiers(nodes)
+	nodes := measuredNodes(t, m.members, m.Locations)
+	if nodes == nil {
+		return nil
 	}
-	return nil
+
+	var tiers []tuner.Tier
+	for _, tier := range t.Tiers(nodes) {
+		tiers = append(tiers, tuner.Tier(tier))
+	}
+	return tiers
 }
 
 // measuredNodes returns the index of each rank's node in t, or nil if t lacks any of them.

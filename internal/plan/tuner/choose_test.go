@@ -175,7 +175,11 @@ func TestMeasuredTopology(t *testing.T) {
 	q := allReduceQuery(64<<20, 8)
 	q.Hosts, q.RankOrder = slices.Repeat([]int{1}, 8), false
 	cost := func(algorithm string, nodes placement.Placement) float64 {
-		q.Algorithm, q.Tiers = algorithm, topology.Tiers(nodes)
+		q.Algorithm = algorithm
+		q.Tiers = nil
+		for _, tier := range topology.Tiers(nodes) {
+			q.Tiers = append(q.Tiers, tuner.Tier(tier))
+		}
 		q.Network = p.NewNetwork(&q, nil, placement.Order(topology, nodes))
 		c, err := p.Choose(q)
 		require.NoError(t, err)

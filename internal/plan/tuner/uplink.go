@@ -8,7 +8,7 @@ type Uplink []int
 
 // A Tier is a level of the network whose costs are known.
 type Tier struct {
-	Domains   Uplink
+	Domains   []int   // as in an Uplink
 	LatencyUS float64 // of a message between two domains, in microseconds
 	GBPerS    float64 // of each domain's link, in 10^9 bytes per second
 }
