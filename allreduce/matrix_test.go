@@ -10,6 +10,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/internal/test/reducetest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -162,14 +163,14 @@ func (m *matrixCase) want(rank, ranks int) ([]byte, error) {
 // reduceInputs reduces parts in rank order and rounds once.
 func (m *matrixCase) reduceInputs(dst []byte, parts [][]byte) error {
 	if !m.prescaled {
-		reducer, err := reduce.ReferenceReducer(m.op, m.typ)
+		reducer, err := reducetest.ReferenceReducer(m.op, m.typ)
 		if err == nil {
 			reducer(dst, len(parts), parts...)
 		}
 		return err
 	}
 	wide := m.op.Accumulator(m.typ)
-	reducer, err := reduce.ReferenceReducer(m.op.Narrow(), wide)
+	reducer, err := reducetest.ReferenceReducer(m.op.Narrow(), wide)
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func TestFuncPreservesRankOrder(t *testing.T) {
 func TestFuncRejectsOtherTypes(t *testing.T) {
 	for _, lookup := range []func() error{
 		func() error { _, err := appendDigit.Kernel(reduce.Float32); return err },
-		func() error { _, err := reduce.ReferenceKernel(appendDigit, reduce.Float32); return err },
+		func() error { _, err := reducetest.ReferenceKernel(appendDigit, reduce.Float32); return err },
 	} {
 		assert.ErrorContains(t, lookup(), `"appendDigit" was created for int64, not for float32`)
 	}
@@ -109,7 +109,7 @@ func checkElementSize[T any](t *testing.T) {
 	op := reduce.Func("combine", false, func(in, inout []T) { combine(mem.Of(in).Bytes(), mem.Of(inout).Bytes()) })
 	r, err := op.Reducer(typ)
 	require.NoError(t, err)
-	reference, err := reduce.ReferenceReducer(op, typ)
+	reference, err := reducetest.ReferenceReducer(op, typ)
 	require.NoError(t, err)
 	for _, n := range []int{0, 1, 3 + 20_000/size} {
 		for count := 1; count <= 4; count++ {

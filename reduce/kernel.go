@@ -27,16 +27,6 @@ func (op Op) Kernel(t Type) (Kernel, error) {
 	return v[len(v)-1].Kernel, nil
 }
 
-// ReferenceKernel returns the portable kernel of op for t, against which the other variants are
-// tested. The errors are those of [Op.Kernel].
-func ReferenceKernel(op Op, t Type) (Kernel, error) {
-	v, err := op.lookup(t)
-	if err != nil {
-		return nil, err
-	}
-	return v[0].Kernel, nil
-}
-
 // Variants returns the implementations of op for t that this CPU supports, slowest first, for use
 // in tests and benchmarks. It returns nil if op does not support t.
 func Variants(op Op, t Type) []Variant {

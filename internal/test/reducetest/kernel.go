@@ -14,7 +14,7 @@ import (
 // maxLength is the length, in elements, up to which every length is tested.
 const maxLength = 257
 
-// RunKernel runs a subtest that compares k, a kernel of op on typ, with reduce.ReferenceKernel.
+// RunKernel runs a subtest that compares k, a kernel of op on typ, with [ReferenceKernel].
 //
 // It covers every length from 0 to 257 elements; buffers that are aligned, offset by one element
 // and offset by one byte; a separate dst, dst == a and dst == b; all pairs of edge cases; and
@@ -23,7 +23,7 @@ const maxLength = 257
 func RunKernel(t *testing.T, name string, op reduce.Op, typ reduce.Type, k reduce.Kernel) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		want, err := reduce.ReferenceKernel(op, typ)
+		want, err := ReferenceKernel(op, typ)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -24,7 +24,7 @@ func Ops(typ reduce.Type) (all []reduce.Op) {
 }
 
 // RunReducer runs a subtest that compares got, an implementation of reduce.Reducer.Reduce for op on
-// typ, with reduce.ReferenceReducer.
+// typ, with [ReferenceReducer].
 //
 // For each number of inputs in counts, it tests every length from 0 to 257 elements. It then tests
 // one buffer that spans several tiles. The alignment, the input that dst aliases, if any, and
@@ -34,7 +34,7 @@ func RunReducer(t *testing.T, name string, op reduce.Op, typ reduce.Type,
 	got func(dst []byte, ranks int, xs ...[]byte), counts ...int) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		want, err := reduce.ReferenceReducer(op, typ)
+		want, err := ReferenceReducer(op, typ)
 		if err != nil {
 			t.Fatal(err)
 		}
