@@ -17,7 +17,7 @@ import (
 )
 
 // A request takes three steps in this package: do orders it after earlier requests, dispatch finds
-// its plan and binds its buffers, and runCollective hands it to the pipeline.
+// its compiled call and binds its buffers, and runCollective hands it to the pipeline.
 
 // Do runs r and waits for it. A collective runs after those started earlier. If ctx is done
 // first, Do aborts the group, because the other ranks cannot complete the operation.
@@ -51,9 +51,9 @@ func (g *Group) do(ctx context.Context, r *Request) error {
 	return w.Wait(context.Background()) // complete, or about to fail
 }
 
-// A boundPlan is a plan and the buffers it last ran on.
-type boundPlan struct {
-	plan     *planner.Plan
+// A boundCall is a compiled call and the buffers it last ran on.
+type boundCall struct {
+	compiled *planner.CompiledCall
 	binding  buffers.Binding
 	dst, src uintptr // addresses of the buffers
 }
@@ -80,10 +80,10 @@ func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
 	b := &g.last
 	if r.persistent != nil {
 		b = &r.persistent.bound
-	} else if err := g.selectPlan(b, r); err != nil {
+	} else if err := g.selectCall(b, r); err != nil {
 		return err
 	}
-	j := &b.plan.Job
+	j := &b.compiled.Job
 	if !g.buffers.Valid(&b.binding) {
 		dst, src, err := r.checkBuffers(&j.Layout)
 		if err != nil {
@@ -104,21 +104,21 @@ func (g *Group) dispatch(ctx context.Context, r *Request) (err error) {
 	return err
 }
 
-// selectPlan sets b.plan to the plan for r. It keeps the binding only if r repeats the last call.
-func (g *Group) selectPlan(b *boundPlan, r *Request) (err error) {
-	samePlan := b.plan != nil && r.matches(&b.plan.Call)
-	if dst, src := r.Dst.Address(), r.Src.Address(); !samePlan || dst != b.dst || src != b.src || r.usesDevice() {
+// selectCall sets b.compiled for r. It keeps the binding only if r repeats the last call.
+func (g *Group) selectCall(b *boundCall, r *Request) (err error) {
+	sameCall := b.compiled != nil && r.matches(&b.compiled.Call)
+	if dst, src := r.Dst.Address(), r.Src.Address(); !sameCall || dst != b.dst || src != b.src || r.usesDevice() {
 		b.binding.Release()
 		b.dst, b.src = dst, src
 	}
-	if !samePlan {
+	if !sameCall {
 		var call planner.Call
 		r.setCall(&call)
-		if b.plan, err = g.planner.Plan(&call); err != nil {
+		if b.compiled, err = g.planner.Lookup(&call); err != nil {
 			return err
 		}
 	}
-	if w := b.plan.Job.Wire; w != nil { // calls with different factors share a plan
+	if w := b.compiled.Job.Wire; w != nil { // calls with different factors share a cache entry
 		w.Prescale, _ = r.Op.Factor()
 	}
 	return nil
@@ -132,18 +132,18 @@ func barrierAllReduce() Request {
 	return r
 }
 
-// runCollective assigns the next sequence number to a bound plan and runs it. Any error aborts the
+// runCollective assigns the next sequence number to a bound call and runs it. Any error aborts the
 // group.
-func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (err error) {
+func (g *Group) runCollective(ctx context.Context, r *Request, b *boundCall) (err error) {
 	if err := ctx.Err(); err != nil {
 		return g.fail(ctx, err)
 	}
-	plan, j := b.plan, &b.plan.Job
-	seq := g.health.Progress.Begin(&plan.Fingerprint)
+	compiled, j := b.compiled, &b.compiled.Job
+	seq := g.health.Progress.Begin(&compiled.Fingerprint)
 	wire.SetSeq(j.Fingerprint[:], seq)
 	j.Seq = uint32(seq)
-	g.recorder.Begin(ctx, plan, seq)
-	if plan.UserOp {
+	g.recorder.Begin(ctx, compiled, seq)
+	if compiled.UserOp {
 		g.operatorGoroutine.Store(callerID())
 		defer g.operatorGoroutine.Store(0)
 	}
@@ -159,7 +159,7 @@ func (g *Group) runCollective(ctx context.Context, r *Request, b *boundPlan) (er
 		err = g.fail(ctx, g.attributeFault(r, err))
 	}
 	g.buffers.End(&b.binding)
-	g.recorder.End(plan, err)
+	g.recorder.End(compiled, err)
 	g.health.Progress.End()
 	return err
 }

@@ -45,7 +45,7 @@ type Group struct {
 	closed     bool
 	planner    *planner.Planner
 	buffers    *buffers.Manager
-	last       boundPlan            // of the latest non-persistent collective
+	last       boundCall            // of the latest non-persistent collective
 	barrier    *Persistent          // created on first use
 	persistent map[*Persistent]bool // the open ones
 }

@@ -235,11 +235,11 @@ func (g *Group) Explain(r Request) (Choice, error) {
 	}
 	var call planner.Call
 	r.setCall(&call)
-	plan, err := g.planner.NewPlan(&call)
+	compiled, err := g.planner.Compile(&call)
 	if err != nil {
 		return Choice{}, err
 	}
-	return newChoice(plan.Choice), nil
+	return newChoice(compiled.Choice), nil
 }
 
 // A Persistent is a request that is prepared once and run many times on the same buffers, like a
@@ -257,7 +257,7 @@ type Persistent struct {
 	started   atomic.Pointer[Work] // the latest
 
 	// Guarded by g.mu.
-	bound         boundPlan
+	bound         boundCall
 	hold          *buffers.Hold
 	registrations []*buffers.Registration
 }
@@ -283,7 +283,7 @@ func (g *Group) prepare(r Request) (_ *Persistent, err error) {
 	if r.kind == collectiveRequest {
 		var call planner.Call
 		r.setCall(&call)
-		if p.bound.plan, err = g.planner.NewPlan(&call); err != nil {
+		if p.bound.compiled, err = g.planner.Compile(&call); err != nil {
 			return nil, err
 		}
 	}

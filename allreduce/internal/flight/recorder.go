@@ -96,42 +96,42 @@ func (r *Recorder) emit(ctx context.Context, e observe.Event) {
 
 // Begin marks the start of collective seq. Unless it is large, on a GPU or observed, it is timed only
 // from the moment it blocks; see trace.Tracer.Blocked.
-func (r *Recorder) Begin(ctx context.Context, plan *planner.Plan, seq uint64) {
+func (r *Recorder) Begin(ctx context.Context, compiled *planner.CompiledCall, seq uint64) {
 	r.cfg.Tracer.Seq = seq
-	if plan.Job.MaxSourceLen >= trace.MinTimed || plan.Job.OnDevice || r.Observed() || gotrace.IsEnabled() {
-		r.beginTimed(ctx, plan)
+	if compiled.Job.MaxSourceLen >= trace.MinTimed || compiled.Job.OnDevice || r.Observed() || gotrace.IsEnabled() {
+		r.beginTimed(ctx, compiled)
 	}
 }
 
-func (r *Recorder) beginTimed(ctx context.Context, plan *planner.Plan) {
+func (r *Recorder) beginTimed(ctx context.Context, compiled *planner.CompiledCall) {
 	r.ctx = ctx
 	r.cfg.Tracer.SetStart(observe.Now())
-	o := r.collective(plan)
+	o := r.collective(compiled)
 	if gotrace.IsEnabled() {
 		r.region = gotrace.StartRegion(ctx, "ringo."+o.Name)
 	}
 	r.Started(ctx, o)
 }
 
-func (r *Recorder) collective(plan *planner.Plan) observe.Operation {
+func (r *Recorder) collective(compiled *planner.CompiledCall) observe.Operation {
 	return observe.Operation{
-		Name: health.CollectiveName(plan.Fingerprint.Collective), Seq: r.cfg.Tracer.Seq, Start: r.cfg.Tracer.Start(),
-		Bytes: max(plan.Job.SourceLen, plan.Job.ResultLen), Algorithm: plan.Choice.Algorithm,
+		Name: health.CollectiveName(compiled.Fingerprint.Collective), Seq: r.cfg.Tracer.Seq, Start: r.cfg.Tracer.Start(),
+		Bytes: max(compiled.Job.SourceLen, compiled.Job.ResultLen), Algorithm: compiled.Choice.Algorithm,
 	}
 }
 
 // End marks the end of the running collective, on the goroutine that called Begin.
-func (r *Recorder) End(plan *planner.Plan, err error) {
+func (r *Recorder) End(compiled *planner.CompiledCall, err error) {
 	if r.cfg.Tracer.Start() != 0 {
-		r.endTimed(plan, err)
+		r.endTimed(compiled, err)
 	}
 }
 
-func (r *Recorder) endTimed(plan *planner.Plan, err error) {
+func (r *Recorder) endTimed(compiled *planner.CompiledCall, err error) {
 	if r.region != nil {
 		r.region.End()
 	}
-	r.add(r.ctx, &entry{r.collective(plan), plan.Fingerprint}, err)
+	r.add(r.ctx, &entry{r.collective(compiled), compiled.Fingerprint}, err)
 	r.ctx, r.region = context.Background(), nil
 	r.cfg.Tracer.SetStart(0)
 }

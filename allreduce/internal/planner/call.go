@@ -19,7 +19,7 @@ const MaxReduceElem = 16 << 10
 // BarrierCaller is the Caller of the one-byte AllReduce that implements a barrier.
 const BarrierCaller = "Barrier"
 
-// A Call holds the arguments that a plan depends on. It is the key of the plan cache, and excludes
+// A Call holds the arguments that a CompiledCall depends on. It is the cache key, and excludes
 // buffer addresses.
 type Call struct {
 	Collective         schedule.Collective
@@ -34,7 +34,7 @@ type Call struct {
 	Caller string
 }
 
-// Equal reports whether c and d have the same plan.
+// Equal reports whether c and d can share a CompiledCall.
 func (c *Call) Equal(d *Call) bool {
 	return c.DstLen == d.DstLen && c.SrcLen == d.SrcLen && c.Collective == d.Collective &&
 		c.Type == d.Type && (c.Op == d.Op || equalExceptFactor(c.Op, d.Op)) && c.Root == d.Root && c.Caller == d.Caller &&

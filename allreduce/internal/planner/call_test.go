@@ -47,11 +47,11 @@ func TestValidation(t *testing.T) {
 	} {
 		call := newCall(c.collective, f32, 2, 3)
 		c.edit(&call)
-		_, err := p.Plan(&call)
+		_, err := p.Lookup(&call)
 		assert.ErrorIs(t, err, errs.ErrInvalid, c.want)
 		assert.ErrorContains(t, err, c.want)
 	}
-	assert.Empty(t, p.plans, "invalid calls must not be cached")
+	assert.Empty(t, p.cache, "invalid calls must not be cached")
 }
 
 func TestCheckOverlap(t *testing.T) {

@@ -1,4 +1,4 @@
-// Package planner turns the arguments of a collective into a plan that the pipeline can execute. It
+// Package planner turns the arguments of a collective into a job that the pipeline can execute. It
 // validates the arguments, asks the tuner for an algorithm, compiles this rank's steps and caches
 // the result. It performs no I/O.
 package planner
@@ -33,20 +33,20 @@ type Config struct {
 	Check func(peer int, own, theirs []byte) error
 }
 
-// A Planner creates and caches the plans of one rank. Only Layout is safe for concurrent use.
+// A Planner compiles and caches the calls of one rank. Only Layout is safe for concurrent use.
 type Planner struct {
 	cfg       Config
 	programs  map[programKey]programs
-	templates map[templateKey]*Plan
-	plans     map[uint64][]*Plan // by Call.hash
-	numPlans  int
+	templates map[templateKey]*CompiledCall
+	cache     map[uint64][]*CompiledCall // by Call.hash
+	numCached int
 }
 
-// A Plan is everything that calls with the same arguments have in common.
-type Plan struct {
+// A CompiledCall is everything that calls with the same arguments have in common.
+type CompiledCall struct {
 	Call   Call
 	Choice tuner.Choice
-	// Job is ready to run once it has buffers, a sequence number and, if the plan is cached, the
+	// Job is ready to run once it has buffers, a sequence number and, if it comes from the cache, the
 	// call's prescale factor.
 	Job job.Job
 	// Fingerprint has no sequence number. It is immutable, so other goroutines may read it.
@@ -59,7 +59,12 @@ type Plan struct {
 func New(cfg Config) *Planner {
 	cfg.Hosts = sortHosts(cfg.Hosts, cfg.RingOrder)
 	cfg.Query.Network = cfg.Profile.NewNetwork(&cfg.Query, cfg.Hosts, cfg.RingOrder)
-	return &Planner{cfg: cfg, programs: map[programKey]programs{}, templates: map[templateKey]*Plan{}, plans: map[uint64][]*Plan{}}
+	return &Planner{
+		cfg:       cfg,
+		programs:  map[programKey]programs{},
+		templates: map[templateKey]*CompiledCall{},
+		cache:     map[uint64][]*CompiledCall{},
+	}
 }
 
 // sortHosts orders hosts by the position of their first rank on the ring.
@@ -74,48 +79,48 @@ func sortHosts(hosts [][]int, ring []int) [][]int {
 	return slices.SortedFunc(slices.Values(hosts), func(a, b []int) int { return position[a[0]] - position[b[0]] })
 }
 
-// maxBucket limits the cached plans per hash value, such as calls that differ only in the operator.
+// maxBucket limits the cached calls per hash value, such as those that differ only in the operator.
 const maxBucket = 8
 
-// capacity returns the number of plans to cache. The size of a plan grows with the world size.
+// capacity returns the number of calls to cache. The size of each grows with the world size.
 func (p *Planner) capacity() int { return min(max(32768/p.cfg.Query.Ranks, 64), 512) }
 
-// Plan returns the cached plan for c, creating it if necessary. It does not retain c.
-func (p *Planner) Plan(c *Call) (*Plan, error) {
+// Lookup returns the cached form of c, compiling it if necessary. It does not retain c.
+func (p *Planner) Lookup(c *Call) (*CompiledCall, error) {
 	h := c.hash()
-	for _, plan := range p.plans[h] {
-		if plan.Call.Equal(c) {
-			return plan, nil
+	for _, compiled := range p.cache[h] {
+		if compiled.Call.Equal(c) {
+			return compiled, nil
 		}
 	}
-	plan, err := p.NewPlan(c)
+	compiled, err := p.Compile(c)
 	if err != nil {
 		return nil, err
 	}
-	if p.numPlans >= p.capacity() {
+	if p.numCached >= p.capacity() {
 		p.evict()
 	}
-	bucket := p.plans[h]
+	bucket := p.cache[h]
 	if len(bucket) == maxBucket {
 		bucket = slices.Delete(bucket, 0, 1)
-		p.numPlans--
+		p.numCached--
 	}
-	p.plans[h] = append(bucket, plan)
-	p.numPlans++
-	return plan, nil
+	p.cache[h] = append(bucket, compiled)
+	p.numCached++
+	return compiled, nil
 }
 
 // evict removes a random bucket. Unlike LRU eviction, this tolerates cyclic access.
 func (p *Planner) evict() {
-	for h, bucket := range p.plans {
-		p.numPlans -= len(bucket)
-		delete(p.plans, h)
+	for h, bucket := range p.cache {
+		p.numCached -= len(bucket)
+		delete(p.cache, h)
 		return
 	}
 }
 
-// NewPlan returns a plan for c that belongs to the caller and is not cached.
-func (p *Planner) NewPlan(c *Call) (*Plan, error) {
+// Compile returns a compiled form of c that belongs to the caller and is not cached.
+func (p *Planner) Compile(c *Call) (*CompiledCall, error) {
 	layout, err := p.Layout(c)
 	if err != nil {
 		return nil, err
@@ -124,10 +129,10 @@ func (p *Planner) NewPlan(c *Call) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	plan := new(*template)
-	plan.Call = *c
-	plan.Call.Counts, plan.Call.RecvCounts = slices.Clone(c.Counts), slices.Clone(c.RecvCounts)
-	j := &plan.Job
+	compiled := new(*template)
+	compiled.Call = *c
+	compiled.Call.Counts, compiled.Call.RecvCounts = slices.Clone(c.Counts), slices.Clone(c.RecvCounts)
+	j := &compiled.Job
 	j.Layout = layout
 	j.Layout.Chunks = j.Program.Schedule.Chunks
 	if j.Wire != nil {
@@ -138,9 +143,9 @@ func (p *Planner) NewPlan(c *Call) (*Plan, error) {
 		}
 	}
 	j.Prepare(pipeline.MaxEagerSize)
-	plan.Fingerprint = c.fingerprint(j)
-	plan.Fingerprint.Put(j.Fingerprint[:])
-	return plan, nil
+	compiled.Fingerprint = c.fingerprint(j)
+	compiled.Fingerprint.Put(j.Fingerprint[:])
+	return compiled, nil
 }
 
 // templateKey identifies the calls that share an algorithm and a reducer.
@@ -152,9 +157,9 @@ type templateKey struct {
 	prescaled, uneven, internal bool
 }
 
-// template returns the parts of the plan for c that do not depend on its exact length. They are cached,
-// because selecting an algorithm takes several times as long as a small collective.
-func (p *Planner) template(c *Call, l *schedule.Layout) (*Plan, error) {
+// template returns the parts of a CompiledCall that do not depend on the exact length. They are
+// cached, because selecting an algorithm takes several times as long as a small collective.
+func (p *Planner) template(c *Call, l *schedule.Layout) (*CompiledCall, error) {
 	key := templateKey{
 		typ: c.Type, op: c.Op.Unscaled(), root: l.Root, collective: c.Collective,
 		uneven: c.Counts != nil, internal: c.Caller != "",
@@ -170,11 +175,11 @@ func (p *Planner) template(c *Call, l *schedule.Layout) (*Plan, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	progs, err := p.compile(programKey{c.Collective, choice.Algorithm, l.Root})
+	progs, err := p.programsFor(programKey{c.Collective, choice.Algorithm, l.Root})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", transport.ErrNotSupported, err)
 	}
-	t := &Plan{Choice: choice, Job: job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check}}
+	t := &CompiledCall{Choice: choice, Job: job.Job{Program: progs.push, Pull: progs.pull, Check: p.cfg.Check}}
 	if c.Collective.Reduces() {
 		t.UserOp = !slices.Contains(reduce.Ops(), c.Op.Base())
 		if err := setReducer(&t.Job, c.Op, c.Type); err != nil {
@@ -235,8 +240,8 @@ type programKey struct {
 // buffers, in which ranks read their peers' results instead of writing to them.
 type programs struct{ push, pull *program.Program }
 
-// compile returns the programs for key, compiling them on first use.
-func (p *Planner) compile(key programKey) (progs programs, err error) {
+// programsFor returns the programs for key, compiling them on first use.
+func (p *Planner) programsFor(key programKey) (progs programs, err error) {
 	if progs, ok := p.programs[key]; ok {
 		return progs, nil
 	}

@@ -56,11 +56,11 @@ func newCall(c schedule.Collective, typ reduce.Type, ranks, count int) Call {
 	return Call{Collective: c, Type: typ, Op: reduce.Sum, DstLen: l.ResultLen(0), SrcLen: l.SourceLen(0)}
 }
 
-func mustPlan(t *testing.T, p *Planner, c Call) *Plan {
+func mustLookup(t *testing.T, p *Planner, c Call) *CompiledCall {
 	t.Helper()
-	plan, err := p.Plan(&c)
+	compiled, err := p.Lookup(&c)
 	require.NoError(t, err, "%+v", c)
-	return plan
+	return compiled
 }
 
 func TestCacheKey(t *testing.T) {
@@ -77,68 +77,68 @@ func TestCacheKey(t *testing.T) {
 		c.Counts = counts
 		calls = append(calls, c)
 	}
-	var plans []*Plan
+	var results []*CompiledCall
 	for i, c := range calls {
-		plan := mustPlan(t, p, c)
-		for k, other := range plans {
-			assert.NotEqual(t, other.Fingerprint, plan.Fingerprint, "calls %d and %d", k, i)
+		compiled := mustLookup(t, p, c)
+		for k, other := range results {
+			assert.NotEqual(t, other.Fingerprint, compiled.Fingerprint, "calls %d and %d", k, i)
 		}
-		plans = append(plans, plan)
+		results = append(results, compiled)
 	}
 	for i, c := range calls {
-		assert.Same(t, plans[i], mustPlan(t, p, c), "call %d", i)
-		assert.Zero(t, testing.AllocsPerRun(10, func() { _, _ = p.Plan(&c) }), "allocations per cache hit")
+		assert.Same(t, results[i], mustLookup(t, p, c), "call %d", i)
+		assert.Zero(t, testing.AllocsPerRun(10, func() { _, _ = p.Lookup(&c) }), "allocations per cache hit")
 	}
-	assert.Same(t, plans[0].Job.Program, plans[6].Job.Program, "programs do not depend on the size")
+	assert.Same(t, results[0].Job.Program, results[6].Job.Program, "programs do not depend on the size")
 
-	private, err := p.NewPlan(&calls[0])
+	private, err := p.Compile(&calls[0])
 	require.NoError(t, err)
-	assert.NotSame(t, private, mustPlan(t, p, calls[0]))
+	assert.NotSame(t, private, mustLookup(t, p, calls[0]))
 }
 
 func TestCacheCopiesCounts(t *testing.T) {
 	p, c := New(cluster(3, 1)), newCall(schedule.AllToAll, f32, 3, 2)
 	c.Counts, c.RecvCounts = []int{2, 1, 3}, []int{2, 1, 3}
-	first := mustPlan(t, p, c)
+	first := mustLookup(t, p, c)
 	for _, counts := range [][]int{c.Counts, c.RecvCounts} {
 		slices.Reverse(counts[1:])
 		assert.False(t, first.Call.Equal(&c))
-		assert.NotSame(t, first, mustPlan(t, p, c))
+		assert.NotSame(t, first, mustLookup(t, p, c))
 		slices.Reverse(counts[1:])
-		assert.Same(t, first, mustPlan(t, p, c))
+		assert.Same(t, first, mustLookup(t, p, c))
 	}
 }
 
 func TestCacheEviction(t *testing.T) {
 	p := New(cluster(2, 1))
 	size := func() (n int) {
-		for _, bucket := range p.plans {
+		for _, bucket := range p.cache {
 			n += len(bucket)
 		}
-		require.Equal(t, n, p.numPlans)
+		require.Equal(t, n, p.numCached)
 		return n
 	}
 	c := newCall(schedule.AllReduce, f32, 2, 1)
 	for i := range 3 * maxBucket { // these calls have the same hash
 		c.Op = reduce.Func(fmt.Sprint("op", i), true, func(_, _ []float32) {})
-		require.Same(t, mustPlan(t, p, c), mustPlan(t, p, c))
+		require.Same(t, mustLookup(t, p, c), mustLookup(t, p, c))
 		require.Equal(t, min(i+1, maxBucket), size())
 	}
 
 	// A cycle slightly longer than the cache would never hit with LRU eviction.
-	plans, hits := make([]*Plan, p.capacity()*11/10), 0
+	results, hits := make([]*CompiledCall, p.capacity()*11/10), 0
 	for range 2 {
-		for count := range plans {
-			plan := mustPlan(t, p, newCall(schedule.AllReduce, f32, 2, count))
-			if plan == plans[count] {
+		for count := range results {
+			compiled := mustLookup(t, p, newCall(schedule.AllReduce, f32, 2, count))
+			if compiled == results[count] {
 				hits++
 			}
-			plans[count] = plan
-			require.Equal(t, count, plan.Job.Layout.Count)
+			results[count] = compiled
+			require.Equal(t, count, compiled.Job.Layout.Count)
 			require.LessOrEqual(t, size(), p.capacity())
 		}
 	}
-	assert.Greater(t, hits, len(plans)/2)
+	assert.Greater(t, hits, len(results)/2)
 	assert.Equal(t, 64, New(cluster(4096, 1)).capacity())
 }
 
@@ -146,14 +146,14 @@ func TestRequiredAlgorithm(t *testing.T) {
 	cfg := cluster(4, 1)
 	cfg.Algorithms = tuner.Selection{schedule.AllReduce: tuner.Ring, schedule.Broadcast: tuner.Ring}
 	p := New(cfg)
-	assert.Equal(t, tuner.Ring, mustPlan(t, p, newCall(schedule.AllReduce, f32, 4, 1)).Job.Program.Schedule.Name)
+	assert.Equal(t, tuner.Ring, mustLookup(t, p, newCall(schedule.AllReduce, f32, 4, 1)).Job.Program.Schedule.Name)
 
 	c := newCall(schedule.Broadcast, f32, 4, 1)
-	_, err := p.Plan(&c)
+	_, err := p.Lookup(&c)
 	assert.ErrorIs(t, err, transport.ErrNotSupported)
 	assert.ErrorContains(t, err, `algorithm "ring" is not implemented for broadcast`)
 	c.Caller = "Split" // internal collectives select automatically
-	mustPlan(t, p, c)
+	mustLookup(t, p, c)
 }
 
 func TestSortHosts(t *testing.T) {
@@ -185,14 +185,14 @@ func withCounts(c Call, rank, ranks, count int) Call {
 // checkAgreement plans a call on every rank, and verifies that the ranks' steps form one valid plan.
 func checkAgreement(t *testing.T, planners []*Planner, call func(rank int) Call) {
 	t.Helper()
-	first, name := mustPlan(t, planners[0], call(0)), fmt.Sprintf("%+v", call(0))
+	first, name := mustLookup(t, planners[0], call(0)), fmt.Sprintf("%+v", call(0))
 	combined := first.Job.Program.Schedule.Plan()
 	for rank, p := range planners {
-		plan := mustPlan(t, p, call(rank))
-		require.Equal(t, first.Choice, plan.Choice, name)
-		require.Equal(t, first.Fingerprint, plan.Fingerprint, name)
-		require.Equal(t, first.Job.Eager == nil, plan.Job.Eager == nil, name)
-		combined.Steps[rank] = plan.Job.Program.Schedule.Steps(rank)
+		compiled := mustLookup(t, p, call(rank))
+		require.Equal(t, first.Choice, compiled.Choice, name)
+		require.Equal(t, first.Fingerprint, compiled.Fingerprint, name)
+		require.Equal(t, first.Job.Eager == nil, compiled.Job.Eager == nil, name)
+		combined.Steps[rank] = compiled.Job.Program.Schedule.Steps(rank)
 	}
 	require.NoError(t, verify.Check(combined), name)
 	if planners[0].cfg.Query.RankOrder {
@@ -239,12 +239,12 @@ func TestUplinkTraffic(t *testing.T) {
 			for _, typ := range []reduce.Type{f32, f16} {
 				for _, mib := range []int{1, 2, 3, 4, 6, 8, 16, 32, 64, 128, 256} {
 					count := mib << 20 / typ.Size()
-					plan := mustPlan(t, p, newCall(schedule.AllReduce, typ, ranks, count))
+					compiled := mustLookup(t, p, newCall(schedule.AllReduce, typ, ranks, count))
 					ring := 2 * float64(count*f32.Size()) * float64(ranks-1) / float64(ranks)
-					sent, _ := traffic(t, plan, racks)
+					sent, _ := traffic(t, compiled, racks)
 					if ratio := float64(sent) / ring; ratio < 0.25 || ratio > 1.3 {
 						t.Errorf("%dx%d ranks, alternating=%v, %d MiB of %v: %s sends %.2f times a ring's bytes",
-							shape[0], shape[1], alternating, mib, typ, plan.Choice.Algorithm, ratio)
+							shape[0], shape[1], alternating, mib, typ, compiled.Choice.Algorithm, ratio)
 					}
 				}
 			}

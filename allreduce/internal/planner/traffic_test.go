@@ -38,8 +38,8 @@ func placed(hostOf, rackOf []int) Config {
 
 // traffic returns the most bytes that the compiled programs of all ranks send out of one domain, and
 // into one. Above 128 ranks it counts every ninth sender, which must then have a domain of its own.
-func traffic(t *testing.T, plan *Plan, domainOf []int) (sent, received int) {
-	j := &plan.Job
+func traffic(t *testing.T, compiled *CompiledCall, domainOf []int) (sent, received int) {
+	j := &compiled.Job
 	out, in := make([]int, len(domainOf)), make([]int, len(domainOf))
 	for rank, from := range domainOf {
 		if len(domainOf) > 128 && rank%9 != 0 {
@@ -113,11 +113,12 @@ func checkMinimalBytes(t *testing.T, p *Planner, hostOf, rackOf []int) {
 		for _, bytes := range []int{8 << 20, 16 << 20, 1 << 30} {
 			call := callOfSize(c.collective, c.typ, len(hostOf), bytes)
 			call.Root = 1
-			plan := mustPlan(t, p, call)
-			host, _ := traffic(t, plan, hostOf)
-			rack, _ := traffic(t, plan, rackOf)
+			compiled := mustLookup(t, p, call)
+			host, _ := traffic(t, compiled, hostOf)
+			rack, _ := traffic(t, compiled, rackOf)
 			if ratio := float64(max(host, rack)) / float64(bytes) / c.minimum; ratio > c.limit {
-				t.Errorf("%v of %d MiB of %v sends %.2f times the minimum: %s", c.collective, bytes>>20, c.typ, ratio, plan.Choice.Reason)
+				t.Errorf("%v of %d MiB of %v sends %.2f times the minimum: %s",
+					c.collective, bytes>>20, c.typ, ratio, compiled.Choice.Reason)
 			}
 		}
 	}
@@ -176,14 +177,14 @@ func checkBusiestNIC(t *testing.T, planners []*Planner) {
 	} {
 		call := callOfSize(c.collective, c.typ, len(nics), bytes)
 		call.Root = 9
-		plan := mustPlan(t, planners[0], call)
+		compiled := mustLookup(t, planners[0], call)
 		for _, p := range planners[1:] {
-			assert.Equal(t, plan.Choice.Algorithm, mustPlan(t, p, call).Choice.Algorithm, "%v of %v", c.collective, c.typ)
+			assert.Equal(t, compiled.Choice.Algorithm, mustLookup(t, p, call).Choice.Algorithm, "%v of %v", c.collective, c.typ)
 		}
-		sent, received := traffic(t, plan, nics)
+		sent, received := traffic(t, compiled, nics)
 		share := float64(max(sent, received)) / bytes
 		t.Logf("%v of %v: %.3f N", c.collective, c.typ, share)
-		assert.LessOrEqual(t, share, c.limit, plan.Choice.Reason)
+		assert.LessOrEqual(t, share, c.limit, compiled.Choice.Reason)
 	}
 }
 
@@ -217,16 +218,17 @@ func TestTunerCountsMatchPlans(t *testing.T) {
 				for _, op := range []reduce.Op{reduce.Max, reduce.Sum, reduce.Sum.Prescale(2)} {
 					call := callOfSize(collective, f16, len(hostOf), 16<<20)
 					call.Op, call.Root = op, rnd.IntN(len(hostOf))
-					plan, err := p.NewPlan(&call)
+					compiled, err := p.Compile(&call)
 					if err != nil {
 						require.ErrorIs(t, err, transport.ErrNotSupported)
 						continue
 					}
-					key := templateKey{typ: call.Type, collective: call.Collective, root: plan.Job.Layout.Root, bytes: plan.Job.Layout.TotalLen()}
+					layout := &compiled.Job.Layout
+					key := templateKey{typ: call.Type, collective: call.Collective, root: layout.Root, bytes: layout.TotalLen()}
 					_, key.prescaled = call.Op.Factor()
 					q := p.query(&key, call.Op)
 					for level, domainOf := range [][]int{nicsOf(&q), rackOf} {
-						sent, received := traffic(t, plan, domainOf)
+						sent, received := traffic(t, compiled, domainOf)
 						assert.InEpsilon(t, max(sent, received), q.Network.Traffic(&q, algorithm, level), 0.001,
 							"%v %s %v, root %d, domains %v", collective, algorithm, op, call.Root, domainOf)
 					}
