@@ -5,6 +5,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // availability describes how much more memory this process can allocate.
@@ -55,7 +57,7 @@ func CheckAvailable(n int) error {
 		lastAvailable.update(a.left - n)
 		return nil
 	}
-	left := byteSize(a.left >> 20 << 20) // whole MiB
+	left := bytesize.Format(a.left >> 20 << 20) // whole MiB
 	return fmt.Errorf("%w: requested %v, but only %v is left of %s; allocate less, or %s",
-		syscall.ENOMEM, byteSize(n), left, a.limit, a.fix)
+		syscall.ENOMEM, bytesize.Format(n), left, a.limit, a.fix)
 }

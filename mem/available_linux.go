@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // available returns the minimum of the memory available on the host and in the process's cgroups.
@@ -101,7 +103,7 @@ func (h *hierarchy) available(dir string) (a availability, ok bool) {
 		used -= n
 	}
 	file = "/" + strings.TrimPrefix(strings.TrimPrefix(file, h.root), "/")
-	return availability{max(0, limit-used), fmt.Sprintf("the %v allowed by %s", byteSize(limit), file),
+	return availability{max(0, limit-used), fmt.Sprintf("the %v allowed by %s", bytesize.Format(limit), file),
 		"raise that limit (docker run --memory, resources.limits.memory in Kubernetes, MemoryMax= in systemd)"}, true
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math"
 	"os"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // HugePageSize is the size of a huge page, in bytes.
@@ -37,12 +39,12 @@ func AllocWith(n int, o AllocOptions) (*Block, error) {
 	}
 	mapped := max(page, (n+page-1)/page*page)
 	if err := CheckAvailable(mapped); err != nil {
-		return nil, fmt.Errorf("mem: allocate %v: %w", byteSize(n), err)
+		return nil, fmt.Errorf("mem: allocate %v: %w", bytesize.Format(n), err)
 	}
 	pages, err := mapPages(mapped)
 	if err != nil {
 		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or raise the limits on "+
-			"address space (ulimit -v, vm.overcommit_memory)", byteSize(n), err)
+			"address space (ulimit -v, vm.overcommit_memory)", bytesize.Format(n), err)
 	}
 	if o.HugePages && mapped >= HugePageSize {
 		adviseHuge(pages)
@@ -84,7 +86,7 @@ func (b *Block) Close() error {
 		return errors.New("mem: close block: already closed")
 	}
 	if err := unmapPages(b.pages); err != nil {
-		return fmt.Errorf("mem: unmap block of %v: %w", byteSize(b.n), err)
+		return fmt.Errorf("mem: unmap block of %v: %w", bytesize.Format(b.n), err)
 	}
 	b.pages = nil
 	return nil

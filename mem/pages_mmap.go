@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // mapPages maps n zeroed bytes. n must be a multiple of the page size.
@@ -24,7 +26,7 @@ func pinPages(pages []byte) error {
 	}
 	return fmt.Errorf("mem: mlock of %v: %w; RLIMIT_MEMLOCK is %s; raise it with memlock in "+
 		"/etc/security/limits.conf, LimitMEMLOCK= in the systemd unit, or --ulimit memlock=-1 for a container",
-		byteSize(len(pages)), err, memlockLimit())
+		bytesize.Format(len(pages)), err, memlockLimit())
 }
 
 // memlockLimit formats the soft RLIMIT_MEMLOCK for an error message.
@@ -36,5 +38,5 @@ func memlockLimit() string {
 	if r.Cur > 1<<62 {
 		return "unlimited"
 	}
-	return byteSize(r.Cur).String()
+	return bytesize.Format(int(r.Cur))
 }

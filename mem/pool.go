@@ -8,6 +8,8 @@ import (
 	"os"
 	"slices"
 	"sync"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 const (
@@ -113,7 +115,7 @@ func (p *Pool) grow(n, order int) (*slab, error) {
 	if left < slot {
 		return nil, fmt.Errorf("mem: no free slot of %v: %w: %v of %v are in use by %d slots; "+
 			"release slots sooner or raise PoolConfig.Limit",
-			byteSize(n), ErrPoolExhausted, byteSize(p.stats.InUse), byteSize(p.config.Limit), p.stats.Slots)
+			bytesize.Format(n), ErrPoolExhausted, bytesize.Format(p.stats.InUse), bytesize.Format(p.config.Limit), p.stats.Slots)
 	}
 	bytes := min(MaxSlot, slot*slotsPerSlab, 1<<(bits.Len(uint(left))-1))
 	s, err := newSlab(p, bytes, p.unit)
@@ -189,7 +191,7 @@ func (p *Pool) Close() error {
 	}
 	if p.stats.Slots > 0 {
 		return fmt.Errorf("mem: close pool: %d slots (%v) are still in use; release them first",
-			p.stats.Slots, byteSize(p.stats.InUse))
+			p.stats.Slots, bytesize.Format(p.stats.InUse))
 	}
 	var err error
 	for _, s := range p.slabs {

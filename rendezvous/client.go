@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 const (
@@ -127,7 +128,7 @@ func (c *client) reconnect(d *storeDialer, p endpoint) *link {
 		c.mu.Lock()
 		ttl := c.ttl
 		c.mu.Unlock()
-		sleep(c.ctx.Done(), min(backoff, ttl/ticksPerTTL))
+		sleep.For(c.ctx, min(backoff, ttl/ticksPerTTL))
 		if c.server.exited() {
 			c.stop(fmt.Errorf("%w: the store server process exited: %s", ErrLost, c.server.label()))
 		}
@@ -177,7 +178,7 @@ func (c *client) keepAlive(ctx context.Context, id LeaseID, ttl time.Duration) {
 	)
 	for {
 		start := time.Now()
-		if sleep(ctx.Done(), tick); ctx.Err() != nil {
+		if !sleep.For(ctx, tick) {
 			return
 		}
 		late := time.Since(start) > 2*tick // responses may be waiting to be read

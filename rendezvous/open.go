@@ -20,6 +20,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
 	"github.com/ringo-ccl/ringo/internal/sys/ctxerr"
 	"github.com/ringo-ccl/ringo/internal/sys/hostinfo"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // Handle is a store client returned by [Open]. On the serving rank it also owns the server.
@@ -178,7 +179,7 @@ func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) 
 		if conflict == nil || backoff == maxBackoff {
 			conflict = o.portConflict(ctx, listen, err)
 		}
-		if sleep(ctx.Done(), backoff); ctx.Err() != nil {
+		if !sleep.For(ctx, backoff) {
 			return nil, fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
 		}
 		if time.Now().After(deadline) {
@@ -332,7 +333,7 @@ func (o *opener) claimDirectory(ctx context.Context, d directory, af addressFile
 			}
 			conflict = err // raced with another server's publish or remove
 		}
-		if sleep(ctx.Done(), backoff); ctx.Err() != nil {
+		if !sleep.For(ctx, backoff) {
 			return fmt.Errorf("%w (%w)", conflict, ctxerr.Of(ctx))
 		}
 		if time.Now().After(deadline) {

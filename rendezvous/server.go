@@ -15,6 +15,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
 	"github.com/ringo-ccl/ringo/internal/net/connlimit"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
@@ -178,7 +179,7 @@ func (s *Server) acceptLoop() {
 		}
 		s.config.Log.Warn("rendezvous store cannot accept connections; retrying",
 			"addr", s.Addr(), "reason", err, "backoff", backoff)
-		sleep(s.table.closed, backoff) // usually out of file descriptors
+		sleep.UnlessClosed(s.table.closed, backoff) // usually out of file descriptors
 		backoff = min(2*backoff, time.Second)
 	}
 }

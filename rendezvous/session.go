@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 const (
@@ -104,15 +106,7 @@ func (s *session) awaitExit() {
 			s.eachLease(s.server.table.revoke)
 			return
 		}
-		sleep(s.server.table.closed, backoff)
-	}
-}
-
-// sleep waits for d to pass or done to be closed.
-func sleep(done <-chan struct{}, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-done:
+		sleep.UnlessClosed(s.server.table.closed, backoff)
 	}
 }
 
@@ -309,7 +303,7 @@ func (s *session) watch(ctx context.Context, f frame) error {
 			case <-ctx.Done():
 			}
 			if watchers > 16 && !b.snapshot {
-				sleep(ctx.Done(), min(time.Duration(watchers)*watchPace, closeTimeout/4))
+				sleep.For(ctx, min(time.Duration(watchers)*watchPace, closeTimeout/4))
 			}
 			return true
 		})

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/ringo-ccl/ringo/internal/sys/runclock"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -63,7 +64,7 @@ func (s *store) forget(id rendezvous.LeaseID) {
 func (s *store) renew(ctx context.Context, id rendezvous.LeaseID, ttl time.Duration) bool {
 	ctx, cancel := runclock.WithTimeout(ctx, ttl, nil)
 	defer cancel()
-	for pause(ctx, min(ttl/5, maxRenewInterval)); ctx.Err() == nil; pause(ctx, retryDelay) {
+	for sleep.For(ctx, min(ttl/5, maxRenewInterval)); ctx.Err() == nil; sleep.For(ctx, retryDelay) {
 		limited, cancel := context.WithTimeout(ctx, ttl/6) // leaves time to try the other members
 		err := s.authenticated(limited, func(ctx context.Context) error {
 			_, err := s.client.KeepAliveOnce(ctx, clientv3.LeaseID(id))

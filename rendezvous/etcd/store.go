@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
 
@@ -67,7 +68,7 @@ func (s *store) retry(ctx context.Context, attempt func(context.Context) error) 
 	ctx, cancel := s.bind(ctx)
 	defer cancel()
 	var last error
-	for timeout := minAttemptTimeout; ctx.Err() == nil && s.ctx.Err() == nil; pause(ctx, retryDelay) {
+	for timeout := minAttemptTimeout; ctx.Err() == nil && s.ctx.Err() == nil; sleep.For(ctx, retryDelay) {
 		limited, cancel := context.WithTimeout(ctx, timeout)
 		err := s.authenticated(limited, attempt)
 		timedOut := limited.Err() != nil
@@ -101,13 +102,6 @@ func (s *store) retry(ctx context.Context, attempt func(context.Context) error) 
 		return fmt.Errorf("%w: %w: %s: %w", err, rendezvous.ErrUnreachable, s.name, last)
 	}
 	return err
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }
 
 // transient reports whether a request that failed with err may succeed later or on another member.
@@ -226,7 +220,7 @@ func (s *store) Txn(ctx context.Context, conds []rendezvous.Cond, ops ...rendezv
 func (s *store) Watch(ctx context.Context, prefix string) iter.Seq2[rendezvous.Update, error] {
 	return func(yield func(rendezvous.Update, error) bool) {
 		for s.watch(ctx, prefix, yield) {
-			pause(ctx, retryDelay)
+			sleep.For(ctx, retryDelay)
 		}
 	}
 }

@@ -13,6 +13,8 @@ import (
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
+
+	"github.com/ringo-ccl/ringo/internal/report/ticks"
 )
 
 // colors is the chart palette, which readers with color blindness can distinguish.
@@ -90,29 +92,15 @@ func PlotIntervals(w io.Writer, points []Point, label, format string) error {
 	return render(w, p, &legend, vg.Length(80+len(rows)*(12+9*len(series))), format)
 }
 
-// roundTicks returns at most ten ticks at multiples of 1, 2 or 5 times a power of ten.
-func roundTicks(low, high float64) (ticks []plot.Tick) {
-	step := math.Pow(10, math.Floor(math.Log10(high-low))-1)
-	for _, factor := range []float64{2, 2.5, 2} {
-		if (high-low)/step >= 10 {
-			step *= factor
-		}
-	}
-	for i := int(math.Ceil(low / step)); float64(i)*step <= high; i++ {
-		x := float64(i) * step
-		ticks = append(ticks, plot.Tick{Value: x, Label: fmt.Sprintf("%.6g", x)})
-	}
-	return ticks
-}
-
 // render writes p with the legend to its right, where it hides no data.
 func render(w io.Writer, p *plot.Plot, legend *plot.Legend, height vg.Length, format string) error {
 	const width, margin = 9 * vg.Inch, 12
+	const maxTicks = 10
 	c, err := draw.NewFormattedCanvas(width, height, format)
 	if err != nil {
 		return fmt.Errorf("report: plot: %w", err)
 	}
-	p.X.Tick.Marker = plot.TickerFunc(roundTicks)
+	p.X.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxTicks) })
 	page := draw.New(c)
 	page.SetColor(color.White)
 	page.Fill(page.Path())

@@ -2,9 +2,9 @@ package transporttest
 
 import (
 	"context"
-	"fmt"
 	"testing"
 
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -17,21 +17,11 @@ const window = 16
 func Bench(b *testing.B, cfg Config) {
 	cfg = cfg.withDefaults()
 	for _, n := range []int{4, 8 << 10, 64 << 10} {
-		b.Run("PingPong/"+bytesName(n), func(b *testing.B) { benchPingPong(b, cfg, n) })
+		b.Run("PingPong/"+bytesize.Short(n), func(b *testing.B) { benchPingPong(b, cfg, n) })
 	}
 	for _, n := range []int{64 << 10, 256 << 10, 1 << 20} {
-		b.Run("Stream/"+bytesName(n), func(b *testing.B) { benchStream(b, cfg, n) })
+		b.Run("Stream/"+bytesize.Short(n), func(b *testing.B) { benchStream(b, cfg, n) })
 	}
-}
-
-func bytesName(n int) string {
-	switch {
-	case n >= 1<<20:
-		return fmt.Sprintf("%dMiB", n>>20)
-	case n >= 1<<10:
-		return fmt.Sprintf("%dKiB", n>>10)
-	}
-	return fmt.Sprintf("%dB", n)
 }
 
 // benchEndpoint is an endpoint that counts its completions.

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/allreduce/internal/health"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -189,7 +189,7 @@ func attributeTimeout(ctx context.Context, h *health.Monitor, delay time.Duratio
 		return err
 	}
 	h.AwaitAbort(delay)
-	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), errs.RankList(ranks)))
+	return h.Blame(ranks[0], fmt.Errorf("%w: no response from %s", context.Cause(ctx), ranklist.Phrase(ranks)))
 }
 
 // probeSize is the size in bytes of the first message on a connection. It equals the largest RDMA

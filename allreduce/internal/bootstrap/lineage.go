@@ -9,6 +9,8 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 )
@@ -36,14 +38,7 @@ func Join(ctx context.Context, store membership.Config, cfg Config) (*Mesh, erro
 			cfg.Logger.Info("rendezvous was interrupted; starting over", "rank", store.Launch.Rank, "cause", err)
 		}
 		earlier = err
-		sleep(ctx, 10*time.Millisecond)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+		sleep.For(ctx, 10*time.Millisecond)
 	}
 }
 
@@ -163,7 +158,7 @@ func (m *Mesh) nameMissing(err error, gen *membership.Generation) error {
 	if e := (*rendezvous.MissingError)(nil); errors.As(err, &e) && e.WorldSize == len(gen.Members) {
 		if ranks := translate(e.Missing, gen, m.Generation); len(ranks) > 0 {
 			return m.Health.Blame(ranks[0], fmt.Errorf("%w: not called by %s; to continue without a stuck rank, pass it to Shrink",
-				e.Err, errs.RankList(ranks)))
+				e.Err, ranklist.Phrase(ranks)))
 		}
 	}
 	return err
@@ -245,7 +240,7 @@ func (r *recovery) run(ctx context.Context) (*Mesh, error) {
 			r.cfg.Logger.Warn("the new group failed to connect; forming another", "cause", err, "excluding", vote.Exclude)
 		}
 		if vote.Exclude == nil {
-			sleep(ctx, min(time.Duration(r.failures-1)*r.cfg.PeerTimeout/50, time.Second))
+			sleep.For(ctx, min(time.Duration(r.failures-1)*r.cfg.PeerTimeout/50, time.Second))
 		}
 		if voteErr := r.vote(ctx, vote); voteErr != nil {
 			return nil, fmt.Errorf("%w (after: %s)", voteErr, err.Error())

@@ -56,11 +56,3 @@ func (e *RankError) Error() string {
 
 // Unwrap returns e.Err.
 func (e *RankError) Unwrap() error { return e.Err }
-
-// RankList formats ranks as "rank 1" or "ranks 1, 2".
-func RankList(ranks []int) string {
-	if len(ranks) == 1 {
-		return fmt.Sprintf("rank %d", ranks[0])
-	}
-	return "ranks " + strings.Trim(strings.Join(strings.Fields(fmt.Sprint(ranks)), ", "), "[]")
-}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce/internal/errs"
 	"github.com/ringo-ccl/ringo/internal/control/membership"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
 	"github.com/ringo-ccl/ringo/internal/net/wire"
 )
 
@@ -52,23 +53,23 @@ func (m *Monitor) findStraggler(seq uint64) (rank int, reason string) {
 	}
 	switch {
 	case len(unresponsive) > 0:
-		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", errs.RankList(unresponsive))
+		return unresponsive[0], fmt.Sprintf("no response from %s (stopped, overloaded or unreachable)", ranklist.Phrase(unresponsive))
 	case len(notEntered) > 0:
 		s := statuses[notEntered[0]]
-		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", errs.RankList(notEntered), s.Begun)
+		reason = fmt.Sprintf("not entered by %s; its last collective was #%d", ranklist.Phrase(notEntered), s.Begun)
 		if s.Op != "" && s.Waiting >= 0 {
 			reason += fmt.Sprintf(", and its %s is waiting for rank %d", s.Op, s.Waiting)
 		}
 		return notEntered[0], reason
 	case len(behind) > 0:
 		s := statuses[behind[0]]
-		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, errs.RankList(behind))
+		reason = fmt.Sprintf("still in %s #%d on %s", s.Op, s.Running, ranklist.Phrase(behind))
 		if s.Waiting >= 0 {
 			reason += fmt.Sprintf(", waiting for rank %d", s.Waiting)
 		}
 		return behind[0], reason
 	case len(blocked) > 0:
-		return blocked[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", errs.RankList(blocked))
+		return blocked[0], fmt.Sprintf("Request.WaitEvent has not completed on %s", ranklist.Phrase(blocked))
 	}
 	return -1, "all ranks have entered it and are responsive; the network or a host is slow"
 }

@@ -7,13 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ringo-ccl/ringo/internal/report/quantile"
 	"github.com/ringo-ccl/ringo/observe"
 )
-
-// quantile returns the element at fraction q of the sorted values, rounding the index up.
-func quantile[T cmp.Ordered](values []T, q float64) T {
-	return slices.Sorted(slices.Values(values))[int(math.Ceil(q*float64(len(values)-1)))]
-}
 
 // contention returns the factor by which a rank's wait for CPUs can explain a slow transfer or a late
 // arrival.
@@ -93,7 +89,7 @@ func (l *link) measure() (rate float64, busy time.Duration) {
 	if len(rates) < minSamples {
 		return 0, 0
 	}
-	return quantile(rates, 0.75), quantile(times, 0.25)
+	return quantile.Of(rates, 0.75), quantile.Of(times, 0.25)
 }
 
 func (g *Group) links() (links []*link) {
@@ -124,7 +120,7 @@ func (g *Group) findSlowLinks() {
 	if len(rates) == 0 {
 		return
 	}
-	typical := quantile(rates, 0.6)
+	typical := quantile.Of(rates, 0.6)
 	for _, l := range links {
 		factor := slowFactor * max(g.contention(l.from), g.contention(l.to))
 		if rate, busy := l.measure(); rate*factor < typical && busy >= minSlowTransfer && len(g.Findings) < maxListed {
@@ -182,7 +178,7 @@ func (g *Group) findStragglers() {
 	lateness := make([][]time.Duration, len(g.records))
 	var delays []time.Duration
 	for _, durations := range bySeq {
-		typical := quantile(durations, 0.5)
+		typical := quantile.Of(durations, 0.5)
 		worst := typical - slices.Min(durations)
 		if worst < minLateness {
 			continue
@@ -198,7 +194,7 @@ func (g *Group) findStragglers() {
 		if len(late) < minLateCount || len(g.Findings) >= maxListed {
 			continue
 		}
-		rank, median := g.records[i].Group.Rank, quantile(late, 0.5)
+		rank, median := g.records[i].Group.Rank, quantile.Of(late, 0.5)
 		caused, total := median.Seconds()*float64(len(late)), 0.0
 		for _, d := range delays {
 			total += min(d, median).Seconds() // one long pause must not hide a straggler

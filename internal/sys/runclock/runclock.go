@@ -5,6 +5,8 @@ package runclock
 import (
 	"context"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // steps is the number of intervals into which a timeout is divided. A suspension of any length
@@ -17,9 +19,7 @@ func WithTimeout(parent context.Context, d time.Duration, cause error) (context.
 	ctx, cancel := context.WithCancelCause(parent)
 	go func() {
 		for range steps {
-			select {
-			case <-time.After(d / steps):
-			case <-ctx.Done():
+			if !sleep.For(ctx, d/steps) {
 				return
 			}
 		}

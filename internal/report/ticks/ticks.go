@@ -1,0 +1,39 @@
+// Package ticks places the tick marks on the axes of charts.
+package ticks
+
+import (
+	"fmt"
+	"math"
+)
+
+// Tick is satisfied by gonum's plot.Tick, which this module cannot import.
+type Tick interface {
+	~struct {
+		Value float64
+		Label string
+	}
+}
+
+// Round returns at most limit labeled ticks from lo to hi, where lo < hi. They are the multiples of a
+// step that is 1, 2 or 5 times a power of ten.
+func Round[T Tick](lo, hi float64, limit int) []T {
+	step := roundStepAbove((hi - lo) / float64(limit))
+
+	var ticks []T
+	for i := int(math.Ceil(lo / step)); float64(i)*step <= hi; i++ {
+		value := float64(i) * step
+		ticks = append(ticks, T{Value: value, Label: fmt.Sprintf("%.6g", value)})
+	}
+	return ticks
+}
+
+// roundStepAbove returns the smallest number greater than x that is 1, 2 or 5 times a power of ten.
+func roundStepAbove(x float64) float64 {
+	power := math.Pow(10, math.Floor(math.Log10(x)))
+	for _, factor := range []float64{1, 2, 5, 10} {
+		if factor*power > x {
+			return factor * power
+		}
+	}
+	return 20 * power // x is a power of ten whose logarithm was rounded down
+}
