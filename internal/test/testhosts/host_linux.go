@@ -34,21 +34,30 @@ const (
 	hostNamespaces   = switchNamespaces | unix.CLONE_NEWIPC | unix.CLONE_NEWPID
 )
 
-// tmpDir is the TMPDIR of processes on a host.
-const tmpDir = "/mnt"
+const (
+	tmpDir     = "/mnt" // the TMPDIR of processes on a host
+	cgroupRoot = "/sys/fs/cgroup"
+)
 
 // boot creates a host with the given namespaces and no network links.
 func boot(name string, cloneFlags uintptr) (*Host, error) {
-	h := &Host{Name: name, cloneFlags: cloneFlags, pidfd: -1, init: exec.Command("cat")}
+	h := &Host{
+		Name:       name,
+		cloneFlags: cloneFlags,
+		init:       exec.Command("cat"), // does nothing until its input closes
+		pidfd:      -1,
+	}
 	h.init.SysProcAttr = &syscall.SysProcAttr{Cloneflags: cloneFlags, Setpgid: true, PidFD: &h.pidfd}
-	in, err := h.init.StdinPipe()
+
+	stdin, err := h.init.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	h.initStdin = in
+	h.initStdin = stdin
 	if err := h.init.Start(); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
+
 	if err := h.Do(h.setUp); err != nil {
 		h.halt()
 		return nil, err
@@ -58,28 +67,37 @@ func boot(name string, cloneFlags uintptr) (*Host, error) {
 
 // setUp mounts the host's private file systems and sets its name. It must run on the host.
 func (h *Host) setUp() error {
+	// Otherwise the mounts below could propagate to the real machine.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
+
 	// Mounting a new /sys hides the cgroup tree, so keep a reference and bind it back.
 	cgroupFD, err := unix.Open(cgroupRoot, unix.O_PATH, 0)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", cgroupRoot, err)
 	}
 	defer unix.Close(cgroupFD)
-	for _, m := range [][2]string{{"sysfs", "/sys"}, {"tmpfs", "/dev/shm"}, {"tmpfs", tmpDir}} {
-		if err := unix.Mount(m[0], m[1], m[0], 0, ""); err != nil {
-			return fmt.Errorf("mount %s: %w", m[1], err)
+
+	mounts := []struct{ fsType, dir string }{
+		{"sysfs", "/sys"}, // lists the network interfaces of the namespace that mounted it
+		{"tmpfs", "/dev/shm"},
+		{"tmpfs", tmpDir},
+	}
+	for _, m := range mounts {
+		if err := unix.Mount(m.fsType, m.dir, m.fsType, 0, ""); err != nil {
+			return fmt.Errorf("mount %s: %w", m.dir, err)
 		}
 	}
-	if err := unix.Mount(fmt.Sprintf("/proc/self/fd/%d", cgroupFD), cgroupRoot, "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
+	hiddenCgroups := fmt.Sprintf("/proc/self/fd/%d", cgroupFD)
+	if err := unix.Mount(hiddenCgroups, cgroupRoot, "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
 		return fmt.Errorf("mount %s: %w", cgroupRoot, err)
 	}
+
 	return unix.Sethostname([]byte(h.Name))
 }
 
-const cgroupRoot = "/sys/fs/cgroup"
-
+// halt destroys the host.
 func (h *Host) halt() {
 	h.initStdin.Close()
 	_ = h.init.Wait() // the exit status is irrelevant
@@ -96,10 +114,12 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 		cmd.Dir = dir
 	}
 	cmd.Env = append(cmd.Environ(), "TMPDIR="+tmpDir)
+
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Setpgid = true // deliver Ctrl-C only to the test process
+
 	return h.Do(cmd.Start)
 }
 
@@ -107,28 +127,39 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 func (h *Host) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
-		err := unix.Unshare(unix.CLONE_FS)
-		if err == nil {
-			err = unix.Setns(h.pidfd, int(h.cloneFlags))
+		if err := h.enter(); err != nil {
+			done <- err
+			return
 		}
-		if err == nil {
-			err = f()
-		}
-		done <- err
+		done <- f()
 	}()
+
 	if err := <-done; err != nil {
 		return fmt.Errorf("%s: %w", h.Name, err)
 	}
 	return nil
 }
 
+// enter moves the calling goroutine into the host's namespaces for the rest of its life.
+func (h *Host) enter() error {
+	runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
+
+	// A thread cannot change its mount namespace while it shares its root and working directory
+	// with other threads.
+	if err := unix.Unshare(unix.CLONE_FS); err != nil {
+		return err
+	}
+	return unix.Setns(h.pidfd, int(h.cloneFlags))
+}
+
 // Run runs a command on the host with input as its stdin. Errors include the command's output.
 func (h *Host) Run(input, name string, args ...string) error {
+	var output strings.Builder
 	cmd := exec.Command(name, args...)
 	cmd.Stdin = strings.NewReader(input)
-	var output strings.Builder
-	cmd.Stdout, cmd.Stderr = &output, &output
+	cmd.Stdout = &output
+	cmd.Stderr = &output
+
 	err := h.Start(cmd)
 	if err == nil {
 		err = cmd.Wait()
@@ -141,29 +172,84 @@ func (h *Host) Run(input, name string, args ...string) error {
 
 // Leftovers lists the running processes, shared memory files, temporary files and Unix sockets that
 // remain on the host.
-func (h *Host) Leftovers() (left []string, err error) {
-	root := fmt.Sprintf("/proc/%d/root", h.init.Process.Pid)
-	names, err := filepath.Glob(root + "/proc/[0-9]*/cmdline")
-	for _, name := range names {
-		line, e := os.ReadFile(name)
-		// Zombies have an empty command line.
-		if pid := filepath.Base(filepath.Dir(name)); pid != "1" && e == nil && len(line) > 0 {
-			args := strings.ReplaceAll(strings.TrimRight(string(line), "\x00"), "\x00", " ")
-			left = append(left, fmt.Sprintf("process %s: %s", pid, args))
-		}
+func (h *Host) Leftovers() ([]string, error) {
+	var all []string
+	var errs []error
+	for _, list := range []func() ([]string, error){h.listProcesses, h.listFiles, h.listUnixSockets} {
+		left, err := list()
+		all = append(all, left...)
+		errs = append(errs, err)
 	}
+	return all, errors.Join(errs...)
+}
+
+// hostPath returns the path under which this process sees a file of the host.
+func (h *Host) hostPath(name string) string {
+	return fmt.Sprintf("/proc/%d/root%s", h.init.Process.Pid, name)
+}
+
+// listProcesses describes the host's running processes, except init.
+func (h *Host) listProcesses() ([]string, error) {
+	files, err := filepath.Glob(h.hostPath("/proc/[0-9]*/cmdline"))
+	if err != nil {
+		return nil, err
+	}
+
+	var processes []string
+	for _, file := range files {
+		pid := filepath.Base(filepath.Dir(file))
+		commandLine, err := os.ReadFile(file)
+		exited := err != nil || len(commandLine) == 0 // zombies have an empty command line
+		if pid == "1" || exited {
+			continue
+		}
+		args := strings.ReplaceAll(strings.TrimRight(string(commandLine), "\x00"), "\x00", " ")
+		processes = append(processes, fmt.Sprintf("process %s: %s", pid, args))
+	}
+	return processes, nil
+}
+
+// listFiles describes the host's shared memory files and temporary files.
+func (h *Host) listFiles() ([]string, error) {
+	var files []string
+	var errs []error
 	for _, dir := range []string{"/dev/shm", tmpDir} {
-		files, e := os.ReadDir(root + dir)
-		for _, f := range files {
-			left = append(left, "file "+filepath.Join(dir, f.Name()))
-		}
-		err = errors.Join(err, e)
-	}
-	sockets, e := os.ReadFile(fmt.Sprintf("/proc/%d/net/unix", h.init.Process.Pid))
-	for line := range strings.Lines(string(sockets)) {
-		if f := strings.Fields(line); len(f) == 8 && f[0] != "Num" {
-			left = append(left, "unix socket "+f[7])
+		entries, err := os.ReadDir(h.hostPath(dir))
+		errs = append(errs, err)
+		for _, entry := range entries {
+			files = append(files, "file "+filepath.Join(dir, entry.Name()))
 		}
 	}
-	return left, errors.Join(err, e)
+	return files, errors.Join(errs...)
+}
+
+// listUnixSockets describes the host's Unix sockets that have an address.
+func (h *Host) listUnixSockets() ([]string, error) {
+	const pathColumn = 7 // the last one; empty for a socket without an address
+	table, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/unix", h.init.Process.Pid))
+
+	var sockets []string
+	for row := range strings.Lines(string(table)) {
+		columns := strings.Fields(row)
+		hasPath := len(columns) == pathColumn+1
+		if hasPath && columns[0] != "Num" { // "Num" starts the heading
+			sockets = append(sockets, "unix socket "+columns[pathColumn])
+		}
+	}
+	return sockets, err
+}
+
+// limit limits the egress rate of an interface.
+func (h *Host) limit(device, rate string) error {
+	return h.Run("", "tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms")
+}
+
+// port returns the name of the switch's end of the host's link to lan.
+func (h *Host) port(lan LAN) string {
+	return h.Name + "-" + lan.Name
+}
+
+// allPorts returns a pattern that matches the host's switch ports on all LANs.
+func (h *Host) allPorts() string {
+	return h.Name + "-*"
 }

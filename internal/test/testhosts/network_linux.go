@@ -25,19 +25,23 @@ type LAN struct {
 // Ethernet is the default LAN.
 var Ethernet = LAN{Name: "eth0", Subnet: "10.99.0"}
 
-// Network is a set of hosts connected by a switch.
+// Network is a set of hosts connected by a switch. The switch is a namespace with one bridge per
+// LAN, and each link is a veth pair:
+//
+//	host1: eth0 ---- switch: host1-eth0 -- bridge eth0 -- host2-eth0 ---- host2: eth0
 type Network struct {
 	// Hosts are named host1, host2, and so on.
 	Hosts []*Host
 
-	bridge *Host // the switch; test processes do not run on it
-	rules  []string
+	switchHost *Host    // test processes do not run on it
+	rules      []string // added by Drop, in nftables syntax
 }
 
 // New is like Open but closes the Network when t finishes. It skips t if CheckSupport fails.
 func New(t testing.TB, hosts int, lans ...LAN) *Network {
 	t.Helper()
 	testenv.Need(t, "hosts", CheckSupport)
+
 	n, err := Open(hosts, lans...)
 	if err != nil {
 		t.Fatal(err)
@@ -53,12 +57,13 @@ var checkSupport = sync.OnceValue(func() error {
 	if os.Getuid() != 0 {
 		return errors.New("creating network namespaces requires root")
 	}
+
 	n, err := Open(1)
 	if err != nil {
 		return err
 	}
 	defer n.Close()
-	return n.Drop(nil, nil, LargePackets)
+	return n.Drop(nil, nil, LargePackets) // needs nftables with support for bridges
 })
 
 // Open creates a Network with the given number of hosts. Each gets one interface per LAN, in order;
@@ -67,6 +72,7 @@ func Open(hosts int, lans ...LAN) (*Network, error) {
 	if len(lans) == 0 {
 		lans = []LAN{Ethernet}
 	}
+
 	n := &Network{}
 	if err := n.open(hosts, lans); err != nil {
 		n.Close()
@@ -75,22 +81,45 @@ func Open(hosts int, lans ...LAN) (*Network, error) {
 	return n, nil
 }
 
-func (n *Network) open(hosts int, lans []LAN) (err error) {
-	if n.bridge, err = boot("switch", switchNamespaces); err != nil {
+func (n *Network) open(hosts int, lans []LAN) error {
+	if err := n.bootAll(hosts); err != nil {
 		return err
 	}
-	var commands strings.Builder
-	for _, lan := range lans {
-		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\nlink set %[1]s up\n", lan.Name)
+	if err := n.connect(lans); err != nil {
+		return err
 	}
+	return n.configureHosts(lans)
+}
+
+// bootAll creates the switch and the hosts.
+func (n *Network) bootAll(hosts int) error {
+	switchHost, err := boot("switch", switchNamespaces)
+	if err != nil {
+		return err
+	}
+	n.switchHost = switchHost
+
 	for i := range hosts {
 		h, err := boot(fmt.Sprint("host", i+1), hostNamespaces)
 		if err != nil {
 			return err
 		}
 		n.Hosts = append(n.Hosts, h)
+	}
+	return nil
+}
+
+// connect creates a bridge for each LAN and links every host to it.
+func (n *Network) connect(lans []LAN) error {
+	var commands strings.Builder
+	for _, lan := range lans {
+		fmt.Fprintf(&commands, "link add %s type bridge mcast_snooping 0\n", lan.Name)
+		fmt.Fprintf(&commands, "link set %s up\n", lan.Name)
+	}
+
+	for _, h := range n.Hosts {
 		for _, lan := range lans {
-			port := h.Name + "-" + lan.Name
+			port := h.port(lan)
 			fmt.Fprintf(&commands, "link add %s type veth peer name %s netns %d\n", port, lan.Name, h.init.Process.Pid)
 			if !lan.Disconnected {
 				fmt.Fprintf(&commands, "link set %s master %s\n", port, lan.Name)
@@ -98,17 +127,24 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 			fmt.Fprintf(&commands, "link set %s up\n", port)
 		}
 	}
-	if err := n.bridge.Run(commands.String(), "ip", "-batch", "-"); err != nil {
-		return err
-	}
+	return n.switchHost.Run(commands.String(), "ip", "-batch", "-")
+}
+
+// configureHosts gives each host its addresses and its own /proc.
+func (n *Network) configureHosts(lans []LAN) error {
 	for i, h := range n.Hosts {
-		script := "link set lo up\n"
+		var commands strings.Builder
+		commands.WriteString("link set lo up\n")
 		for _, lan := range lans {
-			addr := fmt.Sprintf("%s.%d", lan.Subnet, i+1)
-			h.Addresses = append(h.Addresses, addr)
-			script += fmt.Sprintf("addr add %s/24 dev %s\nlink set %[2]s up\n", addr, lan.Name)
+			address := fmt.Sprintf("%s.%d", lan.Subnet, i+1)
+			h.Addresses = append(h.Addresses, address)
+			fmt.Fprintf(&commands, "addr add %s/24 dev %s\n", address, lan.Name)
+			fmt.Fprintf(&commands, "link set %s up\n", lan.Name)
 		}
-		if err := h.Run(script, "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
+
+		// /proc shows the PID namespace of the process that mounts it. Host.setUp cannot do this,
+		// because only the children of a thread move to the PID namespace that it enters.
+		if err := h.Run(commands.String(), "sh", "-c", "mount -t proc proc /proc && ip -batch -"); err != nil {
 			return err
 		}
 	}
@@ -117,9 +153,10 @@ func (n *Network) open(hosts int, lans []LAN) (err error) {
 
 // Close destroys the hosts and kills their processes.
 func (n *Network) Close() {
-	for _, h := range append(n.Hosts, n.bridge) {
-		if h != nil {
-			h.halt()
-		}
+	for _, h := range n.Hosts {
+		h.halt()
+	}
+	if n.switchHost != nil { // nil if Open failed early
+		n.switchHost.halt()
 	}
 }

@@ -13,7 +13,10 @@ import (
 	"syscall"
 )
 
-// Process is a process on a Host whose output is captured.
+// Process is a process on a Host whose output is captured. It is safe for concurrent use.
+//
+// A process counts as exited only once all of its output has been read, so a child that inherited
+// its stdout keeps it alive.
 type Process struct {
 	// Name identifies the process in errors.
 	Name string
@@ -21,33 +24,39 @@ type Process struct {
 	cmd *exec.Cmd
 
 	mu      sync.Mutex
-	lines   []string
+	lines   []string      // only appended to, so a slice of it can be read without mu
 	changed chan struct{} // closed and replaced after each line and on exit
 	exited  bool
 }
 
 // Launch starts cmd on the host and captures its stdout and stderr.
 func (h *Host) Launch(name string, cmd *exec.Cmd) (*Process, error) {
-	out, in, err := os.Pipe()
+	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	cmd.Stdout, cmd.Stderr = in, in
+	cmd.Stdout = writeEnd
+	cmd.Stderr = writeEnd
+
 	err = h.Start(cmd)
-	in.Close()
+	writeEnd.Close() // the process has its own copy, and this one would prevent EOF
 	if err != nil {
-		out.Close()
+		readEnd.Close()
 		return nil, err
 	}
+
 	p := &Process{Name: name, cmd: cmd, changed: make(chan struct{})}
-	go p.collect(out)
+	go p.collect(readEnd)
 	return p, nil
 }
 
-func (p *Process) collect(out io.ReadCloser) {
-	defer out.Close()
-	for r := bufio.NewReader(out); ; {
-		line, err := r.ReadString('\n')
+// collect records the output of the process and then its exit.
+func (p *Process) collect(output io.ReadCloser) {
+	defer output.Close()
+
+	reader := bufio.NewReader(output)
+	for {
+		line, err := reader.ReadString('\n')
 		if line != "" {
 			p.update(func() { p.lines = append(p.lines, strings.TrimSuffix(line, "\n")) })
 		}
@@ -55,16 +64,27 @@ func (p *Process) collect(out io.ReadCloser) {
 			break
 		}
 	}
+
 	_ = p.cmd.Wait() // the result is in cmd.ProcessState
 	p.update(func() { p.exited = true })
 }
 
-func (p *Process) update(f func()) {
+// update calls change with p.mu held and wakes the waiting goroutines.
+func (p *Process) update(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	f()
+
+	change()
 	close(p.changed)
 	p.changed = make(chan struct{})
+}
+
+// state returns the output so far, whether the process has exited, and a channel that is closed when
+// either changes.
+func (p *Process) state() (lines []string, exited bool, changed <-chan struct{}) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.lines, p.exited, p.changed
 }
 
 // Signal sends s to the process. It does nothing if the process has exited.
@@ -75,22 +95,23 @@ func (p *Process) PID() int { return p.cmd.Process.Pid }
 
 // Lines returns the output so far and whether the process has exited.
 func (p *Process) Lines() (lines []string, exited bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Clone(p.lines), p.exited
+	lines, exited, _ = p.state()
+	return slices.Clone(lines), exited
 }
 
-// WaitForLine returns the first output line that satisfies match. It returns an error if the
-// process exits or ctx is done before there is one.
+// WaitForLine returns the first output line that satisfies match, which it calls once for each line
+// in order. It returns an error if the process exits or ctx is done before there is one.
 func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool) (string, error) {
-	for seen := 0; ; {
-		p.mu.Lock()
-		lines, exited, changed := p.lines[seen:], p.exited, p.changed
-		p.mu.Unlock()
-		if i := slices.IndexFunc(lines, match); i >= 0 {
-			return lines[i], nil
+	seen := 0
+	for {
+		lines, exited, changed := p.state()
+		for _, line := range lines[seen:] {
+			if match(line) {
+				return line, nil
+			}
 		}
-		seen += len(lines)
+		seen = len(lines)
+
 		if exited {
 			return "", fmt.Errorf("%s exited (%v) without printing the expected line", p.Name, p.cmd.ProcessState)
 		}
@@ -105,9 +126,7 @@ func (p *Process) WaitForLine(ctx context.Context, match func(line string) bool)
 // Wait waits for the process to exit and returns its exit code, or -1 if a signal killed it.
 func (p *Process) Wait(ctx context.Context) (int, error) {
 	for {
-		p.mu.Lock()
-		exited, changed := p.exited, p.changed
-		p.mu.Unlock()
+		_, exited, changed := p.state()
 		if exited {
 			return p.cmd.ProcessState.ExitCode(), nil
 		}

@@ -1,33 +1,31 @@
 package testhosts
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
+
+// jumboMTU keeps the CPU from becoming the bottleneck of a rate-limited network.
+const jumboMTU = "9000"
 
 // Racks divides the hosts, in order, into racks of equal size with one switch each. It limits each
 // NIC to nicRate and each rack's uplink to uplinkRate, per direction. Rates use tc syntax, such as
 // "400mbit". Excess packets are queued and rarely dropped.
 func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
-	commands := ""
-	for r := range racks {
-		commands += fmt.Sprintf("link add rack%d type bridge mcast_snooping 0\nlink set rack%[1]d up\n"+
-			"link add up%[1]d mtu 9000 type veth peer name down%[1]d mtu 9000\n"+
-			"link set up%[1]d master rack%[1]d up\nlink set down%[1]d master %s up\n", r, Ethernet.Name)
-	}
-	for i, h := range n.Hosts {
-		commands += fmt.Sprintf("link set %s-%s mtu 9000 master rack%d\n", h.Name, Ethernet.Name, i*racks/len(n.Hosts))
-	}
-	if err := n.bridge.Run(commands, "ip", "-batch", "-"); err != nil {
+	if err := n.connectRacks(racks); err != nil {
 		return err
 	}
-	for r := range racks {
-		for _, side := range []string{"up", "down"} {
-			if err := n.bridge.limit(fmt.Sprint(side, r), uplinkRate); err != nil {
+
+	for rack := range racks {
+		for _, end := range []string{"up", "down"} {
+			if err := n.switchHost.limit(fmt.Sprint(end, rack), uplinkRate); err != nil {
 				return err
 			}
 		}
 	}
+
 	for _, h := range n.Hosts {
-		// Jumbo frames keep the CPU from becoming the bottleneck.
-		if err := h.Run("", "ip", "link", "set", Ethernet.Name, "mtu", "9000"); err != nil {
+		if err := h.Run("", "ip", "link", "set", Ethernet.Name, "mtu", jumboMTU); err != nil {
 			return err
 		}
 		if err := n.Limit(h, nicRate); err != nil {
@@ -37,15 +35,30 @@ func (n *Network) Racks(racks int, nicRate, uplinkRate string) error {
 	return nil
 }
 
+// connectRacks moves the hosts' ports to one bridge per rack. The original bridge becomes the spine:
+//
+//	host1-eth0 -- bridge rack0 -- up0 ---- down0 -- bridge eth0
+func (n *Network) connectRacks(racks int) error {
+	var commands strings.Builder
+	for rack := range racks {
+		fmt.Fprintf(&commands, "link add rack%d type bridge mcast_snooping 0\n", rack)
+		fmt.Fprintf(&commands, "link set rack%d up\n", rack)
+		fmt.Fprintf(&commands, "link add up%d mtu %s type veth peer name down%d mtu %s\n", rack, jumboMTU, rack, jumboMTU)
+		fmt.Fprintf(&commands, "link set up%d master rack%d up\n", rack, rack)
+		fmt.Fprintf(&commands, "link set down%d master %s up\n", rack, Ethernet.Name)
+	}
+
+	for i, h := range n.Hosts {
+		rack := i * racks / len(n.Hosts)
+		fmt.Fprintf(&commands, "link set %s mtu %s master rack%d\n", h.port(Ethernet), jumboMTU, rack)
+	}
+	return n.switchHost.Run(commands.String(), "ip", "-batch", "-")
+}
+
 // Limit limits the NIC of h to rate in each direction.
 func (n *Network) Limit(h *Host, rate string) error {
-	if err := n.bridge.limit(h.Name+"-"+Ethernet.Name, rate); err != nil {
+	if err := n.switchHost.limit(h.port(Ethernet), rate); err != nil {
 		return err
 	}
 	return h.limit(Ethernet.Name, rate)
-}
-
-// limit limits the egress rate of an interface.
-func (h *Host) limit(device, rate string) error {
-	return h.Run("", "tc", "qdisc", "replace", "dev", device, "root", "tbf", "rate", rate, "burst", "64kb", "latency", "100ms")
 }

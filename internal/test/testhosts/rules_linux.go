@@ -2,6 +2,7 @@ package testhosts
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 )
 
@@ -14,7 +15,9 @@ const (
 )
 
 // RandomPackets returns a match for the given percentage of packets, chosen at random.
-func RandomPackets(percent int) string { return fmt.Sprintf("numgen random mod 100 < %d", percent) }
+func RandomPackets(percent int) string {
+	return fmt.Sprintf("numgen random mod 100 < %d", percent)
+}
 
 // Drop makes the switch silently drop matching packets sent by a host in from to a host in to. A
 // nil list means any host, and an empty match means all packets.
@@ -26,21 +29,35 @@ func (n *Network) Drop(from, to []*Host, match string) error {
 // Heal removes all rules added by Drop.
 func (n *Network) Heal() error { return n.applyRules(nil) }
 
+// ruleset is the input of nft that replaces all rules in one transaction. The first line creates the
+// table if necessary, so that deleting it cannot fail.
+const ruleset = `table bridge faults
+delete table bridge faults
+table bridge faults {
+chain forward {
+type filter hook forward priority 0
+%s}
+}
+`
+
 func (n *Network) applyRules(rules []string) error {
 	n.rules = rules
-	return n.bridge.Run("table bridge faults\ndelete table bridge faults\ntable bridge faults {\nchain forward {\n"+
-		"type filter hook forward priority 0\n"+strings.Join(rules, "")+"}\n}\n", "nft", "-f", "-")
+	input := fmt.Sprintf(ruleset, strings.Join(rules, ""))
+	return n.switchHost.Run(input, "nft", "-f", "-")
 }
 
+// matchPorts returns a match for packets that enter (side is "iifname") or leave ("oifname") the
+// switch on a port of one of hosts. If hosts is nil, it matches all packets.
 func matchPorts(side string, hosts []*Host) string {
 	if hosts == nil {
 		return ""
 	}
-	var names []string
+
+	var patterns []string
 	for _, h := range hosts {
-		names = append(names, `"`+h.Name+`-*"`)
+		patterns = append(patterns, strconv.Quote(h.allPorts()))
 	}
-	return side + " { " + strings.Join(names, ", ") + " } "
+	return fmt.Sprintf("%s { %s } ", side, strings.Join(patterns, ", "))
 }
 
 // Unplug takes down the switch ports of h, which sees a loss of carrier.
@@ -50,5 +67,6 @@ func (n *Network) Unplug(h *Host) error { return n.setLinks(h, "down") }
 func (n *Network) Plug(h *Host) error { return n.setLinks(h, "up") }
 
 func (n *Network) setLinks(h *Host, state string) error {
-	return n.bridge.Run("", "sh", "-ec", `for p in /sys/class/net/`+h.Name+`-*; do ip link set ${p##*/} `+state+`; done`)
+	script := fmt.Sprintf("for p in /sys/class/net/%s; do ip link set ${p##*/} %s; done", h.allPorts(), state)
+	return n.switchHost.Run("", "sh", "-ec", script)
 }

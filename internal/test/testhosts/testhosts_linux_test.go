@@ -2,7 +2,6 @@ package testhosts_test
 
 import (
 	"context"
-	"errors"
 	"net"
 	"os"
 	"os/exec"
@@ -24,57 +23,88 @@ func launch(t *testing.T, h *testhosts.Host, script string) *testhosts.Process {
 	return p
 }
 
-func equals(what string) func(string) bool { return func(line string) bool { return line == what } }
+func equals(want string) func(string) bool {
+	return func(line string) bool { return line == want }
+}
 
-// checkReachable asserts that a UDP round trip of size bytes succeeds if and only if want is true.
-func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, network, size int) {
+// Datagram sizes on either side of the limit of testhosts.LargePackets.
+const (
+	small = 10
+	large = 1450
+)
+
+const bufferSize = 2000 // holds any datagram of these tests
+
+// checkReachable asserts that a UDP round trip of size bytes over the LAN with the given index succeeds
+// if and only if want is true.
+func checkReachable(t *testing.T, want bool, from, to *testhosts.Host, lan, size int) {
 	t.Helper()
-	var server, client net.Conn
-	require.NoError(t, to.Do(func() (err error) {
-		server, err = net.ListenUDP("udp", &net.UDPAddr{IP: net.ParseIP(to.Addresses[network])})
+	var server *net.UDPConn
+	err := to.Do(func() (err error) {
+		server, err = net.ListenUDP("udp", &net.UDPAddr{IP: net.ParseIP(to.Addresses[lan])})
 		return err
-	}))
+	})
+	require.NoError(t, err)
 	defer server.Close()
-	require.NoError(t, from.Do(func() (err error) {
+	go echo(server)
+
+	var client net.Conn
+	err = from.Do(func() (err error) {
 		client, err = net.Dial("udp", server.LocalAddr().String())
 		return err
-	}))
+	})
+	require.NoError(t, err)
 	defer client.Close()
-	go func() {
-		b := make([]byte, 2000)
-		for {
-			n, from, err := server.(*net.UDPConn).ReadFrom(b)
-			if err != nil {
-				return
-			}
-			_, _ = server.(*net.UDPConn).WriteTo(b[:n], from) // the client retries
-		}
-	}()
+
 	tries := 2
 	if want {
-		tries = 300
+		tries = 300 // packets may be lost during ARP resolution
 	}
-	err := errors.New("not sent")
-	for i := 0; i < tries && err != nil; i++ { // packets may be lost during ARP resolution
-		require.NoError(t, client.SetDeadline(time.Now().Add(50*time.Millisecond)))
-		if _, err = client.Write(make([]byte, size)); err == nil {
-			_, err = client.Read(make([]byte, 2000))
+	for range tries {
+		err = roundTrip(t, client, size)
+		if err == nil {
+			break
 		}
 	}
 	assert.Equal(t, want, err == nil, "%d bytes from %s to %s: %v", size, from.Name, to.Name, err)
 }
 
+// echo returns datagrams to their senders until server is closed.
+func echo(server *net.UDPConn) {
+	buffer := make([]byte, bufferSize)
+	for {
+		n, sender, err := server.ReadFrom(buffer)
+		if err != nil {
+			return
+		}
+		_, _ = server.WriteTo(buffer[:n], sender) // the client retries
+	}
+}
+
+// roundTrip sends size bytes and waits briefly for a reply.
+func roundTrip(t *testing.T, client net.Conn, size int) error {
+	require.NoError(t, client.SetDeadline(time.Now().Add(50*time.Millisecond)))
+	if _, err := client.Write(make([]byte, size)); err != nil {
+		return err
+	}
+	_, err := client.Read(make([]byte, bufferSize))
+	return err
+}
+
+// TestHostsAreIsolated creates files of the same names on two hosts. Each must see only its own.
 func TestHostsAreIsolated(t *testing.T) {
 	n := testhosts.New(t, 2)
 	for _, h := range n.Hosts {
 		p := launch(t, h, `hostname; touch /dev/shm/mine $TMPDIR/mine; ls /dev/shm | wc -l; ps -e | wc -l`)
 		_, err := p.WaitForLine(t.Context(), equals(h.Name))
 		require.NoError(t, err)
+
 		status, err := p.Wait(t.Context())
 		require.NoError(t, err)
 		assert.Zero(t, status)
 		lines, _ := p.Lines()
 		assert.Equal(t, "1", strings.TrimSpace(lines[1]), "files in shared memory")
+
 		left, err := h.Leftovers()
 		require.NoError(t, err)
 		assert.Equal(t, []string{"file /dev/shm/mine", "file /mnt/mine"}, left)
@@ -83,26 +113,34 @@ func TestHostsAreIsolated(t *testing.T) {
 
 func TestSwitch(t *testing.T) {
 	n := testhosts.New(t, 3)
-	a, b, c := n.Hosts[0], n.Hosts[1], n.Hosts[2]
-	checkReachable(t, true, a, b, 0, 10)
-	require.NoError(t, n.Drop([]*testhosts.Host{b}, []*testhosts.Host{a}, ""))
-	checkReachable(t, false, a, b, 0, 10)
-	checkReachable(t, true, a, c, 0, 10)
+	a := n.Hosts[0]
+	b := n.Hosts[1]
+	c := n.Hosts[2]
+	checkReachable(t, true, a, b, 0, small)
+
+	require.NoError(t, n.Drop([]*testhosts.Host{b}, []*testhosts.Host{a}, "")) // drops b's replies
+	checkReachable(t, false, a, b, 0, small)
+	checkReachable(t, true, a, c, 0, small)
+
 	require.NoError(t, n.Drop(nil, []*testhosts.Host{c}, testhosts.LargePackets))
-	checkReachable(t, true, a, c, 0, 10)
-	checkReachable(t, false, a, c, 0, 1450)
+	checkReachable(t, true, a, c, 0, small)
+	checkReachable(t, false, a, c, 0, large)
+
 	require.NoError(t, n.Heal())
-	checkReachable(t, true, a, b, 0, 1450)
+	checkReachable(t, true, a, b, 0, large)
+
 	require.NoError(t, n.Unplug(c))
-	checkReachable(t, false, a, c, 0, 10)
+	checkReachable(t, false, a, c, 0, small)
 	require.NoError(t, n.Plug(c))
-	checkReachable(t, true, a, c, 0, 10)
+	checkReachable(t, true, a, c, 0, small)
 }
 
 func TestDeadNetwork(t *testing.T) {
-	n := testhosts.New(t, 2, testhosts.LAN{Name: "dead0", Subnet: "10.98.0", Disconnected: true}, testhosts.Ethernet)
-	checkReachable(t, false, n.Hosts[0], n.Hosts[1], 0, 10)
-	checkReachable(t, true, n.Hosts[0], n.Hosts[1], 1, 10)
+	dead := testhosts.LAN{Name: "dead0", Subnet: "10.98.0", Disconnected: true}
+	n := testhosts.New(t, 2, dead, testhosts.Ethernet)
+
+	checkReachable(t, false, n.Hosts[0], n.Hosts[1], 0, small)
+	checkReachable(t, true, n.Hosts[0], n.Hosts[1], 1, small)
 }
 
 func TestSignals(t *testing.T) {
@@ -110,47 +148,63 @@ func TestSignals(t *testing.T) {
 	p := launch(t, n.Hosts[0], `trap 'echo more; exit 3' TERM; echo ready; while :; do sleep 0.01; done`)
 	_, err := p.WaitForLine(t.Context(), equals("ready"))
 	require.NoError(t, err)
+
 	p.Signal(syscall.SIGSTOP)
 	p.Signal(syscall.SIGTERM)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err = p.Wait(ctx)
 	assert.ErrorIs(t, err, context.DeadlineExceeded, "a stopped process must not exit")
+
 	p.Signal(syscall.SIGCONT)
 	status, err := p.Wait(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, 3, status)
+
 	_, err = p.WaitForLine(t.Context(), equals("never"))
 	assert.ErrorContains(t, err, "exit status 3")
 }
 
-// TestOwnerKilled checks that a host's processes die when the process that created it is killed.
+// TestOwnerKilled checks that a host's processes die when the process that created it is killed. The
+// owner passes one end of a socket to a process on the host, so the other end sees when that exits.
 func TestOwnerKilled(t *testing.T) {
 	if os.Getenv("RINGO_TEST_OWNER") != "" {
-		n, err := testhosts.Open(1)
-		require.NoError(t, err)
-		host := n.Hosts[0]
-		cmd := exec.Command("sleep", "1000")
-		cmd.ExtraFiles = []*os.File{os.NewFile(3, "witness")}
-		require.NoError(t, host.Start(cmd))
-		os.NewFile(3, "witness").Close()
-		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGKILL))
+		createHostAndDie(t)
 	}
 	testhosts.New(t, 1) // skips the test if hosts are unsupported
+
 	ends, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	require.NoError(t, err)
-	theirs, ours := os.NewFile(uintptr(ends[0]), "theirs"), os.NewFile(uintptr(ends[1]), "ours")
+	theirs := os.NewFile(uintptr(ends[0]), "theirs")
+	ours := os.NewFile(uintptr(ends[1]), "ours")
 	defer ours.Close()
-	cmd := exec.Command(os.Args[0], "-test.run", "^TestOwnerKilled$")
-	cmd.Env = append(os.Environ(), "RINGO_TEST_OWNER=1")
-	cmd.ExtraFiles = []*os.File{theirs}
-	out, err := cmd.CombinedOutput()
+
+	owner := exec.Command(os.Args[0], "-test.run", "^TestOwnerKilled$")
+	owner.Env = append(os.Environ(), "RINGO_TEST_OWNER=1")
+	owner.ExtraFiles = []*os.File{theirs}
+	output, err := owner.CombinedOutput()
 	theirs.Close()
-	require.ErrorContains(t, err, "killed", "%s", out)
+	require.ErrorContains(t, err, "killed", "%s", output)
+
 	witness, err := net.FileConn(ours)
 	require.NoError(t, err)
 	defer witness.Close()
 	require.NoError(t, witness.SetReadDeadline(time.Now().Add(10*time.Second)))
 	_, err = witness.Read(make([]byte, 1))
 	assert.ErrorContains(t, err, "EOF", "the process on the host should have exited and closed the socket")
+}
+
+// createHostAndDie is the owner process of TestOwnerKilled.
+func createHostAndDie(t *testing.T) {
+	n, err := testhosts.Open(1)
+	require.NoError(t, err)
+
+	const firstExtraFile = 3
+	socket := os.NewFile(firstExtraFile, "witness")
+	cmd := exec.Command("sleep", "1000")
+	cmd.ExtraFiles = []*os.File{socket}
+	require.NoError(t, n.Hosts[0].Start(cmd))
+	socket.Close()
+
+	require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGKILL))
 }
