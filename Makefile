@@ -38,7 +38,7 @@ NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
 
-# The etcd client and gRPC take long to compile, so these targets build arbench without them.
+# The etcd client and gRPC take long to compile, so these targets build the commands without them.
 test vet test-race test-field test-rdma test-web bench-web cross: export GOFLAGS += -tags=noetcd
 
 # Some tests are timing-sensitive, so targets run one at a time.
@@ -67,12 +67,12 @@ view: build ## serve the web viewer, which runs collectives and steps through th
 train: build ## train a language model on 2 local ranks; KILL=1 kills and replaces one of them
 	@mkdir -p out
 	cd ddp/gomlx && $(GO) build -buildvcs=$(VCS) -o ../../bin ./examples/charlm
-	GOMAXPROCS=1 bin/arbench exec -np 2 --label=false $(if $(KILL),--restarts 1) -- bin/charlm -plot out/loss.svg $(if $(KILL),-kill)
+	GOMAXPROCS=1 bin/ringo run -np 2 --label=false $(if $(KILL),--restarts 1) -- bin/charlm -plot out/loss.svg $(if $(KILL),-kill)
 
 .PHONY: build
-build: ## build bin/arbench and bin/ringsim; TAGS=noetcd omits the etcd store
+build: ## build bin/ringo, bin/arbench and bin/ringsim; TAGS=noetcd omits the etcd store
 	@mkdir -p bin
-	cd cmd && $(GO) build -buildvcs=$(VCS) $(if $(TAGS),-tags $(TAGS)) -o ../bin ./arbench ./ringsim
+	cd cmd && $(GO) build -buildvcs=$(VCS) $(if $(TAGS),-tags $(TAGS)) -o ../bin ./ringo ./arbench ./ringsim
 
 .PHONY: test
 test: vet ## run vet and the short tests; use before every commit
@@ -119,7 +119,7 @@ test-membership: ## simulate 100,000 fault schedules of the membership protocol,
 .PHONY: test-etcd
 test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
 	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
-	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/arbench
+	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/ringo ./cmd/arbench
 
 .PHONY: pytorch
 pytorch: # installs PyTorch unless torchrun is on the PATH
@@ -162,7 +162,7 @@ hint-study: ## compare placement hints with consolidation for docs/HINT_STUDY.md
 .PHONY: test-faults
 test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 4 min)
 	@internal/test/testhosts/tools.sh
-	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/arbench ./cmd/internal/faultworker ./internal/test/e2e/faults
+	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faultworker ./internal/test/e2e/faults
 	nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
 
 .PHONY: soak
@@ -214,7 +214,7 @@ test-cuda: ## test GPU support against a fake CUDA driver (Debian or Ubuntu, and
 .PHONY: test-hint
 test-hint: export PATH := $(TOOLS)/kubernetes/bin:$(PATH)
 test-hint: export GOFLAGS += -tags=noetcd
-test-hint: ## test arbench hint on a prebuilt Kubernetes 1.34 control plane (installs it with micromamba)
+test-hint: ## test ringo hint on a prebuilt Kubernetes 1.34 control plane (installs it with micromamba)
 	@command -v kube-apiserver >/dev/null || micromamba create -q -y -p $(TOOLS)/kubernetes -c conda-forge \
 	  kubernetes-server=1.34 kubernetes-client=1.34 etcd || \
 	  { echo "install micromamba, or put etcd and the Kubernetes 1.34 programs in PATH"; exit 1; }
@@ -307,7 +307,7 @@ bench: ## run the microbenchmarks and compare the reduction kernels with C
 scale: build ## plot scaling from 2 to 1,024 local processes and up to 16,384 simulated ranks (5 min)
 	@mkdir -p out
 	cd bench && $(GO) build -o ../out/scale ./scale && $(GO) test ./scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/cost-model.csv
-	for n in 2 4 8 16 32 64 128 256 512 1024; do bin/arbench exec -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
+	for n in 2 4 8 16 32 64 128 256 512 1024; do bin/ringo run -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
 	out/scale -plot out/ranks.svg <out/ranks.csv
 	out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
 

@@ -15,7 +15,7 @@ type Observer = observe.Observer
 
 // FlightRecord returns this rank's running operations and up to 256 of its latest operations and
 // messages. It does not communicate or wait for an operation, and it also works after an error and
-// after Close. Save the result with [observe.Write] to read it with "arbench status".
+// after Close. Save the result with [observe.Write] to read it with "ringo status".
 func (g *Group) FlightRecord() *observe.Record { return g.recorder.Record(trace.RingSize) }
 
 func (g *Group) startRecorder() {

@@ -17,9 +17,9 @@ use_fake_driver() { # VERSION
   export LD_LIBRARY_PATH=$lib RINGO_TEST_CUDA_VERSION=$1
 }
 
-build_arbench() {
+build_commands() {
   [ -e "$work/arbench" ] && return
-  go build -C cmd -buildvcs=false -tags noetcd -o "$work/arbench" ./arbench
+  go build -C cmd -buildvcs=false -tags noetcd -o "$work/" ./arbench ./ringo
   gcc -O2 -Wall -Werror -shared -fPIC -o "$work/dmabuf.so" verbs/guest/dmabuf.c -ldl
 }
 
@@ -59,7 +59,7 @@ cuda12() {
 }
 
 collectives() {
-  build_arbench
+  build_commands
   for transport in tcp "tcp --gpu-path staged" shm; do # split into words below
     for run in "1 float32 sum" "2 all all" "3 bfloat16,int16,float64 sum"; do
       set -- $run
@@ -73,7 +73,7 @@ collectives() {
 }
 
 rdma() {
-  build_arbench
+  build_commands
   echo "== over RDMA, in the virtual machine of make test-rdma"
   verbs/guest/run.sh --limit 600 "$work/arbench" "$lib/libcuda.so.1" "$work/dmabuf.so" -- '
   set -e
@@ -105,7 +105,7 @@ rdma() {
 }
 
 hosts() {
-  build_arbench
+  build_commands
   echo "== two hosts with two GPUs each, over RDMA"
   host() { # NUMBER RANKS
     RINGO_GUEST_PORT=${RINGO_GUEST_PORT:-7472} verbs/guest/run.sh --limit 120 --host "$1" \
@@ -128,7 +128,7 @@ hosts() {
 }
 
 faults() {
-  build_arbench
+  build_commands
   local -x RINGO_TEST_CUDA_LEDGER= # failed runs may leak
   echo "== failures name the device, the call and the rank"
   # Each line has a fault (CALL:N:CODE) and the expected error text.
@@ -150,13 +150,13 @@ END
 }
 
 doctor() {
-  build_arbench
+  build_commands
   local -x RINGO_TEST_CUDA_LEDGER=
-  echo "== arbench doctor names each fault"
+  echo "== ringo doctor names each fault"
   # Each line has a variable, the exit status and the expected text.
   while read -r variable want text; do
     status=0
-    env "$variable" arbench doctor -np 2 -e 128 -J /dev/null >"$work/out" 2>&1 </dev/null || status=$?
+    env "$variable" ringo doctor -np 2 -e 128 -J /dev/null >"$work/out" 2>&1 </dev/null || status=$?
     [ $status = "$want" ] && grep -m1 -E "$text" "$work/out" || { echo "$variable:"; cat "$work/out"; exit 1; }
   done <<'END'
 RINGO_TEST_CUDA_FAULT= 0 ^1 .* peer access
@@ -178,7 +178,7 @@ END
 }
 
 peers() {
-  build_arbench
+  build_commands
   bench/peers/test.sh
 }
 

@@ -1,6 +1,7 @@
 # Builds a minimal image with one static binary from this repository.
 #
-#   docker build -f deploy/Dockerfile -t arbench .
+#   docker build -f deploy/Dockerfile -t ringo .
+#   docker build -f deploy/Dockerfile -t arbench --build-arg PROGRAM=cmd/arbench .
 #   docker build -f deploy/Dockerfile -t ringsched --build-arg PROGRAM=deploy/ringsched .
 #
 # The image does not support RDMA or GPUs; see Dockerfile.rdma. For your own module, copy this
@@ -8,7 +9,7 @@
 FROM golang:1.26 AS build
 WORKDIR /src
 COPY . .
-ARG PROGRAM=cmd/arbench
+ARG PROGRAM=cmd/ringo
 RUN cd "$PROGRAM" && CGO_ENABLED=0 go build -trimpath -buildvcs=false -o /program . && mkdir /empty
 
 FROM scratch

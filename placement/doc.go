@@ -5,7 +5,7 @@
 // of a level, such as rack 7. A location is the path of domains that contain a rank, outermost
 // first: "block=b1/rack=r7/node=n3".
 //
-// [Advise] turns a topology and a [Job] into a [Hint], which "arbench hint" translates for a
+// [Advise] turns a topology and a [Job] into a [Hint], which "ringo hint" translates for a
 // specific scheduler. [Best] places a job, [Order] orders its ring, and [Score] and [Explain]
 // evaluate a given placement. The package performs no I/O.
 //

@@ -44,7 +44,7 @@ type Job struct {
 }
 
 // ParseJob decodes and validates a JSON-encoded Job. It rejects unknown fields other than "run",
-// which "arbench hint" reads.
+// which "ringo hint" reads.
 func ParseJob(b []byte) (*Job, error) {
 	var doc struct {
 		Job

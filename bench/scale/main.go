@@ -4,7 +4,7 @@
 // runs a one-element AllReduce. Rank 0 then prints METRIC,RANKS,VALUE lines with the time until the
 // last rank was ready and the median resource usage per rank.
 //
-//	arbench exec -np 64 -- scale >>ranks.csv
+//	ringo run -np 64 -- scale >>ranks.csv
 //
 // With -plot it plots such lines, which TestCostModel and the placement tests also produce:
 //

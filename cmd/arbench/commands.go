@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
@@ -24,15 +23,22 @@ func newRoot(args []string) *cobra.Command {
 		return nil
 	}
 	root.Args = func(c *cobra.Command, stray []string) error {
+		if err := rejectMoved(stray); err != nil { // as in: arbench -np 4 exec ./train
+			return err
+		}
 		if list := suggestList(c, args, stray); list != "" {
 			return cli.Usagef("multiple values must be separated by commas: %s", list)
 		}
 		return cli.NoArguments(c, stray)
 	}
-	root.AddCommand(execCommand(args), storeCommand(), statusCommand(), planCommand(), explainCommand(), hintCommand(),
-		doctorCommand(args), devicesCommand(), tuneCommand(), compareCommand(), versusCommand(), viewCommand(), manCommand(),
-		&cobra.Command{Use: "nccl-tests", Short: "compatibility with nccl-tests command lines",
-			Long: ncclTestsHelp, Annotations: map[string]string{cli.ShowGroup: compatGroup}})
+	ncclTestsTopic := &cobra.Command{
+		Use:         "nccl-tests",
+		Short:       "compatibility with nccl-tests command lines",
+		Long:        ncclTestsHelp,
+		Annotations: map[string]string{cli.ShowGroup: compatGroup},
+	}
+	root.AddCommand(planCommand(), tuneCommand(), compareCommand(), versusCommand(), viewCommand(),
+		cli.ManCommand("arbench"), ncclTestsTopic)
 	cli.Configure(root, args)
 	return root
 }
@@ -48,10 +54,7 @@ func measureCommand() (*cobra.Command, *options) {
 		Version:     cli.VersionLine("arbench"),
 		Args:        cli.NoArguments, ValidArgsFunction: cli.NoCompletion, SilenceErrors: true, SilenceUsage: true,
 	}
-	// nccl-tests spells flags with underscores, as in --warmup_iters.
-	c.SetGlobalNormalizationFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-		return pflag.NormalizedName(strings.ReplaceAll(name, "_", "-"))
-	})
+	cli.AcceptUnderscores(c)
 	c.Flags().SortFlags = false
 	o := defaults()
 	o.declare(&cli.Flags{Command: c})
@@ -91,7 +94,9 @@ By default arbench launches -np ranks on this host. Under torchrun, mpirun, srun
 or a Kubernetes indexed Job it runs as a single rank.
 
 For each size it reports the out-of-place and in-place time, algorithm bandwidth
-(algbw), bus bandwidth (busbw) and number of wrong elements, like nccl-tests.`
+(algbw), bus bandwidth (busbw) and number of wrong elements, like nccl-tests.
+
+To launch or diagnose your own programs, use the ringo command.`
 
 	examples = `arbench -np 8 -b 4 -e 1G -f 2 -d bfloat16      # 8 local ranks
 arbench -C allgather,broadcast -J result.json --plot busbw.svg

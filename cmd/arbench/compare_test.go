@@ -17,11 +17,11 @@ func TestCompare(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	name := func(n string) string { return filepath.Join(dir, n) }
-	if r := arbench(t, "-np", "2", "-e", "4K", "-J", name("old.json")); r.status != 0 {
-		t.Fatalf("status %d\n%s", r.status, r.stderr)
+	if r := arbench(t, "-np", "2", "-e", "4K", "-J", name("old.json")); r.Status != 0 {
+		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
 	}
-	if r := arbench(t, "-np", "3", "-e", "4K", "-J", name("three.json")); r.status != 0 {
-		t.Fatalf("status %d\n%s", r.status, r.stderr)
+	if r := arbench(t, "-np", "3", "-e", "4K", "-J", name("three.json")); r.Status != 0 {
+		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
 	}
 	slow := readJSON(t, name("old.json"))
 	for _, row := range slow.Results {
@@ -45,9 +45,9 @@ func TestCompare(t *testing.T) {
 		{"old.json", "none.json", cli.Usage, "no such file"},
 	} {
 		r := arbench(t, "compare", name(c.old), name(c.new), "-J", name("c.json"))
-		if r.status != c.status || !strings.Contains(r.stdout+r.stderr, c.message) {
+		if r.Status != c.status || !strings.Contains(r.Stdout+r.Stderr, c.message) {
 			t.Errorf("%s and %s: status %d, want %d and %q\n%s%s",
-				c.old, c.new, r.status, c.status, c.message, r.stdout, r.stderr)
+				c.old, c.new, r.Status, c.status, c.message, r.Stdout, r.Stderr)
 		}
 	}
 	if text, err := os.ReadFile(name("c.json")); err != nil || !strings.Contains(string(text), `"faster": 2`) {

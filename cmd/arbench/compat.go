@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 )
 
 // compatOptions holds flags accepted for compatibility with nccl-tests and the OSU
@@ -160,7 +161,7 @@ func (o *options) completeCompat(isSet func(name string) bool) error {
 			return cli.Usagef("-np and -g both set the number of ranks; use only one")
 		}
 		o.ranks = x.gpus * x.threads
-		if !o.gpu {
+		if !o.gpu.Enabled {
 			o.note("buffers are in host memory; use --device cuda for GPU memory")
 		}
 	}
@@ -189,8 +190,8 @@ func (o *options) note(format string, args ...any) {
 }
 
 // printNotes prints the queued messages once per job.
-func (o *options) printNotes(l launcher) {
-	if l.builtin || l.rank != 0 {
+func (o *options) printNotes(l selflaunch.Launcher) {
+	if !l.Announces() {
 		return
 	}
 	for _, note := range o.compat.notes {

@@ -53,8 +53,8 @@ func TestCompatCommandLines(t *testing.T) {
 // TestCompatNotes checks that the note about an overloaded flag is printed once per job.
 func TestCompatNotes(t *testing.T) {
 	r := arbench(t, "-t", "2", "-b", "8", "-e", "8")
-	if r.status != 0 || strings.Count(r.stderr, "-t 2 is interpreted as in nccl-tests") != 1 ||
-		!strings.Contains(r.stdout, "# ranks: 2 ") {
-		t.Errorf("status %d\n%s%s", r.status, r.stdout, r.stderr)
+	if r.Status != 0 || strings.Count(r.Stderr, "-t 2 is interpreted as in nccl-tests") != 1 ||
+		!strings.Contains(r.Stdout, "# ranks: 2 ") {
+		t.Errorf("status %d\n%s%s", r.Status, r.Stdout, r.Stderr)
 	}
 }

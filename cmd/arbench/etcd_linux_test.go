@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/internal/test/etcdtest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
@@ -23,14 +24,9 @@ func TestEtcd(t *testing.T) {
 	defer c.Close()
 	address := "RINGO_STORE=" + c.URL()
 
-	cmd := command(t, "-np", "2", "-b", "4", "-e", "4")
+	cmd := binary.Command(t, "-np", "2", "-b", "4", "-e", "4")
 	cmd.Env = append(cmd.Env, address)
-	r := finished(t, cmd)
-	assert.Zero(t, r.status, r.stderr)
-	assert.NotContains(t, r.stderr, "WARN")
-
-	leader, err := c.Leader(ctx)
-	require.NoError(t, err)
-	c.Kill(leader)
-	replaceRank0(t, address)
+	r := cmdtest.Run(t, cmd)
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.NotContains(t, r.Stderr, "WARN")
 }

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -21,7 +19,7 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 )
 
-// explainOptions holds the flags of "arbench explain-choice".
+// explainOptions holds the flags of "arbench plan --explain".
 type explainOptions struct {
 	sizes          bench.Sizes
 	query          tuner.Query
@@ -31,43 +29,35 @@ type explainOptions struct {
 	profile        *calibration.Profile
 }
 
-// explainCommand returns the "explain-choice" subcommand.
-func explainCommand() *cobra.Command {
-	e := &explainOptions{sizes: bench.Sizes{First: 4, Last: 64 << 20, Factor: 8}, profile: calibration.Default(), transport: "auto"}
-	q := &e.query
-	q.Collective, q.Ranks, q.Commutative, q.Algorithm, q.HostsConsecutive = schedule.AllReduce, 4, true, "auto", true
-	c, f := cli.Subcommand("explain-choice", "show the algorithm selected for each message size",
-		`Show the algorithm that the tuner selects for each message size, with its
-estimated time and the runner-up. As in a job, sizes are first rounded up by
-at most an eighth. No ranks are launched.`,
-		func(c *cobra.Command) error {
-			if err := e.complete(c.Flags().Changed); err != nil {
-				return err
-			}
-			return e.print(c.OutOrStdout())
-		})
+// newExplainOptions returns the defaults. The caller sets the collective and the ranks of the query.
+func newExplainOptions() *explainOptions {
+	return &explainOptions{
+		sizes:     bench.Sizes{First: 4, Last: 64 << 20, Factor: 8},
+		query:     tuner.Query{Algorithm: tuner.Auto, Commutative: true, HostsConsecutive: true},
+		transport: "auto",
+		profile:   calibration.Default(),
+	}
+}
+
+// declare registers the flags that apply only with --explain.
+func (e *explainOptions) declare(f *cli.Flags) {
 	f.Add("b", "minbytes", "SIZE", "4", "minimum size in bytes; K, M and G are binary",
 		cli.Into(&e.sizes.First, bench.ParseSize), cli.NoCompletion)
 	f.Add("e", "maxbytes", "SIZE", "64M", "maximum size in bytes", cli.Into(&e.sizes.Last, bench.ParseSize), cli.NoCompletion)
 	f.Add("f", "stepfactor", "K", "8", "multiplication factor between sizes",
 		cli.Into(&e.sizes.Factor, cli.Int), cli.NoCompletion)
-	f.Add("", "np", "N", "4", "number of ranks, all on one host", cli.Into(&q.Ranks, cli.Int), cli.NoCompletion)
 	f.Add("", "hosts", "N,N,...", "", "number of ranks on each host; overrides -np",
-		cli.Into(&q.Hosts, parseHosts), cli.NoCompletion)
+		cli.Into(&e.query.Hosts, parseHosts), cli.NoCompletion)
 	f.Add("", "nics", "N", "1", "number of NICs on each host", cli.Into(&e.nics, cli.Int), cli.NoCompletion)
 	f.Add("", "nic-rate", "GBITS", "", "link rate of each NIC in Gbit/s (default from the profile)",
 		cli.Into(&e.nicRate, cli.Int), cli.NoCompletion)
 	transports := cli.Choice{Noun: "transport", Available: []string{"auto", "shm", "tcp"}}
 	f.Add("t", "transport", "NAME", "auto", "intra-node transport: auto or shm for shared memory, or tcp",
 		cli.Into(&e.transport, transports.Find), transports.Complete)
-	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(),
-		cli.Into(&q.Collective, parsePlanCollective), planCollectives.Complete)
-	f.Add("a", "algorithm", "NAME", "auto", "force this algorithm", cli.Into(&q.Algorithm, algorithms.Find), algorithms.Complete)
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&e.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model from arbench tune (default built-in)",
-		cli.Into(&e.profile, loadProfile), cli.Files)
-	return c
+		cli.Into(&e.profile, cli.Profile), cli.Files)
 }
 
 // complete validates the flags and derives the remaining options.

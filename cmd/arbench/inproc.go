@@ -2,25 +2,23 @@ package main
 
 import (
 	"context"
-	"os"
 	"sync"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
-// runGoroutines runs all ranks in this process over the inproc transport.
-func runGoroutines(ctx context.Context, o *options) int {
+// runGoroutines runs all ranks of job in this process over the inproc transport.
+func runGoroutines(ctx context.Context, o *options, job selflaunch.Job) int {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	store := rendezvous.NewMemory()
 	defer store.Close()
 	network := inproc.Local{}
-	j := jobResult{outcomes: make([]outcome, o.ranks), endless: o.cycles == 0,
-		interrupted: func() bool { return ctx.Err() != nil }}
+	errs := make([]error, o.ranks)
 	var all sync.WaitGroup
 	for rank := range o.ranks {
 		all.Go(func() {
@@ -36,10 +34,9 @@ func runGoroutines(ctx context.Context, o *options) int {
 			if cli.StatusOf(err) == cli.Usage {
 				stop() // this rank did not join, and the others would wait for it
 			}
-			j.outcomes[rank] = outcome{ranks.Outcome{Rank: rank, Status: cli.StatusOf(err)}, newRankReport(err)}
+			errs[rank] = err
 		})
 	}
 	all.Wait()
-	j.print(os.Stderr)
-	return j.status()
+	return job.Summarize(ctx, errs)
 }

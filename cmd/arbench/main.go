@@ -4,24 +4,22 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"os/signal"
 	"strings"
-	"syscall"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 )
 
-func main() {
-	if ranks.RunWatchdog() {
-		return
-	}
-	os.Exit(run(os.Args[1:]))
-}
+func main() { os.Exit(run(os.Args[1:])) }
 
 // run executes the command line and returns the exit status.
 func run(args []string) int {
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	// This precedes the parsing of flags, which would reject those of the former subcommand first.
+	if err := rejectMoved(args); err != nil {
+		return cli.Finish("arbench", err)
+	}
+
 	root := newRoot(args)
 	root.SetArgs(cli.NormalizeDashes(root, args))
 	return cli.Finish("arbench", root.Execute())
@@ -29,7 +27,7 @@ func run(args []string) int {
 
 // runBenchmark runs one rank if a launcher is detected. Otherwise it launches all ranks with args.
 func runBenchmark(o *options, args []string) int {
-	l, err := findLauncher()
+	l, err := selflaunch.Detect()
 	if err != nil {
 		return cli.Finish("arbench", err)
 	}
@@ -37,18 +35,18 @@ func runBenchmark(o *options, args []string) int {
 		return cli.Finish("arbench", err)
 	}
 	o.printNotes(l)
-	// Restore default handling after the first signal, so that a second one kills the process.
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	if l.Found && o.ranksSet {
+		l.WarnIgnoredRanks("arbench", o.ranks)
+	}
+
+	ctx, stop := cli.InterruptContext()
 	defer stop()
-	context.AfterFunc(ctx, stop)
+
 	var status int
-	switch {
-	case l.found:
-		status = l.run(o, func() error { return runRank(ctx, o, l.rank, o.config()) })
-	case o.transport == "inproc":
-		status = runGoroutines(ctx, o)
-	default:
-		status = runProcesses(ctx, o, args)
+	if l.Found {
+		status = l.RunRank("arbench", func() error { return runRank(ctx, o, l.Rank, o.config()) })
+	} else {
+		status = launchRanks(ctx, o, args)
 	}
 	if status != cli.OK { // with -N 0, an interrupt is a normal exit
 		reraiseIfInterrupted(ctx)
@@ -56,9 +54,22 @@ func runBenchmark(o *options, args []string) int {
 	return status
 }
 
+// launchRanks runs all ranks on this host and returns the exit status.
+func launchRanks(ctx context.Context, o *options, args []string) int {
+	job := selflaunch.Job{Program: "arbench", Args: args, Ranks: o.ranks, Endless: o.cycles == 0}
+	if o.transport == "inproc" {
+		return runGoroutines(ctx, o, job)
+	}
+
+	if err := o.checkOutputs(); err != nil { // before any rank starts
+		return cli.Finish("arbench", err)
+	}
+	return job.Run(ctx)
+}
+
 // reraiseIfInterrupted kills this process with SIGINT if that signal canceled ctx.
 func reraiseIfInterrupted(ctx context.Context) {
 	if cause := context.Cause(ctx); cause != nil && strings.HasPrefix(cause.Error(), os.Interrupt.String()) {
-		reraiseInterrupt()
+		cli.ReraiseInterrupt()
 	}
 }

@@ -1,22 +1,20 @@
 package main
 
 import (
-	"bytes"
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // binary is the path of the arbench executable built by TestMain.
-var binary string
+var binary cmdtest.Program
 
 func TestMain(m *testing.M) { os.Exit(testMain(m)) }
 
@@ -24,19 +22,18 @@ func testMain(m *testing.M) int {
 	if os.Getenv(sleeperVariable) != "" {
 		return startSleeper()
 	}
-	if scenario := os.Getenv(scenarioVariable); scenario != "" {
-		return runScenario(scenario)
-	}
 	dir, err := os.MkdirTemp("", "arbench")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	defer os.RemoveAll(dir)
-	if binary, err = testenv.Build(dir, "."); err != nil {
+	path, err := testenv.Build(dir, ".")
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+	binary = cmdtest.Program(path)
 	return m.Run()
 }
 
@@ -56,37 +53,8 @@ func startSleeper() int {
 	return 0
 }
 
-// command returns an arbench command whose environment has no launcher variables.
-func command(t *testing.T, args ...string) *exec.Cmd {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
-	t.Cleanup(cancel)
-	cmd := exec.CommandContext(ctx, binary, args...)
-	cmd.Dir = t.TempDir()
-	for _, name := range []string{"PATH", "HOME", "TMPDIR"} {
-		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
-	}
-	return cmd
-}
-
-// result holds the exit status and output of a finished command.
-type result struct {
-	status         int
-	stdout, stderr string
-}
-
 // arbench runs the command to completion.
-func arbench(t *testing.T, args ...string) result { return finished(t, command(t, args...)) }
-
-func finished(t *testing.T, cmd *exec.Cmd) result {
-	t.Helper()
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	_ = cmd.Run() // the status is read from ProcessState
-	if cmd.ProcessState == nil {
-		t.Fatalf("%v did not start", cmd)
-	}
-	return result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
-}
+func arbench(t *testing.T, args ...string) cmdtest.Result { return binary.Run(t, args...) }
 
 // rows splits the non-comment lines of table into fields.
 func rows(table string) (all [][]string) {

@@ -2,12 +2,9 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"log/slog"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
@@ -64,18 +61,4 @@ func (n *networkMonitor) deltas(ctx context.Context, err error) []bench.NetworkC
 		slog.Warn("cannot gather network counters from other hosts", "error", err)
 	}
 	return all
-}
-
-// printErrorCounters prints the nonzero error counters of ports, most severe first.
-func printErrorCounters(out io.Writer, ports []verbs.Port) error {
-	nonzero := counters.RDMA(ports).Since(nil)
-	if len(nonzero) == 0 {
-		return nil
-	}
-	fmt.Fprintln(out, "\nnetwork error counters since the driver was loaded:")
-	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
-	for _, c := range nonzero {
-		fmt.Fprintf(w, "%s\t%d\t%s (%s)\n", c.Device, c.Count, c.Meaning, c.Name)
-	}
-	return w.Flush()
 }

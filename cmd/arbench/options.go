@@ -8,6 +8,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -30,8 +31,7 @@ type options struct {
 	tcp                    tcp.Config
 	rdma                   []string
 	registerThreshold      int
-	gpu                    bool // buffers are in GPU memory
-	gpuNumber              int
+	gpu                    gpuflag.Selection
 	gpuPCI                 string // the PCI address of the rank's GPU
 	timeout, joinTimeout   time.Duration
 	// Output options.
@@ -140,7 +140,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("a", "algorithm", "NAME", "auto", "algorithm: "+algorithms.Help(),
 		o.orNumber(cli.Into(&o.algorithm, algorithms.Find), "-a", o.setAverage), algorithms.Complete)
 	f.Add("", "device", "DEVICE", "cpu", "buffer location: cpu, cuda or cuda:N",
-		deviceInto(&o.gpu, &o.gpuNumber), devices.Complete)
+		cli.Into(&o.gpu, gpuflag.Parse), gpuflag.Kinds.Complete)
 	f.Add("", "gpu-path", "NAME", "",
 		"data path for GPU buffers: direct (GPUDirect RDMA), staged (copy through the host, reduce on the GPU) "+
 			"or hosted (reduce on the host) (default direct if available, otherwise hosted)",
@@ -154,7 +154,7 @@ func (o *options) declareCommunication(f *cli.Flags) {
 	f.Add("", "reduction-order", "ORDER", "algorithm", "algorithm, or rank to match a serial loop",
 		cli.Into(&o.reductionOrder, parseReductionOrder), orders.Complete)
 	f.Add("", "profile", "FILE", "", "cost model for algorithm selection, from arbench tune",
-		cli.Into(&o.profile, loadProfile), cli.Files)
+		cli.Into(&o.profile, cli.Profile), cli.Files)
 	f.Add("", "subchunk", "SIZE", "256K", "maximum size of a pipelined message",
 		cli.Into(&o.subChunk, bench.ParseSize), cli.NoCompletion)
 	f.Add("", "depth", "N", "", "number of sub-chunks in flight (default 4, or 2 if CPUs are oversubscribed)",

@@ -54,11 +54,8 @@ func openOutputs(o *options) (*outputs, error) {
 // checkOutputs verifies that the output files are writable. It does not open devices or pipes.
 func (o *options) checkOutputs() error {
 	for _, f := range o.resultFiles() {
-		if info, err := os.Stat(f.path); f.path == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
-			continue
-		}
-		if _, err := bench.CreateOutFile(f.path); err != nil {
-			return cli.Usagef("%w", err)
+		if err := cli.CheckWritable(f.path); err != nil {
+			return err
 		}
 	}
 	return nil

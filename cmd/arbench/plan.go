@@ -15,35 +15,100 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
 )
 
+const planHelp = `Print the steps that each rank executes in a collective, or verify them.
+
+With --explain, show instead the algorithm that the tuner selects for each
+message size, with its estimated time and the runner-up. As in a job, sizes are
+first rounded up by at most an eighth. No ranks are launched.`
+
+// Titles of the flag groups that apply to only one mode of "arbench plan".
+const (
+	stepsGroup   = "Flags without --explain"
+	explainGroup = "Flags with --explain"
+)
+
+// planOptions holds the flags of "arbench plan".
+type planOptions struct {
+	collective schedule.Collective
+	algorithm  string // empty for the default of the mode
+	shape      schedule.Shape
+	check      bool
+	explain    bool
+	choice     *explainOptions
+}
+
 // planCommand returns the "plan" subcommand.
 func planCommand() *cobra.Command {
-	algorithm, collective, check := "", schedule.AllReduce, false
-	s := schedule.Shape{Ranks: 4}
-	c, f := cli.Subcommand("plan", "print or verify the communication plan of a collective",
-		"Print the steps that each rank executes in a collective, or verify them.",
-		func(c *cobra.Command) error {
-			p, err := makePlan(collective, algorithm, s)
-			if err != nil {
-				return err
-			}
-			if check {
-				return checkPlan(p, c.OutOrStdout())
-			}
-			return cli.WriteErr(io.WriteString(c.OutOrStdout(), p.String()))
-		})
-	f.Add("a", "algorithm", "NAME", "",
-		"algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat)",
-		cli.Into(&algorithm, cli.String),
-		func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-			return schedule.Names(collective), cobra.ShellCompDirectiveNoFileComp
-		})
-	f.Add("", "np", "N", "4", "number of ranks", cli.Into(&s.Ranks, cli.Int), cli.NoCompletion)
+	o := &planOptions{collective: schedule.AllReduce, shape: schedule.Shape{Ranks: 4}, choice: newExplainOptions()}
+	c, f := cli.Subcommand("plan", "print or verify a plan, or explain the choice of algorithm", planHelp, o.run)
+	c.Example = "arbench plan -a ring -np 4 --check\narbench plan --explain --hosts 8,8 -e 1G"
+
 	f.Add("C", "collective", "NAME", "allreduce", planCollectives.Help(),
-		cli.Into(&collective, parsePlanCollective), planCollectives.Complete)
-	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&s.Root, cli.Int), cli.NoCompletion)
-	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&s.Order, parseRanks), cli.NoCompletion)
-	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&check, strconv.ParseBool), cli.NoCompletion)
+		cli.Into(&o.collective, parsePlanCollective), planCollectives.Complete)
+	f.Add("a", "algorithm", "NAME", "",
+		"algorithm; hierarchical plans assume two ranks per host (default ring if available, otherwise flat; auto with --explain)",
+		cli.Into(&o.algorithm, cli.String), o.completeAlgorithm)
+	f.Add("", "np", "N", "4", "number of ranks; --explain puts them on one host", cli.Into(&o.shape.Ranks, cli.Int), cli.NoCompletion)
+	f.Add("", "explain", "", "", "show the algorithm selected for each message size",
+		cli.Into(&o.explain, strconv.ParseBool), cli.NoCompletion)
+
+	f.Group = stepsGroup
+	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&o.shape.Root, cli.Int), cli.NoCompletion)
+	f.Add("", "order", "LIST", "", "ring order, as in 3,1,0,2", cli.Into(&o.shape.Order, parseRanks), cli.NoCompletion)
+	f.Add("", "check", "", "", "verify the plan instead of printing it", cli.Into(&o.check, strconv.ParseBool), cli.NoCompletion)
+
+	f.Group = explainGroup
+	o.choice.declare(f)
 	return c
+}
+
+// completeAlgorithm completes -a. Cobra has parsed the flags that precede it.
+func (o *planOptions) completeAlgorithm(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	if o.explain {
+		return algorithms.Available, cobra.ShellCompDirectiveNoFileComp
+	}
+	return schedule.Names(o.collective), cobra.ShellCompDirectiveNoFileComp
+}
+
+func (o *planOptions) run(c *cobra.Command) error {
+	if o.explain {
+		return o.explainChoice(c)
+	}
+	if flag := cli.FirstSet(c, explainGroup); flag != "" {
+		return cli.Usagef("%s requires --explain", flag)
+	}
+
+	p, err := makePlan(o.collective, o.algorithm, o.shape)
+	if err != nil {
+		return err
+	}
+	if o.check {
+		return checkPlan(p, c.OutOrStdout())
+	}
+	return cli.WriteErr(io.WriteString(c.OutOrStdout(), p.String()))
+}
+
+// explainChoice implements --explain.
+func (o *planOptions) explainChoice(c *cobra.Command) error {
+	if flag := cli.FirstSet(c, stepsGroup); flag != "" {
+		return cli.Usagef("%s cannot be combined with --explain", flag)
+	}
+
+	query := &o.choice.query
+	query.Collective = o.collective
+	query.Ranks = o.shape.Ranks
+	if o.algorithm != "" {
+		name, err := algorithms.Find(o.algorithm)
+		if err != nil {
+			return cli.Usagef("-a %s: %w", o.algorithm, err)
+		}
+		query.Algorithm = name
+	}
+
+	if err := o.choice.complete(c.Flags().Changed); err != nil {
+		return err
+	}
+	return o.choice.print(c.OutOrStdout())
 }
 
 func parsePlanCollective(name string) (schedule.Collective, error) {

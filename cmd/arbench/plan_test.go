@@ -13,8 +13,8 @@ func TestPlanPrints(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.status != 0 || r.stdout != ring.Plan().String() {
-		t.Errorf("status %d, %s%s", r.status, r.stdout, r.stderr)
+	if r.Status != 0 || r.Stdout != ring.Plan().String() {
+		t.Errorf("status %d, %s%s", r.Status, r.Stdout, r.Stderr)
 	}
 }
 
@@ -34,8 +34,8 @@ func TestPlanChecks(t *testing.T) {
 		"-C allgather -np 4 --order 2,0,1,3": "verified",
 	} {
 		r := arbench(t, append([]string{"plan", "--check"}, strings.Fields(args)...)...)
-		if r.status != 0 || !strings.Contains(r.stdout, message) || r.stderr != "" {
-			t.Errorf("plan --check %s: status %d, %s%s; want %q", args, r.status, r.stdout, r.stderr, message)
+		if r.Status != 0 || !strings.Contains(r.Stdout, message) || r.Stderr != "" {
+			t.Errorf("plan --check %s: status %d, %s%s; want %q", args, r.Status, r.Stdout, r.Stderr, message)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
@@ -24,7 +25,7 @@ import (
 // or the environment.
 func (o *options) config() allreduce.Config {
 	tcpConfig := o.tcp
-	if os.Getenv(reportVariable) != "" && tcpConfig.Listen == "" && tcpConfig.Advertise == "" {
+	if selflaunch.IsChild() && tcpConfig.Listen == "" && tcpConfig.Advertise == "" {
 		tcpConfig.Listen = "127.0.0.1" // ranks launched by arbench are all local
 	}
 	return allreduce.Config{
@@ -73,8 +74,8 @@ func (o *options) verbs(tcpConfig tcp.Config) *verbs.Driver {
 
 // runRank joins the group, runs the benchmark and closes the group. Rank 0 writes all output.
 func runRank(ctx context.Context, o *options, rank int, c allreduce.Config) error {
-	if o.gpu {
-		d, err := o.openDevice(rank)
+	if o.gpu.Enabled {
+		d, err := o.gpu.Open(rank)
 		if err != nil {
 			return err
 		}

@@ -19,12 +19,12 @@ func TestSmallRun(t *testing.T) {
 	t.Parallel()
 	for _, transport := range []string{"auto", "shm", "tcp", "inproc"} {
 		r := arbench(t, "-np", "2", "-b", "0", "-e", "64K", "-n", "3", "-t", transport)
-		if r.status != 0 || r.stderr != "" {
-			t.Fatalf("%s: status %d\n%s%s", transport, r.status, r.stdout, r.stderr)
+		if r.Status != 0 || r.Stderr != "" {
+			t.Fatalf("%s: status %d\n%s%s", transport, r.Status, r.Stdout, r.Stderr)
 		}
-		table := rows(r.stdout)
+		table := rows(r.Stdout)
 		if len(table) != 9 || table[0][0] != "0" || table[8][0] != "65536" {
-			t.Errorf("%s: want 9 rows from 0 to 65536 bytes, got:\n%s", transport, r.stdout)
+			t.Errorf("%s: want 9 rows from 0 to 65536 bytes, got:\n%s", transport, r.Stdout)
 		}
 		for _, row := range table {
 			if len(row) != 13 || row[2] != "float32" || row[3] != "sum" || row[4] != "-1" || row[8] != "0" || row[12] != "0" {
@@ -33,7 +33,7 @@ func TestSmallRun(t *testing.T) {
 		}
 		for _, text := range []string{"# ranks: 2 ", "# transport: ", "# algorithm: auto",
 			"# Checked elements     : 87380", "# Out of bounds values : 0 OK", "# Avg bus bandwidth"} {
-			assert.Contains(t, r.stdout, text, transport)
+			assert.Contains(t, r.Stdout, text, transport)
 		}
 	}
 }
@@ -43,8 +43,8 @@ func TestListedSizes(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "--sizes", "4,96,8K", "-n", "1000", "--budget", "1ns", "-J", path)
-	if r.status != 0 {
-		t.Fatalf("status %d\n%s", r.status, r.stderr)
+	if r.Status != 0 {
+		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
 	}
 	results := readJSON(t, path).Results
 	if len(results) != 3 || results[0].Size != 4 || results[1].Size != 96 || results[2].Size != 8192 ||
@@ -58,10 +58,10 @@ func TestAllCollectives(t *testing.T) {
 	for _, transport := range []string{"tcp", "shm", "inproc"} {
 		r := arbench(t, "-np", "3", "-b", "0", "-e", "8K", "-f", "8", "-n", "2", "-w", "1",
 			"-C", "all", "-d", "all", "-o", "all", "-t", transport, "--subchunk", "1K")
-		if r.status != 0 || !strings.Contains(r.stdout, "# Out of bounds values : 0 OK") {
-			t.Errorf("%s: status %d\n%s%s", transport, r.status, r.stdout, r.stderr)
+		if r.Status != 0 || !strings.Contains(r.Stdout, "# Out of bounds values : 0 OK") {
+			t.Errorf("%s: status %d\n%s%s", transport, r.Status, r.Stdout, r.Stderr)
 		}
-		if n := len(rows(r.stdout)); n < 400 {
+		if n := len(rows(r.Stdout)); n < 400 {
 			t.Errorf("%s: only %d rows", transport, n)
 		}
 	}
@@ -70,8 +70,8 @@ func TestAllCollectives(t *testing.T) {
 func TestOneRank(t *testing.T) {
 	for _, transport := range []string{"tcp", "inproc"} {
 		r := arbench(t, "-np", "1", "-e", "1K", "-C", "all", "-t", transport)
-		if r.status != 0 || !strings.Contains(r.stdout, "# Avg bus bandwidth    : -") || rows(r.stdout)[0][7] != "-" {
-			t.Errorf("status %d\n%s%s", r.status, r.stdout, r.stderr)
+		if r.Status != 0 || !strings.Contains(r.Stdout, "# Avg bus bandwidth    : -") || rows(r.Stdout)[0][7] != "-" {
+			t.Errorf("status %d\n%s%s", r.Status, r.Stdout, r.Stderr)
 		}
 	}
 }
@@ -82,15 +82,15 @@ func TestFiles(t *testing.T) {
 	name := func(n string) string { return filepath.Join(dir, n) }
 	r := arbench(t, "-np", "2", "-e", "4K", "-n", "3", "-J", name("r.json"), "--csv",
 		name("r.csv"), "--plot", name("r.svg"), "--mode", "latency", "--seed", "7", "--percentiles", "p90")
-	if r.status != 0 {
-		t.Fatalf("status %d\n%s", r.status, r.stderr)
+	if r.Status != 0 {
+		t.Fatalf("status %d\n%s", r.Status, r.Stderr)
 	}
 	report := readJSON(t, name("r.json"))
 	if len(report.Results) != 2 || report.Config.Mode != bench.Latency || report.Config.Seed != 7 ||
 		report.Results[0].Transport != "shm" || report.Results[0].Algorithm != "direct" {
 		t.Errorf("unexpected report %+v", report)
 	}
-	if row := rows(r.stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 ||
+	if row := rows(r.Stdout)[0]; len(row) != 14 || report.Results[0].Percentiles["p90"] == 0 ||
 		len(report.Config.Devices) != 2 || report.EndTime.Before(report.StartTime) {
 		t.Errorf("row %v, report %+v", row, report)
 	}
@@ -122,8 +122,8 @@ func TestStandardOutput(t *testing.T) {
 	t.Parallel()
 	r := arbench(t, "-np", "2", "-e", "1K", "-J", "-")
 	var report bench.Report
-	if err := json.Unmarshal([]byte(r.stdout), &report); err != nil || r.status != 0 || len(rows(r.stderr)) != 1 {
-		t.Errorf("status %d, %v\n%s", r.status, err, r.stderr)
+	if err := json.Unmarshal([]byte(r.Stdout), &report); err != nil || r.Status != 0 || len(rows(r.Stderr)) != 1 {
+		t.Errorf("status %d, %v\n%s", r.Status, err, r.Stderr)
 	}
 }
 
@@ -136,12 +136,12 @@ func TestFullDisk(t *testing.T) {
 	defer full.Close()
 	for _, flag := range []string{"-J", "--csv"} {
 		r := arbench(t, "-np", "2", "-e", "1K", flag, "/dev/full")
-		if r.status != cli.Failed || !strings.Contains(r.stderr, "cannot write /dev/full: ") ||
-			strings.Count(r.stderr, "\n") != 1 {
-			t.Errorf("%s: status %d, %s", flag, r.status, r.stderr)
+		if r.Status != cli.Failed || !strings.Contains(r.Stderr, "cannot write /dev/full: ") ||
+			strings.Count(r.Stderr, "\n") != 1 {
+			t.Errorf("%s: status %d, %s", flag, r.Status, r.Stderr)
 		}
 	}
-	cmd := command(t, "-np", "2", "-e", "1K")
+	cmd := binary.Command(t, "-np", "2", "-e", "1K")
 	cmd.Stdout = full
 	if err := cmd.Run(); err == nil || cmd.ProcessState.ExitCode() != cli.Failed {
 		t.Errorf("unwritable stdout: got %v, want exit status 1", err)
@@ -152,11 +152,11 @@ func TestMinBusBW(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "r.json")
 	r := arbench(t, "-np", "2", "-e", "1K", "--min-busbw", "1e9", "-J", path)
-	if r.status != cli.Failed || !strings.Contains(r.stderr, "below --min-busbw 1e+09") ||
+	if r.Status != cli.Failed || !strings.Contains(r.Stderr, "below --min-busbw 1e+09") ||
 		readJSON(t, path).AverageBusBandwidth.Okay {
-		t.Errorf("status %d, %s", r.status, r.stderr)
+		t.Errorf("status %d, %s", r.Status, r.Stderr)
 	}
-	if r := arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9"); r.status != 0 {
-		t.Errorf("status %d, %s", r.status, r.stderr)
+	if r := arbench(t, "-np", "2", "-b", "64K", "-e", "64K", "--min-busbw", "1e-9"); r.Status != 0 {
+		t.Errorf("status %d, %s", r.Status, r.Stderr)
 	}
 }

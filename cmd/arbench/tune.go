@@ -18,6 +18,7 @@ import (
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
@@ -31,9 +32,9 @@ func tuneCommand() *cobra.Command {
 profile for use with --profile or allreduce.Config. This takes a few seconds.
 
 Under a launcher, also measure the links between hosts and racks, and report
-slow hosts and links. These costs are used by arbench hint and to order rings.`,
+slow hosts and links. These costs are used by ringo hint and to order rings.`,
 		func(c *cobra.Command) error {
-			l, err := findLauncher()
+			l, err := selflaunch.Detect()
 			if err != nil {
 				return err
 			}
@@ -46,13 +47,13 @@ slow hosts and links. These costs are used by arbench hint and to order rings.`,
 				path = filepath.Join(dir, "ringo", "profile.json")
 			}
 			var p *calibration.Profile
-			if l.rank == 0 {
+			if l.Rank == 0 {
 				if p, err = tune(network, os.Stderr); err != nil {
 					return err
 				}
 			}
-			if l.found && l.ranks > 1 {
-				if err := tuneCluster(c.Context(), p, os.Stderr); err != nil || l.rank != 0 {
+			if l.Found && l.Ranks > 1 {
+				if err := tuneCluster(c.Context(), p, os.Stderr); err != nil || l.Rank != 0 {
 					return err
 				}
 			}

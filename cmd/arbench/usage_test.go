@@ -22,12 +22,12 @@ func parsed(line string) (*options, error) {
 
 // TestUsageErrors checks that each invalid command line exits with status 2 and a one-line message.
 func TestUsageErrors(t *testing.T) {
-	for args, message := range map[string]string{
+	binary.CheckUsageErrors(t, map[string]string{
 		"-b 10X":                    "suffix K, M or G",
 		"-np 0":                     "want 1 to 1024",
 		"-np many":                  "-np many: want an integer",
 		"-np":                       "-np requires a value: N",
-		"--rdma mlx5_99":            "see arbench devices",
+		"--rdma mlx5_99":            "see ringo devices",
 		"-t pigeon":                 "unknown transport",
 		"-t tpc":                    "did you mean tcp?",
 		"--device cuda:99":          "GPU",
@@ -103,7 +103,10 @@ func TestUsageErrors(t *testing.T) {
 		"plan -C barrier":           "available: allreduce",
 		"plan -C scatter -r 4":      "want a rank from 0 to 3",
 		"plan -C scan -a ring":      "unknown scan algorithm",
-		"explain-choice -C barrier": "available: allreduce",
+		"plan --explain -C barrier": "available: allreduce",
+		"plan --explain -a frob":    "available: auto, binomial",
+		"plan --explain --check":    "--check cannot be combined with --explain",
+		"plan --hosts 4,4":          "--hosts requires --explain",
 		"vs -C frob":                "available: allreduce, reduce, broadcast",
 		"vs -C scan:0":              "want a positive size",
 		"vs -C all --plot x.svg":    "single operation",
@@ -120,17 +123,7 @@ func TestUsageErrors(t *testing.T) {
 		"-C allreduce broadcast":    "-C allreduce,broadcast",
 		"-d flaot":                  "did you mean float?",
 		"compare a.json b.json":     "a.json: no such file",
-	} {
-		t.Run(args, func(t *testing.T) {
-			t.Parallel()
-			r := arbench(t, strings.Fields(args)...)
-			if r.status != cli.Usage || strings.Count(r.stderr, "\n") != 1 ||
-				!strings.Contains(r.stderr, message) || r.stdout != "" {
-				t.Errorf("status %d, want 2 and one line with %q; standard error: %s standard output: %s",
-					r.status, message, r.stderr, r.stdout)
-			}
-		})
-	}
+	})
 }
 
 // TestUndefinedOperators checks that an explicit but undefined combination of type and operator is
@@ -162,14 +155,14 @@ func TestUndefinedOperators(t *testing.T) {
 // spelling suggestion.
 func TestEmptyArgument(t *testing.T) {
 	r := arbench(t, "")
-	if r.status != cli.Usage || !strings.Contains(r.stderr, `unexpected argument ""; `) {
-		t.Errorf("status %d: %s", r.status, r.stderr)
+	if r.Status != cli.Usage || !strings.Contains(r.Stderr, `unexpected argument ""; `) {
+		t.Errorf("status %d: %s", r.Status, r.Stderr)
 	}
 }
 
 // TestHelp checks that each command prints its help to standard output within 80 columns.
 func TestHelp(t *testing.T) {
-	for args, message := range map[string]string{
+	binary.CheckHelp(t, map[string]string{
 		"-h":                   "-np N ",
 		"-help":                "-np N ",
 		"--help":               "Exit status",
@@ -177,52 +170,40 @@ func TestHelp(t *testing.T) {
 		"help":                 "Benchmark options",
 		"plan -h":              "--order LIST",
 		"help plan":            "--order LIST",
-		"help explain-choice":  "--hosts N,N,...",
-		"help devices":         "RDMA",
+		"plan --explain -h":    "--hosts N,N,...",
 		"help tune":            "--network FILE",
-		"help exec":            "--restarts N",
 		"help compare":         "--threshold PERCENT",
 		"help vs":              "PEERS",
 		"help man":             "man -l -",
 		"help nccl-tests":      "-g, --ngpus N",
 		"help completion bash": "source <(arbench completion bash)",
-	} {
-		r := arbench(t, strings.Fields(args)...)
-		if r.status != 0 || !strings.Contains(r.stdout, message) || r.stderr != "" {
-			t.Errorf("%s: status %d; want %q in\n%s%s", args, r.status, message, r.stdout, r.stderr)
-		}
-		for line := range strings.Lines(r.stdout) {
-			if len(line) > cli.Columns+1 && !strings.Contains(args, "completion") { // cobra's text
-				t.Errorf("%s: %d columns: %s", args, len(line)-1, line)
-			}
-		}
-	}
+	})
 }
 
 // TestExplainChoice checks that the output fits in 80 columns.
 func TestExplainChoice(t *testing.T) {
-	r := arbench(t, "explain-choice", "--hosts", "4,4", "-e", "1G")
-	assert.Regexp(t, `(?m)^   64M  hierarchical  .* hierarchical-ordered, `, r.stdout)
-	for line := range strings.Lines(r.stdout) {
+	r := arbench(t, "plan", "--explain", "--hosts", "4,4", "-e", "1G")
+	assert.Regexp(t, `(?m)^   64M  hierarchical  .* hierarchical-ordered, `, r.Stdout)
+	for line := range strings.Lines(r.Stdout) {
 		assert.LessOrEqual(t, utf8.RuneCountInString(line), cli.Columns+1, line)
 	}
 }
 
 // TestExplainChoiceUsesSizeClasses uses a size that fits the eager protocol only before rounding.
 func TestExplainChoiceUsesSizeClasses(t *testing.T) {
-	r := arbench(t, "explain-choice", "--np", "64", "-t", "tcp", "-a", "flat", "-b", "16000", "-e", "16000")
-	assert.Contains(t, r.stderr, "full mesh")
+	r := arbench(t, "plan", "--explain", "--np", "64", "-t", "tcp", "-a", "flat", "-b", "16000", "-e", "16000")
+	assert.Contains(t, r.Stderr, "full mesh")
 }
 
 func TestExplainChoiceWithRails(t *testing.T) {
-	r := arbench(t, "explain-choice", "--hosts", "2,2", "--nics", "2", "--nic-rate", "4", "-b", "1G", "-e", "1G")
-	assert.Regexp(t, `1G  hierarchical .* 1\.07s `, r.stdout)
+	r := arbench(t, "plan", "--explain", "--hosts", "2,2", "--nics", "2", "--nic-rate", "4", "-b", "1G", "-e", "1G")
+	assert.Regexp(t, `1G  hierarchical .* 1\.07s `, r.Stdout)
 }
 
 func TestVersion(t *testing.T) {
-	if r := arbench(t, "--version"); r.status != 0 || !strings.HasPrefix(r.stdout, "arbench ") ||
-		!strings.Contains(r.stdout, "ringo ") {
-		t.Errorf("status %d, %q", r.status, r.stdout)
+	if r := arbench(t, "--version"); r.Status != 0 || !strings.HasPrefix(r.Stdout, "arbench ") ||
+		!strings.Contains(r.Stdout, "ringo ") {
+		t.Errorf("status %d, %q", r.Status, r.Stdout)
 	}
 }
 

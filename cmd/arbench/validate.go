@@ -10,6 +10,8 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -17,7 +19,7 @@ import (
 
 // Upper limits for -np and --conns.
 const (
-	maxRanks = 1024
+	maxRanks = ranks.Max
 	maxConns = 16
 )
 
@@ -48,9 +50,9 @@ func (o *options) validate() error {
 		return fmt.Errorf("--timeout %v: want a positive duration, such as 30s", o.timeout)
 	case o.joinTimeout <= 0:
 		return fmt.Errorf("--join-timeout %v: want a positive duration, such as 30s", o.joinTimeout)
-	case o.gpu && (b.Rewrite || b.Memory == bench.HugePages):
+	case o.gpu.Enabled && (b.Rewrite || b.Memory == bench.HugePages):
 		return fmt.Errorf("--rewrite and --memory huge require host memory and cannot be combined with --device cuda")
-	case !o.gpu && o.gpuPath != allreduce.GPUDirectRDMA:
+	case !o.gpu.Enabled && o.gpuPath != allreduce.GPUDirectRDMA:
 		return fmt.Errorf("--gpu-path %v requires GPU buffers; add --device cuda", o.gpuPath)
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: want a non-negative rank; benchmark each root separately", b.Root)
@@ -119,13 +121,13 @@ func (o *options) validateOutputs() error {
 }
 
 // validateEnvironment checks the options that depend on the launcher or the hardware.
-func (o *options) validateEnvironment(l launcher) error {
-	ranks := o.ranks
-	if l.found {
-		ranks = l.ranks
-		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.builtin {
+func (o *options) validateEnvironment(l selflaunch.Launcher) error {
+	worldSize := o.ranks
+	if l.Found {
+		worldSize = l.Ranks
+		if n := o.compat.gpus * o.compat.threads; n > 1 && !l.Self {
 			return cli.Usagef("-g and -t N are not supported under a launcher, where each process is one rank; "+
-				"launch %d processes instead", n*l.ranks)
+				"launch %d processes instead", n*l.Ranks)
 		}
 		if o.transport == "inproc" {
 			return cli.Usagef("-t inproc runs all ranks in one process and cannot be used under a launcher; use -t tcp")
@@ -133,20 +135,20 @@ func (o *options) validateEnvironment(l launcher) error {
 	}
 	if o.transport == "verbs" || o.rdma != nil { // fail once, before launching the ranks
 		if err := o.verbs(tcp.Config{}).Check(); err != nil {
-			return cli.Usagef("%w; see arbench devices", err)
+			return cli.Usagef("%w; see ringo devices", err)
 		}
 	}
-	if err := o.checkDevice(); err != nil {
+	if err := o.gpu.Check(); err != nil {
 		return err
 	}
-	if o.timeline != "" && ranks == 1 {
+	if o.timeline != "" && worldSize == 1 {
 		return cli.Usagef("--timeline requires at least 2 ranks; use -np 2 or more")
 	}
 	rooted := func(c bench.Collective) bool { return schedule.Collective(c).Rooted() }
-	if o.bench.Root >= ranks && slices.ContainsFunc(o.bench.Collectives, rooted) {
-		return cli.Usagef("-r %d: want a rank from 0 to %d", o.bench.Root, ranks-1)
+	if o.bench.Root >= worldSize && slices.ContainsFunc(o.bench.Collectives, rooted) {
+		return cli.Usagef("-r %d: want a rank from 0 to %d", o.bench.Root, worldSize-1)
 	}
-	if o.minBusBW > 0 && ranks == 1 {
+	if o.minBusBW > 0 && worldSize == 1 {
 		return cli.Usagef("--min-busbw requires at least 2 ranks")
 	}
 	return nil

@@ -2,16 +2,18 @@ package main
 
 import (
 	"fmt"
-	"os"
+	"slices"
 	"strings"
+
+	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
-	"github.com/ringo-ccl/ringo/internal/plan/calibration"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/verbs"
 )
 
 // Values of the enumerated flags.
@@ -29,7 +31,6 @@ var (
 	orders      = cli.Choice{Noun: "reduction order", Available: []string{"algorithm", "rank"}}
 	percentiles = cli.Choice{Noun: "percentile", Available: namesOf(bench.DefaultPercentiles())}
 	bits        = cli.Choice{Noun: "value", Available: []string{"0", "1"}}
-	devices     = cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
 	gpuPaths    = cli.Choice{Noun: "GPU path", Available: []string{"direct", "staged", "hosted"}}
 )
 
@@ -76,11 +77,21 @@ func parseReductionOrder(text string) (allreduce.ReductionOrder, error) {
 	return allreduce.AlgorithmOrder, err
 }
 
-// loadProfile reads a profile written by "arbench tune".
-func loadProfile(file string) (*calibration.Profile, error) {
-	text, err := os.ReadFile(file)
+func parseGPUPath(name string) (allreduce.GPUPath, error) {
+	all := []allreduce.GPUPath{allreduce.GPUDirectRDMA, allreduce.HostStaging, allreduce.HostReduction}
+	name, err := gpuPaths.Find(name)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	return calibration.Parse(text)
+	return all[slices.Index(gpuPaths.Available, name)], nil
+}
+
+// completeRDMA completes the names of the local RDMA ports.
+func completeRDMA(*cobra.Command, []string, string) (names []string, _ cobra.ShellCompDirective) {
+	if topology, err := verbs.Discover(verbs.Config{}); err == nil {
+		for _, p := range topology.Ports {
+			names = append(names, p.String())
+		}
+	}
+	return names, cobra.ShellCompDirectiveNoFileComp
 }

@@ -21,6 +21,8 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -78,7 +80,7 @@ CUDA-aware Open MPI and Baidu's ring. Other flags override the preset.`, nil)
 	}
 	c.RunE = func(c *cobra.Command, _ []string) error {
 		if config := os.Getenv(versus.RankVariable); config != "" {
-			return runVersusRank(context.Background(), config)
+			return runVersusRanks(config)
 		}
 		if err := v.applyPreset(c.Flags()); err != nil {
 			return err
@@ -277,12 +279,30 @@ func (c *versusOptions) run(out io.Writer) error {
 	return errors.Join(cmp.Or(err, r.Err()), r.WriteMarkdown(out), files.Finish())
 }
 
-// runVersusRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
-func runVersusRank(ctx context.Context, encoded string) (err error) {
+// runVersusRanks runs Ringo's side of a comparison: either one rank, or the parent of local ranks.
+// encoded is the value of versus.RankVariable, which those ranks inherit.
+func runVersusRanks(encoded string) error {
 	var c versus.RankConfig
 	if err := json.Unmarshal([]byte(encoded), &c); err != nil {
 		return fmt.Errorf("%s: %w", versus.RankVariable, err)
 	}
+	ctx := context.Background()
+
+	if c.LocalRanks > 0 && !selflaunch.IsChild() {
+		job := selflaunch.Job{Program: "arbench", Args: []string{"vs"}, Ranks: c.LocalRanks}
+		return cli.Status(job.Run(ctx))
+	}
+
+	launcher, err := selflaunch.Detect()
+	if err != nil {
+		return err
+	}
+	status := launcher.RunRank("arbench", func() error { return runVersusRank(ctx, c) })
+	return cli.Status(status)
+}
+
+// runVersusRank runs one of Ringo's ranks. Apart from forcing TCP, it uses the default settings.
+func runVersusRank(ctx context.Context, c versus.RankConfig) (err error) {
 	var config allreduce.Config
 	if c.Transport == "tcp" {
 		config.Drivers = []transport.Driver{tcp.New(tcp.Config{Listen: "127.0.0.1"})}
@@ -290,7 +310,8 @@ func runVersusRank(ctx context.Context, encoded string) (err error) {
 	var device reduce.Device
 	memory := workload.HostMemory
 	if c.GPU {
-		gpu, err := (&options{gpuNumber: anyDevice}).openDevice(0) // the launcher provides the local rank
+		selection := gpuflag.Selection{Enabled: true, Index: gpuflag.ByLocalRank}
+		gpu, err := selection.Open(0) // the launcher provides the local rank
 		if err != nil {
 			return err
 		}

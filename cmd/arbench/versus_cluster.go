@@ -12,6 +12,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/cuda"
 )
 
@@ -26,14 +27,13 @@ var (
 
 // declareCluster registers the flags for comparisons on GPUs and on several hosts.
 func (c *versusOptions) declareCluster(f *cli.Flags) {
-	kinds := cli.Choice{Noun: "device", Available: []string{"cpu", "cuda"}}
 	presets := cli.Choice{Noun: "preset", Available: []string{"reference"}}
 	f.Add("", "device", "DEVICE", "cpu", "buffer location for all libraries: cpu, or cuda for one GPU per rank",
 		func(text string) error {
-			kind, err := kinds.Find(text)
+			kind, err := gpuflag.Kinds.Find(text)
 			c.suite.GPU = kind == "cuda"
 			return err
-		}, kinds.Complete)
+		}, gpuflag.Kinds.Complete)
 	f.Add("", "hosts", "LIST", "", "hosts to divide the ranks among, starting with this one; -np defaults to one rank each",
 		cli.Into(&c.suite.Hosts, cli.Strings), cli.NoCompletion)
 	f.Add("", "preset", "NAME", "", "predefined experiment: reference", cli.Into(&c.preset, presets.Find), presets.Complete)

@@ -16,18 +16,18 @@ func TestVersus(t *testing.T) {
 	name := func(n string) string { return filepath.Join(dir, n) }
 	for file, script := range map[string]string{
 		"mpi.fake": "echo MPICH Version: 9",
-		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"Transport": "tcp", "Options": {"Iterations": 3}}' ` +
-			"exec " + binary + " exec -np $2 " + binary + " vs",
+		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"LocalRanks": '$2', "Transport": "tcp", "Options": {"Iterations": 3}}' ` +
+			"exec " + string(binary) + " vs",
 	} {
 		require.NoError(t, os.WriteFile(name(file), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
 	r := arbench(t, "vs", "gloo,mpich", "--peers", dir, "-np", "2,3", "-t", "tcp", "-C", "allgather,allgather:1K",
 		"--sizes", "8", "--quick", "--rounds", "2", "-n", "3", "-w", "1",
 		"-J", name("r.json"), "--csv", name("r.csv"), "--plot", name("r.svg"))
-	require.Zero(t, r.status, "%s%s", r.stdout, r.stderr)
+	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
 	for _, want := range []string{"- mpich/fake: Ringo ", "README.md): gloo", "| allgather | 8 / 1K |",
 		"| tcp, 2 ranks, unregistered | 2 of 2 |", "| tcp, 3 ranks, unregistered | 1 of 1 |"} {
-		assert.Contains(t, r.stdout, want)
+		assert.Contains(t, r.Stdout, want)
 	}
 	for file, want := range map[string]string{"r.json": `"peer": "mpich/fake ucx128k+huge"`,
 		"r.csv": "2,tcp,3,ringo,unregistered,allgather,1024,3,", "r.svg": "2 ranks"} {
@@ -49,7 +49,7 @@ func TestVersusRefusesUnfairComparisons(t *testing.T) {
 		"gloo --hosts 127.0.0.1,b":       "gloo has no benchmark",
 	} {
 		r := arbench(t, strings.Fields("vs "+args)...)
-		assert.Equal(t, 2, r.status, args)
-		assert.Contains(t, r.stderr, want)
+		assert.Equal(t, 2, r.Status, args)
+		assert.Contains(t, r.Stderr, want)
 	}
 }

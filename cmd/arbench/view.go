@@ -17,6 +17,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
+	"github.com/ringo-ccl/ringo/cmd/internal/viewer"
 	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/observe/view"
@@ -30,7 +32,7 @@ output of arbench or arbench vs. Without PATH, --export records a ring AllReduce
 of 4 MiB on four ranks. See docs/VIEWER.md.`
 
 func viewCommand() *cobra.Command {
-	var o cli.ViewerOptions
+	var o viewer.Options
 	c := &cobra.Command{
 		Use: "view [PATH...] [flags]", Short: "run and inspect collectives in a web browser", Long: viewHelp,
 		Example: "arbench view\narbench view /scratch/trace result.json --export run.html",
@@ -77,7 +79,7 @@ func openAll(v *view.Viewer, paths []string) error {
 
 // runTraced implements view.Runner.Run. It benchmarks a range of sizes up to the requested one.
 func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progress)) ([]byte, []*observe.Record, error) {
-	if l, err := findLauncher(); err != nil || l.found {
+	if l, err := selflaunch.Detect(); err != nil || l.Found {
 		return nil, nil, errors.Join(err, errors.New("cannot start ranks under a launcher; run arbench view outside it"))
 	}
 	self, err := os.Executable()
@@ -102,7 +104,7 @@ func runTraced(ctx context.Context, r view.RunRequest, progress func(view.Progre
 	}
 	cmd.Env = append(os.Environ(), "RINGO_TRACE_DIR="+dir, "RINGO_DUMP_DIR=none")
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // lets it stop its ranks
-	cmd.WaitDelay = summaryGrace
+	cmd.WaitDelay = selflaunch.EndlessGrace
 	if err := followTable(cmd, len(sizes), progress); err != nil {
 		return nil, nil, err
 	}

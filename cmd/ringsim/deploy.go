@@ -88,8 +88,8 @@ func (o *deployOptions) prepareDeployment(spec string) (*simulation, error) {
 
 func (o *deployOptions) newLauncher(c *sim.Cluster) (deploy.Launcher, error) {
 	if o.launcher == "local" {
-		arbench, err := findProgram("arbench", "build")
-		return deploy.Local(arbench), err
+		ringo, err := findProgram("ringo", "build")
+		return deploy.Local(ringo), err
 	}
 	list := os.Getenv("SLURM_JOB_NODELIST")
 	if list == "" {

@@ -12,7 +12,7 @@ func TestDeployUsage(t *testing.T) {
 		"":                             "--cluster and --trace are required",
 		"--cluster 1x4":                "jobs.csv: line 2: the job has no command",
 		"--cluster 1x4 --restart 1s":   "unknown flag --restart",
-		"--cluster 1x4 --command true": "arbench not found",
+		"--cluster 1x4 --command true": "ringo not found",
 		"--cluster 1x4 --command true --launcher slurm": "run ringsim under salloc or sbatch",
 	} {
 		status, _, stderr, _ := ringsim(t, strings.Fields("deploy --trace jobs.csv "+args)...)

@@ -2,7 +2,6 @@
 package main
 
 import (
-	"io"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -39,9 +38,7 @@ func run(args []string) int {
 		Args:          cli.NoArguments,
 		SilenceErrors: true,
 		SilenceUsage:  true,
-		RunE: func(c *cobra.Command, _ []string) error {
-			return cli.WriteErr(io.WriteString(c.OutOrStdout(), cli.HelpText(c)))
-		},
+		RunE:          cli.PrintHelp,
 	}
 	root.AddCommand(runCommand(), compareCommand(), viewCommand(), deployCommand(), policiesCommand(), reproduceCommand())
 	cli.Configure(root, args)

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/viewer"
 	"github.com/ringo-ccl/ringo/observe/view"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/report"
@@ -15,7 +16,7 @@ import (
 // viewOptions holds the flags of "ringsim view".
 type viewOptions struct {
 	scenario
-	cli.ViewerOptions
+	viewer.Options
 	policies, hints []string
 }
 

@@ -73,7 +73,7 @@ type worker struct {
 	exited     bool
 }
 
-// A supervisor runs worker processes and a store, as arbench exec does. It checks that all workers that
+// A supervisor runs worker processes and a store, as ringo run does. It checks that all workers that
 // report a step have the same weights.
 type supervisor struct {
 	t       *testing.T

@@ -1,6 +1,6 @@
 # An indexed Job in which rank 0 serves the rendezvous store. It runs as is. To request nearby nodes:
 #
-#   arbench hint --job deploy/job.json --manifest deploy/kubernetes/job.yaml --submit
+#   ringo hint --job deploy/job.json --manifest deploy/kubernetes/job.yaml --submit
 apiVersion: v1
 kind: Service
 metadata: {name: arbench}
@@ -24,7 +24,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: rank
-          image: registry.example/arbench
+          image: registry.example/arbench # built from deploy/Dockerfile with PROGRAM=cmd/arbench
           command: ["/program","-b","1M","-e","256M"]
           resources: {limits: {"nvidia.com/gpu":"1"}}
           env:

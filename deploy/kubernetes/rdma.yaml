@@ -27,7 +27,7 @@ spec:
       restartPolicy: Never
       containers:
         - name: ranks
-          image: registry.example/arbench-rdma # built from deploy/Dockerfile.rdma
+          image: registry.example/arbench-rdma # built from deploy/Dockerfile.rdma with PROGRAM=cmd/arbench
           command:
             - bash
             - -ec

@@ -13,7 +13,7 @@ spec:
     spec:
       containers:
         - name: store
-          image: registry.example/arbench # built from deploy/Dockerfile
+          image: registry.example/ringo # built from deploy/Dockerfile
           args: [store, --listen, ":29000"]
           env:
             - name: RINGO_TOKEN

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a program with a standalone store and restarts each failed rank up to three times. The store
-# runs on the batch host, and arbench must be in PATH there. STORE_LISTEN sets its [HOST]:PORT.
+# runs on the batch host, and ringo must be in PATH there. STORE_LISTEN sets its [HOST]:PORT.
 #
 #   sbatch -N 4 --ntasks-per-node 4 deploy/slurm/train.sh ./train
 #
@@ -9,7 +9,7 @@ set -euo pipefail
 RINGO_TOKEN=$(head -c 32 /dev/urandom | base64)
 export RINGO_TOKEN
 
-exec 3< <(exec arbench store --listen "${STORE_LISTEN:-:0}")
+exec 3< <(exec ringo store --listen "${STORE_LISTEN:-:0}")
 store=$!
 trap 'kill $store' EXIT
 read -r setting <&3 # RINGO_STORE=ringo://HOST:PORT

@@ -2,7 +2,7 @@
 // al., 2019). Rank 0 owns a and sends activations forward. Rank 1 owns b and sends their gradients back.
 // A batch is divided into micro-batches so that both ranks can work at the same time.
 //
-//	go build ./examples/pipelined && arbench exec -np 2 ./pipelined
+//	go build ./examples/pipelined && ringo run -np 2 ./pipelined
 package main
 
 import (
@@ -42,7 +42,7 @@ func main() {
 
 func train(ctx context.Context, g *allreduce.Group) (float64, error) {
 	if g.Size() != 2 {
-		return 0, fmt.Errorf("the job has %d ranks, want 2; run it with arbench exec -np 2", g.Size())
+		return 0, fmt.Errorf("the job has %d ranks, want 2; run it with ringo run -np 2", g.Size())
 	}
 	stage, weight := firstStage, 1.0
 	if g.Rank() == 1 {

@@ -1,7 +1,7 @@
 // Command quickstart sums a vector across all ranks. It is the program in the README.
 //
 //	make build && go build -o bin ./examples/quickstart
-//	bin/arbench exec -np 4 bin/quickstart
+//	bin/ringo run -np 4 bin/quickstart
 package main
 
 import (

@@ -46,7 +46,7 @@ func TestREADMEOutput(t *testing.T) {
 				fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(lines)))
 			out, err := cmd.Output()
 			assert.NoError(t, err, "rank %d: %s", rank, &stderr)
-			lines[rank] = fmt.Sprintf("[rank %d] %s", rank, out) // arbench exec adds this prefix
+			lines[rank] = fmt.Sprintf("[rank %d] %s", rank, out) // ringo run adds this prefix
 		})
 	}
 	ranks.Wait()

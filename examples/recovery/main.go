@@ -2,7 +2,7 @@
 // descent and recovers when a rank fails. Run it and kill one of the ranks:
 //
 //	go build ./examples/recovery
-//	arbench exec -np 4 --restarts 1 -- ./recovery -pause 10ms
+//	ringo run -np 4 --restarts 1 -- ./recovery -pause 10ms
 //
 // The launcher restarts the rank, which rejoins the group. To continue with fewer ranks instead,
 // replace "--restarts 1" with "--keep-going".

@@ -2,7 +2,7 @@
 // al., 2020). Each rank keeps the momentum of only its block of the weights: ReduceScatter gives it the
 // gradient of that block, and AllGather distributes the updated blocks.
 //
-//	go build ./examples/sharded && arbench exec -np 4 ./sharded
+//	go build ./examples/sharded && ringo run -np 4 ./sharded
 package main
 
 import (

@@ -52,10 +52,13 @@ export GOPROXY GOMODCACHE=$work/mod GOBIN=$work/bin
 echo "== install"
 mkdir "$work/user"
 cd "$work/user"
-try go install $module/cmd/arbench@$version
+try go install $module/cmd/ringo@$version $module/cmd/arbench@$version
+"$work/bin/ringo" --version | tee "$work/output"
+grep -q "^ringo $version, library ${version#v}," "$work/output" || fail "ringo --version does not report $version"
 "$work/bin/arbench" --version | tee "$work/output"
 grep -q "^arbench $version, ringo ${version#v}," "$work/output" || fail "arbench --version does not report $version"
 try "$work/bin/arbench" -np 2 -b 4 -e 4
+try "$work/bin/ringo" run -np 2 "$work/bin/arbench" -b 4 -e 4
 
 echo "== go get"
 try go mod init example.com/user

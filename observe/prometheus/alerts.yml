@@ -7,7 +7,7 @@ groups:
         expr: max by (job, group) (ringo_blocked_seconds) > 120
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has been blocked for {{ $value | humanizeDuration }}; run arbench status"
+          summary: "{{ $labels.job }} has been blocked for {{ $value | humanizeDuration }}; run ringo status"
 
       # The others wait for a straggler, so it spends the least time in collectives. Subgroups are
       # excluded because they share their labels.
@@ -29,7 +29,7 @@ groups:
         expr: sum by (job, group) (increase(ringo_group_aborts_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A group of {{ $labels.job }} was aborted; run arbench status on its dumps"
+          summary: "A group of {{ $labels.job }} was aborted; run ringo status on its dumps"
 
       - alert: RingoRanksLost
         expr: >

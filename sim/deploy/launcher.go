@@ -19,11 +19,11 @@ import (
 // terminate them on SIGTERM, and fail if any of them fails.
 type Launcher func(script string, gpus []sim.GPU, dir string) *exec.Cmd
 
-// Local runs all ranks on this machine with "arbench exec". arbench is the path of that executable.
+// Local runs all ranks on this machine with "ringo run". ringo is the path of that executable.
 // GPU i of the cluster is the machine's visible device i.
-func Local(arbench string) Launcher {
+func Local(ringo string) Launcher {
 	return func(script string, gpus []sim.GPU, _ string) *exec.Cmd {
-		cmd := exec.Command(arbench, "exec", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", selectDevices(gpus)+"\n"+script)
+		cmd := exec.Command(ringo, "run", "-np", strconv.Itoa(len(gpus)), "/bin/sh", "-c", selectDevices(gpus)+"\n"+script)
 		cmd.Env = append(os.Environ(), "RINGO_JOB=", "RINGO_STORE=") // jobs must not share these
 		return cmd
 	}

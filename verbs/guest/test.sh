@@ -7,10 +7,10 @@ mkdir -p out bin
 CGO_ENABLED=1 go test -c -o out/verbs.test ./verbs
 CGO_ENABLED=1 go test -c -o out/allreduce.test ./allreduce
 for shim in dmabuf record; do gcc -O2 -Wall -Werror -shared -fPIC -o out/$shim.so verbs/guest/$shim.c -ldl; done
-(cd cmd/arbench && CGO_ENABLED=1 go build -buildvcs=false -o ../../bin/arbench .)
+(cd cmd && CGO_ENABLED=1 go build -buildvcs=false -o ../bin/ ./arbench ./ringo)
 
 echo "== one guest with two devices"
-verbs/guest/run.sh --limit 1200 out/verbs.test out/allreduce.test out/dmabuf.so out/record.so bin/arbench -- '
+verbs/guest/run.sh --limit 1200 out/verbs.test out/allreduce.test out/dmabuf.so out/record.so bin/arbench bin/ringo -- '
 set -e
 measure() { # arbench verifies every element
   echo "-- arbench $*"
@@ -27,7 +27,7 @@ expect_failure() { # PID PATTERN: arbench must fail, print PATTERN and leave no 
   grep -q "$2" /tmp/out
   [ -z "$(pidof arbench)" ]
 }
-arbench devices
+ringo devices
 RINGO_TEST_REQUIRE=rdma,dmabuf,guest LD_PRELOAD=/bin/dmabuf.so verbs.test -test.v -test.timeout 5m
 RINGO_TEST_REQUIRE=rdma allreduce.test -test.v -test.short -test.parallel 1 -test.timeout 5m \
   -test.run "^Test(CloseAfterCollective|AllToAllVCountMismatch|DefaultDriversBetweenHosts|P2PIsIndependent)/verbs"
@@ -81,7 +81,7 @@ arbench -t verbs -np 2 -b 1M -e 1M -n 100000 -w 0 -c 0 >/tmp/out 2>&1 & p=$!
 wait_running
 ip link set dummy0 down
 expect_failure $p "rxe0:1"
-arbench devices >/tmp/out
+ringo devices >/tmp/out
 grep "rxe0:1 .*dummy0 .*port state is" /tmp/out
 grep "link_downed" /tmp/out
 [ -z "$(rdma resource show mr)" ]'
@@ -90,9 +90,9 @@ grep "link_downed" /tmp/out
 two_guests() {
   local job="echo; export RINGO_WORLD_SIZE=2 RINGO_STORE=tcp://10.9.0.1:7777 RINGO_TOKEN=secret-token-for-tests; $1" first status=0
   export RINGO_GUEST_PORT=${RINGO_GUEST_PORT:-7471}
-  verbs/guest/run.sh --limit 600 --host 1 bin/arbench verbs/guest/rails.sh -- "export RINGO_RANK=0; $job" &
+  verbs/guest/run.sh --limit 600 --host 1 bin/arbench bin/ringo verbs/guest/rails.sh -- "export RINGO_RANK=0; $job" &
   first=$!
-  verbs/guest/run.sh --limit 600 --host 2 bin/arbench verbs/guest/rails.sh -- "export RINGO_RANK=1; $job" >out/guest2.log || status=$?
+  verbs/guest/run.sh --limit 600 --host 2 bin/arbench bin/ringo verbs/guest/rails.sh -- "export RINGO_RANK=1; $job" >out/guest2.log || status=$?
   wait $first && [ $status = 0 ] || { cat out/guest2.log; exit 1; }
 }
 
@@ -107,7 +107,7 @@ two_guests '/bin/tc qdisc add dev eth0 root netem loss 2%
     arbench -t $run -b 64K -e 64K -w 1 >/tmp/out 2>&1 || { cat /tmp/out; exit 1; }
     [ $RINGO_RANK = 1 ] || grep "on guest[12] \(rxe0:1 (eth0)\|TCP\)" /tmp/out || { cat /tmp/out; exit 1; }
   done
-  arbench devices | grep "rxe0:1 .*retransmissions"'
+  ringo devices | grep "rxe0:1 .*retransmissions"'
 
 echo "== two guests with disconnected RDMA networks: fallback to TCP"
 two_guests 'rdma link delete rxe0; rdma link delete rxe1

@@ -33,7 +33,7 @@ const (
 	maxJobs = 20
 )
 
-// inspect returns the reply to "arbench status".
+// inspect returns the reply to "ringo status".
 func (r *Recorder) inspect(ctx context.Context) []byte {
 	record := r.Record(max(inspectionEntries/r.group.Size, minEntries))
 	if w := record.Wait; w != nil && w.Peer != r.group.Rank && record.Blocked() > pingTimeout {
@@ -95,7 +95,7 @@ func (r *Recorder) dump() {
 	case err != nil:
 		r.cfg.Logger.Info("cannot dump the flight recorder; set RINGO_DUMP_DIR to a writable directory", "cause", err)
 	default:
-		r.cfg.Logger.Info("dumped the flight recorder; to read it, run: arbench status " + dir)
+		r.cfg.Logger.Info("dumped the flight recorder; to read it, run: ringo status " + dir)
 	}
 	if dir == DefaultDumpDir(g.Job) {
 		removeOldJobs(filepath.Dir(dir))

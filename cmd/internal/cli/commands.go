@@ -90,6 +90,11 @@ func Configure(root *cobra.Command, args []string) {
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err, args) })
 }
 
+// PrintHelp is the RunE of a root command that does nothing without a subcommand.
+func PrintHelp(c *cobra.Command, _ []string) error {
+	return WriteErr(io.WriteString(c.OutOrStdout(), HelpText(c)))
+}
+
 // helpCommand returns the "help" subcommand.
 func helpCommand() *cobra.Command {
 	return &cobra.Command{

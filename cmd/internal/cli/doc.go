@@ -1,3 +1,3 @@
-// Package cli provides the command-line support shared by arbench and ringsim: grouped flags and
-// help, value parsers, typo suggestions, progress bars, output files and exit statuses.
+// Package cli provides the command-line support shared by ringo, arbench and ringsim: grouped flags,
+// help and man pages, value parsers, typo suggestions, progress bars, output files and exit statuses.
 package cli

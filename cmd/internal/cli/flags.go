@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -78,6 +79,27 @@ func GroupsOf(c *cobra.Command) (groups []FlagGroup) {
 		groups[len(groups)-1].Flags.AddFlag(f)
 	})
 	return groups
+}
+
+// FirstSet returns the first flag of c's named group that is on the command line, with its dashes, or
+// "" if there is none.
+func FirstSet(c *cobra.Command, group string) string {
+	first := ""
+	c.Flags().VisitAll(func(f *pflag.Flag) {
+		inGroup := slices.Contains(f.Annotations[groupKey], group)
+		if first == "" && inGroup && f.Changed {
+			first = flagName(f)
+		}
+	})
+	return first
+}
+
+// AcceptUnderscores lets the flags of root and its subcommands be spelled with underscores, as in
+// nccl-tests' --warmup_iters. Call it before declaring the flags of root.
+func AcceptUnderscores(root *cobra.Command) {
+	root.SetGlobalNormalizationFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+		return pflag.NormalizedName(strings.ReplaceAll(name, "_", "-"))
+	})
 }
 
 // NormalizeDashes returns a copy of args in which single-dash long flags, such as mpirun's -np,

@@ -71,3 +71,21 @@ func (o *OutputFiles) Close() {
 		}
 	}
 }
+
+// CheckWritable returns a UsageError if an output file cannot be written. It is for a process that
+// leaves the writing to a child, and so it opens no device or pipe, whose reader would see its end.
+func CheckWritable(path string) error {
+	if path == "" || path == "-" {
+		return nil
+	}
+	info, err := os.Stat(path)
+	isStream := err == nil && !info.IsDir() && !info.Mode().IsRegular()
+	if isStream {
+		return nil
+	}
+
+	if _, err := bench.CreateOutFile(path); err != nil {
+		return Usagef("%w", err)
+	}
+	return nil
+}

@@ -24,5 +24,9 @@ func GoVersion() string {
 
 // VersionLine returns the output of --version.
 func VersionLine(program string) string {
-	return fmt.Sprintf("%s, ringo %s, %s", ProgramName(program), allreduce.Version, GoVersion())
+	library := "ringo"
+	if program == library { // "ringo v1.2.3, ringo 1.2.3" would not say which is which
+		library = "library"
+	}
+	return fmt.Sprintf("%s, %s %s, %s", ProgramName(program), library, allreduce.Version, GoVersion())
 }

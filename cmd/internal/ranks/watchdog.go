@@ -20,7 +20,7 @@ type Watchdog struct {
 }
 
 // watchdogVariable is set in the environment of the watchdog process.
-const watchdogVariable = "ARBENCH_GUARD"
+const watchdogVariable = "_RINGO_WATCHDOG"
 
 // StartWatchdog re-executes the current program, whose main function must call RunWatchdog.
 func StartWatchdog() (*Watchdog, error) {

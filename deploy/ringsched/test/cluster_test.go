@@ -40,7 +40,7 @@ const (
 var seed = flag.Uint64("seed", uint64(time.Now().UnixNano()), "seed for randomized tests")
 
 // programs holds the paths of the binaries that the tests run.
-var programs struct{ dir, arbench, ringsched, kubectl string }
+var programs struct{ dir, ringo, ringsched, kubectl string }
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -65,7 +65,7 @@ func buildPrograms() (err error) {
 	if err = os.Setenv("CGO_ENABLED", "0"); err != nil { // reuse the cached Kubernetes build
 		return err
 	}
-	if programs.arbench, err = testenv.Build(programs.dir, "../../../cmd/arbench"); err != nil {
+	if programs.ringo, err = testenv.Build(programs.dir, "../../../cmd/ringo"); err != nil {
 		return err
 	}
 	if programs.ringsched, err = testenv.Build(programs.dir, ".."); err != nil {
@@ -218,18 +218,18 @@ func job(t testing.TB, name string, ranks int, edit func(*placement.Job)) string
 	return file
 }
 
-// hint runs arbench hint with the cluster's node list as the topology.
+// hint runs ringo hint with the cluster's node list as the topology.
 func (c *cluster) hint(job string, args ...string) (stdout, stderr string, err error) {
 	list, err := c.kubectl(c.t.Context(), "get", "nodes", "-o", "json")
 	require.NoError(c.t, err, list)
 	return c.hintFor(list, job, args...)
 }
 
-// hintFor runs arbench hint with the given topology.
+// hintFor runs ringo hint with the given topology.
 func (c *cluster) hintFor(topology, job string, args ...string) (stdout, stderr string, err error) {
 	kubectl := programs.kubectl + " --kubeconfig " + c.Kubeconfig
 	args = append([]string{"hint", "--job", job, "--topology", "-", "--kubectl", kubectl}, args...)
-	cmd := exec.CommandContext(c.t.Context(), programs.arbench, args...)
+	cmd := exec.CommandContext(c.t.Context(), programs.ringo, args...)
 	var out, errs strings.Builder
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(topology), &out, &errs
 	err = cmd.Run()

@@ -1,5 +1,5 @@
 // Package diagnose explains why a job is slow, stuck or failed, given the flight records of its ranks.
-// It implements "arbench status".
+// It implements "ringo status".
 package diagnose
 
 import (
@@ -148,7 +148,7 @@ func liveGroup(l *membership.Lineage) (*Group, error) {
 		case l.Replies[rank] != nil:
 			records, err := observe.Read(bytes.NewReader(l.Replies[rank]))
 			if err != nil || len(records) != 1 || records[0].Group.Rank != rank || records[0].Group.Size != len(g.Ranks) {
-				return nil, errors.Join(fmt.Errorf("malformed reply from rank %d; use the arbench of the job's release", rank), err)
+				return nil, errors.Join(fmt.Errorf("malformed reply from rank %d; use the ringo command of the job's release", rank), err)
 			}
 			g.add(records[0])
 		case l.Replaced:

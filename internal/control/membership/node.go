@@ -19,7 +19,7 @@ import (
 
 // ErrStoreLost indicates that the membership cannot change because the store is gone.
 var ErrStoreLost = errors.New("membership changes need the rendezvous store; to survive the loss of any rank, " +
-	"run a standalone store (arbench store, RINGO_STORE=ringo://HOST:PORT) or etcd (RINGO_STORE=etcd://HOST:PORT)")
+	"run a standalone store (ringo store, RINGO_STORE=ringo://HOST:PORT) or etcd (RINGO_STORE=etcd://HOST:PORT)")
 
 var errLeft = errors.New("this rank has left the group")
 

@@ -24,8 +24,8 @@ func Peers() []string {
 	return []string{"openmpi", "mpich", "intelmpi", "othermpi", "gloo", "baidu", "nccl", "cuda-openmpi"}
 }
 
-// RankVariable is the environment variable that makes "arbench vs" run as one of Ringo's ranks. It
-// holds a [RankConfig] as JSON.
+// RankVariable is the environment variable that makes "arbench vs" run Ringo's ranks. It holds
+// a [RankConfig] as JSON.
 const RankVariable = "ARBENCH_VS_RANK"
 
 // RankConfig configures one of Ringo's ranks.
@@ -34,6 +34,10 @@ type RankConfig struct {
 	Transport string
 	Memory    bench.MemoryKind
 	GPU       bool
+
+	// LocalRanks is the number of ranks that "arbench vs" launches on this host, or 0 if another
+	// launcher starts them.
+	LocalRanks int
 }
 
 // maxMachineRanks is the limit of bench/peers/machine.c.
@@ -156,9 +160,14 @@ func (s *Suite) Commands(j Job) (list []Command) {
 }
 
 func (s *Suite) ringoCommand(memory string, j Job) Command {
-	config, _ := json.Marshal(RankConfig{s.Options, j.Transport, bench.MemoryKind(memory), s.GPU}) // cannot fail
+	rank := RankConfig{Options: s.Options, Transport: j.Transport, Memory: bench.MemoryKind(memory), GPU: s.GPU}
+	if len(s.Hosts) == 0 {
+		rank.LocalRanks = j.Ranks
+	}
+	config, _ := json.Marshal(rank) // cannot fail
+
 	c := Command{job: j, library: ringo, config: memory, cases: s.cases(setting{}, j), connections: j.Ranks,
-		args: []string{s.Arbench, "exec", "-np", strconv.Itoa(j.Ranks), "--", s.Arbench, "vs"},
+		args: []string{s.Arbench, "vs"},
 		env:  []string{RankVariable + "=" + string(config)}}
 	if len(s.Hosts) > 0 {
 		// launch provides the store and its credentials. The peers do not encrypt their payloads either.

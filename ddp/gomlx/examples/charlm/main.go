@@ -1,7 +1,7 @@
 // Command charlm trains a character-level language model on Newton's Opticks, which ships with Go.
 // Run it with "make train", or on any number of ranks:
 //
-//	arbench exec -np 2 --restarts 1 -- bin/charlm -kill
+//	ringo run -np 2 --restarts 1 -- bin/charlm -kill
 package main
 
 import (

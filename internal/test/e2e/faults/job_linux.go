@@ -137,7 +137,7 @@ func command(name string, args ...string) *exec.Cmd {
 func (j *job) startStore(kind string) (err error) {
 	address := j.storeHost.Addresses[0]
 	j.storeURL = "ringo://" + address + ":29000"
-	if j.server, err = j.storeHost.Launch("store", command("arbench", "store")); err != nil || kind != etcd {
+	if j.server, err = j.storeHost.Launch("store", command("ringo", "store")); err != nil || kind != etcd {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(j.ctx, hangTimeout)

@@ -79,10 +79,10 @@ func killWithoutWitness(j *job) (times []time.Duration) {
 	return times
 }
 
-// killUnderExec kills each rank of "arbench exec" three times.
+// killUnderExec kills each rank of "ringo run" three times.
 func killUnderExec(j *job) (times []time.Duration) {
 	const kills = 3 * latencyRanks
-	supervisor, err := j.hosts[0].Launch("exec", command("arbench", "exec", "--label=false",
+	supervisor, err := j.hosts[0].Launch("exec", command("ringo", "run", "--label=false",
 		"-np", fmt.Sprint(latencyRanks), "--restarts", fmt.Sprint(kills), program("faultworker")))
 	if !j.check(err) {
 		return nil

@@ -3,7 +3,7 @@
 // the loss of a healthy rank. It then measures the recovery time. The seed determines the faults, but
 // not how the processes are scheduled.
 //
-// It needs arbench and faultworker in its own directory; run it with "make test-faults".
+// It needs ringo and faultworker in its own directory; run it with "make test-faults".
 package main
 
 import (

@@ -15,15 +15,15 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testhosts"
 )
 
-// TestDoctor runs arbench doctor on three hosts while their network gets worse.
+// TestDoctor runs ringo doctor on three hosts while their network gets worse.
 func TestDoctor(t *testing.T) {
 	n := network(t, 3)
-	arbench, err := testenv.Build(t.TempDir(), "../../../../cmd/arbench")
+	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
 	require.NoError(t, err)
 	doctor := func(worldSize int, timeout string, wantStatus int) string {
 		var ranks []*testhosts.Process
 		for rank, h := range n.Hosts {
-			cmd := exec.Command(arbench, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout, "-J", os.DevNull)
+			cmd := exec.Command(ringo, "doctor", "--device", "cpu", "-e", "64K", "-T", timeout, "-J", os.DevNull)
 			cmd.Env = []string{fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", worldSize),
 				"RINGO_STORE=tcp://10.99.0.1:29000", "RINGO_JOB=doctor", "RINGO_TOKEN=secret-token-for-tests", "RINGO_TRANSPORT=tcp"}
 			p, err := h.Launch(h.Name, cmd)

@@ -63,13 +63,13 @@ spec:
 // cluster runs commands for one test.
 type cluster struct {
 	*testing.T
-	arbench string
+	ringo string
 }
 
 func TestHints(t *testing.T) {
 	testenv.Long(t)
 	testenv.Need(t, "kubernetes", func() error { _, err := exec.LookPath("kube-apiserver"); return err })
-	arbench, err := testenv.Build(t.TempDir(), "../../../../cmd/arbench")
+	ringo, err := testenv.Build(t.TempDir(), "../../../../cmd/ringo")
 	require.NoError(t, err)
 	plane, err := kubetest.Start(t.Context(), kubetest.Config{Controllers: "resourcequota-controller"}, exec.LookPath)
 	t.Cleanup(func() { assert.NoError(t, plane.Stop()) })
@@ -91,7 +91,7 @@ func TestHints(t *testing.T) {
 		{"Examples", testExamples}, {"Verify", testVerify}, {"Affinity", testAffinity}, {"Quota", testQuota},
 		{"FailedJob", testFailedJob}, {"CustomResources", testCustomResources}, {"Attempts", testAttempts},
 	} {
-		t.Run(test.name, func(t *testing.T) { test.run(cluster{t, arbench}) })
+		t.Run(test.name, func(t *testing.T) { test.run(cluster{t, ringo}) })
 	}
 }
 
@@ -120,10 +120,10 @@ func (c cluster) file(text string) string {
 
 func (c cluster) hint(description, manifest, flags string) (stdout, stderr string, err error) {
 	args := []string{"hint", "--job", c.file(description), "--manifest", c.file(manifest)}
-	return c.run("", c.arbench, append(args, strings.Fields(flags)...)...)
+	return c.run("", c.ringo, append(args, strings.Fields(flags)...)...)
 }
 
-// succeeds runs arbench hint, checks its log and returns its output.
+// succeeds runs ringo hint, checks its log and returns its output.
 func (c cluster) succeeds(description, manifest, flags, message string) string {
 	c.Helper()
 	stdout, stderr, err := c.hint(description, manifest, flags)
@@ -241,7 +241,7 @@ func testCustomResources(c cluster) {
 		"localqueues kueue.x-k8s.io LocalQueue v1", "clusterqueues kueue.x-k8s.io ClusterQueue v1",
 		"resourceflavors kueue.x-k8s.io ResourceFlavor v1", "topologies kueue.x-k8s.io Topology v1")
 	for _, file := range []string{"jobset.yaml", "pytorchjob.yaml"} {
-		manifest := tolerant(c.read("cmd/arbench/internal/render/testdata/input/" + file))
+		manifest := tolerant(c.read("cmd/ringo/internal/render/testdata/input/" + file))
 		c.kubectl(c.succeeds(requireRack, manifest, "--verify", "verified"), "create --dry-run=server -f -")
 	}
 	apply := func(kind, body string) {

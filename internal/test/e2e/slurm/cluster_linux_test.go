@@ -36,11 +36,11 @@ PartitionName=all Nodes=n[1-%[2]d] Default=YES MaxTime=INFINITE State=UP
 
 // cluster is a Slurm cluster that runs on one emulated host.
 type cluster struct {
-	t       *testing.T
-	host    *testhosts.Host
-	dir     string
-	nodes   int
-	arbench string
+	t     *testing.T
+	host  *testhosts.Host
+	dir   string
+	nodes int
+	ringo string
 }
 
 // newCluster returns a host that runs only MUNGE. Call configure and boot to start Slurm.

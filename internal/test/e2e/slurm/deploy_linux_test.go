@@ -30,7 +30,7 @@ func TestDeploy(t *testing.T) {
 	c := newCluster(t)
 	c.configureGPUs(2, "")
 	c.boot()
-	build(t, c.dir, "cmd/arbench")
+	build(t, c.dir, "cmd/ringo")
 	ringsim, job := build(t, c.dir, "cmd/ringsim"), build(t, c.dir, "examples/scheduled")
 	c.awaitNodes()
 	for launcher, devices := range map[string]map[string]int{"local": {":0,1,2": 6}, "slurm": {"n1:0,1": 4, "n2:0": 2}} {

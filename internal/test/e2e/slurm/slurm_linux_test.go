@@ -67,7 +67,7 @@ SwitchName=spine Switches=leafA,leafB
 // start returns a cluster of 8 nodes with one CPU each, under two leaf switches.
 func start(t *testing.T) *cluster {
 	c := newCluster(t)
-	c.arbench = build(t, c.dir, "cmd/arbench")
+	c.ringo = build(t, c.dir, "cmd/ringo")
 	c.write("topology.conf", topology)
 	c.configure(8, "CPUs=1",
 		"TopologyPlugin=topology/tree\nSchedulerParameters=bf_interval=1,sched_interval=1,max_switch_wait=3600\n")
@@ -79,7 +79,7 @@ func start(t *testing.T) *cluster {
 const linkCosts = `{"version": 1, "cores": 1, "topology": {"version": 1, "nodes": [{"name": "n1", "location": "leafA"}],
 	"levels": [{"name": "node", "gb_per_s": 10}, {"name": "rack", "gb_per_s": 1.25}, {"name": "cluster", "gb_per_s": 0.625}]}}`
 
-// submit runs the test binary with a batch script patched by arbench hint and returns the job's output.
+// submit runs the test binary with a batch script patched by ringo hint and returns the job's output.
 func (c *cluster) submit(job placement.Job) string {
 	job.Version = placement.Version
 	spec, err := json.Marshal(job)
@@ -90,7 +90,7 @@ func (c *cluster) submit(job placement.Job) string {
 	require.NoError(c.t, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\n#SBATCH -n %d\nsrun %s\n", job.Ranks, os.Args[0]), 0o700))
 	profile := base + ".profile"
 	require.NoError(c.t, os.WriteFile(profile, []byte(linkCosts), 0o600))
-	text, err := exec.Command(c.arbench, "hint", "--script", script, "--job", file, "--profile", profile,
+	text, err := exec.Command(c.ringo, "hint", "--script", script, "--job", file, "--profile", profile,
 		"--topology", filepath.Join(c.dir, "topology.conf"), "--topology", filepath.Join(c.dir, "slurm.conf")).Output()
 	require.NoError(c.t, err)
 	require.NoError(c.t, os.WriteFile(script, text, 0o700))
@@ -172,11 +172,11 @@ func TestHostsForOpenMPI(t *testing.T) {
 	testenv.Need(t, "mpirun", func() error { _, err := exec.LookPath("mpirun"); return err })
 	host := testhosts.New(t, 1).Hosts[0]
 	dir := t.TempDir()
-	arbench, err := testenv.Build(dir, "../../../../cmd/arbench")
+	ringo, err := testenv.Build(dir, "../../../../cmd/ringo")
 	require.NoError(t, err)
 	job, file := filepath.Join(dir, "job.json"), filepath.Join(dir, "hosts")
 	require.NoError(t, os.WriteFile(job, []byte(`{"version": 1, "ranks": 3}`), 0o600))
-	hint := exec.Command(arbench, "hint", "--for", "openmpi", "--job", job, "--topology", "-")
+	hint := exec.Command(ringo, "hint", "--for", "openmpi", "--job", job, "--topology", "-")
 	hint.Stdin = strings.NewReader("NodeName=" + host.Name + " CPUs=3")
 	text, err := hint.Output()
 	require.NoError(t, err)

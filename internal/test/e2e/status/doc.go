@@ -1,2 +1,2 @@
-// Package status tests "arbench status" on faulty and healthy jobs that run on emulated hosts.
+// Package status tests "ringo status" on faulty and healthy jobs that run on emulated hosts.
 package status

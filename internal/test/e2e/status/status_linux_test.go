@@ -36,15 +36,15 @@ var (
 func TestStatus(t *testing.T) {
 	testenv.Long(t)
 	testhosts.New(t, 1) // skips the test if hosts cannot be emulated
-	arbench := filepath.Join(t.TempDir(), "arbench")
-	out, err := exec.Command("go", "build", "-buildvcs=false", "-o", arbench, "github.com/ringo-ccl/ringo/cmd/arbench").CombinedOutput()
+	ringo := filepath.Join(t.TempDir(), "ringo")
+	out, err := exec.Command("go", "build", "-buildvcs=false", "-o", ringo, "github.com/ringo-ccl/ringo/cmd/ringo").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
 	for _, hostOf := range [][]int{oneHost, fourHosts} {
 		run := func(behavior string, check func(*job)) {
 			t.Run(fmt.Sprint(behavior, hostOf), func(t *testing.T) {
 				t.Parallel()
-				check(start(t, arbench, behavior, 1<<10, hostOf))
+				check(start(t, ringo, behavior, 1<<10, hostOf))
 			})
 		}
 		run("straggler", func(j *job) { j.expect(diagnose.Straggler, 3) })
@@ -63,17 +63,17 @@ func TestStatus(t *testing.T) {
 		})
 	}
 	t.Run("large straggler", func(t *testing.T) {
-		start(t, arbench, "straggler", 1<<20, fourHosts).expect(diagnose.Straggler, 3)
+		start(t, ringo, "straggler", 1<<20, fourHosts).expect(diagnose.Straggler, 3)
 	})
 	t.Run("slow link", func(t *testing.T) {
 		t.Parallel()
-		j := start(t, arbench, "", 4<<20, fourHosts)
+		j := start(t, ringo, "", 4<<20, fourHosts)
 		require.NoError(t, j.net.Hosts[1].Run("", "tc", "qdisc", "add", "dev", testhosts.Ethernet.Name, "root",
 			"tbf", "rate", "50mbit", "burst", "128kb", "latency", "400ms"))
 		j.expect(diagnose.SlowLink, 1, 2)
 	})
 	t.Run("one-way partition", func(t *testing.T) {
-		j := start(t, arbench, "", 4<<20, fourHosts)
+		j := start(t, ringo, "", 4<<20, fourHosts)
 		require.NoError(t, j.net.Drop(j.net.Hosts[1:2], j.net.Hosts[2:3], ""))
 		j.expect(diagnose.Partition, 1, 2)
 		require.NoError(t, j.net.Drop(j.net.Hosts[1:2], nil, ""))
@@ -84,29 +84,29 @@ func TestStatus(t *testing.T) {
 		if require.NoError(t, unix.SchedGetaffinity(0, &allowed)); allowed.Count() < 2 || !allowed.IsSet(0) {
 			t.Skip("needs CPU 0 and another one")
 		}
-		start(t, arbench, "pinned", 1<<10, twoHosts).expect(diagnose.SharedCPU, 2, 3)
+		start(t, ringo, "pinned", 1<<10, twoHosts).expect(diagnose.SharedCPU, 2, 3)
 	})
 	for i := range 20 {
 		hostOf, size := [][]int{oneHost, twoHosts, fourHosts, {0, 1}}[i%4], []int{4, 1 << 10, 64 << 10, 1 << 20, 4 << 20}[i%5]
 		t.Run(fmt.Sprint("healthy ", size, hostOf), func(t *testing.T) {
-			r := start(t, arbench, "", size, hostOf).status("--timeout=30s")
+			r := start(t, ringo, "", size, hostOf).status("--timeout=30s")
 			assert.True(t, r.Healthy(), "%v", r)
 		})
 	}
 }
 
 type job struct {
-	t              *testing.T
-	arbench, dumps string
-	net            *testhosts.Network
-	ranks          []*testhosts.Process
-	env, args      []string // of arbench status
+	t            *testing.T
+	ringo, dumps string
+	net          *testhosts.Network
+	ranks        []*testhosts.Process
+	env, args    []string // of ringo status
 }
 
 // start launches a job with default settings, except for a peer timeout that leaves time for the
 // diagnosis. It returns when all ranks have warmed up.
-func start(t *testing.T, arbench, behavior string, size int, hostOf []int) *job {
-	j := &job{t: t, arbench: arbench, dumps: t.TempDir(), net: testhosts.New(t, slices.Max(hostOf)+1)}
+func start(t *testing.T, ringo, behavior string, size int, hostOf []int) *job {
+	j := &job{t: t, ringo: ringo, dumps: t.TempDir(), net: testhosts.New(t, slices.Max(hostOf)+1)}
 	j.env = append(os.Environ(), "RINGO_STORE=tcp://"+j.net.Hosts[0].Addresses[0]+":7000", "RINGO_JOB=status", "RINGO_TOKEN="+token)
 	self, err := os.Executable()
 	require.NoError(t, err)
@@ -147,7 +147,7 @@ func (j *job) readDumps() {
 
 func (j *job) status(args ...string) *diagnose.Report {
 	var stdout, stderr bytes.Buffer
-	cmd := exec.Command(j.arbench, slices.Concat([]string{"status", "--json"}, j.args, args)...)
+	cmd := exec.Command(j.ringo, slices.Concat([]string{"status", "--json"}, j.args, args)...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = j.env, &stdout, &stderr
 	require.NoError(j.t, j.net.Hosts[0].Start(cmd))
 	err, report := cmd.Wait(), new(diagnose.Report)

@@ -1,0 +1,128 @@
+package cmdtest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+// CheckUsageErrors checks that each command line, a key of cases, exits with status 2 and prints only
+// a one-line error that contains the key's value.
+func (p Program) CheckUsageErrors(t *testing.T, cases map[string]string) {
+	for args, message := range cases {
+		t.Run(args, func(t *testing.T) {
+			t.Parallel()
+			r := p.Run(t, strings.Fields(args)...)
+			assert.Equal(t, cli.Usage, r.Status, "exit status")
+			assert.Contains(t, r.Stderr, message)
+			assert.Equal(t, 1, strings.Count(r.Stderr, "\n"), "lines in %q", r.Stderr)
+			assert.Empty(t, r.Stdout)
+		})
+	}
+}
+
+// CheckHelp checks that each command line, a key of cases, prints a help text that contains the key's
+// value and fits in 80 columns.
+func (p Program) CheckHelp(t *testing.T, cases map[string]string) {
+	for args, message := range cases {
+		r := p.Run(t, strings.Fields(args)...)
+		assert.Zero(t, r.Status, args)
+		assert.Contains(t, r.Stdout, message, args)
+		assert.Empty(t, r.Stderr, args)
+
+		if strings.Contains(args, "completion") {
+			continue // cobra writes this text
+		}
+		for line := range strings.SplitSeq(r.Stdout, "\n") {
+			assert.LessOrEqual(t, len(line), cli.Columns, "%s: %s", args, line)
+		}
+	}
+}
+
+// CheckManPage checks that the man page contains the given texts, and lints it with mandoc.
+func (p Program) CheckManPage(t *testing.T, texts ...string) {
+	r := p.Run(t, "man")
+	require.Zero(t, r.Status, r.Stderr)
+	for _, want := range texts {
+		assert.Contains(t, r.Stdout, want)
+	}
+
+	lint := exec.Command(needProgram(t, "mandoc"), "-Tlint", "-Wwarning")
+	lint.Stdin = strings.NewReader(r.Stdout)
+	warnings, err := lint.CombinedOutput()
+	assert.NoError(t, err)
+	assert.Empty(t, string(warnings))
+}
+
+// shells maps each shell to a script that prints one completion per line. The script's arguments
+// are the output of "PROGRAM completion" and the command line to complete.
+var shells = map[string]string{
+	"fish": `source $argv[1]; complete --do-complete $argv[2]`,
+	"bash": `compopt() { :; }
+		source "$1"
+		COMP_LINE=$2 COMP_POINT=${#2} COMP_TYPE=9
+		__start_PROGRAM
+		printf '%s\n' "${COMPREPLY[@]}"`,
+	"zsh": `compdef() { :; }
+		_describe() { print -rl -- "${(@P)${@[-1]}}" "${(@P)${@[2]}}"; }
+		_arguments() { for word in ${(Q)${(z)1##*:}}; do print -rl -- ${~word}(N); done; }
+		source "$1"
+		words=(${(z)2}) CURRENT=${#words}
+		_PROGRAM`,
+}
+
+// CheckCompletion checks in each shell that each partial command line, a key of cases, has the key's
+// value among its completions. The working directory contains a file named picture.svg.
+func (p Program) CheckCompletion(t *testing.T, cases map[string]string) {
+	for shell := range shells {
+		t.Run(shell, func(t *testing.T) {
+			t.Parallel()
+			shellPath := needProgram(t, shell)
+			r := p.Run(t, "completion", shell)
+			require.Zero(t, r.Status, r.Stderr)
+			script := filepath.Join(t.TempDir(), "script")
+			require.NoError(t, os.WriteFile(script, []byte(r.Stdout), 0o644))
+
+			for line, want := range cases {
+				completions, stderr := p.complete(t, shellPath, script, line)
+				assert.Contains(t, completions, want, "%q: %s", line, stderr)
+			}
+		})
+	}
+}
+
+// complete returns the words that a shell offers for line after it has loaded the file script.
+func (p Program) complete(t *testing.T, shellPath, script, line string) (words []string, stderr string) {
+	shell := filepath.Base(shellPath)
+	args := []string{"-c", strings.ReplaceAll(shells[shell], "PROGRAM", p.name())}
+	if shell != "fish" { // fish -c takes no $0 argument
+		args = append(args, shell)
+	}
+	args = append(args, script, line)
+
+	cmd := Program(shellPath).Command(t, args...)
+	cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(string(p))+":"+os.Getenv("PATH"))
+	require.NoError(t, os.WriteFile(filepath.Join(cmd.Dir, "picture.svg"), nil, 0o644))
+	r := Run(t, cmd)
+
+	// Depending on the shell, a completion has escaped commas, a description, or its flag and "=".
+	unescaped := strings.ReplaceAll(r.Stdout, `\,`, ",")
+	isSeparator := func(c rune) bool { return strings.ContainsRune("\n\t=: ", c) }
+	return strings.FieldsFunc(unescaped, isSeparator), r.Stderr
+}
+
+// needProgram returns the path of an installed program; see [testenv.Need] for a missing one.
+func needProgram(t *testing.T, name string) string {
+	t.Helper()
+	path, err := exec.LookPath(name)
+	testenv.Need(t, name, func() error { return err })
+	return path
+}

@@ -1,0 +1,60 @@
+// Package cmdtest runs the commands of this module as processes for their tests, and checks the
+// behavior that they share.
+package cmdtest
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+// Program is the path of a command's executable.
+type Program string
+
+// name returns the name by which users call p.
+func (p Program) name() string { return filepath.Base(string(p)) }
+
+// Command returns a command that runs p in an empty directory, without any launcher's variables. It
+// is killed after two minutes or at the end of the test.
+func (p Program) Command(t *testing.T, args ...string) *exec.Cmd {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	t.Cleanup(cancel)
+
+	cmd := exec.CommandContext(ctx, string(p), args...)
+	cmd.Dir = t.TempDir()
+	for _, name := range []string{"PATH", "HOME", "TMPDIR"} {
+		cmd.Env = append(cmd.Env, name+"="+os.Getenv(name))
+	}
+	return cmd
+}
+
+// Run runs p to completion.
+func (p Program) Run(t *testing.T, args ...string) Result {
+	t.Helper()
+	return Run(t, p.Command(t, args...))
+}
+
+// Result holds the exit status and output of a finished command.
+type Result struct {
+	Status int // -1 if it was killed by a signal
+	Stdout string
+	Stderr string
+}
+
+// Run runs cmd to completion.
+func Run(t *testing.T, cmd *exec.Cmd) Result {
+	t.Helper()
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+
+	_ = cmd.Run() // the status is read from ProcessState
+	if cmd.ProcessState == nil {
+		t.Fatalf("%v did not start", cmd)
+	}
+	return Result{Status: cmd.ProcessState.ExitCode(), Stdout: stdout.String(), Stderr: stderr.String()}
+}

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
+	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/tcp"
+	"github.com/ringo-ccl/ringo/verbs"
+)
+
+// devicesCommand returns the "devices" subcommand.
+func devicesCommand() *cobra.Command {
+	c, _ := cli.Subcommand("devices", "list RDMA devices and GPUs",
+		`List the RDMA ports of this host, showing the rails and the reason why
+any other port is unused. Also list each GPU with its port, and nonzero
+network error counters such as retransmissions.`,
+		func(c *cobra.Command) error { return printDevices(c.OutOrStdout()) })
+	return c
+}
+
+func printDevices(out io.Writer) error {
+	topology, err := verbs.Discover(verbs.Config{})
+	if err != nil {
+		return err
+	}
+	ports := topology.Ports
+	rails, _ := topology.Rails() // the table explains each port
+	if len(ports) == 0 {
+		fmt.Fprintln(out, "no RDMA devices found")
+		return printGPUs(out, topology)
+	}
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "port\tlink layer\tGbit/s\tinterface\taddress\tNUMA node\t")
+	for _, p := range ports {
+		kind, note := "InfiniBand", p.Unusable
+		if p.Ethernet {
+			kind = "RoCE"
+		}
+		switch rail := slices.IndexFunc(rails, func(r verbs.Port) bool { return r.String() == p.String() }); {
+		case note != "":
+			note = "unusable: " + note
+		case rail >= 0:
+			note = fmt.Sprint("rail ", rail)
+		case p.Excluded:
+			note = "excluded by RINGO_IB_HCA"
+		default:
+			note = "not in the fastest fabric; select with --rdma " + p.String()
+		}
+		address := ""
+		if p.GID.IsValid() {
+			address = p.GID.String()
+		}
+		fmt.Fprintf(w, "%v\t%s\t%g\t%s\t%s\t%d\t%s\n", p, kind, p.Rate, counters.Interface(p), address, p.PCI.NUMA, note)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if err := verbs.New(verbs.Config{Control: tcp.New(tcp.Config{})}).Check(); err != nil {
+		fmt.Fprintf(out, "RDMA is unavailable: %v\n", err)
+	}
+	if err := printGPUs(out, topology); err != nil {
+		return err
+	}
+	return printErrorCounters(out, ports)
+}
+
+// printGPUs lists each GPU with its nearest RDMA port.
+func printGPUs(out io.Writer, topology *verbs.Topology) error {
+	gpus, err := cuda.GPUs()
+	switch {
+	case errors.Is(err, transport.ErrNotSupported):
+		return cli.WriteErr(fmt.Fprintln(out, "GPUs:", err))
+	case err != nil:
+		return err
+	case len(gpus) == 0:
+		return cli.WriteErr(fmt.Fprintln(out, "no NVIDIA GPUs found"))
+	}
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "GPU\tname\tGiB\tPCI\tNUMA node\tNVLinks\tnearest port\t")
+	for _, g := range gpus {
+		nearest := ""
+		if a, err := topology.Assign([]transport.Affinity{{GPU: g.PCI}}); err == nil {
+			nearest = fmt.Sprintf("%v (%v)", a[0].Port, a[0].Distance)
+		}
+		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%s\t\n", g.Index, g.Name, g.Memory>>30, g.PCI, g.NUMA, g.NVLinks, nearest)
+	}
+	return w.Flush()
+}
+
+// printErrorCounters prints the nonzero error counters of ports, most severe first.
+func printErrorCounters(out io.Writer, ports []verbs.Port) error {
+	nonzero := counters.RDMA(ports).Since(nil)
+	if len(nonzero) == 0 {
+		return nil
+	}
+	fmt.Fprintln(out, "\nnetwork error counters since the driver was loaded:")
+	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
+	for _, c := range nonzero {
+		fmt.Fprintf(w, "%s\t%d\t%s (%s)\n", c.Device, c.Count, c.Meaning, c.Name)
+	}
+	return w.Flush()
+}

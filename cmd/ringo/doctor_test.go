@@ -1,0 +1,43 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+)
+
+func TestDoctor(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "report.json")
+	cmd := binary.Command(t, "doctor", "--device", "cpu", "-e", "4K", "-J", file)
+	cmd.Env = append(cmd.Env, "RINGO_TOKEN=secret-token-for-tests")
+	r := cmdtest.Run(t, cmd)
+	require.Zero(t, r.Status, "%s%s", r.Stdout, r.Stderr)
+	assert.Regexp(t, `(?s)2 of 2 ranks.*\nregistered host memory +[1-9]\d+ +0 .*\n0 problems`, r.Stdout)
+	assert.Equal(t, r.Stdout, ringo(t, "doctor", "--from", file).Stdout+"Wrote "+file+"\n")
+	data, err := os.ReadFile(file)
+	require.NoError(t, err)
+	assert.NotContains(t, string(data), "TOKEN")
+}
+
+func TestDoctorReportsFailures(t *testing.T) {
+	for _, c := range []struct{ variables, timeout, want string }{
+		{"RINGO_TRANSPORTS=tcp", "1m", "unknown variable RINGO_TRANSPORTS\n  fix: did you mean RINGO_TRANSPORT"},
+		{"RINGO_TRANSPORT=tcp RINGO_NETWORK=nosuch0", "1m", "(?s)2 of 2 ranks.*cannot join.*nosuch0"},
+		{"RINGO_RANK=x RINGO_WORLD_SIZE=2", "1m", "cannot detect the launcher"},
+		{"RINGO_RANK=0 RINGO_WORLD_SIZE=2 RINGO_JOB=j RINGO_STORE=ringo://127.0.0.1:1", "10ms", "cannot reach the rendezvous store"},
+	} {
+		cmd := binary.Command(t, "doctor", "--device", "cpu", "-e", "1K", "-T", c.timeout)
+		cmd.Env = append(cmd.Env, strings.Fields(c.variables)...)
+		live := cmdtest.Run(t, cmd)
+		for _, r := range []cmdtest.Result{live, ringo(t, "doctor", "--from", filepath.Join(cmd.Dir, "ringo-doctor.json"))} {
+			assert.Equal(t, 1, r.Status, "%s: %s", c.variables, r.Stderr)
+			assert.Regexp(t, c.want, r.Stdout)
+		}
+	}
+}

@@ -1,0 +1,321 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/internal/control/hostlist"
+	"github.com/ringo-ccl/ringo/internal/plan/calibration"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// hintOptions holds the flags of "ringo hint".
+type hintOptions struct {
+	target, job      string
+	manifest, script string
+	topology         []string
+	profile          *calibration.Profile
+	cluster          inventory.Options
+	slots, attempt   int
+	nodes, score     []nodeSlots
+	kubectl          []string
+	verify, submit   bool
+}
+
+// nodeSlots is a parsed NODE[:SLOTS] argument.
+type nodeSlots struct {
+	node  string
+	slots int // -1 if omitted
+}
+
+// hintCommand returns the "hint" subcommand.
+func hintCommand() *cobra.Command {
+	o := &hintOptions{attempt: 1, kubectl: []string{"kubectl"}}
+	var names []string
+	description := ""
+	for _, t := range render.Targets() {
+		names = append(names, t.Name)
+		description += fmt.Sprintf("\n  %-12s %s", t.Name, t.Description)
+	}
+	c, f := cli.Subcommand("hint", "generate a placement hint for a cluster scheduler",
+		`Compute the preferred placement of a job's ranks and the cost of deviating from
+it. With --for, add the hint to your manifest or batch script and print the
+result, with comments for anything the scheduler cannot express. Otherwise
+print the hint as JSON.
+
+Targets:`+description,
+		func(c *cobra.Command) error { return o.run(c) })
+	c.Example = `ringo hint --job job.json --manifest train.yaml --for kueue --submit
+ringo hint --job job.json --script train.sh --topology topology.conf | sbatch
+ringo hint --job job.json --topology nodes.json --score node1:8,node7:8`
+	f.Add("", "for", "TARGET", "", "scheduler or launcher to generate output for",
+		cli.Into(&o.target, cli.Choice{Noun: "target", Available: names}.Find), cli.Choice{Available: names}.Complete)
+	f.Add("", "job", "FILE", "", "job description in JSON; see docs/PLACEMENT.md", cli.Into(&o.job, cli.String), cli.Files)
+	f.Add("", "manifest", "FILE", "", "Kubernetes manifest with the Job, JobSet or PyTorchJob to patch",
+		cli.Into(&o.manifest, cli.String), cli.Files)
+	f.Add("", "script", "FILE", "", "Slurm batch script to patch", cli.Into(&o.script, cli.String), cli.Files)
+	f.Add("", "topology", "FILES", "",
+		"comma-separated cluster files: a Kubernetes node list (by default from kubectl); Slurm's topology.conf "+
+			"or topology.yaml, and slurm.conf; or JSON (see docs/PLACEMENT.md); - reads stdin",
+		func(list string) error { o.topology = append(o.topology, strings.Split(list, ",")...); return nil }, cli.Files)
+	f.Add("", "topology-name", "NAME", "", "entry of topology.yaml to use instead of the default",
+		cli.Into(&o.cluster.Topology, cli.String), cli.NoCompletion)
+	f.Add("", "profile", "FILE", "", "link costs from arbench tune", cli.Into(&o.profile, cli.Profile), cli.Files)
+	f.Add("", "slots", "N", "", "ranks per node (default based on its resources)",
+		cli.Into(&o.slots, cli.Int), cli.NoCompletion)
+	f.Add("", "labels", "LIST", "",
+		"custom Kubernetes topology labels, innermost first, as in rack=example.com/rack,hall=example.com/hall",
+		cli.Into(&o.cluster.Levels, inventory.ParseLevels), cli.NoCompletion)
+	f.Add("", "nodes", "LIST", "", "use only these nodes and free slots, as in gpu[01-16],node2:4",
+		cli.Into(&o.nodes, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "attempt", "N", "1", "submission to use; later attempts are fallbacks with weaker constraints",
+		cli.Into(&o.attempt, cli.Int), cli.NoCompletion)
+	f.Add("", "score", "LIST", "",
+		"predict the performance of this placement (nodes in rank order) instead of generating a hint",
+		cli.Into(&o.score, parseNodeSlots), cli.NoCompletion)
+	f.Add("", "verify", "", "", "check with a dry run that the cluster can schedule the job (requires kubectl)",
+		cli.Into(&o.verify, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "submit", "", "", "submit the job, falling back to the next attempt if it is not scheduled in time",
+		cli.Into(&o.submit, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "kubectl", "COMMAND", "kubectl", "kubectl command, as in \"kubectl --context lab\"",
+		cli.Into(&o.kubectl, parseCommand), cli.NoCompletion)
+	return c
+}
+
+func parseCommand(text string) ([]string, error) {
+	words := strings.Fields(text)
+	if len(words) == 0 {
+		return nil, errors.New("command must not be empty")
+	}
+	return words, nil
+}
+
+// parseNodeSlots parses HOSTLIST[:SLOTS] entries separated by commas or white space.
+func parseNodeSlots(text string) (list []nodeSlots, err error) {
+	for _, word := range regexp.MustCompile(`(\[[^]]*]|[^,\s])+`).FindAllString(text, -1) {
+		s := nodeSlots{node: word, slots: -1}
+		if name, slots, found := strings.Cut(word, ":"); found {
+			if s.node = name; name == "" {
+				return nil, fmt.Errorf("missing node name in %q", word)
+			}
+			if s.slots, err = strconv.Atoi(slots); err != nil || s.slots < 0 {
+				return nil, fmt.Errorf("invalid slot count in %q: want a list such as node1:8,node2:4", word)
+			}
+		}
+		names, err := hostlist.Expand(s.node)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			list = append(list, nodeSlots{name, s.slots})
+		}
+	}
+	if len(list) == 0 {
+		return nil, fmt.Errorf("want a list such as node1:8,node2:4")
+	}
+	return list, nil
+}
+
+// check validates the combination of flags and derives the default target.
+func (o *hintOptions) check() error {
+	if o.manifest != "" {
+		o.target = cmp.Or(o.target, "kubernetes")
+	} else if o.script != "" {
+		o.target = cmp.Or(o.target, "slurm")
+	}
+	switch kubernetes := render.Lookup(o.target).Kubernetes; {
+	case o.job == "" || o.topology == nil && !kubernetes:
+		return cli.Usagef("--job is required, and so is --topology except for Kubernetes; see docs/PLACEMENT.md for examples")
+	case (o.submit || o.verify || o.manifest != "") && !kubernetes:
+		return cli.Usagef("--manifest, --submit and --verify require a Kubernetes target; add --for kubernetes or see --help")
+	case o.script != "" && kubernetes:
+		return cli.Usagef("--script cannot be combined with --manifest or a Kubernetes target")
+	case o.slots < 0:
+		return cli.Usagef("--slots %d: want a positive number", o.slots)
+	}
+	return nil
+}
+
+func (o *hintOptions) run(c *cobra.Command) error {
+	if err := o.check(); err != nil {
+		return err
+	}
+	j, err := o.loadJob()
+	if err != nil {
+		return cli.Usagef("%w", err)
+	}
+	client := &kubectl.Client{Command: o.kubectl, Log: c.ErrOrStderr()}
+	if j.manifest != nil {
+		client.Namespace = j.manifest.Namespace
+		j.RanksPerPod = cmp.Or(j.RanksPerPod, j.Ranks/j.manifest.Pods())
+	}
+	cluster, err := o.loadCluster(c, client, j)
+	if err != nil {
+		return err
+	}
+	nodes, err := o.selectNodes(c, cluster, j)
+	if err != nil {
+		return err
+	}
+	if o.score != nil {
+		return o.predict(nodes.Topology, j.Job, nodes.Fabric, c.OutOrStdout())
+	}
+	free, err := freeSlots(nodes, o.nodes)
+	if err != nil {
+		return cli.Usagef("--nodes: %w", err)
+	}
+	h, err := placement.Advise(nodes.Topology, free, j.Job)
+	if err != nil {
+		return err
+	}
+	if o.target == "" {
+		return printJSON(c.OutOrStdout(), h)
+	}
+	return o.deliver(c, client, render.Input{
+		Hint: h, Cluster: cluster, Fabric: nodes.Fabric,
+		Manifest: j.manifest, Script: j.script, Command: j.program.Command, Queue: j.program.Queue,
+	})
+}
+
+// deliver renders the hint and prints or submits the result.
+func (o *hintOptions) deliver(c *cobra.Command, client *kubectl.Client, in render.Input) error {
+	target, err := o.supportedTarget(c, client, in.Cluster)
+	if err != nil {
+		return err
+	}
+	r, err := render.Lookup(target).Render(in)
+	if err != nil {
+		return cli.Usagef("--for %s: %w", o.target, err)
+	}
+	if o.attempt < 1 || o.attempt > len(r.Submissions) {
+		return cli.Usagef("--attempt %d: want 1 to %d", o.attempt, len(r.Submissions))
+	}
+	for _, feature := range r.Unsupported { // the output usually goes to a pipe
+		c.PrintErrln("unsupported:", feature)
+	}
+	r.Submissions = r.Submissions[o.attempt-1:]
+	if o.submit {
+		return client.Submit(c.Context(), in.Hint, r)
+	}
+	if o.verify {
+		if err := client.Verify(c.Context(), r.Submissions[0]); err != nil {
+			return err
+		}
+	}
+	return cli.WriteErr(io.WriteString(c.OutOrStdout(), r.Submissions[0].Text))
+}
+
+// supportedTarget chooses between a PodGroup and pod affinity. It asks the API server if the command
+// accesses it anyway, and otherwise relies on the kubelet versions in the node list.
+func (o *hintOptions) supportedTarget(c *cobra.Command, client *kubectl.Client, cluster *inventory.Cluster) (_ string, err error) {
+	if !slices.Contains([]string{"kubernetes", "podgroup", "ringsched"}, o.target) {
+		return o.target, nil
+	}
+	const firstWithPodGroups = 37
+	podGroups := o.target != "kubernetes" && (cluster.Minor == 0 || cluster.Minor >= firstWithPodGroups)
+	if o.verify || o.submit || o.topology == nil {
+		if podGroups, err = client.HasPodGroups(c.Context()); err != nil {
+			return "", err
+		}
+	}
+	switch {
+	case podGroups && o.target == "kubernetes":
+		return "podgroup", nil
+	case podGroups:
+		return o.target, nil
+	case o.target == "podgroup":
+		return "", fmt.Errorf("%w; use --for kubernetes, which falls back to pod affinity", kubectl.ErrNoPodGroups)
+	case o.target == "ringsched":
+		c.PrintErrln("warning: using the default scheduler with pod affinity instead of ringsched:", kubectl.ErrNoPodGroups)
+	}
+	return "kubernetes", nil
+}
+
+// freeSlots returns the free slots of each node. If only is not nil, all other nodes have none.
+func freeSlots(nodes *inventory.Selection, only []nodeSlots) ([]int, error) {
+	if only == nil {
+		return nodes.Free, nil
+	}
+	free := make([]int, len(nodes.Free))
+	for _, s := range only {
+		n, err := nodeIndex(nodes.Topology, s.node)
+		if err != nil {
+			return nil, err
+		}
+		if slots := nodes.Topology.Nodes()[n].Slots; s.slots > slots {
+			return nil, fmt.Errorf("node %s has %d slots, not %d; see --slots", s.node, slots, s.slots)
+		}
+		if free[n] = s.slots; s.slots < 0 {
+			free[n] = nodes.Free[n]
+		}
+	}
+	return free, nil
+}
+
+func nodeIndex(t *placement.Topology, name string) (int, error) {
+	for i, n := range t.Nodes() {
+		if n.Name == name {
+			return i, nil
+		}
+	}
+	return 0, fmt.Errorf("the topology has no node %s that can run the job", name)
+}
+
+// predict prints the predicted performance of the placement given by --score.
+func (o *hintOptions) predict(t *placement.Topology, j *placement.Job, fabric string, out io.Writer) error {
+	var p placement.Placement
+	used := make([]int, len(t.Nodes()))
+	for _, s := range o.score {
+		n, err := nodeIndex(t, s.node)
+		if err != nil {
+			return cli.Usagef("--score: %w", err)
+		}
+		ranks := s.slots
+		if ranks < 0 {
+			ranks = 1
+		}
+		if slots := t.Nodes()[n].Slots; ranks > slots-used[n] {
+			return cli.Usagef("--score: %d ranks on node %s, which has %d slots", used[n]+ranks, s.node, slots)
+		}
+		used[n] += ranks
+		p = append(p, slices.Repeat([]int{n}, ranks)...)
+	}
+	if len(p) > j.Ranks || len(p) < cmp.Or(j.Min, j.Ranks) {
+		return cli.Usagef("--score: the placement has %d ranks, but the job has %d", len(p), j.Ranks)
+	}
+	if level, err := t.Level(fabric); err == nil && t.CommonLevel(p) > level {
+		return cli.Usagef("--score: no switch connects all of these nodes")
+	}
+	prediction, err := placement.Score(t, p, j)
+	if err != nil {
+		return err
+	}
+	text, err := placement.Explain(t, p, j)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(os.Stderr, text)
+	return printJSON(out, prediction)
+}
+
+func printJSON(out io.Writer, v any) error {
+	text, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	return cli.WriteErr(fmt.Fprintf(out, "%s\n", text))
+}

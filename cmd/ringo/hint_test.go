@@ -1,0 +1,104 @@
+package main
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// hintFiles writes a job and a topology file and returns their paths.
+func hintFiles(t *testing.T) (job, topology string) {
+	job, topology = filepath.Join(t.TempDir(), "job.json"), filepath.Join(t.TempDir(), "topology.conf")
+	require.NoError(t, os.WriteFile(job,
+		[]byte(`{"version": 1, "name": "train", "ranks": 8, "bytes": 1e8, "run": {"command": ["./train"], "image": "train"}}`), 0o600))
+	require.NoError(t, os.WriteFile(topology,
+		[]byte("SwitchName=a Nodes=n[1,3]\nSwitchName=b Nodes=n[2,4]\nSwitchName=s Switches=a,b\n"), 0o600))
+	return job, topology
+}
+
+// hintOutput runs ringo hint in this process.
+func hintOutput(args ...string) (string, error) {
+	var out strings.Builder
+	root := newRoot(args)
+	root.SetArgs(append([]string{"hint"}, args...))
+	root.SetOut(&out)
+	root.SetErr(io.Discard)
+	err := root.Execute()
+	return out.String(), err
+}
+
+func TestHint(t *testing.T) {
+	job, topology := hintFiles(t)
+	files := []string{"--job", job, "--topology", topology, "--slots", "4"}
+	text, err := hintOutput(files...)
+	require.NoError(t, err)
+	h, err := placement.ParseHint([]byte(text))
+	require.NoError(t, err)
+	assert.Equal(t, strings.Fields("n1 n1 n1 n1 n3 n3 n3 n3"), h.Nodes)
+
+	text, err = hintOutput(append(files, "--for", "mpich", "--nodes", "n1:2,n2:4,n4:4")...)
+	require.NoError(t, err)
+	assert.Contains(t, text, "\nn2:4\nn4:4\n", "only nodes listed in --nodes may be used")
+
+	text, err = hintOutput(append(files, "--score", "n1:4,n2:4")...)
+	require.NoError(t, err)
+	var pred placement.Prediction
+	require.NoError(t, json.Unmarshal([]byte(text), &pred))
+	assert.Equal(t, "cluster", pred.Level)
+	assert.Greater(t, pred.Slowdown, 1.5)
+}
+
+// TestHintUsageErrors checks the message and exit status for invalid arguments.
+func TestHintUsageErrors(t *testing.T) {
+	job, topology := hintFiles(t)
+	for args, message := range map[string]string{
+		"":                               "--job is required",
+		"--job none --topology none":     "--job: open none: no such file",
+		"--job JOB --topology none":      "--topology: open none",
+		"--job JOB --topology JOB":       "topology has 0 levels",
+		"--job TOPOLOGY --topology JOB":  "parse job",
+		"FILES --for nomad":              "unknown target",
+		"FILES --for kubernets":          "did you mean kubernetes?",
+		"FILES --for kueue":              "the job has no queue",
+		"FILES --for slurm --attempt 2":  "--attempt 2: want 1 to 1",
+		"FILES --nodes n9":               "the topology has no node n9",
+		"FILES --nodes n1:x":             "want a list such as node1:8,node2:4",
+		"FILES --score n1:1,x":           "--score: the topology has no node x",
+		"FILES --score n1:99":            "99 ranks on node n1, which has 4 slots",
+		"FILES --score n1:4,n1:4":        "8 ranks on node n1",
+		"FILES --score n[1-3]:4":         "the placement has 12 ranks, but the job has 8",
+		"FILES --nodes n1:5":             "node n1 has 4 slots, not 5",
+		"FILES --script JOB":             "must start with #!",
+		"FILES --manifest JOB":           "has no Job (batch/v1), JobSet or PyTorchJob",
+		"FILES --slots x":                "want an integer",
+		"FILES --submit":                 "add --for kubernetes",
+		"FILES --verify --for slurm":     "add --for kubernetes",
+		"FILES --labels rack":            "want LEVEL=LABEL, as in rack=example.com/rack",
+		"FILES --for mpich --nodes n1:1": "cannot assign hosts",
+	} {
+		args = strings.NewReplacer("FILES", "--job "+job+" --topology "+topology+" --slots 4",
+			"JOB", job, "TOPOLOGY", topology).Replace(args)
+		_, err := hintOutput(strings.Fields(args)...)
+		require.Error(t, err, args)
+		assert.ErrorContains(t, err, message, args)
+		assert.Equal(t, cli.Usage, cli.StatusOf(err), args)
+	}
+}
+
+func TestHintStaysInOneFabric(t *testing.T) {
+	job, topology := hintFiles(t)
+	require.NoError(t, os.WriteFile(topology, []byte("SwitchName=a Nodes=n[1-2]\nSwitchName=b Nodes=n[3-4]\n"), 0o600))
+	_, err := hintOutput("--job", job, "--topology", topology, "--slots", "2")
+	assert.ErrorContains(t, err, "needs 8 slots in one rack, but at most 4")
+	_, err = hintOutput("--job", job, "--topology", topology, "--slots", "4", "--score", "n[2-3]:4")
+	assert.ErrorContains(t, err, "no switch connects")
+}

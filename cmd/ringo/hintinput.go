@@ -1,0 +1,173 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/kubectl"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+// hintJob is a job description and the file to patch, if the target has one.
+type hintJob struct {
+	*placement.Job
+	program  *jobspec.Program
+	manifest *jobspec.Manifest
+	script   *jobspec.Script
+}
+
+// parseFile parses the file named by a flag.
+func parseFile(flag, name string, parse func([]byte) error) error {
+	if name == "" {
+		return nil
+	}
+	text, err := os.ReadFile(name)
+	if err != nil {
+		return fmt.Errorf("--%s: %w", flag, err)
+	}
+	if err := parse(text); err != nil {
+		return fmt.Errorf("--%s %s: %w", flag, name, err)
+	}
+	return nil
+}
+
+// loadJob reads the job's files. It generates a manifest or script if the target needs one.
+func (o *hintOptions) loadJob() (*hintJob, error) {
+	j := &hintJob{}
+	err := cmp.Or(
+		parseFile("manifest", o.manifest, func(text []byte) (err error) { j.manifest, err = jobspec.ParseManifest(text); return err }),
+		parseFile("script", o.script, func(text []byte) (err error) { j.script, err = jobspec.ParseScript(string(text)); return err }),
+		parseFile("job", o.job, j.parseDescription))
+	switch {
+	case err != nil:
+		return nil, err
+	case j.manifest == nil && render.Lookup(o.target).Kubernetes:
+		j.manifest, err = j.program.Manifest(j.Name, j.Ranks)
+	case j.script == nil && o.target == "slurm":
+		j.script, err = j.program.Script(j.Name, j.Ranks)
+	}
+	if o.profile != nil && j.Overlap == 0 {
+		j.Overlap = o.profile.Overlap
+	}
+	return j, err
+}
+
+// parseDescription parses a job description, taking defaults from the manifest or script.
+func (j *hintJob) parseDescription(text []byte) (err error) {
+	var given map[string]json.RawMessage
+	if err := json.Unmarshal(text, &given); err != nil {
+		return fmt.Errorf("parse job: %w", err)
+	}
+	fields := map[string]any{}
+	if j.manifest != nil {
+		fields["name"], fields["ranks"] = j.manifest.Name, j.manifest.Ranks()
+	} else if j.script != nil {
+		fields["name"] = regexp.MustCompile(`[^\w.-]`).ReplaceAllString(j.script.Options["job-name"], "_")
+		fields["ranks"] = j.script.Ranks()
+		if j.script.Ranks() == 0 && given["ranks"] == nil {
+			return errors.New(`the script does not determine the number of ranks; set "ranks", or add #SBATCH --ntasks`)
+		}
+	}
+	if len(fields) > 0 && given["run"] != nil {
+		return errors.New(`"run" cannot be combined with --manifest or --script; remove it`)
+	}
+	if j.program, err = jobspec.ParseProgram(given["run"]); err != nil {
+		return err
+	}
+	for key, value := range given {
+		fields[key] = value
+	}
+	if text, err = json.Marshal(fields); err != nil {
+		return err
+	}
+	j.Job, err = placement.ParseJob(text)
+	return err
+}
+
+// demand returns what the job needs from a node, and the constraints that this omits.
+func (j *hintJob) demand(cluster *inventory.Cluster) (d inventory.Demand, unmodeled []string, err error) {
+	switch {
+	case j.manifest != nil:
+		d, err = j.manifest.Demand(j.Ranks)
+		unmodeled = j.manifest.Unmodeled()
+		if cluster.Format != inventory.Kubernetes {
+			d.Reject, unmodeled = nil, append(unmodeled, "taints and selectors, which require a node list")
+		}
+	case j.script != nil:
+		d, err = j.script.Demand(j.Ranks)
+		unmodeled = j.script.Unmodeled()
+	default:
+		d = j.program.Demand(cluster.HasGPUs())
+	}
+	return d, unmodeled, err
+}
+
+// loadCluster reads the files of --topology, or else queries Kubernetes.
+func (o *hintOptions) loadCluster(c *cobra.Command, client *kubectl.Client, j *hintJob) (*inventory.Cluster, error) {
+	opts := o.cluster
+	if o.topology == nil {
+		return client.Cluster(c.Context(), opts)
+	}
+	opts.Partition = j.program.Queue
+	if j.script != nil {
+		opts.Partition, opts.DefaultPartition = j.script.Options["partition"], true
+	}
+	files, err := inventory.Read(o.topology, c.InOrStdin())
+	if err != nil {
+		return nil, cli.Usagef("--topology: %w", err)
+	}
+	cluster, err := inventory.Parse(opts, files...)
+	if err != nil {
+		return nil, cli.Usagef("--topology: %w", err)
+	}
+	return cluster, nil
+}
+
+// selectNodes returns the nodes that can run j, with the link costs from --profile. It reports
+// assumptions and excluded nodes, and confines j to one fabric.
+func (o *hintOptions) selectNodes(c *cobra.Command, cluster *inventory.Cluster, j *hintJob) (*inventory.Selection, error) {
+	d, unmodeled, err := j.demand(cluster)
+	if err != nil {
+		return nil, cli.Usagef("%w", err)
+	}
+	d.Slots = o.slots
+	for _, warning := range cluster.Warnings {
+		c.PrintErrln("warning:", warning)
+	}
+	for _, name := range unmodeled {
+		c.PrintErrln("warning: the hint does not account for", name)
+	}
+	nodes, err := cluster.Select(d)
+	if err != nil {
+		return nil, err
+	}
+	if len(nodes.Excluded) > 0 {
+		c.PrintErrln("excluded nodes:", nodes.Excluded)
+	}
+	if wantsGPUs := d.Resources.GPUs() > 0 || d.Resources[inventory.GPU] > 0; wantsGPUs && !cluster.HasGPUs() && o.nodes == nil {
+		c.PrintErrln("warning: the topology does not say which nodes have GPUs; add slurm.conf to --topology, or use --nodes")
+	}
+	if nodes.Fabric != "" && slices.Contains([]string{"", "cluster"}, j.Require) {
+		c.PrintErrf("the switches form separate fabrics, so the job must fit in one %s\n", nodes.Fabric)
+		j.Require = nodes.Fabric
+	}
+	if o.profile == nil {
+		return nodes, nil
+	}
+	if o.profile.Topology == nil {
+		return nil, cli.Usagef("--profile was measured on a single host; run arbench tune on several hosts under a launcher")
+	}
+	nodes.Topology, err = nodes.Topology.WithCosts(o.profile.Topology.Levels())
+	return nodes, err
+}

@@ -1,0 +1,332 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
+	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/verbs"
+)
+
+// The values of Finding.Problem.
+const (
+	problem = true
+	note    = false
+)
+
+// diagnose replaces the findings with those that follow from the observations. Problems come first.
+func (r *Report) diagnose() {
+	r.Findings = []Finding{}
+	r.checkCompleteness()
+	for _, check := range []func(*Rank){r.checkSteps, r.checkLog, r.checkLimits, r.checkVariables, r.checkPorts, r.checkGPU} {
+		for i := range r.Ranks {
+			check(&r.Ranks[i])
+		}
+	}
+	r.checkUniformity()
+	r.checkMTUs()
+	r.checkSharing()
+	order := map[bool]int{problem: 0, note: 1}
+	slices.SortStableFunc(r.Findings, func(a, b Finding) int { return order[a.Problem] - order[b.Problem] })
+}
+
+// add records a finding, or adds the ranks to an equal one.
+func (r *Report) add(isProblem bool, text, fix string, ranks ...int) {
+	i := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Problem == isProblem && f.Text == text })
+	if i < 0 {
+		i, r.Findings = len(r.Findings), append(r.Findings, Finding{Problem: isProblem, Text: text, Fix: fix})
+	}
+	f := &r.Findings[i]
+	f.Ranks = append(f.Ranks, ranks...)
+	slices.Sort(f.Ranks)
+	f.Ranks = slices.Compact(f.Ranks)
+}
+
+// A class is a set of ranks that have the same value of some property.
+type class struct {
+	value string
+	first *Rank
+	ranks []int
+}
+
+// classify groups the ranks by a property, in order of appearance. It skips empty values.
+func (r *Report) classify(property func(*Rank) string) (classes []class) {
+	index := map[string]int{}
+	for i := range r.Ranks {
+		k := &r.Ranks[i]
+		value := property(k)
+		if value == "" {
+			continue
+		}
+		if _, ok := index[value]; !ok {
+			index[value], classes = len(classes), append(classes, class{value: value, first: k})
+		}
+		c := &classes[index[value]]
+		c.ranks = append(c.ranks, k.Rank)
+	}
+	return classes
+}
+
+// compare adds a finding for the ranks whose property differs from the most common value.
+func (r *Report) compare(isProblem bool, name, fix string, property func(*Rank) string) {
+	classes := r.classify(property)
+	slices.SortStableFunc(classes, func(a, b class) int { return len(b.ranks) - len(a.ranks) })
+	for i := 1; i < len(classes); i++ {
+		c, usual := classes[i], classes[0]
+		r.add(isProblem, fmt.Sprintf("%s is %s, but %s on %s", name, c.value, usual.value, r.formatRanks(usual.ranks)), fix, c.ranks...)
+	}
+}
+
+func (r *Report) find(rank int) *Rank {
+	if i, ok := slices.BinarySearchFunc(r.Ranks, rank, func(k Rank, rank int) int { return k.Rank - rank }); ok {
+		return &r.Ranks[i]
+	}
+	return nil
+}
+
+func (r *Report) checkCompleteness() {
+	var missing []int
+	for rank := range r.WorldSize {
+		if k := r.find(rank); k == nil {
+			missing = append(missing, rank)
+		} else if !k.Done {
+			r.add(problem, "did not finish the checks", "look for a crash or an out-of-memory kill in its output and in dmesg", rank)
+		}
+	}
+	if missing != nil && !r.Local {
+		r.add(problem, "never reached the rendezvous store",
+			"check that the launcher started it; if so, its own output has the cause", missing...)
+	}
+}
+
+const (
+	troubleshooting = "see docs/TROUBLESHOOTING.md"
+	checkDriver     = "check nvidia-smi and look for Xid errors in dmesg; --device cpu skips the GPUs"
+)
+
+// stepFixes holds general advice. The library's errors usually include a more specific fix.
+var stepFixes = map[string]string{
+	stepLauncher: "correct the variables that the error names; see Launchers in docs/DEPLOY.md",
+	stepRDMA:     "correct or unset the variable that the error names; ringo devices lists the ports",
+	stepDriver:   checkDriver,
+	stepGPU:      checkDriver,
+	stepGPUTest:  checkDriver,
+	stepStore:    "use the same RINGO_STORE, RINGO_TOKEN and RINGO_JOB on all ranks, and open the store's port",
+	stepJoin:     "start all ranks with the same settings and allow TCP between their hosts; " + troubleshooting,
+	stepHostTest: "check the rank and link that the error names, or raise --timeout; " + troubleshooting,
+	stepReport:   "check rank 0's output and the connection to the store",
+}
+
+func (r *Report) checkSteps(k *Rank) {
+	for _, f := range k.Failures {
+		cause := strings.TrimPrefix(f.Error, fmt.Sprintf("join as rank %d of %d: ", k.Rank, r.WorldSize))
+		r.add(problem, "cannot "+f.Step+": "+cause, cmp.Or(stepFixes[f.Step], troubleshooting), k.Rank)
+	}
+	for _, t := range k.Tests {
+		switch text := fmt.Sprintf("collectives on %v gave wrong results", t); {
+		case t.Wrong == 0:
+		case t.GPU && k.GPUPath == gpuDirect:
+			r.add(problem, text+" with GPUDirect RDMA",
+				"disable PCI ACS and the IOMMU, or turn GPUDirect RDMA off with RINGO_NET_GDR_LEVEL=LOC", k.Rank)
+		default:
+			r.add(problem, text, "check the hosts for memory errors, and report a bug with the JSON file", k.Rank)
+		}
+	}
+}
+
+// gpuDirect is the GPUPath of GPUDirect RDMA.
+const gpuDirect = "direct"
+
+// checkLog turns the library's warnings into problems, and the minor fallbacks that it logs into notes.
+// Errors are details of wrong results, which checkSteps reports.
+func (r *Report) checkLog(k *Rank) {
+	for _, e := range k.Log {
+		text, fix := e.Message, e.Attributes["fix"]
+		cause := cmp.Or(e.Attributes["cause"], e.Attributes["err"])
+		if e.Level >= slog.LevelError || e.Level < slog.LevelWarn && cause == "" {
+			continue
+		}
+		for _, detail := range []string{e.Attributes["host"], e.Attributes["port"], cause} {
+			if detail != "" {
+				text += ": " + detail
+			}
+		}
+		if i := strings.LastIndex(text, "; "); fix == "" && i >= 0 && !strings.Contains(text[i:], ": ") {
+			text, fix = text[:i], text[i+2:] // a last clause that is not another error is the fix
+		}
+		r.add(e.Level >= slog.LevelWarn, text, cmp.Or(fix, troubleshooting), k.Rank)
+	}
+}
+
+func (r *Report) checkLimits(k *Rank) {
+	// Collectives and Send each connect to every peer, and a rank may also serve the store.
+	if l, want := k.Limits.Files, int64(256+4*r.WorldSize); l != unlimited && l < want {
+		r.add(problem, fmt.Sprintf("open files are limited to %d, but this job may need %d", l, want),
+			"run ulimit -n 65536, or set LimitNOFILE in the launcher's systemd unit", k.Rank)
+	}
+	if l := k.Limits.Locked; l != unlimited && len(k.rails()) > 0 {
+		r.add(l < 1<<30, "locked memory is limited to "+formatLimit(l)+", and RDMA locks every registered buffer",
+			"run ulimit -l unlimited, set LimitMEMLOCK=infinity for slurmd, or pass --ulimit memlock=-1 to Docker", k.Rank)
+	}
+	if l := k.Limits.AddressSpace; l != unlimited {
+		r.add(note, "address space is limited to "+formatLimit(l)+", and each rank maps its local peers' buffers",
+			"run ulimit -v unlimited", k.Rank)
+	}
+	if l := k.Limits.FileSize; l != unlimited {
+		r.add(note, "file size is limited to "+formatLimit(l)+", which also limits shared memory", "run ulimit -f unlimited", k.Rank)
+	}
+	if k.HugePages == "never" {
+		r.add(note, "transparent huge pages are disabled, which slows down large collectives",
+			"write madvise to /sys/kernel/mm/transparent_hugepage/enabled", k.Rank)
+	}
+}
+
+// checkVariables finds settings that the cluster provides for NCCL but not for Ringo.
+func (r *Report) checkVariables(k *Rank) {
+	isSet := func(name string) bool {
+		return slices.ContainsFunc(k.Environment, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+	}
+	for _, v := range env.Variables {
+		nccl := strings.Replace(v.Name, "RINGO_", "NCCL_", 1)
+		if v.Name == "RINGO_NETWORK" {
+			nccl = "NCCL_SOCKET_IFNAME"
+		}
+		if isSet(nccl) && !isSet(v.Name) && nccl != "NCCL_TOPO_FILE" { // which Ringo reads too
+			r.add(note, nccl+" is set, but "+v.Name+" is not", "set "+v.Name+" if the cluster needs this setting", k.Rank)
+		}
+	}
+}
+
+// rails returns the RDMA ports that the rank can be assigned.
+func (k *Rank) rails() []verbs.Port {
+	rails, _ := k.Topology.Rails() // checkPorts reports why there are none
+	return rails
+}
+
+// port returns the rank's RDMA port, or the zero Port.
+func (k *Rank) port() verbs.Port {
+	if i := slices.IndexFunc(k.Topology.Ports, func(p verbs.Port) bool { return p.String() == k.NIC }); i >= 0 {
+		return k.Topology.Ports[i]
+	}
+	return verbs.Port{}
+}
+
+const maxRDMAMTU = 4096
+
+func (r *Report) checkPorts(k *Rank) {
+	rails := k.rails()
+	for _, p := range k.Topology.Ports {
+		switch {
+		case p.Excluded:
+		case p.Unusable != "":
+			// Spare ports are often not cabled, and containers see ports that belong to others.
+			r.add(p.Requested || len(rails) == 0 && p.State != "DOWN", fmt.Sprintf("RDMA port %v is unusable: %s", p, p.Unusable),
+				"check the cable, the subnet manager and /dev/infiniband, or exclude it with RINGO_IB_HCA=^"+p.String(), k.Rank)
+		case !slices.ContainsFunc(rails, func(rail verbs.Port) bool { return rail.String() == p.String() }):
+			r.add(note, fmt.Sprintf("RDMA port %v (%g Gbit/s) is not used because it is not on the fastest fabric", p, p.Rate),
+				"if it should be, check its cable and switch port, or list all ports in RINGO_IB_HCA", k.Rank)
+		case p.Ethernet && p.MTU > 0 && p.MTU < maxRDMAMTU:
+			r.add(note, fmt.Sprintf("RoCE uses an MTU of %d instead of %d", p.MTU, maxRDMAMTU),
+				"raise the Ethernet MTU to at least 4200 on all hosts and switches", k.Rank)
+		}
+	}
+	for _, c := range k.Counters {
+		text := fmt.Sprintf("%s counted %s during the tests: %s", c.Device, c.Name, c.Meaning)
+		if counters.IsFault(c.Name) {
+			r.add(problem, text, "check the port's cable, transceiver and switch port", k.Rank)
+		} else {
+			r.add(note, text, "if bandwidth is low, check the fabric's flow control, RINGO_IB_TC and RINGO_IB_SL", k.Rank)
+		}
+	}
+}
+
+func (r *Report) checkGPU(k *Rank) {
+	if k.NoGPU != "" && len(k.Topology.GPUs) > 0 {
+		r.add(note, "the host has NVIDIA GPUs, but this process cannot use them: "+k.NoGPU,
+			"install the driver, and request GPUs from the scheduler or container runtime", k.Rank)
+	}
+	if d := k.Topology.Distance(k.GPU, k.port()); d > verbs.DistancePXB {
+		r.add(note, fmt.Sprintf("the GPU and its NIC share no PCI switch (distance %v)", d),
+			"check that the GPU's own NIC is up; in a virtual machine, set RINGO_TOPO_FILE", k.Rank)
+	}
+	if k.GPU != "" && k.Transport == "shm" && len(k.rails()) > 0 {
+		r.add(note, "GPUDirect RDMA was not tested because all ranks share memory",
+			"run on two hosts, or with RINGO_TRANSPORT=verbs", k.Rank)
+	}
+}
+
+// checkUniformity finds ranks that differ from the others. The slowest one limits every collective.
+func (r *Report) checkUniformity() {
+	r.compare(problem, "Ringo's version", "deploy the same binary on all hosts", func(k *Rank) string { return k.Ringo })
+	r.compare(note, "the kernel", "install the same one on all hosts", func(k *Rank) string { return k.Kernel })
+	r.compare(note, "the NVIDIA driver", "install the same one on all hosts", (*Rank).formatDriver)
+	r.compare(note, "the NIC firmware", "install the same one on all NICs", func(k *Rank) string { return k.port().Firmware })
+	r.compare(problem, "RDMA capacity", "repair the ports that are down or slow, or select equal ones with RINGO_IB_HCA",
+		(*Rank).formatRails)
+	r.compare(problem, "a GPU", "give every rank a GPU, or pass --device cpu", func(k *Rank) string {
+		switch {
+		case k.NoGPU != "":
+			return "missing"
+		case len(k.GPUs) > 0:
+			return "present"
+		}
+		return ""
+	})
+	r.compare(problem, "the number of active NVLinks", "check nvidia-smi nvlink -s and the fabric manager", func(k *Rank) string {
+		for _, gpu := range k.GPUs {
+			if gpu.PCI == k.GPU && gpu.NVLinks >= 0 {
+				return strconv.Itoa(gpu.NVLinks)
+			}
+		}
+		return ""
+	})
+}
+
+// checkMTUs compares the RDMA ports, and the interfaces on each subnet that the job may depend on.
+func (r *Report) checkMTUs() {
+	const fix = "set the same MTU on all hosts and switches, as in ip link set dev eth0 mtu 9000"
+	r.compare(problem, "the smallest RDMA MTU", fix, func(k *Rank) string {
+		if rails := k.rails(); len(rails) > 0 {
+			return strconv.Itoa(slices.MinFunc(rails, func(a, b verbs.Port) int { return a.MTU - b.MTU }).MTU)
+		}
+		return ""
+	})
+	subnets := map[netip.Prefix]bool{}
+	for _, k := range r.Ranks {
+		for _, i := range k.Interfaces {
+			if k.Transport == "" || strings.HasPrefix(k.Network, i.Name+" ") {
+				subnets[i.Address.Masked()] = true
+			}
+		}
+	}
+	for _, subnet := range slices.SortedFunc(maps.Keys(subnets), netip.Prefix.Compare) {
+		r.compare(problem, "the MTU on "+subnet.String(), fix, func(k *Rank) string {
+			if i := slices.IndexFunc(k.Interfaces, func(i Interface) bool { return i.Address.Masked() == subnet }); i >= 0 {
+				return strconv.Itoa(k.Interfaces[i].MTU)
+			}
+			return ""
+		})
+	}
+}
+
+// checkSharing finds ranks that compete for CPUs or a GPU.
+func (r *Report) checkSharing() {
+	for _, c := range r.classify(func(k *Rank) string { return k.Host + " " + k.CPUSet }) {
+		if len(c.ranks) > c.first.CPUs {
+			r.add(note, fmt.Sprintf("%s share %s", plural(len(c.ranks), "rank"), plural(c.first.CPUs, "CPU")),
+				"run fewer ranks per host, or check the launcher's CPU binding", c.ranks...)
+		}
+	}
+	for _, c := range r.classify(func(k *Rank) string { return k.Host + " " + k.GPU }) {
+		if len(c.ranks) > 1 && c.first.GPU != "" {
+			r.add(note, "several ranks share a GPU", "run one rank per GPU, and check CUDA_VISIBLE_DEVICES", c.ranks...)
+		}
+	}
+}

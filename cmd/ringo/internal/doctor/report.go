@@ -1,0 +1,140 @@
+// Package doctor checks the hosts of a job and explains what it finds; see docs/DOCTOR.md.
+//
+// [Run] records observations in a [Report]. The findings are a pure function of those observations,
+// so a report from a real cluster can be loaded with [Load] and used as a test fixture.
+package doctor
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/cmd/internal/counters"
+	"github.com/ringo-ccl/ringo/cuda"
+	"github.com/ringo-ccl/ringo/verbs"
+)
+
+// format identifies the layout of a Report.
+const format = "ringo-doctor/1"
+
+// Report is the result of a run.
+type Report struct {
+	Format    string `json:"format"`
+	Launcher  string `json:"launcher,omitempty"`
+	WorldSize int    `json:"world_size"`
+	// Local marks the report of a single rank that could not reach rank 0 through the store.
+	Local    bool      `json:"local,omitempty"`
+	Findings []Finding `json:"findings"`
+	Ranks    []Rank    `json:"ranks"` // in rank order, without the ranks that never reported
+}
+
+// A Finding is a problem, or a note about something that may be intended.
+type Finding struct {
+	Problem bool   `json:"problem"`
+	Text    string `json:"text"`
+	Fix     string `json:"fix"`
+	Ranks   []int  `json:"ranks"`
+}
+
+// Rank holds the observations of one process. Ranks on one host can differ in any of them, for example
+// if they run in separate containers.
+type Rank struct {
+	Rank int `json:"rank"`
+	System
+	Topology verbs.Topology `json:"topology"`
+	Driver   cuda.Version   `json:"cuda_driver,omitzero"`
+	GPUs     []cuda.GPU     `json:"gpus,omitempty"`
+	NoGPU    string         `json:"no_gpu,omitempty"` // why GPUs is empty, unless that is a failure
+
+	GPU        string             `json:"gpu,omitempty"` // PCI address of this rank's GPU
+	GPUTimes   map[string]float64 `json:"gpu_call_us,omitempty"`
+	Transport  string             `json:"transport,omitempty"` // empty if Join failed
+	Reason     string             `json:"transport_reason,omitempty"`
+	Network    string             `json:"network,omitempty"` // see allreduce.Info
+	NIC        string             `json:"nic,omitempty"`     // RDMA port
+	GPUPath    string             `json:"gpu_path,omitempty"`
+	PeerAccess bool               `json:"gpu_peer_access,omitempty"`
+
+	Tests    []Test                      `json:"tests,omitempty"`
+	Sent     map[string]counters.Traffic `json:"sent,omitempty"` // by RDMA port, during the tests
+	Counters []bench.NetworkCounter      `json:"error_counters,omitempty"`
+	Log      []Event                     `json:"log,omitempty"`
+	Failures []Failure                   `json:"failures,omitempty"`
+	Done     bool                        `json:"done"`
+}
+
+// A Test is the outcome of all collectives on one kind of buffer.
+type Test struct {
+	GPU     bool             `json:"gpu,omitempty"`
+	Memory  bench.MemoryKind `json:"memory"`
+	Checked int64            `json:"checked"` // elements, on all ranks
+	Wrong   int64            `json:"wrong"`   // elements, on this rank
+	// These describe the largest AllReduce.
+	Bytes        int     `json:"allreduce_bytes"`
+	Algorithm    string  `json:"allreduce_algorithm"`
+	Microseconds float64 `json:"allreduce_us"`
+}
+
+func (t Test) String() string {
+	if t.GPU {
+		return string(t.Memory) + " GPU memory"
+	}
+	return string(t.Memory) + " host memory"
+}
+
+// An Event is a message that the library logged.
+type Event struct {
+	Level      slog.Level        `json:"level"`
+	Message    string            `json:"message"`
+	Attributes map[string]string `json:"attributes,omitempty"`
+}
+
+// A Failure is a step that returned an error or did not return.
+type Failure struct {
+	Step  string `json:"step"`
+	Error string `json:"error"`
+}
+
+// Load reads a report that [Report.WriteJSON] wrote, and derives its findings again.
+func Load(in io.Reader) (*Report, error) {
+	const maxWorldSize = 1 << 20
+	var r Report
+	if err := json.NewDecoder(in).Decode(&r); err != nil {
+		return nil, fmt.Errorf("not a report of ringo doctor: %w", err)
+	}
+	if r.Format != format {
+		return nil, fmt.Errorf("report has format %q, want %q", r.Format, format)
+	}
+	if r.WorldSize < 1 || r.WorldSize > maxWorldSize {
+		return nil, fmt.Errorf("report has world size %d, want 1 to %d", r.WorldSize, maxWorldSize)
+	}
+	for i, k := range r.Ranks {
+		if k.Rank < 0 || k.Rank >= r.WorldSize || i > 0 && k.Rank <= r.Ranks[i-1].Rank {
+			return nil, fmt.Errorf("report lists rank %d, want increasing ranks below %d", k.Rank, r.WorldSize)
+		}
+	}
+	r.diagnose()
+	return &r, nil
+}
+
+// WriteJSON writes the whole report.
+func (r *Report) WriteJSON(w io.Writer) error {
+	e := json.NewEncoder(w)
+	e.SetIndent("", " ")
+	return e.Encode(r)
+}
+
+// ErrProblems indicates that a report has at least one problem.
+var ErrProblems = errors.New("doctor found problems")
+
+// Err returns [ErrProblems] or nil.
+func (r *Report) Err() error {
+	if slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Problem }) {
+		return ErrProblems
+	}
+	return nil
+}

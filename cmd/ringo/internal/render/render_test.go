@@ -1,0 +1,172 @@
+package render_test
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/inventory"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/jobspec"
+	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/placement"
+)
+
+var update = flag.Bool("update", false, "update the golden files")
+
+// cluster returns 2 blocks × 2 racks × 2 nodes with 8 slots each. Consecutive node names are in
+// different racks.
+func cluster(t testing.TB, labels bool) *placement.Topology {
+	levels := []placement.Level{{Name: "node", LatencyUS: 5, GBPerS: 300}, {Name: "rack", LatencyUS: 5, GBPerS: 40},
+		{Name: "block", LatencyUS: 10, GBPerS: 20}, {Name: "cluster", LatencyUS: 20, GBPerS: 10}}
+	if labels {
+		levels[0].Label, levels[1].Label, levels[2].Label = "kubernetes.io/hostname", "example.com/rack", "example.com/block"
+	}
+	var nodes []placement.Node
+	for i := range 8 {
+		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i%4/2, i%4), Slots: 8})
+	}
+	topology, err := placement.NewTopology(levels, nodes)
+	require.NoError(t, err)
+	return topology
+}
+
+func hint(t testing.TB, topology *placement.Topology, edit func(*placement.Job)) *placement.Hint {
+	j := &placement.Job{Version: 1, Name: "train", Ranks: 16, Bytes: 256e6, StepS: 0.05, RemainingS: 4 * 3600}
+	if edit != nil {
+		edit(j)
+	}
+	h, err := placement.Advise(topology, nil, j)
+	require.NoError(t, err)
+	return h
+}
+
+func program() *jobspec.Program {
+	return &jobspec.Program{Command: []string{"./train", "--data", "/my data"}, Image: "registry.example/train:1",
+		Resources: []byte(`{"nvidia.com/gpu": "1"}`), Queue: "team-a"}
+}
+
+// generate renders a hint for a job without a manifest or script.
+func generate(name string, h *placement.Hint, p *jobspec.Program) (_ *render.Result, err error) {
+	target, in := render.Lookup(name), render.Input{Hint: h, Cluster: &inventory.Cluster{}, Command: p.Command, Queue: p.Queue}
+	if target.Kubernetes {
+		in.Manifest, err = p.Manifest(h.Name, h.Ranks)
+	} else if name == "slurm" {
+		in.Script, err = p.Script(h.Name, h.Ranks)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return target.Render(in)
+}
+
+func TestGolden(t *testing.T) {
+	h := hint(t, cluster(t, true), nil)
+	// Fixed predictions keep the files independent of the cost model.
+	h.Reasons = []string{"One rack is fastest."}
+	for i := range h.Levels {
+		pref := &h.Levels[i]
+		pref.AllReduceS, pref.Slowdown, pref.WaitS = float64(i+1), float64(max(i, 1)), float64(i%3*4000)
+	}
+	for _, target := range render.Targets() {
+		r, err := target.Render(input(t, h, "job.yaml"))
+		require.NoError(t, err, target.Name)
+		for i, s := range r.Submissions {
+			for _, feature := range r.Unsupported {
+				assert.Contains(t, s.Text, feature, "the output must mention every unsupported feature")
+			}
+			file := filepath.Join("testdata", fmt.Sprintf("%s-%d.txt", target.Name, i+1))
+			if *update {
+				require.NoError(t, os.WriteFile(file, []byte(s.Text), 0o644))
+			}
+			want, err := os.ReadFile(file)
+			require.NoError(t, err, "run with -update")
+			assert.Equal(t, string(want), s.Text, "%s differs; run with -update if the change is intended", file)
+		}
+	}
+}
+
+// TestFallbackAttempts checks that kube-scheduler gets one submission per level, up to the required
+// level.
+func TestFallbackAttempts(t *testing.T) {
+	levels := func(edit func(*placement.Job)) (names []string) {
+		r, err := generate("podgroup", hint(t, cluster(t, true), edit), program())
+		require.NoError(t, err)
+		for i, s := range r.Submissions {
+			names = append(names, s.Level)
+			assert.Equal(t, i < len(r.Submissions)-1, s.Wait > 0, "how long to wait for %s", s.Level)
+		}
+		return names
+	}
+	assert.Equal(t, []string{"rack", "block", "cluster"}, levels(nil))
+	assert.Equal(t, []string{"rack", "block"}, levels(func(j *placement.Job) { j.Require = "block" }))
+	assert.Equal(t, []string{"node", "rack"}, levels(func(j *placement.Job) { j.Require, j.Ranks = "rack", 8 }))
+}
+
+func TestErrors(t *testing.T) {
+	for want, c := range map[string]struct {
+		target string
+		edit   func(*placement.Job)
+		run    func(*jobspec.Program)
+	}{
+		`kai.scheduler/queue`:                {target: "kai"},
+		`invalid job name "Train_1"`:         {target: "kubernetes", edit: func(j *placement.Job) { j.Name = "Train_1" }},
+		`invalid container image ""`:         {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "" }},
+		`invalid container image "a b"`:      {target: "kubernetes", run: func(p *jobspec.Program) { p.Image = "a b" }},
+		`invalid namespace "kube system"`:    {target: "kueue", run: func(p *jobspec.Program) { p.Namespace = "kube system" }},
+		`invalid quantity "one"`:             {target: "volcano", run: func(p *jobspec.Program) { p.Resources = []byte(`{"cpu": "one"}`) }},
+		`the job has no queue`:               {target: "kueue", run: func(p *jobspec.Program) { p.Queue = "" }},
+		`the job has no command`:             {target: "slurm", run: func(p *jobspec.Program) { p.Command = nil }},
+		`same number of ranks on every node`: {target: "torchrun", edit: func(j *placement.Job) { j.Ranks = 10 }},
+	} {
+		p := program()
+		if c.run != nil {
+			c.run(p)
+		}
+		_, err := generate(c.target, hint(t, cluster(t, true), c.edit), p)
+		assert.ErrorContains(t, err, want)
+	}
+	_, err := generate("kubernetes", hint(t, cluster(t, false), func(j *placement.Job) { j.Require = "rack" }), program())
+	assert.ErrorContains(t, err, "level rack has no node label")
+	full, err := placement.Advise(cluster(t, true), make([]int, 8), &placement.Job{Name: "x", Ranks: 16})
+	require.NoError(t, err)
+	_, err = generate("mpich", full, program())
+	assert.ErrorContains(t, err, "not enough free slots")
+}
+
+// TestShellQuoting checks that arguments reach the program unchanged.
+func TestShellQuoting(t *testing.T) {
+	sh, err := exec.LookPath("sh")
+	if err != nil {
+		t.Skip("no shell")
+	}
+	p := program()
+	p.Command = []string{"printf", "%s|", "a b", "it's", "$HOME", "", "-x=1"}
+	r, err := generate("slurm", hint(t, cluster(t, true), nil), p)
+	require.NoError(t, err)
+	text := strings.Replace(r.Submissions[0].Text, "exec srun ", `echo "$RINGO_HINT"; exec `, 1)
+	out, err := exec.Command(sh, "-c", text).Output()
+	require.NoError(t, err)
+	hintJSON, printed, _ := strings.Cut(string(out), "\n")
+	assert.Equal(t, "a b|it's|$HOME||-x=1|", printed)
+	_, err = placement.ParseHint([]byte(hintJSON))
+	assert.NoError(t, err)
+}
+
+// TestRemoteCommand checks that arguments survive the second shell that ssh starts.
+func TestRemoteCommand(t *testing.T) {
+	p := program()
+	p.Command = []string{"x", "my data"}
+	r, err := generate("torchrun", hint(t, cluster(t, true), nil), p)
+	require.NoError(t, err)
+	script := strings.ReplaceAll(r.Submissions[0].Text, "'torchrun ", "'printf %s, ") // prints its arguments
+	out, err := exec.Command("sh", "-c", `ssh() { sh -c "$2"; }; `+script).CombinedOutput()
+	require.NoError(t, err, string(out))
+	assert.Contains(t, string(out), ",x,my data,")
+}

@@ -1,0 +1,236 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/internal/control/diagnose"
+	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/rendezvous"
+)
+
+const statusHelp = `Show what the ranks of a job are doing, and why it is slow or stuck.
+
+On a host of the job, no argument is needed: the command takes the store and the
+token from the environment of one of your ranks. Elsewhere, set the job's
+RINGO_STORE, RINGO_JOB and RINGO_TOKEN or RINGO_TOKEN_FILE.
+
+With PATH, it reads a file or directory of flight-recorder dumps or traces.
+
+The exit status is 1 if it finds a fault. docs/TROUBLESHOOTING.md explains them.`
+
+const (
+	watchInterval = 2 * time.Second
+	storeTimeout  = 3 * time.Second
+)
+
+type statusOptions struct {
+	pid            int
+	timeout        time.Duration
+	watch, json    bool
+	dump, perfetto string
+}
+
+func statusCommand() *cobra.Command {
+	o := statusOptions{timeout: 1500 * time.Millisecond}
+	c := &cobra.Command{
+		Use: "status [PATH] [flags]", Short: "diagnose a running or failed job", Long: statusHelp,
+		Example: "ringo status --watch\nringo status ~/.cache/ringo/dumps/run-17 --perfetto trace.json",
+		RunE:    func(_ *cobra.Command, paths []string) error { return o.run(paths) },
+	}
+	f := &cli.Flags{Command: c, Group: "Flags"}
+	f.Add("", "pid", "PID", "", "query the job of this rank process", cli.Into(&o.pid, cli.Int), cli.NoCompletion)
+	f.Add("", "timeout", "TIME", o.timeout.String(), "time for the ranks to respond", cli.Into(&o.timeout, cli.Duration), cli.NoCompletion)
+	f.Add("", "watch", "", "", "repeat every 2 s until the job ends", cli.Into(&o.watch, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "json", "", "", "print each report as one line of JSON", cli.Into(&o.json, strconv.ParseBool), cli.NoCompletion)
+	f.Add("", "dump", "FILE", "", "save the flight records of all ranks", cli.Into(&o.dump, cli.String), cli.Files)
+	f.Add("", "perfetto", "FILE", "", "write a trace of all ranks for ui.perfetto.dev", cli.Into(&o.perfetto, cli.String), cli.Files)
+	return c
+}
+
+func (o *statusOptions) run(paths []string) error {
+	switch {
+	case o.timeout <= 0:
+		return cli.Usagef("--timeout must be positive")
+	case len(paths) == 0:
+		return o.queryJob()
+	case o.watch || o.pid != 0:
+		return cli.Usagef("--watch and --pid apply only to a running job; omit %s", paths[0])
+	}
+	var all []*observe.Record
+	for _, path := range paths {
+		records, err := observe.Load(path)
+		if err != nil {
+			return cli.Usagef("%v", err)
+		}
+		all = append(all, records...)
+	}
+	return o.print(diagnose.FromRecords(all))
+}
+
+func (o *statusOptions) queryJob() error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	l, err := findJob(o.pid)
+	if err != nil {
+		return cli.Usagef("%v", err)
+	}
+	store, err := connectToJob(ctx, l)
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	for first := true; ; first = false {
+		err := o.query(ctx, store)
+		switch {
+		case !o.watch:
+			return err
+		case ctx.Err() != nil:
+			return nil
+		case !first && (errors.Is(err, rendezvous.ErrLost) || errors.Is(err, errNoGroups)):
+			fmt.Fprintln(os.Stderr, "The job has ended.")
+			return nil
+		case err != nil:
+			return err
+		}
+		select {
+		case <-time.After(watchInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+func connectToJob(ctx context.Context, l rendezvous.Launch) (rendezvous.Store, error) {
+	const timeout = 10 * time.Second // Open reports a wrong token or job only after 5 s
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	l.Rank, l.Serve = -1, false // never start the store
+	var other *rendezvous.InUseError
+	switch store, err := rendezvous.Open(ctx, l, nil); {
+	case err == nil:
+		return store, nil
+	case errors.As(err, &other):
+		return nil, fmt.Errorf("the store serves another job; to query that one, set RINGO_JOB=%q", other.Job)
+	case errors.Is(err, context.DeadlineExceeded):
+		return nil, fmt.Errorf("%w\nIf the job is running with these settings, the process that serves its store "+
+			"(usually rank 0) is frozen, is unreachable or has not called Join", err)
+	default:
+		return nil, err
+	}
+}
+
+var errNoGroups = errors.New("the store has no groups of this job; check RINGO_JOB, or wait until the ranks call Join")
+
+func (o *statusOptions) query(ctx context.Context, store rendezvous.Store) error {
+	ctx, cancel := context.WithTimeout(ctx, o.timeout+storeTimeout)
+	defer cancel()
+	report, err := diagnose.Query(ctx, store, o.timeout)
+	switch {
+	case err != nil:
+		return fmt.Errorf("query the job: %w", err)
+	case len(report.Groups) == 0:
+		return errNoGroups
+	}
+	return o.print(report)
+}
+
+func (o *statusOptions) print(r *diagnose.Report) (err error) {
+	var files cli.OutputFiles
+	defer files.Close()
+	files.Add(o.dump, func(w io.Writer) error { return observe.Write(w, r.Records...) })
+	files.Add(o.perfetto, func(w io.Writer) error { return observe.WritePerfetto(w, r.Records) })
+	switch {
+	case files.Err() != nil:
+		return files.Err()
+	case o.json:
+		err = json.NewEncoder(os.Stdout).Encode(r)
+	case o.watch:
+		_, err = fmt.Printf("--- %s\n%v\n", time.Now().Format(time.TimeOnly), r)
+	default:
+		_, err = fmt.Print(r)
+	}
+	if err = errors.Join(err, files.Finish()); err == nil && !r.Healthy() && !o.watch {
+		return cli.Status(cli.Failed)
+	}
+	return err
+}
+
+// findJob returns the settings of process pid if it is not 0, else those of the user's only job on this
+// host. RINGO_STORE and RINGO_JOB narrow the search, and describe a remote job if there is no match.
+func findJob(pid int) (rendezvous.Launch, error) {
+	if pid != 0 {
+		l, _, err := launchenv.OfProcess(pid)
+		if err == nil && l.Store == "" {
+			err = fmt.Errorf("process %d is not a rank; pass the PID of a rank, not of its launcher", pid)
+		}
+		return rendezvous.Launch(l), err
+	}
+	store, job := os.Getenv("RINGO_STORE"), os.Getenv("RINGO_JOB")
+	jobs, skipped := localJobs(store, job)
+	switch {
+	case store != "" && (job != "" || len(jobs) == 0):
+		return rendezvous.StoreFromEnv(os.Getenv, 0, 1)
+	case len(jobs) == 1:
+		return jobs[0].Launch, nil
+	case len(jobs) == 0:
+		return rendezvous.Launch{}, errors.Join(errors.New("found no job of yours on this host; "+
+			"check RINGO_STORE, RINGO_JOB and RINGO_TOKEN, or pass a directory of dumps"), skipped)
+	}
+	var choices []string
+	for _, j := range jobs {
+		choices = append(choices, fmt.Sprintf("--pid %d (%s)", j.pid, cmp.Or(j.Job, launchenv.Redact(j.Store))))
+	}
+	return rendezvous.Launch{}, fmt.Errorf("you have several jobs on this host; choose one with %s", strings.Join(choices, " or "))
+}
+
+// A localJob holds the settings of one of a job's ranks.
+type localJob struct {
+	rendezvous.Launch
+	pid int
+}
+
+// localJobs returns the user's jobs with the given store and ID, either of which may be empty. skipped
+// describes a process with unusable settings, if there is one.
+func localJobs(store, job string) (jobs []localJob, skipped error) {
+	for _, pid := range ownProcesses() {
+		switch l, _, err := launchenv.OfProcess(pid); {
+		case errors.Is(err, launchenv.ErrNoEnvironment):
+		case err != nil:
+			skipped = fmt.Errorf("skipped process %d: %w", pid, err)
+		case l.Store == "", store != "" && l.Store != store, job != "" && l.Job != job:
+		case !slices.ContainsFunc(jobs, func(j localJob) bool { return j.Store == l.Store && j.Job == l.Job }):
+			jobs = append(jobs, localJob{rendezvous.Launch(l), pid})
+		}
+	}
+	return jobs, skipped
+}
+
+// ownProcesses returns the PIDs of the user's processes, or nil without /proc. It checks the real user ID
+// too, because anyone can choose the environment of a set-user-ID program.
+func ownProcesses() (pids []int) {
+	owner := fmt.Sprintf("\nUid:\t%d\t%[1]d\t", os.Getuid())
+	entries, _ := os.ReadDir("/proc")
+	for _, e := range entries {
+		if pid, err := strconv.Atoi(e.Name()); err == nil {
+			if status, _ := os.ReadFile("/proc/" + e.Name() + "/status"); strings.Contains(string(status), owner) {
+				pids = append(pids, pid)
+			}
+		}
+	}
+	return pids
+}

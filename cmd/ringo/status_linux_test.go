@@ -1,0 +1,75 @@
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/cmd/internal/cli"
+	"github.com/ringo-ccl/ringo/cmd/internal/cmdtest"
+	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
+)
+
+func TestStatusFindsJob(t *testing.T) {
+	const healthy = "Diagnosis: no fault found."
+	job, other := ready(t, "idle"), ready(t, "graceful")
+	l, _, err := launchenv.OfProcess(job.Ranks[0])
+	require.NoError(t, err)
+	status := func(variable string, args ...string) *exec.Cmd {
+		cmd := binary.Command(t, append([]string{"status", "--timeout=1m"}, args...)...)
+		cmd.Env = append(cmd.Env, variable)
+		return cmd
+	}
+
+	r := ringo(t, "status")
+	assert.Equal(t, cli.Usage, r.Status)
+	assert.Contains(t, r.Stderr, "several jobs")
+	assert.Equal(t, 1, strings.Count(r.Stderr, l.Job))
+	assert.Contains(t, ringo(t, "status", "--pid", strconv.Itoa(job.Cmd.Process.Pid)).Stderr, "is not a rank")
+	assert.Contains(t, cmdtest.Run(t, status("RINGO_JOB="+rand.Text())).Stderr, "found no job")
+	assert.Contains(t, cmdtest.Run(t, status("RINGO_STORE="+l.Store)).Stdout, healthy)
+
+	dump, trace := filepath.Join(t.TempDir(), "dump"), filepath.Join(t.TempDir(), "trace")
+	r = cmdtest.Run(t, status("RINGO_JOB="+l.Job, "--dump", dump, "--perfetto", trace))
+	assert.Zero(t, r.Status, r.Stderr)
+	assert.Equal(t, r.Stdout, ringo(t, "status", dump).Stdout)
+	text, _ := os.ReadFile(trace)
+	assert.True(t, json.Valid(text), "%s", text)
+
+	watch := cmdtest.Start(t, status("RINGO_JOB=ignored", "--watch", "--pid", strconv.Itoa(job.Ranks[1])))
+	watch.AwaitLine(t, healthy)
+	for _, p := range []*cmdtest.Process{watch, job, other} {
+		require.NoError(t, p.Cmd.Process.Signal(syscall.SIGTERM))
+		assert.Zero(t, p.Wait(t, time.Minute))
+	}
+}
+
+func TestStatusExplainsRejection(t *testing.T) {
+	testenv.Long(t)
+	job := ready(t, "graceful")
+	l, _, err := launchenv.OfProcess(job.Ranks[0])
+	require.NoError(t, err)
+	for token, want := range map[string]string{
+		string(l.Token): "set RINGO_JOB=" + strconv.Quote(l.Job),
+		rand.Text():     "different job token",
+	} {
+		cmd := binary.Command(t, "status")
+		cmd.Env = append(cmd.Env, "RINGO_STORE="+l.Store, "RINGO_JOB=other", "RINGO_TOKEN="+token)
+		r := cmdtest.Run(t, cmd)
+		assert.Contains(t, r.Stderr, want)
+		assert.NotContains(t, r.Stderr, "frozen")
+	}
+	require.NoError(t, job.Cmd.Process.Signal(syscall.SIGTERM))
+	assert.Zero(t, job.Wait(t, time.Minute))
+}

@@ -1,0 +1,59 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestUsageErrors(t *testing.T) {
+	binary.CheckUsageErrors(t, map[string]string{
+		"stauts":                        "did you mean status?",
+		"help dcotor":                   "did you mean doctor?",
+		"--frob":                        "ringo: unknown flag --frob; see ringo -h",
+		"run":                           "missing program, as in: ringo run",
+		"run --max_np 3 x":              "--max-np 3: want 4 (-np) to 1024 ranks",
+		"store --listen nowhere":        "missing port",
+		"devices mlx5_0":                "unexpected argument",
+		"doctor -np 0":                  "want 1 to 1024",
+		"doctor --device cuda:-1":       "cuda:N",
+		"doctor -J /nonexistent/x.json": "cannot write /nonexistent/x.json",
+		"doctor --from x.json -np 2":    "cannot be combined",
+	})
+}
+
+func TestHelp(t *testing.T) {
+	binary.CheckHelp(t, map[string]string{
+		"":                     "ringo COMMAND -h",
+		"-h":                   "Exit status",
+		"help run":             "--restarts N",
+		"run -h":               "-np N ",
+		"help store":           "--listen ADDRESS",
+		"help status":          "--watch",
+		"help doctor":          "--from FILE",
+		"help devices":         "RDMA",
+		"help hint":            "--for TARGET",
+		"help man":             "ringo man | man -l -",
+		"help completion bash": "source <(ringo completion bash)",
+	})
+}
+
+func TestVersion(t *testing.T) {
+	r := ringo(t, "--version")
+	assert.Zero(t, r.Status)
+	assert.Regexp(t, `^ringo \S+, library \S+, go`, r.Stdout)
+}
+
+func TestCompletion(t *testing.T) {
+	binary.CheckCompletion(t, map[string]string{
+		"ringo doc":                "doctor",
+		"ringo help dev":           "devices",
+		"ringo run --rest":         "--restarts",
+		"ringo hint --for kue":     "kueue",
+		"ringo doctor --device cu": "cuda",
+	})
+}
+
+func TestManPage(t *testing.T) {
+	binary.CheckManPage(t, `.TH "RINGO" "1"`, ".SH COMMANDS", `\fB--restarts\fP \fIN\fP`, ".SH EXIT STATUS")
+}
