@@ -2,8 +2,8 @@
 // out-of-place and in-place calls, validates every element, and reports algorithm bandwidth, bus
 // bandwidth and latency percentiles.
 //
-// [Run] benchmarks a [Group] and passes each result to a [Reporter]. [Table], [WriteJSON],
-// [WriteCSV] and [Plot] format a [Report].
+// [Run] benchmarks a [Group] and passes each result to a [Reporter]. [Table], [WriteJSON] and
+// [WriteCSV] format a [Report], and package chart plots it.
 //
 // The reported time is the mean iteration time of the slowest rank. In [Throughput] mode iterations
 // run back to back, and the time is the longest loop of any rank divided by the iteration count. In

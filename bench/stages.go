@@ -16,7 +16,7 @@ type Pipeline struct {
 	Stages []StageStats `json:"stages"`
 	// Overlap is the fraction of the busy time during which at least two stages were active.
 	Overlap float64 `json:"overlap"`
-	// Timeline holds the last iteration of every rank, on rank 0; see [WriteTimeline].
+	// Timeline holds the last iteration of every rank, on rank 0; package chart draws it.
 	Timeline []*observe.Record `json:"-"`
 }
 

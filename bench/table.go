@@ -41,7 +41,7 @@ func (t *Table) printComment(format string, args ...any) {
 func (t *Table) Header(s Setup) {
 	t.columns = fitColumns(columnsFor(s), t.width, s.MaxBytes)
 	t.printComment("%s (ringo %s, %s)", s.Program, s.Library, s.Go)
-	t.printComment("ranks: %d (%s)", s.Ranks, ranksPerHost(s.Devices))
+	t.printComment("ranks: %d (%s)", s.Ranks, RanksPerHost(s.Devices))
 	t.printComment("transport: %s (%s)", s.Transport, s.Reason)
 	if s.Interface != "" {
 		t.printComment("network: %s", s.Interface)
@@ -121,7 +121,7 @@ func (t *Table) Row(r Result) {
 
 // Footer prints the summary.
 func (t *Table) Footer(r *Report) {
-	if a := r.algorithms(); a != "" {
+	if a := r.Algorithms(); a != "" {
 		t.printComment("Algorithms           : %s", a)
 	}
 	t.printComment("Checked elements     : %d", r.Checked())
@@ -130,8 +130,8 @@ func (t *Table) Footer(r *Report) {
 	t.printStages(r)
 }
 
-// algorithms summarizes the algorithms used for each collective and the sizes at which they change.
-func (r *Report) algorithms() string {
+// Algorithms summarizes the algorithms used for each collective and the sizes at which they change.
+func (r *Report) Algorithms() string {
 	var parts []string
 	var last Result
 	for _, x := range r.Results {
@@ -149,8 +149,8 @@ func (r *Report) algorithms() string {
 	return strings.Join(parts, ", ")
 }
 
-// ranksPerHost formats the rank count of each host, ordered by lowest rank.
-func ranksPerHost(devices []Device) string {
+// RanksPerHost formats the rank count of each host, ordered by lowest rank.
+func RanksPerHost(devices []Device) string {
 	var order []string
 	count := map[string]int{}
 	for _, d := range devices {

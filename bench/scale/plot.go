@@ -15,7 +15,7 @@ import (
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 )
 
 // draw plots one curve per metric. A prediction is dashed and has the color of its measurement.
@@ -43,7 +43,7 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 	p := plot.New()
 	p.X.Label.Text, p.Y.Label.Text = xLabel, yLabel
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
-	p.X.Tick.Marker, p.Y.Tick.Marker = bench.SizeTicks{}, plot.LogTicks{Prec: -1}
+	p.X.Tick.Marker, p.Y.Tick.Marker = chart.SizeTicks{}, plot.LogTicks{Prec: -1}
 	p.Legend.Top, p.Legend.Left = true, true
 	var colors []string
 	for _, name := range names {
@@ -55,7 +55,7 @@ func draw(from io.Reader, imagePath, xLabel, yLabel string) error {
 		if !slices.Contains(colors, metric) {
 			colors = append(colors, metric)
 		}
-		line.Color, line.Width = bench.Palette[slices.Index(colors, metric)%len(bench.Palette)], vg.Points(1.8)
+		line.Color, line.Width = chart.Palette[slices.Index(colors, metric)%len(chart.Palette)], vg.Points(1.8)
 		if predicted {
 			line.Dashes = plotutil.Dashes(1)
 		}

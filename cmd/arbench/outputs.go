@@ -8,6 +8,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 )
 
@@ -31,14 +32,14 @@ func openOutputs(o *options) (*outputs, error) {
 	if o.json == "-" || o.csv == "-" {
 		out.table = newTable(os.Stderr)
 	}
-	plot, _ := bench.PlotFormat(o.plot) // both formats were checked by validate
-	timeline, _ := bench.TimelineFormat(o.timeline)
+	plot, _ := chart.PlotFormat(o.plot) // both formats were checked by validate
+	timeline, _ := chart.TimelineFormat(o.timeline)
 	for _, f := range []struct {
 		path  string
 		write func(io.Writer, *bench.Report) error
 	}{{o.json, bench.WriteJSON}, {o.csv, bench.WriteCSV},
-		{o.plot, func(w io.Writer, r *bench.Report) error { return bench.Plot(w, r, plot) }},
-		{o.timeline, func(w io.Writer, r *bench.Report) error { return bench.WriteTimeline(w, r, timeline) }},
+		{o.plot, func(w io.Writer, r *bench.Report) error { return chart.Plot(w, r, plot) }},
+		{o.timeline, func(w io.Writer, r *bench.Report) error { return chart.WriteTimeline(w, r, timeline) }},
 	} {
 		if f.path == "" {
 			continue

@@ -9,6 +9,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
@@ -111,10 +112,10 @@ func (o *options) validateOutputs() error {
 		}
 		names[path] = out.flag
 	}
-	if _, err := bench.PlotFormat(o.plot); o.plot != "" && err != nil {
+	if _, err := chart.PlotFormat(o.plot); o.plot != "" && err != nil {
 		return fmt.Errorf("--plot: %w", err)
 	}
-	if _, err := bench.TimelineFormat(o.timeline); o.timeline != "" && err != nil {
+	if _, err := chart.TimelineFormat(o.timeline); o.timeline != "" && err != nil {
 		return fmt.Errorf("--timeline: %w", err)
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/versus"
 	"github.com/ringo-ccl/ringo/cmd/arbench/internal/workload"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
@@ -150,7 +151,7 @@ func (c *versusOptions) validate() error {
 	case c.limit <= 0:
 		return cli.Usagef("--limit %v: want a positive duration", c.limit)
 	case c.plot != "":
-		if _, err := bench.PlotFormat(c.plot); err != nil {
+		if _, err := chart.PlotFormat(c.plot); err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}
 	}
@@ -254,7 +255,7 @@ func (c *versusOptions) run(out io.Writer) error {
 	defer files.Close()
 	files.Add(c.json, func(w io.Writer) error { return r.WriteJSON(w) })
 	files.Add(c.csv, func(w io.Writer) error { return r.WriteCSV(w) })
-	format, _ := bench.PlotFormat(c.plot) // checked by validate
+	format, _ := chart.PlotFormat(c.plot) // checked by validate
 	files.Add(c.plot, func(w io.Writer) error { return r.Plot(w, format) })
 	err := files.Err()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/report"
@@ -90,7 +90,7 @@ func (o *compareOptions) run(out io.Writer) error {
 		return report.WriteSummary(w, runs...)
 	})
 	if o.plot != "" {
-		format, err := bench.PlotFormat(o.plot)
+		format, err := chart.PlotFormat(o.plot)
 		if err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}

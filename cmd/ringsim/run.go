@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/sim"
 	"github.com/ringo-ccl/ringo/sim/deploy"
@@ -75,7 +75,7 @@ func (o *runOptions) run(out io.Writer, prepare func(policy string) (*simulation
 	files.Add(o.jobs, func(w io.Writer) error { return report.WriteJobs(w, result, prepared.waits) })
 	files.Add(o.summary, func(w io.Writer) error { return report.WriteSummary(w, prepared.report) })
 	if o.plot != "" {
-		format, err := bench.PlotFormat(o.plot)
+		format, err := chart.PlotFormat(o.plot)
 		if err != nil {
 			return cli.Usagef("--plot: %w", err)
 		}

@@ -120,8 +120,9 @@ var allowedImports = map[string][]string{
 	// Benchmarks and commands.
 	"bench": {"internal/plan/schedule", "rendezvous", "reduce", "mem", "allreduce",
 		"observe"},
+	"bench/chart":                  {"bench", "internal/report/plural", "observe"},
 	"cmd/arbench/internal/compare": {"bench"},
-	"cmd/arbench/internal/versus":  {"bench", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous"},
+	"cmd/arbench/internal/versus":  {"bench", "bench/chart", "cmd/arbench/internal/workload", "internal/control/launcher", "rendezvous"},
 
 	"cmd/ringo/internal/doctor": {"allreduce", "bench", "cmd/internal/counters", "cuda", "internal/control/env", "mem",
 		"reduce", "rendezvous", "transport", "verbs",
@@ -130,7 +131,7 @@ var allowedImports = map[string][]string{
 
 	"bench/waiting":              {"allreduce", "reduce", "rendezvous", "transport", "transport/tcp"},
 	"cmd/arbench/internal/links": {"allreduce", "bench", "placement", "reduce"},
-	"bench/scale": {"allreduce", "reduce", "bench", "internal/plan/tuner", "mem", "pipeline", "internal/engine/job",
+	"bench/scale": {"allreduce", "reduce", "bench", "bench/chart", "internal/plan/tuner", "mem", "pipeline", "internal/engine/job",
 		"internal/plan/program", "internal/plan/schedule", "transport", "transport/inproc"},
 	"cmd/arbench":         {anything},
 	"cmd/ringo":           {anything},

@@ -38,3 +38,23 @@ func TestRuntimeDependencies(t *testing.T) {
 		}
 	}
 }
+
+// TestRingoCommandStaysSmall checks that the command in production images links none of the large
+// packages that only measurement and simulation need.
+func TestRingoCommandStaysSmall(t *testing.T) {
+	list := exec.Command("go", "list", "-deps", "./ringo")
+	list.Dir = "../../../cmd"
+	list.Stderr = os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("%v: %v", list, err)
+	}
+
+	for _, pkg := range strings.Fields(string(out)) {
+		for _, unwanted := range []string{"gonum.org/v1/plot", root + "/observe/view", root + "/sim"} {
+			if pkg == unwanted {
+				t.Errorf("the ringo command links %s", pkg)
+			}
+		}
+	}
+}

@@ -13,7 +13,7 @@ import (
 	"gonum.org/v1/plot/plotutil"
 	"gonum.org/v1/plot/vg"
 
-	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/bench/chart"
 )
 
 // Plot plots time against size for the best configuration of each library, in format "svg" or
@@ -24,7 +24,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 	p.Title.Text = r.config.Cases[0].Operation + ", " + r.description()
 	p.X.Label.Text, p.Y.Label.Text = "message size (bytes)", "time (µs), median of rounds"
 	p.X.Scale, p.Y.Scale = plot.LogScale{}, plot.LogScale{}
-	p.X.Tick.Marker, p.Y.Tick.Marker = bench.SizeTicks{}, plot.LogTicks{Prec: -1}
+	p.X.Tick.Marker, p.Y.Tick.Marker = chart.SizeTicks{}, plot.LogTicks{Prec: -1}
 	p.Legend.Top, p.Legend.Left = true, true
 	var libraries []string
 	for _, c := range slices.Concat(r.jobs...) {
@@ -43,7 +43,7 @@ func (r *Results) Plot(w io.Writer, format string) error {
 			if err != nil {
 				return fmt.Errorf("plot: %w", err)
 			}
-			line.Color, line.Dashes, line.Width = bench.Palette[index%len(bench.Palette)], plotutil.Dashes(dash), vg.Points(1.5)
+			line.Color, line.Dashes, line.Width = chart.Palette[index%len(chart.Palette)], plotutil.Dashes(dash), vg.Points(1.5)
 			if lib == machine {
 				line.Color = color.Gray{0x80}
 			}

@@ -1,4 +1,4 @@
-package bench
+package chart
 
 import (
 	"bytes"
@@ -15,6 +15,9 @@ import (
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
+
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 )
 
 const (
@@ -34,7 +37,7 @@ func PlotFormat(path string) (string, error) {
 
 // Plot plots bus bandwidth against message size in format "svg" or "png". Each combination of
 // collective, type and operator gets an out-of-place and an in-place curve.
-func Plot(w io.Writer, r *Report, format string) error {
+func Plot(w io.Writer, r *bench.Report, format string) error {
 	lines := linesOf(r.Results)
 	p := newPlot(r, lines)
 	p.Add(grid())
@@ -62,7 +65,7 @@ func writeImage(w io.Writer, p *plot.Plot, height vg.Length, format string) erro
 }
 
 // newPlot sets title, axes and legend.
-func newPlot(r *Report, lines []line) *plot.Plot {
+func newPlot(r *bench.Report, lines []line) *plot.Plot {
 	p := plot.New()
 	title, subtitle := titles(r, lines)
 	p.Title.Text = title + "\n" + subtitle
@@ -82,7 +85,7 @@ func newPlot(r *Report, lines []line) *plot.Plot {
 
 // titles returns the title and subtitle. Attributes common to all lines appear here instead of in
 // the legend.
-func titles(r *Report, lines []line) (title, subtitle string) {
+func titles(r *bench.Report, lines []line) (title, subtitle string) {
 	setup := r.Config
 	var shared []string
 	for _, part := range []func(line) string{line.collectiveName, line.typeName, line.opName} {
@@ -90,12 +93,12 @@ func titles(r *Report, lines []line) (title, subtitle string) {
 			shared = append(shared, all[0])
 		}
 	}
-	title = strings.Join(append(shared, plural(setup.Ranks, "rank")+" over "+setup.Transport), ", ")
+	title = strings.Join(append(shared, plural.Count(setup.Ranks, "rank")+" over "+setup.Transport), ", ")
 	algorithm := "algorithm " + setup.Algorithm
-	if ran := r.algorithms(); setup.Algorithm != "auto" && ran != "" {
+	if ran := r.Algorithms(); setup.Algorithm != "auto" && ran != "" {
 		algorithm = ran // the algorithms that actually ran
 	}
-	subtitle = fmt.Sprintf("%s; %s; %s mode", ranksPerHost(setup.Devices), algorithm, setup.Mode)
+	subtitle = fmt.Sprintf("%s; %s; %s mode", bench.RanksPerHost(setup.Devices), algorithm, setup.Mode)
 	return title, subtitle
 }
 
@@ -156,7 +159,7 @@ type line struct {
 }
 
 // linesOf groups results into lines in order of first appearance, skipping undefined bandwidths.
-func linesOf(results []Result) []line {
+func linesOf(results []bench.Result) []line {
 	var lines []line
 	index := map[[4]string]int{}
 	for _, r := range results {
@@ -165,7 +168,7 @@ func linesOf(results []Result) []line {
 		}
 		for _, half := range []struct {
 			name string
-			m    Measurement
+			m    bench.Measurement
 		}{{"out of place", r.OutOfPlace}, {"in place", r.InPlace}} {
 			if math.IsNaN(float64(half.m.BusBW)) || half.m.Separate {
 				continue
@@ -242,7 +245,7 @@ func (SizeTicks) Ticks(lo, hi float64) []plot.Tick {
 	for e := first; e <= last; e++ {
 		t := plot.Tick{Value: math.Exp2(float64(e))}
 		if (e-first)%every == 0 {
-			t.Label = FormatSize(1 << max(e, 0))
+			t.Label = bench.FormatSize(1 << max(e, 0))
 		}
 		ticks = append(ticks, t)
 	}

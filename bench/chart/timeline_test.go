@@ -1,4 +1,4 @@
-package bench
+package chart
 
 import (
 	"bytes"
@@ -10,11 +10,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // withTimeline returns a report whose second-to-last row has a timeline.
-func withTimeline() *Report {
+func withTimeline() *bench.Report {
 	var spans []observe.Span
 	for i := range 200 {
 		start := observe.Time(rand.IntN(1000)) * 1000
@@ -23,8 +24,8 @@ func withTimeline() *Report {
 				End: start + observe.Time(1+rand.IntN(50))*1000})
 	}
 	r := curves("sum")
-	r.Results[len(r.Results)-2].Pipeline = &Pipeline{Timeline: []*observe.Record{{Spans: spans}}}
-	r.Results[len(r.Results)-1].Pipeline = &Pipeline{}
+	r.Results[len(r.Results)-2].Pipeline = &bench.Pipeline{Timeline: []*observe.Record{{Spans: spans}}}
+	r.Results[len(r.Results)-1].Pipeline = &bench.Pipeline{}
 	return r
 }
 

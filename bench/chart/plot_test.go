@@ -1,38 +1,51 @@
-package bench
+package chart
 
 import (
 	"bytes"
+	"encoding/json"
 	"image/png"
 	"math"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"gonum.org/v1/plot"
+
+	"github.com/ringo-ccl/ringo/bench"
 )
 
 // curves returns a report with realistic bandwidths.
-func curves(ops ...string) *Report {
-	r := NewReport(sampleSetup(4))
+func curves(ops ...string) *bench.Report {
+	r := bench.NewReport(bench.Setup{Ranks: 4, Transport: "tcp", Algorithm: "ring", Mode: bench.Throughput})
 	for i, op := range ops {
 		for size := 1 << 10; size <= 64<<20; size *= 4 {
-			at := func(micros float64) Measurement {
-				alg := algorithmBandwidth(size, micros)
-				return Measurement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
+			at := func(micros float64) bench.Measurement {
+				alg := bench.Bandwidth(float64(size) / micros / 1e3) // GB/s
+				return bench.Measurement{Time: micros, AlgBW: alg, BusBW: alg * 1.5}
 			}
 			micros := 40 + float64(size)/float64(2200-300*i)
-			r.Add(Result{Size: size, Type: "float32", Op: op, Collective: "allreduce",
+			r.Add(bench.Result{Size: size, Type: "float32", Op: op, Collective: "allreduce",
 				OutOfPlace: at(micros), InPlace: at(micros * 0.9)})
 		}
 	}
 	return r
 }
 
+// sampleReport reads a golden file of package bench, which has one row for each special case.
+func sampleReport(t *testing.T, name string) *bench.Report {
+	text, err := os.ReadFile(filepath.Join("..", "testdata", name))
+	require.NoError(t, err)
+	var r bench.Report
+	require.NoError(t, json.Unmarshal(text, &r))
+	return &r
+}
+
 func TestPlot(t *testing.T) {
-	for name, r := range map[string]*Report{"one": curves("sum"), "three": curves("sum", "max", "avg"),
-		"no curve": sampleReport(1), "sparse": sampleReport(4)} {
+	for name, r := range map[string]*bench.Report{"one": curves("sum"), "three": curves("sum", "max", "avg"),
+		"no curve": sampleReport(t, "report1.json"), "sparse": sampleReport(t, "report.json")} {
 		var svg, image bytes.Buffer
 		require.NoError(t, Plot(&svg, r, "svg"), name)
 		for _, text := range []string{"bus bandwidth", "message size", "4 ranks", "over tcp"} {

@@ -1,4 +1,4 @@
-package bench
+package chart
 
 import (
 	"cmp"
@@ -13,11 +13,13 @@ import (
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
 
+	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/observe"
 )
 
 // ErrNoTimeline is returned by [WriteTimeline] if the run recorded no spans.
-var ErrNoTimeline = errors.New("bench: no timeline: the ranks moved no data")
+var ErrNoTimeline = errors.New("chart: no timeline: the ranks moved no data")
 
 // TimelineFormat returns the format for the extension of path: "json", "svg" or "png".
 func TimelineFormat(path string) (string, error) {
@@ -34,7 +36,7 @@ func TimelineFormat(path string) (string, error) {
 // WriteTimeline writes the sub-chunk timeline of the last iteration of the last row that has one.
 // The formats "svg" and "png" produce a Gantt chart of rank 0 with one lane per concurrent sub-chunk
 // in each stage. "json" is a trace of all ranks; see [observe.WritePerfetto].
-func WriteTimeline(w io.Writer, r *Report, format string) error {
+func WriteTimeline(w io.Writer, r *bench.Report, format string) error {
 	for _, row := range slices.Backward(r.Results) {
 		if row.Pipeline == nil || len(row.Pipeline.Timeline) == 0 || slices.Contains(row.Pipeline.Timeline, nil) {
 			continue
@@ -47,7 +49,7 @@ func WriteTimeline(w io.Writer, r *Report, format string) error {
 			continue
 		}
 		title := fmt.Sprintf("Sub-chunks on rank 0 during one %s of %s\n%s over %s; algorithm %s",
-			row.Collective, FormatSize(row.Size), plural(r.Config.Ranks, "rank"), r.Config.Transport, row.Algorithm)
+			row.Collective, bench.FormatSize(row.Size), plural.Count(r.Config.Ranks, "rank"), r.Config.Transport, row.Algorithm)
 		return drawTimeline(w, lanes, title, format)
 	}
 	return ErrNoTimeline
@@ -68,7 +70,7 @@ func drawTimeline(w io.Writer, lanes []observe.Spans, title, format string) erro
 	var ticks plot.ConstantTicks
 	for i, l := range lanes {
 		for _, s := range l {
-			p.X.Max = max(p.X.Max, microseconds(s.End.Sub(origin)))
+			p.X.Max = max(p.X.Max, microsecondsSince(origin, s.End))
 		}
 		if i == 0 || lanes[i-1][0].Stage != l[0].Stage {
 			ticks = append(ticks, plot.Tick{Value: heightOf(lanes, i), Label: l[0].Stage.String()})
@@ -77,6 +79,11 @@ func drawTimeline(w io.Writer, lanes []observe.Spans, title, format string) erro
 	p.X.Min, p.Y.Tick.Marker, p.Y.Tick.Length = 0, ticks, 0
 	p.Add(bars(lanes))
 	return writeImage(w, p, 1.6*vg.Inch+laneHeight*vg.Length(len(lanes)), format)
+}
+
+// microsecondsSince returns the x coordinate of t.
+func microsecondsSince(origin, t observe.Time) float64 {
+	return float64(t.Sub(origin).Nanoseconds()) / 1e3
 }
 
 // heightOf returns the y coordinate of the center of lane i. Lane 0 is at the top.
@@ -96,7 +103,7 @@ func (b bars) Plot(c draw.Canvas, p *plot.Plot) {
 	for i, l := range b {
 		low, high := y(heightOf(b, i)-0.5+laneGap), y(heightOf(b, i)+0.5-laneGap)
 		for _, s := range l {
-			left, right := x(microseconds(s.Start.Sub(origin))), x(microseconds(s.End.Sub(origin)))
+			left, right := x(microsecondsSince(origin, s.Start)), x(microsecondsSince(origin, s.End))
 			right = max(right-vg.Points(0.4), left+vg.Points(0.4)) // Leave a gap between adjacent bars.
 			c.FillPolygon(Palette[int(l[0].Stage)%len(Palette)],
 				[]vg.Point{{X: left, Y: low}, {X: left, Y: high}, {X: right, Y: high}, {X: right, Y: low}})
