@@ -4,33 +4,44 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/test/ddptest"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 )
 
 // A cluster runs the ranks of a job as goroutines.
 type cluster struct {
-	*ddptest.Cluster
+	*allreducetest.Cluster
 	t   testing.TB
 	cfg Config
 }
 
-func newCluster(t testing.TB, cfg Config) *cluster { return &cluster{ddptest.New(t), t, cfg} }
+func newCluster(t testing.TB, cfg Config) *cluster {
+	ranks := allreducetest.NewCluster(t, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+	return &cluster{ranks, t, cfg}
+}
 
 // start runs f as one rank.
 func (c *cluster) start(rank, size int, f func(context.Context, *Job)) {
-	c.Start(rank, size, func(group allreduce.Config) {
+	c.Start(rank, size, func(ctx context.Context, group allreduce.Config) error {
+		group.ReductionOrder = allreduce.RankOrder // so that results match a serial loop
+		group.MinSize = c.cfg.Group.MinSize
+		group.OpTimeout = c.cfg.Group.OpTimeout
 		cfg := c.cfg
-		group.MinSize, group.OpTimeout = cfg.Group.MinSize, cfg.Group.OpTimeout
 		cfg.Group = group
-		j, err := Join(c.t.Context(), cfg)
-		require.NoError(c.t, err)
+
+		j, err := Join(ctx, cfg)
+		if err != nil {
+			return err
+		}
 		defer func() { assert.NoError(c.t, j.Close()) }()
-		f(c.t.Context(), j)
+
+		f(ctx, j)
+		return nil
 	})
 }
 

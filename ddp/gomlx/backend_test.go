@@ -28,7 +28,6 @@ import (
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 func TestSameBitsAsAccumulation(t *testing.T) {
@@ -36,7 +35,7 @@ func TestSameBitsAsAccumulation(t *testing.T) {
 	for _, ranks := range []int{2, 4} {
 		want := reference(options{accumulate: ranks}, shard, ranks*steps).weights()
 		for _, bucketBytes := range []int{1, 300, 1200, 0} {
-			ddptest.New(t).Run(ranks, onBackend(t, bucketBytes, func(b *gomlx.Backend) {
+			newCluster(t).Run(ranks, onBackend(t, bucketBytes, func(b *gomlx.Backend) {
 				got := must(distributed(b, options{}, ranks*shard, steps)).weights()
 				assert.True(t, slices.Equal(want, got), "%d ranks, buckets of %d bytes", ranks, bucketBytes)
 			}))
@@ -156,8 +155,8 @@ func TestJoiningRankFindsDataPosition(t *testing.T) {
 		return options{optimizer: optimizers.StochasticGradientDescent().WithLearningRate(1e-30).Done()}
 	}
 	const batch, batchesPerEpoch = 4, 23
-	want, cluster := reference(frozen(), batch, batchesPerEpoch).losses, ddptest.New(t)
-	member := func(afterOneEpoch func(*ddp.Job)) func(allreduce.Config) {
+	want, cluster := reference(frozen(), batch, batchesPerEpoch).losses, newCluster(t)
+	member := func(afterOneEpoch func(*ddp.Job)) rankFunc {
 		return onBackend(t, 0, func(b *gomlx.Backend) {
 			p := newProgram(b, frozen())
 			p.afterStep(func() {
@@ -189,16 +188,16 @@ func TestShuffledDatasetWarns(t *testing.T) {
 	for _, shuffle := range []bool{false, true} {
 		var output bytes.Buffer
 		logger := slog.New(slog.NewTextHandler(&output, nil))
-		ddptest.New(t).Run(2, func(group allreduce.Config) {
+		newCluster(t).Run(2, func(ctx context.Context, group allreduce.Config) error {
 			group.Logger = logger
-			onBackend(t, 0, func(b *gomlx.Backend) {
+			return onBackend(t, 0, func(b *gomlx.Backend) {
 				d := must(datasets.InMemory(b, &dataset{batch: 10, end: 50}, true)).BatchSize(16, false)
 				if shuffle {
 					d.Shuffle()
 				}
 				p := newProgram(b, options{})
 				must(p.RunEpochs(b.Shard(p.Loop, d), 2))
-			})(group)
+			})(ctx, group)
 		})
 		assert.Equal(t, shuffle, strings.Contains(output.String(), "different batches"))
 	}
@@ -276,8 +275,8 @@ func TestJoiningRankKeepsLearningRateSchedule(t *testing.T) {
 	o, cluster := options{model: preprocess(func(c *ml.Context, x *graph.Node) *graph.Node {
 		cosineschedule.New(c, x.Graph(), dtypes.Float32).LearningRate(0.01).NumCycles(epochs).Done()
 		return x
-	})}, ddptest.New(t)
-	member := func(steps int, then func(*ddp.Job)) func(allreduce.Config) {
+	})}, newCluster(t)
+	member := func(steps int, then func(*ddp.Job)) rankFunc {
 		return onBackend(t, 0, func(b *gomlx.Backend) {
 			p := newProgram(b, o)
 			p.afterStep(func() {
@@ -367,14 +366,15 @@ func TestShapesOfSeveralJobSizes(t *testing.T) {
 }
 
 func TestEvalOfEndlessDatasetHonorsContext(t *testing.T) {
-	ddptest.New(t).Run(1, func(group allreduce.Config) {
-		ctx, cancel := context.WithCancel(t.Context())
+	newCluster(t).Run(1, func(ctx context.Context, group allreduce.Config) error {
+		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		b := must(gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group}))
 		defer b.Close()
 		p := newProgram(b, options{model: preprocess(func(_ *ml.Context, x *graph.Node) *graph.Node { cancel(); return x })})
 		_, err := b.Eval(p.Trainer, &dataset{batch: 2})
 		assert.ErrorIs(t, err, context.Canceled)
+		return nil
 	})
 }
 

@@ -1,10 +1,12 @@
 package gomlx_test
 
 import (
+	"context"
 	"io"
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/gomlx/gomlx/backends"
 	"github.com/gomlx/gomlx/backends/simplego"
@@ -19,12 +21,11 @@ import (
 	"github.com/gomlx/gomlx/pkg/ml/train/metrics"
 	"github.com/gomlx/gomlx/pkg/ml/train/optimizers"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gomlx"
-	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 const features, hidden, classes = 12, 16, 4
@@ -85,18 +86,31 @@ func must[T any](x T, err error) T {
 
 func plainBackend() backends.Backend { return must(simplego.New("ops_sequential")) }
 
-// onBackend adapts f to a ddptest.Cluster. The job compares the weights in every step.
-func onBackend(t *testing.T, bucketBytes int, f func(*gomlx.Backend)) func(allreduce.Config) {
-	return func(group allreduce.Config) {
-		b, err := gomlx.Join(t.Context(), plainBackend(), ddp.Config{Group: group, BucketBytes: bucketBytes, CheckEvery: 1})
-		require.NoError(t, err)
+// newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
+func newCluster(t testing.TB) *allreducetest.Cluster {
+	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
+	return allreducetest.NewCluster(t, inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+}
+
+// A rankFunc is the program of one rank.
+type rankFunc = func(context.Context, allreduce.Config) error
+
+// onBackend returns a rank that joins a job and calls f. The job compares the weights in every step.
+func onBackend(t *testing.T, bucketBytes int, f func(*gomlx.Backend)) rankFunc {
+	return func(ctx context.Context, group allreduce.Config) error {
+		b, err := gomlx.Join(ctx, plainBackend(), ddp.Config{Group: group, BucketBytes: bucketBytes, CheckEvery: 1})
+		if err != nil {
+			return err
+		}
 		defer func() { assert.NoError(t, b.Close()) }()
+
 		f(b)
+		return nil
 	}
 }
 
 func onRanks(t *testing.T, ranks int, f func(*gomlx.Backend)) {
-	ddptest.New(t).Run(ranks, onBackend(t, 500, f))
+	newCluster(t).Run(ranks, onBackend(t, 500, f))
 }
 
 // options describes a program. The defaults are mlp and Adam.

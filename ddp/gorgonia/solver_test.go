@@ -1,10 +1,12 @@
 package gorgonia_test
 
 import (
+	"context"
 	"math"
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -12,9 +14,9 @@ import (
 	"gorgonia.org/tensor"
 
 	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
 	"github.com/ringo-ccl/ringo/ddp"
 	"github.com/ringo-ccl/ringo/ddp/gorgonia"
-	"github.com/ringo-ccl/ringo/internal/test/ddptest"
 )
 
 const batchSize = 7
@@ -69,12 +71,25 @@ func (n *network) values() []float64 {
 	return append(slices.Concat(w[0].Value().Data().([]float64), w[1].Value().Data().([]float64)), w[2].Value().Data().(float64))
 }
 
-func inJob(t *testing.T, f func(*ddp.Job)) func(allreduce.Config) {
-	return func(group allreduce.Config) {
-		job, err := ddp.Join(t.Context(), ddp.Config{Group: group, CheckEvery: 1})
-		require.NoError(t, err)
+// newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
+func newCluster(t testing.TB) *allreducetest.Cluster {
+	inRankOrder := allreducetest.Configure(func(c *allreduce.Config) { c.ReductionOrder = allreduce.RankOrder })
+	return allreducetest.NewCluster(t, inRankOrder, allreducetest.InProcess(), allreducetest.Timeout(time.Minute))
+}
+
+// A rankFunc is the program of one rank.
+type rankFunc = func(context.Context, allreduce.Config) error
+
+func inJob(f func(*ddp.Job)) rankFunc {
+	return func(ctx context.Context, group allreduce.Config) error {
+		job, err := ddp.Join(ctx, ddp.Config{Group: group, CheckEvery: 1})
+		if err != nil {
+			return err
+		}
 		defer job.Close()
+
 		f(job)
+		return nil
 	}
 }
 
@@ -85,7 +100,7 @@ func TestUnequalShardsMatchOneProcess(t *testing.T) {
 	for name, solvers := range map[string][2]func(gg.Nodes) gg.Solver{"sgd": {sgd, sgd}, "adam": {adam, adam}, "own": {adam, ownAdam}} {
 		want := newNetwork(t, 0, batchSize, 0)
 		require.NoError(t, want.train(solvers[0](nil), 30))
-		ddptest.New(t).Run(3, inJob(t, func(job *ddp.Job) {
+		newCluster(t).Run(3, inJob(func(job *ddp.Job) {
 			first, end := job.Shard(batchSize)
 			n := newNetwork(t, first, end, job.Rank())
 			solver, err := gorgonia.NewSolver[float64](t.Context(), job, solvers[1](n.weights), n.weights)
@@ -101,9 +116,9 @@ func TestUnequalShardsMatchOneProcess(t *testing.T) {
 
 // The job compares the weights and Adam's state in every step.
 func TestJoiningRanks(t *testing.T) {
-	cluster := ddptest.New(t)
-	member := func(afterWarmUp func(*ddp.Job)) func(allreduce.Config) {
-		return inJob(t, func(job *ddp.Job) {
+	cluster := newCluster(t)
+	member := func(afterWarmUp func(*ddp.Job)) rankFunc {
+		return inJob(func(job *ddp.Job) {
 			n := newNetwork(t, 2*job.Rank(), 2*job.Rank()+2, job.Rank())
 			solver, err := gorgonia.NewSolver[float64](t.Context(), job, gorgonia.NewAdam[float64](n.weights, 0.01), n.weights)
 			require.NoError(t, err)
@@ -114,7 +129,7 @@ func TestJoiningRanks(t *testing.T) {
 			assert.Greater(t, job.Step(), 10)
 		})
 	}
-	rejected := inJob(t, func(job *ddp.Job) {
+	rejected := inJob(func(job *ddp.Job) {
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewRMSPropSolver(), nil)
 		assert.ErrorContains(t, err, "private state of *gorgonia.RMSPropSolver")
 		cluster.Start(2, 3, member((*ddp.Job).Stop))
@@ -123,7 +138,7 @@ func TestJoiningRanks(t *testing.T) {
 }
 
 func TestElementTypes(t *testing.T) {
-	ddptest.New(t).Run(2, inJob(t, func(job *ddp.Job) {
+	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
 		g, rank := gg.NewGraph(), float32(job.Rank())
 		w := gg.Nodes{gg.NodeFromAny(g, rank, gg.WithName("scalar")),
 			gg.NodeFromAny(g, tensor.New(tensor.WithBacking([]float32{1, rank})), gg.WithName("vector"))}
@@ -137,7 +152,7 @@ func TestElementTypes(t *testing.T) {
 }
 
 func TestMismatchedSolvers(t *testing.T) {
-	ddptest.New(t).Run(2, inJob(t, func(job *ddp.Job) {
+	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
 		inner := []gg.Solver{gg.NewMomentum(), gg.NewVanillaSolver()}[job.Rank()]
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, inner, newNetwork(t, 0, 2, 0).weights)
 		assert.ErrorIs(t, err, allreduce.ErrMismatch)

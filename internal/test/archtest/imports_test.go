@@ -82,6 +82,8 @@ var allowedImports = map[string][]string{
 	"pipeline": {"mem", "internal/plan/schedule", "internal/plan/program", "reduce", "transport", "internal/engine/job",
 		"internal/engine/trace", "internal/engine/staging", "internal/sys/spinwait",
 		"pipeline/internal/intranode"},
+	"allreduce/allreducetest": {"allreduce", "observe", "rendezvous", "transport", "transport/inproc", "transport/tcp",
+		"internal/control/ranklist"},
 	"allreduce/internal/errs": {},
 	"allreduce/internal/flight": {"allreduce/internal/errs", "allreduce/internal/health", "allreduce/internal/planner", "observe",
 		"transport", "internal/engine/trace", "internal/sys/hostinfo", "internal/control/membership", "internal/net/wire"},
@@ -160,7 +162,6 @@ var allowedImports = map[string][]string{
 	"examples/pipelined":        {"allreduce"},
 	"examples/sharded":          {"allreduce", "reduce"},
 	"ddp":                       {"allreduce", "internal/sys/ctxerr", "internal/control/progress", "mem", "reduce"},
-	"internal/test/ddptest":     {"allreduce", "rendezvous"},
 
 	// Cluster simulator.
 	"sim":                    {"placement"},
@@ -209,6 +210,7 @@ const anything = "*"
 
 // allowedTestImports lists the additional packages that a package's tests may import.
 var allowedTestImports = map[string][]string{
+	"allreduce/allreducetest":      {"reduce"},
 	"ddp/gomlx":                    {"rendezvous"},
 	"internal/test/e2e/training":   {"allreduce", "ddp", "reduce"},
 	"observe/otel":                 {"allreduce", "reduce"},
@@ -243,7 +245,7 @@ var allowedTestImports = map[string][]string{
 // testSupport lists the packages that any test may import.
 var testSupport = []string{
 	"internal/plan/verify",
-	"internal/test/ddptest",
+	"allreduce/allreducetest",
 	"internal/test/etcdtest",
 	"internal/test/kubetest",
 	"internal/test/leak",

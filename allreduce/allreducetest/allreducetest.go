@@ -1,0 +1,74 @@
+// Package allreducetest tests distributed code under plain "go test".
+//
+// [Run] forms a group whose ranks are goroutines of the test. They use the real library and talk over
+// loopback TCP, so the test needs no launcher, no root and no fixed port:
+//
+//	func TestSum(t *testing.T) {
+//		allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+//			x := []int{g.Rank()}
+//			if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+//				return err
+//			}
+//			if x[0] != 3 {
+//				return fmt.Errorf("sum is %d, want 3", x[0])
+//			}
+//			return nil
+//		})
+//	}
+//
+// If a rank fails or hangs, the test stops the other ranks and fails with a message that names it.
+// [FailRank] and [DelayRank] inject faults. A [Cluster] runs code that calls allreduce.Join itself, and
+// can start ranks while others are running. See docs/TESTING.md for a guide.
+//
+// Unlike the processes of a real job, the ranks share their package-level variables.
+package allreducetest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+)
+
+// Run forms a group of n ranks, calls f concurrently on all of them, and returns when all calls have
+// returned. It closes g after f returns. It must be called on the goroutine that runs the test, and
+// works in parallel tests.
+//
+// A rank fails if f returns an error, panics or calls t.Fatal. Run then cancels ctx on all ranks, reports
+// the rank and stops the test like t.Fatal. It does the same if the ranks hang; see [Timeout]. A test
+// that expects an error should check it in f and return nil.
+func Run(t testing.TB, n int, f func(ctx context.Context, g *allreduce.Group) error, options ...Option) {
+	t.Helper()
+
+	// A rank that aborts the group at once must not make a slower rank's Join fail, so f starts
+	// only when all ranks have joined.
+	var joined atomic.Int64
+	allJoined := make(chan struct{})
+
+	cluster := NewCluster(t, options...)
+	cluster.Run(n, func(ctx context.Context, config allreduce.Config) (err error) {
+		g, err := allreduce.Join(ctx, config)
+		if err != nil {
+			return err
+		}
+		defer func() {
+			closeErr := g.Close()
+			if err == nil && closeErr != nil && !errors.Is(closeErr, allreduce.ErrClosed) { // f may close g
+				err = fmt.Errorf("close the group: %w", closeErr)
+			}
+		}()
+
+		if joined.Add(1) == int64(n) {
+			close(allJoined)
+		}
+		select {
+		case <-allJoined:
+			return f(ctx, g)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
+}

@@ -1,0 +1,80 @@
+package allreducetest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/allreduce/allreducetest"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// TestDocumentsQuoteThisFile checks that the tests shown in the documents are those below, which run.
+func TestDocumentsQuoteThisFile(t *testing.T) {
+	source, err := os.ReadFile("guide_test.go")
+	require.NoError(t, err)
+
+	for _, name := range []string{"../../README.md", "../../docs/TESTING.md"} {
+		document, err := os.ReadFile(name)
+		require.NoError(t, err)
+
+		quotes := strings.Split(string(document), "\nfunc Test")[1:]
+		assert.NotEmpty(t, quotes, name)
+		for _, quote := range quotes {
+			body, _, _ := strings.Cut(quote, "```")
+			assert.Contains(t, string(source), "\nfunc Test"+body, name)
+		}
+	}
+}
+
+func TestSum(t *testing.T) {
+	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+		x := []int{g.Rank()}
+		if err := allreduce.AllReduce(ctx, g, x, reduce.Sum); err != nil {
+			return err
+		}
+		if x[0] != 0+1+2 {
+			return fmt.Errorf("sum is %d, want 3", x[0])
+		}
+		return nil
+	})
+}
+
+func TestRecovery(t *testing.T) {
+	allreducetest.Run(t, 3, func(ctx context.Context, g *allreduce.Group) error {
+		if err := g.Barrier(ctx); err != nil {
+			return err
+		}
+
+		// Rank 2 crashes here. What it returns is ignored.
+		if err := g.Barrier(ctx); !errors.Is(err, allreduce.ErrPeerLost) {
+			return fmt.Errorf("second barrier returned %v, want ErrPeerLost", err)
+		}
+
+		survivors, err := g.Shrink(ctx)
+		if err != nil {
+			return err
+		}
+		defer survivors.Close()
+		return survivors.Barrier(ctx)
+	}, allreducetest.FailRank(2, 2))
+}
+
+func TestOwnJoin(t *testing.T) {
+	cluster := allreducetest.NewCluster(t)
+	cluster.Run(2, func(ctx context.Context, config allreduce.Config) error {
+		g, err := allreduce.Join(ctx, config) // or ddp.Join(ctx, ddp.Config{Group: config})
+		if err != nil {
+			return err
+		}
+		defer g.Close()
+		return g.Barrier(ctx)
+	})
+}

@@ -1,0 +1,108 @@
+package allreducetest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+	"github.com/ringo-ccl/ringo/transport/tcp"
+)
+
+// DefaultTimeout is the default for [Timeout].
+const DefaultTimeout = 10 * time.Second
+
+// An Option configures [Run] or [NewCluster].
+type Option func(*settings)
+
+// settings is the result of applying the options.
+type settings struct {
+	timeout   time.Duration
+	inProcess bool
+	configure []func(*allreduce.Config)
+	faults    []*fault
+}
+
+// Timeout sets how long the ranks may go without progress before the test fails. Progress means that any
+// rank starts or completes a collective, a send or a receive, joins a group or returns. The timeout thus
+// limits the longest computation or injected delay, not the duration of the test. Time during which a
+// debugger has stopped the test does not count.
+func Timeout(d time.Duration) Option {
+	return func(s *settings) { s.timeout = d }
+}
+
+// InProcess connects the ranks through memory instead of loopback TCP. They then run the algorithms of
+// a single host and open no sockets. This is the default on Windows, which has no TCP transport.
+func InProcess() Option {
+	return func(s *settings) { s.inProcess = true }
+}
+
+// Configure calls f to adjust the configuration of each rank before it joins. Rank, WorldSize, Store,
+// Drivers and Logger are already set. The ranks call f concurrently.
+func Configure(f func(*allreduce.Config)) Option {
+	return func(s *settings) { s.configure = append(s.configure, f) }
+}
+
+// FailRank makes a rank crash as it starts an operation. rank is the rank with which it joined.
+// operation counts its collectives, sends and receives in all its groups, from 1. Split, Sub, Grow and
+// BroadcastBytes count as the collectives that they run. The test fails if the rank never gets that far.
+//
+// The other ranks complete the collectives that the crashed rank has completed. Their next operation
+// that needs it returns an [allreduce.RankError] that names it and wraps [allreduce.ErrPeerLost], and
+// they can continue with Shrink. Messages that they have not yet received are lost.
+//
+// The crashed rank stays blocked in the operation until the other ranks have returned. Its context is
+// then canceled so that it can clean up, and the error that it returns is ignored.
+func FailRank(rank, operation int) Option {
+	return func(s *settings) {
+		s.faults = append(s.faults, &fault{rank: rank, operation: operation, crash: true})
+	}
+}
+
+// DelayRank makes a rank wait for d before an operation, which is counted as in [FailRank]. The rank
+// stays alive, so its peers see a straggler. The delay ends early if all other ranks have returned.
+// Raise [Timeout] for a delay that is longer than it.
+func DelayRank(rank, operation int, d time.Duration) Option {
+	return func(s *settings) {
+		s.faults = append(s.faults, &fault{rank: rank, operation: operation, delay: d})
+	}
+}
+
+func (s *settings) validate() error {
+	if s.timeout <= 0 {
+		return fmt.Errorf("Timeout is %v, want a positive duration", s.timeout)
+	}
+
+	for _, f := range s.faults {
+		switch {
+		case f.rank < 0:
+			return fmt.Errorf("%v: rank is %d, want 0 or more", f, f.rank)
+		case f.operation < 1:
+			return fmt.Errorf("%v: operation is %d, want 1 or more", f, f.operation)
+		case f.delay < 0:
+			return fmt.Errorf("%v: delay is negative", f)
+		}
+	}
+	return nil
+}
+
+// driver returns the transport that all ranks of a cluster use.
+func (s *settings) driver(ctx context.Context) transport.Driver {
+	loopback := tcp.New(tcp.Config{Listen: "127.0.0.1"})
+	if s.inProcess || !supported(ctx, loopback) {
+		return inproc.NewNetwork(inproc.Config{})
+	}
+	return loopback
+}
+
+// supported reports whether this platform has d. It leaves other errors for Join to report.
+func supported(ctx context.Context, d transport.Driver) bool {
+	tr, err := d.Open(ctx, transport.Identity{WorldSize: 1})
+	if err == nil {
+		tr.Close()
+	}
+	return !errors.Is(err, transport.ErrNotSupported)
+}
