@@ -16,10 +16,12 @@ func (j *Job) Do(ctx context.Context, f func(g *allreduce.Group) error) error {
 	return j.do(ctx, status{call: callDo}, f)
 }
 
+// do runs f as a transaction that begins with the exchange of own.
 func (j *Job) do(ctx context.Context, own status, f func(*allreduce.Group) error) error {
 	if err := j.usable(); err != nil {
 		return err
 	}
+
 	return j.transact(ctx, func() error {
 		if err := j.begin(ctx, own); err != nil {
 			return err
@@ -37,7 +39,10 @@ func (j *Job) Mean(ctx context.Context, sum float64, count int) (mean float64, e
 	if count < 0 {
 		return 0, invalidf("Mean: count is %d, want 0 or more", count)
 	}
-	err = j.do(ctx, status{call: callMean, sum: sum, samples: int64(count)}, func(*allreduce.Group) error {
+
+	own := status{call: callMean, sum: sum, samples: int64(count)}
+	err = j.do(ctx, own, func(*allreduce.Group) error {
+		// The exchange of statuses has already delivered all inputs.
 		var total status
 		for _, s := range j.statuses {
 			total.sum += s.sum
@@ -59,21 +64,36 @@ func (j *Job) Evaluate(ctx context.Context, n int, sums []float64, add func(firs
 	if n < 0 {
 		return invalidf("Evaluate: %d samples, want 0 or more", n)
 	}
+
 	return j.Do(ctx, func(g *allreduce.Group) error {
-		limits := []int{n, -n}
-		if err := allreduce.AllReduce(ctx, g, limits, reduce.Max); err != nil {
+		if err := checkSameCount(ctx, g, n); err != nil {
 			return err
 		}
-		if limits[0] != -limits[1] {
-			return fmt.Errorf("%w: the ranks evaluate between %d and %d samples; pass the size of the whole dataset",
-				allreduce.ErrMismatch, -limits[1], limits[0])
-		}
+
 		clear(sums)
-		if first, end := partition(n, g.Rank(), g.Size()); first < end {
+		first, end := partition(n, g.Rank(), g.Size())
+		if first < end {
 			if err := add(first, end); err != nil {
 				return err
 			}
 		}
+
 		return allreduce.AllReduce(ctx, g, sums, reduce.Sum)
 	})
+}
+
+// checkSameCount verifies that all ranks evaluate n samples.
+func checkSameCount(ctx context.Context, g *allreduce.Group, n int) error {
+	// The maximum of -n is the negated minimum, so one collective finds both.
+	limits := []int{n, -n}
+	if err := allreduce.AllReduce(ctx, g, limits, reduce.Max); err != nil {
+		return err
+	}
+
+	largest, smallest := limits[0], -limits[1]
+	if smallest != largest {
+		return fmt.Errorf("%w: the ranks evaluate between %d and %d samples; pass the size of the whole dataset",
+			allreduce.ErrMismatch, smallest, largest)
+	}
+	return nil
 }

@@ -71,7 +71,12 @@ type model struct {
 }
 
 func newModel(t testing.TB, j *Job) *model {
-	m := &model{job: j, weights: make([]float32, 2), gradient: make([]float32, 1), reducer: newReducer[float32](t, j, 1, 1)}
+	m := &model{
+		job:      j,
+		reducer:  newReducer[float32](t, j, 1, 1),
+		weights:  make([]float32, 2),
+		gradient: make([]float32, 1),
+	}
 	m.state = Tensors{NewTensor("a", m.weights[:1]), NewTensor("b", m.weights[1:])}
 	return m
 }
@@ -85,10 +90,12 @@ func newReducer[T Float](t testing.TB, j *Job, sizes ...int) *Reducer[T] {
 
 const batchSize = 12
 
+// step runs one step in which this rank's gradient of both weights is value.
 func (m *model) step(ctx context.Context, value float32) error {
 	if err := m.job.Next(ctx, &m.state); err != nil {
 		return err
 	}
+
 	first, end := m.job.Shard(batchSize)
 	m.reducer.Begin(ctx, end-first)
 	m.gradient[0] = value
@@ -98,6 +105,7 @@ func (m *model) step(ctx context.Context, value float32) error {
 	if err != nil {
 		return err
 	}
+
 	m.samples += samples
 	for i := range m.weights {
 		m.weights[i] += m.reducer.Mean(i)[0]

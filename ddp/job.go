@@ -89,8 +89,11 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 	if c.BucketBytes < 0 {
 		return nil, invalidf("BucketBytes is %d, want 0 or more", c.BucketBytes)
 	}
-	c.BucketBytes, c.CheckEvery = cmp.Or(c.BucketBytes, 1<<20), cmp.Or(c.CheckEvery, 100)
+
+	c.BucketBytes = cmp.Or(c.BucketBytes, 1<<20)
+	c.CheckEvery = cmp.Or(c.CheckEvery, 100)
 	j := &Job{cfg: c, barrier: (*allreduce.Group).Barrier, origin: initial}
+
 	if !c.NoSignals {
 		j.stop.notify(syscall.SIGUSR1)
 	}
@@ -98,24 +101,32 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 		signal.Stop(j.stop.signals)
 		return nil, err
 	}
+
 	if !c.NoSignals { // until now, SIGTERM could simply end the process
 		j.leave.notify(syscall.SIGTERM)
 	}
 	return j, nil
 }
 
+// join adopts the first group.
 func (j *Job) join(ctx context.Context) error {
 	g, err := allreduce.Join(ctx, j.cfg.Group)
 	if err != nil {
 		return fmt.Errorf("ddp: %w", err)
 	}
-	if g.Rank() == 0 && g.LocalSize() < g.Size() && runtime.GOMAXPROCS(0) == 1 {
+
+	spansHosts := g.LocalSize() < g.Size()
+	if g.Rank() == 0 && spansHosts && runtime.GOMAXPROCS(0) == 1 {
 		j.Logger().Warn("with GOMAXPROCS=1, communication between hosts barely overlaps computation; set it to 2 or more")
 	}
+
+	// Only a group that has already changed can have a state for this rank to receive.
 	if g.Generation() > 1 {
 		j.origin = late
 	}
-	if err = j.switchTo(ctx, g); err != nil {
+
+	err = j.switchTo(ctx, g)
+	if err != nil {
 		err = j.recover(ctx, err)
 	}
 	j.shard, j.shards = j.rank, j.size
@@ -149,6 +160,7 @@ func (j *Job) Joining() bool { return j.origin == late }
 // of the parts differ by at most one, and may be zero. The result changes only in [Job.Next].
 func (j *Job) Shard(n int) (first, end int) { return partition(n, j.shard, j.shards) }
 
+// partition divides n items into nearly equal parts and returns the bounds of one.
 func partition(n, index, parts int) (first, end int) {
 	return n * index / parts, n * (index + 1) / parts
 }
@@ -173,8 +185,12 @@ const closeTimeout = 25 * time.Second
 func (j *Job) Close() error {
 	defer signal.Stop(j.stop.signals)
 	defer signal.Stop(j.leave.signals)
+
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
+
+	// Take part in one more exchange, in a smaller group if need be. A failed recovery ends the loop
+	// by setting j.err.
 	for j.usable() == nil {
 		err := j.gather(ctx, status{call: callClose})
 		if err == nil {
@@ -182,7 +198,8 @@ func (j *Job) Close() error {
 		}
 		_ = j.recover(ctx, err) // this rank's results are complete in any case
 	}
-	if j.err != nil {
+
+	if j.err != nil { // fail or an earlier Close has closed the group
 		return nil
 	}
 	j.err = fmt.Errorf("ddp: %w", allreduce.ErrClosed)

@@ -20,8 +20,12 @@ import (
 
 func TestNextCopiesMostAdvancedState(t *testing.T) {
 	newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
+		// Ranks 1 and 2 are equally advanced, so the lower one is the source.
 		x := []int32{int32(j.Rank())}
-		require.NoError(t, j.SetStep(min(j.Rank(), 1)*7))
+		if j.Rank() > 0 {
+			require.NoError(t, j.SetStep(7))
+		}
+
 		require.NoError(t, j.Next(ctx, Tensors{NewTensor("x", x)}))
 		assert.Equal(t, []int32{1}, x)
 		assert.Equal(t, 7, j.Step())
@@ -42,7 +46,12 @@ func TestMismatchedModels(t *testing.T) {
 		`rank 0 has no more tensors`:         {w, w},
 	} {
 		newCluster(t, Config{}).run(3, func(ctx context.Context, j *Job) {
-			err := j.Next(ctx, []Tensors{{w}, {w}, other}[j.Rank()])
+			state := Tensors{w}
+			if j.Rank() == 2 {
+				state = other
+			}
+
+			err := j.Next(ctx, state)
 			assert.ErrorIs(t, err, allreduce.ErrMismatch)
 			assert.ErrorContains(t, err, want)
 		})
@@ -54,8 +63,12 @@ func TestDivergence(t *testing.T) {
 		m := newModel(t, j)
 		m.state[0].Local = true
 		require.NoError(t, m.train(ctx, 1))
+
+		// A local tensor may differ, so the check at step 4 passes.
 		m.weights[0] = float32(j.Rank())
 		require.NoError(t, m.train(ctx, 5))
+
+		// The smallest change that survives the three updates until the check at step 8.
 		if j.Rank() == 0 {
 			m.weights[1] = math.Nextafter32(m.weights[1]+3, 9) - 3
 		}
@@ -70,99 +83,128 @@ func TestSurvivorsOneStepApart(t *testing.T) {
 	for _, steps := range []int{1, 3} { // with one step, rank 0 proceeds to Close
 		committed := make(chan struct{})
 		newCluster(t, Config{BucketBytes: 1, CheckEvery: 1}).run(3, func(ctx context.Context, j *Job) {
-			m, rank := newModel(t, j), j.Rank()
+			m := newModel(t, j)
+			rank := j.Rank()
+
 			j.barrier = func(g *allreduce.Group, ctx context.Context) error {
-				j.barrier = (*allreduce.Group).Barrier
+				j.barrier = (*allreduce.Group).Barrier // only the first commit fails
 				err := g.Barrier(ctx)
 				if rank == 0 {
 					close(committed)
 					return err
 				}
+
 				<-committed
 				if rank == 2 {
 					return crash(j)
 				}
 				return &allreduce.RankError{Rank: 2, Err: allreduce.ErrPeerLost}
 			}
-			if err := m.step(ctx, float32(3*rank)); rank != 2 {
-				require.NoError(t, err)
-				require.NoError(t, m.train(ctx, steps))
-				assert.EqualValues(t, 3+steps-1, m.weights[1], "the step includes the failed rank's gradient")
-				assert.Equal(t, steps*batchSize, m.samples)
+
+			err := m.step(ctx, float32(3*rank)) // the mean of all three ranks is 3
+			if rank == 2 {
+				return
 			}
+			require.NoError(t, err)
+
+			require.NoError(t, m.train(ctx, steps))
+			assert.EqualValues(t, 3+steps-1, m.weights[1], "the step includes the failed rank's gradient")
+			assert.Equal(t, steps*batchSize, m.samples)
 		})
 	}
 }
 
 func TestFailuresBeforeCommit(t *testing.T) {
 	newCluster(t, Config{BucketBytes: 1}).run(4, func(ctx context.Context, j *Job) {
-		m, rank := newModel(t, j), j.Rank()
+		m := newModel(t, j)
+		rank := j.Rank()
 		j.barrier = func(g *allreduce.Group, ctx context.Context) error {
 			if g.Rank() == 0 && g.Size() > 2 { // in the first attempt and again in the second
 				return crash(j)
 			}
 			return g.Barrier(ctx)
 		}
-		if err := m.step(ctx, float32(rank)); rank >= 2 {
-			require.NoError(t, err)
-			assert.InDeltaSlice(t, []float32{2.5, 2.5}, m.weights, 1e-6)
-			assert.Equal(t, batchSize/2, m.samples)
+
+		err := m.step(ctx, float32(rank))
+		if rank < 2 {
+			return
 		}
+
+		// The step covers only the samples of ranks 2 and 3.
+		require.NoError(t, err)
+		assert.InDeltaSlice(t, []float32{2.5, 2.5}, m.weights, 1e-6)
+		assert.Equal(t, batchSize/2, m.samples)
 	})
 }
 
+// Two random ranks of four are canceled at random times. The other two must end with equal weights.
 func TestRandomFailures(t *testing.T) {
-	random, rounds := testenv.Rand(t), 40
+	random := testenv.Rand(t)
+	rounds := 40
 	if testing.Short() {
 		rounds = 3
 	}
+
 	for range rounds {
-		order, delay := random.Perm(4), time.Duration(random.Int64N(int64(time.Millisecond)))
+		roles := random.Perm(4) // by rank; 0 and 1 survive
+		delay := time.Duration(random.Int64N(int64(time.Millisecond)))
+
 		var weights [2][]float32
 		newCluster(t, Config{BucketBytes: 1, CheckEvery: 1}).run(4, func(ctx context.Context, j *Job) {
-			index := order[j.Rank()]
+			role := roles[j.Rank()]
 			m := newModel(t, j)
 			require.NoError(t, j.Next(ctx, m.state))
-			if index >= 2 {
+
+			if role >= 2 {
 				ctx, cancel := context.WithCancel(ctx)
-				time.AfterFunc(delay*time.Duration(index*index), cancel)
+				time.AfterFunc(delay*time.Duration(role*role), cancel)
 				assert.ErrorIs(t, m.train(ctx, math.MaxInt), context.Canceled)
 				return
 			}
+
 			var err error
 			for err == nil {
-				if err = m.step(ctx, float32(index)); j.Size() == 2 {
+				err = m.step(ctx, float32(role))
+				if j.Size() == 2 {
 					j.Stop()
 				}
 			}
 			assert.ErrorIs(t, err, ErrStopped)
-			weights[index] = m.weights
+			weights[role] = m.weights
 		})
 		assert.Equal(t, weights[0], weights[1])
 	}
 }
 
+// Three ranks try to join, each started by the one before: wrongModel, wrongCall and valid. The first two
+// must fail without disturbing the job.
 func TestJoiningRanks(t *testing.T) {
 	c := newCluster(t, Config{CheckEvery: 1})
+
 	valid := func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
 		assert.True(t, j.Joining())
 		assert.NoError(t, j.SetStep(1<<40), "a running job takes precedence over a checkpoint")
+
 		assert.NoError(t, m.step(ctx, 1))
 		assert.Greater(t, j.Step(), 3)
 		assert.EqualValues(t, j.Step(), m.weights[1])
+
 		j.Stop()
 		assert.ErrorIs(t, m.step(ctx, 1), ErrStopped)
 	}
+
 	wrongCall := func(ctx context.Context, j *Job) {
 		_, err := j.Mean(ctx, 1, 1)
 		assert.ErrorContains(t, err, "must start a step")
 		c.start(4, 5, valid)
 	}
+
 	wrongModel := func(ctx context.Context, j *Job) {
 		assert.ErrorContains(t, j.Next(ctx, Tensors{}), "no more tensors")
 		c.start(3, 4, wrongCall)
 	}
+
 	c.run(2, func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
 		require.NoError(t, m.train(ctx, 3))
@@ -175,27 +217,52 @@ func TestJoiningRanks(t *testing.T) {
 }
 
 func TestStopAndLeave(t *testing.T) {
-	none, closeJob := func(*Job) {}, func(j *Job) { j.Close() }
-	for name, test := range map[string]struct {
+	none := func(*Job) {}
+	stop, leave := (*Job).Stop, (*Job).Leave
+	closeJob := func(j *Job) { j.Close() }
+
+	tests := map[string]struct {
 		minSize int
-		actions [3]func(*Job)
+		actions [3]func(*Job) // by rank, after step 2
 		want    [3]error
 		first   int // the rank that ends as rank 0
 	}{
-		"stop":      {0, [3]func(*Job){none, (*Job).Stop, none}, [3]error{ErrStopped, ErrStopped, ErrStopped}, 0},
-		"leave":     {0, [3]func(*Job){(*Job).Leave, none, none}, [3]error{ErrLeft}, 1},
-		"close":     {0, [3]func(*Job){closeJob, none, none}, [3]error{allreduce.ErrClosed}, 1},
-		"too few":   {3, [3]func(*Job){(*Job).Leave, none, none}, [3]error{ErrLeft, ErrStopped, ErrStopped}, 1},
-		"all leave": {0, [3]func(*Job){(*Job).Leave, (*Job).Leave, (*Job).Leave}, [3]error{ErrStopped, ErrStopped, ErrStopped}, 0},
-	} {
+		"stop": {
+			actions: [3]func(*Job){none, stop, none},
+			want:    [3]error{ErrStopped, ErrStopped, ErrStopped},
+		},
+		"leave": {
+			actions: [3]func(*Job){leave, none, none},
+			want:    [3]error{ErrLeft},
+			first:   1,
+		},
+		"close": {
+			actions: [3]func(*Job){closeJob, none, none},
+			want:    [3]error{allreduce.ErrClosed},
+			first:   1,
+		},
+		"too few": {
+			minSize: 3,
+			actions: [3]func(*Job){leave, none, none},
+			want:    [3]error{ErrLeft, ErrStopped, ErrStopped},
+			first:   1,
+		},
+		"all leave": {
+			actions: [3]func(*Job){leave, leave, leave},
+			want:    [3]error{ErrStopped, ErrStopped, ErrStopped},
+		},
+	}
+	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			newCluster(t, Config{Group: allreduce.Config{MinSize: test.minSize}}).run(3, func(ctx context.Context, j *Job) {
-				m, rank := newModel(t, j), j.Rank()
+				m := newModel(t, j)
+				rank := j.Rank()
 				require.NoError(t, m.train(ctx, 2))
+
 				test.actions[rank](j)
 				err := m.train(ctx, 4)
 				assert.ErrorIs(t, err, test.want[rank])
-				assert.Equal(t, err != nil, j.Step() == 2)
+				assert.Equal(t, err != nil, j.Step() == 2, "a rank with an error takes no further step")
 				assert.Equal(t, j.Step()*batchSize, m.samples)
 				assert.Equal(t, max(rank-test.first, 0), j.Rank())
 			})
@@ -227,15 +294,18 @@ func TestSignals(t *testing.T) {
 
 func TestStuckRankIsEvicted(t *testing.T) {
 	testenv.Long(t)
+
 	var finished sync.WaitGroup
 	finished.Add(2)
+
 	newCluster(t, Config{Group: allreduce.Config{OpTimeout: 2 * time.Second}}).run(3, func(ctx context.Context, j *Job) {
 		m := newModel(t, j)
-		if j.Rank() == 1 {
+		if j.Rank() == 1 { // stuck until the others have finished without it
 			finished.Wait()
 			assert.Error(t, m.train(ctx, 2))
 			return
 		}
+
 		defer finished.Done()
 		assert.NoError(t, m.train(ctx, 2))
 	})
@@ -254,7 +324,8 @@ func TestRankRunsOutOfData(t *testing.T) {
 func TestEvaluateCountsEverySampleOnce(t *testing.T) {
 	for _, n := range []int{2, 11} {
 		newCluster(t, Config{}).run(4, func(ctx context.Context, j *Job) {
-			counts, fails := make([]float64, n), j.Rank() == 3
+			counts := make([]float64, n)
+			fails := j.Rank() == 3
 			err := j.Evaluate(ctx, n, counts, func(first, end int) error {
 				for i := first; i < end; i++ {
 					counts[i]++
@@ -264,15 +335,19 @@ func TestEvaluateCountsEverySampleOnce(t *testing.T) {
 				}
 				return nil
 			})
+
 			if fails {
 				assert.ErrorIs(t, err, io.ErrUnexpectedEOF)
 				return
 			}
+
 			require.NoError(t, err)
 			assert.Equal(t, slices.Repeat([]float64{1}, n), counts)
-			mean, err := j.Mean(ctx, 2, j.Rank())
+
+			mean, err := j.Mean(ctx, 2, j.Rank()) // (2 + 2 + 2) / (0 + 1 + 2) on the survivors
 			require.NoError(t, err)
 			assert.Equal(t, 2.0, mean)
+
 			assert.ErrorContains(t, j.Evaluate(ctx, j.Rank(), counts, nil), "between 0 and 2 samples")
 		})
 	}
@@ -283,10 +358,16 @@ func TestPanicFailsOneRank(t *testing.T) {
 	newCluster(t, Config{}).run(2, func(ctx context.Context, j *Job) {
 		count := []float64{0}
 		if j.Rank() == 0 {
-			assert.Panics(t, func() { _ = j.Evaluate(ctx, 4, count, func(int, int) error { panic("bad sample") }) })
+			panics := func(int, int) error { panic("bad sample") }
+			assert.Panics(t, func() { _ = j.Evaluate(ctx, 4, count, panics) })
 			return
 		}
-		assert.NoError(t, j.Evaluate(ctx, 4, count, func(first, end int) error { count[0] += float64(end - first); return nil }))
+
+		err := j.Evaluate(ctx, 4, count, func(first, end int) error {
+			count[0] += float64(end - first)
+			return nil
+		})
+		assert.NoError(t, err)
 		assert.Equal(t, 4.0, count[0])
 	})
 }
@@ -295,17 +376,23 @@ func TestJobMisuse(t *testing.T) {
 	newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
 		_, err := j.Mean(ctx, 1, -1)
 		assert.ErrorIs(t, err, allreduce.ErrInvalid)
-		assert.ErrorContains(t, j.Do(ctx, func(*allreduce.Group) error { return j.Next(ctx, Tensors{}) }), "callback")
+
+		err = j.Do(ctx, func(*allreduce.Group) error { return j.Next(ctx, Tensors{}) })
+		assert.ErrorContains(t, err, "callback")
 	})
 }
 
 // With two reducers, Next sees only every other step.
 func TestDivergenceBetweenCallsOfNext(t *testing.T) {
 	newCluster(t, Config{CheckEvery: 4}).run(2, func(ctx context.Context, j *Job) {
-		m, second := newModel(t, j), newReducer[float32](t, j, 0)
+		m := newModel(t, j)
+		second := newReducer[float32](t, j, 0)
+
+		// Next sees the odd steps, none of which is a multiple of CheckEvery.
 		err := j.SetStep(1)
 		for err == nil && j.Step() < 20 {
-			if err = m.step(ctx, 1); err == nil {
+			err = m.step(ctx, 1)
+			if err == nil {
 				second.Begin(ctx, 1)
 				_, err = second.Wait()
 			}

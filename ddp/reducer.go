@@ -24,6 +24,11 @@ type Float interface{ float32 | float64 }
 // A step consists of any number of calls of Accumulate, then Begin, Ready for each gradient, and Wait,
 // which reports the errors of them all. Steps do not allocate. A Reducer holds two copies of the
 // gradients, and two more in bfloat16 with Config.BFloat16. It is not safe for concurrent use.
+//
+//	          Begin             first Ready              Wait
+//	idle ---------------> counting -----------> reducing ----------> committing ---> idle
+//	(Accumulate)          the ranks exchange    complete buckets     repeats the step in a new
+//	                      their sample counts   start in order       group if a rank fails
 type Reducer[T Float] struct {
 	job     *Job
 	slots   []slot
@@ -31,6 +36,8 @@ type Reducer[T Float] struct {
 	layout  uint32           // checksum of the sizes
 	group   *allreduce.Group // for which the buckets are prepared
 
+	// Both hold all gradients back to back. The collectives never modify input, so a step can be
+	// repeated after a failure.
 	input, mean         []T
 	wireInput, wireMean []reduce.BFloat16 // nil without Config.BFloat16
 
@@ -46,12 +53,14 @@ type Reducer[T Float] struct {
 
 // A slot locates one gradient.
 type slot struct {
-	first, end, bucket int
-	ready              bool
+	first, end int // its elements in input and mean
+	bucket     int
+	ready      bool
 }
 
+// A bucket is a run of consecutive gradients that one AllReduce sums.
 type bucket struct {
-	first, end int
+	first, end int // its elements in input and mean
 	missing    int // gradients that are not ready
 	request    *allreduce.Persistent
 	work       *allreduce.Work
@@ -67,18 +76,13 @@ func NewReducer[T Float](ctx context.Context, job *Job, sizes []int) (*Reducer[T
 	if len(sizes) == 0 || slices.Min(sizes) < 0 {
 		return nil, invalidf("NewReducer: sizes are %v, want at least one and none below 0", sizes)
 	}
+
 	r := &Reducer[T]{job: job, layout: crc32.ChecksumIEEE(mem.Of(sizes).Bytes())}
-	first, end := 0, 0
-	for i, size := range sizes {
-		r.slots = append(r.slots, slot{first: end, end: end + size, bucket: len(r.buckets)})
-		end += size
-		if (end-first)*reduce.TypeOf[T]().Size() >= job.cfg.BucketBytes || i == len(sizes)-1 {
-			r.buckets, first = append(r.buckets, bucket{first: first, end: end}), end
-		}
-	}
-	err := allocate(ctx, job, end, &r.input, &r.mean)
+	elements := r.assignBuckets(sizes)
+
+	err := allocate(ctx, job, elements, &r.input, &r.mean)
 	if err == nil && job.cfg.BFloat16 {
-		err = allocate(ctx, job, end, &r.wireInput, &r.wireMean)
+		err = allocate(ctx, job, elements, &r.wireInput, &r.wireMean)
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -86,13 +90,36 @@ func NewReducer[T Float](ctx context.Context, job *Job, sizes []int) (*Reducer[T
 	return r, nil
 }
 
+// assignBuckets lays out gradients of the given sizes, and returns their total number of elements.
+func (r *Reducer[T]) assignBuckets(sizes []int) int {
+	elementSize := reduce.TypeOf[T]().Size()
+
+	first, end := 0, 0 // of the open bucket
+	for i, size := range sizes {
+		r.slots = append(r.slots, slot{first: end, end: end + size, bucket: len(r.buckets)})
+		end += size
+
+		full := (end-first)*elementSize >= r.job.cfg.BucketBytes
+		if full || i == len(sizes)-1 {
+			r.buckets = append(r.buckets, bucket{first: first, end: end})
+			first = end
+		}
+	}
+	return end
+}
+
 // allocate sets each buffer to n elements from [allreduce.Alloc], which needs a working group.
-func allocate[T any](ctx context.Context, job *Job, n int, buffers ...*[]T) (err error) {
-	for len(buffers) > 0 {
-		if *buffers[0], err = allreduce.Alloc[T](job.group, n); err == nil {
-			buffers = buffers[1:]
-		} else if err := job.recover(ctx, err); err != nil {
-			return err
+func allocate[T any](ctx context.Context, job *Job, n int, buffers ...*[]T) error {
+	for _, buffer := range buffers {
+		for {
+			var err error
+			*buffer, err = allreduce.Alloc[T](job.group, n)
+			if err == nil {
+				break
+			}
+			if err := job.recover(ctx, err); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -111,10 +138,13 @@ func (r *Reducer[T]) Accumulate(samples int, gradients [][]T) {
 		r.misuse("Accumulate: %d gradients, want %d", len(gradients), len(r.slots))
 		return
 	}
+
+	// Until Ready, input holds sums over samples rather than means.
 	if r.accumulated == 0 {
 		clear(r.input)
 	}
 	r.accumulated += samples
+
 	for i, s := range r.slots {
 		if r.checkGradient("Accumulate", i, gradients[i]) {
 			addScaled(r.input[s.first:s.end], gradients[i], T(samples))
@@ -129,11 +159,16 @@ func (r *Reducer[T]) Begin(ctx context.Context, samples int) {
 	if !r.checkBatch("Begin", samples) {
 		return
 	}
-	r.ctx, r.samples, r.divisor, r.job.reducing = ctx, samples, 1, true
+
+	r.ctx = ctx
+	r.samples = samples
+	r.divisor = 1
+	r.job.reducing = true
 	for i := range r.slots {
 		r.slots[i].ready = false
 		r.buckets[r.slots[i].bucket].missing++
 	}
+
 	r.startAttempt()
 }
 
@@ -151,10 +186,13 @@ func (r *Reducer[T]) Ready(i int, gradient []T) {
 		r.misuse("Ready: call it once for gradient %d, between Begin and Wait", i)
 		return
 	}
+
 	r.awaitTotal()
 	if r.samples == 0 { // the mean of an empty batch may be NaN
 		gradient = nil
 	}
+
+	// Store this rank's share of the global mean, so that the AllReduce is a plain sum.
 	switch input := r.input[s.first:s.end]; {
 	case r.accumulated > 0:
 		addScaled(input, gradient, T(r.samples))
@@ -164,6 +202,7 @@ func (r *Reducer[T]) Ready(i int, gradient []T) {
 	default:
 		convert(input, gradient, float64(r.samples)/r.divisor)
 	}
+
 	s.ready = true
 	r.buckets[s.bucket].missing--
 	r.startBuckets()
@@ -177,15 +216,21 @@ func (r *Reducer[T]) Wait() (samples int, err error) {
 	if r.ctx == nil {
 		r.misuse("Wait: call Begin first")
 	}
+
 	for i := range r.slots {
 		if !r.slots[i].ready {
 			r.Ready(i, nil)
 		}
 	}
-	if err = j.err; err == nil {
+
+	err = j.err
+	if err == nil {
 		err = j.transact(r.ctx, r.finishAttempt)
 	}
-	r.ctx, r.accumulated, j.reducing = nil, 0, false
+
+	r.ctx = nil
+	r.accumulated = 0
+	j.reducing = false
 	if err != nil {
 		return 0, err
 	}
@@ -202,35 +247,48 @@ func (r *Reducer[T]) Mean(i int) []T {
 
 // Close frees the reducer's memory. It may be called before or after [Job.Close]. During a step, it
 // makes this rank leave the job. Closing a reducer again has no effect.
-func (r *Reducer[T]) Close() (err error) {
+func (r *Reducer[T]) Close() error {
 	if r.ctx != nil {
 		r.misuse("Close: the step was abandoned")
 	}
-	g := r.job.group
+
+	// The prepared requests refer to the buffers, so they go first.
+	var errs []error
 	for _, b := range r.buckets {
 		if b.request != nil {
-			err = errors.Join(err, b.request.Close())
+			errs = append(errs, b.request.Close())
 		}
 	}
-	err = errors.Join(err, allreduce.Free(g, r.input), allreduce.Free(g, r.mean),
-		allreduce.Free(g, r.wireInput), allreduce.Free(g, r.wireMean))
+
+	g := r.job.group
+	errs = append(errs,
+		allreduce.Free(g, r.input),
+		allreduce.Free(g, r.mean),
+		allreduce.Free(g, r.wireInput),
+		allreduce.Free(g, r.wireMean))
+
 	*r = Reducer[T]{job: r.job}
-	return err
+	return errors.Join(errs...)
 }
 
 // startAttempt starts the exchange of sample counts in the job's current group.
 func (r *Reducer[T]) startAttempt() {
 	r.started = 0
-	if r.err = r.prepare(); r.err == nil {
-		r.job.setStatus(status{call: callReduce, samples: int64(r.accumulated + r.samples), checksum: r.layout})
-		r.counting, r.err = r.job.exchange.Start(r.ctx)
+	r.err = r.prepare()
+	if r.err != nil {
+		return
 	}
+
+	r.job.setStatus(status{call: callReduce, samples: int64(r.accumulated + r.samples), checksum: r.layout})
+	r.counting, r.err = r.job.exchange.Start(r.ctx)
 }
 
+// prepare creates the buckets' requests if the job's group has changed.
 func (r *Reducer[T]) prepare() (err error) {
 	if r.group == r.job.group {
 		return nil
 	}
+
 	r.group = r.job.group
 	for i := range r.buckets {
 		b := &r.buckets[i]
@@ -251,12 +309,16 @@ func (r *Reducer[T]) awaitTotal() {
 	if r.counting == nil {
 		return
 	}
-	if r.err, r.counting = r.counting.Wait(r.ctx), nil; r.err == nil {
+
+	r.err = r.counting.Wait(r.ctx)
+	r.counting = nil
+	if r.err == nil {
 		r.err = r.job.compareCalls()
 	}
 	if r.err != nil {
 		return
 	}
+
 	r.total = 0
 	for rank, s := range r.job.statuses {
 		if s.checksum != r.layout {
@@ -271,15 +333,22 @@ func (r *Reducer[T]) awaitTotal() {
 
 // startBuckets starts the complete buckets, in the same order on all ranks.
 func (r *Reducer[T]) startBuckets() {
-	for r.err == nil && r.started < len(r.buckets) && r.buckets[r.started].missing == 0 {
+	for r.err == nil && r.started < len(r.buckets) {
 		b := &r.buckets[r.started]
+		if b.missing > 0 {
+			return
+		}
+
 		if r.wireInput != nil {
 			convert(r.wireInput[b.first:b.end], r.input[b.first:b.end], 1)
 		}
-		if b.work, r.err = b.request.Start(r.ctx); r.err == nil {
-			r.started++
-			runtime.Gosched() // if all CPUs are busy, the transfer would not begin until a preemption
+		b.work, r.err = b.request.Start(r.ctx)
+		if r.err != nil {
+			return
 		}
+
+		r.started++
+		runtime.Gosched() // if all CPUs are busy, the transfer would not begin until a preemption
 	}
 }
 
@@ -289,14 +358,19 @@ func (r *Reducer[T]) finishAttempt() error {
 		previous := r.divisor
 		r.startAttempt()
 		r.awaitTotal()
-		convert(r.input, r.input, previous/r.divisor)
+		convert(r.input, r.input, previous/r.divisor) // the survivors have a different total
 		r.startBuckets()
 	}
+
+	// Wait for every started bucket even after an error, because each one is using the buffers.
 	for _, b := range r.buckets[:r.started] {
-		if r.err = cmp.Or(r.err, b.work.Wait(r.ctx)); r.err == nil && r.wireMean != nil {
+		err := b.work.Wait(r.ctx)
+		r.err = cmp.Or(r.err, err)
+		if r.err == nil && r.wireMean != nil {
 			convert(r.mean[b.first:b.end], r.wireMean[b.first:b.end], 1)
 		}
 	}
+
 	if r.err != nil {
 		return r.err
 	}
@@ -324,7 +398,11 @@ func (r *Reducer[T]) checkBatch(method string, samples int) bool {
 func (r *Reducer[T]) checkGradient(method string, i int, gradient []T) bool {
 	if i < 0 || i >= len(r.slots) {
 		r.misuse("%s: index is %d, want 0 to %d", method, i, len(r.slots)-1)
-	} else if want := r.slots[i].end - r.slots[i].first; gradient != nil && len(gradient) != want {
+		return false
+	}
+
+	want := r.slots[i].end - r.slots[i].first
+	if gradient != nil && len(gradient) != want {
 		r.misuse("%s: gradient %d has %d elements, want %d", method, i, len(gradient), want)
 	}
 	return r.job.err == nil
@@ -340,6 +418,7 @@ func convert[D, S any](dst []D, src []S, factor float64) {
 	reduce.Convert(mem.Of(dst).Bytes(), reduce.TypeOf[D](), mem.Of(src).Bytes(), reduce.TypeOf[S](), factor)
 }
 
+// addScaled adds factor·src[i] to dst[i]. src may be nil.
 func addScaled[T Float](dst, src []T, factor T) {
 	for i, x := range src {
 		dst[i] += factor * x

@@ -3,6 +3,7 @@ package ddp
 import (
 	"context"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -13,34 +14,53 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
-func TestSameBitsAsSerialSum(t *testing.T) {
-	random, sizes := testenv.Rand(t), []int{3, 0, 40_000, 1, 517, 0}
-	for _, ranks := range []int{2, 4} {
-		gradients, orders, want := make([][][]float32, ranks), make([][]int, ranks), make([][]float32, len(sizes))
-		for i, size := range sizes {
-			want[i] = make([]float32, size)
-			for rank := range ranks {
-				x := make([]float32, size)
-				for k := range x {
-					x[k] = float32(random.NormFloat64())
-					want[i][k] += x[k]
-				}
-				gradients[rank], orders[rank] = append(gradients[rank], x), random.Perm(len(sizes))
+// randomGradients returns gradients of the given sizes for each rank, and their means as a serial loop
+// over the ranks computes them.
+func randomGradients(random *rand.Rand, ranks int, sizes []int) (gradients [][][]float32, means [][]float32) {
+	gradients = make([][][]float32, ranks)
+	for _, size := range sizes {
+		mean := make([]float32, size)
+		for rank := range ranks {
+			x := make([]float32, size)
+			for k := range x {
+				x[k] = float32(random.NormFloat64())
+				mean[k] += x[k]
 			}
-			for k := range want[i] {
-				want[i][k] /= float32(ranks)
-			}
+			gradients[rank] = append(gradients[rank], x)
 		}
+
+		for k := range mean {
+			mean[k] /= float32(ranks)
+		}
+		means = append(means, mean)
+	}
+	return gradients, means
+}
+
+// Scaling by a power of two is exact, so it does not matter that the reducer divides before it sums.
+func TestSameBitsAsSerialSum(t *testing.T) {
+	random := testenv.Rand(t)
+	sizes := []int{3, 0, 40_000, 1, 517, 0}
+
+	for _, ranks := range []int{2, 4} {
+		gradients, want := randomGradients(random, ranks, sizes)
+		orders := make([][]int, ranks) // in which each rank's gradients become ready
+		for rank := range orders {
+			orders[rank] = random.Perm(len(sizes))
+		}
+
 		for _, bucketBytes := range []int{1, 4000, 0} {
 			newCluster(t, Config{BucketBytes: bucketBytes}).run(ranks, func(ctx context.Context, j *Job) {
 				r := newReducer[float32](t, j, sizes...)
 				require.NoError(t, j.Next(ctx, Tensors{}))
+
 				r.Begin(ctx, 7)
 				for _, i := range orders[j.Rank()] {
 					r.Ready(i, gradients[j.Rank()][i])
 				}
 				_, err := r.Wait()
 				require.NoError(t, err)
+
 				for i := range sizes {
 					assert.True(t, slices.Equal(want[i], r.Mean(i)), "%d ranks, buckets of %d, gradient %d", ranks, bucketBytes, i)
 				}
@@ -55,15 +75,18 @@ func TestWeightedMean(t *testing.T) {
 }
 
 func testWeightedMean[T Float](t *testing.T) {
+	// The last mean is 1/3, which shows the rounding to bfloat16.
 	for bfloat16, third := range map[bool]T{false: 1.0 / 3, true: 0.333984375} {
 		newCluster(t, Config{BFloat16: bfloat16, BucketBytes: 1}).run(3, func(ctx context.Context, j *Job) {
 			r := newReducer[T](t, j, 1, 1, 1)
+
 			check := func(samples int, want ...T) {
 				got, err := r.Wait()
 				require.NoError(t, err)
 				assert.Equal(t, samples, got)
 				assert.Equal(t, want, slices.Concat(r.Mean(0), r.Mean(1), r.Mean(2)))
 			}
+
 			for range 2 {
 				require.NoError(t, j.Next(ctx, Tensors{}))
 				switch j.Rank() {
@@ -81,8 +104,11 @@ func testWeightedMean[T Float](t *testing.T) {
 					r.Ready(1, nil)
 					r.Ready(0, []T{-4})
 				}
+
+				// The means of the 8 samples are (8 + 2·4 + 3·8 - 2·4)/8, 16/8 and (2·4/3)/8.
 				check(8, 4, 2, third)
 			}
+
 			r.Begin(ctx, 0)
 			check(0, 0, 0, 0)
 		})
@@ -94,11 +120,13 @@ func TestBucketCompletesBeforeWait(t *testing.T) {
 		r := newReducer[float32](t, j, 1, 1, 1)
 		assert.Equal(t, []int{0, 0, 1}, []int{r.Bucket(0), r.Bucket(1), r.Bucket(2)})
 		require.NoError(t, j.Next(ctx, Tensors{}))
+
 		r.Begin(ctx, 1)
 		r.Ready(1, []float32{float32(j.Rank())})
 		r.Ready(0, nil)
 		require.Equal(t, 1, r.started)
 		<-r.buckets[0].work.Done()
+
 		assert.Equal(t, []float32{0.5}, r.Mean(1))
 		_, err := r.Wait()
 		assert.NoError(t, err)
@@ -117,24 +145,41 @@ func TestMismatchedReducers(t *testing.T) {
 
 func TestReducerMisuse(t *testing.T) {
 	ctx := t.Context()
-	for want, misuse := range map[string]func(*Reducer[float32]){
-		"call Begin first":       func(*Reducer[float32]) {},
-		"-1 samples":             func(r *Reducer[float32]) { r.Begin(ctx, -1) },
-		"call Wait first":        func(r *Reducer[float32]) { r.Begin(ctx, 1); r.Begin(ctx, 1) },
-		"index is 1":             func(r *Reducer[float32]) { r.Begin(ctx, 1); r.Ready(1, nil) },
-		"has 1 elements, want 2": func(r *Reducer[float32]) { r.Begin(ctx, 1); r.Ready(0, []float32{1}) },
-		"call it once":           func(r *Reducer[float32]) { r.Begin(ctx, 1); r.Ready(0, nil); r.Ready(0, nil) },
-		"0 gradients, want 1":    func(r *Reducer[float32]) { r.Accumulate(1, nil) },
-		"is closed":              func(r *Reducer[float32]) { r.Close(); r.Begin(ctx, 1) },
-		"abandoned":              func(r *Reducer[float32]) { r.Begin(ctx, 1); r.Close() },
-	} {
+	type reducer = *Reducer[float32]
+
+	tests := []struct {
+		want   string
+		begun  bool // Begin has been called before misuse
+		misuse func(reducer)
+	}{
+		{"call Begin first", false, func(reducer) {}},
+		{"-1 samples", false, func(r reducer) { r.Begin(ctx, -1) }},
+		{"0 gradients, want 1", false, func(r reducer) { r.Accumulate(1, nil) }},
+		{"is closed", false, func(r reducer) {
+			r.Close()
+			r.Begin(ctx, 1)
+		}},
+		{"call Wait first", true, func(r reducer) { r.Begin(ctx, 1) }},
+		{"index is 1", true, func(r reducer) { r.Ready(1, nil) }},
+		{"has 1 elements, want 2", true, func(r reducer) { r.Ready(0, []float32{1}) }},
+		{"abandoned", true, func(r reducer) { r.Close() }},
+		{"call it once", true, func(r reducer) {
+			r.Ready(0, nil)
+			r.Ready(0, nil)
+		}},
+	}
+	for _, tt := range tests {
 		newCluster(t, Config{}).run(1, func(ctx context.Context, j *Job) {
 			r := newReducer[float32](t, j, 2)
 			require.NoError(t, j.Next(ctx, Tensors{}))
-			misuse(r)
+			if tt.begun {
+				r.Begin(ctx, 1)
+			}
+
+			tt.misuse(r)
 			_, err := r.Wait()
 			assert.ErrorIs(t, err, allreduce.ErrInvalid)
-			assert.ErrorContains(t, err, want)
+			assert.ErrorContains(t, err, tt.want)
 		})
 	}
 }
@@ -147,6 +192,7 @@ func TestStepDoesNotAllocate(t *testing.T) {
 		state := State(Tensors{NewTensor("w", gradient)})
 		sampler, err := NewSampler(100, 10, 1)
 		require.NoError(t, err)
+
 		step := func() {
 			_ = j.Next(ctx, state) // errors persist
 			r.Begin(ctx, len(sampler.Shard(j)))
@@ -154,13 +200,15 @@ func TestStepDoesNotAllocate(t *testing.T) {
 			_, _ = r.Wait()
 			_, err = j.Mean(ctx, 1, 1)
 		}
+
 		for range 50 {
 			step()
 		}
+
 		if j.Rank() == 0 {
 			assert.Zero(t, testing.AllocsPerRun(runs, step))
 		} else {
-			for range runs + 1 {
+			for range runs + 1 { // AllocsPerRun adds one call to warm up
 				step()
 			}
 		}

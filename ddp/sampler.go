@@ -31,14 +31,21 @@ func (s *Sampler) Batch(step int) []int { return s.part(step, 0, 1) }
 // Shard returns this rank's part of the batch of the job's current step. It may be empty.
 func (s *Sampler) Shard(job *Job) []int { return s.part(job.step, job.shard, job.shards) }
 
+// part returns part index of the given number of parts of a step's batch.
 func (s *Sampler) part(step, index, parts int) []int {
 	steps := uint64(s.StepsPerEpoch())
-	epoch, offset := uint64(step)/steps, int(uint64(step)%steps)*s.batchSize
+	epoch := uint64(step) / steps
 	key := mix(mix(s.seed) + epoch)
-	first, end := partition(min(s.batchSize, s.samples-offset), index, parts)
+
+	// The batch is a run of positions in the epoch's permutation.
+	offset := int(uint64(step)%steps) * s.batchSize
+	batchSize := min(s.batchSize, s.samples-offset)
+	first, end := partition(batchSize, index, parts)
+
 	s.indices = s.indices[:0]
 	for i := first; i < end; i++ {
-		s.indices = append(s.indices, int(permute(uint64(offset+i), uint64(s.samples), key)))
+		sample := permute(uint64(offset+i), uint64(s.samples), key)
+		s.indices = append(s.indices, int(sample))
 	}
 	return s.indices
 }
@@ -47,14 +54,18 @@ func (s *Sampler) part(step, index, parts int) []int {
 // until the value is in range (Black and Rogaway, "Ciphers with Arbitrary Finite Domains", 2002).
 func permute(i, n, key uint64) uint64 {
 	const rounds = 8
-	half := max(bits.Len64(n)/2+1, 4) // narrower networks are measurably biased
-	mask := uint64(1)<<half - 1
+	halfBits := max(bits.Len64(n)/2+1, 4) // narrower networks are measurably biased
+	mask := uint64(1)<<halfBits - 1
+
 	for {
-		left, right := i>>half, i&mask
+		left, right := i>>halfBits, i&mask
 		for round := range uint64(rounds) {
-			left, right = right, left^mix(key+round<<32+right)&mask
+			noise := mix(key+round<<32+right) & mask
+			left, right = right, left^noise
 		}
-		if i = left<<half | right; i < n {
+
+		i = left<<halfBits | right
+		if i < n {
 			return i
 		}
 	}

@@ -67,6 +67,7 @@ func (j *Job) replicate(ctx context.Context, state State) error {
 		return errors.New("all ranks that had the training state are gone; restart the job from a checkpoint")
 	}
 	root := slices.Index(j.statuses, source)
+
 	tensors, err := state.Tensors()
 	if err != nil {
 		return err
@@ -74,24 +75,62 @@ func (j *Job) replicate(ctx context.Context, state State) error {
 	if err := j.compareModels(ctx, tensors, root); err != nil {
 		return err
 	}
+
 	// The copy keeps this rank's state intact if the root fails during the broadcast.
 	arrays := make([][]byte, len(tensors))
 	for i, t := range tensors {
 		arrays[i] = t.Data
 	}
 	packed := slices.Concat(arrays...)
-	if err := allreduce.Broadcast(ctx, j.group, packed, root); err != nil || j.origin == replicated {
+	if err := allreduce.Broadcast(ctx, j.group, packed, root); err != nil {
 		return err
 	}
-	for _, array := range arrays {
-		packed = packed[copy(array, packed):]
+	if j.origin == replicated {
+		return nil
 	}
-	j.step, j.origin = int(source.step), replicated
+
+	for _, array := range arrays {
+		n := copy(array, packed)
+		packed = packed[n:]
+	}
+	j.step = int(source.step)
+	j.origin = replicated
 	return nil
 }
 
 // compareModels returns an error if the settings or the list of tensors of any rank differ from root's.
 func (j *Job) compareModels(ctx context.Context, tensors []Tensor, root int) error {
+	own := j.describeModel(tensors)
+	text, err := allreduce.BroadcastBytes(ctx, j.group, []byte(strings.Join(own, "\n")), root)
+	if err != nil {
+		return err
+	}
+
+	var difference []byte
+	for i, want := range strings.Split(string(text), "\n") {
+		if i < len(own) && own[i] != want {
+			difference = fmt.Appendf(nil, "rank %d has %s, but rank %d has %s", j.rank, own[i], root, want)
+			break
+		}
+	}
+
+	// A joining rank with another model fails alone. The others see it leave and continue without it.
+	failsAlone := difference != nil && j.origin == late
+	if !failsAlone {
+		difference, err = j.firstDifference(ctx, difference)
+		if err != nil {
+			return err
+		}
+	}
+
+	if difference == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %s; use the same model and settings on all ranks", allreduce.ErrMismatch, difference)
+}
+
+// describeModel returns one line for each setting and tensor that must be the same on all ranks.
+func (j *Job) describeModel(tensors []Tensor) []string {
 	lines := []string{
 		fmt.Sprint("BucketBytes ", j.cfg.BucketBytes),
 		fmt.Sprint("BFloat16 ", j.cfg.BFloat16),
@@ -100,29 +139,26 @@ func (j *Job) compareModels(ctx context.Context, tensors []Tensor, root int) err
 	for _, t := range tensors {
 		lines = append(lines, fmt.Sprint("tensor ", t))
 	}
-	lines = append(lines, "no more tensors")
-	text, err := allreduce.BroadcastBytes(ctx, j.group, []byte(strings.Join(lines, "\n")), root)
-	if err != nil {
-		return err
+
+	// The last line makes lists of different lengths differ within the shorter one.
+	return append(lines, "no more tensors")
+}
+
+// firstDifference returns, on all ranks, the difference of the lowest rank that has one, or nil.
+func (j *Job) firstDifference(ctx context.Context, own []byte) ([]byte, error) {
+	nobody := int64(j.size)
+	reporter := []int64{nobody}
+	if own != nil {
+		reporter[0] = int64(j.rank)
 	}
-	var difference []byte
-	reporter := []int64{int64(j.size)}
-	for i, want := range strings.Split(string(text), "\n") {
-		if i < len(lines) && lines[i] != want {
-			difference = fmt.Appendf(nil, "rank %d has %s, but rank %d has %s", j.rank, lines[i], root, want)
-			reporter[0] = int64(j.rank)
-			break
-		}
+	if err := allreduce.AllReduce(ctx, j.group, reporter, reduce.Min); err != nil {
+		return nil, err
 	}
-	if difference == nil || j.origin != late { // otherwise, the job continues without this rank
-		if err := allreduce.AllReduce(ctx, j.group, reporter, reduce.Min); err != nil || int(reporter[0]) == j.size {
-			return err
-		}
-		if difference, err = allreduce.BroadcastBytes(ctx, j.group, difference, int(reporter[0])); err != nil {
-			return err
-		}
+
+	if reporter[0] == nobody {
+		return nil, nil
 	}
-	return fmt.Errorf("%w: %s; use the same model and settings on all ranks", allreduce.ErrMismatch, difference)
+	return allreduce.BroadcastBytes(ctx, j.group, own, int(reporter[0]))
 }
 
 // checksum stores a checksum of each tensor in j.checksums and returns one of them all.
@@ -134,6 +170,7 @@ func (j *Job) checksum(tensors []Tensor) uint32 {
 		}
 		j.checksums = append(j.checksums, crc32.ChecksumIEEE(t.Data))
 	}
+
 	// Another polynomial keeps equal changes in two tensors from canceling out.
 	return crc32.Checksum(mem.Of(j.checksums).Bytes(), crc32.MakeTable(crc32.Castagnoli))
 }
@@ -141,6 +178,7 @@ func (j *Job) checksum(tensors []Tensor) uint32 {
 // describeDivergence returns an error that names the first rank and tensor that differ from the
 // most common state.
 func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
+
 	votes := map[uint32]int{}
 	for _, s := range j.statuses {
 		votes[s.checksum]++
@@ -148,16 +186,21 @@ func (j *Job) describeDivergence(ctx context.Context, tensors []Tensor) error {
 	common := slices.MaxFunc(j.statuses, func(a, b status) int { return votes[a.checksum] - votes[b.checksum] })
 	reference := slices.Index(j.statuses, common)
 	outlier := slices.IndexFunc(j.statuses, func(s status) bool { return s.checksum != common.checksum })
+
+	// The ranks' checksums can be gathered only if their lists of tensors agree.
 	if err := j.compareModels(ctx, tensors, reference); err != nil {
 		return err
 	}
+
 	n := len(tensors)
 	all := make([]uint32, j.size*n)
 	if err := allreduce.AllGather(ctx, j.group, all, j.checksums); err != nil {
 		return err
 	}
+
+	got, want := all[outlier*n:], all[reference*n:]
 	i := 0
-	for i < n-1 && all[outlier*n+i] == all[reference*n+i] {
+	for i < n-1 && got[i] == want[i] {
 		i++
 	}
 	return fmt.Errorf("%w: tensor %q on rank %d (%s) differs from rank %d, whose state %d of %d ranks share; "+

@@ -25,19 +25,23 @@ func (j *Job) Next(ctx context.Context, state State) error {
 	if state == nil {
 		return invalidf("Next: state is nil")
 	}
+
 	stopped := false
 	err := j.transact(ctx, func() (err error) {
-		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
-		if stopped, err = j.startStep(ctx, state); stopped {
-			j.Stop()
-			return j.barrier(j.group, ctx)
+		stopped, err = j.startStep(ctx, state)
+		if !stopped {
+			return err
 		}
-		return err
+
+		// Only a stop needs the barrier: a rank that missed the exchange assumes that training continues.
+		j.Stop()
+		return j.barrier(j.group, ctx)
 	})
 	j.startedAt = j.step
 	if err == nil && stopped {
 		err = fmt.Errorf("ddp: step %d: %w", j.step, ErrStopped)
 	}
+
 	if err == nil {
 		j.reportState(progress.Running)
 	} else if errors.Is(err, ErrStopped) {
@@ -53,18 +57,26 @@ func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err err
 		if err := j.beginAndCheck(ctx, state); err != nil {
 			return false, err
 		}
+
+		someLackState := j.anyRank(func(s status) bool { return s.origin != replicated })
+		someStop := j.anyRank(func(s status) bool { return s.stop })
+		someLeave := j.anyRank(func(s status) bool { return s.leave })
+		someStay := j.anyRank(func(s status) bool { return !s.leave })
+
+		// All ranks see the same statuses, so they take matching branches.
 		switch {
-		case j.anyRank(func(s status) bool { return s.origin != replicated }):
+		case someLackState:
 			err = j.replicate(ctx, state)
-		case j.anyRank(func(s status) bool { return s.stop }), !j.anyRank(func(s status) bool { return !s.leave }):
+		case someStop || !someStay:
 			return true, nil
 		case j.own[0].leave:
-			err = ErrLeft
-		case j.anyRank(func(s status) bool { return s.leave }):
+			return false, ErrLeft
+		case someLeave:
 			err = j.continueAfterLeave(ctx)
 		default:
 			previous := j.group
-			if err = j.admit(ctx); j.group == previous {
+			err = j.admit(ctx)
+			if j.group == previous {
 				return false, err
 			}
 		}
@@ -76,8 +88,13 @@ func (j *Job) startStep(ctx context.Context, state State) (stopped bool, err err
 
 // beginAndCheck exchanges statuses, which include a checksum of the state if one is due.
 func (j *Job) beginAndCheck(ctx context.Context, state State) (err error) {
-	own := status{call: callNext, stop: j.stop.pending(), leave: j.leave.pending()}
-	own.checked = j.checkIsDue()
+	own := status{
+		call:    callNext,
+		stop:    j.stop.pending(),
+		leave:   j.leave.pending(),
+		checked: j.checkIsDue(),
+	}
+
 	var tensors []Tensor
 	if own.checked {
 		if tensors, err = state.Tensors(); err != nil {
@@ -85,10 +102,14 @@ func (j *Job) beginAndCheck(ctx context.Context, state State) (err error) {
 		}
 		own.checksum = j.checksum(tensors)
 	}
-	if err := j.begin(ctx, own); err != nil || j.anyRank(func(s status) bool { return !s.checked }) {
+
+	if err := j.begin(ctx, own); err != nil {
 		return err
 	}
-	if j.anyRank(func(s status) bool { return s.checksum != own.checksum }) {
+
+	// A joining rank has no checksum yet.
+	allChecked := !j.anyRank(func(s status) bool { return !s.checked })
+	if allChecked && j.anyRank(func(s status) bool { return s.checksum != own.checksum }) {
 		return j.describeDivergence(ctx, tensors)
 	}
 	return nil
@@ -98,7 +119,10 @@ func (j *Job) beginAndCheck(ctx context.Context, state State) (err error) {
 // Next, as it can with several reducers.
 func (j *Job) checkIsDue() bool {
 	n := j.cfg.CheckEvery
-	return j.origin == replicated && n > 0 && (j.step%n == 0 || j.step/n > j.startedAt/n)
+	if j.origin != replicated || n <= 0 {
+		return false
+	}
+	return j.step%n == 0 || j.step/n > j.startedAt/n
 }
 
 // continueAfterLeave forms a group of the ranks that stay. If that is impossible, they still have equal
@@ -113,6 +137,7 @@ func (j *Job) continueAfterLeave(ctx context.Context) error {
 			j.size++
 		}
 	}
+
 	err := j.recover(ctx, errDeparture)
 	if errors.Is(err, allreduce.ErrStoreLost) || errors.Is(err, allreduce.ErrTooFewRanks) {
 		j.err = fmt.Errorf("%w: %w", ErrStopped, err)
@@ -129,6 +154,7 @@ func (j *Job) admit(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	if j.rank == 0 { // rank 0 of g may be a joining one
 		j.Logger().Info("admitted joining ranks", "step", j.step, "ranks", g.Size())
 	}

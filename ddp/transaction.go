@@ -25,6 +25,7 @@ type status struct {
 	checked, stop, leave   bool
 }
 
+// A call identifies the method that a rank is in, so that ranks that are out of step get a clear error.
 type call uint8
 
 const (
@@ -54,10 +55,14 @@ var errDeparture = errors.New("a rank left")
 // transact calls attempt, once per group, until it succeeds on this rank or is known to have on another.
 func (j *Job) transact(ctx context.Context, attempt func() error) error {
 	j.retries = 0
-	for before := j.commits; j.commits == before; {
+
+	// recover also advances j.commits, if another survivor has committed this transaction.
+	before := j.commits
+	for j.commits == before {
 		j.attempting = true
 		err := attempt()
 		j.attempting = false // not deferred: after a panic, Close must not start a collective
+
 		if err == nil {
 			j.commits++
 		} else if err := j.recover(ctx, err); err != nil {
@@ -67,8 +72,11 @@ func (j *Job) transact(ctx context.Context, attempt func() error) error {
 	return nil
 }
 
+// setStatus makes s, completed with the job's own fields, the input of the next exchange.
 func (j *Job) setStatus(s status) {
-	s.commits, s.step, s.origin = j.commits, int64(j.step), j.origin
+	s.commits = j.commits
+	s.step = int64(j.step)
+	s.origin = j.origin
 	j.own[0] = s
 }
 
@@ -93,11 +101,15 @@ func (j *Job) compareCalls() error {
 		return fmt.Errorf("%w: this rank joined a running job and must start a step before %v",
 			allreduce.ErrMismatch, j.own[0].call)
 	}
-	if j.anyRank(outOfPlace) || j.anyRank(func(s status) bool { return s.call == callClose }) {
+
+	someClose := j.anyRank(func(s status) bool { return s.call == callClose })
+	if someClose || j.anyRank(outOfPlace) {
 		return errDeparture
 	}
+
+	first := j.statuses[0].call
 	for rank, s := range j.statuses {
-		if first := j.statuses[0].call; s.call != first {
+		if s.call != first {
 			return fmt.Errorf("%w: rank 0 is %v, but rank %d is %v; a rank that has run out of data must "+
 				"continue with empty batches or close the job", allreduce.ErrMismatch, first, rank, s.call)
 		}
@@ -105,6 +117,7 @@ func (j *Job) compareCalls() error {
 	return nil
 }
 
+// anyRank reports whether a status of the latest exchange satisfies f.
 func (j *Job) anyRank(f func(status) bool) bool { return slices.ContainsFunc(j.statuses, f) }
 
 // switchTo replaces the group and catches up with the commits of its ranks.
@@ -112,11 +125,14 @@ func (j *Job) switchTo(ctx context.Context, g *allreduce.Group) (err error) {
 	if j.group != nil {
 		_ = j.group.Close() // g does not depend on it
 	}
-	j.group, j.rank, j.size = g, g.Rank(), g.Size()
+
+	j.group = g
+	j.rank, j.size = g.Rank(), g.Size()
 	j.statuses = make([]status, j.size)
 	if j.exchange, err = g.Prepare(allreduce.AllGatherRequest(j.statuses, j.own[:])); err != nil {
 		return err
 	}
+
 	if err := j.gather(ctx, status{}); err != nil {
 		return err
 	}
@@ -132,20 +148,24 @@ const maxRetries = 3
 // recover continues with the surviving ranks if cause permits it, and otherwise fails the job.
 func (j *Job) recover(ctx context.Context, cause error) error {
 	for cause != nil {
-		if j.err != nil || ctx.Err() != nil || !recoverable(cause) || j.retries >= maxRetries {
+		canContinue := j.err == nil && ctx.Err() == nil && recoverable(cause)
+		if !canContinue || j.retries >= maxRetries {
 			return j.fail(ctxerr.Wrap(ctx, cause)) // cause may come from another rank
 		}
+
 		g, err := j.group.Shrink(ctx, stragglers(cause)...)
 		if err != nil {
 			return j.fail(fmt.Errorf("%w; cannot continue: %w", cause, err))
 		}
+
 		if len(g.Lost()) == 0 {
 			j.retries++
 		}
 		if g.Rank() == 0 {
 			j.Logger().Warn("continuing with the remaining ranks", "step", j.step, "ranks", g.Size(), "cause", cause)
 		}
-		cause = j.switchTo(ctx, g)
+
+		cause = j.switchTo(ctx, g) // another rank may fail meanwhile
 	}
 	return nil
 }
@@ -158,7 +178,8 @@ func recoverable(err error) bool {
 
 // stragglers returns the rank that exceeded the operation timeout, for which Shrink must not wait.
 func stragglers(err error) []int {
-	if e, ok := errors.AsType[*allreduce.RankError](err); ok && errors.Is(err, allreduce.ErrTimeout) && e.Rank >= 0 {
+	e, ok := errors.AsType[*allreduce.RankError](err)
+	if ok && errors.Is(err, allreduce.ErrTimeout) && e.Rank >= 0 {
 		return []int{e.Rank}
 	}
 	return nil

@@ -22,9 +22,16 @@ type Adam[T ddp.Float] struct {
 
 // NewAdam returns a solver for the weights with Beta1 = 0.9, Beta2 = 0.999 and Epsilon = 1e-8.
 func NewAdam[T ddp.Float](weights gg.Nodes, learningRate float64) *Adam[T] {
-	a := &Adam[T]{LearningRate: learningRate, Beta1: 0.9, Beta2: 0.999, Epsilon: 1e-8, weights: slices.Clone(weights)}
+	a := &Adam[T]{
+		LearningRate: learningRate,
+		Beta1:        0.9,
+		Beta2:        0.999,
+		Epsilon:      1e-8,
+		weights:      slices.Clone(weights),
+	}
 	for _, w := range weights {
-		a.means, a.squares = append(a.means, make([]T, size(w))), append(a.squares, make([]T, size(w)))
+		a.means = append(a.means, make([]T, size(w)))
+		a.squares = append(a.squares, make([]T, size(w)))
 	}
 	return a
 }
@@ -35,18 +42,24 @@ func (a *Adam[T]) Step(model []gg.ValueGrad) error {
 	if err != nil {
 		return err
 	}
+
+	// The moving averages start at zero. Dividing by these terms removes that bias.
 	a.steps[0]++
-	bias1, bias2 := 1-math.Pow(a.Beta1, float64(a.steps[0])), 1-math.Pow(a.Beta2, float64(a.steps[0]))
+	bias1 := 1 - math.Pow(a.Beta1, float64(a.steps[0]))
+	bias2 := 1 - math.Pow(a.Beta2, float64(a.steps[0]))
+
 	for i, node := range a.weights {
 		w, err := elements[T](node, node.Value())
 		if err != nil {
 			return err
 		}
+
 		mean, square := a.means[i], a.squares[i]
 		for k, g := range gradients[i] {
 			mean[k] += T(1-a.Beta1) * (g - mean[k])
 			square[k] += T(1-a.Beta2) * (g*g - square[k])
-			w[k] -= T(a.LearningRate * float64(mean[k]) / bias1 / (math.Sqrt(float64(square[k])/bias2) + a.Epsilon))
+			scale := math.Sqrt(float64(square[k])/bias2) + a.Epsilon
+			w[k] -= T(a.LearningRate * float64(mean[k]) / bias1 / scale)
 		}
 		clear(gradients[i])
 	}
@@ -57,7 +70,9 @@ func (a *Adam[T]) Step(model []gg.ValueGrad) error {
 func (a *Adam[T]) Tensors() ([]ddp.Tensor, error) {
 	list := []ddp.Tensor{ddp.NewTensor("adam/steps", a.steps[:])}
 	for i, w := range a.weights {
-		list = append(list, ddp.NewTensor("adam/mean/"+w.Name(), a.means[i]), ddp.NewTensor("adam/square/"+w.Name(), a.squares[i]))
+		list = append(list,
+			ddp.NewTensor("adam/mean/"+w.Name(), a.means[i]),
+			ddp.NewTensor("adam/square/"+w.Name(), a.squares[i]))
 	}
 	return list, nil
 }

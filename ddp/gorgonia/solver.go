@@ -43,18 +43,21 @@ type Solver[T ddp.Float] struct {
 // Gorgonia's solvers keep their state private, so a rank can join a running job only if inner is a
 // VanillaSolver or implements [ddp.State], as [Adam] does. With any solver, the job survives failures.
 func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, weights gg.Nodes) (_ *Solver[T], err error) {
-	switch inner.(type) {
-	case ddp.State, *gg.VanillaSolver:
-	default:
-		if job.Joining() {
-			return nil, fmt.Errorf("ddp/gorgonia: %w: a joining rank cannot receive the private state of %T; "+
-				"use NewAdam or another solver that implements ddp.State", allreduce.ErrNotSupported, inner)
-		}
+	if job.Joining() && hasPrivateState(inner) {
+		return nil, fmt.Errorf("ddp/gorgonia: %w: a joining rank cannot receive the private state of %T; "+
+			"use NewAdam or another solver that implements ddp.State", allreduce.ErrNotSupported, inner)
 	}
-	s := &Solver[T]{Samples: 1, ctx: ctx, job: job, state: state[T]{slices.Clone(weights), inner}}
+
+	s := &Solver[T]{
+		Samples: 1,
+		ctx:     ctx,
+		job:     job,
+		state:   state[T]{weights: slices.Clone(weights), solver: inner},
+	}
 	if err := job.Next(ctx, &s.state); err != nil {
 		return nil, err
 	}
+
 	sizes := make([]int, len(weights))
 	for i, w := range weights {
 		sizes[i] = size(w)
@@ -65,6 +68,15 @@ func NewSolver[T ddp.Float](ctx context.Context, job *ddp.Job, inner gg.Solver, 
 	return s, nil
 }
 
+// hasPrivateState reports whether solver may have state that a job cannot copy.
+func hasPrivateState(solver gg.Solver) bool {
+	switch solver.(type) {
+	case ddp.State, *gg.VanillaSolver:
+		return false
+	}
+	return true
+}
+
 // Step averages the gradients, updates the weights and starts the next step. model must hold the
 // weights passed to NewSolver, in the same order. If the error is [ddp.ErrStopped] or [ddp.ErrLeft], the
 // update has taken effect. If no rank has samples, the gradients are zero.
@@ -73,6 +85,7 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	if err != nil {
 		return err
 	}
+
 	s.reducer.Begin(s.ctx, s.Samples)
 	for i, gradient := range gradients {
 		s.reducer.Ready(i, gradient)
@@ -80,6 +93,7 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 	if _, err := s.reducer.Wait(); err != nil {
 		return err
 	}
+
 	for i, gradient := range gradients {
 		copy(gradient, s.reducer.Mean(i))
 	}
@@ -92,6 +106,7 @@ func (s *Solver[T]) Step(model []gg.ValueGrad) error {
 // Close frees the solver's buffers.
 func (s *Solver[T]) Close() error { return s.reducer.Close() }
 
+// state is the [ddp.State] of a Solver.
 type state[T ddp.Float] struct {
 	weights gg.Nodes
 	solver  gg.Solver
@@ -105,13 +120,16 @@ func (s *state[T]) Tensors() (list []ddp.Tensor, err error) {
 		}
 		list = append(list, ddp.NewTensor(w.Name(), data, w.Shape()...))
 	}
+
 	// A joining rank with another solver would make the whole job diverge.
 	list = append(list, ddp.Tensor{Name: "solver", Type: fmt.Sprintf("%T", s.solver)})
-	var more []ddp.Tensor
-	if solver, ok := s.solver.(ddp.State); ok {
-		more, err = solver.Tensors()
+
+	solver, ok := s.solver.(ddp.State)
+	if !ok {
+		return list, nil
 	}
-	return append(list, more...), err
+	solverTensors, err := solver.Tensors()
+	return append(list, solverTensors...), err
 }
 
 // gradientsOf returns the memory of the gradients, after checking that model consists of weights.
@@ -120,6 +138,7 @@ func gradientsOf[T ddp.Float](weights gg.Nodes, model []gg.ValueGrad) ([][]T, er
 		return nil, fmt.Errorf("ddp/gorgonia: %w: Step needs the %d nodes for which the solver was created, in the same order",
 			allreduce.ErrInvalid, len(weights))
 	}
+
 	gradients := make([][]T, len(weights))
 	for i, w := range weights {
 		gradient, err := w.Grad()

@@ -34,6 +34,7 @@ var machines sync.Mutex
 func newNetwork(t *testing.T, first, end, seed int) *network {
 	machines.Lock()
 	defer machines.Unlock()
+
 	g := gg.NewGraph()
 	matrix := func(name string, rows, columns, offset int) *gg.Node {
 		data := make([]float64, rows*columns)
@@ -42,33 +43,54 @@ func newNetwork(t *testing.T, first, end, seed int) *network {
 		}
 		return gg.NodeFromAny(g, tensor.New(tensor.WithShape(rows, columns), tensor.WithBacking(data)), gg.WithName(name))
 	}
-	x, y := matrix("x", end-first, 3, 3*first), matrix("y", end-first, 2, 100+2*first)
-	w := gg.Nodes{matrix("hidden", 3, 4, 200+seed), matrix("output", 4, 2, 300+seed),
-		gg.NodeFromAny(g, float64(seed), gg.WithName("bias"))}
-	prediction := gg.Must(gg.Add(gg.Must(gg.Mul(gg.Must(gg.Tanh(gg.Must(gg.Mul(x, w[0])))), w[1])), w[2]))
-	_, err := gg.Grad(gg.Must(gg.Mean(gg.Must(gg.Square(gg.Must(gg.Sub(prediction, y)))))), w...)
+
+	// The data of a sample depends only on its index, so shards add up to the whole batch.
+	x := matrix("x", end-first, 3, 3*first)
+	y := matrix("y", end-first, 2, 100+2*first)
+
+	hidden := matrix("hidden", 3, 4, 200+seed)
+	output := matrix("output", 4, 2, 300+seed)
+	bias := gg.NodeFromAny(g, float64(seed), gg.WithName("bias"))
+	weights := gg.Nodes{hidden, output, bias}
+
+	activations := gg.Must(gg.Tanh(gg.Must(gg.Mul(x, hidden))))
+	prediction := gg.Must(gg.Add(gg.Must(gg.Mul(activations, output)), bias))
+	residual := gg.Must(gg.Sub(prediction, y))
+	cost := gg.Must(gg.Mean(gg.Must(gg.Square(residual))))
+	_, err := gg.Grad(cost, weights...)
 	require.NoError(t, err)
-	n := &network{w, gg.NewTapeMachine(g, gg.BindDualValues(w...))}
+
+	n := &network{weights, gg.NewTapeMachine(g, gg.BindDualValues(weights...))}
 	t.Cleanup(func() { n.machine.Close() })
 	return n
 }
 
-func (n *network) train(solver gg.Solver, steps int) (err error) {
-	for ; steps > 0 && err == nil; steps-- {
-		machines.Lock()
-		n.machine.Reset()
-		err = n.machine.RunAll()
-		machines.Unlock()
-		if err == nil {
-			err = solver.Step(gg.NodesToValueGrads(n.weights))
+func (n *network) train(solver gg.Solver, steps int) error {
+	for range steps {
+		if err := n.computeGradients(); err != nil {
+			return err
+		}
+		if err := solver.Step(gg.NodesToValueGrads(n.weights)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
+func (n *network) computeGradients() error {
+	machines.Lock()
+	defer machines.Unlock()
+
+	n.machine.Reset()
+	return n.machine.RunAll()
+}
+
+// values returns all weights in one slice.
 func (n *network) values() []float64 {
-	w := n.weights
-	return append(slices.Concat(w[0].Value().Data().([]float64), w[1].Value().Data().([]float64)), w[2].Value().Data().(float64))
+	hidden := n.weights[0].Value().Data().([]float64)
+	output := n.weights[1].Value().Data().([]float64)
+	bias := n.weights[2].Value().Data().(float64)
+	return slices.Concat(hidden, output, []float64{bias})
 }
 
 // newCluster returns a cluster that reduces in rank order, so that results match a serial loop.
@@ -80,6 +102,7 @@ func newCluster(t testing.TB) *allreducetest.Cluster {
 // A rankFunc is the program of one rank.
 type rankFunc = func(context.Context, allreduce.Config) error
 
+// inJob returns a rank that joins a job and calls f.
 func inJob(f func(*ddp.Job)) rankFunc {
 	return func(ctx context.Context, group allreduce.Config) error {
 		job, err := ddp.Join(ctx, ddp.Config{Group: group, CheckEvery: 1})
@@ -97,55 +120,77 @@ func TestUnequalShardsMatchOneProcess(t *testing.T) {
 	sgd := func(gg.Nodes) gg.Solver { return gg.NewVanillaSolver(gg.WithLearnRate(0.1)) }
 	adam := func(gg.Nodes) gg.Solver { return gg.NewAdamSolver(gg.WithLearnRate(0.01)) }
 	ownAdam := func(w gg.Nodes) gg.Solver { return gorgonia.NewAdam[float64](w, 0.01) }
-	for name, solvers := range map[string][2]func(gg.Nodes) gg.Solver{"sgd": {sgd, sgd}, "adam": {adam, adam}, "own": {adam, ownAdam}} {
+
+	tests := map[string]struct{ reference, distributed func(gg.Nodes) gg.Solver }{
+		"sgd":  {sgd, sgd},
+		"adam": {adam, adam},
+		"own":  {adam, ownAdam},
+	}
+	for name, tt := range tests {
 		want := newNetwork(t, 0, batchSize, 0)
-		require.NoError(t, want.train(solvers[0](nil), 30))
+		require.NoError(t, want.train(tt.reference(nil), 30))
+
 		newCluster(t).Run(3, inJob(func(job *ddp.Job) {
 			first, end := job.Shard(batchSize)
 			n := newNetwork(t, first, end, job.Rank())
-			solver, err := gorgonia.NewSolver[float64](t.Context(), job, solvers[1](n.weights), n.weights)
+
+			solver, err := gorgonia.NewSolver[float64](t.Context(), job, tt.distributed(n.weights), n.weights)
 			require.NoError(t, err)
 			defer solver.Close()
+
 			solver.Samples = end - first
 			require.NoError(t, n.train(solver, 30))
 			assert.InDeltaSlice(t, want.values(), n.values(), 1e-9, name)
+
 			assert.ErrorIs(t, solver.Step(nil), allreduce.ErrInvalid)
 		}))
 	}
 }
 
-// The job compares the weights and Adam's state in every step.
+// Rank 0 starts alone. Rank 1 is rejected for its solver, and rank 2 joins and then stops the job. The
+// job compares the weights and Adam's state in every step.
 func TestJoiningRanks(t *testing.T) {
 	cluster := newCluster(t)
 	member := func(afterWarmUp func(*ddp.Job)) rankFunc {
 		return inJob(func(job *ddp.Job) {
 			n := newNetwork(t, 2*job.Rank(), 2*job.Rank()+2, job.Rank())
+
 			solver, err := gorgonia.NewSolver[float64](t.Context(), job, gorgonia.NewAdam[float64](n.weights, 0.01), n.weights)
 			require.NoError(t, err)
 			defer solver.Close()
+
 			require.NoError(t, n.train(solver, 5))
 			afterWarmUp(job)
 			assert.ErrorIs(t, n.train(solver, math.MaxInt), ddp.ErrStopped)
 			assert.Greater(t, job.Step(), 10)
 		})
 	}
+
 	rejected := inJob(func(job *ddp.Job) {
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, gg.NewRMSPropSolver(), nil)
 		assert.ErrorContains(t, err, "private state of *gorgonia.RMSPropSolver")
 		cluster.Start(2, 3, member((*ddp.Job).Stop))
 	})
+
 	cluster.Run(1, member(func(*ddp.Job) { cluster.Start(1, 2, rejected) }))
 }
 
 func TestElementTypes(t *testing.T) {
 	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
-		g, rank := gg.NewGraph(), float32(job.Rank())
-		w := gg.Nodes{gg.NodeFromAny(g, rank, gg.WithName("scalar")),
-			gg.NodeFromAny(g, tensor.New(tensor.WithBacking([]float32{1, rank})), gg.WithName("vector"))}
+		g := gg.NewGraph()
+		rank := float32(job.Rank())
+		scalar := gg.NodeFromAny(g, rank, gg.WithName("scalar"))
+		vector := gg.NodeFromAny(g, tensor.New(tensor.WithBacking([]float32{1, rank})), gg.WithName("vector"))
+		w := gg.Nodes{scalar, vector}
+
 		solver, err := gorgonia.NewSolver[float32](t.Context(), job, gg.NewVanillaSolver(), w)
 		require.NoError(t, err)
 		defer solver.Close()
-		assert.Equal(t, []any{float32(0), []float32{1, 0}}, []any{w[0].Value().Data(), w[1].Value().Data()})
+
+		// Both nodes now have the values of rank 0.
+		assert.Equal(t, float32(0), scalar.Value().Data())
+		assert.Equal(t, []float32{1, 0}, vector.Value().Data())
+
 		_, err = gorgonia.NewSolver[float64](t.Context(), job, gg.NewVanillaSolver(), w[1:])
 		assert.ErrorContains(t, err, `node "vector" has a *tensor.Dense of float32`)
 	}))
@@ -153,7 +198,11 @@ func TestElementTypes(t *testing.T) {
 
 func TestMismatchedSolvers(t *testing.T) {
 	newCluster(t).Run(2, inJob(func(job *ddp.Job) {
-		inner := []gg.Solver{gg.NewMomentum(), gg.NewVanillaSolver()}[job.Rank()]
+		var inner gg.Solver = gg.NewMomentum()
+		if job.Rank() == 1 {
+			inner = gg.NewVanillaSolver()
+		}
+
 		_, err := gorgonia.NewSolver[float64](t.Context(), job, inner, newNetwork(t, 0, 2, 0).weights)
 		assert.ErrorIs(t, err, allreduce.ErrMismatch)
 		assert.ErrorContains(t, err, "VanillaSolver")

@@ -22,10 +22,12 @@ func elements[T ddp.Float](n *gg.Node, v gg.Value) ([]T, error) {
 	case *gg.F64:
 		data = unsafe.Slice((*float64)(v), 1)
 	case *tensor.Dense:
-		if v.IsNativelyAccessible() && !v.RequiresIterator() && v.Dtype().Type == reflect.TypeFor[T]() {
+		contiguous := v.IsNativelyAccessible() && !v.RequiresIterator()
+		if contiguous && v.Dtype().Type == reflect.TypeFor[T]() {
 			data = mem.SliceOf[T](v.Raw)
 		}
 	}
+
 	if x, ok := data.([]T); ok && len(x) == size(n) {
 		return x, nil
 	}
@@ -33,6 +35,7 @@ func elements[T ddp.Float](n *gg.Node, v gg.Value) ([]T, error) {
 		allreduce.ErrNotSupported, n.Name(), v, n.Dtype(), T(0))
 }
 
+// size returns the number of elements of n.
 func size(n *gg.Node) int {
 	if n.IsScalar() {
 		return 1

@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	microBatches, microBatchSize = 4, 8
-	samples                      = microBatches * microBatchSize
-	steps, learningRate          = 150, 0.5
+	microBatches   = 4
+	microBatchSize = 8
+	samples        = microBatches * microBatchSize
+	steps          = 150
+	learningRate   = 0.5
 )
 
 // sample returns an input in [-2, 2) and its label, for a = 1.5 and b = 2.
@@ -33,21 +35,27 @@ func main() {
 		log.Fatal(err)
 	}
 	defer g.Close()
+
 	weight, err := train(ctx, g)
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Printf("%c = %.3f\n", "ab"[g.Rank()], weight)
+	names := []string{"a", "b"}
+	fmt.Printf("%s = %.3f\n", names[g.Rank()], weight)
 }
 
+// train returns the trained weight of this rank's stage.
 func train(ctx context.Context, g *allreduce.Group) (float64, error) {
 	if g.Size() != 2 {
 		return 0, fmt.Errorf("the job has %d ranks, want 2; run it with ringo run -np 2", g.Size())
 	}
-	stage, weight := firstStage, 1.0
+
+	stage := firstStage
 	if g.Rank() == 1 {
 		stage = secondStage
 	}
+
+	weight := 1.0
 	for range steps {
 		gradient, err := stage(ctx, g, weight)
 		if err != nil {
@@ -63,23 +71,27 @@ func train(ctx context.Context, g *allreduce.Group) (float64, error) {
 func firstStage(ctx context.Context, g *allreduce.Group, a float64) (gradient float64, err error) {
 	var activations, upstream [microBatches][microBatchSize]float64
 	var transfers [microBatches]*allreduce.Work
+
 	for m := range microBatches {
 		for i := range microBatchSize {
 			x, _ := sample(m, i)
 			activations[m][i] = math.Tanh(a * x)
 		}
-		send, recv := allreduce.SendRequest(activations[m][:], 1), allreduce.RecvRequest(upstream[m][:], 1)
+
+		send := allreduce.SendRequest(activations[m][:], 1)
+		recv := allreduce.RecvRequest(upstream[m][:], 1)
 		if transfers[m], err = g.Start(ctx, allreduce.Batch(send, recv)); err != nil {
 			return 0, err
 		}
 	}
+
 	for m, transfer := range transfers {
 		if err := transfer.Wait(ctx); err != nil {
 			return 0, err
 		}
 		for i, h := range activations[m] {
 			x, _ := sample(m, i)
-			gradient += upstream[m][i] * (1 - h*h) * x
+			gradient += upstream[m][i] * (1 - h*h) * x // the derivative of tanh is 1 - tanh²
 		}
 	}
 	return gradient, nil
@@ -92,12 +104,15 @@ func secondStage(ctx context.Context, g *allreduce.Group, b float64) (gradient f
 		if err := allreduce.Recv(ctx, g, buffer, 0); err != nil {
 			return 0, err
 		}
+
+		// Replace each activation with the gradient that rank 0 needs.
 		for i, h := range buffer {
 			_, y := sample(m, i)
 			slope := 2 * (b*h - y) // of the squared error
 			gradient += slope * h
 			buffer[i] = slope * b
 		}
+
 		if err := allreduce.Send(ctx, g, buffer, 0); err != nil {
 			return 0, err
 		}

@@ -48,6 +48,7 @@ func (m *model) train(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	for {
 		next, err := m.trainWithGroup(ctx, g)
 		if err != nil {
@@ -57,10 +58,12 @@ func (m *model) train(ctx context.Context) error {
 				return err
 			}
 		}
+
 		g.Close()
 		if next == nil {
 			return nil
 		}
+
 		for _, lost := range next.Lost() {
 			log.Printf("step %d: continuing without launch rank %d on %s", m.step, lost.LaunchRank, lost.Host)
 		}
@@ -84,16 +87,20 @@ func (m *model) trainWithGroup(ctx context.Context, g *allreduce.Group) (next *a
 	if err := m.synchronize(ctx, g); err != nil {
 		return nil, err
 	}
+
 	fmt.Printf("step %d: rank %d of %d\n", m.step, g.Rank(), g.Size())
 	for m.step < *steps {
 		if err := m.trainStep(ctx, g); err != nil {
 			return nil, err
 		}
+
 		// Without the store no rank can join, but training can continue.
-		if next, err := g.Grow(ctx); next != g && !errors.Is(err, allreduce.ErrStoreLost) {
+		next, err := g.Grow(ctx)
+		if next != g && !errors.Is(err, allreduce.ErrStoreLost) {
 			return next, err
 		}
 	}
+
 	fmt.Printf("step %d: y = %.3fx + %.3f, by %d ranks\n", m.step, m.slope, m.intercept, g.Size())
 	return nil, nil
 }
@@ -106,11 +113,16 @@ func (m *model) synchronize(ctx context.Context, g *allreduce.Group) error {
 	if err := allreduce.AllReduce(ctx, g, latest, reduce.Max); err != nil {
 		return err
 	}
+
+	root := int(latest[0] % int64(g.Size()))
+
 	state := []float64{float64(m.step), m.slope, m.intercept}
-	if err := allreduce.Broadcast(ctx, g, state, int(latest[0]%int64(g.Size()))); err != nil {
+	if err := allreduce.Broadcast(ctx, g, state, root); err != nil {
 		return err
 	}
-	m.step, m.slope, m.intercept = int64(state[0]), state[1], state[2]
+	m.step = int64(state[0])
+	m.slope = state[1]
+	m.intercept = state[2]
 	return nil
 }
 
@@ -118,6 +130,7 @@ func (m *model) synchronize(ctx context.Context, g *allreduce.Group) error {
 // updates the model.
 func (m *model) trainStep(ctx context.Context, g *allreduce.Group) error {
 	time.Sleep(*pause)
+
 	sum := make([]float64, 3) // the two partial derivatives and the sample count
 	for i := g.Rank(); i < points; i += g.Size() {
 		x := float64(i) / points
@@ -126,12 +139,14 @@ func (m *model) trainStep(ctx context.Context, g *allreduce.Group) error {
 		sum[1] += residual
 		sum[2]++
 	}
+
 	if err := allreduce.AllReduce(ctx, g, sum, reduce.Sum); err != nil {
 		return err
 	}
 	if sum[2] != points {
 		log.Fatalf("step %d: gradient covers %v points, want %d", m.step, sum[2], points)
 	}
+
 	m.slope -= sum[0] / points
 	m.intercept -= sum[1] / points
 	m.step++

@@ -27,7 +27,10 @@ func main() {
 	if *step <= 0 {
 		log.Fatal("-step must be positive")
 	}
-	if err := run(context.Background(), filepath.Join(*dir, "checkpoint"), int(*duration / *step), *step); err != nil {
+
+	checkpoint := filepath.Join(*dir, "checkpoint")
+	steps := int(*duration / *step)
+	if err := run(context.Background(), checkpoint, steps, *step); err != nil {
 		log.Fatal(err)
 	}
 }
@@ -38,14 +41,17 @@ func run(ctx context.Context, checkpoint string, steps int, stepTime time.Durati
 		return err
 	}
 	defer job.Close()
+
 	weights := []float64{0}
 	if err := load(checkpoint, job, weights); err != nil {
 		return err
 	}
+
 	// Preemption is not a failure: all ranks have stopped at the same step, with the same weights.
 	if err := train(ctx, job, weights, steps, stepTime); err != nil && !errors.Is(err, ddp.ErrStopped) {
 		return err
 	}
+
 	if job.Rank() != 0 {
 		return nil
 	}
@@ -55,23 +61,28 @@ func run(ctx context.Context, checkpoint string, steps int, stepTime time.Durati
 // train minimizes the squared distance between the weight and a target.
 func train(ctx context.Context, job *ddp.Job, weights []float64, steps int, stepTime time.Duration) error {
 	const target, learningRate = 3, 0.02
+
 	state := ddp.Tensors{ddp.NewTensor("weights", weights)}
 	reducer, err := ddp.NewReducer[float64](ctx, job, []int{len(weights)})
 	if err != nil {
 		return err
 	}
 	defer reducer.Close()
-	for computed := time.Tick(stepTime); job.Step() < steps; {
+
+	computed := time.Tick(stepTime)
+	for job.Step() < steps {
 		if err := job.Next(ctx, &state); err != nil {
 			return err
 		}
 		<-computed
+
 		residual := weights[0] - target
 		reducer.Begin(ctx, 1)
 		reducer.Ready(0, []float64{2 * residual})
 		if _, err := reducer.Wait(); err != nil {
 			return err
 		}
+
 		weights[0] -= learningRate * reducer.Mean(0)[0]
 		job.ReportLoss(residual*residual, steps)
 	}
@@ -83,9 +94,11 @@ func load(file string, job *ddp.Job, weights []float64) error {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	var step int
 	if _, err := fmt.Sscan(string(text), &step, &weights[0]); err != nil {
 		return fmt.Errorf("%s: %w", file, err)

@@ -15,7 +15,11 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-const features, samples, steps = 6, 60, 200
+const (
+	features = 6
+	samples  = 60
+	steps    = 200
+)
 
 func main() {
 	ctx := context.Background()
@@ -24,6 +28,7 @@ func main() {
 		log.Fatal(err)
 	}
 	defer g.Close()
+
 	weights, err := train(ctx, g)
 	if err != nil {
 		log.Fatal(err)
@@ -31,15 +36,24 @@ func main() {
 	fmt.Printf("weights: %.3f\n", weights)
 }
 
+// train returns the fitted weights, which are the same on all ranks.
 func train(ctx context.Context, g *allreduce.Group) ([]float64, error) {
-	n := (features + g.Size() - 1) / g.Size() // the arrays are padded to equal blocks
-	weights, gradient := make([]float64, n*g.Size()), make([]float64, n*g.Size())
-	block, blockGradient, momentum := weights[n*g.Rank():][:n], make([]float64, n), make([]float64, n)
+	// The collectives need equal blocks, so the arrays are padded.
+	blockLen := (features + g.Size() - 1) / g.Size()
+	weights := make([]float64, blockLen*g.Size())
+	gradient := make([]float64, blockLen*g.Size())
+
+	// This rank's part of the optimizer. block is a view of weights, so AllGather runs in place.
+	block := weights[blockLen*g.Rank():][:blockLen]
+	blockGradient := make([]float64, blockLen)
+	momentum := make([]float64, blockLen)
+
 	for range steps {
 		clear(gradient)
 		for sample := g.Rank(); sample < samples; sample += g.Size() {
 			addGradient(gradient, weights, sample)
 		}
+
 		if err := allreduce.ReduceScatter(ctx, g, blockGradient, gradient, reduce.Sum); err != nil {
 			return nil, err
 		}
@@ -47,6 +61,7 @@ func train(ctx context.Context, g *allreduce.Group) ([]float64, error) {
 			momentum[i] = 0.8*momentum[i] + blockGradient[i]/samples
 			block[i] -= 0.1 * momentum[i]
 		}
+
 		if err := allreduce.AllGather(ctx, g, weights, block); err != nil {
 			return nil, err
 		}
@@ -62,6 +77,7 @@ func addGradient(gradient, weights []float64, sample int) {
 		x[i] = math.Cos(float64(sample * i))
 		residual += (weights[i] - float64(i+1)) * x[i]
 	}
+
 	for i := range x {
 		gradient[i] += 2 * residual * x[i]
 	}
