@@ -35,30 +35,39 @@ func (s *side) encrypted() bool {
 
 // record returns nc with its output copied to s.sent.
 func (s *side) record(nc net.Conn) net.Conn {
-	return &carrier{nc, struct {
+	tee := struct {
 		io.Reader
 		io.Writer
-	}{nc, io.MultiWriter(nc, &s.sent)}}
+	}{nc, io.MultiWriter(nc, &s.sent)}
+	return &carrier{Conn: nc, rw: tee}
 }
 
 func socketPair(t testing.TB) (client, server net.Conn) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
+
 	client, err = net.Dial("tcp", l.Addr().String())
 	require.NoError(t, err)
 	server, err = l.Accept()
 	require.NoError(t, err)
-	t.Cleanup(func() { client.Close(); server.Close() })
+	t.Cleanup(func() {
+		client.Close()
+		server.Close()
+	})
 	return client, server
 }
 
-func handshake(t testing.TB, c, s Config) (client, server *side) {
+// handshake runs both sides over a new connection.
+func handshake(t testing.TB, clientConfig, serverConfig Config) (client, server *side) {
 	client, server = new(side), new(side)
-	a, b := socketPair(t)
+	clientConn, serverConn := socketPair(t)
+
 	var wg sync.WaitGroup
-	wg.Go(func() { server.secured, server.err = Server(server.record(b), b, s) })
-	client.secured, client.err = Client(client.record(a), c)
+	wg.Go(func() {
+		server.secured, server.err = Server(server.record(serverConn), serverConn, serverConfig)
+	})
+	client.secured, client.err = Client(client.record(clientConn), clientConfig)
 	wg.Wait()
 	return client, server
 }
@@ -75,18 +84,32 @@ func runClient(peer net.Conn) error {
 
 // Encryption ends only if both sides ask for that.
 func TestEncryption(t *testing.T) {
-	for paths, encrypted := range map[[2]string]bool{{}: true, {"a", ""}: true, {"", "a"}: true, {"a", "b"}: true, {"a", "a"}: false} {
-		c, s := withToken("secret"), withToken("secret")
-		c.TrustedPath, s.TrustedPath = paths[0], paths[1]
-		client, server := handshake(t, c, s)
+	for _, test := range []struct {
+		clientPath, serverPath string
+		encrypted              bool
+	}{
+		{"", "", true},
+		{"a", "", true},
+		{"", "a", true},
+		{"a", "b", true},
+		{"a", "a", false},
+	} {
+		clientConfig := withToken("secret")
+		clientConfig.TrustedPath = test.clientPath
+		serverConfig := withToken("secret")
+		serverConfig.TrustedPath = test.serverPath
+		client, server := handshake(t, clientConfig, serverConfig)
 		require.NoError(t, errors.Join(client.err, server.err))
-		assert.Equal(t, encrypted, client.encrypted(), paths)
+		assert.Equal(t, test.encrypted, client.encrypted(), test)
+
 		server.secured.Write([]byte("payload"))
 		server.secured.Close()
 		got, err := io.ReadAll(client.secured)
 		assert.NoError(t, err)
 		assert.Equal(t, "payload", string(got))
-		assert.Equal(t, !encrypted, strings.Contains(server.sent.String(), "payload"), paths)
+
+		payloadVisible := strings.Contains(server.sent.String(), "payload")
+		assert.Equal(t, !test.encrypted, payloadVisible, test)
 		assert.NotContains(t, client.sent.String()+server.sent.String(), "secret")
 	}
 }
@@ -109,55 +132,80 @@ func TestReplayIsRejected(t *testing.T) {
 func TestImpostors(t *testing.T) {
 	other, err := new(withToken("other")).tlsConfig()
 	require.NoError(t, err)
-	for name, c := range map[string]struct {
+
+	for name, test := range map[string]struct {
 		forge func(*tls.Config)
 		want  string
 	}{
-		"own key":            {func(c *tls.Config) { c.Certificates = other.Certificates }, "different job token"},
-		"copied certificate": {func(c *tls.Config) { c.Certificates[0].PrivateKey = other.Certificates[0].PrivateKey }, "invalid signature"},
-		"TLS 1.2":            {func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS12, tls.VersionTLS12 }, "version"},
+		"own key": {
+			forge: func(c *tls.Config) { c.Certificates = other.Certificates },
+			want:  "different job token",
+		},
+		"copied certificate": {
+			forge: func(c *tls.Config) { c.Certificates[0].PrivateKey = other.Certificates[0].PrivateKey },
+			want:  "invalid signature",
+		},
+		"TLS 1.2": {
+			forge: func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS12, tls.VersionTLS12 },
+			want:  "version",
+		},
 	} {
-		for _, r := range []struct {
-			victim   func(net.Conn) error
-			impostor func(net.Conn, *tls.Config) *tls.Conn
-		}{{runClient, tls.Server}, {runServer, tls.Client}} {
-			genuine := withToken("secret")
-			config, err := genuine.tlsConfig()
-			require.NoError(t, err)
-			config.VerifyConnection = nil
-			c.forge(config)
-			a, b := socketPair(t)
-			go func() {
-				genuine.hello().write(b)
-				readHello(b)
-				r.impostor(b, config).Handshake()
-			}()
-			assert.ErrorContains(t, r.victim(a), c.want, name)
-		}
+		assert.ErrorContains(t, runClient(startImpostor(t, tls.Server, test.forge)), test.want, name)
+		assert.ErrorContains(t, runServer(startImpostor(t, tls.Client, test.forge)), test.want, name)
 	}
 }
 
+// startImpostor returns a connection to a peer that runs one side of TLS, which is tls.Client or
+// tls.Server. The peer has the genuine configuration except for what forge changes.
+func startImpostor(t *testing.T, tlsSide func(net.Conn, *tls.Config) *tls.Conn, forge func(*tls.Config)) net.Conn {
+	genuine := withToken("secret")
+	config, err := genuine.tlsConfig()
+	require.NoError(t, err)
+	config.VerifyConnection = nil
+	forge(config)
+
+	victimConn, impostorConn := socketPair(t)
+	go func() {
+		genuine.hello().write(impostorConn)
+		readHello(impostorConn)
+		tlsSide(impostorConn, config).Handshake()
+	}()
+	return victimConn
+}
+
 func TestCertificates(t *testing.T) {
-	issue, issueElsewhere := testenv.NewAuthority(t), testenv.NewAuthority(t)
+	issue := testenv.NewAuthority(t)
 	valid := Config{Protocol: protocol, TLS: issue(time.Hour)}
-	expired, foreign, withSecret := valid, valid, valid
-	expired.TLS, foreign.TLS, withSecret.Token = issue(-time.Hour), issueElsewhere(time.Hour), []byte("secret")
+	expired := Config{Protocol: protocol, TLS: issue(-time.Hour)}
+	withSecret := Config{Protocol: protocol, TLS: valid.TLS, Token: []byte("secret")}
+
+	// This side accepts valid's certificate, so only its own is at fault.
+	issueElsewhere := testenv.NewAuthority(t)
+	foreign := Config{Protocol: protocol, TLS: issueElsewhere(time.Hour)}
 	foreign.TLS.CA = valid.TLS.CA
 
 	client, server := handshake(t, valid, Config{Protocol: protocol, TLS: issue(time.Hour)})
-	require.NoError(t, errors.Join(client.err, server.err, Check(nil, valid.TLS)))
+	require.NoError(t, errors.Join(client.err, server.err))
 	assert.True(t, client.encrypted())
+
+	// In either role, the valid side names the cause, and the other learns that it was rejected.
 	for want, bad := range map[string]Config{
-		"certificate has expired": expired, "unknown authority": foreign, "different job token": withSecret,
-		"its peer has a token": withToken("secret"), "its peer has no token": withToken(""),
+		"certificate has expired": expired,
+		"unknown authority":       foreign,
+		"different job token":     withSecret,
+		"its peer has a token":    withToken("secret"),
+		"its peer has no token":   withToken(""),
 	} {
 		client, server = handshake(t, valid, bad)
 		assert.ErrorContains(t, client.err, want)
 		assert.True(t, IsRejection(server.err), server.err)
+
 		client, server = handshake(t, bad, valid)
 		assert.ErrorContains(t, server.err, want)
 		assert.True(t, IsRejection(client.err), client.err)
 	}
+
+	assert.NoError(t, Check(nil, valid.TLS))
 	assert.ErrorContains(t, Check(nil, expired.TLS), "certificate has expired")
 	assert.ErrorContains(t, Check(nil, TLSFiles{CA: valid.TLS.CA}), "set all of")
 }
@@ -165,13 +213,9 @@ func TestCertificates(t *testing.T) {
 func TestProtocolMismatch(t *testing.T) {
 	client, server := handshake(t, Config{Protocol: "ringo test v2"}, withToken("t"))
 	for _, err := range []error{client.err, server.err} {
-		var v *VersionError
-		if !errors.As(err, &v) {
-			t.Fatalf("got %v, want a *VersionError", err)
-		}
-		for _, want := range []string{"ringo test v1", "ringo test v2"} {
-			assert.ErrorContains(t, err, want)
-		}
+		require.ErrorAs(t, err, new(*VersionError))
+		assert.ErrorContains(t, err, "ringo test v1")
+		assert.ErrorContains(t, err, "ringo test v2")
 	}
 }
 
@@ -209,15 +253,17 @@ func TestForeignProtocolRejectedAfterPreamble(t *testing.T) {
 }
 
 func TestHandshakeVersionMismatch(t *testing.T) {
-	rest := strings.NewReader(magic + "\x09" + strings.Repeat("x", helloSize-prefixSize))
-	peer := &scriptedPeer{Reader: rest}
+	helloV9 := strings.NewReader(magic + "\x09" + strings.Repeat("x", helloSize-prefixSize))
+	peer := &scriptedPeer{Reader: helloV9}
 	err := runServer(peer)
-	if rest.Len() > 0 || peer.received.Len() != helloSize || !strings.HasPrefix(peer.received.String(), magic) {
-		t.Errorf("server left %d bytes unread and replied %q", rest.Len(), peer.received.Bytes())
-	}
-	if err == nil || !strings.Contains(err.Error(), "v2") || !strings.Contains(err.Error(), "v9") {
-		t.Errorf("%v does not name both versions", err)
-	}
+	assert.ErrorContains(t, err, "v2")
+	assert.ErrorContains(t, err, "v9")
+
+	// The server must reply with its own hello, so that the client can name both versions too.
+	assert.Zero(t, helloV9.Len(), "bytes left unread")
+	reply := peer.received.String()
+	assert.Len(t, reply, helloSize)
+	assert.True(t, strings.HasPrefix(reply, magic), "server replied %q", reply)
 }
 
 func TestEarlyCloseReturnsEOF(t *testing.T) {
@@ -226,9 +272,9 @@ func TestEarlyCloseReturnsEOF(t *testing.T) {
 }
 
 func TestNewToken(t *testing.T) {
-	if a, b := NewToken(), NewToken(); a == b || len(a) != 64 {
-		t.Errorf("got tokens %q, %q; want distinct tokens of 64 characters", a, b)
-	}
+	token := NewToken()
+	assert.Len(t, token, 64)
+	assert.NotEqual(t, token, NewToken())
 }
 
 func FuzzHandshake(f *testing.F) {

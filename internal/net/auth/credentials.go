@@ -17,18 +17,22 @@ import (
 // public transport.TLSFiles, which documents the fields, is assignable to it without an import.
 type TLSFiles = struct{ Cert, Key, CA string }
 
+// loadFiles returns the certificate of this process and the authorities that it trusts.
 func loadFiles(f TLSFiles) (own tls.Certificate, authorities *x509.CertPool, err error) {
 	if f.Cert == "" || f.Key == "" || f.CA == "" {
 		return own, nil, errors.New("incomplete TLS settings; set all of RINGO_TLS_CERT, RINGO_TLS_KEY and RINGO_TLS_CA")
 	}
-	if own, err = tls.LoadX509KeyPair(f.Cert, f.Key); err != nil {
+	own, err = tls.LoadX509KeyPair(f.Cert, f.Key)
+	if err != nil {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CERT and RINGO_TLS_KEY: %w", err)
 	}
+
 	text, err := os.ReadFile(f.CA)
 	if err != nil {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CA: %w", err)
 	}
-	if authorities = x509.NewCertPool(); !authorities.AppendCertsFromPEM(text) {
+	authorities = x509.NewCertPool()
+	if found := authorities.AppendCertsFromPEM(text); !found {
 		return own, nil, fmt.Errorf("load RINGO_TLS_CA: %s has no PEM certificate", f.CA)
 	}
 	return own, authorities, nil
@@ -40,21 +44,26 @@ func checkFiles(f TLSFiles) error {
 	if err != nil {
 		return err
 	}
+
 	chain, err := x509.ParseCertificates(slices.Concat(own.Certificate...))
-	if err == nil {
-		err = verifyChain(chain, authorities)
-	}
 	if err != nil {
+		return fmt.Errorf("%s: %w", f.Cert, err)
+	}
+	if err := verifyChain(chain, authorities); err != nil {
 		return fmt.Errorf("%s: %w", f.Cert, err)
 	}
 	return nil
 }
 
+// verifyChain checks that one of authorities has issued chain[0], possibly through the other
+// certificates in chain.
 func verifyChain(chain []*x509.Certificate, authorities *x509.CertPool) error {
 	options := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool()}
 	for _, c := range chain[1:] {
 		options.Intermediates.AddCert(c)
 	}
+
+	// A rank both dials and accepts. Verify is content with any one of KeyUsages, so check each alone.
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		options.KeyUsages = []x509.ExtKeyUsage{usage}
 		if _, err := chain[0].Verify(options); err != nil {
@@ -78,25 +87,46 @@ func (c *Config) tlsConfig() (*tls.Config, error) {
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true,
 	}
+
+	useCredentials := c.useFiles
 	if c.mode() == tokenMode {
-		return config, useToken(config, c.Token)
+		useCredentials = c.useToken
 	}
-	own, authorities, err := loadFiles(c.TLS)
-	config.Certificates = []tls.Certificate{own}
-	config.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s.PeerCertificates, authorities) }
-	return config, err
+	if err := useCredentials(config); err != nil {
+		return nil, err
+	}
+	return config, nil
 }
 
-// useToken makes config present and require the key that is derived from token. The certificate only
-// carries that key, so clocks do not matter.
-func useToken(config *tls.Config, token []byte) error {
-	seed, err := hkdf.Key(sha256.New, token, nil, "ringo tls identity v1", ed25519.SeedSize)
+// useFiles makes config present the certificate in c.TLS, and require one from its authorities.
+func (c *Config) useFiles(config *tls.Config) error {
+	own, authorities, err := loadFiles(c.TLS)
 	if err != nil {
 		return err
 	}
-	key, template := ed25519.NewKeyFromSeed(seed), new(x509.Certificate)
+	config.Certificates = []tls.Certificate{own}
+	config.VerifyConnection = func(s tls.ConnectionState) error {
+		return verifyChain(s.PeerCertificates, authorities)
+	}
+	return nil
+}
+
+// useToken makes config present and require the key that is derived from c.Token. The certificate
+// only carries that key, so clocks do not matter.
+func (c *Config) useToken(config *tls.Config) error {
+	seed, err := hkdf.Key(sha256.New, c.Token, nil, "ringo tls identity v1", ed25519.SeedSize)
+	if err != nil {
+		return err
+	}
+	key := ed25519.NewKeyFromSeed(seed)
 	public := key.Public().(ed25519.PublicKey)
+
+	template := new(x509.Certificate) // empty and self-signed
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	if err != nil {
+		return err
+	}
+
 	config.Certificates = []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
 	config.VerifyConnection = func(s tls.ConnectionState) error {
 		if !public.Equal(s.PeerCertificates[0].PublicKey) {
@@ -104,5 +134,5 @@ func useToken(config *tls.Config, token []byte) error {
 		}
 		return nil
 	}
-	return err
+	return nil
 }

@@ -29,7 +29,7 @@ type Conn struct {
 	carrier *carrier
 }
 
-// A carrier is a connection whose I/O can be redirected.
+// A carrier is the connection underneath TLS. Its I/O can be redirected.
 type carrier struct {
 	net.Conn
 	rw io.ReadWriter
@@ -70,10 +70,11 @@ func Server(nc net.Conn, first io.Reader, c Config) (net.Conn, error) {
 		io.CopyN(io.Discard, first, int64(helloSize-prefixSize))
 		c.hello().write(nc) // best effort
 	}
-	if err == nil {
-		err = c.hello().write(nc)
-	}
 	if err != nil {
+		return nil, err
+	}
+
+	if err := c.hello().write(nc); err != nil {
 		return nil, err
 	}
 	return c.secure(nc, remote, serverRole)
@@ -88,7 +89,8 @@ const (
 
 // secure continues the handshake after the hellos.
 func (c *Config) secure(nc net.Conn, remote hello, r role) (net.Conn, error) {
-	switch local := c.hello(); {
+	local := c.hello()
+	switch {
 	case remote.protocol != local.protocol:
 		return nil, &VersionError{Local: local.protocol, Remote: remote.protocol}
 	case remote.mode != local.mode:
@@ -96,82 +98,128 @@ func (c *Config) secure(nc net.Conn, remote hello, r role) (net.Conn, error) {
 	case local.mode == openMode:
 		return nc, nil
 	}
+
 	config, err := c.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
-	conn := &Conn{carrier: &carrier{nc, nc}}
+	conn := &Conn{carrier: &carrier{Conn: nc, rw: nc}}
 	if r == clientRole {
 		conn.Conn = tls.Client(conn.carrier, config)
 	} else {
 		conn.Conn = tls.Server(conn.carrier, config)
 	}
-	switch samePath, err := c.confirm(conn, r); {
-	case err != nil:
+
+	samePath, err := c.confirm(conn, r)
+	if err != nil {
 		return nil, c.explain(err)
-	case samePath && c.TrustedPath != "":
+	}
+	if samePath && c.TrustedPath != "" { // both sides continue without encryption
 		return nc, nil
 	}
 	return conn, nil
 }
 
-// confirm runs the TLS handshake and exchanges confirmations, the server's first. The client thereby
-// also learns that its certificate was accepted.
+// confirm runs the TLS handshake and exchanges confirmations. It reports whether the peer has the
+// same TrustedPath.
 func (c *Config) confirm(conn *Conn, r role) (samePath bool, err error) {
 	if err := conn.Handshake(); err != nil {
 		return false, err
 	}
-	fromServer, err1 := c.confirmation(conn, serverRole)
-	fromClient, err2 := c.confirmation(conn, clientRole)
-	if err := errors.Join(err1, err2); err != nil {
+
+	// Both sides can compute both confirmations, provided that they have the same token.
+	fromServer, serverErr := c.confirmation(conn, serverRole)
+	fromClient, clientErr := c.confirmation(conn, clientRole)
+	if err := errors.Join(serverErr, clientErr); err != nil {
 		return false, err
 	}
-	got, want := make([]byte, len(fromServer)), fromServer
-	if r == serverRole {
-		want = fromClient
-		_, err = conn.Write(fromServer)
+	own, want := fromServer, fromClient
+	if r == clientRole {
+		own, want = fromClient, fromServer
 	}
-	if err == nil {
-		_, err = io.ReadFull(conn, got)
+
+	got, err := exchangeConfirmations(conn, r, own)
+	if err != nil {
+		return false, err
 	}
-	if err == nil && r == clientRole {
-		_, err = conn.Write(fromClient)
+	if subtle.ConstantTimeCompare(got[:bindingSize], want[:bindingSize]) != 1 {
+		return false, ErrToken
 	}
-	if err == nil && subtle.ConstantTimeCompare(got[:bindingSize], want[:bindingSize]) != 1 {
-		err = ErrToken
-	}
-	return bytes.Equal(got[bindingSize:], want[bindingSize:]), err
+	return bytes.Equal(got[bindingSize:], want[bindingSize:]), nil
 }
 
+// exchangeConfirmations sends own and returns the peer's confirmation. The server's goes first, from
+// which the client also learns that its certificate was accepted. The client answers even a wrong
+// one, so that the server too reports the different tokens.
+func exchangeConfirmations(conn *Conn, r role, own []byte) ([]byte, error) {
+	if r == serverRole {
+		if _, err := conn.Write(own); err != nil {
+			return nil, err
+		}
+	}
+	theirs := make([]byte, len(own))
+	if _, err := io.ReadFull(conn, theirs); err != nil {
+		return nil, err
+	}
+	if r == clientRole {
+		if _, err := conn.Write(own); err != nil {
+			return nil, err
+		}
+	}
+	return theirs, nil
+}
+
+// bindingSize is the length of the keying material at the start of a confirmation.
 const bindingSize = 32
 
 // confirmation returns keying material exported for the sender, the protocol and the token (RFC 8446,
 // section 7.5), followed by a hash of TrustedPath.
 func (c *Config) confirmation(conn *Conn, sender role) ([]byte, error) {
-	state, path := conn.ConnectionState(), sha256.Sum256([]byte(c.TrustedPath))
-	binding, err := state.ExportKeyingMaterial(fmt.Sprint("EXPERIMENTAL ", c.Protocol, " ", sender), c.Token, bindingSize)
-	return append(binding, path[:]...), err
+	state := conn.ConnectionState()
+	label := fmt.Sprint("EXPERIMENTAL ", c.Protocol, " ", sender) // RFC 5705's prefix for private use
+	binding, err := state.ExportKeyingMaterial(label, c.Token, bindingSize)
+	if err != nil {
+		return nil, err
+	}
+	pathHash := sha256.Sum256([]byte(c.TrustedPath))
+	return append(binding, pathHash[:]...), nil
 }
 
 // explain translates an error of the TLS handshake.
 func (c *Config) explain(err error) error {
-	const badCertificate = tls.AlertError(42)
-	var op *net.OpError // crypto/tls reports alerts in this form
 	switch {
 	case IsRejection(err):
 		return err
 	case IsTampering(err):
 		return fmt.Errorf("authentication failed: the TLS handshake was replayed or modified: %w", err)
-	case !errors.As(err, &op) || op.Op != "remote error" || op.Err.Error() != badCertificate.Error():
+	case !peerRejectedCertificate(err):
 		return fmt.Errorf("TLS handshake: %w", err)
-	case c.mode() == tokenMode:
+	case c.mode() == tokenMode: // the certificate is derived from the token
 		return ErrToken
 	}
 	return fmt.Errorf("%w: the peer rejected %s (%w); check its expiry and the peer's RINGO_TLS_CA", ErrCertificate, c.TLS.Cert, err)
 }
 
+// crypto/tls reports an alert as a net.OpError with one of these values of Op.
+const (
+	alertSent     = "local error"
+	alertReceived = "remote error"
+)
+
+// peerRejectedCertificate reports whether err is the peer's bad_certificate alert.
+func peerRejectedCertificate(err error) bool {
+	const badCertificate = tls.AlertError(42)
+	op, ok := errors.AsType[*net.OpError](err)
+	if !ok || op.Op != alertReceived {
+		return false
+	}
+	return op.Err.Error() == badCertificate.Error() // op.Err has an unexported type
+}
+
 // IsTampering reports whether err, from a [Conn], means that a record failed TLS's integrity checks.
 func IsTampering(err error) bool {
-	var op *net.OpError
-	return errors.As(err, &op) && op.Op == "local error" || errors.As(err, new(tls.RecordHeaderError))
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == alertSent {
+		return true
+	}
+	return errors.As(err, new(tls.RecordHeaderError))
 }

@@ -6,13 +6,16 @@ import (
 	"io"
 )
 
+// A hello consists of the magic, the version, the protocol's name padded with zeros, the mode, and
+// 15 reserved bytes.
 const (
-	magic             = "RNGO"
-	version      byte = 2
-	prefixSize        = len(magic) + 1
-	protocolSize      = 32
-	modeOffset        = prefixSize + protocolSize
-	helloSize         = modeOffset + 16 // the same in all versions, so that they can report each other
+	magic              = "RNGO"
+	version       byte = 2
+	versionOffset      = len(magic)
+	prefixSize         = versionOffset + 1
+	protocolSize       = 32
+	modeOffset         = prefixSize + protocolSize
+	helloSize          = modeOffset + 16 // the same in all versions, so that they can report each other
 )
 
 // A mode is a kind of credentials.
@@ -25,7 +28,15 @@ const (
 )
 
 func (m mode) String() string {
-	return [...]string{"no token", "a token", "certificates", "unknown credentials"}[min(m, certificateMode+1)]
+	switch m {
+	case openMode:
+		return "no token"
+	case tokenMode:
+		return "a token"
+	case certificateMode:
+		return "certificates"
+	}
+	return "unknown credentials"
 }
 
 func (c *Config) mode() mode {
@@ -49,8 +60,10 @@ func (c *Config) hello() hello { return hello{c.Protocol, c.mode()} }
 func (h hello) write(w io.Writer) error {
 	var b [helloSize]byte
 	copy(b[:], magic)
+	b[versionOffset] = version
 	copy(b[prefixSize:modeOffset], h.protocol)
-	b[len(magic)], b[modeOffset] = version, byte(h.mode)
+	b[modeOffset] = byte(h.mode)
+
 	if _, err := w.Write(b[:]); err != nil {
 		return fmt.Errorf("auth: sending hello: %w", err)
 	}
@@ -66,13 +79,15 @@ func readHello(r io.Reader) (hello, error) {
 	if string(b[:len(magic)]) != magic {
 		return hello{}, fmt.Errorf("%w: received %q", ErrProtocol, b[:prefixSize])
 	}
-	if v := b[len(magic)]; v != version {
+	if v := b[versionOffset]; v != version {
 		return hello{}, &VersionError{Local: fmt.Sprint("handshake v", version), Remote: fmt.Sprint("handshake v", v)}
 	}
+
 	if _, err := io.ReadFull(r, b[prefixSize:]); err != nil {
 		return hello{}, fmt.Errorf("auth: reading hello: %w", err)
 	}
-	return hello{string(bytes.TrimRight(b[prefixSize:modeOffset], "\x00")), mode(b[modeOffset])}, nil
+	protocol := bytes.TrimRight(b[prefixSize:modeOffset], "\x00")
+	return hello{protocol: string(protocol), mode: mode(b[modeOffset])}, nil
 }
 
 // shortHelloError returns the error for an incomplete preamble: ErrProtocol if the received bytes

@@ -18,9 +18,9 @@ type Limiter struct {
 	capacity int
 
 	mu      sync.Mutex
-	pending []*PendingConn // oldest first
-	perAddr map[netip.Addr]int
-	trusted map[netip.Addr]bool
+	pending []*PendingConn      // oldest first
+	perAddr map[netip.Addr]int  // number of pending connections
+	trusted map[netip.Addr]bool // addresses that have authenticated
 }
 
 // PendingConn is a connection that has not yet authenticated. The handshake must read through it so
@@ -42,7 +42,11 @@ func (pc *PendingConn) Read(p []byte) (int, error) {
 
 // New returns a Limiter for at most capacity pending connections.
 func New(capacity int) *Limiter {
-	return &Limiter{capacity: capacity, perAddr: make(map[netip.Addr]int), trusted: make(map[netip.Addr]bool)}
+	return &Limiter{
+		capacity: capacity,
+		perAddr:  make(map[netip.Addr]int),
+		trusted:  make(map[netip.Addr]bool),
+	}
 }
 
 // Add starts tracking conn. If evicted is not nil, the caller must close it.
@@ -50,9 +54,11 @@ func (l *Limiter) Add(conn net.Conn) (pc, evicted *PendingConn) {
 	pc = &PendingConn{Conn: conn, addr: AddrOf(conn.RemoteAddr())}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// The new connection counts against its address, but is not itself a candidate for eviction.
 	l.perAddr[pc.addr]++
 	if len(l.pending) >= l.capacity {
-		evicted = slices.MaxFunc(l.pending, l.compareForEviction)
+		evicted = slices.MaxFunc(l.pending, l.compareForEviction) // the oldest wins a tie
 		l.remove(evicted)
 	}
 	l.pending = append(l.pending, pc)
@@ -62,19 +68,26 @@ func (l *Limiter) Add(conn net.Conn) (pc, evicted *PendingConn) {
 // compareForEviction returns a positive value if a should be evicted before b. It compares the
 // number of pending connections per address, then prefers idle connections. The caller holds mu.
 func (l *Limiter) compareForEviction(a, b *PendingConn) int {
-	load := func(pc *PendingConn) int {
-		if l.trusted[pc.addr] {
-			return l.perAddr[pc.addr] - l.capacity - 1 // below every untrusted address
-		}
-		return l.perAddr[pc.addr]
+	if byLoad := cmp.Compare(l.load(a.addr), l.load(b.addr)); byLoad != 0 {
+		return byLoad
 	}
-	idle := func(pc *PendingConn) int {
-		if pc.hasRead.Load() {
-			return 0
-		}
+	aIdle, bIdle := !a.hasRead.Load(), !b.hasRead.Load()
+	switch {
+	case aIdle == bIdle:
+		return 0
+	case aIdle:
 		return 1
 	}
-	return cmp.Or(load(a)-load(b), idle(a)-idle(b))
+	return -1
+}
+
+// load returns the number of pending connections from addr. For a trusted address, it is shifted
+// below that of every untrusted one. The caller holds mu.
+func (l *Limiter) load(addr netip.Addr) int {
+	if l.trusted[addr] {
+		return l.perAddr[addr] - l.capacity - 1
+	}
+	return l.perAddr[addr]
 }
 
 // Done stops tracking pc and reports whether it was still pending, that is, not evicted. If
@@ -95,7 +108,9 @@ func (l *Limiter) remove(pc *PendingConn) bool {
 		return false
 	}
 	l.pending = slices.Delete(l.pending, i, i+1)
-	if l.perAddr[pc.addr]--; l.perAddr[pc.addr] == 0 {
+
+	l.perAddr[pc.addr]--
+	if l.perAddr[pc.addr] == 0 {
 		delete(l.perAddr, pc.addr)
 	}
 	return true

@@ -23,11 +23,15 @@ type RejectionLog struct {
 func (r *RejectionLog) Record(log *slog.Logger, msg string, from net.Addr, reason error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.unlogged++
-	if now := time.Now(); !now.Before(r.next) {
-		r.next = now.Add(r.Interval)
-		log.LogAttrs(context.Background(), slog.LevelWarn, msg,
-			slog.String("from", from.String()), slog.String("reason", reason.Error()), slog.Int("refused", r.unlogged))
-		r.unlogged = 0
+	now := time.Now()
+	if now.Before(r.next) {
+		return
 	}
+
+	r.next = now.Add(r.Interval)
+	log.LogAttrs(context.Background(), slog.LevelWarn, msg,
+		slog.String("from", from.String()), slog.String("reason", reason.Error()), slog.Int("refused", r.unlogged))
+	r.unlogged = 0
 }

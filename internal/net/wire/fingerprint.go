@@ -44,7 +44,8 @@ func OpName(s string) (b [MaxOpName]byte) {
 	if len(s) > MaxOpName {
 		h := fnv.New32a()
 		h.Write([]byte(s))
-		s = fmt.Sprintf("%s~%08x", s[:MaxOpName-9], h.Sum32())
+		suffix := fmt.Sprintf("~%08x", h.Sum32())
+		s = s[:MaxOpName-len(suffix)] + suffix
 	}
 	copy(b[:], s)
 	return b
@@ -61,7 +62,10 @@ func (f Fingerprint) Put(b []byte) {
 	_ = b[FingerprintSize-1]
 	le := binary.LittleEndian
 	le.PutUint32(b[0:], fingerprintMagic)
-	b[4], b[5], b[6], b[7] = Version, f.Collective, 0, 0
+	b[4] = Version
+	b[5] = f.Collective
+	b[6] = 0 // reserved
+	b[7] = 0
 	if f.Ordered {
 		b[7] = 1
 	}
@@ -80,8 +84,8 @@ func SetSeq(b []byte, seq uint64) { binary.LittleEndian.PutUint64(b[8:], seq) }
 // SetBlock makes an encoded fingerprint describe one block of an AllToAllV: n bytes sent by
 // rank from.
 func SetBlock(b []byte, from, n int) {
-	binary.LittleEndian.PutUint64(b[16:], uint64(n))
-	binary.LittleEndian.PutUint32(b[56:], uint32(from))
+	binary.LittleEndian.PutUint64(b[16:], uint64(n))    // Bytes
+	binary.LittleEndian.PutUint32(b[56:], uint32(from)) // Root
 }
 
 // ParseFingerprint decodes b[:FingerprintSize].
@@ -94,15 +98,16 @@ func ParseFingerprint(b []byte) (Fingerprint, error) {
 	if b[4] != Version {
 		return Fingerprint{}, fmt.Errorf("%w: fingerprint has protocol version %d, want %d", ErrMalformed, b[4], Version)
 	}
+
 	f := Fingerprint{
+		Collective: b[5],
+		Ordered:    b[7]&1 != 0,
 		Seq:        le.Uint64(b[8:]),
 		Bytes:      le.Uint64(b[16:]),
+		Type:       le.Uint64(b[24:]),
 		Plan:       le.Uint32(b[52:]),
 		Root:       le.Uint32(b[56:]),
 		CountsHash: le.Uint32(b[60:]),
-		Collective: b[5],
-		Type:       le.Uint64(b[24:]),
-		Ordered:    b[7]&1 != 0,
 	}
 	copy(f.Op[:], b[32:])
 	return f, nil

@@ -58,6 +58,7 @@ func ParseFrame(b []byte, job uint64) (Frame, error) {
 	if b[4] != Version {
 		return Frame{}, fmt.Errorf("%w: frame has protocol version %d, want %d", ErrMalformed, b[4], Version)
 	}
+
 	f := Frame{Kind: FrameKind(b[5]), Job: le.Uint64(b[8:]), Seq: le.Uint32(b[16:]), Tag: le.Uint32(b[20:])}
 	n := le.Uint32(b[24:])
 	switch {

@@ -71,6 +71,7 @@ func ParseHello(b []byte) (Hello, error) {
 	if v := le.Uint32(b[4:]); v != Version {
 		return Hello{}, fmt.Errorf("%w: hello has protocol version %d, want %d", ErrMalformed, v, Version)
 	}
+
 	h := Hello{
 		Job:       le.Uint64(b[8:]),
 		WorldSize: le.Uint32(b[16:]),

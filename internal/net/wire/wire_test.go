@@ -29,6 +29,9 @@ func TestParseFrameRejectsMalformed(t *testing.T) {
 	Frame{Kind: Data, Job: 7, Len: 5}.Put(good[:])
 	_, err := ParseFrame(good[:], 8)
 	assert.ErrorIs(t, err, ErrMalformed, "another job's frame")
+
+	// These bytes hold the magic (0 to 3), the version (4), the kind (5), the top of the length (27)
+	// and reserved zeros (6, 7 and 28 to 31).
 	for _, i := range []int{0, 1, 2, 3, 4, 5, 6, 7, 27, 28, 31} {
 		b := good
 		b[i] ^= 0x80
@@ -36,8 +39,9 @@ func TestParseFrameRejectsMalformed(t *testing.T) {
 			t.Errorf("byte %d changed, still parsed as %+v", i, f)
 		}
 	}
+
 	b := good
-	b[5] = byte(Bye)
+	b[5] = byte(Bye) // the kind
 	_, err = ParseFrame(b[:], 7)
 	assert.Error(t, err, "a Bye frame with a payload was accepted")
 }
@@ -50,7 +54,12 @@ func TestHello(t *testing.T) {
 	if err != nil || got != h {
 		t.Fatalf("round trip gave %+v, %v", got, err)
 	}
-	for _, bad := range []Hello{{WorldSize: 4, From: 4, To: 1}, {WorldSize: 4, From: 1, To: 4}, {WorldSize: 4, From: 1, To: 1}} {
+
+	for _, bad := range []Hello{
+		{WorldSize: 4, From: 4, To: 1},
+		{WorldSize: 4, From: 1, To: 4},
+		{WorldSize: 4, From: 1, To: 1},
+	} {
 		bad.Put(b[:])
 		_, err := ParseHello(b[:])
 		assert.ErrorIs(t, err, ErrMalformed, bad)
@@ -65,7 +74,8 @@ func TestFingerprint(t *testing.T) {
 	if err != nil || got != f || got.OpString() != "sum" {
 		t.Fatalf("round trip gave %+v, %v", got, err)
 	}
-	b[4]++
+
+	b[4]++ // the version
 	_, err = ParseFingerprint(b[:])
 	assert.ErrorIs(t, err, ErrMalformed, "other version")
 }
@@ -89,6 +99,7 @@ func FuzzParseFrame(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		var out [FrameSize]byte
 		fr.Put(out[:])
 		if !bytes.Equal(out[:], in[:FrameSize]) {
@@ -109,6 +120,7 @@ func FuzzParseHello(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		var out [HelloSize]byte
 		h.Put(out[:])
 		if !bytes.Equal(out[:], in[:HelloSize]) {
@@ -129,6 +141,8 @@ func FuzzParseFingerprint(f *testing.F) {
 		if err != nil {
 			return
 		}
+
+		// The parser ignores reserved bits, so compare the fields instead of the bytes.
 		var out [FingerprintSize]byte
 		fp.Put(out[:])
 		again, err := ParseFingerprint(out[:])
