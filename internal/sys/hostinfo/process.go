@@ -16,23 +16,37 @@ type Process struct {
 	Start  string // start time in clock ticks since boot
 }
 
+// Indexes among the fields that follow the name. proc_pid_stat(5) numbers them 3, 4 and 22.
+const (
+	stateField  = 0
+	parentField = 1
+	startField  = 19
+)
+
 // ReadProcess parses the stat file in a directory of /proc, such as "self" or "PID/task/TID".
 func ReadProcess(dir string) (Process, error) {
 	stat, err := os.ReadFile("/proc/" + dir + "/stat")
 	if err != nil {
 		return Process{}, err
 	}
+
 	// The parenthesized name may itself contain spaces and parentheses.
 	open, end := bytes.IndexByte(stat, '('), bytes.LastIndexByte(stat, ')')
 	if open < 0 || end < open {
 		return Process{}, fmt.Errorf("/proc/%s/stat: missing command name", dir)
 	}
 	fields := bytes.Fields(stat[end+1:])
-	if len(fields) < 20 {
+	if len(fields) <= startField {
 		return Process{}, fmt.Errorf("/proc/%s/stat: too few fields", dir)
 	}
-	parent, err := strconv.Atoi(string(fields[1]))
-	return Process{Name: string(stat[open+1 : end]), State: string(fields[0]), Parent: parent, Start: string(fields[19])}, err
+
+	parent, err := strconv.Atoi(string(fields[parentField]))
+	return Process{
+		Name:   string(stat[open+1 : end]),
+		State:  string(fields[stateField]),
+		Parent: parent,
+		Start:  string(fields[startField]),
+	}, err
 }
 
 // CPUWait returns the time that this process's threads have waited for a CPU, divided by the time that
@@ -41,22 +55,36 @@ func CPUWait() float64 {
 	var running, waiting float64
 	threads, _ := filepath.Glob("/proc/self/task/*/schedstat")
 	for _, name := range threads {
-		var r, w float64
+		var threadRunning, threadWaiting float64
 		text, _ := os.ReadFile(name)
-		_, _ = fmt.Sscan(string(text), &r, &w) // the thread may have exited
-		running, waiting = running+r, waiting+w
+		_, _ = fmt.Sscan(string(text), &threadRunning, &threadWaiting) // the thread may have exited
+		running += threadRunning
+		waiting += threadWaiting
 	}
 	return waiting / max(running, 1)
 }
 
-// CanLockAllMemory reports whether CAP_IPC_LOCK exempts this process from RLIMIT_MEMLOCK. It does so only
-// in the initial user namespace, which maps all IDs.
+// CanLockAllMemory reports whether CAP_IPC_LOCK exempts this process from RLIMIT_MEMLOCK. It does so
+// only in the initial user namespace.
 func CanLockAllMemory() bool {
 	const capIPCLock = 1 << 14
+	return effectiveCapabilities()&capIPCLock != 0 && inInitialUserNamespace()
+}
+
+// effectiveCapabilities returns the capabilities of this process as a bit mask, or 0 without /proc.
+func effectiveCapabilities() uint64 {
 	status, _ := os.ReadFile("/proc/self/status")
-	ids, err := os.ReadFile("/proc/self/uid_map") // absent if the kernel has no user namespaces
 	_, field, _ := bytes.Cut(status, []byte("CapEff:"))
-	var capabilities uint64
-	_, _ = fmt.Sscanf(string(field), "%x", &capabilities) // zero without /proc
-	return capabilities&capIPCLock != 0 && (err != nil || bytes.Contains(ids, []byte("4294967295")))
+	var mask uint64
+	_, _ = fmt.Sscanf(string(field), "%x", &mask)
+	return mask
+}
+
+// inInitialUserNamespace reports whether this process's user namespace maps all 2^32-1 user IDs.
+func inInitialUserNamespace() bool {
+	ids, err := os.ReadFile("/proc/self/uid_map")
+	if err != nil { // the kernel has no user namespaces
+		return true
+	}
+	return bytes.Contains(ids, []byte("4294967295"))
 }

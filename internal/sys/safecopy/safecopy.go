@@ -15,11 +15,12 @@ func Do(f func()) (err error) {
 	old := debug.SetPanicOnFault(true)
 	defer func() {
 		debug.SetPanicOnFault(old)
-		if err != nil {
+		if err != nil { // f did not return
 			_ = recover()
 		}
 	}()
-	err = transport.ErrFault
+
+	err = transport.ErrFault // the result unless f returns
 	f()
 	return nil
 }

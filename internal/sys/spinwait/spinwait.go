@@ -14,11 +14,19 @@ import (
 // sched_yield(2) yields only within the caller's scheduling group, which is its cgroup or, with
 // autogroup, its session. A spinning rank can therefore starve peers in other groups for a whole
 // time slice, and a single yield can lose a slice to an unrelated process in the same group. A
-// Spinner detects both cases by timing its yields:
+// Spinner detects both cases by timing its yields. A yield is idle if no other process ran during
+// it, effective if one ran briefly, and lost if it took more than a time slice.
 //
-// An idle yield is one during which no other process ran. After MaxIdleYields of them the rank
-// sleeps, which lets any process run, and later waits sleep after the first. After a yield that
-// lost a time slice, the following waits do not spin at all; their number doubles with each loss.
+// If the rank is oversubscribed, MaxIdleYields idle yields make it sleep, which lets any process
+// run. Later waits then sleep after the first:
+//
+//	                   MaxIdleYields idle yields in one wait
+//	yields are useful  ------------------------------------->  yieldsUseless
+//	                   <-------------------------------------
+//	                             an effective yield
+//
+// Independently of that, a lost yield ends the wait, and the next backoff waits do not spin at all.
+// backoff doubles with each loss, and decreases by one with each wait that spins.
 type Spinner struct {
 	// MaxSpin is the maximum time that one wait spins.
 	MaxSpin time.Duration
@@ -32,11 +40,13 @@ type Spinner struct {
 	// Oversubscribed is false.
 	OnContention func()
 
-	waits   int
+	waits   int  // number of waits that have spun
 	untimed bool // do not time the next yield
-	// start is the start of this wait's first timed yield, or 0 before it. last is the end of the
-	// latest one.
-	start, last   time.Duration
+
+	// Readings of now.
+	start time.Duration // start of this wait's first timed yield, or 0 before it
+	last  time.Duration // end of the latest timed yield
+
 	idleYields    int  // in the current wait
 	yieldsUseless bool // idle yields ended a wait, and no other process has run since
 	skip          int  // remaining waits that sleep without spinning
@@ -66,9 +76,13 @@ func (s *Spinner) Begin() (spin bool) {
 		s.skip--
 		return false
 	}
+
 	s.waits++
-	s.untimed = !s.yieldsUseless && s.backoff <= skipMin && s.waits%sampleInterval != 0
-	s.idleYields, s.backoff, s.start = 0, max(s.backoff-1, skipMin), 0
+	yieldsEffective := !s.yieldsUseless && s.backoff <= skipMin
+	s.untimed = yieldsEffective && s.waits%sampleInterval != 0
+	s.idleYields = 0
+	s.backoff = max(s.backoff-1, skipMin)
+	s.start = 0
 	return true
 }
 
@@ -82,11 +96,13 @@ func (s *Spinner) Yield() (again bool) {
 		s.start = now()
 		s.last = s.start
 	}
+
 	inProcess := spinning.Load() > 1 // other ranks are goroutines of this process
 	if inProcess {
 		runtime.Gosched()
 	}
 	yield()
+
 	if s.untimed {
 		s.untimed = false
 		return true
@@ -99,19 +115,22 @@ func (s *Spinner) Yield() (again bool) {
 // recordYield updates the policy with the duration of a yield and reports whether to keep spinning.
 func (s *Spinner) recordYield(took time.Duration, inProcess bool) (again bool) {
 	switch {
-	case inProcess: // other goroutines used the time, and sleeping in the kernel would delay them
-	case took > timeSlice:
-		s.skip, s.backoff = s.backoff, min(2*s.backoff, skipMax)
+	case inProcess:
+	// Other goroutines used the time, and sleeping in the kernel would delay them.
+	case took > timeSlice: // lost
+		s.skip = s.backoff
+		s.backoff = min(2*s.backoff, skipMax)
 		return false
 	case !s.Oversubscribed:
 		if s.OnContention != nil && took > switchThreshold() {
 			s.OnContention()
-			s.last = now()
+			s.last = now() // the call is not part of the next yield
 		}
-	case took > switchThreshold():
+	case took > switchThreshold(): // effective
 		s.yieldsUseless = false
-	default:
-		if s.idleYields++; s.yieldsUseless || s.idleYields >= s.MaxIdleYields {
+	default: // idle
+		s.idleYields++
+		if s.yieldsUseless || s.idleYields >= s.MaxIdleYields {
 			s.yieldsUseless = true
 			return false
 		}

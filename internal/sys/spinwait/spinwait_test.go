@@ -13,7 +13,10 @@ func simulateWaits(s *Spinner, n int, yieldTime time.Duration) (spun int) {
 	for range n {
 		if s.Begin() {
 			spun++
-			for i := 0; i < 3 && s.recordYield(yieldTime, false); i++ {
+			for range 3 {
+				if again := s.recordYield(yieldTime, false); !again {
+					break
+				}
 			}
 		}
 		s.End()
@@ -21,24 +24,30 @@ func simulateWaits(s *Spinner, n int, yieldTime time.Duration) (spun int) {
 	return spun
 }
 
-func TestIdleYields(t *testing.T) {
-	dedicated := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3}
-	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
-	idleYields := func() (yields int) { // counts the yields of one wait
-		s.Begin()
-		defer s.End()
-		for again := true; again; yields++ {
-			again = s.recordYield(0, false)
+// countIdleYields runs a wait in which all yields are idle, and returns their number.
+func countIdleYields(s *Spinner) int {
+	s.Begin()
+	defer s.End()
+	for yields := 1; ; yields++ {
+		if again := s.recordYield(0, false); !again {
+			return yields
 		}
-		return yields
 	}
-	assert.Equal(t, 3, idleYields())
-	assert.Equal(t, 1, idleYields(), "after a wait that was ended by idle yields")
+}
+
+func TestIdleYields(t *testing.T) {
+	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
+	assert.Equal(t, 3, countIdleYields(&s))
+	assert.Equal(t, 1, countIdleYields(&s), "after a wait that was ended by idle yields")
+
 	assert.True(t, s.recordYield(timeSlice, false), "another process ran")
-	assert.Equal(t, 3, idleYields(), "after an effective yield")
+	assert.Equal(t, 3, countIdleYields(&s), "after an effective yield")
 	assert.True(t, s.recordYield(0, true), "goroutines ran")
+
 	s.MaxSpin = 0
 	assert.False(t, s.recordYield(timeSlice, false), "MaxSpin has elapsed")
+
+	dedicated := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3}
 	for range 10 {
 		assert.True(t, dedicated.recordYield(0, false), "a rank with its own CPU keeps spinning")
 	}
@@ -49,12 +58,15 @@ func TestIdleYields(t *testing.T) {
 func TestBackoff(t *testing.T) {
 	s := Spinner{MaxSpin: time.Hour, MaxIdleYields: 3, Oversubscribed: true}
 	assert.Equal(t, 10, simulateWaits(&s, 10, 0), "no time slice lost")
+
 	for skip := skipMin; skip < skipMax; skip *= 2 {
 		assert.Equal(t, 1, simulateWaits(&s, skip+1, 2*timeSlice), "only the wait that loses the time slice spins")
 		s.backoff++ // cancel the decay in the next Begin
 	}
 	simulateWaits(&s, skipMax+1, 2*timeSlice)
 	assert.LessOrEqual(t, s.skip, skipMax)
+
+	// After enough waits without a loss, the next loss skips only skipMin waits again.
 	simulateWaits(&s, 3*skipMax, 0)
 	assert.Equal(t, 1, simulateWaits(&s, skipMin+1, 2*timeSlice))
 	assert.Equal(t, 1, simulateWaits(&s, 1, 0))
@@ -72,7 +84,9 @@ func TestOnContention(t *testing.T) {
 func TestYield(t *testing.T) {
 	s := Spinner{MaxSpin: 100 * time.Microsecond, MaxIdleYields: 1 << 30}
 	start := time.Now()
-	for again := s.Begin(); again; again = s.Yield() {
+	again := s.Begin()
+	for again {
+		again = s.Yield()
 	}
 	s.End()
 	assert.GreaterOrEqual(t, time.Since(start), s.MaxSpin)
