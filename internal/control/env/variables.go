@@ -99,44 +99,57 @@ func Logger(log *slog.Logger) (*slog.Logger, error) {
 func Unknown(variables []string) (warnings []string) {
 	for _, v := range variables {
 		name, _, _ := strings.Cut(v, "=")
-		switch {
-		case name == "RINGO_SERVICE_HOST": // injected by Kubernetes for a Service named ringo
+		if name == "RINGO_SERVICE_HOST" {
+			// Kubernetes injects this and other RINGO_* variables for a Service named ringo.
 			return nil
-		case !strings.HasPrefix(name, "RINGO_") || strings.HasPrefix(name, "RINGO_TEST_"):
-		case !slices.ContainsFunc(Variables, func(known Variable) bool { return known.Name == name }):
+		}
+		if isMisspelled(name) {
 			warnings = append(warnings, fmt.Sprintf("unknown variable %s; did you mean %s?", name, nearest(name)))
 		}
 	}
 	return warnings
 }
 
+// isMisspelled reports whether name has Ringo's prefix, but neither Ringo nor its tests read it.
+func isMisspelled(name string) bool {
+	if !strings.HasPrefix(name, "RINGO_") || strings.HasPrefix(name, "RINGO_TEST_") {
+		return false
+	}
+	return !slices.ContainsFunc(Variables, func(known Variable) bool { return known.Name == name })
+}
+
 // nearest returns the known variable closest to name, ignoring case.
 func nearest(name string) string {
 	name = strings.ToUpper(name)
-	return slices.MinFunc(Variables, func(a, b Variable) int {
+	closest := slices.MinFunc(Variables, func(a, b Variable) int {
 		return editDistance(a.Name, name) - editDistance(b.Name, name)
-	}).Name
+	})
+	return closest.Name
 }
 
 // editDistance returns the Levenshtein distance between a and b.
 func editDistance(a, b string) int {
-	row := make([]int, len(b)+1) // row[j] is the distance from a[:i] to b[:j]
-	for i := range row {
-		row[i] = i
+	// In round i, previous[j] is the distance from a[:i] to b[:j], and current[j] that from a[:i+1].
+	previous := make([]int, len(b)+1)
+	current := make([]int, len(b)+1)
+	for j := range previous {
+		previous[j] = j
 	}
+
 	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
+		current[0] = i + 1
 		for j := range len(b) {
-			replaced := diagonal
+			replaced := previous[j]
 			if a[i] != b[j] {
 				replaced++
 			}
-			diagonal = row[j+1]
-			row[j+1] = min(replaced, row[j]+1, row[j+1]+1)
+			inserted := current[j] + 1
+			deleted := previous[j+1] + 1
+			current[j+1] = min(replaced, inserted, deleted)
 		}
+		previous, current = current, previous
 	}
-	return row[len(b)]
+	return previous[len(b)]
 }
 
 // levelHandler overrides the minimum level of a handler.
@@ -161,22 +174,24 @@ func Ports() (first, last int, err error) {
 	if text == "" {
 		return 0, 0, nil
 	}
-	if first, last, err = ParsePorts(text); err != nil {
-		err = fmt.Errorf("RINGO_PORTS: %w", err)
+	first, last, err = ParsePorts(text)
+	if err != nil {
+		return 0, 0, fmt.Errorf("RINGO_PORTS: %w", err)
 	}
-	return first, last, err
+	return first, last, nil
 }
 
 // ParsePorts parses a port range ("5000-5010") or a single port ("5000").
 func ParsePorts(s string) (first, last int, err error) {
-	lo, hi, two := strings.Cut(s, "-")
-	if !two {
-		hi = lo
+	lowText, highText, isRange := strings.Cut(s, "-")
+	if !isRange {
+		highText = lowText
 	}
-	a, err1 := strconv.ParseUint(lo, 10, 16)
-	b, err2 := strconv.ParseUint(hi, 10, 16)
-	if err1 != nil || err2 != nil || a == 0 || a > b {
+
+	low, lowErr := strconv.ParseUint(lowText, 10, 16)
+	high, highErr := strconv.ParseUint(highText, 10, 16)
+	if lowErr != nil || highErr != nil || low == 0 || low > high {
 		return 0, 0, fmt.Errorf("port range %q: want LOW-HIGH with 1 <= LOW <= HIGH <= 65535, as in 5000-5010", s)
 	}
-	return int(a), int(b), nil
+	return int(low), int(high), nil
 }

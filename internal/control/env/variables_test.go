@@ -27,6 +27,7 @@ func TestDuration(t *testing.T) {
 		assert.NoError(t, err)
 		assert.Equal(t, want, got, text)
 	}
+
 	for _, text := range []string{"90", "0s", "-5s", "soon"} {
 		t.Setenv("RINGO_OP_TIMEOUT", text)
 		_, err := Duration("RINGO_OP_TIMEOUT")
@@ -34,27 +35,32 @@ func TestDuration(t *testing.T) {
 	}
 }
 
-func TestLogger(t *testing.T) {
-	logged := func(level string) string {
-		t.Setenv("RINGO_LOG", level)
-		var out strings.Builder
-		log, err := Logger(slog.New(slog.NewTextHandler(&out, nil)))
-		assert.NoError(t, err)
-		log = log.With("rank", 3).WithGroup("g")
-		log.Debug("debug")
-		log.Info("info")
-		log.Error("error")
-		var words []string
-		for line := range strings.Lines(out.String()) {
-			assert.Contains(t, line, "rank=3")
-			_, word, _ := strings.Cut(line, "msg=")
-			words = append(words, strings.Fields(word)[0])
-		}
-		return strings.Join(words, " ")
+// loggedLevels logs at three levels with RINGO_LOG set to minLevel, and returns those that appear.
+func loggedLevels(t *testing.T, minLevel string) string {
+	t.Setenv("RINGO_LOG", minLevel)
+	var out strings.Builder
+	log, err := Logger(slog.New(slog.NewTextHandler(&out, nil)))
+	assert.NoError(t, err)
+
+	log = log.With("rank", 3).WithGroup("g") // derived loggers must keep the level
+	log.Debug("debug")
+	log.Info("info")
+	log.Error("error")
+
+	var levels []string
+	for line := range strings.Lines(out.String()) {
+		assert.Contains(t, line, "rank=3")
+		_, message, _ := strings.Cut(line, "msg=")
+		levels = append(levels, strings.Fields(message)[0])
 	}
-	assert.Equal(t, "info error", logged(""))
-	assert.Equal(t, "debug info error", logged("debug"))
-	assert.Equal(t, "error", logged("WARN"))
+	return strings.Join(levels, " ")
+}
+
+func TestLogger(t *testing.T) {
+	assert.Equal(t, "info error", loggedLevels(t, ""))
+	assert.Equal(t, "debug info error", loggedLevels(t, "debug"))
+	assert.Equal(t, "error", loggedLevels(t, "WARN"))
+
 	t.Setenv("RINGO_LOG", "loud")
 	_, err := Logger(slog.Default())
 	assert.ErrorContains(t, err, "RINGO_LOG=loud")
@@ -76,5 +82,7 @@ func TestUnknown(t *testing.T) {
 			assert.Contains(t, warnings[0], "did you mean "+want)
 		}
 	}
-	assert.Empty(t, Unknown([]string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}))
+
+	fromKubernetes := []string{"RINGO_PORT=tcp://10.0.0.1:80", "RINGO_SERVICE_HOST=10.0.0.1", "RINGO_SERVICE_PORT=80"}
+	assert.Empty(t, Unknown(fromKubernetes))
 }

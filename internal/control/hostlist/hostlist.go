@@ -14,6 +14,7 @@ import (
 const maxHosts = 1 << 20
 
 var (
+	// bracketGroup splits an entry at its leftmost brackets into a prefix, the ranges and a suffix.
 	bracketGroup = regexp.MustCompile(`^([^\[\]]*)\[([0-9,-]+)\](.*)$`)
 	hostName     = regexp.MustCompile(`^[\w.-]+$`)
 
@@ -56,7 +57,9 @@ func First(list string) (string, error) {
 
 // walk calls visit for each name in list and stops at the first error. An empty list is an error.
 func walk(list string, visit func(string) error) error {
-	depth, start := 0, 0
+	// Entries end at the commas outside brackets. The added comma ends the last one.
+	depth := 0
+	start := 0 // of the current entry
 	for i, c := range list + "," {
 		switch {
 		case c == '[':
@@ -85,23 +88,41 @@ func walkEntry(entry string, visit func(string) error) error {
 		}
 		return visit(entry)
 	}
+
 	prefix, ranges, suffix := m[1], m[2], m[3]
-	for r := range strings.SplitSeq(ranges, ",") {
-		lo, hi, isRange := strings.Cut(r, "-")
-		if !isRange {
-			hi = lo
+	for text := range strings.SplitSeq(ranges, ",") {
+		r, err := parseRange(text)
+		if err != nil {
+			return err
 		}
-		// Parse 63 bits so that the loop counter cannot overflow.
-		first, err1 := strconv.ParseUint(lo, 10, 63)
-		last, err2 := strconv.ParseUint(hi, 10, 63)
-		if err1 != nil || err2 != nil || first > last || last-first >= maxHosts {
-			return fmt.Errorf("invalid range %q: want a range such as 01-16 with at most %d values", r, maxHosts)
-		}
-		for n := first; n <= last; n++ {
-			if err := walkEntry(fmt.Sprintf("%s%0*d%s", prefix, len(lo), n, suffix), visit); err != nil {
+		for n := r.first; n <= r.last; n++ {
+			expanded := fmt.Sprintf("%s%0*d%s", prefix, r.width, n, suffix)
+			if err := walkEntry(expanded, visit); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// A numberRange is an inclusive range of numbers that are padded with zeros to width digits.
+type numberRange struct {
+	first, last uint64
+	width       int
+}
+
+// parseRange parses a range such as "01-16" or a single number.
+func parseRange(text string) (numberRange, error) {
+	lo, hi, isRange := strings.Cut(text, "-")
+	if !isRange {
+		hi = lo
+	}
+
+	// Parse 63 bits so that a loop up to last cannot overflow.
+	first, firstErr := strconv.ParseUint(lo, 10, 63)
+	last, lastErr := strconv.ParseUint(hi, 10, 63)
+	if firstErr != nil || lastErr != nil || first > last || last-first >= maxHosts {
+		return numberRange{}, fmt.Errorf("invalid range %q: want a range such as 01-16 with at most %d values", text, maxHosts)
+	}
+	return numberRange{first: first, last: last, width: len(lo)}, nil
 }

@@ -19,6 +19,7 @@ func TestExpand(t *testing.T) {
 		assert.NoError(t, err, list)
 		assert.Equal(t, strings.Fields(want), got, list)
 	}
+
 	for _, list := range []string{"", "a,", "n[1],m[", "n]1[", "n[2-1]", "n[1,]", "n[1-9999999999]"} {
 		_, err := Expand(list)
 		assert.Error(t, err, list)
@@ -35,7 +36,7 @@ func TestFirst(t *testing.T) {
 		"node[7,1-3]":              "node7",
 		"rack[1-2]node[03-04]":     "rack1node03",
 		"n[1-2]-ib.example.org":    "n1-ib.example.org",
-		"n[1],m[":                  "n1",
+		"n[1],m[":                  "n1", // the invalid entry is never parsed
 		"10.0.0.1,10.0.0.2":        "10.0.0.1",
 		"a_b-c[0000-0001].d[5],x1": "a_b-c0000.d5",
 	} {
@@ -43,6 +44,7 @@ func TestFirst(t *testing.T) {
 			t.Errorf("%q: got %q, %v; want %q", list, got, err, want)
 		}
 	}
+
 	for _, list := range []string{"", ",a", "n[", "n[]", "n[a-b]", "n[1-]", "n[-1]", "n[1[2]]", "n]", "a b", "(null)", "n[,1]"} {
 		if got, err := First(list); err == nil {
 			t.Errorf("First(%q) = %q, want an error", list, got)

@@ -38,15 +38,18 @@ func (r Report) String() string {
 
 // Parse returns the report in a line, if it has one. Other text, such as a rank label, may precede it.
 func Parse(line string) (r Report, ok bool) {
-	_, line, _ = strings.Cut(line, prefix)
+	_, text, _ := strings.Cut(line, prefix)
+	kind, details, _ := strings.Cut(text, " ")
+	r.Kind = kind
+
 	var err error
-	switch r.Kind, line, _ = strings.Cut(line, " "); r.Kind {
+	switch kind {
 	case Loss:
-		_, err = fmt.Sscanf(line, "%g at step %d of %d", &r.Loss, &r.Step, &r.Steps)
+		_, err = fmt.Sscanf(details, "%g at step %d of %d", &r.Loss, &r.Step, &r.Steps)
 	case Running, Stopped:
-		_, err = fmt.Sscanf(line, "at step %d", &r.Step)
+		_, err = fmt.Sscanf(details, "at step %d", &r.Step)
 	default:
 		return r, false
 	}
-	return r, err == nil && min(r.Step, r.Steps) >= 0
+	return r, err == nil && r.Step >= 0 && r.Steps >= 0
 }
