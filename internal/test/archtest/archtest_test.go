@@ -17,8 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// rootDir is the path of the repository from this package's directory.
+const rootDir = "../../.."
+
 func TestRepository(t *testing.T) {
-	r := load(t, os.DirFS("../../.."))
+	r := load(t, os.DirFS(rootDir))
 	require.Contains(t, r.texts, "go.mod", "not the repository root")
 	require.Greater(t, len(r.files), 50)
 	for name, check := range rules {
@@ -28,55 +31,76 @@ func TestRepository(t *testing.T) {
 
 // TestImportTables checks that the tables refer only to listed packages and allow no cycle.
 func TestImportTables(t *testing.T) {
-	for _, table := range []map[string][]string{allowedImports, allowedTestImports, {"tests": testSupport}} {
-		for from, imports := range table {
-			for _, to := range imports {
-				if _, ok := allowedImports[to]; !ok && to != anything {
-					t.Errorf("%s may import %s, which has no entry in allowedImports", from, to)
-				}
+	checkTargetsAreListed(t, allowedImports)
+	checkTargetsAreListed(t, allowedTestImports)
+	checkTargetsAreListed(t, map[string][]string{"tests": testSupport})
+	for pkg := range allowedImports {
+		checkNoCycle(t, pkg, nil)
+	}
+}
+
+func checkTargetsAreListed(t *testing.T, table map[string][]string) {
+	for from, imports := range table {
+		for _, to := range imports {
+			if _, listed := allowedImports[to]; !listed && to != anything {
+				t.Errorf("%s may import %s, which has no entry in allowedImports", from, to)
 			}
 		}
 	}
-	var visit func(pkg string, stack []string)
-	visit = func(pkg string, stack []string) {
-		if slices.Contains(stack, pkg) {
-			t.Fatalf("allowedImports has a cycle: %v", append(stack, pkg))
-		}
-		for _, to := range allowedImports[pkg] {
-			visit(to, append(stack, pkg))
-		}
+}
+
+// checkNoCycle follows all chains of allowed imports from pkg, which was reached through importers.
+func checkNoCycle(t *testing.T, pkg string, importers []string) {
+	chain := append(slices.Clip(importers), pkg)
+	if slices.Contains(importers, pkg) {
+		t.Fatalf("allowedImports has a cycle: %v", chain)
 	}
-	for pkg := range allowedImports {
-		visit(pkg, nil)
+	for _, imported := range allowedImports[pkg] {
+		checkNoCycle(t, imported, chain)
 	}
 }
 
 // TestRulesDetectViolations guards against rules that pass because they no longer match anything.
 func TestRulesDetectViolations(t *testing.T) {
 	const importLocal = `package p; import "` + root
-	tested := map[string]bool{}
-	for _, c := range []struct{ rule, file, text, want string }{
-		{"imports", "mem/a.go", importLocal + `/reduce"`, "mem may not import reduce"},
-		{"imports", "mem/a.go", importLocal + `/internal/test/leak"`, "mem may not import internal/test/leak"},
-		{"imports", "mem/a_test.go", importLocal + `/transport/tcp"`, "mem may not import transport/tcp"},
-		{"imports", "new/a.go", "package p", "add package new"},
-		{"imports", "mem/a.go", "//go:build never\n\npackage p; import \"C\"", "cgo is allowed only"},
-		{"imports", "mem/unsafe.go", `package p; import "unsafe"`, "must be named *_unsafe.go"},
-		{"collectives", "mem/a.go", "package p; var _ = schedule.Broadcast != c", "schedule.Broadcast"},
-		{"collectives", "mem/a.go", "package p; func f() { switch c { case schedule.Scan: } }", "schedule.Scan"},
-		{"modules", "bench/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
-		{"modules", "bench/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},
-		{"modules", "bench/go.mod", "module x\nrequire (\n\texample.org/a v1.0.0\n)", "example.org/a is missing"},
-		{"errors", errorsDoc, "\n## Errors\n| `obsolete` | x |", `"obsolete" does not occur`},
-		{"errors", "allreduce/a.go", `package p; var ErrNew = errors.New("new")`, `"new" is missing`},
-	} {
-		var got strings.Builder
-		r := load(t, fstest.MapFS{c.file: {Data: []byte(c.text)}})
-		rules[c.rule](r, func(format string, args ...any) { fmt.Fprintf(&got, format, args...) })
-		assert.Contains(t, got.String(), c.want, c.text)
-		tested[c.rule] = true
+	type violation struct {
+		file, text string // the repository's only file
+		want       string // part of the report
 	}
-	assert.Len(t, tested, len(rules), "every rule needs a test case")
+	violations := map[string][]violation{
+		"imports": {
+			{"mem/a.go", importLocal + `/reduce"`, "mem may not import reduce"},
+			{"mem/a.go", importLocal + `/internal/test/leak"`, "mem may not import internal/test/leak"},
+			{"mem/a_test.go", importLocal + `/transport/tcp"`, "mem may not import transport/tcp"},
+			{"new/a.go", "package p", "add package new"},
+			{"mem/a.go", "//go:build never\n\npackage p; import \"C\"", "cgo is allowed only"},
+			{"mem/unsafe.go", `package p; import "unsafe"`, "must be named *_unsafe.go"},
+		},
+		"collectives": {
+			{"mem/a.go", "package p; var _ = schedule.Broadcast != c", "schedule.Broadcast"},
+			{"mem/a.go", "package p; func f() { switch c { case schedule.Scan: } }", "schedule.Scan"},
+		},
+		"modules": {
+			{"bench/go.mod", "module x\nreplace example.org/a => ../a", "replace directives"},
+			{"bench/go.mod", "module x\nrequire example.org/a v1.0.0", "example.org/a is missing"},
+			{"bench/go.mod", "module x\nrequire (\n\texample.org/a v1.0.0\n)", "example.org/a is missing"},
+		},
+		"errors": {
+			{errorsDoc, "\n## Errors\n| `obsolete` | x |", `"obsolete" does not occur`},
+			{"allreduce/a.go", `package p; var ErrNew = errors.New("new")`, `"new" is missing`},
+		},
+	}
+	assert.Len(t, violations, len(rules), "every rule needs a test case")
+
+	for name, cases := range violations {
+		check := rules[name]
+		for _, v := range cases {
+			var reports strings.Builder
+			r := load(t, fstest.MapFS{v.file: {Data: []byte(v.text)}})
+			check(r, func(format string, args ...any) { fmt.Fprintf(&reports, format, args...) })
+			assert.Contains(t, reports.String(), v.want, v.text)
+		}
+	}
 }
 
 // repository holds the sources of all modules.
@@ -96,29 +120,48 @@ type goFile struct {
 func load(t *testing.T, fsys fs.FS) *repository {
 	t.Helper()
 	r := &repository{fset: token.NewFileSet(), texts: map[string]string{}}
-	read := func(name string) string {
-		b, err := fs.ReadFile(fsys, name)
-		require.NoError(t, err)
-		return string(b)
-	}
-	require.NoError(t, fs.WalkDir(fsys, ".", func(name string, d fs.DirEntry, err error) error {
-		switch base := path.Base(name); {
-		case err != nil || name == ".":
+	err := fs.WalkDir(fsys, ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
 			return err
-		case d.IsDir():
-			if base[0] == '.' || base == "testdata" || base == "node_modules" || name == "bin" || name == "out" {
-				return fs.SkipDir
-			}
-		case base == "go.mod" || path.Ext(name) == ".md":
-			r.texts[name] = read(name)
-		case path.Ext(name) == ".go":
-			syntax, err := parser.ParseFile(r.fset, name, read(name), parser.SkipObjectResolution)
-			if err != nil {
-				return err
-			}
-			r.files = append(r.files, goFile{name, strings.HasSuffix(name, "_test.go"), syntax})
+		case !d.IsDir():
+			return r.addFile(fsys, name)
+		case isIgnoredDir(name):
+			return fs.SkipDir
 		}
 		return nil
-	}))
+	})
+	require.NoError(t, err)
 	return r
+}
+
+func isIgnoredDir(name string) bool {
+	base := path.Base(name)
+	hidden := name != "." && strings.HasPrefix(base, ".")
+	buildOutput := name == "bin" || name == "out" || base == "node_modules"
+	return hidden || buildOutput || base == "testdata"
+}
+
+// addFile reads the named file if it is of a kind that the rules examine.
+func (r *repository) addFile(fsys fs.FS, name string) error {
+	isGo := path.Ext(name) == ".go"
+	isText := path.Base(name) == "go.mod" || path.Ext(name) == ".md"
+	if !isGo && !isText {
+		return nil
+	}
+	text, err := fs.ReadFile(fsys, name)
+	if err != nil {
+		return err
+	}
+	if isText {
+		r.texts[name] = string(text)
+		return nil
+	}
+
+	syntax, err := parser.ParseFile(r.fset, name, text, parser.SkipObjectResolution)
+	if err != nil {
+		return err
+	}
+	r.files = append(r.files, goFile{path: name, test: strings.HasSuffix(name, "_test.go"), syntax: syntax})
+	return nil
 }

@@ -14,26 +14,19 @@ var linked = []string{root, "golang.org/x/sys"}
 // TestRuntimeDependencies checks the transitive dependencies of all public packages.
 func TestRuntimeDependencies(t *testing.T) {
 	for _, platform := range []string{"linux", "darwin"} {
-		list := func(args ...string) []string {
-			cmd := exec.Command("go", append([]string{"list"}, args...)...)
-			cmd.Dir, cmd.Env = "../../..", append(os.Environ(), "GOOS="+platform, "CGO_ENABLED=1")
-			cmd.Stderr = os.Stderr
-			out, err := cmd.Output()
-			if err != nil {
-				t.Fatalf("%v: %v", cmd, err)
-			}
-			return strings.Fields(string(out))
-		}
-		public := slices.DeleteFunc(list("./..."), func(pkg string) bool {
+		public := slices.DeleteFunc(goList(t, platform, "./..."), func(pkg string) bool {
 			return strings.Contains(pkg, "/internal/")
 		})
 		if !slices.Contains(public, root+"/allreduce") {
 			t.Fatalf("%s: allreduce is missing from the public packages %q", platform, public)
 		}
-		modules := list(append([]string{"-deps", "-f", "{{with .Module}}{{.Path}}{{end}}"}, public...)...)
-		for _, m := range slices.Compact(slices.Sorted(slices.Values(modules))) {
-			if !slices.Contains(linked, m) {
-				t.Errorf("%s: a program that imports the library links %s", platform, m)
+
+		listModules := []string{"-deps", "-f", "{{with .Module}}{{.Path}}{{end}}"}
+		modules := goList(t, platform, slices.Concat(listModules, public)...)
+		slices.Sort(modules)
+		for _, module := range slices.Compact(modules) {
+			if !slices.Contains(linked, module) {
+				t.Errorf("%s: a program that imports the library links %s", platform, module)
 			}
 		}
 	}
@@ -43,7 +36,7 @@ func TestRuntimeDependencies(t *testing.T) {
 // packages that only measurement and simulation need.
 func TestRingoCommandStaysSmall(t *testing.T) {
 	list := exec.Command("go", "list", "-deps", "./ringo")
-	list.Dir = "../../../cmd"
+	list.Dir = rootDir + "/cmd"
 	list.Stderr = os.Stderr
 	out, err := list.Output()
 	if err != nil {
@@ -57,4 +50,19 @@ func TestRingoCommandStaysSmall(t *testing.T) {
 			}
 		}
 	}
+}
+
+// goList runs "go list" in the root module for the given GOOS and returns the words that it prints.
+func goList(t *testing.T, platform string, args ...string) []string {
+	t.Helper()
+	cmd := exec.Command("go", append([]string{"list"}, args...)...)
+	cmd.Dir = rootDir
+	cmd.Env = append(os.Environ(), "GOOS="+platform, "CGO_ENABLED=1")
+	cmd.Stderr = os.Stderr
+
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%v: %v", cmd, err)
+	}
+	return strings.Fields(string(out))
 }

@@ -37,10 +37,13 @@ func checkImports(r *repository, report reporter) {
 		if f.test {
 			allowed = slices.Concat(allowed, allowedTestImports[dir], testSupport, []string{dir})
 		}
+		anyAllowed := slices.Contains(allowed, anything)
 		cgo := slices.Contains(cgoPackages, dir)
+
 		for _, spec := range f.syntax.Imports {
-			switch pkg, local := strings.CutPrefix(stringValue(spec.Path), root+"/"); {
-			case local && !slices.Contains(allowed, pkg) && !slices.Contains(allowed, anything):
+			pkg, local := strings.CutPrefix(stringValue(spec.Path), root+"/")
+			switch {
+			case local && !anyAllowed && !slices.Contains(allowed, pkg):
 				report("%s: %s may not import %s; see internal/test/archtest/imports_test.go", f.path, dir, pkg)
 			case pkg == "C" && !cgo:
 				report("%s: cgo is allowed only in %s", f.path, strings.Join(cgoPackages, ", "))
@@ -62,24 +65,40 @@ func checkCollectives(r *repository, report reporter) {
 		if f.test {
 			continue
 		}
-		for n := range ast.Preorder(f.syntax) {
-			var operands []ast.Expr
-			switch n := n.(type) {
-			case *ast.BinaryExpr:
-				operands = []ast.Expr{n.X, n.Y}
-			case *ast.CaseClause:
-				operands = n.List
-			}
-			for _, x := range operands {
-				if s, ok := x.(*ast.SelectorExpr); ok && slices.Contains(collectives, s.Sel.Name) {
-					if pkg, ok := s.X.(*ast.Ident); ok && pkg.Name == "schedule" {
-						report("%v: comparison with schedule.%s; test a property of the collective instead",
-							r.fset.Position(x.Pos()), s.Sel.Name)
-					}
-				}
+		for _, x := range operands(f.syntax) {
+			if name, ok := collectiveName(x); ok {
+				report("%v: comparison with schedule.%s; test a property of the collective instead",
+					r.fset.Position(x.Pos()), name)
 			}
 		}
 	}
+}
+
+// operands returns the operands of all binary expressions in file, and the values of all cases.
+func operands(file *ast.File) []ast.Expr {
+	var found []ast.Expr
+	for n := range ast.Preorder(file) {
+		switch n := n.(type) {
+		case *ast.BinaryExpr:
+			found = append(found, n.X, n.Y)
+		case *ast.CaseClause:
+			found = append(found, n.List...)
+		}
+	}
+	return found
+}
+
+// collectiveName reports whether x is a constant such as schedule.AllReduce, and returns its name.
+func collectiveName(x ast.Expr) (name string, ok bool) {
+	selector, ok := x.(*ast.SelectorExpr)
+	if !ok {
+		return "", false
+	}
+	pkg, ok := selector.X.(*ast.Ident)
+	if !ok || pkg.Name != "schedule" {
+		return "", false
+	}
+	return selector.Sel.Name, slices.Contains(collectives, selector.Sel.Name)
 }
 
 // requirement matches a require line of a go.mod file formatted by the go command.
@@ -95,9 +114,13 @@ func checkModules(r *repository, report reporter) {
 		if strings.Contains(text, "\nreplace ") {
 			report("%s: replace directives break go install; move them to go.work", name)
 		}
-		for _, m := range requirement.FindAllStringSubmatch(text, -1) {
-			module, direct := m[1], m[2] == ""
-			if direct && !strings.HasPrefix(module+"/", root+"/") && !strings.Contains(r.texts[doc], "`"+module+"`") {
+
+		for _, match := range requirement.FindAllStringSubmatch(text, -1) {
+			module := match[1]
+			direct := match[2] == ""
+			external := !strings.HasPrefix(module+"/", root+"/")
+			documented := strings.Contains(r.texts[doc], "`"+module+"`")
+			if direct && external && !documented {
 				report("%s: dependency %s is missing from %s", name, module, doc)
 			}
 		}
@@ -113,38 +136,66 @@ var codeSpan = regexp.MustCompile("`([^`]+)`")
 // every message it quotes occurs in the source or is the text of an errno.
 func checkErrorDocs(r *repository, report reporter) {
 	_, table, _ := strings.Cut(r.texts[errorsDoc], "\n## Errors\n")
+
+	for _, f := range r.files {
+		if f.test || path.Dir(f.path) != "allreduce" {
+			continue
+		}
+		for _, text := range sentinelMessages(f.syntax) {
+			if !strings.Contains(table, "`"+text) {
+				report("%s: error %q is missing from %s", f.path, text, errorsDoc)
+			}
+		}
+	}
+
+	known := knownMessages(r)
+	for _, text := range quotedMessages(table) {
+		if !strings.Contains(known, text) {
+			report("%s: message %q does not occur in the source", errorsDoc, text)
+		}
+	}
+}
+
+// sentinelMessages returns the string literals in the declarations of file whose names start with Err.
+func sentinelMessages(file *ast.File) []string {
 	var messages []string
-	for e := syscall.Errno(1); e < 133; e++ {
+	for n := range ast.Preorder(file) {
+		if spec, ok := n.(*ast.ValueSpec); ok && strings.HasPrefix(spec.Names[0].Name, "Err") {
+			messages = append(messages, stringLiterals(spec)...)
+		}
+	}
+	return messages
+}
+
+// knownMessages returns the texts of the errnos and all string literals outside tests. They are
+// separated by NUL bytes, so that a search cannot match across two of them.
+func knownMessages(r *repository) string {
+	const lastErrno = 132 // ERFKILL on Linux
+	var messages []string
+	for e := syscall.Errno(1); e <= lastErrno; e++ {
 		messages = append(messages, e.Error())
 	}
 	for _, f := range r.files {
-		if f.test {
-			continue
-		}
-		messages = append(messages, stringLiterals(f.syntax)...)
-		if path.Dir(f.path) != "allreduce" {
-			continue
-		}
-		for n := range ast.Preorder(f.syntax) {
-			if v, ok := n.(*ast.ValueSpec); ok && strings.HasPrefix(v.Names[0].Name, "Err") {
-				for _, text := range stringLiterals(v) {
-					if !strings.Contains(table, "`"+text) {
-						report("%s: error %q is missing from %s", f.path, text, errorsDoc)
-					}
-				}
-			}
+		if !f.test {
+			messages = append(messages, stringLiterals(f.syntax)...)
 		}
 	}
-	all := strings.Join(messages, "\x00")
+	return strings.Join(messages, "\x00")
+}
+
+// quotedMessages returns the code spans in the first column of a Markdown table.
+func quotedMessages(table string) []string {
+	var messages []string
 	for row := range strings.Lines(table) {
-		if cells := strings.Split(row, "|"); len(cells) >= 3 {
-			for _, m := range codeSpan.FindAllStringSubmatch(cells[1], -1) {
-				if !strings.Contains(all, m[1]) {
-					report("%s: message %q does not occur in the source", errorsDoc, m[1])
-				}
-			}
+		cells := strings.Split(row, "|") // cells[0] precedes the first bar
+		if len(cells) < 3 {
+			continue
+		}
+		for _, match := range codeSpan.FindAllStringSubmatch(cells[1], -1) {
+			messages = append(messages, match[1])
 		}
 	}
+	return messages
 }
 
 func stringLiterals(node ast.Node) (values []string) {

@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // Size is the number of members.
@@ -56,34 +58,49 @@ func Start(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &Cluster{cfg: cfg, dir: dir}
-	for i := 0; i < Size && err == nil; i++ {
-		if err = c.addEndpoint(); err == nil {
-			err = c.Restart(i)
-		}
-	}
-	if err == nil {
-		err = c.WaitHealthy(ctx)
-	}
-	if err != nil {
+	if err := c.startMembers(ctx); err != nil {
 		c.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// addEndpoint picks a free port below the ephemeral range, which no outgoing connection can take
-// while its member is down.
-func (c *Cluster) addEndpoint() (err error) {
-	for range 100 {
-		port := fmt.Sprint(10000 + Size*rand.IntN(3000) + len(c.Endpoints))
-		var l net.Listener
-		if l, err = net.Listen("tcp", ":"+port); err == nil {
-			c.Endpoints = append(c.Endpoints, net.JoinHostPort(cmp.Or(c.cfg.Host, "127.0.0.1"), port))
-			return l.Close()
+func (c *Cluster) startMembers(ctx context.Context) error {
+	host := cmp.Or(c.cfg.Host, "127.0.0.1")
+	for i := range Size {
+		port, err := freePort(i)
+		if err != nil {
+			return err
+		}
+		c.Endpoints = append(c.Endpoints, net.JoinHostPort(host, port))
+		if err := c.Restart(i); err != nil {
+			return err
 		}
 	}
-	return err
+	return c.WaitHealthy(ctx)
+}
+
+// freePort picks a port for a member below the ephemeral range, so that no outgoing connection can
+// take it while the member is down. Members choose from disjoint sets, because an earlier one may not
+// be listening yet.
+func freePort(member int) (string, error) {
+	const (
+		firstPort      = 10000
+		portsPerMember = 3000
+		attempts       = 100
+	)
+	var lastErr error
+	for range attempts {
+		port := fmt.Sprint(firstPort + Size*rand.IntN(portsPerMember) + member)
+		l, err := net.Listen("tcp", ":"+port)
+		if err == nil {
+			return port, l.Close()
+		}
+		lastErr = err
+	}
+	return "", lastErr
 }
 
 // URL returns the value of RINGO_STORE for the cluster.
@@ -92,36 +109,54 @@ func (c *Cluster) URL() string { return "etcd://" + strings.Join(c.Endpoints, ",
 // Restart kills member i if it is running and starts it with its data. It does not wait.
 func (c *Cluster) Restart(i int) error {
 	c.Kill(i)
-	var peers []string
-	for k := range Size {
-		peers = append(peers, fmt.Sprintf("m%d=unix://127.0.0.1:%d", k, k+1))
-	}
-	name, peer, _ := strings.Cut(peers[i], "=")
-	client := "http://" + c.Endpoints[i]
-	if c.cfg.CertFile != "" {
-		client = "https://" + c.Endpoints[i]
-	}
-	args := slices.Concat(c.cfg.Wrapper, []string{
-		"etcd", "--name", name, "--initial-cluster", strings.Join(peers, ","),
-		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-		"--listen-client-urls", client, "--advertise-client-urls", client,
-		"--listen-metrics-urls", fmt.Sprint("unix://metrics:", i),
-		"--cert-file", c.cfg.CertFile, "--key-file", c.cfg.KeyFile,
-		"--pre-vote", "--auto-compaction-retention", "5m",
-	}, c.cfg.Flags)
-	log, err := os.OpenFile(filepath.Join(c.dir, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+
+	log, err := os.OpenFile(c.logFile(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
+	args := c.commandLine(i)
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Dir, cmd.Stderr = c.dir, log
+	cmd.Dir = c.dir // etcd creates its data directory and its Unix sockets here
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	c.members[i] = cmd
 	return nil
 }
+
+// commandLine returns the command that runs member i.
+func (c *Cluster) commandLine(i int) []string {
+	var peers []string
+	for k := range Size {
+		peers = append(peers, memberName(k)+"="+peerURL(k))
+	}
+	clientURL := "http://" + c.Endpoints[i]
+	if c.cfg.CertFile != "" {
+		clientURL = "https://" + c.Endpoints[i]
+	}
+
+	etcd := []string{
+		"etcd", "--name", memberName(i), "--initial-cluster", strings.Join(peers, ","),
+		"--listen-peer-urls", peerURL(i), "--initial-advertise-peer-urls", peerURL(i),
+		"--listen-client-urls", clientURL, "--advertise-client-urls", clientURL,
+		"--listen-metrics-urls", "unix://" + metricsSocket(i),
+		"--cert-file", c.cfg.CertFile, "--key-file", c.cfg.KeyFile,
+		"--pre-vote", "--auto-compaction-retention", "5m",
+	}
+	return slices.Concat(c.cfg.Wrapper, etcd, c.cfg.Flags)
+}
+
+func memberName(i int) string { return fmt.Sprint("m", i) }
+
+// etcd wants the name of a Unix socket in the form host:port.
+func peerURL(i int) string       { return fmt.Sprint("unix://127.0.0.1:", i+1) }
+func metricsSocket(i int) string { return fmt.Sprint("metrics:", i) }
+
+// logFile returns the path of the log that all members share.
+func (c *Cluster) logFile() string { return filepath.Join(c.dir, "log") }
 
 // Kill kills member i, if it is running, and waits for it to exit.
 func (c *Cluster) Kill(i int) {
@@ -135,7 +170,7 @@ func (c *Cluster) Kill(i int) {
 // Wipe kills member i and deletes its data.
 func (c *Cluster) Wipe(i int) error {
 	c.Kill(i)
-	return os.RemoveAll(filepath.Join(c.dir, fmt.Sprintf("m%d.etcd", i)))
+	return os.RemoveAll(filepath.Join(c.dir, memberName(i)+".etcd"))
 }
 
 // Signal sends s, such as SIGSTOP, to the running member i.
@@ -156,7 +191,10 @@ func (c *Cluster) Leader(ctx context.Context) (int, error) {
 // WaitHealthy waits until every running member serves requests.
 func (c *Cluster) WaitHealthy(ctx context.Context) error {
 	for i, m := range c.members {
-		for m != nil && !strings.Contains(c.get(ctx, i, "/health"), `"health":"true"`) {
+		if m == nil {
+			continue
+		}
+		for !strings.Contains(c.get(ctx, i, "/health"), `"health":"true"`) {
 			if err := c.pause(ctx, fmt.Sprint("member ", i)); err != nil {
 				return err
 			}
@@ -167,23 +205,30 @@ func (c *Cluster) WaitHealthy(ctx context.Context) error {
 
 // pause waits between polls. If ctx is done, it returns an error with the end of the members' log.
 func (c *Cluster) pause(ctx context.Context, awaited string) error {
-	select {
-	case <-time.After(20 * time.Millisecond):
+	const (
+		pollInterval = 20 * time.Millisecond
+		maxLogBytes  = 2000
+	)
+	if sleep.For(ctx, pollInterval) {
 		return nil
-	case <-ctx.Done():
-		log, _ := os.ReadFile(filepath.Join(c.dir, "log"))
-		return fmt.Errorf("etcdtest: waiting for %s: %w\n%s", awaited, context.Cause(ctx), log[max(0, len(log)-2000):])
 	}
+
+	log, _ := os.ReadFile(c.logFile())
+	tail := log[max(0, len(log)-maxLogBytes):]
+	return fmt.Errorf("etcdtest: waiting for %s: %w\n%s", awaited, context.Cause(ctx), tail)
 }
 
 // get returns a page of member i's metrics server, or "" on error.
 func (c *Cluster) get(ctx context.Context, i int, path string) string {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(context.Context, string, string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(c.dir, fmt.Sprint("metrics:", i)))
-		},
-	}}
+	socket := filepath.Join(c.dir, metricsSocket(i))
+	dial := func(context.Context, string, string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unix", socket)
+	}
+	client := http.Client{
+		Timeout:   2 * time.Second,
+		Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true},
+	}
+
 	resp, err := client.Get("http://etcd" + path)
 	if err != nil {
 		return ""

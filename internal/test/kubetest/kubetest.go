@@ -18,8 +18,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 )
 
 // Config selects the features of a control plane.
@@ -49,27 +52,56 @@ type Cluster struct {
 
 // Start starts a control plane. find returns the path of a program such as "kube-apiserver". The
 // caller must call Stop even if Start returns an error.
-func Start(ctx context.Context, cfg Config, find func(name string) (string, error)) (c *Cluster, err error) {
-	c = &Cluster{find: find, stopped: make(chan struct{})}
-	if c.dir, err = os.MkdirTemp("", "controlplane"); err != nil {
-		return c, err
+func Start(ctx context.Context, cfg Config, find func(name string) (string, error)) (*Cluster, error) {
+	c := &Cluster{find: find, stopped: make(chan struct{})}
+	return c, c.startComponents(ctx, cfg)
+}
+
+func (c *Cluster) startComponents(ctx context.Context, cfg Config) error {
+	dir, err := os.MkdirTemp("", "controlplane")
+	if err != nil {
+		return err
 	}
+	c.dir = dir
 	if err := c.writeSecrets(); err != nil {
-		return c, err
+		return err
 	}
 	ports, err := freePorts(3)
 	if err != nil {
-		return c, err
+		return err
 	}
-	etcd, peer := fmt.Sprintf("http://127.0.0.1:%d", ports[0]), fmt.Sprintf("http://127.0.0.1:%d", ports[1])
-	if err := c.run("etcd", "--data-dir", c.path("etcd"),
-		"--listen-client-urls", etcd, "--advertise-client-urls", etcd,
-		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer,
-		"--unsafe-no-fsync", "--log-level", "warn"); err != nil {
-		return c, err
+
+	etcdURL := fmt.Sprintf("http://127.0.0.1:%d", ports[0])
+	etcdPeerURL := fmt.Sprintf("http://127.0.0.1:%d", ports[1])
+	if err := c.startEtcd(etcdURL, etcdPeerURL); err != nil {
+		return err
 	}
-	if err := c.run("kube-apiserver", "--etcd-servers="+etcd,
-		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", fmt.Sprintf("--secure-port=%d", ports[2]),
+	if err := c.startAPIServer(ctx, cfg, etcdURL, ports[2]); err != nil {
+		return err
+	}
+	if err := c.startControllerManager(cfg); err != nil {
+		return err
+	}
+	if err := c.startScheduler(cfg); err != nil {
+		return err
+	}
+	if cfg.ExtraScheduler == "" {
+		return nil
+	}
+	return c.startExtraScheduler(cfg)
+}
+
+func (c *Cluster) startEtcd(clientURL, peerURL string) error {
+	return c.run("etcd", "--data-dir", c.path("etcd"),
+		"--listen-client-urls", clientURL, "--advertise-client-urls", clientURL,
+		"--listen-peer-urls", peerURL, "--initial-advertise-peer-urls", peerURL, "--initial-cluster", "default="+peerURL,
+		"--unsafe-no-fsync", "--log-level", "warn")
+}
+
+// startAPIServer also sets c.Server and c.Kubeconfig, and waits until the server is ready.
+func (c *Cluster) startAPIServer(ctx context.Context, cfg Config, etcdURL string, port int) error {
+	err := c.run("kube-apiserver", "--etcd-servers="+etcdURL,
+		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", fmt.Sprintf("--secure-port=%d", port),
 		"--cert-dir="+c.path("certs"), "--service-cluster-ip-range=10.0.0.0/24",
 		"--endpoint-reconciler-type=none", "--authorization-mode=RBAC",
 		"--service-account-issuer=https://controlplane.test", "--service-account-key-file="+c.path("key.pub"),
@@ -77,32 +109,37 @@ func Start(ctx context.Context, cfg Config, find func(name string) (string, erro
 		"--token-auth-file="+c.path("tokens"), "--runtime-config="+cfg.APIs,
 		// No controller creates service accounts, and no kubelet reports nodes as ready.
 		"--disable-admission-plugins=ServiceAccount,TaintNodesByCondition",
-		"--feature-gates="+cfg.Gates); err != nil {
-		return c, err
+		"--feature-gates="+cfg.Gates)
+	if err != nil {
+		return err
 	}
-	server := fmt.Sprintf("https://127.0.0.1:%d", ports[2])
-	c.Server, c.Kubeconfig = server, c.kubeconfig("admin", server)
-	if err := c.awaitReady(ctx); err != nil {
-		return c, err
+
+	c.Server = fmt.Sprintf("https://127.0.0.1:%d", port)
+	c.Kubeconfig = c.writeKubeconfig("admin")
+	return c.awaitReady(ctx)
+}
+
+func (c *Cluster) startControllerManager(cfg Config) error {
+	kubeconfig := c.writeKubeconfig("kube-controller-manager")
+	controllers := strings.TrimSuffix("job-controller,garbage-collector-controller,"+cfg.Controllers, ",")
+	return c.run("kube-controller-manager", "--kubeconfig="+kubeconfig, "--leader-elect=false", "--secure-port=0",
+		"--kube-api-qps=1000", "--kube-api-burst=2000", "--controllers="+controllers, "--feature-gates="+cfg.Gates)
+}
+
+func (c *Cluster) startScheduler(cfg Config) error {
+	kubeconfig := c.writeKubeconfig("kube-scheduler")
+	return c.run("kube-scheduler", "--kubeconfig="+kubeconfig, "--leader-elect=false", "--secure-port=0",
+		"--kube-api-qps=1000", "--kube-api-burst=2000", "--feature-gates="+cfg.SchedulerGates)
+}
+
+func (c *Cluster) startExtraScheduler(cfg Config) error {
+	kubeconfig := c.writeKubeconfig("kube-scheduler")
+	text := fmt.Sprintf("%s\nclientConnection: {kubeconfig: %q, qps: 1000, burst: 2000}\n", cfg.ExtraSchedulerConfig, kubeconfig)
+	configFile := c.path("second.yaml")
+	if err := os.WriteFile(configFile, []byte(text), 0o600); err != nil {
+		return err
 	}
-	if err := c.run("kube-controller-manager",
-		"--kubeconfig="+c.kubeconfig("kube-controller-manager", server), "--leader-elect=false", "--secure-port=0",
-		"--kube-api-qps=1000", "--kube-api-burst=2000",
-		"--controllers="+strings.TrimSuffix("job-controller,garbage-collector-controller,"+cfg.Controllers, ","),
-		"--feature-gates="+cfg.Gates); err != nil {
-		return c, err
-	}
-	if err := c.run("kube-scheduler",
-		"--kubeconfig="+c.kubeconfig("kube-scheduler", server), "--leader-elect=false", "--secure-port=0",
-		"--kube-api-qps=1000", "--kube-api-burst=2000", "--feature-gates="+cfg.SchedulerGates); err != nil || cfg.ExtraScheduler == "" {
-		return c, err
-	}
-	text := fmt.Sprintf("%s\nclientConnection: {kubeconfig: %q, qps: 1000, burst: 2000}\n",
-		cfg.ExtraSchedulerConfig, c.kubeconfig("kube-scheduler", server))
-	if err := os.WriteFile(c.path("second.yaml"), []byte(text), 0o600); err != nil {
-		return c, err
-	}
-	return c, c.Start(cfg.ExtraScheduler, "--config="+c.path("second.yaml"), "--secure-port=0", "--feature-gates="+cfg.SchedulerGates)
+	return c.Start(cfg.ExtraScheduler, "--config="+configFile, "--secure-port=0", "--feature-gates="+cfg.SchedulerGates)
 }
 
 func (c *Cluster) path(name string) string { return filepath.Join(c.dir, name) }
@@ -123,11 +160,16 @@ func (c *Cluster) Start(path string, args ...string) error {
 		return err
 	}
 	defer log.Close()
+
 	cmd := exec.Command(path, args...)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, sysProcAttr()
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.SysProcAttr = sysProcAttr()
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.Kubeconfig)
+
+	// Pdeathsig fires when the parent thread exits, so keep that thread alive until Stop.
 	started := make(chan error)
-	go func() { // Pdeathsig fires when the parent thread exits, so keep that thread alive until Stop.
+	go func() {
 		runtime.LockOSThread()
 		started <- cmd.Start()
 		<-c.stopped
@@ -141,27 +183,38 @@ func (c *Cluster) Start(path string, args ...string) error {
 
 // awaitReady waits until the API server is ready.
 func (c *Cluster) awaitReady(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	const (
+		timeout      = 2 * time.Minute
+		pollInterval = 100 * time.Millisecond
+		maxLogBytes  = 4000
+	)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.Server+"/readyz", nil)
 	if err != nil {
 		return err
 	}
 	request.Header.Set("Authorization", "Bearer admin")
-	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	for {
-		if response, err := transport.RoundTrip(request); err == nil {
-			if response.Body.Close(); response.StatusCode == http.StatusOK {
-				return nil
-			}
-		}
-		select {
-		case <-ctx.Done():
+
+	for !succeeds(request) {
+		if !sleep.For(ctx, pollInterval) {
 			log := c.Log("kube-apiserver")
-			return fmt.Errorf("kube-apiserver did not become ready: %w\n%s", ctx.Err(), log[max(0, len(log)-4000):])
-		case <-time.After(100 * time.Millisecond):
+			tail := log[max(0, len(log)-maxLogBytes):]
+			return fmt.Errorf("kube-apiserver did not become ready: %w\n%s", ctx.Err(), tail)
 		}
 	}
+	return nil
+}
+
+// succeeds sends request to a server with a self-signed certificate and reports whether it answers OK.
+func succeeds(request *http.Request) bool {
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return false
+	}
+	response.Body.Close()
+	return response.StatusCode == http.StatusOK
 }
 
 // Log returns the output of the named process, or an error message if it cannot be read.
@@ -176,13 +229,14 @@ func (c *Cluster) Log(name string) string {
 // Stop kills all processes and removes their files.
 func (c *Cluster) Stop() error {
 	var errs []error
-	for i := range c.processes { // in reverse start order
-		p := c.processes[len(c.processes)-1-i]
+	for _, p := range slices.Backward(c.processes) {
 		errs = append(errs, p.Process.Kill())
 		_ = p.Wait() // always reports the kill
 	}
 	close(c.stopped)
-	return errors.Join(append(errs, os.RemoveAll(c.dir))...)
+
+	errs = append(errs, os.RemoveAll(c.dir))
+	return errors.Join(errs...)
 }
 
 // writeSecrets writes the service account key pair and the static token file.
@@ -195,24 +249,27 @@ func (c *Cluster) writeSecrets() error {
 	if err != nil {
 		return err
 	}
-	private := x509.MarshalPKCS1PrivateKey(key)
+	privatePEM := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
+	publicPEM := pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public})
+
+	// The columns are the token, the user name, the user ID and an optional group.
 	const tokens = "admin,admin,1,system:masters\n" +
 		"kube-scheduler,system:kube-scheduler,2\n" +
 		"kube-controller-manager,kcm,3,system:masters\n"
 	return errors.Join(
-		os.WriteFile(c.path("key"), pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: private}), 0o600),
-		os.WriteFile(c.path("key.pub"), pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: public}), 0o600),
+		os.WriteFile(c.path("key"), privatePEM, 0o600),
+		os.WriteFile(c.path("key.pub"), publicPEM, 0o600),
 		os.WriteFile(c.path("tokens"), []byte(tokens), 0o600))
 }
 
-// kubeconfig writes a kubeconfig file and returns its path. The user name doubles as the token.
-func (c *Cluster) kubeconfig(user, server string) string {
-	file := c.path(user + ".yaml")
+// writeKubeconfig writes a kubeconfig file for one of the tokens of writeSecrets and returns its path.
+func (c *Cluster) writeKubeconfig(token string) string {
+	file := c.path(token + ".yaml")
 	text := fmt.Sprintf(`{apiVersion: v1, kind: Config, current-context: c,
  clusters: [{name: c, cluster: {server: %q, insecure-skip-tls-verify: true}}],
  users: [{name: c, user: {token: %s}}],
  contexts: [{name: c, context: {cluster: c, user: c}}]}
-`, server, user)
+`, c.Server, token)
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		return err.Error() // surfaces when a process fails to open this path
 	}
@@ -226,7 +283,7 @@ func freePorts(n int) (ports []int, err error) {
 		if err != nil {
 			return nil, err
 		}
-		defer l.Close()
+		defer l.Close() // not before the function returns, so that the ports differ
 		ports = append(ports, l.Addr().(*net.TCPAddr).Port)
 	}
 	return ports, nil

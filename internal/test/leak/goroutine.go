@@ -37,8 +37,10 @@ func permanent(frames string) bool {
 
 // stacks returns the stacks of all goroutines.
 func stacks() string {
-	for buf := make([]byte, 64<<10); ; buf = make([]byte, 2*len(buf)) {
-		if n := runtime.Stack(buf, true); n < len(buf) {
+	for size := 64 << 10; ; size *= 2 {
+		buf := make([]byte, size)
+		n := runtime.Stack(buf, true)
+		if n < size { // otherwise the text may be truncated
 			return string(buf[:n])
 		}
 	}

@@ -31,18 +31,24 @@ func check(t testing.TB, grace time.Duration) {
 		if t.Failed() {
 			return
 		}
-		var leaked []string
-		for pause, end := time.Millisecond, time.Now().Add(grace); ; pause *= 2 {
-			if leaked = takeSnapshot().addedSince(before); len(leaked) == 0 {
-				return
-			}
-			if time.Now().After(end) {
-				break
-			}
-			time.Sleep(min(pause, time.Until(end)+time.Millisecond))
+		if leaked := awaitRelease(before, grace); len(leaked) > 0 {
+			t.Errorf("leaked resources:\n%s", strings.Join(leaked, "\n"))
 		}
-		t.Errorf("leaked resources:\n%s", strings.Join(leaked, "\n"))
 	})
+}
+
+// awaitRelease waits up to grace until all resources that are not in before are gone, and describes
+// those that remain.
+func awaitRelease(before snapshot, grace time.Duration) (leaked []string) {
+	deadline := time.Now().Add(grace)
+	for pause := time.Millisecond; ; pause *= 2 {
+		leaked = takeSnapshot().addedSince(before)
+		if len(leaked) == 0 || time.Now().After(deadline) {
+			return leaked
+		}
+		untilPastDeadline := time.Until(deadline) + time.Millisecond
+		time.Sleep(min(pause, untilPastDeadline))
+	}
 }
 
 // snapshot maps resource IDs to descriptions.

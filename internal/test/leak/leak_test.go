@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -31,8 +32,8 @@ func observe(t *testing.T, grace time.Duration, body func()) string {
 	r := &recorder{TB: t}
 	check(r, grace)
 	body()
-	for i := len(r.cleanups) - 1; i >= 0; i-- {
-		r.cleanups[i]()
+	for _, cleanup := range slices.Backward(r.cleanups) {
+		cleanup()
 	}
 	return strings.Join(r.errors, "\n")
 }
@@ -65,6 +66,7 @@ func TestDescriptor(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(got, "pipe:"), "want two leaked descriptors, got %q", got)
 	r.Close()
 	w.Close()
+
 	again := observe(t, gracePeriod, func() {
 		r, w, _ := os.Pipe()
 		r.Close()
@@ -77,6 +79,7 @@ func TestChild(t *testing.T) {
 	if _, err := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", os.Getpid())); err != nil {
 		t.Skip("this system does not list child processes: ", err)
 	}
+
 	cmd := exec.Command("sleep", "60")
 	got := observe(t, 20*time.Millisecond, func() {
 		if err := cmd.Start(); err != nil {
@@ -93,6 +96,7 @@ func TestFailedTestIsNotChecked(t *testing.T) {
 	defer close(stop)
 	r := &recorder{TB: t}
 	check(r, 20*time.Millisecond)
+
 	go leakyLoop(stop)
 	r.Errorf("failed")
 	r.cleanups[0]()

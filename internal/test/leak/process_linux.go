@@ -24,11 +24,16 @@ func addDescriptors(s snapshot) {
 		return
 	}
 	defer dir.Close()
+
 	names, _ := dir.Readdirnames(-1)
 	for _, fd := range names {
 		target, err := os.Readlink("/proc/self/fd/" + fd)
-		if err != nil || strings.HasSuffix(target, "/fd") && strings.HasPrefix(target, "/proc/") {
-			continue // already closed, or dir itself
+		if err != nil { // already closed
+			continue
+		}
+		isDirItself := strings.HasPrefix(target, "/proc/") && strings.HasSuffix(target, "/fd")
+		if isDirItself {
+			continue
 		}
 		s["descriptor "+fd+" of "+target] = "is open"
 	}

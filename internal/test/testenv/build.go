@@ -9,9 +9,11 @@ import (
 // Build compiles the main package in srcDir into dir and returns the path of the executable, which
 // is named after srcDir.
 func Build(dir, srcDir string) (program string, err error) {
-	if srcDir, err = filepath.Abs(srcDir); err != nil {
+	srcDir, err = filepath.Abs(srcDir)
+	if err != nil {
 		return "", err
 	}
+
 	program = filepath.Join(dir, filepath.Base(srcDir))
 	build := exec.Command("go", "build", "-o", program, ".")
 	build.Dir = srcDir

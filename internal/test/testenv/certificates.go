@@ -18,29 +18,45 @@ type TLSFiles = struct{ Cert, Key, CA string }
 // NewAuthority creates a certificate authority. The result issues a certificate that expires after
 // lifetime, which may be negative.
 func NewAuthority(t testing.TB) (issue func(lifetime time.Duration) TLSFiles) {
-	save := func(kind string, der []byte, err error) string {
-		name := filepath.Join(t.TempDir(), "file.pem")
-		if err == nil {
-			err = os.WriteFile(name, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600)
-		}
+	ca := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: rand.Text()},
+		NotAfter:              time.Now().Add(time.Hour),
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+	}
+	caPublic, caKey, _ := ed25519.GenerateKey(nil) // never fails
+
+	// sign returns the path of a certificate for key that the authority has signed.
+	sign := func(template *x509.Certificate, key ed25519.PublicKey) string {
+		der, err := x509.CreateCertificate(rand.Reader, template, ca, key, caKey)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return name
-	}
-	ca := &x509.Certificate{
-		Subject: pkix.Name{CommonName: rand.Text()}, NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true,
-	}
-	caPublic, caKey, _ := ed25519.GenerateKey(nil) // never fails
-	sign := func(c *x509.Certificate, key ed25519.PublicKey) string {
-		der, err := x509.CreateCertificate(rand.Reader, c, ca, key, caKey)
-		return save("CERTIFICATE", der, err)
+		return writePEM(t, "CERTIFICATE", der)
 	}
 	caFile := sign(ca, caPublic)
+
 	return func(lifetime time.Duration) TLSFiles {
 		public, key, _ := ed25519.GenerateKey(nil)
-		der, err := x509.MarshalPKCS8PrivateKey(key)
+		keyDER, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			t.Fatal(err)
+		}
 		leaf := &x509.Certificate{Subject: pkix.Name{CommonName: "rank"}, NotAfter: time.Now().Add(lifetime)}
-		return TLSFiles{Cert: sign(leaf, public), Key: save("PRIVATE KEY", der, err), CA: caFile}
+		return TLSFiles{
+			Cert: sign(leaf, public),
+			Key:  writePEM(t, "PRIVATE KEY", keyDER),
+			CA:   caFile,
+		}
 	}
+}
+
+// writePEM writes one PEM block to a temporary file and returns its path.
+func writePEM(t testing.TB, blockType string, der []byte) string {
+	name := filepath.Join(t.TempDir(), "file.pem")
+	text := pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
+	if err := os.WriteFile(name, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return name
 }

@@ -10,11 +10,12 @@ import (
 func Need(t testing.TB, capability string, probe func() error) {
 	t.Helper()
 	err := probe()
-	switch {
-	case err == nil:
-	case Required(capability):
+	if err == nil {
+		return
+	}
+	if Required(capability) {
 		t.Fatalf("%s is required by RINGO_TEST_REQUIRE: %v", capability, err)
-	default:
+	} else {
 		t.Skipf("needs %s: %v", capability, err)
 	}
 }

@@ -13,12 +13,14 @@ const seedEnv = "RINGO_TEST_SEED"
 func Rand(t testing.TB) *rand.Rand {
 	t.Helper()
 	seed := rand.Uint64()
-	if s := os.Getenv(seedEnv); s != "" {
-		var err error
-		if seed, err = strconv.ParseUint(s, 10, 64); err != nil {
+	if text := os.Getenv(seedEnv); text != "" {
+		fixed, err := strconv.ParseUint(text, 10, 64)
+		if err != nil {
 			t.Fatalf("%s: %v", seedEnv, err)
 		}
+		seed = fixed
 	}
+
 	t.Logf("to reproduce, set %s=%d", seedEnv, seed)
 	return rand.New(rand.NewPCG(seed, 0))
 }
