@@ -7,6 +7,8 @@ import (
 	"runtime"
 
 	"github.com/klauspost/cpuid/v2"
+
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 )
 
 // Device describes the process and hardware of one rank. The JSON keys follow nccl-tests.
@@ -26,7 +28,7 @@ func HostDevice() Device {
 	if name == "" {
 		name = runtime.GOARCH
 	}
-	return Device{PID: os.Getpid(), Number: -1, Info: fmt.Sprintf("%s, %s", name, plural(runtime.NumCPU(), "CPU"))}
+	return Device{PID: os.Getpid(), Number: -1, Info: fmt.Sprintf("%s, %s", name, plural.Count(runtime.NumCPU(), "CPU"))}
 }
 
 // Devices gathers every rank's Device on rank 0, indexed by rank. All ranks must call it; it

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/docker/go-units"
+
+	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
 
 // firstAfterZero is the size that follows 0 when sizes grow by a factor.
@@ -108,14 +110,4 @@ func wellFormed(text string) bool {
 
 // FormatSize formats n with the largest binary suffix that divides it exactly. It is the inverse of
 // [ParseSize].
-func FormatSize(n int) string {
-	for _, u := range []struct {
-		suffix string
-		bytes  int
-	}{{"G", 1 << 30}, {"M", 1 << 20}, {"K", 1 << 10}} {
-		if n >= u.bytes && n%u.bytes == 0 {
-			return strconv.Itoa(n/u.bytes) + u.suffix
-		}
-	}
-	return strconv.Itoa(n)
-}
+func FormatSize(n int) string { return bytesize.Short(n) }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 )
 
 // Table prints results incrementally in the nccl-tests format.
@@ -47,7 +48,7 @@ func (t *Table) Header(s Setup) {
 		t.printComment("network: %s", s.Interface)
 	}
 	t.printComment("algorithm: %s, sub-chunk %s, depth %d, %s per peer",
-		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural(s.Conns, "connection"))
+		s.Algorithm, FormatSize(s.SubChunk), s.Depth, plural.Count(s.Conns, "connection"))
 	t.printComment("mode: %s (%s); time: mean per iteration, slowest rank", s.Mode, s.Mode.describe())
 	t.printComment("iters: %d%s, warmup iters: %d, validation: %s, seed: %d",
 		s.Iterations, scalingNote(s), s.WarmUp, ifElse(s.Check, "on", "off"), s.Seed)
@@ -164,13 +165,6 @@ func RanksPerHost(devices []Device) string {
 		order[i] = fmt.Sprintf("%d on %s", count[h], h)
 	}
 	return strings.Join(order, ", ")
-}
-
-func plural(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 func ifElse(on bool, yes, no string) string {

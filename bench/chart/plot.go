@@ -7,7 +7,6 @@ import (
 	"io"
 	"math"
 	"path/filepath"
-	"strconv"
 	"strings"
 
 	"gonum.org/v1/plot"
@@ -18,12 +17,14 @@ import (
 
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
+	"github.com/ringo-ccl/ringo/internal/report/ticks"
 )
 
 const (
 	plotWidth  = 9 * vg.Inch
 	plotHeight = 5.5 * vg.Inch
 	plotMargin = vg.Length(14) // points
+	maxYTicks  = 6
 )
 
 // PlotFormat returns the image format for the extension of path: "svg" or "png".
@@ -71,7 +72,9 @@ func newPlot(r *bench.Report, lines []line) *plot.Plot {
 	p.Title.Text = title + "\n" + subtitle
 	p.X.Label.Text = "message size (bytes; K, M, G are binary)"
 	p.Y.Label.Text = "bus bandwidth (GB/s, 10^9 bytes per second)"
-	p.X.Scale, p.X.Tick.Marker, p.Y.Tick.Marker = plot.LogScale{}, SizeTicks{}, roundTicks{}
+	p.X.Scale = plot.LogScale{}
+	p.X.Tick.Marker = SizeTicks{}
+	p.Y.Tick.Marker = plot.TickerFunc(func(lo, hi float64) []plot.Tick { return ticks.Round[plot.Tick](lo, hi, maxYTicks) })
 	p.X.Min, p.X.Max, p.Y.Max = extent(lines)
 	p.Y.Min = 0
 	p.Legend.Top, p.Legend.Left = true, true
@@ -248,28 +251,6 @@ func (SizeTicks) Ticks(lo, hi float64) []plot.Tick {
 			t.Label = bench.FormatSize(1 << max(e, 0))
 		}
 		ticks = append(ticks, t)
-	}
-	return ticks
-}
-
-// roundTicks marks about six multiples of 1, 2 or 5 times a power of ten.
-type roundTicks struct{}
-
-// Ticks implements plot.Ticker.
-func (roundTicks) Ticks(lo, hi float64) []plot.Tick {
-	rough := (hi - lo) / 6
-	power := math.Pow(10, math.Floor(math.Log10(rough)))
-	step := 10 * power
-	for _, factor := range []float64{1, 2, 5} {
-		if factor*power >= rough {
-			step = factor * power
-			break
-		}
-	}
-	var ticks []plot.Tick
-	for i := math.Ceil(lo / step); i*step <= hi; i++ {
-		label := strconv.FormatFloat(i*step, 'g', 6, 64)
-		ticks = append(ticks, plot.Tick{Value: i * step, Label: label})
 	}
 	return ticks
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/internal/control/diagnose"
 	launchenv "github.com/ringo-ccl/ringo/internal/control/launcher"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/observe"
 	"github.com/ringo-ccl/ringo/rendezvous"
 )
@@ -108,10 +109,7 @@ func (o *statusOptions) queryJob() error {
 		case err != nil:
 			return err
 		}
-		select {
-		case <-time.After(watchInterval):
-		case <-ctx.Done():
-		}
+		sleep.For(ctx, watchInterval)
 	}
 }
 

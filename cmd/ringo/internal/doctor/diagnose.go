@@ -12,6 +12,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/cmd/internal/counters"
 	"github.com/ringo-ccl/ringo/internal/control/env"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
@@ -320,7 +321,7 @@ func (r *Report) checkMTUs() {
 func (r *Report) checkSharing() {
 	for _, c := range r.classify(func(k *Rank) string { return k.Host + " " + k.CPUSet }) {
 		if len(c.ranks) > c.first.CPUs {
-			r.add(note, fmt.Sprintf("%s share %s", plural(len(c.ranks), "rank"), plural(c.first.CPUs, "CPU")),
+			r.add(note, fmt.Sprintf("%s share %s", plural.Count(len(c.ranks), "rank"), plural.Count(c.first.CPUs, "CPU")),
 				"run fewer ranks per host, or check the launcher's CPU binding", c.ranks...)
 		}
 	}

@@ -5,15 +5,16 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/ringo-ccl/ringo/bench"
+	"github.com/ringo-ccl/ringo/internal/control/ranklist"
+	"github.com/ringo-ccl/ringo/internal/report/plural"
 	"github.com/ringo-ccl/ringo/verbs"
 )
 
-// maxListed limits the values of one property, and the hosts or ranges in one list of ranks.
+// maxListed limits the values of one property, and the hosts in one list of ranks.
 const maxListed = 4
 
 // WriteText writes a summary of the hosts, each rank's data path, the tests and the findings.
@@ -31,7 +32,7 @@ func (r *Report) WriteText(out io.Writer) error {
 		count[f.Problem]++
 		fmt.Fprintf(w, "\n%s on %s: %s\n  fix: %s\n", labels[f.Problem], r.formatRanks(f.Ranks), f.Text, f.Fix)
 	}
-	fmt.Fprintf(w, "\n%s, %s\n", plural(count[problem], "problem"), plural(count[note], "note"))
+	fmt.Fprintf(w, "\n%s, %s\n", plural.Count(count[problem], "problem"), plural.Count(count[note], "note"))
 	return w.Flush()
 }
 
@@ -49,8 +50,8 @@ func (r *Report) writeSummary(w io.Writer) {
 			fmt.Fprintf(w, "\tand %d more\n", more)
 		}
 	}
-	fmt.Fprintf(w, "job\t%d of %s on %s; launcher: %s\n", len(r.Ranks), plural(r.WorldSize, "rank"),
-		plural(len(r.classify(func(k *Rank) string { return k.Host })), "host"), cmp.Or(r.Launcher, "unknown"))
+	fmt.Fprintf(w, "job\t%d of %s on %s; launcher: %s\n", len(r.Ranks), plural.Count(r.WorldSize, "rank"),
+		plural.Count(len(r.classify(func(k *Rank) string { return k.Host })), "host"), cmp.Or(r.Launcher, "unknown"))
 	row("versions", func(k *Rank) string { return fmt.Sprintf("Ringo %s, %s %s", k.Ringo, k.Go, k.Kernel) })
 	row("CPU", func(k *Rank) string { return k.CPU + ", " + k.SIMD + " kernels" })
 	row("limits", func(k *Rank) string {
@@ -98,26 +99,19 @@ func (r *Report) formatRanks(ranks []int) string {
 	if len(ranks) == r.WorldSize && len(ranks) > 1 {
 		return "all ranks"
 	}
-	var ranges, hosts []string
-	first := 0
-	for i, rank := range ranks {
-		if i > 0 && rank == ranks[i-1]+1 {
-			ranges[len(ranges)-1] = fmt.Sprintf("%d-%d", first, rank)
-		} else {
-			first, ranges = rank, append(ranges, strconv.Itoa(rank))
-		}
+
+	var hosts []string
+	for _, rank := range ranks {
 		if k := r.find(rank); k != nil && !slices.Contains(hosts, k.Host) {
 			hosts = append(hosts, k.Host)
 		}
 	}
-	text := abbreviate(ranges)
+
+	text := ranklist.Phrase(ranks)
 	if hosts != nil {
 		text += " (" + abbreviate(hosts) + ")"
 	}
-	if len(ranks) == 1 {
-		return "rank " + text
-	}
-	return "ranks " + text
+	return text
 }
 
 func (k *Rank) formatRails() string {
@@ -128,7 +122,7 @@ func (k *Rank) formatRails() string {
 	for _, p := range rails {
 		total += p.Rate
 	}
-	return fmt.Sprintf("%g Gbit/s over %s", total, plural(len(rails), "port"))
+	return fmt.Sprintf("%g Gbit/s over %s", total, plural.Count(len(rails), "port"))
 }
 
 func (k *Rank) formatDriver() string {
@@ -177,11 +171,4 @@ func abbreviate(list []string) string {
 		return strings.Join(list[:maxListed], ", ") + ", ..."
 	}
 	return strings.Join(list, ", ")
-}
-
-func plural(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
 }

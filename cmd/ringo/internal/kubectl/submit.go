@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/ringo-ccl/ringo/cmd/ringo/internal/render"
+	"github.com/ringo-ccl/ringo/internal/sys/sleep"
 	"github.com/ringo-ccl/ringo/placement"
 )
 
@@ -105,10 +106,8 @@ func (c *Client) waitScheduled(ctx context.Context, s render.Submission, workloa
 			c.logf("pending: %d of %d pods exist and %d are scheduled; see kubectl describe %s",
 				p.pods, want, len(p.nodes), s.Manifest.Kind)
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep.For(ctx, pollInterval) {
 			return nil, context.Cause(ctx)
-		case <-time.After(pollInterval):
 		}
 	}
 }
