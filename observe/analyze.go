@@ -16,30 +16,12 @@ func Align(records []*Record) {
 	if len(records) == 0 {
 		return
 	}
-	type collective struct {
-		group string
-		seq   uint64
-	}
-	host, reference := records[0].Group.Host, map[collective]Operation{}
-	for _, r := range records {
-		for _, o := range r.Operations {
-			if r.Group.Host == host && o.Start != 0 && o.Synchronizes() {
-				reference[collective{r.Group.ID, o.Seq}] = o
-			}
-		}
-	}
-	bounds := map[string][]bound{}
-	for _, r := range records {
-		for _, o := range r.Operations {
-			if ref, ok := reference[collective{r.Group.ID, o.Seq}]; ok && r.Group.Host != host && o.Start != 0 && !o.IsP2P() {
-				bounds[r.Group.Host] = append(bounds[r.Group.Host], bound{ref.Start - o.End, 1}, bound{ref.End - o.Start, -1})
-			}
-		}
-	}
+
 	offsets := map[string]Time{}
-	for host, b := range bounds {
-		offsets[host] = bestOffset(b)
+	for host, bounds := range offsetBounds(records, records[0].Group.Host) {
+		offsets[host] = bestOffset(bounds)
 	}
+
 	for _, r := range records {
 		r.shift(offsets[r.Group.Host])
 	}
@@ -51,21 +33,72 @@ type bound struct {
 	step int
 }
 
+// offsetBounds returns, for each other host, the ranges of offsets from its clock to that of
+// referenceHost that the collectives allow.
+func offsetBounds(records []*Record, referenceHost string) map[string][]bound {
+	type collective struct {
+		group string
+		seq   uint64
+	}
+
+	reference := map[collective]Operation{}
+	for _, r := range records {
+		if r.Group.Host != referenceHost {
+			continue
+		}
+		for _, o := range r.Operations {
+			if o.Start != 0 && o.Synchronizes() {
+				reference[collective{r.Group.ID, o.Seq}] = o
+			}
+		}
+	}
+
+	bounds := map[string][]bound{}
+	for _, r := range records {
+		host := r.Group.Host
+		if host == referenceHost {
+			continue
+		}
+		for _, o := range r.Operations {
+			ref, ok := reference[collective{r.Group.ID, o.Seq}]
+			if !ok || o.Start == 0 || o.IsP2P() {
+				continue
+			}
+
+			// After the shift, o must end after ref starts, and start before ref ends.
+			lower := bound{at: ref.Start - o.End, step: 1}
+			upper := bound{at: ref.End - o.Start, step: -1}
+			bounds[host] = append(bounds[host], lower, upper)
+		}
+	}
+	return bounds
+}
+
+// bestOffset returns an offset that lies in the most ranges, preferring 0.
 func bestOffset(bounds []bound) (offset Time) {
+	// Lower ends come first among equals, so that ranges that only touch count as overlapping.
 	slices.SortFunc(bounds, func(a, b bound) int { return cmp.Or(cmp.Compare(a.at, b.at), b.step-a.step) })
-	depth, deepest := 0, 0
+
+	// Between two consecutive bounds, the number of ranges that overlap is constant.
+	overlapping, most := 0, 0
 	for i, b := range bounds[:len(bounds)-1] {
-		depth += b.step
-		switch end := bounds[i+1].at; {
-		case depth >= deepest && b.at <= 0 && end >= 0:
-			deepest, offset = depth, 0
-		case depth > deepest:
-			deepest, offset = depth, b.at+(end-b.at)/2
+		overlapping += b.step
+		start, end := b.at, bounds[i+1].at
+		includesZero := start <= 0 && end >= 0
+
+		switch {
+		case overlapping >= most && includesZero:
+			most = overlapping
+			offset = 0
+		case overlapping > most:
+			most = overlapping
+			offset = start + (end-start)/2
 		}
 	}
 	return offset
 }
 
+// shift adds offset to all times of r, except for zeros, which mean that a time is unknown.
 func (r *Record) shift(offset Time) {
 	add := func(times ...*Time) {
 		for _, t := range times {
@@ -74,6 +107,7 @@ func (r *Record) shift(offset Time) {
 			}
 		}
 	}
+
 	add(&r.Time)
 	for _, list := range [][]Operation{r.Operations, r.Running} {
 		for i := range list {
@@ -96,6 +130,7 @@ func Messages(group []*Record) (messages []Message) {
 		seq                    uint64
 		from, to, index, bytes int
 	}
+
 	sends := map[key]*Span{}
 	for _, r := range group {
 		for i := range r.Spans {
@@ -104,12 +139,15 @@ func Messages(group []*Record) (messages []Message) {
 			}
 		}
 	}
+
 	for _, r := range group {
 		for i := range r.Spans {
-			if s := &r.Spans[i]; s.Stage == Receiving {
-				if send := sends[key{s.Seq, s.Peer, r.Group.Rank, s.Index, s.Bytes}]; send != nil {
-					messages = append(messages, Message{send, s})
-				}
+			s := &r.Spans[i]
+			if s.Stage != Receiving {
+				continue
+			}
+			if send := sends[key{s.Seq, s.Peer, r.Group.Rank, s.Index, s.Bytes}]; send != nil {
+				messages = append(messages, Message{Send: send, Recv: s})
 			}
 		}
 	}
@@ -119,8 +157,10 @@ func Messages(group []*Record) (messages []Message) {
 // Lanes packs spans into the fewest rows in which spans have the same stage and do not overlap. The
 // rows are ordered by stage.
 func (spans Spans) Lanes() []Spans {
+	byStart := slices.SortedFunc(slices.Values(spans), func(a, b Span) int { return cmp.Compare(a.Start, b.Start) })
+
 	var lanes [StageCount][]Spans
-	for _, s := range slices.SortedFunc(slices.Values(spans), func(a, b Span) int { return cmp.Compare(a.Start, b.Start) }) {
+	for _, s := range byStart {
 		lanes[s.Stage] = addToLane(lanes[s.Stage], s, func(last Span) bool { return last.End <= s.Start })
 	}
 	return slices.Concat(lanes[:]...)

@@ -127,9 +127,14 @@ const (
 	StageCount    int   = iota
 )
 
+var stageNames = [StageCount]string{"register", "copy", "send", "receive", "reduce", "deregister", "fetch", "wait"}
+
 // String returns the name of the stage, such as "register".
 func (s Stage) String() string {
-	return [...]string{"register", "copy", "send", "receive", "reduce", "deregister", "fetch", "wait", "unknown"}[min(int(s), StageCount)]
+	if int(s) >= StageCount {
+		return "unknown"
+	}
+	return stageNames[s]
 }
 
 // A Span is the time that one sub-chunk of a collective spent in one stage.

@@ -14,17 +14,22 @@ import (
 	"github.com/ringo-ccl/ringo/observe"
 )
 
-// pair returns the records of two hosts, the second with a clock that is ahead by skew.
+// pair returns the records of two hosts, the second with a clock that is ahead by skew. The first
+// barrier bounds the offset to within 10 ns. The broadcasts do not overlap, and the last barrier is
+// untimed, so Align must ignore both.
 func pair(skew observe.Time) []*observe.Record {
 	var records []*observe.Record
 	for rank, stage := range []observe.Stage{observe.Sending, observe.Receiving} {
 		t := 1e15 + observe.Time(rank)*skew
+		lag := 1000 * observe.Time(rank)
+
 		records = append(records, &observe.Record{
-			Group: observe.Group{ID: "a", Rank: rank, Size: 2, Host: string(rune('a' + rank))}, Time: t + 9000,
+			Group: observe.Group{ID: "a", Rank: rank, Size: 2, Host: string(rune('a' + rank))},
+			Time:  t + 9000,
 			Operations: []observe.Operation{
 				{Name: "barrier", Seq: 1, Start: t, End: t + 10},
-				{Name: "allreduce", Seq: 2, Start: t + 1000*observe.Time(1+rank), End: t + 5000},
-				{Name: "broadcast", Seq: 3, Start: t + 6000 + 1000*observe.Time(rank), End: t + 6001 + 1000*observe.Time(rank)},
+				{Name: "allreduce", Seq: 2, Start: t + 1000 + lag, End: t + 5000},
+				{Name: "broadcast", Seq: 3, Start: t + 6000 + lag, End: t + 6001 + lag},
 				{Name: "barrier", Seq: 4},
 			},
 			Spans: observe.Spans{{Seq: 2, Stage: stage, Peer: 1 - rank, Bytes: 8, Start: t + 3000, End: t + 4000}},
@@ -34,10 +39,11 @@ func pair(skew observe.Time) []*observe.Record {
 }
 
 func TestAlign(t *testing.T) {
-	for skew, left := range map[observe.Time]observe.Time{0: 0, 7: 7, 300: 0, 1e12: 0, -1e12: 0} {
+	// A skew that the first barrier cannot detect remains.
+	for skew, remaining := range map[observe.Time]observe.Time{0: 0, 7: 7, 300: 0, 1e12: 0, -1e12: 0} {
 		records := pair(skew)
 		observe.Align(records)
-		assert.Equal(t, pair(left), records, "skew %d", skew)
+		assert.Equal(t, pair(remaining), records, "skew %d", skew)
 	}
 }
 
@@ -45,9 +51,10 @@ func TestPerfettoUsesOneClock(t *testing.T) {
 	var skewed, synchronized bytes.Buffer
 	require.NoError(t, observe.WritePerfetto(&skewed, pair(1e12)))
 	require.NoError(t, observe.WritePerfetto(&synchronized, pair(0)))
+
 	assert.True(t, json.Valid(skewed.Bytes()))
 	assert.Equal(t, synchronized.String(), skewed.String())
-	assert.Equal(t, 8, strings.Count(skewed.String(), `"ph":"X"`))
+	assert.Equal(t, 8, strings.Count(skewed.String(), `"ph":"X"`), "three timed operations and one span per rank")
 }
 
 func TestReadAndWrite(t *testing.T) {
@@ -75,6 +82,7 @@ func TestReadLimitsTotalSize(t *testing.T) {
 		fmt.Fprintf(&oneGroup, `{"group":{"id":"a","rank":%d,"size":100000}}`, i)
 		fmt.Fprintf(&manyGroups, `{"group":{"id":"%d","size":100000}}`, i)
 	}
+
 	_, err := observe.Read(&oneGroup)
 	require.NoError(t, err)
 	_, err = observe.Read(&manyGroups)
@@ -87,10 +95,12 @@ func TestTraceIsBounded(t *testing.T) {
 		g := &observe.Group{Rank: rank}
 		for seq := range uint64(100) {
 			trace.Observe(t.Context(), observe.Event{Kind: observe.SpanEnded, Group: g})
-			trace.Observe(t.Context(), observe.Event{Kind: observe.OperationEnded, Group: g, Operation: observe.Operation{Seq: seq + 1}})
+			ended := observe.Operation{Seq: seq + 1}
+			trace.Observe(t.Context(), observe.Event{Kind: observe.OperationEnded, Group: g, Operation: ended})
 		}
 		trace.Observe(t.Context(), observe.Event{Kind: observe.GroupClosed, Group: g})
 	}
+
 	records := trace.Records()
 	require.Len(t, records, 64)
 	assert.Len(t, records[0].Spans, 10)
@@ -102,6 +112,7 @@ func FuzzRead(f *testing.F) {
 	var b bytes.Buffer
 	require.NoError(f, observe.Write(&b, pair(5)...))
 	f.Add(b.Bytes())
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if records, err := observe.Read(bytes.NewReader(data)); err == nil {
 			require.NoError(t, observe.WritePerfetto(io.Discard, records))

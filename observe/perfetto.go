@@ -15,6 +15,7 @@ import (
 // operations and for each stage.
 func WritePerfetto(w io.Writer, records []*Record) error {
 	Align(records)
+
 	p := perfettoWriter{w: bufio.NewWriter(w), origin: earliest(records)}
 	p.w.WriteString(`{"displayTimeUnit":"ns","traceEvents":[`)
 	for _, r := range records {
@@ -24,11 +25,14 @@ func WritePerfetto(w io.Writer, records []*Record) error {
 	return p.w.Flush() // returns the error of any earlier write
 }
 
+// earliest returns the first time in records, which becomes time 0 of the trace.
 func earliest(records []*Record) Time {
 	t := Time(math.MaxInt64)
 	for _, r := range records {
 		for _, o := range slices.Concat(r.Operations, r.Running) {
-			t = min(t, cmp.Or(o.Start, t))
+			if o.Start != 0 {
+				t = min(t, o.Start)
+			}
 		}
 		for _, s := range r.Spans {
 			t = min(t, s.Start)
@@ -37,12 +41,19 @@ func earliest(records []*Record) Time {
 	return t
 }
 
+// A perfettoWriter streams events, since a trace may be too large to build in memory.
 type perfettoWriter struct {
 	w              *bufio.Writer
 	origin         Time
-	process, track int
-	separator      string
+	process, track int    // IDs of the current ones
+	separator      string // to write before the next event
 }
+
+// Event types ("phases") of the Trace Event Format.
+const (
+	completeEvent = "X"
+	metadataEvent = "M"
+)
 
 type args = map[string]any
 
@@ -50,6 +61,7 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 	g := &r.Group
 	p.process++
 	p.writeName("process_name", fmt.Sprintf("%s rank %d (%s)", g.Name, g.Rank, g.Host))
+
 	for _, lane := range operationLanes(r) {
 		p.track++
 		p.writeName("thread_name", "operations")
@@ -60,9 +72,10 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 			} else {
 				a["algorithm"] = o.Algorithm
 			}
-			p.write("X", o.Name, o.Start, o.End, a)
+			p.write(completeEvent, o.Name, o.Start, o.End, a)
 		}
 	}
+
 	for _, lane := range r.Spans.Lanes() {
 		p.track++
 		p.writeName("thread_name", lane[0].Stage.String())
@@ -71,7 +84,7 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 			if s.Peer >= 0 {
 				a["peer"] = s.Peer
 			}
-			p.write("X", s.Stage.String(), s.Start, s.End, a)
+			p.write(completeEvent, s.Stage.String(), s.Start, s.End, a)
 		}
 	}
 }
@@ -80,24 +93,32 @@ func (p *perfettoWriter) writeRecord(r *Record) {
 func operationLanes(r *Record) (lanes [][]Operation) {
 	all := slices.Concat(r.Operations, r.Running)
 	slices.SortFunc(all, func(a, b Operation) int { return cmp.Compare(a.Start, b.Start) })
+
 	for _, o := range all {
-		o.End = cmp.Or(o.End, r.Time)
-		if o.Start != 0 {
-			lanes = addToLane(lanes, o, func(last Operation) bool { return last.End <= o.Start })
+		if o.Start == 0 {
+			continue
 		}
+		o.End = cmp.Or(o.End, r.Time)
+		lanes = addToLane(lanes, o, func(last Operation) bool { return last.End <= o.Start })
 	}
 	return lanes
 }
 
 func (p *perfettoWriter) writeName(kind, name string) {
-	p.write("M", kind, p.origin, p.origin, args{"name": name})
+	p.write(metadataEvent, kind, p.origin, p.origin, args{"name": name})
 }
 
 func (p *perfettoWriter) write(phase, name string, start, end Time, a args) {
 	b, _ := json.Marshal(args{ // cannot fail: strings and finite numbers only
-		"ph": phase, "name": name, "pid": p.process, "tid": p.track, "args": a,
-		"ts": float64(start-p.origin) / 1e3, "dur": float64(end-start) / 1e3,
+		"ph":   phase,
+		"name": name,
+		"pid":  p.process,
+		"tid":  p.track,
+		"args": a,
+		"ts":   float64(start-p.origin) / 1e3, // in microseconds
+		"dur":  float64(end-start) / 1e3,
 	})
+
 	p.w.WriteString(p.separator)
 	p.w.Write(b)
 	p.separator = ",\n"

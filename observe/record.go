@@ -45,11 +45,15 @@ type Record struct {
 func (r *Record) Blocked() time.Duration {
 	since := r.Time
 	for _, o := range r.Running {
-		since = min(since, cmp.Or(o.Start, r.Time))
-		if !o.IsP2P() {
+		if o.Start != 0 {
+			since = min(since, o.Start)
+		}
+		if !o.IsP2P() { // messages that complete meanwhile do not unblock a collective
 			return r.Time.Sub(since)
 		}
 	}
+
+	// Only sends and receives are pending, and any completion counts as progress.
 	for _, o := range r.Operations {
 		since = max(since, o.End)
 	}
@@ -80,14 +84,19 @@ type Abort struct {
 // and End minus Start.
 type Spans []Span
 
+// spanFields is the number of varints per span.
+const spanFields = 7
+
 // MarshalText implements [encoding.TextMarshaler].
 func (spans Spans) MarshalText() ([]byte, error) {
 	var b []byte
 	var previous Time
 	for _, s := range spans {
-		for _, v := range [...]int64{
-			int64(s.Seq), int64(s.Stage), int64(s.Peer), int64(s.Index), int64(s.Bytes), int64(s.Start - previous), int64(s.End - s.Start),
-		} {
+		fields := [spanFields]int64{
+			int64(s.Seq), int64(s.Stage), int64(s.Peer), int64(s.Index), int64(s.Bytes),
+			int64(s.Start - previous), int64(s.End - s.Start),
+		}
+		for _, v := range fields {
 			b = binary.AppendVarint(b, v)
 		}
 		previous = s.Start
@@ -101,22 +110,33 @@ func (spans *Spans) UnmarshalText(text []byte) error {
 	if err != nil {
 		return fmt.Errorf("spans: %w", err)
 	}
-	const typicalSize = 12
-	*spans = make(Spans, 0, len(b)/typicalSize)
-	for start := Time(0); len(b) > 0; {
-		var v [7]int64
-		for i := range v {
-			var n int
-			if v[i], n = binary.Varint(b); n <= 0 {
+
+	const typicalSpanBytes = 12
+	*spans = make(Spans, 0, len(b)/typicalSpanBytes)
+
+	var previous Time
+	for len(b) > 0 {
+		var fields [spanFields]int64
+		for i := range fields {
+			v, n := binary.Varint(b)
+			if n <= 0 {
 				return fmt.Errorf("span %d is truncated", len(*spans))
 			}
+			fields[i] = v
 			b = b[n:]
 		}
-		start += Time(v[5])
+
+		start := previous + Time(fields[5])
 		*spans = append(*spans, Span{
-			Seq: uint64(v[0]), Stage: Stage(v[1]), Peer: int(v[2]), Index: int(v[3]), Bytes: int(v[4]),
-			Start: start, End: start + Time(v[6]),
+			Seq:   uint64(fields[0]),
+			Stage: Stage(fields[1]),
+			Peer:  int(fields[2]),
+			Index: int(fields[3]),
+			Bytes: int(fields[4]),
+			Start: start,
+			End:   start + Time(fields[6]),
 		})
+		previous = start
 	}
 	return nil
 }
@@ -130,16 +150,19 @@ const (
 func validateTotalSize(records []*Record) error {
 	total := 0
 	for _, group := range ByGroup(records) {
-		if total += group[0].Group.Size; total > maxTotalSize {
+		total += group[0].Group.Size
+		if total > maxTotalSize {
 			return fmt.Errorf("the groups have more than %d ranks in total; split the file", maxTotalSize)
 		}
 	}
 	return nil
 }
 
+// validate checks the values that readers use as indexes or sizes.
 func (r *Record) validate() error {
 	g := &r.Group
 	isRank := func(rank int) bool { return rank >= 0 && rank < g.Size }
+
 	switch {
 	case g.ID == "":
 		return errors.New("no group ID; want a flight-recorder dump or a trace from RINGO_TRACE_DIR")
@@ -148,13 +171,18 @@ func (r *Record) validate() error {
 	case r.Wait != nil && !isRank(r.Wait.Peer), r.Abort != nil && r.Abort.Rank >= g.Size:
 		return fmt.Errorf("a peer is not among the %d ranks", g.Size)
 	}
+
 	for i, o := range slices.Concat(r.Operations, r.Running) {
-		if !isRank(o.Peer) || i < len(r.Operations) && o.End < o.Start {
+		completed := i < len(r.Operations)
+		if !isRank(o.Peer) || (completed && o.End < o.Start) {
 			return fmt.Errorf("invalid operation %+v", o)
 		}
 	}
+
 	for _, s := range r.Spans {
-		if int(s.Stage) >= StageCount || s.Peer != -1 && !isRank(s.Peer) || s.End < s.Start || s.Bytes < 0 {
+		validPeer := s.Peer == -1 || isRank(s.Peer)
+		validExtent := s.End >= s.Start && s.Bytes >= 0
+		if int(s.Stage) >= StageCount || !validPeer || !validExtent {
 			return fmt.Errorf("invalid span %+v", s)
 		}
 	}
@@ -172,12 +200,16 @@ func Write(w io.Writer, records ...*Record) error {
 }
 
 // Read reads and validates the output of [Write].
-func Read(r io.Reader) (records []*Record, err error) {
-	for d := json.NewDecoder(r); ; {
+func Read(r io.Reader) ([]*Record, error) {
+	var records []*Record
+	decoder := json.NewDecoder(r)
+	for {
 		record := new(Record)
-		if err = d.Decode(record); err == io.EOF {
+		err := decoder.Decode(record)
+		if err == io.EOF {
 			break
-		} else if err == nil {
+		}
+		if err == nil {
 			err = record.validate()
 		}
 		if err != nil {
@@ -185,6 +217,7 @@ func Read(r io.Reader) (records []*Record, err error) {
 		}
 		records = append(records, record)
 	}
+
 	if err := validateTotalSize(records); err != nil {
 		return nil, err
 	}
@@ -196,50 +229,75 @@ const Extension = ".ringo.json"
 
 // Load reads a file of records, or all files in a directory whose names end in [Extension]. It returns
 // an error if there are no records.
-func Load(path string) (all []*Record, err error) {
-	files := []string{path}
-	if entries, err := os.ReadDir(path); err == nil {
-		files = nil
-		for _, e := range entries {
-			if strings.HasSuffix(e.Name(), Extension) {
-				files = append(files, filepath.Join(path, e.Name()))
-			}
-		}
-	}
-	for _, name := range files {
-		f, err := os.Open(name)
+func Load(path string) ([]*Record, error) {
+	var all []*Record
+	for _, name := range recordFiles(path) {
+		records, err := readFile(name)
 		if err != nil {
 			return nil, err
 		}
-		records, err := Read(f)
-		f.Close()
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
-		}
 		all = append(all, records...)
 	}
+
 	if len(all) == 0 {
 		return nil, fmt.Errorf("%s has no records; want a *%s file or a directory of them", path, Extension)
 	}
 	return all, nil
 }
 
+// recordFiles returns the record files in path if it is a directory, and otherwise path itself.
+func recordFiles(path string) []string {
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return []string{path}
+	}
+
+	var files []string
+	for _, e := range entries {
+		if strings.HasSuffix(e.Name(), Extension) {
+			files = append(files, filepath.Join(path, e.Name()))
+		}
+	}
+	return files
+}
+
+func readFile(name string) ([]*Record, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+
+	records, err := Read(f)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return records, nil
+}
+
 // ByGroup partitions records by group, ordered by name and generation. Each group is ordered by rank and
 // has the latest record of each rank that has any.
 func ByGroup(records []*Record) [][]*Record {
+	// The size is part of the key, so that a rank is a valid index even if a file reuses an ID.
 	type key struct {
 		id   string
 		size int
 	}
+
 	groups := map[key][]*Record{}
 	for _, r := range records {
 		k := key{r.Group.ID, r.Group.Size}
 		groups[k] = append(groups[k], r)
 	}
+
 	for k, g := range groups {
-		slices.SortStableFunc(g, func(a, b *Record) int { return cmp.Or(a.Group.Rank-b.Group.Rank, cmp.Compare(b.Time, a.Time)) })
+		// The latest record of each rank sorts first, and is the one that CompactFunc keeps.
+		slices.SortStableFunc(g, func(a, b *Record) int {
+			return cmp.Or(a.Group.Rank-b.Group.Rank, cmp.Compare(b.Time, a.Time))
+		})
 		groups[k] = slices.CompactFunc(g, func(a, b *Record) bool { return a.Group.Rank == b.Group.Rank })
 	}
+
 	return slices.SortedFunc(maps.Values(groups), func(x, y []*Record) int {
 		a, b := &x[0].Group, &y[0].Group
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Generation, b.Generation), cmp.Compare(a.ID, b.ID))

@@ -20,7 +20,10 @@ type Trace struct {
 	closed []*Record
 }
 
-const maxClosedGroups = 64
+const (
+	maxClosedGroups = 64
+	defaultLimit    = 1 << 18
+)
 
 // WantsSpans returns true.
 func (*Trace) WantsSpans() bool { return true }
@@ -29,6 +32,7 @@ func (*Trace) WantsSpans() bool { return true }
 func (t *Trace) Observe(_ context.Context, e Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.open == nil {
 		t.open = map[*Group]*Record{}
 	}
@@ -37,13 +41,15 @@ func (t *Trace) Observe(_ context.Context, e Event) {
 		r = &Record{Group: *e.Group}
 		t.open[e.Group] = r
 	}
-	limit := max(cmp.Or(t.Limit, 1<<18), 2)
+
+	limit := max(cmp.Or(t.Limit, defaultLimit), 2) // at least 2, so that half of it is not 0
 	switch e.Kind {
 	case SpanEnded:
 		if len(r.Spans) == limit {
 			r.Spans = slices.Delete(r.Spans, 0, limit/2)
 		}
 		r.Spans = append(r.Spans, e.Span)
+
 	case OperationEnded:
 		if len(r.Operations) == limit {
 			r.DropOperations(limit / 2)
@@ -52,8 +58,10 @@ func (t *Trace) Observe(_ context.Context, e Event) {
 		if !e.Operation.IsP2P() {
 			r.Collectives = e.Operation.Seq
 		}
+
 	case GroupAborted:
 		r.Abort = &Abort{Rank: -1, Error: e.Err.Error()}
+
 	case GroupClosed:
 		delete(t.open, e.Group)
 		if len(t.closed) == maxClosedGroups {
@@ -77,10 +85,13 @@ func (r *Record) DropOperations(n int) {
 func (t *Trace) Records() []*Record {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	records := slices.AppendSeq(slices.Clone(t.closed), maps.Values(t.open))
 	for i, r := range records {
 		c := *r
-		c.Time, c.Operations, c.Spans = Now(), slices.Clone(r.Operations), slices.Clone(r.Spans)
+		c.Time = Now()
+		c.Operations = slices.Clone(r.Operations)
+		c.Spans = slices.Clone(r.Spans)
 		records[i] = &c
 	}
 	return slices.Concat(ByGroup(records)...)

@@ -36,6 +36,7 @@ func TestREADMESource(t *testing.T) {
 func TestREADMEOutput(t *testing.T) {
 	dir := t.TempDir()
 	lines := make([]string, 4)
+
 	var ranks sync.WaitGroup
 	for rank := range lines {
 		ranks.Go(func() {
@@ -44,11 +45,13 @@ func TestREADMEOutput(t *testing.T) {
 			cmd.Stderr = &stderr
 			cmd.Env = append(os.Environ(), "QUICKSTART_RUN_MAIN=1", "RINGO_JOB=quickstart", "RINGO_STORE=file://"+dir,
 				fmt.Sprint("RINGO_RANK=", rank), fmt.Sprint("RINGO_WORLD_SIZE=", len(lines)))
+
 			out, err := cmd.Output()
 			assert.NoError(t, err, "rank %d: %s", rank, &stderr)
 			lines[rank] = fmt.Sprintf("[rank %d] %s", rank, out) // ringo run adds this prefix
 		})
 	}
 	ranks.Wait()
+
 	assert.Contains(t, readFile(t, "../../README.md"), "bin/quickstart | sort\n"+strings.Join(lines, "")+"```")
 }

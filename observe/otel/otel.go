@@ -31,22 +31,32 @@ func (ob observer) Observe(ctx context.Context, e observe.Event) {
 	if e.Kind != observe.OperationEnded {
 		return
 	}
-	o, g, end := &e.Operation, e.Group, time.Now()
-	_, span := ob.tracer.Start(ctx, "ringo."+o.Name, trace.WithTimestamp(end.Add(-o.Duration())))
+	o, g := &e.Operation, e.Group
+
+	// Ringo's times drift from the wall clock that the other spans use, so only the duration is kept.
+	end := time.Now()
+	start := end.Add(-o.Duration())
+	_, span := ob.tracer.Start(ctx, "ringo."+o.Name, trace.WithTimestamp(start))
 	defer span.End(trace.WithTimestamp(end))
 	if !span.IsRecording() {
 		return
 	}
+
 	detail := attribute.String("ringo.algorithm", o.Algorithm)
 	if o.IsP2P() {
 		detail = attribute.Int("ringo.peer", o.Peer)
 	}
 	span.SetAttributes(
-		attribute.String("ringo.group.name", g.Name), attribute.String("ringo.group.id", g.ID),
-		attribute.Int("ringo.group.size", g.Size), attribute.Int("ringo.rank", g.Rank),
+		attribute.String("ringo.group.name", g.Name),
+		attribute.String("ringo.group.id", g.ID),
+		attribute.Int("ringo.group.size", g.Size),
+		attribute.Int("ringo.rank", g.Rank),
 		attribute.String("ringo.transport", g.Transport),
-		attribute.Int64("ringo.seq", int64(o.Seq)), attribute.Int("ringo.bytes", o.Bytes), detail,
+		attribute.Int64("ringo.seq", int64(o.Seq)),
+		attribute.Int("ringo.bytes", o.Bytes),
+		detail,
 	)
+
 	if e.Err != nil {
 		span.SetStatus(codes.Error, e.Err.Error())
 	}

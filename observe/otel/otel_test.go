@@ -19,21 +19,33 @@ func TestSpans(t *testing.T) {
 	recorder := tracetest.NewSpanRecorder()
 	provider := trace.NewTracerProvider(trace.WithSpanProcessor(recorder))
 	ctx, step := provider.Tracer("test").Start(t.Context(), "step")
+
 	g, err := allreduce.Join(ctx, allreduce.Config{WorldSize: 1, Observer: ringootel.New(provider)})
 	require.NoError(t, err)
 	defer g.Close()
+
 	x := make([]float32, 10)
 	require.NoError(t, allreduce.AllReduce(ctx, g, x, reduce.Sum))
 	require.NoError(t, allreduce.Send(ctx, g, x, 0))
 	require.ErrorIs(t, allreduce.Recv(ctx, g, x[1:], 0), allreduce.ErrMismatch)
 
+	want := []struct {
+		name   string
+		bytes  int
+		failed bool
+	}{
+		{"ringo.allreduce", 40, false},
+		{"ringo.send", 40, false},
+		{"ringo.recv", 36, true},
+	}
 	spans := recorder.Ended()
-	require.Len(t, spans, 3)
+	require.Len(t, spans, len(want))
+
 	for i, s := range spans {
-		assert.Equal(t, []string{"ringo.allreduce", "ringo.send", "ringo.recv"}[i], s.Name())
+		assert.Equal(t, want[i].name, s.Name())
 		assert.Equal(t, step.SpanContext(), s.Parent())
-		assert.Equal(t, i == 2, s.Status().Code == codes.Error)
-		assert.Contains(t, s.Attributes(), attribute.Int("ringo.bytes", []int{40, 40, 36}[i]))
+		assert.Equal(t, want[i].failed, s.Status().Code == codes.Error)
+		assert.Contains(t, s.Attributes(), attribute.Int("ringo.bytes", want[i].bytes))
 		assert.True(t, s.EndTime().After(s.StartTime()))
 	}
 }

@@ -23,11 +23,15 @@ type Metrics struct {
 	bytes, errors, aborts *prometheus.CounterVec
 	size, blocked         *prometheus.GaugeVec // computed by Collect
 
+	// collecting keeps one Collect from resetting the gauges while another is reading them. It is
+	// separate from mu so that a slow scrape does not delay operations.
 	collecting sync.Mutex
-	mu         sync.Mutex
-	groups     map[*observe.Group]*group
+
+	mu     sync.Mutex // guards groups and their fields
+	groups map[*observe.Group]*group
 }
 
+// A group is the state from which the gauges of an open group are computed.
 type group struct {
 	rank       string
 	collective observe.Time // start of the running one, or 0
@@ -46,17 +50,21 @@ var defaultMetrics = sync.OnceValue(func() *Metrics {
 
 // New returns Metrics that the caller must register.
 func New() *Metrics {
-	perGroup, perOperation := []string{"group", "rank"}, []string{"group", "rank", "operation"}
+	perGroup := []string{"group", "rank"}
+	perOperation := []string{"group", "rank", "operation"}
+
 	counter := func(name, help string, labels []string) *prometheus.CounterVec {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
 	gauge := func(name, help string) *prometheus.GaugeVec {
 		return prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, perGroup)
 	}
+
 	return &Metrics{
 		duration: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "ringo_operation_duration_seconds", Help: "Duration of successful operations, including the wait for peers.",
-			Buckets: prometheus.ExponentialBuckets(1e-6, 4, 14),
+			Name:    "ringo_operation_duration_seconds",
+			Help:    "Duration of successful operations, including the wait for peers.",
+			Buckets: prometheus.ExponentialBuckets(1e-6, 4, 14), // 1 µs to 67 s
 		}, perOperation),
 		bytes:   counter("ringo_operation_bytes_total", "Size of the larger buffer of successful operations.", perOperation),
 		errors:  counter("ringo_operation_errors_total", "Number of failed operations.", perOperation),
@@ -74,7 +82,11 @@ func (*Metrics) WantsSpans() bool { return false }
 func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	g, name, o := m.groups[e.Group], e.Group.Name, &e.Operation
+
+	g := m.groups[e.Group] // nil until GroupOpened
+	name := e.Group.Name
+	o := &e.Operation
+
 	switch e.Kind {
 	case observe.GroupOpened:
 		g = &group{rank: strconv.Itoa(e.Group.Rank)}
@@ -100,7 +112,11 @@ func (m *Metrics) Observe(_ context.Context, e observe.Event) {
 func (g *group) start(o *observe.Operation) {
 	if !o.IsP2P() {
 		g.collective = o.Start
-	} else if g.transfers++; g.transfers == 1 {
+		return
+	}
+
+	g.transfers++
+	if g.transfers == 1 {
 		g.progress = o.Start
 	}
 }
@@ -139,6 +155,7 @@ func (m *Metrics) Describe(out chan<- *prometheus.Desc) {
 func (m *Metrics) Collect(out chan<- prometheus.Metric) {
 	m.collecting.Lock()
 	defer m.collecting.Unlock()
+
 	m.setGauges()
 	for _, c := range m.collectors() {
 		c.Collect(out)
@@ -149,12 +166,16 @@ func (m *Metrics) Collect(out chan<- prometheus.Metric) {
 func (m *Metrics) setGauges() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.size.Reset()
 	m.blocked.Reset()
-	size, blocked := map[[2]string]float64{}, map[[2]string]float64{}
+
+	size := map[[2]string]float64{}
+	blocked := map[[2]string]float64{}
 	for id, g := range m.groups {
 		labels := [2]string{id.Name, g.rank}
-		size[labels], blocked[labels] = max(size[labels], float64(id.Size)), max(blocked[labels], g.blockedSeconds())
+		size[labels] = max(size[labels], float64(id.Size))
+		blocked[labels] = max(blocked[labels], g.blockedSeconds())
 		m.size.WithLabelValues(labels[:]...).Set(size[labels])
 		m.blocked.WithLabelValues(labels[:]...).Set(blocked[labels])
 	}

@@ -33,27 +33,34 @@ import (
 
 // startGroup runs f on three ranks, which stay open until the test ends.
 func startGroup(t *testing.T, name string, f func(context.Context, *allreduce.Group)) {
-	store, ctx := rendezvous.NewMemory(), t.Context()
+	store := rendezvous.NewMemory()
+	ctx := t.Context()
 	var ranks sync.WaitGroup
 	t.Cleanup(ranks.Wait)
+
 	for rank := range 3 {
 		ranks.Go(func() {
-			g, err := allreduce.Join(ctx, allreduce.Config{Name: name, Rank: rank, WorldSize: 3, Store: store, Observer: ringoprom.Default()})
-			if assert.NoError(t, err) {
-				defer g.Close()
-				f(ctx, g)
-				<-ctx.Done()
+			config := allreduce.Config{Name: name, Rank: rank, WorldSize: 3, Store: store, Observer: ringoprom.Default()}
+			g, err := allreduce.Join(ctx, config)
+			if !assert.NoError(t, err) {
+				return
 			}
+			defer g.Close()
+
+			f(ctx, g)
+			<-ctx.Done()
 		})
 	}
 }
 
 func TestMetrics(t *testing.T) {
-	done, name := make(chan error), rand.Text()
+	done := make(chan error)
+	name := rand.Text() // the default registry outlives a run of this test
 	startGroup(t, name, func(ctx context.Context, g *allreduce.Group) {
 		done <- allreduce.AllReduce(ctx, g, make([]float32, 10), reduce.Sum)
 	})
 	require.NoError(t, errors.Join(<-done, <-done, <-done))
+
 	w := httptest.NewRecorder()
 	promhttp.Handler().ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 	for _, want := range []string{
@@ -66,11 +73,12 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// startPrometheus scrapes target with the shipped rules, whose minutes it shortens to seconds. It
-// returns a function that runs a query and returns the labels of the results.
-func startPrometheus(t *testing.T, target string) (query func(string) []map[string]string) {
+// writeConfig returns a directory that configures Prometheus to scrape target with the shipped rules,
+// whose minutes it shortens to seconds.
+func writeConfig(t *testing.T, target string) string {
 	rules, err := os.ReadFile("alerts.yml")
 	require.NoError(t, err)
+
 	dir := t.TempDir()
 	for name, text := range map[string]string{
 		"alerts.yml": strings.NewReplacer("> 120", "> 3", "[2m]", "[4s]", "for: 5m", "for: 2s").Replace(string(rules)),
@@ -79,75 +87,101 @@ func startPrometheus(t *testing.T, target string) (query func(string) []map[stri
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
+	return dir
+}
+
+var listening = regexp.MustCompile(`"Listening on".* address=(\S+)`)
+
+// startPrometheus starts a server that scrapes target, and returns its address.
+func startPrometheus(t *testing.T, target string) string {
 	cmd := exec.CommandContext(t.Context(), "prometheus",
 		"--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:0")
-	cmd.Dir = dir
+	cmd.Dir = writeConfig(t, target)
 	log, err := cmd.StderrPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { cmd.Wait() })
-	var address []string
-	for lines := bufio.NewScanner(log); address == nil; {
+
+	// Only the log tells which port it got.
+	lines := bufio.NewScanner(log)
+	for {
 		require.True(t, lines.Scan(), "prometheus exited")
 		t.Log(lines.Text())
-		address = regexp.MustCompile(`"Listening on".* address=(\S+)`).FindStringSubmatch(lines.Text())
-	}
-	go io.Copy(io.Discard, log)
-	return func(q string) (labels []map[string]string) {
-		var reply struct {
-			Data struct {
-				Result []struct{ Metric map[string]string }
-			}
+		if match := listening.FindStringSubmatch(lines.Text()); match != nil {
+			go io.Copy(io.Discard, log)
+			return match[1]
 		}
-		if r, err := http.PostForm("http://"+address[1]+"/api/v1/query", url.Values{"query": {q}}); err == nil {
-			defer r.Body.Close()
-			_ = json.NewDecoder(r.Body).Decode(&reply) // fails until the server is ready
-		}
-		for _, r := range reply.Data.Result {
-			labels = append(labels, r.Metric)
-		}
-		return labels
 	}
 }
 
-func TestAlerts(t *testing.T) {
-	testenv.Need(t, "prometheus", func() error { return exec.Command("prometheus", "--version").Run() })
-	server := httptest.NewServer(promhttp.Handler())
-	defer server.Close()
-	query := startPrometheus(t, server.Listener.Addr().String())
+// query returns the labels of the results of q, or nothing until the server is ready.
+func query(server, q string) (labels []map[string]string) {
+	response, err := http.PostForm("http://"+server+"/api/v1/query", url.Values{"query": {q}})
+	if err != nil {
+		return nil
+	}
+	defer response.Body.Close()
 
-	loop := func(delays ...time.Duration) func(context.Context, *allreduce.Group) {
-		return func(ctx context.Context, g *allreduce.Group) {
-			for g.Barrier(ctx) == nil {
-				<-time.After(delays[g.Rank()] * time.Millisecond)
-			}
+	var reply struct {
+		Data struct {
+			Result []struct{ Metric map[string]string }
 		}
 	}
-	startGroup(t, "healthy", loop(200, 200, 200))
-	startGroup(t, "slow", loop(0, 0, 200))
+	_ = json.NewDecoder(response.Body).Decode(&reply)
+	for _, r := range reply.Data.Result {
+		labels = append(labels, r.Metric)
+	}
+	return labels
+}
+
+// barrierLoop returns a rank that calls Barrier until the test ends, with a delay by rank in between.
+func barrierLoop(delays ...time.Duration) func(context.Context, *allreduce.Group) {
+	return func(ctx context.Context, g *allreduce.Group) {
+		for g.Barrier(ctx) == nil {
+			<-time.After(delays[g.Rank()])
+		}
+	}
+}
+
+// Of four groups, each but the healthy one must raise its own alerts and no others.
+func TestAlerts(t *testing.T) {
+	testenv.Need(t, "prometheus", func() error { return exec.Command("prometheus", "--version").Run() })
+	target := httptest.NewServer(promhttp.Handler())
+	defer target.Close()
+	server := startPrometheus(t, target.Listener.Addr().String())
+
+	const step = 200 * time.Millisecond
+	startGroup(t, "healthy", barrierLoop(step, step, step))
+	startGroup(t, "slow", barrierLoop(0, 0, step))
 	startGroup(t, "stuck", func(ctx context.Context, g *allreduce.Group) {
 		if g.Rank() != 2 {
 			g.Barrier(ctx)
 		}
 	})
+
+	// The rules compare with earlier samples, so this group fails only after it has been scraped.
 	scraped, fail := context.WithCancel(t.Context())
 	defer fail()
 	startGroup(t, "failed", func(ctx context.Context, g *allreduce.Group) {
 		<-scraped.Done()
 		g.Abort(errors.New("injected"))
 		next, err := g.Shrink(ctx, 2)
-		if g.Close(); err == nil {
+		g.Close()
+		if err == nil {
 			defer next.Close()
 			<-ctx.Done()
 		}
 	})
-	require.Eventually(t, func() bool { return len(query(`ringo_group_size{group="failed"}`)) == 3 }, time.Minute, 200*time.Millisecond)
+	allScraped := func() bool { return len(query(server, `ringo_group_size{group="failed"}`)) == 3 }
+	require.Eventually(t, allScraped, time.Minute, 200*time.Millisecond)
 	fail()
+
+	want := []string{"RingoStraggler slow2", "RingoStuck stuck", "RingoGroupAborted failed", "RingoRanksLost failed"}
 	assert.EventuallyWithT(t, func(t *assert.CollectT) {
 		var firing []string
-		for _, a := range query(`ALERTS{alertstate="firing"}`) {
+		for _, a := range query(server, `ALERTS{alertstate="firing"}`) {
 			firing = append(firing, a["alertname"]+" "+a["group"]+a["rank"])
 		}
-		assert.ElementsMatch(t, []string{"RingoStraggler slow2", "RingoStuck stuck", "RingoGroupAborted failed", "RingoRanksLost failed"}, firing)
+		assert.ElementsMatch(t, want, firing)
 	}, time.Minute, 200*time.Millisecond)
 }
