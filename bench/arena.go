@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
@@ -16,7 +15,7 @@ type MemoryKind string
 // The supported memory kinds.
 const (
 	// Registered buffers come from [Group.Alloc], or are registered with the group if they are on a
-	// device. Collectives on them run as persistent requests.
+	// device. [Run] uses persistent requests on them, except in scenarios.
 	Registered MemoryKind = "registered"
 	// Unregistered buffers are process-private memory unknown to the group.
 	Unregistered MemoryKind = "unregistered"
@@ -27,44 +26,82 @@ const (
 // registered reports whether k is Registered, the default.
 func (k MemoryKind) registered() bool { return k == Registered || k == "" }
 
-// arena holds a rank's two buffers, each sized for the largest message of the run.
+// An arena holds a rank's two buffers. Successive calls reuse them.
 type arena struct {
-	buffers []Buffer
-	views   [2]view
-	stream  reduce.Stream // nil for host memory
+	group     Group
+	kind      MemoryKind
+	useGoHeap bool          // allocate Unregistered host buffers as Go slices
+	device    reduce.Device // nil for host memory
+	stream    reduce.Stream // nil for host memory
+
+	buffers [2]Buffer // nil until reserved
+	views   [2]view   // of the whole buffers
 }
 
-// newArena allocates two buffers of n bytes.
-func newArena(g Group, c *Config, n int) (a *arena, err error) {
-	a = &arena{}
-	if c.Device != nil {
-		if a.stream, err = c.Device.NewStream(); err != nil {
+// The indexes of an arena's buffers. In-place calls use only the first.
+const (
+	inputBuffer = iota
+	outputBuffer
+)
+
+// newArena returns an arena with empty buffers on device, or on the host if device is nil.
+func newArena(g Group, kind MemoryKind, device reduce.Device) (*arena, error) {
+	a := &arena{group: g, kind: kind, device: device}
+	if device != nil {
+		stream, err := device.NewStream()
+		if err != nil {
 			return nil, err
 		}
-	}
-	for i := range a.views {
-		b, err := allocate(g, c, n)
-		if err != nil {
-			return nil, errors.Join(err, a.Close())
-		}
-		a.buffers = append(a.buffers, b)
-		a.views[i] = view{Memory: b.Memory(), s: a.stream}
-		if a.stream != nil {
-			a.views[i].host = make([]byte, n)
-		}
+		a.stream = stream
 	}
 	return a, nil
 }
 
-func allocate(g Group, c *Config, n int) (Buffer, error) {
-	kind := c.Memory
-	if c.Device != nil {
-		return newDeviceBuffer(g, c.Device, n, kind != Unregistered)
+func (a *arena) onDevice() bool { return a.device != nil }
+
+// reserve returns the first n bytes of buffer i. If the buffer is shorter, reserve replaces it, which
+// invalidates its earlier views.
+func (a *arena) reserve(i, n int) (view, error) {
+	if n <= a.views[i].Len() {
+		return a.views[i].Slice(0, n), nil
 	}
-	if kind.registered() {
-		return g.Alloc(n)
+
+	if err := a.free(i); err != nil {
+		return view{}, err
 	}
-	return mem.AllocWith(n, mem.AllocOptions{HugePages: kind == HugePages})
+	b, err := a.allocate(n)
+	if err != nil {
+		return view{}, err
+	}
+
+	a.buffers[i] = b
+	a.views[i] = view{Memory: b.Memory(), s: a.stream}
+	if a.onDevice() {
+		a.views[i].host = make([]byte, n)
+	}
+	return a.views[i].Slice(0, n), nil
+}
+
+func (a *arena) allocate(n int) (Buffer, error) {
+	switch {
+	case a.onDevice():
+		return newDeviceBuffer(a.group, a.device, n, a.kind != Unregistered)
+	case a.kind.registered():
+		return a.group.Alloc(n)
+	case a.kind == Unregistered && a.useGoHeap:
+		return make(heapBuffer, n), nil
+	}
+	return mem.AllocWith(n, mem.AllocOptions{HugePages: a.kind == HugePages})
+}
+
+func (a *arena) free(i int) error {
+	b := a.buffers[i]
+	if b == nil {
+		return nil
+	}
+	a.buffers[i] = nil
+	a.views[i] = view{}
+	return b.Close()
 }
 
 // Close frees the buffers.
@@ -73,42 +110,17 @@ func (a *arena) Close() error {
 	if a.stream != nil { // close the stream first: copies may be in flight
 		errs = append(errs, a.stream.Close())
 	}
-	for _, b := range a.buffers {
-		errs = append(errs, b.Close())
+	for i := range a.buffers {
+		errs = append(errs, a.free(i))
 	}
 	return errors.Join(errs...)
 }
 
-// call is a request together with views of its input and output buffers.
-type call struct {
-	request       allreduce.Request
-	algorithm     string // selected by the group
-	input, output view
-	inPlace       bool // input and output alias
-	// separate is set if an in-place call was requested but the collective has no in-place variant.
-	separate bool
-}
+// heapBuffer is a Buffer that the garbage collector frees.
+type heapBuffer []byte
 
-// call builds rank's request for p. For an in-place call on a rank that has both buffers, the
-// shorter buffer aliases the rank's own chunk of the longer one.
-func (a *arena) call(p *point, rank int, inPlace bool) *call {
-	c := &call{input: a.views[0].Slice(0, p.SourceLen(rank)), output: a.views[1].Slice(0, p.ResultLen(rank))}
-	c.separate = inPlace && p.Collective.HasPairBlocks()
-	if inPlace && !c.separate && p.HasSource(rank) && p.HasResult(rank) {
-		c.inPlace = true
-		own := rank % p.Chunks // a chunk present in both buffers
-		from, _ := p.Source(rank, own)
-		to, _ := p.Result(rank, own)
-		if c.input.Len() > c.output.Len() {
-			c.output = c.input.Slice(from, c.output.Len())
-		} else {
-			c.input = c.output.Slice(to, c.input.Len())
-		}
-	}
-	c.request = allreduce.Request{Collective: p.Collective, Type: p.typ, Op: p.op, Root: p.Root,
-		Dst: c.output.Memory, Src: c.input.Memory}
-	return c
-}
+func (b heapBuffer) Memory() mem.Memory { return mem.Bytes(b) }
+func (b heapBuffer) Close() error       { return nil }
 
 // deviceBuffer is a Buffer in device memory.
 type deviceBuffer struct {

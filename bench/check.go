@@ -2,13 +2,8 @@ package bench
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/allreduce"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -16,7 +11,8 @@ import (
 // period of scratch memory regardless of the buffer size.
 type checker struct {
 	pattern
-	want []byte // scratch space for one period of the pattern
+	want    []byte // scratch space for one period of the pattern
+	doubled bool   // reductions are prescaled by 2
 }
 
 // checkResult counts the checked and the incorrect elements.
@@ -67,6 +63,10 @@ func (c *checker) checkReduced(got []byte, first, n int) checkResult {
 		}
 		reducer.Reduce(want, n, inputs...)
 	}
+	if c.doubled { // scaling by 2 is exact, so it can follow the reduction
+		adder, _ := reduce.Sum.Reducer(c.typ) // Sum supports every type that can be prescaled
+		adder.Reduce(c.want, 0, c.want, c.want)
+	}
 	return c.diff(got, first)
 }
 
@@ -108,68 +108,24 @@ func (c *checker) tile(buf []byte, first int, do func(part, want []byte, index i
 	}
 }
 
-// checker returns the checker for the next call of p.
-func (r *run) checker(p *point) *checker {
-	return newChecker(pattern{typ: p.typ, op: p.op, ranks: p.Ranks, seed: mix(r.config.Seed) + r.checks}, p.TotalLen()/p.Elem)
-}
-
-// check runs c once on fresh input and validates the result. For an out-of-place call it also
-// verifies that the input is unchanged. The returned counts are summed over all ranks.
-func (r *run) check(ctx context.Context, p *point, c *call) (checkResult, error) {
-	r.checks++
-	ck := r.checker(p)
-	poison(c.output.Bytes())
-	if err := c.output.upload(); err != nil {
-		return checkResult{}, err
-	}
-	ck.fillInput(c.input.Bytes(), r.group.Rank())
-	if err := c.input.upload(); err != nil {
-		return checkResult{}, err
-	}
-	if err := r.group.Do(ctx, c.request); err != nil {
-		return checkResult{}, err
-	}
-	if err := errors.Join(c.output.download(), c.input.download()); err != nil {
-		return checkResult{}, err
-	}
-	res := ck.compare(p, r.group.Rank(), c)
-	r.wrong += res.wrong
-	if res.wrong > 0 {
-		r.log.Error("wrong result", "rank", r.group.Rank(), "collective", p.Collective, "type", p.typeName(), "redop", p.opName(),
-			"size", p.TotalLen(), "in_place", c.inPlace, "wrong", res.wrong, "first", res.first)
-	}
-	return r.sumOverRanks(ctx, res)
-}
-
-// compare validates each chunk of rank's output and, for an out-of-place call, its input.
-func (c *checker) compare(p *point, rank int, call *call) (res checkResult) {
-	for _, chunk := range p.ResultChunks(rank) {
-		at, _ := p.Result(rank, chunk)
-		from := p.Origin(chunk)
-		off, _ := p.Source(from, chunk) // for reductions, the same offset on every rank
-		got, first := call.output.Slice(at, p.Len(chunk)).Bytes(), off/p.Elem
-		if p.Collective.Reduces() {
-			res.add(c.checkReduced(got, first, p.Collective.NumInputs(rank, p.Ranks)), "")
+// compare validates each span of call's output and, unless it overlaps the output, the input.
+func (c *checker) compare(call *call) checkResult {
+	var res checkResult
+	for _, s := range call.want {
+		got := call.output.Slice(s.offset, s.length).Bytes()
+		if s.inputs > 0 {
+			res.add(c.checkReduced(got, s.first, s.inputs), "")
 		} else {
-			res.add(c.checkCopied(got, from, first), fmt.Sprintf("data from rank %d: ", from))
+			res.add(c.checkCopied(got, s.origin, s.first), fmt.Sprintf("data from rank %d: ", s.origin))
 		}
 	}
-	if !call.inPlace {
-		input := c.checkCopied(call.input.Bytes(), rank, 0)
+
+	if !call.aliased {
+		input := c.checkCopied(call.input.Bytes(), call.rank, 0)
 		input.checked = 0 // only output elements are counted
 		res.add(input, "input was modified: ")
 	}
 	return res
-}
-
-func (r *run) sumOverRanks(ctx context.Context, res checkResult) (checkResult, error) {
-	sums := []int64{res.checked, res.wrong}
-	m := mem.Of(sums)
-	err := r.group.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Sum, Dst: m, Src: m})
-	if err != nil {
-		return res, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
-	}
-	return checkResult{checked: sums[0], wrong: sums[1]}, nil
 }
 
 // poison overwrites b so that a stale result cannot pass validation.

@@ -3,7 +3,6 @@ package bench
 import (
 	"time"
 
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
@@ -13,19 +12,19 @@ const fullIterationsUpTo = 64 << 20
 
 // Config describes a benchmark run. It must be identical on all ranks, except for Device.
 type Config struct {
-	Collectives []Collective
-	Types       []reduce.Type
-	Ops         []reduce.Op // operators not defined for a type are skipped
-	Sizes       Sizes
+	Operations []Operation
+	Types      []reduce.Type
+	Ops        []reduce.Op // those that an operation does not support for a type are skipped
+	Sizes      Sizes
 	// Root is the root rank of rooted collectives.
 	Root int
 	// Iterations and WarmUp are the numbers of timed and warm-up iterations per measurement. Both
 	// are scaled down above 64 MiB unless Exact is set.
 	Iterations, WarmUp int
 	Exact              bool
-	// Budget, if nonzero, is the approximate time limit for the timed iterations of one
-	// measurement. Warm-up gets an additional quarter of it. The budget never reduces either count
-	// below 3.
+	// Budget, if nonzero, is the approximate time limit for the timed iterations of one measurement.
+	// It never reduces their number below 3. Warm-up gets an additional third of it, or up to twice
+	// the budget for its first 15 iterations.
 	Budget time.Duration
 	// Check validates every element of one extra call after each timed loop.
 	Check bool
@@ -54,7 +53,14 @@ func (c *Config) iterations(p *point) (timed, warmUp int) {
 	if c.Exact {
 		return c.Iterations, c.WarmUp
 	}
-	return scaleIterations(c.Iterations, p.TotalLen(), 2), scaleIterations(c.WarmUp, p.TotalLen(), 1)
+	return scaleIterations(c.Iterations, p.payloadBytes, 2), scaleIterations(c.WarmUp, p.payloadBytes, 1)
+}
+
+// repeatIterations returns the iteration count of p in a repeat pass: at most 20 up to 1 MiB,
+// falling to 1 at 16 MiB.
+func (c *Config) repeatIterations(p *point) int {
+	timed, _ := c.iterations(p)
+	return scaleIterations(min(timed, 20), 64*p.payloadBytes, 1)
 }
 
 // scaleIterations reduces n for sizes above fullIterationsUpTo, but not below floor.
@@ -76,15 +82,6 @@ func (c *Config) Work(ranks int) int {
 	return n
 }
 
-// largest returns the largest message size of the run in bytes.
-func (c *Config) largest(ranks int) int {
-	n := 0
-	for _, p := range c.points(ranks) {
-		n = max(n, p.TotalLen())
-	}
-	return n
-}
-
 // Mode selects whether ranks synchronize between iterations.
 type Mode string
 
@@ -102,82 +99,3 @@ func (m Mode) describe() string {
 	}
 	return "no barrier between iterations"
 }
-
-// point is one row of the benchmark. TotalLen and Count of its Layout are the size and count
-// columns; both are zero for a barrier.
-type point struct {
-	schedule.Layout
-	typ reduce.Type // zero for a barrier
-	op  reduce.Op   // zero for collectives that do not reduce
-}
-
-// points returns the rows in table order. Sizes are rounded down to a whole number of elements per
-// block. Sizes that become duplicates and operators not defined for a type are skipped.
-func (c *Config) points(ranks int) (list []*point) {
-	for _, collective := range c.Collectives {
-		p := point{Layout: collective.layout(ranks, c.Root)}
-		if collective == Barrier {
-			list = append(list, &p)
-			continue
-		}
-		for _, p.typ = range c.Types {
-			for _, p.op = range c.operators(p.Collective, p.typ) {
-				list = append(list, c.series(p)...)
-			}
-		}
-	}
-	return list
-}
-
-// operators returns the configured operators defined for t, or a single zero Op if the collective
-// does not reduce.
-func (c *Config) operators(of schedule.Collective, t reduce.Type) (ops []reduce.Op) {
-	if !of.Reduces() {
-		return []reduce.Op{{}}
-	}
-	for _, op := range c.Ops {
-		if op.Supports(t) {
-			ops = append(ops, op)
-		}
-	}
-	return ops
-}
-
-// series returns a copy of p for each size.
-func (c *Config) series(p point) (list []*point) {
-	p.Elem, p.Count = p.typ.Size(), 1
-	unit := p.TotalLen()
-	for _, size := range c.Sizes.List() {
-		next := p
-		next.Count = size / unit
-		if len(list) == 0 || list[len(list)-1].Count != next.Count {
-			list = append(list, &next)
-		}
-	}
-	return list
-}
-
-// root returns the root rank, or -1 if the collective has none.
-func (p *point) root() int {
-	if !p.Collective.Rooted() {
-		return -1
-	}
-	return p.Root
-}
-
-func (p *point) typeName() string {
-	if p.typ.Size() == 0 {
-		return "none"
-	}
-	return p.typ.String()
-}
-
-func (p *point) opName() string {
-	if !p.op.Valid() {
-		return "none"
-	}
-	return p.op.String()
-}
-
-// work estimates the cost of one iteration in bytes, counting the fixed latency as 64 KiB.
-func (p *point) work() int { return 64<<10 + p.TotalLen() }

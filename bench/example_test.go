@@ -9,7 +9,6 @@ import (
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/rendezvous"
 	"github.com/ringo-ccl/ringo/transport"
@@ -19,8 +18,8 @@ import (
 // printer is the Reporter of rank 0. It prints only deterministic fields.
 type printer struct{}
 
-func (printer) Begin(c bench.Collective) { fmt.Println("measuring", c) }
-func (printer) Iteration(int)            {}
+func (printer) Begin(o bench.Operation) { fmt.Println("measuring", o) }
+func (printer) Iteration(int)           {}
 func (printer) Row(r bench.Result) {
 	fmt.Printf("%d bytes of %s, %s: %d wrong of %d\n", r.Size, r.Type, r.Op, r.InPlace.Wrong()+r.OutOfPlace.Wrong(), r.Checked)
 }
@@ -28,14 +27,14 @@ func (printer) Row(r bench.Result) {
 // quiet is the Reporter of the other ranks.
 type quiet struct{ printer }
 
-func (quiet) Begin(bench.Collective) {}
-func (quiet) Row(bench.Result)       {}
+func (quiet) Begin(bench.Operation) {}
+func (quiet) Row(bench.Result)      {}
 
 // This example benchmarks AllReduce on two ranks in one process.
 func Example() {
 	config := bench.Config{
-		Collectives: []bench.Collective{bench.Collective(schedule.AllReduce)},
-		Types:       []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},
+		Operations: []bench.Operation{bench.AllReduce},
+		Types:      []reduce.Type{reduce.BF16}, Ops: []reduce.Op{reduce.Avg},
 		Sizes: bench.Sizes{First: 1 << 10, Last: 64 << 10, Factor: 8}, Iterations: 5,
 		WarmUp: 1, Check: true, Mode: bench.Throughput, Seed: 1,
 	}

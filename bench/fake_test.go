@@ -59,6 +59,9 @@ func (g fakeGroup) Stats() (s allreduce.Stats)             { return fakeStages }
 func (g fakeGroup) Alloc(n int) (Buffer, error)            { return mem.Alloc(n) }
 func (g fakeGroup) Register(mem.Memory) (io.Closer, error) { return nil, errors.ErrUnsupported }
 func (g fakeGroup) Barrier(ctx context.Context) error      { return g.Do(ctx, allreduce.Request{}) }
+func (g fakeGroup) Start(context.Context, allreduce.Request) (*allreduce.Work, error) {
+	return nil, errors.ErrUnsupported
+}
 func (g fakeGroup) Prepare(r allreduce.Request) (Persistent, error) {
 	return fakePersistent{g, r}, nil
 }
@@ -114,8 +117,8 @@ func (w *fakeWorld) perform() error {
 // layout derives the layout of the current call from the root, which has both buffers.
 func (w *fakeWorld) layout() schedule.Layout {
 	r := w.waiting[w.waiting[0].Root]
-	l := Collective(r.Collective).layout(w.ranks, r.Root)
-	l.Elem = r.Type.Size()
+	p := &point{definition: &definition{collective: r.Collective}, ranks: w.ranks, root: r.Root, typ: r.Type}
+	l := p.layout(0)
 	l.Count = min(r.Src.Len(), r.Dst.Len()) / l.Elem
 	if r.Collective.HasPairBlocks() {
 		l.Count /= w.ranks

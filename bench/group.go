@@ -17,6 +17,7 @@ type Group interface {
 	Rank() int
 	Size() int
 	Do(ctx context.Context, r allreduce.Request) error
+	Start(ctx context.Context, r allreduce.Request) (*allreduce.Work, error)
 	// Prepare creates a persistent request.
 	Prepare(r allreduce.Request) (Persistent, error)
 	Barrier(ctx context.Context) error
@@ -61,6 +62,11 @@ func (a groupAdapter) Algorithm(r allreduce.Request) string {
 	return c.Algorithm
 }
 
+// reduceOverRanks replaces values with their reduction across ranks.
+func reduceOverRanks[T int64 | float64](ctx context.Context, g Group, op reduce.Op, values []T) error {
+	return g.Do(ctx, allreduce.AllReduceRequest(values, values, op))
+}
+
 // gather collects one JSON-encodable value per rank on rank 0. All ranks must call it. The other
 // ranks skip decoding, which is expensive in large jobs, and return nil.
 func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
@@ -69,9 +75,7 @@ func gather[T any](ctx context.Context, g Group, local T) ([]T, error) {
 		return nil, err
 	}
 	longest := []int64{int64(len(text))}
-	m := mem.Of(longest)
-	err = g.Do(ctx, allreduce.Request{Collective: schedule.AllReduce, Type: reduce.Int64, Op: reduce.Max, Dst: m, Src: m})
-	if err != nil {
+	if err := reduceOverRanks(ctx, g, reduce.Max, longest); err != nil {
 		return nil, fmt.Errorf("bench: gather %T: %w", local, err)
 	}
 	size := int(longest[0])

@@ -68,10 +68,20 @@ func (g *recordingGroup) Do(context.Context, allreduce.Request) error {
 func TestPreparationIsNotTimed(t *testing.T) {
 	for _, mode := range []Mode{Throughput, Latency} {
 		g := &recordingGroup{}
-		l := &loop{group: g, mode: mode, tick: func() {}, before: func() { g.calls = append(g.calls, "before") },
+		l := &loop{group: g, mode: mode, before: func() error { g.calls = append(g.calls, "before"); return nil },
 			do: func(ctx context.Context) error { return g.Do(ctx, allreduce.Request{}) }}
 		_, err := l.timeIterations(t.Context(), make([]float64, 2))
 		require.NoError(t, err)
 		assert.Equal(t, "before barrier do before barrier do", strings.Join(g.calls, " "), mode)
+	}
+}
+
+// TestWarmUpBatches checks that the batches double and stay within the limit, except for the first.
+func TestWarmUpBatches(t *testing.T) {
+	for limit, want := range map[int]int{0: 1, 2: 1, 3: 3, 14: 7, 15: 15, 100: 63} {
+		l := &loop{group: &recordingGroup{}, budget: time.Hour, do: func(context.Context) error { return nil }}
+		_, done, err := l.warmUp(t.Context(), limit)
+		require.NoError(t, err)
+		assert.Equal(t, want, done, "limit %d", limit)
 	}
 }

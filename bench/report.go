@@ -69,7 +69,7 @@ type Units struct {
 // ReportUnits holds the units of every Report.
 var ReportUnits = Units{Size: "bytes", Time: "us", Bandwidth: "GB/s (10^9 bytes per second)"}
 
-// Result is one row: one collective, type, operator and size.
+// Result is one row: one operation, type, operator and size.
 type Result struct {
 	Size       int         `json:"size"`  // bytes in the larger buffer
 	Count      int         `json:"count"` // elements, per block if the collective has blocks
@@ -79,12 +79,15 @@ type Result struct {
 	OutOfPlace Measurement `json:"out_of_place"`
 	InPlace    Measurement `json:"in_place"`
 	Iterations int         `json:"actual_iterations"`
-	Collective string      `json:"collective"`
+	Collective string      `json:"collective"` // an [Operation]
 	Ranks      int         `json:"ranks"`
 	Transport  string      `json:"transport"`
 	Algorithm  string      `json:"algorithm"`
 	Mode       Mode        `json:"mode"`
 	Quantiles              // of the in-place iterations
+	// Payload is the number of bytes per iteration from which the bandwidths are computed, or 0 if
+	// that is Size. It differs for operations with uneven blocks or several calls.
+	Payload int `json:"payload_bytes,omitempty"`
 	// Percentiles holds the requested percentiles of the in-place iterations, in microseconds.
 	Percentiles map[Percentile]float64 `json:"percentiles_us,omitempty"`
 	// CPU is the CPU time per in-place iteration in microseconds, summed over all ranks and

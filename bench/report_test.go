@@ -12,8 +12,6 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")
@@ -50,23 +48,23 @@ func sampleReport(ranks int) *Report {
 	r := NewReport(sampleSetup(ranks))
 	r.StartTime, r.EndTime = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), time.Date(2026, 1, 2, 3, 5, 6, 0, time.UTC)
 	r.Args, r.Env = []string{"arbench", "-J", "r.json"}, []string{"GOMAXPROCS=2"}
-	add := func(collective Collective, size int, typ, op string, micros float64, wrong *int64) {
+	add := func(collective Operation, size int, typ, op string, micros float64, wrong *int64) {
 		measurement := func(micros float64) Measurement {
 			alg := algorithmBandwidth(size, micros)
 			return Measurement{Time: micros, AlgBW: alg, BusBW: alg * Bandwidth(collective.BusFactor(ranks)), NWrong: wrong}
 		}
 		r.Add(Result{
 			Size: size, Count: size / 4, Type: typ, Op: op, Root: -1, OutOfPlace: measurement(micros), InPlace: measurement(micros / 2),
-			Iterations: 20, Collective: collective.String(), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
+			Iterations: 20, Collective: string(collective), Ranks: ranks, Transport: "tcp", Algorithm: "ring", Mode: Throughput,
 			Quantiles: Quantiles{Min: micros / 4, P50: micros / 2, P95: micros, P99: micros, Max: 2 * micros},
 			Checked:   int64(size) / 2,
 		})
 	}
 	none, some := int64(0), int64(7)
-	add(allReduce, 0, "float32", "sum", 31.25, &none)
-	add(allReduce, 4096, "float32", "sum", 101.5, &none)
-	add(allReduce, 1<<20, "bfloat16", "prod", 812.345, &some)
-	add(allReduce, 128<<20, "float32", "sum", 123456.7, nil)
+	add(AllReduce, 0, "float32", "sum", 31.25, &none)
+	add(AllReduce, 4096, "float32", "sum", 101.5, &none)
+	add(AllReduce, 1<<20, "bfloat16", "prod", 812.345, &some)
+	add(AllReduce, 128<<20, "float32", "sum", 123456.7, nil)
 	add(Barrier, 0, "none", "none", 44, nil)
 	return r
 }
@@ -78,8 +76,7 @@ func formatTable(r *Report, width int) []byte {
 	last := ""
 	for _, row := range r.Results {
 		if row.Collective != last {
-			c, _ := ParseCollective(row.Collective)
-			table.Title(c)
+			table.Title(Operation(row.Collective))
 			last = row.Collective
 		}
 		table.Row(row)
@@ -235,7 +232,7 @@ func TestLargestPerSeries(t *testing.T) {
 
 func TestExactIterations(t *testing.T) {
 	c := Config{Iterations: 7, WarmUp: 3, Exact: true}
-	big := &point{Layout: schedule.Layout{Elem: 4, Count: 1 << 28}}
+	big := &point{payloadBytes: 1 << 30}
 	if timed, warmUp := c.iterations(big); timed != 7 || warmUp != 3 {
 		t.Errorf("iterations = %d, %d; want 7, 3", timed, warmUp)
 	}

@@ -9,8 +9,8 @@ import (
 
 // Reporter receives progress and results. Its methods run on the goroutine that calls [Run].
 type Reporter interface {
-	// Begin is called before the first row of a collective.
-	Begin(c Collective)
+	// Begin is called before the first row of an operation.
+	Begin(o Operation)
 	// Iteration is called after each warm-up or timed iteration with its share of [Config.Work].
 	Iteration(work int)
 	// Row is called with each result. Timings and counts are identical on all ranks. Transport is
@@ -23,126 +23,207 @@ type Reporter interface {
 // It returns the number of incorrect elements on this rank. Unlike the totals in each Result, this
 // count does not depend on g reducing correctly. The first mismatch of each call is logged to log.
 func Run(ctx context.Context, g Group, c Config, reporter Reporter, log *slog.Logger) (wrong int64, err error) {
-	a, err := newArena(g, &c, c.largest(g.Size()))
+	e, err := newEngine(g, c, log)
 	if err != nil {
 		return 0, err
 	}
-	defer func() {
-		if closeErr := a.Close(); err == nil {
-			err = closeErr
-		}
-	}()
-	r := &run{config: c, group: g, arena: a, reporter: reporter, log: log}
-	points := c.points(g.Size())
-	repeats := make([]*Repeats, len(points))
-	for i, p := range points {
-		if i == 0 || p.Collective != points[i-1].Collective {
-			reporter.Begin(Collective(p.Collective))
-		}
-		row, err := r.measureRow(ctx, p)
-		if err != nil {
-			return r.wrong, err
-		}
-		repeats[i] = row.Repeats
-		reporter.Row(row)
+
+	r := &run{engine: e, reporter: reporter}
+	err = r.measureAll(ctx)
+	if closeErr := e.arena.Close(); err == nil {
+		err = closeErr
 	}
-	return r.wrong, r.runRepeats(ctx, points, repeats)
+	return e.wrong, err
 }
 
 // run is the state of a Run.
 type run struct {
-	config   Config
-	group    Group
-	arena    *arena
+	*engine
 	reporter Reporter
-	log      *slog.Logger
-	checks   uint64 // number of validated calls; varies the seed
-	wrong    int64  // incorrect elements on this rank
+}
+
+// measureAll measures and reports every row, and then runs the repeat passes.
+func (r *run) measureAll(ctx context.Context) error {
+	for _, o := range r.config.Operations {
+		if err := r.checkOperation(o); err != nil {
+			return err
+		}
+	}
+	points := r.config.points(r.group.Size())
+	if err := r.allocate(points); err != nil {
+		return err
+	}
+
+	repeats := make([]*Repeats, len(points))
+	for i, p := range points {
+		if i == 0 || p.name != points[i-1].name {
+			r.reporter.Begin(p.name)
+		}
+		row, err := r.measureRow(ctx, p)
+		if err != nil {
+			return err
+		}
+		repeats[i] = row.Repeats
+		r.reporter.Row(row)
+	}
+	return r.runRepeats(ctx, points, repeats)
+}
+
+// allocate sizes both buffers for the largest point, so that a lack of memory is reported at once.
+func (r *run) allocate(points []*point) error {
+	largest := 0
+	for _, p := range points {
+		largest = max(largest, p.bufferLen())
+	}
+
+	if _, err := r.arena.reserve(inputBuffer, largest); err != nil {
+		return err
+	}
+	_, err := r.arena.reserve(outputBuffer, largest)
+	return err
 }
 
 // measureRow measures p out of place, then in place.
 func (r *run) measureRow(ctx context.Context, p *point) (Result, error) {
+	outOfPlace, err := r.measureHalf(ctx, p, false)
+	if err != nil {
+		return Result{}, err
+	}
+	inPlace, err := r.measureHalf(ctx, p, true)
+	if err != nil {
+		return Result{}, err
+	}
+
 	row := Result{
-		Size: p.TotalLen(), Count: p.Count, Type: p.typeName(), Op: p.opName(), Root: p.root(),
-		Collective: Collective(p.Collective).String(), Ranks: p.Ranks, Mode: r.config.Mode,
+		Size:        p.size(),
+		Count:       p.count,
+		Type:        p.typeName(),
+		Op:          p.opName(),
+		Root:        p.rootColumn(),
+		OutOfPlace:  outOfPlace.Measurement,
+		InPlace:     inPlace.Measurement,
+		Iterations:  len(inPlace.times),
+		Collective:  string(p.name),
+		Ranks:       p.ranks,
+		Algorithm:   inPlace.algorithm,
+		Mode:        r.config.Mode,
+		Quantiles:   quantilesOf(inPlace.times),
+		Percentiles: percentilesOf(inPlace.times, r.config.Percentiles),
+		CPU:         inPlace.cpu,
+		Pipeline:    inPlace.stages,
+		Checked:     outOfPlace.checked + inPlace.checked,
+	}
+	if p.payloadBytes != p.size() {
+		row.Payload = p.payloadBytes
 	}
 	if r.config.Repeats > 0 {
 		row.Repeats = &Repeats{}
+		row.Repeats.add(false, outOfPlace.timing)
+		row.Repeats.add(true, inPlace.timing)
 	}
-	var err error
-	if row.OutOfPlace, _, err = r.measure(ctx, p, &row, false); err != nil {
-		return row, err
-	}
-	var t timing
-	row.InPlace, t, err = r.measure(ctx, p, &row, true)
-	row.Iterations, row.Quantiles, row.CPU, row.Pipeline = len(t.times), quantilesOf(t.times), t.cpu, t.stages
-	row.Percentiles = percentilesOf(t.times, r.config.Percentiles)
-	return row, err
+	return row, nil
 }
 
-// measure times one loop and then validates one extra call.
-func (r *run) measure(ctx context.Context, p *point, row *Result, inPlace bool) (Measurement, timing, error) {
-	timed, warmUp := r.config.iterations(p)
-	l, c, err := r.prepare(p, inPlace)
+// A half holds the out-of-place or the in-place results of a row.
+type half struct {
+	Measurement
+	timing
+	algorithm string
+	checked   int64 // validated elements on all ranks
+}
+
+// measureHalf times one loop and then validates one extra call.
+func (r *run) measureHalf(ctx context.Context, p *point, inPlace bool) (_ half, err error) {
+	c, l, err := r.prepare(p, inPlace)
 	if err != nil {
-		return Measurement{}, timing{}, err
+		return half{}, err
 	}
-	t, err := l.run(ctx, warmUp, timed)
-	if err = errors.Join(err, l.close()); err != nil {
-		return Measurement{}, t, err
+	defer func() { err = errors.Join(err, c.close()) }()
+
+	h := half{algorithm: c.algorithm()}
+	timed, warmUp := r.config.iterations(p)
+	if h.timing, err = l.run(ctx, warmUp, timed); err != nil {
+		return half{}, err
 	}
-	if row.Repeats != nil {
-		row.Repeats.add(inPlace, t)
+	h.Time = h.mean
+	h.AlgBW = algorithmBandwidth(p.payloadBytes, h.mean)
+	h.BusBW = h.AlgBW * Bandwidth(p.name.BusFactor(p.ranks))
+	h.Separate = inPlace && !p.hasInPlaceVariant()
+
+	if !r.config.Check || p.name == Barrier || h.Separate {
+		return h, nil
 	}
-	out := Measurement{Time: t.mean, AlgBW: algorithmBandwidth(p.TotalLen(), t.mean)}
-	out.BusBW = out.AlgBW * Bandwidth(Collective(p.Collective).BusFactor(p.Ranks))
-	if c == nil { // barrier
-		return out, t, nil
+	res, err := r.check(ctx, c)
+	if err != nil {
+		return half{}, err
 	}
-	row.Algorithm, out.Separate = c.algorithm, c.separate
-	if r.config.Check && !c.separate {
-		res, err := r.check(ctx, p, c)
-		if err != nil {
-			return out, t, err
-		}
-		row.Checked += res.checked
-		out.NWrong = &res.wrong
-	}
-	return out, t, nil
+	h.checked = res.checked
+	h.NWrong = &res.wrong
+	return h, nil
 }
 
-// prepare returns the loop for p and its call, with the input filled in. The call is nil for a
-// barrier.
-func (r *run) prepare(p *point, inPlace bool) (*loop, *call, error) {
-	work := p.work()
-	l := &loop{group: r.group, mode: r.config.Mode, budget: r.config.Budget, stages: r.config.Stages, do: r.group.Barrier,
-		tick: func() { r.reporter.Iteration(work) }}
-	if Collective(p.Collective) == Barrier {
-		return l, nil, nil
+// prepare returns the call of p, with its input filled in, and the loop that times it. The caller must
+// close the call.
+func (r *run) prepare(p *point, inPlace bool) (*call, *loop, error) {
+	c, err := newCall(r.group, r.arena, p, inPlace)
+	if err != nil {
+		return nil, nil, err
 	}
-	c := r.arena.call(p, r.group.Rank(), inPlace)
-	c.algorithm = r.group.Algorithm(c.request)
-	l.do = func(ctx context.Context) error { return r.group.Do(ctx, c.request) }
-	if r.config.Memory.registered() { // registered buffers use a persistent request
-		persistent, err := r.group.Prepare(c.request)
-		if err != nil {
-			return nil, c, err
+	if p.name != Barrier {
+		if _, err := r.fillInput(c); err != nil {
+			return nil, nil, err
 		}
-		l.do, l.cleanup = persistent.Run, persistent.Close
 	}
-	r.checker(p).fillInput(c.input.Bytes(), r.group.Rank())
-	if err := c.input.upload(); err != nil {
-		return nil, c, err
+	if r.config.Memory.registered() {
+		if err := c.makePersistent(); err != nil {
+			return nil, nil, err
+		}
 	}
-	if r.config.Rewrite {
-		l.rewrite(c)
-	}
-	return l, c, nil
+
+	l := r.newLoop(c)
+	work := p.work()
+	l.progress = func() { r.reporter.Iteration(work) }
+	return c, l, nil
 }
 
 // repeatInterval is the pause before each repeat pass. System noise outlasts the measurement of a
 // small message, so samples must be spread over time to reveal the variance.
 const repeatInterval = 100 * time.Millisecond
+
+// runRepeats runs the repeat passes and appends the times of points[i] to rows[i].
+func (r *run) runRepeats(ctx context.Context, points []*point, rows []*Repeats) error {
+	for range r.config.Repeats {
+		select {
+		case <-time.After(repeatInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+
+		for i, p := range points {
+			if err := r.repeatRow(ctx, p, rows[i]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// repeatRow times p once more in both placements, without warm-up or validation.
+func (r *run) repeatRow(ctx context.Context, p *point, row *Repeats) error {
+	for _, inPlace := range []bool{false, true} {
+		c, l, err := r.prepare(p, inPlace)
+		if err != nil {
+			return err
+		}
+		t, err := l.measure(ctx, r.config.repeatIterations(p))
+		closeErr := c.close()
+		if err != nil || closeErr != nil {
+			return errors.Join(err, closeErr)
+		}
+		row.add(inPlace, t)
+	}
+	return nil
+}
 
 // Repeats holds a row's median iteration time in microseconds for each pass over the rows,
 // including the first. Their spread indicates the measurement noise.
@@ -152,41 +233,10 @@ type Repeats struct {
 }
 
 func (r *Repeats) add(inPlace bool, t timing) {
-	to := &r.OutOfPlace
+	median := quantilesOf(t.times).P50
 	if inPlace {
-		to = &r.InPlace
+		r.InPlace = append(r.InPlace, median)
+	} else {
+		r.OutOfPlace = append(r.OutOfPlace, median)
 	}
-	*to = append(*to, quantilesOf(t.times).P50)
-}
-
-// repeatIterations returns the iteration count of p in a repeat pass: at most 20 up to 1 MiB,
-// falling to 1 at 16 MiB.
-func (c *Config) repeatIterations(p *point) int {
-	timed, _ := c.iterations(p)
-	return scaleIterations(min(timed, 20), 64*p.TotalLen(), 1)
-}
-
-// runRepeats runs the repeat passes and appends their times to rows.
-func (r *run) runRepeats(ctx context.Context, points []*point, rows []*Repeats) error {
-	for range r.config.Repeats {
-		select {
-		case <-time.After(repeatInterval):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		for i, p := range points {
-			for _, inPlace := range []bool{false, true} {
-				l, _, err := r.prepare(p, inPlace)
-				if err != nil {
-					return err
-				}
-				t, err := l.measure(ctx, r.config.repeatIterations(p))
-				if err = errors.Join(err, l.close()); err != nil {
-					return err
-				}
-				rows[i].add(inPlace, t)
-			}
-		}
-	}
-	return nil
 }

@@ -16,23 +16,21 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-const allReduce = Collective(schedule.AllReduce)
-
 // recorder is a Reporter that records its calls.
 type recorder struct {
-	begun []Collective
+	begun []Operation
 	work  int
 	rows  []Result
 }
 
-func (r *recorder) Begin(c Collective) { r.begun = append(r.begun, c) }
+func (r *recorder) Begin(o Operation)  { r.begun = append(r.begun, o) }
 func (r *recorder) Iteration(work int) { r.work += work }
 func (r *recorder) Row(row Result)     { r.rows = append(r.rows, row) }
 
 // fullConfig returns a short run of every collective, type and operator.
 func fullConfig() Config {
 	return Config{
-		Collectives: Collectives(), Types: reduce.Types(), Ops: reduce.Ops(),
+		Operations: Collectives(), Types: reduce.Types(), Ops: reduce.Ops(),
 		Sizes: Sizes{First: 0, Last: 1 << 12, Factor: 4}, Iterations: 3, WarmUp: 1, Check: true, Mode: Throughput, Seed: 1,
 	}
 }
@@ -56,7 +54,7 @@ func TestRunAllCollectives(t *testing.T) {
 			c := fullConfig()
 			c.Mode = mode
 			seen, wrong := measure(t, newFakeWorld(ranks), c)
-			if len(seen.begun) != len(c.Collectives) || len(seen.rows) != len(c.points(ranks)) {
+			if len(seen.begun) != len(c.Operations) || len(seen.rows) != len(c.points(ranks)) {
 				t.Errorf("%d ranks: %d collectives, %d rows", ranks, len(seen.begun), len(seen.rows))
 			}
 			assert.Equal(t, c.Work(ranks), seen.work)
@@ -97,10 +95,10 @@ func checkRow(t *testing.T, row Result, ranks int) {
 	if row.InPlace.Wrong() != 0 || row.OutOfPlace.Wrong() != 0 {
 		t.Errorf("wrong elements in %+v", row)
 	}
-	collective, err := ParseCollective(row.Collective)
+	operation, err := ParseOperation(row.Collective)
 	require.NoError(t, err)
-	l := collective.layout(ranks, row.Root)
-	l.Elem, l.Count = 1, row.Count
+	p := &point{definition: operation.definition(), ranks: ranks, root: row.Root, typ: reduce.Uint8, count: row.Count}
+	l := p.layout(0)
 	var elements int64 // summed over all ranks
 	for rank := range ranks {
 		elements += int64(l.ResultLen(rank))
@@ -117,7 +115,7 @@ func checkRow(t *testing.T, row Result, ranks int) {
 func TestRunFindsOneWrongElement(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
 		c := fullConfig()
-		c.Collectives, c.Root = []Collective{Collective(collective)}, 1
+		c.Operations, c.Root = []Operation{Operation(collective.String())}, 1
 		c.Types, c.Ops = []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Sum}
 		c.Sizes = Sizes{First: 240, Last: 240, Factor: 2}
 		w := newFakeWorld(3)
@@ -144,7 +142,7 @@ func TestRunFindsOneWrongElement(t *testing.T) {
 func TestRunFindsSwappedBlocks(t *testing.T) {
 	for _, collective := range schedule.Collectives() {
 		c := fullConfig()
-		c.Collectives, c.Types, c.Ops = []Collective{Collective(collective)}, []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Max}
+		c.Operations, c.Types, c.Ops = []Operation{Operation(collective.String())}, []reduce.Type{reduce.Int32}, []reduce.Op{reduce.Max}
 		c.Sizes = Sizes{First: 2400, Last: 2400, Factor: 2}
 		w := newFakeWorld(2)
 		w.corrupt = func(_, _ int, r allreduce.Request) {
@@ -164,7 +162,7 @@ func TestRunFindsSwappedBlocks(t *testing.T) {
 func TestRunFindsStaleResults(t *testing.T) {
 	for _, typ := range []reduce.Type{reduce.F16, reduce.BF16, reduce.Int32} {
 		c := fullConfig()
-		c.Collectives, c.Types, c.Ops = []Collective{allReduce}, []reduce.Type{typ}, []reduce.Op{reduce.Max}
+		c.Operations, c.Types, c.Ops = []Operation{AllReduce}, []reduce.Type{typ}, []reduce.Op{reduce.Max}
 		c.Sizes = Sizes{First: 4096, Last: 4096, Factor: 2}
 		w := newFakeWorld(2)
 		w.corrupt = func(round, _ int, _ allreduce.Request) { w.skipWrites = round >= 3 }
@@ -178,7 +176,7 @@ func TestRunFindsStaleResults(t *testing.T) {
 // TestRunFindsChangedInput corrupts the input of out-of-place calls.
 func TestRunFindsChangedInput(t *testing.T) {
 	c := fullConfig()
-	c.Collectives, c.Types, c.Ops = []Collective{allReduce}, []reduce.Type{reduce.Float32}, []reduce.Op{reduce.Max}
+	c.Operations, c.Types, c.Ops = []Operation{AllReduce}, []reduce.Type{reduce.Float32}, []reduce.Op{reduce.Max}
 	c.Sizes = Sizes{First: 64, Last: 64, Factor: 2}
 	w := newFakeWorld(2)
 	var out strings.Builder
@@ -202,21 +200,21 @@ func TestRunFindsChangedInput(t *testing.T) {
 
 func TestPointsRoundDown(t *testing.T) {
 	c := Config{
-		Collectives: Collectives(), Types: []reduce.Type{reduce.Float64},
+		Operations: Collectives(), Types: []reduce.Type{reduce.Float64},
 		Ops: []reduce.Op{reduce.Sum, reduce.Max}, Sizes: Sizes{First: 0, Last: 100, Factor: 5}, // 0 4 20 100
 	}
 	var got []string
 	for _, p := range c.points(3) {
-		got = append(got, strings.Join([]string{Collective(p.Collective).String(), p.opName(),
-			FormatSize(p.TotalLen()), FormatSize(p.Count)}, " "))
+		got = append(got, strings.Join([]string{string(p.name), p.opName(),
+			FormatSize(p.size()), FormatSize(p.count)}, " "))
 	}
 	var want []string
 	for _, c := range Collectives() {
 		ops, sizes := []string{"none"}, []string{"0 0", "16 2", "96 12"}
-		if schedule.Collective(c).Reduces() {
+		if c.Collective().Reduces() {
 			ops = []string{"sum", "max"}
 		}
-		if schedule.Collective(c).HasBlocks() {
+		if c.Collective().HasBlocks() {
 			sizes = []string{"0 0", "96 4"}
 		}
 		if c == Barrier {
@@ -224,7 +222,7 @@ func TestPointsRoundDown(t *testing.T) {
 		}
 		for _, op := range ops {
 			for _, size := range sizes {
-				want = append(want, c.String()+" "+op+" "+size)
+				want = append(want, string(c)+" "+op+" "+size)
 			}
 		}
 	}
@@ -234,7 +232,7 @@ func TestPointsRoundDown(t *testing.T) {
 // TestUndefinedOperators checks that operators not defined for a type are skipped.
 func TestUndefinedOperators(t *testing.T) {
 	last := reduce.Func("last", false, func(in, inout []int32) {})
-	c := Config{Collectives: []Collective{allReduce, Collective(schedule.Broadcast)},
+	c := Config{Operations: []Operation{AllReduce, "broadcast"},
 		Types: []reduce.Type{reduce.Int32, reduce.Float32},
 		Ops:   []reduce.Op{reduce.Min, last}, Sizes: ListSizes([]int{4})}
 	var got []string
@@ -251,7 +249,7 @@ func TestRoot(t *testing.T) {
 	seen, wrong := measure(t, newFakeWorld(3), c)
 	for _, row := range seen.rows {
 		want := -1
-		if c, err := ParseCollective(row.Collective); err == nil && schedule.Collective(c).Rooted() {
+		if Operation(row.Collective).Collective().Rooted() {
 			want = 2
 		}
 		assert.Equal(t, want, row.Root, row.Collective)

@@ -2,12 +2,14 @@ package bench
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"strings"
 	"text/tabwriter"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
 )
 
 // Pipeline holds per-stage statistics of one operation, averaged over ranks and in-place
@@ -25,6 +27,19 @@ type StageStats struct {
 	Stage string  `json:"stage"`
 	Time  float64 `json:"time"`  // active time in microseconds
 	Bytes float64 `json:"bytes"` // bytes processed
+}
+
+// combineStages averages this rank's statistics of n iterations with those of the other ranks.
+func combineStages(ctx context.Context, g Group, stats allreduce.Stats, n int) (*Pipeline, error) {
+	values := stageValues(stats)
+	if err := reduceOverRanks(ctx, g, reduce.Sum, values); err != nil {
+		return nil, err
+	}
+	p := pipelineOf(values, float64(n*g.Size()))
+
+	var err error
+	p.Timeline, err = gather(ctx, g, stats.Last)
+	return p, err
 }
 
 // stageValues flattens s so that it can be summed across ranks.

@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/report/plural"
 )
 
@@ -64,11 +63,15 @@ func scalingNote(s Setup) string {
 	return " (fewer above " + FormatSize(fullIterationsUpTo) + ")"
 }
 
-// Title prints the name of a collective and the column headings.
-func (t *Table) Title(c Collective) {
+// Title prints the name of an operation and the column headings.
+func (t *Table) Title(o Operation) {
 	t.series = ""
-	t.printf("#\n# Collective test starting: %s\n", c)
-	if schedule.Collective(c).HasPairBlocks() {
+	t.printf("#\n# Collective test starting: %s\n", o)
+	d := o.definition()
+	if d.note != "" {
+		t.printComment("%s", d.note)
+	}
+	if !d.hasInPlaceVariant() {
 		t.printComment("This collective has no in-place variant; both runs use separate buffers.")
 	}
 	t.printf("#\n")

@@ -68,6 +68,9 @@ collectives() {
       echo "== $transport, $1 ranks: $(grep -cE '^ +[0-9]' "$work/out") rows passed"
       check_leaks
     done
+    arbench --device cuda -t $transport -np 3 -C pingpong,stream,startwait,inflight,varying,userop,prescaled \
+      --sizes 0,4000 -n 1 -w 0 >"$work/out" || { cat "$work/out"; exit 1; }
+    check_leaks
     arbench --device cuda -t $transport -np 2 -b 4M -e 4M -n 2 -w 0 | grep -E '^ +[0-9]'
   done
 }

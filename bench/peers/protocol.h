@@ -1,7 +1,7 @@
 /*
  * The benchmark harness shared by all programs in this directory, so that they differ only in the
  * call being measured. README.md specifies the operations, the method and the control protocol.
- * Ringo's side, cmd/arbench/internal/workload, must be kept equivalent to this file.
+ * Ringo's side, package bench (operation.go, loop.go, meter.go), must be kept equivalent to this file.
  *
  * Arguments: [options] SIZE ...     SIZE takes K, M, G (binary)
  *   --collective NAME  the operation to measure at each SIZE (default allreduce)

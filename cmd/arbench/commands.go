@@ -95,11 +95,14 @@ or a Kubernetes indexed Job it runs as a single rank.
 
 For each size it reports the out-of-place and in-place time, algorithm bandwidth
 (algbw), bus bandwidth (busbw) and number of wrong elements, like nccl-tests.
+-C selects collectives, sends and receives, or scenarios such as several calls
+in flight. bench/peers/README.md defines them.
 
 To launch or diagnose your own programs, use the ringo command.`
 
 	examples = `arbench -np 8 -b 4 -e 1G -f 2 -d bfloat16      # 8 local ranks
 arbench -C allgather,broadcast -J result.json --plot busbw.svg
+arbench -np 2 -C sendrecv,pingpong -b 4        # point-to-point
 mpirun -np 4 arbench -b 1M -e 256M             # one rank per process`
 
 	exitStatus = `0  success

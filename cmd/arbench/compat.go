@@ -23,7 +23,7 @@ type compatOptions struct {
 
 // ncclTestsHelp is the text of "arbench help nccl-tests".
 const ncclTestsHelp = `arbench accepts the command lines of all_reduce_perf from nccl-tests. Use -C to
-select the other collectives.
+select the other programs, as in -C sendrecv for sendrecv_perf.
 
 Short flags have the same meanings as in nccl-tests. -t, -a and -C are
 overloaded: a number selects the nccl-tests meaning, and a name selects the

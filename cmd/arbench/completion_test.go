@@ -13,7 +13,7 @@ func TestCompletion(t *testing.T) {
 		"arbench -np 2 -a ri":          "ring",
 		"arbench -d half,bf":           "half,bfloat16",
 		"arbench plan -a recu":         "recursive-doubling",
-		"arbench -C scan,allt":         "scan,alltoall",
+		"arbench -C scan,send":         "scan,sendrecv",
 		"arbench plan -C gat":          "gather",
 		"arbench vs mpich,gl":          "mpich,gloo",
 		"arbench help tu":              "tune",

@@ -42,7 +42,7 @@ func setupOf(o *options, g *allreduce.Group) bench.Setup {
 }
 
 // Begin implements bench.Reporter.
-func (c *console) Begin(name bench.Collective) {
+func (c *console) Begin(name bench.Operation) {
 	c.progress.Suspend(func() { c.table.Title(name) })
 }
 

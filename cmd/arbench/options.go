@@ -10,7 +10,6 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/gpuflag"
 	"github.com/ringo-ccl/ringo/internal/plan/calibration"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
@@ -46,11 +45,11 @@ func defaults() *options {
 		ranks: 4, cycles: 1,
 		compat: compatOptions{gpus: 1, threads: 1},
 		bench: bench.Config{
-			Collectives: []bench.Collective{bench.Collective(schedule.AllReduce)},
-			Types:       []reduce.Type{reduce.Float32},
-			Ops:         []reduce.Op{reduce.Sum},
-			Sizes:       bench.Sizes{First: 1 << 10, Last: 64 << 20, Factor: 4},
-			Iterations:  20, WarmUp: 5, Check: true, Mode: bench.Throughput, Memory: bench.Registered, Seed: 1,
+			Operations: []bench.Operation{bench.AllReduce},
+			Types:      []reduce.Type{reduce.Float32},
+			Ops:        []reduce.Op{reduce.Sum},
+			Sizes:      bench.Sizes{First: 1 << 10, Last: 64 << 20, Factor: 4},
+			Iterations: 20, WarmUp: 5, Check: true, Mode: bench.Throughput, Memory: bench.Registered, Seed: 1,
 		},
 		algorithm: "auto", transport: "auto",
 		timeout: 5 * time.Minute, joinTimeout: 2 * time.Minute,
@@ -93,8 +92,8 @@ func (o *options) declareMeasurement(f *cli.Flags) {
 	f.Group = benchmarkGroup
 	b := &o.bench
 	f.Add("", "np", "N", "4", "number of local ranks; ignored under a launcher", cli.Into(&o.ranks, cli.Int), cli.NoCompletion)
-	f.Add("C", "collective", "LIST", "allreduce", "collectives: "+collectives.Help()+", or all",
-		o.orNumber(cli.Into(&b.Collectives, cli.ListOf(collectives, bench.ParseCollective)), "-C", o.setCPUTime),
+	f.Add("C", "collective", "LIST", "allreduce", operationsHelp(),
+		o.orNumber(cli.Into(&b.Operations, parseOperations), "-C", o.setCPUTime),
 		collectives.CompleteList)
 	f.Add("r", "root", "N", "", "root rank of rooted collectives (default 0)", cli.Into(&b.Root, cli.Int), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "1K", "minimum size in bytes; K, M and G are binary",

@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
-	"github.com/ringo-ccl/ringo/internal/plan/tuner"
 	"github.com/ringo-ccl/ringo/transport"
 	"github.com/ringo-ccl/ringo/transport/shm"
 	"github.com/ringo-ccl/ringo/transport/tcp"
@@ -39,19 +37,6 @@ func (o *options) config() allreduce.Config {
 		JoinTimeout: o.joinTimeout, OpTimeout: o.timeout,
 		DumpDir: cmp.Or(os.Getenv("RINGO_DUMP_DIR"), "none"), // arbench reports failures itself
 	}
-}
-
-// algorithmSelection applies -a to the measured collectives only, since arbench itself uses others to
-// collect the results.
-func (o *options) algorithmSelection() string {
-	var entries []string
-	for _, c := range o.bench.Collectives {
-		// Barrier has no selectable algorithm, which is an error only if nothing else is measured.
-		if o.algorithm != tuner.Auto && (c != bench.Barrier || len(o.bench.Collectives) == 1) {
-			entries = append(entries, c.String()+":"+o.algorithm)
-		}
-	}
-	return strings.Join(entries, ",")
 }
 
 // drivers returns the drivers selected by -t, in order of preference.
@@ -178,6 +163,6 @@ func (o *options) checkResults(r *bench.Report, wrong int64) error {
 // nopReporter is the bench.Reporter of all ranks except 0.
 type nopReporter struct{}
 
-func (nopReporter) Begin(bench.Collective) {}
-func (nopReporter) Iteration(int)          {}
-func (nopReporter) Row(bench.Result)       {}
+func (nopReporter) Begin(bench.Operation) {}
+func (nopReporter) Iteration(int)         {}
+func (nopReporter) Row(bench.Result)      {}

@@ -5,7 +5,6 @@ import (
 	"net"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
@@ -13,8 +12,6 @@ import (
 	"github.com/ringo-ccl/ringo/cmd/internal/cli"
 	"github.com/ringo-ccl/ringo/cmd/internal/ranks"
 	"github.com/ringo-ccl/ringo/cmd/internal/selflaunch"
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport/tcp"
 )
 
@@ -57,40 +54,17 @@ func (o *options) validate() error {
 		return fmt.Errorf("--gpu-path %v requires GPU buffers; add --device cuda", o.gpuPath)
 	case b.Root < 0:
 		return fmt.Errorf("-r %d: want a non-negative rank; benchmark each root separately", b.Root)
-	case o.minBusBW > 0 && !slices.ContainsFunc(b.Collectives, func(c bench.Collective) bool { return c.BusFactor(2) > 0 }):
+	case o.minBusBW > 0 && !slices.ContainsFunc(b.Operations, movesData):
 		return fmt.Errorf("--min-busbw: a barrier moves no data and has no bandwidth")
 	case !(o.minBusBW >= 0):
 		return fmt.Errorf("--min-busbw %v: want a positive number of GB/s", o.minBusBW)
 	case o.tcp.Listen != "" && net.ParseIP(o.tcp.Listen) == nil:
 		return fmt.Errorf("--listen %s: want a local IP address without a port", o.tcp.Listen)
 	}
-	if err := o.validateOperators(); err != nil {
+	if err := o.validateOperations(); err != nil {
 		return err
 	}
 	return o.validateOutputs()
-}
-
-// validateOperators rejects an operator that is not defined for a requested type. With -d all or -o
-// all, such combinations are skipped instead.
-func (o *options) validateOperators() error {
-	b := &o.bench
-	reduces := func(c bench.Collective) bool { return schedule.Collective(c).Reduces() }
-	if len(b.Types) == len(types.Available) || len(b.Ops) == len(operators.Available) ||
-		!slices.ContainsFunc(b.Collectives, reduces) {
-		return nil
-	}
-	for _, t := range b.Types {
-		for _, op := range b.Ops {
-			if op.Supports(t) {
-				continue
-			}
-			ops := slices.DeleteFunc(reduce.Ops(), func(op reduce.Op) bool { return !op.Supports(t) })
-			supported := slices.DeleteFunc(reduce.Types(), func(t reduce.Type) bool { return !op.Supports(t) })
-			return fmt.Errorf("-o %v is not defined for -d %v; operators for %v: %s; types for %v: %s", op, t,
-				t, strings.Join(namesOf(ops), ", "), op, strings.Join(namesOf(supported), ", "))
-		}
-	}
-	return nil
 }
 
 // resultFile is an output path and the flag that set it.
@@ -145,8 +119,12 @@ func (o *options) validateEnvironment(l selflaunch.Launcher) error {
 	if o.timeline != "" && worldSize == 1 {
 		return cli.Usagef("--timeline requires at least 2 ranks; use -np 2 or more")
 	}
-	rooted := func(c bench.Collective) bool { return schedule.Collective(c).Rooted() }
-	if o.bench.Root >= worldSize && slices.ContainsFunc(o.bench.Collectives, rooted) {
+	for _, operation := range o.bench.Operations {
+		if err := operation.CheckRanks(worldSize); err != nil {
+			return cli.Usagef("-C %w; see -np", err)
+		}
+	}
+	if o.bench.Root >= worldSize && slices.ContainsFunc(o.bench.Operations, hasRoot) {
 		return cli.Usagef("-r %d: want a rank from 0 to %d", o.bench.Root, worldSize-1)
 	}
 	if o.minBusBW > 0 && worldSize == 1 {

@@ -20,7 +20,7 @@ import (
 var (
 	algorithms      = cli.Choice{Noun: "algorithm", Available: append([]string{"auto"}, tuner.Algorithms()...)}
 	transports      = cli.Choice{Noun: "transport", Available: []string{"auto", "inproc", "shm", "tcp", "verbs"}}
-	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Collectives())}
+	collectives     = cli.Choice{Noun: "collective", Available: namesOf(bench.Operations())}
 	planCollectives = cli.Choice{Noun: "data-moving collective", Available: namesOf(schedule.Collectives())}
 	operators       = cli.Choice{Noun: "operator", Available: namesOf(reduce.Ops())}
 	types           = cli.Choice{Noun: "type", Available: namesOf(reduce.Types()),

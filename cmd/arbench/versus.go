@@ -105,7 +105,7 @@ func (c *versusOptions) declare(f *cli.Flags) {
 		cli.Into(&c.transports, transports.List), transports.CompleteList)
 	c.declareCluster(f)
 	f.Add("C", "collective", "LIST", "allreduce", "operations, as NAME or NAME:SIZE: all, "+versusOperations.Help(),
-		cli.Into(&c.operations, parseOperations), versusOperations.CompleteList)
+		cli.Into(&c.operations, parseCases), versusOperations.CompleteList)
 	f.Add("d", "datatype", "TYPE", "float32", "float32 or bfloat16", cli.Into(&j.Type, elements.Find), elements.Complete)
 	f.Add("", "sizes", "LIST", "64,64K,4M", "comma-separated sizes", cli.Into(&c.sizes, parseSizes), cli.NoCompletion)
 	f.Add("b", "minbytes", "SIZE", "", "minimum size, instead of --sizes",
@@ -340,8 +340,8 @@ func runVersusRank(ctx context.Context, c versus.RankConfig) (err error) {
 
 var versusOperations = cli.Choice{Noun: "operation", Available: workload.Operations()}
 
-// parseOperations parses a comma-separated list of NAME or NAME:SIZE.
-func parseOperations(text string) (cases []workload.Case, err error) {
+// parseCases parses a comma-separated list of NAME or NAME:SIZE.
+func parseCases(text string) (cases []workload.Case, err error) {
 	for word := range strings.SplitSeq(text, ",") {
 		name, size, hasSize := strings.Cut(word, ":")
 		names, err := versusOperations.List(name)

@@ -16,8 +16,8 @@ func TestVersus(t *testing.T) {
 	name := func(n string) string { return filepath.Join(dir, n) }
 	for file, script := range map[string]string{
 		"mpi.fake": "echo MPICH Version: 9",
-		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"LocalRanks": '$2', "Transport": "tcp", "Options": {"Iterations": 3}}' ` +
-			"exec " + string(binary) + " vs",
+		"mpiexec.fake": `LD_PRELOAD= ARBENCH_VS_RANK='{"LocalRanks": '$2', "Transport": "tcp", ` +
+			`"Options": {"Type": "float32", "Iterations": 3}}' exec ` + string(binary) + " vs",
 	} {
 		require.NoError(t, os.WriteFile(name(file), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}

@@ -1,15 +1,16 @@
-// Package workload defines the operations that "arbench vs" compares and runs them on Ringo through
-// its public API. bench/peers/README.md specifies the operations, the method and the control
-// protocol. bench/peers/protocol.h implements them for other libraries, and the two implementations
-// must be kept equivalent.
+// Package workload implements the control protocol between "arbench vs" and the ranks that it
+// measures, and Ringo's side of it, which answers each request with a [bench.Meter].
+// bench/peers/README.md specifies the protocol, and bench/peers/protocol.h implements it for other
+// libraries.
 package workload
 
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
-	"slices"
+	"log/slog"
 	"time"
 
 	"github.com/ringo-ccl/ringo/allreduce"
@@ -17,7 +18,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// Operations returns the names of all operations.
+// Operations returns the names of the operations that the other libraries' programs implement, in the
+// order of bench/peers/protocol.h. Each is a [bench.Operation].
 func Operations() []string {
 	return []string{"allreduce", "reduce", "broadcast", "allgather", "allgatherv", "reducescatter", "reducescatterv",
 		"alltoall", "alltoallv", "gather", "gatherv", "scatter", "scatterv", "scan", "barrier", "pingpong", "stream",
@@ -31,13 +33,10 @@ type Case struct {
 }
 
 // Sized reports whether the operation takes a size.
-func (c Case) Sized() bool { return c.Operation != "barrier" && c.Operation != "training" }
+func (c Case) Sized() bool { return bench.Operation(c.Operation).Sized() }
 
 // Partitioned reports whether the operation divides its array into one block per rank.
-func (c Case) Partitioned() bool {
-	return slices.Contains([]string{"allgather", "allgatherv", "reducescatter", "reducescatterv",
-		"alltoall", "alltoallv", "gather", "gatherv", "scatter", "scatterv"}, c.Operation)
-}
+func (c Case) Partitioned() bool { return bench.Operation(c.Operation).Collective().HasBlocks() }
 
 func (c Case) String() string {
 	if !c.Sized() {
@@ -75,7 +74,8 @@ func (r Result) String() string {
 func ParseResult(line string) (Result, error) {
 	var r Result
 	_, err := fmt.Sscanf(line, "%d,%f,%f,%f,%d,%f,%f\n", &r.Iterations, &r.Min, &r.Median, &r.P99, &r.Wrong, &r.Mean, &r.CPU)
-	if err != nil || !(r.Median > 0 && r.Mean > 0) {
+	positive := r.Median > 0 && r.Mean > 0 // false for NaN
+	if err != nil || !positive {
 		return Result{}, fmt.Errorf("invalid reply %.60q: want %s with positive times", line, ResultColumns)
 	}
 	return r, nil
@@ -86,37 +86,52 @@ func ParseResult(line string) (Result, error) {
 func Serve(
 	ctx context.Context, g *allreduce.Group, o Options, memory bench.MemoryKind, device reduce.Device, control io.ReadWriter,
 ) error {
-	if o.Type == "bfloat16" {
-		add := func(in, inout []reduce.BFloat16) {
-			for i, x := range in {
-				inout[i] = reduce.NewBFloat16(inout[i].Float32() + x.Float32())
-			}
-		}
-		return serve(ctx, control, &runner[reduce.BFloat16]{Options: o, g: g, memory: memory, device: device,
-			limit: max(2, 256/g.Size()), convert: reduce.NewBFloat16, userSum: reduce.Func("add", true, add)})
+	typ, err := reduce.ParseType(o.Type)
+	if err != nil {
+		return err
 	}
-	add := func(in, inout []float32) {
-		inout = inout[:len(in)]
-		for i, x := range in {
-			inout[i] += x
-		}
+	config := bench.MeterConfig{
+		Type:       typ,
+		Iterations: o.Iterations,
+		WarmUp:     o.WarmUp,
+		Budget:     o.Budget,
+		Mode:       o.Mode,
+		Rewrite:    o.Rewrite,
+		Memory:     memory,
+		Device:     device,
 	}
-	return serve(ctx, control, &runner[float32]{Options: o, g: g, memory: memory, device: device,
-		limit: period, convert: func(x float32) float32 { return x }, userSum: reduce.Func("add", true, add)})
+	meter, err := bench.NewMeter(bench.FromGroup(g), config, slog.Default())
+	if err != nil {
+		return err
+	}
+
+	err = answerRequests(ctx, meter, control)
+	return errors.Join(err, meter.Close())
 }
 
-func serve[T element](ctx context.Context, control io.ReadWriter, r *runner[T]) error {
+func answerRequests(ctx context.Context, meter *bench.Meter, control io.ReadWriter) error {
 	requests := bufio.NewScanner(control)
 	for requests.Scan() {
 		var c Case
 		if _, err := fmt.Sscan(requests.Text(), &c.Operation, &c.Bytes); err != nil {
 			return fmt.Errorf("invalid request %q: %w", requests.Text(), err)
 		}
-		result, err := r.measure(ctx, c)
+
+		sample, err := meter.Measure(ctx, bench.Operation(c.Operation), c.Bytes)
 		if err != nil {
 			return fmt.Errorf("%v: %w", c, err)
 		}
-		if _, err := fmt.Fprintln(control, result); err != nil {
+
+		reply := Result{
+			Iterations: sample.Iterations,
+			Min:        sample.Min,
+			Median:     sample.P50,
+			P99:        sample.P99,
+			Wrong:      int(sample.Wrong),
+			Mean:       sample.Mean,
+			CPU:        sample.CPU,
+		}
+		if _, err := fmt.Fprintln(control, reply); err != nil {
 			return err
 		}
 	}

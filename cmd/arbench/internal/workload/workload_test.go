@@ -3,12 +3,15 @@ package workload
 import (
 	"fmt"
 	"io"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/allreduce"
 	"github.com/ringo-ccl/ringo/bench"
@@ -45,8 +48,8 @@ func TestServe(t *testing.T) {
 	}
 	requests = append(requests, "barrier 0")
 	for memory, o := range map[bench.MemoryKind]Options{
-		bench.Unregistered: {Type: "float32", Iterations: 1},
-		bench.Registered:   {Type: "bfloat16", Iterations: 1, Rewrite: true},
+		bench.Unregistered: {Type: "float32", Iterations: 1, Mode: bench.Latency},
+		bench.Registered:   {Type: "bfloat16", Iterations: 1, Mode: bench.Latency, Rewrite: true},
 		bench.HugePages:    {Type: "float32", Iterations: 2, Mode: bench.Throughput},
 	} {
 		runGroup(t, 3, func(g *allreduce.Group) {
@@ -68,32 +71,14 @@ func TestServe(t *testing.T) {
 	}
 }
 
-func TestVerifyDetectsSkippedCall(t *testing.T) {
-	runGroup(t, 2, func(g *allreduce.Group) {
-		r := runner[float32]{g: g, limit: period, convert: func(x float32) float32 { return x }}
-		for _, operation := range Operations() {
-			c := Case{operation, 64}
-			if !c.Sized() {
-				continue
-			}
-			j, err := r.newJob(t.Context(), c)
-			if !assert.NoError(t, err) {
-				return
-			}
-			j.run = func() error { return nil }
-			wrong, err := r.verify(t.Context(), j)
-			assert.NoError(t, err)
-			assert.Positive(t, wrong, operation)
-		}
-	})
-}
+// TestOperationsMatchPeers compares the names with those in the C side of the protocol.
+func TestOperationsMatchPeers(t *testing.T) {
+	header, err := os.ReadFile("../../../../bench/peers/protocol.h")
+	require.NoError(t, err)
+	_, list, _ := strings.Cut(string(header), "operation_names[] = {")
+	list, _, _ = strings.Cut(list, "NULL}")
 
-func TestTensors(t *testing.T) {
-	assert.Len(t, resNet50(), 161)
-	assert.Equal(t, 25_557_032, sum(resNet50()))
-	for size, want := range map[int]int{64: 64, 3 << 20: 6, 4 << 20: 4, 64 << 20: 2} {
-		assert.Len(t, tensors(Case{"inflight", size}, 4), want)
-	}
+	assert.Equal(t, regexp.MustCompile(`\w+`).FindAllString(list, -1), Operations())
 }
 
 func TestParseResultErrors(t *testing.T) {

@@ -220,7 +220,7 @@ func (p *probe) allHaveGPUs(ctx context.Context, g *allreduce.Group) bool {
 func (p *probe) testMemory(ctx context.Context, g *allreduce.Group, name string, device reduce.Device) bool {
 	small := 64 * g.Size()
 	for _, kind := range []bench.MemoryKind{bench.Unregistered, bench.Registered} {
-		c := bench.Config{Collectives: bench.Collectives(), Types: []reduce.Type{reduce.BF16, reduce.Float32},
+		c := bench.Config{Operations: bench.Collectives(), Types: []reduce.Type{reduce.BF16, reduce.Float32},
 			Ops: []reduce.Op{reduce.Sum}, Sizes: bench.ListSizes(slices.Compact([]int{small, max(p.Bytes, small)})),
 			Iterations: 1, Check: true, Mode: bench.Latency, Memory: kind, Device: device, Seed: 1}
 		ok := p.do(ctx, name, func(ctx context.Context) (err error) {
@@ -244,8 +244,8 @@ type tally struct {
 	afterAllReduce func()
 }
 
-func (*tally) Begin(bench.Collective) {}
-func (*tally) Iteration(int)          {}
+func (*tally) Begin(bench.Operation) {}
+func (*tally) Iteration(int)         {}
 
 func (t *tally) Row(r bench.Result) {
 	t.Checked += r.Checked

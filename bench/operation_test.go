@@ -10,17 +10,16 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-func TestParseCollective(t *testing.T) {
-	for _, c := range Collectives() {
-		back, err := ParseCollective(c.String())
+func TestParseOperation(t *testing.T) {
+	for _, c := range Operations() {
+		back, err := ParseOperation(string(c))
 		require.NoError(t, err)
 		assert.Equal(t, c, back)
 	}
-	_, err := ParseCollective("frob")
+	_, err := ParseOperation("frob")
 	assert.ErrorContains(t, err, `"frob"`)
 }
 
@@ -29,8 +28,9 @@ func TestBusFactors(t *testing.T) {
 	for name, want := range map[string]float64{
 		"allreduce": 1.5, "reducescatter": 0.75, "allgather": 0.75, "alltoall": 0.75,
 		"gather": 0.75, "scatter": 0.75, "broadcast": 1, "reduce": 1, "scan": 1,
+		"sendrecv": 1, "pingpong": 1, "alltoallv": 0.75, "inflight": 1.5,
 	} {
-		c, err := ParseCollective(name)
+		c, err := ParseOperation(name)
 		require.NoError(t, err)
 		assert.Equal(t, want, c.BusFactor(4), name)
 		assert.True(t, math.IsNaN(c.BusFactor(1)), name)
@@ -42,7 +42,7 @@ func TestBusFactors(t *testing.T) {
 // separate_buffers in JSON.
 func TestNoInPlaceVariant(t *testing.T) {
 	c := fullConfig()
-	c.Collectives = []Collective{Collective(schedule.AllToAll), Collective(schedule.Gather)}
+	c.Operations = []Operation{"alltoall", "gather"}
 	c.Types, c.Sizes = []reduce.Type{reduce.Int32}, ListSizes([]int{96})
 	seen, _ := measure(t, newFakeWorld(3), c)
 	r := sampleReport(4)

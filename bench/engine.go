@@ -1,0 +1,129 @@
+package bench
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// An engine validates and times calls on one rank, for [Run] or a [Meter].
+type engine struct {
+	config Config
+	group  Group
+	arena  *arena
+	log    *slog.Logger
+	checks uint64 // number of validated calls; varies the seed
+	wrong  int64  // incorrect elements on this rank
+}
+
+// newEngine returns an engine whose arena the caller must close.
+func newEngine(g Group, c Config, log *slog.Logger) (*engine, error) {
+	a, err := newArena(g, c.Memory, c.Device)
+	if err != nil {
+		return nil, err
+	}
+	return &engine{config: c, group: g, arena: a, log: log}, nil
+}
+
+// checkOperation returns an error if o is unknown or cannot run on the group.
+func (e *engine) checkOperation(o Operation) error {
+	if _, err := ParseOperation(string(o)); err != nil {
+		return err
+	}
+	if err := o.CheckRanks(e.group.Size()); err != nil {
+		return fmt.Errorf("bench: %w", err)
+	}
+	return nil
+}
+
+// newLoop returns the loop that times c.
+func (e *engine) newLoop(c *call) *loop {
+	l := &loop{
+		group:  e.group,
+		mode:   e.config.Mode,
+		budget: e.config.Budget,
+		stages: e.config.Stages,
+		do:     c.do,
+	}
+	if e.config.Rewrite || c.rewrites {
+		l.before = e.rewriter(c)
+	}
+	if e.config.Rewrite {
+		l.result = c.output.Bytes()
+	}
+	return l
+}
+
+// rewritePeriod is the number of elements that a rewrite copies over and over, as in
+// peers/protocol.h. A source as large as the buffer would evict the buffer from the cache.
+const rewritePeriod = 1009
+
+// rewriter returns a function that overwrites the whole input buffer of c. Without it, each call
+// benefits from the cache state that the previous call left, which a real application would disturb.
+func (e *engine) rewriter(c *call) func() error {
+	fresh := make([]byte, rewritePeriod*c.typ.Size())
+	e.pattern(c.point).fill(fresh, c.rank, 0)
+
+	buffer := c.buffer.Bytes()
+	return func() error {
+		for offset := 0; offset < len(buffer); offset += len(fresh) {
+			copy(buffer[offset:], fresh)
+		}
+		return c.buffer.upload()
+	}
+}
+
+// pattern returns the generator of p's inputs. It changes with every validated call, so that the
+// result of an earlier call cannot pass.
+func (e *engine) pattern(p *point) pattern {
+	return pattern{typ: p.typ, op: p.op, ranks: p.ranks, seed: mix(e.config.Seed) + e.checks}
+}
+
+// fillInput writes the rank's input to c and returns the checker that generated it.
+func (e *engine) fillInput(c *call) (*checker, error) {
+	ck := newChecker(e.pattern(c.point), c.bufferLen()/c.typ.Size())
+	_, ck.doubled = c.request.Op.Factor()
+	ck.fillInput(c.input.Bytes(), c.rank)
+	return ck, c.input.upload()
+}
+
+// check runs c once on fresh input and validates the result. For an out-of-place call it also
+// verifies that the input is unchanged. The returned counts are summed over all ranks.
+func (e *engine) check(ctx context.Context, c *call) (checkResult, error) {
+	e.checks++
+
+	// Write the input last, because in place it is a part of the output.
+	poison(c.output.Bytes())
+	if err := c.output.upload(); err != nil {
+		return checkResult{}, err
+	}
+	ck, err := e.fillInput(c)
+	if err != nil {
+		return checkResult{}, err
+	}
+
+	if err := c.do(ctx); err != nil {
+		return checkResult{}, err
+	}
+	if err := c.output.download(); err != nil {
+		return checkResult{}, err
+	}
+	if err := c.input.download(); err != nil {
+		return checkResult{}, err
+	}
+
+	res := ck.compare(c)
+	e.wrong += res.wrong
+	if res.wrong > 0 {
+		e.log.Error("wrong result", "rank", c.rank, "collective", c.name, "type", c.typeName(), "redop", c.opName(),
+			"size", c.size(), "in_place", c.aliased, "wrong", res.wrong, "first", res.first)
+	}
+
+	sums := []int64{res.checked, res.wrong}
+	if err := reduceOverRanks(ctx, e.group, reduce.Sum, sums); err != nil {
+		return res, fmt.Errorf("bench: sum validation counts across ranks: %w", err)
+	}
+	return checkResult{checked: sums[0], wrong: sums[1]}, nil
+}

@@ -1,0 +1,229 @@
+package bench
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/rendezvous"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+)
+
+var discardLog = slog.New(slog.DiscardHandler)
+
+// runRealGroup calls f concurrently on every rank of an in-process group. Unlike a fakeWorld, it
+// supports all operations.
+func runRealGroup(t *testing.T, ranks int, f func(g Group) error) {
+	t.Helper()
+	store := rendezvous.NewMemory()
+	defer store.Close()
+	drivers := []transport.Driver{inproc.NewNetwork(inproc.Config{})}
+
+	var all sync.WaitGroup
+	for rank := range ranks {
+		all.Go(func() {
+			client := store.Client()
+			defer client.Close()
+			g, err := allreduce.Join(t.Context(), allreduce.Config{Rank: rank, WorldSize: ranks, Store: client, Drivers: drivers})
+			if !assert.NoError(t, err) {
+				return
+			}
+			defer g.Close()
+
+			if err := f(FromGroup(g)); !assert.NoError(t, err, "rank %d", rank) {
+				g.Abort(err)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// runOnRealGroup runs c and returns the results of rank 0.
+func runOnRealGroup(t *testing.T, ranks int, c Config) *recorder {
+	t.Helper()
+	seen := make([]recorder, ranks)
+	runRealGroup(t, ranks, func(g Group) error {
+		wrong, err := Run(t.Context(), g, c, &seen[g.Rank()], slog.Default())
+		assert.Zero(t, wrong, "wrong elements on rank %d", g.Rank())
+		return err
+	})
+	return &seen[0]
+}
+
+// sizedOperations returns all operations except for the barrier, which has no result, and for
+// "training", which is too large to run many times.
+func sizedOperations() []Operation {
+	return slices.DeleteFunc(Operations(), func(o Operation) bool { return !o.Sized() })
+}
+
+// TestEveryOperation covers the three ways to make a call: persistent requests on registered memory,
+// and otherwise slices for float32 and bfloat16 and requests for int32. With three ranks, one has no
+// partner.
+func TestEveryOperation(t *testing.T) {
+	const ranks = 3
+	for _, memory := range []MemoryKind{Registered, Unregistered} {
+		c := Config{
+			Operations: sizedOperations(),
+			Types:      []reduce.Type{reduce.Float32, reduce.BF16, reduce.Int32},
+			Ops:        []reduce.Op{reduce.Sum, reduce.Avg},
+			Sizes:      ListSizes([]int{0, 12, 5000}),
+			Root:       1,
+			Iterations: 2,
+			Check:      true,
+			Memory:     memory,
+			Rewrite:    memory == Unregistered,
+		}
+		seen := runOnRealGroup(t, ranks, c)
+
+		assert.Equal(t, c.Operations, seen.begun)
+		assert.Equal(t, c.Work(ranks), seen.work)
+		for _, row := range seen.rows {
+			require.NotNil(t, row.OutOfPlace.NWrong, row.Collective)
+			assert.Equal(t, row.InPlace.Separate, row.InPlace.NWrong == nil, row.Collective)
+			assert.Equal(t, row.Size > 0, row.Checked > 0, "%s of %d bytes", row.Collective, row.Size)
+			assert.Equal(t, row.Size > 0, row.OutOfPlace.BusBW > 0, "%s of %d bytes", row.Collective, row.Size)
+		}
+	}
+}
+
+func TestOperatorScenariosWithEveryType(t *testing.T) {
+	c := Config{
+		Operations: []Operation{"userop", "prescaled"},
+		Types:      reduce.Types(),
+		Ops:        reduce.Ops(),
+		Sizes:      ListSizes([]int{800}),
+		Iterations: 1,
+		Check:      true,
+	}
+	rows := map[string]int{}
+	for _, row := range runOnRealGroup(t, 3, c).rows {
+		rows[row.Collective]++
+	}
+
+	// userop sums all types except bool. prescaled is sum or avg of four real and two complex types.
+	assert.Equal(t, map[string]int{"userop": len(c.Types) - 1, "prescaled": 2 * 6}, rows)
+}
+
+// wrongAfter runs each operation once on three ranks with its iteration replaced by faulty, and
+// returns the number of wrong elements that validation finds.
+func wrongAfter(t *testing.T, operations []Operation, faulty func(ctx context.Context, c *call, do step) error) map[Operation]int64 {
+	t.Helper()
+	wrong := map[Operation]int64{}
+	runRealGroup(t, 3, func(g Group) error {
+		m, err := NewMeter(g, MeterConfig{Type: reduce.Float32}, discardLog)
+		if err != nil {
+			return err
+		}
+		defer m.Close()
+
+		for _, o := range operations {
+			c, err := m.newCall(o, 2400)
+			if err != nil {
+				return err
+			}
+			do := c.do
+			c.do = func(ctx context.Context) error { return faulty(ctx, c, do) }
+
+			res, err := m.engine.check(t.Context(), c)
+			if err != nil {
+				return err
+			}
+			if g.Rank() == 0 {
+				wrong[o] = res.wrong
+			}
+		}
+		return nil
+	})
+	return wrong
+}
+
+// TestValidationFindsOneWrongElement flips a bit in the last element of rank 0, which has a result in
+// every operation.
+func TestValidationFindsOneWrongElement(t *testing.T) {
+	operations := sizedOperations()
+	if !testing.Short() {
+		operations = append(operations, "training")
+	}
+	wrong := wrongAfter(t, operations, func(ctx context.Context, c *call, do step) error {
+		err := do(ctx)
+		if c.rank == 0 {
+			c.output.Bytes()[c.output.Len()-1] ^= 0x10
+		}
+		return err
+	})
+
+	for _, o := range operations {
+		assert.EqualValues(t, 1, wrong[o], o)
+	}
+}
+
+func TestValidationFindsSkippedCall(t *testing.T) {
+	wrong := wrongAfter(t, sizedOperations(), func(context.Context, *call, step) error { return nil })
+	for _, o := range sizedOperations() {
+		assert.Positive(t, wrong[o], o)
+	}
+}
+
+// TestValidationFindsOwnData delivers a rank's own input in place of its peer's.
+func TestValidationFindsOwnData(t *testing.T) {
+	operations := []Operation{"sendrecv", "pingpong", "stream", "alltoallv"}
+	wrong := wrongAfter(t, operations, func(_ context.Context, c *call, _ step) error {
+		copy(c.output.Bytes(), c.input.Bytes())
+		return nil
+	})
+
+	assert.EqualValues(t, 3*600, wrong["sendrecv"])
+	assert.EqualValues(t, 2*600, wrong["pingpong"])
+	assert.EqualValues(t, 600+1, wrong["stream"])
+	assert.Greater(t, wrong["alltoallv"], int64(600))
+}
+
+func TestValidationFindsMissingPrescale(t *testing.T) {
+	wrong := wrongAfter(t, []Operation{"prescaled"}, func(ctx context.Context, c *call, _ step) error {
+		unscaled := c.request
+		unscaled.Op = reduce.Sum
+		return c.group.Do(ctx, unscaled)
+	})
+	assert.EqualValues(t, 3*600, wrong["prescaled"])
+}
+
+func TestInvalidOperations(t *testing.T) {
+	for o, want := range map[Operation]string{
+		"frob":     `unknown operation "frob"`,
+		"pingpong": "pingpong requires at least 2 ranks",
+	} {
+		c := Config{Operations: []Operation{o}}
+		_, err := Run(t.Context(), fakeGroup{newFakeWorld(1), 0}, c, &recorder{}, discardLog)
+		assert.ErrorContains(t, err, want)
+	}
+}
+
+// TestMeter checks the counts of a Meter whose budget does not limit them, and that its buffers grow.
+func TestMeter(t *testing.T) {
+	config := MeterConfig{Type: reduce.BF16, Iterations: 5, WarmUp: 3, Budget: time.Hour, Mode: Latency, Memory: Unregistered}
+	runRealGroup(t, 2, func(g Group) error {
+		m, err := NewMeter(g, config, slog.Default())
+		if err != nil {
+			return err
+		}
+		for _, size := range []int{4, 4000, 40} {
+			s, err := m.Measure(t.Context(), "scan", size)
+			if err != nil {
+				return err
+			}
+			assert.Equal(t, 5, s.Iterations)
+			assert.Zero(t, s.Wrong)
+			assert.True(t, 0 < s.Min && s.Min <= s.Mean && s.Mean <= s.Max, "%+v", s)
+		}
+		return m.Close()
+	})
+}

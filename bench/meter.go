@@ -1,0 +1,122 @@
+package bench
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/reduce"
+)
+
+// A Meter measures one operation and size at a time, in the way that peers/protocol.h measures other
+// libraries. It shares the operations, the validation and the timing loop with [Run], and differs
+// where those libraries require it:
+//
+//   - AllReduce and Broadcast run only in place, and the other operations only out of place.
+//   - Reductions are sums, the root is rank 0, and there are no persistent requests.
+//   - The first call is validated instead of the last one.
+//   - Unregistered buffers are ordinary Go slices.
+type Meter struct {
+	engine *engine
+	typ    reduce.Type
+}
+
+// MeterConfig configures a [Meter]. The fields have the same meanings as in [Config], except that the
+// iteration counts are not scaled down for large sizes.
+type MeterConfig struct {
+	Type               reduce.Type
+	Iterations, WarmUp int
+	Budget             time.Duration
+	Mode               Mode
+	Rewrite            bool
+	Memory             MemoryKind
+	Device             reduce.Device
+}
+
+// Sample is a measurement of a [Meter]. It is identical on all ranks. Times are in microseconds.
+type Sample struct {
+	Iterations int
+	Quantiles
+	Mean  float64 // the time that a [Measurement] would report
+	CPU   float64 // CPU time per iteration, summed over all ranks
+	Wrong int64   // incorrect elements on all ranks
+}
+
+// NewMeter returns a Meter for one rank of g, which logs mismatches to log. The caller must close it.
+func NewMeter(g Group, c MeterConfig, log *slog.Logger) (*Meter, error) {
+	config := Config{
+		Iterations: c.Iterations,
+		WarmUp:     c.WarmUp,
+		Budget:     c.Budget,
+		Mode:       c.Mode,
+		Rewrite:    c.Rewrite,
+		Memory:     c.Memory,
+		Device:     c.Device,
+	}
+	e, err := newEngine(g, config, log)
+	if err != nil {
+		return nil, err
+	}
+	e.arena.useGoHeap = true
+	return &Meter{engine: e, typ: c.Type}, nil
+}
+
+// Measure validates and times o at a size in bytes. All ranks must call it with the same arguments.
+func (m *Meter) Measure(ctx context.Context, o Operation, size int) (Sample, error) {
+	e := m.engine
+	if err := e.checkOperation(o); err != nil {
+		return Sample{}, err
+	}
+	c, err := m.newCall(o, size)
+	if err != nil {
+		return Sample{}, err
+	}
+
+	var checked checkResult
+	if o != Barrier {
+		if checked, err = e.check(ctx, c); err != nil {
+			return Sample{}, err
+		}
+	}
+
+	l := e.newLoop(c)
+	if runsInPlace(o) && l.before == nil {
+		clear(c.buffer.Bytes()) // keeps repeated sums finite
+		if err := c.buffer.upload(); err != nil {
+			return Sample{}, err
+		}
+	}
+	t, err := l.run(ctx, e.config.WarmUp, e.config.Iterations)
+	if err != nil {
+		return Sample{}, err
+	}
+
+	return Sample{
+		Iterations: len(t.times),
+		Quantiles:  quantilesOf(t.times),
+		Mean:       t.mean,
+		CPU:        t.cpu,
+		Wrong:      checked.wrong,
+	}, nil
+}
+
+func (m *Meter) newCall(o Operation, size int) (*call, error) {
+	var op reduce.Op
+	if o.Collective().Reduces() {
+		op = reduce.Sum
+	}
+
+	e := m.engine
+	p := e.config.newPoint(o, e.group.Size(), m.typ, op, size)
+	return newCall(e.group, e.arena, p, runsInPlace(o))
+}
+
+// runsInPlace reports whether a Meter runs o in place.
+func runsInPlace(o Operation) bool {
+	collective := o.Collective()
+	return collective == allreduce.CollectiveAllReduce || collective == allreduce.CollectiveBroadcast
+}
+
+// Close frees the buffers.
+func (m *Meter) Close() error { return m.engine.arena.Close() }
