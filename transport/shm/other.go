@@ -11,5 +11,5 @@ import (
 
 func open(cfg Config, id transport.Identity) (transport.Transport, error) {
 	return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1,
-		Err: fmt.Errorf("%w on %s: requires Linux", transport.ErrNotSupported, runtime.GOOS)}
+		Err: fmt.Errorf("%w on %s: requires Linux; allow another transport", transport.ErrNotSupported, runtime.GOOS)}
 }

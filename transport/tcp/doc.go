@@ -1,4 +1,5 @@
-// Package tcp implements a transport over TCP, for IPv4 and IPv6.
+// Package tcp implements a transport over TCP, for IPv4 and IPv6. It requires Linux, macOS or another
+// Unix system.
 //
 // All groups in a process that use the same [Config] and credentials share one listening port. A rank
 // advertises several addresses by default, and peers use the first one that works.

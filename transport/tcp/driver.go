@@ -86,11 +86,11 @@ func New(cfg Config) *Driver { return &Driver{cfg: cfg} }
 func (d *Driver) Name() string { return Name }
 
 // Open returns a transport for the rank id. It opens no sockets. If the configuration is invalid,
-// the error wraps transport.ErrInvalid.
+// the error wraps transport.ErrInvalid. On Windows, it wraps transport.ErrNotSupported.
 func (d *Driver) Open(ctx context.Context, id transport.Identity) (transport.Transport, error) {
 	cfg, err := d.cfg.withEnvDefaults()
 	if err != nil {
 		return nil, &transport.OpError{Transport: Name, Op: "open", Peer: -1, Err: err}
 	}
-	return open(cfg, id), nil
+	return open(cfg, id)
 }

@@ -1,3 +1,5 @@
+//go:build unix
+
 package tcp
 
 import (
@@ -193,7 +195,7 @@ func TestPeerDiesDuringHandshake(t *testing.T) {
 					nc.Close()
 				}
 			}()
-			tr := open(Config{}, transport.Identity{WorldSize: 2})
+			tr := newTransport(Config{}, transport.Identity{WorldSize: 2})
 			defer tr.Close()
 			peer := endpoint{host: stream.HostID(), addrs: []string{l.Addr().String()}}
 			_, err = tr.Dial(t.Context(), peer.String(), transport.Peer{Rank: 1})
@@ -206,7 +208,7 @@ func TestAddressFallbackIsLogged(t *testing.T) {
 	leak.Check(t)
 	_, addr, _ := startListener(t)
 	var log bytes.Buffer
-	tr := open(Config{}, transport.Identity{Token: []byte("token"), Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	tr := newTransport(Config{}, transport.Identity{Token: []byte("token"), Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	defer tr.Close()
 	nc, err := tr.dialParallel(t.Context(), []string{"127.0.0.1:1", addr}, 0)
 	require.NoError(t, err)

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/internal/stream"
 )
 
 // interfaceAddr is an address of a local network interface.
@@ -93,29 +92,6 @@ func localAddrsOn(network string) (addrs []netip.Addr, err error) {
 			transport.ErrInvalid, network, all)
 	}
 	return addrs, nil
-}
-
-// Network describes the interface that carries this rank's traffic and its nominal speed, for
-// example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
-// concurrent use.
-func (t *Transport) Network() string {
-	addr := *t.local.Load()
-	all, _ := interfaceAddrs() // best effort: the result is informational
-	for _, a := range all {
-		if a.Addr() == addr {
-			return a.String() + linkSpeed(a.device)
-		}
-	}
-	return ""
-}
-
-// recordLocalAddr saves the local address of nc for Network. Connections to other hosts take
-// precedence.
-func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
-	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
-	if addr := local.Addr().Unmap().WithZone(""); !stream.IsSameHost(nc) || !t.local.Load().IsValid() {
-		t.local.Store(&addr)
-	}
 }
 
 // linkSpeed returns a suffix such as ", 10 Gbit/s" for an interface, or "" if its speed is unknown.

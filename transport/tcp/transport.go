@@ -1,3 +1,5 @@
+//go:build unix
+
 package tcp
 
 import (
@@ -31,7 +33,11 @@ type Transport struct {
 
 var _ transport.Transport = (*Transport)(nil)
 
-func open(cfg Config, id transport.Identity) *Transport {
+func open(cfg Config, id transport.Identity) (transport.Transport, error) {
+	return newTransport(cfg, id), nil
+}
+
+func newTransport(cfg Config, id transport.Identity) *Transport {
 	t := &Transport{cfg: cfg}
 	t.local.Store(&netip.Addr{})
 	t.Transport = stream.Open(stream.Config{
@@ -84,6 +90,29 @@ func (t *Transport) Listen(ctx context.Context) (transport.Listener, error) {
 		ep.socketID = socketID
 		return ep.String(), err
 	})
+}
+
+// Network describes the interface that carries this rank's traffic and its nominal speed, for
+// example "eth0 10.0.0.5/24, 100 Gbit/s". It returns "" before the first connection. It is safe for
+// concurrent use.
+func (t *Transport) Network() string {
+	addr := *t.local.Load()
+	all, _ := interfaceAddrs() // best effort: the result is informational
+	for _, a := range all {
+		if a.Addr() == addr {
+			return a.String() + linkSpeed(a.device)
+		}
+	}
+	return ""
+}
+
+// recordLocalAddr saves the local address of nc for Network. Connections to other hosts take
+// precedence.
+func (t *Transport) recordLocalAddr(nc *net.TCPConn) {
+	local, _ := netip.ParseAddrPort(nc.LocalAddr().String())
+	if addr := local.Addr().Unmap().WithZone(""); !stream.IsSameHost(nc) || !t.local.Load().IsValid() {
+		t.local.Store(&addr)
+	}
 }
 
 // probeHost dials the peer address of fd in the background and sets the returned flag if the host

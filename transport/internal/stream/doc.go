@@ -1,6 +1,6 @@
 // Package stream implements transport connections over stream sockets: handshake, framing, request
 // queues, polling and blocking. The tcp and shm transports build on it and add listening, dialing
-// and socket options.
+// and socket options. The package is empty on systems other than Unix.
 //
 // PostSend encodes a 32-byte frame header and queues the request (conn.go). Poll writes queued
 // frames with one sendmsg call (send.go) and reads each payload directly into the buffer of the
