@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/report/bytesize"
 )
@@ -43,13 +44,20 @@ func AllocWith(n int, o AllocOptions) (*Block, error) {
 	}
 	pages, err := mapPages(mapped)
 	if err != nil {
-		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or raise the limits on "+
-			"address space (ulimit -v, vm.overcommit_memory)", bytesize.Format(n), err)
+		return nil, fmt.Errorf("mem: mmap of %v: %w; allocate less, or %s", bytesize.Format(n), err, mappingLimitFix())
 	}
 	if o.HugePages && mapped >= HugePageSize {
 		adviseHuge(pages)
 	}
 	return &Block{pages: pages, n: n}, nil
+}
+
+// mappingLimitFix tells the user how to make room for a mapping that the system has refused.
+func mappingLimitFix() string {
+	if runtime.GOOS == "windows" {
+		return "enlarge the paging file"
+	}
+	return "raise the limits on address space (ulimit -v, vm.overcommit_memory)"
 }
 
 // Memory returns the block's memory, or an empty Memory after Close.
