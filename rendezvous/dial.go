@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/net/auth"
@@ -300,7 +299,7 @@ func isConflict(err error) bool {
 // on only one.
 func isUnusedLoopback(addr string, err error) bool {
 	p, parseErr := netip.ParseAddrPort(addr)
-	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, syscall.ECONNREFUSED)
+	return parseErr == nil && p.Addr().IsLoopback() && errors.Is(err, connlimit.ErrRefused)
 }
 
 // try connects to p once and runs the handshake.

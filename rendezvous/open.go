@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/ringo-ccl/ringo/internal/control/env"
@@ -173,7 +172,7 @@ func (o *opener) claimPort(ctx context.Context, listen string) (*Server, error) 
 	deadline := time.Now().Add(cmp.Or(o.client.conflictTimeout, defaultConflictTimeout))
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		server, err := Serve(ctx, listen, o.config(o.Token))
-		if !errors.Is(err, syscall.EADDRINUSE) {
+		if !errors.Is(err, connlimit.ErrAddrInUse) {
 			return server, err
 		}
 		if conflict == nil || backoff == maxBackoff {

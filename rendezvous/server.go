@@ -79,7 +79,7 @@ func Serve(ctx context.Context, addr string, config ServerConfig) (*Server, erro
 	}
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", addr)
-	if errors.Is(err, syscall.EADDRINUSE) {
+	if errors.Is(err, connlimit.ErrAddrInUse) {
 		return nil, fmt.Errorf("rendezvous: %s is in use, possibly by another job; "+
 			"set RINGO_STORE=tcp://HOST:PORT with a free port on all ranks: %w", addr, err)
 	}
@@ -236,7 +236,7 @@ func (s *Server) serve(pc *connlimit.PendingConn) {
 // isHangup reports whether the peer closed the connection. That is normal during a handshake, because
 // a client dials all of the server's addresses and keeps only the first connection.
 func isHangup(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return errors.Is(err, io.EOF) || errors.Is(err, connlimit.ErrReset) || errors.Is(err, syscall.EPIPE)
 }
 
 // handshake authenticates a client and returns the connection to use and its hello.

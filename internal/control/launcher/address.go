@@ -36,10 +36,11 @@ func ParseAddress(text string) (Address, error) {
 		}
 		return Address{HostPort: net.JoinHostPort(u.Hostname(), u.Port()), Standalone: u.Scheme == "ringo"}, nil
 	case "file":
-		if u.Host != "" || !filepath.IsAbs(u.Path) || u.RawQuery != "" {
+		dir := localPath(u)
+		if u.Host != "" || !filepath.IsAbs(dir) || u.RawQuery != "" {
 			return Address{}, errors.New("want file:///DIR, with three slashes")
 		}
-		return Address{Dir: filepath.Clean(u.Path)}, nil
+		return Address{Dir: filepath.Clean(dir)}, nil
 	}
 	if u.Scheme != "" && u.Host != "" {
 		return Address{URL: u}, nil
@@ -63,5 +64,17 @@ func tcpAddress(host string, port int) string {
 
 // fileAddress returns the URL of a rendezvous directory.
 func fileAddress(dir string) string {
-	return (&url.URL{Scheme: "file", Path: dir}).String()
+	path := filepath.ToSlash(dir)
+	if filepath.VolumeName(dir) != "" {
+		path = "/" + path
+	}
+	return (&url.URL{Scheme: "file", Path: path}).String()
+}
+
+// localPath returns the path of a file URL. On Windows, file:///C:/dir stands for C:/dir (RFC 8089).
+func localPath(u *url.URL) string {
+	if path := strings.TrimPrefix(u.Path, "/"); filepath.VolumeName(path) != "" {
+		return path
+	}
+	return u.Path
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"syscall"
 )
 
 // Listen listens on the first free TCP port in the inclusive range from..to, which may be
@@ -21,7 +20,7 @@ func Listen(ctx context.Context, host string, from, to int) (net.Listener, error
 		if err == nil {
 			return l, nil
 		}
-		if !errors.Is(err, syscall.EADDRINUSE) {
+		if !errors.Is(err, ErrAddrInUse) {
 			return nil, fmt.Errorf("listen address %q: %w", host, err)
 		}
 		if port == to {
