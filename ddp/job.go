@@ -42,7 +42,7 @@ type Config struct {
 	// A negative value disables them.
 	CheckEvery int
 	// NoSignals leaves signals to the program. By default, SIGTERM has the effect of [Job.Leave], and
-	// SIGUSR1 that of [Job.Stop], until the job is closed.
+	// SIGUSR1 that of [Job.Stop], until the job is closed. Windows has no SIGUSR1.
 	NoSignals bool
 }
 
@@ -94,8 +94,8 @@ func Join(ctx context.Context, c Config) (*Job, error) {
 	c.CheckEvery = cmp.Or(c.CheckEvery, 100)
 	j := &Job{cfg: c, barrier: (*allreduce.Group).Barrier, origin: initial}
 
-	if !c.NoSignals {
-		j.stop.notify(syscall.SIGUSR1)
+	if !c.NoSignals && stopSignal != nil {
+		j.stop.notify(stopSignal)
 	}
 	if err := j.join(ctx); err != nil {
 		signal.Stop(j.stop.signals)

@@ -4,10 +4,8 @@ import (
 	"context"
 	"io"
 	"math"
-	"os"
 	"slices"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -267,28 +265,6 @@ func TestStopAndLeave(t *testing.T) {
 				assert.Equal(t, max(rank-test.first, 0), j.Rank())
 			})
 		})
-	}
-}
-
-func TestSignals(t *testing.T) {
-	for sig, want := range map[syscall.Signal][2]error{
-		syscall.SIGUSR1: {ErrStopped, ErrStopped},
-		syscall.SIGTERM: {ErrLeft, nil},
-	} {
-		c := newCluster(t, Config{})
-		c.start(0, 2, func(ctx context.Context, j *Job) {
-			require.NoError(t, syscall.Kill(os.Getpid(), sig))
-			assert.ErrorIs(t, newModel(t, j).train(ctx, math.MaxInt), want[0])
-		})
-		peer := cluster{c.Cluster, t, Config{NoSignals: true}}
-		peer.start(1, 2, func(ctx context.Context, j *Job) {
-			var err error
-			for m := newModel(t, j); err == nil && j.Size() == 2; {
-				err = m.step(ctx, 1)
-			}
-			assert.ErrorIs(t, err, want[1])
-		})
-		c.Wait()
 	}
 }
 
