@@ -62,6 +62,9 @@ func selectTransports(members []member, excluded ...exclusion) (connectivity, er
 		reasons = append(reasons, unshared)
 	}
 	if l.messages == "" {
+		if err := checkNetworkSupport(members); err != nil && len(excluded) == 0 {
+			return l, err
+		}
 		for _, f := range members[0].Unavailable {
 			reasons = append(reasons, fmt.Sprintf("%s: unavailable on rank 0: %s", f.Transport, f.Cause))
 		}

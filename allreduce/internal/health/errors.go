@@ -28,14 +28,19 @@ var errorKinds = []struct {
 	{"aborted", errs.ErrAborted},
 }
 
-// A remoteError is an error decoded from the store. It keeps the text and one sentinel error.
+// A remoteError is an error decoded from the store. It keeps the text and one of errorKinds.
 type remoteError struct {
-	text string
-	kind error
+	text        string
+	kind        error
+	unsupported bool // the original also wraps transport.ErrNotSupported
 }
 
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.kind }
+
+func (e *remoteError) Is(target error) bool {
+	return e.unsupported && target == transport.ErrNotSupported
+}
 
 // encodedError is the JSON form of an errs.RankError.
 type encodedError struct {
@@ -43,10 +48,12 @@ type encodedError struct {
 	Host, Op          string
 	Seq               uint64
 	Stage, Kind, Text string
+	Unsupported       bool `json:",omitempty"`
 }
 
 func encodeCause(e *errs.RankError) []byte {
 	c := encodedError{Rank: e.Rank, Host: e.Host, Op: e.Op, Seq: e.Seq, Stage: e.Stage, Kind: "aborted", Text: e.Err.Error()}
+	c.Unsupported = errors.Is(e.Err, transport.ErrNotSupported)
 	for _, k := range errorKinds {
 		if errors.Is(e.Err, k.err) {
 			c.Kind = k.name
@@ -62,7 +69,7 @@ func decodeCause(b []byte) *errs.RankError {
 	var c encodedError
 	if err := json.Unmarshal(b, &c); err != nil {
 		text := fmt.Sprintf("group aborted, but the cause cannot be decoded: %v", err)
-		return &errs.RankError{Rank: -1, Err: &remoteError{text, errs.ErrAborted}}
+		return &errs.RankError{Rank: -1, Err: &remoteError{text: text, kind: errs.ErrAborted}}
 	}
 	kind := errs.ErrAborted
 	for _, k := range errorKinds {
@@ -70,7 +77,8 @@ func decodeCause(b []byte) *errs.RankError {
 			kind = k.err
 		}
 	}
-	return &errs.RankError{Rank: c.Rank, Host: c.Host, Op: c.Op, Seq: c.Seq, Stage: c.Stage, Err: &remoteError{c.Text, kind}}
+	cause := &remoteError{text: c.Text, kind: kind, unsupported: c.Unsupported}
+	return &errs.RankError{Rank: c.Rank, Host: c.Host, Op: c.Op, Seq: c.Seq, Stage: c.Stage, Err: cause}
 }
 
 // abortedError is returned by calls on an aborted or closed group.

@@ -1,0 +1,116 @@
+package allreduce_test
+
+// The tests in this file use no sockets, and pass on every operating system. Their names start with
+// TestPlatform, which selects them on Windows.
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/allreduce"
+	"github.com/ringo-ccl/ringo/internal/test/leak"
+	"github.com/ringo-ccl/ringo/observe"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+)
+
+// runInProcess runs f on three ranks, with the default drivers and then with the inproc driver alone.
+func runInProcess(t *testing.T, f rankFunc) {
+	t.Helper()
+	leak.Check(t)
+	for _, c := range []allreduce.Config{{}, using(inproc.NewNetwork(inproc.Config{}))} {
+		requireNoErrors(t, runRanks(t, slices.Repeat([]allreduce.Config{c}, 3), f))
+	}
+}
+
+func TestPlatformCollectives(t *testing.T) {
+	runInProcess(t, func(ctx context.Context, g *allreduce.Group) error {
+		assert.Equal(t, "inproc", g.Info().Transport)
+		for _, name := range collectiveNames {
+			if err := callCollective[float32](ctx, g, name, callArgs{count: 100_000, op: reduce.Sum}); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+		}
+		return checkBasicCollectives(ctx, g)
+	})
+}
+
+func TestPlatformAlloc(t *testing.T) {
+	runInProcess(t, func(ctx context.Context, g *allreduce.Group) error {
+		x, err := allreduce.Alloc[int](g, 1<<18)
+		if err != nil {
+			return err
+		}
+		return checkSum(ctx, g, x, 1)
+	})
+}
+
+// TestPlatformGoroutineIdentity covers the assembly that tells a call from an operator from a call by
+// another goroutine. It reads thread-local storage, whose layout depends on the operating system.
+func TestPlatformGoroutineIdentity(t *testing.T) {
+	runInProcess(t, func(ctx context.Context, g *allreduce.Group) error {
+		op := reduce.Func("reentrant", true, func(in, inout []float32) {
+			assert.ErrorIs(t, g.Barrier(ctx), allreduce.ErrInvalid)
+		})
+		return allreduce.AllReduce(ctx, g, make([]float32, 10), op)
+	})
+}
+
+func TestPlatformFlightRecord(t *testing.T) {
+	// t.TempDir would fail the test under Wine 8, where os.RemoveAll does not work.
+	dir, err := os.MkdirTemp("", "ringo")
+	require.NoError(t, err)
+	defer os.RemoveAll(dir)
+
+	configs := slices.Repeat([]allreduce.Config{{DumpDir: dir}}, 2)
+	ops := []reduce.Op{reduce.Sum, reduce.Max}
+	errs := runRanks(t, configs, func(ctx context.Context, g *allreduce.Group) error {
+		return allreduce.AllReduce(ctx, g, make([]float32, 10), ops[g.Rank()])
+	})
+	for _, err := range errs {
+		assert.ErrorIs(t, err, allreduce.ErrMismatch)
+	}
+
+	bothDumped := func() bool { // a slow dump continues in the background
+		dumps, _ := observe.Load(dir)
+		return len(dumps) == 2
+	}
+	assert.Eventually(t, bothDumped, time.Minute, time.Millisecond)
+}
+
+// unsupportedTCP returns the TCP driver on Windows, and a driver that fails in the same way elsewhere.
+func unsupportedTCP() transport.Driver {
+	if runtime.GOOS == "windows" {
+		return drivers()["tcp"]()
+	}
+	return fakeDriver{"tcp", fmt.Errorf("%w: use WSL 2", transport.ErrNotSupported)}
+}
+
+// TestPlatformUnsupportedTransport checks that every rank learns the cause and the fix, including ranks
+// that only receive the error from a peer.
+func TestPlatformUnsupportedTransport(t *testing.T) {
+	// Ranks on different inproc networks are like ranks in different processes.
+	network := func() transport.Driver { return inproc.NewNetwork(inproc.Config{}) }
+	for name, configs := range map[string][]allreduce.Config{
+		"requested by all ranks": {using(unsupportedTCP()), using(unsupportedTCP())},
+		"requested by one rank":  {using(network()), using(unsupportedTCP())},
+		"separate processes":     {using(network(), unsupportedTCP()), using(network(), unsupportedTCP())},
+	} {
+		t.Run(name, func(t *testing.T) {
+			leak.Check(t)
+			for rank, err := range joinAll(t, configs...) {
+				assert.ErrorIs(t, err, allreduce.ErrNotSupported, "rank %d", rank)
+				assert.ErrorContains(t, err, "WSL 2", "rank %d", rank)
+			}
+		})
+	}
+}
