@@ -12,7 +12,7 @@ import (
 type Control struct {
 	Tracer     *trace.Tracer // may be nil
 	cause      atomic.Pointer[error]
-	waitingFor atomic.Int64 // rank + 1, or 0 if not blocked
+	waitingFor atomic.Int64 // rank + 1, so that the zero value means not blocked
 }
 
 // Abort makes the current run and all later runs return err. Only the first call has an effect and
@@ -46,7 +46,7 @@ func (c *Control) CauseOr(ctx context.Context, err error) error {
 // SetWaitingFor records the rank that the run is blocked on. Pass -1 to clear it.
 func (c *Control) SetWaitingFor(rank int) {
 	if rank >= 0 {
-		c.Tracer.Blocked()
+		c.Tracer.Blocked() // a collective that blocks is timed, however small it is
 	}
 	c.waitingFor.Store(int64(rank) + 1)
 }

@@ -15,7 +15,8 @@ import (
 // calls match.
 const FingerprintSize = 64
 
-// A Job describes one rank's part in one collective call.
+// A Job describes one rank's part in one collective call. The caller sets the fields up to Wire and
+// calls Prepare once. It can then run the job any number of times, with new values in the later fields.
 type Job struct {
 	Program *program.Program
 	// Pull is a variant of Program that reads peers' results instead of writing them, for
@@ -27,7 +28,9 @@ type Job struct {
 	Reducer *reduce.Reducer
 	// Wire is non-nil if elements are converted or prescaled before they are sent.
 	Wire *Wire
-	Seq  uint32
+
+	// Seq is the sequence number of the call, which its messages carry.
+	Seq uint32
 	// For each chunk, Source and Result must be either the same memory or disjoint.
 	Source, Result Buffer
 	OnDevice       bool // Source or Result is in device memory
@@ -42,12 +45,72 @@ type Job struct {
 	Check func(peer int, want, got []byte) error
 }
 
+// Prepare computes j.Prepared from the programs and Layout. It sets Eager if no source is larger
+// than eagerLimit bytes.
+func (j *Job) Prepare(eagerLimit int) {
+	if j.Wire != nil {
+		onWire := j.Wire.Job
+		onWire.Layout = j.Layout.WithElem(j.Wire.To.Size())
+		onWire.Prepare(eagerLimit)
+	}
+
+	layout := &j.Layout
+	rank := j.Rank()
+	j.Prepared = Prepared{
+		MaxSourceLen: layout.MaxSourceLen(),
+		SourceLen:    layout.SourceLen(rank),
+		ResultLen:    layout.ResultLen(rank),
+		Uniform:      !layout.Collective.Rooted() && layout.BlockEnds == nil,
+		MaxChunkLen:  layout.MaxChunkLen(),
+		SourceChunks: layout.SourceChunks(),
+		Chunks:       chunksOf(j.Program, layout),
+		PullChunks:   chunksOf(j.Pull, layout),
+		eagerLimit:   eagerLimit,
+	}
+	if j.MaxSourceLen <= eagerLimit {
+		j.Eager = newEager(layout, rank)
+	}
+}
+
+// Rank returns the rank that runs the job.
+func (j *Job) Rank() int { return j.Program.Rank }
+
+// NumInputs returns the number of ranks whose inputs are reduced into this rank's result.
+func (j *Job) NumInputs() int {
+	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
+}
+
+// Lengths returns the sizes in bytes of rank's source and result.
+func (j *Job) Lengths(rank int) (source, result int) {
+	if j.Uniform {
+		return j.SourceLen, j.ResultLen
+	}
+	return j.Layout.SourceLen(rank), j.Layout.ResultLen(rank)
+}
+
+// SourceBytes returns this rank's source, which must be in host memory.
+func (j *Job) SourceBytes() []byte { return j.Source.Bytes(0, j.SourceLen) }
+
+// OnWire returns the job in the datatype in which its elements are reduced.
+func (j *Job) OnWire() *Job {
+	if j.Wire != nil {
+		return j.Wire.Job
+	}
+	return j
+}
+
+// Widens reports whether the wire datatype is wider than that of the buffers.
+func (j *Job) Widens() bool { return j.Wire != nil && j.Wire.From != j.Wire.To }
+
 // PutFingerprint writes to b the fingerprint that rank from sends to rank to, one of which is this
 // rank. In an AllToAllV only these two know the length of their block, so it is checked per pair.
 func (j *Job) PutFingerprint(b []byte, from, to int) {
 	copy(b, j.Fingerprint[:])
-	if l := &j.Layout; l.RecvBlockEnds != nil {
-		wire.SetBlock(b, from, l.Len(from*l.Ranks+to))
+
+	isAllToAllV := j.Layout.RecvBlockEnds != nil
+	if isAllToAllV {
+		block := from*j.Layout.Ranks + to
+		wire.SetBlock(b, from, j.Layout.Len(block))
 	}
 }
 
@@ -73,7 +136,7 @@ type Prepared struct {
 	// Chunks and PullChunks describe the chunks of Program and Pull.
 	Chunks, PullChunks []Chunk
 
-	eagerLimit int
+	eagerLimit int // the argument of Prepare, with which Split prepares the segments
 	segments   segments
 }
 
@@ -86,34 +149,20 @@ type Chunk struct {
 	Offset int
 }
 
-func chunksOf(p *program.Program, l *schedule.Layout) []Chunk {
+// chunksOf describes the chunks of p, which may be nil.
+func chunksOf(p *program.Program, layout *schedule.Layout) []Chunk {
 	if p == nil {
 		return nil
 	}
+
 	chunks := make([]Chunk, len(p.Chunks))
-	for i, c := range p.Chunks {
-		chunks[i] = Chunk{Number: c, Len: l.Len(c)}
-		if !l.Collective.HasBlocks() {
-			chunks[i].Offset = l.Offset(c)
+	for i, number := range p.Chunks {
+		chunks[i] = Chunk{Number: number, Len: layout.Len(number)}
+		if !layout.Collective.HasBlocks() {
+			chunks[i].Offset = layout.Offset(number)
 		}
 	}
 	return chunks
-}
-
-// Prepare computes j.Prepared from the programs and Layout. It sets Eager if no source is larger
-// than limit bytes.
-func (j *Job) Prepare(limit int) {
-	if w := j.Wire; w != nil {
-		w.Job.Layout = j.Layout.WithElem(w.To.Size())
-		w.Job.Prepare(limit)
-	}
-	l, me := &j.Layout, j.Program.Rank
-	j.Prepared = Prepared{MaxSourceLen: l.MaxSourceLen(), SourceLen: l.SourceLen(me), ResultLen: l.ResultLen(me),
-		Uniform: !l.Collective.Rooted() && l.BlockEnds == nil, MaxChunkLen: l.MaxChunkLen(), SourceChunks: l.SourceChunks(),
-		Chunks: chunksOf(j.Program, l), PullChunks: chunksOf(j.Pull, l), eagerLimit: limit}
-	if j.MaxSourceLen <= limit {
-		j.Eager = newEager(l, me)
-	}
 }
 
 // A Buffer locates a rank's source or result.
@@ -129,7 +178,7 @@ type Buffer struct {
 	Registered bool
 }
 
-// Memory returns n bytes of the buffer starting at off.
+// Memory returns n bytes of the buffer starting at off. If n is 0, the buffer may be absent.
 func (b *Buffer) Memory(off, n int) mem.Memory {
 	if n == 0 {
 		return mem.Memory{}
@@ -144,22 +193,3 @@ func (b *Buffer) Bytes(off, n int) []byte { return b.Memory(off, n).Bytes() }
 func (b *Buffer) OnDeviceOrNil() bool {
 	return b.Region == nil || b.Region.Memory().Kind() == mem.OnDevice
 }
-
-// Rank returns the rank that runs the job.
-func (j *Job) Rank() int { return j.Program.Rank }
-
-// NumInputs returns the number of ranks whose inputs are reduced into this rank's result.
-func (j *Job) NumInputs() int {
-	return j.Layout.Collective.NumInputs(j.Program.Rank, j.Layout.Ranks)
-}
-
-// Lengths returns the sizes in bytes of rank's source and result.
-func (j *Job) Lengths(rank int) (source, result int) {
-	if j.Uniform {
-		return j.SourceLen, j.ResultLen
-	}
-	return j.Layout.SourceLen(rank), j.Layout.ResultLen(rank)
-}
-
-// SourceBytes returns this rank's source, which must be in host memory.
-func (j *Job) SourceBytes() []byte { return j.Source.Bytes(0, j.SourceLen) }

@@ -15,9 +15,12 @@ type Segment struct {
 
 // segments caches the result of Job.Split.
 type segments struct {
-	size int
+	size int // the argument of Split
 	list []Segment
 }
+
+// segmentAlignment is a number of elements that fills whole cache lines, whatever their size.
+const segmentAlignment = 64
 
 // Split divides j, which must not be an AllToAll, into nearly equal segments of at most size bytes,
 // or one element per block if that is more. The boundaries are the same on all ranks. Segments of
@@ -26,66 +29,83 @@ func (j *Job) Split(size int) []Segment {
 	if j.segments.size == size {
 		return j.segments.list
 	}
-	l := &j.Layout
-	total, step := l.Count, size/l.Elem
-	if l.Collective.HasBlocks() {
-		total, step = j.MaxChunkLen/l.Elem, step/l.Ranks
-	}
-	total, step = max(total, 1), max(step, 1)
-	n := (total + step - 1) / step
-	step = min(step, ((total+n-1)/n+63)&^63) // keep the segments aligned
-	list := make([]Segment, 0, n)
-	var k *Job
+
+	total, step := j.segmentCounts(size)
+	list := make([]Segment, 0, ceilDiv(total, step))
+	var latest *Job
 	for first := 0; first < total; first += step {
-		part := segmentLayout(*l, first, step)
-		if k == nil || part.Count != k.Layout.Count || !slices.Equal(part.BlockEnds, k.Layout.BlockEnds) {
-			k = j.withLayout(part)
-			k.Prepare(j.eagerLimit)
+		layout := segmentLayout(j.Layout, first, step)
+		if latest == nil || !sameShape(&layout, &latest.Layout) {
+			latest = j.withLayout(layout)
+			latest.Prepare(j.eagerLimit)
 		}
-		list = append(list, Segment{k, first})
+		list = append(list, Segment{Job: latest, First: first})
 	}
-	j.segments = segments{size, list}
+
+	j.segments = segments{size: size, list: list}
 	return list
 }
 
-// segmentLayout returns the layout of up to count elements of l, starting at first.
-func segmentLayout(l schedule.Layout, first, count int) schedule.Layout {
-	if l.BlockEnds == nil {
-		l.Count = min(count, l.Count-first)
-		return l
+// segmentCounts returns the number of elements to divide, and the number in each segment of at most
+// size bytes. If the collective has blocks, both refer to the longest block. Both are at least 1, so
+// that an empty job has one segment too.
+func (j *Job) segmentCounts(size int) (total, step int) {
+	layout := &j.Layout
+	total = layout.Count
+	limit := size / layout.Elem
+	if layout.Collective.HasBlocks() {
+		total = j.MaxChunkLen / layout.Elem
+		limit /= layout.Ranks
 	}
-	counts := make([]int, l.Ranks)
-	for c := range counts {
-		counts[c] = max(0, min(count, l.Len(c)/l.Elem-first))
-	}
-	l.BlockEnds = schedule.BlockEnds(counts, l.Elem)
-	return l
+	total = max(total, 1)
+	limit = max(limit, 1)
+
+	// Divide the elements evenly among as few segments as possible, and keep those aligned.
+	even := ceilDiv(total, ceilDiv(total, limit))
+	aligned := ceilDiv(even, segmentAlignment) * segmentAlignment
+	return total, min(aligned, limit)
 }
 
-// withLayout returns an unprepared job that runs j's programs on l.
-func (j *Job) withLayout(l schedule.Layout) *Job {
-	k := &Job{Program: j.Program, Pull: j.Pull, Layout: l, Reducer: j.Reducer}
-	if w := j.Wire; w != nil {
-		k.Wire = &Wire{From: w.From, To: w.To, Job: w.Job.withLayout(l)}
+// ceilDiv returns a/b, rounded up.
+func ceilDiv(a, b int) int { return (a + b - 1) / b }
+
+// sameShape reports whether two segments of one job have the same sizes.
+func sameShape(a, b *schedule.Layout) bool {
+	return a.Count == b.Count && slices.Equal(a.BlockEnds, b.BlockEnds)
+}
+
+// segmentLayout returns the layout of up to count elements of layout, starting at first.
+func segmentLayout(layout schedule.Layout, first, count int) schedule.Layout {
+	if layout.BlockEnds == nil {
+		layout.Count = min(count, layout.Count-first)
+		return layout
 	}
-	return k
+
+	counts := make([]int, layout.Ranks)
+	for block := range counts {
+		rest := layout.Len(block)/layout.Elem - first // negative if a short block has ended
+		counts[block] = max(0, min(count, rest))
+	}
+	layout.BlockEnds = schedule.BlockEnds(counts, layout.Elem)
+	return layout
+}
+
+// withLayout returns an unprepared job that runs j's programs on layout.
+func (j *Job) withLayout(layout schedule.Layout) *Job {
+	part := &Job{Program: j.Program, Pull: j.Pull, Layout: layout, Reducer: j.Reducer}
+	if j.Wire != nil {
+		onWire := j.Wire.Job.withLayout(layout) // Prepare corrects the element size
+		part.Wire = &Wire{From: j.Wire.From, To: j.Wire.To, Job: onWire}
+	}
+	return part
 }
 
 // Inherit makes j part of the same call as parent.
 func (j *Job) Inherit(parent *Job) {
-	j.Seq, j.Fingerprint, j.Check = parent.Seq, parent.Fingerprint, parent.Check
+	j.Seq = parent.Seq
+	j.Fingerprint = parent.Fingerprint
+	j.Check = parent.Check
 	if j.Wire != nil {
 		j.Wire.Prescale = parent.Wire.Prescale
 	}
 }
-
-// OnWire returns the job in the datatype in which its elements are reduced.
-func (j *Job) OnWire() *Job {
-	if j.Wire != nil {
-		return j.Wire.Job
-	}
-	return j
-}
-
-// Widens reports whether the wire datatype is wider than that of the buffers.
-func (j *Job) Widens() bool { return j.Wire != nil && j.Wire.From != j.Wire.To }

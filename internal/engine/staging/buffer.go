@@ -33,26 +33,40 @@ func NewBuffer(tr transport.Transport, shm transport.SharedMemory) *Buffer {
 // copies no data. If d is non-nil, the memory is pinned for d. The returned job is valid until the
 // next call.
 func (b *Buffer) Stage(j *job.Job, d reduce.Device) (*job.Job, error) {
-	l, me := &j.Layout, j.Rank()
-	source, result := 0, 0 // byte offsets
-	switch {
-	case l.Collective.HasPairBlocks():
-		result = (l.SourceLen(me) + 63) &^ 63
-	case l.Collective.HasBlocks():
-		from, _ := l.Source(me, me)
-		to, _ := l.Result(me, me)
-		source, result = max(0, to-from), max(0, from-to)
-	}
-	whole, err := b.Reserve(max(source+l.SourceLen(me), result+l.ResultLen(me)), d)
+	sourceOff, resultOff := stagedOffsets(j)
+	sourceEnd := sourceOff + j.Layout.SourceLen(j.Rank())
+	resultEnd := resultOff + j.Layout.ResultLen(j.Rank())
+	whole, err := b.Reserve(max(sourceEnd, resultEnd), d)
 	if err != nil {
 		return nil, err
 	}
+
 	b.job = *j
-	k := &b.job
-	k.Source, k.Result = whole, whole
-	k.Source.Off, k.Result.Off = source, result
-	k.OnDevice, k.WaitEvent, k.DoneEvent = false, nil, nil
-	return k, nil
+	staged := &b.job
+	staged.Source = whole
+	staged.Source.Off = sourceOff
+	staged.Result = whole
+	staged.Result.Off = resultOff
+	staged.OnDevice = false
+	staged.WaitEvent = nil
+	staged.DoneEvent = nil
+	return staged, nil
+}
+
+// stagedOffsets returns the offsets in bytes of j's source and result in the staging memory.
+func stagedOffsets(j *job.Job) (source, result int) {
+	layout := &j.Layout
+	rank := j.Rank()
+	switch {
+	case layout.Collective.HasPairBlocks(): // an AllToAll cannot run in place
+		return 0, alignUp(layout.SourceLen(rank), cacheLine)
+
+	case layout.Collective.HasBlocks(): // shift one buffer, so that the rank's own block is in both
+		inSource, _ := layout.Source(rank, rank)
+		inResult, _ := layout.Result(rank, rank)
+		return max(0, inResult-inSource), max(0, inSource-inResult)
+	}
+	return 0, 0
 }
 
 // Reserve returns at least n bytes of the staging memory, which is pinned for d if d is non-nil. They
@@ -61,22 +75,13 @@ func (b *Buffer) Reserve(n int, d reduce.Device) (job.Buffer, error) {
 	if err := b.grow(n); err != nil {
 		return job.Buffer{}, err
 	}
-	return job.Buffer{Region: b.region, Shared: b.shared}, b.pin(d)
+	if err := b.pin(d); err != nil {
+		return job.Buffer{}, err
+	}
+	return job.Buffer{Region: b.region, Shared: b.shared}, nil
 }
 
-// CopyIn enqueues a copy of j's source to its staged job k.
-func CopyIn(q *Queue, j, k *job.Job) error {
-	n := j.Layout.SourceLen(j.Rank())
-	return q.Copy(NoID, k.Source.Memory(0, n), j.Source.Memory(0, n))
-}
-
-// CopyOut enqueues a copy of the staged job k's result to j.
-func CopyOut(q *Queue, j, k *job.Job) error {
-	n := j.Layout.ResultLen(j.Rank())
-	return q.Copy(NoID, j.Result.Memory(0, n), k.Result.Memory(0, n))
-}
-
-// grow makes the memory at least n bytes long.
+// grow makes the memory at least n bytes long. It does not preserve the contents.
 func (b *Buffer) grow(n int) error {
 	if b.memory.Len() >= n && b.region != nil {
 		return nil
@@ -84,32 +89,50 @@ func (b *Buffer) grow(n int) error {
 	if err := b.Close(); err != nil {
 		return err
 	}
+
+	alloc := b.allocPrivate
 	if b.shm != nil {
-		alloc, err := b.shm.Alloc(max(n, 1))
-		if err != nil {
-			return fmt.Errorf("staging: allocate shared staging buffer: %w", err)
-		}
-		b.cleanup = append(b.cleanup, alloc.Close)
-		region, err := b.shm.Share(alloc)
-		if err != nil {
-			return err
-		}
-		b.shared, b.memory = region, region.Memory()
-		b.cleanup = append(b.cleanup, region.Close)
-	} else {
-		block, err := mem.AllocWith(max(n, 1), mem.AllocOptions{HugePages: true})
-		if err != nil {
-			return err
-		}
-		b.memory = block.Memory()
-		b.cleanup = append(b.cleanup, block.Close)
+		alloc = b.allocShared
 	}
+	if err := alloc(max(n, 1)); err != nil {
+		return err
+	}
+
 	region, _, err := TryRegister(b.tr, b.memory)
 	if err != nil {
 		return err
 	}
 	b.region = region
 	b.cleanup = append(b.cleanup, region.Close)
+	return nil
+}
+
+// allocShared sets b.memory and b.shared to n bytes that the local ranks can access.
+func (b *Buffer) allocShared(n int) error {
+	allocation, err := b.shm.Alloc(n)
+	if err != nil {
+		return fmt.Errorf("staging: allocate shared staging buffer: %w", err)
+	}
+	b.cleanup = append(b.cleanup, allocation.Close)
+
+	region, err := b.shm.Share(allocation)
+	if err != nil {
+		return err
+	}
+	b.shared = region
+	b.memory = region.Memory()
+	b.cleanup = append(b.cleanup, region.Close)
+	return nil
+}
+
+// allocPrivate sets b.memory to n bytes of non-shared memory.
+func (b *Buffer) allocPrivate(n int) error {
+	block, err := mem.AllocWith(n, mem.AllocOptions{HugePages: true})
+	if err != nil {
+		return err
+	}
+	b.memory = block.Memory()
+	b.cleanup = append(b.cleanup, block.Close)
 	return nil
 }
 
@@ -133,7 +156,23 @@ func (b *Buffer) Close() error {
 	for _, cleanup := range slices.Backward(b.cleanup) {
 		errs = append(errs, cleanup())
 	}
-	b.cleanup, b.memory, b.region, b.shared = nil, mem.Memory{}, nil, nil
+
+	b.cleanup = nil
+	b.memory = mem.Memory{}
+	b.region = nil
+	b.shared = nil
 	b.pinned = false
 	return errors.Join(errs...)
+}
+
+// CopyIn enqueues a copy of j's source to that of staged, which Stage has returned for j.
+func CopyIn(q *Queue, j, staged *job.Job) error {
+	n := j.Layout.SourceLen(j.Rank())
+	return q.Copy(NoID, staged.Source.Memory(0, n), j.Source.Memory(0, n))
+}
+
+// CopyOut enqueues a copy of the result of staged to that of j.
+func CopyOut(q *Queue, j, staged *job.Job) error {
+	n := j.Layout.ResultLen(j.Rank())
+	return q.Copy(NoID, j.Result.Memory(0, n), staged.Result.Memory(0, n))
 }

@@ -1,5 +1,3 @@
-// Package staging provides the engine's intermediate memory and work queues: scratch slots for
-// sub-chunks, staging buffers for whole jobs, and queues of copies and reductions.
 package staging
 
 import (
@@ -12,14 +10,25 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
+// NoID is the ID of work whose completion needs no handling.
+const NoID = ^uint64(0)
+
 // A Queue tracks the completion of work posted to a reduce.Stream. Each item has an ID, chosen by
 // the caller, that Poll returns once the item completes.
+//
+// A marker follows each item on the stream, and its number is the item's sequence number. The stream
+// works in order, so two counters describe the state of all items:
+//
+//	1 ... done | done+1 ... posted
+//	 complete  |      pending
+//
+// Copy, Convert, Reduce and Flush advance posted, and Poll advances done.
 type Queue struct {
 	reduce.Stream
 	tracer       *trace.Tracer
 	stage        trace.Stage
-	second       bool // see NewQueue
-	posted, done uint64
+	second       bool     // see NewQueue
+	posted, done uint64   // sequence numbers
 	pending      []uint64 // IDs of incomplete work, oldest first
 }
 
@@ -38,51 +47,58 @@ func NewCPUQueue(tracer *trace.Tracer, s trace.Stage) *Queue {
 	return &Queue{Stream: new(reduce.HostStream), tracer: tracer, stage: s}
 }
 
-// spanID returns a trace ID that is unique within the stage.
-func (q *Queue) spanID(mark uint64) uint64 {
-	if q.second {
-		return mark<<1 | 1
-	}
-	return mark << 1
-}
-
-// NoID is the ID of work whose completion needs no handling.
-const NoID = ^uint64(0)
-
 // Copy enqueues a copy from src to dst.
 func (q *Queue) Copy(id uint64, dst, src mem.Memory) error {
 	q.begin(id, dst.Len())
-	return q.end(q.Stream.Copy(dst, src))
+	if err := q.Stream.Copy(dst, src); err != nil {
+		return err
+	}
+	return q.mark()
 }
 
 // Convert enqueues a conversion from src to dst. See reduce.Convert.
 func (q *Queue) Convert(id uint64, dst mem.Memory, to reduce.Type, src mem.Memory, from reduce.Type, factor float64) error {
 	q.begin(id, dst.Len())
-	return q.end(q.Stream.Convert(dst, to, src, from, factor))
+	if err := q.Stream.Convert(dst, to, src, from, factor); err != nil {
+		return err
+	}
+	return q.mark()
 }
 
 // Reduce enqueues a reduction of xs into dst. See reduce.Reducer.
 func (q *Queue) Reduce(id uint64, r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
 	q.begin(id, dst.Len())
-	return q.end(q.Stream.Reduce(r, dst, ranks, xs...))
+	if err := q.Stream.Reduce(r, dst, ranks, xs...); err != nil {
+		return err
+	}
+	return q.mark()
 }
 
 // Flush enqueues a marker that completes after all earlier work. It moves no data, so it has no span.
 func (q *Queue) Flush(id uint64) error {
 	q.pending = append(q.pending, id)
-	return q.end(nil)
+	return q.mark()
 }
 
+// begin records the next item, which writes n bytes. It precedes the stream's call, because a CPU stream
+// does the work during that call.
 func (q *Queue) begin(id uint64, n int) {
 	q.tracer.Begin(q.stage, q.spanID(q.posted+1), n)
 	q.pending = append(q.pending, id)
 }
 
-func (q *Queue) end(err error) error {
-	if err == nil {
-		q.posted, err = q.Mark()
-	}
+// mark enqueues the marker that ends an item.
+func (q *Queue) mark() (err error) {
+	q.posted, err = q.Mark()
 	return err
+}
+
+// spanID returns a trace ID for an item that is unique within the stage.
+func (q *Queue) spanID(seq uint64) uint64 {
+	if q.second {
+		return seq<<1 | 1
+	}
+	return seq << 1
 }
 
 // PostedSeq returns the sequence number of the most recently posted work.
@@ -96,15 +112,17 @@ func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 	if !q.Busy() {
 		return list, nil
 	}
-	done, err := q.Completed()
-	n := int(done - q.done)
-	for q.done < done {
+
+	// Report what has completed even if the stream has failed since.
+	reached, err := q.Completed()
+	completed := int(reached - q.done)
+	for q.done < reached {
 		q.done++
 		q.tracer.End(q.stage, q.spanID(q.done))
 	}
-	if n > 0 {
-		list = append(list, q.pending[:n]...)
-		q.pending = append(q.pending[:0], q.pending[n:]...)
+	if completed > 0 {
+		list = append(list, q.pending[:completed]...)
+		q.pending = append(q.pending[:0], q.pending[completed:]...)
 	}
 	return list, err
 }
@@ -112,12 +130,14 @@ func (q *Queue) Poll(list []uint64) ([]uint64, error) {
 // Busy reports whether there is work that Poll has not seen complete. q may be nil.
 func (q *Queue) Busy() bool { return q != nil && q.done < q.posted }
 
-// Sync waits until all posted work has completed, the run is aborted or ctx is done.
+// Sync waits until all posted work has completed, the run is aborted or ctx is done. It discards
+// the IDs.
 func (q *Queue) Sync(ctx context.Context, control *job.Control) error {
 	for q.Busy() {
 		if err := control.Err(ctx); err != nil {
 			return err
 		}
+
 		before := q.done
 		if _, err := q.Poll(nil); err != nil {
 			return err
@@ -136,6 +156,9 @@ func (q *Queue) Stop() error {
 		return nil
 	}
 	err := q.Close()
-	q.Stream, q.posted, q.done, q.pending = nil, 0, 0, nil
+	q.Stream = nil
+	q.posted = 0
+	q.done = 0
+	q.pending = nil
 	return err
 }

@@ -26,7 +26,7 @@ func (u *Unregistered) Close() error { return nil }
 func TryRegister(tr transport.Transport, m mem.Memory) (region transport.MemoryRegion, pinErr, err error) {
 	region, err = tr.Register(m)
 	if err != nil && tr.Caps().PinsMemory {
-		return &Unregistered{m, err}, err, nil
+		return &Unregistered{M: m, Cause: err}, err, nil
 	}
 	return region, nil, err
 }

@@ -33,19 +33,26 @@ const (
 	maxOpenMessages = 32
 )
 
+// noPeer is the Peer of a span that involves no other rank.
+const noPeer = -1
+
 // A Tracer times the collectives of one Runner. A nil Tracer records no spans. Only Blocked, Start and
 // Messages are safe for concurrent use.
+//
+// With a Subscriber, it records every span. Without one, it times only the messages of at least
+// MinTimed bytes, and keeps the latest for Messages. Begin, BeginPeer and End are small enough to be
+// inlined, so a span that is not recorded costs no call.
 type Tracer struct {
 	// Subscriber, if not nil, receives all spans.
 	Subscriber func(observe.Span)
 	// Seq is the number of the running collective.
 	Seq uint64
 
-	start    atomic.Int64
-	open     [observe.StageCount][]openSpan
+	start    atomic.Int64                   // an observe.Time; see Start
+	open     [observe.StageCount][]openSpan // by stage, oldest first
 	counters map[messageClass]*messageCounter
 
-	mu       sync.Mutex
+	mu       sync.Mutex // guards messages
 	messages Ring[observe.Span]
 }
 
@@ -55,15 +62,18 @@ type openSpan struct {
 	observe.Span
 }
 
-// Messages are numbered per class, so that ranks agree whether or not they trace the small ones.
+// A messageClass is a sequence of messages that are numbered together, so that a send can be matched
+// with its receive. Small messages have their own, so that ranks agree on the numbers of the large ones
+// whether or not they trace the small ones.
 type messageClass struct {
 	peer  int
 	stage Stage
 	small bool
 }
 
+// A messageCounter numbers the messages of one class within a collective.
 type messageCounter struct {
-	seq  uint64
+	seq  uint64 // of that collective
 	next int
 }
 
@@ -86,7 +96,7 @@ func (t *Tracer) Blocked() {
 // Begin opens a span for a sub-chunk of n bytes.
 func (t *Tracer) Begin(s Stage, id uint64, n int) {
 	if t.Detailed() {
-		t.begin(s, id, -1, n)
+		t.begin(s, id, noPeer, n)
 	}
 }
 
@@ -98,33 +108,39 @@ func (t *Tracer) BeginPeer(s Stage, id uint64, peer, n int) {
 }
 
 func (t *Tracer) begin(s Stage, id uint64, peer, n int) {
+	// Number a message even if it is dropped below, so that the later ones still match the peer's.
 	span := observe.Span{Seq: t.Seq, Stage: s, Peer: peer, Bytes: n}
 	if peer >= 0 {
-		span.Index = t.nextIndex(messageClass{peer, s, n < MinTimed})
+		span.Index = t.nextIndex(messageClass{peer: peer, stage: s, small: n < MinTimed})
 	}
+
 	if t.open[s] == nil {
 		t.open[s] = make([]openSpan, 0, maxOpenMessages)
 	}
-	if t.Subscriber != nil || len(t.open[s]) < maxOpenMessages {
-		span.Start = observe.Now()
-		t.open[s] = append(t.open[s], openSpan{id, span})
+	if t.Subscriber == nil && len(t.open[s]) >= maxOpenMessages {
+		return
 	}
+	span.Start = observe.Now()
+	t.open[s] = append(t.open[s], openSpan{id, span})
 }
 
+// nextIndex returns the number of the next message of class. Each collective starts at 0.
 func (t *Tracer) nextIndex(class messageClass) int {
-	c := t.counters[class]
-	if c == nil {
-		c = new(messageCounter)
+	counter := t.counters[class]
+	if counter == nil {
 		if t.counters == nil {
 			t.counters = map[messageClass]*messageCounter{}
 		}
-		t.counters[class] = c
+		counter = new(messageCounter)
+		t.counters[class] = counter
 	}
-	if c.seq != t.Seq {
-		*c = messageCounter{seq: t.Seq}
+
+	if counter.seq != t.Seq {
+		*counter = messageCounter{seq: t.Seq}
 	}
-	c.next++
-	return c.next - 1
+	index := counter.next
+	counter.next++
+	return index
 }
 
 // End closes the span with the given id, if it is open.
@@ -140,8 +156,11 @@ func (t *Tracer) end(s Stage, id uint64) {
 		return
 	}
 	span := t.open[s][i].Span
-	span.End, t.open[s] = observe.Now(), slices.Delete(t.open[s], i, i+1)
-	if span.Peer >= 0 && span.Bytes >= MinTimed {
+	span.End = observe.Now()
+	t.open[s] = slices.Delete(t.open[s], i, i+1)
+
+	isLargeMessage := span.Peer >= 0 && span.Bytes >= MinTimed
+	if isLargeMessage {
 		t.mu.Lock()
 		*t.messages.Next() = span
 		t.mu.Unlock()
@@ -156,25 +175,4 @@ func (t *Tracer) Messages() observe.Spans {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.messages.All()
-}
-
-// RingSize is the capacity of a Ring.
-const RingSize = 256
-
-// A Ring holds the latest values of a sequence.
-type Ring[T any] struct {
-	values [RingSize]T
-	count  uint64
-}
-
-// Next returns the element for the next value. It holds the value to be overwritten, or zero.
-func (r *Ring[T]) Next() *T {
-	r.count++
-	return &r.values[(r.count-1)%RingSize]
-}
-
-// All returns a copy of the values, oldest first.
-func (r *Ring[T]) All() []T {
-	i := r.count % RingSize
-	return slices.Concat(r.values[i:min(r.count, RingSize)], r.values[:i])
 }

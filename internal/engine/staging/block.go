@@ -1,0 +1,124 @@
+package staging
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// Sizes in bytes.
+const (
+	cacheLine = 64
+	pageSize  = 4096
+	maxBlock  = mem.MaxSlot // the largest Block
+)
+
+// alignUp rounds n up to a multiple of unit, which must be a power of two.
+func alignUp(n, unit int) int { return (n + unit - 1) &^ (unit - 1) }
+
+// A Block is memory returned by an Allocator.
+type Block struct {
+	Region transport.MemoryRegion
+	Free   func() error // if non-nil, called after Region is closed
+}
+
+// Bytes returns the contents of a block in host memory.
+func (b *Block) Bytes() []byte { return b.Region.Memory().Bytes() }
+
+// Close deregisters and frees the block. It does nothing if the block is zero or closed.
+func (b *Block) Close() error {
+	if b.Region == nil {
+		return nil
+	}
+	err := b.Region.Close()
+	if b.Free != nil {
+		err = errors.Join(err, b.Free())
+	}
+	*b = Block{}
+	return err
+}
+
+// An Allocator returns a block of at least the given size, registered with the transport if
+// possible. The size must not exceed mem.MaxSlot.
+type Allocator func(bytes int) (Block, error)
+
+// PoolAllocator allocates from pool and registers the memory with tr.
+func PoolAllocator(tr transport.Transport, pool *mem.Pool) Allocator {
+	return func(bytes int) (Block, error) {
+		slot, err := pool.Get(bytes)
+		if err != nil {
+			return Block{}, fmt.Errorf("staging: allocate %d bytes of scratch memory: %w", bytes, err)
+		}
+		region, err := tr.Register(slot.Memory())
+		if err != nil {
+			slot.Release()
+			return Block{}, fmt.Errorf("staging: register scratch memory: %w", err)
+		}
+
+		free := func() error {
+			slot.Release()
+			return nil
+		}
+		return Block{Region: region, Free: free}, nil
+	}
+}
+
+// DeviceAllocator allocates on d and, if register is set, registers the memory with tr.
+func DeviceAllocator(tr transport.Transport, d reduce.Device, register bool) Allocator {
+	return func(bytes int) (Block, error) {
+		m, err := d.Alloc(alignUp(bytes, pageSize)) // registration requires whole pages
+		if err != nil {
+			return Block{}, err
+		}
+		free := func() error { return d.Free(m) }
+		if !register {
+			return Block{Region: &Unregistered{M: m}, Free: free}, nil
+		}
+
+		region, err := tr.Register(m)
+		if err != nil {
+			return Block{}, errors.Join(err, free())
+		}
+		return Block{Region: region, Free: free}, nil
+	}
+}
+
+// HeapAllocator allocates host memory outside the pool and registers it with TryRegister.
+func HeapAllocator(tr transport.Transport) Allocator {
+	return func(bytes int) (Block, error) {
+		allocation, err := mem.AllocWith(bytes, mem.AllocOptions{HugePages: true})
+		if err != nil {
+			return Block{}, err
+		}
+		region, _, err := TryRegister(tr, allocation.Memory())
+		if err != nil {
+			err = fmt.Errorf("staging: register scratch memory: %w", err)
+			return Block{}, errors.Join(err, allocation.Close())
+		}
+		return Block{Region: region, Free: allocation.Close}, nil
+	}
+}
+
+// PinnedAllocator wraps alloc to pin its blocks for copies to and from d.
+func PinnedAllocator(alloc Allocator, d reduce.Device) Allocator {
+	return func(bytes int) (Block, error) {
+		block, err := alloc(bytes)
+		if err != nil {
+			return block, err
+		}
+		unpin, err := d.RegisterHost(block.Region.Memory())
+		if err != nil {
+			return Block{}, errors.Join(err, block.Close())
+		}
+
+		free := block.Free
+		block.Free = func() error {
+			unpinErr := unpin()
+			return errors.Join(unpinErr, free())
+		}
+		return block, nil
+	}
+}
