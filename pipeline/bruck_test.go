@@ -21,31 +21,53 @@ func TestEagerBruck(t *testing.T) {
 	for _, ranks := range []int{33, 50, 64} {
 		g := newUnconnectedGroup(t, ranks, pipeline.Config{WorldSize: ranks}, 1, nil)
 		for _, count := range []int{1, 0, 1000, 4000, 3} {
-			src := sources(ranks, count)
-			sum := rankSum(src, count)
-			dst := buffers(ranks, count)
-			noErrors(t, g.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, dst, src, false))
-			for rank := range dst {
-				assert.True(t, reducetest.SameBits(sum, dst[rank]), "rank %d of %d: wrong sum, count %d", rank, ranks, count)
-			}
-			noErrors(t, g.run(planOf(schedule.AllReduce, "flat", ranks), reduce.Sum, count, src, src, true))
-			assert.True(t, reducetest.SameBits(sum, src[ranks-1]), "%d ranks: wrong in-place sum, count %d", ranks, count)
-
-			src, dst = sources(ranks, count), buffers(ranks, count*ranks)
-			noErrors(t, g.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src, false))
-			for rank := range dst {
-				assert.True(t, reducetest.SameBits(slices.Concat(src...), dst[rank]),
-					"rank %d of %d: wrong AllGather result", rank, ranks)
-			}
-
-			perRank := count / ranks
-			src, dst = sources(ranks, perRank*ranks), buffers(ranks, perRank)
-			noErrors(t, g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, perRank, dst, src, false))
-			assert.True(t, reducetest.SameBits(rankSum(src, perRank*ranks), slices.Concat(dst...)),
-				"%d ranks: wrong ReduceScatter result, count %d", ranks, perRank)
+			checkFlatAllReduce(t, g, count)
+			checkFlatAllGather(t, g, count)
+			checkFlatReduceScatter(t, g, count/ranks)
 		}
+
+		// In each round, a rank sends to one peer and receives from another.
+		rounds := bits.Len(uint(ranks - 1))
 		for rank, c := range g.connectors {
-			assert.LessOrEqual(t, len(c.peers), 2*bits.Len(uint(ranks-1)), "rank %d of %d", rank, ranks)
+			assert.LessOrEqual(t, len(c.peers), 2*rounds, "rank %d of %d", rank, ranks)
 		}
 	}
+}
+
+func checkFlatAllReduce(t *testing.T, g *testGroup, count int) {
+	ranks := len(g.runners)
+	plan := planOf(schedule.AllReduce, "flat", ranks)
+	src := sources(ranks, count)
+	dst := zeros(ranks, count)
+	sum := rankSum(src)
+
+	g.run(plan, reduce.Sum, count, dst, src)
+	for rank := range dst {
+		assert.True(t, reducetest.SameBits(sum, dst[rank]), "rank %d of %d: wrong sum, count %d", rank, ranks, count)
+	}
+
+	g.run(plan, reduce.Sum, count, src, src)
+	assert.True(t, reducetest.SameBits(sum, src[ranks-1]), "%d ranks: wrong in-place sum, count %d", ranks, count)
+}
+
+func checkFlatAllGather(t *testing.T, g *testGroup, count int) {
+	ranks := len(g.runners)
+	src := sources(ranks, count)
+	dst := zeros(ranks, count*ranks)
+
+	g.run(planOf(schedule.AllGather, "flat", ranks), reduce.Sum, count, dst, src)
+	want := slices.Concat(src...)
+	for rank := range dst {
+		assert.True(t, reducetest.SameBits(want, dst[rank]), "rank %d of %d: wrong AllGather result", rank, ranks)
+	}
+}
+
+func checkFlatReduceScatter(t *testing.T, g *testGroup, count int) {
+	ranks := len(g.runners)
+	src := sources(ranks, count*ranks)
+	dst := zeros(ranks, count)
+
+	g.run(planOf(schedule.ReduceScatter, "flat", ranks), reduce.Sum, count, dst, src)
+	got := slices.Concat(dst...)
+	assert.True(t, reducetest.SameBits(rankSum(src), got), "%d ranks: wrong ReduceScatter result, count %d", ranks, count)
 }

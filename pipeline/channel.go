@@ -1,55 +1,77 @@
 package pipeline
 
 import (
+	"errors"
+
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// A channel tracks the messages to or from one peer during a run. Its cursor walks the route by
-// window, then operation, then sub-chunk. Both ends use the same order, so the nth send matches the
-// nth receive, on lane n modulo the number of lanes.
+// A channel tracks the messages to or from one peer. It lives as long as the connections, and each run
+// points it at a route, which lists the flow's sends to that peer or its receives from it.
+//
+// A cursor walks the route by window, then operation, then sub-chunk. For a route with the operations
+// A and B:
+//
+//	|       window 0        |       window 1        |
+//	|A0 A1 A2 A3 B0 B1 B2 B3|A4 A5 A6 A7 B4 B5 B6 B7|
+//	|      done       |in flight  |^ cursor
+//
+// The number of sub-chunks in flight is limited to the depth times the number of lanes:
+//
+//	            reset                  markPosted reaches the limit
+//	idle ------------------> posting --------------------------------------> full
+//	  ^                       |   ^                                           |
+//	  +-----------------------+   +-------------------------------------------+
+//	   the cursor has passed       a send or receive completes or, if the
+//	   the last window             receive feeds a reduction, that does
+//
+// The cursor skips empty sub-chunks. It stops at one that is not ready or whose window has not started,
+// even if later ones could be posted. Both ends therefore use the same order, and the nth send matches
+// the nth receive, on lane n modulo the number of lanes. No tag matching is needed.
 type channel struct {
 	peer        int
 	conns       []transport.Conn // one per lane; shared with the opposite channel
 	local       *localChannel    // replaces conns on a local route
-	fingerprint int              // index of the channel's first fingerprint buffer
-	route       []int32
+	fingerprint int              // number of the channel's first fingerprint buffer
+	route       []int32          // indexes into Flow.Ops
 
-	window     int // cursor
+	// The cursor is at the next sub-chunk to be posted.
+	window     int // its number
 	routeIndex int // index into route
-	subChunk   int
-	lane       int
-	inFlight   int // sub-chunks posted but not yet completed or reduced
+	position   int // within the window
+	lane       int // index into conns
 
-	bounces  *staging.Slots // bounce buffers for unregistered memory
+	inFlight int            // sub-chunks posted or deferred, but not yet completed or reduced
+	bounces  *staging.Slots // bounce buffers; set only by runs with unregistered memory
 	deferred []deferredSend // oldest first
-}
-
-// A deferredSend is waiting for a conversion or a copy into a bounce buffer, either its own or an
-// earlier send's.
-type deferredSend struct {
-	transport.Request
-	conn    transport.Conn
-	copySeq uint64 // sequence number of the copy that must complete first
 }
 
 // reset moves the cursor to the start of route.
 func (c *channel) reset(route []int32) {
 	c.route = route
-	c.window, c.routeIndex, c.subChunk, c.lane = 0, 0, 0, 0
+	c.window = 0
+	c.routeIndex = 0
+	c.position = 0
+	c.lane = 0
 	c.inFlight = 0
 	c.deferred = c.deferred[:0]
 }
 
 // advance moves the cursor to the next sub-chunk.
 func (c *channel) advance() {
-	if c.subChunk++; c.subChunk < subChunksPerWindow {
+	c.position++
+	if c.position < subChunksPerWindow {
 		return
 	}
-	c.subChunk = 0
-	if c.routeIndex++; c.routeIndex < len(c.route) {
+
+	c.position = 0
+	c.routeIndex++
+	if c.routeIndex < len(c.route) {
 		return
 	}
+
 	c.routeIndex = 0
 	c.window++
 }
@@ -60,7 +82,57 @@ func (c *channel) conn() transport.Conn { return c.conns[c.lane] }
 // markPosted counts a sub-chunk as in flight and moves to the next lane.
 func (c *channel) markPosted() {
 	c.inFlight++
-	if c.lane++; c.lane == len(c.conns) {
+	c.lane++
+	if c.lane == len(c.conns) {
 		c.lane = 0
+	}
+}
+
+// releaseBounce frees the bounce buffer of s, if it has one.
+func (c *channel) releaseBounce(s subChunk) {
+	if bounce := s.bounce(); bounce != noSlot {
+		c.bounces.Put(bounce)
+	}
+}
+
+// channelOf returns the channel of route, with its cursor at the start.
+func (l *loop) channelOf(route *program.Route, sending bool) *channel {
+	var c *channel
+	switch {
+	case route.Local:
+		c = l.localChannelOf(route, sending)
+	case sending:
+		c = l.connections.out[route.Peer]
+	default:
+		c = l.connections.in[route.Peer]
+	}
+	c.reset(route.Ops)
+	return c
+}
+
+// nextSubChunk moves c's cursor past any empty sub-chunks, and returns the sub-chunk at the cursor with
+// the size of its message in bytes. It returns false if c is full or the window has not started.
+func (l *loop) nextSubChunk(c *channel) (s subChunk, size int, ok bool) {
+	limit := l.depth * max(len(c.conns), 1) // a local channel has no connections
+	for c.inFlight < limit && c.window < l.started {
+		// A window does not wait for its empty sub-chunks, so its struct may have been reused.
+		// Measure the sub-chunk by the cursor, not by the window's number.
+		opIndex := c.route[c.routeIndex]
+		op := &l.flow.Ops[opIndex]
+		length := l.partition.subChunkLen(l.chunkOf(op), c.window, c.position)
+		if length > 0 {
+			s = l.subChunkAt(l.windows.at(c.window), opIndex, c.position)
+			return s, l.messageBytes(op, length), true
+		}
+		c.advance()
+	}
+	return subChunk{}, 0, false
+}
+
+// failUnlessQueueFull handles the error of a post. A full queue is no failure: nothing was posted, and
+// the next call of progress tries again.
+func (l *loop) failUnlessQueueFull(err error) {
+	if !errors.Is(err, transport.ErrQueueFull) {
+		l.fail(err)
 	}
 }

@@ -1,110 +1,129 @@
 package pipeline
 
 import (
-	"fmt"
-
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
-
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// complete handles a transport completion.
-func (l *loop) complete(c *transport.Completion) error {
-	if c.Err != nil {
-		return c.Err
+// Completions connect the stages. Those of the transport (complete) and those of the executor's queues
+// (pollQueues) both lead to markDone, which starts the reductions and copies that have become ready.
+// Sends and receives are not started here. They must be posted in order, so each channel checks on
+// every call of progress whether its next one is ready.
+
+// complete handles a completion of the transport.
+func (l *loop) complete(done *transport.Completion) error {
+	if done.Err != nil {
+		return done.Err
 	}
-	id := requestID(c.ID)
+
+	id := requestID(done.ID)
 	if id.kind() != subChunkDone {
-		return l.completeFingerprint(id, c)
+		return l.completeFingerprint(done)
 	}
-	w, i, u := l.windows[id.window()], id.index(), id.subChunk()
-	o, bounce := &l.flow.Ops[i], w.bounceOf(i, u)
-	if o.Kind == program.Send {
-		l.tracer.End(trace.Sending, c.ID)
-		to := l.sends[o.Route]
-		to.inFlight--
-		if *bounce >= 0 {
-			to.bounces.Put(*bounce)
-		}
-		if slot := *w.slotOf(i, u); slot >= 0 {
-			l.reserved = append(l.reserved, slot)
-		}
-		l.markDone(w, i, u)
+
+	s := l.subChunkOf(id)
+	if s.op.Kind == program.Send {
+		l.completeSend(s, done)
 		return nil
 	}
-	l.tracer.End(trace.Receiving, c.ID)
-	if err := l.checkMessage(c, o, w.number, u); err != nil {
-		return err
-	}
-	switch {
-	case *bounce >= 0:
-		l.copyFromBounce(w, i, u)
-	case l.executor.device != nil && !l.flow.FeedsReduce(i) && (len(l.recvs[o.Route].conns) > 1 || l.program.Mixed()):
-		// Another NIC or device may read this sub-chunk. Flush so that it sees the data.
-		l.fail(l.executor.in.Flush(subChunkID(subChunkCopied, w.number, i, u)))
-	default:
-		l.received(w, i, u)
-	}
-	return nil
+	return l.completeReceive(s, done)
 }
 
-// received marks a sub-chunk as delivered to its destination. One that feeds a reduction counts as
-// in flight until it is reduced.
-func (l *loop) received(w *window, i int32, u int) {
-	if !l.flow.FeedsReduce(i) {
-		l.recvs[l.flow.Ops[i].Route].inFlight--
-	}
-	l.markDone(w, i, u)
-}
-
-// copyFromBounce copies a received sub-chunk from its bounce buffer to its destination.
-func (l *loop) copyFromBounce(w *window, i int32, u int) {
-	o := &l.flow.Ops[i]
-	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
-	from := l.recvs[o.Route].bounces.Memory(*w.bounceOf(i, u), l.messageBytes(o, n))
-	to := l.memoryAt(w, o, o.To, off, n, u).Slice(0, from.Len())
-	l.fail(l.executor.in.Copy(subChunkID(subChunkCopied, w.number, i, u), to, from))
-}
-
-// pollQueues handles completed reductions and copies until there are no more, and returns their
-// number.
-func (l *loop) pollQueues() (n int) {
-	for again := true; again && l.err == nil; {
-		again = false
+// pollQueues handles completed reductions and copies, and returns their number. Handling one may start
+// others, which on the CPU complete at once, so it polls until it finds nothing to handle.
+func (l *loop) pollQueues() (events int) {
+	for l.err == nil {
+		handled := false
 		for _, q := range l.executor.queues {
-			l.ids = l.pollQueue(q, l.ids[:0])
-			n += len(l.ids) // includes the copies that deferred sends wait for
+			var err error
+			l.ids, err = q.Poll(l.ids[:0])
+			l.fail(err)
+
+			// Work without an ID is an event too, because a deferred send may be waiting for it.
+			events += len(l.ids)
 			for _, id := range l.ids {
-				if id == staging.NoID {
-					continue
+				if id != staging.NoID {
+					l.completeWork(requestID(id))
+					handled = true
 				}
-				again = true
-				id := requestID(id)
-				w, i, u := l.windows[id.window()], id.index(), id.subChunk()
-				if id.kind() == subChunkDone {
-					l.markDone(w, i, u)
-					continue
-				}
-				if bounce := *w.bounceOf(i, u); bounce >= 0 {
-					l.recvs[l.flow.Ops[i].Route].bounces.Put(bounce)
-				}
-				l.received(w, i, u)
 			}
 		}
+		if !handled {
+			break
+		}
 	}
-	return n
+	return events
 }
 
-// checkMessage verifies the sequence number, tag and length of a received sub-chunk.
-func (l *loop) checkMessage(c *transport.Completion, o *program.Op, window, u int) error {
-	chunk := l.program.Chunks[o.Chunk]
-	_, n := l.partition.subChunk(chunk, window, u)
-	n = l.messageBytes(o, n)
-	if tag := subChunkTag(chunk, window, u); c.Seq != l.job.Seq || c.Tag != tag || c.N != n {
-		return unexpectedMessage(l.tr, c, fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)",
-			l.job.Seq, tag, n, chunk, window, u))
+// completeWork handles a completion of one of the executor's queues.
+func (l *loop) completeWork(id requestID) {
+	s := l.subChunkOf(id)
+	if id.kind() == subChunkCopied {
+		l.recvs[s.op.Route].releaseBounce(s)
+		l.markReceived(s)
+		return
 	}
-	return nil
+	l.markDone(s)
+}
+
+// markDone completes s, releases the resources that it was the last to use, and starts its dependents.
+func (l *loop) markDone(s subChunk) {
+	w := s.window
+	w.done[s.opIndex] |= 1 << s.position
+	w.pending--
+	if l.isAsyncCopy(s.op) {
+		w.asyncCopies--
+	}
+
+	for _, receive := range s.op.Consumes { // see markReceived
+		route := l.flow.Ops[receive].Route
+		l.recvs[route].inFlight--
+	}
+	for _, owner := range s.op.Frees {
+		l.executor.slots.Put(s.slotOf(owner))
+	}
+
+	for _, next := range s.op.Next {
+		l.startIfReady(l.subChunkAt(w, next, s.position))
+	}
+}
+
+// startIfReady starts s, which is a reduction or a copy, if its dependencies are complete. It is called
+// as each dependency completes, so only the last call starts the work.
+func (l *loop) startIfReady(s subChunk) {
+	if s.isDone() || !s.isReady() || l.err != nil {
+		return
+	}
+
+	needsOwnSlot := s.op.To == program.Location{In: program.Slot, N: s.opIndex}
+	if needsOwnSlot {
+		slot, ok := l.executor.slots.Take()
+		if !ok {
+			l.starved = append(l.starved, requestID(s.id(subChunkDone)))
+			return
+		}
+		s.setSlot(slot)
+	}
+
+	if s.op.Kind == program.Reduce {
+		l.fail(l.reduceSubChunk(s))
+	} else {
+		l.fail(l.startCopy(s))
+	}
+}
+
+// retryStarved restarts the work that was waiting for a slot, for as long as slots are free. It returns
+// the number of retries.
+func (l *loop) retryStarved() (retried int) {
+	for range len(l.starved) {
+		if l.executor.slots.Available() == 0 {
+			break
+		}
+		oldest := l.starved[0]
+		l.starved = append(l.starved[:0], l.starved[1:]...)
+		l.startIfReady(l.subChunkOf(oldest))
+		retried++
+	}
+	return retried
 }

@@ -18,6 +18,9 @@ const (
 	MaxDepth = 32
 )
 
+// maxStagingBlock is the largest valid Config.StagingBlock.
+const maxStagingBlock = 16 << 20
+
 // Config configures a [Runner]. The zero value is valid. No setting affects results.
 type Config struct {
 	// SubChunk is the maximum sub-chunk size in bytes. It must be the same on all ranks. Zero means
@@ -47,55 +50,32 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// SegmentSize returns the size in bytes of the control segment that each local rank needs.
-func (c Config) SegmentSize() int {
-	n := c.intranode()
-	return n.SegmentSize()
-}
-
-// intranode returns the configuration of the shared-memory engine.
-func (c *Config) intranode() intranode.Config {
-	n := intranode.Config{BlockSize: c.StagingBlock, CopyStrategy: c.CopyStrategy, Logger: c.Logger}
-	n.DisablePeerAccess = c.DisablePeerAccess || c.GPUPath == HostReduction
-	if n.BlockSize == 0 {
-		n.BlockSize = DefaultStagingBlock(2)
-	}
-	return n
-}
-
-// DefaultStagingBlock returns the default staging block size in bytes for the given number of local
-// ranks. Two ranks are fastest with blocks that fit in the L2 cache. More ranks need larger blocks
-// to amortize synchronization. Above 16 ranks the size drops again to limit total memory.
-func DefaultStagingBlock(ranks int) int {
-	if ranks > 2 && ranks <= 16 {
-		return 1 << 20
-	}
-	return 256 << 10
-}
-
-// GPUPath selects how data in GPU memory is sent and reduced. All paths give the same result.
-type GPUPath uint8
-
-const (
-	// GPUDirectRDMA lets the transport access GPU memory directly and reduces on the GPU. If the
-	// transport cannot do that, it falls back to HostReduction, or to HostStaging when local ranks
-	// access each other's GPU buffers.
-	GPUDirectRDMA GPUPath = iota
-	// HostStaging copies messages through host memory and reduces on the GPU.
-	HostStaging
-	// HostReduction copies the input to the host once, reduces on the CPU and copies the result
-	// back.
-	HostReduction
-)
-
-// String returns "direct", "staged" or "hosted".
-func (p GPUPath) String() string {
-	return [...]string{"direct", "staged", "hosted"}[min(p, HostReduction)]
-}
-
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch
 // slots would need more than two thirds of poolLimit bytes.
 func (c Config) Validate(poolLimit int) (Config, error) {
+	c.applyDefaults()
+
+	switch {
+	case c.GPUPath > HostReduction:
+		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, HostReduction)
+	case c.Depth < 1 || c.Depth > MaxDepth:
+		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, MaxDepth)
+	case c.StagingBlock < pageSize || c.StagingBlock > maxStagingBlock || c.StagingBlock%pageSize != 0:
+		return c, fmt.Errorf("pipeline: staging block of %d bytes, want a multiple of 4096 up to 16 MiB", c.StagingBlock)
+	case c.SubChunk < cacheLine:
+		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
+	}
+
+	// A ring must be able to run at full depth. Other flows lower theirs if necessary.
+	ringBytes := c.SubChunk * slotsNeeded(c.Depth, 1, oneSourceWindows*subChunksPerWindow)
+	if capacity := slotCapacity(poolLimit); ringBytes > capacity {
+		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory, "+
+			"limit is %d; lower SubChunk or Depth", c.SubChunk, c.Depth, ringBytes, capacity)
+	}
+	return c, nil
+}
+
+func (c *Config) applyDefaults() {
 	if c.SubChunk == 0 {
 		c.SubChunk = DefaultSubChunk
 	}
@@ -114,27 +94,72 @@ func (c Config) Validate(poolLimit int) (Config, error) {
 	if c.StagingBlock == 0 {
 		c.StagingBlock = DefaultStagingBlock(2)
 	}
-	switch {
-	case c.GPUPath > HostReduction:
-		return c, fmt.Errorf("pipeline: invalid GPU path %d, want 0 to %d", c.GPUPath, HostReduction)
-	case c.Depth < 1 || c.Depth > MaxDepth:
-		return c, fmt.Errorf("pipeline: depth %d, want 1 to %d", c.Depth, MaxDepth)
-	case c.StagingBlock < 4096 || c.StagingBlock > 16<<20 || c.StagingBlock%4096 != 0:
-		return c, fmt.Errorf("pipeline: staging block of %d bytes, want a multiple of 4096 up to 16 MiB", c.StagingBlock)
-	case c.SubChunk < 64:
-		return c, fmt.Errorf("pipeline: sub-chunk of %d bytes, want at least 64", c.SubChunk)
-	case c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow) > slotCapacity(poolLimit):
-		return c, fmt.Errorf("pipeline: sub-chunks of %d bytes at depth %d need %d bytes of scratch memory, "+
-			"limit is %d; lower SubChunk or Depth",
-			c.SubChunk, c.Depth, c.SubChunk*slotsNeeded(c.Depth, 1, 2*subChunksPerWindow), slotCapacity(poolLimit))
-	}
-	return c, nil
 }
 
-// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for eager and
-// bounce buffers.
-func slotCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
+// SegmentSize returns the size in bytes of the control segment that each local rank needs.
+func (c Config) SegmentSize() int {
+	local := c.intranode()
+	return local.SegmentSize()
+}
 
-// slotsNeeded returns the number of scratch slots for a flow that has depth sub-chunks in flight
-// from each source and keeps up to held more until they are forwarded.
-func slotsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }
+// intranode returns the configuration of the shared-memory engine.
+func (c *Config) intranode() intranode.Config {
+	local := intranode.Config{
+		BlockSize:         c.StagingBlock,
+		CopyStrategy:      c.CopyStrategy,
+		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
+		Logger:            c.Logger,
+	}
+	if local.BlockSize == 0 { // SegmentSize does not require a validated Config
+		local.BlockSize = DefaultStagingBlock(2)
+	}
+	return local
+}
+
+// DefaultStagingBlock returns the default staging block size in bytes for the given number of local
+// ranks. Two ranks are fastest with blocks that fit in the L2 cache. More ranks need larger blocks
+// to amortize synchronization. Above 16 ranks the size drops again to limit total memory.
+func DefaultStagingBlock(ranks int) int {
+	if ranks > 2 && ranks <= 16 {
+		return 1 << 20
+	}
+	return 256 << 10
+}
+
+// GPUPath selects how data in GPU memory is sent and reduced. All paths give the same result.
+type GPUPath uint8
+
+const (
+	// GPUDirectRDMA lets the transport access GPU memory directly and reduces on the GPU.
+	//
+	// If the transport cannot access that memory, a hierarchical plan with several ranks on this host
+	// falls back to HostStaging, and any other plan to HostReduction. It also falls back to
+	// HostReduction if:
+	//
+	//   - streams or scratch memory cannot be allocated;
+	//   - the operator is user-defined, or partial sums are sent as reduce.Int128;
+	//   - only one of the source and the result is on the GPU;
+	//   - the input is small enough to be sent with the eager protocol; or
+	//   - a shared-memory plan cannot run on the GPUs, for example without peer access.
+	//
+	// [Runner.GPUInfo] reports the path taken.
+	GPUDirectRDMA GPUPath = iota
+	// HostStaging copies messages through host memory and reduces on the GPU. It falls back to
+	// HostReduction in the cases listed above.
+	HostStaging
+	// HostReduction copies the input to the host once, reduces on the CPU and copies the result
+	// back.
+	HostReduction
+)
+
+// String returns "direct", "staged" or "hosted".
+func (p GPUPath) String() string {
+	switch p {
+	case GPUDirectRDMA:
+		return "direct"
+	case HostStaging:
+		return "staged"
+	default:
+		return "hosted"
+	}
+}

@@ -2,8 +2,9 @@ package pipeline
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -16,7 +17,7 @@ import (
 // may call [Runner.SetWaitingFor].
 type Connector func(ctx context.Context, peers []int) (map[int][]transport.Conn, error)
 
-// connections holds the channels to all peers used so far.
+// connections holds the channels to all peers used so far. Only cancel is safe for concurrent use.
 type connections struct {
 	connect       Connector
 	cancelConnect atomic.Pointer[context.CancelCauseFunc] // nil unless a Connector is running
@@ -25,7 +26,8 @@ type connections struct {
 }
 
 // open connects to the peers that are not connected yet and returns them.
-func (c *connections) open(ctx context.Context, control *job.Control, peers []int) (missing []int, err error) {
+func (c *connections) open(ctx context.Context, control *job.Control, peers []int) ([]int, error) {
+	var missing []int
 	for _, peer := range peers {
 		if c.in[peer] == nil {
 			missing = append(missing, peer)
@@ -34,49 +36,66 @@ func (c *connections) open(ctx context.Context, control *job.Control, peers []in
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	opening, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	c.cancelConnect.Store(&cancel)
-	defer c.cancelConnect.Store(nil)
-	if err := control.Aborted(); err != nil { // aborted before cancel was stored
+
+	conns, err := c.runConnector(ctx, control, missing)
+	if err != nil {
 		return nil, err
 	}
-	control.SetWaitingFor(missing[0])
+
+	for _, peer := range missing {
+		if err := c.add(peer, conns[peer]); err != nil {
+			return nil, err
+		}
+	}
+	return missing, nil
+}
+
+// runConnector calls the Connector in such a way that an abort interrupts it.
+func (c *connections) runConnector(ctx context.Context, control *job.Control, peers []int) (map[int][]transport.Conn, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	// Runner.Abort stores its error and then loads cancelConnect. This does the reverse, so at least
+	// one of the two sees the other.
+	c.cancelConnect.Store(&cancel)
+	defer c.cancelConnect.Store(nil)
+	if err := control.Aborted(); err != nil {
+		return nil, err
+	}
+
+	control.SetWaitingFor(peers[0])
 	defer control.SetWaitingFor(-1)
-	conns, err := c.connect(opening, missing)
+	conns, err := c.connect(ctx, peers)
 	if err != nil {
 		if cause := control.Aborted(); cause != nil {
 			return nil, cause
 		}
 		return nil, err
 	}
-	for _, peer := range missing {
-		lanes := conns[peer]
-		if len(lanes) == 0 {
-			return nil, fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", peer)
-		}
-		first, err := c.fingerprints.add(peer, len(lanes))
-		if err != nil {
-			return nil, err
-		}
-		c.out[peer] = &channel{peer: peer, conns: lanes, fingerprint: first}
-		c.in[peer] = &channel{peer: peer, conns: lanes, fingerprint: first + 1}
-	}
-	return missing, nil
+	return conns, nil
 }
+
+// add creates the two channels of a newly connected peer.
+func (c *connections) add(peer int, lanes []transport.Conn) error {
+	if len(lanes) == 0 {
+		return fmt.Errorf("pipeline: connect: the Connector returned no connection to rank %d", peer)
+	}
+	sendBuffer, err := c.fingerprints.add(peer, len(lanes))
+	if err != nil {
+		return err
+	}
+
+	c.out[peer] = &channel{peer: peer, conns: lanes, fingerprint: sendBuffer}
+	c.in[peer] = &channel{peer: peer, conns: lanes, fingerprint: sendBuffer + 1}
+	return nil
+}
+
+// peers returns the connected ranks, in no particular order.
+func (c *connections) peers() []int { return slices.Collect(maps.Keys(c.in)) }
 
 // cancel interrupts a running Connector with err as the cause.
 func (c *connections) cancel(err error) {
 	if cancel := c.cancelConnect.Load(); cancel != nil {
 		(*cancel)(err)
 	}
-}
-
-func (c *connections) close() error {
-	var errs []error
-	for i := range c.fingerprints.pages {
-		errs = append(errs, c.fingerprints.pages[i].Close())
-	}
-	c.fingerprints.pages = nil
-	return errors.Join(errs...)
 }

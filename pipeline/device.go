@@ -17,78 +17,8 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// devices runs jobs whose buffers are in device memory. The [GPUPath] determines whether a flow is
-// reduced on the device or on the host. The messages are the same either way, so each rank chooses
-// independently.
-type devices struct {
-	r         *Runner
-	executors map[executorKey]*executor // a nil entry records that creation failed
-	queues    map[reduce.Device]*deviceQueues
-	pending   *staging.Queue // has the previous job's unfinished work, if any
-	reported  bool           // a job has already returned the error
-	asyncErr  error          // error from pending work that no job reported
-	path      string         // of the current job; see GPUInfo
-	info      atomic.Value   // GPUInfo
-}
-
-type executorKey struct {
-	device reduce.Device
-	path   GPUPath
-}
-
-// deviceQueues holds a device's queues for device-to-host copies (out), host-to-device copies (in)
-// and intra-node work, which is not traced.
-type deviceQueues struct{ out, in, intranode *staging.Queue }
-
-func (dq *deviceQueues) stop() error {
-	return errors.Join(dq.out.Stop(), dq.in.Stop(), dq.intranode.Stop())
-}
-
-// deviceOf returns the device that holds j's buffers, and its queue for intra-node work. The
-// buffers must not be on different devices.
-func (d *devices) deviceOf(j *Job) (reduce.Device, *staging.Queue, error) {
-	var on mem.Device
-	for _, b := range []transport.MemoryRegion{j.Source.Region, j.Result.Region} {
-		if b != nil && b.Memory().Device() != nil {
-			on = b.Memory().Device()
-		}
-	}
-	dev, err := asReduceDevice(on)
-	if err != nil {
-		return nil, nil, err
-	}
-	dq, err := d.queuesFor(dev)
-	if err != nil {
-		return nil, nil, err
-	}
-	return dev, dq.intranode, nil
-}
-
-func asReduceDevice(on mem.Device) (reduce.Device, error) {
-	dev, ok := on.(reduce.Device)
-	if !ok {
-		return nil, fmt.Errorf("%w: device %v does not implement reduce.Device", transport.ErrNotSupported, on)
-	}
-	return dev, nil
-}
-
-func (d *devices) queuesFor(dev reduce.Device) (dq *deviceQueues, err error) {
-	if dq = d.queues[dev]; dq != nil {
-		return dq, nil
-	}
-	dq = &deviceQueues{}
-	if dq.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
-		return nil, err
-	}
-	if dq.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
-		return nil, errors.Join(err, dq.stop())
-	}
-	if dq.intranode, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
-		return nil, errors.Join(err, dq.stop())
-	}
-	d.queues[dev] = dq
-	return dq, nil
-}
+// maxStagingBytes limits the slot memory of staged programs, unless a single window needs more.
+const maxStagingBytes = 32 << 20
 
 // GPUInfo describes how a collective moved the data of its GPU buffers.
 type GPUInfo struct {
@@ -98,10 +28,48 @@ type GPUInfo struct {
 	Path string
 }
 
-// GPUInfo describes the latest job with device buffers. It may be called during a run.
-func (r *Runner) GPUInfo() GPUInfo {
-	info, _ := r.devices.info.Load().(GPUInfo)
-	return info
+// devices runs jobs whose buffers are in device memory. The [GPUPath] determines whether a flow is
+// reduced on the device or on the host. The messages are the same either way, so each rank chooses
+// independently. A job takes the first of these ways that works:
+//
+//	run
+//	  dispatch
+//	    Node.RunOnDevices   all ranks are local and read each other's device memory
+//	    runOnHostCopy       any other shared-memory or eager job
+//	    runFlow
+//	      runOnDevice       GPUDirectRDMA or HostStaging; see deviceExecutor
+//	      runOnHostCopy     HostReduction with a wire datatype, which copies the whole buffer
+//	      runOnHost         HostReduction, which copies one sub-chunk at a time
+//
+// A job with a done event may return while its last device work is pending. The next job waits for that
+// work and returns its error. If there is no next job, drain and close do.
+type devices struct {
+	r         *Runner
+	executors map[executorKey]*executor // a nil entry records that creation failed
+	queues    map[reduce.Device]*deviceQueues
+
+	pending  *staging.Queue // has the latest job's unfinished work, if any
+	reported bool           // the latest job has returned an error, so drain need not look for one
+	asyncErr error          // error from pending work that no job reported
+
+	path string       // of the current job; see GPUInfo
+	info atomic.Value // GPUInfo
+}
+
+type executorKey struct {
+	device reduce.Device
+	path   GPUPath
+}
+
+// deviceQueues holds the queues of a device that belong to no on-device executor.
+type deviceQueues struct {
+	out       *staging.Queue // copies to the host
+	in        *staging.Queue // copies from the host
+	intranode *staging.Queue // work among the local ranks; not traced
+}
+
+func (dq *deviceQueues) stop() error {
+	return errors.Join(dq.out.Stop(), dq.in.Stop(), dq.intranode.Stop())
 }
 
 // run executes a job with device buffers, honoring its wait and done events.
@@ -109,14 +77,18 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 	if err := d.waitEvent(ctx, j); err != nil {
 		return err
 	}
+
 	d.path = ""
-	before := d.r.node.DeviceOperations()
+	operationsBefore := d.r.node.DeviceOperations()
 	if err := d.dispatch(ctx, j); err != nil {
 		return err
 	}
-	if info := (GPUInfo{d.r.node.DeviceOperations() > before, d.path}); info != d.r.GPUInfo() {
+
+	info := GPUInfo{PeerAccess: d.r.node.DeviceOperations() > operationsBefore, Path: d.path}
+	if info != d.r.GPUInfo() { // Store allocates
 		d.info.Store(info)
 	}
+
 	if j.DoneEvent != nil {
 		return d.recordDone(j)
 	}
@@ -126,78 +98,150 @@ func (d *devices) run(ctx context.Context, j *Job) error {
 // dispatch runs an intra-node job on the devices if all ranks can. Otherwise shared-memory programs
 // and eager messages need a host copy.
 func (d *devices) dispatch(ctx context.Context, j *Job) error {
-	node, shared, eager := d.r.node, j.Program.UsesSharedMemory(), d.r.eager != nil && d.r.eager.accepts(j)
-	local := node != nil && (shared || eager && node.RunsEager(j) || node.MayBypass(j))
-	if local && deviceCanRun(j) {
-		dev, queue, err := d.deviceOf(j)
+	if d.isIntranode(j) && deviceCanRun(j) {
+		dev, queues, err := d.deviceOf(j)
 		if err != nil {
 			return err
 		}
-		if done, err := node.RunOnDevices(ctx, j, intranode.Device{Device: dev, Queue: queue}); done || err != nil {
+		done, err := d.r.node.RunOnDevices(ctx, j, intranode.Device{Device: dev, Queue: queues.intranode})
+		if done || err != nil {
 			return err
 		}
 	}
-	if shared || eager {
-		return d.runOnHost(ctx, j)
+
+	if j.Program.UsesSharedMemory() || d.r.isEager(j) {
+		return d.runOnHostCopy(ctx, j)
 	}
-	return d.r.dispatch(ctx, j)
+	return d.r.dispatch(ctx, j) // connects, and continues in d.runFlow
 }
 
-// waitEvent blocks until j.WaitEvent has completed.
-func (d *devices) waitEvent(ctx context.Context, j *Job) error {
-	if j.WaitEvent == nil {
-		return nil
+// isIntranode reports whether Runner.dispatch would try to run j in shared memory alone.
+func (d *devices) isIntranode(j *Job) bool {
+	node := d.r.node
+	if node == nil {
+		return false
 	}
-	d.r.control.SetWaitingFor(j.Rank()) // waiting for the application's own GPU work
-	defer d.r.control.SetWaitingFor(-1)
-	dev, _, err := d.deviceOf(j)
-	for start, done := time.Now(), false; err == nil && !done; {
-		if done, err = dev.QueryEvent(j.WaitEvent); err == nil && !done {
-			err = d.r.control.Err(ctx)
-		}
-		if time.Since(start) > transport.SpinDuration {
-			time.Sleep(transport.SpinDuration / 10)
-		} else {
-			runtime.Gosched()
-		}
-	}
-	return err
+	localEager := d.r.isEager(j) && node.RunsEager(j)
+	return j.Program.UsesSharedMemory() || localEager || node.MayBypass(j)
 }
 
-// runOnHost runs j on a host copy of its buffers.
-func (d *devices) runOnHost(ctx context.Context, j *Job) error {
+// deviceCanRun reports whether j's buffers are all on a device that supports its operator and wire
+// datatype.
+func deviceCanRun(j *Job) bool {
+	if !j.Source.OnDeviceOrNil() || !j.Result.OnDeviceOrNil() {
+		return false
+	}
+	if j.Wire != nil && j.Wire.To == reduce.Int128 {
+		return false
+	}
+	if j.Reducer == nil {
+		return true
+	}
+	builtIn := reduce.Ops()
+	return slices.Contains(builtIn, j.Reducer.Op().Base())
+}
+
+// runFlow runs j's flow on its device, falling back to reduction on the host.
+func (d *devices) runFlow(ctx context.Context, j *Job) error {
+	dev, queues, err := d.deviceOf(j)
+	if err != nil {
+		return err
+	}
+
+	if deviceCanRun(j) {
+		done, err := d.runOnDevice(ctx, j, dev)
+		if done || err != nil {
+			return err
+		}
+	}
+
+	if j.Wire != nil { // the CPU converts to the wire datatype
+		return d.runOnHostCopy(ctx, j)
+	}
+	return d.runOnHost(ctx, j, d.hostExecutor(dev, queues))
+}
+
+// runOnDevice runs j's flow with its reductions on dev. It returns false and a nil error if that is not
+// possible. Nothing has been sent then, so the caller can fall back without telling the peers.
+func (d *devices) runOnDevice(ctx context.Context, j *Job, dev reduce.Device) (done bool, err error) {
+	exec := d.deviceExecutor(dev, j.Program.Mixed())
+	if exec == nil {
+		return false, nil
+	}
+
+	d.path = exec.path.String()
+	err = d.r.loop.run(ctx, j, exec)
+	if errors.Is(err, errNoDeviceMemory) {
+		d.logFallback(exec, err)
+		return false, nil
+	}
+
+	if err == nil { // make the NIC's writes to the caller's buffers visible
+		d.pending = exec.work
+		err = exec.work.Flush(staging.NoID)
+	}
+	return true, d.finish(ctx, j, err)
+}
+
+// runOnHost runs j's flow on exec, which copies each sub-chunk to the host and back.
+func (d *devices) runOnHost(ctx context.Context, j *Job, exec *executor) error {
 	d.path = HostReduction.String()
-	dev, _, err := d.deviceOf(j)
-	if err != nil {
-		return err
-	}
-	dq, err := d.queuesFor(dev)
-	if err != nil {
-		return err
-	}
-	k, err := d.r.staging.Stage(j, dev)
-	if err == nil {
-		err = staging.CopyIn(dq.out, j, k)
-	}
-	if err == nil {
-		err = dq.out.Sync(ctx, &d.r.control)
-	}
-	if err == nil {
-		err = d.r.dispatch(ctx, k)
-	}
-	if err == nil {
-		d.pending = dq.in
-		err = staging.CopyOut(dq.in, j, k)
-	}
+	d.pending = exec.in
+	err := d.r.loop.run(ctx, j, exec)
 	return d.finish(ctx, j, err)
 }
 
-// finish waits for j's pending device work, unless j has a done event. Even then it waits if the
-// tracer needs the end time.
-func (d *devices) finish(ctx context.Context, j *Job, err error) error {
-	if err != nil || j.DoneEvent != nil && !d.r.tracer.Detailed() {
-		d.reported = err != nil
+// runOnHostCopy runs j, with any protocol, on a host copy of its whole buffers.
+func (d *devices) runOnHostCopy(ctx context.Context, j *Job) error {
+	d.path = HostReduction.String()
+	dev, queues, err := d.deviceOf(j)
+	if err != nil {
 		return err
+	}
+
+	staged, err := d.copyToHost(ctx, j, dev, queues.out)
+	if err != nil {
+		return d.finish(ctx, j, err)
+	}
+	if err := d.r.dispatch(ctx, staged); err != nil {
+		return d.finish(ctx, j, err)
+	}
+
+	d.pending = queues.in
+	err = staging.CopyOut(queues.in, j, staged)
+	return d.finish(ctx, j, err)
+}
+
+// copyToHost returns a job like j whose buffers are on the host, once q has copied j's source to it.
+func (d *devices) copyToHost(ctx context.Context, j *Job, dev reduce.Device, q *staging.Queue) (*Job, error) {
+	staged, err := d.r.deviceCopy.Stage(j, dev)
+	if err != nil {
+		return nil, err
+	}
+	if err := staging.CopyIn(q, j, staged); err != nil {
+		return nil, err
+	}
+	if err := q.Sync(ctx, &d.r.control); err != nil {
+		return nil, err
+	}
+	return staged, nil
+}
+
+// mayReturnEarly reports whether a run of j may return while device work is pending. That takes a done
+// event for the caller to wait on, and a tracer that does not need the end time.
+func mayReturnEarly(j *Job, tracer *trace.Tracer) bool {
+	return j.DoneEvent != nil && !tracer.Detailed()
+}
+
+// finish ends j, whose outcome so far is err. If necessary, it waits for the pending device work.
+func (d *devices) finish(ctx context.Context, j *Job, err error) error {
+	if err != nil {
+		d.reported = true
+		return err
+	}
+	if mayReturnEarly(j, d.r.tracer) {
+		d.reported = false
+		return nil
 	}
 	return d.sync(ctx)
 }
@@ -207,65 +251,187 @@ func (d *devices) sync(ctx context.Context) error {
 	if d.pending == nil {
 		return nil
 	}
-	err := d.pending.Sync(ctx, &d.r.control)
-	if err == nil {
-		d.pending = nil
-	}
-	d.reported = err != nil
-	return err
-}
-
-// recordDone records j.DoneEvent after all of j's device work.
-func (d *devices) recordDone(j *Job) error {
-	_, q, err := d.deviceOf(j)
-	if d.pending != nil {
-		q = d.pending
-	}
-	if err != nil {
+	if err := d.pending.Sync(ctx, &d.r.control); err != nil {
+		d.reported = true
 		return err
 	}
-	return q.Record(j.DoneEvent)
+	d.pending = nil
+	d.reported = false
+	return nil
 }
 
-// runFlow runs j's flow on its device, falling back to reduction on the host.
-func (d *devices) runFlow(ctx context.Context, j *Job) error {
+// waitEvent blocks until j.WaitEvent has completed.
+func (d *devices) waitEvent(ctx context.Context, j *Job) error {
+	if j.WaitEvent == nil {
+		return nil
+	}
+	d.r.control.SetWaitingFor(j.Rank()) // waiting for the application's own GPU work
+	defer d.r.control.SetWaitingFor(-1)
+
 	dev, _, err := d.deviceOf(j)
 	if err != nil {
 		return err
 	}
-	if deviceCanRun(j) {
-		if exec := d.deviceExecutor(dev, j.Program.Mixed()); exec != nil {
-			d.path = exec.path.String()
-			err := d.r.loop.run(ctx, j, exec)
-			if errors.Is(err, errNoDeviceMemory) {
-				d.logFallback(exec, err)
-			} else {
-				if err == nil { // make the NIC's writes to the caller's buffers visible
-					d.pending = exec.work
-					err = exec.work.Flush(staging.NoID)
-				}
-				return d.finish(ctx, j, err)
-			}
+
+	// Poll, so that an abort can end the wait.
+	start := time.Now()
+	for {
+		done, err := dev.QueryEvent(j.WaitEvent)
+		if err == nil && !done {
+			err = d.r.control.Err(ctx)
+		}
+		pauseAfter(time.Since(start))
+		if done || err != nil {
+			return err
 		}
 	}
-	if j.Wire != nil { // the CPU converts to the wire datatype
-		return d.runOnHost(ctx, j)
+}
+
+// pauseAfter pauses between two polls of a wait that has lasted so long. It yields at first, and later
+// sleeps.
+func pauseAfter(waited time.Duration) {
+	if waited > transport.SpinDuration {
+		time.Sleep(transport.SpinDuration / 10)
+	} else {
+		runtime.Gosched()
 	}
-	exec, err := d.hostExecutor(dev)
+}
+
+// recordDone records j.DoneEvent after all of j's device work.
+func (d *devices) recordDone(j *Job) error {
+	_, queues, err := d.deviceOf(j)
 	if err != nil {
 		return err
 	}
-	d.pending, d.path = exec.in, HostReduction.String()
-	return d.finish(ctx, j, d.r.loop.run(ctx, j, exec))
+	if d.pending != nil {
+		return d.pending.Record(j.DoneEvent)
+	}
+	return queues.intranode.Record(j.DoneEvent)
 }
 
-// deviceCanRun reports whether j's buffers are all on a device that supports its operator and wire
-// datatype.
-func deviceCanRun(j *Job) bool {
-	if !j.Source.OnDeviceOrNil() || !j.Result.OnDeviceOrNil() || j.Wire != nil && j.Wire.To == reduce.Int128 {
-		return false
+// deviceOf returns the device that holds j's buffers, and its queues. The buffers must not be on
+// different devices.
+func (d *devices) deviceOf(j *Job) (reduce.Device, *deviceQueues, error) {
+	var holder mem.Device
+	for _, region := range []transport.MemoryRegion{j.Source.Region, j.Result.Region} {
+		if region != nil && region.Memory().Device() != nil {
+			holder = region.Memory().Device()
+		}
 	}
-	return j.Reducer == nil || slices.Contains(reduce.Ops(), j.Reducer.Op().Base())
+	dev, ok := holder.(reduce.Device)
+	if !ok {
+		return nil, nil, fmt.Errorf("%w: device %v does not implement reduce.Device", transport.ErrNotSupported, holder)
+	}
+
+	queues, err := d.queuesOf(dev)
+	if err != nil {
+		return nil, nil, err
+	}
+	return dev, queues, nil
+}
+
+// queuesOf returns the queues of dev, which it creates on first use.
+func (d *devices) queuesOf(dev reduce.Device) (*deviceQueues, error) {
+	if queues := d.queues[dev]; queues != nil {
+		return queues, nil
+	}
+
+	queues := &deviceQueues{}
+	var err error
+	if queues.out, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, false); err != nil {
+		return nil, err
+	}
+	if queues.in, err = staging.NewQueue(dev, d.r.tracer, trace.Copying, true); err != nil {
+		return nil, errors.Join(err, queues.stop())
+	}
+	if queues.intranode, err = staging.NewQueue(dev, nil, trace.Copying, false); err != nil {
+		return nil, errors.Join(err, queues.stop())
+	}
+	d.queues[dev] = queues
+	return queues, nil
+}
+
+// deviceExecutor returns the executor that reduces on dev, or nil if the host must reduce. mixed is set
+// for a flow with local routes.
+func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) *executor {
+	switch d.r.cfg.GPUPath {
+	case HostStaging:
+		return d.executorFor(executorKey{dev, HostStaging})
+
+	case GPUDirectRDMA:
+		if d.r.tr.Caps().Supports(mem.OnDevice) {
+			if exec := d.executorFor(executorKey{dev, GPUDirectRDMA}); exec != nil {
+				return exec
+			}
+		}
+		if mixed { // the partial sums of the local ranks are on the devices already (see ADR 15)
+			return d.executorFor(executorKey{dev, HostStaging})
+		}
+	}
+	return nil
+}
+
+// executorFor returns the on-device executor for key, creating it on first use. It returns nil if
+// creation fails, and does not try again.
+func (d *devices) executorFor(key executorKey) *executor {
+	if exec, tried := d.executors[key]; tried {
+		return exec
+	}
+
+	exec := d.newDeviceExecutor(key)
+	err := exec.openQueues(d.r.tracer)
+	if err == nil && key.path == GPUDirectRDMA { // check that the transport can register device memory
+		err = exec.slots.Reset(d.r.cfg.SubChunk, 1)
+	}
+	if err != nil {
+		d.logFallback(exec, err)
+		_ = exec.close() // the cause has been logged
+		exec = nil
+	}
+
+	d.executors[key] = exec
+	return exec
+}
+
+// newDeviceExecutor returns an on-device executor without queues.
+func (d *devices) newDeviceExecutor(key executorKey) *executor {
+	// With host staging the slots are not registered, so every message takes a bounce buffer.
+	registersSlots := key.path == GPUDirectRDMA
+	allocSlots := staging.DeviceAllocator(d.r.tr, key.device, registersSlots)
+	allocBounce := allocSlots
+	if key.path == HostStaging {
+		allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), key.device)
+	}
+
+	return &executor{
+		device:      key.device,
+		path:        key.path,
+		slots:       staging.Slots{Alloc: allocSlots},
+		capacity:    d.r.host.capacity,
+		allocBounce: allocBounce,
+		bounces:     map[*channel]*staging.Slots{},
+	}
+}
+
+// hostExecutor returns the executor that reduces dev's buffers on the host, creating it on first use.
+func (d *devices) hostExecutor(dev reduce.Device, queues *deviceQueues) *executor {
+	key := executorKey{dev, HostReduction}
+	if exec := d.executors[key]; exec != nil {
+		return exec
+	}
+
+	// Its slots are pinned memory outside the pool, and the device copies to and from them.
+	exec := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
+	exec.hostReduction = true
+	exec.slots.Alloc = staging.PinnedAllocator(staging.HeapAllocator(d.r.tr), dev)
+	exec.capacity = maxStagingBytes
+	exec.bounces = d.r.host.bounces
+	exec.out = queues.out
+	exec.in = queues.in
+	exec.listQueues()
+
+	d.executors[key] = exec
+	return exec
 }
 
 // logFallback warns, once per executor, that err forces messages through host memory.
@@ -274,7 +440,9 @@ func (d *devices) logFallback(exec *executor, err error) {
 		return
 	}
 	exec.loggedFallback = true
-	message, fix := "cannot set up staging on the GPU", "free some GPU memory"
+
+	message := "cannot set up staging on the GPU"
+	fix := "free some GPU memory"
 	if exec.path == GPUDirectRDMA && !errors.Is(err, errNoDeviceMemory) {
 		message = "GPUDirect RDMA is unavailable"
 		fix = "use NVIDIA's open kernel modules or run modprobe nvidia-peermem, or select another GPUPath"
@@ -282,78 +450,27 @@ func (d *devices) logFallback(exec *executor, err error) {
 	d.r.cfg.Logger.Warn(message+", falling back to host memory", "device", exec.device, "cause", err, "fix", fix)
 }
 
-// deviceExecutor returns the executor that reduces on dev, or nil if the host must reduce.
-func (d *devices) deviceExecutor(dev reduce.Device, mixed bool) (exec *executor) {
-	if d.r.cfg.GPUPath == GPUDirectRDMA && d.r.tr.Caps().Supports(mem.OnDevice) {
-		exec = d.executorFor(executorKey{dev, GPUDirectRDMA})
-	}
-	if exec == nil && (d.r.cfg.GPUPath == HostStaging || d.r.cfg.GPUPath == GPUDirectRDMA && mixed) {
-		exec = d.executorFor(executorKey{dev, HostStaging})
-	}
-	return exec
-}
-
-// executorFor returns the on-device executor for k, creating it on first use. It returns nil if
-// creation fails.
-func (d *devices) executorFor(k executorKey) *executor {
-	exec, tried := d.executors[k]
-	if tried {
-		return exec
-	}
-	gpuDirect := k.path == GPUDirectRDMA
-	exec = &executor{device: k.device, path: k.path, bounces: map[*channel]*staging.Slots{}, capacity: d.r.host.capacity}
-	exec.slots.Alloc = staging.DeviceAllocator(d.r.tr, k.device, gpuDirect)
-	exec.allocBounce = exec.slots.Alloc
-	if !gpuDirect {
-		exec.allocBounce = staging.PinnedAllocator(staging.PoolAllocator(d.r.tr, d.r.pool), k.device)
-	}
-	err := exec.openQueues(k.device, d.r.tracer)
-	if err == nil && gpuDirect { // check that the transport can register device memory
-		err = exec.slots.Reset(d.r.cfg.SubChunk, 1)
-	}
-	if err != nil {
-		d.logFallback(exec, err)
-		_ = exec.close() // the cause has been logged
-		exec = nil
-	}
-	d.executors[k] = exec
-	return exec
-}
-
-// hostExecutor returns the executor that reduces dev's buffers on the host.
-func (d *devices) hostExecutor(dev reduce.Device) (*executor, error) {
-	k := executorKey{dev, HostReduction}
-	if exec := d.executors[k]; exec != nil {
-		return exec, nil
-	}
-	dq, err := d.queuesFor(dev)
-	if err != nil {
-		return nil, err
-	}
-	exec := newHostExecutor(d.r.tr, d.r.pool, d.r.tracer)
-	exec.hostReduction, exec.capacity, exec.out, exec.in, exec.bounces = true, maxStagingBytes, dq.out, dq.in, d.r.host.bounces
-	exec.slots.Alloc = staging.PinnedAllocator(staging.HeapAllocator(d.r.tr), dev)
-	exec.queues = []*staging.Queue{exec.work, exec.in, exec.out, exec.local}
-	d.executors[k] = exec
-	return exec, nil
-}
-
-// drain stops all device queues. It saves any unreported error for close.
+// drain stops all device queues. First it waits for the work of a job that has returned successfully,
+// and saves any error for close.
 func (d *devices) drain() {
-	for d.pending != nil && d.pending.Busy() && d.asyncErr == nil && !d.reported {
-		_, d.asyncErr = d.pending.Poll(nil)
-		runtime.Gosched()
+	if d.pending != nil && !d.reported {
+		for d.pending.Busy() && d.asyncErr == nil {
+			_, d.asyncErr = d.pending.Poll(nil)
+			runtime.Gosched()
+		}
 	}
+
 	for _, exec := range d.executors {
 		if exec != nil {
 			_ = exec.stop() // the failure has already been reported
 		}
 	}
-	for _, dq := range d.queues {
-		_ = dq.stop()
+	for _, queues := range d.queues {
+		_ = queues.stop()
 	}
 }
 
+// close releases the executors and queues. Its error includes the one that drain has saved.
 func (d *devices) close() error {
 	errs := []error{d.asyncErr}
 	for _, exec := range d.executors {
@@ -361,8 +478,8 @@ func (d *devices) close() error {
 			errs = append(errs, exec.close())
 		}
 	}
-	for _, dq := range d.queues {
-		errs = append(errs, dq.stop())
+	for _, queues := range d.queues {
+		errs = append(errs, queues.stop())
 	}
 	return errors.Join(errs...)
 }

@@ -3,29 +3,60 @@
 // This package has no stability guarantee: its API may change in any release. Applications should
 // use package allreduce.
 //
-// # Chunks, sub-chunks and windows
+// # Chunks, sub-chunks and the five stages
 //
-// A plan divides a buffer into chunks. The engine divides each chunk into sub-chunks, which are
-// sent as individual messages. A window consists of up to four sub-chunks of every chunk and runs
-// as a small collective of its own. Only a few windows are in flight at a time, so reduced data is
-// forwarded while it is still cached and scratch memory does not grow with the buffer.
+// A plan, such as the ring, divides a buffer into chunks. The engine divides each chunk into
+// sub-chunks and passes every sub-chunk through five stages:
 //
-// # Execution
+//	buffer      |    chunk 0    |    chunk 1    |    chunk 2    |
+//	                     _______/               \_______
+//	                    /                               \
+//	sub-chunks          | 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 |   one message each
+//	                    |   window 0    |   window 1    |
+//	                      |
+//	     +----------------+
+//	     v
+//	+--> 1. register   loop.registerSubChunk   register.go   let the NIC access the memory
+//	|    2. copy       loop.copySubChunk       copy.go       or else use a bounce buffer
+//	|    3. send       loop.sendSubChunk       send.go       post one message
+//	|    - - - - - - - - - - - - to the next rank - - - - - - - - - - - - - - - - - - - -
+//	|    4. receive    loop.receiveSubChunk    receive.go    into a slot or the result
+//	+--- 5. reduce     loop.reduceSubChunk     reduce.go     add the local input, then forward
+//
+// The stages overlap: while one sub-chunk is being reduced, the previous one is being sent and the
+// next one received. A sub-chunk skips the stages that it does not need: TCP can use any host memory
+// without registration or bounce buffers, and an AllGather reduces nothing. A receive into
+// unregistered memory also uses the first two stages, and copies after the message has arrived.
+//
+// A window consists of up to four sub-chunks of every chunk and runs as a small collective of its
+// own. Only a few windows are in flight at a time, so reduced data is forwarded while it is still
+// cached and scratch memory does not grow with the buffer.
+//
+// # Protocols
 //
 // [Runner.Run] dispatches a job to one of three protocols:
 //
 //   - The eager protocol (eager.go) sends a small input in a single message.
 //   - Package pipeline/internal/intranode works directly on memory shared by local ranks.
-//   - The progress loop (loop.go) handles everything else. For each sub-chunk it posts a receive
-//     (post.go), handles the completion (completion.go), reduces it with the local input
-//     (compute.go) and forwards the result.
-//
-// In a hierarchical program, the loop passes messages to local ranks through shared memory (local.go,
-// outbox.go). segment.go limits the size of the copies that some jobs need. An executor (executor.go)
-// provides the loop with scratch memory and work queues on the CPU or a GPU (device.go).
+//   - The progress loop (loop.go) runs the five stages for everything else.
 //
 // The goroutine that calls Run owns all state, so the data path needs no locks. Dependencies
 // between operations come from the compiled program, never from timing. The reduction order of a
 // plan is therefore fixed, and its results are bit-identical on all ranks and for every sub-chunk
 // size, depth and transport.
+//
+// # Reading the code
+//
+// Start with loop.progress, which drives the stages. The transcripts in testdata show what each call
+// does in a small collective. Apart from the stages, the loop consists of:
+//
+//   - partition.go, which chooses the size of the sub-chunks;
+//   - subchunk.go, window.go and channel.go, which hold its state;
+//   - completion.go, which starts operations as their dependencies complete;
+//   - fingerprint.go, which checks that the ranks have made the same call;
+//   - wait.go, which blocks when nothing can progress;
+//   - scratch.go and executor.go, which provide slots and work queues on the CPU or a GPU.
+//
+// The remaining files extend it to half types and prescaling (convert.go), GPU buffers (device.go)
+// and hierarchical plans (local.go, outbox.go), or run a large job in parts (segment.go).
 package pipeline

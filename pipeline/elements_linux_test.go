@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -34,19 +35,24 @@ type elementType struct {
 }
 
 func newElementType[T any]() elementType {
-	return elementType{reduce.TypeOf[T](), reduce.Func("largest", true, func(in, inout []T) {
-		keepLargest(mem.Of(in).Bytes(), mem.Of(inout).Bytes(), reduce.TypeOf[T]().Size())
-	})}
+	typ := reduce.TypeOf[T]()
+	op := reduce.Func("largest", true, func(in, inout []T) {
+		keepLargest(mem.Of(in).Bytes(), mem.Of(inout).Bytes(), typ.Size())
+	})
+	return elementType{typ: typ, op: op}
 }
 
+// keepLargest replaces each element of inout, of size bytes, with that of in if it is larger.
 func keepLargest(in, inout []byte, size int) {
-	for i := 0; i < len(in); i += size {
-		if a, b := in[i:i+size], inout[i:i+size]; bytes.Compare(a, b) > 0 {
-			copy(b, a)
+	for off := 0; off < len(in); off += size {
+		candidate, current := in[off:off+size], inout[off:off+size]
+		if bytes.Compare(candidate, current) > 0 {
+			copy(current, candidate)
 		}
 	}
 }
 
+// elementTypes has sizes that divide no power of two, and one large size that is a power of two.
 var elementTypes = []elementType{
 	newElementType[[3]byte](),
 	newElementType[[3]int32](),
@@ -56,13 +62,41 @@ var elementTypes = []elementType{
 	newElementType[[16 << 10]byte](),
 }
 
+// The kinds of memory that a rank's buffers can have. A string of these letters describes a group. The
+// fourth kind, 'r', is registered with the transport but not shared.
+const (
+	sharedMemory       = 's'
+	unregisteredMemory = 'u'
+	deviceMemory       = 'd'
+)
+
 // An elementGroup runs collectives on opaque elements.
 type elementGroup struct {
-	runners []*pipeline.Runner
-	trs     []transport.Transport
-	memory  string // one letter per rank: 's'hared, 'r'egistered, 'u'nregistered or 'd'evice
-	device  *reducetest.Device
-	cma     *fakeCMA // may be nil
+	runners    []*pipeline.Runner
+	transports []transport.Transport
+	memory     string // one letter per rank; see sharedMemory
+	device     *reducetest.Device
+	cma        *fakeCMA // may be nil
+}
+
+// newMessageGroup returns an elementGroup whose ranks send messages.
+func newMessageGroup(t *testing.T, memory string, cfg pipeline.Config) *elementGroup {
+	device := newFakeDevice(t) // first, so that it is closed last
+	g := newUnconnectedGroup(t, len(memory), cfg, 1, nil)
+	return &elementGroup{runners: g.runners, transports: g.transports, memory: memory, device: device}
+}
+
+// newSharedMemoryGroup returns an elementGroup whose ranks are local.
+func newSharedMemoryGroup(t *testing.T, memory string, cfg pipeline.Config) *elementGroup {
+	device := newFakeDevice(t) // first, so that it is closed last
+	g := newLocalGroup(t, len(memory), hideNone, true, cfg)
+	return &elementGroup{runners: g.runners, transports: g.transports, memory: memory, device: device, cma: g.cma}
+}
+
+func newFakeDevice(t *testing.T) *reducetest.Device {
+	device := reducetest.NewDevice("gpu")
+	t.Cleanup(func() { assert.NoError(t, device.Close()) })
+	return device
 }
 
 // buffer returns a buffer of n bytes for rank and a host view of it.
@@ -70,76 +104,96 @@ func (g *elementGroup) buffer(t *testing.T, rank, n int) (job.Buffer, []byte) {
 	if n == 0 {
 		return job.Buffer{}, nil
 	}
-	if g.memory[rank] == 'd' {
+	kind := g.memory[rank]
+	if kind == deviceMemory {
 		m, err := g.device.Alloc(n)
 		require.NoError(t, err)
 		t.Cleanup(func() { assert.NoError(t, g.device.Free(m)) })
 		return job.Buffer{Region: &staging.Unregistered{M: m}}, g.device.Host(m)
 	}
-	m := mem.Of(make([]int64, n/8+1)).Slice(0, n)
+
+	m := mem.Of(make([]int64, n/8+1)).Slice(0, n) // aligned for every element type
 	if g.cma != nil {
 		g.cma.private[m.Address()] = m.Bytes()
 		t.Cleanup(func() { delete(g.cma.private, m.Address()) })
 	}
-	if g.memory[rank] == 'u' {
+	if kind == unregisteredMemory {
 		return job.Buffer{Region: &staging.Unregistered{M: m}}, m.Bytes()
 	}
-	region, err := g.trs[rank].Register(m)
+
+	region, err := g.transports[rank].Register(m)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, region.Close()) })
-	if g.memory[rank] == 's' {
+	if kind == sharedMemory {
 		return job.Buffer{Region: region, Shared: region}, m.Bytes()
 	}
 	return job.Buffer{Region: region}, m.Bytes()
 }
 
-// check runs an AllReduce, Reduce, ReduceScatter or Broadcast and verifies every result.
-func (g *elementGroup) check(t *testing.T, c schedule.Collective, algorithm string, e elementType, count int) {
-	ranks, size := len(g.runners), e.typ.Size()
-	compile := func(name string, rank int) *program.Program {
-		p, err := program.Compile(planOf(c, name, ranks).Schedule(), rank)
+// newJob returns rank's prepared job, without buffers.
+func (g *elementGroup) newJob(t *testing.T, rank int, c schedule.Collective, algorithm string, e elementType, count int) *pipeline.Job {
+	compile := func(name string) *program.Program {
+		p, err := program.Compile(planOf(c, name, len(g.runners)).Schedule(), rank)
 		require.NoError(t, err)
 		return p
 	}
-	jobs, results := make([]*pipeline.Job, ranks), make([][]byte, ranks)
-	var want []byte
-	for rank := range ranks {
-		p := compile(algorithm, rank)
-		j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(size, count), OnDevice: g.memory[rank] == 'd'}
-		if slices.Contains(schedule.Names(c), algorithm+"-pull") {
-			j.Pull = compile(algorithm+"-pull", rank)
-		}
-		if c.Reduces() {
-			var err error
-			j.Reducer, err = e.op.Reducer(e.typ)
-			require.NoError(t, err)
-		}
-		j.Prepare(pipeline.MaxEagerSize)
-		var input []byte
-		j.Source, input = g.buffer(t, rank, j.SourceLen)
-		j.Result, results[rank] = g.buffer(t, rank, j.ResultLen)
-		_, _ = rand.NewChaCha8([32]byte{byte(rank), byte(c), byte(count)}).Read(input)
-		if rank == 0 {
-			want = slices.Clone(input)
-		} else {
-			keepLargest(input, want, size)
-		}
-		jobs[rank] = j
-	}
 
+	p := compile(algorithm)
+	j := &pipeline.Job{Program: p, Layout: p.Schedule.Layout(e.typ.Size(), count), OnDevice: g.memory[rank] == deviceMemory}
+	if pull := algorithm + "-pull"; slices.Contains(schedule.Names(c), pull) {
+		j.Pull = compile(pull)
+	}
+	if c.Reduces() {
+		reducer, err := e.op.Reducer(e.typ)
+		require.NoError(t, err)
+		j.Reducer = reducer
+	}
+	j.Prepare(pipeline.MaxEagerSize)
+	return j
+}
+
+// run runs one job on each rank. The first failure cancels the others.
+func (g *elementGroup) run(t *testing.T, jobs []*pipeline.Job) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	errs := make([]error, ranks)
+
+	errs := make([]error, len(jobs))
 	var wg sync.WaitGroup
 	for rank, j := range jobs {
 		wg.Go(func() {
-			if errs[rank] = g.runners[rank].Run(ctx, j); errs[rank] != nil {
+			errs[rank] = g.runners[rank].Run(ctx, j)
+			if errs[rank] != nil {
 				cancel()
 			}
 		})
 	}
 	wg.Wait()
 	require.NoError(t, errors.Join(errs...))
+}
+
+// check runs an AllReduce, Reduce, ReduceScatter or Broadcast and verifies every result.
+func (g *elementGroup) check(t *testing.T, c schedule.Collective, algorithm string, e elementType, count int) {
+	ranks := len(g.runners)
+	jobs := make([]*pipeline.Job, ranks)
+	inputs := make([][]byte, ranks)
+	results := make([][]byte, ranks)
+	for rank := range ranks {
+		j := g.newJob(t, rank, c, algorithm, e, count)
+		j.Source, inputs[rank] = g.buffer(t, rank, j.SourceLen)
+		j.Result, results[rank] = g.buffer(t, rank, j.ResultLen)
+		jobs[rank] = j
+
+		random := rand.NewChaCha8([32]byte{byte(rank), byte(c), byte(count)})
+		_, _ = random.Read(inputs[rank])
+	}
+
+	// In a Broadcast, only rank 0 has an input.
+	want := slices.Clone(inputs[0])
+	for _, input := range inputs[1:] {
+		keepLargest(input, want, e.typ.Size())
+	}
+
+	g.run(t, jobs)
 	for rank, got := range results {
 		off := 0
 		if c == schedule.ReduceScatter {
@@ -154,12 +208,14 @@ func (g *elementGroup) checkReductions(t *testing.T, algorithm string, chunkSize
 	for _, e := range elementTypes {
 		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce} {
 			large := chunkSize/e.typ.Size() + 1
-			if !c.HasBlocks() {
+			if !c.HasBlocks() { // the count covers all chunks; make them uneven
 				large = large*len(g.runners) + 1
 			}
+
 			for _, count := range []int{1, large} {
 				name := fmt.Sprintf("%v/%s/%dx%dB", c, algorithm, count, e.typ.Size())
-				if !t.Run(name, func(t *testing.T) { g.check(t, c, algorithm, e, count) }) {
+				passed := t.Run(name, func(t *testing.T) { g.check(t, c, algorithm, e, count) })
+				if !passed {
 					t.FailNow() // the runners are unusable after an error
 				}
 			}
@@ -167,32 +223,27 @@ func (g *elementGroup) checkReductions(t *testing.T, algorithm string, chunkSize
 	}
 }
 
-func newFakeDevice(t *testing.T) *reducetest.Device {
-	d := reducetest.NewDevice("gpu")
-	t.Cleanup(func() { assert.NoError(t, d.Close()) })
-	return d
+// An elementCase describes a group, and the chunk size in bytes that exercises the named path in it.
+type elementCase struct {
+	memory    string // see sharedMemory
+	cfg       pipeline.Config
+	chunkSize int
 }
 
 // TestElementSizesInMessages covers sub-chunks, slots, bounce buffers, on-demand registration, the
 // eager protocols and host reduction of device buffers.
 func TestElementSizesInMessages(t *testing.T) {
-	for name, c := range map[string]struct {
-		memory    string
-		cfg       pipeline.Config
-		chunkSize int
-	}{
+	for name, test := range map[string]elementCase{
 		"default":          {"ru", pipeline.Config{}, 140 << 10},
 		"small sub-chunks": {"rud", pipeline.Config{SubChunk: 4096}, 70 << 10},
 		"on demand":        {"uu", pipeline.Config{SubChunk: 4096, RegisterThreshold: 1}, 70 << 10},
 		"bruck":            {"rudd", pipeline.Config{GPUPath: pipeline.HostStaging}, 6 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			device := newFakeDevice(t)
-			c.cfg.WorldSize = len(c.memory)
-			r := newUnconnectedGroup(t, len(c.memory), c.cfg, 1, nil)
-			g := &elementGroup{runners: r.runners, trs: r.trs, memory: c.memory, device: device}
+			test.cfg.WorldSize = len(test.memory) // enables the eager protocols
+			g := newMessageGroup(t, test.memory, test.cfg)
 			for _, algorithm := range []string{"ring", "pairwise", "flat"} {
-				g.checkReductions(t, algorithm, c.chunkSize)
+				g.checkReductions(t, algorithm, test.chunkSize)
 			}
 		})
 	}
@@ -201,36 +252,30 @@ func TestElementSizesInMessages(t *testing.T) {
 // TestElementSizesInSharedMemory covers tiles, staging blocks and CMA scratch memory. A block of
 // 4096 bytes is too small for the larger elements.
 func TestElementSizesInSharedMemory(t *testing.T) {
-	for name, c := range map[string]struct {
-		memory    string
-		cfg       pipeline.Config
-		chunkSize int
-	}{
+	for name, test := range map[string]elementCase{
 		"zero copy":          {"sss", pipeline.Config{}, 40 << 10},
 		"large blocks":       {"rsr", pipeline.Config{CopyStrategy: intranode.LargeBlocks}, 100 << 10},
 		"small blocks":       {"rrr", pipeline.Config{CopyStrategy: intranode.SmallBlocks}, 40 << 10},
 		"tiny blocks":        {"rsr", pipeline.Config{StagingBlock: 4096}, 20 << 10},
-		"many ranks":         {"rrrrrrrrrrrrrrrrr", pipeline.Config{}, 1 << 10},
+		"many ranks":         {strings.Repeat("r", 17), pipeline.Config{}, 1 << 10},
 		"cma":                {"rr", pipeline.Config{CopyStrategy: intranode.CMA}, 260 << 10},
 		"devices":            {"dd", pipeline.Config{}, 520 << 10},
 		"tiny blocks, mixed": {"drs", pipeline.Config{StagingBlock: 4096}, 20 << 10},
 	} {
 		t.Run(name, func(t *testing.T) {
-			device := newFakeDevice(t)
-			r := newLocalGroup(t, len(c.memory), func(int) bool { return false }, true, c.cfg)
-			g := &elementGroup{runners: r.runners, trs: r.trs, memory: c.memory, device: device, cma: r.kernel}
-			g.checkReductions(t, "direct", c.chunkSize)
+			g := newSharedMemoryGroup(t, test.memory, test.cfg)
+			g.checkReductions(t, "direct", test.chunkSize)
 		})
 	}
 }
 
 // TestMoveHugeElement checks that an element larger than any slot is moved in sub-chunks.
 func TestMoveHugeElement(t *testing.T) {
-	device := newFakeDevice(t)
-	r := newUnconnectedGroup(t, 2, pipeline.Config{}, 1, nil)
-	g := &elementGroup{runners: r.runners, trs: r.trs, memory: "ud", device: device}
-	g.check(t, schedule.Broadcast, "flat", elementType{typ: reduce.TypeOf[[mem.MaxSlot + 1]byte]()}, 1)
+	const size = mem.MaxSlot + 1
+	g := newMessageGroup(t, "ud", pipeline.Config{})
+	g.check(t, schedule.Broadcast, "flat", elementType{typ: reduce.TypeOf[[size]byte]()}, 1)
 
-	s := planOf(schedule.Broadcast, "flat", 2).Schedule()
-	assert.Equal(t, 4096, pipeline.MaxMessageSize(s, mem.MaxSlot+1, mem.MaxSlot+1, 4096))
+	const subChunk = 4096
+	sched := planOf(schedule.Broadcast, "flat", 2).Schedule()
+	assert.Equal(t, subChunk, pipeline.MaxMessageSize(sched, size, size, subChunk))
 }

@@ -7,62 +7,54 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/engine/trace"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
 )
 
 // An executor provides a flow with scratch slots and with queues for reductions and copies. It
-// hides from the loop whether they belong to the CPU or a device.
+// hides from the loop whether they belong to the CPU or a device. There are four kinds:
+//
+//	                buffers  slots and reductions  bounce buffers
+//	host            host     host                  host
+//	GPUDirectRDMA   device   device                device
+//	HostStaging     device   device                host
+//	HostReduction   device   host                  host
 type executor struct {
-	slots          staging.Slots
-	allocBounce    staging.Allocator // allocates bounce buffers for unregistered memory
-	bounces        map[*channel]*staging.Slots
-	capacity       int              // limit in bytes for slots
-	work           *staging.Queue   // reductions
-	out            *staging.Queue   // copies from the job's buffers to slots
-	in             *staging.Queue   // copies from slots to the job's buffers
-	local          *staging.Queue   // copies of messages between local ranks; not traced
-	device         reduce.Device    // holds the slots and buffers; nil for the host
-	path           GPUPath          // if device is set
-	hostReduction  bool             // buffers are on a device, slots on the host
-	queues         []*staging.Queue // work, in, out and local
-	loggedFallback bool
-}
+	device         reduce.Device // holds the slots and buffers; nil if the host reduces
+	path           GPUPath       // if device is set
+	hostReduction  bool          // buffers are on a device, slots on the host
+	loggedFallback bool          // see devices.logFallback
 
-// maxStagingBytes limits the slot memory of staged programs, unless a single window needs more.
-const maxStagingBytes = 32 << 20
+	slots       staging.Slots
+	capacity    int               // limit in bytes for slots
+	allocBounce staging.Allocator // allocates bounce buffers for unregistered memory
+	bounces     map[*channel]*staging.Slots
+
+	work   *staging.Queue   // reductions
+	out    *staging.Queue   // copies out of the job's buffers, and into bounce buffers
+	in     *staging.Queue   // copies into the job's buffers, and out of bounce buffers
+	local  *staging.Queue   // copies of messages between local ranks
+	queues []*staging.Queue // all four; see listQueues
+}
 
 // errNoDeviceMemory indicates that an on-device executor could not allocate a flow's slots.
 var errNoDeviceMemory = errors.New("cannot allocate scratch slots")
 
-// openQueues creates the queues of an on-device executor.
-func (e *executor) openQueues(d reduce.Device, tracer *trace.Tracer) (err error) {
-	if e.work, err = staging.NewQueue(d, tracer, trace.Reducing, false); err != nil {
-		return err
-	}
-	if e.out, err = staging.NewQueue(d, tracer, trace.Copying, false); err != nil {
-		return err
-	}
-	if e.local, err = staging.NewQueue(d, tracer, trace.Fetching, false); err != nil {
-		return err
-	}
-	e.in, err = staging.NewQueue(d, tracer, trace.Copying, true)
-	e.queues = []*staging.Queue{e.work, e.in, e.out, e.local}
-	return err
-}
-
 // newHostExecutor returns an executor that works on the CPU.
 func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Tracer) *executor {
+	alloc := withHeadroom(staging.PoolAllocator(tr, pool), pool)
 	e := &executor{
-		allocBounce: withHeadroom(staging.PoolAllocator(tr, pool), pool), bounces: map[*channel]*staging.Slots{},
-		capacity: slotCapacity(pool.Stats().Limit), work: staging.NewCPUQueue(tracer, trace.Reducing),
-		out: staging.NewCPUQueue(tracer, trace.Copying), in: staging.NewCPUQueue(tracer, trace.Copying),
-		local: staging.NewCPUQueue(tracer, trace.Fetching),
+		slots:       staging.Slots{Alloc: alloc},
+		capacity:    slotCapacity(pool.Stats().Limit),
+		allocBounce: alloc,
+		bounces:     map[*channel]*staging.Slots{},
+		work:        staging.NewCPUQueue(tracer, trace.Reducing),
+		out:         staging.NewCPUQueue(tracer, trace.Copying),
+		in:          staging.NewCPUQueue(tracer, trace.Copying),
+		local:       staging.NewCPUQueue(tracer, trace.Fetching),
 	}
-	e.slots.Alloc = e.allocBounce
-	e.queues = []*staging.Queue{e.work, e.in, e.out, e.local}
+	e.listQueues()
 	return e
 }
 
@@ -70,7 +62,9 @@ func newHostExecutor(tr transport.Transport, pool *mem.Pool, tracer *trace.Trace
 // and bounce buffers, those have no fallback.
 func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
 	return func(bytes int) (staging.Block, error) {
-		if s := pool.Stats(); s.InUse+bytes > s.Limit-s.Limit/12 {
+		stats := pool.Stats()
+		headroom := stats.Limit / 12
+		if stats.InUse+bytes > stats.Limit-headroom {
 			return staging.Block{}, fmt.Errorf("pipeline: allocate %d bytes of scratch memory: %w; lower SubChunk",
 				bytes, mem.ErrPoolExhausted)
 		}
@@ -78,101 +72,81 @@ func withHeadroom(alloc staging.Allocator, pool *mem.Pool) staging.Allocator {
 	}
 }
 
-// queueFor returns the queue that executes o.
-func (e *executor) queueFor(o *program.Op) *staging.Queue {
-	switch {
-	case o.Kind == program.Reduce:
-		return e.work
-	case o.To.In == program.Slot:
-		return e.out
+// openQueues creates the queues of an on-device executor. After an error, the caller must close e.
+func (e *executor) openQueues(tracer *trace.Tracer) error {
+	var err error
+	if e.work, err = staging.NewQueue(e.device, tracer, trace.Reducing, false); err != nil {
+		return err
 	}
-	return e.in
+	if e.out, err = staging.NewQueue(e.device, tracer, trace.Copying, false); err != nil {
+		return err
+	}
+	if e.local, err = staging.NewQueue(e.device, tracer, trace.Fetching, false); err != nil {
+		return err
+	}
+	if e.in, err = staging.NewQueue(e.device, tracer, trace.Copying, true); err != nil {
+		return err
+	}
+	e.listQueues()
+	return nil
 }
 
-// canAccess reports whether e's reductions and conversions can use m.
-func (e *executor) canAccess(m mem.Memory) bool {
-	return (m.Kind() == mem.OnDevice) == (e.device != nil)
-}
+// listQueues sets e.queues, in the order in which the loop polls them.
+func (e *executor) listQueues() { e.queues = []*staging.Queue{e.work, e.in, e.out, e.local} }
 
 // busy reports whether any queue has pending work.
 func (e *executor) busy() bool { return slices.ContainsFunc(e.queues, (*staging.Queue).Busy) }
 
-// allocSlots allocates the slots for l's flow, lowering its depth and window count to fit the
-// capacity and the available memory. Neither affects results, and both may differ between
-// ranks.
-//
-// A flow with one source, such as a ring, needs slots for only two windows. A rank's nth send
-// matches its successor's nth receive, and its nth receive is forwarded one window later. Sends and
-// receives summed around the ring advance together, so some rank always holds at most one window
-// and can make progress. Staged programs take slots as soon as a window starts, so they need them
-// for every window.
-func (e *executor) allocSlots(l *loop) error {
-	l.depth, l.maxWindows = l.cfg.Depth, min(windowsInFlight, max(1, l.partition.windows))
-	need := func() int {
-		windows := l.maxWindows
-		if len(l.recvs) == 1 && !e.hostReduction {
-			windows = min(windows, 2)
-		}
-		return slotsNeeded(l.depth, l.flow.SlotRoutes, windows*l.partition.perWindow*l.held) + l.conversionSlots()
-	}
-	fit := func(capacity int) (slots int) {
-		for need() > capacity && l.depth > 1 {
-			l.depth--
-		}
-		for need() > capacity && l.maxWindows > 1 {
-			l.maxWindows--
-		}
-		return min(need(), l.flow.Slots*l.partition.perWindow*l.partition.windows+l.conversionSlots())
-	}
-	want := fit(staging.MaxSlots(e.capacity, l.partition.slotSize))
-	if err := e.resetSlots(l.partition.slotSize, want); err != nil && want > 0 {
-		if have := e.slots.Count(); e.device != nil || fit(have) > have {
-			return e.allocError(err)
-		}
-	}
-	l.reserveConversionSlots()
-	unregistered := slices.ContainsFunc(e.slots.Blocks(), func(b staging.Block) bool { return staging.IsUnregistered(b.Region) })
-	if unregistered || !e.hostReduction && (staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)) {
-		connected := slices.DeleteFunc(slices.Concat(l.sends, l.recvs), func(c *channel) bool { return c.local != nil })
-		return e.allocBounces(l, connected, unregistered)
-	}
-	return nil
+// canAccess reports whether e's reductions and conversions can use m.
+func (e *executor) canAccess(m mem.Memory) bool {
+	memoryOnDevice := m.Kind() == mem.OnDevice
+	worksOnDevice := e.device != nil
+	return memoryOnDevice == worksOnDevice
 }
 
 // resetSlots provides want slots of size bytes. If the pool is exhausted, it first frees the bounce
 // buffers, which accumulate as collectives use more peers.
 func (e *executor) resetSlots(size, want int) error {
-	if err := e.slots.Reset(size, want); !errors.Is(err, mem.ErrPoolExhausted) {
+	err := e.slots.Reset(size, want)
+	if !errors.Is(err, mem.ErrPoolExhausted) {
 		return err
 	}
-	for _, slots := range e.bounces {
-		if err := slots.Close(); err != nil {
+
+	for _, bounces := range e.bounces {
+		if err := bounces.Close(); err != nil {
 			return err
 		}
 	}
 	return e.slots.Reset(size, want)
 }
 
-// allocBounces gives each channel one bounce buffer per sub-chunk in flight. Channels do not share
-// them, so a slow peer cannot block the others. A host executor accepts fewer, and even none unless
-// needed is set, because it can register the job's buffers instead.
-func (e *executor) allocBounces(l *loop, channels []*channel, needed bool) error {
-	for _, c := range channels {
-		slots := e.bounces[c]
-		if slots == nil {
-			slots = &staging.Slots{Alloc: e.allocBounce}
-			e.bounces[c] = slots
-		}
-		c.bounces = slots
-		want := l.depth * len(c.conns)
-		if e.device == nil {
-			want = min(want, max(1, e.capacity/4/l.partition.slotSize/len(channels)))
-		}
-		if err := slots.Reset(l.partition.slotSize, want); err != nil && (e.device != nil || needed && slots.Count() == 0) {
-			return e.allocError(err)
+// hasUnregisteredSlots reports whether there are slots that the transport cannot access.
+func (e *executor) hasUnregisteredSlots() bool {
+	for _, block := range e.slots.Blocks() {
+		if staging.IsUnregistered(block.Region) {
+			return true
 		}
 	}
-	return nil
+	return false
+}
+
+// bouncesOf returns the bounce buffers of c. There are none until they are reset.
+func (e *executor) bouncesOf(c *channel) *staging.Slots {
+	bounces := e.bounces[c]
+	if bounces == nil {
+		bounces = &staging.Slots{Alloc: e.allocBounce}
+		e.bounces[c] = bounces
+	}
+	return bounces
+}
+
+// reserveBounces gives each new channel one bounce buffer of size bytes, as far as memory allows.
+func (e *executor) reserveBounces(size int, channels ...*channel) {
+	for _, c := range channels {
+		if err := e.bouncesOf(c).Reset(size, 1); err != nil {
+			return // the remaining channels register on demand
+		}
+	}
 }
 
 // allocError wraps an on-device executor's allocation error so that the caller can fall back.
@@ -183,26 +157,17 @@ func (e *executor) allocError(err error) error {
 	return fmt.Errorf("%w: %w", errNoDeviceMemory, err)
 }
 
-// reserveBounces gives each channel one bounce buffer, as far as memory allows.
-func (e *executor) reserveBounces(size int, channels ...*channel) {
-	for _, c := range channels {
-		slots := &staging.Slots{Alloc: e.allocBounce}
-		e.bounces[c] = slots
-		if slots.Reset(size, 1) != nil {
-			return // the remaining channels register on demand
-		}
-	}
-}
-
 // stop stops all queues.
 func (e *executor) stop() error {
 	return errors.Join(e.work.Stop(), e.out.Stop(), e.in.Stop(), e.local.Stop())
 }
 
+// close releases the scratch memory, after stopping the queues that might still access it.
 func (e *executor) close() error {
 	errs := []error{e.stop()}
-	for _, slots := range e.bounces {
-		errs = append(errs, slots.Close())
+	for _, bounces := range e.bounces {
+		errs = append(errs, bounces.Close())
 	}
-	return errors.Join(append(errs, e.slots.Close())...)
+	errs = append(errs, e.slots.Close())
+	return errors.Join(errs...)
 }

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 
@@ -10,8 +9,15 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
-// fingerprints holds the buffers of the messages that start a run. Each peer has one send buffer
-// followed by one receive buffer per lane.
+// In every run, the first message on each connection is a fingerprint, which describes the call. The
+// data follows without waiting for an answer. If two ranks have made different calls, the receiver
+// therefore sees the difference before it sees any data, and can report it instead of a wrong message.
+
+// fingerprintTag marks a message that contains only a fingerprint.
+const fingerprintTag = 1
+
+// fingerprints holds the buffers of the messages that start a run. They are numbered consecutively.
+// Each peer has one send buffer followed by one receive buffer per lane.
 type fingerprints struct {
 	alloc   staging.Allocator
 	pages   []staging.Block
@@ -20,19 +26,17 @@ type fingerprints struct {
 	want    [job.FingerprintSize]byte // scratch space for the expected fingerprint
 }
 
-const (
-	fingerprintPageSize = 4096
-	fingerprintsPerPage = fingerprintPageSize / job.FingerprintSize
-)
+const fingerprintsPerPage = pageSize / job.FingerprintSize
 
-// add allocates the buffers for peer and returns the index of the first.
+// add allocates the buffers for peer and returns the number of the first.
 func (f *fingerprints) add(peer, lanes int) (first int, err error) {
 	first = len(f.peers)
 	for range 1 + lanes {
 		f.peers = append(f.peers, peer)
 	}
+
 	for len(f.pages)*fingerprintsPerPage < len(f.peers) {
-		page, err := f.alloc(fingerprintPageSize)
+		page, err := f.alloc(pageSize)
 		if err != nil {
 			return 0, err
 		}
@@ -42,72 +46,105 @@ func (f *fingerprints) add(peer, lanes int) (first int, err error) {
 }
 
 // at returns the location of a buffer.
-func (f *fingerprints) at(number int) (region transport.MemoryRegion, off int) {
-	return f.pages[number/fingerprintsPerPage].Region, number % fingerprintsPerPage * job.FingerprintSize
+func (f *fingerprints) at(buffer int) (region transport.MemoryRegion, off int) {
+	page, index := buffer/fingerprintsPerPage, buffer%fingerprintsPerPage
+	return f.pages[page].Region, index * job.FingerprintSize
 }
 
-func (f *fingerprints) bytes(number int) []byte {
-	region, off := f.at(number)
+// bytes returns the contents of a buffer.
+func (f *fingerprints) bytes(buffer int) []byte {
+	region, off := f.at(buffer)
 	return region.Memory().Bytes()[off:][:job.FingerprintSize]
+}
+
+func (f *fingerprints) close() error {
+	var errs []error
+	for i := range f.pages {
+		errs = append(errs, f.pages[i].Close())
+	}
+	f.pages = nil
+	return errors.Join(errs...)
+}
+
+// fingerprintID returns the requestID of a fingerprint message in the given buffer.
+func fingerprintID(kind requestKind, buffer int) uint64 {
+	return uint64(kind) | uint64(buffer)<<indexShift
 }
 
 // postFingerprints starts the fingerprint exchange on every connection of the flow.
 func (l *loop) postFingerprints() error {
-	f := &l.connections.fingerprints
-	f.pending = 0
+	l.connections.fingerprints.pending = 0
 	for _, c := range l.recvs {
-		for lane, conn := range c.conns {
-			region, off := f.at(c.fingerprint + lane)
-			err := conn.PostRecv(transport.Request{
-				Region: region, Off: off, Len: job.FingerprintSize,
-				ID: fingerprintID(fingerprintReceived, c.fingerprint+lane),
-			})
-			if err != nil {
-				return err
-			}
-			f.pending++
+		if err := l.receiveFingerprints(c); err != nil {
+			return err
 		}
 	}
+
 	for _, c := range l.sends {
 		if c.local != nil { // has no buffer; local ranks compare their headers instead
 			continue
 		}
-		l.job.PutFingerprint(f.bytes(c.fingerprint), l.job.Rank(), c.peer)
-		own, off := f.at(c.fingerprint)
-		for _, conn := range c.conns {
-			err := conn.PostSend(transport.Request{
-				Region: own, Off: off, Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag,
-				ID: fingerprintID(fingerprintSent, 0),
-			})
-			if err != nil {
-				return err
-			}
-			f.pending++
+		if err := l.sendFingerprints(c); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// fingerprintTag marks a message that contains only a fingerprint.
-const fingerprintTag = 1
+// receiveFingerprints posts a receive for the peer's fingerprint on each lane of c.
+func (l *loop) receiveFingerprints(c *channel) error {
+	f := &l.connections.fingerprints
+	for lane, conn := range c.conns {
+		buffer := c.fingerprint + lane
+		req := transport.Request{Len: job.FingerprintSize, ID: fingerprintID(fingerprintReceived, buffer)}
+		req.Region, req.Off = f.at(buffer)
+		if err := conn.PostRecv(req); err != nil {
+			return err
+		}
+		f.pending++
+	}
+	return nil
+}
+
+// sendFingerprints sends this rank's fingerprint on each lane of c.
+func (l *loop) sendFingerprints(c *channel) error {
+	f := &l.connections.fingerprints
+	l.job.PutFingerprint(f.bytes(c.fingerprint), l.job.Rank(), c.peer)
+
+	req := transport.Request{Len: job.FingerprintSize, Seq: l.job.Seq, Tag: fingerprintTag, ID: fingerprintID(fingerprintSent, 0)}
+	req.Region, req.Off = f.at(c.fingerprint)
+	for _, conn := range c.conns {
+		if err := conn.PostSend(req); err != nil {
+			return err
+		}
+		f.pending++
+	}
+	return nil
+}
 
 // completeFingerprint handles the completion of a fingerprint message and validates a received one.
-func (l *loop) completeFingerprint(id requestID, c *transport.Completion) error {
+func (l *loop) completeFingerprint(done *transport.Completion) error {
 	f := &l.connections.fingerprints
 	f.pending--
+	id := requestID(done.ID)
 	if id.kind() == fingerprintSent {
 		return nil
 	}
-	i := int(id.index())
-	// The eager message of an empty collective is just a fingerprint, which explains the mismatch.
-	if c.N == job.FingerprintSize && (c.Tag == fingerprintTag || c.Tag == eagerTag) && l.job.Check != nil {
-		l.job.PutFingerprint(f.want[:], f.peers[i], l.job.Rank())
-		if err := l.job.Check(f.peers[i], f.want[:], f.bytes(i)); err != nil {
+
+	// A peer that runs an empty collective with the eager protocol sends just a fingerprint too. That
+	// is an error in any case, but comparing the fingerprints explains it.
+	holdsFingerprint := done.N == job.FingerprintSize && (done.Tag == fingerprintTag || done.Tag == eagerTag)
+	if holdsFingerprint && l.job.Check != nil {
+		buffer := int(id.index())
+		peer := f.peers[buffer]
+		l.job.PutFingerprint(f.want[:], peer, l.job.Rank())
+		if err := l.job.Check(peer, f.want[:], f.bytes(buffer)); err != nil {
 			return err
 		}
 	}
-	if c.N != job.FingerprintSize || c.Tag != fingerprintTag {
-		return unexpectedMessage(l.tr, c, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
+
+	if done.N != job.FingerprintSize || done.Tag != fingerprintTag {
+		return unexpectedMessage(l.tr, done, fmt.Sprintf("the fingerprint of operation %d", l.job.Seq))
 	}
 	return nil
 }
@@ -117,13 +154,18 @@ func (l *loop) completeFingerprint(id requestID, c *transport.Completion) error 
 // explains it has been read.
 func (l *loop) rootCause(err error) error {
 	for errors.Is(err, transport.ErrTruncated) {
-		n, _ := l.tr.Poll(l.completions[:])
-		if n == 0 {
+		polled, _ := l.tr.Poll(l.completions[:]) // the run has failed already
+		if polled == 0 {
 			break
 		}
-		for i := range l.completions[:n] {
-			if c := &l.completions[i]; c.Err == nil && requestID(c.ID).kind() == fingerprintReceived {
-				err = cmp.Or(l.completeFingerprint(requestID(c.ID), c), err)
+
+		for i := range l.completions[:polled] {
+			done := &l.completions[i]
+			if done.Err != nil || requestID(done.ID).kind() != fingerprintReceived {
+				continue
+			}
+			if mismatch := l.completeFingerprint(done); mismatch != nil {
+				err = mismatch
 			}
 		}
 	}

@@ -10,11 +10,23 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline/internal/intranode"
 )
 
+// A localChannel is the part of a channel that replaces its connections on a local route.
+//
 // The messages of a hierarchical plan between ranks that share memory bypass the transport (see ADR
 // 31). The receiver reads a message from the sender's buffer if that is mapped. Otherwise the sender
-// first copies or converts it into its outbox. A send completes when the receiver has read it.
-
-// A localChannel is the part of a channel that replaces its connections on a local route.
+// first copies or converts it into its outbox. Messages are numbered, and each end of the link has a
+// counter that the other one polls:
+//
+//	sender                                             receiver
+//
+//	postLocalSends     pending; fills the outbox
+//	     |
+//	publishSent        counts it as ready -----------> postLocalReceives   pending; starts to
+//	                                                        |              reduce or copy it
+//	                                                        |
+//	completeLocalSends done <------------------------- publishRead         counts it as read
+//
+// A send thus completes only when the receiver has read it, and no rank writes to a peer.
 type localChannel struct {
 	intranode.Link
 	first   uint64         // number on the link of pending[0]
@@ -25,110 +37,180 @@ type localChannel struct {
 // A localMessage has been posted, but the receiver has not finished reading it.
 type localMessage struct {
 	id      requestID // the send, or at the receiver the operation that reads the message
-	copySeq uint64    // of the copy into the outbox, or 0
+	copySeq uint64    // sequence number of the copy into the outbox, or 0
 }
 
 // next returns the number of the next message to be posted.
 func (c *localChannel) next() uint64 { return c.first + uint64(len(c.pending)) }
 
+// hasUnread reports whether the sender has published a message that this end has not started to read.
+func (c *localChannel) hasUnread() bool { return c.next() < c.PeerCount() }
+
 // retire removes the n oldest pending messages.
 func (c *localChannel) retire(n int) {
-	c.first, c.pending = c.first+uint64(n), slices.Delete(c.pending, 0, n)
+	c.first += uint64(n)
+	c.pending = slices.Delete(c.pending, 0, n)
 }
+
+// publishSent publishes the messages that are ready, given the latest complete copy into the outbox.
+func (c *localChannel) publishSent(copiedSeq uint64) {
+	published := c.Count()
+	ready := published
+	for ready < c.next() && c.pending[ready-c.first].copySeq <= copiedSeq {
+		ready++
+	}
+	if ready > published {
+		c.Publish(ready)
+	}
+}
+
+// publishRead releases, in order, the messages that have been read. It fails if the sender has aborted,
+// because its memory may then have changed while it was being read.
+func (c *localChannel) publishRead(ws *windows) error {
+	if len(c.pending) == 0 {
+		return nil
+	}
+	if err := c.CheckPeer(); err != nil {
+		return err
+	}
+
+	read := 0
+	for _, m := range c.pending {
+		w := ws[m.id.window()]
+		if !w.isDone(m.id.index(), m.id.position()) {
+			break
+		}
+		read++
+	}
+
+	if read > 0 {
+		c.retire(read)
+		c.Publish(c.first)
+	}
+	return nil
+}
+
+var errNoLocalGroup = errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
 
 // runMixed runs a prepared flow that has local routes.
 func (l *loop) runMixed(ctx context.Context) (err error) {
 	defer l.node.HandleFailure(&err)
-	if err := l.node.Begin(ctx, l.job, intranode.Device{Device: l.executor.device, Queue: l.executor.local}); err != nil {
+
+	device := intranode.Device{Device: l.executor.device, Queue: l.executor.local}
+	if err := l.node.Begin(ctx, l.job, device); err != nil {
 		return err
 	}
 	l.outbox = newOutboxLayout(&l.partition, len(l.node.Ranks))
 	slots := l.executor.slots.Count()
 	l.borrowed = slices.Grow(l.borrowed[:0], slots)[:slots]
+
 	if err := l.runToCompletion(ctx); err != nil {
 		return err
 	}
 	return l.node.EndFlow(ctx)
 }
 
-var errNoLocalGroup = errors.New("pipeline: the program requires shared memory, but the Runner has no local group")
-
-// localChannelOf returns the channel of the local route rt, ready for a new flow.
-func (l *loop) localChannelOf(rt *program.Route, sending bool) *channel {
+// localChannelOf returns a channel for a local route of a new flow. It reuses those of earlier flows.
+func (l *loop) localChannelOf(route *program.Route, sending bool) *channel {
 	if l.localsInUse == len(l.locals) {
 		l.locals = append(l.locals, &channel{local: &localChannel{}})
 	}
-	c, link := l.locals[l.localsInUse], l.node.Link(rt, sending)
+	c := l.locals[l.localsInUse]
 	l.localsInUse++
-	c.peer, *c.local = rt.Peer, localChannel{Link: link, first: link.Count(), pending: c.local.pending[:0]}
+
+	// The counters of a link continue from one operation to the next.
+	link := l.node.Link(route, sending)
+	c.peer = route.Peer
+	*c.local = localChannel{Link: link, first: link.Count(), pending: c.local.pending[:0]}
 	return c
 }
 
 // postLocalSends completes the sends that c's peer has read and posts those that are ready. It returns
 // the number of events.
 func (l *loop) postLocalSends(c *channel) (events int) {
-	k := c.local
-	events = int(k.PeerCount() - k.first)
-	for _, m := range k.pending[:events] {
-		l.markDone(l.windows[m.id.window()], m.id.index(), m.id.subChunk())
-	}
-	k.retire(events)
+	events = l.completeLocalSends(c.local)
+
 	for l.err == nil {
-		w, i, off, n := l.nextSubChunk(c)
-		if w == nil || !w.ready(&l.flow.Ops[i], c.subChunk) {
+		s, size, ok := l.nextSubChunk(c)
+		if !ok || !s.isReady() {
 			break
 		}
-		o, m := &l.flow.Ops[i], localMessage{id: requestID(subChunkID(subChunkDone, c.window, i, c.subChunk))}
-		if l.inPlace(l.program.Rank, o, off, n).Len() == 0 {
-			if len(k.pending) >= l.outbox.cells {
+
+		message := localMessage{id: requestID(s.id(subChunkDone))}
+		needsOutbox := l.messageInPlace(l.program.Rank, s, size).Len() == 0
+		if needsOutbox {
+			if len(c.local.pending) >= l.outbox.cells { // the next cell may still be in use
 				break
 			}
-			l.fail(l.copyToOutbox(c, w, o, off, n))
-			m.copySeq = l.executor.local.PostedSeq()
+			l.fail(l.copyToOutbox(c.local, s, size))
+			message.copySeq = l.executor.local.PostedSeq()
 		}
-		k.pending = append(k.pending, m)
+
+		c.local.pending = append(c.local.pending, message)
 		c.advance()
 		events++
 	}
 	return events
 }
 
+// completeLocalSends completes the sends that the receiver has read, and returns their number.
+func (l *loop) completeLocalSends(c *localChannel) int {
+	read := int(c.PeerCount() - c.first)
+	for _, m := range c.pending[:read] {
+		l.markDone(l.subChunkOf(m.id))
+	}
+	c.retire(read)
+	return read
+}
+
 // postLocalReceives starts to read the messages that c's peer has published, and returns their number.
-// A reduction takes its operand directly from the sender's memory if the executor can access that.
 func (l *loop) postLocalReceives(c *channel) (posted int) {
-	for k := c.local; l.err == nil && k.next() < k.PeerCount(); posted++ {
-		w, i, off, n := l.nextSubChunk(c)
-		if w == nil || !l.claimDestination(c, w, i) {
+	for l.err == nil && c.local.hasUnread() {
+		s, size, ok := l.nextSubChunk(c)
+		if !ok {
 			break
 		}
-		o, u, reader := &l.flow.Ops[i], c.subChunk, i
-		message, err := l.localMessage(c, o, off, n)
+		if ok := l.claimDestination(c, s); !ok {
+			break
+		}
+		message, err := l.findMessage(c, s, size)
 		if err != nil {
 			l.fail(err)
 			break
 		}
+
 		c.inFlight++
-		if l.flow.FeedsReduce(i) && l.executor.canAccess(message) {
-			l.borrowed[*w.slotOf(i, u)], reader = message, o.Next[0]
-			l.received(w, i, u)
-		} else {
-			region, regionOff := l.locate(w, o, o.To, off, u)
-			id := subChunkID(subChunkCopied, c.window, i, u)
-			l.fail(l.executor.local.Copy(id, region.Memory().Slice(regionOff, n), message))
-		}
-		k.pending = append(k.pending, localMessage{id: requestID(subChunkID(subChunkDone, c.window, reader, u))})
+		reader := l.receiveLocal(s, message)
+		c.local.pending = append(c.local.pending, localMessage{id: requestID(reader.id(subChunkDone))})
 		c.advance()
+		posted++
 	}
 	return posted
+}
+
+// receiveLocal starts to read the message of s, which is in the sender's memory. It returns the
+// sub-chunk that must be done before the sender may reuse that memory.
+func (l *loop) receiveLocal(s subChunk, message mem.Memory) (reader subChunk) {
+	// A reduction reads its operand in place if the executor can access it; see takeOperand.
+	if l.flow.FeedsReduce(s.opIndex) && l.executor.canAccess(message) {
+		l.borrowed[s.slot()] = message
+		l.markReceived(s)
+		reduction := s.op.Next[0]
+		return l.subChunkAt(s.window, reduction, s.position)
+	}
+
+	dst := l.bytesAt(s, s.op.To, message.Len())
+	l.fail(l.executor.local.Copy(s.id(subChunkCopied), dst, message))
+	return s
 }
 
 // publishLocal tells the local peers which messages are ready and which have been read. It must run
 // before the next send is posted, because it also validates the data that has been read.
 func (l *loop) publishLocal() {
-	copied := l.executor.local.DoneSeq()
+	copiedSeq := l.executor.local.DoneSeq()
 	for _, c := range l.sends {
 		if c.local != nil {
-			c.local.publishSent(copied)
+			c.local.publishSent(copiedSeq)
 		}
 	}
 	for _, c := range l.recvs {
@@ -138,77 +220,41 @@ func (l *loop) publishLocal() {
 	}
 }
 
-// publishSent publishes the messages that are ready, given the latest complete copy into the outbox.
-func (c *localChannel) publishSent(copied uint64) {
-	ready := c.Count()
-	for ready < c.next() && c.pending[ready-c.first].copySeq <= copied {
-		ready++
+// findMessage returns the message of s, which has size bytes, in the buffers or the outbox of c's peer.
+func (l *loop) findMessage(c *channel, s subChunk, size int) (mem.Memory, error) {
+	if message := l.messageInPlace(c.peer, s, size); message.Len() > 0 {
+		return message, nil
 	}
-	if ready > c.Count() {
-		c.Publish(ready)
-	}
-}
 
-// publishRead releases, in order, the messages that have been read.
-func (c *localChannel) publishRead(ws *windows) error {
-	if len(c.pending) == 0 {
-		return nil
-	}
-	if err := c.CheckPeer(); err != nil {
-		return err
-	}
-	read := 0
-	for _, m := range c.pending {
-		if !ws[m.id.window()].isDone(m.id.index(), m.id.subChunk()) {
-			break
+	if c.local.outbox.Len() == 0 {
+		outbox, err := l.node.Outbox(c.peer, l.outbox.size())
+		if err != nil {
+			return mem.Memory{}, err
 		}
-		read++
+		c.local.outbox = outbox
 	}
-	if read > 0 {
-		c.retire(read)
-		c.Publish(c.first)
-	}
-	return nil
+	return l.outbox.nextCell(c.local, size), nil
 }
 
-// inPlace returns the message of o, of n bytes at offset off of its chunk, in the buffers of sender.
-// The result is empty if the message goes through the outbox.
-func (l *loop) inPlace(sender int, o *program.Op, off, n int) mem.Memory {
-	layout, chunk := &l.job.Layout, l.program.Chunks[o.Chunk]
-	buffer, result := l.node.Buffers(sender)
-	start, inSource := layout.Source(sender, chunk)
-	if !inSource || o.Final && layout.Collective.Reduces() {
+// messageInPlace returns the message of s, which has size bytes, in the buffers of sender. The result is
+// empty if the message goes through the outbox. Both ends call it and get the same answer.
+func (l *loop) messageInPlace(sender int, s subChunk, size int) mem.Memory {
+	layout := &l.job.Layout
+	chunk := l.chunkOf(s.op)
+	source, result := l.node.Buffers(sender)
+
+	buffer := source
+	chunkOff, inSource := layout.Source(sender, chunk)
+	isReduced := s.op.Final && layout.Collective.Reduces()
+	if !inSource || isReduced {
 		buffer = result
-		start, _ = layout.Result(sender, chunk)
+		chunkOff, _ = layout.Result(sender, chunk)
 	}
-	if buffer.Len() == 0 || l.job.Wire != nil && !o.Final {
+
+	isMapped := buffer.Len() > 0
+	needsConversion := l.job.Wire != nil && !s.op.Final
+	if !isMapped || needsConversion {
 		return mem.Memory{}
 	}
-	return buffer.Slice(start+l.bufferBytes(off), n)
-}
-
-// localMessage returns the memory of the next message from c's peer.
-func (l *loop) localMessage(c *channel, o *program.Op, off, n int) (m mem.Memory, err error) {
-	if m = l.inPlace(c.peer, o, off, n); m.Len() > 0 {
-		return m, nil
-	}
-	if c.local.outbox.Len() == 0 {
-		if c.local.outbox, err = l.node.Outbox(c.peer, l.outbox.size()); err != nil {
-			return m, err
-		}
-	}
-	return l.outbox.cell(c.local, n), nil
-}
-
-// operand returns the memory that a reduction reads for loc.
-func (l *loop) operand(w *window, o *program.Op, loc program.Location, off, n, u int) mem.Memory {
-	if loc.In == program.Slot && l.program.Mixed() {
-		borrowed := &l.borrowed[*w.slotOf(loc.N, u)]
-		m := *borrowed
-		*borrowed = mem.Memory{}
-		if m.Len() > 0 {
-			return m
-		}
-	}
-	return l.memoryAt(w, o, loc, off, n, u)
+	return buffer.Slice(chunkOff+l.offsetOf(s), size)
 }

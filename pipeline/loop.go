@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"fmt"
 	"runtime"
 
 	"github.com/ringo-ccl/ringo/internal/engine/job"
@@ -20,65 +19,70 @@ const pollBatch = 64
 // cancelCheckInterval is the number of busy loop iterations between checks for cancellation.
 const cancelCheckInterval = 64
 
-// loop is the progress loop. It posts a flow's operations as they become ready and handles their
-// completions. It is not safe for concurrent use.
+// loop is the progress loop. It runs a flow, which is a graph of sends, receives, reductions and
+// copies, by starting each sub-chunk of each operation when it becomes ready and handling its
+// completion. It is not safe for concurrent use.
 type loop struct {
+	// These belong to the Runner.
 	cfg         *Config
 	tr          transport.Transport
 	control     *job.Control
 	tracer      *trace.Tracer
 	connections *connections
 	node        *intranode.Node // nil without local peers
+	hostCopy    *staging.Buffer // holds the outbox
+
+	// These are kept between runs, so that a repeated collective allocates nothing.
 	windowCache map[*program.Flow]*windows
 	variants    map[variantKey]*program.Program // cache of program.CompileFor
 	waiter      mixedWaiter
-	hostCopy    *staging.Buffer // holds the outbox
-	locals      []*channel      // for local routes
-	borrowed    []mem.Memory    // by slot: a local message that the next reduction reads instead of the slot
-	ids         []uint64        // scratch
-	operands    []mem.Memory    // scratch
+	locals      []*channel   // for local routes
+	borrowed    []mem.Memory // by slot: a local message that a reduction reads in place of the slot
+	ids         []uint64     // of completed work; see pollQueues
+	operands    []mem.Memory // see reduceSubChunk
 	completions [pollBatch]transport.Completion
+
 	flowState
 }
 
-// windows holds the windows in flight, indexed by number modulo windowsInFlight.
-type windows [windowsInFlight]*window
-
-// flowState is the state of the running flow.
+// flowState is the state of the running flow. Each run starts with a new one.
 type flowState struct {
-	job           *job.Job
-	program       *program.Program
-	flow          *program.Flow
-	executor      *executor
-	partition     partition
-	windows       *windows
-	base, started int        // windows [base, started) are in flight
-	maxWindows    int        // limit on windows in flight
-	depth         int        // limit on sub-chunks in flight per connection
-	sends, recvs  []*channel // one per route of the flow
-	starved       []uint64   // request IDs of work waiting for a free slot
-	reserved      []int16    // free slots for conversions; the first is for reductions
-	held          int        // chunks that a window may keep in slots
-	asyncResult   bool       // run may return while a device is still copying the result
+	job         *job.Job
+	program     *program.Program // job.Program or a variant of it
+	flow        *program.Flow    // of program
+	executor    *executor
+	partition   partition
+	asyncResult bool  // run may return while a device is still copying the result
+	err         error // the first failure; see fail
+
+	windows          *windows
+	retired, started int // windows [retired, started) are in flight
+	maxWindows       int // limit on windows in flight
+
+	sends, recvs []*channel // one per route of the flow
+	depth        int        // limit on sub-chunks in flight per connection
+
+	heldChunks    int         // chunks that a window may keep in slots
+	starved       []requestID // reductions and copies that wait for a free slot, oldest first
+	reserved      []int16     // slots for conversions; see conversionSlots
 	registrations registrations
-	localsInUse   int
-	outbox        outboxLayout
-	ownOutbox     mem.Memory // empty until it is needed
-	err           error
+
+	// These are used only by flows with local routes.
+	localsInUse int // length of the part of loop.locals that is in use
+	outbox      outboxLayout
+	ownOutbox   mem.Memory // empty until it is needed
 }
 
 // run executes the flow of j on exec. The peers must be connected.
 func (l *loop) run(ctx context.Context, j *Job, exec *executor) error {
-	p := j.Program
-	if exec.hostReduction || j.Widens() {
-		var err error
-		if p, err = l.variant(p, exec); err != nil {
-			return err
-		}
+	p, err := l.programFor(j, exec)
+	if err != nil {
+		return err
 	}
 	if err := l.prepare(j, p, exec); err != nil {
 		return err
 	}
+
 	if p.Mixed() {
 		return l.runMixed(ctx)
 	}
@@ -90,119 +94,50 @@ func (l *loop) runToCompletion(ctx context.Context) error {
 	if err := l.postFingerprints(); err != nil {
 		return err
 	}
-	for iterations := 0; !l.finished(); iterations++ {
-		n, err := l.progress()
+
+	for iteration := 0; !l.finished(); iteration++ {
+		events, err := l.progress()
 		if err != nil {
 			return err
 		}
-		if n > 0 {
-			l.control.SetWaitingFor(-1)
-			if iterations%cancelCheckInterval != 0 {
-				continue
+
+		if events == 0 {
+			if err := l.idle(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		l.control.SetWaitingFor(-1)
+		if iteration%cancelCheckInterval == 0 {
+			if err := l.control.Err(ctx); err != nil {
+				return err
 			}
 		}
-		if err := l.control.Err(ctx); err != nil {
-			return err
-		}
-		if n > 0 {
-			continue
-		}
-		if l.executor.busy() { // device completions do not wake the transport
-			runtime.Gosched()
-			continue
-		}
-		if err := l.wait(ctx); err != nil {
-			return err
-		}
 	}
+
 	l.control.SetWaitingFor(-1)
 	return nil
 }
 
-type variantKey struct {
-	program *program.Program
-	mode    program.Mode
-}
+// progress does everything that is possible without blocking, and returns the number of events that it
+// has processed. One call advances many sub-chunks, each in a different stage.
+func (l *loop) progress() (events int, err error) {
+	events = l.advanceWindows()
+	events += l.retryStarved()
 
-// variant returns the staged form of p if exec cannot access the buffers, and otherwise the widened one.
-func (l *loop) variant(p *program.Program, exec *executor) (_ *program.Program, err error) {
-	key := variantKey{p, program.Widened}
-	if exec.hostReduction {
-		key.mode = program.Staged
-	}
-	if l.variants[key] == nil {
-		l.variants[key], err = program.CompileFor(p.Schedule, p.Rank, key.mode)
-	}
-	return l.variants[key], err
-}
-
-// prepare resets the loop for p and allocates its scratch memory. It sends nothing.
-func (l *loop) prepare(j *job.Job, p *program.Program, exec *executor) error {
-	f := p.Flow
-	ws := l.windowCache[f]
-	if ws == nil {
-		ws = new(windows)
-		for i := range ws {
-			ws[i] = newWindow(f, len(p.Chunks))
-		}
-		l.windowCache[f] = ws
-	}
-	l.flowState = flowState{
-		job:           j,
-		program:       p,
-		flow:          f,
-		executor:      exec,
-		partition:     partitionOf(j, l.cfg.SubChunk),
-		windows:       ws,
-		sends:         l.sends[:0],
-		recvs:         l.recvs[:0],
-		starved:       l.starved[:0],
-		reserved:      l.reserved[:0],
-		held:          max(f.PeakSlots, min(f.Slots, scratchOf(p.Schedule, j.Wire != nil).Chunks)),
-		asyncResult:   j.DoneEvent != nil && !l.tracer.Detailed() && exec.hostReduction,
-		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
-	}
-	for i := range f.Out {
-		l.sends = append(l.sends, l.channelOf(&f.Out[i], true))
-	}
-	for i := range f.In {
-		l.recvs = append(l.recvs, l.channelOf(&f.In[i], false))
-	}
-	return exec.allocSlots(l)
-}
-
-// channelOf returns the channel of rt, with its cursor at the start.
-func (l *loop) channelOf(rt *program.Route, sending bool) (c *channel) {
-	switch {
-	case rt.Local:
-		c = l.localChannelOf(rt, sending)
-	case sending:
-		c = l.connections.out[rt.Peer]
-	default:
-		c = l.connections.in[rt.Peer]
-	}
-	c.reset(rt.Ops)
-	return c
-}
-
-// finished reports whether the flow is complete.
-func (l *loop) finished() bool {
-	return l.base == l.partition.windows && l.connections.fingerprints.pending == 0
-}
-
-// progress posts ready operations and handles completions without blocking. It returns the number
-// of events processed.
-func (l *loop) progress() (n int, err error) {
-	n = l.advanceWindows() + l.retryStarved()
+	// Post what is ready. This registers or copies the sub-chunks that need it.
 	for _, c := range l.recvs {
-		n += l.postReceives(c)
+		events += l.postReceives(c)
 	}
 	for _, c := range l.sends {
-		n += l.postSends(c)
+		events += l.postSends(c)
 	}
 	if l.err != nil {
 		return 0, l.rootCause(l.err)
 	}
+
+	// Handle what has been sent or received. This starts the reductions.
 	polled, err := l.tr.Poll(l.completions[:])
 	if err != nil {
 		return 0, err
@@ -212,84 +147,94 @@ func (l *loop) progress() (n int, err error) {
 			return 0, err
 		}
 	}
-	n += polled + l.pollQueues()
-	if n > 0 && l.err == nil && l.program.Mixed() {
+	events += polled
+
+	// Handle what has been reduced or copied. The next call sends it.
+	events += l.pollQueues()
+	if events > 0 && l.err == nil && l.program.Mixed() {
 		l.publishLocal()
 	}
-	return n, l.err
+	return events, l.err
 }
 
-// advanceWindows retires completed windows in order and starts new ones. It returns the number of
-// windows retired or started.
-func (l *loop) advanceWindows() (touched int) {
-	for ; l.base < l.started && l.windowDone(l.windows[l.base%windowsInFlight]); l.base++ {
-		l.fail(l.deregister(l.windows[l.base%windowsInFlight]))
-		touched++
+// idle pauses after a call of progress that found nothing to do.
+func (l *loop) idle(ctx context.Context) error {
+	if err := l.control.Err(ctx); err != nil {
+		return err
 	}
-	for l.started < l.partition.windows && l.started < l.base+l.maxWindows {
-		w := l.windows[l.started%windowsInFlight]
-		w.reset(l.program, l.flow, &l.partition, l.started)
-		l.started++
-		touched++
-		for _, i := range l.flow.Roots {
-			for u := range subChunksPerWindow {
-				l.startIfReady(w, i, u)
-			}
-		}
+	if l.executor.busy() {
+		// Work that completes on a device does not wake the transport, so keep polling.
+		runtime.Gosched()
+		return nil
 	}
-	return touched
+	return l.wait(ctx)
 }
 
-// windowDone reports whether w is complete, apart from asynchronous copies of the final results.
-func (l *loop) windowDone(w *window) bool {
-	return w.pending == 0 || l.asyncResult && l.started == l.partition.windows && w.pending == w.asyncCopies
+// finished reports whether the flow is complete.
+func (l *loop) finished() bool {
+	return l.retired == l.partition.windows && l.connections.fingerprints.pending == 0
 }
 
-// locate returns the region and offset of sub-chunk u of o's chunk at location loc. off is
-// the offset of the sub-chunk within the chunk.
-func (l *loop) locate(w *window, o *program.Op, loc program.Location, off, u int) (transport.MemoryRegion, int) {
-	chunk := l.program.Chunks[o.Chunk]
-	switch loc.In {
-	case program.Slot:
-		return l.executor.slots.At(*w.slotOf(loc.N, u))
-	case program.Source:
-		regionOff, _ := l.job.Layout.Source(l.program.Rank, chunk)
-		return l.job.Source.Region, l.job.Source.Off + regionOff + l.bufferBytes(off)
-	}
-	regionOff, _ := l.job.Layout.Result(l.program.Rank, chunk)
-	return l.job.Result.Region, l.job.Result.Off + regionOff + l.bufferBytes(off)
-}
-
-// memoryAt returns n bytes at offset off of o's chunk at location loc.
-func (l *loop) memoryAt(w *window, o *program.Op, loc program.Location, off, n, u int) mem.Memory {
-	region, regionOff := l.locate(w, o, loc, off, u)
-	if loc.In != program.Slot {
-		n = l.bufferBytes(n)
-	}
-	return region.Memory().Slice(regionOff, n)
-}
-
-// subChunkTag hashes the position of a sub-chunk into a message tag that the receiver verifies.
-func subChunkTag(chunk, window, u int) uint32 {
-	return uint32(chunk)*0x9e3779b1 ^ uint32(window*subChunksPerWindow+u+1)*0x85ebca6b
-}
-
-// fail records err unless the run has already failed. A nil err has no effect.
+// fail records err for progress to return, unless the run has already failed. A nil err has no effect.
 func (l *loop) fail(err error) {
 	if l.err == nil {
 		l.err = err
 	}
 }
 
-// pollQueue appends the IDs of q's completed work to ids. A queue error fails the run.
-func (l *loop) pollQueue(q *staging.Queue, ids []uint64) []uint64 {
-	ids, err := q.Poll(ids)
-	l.fail(err)
-	return ids
+type variantKey struct {
+	program *program.Program
+	mode    program.Mode
 }
 
-// unexpectedMessage returns the protocol error for a lost, duplicated or reordered message.
-func unexpectedMessage(tr transport.Transport, c *transport.Completion, want string) error {
-	return &transport.OpError{Transport: tr.Caps().Name, Op: "recv", Peer: c.Peer.Rank,
-		Err: fmt.Errorf("%w: received operation %d, tag %#x, %d bytes; want %s", transport.ErrProtocol, c.Seq, c.Tag, c.N, want)}
+// programFor returns the form of j's program that exec can run. The plain form keeps partial results
+// in the result buffer, which exec may be unable to access and whose elements may be too narrow.
+func (l *loop) programFor(j *Job, exec *executor) (*program.Program, error) {
+	key := variantKey{program: j.Program}
+	switch {
+	case exec.hostReduction:
+		key.mode = program.Staged
+	case j.Widens():
+		key.mode = program.Widened
+	default:
+		return j.Program, nil
+	}
+
+	if variant := l.variants[key]; variant != nil {
+		return variant, nil
+	}
+	variant, err := program.CompileFor(j.Program.Schedule, j.Program.Rank, key.mode)
+	if err != nil {
+		return nil, err
+	}
+	l.variants[key] = variant
+	return variant, nil
+}
+
+// prepare resets the loop for p and allocates its scratch memory. It sends nothing.
+func (l *loop) prepare(j *job.Job, p *program.Program, exec *executor) error {
+	windows := l.windowsOf(p)
+	l.flowState = flowState{
+		job:           j,
+		program:       p,
+		flow:          p.Flow,
+		executor:      exec,
+		partition:     partitionOf(j, l.cfg.SubChunk),
+		asyncResult:   exec.hostReduction && mayReturnEarly(j, l.tracer),
+		windows:       windows,
+		sends:         l.sends[:0],
+		recvs:         l.recvs[:0],
+		heldChunks:    heldChunks(j, p),
+		starved:       l.starved[:0],
+		reserved:      l.reserved[:0],
+		registrations: registrations{budget: maxRegistered, warned: l.registrations.warned},
+	}
+
+	for i := range l.flow.Out {
+		l.sends = append(l.sends, l.channelOf(&l.flow.Out[i], true))
+	}
+	for i := range l.flow.In {
+		l.recvs = append(l.recvs, l.channelOf(&l.flow.In[i], false))
+	}
+	return l.allocScratch()
 }

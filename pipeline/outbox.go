@@ -4,7 +4,6 @@ import (
 	"math/bits"
 
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
-	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/mem"
 )
 
@@ -17,63 +16,91 @@ const (
 	maxOutboxCells = subChunksPerWindow
 )
 
-// An outboxLayout divides an outbox into a circular queue of cells for each link. It is the same on
-// all local ranks.
-type outboxLayout struct{ links, cells, cellSize int }
+// An outboxLayout divides an outbox, the shared memory through which a rank passes the messages that
+// local peers cannot read in place. Each link has a circular queue of cells, in which message n uses
+// cell n modulo cells. The layout is the same on all local ranks.
+//
+//	|          link 0           |          link 1           | ...
+//	| cell | cell | cell | cell | cell | cell | cell | cell |
+type outboxLayout struct {
+	links    int
+	cells    int // per link
+	cellSize int // bytes; enough for any sub-chunk
+}
 
 func newOutboxLayout(p *partition, localRanks int) outboxLayout {
-	b := outboxLayout{links: localRanks - 1, cellSize: max(min(p.subChunkSize, p.MaxChunkLen())+63, 64) &^ 63}
-	if p.Collective.ReplicatesReduction() { // both inputs and results
-		b.links *= 2
+	links := localRanks - 1
+	if p.Collective.ReplicatesReduction() { // each peer has one link for inputs and one for results
+		links *= 2
 	}
-	b.cells = min(maxOutbox/b.links/b.cellSize, maxOutboxCells)
-	return b
+
+	longestMessage := min(p.subChunkSize, p.MaxChunkLen())
+	cellSize := alignUp(max(longestMessage, 1), cacheLine)
+	cells := min(maxOutbox/links/cellSize, maxOutboxCells)
+	return outboxLayout{links: links, cells: cells, cellSize: cellSize}
 }
 
 // maxOutboxCell returns the size in bytes of the largest sub-chunk that suits an outbox.
-func maxOutboxCell(localRanks int) int { return maxOutbox / (2 * (localRanks - 1) * minOutboxCells) }
+func maxOutboxCell(localRanks int) int {
+	maxLinks := 2 * (localRanks - 1)
+	return maxOutbox / (maxLinks * minOutboxCells)
+}
 
 // size returns the size of the outbox in bytes. It is a power of two, so that the outbox rarely grows.
-func (b *outboxLayout) size() int { return 1 << bits.Len(uint(b.links*b.cells*b.cellSize-1)) }
+func (b *outboxLayout) size() int {
+	used := b.links * b.cells * b.cellSize
+	return 1 << bits.Len(uint(used-1))
+}
 
-// cell returns n bytes of the cell for the next message of c.
-func (b *outboxLayout) cell(c *localChannel, n int) mem.Memory {
-	return c.outbox.Slice((c.Index%b.links*b.cells+int(c.next()%uint64(b.cells)))*b.cellSize, n)
+// nextCell returns the first size bytes of the cell for the next message of c.
+func (b *outboxLayout) nextCell(c *localChannel, size int) mem.Memory {
+	// Links for inputs are numbered after those for results. They move down if there are no others.
+	link := c.Index % b.links
+	cell := int(c.next() % uint64(b.cells))
+	return c.outbox.Slice((link*b.cells+cell)*b.cellSize, size)
 }
 
 // openOutbox returns this rank's outbox, which it sets up for the flow on first use.
 func (l *loop) openOutbox() (mem.Memory, error) {
+	size := l.outbox.size()
 	if l.node.OnDevices() {
-		return l.node.Outbox(l.program.Rank, l.outbox.size())
+		return l.node.Outbox(l.program.Rank, size)
 	}
+
 	if l.ownOutbox.Len() == 0 {
-		b, err := l.hostCopy.Reserve(l.outbox.size(), l.executor.device)
+		buffer, err := l.hostCopy.Reserve(size, l.executor.device)
 		if err != nil {
 			return mem.Memory{}, err
 		}
-		l.node.SetOutbox(&b)
-		l.ownOutbox = b.Memory(0, l.outbox.size())
+		l.node.SetOutbox(&buffer)
+		l.ownOutbox = buffer.Memory(0, size)
 	}
 	return l.ownOutbox, nil
 }
 
-// copyToOutbox enqueues the copy or conversion that fills the next cell of c with the message of o,
-// which has n bytes.
-func (l *loop) copyToOutbox(c *channel, w *window, o *program.Op, off, n int) (err error) {
-	if c.local.outbox, err = l.openOutbox(); err != nil {
+// copyToOutbox enqueues the copy or conversion that fills the next cell of c with the message of s,
+// which has size bytes.
+func (l *loop) copyToOutbox(c *localChannel, s subChunk, size int) error {
+	outbox, err := l.openOutbox()
+	if err != nil {
 		return err
 	}
-	cell, q, wire := l.outbox.cell(c.local, n), l.executor.local, l.job.Wire
-	region, regionOff := l.locate(w, o, o.From[0], off, c.subChunk)
-	if wire == nil || o.Final {
-		return q.Copy(staging.NoID, cell, region.Memory().Slice(regionOff, n))
+	c.outbox = outbox
+	cell := l.outbox.nextCell(c, size)
+	q := l.executor.local
+
+	if l.job.Wire == nil || s.op.Final {
+		return q.Copy(staging.NoID, cell, l.bytesAt(s, s.op.From[0], size))
 	}
-	input := region.Memory().Slice(regionOff, l.bufferBytes(n))
+
+	input := l.bytesAt(s, s.op.From[0], l.bufferBytes(size))
 	if l.executor.canAccess(cell) {
-		return q.Convert(staging.NoID, cell, wire.To, input, wire.From, wire.Prescale)
+		return l.convertInput(q, cell, input)
 	}
-	converted := l.executor.slots.Memory(l.reserved[1], n)
-	if err := q.Convert(staging.NoID, converted, wire.To, input, wire.From, wire.Prescale); err != nil {
+
+	// A device cannot convert into an outbox in host memory, so it converts into a slot first.
+	converted := l.executor.slots.Memory(l.reserved[reservedForOutbox], size)
+	if err := l.convertInput(q, converted, input); err != nil {
 		return err
 	}
 	return q.Copy(staging.NoID, cell, converted)

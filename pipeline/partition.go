@@ -6,28 +6,21 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// subChunksPerWindow is the number of sub-chunks of each chunk in a window. It is large enough to
-// overlap sends with receives and small enough for a window to stay in the cache.
-const subChunksPerWindow = 4
+const (
+	// subChunksPerWindow is the number of sub-chunks of each chunk in a window. It is large enough to
+	// overlap sends with receives and small enough for a window to stay in the cache.
+	subChunksPerWindow = 4
 
-// minSubChunk is the smallest size in bytes at which splitting a chunk to overlap transfer and
-// reduction pays off.
-const minSubChunk = 128 << 10
+	// minSubChunk is the smallest size in bytes at which splitting a chunk to overlap transfer and
+	// reduction pays off.
+	minSubChunk = 128 << 10
 
-// maxForwardedBytes limits the total size of a Gather or Scatter window.
-const maxForwardedBytes = 32 << 20
+	// maxForwardedBytes limits the total size of a Gather or Scatter window.
+	maxForwardedBytes = 32 << 20
 
-// A partition divides the chunks of a layout into sub-chunks and windows.
-type partition struct {
-	*schedule.Layout
-	subChunkSize int // bytes; whole elements in a reduction
-	slotSize     int // bytes; enough for any sub-chunk
-	windows      int
-	perWindow    int // sub-chunks of the largest chunk in one window
-}
-
-// maxWindowScratch limits the slot memory that a reduction needs to run one window at depth 1.
-const maxWindowScratch = 24 << 20
+	// maxWindowScratch limits the slot memory that a reduction needs to run one window at depth 1.
+	maxWindowScratch = 24 << 20
+)
 
 // A hierarchical flow cannot hide the local work on its first and last messages. It aims for
 // hierarchicalSubChunks sub-chunks per shard, of at least minHierarchicalSubChunk bytes. Smaller
@@ -37,66 +30,53 @@ const (
 	minHierarchicalSubChunk = 32 << 10
 )
 
-// scratchOf returns the scratch space of sched if it cannot work in the result buffer.
-func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
-	if converts || sched.Collective.ReducesBlocks() {
-		return sched.Scratch()
-	}
-	return schedule.Scratch{}
+// Units of alignment, in bytes.
+const (
+	cacheLine = 64
+	pageSize  = 4096
+)
+
+// A partition divides the chunks of a layout into sub-chunks and windows. All chunks have the same
+// sub-chunk size, so a shorter chunk ends with a short sub-chunk and then empty ones.
+type partition struct {
+	*schedule.Layout
+	subChunkSize int // bytes; whole elements in a reduction
+	slotSize     int // bytes; enough for any sub-chunk
+	windows      int // needed to cover the largest chunk
+	perWindow    int // sub-chunks of the largest chunk in one window
 }
 
-// partitionOf returns the partition of j in its wire datatype. It is the same on all ranks.
-func partitionOf(j *Job, maxSub int) partition {
-	l := &j.OnWire().Layout
-	return newPartition(l, min(maxSub, subChunkLimit(j.Program.Schedule, l, j.Wire != nil)))
+// partitionOf returns the partition of j in its wire datatype, with sub-chunks of at most maxSize
+// bytes. The sub-chunk size is the same on all ranks.
+func partitionOf(j *Job, maxSize int) partition {
+	layout := &j.OnWire().Layout
+	limit := subChunkLimit(j.Program.Schedule, layout, j.Wire != nil)
+	return newPartition(layout, min(maxSize, limit))
 }
 
-// subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two.
-func subChunkLimit(sched *schedule.Schedule, l *schedule.Layout, converts bool) int {
-	s := scratchOf(sched, converts)
-	limit := maxWindowScratch / max(1, subChunksPerWindow*s.Chunks+2*s.Peers)
-	if sched.Mixed() {
-		shards := sched.Shards()
-		limit = min(limit, maxOutboxCell(shards), max(l.TotalLen()/shards/hierarchicalSubChunks, minHierarchicalSubChunk))
+func newPartition(layout *schedule.Layout, maxSize int) partition {
+	size := subChunkSize(layout, maxSize)
+	longestChunk := layout.MaxChunkLen()
+	subChunks := ceilDiv(longestChunk, size)
+	return partition{
+		Layout:       layout,
+		subChunkSize: size,
+		slotSize:     slotSize(longestChunk, size),
+		windows:      ceilDiv(subChunks, subChunksPerWindow),
+		perWindow:    min(subChunks, subChunksPerWindow),
 	}
-	return 1 << (bits.Len(uint(limit)) - 1)
 }
 
-func newPartition(l *schedule.Layout, maxSub int) partition {
-	p := partition{Layout: l, subChunkSize: subChunkSize(l, maxSub)}
-	n := (l.MaxChunkLen() + p.subChunkSize - 1) / p.subChunkSize
-	p.windows, p.perWindow = (n+subChunksPerWindow-1)/subChunksPerWindow, min(n, subChunksPerWindow)
-	p.slotSize = slotSize(l.MaxChunkLen(), p.subChunkSize)
-	return p
+// subChunkOffset returns the offset within its chunk of the sub-chunk at a position of a window.
+func (p *partition) subChunkOffset(window, position int) int {
+	return (window*subChunksPerWindow + position) * p.subChunkSize
 }
 
-// slotSize returns a slot size of at most limit for messages of up to longest bytes. It rounds up
-// to a power of two because every change of size repartitions the slots.
-func slotSize(longest, limit int) int { return min(limit, max(4096, 1<<bits.Len(uint(longest)))) }
-
-// subChunkSize returns the sub-chunk size in bytes, which is the same on all ranks. It aims for one
-// window per chunk, within the bounds minSubChunk and maxSub, and rounds down to whole elements.
-// An element larger than that is split if it is only moved, and is one sub-chunk if it is reduced.
-func subChunkSize(l *schedule.Layout, maxSub int) int {
-	if l.Collective.Rooted() && l.Collective.HasBlocks() { // a rank may forward half of all blocks
-		maxSub = min(maxSub, maxForwardedBytes/(subChunksPerWindow*l.Ranks))
-	}
-	sub := maxSub
-	if !l.Collective.HasPairBlocks() || l.BlockEnds == nil { // in an AllToAllV no rank knows all lengths
-		sub = max((l.MaxChunkLen()+subChunksPerWindow-1)/subChunksPerWindow, min(minSubChunk, maxSub))
-		sub = min((sub+4095)&^4095, maxSub)
-	}
-	if l.Elem > sub && !l.Collective.Reduces() {
-		return sub
-	}
-	return l.WholeElements(sub)
-}
-
-// subChunk returns the offset and length within chunk of sub-chunk u of window w. The length is 0
-// past the end of the chunk.
-func (p *partition) subChunk(chunk, w, u int) (off, n int) {
-	off = (w*subChunksPerWindow + u) * p.subChunkSize
-	return off, max(0, min(p.subChunkSize, p.Len(chunk)-off))
+// subChunkLen returns the length of chunk's sub-chunk at a position of a window. It is 0 past the end of
+// the chunk.
+func (p *partition) subChunkLen(chunk, window, position int) int {
+	off := (window*subChunksPerWindow + position) * p.subChunkSize // a call would prevent inlining
+	return max(0, min(p.subChunkSize, p.Len(chunk)-off))
 }
 
 // MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given
@@ -106,6 +86,71 @@ func MaxMessageSize(sched *schedule.Schedule, bytes, elem, maxSub int) int {
 	if sched.Collective.HasBlocks() {
 		count /= sched.Ranks
 	}
-	l := sched.Layout(elem, count)
-	return min(l.MaxChunkLen(), subChunkSize(&l, min(maxSub, subChunkLimit(sched, &l, false))))
+	layout := sched.Layout(elem, count)
+
+	limit := subChunkLimit(sched, &layout, false)
+	size := subChunkSize(&layout, min(maxSub, limit))
+	return min(layout.MaxChunkLen(), size)
 }
+
+// subChunkLimit returns the largest sub-chunk size that suits sched, which is a power of two. converts
+// is set if the job has a wire datatype.
+func subChunkLimit(sched *schedule.Schedule, layout *schedule.Layout, converts bool) int {
+	scratch := scratchOf(sched, converts)
+	slotsPerWindow := subChunksPerWindow*scratch.Chunks + 2*scratch.Peers
+	limit := maxWindowScratch / max(1, slotsPerWindow)
+
+	if sched.Mixed() {
+		shards := sched.Shards()
+		shardSize := layout.TotalLen() / shards
+		preferred := max(shardSize/hierarchicalSubChunks, minHierarchicalSubChunk)
+		limit = min(limit, maxOutboxCell(shards), preferred)
+	}
+	return 1 << (bits.Len(uint(limit)) - 1) // round down
+}
+
+// scratchOf returns the scratch space of sched if it cannot work in the result buffer, because the
+// partial results have a wire datatype or because the result holds only one block of them.
+func scratchOf(sched *schedule.Schedule, converts bool) schedule.Scratch {
+	if converts || sched.Collective.ReducesBlocks() {
+		return sched.Scratch()
+	}
+	return schedule.Scratch{}
+}
+
+// subChunkSize returns the sub-chunk size in bytes, which is the same on all ranks. It aims for one
+// window per chunk, within the bounds minSubChunk and maxSize, and rounds down to whole elements.
+func subChunkSize(layout *schedule.Layout, maxSize int) int {
+	collective := layout.Collective
+	if collective.Rooted() && collective.HasBlocks() { // a rank may forward half of all blocks
+		maxSize = min(maxSize, maxForwardedBytes/(subChunksPerWindow*layout.Ranks))
+	}
+
+	// In an AllToAllV no rank knows all lengths, so the size must not depend on them.
+	size := maxSize
+	isAllToAllV := collective.HasPairBlocks() && layout.BlockEnds != nil
+	if !isAllToAllV {
+		size = ceilDiv(layout.MaxChunkLen(), subChunksPerWindow)
+		size = max(size, minSubChunk)
+		size = min(alignUp(size, pageSize), maxSize)
+	}
+
+	// A larger element is split if it is only moved. If it is reduced, it is one sub-chunk.
+	if layout.Elem > size && !collective.Reduces() {
+		return size
+	}
+	return layout.WholeElements(size)
+}
+
+// slotSize returns a slot size of at most limit for messages of up to longest bytes. It rounds up
+// to a power of two because every change of size repartitions the slots.
+func slotSize(longest, limit int) int {
+	rounded := 1 << bits.Len(uint(longest))
+	return min(limit, max(pageSize, rounded))
+}
+
+// ceilDiv returns a/b, rounded up.
+func ceilDiv(a, b int) int { return (a + b - 1) / b }
+
+// alignUp rounds n up to a multiple of unit, which must be a power of two.
+func alignUp(n, unit int) int { return (n + unit - 1) &^ (unit - 1) }

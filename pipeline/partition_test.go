@@ -10,26 +10,39 @@ import (
 
 // TestPartitionCoversChunks checks that sub-chunks cover each chunk exactly, in whole elements.
 func TestPartitionCoversChunks(t *testing.T) {
-	for _, c := range []struct{ chunks, elem, count, sub int }{
-		{1, 4, 0, 64}, {3, 4, 1, 64}, {4, 8, 1000, 100}, {7, 2, 99999, 4096}, {2, 1, 1<<20 + 1, 256 << 10}, {64, 8, 63, 64},
+	for _, test := range []struct{ chunks, elem, count, maxSize int }{
+		{chunks: 1, elem: 4, count: 0, maxSize: 64},
+		{chunks: 3, elem: 4, count: 1, maxSize: 64},
+		{chunks: 4, elem: 8, count: 1000, maxSize: 100},
+		{chunks: 7, elem: 2, count: 99999, maxSize: 4096},
+		{chunks: 2, elem: 1, count: 1<<20 + 1, maxSize: 256 << 10},
+		{chunks: 64, elem: 8, count: 63, maxSize: 64},
 	} {
-		l := schedule.Layout{Collective: schedule.AllReduce, Ranks: 2, Chunks: c.chunks, Elem: c.elem, Count: c.count}
-		p := newPartition(&l, c.sub)
-		for chunk := range c.chunks {
-			at := 0
-			for w := range p.windows {
-				for u := range subChunksPerWindow {
-					off, n := p.subChunk(chunk, w, u)
-					if n == 0 {
-						continue
-					}
-					if off != at || n%c.elem != 0 || n > max(c.sub, c.elem) {
-						t.Fatalf("%+v: sub-chunk %d of window %d is [%d,+%d), want offset %d", c, u, w, off, n, at)
-					}
-					at += n
-				}
-			}
-			require.Equal(t, l.Len(chunk), at, "%+v: chunk %d", c, chunk)
+		layout := schedule.Layout{Collective: schedule.AllReduce, Ranks: 2, Chunks: test.chunks, Elem: test.elem, Count: test.count}
+		p := newPartition(&layout, test.maxSize)
+		for chunk := range test.chunks {
+			checkCovers(t, &p, chunk, test.maxSize)
 		}
 	}
+}
+
+// checkCovers checks that the sub-chunks of chunk follow each other without a gap, up to its end.
+func checkCovers(t *testing.T, p *partition, chunk, maxSize int) {
+	covered := 0
+	for window := range p.windows {
+		for position := range subChunksPerWindow {
+			length := p.subChunkLen(chunk, window, position)
+			if length == 0 {
+				continue
+			}
+
+			off := p.subChunkOffset(window, position)
+			validLength := length%p.Elem == 0 && length <= max(maxSize, p.Elem)
+			if off != covered || !validLength {
+				t.Fatalf("%+v: sub-chunk %d of window %d is [%d,+%d), want offset %d", *p.Layout, position, window, off, length, covered)
+			}
+			covered += length
+		}
+	}
+	require.Equal(t, p.Len(chunk), covered, "%+v: chunk %d", *p.Layout, chunk)
 }

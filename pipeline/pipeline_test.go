@@ -1,20 +1,15 @@
 package pipeline_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/ringo-ccl/ringo/internal/engine/job"
-	"github.com/ringo-ccl/ringo/internal/engine/staging"
 	"github.com/ringo-ccl/ringo/internal/plan/program"
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/test/leak"
@@ -23,264 +18,94 @@ import (
 	"github.com/ringo-ccl/ringo/pipeline"
 	"github.com/ringo-ccl/ringo/reduce"
 	"github.com/ringo-ccl/ringo/transport"
-	"github.com/ringo-ccl/ringo/transport/inproc"
 	"github.com/ringo-ccl/ringo/transport/transporttest"
 )
-
-// A testGroup is a set of in-process ranks that use Runners directly.
-type testGroup struct {
-	t            *testing.T
-	trs          []transport.Transport
-	runners      []*pipeline.Runner
-	pools        []*mem.Pool
-	connectors   []*connector
-	unregistered bool // do not register buffers
-}
-
-// newTestGroup returns a group with the connections that plan needs.
-func newTestGroup(
-	t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int,
-	wrap func(transport.Transport) transport.Transport,
-) *testGroup {
-	t.Helper()
-	g := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
-	var all sync.WaitGroup
-	for rank := range plan.Ranks {
-		all.Go(func() {
-			p, err := program.Compile(plan.Schedule(), rank)
-			if assert.NoError(t, err) {
-				assert.NoError(t, g.runners[rank].Connect(t.Context(), p.Peers))
-			}
-		})
-	}
-	all.Wait()
-	return g
-}
-
-// newUnconnectedGroup returns a group that connects on demand.
-func newUnconnectedGroup(
-	t *testing.T, ranks int, cfg pipeline.Config, lanes int,
-	wrap func(transport.Transport) transport.Transport,
-) *testGroup {
-	t.Helper()
-	n := inproc.NewNetwork(inproc.Config{})
-	g := &testGroup{t: t}
-	var addrs []string
-	for rank := range ranks {
-		tr, err := n.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
-		require.NoError(t, err)
-		if wrap != nil {
-			tr = wrap(tr)
-		}
-		l, err := tr.Listen(t.Context())
-		require.NoError(t, err)
-		addrs = append(addrs, l.Addr())
-		g.trs, g.pools = append(g.trs, tr), append(g.pools, mem.NewPool(mem.PoolConfig{}))
-		c := &connector{tr: tr, l: l, rank: rank, lanes: lanes, addrs: &addrs, accepted: map[transport.Peer]transport.Conn{}}
-		g.connectors = append(g.connectors, c)
-		cfg.Rank = rank
-		run, err := pipeline.New(tr, c.connect, nil, g.pools[rank], cfg)
-		require.NoError(t, err)
-		g.runners = append(g.runners, run)
-	}
-	t.Cleanup(func() {
-		for rank := range g.trs {
-			g.trs[rank].Close()
-			g.runners[rank].Drain()
-			assert.NoError(t, g.runners[rank].Close())
-			assert.NoError(t, g.pools[rank].Close())
-		}
-	})
-	return g
-}
-
-// run executes one float32 collective on all ranks; src[r] and dst[r] are rank
-// r's buffers.
-func (g *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32, inPlace bool) []error {
-	g.t.Helper()
-	ctx, cancel := context.WithTimeout(g.t.Context(), 20*time.Second)
-	defer cancel()
-	errs := make([]error, plan.Ranks)
-	var wg sync.WaitGroup
-	for rank := range plan.Ranks {
-		wg.Go(func() {
-			p, err1 := program.Compile(plan.Schedule(), rank)
-			reducer, err2 := op.Reducer(reduce.Float32)
-			if err := errors.Join(err1, err2); err != nil {
-				errs[rank] = err
-				return
-			}
-			s, err1 := g.region(rank, src[rank])
-			d, err2 := g.region(rank, dst[rank])
-			if err := errors.Join(err1, err2); err != nil {
-				errs[rank] = err
-				return
-			}
-			errs[rank] = g.runners[rank].Run(ctx, newJob(p, reducer, count, s, d))
-			if errs[rank] == nil {
-				errs[rank] = errors.Join(s.Close(), d.Close())
-			}
-		})
-	}
-	wg.Wait()
-	return errs
-}
-
-// newJob returns a float32 job.
-func newJob(p *program.Program, reducer *reduce.Reducer, count int, src, dst transport.MemoryRegion) *pipeline.Job {
-	j := &pipeline.Job{
-		Program: p, Layout: p.Schedule.Layout(4, count), Seq: 1, Reducer: reducer,
-		Source: job.Buffer{Region: src}, Result: job.Buffer{Region: dst},
-	}
-	if !p.Schedule.Collective.Reduces() {
-		j.Reducer = nil
-	}
-	j.Prepare(pipeline.MaxEagerSize)
-	return j
-}
-
-func (g *testGroup) region(rank int, x []float32) (transport.MemoryRegion, error) {
-	if g.unregistered {
-		return &staging.Unregistered{M: mem.Of(x)}, nil
-	}
-	return g.trs[rank].Register(mem.Of(x))
-}
-
-// chunkBounds computes the bounds of AllReduce chunk c independently of the code under test.
-func chunkBounds(count, chunks, c int) (lo, hi int) {
-	for i := 0; i <= c; i++ {
-		lo = hi
-		hi = lo + count/chunks
-		if i < count%chunks {
-			hi++
-		}
-	}
-	return lo, hi
-}
-
-// ringSum sums in ring order: chunk c starts at rank c+1 and ends at rank c.
-func ringSum(src [][]float32, count int) []float32 {
-	p := len(src)
-	out := make([]float32, count)
-	for c := range p {
-		lo, hi := chunkBounds(count, p, c)
-		for i := lo; i < hi; i++ {
-			acc := src[(c+1)%p][i]
-			for k := 2; k <= p; k++ {
-				acc += src[(c+k)%p][i]
-			}
-			out[i] = acc
-		}
-	}
-	return out
-}
-
-func buffers(p, n int) [][]float32 {
-	b := make([][]float32, p)
-	for r := range b {
-		b[r] = make([]float32, n)
-	}
-	return b
-}
-
-func sources(p, n int) [][]float32 {
-	b := make([][]float32, p)
-	for r := range b {
-		b[r] = reducetest.Noise(r, n)
-	}
-	return b
-}
-
-func noErrors(t *testing.T, errs []error) {
-	t.Helper()
-	for rank, err := range errs {
-		require.NoError(t, err, "rank %d", rank)
-	}
-}
 
 // TestAllReduceBits checks that results are bit-identical for every sub-chunk size, depth and lane
 // count, both in place and out of place.
 func TestAllReduceBits(t *testing.T) {
-	for _, p := range []int{1, 2, 3, 4, 5, 8} {
-		testBits(t, planOf(schedule.AllReduce, "ring", p), ringSum)
-		testBits(t, planOf(schedule.AllReduce, "chain", p), rankSum)
-		testBits(t, planOf(schedule.AllReduce, "pairwise", p), rankSum)
-		testBits(t, planOf(schedule.AllReduce, "flat", p), rankSum)
-	}
-}
-
-// rankSum sums in rank order.
-func rankSum(src [][]float32, count int) []float32 {
-	out := slices.Clone(src[0])
-	for _, x := range src[1:] {
-		for i := range out {
-			out[i] += x[i]
+	for _, ranks := range []int{1, 2, 3, 4, 5, 8} {
+		for _, algorithm := range []string{"ring", "chain", "pairwise", "flat"} {
+			testBits(t, planOf(schedule.AllReduce, algorithm, ranks))
 		}
 	}
-	return out
 }
 
-func testBits(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count int) []float32) {
+func testBits(t *testing.T, plan schedule.Plan) {
 	leak.Check(t)
-	p := plan.Ranks
-	wants := map[int][]float32{}
-	for _, count := range []int{0, 1, p - 1, p, p + 1, 127, 1000, 40001} {
-		wants[count] = sum(sources(p, count), count)
+	ranks := plan.Ranks
+	sums := map[int][]float32{} // by count
+	for _, count := range []int{0, 1, ranks - 1, ranks, ranks + 1, 127, 1000, 40001} {
+		sums[count] = referenceSum(plan, sources(ranks, count))
 	}
-	for _, cfg := range []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}} {
-		for lanes := 1; lanes <= 3; lanes += 2 {
-			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, p, cfg.SubChunk, cfg.Depth, lanes)
+
+	configs := []pipeline.Config{{}, {SubChunk: 64, Depth: 1}, {SubChunk: 100, Depth: 3}, {SubChunk: 4096, Depth: 32}}
+	for _, cfg := range configs {
+		for _, lanes := range []int{1, 3} {
+			name := fmt.Sprintf("%s/P=%d/sub=%d/depth=%d/lanes=%d", plan.Name, ranks, cfg.SubChunk, cfg.Depth, lanes)
 			t.Run(name, func(t *testing.T) {
 				g := newTestGroup(t, plan, cfg, lanes, nil)
-				for count, want := range wants {
-					if cfg.SubChunk > 0 && count > 100*cfg.SubChunk && p != 2 {
+				for count, want := range sums {
+					manySubChunks := cfg.SubChunk > 0 && count > 100*cfg.SubChunk
+					if manySubChunks && ranks != 2 {
 						continue // two ranks suffice to cover thousands of sub-chunks
 					}
-					src, dst := sources(p, count), buffers(p, count)
-					noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
-					for rank := range dst {
-						if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
-							t.Fatalf("count %d: rank %d: source was modified", count, rank)
-						}
-						if !reducetest.SameBits(dst[rank], want) {
-							t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
-						}
-					}
-					noErrors(t, g.run(plan, reduce.Sum, count, src, src, true))
-					for rank := range src {
-						if !reducetest.SameBits(src[rank], want) {
-							t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
-						}
-					}
+					checkAllReduce(t, g, plan, want)
 				}
 			})
 		}
 	}
 }
 
-func TestReduceScatter(t *testing.T) {
-	leak.Check(t)
-	for _, p := range []int{1, 2, 3, 4, 7} {
-		testReduceScatter(t, planOf(schedule.ReduceScatter, "ring", p), ringSum)
-		testReduceScatter(t, planOf(schedule.ReduceScatter, "chain", p), rankSum)
-		testReduceScatter(t, planOf(schedule.ReduceScatter, "pairwise", p), rankSum)
+// checkAllReduce sums the ranks' sources out of place and then in place, and compares both with want.
+func checkAllReduce(t *testing.T, g *testGroup, plan schedule.Plan, want []float32) {
+	count := len(want)
+	src := sources(plan.Ranks, count)
+	dst := zeros(plan.Ranks, count)
+
+	g.run(plan, reduce.Sum, count, dst, src)
+	for rank := range dst {
+		if !reducetest.SameBits(src[rank], reducetest.Noise(rank, count)) {
+			t.Fatalf("count %d: rank %d: source was modified", count, rank)
+		}
+		if !reducetest.SameBits(dst[rank], want) {
+			t.Fatalf("count %d: rank %d: wrong out-of-place sum", count, rank)
+		}
+	}
+
+	g.run(plan, reduce.Sum, count, src, src)
+	for rank := range src {
+		if !reducetest.SameBits(src[rank], want) {
+			t.Fatalf("count %d: rank %d: wrong in-place sum", count, rank)
+		}
 	}
 }
 
-func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float32, count int) []float32) {
+func TestReduceScatter(t *testing.T) {
+	leak.Check(t)
+	for _, ranks := range []int{1, 2, 3, 4, 7} {
+		for _, algorithm := range []string{"ring", "chain", "pairwise"} {
+			testReduceScatter(t, planOf(schedule.ReduceScatter, algorithm, ranks))
+		}
+	}
+}
+
+func testReduceScatter(t *testing.T, plan schedule.Plan) {
 	t.Helper()
-	p := plan.Ranks
+	ranks := plan.Ranks
 	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 	for _, count := range []int{0, 1, 33, 5000} {
-		src, dst := sources(p, p*count), buffers(p, count)
-		want := sum(src, p*count)
-		noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
+		src := sources(ranks, ranks*count)
+		dst := zeros(ranks, count)
+		sum := referenceSum(plan, src)
+
+		g.run(plan, reduce.Sum, count, dst, src)
 		for rank := range dst {
-			if !reducetest.SameBits(dst[rank], want[rank*count:][:count]) {
-				t.Fatalf("%s P=%d count %d: rank %d: wrong block of the sum", plan.Name, p, count, rank)
+			if !reducetest.SameBits(dst[rank], blockOf(sum, rank, count)) {
+				t.Fatalf("%s P=%d count %d: rank %d: wrong block of the sum", plan.Name, ranks, count, rank)
 			}
-			if !reducetest.SameBits(src[rank], reducetest.Noise(rank, p*count)) {
-				t.Fatalf("%s P=%d count %d: rank %d: source was modified", plan.Name, p, count, rank)
+			if !reducetest.SameBits(src[rank], reducetest.Noise(rank, ranks*count)) {
+				t.Fatalf("%s P=%d count %d: rank %d: source was modified", plan.Name, ranks, count, rank)
 			}
 		}
 	}
@@ -288,15 +113,17 @@ func testReduceScatter(t *testing.T, plan schedule.Plan, sum func(src [][]float3
 
 func TestAllGather(t *testing.T) {
 	leak.Check(t)
-	for _, p := range []int{1, 2, 3, 4, 7} {
-		plan := planOf(schedule.AllGather, "ring", p)
+	for _, ranks := range []int{1, 2, 3, 4, 7} {
+		plan := planOf(schedule.AllGather, "ring", ranks)
 		g := newTestGroup(t, plan, pipeline.Config{SubChunk: 128, Depth: 2}, 2, nil)
 		for _, count := range []int{0, 1, 33, 5000} {
-			src, dst := sources(p, count), buffers(p, p*count)
-			noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
+			src := sources(ranks, count)
+			dst := zeros(ranks, ranks*count)
+
+			g.run(plan, reduce.Sum, count, dst, src)
 			for rank := range dst {
 				if !reducetest.SameBits(dst[rank], slices.Concat(src...)) {
-					t.Fatalf("P=%d count %d: rank %d: wrong result", p, count, rank)
+					t.Fatalf("P=%d count %d: rank %d: wrong result", ranks, count, rank)
 				}
 			}
 		}
@@ -311,21 +138,28 @@ func TestChain(t *testing.T) {
 			inout[i] = in[i]*2 + inout[i]
 		}
 	})
-	for _, p := range []int{1, 2, 3, 5} {
-		plan := planOf(schedule.AllReduce, "chain", p)
+	inRankOrder := func(src [][]float32) []float32 {
+		result := slices.Clone(src[0])
+		for _, input := range src[1:] {
+			for i := range result {
+				result[i] = result[i]*2 + input[i]
+			}
+		}
+		return result
+	}
+
+	for _, ranks := range []int{1, 2, 3, 5} {
+		plan := planOf(schedule.AllReduce, "chain", ranks)
 		g := newTestGroup(t, plan, pipeline.Config{SubChunk: 256}, 1, nil)
 		for _, count := range []int{1, 7, 3000} {
-			src, dst := sources(p, count), buffers(p, count)
-			want := slices.Clone(src[0])
-			for rank := 1; rank < p; rank++ {
-				for i := range want {
-					want[i] = want[i]*2 + src[rank][i]
-				}
-			}
-			noErrors(t, g.run(plan, op, count, dst, src, false))
+			src := sources(ranks, count)
+			dst := zeros(ranks, count)
+			want := inRankOrder(src)
+
+			g.run(plan, op, count, dst, src)
 			for rank := range dst {
 				if !reducetest.SameBits(dst[rank], want) {
-					t.Fatalf("P=%d count %d: rank %d is not in rank order", p, count, rank)
+					t.Fatalf("P=%d count %d: rank %d is not in rank order", ranks, count, rank)
 				}
 			}
 		}
@@ -336,49 +170,52 @@ func TestChain(t *testing.T) {
 // change results.
 func TestFaultyTransport(t *testing.T) {
 	leak.Check(t)
-	faulty := func(tr transport.Transport) transport.Transport {
-		return transporttest.Faulty(tr, transporttest.Faults{
-			HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2, QueueFullEvery: 5,
-		})
-	}
-	for _, p := range []int{2, 5, 9} {
+	for _, ranks := range []int{2, 5, 9} {
 		for _, depth := range []int{1, 4} {
-			const count = 3000
-			for _, plan := range []schedule.Plan{planOf(schedule.AllReduce, "ring", p), planOf(schedule.ReduceScatter, "ring", p)} {
-				g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
-				g.unregistered = depth > 1 // the short last piece is copied, not registered
-				n, out := count, count
-				if plan.Collective == schedule.ReduceScatter {
-					n = p * count
-				}
-				src, dst := sources(p, n), buffers(p, out)
-				want := ringSum(src, n)
-				noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
-				for rank := range dst {
-					mine := want
-					if plan.Collective == schedule.ReduceScatter {
-						mine = want[rank*count:][:count]
-					}
-					if !reducetest.SameBits(dst[rank], mine) {
-						t.Fatalf("P=%d depth %d %v: rank %d differs", p, depth, plan.Collective, rank)
-					}
-				}
-			}
+			testFaultyRing(t, schedule.AllReduce, ranks, depth)
+			testFaultyRing(t, schedule.ReduceScatter, ranks, depth)
+		}
+	}
+}
+
+func testFaultyRing(t *testing.T, c schedule.Collective, ranks, depth int) {
+	const count = 3000
+	faults := transporttest.Faults{HoldPolls: 3, OneAtATime: true, SpuriousWaitEvery: 2, QueueFullEvery: 5}
+	faulty := func(tr transport.Transport) transport.Transport { return transporttest.Faulty(tr, faults) }
+	plan := planOf(c, "ring", ranks)
+	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64, Depth: depth, RegisterThreshold: 64}, 2, faulty)
+	g.unregistered = depth > 1 // the short last piece is copied, not registered
+
+	sourceCount, resultCount := bufferLengths(c, ranks, count)
+	src := sources(ranks, sourceCount)
+	dst := zeros(ranks, resultCount)
+	sum := ringSum(src)
+
+	g.run(plan, reduce.Sum, count, dst, src)
+	for rank := range dst {
+		want := sum
+		if c == schedule.ReduceScatter {
+			want = blockOf(sum, rank, count)
+		}
+		if !reducetest.SameBits(dst[rank], want) {
+			t.Fatalf("P=%d depth %d %v: rank %d differs", ranks, depth, c, rank)
 		}
 	}
 }
 
 func TestAvgDividesOnce(t *testing.T) {
-	plan := planOf(schedule.AllReduce, "ring", 3)
+	const ranks, count = 3, 1000
+	plan := planOf(schedule.AllReduce, "ring", ranks)
 	g := newTestGroup(t, plan, pipeline.Config{SubChunk: 64}, 1, nil)
-	src := sources(3, 1000)
-	want := ringSum(src, 1000)
+	data := sources(ranks, count)
+	want := ringSum(data)
 	for i := range want {
-		want[i] /= 3
+		want[i] /= ranks
 	}
-	noErrors(t, g.run(plan, reduce.Avg, 1000, src, src, true))
-	for rank := range src {
-		if !reducetest.SameBits(src[rank], want) {
+
+	g.run(plan, reduce.Avg, count, data, data)
+	for rank := range data {
+		if !reducetest.SameBits(data[rank], want) {
 			t.Fatalf("rank %d: avg is not the ring's sum divided by 3", rank)
 		}
 	}
@@ -386,66 +223,75 @@ func TestAvgDividesOnce(t *testing.T) {
 
 func TestAbortEndsRun(t *testing.T) {
 	leak.Check(t)
+	const count = 10
 	plan := planOf(schedule.AllReduce, "ring", 2)
 	g := newTestGroup(t, plan, pipeline.Config{}, 1, nil)
-	cause := errors.New("the cause")
+	runner := g.runners[0]
+
 	p, err := program.Compile(plan.Schedule(), 0)
 	require.NoError(t, err)
-	x, err := g.trs[0].Register(mem.Of(make([]float32, 10)))
+	region, err := g.transports[0].Register(mem.Of(make([]float32, count)))
 	require.NoError(t, err)
-	reducer, _ := reduce.Sum.Reducer(reduce.Float32)
-	failed := make(chan error, 1)
-	go func() { // rank 1 never calls Run
-		failed <- g.runners[0].Run(t.Context(), newJob(p, reducer, 10, x, x))
+	reducer, err := reduce.Sum.Reducer(reduce.Float32)
+	require.NoError(t, err)
+
+	// Rank 1 never calls Run, so rank 0 must block on it.
+	returned := make(chan error, 1)
+	go func() {
+		returned <- runner.Run(t.Context(), newJob(p, reducer, count, region, region))
 	}()
-	for g.runners[0].WaitingFor() != 1 {
+	for runner.WaitingFor() != 1 {
 		select {
-		case err := <-failed:
+		case err := <-returned:
 			t.Fatalf("Run returned early: %v", err)
 		default:
 		}
 	}
-	g.runners[0].Abort(cause)
-	require.ErrorIs(t, <-failed, cause, "Run")
-}
 
-// planOf returns the plan of the named algorithm for n ranks.
-func planOf(c schedule.Collective, name string, n int) schedule.Plan {
-	return rootedPlan(c, name, n, 0)
-}
-
-// rootedPlan is like planOf with the given root.
-func rootedPlan(c schedule.Collective, name string, n, root int) schedule.Plan {
-	s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: root})
-	if err != nil {
-		panic(err)
-	}
-	return s.Plan()
+	cause := errors.New("the cause")
+	runner.Abort(cause)
+	require.ErrorIs(t, <-returned, cause, "Run")
 }
 
 // TestSlotsReservedForStraggler checks that fast peers cannot take the slots that a slow peer
-// needs.
+// needs. If they did, the collective would deadlock and time out.
 func TestSlotsReservedForStraggler(t *testing.T) {
-	for _, c := range []struct {
+	// Random delays in the operator make the ranks drift apart.
+	unevenSum := reduce.Func("sum", true, func(in, inout []float32) {
+		if rand.IntN(500) == 0 {
+			spinFor(50 * time.Microsecond)
+		}
+		for i := range inout {
+			inout[i] += in[i]
+		}
+	})
+
+	for _, test := range []struct {
 		plan         schedule.Plan
 		depth, lanes int
-	}{{planOf(schedule.AllReduce, "pairwise", 7), 2, 7}, {planOf(schedule.AllReduce, "halving-doubling", 16), 1, 1}} {
-		t.Run(fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", c.plan.Name, c.plan.Ranks, c.depth, c.lanes), func(t *testing.T) {
-			g := newTestGroup(t, c.plan, pipeline.Config{SubChunk: 64, Depth: c.depth}, c.lanes, nil)
-			count := c.plan.Chunks * 16 * 40
-			uneven := reduce.Func("sum", true, func(in, inout []float32) {
-				if rand.IntN(500) == 0 {
-					for start := time.Now(); time.Since(start) < 50*time.Microsecond; {
-					}
-				}
-				for i := range inout {
-					inout[i] += in[i]
-				}
-			})
+	}{
+		{plan: planOf(schedule.AllReduce, "pairwise", 7), depth: 2, lanes: 7},
+		{plan: planOf(schedule.AllReduce, "halving-doubling", 16), depth: 1, lanes: 1},
+	} {
+		plan := test.plan
+		name := fmt.Sprintf("%s/P=%d/depth=%d/lanes=%d", plan.Name, plan.Ranks, test.depth, test.lanes)
+		t.Run(name, func(t *testing.T) {
+			const subChunkElements, subChunksPerChunk = 16, 40
+			cfg := pipeline.Config{SubChunk: subChunkElements * reduce.Float32.Size(), Depth: test.depth}
+			g := newTestGroup(t, plan, cfg, test.lanes, nil)
+
+			count := plan.Chunks * subChunksPerChunk * subChunkElements
 			for range 8 {
-				x := buffers(c.plan.Ranks, count)
-				noErrors(t, g.run(c.plan, uneven, count, x, x, true))
+				data := zeros(plan.Ranks, count)
+				g.run(plan, unevenSum, count, data, data)
 			}
 		})
+	}
+}
+
+// spinFor keeps the CPU busy for d.
+func spinFor(d time.Duration) {
+	start := time.Now()
+	for time.Since(start) < d {
 	}
 }

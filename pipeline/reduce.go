@@ -2,86 +2,55 @@ package pipeline
 
 import (
 	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/mem"
 )
 
-// startIfReady starts reduction or copy i on sub-chunk u if its dependencies are complete. It is
-// called as each dependency completes, so only the last call starts the work.
-func (l *loop) startIfReady(w *window, i int32, u int) {
-	o := &l.flow.Ops[i]
-	if w.isDone(i, u) || !w.ready(o, u) || l.err != nil {
-		return
+// reduceSubChunk is stage 5 of 5: register, copy, send, receive, REDUCE. See doc.go for an overview.
+//
+// It applies the job's operator to the operands of s. startIfReady calls it when the last of them has
+// arrived. In a ring AllReduce, they are the partial sum from the previous rank and this rank's input:
+//
+//	previous rank ---> slot --+
+//	                          +--> reduce --> result ---> next rank
+//	                 source --+
+//
+// The program fixes the order of the operands, so the result does not depend on which came first.
+//
+// On the CPU, a kernel of package reduce runs at once. On a GPU, it is enqueued on a stream. Either way
+// pollQueues finds the reduction complete later. markDone then frees the slot for the next receive, and
+// sendSubChunk forwards the output.
+func (l *loop) reduceSubChunk(s subChunk) error {
+	length := l.lengthOf(s)
+	dst := l.elementsAt(s, s.op.To, length)
+
+	l.operands = l.operands[:0]
+	for _, from := range s.op.From {
+		l.operands = append(l.operands, l.takeOperand(s, from, length))
 	}
-	if o.To == (program.Location{In: program.Slot, N: i}) {
-		slot, ok := l.executor.slots.Take()
-		if !ok {
-			l.starved = append(l.starved, subChunkID(subChunkDone, w.number, i, u))
-			return
-		}
-		*w.slotOf(i, u) = slot
+
+	// Only the reduction that finishes a chunk is told the number of ranks. It then applies the
+	// operator's final step, such as the division of an average.
+	ranks := 0
+	if s.op.Finish {
+		ranks = l.job.NumInputs()
 	}
-	l.fail(l.submit(w, i, u))
+
+	if l.job.Wire != nil {
+		return l.reduceConverted(s, dst, ranks, length)
+	}
+	return l.executor.work.Reduce(s.id(subChunkDone), l.job.Reducer, dst, ranks, l.operands...)
 }
 
-// retryStarved retries work that was waiting for a free slot.
-func (l *loop) retryStarved() (retried int) {
-	for n := len(l.starved); n > 0 && l.executor.slots.Available() > 0; n-- {
-		id := requestID(l.starved[0])
-		l.starved = append(l.starved[:0], l.starved[1:]...)
-		l.startIfReady(l.windows[id.window()], id.index(), id.subChunk())
-		retried++
-	}
-	return retried
-}
-
-// submit enqueues reduction or copy i of sub-chunk u on the executor.
-func (l *loop) submit(w *window, i int32, u int) error {
-	o, id := &l.flow.Ops[i], subChunkID(subChunkDone, w.number, i, u)
-	off, n := l.partition.subChunk(l.program.Chunks[o.Chunk], w.number, u)
-	dst, q := l.memoryAt(w, o, o.To, off, n, u), l.executor.queueFor(o)
-	if l.isAsyncCopy(o) {
-		w.asyncCopies++
-	}
-	if o.Kind == program.Reduce {
-		l.operands = l.operands[:0]
-		for _, loc := range o.From {
-			l.operands = append(l.operands, l.operand(w, o, loc, off, n, u))
+// takeOperand returns the memory that the reduction s reads for loc. That is loc itself, unless
+// receiveLocal has left the message for that slot in a local peer's memory.
+func (l *loop) takeOperand(s subChunk, loc program.Location, length int) mem.Memory {
+	if loc.In == program.Slot && l.program.Mixed() {
+		slot := s.slotOf(loc.N)
+		message := l.borrowed[slot]
+		l.borrowed[slot] = mem.Memory{}
+		if message.Len() > 0 {
+			return message
 		}
-		ranks := 0
-		if o.Finish {
-			ranks = l.job.NumInputs()
-		}
-		if l.job.Wire != nil {
-			return l.reduceConverted(id, o, dst, ranks, n)
-		}
-		return q.Reduce(id, l.job.Reducer, dst, ranks, l.operands...)
 	}
-	if src := l.memoryAt(w, o, o.From[0], off, n, u); src.Address() != dst.Address() {
-		return q.Copy(id, dst, src)
-	}
-	l.markDone(w, i, u)
-	return nil
-}
-
-// isAsyncCopy reports whether o is a copy to a device result that may outlast the run.
-func (l *loop) isAsyncCopy(o *program.Op) bool {
-	return l.asyncResult && o.Kind == program.Copy && o.To.In == program.Result
-}
-
-// markDone completes sub-chunk u of operation i, releases its resources and starts its dependents.
-func (l *loop) markDone(w *window, i int32, u int) {
-	o := &l.flow.Ops[i]
-	w.done[i] |= 1 << u
-	w.pending--
-	if l.isAsyncCopy(o) {
-		w.asyncCopies--
-	}
-	for _, from := range o.Consumes {
-		l.recvs[l.flow.Ops[from].Route].inFlight--
-	}
-	for _, slot := range o.Frees {
-		l.executor.slots.Put(*w.slotOf(slot, u))
-	}
-	for _, next := range o.Next {
-		l.startIfReady(w, next, u)
-	}
+	return l.elementsAt(s, loc, length)
 }

@@ -4,11 +4,45 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/ringo-ccl/ringo/internal/engine/trace"
-
 	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/mem"
 	"github.com/ringo-ccl/ringo/transport"
 )
+
+// registerSubChunk is stage 1 of 5: REGISTER, copy, send, receive, reduce. See doc.go for an overview.
+//
+// An RDMA NIC can access only memory that has been registered with it, which pins the pages. Before s
+// is sent or received, registerSubChunk therefore makes req refer to such memory:
+//
+//   - Usually it does already. TCP accepts any host memory, and buffers from Alloc or Register stay
+//     registered between calls.
+//   - Otherwise it registers the part of the chunk that lies in s's window, while other windows are in
+//     flight. The registration ends when the window retires. It is never cached, because the
+//     application may unmap the memory after the call (see ADR 13).
+//   - If that part is too small to be worth registering, cannot be pinned or is on a GPU, s passes
+//     through a bounce buffer instead. That is the next stage, copySubChunk.
+//
+// It returns false if s has to wait for a bounce buffer.
+func (l *loop) registerSubChunk(c *channel, s subChunk, req *transport.Request) (ok bool) {
+	unregistered, needed := req.Region.(*staging.Unregistered)
+	if !needed || req.Len == 0 {
+		return true
+	}
+	s.setBounce(noSlot) // an earlier attempt to post s may have taken and released one
+
+	inJobBuffer := req.Region == l.job.Source.Region || req.Region == l.job.Result.Region
+	if inJobBuffer && l.executor.device == nil {
+		part, offInPart := l.windowPart(s, unregistered.M, req.Off)
+		if region := l.registerPart(c, s, part); region != nil {
+			req.Region, req.Off = region, offInPart
+			return true
+		}
+	}
+
+	l.warnOfFallback(unregistered.Cause)
+	return l.useBounce(c, s, req)
+}
 
 // DefaultRegisterThreshold is the size in bytes from which registering memory is faster than
 // copying it through bounce buffers. See docs/PERFORMANCE.md for the measurements.
@@ -19,101 +53,87 @@ const maxRegistered = 64 << 20
 
 // registrations accounts for the memory that a run registers on demand.
 type registrations struct {
-	bytes  int
+	bytes  int  // currently registered
 	budget int  // bytes that may still be registered
-	warned bool // a registration failure has been logged
+	warned bool // a registration failure has been logged, in this run or an earlier one
 }
 
-// ensureRegistered points req at registered memory, by registering its buffer or substituting a
-// bounce buffer. send is false for a receive. It returns false if no bounce buffer is available.
-func (l *loop) ensureRegistered(c *channel, w *window, i int32, req *transport.Request, send bool) bool {
-	u, unregistered := req.Region.(*staging.Unregistered)
-	if !unregistered || req.Len == 0 {
-		return true
-	}
-	bounce := w.bounceOf(i, c.subChunk)
-	*bounce = -1
-	if l.executor.device == nil && (req.Region == l.job.Source.Region || req.Region == l.job.Result.Region) {
-		if region, regionOff := l.register(c, w, u, i, req.Off); region != nil {
-			req.Region, req.Off = region, regionOff
-			return true
-		}
-	}
-	l.warnOfFallback(u.Cause)
-	slot, ok := c.bounces.Take()
-	if !ok {
-		return false
-	}
-	*bounce = slot
-	if send {
-		l.fail(l.executor.out.Copy(staging.NoID, c.bounces.Memory(slot, req.Len), u.M.Slice(req.Off, req.Len)))
-	}
-	req.Region, req.Off = c.bounces.At(slot)
-	return true
+// windowPart returns the part of s's chunk that lies in s's window, and the offset of s in that part.
+// s is at offset off of buffer.
+func (l *loop) windowPart(s subChunk, buffer mem.Memory, off int) (part mem.Memory, offInPart int) {
+	p := &l.partition
+	windowSize := subChunksPerWindow * p.subChunkSize
+	restOfChunk := p.Len(l.chunkOf(s.op)) - s.window.number*windowSize
+	partSize := l.bufferBytes(min(windowSize, restOfChunk))
+
+	offInPart = l.bufferBytes(s.position * p.subChunkSize)
+	return buffer.Slice(off-offInPart, partSize), offInPart
 }
 
-// register registers w's part of the chunk of operation i. It returns the region and the offset in
-// it of c's current sub-chunk, which is at offset off in u. It returns nil if the sub-chunk should
-// be copied instead. A channel without bounce buffers always tries to register.
-func (l *loop) register(
-	c *channel, w *window, u *staging.Unregistered, i int32, off int,
-) (region transport.MemoryRegion, regionOff int) {
-	o := &l.flow.Ops[i]
-	regionOff = l.bufferBytes(c.subChunk * l.partition.subChunkSize)
-	windowSize := subChunksPerWindow * l.partition.subChunkSize
-	n := l.bufferBytes(min(windowSize, l.partition.Len(l.program.Chunks[o.Chunk])-w.number*windowSize))
-	part := u.M.Slice(off-regionOff, n)
-	cached := w.regionOf(o.Chunk, part)
-	if *cached != nil {
-		return *cached, regionOff
+// registerPart returns the registration of part, which all operations on s's chunk in its window
+// share. It returns nil if s should be copied instead.
+func (l *loop) registerPart(c *channel, s subChunk, part mem.Memory) transport.MemoryRegion {
+	entry := s.window.regionOf(s.op.Chunk, part)
+	if *entry != nil {
+		return *entry
 	}
-	required := c.bounces.Count() == 0
-	if !required && (n < l.cfg.RegisterThreshold || n > l.registrations.budget) {
-		return nil, 0
+
+	size := part.Len()
+	canCopy := c.bounces.Count() > 0
+	shouldCopy := size < l.cfg.RegisterThreshold || size > l.registrations.budget
+	if canCopy && shouldCopy {
+		return nil
 	}
-	l.tracer.Begin(trace.Registering, 0, n)
+
+	l.tracer.Begin(trace.Registering, 0, size)
 	region, err := l.tr.Register(part)
 	l.tracer.End(trace.Registering, 0)
-	switch {
-	case err == nil:
-		*cached = region
-		l.registrations.bytes += n
-		l.registrations.budget -= n
-		return region, regionOff
-	case required:
-		l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
-	default:
-		l.warnOfFallback(err)
+	if err != nil {
+		if canCopy {
+			l.warnOfFallback(err)
+		} else {
+			l.fail(fmt.Errorf("pipeline: cannot register memory and no bounce buffer is available: %w", err))
+		}
+		// The locked-memory limit is probably lower than the budget. From now on, register only as
+		// much as retiring windows release.
+		l.registrations.budget = 0
+		return nil
 	}
-	l.registrations.budget = 0
-	return nil, 0
+
+	*entry = region
+	l.registrations.bytes += size
+	l.registrations.budget -= size
+	return region
 }
 
 // warnOfFallback logs the first registration error that forces a copy. It ignores nil.
 func (l *loop) warnOfFallback(err error) {
-	if err != nil && !l.registrations.warned {
-		l.registrations.warned = true
-		l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)
+	if err == nil || l.registrations.warned {
+		return
 	}
+	l.registrations.warned = true
+	l.cfg.Logger.Warn("memory registration failed; falling back to slower bounce buffers", "err", err)
 }
 
-// deregister releases the registrations of a completed window.
+// deregister releases the registrations of w, which must have no outstanding requests.
 func (l *loop) deregister(w *window) error {
 	if l.registrations.bytes == 0 {
 		return nil
 	}
+
 	var errs []error
 	for i, region := range w.regions {
 		if region == nil {
 			continue
 		}
-		n := region.Memory().Len()
-		l.tracer.Begin(trace.Deregistering, 0, n)
+		size := region.Memory().Len()
+		l.tracer.Begin(trace.Deregistering, 0, size)
 		errs = append(errs, region.Close())
 		l.tracer.End(trace.Deregistering, 0)
-		l.registrations.bytes -= n
-		l.registrations.budget += n
+
 		w.regions[i] = nil
+		l.registrations.bytes -= size
+		l.registrations.budget += size
 	}
 	return errors.Join(errs...)
 }

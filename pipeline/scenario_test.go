@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,6 +30,7 @@ func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
+
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			text, err := os.ReadFile(file)
@@ -45,54 +47,61 @@ func TestScenarios(t *testing.T) {
 
 // play executes the commands in text and returns the new transcript.
 func play(t *testing.T, text string) string {
-	var out strings.Builder
+	var transcript strings.Builder
 	var s *scenario
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(line, "  ") {
 			continue // expected output
 		}
-		out.WriteString(line)
-		command := strings.Fields(line)
+		transcript.WriteString(line)
+
+		words := strings.Fields(line)
 		switch {
-		case len(command) == 0 || command[0] == "#":
-		case command[0] == "run":
-			s = newScenario(t, strings.TrimSpace(strings.TrimPrefix(line, "run")))
+		case len(words) == 0 || words[0] == "#": // nothing to execute
+		case words[0] == "run":
+			s = newScenario(t, strings.Join(words[1:], " "))
 		default:
 			var rank int
 			_, err := fmt.Sscanf(line, "progress %d", &rank)
 			require.NoError(t, err, "%q", line)
-			out.WriteString(s.progress(rank))
+			transcript.WriteString(s.progress(rank))
 		}
 	}
-	return out.String()
+	return transcript.String()
 }
 
 // A scenario runs the loops of all ranks on a fake transport and stream that log every action.
 type scenario struct {
 	t     *testing.T
 	ranks []*fakeRank
-	wires map[[2]int]*wire
+	wires map[direction]*wire
 }
+
+type direction struct{ from, to int }
 
 // A wire holds the unmatched sends and receives from one rank to another.
 type wire struct{ sends, recvs []transport.Request }
 
 // newScenario parses a description such as "allreduce ring ranks 3 count 48 subchunk 64 depth 2".
-func newScenario(t *testing.T, what string) *scenario {
-	var collective, algorithm string
+func newScenario(t *testing.T, description string) *scenario {
+	var collectiveName, algorithm string
 	var ranks, count int
-	var c Config
-	_, err := fmt.Sscanf(what, "%s %s ranks %d count %d subchunk %d depth %d",
-		&collective, &algorithm, &ranks, &count, &c.SubChunk, &c.Depth)
-	require.NoError(t, err, "%q", what)
-	kind, err := schedule.ParseCollective(collective)
+	var cfg Config
+	_, err := fmt.Sscanf(description, "%s %s ranks %d count %d subchunk %d depth %d",
+		&collectiveName, &algorithm, &ranks, &count, &cfg.SubChunk, &cfg.Depth)
+	require.NoError(t, err, "%q", description)
+
+	collective, err := schedule.ParseCollective(collectiveName)
 	require.NoError(t, err)
-	sched, err := schedule.Lookup(kind, algorithm, schedule.Shape{Ranks: ranks})
+	sched, err := schedule.Lookup(collective, algorithm, schedule.Shape{Ranks: ranks})
 	require.NoError(t, err)
-	s := &scenario{t: t, wires: map[[2]int]*wire{}}
+
+	s := &scenario{t: t, wires: map[direction]*wire{}}
 	for rank := range ranks {
-		s.ranks = append(s.ranks, newFakeRank(t, s, sched, rank, count, c))
+		s.ranks = append(s.ranks, newFakeRank(t, s, sched, rank, count, cfg))
 	}
+
+	// Do what loop.run does before its first call of progress.
 	for _, fr := range s.ranks {
 		require.NoError(t, fr.loop.prepare(fr.job, fr.job.Program, fr.loop.executor))
 		require.NoError(t, fr.loop.postFingerprints())
@@ -108,86 +117,133 @@ func (s *scenario) progress(rank int) string {
 	if fr.loop.finished() {
 		return "  already finished\n"
 	}
+
 	_, err := fr.loop.progress()
 	require.NoError(s.t, err)
 	fr.loop.advanceWindows() // retire completed windows
+
 	if fr.loop.finished() {
-		fmt.Fprintf(&fr.log, "  finishes with %v\n", fr.result())
+		fr.logf("finishes with %v", fr.result())
 	}
 	if fr.log.Len() == 0 {
-		return "  waits for rank " + fmt.Sprint(fr.loop.blockedOn()) + "\n"
+		fr.logf("waits for rank %d", fr.loop.blockedOn())
 	}
 	return fr.log.String()
 }
 
+func (s *scenario) wire(from, to int) *wire {
+	key := direction{from, to}
+	if s.wires[key] == nil {
+		s.wires[key] = &wire{}
+	}
+	return s.wires[key]
+}
+
+// deliver completes matching sends and receives.
+func (s *scenario) deliver(from, to int) {
+	w := s.wire(from, to)
+	sender, receiver := s.ranks[from], s.ranks[to]
+	for len(w.sends) > 0 && len(w.recvs) > 0 {
+		send, recv := w.sends[0], w.recvs[0]
+		w.sends = w.sends[1:]
+		w.recvs = w.recvs[1:]
+		copy(memoryOf(recv).Bytes(), memoryOf(send).Bytes())
+
+		sent := transport.Completion{ID: send.ID, Peer: transport.Peer{Rank: to}, N: send.Len}
+		sender.completions = append(sender.completions, sent)
+		received := transport.Completion{ID: recv.ID, Peer: transport.Peer{Rank: from}, Seq: send.Seq, Tag: send.Tag, N: send.Len}
+		receiver.completions = append(receiver.completions, received)
+	}
+}
+
+func memoryOf(req transport.Request) mem.Memory { return req.Region.Memory().Slice(req.Off, req.Len) }
+
 // A fakeRank is the transport and stream of one rank's loop.
 type fakeRank struct {
-	transport.Transport
+	transport.Transport // nil; only the methods below are called
 	reduce.HostStream
+
 	scenario    *scenario
 	rank        int
 	loop        *loop
 	job         *Job
-	data        []float32
+	data        []float32 // both source and result
 	log         strings.Builder
 	completions []transport.Completion
 }
 
-func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, count int, c Config) *fakeRank {
+// float32Size is the size in bytes of the scenarios' elements.
+const float32Size = 4
+
+func newFakeRank(t *testing.T, s *scenario, sched *schedule.Schedule, rank, count int, cfg Config) *fakeRank {
+	// Each rank contributes its own bit, so a sum shows whose inputs it contains.
 	fr := &fakeRank{scenario: s, rank: rank, data: make([]float32, count)}
 	for i := range fr.data {
 		fr.data[i] = float32(int(1) << rank)
 	}
+
 	p, err := program.Compile(sched, rank)
 	require.NoError(t, err)
 	reducer, err := reduce.Sum.Reducer(reduce.Float32)
 	require.NoError(t, err)
-	buffer := job.Buffer{Region: &region{"result", mem.Of(fr.data)}}
-	fr.job = &Job{Program: p, Layout: sched.Layout(4, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
+	buffer := job.Buffer{Region: &fakeRegion{mem.Of(fr.data)}}
+	fr.job = &Job{Program: p, Layout: sched.Layout(float32Size, count), Reducer: reducer, Seq: 1, Source: buffer, Result: buffer}
 	fr.job.Prepare(0)
-	r, err := New(fr, func(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
-		conns := map[int][]transport.Conn{}
-		for _, peer := range peers {
-			conns[peer] = []transport.Conn{&fakeConn{fr: fr, peer: peer}}
-		}
-		return conns, nil
-	}, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), c)
+
+	r, err := New(fr, fr.connect, nil, mem.NewPool(mem.PoolConfig{Pin: mem.PinNever}), cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = r.Close() })
 	require.NoError(t, r.Connect(t.Context(), p.Peers))
+
+	r.host.work.Stream = fr // log the reductions
 	fr.loop = &r.loop
-	r.host.work.Stream = fr
 	fr.loop.executor = r.host
 	return fr
 }
 
+// connect is the rank's Connector.
+func (fr *fakeRank) connect(_ context.Context, peers []int) (map[int][]transport.Conn, error) {
+	conns := map[int][]transport.Conn{}
+	for _, peer := range peers {
+		conns[peer] = []transport.Conn{&fakeConn{fr: fr, peer: peer}}
+	}
+	return conns, nil
+}
+
+// logf adds an action to the transcript.
+func (fr *fakeRank) logf(format string, args ...any) {
+	fmt.Fprintf(&fr.log, "  "+format+"\n", args...)
+}
+
 // result returns the buffer with consecutive duplicates removed.
-func (fr *fakeRank) result() (parts []float32) {
-	for i, v := range fr.data {
-		if i == 0 || v != fr.data[i-1] {
-			parts = append(parts, v)
+func (fr *fakeRank) result() []float32 { return slices.Compact(slices.Clone(fr.data)) }
+
+// describe names m as a range of buffer elements or as a slot.
+func (fr *fakeRank) describe(m mem.Memory) string {
+	buffer := mem.Of(fr.data)
+	off := m.Address() - buffer.Address() // wraps around if m precedes the buffer
+	if off < uintptr(buffer.Len()) {
+		first := int(off) / float32Size
+		last := first + m.Len()/float32Size - 1
+		return fmt.Sprintf("elements %d to %d", first, last)
+	}
+
+	slots := &fr.loop.executor.slots
+	for i := range slots.Count() {
+		if slots.Memory(int16(i), 1).Address() == m.Address() {
+			return fmt.Sprintf("slot %d", i)
 		}
 	}
-	return parts
+	return "other memory"
 }
-
-// region is a fake memory registration.
-type region struct {
-	name string
-	m    mem.Memory
-}
-
-func (r *region) Memory() mem.Memory { return r.m }
-func (r *region) Close() error       { return nil }
 
 func (fr *fakeRank) Caps() transport.Caps {
 	return transport.Caps{Name: "fake", MaxMessage: 1 << 20, QueueDepth: 64}
 }
+
 func (fr *fakeRank) Register(m mem.Memory) (transport.MemoryRegion, error) {
-	return &region{"slot", m}, nil
+	return &fakeRegion{m}, nil
 }
-func (fr *fakeRank) Wake()        {}
-func (fr *fakeRank) Close() error { return nil }
 
 func (fr *fakeRank) Poll(done []transport.Completion) (int, error) {
 	n := copy(done, fr.completions)
@@ -195,34 +251,31 @@ func (fr *fakeRank) Poll(done []transport.Completion) (int, error) {
 	return n, nil
 }
 
-// describe names m as a range of buffer elements or as a slot.
-func (fr *fakeRank) describe(m mem.Memory) string {
-	if at := m.Address() - mem.Of(fr.data).Address(); at < uintptr(4*len(fr.data)) {
-		return fmt.Sprintf("elements %d to %d", at/4, int(at)/4+m.Len()/4-1)
-	}
-	for i := range fr.loop.executor.slots.Count() {
-		if fr.loop.executor.slots.Memory(int16(i), 1).Address() == m.Address() {
-			return fmt.Sprintf("slot %d", i)
-		}
-	}
-	return "other memory"
-}
+func (fr *fakeRank) Wake()        {}
+func (fr *fakeRank) Close() error { return nil }
 
 // Reduce logs and performs a reduction.
-func (fr *fakeRank) Reduce(f *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
-	var names []string
+func (fr *fakeRank) Reduce(r *reduce.Reducer, dst mem.Memory, ranks int, xs ...mem.Memory) error {
+	var operands []string
 	for _, x := range xs {
-		names = append(names, fr.describe(x))
+		operands = append(operands, fr.describe(x))
 	}
-	end := ""
+	suffix := ""
 	if ranks > 0 {
-		end = fmt.Sprintf(", completing the result of %d ranks", ranks)
+		suffix = fmt.Sprintf(", completing the result of %d ranks", ranks)
 	}
-	fmt.Fprintf(&fr.log, "  reduces %s into %s%s\n", strings.Join(names, " and "), fr.describe(dst), end)
-	return fr.HostStream.Reduce(f, dst, ranks, xs...)
+	fr.logf("reduces %s into %s%s", strings.Join(operands, " and "), fr.describe(dst), suffix)
+
+	return fr.HostStream.Reduce(r, dst, ranks, xs...)
 }
 
-// A fakeConn is one end of a connection.
+// A fakeRegion is a memory registration that does nothing.
+type fakeRegion struct{ m mem.Memory }
+
+func (r *fakeRegion) Memory() mem.Memory { return r.m }
+func (r *fakeRegion) Close() error       { return nil }
+
+// A fakeConn is one end of a connection. It logs all messages except fingerprints.
 type fakeConn struct {
 	fr   *fakeRank
 	peer int
@@ -231,48 +284,22 @@ type fakeConn struct {
 func (c *fakeConn) Peer() transport.Peer { return transport.Peer{Rank: c.peer} }
 func (c *fakeConn) Close() error         { return nil }
 
-func (c *fakeConn) PostSend(r transport.Request) error {
-	if r.Tag != fingerprintTag {
-		fmt.Fprintf(&c.fr.log, "  sends %s to rank %d\n", c.fr.describe(r.Region.Memory().Slice(r.Off, r.Len)), c.peer)
+func (c *fakeConn) PostSend(req transport.Request) error {
+	if req.Tag != fingerprintTag {
+		c.fr.logf("sends %s to rank %d", c.fr.describe(memoryOf(req)), c.peer)
 	}
 	w := c.fr.scenario.wire(c.fr.rank, c.peer)
-	w.sends = append(w.sends, r)
+	w.sends = append(w.sends, req)
 	c.fr.scenario.deliver(c.fr.rank, c.peer)
 	return nil
 }
 
-func (c *fakeConn) PostRecv(r transport.Request) error {
-	if requestID(r.ID).kind() == subChunkDone {
-		fmt.Fprintf(&c.fr.log, "  posts a receive into %s from rank %d\n",
-			c.fr.describe(r.Region.Memory().Slice(r.Off, r.Len)), c.peer)
+func (c *fakeConn) PostRecv(req transport.Request) error {
+	if requestID(req.ID).kind() == subChunkDone {
+		c.fr.logf("posts a receive into %s from rank %d", c.fr.describe(memoryOf(req)), c.peer)
 	}
 	w := c.fr.scenario.wire(c.peer, c.fr.rank)
-	w.recvs = append(w.recvs, r)
+	w.recvs = append(w.recvs, req)
 	c.fr.scenario.deliver(c.peer, c.fr.rank)
 	return nil
-}
-
-func (s *scenario) wire(from, to int) *wire {
-	w := s.wires[[2]int{from, to}]
-	if w == nil {
-		w = &wire{}
-		s.wires[[2]int{from, to}] = w
-	}
-	return w
-}
-
-// deliver completes matching sends and receives.
-func (s *scenario) deliver(from, to int) {
-	w := s.wire(from, to)
-	for len(w.sends) > 0 && len(w.recvs) > 0 {
-		out, in := w.sends[0], w.recvs[0]
-		w.sends, w.recvs = w.sends[1:], w.recvs[1:]
-		copy(in.Region.Memory().Bytes()[in.Off:][:in.Len], out.Region.Memory().Bytes()[out.Off:][:out.Len])
-		s.ranks[from].completions = append(s.ranks[from].completions, transport.Completion{
-			ID: out.ID, Peer: transport.Peer{Rank: to}, N: out.Len,
-		})
-		s.ranks[to].completions = append(s.ranks[to].completions, transport.Completion{
-			ID: in.ID, Peer: transport.Peer{Rank: from}, Seq: out.Seq, Tag: out.Tag, N: out.Len,
-		})
-	}
 }

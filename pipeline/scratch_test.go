@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -14,59 +15,130 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
-// registered makes the executor treat a block as registered memory.
-type registered struct{ staging.Unregistered }
+// TestScratchSuffices checks that the default pool is large enough for ranks that forward many
+// blocks, and that small blocks use little of it.
+func TestScratchSuffices(t *testing.T) {
+	const smallUse = 4 << 20
+	for _, test := range []struct {
+		collective  schedule.Collective
+		algorithm   string
+		ranks, rank int // in a binomial tree, rank ranks/2 forwards half of all blocks
+		bytes       int // per block, if the collective has blocks
+		subChunk    int // 0 for the default
+		maxMapped   int
+	}{
+		{collective: schedule.Gather, algorithm: "binomial", ranks: 64, rank: 32, bytes: 2 << 20, maxMapped: poolLimit},
+		{collective: schedule.Gather, algorithm: "binomial", ranks: 128, rank: 64, bytes: 2 << 20, maxMapped: poolLimit},
+		{collective: schedule.Gather, algorithm: "binomial", ranks: 256, rank: 128, bytes: 4, maxMapped: smallUse},
+		{collective: schedule.Scatter, algorithm: "binomial", ranks: 512, rank: 256, bytes: 4, maxMapped: smallUse},
+		{collective: schedule.AllReduce, algorithm: "pairwise", ranks: 10, rank: 1, bytes: 400 << 20, subChunk: 2200 << 10,
+			maxMapped: poolLimit},
+	} {
+		t.Run(fmt.Sprintf("%v/%s/P=%d", test.collective, test.algorithm, test.ranks), func(t *testing.T) {
+			sched, err := schedule.Lookup(test.collective, test.algorithm, schedule.Shape{Ranks: test.ranks})
+			require.NoError(t, err)
+			p, err := program.Compile(sched, test.rank)
+			require.NoError(t, err)
+			cfg, err := Config{SubChunk: test.subChunk}.Validate(poolLimit)
+			require.NoError(t, err)
+
+			// Set up only what allocScratch reads.
+			exec, _, pool := newTestExecutor(t)
+			layout := sched.Layout(float32Size, test.bytes/float32Size)
+			l := &loop{cfg: &cfg}
+			l.flowState = flowState{
+				job:        &job.Job{},
+				program:    p,
+				flow:       p.Flow,
+				executor:   exec,
+				partition:  newPartition(&layout, cfg.SubChunk),
+				recvs:      make([]*channel, len(p.Flow.In)),
+				heldChunks: p.Flow.PeakSlots,
+			}
+
+			assert.NoError(t, l.allocScratch())
+			assert.LessOrEqual(t, pool.Stats().Mapped, test.maxMapped)
+		})
+	}
+}
 
 // TestSlotsFitInPool allocates the slots for huge reductions in large groups, with conversion and with
 // the largest elements.
 func TestSlotsFitInPool(t *testing.T) {
-	const capacity = 32 << 20
-	block := make([]byte, mem.MaxSlot)
-	allocated := func(j *Job, mode program.Mode) (total int) {
-		p, err := program.CompileFor(j.Program.Schedule, j.Rank(), mode)
-		require.NoError(t, err)
-		e := &executor{capacity: capacity}
-		e.slots.Alloc = func(bytes int) (staging.Block, error) {
-			total += bytes
-			return staging.Block{Region: &registered{staging.Unregistered{M: mem.Bytes(block[:bytes])}}}, nil
+	memory := mem.Bytes(make([]byte, mem.MaxSlot)) // stands in for every block
+	for _, size := range []struct{ ranks, perHost int }{{32, 8}, {128, 64}, {129, 8}, {1024, 8}} {
+		for _, sched := range reductionSchedules(t, size.ranks, size.perHost) {
+			checkSlotsFit(t, sched, 0, memory)
+			checkSlotsFit(t, sched, size.ranks-1, memory)
 		}
-		channels := map[int]*channel{}
-		for _, peer := range p.Peers {
-			channels[peer] = &channel{}
-		}
-		l := loop{
-			cfg: &Config{SubChunk: DefaultSubChunk, Depth: 4}, connections: &connections{out: channels, in: channels},
-			windowCache: map[*program.Flow]*windows{},
-		}
-		j.Prepare(0)
-		require.NoError(t, l.prepare(j, p, e))
-		return total
 	}
-	for _, size := range [][2]int{{32, 8}, {128, 64}, {129, 8}, {1024, 8}} {
-		ranks, local := size[0], size[1]
-		shape := schedule.Shape{Ranks: ranks, Hosts: make([][]int, (ranks+local-1)/local)}
-		for rank := range ranks {
-			shape.Hosts[rank/local] = append(shape.Hosts[rank/local], rank)
-		}
-		for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.Scan} {
-			for _, name := range schedule.Names(c) {
-				if (name == "flat" || name == "pairwise") && ranks > program.MaxMeshRanks {
-					continue
-				}
-				s, err := schedule.Lookup(c, name, shape)
-				require.NoError(t, err)
-				for _, rank := range []int{0, ranks - 1} {
-					p, err := program.Compile(s, rank)
-					require.NoError(t, err)
-					if p.UsesSharedMemory() {
-						continue
-					}
-					wire := &job.Wire{From: reduce.BF16, To: reduce.Float32, Job: &Job{Program: p}}
-					half := allocated(&Job{Program: p, Layout: s.Layout(2, 1<<30), Wire: wire}, program.Widened)
-					structs := allocated(&Job{Program: p, Layout: s.Layout(16<<10, 1<<20)}, program.Plain)
-					assert.LessOrEqual(t, max(half, structs), capacity, "%v %s, rank %d of %d", c, name, rank, ranks)
-				}
+}
+
+// reductionSchedules returns all schedules for reductions among ranks, with perHost of them on each host.
+func reductionSchedules(t *testing.T, ranks, perHost int) []*schedule.Schedule {
+	shape := schedule.Shape{Ranks: ranks, Hosts: make([][]int, ceilDiv(ranks, perHost))}
+	for rank := range ranks {
+		host := rank / perHost
+		shape.Hosts[host] = append(shape.Hosts[host], rank)
+	}
+
+	var all []*schedule.Schedule
+	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.Scan} {
+		for _, name := range schedule.Names(c) {
+			needsMesh := name == "flat" || name == "pairwise"
+			if needsMesh && ranks > program.MaxMeshRanks {
+				continue
 			}
+			sched, err := schedule.Lookup(c, name, shape)
+			require.NoError(t, err)
+			all = append(all, sched)
 		}
 	}
+	return all
+}
+
+// checkSlotsFit checks rank's slots for 2 GiB of bfloat16 and for 16 GiB of 16 KiB elements, per block if
+// the collective has blocks.
+func checkSlotsFit(t *testing.T, sched *schedule.Schedule, rank int, memory mem.Memory) {
+	p, err := program.Compile(sched, rank)
+	require.NoError(t, err)
+	if p.UsesSharedMemory() {
+		return
+	}
+
+	wire := &job.Wire{From: reduce.BF16, To: reduce.Float32, Job: &Job{Program: p}}
+	halves := &Job{Program: p, Layout: sched.Layout(2, 1<<30), Wire: wire}
+	structs := &Job{Program: p, Layout: sched.Layout(16<<10, 1<<20)}
+	forHalves := slotBytes(t, halves, program.Widened, memory)
+	forStructs := slotBytes(t, structs, program.Plain, memory)
+
+	assert.LessOrEqual(t, max(forHalves, forStructs), slotCapacity(poolLimit),
+		"%v %s, rank %d of %d", sched.Collective, sched.Name, rank, sched.Ranks)
+}
+
+// slotBytes returns the number of bytes that a loop allocates for the slots of j. It gets a prefix of
+// memory for every block.
+func slotBytes(t *testing.T, j *Job, mode program.Mode, memory mem.Memory) (total int) {
+	p, err := program.CompileFor(j.Program.Schedule, j.Rank(), mode)
+	require.NoError(t, err)
+
+	exec := &executor{capacity: slotCapacity(poolLimit)}
+	exec.slots.Alloc = func(bytes int) (staging.Block, error) {
+		total += bytes
+		return staging.Block{Region: &fakeRegion{memory.Slice(0, bytes)}}, nil
+	}
+
+	channels := map[int]*channel{}
+	for _, peer := range p.Peers {
+		channels[peer] = &channel{}
+	}
+	l := loop{
+		cfg:         &Config{SubChunk: DefaultSubChunk, Depth: 4},
+		connections: &connections{out: channels, in: channels},
+		windowCache: map[*program.Flow]*windows{},
+	}
+
+	j.Prepare(0)
+	require.NoError(t, l.prepare(j, p, exec))
+	return total
 }

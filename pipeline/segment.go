@@ -7,6 +7,8 @@ import (
 	"github.com/ringo-ccl/ringo/reduce"
 )
 
+// Some jobs run on a copy of their buffers. To limit its size, a large job is split into segments,
+// which run one after another as collectives of their own.
 const (
 	// maxHostCopy limits the size in bytes of the copy of a job's host buffers.
 	maxHostCopy = 8 << 20
@@ -14,13 +16,20 @@ const (
 	maxDeviceCopy = 64 << 20
 )
 
-// segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It must not
-// depend on the kind of memory, which can differ between ranks. Hierarchical plans run whole, because
-// every segment would wait for a trip through all hosts.
+// segmentSize returns the number of bytes of j to run at a time, or 0 for all of them. It splits the
+// jobs that might need a host copy if they were on a device. Whether they are must not matter, because
+// the kind of memory can differ between ranks.
 func segmentSize(j *Job) int {
-	l := &j.Layout
-	if l.Count*l.Elem > maxDeviceCopy && !l.Collective.HasBlocks() &&
-		(j.Program.UsesSharedMemory() || j.Wire != nil && !j.Program.Schedule.Mixed()) {
+	layout := &j.Layout
+	if layout.Count*layout.Elem <= maxDeviceCopy || layout.Collective.HasBlocks() {
+		return 0
+	}
+	if j.Program.UsesSharedMemory() {
+		return maxDeviceCopy
+	}
+
+	// Hierarchical plans run whole, because every segment would wait for a trip through all hosts.
+	if j.Wire != nil && !j.Program.Schedule.Mixed() {
 		return maxDeviceCopy
 	}
 	return 0
@@ -29,18 +38,23 @@ func segmentSize(j *Job) int {
 // runSegments runs j, which has no blocks, in segments of at most size bytes.
 func (r *Runner) runSegments(ctx context.Context, j *Job, size int) error {
 	segments := j.Split(size)
-	for i, s := range segments {
-		s.Inherit(j)
-		s.Source, s.Result, s.OnDevice, s.WaitEvent = j.Source, j.Result, j.OnDevice, j.WaitEvent
-		s.Source.Off += s.First * j.Layout.Elem
-		s.Result.Off += s.First * j.Layout.Elem
+	for i, segment := range segments {
+		off := segment.First * j.Layout.Elem
+		segment.Inherit(j)
+		segment.Source = j.Source
+		segment.Source.Off += off
+		segment.Result = j.Result
+		segment.Result.Off += off
+		segment.OnDevice = j.OnDevice
+		segment.WaitEvent = j.WaitEvent
 		if i == len(segments)-1 {
-			s.DoneEvent = j.DoneEvent
+			segment.DoneEvent = j.DoneEvent
 		}
-		if err := r.Run(ctx, s.Job); err != nil {
+
+		if err := r.Run(ctx, segment.Job); err != nil {
 			return err
 		}
-		s.ClearBuffers()
+		segment.ClearBuffers() // j caches its segments
 	}
 	return nil
 }
@@ -53,61 +67,79 @@ func (r *Runner) runOnCopy(ctx context.Context, j *Job) error {
 	if whole.MaxSourceLen <= maxHostCopy {
 		return r.runSegmentOnCopy(ctx, j, job.Segment{Job: whole})
 	}
-	for _, s := range whole.Split(maxHostCopy) {
-		if err := r.runSegmentOnCopy(ctx, j, s); err != nil {
+
+	for _, segment := range whole.Split(maxHostCopy) {
+		if err := r.runSegmentOnCopy(ctx, j, segment); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *Runner) runSegmentOnCopy(ctx context.Context, j *Job, s job.Segment) error {
-	k, err := r.hostCopy.Stage(s.Job, nil)
+// runSegmentOnCopy copies one segment of j's input, reduces the copy and copies its result back.
+func (r *Runner) runSegmentOnCopy(ctx context.Context, j *Job, segment job.Segment) error {
+	staged, err := r.hostCopy.Stage(segment.Job, nil)
 	if err != nil {
 		return err
 	}
-	k.Inherit(j)
-	l, elem := &j.Layout, k.Layout.Elem
-	if l.Collective.HasBlocks() {
-		for c := range l.Chunks {
-			copyInput(k, k.Layout.Offset(c)/elem, j, l.Offset(c)/l.Elem+s.First, k.Layout.Len(c)/elem)
-		}
-	} else {
-		copyInput(k, 0, j, s.First, k.Layout.Count)
-	}
+	staged.Inherit(j)
+	stageInput(staged, j, segment.First)
+
 	if j.Program.UsesSharedMemory() {
-		err = r.node.Run(ctx, k)
+		err = r.node.Run(ctx, staged) // dispatch might choose runOnCopy again
 	} else {
-		err = r.dispatch(ctx, k)
+		err = r.dispatch(ctx, staged)
 	}
 	if err != nil {
 		return err
 	}
-	copyResult(j, s.First, k, 0, k.ResultLen/elem)
+
+	unstageResult(j, staged, segment.First)
 	return nil
 }
 
-// copyInput converts n elements of j's source, starting at index from, into the source of its copy k.
-func copyInput(k *Job, to int, j *Job, from, n int) {
-	dst, src := elements(k, &k.Source, to, n), elements(j, &j.Source, from, n)
-	if w := j.Wire; w != nil {
-		reduce.Convert(dst, w.To, src, w.From, w.Prescale)
-	} else {
-		copy(dst, src)
+// stageInput fills the source of staged with the segment of j's source that starts at element first. If
+// the collective has blocks, the segment consists of such a part of every block.
+func stageInput(staged, j *Job, first int) {
+	to, from := &staged.Layout, &j.Layout
+	if !from.Collective.HasBlocks() {
+		dst := elements(staged, &staged.Source, 0, to.Count)
+		src := elements(j, &j.Source, first, to.Count)
+		copyToWire(j.Wire, dst, src)
+		return
+	}
+
+	for block := range from.Chunks {
+		count := to.Len(block) / to.Elem
+		dst := elements(staged, &staged.Source, to.Offset(block)/to.Elem, count)
+		src := elements(j, &j.Source, from.Offset(block)/from.Elem+first, count)
+		copyToWire(j.Wire, dst, src)
 	}
 }
 
-// copyResult is the reverse of copyInput, for the result.
-func copyResult(j *Job, to int, k *Job, from, n int) {
-	dst, src := elements(j, &j.Result, to, n), elements(k, &k.Result, from, n)
-	if w := j.Wire; w != nil {
-		reduce.Convert(dst, w.From, src, w.To, 1)
-	} else {
+// copyToWire copies src to dst. If wire is not nil, it prescales and converts the elements.
+func copyToWire(wire *job.Wire, dst, src []byte) {
+	if wire == nil {
 		copy(dst, src)
+		return
 	}
+	reduce.Convert(dst, wire.To, src, wire.From, wire.Prescale)
 }
 
-// elements returns n elements of b, a buffer of j, starting at index first.
-func elements(j *Job, b *job.Buffer, first, n int) []byte {
-	return b.Bytes(first*j.Layout.Elem, n*j.Layout.Elem)
+// unstageResult copies or converts the result of staged into that of j, starting at element first.
+func unstageResult(j, staged *Job, first int) {
+	count := staged.ResultLen / staged.Layout.Elem
+	dst := elements(j, &j.Result, first, count)
+	src := elements(staged, &staged.Result, 0, count)
+
+	if j.Wire == nil {
+		copy(dst, src)
+		return
+	}
+	reduce.Convert(dst, j.Wire.From, src, j.Wire.To, 1)
+}
+
+// elements returns count elements of b, a buffer of j, starting at index first.
+func elements(j *Job, b *job.Buffer, first, count int) []byte {
+	return b.Bytes(first*j.Layout.Elem, count*j.Layout.Elem)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -23,129 +24,169 @@ import (
 	"github.com/ringo-ccl/ringo/transport/inproc"
 )
 
+// TestShared checks for bit-exact, rank-ordered results with every mix of shared and non-shared
+// buffers.
+func TestShared(t *testing.T) {
+	leak.Check(t)
+	mixes := map[string]struct {
+		hide     func(rank int) bool
+		strategy intranode.CopyStrategy
+	}{
+		"shared":     {hideNone, intranode.LargeBlocks},
+		"non-shared": {hideAll, intranode.LargeBlocks},
+		"mixed":      {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
+		"cma":        {hideAll, intranode.CMA},
+		"mixed-cma":  {func(rank int) bool { return rank == 1 }, intranode.CMA},
+		"auto":       {hideAll, intranode.Auto},
+	}
+	for name, mix := range mixes {
+		for _, ranks := range []int{1, 2, 3, 5} {
+			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
+				testShared(t, ranks, mix.hide, mix.strategy)
+			})
+		}
+	}
+}
+
+func testShared(t *testing.T, ranks int, hide func(rank int) bool, strategy intranode.CopyStrategy) {
+	cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: strategy}
+	allowCMA := strategy == intranode.CMA || strategy == intranode.Auto
+	g := newLocalGroup(t, ranks, hide, allowCMA, cfg)
+
+	for _, c := range []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast} {
+		for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
+			if testing.Short() && count > 5000 && ranks != 2 {
+				continue
+			}
+			g.run(localCall{collective: c, ranks: ranks, root: ranks - 1, count: count, inPlace: true})
+			g.run(localCall{collective: c, ranks: ranks, root: 0, count: count})
+		}
+	}
+
+	if strategy == intranode.CMA && ranks > 2 && g.cma.copied == 0 {
+		t.Error("CMA was not used")
+	}
+}
+
 // fakeCMA emulates cross-memory attach.
 type fakeCMA struct {
 	mu      sync.Mutex
 	private map[uintptr][]byte // by address of the first byte
-	copied  int
+	copied  int                // bytes
 }
 
-// hidingSharedMemory can make its rank's buffers appear non-shared.
-type hidingSharedMemory struct {
-	transport.SharedMemory
-	hide   bool
-	kernel *fakeCMA
-}
-
-func (s hidingSharedMemory) Address(r transport.MemoryRegion, off int) (transport.Address, bool) {
-	if s.hide {
-		return transport.Address{}, false
+// expose makes m readable, unless a longer buffer at the same address already is.
+func (c *fakeCMA) expose(m mem.Memory) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m.Len() > len(c.private[m.Address()]) {
+		c.private[m.Address()] = m.Bytes()
 	}
-	return s.SharedMemory.Address(r, off)
 }
 
-func (s hidingSharedMemory) ReadCMA(dst []byte, peer int, from uintptr) error {
-	s.kernel.mu.Lock()
-	defer s.kernel.mu.Unlock()
-	for at, b := range s.kernel.private {
-		if from >= at && from+uintptr(len(dst)) <= at+uintptr(len(b)) {
-			s.kernel.copied += copy(dst, b[from-at:])
+// read fills dst from the exposed memory at address.
+func (c *fakeCMA) read(dst []byte, address uintptr) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for start, buffer := range c.private {
+		end := start + uintptr(len(buffer))
+		if address >= start && address+uintptr(len(dst)) <= end {
+			c.copied += copy(dst, buffer[address-start:])
 			return nil
 		}
 	}
 	return errors.New("address is not mapped")
 }
 
-// A localGroup is a set of in-process ranks that communicate through shared memory.
-type localGroup struct {
-	t       *testing.T
-	ranks   int
-	trs     []transport.Transport
-	runners []*pipeline.Runner
-	kernel  *fakeCMA
-	cma     bool
+// hidingSharedMemory can make its rank's buffers appear non-shared.
+type hidingSharedMemory struct {
+	transport.SharedMemory
+	hide bool
+	cma  *fakeCMA
 }
 
-func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, cma bool, cfg pipeline.Config) *localGroup {
+func (s hidingSharedMemory) Address(region transport.MemoryRegion, off int) (transport.Address, bool) {
+	if s.hide {
+		return transport.Address{}, false
+	}
+	return s.SharedMemory.Address(region, off)
+}
+
+func (s hidingSharedMemory) ReadCMA(dst []byte, _ int, address uintptr) error {
+	return s.cma.read(dst, address)
+}
+
+func hideNone(int) bool { return false }
+func hideAll(int) bool  { return true }
+
+// A localGroup is a set of in-process ranks that communicate through shared memory.
+type localGroup struct {
+	t          *testing.T
+	transports []transport.Transport
+	runners    []*pipeline.Runner
+	pools      []*mem.Pool
+	cma        *fakeCMA
+}
+
+// newLocalGroup returns a group in which hide selects the ranks whose buffers are not shared.
+func newLocalGroup(t *testing.T, ranks int, hide func(rank int) bool, allowCMA bool, cfg pipeline.Config) *localGroup {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	n := inproc.NewNetwork(inproc.Config{})
-	g := &localGroup{t: t, ranks: ranks, trs: make([]transport.Transport, ranks), runners: make([]*pipeline.Runner, ranks),
-		kernel: &fakeCMA{private: map[uintptr][]byte{}}, cma: cma}
-	local, all := map[int]string{}, []int{}
+
+	g := &localGroup{t: t, runners: make([]*pipeline.Runner, ranks), cma: &fakeCMA{private: map[uintptr][]byte{}}}
+	network := inproc.NewNetwork(inproc.Config{})
+	addrs := map[int]string{} // the in-process transport needs only the keys
+	var allRanks []int
 	for rank := range ranks {
-		local[rank], all = "", append(all, rank)
-	}
-	var wg sync.WaitGroup
-	pools := make([]*mem.Pool, ranks)
-	for rank := range ranks {
-		tr, err := n.Open(ctx, transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
+		tr, err := network.Open(ctx, transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
 		require.NoError(t, err)
-		g.trs[rank], pools[rank] = tr, mem.NewPool(mem.PoolConfig{})
+		g.transports = append(g.transports, tr)
+		g.pools = append(g.pools, mem.NewPool(mem.PoolConfig{}))
+		addrs[rank] = ""
+		allRanks = append(allRanks, rank)
+	}
+
+	// Map waits for the other ranks.
+	errs := make([]error, ranks)
+	var wg sync.WaitGroup
+	for rank, tr := range g.transports {
 		wg.Go(func() {
-			shm := tr.(transport.SharedMemory)
-			if err := shm.Map(ctx, local, cfg.SegmentSize()); err != nil {
-				t.Error(err)
+			shm := hidingSharedMemory{SharedMemory: tr.(transport.SharedMemory), hide: hide(rank), cma: g.cma}
+			if err := shm.Map(ctx, addrs, cfg.SegmentSize()); err != nil {
+				errs[rank] = err
 				return
 			}
-			local := &intranode.LocalGroup{SharedMemory: hidingSharedMemory{shm, hide(rank), g.kernel}, Ranks: all, Rank: rank, CMA: cma}
-			g.runners[rank], err = pipeline.New(tr, nil, local, pools[rank], cfg)
-			assert.NoError(t, err)
+			local := &pipeline.LocalGroup{SharedMemory: shm, Ranks: allRanks, Rank: rank, CMA: allowCMA}
+			g.runners[rank], errs[rank] = pipeline.New(tr, nil, local, g.pools[rank], cfg)
 		})
 	}
 	wg.Wait()
-	if t.Failed() {
-		t.FailNow()
-	}
-	t.Cleanup(func() {
-		for rank := range g.trs {
-			g.trs[rank].Close()
-			assert.NoError(t, errors.Join(g.runners[rank].Close(), pools[rank].Close()))
-		}
-	})
+	require.NoError(t, errors.Join(errs...))
+
+	t.Cleanup(g.close)
 	return g
 }
 
-// directPlans returns the shared-memory plan for c and its variant that never writes to peers.
-func directPlans(c schedule.Collective, n, root int) (push, pull schedule.Plan) {
-	switch c {
-	case schedule.ReduceScatter:
-		push = planOf(schedule.ReduceScatter, "direct", n)
-	case schedule.AllGather:
-		push = planOf(schedule.AllGather, "direct", n)
-	case schedule.Broadcast:
-		push = rootedPlan(schedule.Broadcast, "direct", n, root)
-	default:
-		return planOf(schedule.AllReduce, "direct", n), planOf(schedule.AllReduce, "direct-pull", n)
+func (g *localGroup) close() {
+	for rank, tr := range g.transports {
+		tr.Close()
+		assert.NoError(g.t, g.runners[rank].Close())
+		assert.NoError(g.t, g.pools[rank].Close())
 	}
-	return push, push
 }
 
-// bufferLengths returns the source and result lengths in elements.
-func bufferLengths(c schedule.Collective, ranks, count int) (src, dst int) {
-	switch c {
-	case schedule.ReduceScatter:
-		return count * ranks, count
-	case schedule.AllGather:
-		return count, count * ranks
-	}
-	return count, count
-}
-
-// run executes a collective repeatedly on fresh data and compares each result with a sequential
-// reference.
-func (g *localGroup) run(c schedule.Collective, root, count, times int, inPlace bool) {
+// run executes call repeatedly on fresh data and compares each result with a sequential reference.
+func (g *localGroup) run(call localCall) {
 	g.t.Helper()
 	ctx, cancel := context.WithTimeout(g.t.Context(), 30*time.Second)
 	defer cancel()
-	push, pull := directPlans(c, g.ranks, root)
-	nsrc, ndst := bufferLengths(c, g.ranks, count)
+
 	var wg sync.WaitGroup
-	for rank := range g.ranks {
+	for rank := range call.ranks {
 		wg.Go(func() {
-			if err := g.runRank(ctx, rank, push, pull, nsrc, ndst, count, times, inPlace); err != nil {
-				g.t.Errorf("P=%d %v count %d in place %t rank %d: %v", g.ranks, c, count, inPlace, rank, err)
+			if err := g.runRank(ctx, rank, call); err != nil {
+				g.t.Errorf("P=%d %v count %d in place %t rank %d: %v", call.ranks, call.collective, call.count, call.inPlace, rank, err)
 				cancel()
 			}
 		})
@@ -156,132 +197,121 @@ func (g *localGroup) run(c schedule.Collective, root, count, times int, inPlace 
 	}
 }
 
-func (g *localGroup) runRank(
-	ctx context.Context, rank int, push, pull schedule.Plan, nsrc, ndst, count, times int,
-	inPlace bool,
-) error {
-	c := push.Collective
-	p1, err1 := program.Compile(push.Schedule(), rank)
-	p2, err2 := program.Compile(pull.Schedule(), rank)
-	if err := errors.Join(err1, err2); err != nil {
+// iterations is the number of times that a call runs. Headers are double-buffered, so the third one
+// reuses the first one's.
+const iterations = 3
+
+func (g *localGroup) runRank(ctx context.Context, rank int, call localCall) error {
+	push, pull, err := call.programs(rank)
+	if err != nil {
 		return err
 	}
-	src, dst := make([]float32, nsrc), make([]float32, ndst)
-	if inPlace {
-		switch c {
-		case schedule.ReduceScatter:
-			dst = src[rank*count:][:count]
-		case schedule.AllGather:
-			src = dst[rank*count:][:count]
-		default:
-			src = dst
-		}
-	}
-	g.expose(src, dst)
-	s, err1 := g.trs[rank].Register(mem.Of(src))
-	d, err2 := g.trs[rank].Register(mem.Of(dst))
-	if err := errors.Join(err1, err2); err != nil {
+	reducer, err := reduce.Sum.Reducer(reduce.Float32)
+	if err != nil {
 		return err
 	}
-	defer d.Close()
-	defer s.Close()
-	reducer, _ := reduce.Sum.Reducer(reduce.Float32)
-	for i := range times {
-		copy(src, reducetest.Noise(rank*1000+i, nsrc))
-		j := newJob(p1, reducer, count, s, d)
-		j.Pull, j.Seq, j.Source.Shared, j.Result.Shared = p2, uint32(i), s, d
-		j.Prepare(pipeline.MaxEagerSize)
+
+	src, dst := call.buffers(rank)
+	g.cma.expose(mem.Of(src))
+	g.cma.expose(mem.Of(dst))
+	source, err := g.transports[rank].Register(mem.Of(src))
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	result, err := g.transports[rank].Register(mem.Of(dst))
+	if err != nil {
+		return err
+	}
+	defer result.Close()
+
+	for i := range iterations {
+		copy(src, call.input(rank, i))
+		j := newJob(push, reducer, call.count, source, result)
+		j.Pull = pull
+		j.Prepare(pipeline.MaxEagerSize) // again, for Pull
+		j.Source.Shared = source
+		j.Result.Shared = result
+		j.Seq = uint32(i)
 		j.Fingerprint[0] = byte(i)
+
 		if err := g.runners[rank].Run(ctx, j); err != nil {
 			return fmt.Errorf("run %d: %w", i, err)
 		}
-		if want := expected(c, g.ranks, rank, push.Root, count, i); !reducetest.SameBits(dst, want) {
-			for k := range want {
-				if dst[k] != want[k] {
-					return fmt.Errorf("run %d: element %d is %g, want %g", i, k, dst[k], want[k])
-				}
+		for k, want := range call.expected(rank, i) {
+			if dst[k] != want {
+				return fmt.Errorf("run %d: element %d is %g, want %g", i, k, dst[k], want)
 			}
 		}
 	}
 	return nil
 }
 
-// expose makes buffers readable through the fake CMA.
-func (g *localGroup) expose(buffers ...[]float32) {
-	g.kernel.mu.Lock()
-	defer g.kernel.mu.Unlock()
-	for _, b := range buffers {
-		if m := mem.Of(b); m.Len() > len(g.kernel.private[m.Address()]) {
-			g.kernel.private[m.Address()] = m.Bytes()
-		}
-	}
+// A localCall describes a float32 collective of a localGroup. Reductions are sums.
+type localCall struct {
+	collective schedule.Collective
+	ranks      int
+	root       int // of a Broadcast
+	count      int
+	inPlace    bool
 }
 
-// expected returns the reference result of iteration i on rank.
-func expected(c schedule.Collective, ranks, rank, root, count, i int) []float32 {
-	nsrc, ndst := bufferLengths(c, ranks, count)
-	data := make([][]float32, ranks)
-	for r := range data {
-		data[r] = reducetest.Noise(r*1000+i, nsrc)
+// programs returns rank's shared-memory program and its variant that never writes to peers.
+func (c localCall) programs(rank int) (push, pull *program.Program, err error) {
+	root := 0
+	if c.collective.Rooted() {
+		root = c.root
 	}
-	want := make([]float32, ndst)
-	switch c {
-	case schedule.AllGather:
-		for r := range data {
-			copy(want[r*count:], data[r])
-		}
-	case schedule.Broadcast:
-		copy(want, data[root])
+	pushPlan := rootedPlan(c.collective, "direct", c.ranks, root)
+	pullPlan := pushPlan
+	if c.collective == schedule.AllReduce {
+		pullPlan = planOf(c.collective, "direct-pull", c.ranks)
+	}
+
+	push, pushErr := program.Compile(pushPlan.Schedule(), rank)
+	pull, pullErr := program.Compile(pullPlan.Schedule(), rank)
+	return push, pull, errors.Join(pushErr, pullErr)
+}
+
+// buffers allocates rank's source and result. In place, the shorter is rank's block of the longer.
+func (c localCall) buffers(rank int) (src, dst []float32) {
+	sourceCount, resultCount := bufferLengths(c.collective, c.ranks, c.count)
+	src = make([]float32, sourceCount)
+	dst = make([]float32, resultCount)
+	switch {
+	case !c.inPlace:
+		return src, dst
+	case c.collective == schedule.ReduceScatter:
+		return src, blockOf(src, rank, c.count)
+	case c.collective == schedule.AllGather:
+		return blockOf(dst, rank, c.count), dst
 	default:
-		skip := 0
-		if c == schedule.ReduceScatter {
-			skip = rank * count
-		}
-		for k := range want {
-			want[k] = data[0][skip+k]
-			for r := 1; r < ranks; r++ {
-				want[k] += data[r][skip+k]
-			}
-		}
+		return dst, dst
 	}
-	return want
 }
 
-// TestShared checks for bit-exact, rank-ordered results with every mix of shared and non-shared
-// buffers.
-func TestShared(t *testing.T) {
-	leak.Check(t)
-	mixes := map[string]struct {
-		hide     func(rank int) bool
-		strategy intranode.CopyStrategy
-	}{
-		"shared":     {func(int) bool { return false }, intranode.LargeBlocks},
-		"non-shared": {func(int) bool { return true }, intranode.LargeBlocks},
-		"mixed":      {func(rank int) bool { return rank%2 == 0 }, intranode.SmallBlocks},
-		"cma":        {func(int) bool { return true }, intranode.CMA},
-		"mixed-cma":  {func(rank int) bool { return rank == 1 }, intranode.CMA},
-		"auto":       {func(int) bool { return true }, intranode.Auto},
+// input returns rank's input in an iteration.
+func (c localCall) input(rank, iteration int) []float32 {
+	sourceCount, _ := bufferLengths(c.collective, c.ranks, c.count)
+	return reducetest.Noise(rank*1000+iteration, sourceCount)
+}
+
+// expected returns rank's result in an iteration.
+func (c localCall) expected(rank, iteration int) []float32 {
+	inputs := make([][]float32, c.ranks)
+	for r := range inputs {
+		inputs[r] = c.input(r, iteration)
 	}
-	for name, mix := range mixes {
-		for _, ranks := range []int{1, 2, 3, 5} {
-			t.Run(fmt.Sprintf("%s/P=%d", name, ranks), func(t *testing.T) {
-				cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: mix.strategy}
-				g := newLocalGroup(t, ranks, mix.hide, mix.strategy == intranode.CMA || mix.strategy == intranode.Auto, cfg)
-				for _, c := range []schedule.Collective{
-					schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast,
-				} {
-					for _, count := range []int{0, 1, 5, 13, 1000, 1025, 4099, 20011} {
-						if testing.Short() && count > 5000 && ranks != 2 {
-							continue
-						}
-						g.run(c, ranks-1, count, 3, true)
-						g.run(c, 0, count, 3, false)
-					}
-				}
-				if mix.strategy == intranode.CMA && ranks > 2 && g.kernel.copied == 0 {
-					t.Error("CMA was not used")
-				}
-			})
+
+	switch c.collective {
+	case schedule.AllGather:
+		return slices.Concat(inputs...)
+	case schedule.Broadcast:
+		return inputs[c.root]
+	case schedule.ReduceScatter:
+		for r := range inputs {
+			inputs[r] = blockOf(inputs[r], rank, c.count)
 		}
 	}
+	return rankSum(inputs)
 }

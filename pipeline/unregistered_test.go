@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"log/slog"
-	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -18,6 +18,9 @@ import (
 	"github.com/ringo-ccl/ringo/transport"
 )
 
+// unlimited is more bytes than any test registers.
+const unlimited = 1 << 30
+
 // pinningTransport records registrations and enforces a limit on registered memory.
 type pinningTransport struct {
 	transport.Transport
@@ -27,113 +30,134 @@ type pinningTransport struct {
 }
 
 func (p *pinningTransport) Caps() transport.Caps {
-	c := p.Transport.Caps()
-	c.PinsMemory = true
-	return c
+	caps := p.Transport.Caps()
+	caps.PinsMemory = true
+	return caps
 }
 
 func (p *pinningTransport) Register(m mem.Memory) (transport.MemoryRegion, error) {
 	if p.registered()+m.Len() > p.limit {
 		return nil, errors.New("too much memory is registered")
 	}
-	r, err := p.Transport.Register(m)
-	p.regions = append(p.regions, r)
-	return r, err
+	region, err := p.Transport.Register(m)
+	p.regions = append(p.regions, region)
+	return region, err
 }
 
 // registered returns the number of bytes currently registered.
-func (p *pinningTransport) registered() (n int) {
+func (p *pinningTransport) registered() (bytes int) {
+	// The in-process transport can view a region until it is closed.
 	shm := p.Transport.(transport.SharedMemory)
-	for _, r := range p.regions {
-		a, _ := shm.Address(r, 0)
-		if _, err := shm.View(p.rank, a, 0); err == nil {
-			n += r.Memory().Len()
+	for _, region := range p.regions {
+		address, _ := shm.Address(region, 0)
+		if _, err := shm.View(p.rank, address, 0); err == nil {
+			bytes += region.Memory().Len()
 		}
 	}
-	return n
+	return bytes
+}
+
+// newPinningGroup returns a connected group with unregistered buffers, and its transports.
+func newPinningGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int) (*testGroup, []*pinningTransport) {
+	var transports []*pinningTransport
+	wrap := func(tr transport.Transport) transport.Transport {
+		pinning := &pinningTransport{Transport: tr, rank: len(transports), limit: unlimited}
+		transports = append(transports, pinning)
+		return pinning
+	}
+
+	g := newTestGroup(t, plan, cfg, lanes, wrap)
+	g.unregistered = true
+	return g, transports
+}
+
+// unregisteredSubChunk is the sub-chunk size in bytes with which the tests have many windows.
+const unregisteredSubChunk = 4 << 10
+
+// An unregisteredCase is a case of TestUnregistered.
+type unregisteredCase struct {
+	name      string
+	threshold int  // Config.RegisterThreshold
+	capacity  int  // bytes allowed beyond the Runner's initial registrations
+	registers bool // parts of the buffers are registered on demand
+	warns     bool
 }
 
 // TestUnregistered checks that unregistered buffers give identical results whether they are
 // registered on demand, copied, or copied after hitting the limit, and that no registration leaks.
 func TestUnregistered(t *testing.T) {
 	leak.Check(t)
-	const ranks, count, sub = 3, 100_000, 4 << 10
-	for _, c := range []struct {
-		name          string
-		threshold     int // Config.RegisterThreshold
-		capacity      int // bytes allowed beyond the Runner's initial registrations
-		pieces, warns bool
-	}{
-		{"registered", 1, 1 << 30, true, false},
-		{"copied", -1, 1 << 30, false, false},
-		{"limited", 1, 20 * sub, true, true},
-		{"full", 1, 0, false, true},
+	for _, test := range []unregisteredCase{
+		{name: "registered", threshold: 1, capacity: unlimited, registers: true},
+		{name: "copied", threshold: -1, capacity: unlimited},
+		{name: "limited", threshold: 1, capacity: 20 * unregisteredSubChunk, registers: true, warns: true},
+		{name: "full", threshold: 1, capacity: 0, warns: true},
 	} {
-		for _, plan := range []schedule.Plan{
-			planOf(schedule.AllReduce, "ring", ranks),
-			planOf(schedule.AllReduce, "chain", ranks),
-			planOf(schedule.AllReduce, "pairwise", ranks),
-		} {
-			t.Run(c.name+"/"+plan.Name, func(t *testing.T) {
-				var trs []*pinningTransport
-				var log bytes.Buffer
-				g := newTestGroup(t, plan, pipeline.Config{
-					SubChunk: sub, RegisterThreshold: c.threshold,
-					Logger: slog.New(slog.NewTextHandler(&log, nil)),
-				}, 2,
-					func(tr transport.Transport) transport.Transport {
-						trs = append(trs, &pinningTransport{Transport: tr, rank: len(trs), limit: 1 << 30})
-						return trs[len(trs)-1]
-					})
-				g.unregistered = true
-				own := len(trs[0].regions)
-				for _, tr := range trs {
-					tr.limit = tr.registered() + c.capacity
-				}
-				src, dst := sources(ranks, count), buffers(ranks, count)
-				noErrors(t, g.run(plan, reduce.Sum, count, dst, src, false))
-				want := slices.Clone(dst[0])
-				if plan.Name != "ring" && !reducetest.SameBits(want, rankSum(src, count)) ||
-					plan.Name == "ring" && !reducetest.SameBits(want, ringSum(src, count)) {
-					t.Error("wrong sum")
-				}
-				idle := trs[0].registered() // includes at most one bounce buffer per sub-chunk in flight
-				pieces := len(trs[0].regions) - own - 2*len(plan.Steps)*pipeline.DefaultDepth*2
-				noErrors(t, g.run(plan, reduce.Sum, count, src, src, true))
-				for rank := range ranks {
-					if !reducetest.SameBits(dst[rank], want) || !reducetest.SameBits(src[rank], want) {
-						t.Errorf("rank %d: wrong sum", rank)
-					}
-				}
-				if open := trs[0].registered(); open != idle || pieces > 0 != c.pieces {
-					t.Errorf("%d bytes registered, want %d; at least %d on-demand registrations", open, idle, pieces)
-				}
-				if warned := bytes.Contains(log.Bytes(), []byte("too much memory")); warned != c.warns {
-					t.Errorf("warned: %v; %s", warned, &log)
-				}
-			})
+		for _, algorithm := range []string{"ring", "chain", "pairwise"} {
+			t.Run(test.name+"/"+algorithm, func(t *testing.T) { testUnregistered(t, test, algorithm) })
 		}
 	}
+}
+
+func testUnregistered(t *testing.T, test unregisteredCase, algorithm string) {
+	const ranks, count, lanes = 3, 100_000, 2
+	var log bytes.Buffer
+	cfg := pipeline.Config{
+		SubChunk:          unregisteredSubChunk,
+		RegisterThreshold: test.threshold,
+		Logger:            slog.New(slog.NewTextHandler(&log, nil)),
+	}
+	plan := planOf(schedule.AllReduce, algorithm, ranks)
+	g, transports := newPinningGroup(t, plan, cfg, lanes)
+	for _, tr := range transports {
+		tr.limit = tr.registered() + test.capacity
+	}
+	observed := transports[0]
+	initialRegions := len(observed.regions)
+
+	// The first run may also register bounce buffers, at most one per sub-chunk in flight. Any
+	// further regions are parts of the buffers.
+	src := sources(ranks, count)
+	dst := zeros(ranks, count)
+	want := referenceSum(plan, src)
+	g.run(plan, reduce.Sum, count, dst, src)
+	const maxChannels = 2 * ranks
+	const maxBounces = maxChannels * lanes * pipeline.DefaultDepth
+	onDemand := len(observed.regions) - initialRegions - maxBounces
+	assert.Equal(t, test.registers, onDemand > 0, "at least %d on-demand registrations", onDemand)
+
+	// The second run reuses the bounce buffers, so it must release all that it registers.
+	before := observed.registered()
+	g.run(plan, reduce.Sum, count, src, src)
+	assert.Equal(t, before, observed.registered(), "bytes registered")
+
+	for rank := range ranks {
+		assert.True(t, reducetest.SameBits(dst[rank], want), "rank %d: wrong out-of-place sum", rank)
+		assert.True(t, reducetest.SameBits(src[rank], want), "rank %d: wrong in-place sum", rank)
+	}
+	warned := strings.Contains(log.String(), "too much memory")
+	assert.Equal(t, test.warns, warned, "log: %s", &log)
 }
 
 // TestUnregisteredWithoutSlots checks that buffers are registered when the pool has no space left
 // for bounce buffers.
 func TestUnregisteredWithoutSlots(t *testing.T) {
 	leak.Check(t)
-	plan := planOf(schedule.AllReduce, "pairwise", 5)
-	g := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20},
-		1, func(tr transport.Transport) transport.Transport {
-			return &pinningTransport{Transport: tr, limit: 1 << 30}
-		})
-	if s := g.pools[0].Stats(); s.Slots > 25+8 {
-		t.Fatalf("all 8 channels have a bounce buffer, want some without: %+v", s)
+	const ranks, count = 5, 100_000
+	plan := planOf(schedule.AllReduce, "pairwise", ranks)
+	g, _ := newPinningGroup(t, plan, pipeline.Config{RegisterThreshold: -1, SubChunk: 2 << 20}, 1)
+
+	// Connect wants 25 scratch slots for four peers, and a bounce buffer for each channel.
+	const scratchSlots, channels = 25, 2 * (ranks - 1)
+	if stats := g.pools[0].Stats(); stats.Slots > scratchSlots+channels {
+		t.Fatalf("all %d channels have a bounce buffer, want some without: %+v", channels, stats)
 	}
-	g.unregistered = true
-	src := sources(5, 100_000)
-	want := rankSum(src, 100_000)
-	noErrors(t, g.run(plan, reduce.Sum, 100_000, src, src, true))
-	for rank := range src {
-		if !reducetest.SameBits(src[rank], want) {
+
+	data := sources(ranks, count)
+	want := rankSum(data)
+	g.run(plan, reduce.Sum, count, data, data)
+	for rank := range data {
+		if !reducetest.SameBits(data[rank], want) {
 			t.Errorf("rank %d: wrong sum", rank)
 		}
 	}
@@ -142,27 +166,30 @@ func TestUnregisteredWithoutSlots(t *testing.T) {
 // TestUnregisteredAfterFailure checks that Drain releases the registrations of a failed run.
 func TestUnregisteredAfterFailure(t *testing.T) {
 	leak.Check(t)
-	plan := planOf(schedule.AllReduce, "ring", 2)
-	g := newTestGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: 4 << 10},
-		1, func(tr transport.Transport) transport.Transport {
-			return &pinningTransport{Transport: tr, limit: 1 << 30}
-		})
-	g.unregistered = true
-	x := buffers(2, 100_000)
+	const ranks, count = 2, 100_000
+	plan := planOf(schedule.AllReduce, "ring", ranks)
+	g, transports := newPinningGroup(t, plan, pipeline.Config{RegisterThreshold: 1, SubChunk: unregisteredSubChunk}, 1)
+
+	// Rank 1 never starts, so rank 0 is aborted with its first registrations in place.
+	g.runners[1].Abort(errors.New("aborted before the run"))
 	go func() {
-		for g.runners[0].WaitingFor() != 1 {
-		}
+		awaitBlockedOn(g.runners[0], 1)
 		g.runners[0].Abort(errors.New("injected failure"))
 	}()
-	g.runners[1].Abort(errors.New("aborted before the run"))
-	for rank, err := range g.run(plan, reduce.Sum, len(x[0]), x, x, true) {
+	data := zeros(ranks, count)
+	for rank, err := range g.tryRun(plan, reduce.Sum, count, data, data) {
 		assert.Error(t, err, "rank %d", rank)
 	}
-	tr := g.trs[0].(*pinningTransport)
+
+	tr := transports[0]
 	during := tr.registered()
 	tr.Close()
 	g.runners[0].Drain()
-	if after := tr.registered(); after >= during || during-after > 16*4<<10*2 {
+	after := tr.registered()
+
+	// Only the windows in flight can have had registrations: 4 windows with 4 sub-chunks of each chunk.
+	const maxOnDemand = 4 * 4 * ranks * unregisteredSubChunk
+	if released := during - after; released <= 0 || released > maxOnDemand {
 		t.Errorf("%d bytes registered after Drain, %d during the run", after, during)
 	}
 }

@@ -10,13 +10,14 @@ import (
 )
 
 // A mixedWaiter holds what a flow with local routes needs to wait for the transport and for the local
-// ranks at once.
+// ranks at once. The transport's own spinning would not notice the local ranks, so the loop does the
+// spinning if the transport can sleep without it.
 type mixedWaiter struct {
 	spinner  spinwait.Spinner
-	spins    bool // false if sleep does its own spinning
-	bulkSpin time.Duration
+	spins    bool          // false if sleep does its own spinning
+	bulkSpin time.Duration // limits spinning in flows with large messages
 	sleep    func(context.Context) error
-	wake     func()
+	wake     func() // ends sleep
 }
 
 const (
@@ -30,10 +31,13 @@ const (
 func newMixedWaiter(tr transport.Transport, localRanks int) mixedWaiter {
 	w := mixedWaiter{
 		spinner:  spinwait.Spinner{Oversubscribed: localRanks > runtime.NumCPU(), MaxIdleYields: maxIdleYields},
-		bulkSpin: socketBulkSpin, sleep: tr.Wait, wake: tr.Wake,
+		bulkSpin: socketBulkSpin,
+		sleep:    tr.Wait,
+		wake:     tr.Wake,
 	}
-	if s, ok := tr.(interface{ Sleep(context.Context) error }); ok {
-		w.spins, w.sleep = true, s.Sleep
+	if sleeper, ok := tr.(interface{ Sleep(context.Context) error }); ok {
+		w.spins = true
+		w.sleep = sleeper.Sleep
 	}
 	if tr.Caps().PinsMemory { // no socket buffer hides the latency of a wakeup
 		w.bulkSpin = transport.SpinDuration
@@ -43,18 +47,56 @@ func newMixedWaiter(tr transport.Transport, localRanks int) mixedWaiter {
 
 // wait blocks until the flow may be able to progress.
 func (l *loop) wait(ctx context.Context) error {
-	sleep := l.tr.Wait
 	if l.program.Mixed() {
-		if n, err := l.spin(); n > 0 || err != nil {
-			return err
-		}
-		l.node.SharedMemory.OnPeerWake(l.waiter.wake)
-		defer l.node.SharedMemory.OnPeerWake(nil)
-		if n, err := l.progress(); n > 0 || err != nil {
-			return err
-		}
-		sleep = l.waiter.sleep
+		return l.waitMixed(ctx)
 	}
+	return l.block(ctx, l.tr.Wait)
+}
+
+// waitMixed is wait for a flow with local routes.
+func (l *loop) waitMixed(ctx context.Context) error {
+	events, err := l.spin()
+	if events > 0 || err != nil {
+		return err
+	}
+
+	// Ask for the local peers' wakeups first, and then look once more. In the other order, a message
+	// published in between would wake nobody.
+	l.node.SharedMemory.OnPeerWake(l.waiter.wake)
+	defer l.node.SharedMemory.OnPeerWake(nil)
+	events, err = l.progress()
+	if events > 0 || err != nil {
+		return err
+	}
+	return l.block(ctx, l.waiter.sleep)
+}
+
+// spin calls progress until it finds an event, for a bounded time.
+func (l *loop) spin() (events int, err error) {
+	spinner := &l.waiter.spinner
+	spinner.MaxSpin = transport.SpinDuration
+	if l.job.MaxChunkLen >= minHierarchicalSubChunk {
+		spinner.MaxSpin = l.waiter.bulkSpin
+	}
+
+	worthwhile := spinner.Begin()
+	defer spinner.End()
+	if !worthwhile || !l.waiter.spins {
+		return 0, nil
+	}
+
+	for {
+		again := spinner.Yield()
+		events, err = l.progress()
+		spinner.ExcludeWork()
+		if !again || events > 0 || err != nil {
+			return events, err
+		}
+	}
+}
+
+// block publishes the rank that the flow is waiting for, and calls sleep.
+func (l *loop) block(ctx context.Context, sleep func(context.Context) error) error {
 	l.control.SetWaitingFor(l.blockedOn())
 	if err := sleep(ctx); err != nil {
 		return l.control.CauseOr(ctx, err)
@@ -62,35 +104,24 @@ func (l *loop) wait(ctx context.Context) error {
 	return nil
 }
 
-// spin calls progress until it finds an event, for a bounded time.
-func (l *loop) spin() (events int, err error) {
-	s := &l.waiter.spinner
-	s.MaxSpin = transport.SpinDuration
-	if l.job.MaxChunkLen >= minHierarchicalSubChunk {
-		s.MaxSpin = l.waiter.bulkSpin
-	}
-	defer s.End()
-	for again := s.Begin() && l.waiter.spins; again && events == 0 && err == nil; {
-		again = s.Yield()
-		events, err = l.progress()
-		s.ExcludeWork()
-	}
-	return events, err
-}
-
-// blockedOn returns a rank with an outstanding receive, or else one with an outstanding send, or else
-// a local rank with which messages remain to be exchanged, or -1.
+// blockedOn returns the rank that the flow is most likely waiting for, or -1. That is a rank with an
+// outstanding receive, or else one with an outstanding send, or else a local rank.
 func (l *loop) blockedOn() int {
 	for _, c := range l.recvs {
 		if c.local == nil && c.inFlight > 0 {
 			return c.peer
 		}
 	}
-	for _, c := range l.recvs {
-		if c.local == nil && l.connections.fingerprints.pending > 0 {
-			return c.peer
+
+	// Fingerprints are not counted per peer, so name the first one that sends this rank any.
+	if l.connections.fingerprints.pending > 0 {
+		for _, c := range l.recvs {
+			if c.local == nil {
+				return c.peer
+			}
 		}
 	}
+
 	for _, c := range l.sends {
 		if c.inFlight > 0 {
 			return c.peer
@@ -99,15 +130,18 @@ func (l *loop) blockedOn() int {
 	return l.blockedOnLocal()
 }
 
+// blockedOnLocal returns a local rank that has yet to publish a message for this one, or else one that
+// has yet to read a message from it, or -1.
 func (l *loop) blockedOnLocal() int {
 	for _, c := range l.recvs {
-		if c.local == nil || c.local.next() < c.local.PeerCount() {
+		if c.local == nil || c.local.hasUnread() {
 			continue
 		}
-		if w, _, _, _ := l.nextSubChunk(c); w != nil {
+		if _, _, expected := l.nextSubChunk(c); expected {
 			return c.peer
 		}
 	}
+
 	for _, c := range l.sends {
 		if c.local != nil && len(c.local.pending) > 0 {
 			return c.peer

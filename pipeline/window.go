@@ -9,90 +9,143 @@ import (
 // windowsInFlight is the maximum number of concurrent windows.
 const windowsInFlight = 4
 
-// A window holds the completion state and slots of every sub-chunk operation in one window.
+// A window is a small collective of its own. Window k runs every operation of the flow on sub-chunks
+// 4k to 4k+3 of its chunk (see ADR 1), and holds the state of all of them.
+//
+//	          startWindow                   the last markDone
+//	unused ----------------> running -----------------------------> complete
+//	  ^                   (pending > 0)                          (pending == 0)
+//	  |                                                               |
+//	  +---------------------------------------------------------------+
+//	        advanceWindows retires it, after all earlier windows
+//
+// Windows start and retire in order, but may complete in any order. Retiring a window releases its
+// registrations, and window k+windowsInFlight then reuses the struct.
 type window struct {
-	number      int
-	pending     int                      // incomplete sub-chunk operations
-	asyncCopies int                      // pending operations that are asynchronous result copies
-	done        []uint8                  // by operation; bit u is sub-chunk u
-	slot        []int16                  // scratch slot or -1; see slotOf
-	bounce      []int16                  // bounce buffer or -1; see bounceOf
-	regions     []transport.MemoryRegion // on-demand registrations; see regionOf
+	number      int // within the collective
+	pending     int // sub-chunks that are not done, over all operations
+	asyncCopies int // those of them that are queued and may outlast the run; see isAsyncCopy
+
+	done    []uint8                  // by operation; one bit per position
+	slots   []int16                  // by entryOf; a scratch slot or noSlot
+	bounces []int16                  // by entryOf; a bounce buffer or noSlot
+	regions []transport.MemoryRegion // on-demand registrations; see regionOf
 }
 
-const allSubChunks = 1<<subChunksPerWindow - 1
+// allPositions is the value of window.done for an operation that is complete.
+const allPositions = 1<<subChunksPerWindow - 1
 
-func newWindow(f *program.Flow, chunks int) *window {
+// regionsPerChunk allows for a source and a result in different memory.
+const regionsPerChunk = 2
+
+func newWindow(p *program.Program) *window {
+	ops := len(p.Flow.Ops)
 	return &window{
-		done:    make([]uint8, len(f.Ops)),
-		slot:    make([]int16, len(f.Ops)*subChunksPerWindow),
-		bounce:  make([]int16, len(f.Ops)*subChunksPerWindow),
-		regions: make([]transport.MemoryRegion, 2*chunks),
+		done:    make([]uint8, ops),
+		slots:   make([]int16, ops*subChunksPerWindow),
+		bounces: make([]int16, ops*subChunksPerWindow),
+		regions: make([]transport.MemoryRegion, regionsPerChunk*len(p.Chunks)),
 	}
 }
 
-// reset initializes w as the window with the given number. Empty sub-chunks start out done.
-func (w *window) reset(p *program.Program, f *program.Flow, part *partition, number int) {
-	w.number, w.pending, w.asyncCopies = number, 0, 0
-	for i := range f.Ops {
-		w.done[i] = allSubChunks
-		for u := range subChunksPerWindow {
-			*w.slotOf(int32(i), u), *w.bounceOf(int32(i), u) = -1, -1
-			if _, n := part.subChunk(p.Chunks[f.Ops[i].Chunk], number, u); n > 0 {
-				w.done[i] &^= 1 << u
+// entryOf returns the index of a sub-chunk in window.slots and window.bounces.
+func entryOf(opIndex int32, position int) int { return int(opIndex)*subChunksPerWindow + position }
+
+// reset initializes w as the window with the given number. Empty sub-chunks, which lie past the end of
+// their chunk, start out done.
+func (w *window) reset(p *program.Program, part *partition, number int) {
+	w.number = number
+	w.pending = 0
+	w.asyncCopies = 0
+
+	ops := p.Flow.Ops
+	for i := range ops {
+		chunk := p.Chunks[ops[i].Chunk]
+		w.done[i] = allPositions
+		for position := range subChunksPerWindow {
+			entry := entryOf(int32(i), position)
+			w.slots[entry] = noSlot
+			w.bounces[entry] = noSlot
+			if part.subChunkLen(chunk, number, position) > 0 {
+				w.done[i] &^= 1 << position
 				w.pending++
 			}
 		}
 	}
 }
 
-func (w *window) isDone(i int32, u int) bool { return w.done[i]>>u&1 != 0 }
+// isDone reports whether an operation has completed its sub-chunk at the given position.
+func (w *window) isDone(opIndex int32, position int) bool { return w.done[opIndex]>>position&1 != 0 }
 
-// ready reports whether all dependencies of o have completed sub-chunk u.
-func (w *window) ready(o *program.Op, u int) bool {
-	for _, d := range o.Deps {
-		if !w.isDone(d, u) {
-			return false
+// regionOf returns the entry for the registration of part, which is w's part of a chunk in the source
+// or the result. The entry is nil if part has not been registered.
+func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion {
+	entries := w.regions[regionsPerChunk*chunk:][:regionsPerChunk]
+	if entries[0] == nil || entries[0].Memory().Address() == part.Address() {
+		return &entries[0]
+	}
+	return &entries[1]
+}
+
+// windows holds the windows in flight.
+type windows [windowsInFlight]*window
+
+// at returns the struct that the window with the given number uses.
+func (ws *windows) at(number int) *window { return ws[number%windowsInFlight] }
+
+// windowsOf returns the windows for p's flow, which it allocates on first use.
+func (l *loop) windowsOf(p *program.Program) *windows {
+	if ws := l.windowCache[p.Flow]; ws != nil {
+		return ws
+	}
+
+	ws := new(windows)
+	for i := range ws {
+		ws[i] = newWindow(p)
+	}
+	l.windowCache[p.Flow] = ws
+	return ws
+}
+
+// advanceWindows retires complete windows in order and starts new ones. It returns the number of
+// windows retired or started.
+func (l *loop) advanceWindows() (events int) {
+	for l.retired < l.started {
+		oldest := l.windows.at(l.retired)
+		if !l.canRetire(oldest) {
+			break
+		}
+		l.fail(l.deregister(oldest))
+		l.retired++
+		events++
+	}
+
+	for l.started < l.partition.windows && l.started-l.retired < l.maxWindows {
+		l.startWindow()
+		events++
+	}
+	return events
+}
+
+// canRetire reports whether w is complete. It may still have asynchronous copies if all windows have
+// started, because no other window of this run will then reuse it.
+func (l *loop) canRetire(w *window) bool {
+	if w.pending == 0 {
+		return true
+	}
+	return l.asyncResult && l.started == l.partition.windows && w.pending == w.asyncCopies
+}
+
+// startWindow starts the next window and those of its reductions and copies that depend on nothing.
+// The channels find its sends and receives themselves.
+func (l *loop) startWindow() {
+	w := l.windows.at(l.started)
+	w.reset(l.program, &l.partition, l.started)
+	l.started++
+
+	for _, root := range l.flow.Roots {
+		for position := range subChunksPerWindow {
+			l.startIfReady(l.subChunkAt(w, root, position))
 		}
 	}
-	return true
-}
-
-func (w *window) slotOf(i int32, u int) *int16 { return &w.slot[int(i)*subChunksPerWindow+u] }
-
-func (w *window) bounceOf(i int32, u int) *int16 { return &w.bounce[int(i)*subChunksPerWindow+u] }
-
-// A requestID identifies a transport request or queued work. It packs a kind, a sub-chunk, a window
-// and an index.
-type requestID uint64
-
-type requestKind uint8
-
-const (
-	subChunkDone   requestKind = iota // a send, receive, reduction or copy
-	subChunkCopied                    // the bounce buffer copy or flush that follows a receive
-	fingerprintSent
-	fingerprintReceived
-)
-
-// subChunkID returns the request ID for sub-chunk u of operation i in window w.
-func subChunkID(kind requestKind, w int, i int32, u int) uint64 {
-	return uint64(kind) | uint64(u)<<8 | uint64(w%windowsInFlight)<<16 | uint64(i)<<32
-}
-
-func fingerprintID(kind requestKind, channel int) uint64 { return uint64(kind) | uint64(channel)<<32 }
-
-func (id requestID) kind() requestKind { return requestKind(id) }
-func (id requestID) subChunk() int     { return int(id >> 8 & 0xff) }
-func (id requestID) window() int       { return int(id >> 16 & 0xff) }
-func (id requestID) index() int32      { return int32(id >> 32) }
-
-// regionOf returns the cache entry for the registration of part. Each chunk has two entries,
-// because its source and result may be different memory.
-func (w *window) regionOf(chunk int32, part mem.Memory) *transport.MemoryRegion {
-	pair := w.regions[2*chunk:][:2]
-	if pair[0] == nil || pair[0].Memory().Address() == part.Address() {
-		return &pair[0]
-	}
-	return &pair[1]
 }

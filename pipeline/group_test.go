@@ -1,0 +1,344 @@
+package pipeline_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/engine/job"
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/reducetest"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/pipeline"
+	"github.com/ringo-ccl/ringo/reduce"
+	"github.com/ringo-ccl/ringo/transport"
+	"github.com/ringo-ccl/ringo/transport/inproc"
+)
+
+// A testGroup is a set of in-process ranks that use Runners directly. Its slices are indexed by rank.
+type testGroup struct {
+	t            *testing.T
+	transports   []transport.Transport
+	runners      []*pipeline.Runner
+	pools        []*mem.Pool
+	connectors   []*connector
+	addrs        []string
+	unregistered bool // do not register buffers
+}
+
+// A wrapper replaces the transport of each rank, in rank order. It may be nil.
+type wrapper func(transport.Transport) transport.Transport
+
+// newTestGroup returns a group with the connections that plan needs.
+func newTestGroup(t *testing.T, plan schedule.Plan, cfg pipeline.Config, lanes int, wrap wrapper) *testGroup {
+	t.Helper()
+	g := newUnconnectedGroup(t, plan.Ranks, cfg, lanes, wrap)
+
+	var wg sync.WaitGroup
+	for rank := range plan.Ranks {
+		wg.Go(func() {
+			p, err := program.Compile(plan.Schedule(), rank)
+			if assert.NoError(t, err) {
+				assert.NoError(t, g.runners[rank].Connect(t.Context(), p.Peers))
+			}
+		})
+	}
+	wg.Wait()
+	return g
+}
+
+// newUnconnectedGroup returns a group that connects on demand.
+func newUnconnectedGroup(t *testing.T, ranks int, cfg pipeline.Config, lanes int, wrap wrapper) *testGroup {
+	t.Helper()
+	network := inproc.NewNetwork(inproc.Config{})
+	g := &testGroup{t: t}
+	for rank := range ranks {
+		tr, err := network.Open(t.Context(), transport.Identity{Job: 1, Rank: rank, WorldSize: ranks})
+		require.NoError(t, err)
+		if wrap != nil {
+			tr = wrap(tr)
+		}
+		cfg.Rank = rank
+		g.addRank(tr, cfg, lanes)
+	}
+	t.Cleanup(g.close)
+	return g
+}
+
+// addRank adds rank cfg.Rank, which must be the next one.
+func (g *testGroup) addRank(tr transport.Transport, cfg pipeline.Config, lanes int) {
+	listener, err := tr.Listen(g.t.Context())
+	require.NoError(g.t, err)
+	c := &connector{group: g, rank: cfg.Rank, lanes: lanes, listener: listener, accepted: map[transport.Peer]transport.Conn{}}
+	pool := mem.NewPool(mem.PoolConfig{})
+	runner, err := pipeline.New(tr, c.connect, nil, pool, cfg)
+	require.NoError(g.t, err)
+
+	g.transports = append(g.transports, tr)
+	g.runners = append(g.runners, runner)
+	g.pools = append(g.pools, pool)
+	g.connectors = append(g.connectors, c)
+	g.addrs = append(g.addrs, listener.Addr())
+}
+
+func (g *testGroup) close() {
+	for rank, tr := range g.transports {
+		tr.Close()
+		g.runners[rank].Drain()
+		assert.NoError(g.t, g.runners[rank].Close())
+		assert.NoError(g.t, g.pools[rank].Close())
+	}
+}
+
+// run is like tryRun, but ends the test if any rank fails.
+func (g *testGroup) run(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32) {
+	g.t.Helper()
+	for rank, err := range g.tryRun(plan, op, count, dst, src) {
+		require.NoError(g.t, err, "rank %d", rank)
+	}
+}
+
+// tryRun executes one float32 collective on all ranks and returns their errors. src[r] and dst[r] are
+// rank r's buffers. If they are the same, the collective runs in place.
+func (g *testGroup) tryRun(plan schedule.Plan, op reduce.Op, count int, dst, src [][]float32) []error {
+	ctx, cancel := context.WithTimeout(g.t.Context(), 20*time.Second)
+	defer cancel()
+
+	errs := make([]error, plan.Ranks)
+	var wg sync.WaitGroup
+	for rank := range plan.Ranks {
+		wg.Go(func() {
+			errs[rank] = g.runRank(ctx, rank, plan, op, count, dst[rank], src[rank])
+		})
+	}
+	wg.Wait()
+	return errs
+}
+
+func (g *testGroup) runRank(ctx context.Context, rank int, plan schedule.Plan, op reduce.Op, count int, dst, src []float32) error {
+	p, err := program.Compile(plan.Schedule(), rank)
+	if err != nil {
+		return err
+	}
+	reducer, err := op.Reducer(reduce.Float32)
+	if err != nil {
+		return err
+	}
+
+	source, err := g.region(rank, src)
+	if err != nil {
+		return err
+	}
+	result, err := g.region(rank, dst)
+	if err != nil {
+		return err
+	}
+
+	if err := g.runners[rank].Run(ctx, newJob(p, reducer, count, source, result)); err != nil {
+		return err
+	}
+	return errors.Join(source.Close(), result.Close()) // fails if a request is still outstanding
+}
+
+// region returns the memory region for a buffer of rank.
+func (g *testGroup) region(rank int, buffer []float32) (transport.MemoryRegion, error) {
+	if g.unregistered {
+		return &staging.Unregistered{M: mem.Of(buffer)}, nil
+	}
+	return g.transports[rank].Register(mem.Of(buffer))
+}
+
+// A connector opens the connections of one rank of a testGroup. The lower rank of each pair dials.
+type connector struct {
+	group    *testGroup
+	rank     int
+	lanes    int
+	listener transport.Listener
+	accepted map[transport.Peer]transport.Conn // may arrive before they are needed
+	peers    []int                             // all peers requested so far
+}
+
+// connect is the rank's pipeline.Connector.
+func (c *connector) connect(ctx context.Context, peers []int) (map[int][]transport.Conn, error) {
+	c.peers = append(c.peers, peers...)
+	var lower, higher []transport.Peer
+	for _, rank := range peers {
+		for lane := range c.lanes {
+			peer := transport.Peer{Rank: rank, Lane: lane}
+			if rank < c.rank {
+				lower = append(lower, peer)
+			} else {
+				higher = append(higher, peer)
+			}
+		}
+	}
+
+	// Accept while dialing, so that no rank waits for another one's dials.
+	var accepting sync.WaitGroup
+	var acceptErr error
+	accepting.Go(func() { acceptErr = c.accept(ctx, lower) })
+	conns, dialErr := c.dial(ctx, higher)
+	accepting.Wait()
+	if err := errors.Join(acceptErr, dialErr); err != nil {
+		return nil, err
+	}
+
+	for _, peer := range lower {
+		conns[peer.Rank] = append(conns[peer.Rank], c.accepted[peer])
+	}
+	return conns, nil
+}
+
+// accept accepts connections until c.accepted has those of all peers.
+func (c *connector) accept(ctx context.Context, peers []transport.Peer) error {
+	for _, peer := range peers {
+		for c.accepted[peer] == nil {
+			conn, err := c.listener.Accept(ctx)
+			if err != nil {
+				return err
+			}
+			c.accepted[conn.Peer()] = conn
+		}
+	}
+	return nil
+}
+
+// dial connects to peers and returns the connections by rank.
+func (c *connector) dial(ctx context.Context, peers []transport.Peer) (map[int][]transport.Conn, error) {
+	tr := c.group.transports[c.rank]
+	conns := map[int][]transport.Conn{}
+	for _, peer := range peers {
+		conn, err := tr.Dial(ctx, c.group.addrs[peer.Rank], peer)
+		if err != nil {
+			return nil, err
+		}
+		conns[peer.Rank] = append(conns[peer.Rank], conn)
+	}
+	return conns, nil
+}
+
+// awaitBlockedOn returns when r is waiting for peer.
+func awaitBlockedOn(r *pipeline.Runner, peer int) {
+	for r.WaitingFor() != peer {
+		runtime.Gosched()
+	}
+}
+
+// newJob returns a float32 job. It ignores reducer if the collective only moves data.
+func newJob(p *program.Program, reducer *reduce.Reducer, count int, source, result transport.MemoryRegion) *pipeline.Job {
+	j := &pipeline.Job{
+		Program: p,
+		Layout:  p.Schedule.Layout(reduce.Float32.Size(), count),
+		Seq:     1,
+		Source:  job.Buffer{Region: source},
+		Result:  job.Buffer{Region: result},
+	}
+	if p.Schedule.Collective.Reduces() {
+		j.Reducer = reducer
+	}
+	j.Prepare(pipeline.MaxEagerSize)
+	return j
+}
+
+// planOf returns the plan of the named algorithm, with rank 0 as the root if it has one.
+func planOf(c schedule.Collective, name string, ranks int) schedule.Plan {
+	return rootedPlan(c, name, ranks, 0)
+}
+
+// rootedPlan is like planOf with the given root.
+func rootedPlan(c schedule.Collective, name string, ranks, root int) schedule.Plan {
+	sched, err := schedule.Lookup(c, name, schedule.Shape{Ranks: ranks, Root: root})
+	if err != nil {
+		panic(err)
+	}
+	return sched.Plan()
+}
+
+// zeros returns a zeroed buffer of count elements for each rank.
+func zeros(ranks, count int) [][]float32 {
+	buffers := make([][]float32, ranks)
+	for rank := range buffers {
+		buffers[rank] = make([]float32, count)
+	}
+	return buffers
+}
+
+// sources returns an input of count elements for each rank. Every call returns the same values.
+func sources(ranks, count int) [][]float32 {
+	buffers := make([][]float32, ranks)
+	for rank := range buffers {
+		buffers[rank] = reducetest.Noise(rank, count)
+	}
+	return buffers
+}
+
+// referenceSum returns the sum of src with the rounding errors of plan. Of the algorithms whose sums the
+// tests check, all but the ring add in rank order.
+func referenceSum(plan schedule.Plan, src [][]float32) []float32 {
+	if plan.Name == "ring" {
+		return ringSum(src)
+	}
+	return rankSum(src)
+}
+
+// rankSum sums in rank order.
+func rankSum(src [][]float32) []float32 {
+	sum := slices.Clone(src[0])
+	for _, input := range src[1:] {
+		for i := range sum {
+			sum[i] += input[i]
+		}
+	}
+	return sum
+}
+
+// ringSum sums in ring order: chunk c starts at rank c+1 and ends at rank c.
+func ringSum(src [][]float32) []float32 {
+	ranks := len(src)
+	sum := make([]float32, len(src[0]))
+	for chunk := range ranks {
+		lo, hi := chunkBounds(len(sum), ranks, chunk)
+		for i := lo; i < hi; i++ {
+			sum[i] = src[(chunk+1)%ranks][i]
+			for step := 2; step <= ranks; step++ {
+				sum[i] += src[(chunk+step)%ranks][i]
+			}
+		}
+	}
+	return sum
+}
+
+// chunkBounds computes the bounds of an AllReduce chunk independently of the code under test.
+func chunkBounds(count, chunks, chunk int) (lo, hi int) {
+	for i := 0; i <= chunk; i++ {
+		lo = hi
+		hi = lo + count/chunks
+		if i < count%chunks {
+			hi++
+		}
+	}
+	return lo, hi
+}
+
+// blockOf returns rank's block of a buffer whose blocks have count elements.
+func blockOf(buffer []float32, rank, count int) []float32 { return buffer[rank*count:][:count] }
+
+// bufferLengths returns the source and result lengths in elements.
+func bufferLengths(c schedule.Collective, ranks, count int) (source, result int) {
+	switch c {
+	case schedule.ReduceScatter:
+		return count * ranks, count
+	case schedule.AllGather:
+		return count, count * ranks
+	}
+	return count, count
+}

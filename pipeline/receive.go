@@ -1,0 +1,162 @@
+package pipeline
+
+import (
+	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/engine/trace"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// receiveSubChunk is stage 4 of 5: register, copy, send, RECEIVE, reduce. See doc.go for an overview.
+//
+// It tells the transport where to put s, a message of size bytes from c's peer, and does not wait for
+// it. A partial result goes into a slot, which is scratch memory for one sub-chunk, because it must
+// still be combined with the local input. A final value normally goes straight into the result.
+//
+// postReceives keeps up to Config.Depth receives posted per connection, so that the next sub-chunk
+// arrives while the previous one is being reduced. When one has arrived, completeReceive verifies it
+// and starts the next stage, reduceSubChunk.
+//
+// It returns false if s has to wait for its destination, for a bounce buffer or for room in the
+// transport's queue, or if the run has failed. s then holds no scratch memory.
+func (l *loop) receiveSubChunk(c *channel, s subChunk, size int) (ok bool) {
+	if ok := l.claimDestination(c, s); !ok {
+		return false
+	}
+
+	req := transport.Request{Len: size, ID: s.id(subChunkDone)}
+	req.Region, req.Off = l.locate(s, s.op.To)
+	if ok := l.registerSubChunk(c, s, &req); !ok {
+		l.releaseDestination(s)
+		return false
+	}
+
+	if err := c.conn().PostRecv(req); err != nil {
+		c.releaseBounce(s)
+		l.releaseDestination(s)
+		l.failUnlessQueueFull(err)
+		return false
+	}
+	l.tracer.BeginPeer(trace.Receiving, req.ID, c.peer, size)
+	return true
+}
+
+// postReceives posts c's receives in order, until one has to wait. It returns their number.
+func (l *loop) postReceives(c *channel) (posted int) {
+	if c.local != nil {
+		return l.postLocalReceives(c)
+	}
+
+	for {
+		s, size, ok := l.nextSubChunk(c)
+		if !ok {
+			return posted
+		}
+		if ok := l.receiveSubChunk(c, s, size); !ok {
+			return posted
+		}
+
+		c.markPosted()
+		c.advance()
+		posted++
+	}
+}
+
+// claimDestination reports whether s may be received now, and takes a slot if s needs one. A new slot
+// can be written at once. The result can be written only when the earlier operations on that sub-chunk
+// are done with it.
+func (l *loop) claimDestination(c *channel, s subChunk) (ok bool) {
+	if s.op.To.In != program.Slot {
+		return s.isReady()
+	}
+	if l.hasUsedItsShare(c) {
+		return false
+	}
+
+	slot, ok := l.executor.slots.Take()
+	if ok {
+		s.setSlot(slot)
+	}
+	return ok
+}
+
+// releaseDestination undoes claimDestination.
+func (l *loop) releaseDestination(s subChunk) {
+	if slot := s.slot(); slot != noSlot {
+		l.executor.slots.Put(slot)
+		s.setSlot(noSlot)
+	}
+}
+
+// hasUsedItsShare reports whether c must leave the remaining slots to the other peers. Otherwise fast
+// peers could take them all and deadlock a reduction that needs a straggler's data.
+func (l *loop) hasUsedItsShare(c *channel) bool {
+	sources := l.flow.SlotRoutes
+	if sources <= 1 {
+		return false
+	}
+
+	// The sources share what the flow needs for nothing else, that is, with no receive in flight.
+	otherUses := slotsNeeded(0, sources, l.heldSlots(l.maxWindows)) + l.conversionSlots()
+	share := (l.executor.slots.Count() - otherUses) / sources
+	return c.inFlight >= max(l.depth, share)
+}
+
+// completeReceive handles the arrival of the message of s.
+func (l *loop) completeReceive(s subChunk, done *transport.Completion) error {
+	l.tracer.End(trace.Receiving, done.ID)
+	if err := l.checkMessage(s, done); err != nil {
+		return err
+	}
+
+	// After a copy or a flush, it is completeWork that calls markReceived.
+	switch {
+	case s.bounce() != noSlot:
+		l.fail(l.copyFromBounce(s, done.N))
+	case l.needsFlush(s):
+		l.fail(l.executor.in.Flush(s.id(subChunkCopied)))
+	default:
+		l.markReceived(s)
+	}
+	return nil
+}
+
+// needsFlush reports whether s, which a NIC has written to GPU memory, may be read next by another NIC
+// or by a local peer's GPU. They might not see the data yet. A reduction needs no flush here, because
+// its stream flushes as necessary (see ADR 15).
+func (l *loop) needsFlush(s subChunk) bool {
+	if l.executor.device == nil || l.flow.FeedsReduce(s.opIndex) {
+		return false
+	}
+	severalLanes := len(l.recvs[s.op.Route].conns) > 1
+	return severalLanes || l.program.Mixed()
+}
+
+// markReceived completes s when its data has reached the destination. If s feeds a reduction, it counts
+// as in flight until that is done, so that the depth also limits the slots that await reduction.
+func (l *loop) markReceived(s subChunk) {
+	if !l.flow.FeedsReduce(s.opIndex) {
+		l.recvs[s.op.Route].inFlight--
+	}
+	l.markDone(s)
+}
+
+// checkMessage verifies the sequence number, tag and length of the message that has arrived for s.
+func (l *loop) checkMessage(s subChunk, done *transport.Completion) error {
+	size := l.messageBytes(s.op, l.lengthOf(s))
+	tag := l.tagOf(s)
+	if done.Seq == l.job.Seq && done.Tag == tag && done.N == size {
+		return nil
+	}
+
+	want := fmt.Sprintf("operation %d, tag %#x, %d bytes (chunk %d, window %d, sub-chunk %d)",
+		l.job.Seq, tag, size, l.chunkOf(s.op), s.window.number, s.position)
+	return unexpectedMessage(l.tr, done, want)
+}
+
+// unexpectedMessage returns the protocol error for a lost, duplicated or reordered message.
+func unexpectedMessage(tr transport.Transport, got *transport.Completion, want string) error {
+	err := fmt.Errorf("%w: received operation %d, tag %#x, %d bytes; want %s", transport.ErrProtocol, got.Seq, got.Tag, got.N, want)
+	return &transport.OpError{Transport: tr.Caps().Name, Op: "recv", Peer: got.Peer.Rank, Err: err}
+}

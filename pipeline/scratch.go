@@ -1,0 +1,138 @@
+package pipeline
+
+import (
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/engine/staging"
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+)
+
+// slotCapacity returns the bytes of a pool that scratch slots may use. The rest is for eager and
+// bounce buffers.
+func slotCapacity(poolLimit int) int { return poolLimit / 3 * 2 }
+
+// slotsNeeded returns the number of scratch slots for a flow that has depth sub-chunks in flight
+// from each source and keeps up to held more until they are forwarded.
+func slotsNeeded(depth, sources, held int) int { return depth*sources + held + 1 }
+
+// oneSourceWindows is the number of windows for which a flow with one source, such as a ring, needs
+// slots. A rank's nth send matches its successor's nth receive, and its nth receive is forwarded one
+// window later. Sends and receives summed around the ring advance together, so some rank always holds
+// at most one window and can make progress.
+const oneSourceWindows = 2
+
+// heldChunks returns the number of chunks that one window of p may keep in slots. Flow.PeakSlots assumes
+// that the operations run in order, so the schedule's own figure applies if it is higher.
+func heldChunks(j *Job, p *program.Program) int {
+	bySchedule := scratchOf(p.Schedule, j.Wire != nil).Chunks
+	return max(p.Flow.PeakSlots, min(p.Flow.Slots, bySchedule))
+}
+
+// heldSlots returns the number of slots in which so many windows may keep data until it is forwarded.
+func (l *loop) heldSlots(windows int) int { return windows * l.partition.perWindow * l.heldChunks }
+
+// allocScratch provides all the scratch memory that the flow needs.
+func (l *loop) allocScratch() error {
+	if err := l.allocSlots(); err != nil {
+		return err
+	}
+	l.reserveConversionSlots()
+	return l.allocBounces()
+}
+
+// allocSlots allocates the flow's slots and sets its depth and window count. It lowers both to fit the
+// executor's capacity and the available memory. Neither affects results, and both may differ between
+// ranks.
+func (l *loop) allocSlots() error {
+	exec := l.executor
+	l.depth = l.cfg.Depth
+	l.maxWindows = min(windowsInFlight, max(1, l.partition.windows))
+
+	want := l.shrinkToFit(staging.MaxSlots(exec.capacity, l.partition.slotSize))
+	err := exec.resetSlots(l.partition.slotSize, want)
+	if err == nil || want == 0 {
+		return nil
+	}
+
+	// A job on a device can fall back to the host. The host must make do with the slots that it has.
+	if exec.device != nil {
+		return exec.allocError(err)
+	}
+	have := exec.slots.Count()
+	if need := l.shrinkToFit(have); need > have {
+		return err
+	}
+	return nil
+}
+
+// shrinkToFit lowers the depth, and then the window count, until the flow needs at most capacity slots.
+// It returns the number of slots to allocate, which exceeds capacity if that is impossible.
+func (l *loop) shrinkToFit(capacity int) (slots int) {
+	for l.slotDemand() > capacity && l.depth > 1 {
+		l.depth--
+	}
+	for l.slotDemand() > capacity && l.maxWindows > 1 {
+		l.maxWindows--
+	}
+
+	// A small job might need fewer even if it never reused a slot.
+	withoutReuse := l.flow.Slots*l.partition.perWindow*l.partition.windows + l.conversionSlots()
+	return min(l.slotDemand(), withoutReuse)
+}
+
+// slotDemand returns the number of slots that the flow needs at its current depth and window count.
+func (l *loop) slotDemand() int {
+	// Staged programs take slots as soon as a window starts, so they need them for every window.
+	windows := l.maxWindows
+	if len(l.recvs) == 1 && !l.executor.hostReduction {
+		windows = min(windows, oneSourceWindows)
+	}
+	return slotsNeeded(l.depth, l.flow.SlotRoutes, l.heldSlots(windows)) + l.conversionSlots()
+}
+
+// allocBounces gives each connected channel one bounce buffer per sub-chunk in flight, if the flow may
+// send or receive unregistered memory. Channels do not share them, so a slow peer cannot block the
+// others.
+func (l *loop) allocBounces() error {
+	exec := l.executor
+	unregisteredSlots := exec.hasUnregisteredSlots()
+	if !unregisteredSlots && !l.postsUnregisteredBuffers() {
+		return nil
+	}
+
+	onHost := exec.device == nil
+	size := l.partition.slotSize
+	channels := l.connectedChannels()
+	for _, c := range channels {
+		want := l.depth * len(c.conns)
+		if onHost {
+			share := exec.capacity / 4 / size / len(channels) // of a quarter of the capacity
+			want = min(want, max(1, share))
+		}
+		c.bounces = exec.bouncesOf(c)
+		err := c.bounces.Reset(size, want)
+
+		// The host accepts fewer than it wants. It even accepts none if the slots are registered,
+		// because it can register the job's buffers on demand.
+		tolerable := onHost && (c.bounces.Count() > 0 || !unregisteredSlots)
+		if err != nil && !tolerable {
+			return exec.allocError(err)
+		}
+	}
+	return nil
+}
+
+// postsUnregisteredBuffers reports whether the flow may send from or receive into an unregistered source
+// or result.
+func (l *loop) postsUnregisteredBuffers() bool {
+	if l.executor.hostReduction { // all messages are in slots
+		return false
+	}
+	return staging.IsUnregistered(l.job.Source.Region) || staging.IsUnregistered(l.job.Result.Region)
+}
+
+// connectedChannels returns the flow's channels that use the transport.
+func (l *loop) connectedChannels() []*channel {
+	all := slices.Concat(l.sends, l.recvs)
+	return slices.DeleteFunc(all, func(c *channel) bool { return c.local != nil })
+}

@@ -1,0 +1,172 @@
+package pipeline
+
+import (
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/mem"
+	"github.com/ringo-ccl/ringo/transport"
+)
+
+// A subChunk is the loop's unit of work: one sub-chunk in one operation of the flow. The same bytes
+// pass through several operations, for example a receive, a reduction and a send, and are a different
+// subChunk in each. Its life depends on the kind of operation:
+//
+//	  Send                     Receive                    Reduce or Copy
+//
+//	 waiting                   waiting                       waiting
+//	    | sendSubChunk            | receiveSubChunk             | startIfReady
+//	    v                         v                             v
+//	(deferred)                 posted                       (starved)
+//	    | postDeferred            | completeReceive             | retryStarved
+//	    v                         v                             v
+//	 posted                   (copying)                      queued
+//	    | completeSend            | completeWork                | completeWork
+//	    v                         v                             v
+//	  done                      done                          done
+//
+// A sub-chunk waits until the operations in op.Deps are done with the same sub-chunk. They need not be
+// done with the whole chunk, which is what lets consecutive steps of a plan overlap. Sends and
+// receives also wait for their turn on the channel. The states in parentheses are optional:
+//
+//   - deferred: its data, or that of an earlier send, is still being copied or converted;
+//   - copying: it is moving from a bounce buffer to its destination, or being flushed to a GPU;
+//   - starved: no slot is free for its output.
+//
+// Every path ends in markDone, which starts the dependents. Messages between local ranks take a
+// shorter path; see localChannel.
+//
+// A subChunk only refers to state, which is in its window. It is passed by value, and with more than
+// four fields the compiler would no longer keep it in registers.
+type subChunk struct {
+	window   *window
+	op       *program.Op
+	opIndex  int32 // of op in Flow.Ops
+	position int   // within the window, from 0 to subChunksPerWindow-1
+}
+
+// noSlot stands for the absence of a slot or bounce buffer.
+const noSlot = -1
+
+// isDone reports whether the operation has completed s.
+func (s subChunk) isDone() bool { return s.window.isDone(s.opIndex, s.position) }
+
+// isReady reports whether all dependencies of the operation have completed s.
+func (s subChunk) isReady() bool {
+	for _, dep := range s.op.Deps {
+		if !s.window.isDone(dep, s.position) {
+			return false
+		}
+	}
+	return true
+}
+
+// slotOf returns the slot that the operation with index owner has taken for this sub-chunk, or noSlot.
+// The entry remains after the slot has been freed.
+func (s subChunk) slotOf(owner int32) int16 { return s.window.slots[entryOf(owner, s.position)] }
+
+// slot returns the slot that s has taken itself, or noSlot.
+func (s subChunk) slot() int16 { return s.slotOf(s.opIndex) }
+
+func (s subChunk) setSlot(slot int16) { s.window.slots[entryOf(s.opIndex, s.position)] = slot }
+
+// bounce returns the bounce buffer that s has taken from its channel, or noSlot.
+func (s subChunk) bounce() int16 { return s.window.bounces[entryOf(s.opIndex, s.position)] }
+
+func (s subChunk) setBounce(slot int16) { s.window.bounces[entryOf(s.opIndex, s.position)] = slot }
+
+// id returns the requestID of the given kind for s, in the form that transports and queues take.
+func (s subChunk) id(kind requestKind) uint64 {
+	window := s.window.number % windowsInFlight
+	return uint64(kind) | uint64(s.position)<<positionShift | uint64(window)<<windowShift | uint64(s.opIndex)<<indexShift
+}
+
+// A requestID identifies a transport request or queued work. It comes back with the completion, and
+// leads to the sub-chunk without a lookup:
+//
+//	63            32        23     16 15       8 7      0
+//	|     index     | unused | window | position |  kind  |
+//
+// The index is that of an operation or of a fingerprint buffer. The window is the window's number
+// modulo windowsInFlight.
+type requestID uint64
+
+const (
+	positionShift = 8
+	windowShift   = 16
+	indexShift    = 32
+)
+
+// A requestKind is the event that a completion stands for.
+type requestKind uint8
+
+const (
+	subChunkDone   requestKind = iota // a send, receive, reduction or copy
+	subChunkCopied                    // the copy or flush that delivers a received message
+	fingerprintSent
+	fingerprintReceived
+)
+
+func (id requestID) kind() requestKind { return requestKind(id) }
+func (id requestID) position() int     { return int(uint8(id >> positionShift)) }
+func (id requestID) window() int       { return int(uint8(id >> windowShift)) }
+func (id requestID) index() int32      { return int32(id >> indexShift) }
+
+// subChunkAt returns the sub-chunk of an operation at the given position of w.
+func (l *loop) subChunkAt(w *window, opIndex int32, position int) subChunk {
+	return subChunk{window: w, op: &l.flow.Ops[opIndex], opIndex: opIndex, position: position}
+}
+
+// subChunkOf returns the sub-chunk that id identifies.
+func (l *loop) subChunkOf(id requestID) subChunk {
+	return l.subChunkAt(l.windows[id.window()], id.index(), id.position())
+}
+
+// chunkOf returns the plan's number for the chunk of op.
+func (l *loop) chunkOf(op *program.Op) int { return l.program.Chunks[op.Chunk] }
+
+// lengthOf returns the size of s in bytes of the wire datatype.
+func (l *loop) lengthOf(s subChunk) int {
+	return l.partition.subChunkLen(l.chunkOf(s.op), s.window.number, s.position)
+}
+
+// offsetOf returns the offset in bytes of s from the start of its chunk in the job's buffers.
+func (l *loop) offsetOf(s subChunk) int {
+	return l.bufferBytes(l.partition.subChunkOffset(s.window.number, s.position))
+}
+
+// tagOf hashes the place of s in the collective into a message tag, which the receiver verifies. The
+// factors are the usual odd constants of multiplicative hashing.
+func (l *loop) tagOf(s subChunk) uint32 {
+	numberInChunk := s.window.number*subChunksPerWindow + s.position
+	return uint32(l.chunkOf(s.op))*0x9e3779b1 ^ uint32(numberInChunk+1)*0x85ebca6b
+}
+
+// locate returns the region and offset of s in loc, which is a slot, the source or the result.
+func (l *loop) locate(s subChunk, loc program.Location) (transport.MemoryRegion, int) {
+	j := l.job
+	switch loc.In {
+	case program.Slot:
+		return l.executor.slots.At(s.slotOf(loc.N))
+	case program.Source:
+		chunkOff, _ := j.Layout.Source(l.program.Rank, l.chunkOf(s.op))
+		return j.Source.Region, j.Source.Off + chunkOff + l.offsetOf(s)
+	default:
+		chunkOff, _ := j.Layout.Result(l.program.Rank, l.chunkOf(s.op))
+		return j.Result.Region, j.Result.Off + chunkOff + l.offsetOf(s)
+	}
+}
+
+// bytesAt returns the first size bytes of s in loc.
+func (l *loop) bytesAt(s subChunk, loc program.Location, size int) mem.Memory {
+	region, off := l.locate(s, loc)
+	return region.Memory().Slice(off, size)
+}
+
+// elementsAt returns all elements of s in loc, given l.lengthOf(s). Slots have the wire datatype, and
+// the source and result have the job's own.
+func (l *loop) elementsAt(s subChunk, loc program.Location, length int) mem.Memory {
+	if loc.In != program.Slot {
+		length = l.bufferBytes(length)
+	}
+	region, off := l.locate(s, loc)
+	return region.Memory().Slice(off, length)
+}
