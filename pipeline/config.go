@@ -35,9 +35,6 @@ type Config struct {
 	// non-shared buffers. It must be a multiple of 4096, at most 16 MiB. Zero means
 	// DefaultStagingBlock(2).
 	StagingBlock int
-	// CopyStrategy selects how local ranks read each other's non-shared buffers. The default
-	// depends on the collective and its size.
-	CopyStrategy intranode.CopyStrategy
 	// RegisterThreshold is the size in bytes from which unregistered memory is registered on demand
 	// instead of being copied through bounce buffers. Zero means [DefaultRegisterThreshold]. A
 	// negative value prefers copying at every size.
@@ -48,6 +45,10 @@ type Config struct {
 	DisablePeerAccess bool
 	// Logger receives warnings. If it is nil, they are discarded.
 	Logger *slog.Logger
+
+	// copyStrategy lets tests choose how local ranks read each other's non-shared buffers. The default
+	// depends on the collective and its size.
+	copyStrategy intranode.CopyStrategy
 }
 
 // Validate returns c with defaults applied. It fails if a field is out of range or the scratch
@@ -106,7 +107,7 @@ func (c Config) SegmentSize() int {
 func (c *Config) intranode() intranode.Config {
 	local := intranode.Config{
 		BlockSize:         c.StagingBlock,
-		CopyStrategy:      c.CopyStrategy,
+		CopyStrategy:      c.copyStrategy,
 		DisablePeerAccess: c.DisablePeerAccess || c.GPUPath == HostReduction,
 		Logger:            c.Logger,
 	}

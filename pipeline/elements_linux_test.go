@@ -254,11 +254,11 @@ func TestElementSizesInMessages(t *testing.T) {
 func TestElementSizesInSharedMemory(t *testing.T) {
 	for name, test := range map[string]elementCase{
 		"zero copy":          {"sss", pipeline.Config{}, 40 << 10},
-		"large blocks":       {"rsr", pipeline.Config{CopyStrategy: intranode.LargeBlocks}, 100 << 10},
-		"small blocks":       {"rrr", pipeline.Config{CopyStrategy: intranode.SmallBlocks}, 40 << 10},
+		"large blocks":       {"rsr", pipeline.Config{}.WithCopyStrategy(intranode.LargeBlocks), 100 << 10},
+		"small blocks":       {"rrr", pipeline.Config{}.WithCopyStrategy(intranode.SmallBlocks), 40 << 10},
 		"tiny blocks":        {"rsr", pipeline.Config{StagingBlock: 4096}, 20 << 10},
 		"many ranks":         {strings.Repeat("r", 17), pipeline.Config{}, 1 << 10},
-		"cma":                {"rr", pipeline.Config{CopyStrategy: intranode.CMA}, 260 << 10},
+		"cma":                {"rr", pipeline.Config{}.WithCopyStrategy(intranode.CMA), 260 << 10},
 		"devices":            {"dd", pipeline.Config{}, 520 << 10},
 		"tiny blocks, mixed": {"drs", pipeline.Config{StagingBlock: 4096}, 20 << 10},
 	} {

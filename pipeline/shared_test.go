@@ -49,7 +49,7 @@ func TestShared(t *testing.T) {
 }
 
 func testShared(t *testing.T, ranks int, hide func(rank int) bool, strategy intranode.CopyStrategy) {
-	cfg := pipeline.Config{StagingBlock: 4096, CopyStrategy: strategy}
+	cfg := pipeline.Config{StagingBlock: 4096}.WithCopyStrategy(strategy)
 	allowCMA := strategy == intranode.CMA || strategy == intranode.Auto
 	g := newLocalGroup(t, ranks, hide, allowCMA, cfg)
 
