@@ -16,7 +16,7 @@ import (
 //
 //	|       window 0        |       window 1        |
 //	|A0 A1 A2 A3 B0 B1 B2 B3|A4 A5 A6 A7 B4 B5 B6 B7|
-//	|      done       |in flight  |^ cursor
+//	|<---- done ---->|<-in flight->^ cursor
 //
 // The number of sub-chunks in flight is limited to the depth times the number of lanes:
 //

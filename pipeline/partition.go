@@ -75,8 +75,8 @@ func (p *partition) subChunkOffset(window, position int) int {
 // subChunkLen returns the length of chunk's sub-chunk at a position of a window. It is 0 past the end of
 // the chunk.
 func (p *partition) subChunkLen(chunk, window, position int) int {
-	off := (window*subChunksPerWindow + position) * p.subChunkSize // a call would prevent inlining
-	return max(0, min(p.subChunkSize, p.Len(chunk)-off))
+	// With a call of subChunkOffset or a local variable, the function would not be inlined.
+	return max(0, min(p.subChunkSize, p.Len(chunk)-(window*subChunksPerWindow+position)*p.subChunkSize))
 }
 
 // MaxMessageSize returns the size of the largest message that sched sends for a buffer of the given
