@@ -8,6 +8,7 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
 
 // TestScheduleMatchesPlan checks that a schedule and its expanded plan compile to the same
@@ -47,11 +48,11 @@ func TestPeakSlots(t *testing.T) {
 		plan schedule.Plan
 		held int
 	}{
-		{planOf(schedule.AllReduce, "ring", 5), 0},
-		{planOf(schedule.ReduceScatter, "ring", 5), 1},
-		{planOf(schedule.AllReduce, "pairwise", 5), 0},
-		{planOf(schedule.AllReduce, "chain", 5), 0},
-		{rootedPlan(schedule.Gather, "binomial", 8, 0), 3},
+		{plantest.PlanOf(schedule.AllReduce, "ring", 5), 0},
+		{plantest.PlanOf(schedule.ReduceScatter, "ring", 5), 1},
+		{plantest.PlanOf(schedule.AllReduce, "pairwise", 5), 0},
+		{plantest.PlanOf(schedule.AllReduce, "chain", 5), 0},
+		{plantest.RootedPlan(schedule.Gather, "binomial", 8, 0), 3},
 	} {
 		held := 0
 		for rank := range c.plan.Ranks {
@@ -89,18 +90,4 @@ func TestRoundedOnce(t *testing.T) {
 			}
 		}
 	}
-}
-
-// planOf returns the plan of the named algorithm for n ranks.
-func planOf(c schedule.Collective, name string, n int) schedule.Plan {
-	return rootedPlan(c, name, n, 0)
-}
-
-// rootedPlan is like planOf with the given root.
-func rootedPlan(c schedule.Collective, name string, n, root int) schedule.Plan {
-	s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: root})
-	if err != nil {
-		panic(err)
-	}
-	return s.Plan()
 }

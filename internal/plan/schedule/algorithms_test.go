@@ -8,11 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/plan/verify"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 // TestLookup checks that every named algorithm is correct and that invalid arguments are rejected.
@@ -47,7 +49,7 @@ func TestOrder(t *testing.T) {
 	rng := testenv.Rand(t)
 	for _, c := range schedule.Collectives() {
 		for _, name := range schedule.Names(c) {
-			s := schedule.Shape{Ranks: 6, Hosts: hostsOf(6, 2, 3, 1)}
+			s := schedule.Shape{Ranks: 6, Hosts: plantest.HostsOf(6, 2, 3, 1)}
 			sch, err := schedule.Lookup(c, name, s)
 			require.NoError(t, err)
 			s.Order = rng.Perm(s.Ranks)
@@ -77,7 +79,7 @@ func TestVersions(t *testing.T) {
 		for _, name := range schedule.Names(c) {
 			steps := fnv.New64a()
 			for n := 1; n <= 33; n++ {
-				sch, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				sch, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
 				steps.Write([]byte(sch.Plan().String()))
 			}
@@ -102,11 +104,11 @@ func TestSendsPartialResults(t *testing.T) {
 	for _, c := range schedule.Collectives() {
 		for _, name := range schedule.Names(c) {
 			for n := 1; n <= 9; n++ {
-				sch, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hostsOf(n, 2, 3, 1)})
+				sch, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: plantest.HostsOf(n, 2, 3, 1)})
 				require.NoError(t, err)
-				il, partial := newInterleaver(sch.Plan()), false
-				il.sent = func(v string) { partial = partial || v[0] == '(' }
-				_, err = il.run(testenv.Rand(t))
+				il, partial := plantest.NewInterleaver(sch.Plan()), false
+				il.Sent = func(v string) { partial = partial || v[0] == '(' }
+				_, err = il.Run(testenv.Rand(t))
 				require.NoError(t, err)
 				assert.False(t, partial && !sch.SendsPartialResults(), "%v %s with %d ranks sends partial results", c, name, n)
 			}
@@ -136,9 +138,9 @@ func TestHash(t *testing.T) {
 		assert.Empty(t, seen[sch.Hash()], "hash collision for %v", hosts)
 		seen[sch.Hash()] = fmt.Sprint(hosts)
 	}
-	broken := planOf(schedule.AllReduce, "ring", 4)
+	broken := plantest.PlanOf(schedule.AllReduce, "ring", 4)
 	broken.Steps[3] = broken.Steps[3][1:]
-	assert.NotEqual(t, planOf(schedule.AllReduce, "ring", 4).Schedule().Hash(), broken.Schedule().Hash())
+	assert.NotEqual(t, plantest.PlanOf(schedule.AllReduce, "ring", 4).Schedule().Hash(), broken.Schedule().Hash())
 }
 
 // TestStepsScaleToManyRanks checks that generating one rank's steps is cheap in a very large group.
@@ -156,4 +158,22 @@ func TestStepsScaleToManyRanks(t *testing.T) {
 			assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(32<<10), name)
 		}
 	}
+}
+
+func TestZeroRanksRejected(t *testing.T) {
+	for _, c := range schedule.Collectives() {
+		for _, name := range schedule.Names(c) {
+			_, err := schedule.Lookup(c, name, schedule.Shape{})
+			assert.Error(t, err, "%v %s", c, name)
+		}
+	}
+}
+
+func TestHostsAreChecked(t *testing.T) {
+	for _, hosts := range [][][]int{nil, {{0, 1}, {3}}, {{1, 0}}, {{0}, {}}, {{0, 1}, {1, 2}}} {
+		_, err := plantest.HostPlan("hierarchical", hosts)
+		assert.Error(t, err, "invalid hosts %v", hosts)
+	}
+	_, err := plantest.HostPlan("hierarchical-ordered", [][]int{{0, 2}, {1, 3}})
+	assert.Error(t, err, "interleaved hosts cannot reduce in rank order")
 }

@@ -1,6 +1,7 @@
 package schedule
 
-// Most tests are external, because they import package verify. This file exposes what they need.
+// Most tests are external, because they import verify and plantest, which import this package.
+// This file exposes what they need.
 
 var Reordered = reordered
 

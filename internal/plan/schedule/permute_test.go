@@ -6,15 +6,17 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/ringo-ccl/ringo/internal/plan/schedule"
-	"github.com/ringo-ccl/ringo/internal/plan/verify"
-	"github.com/ringo-ccl/ringo/internal/test/testenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
+	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
 func TestPermuteByIdentity(t *testing.T) {
-	for _, build := range basicPlans {
+	for _, build := range plantest.BasicPlans {
 		p := build(6)
 		if q, err := permute(p, []int{0, 1, 2, 3, 4, 5}); err != nil || !reflect.DeepEqual(p, q) {
 			t.Errorf("%v %s: the identity permutation changed the plan: %v\n%v", p.Collective, p.Name, err, q)
@@ -29,7 +31,7 @@ func TestPermuteRoundTrip(t *testing.T) {
 	for i, r := range order {
 		back[r] = i
 	}
-	for _, build := range basicPlans {
+	for _, build := range plantest.BasicPlans {
 		p := build(9)
 		before := p.String()
 		q, err := permute(p, order)
@@ -77,10 +79,10 @@ func TestPermuteErrors(t *testing.T) {
 		{[]int{0, -1, 2}, "order[1] is -1, want 0 to 2"},
 		{[]int{2, 1, 2}, "lists rank 2 twice, at positions 0 and 2"},
 	} {
-		_, err := permute(planOf(schedule.AllReduce, "ring", 3), tt.order)
+		_, err := permute(plantest.PlanOf(schedule.AllReduce, "ring", 3), tt.order)
 		assert.ErrorContains(t, err, tt.want, tt.order)
 	}
-	bad := planOf(schedule.AllReduce, "ring", 3)
+	bad := plantest.PlanOf(schedule.AllReduce, "ring", 3)
 	bad.Steps[0][0].Peer = 3
 	_, err := permute(bad, []int{0, 1, 2})
 	assert.Error(t, err, "an ill-formed plan was permuted")

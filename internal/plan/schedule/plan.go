@@ -40,7 +40,7 @@ func (p *Plan) Validate() error {
 		}
 		for i, s := range steps {
 			if problem := s.problem(p, rank); problem != "" {
-				return p.ErrorAt(rank, i, problem)
+				return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, s, problem)
 			}
 		}
 	}
@@ -81,11 +81,6 @@ func isWord(s string) bool {
 		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') &&
 			c != '-' && c != '_' && c != '.'
 	})
-}
-
-// ErrorAt returns an error attributed to step i of rank.
-func (p *Plan) ErrorAt(rank, i int, problem string) error {
-	return fmt.Errorf("schedule: rank %d step %d (%v): %s", rank, i, p.Steps[rank][i], problem)
 }
 
 // InSource reports whether chunk is part of rank's input.

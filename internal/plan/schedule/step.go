@@ -54,6 +54,9 @@ func (o Op) String() string {
 // IsSharedMemory reports whether o is valid only on shared memory.
 func (o Op) IsSharedMemory() bool { return o == Copy || o == Put || o == Signal || o == Await }
 
+// IsSync reports whether o is Signal or Await, whose Lo is a signal number instead of a chunk.
+func (o Op) IsSync() bool { return o == Signal || o == Await }
+
 // peerless reports whether o's Peer is -1.
 func (o Op) peerless() bool { return o == Finish || o == Store || o == Signal }
 

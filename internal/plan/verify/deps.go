@@ -89,16 +89,3 @@ func (h *history) appendDeps(deps []int32, i int32, s schedule.Step, rank int) [
 	slices.Sort(deps[from:])
 	return deps[:from+len(slices.Compact(deps[from:]))]
 }
-
-// touches reports how s accesses the chunks of its own rank. A read-modify-write counts as a write.
-func touches(s schedule.Step, rank int) (reads, writes bool) {
-	switch s.Op {
-	case schedule.Send, schedule.Put:
-		return true, false
-	case schedule.Load, schedule.Fold:
-		return s.Peer == rank, false
-	case schedule.Recv, schedule.RecvReduce, schedule.Finish, schedule.Store, schedule.Copy:
-		return false, true
-	}
-	return false, false
-}

@@ -5,20 +5,12 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
-
-// planOf returns the plan of the named algorithm for n ranks.
-func planOf(c schedule.Collective, name string, n int) schedule.Plan {
-	s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n})
-	if err != nil {
-		panic(err)
-	}
-	return s.Plan()
-}
 
 // Removing the last step of rank 0 leaves a send unmatched.
 func ExampleCheck() {
-	p := planOf(schedule.AllReduce, "ring", 4)
+	p := plantest.PlanOf(schedule.AllReduce, "ring", 4)
 	fmt.Println(verify.Check(p))
 	last := len(p.Steps[0]) - 1
 	p.Steps[0] = p.Steps[0][:last]
@@ -29,13 +21,13 @@ func ExampleCheck() {
 }
 
 func ExampleRankOrdered() {
-	fmt.Println(verify.RankOrdered(planOf(schedule.AllReduce, "ring", 4)),
-		verify.RankOrdered(planOf(schedule.AllReduce, "chain", 4)))
+	fmt.Println(verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, "ring", 4)),
+		verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, "chain", 4)))
 	// Output: false true
 }
 
 func ExampleDeps() {
-	p := planOf(schedule.ReduceScatter, "ring", 3)
+	p := plantest.PlanOf(schedule.ReduceScatter, "ring", 3)
 	deps := verify.Deps(p, 0)
 	for i, s := range p.Steps[0] {
 		fmt.Println(i, s, deps[i])

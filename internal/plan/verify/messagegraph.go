@@ -33,7 +33,7 @@ func newMessageGraph(p *schedule.Plan) (*messageGraph, error) {
 				continue
 			}
 			if problem := mg.pair(mg.first[r]+int32(i), links[route{s.Peer, r}]); problem != "" {
-				return nil, p.ErrorAt(r, i, problem)
+				return nil, mg.errorf(mg.first[r]+int32(i), "%s", problem)
 			}
 		}
 	}
@@ -70,7 +70,7 @@ func (mg *messageGraph) findSignals() error {
 				continue
 			}
 			if s.Lo != len(mg.signals[r]) {
-				return p.ErrorAt(r, i, fmt.Sprintf("signal is out of sequence, want signal %d", len(mg.signals[r])))
+				return mg.errorf(mg.first[r]+int32(i), "signal is out of sequence, want signal %d", len(mg.signals[r]))
 			}
 			mg.signals[r] = append(mg.signals[r], mg.first[r]+int32(i))
 		}
@@ -78,7 +78,7 @@ func (mg *messageGraph) findSignals() error {
 	for r, steps := range p.Steps {
 		for i, s := range steps {
 			if s.Op == schedule.Await && s.Lo >= len(mg.signals[s.Peer]) {
-				return p.ErrorAt(r, i, fmt.Sprintf("rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer])))
+				return mg.errorf(mg.first[r]+int32(i), "rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer]))
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func (mg *messageGraph) checkAllReceived() error {
 	for r, steps := range mg.plan.Steps {
 		for i, s := range steps {
 			if s.Op == schedule.Send && mg.match[mg.first[r]+int32(i)] < 0 {
-				return mg.plan.ErrorAt(r, i, fmt.Sprintf("rank %d has no matching receive", s.Peer))
+				return mg.errorf(mg.first[r]+int32(i), "rank %d has no matching receive", s.Peer)
 			}
 		}
 	}
@@ -154,6 +154,11 @@ func (mg *messageGraph) step(g int32) schedule.Step {
 func (mg *messageGraph) describe(g int32) string {
 	r := mg.rank[g]
 	return fmt.Sprintf("rank %d step %d (%v)", r, g-mg.first[r], mg.step(g))
+}
+
+// errorf returns an error attributed to step g.
+func (mg *messageGraph) errorf(g int32, format string, args ...any) error {
+	return fmt.Errorf("schedule: %s: %s", mg.describe(g), fmt.Sprintf(format, args...))
 }
 
 // event returns the event that step g belongs to. A send and its receive form one event, identified

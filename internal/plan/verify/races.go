@@ -86,8 +86,7 @@ func (r *raceDetector) step(g int32) error {
 func (r *raceDetector) access(g int32, owner, chunk int, write bool) error {
 	i := owner*r.plan.Chunks + chunk
 	if rank := int(r.rank[g]); rank != owner && r.clock[rank][owner] == 0 {
-		return r.plan.ErrorAt(rank, int(g-r.first[rank]),
-			fmt.Sprintf("chunk %d of rank %d is accessed before its owner's first signal", chunk, owner))
+		return r.errorf(g, "chunk %d of rank %d is accessed before its owner's first signal", chunk, owner)
 	}
 	if err := r.inOrder(g, r.writes[i], owner, chunk); err != nil {
 		return err
@@ -114,10 +113,8 @@ func (r *raceDetector) inOrder(g int32, before access, owner, chunk int) error {
 	if r.clock[r.rank[g]][r.rank[before.step]] > before.epoch {
 		return nil
 	}
-	rank := r.rank[g]
-	return r.plan.ErrorAt(int(rank), int(g-r.first[rank]),
-		fmt.Sprintf("data race on chunk %d of rank %d with %s: no signal orders the accesses",
-			chunk, owner, r.describe(before.step)))
+	return r.errorf(g, "data race on chunk %d of rank %d with %s: no signal orders the accesses",
+		chunk, owner, r.describe(before.step))
 }
 
 // end fails if a rank can finish, and reuse its memory, while a peer is still accessing it.

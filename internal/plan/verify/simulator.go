@@ -176,12 +176,6 @@ func (sim *simulator) deliver(send, recv int32) error {
 	return nil
 }
 
-// errorf returns an error attributed to step g.
-func (sim *simulator) errorf(g int32, format string, args ...any) error {
-	r := sim.rank[g]
-	return sim.plan.ErrorAt(int(r), int(g-sim.first[r]), fmt.Sprintf(format, args...))
-}
-
 // checkResult verifies the final state.
 func (sim *simulator) checkResult() error {
 	if sim.raceDetector != nil {

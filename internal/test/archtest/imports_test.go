@@ -41,6 +41,7 @@ var allowedImports = map[string][]string{
 	// Planning.
 	"internal/plan/verify":        {"internal/plan/schedule"},
 	"internal/plan/program":       {"internal/plan/schedule"},
+	"internal/test/plantest":      {"internal/plan/schedule"},
 	"internal/plan/tuner":         {"internal/plan/schedule", "internal/plan/program"},
 	"internal/plan/calibration":   {"internal/plan/tuner", "placement"},
 	"allreduce/internal/locality": {"placement"},
@@ -251,6 +252,7 @@ var testSupport = []string{
 	"internal/test/etcdtest",
 	"internal/test/kubetest",
 	"internal/test/leak",
+	"internal/test/plantest",
 	"internal/test/testenv",
 	"internal/test/testhosts",
 	"internal/test/reducetest",

@@ -1,14 +1,16 @@
-package schedule_test
+package verify_test
 
 import (
 	"math/rand/v2"
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/stretchr/testify/assert"
 )
 
 // TestMutants applies every single mutation, and random pairs of mutations, to correct plans. Some
@@ -20,7 +22,7 @@ func TestMutants(t *testing.T) {
 		pairs = 50
 	}
 	for _, n := range []int{1, 2, 3, 4} {
-		for _, build := range basicPlans {
+		for _, build := range plantest.BasicPlans {
 			p := build(n)
 			t.Run(p.Collective.String()+"/"+p.Name+"/"+string(rune('0'+n)), func(t *testing.T) {
 				var tally tally
@@ -105,13 +107,13 @@ func setChunks(s *schedule.Step, c int) { s.Lo, s.Hi = c, c+1 }
 // variants returns s with one field changed.
 func variants(p schedule.Plan, s schedule.Step) (all []schedule.Step) {
 	for op := schedule.Op(0); op <= schedule.Finish+1; op++ {
-		all = append(all, schedule.Step{op, s.Peer, s.Lo, s.Hi}, schedule.Step{op, -1, s.Lo, s.Hi})
+		all = append(all, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi}, schedule.Step{Op: op, Peer: -1, Lo: s.Lo, Hi: s.Hi})
 	}
 	for peer := -1; peer <= p.Ranks; peer++ {
-		all = append(all, schedule.Step{s.Op, peer, s.Lo, s.Hi})
+		all = append(all, schedule.Step{Op: s.Op, Peer: peer, Lo: s.Lo, Hi: s.Hi})
 	}
 	for lo := -1; lo <= p.Chunks; lo++ {
-		all = append(all, schedule.Step{s.Op, s.Peer, lo, lo + 1}, schedule.Step{s.Op, s.Peer, lo, s.Hi}, schedule.Step{s.Op, s.Peer, s.Lo, lo + 1})
+		all = append(all, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: lo, Hi: lo + 1}, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: lo, Hi: s.Hi}, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: s.Lo, Hi: lo + 1})
 	}
 	return slices.DeleteFunc(all, func(v schedule.Step) bool { return v == s })
 }

@@ -1,20 +1,22 @@
-package schedule_test
+package verify_test
 
 import (
 	"math/rand/v2"
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/stretchr/testify/require"
 )
 
 // TestDeps compares Deps with a naive implementation, on real plans and on random steps.
 func TestDeps(t *testing.T) {
 	plans := []schedule.Plan{{Chunks: 8, Steps: randomSteps(testenv.Rand(t), 50, 40, 8)}}
-	for _, build := range basicPlans {
+	for _, build := range plantest.BasicPlans {
 		plans = append(plans, build(1), build(2), build(7))
 	}
 	for _, p := range plans {
@@ -35,7 +37,7 @@ func randomSteps(rng *rand.Rand, ranks, n, chunks int) [][]schedule.Step {
 	for r := range all {
 		for range n {
 			lo := rng.IntN(chunks)
-			all[r] = append(all[r], schedule.Step{schedule.Op(1 + rng.IntN(4)), -1, lo, lo + 1 + rng.IntN(chunks-lo)})
+			all[r] = append(all[r], schedule.Step{Op: schedule.Op(1 + rng.IntN(4)), Peer: -1, Lo: lo, Hi: lo + 1 + rng.IntN(chunks-lo)})
 		}
 	}
 	return all
@@ -61,7 +63,7 @@ func naiveDeps(steps []schedule.Step, i int) (deps []int32) {
 
 // TestDepsDoNotAlias checks that appending to one list does not overwrite the next.
 func TestDepsDoNotAlias(t *testing.T) {
-	p := planOf(schedule.AllReduce, "ring", 4)
+	p := plantest.PlanOf(schedule.AllReduce, "ring", 4)
 	deps, want := verify.Deps(p, 0), verify.Deps(p, 0)
 	for i := range deps {
 		_ = append(deps[i], 99)

@@ -1,4 +1,4 @@
-package schedule_test
+package plantest
 
 import (
 	"errors"
@@ -9,23 +9,23 @@ import (
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// An interleaver interprets all operations, independently of Check. Each rank runs in program
+// An Interleaver interprets all operations, independently of Check. Each rank runs in program
 // order, ranks are interleaved randomly, and sends never block. Values are strings, as in
 // reference.
-type interleaver struct {
+type Interleaver struct {
 	schedule.Plan
 	next     []int                 // by rank: index of the next step
 	held     [][]string            // by rank and chunk
 	acc      [][]string            // accumulators, by rank and chunk
 	inFlight map[[2]int][][]string // messages in flight
 	signals  []int                 // by rank: number published
-	sent     func(value string)    // if non-nil, called for each value sent
+	Sent     func(value string)    // if non-nil, called for each value sent
 }
 
-var errStuck = errors.New("deadlock")
+var ErrStuck = errors.New("deadlock")
 
-func newInterleaver(p schedule.Plan) *interleaver {
-	il := &interleaver{Plan: p, next: make([]int, p.Ranks), inFlight: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
+func NewInterleaver(p schedule.Plan) *Interleaver {
+	il := &Interleaver{Plan: p, next: make([]int, p.Ranks), inFlight: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
 	l := layoutOf(&p)
 	for r := range p.Ranks {
 		il.held = append(il.held, make([]string, p.Chunks))
@@ -34,14 +34,14 @@ func newInterleaver(p schedule.Plan) *interleaver {
 			if _, has := l.Source(r, c); !has {
 				continue
 			}
-			il.held[r][c] = letter(r)
+			il.held[r][c] = Letter(r)
 		}
 	}
 	return il
 }
 
-// run executes the plan and returns the results of all ranks.
-func (il *interleaver) run(rng *rand.Rand) (string, error) {
+// Run executes the plan and returns the results of all ranks.
+func (il *Interleaver) Run(rng *rand.Rand) (string, error) {
 	for {
 		var runnable []int
 		ended := true
@@ -57,7 +57,7 @@ func (il *interleaver) run(rng *rand.Rand) (string, error) {
 		case ended:
 			return il.checkResult()
 		case len(runnable) == 0:
-			return "", errStuck
+			return "", ErrStuck
 		}
 		r := runnable[rng.IntN(len(runnable))]
 		if err := il.step(r, il.Steps[r][il.next[r]]); err != nil {
@@ -67,7 +67,7 @@ func (il *interleaver) run(rng *rand.Rand) (string, error) {
 	}
 }
 
-func (il *interleaver) runnable(r int) bool {
+func (il *Interleaver) runnable(r int) bool {
 	s := il.Steps[r][il.next[r]]
 	switch s.Op {
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
@@ -78,7 +78,7 @@ func (il *interleaver) runnable(r int) bool {
 	return true
 }
 
-func (il *interleaver) step(r int, s schedule.Step) error {
+func (il *Interleaver) step(r int, s schedule.Step) error {
 	switch s.Op {
 	case schedule.Signal:
 		il.signals[r]++
@@ -87,8 +87,8 @@ func (il *interleaver) step(r int, s schedule.Step) error {
 		return nil
 	case schedule.Send:
 		for _, v := range il.held[r][s.Lo:s.Hi] {
-			if il.sent != nil {
-				il.sent(v)
+			if il.Sent != nil {
+				il.Sent(v)
 			}
 		}
 		link := [2]int{r, s.Peer}
@@ -132,7 +132,7 @@ func (il *interleaver) step(r int, s schedule.Step) error {
 }
 
 // checkResult verifies the final buffers and formats them as a string.
-func (il *interleaver) checkResult() (string, error) {
+func (il *Interleaver) checkResult() (string, error) {
 	l := layoutOf(&il.Plan)
 	for r := range il.Ranks {
 		for c, v := range il.held[r] {
@@ -143,7 +143,7 @@ func (il *interleaver) checkResult() (string, error) {
 				continue
 			case il.Collective.Reduces() && reduced(v, il.Collective.NumInputs(r, il.Ranks)) &&
 				(il.Collective != schedule.AllReduce || v == il.held[0][c]):
-			case !il.Collective.Reduces() && v == letter(l.Origin(c)):
+			case !il.Collective.Reduces() && v == Letter(l.Origin(c)):
 			default:
 				return "", fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)
 			}
@@ -159,5 +159,18 @@ func layoutOf(p *schedule.Plan) schedule.Layout {
 
 // reduced reports whether v is finished and contains the inputs 0 to ranks-1.
 func reduced(v string, ranks int) bool {
-	return len(v) > 2 && v[0] == '[' && complete(v[1:len(v)-1], ranks) && !strings.Contains(v, letter(ranks))
+	return len(v) > 2 && v[0] == '[' && Complete(v[1:len(v)-1], ranks) && !strings.Contains(v, Letter(ranks))
+}
+
+// Letter returns the value that stands for the input of rank.
+func Letter(rank int) string { return string(rune('A' + rank)) }
+
+// Complete reports whether v is unfinished and contains every input once.
+func Complete(v string, ranks int) bool {
+	for r := range ranks {
+		if strings.Count(v, Letter(r)) != 1 {
+			return false
+		}
+	}
+	return !strings.Contains(v, "[")
 }

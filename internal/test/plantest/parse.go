@@ -1,28 +1,34 @@
-package schedule
+package plantest
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
+
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// ParsePlan parses the exact format written by [Plan.String], using memory proportional to the input.
-// Errors include the line number. The returned plan is well-formed but has not been verified by
-// [Check].
-func ParsePlan(text []byte) (Plan, error) {
+// ParsePlan parses the exact format written by [schedule.Plan.String], using memory proportional to the input.
+// Syntax errors include the line number. The returned plan is well-formed but has not been verified by
+// package verify.
+func ParsePlan(text []byte) (schedule.Plan, error) {
 	ps := parser{rest: text}
 	if err := ps.parse(); err != nil {
-		return Plan{}, fmt.Errorf("schedule: line %d: %w", ps.line, err)
+		return schedule.Plan{}, fmt.Errorf("schedule: line %d: %w", ps.line, err)
+	}
+	if err := ps.plan.Validate(); err != nil {
+		return schedule.Plan{}, err
 	}
 	return ps.plan, nil
 }
 
+const version = "ringo schedule 1"
+
 // parser is the state of ParsePlan.
 type parser struct {
-	rest  []byte // unread input
-	line  int    // the number of the current line
-	steps int    // number of steps parsed
-	plan  Plan
+	rest []byte // unread input
+	line int    // the number of the current line
+	plan schedule.Plan
 }
 
 // next returns the next line without its newline.
@@ -63,9 +69,6 @@ func (ps *parser) parse() error {
 			return err
 		}
 	}
-	if len(ps.plan.Steps) != ps.plan.Ranks {
-		return fmt.Errorf("the text ends after %d of %d ranks", len(ps.plan.Steps), ps.plan.Ranks)
-	}
 	return nil
 }
 
@@ -77,8 +80,8 @@ func (ps *parser) parseHeader() error {
 	}
 	f := fields{line: line}
 	p := &ps.plan
-	p.Collective, err = ParseCollective(f.upTo(" ", 16))
-	p.Name = f.upTo(" ranks ", maxName+1)
+	p.Collective, err = schedule.ParseCollective(f.upTo(" ", 16))
+	p.Name = f.upTo(" ranks ", 80)
 	p.Ranks = f.number(" chunks ")
 	if p.Collective.Rooted() {
 		p.Chunks = f.number(" root ")
@@ -88,9 +91,6 @@ func (ps *parser) parseHeader() error {
 	}
 	if f.bad || err != nil {
 		return fmt.Errorf(`%.80q is not "COLLECTIVE NAME ranks N chunks N [root N]"`, line)
-	}
-	if problem := p.headerProblem(); problem != "" {
-		return errors.New(problem)
 	}
 	return nil
 }
@@ -109,7 +109,7 @@ func (ps *parser) parseRankLine(line []byte) error {
 	case r != len(p.Steps):
 		return fmt.Errorf("got rank %d, want rank %d", r, len(p.Steps))
 	}
-	p.Steps = append(p.Steps, []Step{})
+	p.Steps = append(p.Steps, []schedule.Step{})
 	return nil
 }
 
@@ -120,53 +120,47 @@ func (ps *parser) parseStepLine(line []byte) error {
 	if rank < 0 {
 		return errors.New("step before the first rank")
 	}
-	if ps.steps++; ps.steps > MaxSteps {
-		return fmt.Errorf("there are more than %d steps", MaxSteps)
-	}
 	s, err := parseStep(line)
 	if err != nil {
 		return err
-	}
-	if problem := s.problem(p, rank); problem != "" {
-		return fmt.Errorf("%v: %s", s, problem)
 	}
 	p.Steps[rank] = append(p.Steps[rank], s)
 	return nil
 }
 
 // parseStep reads a step.
-func parseStep(line []byte) (Step, error) {
+func parseStep(line []byte) (schedule.Step, error) {
 	f := fields{line: line}
-	s := Step{Op: opNamed(f.upTo(" ", 16)), Peer: -1}
+	s := schedule.Step{Op: opNamed(f.upTo(" ", 16)), Peer: -1}
 	end := " from "
 	switch {
 	case s.Op == 0:
 		f.bad = true
-	case s.Op == Send || s.Op == Put:
+	case s.Op == schedule.Send || s.Op == schedule.Put:
 		end = " to "
-	case s.Op.peerless():
+	case s.Op == schedule.Finish || s.Op == schedule.Store || s.Op == schedule.Signal:
 		end = ""
 	}
-	if s.Op == Signal || s.Op == Await {
+	if s.Op == schedule.Signal || s.Op == schedule.Await {
 		s.Lo = f.number(end)
 		s.Hi = s.Lo + 1
 	} else {
 		s.Lo, s.Hi = f.number(":"), f.number(end)
 	}
-	if !s.Op.peerless() {
+	if end != "" {
 		s.Peer = f.number("")
 	}
 	if f.bad {
-		return Step{}, fmt.Errorf("%.60q is not a step", line)
+		return schedule.Step{}, fmt.Errorf("%.60q is not a step", line)
 	}
 	return s, nil
 }
 
 // opNamed returns the operation with the given name, or 0.
-func opNamed(name string) Op {
-	for o, have := range opNames {
-		if have == name && name != "" {
-			return Op(o)
+func opNamed(name string) schedule.Op {
+	for o := schedule.Send; o <= schedule.Await; o++ {
+		if o.String() == name {
+			return o
 		}
 	}
 	return 0

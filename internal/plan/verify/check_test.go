@@ -1,51 +1,22 @@
-package schedule_test
+package verify_test
 
 import (
 	"fmt"
-	"slices"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
-
-// basicPlans lists the algorithms that the reference interpreter is run on.
-var basicPlans = []func(int) schedule.Plan{
-	builder(schedule.AllReduce, "ring"),
-	builder(schedule.ReduceScatter, "ring"),
-	builder(schedule.AllGather, "ring"),
-	builder(schedule.AllReduce, "chain"),
-	builder(schedule.ReduceScatter, "chain"),
-}
-
-func TestBasicPlansAreCorrect(t *testing.T) {
-	rng := testenv.Rand(t)
-	for n := 1; n <= 64; n++ {
-		backwards := make([]int, n)
-		for i := range backwards {
-			backwards[i] = n - 1 - i
-		}
-		for _, build := range basicPlans {
-			p := build(n)
-			require.NoError(t, verify.Check(p), "%v %s of %d", p.Collective, p.Name, n)
-			for _, order := range [][]int{backwards, rng.Perm(n)} {
-				q, err := permute(p, order)
-				if err == nil {
-					err = verify.Check(q)
-				}
-				require.NoError(t, err, "%v %s of %d in order %v", p.Collective, p.Name, n, order)
-			}
-		}
-	}
-}
 
 // TestAnyOrder checks that the result does not depend on the execution order.
 func TestAnyOrder(t *testing.T) {
 	rng := testenv.Rand(t)
-	for _, build := range basicPlans {
+	for _, build := range plantest.BasicPlans {
 		p := build(5)
 		want := ""
 		for range 20 {
@@ -56,76 +27,6 @@ func TestAnyOrder(t *testing.T) {
 			} else if got != want {
 				t.Fatalf("%v %s: %s in one order, %s in another", p.Collective, p.Name, want, got)
 			}
-		}
-	}
-}
-
-func TestRankOrdered(t *testing.T) {
-	for n := 1; n <= 16; n++ {
-		for _, tt := range []struct {
-			p    schedule.Plan
-			want bool
-		}{
-			{planOf(schedule.AllReduce, "chain", n), true},
-			{planOf(schedule.ReduceScatter, "chain", n), true},
-			{planOf(schedule.AllGather, "ring", n), true},
-			{planOf(schedule.AllReduce, "ring", n), n == 1},
-			{planOf(schedule.ReduceScatter, "ring", n), n == 1},
-		} {
-			assert.Equal(t, tt.want, verify.RankOrdered(tt.p), "%v %s of %d", tt.p.Collective, tt.p.Name, n)
-		}
-	}
-	wrong := planOf(schedule.AllReduce, "chain", 3)
-	wrong.Steps[1] = wrong.Steps[1][1:]
-	if verify.RankOrdered(wrong) {
-		t.Error("RankOrdered accepted an incorrect plan")
-	}
-}
-
-// TestRingFollowsThePaper checks the ring's steps against the published formulas.
-func TestRingFollowsThePaper(t *testing.T) {
-	const n = 7
-	mod := func(i int) int { return (i%n + n) % n }
-	one := func(op schedule.Op, peer, c int) schedule.Step {
-		return schedule.Step{op, mod(peer), mod(c), mod(c) + 1}
-	}
-	for r := range n {
-		var reduce, gather []schedule.Step
-		for s := range n - 1 {
-			reduce = append(reduce, one(schedule.Send, r+1, r-s-1), one(schedule.RecvReduce, r-1, r-s-2))
-			gather = append(gather, one(schedule.Send, r+1, r-s), one(schedule.Recv, r-1, r-s-1))
-		}
-		reduce = append(reduce, schedule.Step{Op: schedule.Finish, Peer: -1, Lo: r, Hi: r + 1})
-		if got := planOf(schedule.ReduceScatter, "ring", n).Steps[r]; !slices.Equal(got, reduce) {
-			t.Errorf("reducescatter, rank %d: %v", r, got)
-		}
-		if got := planOf(schedule.AllGather, "ring", n).Steps[r]; !slices.Equal(got, gather) {
-			t.Errorf("allgather, rank %d: %v", r, got)
-		}
-		if got := planOf(schedule.AllReduce, "ring", n).Steps[r]; !slices.Equal(got, append(reduce, gather...)) {
-			t.Errorf("allreduce, rank %d: %v", r, got)
-		}
-	}
-}
-
-func TestSingleRank(t *testing.T) {
-	for _, build := range basicPlans {
-		p := build(1)
-		want := []schedule.Step{{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: 1}}
-		if p.Collective == schedule.AllGather {
-			want = nil
-		}
-		if !slices.Equal(p.Steps[0], want) {
-			t.Errorf("%v %s of 1 rank: %v", p.Collective, p.Name, p.Steps)
-		}
-	}
-}
-
-func TestZeroRanksRejected(t *testing.T) {
-	for _, c := range schedule.Collectives() {
-		for _, name := range schedule.Names(c) {
-			_, err := schedule.Lookup(c, name, schedule.Shape{})
-			assert.Error(t, err, "%v %s", c, name)
 		}
 	}
 }
@@ -180,7 +81,7 @@ func TestCheckErrors(t *testing.T) {
 			"rank 3\n  recvreduce 0:1 from 2\n  send 0:1 to 2\n  recvreduce 0:1 from 1\n  finish 0:1\n  send 0:1 to 2\n",
 			"rank 2 ends with chunk 0 reduced in a different order than on rank 0"},
 	} {
-		p, err := schedule.ParsePlan([]byte(header + tt.text))
+		p, err := plantest.ParsePlan([]byte(header + tt.text))
 		if err != nil {
 			t.Errorf("%q: %v", tt.text, err)
 			continue
@@ -219,7 +120,7 @@ func TestMalformedPlans(t *testing.T) {
 		"allgather has no operator to reduce":       func(p *schedule.Plan) { p.Collective = schedule.AllGather },
 		"3 ranks with 1048576 chunks and 268435457": nil,
 	} {
-		p := planOf(schedule.AllReduce, "ring", 3)
+		p := plantest.PlanOf(schedule.AllReduce, "ring", 3)
 		if change == nil {
 			p = hugePlan()
 		} else {
@@ -242,7 +143,7 @@ func hugePlan() schedule.Plan {
 func BenchmarkCheck(b *testing.B) {
 	for _, n := range []int{64, 256, 1024} {
 		b.Run(fmt.Sprintf("Ring%d", n), func(b *testing.B) {
-			p := planOf(schedule.AllReduce, "ring", n)
+			p := plantest.PlanOf(schedule.AllReduce, "ring", n)
 			b.ReportAllocs()
 			for b.Loop() {
 				if err := verify.Check(p); err != nil {

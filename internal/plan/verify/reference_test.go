@@ -1,4 +1,4 @@
-package schedule_test
+package verify_test
 
 import (
 	"errors"
@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
 
 // reference is a slow plan interpreter that shares no code with Check. Its values are strings: the
@@ -49,7 +50,7 @@ func (ref *reference) start() error {
 		ref.buffers = append(ref.buffers, make([]string, ref.Chunks))
 		for c := range ref.Chunks {
 			if ref.Collective != schedule.AllGather || r == c {
-				ref.buffers[r][c] = letter(r)
+				ref.buffers[r][c] = plantest.Letter(r)
 			}
 		}
 		for _, s := range steps {
@@ -66,8 +67,6 @@ func (ref *reference) start() error {
 	}
 	return nil
 }
-
-func letter(rank int) string { return string(rune('A' + rank)) }
 
 // count returns the number of remaining steps.
 func (ref *reference) count() (left int) {
@@ -129,7 +128,7 @@ func (ref *reference) perform(r, i int) error {
 	if s.Op == schedule.Finish {
 		ref.done[r][i] = true
 		for c := s.Lo; c < s.Hi; c++ {
-			if !complete(ref.buffers[r][c], ref.Ranks) {
+			if !plantest.Complete(ref.buffers[r][c], ref.Ranks) {
 				return errors.New("finished too early or twice")
 			}
 			ref.buffers[r][c] = "[" + ref.buffers[r][c] + "]"
@@ -158,22 +157,12 @@ func (ref *reference) perform(r, i int) error {
 	return nil
 }
 
-// complete reports whether v is unfinished and contains every input once.
-func complete(v string, ranks int) bool {
-	for r := range ranks {
-		if strings.Count(v, letter(r)) != 1 {
-			return false
-		}
-	}
-	return !strings.Contains(v, "[")
-}
-
 // verify checks the final buffers.
 func (ref *reference) verify() error {
 	for r := range ref.Ranks {
 		for c, v := range ref.buffers[r] {
 			inner, ended := strings.CutSuffix(strings.TrimPrefix(v, "["), "]")
-			reduced := ended && complete(inner, ref.Ranks)
+			reduced := ended && plantest.Complete(inner, ref.Ranks)
 			ok := true
 			switch ref.Collective {
 			case schedule.AllReduce:
@@ -181,7 +170,7 @@ func (ref *reference) verify() error {
 			case schedule.ReduceScatter:
 				ok = reduced || r != c
 			case schedule.AllGather:
-				ok = v == letter(c)
+				ok = v == plantest.Letter(c)
 			}
 			if !ok {
 				return fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)

@@ -1,4 +1,4 @@
-package schedule_test
+package verify_test
 
 import (
 	"testing"
