@@ -18,17 +18,23 @@ type Shape struct {
 	Order []int
 }
 
+// noRank stands for a neighbor that does not exist.
+const noRank = -1
+
 // An algorithm generates the steps of any rank from the shape alone.
 type algorithm struct {
 	// version must be incremented whenever the steps change, so that ranks running incompatible
 	// builds detect the mismatch. TestVersions enforces this.
 	version int
 	steps   func(rank int, s *Shape) []Step
-	chunks  func(s *Shape) int   // if nil, there is one chunk per rank
-	prepare func(s *Shape) error // validates Hosts; nil if they are unused
+	// chunks returns the number of chunks. If it is nil, there is one chunk per rank.
+	chunks func(s *Shape) int
+	// prepare validates and normalizes s.Hosts. It is nil if the algorithm ignores them.
+	prepare func(s *Shape) error
 	// partial is true if ranks send partial results that other ranks reduce further.
 	partial bool
-	scratch func(s *Shape) Scratch // nil if it does not grow with the world size
+	// scratch overrides the default of [Schedule.Scratch], for algorithms that need more.
+	scratch func(s *Shape) Scratch
 }
 
 // algorithms lists all algorithms by collective and name.
@@ -40,16 +46,30 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise":           {version: 1, steps: pairwiseSteps},
 		"recursive-doubling": {version: 1, steps: recursiveDoublingSteps, chunks: oneChunk, partial: true},
 		"double-tree":        {version: 1, steps: doubleTreeSteps, chunks: twoChunks, partial: true},
-		"halving-doubling":   {version: 1, steps: halvingDoublingSteps, chunks: halvingChunks, partial: true, scratch: halvingScratch},
-		"direct":             {version: 1, steps: directSteps},
-		"direct-pull":        {version: 1, steps: directPullSteps},
+		"halving-doubling": {
+			version: 1,
+			steps:   halvingDoublingSteps,
+			chunks:  halvingChunks,
+			partial: true,
+			scratch: halvingScratch,
+		},
+		"direct":      {version: 1, steps: directSteps},
+		"direct-pull": {version: 1, steps: directPullSteps},
 		"hierarchical": {
-			version: 2, steps: hierarchicalSteps, chunks: hierarchicalChunks, prepare: checkHosts,
-			partial: true, scratch: hierarchicalScratch,
+			version: 2,
+			steps:   hierarchicalSteps,
+			chunks:  hierarchicalChunks,
+			prepare: checkHosts,
+			partial: true,
+			scratch: hierarchicalScratch,
 		},
 		"hierarchical-ordered": {
-			version: 2, steps: hierarchicalOrderedSteps, chunks: hierarchicalOrderedChunks, prepare: checkConsecutiveHosts,
-			partial: true, scratch: hierarchicalScratch,
+			version: 2,
+			steps:   hierarchicalOrderedSteps,
+			chunks:  hierarchicalOrderedChunks,
+			prepare: checkConsecutiveHosts,
+			partial: true,
+			scratch: hierarchicalScratch,
 		},
 	},
 	ReduceScatter: {
@@ -59,7 +79,11 @@ var algorithms = map[Collective]map[string]algorithm{
 		"pairwise": {version: 1, steps: flatReduceScatterSteps},
 		"direct":   {version: 1, steps: directReduceScatterSteps},
 		"hierarchical": {
-			version: 1, steps: hierarchicalReduceScatterSteps, prepare: checkHosts, partial: true, scratch: hierarchicalScratch,
+			version: 1,
+			steps:   hierarchicalReduceScatterSteps,
+			prepare: checkHosts,
+			partial: true,
+			scratch: hierarchicalScratch,
 		},
 	},
 	AllGather: {
@@ -110,6 +134,7 @@ var algorithms = map[Collective]map[string]algorithm{
 
 // SendsPartialResults is like [Schedule.SendsPartialResults] but does not need a Schedule.
 func SendsPartialResults(c Collective, name string, ranks int) bool {
+	// With two ranks, the first reduction of a chunk is also its last.
 	return algorithms[c][name].partial && ranks > 2
 }
 
@@ -122,30 +147,42 @@ func Lookup(c Collective, name string, s Shape) (*Schedule, error) {
 	if !ok {
 		return nil, fmt.Errorf("schedule: unknown %v algorithm %q, want one of %v", c, name, Names(c))
 	}
+
 	sch := &Schedule{Collective: c, Name: name, Shape: s, Chunks: s.Ranks, algorithm: a}
-	if a.prepare == nil {
-		sch.Hosts = nil
-	} else if err := a.prepare(&sch.Shape); err != nil {
+	if err := sch.normalizeShape(); err != nil {
 		return nil, err
-	}
-	if sch.Ranks < 1 || c.Rooted() && (sch.Root < 0 || sch.Root >= sch.Ranks) {
-		return nil, fmt.Errorf("schedule: invalid shape with %d ranks and root %d, want 0 <= root < ranks", sch.Ranks, sch.Root)
-	}
-	if !c.Rooted() {
-		sch.Root = 0
-	}
-	if c.traits().prefix {
-		sch.Order = nil // a prefix reduction depends on rank order
-	}
-	if sch.Order != nil {
-		if err := CheckOrder(sch.Order, sch.Ranks); err != nil {
-			return nil, err
-		}
 	}
 	if a.chunks != nil {
 		sch.Chunks = a.chunks(&sch.Shape)
 	}
 	return sch, nil
+}
+
+// normalizeShape validates the shape and clears the parameters that the algorithm ignores, so that
+// they do not affect the hash.
+func (sch *Schedule) normalizeShape() error {
+	if sch.prepare == nil {
+		sch.Hosts = nil
+	} else if err := sch.prepare(&sch.Shape); err != nil {
+		return err
+	}
+
+	rooted := sch.Collective.Rooted()
+	invalidRoot := rooted && (sch.Root < 0 || sch.Root >= sch.Ranks)
+	if sch.Ranks < 1 || invalidRoot {
+		return fmt.Errorf("schedule: invalid shape with %d ranks and root %d, want 0 <= root < ranks", sch.Ranks, sch.Root)
+	}
+	if !rooted {
+		sch.Root = 0
+	}
+
+	if sch.Collective.Prefix() {
+		sch.Order = nil // a prefix reduction depends on rank order
+	}
+	if sch.Order == nil {
+		return nil
+	}
+	return CheckOrder(sch.Order, sch.Ranks)
 }
 
 // Names returns the sorted names of the algorithms for c.

@@ -2,24 +2,35 @@ package schedule
 
 // pairwiseAllToAllSteps sends each block directly to its destination, in order of increasing
 // distance (the pairwise exchange of Thakur, Rabenseifner and Gropp 2005).
-func pairwiseAllToAllSteps(r int, s *Shape) (steps []Step) {
+func pairwiseAllToAllSteps(r int, s *Shape) []Step {
 	n := s.Ranks
+	var steps []Step
 	for d := 1; d < n; d++ {
 		to, from := (r+d)%n, (r+n-d)%n
-		steps = append(steps, Step{Send, to, r*n + to, r*n + to + 1}, Step{Recv, from, from*n + r, from*n + r + 1})
+		out, in := pairChunk(r, to, n), pairChunk(from, r, n)
+		steps = append(steps,
+			Step{Send, to, out, out + 1},
+			Step{Recv, from, in, in + 1})
 	}
 	return steps
 }
 
-func chunkPerPair(s *Shape) int { return s.Ranks * s.Ranks }
-
 // directAllToAllSteps has each rank copy its blocks from its peers through shared memory.
 func directAllToAllSteps(r int, s *Shape) []Step {
 	n := s.Ranks
-	steps := []Step{{Signal, -1, 0, 1}}
+	steps := []Step{signal(0)}
 	for d := 1; d < n; d++ {
-		q := (r + d) % n
-		steps = append(steps, Step{Await, q, 0, 1}, Step{Copy, q, q*n + r, q*n + r + 1})
+		from := (r + d) % n
+		in := pairChunk(from, r, n)
+		steps = append(steps,
+			await(from, 0),
+			Step{Copy, from, in, in + 1})
 	}
-	return appendBarrier(steps, allRanks(n), r, 1)
+	return appendBarrier(steps, r, n, 1)
 }
+
+// pairChunk returns the chunk that goes from one of n ranks to another. The chunks form an n×n
+// matrix in row-major order: a rank starts with its row and ends with its column.
+func pairChunk(from, to, n int) int { return from*n + to }
+
+func chunkPerPair(s *Shape) int { return s.Ranks * s.Ranks }

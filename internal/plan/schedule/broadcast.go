@@ -1,18 +1,19 @@
 package schedule
 
+import "slices"
+
 // binomialBroadcastSteps broadcasts along a binomial tree: in each round, every rank that has the
 // data sends it to one that does not (Thakur, Rabenseifner and Gropp 2005).
-func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
-	n := s.Ranks
-	rank := func(v int) int { return (v + s.Root) % n } // v is relative to the root
-	v := (r - s.Root + n) % n
-	for d := floorPowerOfTwo(max(n-1, 1)); d >= 1; d /= 2 {
-		switch {
-		case v%(2*d) == 0 && v+d < n:
-			steps = append(steps, Step{Send, rank(v + d), 0, 1})
-		case v%(2*d) == d:
-			steps = append(steps, Step{Recv, rank(v - d), 0, 1})
-		}
+func binomialBroadcastSteps(r int, s *Shape) []Step {
+	nd := binomialNodeOf(r, s)
+
+	var steps []Step
+	if r != s.Root {
+		steps = append(steps, Step{Recv, nd.parent.peer, 0, 1})
+	}
+	// The largest subtree needs the most rounds, so it gets the data first.
+	for _, child := range slices.Backward(nd.children) {
+		steps = append(steps, Step{Send, child.peer, 0, 1})
 	}
 	return steps
 }
@@ -20,21 +21,27 @@ func binomialBroadcastSteps(r int, s *Shape) (steps []Step) {
 // scatterAllGatherSteps broadcasts a large buffer with a scatter followed by a ring allgather (van
 // de Geijn's algorithm; see Thakur, Rabenseifner and Gropp 2005). Each link carries about one copy
 // of the buffer.
-func scatterAllGatherSteps(r int, s *Shape) (steps []Step) {
-	for q := range s.Ranks {
-		switch {
-		case q == s.Root:
-		case r == s.Root:
-			steps = append(steps, Step{Send, q, q, q + 1})
-		case r == q:
-			steps = append(steps, Step{Recv, s.Root, r, r + 1})
+func scatterAllGatherSteps(r int, s *Shape) []Step {
+	var steps []Step
+	if r == s.Root {
+		for q := range s.Ranks {
+			if q != r {
+				steps = append(steps, Step{Send, q, q, q + 1})
+			}
 		}
+	} else {
+		steps = append(steps, Step{Recv, s.Root, r, r + 1})
 	}
-	for _, pass := range appendRingGather(nil, r, s.Ranks) {
-		if pass.Op == Recv && r == s.Root || pass.Op == Send && pass.Peer == s.Root {
-			continue // the root already has all chunks
+
+	// The root already has all chunks, so the ring omits the link that leads to it.
+	for _, step := range appendRingGather(nil, r, s.Ranks) {
+		receiver := r
+		if step.Op == Send {
+			receiver = step.Peer
 		}
-		steps = append(steps, pass)
+		if receiver != s.Root {
+			steps = append(steps, step)
+		}
 	}
 	return steps
 }

@@ -5,17 +5,35 @@ package schedule
 // blocks (Bruck et al., "Efficient algorithms for all-to-all communications in multiport
 // message-passing systems", 1997). If n is a power of two, it uses recursive doubling instead,
 // which needs half as many connections (Thakur, Rabenseifner and Gropp 2005).
-func bruckSteps(r int, s *Shape) (steps []Step) {
+func bruckSteps(r int, s *Shape) []Step {
 	n := s.Ranks
+	if floorPowerOfTwo(n) == n {
+		return doublingAllGatherSteps(r, n)
+	}
+
+	// Before the round at distance d, each rank has d consecutive blocks, starting with its own. The
+	// blocks of the rank at distance d therefore continue where those of r end.
+	var steps []Step
 	for d := 1; d < n; d *= 2 {
-		blocks, to, from := min(d, n-d), (r+n-d)%n, (r+d)%n
-		mine, theirs := r, from
-		if floorPowerOfTwo(n) == n {
-			to, from = r^d, r^d
-			mine, theirs = r&^(d-1), from&^(d-1)
-		}
-		steps = appendWrapped(steps, Step{Send, to, mine, mine + blocks}, n)
-		steps = appendWrapped(steps, Step{Recv, from, theirs, theirs + blocks}, n)
+		to, from := (r+n-d)%n, (r+d)%n
+		count := min(d, n-d)
+		steps = appendWrapped(steps, Step{Send, to, r, r + count}, n)
+		steps = appendWrapped(steps, Step{Recv, from, from, from + count}, n)
+	}
+	return steps
+}
+
+// doublingAllGatherSteps implements AllGather for n ranks, where n is a power of two. Before the
+// round at distance d, each rank has the blocks of its aligned group of d ranks. It exchanges them
+// with the rank that differs from it in bit d, which merges two groups.
+func doublingAllGatherSteps(r, n int) []Step {
+	var steps []Step
+	for d := 1; d < n; d *= 2 {
+		peer := r ^ d
+		mine, theirs := r-r%d, peer-peer%d // the first block of each group
+		steps = append(steps,
+			Step{Send, peer, mine, mine + d},
+			Step{Recv, peer, theirs, theirs + d})
 	}
 	return steps
 }
@@ -25,5 +43,7 @@ func appendWrapped(steps []Step, s Step, n int) []Step {
 	if s.Hi <= n {
 		return append(steps, s)
 	}
-	return append(steps, Step{s.Op, s.Peer, s.Lo, n}, Step{s.Op, s.Peer, 0, s.Hi - n})
+	return append(steps,
+		Step{s.Op, s.Peer, s.Lo, n},
+		Step{s.Op, s.Peer, 0, s.Hi - n})
 }

@@ -77,11 +77,22 @@ func (s chunkSet) holds(chunk, rank, root, ranks int) bool {
 }
 
 // Collectives returns all collectives.
-func Collectives() (all []Collective) {
+func Collectives() []Collective {
+	var all []Collective
 	for c := AllReduce; c < endOfCollectives; c++ {
 		all = append(all, c)
 	}
 	return all
+}
+
+// ParseCollective returns the collective with the given name.
+func ParseCollective(name string) (Collective, error) {
+	for _, c := range Collectives() {
+		if name == c.String() {
+			return c, nil
+		}
+	}
+	return 0, fmt.Errorf("schedule: unknown collective %q", name)
 }
 
 // Valid reports whether c is one of the constants.
@@ -114,7 +125,10 @@ func (c Collective) NumInputs(rank, ranks int) int {
 }
 
 // Rooted reports whether c has a root rank.
-func (c Collective) Rooted() bool { return c.traits().source == atRoot || c.traits().result == atRoot }
+func (c Collective) Rooted() bool {
+	t := c.traits()
+	return t.source == atRoot || t.result == atRoot
+}
 
 // HasBlocks reports whether the data consists of per-rank blocks. If so, each block is one chunk.
 func (c Collective) HasBlocks() bool {
@@ -124,16 +138,6 @@ func (c Collective) HasBlocks() bool {
 
 // HasPairBlocks reports whether there is a block for each pair of ranks, as in AllToAll.
 func (c Collective) HasPairBlocks() bool { return c.traits().source == outbound }
-
-// ParseCollective returns the collective with the given name.
-func ParseCollective(name string) (Collective, error) {
-	for _, c := range Collectives() {
-		if name == c.String() {
-			return c, nil
-		}
-	}
-	return 0, fmt.Errorf("schedule: unknown collective %q", name)
-}
 
 // Prefix reports whether a rank's result depends only on the ranks up to it.
 func (c Collective) Prefix() bool { return c.traits().prefix }
@@ -148,7 +152,9 @@ func (c Collective) Replicates() bool { return c.traits().result == allChunks }
 func (c Collective) ReplicatesBlocks() bool { return c.Replicates() && c.HasBlocks() }
 
 // ReplicatesReduction reports whether every rank receives the same reduction, as in AllReduce.
-func (c Collective) ReplicatesReduction() bool { return c.Replicates() && c.Reduces() && !c.Prefix() }
+func (c Collective) ReplicatesReduction() bool {
+	return c.Replicates() && c.Reduces() && !c.Prefix()
+}
 
 // ReducesBlocks reports whether each rank receives one block of a reduction, as in ReduceScatter.
 func (c Collective) ReducesBlocks() bool { return c.Reduces() && c.HasBlocks() }

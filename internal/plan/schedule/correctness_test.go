@@ -1,6 +1,7 @@
 package schedule_test
 
 import (
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
 
+// TestBasicPlansAreCorrect verifies the rings and chains as they are, reversed and in a random order.
 func TestBasicPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
 	for n := 1; n <= 64; n++ {
@@ -20,43 +22,48 @@ func TestBasicPlansAreCorrect(t *testing.T) {
 		for i := range backwards {
 			backwards[i] = n - 1 - i
 		}
+
 		for _, build := range plantest.BasicPlans {
 			p := build(n)
 			require.NoError(t, verify.Check(p), "%v %s of %d", p.Collective, p.Name, n)
+
 			for _, order := range [][]int{backwards, rng.Perm(n)} {
-				q, err := permute(p, order)
-				if err == nil {
-					err = verify.Check(q)
-				}
-				require.NoError(t, err, "%v %s of %d in order %v", p.Collective, p.Name, n, order)
+				permuted, err := permute(p, order)
+				require.NoError(t, err)
+				require.NoError(t, verify.Check(permuted), "%v %s of %d in order %v", p.Collective, p.Name, n, order)
 			}
 		}
 	}
 }
 
-// TestOtherPlansAreCorrect checks that every plan passes Check and gives the same result in random
-// interleavings.
+// TestOtherPlansAreCorrect checks that every plan passes Check, and that small ones give the same
+// result in random interleavings.
 func TestOtherPlansAreCorrect(t *testing.T) {
 	rng := testenv.Rand(t)
 	for name, build := range plantest.OtherPlans {
 		for n := 1; n <= 20; n++ {
 			p := build(n)
 			require.NoError(t, verify.Check(p), "%s of %d", name, n)
-			if n > 7 {
-				continue
-			}
-			want := ""
-			for range 10 {
-				got, err := plantest.NewInterleaver(p).Run(rng)
-				if err != nil || want != "" && got != want {
-					t.Fatalf("%s with %d ranks: got %s, %v; an earlier interleaving gave %s", name, n, got, err, want)
-				}
-				want = got
+			if n <= 7 {
+				requireDeterministic(t, p, rng)
 			}
 		}
 	}
+
 	for _, name := range []string{"direct", "direct-pull", "pairwise", "halving-doubling"} {
 		assert.NoError(t, verify.Check(plantest.PlanOf(schedule.AllReduce, name, 64)))
+	}
+}
+
+// requireDeterministic runs p in ten random interleavings, which must give the same correct result.
+func requireDeterministic(t *testing.T, p schedule.Plan, rng *rand.Rand) {
+	t.Helper()
+	var results []string
+	for range 10 {
+		result, err := plantest.NewInterleaver(p).Run(rng)
+		require.NoError(t, err, "%v", p)
+		results = append(results, result)
+		require.Equal(t, results[0], result, "%v", p)
 	}
 }
 
@@ -64,37 +71,33 @@ func TestOtherPlansAreCorrect(t *testing.T) {
 func TestRingFollowsThePaper(t *testing.T) {
 	const n = 7
 	mod := func(i int) int { return (i%n + n) % n }
-	one := func(op schedule.Op, peer, c int) schedule.Step {
-		return schedule.Step{op, mod(peer), mod(c), mod(c) + 1}
+	step := func(op schedule.Op, peer, chunk int) schedule.Step {
+		return schedule.Step{Op: op, Peer: mod(peer), Lo: mod(chunk), Hi: mod(chunk) + 1}
 	}
+
 	for r := range n {
 		var reduce, gather []schedule.Step
 		for s := range n - 1 {
-			reduce = append(reduce, one(schedule.Send, r+1, r-s-1), one(schedule.RecvReduce, r-1, r-s-2))
-			gather = append(gather, one(schedule.Send, r+1, r-s), one(schedule.Recv, r-1, r-s-1))
+			reduce = append(reduce, step(schedule.Send, r+1, r-s-1), step(schedule.RecvReduce, r-1, r-s-2))
+			gather = append(gather, step(schedule.Send, r+1, r-s), step(schedule.Recv, r-1, r-s-1))
 		}
 		reduce = append(reduce, schedule.Step{Op: schedule.Finish, Peer: -1, Lo: r, Hi: r + 1})
-		if got := plantest.PlanOf(schedule.ReduceScatter, "ring", n).Steps[r]; !slices.Equal(got, reduce) {
-			t.Errorf("reducescatter, rank %d: %v", r, got)
-		}
-		if got := plantest.PlanOf(schedule.AllGather, "ring", n).Steps[r]; !slices.Equal(got, gather) {
-			t.Errorf("allgather, rank %d: %v", r, got)
-		}
-		if got := plantest.PlanOf(schedule.AllReduce, "ring", n).Steps[r]; !slices.Equal(got, append(reduce, gather...)) {
-			t.Errorf("allreduce, rank %d: %v", r, got)
-		}
+
+		assert.Equal(t, reduce, plantest.PlanOf(schedule.ReduceScatter, "ring", n).Steps[r], "rank %d", r)
+		assert.Equal(t, gather, plantest.PlanOf(schedule.AllGather, "ring", n).Steps[r], "rank %d", r)
+		assert.Equal(t, slices.Concat(reduce, gather), plantest.PlanOf(schedule.AllReduce, "ring", n).Steps[r], "rank %d", r)
 	}
 }
 
+// TestSingleRank checks that a lone rank sends nothing but still applies the operator's final step.
 func TestSingleRank(t *testing.T) {
+	onlyFinish := []schedule.Step{{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: 1}}
 	for _, build := range plantest.BasicPlans {
 		p := build(1)
-		want := []schedule.Step{{Op: schedule.Finish, Peer: -1, Lo: 0, Hi: 1}}
-		if p.Collective == schedule.AllGather {
-			want = nil
-		}
-		if !slices.Equal(p.Steps[0], want) {
-			t.Errorf("%v %s of 1 rank: %v", p.Collective, p.Name, p.Steps)
+		if p.Collective.Reduces() {
+			assert.Equal(t, onlyFinish, p.Steps[0], "%v %s", p.Collective, p.Name)
+		} else {
+			assert.Empty(t, p.Steps[0], "%v %s", p.Collective, p.Name)
 		}
 	}
 }

@@ -2,8 +2,9 @@ package schedule
 
 // flatSteps implements AllReduce in one hop: every rank sends its whole buffer to every peer and
 // reduces all buffers in rank order. It sends n-1 copies, so it suits small buffers.
-func flatSteps(r int, s *Shape) (steps []Step) {
+func flatSteps(r int, s *Shape) []Step {
 	n := s.Ranks
+	var steps []Step
 	for d := 1; d < n; d++ {
 		steps = append(steps, Step{Send, (r + d) % n, 0, 1})
 	}
@@ -12,17 +13,22 @@ func flatSteps(r int, s *Shape) (steps []Step) {
 
 // flatReduceScatterSteps sends each block directly to its owner, which reduces it in rank order.
 func flatReduceScatterSteps(r int, s *Shape) []Step {
-	return appendRankOrderReduce(appendScatter(nil, r, s.Ranks), r, s.Ranks, r)
+	steps := appendScatter(nil, r, s.Ranks)
+	return appendRankOrderReduce(steps, r, s.Ranks, r)
 }
 
 // flatAllGatherSteps sends each rank's block directly to every peer.
-func flatAllGatherSteps(r int, s *Shape) []Step { return appendAllGather(nil, r, s.Ranks) }
+func flatAllGatherSteps(r int, s *Shape) []Step {
+	return appendAllGather(nil, r, s.Ranks)
+}
 
 // flatBroadcastSteps sends the root's buffer directly to every peer.
-func flatBroadcastSteps(r int, s *Shape) (steps []Step) {
+func flatBroadcastSteps(r int, s *Shape) []Step {
 	if r != s.Root {
 		return []Step{{Recv, s.Root, 0, 1}}
 	}
+
+	var steps []Step
 	for q := range s.Ranks {
 		if q != r {
 			steps = append(steps, Step{Send, q, 0, 1})
@@ -46,32 +52,47 @@ func appendAllGather(steps []Step, r, n int) []Step {
 		steps = append(steps, Step{Send, (r + d) % n, r, r + 1})
 	}
 	for d := 1; d < n; d++ {
-		q := (r + n - d) % n
+		q := (r + n - d) % n // the rank whose dth send goes to r
 		steps = append(steps, Step{Recv, q, q, q + 1})
 	}
 	return steps
 }
 
 // appendRankOrderReduce appends steps in which rank r receives a chunk from its peers among the
-// first n ranks and reduces all inputs in rank order.
+// first n ranks, reduces all inputs in rank order and finishes the chunk.
 func appendRankOrderReduce(steps []Step, r, n, chunk int) []Step {
-	return append(appendRecvReduce(steps, r, allRanks(n), chunk), Step{Finish, -1, chunk, chunk + 1})
+	steps = appendRecvReduce(steps, r, allRanks(n), chunk)
+	return append(steps, Step{Finish, -1, chunk, chunk + 1})
 }
 
 // appendRecvReduce appends steps in which rank r reduces the values that ranks hold of a chunk, in
 // order. It receives all but its own.
+//
+// RecvReduce would always start from the rank's own value. The accumulator lets that value take any
+// position.
 func appendRecvReduce(steps []Step, r int, ranks []int, chunk int) []Step {
 	for i, q := range ranks {
-		op := RecvFold
+		var op Op
 		switch {
-		case q == r && i == 0:
+		case i == 0 && q == r:
 			op = Load
-		case q == r:
-			op = Fold
 		case i == 0:
 			op = RecvLoad
+		case q == r:
+			op = Fold
+		default:
+			op = RecvFold
 		}
 		steps = append(steps, Step{op, q, chunk, chunk + 1})
 	}
 	return append(steps, Step{Store, -1, chunk, chunk + 1})
+}
+
+// allRanks returns the ranks 0 to n-1.
+func allRanks(n int) []int {
+	ranks := make([]int, n)
+	for r := range ranks {
+		ranks[r] = r
+	}
+	return ranks
 }

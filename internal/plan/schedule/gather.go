@@ -1,30 +1,36 @@
 package schedule
 
+import "slices"
+
 // flatGatherSteps sends each block directly to the root.
-func flatGatherSteps(r int, s *Shape) []Step { return appendToRoot(nil, r, s) }
+func flatGatherSteps(r int, s *Shape) []Step {
+	return appendToRoot(nil, r, s)
+}
 
 // binomialGatherSteps gathers along a binomial tree in log2(n) rounds (Thakur, Rabenseifner and
-// Gropp 2005).
-func binomialGatherSteps(r int, s *Shape) (steps []Step) {
-	n := s.Ranks
-	v := (r - s.Root + n) % n
-	for d := 1; d < n; d *= 2 {
-		if v%(2*d) == d {
-			return appendSubtree(steps, Send, v-d, v, min(v+d, n), s)
-		}
-		if v+d < n {
-			steps = appendSubtree(steps, Recv, v+d, v+d, min(v+2*d, n), s)
-		}
+// Gropp 2005). Each rank collects the blocks of its subtree and passes them to its parent.
+func binomialGatherSteps(r int, s *Shape) []Step {
+	nd := binomialNodeOf(r, s)
+
+	var steps []Step
+	for _, child := range nd.children {
+		steps = child.appendBlocks(steps, Recv, s.Ranks)
+	}
+	if r != s.Root {
+		steps = nd.parent.appendBlocks(steps, Send, s.Ranks)
 	}
 	return steps
 }
 
-// appendSubtree appends a step that transfers blocks [lo, hi) to or from peer. All three numbers
-// are relative to the root.
-func appendSubtree(steps []Step, op Op, peer, lo, hi int, s *Shape) []Step {
-	n := s.Ranks
-	first := (lo + s.Root) % n
-	return appendWrapped(steps, Step{op, (peer + s.Root) % n, first, first + hi - lo}, n)
+// directGatherSteps has the root copy all blocks through shared memory.
+func directGatherSteps(r int, s *Shape) []Step {
+	var steps []Step
+	if r == s.Root {
+		steps = appendPull(steps, r, s.Ranks, 0)
+	} else {
+		steps = append(steps, signal(0))
+	}
+	return appendBarrier(steps, r, s.Ranks, 1)
 }
 
 // flatScatterSteps sends each block directly from the root to its owner.
@@ -36,34 +42,38 @@ func flatScatterSteps(r int, s *Shape) []Step {
 }
 
 // binomialScatterSteps is the reverse of binomialGatherSteps.
-func binomialScatterSteps(r int, s *Shape) (steps []Step) {
-	n := s.Ranks
-	v := (r - s.Root + n) % n
-	for d := floorPowerOfTwo(max(n-1, 1)); d >= 1; d /= 2 {
-		switch {
-		case v%(2*d) == d:
-			steps = appendSubtree(steps, Recv, v-d, v, min(v+d, n), s)
-		case v%(2*d) == 0 && v+d < n:
-			steps = appendSubtree(steps, Send, v+d, v+d, min(v+2*d, n), s)
-		}
+func binomialScatterSteps(r int, s *Shape) []Step {
+	nd := binomialNodeOf(r, s)
+
+	var steps []Step
+	if r != s.Root {
+		steps = nd.parent.appendBlocks(steps, Recv, s.Ranks)
+	}
+	for _, child := range slices.Backward(nd.children) {
+		steps = child.appendBlocks(steps, Send, s.Ranks)
 	}
 	return steps
 }
 
-// directGatherSteps has the root copy all blocks through shared memory.
-func directGatherSteps(r int, s *Shape) []Step {
-	steps := []Step{{Signal, -1, 0, 1}}
-	if r == s.Root {
-		steps = appendPull(nil, r, s.Ranks, 0)
-	}
-	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
-}
-
 // directScatterSteps has each rank copy its block from the root through shared memory.
 func directScatterSteps(r int, s *Shape) []Step {
-	steps := []Step{{Signal, -1, 0, 1}}
+	steps := []Step{signal(0)}
 	if r != s.Root {
-		steps = append(steps, Step{Await, s.Root, 0, 1}, Step{Copy, s.Root, r, r + 1})
+		steps = append(steps,
+			await(s.Root, 0),
+			Step{Copy, s.Root, r, r + 1})
 	}
-	return appendBarrier(steps, allRanks(s.Ranks), r, 1)
+	return appendBarrier(steps, r, s.Ranks, 1)
+}
+
+// appendToRoot appends steps that gather each rank's chunk on the root.
+func appendToRoot(steps []Step, r int, s *Shape) []Step {
+	if r != s.Root {
+		return append(steps, Step{Send, s.Root, r, r + 1})
+	}
+	for d := 1; d < s.Ranks; d++ {
+		q := (r + d) % s.Ranks
+		steps = append(steps, Step{Recv, q, q, q + 1})
+	}
+	return steps
 }

@@ -8,27 +8,32 @@ import (
 // A hostPosition locates a rank among the hosts.
 type hostPosition struct {
 	*Shape
-	rank, host, index int
-	local             []int // ranks on the same host
-	shards            int   // number of ranks on the largest host
+	rank   int
+	host   int   // index in Hosts
+	local  []int // ranks on the same host
+	index  int   // of rank in local
+	shards int   // number of ranks on the largest host
 }
 
 func positionOf(r int, s *Shape) hostPosition {
 	// checkHosts guarantees a match.
-	i := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) })
-	return hostPosition{s, r, i, slices.Index(s.Hosts[i], r), s.Hosts[i], s.Shards()}
-}
-
-// Shards returns the number of shards in a hierarchical plan, which is the size of the largest host.
-func (s *Shape) Shards() (n int) {
-	for _, ranks := range s.Hosts {
-		n = max(n, len(ranks))
+	host := slices.IndexFunc(s.Hosts, func(ranks []int) bool { return slices.Contains(ranks, r) })
+	return hostPosition{
+		Shape:  s,
+		rank:   r,
+		host:   host,
+		local:  s.Hosts[host],
+		index:  slices.Index(s.Hosts[host], r),
+		shards: s.Shards(),
 	}
-	return n
 }
 
-// owner returns the rank that owns shard on host i.
-func (p *hostPosition) owner(i, shard int) int { return p.Hosts[i][shard%len(p.Hosts[i])] }
+// owner returns the rank that owns shard on a host. If the host has fewer ranks than there are
+// shards, its ranks take turns.
+func (p *hostPosition) owner(host, shard int) int {
+	ranks := p.Hosts[host]
+	return ranks[shard%len(ranks)]
+}
 
 // block returns the block of a host that belongs to shard, or -1 if the host has too few ranks.
 func (p *hostPosition) block(host, shard int) int {
@@ -39,10 +44,22 @@ func (p *hostPosition) block(host, shard int) int {
 }
 
 // hostAt returns the host at distance d around the ring, for d >= -len(p.Hosts).
-func (p *hostPosition) hostAt(d int) int { return (p.host + d + len(p.Hosts)) % len(p.Hosts) }
+func (p *hostPosition) hostAt(d int) int {
+	return (p.host + d + len(p.Hosts)) % len(p.Hosts)
+}
+
+// Shards returns the number of shards in a hierarchical plan, which is the size of the largest host.
+func (s *Shape) Shards() int {
+	largest := 0
+	for _, ranks := range s.Hosts {
+		largest = max(largest, len(ranks))
+	}
+	return largest
+}
 
 // TwoRanksPerHost assigns n ranks to hosts in pairs. If n is odd, the last host has one rank.
-func TwoRanksPerHost(n int) (hosts [][]int) {
+func TwoRanksPerHost(n int) [][]int {
+	var hosts [][]int
 	for r := range n {
 		if r%2 == 0 {
 			hosts = append(hosts, nil)
@@ -62,6 +79,7 @@ func checkHosts(s *Shape) error {
 		}
 		ranks += len(host)
 	}
+
 	seen := make([]bool, ranks)
 	for _, host := range s.Hosts {
 		for _, r := range host {
@@ -72,7 +90,9 @@ func checkHosts(s *Shape) error {
 			seen[r] = true
 		}
 	}
-	if ranks == 0 || s.Ranks != 0 && s.Ranks != ranks {
+
+	contradictsRanks := s.Ranks != 0 && s.Ranks != ranks
+	if ranks == 0 || contradictsRanks {
 		return fmt.Errorf("schedule: hosts list %d ranks, want %d", ranks, s.Ranks)
 	}
 	s.Ranks = ranks
@@ -85,10 +105,12 @@ func checkConsecutiveHosts(s *Shape) error {
 	if err := checkHosts(s); err != nil {
 		return err
 	}
-	s.Hosts = slices.Clone(s.Hosts)
+
+	s.Hosts = slices.Clone(s.Hosts) // the caller keeps its order
 	slices.SortFunc(s.Hosts, func(a, b []int) int { return a[0] - b[0] })
 	for _, ranks := range s.Hosts {
-		if ranks[len(ranks)-1]-ranks[0] != len(ranks)-1 {
+		first, last := ranks[0], ranks[len(ranks)-1]
+		if last-first+1 != len(ranks) {
 			return fmt.Errorf("schedule: cannot reduce in rank order: host has non-consecutive ranks %v", ranks)
 		}
 	}

@@ -22,26 +22,37 @@ type Layout struct {
 
 // Layout returns the layout for count elements of elem bytes each.
 func (sch *Schedule) Layout(elem, count int) Layout {
-	return Layout{Collective: sch.Collective, Ranks: sch.Ranks, Root: sch.Root, Chunks: sch.Chunks, Elem: elem, Count: count}
+	return Layout{
+		Collective: sch.Collective,
+		Ranks:      sch.Ranks,
+		Root:       sch.Root,
+		Chunks:     sch.Chunks,
+		Elem:       elem,
+		Count:      count,
+	}
 }
 
 // WithElem returns a copy of l with the element size changed to elem bytes.
 func (l Layout) WithElem(elem int) Layout {
-	for _, ends := range []*[]int{&l.BlockEnds, &l.RecvBlockEnds} {
-		if *ends != nil {
-			*ends = slices.Clone(*ends)
-			for i := range *ends {
-				(*ends)[i] = (*ends)[i] / l.Elem * elem
-			}
-		}
-	}
+	l.BlockEnds = rescaled(l.BlockEnds, l.Elem, elem)
+	l.RecvBlockEnds = rescaled(l.RecvBlockEnds, l.Elem, elem)
 	l.Elem = elem
 	return l
 }
 
+// rescaled returns a copy of ends for another element size, or nil if ends is nil.
+func rescaled(ends []int, oldElem, newElem int) []int {
+	ends = slices.Clone(ends)
+	for i := range ends {
+		ends[i] = ends[i] / oldElem * newElem
+	}
+	return ends
+}
+
 // BlockEnds converts per-block element counts to the form used by [Layout.BlockEnds].
 func BlockEnds(counts []int, elem int) []int {
-	ends, end := make([]int, len(counts)), 0
+	ends := make([]int, len(counts))
+	end := 0
 	for i, n := range counts {
 		end += n * elem
 		ends[i] = end
@@ -59,16 +70,18 @@ func (l *Layout) Result(rank, c int) (off int, ok bool) {
 	return l.at(l.Collective.traits().result, rank, c)
 }
 
+// at returns the offset of chunk c in rank's buffer that holds the set s.
 func (l *Layout) at(s chunkSet, rank, c int) (off int, ok bool) {
 	if !s.holds(c, rank, l.Root, l.Ranks) {
 		return 0, false
 	}
+
 	switch s {
 	case ownChunk:
 		return 0, true
-	case outbound:
+	case outbound: // ordered by destination
 		return l.offset(l.BlockEnds, c%l.Ranks), true
-	case inbound:
+	case inbound: // ordered by origin
 		return l.offset(l.RecvBlockEnds, c/l.Ranks), true
 	}
 	return l.offset(l.BlockEnds, c), true
@@ -77,9 +90,12 @@ func (l *Layout) at(s chunkSet, rank, c int) (off int, ok bool) {
 // Offset returns the offset of chunk c in a buffer that contains all chunks.
 func (l *Layout) Offset(c int) int { return l.offset(l.BlockEnds, c) }
 
+// offset returns the offset of the cth chunk of a buffer. ends is nil unless the chunks are blocks
+// of varying sizes.
 func (l *Layout) offset(ends []int, c int) int {
 	switch {
 	case !l.Collective.HasBlocks():
+		// The first extra chunks have one more element.
 		perChunk, extra := l.Count/l.Chunks, l.Count%l.Chunks
 		return (c*perChunk + min(c, extra)) * l.Elem
 	case ends == nil:
@@ -93,7 +109,6 @@ func (l *Layout) offset(ends []int, c int) int {
 // Len returns the size of chunk c. If the elements do not divide evenly, the first chunks have one
 // more.
 func (l *Layout) Len(c int) int {
-	pairs := l.Collective.HasPairBlocks()
 	switch {
 	case !l.Collective.HasBlocks():
 		if c < l.Count%l.Chunks {
@@ -102,13 +117,24 @@ func (l *Layout) Len(c int) int {
 		return l.Count / l.Chunks * l.Elem
 	case l.BlockEnds == nil:
 		return l.Count * l.Elem
-	case pairs && c/l.Ranks != l.Rank:
-		from := c / l.Ranks
-		return l.RecvBlockEnds[from] - l.offset(l.RecvBlockEnds, from)
-	case pairs:
-		c %= l.Ranks
+	case !l.Collective.HasPairBlocks():
+		return blockLen(l.BlockEnds, c)
 	}
-	return l.BlockEnds[c] - l.offset(l.BlockEnds, c)
+
+	// Rank knows only the sizes of the blocks that it sends or receives.
+	from, to := c/l.Ranks, c%l.Ranks
+	if from == l.Rank {
+		return blockLen(l.BlockEnds, to)
+	}
+	return blockLen(l.RecvBlockEnds, from)
+}
+
+// blockLen returns the size of block i, given the end offsets of all blocks.
+func blockLen(ends []int, i int) int {
+	if i == 0 {
+		return ends[0]
+	}
+	return ends[i] - ends[i-1]
 }
 
 // WholeElements rounds a size down to a whole number of elements, but at least one.
@@ -149,18 +175,23 @@ func (l *Layout) SourceRange(rank int) (lo, hi int) {
 }
 
 // ResultChunks returns the chunks in rank's result.
-func (l *Layout) ResultChunks(rank int) (chunks []int) {
+func (l *Layout) ResultChunks(rank int) []int {
+	if !l.HasResult(rank) {
+		return nil
+	}
+
+	var chunks []int
 	switch l.Collective.traits().result {
 	case ownChunk:
-		return []int{rank}
+		chunks = []int{rank}
 	case inbound:
 		for c := rank; c < l.Chunks; c += l.Ranks {
 			chunks = append(chunks, c)
 		}
-		return chunks
-	}
-	for c := 0; c < l.Chunks && l.HasResult(rank); c++ {
-		chunks = append(chunks, c)
+	default:
+		for c := range l.Chunks {
+			chunks = append(chunks, c)
+		}
 	}
 	return chunks
 }
@@ -183,9 +214,15 @@ func (l *Layout) SourceLen(rank int) int {
 
 // ResultLen returns the size of rank's result, or 0 if it has none.
 func (l *Layout) ResultLen(rank int) int {
-	return l.length(l.Collective.traits().result, rank, l.RecvBlockEnds)
+	ends := l.RecvBlockEnds
+	if ends == nil { // only AllToAll has different blocks in the source and the result
+		ends = l.BlockEnds
+	}
+	return l.length(l.Collective.traits().result, rank, ends)
 }
 
+// length returns the size of rank's buffer that holds the set s. ends is nil unless the buffer
+// consists of blocks of varying sizes.
 func (l *Layout) length(s chunkSet, rank int, ends []int) int {
 	switch {
 	case s == atRoot && rank != l.Root:
@@ -194,35 +231,36 @@ func (l *Layout) length(s chunkSet, rank int, ends []int) int {
 		return l.Count * l.Elem
 	case s == ownChunk:
 		return l.Len(rank)
-	case ends == nil && l.BlockEnds == nil:
-		return l.Ranks * l.Count * l.Elem
 	case ends == nil:
-		ends = l.BlockEnds
+		return l.Ranks * l.Count * l.Elem
 	}
 	return ends[len(ends)-1]
 }
 
 // MaxChunkLen returns the size of the largest chunk.
-func (l *Layout) MaxChunkLen() (longest int) {
+func (l *Layout) MaxChunkLen() int {
 	if l.BlockEnds == nil {
 		return l.Len(0)
 	}
-	for _, ends := range [][]int{l.BlockEnds, l.RecvBlockEnds} {
-		for i, end := range ends {
-			longest = max(longest, end-l.offset(ends, i))
-		}
+
+	longest := 0
+	for i := range l.BlockEnds {
+		longest = max(longest, blockLen(l.BlockEnds, i))
+	}
+	for i := range l.RecvBlockEnds {
+		longest = max(longest, blockLen(l.RecvBlockEnds, i))
 	}
 	return longest
 }
 
 // TotalLen returns the total size of all chunks or, for AllToAll, of those that one rank sends.
-func (l *Layout) TotalLen() int { return l.length(allChunks, 0, nil) }
+func (l *Layout) TotalLen() int { return l.length(allChunks, 0, l.BlockEnds) }
 
 // MaxSourceLen returns the size of the largest source on any rank. For an AllToAll with varying
 // block sizes, where that is unknown, it returns math.MaxInt. All ranks get the same value.
 func (l *Layout) MaxSourceLen() int {
-	switch t := l.Collective.traits(); {
-	case t.source == ownChunk:
+	switch {
+	case l.Collective.traits().source == ownChunk:
 		return l.MaxChunkLen()
 	case l.BlockEnds == nil:
 		return l.TotalLen()

@@ -5,5 +5,6 @@ package schedule
 // order. Like a ring it sends 2(n-1) of n chunks per rank, but it takes two hops instead of 2(n-1)
 // and needs a full mesh of connections.
 func pairwiseSteps(r int, s *Shape) []Step {
-	return appendAllGather(flatReduceScatterSteps(r, s), r, s.Ranks)
+	steps := flatReduceScatterSteps(r, s)
+	return appendAllGather(steps, r, s.Ranks)
 }

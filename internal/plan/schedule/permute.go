@@ -12,10 +12,11 @@ func reordered(c Collective, steps []Step, order []int) []Step {
 		if !s.Op.peerless() {
 			s.Peer = order[s.Peer]
 		}
-		if !c.HasBlocks() || s.Op == Signal || s.Op == Await {
-			out = append(out, s)
-		} else {
+		// Only blocks belong to a rank. Other chunks keep their numbers, and so do signals.
+		if c.HasBlocks() && !s.Op.IsSync() {
 			out = appendRenumbered(out, s, c, order)
+		} else {
+			out = append(out, s)
 		}
 	}
 	return out
@@ -25,24 +26,31 @@ func reordered(c Collective, steps []Step, order []int) []Step {
 // ascending order. A send and its receive cover the same chunks, so they are split identically.
 func appendRenumbered(steps []Step, s Step, c Collective, order []int) []Step {
 	chunks := make([]int, 0, s.Hi-s.Lo)
-	for b := s.Lo; b < s.Hi; b++ {
-		if n := len(order); c.HasPairBlocks() {
-			chunks = append(chunks, order[b/n]*n+order[b%n])
-		} else {
-			chunks = append(chunks, order[b])
-		}
+	for block := s.Lo; block < s.Hi; block++ {
+		chunks = append(chunks, renumbered(block, c, order))
 	}
 	slices.Sort(chunks)
+
 	for len(chunks) > 0 {
-		n := 1
-		for n < len(chunks) && chunks[n] == chunks[0]+n {
-			n++
+		first := chunks[0]
+		length := 1
+		for length < len(chunks) && chunks[length] == first+length {
+			length++
 		}
-		s.Lo, s.Hi = chunks[0], chunks[0]+n
-		steps = append(steps, s)
-		chunks = chunks[n:]
+		steps = append(steps, Step{s.Op, s.Peer, first, first + length})
+		chunks = chunks[length:]
 	}
 	return steps
+}
+
+// renumbered converts the number of a block from positions in order to ranks.
+func renumbered(block int, c Collective, order []int) int {
+	if !c.HasPairBlocks() {
+		return order[block]
+	}
+	n := len(order)
+	from, to := block/n, block%n
+	return pairChunk(order[from], order[to], n)
 }
 
 // CheckOrder returns an error unless order is a permutation of 0 to n-1.
@@ -50,6 +58,7 @@ func CheckOrder(order []int, n int) error {
 	if len(order) != n {
 		return fmt.Errorf("schedule: the order lists %d ranks, want %d", len(order), n)
 	}
+
 	position := make([]int, n) // 1 + the position of each rank seen
 	for i, r := range order {
 		if r < 0 || r >= n {

@@ -2,8 +2,6 @@ package schedule_test
 
 import (
 	"fmt"
-	"reflect"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -18,54 +16,73 @@ import (
 func TestPermuteByIdentity(t *testing.T) {
 	for _, build := range plantest.BasicPlans {
 		p := build(6)
-		if q, err := permute(p, []int{0, 1, 2, 3, 4, 5}); err != nil || !reflect.DeepEqual(p, q) {
-			t.Errorf("%v %s: the identity permutation changed the plan: %v\n%v", p.Collective, p.Name, err, q)
-		}
+		permuted, err := permute(p, []int{0, 1, 2, 3, 4, 5})
+		require.NoError(t, err)
+		assert.Equal(t, p, permuted, "%v %s: the identity permutation changed the plan", p.Collective, p.Name)
 	}
 }
 
 // TestPermuteRoundTrip checks that the inverse permutation restores the plan.
 func TestPermuteRoundTrip(t *testing.T) {
-	order := testenv.Rand(t).Perm(9)
-	back := make([]int, 9)
+	const n = 9
+	order := testenv.Rand(t).Perm(n)
+	inverse := make([]int, n)
 	for i, r := range order {
-		back[r] = i
+		inverse[r] = i
 	}
+
 	for _, build := range plantest.BasicPlans {
-		p := build(9)
+		p := build(n)
 		before := p.String()
-		q, err := permute(p, order)
+		permuted, err := permute(p, order)
 		require.NoError(t, err)
 		assert.Equal(t, before, p.String(), "%v %s: permute changed its argument", p.Collective, p.Name)
-		if reflect.DeepEqual(p, q) {
-			t.Errorf("%v %s: nothing changed", p.Collective, p.Name)
-		}
-		if r, err := permute(q, back); err != nil || !reflect.DeepEqual(p, r) {
-			t.Errorf("%v %s: the inverse permutation did not restore the plan: %v\n%v", p.Collective, p.Name, err, r)
-		}
+		assert.NotEqual(t, p, permuted, "%v %s: nothing changed", p.Collective, p.Name)
+
+		restored, err := permute(permuted, inverse)
+		require.NoError(t, err)
+		assert.Equal(t, p, restored, "%v %s: the inverse permutation did not restore the plan", p.Collective, p.Name)
 	}
 }
 
 // TestPermuteSplits checks that a range is split when its chunks are no longer contiguous.
 func TestPermuteSplits(t *testing.T) {
-	p := schedule.Plan{Collective: schedule.AllGather, Name: "wide", Ranks: 4, Chunks: 4, Steps: [][]schedule.Step{
-		{{Op: schedule.Recv, Peer: 3, Lo: 3, Hi: 4}, {Op: schedule.Recv, Peer: 1, Lo: 1, Hi: 2}, {Op: schedule.Recv, Peer: 2, Lo: 2, Hi: 3}, {Op: schedule.Send, Peer: 1, Lo: 0, Hi: 4}, {Op: schedule.Send, Peer: 2, Lo: 0, Hi: 4}, {Op: schedule.Send, Peer: 3, Lo: 0, Hi: 4}},
-		{{Op: schedule.Send, Peer: 0, Lo: 1, Hi: 2}, {Op: schedule.Recv, Peer: 0, Lo: 0, Hi: 4}},
-		{{Op: schedule.Send, Peer: 0, Lo: 2, Hi: 3}, {Op: schedule.Recv, Peer: 0, Lo: 0, Hi: 4}},
-		{{Op: schedule.Send, Peer: 0, Lo: 3, Hi: 4}, {Op: schedule.Recv, Peer: 0, Lo: 0, Hi: 4}},
-	}}
-	p.Steps[0][3].Hi, p.Steps[1][1].Hi = 3, 3
-	p.Steps[0] = slices.Insert(p.Steps[0], 4, schedule.Step{Op: schedule.Send, Peer: 1, Lo: 3, Hi: 4})
-	p.Steps[1] = append(p.Steps[1], schedule.Step{Op: schedule.Recv, Peer: 0, Lo: 3, Hi: 4})
-	q, err := permute(p, []int{2, 0, 3, 1})
+	p, err := plantest.ParsePlan([]byte(`ringo schedule 1
+allgather wide ranks 4 chunks 4
+rank 0
+  recv 3:4 from 3
+  recv 1:2 from 1
+  recv 2:3 from 2
+  send 0:3 to 1
+  send 3:4 to 1
+  send 0:4 to 2
+  send 0:4 to 3
+rank 1
+  send 1:2 to 0
+  recv 0:3 from 0
+  recv 3:4 from 0
+rank 2
+  send 2:3 to 0
+  recv 0:4 from 0
+rank 3
+  send 3:4 to 0
+  recv 0:4 from 0
+`))
 	require.NoError(t, err)
-	for _, p := range []schedule.Plan{p, q} {
-		require.NoError(t, verify.Check(p))
+	require.NoError(t, verify.Check(p))
+
+	permuted, err := permute(p, []int{2, 0, 3, 1})
+	require.NoError(t, err)
+	require.NoError(t, verify.Check(permuted))
+
+	// Rank 0 takes the role of rank 1, whose range 0:3 becomes the blocks 2, 0 and 3.
+	want := []schedule.Step{
+		{Op: schedule.Send, Peer: 2, Lo: 0, Hi: 1},
+		{Op: schedule.Recv, Peer: 2, Lo: 0, Hi: 1},
+		{Op: schedule.Recv, Peer: 2, Lo: 2, Hi: 4},
+		{Op: schedule.Recv, Peer: 2, Lo: 1, Hi: 2},
 	}
-	want := []schedule.Step{{Op: schedule.Send, Peer: 2, Lo: 0, Hi: 1}, {Op: schedule.Recv, Peer: 2, Lo: 0, Hi: 1}, {Op: schedule.Recv, Peer: 2, Lo: 2, Hi: 4}, {Op: schedule.Recv, Peer: 2, Lo: 1, Hi: 2}}
-	if !slices.Equal(q.Steps[0], want) {
-		t.Errorf("got %v, want %v", q.Steps[0], want)
-	}
+	assert.Equal(t, want, permuted.Steps[0])
 }
 
 func TestPermuteErrors(t *testing.T) {
@@ -82,6 +99,7 @@ func TestPermuteErrors(t *testing.T) {
 		_, err := permute(plantest.PlanOf(schedule.AllReduce, "ring", 3), tt.order)
 		assert.ErrorContains(t, err, tt.want, tt.order)
 	}
+
 	bad := plantest.PlanOf(schedule.AllReduce, "ring", 3)
 	bad.Steps[0][0].Peer = 3
 	_, err := permute(bad, []int{0, 1, 2})
@@ -101,10 +119,12 @@ func permute(p schedule.Plan, order []int) (schedule.Plan, error) {
 	if p.Collective.Prefix() {
 		return schedule.Plan{}, fmt.Errorf("schedule: cannot permute the ranks of a %v", p.Collective)
 	}
+
 	q := p
-	if q.Steps = make([][]schedule.Step, p.Ranks); p.Collective.Rooted() {
+	if p.Collective.Rooted() {
 		q.Root = order[p.Root]
 	}
+	q.Steps = make([][]schedule.Step, p.Ranks)
 	for i, steps := range p.Steps {
 		q.Steps[order[i]] = schedule.Reordered(p.Collective, steps, order)
 	}

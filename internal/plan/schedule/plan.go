@@ -25,7 +25,7 @@ type Plan struct {
 	Steps      [][]Step
 }
 
-// Validate checks p's header, size and individual steps, but not its data flow.
+// Validate checks p's header, size and individual steps. Package verify checks the data flow.
 func (p *Plan) Validate() error {
 	if problem := p.headerProblem(); problem != "" {
 		return fmt.Errorf("schedule: %s", problem)
@@ -33,9 +33,11 @@ func (p *Plan) Validate() error {
 	if len(p.Steps) != p.Ranks {
 		return fmt.Errorf("schedule: the plan has %d ranks but lists the steps of %d", p.Ranks, len(p.Steps))
 	}
+
 	total := 0
 	for rank, steps := range p.Steps {
-		if total += len(steps); total > MaxSteps {
+		total += len(steps)
+		if total > MaxSteps {
 			return fmt.Errorf("schedule: the plan has more than %d steps", MaxSteps)
 		}
 		for i, s := range steps {
@@ -49,6 +51,11 @@ func (p *Plan) Validate() error {
 
 // headerProblem describes the first invalid field other than Steps, or returns "".
 func (p *Plan) headerProblem() string {
+	validRoot := p.Root == 0
+	if p.Collective.Rooted() {
+		validRoot = p.Root >= 0 && p.Root < p.Ranks
+	}
+
 	switch {
 	case !p.Collective.Valid():
 		return fmt.Sprintf("unknown collective %d", uint8(p.Collective))
@@ -58,7 +65,7 @@ func (p *Plan) headerProblem() string {
 		return fmt.Sprintf("rank count %d is not in 1..%d", p.Ranks, MaxRanks)
 	case p.Chunks < 1 || p.Chunks > MaxChunks:
 		return fmt.Sprintf("chunk count %d is not in 1..%d", p.Chunks, MaxChunks)
-	case p.Root < 0 || p.Root >= p.Ranks || p.Root != 0 && !p.Collective.Rooted():
+	case !validRoot:
 		return fmt.Sprintf("%v with %d ranks cannot have root %d", p.Collective, p.Ranks, p.Root)
 	case p.Collective.HasBlocks() && p.Chunks != blocks(p.Collective, p.Ranks):
 		return fmt.Sprintf("%v with %d ranks needs %d chunks, got %d",
@@ -77,10 +84,17 @@ func blocks(c Collective, ranks int) int {
 
 // isWord reports whether s can be a plan's name.
 func isWord(s string) bool {
-	return s != "" && len(s) <= maxName && !strings.ContainsFunc(s, func(c rune) bool {
-		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') &&
-			c != '-' && c != '_' && c != '.'
-	})
+	if s == "" || len(s) > maxName {
+		return false
+	}
+	for _, c := range s {
+		isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && !strings.ContainsRune("-_.", c) {
+			return false
+		}
+	}
+	return true
 }
 
 // InSource reports whether chunk is part of rank's input.
@@ -127,6 +141,7 @@ func (p Plan) MarshalText() ([]byte, error) { return p.AppendText(nil) }
 func (p *Plan) appendTo(b []byte) []byte {
 	b = append(b, version...)
 	b = append(b, '\n')
+
 	b = append(b, p.Collective.String()...)
 	b = append(b, ' ')
 	b = append(b, p.Name...)
@@ -139,6 +154,7 @@ func (p *Plan) appendTo(b []byte) []byte {
 		b = strconv.AppendInt(b, int64(p.Root), 10)
 	}
 	b = append(b, '\n')
+
 	for r, steps := range p.Steps {
 		b = append(b, "rank "...)
 		b = strconv.AppendInt(b, int64(r), 10)

@@ -10,73 +10,76 @@ func flatReduceSteps(r int, s *Shape) []Step {
 
 // pairwiseReduceSteps is a pairwise ReduceScatter followed by a gather to the root.
 func pairwiseReduceSteps(r int, s *Shape) []Step {
-	return appendToRoot(flatReduceScatterSteps(r, s), r, s)
+	steps := flatReduceScatterSteps(r, s)
+	return appendToRoot(steps, r, s)
 }
 
 // ringReduceSteps is a ring ReduceScatter followed by a gather to the root.
-func ringReduceSteps(r int, s *Shape) []Step { return appendToRoot(ringReduceScatterSteps(r, s), r, s) }
-
-// appendToRoot appends steps that gather each rank's chunk on the root.
-func appendToRoot(steps []Step, r int, s *Shape) []Step {
-	if r != s.Root {
-		return append(steps, Step{Send, s.Root, r, r + 1})
-	}
-	for d := 1; d < s.Ranks; d++ {
-		q := (r + d) % s.Ranks
-		steps = append(steps, Step{Recv, q, q, q + 1})
-	}
-	return steps
+func ringReduceSteps(r int, s *Shape) []Step {
+	steps := ringReduceScatterSteps(r, s)
+	return appendToRoot(steps, r, s)
 }
 
 // chainReduceSteps reduces in rank order along 0→1→…→n-1 and sends the result to the root.
 func chainReduceSteps(r int, s *Shape) []Step {
-	n, chunks := s.Ranks, chainChunkCount(s)
+	n := s.Ranks
+	chunks := chainChunkCount(s)
 	if r == n-1 {
-		return chainEnd(n, chunks, func(int) int { return s.Root })
+		toRoot := func(int) int { return s.Root }
+		return chainEnd(n, chunks, toRoot)
 	}
+
 	steps := appendChainReduce(nil, r, n, chunks)
-	for c := 0; r == s.Root && c < chunks; c++ {
-		steps = append(steps, Step{Recv, n - 1, c, c + 1})
+	if r == s.Root {
+		for c := range chunks {
+			steps = append(steps, Step{Recv, n - 1, c, c + 1})
+		}
 	}
 	return steps
 }
 
-// binomialReduceSteps is the reverse of binomialBroadcastSteps. If the root is 0, the plan is
-// [RankOrdered] but not [LeftToRight].
-func binomialReduceSteps(r int, s *Shape) (steps []Step) {
-	n := s.Ranks
-	rank := func(v int) int { return (v + s.Root) % n }
-	v := (r - s.Root + n) % n
-	for d := 1; d < n; d *= 2 {
-		if v%(2*d) == d {
-			return append(steps, Step{Send, rank(v - d), 0, 1})
-		}
-		if v+d < n {
-			steps = append(steps, Step{Load, r, 0, 1}, Step{RecvFold, rank(v + d), 0, 1}, Step{Store, -1, 0, 1})
-		}
+// binomialReduceSteps is the reverse of binomialBroadcastSteps. If the root is 0, the operands stay
+// in rank order, but they are grouped like the tree and not like a sequential loop.
+func binomialReduceSteps(r int, s *Shape) []Step {
+	nd := binomialNodeOf(r, s)
+
+	// A child's subtree follows the ranks reduced so far, so its value is the right operand.
+	// RecvReduce would make it the left one.
+	var steps []Step
+	for _, child := range nd.children {
+		steps = append(steps,
+			Step{Load, r, 0, 1},
+			Step{RecvFold, child.peer, 0, 1},
+			Step{Store, -1, 0, 1})
 	}
-	return append(steps, Step{Finish, -1, 0, 1})
+
+	if r == s.Root {
+		return append(steps, Step{Finish, -1, 0, 1})
+	}
+	return append(steps, Step{Send, nd.parent.peer, 0, 1})
 }
 
 // directReduceSteps has each rank reduce one chunk from all sources through shared memory and write
 // it to the root's result.
 func directReduceSteps(r int, s *Shape) []Step {
-	all := allRanks(s.Ranks)
-	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
+	n := s.Ranks
+	steps := appendBarrier(nil, r, n, 0)
+	steps = appendFullReduce(steps, n, r)
 	if r != s.Root {
 		steps = append(steps, Step{Put, s.Root, r, r + 1})
 	}
-	return appendBarrier(steps, all, r, 1)
+	return appendBarrier(steps, r, n, 1)
 }
 
 // directReducePullSteps is the variant in which the root reads the reduced chunks.
 func directReducePullSteps(r int, s *Shape) []Step {
-	all := allRanks(s.Ranks)
-	steps := appendFullReduce(appendBarrier(nil, all, r, 0), all, r)
+	n := s.Ranks
+	steps := appendBarrier(nil, r, n, 0)
+	steps = appendFullReduce(steps, n, r)
 	if r == s.Root {
-		steps = appendPull(steps, r, s.Ranks, 1)
+		steps = appendPull(steps, r, n, 1)
 	} else {
-		steps = append(steps, Step{Signal, -1, 1, 2})
+		steps = append(steps, signal(1))
 	}
-	return appendBarrier(steps, all, r, 2)
+	return appendBarrier(steps, r, n, 2)
 }

@@ -4,6 +4,18 @@ package schedule
 // sends 2(n-1) of n chunks, which is optimal (Patarasuk and Yuan, "Bandwidth optimal all-reduce
 // algorithms for clusters of workstations", 2009). The reduction of chunk c starts at rank c+1, so
 // the operator must commute.
+//
+// In every step, each rank sends one chunk to the next rank and receives one from the previous. With
+// three ranks whose inputs are a, b and c, each row shows the chunks that a step changes:
+//
+//	                  rank 0    →     rank 1    →     rank 2    → rank 0
+//	chunk             0   1   2       0   1   2       0   1   2
+//	input             a   a   a       b   b   b       c   c   c
+//	reduce, step 0    .   ca  .       .   .   ab      bc  .   .
+//	reduce, step 1    bca .   .       .   cab .       .   .   abc
+//	gather, step 0    .   .   abc     bca .   .       .   cab .
+//	gather, step 1    .   cab .       .   .   abc     bca .   .
+//	result            bca cab abc     bca cab abc     bca cab abc
 func ringSteps(r int, s *Shape) []Step {
 	steps := appendRingReduce(make([]Step, 0, 4*s.Ranks-3), r, s.Ranks)
 	return appendRingGather(steps, r, s.Ranks)

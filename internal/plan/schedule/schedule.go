@@ -23,16 +23,24 @@ func (sch *Schedule) Steps(rank int) []Step {
 	if sch.Order == nil {
 		return sch.steps(rank, &sch.Shape)
 	}
-	s := sch.Shape // the algorithm works on positions in Order
-	s.Root = max(0, slices.Index(sch.Order, sch.Root))
-	return reordered(sch.Collective, sch.steps(slices.Index(sch.Order, rank), &s), sch.Order)
+
+	// Run the algorithm on positions in Order, and convert the result back to ranks.
+	shape := sch.Shape
+	shape.Root = max(0, slices.Index(sch.Order, sch.Root))
+	position := slices.Index(sch.Order, rank)
+	steps := sch.steps(position, &shape)
+	return reordered(sch.Collective, steps, sch.Order)
 }
 
 // Plan returns the steps of all ranks.
 func (sch *Schedule) Plan() Plan {
 	p := Plan{
-		Collective: sch.Collective, Name: sch.Name, Ranks: sch.Ranks, Chunks: sch.Chunks,
-		Root: sch.Root, Steps: make([][]Step, sch.Ranks),
+		Collective: sch.Collective,
+		Name:       sch.Name,
+		Ranks:      sch.Ranks,
+		Chunks:     sch.Chunks,
+		Root:       sch.Root,
+		Steps:      make([][]Step, sch.Ranks),
 	}
 	for rank := range p.Steps {
 		p.Steps[rank] = sch.Steps(rank)
@@ -42,7 +50,8 @@ func (sch *Schedule) Plan() Plan {
 
 // Mixed reports whether some of the schedule's messages travel through shared memory.
 func (sch *Schedule) Mixed() bool {
-	return sch.Shared && sch.Hosts != nil && len(sch.Hosts) < sch.Ranks
+	someHostHasSeveralRanks := sch.Hosts != nil && len(sch.Hosts) < sch.Ranks
+	return sch.Shared && someHostHasSeveralRanks
 }
 
 // LocalRanks returns the ranks, including rank itself, whose messages to rank travel through shared
@@ -72,10 +81,11 @@ func (sch *Schedule) Scratch() Scratch {
 	switch {
 	case sch.scratch != nil:
 		return sch.scratch(&sch.Shape)
-	case sch.partial:
+	case sch.partial: // a few partial results at a time, as they pass through
 		return Scratch{Chunks: min(sch.Chunks, 2)}
+	default: // all inputs of a chunk meet in one reduction
+		return Scratch{Peers: sch.Ranks}
 	}
-	return Scratch{Peers: sch.Ranks}
 }
 
 // Hash returns a hash of the algorithm, its version and all parameters that determine the plan.
@@ -89,8 +99,10 @@ func (sch *Schedule) Hash() uint64 {
 	return h.Sum64()
 }
 
+// hashRanks writes a list with its length, so that adjacent lists cannot run into each other.
 func hashRanks(w io.Writer, ranks []int) {
-	b := binary.AppendUvarint(make([]byte, 0, 4*len(ranks)+4), uint64(len(ranks)))
+	b := make([]byte, 0, 4*len(ranks)+4)
+	b = binary.AppendUvarint(b, uint64(len(ranks)))
 	for _, r := range ranks {
 		b = binary.AppendUvarint(b, uint64(r))
 	}
@@ -99,11 +111,18 @@ func hashRanks(w io.Writer, ranks []int) {
 
 // Schedule returns a schedule that generates the steps of p.
 func (p Plan) Schedule() *Schedule {
-	text := fnv.New32a()
-	text.Write(p.appendTo(nil))
+	// The steps may be anything, so a hash of their text takes the place of the version.
+	textHash := fnv.New32a()
+	textHash.Write(p.appendTo(nil))
+
 	return &Schedule{
-		Collective: p.Collective, Name: p.Name, Shape: Shape{Ranks: p.Ranks, Root: p.Root},
-		Chunks:    p.Chunks,
-		algorithm: algorithm{version: int(text.Sum32()), steps: func(rank int, _ *Shape) []Step { return p.Steps[rank] }},
+		Collective: p.Collective,
+		Name:       p.Name,
+		Shape:      Shape{Ranks: p.Ranks, Root: p.Root},
+		Chunks:     p.Chunks,
+		algorithm: algorithm{
+			version: int(textHash.Sum32()),
+			steps:   func(rank int, _ *Shape) []Step { return p.Steps[rank] },
+		},
 	}
 }

@@ -40,8 +40,21 @@ const (
 	Await
 )
 
-var opNames = [...]string{Send: "send", Recv: "recv", RecvReduce: "recvreduce", Finish: "finish", Load: "load", Fold: "fold",
-	RecvLoad: "recvload", RecvFold: "recvfold", Store: "store", Copy: "copy", Put: "put", Signal: "signal", Await: "await"}
+var opNames = [...]string{
+	Send:       "send",
+	Recv:       "recv",
+	RecvReduce: "recvreduce",
+	Finish:     "finish",
+	Load:       "load",
+	Fold:       "fold",
+	RecvLoad:   "recvload",
+	RecvFold:   "recvfold",
+	Store:      "store",
+	Copy:       "copy",
+	Put:        "put",
+	Signal:     "signal",
+	Await:      "await",
+}
 
 // String returns the lower-case name of o.
 func (o Op) String() string {
@@ -75,10 +88,15 @@ func (s Step) append(b []byte) []byte {
 	b = append(b, s.Op.String()...)
 	b = append(b, ' ')
 	b = strconv.AppendInt(b, int64(s.Lo), 10)
-	if s.Op != Signal && s.Op != Await || s.Hi != s.Lo+1 {
+
+	// A signal's Hi and an absent peer are omitted only if they are valid, so that the text of a
+	// malformed step shows the mistake.
+	impliedHi := s.Op.IsSync() && s.Hi == s.Lo+1
+	if !impliedHi {
 		b = append(b, ':')
 		b = strconv.AppendInt(b, int64(s.Hi), 10)
 	}
+
 	switch {
 	case s.Op == Send || s.Op == Put:
 		b = append(b, " to "...)
@@ -94,6 +112,7 @@ func (s Step) append(b []byte) []byte {
 func (s Step) problem(p *Plan, rank int) string {
 	switch s.Op {
 	case Send, Recv, Copy, Put:
+		// These are valid in every collective.
 	case RecvReduce, Finish, Load, Fold, RecvLoad, RecvFold, Store:
 		if !p.Collective.Reduces() {
 			return fmt.Sprintf("%v has no operator to reduce or finish with", p.Collective)
@@ -103,12 +122,14 @@ func (s Step) problem(p *Plan, rank int) string {
 	default:
 		return fmt.Sprintf("unknown operation %d", uint8(s.Op))
 	}
+
+	mayReadItself := s.Op == Load || s.Op == Fold
 	switch {
 	case s.Op.peerless() && s.Peer != -1:
 		return fmt.Sprintf("%v takes no peer: got %d, want -1", s.Op, s.Peer)
 	case !s.Op.peerless() && (s.Peer < 0 || s.Peer >= p.Ranks):
 		return fmt.Sprintf("peer %d is out of range for %d ranks", s.Peer, p.Ranks)
-	case s.Peer == rank && s.Op != Load && s.Op != Fold:
+	case s.Peer == rank && !mayReadItself:
 		return "the peer is the rank itself"
 	case s.Lo < 0 || s.Hi > p.Chunks:
 		return fmt.Sprintf("range %d:%d exceeds the plan's %d chunks", s.Lo, s.Hi, p.Chunks)

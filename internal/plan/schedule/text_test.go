@@ -2,11 +2,9 @@ package schedule_test
 
 import (
 	"encoding"
-	"errors"
 	"flag"
 	"os"
 	"path/filepath"
-	"reflect"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -26,10 +24,13 @@ var (
 )
 
 // golden returns the plans that have golden files in testdata.
-func golden(t testing.TB) map[string]schedule.Plan {
-	permuted, err := permute(plantest.PlanOf(schedule.AllReduce, "ring", 4), []int{0, 2, 1, 3})
-	scattered, err2 := permute(plantest.PlanOf(schedule.ReduceScatter, "ring", 4), []int{0, 2, 1, 3})
-	require.NoError(t, errors.Join(err, err2))
+func golden(t *testing.T) map[string]schedule.Plan {
+	order := []int{0, 2, 1, 3}
+	permuted, err := permute(plantest.PlanOf(schedule.AllReduce, "ring", 4), order)
+	require.NoError(t, err)
+	scattered, err := permute(plantest.PlanOf(schedule.ReduceScatter, "ring", 4), order)
+	require.NoError(t, err)
+
 	return map[string]schedule.Plan{
 		"ring-1":                        plantest.PlanOf(schedule.AllReduce, "ring", 1),
 		"ring-2":                        plantest.PlanOf(schedule.AllReduce, "ring", 2),
@@ -62,9 +63,9 @@ func golden(t testing.TB) map[string]schedule.Plan {
 		"direct-broadcast-3":            plantest.RootedPlan(schedule.Broadcast, "direct", 3, 2),
 		"binomial-6":                    plantest.RootedPlan(schedule.Broadcast, "binomial", 6, 1),
 		"scatter-allgather-4":           plantest.RootedPlan(schedule.Broadcast, "scatter-allgather", 4, 2),
-		"hierarchical-2+1":              plantest.Must(plantest.HostPlan("hierarchical", [][]int{{0, 1}, {2}})),
-		"hierarchical-2+2":              plantest.Must(plantest.HostPlan("hierarchical", [][]int{{0, 2}, {1, 3}})),
-		"hierarchical-ordered-2+3":      plantest.Must(plantest.HostPlan("hierarchical-ordered", [][]int{{0, 1}, {2, 3, 4}})),
+		"hierarchical-2+1":              plantest.HostPlan("hierarchical", [][]int{{0, 1}, {2}}),
+		"hierarchical-2+2":              plantest.HostPlan("hierarchical", [][]int{{0, 2}, {1, 3}}),
+		"hierarchical-ordered-2+3":      plantest.HostPlan("hierarchical-ordered", [][]int{{0, 1}, {2, 3, 4}}),
 	}
 }
 
@@ -75,12 +76,14 @@ func TestGolden(t *testing.T) {
 		if *update {
 			require.NoError(t, os.WriteFile(file, []byte(p.String()), 0o644))
 		}
+
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
 		assert.Equal(t, p.String(), string(text), "%s differs; run with -update if the change is intended:\n%v", file, p)
-		if q, err := plantest.ParsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-			t.Errorf("%s: parsed plan differs: %v\n%v", file, err, q)
-		}
+
+		parsed, err := plantest.ParsePlan(text)
+		assert.NoError(t, err, file)
+		assert.Equal(t, p, parsed, "%s: the parsed plan differs", file)
 		assert.NoError(t, verify.Check(p), file)
 	}
 }
@@ -91,23 +94,23 @@ func TestTextRoundTrip(t *testing.T) {
 		for _, build := range plantest.BasicPlans {
 			p, err := permute(build(n), rng.Perm(n))
 			require.NoError(t, err)
+
 			text, err := p.MarshalText()
-			if err != nil || string(text) != p.String() {
-				t.Fatalf("MarshalText differs from String: %v\n%s\n%v", err, text, p)
-			}
-			if q, err := plantest.ParsePlan(text); err != nil || !reflect.DeepEqual(p, q) {
-				t.Fatalf("plan does not round-trip: %v\n%v", err, q)
-			}
+			require.NoError(t, err)
+			require.Equal(t, p.String(), string(text), "MarshalText differs from String")
+
+			parsed, err := plantest.ParsePlan(text)
+			require.NoError(t, err)
+			require.Equal(t, p, parsed, "the plan does not round-trip")
 		}
 	}
 }
 
 func TestMarshalRejectsMalformedPlan(t *testing.T) {
 	p := plantest.PlanOf(schedule.AllReduce, "ring", 2)
-	p.Name = "x\nrank 0"
-	if text, err := p.MarshalText(); err == nil {
-		t.Errorf("MarshalText returned %q, want an error", text)
-	}
+	p.Name = "x\nrank 0" // would add a line to the text
+	text, err := p.MarshalText()
+	assert.Error(t, err, "MarshalText returned %q", text)
 }
 
 func TestNames(t *testing.T) {
@@ -128,6 +131,7 @@ func TestNames(t *testing.T) {
 	} {
 		assert.Equal(t, tt.want, tt.got)
 	}
+
 	_, err := schedule.ParseCollective("alltosome")
 	assert.Error(t, err, "unknown collective")
 }

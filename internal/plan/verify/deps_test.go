@@ -15,10 +15,11 @@ import (
 
 // TestDeps compares Deps with a naive implementation, on real plans and on random steps.
 func TestDeps(t *testing.T) {
-	plans := []schedule.Plan{{Chunks: 8, Steps: randomSteps(testenv.Rand(t), 50, 40, 8)}}
+	plans := []schedule.Plan{randomPlan(testenv.Rand(t))}
 	for _, build := range plantest.BasicPlans {
 		plans = append(plans, build(1), build(2), build(7))
 	}
+
 	for _, p := range plans {
 		for r, steps := range p.Steps {
 			deps := verify.Deps(p, r)
@@ -32,39 +33,57 @@ func TestDeps(t *testing.T) {
 	}
 }
 
-func randomSteps(rng *rand.Rand, ranks, n, chunks int) [][]schedule.Step {
-	all := make([][]schedule.Step, ranks)
-	for r := range all {
-		for range n {
+// randomPlan returns sends, receives and finishes on random ranges. They have no peers and compute
+// nothing, which does not matter to Deps.
+func randomPlan(rng *rand.Rand) schedule.Plan {
+	const (
+		ranks        = 50
+		stepsPerRank = 40
+		chunks       = 8
+	)
+	ops := []schedule.Op{schedule.Send, schedule.Recv, schedule.RecvReduce, schedule.Finish}
+
+	p := schedule.Plan{Chunks: chunks, Steps: make([][]schedule.Step, ranks)}
+	for r := range ranks {
+		for range stepsPerRank {
 			lo := rng.IntN(chunks)
-			all[r] = append(all[r], schedule.Step{Op: schedule.Op(1 + rng.IntN(4)), Peer: -1, Lo: lo, Hi: lo + 1 + rng.IntN(chunks-lo)})
+			op := ops[rng.IntN(len(ops))]
+			hi := lo + 1 + rng.IntN(chunks-lo)
+			p.Steps[r] = append(p.Steps[r], schedule.Step{Op: op, Peer: -1, Lo: lo, Hi: hi})
 		}
 	}
-	return all
+	return p
 }
 
-// naiveDeps scans backward from step i to the last writer of each chunk.
-func naiveDeps(steps []schedule.Step, i int) (deps []int32) {
+// naiveDeps scans backward from step i to the last writer of each chunk. Every operation but Send
+// writes.
+func naiveDeps(steps []schedule.Step, i int) []int32 {
+	writes := func(s schedule.Step) bool { return s.Op != schedule.Send }
+
+	var deps []int32
 	for c := steps[i].Lo; c < steps[i].Hi; c++ {
-		for j := i - 1; j >= 0; j-- {
-			touches := steps[j].Lo <= c && c < steps[j].Hi
-			writes := steps[j].Op != schedule.Send
-			if touches && (writes || steps[i].Op != schedule.Send) && !slices.Contains(deps, int32(j)) {
+		for j, earlier := range slices.Backward(steps[:i]) {
+			if c < earlier.Lo || c >= earlier.Hi {
+				continue
+			}
+			if writes(earlier) || writes(steps[i]) {
 				deps = append(deps, int32(j))
 			}
-			if touches && writes {
+			if writes(earlier) {
 				break
 			}
 		}
 	}
 	slices.Sort(deps)
-	return deps
+	return slices.Compact(deps)
 }
 
 // TestDepsDoNotAlias checks that appending to one list does not overwrite the next.
 func TestDepsDoNotAlias(t *testing.T) {
 	p := plantest.PlanOf(schedule.AllReduce, "ring", 4)
-	deps, want := verify.Deps(p, 0), verify.Deps(p, 0)
+	deps := verify.Deps(p, 0)
+	want := verify.Deps(p, 0)
+
 	for i := range deps {
 		_ = append(deps[i], 99)
 		if i > 0 && !slices.Equal(deps[i], want[i]) {

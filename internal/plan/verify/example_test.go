@@ -12,6 +12,7 @@ import (
 func ExampleCheck() {
 	p := plantest.PlanOf(schedule.AllReduce, "ring", 4)
 	fmt.Println(verify.Check(p))
+
 	last := len(p.Steps[0]) - 1
 	p.Steps[0] = p.Steps[0][:last]
 	fmt.Println(verify.Check(p))
@@ -21,8 +22,9 @@ func ExampleCheck() {
 }
 
 func ExampleRankOrdered() {
-	fmt.Println(verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, "ring", 4)),
-		verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, "chain", 4)))
+	ring := plantest.PlanOf(schedule.AllReduce, "ring", 4)
+	chain := plantest.PlanOf(schedule.AllReduce, "chain", 4)
+	fmt.Println(verify.RankOrdered(ring), verify.RankOrdered(chain))
 	// Output: false true
 }
 

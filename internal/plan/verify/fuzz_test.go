@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +14,8 @@ import (
 	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
 
+// FuzzCheck checks that every plan that parses prints as the same text, that the verifier does not
+// panic on it, and that the verifier agrees with the reference interpreter.
 func FuzzCheck(f *testing.F) {
 	golden, err := filepath.Glob("../schedule/testdata/*-*.txt")
 	require.NoError(f, err)
@@ -24,40 +27,35 @@ func FuzzCheck(f *testing.F) {
 	}
 	f.Add([]byte("ringo schedule 1\nallgather x ranks 1 chunks 1\nrank 0\n"))
 	f.Add([]byte("ringo schedule 1\nallreduce x ranks 2 chunks 9\nrank 0\n  send 0:9 to 1\nrank 1\n  recv 0:9 from 0\n"))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		p, err := plantest.ParsePlan(text)
 		if err != nil {
 			return
 		}
 		require.Equal(t, string(text), p.String())
-		steps := 0
-		for _, s := range p.Steps {
-			steps += len(s)
-		}
+
+		steps := len(slices.Concat(p.Steps...))
 		if p.Ranks > 64 || p.Chunks > 64 || steps > 1000 {
 			return
 		}
-		_, _, _ = verify.Check(p), verify.RankOrdered(p), verify.LeftToRight(p)
-		if p.Ranks > 8 || steps > 40 { // the reference's strings can double with every step
-			return
+		_ = verify.Check(p)
+		_ = verify.RankOrdered(p)
+		_ = verify.LeftToRight(p)
+
+		// The reference's strings can double with every step.
+		if p.Ranks <= 8 && steps <= 40 && referenceSupports(p) {
+			compareWithReference(t, p, rand.New(rand.NewPCG(10, 11)))
 		}
-		if !referenceSupports(p) {
-			return
-		}
-		new(tally).compare(t, p, rand.New(rand.NewPCG(10, 11)))
 	})
 }
 
 // referenceSupports reports whether the reference interpreter can run p. It has no accumulators,
 // shared memory or root.
 func referenceSupports(p schedule.Plan) bool {
-	for _, steps := range p.Steps {
-		for _, s := range steps {
-			switch s.Op {
-			case schedule.Send, schedule.Recv, schedule.RecvReduce, schedule.Finish:
-			default:
-				return false
-			}
+	for _, s := range slices.Concat(p.Steps...) {
+		if !isBasic(s.Op) {
+			return false
 		}
 	}
 	return p.Collective != schedule.Broadcast

@@ -1,11 +1,13 @@
 package verify_test
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
@@ -21,130 +23,201 @@ func TestMutants(t *testing.T) {
 	if testing.Short() {
 		pairs = 50
 	}
-	for _, n := range []int{1, 2, 3, 4} {
+	for n := 1; n <= 4; n++ {
 		for _, build := range plantest.BasicPlans {
 			p := build(n)
-			t.Run(p.Collective.String()+"/"+p.Name+"/"+string(rune('0'+n)), func(t *testing.T) {
-				var tally tally
-				rng := testenv.Rand(t)
-				all := mutants(p)
-				for _, m := range all {
-					tally.compare(t, m, rng)
-				}
-				for range pairs {
-					if len(all) == 0 {
-						break
-					}
-					if twice := mutants(all[rng.IntN(len(all))]); len(twice) > 0 {
-						tally.compare(t, twice[rng.IntN(len(twice))], rng)
-					}
-				}
-				t.Logf("%d incorrect and %d correct mutants", tally.wrong, tally.right)
-				if len(all) > 0 && tally.wrong == 0 || n > 2 && tally.right == 0 {
-					t.Error("want both correct and incorrect mutants")
-				}
+			t.Run(fmt.Sprintf("%v/%s/%d", p.Collective, p.Name, n), func(t *testing.T) {
+				testMutants(t, p, pairs)
 			})
 		}
 	}
 }
 
-// tally counts the results of checking mutated plans.
-type tally struct{ right, wrong int }
+func testMutants(t *testing.T, p schedule.Plan, pairs int) {
+	singles := mutants(p)
+	if len(singles) == 0 {
+		require.Equal(t, 1, p.Ranks, "only a lone rank can have no steps")
+		return
+	}
 
-// compare checks Check and RankOrdered against the reference interpreter.
-func (ty *tally) compare(t *testing.T, p schedule.Plan, rng *rand.Rand) {
+	rng := testenv.Rand(t)
+	var correct, incorrect int
+	compare := func(mutant schedule.Plan) {
+		if accepted := compareWithReference(t, mutant, rng); accepted {
+			correct++
+		} else {
+			incorrect++
+		}
+	}
+
+	for _, mutant := range singles {
+		compare(mutant)
+	}
+	for range pairs {
+		doubles := mutants(singles[rng.IntN(len(singles))])
+		if len(doubles) > 0 {
+			compare(doubles[rng.IntN(len(doubles))])
+		}
+	}
+
+	t.Logf("%d incorrect and %d correct mutants", incorrect, correct)
+	assert.Positive(t, incorrect, "want incorrect mutants")
+	if p.Ranks > 2 {
+		assert.Positive(t, correct, "want correct mutants")
+	}
+}
+
+// compareWithReference checks Check and RankOrdered against the reference interpreter. It reports
+// whether Check accepted p.
+func compareWithReference(t *testing.T, p schedule.Plan, rng *rand.Rand) bool {
 	t.Helper()
-	held, refErr := interpret(p, rng)
+	buffers, refErr := interpret(p, rng)
 	err := verify.Check(p)
 	assert.Equal(t, refErr == nil, err == nil, "Check returned %v, reference returned %v, for\n%v", err, refErr, p)
 	if err != nil {
-		ty.wrong++
-		return
+		return false
 	}
-	ty.right++
-	if got, want := verify.RankOrdered(p), inOrder(p, held); got != want {
-		t.Errorf("RankOrdered = %v, want %v, for\n%v", got, want, p)
+
+	assert.Equal(t, inOrder(p, buffers), verify.RankOrdered(p), "RankOrdered of\n%v", p)
+	return true
+}
+
+// A mutator collects variants of a plan.
+type mutator struct {
+	original schedule.Plan
+	mutants  []schedule.Plan
+}
+
+// add adds a copy of the original plan and returns its steps, for the caller to change.
+func (m *mutator) add() [][]schedule.Step {
+	p := m.original
+	p.Steps = slices.Clone(p.Steps)
+	for r := range p.Steps {
+		p.Steps[r] = slices.Clone(p.Steps[r])
+	}
+	m.mutants = append(m.mutants, p)
+	return p.Steps
+}
+
+// remove adds one mutant without the given steps, which must belong to different ranks.
+func (m *mutator) remove(ids ...stepID) {
+	steps := m.add()
+	for _, id := range ids {
+		steps[id.rank] = slices.Delete(steps[id.rank], id.i, id.i+1)
+	}
+}
+
+// repeat is like remove, but the steps run twice in a row.
+func (m *mutator) repeat(ids ...stepID) {
+	steps := m.add()
+	for _, id := range ids {
+		steps[id.rank] = slices.Insert(steps[id.rank], id.i, steps[id.rank][id.i])
+	}
+}
+
+// repeatAtEnd adds a mutant in which a step is also its rank's last.
+func (m *mutator) repeatAtEnd(id stepID) {
+	steps := m.add()
+	steps[id.rank] = append(steps[id.rank], steps[id.rank][id.i])
+}
+
+// replace adds a mutant that has s in place of a step.
+func (m *mutator) replace(id stepID, s schedule.Step) {
+	steps := m.add()
+	steps[id.rank][id.i] = s
+}
+
+// swap adds a mutant in which a step changes places with step j of its rank.
+func (m *mutator) swap(id stepID, j int) {
+	steps := m.add()[id.rank]
+	steps[id.i], steps[j] = steps[j], steps[id.i]
+}
+
+// redirect adds one mutant in which the given steps work on chunk.
+func (m *mutator) redirect(chunk int, ids ...stepID) {
+	steps := m.add()
+	for _, id := range ids {
+		s := &steps[id.rank][id.i]
+		s.Lo, s.Hi = chunk, chunk+1
 	}
 }
 
 // mutants returns every variant of p that changes one step, swaps two steps of a rank, or changes
 // both ends of a message consistently.
-func mutants(p schedule.Plan) (all []schedule.Plan) {
-	edit := func(change func(steps [][]schedule.Step)) {
-		q := clone(p)
-		change(q.Steps)
-		all = append(all, q)
-	}
+func mutants(p schedule.Plan) []schedule.Plan {
+	m := mutator{original: p}
 	for r, steps := range p.Steps {
 		for i, s := range steps {
-			edit(func(st [][]schedule.Step) { st[r] = slices.Delete(st[r], i, i+1) })
-			edit(func(st [][]schedule.Step) { st[r] = slices.Insert(st[r], i, s) })
-			edit(func(st [][]schedule.Step) { st[r] = append(st[r], s) })
+			id := stepID{r, i}
+			m.remove(id)
+			m.repeat(id)
+			m.repeatAtEnd(id)
 			for _, v := range variants(p, s) {
-				edit(func(st [][]schedule.Step) { st[r][i] = v })
+				m.replace(id, v)
 			}
 			for j := range i {
-				edit(func(st [][]schedule.Step) { st[r][i], st[r][j] = st[r][j], st[r][i] })
+				m.swap(id, j)
 			}
-			if q, j := partner(p, r, i); j >= 0 {
-				edit(func(st [][]schedule.Step) {
-					st[r], st[q] = slices.Delete(st[r], i, i+1), slices.Delete(st[q], j, j+1)
-				})
-				edit(func(st [][]schedule.Step) {
-					st[r], st[q] = slices.Insert(st[r], i, s), slices.Insert(st[q], j, st[q][j])
-				})
+
+			if recv, ok := matchingReceive(p, id); ok {
+				m.remove(id, recv)
+				m.repeat(id, recv)
 				for c := range p.Chunks {
-					edit(func(st [][]schedule.Step) { setChunks(&st[r][i], c); setChunks(&st[q][j], c) })
+					m.redirect(c, id, recv)
 				}
 			}
 		}
 	}
+	return m.mutants
+}
+
+// variants returns s with another operation, peer or range, including values just out of bounds.
+func variants(p schedule.Plan, s schedule.Step) []schedule.Step {
+	var all []schedule.Step
+	add := func(op schedule.Op, peer, lo, hi int) {
+		if v := (schedule.Step{Op: op, Peer: peer, Lo: lo, Hi: hi}); v != s {
+			all = append(all, v)
+		}
+	}
+
+	for op := schedule.Op(0); op <= schedule.Finish+1; op++ {
+		add(op, s.Peer, s.Lo, s.Hi)
+		add(op, -1, s.Lo, s.Hi)
+	}
+	for peer := -1; peer <= p.Ranks; peer++ {
+		add(s.Op, peer, s.Lo, s.Hi)
+	}
+	for c := -1; c <= p.Chunks; c++ {
+		add(s.Op, s.Peer, c, c+1)
+		add(s.Op, s.Peer, c, s.Hi)
+		add(s.Op, s.Peer, s.Lo, c+1)
+	}
 	return all
 }
 
-func setChunks(s *schedule.Step, c int) { s.Lo, s.Hi = c, c+1 }
+// matchingReceive returns the receive that matches a step, if the step is a send and has one.
+func matchingReceive(p schedule.Plan, id stepID) (stepID, bool) {
+	send := p.Steps[id.rank][id.i]
+	if send.Op != schedule.Send || send.Peer < 0 || send.Peer >= p.Ranks {
+		return stepID{}, false
+	}
 
-// variants returns s with one field changed.
-func variants(p schedule.Plan, s schedule.Step) (all []schedule.Step) {
-	for op := schedule.Op(0); op <= schedule.Finish+1; op++ {
-		all = append(all, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi}, schedule.Step{Op: op, Peer: -1, Lo: s.Lo, Hi: s.Hi})
-	}
-	for peer := -1; peer <= p.Ranks; peer++ {
-		all = append(all, schedule.Step{Op: s.Op, Peer: peer, Lo: s.Lo, Hi: s.Hi})
-	}
-	for lo := -1; lo <= p.Chunks; lo++ {
-		all = append(all, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: lo, Hi: lo + 1}, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: lo, Hi: s.Hi}, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: s.Lo, Hi: lo + 1})
-	}
-	return slices.DeleteFunc(all, func(v schedule.Step) bool { return v == s })
-}
-
-// partner returns the receive that matches step i of rank r. j is -1 if there is none.
-func partner(p schedule.Plan, r, i int) (rank, j int) {
-	s := p.Steps[r][i]
-	if s.Op != schedule.Send || s.Peer < 0 || s.Peer >= p.Ranks {
-		return 0, -1
-	}
-	before := 0
-	for _, e := range p.Steps[r][:i] {
-		if e.Op == schedule.Send && e.Peer == s.Peer {
-			before++
+	earlierSends := 0
+	for _, s := range p.Steps[id.rank][:id.i] {
+		if s.Op == schedule.Send && s.Peer == send.Peer {
+			earlierSends++
 		}
 	}
-	for j, e := range p.Steps[s.Peer] {
-		if (e.Op == schedule.Recv || e.Op == schedule.RecvReduce) && e.Peer == r {
-			if before == 0 {
-				return s.Peer, j
-			}
-			before--
-		}
-	}
-	return 0, -1
-}
 
-func clone(p schedule.Plan) schedule.Plan {
-	p.Steps = slices.Clone(p.Steps)
-	for r := range p.Steps {
-		p.Steps[r] = slices.Clone(p.Steps[r])
+	earlierReceives := 0
+	for j, s := range p.Steps[send.Peer] {
+		if !isReceive(s.Op) || s.Peer != id.rank {
+			continue
+		}
+		if earlierReceives == earlierSends {
+			return stepID{send.Peer, j}, true
+		}
+		earlierReceives++
 	}
-	return p
+	return stepID{}, false
 }

@@ -1,7 +1,7 @@
 package verify_test
 
 import (
-	"strings"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -26,41 +26,49 @@ func TestRankOrdered(t *testing.T) {
 			assert.Equal(t, tt.want, verify.RankOrdered(tt.p), "%v %s of %d", tt.p.Collective, tt.p.Name, n)
 		}
 	}
+
+	for n := 1; n <= 9; n++ {
+		for _, name := range []string{"recursive-doubling", "halving-doubling", "flat", "direct", "pairwise"} {
+			assert.True(t, verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, name, n)), "%s with %d ranks", name, n)
+		}
+	}
+
 	wrong := plantest.PlanOf(schedule.AllReduce, "chain", 3)
 	wrong.Steps[1] = wrong.Steps[1][1:]
-	if verify.RankOrdered(wrong) {
-		t.Error("RankOrdered accepted an incorrect plan")
-	}
+	assert.False(t, verify.RankOrdered(wrong), "RankOrdered accepted an incorrect plan")
 }
 
 // TestLeftToRight checks which plans reduce in the order of a sequential loop.
 func TestLeftToRight(t *testing.T) {
-	always := "reduce flat,reduce pairwise,reduce chain,reduce direct,reduce direct-pull," +
-		"scan flat,scan chain,flat,flat-reducescatter,pairwise,pairwise-reducescatter," +
-		"direct,direct-pull,direct-reducescatter,hierarchical-ordered,hierarchical-two"
-	never := "recursive-doubling halving-doubling" // with 4 or more ranks
-	for name, build := range plantest.OtherPlans {
-		for n := 1; n <= 9; n++ {
+	// These are labels in plantest.OtherPlans.
+	sequential := []string{
+		"flat", "pairwise", "direct", "direct-pull", "hierarchical-ordered", "hierarchical-two",
+		"flat-reducescatter", "pairwise-reducescatter", "direct-reducescatter",
+		"reduce flat", "reduce pairwise", "reduce chain", "reduce direct", "reduce direct-pull",
+		"scan flat", "scan chain",
+	}
+	balancedTrees := []string{"recursive-doubling", "halving-doubling"}
+
+	for n := 1; n <= 9; n++ {
+		for label, build := range plantest.OtherPlans {
 			p := build(n)
-			got := verify.LeftToRight(p)
+			leftToRight := verify.LeftToRight(p)
 			switch {
-			case strings.Contains(","+always+",", ","+name+","):
-				if !got || p.Collective != schedule.AllReduce && !verify.RankOrdered(p) {
-					t.Errorf("%s with %d ranks is not in rank order", name, n)
+			case slices.Contains(sequential, label):
+				assert.True(t, leftToRight, "%s with %d ranks", label, n)
+				if p.Collective != schedule.AllReduce {
+					assert.True(t, verify.RankOrdered(p), "%s with %d ranks", label, n)
 				}
-			case n <= 2 && !got:
-				t.Errorf("%s with %d ranks: LeftToRight = false, want true", name, n)
-			case strings.Contains(never, name) && n > 3 && got:
-				t.Errorf("%s with %d ranks: LeftToRight = true, want false", name, n)
+			case n <= 2: // there is at most one reduction, and its operands may be swapped
+				assert.True(t, leftToRight, "%s with %d ranks", label, n)
+			case n >= 4 && slices.Contains(balancedTrees, label):
+				assert.False(t, leftToRight, "%s with %d ranks", label, n)
 			}
 		}
-	}
-	for n := 1; n <= 9; n++ {
-		if !verify.LeftToRight(plantest.PlanOf(schedule.AllReduce, "chain", n)) || verify.LeftToRight(plantest.PlanOf(schedule.AllReduce, "ring", n)) != (n <= 2) {
-			t.Errorf("wrong LeftToRight for chain or ring with %d ranks", n)
-		}
-		for _, name := range []string{"recursive-doubling", "halving-doubling", "flat", "direct", "pairwise"} {
-			assert.True(t, verify.RankOrdered(plantest.PlanOf(schedule.AllReduce, name, n)), "%s with %d ranks", name, n)
-		}
+
+		chain := plantest.PlanOf(schedule.AllReduce, "chain", n)
+		assert.True(t, verify.LeftToRight(chain), "chain with %d ranks", n)
+		ring := plantest.PlanOf(schedule.AllReduce, "ring", n)
+		assert.Equal(t, n <= 2, verify.LeftToRight(ring), "ring with %d ranks", n)
 	}
 }

@@ -1,11 +1,15 @@
 package verify_test
 
 import (
+	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
@@ -20,78 +24,85 @@ func TestBadInterleavingsAreRaces(t *testing.T) {
 		for _, n := range []int{2, 3} {
 			t.Run(fmt.Sprintf("%s/%d", name, n), func(t *testing.T) {
 				rng := testenv.Rand(t)
-				caught, p := 0, build(n)
-				for _, m := range stepMutants(p) {
-					checkErr := verify.Check(m)
-					if checkErr != nil {
-						caught++
-						continue
-					}
-					want := ""
-					for range 30 {
-						got, err := plantest.NewInterleaver(m).Run(rng)
-						if err == plantest.ErrStuck && strings.Contains(m.String(), "send") {
-							continue // the interleaver runs messages in program order, which is stricter
-						}
-						if err != nil || want != "" && got != want {
-							t.Fatalf("Check accepted a plan that gave %q, %v after giving %q:\n%v", got, err, want, m)
-						}
-						want = got
+				rejected := 0
+				for _, mutant := range stepMutants(build(n)) {
+					if verify.Check(mutant) != nil {
+						rejected++
+					} else {
+						requireInterleavingsAgree(t, mutant, rng)
 					}
 				}
-				if caught == 0 {
-					t.Error("Check rejected no mutant")
-				}
+				assert.Positive(t, rejected, "Check rejected no mutant")
 			})
 		}
 	}
 }
 
-// stepMutants returns the variants of p with one step removed, repeated, swapped or changed.
-func stepMutants(p schedule.Plan) (all []schedule.Plan) {
+// requireInterleavingsAgree runs a plan that Check accepted in 30 random interleavings, which must
+// give the same correct result.
+func requireInterleavingsAgree(t *testing.T, p schedule.Plan, rng *rand.Rand) {
+	t.Helper()
+	hasMessages := strings.Contains(p.String(), "send")
+
+	var results []string
+	for range 30 {
+		result, err := plantest.NewInterleaver(p).Run(rng)
+		if errors.Is(err, plantest.ErrStuck) && hasMessages {
+			continue // the interleaver runs messages in program order, which is stricter
+		}
+		require.NoError(t, err, "Check accepted\n%v", p)
+		results = append(results, result)
+		require.Equal(t, results[0], result, "Check accepted\n%v", p)
+	}
+}
+
+// stepMutants returns the variants of p with one step removed, repeated, swapped or changed. Unlike
+// mutants, it uses all operations.
+func stepMutants(p schedule.Plan) []schedule.Plan {
+	m := mutator{original: p}
 	for r, steps := range p.Steps {
 		for i, s := range steps {
-			without := clone(p)
-			without.Steps[r] = append(without.Steps[r][:i], without.Steps[r][i+1:]...)
-			twice := clone(p)
-			twice.Steps[r] = append(twice.Steps[r][:i:i], append([]schedule.Step{s}, twice.Steps[r][i:]...)...)
-			all = append(all, without, twice)
+			id := stepID{r, i}
+			m.remove(id)
+			m.repeat(id)
 			if i > 0 {
-				swapped := clone(p)
-				swapped.Steps[r][i-1], swapped.Steps[r][i] = s, steps[i-1]
-				all = append(all, swapped)
+				m.swap(id, i-1)
 			}
+
 			for op := schedule.Send; op <= schedule.Await; op++ {
-				if changed := clone(p); op != s.Op {
-					changed.Steps[r][i].Op = op
-					all = append(all, changed)
+				if op != s.Op {
+					m.replace(id, schedule.Step{Op: op, Peer: s.Peer, Lo: s.Lo, Hi: s.Hi})
 				}
 			}
 			for peer := range p.Ranks {
-				if changed := clone(p); peer != s.Peer {
-					changed.Steps[r][i].Peer = peer
-					all = append(all, changed)
+				if peer != s.Peer {
+					m.replace(id, schedule.Step{Op: s.Op, Peer: peer, Lo: s.Lo, Hi: s.Hi})
 				}
 			}
-			if changed := clone(p); true {
-				changed.Steps[r][i].Lo, changed.Steps[r][i].Hi = s.Lo+1, s.Hi+1
-				all = append(all, changed)
-			}
+			m.replace(id, schedule.Step{Op: s.Op, Peer: s.Peer, Lo: s.Lo + 1, Hi: s.Hi + 1})
 		}
 	}
-	return all
+	return m.mutants
 }
 
-// TestRaceErrors checks the error for each kind of unsynchronized access.
+// TestRaceErrors checks the error for each kind of unsynchronized access. It edits the direct
+// AllReduce of two ranks, in which each rank has these steps:
+//
+//	0 signal 0   1 await 0   2 load   3 fold   4 store   5 finish   6 put   7 signal 1   8 await 1
 func TestRaceErrors(t *testing.T) {
 	for want, edit := range map[string]func(p *schedule.Plan){
-		"first signal": func(p *schedule.Plan) { p.Steps[0] = append(p.Steps[0][:1], p.Steps[0][2:]...) }, // rank 0 does not wait for rank 1
-		"rank 1 finishes without waiting": func(p *schedule.Plan) {
-			n := len(p.Steps[1])
-			p.Steps[1] = p.Steps[1][:n-1] // rank 1 does not wait for rank 0's put
+		"first signal": func(p *schedule.Plan) {
+			// Rank 0 does not wait for rank 1 to start.
+			p.Steps[0] = slices.Delete(p.Steps[0], 1, 2)
 		},
-		// chunk 1 belongs to rank 1
-		"data race on chunk": func(p *schedule.Plan) { p.Steps[0][6] = schedule.Step{Op: schedule.Put, Peer: 1, Lo: 1, Hi: 2} },
+		"rank 1 finishes without waiting": func(p *schedule.Plan) {
+			// Rank 1 does not wait for rank 0's put.
+			p.Steps[1] = slices.Delete(p.Steps[1], 8, 9)
+		},
+		"data race on chunk": func(p *schedule.Plan) {
+			// Rank 0 overwrites the chunk that rank 1 is reducing.
+			p.Steps[0][6] = schedule.Step{Op: schedule.Put, Peer: 1, Lo: 1, Hi: 2}
+		},
 	} {
 		p := plantest.PlanOf(schedule.AllReduce, "direct", 2)
 		edit(&p)

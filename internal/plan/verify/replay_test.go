@@ -7,34 +7,53 @@ import (
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 	"github.com/ringo-ccl/ringo/internal/plan/verify"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 )
 
+// TestReplay checks that the updates of every algorithm end in the result of its collective.
 func TestReplay(t *testing.T) {
-	const ranks, root = 4, 1
-	wantRounds := map[string]int{"allreduce ring": 6, "allreduce recursive-doubling": 2, "allgather ring": 3}
-	for _, c := range schedule.Collectives() {
-		for _, name := range schedule.Names(c) {
-			label := c.String() + " " + name
-			s, err := schedule.Lookup(c, name, schedule.Shape{Ranks: ranks, Root: root, Hosts: [][]int{{0, 1}, {2, 3}}})
-			require.NoError(t, err, label)
-			rounds, err := verify.Replay(s.Plan())
-			require.NoError(t, err, label)
-			if want, ok := wantRounds[label]; ok {
-				require.Len(t, rounds[1:], want, label)
-			}
-			cells := make([]verify.Update, ranks*s.Chunks)
-			for _, r := range rounds {
-				for _, u := range r.Updates {
-					cells[u.Rank*s.Chunks+u.Chunk] = u
-				}
-			}
-			plan := s.Plan()
-			for i, u := range cells {
-				require.Equal(t, plan.InResult(i/s.Chunks, i%s.Chunks), u.Final, label)
+	shape := schedule.Shape{Ranks: 4, Root: 1, Hosts: [][]int{{0, 1}, {2, 3}}}
+	allRanks := []int{0, 1, 2, 3}
+	wantRounds := map[string]int{
+		"allreduce ring":               6, // 2(n-1)
+		"allreduce recursive-doubling": 2, // log2(n)
+		"allgather ring":               3, // n-1
+	}
+
+	for c, name := range plantest.Algorithms() {
+		label := c.String() + " " + name
+		s, err := schedule.Lookup(c, name, shape)
+		require.NoError(t, err, label)
+		p := s.Plan()
+
+		rounds, err := verify.Replay(p)
+		require.NoError(t, err, label)
+		if want, ok := wantRounds[label]; ok {
+			require.Len(t, rounds[1:], want, label) // round 0 only sets the inputs
+		}
+
+		last := lastUpdates(rounds)
+		for rank := range p.Ranks {
+			for chunk := range p.Chunks {
+				u := last[cell{rank, chunk}]
+				require.Equal(t, p.InResult(rank, chunk), u.Final, label)
 				if u.Final && c.Reduces() {
-					require.Equal(t, []int{0, 1, 2, 3}[:c.NumInputs(u.Rank, ranks)], u.Inputs, label)
+					require.Equal(t, allRanks[:c.NumInputs(rank, p.Ranks)], u.Inputs, label)
 				}
 			}
 		}
 	}
+}
+
+type cell struct{ rank, chunk int }
+
+// lastUpdates returns the final contents of every chunk that is ever updated.
+func lastUpdates(rounds []verify.Round) map[cell]verify.Update {
+	last := map[cell]verify.Update{}
+	for _, round := range rounds {
+		for _, u := range round.Updates {
+			last[cell{u.Rank, u.Chunk}] = u
+		}
+	}
+	return last
 }

@@ -4,147 +4,181 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// An Interleaver interprets all operations, independently of Check. Each rank runs in program
-// order, ranks are interleaved randomly, and sends never block. Values are strings, as in
-// reference.
+// An Interleaver interprets all operations, independently of package verify. Each rank runs in
+// program order, ranks are interleaved randomly, and sends never block.
+//
+// Values are strings. An input is the [Letter] of its rank, a reduction is enclosed in parentheses,
+// and a finished value in square brackets: "[((AB)C)]".
 type Interleaver struct {
-	schedule.Plan
-	next     []int                 // by rank: index of the next step
-	held     [][]string            // by rank and chunk
-	acc      [][]string            // accumulators, by rank and chunk
-	inFlight map[[2]int][][]string // messages in flight
-	signals  []int                 // by rank: number published
-	Sent     func(value string)    // if non-nil, called for each value sent
+	// Sent, if non-nil, is called for each value sent.
+	Sent func(value string)
+
+	plan     schedule.Plan
+	next     []int              // by rank: index of the next step
+	held     [][]string         // by rank and chunk
+	acc      [][]string         // accumulators, by rank and chunk
+	inFlight map[link][]message // oldest first
+	signals  []int              // by rank: number published
 }
 
+type link struct{ from, to int }
+
+// A message holds one value per chunk.
+type message []string
+
+// ErrStuck is returned by [Interleaver.Run] if no rank can take its next step.
 var ErrStuck = errors.New("deadlock")
 
+// NewInterleaver returns an interleaver that can run p once.
 func NewInterleaver(p schedule.Plan) *Interleaver {
-	il := &Interleaver{Plan: p, next: make([]int, p.Ranks), inFlight: map[[2]int][][]string{}, signals: make([]int, p.Ranks)}
-	l := layoutOf(&p)
+	il := &Interleaver{
+		plan:     p,
+		next:     make([]int, p.Ranks),
+		inFlight: map[link][]message{},
+		signals:  make([]int, p.Ranks),
+	}
 	for r := range p.Ranks {
 		il.held = append(il.held, make([]string, p.Chunks))
 		il.acc = append(il.acc, make([]string, p.Chunks))
 		for c := range p.Chunks {
-			if _, has := l.Source(r, c); !has {
-				continue
+			if p.InSource(r, c) {
+				il.held[r][c] = Letter(r)
 			}
-			il.held[r][c] = Letter(r)
 		}
 	}
 	return il
 }
 
-// Run executes the plan and returns the results of all ranks.
+// Run executes the plan and returns the results of all ranks. It fails if one of them is wrong.
 func (il *Interleaver) Run(rng *rand.Rand) (string, error) {
-	for {
+	for !il.ended() {
 		var runnable []int
-		ended := true
-		for r := range il.Ranks {
-			if il.next[r] < len(il.Steps[r]) {
-				ended = false
-				if il.runnable(r) {
-					runnable = append(runnable, r)
-				}
+		for r := range il.plan.Ranks {
+			if il.runnable(r) {
+				runnable = append(runnable, r)
 			}
 		}
-		switch {
-		case ended:
-			return il.checkResult()
-		case len(runnable) == 0:
+		if len(runnable) == 0 {
 			return "", ErrStuck
 		}
+
 		r := runnable[rng.IntN(len(runnable))]
-		if err := il.step(r, il.Steps[r][il.next[r]]); err != nil {
-			return "", fmt.Errorf("rank %d %v: %w", r, il.Steps[r][il.next[r]], err)
+		s := il.plan.Steps[r][il.next[r]]
+		if err := il.step(r, s); err != nil {
+			return "", fmt.Errorf("rank %d %v: %w", r, s, err)
 		}
 		il.next[r]++
 	}
+	return il.checkResult()
 }
 
+// ended reports whether every rank has taken all its steps.
+func (il *Interleaver) ended() bool {
+	for r, next := range il.next {
+		if next < len(il.plan.Steps[r]) {
+			return false
+		}
+	}
+	return true
+}
+
+// runnable reports whether rank r has a next step and need not wait for it.
 func (il *Interleaver) runnable(r int) bool {
-	s := il.Steps[r][il.next[r]]
+	if il.next[r] == len(il.plan.Steps[r]) {
+		return false
+	}
+	s := il.plan.Steps[r][il.next[r]]
 	switch s.Op {
 	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
-		return len(il.inFlight[[2]int{s.Peer, r}]) > 0
+		return len(il.inFlight[link{s.Peer, r}]) > 0
 	case schedule.Await:
 		return il.signals[s.Peer] > s.Lo
 	}
 	return true
 }
 
+// step executes s on rank r.
 func (il *Interleaver) step(r int, s schedule.Step) error {
 	switch s.Op {
 	case schedule.Signal:
 		il.signals[r]++
-		return nil
 	case schedule.Await:
-		return nil
+		// The rank was not runnable until the signal arrived.
 	case schedule.Send:
-		for _, v := range il.held[r][s.Lo:s.Hi] {
-			if il.Sent != nil {
-				il.Sent(v)
-			}
+		il.send(r, s)
+	case schedule.Recv, schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
+		return il.receive(r, s)
+	case schedule.Load, schedule.Fold, schedule.Copy:
+		for c := s.Lo; c < s.Hi; c++ {
+			il.consume(r, s.Op, c, il.held[s.Peer][c])
 		}
-		link := [2]int{r, s.Peer}
-		il.inFlight[link] = append(il.inFlight[link], append([]string(nil), il.held[r][s.Lo:s.Hi]...))
-		return nil
-	}
-	var received []string
-	if s.Op == schedule.Recv || s.Op == schedule.RecvReduce || s.Op == schedule.RecvLoad || s.Op == schedule.RecvFold {
-		link := [2]int{s.Peer, r}
-		received, il.inFlight[link] = il.inFlight[link][0], il.inFlight[link][1:]
-		if len(received) != s.Hi-s.Lo {
-			return errors.New("message length mismatch")
-		}
-	}
-	for c := s.Lo; c < s.Hi; c++ {
-		own, acc := &il.held[r][c], &il.acc[r][c]
-		in := ""
-		if received != nil {
-			in = received[c-s.Lo]
-		} else if s.Op == schedule.Load || s.Op == schedule.Fold || s.Op == schedule.Copy {
-			in = il.held[s.Peer][c]
-		}
-		switch s.Op {
-		case schedule.Recv, schedule.Copy:
-			*own = in
-		case schedule.RecvReduce:
-			*own = "(" + in + *own + ")"
-		case schedule.Load, schedule.RecvLoad:
-			*acc = in
-		case schedule.Fold, schedule.RecvFold:
-			*acc = "(" + *acc + in + ")"
-		case schedule.Store:
-			*own, *acc = *acc, ""
-		case schedule.Finish:
-			*own = "[" + *own + "]"
-		case schedule.Put:
-			il.held[s.Peer][c] = *own
+	case schedule.Put:
+		copy(il.held[s.Peer][s.Lo:s.Hi], il.held[r][s.Lo:s.Hi])
+	case schedule.Store:
+		copy(il.held[r][s.Lo:s.Hi], il.acc[r][s.Lo:s.Hi])
+		clear(il.acc[r][s.Lo:s.Hi])
+	case schedule.Finish:
+		for c := s.Lo; c < s.Hi; c++ {
+			il.held[r][c] = "[" + il.held[r][c] + "]"
 		}
 	}
 	return nil
 }
 
+func (il *Interleaver) send(r int, s schedule.Step) {
+	values := slices.Clone(il.held[r][s.Lo:s.Hi])
+	if il.Sent != nil {
+		for _, v := range values {
+			il.Sent(v)
+		}
+	}
+	l := link{r, s.Peer}
+	il.inFlight[l] = append(il.inFlight[l], values)
+}
+
+func (il *Interleaver) receive(r int, s schedule.Step) error {
+	l := link{s.Peer, r}
+	values := il.inFlight[l][0]
+	il.inFlight[l] = il.inFlight[l][1:]
+	if len(values) != s.Hi-s.Lo {
+		return errors.New("message length mismatch")
+	}
+
+	for i, v := range values {
+		il.consume(r, s.Op, s.Lo+i, v)
+	}
+	return nil
+}
+
+// consume applies op to chunk c of rank r, with a value that the rank has received or read.
+func (il *Interleaver) consume(r int, op schedule.Op, c int, in string) {
+	switch op {
+	case schedule.Recv, schedule.Copy:
+		il.held[r][c] = in
+	case schedule.RecvReduce:
+		il.held[r][c] = "(" + in + il.held[r][c] + ")"
+	case schedule.Load, schedule.RecvLoad:
+		il.acc[r][c] = in
+	case schedule.Fold, schedule.RecvFold:
+		il.acc[r][c] = "(" + il.acc[r][c] + in + ")"
+	}
+}
+
 // checkResult verifies the final buffers and formats them as a string.
 func (il *Interleaver) checkResult() (string, error) {
-	l := layoutOf(&il.Plan)
-	for r := range il.Ranks {
+	for r := range il.plan.Ranks {
 		for c, v := range il.held[r] {
-			_, ends := l.Result(r, c)
-			switch {
-			case !ends:
+			if !il.plan.InResult(r, c) {
 				il.held[r][c] = "" // scratch space
 				continue
-			case il.Collective.Reduces() && reduced(v, il.Collective.NumInputs(r, il.Ranks)) &&
-				(il.Collective != schedule.AllReduce || v == il.held[0][c]):
-			case !il.Collective.Reduces() && v == Letter(l.Origin(c)):
-			default:
+			}
+			if !il.correct(r, c) {
 				return "", fmt.Errorf("rank %d ends with %q in chunk %d", r, v, c)
 			}
 		}
@@ -152,20 +186,27 @@ func (il *Interleaver) checkResult() (string, error) {
 	return fmt.Sprint(il.held), nil
 }
 
-// layout returns a layout that describes only chunk ownership.
-func layoutOf(p *schedule.Plan) schedule.Layout {
-	return schedule.Layout{Collective: p.Collective, Ranks: p.Ranks, Root: p.Root, Chunks: p.Chunks}
-}
+// correct reports whether chunk c of rank r's result has the value that the collective requires.
+func (il *Interleaver) correct(r, c int) bool {
+	p := &il.plan
+	v := il.held[r][c]
+	if !p.Collective.Reduces() {
+		layout := schedule.Layout{Collective: p.Collective, Ranks: p.Ranks, Root: p.Root}
+		return v == Letter(layout.Origin(c))
+	}
+	if p.Collective == schedule.AllReduce && v != il.held[0][c] {
+		return false
+	}
 
-// reduced reports whether v is finished and contains the inputs 0 to ranks-1.
-func reduced(v string, ranks int) bool {
-	return len(v) > 2 && v[0] == '[' && Complete(v[1:len(v)-1], ranks) && !strings.Contains(v, Letter(ranks))
+	inputs := p.Collective.NumInputs(r, p.Ranks)
+	includesNextRank := strings.Contains(v, Letter(inputs)) // as a wrong Scan would
+	return Finished(v, inputs) && !includesNextRank
 }
 
 // Letter returns the value that stands for the input of rank.
 func Letter(rank int) string { return string(rune('A' + rank)) }
 
-// Complete reports whether v is unfinished and contains every input once.
+// Complete reports whether v is unfinished and contains the inputs 0 to ranks-1 once each.
 func Complete(v string, ranks int) bool {
 	for r := range ranks {
 		if strings.Count(v, Letter(r)) != 1 {
@@ -173,4 +214,11 @@ func Complete(v string, ranks int) bool {
 		}
 	}
 	return !strings.Contains(v, "[")
+}
+
+// Finished reports whether v is a [Complete] value that has been finished once.
+func Finished(v string, ranks int) bool {
+	inner, opened := strings.CutPrefix(v, "[")
+	inner, closed := strings.CutSuffix(inner, "]")
+	return opened && closed && Complete(inner, ranks)
 }

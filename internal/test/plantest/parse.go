@@ -4,13 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// ParsePlan parses the exact format written by [schedule.Plan.String], using memory proportional to the input.
-// Syntax errors include the line number. The returned plan is well-formed but has not been verified by
-// package verify.
+// ParsePlan parses the exact format written by [schedule.Plan.String], using memory proportional to
+// the input. Syntax errors include the line number. The returned plan passes
+// [schedule.Plan.Validate], but its data flow may be wrong.
 func ParsePlan(text []byte) (schedule.Plan, error) {
 	ps := parser{rest: text}
 	if err := ps.parse(); err != nil {
@@ -22,7 +23,15 @@ func ParsePlan(text []byte) (schedule.Plan, error) {
 	return ps.plan, nil
 }
 
-const version = "ringo schedule 1"
+const (
+	version = "ringo schedule 1" // the first line
+
+	maxKeyword = 16 // bytes in the name of a collective or an operation
+	maxName    = 80 // bytes in a plan's name; more than Validate accepts, so that it reports the error
+	maxDigits  = 9  // so that a number cannot overflow
+
+	endOfLine = "" // as a separator
+)
 
 // parser is the state of ParsePlan.
 type parser struct {
@@ -47,14 +56,17 @@ func (ps *parser) next() ([]byte, error) {
 
 // parse reads the whole text.
 func (ps *parser) parse() error {
-	if line, err := ps.next(); err != nil {
+	line, err := ps.next()
+	if err != nil {
 		return err
-	} else if string(line) != version {
+	}
+	if string(line) != version {
 		return fmt.Errorf("%.40q is not %q", line, version)
 	}
 	if err := ps.parseHeader(); err != nil {
 		return err
 	}
+
 	for len(ps.rest) > 0 {
 		line, err := ps.next()
 		if err != nil {
@@ -78,17 +90,19 @@ func (ps *parser) parseHeader() error {
 	if err != nil {
 		return err
 	}
+
 	f := fields{line: line}
 	p := &ps.plan
-	p.Collective, err = schedule.ParseCollective(f.upTo(" ", 16))
-	p.Name = f.upTo(" ranks ", 80)
+	p.Collective, err = schedule.ParseCollective(f.upTo(" ", maxKeyword))
+	p.Name = f.upTo(" ranks ", maxName)
 	p.Ranks = f.number(" chunks ")
 	if p.Collective.Rooted() {
 		p.Chunks = f.number(" root ")
-		p.Root = f.number("")
+		p.Root = f.number(endOfLine)
 	} else {
-		p.Chunks = f.number("")
+		p.Chunks = f.number(endOfLine)
 	}
+
 	if f.bad || err != nil {
 		return fmt.Errorf(`%.80q is not "COLLECTIVE NAME ranks N chunks N [root N]"`, line)
 	}
@@ -100,7 +114,8 @@ func (ps *parser) parseRankLine(line []byte) error {
 	p := &ps.plan
 	f := fields{line: line}
 	f.expect("rank ")
-	r := f.number("")
+	r := f.number(endOfLine)
+
 	switch {
 	case f.bad:
 		return fmt.Errorf(`%.40q is neither "rank N" nor an indented step`, line)
@@ -120,6 +135,7 @@ func (ps *parser) parseStepLine(line []byte) error {
 	if rank < 0 {
 		return errors.New("step before the first rank")
 	}
+
 	s, err := parseStep(line)
 	if err != nil {
 		return err
@@ -131,25 +147,29 @@ func (ps *parser) parseStepLine(line []byte) error {
 // parseStep reads a step.
 func parseStep(line []byte) (schedule.Step, error) {
 	f := fields{line: line}
-	s := schedule.Step{Op: opNamed(f.upTo(" ", 16)), Peer: -1}
-	end := " from "
-	switch {
-	case s.Op == 0:
+	s := schedule.Step{Op: opNamed(f.upTo(" ", maxKeyword)), Peer: -1}
+
+	afterRange := " from "
+	switch s.Op {
+	case 0:
 		f.bad = true
-	case s.Op == schedule.Send || s.Op == schedule.Put:
-		end = " to "
-	case s.Op == schedule.Finish || s.Op == schedule.Store || s.Op == schedule.Signal:
-		end = ""
+	case schedule.Send, schedule.Put:
+		afterRange = " to "
+	case schedule.Finish, schedule.Store, schedule.Signal:
+		afterRange = endOfLine
 	}
-	if s.Op == schedule.Signal || s.Op == schedule.Await {
-		s.Lo = f.number(end)
+
+	if s.Op.IsSync() {
+		s.Lo = f.number(afterRange)
 		s.Hi = s.Lo + 1
 	} else {
-		s.Lo, s.Hi = f.number(":"), f.number(end)
+		s.Lo = f.number(":")
+		s.Hi = f.number(afterRange)
 	}
-	if end != "" {
-		s.Peer = f.number("")
+	if afterRange != endOfLine {
+		s.Peer = f.number(endOfLine)
 	}
+
 	if f.bad {
 		return schedule.Step{}, fmt.Errorf("%.60q is not a step", line)
 	}
@@ -176,37 +196,35 @@ type fields struct {
 // expect skips w.
 func (f *fields) expect(w string) {
 	rest, ok := bytes.CutPrefix(f.line, []byte(w))
-	f.line, f.bad = rest, f.bad || !ok
+	f.line = rest
+	if !ok {
+		f.bad = true
+	}
 }
 
 // upTo consumes the input through the next sep and returns the text before it, which may be at most
-// limit bytes long. An empty sep matches the end of the line.
+// limit bytes long.
 func (f *fields) upTo(sep string, limit int) string {
 	end := len(f.line)
-	if sep != "" {
-		end = bytes.Index(f.line[:min(len(f.line), limit+len(sep))], []byte(sep))
+	if sep != endOfLine {
+		searched := f.line[:min(len(f.line), limit+len(sep))]
+		end = bytes.Index(searched, []byte(sep))
 	}
 	if f.bad || end < 0 || end > limit {
 		f.bad = true
 		return ""
 	}
+
 	s := f.line[:end]
 	f.line = f.line[end+len(sep):]
 	return string(s)
 }
 
-// number consumes a decimal number of at most 9 digits without leading zeros, followed by sep.
+// number consumes a decimal number without a sign or leading zeros, followed by sep.
 func (f *fields) number(sep string) int {
-	digits := f.upTo(sep, 9)
-	n := 0
-	for _, d := range []byte(digits) {
-		if d < '0' || d > '9' {
-			f.bad = true
-			return 0
-		}
-		n = 10*n + int(d-'0')
-	}
-	if digits == "" || digits[0] == '0' && len(digits) > 1 {
+	digits := f.upTo(sep, maxDigits)
+	n, err := strconv.Atoi(digits)
+	if err != nil || n < 0 || strconv.Itoa(n) != digits {
 		f.bad = true
 		return 0
 	}

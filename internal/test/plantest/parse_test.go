@@ -9,7 +9,10 @@ import (
 )
 
 func TestParseErrors(t *testing.T) {
-	const v, header = "ringo schedule 1\n", "ringo schedule 1\nallreduce x ranks 2 chunks 2\n"
+	const (
+		v      = "ringo schedule 1\n"
+		header = v + "allreduce x ranks 2 chunks 2\n"
+	)
 	for _, tt := range []struct{ text, want string }{
 		{"", "line 1: unexpected end of input"},
 		{"ringo schedule 1", `line 1: the line "ringo schedule 1" has no newline`},
@@ -42,7 +45,8 @@ func TestParseErrors(t *testing.T) {
 		{header + "rank 0\n  send 0:1 to 0\nrank 1\n", "rank 0 step 0 (send 0:1 to 0): the peer is the rank itself"},
 		{header + "rank 0\n  send 1:3 to 1\nrank 1\n", "rank 0 step 0 (send 1:3 to 1): range 1:3 exceeds the plan's 2 chunks"},
 	} {
-		if _, err := ParsePlan([]byte(tt.text)); err == nil || !strings.HasPrefix(err.Error(), "schedule: "+tt.want) {
+		_, err := ParsePlan([]byte(tt.text))
+		if err == nil || !strings.HasPrefix(err.Error(), "schedule: "+tt.want) {
 			t.Errorf("%q: got %v, want %s", tt.text, err, tt.want)
 		}
 	}
@@ -51,12 +55,12 @@ func TestParseErrors(t *testing.T) {
 // TestParseBoundsMemory parses a short input whose header declares a huge plan.
 func TestParseBoundsMemory(t *testing.T) {
 	text := []byte("ringo schedule 1\nallreduce x ranks 65536 chunks 1048576\nrank 0\n")
+
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	_, err := ParsePlan(text)
-	assert.Error(t, err, "only 1 of 65536 ranks is listed")
 	runtime.ReadMemStats(&after)
-	if n := after.TotalAlloc - before.TotalAlloc; n > 64<<10 {
-		t.Errorf("%d bytes of text took %d bytes of memory", len(text), n)
-	}
+
+	assert.Error(t, err, "only 1 of 65536 ranks is listed")
+	assert.LessOrEqual(t, after.TotalAlloc-before.TotalAlloc, uint64(64<<10), "memory for %d bytes of text", len(text))
 }
