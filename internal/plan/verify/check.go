@@ -62,12 +62,15 @@ func (sim *simulator) allResults(wanted func(t tree, ranks int) bool) bool {
 	if !p.Collective.Reduces() {
 		return true
 	}
-	for r := range p.Ranks {
-		if r > 0 && p.Collective.ReplicatesReduction() {
-			break // all ranks have the same trees
-		}
+
+	ranks := p.Ranks
+	if p.Collective.ReplicatesReduction() {
+		ranks = 1 // all ranks have the same trees
+	}
+	for r := range ranks {
+		inputs := p.Collective.NumInputs(r, p.Ranks)
 		for c := range p.Chunks {
-			if p.InResult(r, c) && !wanted(*sim.at(r, c), p.Collective.NumInputs(r, p.Ranks)) {
+			if p.InResult(r, c) && !wanted(*sim.at(r, c), inputs) {
 				return false
 			}
 		}
@@ -83,6 +86,7 @@ func simulate(p *schedule.Plan) (*simulator, error) {
 	if err := checkSize(p); err != nil {
 		return nil, err
 	}
+
 	mg, err := newMessageGraph(p)
 	if err != nil {
 		return nil, err
@@ -91,6 +95,7 @@ func simulate(p *schedule.Plan) (*simulator, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	sim := newSimulator(mg)
 	if err := sim.run(order); err != nil {
 		return nil, err
@@ -100,17 +105,18 @@ func simulate(p *schedule.Plan) (*simulator, error) {
 
 // checkSize fails if simulating p would take too much memory.
 func checkSize(p *schedule.Plan) error {
-	touches := 0
+	accesses := 0
 	for _, steps := range p.Steps {
 		for _, s := range steps {
-			if s.Op != schedule.Signal && s.Op != schedule.Await {
-				touches += s.Hi - s.Lo
+			if !s.Op.IsSync() {
+				accesses += s.Hi - s.Lo
 			}
 		}
 	}
-	if cells := p.Ranks * p.Chunks; cells > maxCells || touches > maxAccesses {
+
+	if cells := p.Ranks * p.Chunks; cells > maxCells || accesses > maxAccesses {
 		return fmt.Errorf("schedule: plan is too large to check: %d ranks with %d chunks and %d chunk accesses",
-			p.Ranks, p.Chunks, touches)
+			p.Ranks, p.Chunks, accesses)
 	}
 	return nil
 }

@@ -12,7 +12,8 @@ import (
 //
 // Send, Put and a local Load or Fold read a chunk. Recv, Store and Copy write it. RecvReduce and
 // Finish do both. Without shared memory, these dependencies make every execution equivalent to
-// program order; the package comment covers shared memory. All chunk ranges must be valid.
+// program order; package schedule describes the rules for shared memory. All chunk ranges must be
+// valid.
 func Deps(p schedule.Plan, rank int) [][]int32 {
 	steps := p.Steps[rank]
 	var flat []int32
@@ -22,6 +23,7 @@ func Deps(p schedule.Plan, rank int) [][]int32 {
 		flat = h.appendDeps(flat, int32(i), s, rank)
 		ends[i] = len(flat)
 	}
+
 	deps := make([][]int32, len(steps))
 	start := 0
 	for i, end := range ends {
@@ -33,17 +35,27 @@ func Deps(p schedule.Plan, rank int) [][]int32 {
 
 // history records the latest accesses to each chunk of one rank.
 type history struct {
-	writer []int32 // by chunk: the latest step that wrote it, or -1
-	acc    []int32 // by chunk: the latest step on its accumulator, or -1
-	reader []int32 // by chunk: index in reads of the latest read since the last write, or -1
-	reads  []read
+	writer []int32 // by chunk: the latest step that wrote it, or none
+	acc    []int32 // by chunk: the latest step on its accumulator, or none
+
+	// The reads of a chunk since its last write form a linked list in reads, latest first. That
+	// avoids a slice per chunk.
+	lastRead []int32 // by chunk: the head of its list, or none
+	reads    []read
 }
 
-// read is a step that read a chunk; next is the index of the reader before it.
-type read struct{ step, next int32 }
+// A read is an element of a list in history.reads.
+type read struct {
+	step     int32
+	previous int32 // index in history.reads, or none
+}
 
 func newHistory(chunks int) *history {
-	h := &history{writer: make([]int32, chunks), acc: make([]int32, chunks), reader: make([]int32, chunks)}
+	h := &history{
+		writer:   make([]int32, chunks),
+		acc:      make([]int32, chunks),
+		lastRead: make([]int32, chunks),
+	}
 	h.reset()
 	return h
 }
@@ -51,41 +63,63 @@ func newHistory(chunks int) *history {
 // reset clears the history.
 func (h *history) reset() {
 	for c := range h.writer {
-		h.writer[c], h.acc[c], h.reader[c] = -1, -1, -1
+		h.writer[c] = none
+		h.acc[c] = none
+		h.lastRead[c] = none
 	}
 	h.reads = h.reads[:0]
 }
 
 // appendDeps appends the dependencies of s, step i of rank, to deps and records its accesses.
 func (h *history) appendDeps(deps []int32, i int32, s schedule.Step, rank int) []int32 {
-	if s.Op == schedule.Signal || s.Op == schedule.Await {
+	if s.Op.IsSync() {
 		return deps
 	}
-	from := len(deps)
+
+	start := len(deps)
 	reads, writes := touches(s, rank)
 	for c := s.Lo; c < s.Hi; c++ {
 		if accumulates(s.Op) {
-			if a := h.acc[c]; a >= 0 {
-				deps = append(deps, a)
-			}
+			deps = appendStep(deps, h.acc[c])
 			h.acc[c] = i
 		}
-		if w := h.writer[c]; w >= 0 && (reads || writes) {
-			deps = append(deps, w)
-		}
 		if writes {
-			for r := h.reader[c]; r >= 0; r = h.reads[r].next {
-				deps = append(deps, h.reads[r].step)
-			}
-			h.writer[c], h.reader[c] = i, -1
+			deps = h.write(deps, i, c)
 		} else if reads {
-			h.reads = append(h.reads, read{i, h.reader[c]})
-			h.reader[c] = int32(len(h.reads) - 1)
+			deps = h.read(deps, i, c)
 		}
 	}
-	if len(deps)-from < 2 {
-		return deps
+
+	// Several chunks may have led to the same step.
+	added := deps[start:]
+	slices.Sort(added)
+	added = slices.Compact(added)
+	return deps[:start+len(added)]
+}
+
+// read records that step i reads chunk c, and appends the step that wrote it to deps.
+func (h *history) read(deps []int32, i int32, c int) []int32 {
+	h.reads = append(h.reads, read{step: i, previous: h.lastRead[c]})
+	h.lastRead[c] = int32(len(h.reads) - 1)
+	return appendStep(deps, h.writer[c])
+}
+
+// write records that step i writes chunk c, and appends the previous writer and its readers to deps.
+func (h *history) write(deps []int32, i int32, c int) []int32 {
+	deps = appendStep(deps, h.writer[c])
+	for r := h.lastRead[c]; r != none; r = h.reads[r].previous {
+		deps = append(deps, h.reads[r].step)
 	}
-	slices.Sort(deps[from:])
-	return deps[:from+len(slices.Compact(deps[from:]))]
+
+	h.writer[c] = i
+	h.lastRead[c] = none
+	return deps
+}
+
+// appendStep appends step to steps unless it is none.
+func appendStep(steps []int32, step int32) []int32 {
+	if step == none {
+		return steps
+	}
+	return append(steps, step)
 }

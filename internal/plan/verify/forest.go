@@ -16,8 +16,10 @@ const (
 	emptyTree tree = 1<<31 - 1
 )
 
-// A sum is an inner node: in ∘ local.
-type sum struct{ in, local tree }
+func (t tree) isFinished() bool { return t&finished != 0 }
+
+// A sum is an inner node: left ∘ right.
+type sum struct{ left, right tree }
 
 // A forest interns the trees of a plan.
 type forest struct {
@@ -31,9 +33,9 @@ func newForest(ranks int) *forest {
 	return &forest{ranks: ranks, ids: make(map[sum]tree), seen: make([]bool, ranks)}
 }
 
-// join returns the tree of in ∘ local.
-func (f *forest) join(in, local tree) tree {
-	s := sum{in, local}
+// join returns the tree of left ∘ right.
+func (f *forest) join(left, right tree) tree {
+	s := sum{left, right}
 	t, ok := f.ids[s]
 	if !ok {
 		t = tree(f.ranks + len(f.sums))
@@ -43,17 +45,26 @@ func (f *forest) join(in, local tree) tree {
 	return t
 }
 
+// isInput reports whether the unfinished tree t is a single input.
+func (f *forest) isInput(t tree) bool { return int(t) < f.ranks }
+
+// operands returns the two subtrees of t, which must be a result of join.
+func (f *forest) operands(t tree) (left, right tree) {
+	s := f.sums[int(t)-f.ranks]
+	return s.left, s.right
+}
+
 // leaves yields the ranks of t's inputs from left to right.
 func (f *forest) leaves(t tree) iter.Seq[int] {
 	return func(yield func(int) bool) {
-		path := []tree{t &^ finished}
-		for len(path) > 0 {
-			t := path[len(path)-1]
-			path = path[:len(path)-1]
-			for int(t) >= f.ranks {
-				s := f.sums[int(t)-f.ranks]
-				path = append(path, s.local)
-				t = s.in
+		pending := []tree{t &^ finished} // a stack of subtrees, with the leftmost on top
+		for len(pending) > 0 {
+			t := pending[len(pending)-1]
+			pending = pending[:len(pending)-1]
+			for !f.isInput(t) {
+				left, right := f.operands(t)
+				pending = append(pending, right)
+				t = left
 			}
 			if !yield(int(t)) {
 				return
@@ -72,9 +83,14 @@ func (f *forest) problem(t tree, ranks int) string {
 		}
 		f.seen[rank] = true
 	}
+
 	for rank, seen := range f.seen {
-		if seen != (rank < ranks) {
-			return fmt.Sprintf("%s input from rank %d", map[bool]string{true: "an unexpected", false: "no"}[seen], rank)
+		wanted := rank < ranks
+		if seen && !wanted {
+			return fmt.Sprintf("an unexpected input from rank %d", rank)
+		}
+		if wanted && !seen {
+			return fmt.Sprintf("no input from rank %d", rank)
 		}
 	}
 	return ""
@@ -95,17 +111,18 @@ func (f *forest) ranked(t tree, ranks int) bool {
 // leftToRight reports whether t is ((0 ∘ 1) ∘ 2) ∘ … ∘ (ranks-1), allowing the two operands of any
 // ∘ to be swapped.
 func (f *forest) leftToRight(t tree, ranks int) bool {
+	// Remove the inputs from the outside in. Each must be a direct operand of what is left.
 	t &^= finished
 	for rank := ranks - 1; rank > 0; rank-- {
-		if int(t) < f.ranks || t == emptyTree {
+		if f.isInput(t) || t == emptyTree {
 			return false
 		}
-		s := f.sums[int(t)-f.ranks]
-		switch {
-		case s.local == tree(rank):
-			t = s.in
-		case s.in == tree(rank):
-			t = s.local
+		left, right := f.operands(t)
+		switch tree(rank) {
+		case right:
+			t = left
+		case left:
+			t = right
 		default:
 			return false
 		}

@@ -2,21 +2,27 @@ package verify
 
 import (
 	"fmt"
+	"iter"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
+// none stands for an absent step or index.
+const none = -1
+
 // A messageGraph matches the sends and receives of a plan. Steps are numbered globally, rank by
 // rank; variables named g hold such numbers.
+//
+// A send and its receive form one event, as if sends were synchronous. Every other step is an event
+// of its own. An event has the number of its lower step; variables named e hold such numbers.
 type messageGraph struct {
-	plan  *schedule.Plan
-	first []int32 // by rank: the number of its step 0
-	rank  []int32 // by step: its rank
-	match []int32 // by step: the other end of its message, or -1
-	prev  []int32 // by step: the previous send to the same peer, or -1
-	// signals maps a rank and signal number to the Signal step.
-	signals [][]int32
+	plan     *schedule.Plan
+	first    []int32   // by rank: the number of its step 0
+	rank     []int32   // by step: its rank
+	match    []int32   // by step: the other end of its message, or none
+	prevSend []int32   // by step: the previous send to the same peer, or none
+	signals  [][]int32 // by rank and signal number: the Signal step
 }
 
 // newMessageGraph matches the kth send from one rank to another with the kth receive. It fails if
@@ -26,15 +32,15 @@ func newMessageGraph(p *schedule.Plan) (*messageGraph, error) {
 	if err := mg.findSignals(); err != nil {
 		return nil, err
 	}
+
 	links := mg.links()
-	for r, steps := range p.Steps {
-		for i, s := range steps {
-			if !receives(s.Op) {
-				continue
-			}
-			if problem := mg.pair(mg.first[r]+int32(i), links[route{s.Peer, r}]); problem != "" {
-				return nil, mg.errorf(mg.first[r]+int32(i), "%s", problem)
-			}
+	for g, s := range mg.steps() {
+		if !receives(s.Op) {
+			continue
+		}
+		l := links[route{from: s.Peer, to: int(mg.rank[g])}]
+		if err := mg.pair(g, l); err != nil {
+			return nil, err
 		}
 	}
 	return mg, mg.checkAllReceived()
@@ -48,38 +54,37 @@ func numberSteps(p *schedule.Plan) *messageGraph {
 		mg.first[r] = total
 		total += int32(len(steps))
 	}
+
 	mg.rank = make([]int32, total)
-	mg.match = slices.Repeat([]int32{-1}, int(total))
-	mg.prev = slices.Repeat([]int32{-1}, int(total))
 	for r, steps := range p.Steps {
 		for i := range steps {
 			mg.rank[mg.first[r]+int32(i)] = int32(r)
 		}
 	}
+
+	mg.match = slices.Repeat([]int32{none}, int(total))
+	mg.prevSend = slices.Repeat([]int32{none}, int(total))
 	return mg
 }
 
 // findSignals indexes the signals. It fails unless they are numbered consecutively from 0 and every
 // Await has a matching Signal.
 func (mg *messageGraph) findSignals() error {
-	p := mg.plan
-	mg.signals = make([][]int32, p.Ranks)
-	for r, steps := range p.Steps {
-		for i, s := range steps {
-			if s.Op != schedule.Signal {
-				continue
-			}
-			if s.Lo != len(mg.signals[r]) {
-				return mg.errorf(mg.first[r]+int32(i), "signal is out of sequence, want signal %d", len(mg.signals[r]))
-			}
-			mg.signals[r] = append(mg.signals[r], mg.first[r]+int32(i))
+	mg.signals = make([][]int32, mg.plan.Ranks)
+	for g, s := range mg.steps() {
+		if s.Op != schedule.Signal {
+			continue
 		}
+		r := mg.rank[g]
+		if want := len(mg.signals[r]); s.Lo != want {
+			return mg.errorf(g, "signal is out of sequence, want signal %d", want)
+		}
+		mg.signals[r] = append(mg.signals[r], g)
 	}
-	for r, steps := range p.Steps {
-		for i, s := range steps {
-			if s.Op == schedule.Await && s.Lo >= len(mg.signals[s.Peer]) {
-				return mg.errorf(mg.first[r]+int32(i), "rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer]))
-			}
+
+	for g, s := range mg.steps() {
+		if s.Op == schedule.Await && s.Lo >= len(mg.signals[s.Peer]) {
+			return mg.errorf(g, "rank %d has only %d signals", s.Peer, len(mg.signals[s.Peer]))
 		}
 	}
 	return nil
@@ -88,60 +93,69 @@ func (mg *messageGraph) findSignals() error {
 // A route identifies a sender and a receiver.
 type route struct{ from, to int }
 
-// link is the traffic on a route: its sends in program order, and how many of
-// them have been paired with a receive.
+// A link is the traffic on a route.
 type link struct {
-	sends  []int32
-	paired int
+	sends  []int32 // in program order
+	paired int     // the number of sends that have been paired with a receive
 }
 
 // links collects the sends of every route.
 func (mg *messageGraph) links() map[route]*link {
 	links := make(map[route]*link)
-	for r, steps := range mg.plan.Steps {
-		for i, s := range steps {
-			if s.Op != schedule.Send {
-				continue
-			}
-			l := links[route{r, s.Peer}]
-			if l == nil {
-				l = new(link)
-				links[route{r, s.Peer}] = l
-			}
-			l.sends = append(l.sends, mg.first[r]+int32(i))
+	for g, s := range mg.steps() {
+		if s.Op != schedule.Send {
+			continue
 		}
+		rt := route{from: int(mg.rank[g]), to: s.Peer}
+		l := links[rt]
+		if l == nil {
+			l = new(link)
+			links[rt] = l
+		}
+		l.sends = append(l.sends, g)
 	}
 	return links
 }
 
-// pair matches receive g with the next send on l, which may be nil. It describes a mismatch or
-// returns "".
-func (mg *messageGraph) pair(g int32, l *link) (problem string) {
+// pair matches a receive with the next send on l, which is nil if the route has no sends.
+func (mg *messageGraph) pair(recv int32, l *link) error {
+	in := mg.step(recv)
 	if l == nil || l.paired == len(l.sends) {
-		return fmt.Sprintf("rank %d has no matching send", mg.step(g).Peer)
+		return mg.errorf(recv, "rank %d has no matching send", in.Peer)
 	}
 	send := l.sends[l.paired]
-	if in, out := mg.step(g), mg.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
-		return "chunks differ from the matching send, " + mg.describe(send)
+	if out := mg.step(send); in.Lo != out.Lo || in.Hi != out.Hi {
+		return mg.errorf(recv, "chunks differ from the matching send, %s", mg.describe(send))
 	}
-	mg.match[g], mg.match[send] = send, g
+
+	mg.match[recv] = send
+	mg.match[send] = recv
 	if l.paired > 0 {
-		mg.prev[send] = l.sends[l.paired-1]
+		mg.prevSend[send] = l.sends[l.paired-1]
 	}
 	l.paired++
-	return ""
+	return nil
 }
 
 // checkAllReceived returns an error if a send has no matching receive.
 func (mg *messageGraph) checkAllReceived() error {
-	for r, steps := range mg.plan.Steps {
-		for i, s := range steps {
-			if s.Op == schedule.Send && mg.match[mg.first[r]+int32(i)] < 0 {
-				return mg.errorf(mg.first[r]+int32(i), "rank %d has no matching receive", s.Peer)
-			}
+	for g, s := range mg.steps() {
+		if s.Op == schedule.Send && mg.match[g] == none {
+			return mg.errorf(g, "rank %d has no matching receive", s.Peer)
 		}
 	}
 	return nil
+}
+
+// steps yields all steps with their numbers, in ascending order.
+func (mg *messageGraph) steps() iter.Seq2[int32, schedule.Step] {
+	return func(yield func(int32, schedule.Step) bool) {
+		for g := range int32(len(mg.rank)) {
+			if !yield(g, mg.step(g)) {
+				return
+			}
+		}
+	}
 }
 
 // step returns step number g.
@@ -161,11 +175,10 @@ func (mg *messageGraph) errorf(g int32, format string, args ...any) error {
 	return fmt.Errorf("schedule: %s: %s", mg.describe(g), fmt.Sprintf(format, args...))
 }
 
-// event returns the event that step g belongs to. A send and its receive form one event, identified
-// by the lower step number.
+// event returns the event that step g belongs to.
 func (mg *messageGraph) event(g int32) int32 {
-	if m := mg.match[g]; m >= 0 && m < g {
-		return m
+	if other := mg.match[g]; other != none {
+		return min(g, other)
 	}
 	return g
 }

@@ -16,25 +16,27 @@ import (
 // detector is conservative: it ignores the additional ordering that messages provide.
 type raceDetector struct {
 	*messageGraph
-	epoch        []int32   // by rank: number of signals so far
-	clock        [][]int32 // by rank: number of signals observed from each rank
-	signalClocks [][][]int32
-	writes       []access   // by rank and chunk: the latest write
-	reads        [][]access // by rank and chunk: the reads since the latest write
+	epoch        []int32     // by rank: number of signals so far
+	clock        [][]int32   // by rank: number of signals observed from each rank
+	signalClocks [][][]int32 // by rank and signal number: the rank's clock when it signaled
+	writes       []access    // by rank and chunk: the latest write
+	reads        [][]access  // by rank and chunk: the reads since the latest write
 }
 
 // An access records a step and the epoch in which it ran.
 type access struct {
-	step  int32 // -1 if there was no access
+	step  int32 // none if there was no access
 	epoch int32
 }
 
 func newRaceDetector(mg *messageGraph) *raceDetector {
 	p := mg.plan
 	r := &raceDetector{
-		messageGraph: mg, epoch: make([]int32, p.Ranks), clock: make([][]int32, p.Ranks),
+		messageGraph: mg,
+		epoch:        make([]int32, p.Ranks),
+		clock:        make([][]int32, p.Ranks),
 		signalClocks: make([][][]int32, p.Ranks),
-		writes:       slices.Repeat([]access{{step: -1}}, p.Ranks*p.Chunks),
+		writes:       slices.Repeat([]access{{step: none}}, p.Ranks*p.Chunks),
 		reads:        make([][]access, p.Ranks*p.Chunks),
 	}
 	for i := range r.clock {
@@ -43,90 +45,130 @@ func newRaceDetector(mg *messageGraph) *raceDetector {
 	return r
 }
 
-// step records step g. Its predecessors must already be recorded.
-func (r *raceDetector) step(g int32) error {
-	rank, s := int(r.rank[g]), r.messageGraph.step(g)
+// record records step g and fails if it races with an earlier one. Its predecessors must already be
+// recorded.
+func (r *raceDetector) record(g int32) error {
+	rank := r.rank[g]
+	s := r.step(g)
+
 	switch s.Op {
 	case schedule.Signal:
 		r.epoch[rank]++
 		r.clock[rank][rank] = r.epoch[rank]
 		r.signalClocks[rank] = append(r.signalClocks[rank], slices.Clone(r.clock[rank]))
-		return nil
 	case schedule.Await:
-		for q, n := range r.signalClocks[s.Peer][s.Lo] {
-			r.clock[rank][q] = max(r.clock[rank][q], n)
+		// The rank now observes all that the peer had observed when it signaled.
+		for q, signals := range r.signalClocks[s.Peer][s.Lo] {
+			r.clock[rank][q] = max(r.clock[rank][q], signals)
 		}
-		return nil
-	}
-	reads, writes := touches(s, rank)
-	for c := s.Lo; c < s.Hi; c++ {
-		var err error
-		switch {
-		case s.Op == schedule.Put:
-			if err = r.access(g, rank, c, false); err == nil {
-				err = r.access(g, s.Peer, c, true)
+	default:
+		for c := s.Lo; c < s.Hi; c++ {
+			if err := r.recordChunk(g, c); err != nil {
+				return err
 			}
-		case s.Op == schedule.Copy:
-			if err = r.access(g, s.Peer, c, false); err == nil {
-				err = r.access(g, rank, c, true)
-			}
-		case (s.Op == schedule.Load || s.Op == schedule.Fold) && s.Peer != rank:
-			err = r.access(g, s.Peer, c, false)
-		case reads || writes:
-			err = r.access(g, rank, c, writes)
-		}
-		if err != nil {
-			return err
 		}
 	}
 	return nil
 }
 
-// access records that step g reads or writes a chunk of owner's memory, and fails on a race.
-func (r *raceDetector) access(g int32, owner, chunk int, write bool) error {
-	i := owner*r.plan.Chunks + chunk
+// recordChunk records the accesses of step g to chunk c, in its own rank's memory and in its peer's.
+func (r *raceDetector) recordChunk(g int32, c int) error {
+	rank := int(r.rank[g])
+	s := r.step(g)
+	reads, writes := touches(s, rank)
+
+	switch {
+	case s.Op == schedule.Put:
+		return r.copy(g, rank, s.Peer, c)
+	case s.Op == schedule.Copy:
+		return r.copy(g, s.Peer, rank, c)
+	case loadsFromPeer(s, rank):
+		return r.read(g, s.Peer, c)
+	case writes:
+		return r.write(g, rank, c)
+	case reads:
+		return r.read(g, rank, c)
+	}
+	return nil
+}
+
+// copy records that step g copies a chunk from one rank's memory to another's.
+func (r *raceDetector) copy(g int32, from, to, chunk int) error {
+	if err := r.read(g, from, chunk); err != nil {
+		return err
+	}
+	return r.write(g, to, chunk)
+}
+
+// read records that step g reads a chunk of owner's memory.
+func (r *raceDetector) read(g int32, owner, chunk int) error {
+	if err := r.checkAccess(g, owner, chunk); err != nil {
+		return err
+	}
+	cell := r.cell(owner, chunk)
+	r.reads[cell] = append(r.reads[cell], r.accessBy(g))
+	return nil
+}
+
+// write records that step g writes a chunk of owner's memory.
+func (r *raceDetector) write(g int32, owner, chunk int) error {
+	if err := r.checkAccess(g, owner, chunk); err != nil {
+		return err
+	}
+	cell := r.cell(owner, chunk)
+	for _, read := range r.reads[cell] {
+		if err := r.checkOrder(read, g, owner, chunk); err != nil {
+			return err
+		}
+	}
+
+	r.writes[cell] = r.accessBy(g)
+	r.reads[cell] = r.reads[cell][:0]
+	return nil
+}
+
+// cell returns the index of a chunk of owner in writes and reads.
+func (r *raceDetector) cell(owner, chunk int) int { return owner*r.plan.Chunks + chunk }
+
+// accessBy returns the access that step g is making now.
+func (r *raceDetector) accessBy(g int32) access { return access{step: g, epoch: r.epoch[r.rank[g]]} }
+
+// checkAccess checks what reads and writes both require: step g must follow the owner's entry into
+// the collective and the latest write to the chunk.
+func (r *raceDetector) checkAccess(g int32, owner, chunk int) error {
 	if rank := int(r.rank[g]); rank != owner && r.clock[rank][owner] == 0 {
 		return r.errorf(g, "chunk %d of rank %d is accessed before its owner's first signal", chunk, owner)
 	}
-	if err := r.inOrder(g, r.writes[i], owner, chunk); err != nil {
-		return err
-	}
-	now := access{g, r.epoch[r.rank[g]]}
-	if !write {
-		r.reads[i] = append(r.reads[i], now)
-		return nil
-	}
-	for _, before := range r.reads[i] {
-		if err := r.inOrder(g, before, owner, chunk); err != nil {
-			return err
-		}
-	}
-	r.writes[i], r.reads[i] = now, r.reads[i][:0]
-	return nil
+	return r.checkOrder(r.writes[r.cell(owner, chunk)], g, owner, chunk)
 }
 
-// inOrder fails unless the earlier access happens before step g or belongs to the same rank.
-func (r *raceDetector) inOrder(g int32, before access, owner, chunk int) error {
-	if before.step < 0 || r.rank[before.step] == r.rank[g] {
-		return nil
-	}
-	if r.clock[r.rank[g]][r.rank[before.step]] > before.epoch {
+// checkOrder fails unless the earlier access happens before step g.
+func (r *raceDetector) checkOrder(earlier access, g int32, owner, chunk int) error {
+	if r.happensBefore(earlier, int(r.rank[g])) {
 		return nil
 	}
 	return r.errorf(g, "data race on chunk %d of rank %d with %s: no signal orders the accesses",
-		chunk, owner, r.describe(before.step))
+		chunk, owner, r.describe(earlier.step))
+}
+
+// happensBefore reports whether a is known to be complete when rank takes its next step.
+func (r *raceDetector) happensBefore(a access, rank int) bool {
+	if a.step == none {
+		return true
+	}
+	accessor := int(r.rank[a.step])
+	return accessor == rank || r.clock[rank][accessor] > a.epoch
 }
 
 // end fails if a rank can finish, and reuse its memory, while a peer is still accessing it.
 func (r *raceDetector) end() error {
-	for i, write := range r.writes {
-		owner := int32(i / r.plan.Chunks)
-		for _, a := range append(r.reads[i], write) {
-			if a.step < 0 || r.rank[a.step] == owner || r.clock[owner][r.rank[a.step]] > a.epoch {
-				continue
+	for cell, write := range r.writes {
+		owner, chunk := cell/r.plan.Chunks, cell%r.plan.Chunks
+		for _, a := range append(r.reads[cell], write) {
+			if !r.happensBefore(a, owner) {
+				return fmt.Errorf("schedule: rank %d finishes without waiting for %s, which accesses its chunk %d",
+					owner, r.describe(a.step), chunk)
 			}
-			return fmt.Errorf("schedule: rank %d finishes without waiting for %s, which accesses its chunk %d",
-				owner, r.describe(a.step), i%r.plan.Chunks)
 		}
 	}
 	return nil

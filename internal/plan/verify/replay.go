@@ -18,6 +18,9 @@ type Transfer struct {
 	Reduces          bool // the receiver uses the data as an operand
 }
 
+// isLocal reports whether t stands for a step that moves no data between ranks.
+func (t Transfer) isLocal() bool { return t.From == t.To }
+
 // An Update gives the new contents of a rank's chunk, or of its accumulator while that is in use.
 type Update struct {
 	Rank, Chunk int
@@ -36,17 +39,20 @@ func Replay(p schedule.Plan) ([]Round, error) {
 	if err != nil {
 		return nil, err
 	}
-	sim, rounds := newSimulator(checked.messageGraph), make([]Round, len(events))
+
+	// Simulate again, to see the state after every event.
+	sim := newSimulator(checked.messageGraph)
+	rounds := make([]Round, len(events))
 	for rank := range p.Ranks {
 		rounds[0].Updates = sim.appendUpdates(rounds[0].Updates, rank, 0, p.Chunks)
 	}
 	for i := range rounds {
 		for _, e := range events[i] {
-			if err := sim.run([]int32{e}); err != nil {
+			if err := sim.runEvent(e); err != nil {
 				return nil, err
 			}
 			t := sim.transfer(e)
-			if t.From != t.To {
+			if !t.isLocal() {
 				rounds[i].Transfers = append(rounds[i].Transfers, t)
 			}
 			rounds[i].Updates = sim.appendUpdates(rounds[i].Updates, t.To, t.Lo, t.Hi)
@@ -55,47 +61,69 @@ func Replay(p schedule.Plan) ([]Round, error) {
 	return rounds, nil
 }
 
-// rounds groups the events by the length of the longest chain of transfers that ends in them.
-func (ws *waitGraph) rounds() ([][]int32, error) {
-	order, err := ws.order()
-	depth, rounds := make([]int, len(ws.rank)), make([][]int32, 2)
+// rounds groups the events by their depth. Round 0 stays empty.
+func (wg *waitGraph) rounds() ([][]int32, error) {
+	order, err := wg.order()
+	if err != nil {
+		return nil, err
+	}
+
+	depths := make([]int, len(wg.rank))
+	rounds := make([][]int32, 2)
 	for _, e := range order {
-		t := ws.transfer(e)
-		for k := 0; ws.at(e, k) >= 0; k++ {
-			g := ws.at(e, k)
-			after := depth[ws.event(g)]
-			if t.From != t.To && ws.step(g).Op == schedule.Send && int(ws.rank[g]) == t.To {
-				after-- // data can arrive while the chunk that it replaces is being sent
-			}
-			depth[e] = max(depth[e], after)
-		}
-		if t.From != t.To {
-			depth[e]++
-		}
-		round := max(depth[e], 1)
+		depths[e] = wg.depth(e, depths)
+		round := max(depths[e], 1)
 		if round == len(rounds) {
 			rounds = append(rounds, nil)
 		}
 		rounds[round] = append(rounds[round], e)
 	}
-	return rounds, err
+	return rounds, nil
+}
+
+// depth returns the length of the longest chain of transfers that ends in event e, given the depths
+// of the events that it waits for.
+func (wg *waitGraph) depth(e int32, depths []int) int {
+	t := wg.transfer(e)
+
+	longest := 0
+	for k := 0; wg.waitAt(e, k) != none; k++ {
+		g := wg.waitAt(e, k)
+		chain := depths[wg.event(g)]
+		sentByReceiver := wg.step(g).Op == schedule.Send && int(wg.rank[g]) == t.To
+		if !t.isLocal() && sentByReceiver {
+			chain-- // data can arrive while the chunk that it replaces is being sent
+		}
+		longest = max(longest, chain)
+	}
+
+	if t.isLocal() {
+		return longest
+	}
+	return longest + 1
 }
 
 // transfer returns the data movement of event e. For a local step, From equals To.
 func (mg *messageGraph) transfer(e int32) Transfer {
-	if mg.step(e).Op == schedule.Send {
-		e = mg.match[e]
+	g := e
+	if mg.step(g).Op == schedule.Send {
+		g = mg.match[g] // only the receive tells whether the data is reduced
 	}
-	rank, s := int(mg.rank[e]), mg.step(e)
+	rank := int(mg.rank[g])
+	s := mg.step(g)
+
 	switch s.Op {
 	case schedule.Signal, schedule.Await:
 		return Transfer{From: rank, To: rank}
 	case schedule.Finish, schedule.Store:
-		return Transfer{rank, rank, s.Lo, s.Hi, false}
+		return Transfer{From: rank, To: rank, Lo: s.Lo, Hi: s.Hi}
 	case schedule.Put:
-		return Transfer{rank, s.Peer, s.Lo, s.Hi, false}
+		return Transfer{From: rank, To: s.Peer, Lo: s.Lo, Hi: s.Hi}
+	case schedule.Recv, schedule.Copy:
+		return Transfer{From: s.Peer, To: rank, Lo: s.Lo, Hi: s.Hi}
+	default:
+		return Transfer{From: s.Peer, To: rank, Lo: s.Lo, Hi: s.Hi, Reduces: true}
 	}
-	return Transfer{s.Peer, rank, s.Lo, s.Hi, s.Op != schedule.Recv && s.Op != schedule.Copy}
 }
 
 // appendUpdates appends the contents of those of rank's chunks [lo, hi) that hold data.
@@ -106,11 +134,17 @@ func (sim *simulator) appendUpdates(updates []Update, rank, lo, hi int) []Update
 		if sim.acc != nil && *sim.accAt(rank, c) != emptyTree {
 			t = *sim.accAt(rank, c)
 		}
-		if t != emptyTree {
-			complete := t&finished != 0 || !p.Collective.Reduces()
-			final := complete && p.InResult(rank, c)
-			updates = append(updates, Update{rank, c, slices.Sorted(sim.forest.leaves(t)), final})
+		if t == emptyTree {
+			continue
 		}
+
+		complete := t.isFinished() || !p.Collective.Reduces()
+		updates = append(updates, Update{
+			Rank:   rank,
+			Chunk:  c,
+			Inputs: slices.Sorted(sim.forest.leaves(t)),
+			Final:  complete && p.InResult(rank, c),
+		})
 	}
 	return updates
 }

@@ -2,6 +2,7 @@ package verify
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
@@ -18,20 +19,21 @@ type simulator struct {
 // newSimulator returns the initial state, in which each rank holds its input in its source chunks.
 func newSimulator(mg *messageGraph) *simulator {
 	p := mg.plan
-	sim := &simulator{messageGraph: mg, forest: newForest(p.Ranks), held: make([]tree, p.Ranks*p.Chunks)}
+	sim := &simulator{
+		messageGraph: mg,
+		forest:       newForest(p.Ranks),
+		held:         slices.Repeat([]tree{emptyTree}, p.Ranks*p.Chunks),
+	}
 	for r := range p.Ranks {
 		for c := range p.Chunks {
-			*sim.at(r, c) = tree(r)
-			if !p.InSource(r, c) {
-				*sim.at(r, c) = emptyTree
+			if p.InSource(r, c) {
+				*sim.at(r, c) = tree(r)
 			}
 		}
 	}
+
 	if usesAccumulators(p) {
-		sim.acc = make([]tree, p.Ranks*p.Chunks)
-		for i := range sim.acc {
-			sim.acc[i] = emptyTree
-		}
+		sim.acc = slices.Repeat([]tree{emptyTree}, p.Ranks*p.Chunks)
 	}
 	if usesSharedMemory(p) {
 		sim.raceDetector = newRaceDetector(mg)
@@ -42,55 +44,63 @@ func newSimulator(mg *messageGraph) *simulator {
 // at returns the cell for a chunk of rank.
 func (sim *simulator) at(rank, chunk int) *tree { return &sim.held[rank*sim.plan.Chunks+chunk] }
 
+// accAt is like at for the chunk's accumulator.
 func (sim *simulator) accAt(rank, chunk int) *tree { return &sim.acc[rank*sim.plan.Chunks+chunk] }
 
 // run executes the events in the given order.
 func (sim *simulator) run(order []int32) error {
 	for _, e := range order {
-		var err error
-		switch {
-		case sim.match[e] < 0:
-			err = sim.runLocal(e)
-		case sim.step(e).Op == schedule.Send:
-			err = sim.deliver(e, sim.match[e])
-		default:
-			err = sim.deliver(sim.match[e], e)
-		}
-		if err != nil {
+		if err := sim.runEvent(e); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (sim *simulator) runEvent(e int32) error {
+	other := sim.match[e]
+	switch {
+	case other == none:
+		return sim.runLocal(e)
+	case sim.step(e).Op == schedule.Send:
+		return sim.deliver(e, other)
+	default:
+		return sim.deliver(other, e)
+	}
+}
+
+// detectRace passes step g to the race detector, if the plan needs one.
+func (sim *simulator) detectRace(g int32) error {
+	if sim.raceDetector == nil {
+		return nil
+	}
+	return sim.raceDetector.record(g)
 }
 
 // runLocal executes step g, which is not a send or receive.
 func (sim *simulator) runLocal(g int32) error {
-	if sim.raceDetector != nil {
-		if err := sim.raceDetector.step(g); err != nil {
-			return err
-		}
+	if err := sim.detectRace(g); err != nil {
+		return err
 	}
-	rank, s := int(sim.rank[g]), sim.step(g)
-	if s.Op == schedule.Signal || s.Op == schedule.Await {
+	rank := int(sim.rank[g])
+	s := sim.step(g)
+	if s.Op.IsSync() {
 		return nil
 	}
+
 	for c := s.Lo; c < s.Hi; c++ {
 		var err error
 		switch s.Op {
 		case schedule.Finish:
-			err = sim.finish(g, c)
+			err = sim.finish(g, rank, c)
 		case schedule.Load, schedule.Fold:
 			err = sim.accumulate(g, g, c, *sim.at(s.Peer, c))
 		case schedule.Store:
-			acc := sim.accAt(rank, c)
-			if *acc == emptyTree {
-				return sim.errorf(g, "the accumulator of chunk %d is empty", c)
-			}
-			*sim.at(rank, c), *acc = *acc, emptyTree
+			err = sim.store(g, rank, c)
 		case schedule.Copy:
-			err = sim.move(g, s.Peer, rank, c)
+			err = sim.copy(g, s.Peer, rank, c)
 		case schedule.Put:
-			err = sim.move(g, rank, s.Peer, c)
+			err = sim.copy(g, rank, s.Peer, c)
 		}
 		if err != nil {
 			return err
@@ -99,8 +109,8 @@ func (sim *simulator) runLocal(g int32) error {
 	return nil
 }
 
-// move copies a chunk from one rank's memory to another's.
-func (sim *simulator) move(g int32, from, to, c int) error {
+// copy copies a chunk from one rank's memory to another's.
+func (sim *simulator) copy(g int32, from, to, c int) error {
 	t := *sim.at(from, c)
 	if t == emptyTree {
 		return sim.errorf(g, "rank %d does not hold chunk %d yet", from, c)
@@ -109,36 +119,51 @@ func (sim *simulator) move(g int32, from, to, c int) error {
 	return nil
 }
 
-// finish performs the Finish g on a chunk.
-func (sim *simulator) finish(g int32, c int) error {
-	cell := sim.at(int(sim.rank[g]), c)
-	if *cell&finished != 0 {
+// finish performs the Finish g on a chunk of rank.
+func (sim *simulator) finish(g int32, rank, c int) error {
+	cell := sim.at(rank, c)
+	if cell.isFinished() {
 		return sim.errorf(g, "chunk %d is already finished", c)
 	}
-	if problem := sim.problem(int(sim.rank[g]), *cell); problem != "" {
+	if problem := sim.problem(rank, *cell); problem != "" {
 		return sim.errorf(g, "chunk %d holds %s", c, problem)
 	}
 	*cell |= finished
 	return nil
 }
 
-// accumulate executes step g on the accumulator of chunk c. The operand in comes from step by.
-func (sim *simulator) accumulate(g, by int32, c int, in tree) error {
-	acc := sim.accAt(int(sim.rank[g]), c)
-	op := sim.step(g).Op
-	first := op == schedule.Load || op == schedule.RecvLoad
-	switch {
-	case in == emptyTree:
-		return sim.errorf(by, "the rank does not hold chunk %d yet", c)
-	case in&finished != 0:
-		return sim.errorf(g, "chunk %d arrives finished and cannot be reduced further", c)
-	case first && *acc != emptyTree:
-		return sim.errorf(g, "the accumulator of chunk %d is full", c)
-	case first:
-		*acc = in
-	case *acc == emptyTree:
+// store performs the Store g on a chunk of rank.
+func (sim *simulator) store(g int32, rank, c int) error {
+	acc := sim.accAt(rank, c)
+	if *acc == emptyTree {
 		return sim.errorf(g, "the accumulator of chunk %d is empty", c)
+	}
+	*sim.at(rank, c) = *acc
+	*acc = emptyTree
+	return nil
+}
+
+// accumulate executes step g on the accumulator of chunk c, with the operand in. The step that read
+// the operand is reader: the matching send, or g itself.
+func (sim *simulator) accumulate(g, reader int32, c int, in tree) error {
+	if in == emptyTree {
+		return sim.errorf(reader, "the rank does not hold chunk %d yet", c)
+	}
+	if in.isFinished() {
+		return sim.errorf(g, "chunk %d arrives finished and cannot be reduced further", c)
+	}
+
+	acc := sim.accAt(int(sim.rank[g]), c)
+	switch sim.step(g).Op {
+	case schedule.Load, schedule.RecvLoad:
+		if *acc != emptyTree {
+			return sim.errorf(g, "the accumulator of chunk %d is full", c)
+		}
+		*acc = in
 	default:
+		if *acc == emptyTree {
+			return sim.errorf(g, "the accumulator of chunk %d is empty", c)
+		}
 		*acc = sim.forest.join(*acc, in)
 	}
 	return nil
@@ -146,33 +171,46 @@ func (sim *simulator) accumulate(g, by int32, c int, in tree) error {
 
 // deliver performs a send and its receive.
 func (sim *simulator) deliver(send, recv int32) error {
-	if sim.raceDetector != nil {
-		for _, g := range []int32{send, recv} {
-			if err := sim.raceDetector.step(g); err != nil {
-				return err
-			}
-		}
+	if err := sim.detectRace(send); err != nil {
+		return err
 	}
+	if err := sim.detectRace(recv); err != nil {
+		return err
+	}
+
 	s := sim.step(recv)
 	for c := s.Lo; c < s.Hi; c++ {
-		in, cell := *sim.at(int(sim.rank[send]), c), sim.at(int(sim.rank[recv]), c)
-		switch {
-		case accumulates(s.Op):
-			if err := sim.accumulate(recv, send, c, in); err != nil {
-				return err
-			}
-		case in == emptyTree:
-			return sim.errorf(send, "the rank does not hold chunk %d yet", c)
-		case s.Op == schedule.Recv:
-			*cell = in
-		case in&finished != 0:
-			return sim.errorf(recv, "chunk %d arrives finished and cannot be reduced further", c)
-		case *cell&finished != 0:
-			return sim.errorf(recv, "chunk %d is already finished, so nothing can be reduced into it", c)
-		default:
-			*cell = sim.forest.join(in, *cell)
+		if err := sim.deliverChunk(send, recv, s.Op, c); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+// deliverChunk delivers chunk c of a message whose receive has the operation op.
+func (sim *simulator) deliverChunk(send, recv int32, op schedule.Op, c int) error {
+	in := *sim.at(int(sim.rank[send]), c)
+	if accumulates(op) {
+		return sim.accumulate(recv, send, c, in)
+	}
+	if in == emptyTree {
+		return sim.errorf(send, "the rank does not hold chunk %d yet", c)
+	}
+
+	cell := sim.at(int(sim.rank[recv]), c)
+	if op == schedule.Recv {
+		*cell = in
+		return nil
+	}
+
+	// The operation is RecvReduce.
+	if in.isFinished() {
+		return sim.errorf(recv, "chunk %d arrives finished and cannot be reduced further", c)
+	}
+	if cell.isFinished() {
+		return sim.errorf(recv, "chunk %d is already finished, so nothing can be reduced into it", c)
+	}
+	*cell = sim.forest.join(in, *cell)
 	return nil
 }
 
@@ -183,6 +221,7 @@ func (sim *simulator) checkResult() error {
 			return err
 		}
 	}
+
 	for r := range sim.plan.Ranks {
 		for c := range sim.plan.Chunks {
 			if !sim.plan.InResult(r, c) {
@@ -201,21 +240,28 @@ func (sim *simulator) problem(rank int, t tree) string {
 	return sim.forest.problem(t, sim.plan.Collective.NumInputs(rank, sim.plan.Ranks))
 }
 
-// resultProblem describes the error in a chunk of rank's result, or returns "". Finished trees have
-// already been checked for completeness.
+// resultProblem describes the error in a chunk of rank's result, or returns "".
 func (sim *simulator) resultProblem(rank, chunk int) string {
-	t, collective := *sim.at(rank, chunk), sim.plan.Collective
-	switch {
-	case !collective.Reduces():
+	t := *sim.at(rank, chunk)
+	collective := sim.plan.Collective
+
+	// Without a reduction, a chunk starts on one rank and can only be copied, so any value is right.
+	if !collective.Reduces() {
 		if t == emptyTree {
 			return fmt.Sprintf("nothing in chunk %d", chunk)
 		}
-	case t&finished == 0:
+		return ""
+	}
+
+	if !t.isFinished() {
 		if problem := sim.problem(rank, t); problem != "" {
 			return fmt.Sprintf("%s in chunk %d", problem, chunk)
 		}
 		return fmt.Sprintf("chunk %d complete but not finished", chunk)
-	case collective.ReplicatesReduction() && t != *sim.at(0, chunk):
+	}
+
+	// The inputs of a finished tree were checked when it was finished.
+	if collective.ReplicatesReduction() && t != *sim.at(0, chunk) {
 		return fmt.Sprintf("chunk %d reduced in a different order than on rank 0", chunk)
 	}
 	return ""

@@ -2,6 +2,7 @@ package verify
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -16,81 +17,69 @@ type waitGraph struct {
 }
 
 func newWaitGraph(mg *messageGraph) *waitGraph {
-	ws := &waitGraph{messageGraph: mg, ends: make([]int, 0, len(mg.rank)), flat: make([]int32, 0, 2*len(mg.rank))}
+	steps := len(mg.rank)
+	wg := &waitGraph{
+		messageGraph: mg,
+		ends:         make([]int, 0, steps),
+		flat:         make([]int32, 0, 2*steps),
+	}
+
 	h := newHistory(mg.plan.Chunks)
-	direct := usesSharedMemory(mg.plan)
-	for r, steps := range mg.plan.Steps {
+	hasPhases := usesSharedMemory(mg.plan)
+	for rank := range mg.plan.Ranks {
 		h.reset()
-		first := mg.first[r]
-		phase := phases{last: -1}
-		for i, s := range steps {
-			start := len(ws.flat)
-			ws.flat = h.appendDeps(ws.flat, int32(i), s, r)
-			if direct {
-				ws.flat = phase.appendDeps(ws.flat, int32(i), s)
-			}
-			for k := range ws.flat[start:] {
-				ws.flat[start+k] += first
-			}
-			if prev := mg.prev[first+int32(i)]; prev >= 0 {
-				ws.flat = append(ws.flat, prev)
-			}
-			if s.Op == schedule.Await {
-				ws.flat = append(ws.flat, mg.signals[s.Peer][s.Lo])
-			}
-			ws.ends = append(ws.ends, len(ws.flat))
+		wg.addRank(rank, h, hasPhases)
+	}
+	return wg
+}
+
+// addRank appends the lists of rank's steps. h must be empty.
+func (wg *waitGraph) addRank(rank int, h *history, hasPhases bool) {
+	first := wg.first[rank]
+	phase := phases{lastShared: none}
+	for i, s := range wg.plan.Steps[rank] {
+		// Dependencies within the rank come as indexes into its steps.
+		start := len(wg.flat)
+		wg.flat = h.appendDeps(wg.flat, int32(i), s, rank)
+		if hasPhases {
+			wg.flat = phase.appendDeps(wg.flat, int32(i), s)
 		}
-	}
-	return ws
-}
+		for k := start; k < len(wg.flat); k++ {
+			wg.flat[k] += first
+		}
 
-// phases tracks one rank's alternation between shared-memory steps and messages, as described in
-// the package comment.
-type phases struct {
-	last     int32   // the latest shared-memory step, or -1
-	messages []int32 // steps since then
-	flow     bool    // currently in a message phase
-}
-
-// appendDeps appends the dependencies that phase ordering imposes on step i.
-func (p *phases) appendDeps(deps []int32, i int32, s schedule.Step) []int32 {
-	if !isCompute(s.Op) {
-		p.flow = !s.Op.IsSharedMemory()
+		wg.flat = appendStep(wg.flat, wg.prevSend[first+int32(i)])
+		if s.Op == schedule.Await {
+			wg.flat = append(wg.flat, wg.signals[s.Peer][s.Lo])
+		}
+		wg.ends = append(wg.ends, len(wg.flat))
 	}
-	if p.last >= 0 {
-		deps = append(deps, p.last)
-	}
-	if p.flow {
-		p.messages = append(p.messages, i)
-		return deps
-	}
-	deps = append(deps, p.messages...)
-	p.messages, p.last = p.messages[:0], i
-	return deps
 }
 
 // waitsOf returns the steps that step g waits for.
-func (ws *waitGraph) waitsOf(g int32) []int32 {
+func (wg *waitGraph) waitsOf(g int32) []int32 {
 	if g == 0 {
-		return ws.flat[:ws.ends[0]]
+		return wg.flat[:wg.ends[0]]
 	}
-	return ws.flat[ws.ends[g-1]:ws.ends[g]]
+	return wg.flat[wg.ends[g-1]:wg.ends[g]]
 }
 
-// at returns the k-th step that event e waits for at either end, or -1 past the
-// last.
-func (ws *waitGraph) at(e int32, k int) int32 {
-	list := ws.waitsOf(e)
-	if k < len(list) {
-		return list[k]
+// waitAt returns the kth step that event e waits for, or none past the last. A message waits for the
+// lists of both its ends, one after the other.
+func (wg *waitGraph) waitAt(e int32, k int) int32 {
+	own := wg.waitsOf(e)
+	if k < len(own) {
+		return own[k]
 	}
-	k -= len(list)
-	if m := ws.match[e]; m >= 0 {
-		if list = ws.waitsOf(m); k < len(list) {
-			return list[k]
-		}
+	if wg.match[e] == none {
+		return none
 	}
-	return -1
+
+	k -= len(own)
+	if other := wg.waitsOf(wg.match[e]); k < len(other) {
+		return other[k]
+	}
+	return none
 }
 
 // A frame is an event on the depth-first search path and the index of its next edge.
@@ -101,36 +90,43 @@ type frame struct {
 
 // order returns the events in a topological order, which is valid even if sends are synchronous. It
 // returns a deadlock error if the graph has a cycle.
-func (ws *waitGraph) order() ([]int32, error) {
+//
+// It is a depth-first search that emits an event after all that the event waits for. The stack is
+// explicit because a path can contain every step of the plan.
+func (wg *waitGraph) order() ([]int32, error) {
 	const (
 		unseen = iota
 		onPath
 		done
 	)
-	state := make([]uint8, len(ws.rank))
-	order := make([]int32, 0, len(ws.rank)/2)
+	state := make([]uint8, len(wg.rank)) // by event
+	order := make([]int32, 0, len(wg.rank)/2)
 	var path []frame
-	for g := range state {
-		if e := ws.event(int32(g)); state[e] == unseen {
-			state[e] = onPath
-			path = append(path, frame{event: e})
+
+	for g := range int32(len(wg.rank)) {
+		if start := wg.event(g); state[start] == unseen {
+			state[start] = onPath
+			path = append(path, frame{event: start})
 		}
+
 		for len(path) > 0 {
 			top := &path[len(path)-1]
-			g := ws.at(top.event, top.next)
+			awaited := wg.waitAt(top.event, top.next)
 			top.next++
-			if g < 0 {
+			if awaited == none {
 				state[top.event] = done
 				order = append(order, top.event)
 				path = path[:len(path)-1]
 				continue
 			}
-			switch e := ws.event(g); state[e] {
+
+			e := wg.event(awaited)
+			switch state[e] {
 			case unseen:
 				state[e] = onPath
 				path = append(path, frame{event: e})
 			case onPath:
-				return nil, ws.deadlock(path, e)
+				return nil, wg.deadlock(path, e)
 			}
 		}
 	}
@@ -138,23 +134,53 @@ func (ws *waitGraph) order() ([]int32, error) {
 }
 
 // deadlock returns the error for the cycle from the last event of path back to e.
-func (ws *waitGraph) deadlock(path []frame, e int32) error {
-	for path[0].event != e {
-		path = path[1:]
-	}
-	const limit = 8 // events listed in the error
-	more := ""
-	if len(path) > limit {
-		more = fmt.Sprintf("%d more, the last of which waits for ", len(path)-limit)
-		path = path[:limit]
-	}
+func (wg *waitGraph) deadlock(path []frame, e int32) error {
+	start := slices.IndexFunc(path, func(f frame) bool { return f.event == e })
+	cycle := path[start:]
+
+	const maxListed = 8
+	listed := cycle[:min(len(cycle), maxListed)]
+
 	var b strings.Builder
-	for _, f := range path {
-		b.WriteString(ws.describe(f.event))
-		if m := ws.match[f.event]; m >= 0 {
-			b.WriteString(" with " + ws.describe(m))
+	for _, f := range listed {
+		b.WriteString(wg.describe(f.event))
+		if other := wg.match[f.event]; other != none {
+			b.WriteString(" with " + wg.describe(other))
 		}
 		b.WriteString(", which waits for ")
 	}
-	return fmt.Errorf("schedule: deadlock: %v%vthe first", &b, more)
+	if omitted := len(cycle) - len(listed); omitted > 0 {
+		fmt.Fprintf(&b, "%d more, the last of which waits for ", omitted)
+	}
+	return fmt.Errorf("schedule: deadlock: %sthe first", b.String())
+}
+
+// phases tracks one rank's alternation between shared-memory steps and messages, as described in
+// package schedule. The steps of a message phase may overlap, and all others run one at a time:
+//
+//	                         ┌─ send ─┐
+//	shared ──► shared ──────►├─ recv ─┼──────► shared
+//	                         └─ send ─┘
+type phases struct {
+	lastShared int32   // the latest step of a shared-memory phase, or none
+	messages   []int32 // steps since then
+	inMessages bool    // currently in a message phase
+}
+
+// appendDeps appends the dependencies that phase ordering imposes on step i.
+func (p *phases) appendDeps(deps []int32, i int32, s schedule.Step) []int32 {
+	if !isCompute(s.Op) { // a computation continues the current phase
+		p.inMessages = !s.Op.IsSharedMemory()
+	}
+
+	deps = appendStep(deps, p.lastShared)
+	if p.inMessages {
+		p.messages = append(p.messages, i)
+		return deps
+	}
+
+	deps = append(deps, p.messages...)
+	p.messages = p.messages[:0]
+	p.lastShared = i
+	return deps
 }
