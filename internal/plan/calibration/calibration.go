@@ -29,7 +29,8 @@ func Default() *Profile { return &Profile{Costs: *tuner.Default()} }
 
 // Validate returns an error if p has the wrong version or a value is out of range.
 func (p *Profile) Validate() error {
-	if !(p.Overlap >= 0 && p.Overlap <= 1) {
+	validOverlap := p.Overlap >= 0 && p.Overlap <= 1 // false for NaN
+	if !validOverlap {
 		return fmt.Errorf("profile %q: overlap is %v, want 0 to 1", p.Name, p.Overlap)
 	}
 	return p.Costs.Validate()

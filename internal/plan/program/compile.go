@@ -2,65 +2,130 @@ package program
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
 
-// A compiler tracks the location of each chunk's value through one rank's steps.
+// A compiler tracks the location of each chunk's value through one rank's steps. Its methods take a
+// chunk as an int32 index in Program.Chunks, and as an int if they need its number in the plan.
 type compiler struct {
-	p        *Program
-	layout   schedule.Layout // chunk ownership only; lengths are zero
-	steps    []schedule.Step
-	mode     Mode
+	p      *Program
+	layout schedule.Layout // chunk ownership only; lengths are zero
+	steps  []schedule.Step
+	mode   Mode
+	ops    []Op // operations so far
+
 	index    map[int]int32 // maps a chunk number to its index in Program.Chunks
 	value    []Location    // by chunk: location of the current value
 	operands [][]Location  // by chunk: operands accumulated so far
 	wrote    []bool        // by chunk: modified by this rank
 	final    []bool        // by chunk: the value is not reduced any further
-	ops      []Op          // operations so far
 	uses     []uses        // by chunk; nil in a shared-memory program
 }
 
+// newCompiler sets p.Chunks and returns a compiler whose values are still in the source.
 func newCompiler(p *Program, steps []schedule.Step, mode Mode) *compiler {
-	c := &compiler{p: p, layout: p.Schedule.Layout(1, 0), steps: steps, mode: mode, index: map[int]int32{}}
-	for _, s := range steps {
-		for chunk := s.Lo; chunk < s.Hi && !isSignal(s.Op); chunk++ {
-			c.index[chunk] = 0
-		}
+	c := &compiler{
+		p:      p,
+		layout: p.Schedule.Layout(1, 0),
+		steps:  steps,
+		mode:   mode,
 	}
-	for _, chunk := range c.localChunks() {
-		c.index[chunk] = 0
-	}
-	for chunk := range c.index {
-		p.Chunks = append(p.Chunks, chunk)
-	}
-	slices.Sort(p.Chunks)
+	p.Chunks = c.usedChunks()
+
+	n := len(p.Chunks)
+	c.index = make(map[int]int32, n)
+	c.value = make([]Location, n)
+	c.operands = make([][]Location, n)
+	c.wrote = make([]bool, n)
+	c.final = make([]bool, n)
 	for i, chunk := range p.Chunks {
 		c.index[chunk] = int32(i)
-		v := Location{}
-		if _, ok := c.layout.Source(p.Rank, chunk); ok {
-			v.In = Source
+		if c.inSource(p.Rank, chunk) {
+			c.value[i] = Location{In: Source}
 		}
-		c.value = append(c.value, v)
 	}
-	c.operands, c.wrote = make([][]Location, len(p.Chunks)), make([]bool, len(p.Chunks))
-	c.final = make([]bool, len(p.Chunks))
 	return c
 }
 
-func isSignal(o schedule.Op) bool { return o == schedule.Signal || o == schedule.Await }
+// usedChunks returns, in ascending order, the chunks that this rank works on or copies to its result.
+func (c *compiler) usedChunks() []int {
+	used := map[int]bool{}
+	for _, s := range c.steps {
+		if s.Op.IsSync() {
+			continue
+		}
+		for chunk := s.Lo; chunk < s.Hi; chunk++ {
+			used[chunk] = true
+		}
+	}
+	for _, chunk := range c.localChunks() {
+		used[chunk] = true
+	}
+	return slices.Sorted(maps.Keys(used))
+}
 
-// target returns the destination for the chunk's next value: the result buffer if it contains the
-// chunk and the program is not staged, and the given slot otherwise.
-func (c *compiler) target(chunk int32, slot int32) Location {
+// localChunks returns the chunks that move unchanged from this rank's source to its result.
+func (c *compiler) localChunks() []int {
+	sched := c.p.Schedule
+	rank := c.p.Rank
+	if sched.Collective.Reduces() {
+		return nil
+	}
+	if sched.Collective.HasPairBlocks() { // avoid scanning all n² chunks
+		toItself := rank*sched.Ranks + rank
+		return []int{toItself}
+	}
+
+	var chunks []int
+	for chunk := range sched.Chunks {
+		if c.inSource(rank, chunk) && c.inResult(chunk) {
+			chunks = append(chunks, chunk)
+		}
+	}
+	return chunks
+}
+
+// inSource reports whether the source of rank contains chunk.
+func (c *compiler) inSource(rank, chunk int) bool {
+	_, ok := c.layout.Source(rank, chunk)
+	return ok
+}
+
+// inResult reports whether this rank's result contains chunk.
+func (c *compiler) inResult(chunk int) bool {
+	_, ok := c.layout.Result(c.p.Rank, chunk)
+	return ok
+}
+
+// nextSlot returns the slot of the operation that is pushed next. A slot is named after the
+// operation that allocates it.
+func (c *compiler) nextSlot() Location { return Location{Slot, int32(len(c.ops))} }
+
+// target returns where the next operation should put the chunk's new value: in the result buffer if
+// that contains the chunk and the program is not staged, and in a new slot otherwise.
+func (c *compiler) target(chunk int32) Location {
 	if c.inResult(c.p.Chunks[chunk]) && c.mode != Staged {
 		return Location{In: Result}
 	}
-	return Location{Slot, slot}
+	return c.nextSlot()
 }
 
-// addOperand records the operand of a Load or Fold step.
+// local returns the location of this rank's value of a chunk. A staged program first copies it from
+// the source to a slot, so the call may push an operation.
+func (c *compiler) local(chunk int32) Location {
+	if c.mode == Staged && c.value[chunk].In == Source {
+		slot := c.nextSlot()
+		c.push(copyOp(chunk, c.value[chunk], slot))
+		c.value[chunk] = slot
+	}
+	return c.value[chunk]
+}
+
+// addOperand records the operand of a Load or Fold step. An accumulator is only a list of operands
+// until it is stored.
 func (c *compiler) addOperand(chunk int32, peer int) {
 	from := Location{PeerSource, int32(peer)}
 	if peer == c.p.Rank {
@@ -69,14 +134,26 @@ func (c *compiler) addOperand(chunk int32, peer int) {
 	c.operands[chunk] = append(c.operands[chunk], from)
 }
 
-// local returns the location of this rank's value of a chunk. A staged program first copies it from
-// the source to a slot.
-func (c *compiler) local(chunk int32) Location {
-	if c.mode == Staged && c.value[chunk].In == Source {
-		i := c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: Location{Slot, int32(len(c.ops))}})
-		c.value[chunk] = c.ops[i].To
+// store reduces all operands of the chunk's accumulator in one operation.
+func (c *compiler) store(chunk int32) {
+	c.reduce(chunk, c.operands[chunk])
+	c.operands[chunk] = nil
+}
+
+// reduce appends a reduction of the given operands and makes its output the chunk's value.
+func (c *compiler) reduce(chunk int32, from []Location) {
+	to := c.target(chunk)
+	if c.mode == Widened {
+		to = c.nextSlot()
 	}
-	return c.value[chunk]
+	if to.In == Slot {
+		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Slot }); i >= 0 {
+			to = from[i] // reuse an operand's slot
+		}
+	}
+
+	c.value[chunk] = to
+	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
 }
 
 // finish applies the operator's final step to a chunk. It is fused into the preceding reduction
@@ -84,10 +161,15 @@ func (c *compiler) local(chunk int32) Location {
 func (c *compiler) finish(chunk int32) {
 	producer := c.unreadProducer(chunk)
 	if producer == nil || producer.Kind != Reduce {
-		c.reduce(chunk, []Location{c.local(chunk)})
-		producer = &c.ops[len(c.ops)-1]
+		// Add a reduction of one operand to carry the final step.
+		operand := c.local(chunk)
+		c.reduce(chunk, []Location{operand})
+		producer = c.lastOp()
 	}
-	producer.Finish, c.final[chunk] = true, true
+	producer.Finish = true
+	c.final[chunk] = true
+
+	// A finished value has the width of the result's elements again.
 	if c.mode == Widened && c.inResult(c.p.Chunks[chunk]) {
 		producer.To = Location{In: Result}
 		c.value[chunk] = producer.To
@@ -97,107 +179,50 @@ func (c *compiler) finish(chunk int32) {
 // unreadProducer returns the operation that produced the chunk's value, or nil if the value has
 // been read since.
 func (c *compiler) unreadProducer(chunk int32) *Op {
-	if c.uses == nil { // shared-memory program
+	if !c.inFlow() {
 		return c.lastOn(chunk)
 	}
-	if u := &c.uses[chunk]; u.writer >= 0 && len(u.readers) == 0 {
+	if u := &c.uses[chunk]; u.writer != noOp && len(u.readers) == 0 {
 		return &c.ops[u.writer]
 	}
 	return nil
 }
 
-// put copies the chunk's value to a peer's result, fused with the previous operation if possible.
-func (c *compiler) put(chunk int32, peer int) {
-	to := Location{PeerResult, int32(peer)}
-	switch last := c.lastOn(chunk); {
-	case last == nil || last.Kind != Reduce && last.Kind != Copy:
-		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{c.value[chunk]}, To: to})
-	case last.To.In == Slot: // the slot has no other reader, so bypass it
-		last.To = to
-	default:
-		last.CopyTo = append(last.CopyTo, to)
+// lastOp returns the most recent operation, or nil.
+func (c *compiler) lastOp() *Op {
+	if len(c.ops) == 0 {
+		return nil
 	}
+	return &c.ops[len(c.ops)-1]
 }
 
 // lastOn returns the most recent operation if it works on chunk, and nil otherwise.
 func (c *compiler) lastOn(chunk int32) *Op {
-	if n := len(c.ops); n > 0 && c.ops[n-1].Chunk == chunk && c.ops[n-1].Kind != Signal && c.ops[n-1].Kind != Await {
-		return &c.ops[n-1]
+	last := c.lastOp()
+	if last == nil || last.Chunk != chunk {
+		return nil
 	}
-	return nil
+	if last.Kind == Signal || last.Kind == Await { // their Chunk is a signal number
+		return nil
+	}
+	return last
+}
+
+// inFlow reports whether the program is a flow. Shared-memory operations run in order, so they need
+// no dependencies.
+func (c *compiler) inFlow() bool { return c.uses != nil }
+
+// push appends o to the program.
+func (c *compiler) push(o Op) {
+	if c.inFlow() {
+		c.addDeps(&o, int32(len(c.ops)))
+	}
+	c.ops = append(c.ops, o)
+}
+
+func copyOp(chunk int32, from, to Location) Op {
+	return Op{Kind: Copy, Chunk: chunk, From: []Location{from}, To: to}
 }
 
 // errStep returns the error for an invalid step.
 func errStep(s schedule.Step, reason string) error { return fmt.Errorf("step %v %s", s, reason) }
-
-// reduce appends a reduction of the given operands and makes its output the chunk's value.
-func (c *compiler) reduce(chunk int32, from []Location) {
-	to := c.target(chunk, int32(len(c.ops)))
-	if c.mode == Widened {
-		to = Location{Slot, int32(len(c.ops))}
-	}
-	if to.In == Slot {
-		if i := slices.IndexFunc(from, func(loc Location) bool { return loc.In == Slot }); i >= 0 {
-			to = from[i] // reuse an operand's slot
-		}
-	}
-	c.value[chunk] = to
-	c.push(Op{Kind: Reduce, Chunk: chunk, From: from, To: to})
-}
-
-// push appends o, derives its dependencies and returns its index. A write depends on all earlier
-// accesses to the chunk, a read on the last write, and a slot operand on the operation that fills
-// the slot. A Copy counts as a read because it does not change the chunk's value, even in place.
-func (c *compiler) push(o Op) int32 {
-	i := int32(len(c.ops))
-	if c.uses == nil { // shared-memory operations run in order
-		c.ops = append(c.ops, o)
-		return i
-	}
-	u := &c.uses[o.Chunk]
-	for _, from := range o.From {
-		if from.In == Slot {
-			o.Deps = append(o.Deps, from.N)
-		}
-	}
-	writes := o.Kind == Receive && o.To.In != Slot || o.Kind == Reduce
-	if u.writer >= 0 && o.Kind != Receive || u.writer >= 0 && writes {
-		o.Deps = append(o.Deps, u.writer)
-	}
-	switch {
-	case writes:
-		o.Deps = append(o.Deps, u.readers...)
-		u.writer, u.readers = i, nil
-		c.wrote[o.Chunk] = true
-	case o.Kind == Receive && c.value[o.Chunk] == o.To: // the slot now holds the chunk's value
-		u.writer, u.readers = i, nil
-		c.wrote[o.Chunk] = true
-	case o.Kind != Receive:
-		u.readers = append(u.readers, i)
-	}
-	c.ops = append(c.ops, o)
-	return i
-}
-
-// localChunks returns the chunks that move unchanged from this rank's source to its result.
-func (c *compiler) localChunks() (chunks []int) {
-	sched := c.p.Schedule
-	if sched.Collective.Reduces() {
-		return nil
-	}
-	if sched.Collective.HasPairBlocks() { // avoid scanning all n² chunks
-		return []int{c.p.Rank*sched.Ranks + c.p.Rank}
-	}
-	for chunk := range sched.Chunks {
-		if _, ok := c.layout.Source(c.p.Rank, chunk); ok && c.inResult(chunk) {
-			chunks = append(chunks, chunk)
-		}
-	}
-	return chunks
-}
-
-// inResult reports whether this rank's result contains chunk.
-func (c *compiler) inResult(chunk int) bool {
-	_, ok := c.layout.Result(c.p.Rank, chunk)
-	return ok
-}

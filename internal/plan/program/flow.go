@@ -8,17 +8,20 @@ import (
 
 // uses records the latest accesses to a chunk in a flow.
 type uses struct {
-	writer  int32   // the latest operation that wrote it, or -1
+	writer  int32   // the latest operation that wrote it, or noOp
 	readers []int32 // operations that have read it since
 }
+
+const noOp = -1
 
 // compileFlow compiles message steps and the reductions and copies between them. Messages to
 // and from the local ranks use local routes.
 func (c *compiler) compileFlow(local []int) error {
 	c.uses = make([]uses, len(c.p.Chunks))
 	for i := range c.uses {
-		c.uses[i].writer = -1
+		c.uses[i].writer = noOp
 	}
+
 	for _, s := range c.steps {
 		for chunk := s.Lo; chunk < s.Hi; chunk++ {
 			if err := c.flowStep(s, c.index[chunk]); err != nil {
@@ -27,146 +30,204 @@ func (c *compiler) compileFlow(local []int) error {
 		}
 	}
 	c.copyToResult()
-	f := &Flow{Ops: c.ops}
-	f.route(local, c.p.Schedule.Collective.Reduces())
-	f.link()
-	for _, rt := range slices.Concat(f.Out, f.In) {
-		if i, found := slices.BinarySearch(c.p.Peers, rt.Peer); !found && !rt.Local {
-			c.p.Peers = slices.Insert(c.p.Peers, i, rt.Peer)
-		}
-	}
-	c.p.Flow = f
+
+	c.p.Flow = newFlow(c.ops, local, c.p.Schedule.Collective.Reduces())
+	c.p.Peers = c.p.Flow.connectedPeers()
 	return nil
 }
 
 // flowStep compiles a step of a flow for one chunk.
 func (c *compiler) flowStep(s schedule.Step, chunk int32) error {
-	next := int32(len(c.ops))
+	peer := int32(s.Peer)
 	switch s.Op {
 	case schedule.Send:
 		from := c.local(chunk)
 		if from.In == Nowhere {
 			return errStep(s, "sends a chunk that the rank does not hold")
 		}
-		c.push(Op{Kind: Send, Chunk: chunk, Peer: int32(s.Peer), From: []Location{from}, Final: c.final[chunk]})
+		c.push(Op{Kind: Send, Chunk: chunk, Peer: peer, From: []Location{from}, Final: c.final[chunk]})
+
 	case schedule.Recv:
-		c.value[chunk], c.final[chunk] = c.target(chunk, next), true
-		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: c.value[chunk], Final: true})
-	case schedule.RecvReduce, schedule.RecvLoad, schedule.RecvFold:
-		local := Location{}
-		if s.Op == schedule.RecvReduce {
-			local = c.local(chunk)
-			next = int32(len(c.ops))
-		}
-		c.push(Op{Kind: Receive, Chunk: chunk, Peer: int32(s.Peer), To: Location{Slot, next}})
-		if s.Op == schedule.RecvReduce {
-			c.reduce(chunk, []Location{{Slot, next}, local})
-		} else {
-			c.operands[chunk] = append(c.operands[chunk], Location{Slot, next})
-		}
+		c.value[chunk] = c.target(chunk)
+		c.final[chunk] = true
+		c.push(Op{Kind: Receive, Chunk: chunk, Peer: peer, To: c.value[chunk], Final: true})
+
+	case schedule.RecvReduce:
+		local := c.local(chunk)
+		incoming := c.receiveOperand(chunk, peer)
+		c.reduce(chunk, []Location{incoming, local})
+
+	case schedule.RecvLoad, schedule.RecvFold:
+		incoming := c.receiveOperand(chunk, peer)
+		c.operands[chunk] = append(c.operands[chunk], incoming)
+
 	case schedule.Load, schedule.Fold:
 		if s.Peer != c.p.Rank {
 			return errStep(s, "reads another rank's memory in a message-passing program")
 		}
 		c.addOperand(chunk, s.Peer)
+
 	case schedule.Store:
-		c.reduce(chunk, c.operands[chunk])
-		c.operands[chunk] = nil
+		c.store(chunk)
+
 	case schedule.Finish:
 		c.finish(chunk)
+
 	default:
 		return errStep(s, "is not valid in a message-passing program")
 	}
 	return nil
 }
 
+// receiveOperand appends a receive into a new slot, which it returns.
+func (c *compiler) receiveOperand(chunk, peer int32) Location {
+	slot := c.nextSlot()
+	c.push(Op{Kind: Receive, Chunk: chunk, Peer: peer, To: slot})
+	return slot
+}
+
 // copyToResult adds a copy for each result chunk whose final value is still in the source or a
 // slot.
 func (c *compiler) copyToResult() {
 	for i, chunk := range c.p.Chunks {
-		i, from := int32(i), c.value[i]
+		from := c.value[i]
 		if !c.inResult(chunk) || from.In == Result || from.In == Nowhere {
 			continue
 		}
 		if !c.wrote[i] {
-			from = Location{In: Source}
+			from = Location{In: Source} // a slot would hold only a staged copy of it
 		}
-		c.push(Op{Kind: Copy, Chunk: i, From: []Location{from}, To: Location{In: Result}})
+		c.push(copyOp(int32(i), from, Location{In: Result}))
 	}
 }
 
-// link computes the dependents and slot lifetimes of the operations.
-func (f *Flow) link() {
-	f.freeSlots()
+// addDeps derives the dependencies of o, which becomes operation i, and records its access to the
+// chunk. A write depends on all earlier accesses to the chunk, a read on the last write, and a slot
+// operand on the operation that fills the slot. A Copy counts as a read because it does not change
+// the chunk's value, even in place.
+func (c *compiler) addDeps(o *Op, i int32) {
+	for _, from := range o.From {
+		if from.In == Slot {
+			o.Deps = append(o.Deps, from.N)
+		}
+	}
+
+	// A receive into a new slot overwrites nothing, so it need not wait. It counts as a write if the
+	// slot becomes the chunk's value rather than an operand.
+	if o.Kind == Receive && o.To.In == Slot {
+		if c.value[o.Chunk] == o.To {
+			c.recordWrite(o.Chunk, i)
+		}
+		return
+	}
+
+	u := &c.uses[o.Chunk]
+	if u.writer != noOp {
+		o.Deps = append(o.Deps, u.writer)
+	}
+	if o.Kind == Receive || o.Kind == Reduce {
+		o.Deps = append(o.Deps, u.readers...)
+		c.recordWrite(o.Chunk, i)
+	} else {
+		u.readers = append(u.readers, i)
+	}
+}
+
+// recordWrite records that operation i produces the chunk's new value.
+func (c *compiler) recordWrite(chunk, i int32) {
+	c.uses[chunk] = uses{writer: i}
+	c.wrote[chunk] = true
+}
+
+// newFlow derives the routes, the reverse dependencies and the slot lifetimes of ops.
+func newFlow(ops []Op, local []int, reduces bool) *Flow {
+	f := &Flow{Ops: ops}
+	f.assignRoutes(local, reduces)
+	f.countRoutes()
+
+	f.freeSlots() // adds dependencies, which link must see
+	f.link()
+	f.countSlots()
+	return f
+}
+
+// assignRoutes assigns the sends and receives to routes.
+func (f *Flow) assignRoutes(local []int, reduces bool) {
 	for i := range f.Ops {
 		o := &f.Ops[i]
-		slices.Sort(o.Deps)
-		o.Deps = slices.Compact(o.Deps) // a duplicate would start the operation twice
-		if o.Kind != Send && o.Kind != Receive {
-			if len(o.Deps) == 0 {
-				f.Roots = append(f.Roots, int32(i))
-			}
-			for _, d := range o.Deps {
-				f.Ops[d].Next = append(f.Ops[d].Next, int32(i))
-			}
+		if !o.isMessage() {
+			continue
+		}
+
+		rt := Route{Peer: int(o.Peer), Local: slices.Contains(local, int(o.Peer))}
+		rt.Inputs = rt.Local && reduces && !o.Final
+		if o.Kind == Send {
+			f.Out, o.Route = addToRoute(f.Out, rt, int32(i))
+		} else {
+			f.In, o.Route = addToRoute(f.In, rt, int32(i))
 		}
 	}
-	for i := range f.Ops {
-		if f.FeedsReduce(int32(i)) {
-			consumer := &f.Ops[f.Ops[i].Next[0]]
-			consumer.Consumes = append(consumer.Consumes, int32(i))
-		}
+}
+
+// addToRoute adds operation op to the route that is like rt, creating it if necessary. It returns the
+// routes and the index of that one.
+func addToRoute(routes []Route, rt Route, op int32) ([]Route, int32) {
+	index := slices.IndexFunc(routes, func(r Route) bool { return r.Peer == rt.Peer && r.Inputs == rt.Inputs })
+	if index < 0 {
+		index = len(routes)
+		routes = append(routes, rt)
 	}
+	routes[index].Ops = append(routes[index].Ops, op)
+	return routes, int32(index)
+}
+
+// countRoutes computes InputRoutes and SlotRoutes.
+func (f *Flow) countRoutes() {
+	sendsFromSource := func(i int32) bool { return f.Ops[i].From[0].In == Source }
 	for _, rt := range f.Out {
-		if !rt.Local && slices.ContainsFunc(rt.Ops, func(i int32) bool { return f.Ops[i].From[0].In == Source }) {
+		if !rt.Local && slices.ContainsFunc(rt.Ops, sendsFromSource) {
 			f.InputRoutes++
 		}
 	}
+
+	receivesIntoSlot := func(i int32) bool { return f.Ops[i].To.In == Slot }
 	for _, rt := range f.In {
-		if slices.ContainsFunc(rt.Ops, func(i int32) bool { return f.Ops[i].To.In == Slot }) {
+		if slices.ContainsFunc(rt.Ops, receivesIntoSlot) {
 			f.SlotRoutes++
 		}
 	}
-	f.countSlots()
 }
 
-// route assigns the sends and receives to routes.
-func (f *Flow) route(local []int, reduces bool) {
-	for i := range f.Ops {
-		o, routes := &f.Ops[i], &f.Out
-		if o.Kind == Receive {
-			routes = &f.In
-		} else if o.Kind != Send {
-			continue
+// connectedPeers returns, in ascending order, the peers of the routes that are not local.
+func (f *Flow) connectedPeers() []int {
+	var peers []int
+	for _, rt := range slices.Concat(f.Out, f.In) {
+		if !rt.Local {
+			peers = append(peers, rt.Peer)
 		}
-		rt := Route{Peer: int(o.Peer), Local: slices.Contains(local, int(o.Peer))}
-		rt.Inputs = rt.Local && reduces && !o.Final
-		index := slices.IndexFunc(*routes, func(r Route) bool { return r.Peer == rt.Peer && r.Inputs == rt.Inputs })
-		if index < 0 {
-			index = len(*routes)
-			*routes = append(*routes, rt)
-		}
-		o.Route, (*routes)[index].Ops = int32(index), append((*routes)[index].Ops, int32(i))
 	}
+	slices.Sort(peers)
+	return slices.Compact(peers)
 }
 
 // freeSlots makes the last user of each slot depend on all other users and free the slot.
 func (f *Flow) freeSlots() {
-	users := make([][]int32, len(f.Ops))
+	usersBySlot := make([][]int32, len(f.Ops))
 	for i, o := range f.Ops {
 		for _, loc := range append(slices.Clone(o.From), o.To) {
 			if loc.In == Slot {
-				users[loc.N] = append(users[loc.N], int32(i))
+				usersBySlot[loc.N] = append(usersBySlot[loc.N], int32(i))
 			}
 		}
 	}
-	for slot, consumers := range users {
-		if len(consumers) == 0 {
+
+	for slot, users := range usersBySlot {
+		if len(users) == 0 {
 			continue
 		}
-		last := consumers[len(consumers)-1]
-		for _, i := range consumers {
-			if i != last {
+		last := users[len(users)-1]
+		for _, i := range users {
+			if i != last { // an operation that reduces in its slot is listed twice
 				f.Ops[last].Deps = append(f.Ops[last].Deps, i)
 			}
 		}
@@ -174,34 +235,71 @@ func (f *Flow) freeSlots() {
 	}
 }
 
-// countSlots computes Slots and PeakSlots, assuming that operations run in order.
-func (f *Flow) countSlots() {
-	held, n := map[int32]bool{}, 0
-	for _, i := range f.Roots { // roots all start immediately
-		if f.Ops[i].To == (Location{Slot, i}) {
-			held[i] = true
-			n++
+// link computes Roots, and Next and Consumes of every operation.
+func (f *Flow) link() {
+	for i := range f.Ops {
+		o := &f.Ops[i]
+		slices.Sort(o.Deps)
+		o.Deps = slices.Compact(o.Deps) // a duplicate would start the operation twice
+		if o.isMessage() {
+			continue // a message starts in the order of its route
+		}
+
+		if len(o.Deps) == 0 {
+			f.Roots = append(f.Roots, int32(i))
+		}
+		for _, d := range o.Deps {
+			f.Ops[d].Next = append(f.Ops[d].Next, int32(i))
 		}
 	}
+
+	for i := range f.Ops {
+		if f.FeedsReduce(int32(i)) {
+			consumer := &f.Ops[f.Ops[i].Next[0]]
+			consumer.Consumes = append(consumer.Consumes, int32(i))
+		}
+	}
+}
+
+// countSlots computes Slots and PeakSlots, assuming that operations run in order.
+func (f *Flow) countSlots() {
+	counted := map[int32]bool{} // by slot: it has been added to inUse
+	inUse := 0
+	for _, i := range f.Roots { // roots all start immediately
+		if f.allocatesSlot(i) {
+			counted[i] = true
+			inUse++
+		}
+	}
+
 	for i, o := range f.Ops {
-		if o.To == (Location{Slot, int32(i)}) {
+		if f.allocatesSlot(int32(i)) {
 			f.Slots++
 		}
-		if o.To.In == Slot && !f.FeedsReduce(int32(i)) && !held[o.To.N] {
-			held[o.To.N] = true
-			n++
+
+		// The slot of an incoming operand counts only once a reduction keeps its output there.
+		holdsSlot := o.To.In == Slot && !f.FeedsReduce(int32(i))
+		if holdsSlot && !counted[o.To.N] {
+			counted[o.To.N] = true
+			inUse++
 		}
-		f.PeakSlots = max(f.PeakSlots, n)
+		f.PeakSlots = max(f.PeakSlots, inUse)
+
 		for _, slot := range o.Frees {
-			if held[slot] {
-				n--
+			if counted[slot] {
+				inUse--
 			}
 		}
 	}
 }
 
+// allocatesSlot reports whether operation i writes to a new slot, as opposed to that of an operand.
+func (f *Flow) allocatesSlot(i int32) bool { return f.Ops[i].To == Location{Slot, i} }
+
 // FeedsReduce reports whether operation i receives an operand of a reduction. Such a message counts
 // as in flight until the reduction completes.
 func (f *Flow) FeedsReduce(i int32) bool {
-	return f.Ops[i].Kind == Receive && f.Ops[i].To.In == Slot && len(f.Ops[i].Next) > 0 && f.Ops[f.Ops[i].Next[0]].Kind == Reduce
+	o := &f.Ops[i]
+	receivesIntoSlot := o.Kind == Receive && o.To.In == Slot
+	return receivesIntoSlot && len(o.Next) > 0 && f.Ops[o.Next[0]].Kind == Reduce
 }

@@ -58,6 +58,8 @@ type Op struct {
 	Consumes []int32 // receives whose data this operation is the first to reduce
 }
 
+func (o *Op) isMessage() bool { return o.Kind == Send || o.Kind == Receive }
+
 // Kind is the type of an Op.
 type Kind uint8
 
@@ -148,12 +150,20 @@ func CompileFor(sched *schedule.Schedule, rank int, mode Mode) (*Program, error)
 	if rank < 0 || rank >= sched.Ranks {
 		return nil, fmt.Errorf("program: rank %d is out of range for a plan with %d ranks", rank, sched.Ranks)
 	}
-	p := &Program{Schedule: sched, Rank: rank, Hash: sched.Hash(), Flat: sched.Name == "flat"}
+
 	local := sched.LocalRanks(rank)
-	p.mixed = len(local) > 1
-	c := newCompiler(p, sched.Steps(rank), mode)
+	p := &Program{
+		Schedule: sched,
+		Rank:     rank,
+		Hash:     sched.Hash(),
+		Flat:     sched.Name == "flat",
+		mixed:    len(local) > 1, // the list includes rank itself
+	}
+
+	steps := sched.Steps(rank)
+	c := newCompiler(p, steps, mode)
 	var err error
-	if slices.ContainsFunc(c.steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() }) {
+	if slices.ContainsFunc(steps, func(s schedule.Step) bool { return s.Op.IsSharedMemory() }) {
 		err = c.compileShared()
 	} else {
 		err = c.compileFlow(local)

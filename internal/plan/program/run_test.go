@@ -1,6 +1,7 @@
 package program
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -10,17 +11,75 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+	"github.com/ringo-ccl/ringo/internal/test/plantest"
 	"github.com/ringo-ccl/ringo/internal/test/testenv"
 )
+
+// TestPrograms checks that every algorithm gives the correct result in random execution orders: out
+// of place and in place, in every Mode.
+func TestPrograms(t *testing.T) {
+	shapes := []struct {
+		hosts  []int // the number of ranks on each
+		shared bool
+	}{
+		{[]int{1}, true},
+		{[]int{2}, true},
+		{[]int{3}, true},
+		{[]int{2, 2}, true},
+		{[]int{3, 2}, true},
+		{[]int{2, 2, 2}, false},
+		{[]int{3, 2, 2}, true},
+	}
+
+	rng := testenv.Rand(t)
+	for c, name := range plantest.Algorithms() {
+		for _, shape := range shapes {
+			n := 0
+			for _, size := range shape.hosts {
+				n += size
+			}
+			sched, err := schedule.Lookup(c, name, schedule.Shape{
+				Ranks:  n,
+				Root:   n / 2,
+				Hosts:  plantest.HostsOf(n, shape.hosts...),
+				Shared: shape.shared,
+			})
+			require.NoError(t, err)
+			runInAllModes(t, sched, rng)
+		}
+	}
+}
+
+// runInAllModes runs sched three times in every way that it supports.
+func runInAllModes(t *testing.T, sched *schedule.Schedule, rng *rand.Rand) {
+	p, err := Compile(sched, 0)
+	require.NoError(t, err)
+	modes := []Mode{Plain, Staged, Widened}
+	if p.UsesSharedMemory() {
+		modes = []Mode{Plain}
+	}
+
+	for _, mode := range modes {
+		for _, inPlace := range []bool{false, true} {
+			if inPlace && sched.Collective.HasPairBlocks() {
+				continue
+			}
+			what := fmt.Sprintf("%v %s of %d ranks, mode %d, in place %t", sched.Collective, sched.Name, sched.Ranks, mode, inPlace)
+			for range 3 {
+				it := newInterpreter(t, sched, inPlace, mode)
+				require.NoError(t, it.run(rng), what)
+				require.NoError(t, it.checkResult(), what)
+			}
+		}
+	}
+}
 
 // An interpreter runs the programs of all ranks symbolically, in a random valid order. Each rank's
 // input is a letter, a reduction parenthesizes its operands, and finishing prepends "=".
 type interpreter struct {
-	programs []*Program
-	inPlace  bool
-	ranks    []*state
-	inFlight map[queue][]string
-	signals  []int
+	sched    *schedule.Schedule
+	ranks    []*rankState
+	inFlight map[queue][]string // oldest first
 }
 
 // A queue identifies an ordered sequence of messages.
@@ -29,123 +88,170 @@ type queue struct {
 	inputs   bool
 }
 
-// state is the memory and program counter of one rank.
-type state struct {
-	source, result map[int]string // by chunk of the plan
-	slots          map[int32]string
-	at             int // position in a shared-memory program
-	done           []bool
+// A rankState is the program, the memory and the progress of one rank.
+type rankState struct {
+	*Program
+	source, result map[int]string   // by chunk of the plan
+	slots          map[int32]string // of a flow
+	// staged holds, by chunk, what a shared-memory program has written to slots. Peers read it in
+	// place of the result, as the root of a Reduce does.
+	staged    map[int]string
+	done      []bool // by operation
+	published int    // number of signals
+}
+
+// An opID identifies operation i of a rank.
+type opID struct {
+	rank int
+	i    int32
 }
 
 func newInterpreter(t *testing.T, sched *schedule.Schedule, inPlace bool, mode Mode) *interpreter {
-	it := &interpreter{inPlace: inPlace, inFlight: map[queue][]string{}, signals: make([]int, sched.Ranks)}
-	l := sched.Layout(1, 1)
+	it := &interpreter{sched: sched, inFlight: map[queue][]string{}}
+	layout := sched.Layout(1, 1)
 	for r := range sched.Ranks {
 		p, err := CompileFor(sched, r, mode)
 		require.NoError(t, err)
-		s := &state{source: map[int]string{}, result: map[int]string{}}
+
+		s := &rankState{
+			Program: p,
+			source:  map[int]string{},
+			result:  map[int]string{},
+			slots:   map[int32]string{},
+			staged:  map[int]string{},
+			done:    make([]bool, len(opsOf(p))),
+		}
 		if inPlace {
 			s.result = s.source
 		}
 		for c := range sched.Chunks {
-			if _, ok := l.Source(r, c); ok {
-				s.source[c] = string(rune('A' + r))
+			if _, ok := layout.Source(r, c); ok {
+				s.source[c] = plantest.Letter(r)
 			}
 		}
-		it.programs, it.ranks = append(it.programs, p), append(it.ranks, s)
+		it.ranks = append(it.ranks, s)
 	}
 	return it
 }
 
 // run executes operations until all programs finish or deadlock.
 func (it *interpreter) run(rng *rand.Rand) error {
-	for {
-		var runnable []func() error
-		ended := true
-		for r := range it.ranks {
-			more, left := it.runnable(r)
-			runnable, ended = append(runnable, more...), ended && !left
+	unfinished := func(s *rankState) bool { return slices.Contains(s.done, false) }
+	for slices.ContainsFunc(it.ranks, unfinished) {
+		runnable := it.runnable()
+		if len(runnable) == 0 {
+			return errors.New("deadlock")
 		}
-		switch {
-		case ended:
-			return nil
-		case len(runnable) == 0:
-			return fmt.Errorf("deadlock")
-		}
-		if err := runnable[rng.IntN(len(runnable))](); err != nil {
-			return err
+
+		id := runnable[rng.IntN(len(runnable))]
+		s := it.ranks[id.rank]
+		o := &opsOf(s.Program)[id.i]
+		s.done[id.i] = true
+		if err := it.execute(s, o); err != nil {
+			return fmt.Errorf("rank %d operation %d (%+v) %w", id.rank, id.i, *o, err)
 		}
 	}
+	return nil
 }
 
-// runnable returns the operations that rank r can run now, and whether it has any left.
-func (it *interpreter) runnable(r int) (runnable []func() error, left bool) {
-	p, s := it.programs[r], it.ranks[r]
-	if p.Flow == nil {
-		if s.at == len(p.SharedOps) {
-			return nil, false
+// runnable returns the operations that can run now.
+func (it *interpreter) runnable() []opID {
+	var runnable []opID
+	for r, s := range it.ranks {
+		ready := it.readyInFlow
+		if s.UsesSharedMemory() {
+			ready = it.readyInOrder
 		}
-		o := &p.SharedOps[s.at]
-		if o.Kind == Await && slices.ContainsFunc(o.From, func(loc Location) bool { return it.signals[loc.N] <= int(o.Chunk) }) {
-			return nil, true
-		}
-		return []func() error{func() error { s.at++; return it.do(r, int32(s.at-1), o) }}, true
-	}
-	if s.done == nil {
-		s.done, s.slots = make([]bool, len(p.Flow.Ops)), map[int32]string{}
-	}
-	if !slices.Contains(s.done, false) {
-		return nil, false
-	}
-	for i := range p.Flow.Ops {
-		if it.ready(r, p.Flow, int32(i)) {
-			runnable = append(runnable, func() error { s.done[i] = true; return it.do(r, int32(i), &p.Flow.Ops[i]) })
+		for i := range int32(len(s.done)) {
+			if !s.done[i] && ready(s, i) {
+				runnable = append(runnable, opID{r, i})
+			}
 		}
 	}
-	return runnable, true
+	return runnable
 }
 
-// ready reports whether operation i can run, given its dependencies and the order of its route.
-func (it *interpreter) ready(r int, f *Flow, i int32) bool {
-	s, o := it.ranks[r], &f.Ops[i]
-	if s.done[i] || slices.ContainsFunc(o.Deps, func(d int32) bool { return !s.done[d] }) {
+// readyInOrder reports whether operation i of a shared-memory program can run.
+func (it *interpreter) readyInOrder(s *rankState, i int32) bool {
+	if i > 0 && !s.done[i-1] {
 		return false
 	}
-	for _, rt := range append(slices.Clone(f.Out), f.In...) {
+	if o := &s.SharedOps[i]; o.Kind == Await {
+		for _, peer := range o.From {
+			if it.ranks[peer.N].published <= int(o.Chunk) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// readyInFlow reports whether operation i of a flow can run, given its dependencies and the order of
+// its route.
+func (it *interpreter) readyInFlow(s *rankState, i int32) bool {
+	o := &s.Flow.Ops[i]
+	for _, d := range o.Deps {
+		if !s.done[d] {
+			return false
+		}
+	}
+	for _, rt := range slices.Concat(s.Flow.Out, s.Flow.In) {
 		if at := slices.Index(rt.Ops, i); at > 0 && !s.done[rt.Ops[at-1]] {
 			return false
 		}
 	}
-	return o.Kind != Receive || len(it.inFlight[queue{int(o.Peer), r, it.programs[r].Flow.In[o.Route].Inputs}]) > 0
+	return o.Kind != Receive || len(it.inFlight[s.queueOf(o)]) > 0
 }
 
-func (it *interpreter) do(r int, i int32, o *Op) error {
-	s := it.ranks[r]
-	if o.Kind == Signal {
-		if it.signals[r]++; it.signals[r] != int(o.Chunk)+1 {
-			return fmt.Errorf("rank %d publishes signal %d, want %d", r, o.Chunk, it.signals[r]-1)
+// execute runs o on the rank of s.
+func (it *interpreter) execute(s *rankState, o *Op) error {
+	switch o.Kind {
+	case Signal:
+		if int(o.Chunk) != s.published {
+			return fmt.Errorf("publishes signal %d, want %d", o.Chunk, s.published)
 		}
-	}
-	if o.Kind == Signal || o.Kind == Await {
+		s.published++
+		return nil
+	case Await:
 		return nil
 	}
-	chunk := it.programs[r].Chunks[o.Chunk]
+
+	chunk := s.Chunks[o.Chunk]
 	var operands []string
 	for _, loc := range o.From {
-		v := *it.at(r, chunk, loc)
+		v := it.read(s, chunk, loc)
 		if v == "" {
-			return fmt.Errorf("rank %d operation %d (%+v) reads uninitialized location %+v", r, i, *o, loc)
+			return fmt.Errorf("reads uninitialized location %+v", loc)
 		}
 		operands = append(operands, v)
 	}
+
+	v := it.apply(s, o, operands)
+	if o.isMessage() && it.sched.Collective.Reduces() && o.Final != isFinished(v) {
+		return fmt.Errorf("transfers %q", v)
+	}
+
+	it.write(s, chunk, o.To, v)
+	for _, loc := range o.CopyTo {
+		it.write(s, chunk, loc, v)
+	}
+	for _, slot := range o.Frees {
+		delete(s.slots, slot)
+	}
+	return nil
+}
+
+// apply returns the value that o computes, copies, sends or receives.
+func (it *interpreter) apply(s *rankState, o *Op, operands []string) string {
 	v := strings.Join(operands, "")
 	switch o.Kind {
 	case Send:
-		link := queue{r, int(o.Peer), it.programs[r].Flow.Out[o.Route].Inputs}
-		it.inFlight[link] = append(it.inFlight[link], v)
+		q := s.queueOf(o)
+		it.inFlight[q] = append(it.inFlight[q], v)
 	case Receive:
-		link := queue{int(o.Peer), r, it.programs[r].Flow.In[o.Route].Inputs}
-		v, it.inFlight[link] = it.inFlight[link][0], it.inFlight[link][1:]
+		q := s.queueOf(o)
+		v = it.inFlight[q][0]
+		it.inFlight[q] = it.inFlight[q][1:]
 	case Reduce:
 		if len(operands) > 1 {
 			v = "(" + v + ")"
@@ -154,112 +260,91 @@ func (it *interpreter) do(r int, i int32, o *Op) error {
 			v = "=" + v
 		}
 	}
-	if (o.Kind == Send || o.Kind == Receive) && it.programs[r].Schedule.Collective.Reduces() && o.Final != (v[0] == '=') {
-		return fmt.Errorf("rank %d operation %d (%+v) transfers %q", r, i, *o, v)
-	}
-	for _, loc := range append([]Location{o.To}, o.CopyTo...) {
-		if loc.In != Nowhere {
-			it.put(r, chunk, loc, v)
-		}
-	}
-	for _, slot := range o.Frees {
-		delete(s.slots, slot)
-	}
-	return nil
+	return v
 }
 
-func (it *interpreter) at(r, chunk int, loc Location) *string {
-	var v string
-	switch s := it.ranks[r]; loc.In {
+func (it *interpreter) read(s *rankState, chunk int, loc Location) string {
+	switch loc.In {
 	case Source:
-		v = s.source[chunk]
+		return s.source[chunk]
 	case Result:
-		v = s.result[chunk]
+		return s.result[chunk]
 	case Slot:
-		v = s.slots[loc.N]
+		return s.slots[loc.N]
 	case PeerSource:
-		v = it.ranks[loc.N].source[chunk]
+		return it.ranks[loc.N].source[chunk]
 	case PeerResult:
-		if v = it.ranks[loc.N].result[-1-chunk]; v == "" {
-			v = it.ranks[loc.N].result[chunk]
+		peer := it.ranks[loc.N]
+		if v := peer.staged[chunk]; v != "" {
+			return v
 		}
+		return peer.result[chunk]
 	}
-	return &v
+	return ""
 }
 
-func (it *interpreter) put(r, chunk int, loc Location, v string) {
-	s := it.ranks[r]
+func (it *interpreter) write(s *rankState, chunk int, loc Location, v string) {
 	switch {
+	case loc.In == Nowhere: // the destination of a Send
 	case loc.In == PeerResult:
 		it.ranks[loc.N].result[chunk] = v
 	case loc.In == Result:
 		s.result[chunk] = v
-	case s.done == nil: // a chunk staged for the root to read
-		s.result[-1-chunk] = v
+	case s.UsesSharedMemory():
+		s.staged[chunk] = v
 	default:
 		s.slots[loc.N] = v
 	}
 }
 
-// want returns the letters expected in a chunk of rank r's result.
-func want(sched *schedule.Schedule, r, chunk int) string {
-	l, all := sched.Layout(1, 1), ""
-	for q := range sched.Ranks {
-		if _, ok := l.Source(q, chunk); ok && (!sched.Collective.Reduces() || q < sched.Collective.NumInputs(r, sched.Ranks)) {
-			all += string(rune('A' + q))
-		}
-	}
-	return all
-}
-
-// TestPrograms checks that every algorithm gives the correct result in random execution orders: out
-// of place and in place, in every Mode.
-func TestPrograms(t *testing.T) {
-	rng := testenv.Rand(t)
-	for _, c := range schedule.Collectives() {
-		for _, name := range schedule.Names(c) {
-			for n := 1; n <= 7; n++ {
-				hosts := [][]int{{0}, {0, 1}, {0, 1, 2}, {0, 1}, {0, 1, 2}, {0, 1}, {0, 1, 2}}[n-1 : n]
-				for r := len(hosts[0]); r < n; r += 2 {
-					hosts = append(hosts, []int{r, r + 1}[:min(2, n-r)])
-				}
-				sched, err := schedule.Lookup(c, name, schedule.Shape{Ranks: n, Root: n / 2, Hosts: hosts, Shared: n != 6})
-				require.NoError(t, err)
-				for mode := range 6 {
-					p, err := Compile(sched, 0)
-					require.NoError(t, err)
-					if mode%2 == 1 && c.HasPairBlocks() || Mode(mode/2) != Plain && p.UsesSharedMemory() {
-						continue
-					}
-					for range 3 {
-						it := newInterpreter(t, sched, mode%2 == 1, Mode(mode/2))
-						require.NoError(t, it.run(rng), "%v %s of %d ranks, mode %d", c, name, n, mode)
-						it.verify(t, sched, fmt.Sprintf("%v %s of %d ranks, mode %d", c, name, n, mode))
-					}
-				}
-			}
-		}
-	}
-}
-
-func (it *interpreter) verify(t *testing.T, sched *schedule.Schedule, what string) {
-	l := sched.Layout(1, 1)
+// checkResult fails if a result has the wrong inputs or is not finished exactly once, or if a slot is
+// still in use.
+func (it *interpreter) checkResult() error {
+	layout := it.sched.Layout(1, 1)
+	reduces := it.sched.Collective.Reduces()
 	for r, s := range it.ranks {
-		for chunk := range sched.Chunks {
-			if _, ok := l.Result(r, chunk); !ok {
+		for chunk := range it.sched.Chunks {
+			if _, ok := layout.Result(r, chunk); !ok {
 				continue
 			}
 			got := s.result[chunk]
-			letters := strings.Split(strings.NewReplacer("(", "", ")", "", "=", "").Replace(got), "")
-			slices.Sort(letters)
-			finished := strings.HasPrefix(got, "=")
-			if strings.Join(letters, "") != want(sched, r, chunk) || finished != sched.Collective.Reduces() ||
-				strings.Count(got, "=") > 1 {
-				t.Fatalf("%s: rank %d ends with %q in chunk %d, want %q", what, r, got, chunk, want(sched, r, chunk))
+			want := it.wantedInputs(r, chunk)
+			if inputsOf(got) != want || isFinished(got) != reduces || strings.Count(got, "=") > 1 {
+				return fmt.Errorf("rank %d ends with %q in chunk %d, want %q", r, got, chunk, want)
 			}
 		}
 		if len(s.slots) > 0 {
-			t.Fatalf("%s: rank %d leaked slots %v", what, r, s.slots)
+			return fmt.Errorf("rank %d leaked slots %v", r, s.slots)
 		}
 	}
+	return nil
 }
+
+// wantedInputs returns the letters expected in a chunk of rank r's result.
+func (it *interpreter) wantedInputs(r, chunk int) string {
+	layout := it.sched.Layout(1, 1)
+	letters := ""
+	for q := range it.sched.Collective.NumInputs(r, it.sched.Ranks) {
+		if _, ok := layout.Source(q, chunk); ok {
+			letters += plantest.Letter(q)
+		}
+	}
+	return letters
+}
+
+// queueOf returns the queue of a Send or Receive.
+func (s *rankState) queueOf(o *Op) queue {
+	if o.Kind == Send {
+		return queue{from: s.Rank, to: int(o.Peer), inputs: s.Flow.Out[o.Route].Inputs}
+	}
+	return queue{from: int(o.Peer), to: s.Rank, inputs: s.Flow.In[o.Route].Inputs}
+}
+
+// inputsOf returns the letters in v, sorted.
+func inputsOf(v string) string {
+	letters := slices.DeleteFunc([]rune(v), func(c rune) bool { return strings.ContainsRune("()=", c) })
+	slices.Sort(letters)
+	return string(letters)
+}
+
+func isFinished(v string) bool { return strings.HasPrefix(v, "=") }

@@ -25,17 +25,22 @@ func (c *compiler) compileShared() error {
 		}
 	}
 	c.copyLocalChunks()
-	c.p.SharedOps, c.p.Spans = c.ops, splitAtSignals(c.ops)
+
+	c.p.SharedOps = c.ops
+	c.p.Spans = splitAtSignals(c.ops)
 	return nil
 }
 
+// await compiles an Await, or adds its peer to the previous operation if that waits for the same
+// signal.
 func (c *compiler) await(s schedule.Step) {
 	peer := Location{N: int32(s.Peer)}
-	if n := len(c.ops); n > 0 && c.ops[n-1].Kind == Await && c.ops[n-1].Chunk == int32(s.Lo) {
-		c.ops[n-1].From = append(c.ops[n-1].From, peer)
+	signal := int32(s.Lo)
+	if last := c.lastOp(); last != nil && last.Kind == Await && last.Chunk == signal {
+		last.From = append(last.From, peer)
 		return
 	}
-	c.push(Op{Kind: Await, Chunk: int32(s.Lo), From: []Location{peer}})
+	c.push(Op{Kind: Await, Chunk: signal, From: []Location{peer}})
 }
 
 // sharedStep compiles a shared-memory step for one chunk.
@@ -44,40 +49,66 @@ func (c *compiler) sharedStep(s schedule.Step, chunk int32) error {
 	case schedule.Load, schedule.Fold:
 		c.addOperand(chunk, s.Peer)
 	case schedule.Store:
-		c.reduce(chunk, c.operands[chunk])
-		c.operands[chunk], c.wrote[chunk] = nil, true
+		c.store(chunk)
+		c.wrote[chunk] = true
 	case schedule.Finish:
 		c.finish(chunk)
 	case schedule.Put:
 		c.put(chunk, s.Peer)
 	case schedule.Copy:
-		from := Location{PeerResult, int32(s.Peer)}
-		if _, ok := c.layout.Source(s.Peer, c.p.Chunks[chunk]); ok && !c.p.Schedule.Collective.Reduces() {
-			from.In = PeerSource
-		}
-		c.value[chunk], c.wrote[chunk] = c.target(chunk, int32(len(c.ops))), true
-		c.push(Op{Kind: Copy, Chunk: chunk, From: []Location{from}, To: c.value[chunk]})
+		c.copyFromPeer(chunk, s.Peer)
 	default:
 		return errStep(s, "is not valid in a shared-memory program")
 	}
 	return nil
 }
 
+// put copies the chunk's value to a peer's result, fused with the previous operation if possible.
+func (c *compiler) put(chunk int32, peer int) {
+	to := Location{PeerResult, int32(peer)}
+	last := c.lastOn(chunk)
+	canFuse := last != nil && (last.Kind == Reduce || last.Kind == Copy)
+
+	switch {
+	case !canFuse:
+		c.push(copyOp(chunk, c.value[chunk], to))
+	case last.To.In == Slot: // the slot has no other reader, so bypass it
+		last.To = to
+	default:
+		last.CopyTo = append(last.CopyTo, to)
+	}
+}
+
+// copyFromPeer replaces the chunk's value with that of peer.
+func (c *compiler) copyFromPeer(chunk int32, peer int) {
+	// Without a reduction, an input never changes and can be read where it started.
+	from := Location{PeerResult, int32(peer)}
+	if c.inSource(peer, c.p.Chunks[chunk]) && !c.p.Schedule.Collective.Reduces() {
+		from.In = PeerSource
+	}
+
+	c.value[chunk] = c.target(chunk)
+	c.wrote[chunk] = true
+	c.push(copyOp(chunk, from, c.value[chunk]))
+}
+
 // copyLocalChunks adds source-to-result copies of unmodified local chunks to a shared-memory
 // program. They follow the first signal so that they do not delay peers.
 func (c *compiler) copyLocalChunks() {
-	var rest []Op
+	var copies []Op
 	for _, chunk := range c.localChunks() {
 		if i := c.index[chunk]; !c.wrote[i] {
-			rest = append(rest, Op{Kind: Copy, Chunk: i, From: []Location{{In: Source}}, To: Location{In: Result}})
+			copies = append(copies, copyOp(i, Location{In: Source}, Location{In: Result}))
 		}
 	}
-	index := 1 + slices.IndexFunc(c.ops, func(o Op) bool { return o.Kind == Signal })
-	c.ops = slices.Insert(c.ops, index, rest...)
+
+	firstSignal := slices.IndexFunc(c.ops, func(o Op) bool { return o.Kind == Signal })
+	c.ops = slices.Insert(c.ops, firstSignal+1, copies...)
 }
 
 // splitAtSignals splits ops after each Signal.
-func splitAtSignals(ops []Op) (spans [][]Op) {
+func splitAtSignals(ops []Op) [][]Op {
+	var spans [][]Op
 	start := 0
 	for i := range ops {
 		if ops[i].Kind == Signal {
