@@ -35,42 +35,93 @@ type algorithm struct {
 	cost         func(e *estimate) int64 // nanoseconds
 }
 
-var (
-	reductions    = []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce}
-	allReduce     = []schedule.Collective{schedule.AllReduce}
-	broadcast     = []schedule.Collective{schedule.Broadcast}
-	allToAll      = []schedule.Collective{schedule.AllToAll}
-	scan          = []schedule.Collective{schedule.Scan}
-	allGather     = []schedule.Collective{schedule.AllGather}
-	gatherScatter = []schedule.Collective{schedule.Gather, schedule.Scatter}
-)
-
 // algorithms lists all algorithms. If estimates are equal, the earlier entry wins.
 var algorithms = []algorithm{
-	{name: Direct, collectives: slices.Concat(reductions, allGather, broadcast, gatherScatter, allToAll),
-		rankOrder: true, sharedMemory: true, cost: (*estimate).direct},
-	{name: Flat, collectives: schedule.Collectives(), rankOrder: true, mesh: true, cost: (*estimate).flat},
-	{name: Pairwise, collectives: slices.Concat(reductions, allGather, allToAll),
-		rankOrder: true, mesh: true, cost: (*estimate).pairwise},
-	{name: Hierarchical, collectives: slices.Concat(allReduce, allGather, broadcast, []schedule.Collective{schedule.ReduceScatter}),
-		multiHost: true, cost: (*estimate).hierarchical},
-	{name: HierarchicalOrdered, collectives: allReduce,
-		rankOrder: true, sharedMemory: true, multiHost: true, cost: (*estimate).hierarchical},
-	{name: RecursiveDoubling, collectives: allReduce, cost: (*estimate).recursiveDoubling},
-	{name: HalvingDoubling, collectives: allReduce, cost: (*estimate).halvingDoubling},
-	{name: Ring, collectives: slices.Concat(reductions, allGather), cost: (*estimate).ring},
-	{name: DoubleTree, collectives: slices.Concat(allReduce, broadcast), cost: (*estimate).doubleTree},
-	{name: Binomial, collectives: slices.Concat(broadcast, gatherScatter, []schedule.Collective{schedule.Reduce}),
-		cost: (*estimate).binomial},
-	{name: ScatterAllGather, collectives: broadcast, mesh: true, cost: (*estimate).scatterAllGather},
-	{name: Chain, collectives: slices.Concat(reductions, scan), rankOrder: true, cost: (*estimate).chain},
+	{
+		name: Direct,
+		collectives: []schedule.Collective{
+			schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce,
+			schedule.AllGather, schedule.Broadcast, schedule.Gather, schedule.Scatter, schedule.AllToAll,
+		},
+		rankOrder:    true,
+		sharedMemory: true,
+		cost:         (*estimate).direct,
+	},
+	{
+		name:        Flat,
+		collectives: schedule.Collectives(),
+		rankOrder:   true,
+		mesh:        true,
+		cost:        (*estimate).flat,
+	},
+	{
+		name: Pairwise,
+		collectives: []schedule.Collective{
+			schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.AllGather, schedule.AllToAll,
+		},
+		rankOrder: true,
+		mesh:      true,
+		cost:      (*estimate).pairwise,
+	},
+	{
+		name:        Hierarchical,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.AllGather, schedule.Broadcast, schedule.ReduceScatter},
+		multiHost:   true,
+		cost:        (*estimate).hierarchical,
+	},
+	{
+		name:         HierarchicalOrdered,
+		collectives:  []schedule.Collective{schedule.AllReduce},
+		rankOrder:    true,
+		sharedMemory: true,
+		multiHost:    true,
+		cost:         (*estimate).hierarchical,
+	},
+	{
+		name:        RecursiveDoubling,
+		collectives: []schedule.Collective{schedule.AllReduce},
+		cost:        (*estimate).recursiveDoubling,
+	},
+	{
+		name:        HalvingDoubling,
+		collectives: []schedule.Collective{schedule.AllReduce},
+		cost:        (*estimate).halvingDoubling,
+	},
+	{
+		name:        Ring,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.AllGather},
+		cost:        (*estimate).ring,
+	},
+	{
+		name:        DoubleTree,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.Broadcast},
+		cost:        (*estimate).doubleTree,
+	},
+	{
+		name:        Binomial,
+		collectives: []schedule.Collective{schedule.Broadcast, schedule.Gather, schedule.Scatter, schedule.Reduce},
+		cost:        (*estimate).binomial,
+	},
+	{
+		name:        ScatterAllGather,
+		collectives: []schedule.Collective{schedule.Broadcast},
+		mesh:        true,
+		cost:        (*estimate).scatterAllGather,
+	},
+	{
+		name:        Chain,
+		collectives: []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.Reduce, schedule.Scan},
+		rankOrder:   true,
+		cost:        (*estimate).chain,
+	},
 }
 
 // Algorithms returns the sorted names of all algorithms.
 func Algorithms() []string { return namesFor(schedule.Collectives()...) }
 
 // SingleHostAlgorithms returns the names of the algorithms that can run on one host.
-func SingleHostAlgorithms() (names []string) {
+func SingleHostAlgorithms() []string {
+	var names []string
 	for _, a := range algorithms {
 		if !a.multiHost {
 			names = append(names, a.name)
@@ -80,9 +131,10 @@ func SingleHostAlgorithms() (names []string) {
 }
 
 // namesFor returns the sorted names of the algorithms that implement any of the collectives.
-func namesFor(collectives ...schedule.Collective) (names []string) {
+func namesFor(collectives ...schedule.Collective) []string {
+	var names []string
 	for _, a := range algorithms {
-		if slices.ContainsFunc(collectives, func(c schedule.Collective) bool { return slices.Contains(a.collectives, c) }) {
+		if slices.ContainsFunc(collectives, a.implements) {
 			names = append(names, a.name)
 		}
 	}
@@ -90,38 +142,42 @@ func namesFor(collectives ...schedule.Collective) (names []string) {
 	return names
 }
 
+func (a *algorithm) implements(c schedule.Collective) bool { return slices.Contains(a.collectives, c) }
+
 // exclusionReason returns why a cannot be used for q, as a phrase to follow its name, or "".
 func (a *algorithm) exclusionReason(q *Query) string {
-	multiHost := len(q.Hosts) > 1
+	spansHosts := len(q.Hosts) > 1
 	switch {
-	case !slices.Contains(a.collectives, q.Collective):
+	case !a.implements(q.Collective):
 		return "is not implemented for " + q.Collective.String()
 	case a.sharedMemory && !q.Shared:
 		return "requires ranks that share memory"
-	case a.sharedMemory && !a.multiHost && multiHost:
+	case a.sharedMemory && !a.multiHost && spansHosts:
 		return "requires all ranks to be on one host"
-	case a.multiHost && !multiHost:
+	case a.multiHost && !spansHosts:
 		return "requires more than one host"
 	case q.Uneven && q.Collective.HasPairBlocks() && a.name != Pairwise:
 		return "does not support per-rank counts"
-	case a.mesh && !q.Collective.HasPairBlocks() && q.Ranks > program.MaxMeshRanks && !(a.name == Flat && q.usesBruck()):
+	case a.exceedsMeshLimit(q):
 		return fmt.Sprintf("requires a full mesh of connections, which is limited to %d ranks", program.MaxMeshRanks)
-	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
-		return "requires consecutive ranks on each host"
-	case a.multiHost && slices.Max(q.Hosts) > maxHierarchicalLocal:
-		return fmt.Sprintf("is limited to %d ranks per host", maxHierarchicalLocal)
-	case a.multiHost && q.exceedsScratch():
-		return "needs too much scratch memory on this many hosts of different sizes"
-	case a.multiHost && len(q.Hosts) == q.Ranks && !q.Collective.Rooted() && q.Algorithm != a.name:
-		return "has no advantage with one rank per host"
-	case a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1:
-		return "" // the remaining cases concern the reduction order
-	case !q.Commutative:
-		return "cannot reduce in rank order, which a non-commutative operator requires"
-	case q.RankOrder && q.Ranks > 2:
-		return "cannot reduce in rank order"
 	}
-	return ""
+
+	if a.multiHost {
+		if reason := a.hierarchicalExclusion(q); reason != "" {
+			return reason
+		}
+	}
+	return a.orderExclusion(q)
+}
+
+// exceedsMeshLimit reports whether a would connect every pair of ranks in a group that is too large.
+// AllToAll is exempt, because it has no other algorithm between hosts.
+func (a *algorithm) exceedsMeshLimit(q *Query) bool {
+	if !a.mesh || q.Collective.HasPairBlocks() || q.Ranks <= program.MaxMeshRanks {
+		return false
+	}
+	avoidsMesh := a.name == Flat && q.usesBruck()
+	return !avoidsMesh
 }
 
 // Limits of the hierarchical algorithms, which keep their connections and scratch memory bounded.
@@ -130,9 +186,35 @@ const (
 	maxHierarchicalChunks = 256
 )
 
-// exceedsScratch reports whether the partial results of a hierarchical algorithm, which the result
-// buffer cannot hold in a ReduceScatter or in a wider type, would need too many slots.
-func (q *Query) exceedsScratch() bool {
-	return (q.Collective.ReducesBlocks() || q.PartialBytes > 0) &&
-		schedule.HierarchicalScratch(len(q.Hosts), slices.Min(q.Hosts), slices.Max(q.Hosts)).Chunks > maxHierarchicalChunks
+// hierarchicalExclusion is the part of exclusionReason that concerns the hosts of a hierarchical
+// algorithm.
+func (a *algorithm) hierarchicalExclusion(q *Query) string {
+	oneRankPerHost := len(q.Hosts) == q.Ranks
+	requested := q.Algorithm == a.name
+	switch {
+	case a.name == HierarchicalOrdered && !q.HostsConsecutive:
+		return "requires consecutive ranks on each host"
+	case slices.Max(q.Hosts) > maxHierarchicalLocal:
+		return fmt.Sprintf("is limited to %d ranks per host", maxHierarchicalLocal)
+	case q.exceedsScratch():
+		return "needs too much scratch memory on this many hosts of different sizes"
+	case oneRankPerHost && !q.Collective.Rooted() && !requested:
+		// It would be the same as a ring or a chain. Broadcast has no other pipelined chain.
+		return "has no advantage with one rank per host"
+	}
+	return ""
+}
+
+// orderExclusion is the part of exclusionReason that concerns the reduction order.
+func (a *algorithm) orderExclusion(q *Query) string {
+	if a.rankOrder || !q.Collective.Reduces() || q.Ranks == 1 {
+		return ""
+	}
+	if !q.Commutative {
+		return "cannot reduce in rank order, which a non-commutative operator requires"
+	}
+	if q.RankOrder && q.Ranks > 2 { // two operands that commute have only one result
+		return "cannot reduce in rank order"
+	}
+	return ""
 }

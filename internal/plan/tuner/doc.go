@@ -6,6 +6,9 @@
 // Rabenseifner and Gropp, "Optimization of Collective Communication Operations in MPICH" (2005).
 // They also account for oversubscribed CPUs and for ranks that share a NIC or an uplink.
 //
+// algorithm.go lists the algorithms and their requirements, costs.go has their formulas, and
+// traffic.go counts the bytes that they move through each NIC and uplink.
+//
 // All ranks must select the same algorithm. They therefore use rank 0's profile, estimates use
 // integer arithmetic, and a query excludes anything that can differ between ranks, such as the kind
 // of memory.

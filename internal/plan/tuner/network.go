@@ -1,7 +1,6 @@
 package tuner
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
@@ -30,38 +29,71 @@ type level struct {
 // in the order of the ring of hosts; if it is nil, ranks are consecutive. order is the order of the
 // ring of ranks, or nil for rank order.
 func (p *Profile) NewNetwork(q *Query, hosts [][]int, order []int) *Network {
-	n := &Network{ranks: q.Ranks, hosts: hosts, order: order, shared: q.Shared, link: p.Network, loads: map[loadKey]load{}}
+	n := &Network{
+		ranks:  q.Ranks,
+		hosts:  hosts,
+		order:  order,
+		shared: q.Shared,
+		link:   p.Network,
+		loads:  map[loadKey]load{},
+	}
 	if hosts == nil {
 		n.hosts = consecutiveHosts(q.Hosts)
 	}
 	if len(n.hosts) <= 1 {
 		return n
 	}
+
 	nics, rails := nicLevel(q, n.hosts)
 	if len(q.Tiers) > 0 {
-		n.link.LatencyNS = 1
-		for _, l := range q.Tiers {
-			n.levels = append(n.levels, level{l.Domains, max(int64(1000/l.GBPerS), 1), 1})
-			n.link.LatencyNS = max(n.link.LatencyNS, int64(l.LatencyUS*1000)-2*n.link.MessageNS)
-		}
-		if rails > 1 {
-			nics.psPerByte = cmp.Or(nics.psPerByte, n.levels[0].psPerByte*rails)
-			n.levels[0] = nics
-		}
-		return n
-	}
-	nics.psPerByte = cmp.Or(nics.psPerByte, n.link.PSPerByte)
-	n.levels = []level{nics}
-	// Assume that an unmeasured uplink is as fast as the NICs of one host. Underestimating an uplink
-	// costs little, while overestimating an oversubscribed one selects a much slower algorithm.
-	for _, domains := range q.Uplinks {
-		n.levels = append(n.levels, level{domains, nics.psPerByte, rails})
+		n.setMeasuredLevels(q.Tiers, nics, rails)
+	} else {
+		n.setAssumedLevels(q.Uplinks, nics, rails)
 	}
 	return n
 }
 
+// setMeasuredLevels takes the levels and the latency from tiers. nics and rails come from nicLevel.
+func (n *Network) setMeasuredLevels(tiers []Tier, nics level, rails int64) {
+	n.link.LatencyNS = 1
+	for _, tier := range tiers {
+		psPerByte := max(int64(1000/tier.GBPerS), 1) // at 1 GB/s, a byte takes 1000 ps
+		n.levels = append(n.levels, level{domains: tier.Domains, psPerByte: psPerByte, links: 1})
+
+		// The slowest tier applies to all messages. Its latency includes the CPU time at both ends,
+		// which the estimates add separately.
+		latencyNS := int64(tier.LatencyUS*1000) - 2*n.link.MessageNS
+		n.link.LatencyNS = max(n.link.LatencyNS, latencyNS)
+	}
+
+	// If hosts have several NICs, count the traffic of each. Unless their rate is known, they share
+	// that of the first tier.
+	if rails > 1 {
+		if nics.psPerByte == 0 {
+			nics.psPerByte = n.levels[0].psPerByte * rails
+		}
+		n.levels[0] = nics
+	}
+}
+
+// setAssumedLevels is like setMeasuredLevels for uplinks whose rates are unknown.
+func (n *Network) setAssumedLevels(uplinks []Uplink, nics level, rails int64) {
+	if nics.psPerByte == 0 {
+		nics.psPerByte = n.link.PSPerByte
+	}
+	n.levels = []level{nics}
+
+	// Assume that an unmeasured uplink is as fast as the NICs of one host. Underestimating an uplink
+	// costs little, while overestimating an oversubscribed one selects a much slower algorithm.
+	for _, domains := range uplinks {
+		n.levels = append(n.levels, level{domains: domains, psPerByte: nics.psPerByte, links: rails})
+	}
+}
+
+// consecutiveHosts returns the ranks of hosts with the given sizes, numbered host by host.
 func consecutiveHosts(sizes []int) [][]int {
-	hosts, rank := make([][]int, len(sizes)), 0
+	hosts := make([][]int, len(sizes))
+	rank := 0
 	for host, size := range sizes {
 		for range size {
 			hosts[host] = append(hosts[host], rank)
@@ -87,11 +119,13 @@ func (n *Network) Traffic(q *Query, algorithm string, level int) int64 {
 }
 
 // transferTime returns the time in nanoseconds that the slowest link needs for the algorithm.
-func (n *Network) transferTime(q *Query, algorithm string) (ns int64) {
+func (n *Network) transferTime(q *Query, algorithm string) int64 {
 	if len(n.levels) == 0 {
 		return 0
 	}
+
 	l := n.load(q, algorithm)
+	var ns int64
 	for i, level := range n.levels {
 		ns = max(ns, psToNS(l.bytes(q, i), level.psPerByte)/level.links)
 	}
@@ -99,11 +133,46 @@ func (n *Network) transferTime(q *Query, algorithm string) (ns int64) {
 }
 
 // crossingTime returns the time in nanoseconds to send bytes once through the slowest link.
-func (n *Network) crossingTime(bytes int64) (ns int64) {
+func (n *Network) crossingTime(bytes int64) int64 {
+	var ns int64
 	for _, level := range n.levels {
 		ns = max(ns, psToNS(bytes, level.psPerByte))
 	}
 	return ns
+}
+
+// load returns the traffic of the named algorithm, counting it on first use.
+func (n *Network) load(q *Query, algorithm string) load {
+	key := loadKey{
+		collective:   q.Collective,
+		algorithm:    algorithm,
+		root:         q.Root,
+		bruck:        algorithm == Flat && q.usesBruck(),
+		partialWidth: 1,
+	}
+	if q.widens(algorithm) {
+		key.partialWidth = int64(q.PartialBytes / q.Bytes)
+	}
+	if cached, ok := n.loads[key]; ok {
+		return cached
+	}
+
+	var l load
+	for _, level := range n.levels {
+		domains := slices.Max(level.domains) + 1
+		c := counter{
+			loadKey: key,
+			cache:   q.Sends,
+			shape:   n.Shape(algorithm, key.root),
+			domains: level.domains,
+			out:     make([]int64, domains),
+			in:      make([]int64, domains),
+		}
+		l.chunks = int64(c.count()) // the same at every level
+		l.busiest = append(l.busiest, max(slices.Max(c.out), slices.Max(c.in)))
+	}
+	n.loads[key] = l
+	return l
 }
 
 // A loadKey holds everything that the traffic depends on, except for the size.
@@ -122,32 +191,9 @@ type load struct {
 	chunks  int64
 }
 
+// bytes returns q.Bytes × busiest / chunks at a level, without overflow in the intermediate product.
 func (l load) bytes(q *Query, level int) int64 {
-	n, units := int64(q.Bytes), l.busiest[level]
-	return n/l.chunks*units + n%l.chunks*units/l.chunks
-}
-
-func (n *Network) load(q *Query, algorithm string) load {
-	k := loadKey{
-		collective: q.Collective, algorithm: algorithm, root: q.Root,
-		bruck: algorithm == Flat && q.usesBruck(), partialWidth: 1,
-	}
-	if q.widens(algorithm) {
-		k.partialWidth = int64(q.PartialBytes / q.Bytes)
-	}
-	l, ok := n.loads[k]
-	if ok {
-		return l
-	}
-	for _, level := range n.levels {
-		domains := slices.Max(level.domains) + 1
-		c := counter{
-			loadKey: k, cache: q.Sends, shape: n.Shape(algorithm, k.root), domains: level.domains,
-			out: make([]int64, domains), in: make([]int64, domains),
-		}
-		l.chunks = int64(c.count())
-		l.busiest = append(l.busiest, max(slices.Max(c.out), slices.Max(c.in)))
-	}
-	n.loads[k] = l
-	return l
+	units := l.busiest[level]
+	perChunk, rest := int64(q.Bytes)/l.chunks, int64(q.Bytes)%l.chunks
+	return perChunk*units + rest*units/l.chunks
 }

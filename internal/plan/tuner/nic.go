@@ -12,19 +12,24 @@ type NIC struct {
 
 // NewNIC returns a NIC with a link rate in Gbit/s, which is 0 if it is unknown.
 func NewNIC(id int, gbitPerS float64) NIC {
-	if !(gbitPerS > 0) {
+	known := gbitPerS > 0 // false for NaN
+	if !known {
 		return NIC{ID: id}
 	}
-	return NIC{id, int64(min(math.Ceil(8000/gbitPerS), maxPS))}
+	psPerByte := math.Ceil(8000 / gbitPerS) // at 1 Gbit/s, a bit takes 1000 ps
+	return NIC{ID: id, PSPerByte: int64(min(psPerByte, maxPS))}
 }
 
 // Rails returns the NIC of each rank if ranks are consecutive and those of a host are spread evenly
 // over nicsPerHost NICs.
-func Rails(ranksPerHost []int, nicsPerHost int, gbitPerS float64) (nics []NIC) {
+func Rails(ranksPerHost []int, nicsPerHost int, gbitPerS float64) []NIC {
+	var nics []NIC
 	for _, ranks := range ranksPerHost {
-		first := len(nics)
+		// A host uses no more NICs than it has ranks, so IDs that start at its first rank are unique.
+		firstRank := len(nics)
+		used := min(nicsPerHost, ranks)
 		for i := range ranks {
-			nics = append(nics, NewNIC(first+i*min(nicsPerHost, ranks)/ranks, gbitPerS))
+			nics = append(nics, NewNIC(firstRank+i*used/ranks, gbitPerS))
 		}
 	}
 	return nics
@@ -34,20 +39,23 @@ func Rails(ranksPerHost []int, nicsPerHost int, gbitPerS float64) (nics []NIC) {
 // host uses. The rate is 0 if it is unknown.
 func nicLevel(q *Query, hosts [][]int) (l level, rails int64) {
 	l = level{domains: make(Uplink, q.Ranks), links: 1}
-	used := make([]bool, q.Ranks)
+	seen := make([]bool, q.Ranks) // by NIC
 	for host, ranks := range hosts {
-		count := int64(0)
+		var nicsOfHost int64
 		for _, rank := range ranks {
 			nic := NIC{ID: host}
 			if q.NICs != nil {
 				nic = q.NICs[rank]
 			}
-			if !used[nic.ID] {
-				count++
+
+			l.domains[rank] = nic.ID
+			l.psPerByte = max(l.psPerByte, nic.PSPerByte)
+			if !seen[nic.ID] {
+				seen[nic.ID] = true
+				nicsOfHost++
 			}
-			l.domains[rank], l.psPerByte, used[nic.ID] = nic.ID, max(l.psPerByte, nic.PSPerByte), true
 		}
-		rails = max(rails, count)
+		rails = max(rails, nicsOfHost)
 	}
 	return l, rails
 }

@@ -3,6 +3,7 @@ package tuner
 import (
 	"fmt"
 	"runtime"
+	"slices"
 )
 
 // ProfileVersion is the version of a Profile's JSON form.
@@ -17,6 +18,13 @@ type Link struct {
 	// PSPerByte is the inverse bandwidth in picoseconds per byte.
 	PSPerByte int64 `json:"ps_per_byte"`
 }
+
+// inRange reports whether l's values are within the limits of a Profile.
+func (l Link) inRange() bool {
+	return within(l.LatencyNS, maxNS) && within(l.MessageNS, maxNS) && within(l.PSPerByte, maxPS)
+}
+
+func within(value, limit int64) bool { return value >= 0 && value <= limit }
 
 // A Profile is a cost model.
 type Profile struct {
@@ -36,7 +44,10 @@ type Profile struct {
 // Default returns the profile of a typical server with a 10 Gbit/s network and this machine's CPU
 // count. The intra-host values were measured on a two-core virtual machine.
 func Default() *Profile {
-	return &Profile{Version: ProfileVersion, Name: "default", Cores: runtime.NumCPU(),
+	return &Profile{
+		Version:         ProfileVersion,
+		Name:            "default",
+		Cores:           runtime.NumCPU(),
 		Shared:          Link{LatencyNS: 150, MessageNS: 50, PSPerByte: 40},
 		Loopback:        Link{LatencyNS: 1500, MessageNS: 1200, PSPerByte: 100},
 		Network:         Link{LatencyNS: 15000, MessageNS: 2500, PSPerByte: 850},
@@ -59,18 +70,34 @@ func (p *Profile) Validate() error {
 	if p.Cores < 1 || p.Cores > maxCores {
 		return fmt.Errorf("tuner: profile %q has %d cores, want 1 to %d", p.Name, p.Cores, maxCores)
 	}
-	for _, l := range []struct {
+
+	links := []struct {
 		name string
 		Link
-	}{{"shared", p.Shared}, {"loopback", p.Loopback}, {"network", p.Network}} {
-		if l.LatencyNS < 0 || l.LatencyNS > maxNS || l.MessageNS < 0 || l.MessageNS > maxNS ||
-			l.PSPerByte < 0 || l.PSPerByte > maxPS {
+	}{
+		{"shared", p.Shared},
+		{"loopback", p.Loopback},
+		{"network", p.Network},
+	}
+	for _, l := range links {
+		if !l.inRange() {
 			return fmt.Errorf("tuner: profile %q: %s link is %+v, want 0 to %g ns and 0 to %g ps per byte",
 				p.Name, l.name, l.Link, maxNS, maxPS)
 		}
 	}
-	if p.ReducePSPerByte < 0 || p.ReducePSPerByte > maxPS {
+
+	if !within(p.ReducePSPerByte, maxPS) {
 		return fmt.Errorf("tuner: profile %q: reduce_ps_per_byte is %d, want 0 to %g", p.Name, p.ReducePSPerByte, maxPS)
 	}
 	return nil
+}
+
+// Depth returns the number of sub-chunks to keep in flight per connection, given the number of
+// ranks on each host. A depth of 4 absorbs brief delays of a rank. If CPUs are oversubscribed, a
+// depth of 2 is faster because it causes fewer cache misses.
+func (p *Profile) Depth(hosts []int) int {
+	if slices.Max(hosts) > p.Cores {
+		return 2
+	}
+	return 4
 }

@@ -19,14 +19,17 @@ type Selection map[schedule.Collective]string
 func ParseSelection(text string) (Selection, error) {
 	s := Selection{}
 	for entry := range strings.SplitSeq(text, ",") {
-		collectives, name := schedule.Collectives(), strings.TrimSpace(entry)
+		collectives := schedule.Collectives()
+		name := strings.TrimSpace(entry)
 		if prefix, rest, ok := strings.Cut(name, ":"); ok {
 			c, err := schedule.ParseCollective(prefix)
 			if err != nil {
 				return nil, fmt.Errorf("algorithm %q: %w", entry, err)
 			}
-			collectives, name = []schedule.Collective{c}, rest
+			collectives = []schedule.Collective{c}
+			name = rest
 		}
+
 		if valid := namesFor(collectives...); name != Auto && !slices.Contains(valid, name) {
 			return nil, fmt.Errorf("unknown algorithm %q; want auto, %s", entry, strings.Join(valid, ", "))
 		}

@@ -12,16 +12,17 @@ import (
 )
 
 func TestParseSelection(t *testing.T) {
+	// allReduce and broadcast are the selected algorithms, and reordering is the result of Reordering.
 	for _, c := range []struct{ text, allReduce, broadcast, reordering string }{
-		{"auto", "auto", "auto", ""},
-		{"ring", "ring", "ring", "ring"},
-		{"allreduce:chain", "chain", "", ""},
-		{"allgather:ring", "", "", ""},
-		{"broadcast:binomial", "", "binomial", ""},
-		{"reduce:binomial", "", "", "binomial"},
-		{" allreduce:ring , broadcast:binomial ", "ring", "binomial", "ring"},
-		{"ring,broadcast:auto", "ring", "auto", "ring"},
-		{"allreduce:ring,flat", "flat", "flat", ""},
+		{text: "auto", allReduce: "auto", broadcast: "auto"},
+		{text: "ring", allReduce: "ring", broadcast: "ring", reordering: "ring"},
+		{text: "allreduce:chain", allReduce: "chain"},
+		{text: "allgather:ring"},
+		{text: "broadcast:binomial", broadcast: "binomial"},
+		{text: "reduce:binomial", reordering: "binomial"},
+		{text: " allreduce:ring , broadcast:binomial ", allReduce: "ring", broadcast: "binomial", reordering: "ring"},
+		{text: "ring,broadcast:auto", allReduce: "ring", broadcast: "auto", reordering: "ring"},
+		{text: "allreduce:ring,flat", allReduce: "flat", broadcast: "flat"},
 	} {
 		s, err := tuner.ParseSelection(c.text)
 		require.NoError(t, err, c.text)
@@ -50,18 +51,21 @@ func FuzzParseSelection(f *testing.F) {
 	for _, text := range []string{"auto", "ring, broadcast:binomial", "scan:ring", ":,", ""} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		s, err := tuner.ParseSelection(text)
 		if err != nil {
 			require.Nil(t, s)
 			return
 		}
+
 		require.NotEmpty(t, s)
 		for c, name := range s {
 			require.True(t, c.Valid())
 			require.True(t, name == tuner.Auto || slices.Contains(tuner.Algorithms(), name), name)
 			require.Contains(t, text, name)
 		}
+
 		overridden, err := tuner.ParseSelection(text + ",scan:chain")
 		require.NoError(t, err)
 		s[schedule.Scan] = tuner.Chain

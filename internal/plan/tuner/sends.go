@@ -9,7 +9,9 @@ import (
 
 // A SendCache holds the messages of plans that do not depend on the network. The zero value is ready
 // to use. It is safe for concurrent use.
-type SendCache struct{ lists sync.Map }
+type SendCache struct {
+	lists sync.Map // from sendsKey to sendList
+}
 
 type sendsKey struct {
 	collective  schedule.Collective
@@ -38,34 +40,48 @@ func (c *SendCache) get(k sendsKey) sendList {
 	return list.(sendList)
 }
 
+// listSends generates a plan and returns its messages.
 func listSends(k sendsKey) sendList {
 	s, err := schedule.Lookup(k.collective, k.algorithm, schedule.Shape{Ranks: k.ranks, Root: k.root})
 	if err != nil {
 		return sendList{chunks: 1} // compiling the plan reports the error
 	}
+
 	list := sendList{chunks: s.Chunks}
-	var finished []schedule.Step
+	var finished []schedule.Step // the steps so far that left finished chunks on the rank
 	for rank := range s.Ranks {
 		finished = finished[:0]
 		for _, step := range s.Steps(rank) {
-			switch {
-			case k.collective.Reduces() && (step.Op == schedule.Finish || step.Op == schedule.Recv):
-				finished = append(finished, step)
-			case step.Op != schedule.Send:
-			case slices.ContainsFunc(finished, func(f schedule.Step) bool { return f.Lo <= step.Lo && step.Lo < f.Hi }):
-				list.last(rank, step.Peer).final += step.Hi - step.Lo
-			default:
-				list.last(rank, step.Peer).partial += step.Hi - step.Lo
+			switch step.Op {
+			case schedule.Finish, schedule.Recv: // in a reduction, Recv delivers only results
+				if k.collective.Reduces() {
+					finished = append(finished, step)
+				}
+			case schedule.Send:
+				list.add(rank, step, covers(finished, step.Lo))
 			}
 		}
 	}
 	return list
 }
 
-// last returns the last entry, after appending one unless it is already for the given ranks.
-func (l *sendList) last(from, to int) *send {
-	if n := len(l.sends); n == 0 || l.sends[n-1].from != from || l.sends[n-1].to != to {
-		l.sends = append(l.sends, send{from: from, to: to})
+// covers reports whether one of the steps works on chunk.
+func covers(steps []schedule.Step, chunk int) bool {
+	return slices.ContainsFunc(steps, func(s schedule.Step) bool { return s.Lo <= chunk && chunk < s.Hi })
+}
+
+// add counts a Send of rank from, in the last entry if that is for the same two ranks.
+func (l *sendList) add(from int, step schedule.Step, finished bool) {
+	n := len(l.sends)
+	continuesLast := n > 0 && l.sends[n-1].from == from && l.sends[n-1].to == step.Peer
+	if !continuesLast {
+		l.sends = append(l.sends, send{from: from, to: step.Peer})
 	}
-	return &l.sends[len(l.sends)-1]
+
+	last := &l.sends[len(l.sends)-1]
+	if finished {
+		last.final += step.Hi - step.Lo
+	} else {
+		last.partial += step.Hi - step.Lo
+	}
 }

@@ -15,30 +15,45 @@ type Tier struct {
 
 // Uplinks returns the levels at which the ranks are in more than one domain. locations holds a path
 // such as "block=b1/rack=r7/node=n3" for each rank, or "" if it is unknown.
-func Uplinks(locations []string) (uplinks []Uplink) {
-	for depth := 1; ; depth++ {
-		domains, found := make([]string, len(locations)), false
-		for rank, location := range locations {
-			parts := strings.Split(location, "/")
-			last := parts[len(parts)-1]
-			if level, _, named := strings.Cut(last, "="); !named || level == "node" {
-				parts = parts[:len(parts)-1]
-			}
-			found = found || len(parts) >= depth
-			domains[rank] = strings.Join(parts[:min(depth, len(parts))], "/")
-		}
-		if !found {
-			return uplinks
-		}
-		u, index := make(Uplink, len(domains)), map[string]int{}
-		for rank, d := range domains {
-			if _, ok := index[d]; !ok {
-				index[d] = len(index)
-			}
-			u[rank] = index[d]
-		}
-		if len(index) > 1 {
+func Uplinks(locations []string) []Uplink {
+	paths := make([][]string, len(locations))
+	levels := 0
+	for rank, location := range locations {
+		paths[rank] = pathAboveNode(location)
+		levels = max(levels, len(paths[rank]))
+	}
+
+	var uplinks []Uplink
+	for depth := 1; depth <= levels; depth++ {
+		if u, domains := groupByPrefix(paths, depth); domains > 1 {
 			uplinks = append(uplinks, u)
 		}
 	}
+	return uplinks
+}
+
+// pathAboveNode splits a location into its levels and removes the node. The last level is the node
+// unless it has another name, as in "rack=r7".
+func pathAboveNode(location string) []string {
+	path := strings.Split(location, "/")
+	last := len(path) - 1
+	if name, _, named := strings.Cut(path[last], "="); named && name != "node" {
+		return path
+	}
+	return path[:last]
+}
+
+// groupByPrefix puts the ranks whose paths agree in the first depth levels into one domain. It
+// numbers the domains in order of appearance.
+func groupByPrefix(paths [][]string, depth int) (u Uplink, domains int) {
+	u = make(Uplink, len(paths))
+	numbers := map[string]int{}
+	for rank, path := range paths {
+		prefix := strings.Join(path[:min(depth, len(path))], "/")
+		if _, ok := numbers[prefix]; !ok {
+			numbers[prefix] = len(numbers)
+		}
+		u[rank] = numbers[prefix]
+	}
+	return u, len(numbers)
 }

@@ -1,0 +1,237 @@
+package tuner
+
+// This file has the cost of each algorithm. Most are the sum of three terms:
+//
+//	latency      rounds on the critical path × the fixed cost of a round
+//	transfer     bytes that the busiest rank sends × the time per byte
+//	reduction    bytes that the busiest rank reduces × the time per byte
+//
+// In the comments, P is the number of ranks, H the number of hosts and n the total size. The rounds
+// and bytes of each algorithm are listed in docs/ALGORITHMS.md.
+
+const (
+	// forwardingCost is the relative cost per byte of data that intermediate ranks forward.
+	forwardingCost = 3
+	// pipelinedMessage is the approximate size in bytes of one message of a pipelined algorithm.
+	pipelinedMessage = 128 << 10
+)
+
+// direct estimates two barriers, between which each rank reads n bytes and writes n bytes. That is
+// what AllReduce does: n/P from every source and to every result.
+func (e *estimate) direct() int64 {
+	barrier := e.p.Shared.LatencyNS + e.cpuTime(e.p.Shared.MessageNS)
+	return 2*barrier + e.sharedCopyTime(2*e.n)
+}
+
+func (e *estimate) flat() int64 {
+	if e.q.usesBruck() {
+		return e.bruckExchange()
+	}
+	return e.meshExchange()
+}
+
+// meshExchange estimates one round in which every rank sends a message to every peer.
+func (e *estimate) meshExchange() int64 {
+	bytes := e.exchangedBytes()
+	latency := e.roundLatency(e.ranks - 1)
+	return latency + e.transferTime(e.withCachePenalty(bytes)) + e.reduceTimeIfAny(bytes)
+}
+
+// bruckExchange estimates the same exchange in log P rounds of one message, in which ranks forward
+// each other's data.
+func (e *estimate) bruckExchange() int64 {
+	bytes := e.exchangedBytes()
+	latency := rounds(e.ranks) * e.roundLatency(1)
+	return latency + e.transferTime(forwardingCost*bytes) + e.reduceTimeIfAny(bytes)
+}
+
+// exchangedBytes returns the bytes that a rank needs from its P-1 peers together: from each, a block
+// if the collective has blocks, and otherwise the whole buffer.
+func (e *estimate) exchangedBytes() int64 {
+	if e.q.Collective.HasBlocks() {
+		return e.remoteBytes()
+	}
+	return (e.ranks - 1) * e.n
+}
+
+// pairwise estimates one round of P-1 messages per phase. Each phase moves n(P-1)/P bytes, and the
+// first reduces them.
+func (e *estimate) pairwise() int64 {
+	if !e.twoPhase() {
+		if e.multiHost {
+			return e.meshExchange()
+		}
+		return e.flat() // the tie goes to flat, which has the eager protocol
+	}
+
+	latency := 2 * e.roundLatency(e.ranks-1)
+	transfer := e.transferTime(e.withCachePenalty(2 * e.remoteBytes()))
+	return latency + transfer + e.reduceTime(e.remoteBytes())
+}
+
+// recursiveDoubling estimates log P rounds, each of which exchanges and reduces all n bytes with a
+// new partner.
+func (e *estimate) recursiveDoubling() int64 {
+	k := rounds(e.ranks)
+	latency := k * (e.roundLatency(1) + e.fingerprintTime())
+	return latency + e.transferTime(k*e.n) + e.reduceTime(k*e.n) + e.remainderTime()
+}
+
+// halvingDoubling estimates two rounds with each of log P partners. Each phase moves
+// n/2 + n/4 + … + n/P = n(P-1)/P bytes, and the first reduces them.
+func (e *estimate) halvingDoubling() int64 {
+	latency := rounds(e.ranks) * (2*e.roundLatency(1) + e.fingerprintTime())
+
+	transfer := e.transferTime(2 * e.remoteBytes())
+	if e.multiHost {
+		// The NIC is idle during the rounds within a host. With L local ranks, they move n(L-1)/L
+		// bytes per phase.
+		transfer += e.copyTime(2 * e.n / e.local * (e.local - 1))
+
+		// It is also idle for about one message at each change of partner.
+		message := min(e.n/e.ranks, pipelinedMessage)
+		transfer += (rounds(e.hosts) - 1) * e.hopTime(message)
+
+		transfer = max(transfer, e.queuingDelay())
+	}
+	return latency + transfer + e.reduceTime(e.remoteBytes()) + e.remainderTime()
+}
+
+// queuingDelay returns the time that halving-doubling waits for flow control between hosts. It sends
+// one message per block, and only Depth of them are in flight at a time. A round of 1, 2, 4, …
+// messages therefore pays one more latency for each batch after the first.
+func (e *estimate) queuingDelay() int64 {
+	depth := int64(e.p.Depth(e.q.Hosts))
+	var ns int64
+	for messages := int64(1); messages < e.ranks; messages *= 2 {
+		extraBatches := (messages - 1) / depth
+		ns += extraBatches * e.link.LatencyNS
+	}
+	return ns
+}
+
+// remainderTime returns the extra time if the world size is not a power of two. Each excess rank
+// sends its whole input to a neighbor and receives the result from it.
+func (e *estimate) remainderTime() int64 {
+	isPowerOfTwo := e.ranks&(e.ranks-1) == 0
+	if isPowerOfTwo {
+		return 0
+	}
+
+	// networkNS includes one of the two messages.
+	transfer := max(e.copyTime(2*e.n), e.hopTime(e.n))
+	return 2*e.roundLatency(1) + transfer + e.reduceTime(e.n)
+}
+
+// ring estimates P-1 rounds of one message per phase. Each phase moves n(P-1)/P bytes, and the first
+// reduces them.
+func (e *estimate) ring() int64 {
+	phases := int64(1)
+	if e.twoPhase() {
+		phases = 2
+	}
+
+	latency := phases * (e.ranks - 1) * e.roundLatency(1)
+	if e.q.Collective.Rooted() { // the second phase is a single hop to the root
+		latency = e.ranks*e.roundLatency(1) + e.roundLatency(e.ranks-1)
+	}
+	return latency + e.transferTime(phases*e.remoteBytes()) + e.reduceTimeIfAny(e.remoteBytes())
+}
+
+// chain estimates a pipeline through all ranks, in which each link carries n bytes per pass.
+func (e *estimate) chain() int64 {
+	c := e.q.Collective
+	reduction := e.reduceTime(e.remoteBytes())
+
+	if c.ReducesBlocks() { // one pass, after which the last rank scatters the result
+		return e.ranks*e.roundLatency(1) + e.transferTime(e.n+e.remoteBytes()) + reduction
+	}
+	if c.Rooted() || (c.Prefix() && e.ranks > 1) { // one pass
+		return e.ranks*e.hopLatency() + e.transferTime(e.n) + reduction
+	}
+
+	// An AllReduce makes two passes of P-1 hops.
+	latency := 2 * (e.ranks - 1) * e.hopLatency()
+	if e.multiHost {
+		// The network is idle while the first chunk passes through a host. P-H hops of a pass are
+		// within hosts, and a chain has up to four chunks.
+		firstChunk := min(e.n/4, pipelinedMessage)
+		latency += 2 * (e.ranks - e.hosts) * e.copyTime(firstChunk)
+	}
+
+	moved := 2 * e.n // over the busiest links
+	if e.oversubscribed() {
+		moved = 2 * e.remoteBytes() // total work matters, and the ends of the chain send less
+	}
+	return latency + e.transferTime(moved) + reduction
+}
+
+// hierarchical estimates the rings or chains of hosts, which take H-1 rounds per phase. The work
+// within hosts overlaps with them, except for the first or last message of each phase.
+func (e *estimate) hierarchical() int64 {
+	phases := int64(1)
+	if e.twoPhase() {
+		phases = 2
+	}
+
+	// On a ring, a shard has H chunks of n/P bytes, one per host.
+	chunks := e.hosts
+	message := min(e.n/e.ranks, pipelinedMessage)
+	perPhase := (e.hosts - 1) * e.roundLatency(1)
+	if e.q.Collective.Rooted() {
+		// In a Broadcast, a shard is one chunk, whose first message passes through all hosts.
+		chunks = 1
+		message = min(e.n/e.local, 2*pipelinedMessage)
+		perPhase += (e.hosts - 2) * e.hopTime(message)
+	}
+
+	// The owner of a shard exchanges each chunk with each local peer. The fixed cost counts for all
+	// those messages, but the bytes count for only one per peer.
+	localPeers := e.local - 1
+	localMessages := chunks * localPeers
+	localBytes := localPeers * message
+
+	if e.q.Shared {
+		shared := e.p.Shared
+		perPhase += shared.LatencyNS + e.cpuTime(localMessages*shared.MessageNS) + e.sharedCopyTime(localBytes)
+		return phases*perPhase + max(e.sharedCopyTime(phases*e.n), e.networkNS)
+	}
+
+	if localPeers > 0 {
+		perPhase += e.roundLatency(localMessages) + e.copyTime(localBytes)
+	}
+	return phases*perPhase + e.transferTime(phases*e.remoteBytes()) + e.reduceTimeIfAny(e.remoteBytes())
+}
+
+// binomial estimates log P rounds, in each of which the root transfers one message.
+func (e *estimate) binomial() int64 {
+	k := rounds(e.ranks)
+	latency := k * e.roundLatency(1)
+	if e.q.Collective.HasBlocks() { // the message size halves in each round
+		return latency + e.transferTime(forwardingCost*e.remoteBytes())
+	}
+	return latency + e.transferTime(k*e.n) + e.reduceTimeIfAny(k*e.n)
+}
+
+// doubleTree estimates a pipelined broadcast down both trees, preceded for AllReduce by a reduction
+// up them. In each phase, the first message crosses log P levels, and a rank exchanges n/2 bytes with
+// each of its two children.
+func (e *estimate) doubleTree() int64 {
+	phases := int64(1)
+	if e.q.Collective.Reduces() {
+		phases = 2
+	}
+
+	message := min(e.n/2, pipelinedMessage)
+	perLevel := e.roundLatency(2) + e.hopTime(message)
+	latency := phases * rounds(e.ranks) * perLevel
+	return latency + e.transferTime(phases*e.n) + e.reduceTimeIfAny(e.n)
+}
+
+// scatterAllGather estimates one round of P-1 messages and a ring of P-1 rounds. The root sends
+// n(P-1)/P bytes in each.
+func (e *estimate) scatterAllGather() int64 {
+	scatter := e.roundLatency(e.ranks - 1)
+	allGather := (e.ranks - 1) * e.roundLatency(1)
+	return scatter + allGather + e.transferTime(2*e.remoteBytes())
+}

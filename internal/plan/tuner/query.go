@@ -1,0 +1,107 @@
+package tuner
+
+import (
+	"math/bits"
+	"slices"
+
+	"github.com/ringo-ccl/ringo/internal/plan/program"
+	"github.com/ringo-ccl/ringo/internal/plan/schedule"
+)
+
+// A Query describes a collective and the group that runs it.
+type Query struct {
+	Collective schedule.Collective
+	// Bytes is the total size of the data. For collectives with per-rank blocks, it includes all
+	// blocks.
+	Bytes int
+	// PartialBytes is the total size in the accumulator type if that is wider than the element
+	// type, and otherwise 0. It applies to algorithms that send partial results.
+	PartialBytes int
+	// Prescaled reports whether PartialBytes also applies to the inputs, and so to all algorithms.
+	Prescaled bool
+	// Root is the root of a rooted collective.
+	Root int
+	// Ranks is the world size.
+	Ranks int
+	// Hosts holds the number of ranks on each host.
+	Hosts []int
+	// HostsConsecutive reports whether the ranks of every host are consecutive.
+	HostsConsecutive bool
+	// NICs holds each rank's NIC. If it is nil, each host has one, at the profile's rate.
+	NICs []NIC
+	// Tiers describes the measured links between the ranks, NICs first, or is nil if they are unknown.
+	Tiers []Tier
+	// Uplinks describes the racks and higher levels. It is used if Tiers is nil.
+	Uplinks []Uplink
+	// Network is the result of [Profile.NewNetwork]. If it is nil, each host has consecutive ranks.
+	Network *Network
+	// Sends, if not nil, speeds up queries about many groups of the same size.
+	Sends *SendCache
+	// Shared reports whether the ranks of a host share memory.
+	Shared bool
+	// Uneven reports whether the collective has per-rank counts.
+	Uneven bool
+	// Commutative is false for an operator whose operands must stay in rank order.
+	Commutative bool
+	// RankOrder requires the reduction to run from left to right in rank order.
+	RankOrder bool
+	// Algorithm is the required algorithm, or Auto or "" for automatic selection.
+	Algorithm string
+}
+
+// explicit reports whether q requires a specific algorithm.
+func (q *Query) explicit() bool { return q.Algorithm != "" && q.Algorithm != Auto }
+
+// widens reports whether the named algorithm sends elements in a wider type.
+func (q *Query) widens(algorithm string) bool {
+	if q.PartialBytes <= 0 {
+		return false
+	}
+	return q.Prescaled || schedule.SendsPartialResults(q.Collective, algorithm, q.Ranks)
+}
+
+// wireBytes returns the total size of the data at the average width in which the named algorithm
+// sends it.
+func (q *Query) wireBytes(algorithm string) int64 {
+	if !q.widens(algorithm) {
+		return int64(q.Bytes)
+	}
+
+	// Most AllReduce algorithms spend half of their messages on results, which are not widened.
+	sendsResults := algorithm != Direct && algorithm != Flat && algorithm != RecursiveDoubling
+	if q.Collective.ReplicatesReduction() && sendsResults {
+		return int64(q.Bytes+q.PartialBytes) / 2
+	}
+	return int64(q.PartialBytes)
+}
+
+// usesBruck reports whether the flat algorithm runs q as a Bruck allgather.
+func (q *Query) usesBruck() bool {
+	inputSize := q.Bytes
+	if q.Prescaled {
+		inputSize = max(inputSize, q.PartialBytes)
+	}
+	if q.Collective.ReplicatesBlocks() {
+		inputSize /= q.Ranks
+	}
+	return program.UsesBruck(q.Collective, q.Ranks, inputSize, q.Uneven)
+}
+
+// exceedsScratch reports whether the partial results of a hierarchical algorithm, which the result
+// buffer cannot hold in a ReduceScatter or in a wider type, would need too many slots.
+func (q *Query) exceedsScratch() bool {
+	needsScratch := q.Collective.ReducesBlocks() || q.PartialBytes > 0
+	if !needsScratch {
+		return false
+	}
+	scratch := schedule.HierarchicalScratch(len(q.Hosts), slices.Min(q.Hosts), slices.Max(q.Hosts))
+	return scratch.Chunks > maxHierarchicalChunks
+}
+
+// SizeClass rounds a size up to four significant bits, which adds at most an eighth. The planner
+// selects one algorithm for all sizes in a class.
+func SizeClass(bytes int) int {
+	const significantBits = 4
+	step := 1 << max(bits.Len(uint(bytes))-significantBits, 0)
+	return (bytes + step - 1) &^ (step - 1)
+}
