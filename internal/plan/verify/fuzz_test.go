@@ -26,6 +26,7 @@ func FuzzCheck(f *testing.F) {
 		f.Add(text)
 	}
 	f.Add([]byte("ringo schedule 1\nallgather x ranks 1 chunks 1\nrank 0\n"))
+	f.Add([]byte("ringo schedule 1\nscan x ranks 1 chunks 1\nrank 0\n"))
 	f.Add([]byte("ringo schedule 1\nallreduce x ranks 2 chunks 9\nrank 0\n  send 0:9 to 1\nrank 1\n  recv 0:9 from 0\n"))
 
 	f.Fuzz(func(t *testing.T, text []byte) {
@@ -50,13 +51,13 @@ func FuzzCheck(f *testing.F) {
 	})
 }
 
-// referenceSupports reports whether the reference interpreter can run p. It has no accumulators,
-// shared memory or root.
+// referenceSupports reports whether the reference interpreter can run p. It has no accumulators or
+// shared memory, and knows the results of only three collectives.
 func referenceSupports(p schedule.Plan) bool {
 	for _, s := range slices.Concat(p.Steps...) {
 		if !isBasic(s.Op) {
 			return false
 		}
 	}
-	return p.Collective != schedule.Broadcast
+	return p.Collective == schedule.AllReduce || p.Collective == schedule.ReduceScatter || p.Collective == schedule.AllGather
 }
