@@ -194,7 +194,7 @@ func (il *Interleaver) correct(r, c int) bool {
 		layout := schedule.Layout{Collective: p.Collective, Ranks: p.Ranks, Root: p.Root}
 		return v == Letter(layout.Origin(c))
 	}
-	if p.Collective == schedule.AllReduce && v != il.held[0][c] {
+	if p.Collective.ReplicatesReduction() && v != il.held[0][c] {
 		return false
 	}
 

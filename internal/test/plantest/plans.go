@@ -3,6 +3,7 @@ package plantest
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/ringo-ccl/ringo/internal/plan/schedule"
 )
@@ -122,8 +123,9 @@ func otherPlans() map[string]Builder {
 	}
 
 	// The remaining collectives, and any new one, are included with all their algorithms.
+	listed := []schedule.Collective{schedule.AllReduce, schedule.ReduceScatter, schedule.AllGather, schedule.Broadcast}
 	for c, name := range Algorithms() {
-		if c > schedule.Broadcast {
+		if !slices.Contains(listed, c) {
 			plans[c.String()+" "+name] = func(n int) schedule.Plan { return RootedPlan(c, name, n, n/2) }
 		}
 	}
