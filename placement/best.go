@@ -10,14 +10,24 @@ import (
 // second. The arguments and errors are the same.
 func Best(t *Topology, free []int, j *Job) (Placement, error) {
 	candidates, err := Candidates(t, free, j)
+	if err != nil {
+		return nil, err
+	}
+
+	const (
+		minStepTime = 1e-12    // keeps the rate finite for a job without any cost
+		margin      = 1 + 1e-9 // keeps rounding errors from overruling the order of the candidates
+	)
 	var best Placement
 	highest := 0.0
 	for _, p := range candidates {
-		if rate := float64(len(p)) / max(j.StepTime(t.AllReduce(p, j).Seconds), 1e-12); best == nil || rate > highest*(1+1e-9) {
+		stepTime := j.StepTime(t.AllReduce(p, j).Seconds)
+		rate := float64(len(p)) / max(stepTime, minStepTime)
+		if best == nil || rate > highest*margin {
 			best, highest = p, rate
 		}
 	}
-	return best, err
+	return best, nil
 }
 
 // Candidates returns a few distinct placements for j. The first uses the fewest nodes, and the
@@ -32,19 +42,23 @@ func Candidates(t *Topology, free []int, j *Job) (candidates []Placement, err er
 	if err != nil {
 		return nil, err
 	}
+
 	for _, ranks := range s.sizes(j) {
-		dense, err := newSearch(t, emptiest(s.capacity[0], ranks), j)
+		onEmptiest, err := newSearch(t, emptiest(s.capacity[0], ranks), j)
 		if err != nil {
 			return nil, err
 		}
-		a, b := dense.place(ranks), s.place(ranks)
-		if a != nil && !slices.Equal(a, b) {
-			candidates = append(candidates, a)
+
+		fewestNodes := onEmptiest.place(ranks) // nil if those nodes violate a constraint
+		innermost := s.place(ranks)
+		if fewestNodes != nil && !slices.Equal(fewestNodes, innermost) {
+			candidates = append(candidates, fewestNodes)
 		}
-		candidates = append(candidates, b)
+		candidates = append(candidates, innermost)
 	}
+
 	if candidates == nil {
-		return nil, &CapacityError{Ranks: j.minRanks(), Capacity: slices.Max(s.capacity[s.outermost]), Level: t.levels[s.outermost].Name}
+		return nil, s.capacityError(j)
 	}
 	return candidates, nil
 }
@@ -52,16 +66,20 @@ func Candidates(t *Topology, free []int, j *Job) (candidates []Placement, err er
 // emptiest returns a copy of free without the nodes that are too full to be among the fewest nodes
 // for ranks. The ranks must fit.
 func emptiest(free []int, ranks int) []int {
-	kept := slices.Clone(free)
-	slices.Sort(kept)
-	least := 0
-	for i, left := len(kept)-1, ranks; left > 0; i-- {
-		least = min(kept[i], ranks)
-		left -= kept[i]
+	ascending := slices.Sorted(slices.Values(free))
+
+	// Take nodes from the emptiest down until the ranks fit. The last one sets the threshold.
+	threshold := 0
+	unplaced := ranks
+	for i := len(ascending) - 1; unplaced > 0; i-- {
+		threshold = min(ascending[i], ranks)
+		unplaced -= ascending[i]
 	}
+
+	kept := make([]int, len(free))
 	for n, slots := range free {
-		if kept[n] = slots; slots < least {
-			kept[n] = 0
+		if slots >= threshold {
+			kept[n] = slots
 		}
 	}
 	return kept
@@ -90,6 +108,7 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 	if err := j.Validate(); err != nil {
 		return nil, err
 	}
+
 	s := &search{t: t, segment: max(j.Segment, 1), outermost: len(t.levels) - 1}
 	segmentLevel := 0
 	var err error
@@ -103,13 +122,23 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 			return nil, err
 		}
 	}
+
 	if free != nil && len(free) != len(t.nodes) {
 		return nil, fmt.Errorf("placement: free has %d elements, want %d (one per node)", len(free), len(t.nodes))
 	}
+
+	s.countCapacity(free, segmentLevel)
+	return s, nil
+}
+
+// countCapacity fills in s.capacity. From segmentLevel outward, only whole segments count.
+func (s *search) countCapacity(free []int, segmentLevel int) {
+	t := s.t
 	s.capacity = make([][]int, len(t.levels))
 	for level := range s.capacity {
 		s.capacity[level] = make([]int, t.counts[level])
 	}
+
 	for n, node := range t.nodes {
 		slots := node.Slots
 		if free != nil {
@@ -119,24 +148,41 @@ func newSearch(t *Topology, free []int, j *Job) (*search, error) {
 			s.capacity[level][t.domains[level][n]] += slots
 		}
 	}
+
 	for d, slots := range s.capacity[segmentLevel] {
-		s.capacity[segmentLevel][d] = slots / s.segment * s.segment
+		s.capacity[segmentLevel][d] = s.wholeSegments(slots)
 	}
+
+	// Add each of those domains to its outer domains once. Any of its nodes shows which they are.
 	counted := make([]bool, t.counts[segmentLevel])
 	for n := range t.nodes {
 		d := t.domains[segmentLevel][n]
-		for level := segmentLevel + 1; level < len(t.levels) && !counted[d]; level++ {
-			s.capacity[level][t.domains[level][n]] += s.capacity[segmentLevel][d]
+		if counted[d] {
+			continue
 		}
 		counted[d] = true
+		for level := segmentLevel + 1; level < len(t.levels); level++ {
+			s.capacity[level][t.domains[level][n]] += s.capacity[segmentLevel][d]
+		}
 	}
-	return s, nil
+}
+
+// wholeSegments rounds ranks down to a multiple of the segment size.
+func (s *search) wholeSegments(ranks int) int { return ranks / s.segment * s.segment }
+
+// capacityError compares the needs of j with the largest domain that it may use.
+func (s *search) capacityError(j *Job) *CapacityError {
+	return &CapacityError{
+		Ranks:    j.minRanks(),
+		Capacity: slices.Max(s.capacity[s.outermost]),
+		Level:    s.t.levels[s.outermost].Name,
+	}
 }
 
 // sizes returns the largest allowed number of ranks that fits each level, without duplicates.
 func (s *search) sizes(j *Job) (sizes []int) {
 	for _, capacity := range s.capacity[:s.outermost+1] {
-		ranks := min(j.Ranks, slices.Max(capacity)) / s.segment * s.segment
+		ranks := s.wholeSegments(min(j.Ranks, slices.Max(capacity)))
 		if ranks >= j.minRanks() {
 			sizes = append(sizes, ranks)
 		}
@@ -151,6 +197,7 @@ func (s *search) place(ranks int) Placement {
 		if domain < 0 {
 			continue
 		}
+
 		var nodes []int
 		for n, d := range s.t.domains[level] {
 			if int(d) == domain && s.capacity[0][n] > 0 {
@@ -179,26 +226,31 @@ func (s *search) fill(p Placement, nodes []int, level, ranks int) Placement {
 	if level == 0 {
 		return append(p, slices.Repeat(nodes[:1], ranks)...)
 	}
-	level--
-	within := map[int32][]int{} // nodes by domain
+
+	inner := level - 1
+	capacity := s.capacity[inner]
+
+	within := map[int32][]int{} // nodes by subdomain
 	var domains []int32
 	for _, n := range nodes {
-		d := s.t.domains[level][n]
+		d := s.t.domains[inner][n]
 		if within[d] == nil {
 			domains = append(domains, d)
 		}
 		within[d] = append(within[d], n)
 	}
-	slices.SortStableFunc(domains, func(a, b int32) int { return cmp.Compare(s.capacity[level][b], s.capacity[level][a]) })
+	slices.SortStableFunc(domains, func(a, b int32) int { return cmp.Compare(capacity[b], capacity[a]) })
+
 	for len(domains) > 0 && ranks > 0 {
 		next := 0 // best fit if any domain is large enough, otherwise the largest
 		for i, d := range domains {
-			if capacity := s.capacity[level][d]; capacity >= ranks && capacity < s.capacity[level][domains[next]] {
+			if capacity[d] >= ranks && capacity[d] < capacity[domains[next]] {
 				next = i
 			}
 		}
-		assigned := min(s.capacity[level][domains[next]], ranks)
-		p = s.fill(p, within[domains[next]], level, assigned)
+
+		assigned := min(capacity[domains[next]], ranks)
+		p = s.fill(p, within[domains[next]], inner, assigned)
 		ranks -= assigned
 		domains = slices.Delete(domains, next, next+1)
 	}

@@ -40,19 +40,29 @@ func (t *Topology) AllReduce(p Placement, j *Job) *Cost {
 	s, nodes := t.shapeOf(p)
 	plan := t.plan(s, j)
 	c := &Cost{Algorithm: plan.algorithm, Seconds: plan.seconds}
+
 	for tier, busy := range plan.busy {
 		level := t.tierDomains(tier)
 		for i, n := range nodes {
-			use := linkUse{id: level*len(t.nodes) + int(t.domains[level][n]), busy: busy, used: 1, total: 1}
+			// The nodes are in ring order, so each domain's link is added at its first node.
+			entersDomain := i == 0 || s[i].level > level
+			if !entersDomain {
+				continue
+			}
+
+			use := linkUse{id: t.linkID(level, n), busy: busy, used: 1, total: 1}
 			if tier == 0 {
 				use.used, use.total = s[i].nics, t.nics(n)
 			}
-			if i == 0 || s[i].level > level {
-				c.links = append(c.links, use)
-			}
+			c.links = append(c.links, use)
 		}
 	}
 	return c
+}
+
+// linkID identifies the link out of node's domain at level. No level has more domains than there are nodes.
+func (t *Topology) linkID(level, node int) int {
+	return level*len(t.nodes) + int(t.domains[level][node])
 }
 
 // MinAllReduce returns the predicted time in seconds of j's AllReduce on the fewest nodes of the
@@ -65,7 +75,9 @@ func (t *Topology) MinAllReduce(j *Job) float64 {
 // Traffic models contention between jobs: those that communicate at the same time share a link
 // equally. It is not safe for concurrent use.
 type Traffic struct {
-	users []int64 // mean number of users by link ID, in millionths
+	// users is the mean number of users by link ID, in millionths. With integers, removing a job
+	// restores the previous values exactly.
+	users []int64
 }
 
 // NewTraffic returns a Traffic for t with no jobs.
@@ -84,11 +96,15 @@ func (tr *Traffic) Add(c *Cost, share float64) {
 // AllReduce returns c.Seconds plus the delay that other jobs cause. share is the value that was
 // passed to Add for this job, or 0 if it was not added.
 func (tr *Traffic) AllReduce(c *Cost, share float64) float64 {
+	// The busiest link determines the time, both alone and with the other jobs.
 	alone, contended := 0.0, 0.0
 	for _, l := range c.links {
-		others := float64(tr.users[l.id]-millionths(share)*int64(l.used)) / 1e6
+		own := millionths(share) * int64(l.used)
+		others := float64(tr.users[l.id]-own) / 1e6
+		usersPerLink := (float64(l.used) + others) / float64(l.total)
+
 		alone = max(alone, l.busy)
-		contended = max(contended, l.busy*max(1, (float64(l.used)+others)/float64(l.total)))
+		contended = max(contended, l.busy*max(1, usersPerLink))
 	}
 	return c.Seconds + (contended - alone)
 }
@@ -109,13 +125,14 @@ type Tier struct {
 // Tiers returns the links that p crosses, NICs first, in the form that algorithm selection uses. It
 // returns nil if p is empty or on a single node.
 func (t *Topology) Tiers(p Placement) []Tier {
-	return t.tiers(t.CommonLevel(p), func(level int) []int {
+	domainsAt := func(level int) []int {
 		domains := make([]int, len(p))
 		for rank, node := range p {
 			domains[rank] = int(t.domains[level][node])
 		}
 		return domains
-	}, 0)
+	}
+	return t.tiers(t.CommonLevel(p), domainsAt, 0)
 }
 
 // tiers returns the links within a domain of the level common, for messages of the given size.
@@ -123,6 +140,7 @@ func (t *Topology) tiers(common int, domains func(level int) []int, bytes float6
 	if common == 0 {
 		return nil
 	}
+
 	nic := t.nicLevel()
 	for i, l := range t.levels[nic : max(common, nic)+1] {
 		tier := l.tier(bytes)
@@ -141,7 +159,8 @@ func (l *Level) tier(bytes float64) Tier {
 	return Tier{LatencyUS: latency * 1e6, GBPerS: bytes / (total - latency) / 1e9}
 }
 
-// tierDomains returns the level whose domains own the links of a tier.
+// tierDomains returns the level whose domains own the links of a tier. Nodes own the NICs, which are
+// tier 0. The domains that the NICs connect own the uplinks of tier 1, and so on.
 func (t *Topology) tierDomains(tier int) int {
 	if tier == 0 {
 		return 0

@@ -14,15 +14,24 @@ func SetDefaultCosts(levels []Level) {
 	for nic < len(levels)-1 && strings.HasPrefix(levels[nic].Name, "accelerator") {
 		nic++
 	}
+
 	local, network := 10.0, 1.25
 	if nic > 1 {
 		local, network = 900, 50
 	}
+
 	for i := range levels {
 		l := &levels[i]
-		l.Assumed, l.NVLink, l.LatencyUS, l.GBPerS = true, 0 < i && i < nic, 5, local
-		if hops := float64(i - nic); hops >= 0 {
-			l.LatencyUS, l.GBPerS = 20+10*hops, network/math.Pow(2, hops)
+		l.Assumed = true
+		l.NVLink = 0 < i && i < nic
+
+		if i < nic {
+			l.LatencyUS = 5
+			l.GBPerS = local
+		} else {
+			hops := float64(i - nic)
+			l.LatencyUS = 20 + 10*hops
+			l.GBPerS = network / math.Pow(2, hops)
 		}
 	}
 }

@@ -58,64 +58,92 @@ func Advise(t *Topology, free []int, j *Job) (*Hint, error) {
 	if err != nil {
 		return nil, err
 	}
-	if capacity := slices.Max(empty.capacity[empty.outermost]); capacity < j.minRanks() {
-		return nil, fmt.Errorf("%w, even when the cluster is empty",
-			&CapacityError{Ranks: j.minRanks(), Capacity: capacity, Level: t.levels[empty.outermost].Name})
+	if e := empty.capacityError(j); e.Capacity < e.Ranks {
+		return nil, fmt.Errorf("%w, even when the cluster is empty", e)
 	}
+
 	h := &Hint{
-		Version: Version, Name: j.Name, Ranks: j.Ranks, Min: j.minRanks(), Bytes: j.Bytes, NICs: t.nodes[t.largestNode()].NICs,
-		Segment: j.Segment, SegmentIn: j.SegmentIn, RanksPerPod: j.RanksPerPod, MultiNodeNVLink: j.MultiNodeNVLink,
+		Version:         Version,
+		Name:            j.Name,
+		Ranks:           j.Ranks,
+		Min:             j.minRanks(),
+		Bytes:           j.Bytes,
+		Levels:          t.preferences(j, empty),
+		NICs:            t.nodes[t.largestNode()].NICs,
+		RanksPerPod:     j.RanksPerPod,
+		MultiNodeNVLink: j.MultiNodeNVLink,
+		Segment:         j.Segment,
+		SegmentIn:       j.SegmentIn,
 	}
-	fastest := 0.0 // step time at the innermost level that fits
-	for i, l := range t.levels {
-		pref := Preference{Level: l, Required: l.Name == j.Require, AllReduceS: t.plan(t.spanning(i, j.Ranks), j).seconds}
-		for _, capacity := range empty.capacity[i] {
-			pref.Capacity = max(pref.Capacity, capacity)
-		}
-		step := j.StepTime(pref.AllReduceS)
-		if fastest == 0 && pref.Capacity >= j.Ranks {
-			fastest = step
-		}
-		pref.Slowdown = 1
-		if fastest > 0 {
-			pref.Slowdown = step / fastest
-		}
-		h.Levels = append(h.Levels, pref)
-	}
-	for i := range empty.outermost {
-		if !t.assumed(i+1, j) {
-			h.Levels[i].WaitS = max(0, j.MaxWait(h.Levels[i+1].Slowdown-1)-j.MaxWait(h.Levels[i].Slowdown-1))
-		}
-	}
+
 	p, err := Best(t, free, j)
-	switch full := (*CapacityError)(nil); {
-	case errors.As(err, &full):
+	if full, ok := errors.AsType[*CapacityError](err); ok {
 		h.Reasons = append(h.Reasons, fmt.Sprintf("The job does not fit now: it needs %d slots in one %s, but at most %d are free.",
 			full.Ranks, full.Level, full.Capacity))
-	case err != nil:
+	} else if err != nil {
 		return nil, err
 	}
 	for _, n := range p {
 		h.Nodes = append(h.Nodes, t.nodes[n].Name)
 	}
 	h.Reasons = append(h.Reasons, h.explain(j, t.assumed(empty.outermost, j))...)
-	for i := range h.Levels { // keep annotations short
+
+	// Keep annotations short.
+	for i := range h.Levels {
 		pref := &h.Levels[i]
-		pref.AllReduceS, pref.Slowdown, pref.WaitS = round4(pref.AllReduceS), round4(pref.Slowdown), round4(pref.WaitS)
+		pref.AllReduceS = round4(pref.AllReduceS)
+		pref.Slowdown = round4(pref.Slowdown)
+		pref.WaitS = round4(pref.WaitS)
 	}
 	return h, nil
 }
 
+// preferences predicts j's performance at each level. empty is its search in the empty cluster.
+func (t *Topology) preferences(j *Job, empty *search) []Preference {
+	var prefs []Preference
+	fastest := 0.0 // step time at the innermost level that fits
+	for i, l := range t.levels {
+		pref := Preference{
+			Level:      l,
+			Capacity:   slices.Max(empty.capacity[i]),
+			Required:   l.Name == j.Require,
+			AllReduceS: t.plan(t.spanning(i, j.Ranks), j).seconds,
+			Slowdown:   1,
+		}
+
+		step := j.StepTime(pref.AllReduceS)
+		if fastest == 0 && pref.Capacity >= j.Ranks {
+			fastest = step
+		}
+		if fastest > 0 {
+			pref.Slowdown = step / fastest
+		}
+		prefs = append(prefs, pref)
+	}
+
+	// A level is worth the additional wait that avoiding the next outer level justifies.
+	for i := range empty.outermost {
+		if !t.assumed(i+1, j) {
+			prefs[i].WaitS = max(0, j.MaxWait(prefs[i+1].Slowdown-1)-j.MaxWait(prefs[i].Slowdown-1))
+		}
+	}
+	return prefs
+}
+
 // assumed reports whether a prediction for j within a domain of level depends on an assumed cost.
 func (t *Topology) assumed(level int, j *Job) bool {
-	if level > 0 && !t.usesNVLink(j) {
+	if level > 0 && !t.usesNVLink(j) { // traffic between nodes crosses the NICs
 		level = max(level, t.nicLevel())
 	}
 	levels := t.levels[:level+1]
-	if t.maxSlots[0] == 1 {
+	if t.maxSlots[0] == 1 { // there is no traffic within a node
 		levels = levels[1:]
 	}
-	return slices.ContainsFunc(levels, func(l Level) bool { return l.Assumed && (!l.NVLink || j.MultiNodeNVLink) })
+
+	return slices.ContainsFunc(levels, func(l Level) bool {
+		used := !l.NVLink || j.MultiNodeNVLink
+		return used && l.Assumed
+	})
 }
 
 // round4 rounds x to four significant digits.
@@ -128,17 +156,19 @@ func round4(x float64) float64 {
 // innermost first. If there is no such level, which can happen for an elastic job, it returns the
 // outermost allowed level.
 func (h *Hint) FeasibleLevels() (feasible []Preference) {
-	last := h.Levels[0]
-	for _, last = range h.Levels {
-		if last.Capacity >= h.Ranks {
-			feasible = append(feasible, last)
+	outermost := h.Levels[0]
+	for _, pref := range h.Levels {
+		outermost = pref
+		if pref.Capacity >= h.Ranks {
+			feasible = append(feasible, pref)
 		}
-		if last.Required {
+		if pref.Required {
 			break
 		}
 	}
+
 	if feasible == nil {
-		feasible = []Preference{last}
+		return []Preference{outermost}
 	}
 	return feasible
 }
@@ -157,6 +187,7 @@ func (h *Hint) explain(j *Job, assumed bool) (reasons []string) {
 		}
 		reasons = append(reasons, text+".")
 	}
+
 	if assumed {
 		reasons = append(reasons, "Some link costs are defaults, so no waiting time is derived from them. "+
 			"Measure them with arbench tune, with two ranks per node, and pass the result to --profile.")
@@ -173,13 +204,17 @@ func ParseHint(b []byte) (*Hint, error) {
 	if err := json.Unmarshal(b, h); err != nil {
 		return nil, fmt.Errorf("placement: parse hint: %w", err)
 	}
+
+	validRanks := h.Ranks >= 1 && h.Min >= 0 && h.Min <= h.Ranks
+	validLevels := len(h.Levels) >= 2 && len(h.Levels) <= 16
 	switch {
 	case h.Version != Version:
 		return nil, fmt.Errorf("placement: hint has version %d, want %d", h.Version, Version)
-	case h.Ranks < 1 || h.Min < 0 || h.Min > h.Ranks || len(h.Levels) < 2 || len(h.Levels) > 16:
+	case !validRanks || !validLevels:
 		return nil, fmt.Errorf("placement: hint has ranks %d, min %d and %d levels; "+
 			"want ranks >= 1, 0 <= min <= ranks and 2 to 16 levels", h.Ranks, h.Min, len(h.Levels))
 	}
+
 	if err := h.Job().Validate(); err != nil {
 		return nil, err
 	}
@@ -209,10 +244,13 @@ func (h *Hint) Job() *Job {
 // annotations and environment variables.
 func (h *Hint) Compact() string {
 	short := *h
-	short.Nodes, short.Reasons, short.Levels = nil, nil, slices.Clone(h.Levels)
+	short.Nodes = nil
+	short.Reasons = nil
+	short.Levels = slices.Clone(h.Levels)
 	for i := range short.Levels {
 		short.Levels[i].Times = nil
 	}
+
 	b, _ := json.Marshal(short) // cannot fail: all values are strings or finite numbers
 	return string(b)
 }
@@ -220,7 +258,8 @@ func (h *Hint) Compact() string {
 // formatSeconds formats a duration with three significant digits, or in whole seconds if it is a
 // minute or longer.
 func formatSeconds(seconds float64) string {
-	d, unit := time.Duration(seconds*1e9), time.Duration(1)
+	d := time.Duration(seconds * 1e9)
+	unit := time.Nanosecond
 	for d/unit >= 1000 {
 		unit *= 10
 	}
@@ -232,13 +271,13 @@ func formatSeconds(seconds float64) string {
 
 // formatBytes formats a size in decimal units.
 func formatBytes(bytes float64) string {
-	for _, u := range []struct {
-		name string
-		size float64
-	}{{"GB", 1e9}, {"MB", 1e6}, {"kB", 1e3}} {
-		if bytes >= u.size {
-			return fmt.Sprintf("%.4g %s", bytes/u.size, u.name)
-		}
+	switch {
+	case bytes >= 1e9:
+		return fmt.Sprintf("%.4g GB", bytes/1e9)
+	case bytes >= 1e6:
+		return fmt.Sprintf("%.4g MB", bytes/1e6)
+	case bytes >= 1e3:
+		return fmt.Sprintf("%.4g kB", bytes/1e3)
 	}
 	return fmt.Sprintf("%.4g bytes", bytes)
 }

@@ -19,6 +19,7 @@ func racks(t testing.TB) *placement.Topology {
 	for i := range 8 {
 		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("b%d/r%d", i/4, i/2), Slots: 8})
 	}
+
 	topology, err := placement.NewTopology([]placement.Level{
 		{Name: "node", LatencyUS: 5, GBPerS: 300},
 		{Name: "rack", Label: "example.com/rack", LatencyUS: 5, GBPerS: 300},
@@ -33,13 +34,14 @@ func TestAdvise(t *testing.T) {
 	j := &placement.Job{Version: 1, Name: "train", Ranks: 16, Bytes: 256e6, StepS: 0.03, RemainingS: 4 * 3600}
 	h, err := placement.Advise(racks(t), nil, j)
 	require.NoError(t, err)
+
 	feasible := h.FeasibleLevels()
 	require.Equal(t, []string{"rack", "block", "cluster"}, []string{feasible[0].Name, feasible[1].Name, feasible[2].Name})
 	assert.InEpsilon(t, 1.75*0.256/300, feasible[0].AllReduceS, 0.15, "limited by the links within a node")
 	assert.InEpsilon(t, 0.256/40, feasible[1].AllReduceS, 0.05, "the data crosses the uplink once")
 	assert.InDelta(t, 1.16, feasible[1].Slowdown, 0.01)
-	assert.InEpsilon(t, 4*3600*(feasible[1].Slowdown-1.05)/(1-0.8), feasible[0].WaitS, 0.01)
-	assert.Equal(t, strings.Split(strings.Repeat("n0 ", 8)+strings.Repeat("n1 ", 7)+"n1", " "), h.Nodes)
+	assert.InEpsilon(t, 4*3600*(feasible[1].Slowdown-1.05)/(1-0.8), feasible[0].WaitS, 0.01, "Job.MaxWait at the default load")
+	assert.Equal(t, slices.Concat(slices.Repeat([]string{"n0"}, 8), slices.Repeat([]string{"n1"}, 8)), h.Nodes)
 	assert.Regexp(t, `In one rack, an AllReduce of 256 MB among 16 ranks takes 1\.\d+ms; this placement is worth waiting up to 2h`,
 		h.Reasons[0])
 
@@ -53,26 +55,30 @@ func TestAdvise(t *testing.T) {
 	assert.Empty(t, h.Nodes)
 	assert.Len(t, h.FeasibleLevels(), 1)
 	assert.Equal(t, "The job does not fit now: it needs 16 slots in one rack, but at most 15 are free.", h.Reasons[0])
+
 	j.Ranks = 17
 	_, err = placement.Advise(racks(t), nil, j)
 	assert.ErrorContains(t, err, "job needs 17 slots in one rack, but at most 16 are available, even when the cluster is empty")
 }
 
 func TestWait(t *testing.T) {
+	// waits returns the waits for a rack and a block if the costs of the named level are assumed.
 	waits := func(load float64, assumed string) []float64 {
 		topology := racks(t)
 		levels := slices.Clone(topology.Levels())
 		for i := range levels {
 			levels[i].Assumed = levels[i].Name == assumed
 		}
+
 		topology, err := placement.NewTopology(levels, topology.Nodes())
 		require.NoError(t, err)
 		h, err := placement.Advise(topology, nil, &placement.Job{Ranks: 16, Bytes: 4e9, StepS: 0.3, RemainingS: 3600, ClusterLoad: load})
 		require.NoError(t, err)
 		return []float64{h.Levels[1].WaitS, h.Levels[2].WaitS}
 	}
+
 	known := waits(0.5, "")
-	assert.InEpsilonSlice(t, []float64{5 * known[0], 5 * known[1]}, waits(0.9, ""), 0.01)
+	assert.InEpsilonSlice(t, []float64{5 * known[0], 5 * known[1]}, waits(0.9, ""), 0.01, "(1 - 0.5) / (1 - 0.9) = 5")
 	assert.Equal(t, []float64{known[0], 0}, waits(0.5, "cluster"))
 	assert.Equal(t, []float64{0, 0}, waits(0.5, "rack"))
 }
@@ -83,6 +89,7 @@ func TestDefaultCostsOfNVLinkDomains(t *testing.T) {
 	placement.SetDefaultCosts(levels)
 	topology, err := placement.NewTopology(levels, base.Nodes())
 	require.NoError(t, err)
+
 	topology, err = topology.WithCosts([]placement.Level{{GBPerS: 100}, {GBPerS: 25}})
 	require.NoError(t, err)
 	assert.Equal(t, placement.Level{Name: "cluster", GBPerS: 25}, topology.NIC())
@@ -103,25 +110,25 @@ func TestExplain(t *testing.T) {
 
 func TestInvalidJobs(t *testing.T) {
 	for text, want := range map[string]string{
-		`{"version":1,"ranks":0}`:                                            "has 0 ranks",
-		`{"ranks":4}`:                                                        `set "version": 1`,
-		`{"version":1,"ranks":4,"requires":"rack"}`:                          `unknown field "requires"`,
-		`{"version":1,"ranks":4,"min":5}`:                                    "has min 5, want 0 to 4",
-		`{"version":1,"ranks":4,"overlap":2}`:                                "want 0 to 1",
-		`{"version":1,"ranks":4,"bytes":-1}`:                                 "finite and non-negative",
-		`{"version":1,"ranks":4,"segment":3,"segment_in":"node"}`:            "must be multiples of segment",
-		`{"version":1,"ranks":4,"segment":2}`:                                "must be set together",
-		`{"version":1,"ranks":4,"require":"rack","ranks":"many"}`:            "parse job",
-		`{"version":1,"ranks":4,"bytes":1e6,"segment":4,"segment_in":"hut"}`: "",
+		`{"version":1,"ranks":0}`:                                 "has 0 ranks",
+		`{"ranks":4}`:                                             `set "version": 1`,
+		`{"version":1,"ranks":4,"requires":"rack"}`:               `unknown field "requires"`,
+		`{"version":1,"ranks":4,"min":5}`:                         "has min 5, want 0 to 4",
+		`{"version":1,"ranks":4,"overlap":2}`:                     "want 0 to 1",
+		`{"version":1,"ranks":4,"bytes":-1}`:                      "finite and non-negative",
+		`{"version":1,"ranks":4,"segment":3,"segment_in":"node"}`: "must be multiples of segment",
+		`{"version":1,"ranks":4,"segment":2}`:                     "must be set together",
+		`{"version":1,"ranks":4,"require":"rack","ranks":"many"}`: "parse job",
 	} {
-		j, err := placement.ParseJob([]byte(text))
-		if want != "" {
-			assert.ErrorContains(t, err, want, text)
-			continue
-		}
-		_, err = placement.Best(racks(t), nil, j)
-		assert.ErrorContains(t, err, `unknown level "hut"; want one of node, rack, block, cluster`)
+		_, err := placement.ParseJob([]byte(text))
+		assert.ErrorContains(t, err, want, text)
 	}
+
+	// Level names can be checked only against a topology.
+	j, err := placement.ParseJob([]byte(`{"version":1,"ranks":4,"bytes":1e6,"segment":4,"segment_in":"hut"}`))
+	require.NoError(t, err)
+	_, err = placement.Best(racks(t), nil, j)
+	assert.ErrorContains(t, err, `unknown level "hut"; want one of node, rack, block, cluster`)
 }
 
 func TestInvalidTopologies(t *testing.T) {
@@ -129,7 +136,8 @@ func TestInvalidTopologies(t *testing.T) {
 	require.NoError(t, err)
 	err = json.Unmarshal(good, &placement.Topology{})
 	require.NoError(t, err)
-	for _, c := range [][3]string{
+
+	for _, c := range []struct{ old, new, want string }{
 		{`"version":1`, `"version":7`, "has version 7, want 1"},
 		{`"name":"block"`, `"name":"rack"`, "invalid or duplicate name"},
 		{`"gb_per_s":40`, `"gb_per_s":0`, "gb_per_s > 0"},
@@ -139,14 +147,25 @@ func TestInvalidTopologies(t *testing.T) {
 		{`"slots":8`, `"slots":-8`, "-8 slots"},
 		{`"name":"n1"`, `"name":"n1\\nrm -rf"`, "invalid node name"},
 	} {
-		err := json.Unmarshal([]byte(strings.Replace(string(good), c[0], c[1], 1)), &placement.Topology{})
-		assert.ErrorContains(t, err, c[2])
+		bad := strings.Replace(string(good), c.old, c.new, 1)
+		assert.ErrorContains(t, json.Unmarshal([]byte(bad), &placement.Topology{}), c.want)
 	}
+}
+
+// withLevelNames turns a path such as "b0/r0/n0" into the location "block=b0/rack=r0/node=n0".
+func withLevelNames(path string) string {
+	names := []string{"zone", "block", "rack", "node"}
+	domains := strings.Split(path, "/")
+	for i, name := range names[len(names)-len(domains):] {
+		domains[i] = name + "=" + domains[i]
+	}
+	return strings.Join(domains, "/")
 }
 
 func TestOutcome(t *testing.T) {
 	h, err := placement.Advise(racks(t), nil, &placement.Job{Ranks: 16, Bytes: 256e6, Require: "block"})
 	require.NoError(t, err)
+
 	for locations, want := range map[string]string{
 		"b0/r0/n0 b0/r0/n1": "all ranks are in one rack, as the hint prefers",
 		// The hint has no zone level, so the zone is ignored.
@@ -156,19 +175,15 @@ func TestOutcome(t *testing.T) {
 			"AllReduce takes 8.5 times as long as in one rack",
 	} {
 		var ranks []string
-		for _, p := range strings.Fields(locations) {
-			parts := strings.Split(p, "/")
-			for i, level := range []string{"node", "rack", "block", "zone"}[:len(parts)] {
-				parts[len(parts)-1-i] = level + "=" + parts[len(parts)-1-i]
-			}
-			for range 8 {
-				ranks = append(ranks, strings.Join(parts, "/"))
-			}
+		for _, node := range strings.Fields(locations) {
+			ranks = append(ranks, slices.Repeat([]string{withLevelNames(node)}, 8)...)
 		}
+
 		o, err := h.Outcome(ranks)
 		require.NoError(t, err)
 		assert.Equal(t, want, o.String())
 	}
+
 	_, err = h.Outcome([]string{"zone=z/node=n0", "zone=z/node=n1"})
 	assert.ErrorContains(t, err, `rank 0 has location "zone=z/node=n0", which does not name a rack`)
 	_, err = h.Outcome([]string{"rack=/node=n0", "rack=/node=n1"})
@@ -184,6 +199,7 @@ func TestWithCosts(t *testing.T) {
 		}
 		return text
 	}
+
 	node := placement.Level{Name: "node", GBPerS: 10}
 	assert.Equal(t, "node 10 false; rack 1 false; block 3 false; cluster 40 false; ",
 		costs(node, placement.Level{Name: "rack", GBPerS: 1}, placement.Level{Name: "block", GBPerS: 3},
@@ -192,6 +208,7 @@ func TestWithCosts(t *testing.T) {
 		costs(node, placement.Level{Name: "accelerator", GBPerS: 1}, placement.Level{Name: "cluster", GBPerS: 40}))
 	assert.Equal(t, "node 10 false; rack 1 false; block 1 true; cluster 1 true; ",
 		costs(node, placement.Level{Name: "cluster", GBPerS: 1}))
+
 	_, err := racks(t).WithCosts(nil)
 	assert.Error(t, err)
 }
@@ -202,6 +219,7 @@ func TestMeasuredTimes(t *testing.T) {
 	levels := []placement.Level{{Name: "node", GBPerS: 10}, {Name: "cluster", GBPerS: 1, Times: times}}
 	topology, err := placement.NewTopology(levels, []placement.Node{{Name: "a", Slots: 1}, {Name: "b", Slots: 1}})
 	require.NoError(t, err)
+
 	for bytes, seconds := range map[float64]float64{1e7: 0.2, 2e7: 0.4, 3e7: 0.8, 6e7: 2} { // 2 steps of half the bytes each
 		assert.InEpsilon(t, seconds, topology.AllReduce(placement.Placement{0, 1}, &placement.Job{Bytes: bytes}).Seconds, 0.001,
 			"%v bytes", bytes)

@@ -55,6 +55,7 @@ func ParseJob(b []byte) (*Job, error) {
 	if err := d.Decode(&doc); err != nil {
 		return nil, fmt.Errorf("placement: parse job: %w", err)
 	}
+
 	j := &doc.Job
 	if j.Version != Version {
 		return nil, fmt.Errorf(`placement: job has version %d, want %d; set "version": %[2]d`, j.Version, Version)
@@ -68,6 +69,8 @@ const maxRanks = 1 << 20
 // Validate returns an error if a field of j is out of range or inconsistent with another.
 func (j *Job) Validate() error {
 	finite := func(x float64) bool { return x >= 0 && !math.IsInf(x, 0) }
+
+	// The negated range checks also reject NaN.
 	switch {
 	case j.Name != "" && !validName.MatchString(j.Name):
 		return fmt.Errorf("placement: invalid job name %q; use only letters, digits, dots, dashes and underscores", j.Name)

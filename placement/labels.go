@@ -57,10 +57,12 @@ func LevelsFromLabels(nodes []map[string]string) (levels []Level) {
 		}
 		return n
 	}
+
 	for _, l := range wellKnownLabels {
 		if countLabeled(l.key) == 0 {
 			continue
 		}
+
 		index := slices.IndexFunc(levels, func(o Level) bool { return o.Name == l.level })
 		switch {
 		case index < 0:
@@ -77,11 +79,13 @@ func LevelsFromLabels(nodes []map[string]string) (levels []Level) {
 // missing are omitted.
 func LocationFromLabels(node string, labels map[string]string, h *Hint) string {
 	var levels []Level
-	if h != nil && slices.ContainsFunc(h.Levels[1:], func(pref Preference) bool { return pref.Label != "" }) {
-		levels = h.levels()[1 : len(h.Levels)-1]
+	hasLabel := func(pref Preference) bool { return pref.Label != "" }
+	if h != nil && slices.ContainsFunc(h.Levels[1:], hasLabel) {
+		levels = h.levels()[1 : len(h.Levels)-1] // without the node and the cluster
 	} else {
 		levels = LevelsFromLabels([]map[string]string{labels})
 	}
+
 	var location []string
 	for _, l := range slices.Backward(levels) {
 		if domain := labels[l.Label]; domain != "" {
@@ -97,10 +101,11 @@ func Domain(location, level string) string {
 	end := 0
 	for part := range strings.SplitSeq(location, "/") {
 		end += len(part)
-		if name, domain, _ := strings.Cut(part, "="); name == level && domain != "" {
+		name, domain, _ := strings.Cut(part, "=")
+		if name == level && domain != "" {
 			return location[:end]
 		}
-		end++
+		end += len("/")
 	}
 	return ""
 }

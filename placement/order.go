@@ -17,10 +17,13 @@ func Order(t *Topology, p Placement) []int {
 // OrderLocations is like [Order] but needs only each rank's location: a slash-separated path from
 // the outermost domain to the node.
 func OrderLocations(locations []string) []int {
-	depth, numbers := 0, map[string]int{}
+	depth := 0
 	for _, p := range locations {
 		depth = max(depth, strings.Count(p, "/")+1)
 	}
+
+	// Number the domains, each of which is a prefix of a location.
+	numbers := map[string]int{}
 	domains := make([][]int, len(locations)) // by rank and depth
 	for rank, location := range locations {
 		domains[rank] = make([]int, depth)
@@ -34,6 +37,7 @@ func OrderLocations(locations []string) []int {
 			domains[rank][d] = n
 		}
 	}
+
 	return depthFirst(len(locations), depth, func(d, rank int) int { return domains[rank][d] })
 }
 
@@ -45,6 +49,7 @@ func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
 	for i := range order {
 		order[i] = i
 	}
+
 	first := make([]map[int]int, depths) // the first rank of each domain
 	contiguous := true
 	for d := range first {
@@ -58,11 +63,18 @@ func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
 				entered++
 			}
 		}
-		contiguous = contiguous && (entered == len(first[d]) || len(first[d]) == 1)
+
+		// The ring in rank order enters each domain once, or never if there is only one.
+		domains := len(first[d])
+		if domains > 1 && entered != domains {
+			contiguous = false
+		}
 	}
+
 	if contiguous {
 		return order
 	}
+
 	slices.SortFunc(order, func(a, b int) int {
 		for d := range first {
 			if c := cmp.Compare(first[d][domain(d, a)], first[d][domain(d, b)]); c != 0 {
@@ -79,11 +91,11 @@ func depthFirst(ranks, depths int, domain func(depth, rank int) int) []int {
 func (t *Topology) Crossings(p Placement, order []int) []int {
 	crossed := make([]int, len(t.levels))
 	for i := range p {
-		u, v := p[i], p[(i+1)%len(p)]
+		from, to := i, (i+1)%len(p)
 		if order != nil {
-			u, v = p[order[i]], p[order[(i+1)%len(p)]]
+			from, to = order[from], order[to]
 		}
-		for level := range t.sharedLevel(u, v) {
+		for level := range t.sharedLevel(p[from], p[to]) {
 			crossed[level]++
 		}
 	}

@@ -23,27 +23,20 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 	if len(h.Levels) < 2 || len(locations) == 0 {
 		return o, errors.New("placement: checking a hint requires at least two levels and one rank")
 	}
-	actual := 0
-	for ; actual < len(h.Levels)-1; actual++ {
-		level, together := h.Levels[actual].Name, true
-		first := Domain(locations[0], level)
-		for rank, location := range locations {
-			domain := Domain(location, level)
-			if domain == "" {
-				return o, fmt.Errorf("placement: rank %d has location %q, which does not name a %s", rank, location, level)
-			}
-			together = together && domain == first
-		}
-		if together {
-			break
-		}
+
+	actual, err := h.commonLevel(locations)
+	if err != nil {
+		return o, err
 	}
 	o = Outcome{Actual: h.Levels[actual].Name, Preferred: h.Levels[actual].Name, Factor: 1}
+
+	// The ranks span several domains of each inner level.
 	for _, pref := range h.Levels[:actual] {
 		if pref.Required {
 			o.Violated = pref.Name
 		}
 	}
+
 	for _, pref := range h.Levels[:actual] {
 		if pref.Capacity >= len(locations) {
 			o.Preferred = pref.Name
@@ -54,6 +47,27 @@ func (h *Hint) Outcome(locations []string) (o Outcome, err error) {
 		}
 	}
 	return o, nil
+}
+
+// commonLevel returns the index of the innermost level at which all locations share a domain.
+func (h *Hint) commonLevel(locations []string) (int, error) {
+	cluster := len(h.Levels) - 1
+	for i, level := range h.Levels[:cluster] {
+		first := Domain(locations[0], level.Name)
+		together := true
+		for rank, location := range locations {
+			domain := Domain(location, level.Name)
+			if domain == "" {
+				return 0, fmt.Errorf("placement: rank %d has location %q, which does not name a %s", rank, location, level.Name)
+			}
+			together = together && domain == first
+		}
+
+		if together {
+			return i, nil
+		}
+	}
+	return cluster, nil
 }
 
 // String returns a one-line summary for logs.

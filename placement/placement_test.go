@@ -2,6 +2,7 @@ package placement_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -35,13 +36,13 @@ func TestPredictions(t *testing.T) {
 		algorithm string
 		want      float64
 	}{
-		{"A", 0, "", 0},
-		{"AAAA", 0, "direct", 1.5 / 10},
-		{"ABCD", 0, "ring", 1.5 / 1.25},
-		{"AAAABBBB", 0, "hierarchical", 1 / 1.25},
-		{"ABABABAB", 0, "hierarchical", 1 / 1.25},
-		{"AAAABBBBCCCC", 4, "hierarchical", 4.0 / 3 / 1.25},
-		{"AAAABBBBCCCC", 1, "ring", 22.0 / 12 / 1.25},
+		{ranks: "A"},
+		{ranks: "AAAA", algorithm: "direct", want: 1.5 / 10},
+		{ranks: "ABCD", algorithm: "ring", want: 1.5 / 1.25},
+		{ranks: "AAAABBBB", algorithm: "hierarchical", want: 1 / 1.25},
+		{ranks: "ABABABAB", algorithm: "hierarchical", want: 1 / 1.25},
+		{ranks: "AAAABBBBCCCC", perPod: 4, algorithm: "hierarchical", want: 4.0 / 3 / 1.25},
+		{ranks: "AAAABBBBCCCC", perPod: 1, algorithm: "ring", want: 22.0 / 12 / 1.25},
 	} {
 		cost := topology.AllReduce(parsePlacement(c.ranks), &placement.Job{Bytes: 1e9, RanksPerPod: c.perPod})
 		assert.Equal(t, c.algorithm, cost.Algorithm, "%+v", c)
@@ -62,6 +63,7 @@ func gpuTopology(t *testing.T, nics int) *placement.Topology {
 	return topology
 }
 
+// Each named node has 8 ranks. The expected times are the ring's bandwidth term on the slowest link.
 func TestGPUNodes(t *testing.T) {
 	for name, c := range map[string]struct {
 		nics  int
@@ -69,12 +71,12 @@ func TestGPUNodes(t *testing.T) {
 		job   placement.Job
 		want  float64 // seconds per GB
 	}{
-		"one node":           {1, "A", placement.Job{}, 1.75 / 900},
-		"one pod per rank":   {1, "A", placement.Job{RanksPerPod: 1}, 1.75 / 12.5},
-		"one NIC":            {1, "AB", placement.Job{}, 1 / 12.5},
-		"eight NICs":         {8, "AB", placement.Job{}, 1 / 100.0},
-		"one NVLink domain":  {1, "AB", placement.Job{MultiNodeNVLink: true}, 1.875 / 900},
-		"two NVLink domains": {1, "ABCD", placement.Job{MultiNodeNVLink: true}, 1 / 25.0},
+		"one node":           {nics: 1, nodes: "A", want: 1.75 / 900},
+		"one pod per rank":   {nics: 1, nodes: "A", job: placement.Job{RanksPerPod: 1}, want: 1.75 / 12.5},
+		"one NIC":            {nics: 1, nodes: "AB", want: 1 / 12.5},
+		"eight NICs":         {nics: 8, nodes: "AB", want: 1 / 100.0},
+		"one NVLink domain":  {nics: 1, nodes: "AB", job: placement.Job{MultiNodeNVLink: true}, want: 1.875 / 900},
+		"two NVLink domains": {nics: 1, nodes: "ABCD", job: placement.Job{MultiNodeNVLink: true}, want: 1 / 25.0},
 	} {
 		c.job.Bytes = 100e9
 		cost := gpuTopology(t, c.nics).AllReduce(parsePlacement(strings.Repeat(c.nodes, 8)), &c.job)
@@ -82,6 +84,7 @@ func TestGPUNodes(t *testing.T) {
 	}
 }
 
+// parsePlacement reads one letter per rank, with A for node 0.
 func parsePlacement(letters string) (p placement.Placement) {
 	for _, c := range letters {
 		p = append(p, int(c-'A'))
@@ -101,6 +104,7 @@ func randomTopology(t testing.TB, nodes, slots int) *placement.Topology {
 			GBPerS:    levels[0].GBPerS * (0.1 + 0.9*r.Float64()),
 		})
 	}
+
 	var list []placement.Node
 	for i := range nodes {
 		var location []string
@@ -108,9 +112,13 @@ func randomTopology(t testing.TB, nodes, slots int) *placement.Topology {
 			location = append(location, fmt.Sprint(r.IntN(2)))
 		}
 		list = append(list, placement.Node{
-			Name: fmt.Sprint(i), Location: strings.Join(location, "/"), Slots: r.IntN(slots + 1), NICs: r.IntN(3),
+			Name:     fmt.Sprint(i),
+			Location: strings.Join(location, "/"),
+			Slots:    r.IntN(slots + 1),
+			NICs:     r.IntN(3),
 		})
 	}
+
 	topology, err := placement.NewTopology(levels, list)
 	require.NoError(t, err)
 	return topology
@@ -121,14 +129,16 @@ func TestOrderIsOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	for round := range 60 {
 		ranks := 2 + round%6
-		if round%20 == 0 {
+		if round%20 == 0 { // only a few large cases, since the search takes (ranks-1)! steps
 			ranks = 8 + round/20%2
 		}
+
 		topology := randomTopology(t, 5, 9)
 		p := make(placement.Placement, ranks)
 		for rank := range p {
 			p[rank] = r.IntN(5)
 		}
+
 		order := placement.Order(topology, p)
 		crossings := topology.Crossings(p, order)
 		permutations(ranks, func(other []int) {
@@ -138,20 +148,23 @@ func TestOrderIsOptimal(t *testing.T) {
 				}
 			}
 		})
-		require.Equal(t, slices.Sorted(slices.Values(order)), slices.Collect(func(yield func(int) bool) {
-			for i := range ranks {
-				yield(i)
-			}
-		}))
+		require.Equal(t, rankOrder(ranks), slices.Sorted(slices.Values(order)), "the order must be a permutation")
 	}
 }
 
-// permutations calls f with every ring order that starts at rank 0.
-func permutations(n int, f func([]int)) {
+func rankOrder(n int) []int {
 	order := make([]int, n)
 	for i := range order {
 		order[i] = i
 	}
+	return order
+}
+
+// permutations calls f with every ring order that starts at rank 0.
+func permutations(n int, f func([]int)) {
+	order := rankOrder(n)
+
+	// from tries each remaining rank at position at.
 	var from func(at int)
 	from = func(at int) {
 		if at == n {
@@ -167,38 +180,50 @@ func permutations(n int, f func([]int)) {
 	from(1)
 }
 
+// randomJob returns a small job that may be elastic, have segments of two ranks, or require a level.
+func randomJob(r *rand.Rand, levels []placement.Level) *placement.Job {
+	j := &placement.Job{Ranks: 1 + r.IntN(5), Bytes: r.Float64() * 1e8, StepS: r.Float64() / 10, Overlap: r.Float64()}
+	j.Min = r.IntN(j.Ranks + 1)
+
+	if j.Ranks%2 == 0 && r.IntN(2) == 0 {
+		j.Segment = 2
+		j.SegmentIn = levels[r.IntN(len(levels))].Name
+		j.Min = j.Min / 2 * 2
+	}
+	if r.IntN(2) == 0 {
+		j.Require = levels[r.IntN(len(levels))].Name
+	}
+	return j
+}
+
 // TestBestIsNearlyOptimal compares Best with an exhaustive search.
 func TestBestIsNearlyOptimal(t *testing.T) {
 	r := testenv.Rand(t)
 	placedGangs, efficiency := 0, 0.0
+
 	for range 500 {
 		nodes := 1 + r.IntN(4)
 		topology := randomTopology(t, nodes, 4)
-		levels := topology.Levels()
-		j := &placement.Job{Ranks: 1 + r.IntN(5), Bytes: r.Float64() * 1e8, StepS: r.Float64() / 10, Overlap: r.Float64()}
-		j.Min = r.IntN(j.Ranks + 1)
-		if j.Ranks%2 == 0 && r.IntN(2) == 0 {
-			j.Segment, j.SegmentIn, j.Min = 2, levels[r.IntN(len(levels))].Name, j.Min/2*2
-		}
-		if r.IntN(2) == 0 {
-			j.Require = levels[r.IntN(len(levels))].Name
-		}
+		j := randomJob(r, topology.Levels())
 		free := make([]int, nodes)
 		for i := range free {
 			free[i] = r.IntN(topology.Nodes()[i].Slots + 1)
 		}
+
 		want := bruteForce(t, topology, free, j)
 		p, err := placement.Best(topology, free, j)
 		if want == 0 {
 			require.ErrorAs(t, err, new(*placement.CapacityError), "%+v with %v free", j, free)
 			continue
 		}
+
 		require.NoError(t, err)
 		require.True(t, allowed(topology, free, j, p), "%v for %+v with %v free", p, j, free)
 		require.True(t, slices.IsSorted(placement.Order(topology, p)), "rank order must be optimal")
 		efficiency += rate(t, topology, j, p) / want
 		placedGangs++
 	}
+
 	assert.Greater(t, placedGangs, 100)
 	t.Log("mean efficiency", efficiency/float64(placedGangs))
 	assert.Greater(t, efficiency/float64(placedGangs), 0.98)
@@ -215,7 +240,8 @@ func rate(t testing.TB, topology *placement.Topology, j *placement.Job, p placem
 func bruteForce(t testing.TB, topology *placement.Topology, free []int, j *placement.Job) (best float64) {
 	var extend func(p placement.Placement)
 	extend = func(p placement.Placement) {
-		if len(p) >= max(j.Min, 1) && (j.Min > 0 || len(p) == j.Ranks) && allowed(topology, free, j, p) {
+		allowedSize := len(p) == j.Ranks || (j.Min > 0 && len(p) >= j.Min)
+		if allowedSize && allowed(topology, free, j, p) {
 			best = max(best, rate(t, topology, j, p))
 		}
 		if len(p) < j.Ranks {
@@ -232,10 +258,12 @@ func bruteForce(t testing.TB, topology *placement.Topology, free []int, j *place
 func allowed(topology *placement.Topology, free []int, j *placement.Job, p placement.Placement) bool {
 	taken := make([]int, len(free))
 	for _, n := range p {
-		if taken[n]++; taken[n] > free[n] {
+		taken[n]++
+		if taken[n] > free[n] {
 			return false
 		}
 	}
+
 	together := func(ranks placement.Placement, level string) bool {
 		at, err := topology.Level(level)
 		if err != nil {
@@ -244,6 +272,7 @@ func allowed(topology *placement.Topology, free []int, j *placement.Job, p place
 		crossings := topology.Crossings(ranks, nil)
 		return crossings[at] == 0
 	}
+
 	if j.Segment > 0 {
 		if len(p)%j.Segment != 0 {
 			return false
@@ -292,6 +321,7 @@ func largeTopology(t testing.TB) *placement.Topology {
 	for i := range 10000 {
 		nodes = append(nodes, placement.Node{Name: fmt.Sprint("n", i), Location: fmt.Sprintf("s%d/r%d", i/640, i/32), Slots: 8})
 	}
+
 	topology, err := placement.NewTopology([]placement.Level{
 		{Name: "node", LatencyUS: 1, GBPerS: 300},
 		{Name: "rack", LatencyUS: 10, GBPerS: 40},
@@ -304,18 +334,24 @@ func largeTopology(t testing.TB) *placement.Topology {
 
 // TestTraffic checks that a job is slowed only by jobs that share its NICs.
 func TestTraffic(t *testing.T) {
+	// With one NIC per node, a second job doubles the time. With eight, there are enough for both.
 	for nics, factor := range map[int]float64{1: 2, 8: 1} {
 		c := gpuTopology(t, nics)
 		cost := func(ranks string) *placement.Cost {
 			return c.AllReduce(parsePlacement(ranks), &placement.Job{Bytes: 1e8})
 		}
-		own, tr := cost("AABB"), c.NewTraffic()
+
+		own := cost("AABB")
+		tr := c.NewTraffic()
 		tr.Add(own, 0.5)
 		assert.Equal(t, own.Seconds, tr.AllReduce(own, 0.5), "a job must not contend with itself")
+
 		tr.Add(cost("AAA"), 1)
-		assert.Equal(t, own.Seconds, tr.AllReduce(own, 0.5))
+		assert.Equal(t, own.Seconds, tr.AllReduce(own, 0.5), "a job within one node uses no NIC")
+
 		tr.Add(cost("AD"), 1)
 		assert.InEpsilon(t, factor*own.Seconds, tr.AllReduce(own, 0.5), 0.01)
+
 		tr.Add(cost("AD"), -1)
 		assert.Equal(t, own.Seconds, tr.AllReduce(own, 0.5))
 	}

@@ -35,14 +35,19 @@ const maxCachedPlans = 1 << 16
 
 // plan returns the plan of j's AllReduce on s.
 func (t *Topology) plan(s shape, j *Job) *plan {
-	key, c := planKey{s.key(), j.Bytes, j.RanksPerPod, j.MultiNodeNVLink}, t.cache
+	key := planKey{shape: s.key(), bytes: j.Bytes, ranksPerPod: j.RanksPerPod, nvlink: j.MultiNodeNVLink}
+	c := t.cache
+
 	c.Lock()
 	p := c.plans[key]
 	c.Unlock()
 	if p != nil {
 		return p
 	}
+
+	// Compute without the lock. Concurrent callers may repeat the work, with equal results.
 	p = t.newPlan(s, j)
+
 	c.Lock()
 	defer c.Unlock()
 	if c.plans == nil || len(c.plans) >= maxCachedPlans {
@@ -65,8 +70,10 @@ func (t *Topology) newPlan(s shape, j *Job) *plan {
 	if q.Ranks < 2 {
 		return &plan{}
 	}
-	q.Bytes, q.Shared = int(min(j.Bytes, maxTunedBytes)), len(q.Hosts) < q.Ranks
+	q.Bytes = int(min(j.Bytes, maxTunedBytes))
+	q.Shared = len(q.Hosts) < q.Ranks
 	q.Sends = &t.cache.sends
+
 	var tiers []Tier
 	if len(q.Hosts) > 1 {
 		tiers = t.tiers(s.commonLevel(), s.domains, j.Bytes/float64(q.Ranks))
@@ -78,23 +85,29 @@ func (t *Topology) newPlan(s shape, j *Job) *plan {
 		q.NICs = s.nics(q.Tiers[0].GBPerS)
 	}
 	q.Network = profile.NewNetwork(&q, nil, nil)
+
 	repeats := max(1, j.Bytes/maxTunedBytes)
-	p.seconds = repeats * float64(profile.Estimate(&q, p.algorithm)) / scale / 1e9
+	scaledNS := float64(profile.Estimate(&q, p.algorithm))
+	p.seconds = repeats * scaledNS / scale / 1e9
 	for i, tier := range tiers {
-		p.busy = append(p.busy, repeats*float64(q.Network.Traffic(&q, p.algorithm, i))/(tier.GBPerS*1e9))
+		bytes := float64(q.Network.Traffic(&q, p.algorithm, i))
+		p.busy = append(p.busy, repeats*bytes/(tier.GBPerS*1e9))
 	}
 	return p
 }
 
 // hosts returns the sizes of the sets of ranks that can access each other's memory.
 func (t *Topology) hosts(s shape, j *Job) (hosts []int) {
+	nvlink := t.usesNVLink(j)
 	for i, n := range s {
+		sameNVLinkDomain := i > 0 && n.level < t.nicLevel() // as the previous node
+
 		switch {
-		case t.usesNVLink(j) && i > 0 && n.level < t.nicLevel():
+		case nvlink && sameNVLinkDomain:
 			hosts[len(hosts)-1] += n.ranks
-		case t.usesNVLink(j) || j.RanksPerPod == 0:
+		case nvlink || j.RanksPerPod == 0:
 			hosts = append(hosts, n.ranks)
-		default:
+		default: // each pod is a host
 			for left := n.ranks; left > 0; left -= j.RanksPerPod {
 				hosts = append(hosts, min(left, j.RanksPerPod))
 			}
@@ -108,10 +121,11 @@ func (t *Topology) usesNVLink(j *Job) bool { return j.MultiNodeNVLink && t.nicLe
 
 // nics distributes the ranks of each node over its NICs.
 func (s shape) nics(gbPerS float64) (nics []tuner.NIC) {
-	first := 0
+	first := 0 // ID of the node's first NIC
 	for _, n := range s {
 		for rank := range n.ranks {
-			nics = append(nics, tuner.NewNIC(first+rank*n.nics/n.ranks, 8*gbPerS))
+			id := first + rank*n.nics/n.ranks
+			nics = append(nics, tuner.NewNIC(id, 8*gbPerS))
 		}
 		first += n.nics
 	}
@@ -127,8 +141,10 @@ func defaultAlgorithm(q tuner.Query, s shape, tiers []Tier) string {
 			q.Uplinks = append(q.Uplinks, tier.Domains)
 		}
 	}
+
 	profile := tuner.Default()
-	profile.Cores, q.Bytes = q.Ranks, tuner.SizeClass(q.Bytes)
+	profile.Cores = q.Ranks
+	q.Bytes = tuner.SizeClass(q.Bytes)
 	choice, _ := profile.Choose(q) // cannot fail: the ring is always eligible
 	return choice.Algorithm
 }
@@ -140,6 +156,7 @@ func (t *Topology) localLink(s shape, j *Job, q *tuner.Query) Tier {
 		level = min(s.commonLevel(), t.nicLevel()-1)
 	}
 	link := t.levels[level].tier(j.Bytes / float64(q.Ranks))
+
 	if len(q.Hosts) > len(s) { // pods on one node use TCP or loop back through the NIC
 		tcp := 1000 / float64(tuner.Default().Loopback.PSPerByte)
 		link.GBPerS = min(link.GBPerS, max(tcp, t.NIC().GBPerS))
@@ -155,10 +172,15 @@ func scaledProfile(q *tuner.Query, local Tier, tiers []Tier) (p *tuner.Profile, 
 		slowest = min(slowest, tier.GBPerS)
 	}
 	scale = 100 * slowest // gives the slowest link the highest cost that the tuner accepts
+
 	for _, tier := range tiers {
 		q.Tiers = append(q.Tiers, tuner.Tier{Domains: tier.Domains, LatencyUS: tier.LatencyUS * scale, GBPerS: tier.GBPerS / scale})
 	}
-	link := tuner.Link{LatencyNS: int64(local.LatencyUS * 1000 * scale), PSPerByte: int64(math.Round(1000 * scale / local.GBPerS))}
+
+	link := tuner.Link{
+		LatencyNS: int64(local.LatencyUS * 1000 * scale),
+		PSPerByte: int64(math.Round(1000 * scale / local.GBPerS)),
+	}
 	p = &tuner.Profile{Cores: q.Ranks, Shared: link, Loopback: link, Network: link}
 	// The tuner counts a rank's own part of the data, which does not cross the link.
 	p.Shared.PSPerByte -= link.PSPerByte / int64(slices.Max(q.Hosts))

@@ -23,7 +23,7 @@ type Prediction struct {
 // Score predicts the performance of j with placement p. Compare placements by StepS; lower is
 // better. Score returns an error if j is invalid, or if p is empty or has an invalid node index.
 func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
-	if _, err := newSearch(t, nil, j); err != nil {
+	if _, err := newSearch(t, nil, j); err != nil { // validates j and its level names
 		return Prediction{}, err
 	}
 	if len(p) == 0 {
@@ -34,11 +34,17 @@ func Score(t *Topology, p Placement, j *Job) (Prediction, error) {
 			return Prediction{}, fmt.Errorf("placement: rank %d has node index %d, want 0 to %d", rank, n, len(t.nodes)-1)
 		}
 	}
+
 	cost := t.AllReduce(p, j)
 	pred := Prediction{
-		Level: t.levels[t.CommonLevel(p)].Name, Algorithm: cost.Algorithm, AllReduceS: cost.Seconds,
-		StepS: j.StepTime(cost.Seconds), Slowdown: 1, Order: Order(t, p),
+		Level:      t.levels[t.CommonLevel(p)].Name,
+		Algorithm:  cost.Algorithm,
+		AllReduceS: cost.Seconds,
+		StepS:      j.StepTime(cost.Seconds),
+		Slowdown:   1,
+		Order:      Order(t, p),
 	}
+
 	resized := *j
 	resized.Ranks = len(p)
 	if best := j.StepTime(t.MinAllReduce(&resized)); best > 0 {
@@ -53,10 +59,12 @@ func Explain(t *Topology, p Placement, j *Job) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	nodes := map[int]bool{}
 	for _, n := range p {
 		nodes[n] = true
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d ranks on %d nodes of one %s: an AllReduce of %s takes %s.",
 		len(p), len(nodes), pred.Level, formatBytes(j.Bytes), formatSeconds(pred.AllReduceS))

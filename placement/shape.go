@@ -17,15 +17,20 @@ type shapeNode struct {
 
 // shapeOf returns the shape of p and the indexes of its nodes.
 func (t *Topology) shapeOf(p Placement) (s shape, nodes []int) {
+	// Make the nodes of each domain adjacent: compare two nodes by the outermost domains that differ.
 	sorted := slices.Clone(p)
 	slices.SortFunc(sorted, func(u, v int) int {
 		domains := t.domains[max(t.sharedLevel(u, v)-1, 0)]
 		return int(domains[u] - domains[v])
 	})
+
 	for i, n := range sorted {
-		if level := t.sharedLevel(sorted[max(i-1, 0)], n); i == 0 || level > 0 {
-			s, nodes = append(s, shapeNode{level: level}), append(nodes, n)
+		previous := sorted[max(i-1, 0)]
+		if i == 0 || n != previous {
+			s = append(s, shapeNode{level: t.sharedLevel(previous, n)})
+			nodes = append(nodes, n)
 		}
+
 		last := &s[len(s)-1]
 		last.ranks++
 		last.nics = min(last.ranks, t.nics(n))
@@ -37,6 +42,9 @@ func (t *Topology) shapeOf(p Placement) (s shape, nodes []int) {
 // nodes, but in at least two domains of the next inner level.
 func (t *Topology) spanning(level, ranks int) shape {
 	largest := t.largestNode()
+
+	// pack appends ranks in one domain of level, with at most limit in each subdomain. shared is the
+	// level that their first node shares with the previous one.
 	var s shape
 	var pack func(level, ranks, limit, shared int)
 	pack = func(level, ranks, limit, shared int) {
@@ -44,18 +52,24 @@ func (t *Topology) spanning(level, ranks int) shape {
 			s = append(s, shapeNode{ranks: ranks, nics: min(ranks, t.nics(largest)), level: shared})
 			return
 		}
+
 		limit = max(1, min(limit, t.maxSlots[level-1]))
-		for ; ranks > 0; ranks, shared = ranks-limit, level {
+		for ranks > 0 {
 			pack(level-1, min(ranks, limit), limit, shared)
+			ranks -= limit
+			shared = level
 		}
 	}
+
+	// Ranks that would fit in one subdomain are split in half, in whole nodes if they need several.
 	limit := ranks
 	if level > 0 && ranks <= t.maxSlots[level-1] {
 		limit = (ranks + 1) / 2
-		if slots := t.maxSlots[0]; ranks > slots { // split between nodes
+		if slots := t.maxSlots[0]; ranks > slots {
 			limit = (limit + slots - 1) / slots * slots
 		}
 	}
+
 	pack(level, ranks, limit, 0)
 	return s
 }
@@ -87,6 +101,7 @@ func (s shape) domains(level int) (domains []int) {
 	return domains
 }
 
+// key encodes s for use as a map key.
 func (s shape) key() string {
 	b := make([]byte, 0, 3*len(s))
 	for _, n := range s {

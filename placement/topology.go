@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -46,15 +47,13 @@ func (l *Level) seconds(bytes float64) float64 {
 	if n < 2 {
 		return l.LatencyUS/1e6 + bytes/(l.GBPerS*1e9)
 	}
-	above, _ := slices.BinarySearchFunc(l.Times, bytes, func(t Sample, b float64) int {
-		if t.Bytes < b {
-			return -1
-		}
-		return 1
-	})
-	above = min(max(above, 1), n-1) // extrapolate outside the measured range
+
+	// Interpolate between the two nearest samples, or extrapolate from the first or last two.
+	above, _ := slices.BinarySearchFunc(l.Times, bytes, func(t Sample, b float64) int { return cmp.Compare(t.Bytes, b) })
+	above = min(max(above, 1), n-1)
 	a, b := l.Times[above-1], l.Times[above]
-	return max(0, a.US+(b.US-a.US)*(bytes-a.Bytes)/(b.Bytes-a.Bytes)) / 1e6
+	microseconds := a.US + (b.US-a.US)*(bytes-a.Bytes)/(b.Bytes-a.Bytes)
+	return max(0, microseconds) / 1e6
 }
 
 // Node is one machine of a cluster.
@@ -91,27 +90,38 @@ func NewTopology(levels []Level, nodes []Node) (*Topology, error) {
 	if err := t.checkLevels(); err != nil {
 		return nil, err
 	}
-	if len(nodes) == 0 {
-		return nil, errors.New("placement: the topology has no nodes")
+	if err := t.checkNodes(); err != nil {
+		return nil, err
 	}
+
+	t.indexDomains()
+	return t, nil
+}
+
+func (t *Topology) checkNodes() error {
+	if len(t.nodes) == 0 {
+		return errors.New("placement: the topology has no nodes")
+	}
+
+	invalidName := func(name string) bool { return !validName.MatchString(name) }
 	known := map[string]bool{}
-	for _, n := range nodes {
-		switch location := splitLocation(n.Location); {
-		case !validName.MatchString(n.Name) || slices.ContainsFunc(location, func(d string) bool { return !validName.MatchString(d) }):
-			return nil, fmt.Errorf("placement: invalid node name %q or location %q; "+
+	for _, n := range t.nodes {
+		location := splitLocation(n.Location)
+		switch {
+		case invalidName(n.Name) || slices.ContainsFunc(location, invalidName):
+			return fmt.Errorf("placement: invalid node name %q or location %q; "+
 				"use only letters, digits, dots, dashes and underscores", n.Name, n.Location)
 		case known[n.Name]:
-			return nil, fmt.Errorf("placement: duplicate node %s", n.Name)
+			return fmt.Errorf("placement: duplicate node %s", n.Name)
 		case n.Slots < 0 || n.NICs < 0:
-			return nil, fmt.Errorf("placement: node %s has %d slots and %d NICs; neither may be negative", n.Name, n.Slots, n.NICs)
-		case len(location) != len(levels)-2:
-			return nil, fmt.Errorf("placement: node %s has location %q, want the form %q",
+			return fmt.Errorf("placement: node %s has %d slots and %d NICs; neither may be negative", n.Name, n.Slots, n.NICs)
+		case len(location) != len(t.levels)-2:
+			return fmt.Errorf("placement: node %s has location %q, want the form %q",
 				n.Name, n.Location, strings.Join(t.intermediateLevels(), "/"))
 		}
 		known[n.Name] = true
 	}
-	t.indexDomains()
-	return t, nil
+	return nil
 }
 
 func (t *Topology) checkLevels() error {
@@ -121,28 +131,46 @@ func (t *Topology) checkLevels() error {
 	if t.levels[0].Name != "node" {
 		return fmt.Errorf("placement: first level is named %q, want \"node\"", t.levels[0].Name)
 	}
-	for i, l := range t.levels {
-		if !validName.MatchString(l.Name) || slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name }) {
-			return fmt.Errorf("placement: level %d has invalid or duplicate name %q; "+
-				"use only letters, digits, dots, dashes and underscores", i, l.Name)
+
+	for i := range t.levels {
+		if err := t.checkLevel(i); err != nil {
+			return err
 		}
-		// The negated form also rejects NaN.
-		if !(l.LatencyUS >= 0 && l.LatencyUS < 1e12 && l.GBPerS > 0 && l.GBPerS < 1e9) {
-			return fmt.Errorf("placement: level %s has latency_us %v and gb_per_s %v, want latency_us >= 0 and gb_per_s > 0",
-				l.Name, l.LatencyUS, l.GBPerS)
+	}
+	return nil
+}
+
+func (t *Topology) checkLevel(i int) error {
+	l := t.levels[i]
+	duplicate := slices.ContainsFunc(t.levels[:i], func(o Level) bool { return o.Name == l.Name })
+	if !validName.MatchString(l.Name) || duplicate {
+		return fmt.Errorf("placement: level %d has invalid or duplicate name %q; "+
+			"use only letters, digits, dots, dashes and underscores", i, l.Name)
+	}
+
+	// Both are false for NaN.
+	validLatency := l.LatencyUS >= 0 && l.LatencyUS < 1e12
+	validBandwidth := l.GBPerS > 0 && l.GBPerS < 1e9
+	if !validLatency || !validBandwidth {
+		return fmt.Errorf("placement: level %s has latency_us %v and gb_per_s %v, want latency_us >= 0 and gb_per_s > 0",
+			l.Name, l.LatencyUS, l.GBPerS)
+	}
+
+	if l.NVLink && (i == 0 || i >= t.nicLevel()) {
+		return fmt.Errorf("placement: level %s: nvlink is valid only between the node and the level of the NICs", l.Name)
+	}
+	for k := 1; k < len(l.Times); k++ {
+		if !(l.Times[k].Bytes > l.Times[k-1].Bytes) {
+			return fmt.Errorf("placement: level %s: times must be sorted by increasing bytes", l.Name)
 		}
-		if l.NVLink && (i == 0 || i >= t.nicLevel()) {
-			return fmt.Errorf("placement: level %s: nvlink is valid only between the node and the level of the NICs", l.Name)
-		}
-		for k := 1; k < len(l.Times); k++ {
-			if !(l.Times[k].Bytes > l.Times[k-1].Bytes) {
-				return fmt.Errorf("placement: level %s: times must be sorted by increasing bytes", l.Name)
-			}
-		}
-		if node := t.levels[0]; i > 0 && !l.NVLink && (l.LatencyUS < node.LatencyUS || l.GBPerS > node.GBPerS && i == t.nicLevel()) {
-			return fmt.Errorf("placement: level %s is faster than level %s; "+
-				"the cost model requires intra-node links to be at least as fast", l.Name, node.Name)
-		}
+	}
+
+	// An uplink serves many nodes, so only the NIC's bandwidth is compared.
+	node := t.levels[0]
+	fasterThanNode := l.LatencyUS < node.LatencyUS || (i == t.nicLevel() && l.GBPerS > node.GBPerS)
+	if !l.NVLink && fasterThanNode {
+		return fmt.Errorf("placement: level %s is faster than level %s; "+
+			"the cost model requires intra-node links to be at least as fast", l.Name, node.Name)
 	}
 	return nil
 }
@@ -164,7 +192,7 @@ func splitLocation(location string) []string {
 
 // locationPrefix truncates location to at most the given number of domains.
 func locationPrefix(location string, domains int) string {
-	end := -1
+	end := -1 // index of the slash after the domains so far
 	for range domains {
 		next := strings.IndexByte(location[end+1:], '/')
 		if next < 0 {
@@ -178,39 +206,38 @@ func locationPrefix(location string, domains int) string {
 // indexDomains numbers the domains of each level. A domain is identified by its full path, so racks
 // with the same name in different blocks are distinct.
 func (t *Topology) indexDomains() {
-	outer := len(t.levels) - 1
-	t.domains = make([][]int32, len(t.levels))
-	for i := range t.levels {
-		t.domains[i] = make([]int32, len(t.nodes))
-	}
-	t.counts = make([]int, len(t.levels))
-	t.counts[0], t.counts[outer] = len(t.nodes), 1
-	known := make([]map[string]int32, len(t.levels))
-	for i := range known {
-		known[i] = map[string]int32{}
-	}
-	for n, node := range t.nodes {
-		t.domains[0][n] = int32(n)
-		for level := 1; level < outer; level++ {
-			domain := locationPrefix(node.Location, outer-level)
-			id, ok := known[level][domain]
-			if !ok {
-				id = int32(len(known[level]))
-				known[level][domain] = id
-			}
-			t.domains[level][n] = id
-		}
-	}
-	for level := 1; level < outer; level++ {
-		t.counts[level] = len(known[level])
-	}
 	for level := range t.levels {
-		slots := make([]int, t.counts[level])
+		ids := map[string]int32{}
+		domains := make([]int32, len(t.nodes))
 		for n, node := range t.nodes {
-			slots[t.domains[level][n]] += node.Slots
+			path := t.domainPath(node, level)
+			if _, known := ids[path]; !known {
+				ids[path] = int32(len(ids))
+			}
+			domains[n] = ids[path]
 		}
+
+		slots := make([]int, len(ids))
+		for n, node := range t.nodes {
+			slots[domains[n]] += node.Slots
+		}
+
+		t.domains = append(t.domains, domains)
+		t.counts = append(t.counts, len(ids))
 		t.maxSlots = append(t.maxSlots, slices.Max(slots))
 	}
+}
+
+// domainPath returns a string that identifies the domain of node among those of level.
+func (t *Topology) domainPath(node Node, level int) string {
+	cluster := len(t.levels) - 1
+	switch level {
+	case 0:
+		return node.Name
+	case cluster:
+		return ""
+	}
+	return locationPrefix(node.Location, cluster-level)
 }
 
 // Levels returns the levels, innermost first. The caller must not modify the result.
@@ -248,19 +275,27 @@ func (t *Topology) WithCosts(links []Level) (*Topology, error) {
 	if len(links) < 2 {
 		return nil, fmt.Errorf("placement: got link costs for %d levels, want at least 2 (intra-node and NIC)", len(links))
 	}
+
 	levels := slices.Clone(t.levels)
 	for i := range levels {
 		if levels[i].NVLink {
 			continue
 		}
-		costs := links[min(i, 1)]
-		if i > t.nicLevel() {
+
+		var costs Level
+		named := slices.IndexFunc(links, func(o Level) bool { return o.Name == levels[i].Name })
+		switch {
+		case i == 0:
+			costs = links[0]
+		case i == t.nicLevel():
+			costs = links[1]
+		case named > 1:
+			costs = links[named]
+		default:
 			costs = levels[i-1]
 			costs.Assumed = true
-			if index := slices.IndexFunc(links, func(o Level) bool { return o.Name == levels[i].Name }); index > 1 {
-				costs = links[index]
-			}
 		}
+
 		costs.Name, costs.Label = levels[i].Name, levels[i].Label
 		levels[i] = costs
 	}
@@ -287,6 +322,7 @@ func (t *Topology) UnmarshalJSON(b []byte) error {
 	if d.Version != Version {
 		return fmt.Errorf("placement: topology has version %d, want %d", d.Version, Version)
 	}
+
 	parsed, err := NewTopology(d.Levels, d.Nodes)
 	if err != nil {
 		return err
