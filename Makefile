@@ -1,10 +1,10 @@
 # Requires Go, make, git and, for the race detector, gcc. `make help` lists the targets.
 
-GO          ?= go
-NP          ?= 4
-FUZZTIME    ?= 60s
-BENCHTIME   ?= 1s
-TIMEOUT     ?= 20m
+GO        ?= go
+NP        ?= 4
+FUZZTIME  ?= 60s
+BENCHTIME ?= 1s
+TIMEOUT   ?= 20m
 
 # Pinned tools, installed on first use. Set GOLANGCI_LINT, ACTIONLINT or GOVULNCHECK to use another
 # binary.
@@ -15,318 +15,346 @@ GOVULNCHECK   ?= $(TOOLS)/v1.10.0/govulncheck
 
 # The modules in go.work. The kernel generator (reduce/_asm) and the modules that link Kubernetes,
 # a training runtime (ADAPTERS) or a telemetry library (EXPORTERS) have their own targets.
+ROOT      := github.com/ringo-ccl/ringo
 ETCD      := rendezvous/etcd
 MODULES   := cmd bench sim cuda $(ETCD) .
 ADAPTERS  := ddp/gomlx ddp/gorgonia
 EXPORTERS := observe/otel observe/prometheus
-PLATFORMS := linux/arm64 darwin/arm64
-TESTFLAGS := -timeout $(TIMEOUT)
-
-# go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
-ROOT     := github.com/ringo-ccl/ringo
-SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+WEB       := observe/view/web
+E2E       := internal/test/e2e
 
 # ALL:       all packages except the etcd store.
 # RACE:      packages that `make test` runs with the race detector.
 # RACE_ONLY: the subset of RACE that `make test` does not run again without it.
-# NO_RACE:   packages that `make test-race` skips: they are sequential or run ranks as processes.
+# NO_RACE:   packages that `make check SUITE=race` skips: they are sequential or run ranks as processes.
 ALL       := $(patsubst %,./%/...,$(filter-out $(ETCD),$(MODULES)))
 RACE      := ./allreduce $(addprefix ./allreduce/internal/,bootstrap buffers health) ./mem ./rendezvous
 RACE_ONLY := ^$(ROOT)/rendezvous(/|$$)
 NO_RACE   := ^$(ROOT)/(allreduce/)?internal/(planner|plan/(tuner|schedule|verify|program)|net/wire|test/(archtest|e2e/.*))$$|/(sim/policy|experiment)$$
 
+# `make test` has already run all of go vet, so the tests skip the subset that they would repeat.
+GOTEST := $(GO) test -vet=off -timeout $(TIMEOUT)
+
 # Disable VCS stamping if git rejects the checkout, as it often does in containers.
 VCS := $(shell git rev-parse HEAD >/dev/null 2>&1 && echo auto || echo false)
 
-# The etcd client and gRPC take long to compile, so these targets build the commands without them.
-test vet test-race test-field test-rdma test-web bench-web cross: export GOFLAGS += -tags=noetcd
+# The etcd client and gRPC take long to compile, so most targets build the commands without them.
+NO_ETCD := GOFLAGS="$(strip $(shell $(GO) env GOFLAGS) -tags=noetcd)"
 
 # Some tests are timing-sensitive, so targets run one at a time.
 .NOTPARALLEL:
 
 # $(call in-modules,MODULES,COMMAND) runs COMMAND in each module.
-define in-modules
-@for m in $(1); do echo "== $$m: $(2)"; (cd $$m && $(2)) || exit 1; done
+in-modules = @for m in $(1); do echo "== $$m"; (cd $$m && $(2)) || exit 1; done
+
+# $(call pinned,TOOLS) returns those of TOOLS that this file installs.
+pinned = $(filter $(TOOLS)/%,$(1))
+
+# Three targets run one of several recipes, which are defined below them as TARGET.NAME.
+# $(call select,VARIABLE) expands to the recipe that VARIABLE names, or lists the choices.
+select = $(or $($@.$($(1))),$(call usage,$(1)))
+define usage
+@echo "usage: make $@ $(1)=..." >&2
+@awk -F ': ' '/^## $@\./ { sub(/.*\./, "", $$1); printf "  %-11s %s\n", $$1, $$2 }' Makefile >&2; exit 2
 endef
+
+##@ Getting started
 
 .PHONY: help
 help: ## list the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | while IFS="$$(printf '\t')" read -r t d; do printf '%-16s %s\n' "$$t" "$$d"; done
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+	  /^[a-z0-9-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' Makefile
 
 .PHONY: run
-run: build ## benchmark AllReduce on NP=4 local ranks; prints a table and writes a plot
+run: build ## benchmark AllReduce on NP=4 local ranks: the default, then the pipelined ring
 	@mkdir -p out
+	@printf '\n== 1. The default on this host: shared memory on Linux\n\n'
 	bin/arbench -np $(NP) --plot out/busbw.png
-	@echo "Wrote out/busbw.png"
+	@printf '\n== 2. The pipelined ring, as between hosts, but over loopback TCP\n\n'
+	bin/arbench -np $(NP) -t tcp -a ring -b 1M -n 5 -w 2 --stages --timeline out/pipeline.png
+	@printf '\nTCP reads and writes host buffers in place, so only RDMA and GPUs need register and copy.\n'
+	@echo "Wrote out/busbw.png (bandwidth) and out/pipeline.png (the stages of each sub-chunk)."
+	@cpus=$$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN); test $(NP) -le $$cpus || \
+	  echo "Note: the $(NP) ranks outnumber the $$cpus CPUs, so the times include waiting for a CPU. Try: make run NP=$$cpus"
+
+.PHONY: test
+test: ## run gofmt, vet and the short tests; use before every commit
+	@files=$$(find . -name '*.go' -not -path './.*' -not -path '*/testdata/*' -not -path '*/node_modules/*' | xargs gofmt -l) && \
+	  test -z "$$files" || { echo "not formatted; run gofmt -w on:"; echo "$$files"; exit 1; }
+	$(NO_ETCD) $(GO) vet $(ALL)
+	@echo "== short tests only; .ci/run also runs lint, long tests, other build modes, etcd, RDMA and CUDA"
+	$(NO_ETCD) CGO_ENABLED=1 $(GOTEST) -short -race $(RACE)
+	$(NO_ETCD) $(GOTEST) -short $$($(GO) list $(ALL) | grep -Ev '$(RACE_ONLY)')
+
+.PHONY: train
+train: build ## train a language model on 2 local ranks; KILL=1 kills and replaces one
+	@mkdir -p out
+	cd ddp/gomlx && $(GO) build -buildvcs=$(VCS) -o ../../bin/ ./examples/charlm
+	GOMAXPROCS=1 bin/ringo run -np 2 --label=false $(if $(KILL),--restarts 1) -- bin/charlm -plot out/loss.svg $(if $(KILL),-kill)
 
 .PHONY: view
 view: build ## serve the web viewer, which runs collectives and steps through them
 	bin/arbench view
 
-.PHONY: train
-train: build ## train a language model on 2 local ranks; KILL=1 kills and replaces one of them
-	@mkdir -p out
-	cd ddp/gomlx && $(GO) build -buildvcs=$(VCS) -o ../../bin ./examples/charlm
-	GOMAXPROCS=1 bin/ringo run -np 2 --label=false $(if $(KILL),--restarts 1) -- bin/charlm -plot out/loss.svg $(if $(KILL),-kill)
-
 .PHONY: build
-build: ## build bin/ringo, bin/arbench and bin/ringsim; TAGS=noetcd omits the etcd store
+build: ## build bin/ringo, bin/arbench and bin/ringsim; TAGS=noetcd omits etcd
 	@mkdir -p bin
 	cd cmd && $(GO) build -buildvcs=$(VCS) $(if $(TAGS),-tags $(TAGS)) -o ../bin ./ringo ./arbench ./ringsim
 
-.PHONY: test
-test: vet ## run vet and the short tests; use before every commit
-	@echo "== short tests only; .ci/run also runs lint, long tests, other build modes, etcd, RDMA and CUDA"
-	CGO_ENABLED=1 $(GO) test -short -race $(TESTFLAGS) $(RACE)
-	$(GO) test -short $(TESTFLAGS) $$($(GO) list $(ALL) | grep -Ev '$(RACE_ONLY)')
+##@ Checks
 
-.PHONY: test-race
-test-race: ## run all tests with the race detector (needs gcc)
-	CGO_ENABLED=1 $(GO) test -race $(TESTFLAGS) $$($(GO) list ./allreduce $(ALL) | grep -Ev '$(NO_RACE)') # slowest first
+.PHONY: lint
+lint: $(call pinned,$(GOLANGCI_LINT) $(ACTIONLINT)) ## run golangci-lint and actionlint (built on first use)
+	$(GOLANGCI_LINT) run $(ALL) ./$(ETCD)/...
+	$(ACTIONLINT) .github/workflows/*.yml
 
-.PHONY: test-sim
-test-sim: ## run the long simulations, which are sequential
-	$(GO) test $(TESTFLAGS) ./sim/policy ./cmd/ringsim/internal/experiment
+.PHONY: vuln
+vuln: $(call pinned,$(GOVULNCHECK)) ## check for known vulnerabilities (needs network access)
+	$(call in-modules,$(MODULES) $(ADAPTERS) $(EXPORTERS),$(GOVULNCHECK) ./...)
 
-.PHONY: test-field
-test-field: ## run multi-host and Slurm tests in network namespaces (root; installs Debian packages; 4 min)
-	@internal/test/testhosts/tools.sh
-	$(GO) test $(TESTFLAGS) -count 1 -parallel 8 -p 1 ./internal/test/e2e/field ./internal/test/e2e/slurm ./internal/test/e2e/racks ./internal/test/e2e/linerate \
-		./internal/test/e2e/status ./internal/test/e2e/soak
+.PHONY: fuzz
+fuzz: ## run every fuzz target for FUZZTIME=60s
+	@for f in $$(grep -rl --include='*_test.go' --exclude-dir='.?*' '^func Fuzz' . | sort); do \
+	  for target in $$(sed -n 's/^func \(Fuzz[A-Za-z0-9_]*\)(.*/\1/p' $$f); do \
+	    echo "== $$target in $$f for $(FUZZTIME)"; \
+	    (cd $$(dirname $$f) && $(GOTEST) -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) .) || exit 1; \
+	  done; \
+	done
 
-.PHONY: fidelity
-fidelity: ## compare ringsim with 24 real jobs on Slurm, with SEED= (as test-field, plus MariaDB; 5 min)
-	@internal/test/testhosts/tools.sh accounting
-	cd internal/test/e2e/slurm && RINGO_TEST_REQUIRE=hosts,slurm $(GO) test -v -timeout 15m -parallel 4 -run TestFidelity \
-		-fidelity $(or $(SEED),1)
+.PHONY: check
+check: ## run the long tests or another build mode; `make check` lists each SUITE=
+	$(call select,SUITE)
 
-.PHONY: linerate
-linerate: ## measure the share of a 1 Gbit/s link that an AllReduce of MIB=8 MiB with TLS reaches on five layouts (needs the same as test-field)
-	@internal/test/testhosts/tools.sh
-	cd internal/test/e2e/linerate && $(GO) test $(TESTFLAGS) -run TestLineRate -calls 15 -mib $(or $(MIB),8)
+## check.race: all tests, including the long ones, with the race detector
+# The slowest package comes first.
+check.race = $(NO_ETCD) CGO_ENABLED=1 $(GOTEST) -race $$($(GO) list ./allreduce $(ALL) | grep -Ev '$(NO_RACE)')
 
-.PHONY: etcd
-etcd: # installs etcd for package etcdtest
-	@internal/test/testenv/install.sh $(TOOLS)/etcd etcd etcd-server
+## check.nocgo: all tests of the library with CGO_ENABLED=0
+check.nocgo = CGO_ENABLED=0 $(GOTEST) $$($(GO) list ./... | grep -v /e2e/)
 
-test-etcd test-faults: export PATH := $(PATH):$(TOOLS)/etcd/bin
+## check.sim: the long scheduling simulations
+check.sim = $(GOTEST) ./sim/policy ./cmd/ringsim/internal/experiment
 
-.PHONY: test-membership
-test-membership: ## simulate 100,000 fault schedules of the membership protocol, and replace 1,000 ranks
-	$(GO) test -count 1 -v -run Simulation ./internal/control/membership -schedules 100000
-	$(GO) test -count 1 -v -run StoreSizeIsConstant ./allreduce
+## check.membership: 100,000 fault schedules of the membership protocol, and 1,000 replaced ranks
+define check.membership
+$(GOTEST) -count 1 -v -run Simulation ./internal/control/membership -schedules 100000
+$(GOTEST) -count 1 -v -run StoreSizeIsConstant ./allreduce
+endef
 
-.PHONY: test-etcd
-test-etcd: etcd ## test the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
-	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -parallel 4 ./$(ETCD)/...
-	RINGO_TEST_REQUIRE=etcd $(GO) test $(TESTFLAGS) -count 1 -run Etcd ./cmd/ringo ./cmd/arbench
+## check.purego: the reduction kernels without assembly
+check.purego = CGO_ENABLED=0 $(GO) test -timeout $(TIMEOUT) -tags purego ./reduce/...
 
-.PHONY: pytorch
-pytorch: # installs PyTorch unless torchrun is on the PATH
-	command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
+## check.arm64: the NEON kernels, under QEMU on other CPUs (downloads it on Debian or Ubuntu)
+define check.arm64
+emulator=$$(internal/test/reducetest/qemu.sh $(TOOLS)/qemu) && \
+  CGO_ENABLED=0 GOARCH=arm64 $(GO) test -timeout $(TIMEOUT) -vet asmdecl -exec "$$emulator" ./reduce \
+    -run '(NEON|Conver|Quotient|Variants|Reducers|Rounds|NaN|FloatOrder|HalfSteps|Complex)/./float(16|32)'
+endef
 
-test-torchrun test-pytorch: export PATH := $(PATH):$(TOOLS)/pytorch/bin
+## check.cross: compilation for Linux and macOS on arm64, and of the library for Windows
+cross-build = $(NO_ETCD) CGO_ENABLED=0 GOOS=$(1) GOARCH=$(2) $(GO) build -buildvcs=false -o /dev/null
+define check.cross
+$(call cross-build,linux,arm64) $(ALL)
+$(call cross-build,darwin,arm64) $(ALL)
+$(call cross-build,windows,amd64) ./...
+endef
 
-.PHONY: test-torchrun
-test-torchrun: pytorch ## test worker restarts under torchrun (if it is missing, installs PyTorch with micromamba)
-	RINGO_TEST_REQUIRE=torchrun $(GO) test $(TESTFLAGS) -count 1 ./internal/test/e2e/torchrun
+## check.windows: the in-process tests for Windows, under Wine (installs it on Debian or Ubuntu)
+check.windows = internal/test/testenv/wine.sh $(TOOLS)/wine $(GO) test -short -timeout $(TIMEOUT) ./allreduce/allreducetest
 
-.PHONY: test-pytorch
-test-pytorch: pytorch ## compare training results with PyTorch DDP (needs the same as test-torchrun)
-	cd ddp/gomlx && RINGO_TEST_REQUIRE=pytorch $(GO) test $(TESTFLAGS) -count 1 -v -run PyTorch .
+## check.generated: that the committed generated code is current
+define check.generated
+$(GO) generate ./...
+@git diff --exit-code -- $$(git grep -l '^// Code generated .* DO NOT EDIT\.$$' -- '*.go' '*.s') || \
+  { echo "generated code is out of date; run make generate and commit the result"; exit 1; }
+endef
 
-.PHONY: test-adapters
-test-adapters: $(filter $(TOOLS)/%,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters and the training example
-	cd ddp/gomlx && $(GO) generate . && git diff --exit-code recorder_gen.go
-	$(call in-modules,$(ADAPTERS),$(GO) test $(TESTFLAGS) ./... && $(GOLANGCI_LINT) run)
+##@ Integration tests
 
-.PHONY: test-elastic
-test-elastic: ## kill 100 ranks of a GoMLX job and add 25; fails if training pauses for 1 s
-	cd ddp/gomlx && $(GO) test $(TESTFLAGS) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
+.PHONY: e2e
+e2e: ## run jobs on emulated hosts or real services; `make e2e` lists each SUITE=
+	$(call select,SUITE)
 
-.PHONY: bench-ddp
-bench-ddp: ## measure bucketing, overlap and scaling for docs/TRAINING.md (needs the same as test-field)
-	@internal/test/testhosts/tools.sh
-	$(GO) test -run '^$$' -bench . -benchtime 1x ./internal/test/e2e/training
-	cd ddp/gomlx && $(GO) test -run '^$$' -bench . -benchtime 5x ./examples/charlm
+# Emulated hosts are network namespaces. They need root, and this script installs their Debian packages.
+HOST_TOOLS := internal/test/testhosts/tools.sh
 
-.PHONY: placement
-placement: ## measure the effect of placement hints for docs/PLACEMENT.md (needs the same as test-field; 12 min)
-	@internal/test/testhosts/tools.sh
-	$(GO) test $(TESTFLAGS) -count 1 -v ./internal/test/e2e/racks -largest 16M -healthy 20 -slowed 8
+INSTALL_ETCD := internal/test/testenv/install.sh $(TOOLS)/etcd etcd etcd-server
+WITH_ETCD    := PATH="$$PATH:$(TOOLS)/etcd/bin"
 
-.PHONY: hint-study
-hint-study: ## compare placement hints with consolidation for docs/HINT_STUDY.md (3 min)
-	GOGC=400 $(GO) run ./sim/internal/hintstudy -plot docs/img/hints.svg
+WITH_PYTORCH    := PATH="$$PATH:$(TOOLS)/pytorch/bin"
+INSTALL_PYTORCH := $(WITH_PYTORCH); command -v torchrun || micromamba create -q -y -p $(TOOLS)/pytorch -c conda-forge pytorch-cpu
 
-.PHONY: test-faults
-test-faults: etcd ## recover from FAULTS=500 overlapping faults, with SEED= (needs the same as test-field; 4 min)
-	@internal/test/testhosts/tools.sh
-	$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faultworker ./internal/test/e2e/faults
-	nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
+## e2e.field: multi-host and Slurm jobs (root; 4 min)
+define e2e.field
+@$(HOST_TOOLS)
+$(NO_ETCD) $(GOTEST) -count 1 -parallel 8 -p 1 $(addprefix ./$(E2E)/,field slurm racks linerate status soak)
+endef
 
-.PHONY: soak
-soak: ## mix collectives, group changes and rank replacement for SOAK=10m, and check for leaks
-	$(GO) test -timeout 0 -count 1 -v ./internal/test/e2e/soak -duration $(or $(SOAK),10m)
+## e2e.detection: the errors after FAULTS=300 faults with the embedded store, with SEED= (root; 20 min)
+define e2e.detection
+@$(HOST_TOOLS)
+$(GO) run ./$(E2E)/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
+endef
 
-.PHONY: test-exporters
-test-exporters: export PATH := $(PATH):$(TOOLS)/prometheus/bin
-test-exporters: $(filter $(TOOLS)/%,$(GOLANGCI_LINT)) ## test and lint the Prometheus and OpenTelemetry modules (downloads Prometheus)
-	@internal/test/testenv/install.sh $(TOOLS)/prometheus prometheus prometheus
-	$(call in-modules,$(EXPORTERS),RINGO_TEST_REQUIRE=prometheus $(GO) test $(TESTFLAGS) ./... && $(GOLANGCI_LINT) run)
+## e2e.faults: recovery from FAULTS=500 overlapping faults, with SEED= (root; 4 min)
+define e2e.faults
+@$(HOST_TOOLS)
+@$(INSTALL_ETCD)
+$(GO) build -buildvcs=$(VCS) -o out/faults/bin/ ./cmd/ringo ./cmd/internal/faultworker ./$(E2E)/faults
+$(WITH_ETCD) nice -n -10 out/faults/bin/faults -n $(or $(FAULTS),500) -seed $(or $(SEED),0)
+endef
 
-WEB := observe/view/web
+## e2e.soak: leaks during SOAK=10m of collectives, group changes and rank replacement
+e2e.soak = $(GO) test -timeout 0 -count 1 -v ./$(E2E)/soak -duration $(or $(SOAK),10m)
 
-$(WEB)/node_modules: $(WEB)/package-lock.json
-	cd $(WEB) && npm ci --ignore-scripts --no-audit --no-fund && touch node_modules
+## e2e.elastic: a GoMLX job that loses 100 ranks and gains 25; fails if training pauses for 1 s
+e2e.elastic = cd ddp/gomlx && $(GOTEST) -count 1 -v -run Kills . -kills 100 -resume-limit 1s
 
-.PHONY: web
-web: $(WEB)/node_modules ## format the viewer's TypeScript and rebuild its bundle (needs Node.js 20 and npm)
-	cd $(WEB) && npm run -s build
+## e2e.etcd: the etcd store on a three-member cluster (downloads etcd from Debian or conda-forge)
+define e2e.etcd
+@$(INSTALL_ETCD)
+$(WITH_ETCD) RINGO_TEST_REQUIRE=etcd $(GO) test -timeout $(TIMEOUT) -count 1 -parallel 4 ./$(ETCD)/...
+$(WITH_ETCD) RINGO_TEST_REQUIRE=etcd $(GOTEST) -count 1 -run Etcd ./cmd/ringo ./cmd/arbench
+endef
 
-.PHONY: web-tools
-web-tools: $(WEB)/node_modules # installs a browser and builds the commands that it tests
-	@$(WEB)/test/chromium.sh
-	$(GO) build -buildvcs=false -o out/web/ ./cmd/arbench ./cmd/ringsim
+## e2e.torchrun: worker restarts under torchrun (if it is missing, installs PyTorch with micromamba)
+define e2e.torchrun
+@$(INSTALL_PYTORCH)
+$(WITH_PYTORCH) RINGO_TEST_REQUIRE=torchrun $(GOTEST) -count 1 ./$(E2E)/torchrun
+endef
 
-.PHONY: test-web
-test-web: web-tools ## check the viewer's bundle and test it in Chromium (installs it on Debian); writes out/web/*.png
-	cd $(WEB) && npm run -s check && npm test
-	$(GO) test $(TESTFLAGS) -count 1 ./observe/view
+## e2e.pytorch: training results compared with PyTorch DDP (needs the same as torchrun)
+define e2e.pytorch
+@$(INSTALL_PYTORCH)
+cd ddp/gomlx && $(WITH_PYTORCH) RINGO_TEST_REQUIRE=pytorch $(GOTEST) -count 1 -v -run PyTorch .
+endef
 
-.PHONY: bench-web
-bench-web: web-tools ## time the viewer with 64 ranks and with a million spans
-	cd $(WEB) && npm run -s bench
-
-.PHONY: test-detection
-test-detection: ## check the errors after FAULTS=300 faults with the embedded store, with SEED= (as test-field; 20 min)
-	@internal/test/testhosts/tools.sh
-	$(GO) run ./internal/test/e2e/detection -n $(or $(FAULTS),300) -seed $(or $(SEED),0)
-
-.PHONY: test-rdma
-test-rdma: ## test the RDMA transport on software RDMA devices in a VM (Debian or Ubuntu; a few minutes)
-	verbs/guest/test.sh
-
-.PHONY: test-cuda
-test-cuda: ## test GPU support against a fake CUDA driver (Debian or Ubuntu, and micromamba)
-	cuda/test.sh
-
-.PHONY: test-hint
-test-hint: export PATH := $(TOOLS)/kubernetes/bin:$(PATH)
-test-hint: export GOFLAGS += -tags=noetcd
-test-hint: ## test ringo hint on a prebuilt Kubernetes 1.34 control plane (installs it with micromamba)
-	@command -v kube-apiserver >/dev/null || micromamba create -q -y -p $(TOOLS)/kubernetes -c conda-forge \
-	  kubernetes-server=1.34 kubernetes-client=1.34 etcd || \
-	  { echo "install micromamba, or put etcd and the Kubernetes 1.34 programs in PATH"; exit 1; }
-	RINGO_TEST_REQUIRE=kubernetes $(GO) test $(TESTFLAGS) -count 1 ./internal/test/e2e/kubernetes
+## e2e.hint: ringo hint on a prebuilt Kubernetes 1.34 control plane (installs it with micromamba)
+WITH_KUBERNETES := PATH="$(TOOLS)/kubernetes/bin:$$PATH"
+define e2e.hint
+@$(WITH_KUBERNETES); command -v kube-apiserver >/dev/null || \
+  micromamba create -q -y -p $(TOOLS)/kubernetes -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 etcd || \
+  { echo "install micromamba, or put etcd and the Kubernetes 1.34 programs in PATH"; exit 1; }
+$(WITH_KUBERNETES) $(NO_ETCD) RINGO_TEST_REQUIRE=kubernetes $(GOTEST) -count 1 ./$(E2E)/kubernetes
+endef
 
 # All Kubernetes builds use the same flags so that they share the build cache. Optimization is off
 # because it costs more build time than it saves in tests.
 KUBE     := go.etcd.io/etcd/server/v3 $(addprefix k8s.io/kubernetes/cmd/,kube-apiserver kube-controller-manager kube-scheduler kubectl)
 KUBE_ENV := CGO_ENABLED=0 GOFLAGS="-buildvcs=false '-gcflags=all=-N -l -dwarf=false'"
 
-.PHONY: build-kube
-build-kube: # fills the build cache in one parallel build
-	cd deploy/ringsched && $(KUBE_ENV) $(GO) build . $(KUBE)
+## e2e.kube: ringsched and sim/kube against Kubernetes; KUBEFLAGS=-short for a subset (first build 10 min)
+# The first command fills the build cache in one parallel build.
+define e2e.kube
+cd deploy/ringsched && $(KUBE_ENV) $(GO) build . $(KUBE)
+cd deploy/ringsched && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
+cd sim/kube && $(KUBE_ENV) $(GO) test -timeout $(TIMEOUT) -count 1 $(KUBEFLAGS) ./...
+endef
 
-.PHONY: ringsim-kube
-ringsim-kube: ## build bin/ringsim-kube, the kube-scheduler backend of ringsim --policy kube (first build 10 min)
-	@mkdir -p bin
-	cd sim/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
+## e2e.install: go install and go get from a trial release in a temporary repository
+e2e.install = internal/release/test.sh
 
-.PHONY: test-kube
-test-kube: build-kube ## test ringsched and sim/kube against Kubernetes; KUBEFLAGS=-short for a subset (first build 10 min)
-	cd deploy/ringsched && $(KUBE_ENV) $(GO) test $(TESTFLAGS) -count 1 $(KUBEFLAGS) ./...
-	cd sim/kube && $(KUBE_ENV) $(GO) test $(TESTFLAGS) -count 1 $(KUBEFLAGS) ./...
+.PHONY: test-rdma
+test-rdma: ## test RDMA on software devices in a VM (Debian or Ubuntu)
+	$(NO_ETCD) verbs/guest/test.sh
 
-.PHONY: test-install
-test-install: ## release to a temporary repository and test go install and go get
-	internal/release/test.sh
+.PHONY: test-cuda
+test-cuda: ## test GPU support with a fake driver (Debian or Ubuntu, and micromamba)
+	cuda/test.sh
 
-.PHONY: test-nocgo
-test-nocgo: ## test the library with CGO_ENABLED=0
-	$(call in-modules,.,CGO_ENABLED=0 $(GO) test $(TESTFLAGS) $$($(GO) list ./... | grep -v /e2e/))
+.PHONY: test-adapters
+test-adapters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the GoMLX and Gorgonia adapters
+	cd ddp/gomlx && $(GO) generate . && git diff --exit-code recorder_gen.go
+	$(call in-modules,$(ADAPTERS),$(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
 
-.PHONY: test-purego
-test-purego: ## test the reduction kernels without assembly
-	$(call in-modules,.,CGO_ENABLED=0 $(GO) test $(TESTFLAGS) -tags purego ./reduce/...)
+.PHONY: test-exporters
+test-exporters: export PATH := $(PATH):$(TOOLS)/prometheus/bin
+test-exporters: $(call pinned,$(GOLANGCI_LINT)) ## test and lint the Prometheus and OpenTelemetry modules
+	@internal/test/testenv/install.sh $(TOOLS)/prometheus prometheus prometheus
+	$(call in-modules,$(EXPORTERS),RINGO_TEST_REQUIRE=prometheus $(GO) test -timeout $(TIMEOUT) ./... && $(GOLANGCI_LINT) run)
 
-.PHONY: test-arm64
-test-arm64: ## test the NEON kernels, under QEMU on other CPUs (downloads it on Debian or Ubuntu)
-	emulator=$$(internal/test/reducetest/qemu.sh $(TOOLS)/qemu) && \
-	  CGO_ENABLED=0 GOARCH=arm64 $(GO) test $(TESTFLAGS) -vet asmdecl -exec "$$emulator" ./reduce \
-	    -run '(NEON|Conver|Quotient|Variants|Reducers|Rounds|NaN|FloatOrder|HalfSteps|Complex)/./float(16|32)'
+# Installs a browser and builds the commands that it tests.
+define prepare-browser
+@$(WEB)/test/chromium.sh
+$(NO_ETCD) $(GO) build -buildvcs=false -o out/web/ ./cmd/arbench ./cmd/ringsim
+endef
 
-.PHONY: cross
-cross: $(PLATFORMS:%=cross/%) ## cross-compile for the other supported platforms
+.PHONY: test-web
+test-web: $(WEB)/node_modules ## test the viewer in Chromium (installs it on Debian); writes out/web/*.png
+	$(prepare-browser)
+	cd $(WEB) && npm run -s check && npm test
+	$(GOTEST) -count 1 ./observe/view
 
-.PHONY: $(PLATFORMS:%=cross/%)
-$(PLATFORMS:%=cross/%): cross/%:
-	$(call in-modules,$(filter-out $(ETCD),$(MODULES)),CGO_ENABLED=0 GOOS=$(*D) GOARCH=$(*F) $(GO) build -buildvcs=false -o /dev/null ./...)
-
-.PHONY: vet
-vet: ## run gofmt and go vet
-	@echo "== gofmt -l"
-	@files=$$(find . -name '*.go' -not -path './.*' -not -path '*/testdata/*' | xargs gofmt -l) && \
-	  test -z "$$files" || { echo "not formatted; run gofmt -w on:"; echo "$$files"; exit 1; }
-	$(GO) vet $(ALL)
-
-.PHONY: lint
-lint: $(filter $(TOOLS)/%,$(GOLANGCI_LINT) $(ACTIONLINT)) ## run golangci-lint and actionlint (built on first use)
-	$(GOLANGCI_LINT) run $(ALL) ./$(ETCD)/...
-	$(ACTIONLINT) .github/workflows/*.yml
-
-.PHONY: vuln
-vuln: $(filter $(TOOLS)/%,$(GOVULNCHECK)) ## check for known vulnerabilities with govulncheck (needs network access)
-	$(call in-modules,$(MODULES) $(ADAPTERS) $(EXPORTERS),$(GOVULNCHECK) ./...)
-
-$(TOOLS)/%/golangci-lint:
-	GOBIN=$(@D) $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$*
-
-$(TOOLS)/%/actionlint:
-	GOBIN=$(@D) $(GO) install github.com/rhysd/actionlint/cmd/actionlint@$*
-
-$(TOOLS)/%/govulncheck:
-	GOBIN=$(@D) $(GO) install golang.org/x/vuln/cmd/govulncheck@$*
-
-.PHONY: fuzz-short
-fuzz-short: ## run every fuzz target for FUZZTIME=60s
-	@for f in $$(grep -rl --include='*_test.go' --exclude-dir='.?*' '^func Fuzz' . | sort); do \
-	  for target in $$(sed -n 's/^func \(Fuzz[A-Za-z0-9_]*\)(.*/\1/p' $$f); do \
-	    echo "== $$target in $$f for $(FUZZTIME)"; \
-	    (cd $$(dirname $$f) && $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) $(TESTFLAGS) .) || exit 1; \
-	  done; \
-	done
+##@ Measurements
 
 .PHONY: bench
 bench: ## run the microbenchmarks and compare the reduction kernels with C
 	bench/ckernel/compare.sh
 	$(GO) test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 60m ./reduce/... ./transport/... ./allreduce
 
-.PHONY: scale
-scale: build ## plot scaling from 2 to 1,024 local processes and up to 16,384 simulated ranks (5 min)
-	@mkdir -p out
-	cd bench && $(GO) build -o ../out/scale ./scale && $(GO) test ./scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/cost-model.csv
-	for n in 2 4 8 16 32 64 128 256 512 1024; do bin/ringo run -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
-	out/scale -plot out/ranks.svg <out/ranks.csv
-	out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
-
 .PHONY: peers
-peers: ## install Open MPI, MPICH and Gloo and build their benchmarks; MPI="PREFIX ..." uses other MPI installations
+peers: ## install Open MPI, MPICH and Gloo; MPI="PREFIX ..." uses other installations
 	$(MAKE) -C bench/peers
 
 .PHONY: bench-vs
-bench-vs: build peers ## compare every operation with the peers (under 5 min; VSFLAGS adds flags); writes out/vs.md
+bench-vs: build peers ## compare every operation with the peers (5 min; VSFLAGS=); writes out/vs.md
 	@mkdir -p out
 	bin/arbench vs --quick -t shm,tcp -C all,startwait:1K,inflight:1K,varying:4K --budget 6ms --rounds 15 --duration 270s \
 		--csv out/vs.csv -J out/vs.json $(VSFLAGS) >out/vs.md
 	@sed '/^## Details/,$$d' out/vs.md
 
-.PHONY: tidy
-tidy: ## run go mod tidy in every module
-	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm cuda/gorgonia deploy/ringsched sim/kube; do echo "== $$m: go mod tidy"; (cd $$m && export GOWORK=off && \
-	  $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
-	  $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; done
+.PHONY: study
+study: ## reproduce figures in the documentation; `make study` lists each NAME=
+	$(call select,NAME)
+
+## study.scale: scaling from 2 to 1,024 local processes and up to 16,384 simulated ranks (5 min)
+define study.scale
+$(NO_ETCD) $(GO) build -buildvcs=$(VCS) -o out/ ./cmd/ringo ./bench/scale
+$(GO) test ./bench/scale -count 1 -args -ranks 16384 -csv $(CURDIR)/out/cost-model.csv
+for n in 2 4 8 16 32 64 128 256 512 1024; do out/ringo run -np $$n --label=false -- out/scale || exit 1; done >out/ranks.csv
+out/scale -plot out/ranks.svg <out/ranks.csv
+out/scale -plot out/cost-model.svg -y seconds <out/cost-model.csv
+endef
+
+## study.waiting: latency on oversubscribed CPUs; CASES= lists RANKS:GROUP:BUSY (see bench/waiting)
+study.waiting = $(GO) run ./bench/waiting $(or $(CASES),2:one:0 8:one:0 8:session:0 8:process:0 2:one:2 8:load:2)
+
+## study.linerate: the share of a 1 Gbit/s link that MIB=8 MiB with TLS reach on five layouts (root)
+define study.linerate
+@$(HOST_TOOLS)
+cd $(E2E)/linerate && $(GOTEST) -run TestLineRate -calls 15 -mib $(or $(MIB),8)
+endef
+
+## study.ddp: bucketing, overlap and scaling, for docs/TRAINING.md (root)
+define study.ddp
+@$(HOST_TOOLS)
+$(GO) test -run '^$$' -bench . -benchtime 1x ./$(E2E)/training
+cd ddp/gomlx && $(GO) test -run '^$$' -bench . -benchtime 5x ./examples/charlm
+endef
+
+## study.placement: the effect of placement hints, for docs/PLACEMENT.md (root; 12 min)
+define study.placement
+@$(HOST_TOOLS)
+$(GOTEST) -count 1 -v ./$(E2E)/racks -largest 16M -healthy 20 -slowed 8
+endef
+
+## study.hints: simulated hints compared with consolidation, for docs/HINT_STUDY.md (3 min)
+study.hints = GOGC=400 $(GO) run ./sim/internal/hintstudy -plot docs/img/hints.svg
+
+## study.fidelity: ringsim compared with 24 real jobs on Slurm, with SEED= (root; installs MariaDB; 5 min)
+define study.fidelity
+@$(HOST_TOOLS) accounting
+cd $(E2E)/slurm && RINGO_TEST_REQUIRE=hosts,slurm $(GO) test -v -timeout 15m -parallel 4 -run TestFidelity -fidelity $(or $(SEED),1)
+endef
+
+## study.viewer: the web viewer's speed with 64 ranks and with a million spans
+define study.viewer
+$(MAKE) $(WEB)/node_modules
+$(prepare-browser)
+cd $(WEB) && npm run -s bench
+endef
+
+##@ Maintenance
 
 .PHONY: generate
 generate: ## regenerate the assembly kernels
@@ -336,15 +364,42 @@ generate: ## regenerate the assembly kernels
 generate-cuda: ## compile the GPU kernels to PTX (downloads the CUDA compiler)
 	cuda/toolkit.sh ptx
 
-.PHONY: generate-check
-generate-check: generate ## fail if the committed generated code is out of date
-	@git diff --exit-code -- $$(git grep -l '^// Code generated .* DO NOT EDIT\.$$' -- '*.go' '*.s') || \
-	  { echo "generated code is out of date; run make generate and commit the result"; exit 1; }
+.PHONY: web
+web: $(WEB)/node_modules ## format the viewer's TypeScript and rebuild its bundle (needs Node.js 20)
+	cd $(WEB) && npm run -s build
+
+.PHONY: ringsim-kube
+ringsim-kube: ## build bin/ringsim-kube for ringsim --policy kube (first build 10 min)
+	@mkdir -p bin
+	cd sim/kube && $(KUBE_ENV) $(GO) build -o ../../bin ./ringsim-kube
+
+# go mod tidy ignores go.work, so it needs temporary replace directives for the other modules.
+SIBLINGS := $(ROOT)=$(CURDIR) $(foreach m,bench sim cuda $(ETCD) deploy/ringsched,$(ROOT)/$m=$(CURDIR)/$m)
+
+.PHONY: tidy
+tidy: ## run go mod tidy in every module
+	@for m in $(MODULES) $(ADAPTERS) $(EXPORTERS) reduce/_asm cuda/gorgonia deploy/ringsched sim/kube; do \
+	  echo "== $$m: go mod tidy"; \
+	  (cd $$m && export GOWORK=off && $(GO) mod edit $(SIBLINGS:%=-replace=%) && $(GO) mod tidy; status=$$?; \
+	    $(GO) mod edit $(foreach s,$(SIBLINGS),-dropreplace=$(firstword $(subst =, ,$(s)))); exit $$status) || exit 1; \
+	done
 
 .PHONY: release
-release: ## update versions and the changelog, commit and tag VERSION=v0.2.0; DRYRUN=1 previews
+release: ## update versions and the changelog, and tag VERSION=v0.2.0; DRYRUN=1 previews
 	@internal/release/release.sh "$(VERSION)" $(if $(DRYRUN),--dry-run)
 
 .PHONY: clean
 clean: ## remove binaries and benchmark output
 	rm -rf bin out
+
+$(WEB)/node_modules: $(WEB)/package-lock.json
+	cd $(WEB) && npm ci --ignore-scripts --no-audit --no-fund && touch node_modules
+
+$(TOOLS)/%/golangci-lint:
+	GOBIN=$(@D) $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$*
+
+$(TOOLS)/%/actionlint:
+	GOBIN=$(@D) $(GO) install github.com/rhysd/actionlint/cmd/actionlint@$*
+
+$(TOOLS)/%/govulncheck:
+	GOBIN=$(@D) $(GO) install golang.org/x/vuln/cmd/govulncheck@$*

@@ -24,22 +24,23 @@ jobs:
         target:
           - test
           - lint
-          - generate-check
-          - cross
-          - test-membership
-          - test-etcd
-          - test-hint
+          - check SUITE=generated
+          - check SUITE=cross
+          - check SUITE=arm64
+          - check SUITE=purego
+          - check SUITE=windows
+          - check SUITE=nocgo
+          - check SUITE=race
+          - check SUITE=sim
+          - check SUITE=membership
+          - e2e SUITE=etcd
+          - e2e SUITE=hint
+          - e2e SUITE=install
           - test-adapters
           - test-exporters
           - test-web
-          - test-install
           - test-cuda
           - test-rdma
-          - test-arm64
-          - test-purego
-          - test-nocgo
-          - test-race
-          - test-sim
     steps:
       - uses: actions/checkout@v5
         with:
@@ -49,13 +50,19 @@ jobs:
           go-version: 1.26.x
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2
-        if: matrix.target == 'test-cuda' || matrix.target == 'test-hint'
+        if: matrix.target == 'test-cuda' || matrix.target == 'e2e SUITE=hint'
       - run: make ${{ matrix.target }}
 
-  field:
-    name: make test-field
+  # Network namespaces require root.
+  hosts:
+    name: make ${{ matrix.target }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        target:
+          - e2e SUITE=field
     steps:
       - uses: actions/checkout@v5
         with:
@@ -64,5 +71,4 @@ jobs:
         with:
           go-version: 1.26.x
           cache: false
-      # Network namespaces require root.
-      - run: sudo env "PATH=$PATH" make test-field
+      - run: sudo env "PATH=$PATH" make ${{ matrix.target }}

@@ -17,7 +17,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [vuln, fuzz-short, test-kube]
+        target:
+          - vuln
+          - fuzz
+          - e2e SUITE=kube
+          - e2e SUITE=elastic
+          - e2e SUITE=soak
+          - e2e SUITE=pytorch
+          - e2e SUITE=torchrun
     steps:
       - uses: actions/checkout@v5
         with:
@@ -27,4 +34,27 @@ jobs:
           go-version: 1.26.x
           check-latest: true # govulncheck also checks the standard library
           cache-dependency-path: "**/go.sum"
+      - uses: mamba-org/setup-micromamba@v2
+        if: contains(matrix.target, 'torch')
       - run: make ${{ matrix.target }}
+
+  # Network namespaces require root.
+  hosts:
+    name: make ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        target:
+          - e2e SUITE=faults
+          - e2e SUITE=detection
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: 1.26.x
+          cache: false
+      - run: sudo env "PATH=$PATH" make ${{ matrix.target }}
